@@ -7,7 +7,6 @@ import createDebug from 'debug'
 import type { EarlySocket } from '../api/early-socket.ts'
 import { openFastPath } from '../datapath/fast-path/kernel-fast-path.ts'
 import type { FastPath } from '../datapath/fast-path.ts'
-import type { Link } from '../datapath/link.ts'
 import { openConnections } from '../datapath/linux/conntrack.ts'
 import { openContainer } from '../datapath/linux/container-link.ts'
 import { holdFile } from '../datapath/linux/file-lease.ts'
@@ -19,6 +18,7 @@ import { openDocker } from '../driver/engine/docker.ts'
 import { removeSpeakers, type Speakers } from '../gateway/bgp/speakers.ts'
 import { type Gateway, removeAll, startGateway } from '../gateway/gateway.ts'
 import { runCommand } from '../gateway/host/exec.ts'
+import { isContainerLink } from '../gateway/host/interface.ts'
 import { VtepControllers } from '../gateway/vtep/controllers.ts'
 import { errorMessage } from '../text/error.ts'
 import { DeletionGuard } from '../topology/deletion-guard.ts'
@@ -45,6 +45,7 @@ import {
 } from './status/collect.ts'
 import { describeReady, EventLog } from './status/event-log.ts'
 import { Metrics } from './status/metrics.ts'
+import { sandboxReader } from './status/sandbox.ts'
 import { readTimers, type Timers } from './timers.ts'
 import { cleanDatapath } from './worker/open-datapath.ts'
 import { type WorkerListener, WorkerSupervisor } from './worker/supervisor.ts'
@@ -126,7 +127,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     held,
     store,
     settled,
-    status: () => collectStatus(parts),
+    status: (options) => collectStatus(parts, options),
     neutron: async (call, body) => (await opening).openStack.handle(call, body),
     console: () => pages,
     metrics: () => metrics.text(),
@@ -184,15 +185,15 @@ function managedOf({ managedSocket: socketPath, scope }: Settings, earlySocket?:
 
 function containerAccessOf({
   managedSocket,
-}: Settings): Pick<DriverSettings, 'hostsFiles' | 'sandboxes'> {
+}: Settings): Pick<DriverSettings, 'hostsFiles' | 'sandboxes' | 'readSandbox'> {
   // Docker mounts the host's /run and /var/lib under /host in a managed plugin.
   const root = managedSocket === undefined ? '' : '/host'
+  const enter = <T>(path: string, work: () => T) =>
+    inNamespace(path.replace(/^(\/var)?\/run\//, `${root}/run/`), work)
   return {
     hostsFiles: { root, hold: holdFile },
-    sandboxes: {
-      enter: (path, work) => inNamespace(path.replace(/^(\/var)?\/run\//, `${root}/run/`), work),
-      nft: (script) => runCommand('nft', ['-f', '-'], script),
-    },
+    sandboxes: { enter, nft: (script) => runCommand('nft', ['-f', '-'], script) },
+    readSandbox: sandboxReader(enter),
   }
 }
 
@@ -322,11 +323,6 @@ export async function clean(): Promise<void> {
     console.error(
       `midonet: ${attached} container interfaces remain; they have no connectivity until the agent starts`,
     )
-}
-
-/** Returns true for the interface of a running container. It disappears with the container's namespace. */
-function isContainerLink({ name, peerElsewhere }: Link): boolean {
-  return peerElsewhere && /^mn[0-9a-f]{11}$/.test(name)
 }
 
 /** Returns true if a process is listening on the Unix socket. */

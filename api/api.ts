@@ -36,7 +36,8 @@ export interface ApiSettings {
   readonly store: Promise<Store>
   /** Resolves when the datapath and the gateway reflect a revision. */
   readonly settled?: (revision: Revision) => Promise<void>
-  readonly status: () => Promise<unknown>
+  /** With `check`, the agent first compares Docker and the host with the store again. */
+  readonly status: (options: { readonly check: boolean }) => Promise<unknown>
   readonly trace: (port: string, packet: string) => Promise<unknown>
   /** Traces a request from a source to a destination, and its reply. */
   readonly path?: ((from: string, to: string) => Promise<unknown>) | undefined
@@ -88,7 +89,9 @@ export function createApi(settings: ApiSettings): Express {
   })
   app.use('/v1/transaction', ...readJsonBodies(operationLimits.bodySizeMax))
   app.use(...readJsonBodies(limits.bodySizeMax))
-  app.get('/status', (_, response) => respond(response, status()))
+  app.get('/status', ({ query }, response) =>
+    respond(response, status({ check: query.check === 'true' })),
+  )
   // This route exports one revision, including secrets, for `midonet store export` while the agent is
   // running.
   app.get('/topology', (request, response) => {

@@ -26,6 +26,8 @@ export interface DriverContext {
   readonly expectsLabel?: () => Promise<boolean>
   /** Records a repair. */
   readonly report: (what: string) => void
+  /** Logs a failure that the current call cannot return to Docker. */
+  readonly warn: (what: string) => void
 }
 
 /** Timeouts of driver calls. */

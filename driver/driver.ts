@@ -7,6 +7,7 @@ import { basename } from 'node:path'
 import type { EarlySocket } from '../api/early-socket.ts'
 import { listenOnSocket } from '../api/socket.ts'
 import type { Links, OpenContainer } from '../datapath/link.ts'
+import { escapeControls } from '../text/escape.ts'
 import { type Names, replaceIds } from '../text/names.ts'
 import type { DeletionGuard } from '../topology/deletion-guard.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
@@ -25,6 +26,7 @@ import { lenientNetworkCalls, networkCalls } from './plugin/network-driver.ts'
 import { followPorts } from './plugin/ports.ts'
 import { createPluginApp, type PluginCalls, type PluginLimits } from './plugin/server.ts'
 import { endFinder } from './reconcile/cni.ts'
+import type { ReadSandbox } from './reconcile/finding.ts'
 import { Reconciler, type ReconcilerTimers } from './reconcile/reconciler.ts'
 import { ServiceWatch } from './swarm/service-watch.ts'
 import { allocateNetwork, lenientSwarmCalls, swarmCalls } from './swarm/swarm.ts'
@@ -65,6 +67,9 @@ export interface DriverSettings {
   readonly hostsFiles?: HostsFiles | undefined
   /** Access to the namespaces in which the DNS servers for those names run. */
   readonly sandboxes?: Sandboxes | undefined
+  readonly readSandbox?: ReadSandbox | undefined
+  /** Replaces the log for warnings, in tests. */
+  readonly warn?: (what: string) => void
   /** The Docker API client from `openDocker`. If undefined, nothing is reconciled with Docker. */
   readonly docker?: DockerView | undefined
   readonly limits?: PluginLimits
@@ -97,7 +102,9 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
   const names = (networks = reconciler.known): Names =>
     collectNames({ store: openStore, networks, containers: containers.names })
   const report = (what: string) => reconciler.report(replaceIds(what, names()))
-  const ready = prepare(settings, report).then(
+  const { warn: print = (what) => console.error(`midonet: warning: ${what}`) } = settings
+  const warn = (what: string) => print(escapeControls(replaceIds(what, names())))
+  const ready = prepare(settings, { report, warn }).then(
     (context): DriverContext => ({
       ...context,
       prepareNames: (network) => nameSync.prepareNames(context, network),
@@ -120,6 +127,7 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
     ready,
     docker,
     hasEnd: openContainer && endFinder(openContainer),
+    readSandbox: settings.readSandbox,
     driver,
     held: settings.held,
     engine,
@@ -203,7 +211,7 @@ function callsFor(scope: Scope, links: Links, ready: Promise<DriverContext>): Pl
 
 async function prepare(
   settings: DriverSettings,
-  report: (what: string) => void,
+  logs: Pick<DriverContext, 'report' | 'warn'>,
 ): Promise<DriverContext> {
   const [store, host] = await Promise.all([settings.store, settings.hostId])
   await store.transact((draft) => {
@@ -219,6 +227,6 @@ async function prepare(
     pending: new PendingDeletions(),
     locks: new KeyedMutex(),
     ports: new HostPorts(settings.resolvePublishedPort),
-    report,
+    ...logs,
   }
 }

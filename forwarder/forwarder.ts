@@ -68,6 +68,8 @@ export interface ForwarderOptions {
   readonly portConnectionLimit?: number | undefined
   /** Creates tunnel interfaces, for datapaths that need them. */
   readonly tunnels?: TunnelDevices
+  /** Receives a description of each port or tunnel that was restored. */
+  readonly onRepair?: (what: string) => void
   /** A random 32-bit number that identifies this run of the agent. */
   readonly epoch: number
   /** Overrides of timers in milliseconds, for tests. */
@@ -186,9 +188,9 @@ export class Forwarder {
     this.#datapath = datapath
     this.#now = now
     this.#flows = flows
-    this.#vports = new Vports(datapath, topology, sharing)
+    this.#vports = new Vports(datapath, topology, sharing, options.onRepair)
     this.#unknown = new UnknownVports(datapath, flows.table)
-    this.#tunnels = new Tunnels(datapath, topology, tunnels)
+    this.#tunnels = new Tunnels(datapath, topology, tunnels, options.onRepair)
     this.#meters = new Meters(datapath, topology)
     this.#learning = learning
     this.#gratuitousArp = new GratuitousArp(topology)

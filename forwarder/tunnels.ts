@@ -45,8 +45,15 @@ export class Tunnels {
   readonly #made = new Map<string, Made>()
   /** The index of the next host whose path MTU is read. */
   #nextPath = 0
+  readonly #onRepair: ((what: string) => void) | undefined
 
-  constructor(datapath: Datapath, topology: VirtualTopology, devices: TunnelDevices) {
+  constructor(
+    datapath: Datapath,
+    topology: VirtualTopology,
+    devices: TunnelDevices,
+    onRepair?: (what: string) => void,
+  ) {
+    this.#onRepair = onRepair
     this.#datapath = datapath
     this.#topology = topology
     this.#devices = devices
@@ -128,6 +135,7 @@ export class Tunnels {
       made.problem = `${error.code}: ${error.message}`
       return
     }
+    if (made.problem !== undefined) this.#onRepair?.(`tunnel interface ${name} restored`)
     made.problem = undefined
     tags.push(...this.#topology.setTunnel(name, made.vport))
   }

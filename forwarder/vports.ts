@@ -10,6 +10,8 @@ interface Plug {
   vport: number
   /** The reason why there is no vport. */
   problem: string | undefined
+  /** The vport that the datapath lost last. */
+  lost?: number
 }
 
 /** The state of a local binding. `vport` is undefined while its interface does not exist. */
@@ -27,9 +29,16 @@ export class Vports {
   readonly #topology: VirtualTopology
   readonly #sharing: Pick<Sharing, 'putActive'>
   readonly #plugs = new Map<string, Plug>()
+  readonly #onRepair: ((what: string) => void) | undefined
   #pending = 0
 
-  constructor(datapath: Datapath, topology: VirtualTopology, sharing: Pick<Sharing, 'putActive'>) {
+  constructor(
+    datapath: Datapath,
+    topology: VirtualTopology,
+    sharing: Pick<Sharing, 'putActive'>,
+    onRepair?: (what: string) => void,
+  ) {
+    this.#onRepair = onRepair
     this.#datapath = datapath
     this.#topology = topology
     this.#sharing = sharing
@@ -118,6 +127,9 @@ export class Vports {
       plug.problem = `${error.code}: ${error.message}`
       return
     }
+    // A new interface with the same name has a new vport in the eBPF datapath, and its creator reports it.
+    if (plug.vport === plug.lost && this.#datapath.kind === 'ebpf')
+      this.#onRepair?.(`${plug.interfaceName}: eBPF program attached again`)
     plug.problem = undefined
     this.#pending--
     tags.push(...this.#topology.setVport(id, plug.vport))
@@ -137,6 +149,7 @@ export class Vports {
   #lose(id: string, plug: Plug, tags: Tag[]): void {
     tags.push(...this.#topology.setVport(id, 0))
     this.#sharing.putActive(id, false)
+    plug.lost = plug.vport
     plug.vport = 0
     plug.problem = 'the interface was removed'
     this.#pending++

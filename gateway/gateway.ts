@@ -94,6 +94,8 @@ export interface GatewayStatus {
 export interface Gateway {
   /** Resolves when the host reflects every change up to `revision`. @throws GatewayError */
   settled(revision: Revision): Promise<void>
+  /** Compares the host and its other firewalls with the store now, and repairs it. Never rejects. */
+  check(): Promise<void>
   /** The latest repairs, oldest first. */
   readonly repairs: readonly Repair[]
   /** The number of completed comparisons of the host with the store. */
@@ -213,6 +215,12 @@ class HostGateway implements Gateway {
       this.#waiting.add(waiting)
       this.#wake()
     })
+  }
+
+  async check(): Promise<void> {
+    this.#firewalls.invalidate()
+    this.#wake()
+    await this.#working
   }
 
   loopbackTarget(hostPort: number) {

@@ -1,7 +1,7 @@
 /** The record of automatic repairs that `midonet status` and the agent's log show. */
 import { escapeControls } from './escape.ts'
 
-/** An inconsistency that the agent found and corrected, or that an operator must correct. */
+/** An inconsistency that the agent found and corrected. One that persists is a `Problem` instead. */
 export interface Repair {
   /** ISO 8601, UTC. */
   readonly time: string

@@ -23,6 +23,7 @@ import type { OpenStack } from '../openstack/openstack.ts'
 import type { Settings } from '../settings.ts'
 import { version } from '../version.ts'
 import type { ForwardingStatus, WorkerSupervisor } from '../worker/supervisor.ts'
+import { describeVips, findBalancerProblems } from './balancers.ts'
 import { findOverlapProblems, findPathProblems, findUnderlayProblems } from './host-problems.ts'
 import type { EndpointStatus, NetworkStatus, Status } from './status.ts'
 
@@ -55,8 +56,18 @@ function expectsDocker({ settings, store, hostId }: Parts): boolean {
 /** The timeout for querying Docker. After it, the last known names are used. */
 const dockerTimeoutMs = 1_500
 
+/** The time limit for the checks before a status. After it, their previous results are used. */
+const checkTimeoutMs = 6_000
+
+/** Runs the periodic checks now, so that the status includes a fault that has just occurred or ended. */
+async function runChecks({ driver, gateway }: Parts): Promise<void> {
+  const checks = Promise.all([driver?.reconciler.refresh(), gateway?.check()])
+  await withTimeout(checkTimeoutMs, checks, () => new Error('timed out')).catch(() => undefined)
+}
+
 /** Returns the current status of the agent. */
-export async function collectStatus(parts: Parts): Promise<Status> {
+export async function collectStatus(parts: Parts, { check = false } = {}): Promise<Status> {
+  if (check) await runChecks(parts)
   const { store, settings } = parts
   const [forwarding, current] = await Promise.all([parts.forwarding?.status(), queryDocker(parts)])
   const dockerNetworks = current ?? parts.driver?.reconciler.known
@@ -78,6 +89,7 @@ export async function collectStatus(parts: Parts): Promise<Status> {
     version,
     host: { id: parts.hostId ?? '', name: hostname() },
     pid: process.pid,
+    managedPlugin: settings.managedSocket !== undefined,
     upS: Math.round(process.uptime()),
     versions: { node: process.versions.node, kernel: release() },
     ready: store !== undefined && forwarding?.running === true,
@@ -95,6 +107,7 @@ export async function collectStatus(parts: Parts): Promise<Status> {
     },
     networks: networksOf(store, names, parts.hostId),
     endpoints: endpointsOf(store, names),
+    vips: store === undefined ? [] : describeVips(store, names),
     uplinks: uplinksOf(store),
     fastPath: parts.gateway?.fastPath,
     sessions: parts.speakers?.sessions() ?? [],
@@ -158,13 +171,16 @@ export function problemsOf(
     ...(parts.vteps?.problems ?? []),
     ...(parts.openStack?.problems ?? []),
     expectsDocker(parts) ? driver?.reconciler.problem : undefined,
-    ...(driver?.reconciler.pendingProblems ?? []),
+    ...(driver?.reconciler.problems ?? []),
     ...(driver?.containers.problems ?? []),
     driver?.nameSync.problem,
     ...localProblems(parts, dockerNetworks, taken),
     driver?.services?.problem,
   ]
-  return problems.filter((problem) => problem !== undefined)
+  const all = problems.filter((problem) => problem !== undefined)
+  // The paused removal of uplinks has the same cause, and confirming it would only do more harm.
+  const isStoreLost = all.some(({ code }) => code === 'networks-not-in-store')
+  return isStoreLost ? all.filter(({ code }) => code !== 'store-networks-missing') : all
 }
 
 /** Returns the problems of this host's networks and containers, with names that `midonet cli` also accepts. */
@@ -177,6 +193,7 @@ function localProblems(
   const names = driver?.names(dockerNetworks) ?? new Map()
   return [
     ...findDisconnected(store, hostId, names),
+    ...findBalancerProblems(store, hostId, names),
     ...findUnderlayProblems(store, hostId, settings.underlay),
     ...findOverlapProblems(store, hostId, taken, names),
   ]
@@ -231,6 +248,7 @@ function endpointsOf(store: Store | undefined, names: Names): EndpointStatus[] {
     host: store?.get('host', endpoint.host)?.name ?? endpoint.host,
     container: endpoint.cni?.container.slice(0, 24) ?? names.get(endpoint.id),
     address: endpoint.address,
+    address6: endpoint.address6,
     mac: endpoint.mac,
     interface: endpoint.interface,
     published: endpoint.publications.map(

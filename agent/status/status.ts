@@ -36,6 +36,7 @@ export interface EndpointStatus {
   readonly host: string
   readonly container: string | undefined
   readonly address: string | undefined
+  readonly address6?: string | undefined
   readonly mac: string
   readonly interface: string | undefined
   readonly published: readonly string[]
@@ -44,11 +45,31 @@ export interface EndpointStatus {
   readonly groupsLabel: string | undefined
 }
 
+/** The entry of a load balancer's virtual address in the status. */
+export interface VipStatus {
+  readonly id: string
+  /** The name of the load balancer, or of its router. */
+  readonly loadBalancer: string
+  readonly pool: string
+  readonly address: string
+  readonly protocol: string
+  /** 0 for all ports. */
+  readonly port: number
+  readonly published: readonly string[]
+  /** Whether the VIP, its pool and its load balancer are enabled. */
+  readonly up: boolean
+  readonly members: number
+  /** The number of members that receive new connections. */
+  readonly healthyMembers: number
+}
+
 /** The status document, as `midonet status --json` prints it. */
 export interface Status {
   readonly version: string
   readonly host: { readonly id: string; readonly name: string }
   readonly pid: number
+  /** Whether the agent runs as Docker's managed plugin. Earlier agents omit this field. */
+  readonly managedPlugin?: boolean
   readonly upS: number
   readonly versions: { readonly node: string; readonly kernel: string }
   /** Whether the agent can serve Docker's requests. */
@@ -65,6 +86,8 @@ export interface Status {
   }
   readonly networks: readonly NetworkStatus[]
   readonly endpoints: readonly EndpointStatus[]
+  /** Agents of earlier versions omit this field. */
+  readonly vips?: readonly VipStatus[]
   readonly uplinks: readonly {
     readonly router: string
     readonly interface: string
@@ -105,7 +128,7 @@ export function formatStatus(status: Status): string {
         short(endpoint.id),
         endpoint.container ?? '-',
         endpoint.network,
-        endpoint.address ?? '-',
+        [endpoint.address ?? [], endpoint.address6 ?? []].flat().join(' ') || '-',
         endpoint.mac,
         endpoint.interface ?? '-',
         endpoint.published.join(' ') || '-',
@@ -117,6 +140,7 @@ export function formatStatus(status: Status): string {
       ['UPLINK ROUTER', 'INTERFACE', 'ADDRESS'],
       status.uplinks.map((uplink) => [uplink.router, uplink.interface, uplink.address]),
     ),
+    ...formatVips(status.vips),
     ...formatConnections(status),
     ...formatSessions(status.sessions),
     ...formatVteps(status.vteps),
@@ -178,6 +202,19 @@ export function formatFastPath({ fastPath }: Status): readonly string[] {
       ? `active on ${devices.join(', ')}`
       : `disabled for new connections: ${obstacle}`
   return [`fast path (experimental) ${state} (${connections} open)`]
+}
+
+/** Formats the VIPs of load balancers as a table after an empty line. Returns no lines if there are none. */
+export function formatVips(vips: readonly VipStatus[] = []): readonly string[] {
+  if (vips.length === 0) return []
+  const rows = vips.map((vip) => [
+    vip.loadBalancer,
+    `${vip.address}:${vip.port === 0 ? '*' : vip.port}/${vip.protocol}`,
+    vip.pool,
+    vip.up ? `${vip.healthyMembers} of ${vip.members}` : 'disabled',
+    vip.published.join(' ') || '-',
+  ])
+  return ['', ...table(['LOAD BALANCER', 'VIP', 'POOL', 'HEALTHY', 'PUBLISHED'], rows)]
 }
 
 /** Formats the BGP sessions as a table after an empty line. Returns no lines if there are no sessions. */

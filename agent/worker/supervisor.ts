@@ -15,6 +15,7 @@ import type { Change, ChangeBatch, Revision, Store } from '../../topology/store/
 import { LearnedStateWriter } from '../writeback/learned-state.ts'
 import { writeMemberHealth } from '../writeback/member-health.ts'
 import { AppliedMark } from './applied-mark.ts'
+import { closeLeakedTaps } from './leaked-taps.ts'
 import type {
   WorkerData,
   WorkerMessage,
@@ -34,7 +35,7 @@ export const limits = {
   /** The initial and the maximum delay before a restart. The delay doubles after each failure. */
   restartMs: 100,
   restartMsMax: 5_000,
-  /** The number of restarts to record. */
+  /** The number of repairs to record. */
   repairs: 100,
 } as const
 
@@ -161,7 +162,7 @@ export class WorkerSupervisor {
     this.#start()
   }
 
-  /** The most recent restarts of the worker, oldest first. */
+  /** The most recent restarts and repairs of the worker, oldest first. */
   get repairs(): readonly Repair[] {
     return this.#repairs
   }
@@ -264,9 +265,8 @@ export class WorkerSupervisor {
     this.#wakeFd = undefined
     if (this.#closed) return
     this.#failCalls(this.#stopped())
+    closeLeakedTaps()
     this.#restarts++
-    const what = `restarted the forwarding worker after an error: ${this.#lastError}`
-    recordRepair(this.#repairs, limits.repairs, what)
     setTimeout(() => {
       if (!this.#closed) this.#start()
     }, this.#restartMs)
@@ -293,6 +293,13 @@ export class WorkerSupervisor {
         this.#datapath = { kind: message.datapath, why: message.why, features: message.features }
         log('the worker uses the %s datapath', message.datapath)
         writeSync(message.wakeFd, wakeToken)
+        if (this.#restarts > 0)
+          this.#repaired(
+            `restarted the forwarding worker after an error: ${this.#lastError ?? 'it exited'}`,
+          )
+        return
+      case 'repair':
+        this.#repaired(message.what)
         return
       case 'health':
         void writeMemberHealth(this.#store, message.value)
@@ -318,6 +325,10 @@ export class WorkerSupervisor {
         else call?.reject(new ForwardingError('REFUSED', message.message))
       }
     }
+  }
+
+  #repaired(what: string): void {
+    recordRepair(this.#repairs, limits.repairs, what)
   }
 
   /** Resolves the callers whose revision is applied, and registers the lowest remaining revision. */

@@ -71,6 +71,7 @@ export interface RecordedTraces {
 
 /** A message to the main thread. Writing 8 bytes to `wakeFd` interrupts the worker's wait for upcalls. */
 export type WorkerMessage =
+  | { readonly kind: 'repair'; readonly what: string }
   | {
       readonly kind: 'ready'
       readonly wakeFd: number
@@ -153,6 +154,7 @@ function work(
     portConnectionLimit: settings.portConnectionLimit,
     tunnels: settings.tunnels,
     timers: settings.timers,
+    onRepair: (what) => send({ kind: 'repair', what }),
     epoch: randomBytes(4).readUInt32LE(),
   })
   const send = (message: WorkerMessage) => port.postMessage(message)

@@ -48,3 +48,8 @@ export function printJson(value: unknown): void {
 export async function readStatus(client: Client): Promise<Status> {
   return (await client.call('GET', '/status')) as Status
 }
+
+/** Requests the status after the agent has checked Docker and the host again, which can take a few seconds. */
+export async function readCheckedStatus(client: Client): Promise<Status> {
+  return (await client.call('GET', '/status?check=true')) as Status
+}

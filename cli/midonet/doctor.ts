@@ -1,10 +1,3 @@
-/**
- * `midonet doctor`: checks everything that containers depend on, and suggests a remedy for each problem. The
- * command removes the topology objects and the test containers that it creates.
- */
-
-import { spawnSync } from 'node:child_process'
-import { readFileSync } from 'node:fs'
 import { request } from 'node:http'
 import { release } from 'node:os'
 import { readSettings } from '../../agent/settings.ts'
@@ -12,7 +5,9 @@ import type { Status } from '../../agent/status/status.ts'
 import { table } from '../../agent/status/status.ts'
 import { version } from '../../agent/version.ts'
 import { errorMessage } from '../../text/error.ts'
+import type { ProblemCode } from '../../text/problem/index.ts'
 import type { Client } from '../client.ts'
+import { readCheckedStatus } from './agent-command.ts'
 import { checkConnectivity } from './doctor-stream.ts'
 
 const limits = {
@@ -26,47 +21,90 @@ const limits = {
 /** The result of one check. `--json` prints these fields. */
 export interface Finding {
   readonly what: string
-  readonly state: 'ok' | 'problem' | 'not tried'
+  readonly state: 'ok' | 'warning' | 'problem' | 'not tried'
   /** The observation, followed by a remedy if it is a problem. */
   readonly detail: string
+  /** The stable code, if the agent has reported the problem. */
+  readonly code?: ProblemCode
 }
 
 type CheckResult = Omit<Finding, 'what'>
 
-/** Runs all checks. Docker, the firewall and connectivity can only be checked on the agent's host (`isHere`). */
+/** The agent's problems that belong to a check. They replace the check, so that each cause is listed once. */
+const codesOf: Readonly<Record<string, RegExp>> = {
+  agent: /^(agent-starting|forwarding-stopped)$/,
+  docker: /^docker-(not-responding|sync-failed)$/,
+  firewall: /^(firewall|gateway-failed|forwarding-disabled)/,
+  store: /^(store|etcd|replica)-|-store$/,
+  tunnels: /^(tunnel-|underlay-|path-mtu-|host-unreachable)/,
+}
+
+/** Runs all checks. Docker and connectivity can only be checked on the agent's host (`isHere`). */
 export async function runChecks(
   client: Client,
   { isHere }: { readonly isHere: boolean },
 ): Promise<readonly Finding[]> {
   const findings: Finding[] = []
+  let status: Status | undefined
+  let unlisted: readonly Finding[] = []
   const check = async (what: string, find: () => Promise<CheckResult> | CheckResult) => {
+    const known = unlisted.filter(({ code = '' }) => codesOf[what]?.test(code))
+    unlisted = unlisted.filter((one) => !known.includes(one))
     try {
-      findings.push({ what, ...(await find()) })
+      const results = known.length > 0 ? known : [await find()]
+      findings.push(
+        ...results.map(({ state, detail, code }) => ({
+          what,
+          state,
+          detail,
+          ...(code && { code }),
+        })),
+      )
     } catch (error) {
       findings.push({ what, state: 'problem', detail: errorMessage(error) })
     }
   }
-  const readStatus = async () => (await client.call('GET', '/status')) as Status
+  let failure: unknown
+  try {
+    status = await readCheckedStatus(client)
+    unlisted = problemsOf(status)
+  } catch (error) {
+    failure = error
+  }
   const remote: CheckResult = { state: 'not tried', detail: "run this command on the agent's host" }
-  const noAgent: CheckResult = { state: 'not tried', detail: 'this check requires the agent' }
-  let status: Status | undefined
-  await check('agent', async () => {
-    status = await readStatus()
-    return checkAgent(status)
-  })
+  const withAgent = (find: (status: Status) => Promise<CheckResult> | CheckResult) => () =>
+    status?.ready === true
+      ? find(status)
+      : ({ state: 'not tried', detail: 'this check requires the agent' } as const)
+  await check('agent', () =>
+    status ? checkAgent(status) : { state: 'problem', detail: errorMessage(failure) },
+  )
   await check('kernel', () => checkKernel(status))
   await check('docker', () => (isHere ? checkDocker() : remote))
-  await check('firewall', () => (isHere ? checkFirewall(status) : remote))
-  await check('store', () => (status === undefined ? noAgent : checkStore(client)))
-  await check('tunnels', () => checkTunnels(status))
-  await check('stream', () => {
-    if (status === undefined) return noAgent
-    return isHere ? checkConnectivity(client) : remote
+  await check('firewall', withAgent(checkFirewall))
+  await check(
+    'store',
+    withAgent(() => checkStore(client)),
+  )
+  await check('tunnels', withAgent(checkTunnels))
+  const isStoreBroken = findings.some(({ what, state }) => what === 'store' && state === 'problem')
+  await check(
+    'stream',
+    withAgent(({ managedPlugin }) => {
+      if (managedPlugin === true)
+        return { state: 'not tried', detail: 'the managed plugin cannot attach test containers' }
+      if (isStoreBroken) return { state: 'not tried', detail: 'this check requires the store' }
+      return isHere ? checkConnectivity(client) : remote
+    }),
+  )
+  return [...findings, ...unlisted]
+}
+
+function problemsOf({ problems, problemDetails }: Status): readonly Finding[] {
+  return problems.map((detail, at) => {
+    const code = problemDetails?.[at]?.code
+    return { what: 'status', state: 'problem', detail, ...(code && { code }) }
   })
-  const reported = new Set(findings.map(({ detail }) => detail))
-  for (const problem of status?.problems ?? [])
-    if (!reported.has(problem)) findings.push({ what: 'status', state: 'problem', detail: problem })
-  return findings
 }
 
 /** Formats the results as a table with a summary line. */
@@ -99,9 +137,8 @@ function checkKernel(status: Status | undefined): CheckResult {
       state: 'problem',
       detail: `Linux ${kernel} is too old; upgrade to ${limits.kernel.join('.')} or later`,
     }
-  if (status === undefined) return { state: 'ok', detail: `Linux ${kernel}` }
-  const { kind, why } = status.datapath
-  if (kind === 'none') return { state: 'problem', detail: `no datapath is running: ${why}` }
+  if (status?.ready !== true) return { state: 'ok', detail: `Linux ${kernel}` }
+  const { kind } = status.datapath
   return { state: 'ok', detail: `Linux ${kernel}, datapath ${kind}` }
 }
 
@@ -117,6 +154,8 @@ async function checkDocker(): Promise<CheckResult> {
     info = await queryDocker(dockerSocket, '/info')
   } catch (error) {
     const code = error instanceof Error && 'code' in error ? error.code : undefined
+    if (code === 'EACCES')
+      return { state: 'not tried', detail: `this user may not open ${dockerSocket}` }
     if (code === 'ENOENT')
       return { state: 'not tried', detail: `the Docker socket ${dockerSocket} does not exist` }
     return {
@@ -124,6 +163,11 @@ async function checkDocker(): Promise<CheckResult> {
       detail: `Docker is not responding at ${dockerSocket}: ${errorMessage(error)}; check Docker's log`,
     }
   }
+  if (/^29\.0\.[012](?!\d)/.test(info.ServerVersion ?? ''))
+    return {
+      state: 'warning',
+      detail: `Docker ${info.ServerVersion} can crash when a MidoNet container exits; upgrade to 29.0.3 or later`,
+    }
   const name = pluginSocket
     .split('/')
     .at(-1)
@@ -151,23 +195,13 @@ function queryDocker(socketPath: string, path: string): Promise<DockerInfo> {
   })
 }
 
-/** Checks that the host forwards IPv4 and has the nftables rules for egress. */
-function checkFirewall(status: Status | undefined): CheckResult {
-  if (!status?.uplinks.length) return { state: 'not tried', detail: 'no network has an uplink yet' }
-  if (readFileSync('/proc/sys/net/ipv4/ip_forward', 'utf8').trim() !== '1')
-    return {
-      state: 'problem',
-      detail:
-        'IP forwarding is disabled; run sysctl -w net.ipv4.ip_forward=1 and find the program that disables it',
-    }
-  const { status: code, stderr } = spawnSync('nft', ['list', 'table', 'inet', 'midonet'], {
-    encoding: 'utf8',
-    env: { ...process.env, PATH: `${process.env.PATH}:/usr/sbin:/sbin` },
-  })
-  if (code === 0)
-    return { state: 'ok', detail: 'IP forwarding is enabled and the nftables table exists' }
-  const why = stderr?.trim() || 'cannot run nft; install nftables'
-  return { state: 'problem', detail: `cannot read the nftables table inet midonet: ${why}` }
+/** Reports on the agent's own check, which has just restored its rules and evaluated the other firewalls. */
+function checkFirewall({ uplinks }: Status): CheckResult {
+  if (uplinks.length === 0) return { state: 'not tried', detail: 'no network has an uplink yet' }
+  return {
+    state: 'ok',
+    detail: 'the rules are in place, and no other forward chain drops all traffic',
+  }
 }
 
 /** Measures the write latency of the store by creating and deleting an unused chain. */
@@ -182,15 +216,8 @@ async function checkStore(client: Client): Promise<CheckResult> {
   return { state: 'problem', detail: `a write takes ${tookMs} ms; ${advice}` }
 }
 
-function checkTunnels(status: Status | undefined): CheckResult {
-  const forwarder = status?.forwarding?.forwarder
-  const dead = forwarder?.tunnels.find(({ problem }) => problem !== undefined)
-  if (dead !== undefined)
-    return { state: 'problem', detail: `tunnel ${dead.interface}: ${dead.problem}` }
-  const paths = forwarder?.paths ?? []
-  const poor = paths.filter(({ isSilent, mtu }) => isSilent || mtu !== 0)
-  if (paths.length === 0) return { state: 'not tried', detail: 'there are no other hosts' }
-  // The agent's status has a separate problem for each affected host.
-  const detail = `${paths.length - poor.length} of ${paths.length} hosts receive full-size packets`
-  return { state: poor.length === 0 ? 'ok' : 'problem', detail }
+function checkTunnels({ forwarding }: Status): CheckResult {
+  const { length } = forwarding?.forwarder?.paths ?? []
+  if (length === 0) return { state: 'not tried', detail: 'there are no other hosts' }
+  return { state: 'ok', detail: `${length} of ${length} hosts receive full-size packets` }
 }

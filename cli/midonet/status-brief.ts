@@ -1,13 +1,13 @@
 /**
- * The default output of `midonet status`, sized for an 80x24 terminal: problems first, then the local
- * networks and containers. `--all` includes all hosts and truncates nothing. agent/status/status.ts formats
- * `--verbose`.
+ * The default output of `midonet status`: problems first, then the local networks and containers. On a terminal it
+ * is shortened to fit 80x24 characters. agent/status/status.ts formats `--verbose`.
  */
 import {
   duration,
   type EndpointStatus,
   formatFastPath,
   formatSessions,
+  formatVips,
   formatVteps,
   type NetworkStatus,
   networkRows,
@@ -16,10 +16,24 @@ import {
 } from '../../agent/status/status.ts'
 import { joinLines } from '../../text/escape.ts'
 
-const limits = { lines: 22, networks: 5, switches: 3, cell: 24, line: 80 } as const
+const limits = { lines: 22, networks: 5, switches: 3, vips: 3, cell: 24, line: 80 } as const
 
-/** Formats the status. `isAll` includes all hosts and disables truncation. */
-export function formatBrief(status: Status, isAll = false): string {
+/** The extent of the output. */
+export interface BriefOptions {
+  /** Includes the containers of all hosts. */
+  readonly isAll?: boolean
+  /** Shortens long lists and names to fit one screen. */
+  readonly isShort?: boolean
+}
+
+/** Formats the status. */
+export function formatBrief(
+  status: Status,
+  { isAll = false, isShort = false }: BriefOptions = {},
+): string {
+  const cut = (text: string, most: number = limits.cell) => (isShort ? truncate(text, most) : text)
+  const cutLines = (lines: readonly string[], most: number, what: string) =>
+    isShort ? shorten(lines, most, what) : lines
   const { host, datapath, store, repairs, problems } = status
   const endpoints = status.endpoints.filter((one) => isAll || one.host === host.name)
   const networks = isAll ? status.networks : networksHere(status, endpoints)
@@ -33,7 +47,7 @@ export function formatBrief(status: Status, isAll = false): string {
   const networkTable = table(
     ['NETWORK', 'SUBNET', 'EGRESS', 'CONTAINERS'],
     networkRows(networks).map(([name = '', subnets = '', , , egress = '', count = '']) => [
-      truncate(name),
+      cut(name),
       subnets,
       egress,
       count,
@@ -46,23 +60,23 @@ export function formatBrief(status: Status, isAll = false): string {
       : [
           '',
           `Repairs: ${repairs.length}. The latest was at ${last.time.slice(11, 19)} UTC:`,
-          `  ${isAll ? last.what : truncate(last.what, limits.line - 2)}`,
+          `  ${cut(last.what, limits.line - 2)}`,
         ]
-  const shown = isAll ? networkTable : shorten(networkTable, limits.networks + 1, 'networks')
-  const switches = formatVteps(status.vteps)
+  const shown = cutLines(networkTable, limits.networks + 1, 'networks')
   const gateways = [
+    ...cutLines(formatVips(status.vips), limits.vips + 2, 'VIPs'),
     ...formatSessions(status.sessions),
-    ...(isAll ? switches : shorten(switches, limits.switches + 2, 'switches')),
+    ...cutLines(formatVteps(status.vteps), limits.switches + 2, 'switches'),
   ]
   const others = shown.length + foot.length + gateways.length
   const left = limits.lines - head.length - others - 2
-  const endpointTable = tableOf(endpoints, isAll)
+  const endpointTable = tableOf(endpoints, isAll, cut)
   return joinLines([
     ...head,
     ...(networks.length === 0 ? [] : ['', ...shown]),
     ...(endpoints.length === 0
       ? []
-      : ['', ...(isAll ? endpointTable : shorten(endpointTable, Math.max(left, 4), 'containers'))]),
+      : ['', ...cutLines(endpointTable, Math.max(left, 4), 'containers')]),
     ...gateways,
     ...foot,
   ])
@@ -87,12 +101,16 @@ function summaryOf(isReady: boolean, problems: number): string {
 }
 
 /** Formats the containers as a table without empty columns. */
-function tableOf(endpoints: readonly EndpointStatus[], isAll: boolean): readonly string[] {
+function tableOf(
+  endpoints: readonly EndpointStatus[],
+  isAll: boolean,
+  cut: (text: string) => string,
+): readonly string[] {
   const columns: readonly (readonly [string, (endpoint: EndpointStatus) => string])[] = [
-    ['CONTAINER', ({ container, id }) => truncate(container ?? id.slice(0, 12))],
-    ['HOST', ({ host }) => (isAll ? truncate(host) : '')],
-    ['NETWORK', ({ network }) => truncate(network)],
-    ['ADDRESS', ({ address, mac }) => address?.split('/')[0] ?? mac],
+    ['CONTAINER', ({ container, id }) => cut(container ?? id.slice(0, 12))],
+    ['HOST', ({ host }) => (isAll ? cut(host) : '')],
+    ['NETWORK', ({ network }) => cut(network)],
+    ['ADDRESS', ({ address, address6, mac }) => (address ?? address6)?.split('/')[0] ?? mac],
     ['PUBLISHED', ({ published }) => published.map(shortPort).join(' ')],
     ['GROUPS', ({ groups }) => groups.join(',')],
   ]
@@ -108,7 +126,7 @@ function shortPort(published: string): string {
   return published.replace(/^(0\.0\.0\.0|\[?::\]?):/, '')
 }
 
-function truncate(text: string, most: number = limits.cell): string {
+function truncate(text: string, most: number): string {
   return text.length > most ? `${text.slice(0, most - 1)}…` : text
 }
 

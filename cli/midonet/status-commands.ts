@@ -5,6 +5,7 @@ import {
   type AgentOptions,
   agentCommand,
   printJson,
+  readCheckedStatus,
   readStatus,
   type TextResponse,
   withAgent,
@@ -22,12 +23,20 @@ interface StatusOptions extends AgentOptions {
 /** Adds the commands to `program`. */
 export function addStatusCommands(program: Command): void {
   agentCommand('status', program)
-    .description('Show problems, networks and containers')
-    .option('--all', 'Show the containers of all hosts, and do not truncate lists')
+    .description('Show problems, networks, containers and load balancers')
+    .option('--all', 'Show the containers of all hosts, and do not shorten lists on a terminal')
     .option('--verbose', 'Also show ids, interfaces, uplinks, versions and counters')
     .option('--ready', 'Print nothing, and exit with status 0 if the agent is ready for Docker')
-    .action(async (options: StatusOptions) => {
-      const status = await withAgent(options, readStatus)
+    .allowExcessArguments()
+    .action(async (options: StatusOptions, { args: [name] }: Command) => {
+      if (name !== undefined)
+        throw new CommandError(
+          `status takes no name; to see one container or network, run: midonet inspect ${name}`,
+        )
+      const status = await withAgent(
+        options,
+        options.ready === true ? readStatus : readCheckedStatus,
+      )
       if (options.ready === true) {
         if (!status.ready)
           throw new CommandError(`the agent is not ready: ${status.problems.join('; ')}`)
@@ -35,7 +44,10 @@ export function addStatusCommands(program: Command): void {
       }
       if (options.json === true) printJson(status)
       else if (options.verbose === true) console.log(formatStatus(status))
-      else console.log(formatBrief(status, options.all))
+      else {
+        const isAll = options.all === true
+        console.log(formatBrief(status, { isAll, isShort: !isAll && process.stdout.isTTY }))
+      }
     })
 
   agentCommand('doctor', program)

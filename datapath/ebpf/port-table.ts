@@ -29,6 +29,9 @@ const promotePauseMs = 1_000
 const requeryMs = 100
 /** Keeps a port with constantly changing source addresses from occupying the agent. */
 const learnAgainMs = 10_000
+/** The interval and the size of a check for programs that other software has detached. */
+const verifyMs = 5_000
+const portsPerVerify = 256
 /** The rtnetlink kinds of interfaces whose packets carry tunnel metadata. */
 const tunnelKinds: ReadonlySet<string> = new Set(['vxlan', 'geneve', 'gretap'])
 
@@ -45,6 +48,9 @@ export class PortTable {
   readonly #unpromoted = new Map<number, number>()
   readonly #promoteAfterMs: number
   #nextPromotionMs = 0
+  #nextVerifyMs = 0
+  /** The ports that the current round of checks has not reached yet. */
+  #unverified: number[] = []
 
   constructor(parts: {
     readonly links: NetlinkSocket
@@ -101,8 +107,9 @@ export class PortTable {
     this.#limits.remove()
   }
 
-  /** Returns the ports that still exist. The kernel removes a program together with its interface. */
+  /** Returns the ports that still work. The kernel removes a program together with its interface. */
   list(): readonly Vport[] {
+    this.#forgetDetached()
     for (const number of this.#ports.keys())
       if (interfaceName(number) === undefined) this.remove(number)
     return [...this.#ports.values()].map(({ vport }) => vport)
@@ -167,6 +174,25 @@ export class PortTable {
     const moved = this.#moved
     if (moved.size > 0) this.#moved = new Set()
     return moved
+  }
+
+  /** Forgets ports without a program, and tunnels that are down, so that their owner adds them again. */
+  #forgetDetached(): void {
+    const now = performance.now()
+    if (now < this.#nextVerifyMs) return
+    this.#nextVerifyMs = now + verifyMs
+    if (this.#unverified.length === 0) this.#unverified = [...this.#ports.keys()]
+    for (const index of this.#unverified.splice(0, portsPerVerify))
+      try {
+        const link = this.#ports.has(index) ? readLink(this.#links, index) : undefined
+        if (link === undefined) continue
+        if (this.#isAttached(index) && (link.up || !tunnelKinds.has(link.kind ?? ''))) continue
+        this.#ports.delete(index)
+        this.#unpromoted.delete(index)
+      } catch (error) {
+        // The interface is gone, which `list` detects.
+        if (!(error instanceof NetlinkError)) throw error
+      }
   }
 
   #take(index: number, interfaceName: string): Vport {

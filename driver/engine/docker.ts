@@ -47,6 +47,8 @@ export interface DockerNetwork {
   /** Whether the network has Swarm scope. Only managers and hosts with tasks on the network list it. */
   readonly swarm?: boolean
   readonly subnets: readonly string[]
+  /** The IPv4 ranges from which containers get their addresses. */
+  readonly ranges?: readonly string[]
   /** Gateways and auxiliary addresses, without prefix lengths. */
   readonly reserved: readonly string[]
   readonly endpoints: readonly DockerEndpoint[]
@@ -61,6 +63,8 @@ export interface DockerContainer {
   readonly labels: Readonly<Record<string, string>>
   /** The image's labels, which Docker merges into `labels`. Read only if the container has a MidoNet label. */
   readonly imageLabels?: Readonly<Record<string, string>> | undefined
+  /** The container ports that Docker's built-in drivers publish, such as `80/tcp`. */
+  readonly published?: readonly string[]
   readonly endpoints: readonly {
     readonly id: string
     readonly network: string
@@ -204,11 +208,14 @@ function describeContainers(
   list: readonly Dockerode.ContainerInfo[],
   images: ReadonlyMap<string, Labels>,
 ): DockerContainer[] {
-  return list.map(({ Id, ImageID, Names, Labels, NetworkSettings }) => ({
+  return list.map(({ Id, ImageID, Names, Labels, Ports, NetworkSettings }) => ({
     id: Id,
     name: nameOf(Names ?? []) ?? Id.slice(0, 12),
     labels: Labels ?? {},
     ...(images.has(ImageID) && { imageLabels: images.get(ImageID) }),
+    published: (Ports ?? []).flatMap((one) =>
+      one.PublicPort ? `${one.PrivatePort}/${one.Type}` : [],
+    ),
     endpoints: Object.entries(NetworkSettings?.Networks ?? {}).flatMap(([networkName, one]) => {
       const { EndpointID: id, NetworkID: network } = one
       const addresses = [one.IPAddress, one.GlobalIPv6Address].filter(Boolean).map(canonicalAddress)
@@ -260,6 +267,9 @@ function describe(network: Dockerode.NetworkInspectInfo): DockerNetwork {
     ...(network.Scope === 'swarm' && { swarm: true }),
     ...(labels.length > 0 && { labels }),
     subnets: config.flatMap(({ Subnet }) => (Subnet ? canonicalSubnet(Subnet) : [])),
+    ranges: config
+      .map(({ Subnet = '', IPRange }) => IPRange || Subnet)
+      .filter((range) => range.includes('.')),
     reserved: config
       .flatMap(({ Gateway, AuxiliaryAddresses }) => [
         Gateway ?? '',

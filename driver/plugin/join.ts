@@ -119,7 +119,7 @@ export function leaveCall(context: DriverContext, body: unknown): object {
   const leaving = context.locks.take(EndpointID, () => unbind(context, EndpointID))
   leaving.catch((error) => {
     const reason = errorMessage(error)
-    context.report(
+    context.warn(
       `endpoint ${EndpointID.slice(0, 12)} stays bound after Leave until Docker deletes it: ${reason}`,
     )
   })
@@ -144,13 +144,13 @@ export async function removeLinksLater(
   })
 }
 
-/** Deletes links and reports failures. The reconciler deletes the remaining links later. */
-export function removeLinks({ links, report }: DriverContext, names: readonly string[]): void {
+/** Deletes links and logs failures. The reconciler deletes the remaining links later. */
+export function removeLinks({ links, warn }: DriverContext, names: readonly string[]): void {
   for (const name of names) {
     try {
       links.remove(name)
     } catch (error) {
-      report(`link ${name} could not be removed: ${errorMessage(error)}`)
+      warn(`link ${name} could not be removed: ${errorMessage(error)}`)
     }
   }
 }

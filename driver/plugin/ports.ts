@@ -77,7 +77,7 @@ export async function publishPorts(
  * Handles a mapping that the endpoint cannot serve. An IPv6 address is an error. An IPv4 address may be
  * served by a network of another driver, so the container starts and the status reports the mapping.
  */
-function handleUnserved({ report }: DriverContext, endpoint: Endpoint, request: PortRequest): void {
+function handleUnserved({ warn }: DriverContext, endpoint: Endpoint, request: PortRequest): void {
   const { hostAddress, hostPort, protocol } = request
   if (hostAddress.includes(':'))
     throw new DriverError(
@@ -86,7 +86,7 @@ function handleUnserved({ report }: DriverContext, endpoint: Endpoint, request: 
         'to forward it to; use an IPv4 address',
     )
   const port = `${hostAddress}:${hostPort}/${protocol} of endpoint ${endpoint.id.slice(0, 12)}`
-  report(`port ${port} is not forwarded: the container has no IPv4 address on its network`)
+  warn(`port ${port} is not forwarded: the container has no IPv4 address on its network`)
 }
 
 /**
@@ -96,13 +96,12 @@ function handleUnserved({ report }: DriverContext, endpoint: Endpoint, request: 
 export async function revokeCall(context: DriverContext, body: unknown): Promise<object> {
   const call = 'RevokeExternalConnectivity'
   const { EndpointID } = readRequest(call, requests.endpointRef, body)
+  context.recent.touch(EndpointID)
   const revision = await context.locks.take(EndpointID, () => withdraw(context, EndpointID, []))
   if (revision !== undefined)
     await settle(context, revision, revokeMs).catch((error) => {
       const reason = errorMessage(error)
-      context.report(
-        `ports may still be forwarded to endpoint ${EndpointID.slice(0, 12)}: ${reason}`,
-      )
+      context.warn(`ports may still be forwarded to endpoint ${EndpointID.slice(0, 12)}: ${reason}`)
     })
   return {}
 }
@@ -147,7 +146,7 @@ function publishedHere({ store, host }: DriverContext): readonly PortMapping[] {
  * Returns a function that stops watching and releases all ports.
  */
 export function followPorts(context: DriverContext): () => void {
-  const { store, host, ports, locks, report } = context
+  const { store, host, ports, locks, warn } = context
   const has = (endpoint: Endpoint | undefined) =>
     endpoint?.host === host && endpoint.publications.length > 0
   const stop = store.watch(({ changes }) => {
@@ -160,7 +159,7 @@ export function followPorts(context: DriverContext): () => void {
     for (const one of publishedHere(context)) {
       const reason = await ports.reserve(one)
       if (reason !== undefined)
-        report(
+        warn(
           `${reason}; a container publishes this port, so that process receives no traffic on it`,
         )
     }

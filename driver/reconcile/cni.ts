@@ -4,24 +4,18 @@
  * namespace still has its container end and may come back.
  */
 import { LinkError, type OpenContainer } from '../../datapath/link.ts'
-import type { Finding, HasEnd, Snapshot } from './finding.ts'
+import type { Endpoint } from '../../topology/model.ts'
+import type { Finding, HasEnd, Snapshot, Symptom } from './finding.ts'
 
 /** Returns the findings for CNI attachments and networks. They do not depend on Docker. */
 export function findAttachments(snapshot: Snapshot): readonly Finding[] {
-  const links = new Set(snapshot.links.map((link) => link.name))
   const own = snapshot.store.list('endpoint').filter(({ host }) => host === snapshot.host)
-  const lost = own.flatMap((endpoint): Finding[] => {
-    const { id, cni, interface: link, address, address6, mac } = endpoint
-    if (cni === undefined || (link !== undefined && links.has(link))) return []
-    const name = `${cni.container.slice(0, 12)}/${cni.interface}`
-    const attachment = `attachment ${name} (${address ?? address6 ?? mac})`
-    if (link === undefined || snapshot.hasEnd?.(endpoint) !== true)
-      return [
-        { kind: 'endpoint', id, what: `${attachment}: its network namespace no longer exists` },
-      ]
-    const what = `${attachment}: link ${link} was moved out of the host's network namespace`
-    return [{ kind: 'report', id, what: `${what}; move it back, or restart the container` }]
-  })
+  const lost = withoutLink(snapshot)
+    .filter((endpoint) => !isMoved(snapshot, endpoint))
+    .map((endpoint): Finding => {
+      const what = `${describe(endpoint)}: its network namespace no longer exists`
+      return { kind: 'endpoint', id: endpoint.id, what }
+    })
   const used = new Set(own.map(({ network }) => network))
   const unused = snapshot.store
     .list('network')
@@ -30,6 +24,44 @@ export function findAttachments(snapshot: Snapshot): readonly Finding[] {
       return { kind: 'network', id, what: `CNI network ${cni?.name}: nothing is attached to it` }
     })
   return [...lost, ...unused]
+}
+
+/** Returns a problem for each attachment whose container is still there, but whose link is moved or down. */
+export function findAttachmentProblems(snapshot: Snapshot): readonly Symptom[] {
+  const down = new Set(snapshot.links.flatMap(({ name, up }) => (up ? [] : name)))
+  const moved = withoutLink(snapshot)
+    .filter((endpoint) => isMoved(snapshot, endpoint))
+    .map((endpoint): Symptom => {
+      const { id, interface: link = '' } = endpoint
+      return {
+        id,
+        problem: { code: 'attachment-link-moved', attachment: describe(endpoint), link },
+      }
+    })
+  const disabled = snapshot.store.list('endpoint').flatMap((endpoint): Symptom[] => {
+    const { id, cni, host, interface: link = '' } = endpoint
+    if (cni === undefined || host !== snapshot.host || !down.has(link)) return []
+    const network = snapshot.store.get('network', endpoint.network)?.cni?.name ?? endpoint.network
+    return [
+      { id, problem: { code: 'container-link-down', container: cni.container, network, link } },
+    ]
+  })
+  return [...moved, ...disabled]
+}
+
+function withoutLink({ store, host, links }: Snapshot): readonly Endpoint[] {
+  const names = new Set(links.map((link) => link.name))
+  return store
+    .list('endpoint')
+    .filter((one) => one.host === host && one.cni !== undefined && !names.has(one.interface ?? ''))
+}
+
+function isMoved({ hasEnd }: Snapshot, endpoint: Endpoint): boolean {
+  return endpoint.interface !== undefined && hasEnd?.(endpoint) === true
+}
+
+function describe({ cni, address, address6, mac }: Endpoint): string {
+  return `attachment ${cni?.container.slice(0, 12)}/${cni?.interface} (${address ?? address6 ?? mac})`
 }
 
 /** Returns a function that checks for the container's end of a veth pair in its namespace. */

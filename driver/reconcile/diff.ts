@@ -24,7 +24,7 @@ function findEndpoints(snapshot: Snapshot, docker: readonly DockerNetwork[]): Fi
   const managed = docker.filter((network) => isDriver(network.driver, snapshot.driver))
   const links = new Map(snapshot.links.map((link) => [link.name, link]))
   const known = new Set(managed.flatMap((network) => network.endpoints.map(({ id }) => id)))
-  const gone = endpointsHere(snapshot)
+  return endpointsHere(snapshot)
     .filter(({ id, cni }) => cni === undefined && !known.has(id))
     .map(
       (endpoint): Finding => ({
@@ -34,23 +34,6 @@ function findEndpoints(snapshot: Snapshot, docker: readonly DockerNetwork[]): Fi
         ...(isAttached(links.get(endpoint.interface ?? '')) && { inUse: true }),
       }),
     )
-  const broken = managed.flatMap((network) =>
-    network.endpoints.flatMap(({ id, container }): Finding[] => {
-      const where = `container ${container} on network ${network.name}`
-      const endpoint = snapshot.store.get('endpoint', id)
-      if (endpoint === undefined)
-        return [
-          report(
-            id,
-            `${where} has an endpoint that is missing from the store; restart the container`,
-          ),
-        ]
-      const link = endpoint.interface
-      if (link === undefined || links.has(link)) return []
-      return [report(id, `${where} has lost its link ${link}; restart the container`)]
-    }),
-  )
-  return [...gone, ...broken]
 }
 
 /** Returns whether a link's peer is in a container. Deleting the container's namespace would delete both ends. */
@@ -76,22 +59,7 @@ function findNetworks(snapshot: Snapshot, docker: readonly DockerNetwork[]): Fin
       const inUse = network.swarm !== true && used.has(network.id)
       return { kind: 'network', id: network.id, what, ...(inUse && { inUse }) }
     })
-  const unknown = managed
-    .filter(({ id, swarm, endpoints }) => {
-      // A Swarm network is stored only when its first task starts.
-      if (swarm === true && endpoints.length === 0) return false
-      return snapshot.store.get('network', id) === undefined
-    })
-    .map(({ id, name }) =>
-      report(id, `network ${name} is missing from the store; remove it and create it again`),
-    )
-  const labelled = managed.flatMap(({ id, name, labels = [] }) =>
-    labels.map((label) => {
-      const what = `network ${name}: label ${label} has no effect; create the network again and set it with -o`
-      return report(`${id} ${label}`, `${what} or driver_opts`)
-    }),
-  )
-  return [...gone, ...unknown, ...labelled, ...findRestored(snapshot, managed)]
+  return [...gone, ...findRestored(snapshot, managed)]
 }
 
 /**
@@ -246,10 +214,6 @@ function endpointsHere({ store, host }: Snapshot): readonly Endpoint[] {
 
 function addressOf({ address, address6, mac }: Endpoint): string {
   return address ?? address6 ?? mac
-}
-
-function report(id: string, what: string): Finding {
-  return { kind: 'report', id, what }
 }
 
 function short(id: string): string {

@@ -1,10 +1,12 @@
 /** The input of a reconciliation pass, and the differences that it finds. */
 
 import type { Link } from '../../datapath/link.ts'
+import type { Problem } from '../../text/problem/index.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { DockerNetwork } from '../engine/docker.ts'
 import type { DockerEngine } from '../engine/docker-swarm.ts'
+import type { RunningContainer } from './inventory.ts'
 
 /** The state that a pass compares. */
 export interface Snapshot {
@@ -12,6 +14,9 @@ export interface Snapshot {
   readonly links: readonly Link[]
   /** Docker's networks, or undefined if Docker is not part of the comparison. */
   readonly docker: readonly DockerNetwork[] | undefined
+  readonly containers?: readonly RunningContainer[] | undefined
+  /** The endpoints that Docker lists although their container is stopped or deleted. */
+  readonly stale?: ReadonlySet<string> | undefined
   readonly host: string
   /** The engine's view of the Swarm. An engine with a partial view cannot prove that a Swarm network is gone. */
   readonly swarm?: DockerEngine['swarm'] | undefined
@@ -22,13 +27,12 @@ export interface Snapshot {
 }
 
 /**
- * A difference. Most kinds are repaired by deleting `id`. `report` is only reported, and `freed` is a network
- * that is marked as freed but still exists in the Swarm.
+ * A difference that the agent can repair, usually by deleting `id`. `freed` is a network that is marked as freed
+ * but still exists in the Swarm.
  */
 export interface Finding {
-  readonly kind: 'endpoint' | 'network' | 'address' | 'pool' | 'link' | 'freed' | 'report'
+  readonly kind: 'endpoint' | 'network' | 'address' | 'pool' | 'link' | 'freed'
   readonly id: string
-  /** The description. For `report`, it includes a remedy. */
   readonly what: string
   /** The source that lacks the object, or undefined if the kernel proves that the object is gone. */
   readonly lackedBy?: 'docker' | 'store'
@@ -38,3 +42,26 @@ export interface Finding {
 
 /** Returns whether a container still has its end of the veth pair. */
 export type HasEnd = (endpoint: Endpoint) => boolean
+
+/** A difference that only an operator can correct. */
+export interface Symptom {
+  /** The affected object. The symptom is ignored for a while after a driver call for it, or for one of `others`. */
+  readonly id: string
+  readonly others?: readonly string[]
+  readonly problem: Problem
+}
+
+/** The network configuration inside a container. */
+export interface SandboxState {
+  readonly interfaces: readonly {
+    readonly mac: string
+    readonly isUp: boolean
+    /** The addresses, without prefix lengths. */
+    readonly addresses: readonly string[]
+  }[]
+  /** The destinations of the default routes, and of all other routes through a gateway. */
+  readonly gatewayRoutes: readonly string[]
+}
+
+/** Reads a container's network namespace. Returns undefined if it cannot be read. */
+export type ReadSandbox = (path: string) => SandboxState | undefined

@@ -1,9 +1,11 @@
 /**
  * The reconciler, which compares Docker, the store and the kernel's links at startup, after Docker events,
  * and every 30 seconds. It repairs a difference that two passes some seconds apart have found, unless a
- * driver call has just touched the object. Docker's objects are not checked while Docker is unreachable.
+ * driver call has just touched the object. A difference that it cannot repair becomes a problem under the same
+ * conditions. Docker's objects are not checked while Docker is unreachable.
  */
 
+import { setTimeout as sleep } from 'node:timers/promises'
 import createDebug from 'debug'
 import { errorMessage } from '../../text/error.ts'
 import type { Problem } from '../../text/problem/index.ts'
@@ -18,17 +20,23 @@ import { isRecognized, KnownEngine, localObjects } from '../engine/known-engine.
 import { freeNetwork, restoreNetwork } from '../model/network.ts'
 import type { PendingDeletions } from '../pending-deletion.ts'
 import { Poller } from '../poller.ts'
-import { findAttachments } from './cni.ts'
+import { findAttachmentProblems, findAttachments } from './cni.ts'
+import { findContainerProblems } from './container-problems.ts'
 import { shareOfDocker, shareOfLinks } from './deletion-ratio.ts'
 import { findDifferences } from './diff.ts'
-import type { Finding, HasEnd, Snapshot } from './finding.ts'
-import { withContainers } from './inventory.ts'
+import type { Finding, HasEnd, ReadSandbox, Snapshot } from './finding.ts'
+import { findFullNetworks } from './full-networks.ts'
+import { Inventory } from './inventory.ts'
+import { findSandboxProblems } from './sandbox-problems.ts'
+import { Symptoms } from './symptoms.ts'
 
 const log = createDebug('midonet:driver')
 
 /** Intervals and size limits of reconciliation. */
 export const limits = {
   passMs: 30_000,
+  /** The interval while there is a problem, so that its end is noticed soon. */
+  problemMs: 10_000,
   /** The delay between an event and the next pass. Events arrive in bursts. */
   eventMs: 2_000,
   /** The minimum time between two observations of a difference before it is repaired. */
@@ -42,15 +50,15 @@ export const limits = {
 } as const
 
 /** Docker's part of a snapshot. It is empty if the agent runs without Docker. */
-type DockerState = { -readonly [K in 'docker' | 'swarm']?: Snapshot[K] }
+type DockerState = Partial<Pick<Snapshot, 'docker' | 'containers' | 'stale' | 'swarm'>>
 
 /** The state of a finding across passes. */
 interface Seen {
   readonly since: number
-  /** The finding has been reported. */
-  isReported: boolean
   /** The finding has persisted, and awaits only the end of its grace period or a confirmation. */
   isWaiting: boolean
+  /** The failure of the last attempt to repair the finding. */
+  failure?: Problem
 }
 
 /** The source names that `midonet repair --confirm` accepts. */
@@ -71,6 +79,7 @@ export interface ReconcilerSettings {
   readonly driver: string
   /** Checks whether the container of a CNI attachment still has its end of the veth pair. */
   readonly hasEnd?: HasEnd | undefined
+  readonly readSandbox?: ReadSandbox | undefined
   /** The agent's guard against mass deletion. Tests may omit it. */
   readonly held?: DeletionGuard | undefined
   /** The engine that created this host's networks. */
@@ -96,6 +105,10 @@ export class Reconciler {
   #stopWatch: (() => void) | undefined
   readonly #poller: Poller
   readonly #timers: Required<ReconcilerTimers>
+  readonly #inventory: Inventory | undefined
+  readonly #symptoms: Symptoms
+  /** The time from which the next pass reads the namespaces of all containers. */
+  #sandboxesDueMs = 0
   #completed = 0
 
   constructor(settings: ReconcilerSettings) {
@@ -109,11 +122,15 @@ export class Reconciler {
       pendingDeletion: limits.gracePeriodMs,
       ...settings.timers,
     }
+    this.#inventory = settings.docker && new Inventory(settings.docker)
+    this.#symptoms = new Symptoms(this.#timers.confirm)
     this.#poller = new Poller(async () => {
       await this.#pass()
       this.#completed++
       const isNew = [...this.#seen.values()].some(({ isWaiting }) => !isWaiting)
-      return isNew ? this.#timers.confirm : this.#timers.reconcile
+      const { confirm, reconcile } = this.#timers
+      if (isNew || this.#symptoms.hasUnconfirmed) return confirm
+      return this.problems.length > 0 ? Math.min(reconcile, limits.problemMs) : reconcile
     }, this.#now)
   }
 
@@ -132,9 +149,10 @@ export class Reconciler {
     return this.#problem
   }
 
-  /** The problems that describe objects pending deletion. */
-  get pendingProblems(): readonly Problem[] {
-    return this.#pending?.problems ?? []
+  /** The differences that the agent cannot repair, or has not repaired yet. */
+  get problems(): readonly Problem[] {
+    const failures = [...this.#seen.values()].flatMap(({ failure }) => failure ?? [])
+    return [...this.#symptoms.problems, ...failures, ...(this.#pending?.problems ?? [])]
   }
 
   /** The networks from Docker's last listing, or undefined before the first listing. */
@@ -169,6 +187,16 @@ export class Reconciler {
     return this.#poller.run()
   }
 
+  /** Brings `problems` up to date. This takes the confirmation time if there is a new symptom. Never rejects. */
+  async refresh(): Promise<void> {
+    this.#sandboxesDueMs = 0
+    await this.pass()
+    if (!this.#symptoms.hasUnconfirmed) return
+    // A timer may fire slightly early.
+    await sleep(this.#timers.confirm + 10, undefined, { ref: false })
+    await this.pass()
+  }
+
   async #pass(): Promise<void> {
     try {
       const context = await this.#settings.ready
@@ -177,8 +205,8 @@ export class Reconciler {
       const snapshot: Snapshot = {
         store: context.store,
         links: context.links.list(),
-        docker: state?.docker,
-        swarm: state?.swarm,
+        docker: undefined,
+        ...state,
         host: context.host,
         driver: this.#settings.driver,
         hasEnd: this.#settings.hasEnd,
@@ -191,12 +219,35 @@ export class Reconciler {
       const due = this.#due(context, allowed)
       for (const finding of due.slice(0, limits.repairsPerPass))
         await this.#repair(context, finding)
+      await this.#findSymptoms(context, snapshot)
     } catch (error) {
       this.#problem = { code: 'docker-sync-failed', reason: errorMessage(error) }
       log('reconciliation failed: %s', errorMessage(error))
       // Findings from before the failure must be observed twice again.
       this.#seen.clear()
     }
+  }
+
+  async #findSymptoms({ recent }: DriverContext, snapshot: Snapshot): Promise<void> {
+    const found = [
+      ...findContainerProblems(snapshot),
+      ...findAttachmentProblems(snapshot),
+      ...findFullNetworks(snapshot),
+    ]
+    const { readSandbox } = this.#settings
+    if (readSandbox !== undefined) {
+      // Events cause many passes, and most of them read only the namespaces that already have a symptom.
+      const isDue = this.#now() >= this.#sandboxesDueMs
+      if (isDue) this.#sandboxesDueMs = this.#now() + this.#timers.reconcile / 2
+      const { ids } = this.#symptoms
+      found.push(
+        ...(await findSandboxProblems(snapshot, readSandbox, (id) => isDue || ids.has(id))),
+      )
+    }
+    const settled = found.filter(
+      ({ id, others = [] }) => ![id, ...others].some((one) => recent.has(one)),
+    )
+    this.#symptoms.update(settled, this.#now())
   }
 
   /** Returns Docker's state, or undefined if Docker does not respond or is a different engine. */
@@ -210,13 +261,15 @@ export class Reconciler {
       const all = [...made.local, ...ofSwarm, ...(this.#known ?? [])]
       const expected = [...new Set(all.map(({ id }) => id))]
       const listed = await view?.networks(driver, expected)
-      const docker = view && listed && (await withContainers(view, listed, context))
+      const inventory = listed && (await this.#inventory?.read(listed, context))
+      const docker = inventory?.networks
       const engine = await view?.engine?.()
       this.#problem = undefined
       if (engine !== undefined && !this.#isKnownEngine(made, engine, docker ?? [])) return undefined
       this.#managesSwarm = engine === undefined || engine.swarm === 'all'
       this.#known = docker ?? this.#known
-      return { docker, swarm: engine?.swarm }
+      const { containers, stale } = inventory ?? {}
+      return { docker, containers, stale, swarm: engine?.swarm }
     } catch (error) {
       this.#problem = { code: 'docker-sync-failed', reason: errorMessage(error) }
       log('cannot reconcile with Docker: %s', errorMessage(error))
@@ -254,12 +307,10 @@ export class Reconciler {
     for (const finding of findings) {
       if (context.recent.has(finding.id)) continue
       const key = keyOf(finding)
-      const entry = this.#seen.get(key) ?? { since: now, isReported: false, isWaiting: false }
+      const entry = this.#seen.get(key) ?? { since: now, isWaiting: false }
       seen.set(key, entry)
-      entry.isWaiting = entry.isReported || now - entry.since >= this.#timers.confirm
-      if (entry.isReported || !entry.isWaiting) continue
-      entry.isReported = finding.kind === 'report'
-      persistent.push(finding)
+      entry.isWaiting = now - entry.since >= this.#timers.confirm
+      if (entry.isWaiting) persistent.push(finding)
     }
     this.#seen = seen
     return persistent
@@ -274,9 +325,7 @@ export class Reconciler {
       return !this.#held.allows(sources[by], shares[by](snapshot, lacked))
     }
     const held = { docker: isHeld('docker'), store: isHeld('store') }
-    return findings.filter(
-      ({ kind, lackedBy }) => kind === 'report' || lackedBy === undefined || !held[lackedBy],
-    )
+    return findings.filter(({ lackedBy }) => lackedBy === undefined || !held[lackedBy])
   }
 
   /** Returns the findings that are due for repair. Objects that may carry traffic get a grace period first. */
@@ -289,7 +338,7 @@ export class Reconciler {
     const waiting = findings.flatMap((finding) => {
       const { kind, id, what } = finding
       const left = leftMs(finding)
-      if (left <= 0 || kind === 'report' || kind === 'freed') return []
+      if (left <= 0 || kind === 'freed') return []
       return [{ kind, id, what, leftMs: left }]
     })
     context.pending.replace(waiting)
@@ -298,7 +347,7 @@ export class Reconciler {
     for (const finding of due) {
       const seen = this.#seen.get(keyOf(finding))
       // If this pass does not repair the finding, the next pass must follow soon.
-      if (seen?.isReported === false) seen.isWaiting = false
+      if (seen !== undefined) seen.isWaiting = false
     }
     return due
   }
@@ -306,19 +355,19 @@ export class Reconciler {
   async #repair(context: DriverContext, finding: Finding): Promise<void> {
     try {
       await context.locks.take(finding.id, () => remove(context, finding))
-      // A finding is reported once for as long as it lasts.
-      if (finding.kind !== 'report') this.#seen.delete(keyOf(finding))
-      this.report(`${finding.what}${outcomes[finding.kind] ?? '; removed'}`)
+      this.#seen.delete(keyOf(finding))
+      const outcome = finding.kind === 'freed' ? 'no longer marked as freed' : 'removed'
+      this.report(`${finding.what}; ${outcome}`)
     } catch (error) {
-      log('%s: %s', finding.what, error)
+      const seen = this.#seen.get(keyOf(finding))
+      const failure = {
+        code: 'cleanup-failed',
+        object: finding.what,
+        reason: errorMessage(error),
+      } as const
+      if (seen !== undefined) seen.failure = failure
     }
   }
-}
-
-/** The message suffixes for findings that are not repaired by deletion. */
-const outcomes: Partial<Record<Finding['kind'], string>> = {
-  report: '',
-  freed: '; no longer marked as freed',
 }
 
 function keyOf({ kind, id }: Pick<Finding, 'kind' | 'id'>): string {
@@ -327,8 +376,6 @@ function keyOf({ kind, id }: Pick<Finding, 'kind' | 'id'>): string {
 
 async function remove({ store, links }: DriverContext, { kind, id }: Finding): Promise<void> {
   switch (kind) {
-    case 'report':
-      return
     case 'link':
       links.remove(id)
       return

@@ -10,7 +10,7 @@ import { subnetOf } from '../../topology/cidr.ts'
 import type { DesiredState } from './desired.ts'
 import type { Run, Settings } from './exec.ts'
 import { closeFirewalld, openFirewalld } from './firewalld.ts'
-import { findDroppingChains, readForwardChains } from './forward/foreign.ts'
+import { findDroppingChains, findNonForwarding, readForwardChains } from './forward/foreign.ts'
 import {
   closedInterfaces,
   closedLinks,
@@ -38,7 +38,7 @@ export class Firewalls {
   /** The interfaces of the networks that other software isolates from external traffic. */
   #closed: readonly string[] = []
   #problem: Problem | undefined
-  /** The chains of other firewalls that drop uplink traffic. */
+  /** The chains of other firewalls, and the interfaces, that drop uplink traffic. */
   #dropping: readonly Problem[] = []
   #checks = 0
 
@@ -109,6 +109,11 @@ export class Firewalls {
     return notes
   }
 
+  /** Makes the next `evaluate` read the chains again. */
+  invalidate(): void {
+    this.#checks = 0
+  }
+
   /** Finds the chains of other firewalls that still drop uplink traffic. Call it after `open`. */
   async evaluate(families: readonly Family[], state: DesiredState): Promise<void> {
     if (this.#checks++ % checksPerEvaluation !== 0 && this.#dropping.length === 0) return
@@ -117,6 +122,7 @@ export class Firewalls {
       const chains = await readForwardChains(this.#run, this.#settings, family)
       found.push(...findDroppingChains(chains, family, state, this.#links))
     }
+    if (families.length > 0) found.push(...findNonForwarding(this.#settings, this.#links))
     this.#dropping = found
   }
 }

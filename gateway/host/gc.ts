@@ -8,7 +8,7 @@ import type { DeletionGuard } from '../../topology/deletion-guard.ts'
 import type { ChangeBatch, Reader } from '../../topology/store/store.ts'
 import { isServed } from '../uplink/link.ts'
 import { interfaceFor, routersServed } from '../uplink/uplink.ts'
-import { isUplinkEnd } from './interface.ts'
+import { isContainerLink, isUplinkEnd } from './interface.ts'
 
 /** Decides which unused uplinks may be removed. */
 export class UplinkCollector {
@@ -52,7 +52,12 @@ export class UplinkCollector {
     ])
     const unproven = [...existing].filter((name) => !needed.has(name) && !this.#removed.has(name))
     const cause = { code: 'store-networks-missing', examples: unproven.slice(0, 3) } as const
-    const removal = { gone: unproven.length, all: existing.size, cause }
+    // Attached containers without any network in the store show that the store is wrong, however few they are.
+    const doubtful =
+      unproven.length > 0 &&
+      reader.list('network').length === 0 &&
+      links.list().some(isContainerLink)
+    const removal = { gone: unproven.length, all: existing.size, cause, doubtful }
     return new Set(this.#held.allows('uplinks', removal) ? [] : unproven)
   }
 }

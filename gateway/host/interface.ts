@@ -11,6 +11,11 @@ export function isUplinkEnd({ name, kind }: Pick<Link, 'name' | 'kind'>): boolea
   return kind === 'veth' && /^mu[0-9a-f]{11}$/.test(name)
 }
 
+/** Returns true for the interface of a running container. It disappears with the container's namespace. */
+export function isContainerLink({ name, peerElsewhere }: Link): boolean {
+  return peerElsewhere && /^mn[0-9a-f]{11}$/.test(name)
+}
+
 /**
  * Reconciles the kernel's links, addresses and routes with `state`, and returns the changes. Uplinks that are
  * not in `state` are removed unless they are retained.
@@ -168,6 +173,8 @@ function interfaceSettings(
     // Routing may be asymmetric, so the filter is loose at most. Off is preferred: a loose filter costs a
     // route lookup per packet and adds nothing to the table's guard chain.
     [filterOf(name), isFiltered ? '2' : '0'],
+    // Enabling forwarding for the host also enables it here, but only after the firewall is prepared.
+    [`net/ipv4/conf/${name}/forwarding`, settings.read('net/ipv4/ip_forward') ?? '0'],
     // Needed for ports published on 127.0.0.1. The guard chain blocks containers from the host's loopback.
     [`net/ipv4/conf/${name}/route_localnet`, '1'],
     // The router replies only to ARP requests whose sender address is on the link.

@@ -142,7 +142,7 @@ function preserveAcceptRa(settings: Settings, interfaces: readonly string[]): vo
   }
 }
 
-/** Reconciles MidoNet's rules in the filter tables. Returns whether anything changed. */
+/** Reconciles MidoNet's rules in the filter tables. Returns whether one was missing or unreachable. */
 export async function openForward(
   run: Run,
   family: Family,
@@ -152,13 +152,16 @@ export async function openForward(
   const others = ownsPolicy
     ? [...closedInterfaces(tables), ...(await bridgesInNftables(run, family))]
     : []
-  let hasChanged = false
+  let isRestored = false
   for (const table of tables)
-    if (await placeRules(run, table, wantedRules(table, [...new Set(others)]))) hasChanged = true
-  return hasChanged
+    if (await placeRules(run, table, wantedRules(table, [...new Set(others)]))) isRestored = true
+  return isRestored
 }
 
-/** Puts MidoNet's rules last, or just before a rule that rejects the rest. Returns whether anything changed. */
+/**
+ * Puts MidoNet's rules last, or just before a rule that rejects the rest. Returns whether one was missing or
+ * unreachable. Merely moving them behind a new rule of Docker or an administrator repairs nothing.
+ */
 async function placeRules(
   run: Run,
   table: FilterTable,
@@ -177,7 +180,7 @@ async function placeRules(
   for (const rule of unreachable) await change(run, table, '-D', rule)
   for (const [at, rule] of wanted.entries()) await change(run, table, '-I', rule, end + at + 1)
   for (const rule of found) if (!isUnreachable(rule)) await change(run, table, '-D', rule)
-  return true
+  return wanted.some((rule) => !found.includes(rule) || isUnreachable(rule))
 }
 
 /** Removes MidoNet's rules from all tables. Forwarding and the FORWARD policy are left unchanged. */

@@ -71,18 +71,18 @@ test('a large status fits a terminal, and problems come first', (t) => {
   const many = [...endpoints, ...networks.map(({ id }, n) => endpoint(n, { network: id }))]
   const repairs = [{ time: '2026-01-01T00:00:00.000Z', what: 'link mn1: no endpoint uses it' }]
   const busy = { ...status, networks, repairs, endpoints: many, problems: ['etcd is unreachable'] }
-  const lines = formatBrief(busy).split('\n')
+  const lines = formatBrief(busy, { isShort: true }).split('\n')
   t.true(lines.length <= 23, `${lines.length} lines`)
   t.true(lines.every((line) => line.length <= 80))
   t.deepEqual(lines.slice(0, 2), ['m1: 1 problem', 'PROBLEM etcd is unreachable'])
   t.regex(lines.join('\n'), /^… and \d+ more containers; see midonet status --all$/m)
-  t.is(formatBrief(busy, true).match(/^web/gm)?.length, many.length)
+  t.is(formatBrief(busy).match(/^web/gm)?.length, many.length)
 })
 
 test('--all lists containers of other hosts with their host', (t) => {
   const withRemote = { ...status, endpoints: [endpoint(2), endpoint(9, { host: 'm2' })] }
   t.notRegex(formatBrief(withRemote), /web9/)
-  t.regex(formatBrief(withRemote, true), /^web9 +m2 +red +10\.1\.0\.9$/m)
+  t.regex(formatBrief(withRemote, { isAll: true }), /^web9 +m2 +red +10\.1\.0\.9$/m)
 })
 
 test('a missing underlay address and overlapping subnets are reported', async (t) => {

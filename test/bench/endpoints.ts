@@ -79,6 +79,7 @@ async function openHost(url: string, at: number): Promise<Host> {
     locks: new KeyedMutex(),
     ports: new HostPorts(),
     report: () => {},
+    warn: () => {},
   }
   const network = dockerId(1 + at)
   const { PoolID } = await call(context, 'IpamDriver.RequestPool', {

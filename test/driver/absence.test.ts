@@ -31,14 +31,14 @@ test('objects with an attached container are deleted only after the grace period
   const before = contents(store)
   await twice()
   t.deepEqual(contents(store), before)
-  t.deepEqual(reconciler.pendingProblems.map(formatProblem), [
+  t.deepEqual(reconciler.problems.map(formatProblem), [
     'endpoint 000000020000 (10.1.0.2/24): it no longer exists in Docker, but it may still be in use; ' +
       'it will be deleted in 3 min unless it reappears',
     'network 000000010000 (10.1.0.0/24): it no longer exists in Docker, but it may still be in use; ' +
       'it will be deleted in 3 min unless it reappears',
   ])
   await later()
-  t.deepEqual([contents(store), links.list(), reconciler.pendingProblems], [[], [], []])
+  t.deepEqual([contents(store), links.list(), reconciler.problems], [[], [], []])
   t.is(reports().length, 2)
 })
 
@@ -48,12 +48,12 @@ test('an object that reappears in Docker is restored, and its grace period resta
   clock.ms += limits.gracePeriodMs - 1_000
   fake.networks = [alive]
   await reconciler.pass()
-  t.deepEqual(reconciler.pendingProblems, [])
+  t.deepEqual(reconciler.problems, [])
   fake.networks = []
   clock.ms += limits.confirmMs
   await twice()
   t.is(store.list('endpoint').length, 1)
-  t.is(reconciler.pendingProblems.length, 2)
+  t.is(reconciler.problems.length, 2)
 })
 
 test('a different engine is not reconciled with until an operator confirms it', async (t) => {
@@ -113,7 +113,7 @@ test('a pool with allocated addresses gets a grace period', async (t) => {
   await twice()
   t.is(store.list('address').length, 1)
   t.regex(
-    reconciler.pendingProblems.map(formatProblem).join(),
+    reconciler.problems.map(formatProblem).join(),
     /^pool 10.6.0.0\/24: no Docker network uses it, but/,
   )
   await later()
@@ -156,7 +156,7 @@ test('an address pending deletion is reallocated on request or when the pool is 
     ['10.1.0.2'],
     'the unused address is free again',
   )
-  t.is(reconciler.pendingProblems.length, 2)
+  t.is(reconciler.problems.length, 2)
   const allocate = async (Address?: string) =>
     ipamCalls['IpamDriver.RequestAddress']?.(context, { PoolID: 'p', Address, Options: {} })
   const given = async () => [await allocate(), await allocate(), await allocate()]
@@ -175,10 +175,10 @@ test('a container that appears only in the container list keeps its endpoint', a
   const endpoints = [{ id: first, network: red, networkName: 'red', addresses: ['10.1.0.2'] }]
   fake.containers = [{ id: 'c', name: 'web', labels: {}, endpoints }]
   await later()
-  t.deepEqual([store.list('endpoint').length, reconciler.pendingProblems], [1, []])
+  t.deepEqual([store.list('endpoint').length, reconciler.problems], [1, []])
   fake.containers = []
   await twice()
-  t.is(reconciler.pendingProblems.length, 1)
+  t.is(reconciler.problems.length, 1)
 })
 
 test('a full pool reallocates a single address that is pending deletion', async (t) => {

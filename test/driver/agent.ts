@@ -31,6 +31,8 @@ export interface Agent {
   readonly store: Store
   readonly links: FakeLinks
   readonly driver: Driver
+  /** The warnings that the driver has logged. */
+  readonly warnings: readonly string[]
   /** Sends a call as Docker does. A string or an undefined body is sent without encoding. */
   call(name: string, body?: object | string): Promise<DriverResponse>
 }
@@ -49,7 +51,9 @@ export async function startAgent(
   const socketPath = join(dir, 'plugins', 'midonet.sock')
   const apiSocketPath = join(dir, 'run', 'agent.sock')
   const shared = { store: Promise.resolve(store), settled: async () => {} }
-  const driver = await startDriver({ socketPath, links, hostId, ...shared, ...settings })
+  const warnings: string[] = []
+  const warn = (what: string) => void warnings.push(what)
+  const driver = await startDriver({ socketPath, links, hostId, warn, ...shared, ...settings })
   const api = await startApi({
     status: async () => ({ ready: true }),
     trace: async (port, packet) => ({ text: `${port} ${packet}` }),
@@ -64,7 +68,7 @@ export async function startAgent(
     rmSync(dir, { recursive: true, force: true })
   })
   const call = (name: string, body?: object | string) => post(socketPath, `/${name}`, body)
-  return { dir, socketPath, apiSocketPath, store, links, driver, call }
+  return { dir, socketPath, apiSocketPath, store, links, driver, warnings, call }
 }
 
 /** Creates a driver context without sockets. */
@@ -81,6 +85,7 @@ export async function contextOf(t: ExecutionContext, now = () => 0): Promise<Mem
     locks: new KeyedMutex(),
     ports: new HostPorts(),
     report: () => {},
+    warn: () => {},
   }
 }
 

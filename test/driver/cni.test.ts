@@ -6,6 +6,7 @@ import { readCniConfig } from '../../driver/cni/request.ts'
 import { endFinder, findAttachments } from '../../driver/reconcile/cni.ts'
 import { findDifferences } from '../../driver/reconcile/diff.ts'
 import { limits, Reconciler } from '../../driver/reconcile/reconciler.ts'
+import { formatProblem } from '../../text/problem/index.ts'
 import { contents, contextOf, dockerId, hostId, networkBody, post, startAgent } from './agent.ts'
 import { FakeContainers } from './fake-container.ts'
 
@@ -224,8 +225,10 @@ test('an attachment survives while its link is moved out of the host namespace',
   }
   links.take(link?.name ?? '')
   const message = `attachment a/eth0 (10.9.0.2/24): link ${link?.name} was moved out of the host's network namespace`
-  t.is(await pass(), `${message}; move it back, or restart the container`)
-  t.is(reconciler.repairs.length, 1, 'reported once')
+  t.is(await pass(), undefined)
+  t.deepEqual(reconciler.problems.map(formatProblem), [
+    `${message}; move it back, or restart the container`,
+  ])
   t.deepEqual(contents(store), before)
   t.is(containers.opened, 0, 'no namespace stays open')
 

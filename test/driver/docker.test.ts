@@ -66,6 +66,7 @@ test('MidoNet networks are listed with the users of their addresses', async (t) 
       ipamDriver: 'default',
       labels: ['org.midonet.router'],
       subnets: ['10.1.0.0/24', 'fd00:9::/64'],
+      ranges: ['10.1.0.0/24'],
       reserved: ['10.1.0.1', '10.1.0.53', 'fd00:9::1'],
       endpoints: [
         { id: '69dc0c0c', container: 'web', addresses: ['10.1.0.2', 'fd00:9::2'] },
@@ -78,6 +79,7 @@ test('MidoNet networks are listed with the users of their addresses', async (t) 
       driver: 'bridge',
       ipamDriver: 'midonet',
       subnets: [],
+      ranges: [],
       reserved: [],
       endpoints: [],
     },

@@ -144,10 +144,7 @@ test('a mapping for which the endpoint has no address is rejected or reported', 
   const body = portsBody(ipv6, b, [[port, 80]], '127.0.0.1')
   await must(agent, 'ProgramExternalConnectivity', body)
   t.deepEqual(agent.published(b), [])
-  t.regex(
-    agent.driver.reconciler.repairs.at(-1)?.what ?? '',
-    /127\.0\.0\.1:\d+\/tcp .* is not forwarded/,
-  )
+  t.regex(agent.warnings.join(), /127\.0\.0\.1:\d+\/tcp .* is not forwarded/)
   await agent.attach(ipv4, a, '10.1.0.2/24', '')
   const on6 = portsBody(ipv4, a, [[port, 80]], '2001:db8::1')
   await t.throwsAsync(must(agent, 'ProgramExternalConnectivity', on6), {

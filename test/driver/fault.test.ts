@@ -66,7 +66,7 @@ test('published ports are rolled back if the gateway does not apply them', async
 
 test('revoking ports waits for the host rules, and succeeds if they cannot be updated', async (t) => {
   let gateway = async () => {}
-  const { call, store, driver } = await startAgent(t, { settled: () => gateway() })
+  const { call, store, warnings } = await startAgent(t, { settled: () => gateway() })
   await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
   await call('NetworkDriver.CreateEndpoint', endpointBody(red, first, '10.1.0.2/24'))
   const revokeWith = async (slow: () => Promise<void>) => {
@@ -83,10 +83,7 @@ test('revoking ports waits for the host rules, and succeeds if they cannot be up
   })
   t.true(isTaken)
   await revokeWith(() => Promise.reject(new DriverError('TIMEOUT', 'install nftables')))
-  t.regex(
-    driver.reconciler.repairs[0]?.what ?? '',
-    /may still be forwarded to .*: install nftables/,
-  )
+  t.regex(warnings.join(), /may still be forwarded to .*: install nftables/)
 })
 
 test('a leftover link does not block a Join', async (t) => {
@@ -107,7 +104,7 @@ test('a leftover link does not block a Join', async (t) => {
 })
 
 test('a link that cannot be removed is reported, and the call succeeds', async (t) => {
-  const { call, links, driver, store } = await startAgent(t)
+  const { call, links, driver, store, warnings } = await startAgent(t)
   await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
   await call('NetworkDriver.CreateEndpoint', endpointBody(red, first, '10.1.0.2/24'))
   await call('NetworkDriver.Join', joinBody(red, first))
@@ -116,11 +113,12 @@ test('a link that cannot be removed is reported, and the call succeeds', async (
   // Docker receives the response before the link is deleted.
   await eventually(
     t,
-    () => driver.reconciler.repairs,
+    () => warnings,
     ({ length }) => length > 0,
   )
   t.is(store.get('binding', first), undefined)
-  t.regex(driver.reconciler.repairs[0]?.what ?? '', /link mn00000002000 could not be removed/)
+  t.regex(warnings.join(), /link mn00000002000 could not be removed/)
+  t.deepEqual(driver.reconciler.repairs, [])
 })
 
 test('concurrent calls for an endpoint are serialized', async (t) => {

@@ -8,6 +8,7 @@ import {
 } from '../../driver/engine/docker.ts'
 import type { DockerEngine } from '../../driver/engine/docker-swarm.ts'
 import { KnownEngine } from '../../driver/engine/known-engine.ts'
+import type { SandboxState } from '../../driver/reconcile/finding.ts'
 import { limits, Reconciler, type ReconcilerTimers } from '../../driver/reconcile/reconciler.ts'
 import { DeletionGuard } from '../../topology/deletion-guard.ts'
 import { contextOf, dockerId, hostId } from './agent.ts'
@@ -34,6 +35,9 @@ export async function startReconciler(
   const fake = {
     networks: docker,
     containers: noContainers,
+    /** The output of `docker inspect` by container id or name. */
+    descriptions: new Map<string, object>([['c1', { State: { Running: true } }]]),
+    sandbox: undefined as SandboxState | undefined,
     engine,
     unreachable: false,
     requests: 0,
@@ -64,6 +68,7 @@ export async function startReconciler(
       mac,
       address: '10.1.0.2/24',
       interface: link,
+      sandbox: '/run/docker/netns/1',
       publications: [],
     })
     draft.put('binding', { id: first, host: hostId, interface: link })
@@ -78,6 +83,7 @@ export async function startReconciler(
     held,
     engine: known,
     timers,
+    readSandbox: () => fake.sandbox,
     now: () => clock.ms,
     docker: {
       async networks(_, expected) {
@@ -88,6 +94,7 @@ export async function startReconciler(
       },
       engine: async () => fake.engine,
       containers: async () => fake.containers,
+      describe: async (id) => fake.descriptions.get(id),
       watch(changed) {
         fake.changed = changed
         return () => {}

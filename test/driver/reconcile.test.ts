@@ -114,36 +114,6 @@ test('only unused links with MidoNet names are removed', async (t) => {
   t.is(reports().length, 2)
 })
 
-test('the lost link of a running container is reported once', async (t) => {
-  const { links, clock, reconciler, twice, reports } = await startReconciler(t, [alive])
-  links.remove(link)
-  await twice()
-  for (let passes = 0; passes < 5; passes++) {
-    clock.ms += limits.confirmMs
-    await reconciler.pass()
-  }
-  t.deepEqual(reports(), [
-    `container c1 on network net-0000 has lost its link ${link}; restart the container`,
-  ])
-})
-
-test('Docker objects that are missing from the store are reported', async (t) => {
-  const other = dockerNetwork(dockerId(9), '10.9.0.0/24', [dockerId(8)])
-  const { twice, reports } = await startReconciler(t, [alive, other])
-  await twice()
-  t.deepEqual(reports(), [
-    'container c1 on network net-0000 has an endpoint that is missing from the store; restart the container',
-    'network net-0000 is missing from the store; remove it and create it again',
-  ])
-})
-
-test('an option that was given as a label is reported', async (t) => {
-  const labels = ['org.midonet.router']
-  const { twice, reports } = await startReconciler(t, [{ ...alive, labels }])
-  await twice()
-  t.regex(reports().join(), /label org\.midonet\.router has no effect; .* with -o or driver_opts/)
-})
-
 test('addresses and pools that no Docker network uses are released', async (t) => {
   const pooled = {
     ...alive,

@@ -9,6 +9,9 @@ export const gatewayProblems = {
     `--add-interface=${interfaces} && firewall-cmd --reload`,
   'firewall-drops-traffic': (p: { chain: string; traffic: string; commands: string }) =>
     `${p.chain} drops ${p.traffic}; to allow it, add these rules to your firewall: ${p.commands}`,
+  'forwarding-disabled': ({ name }: { name: string }) =>
+    `interface ${name} does not forward IPv4, so containers have no external connectivity; run: ` +
+    `sysctl -w net/ipv4/conf/${name}/forwarding=1`,
   'host-route-conflict': (p: { subnet: string; interface: string }) =>
     `subnet ${p.subnet} is also on interface ${p.interface} of this host, so the host cannot reach ` +
     'containers at these addresses; change one of the two subnets',

@@ -4,8 +4,10 @@
  */
 import { escapeControls } from '../escape.ts'
 import { agentProblems } from './agent.ts'
+import { balancerProblems } from './balancer.ts'
 import { bgpProblems } from './bgp.ts'
 import type { ProblemOf } from './catalog.ts'
+import { containerProblems } from './container.ts'
 import { deletionProblems } from './deletion.ts'
 import { dockerProblems } from './docker.ts'
 import { forwardingProblems } from './forwarding.ts'
@@ -16,7 +18,9 @@ import { vtepProblems } from './vtep.ts'
 
 const catalog = {
   ...agentProblems,
+  ...balancerProblems,
   ...bgpProblems,
+  ...containerProblems,
   ...deletionProblems,
   ...dockerProblems,
   ...forwardingProblems,

@@ -51,6 +51,13 @@ export function findDroppingChains(
   })
 }
 
+/** Returns a problem if no external interface forwards IPv4, although forwarding is enabled for the host. */
+export function findNonForwarding(settings: Settings, links: Links): readonly Problem[] {
+  const names = externalInterfaces(links, 4)
+  const isOff = (name: string) => settings.read(`net/ipv4/conf/${name}/forwarding`) === '0'
+  return names.every(isOff) ? names.map((name) => ({ code: 'forwarding-disabled', name })) : []
+}
+
 /** The packets of one kind of connection, in both directions. */
 interface Sample {
   readonly traffic: string

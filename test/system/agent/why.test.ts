@@ -129,7 +129,7 @@ test.serial('doctor runs all checks and leaves nothing behind', async (t) => {
   const output = await midonet('doctor')
   t.regex(output, /^ok +kernel +Linux /m)
   t.regex(output, /^ok +docker +Docker \d/m)
-  t.regex(output, /^ok +firewall +IP forwarding is enabled and the nftables table exists$/m)
+  t.regex(output, /^ok +firewall +the rules are in place/m)
   t.regex(output, /^ok +stream +[\d.]+ Gbit\/s between two test containers$/m)
   t.regex(output, /\nno problems found$/)
   t.deepEqual(await engine.leftovers(), before)
@@ -149,6 +149,7 @@ test.serial('status and doctor report a stopped agent with a remedy', async (t) 
   await expectOutput(t, 'status', /the agent is not running .*start it with: midonet agent/)
   const output = await midonet('doctor')
   t.regex(output, /^PROBLEM +agent +the agent is not running/m)
+  t.is(output.match(/^PROBLEM/gm)?.length, 1)
 })
 
 const bridgeOf = (network: string) =>

@@ -97,6 +97,30 @@ test.serial(
     t.regex((await engine.run('busybox', 'wget', '-qO-', origin)).stdout, /<title>MidoNet/)
     const status = await engine.run('/var/lib/midonet/midonet', 'status', '--verbose')
     t.regex(status.stdout, /Node\.js 24\..*plain1/s, status.stderr)
+    const doctor = await engine.run('/var/lib/midonet/midonet', 'doctor')
+    t.regex(
+      doctor.stdout,
+      /^ok +firewall.*^not tried +stream.*no problems found\n$/ms,
+      doctor.stderr,
+    )
+    t.is(doctor.code, 0)
+    // The plugin sees the host's firewall and the inside of containers.
+    await engine.run(
+      'nft',
+      'table inet admin { chain fw { type filter hook forward priority 0; policy drop; }; }',
+    )
+    await engine.run(
+      'nsenter',
+      '-n',
+      '-t',
+      await engine.pidOf('web'),
+      'ip',
+      'route',
+      'del',
+      'default',
+    )
+    const problems = async () => (await engine.midonet('doctor')).stdout
+    await eventually(t, problems, /table inet admin drops.*web: its default route was removed/s)
     const cleaned = await engine.midonet('agent', '--clean')
     t.regex(cleaned.stderr, /the agent is listening on .* docker plugin disable/)
 

@@ -1,0 +1,99 @@
+/** The load balancers in the status, and their problems. */
+import { findObject } from '../../driver/neutron/objects/cloud.ts'
+import { displayName, type Names } from '../../text/names.ts'
+import type { Problem } from '../../text/problem/index.ts'
+import { addressOf } from '../../topology/cidr.ts'
+import type { PoolMember, Vip } from '../../topology/model.ts'
+import type { Reader } from '../../topology/store/store.ts'
+import type { VipStatus } from './status.ts'
+
+/** Returns an entry for each VIP. */
+export function describeVips(store: Reader, names: Names): readonly VipStatus[] {
+  const members = membersByPool(store)
+  return store.list('vip').map((vip) => {
+    const all = members.get(vip.pool) ?? []
+    return {
+      id: vip.id,
+      ...namesOf(store, vip, names),
+      address: vip.address,
+      protocol: vip.protocol,
+      port: vip.port,
+      published: (vip.published ?? []).map(
+        ({ hostPort, port }) => `${hostPort}->${port}/${vip.protocol}`,
+      ),
+      up: isUp(store, vip),
+      members: all.length,
+      healthyMembers: all.filter(isHealthy).length,
+    }
+  })
+}
+
+/** Returns the pools that cannot serve their VIP, and the containers on this host that have a VIP's address. */
+export function findBalancerProblems(
+  store: Reader,
+  host: string,
+  names: Names,
+): readonly Problem[] {
+  const vips = store.list('vip').filter((vip) => isUp(store, vip) && !isOrchestrated(store, vip))
+  if (vips.length === 0) return []
+  const members = membersByPool(store)
+  const containers = new Map(
+    store
+      .list('endpoint')
+      .filter((endpoint) => endpoint.host === host)
+      .map(({ id, network, address = '' }) => [
+        `${store.get('network', network)?.router} ${addressOf(address)}`,
+        id,
+      ]),
+  )
+  const problems: Problem[] = []
+  for (const vip of new Map(vips.map((one) => [one.pool, one])).values()) {
+    const all = members.get(vip.pool) ?? []
+    if (all.some(isHealthy)) continue
+    const { loadBalancer: balancer, pool } = namesOf(store, vip, names)
+    const failing = all.filter(({ status }) => status === 'inactive').length
+    problems.push({ code: 'pool-no-healthy-member', balancer, pool, members: all.length, failing })
+  }
+  for (const vip of vips) {
+    const { address } = vip
+    const id = containers.get(`${store.get('loadBalancer', vip.loadBalancer)?.router} ${address}`)
+    if (id === undefined) continue
+    const other = `a VIP of load balancer ${namesOf(store, vip, names).loadBalancer}`
+    problems.push({ code: 'address-duplicate', container: displayName(id, names), address, other })
+  }
+  return problems
+}
+
+function namesOf(store: Reader, vip: Vip, names: Names) {
+  const { name, router = vip.loadBalancer } = store.get('loadBalancer', vip.loadBalancer) ?? {}
+  return {
+    loadBalancer: name ?? store.get('router', router)?.name ?? displayName(router, names),
+    pool: store.get('balancerPool', vip.pool)?.name ?? displayName(vip.pool, names),
+  }
+}
+
+function isUp(store: Reader, vip: Vip): boolean {
+  const balancer = store.get('loadBalancer', vip.loadBalancer)
+  const isActive = balancer?.adminUp === true && balancer.router !== undefined
+  return isActive && vip.adminUp && store.get('balancerPool', vip.pool)?.adminUp === true
+}
+
+/** Swarm and Octavia empty their pools on purpose, and show the state of the members to their own users. */
+function isOrchestrated(store: Reader, { loadBalancer: id, pool }: Vip): boolean {
+  if (pool.startsWith('swarm:')) return true
+  return (findObject(store, 'routers', id) ?? findObject(store, 'loadbalancers', id)) !== undefined
+}
+
+function isHealthy({ adminUp, weight, status }: PoolMember): boolean {
+  return adminUp && weight > 0 && status !== 'inactive'
+}
+
+function membersByPool(store: Reader): ReadonlyMap<string, readonly PoolMember[]> {
+  const members = new Map<string, PoolMember[]>()
+  for (const member of store.list('poolMember')) {
+    const others = members.get(member.pool)
+    if (others === undefined) members.set(member.pool, [member])
+    else others.push(member)
+  }
+  return members
+}

@@ -1,0 +1,69 @@
+/** Problems that a comparison of Docker's networks and containers with the store and the kernel reveals. */
+import type { Catalog, Failure } from './catalog.ts'
+
+interface Container {
+  readonly container: string
+}
+
+interface Attachment extends Container {
+  readonly network: string
+}
+
+interface AttachmentLink extends Attachment {
+  readonly link: string
+}
+
+const restart = ({ container }: Container) => `run: docker restart ${container}`
+
+const cutOff = ({ container, network }: Attachment, cause: string) =>
+  `container ${container} has no connectivity on network ${network} because ${cause}`
+
+function count(all: readonly unknown[], noun: string): string {
+  return `${all.length} ${noun}${all.length === 1 ? '' : 's'}`
+}
+
+/** The catalog of container problems. */
+export const containerProblems = {
+  'networks-not-in-store': (p: { networks: readonly string[]; containers: readonly string[] }) => {
+    const names = `${p.networks.slice(0, 5).join(', ')}${p.networks.length > 5 ? ', …' : ''}`
+    return (
+      `the store lacks ${count(p.networks, 'Docker network')} (${names}) with ` +
+      `${count(p.containers, 'running container')}, so new connections fail there; check MIDONET_STORE, ` +
+      'or restore the store. If it is lost, remove these networks and create them again'
+    )
+  },
+  'network-label-ignored': (p: { network: string; label: string }) =>
+    `network ${p.network}: label ${p.label} has no effect; create the network again and set it ` +
+    'with -o or driver_opts',
+  'address-pool-exhausted': (p: { network: string; ranges: readonly string[] }) =>
+    `network ${p.network}: all addresses of ${p.ranges.join(' and ')} are in use, so no further ` +
+    'container can start on it; remove containers, or create the network with a larger subnet',
+  'address-duplicate': (p: Container & { address: string; other: string }) =>
+    `container ${p.container}: its address ${p.address} also belongs to ${p.other}, so traffic to ` +
+    'it can reach only one of them; give one of the two a different address',
+  'container-endpoint-missing': (p: Attachment) =>
+    `${cutOff(p, 'the store has no endpoint for it')}; restore the store, or ${restart(p)}`,
+  'container-link-missing': (p: AttachmentLink) =>
+    `${cutOff(p, `its link ${p.link} was deleted or moved`)}; ${restart(p)}`,
+  'container-link-down': (p: AttachmentLink) =>
+    `${cutOff(p, `its link ${p.link} is down`)}; run: ip link set ${p.link} up`,
+  'container-interface-down': (p: Attachment) =>
+    `${cutOff(p, 'its interface is down inside the container')}; ${restart(p)}`,
+  'container-address-missing': (p: Container & { address: string }) =>
+    `container ${p.container}: its address ${p.address} was removed inside the container; ${restart(p)}`,
+  'container-route-missing': (p: Container) =>
+    `container ${p.container}: its default route was removed, so it reaches only its own subnets; ${restart(p)}`,
+  'attachment-link-moved': (p: { attachment: string; link: string }) =>
+    `${p.attachment}: link ${p.link} was moved out of the host's network namespace; move it back, ` +
+    'or restart the container',
+  'port-not-published': (p: Container & { ports: readonly string[]; isInternal: boolean }) =>
+    `container ${p.container}: no network publishes ${p.ports.join(', ')}; ` +
+    (p.isInternal
+      ? 'connect the container to a network that is not internal, or remove the port'
+      : `if one of its networks has an address of that IP version, ${restart(p)}`),
+  'endpoint-stale': (p: Attachment & { networkId: string }) =>
+    `network ${p.network}: container ${p.container} is not running, but its endpoint still holds an ` +
+    `address; run: docker network disconnect --force ${p.networkId} ${p.container}`,
+  'cleanup-failed': (p: Failure & { object: string }) =>
+    `${p.object}, but the agent cannot remove it: ${p.reason}`,
+} satisfies Catalog
