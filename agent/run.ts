@@ -21,6 +21,7 @@ import { runCommand } from '../gateway/host/exec.ts'
 import { isContainerLink } from '../gateway/host/interface.ts'
 import { VtepControllers } from '../gateway/vtep/controllers.ts'
 import { errorMessage } from '../text/error.ts'
+import { parseSince } from '../text/since.ts'
 import { DeletionGuard } from '../topology/deletion-guard.ts'
 import { StoreError } from '../topology/error.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
@@ -28,6 +29,8 @@ import { startApi } from './api.ts'
 import { bgpFolder, startSpeakers } from './bgp.ts'
 import { Console } from './console/console.ts'
 import { diagnosticHandlers } from './diagnostics.ts'
+import { EventHistory } from './events/history.ts'
+import { EventRecorder } from './events/recorder.ts'
 import { DeniedTraffic } from './flows/denied.ts'
 import { FlowLog } from './flows/log.ts'
 import { followHost, openHostStore, registerHost, thisHost } from './host/host.ts'
@@ -47,6 +50,7 @@ import { describeReady, EventLog } from './status/event-log.ts'
 import { Metrics } from './status/metrics.ts'
 import { sandboxReader } from './status/sandbox.ts'
 import { readTimers, type Timers } from './timers.ts'
+import { version } from './version.ts'
 import { cleanDatapath } from './worker/open-datapath.ts'
 import { type WorkerListener, WorkerSupervisor } from './worker/supervisor.ts'
 import { removeTunnels } from './worker/tunnel.ts'
@@ -94,7 +98,17 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
   // Each consumer handles the failure. This handler only prevents an unhandled rejection before that.
   opening.catch(() => {})
   let parts: Parts = { settings, docker, held, links }
-  const store = opening.then((opened) => opened.store)
+  const recorder = new EventRecorder(new EventHistory(join(settings.stateDir, 'events')), {
+    known: () => parts.driver?.names() ?? new Map(),
+    query: async () => parts.driver?.names(await listDockerNetworks(parts)) ?? new Map(),
+  })
+  const recordAgent = (action: string) =>
+    recorder.record({ type: 'agent', action, name: '', attributes: { version } })
+  const store = opening.then((opened) => {
+    recordAgent('start')
+    recorder.follow(opened.store)
+    return opened.store
+  })
   const settled = async (revision: Revision) => {
     const { store, forwarding, gateway } = await opening
     await gateway.settled(revision)
@@ -131,6 +145,11 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     neutron: async (call, body) => (await opening).openStack.handle(call, body),
     console: () => pages,
     metrics: () => metrics.text(),
+    events: async ({ since, ...filter }) =>
+      recorder.list({
+        ...filter,
+        sinceMs: since === undefined ? 0 : parseSince(since, Date.now()),
+      }),
     ...diagnosticHandlers({ opened: opening, driver, denied: denied, dockerNetworks }),
   }).catch(async (error: unknown) => {
     await driver.close()
@@ -149,6 +168,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
   const events = new EventLog({
     problems: () => findProblems(parts),
     repairs: () => repairsOf(parts),
+    record: (occurrence) => recorder.record(occurrence),
     checkMs: timers.eventLog,
   })
   const stop = stopper(async () => {
@@ -157,6 +177,8 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     parts.openStack?.close()
     await Promise.all([driver.close(), api.close()])
     const opened = await opening.catch(() => undefined)
+    if (opened !== undefined) recordAgent('stop')
+    recorder.close()
     opened?.stopFollowing()
     await opened?.vteps.close()
     await opened?.speakers.close()

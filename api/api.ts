@@ -59,6 +59,8 @@ export interface ApiSettings {
   readonly neutron?: ((call: string, body: unknown) => Promise<unknown>) | undefined
   /** Returns the console's backend, or undefined while the agent is starting. */
   readonly console?: (() => ConsoleSource | undefined) | undefined
+  /** Lists the recorded events of this host. */
+  readonly events?: ((query: EventsQuery) => Promise<unknown>) | undefined
   /** Returns the metrics in the Prometheus text format. */
   readonly metrics?: (() => Promise<string>) | undefined
 }
@@ -73,6 +75,9 @@ const timeoutMessage = 'the agent did not respond in time; check its log'
 type Dpctl = ReturnType<typeof requests.dpctl.parse>
 /** The filter of `GET /flows`. */
 export type FlowFilter = ReturnType<typeof requests.flows.parse>
+
+/** The query of `GET /events`. */
+export type EventsQuery = ReturnType<typeof requests.events.parse>
 
 /** Creates the express application. */
 export function createApi(settings: ApiSettings): Express {
@@ -169,7 +174,7 @@ function serveForwarding(
   })
 }
 
-/** Adds the routes for the console and Prometheus. */
+/** Adds the routes for the console, the events and Prometheus. */
 function serveMonitoring(
   app: Express,
   settings: ApiSettings,
@@ -196,6 +201,11 @@ function serveMonitoring(
   app.post('/console/preview', (request, response) => {
     const body = readRequest('preview', transactionSchema, request.body)
     return respond(response, source().preview(readOperations(body)))
+  })
+  app.get('/events', (request, response) => {
+    const query = readRequest('events', requests.events, request.query)
+    if (settings.events === undefined) throw new ApiError('NOT_FOUND', 'events are not available')
+    return respond(response, asInvalidRequest(settings.events(query)))
   })
   app.get('/metrics', async (_, response) => {
     if (settings.metrics === undefined) throw new ApiError('NOT_FOUND', 'metrics are not available')

@@ -18,6 +18,12 @@ export const requests = {
       .transform((word) => word === 'true')
       .optional(),
   }),
+  events: z.object({
+    since: z.string().max(64).optional(),
+    after: z.coerce.number().int().min(0).optional(),
+    name: z.string().min(1).max(255).optional(),
+    type: z.string().min(1).max(64).optional(),
+  }),
   dpctl: z.object({
     command: z.enum(dpctlCommands),
     words: z.array(z.string().max(8192)).max(2),

@@ -11,6 +11,11 @@ export const hidden = '(hidden)'
 /** The secret field of each kind that has one. */
 const secrets: Partial<Record<Kind, string>> = { bgpPeer: 'password' }
 
+/** Returns whether a field holds a secret. */
+export function isSecret(kind: Kind, field: string): boolean {
+  return secrets[kind] === field
+}
+
 /** Returns the object with its secret redacted. */
 export function redact<K extends Kind>(kind: K, value: ObjectOf<K>): ObjectOf<K> {
   const field = secrets[kind]

@@ -1,10 +1,12 @@
 /**
  * The agent's event log: readiness, the start and end of each problem, and each repair. A problem is logged
- * only if two consecutive checks find it.
+ * only if two consecutive checks find it. The same events go to the history of `midonet events`.
  */
 
+import { escapeControls } from '../../text/escape.ts'
 import { formatProblem, type Problem } from '../../text/problem/index.ts'
 import type { Repair } from '../../text/repair.ts'
+import type { Occurrence } from '../events/event.ts'
 import type { Status } from './status.ts'
 
 /** The intervals and the output limit of the event log. */
@@ -24,6 +26,8 @@ export interface Events {
   /** Returns the recent repairs, oldest first. */
   readonly repairs: () => readonly Repair[]
   readonly print?: (line: string) => void
+  /** Adds an event to the history. */
+  readonly record?: (occurrence: Occurrence) => void
   /** Overrides the check interval in tests. */
   readonly checkMs?: number | undefined
 }
@@ -33,7 +37,7 @@ export class EventLog {
   readonly #events: Events
   readonly #print: (line: string) => void
   /** The problems that were logged, by their stable key. `#seen` has the keys of the previous check. */
-  readonly #logged = new Map<string, string>()
+  readonly #logged = new Map<string, Problem>()
   #seen: ReadonlySet<string> = new Set()
   #lastRepair = ''
   #timer: NodeJS.Timeout | undefined
@@ -41,7 +45,7 @@ export class EventLog {
 
   constructor(events: Events) {
     this.#events = events
-    this.#print = events.print ?? ((line) => console.error(`midonet: ${line}`))
+    this.#print = events.print ?? ((line) => console.error(`midonet: ${escapeControls(line)}`))
   }
 
   /** Polls `ready` until it returns a line, logs that line, and then starts the periodic checks. */
@@ -62,22 +66,35 @@ export class EventLog {
 
   /** Runs one check and logs what has changed. */
   async check(): Promise<void> {
-    const messages = (await this.#events.problems()).map(formatProblem)
-    const problems = new Map(messages.map((message) => [keyOf(message), message]))
+    const found = await this.#events.problems()
+    const problems = new Map(found.map((problem) => [keyOf(formatProblem(problem)), problem]))
     const lines: string[] = []
-    for (const [name, problem] of problems) {
-      if (this.#logged.has(name) || !this.#seen.has(name)) continue
-      this.#logged.set(name, problem)
-      lines.push(`problem: ${problem}`)
+    const report = (label: string, event: Omit<Occurrence, 'message'>, message: string) => {
+      lines.push(`${label}: ${message}`)
+      this.#events.record?.({ ...event, message })
     }
-    for (const [name, problem] of this.#logged) {
-      if (problems.has(name)) continue
-      this.#logged.delete(name)
-      lines.push(`resolved: ${problem}`)
+    for (const [key, problem] of problems) {
+      if (this.#logged.has(key) || !this.#seen.has(key)) continue
+      this.#logged.set(key, problem)
+      report(
+        'problem',
+        { type: 'problem', action: 'begin', name: problem.code },
+        formatProblem(problem),
+      )
+    }
+    for (const [key, problem] of this.#logged) {
+      if (problems.has(key)) continue
+      this.#logged.delete(key)
+      report(
+        'resolved',
+        { type: 'problem', action: 'end', name: problem.code },
+        formatProblem(problem),
+      )
     }
     this.#seen = new Set(problems.keys())
     const repairs = this.#events.repairs().filter(({ time }) => time > this.#lastRepair)
-    for (const { what } of repairs) lines.push(`repaired: ${what}`)
+    for (const { what } of repairs)
+      report('repaired', { type: 'repair', action: 'done', name: '' }, what)
     this.#lastRepair = repairs.at(-1)?.time ?? this.#lastRepair
     for (const line of lines.slice(0, limits.lines)) this.#print(line)
     const more = lines.length - limits.lines
@@ -97,9 +114,9 @@ export class EventLog {
   }
 }
 
-/** Returns a key for a problem that stays the same while the counts in its message change. */
+/** Returns a problem's key, which is the same while counts change. Digits in names, as in web-1, stay. */
 function keyOf(problem: string): string {
-  return problem.replaceAll(/\d+/g, '#')
+  return problem.replaceAll(/(?<!\w|[a-z][.-])\d+/gi, '#')
 }
 
 /** Returns the line that announces readiness, or undefined if the agent is not ready yet. */

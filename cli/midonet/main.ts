@@ -16,8 +16,10 @@ import {
   type TextResponse,
   withAgent,
 } from './agent-command.ts'
+import { addCaptureCommand } from './capture-command.ts'
 import { complete, completionScript, shells } from './completion.ts'
 import { CommandError } from './error.ts'
+import { addEventsCommand } from './events-command.ts'
 import { formatHosts, type HostObjects, hostRows } from './host-list.ts'
 import { addStatusCommands } from './status-commands.ts'
 import { addStoreCommands } from './store-commands.ts'
@@ -61,6 +63,8 @@ program
 
 addStatusCommands(program)
 addTrafficCommands(program)
+addEventsCommand(program)
+addCaptureCommand(program)
 
 agentCommand('console', program)
   .description('Open the web console and print its URL')

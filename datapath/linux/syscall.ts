@@ -40,6 +40,8 @@ type Call = (...values: readonly (number | string | Uint8Array)[]) => number
 const cSocket: Call = libc.func('int socket(int, int, int)')
 const cBind: Call = libc.func('int bind(int, const uint8_t *, unsigned int)')
 const cSetsockopt: Call = libc.func('int setsockopt(int, int, int, const uint8_t *, unsigned int)')
+const cGetsockopt: Call = libc.func('int getsockopt(int, int, int, uint8_t *, uint8_t *)')
+const cGetsockname: Call = libc.func('int getsockname(int, uint8_t *, uint8_t *)')
 const cRecv: Call = libc.func('intptr_t recv(int, uintptr_t, size_t, int)')
 const cRead: Call = libc.func('intptr_t read(int, uintptr_t, size_t)')
 const cWrite: Call = libc.func('intptr_t write(int, uintptr_t, size_t)')
@@ -114,6 +116,26 @@ export function setSocketOptionBytes(
   value: Uint8Array,
 ): number {
   return settle(cSetsockopt(fd, level, option, value, value.length))
+}
+
+/** getsockopt(2), which fills `value`. */
+export function getSocketOption(
+  fd: number,
+  level: number,
+  option: number,
+  value: Uint8Array,
+): number {
+  return settle(cGetsockopt(fd, level, option, value, sizeOf(value)))
+}
+
+/** getsockname(2), which fills `address`. */
+export function getSocketName(fd: number, address: Uint8Array): number {
+  return settle(cGetsockname(fd, address, sizeOf(address)))
+}
+
+/** Returns the length of a buffer as a socklen_t. */
+function sizeOf({ length }: Uint8Array): Uint8Array {
+  return new Uint8Array(Uint32Array.of(length).buffer)
 }
 
 /** recv(2) into native memory. */

@@ -6,7 +6,10 @@ function world() {
   const lines: string[] = []
   let problems: readonly string[] = []
   const repairs: { time: string; what: string }[] = []
+  const recorded: string[] = []
   const log = new EventLog({
+    record: ({ type, action, name, message }) =>
+      recorded.push(`${type} ${action} ${name}: ${message}`),
     problems: async () => problems.map((reason) => ({ code: 'store-unavailable', reason })),
     repairs: () => repairs,
     print: (line) => lines.push(line),
@@ -16,7 +19,7 @@ function world() {
     await log.check()
     return lines.splice(0)
   }
-  return { check, repairs }
+  return { check, repairs, recorded }
 }
 
 test('a lasting problem is logged once, and again when it is resolved', async (t) => {
@@ -41,4 +44,14 @@ test('repairs are logged once, and a burst is summarized', async (t) => {
   const lines = await check([])
   t.is(lines.length, limits.lines + 1)
   t.is(lines.at(-1), 'and 30 more; see midonet status --verbose')
+})
+
+test('the problems of similarly named containers begin and end separately in the history', async (t) => {
+  const { check, recorded } = world()
+  for (const now of [['web-1', 'web-2'], ['web-1', 'web-2'], ['web-2']]) await check(now)
+  t.deepEqual(recorded, [
+    'problem begin store-unavailable: web-1',
+    'problem begin store-unavailable: web-2',
+    'problem end store-unavailable: web-1',
+  ])
 })

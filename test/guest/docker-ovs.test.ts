@@ -1,6 +1,7 @@
 /** Runs in a guest (test/vm): a Docker Engine and our agent on the kernel module's datapath. */
 
 import test, { type ExecutionContext } from 'ava'
+import { captureDuring } from '../lab/capture.ts'
 import { Engine, outsideAddress } from '../lab/engine.ts'
 import { Pings } from '../lab/pings.ts'
 
@@ -44,6 +45,15 @@ test.serial(
     t.true(await engine.reaches('red1', outsideAddress))
   },
 )
+
+test.serial('a capture has both directions', async (t) => {
+  const peer = await engine.address('red2', 'red')
+  const { packets } = await captureDuring(engine, { words: 'red1 -c 20', filter: 'icmp' }, () =>
+    engine.exec('red1', 'ping', '-c', '10', '-i', '0.2', peer),
+  )
+  t.regex(packets, new RegExp(`> ${peer}: ICMP echo request`))
+  t.regex(packets, new RegExp(`${peer} > .*: ICMP echo reply`))
+})
 
 test.serial(
   'no packet is lost when the agent is killed, and the next agent adopts its flows',

@@ -6,6 +6,7 @@
 import { readFileSync } from 'node:fs'
 import { text } from 'node:stream/consumers'
 import test, { type ExecutionContext } from 'ava'
+import { captureDuring } from '../../lab/capture.ts'
 import { Engine, hostAddress, type Leftovers, outsideAddress } from '../../lab/engine.ts'
 import { timers } from '../../lab/timers.ts'
 import { eventually } from '../../wait.ts'
@@ -110,6 +111,30 @@ test.serial('ADD provides an address, a route, egress and access to neighbors', 
   t.true(await reaches('b', outsideAddress))
   t.deepEqual((await engine.status()).problems, [], 'the absence of Docker is not a problem')
 })
+
+test.serial(
+  'a limited container is captured until its DEL, which a mirror does not block',
+  async (t) => {
+    await must(t, 'ADD', 'a', { ...net, runtimeConfig: { bandwidth: { ingressRate: 1_000 } } })
+    await must(t, 'ADD', 'b')
+    const [port, toPort] = (await engine.objects('endpoint')).map(({ id }) => id)
+    const capture = { words: 'container-a', filter: 'icmp[0] = 0 or icmp[0] = 8' }
+    const { packets, messages } = await captureDuring(engine, capture, async () => {
+      // These 280 kB are four times the burst.
+      await inside('b', ...'busybox ping -q -c 200 -s 1400 -i 0.002 -W 1 10.9.0.2'.split(' '))
+      await engine.put([
+        'mirror',
+        { id: 'm', device: { kind: 'port', id: port }, point: 'preIn', toPort },
+      ])
+      await must(t, 'DEL', 'a')
+    })
+    t.regex(messages, /the container has stopped/)
+    const requests = packets.match(/10.9.0.3 > 10.9.0.2: ICMP echo request/g)?.length ?? 0
+    t.true(requests > 0 && requests < 100, `${requests} requests passed the limit`)
+    t.regex(packets, /10.9.0.2 > 10.9.0.3: ICMP echo reply/)
+    t.deepEqual(await engine.objects('mirror'), [])
+  },
+)
 
 test.serial('CHECK compares the result with the actual state', async (t) => {
   const fresh = { ...net, name: 'red', router: 'r2' }

@@ -1,5 +1,6 @@
 /** The fast path with a real engine: the traffic that uses it, and the host rules that disable it. */
 import test, { type ExecutionContext } from 'ava'
+import { captureDuring } from '../../lab/capture.ts'
 import { Engine, EngineError, hostAddress, outsideAddress } from '../../lab/engine.ts'
 import { askDatagram, Sockets, type Talk } from '../../lab/sockets.ts'
 import { timers, waitForPasses } from '../../lab/timers.ts'
@@ -93,6 +94,21 @@ test.serial(
     theirs.close()
   },
 )
+
+test.serial('a capture has both directions of a connection on the fast path', async (t) => {
+  const talk = await web.connect(outsideAddress, 443)
+  t.teardown(() => endAll([talk]))
+  t.not(talk.seenAs, `${hostAddress}:${talk.socket.localPort}`)
+  const { packets } = await captureDuring(
+    engine,
+    { words: 'web -c 40', filter: 'tcp' },
+    async () => {
+      for (let round = 0; round < 20; round++) t.true(await talk.echoes())
+    },
+  )
+  t.regex(packets, /^IP 10.1.0.2.\d+ > 192.0.2.2.443: Flags \[P/m)
+  t.regex(packets, /^IP 192.0.2.2.443 > 10.1.0.2.\d+: Flags \[P/m)
+})
 
 test.serial(
   'a DOCKER-USER rule disables the fast path, and established connections continue',

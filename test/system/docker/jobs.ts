@@ -7,7 +7,7 @@ const filesOf = (...names: string[]) => names.map((name) => `system/docker/${nam
 const bundle = (...names: string[]) => ({ files: filesOf(...names), isBundled: true })
 
 export const jobs: readonly Job[] = [
-  { ...bundle('docker', 'publish', 'compose', 'life-cycle'), shards: ['default'] },
+  { ...bundle('docker', 'publish', 'compose', 'life-cycle', 'observe'), shards: ['default'] },
   { ...bundle('tenant', 'security-groups', 'egress', 'isolation'), shards: ['default'] },
   { files: filesOf('user-reports'), shards: ['faults'] },
   { files: filesOf('compose'), shards: ['versions'], needs: ['docker-sid'] },

@@ -1,0 +1,53 @@
+/**
+ * Recognition of the changes that the agents make as a consequence of another change. One container start writes a
+ * dozen objects, but is one event.
+ */
+import type { Kind } from '../../topology/model.ts'
+import { isEphemeral } from '../../topology/schema/host.ts'
+import type { Change, Reader } from '../../topology/store/store.ts'
+import { tenantLink } from '../../topology/uplink.ts'
+
+/** The kinds that only hold the agents' bookkeeping. */
+const internalKinds: ReadonlySet<Kind> = new Set([
+  ...(['pool', 'address', 'dockerName', 'uplink'] as const),
+  ...(['natShare', 'neutron', 'vtepPort'] as const),
+])
+
+/** Returns whether changes to a kind can be events. */
+export function isReported(kind: Kind): boolean {
+  return !internalKinds.has(kind) && (kind === 'hostAlive' || !isEphemeral(kind))
+}
+
+/** Returns the changes of a committed batch that a user has made or would ask about. */
+export function withoutGenerated(reader: Reader, all: readonly Change[]): readonly Change[] {
+  const changed = (kind: Kind) => new Set(all.flatMap((one) => (one.kind === kind ? one.id : [])))
+  const changes = all.filter(({ kind }) => isReported(kind))
+  if (changes.length === 0) return changes
+  const [endpoints, networks, uplinks, chains] = [
+    changed('endpoint'),
+    changed('network'),
+    changed('uplink'),
+    changed('chain'),
+  ]
+  let tenantLinks: ReadonlySet<string> | undefined
+  const isLink = (id: string) => {
+    if (id.length !== 32) return false
+    if (uplinks.has(id) || reader.get('uplink', id) !== undefined) return true
+    const routers = () => [...changed('router'), ...reader.list('router').map((one) => one.id)]
+    tenantLinks ??= new Set(routers().map((router) => tenantLink(router).id))
+    return tenantLinks.has(id)
+  }
+  const isGenerated = ({ kind, id, before, value }: Change): boolean => {
+    if (kind === 'endpoint' || kind === 'network') return false
+    // Deltas are deleted when they are merged into their group.
+    if (kind === 'groupedAddress' && value === undefined) return true
+    if (id.startsWith('security-group:')) return endpoints.size > 0
+    // The id of a generated object starts with the id of its owner.
+    const owner = /^[0-9a-z]{25,64}(?=$|[-:])/.exec(id)?.[0]
+    if (owner === undefined) return false
+    if (endpoints.has(owner) || networks.has(owner) || isLink(owner)) return true
+    if (before !== undefined && value !== undefined) return chains.has(`${owner}-hold`)
+    return (reader.get('endpoint', owner) ?? reader.get('network', owner)) !== undefined
+  }
+  return changes.filter((change) => !isGenerated(change))
+}
