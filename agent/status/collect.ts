@@ -164,7 +164,7 @@ export function problemsOf(
     forwarding === undefined || forwarding.running
       ? undefined
       : { code: 'forwarding-stopped', reason: String(forwarding.lastError) },
-    ...(forwarder?.problems ?? []),
+    ...(forwarder?.problems ?? []).map((problem) => withContainerNames(problem, driver)),
     ...(store === undefined ? [] : findPathProblems(store, forwarder?.paths ?? [])),
     ...(parts.gateway?.status().problems ?? []),
     ...(parts.speakers?.problems ?? []),
@@ -181,6 +181,16 @@ export function problemsOf(
   // The paused removal of uplinks has the same cause, and confirming it would only do more harm.
   const isStoreLost = all.some(({ code }) => code === 'networks-not-in-store')
   return isStoreLost ? all.filter(({ code }) => code !== 'store-networks-missing') : all
+}
+
+/** The forwarder knows ports only by their ids. */
+function withContainerNames(problem: Problem, driver: Driver | undefined): Problem {
+  if (problem.code !== 'port-connection-limit' || driver === undefined) return problem
+  const names = driver.names()
+  return {
+    ...problem,
+    ports: problem.ports.map((one) => ({ ...one, port: names.get(one.port) ?? one.port })),
+  }
 }
 
 /** Returns the problems of this host's networks and containers, with names that `midonet cli` also accepts. */

@@ -59,6 +59,10 @@ const options = {
 
 /** Runs the command with these arguments and returns the exit status. */
 export async function runCli(args: readonly string[]): Promise<number> {
+  // A reader such as `head` may stop early. The remaining commands still run, without output.
+  process.stdout.on('error', (error: NodeJS.ErrnoException) => {
+    if (error.code !== 'EPIPE') throw error
+  })
   try {
     const { values, positionals } = parseArgs({ args: [...args], options, allowPositionals: true })
     if (values.help === true) {

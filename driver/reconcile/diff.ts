@@ -198,6 +198,8 @@ function findLinks(snapshot: Snapshot): Finding[] {
   }
   for (const { endpoints } of snapshot.docker ?? [])
     for (const { id } of endpoints) used.add(linkNames(id).host)
+  // The gateway removes uplinks, and has its own safeguard against a wrong store.
+  for (const { name } of snapshot.links) if (name.startsWith('mu')) used.add(`mn${name.slice(2)}`)
   return snapshot.links
     .filter(({ name }) => /^m[np][0-9a-f]{11}$/.test(name) && !used.has(name))
     .map((link) => ({

@@ -19,13 +19,16 @@ export function findFullNetworks(snapshot: Snapshot): readonly Symptom[] {
 function isFull({ store }: Snapshot, network: DockerNetwork): boolean {
   const ranges = (network.ranges ?? []).flatMap((range) => parseBlock(range) ?? [])
   if (!ranges.some(({ prefixLength }) => prefixLength <= prefixLengthMax)) return false
-  const bridge = store.get('network', network.id)?.bridge
+  const { bridge, subnets = [] } = store.get('network', network.id) ?? {}
+  // Docker 20.10 does not list a gateway that it chose itself.
+  const gateways = subnets.map(({ gateway = '' }) => addressOf(gateway))
   // Docker lists only the endpoints on this host.
   const stored = store
     .list('endpoint')
     .filter((one) => store.get('network', one.network)?.bridge === bridge)
     .map(({ address = '' }) => addressOf(address))
   const texts = [
+    ...gateways,
     ...network.reserved,
     ...network.endpoints.flatMap((one) => one.addresses),
     ...stored,

@@ -22,6 +22,8 @@ export const jobs: readonly Job[] = [
   },
   { files: filesOf('docker-hosts'), shards: ['default'] },
   { files: filesOf('fast-path'), shards: ['default'] },
+  { files: filesOf('fault-table'), shards: ['default', 'faults'] },
+  { files: filesOf('fault-table-hosts'), shards: ['faults'] },
   { files: filesOf('label-at-boot'), shards: ['faults'] },
   { files: filesOf('real-timers'), shards: ['default', 'faults'] },
   { files: filesOf('soak'), shards: ['default', 'soaks'] },

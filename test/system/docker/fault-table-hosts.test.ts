@@ -1,0 +1,63 @@
+/** The rows of the fault table that need two hosts, with the default timers. */
+import test from 'ava'
+import { Engine } from '../../lab/engine.ts'
+import type { EtcdCluster } from '../../lab/etcd-cluster.ts'
+import { type Fault, type Probe, runFault } from '../../lab/fault-table.ts'
+import { joinUnderlay, startStore, stopStore } from '../../lab/hosts.ts'
+
+let etcd: EtcdCluster
+let engines: readonly Engine[] = []
+let near: Engine
+
+test.before(async () => {
+  etcd = await startStore()
+  const settings = { MIDONET_STORE: etcd.url, MIDONET_UNDERLAY: '192.168.77.0/24' }
+  engines = await Engine.all(
+    [0, 1].map((index) =>
+      Engine.start([], settings, ({ pid }) => joinUnderlay(String(pid), index)),
+    ),
+  )
+  const options =
+    '--ipam-driver midonet --subnet 10.7.0.0/24 -o org.midonet.bridge=shop -o org.midonet.router=site'
+  for (const [index, one] of engines.entries()) {
+    await one.mustDocker('network', 'create', '-d', 'midonet', ...options.split(' '), 'shop')
+    await one.sleeper('app', 'shop', '--ip', `10.7.0.${10 + index}`)
+    if (index === 0) near = one
+  }
+})
+
+test.afterEach.always('show the logs of the agents', (t) => {
+  if (!t.passed) for (const one of engines) t.log(one.log('node'))
+})
+
+test.after.always(async () => {
+  await Promise.all(engines.map((one) => one.close()))
+  if (etcd !== undefined) await stopStore(etcd)
+})
+
+const across: Probe = (seconds) => near.reaches('app', '10.7.0.11', seconds)
+const tunnel = "$(ip -o link show type vxlan | cut -d ' ' -f 2 | tr -d :)"
+
+const faults: readonly Fault[] = [
+  {
+    name: 'the tunnel interface is deleted',
+    breaks: across,
+    inject: `ip link del ${tunnel}`,
+    repair: /tunnel interface \S+ restored/,
+  },
+  {
+    name: 'the tunnel interface is set down',
+    breaks: across,
+    inject: `ip link set ${tunnel} down`,
+    repair: /tunnel interface \S+ restored/,
+  },
+  {
+    name: 'a firewall blocks the tunnel',
+    breaks: across,
+    inject: 'iptables -I INPUT -p udp --dport 4789 -j DROP',
+    problem: 'host-unreachable',
+    undo: 'iptables -D INPUT -p udp --dport 4789 -j DROP',
+  },
+]
+
+for (const fault of faults) test.serial(fault.name, (t) => runFault(t, near, fault))
