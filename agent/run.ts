@@ -134,6 +134,12 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     timed: (call, outcome, seconds) => metrics.timeCall(call, outcome, seconds),
   })
   const dockerNetworks = () => listDockerNetworks(parts)
+  const diagnostics = diagnosticHandlers({
+    opened: opening,
+    driver,
+    denied: denied,
+    dockerNetworks,
+  })
   const api = await startApi({
     socketPath: join(settings.runDir, 'agent.sock'),
     tls: apiTlsOf(settings),
@@ -150,7 +156,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
         ...filter,
         sinceMs: since === undefined ? 0 : parseSince(since, Date.now()),
       }),
-    ...diagnosticHandlers({ opened: opening, driver, denied: denied, dockerNetworks }),
+    ...diagnostics,
   }).catch(async (error: unknown) => {
     await driver.close()
     throw error
@@ -191,7 +197,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
   try {
     const all = { ...parts, ...(await opening), driver }
     parts = all
-    pages = new Console(all, denied)
+    pages = new Console(all, diagnostics.flows)
     driver.reconciler.start()
     log('ready')
     events.start(async () => describeReady(await collectStatus(parts)))

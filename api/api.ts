@@ -11,6 +11,8 @@ import { exportText } from '../topology/store/transfer.ts'
 import { LoopbackConsole } from './console-loopback.ts'
 import type { ConsoleView, Preview } from './console-view.ts'
 import { ApiError, within } from './error.ts'
+import { type InspectRequest, type InspectSource, serveInspection } from './inspect.ts'
+import type { FlowList, Inspected } from './inspect-view.ts'
 import { readJsonBodies } from './json-body.ts'
 import { createObjectsRouter } from './objects.ts'
 import {
@@ -42,7 +44,7 @@ export interface ApiSettings {
   /** Traces a request from a source to a destination, and its reply. */
   readonly path?: ((from: string, to: string) => Promise<unknown>) | undefined
   /** Lists the allowed and denied traffic on this host. */
-  readonly flows?: ((filter: FlowFilter) => Promise<unknown>) | undefined
+  readonly flows?: ((filter: FlowFilter) => Promise<FlowList>) | undefined
   /** Returns the traces of one trace request, or lists all trace requests. */
   readonly traces?: ((request: string | undefined) => Promise<unknown>) | undefined
   /** Runs a command of `midonet dpctl`. */
@@ -66,7 +68,9 @@ export interface ApiSettings {
 }
 
 interface ConsoleSource {
+  readonly inspector: InspectSource
   view(known: string): Promise<ConsoleView>
+  container(request: InspectRequest): Promise<Inspected>
   preview(operations: readonly Operation[]): Promise<Preview>
 }
 
@@ -198,6 +202,13 @@ function serveMonitoring(
   app.get('/console/view', (request, response) =>
     respond(response, source().view(String(request.query.known))),
   )
+  app.get('/console/container', (request, response) =>
+    respond(
+      response,
+      source().container(readRequest('container', requests.inspect, request.query)),
+    ),
+  )
+  serveInspection(app, () => source().inspector, respond)
   app.post('/console/preview', (request, response) => {
     const body = readRequest('preview', transactionSchema, request.body)
     return respond(response, source().preview(readOperations(body)))

@@ -11,7 +11,13 @@ import { digestOf, requireToken, sendAuthError } from './token.ts'
 /** After this time without a request, the port is closed and the token expires. */
 const idleMs = 12 * 3_600_000
 /** The only API routes that the console uses. */
-const consoleRoutes = ['/console/view', '/console/preview', '/path', '/v1/transaction']
+const consoleRoutes = [
+  '/console/view',
+  '/console/container',
+  '/console/preview',
+  '/path',
+  '/v1/transaction',
+]
 
 /** Opens the listener on demand. */
 export class LoopbackConsole {

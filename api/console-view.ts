@@ -1,11 +1,21 @@
 /** The data that the agent sends to the console. Both have the same version, so these types are not a stable API. */
 import type { ConnectionSummary, HostReport } from '../topology/schema/report.ts'
+import type {
+  BalancerSummary,
+  ContainerSummary,
+  GroupSummary,
+  NetworkSummary,
+  RecentConnections,
+} from './inspect-view.ts'
 
-/** The response to `GET /console/view?known=STAMP`. */
+/** The response to `GET /console/view?known=STAMP,STAMP`. A part is omitted if the page has its version. */
 export interface ConsoleView {
-  /** The version of `topology`. The topology is omitted if the page already has this version. */
+  /** The version of `topology`. */
   readonly stamp: string
   readonly topology?: TopologyView
+  /** The version of `traffic`. */
+  readonly trafficStamp: string
+  readonly traffic?: RecentConnections
   /** The agent's clock, ISO 8601. */
   readonly now: string
   readonly hosts: readonly HostView[]
@@ -14,15 +24,11 @@ export interface ConsoleView {
 
 /** The topology objects that the console shows. */
 export interface TopologyView {
-  readonly networks: readonly NetworkView[]
-  readonly containers: readonly ContainerView[]
-  readonly groups: readonly GroupView[]
-  readonly pools: readonly PoolView[]
-  readonly routers: readonly {
-    readonly id: string
-    readonly name: string
-    readonly balancer: string | undefined
-  }[]
+  readonly networks: readonly NetworkSummary[]
+  readonly containers: readonly ContainerSummary[]
+  readonly groups: readonly GroupSummary[]
+  readonly balancers: readonly BalancerSummary[]
+  readonly routers: readonly { readonly id: string; readonly name: string }[]
   readonly addressGroups: readonly { readonly id: string; readonly name: string }[]
 }
 
@@ -33,7 +39,9 @@ export interface HostView {
   readonly isAlive: boolean
   readonly addresses: readonly string[]
   /** Undefined until the host has responded. */
-  readonly report: Omit<HostReport, 'talks'> | undefined
+  readonly report:
+    | Pick<HostReport, 'version' | 'datapath' | 'store' | 'problems' | 'tunnels' | 'sessions'>
+    | undefined
 }
 
 /** A hardware VTEP. */
@@ -46,72 +54,25 @@ export interface SwitchView {
   readonly problems: readonly string[]
 }
 
-/** A bridge, under the name of its Docker network. */
-export interface NetworkView {
-  readonly id: string
-  readonly name: string
-  readonly subnets: readonly string[]
-  /** The ids of the attached routers. */
-  readonly routers: readonly string[]
-  readonly hasWayOut: boolean
-  /** The names of the attached hardware switches. */
-  readonly switches: readonly string[]
+/** A connection whose verdict a transaction changes. */
+export interface ChangedConnection extends ConnectionSummary {
+  readonly from: string
+  readonly to: string
+  /** The reason for which it is denied, either after the change or before it. */
+  readonly cause: string
 }
 
-/** A container on one network, or a host interface that is bound to the network. */
-export interface ContainerView {
-  readonly name: string
-  /** An index into `networks`. */
-  readonly network: number
-  readonly host: string
-  readonly addresses: readonly string[]
-  readonly published: readonly string[]
-  readonly groups: readonly string[]
-}
-
-/** A security group and its rules. */
-export interface GroupView {
-  readonly id: string
-  readonly name: string
-  readonly observes: boolean
-  readonly members: number
-  readonly rules: readonly {
-    readonly id: string
-    readonly position: number
-    readonly text: string
-  }[]
-}
-
-/** A load balancer pool with its members and VIPs. */
-export interface PoolView {
-  readonly id: string
-  readonly name: string
-  /** Whether Swarm manages the pool and would revert any change. */
-  readonly isOfSwarm: boolean
-  readonly members: readonly {
-    readonly id: string
-    readonly text: string
-    readonly state: string
-  }[]
-  readonly vips: readonly {
-    readonly id: string
-    readonly etag: string
-    readonly text: string
-    readonly port: number
-    readonly published: readonly { readonly hostPort: number; readonly port: number }[]
-  }[]
-}
-
-/** The response to `POST /console/preview`: the effect of a transaction on the current connections. */
+/** The response to `POST /console/preview`: the effect of a transaction on recent connections. */
 export interface Preview {
+  /** The new rules in words. `isOpen` marks a rule that accepts all ports from or to all addresses. */
+  readonly rules: readonly { readonly text: string; readonly isOpen: boolean }[]
+  /** The number of connections that pass before the change. */
   readonly checked: number
   /** Whether a host has more connections than were checked, or has not responded. */
   readonly isPartial: boolean
-  readonly lost: readonly (ConnectionSummary & {
-    readonly from: string
-    readonly to: string
-    readonly cause: string
-  })[]
+  readonly lost: readonly ChangedConnection[]
+  /** The recently denied connections that pass after the change. */
+  readonly gained: readonly ChangedConnection[]
 }
 
 /** The part of the response to `POST /path` that the console draws. */

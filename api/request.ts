@@ -4,6 +4,7 @@ import { z } from 'zod'
 import { describeInvalidField } from '../text/error.ts'
 import { dpctlCommands } from './dpctl-command.ts'
 import { ApiError } from './error.ts'
+import { inspectedTypes } from './inspect-view.ts'
 
 /** The schema of each request. */
 export const requests = {
@@ -23,6 +24,12 @@ export const requests = {
     after: z.coerce.number().int().min(0).optional(),
     name: z.string().min(1).max(255).optional(),
     type: z.string().min(1).max(64).optional(),
+  }),
+  containers: z.object({ all: z.enum(['true', 'false']).optional() }),
+  inspect: z.object({
+    name: z.string().min(1, 'must not be empty').max(1024),
+    type: z.enum(inspectedTypes).optional(),
+    host: z.string().min(1, 'must not be empty').max(255).optional(),
   }),
   dpctl: z.object({
     command: z.enum(dpctlCommands),

@@ -12,7 +12,10 @@ export interface Address {
 
 function read(): Address {
   const [, page = '', search] = /^#\/([^?]*)\??(.*)/.exec(location.hash) ?? []
-  return { page, query: Object.fromEntries(new URLSearchParams(search)) }
+  const query = Object.fromEntries(new URLSearchParams(search))
+  // Links that were shared from a released version use this name for the denied flows.
+  if (page === 'refused') return { page: 'flows', query: { ...query, verdict: 'denied' } }
+  return { page, query }
 }
 
 /** Returns the link to a page. It preserves the time range and the pause state. */

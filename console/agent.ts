@@ -1,13 +1,13 @@
 /** The console's API client. */
 import { useEffect, useRef, useState } from 'preact/hooks'
-import type { ConsoleView, TopologyView } from '../api/console-view.ts'
+import type { ConsoleView } from '../api/console-view.ts'
 import type { Query } from './address.ts'
 
 const limits = { pollMs: 500, responseMs: 20_000 } as const
 const tokenKey = 'midonet-token'
 
-/** A console view whose topology has been loaded. */
-export type View = ConsoleView & { readonly topology: TopologyView }
+/** A console view with all of its parts. */
+export type View = Required<ConsoleView>
 
 /** The properties of every page. */
 export interface PageProps {
@@ -61,10 +61,12 @@ export function useView(isPaused: boolean): { view?: View; error?: AgentError } 
   useEffect(() => {
     let isOver = false
     const refresh = async () => {
-      const body = await callApi<ConsoleView>(`console/view?known=${last.current?.stamp}`)
+      const known = [last.current?.stamp, last.current?.trafficStamp]
+      const body = await callApi<ConsoleView>(`console/view?known=${known}`)
       const topology = body.topology ?? last.current?.topology
-      if (isOver || topology === undefined) return
-      last.current = { ...body, topology }
+      const traffic = body.traffic ?? last.current?.traffic
+      if (isOver || topology === undefined || traffic === undefined) return
+      last.current = { ...body, topology, traffic }
       setState({ view: last.current })
     }
     const poll = async () => {

@@ -4,7 +4,8 @@ import { useEffect } from 'preact/hooks'
 import { change, linkTo, useAddress } from './address.ts'
 import { hasToken, storeToken, useView } from './agent.ts'
 import { Balancers } from './page/balancers.tsx'
-import { Denied } from './page/denied.tsx'
+import { Container } from './page/container.tsx'
+import { Flows } from './page/flows.tsx'
 import { Groups } from './page/groups.tsx'
 import { Hosts } from './page/hosts.tsx'
 import { NetworkMap } from './page/map.tsx'
@@ -16,10 +17,10 @@ import { Form } from './parts.tsx'
 /** The URL name, the title and the component of each page. */
 const pages = [
   ['overview', 'Overview', Overview],
-  ['why', 'Trace', Why],
-  ['refused', 'Denied', Denied],
-  ['networks', 'Networks', Networks],
   ['map', 'Map', NetworkMap],
+  ['flows', 'Flows', Flows],
+  ['why', 'Trace', Why],
+  ['networks', 'Networks', Networks],
   ['hosts', 'Hosts', Hosts],
   ['groups', 'Groups', Groups],
   ['balancers', 'Balancers', Balancers],
@@ -29,9 +30,11 @@ function App() {
   const { page, query } = useAddress()
   const isPaused = query.paused !== undefined
   const { view, error } = useView(isPaused)
-  const [, title, Page] = pages.find(([id]) => id === page) ?? pages[0]
+  const [, section, SectionPage] = pages.find(([id]) => id === page) ?? pages[0]
+  const [title, Page] = page === 'container' ? [query.name, Container] : [section, SectionPage]
   useEffect(() => {
     document.title = `${title} · MidoNet`
+    scrollTo(0, 0)
   }, [title])
   if (error?.code === 'UNAUTHORIZED') return <SignIn isWrong={hasToken()} />
   return (
@@ -39,8 +42,8 @@ function App() {
       <header>
         <strong>MidoNet</strong>
         <nav>
-          {pages.map(([id, name]) => (
-            <a key={id} href={linkTo(id)} aria-current={name === title && 'page'}>
+          {pages.map(([id, name, Target]) => (
+            <a key={id} href={linkTo(id)} aria-current={Page === Target && 'page'}>
               {name}
             </a>
           ))}

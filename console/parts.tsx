@@ -3,8 +3,8 @@ import type { ComponentChildren } from 'preact'
 import { useState } from 'preact/hooks'
 import { change } from './address.ts'
 
-/** The number of rows shown initially and added by "Show more". */
-const pageSize = 50
+/** The number of rows shown initially and added by "Show more". Rows are much taller on a phone. */
+const pageSize = matchMedia('(max-width: 47rem)').matches ? 15 : 50
 
 /** Formats a count with its noun, as in `1 host` and `2 hosts`. */
 export function counted(count: number, noun: string): string {
@@ -35,12 +35,84 @@ export function Filter({ value = '', hint }: { value: string | undefined; hint: 
   )
 }
 
+interface SelectProps {
+  readonly label: string
+  /** The query parameter that the list is bound to. */
+  readonly name: string
+  readonly value: string | undefined
+  /** The label of each value. */
+  readonly options: readonly (readonly [value: string, label: string])[]
+}
+
+/** A drop-down list that is bound to a query parameter. */
+export function Select({ label, name, value = '', options }: SelectProps) {
+  return (
+    <label>
+      {label}
+      <select
+        value={value}
+        onChange={({ currentTarget }) => change({ [name]: currentTarget.value })}
+      >
+        {options.map(([id, text]) => (
+          <option key={id} value={id}>
+            {text}
+          </option>
+        ))}
+      </select>
+    </label>
+  )
+}
+
+/** Returns the first rows of a list, and a button that adds more. */
+export function usePages<T>(rows: readonly T[], noun = 'row', size = pageSize) {
+  const [shown, setShown] = useState(size)
+  const more = rows.length > shown && (
+    <button type="button" class="more" onClick={() => setShown(shown + size)}>
+      Show more ({counted(rows.length - shown, noun)} left)
+    </button>
+  )
+  return [rows.slice(0, shown), more] as const
+}
+
+/** Renders items with commas between them. */
+export function Commas({ items }: { items: readonly ComponentChildren[] }) {
+  return <>{items.flatMap((item, at) => (at === 0 ? [item] : [', ', item]))}</>
+}
+
+/** Renders each item on a separate line. */
+export function Lines({ items }: { items: readonly ComponentChildren[] }) {
+  return (
+    <>
+      {items.map((item, at) => (
+        <div key={at}>{item}</div>
+      ))}
+    </>
+  )
+}
+
+/** Renders labels with their values. A label without a value is left out. */
+export function Facts({ facts }: { facts: Readonly<Record<string, ComponentChildren>> }) {
+  return (
+    <dl class="facts">
+      {Object.entries(facts).map(
+        ([label, value]) =>
+          value && (
+            <div key={label}>
+              <dt>{label}</dt>
+              <dd>{value}</dd>
+            </div>
+          ),
+      )}
+    </dl>
+  )
+}
+
 /** A colored status label. */
 export function Badge({
   tone,
   children,
 }: {
-  tone: 'good' | 'bad' | 'plain'
+  tone: 'good' | 'bad' | 'warning' | 'plain'
   children: ComponentChildren
 }) {
   return <span class={`badge ${tone}`}>{children}</span>
@@ -52,14 +124,16 @@ interface TableProps<T> {
   readonly columns: Readonly<Record<string, (row: T) => ComponentChildren>>
   /** The message to show if there are no rows. */
   readonly empty: ComponentChildren
+  /** The CSS class of a table that has a special layout. */
+  readonly kind?: string
 }
 
 /** A paginated table. On a narrow screen, each row becomes a card. */
-export function Table<T>({ name, rows, columns, empty }: TableProps<T>) {
-  const [shown, setShown] = useState(pageSize)
+export function Table<T>({ name, rows, columns, empty, kind = '' }: TableProps<T>) {
+  const [shown, more] = usePages(rows)
   if (rows.length === 0) return <p class="empty">{empty}</p>
   return (
-    <div class="table">
+    <div class={`table ${kind}`}>
       <table aria-label={name}>
         <thead>
           <tr>
@@ -69,7 +143,7 @@ export function Table<T>({ name, rows, columns, empty }: TableProps<T>) {
           </tr>
         </thead>
         <tbody>
-          {rows.slice(0, shown).map((row, at) => (
+          {shown.map((row, at) => (
             <tr key={at}>
               {Object.entries(columns).map(([title, cell]) => (
                 <td key={title} data-title={title}>
@@ -80,17 +154,19 @@ export function Table<T>({ name, rows, columns, empty }: TableProps<T>) {
           ))}
         </tbody>
       </table>
-      {rows.length > shown && (
-        <button type="button" onClick={() => setShown(shown + pageSize)}>
-          Show more ({counted(rows.length - shown, 'row')} left)
-        </button>
-      )}
+      {more}
     </div>
   )
 }
 
 /** Returns the value of a form field by name. */
 export type Fields = (name: string) => string
+
+/** A form's `submit` function throws this error to reject the input. The form shows the message. */
+export class InputError extends Error {
+  override readonly name = 'InputError'
+  readonly code = 'INVALID_INPUT'
+}
 
 interface FormProps {
   readonly name: string
@@ -101,6 +177,7 @@ interface FormProps {
 
 /** A row of fields with a submit button. */
 export function Form({ name, button = name, submit, children }: FormProps) {
+  const [problem, setProblem] = useState('')
   return (
     <form
       class="fields"
@@ -108,13 +185,24 @@ export function Form({ name, button = name, submit, children }: FormProps) {
       onSubmit={(event) => {
         event.preventDefault()
         const data = new FormData(event.currentTarget)
-        submit((field) => String(data.get(field) ?? '').trim())
+        try {
+          setProblem('')
+          submit((field) => String(data.get(field) ?? '').trim())
+        } catch (error) {
+          if (!(error instanceof InputError)) throw error
+          setProblem(error.message)
+        }
       }}
     >
       {children}
       <button type="submit" class="primary">
         {button}
       </button>
+      {problem && (
+        <p class="notice bad" role="alert">
+          {problem}
+        </p>
+      )}
     </form>
   )
 }
@@ -124,7 +212,6 @@ interface FieldProps {
   readonly name: string
   readonly hint?: string
   readonly value?: string
-  readonly pattern?: string
   /** The id of a datalist with suggestions. */
   readonly list?: string
   readonly isOptional?: boolean

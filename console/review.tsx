@@ -1,7 +1,8 @@
-/** The review dialog, which shows the connections that a change would block before it is applied. */
+/** The review dialog, which shows the effect of a change on recent connections before it is applied. */
 import { useLayoutEffect, useRef, useState } from 'preact/hooks'
-import type { Preview } from '../api/console-view.ts'
+import type { ChangedConnection, Preview, TopologyView } from '../api/console-view.ts'
 import { callApi } from './agent.ts'
+import { NameLink } from './links.tsx'
 import { counted, Table } from './parts.tsx'
 
 /** Proposes a change, given as a title and the operations of a transaction. */
@@ -13,16 +14,23 @@ interface Proposal {
 }
 
 /** Returns the function that proposes a change, and the dialog to render. */
-export function useReview() {
+export function useReview(topology: TopologyView) {
   const [proposal, setProposal] = useState<Proposal>()
   const propose: Propose = (title, ...operations) => setProposal({ title, operations })
   return [
     propose,
-    proposal && <Review key="review" {...proposal} done={() => setProposal(undefined)} />,
+    proposal && (
+      <Review key="review" {...proposal} topology={topology} done={() => setProposal(undefined)} />
+    ),
   ] as const
 }
 
-function Review({ title, operations, done }: Proposal & { done: () => void }) {
+function Review({
+  title,
+  operations,
+  topology,
+  done,
+}: Proposal & { topology: TopologyView; done: () => void }) {
   const dialog = useRef<HTMLDialogElement>(null)
   const [preview, setPreview] = useState<Preview>()
   const [error, setError] = useState<Error>()
@@ -44,9 +52,9 @@ function Review({ title, operations, done }: Proposal & { done: () => void }) {
           {error.message}
         </p>
       ) : preview ? (
-        <Effect {...preview} />
+        <Effect preview={preview} topology={topology} />
       ) : (
-        <p>Checking active connections…</p>
+        <p>Checking recent connections…</p>
       )}
       <div class="fields end">
         <button type="button" onClick={close}>
@@ -60,27 +68,42 @@ function Review({ title, operations, done }: Proposal & { done: () => void }) {
   )
 }
 
-function Effect({ lost, checked, isPartial }: Preview) {
+function Effect({ preview, topology }: { preview: Preview; topology: TopologyView }) {
+  const { rules, lost, gained, checked, isPartial } = preview
+  const table = (name: string, reason: string, rows: readonly ChangedConnection[]) =>
+    rows.length > 0 && (
+      <Table
+        name={name}
+        rows={rows}
+        empty=""
+        columns={{
+          From: ({ from }) => <NameLink name={from} topology={topology} />,
+          To: ({ to }) => <NameLink name={to} topology={topology} />,
+          Port: ({ protocol, port }) => `${protocol} ${port}`,
+          [reason]: ({ cause }) => cause,
+        }}
+      />
+    )
   return (
     <>
-      <p class={`notice ${lost.length > 0 ? 'bad' : 'good'}`} role="status">
-        This change blocks {lost.length || 'none'} of {counted(checked, 'recent connection')}.
+      {rules.map(({ text, isOpen }, at) => (
+        <p key={at} class={`notice ${isOpen ? 'warning' : ''}`}>
+          New rule: <strong>{text}</strong>
+          {isOpen && '. It opens all ports for all addresses.'}
+        </p>
+      ))}
+      <p class={`notice ${lost.length > 0 ? 'bad' : checked > 0 ? 'good' : ''}`} role="status">
+        {checked === 0
+          ? 'There are no recent connections that this change could block.'
+          : `This change blocks ${lost.length || 'none'} of ${counted(checked, 'recent connection')}.`}
         {isPartial &&
           ' The list may be incomplete: a host has too many connections or has not reported.'}
       </p>
-      {lost.length > 0 && (
-        <Table
-          name="Blocked connections"
-          rows={lost}
-          empty=""
-          columns={{
-            From: (one) => one.from,
-            To: (one) => one.to,
-            Port: (one) => `${one.protocol} ${one.port}`,
-            Reason: (one) => one.cause,
-          }}
-        />
+      {table('Blocked connections', 'Reason', lost)}
+      {gained.length > 0 && (
+        <p class="notice warning">It allows {counted(gained.length, 'denied connection')}.</p>
       )}
+      {table('Allowed connections', 'Denied until now', gained)}
     </>
   )
 }

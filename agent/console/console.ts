@@ -1,77 +1,118 @@
 /** The backend of the web console. */
 
 import { createHash } from 'node:crypto'
+import type { ApiSettings } from '../../api/api.ts'
 import type { ConsoleView, Preview, TopologyView } from '../../api/console-view.ts'
+import type { InspectRequest } from '../../api/inspect.ts'
+import type { Flow, Inspected, RecentConnections } from '../../api/inspect-view.ts'
 import type { Operation } from '../../api/operation.ts'
 import type { Names } from '../../text/names.ts'
 import { formatProblem } from '../../text/problem/index.ts'
 import { isEphemeral } from '../../topology/schema/host.ts'
-import type { HostReport } from '../../topology/schema/report.ts'
-import type { Store } from '../../topology/store/store.ts'
-import type { DeniedTraffic } from '../flows/denied.ts'
-import { type Parts, problemsOf } from '../status/collect.ts'
+import { type HostReport, reportLimits } from '../../topology/schema/report.ts'
+import { describeObject, type Sources } from '../inspect/details.ts'
+import { currentNames, Inspector, type StartedParts } from '../inspect/inspector.ts'
+import { type Inventory, listInventory, routerRef } from '../inspect/inventory.ts'
+import { lookUp, unknownName } from '../inspect/lookup.ts'
+import { problemsOf } from '../status/collect.ts'
 import { version } from '../version.ts'
 import { Reports } from './reports.ts'
-import { viewTopology } from './topology-view.ts'
+import { trafficOf } from './traffic.ts'
 
-/** The lifetime of the cached view. Docker's names can change without a change in the store. */
-const namesMs = 2_000
+const limits = {
+  /** The lifetime of the cached view. Docker's names can change without a change in the store. */
+  cacheMs: 2_000,
+  /** The number of allowed connections, and of denied connections, that a page receives. */
+  connections: 1_000,
+} as const
 
-/** The parts of a started agent. */
-export type ConsoleParts = Parts & { readonly store: Store; readonly hostId: string }
+/** A value and a hash of it, by which a page finds out whether it has changed. */
+interface Stamped<T> {
+  readonly value: T
+  readonly stamp: string
+}
+
+/** The cached view. The traffic is combined again only after a report has changed. */
+interface Shown {
+  readonly atMs: number
+  readonly names: Names
+  readonly inventory: Inventory
+  readonly topology: Stamped<TopologyView>
+  traffic?: {
+    readonly reports: readonly HostReport[]
+    readonly all: Sources['traffic']
+    readonly latest: Stamped<RecentConnections>
+  }
+}
 
 /** Serves the console's view and previews. */
 export class Console {
-  readonly #parts: ConsoleParts
+  /** The backend of the commands, which shares the console's host reports. */
+  readonly inspector: Inspector
+  readonly #parts: StartedParts
   readonly #reports: Reports
   readonly #stopWatching: () => void
-  #shown:
-    | { readonly atMs: number; readonly stamp: string; readonly topology: TopologyView }
-    | undefined
+  #shown: Shown | undefined
 
-  constructor(parts: ConsoleParts, denied: Pick<DeniedTraffic, 'list'>) {
+  constructor(parts: StartedParts, flows: ApiSettings['flows']) {
     this.#parts = parts
-    this.#reports = new Reports(parts.store, parts.hostId, () => collectReport(parts, denied))
+    this.#reports = new Reports(parts.store, parts.hostId, () => collectReport(parts, flows))
+    this.inspector = new Inspector(parts, this.#reports)
     this.#stopWatching = parts.store.watch(({ changes }) => {
       if (changes.some(({ kind }) => !isEphemeral(kind))) this.#shown = undefined
     })
   }
 
-  /** Returns the data of all pages. The topology is omitted if its stamp equals `known`. */
+  /** Returns the data of all pages, without the parts whose stamps are in the list `known`. */
   async view(known: string): Promise<ConsoleView> {
     const { store, vteps } = this.#parts
     const reports = await this.#reports.collect()
-    const { stamp, topology } = this.#topology()
+    const { topology, traffic } = this.#current(reports)
     const hosts = store.list('host').map(({ id, name }) => {
       const report = reports.get(id)
       const addresses = store
         .list('zoneMember')
         .flatMap((one) => (one.host === id ? one.address : []))
       const isAlive = report !== undefined || store.get('hostAlive', id) !== undefined
-      return { id, name, isAlive, addresses, report: report && { ...report, talks: undefined } }
+      const omitted = { talks: undefined, refused: undefined, traffic: undefined }
+      return { id, name, isAlive, addresses, report: report && { ...report, ...omitted } }
     })
+    const stamps = known.split(',')
     return {
-      stamp,
-      ...(stamp !== known && { topology }),
+      stamp: topology.stamp,
+      ...(!stamps.includes(topology.stamp) && { topology: topology.value }),
+      trafficStamp: traffic.latest.stamp,
+      ...(!stamps.includes(traffic.latest.stamp) && { traffic: traffic.latest.value }),
       now: new Date().toISOString(),
       hosts: hosts.sort((a, b) => a.name.localeCompare(b.name)),
       switches: vteps?.status() ?? [],
     }
   }
 
-  /** Lists the connections that a transaction would block. It throws the errors that the transaction would. */
+  /** Describes a container as `midonet inspect` does, but from the cached view. @throws ApiError */
+  async container(request: InspectRequest): Promise<Inspected> {
+    const { names, inventory, traffic } = this.#current(await this.#reports.collect())
+    const wanted = { ...request, type: 'container' } as const
+    const { found } = lookUp(inventory, wanted) ?? {}
+    if (found === undefined) throw unknownName(inventory, wanted)
+    const sources = { reader: this.#parts.store, names, inventory, traffic: traffic.all }
+    return describeObject(sources, found, [])
+  }
+
+  /** Lists the connections whose verdict a transaction would change. It throws the transaction's errors. */
   async preview(operations: readonly Operation[]): Promise<Preview> {
     const { store } = this.#parts
     // The main thread loads the simulator only for previews.
     const { previewChange } = await import('./preview.js')
     const reports = [...(await this.#reports.collect()).values()]
+    const denied = reports
+      .flatMap(({ refused }) => refused.slice(0, reportLimits.refused))
+      .filter(({ src, protocol }) => src !== '' && ['tcp', 'udp'].includes(protocol))
     const connections = new Map(
-      reports
-        .flatMap((one) => one.talks)
-        .map((connection) => [
-          [connection.src, connection.dst, connection.protocol, connection.port].join(),
-          connection,
-        ]),
+      [...reports.flatMap((one) => one.talks), ...denied].map(({ src, dst, protocol, port }) => [
+        [src, dst, protocol, port].join(),
+        { src, dst, protocol, port },
+      ]),
     )
     const preview = await previewChange(store, this.#names(), [...connections.values()], operations)
     const isComplete =
@@ -85,30 +126,58 @@ export class Console {
   }
 
   #names(): Names {
-    return this.#parts.driver?.names() ?? new Map()
+    return currentNames(this.#parts)
   }
 
-  #topology(): { readonly stamp: string; readonly topology: TopologyView } {
-    const atMs = performance.now()
-    if (this.#shown === undefined || atMs - this.#shown.atMs >= namesMs) {
-      const topology = viewTopology(this.#parts.store, this.#names())
-      const stamp = createHash('sha256').update(JSON.stringify(topology)).digest('base64url')
-      this.#shown = { atMs, stamp, topology }
+  #current(byHost: ReadonlyMap<string, HostReport>): Required<Shown> {
+    const [{ store, hostId }, atMs] = [this.#parts, performance.now()]
+    if (this.#shown === undefined || atMs - this.#shown.atMs >= limits.cacheMs) {
+      const names = this.#names()
+      const inventory = listInventory(store, names, hostId)
+      const topology = stamped({
+        ...inventory,
+        routers: store.list('router').map(({ id }) => routerRef(store, names, id)),
+        addressGroups: store.list('addressGroup').map(({ id, name = id }) => ({ id, name })),
+      })
+      this.#shown = { atMs, names, inventory, topology }
     }
-    return this.#shown
+    const [shown, reports] = [this.#shown, [...byHost.values()]]
+    const before = shown.traffic?.reports
+    const isSame =
+      before?.length === reports.length && before.every((one, at) => one === reports[at])
+    if (shown.traffic === undefined || !isSame) {
+      const all = trafficOf(store, shown.inventory, byHost)
+      shown.traffic = { reports, all, latest: stamped(latestOf(all)) }
+    }
+    return { ...shown, traffic: shown.traffic }
   }
 }
 
+function stamped<T>(value: T): Stamped<T> {
+  return { value, stamp: createHash('sha256').update(JSON.stringify(value)).digest('base64url') }
+}
+
+/** Limits allowed and denied connections separately, so that busy clients cannot hide the denials. */
+function latestOf({ connections: all, incompleteHosts }: Sources['traffic']): RecentConnections {
+  const counts = { allowed: 0, denied: 0 }
+  const connections = all.filter(
+    ({ verdict }) => ++counts[verdict === 'passed' ? 'allowed' : 'denied'] <= limits.connections,
+  )
+  return { connections, moreConnections: all.length - connections.length, incompleteHosts }
+}
+
 async function collectReport(
-  parts: ConsoleParts,
-  denied: Pick<DeniedTraffic, 'list'>,
+  parts: StartedParts,
+  listFlows: ApiSettings['flows'],
 ): Promise<HostReport> {
   const { store, hostId: id, forwarding, speakers, settings, driver } = parts
   // A stopped worker is reported as a problem below.
-  const [status, connections] = await Promise.all([
+  const [status, connections, listed] = await Promise.all([
     forwarding?.status(),
     forwarding?.call('connections').catch(() => undefined),
+    listFlows?.({}).catch(() => undefined),
   ])
+  const flows = listed?.flows ?? []
   const { paths = [] } = status?.forwarder ?? {}
   return {
     id,
@@ -131,7 +200,29 @@ async function collectReport(
       received,
       advertised,
     })),
-    refused: [...denied.list()],
+    refused: flows
+      .filter(({ verdict }) => verdict !== 'passed')
+      .map((flow) => ({ ...reported(flow), first: flow.first ?? flow.last })),
+    traffic: {
+      allowed: flows.filter(({ verdict }) => verdict === 'passed').map(reported),
+      isComplete: listed?.isCut === false,
+    },
     ...(connections ?? { talks: [], hasMoreTalks: true }),
   }
+}
+
+/** Drops the fields that a report does not store, so that an unchanged report equals the stored one. */
+function reported({
+  from,
+  to,
+  src,
+  dst,
+  protocol,
+  port,
+  verdict,
+  cause,
+  packets,
+  last,
+}: Flow): Flow {
+  return { from, to, src, dst, protocol, port, verdict, cause, packets, last }
 }

@@ -1,6 +1,6 @@
 /**
- * Change preview: finds the current connections that a transaction would break. Each connection is simulated
- * before and after the change, on a copy of the topology in which all ports are local.
+ * Change preview: finds the recent connections that a transaction would block or allow. Each connection is
+ * simulated before and after the change, on a copy of the topology in which all ports are local.
  */
 import { setImmediate } from 'node:timers/promises'
 import type { Preview } from '../../api/console-view.ts'
@@ -14,7 +14,8 @@ import { Overlay } from '../../topology/store/draft.ts'
 import { Objects } from '../../topology/store/objects.ts'
 import type { Change, Reader } from '../../topology/store/store.ts'
 import { checkRules } from '../../topology/validate/validate.ts'
-import { denyReasonText } from '../flows/deny-reason.ts'
+import { denyReasonText, protocolName } from '../flows/deny-reason.ts'
+import { describeRule } from '../inspect/rule-text.ts'
 import { TracePacketError, tracePacketOf } from '../trace/packet.ts'
 import { findDenial } from '../trace/verdict.ts'
 
@@ -22,7 +23,7 @@ const host = 'preview'
 const limits = { talks: 1_000, clientPort: 32_768 } as const
 
 /**
- * Returns the connections among `talks` that the operations would break.
+ * Returns the connections among `talks` that the operations would block or allow, and the new rules.
  * @throws the error with which the store would reject the transaction
  */
 export async function previewChange(
@@ -38,12 +39,21 @@ export async function previewChange(
   checkRules(changes, draft)
   const owners = ownersOf(objects)
   const nameOf = (address: string) => names.get(owners.get(address)?.[0]?.id ?? '') ?? address
+  const changed = (talk: ConnectionSummary, cause: string) => ({
+    ...talk,
+    from: nameOf(talk.src),
+    to: nameOf(talk.dst),
+    cause,
+  })
   const passing = []
+  const denied = []
   for (const talk of talks.slice(0, limits.talks)) {
     for (const { port, packet } of packetsOf(objects, owners, talk)) {
       const trace = () => traceRoundTrip(topology, port, packet, 0)
       const before = trace()
-      if (denyReasonOf(objects, before) === undefined) passing.push({ talk, trace, before })
+      const cause = denyReasonOf(objects, before)
+      if (cause === undefined) passing.push({ talk, trace, before })
+      else denied.push({ talk, trace, cause })
     }
     await setImmediate()
   }
@@ -58,11 +68,26 @@ export async function previewChange(
         ? 'no container has that address any longer'
         : undefined) ??
       (owners.has(talk.src) ? undefined : findUnpublished(changes, talk))
-    return cause === undefined
-      ? []
-      : { ...talk, from: nameOf(talk.src), to: nameOf(talk.dst), cause }
+    return cause === undefined ? [] : changed(talk, cause)
   })
-  return { checked: passing.length, isPartial: talks.length > limits.talks, lost }
+  const gained = denied.flatMap(({ talk, trace, cause }) =>
+    denyReasonOf(draft, trace()) === undefined ? changed(talk, cause) : [],
+  )
+  const rules = newRules(draft, names, changes)
+  return { rules, checked: passing.length, isPartial: talks.length > limits.talks, lost, gained }
+}
+
+function newRules(reader: Reader, names: Names, changes: readonly Change[]): Preview['rules'] {
+  const created = changes.flatMap((one) => (one.kind === 'rule' && !one.before && one.value) || [])
+  return created
+    .sort((a, b) => a.position - b.position)
+    .map((rule) => {
+      const { protocol, ...narrowing } = rule.condition ?? {}
+      const hasPorts = protocol === undefined || ['tcp', 'udp'].includes(protocolName(protocol.is))
+      const isOpen =
+        rule.action.kind === 'accept' && hasPorts && Object.keys(narrowing).length === 0
+      return { text: describeRule(reader, names, rule), isOpen }
+    })
 }
 
 function copyOf(reader: Reader): { objects: Objects; topology: VirtualTopology } {

@@ -3,8 +3,15 @@
  * and every other agent responds with a report. Nothing is written while no console is open, and no host
  * needs a listening port or a certificate.
  */
+import { setTimeout as sleep } from 'node:timers/promises'
 import { isDeepStrictEqual } from 'node:util'
 import createDebug from 'debug'
+import {
+  baseFormat,
+  isReadByAll,
+  readersOf,
+  reportedTrafficFormat,
+} from '../../topology/host-format.ts'
 import { type HostReport, reportLimits } from '../../topology/schema/report.ts'
 import type { Store } from '../../topology/store/store.ts'
 
@@ -16,6 +23,8 @@ const limits = {
   freshMs: 2_000,
   /** The time that a request remains after the console's last poll. */
   requestMs: 30_000,
+  /** The time that a command waits for the reports of other hosts. */
+  waitMs: 3_000,
   /** The total write rate of all hosts in bytes per second. etcd retains every version until compaction. */
   rate: 5_000,
 } as const
@@ -48,6 +57,18 @@ export class Reports {
     return new Map(all.map((report) => [report.id, report]))
   }
 
+  /** Like `collect`, for a single query. It waits briefly for the other hosts, and renews the local report. */
+  async collectAll(): Promise<ReadonlyMap<string, HostReport>> {
+    const store = this.#store
+    const isMissing = (id: string) => id !== this.#host && store.get('hostReport', id) === undefined
+    this.#requestedMs = performance.now()
+    const endMs = this.#requestedMs + limits.waitMs
+    while (readersOf(store, baseFormat).some(isMissing) && performance.now() < endMs)
+      await sleep(limits.checkMs / 10)
+    this.#own = undefined
+    return this.collect()
+  }
+
   close(): void {
     clearTimeout(this.#timer)
     this.#timer = undefined
@@ -75,17 +96,26 @@ export class Reports {
       if (stored !== undefined) await store.transact((draft) => draft.delete('hostReport', id))
       return
     }
-    if (stored !== undefined && nowMs < this.#nextWriteMs) return
-    const report = truncate(await this.#ownReport())
+    // An older agent rejects a report that has the field `traffic`, so that field is removed without delay.
+    const hasTraffic = isReadByAll(store, reportedTrafficFormat)
+    const isReadable = stored !== undefined && (hasTraffic || stored.traffic === undefined)
+    if (isReadable && nowMs < this.#nextWriteMs) return
+    const report = truncate(await this.#ownReport(), hasTraffic)
     if (isDeepStrictEqual(report, stored)) return
     this.#nextWriteMs = nowMs + (1000 * JSON.stringify(report).length * hosts) / limits.rate
     await store.transact((draft) => draft.put('hostReport', report))
   }
 }
 
-function truncate(report: HostReport): HostReport {
+function truncate({ traffic, ...report }: HostReport, hasTraffic: boolean): HostReport {
+  const { allowed = [], isComplete = false } = traffic ?? {}
+  const fits =
+    allowed.length <= reportLimits.allowed && report.refused.length <= reportLimits.refused
   return {
     ...report,
+    ...(hasTraffic && {
+      traffic: { allowed: allowed.slice(0, reportLimits.allowed), isComplete: isComplete && fits },
+    }),
     problems: report.problems.slice(0, reportLimits.problems),
     tunnels: report.tunnels.slice(0, reportLimits.tunnels),
     sessions: report.sessions.slice(0, reportLimits.sessions),

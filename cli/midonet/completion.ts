@@ -1,4 +1,5 @@
 /** Shell completion for `midonet`. Each shell's script calls `midonet completion words` for the candidates. */
+import { escapeControls } from '../../text/escape.ts'
 import type { Client } from '../client.ts'
 import { CommandError } from './error.ts'
 
@@ -32,7 +33,10 @@ export function completionScript(shell: string): string {
 export interface CommandTree {
   name(): string
   readonly commands: readonly CommandTree[]
-  readonly options: readonly { readonly long?: string | null | undefined }[]
+  readonly options: readonly {
+    readonly long?: string | null | undefined
+    readonly argChoices?: readonly string[] | undefined
+  }[]
   readonly registeredArguments: readonly { readonly description: string }[]
 }
 
@@ -40,11 +44,13 @@ export interface CommandTree {
 const namedOptions: ReadonlySet<string> = new Set(['--from', '--to', '--in'])
 const namedArguments: ReadonlySet<string> = new Set(['trace'])
 
+type Source = Pick<Client, 'names' | 'call' | 'list'>
+
 /** Returns the completions of the last word. */
 export async function complete(
   program: CommandTree,
   words: readonly string[],
-  client: Pick<Client, 'names'>,
+  client: Source,
 ): Promise<readonly string[]> {
   const last = words.at(-1) ?? ''
   let command = program
@@ -53,14 +59,16 @@ export async function complete(
   const before = words.at(-2) ?? ''
   const isOption = last.startsWith('-')
   const isNamed = namedOptions.has(before) || (namedArguments.has(command.name()) && !isOption)
-  const candidates = isNamed
-    ? await namesOf(client)
-    : [
-        ...command.commands.map((one) => one.name()),
-        // `dpctl` and `completion` list the values of their first argument in its description.
-        ...(before === command.name() ? choicesOf(command) : []),
-        ...command.options.flatMap(({ long }) => long ?? []),
-      ]
+  const values =
+    command.options.find(({ long }) => long === before)?.argChoices ??
+    (command.name() === 'inspect' && !isOption ? await inspectable(client, before) : undefined) ??
+    (isNamed ? await namesOf(client) : undefined)
+  const candidates = values ?? [
+    ...command.commands.map((one) => one.name()),
+    // `dpctl` and `completion` list the values of their first argument in its description.
+    ...(before === command.name() ? choicesOf(command) : []),
+    ...command.options.flatMap(({ long }) => long ?? []),
+  ]
   return candidates
     .filter((one) => one.startsWith(last) && (isOption || !one.startsWith('-')))
     .sort()
@@ -69,6 +77,15 @@ export async function complete(
 function choicesOf({ registeredArguments }: CommandTree): readonly string[] {
   const words = registeredArguments[0]?.description.split(', ') ?? []
   return words.every((word) => /^[a-z-]+$/.test(word)) ? words : []
+}
+
+/** Returns the hosts after `--host`, and else the names that `midonet inspect` accepts. */
+async function inspectable(client: Source, before: string): Promise<readonly string[]> {
+  const names =
+    before === '--host'
+      ? client.list('host').then((hosts) => hosts.map(({ name }) => String(name)))
+      : (client.call('GET', '/inspect/names') as Promise<readonly string[]>)
+  return (await names.catch(() => [])).filter((name) => escapeControls(name) === name)
 }
 
 /** Returns the container and network names, or nothing if the agent is not running. */

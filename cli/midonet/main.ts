@@ -21,6 +21,7 @@ import { complete, completionScript, shells } from './completion.ts'
 import { CommandError } from './error.ts'
 import { addEventsCommand } from './events-command.ts'
 import { formatHosts, type HostObjects, hostRows } from './host-list.ts'
+import { addInspectCommands } from './inspect-commands.ts'
 import { addStatusCommands } from './status-commands.ts'
 import { addStoreCommands } from './store-commands.ts'
 import { addTrafficCommands } from './traffic-commands.ts'
@@ -62,6 +63,7 @@ program
   })
 
 addStatusCommands(program)
+addInspectCommands(program)
 addTrafficCommands(program)
 addEventsCommand(program)
 addCaptureCommand(program)

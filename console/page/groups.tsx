@@ -1,48 +1,74 @@
 /** The page that edits security groups and their rules. */
-import type { GroupView, TopologyView } from '../../api/console-view.ts'
+import type { TopologyView } from '../../api/console-view.ts'
+import type { ChainSummary, GroupSummary } from '../../api/inspect-view.ts'
 import type { PageProps } from '../agent.ts'
-import { Badge, Choice, counted, Field, type Fields, Filter, Form, matcher } from '../parts.tsx'
+import { ContainerLinks } from '../links.tsx'
+import {
+  Badge,
+  Choice,
+  counted,
+  Field,
+  type Fields,
+  Filter,
+  Form,
+  InputError,
+  matcher,
+  usePages,
+} from '../parts.tsx'
 import { type Propose, useReview } from '../review.tsx'
+import { addRules, peerChoices, protocols } from '../rule-form.ts'
 
-const protocols: Readonly<Record<string, number | undefined>> = {
-  tcp: 6,
-  udp: 17,
-  icmp: 1,
-  any: undefined,
+/** The number of groups shown initially and added by "Show more". */
+const groupsShown = 10
+
+interface Editing {
+  readonly topology: TopologyView
+  readonly propose: Propose
 }
 
 /** Renders the page. */
 export function Groups({ view: { topology }, query }: PageProps) {
-  const [propose, review] = useReview()
+  const [propose, review] = useReview(topology)
   const matches = matcher(query.filter)
-  const groups = topology.groups.filter(({ name, rules }) =>
-    matches(name, ...rules.map(({ text }) => text)),
-  )
+  const matching = topology.groups.filter(({ name, members, inbound, outbound }) => {
+    const rules = [...inbound.rules, ...(outbound?.rules ?? [])].map(({ text }) => text)
+    return matches(
+      name,
+      rules,
+      members.map((one) => one.name),
+    )
+  })
+  matching.sort((a, b) => Number(b.name === query.filter) - Number(a.name === query.filter))
+  const [groups, chains] = [
+    matching.filter((one) => one.isUsed),
+    matching.filter((one) => !one.isUsed),
+  ]
   const create = (fields: Fields) =>
-    propose(`Create group ${fields('Name')}`, {
-      op: 'create',
-      kind: 'chain',
-      value: { name: fields('Name') },
-    })
+    propose(`Create group ${fields('Name')}`, ...creation(fields('Name'), topology))
   return (
     <>
       <h1>Security groups</h1>
       <div class="fields">
-        <Filter value={query.filter} hint="Group, port or address" />
+        <Filter value={query.filter} hint="Group, member, port or address" />
       </div>
       {groups.length === 0 && (
-        <p class="empty">{query.filter ? 'No group matches.' : 'No security groups exist.'}</p>
+        <p class="empty">{query.filter ? 'No group matches.' : 'No security group is in use.'}</p>
       )}
-      {groups.map((group) => (
-        <Group key={group.id} {...{ group, topology, propose }} />
-      ))}
+      <GroupList {...{ groups, topology, propose }} />
+      {chains.length > 0 && (
+        <details>
+          <summary>{counted(chains.length, 'unused chain')}</summary>
+          <p class="hint">A named chain becomes a security group when a container joins it.</p>
+          <GroupList groups={chains} {...{ topology, propose }} />
+        </details>
+      )}
       <h2>New group</h2>
       <Form name="Create group" submit={create}>
         <Field name="Name" hint="web" />
       </Form>
-      <datalist id="groups">
-        {topology.addressGroups.map(({ id, name }) => (
-          <option key={id} value={name} />
+      <datalist id="peers">
+        {peerChoices(topology).map((choice) => (
+          <option key={choice} value={choice} />
         ))}
       </datalist>
       {review}
@@ -50,99 +76,140 @@ export function Groups({ view: { topology }, query }: PageProps) {
   )
 }
 
-function Group({
-  group,
-  topology,
-  propose,
-}: {
-  group: GroupView
-  topology: TopologyView
-  propose: Propose
-}) {
-  const { id, name, observes, members, rules } = group
-  const side = name.endsWith('-out') ? 'To' : 'From'
-  const add = (fields: Fields) => {
-    const position = (rules.at(-1)?.position ?? 0) + 1
-    const value = {
-      chain: id,
-      position,
-      condition: conditionOf(fields, side, topology),
-      action: { kind: 'accept' },
-    }
-    propose(`Add a rule to ${name}`, { op: 'create', kind: 'rule', value })
-  }
-  const mode = observes ? 'Enforce' : 'Observe'
-  const toggle = () =>
-    propose(`${mode} ${name}`, {
-      op: 'patch',
-      kind: 'chain',
-      id,
-      value: { observes: observes ? null : true },
-    })
-  const remove = () =>
-    propose(`Delete group ${name}`, { op: 'delete', kind: 'chain', id, cascade: true })
+/** Creates the chains that the first member would create, so that both directions can be edited at once. */
+function creation(name: string, { groups }: TopologyView): readonly object[] {
+  if (groups.some((one) => one.name === name || one.outbound?.name === name))
+    throw new InputError(`A group or chain named ${name} already exists.`)
+  return [{ op: 'create', kind: 'chain', value: { name } }, ...outboundCreation(name)]
+}
+
+function outboundCreation(name: string): readonly object[] {
+  const chain = crypto.randomUUID()
+  return [
+    { op: 'create', kind: 'chain', value: { id: chain, name: `${name}-out` } },
+    { op: 'create', kind: 'rule', value: { chain, position: 1, action: { kind: 'accept' } } },
+  ]
+}
+
+function GroupList({ groups, ...editing }: Editing & { groups: readonly GroupSummary[] }) {
+  const [shown, more] = usePages(groups, 'group', groupsShown)
   return (
-    <section class="card" aria-label={`Group ${name}`}>
-      <div class="row">
-        <h2>
-          {name} <Badge tone="plain">{counted(members, 'member')}</Badge>{' '}
-          {observes && <Badge tone="bad">not enforced</Badge>}
-        </h2>
-        <button type="button" onClick={toggle}>
-          {mode}
-        </button>
-        {members === 0 && (
+    <>
+      {shown.map((group) => (
+        <Group key={group.inbound.id} group={group} {...editing} />
+      ))}
+      {more}
+    </>
+  )
+}
+
+function Group({ group, ...editing }: Editing & { group: GroupSummary }) {
+  const { name, isUsed, members, inbound, outbound } = group
+  const noun = isUsed ? 'Group' : 'Chain'
+  const remove = () =>
+    editing.propose(
+      `Delete ${noun.toLowerCase()} ${name}`,
+      ...[inbound, outbound].flatMap((chain) =>
+        chain ? { op: 'delete', kind: 'chain', id: chain.id, cascade: true } : [],
+      ),
+    )
+  return (
+    <section class="card" aria-label={`${noun} ${name}`}>
+      <div class="title">
+        <h2>{name}</h2>
+        {members.length === 0 && (
           <button type="button" onClick={remove}>
             Delete
           </button>
         )}
       </div>
-      {rules.length === 0 && <p>The group has no rules, so only replies are allowed.</p>}
-      {rules.map((rule) => (
-        <div class="row" key={rule.id}>
-          <span>{rule.text}</span>
-          <button
-            type="button"
-            aria-label={`Remove ${rule.text}`}
-            onClick={() =>
-              propose(`Remove “${rule.text}” from ${name}`, {
-                op: 'delete',
-                kind: 'rule',
-                id: rule.id,
-              })
-            }
-          >
-            Remove
-          </button>
-        </div>
-      ))}
-      <Form name={`Add a rule to ${name}`} button="Accept" submit={add}>
-        <Choice name="Protocol" options={Object.keys(protocols)} />
-        <Field
-          name="Ports"
-          hint="443 or 8000-8080; all if empty"
-          pattern="\d{1,5}(-\d{1,5})?"
-          isOptional
-        />
-        <Field name={side} hint="Group or network; all if empty" list="groups" isOptional />
-      </Form>
+      <p class="hint">
+        {members.length === 0 ? 'No members' : `${counted(members.length, 'member')}: `}
+        <ContainerLinks containers={members} filter={name} />
+      </p>
+      <div class="columns">
+        <Rules group={name} direction="inbound" chain={inbound} {...editing} />
+        {outbound ? (
+          <Rules group={name} direction="outbound" chain={outbound} {...editing} />
+        ) : (
+          <div>
+            <h3 class="title">Outbound</h3>
+            <p class="hint">
+              Everything is accepted. The outbound rules are created with the first member.
+            </p>
+          </div>
+        )}
+      </div>
     </section>
   )
 }
 
-/** Builds a rule condition from the form. The agent validates it. */
-function conditionOf(fields: Fields, side: 'From' | 'To', { addressGroups }: TopologyView): object {
-  const [protocol, ports, other] = [protocols[fields('Protocol')], fields('Ports'), fields(side)]
-  const [first, last = first] = ports.split('-').map(Number)
-  const [end, group] = [
-    side === 'From' ? 'src' : 'dst',
-    addressGroups.find(({ name }) => name === other),
-  ]
-  const network = other.includes('/') ? other : `${other}/${other.includes(':') ? 128 : 32}`
-  return {
-    ...(protocol !== undefined && { protocol: { is: protocol } }),
-    ...(ports !== '' && { dstPorts: { is: { first, last } } }),
-    ...(other !== '' &&
-      (group ? { [`${end}Group`]: { is: group.id } } : { [end]: { is: network } })),
-  }
+interface RulesProps extends Editing {
+  readonly group: string
+  readonly direction: 'inbound' | 'outbound'
+  readonly chain: ChainSummary
+}
+
+function Rules(props: RulesProps) {
+  const { group, direction, chain, propose } = props
+  const { id, observes, rules } = chain
+  const [shown, more] = usePages(rules, 'rule')
+  const stop = rules.findIndex(({ isCatchAll }) => isCatchAll)
+  const mode = observes ? 'Enforce' : 'Observe'
+  const title = `${mode} the ${direction} rules of ${group}`
+  const toggle = () =>
+    propose(title, { op: 'patch', kind: 'chain', id, value: { observes: observes ? null : true } })
+  const remove = (rule: ChainSummary['rules'][number]) =>
+    propose(`Remove “${rule.text}” from ${group}`, { op: 'delete', kind: 'rule', id: rule.id })
+  return (
+    <div>
+      <div class="title">
+        <h3>
+          {direction === 'inbound' ? 'Inbound' : 'Outbound'}{' '}
+          {observes && <Badge tone="warning">not enforced</Badge>}
+        </h3>
+        <button type="button" aria-label={title} onClick={toggle}>
+          {mode}
+        </button>
+      </div>
+      {shown.map((rule, at) => (
+        <div class="row" key={rule.id}>
+          <span>
+            {rule.text} {stop !== -1 && at > stop && <Badge tone="warning">never reached</Badge>}
+          </span>
+          <button type="button" aria-label={`Remove ${rule.text}`} onClick={() => remove(rule)}>
+            Remove
+          </button>
+        </div>
+      ))}
+      {more}
+      {stop === -1 && <p class="hint">All other traffic is dropped, except replies.</p>}
+      <NewRule {...props} />
+    </div>
+  )
+}
+
+function NewRule({ group, direction, chain, topology, propose }: RulesProps) {
+  const side = direction === 'inbound' ? 'From' : 'To'
+  const title = `Add an ${direction} rule to ${group}`
+  const acceptsAll = chain.rules.some(
+    ({ isCatchAll, text }) => isCatchAll && text.startsWith('accept'),
+  )
+  return (
+    <details>
+      <summary>New {direction} rule</summary>
+      {acceptsAll && (
+        <p class="hint">New rules make a difference once you remove “accept everything”.</p>
+      )}
+      <Form
+        name={title}
+        button="Add rule"
+        submit={(fields) => propose(title, ...addRules(fields, side, chain, topology))}
+      >
+        <Choice name="Protocol" options={Object.keys(protocols)} />
+        <Field name="Ports" hint="80,443 or 8000-8080 or all" isOptional />
+        <Field name={side} hint="Group, network, address or anywhere" list="peers" />
+      </Form>
+    </details>
+  )
 }

@@ -1,7 +1,6 @@
 /** The page that shows agents, tunnels, BGP sessions and hardware VTEPs. */
-import type { PageProps } from '../agent.ts'
+import type { PageProps, View } from '../agent.ts'
 import { Badge, Table } from '../parts.tsx'
-import { MissingReports } from './denied.tsx'
 
 /** Renders the page. */
 export function Hosts({ view }: PageProps) {
@@ -44,6 +43,20 @@ export function Hosts({ view }: PageProps) {
       />
       <Gateways view={view} />
     </>
+  )
+}
+
+/** Shows a notice for the running hosts that have not sent a report. */
+export function MissingReports({ view }: { view: View }) {
+  const names = view.hosts
+    .filter(({ isAlive, report }) => isAlive && !report)
+    .map(({ name }) => name)
+  if (names.length === 0) return null
+  return (
+    <p class="notice">
+      No report yet from {names.join(', ')}. An agent that is too old for the console never sends
+      one.
+    </p>
   )
 }
 

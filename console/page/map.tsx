@@ -1,177 +1,121 @@
-/** The page that draws one network or container and its neighbors. The tables show the complete topology. */
-import { graphlib, layout } from '@dagrejs/dagre'
+/** The page that draws the traffic between containers, or the topology. */
 import { useMemo } from 'preact/hooks'
-import type { TopologyView } from '../../api/console-view.ts'
-import { change, linkTo, type Query } from '../address.ts'
+import type { Connection } from '../../api/inspect-view.ts'
+import { linkTo } from '../address.ts'
 import type { PageProps } from '../agent.ts'
-
-const box = { width: 190, height: 52, letters: 19 } as const
-/** The number of neighbors of one kind to draw. One more box represents the rest. */
-const drawnMax = 10
-
-interface Box {
-  readonly id: string
-  readonly name: string
-  readonly note: string
-  readonly link?: string
-  readonly isChosen?: boolean
-}
+import { ContainerLinks } from '../links.tsx'
+import { Graph } from '../map/graph.tsx'
+import { topologyGraph } from '../map/topology-graph.ts'
+import { endpointFinder, keyOf, units } from '../map/traffic-graph.ts'
+import { TrafficMap } from '../map/traffic-map.tsx'
+import { Filter, Select } from '../parts.tsx'
+import { chooseConnections, Incomplete, noConnections, TrafficFields } from '../traffic.tsx'
 
 /** Renders the page. */
-export function NetworkMap({ view: { topology }, query: { network, container } }: PageProps) {
-  const links = useMemo(
-    () => linksOf(topology, { network, container }),
-    [topology, network, container],
-  )
+export function NetworkMap({ view, query }: PageProps) {
+  const isTopology = query.view === 'topology'
+  const { network, container } = query
   return (
     <>
       <h1>Map</h1>
       <div class="fields">
-        <label>
-          Network
-          <select
-            value={network ?? ''}
-            onChange={({ currentTarget }) =>
-              change({ network: currentTarget.value, container: '' })
-            }
-          >
-            <option value="">{container ? `Networks of ${container}` : 'Select a network'}</option>
-            {topology.networks.map(({ id, name }) => (
-              <option key={id} value={id}>
-                {name}
-              </option>
-            ))}
-          </select>
-        </label>
+        <Select
+          label="Show"
+          name="view"
+          value={query.view}
+          options={[
+            ['', 'Traffic'],
+            ['topology', 'Topology'],
+          ]}
+        />
+        <Select
+          label="Network"
+          name="network"
+          value={network}
+          options={[
+            ['', 'All'],
+            ...view.topology.networks.map(({ id, name }) => [id, name] as const),
+          ]}
+        />
+        {!isTopology && (
+          <>
+            <Filter value={query.filter} hint="Name, address or port" />
+            <TrafficFields query={query} />
+            <Select
+              label="One box per"
+              name="by"
+              value={query.by}
+              options={[['', 'auto'], ...units.map((unit) => [unit, unit] as const)]}
+            />
+          </>
+        )}
       </div>
-      {links.length > 0 ? (
-        <Drawing links={links} />
-      ) : (
-        <p class="empty">
-          {network || container ? 'The selection no longer exists or has nothing attached. ' : ''}
-          Select a network here, or a container under <a href={linkTo('networks')}>Networks</a>.
+      {container && (
+        <p class="hint">
+          Only {container} is shown.{' '}
+          <a href={linkTo('map', { ...query, container: '' })}>Show all containers</a>
         </p>
       )}
+      {isTopology ? <Topology {...{ view, query }} /> : <Traffic {...{ view, query }} />}
     </>
   )
 }
 
-/** Returns the edges from left to right: containers, their networks, the routers, and the routers' other networks. */
-function linksOf(
-  { networks, containers, routers }: TopologyView,
-  chosen: Query,
-): readonly (readonly [Box, Box])[] {
-  const boxOf = ({ id, name, subnets }: (typeof networks)[number]): Box => ({
-    id,
-    name,
-    note: `network ${subnets[0] ?? ''}`,
-    link: linkTo('map', { network: id }),
-    isChosen: id === chosen.network,
-  })
-  const members = containers.filter(
-    ({ name, network }) => name === chosen.container || networks[network]?.id === chosen.network,
+function Traffic({ view, query }: PageProps) {
+  const { topology } = view
+  const { network, container, filter, verdict } = query
+  const endpointOf = useMemo(() => endpointFinder(topology), [topology])
+  const isSelected = ({ client, src, server, dst }: Connection) =>
+    (!container || client.name === container || server.name === container) &&
+    (!network ||
+      [endpointOf(client, src), endpointOf(server, dst)].some((one) => one?.bridge === network))
+  const connections = chooseConnections(view, query).filter(isSelected)
+  if (connections.length === 0)
+    return (
+      <>
+        <p class="notice">{noConnections(query)} The map shows the topology instead.</p>
+        <Topology {...{ view, query }} />
+        <Incomplete traffic={view.traffic} />
+      </>
+    )
+  const peers = connections.flatMap(({ client, server }) => [client, server])
+  const active = new Set(peers.flatMap((peer) => (peer.type === 'container' ? keyOf(peer) : [])))
+  const idle = topology.containers.filter(
+    (one) =>
+      !active.has(keyOf(one)) && one.endpoints.some(({ bridge }) => !network || bridge === network),
   )
-  const shown = networks.filter(
-    ({ id }, at) => id === chosen.network || members.some(({ network }) => network === at),
-  )
-  const links: [Box, Box][] = []
-  for (const network of shown) {
-    const endpoints = members
-      .filter((one) => networks[one.network] === network)
-      .map(({ name, host, addresses }) => ({
-        id: `container ${host} ${name}`,
-        name,
-        note: `${addresses[0] ?? ''} on ${host}`,
-        link: linkTo('map', { container: name }),
-        isChosen: name === chosen.container,
-      }))
-    const switches = network.switches.map((name) => ({
-      id: `switch ${name}`,
-      name,
-      note: 'hardware switch',
-    }))
-    for (const one of [...few(endpoints, 'containers', network.name), ...switches])
-      links.push([one, boxOf(network)])
-    for (const { id, name } of routers.filter(({ id }) => network.routers.includes(id))) {
-      const router = { id: `router ${id}`, name, note: 'router' }
-      const others = networks.filter((one) => one.routers.includes(id) && !shown.includes(one))
-      links.push([boxOf(network), router])
-      for (const one of few(others.map(boxOf), 'networks', name)) links.push([router, one])
-      if (network.hasWayOut)
-        links.push([router, { id: 'the outside', name: 'Outside', note: 'through the host' }])
-    }
-  }
-  return links
-}
-
-function few(boxes: readonly Box[], note: string, filter: string): readonly Box[] {
-  if (boxes.length <= drawnMax) return boxes
-  const name = `${boxes.length - drawnMax} more`
-  return [
-    ...boxes.slice(0, drawnMax),
-    { id: `${note} of ${filter}`, name, note, link: linkTo('networks', { filter }) },
-  ]
-}
-
-function Drawing({ links }: { links: ReturnType<typeof linksOf> }) {
-  const graph = useMemo(() => {
-    const result = new graphlib.Graph().setGraph({
-      rankdir: 'LR',
-      nodesep: 12,
-      ranksep: 70,
-      marginx: 2,
-      marginy: 2,
-    })
-    for (const one of links.flat()) result.setNode(one.id, { ...one, ...box })
-    for (const [from, to] of links) result.setEdge(from.id, to.id, {})
-    layout(result, { disableOptimalOrderHeuristic: true })
-    return result
-  }, [links])
-  const { width, height } = graph.graph()
-  const truncate = (text: string, most: number) =>
-    text.length > most ? `${text.slice(0, most - 1)}…` : text
+  const networkName = topology.networks.find(({ id }) => id === network)?.name
   return (
-    <div class="card map">
-      <svg viewBox={`0 0 ${width} ${height}`} width={width}>
-        <title>Network map</title>
-        {graph.edges().map(({ v, w }) => {
-          const [a, b] = [graph.node(v), graph.node(w)]
-          const [left, middle, right] = [a.x + box.width / 2, (a.x + b.x) / 2, b.x - box.width / 2]
-          return (
-            <path
-              key={`${v} ${w}`}
-              d={`M${left} ${a.y}C${middle} ${a.y} ${middle} ${b.y} ${right} ${b.y}`}
-            />
-          )
-        })}
-        {graph.nodes().map((id) => {
-          const { x, y, name, note, link, isChosen }: Box & { x: number; y: number } =
-            graph.node(id)
-          const drawn = (
-            <g
-              key={id}
-              class={isChosen ? 'chosen' : ''}
-              transform={`translate(${x - box.width / 2} ${y - box.height / 2})`}
-            >
-              <title>{`${name}, ${note}`}</title>
-              <rect width={box.width} height={box.height} rx="8" />
-              <text x="12" y="22">
-                {truncate(name, box.letters)}
-              </text>
-              <text x="12" y="40" class="note">
-                {truncate(note, box.letters + 7)}
-              </text>
-            </g>
-          )
-          return link === undefined ? (
-            drawn
-          ) : (
-            <a key={id} href={link}>
-              {drawn}
-            </a>
-          )
-        })}
-      </svg>
-    </div>
+    <>
+      <TrafficMap {...{ topology, connections, query }} />
+      {idle.length > 0 && !(container || filter || verdict) && (
+        <p class="hint">
+          Without traffic: <ContainerLinks containers={idle} filter={networkName} />
+        </p>
+      )}
+      <Incomplete traffic={view.traffic} />
+    </>
+  )
+}
+
+function Topology({ view: { topology }, query: { network, container } }: PageProps) {
+  const graph = useMemo(
+    () => topologyGraph(topology, { network, container }),
+    [topology, network, container],
+  )
+  if (graph.nodes.length > 0)
+    return (
+      <div class="card">
+        <Graph name="Topology map" graph={graph} />
+      </div>
+    )
+  return network || container ? (
+    <p class="empty">
+      The selection no longer exists. <a href={linkTo('map')}>Show all networks</a>
+    </p>
+  ) : (
+    <p class="empty">
+      No networks exist. Create one with <code>docker network create --driver midonet NAME</code>
+    </p>
   )
 }

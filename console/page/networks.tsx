@@ -3,7 +3,8 @@ import { useMemo } from 'preact/hooks'
 import type { TopologyView } from '../../api/console-view.ts'
 import { linkTo } from '../address.ts'
 import type { PageProps } from '../agent.ts'
-import { counted, Filter, matcher, Table } from '../parts.tsx'
+import { ContainerLink, GroupLinks } from '../links.tsx'
+import { counted, Filter, Lines, matcher, Table } from '../parts.tsx'
 
 /** Renders the page. */
 export function Networks({ view: { topology }, query: { filter } }: PageProps) {
@@ -31,7 +32,7 @@ export function Networks({ view: { topology }, query: { filter } }: PageProps) {
           Network: ({ id, name }) => <a href={linkTo('map', { network: id })}>{name}</a>,
           Subnets: ({ subnets }) => subnets.join(', '),
           Router: ({ router }) => router,
-          Egress: ({ hasWayOut }) => (hasWayOut ? 'yes' : 'no'),
+          Egress: ({ egress }) => egress.join(', ') || 'none',
           Containers: ({ count }) => count,
         }}
       />
@@ -41,12 +42,16 @@ export function Networks({ view: { topology }, query: { filter } }: PageProps) {
         rows={containers}
         empty={unmatched || 'No container runs on these networks.'}
         columns={{
-          Container: ({ name }) => <a href={linkTo('map', { container: name })}>{name}</a>,
-          Network: ({ network }) => topology.networks[network]?.name,
+          Container: (container) => <ContainerLink container={container} />,
+          Network: ({ endpoints }) => <Lines items={endpoints.map(({ network }) => network)} />,
           Host: ({ host }) => host,
-          Addresses: ({ addresses }) => addresses.join(', '),
-          Published: ({ published }) => published.join(', '),
-          Groups: ({ groups }) => groups.join(', '),
+          Addresses: ({ endpoints }) => (
+            <Lines items={endpoints.map(({ addresses }) => addresses.join(', '))} />
+          ),
+          Published: ({ endpoints }) => <Lines items={endpoints.flatMap((one) => one.published)} />,
+          Groups: ({ endpoints }) => (
+            <GroupLinks groups={[...new Set(endpoints.flatMap(({ groups }) => groups))]} />
+          ),
         }}
       />
     </>
@@ -56,16 +61,15 @@ export function Networks({ view: { topology }, query: { filter } }: PageProps) {
 /** Returns the matching containers and networks. A network also matches if one of its containers does. */
 function choose(topology: TopologyView, filter: string | undefined) {
   const matches = matcher(filter)
-  const routers = new Map(topology.routers.map(({ id, name }) => [id, name]))
-  const all = topology.networks.map((one) => ({
-    ...one,
-    router: one.routers.map((id) => routers.get(id)).join(', '),
-    count: 0,
-    isFound: false,
-  }))
-  const containers = topology.containers.filter(
-    ({ name, host, addresses, published, groups, network }) => {
-      const on = all[network]
+  const all = new Map(
+    topology.networks.map((one) => {
+      const router = one.routers.map(({ name }) => name).join(', ')
+      return [one.id, { ...one, router, count: 0, isFound: false }]
+    }),
+  )
+  const containers = topology.containers.filter(({ name, host, endpoints }) => {
+    const found = endpoints.filter(({ bridge, addresses, published, groups }) => {
+      const on = all.get(bridge)
       if (on === undefined) return false
       const isFound = matches(
         name,
@@ -80,11 +84,12 @@ function choose(topology: TopologyView, filter: string | undefined) {
       on.count++
       on.isFound ||= isFound
       return isFound
-    },
-  )
+    })
+    return found.length > 0
+  })
   return {
     containers,
-    networks: all.filter(
+    networks: [...all.values()].filter(
       (one) => one.isFound || matches(one.name, one.subnets, one.router, one.switches),
     ),
   }

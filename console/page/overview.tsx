@@ -1,38 +1,43 @@
 /** The overview page: problems, totals and recently denied traffic. */
+import type { ContainerRef } from '../../api/inspect-view.ts'
 import { linkTo } from '../address.ts'
 import type { PageProps, View } from '../agent.ts'
+import { ContainerLink } from '../links.tsx'
 import { counted } from '../parts.tsx'
-import { DeniedTable, deniedIn, MissingReports, rangeOf } from './denied.tsx'
+import { ConnectionTable, chooseConnections, rangeOf } from '../traffic.tsx'
+import { MissingReports } from './hosts.tsx'
 
 /** Renders the page. */
 export function Overview({ view, query }: PageProps) {
   const { hosts, topology } = view
   const [problems, range] = [problemsOf(view), rangeOf(query)]
-  const denied = deniedIn(view, range)
+  const denied = chooseConnections(view, { range: range.id, verdict: 'denied' })
   const figures = [
     [
-      'hosts',
+      linkTo('hosts'),
       `${hosts.filter(({ isAlive }) => isAlive).length} of ${hosts.length}`,
       'Agents running',
     ],
-    ['networks', topology.networks.length, 'Networks'],
-    ['networks', topology.containers.length, 'Containers'],
-    ['refused', denied.length, `Denied in the last ${range.name}`],
+    [linkTo('networks'), topology.networks.length, 'Networks'],
+    [linkTo('networks'), topology.containers.length, 'Containers'],
+    [linkTo('flows', { verdict: 'denied' }), denied.length, `Denied in the last ${range.name}`],
   ] as const
   return (
     <>
       <h1>Overview</h1>
       {problems.length === 0 ? (
-        <p class="notice good">
-          <strong>No problems.</strong> All hosts are healthy.
-        </p>
+        hosts.every(({ report }) => report) && (
+          <p class="notice good">
+            <strong>No problems.</strong> All hosts are healthy.
+          </p>
+        )
       ) : (
         <section class="notice bad">
           <h2>{counted(problems.length, 'problem')}</h2>
           <ul>
             {problems.map(([problem, where]) => (
               <li key={problem}>
-                <strong>{where.join(', ')}:</strong> {problem}
+                <strong>{where.join(', ')}:</strong> <Problem {...{ view, problem, where }} />
               </li>
             ))}
           </ul>
@@ -40,20 +45,38 @@ export function Overview({ view, query }: PageProps) {
       )}
       <MissingReports view={view} />
       <div class="figures">
-        {figures.map(([page, figure, name]) => (
-          <a key={name} class="card" href={linkTo(page)}>
+        {figures.map(([link, figure, name]) => (
+          <a key={name} class="card" href={link}>
             <b>{figure.toLocaleString('en')}</b> {name}
           </a>
         ))}
       </div>
       <h2>Recently denied</h2>
-      <DeniedTable
-        view={view}
+      <ConnectionTable
+        now={view.now}
         rows={denied.slice(0, 5)}
         empty={`Nothing was denied in the last ${range.name}.`}
       />
     </>
   )
+}
+
+/** Renders the message of a problem, with links to the containers that it mentions. */
+function Problem({
+  view,
+  problem,
+  where,
+}: {
+  view: View
+  problem: string
+  where: readonly string[]
+}) {
+  const parts = problem.split(/(?<=\bcontainer )([\w.-]*\w)/).map((part, at) => {
+    const isNamed = ({ name, host }: ContainerRef) => name === part && where.includes(host)
+    const container = at % 2 === 1 && view.topology.containers.find(isNamed)
+    return container ? <ContainerLink key={at} container={container} /> : part
+  })
+  return <>{parts}</>
 }
 
 /** Returns each distinct problem with the hosts that report it. */

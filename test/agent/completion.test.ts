@@ -17,19 +17,27 @@ const program = command('midonet', {
     command('status', { options: [{ long: '--all' }, { long: '--json' }] }),
     command('store', { commands: [command('export'), command('import')] }),
     command('trace', { options: [{ long: '--in' }] }),
+    command('inspect', { options: [{ long: '--type', argChoices: ['group', 'network'] }] }),
     command('dpctl', { registeredArguments: [{ description: 'show, dump-flows' }] }),
   ],
 })
-const client = { names: async () => ({ a: 'web', b: 'db', c: 'web' }) }
+const client = {
+  names: async () => ({ a: 'web', b: 'db', c: 'web' }),
+  call: async () => ['web', 'front', 'fr\u001b[2J'],
+  list: async () => [{ id: 'a', name: 'h1' }],
+}
 
 for (const [typed, expected] of [
   ['s', ['status', 'store']],
-  ['', ['dpctl', 'status', 'store', 'trace']],
+  ['', ['dpctl', 'inspect', 'status', 'store', 'trace']],
   ['status --', ['--all', '--json']],
   ['store e', ['export']],
   ['trace ', ['db', 'web']],
   ['trace web d', ['db']],
   ['trace --i', ['--in']],
+  ['inspect f', ['front']],
+  ['inspect --type g', ['group']],
+  ['inspect --host ', ['h1']],
   ['dpctl d', ['dump-flows']],
 ] as const)
   test(`midonet ${typed}<tab>`, async (t) => {

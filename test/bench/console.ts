@@ -44,7 +44,7 @@ async function pictures(): Promise<Row[]> {
   try {
     for (let round = 0; round < rounds; round++) {
       // Neither the agent nor the browser may use a cache from the previous round.
-      source = new Console(parts, { list: () => [] })
+      source = new Console(parts, undefined)
       const page = await browser.newPage()
       const startMs = performance.now()
       await page.goto(url)
@@ -52,7 +52,7 @@ async function pictures(): Promise<Row[]> {
       first.push(performance.now() - startMs)
       await page.getByText('5,000').click()
       await page.getByText('5,000 containers').waitFor()
-      for (const text of ['i', 'i4', 'i42', '10.0.3', ''])
+      for (const text of ['e', 'e4', 'e42', '10.0.3', ''])
         keys.push(Number(await page.evaluate(typing(text))))
       await page.close()
       source.close()

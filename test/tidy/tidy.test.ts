@@ -72,7 +72,13 @@ const layers: readonly (readonly [folder: string, ...below: readonly string[]])[
   ['cli/resource', ...client],
   ['cli/shell', ...client, 'packet', 'cli/resource'],
   ['cli/command.ts', 'cli/shell'],
-  ['console', 'api/console-view.ts'],
+  [
+    'console',
+    'api/console-view.ts',
+    'api/inspect-view.ts',
+    'api/inspect-text.ts',
+    'topology/group-by.ts',
+  ],
   ['packaging', 'text'],
   [
     'agent',
@@ -106,7 +112,7 @@ const packages: Record<string, readonly string[]> = {
   'prom-client': ['agent/status/metrics.ts'],
   preact: ['console/'],
   'preact/hooks': ['console/'],
-  '@dagrejs/dagre': ['console/page/map.tsx'],
+  '@dagrejs/dagre': ['console/map/layout.ts'],
   commander: ['cli/midonet/'],
   debug: [
     'topology/',

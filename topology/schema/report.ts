@@ -11,12 +11,27 @@ export const reportLimits = {
   tunnels: 100,
   sessions: 100,
   refused: 100,
+  allowed: 200,
   talks: 200,
 } as const
 
 const [text, count] = [z.string(), z.number()]
 
-/** Exists while a user is viewing this host's console. */
+/** A line of `midonet flows`. */
+const flowSchema = z.object({
+  from: text,
+  to: text,
+  src: text,
+  dst: text,
+  protocol: text,
+  port: count,
+  verdict: text,
+  cause: text,
+  packets: count,
+  last: text,
+})
+
+/** Exists while a user is viewing this host's console, and briefly after `midonet inspect`. */
 export const reportRequestSchema = z.strictObject({ id: idSchema, host: idSchema })
 
 /** A host's status for the consoles on other hosts. */
@@ -35,23 +50,16 @@ export const hostReportSchema = z.strictObject({
     .array(z.object({ router: text, peer: text, state: text, received: count, advertised: count }))
     .max(reportLimits.sessions),
   /** Denied traffic as in `midonet flows --dropped`, latest first. */
-  refused: z
-    .array(
-      z.object({
-        from: text,
-        to: text,
-        src: text,
-        dst: text,
-        protocol: text,
-        port: count,
-        verdict: text,
-        cause: text,
-        packets: count,
-        first: text,
-        last: text,
-      }),
-    )
-    .max(reportLimits.refused),
+  refused: z.array(flowSchema.extend({ first: text })).max(reportLimits.refused),
+  /** Absent while an agent before host format 7 is running. */
+  traffic: z
+    .object({
+      /** Allowed traffic, latest first. */
+      allowed: z.array(flowSchema).max(reportLimits.allowed),
+      /** Whether `allowed` and `refused` together contain all of the host's flows. */
+      isComplete: z.boolean(),
+    })
+    .optional(),
   /** Connections, aggregated by source, destination and port. */
   talks: z
     .array(z.object({ src: text, dst: text, protocol: text, port: count }))

@@ -1,5 +1,5 @@
 /**
- * The console in Chromium and the metrics in Prometheus, with containers on two hosts. Screenshots of all
+ * The console in Chromium, `ps` and `inspect`, and the metrics in Prometheus, with containers on two hosts. Screenshots of all
  * pages are saved in the directory that `PICTURES` names.
  */
 
@@ -10,6 +10,7 @@ import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import axe from 'axe-core'
 import type { Browser, Page } from 'playwright-core'
+import type { ContainerDetails, ContainerSummary } from '../../../api/inspect-view.ts'
 import { freePort } from '../../driver/free-port.ts'
 import { fixture } from '../../fixture.ts'
 import { forwardPort, openBrowser } from '../../lab/browser.ts'
@@ -19,6 +20,7 @@ import { Secrets } from '../../lab/etcd-secure.ts'
 import { joinUnderlay, startStore, stopStore, storeAddress, underlayOf } from '../../lab/hosts.ts'
 import { OvsdbServer } from '../../lab/ovsdb-server.ts'
 import { eventually, waitFor } from '../../wait.ts'
+import { openCrowd } from './console-crowd.ts'
 
 const examples = new URL('../../../../examples/monitoring/', import.meta.url).pathname
 const dir = mkdtempSync(join(tmpdir(), 'midonet-console-'))
@@ -81,6 +83,13 @@ const signIn = fixture(async () => {
 /** A connection that the group of `db` denies. */
 const deny = () => answers('10.8.0.10:5432', 1)
 
+/** Makes one allowed and one denied connection from `web` to `db` on the other host. */
+const connect = () => Promise.all([answers('10.8.0.10:80', 10), deny()])
+
+/** Returns the sorted names of the boxes on the map. */
+const boxes = async (tab = page) =>
+  (await tab.locator('svg .name, .tiles strong').allTextContents()).sort()
+
 /** A hardware switch with a binding to a port that it lacks. */
 const addSwitch = fixture(async () => {
   await rack.start()
@@ -91,10 +100,17 @@ const addSwitch = fixture(async () => {
 })
 
 async function submit(name: string, fields: Readonly<Record<string, string>>): Promise<void> {
-  const form = page.getByRole('form', { name, exact: true })
+  const form = page.locator(`form[aria-label="${name}"]`)
+  await form.waitFor({ state: 'attached' })
+  if (!(await form.isVisible())) await form.locator('xpath=../summary').click()
   for (const [label, text] of Object.entries(fields))
     await form.getByLabel(label, { exact: true }).fill(text)
   await page.keyboard.press('Enter')
+}
+
+async function picture(name: string, tab = page): Promise<void> {
+  const folder = process.env.PICTURES
+  if (folder) await tab.screenshot({ path: `${folder}/${name}.png`, fullPage: true })
 }
 
 async function apply(): Promise<void> {
@@ -168,7 +184,10 @@ test.serial('the console requires a token, and hosts report only while it is ope
 test.serial('a denial on another host is explained with one click from the overview', async (t) => {
   await signIn()
   t.false(await deny())
-  await shows(t, /web\s+10.7.0.10\s+db\s+10.8.0.10\s+tcp 5432\s+security group store.*\s+on m2/)
+  await shows(
+    t,
+    /web\s+10.7.0.10\s+db\s+10.8.0.10\s+tcp 5432\s+✕ denied\s+security group store.* on m2/,
+  )
   await page.getByRole('main').getByRole('link', { name: 'Trace' }).click()
   await shows(t, /web cannot reach db:5432/)
   await page.reload()
@@ -180,12 +199,12 @@ test.serial('a denial on another host is explained with one click from the overv
   await shows(t, /is named <img src=x>/)
 })
 
-test.serial('tables filter on any field and link to the map', async (t) => {
+test.serial('tables filter on any field and link to the containers', async (t) => {
   await signIn()
-  await go('Denied')
+  await page.goto(`${url.origin}/#/refused`)
   await page.getByLabel('In the last').selectOption('5m')
   await page.getByLabel('Filter').fill('udp')
-  await shows(t, /Nothing that matches “udp” was denied in the last 5 minutes/)
+  await shows(t, /no denied traffic that matches “udp” in the last 5 minutes/)
   await go('Networks')
   await shows(t, /2 networks.*2 containers/s)
   for (const [filter, name] of [
@@ -197,14 +216,84 @@ test.serial('tables filter on any field and link to the map', async (t) => {
     await shows(t, new RegExp(`1 container\\n.*\\s${name}\\s`, 's'))
   }
   await page.getByRole('link', { name: 'db' }).click()
-  await page.locator('svg').waitFor()
-  t.deepEqual(await page.locator('svg text:not(.note)').allTextContents(), [
-    'db',
-    'back',
-    'shop',
-    'front',
-    'Outside',
-  ])
+  await page.getByRole('link', { name: 'Show its topology' }).click()
+  await eventually(t, () => boxes(), ['Outside', 'back', 'db', 'front', 'shop'])
+})
+
+test.serial('ps lists containers, and inspect has the traffic of both hosts', async (t) => {
+  const ps = async (...options: string[]) => (await m1.midonet('ps', ...options)).stdout
+  t.regex(await ps(), /^CONTAINER .*\nweb +front +10.7.0.10 +0.0.0.0:8080->80\/tcp +-\n$/)
+  await eventually(t, () => ps('--all'), /\ndb +m2 +back +10.8.0.10 +- +store\n/)
+  const [web]: readonly ContainerSummary[] = JSON.parse(await ps('--json'))
+  t.like(web?.endpoints[0]?.portMappings[0], { hostPort: 8080, port: 80, protocol: 'tcp' })
+  await connect()
+  const verdicts = async () => {
+    const details: ContainerDetails = JSON.parse(
+      (await m1.midonet('inspect', 'web', '--json')).stdout,
+    )
+    const toDb = details.connections.filter(({ to }) => to === 'db')
+    return toDb
+      .map(({ port, verdict }) => `${port} ${verdict}`)
+      .sort()
+      .join()
+  }
+  await eventually(t, () => connect().then(verdicts), /5432 refused,80 passed$/, 60_000)
+  const { stdout } = await m1.midonet('inspect', 'db')
+  t.regex(
+    stdout,
+    /^Container db on host m2\n.*accept tcp 80 +\(group store\)\n +drop everything else/s,
+  )
+  const id = await m1.mustDocker('inspect', '-f', '{{.Id}}', 'web')
+  t.regex((await m1.midonet('inspect', id.slice(0, 12))).stdout, /^Container web on host m1/)
+  t.like(await m1.midonet('inspect', 'stroe'), { code: 1, stdout: '' })
+  t.is((await m1.midonet('completion', 'words', '--', 'inspect', 'st')).stdout, 'store\n')
+})
+
+test.serial('the map draws allowed and denied traffic, and leads to the details', async (t) => {
+  await signIn()
+  await connect()
+  await go('Map')
+  const labels = async () => (await page.locator('svg .label text').allTextContents()).sort().join()
+  await eventually(t, () => connect().then(labels), /\b80,.*✕ tcp 5432$/, 60_000)
+  t.regex(String(await boxes()), /^db,.*web$/)
+  await page.locator('svg .label.bad').click()
+  await shows(t, /web\s+10.7.0.10\s+db\s+10.8.0.10\s+tcp 5432\s+✕ denied/, 'table')
+  await page.getByRole('link', { name: 'web' }).first().click()
+  await shows(
+    t,
+    /^web\s+Container on host m1.*10.7.0.10.*0.0.0.0:8080->80\/tcp.*Not filtered.*✕ denied/s,
+  )
+  await page.locator('svg').getByRole('link', { name: 'db' }).click()
+  await shows(t, /^db.*Inbound policy.*accept tcp 80\s+group store\s+drop everything else/s)
+  await page.goto(`${url.origin}/#/container?name=gone&host=m1`)
+  await shows(t, /This container is not running on m1/)
+  await page.goto(`${url.origin}/#/map?filter=nothing`)
+  await shows(t, /no traffic that matches “nothing”.*shows the topology instead/)
+  await eventually(t, () => boxes(), ['Outside', 'back', 'db', 'front', 'shop', 'web'])
+})
+
+test.serial('the map of 600 containers is bounded, and keeps the denied connection', async (t) => {
+  const crowd = await openCrowd()
+  const tab = await browser.newPage({ viewport: { width: 1440, height: 900 } })
+  t.teardown(() => Promise.all([tab.close(), crowd.close()]))
+  await tab.goto(crowd.url)
+  const show = async (address: string, expected: RegExp) => {
+    await tab.goto(new URL(`#/${address}`, crowd.url).href)
+    await eventually(t, async () => String(await boxes(tab)), expected)
+    t.true((await boxes(tab)).length <= 40, address)
+    const name = `crowd-${address.replace(/\W/g, '-')}`
+    await picture(name, tab)
+  }
+  await show('map', /^teama,teamb,teamc,teamd,teame,teamf$/)
+  await show('map?network=n3', /teamd-catalog,.*teamd-payment,/)
+  await show('map?by=container', /teamd-payment-1,/)
+  t.regex(await tab.locator('main').innerText(), /Not drawn: \d+ flows.*✕ tcp 8004/s)
+  await show('map?view=topology', /97 more containers/)
+  await tab.setViewportSize({ width: 390, height: 800 })
+  await tab.goto(new URL('#/flows', crowd.url).href)
+  await tab.reload()
+  await tab.getByRole('button', { name: 'Show more' }).waitFor()
+  t.true(Number(await tab.evaluate('document.documentElement.scrollHeight')) < 3000)
 })
 
 test.serial('a change by the command line appears without a reload, unless paused', async (t) => {
@@ -235,6 +324,8 @@ test.serial('hosts, tunnels and switches; problems come first, and names stay te
   await go('Overview')
   await shows(t, /2 problems.*m2: container odd: .*label/s)
   t.is(await page.locator('img').count(), 0)
+  await page.getByRole('link', { name: 'odd' }).click()
+  await shows(t, /Inbound policy\s+accept replies\s+default\s+drop everything else/)
   const port = (await cli('bridge back add port')).stdout.trim()
   await m2.midonet('ctl', '--bind-port', port, '<img>')
   await go('Networks')
@@ -247,22 +338,41 @@ test.serial(
   async (t) => {
     await signIn()
     await go('Groups')
-    await submit('Add a rule to store', { Ports: 'http' })
-    t.is(await page.locator('input[name=Ports]:invalid').count(), 1)
-    await submit('Add a rule to store', { Ports: '81', From: '10.7.0.300' })
+    await shows(t, /store\s+1 member: db\s+Inbound.*Outbound.*accept everything/s)
+    t.notRegex(await page.locator('main').innerText(), /store-out/)
+    const add = (fields: Record<string, string>) => submit('Add an inbound rule to store', fields)
+    for (const [Ports, From, problem] of [
+      ['', 'anywhere', /Enter ports from 1 to 65535/],
+      ['http', 'anywhere', /Enter ports from 1 to 65535/],
+      ['81', '10.7.0.300', /“10.7.0.300” is not a known group or network/],
+      ['81', 'web', /web is a container, and its address can change/],
+    ] as const) {
+      await add({ Ports, From })
+      await shows(t, problem, 'form [role=alert]')
+    }
+    await add({ From: '10.7.0.0/33' })
     await shows(t, /must be an IPv4 or IPv6 network/, 'dialog')
     t.true(await page.getByRole('button', { name: 'Apply' }).isDisabled())
-    await page.keyboard.press('Escape')
-    await submit('Add a rule to store', { From: '10.7.0.10' })
-    await shows(t, /blocks none/, 'dialog')
+    await press('Cancel')
+    await deny()
+    await add({ Ports: 'all', From: 'anywhere' })
+    await previews(
+      t,
+      'Add rule',
+      /accept tcp. It opens all ports.*It allows 1 denied.*web\s+db\s+tcp 5432/s,
+    )
+    await picture('review-open')
+    await press('Cancel')
+    await add({ Ports: '81,90-99', From: 'front' })
+    await shows(t, /accept tcp 81,90-99 from 10.7.0.0\/24/, 'dialog')
     await apply()
     for (const port of [80, 81]) await eventually(t, () => answers(`10.8.0.10:${port}`), true)
     await previews(
       t,
-      'Remove accept tcp 81 from 10.7.0.10/32',
+      'Remove accept tcp 81,90-99 from 10.7.0.0/24',
       /blocks 1 of 2 .*web\s+db\s+tcp 81/s,
     )
-    if (process.env.PICTURES) await page.screenshot({ path: `${process.env.PICTURES}/review.png` })
+    await picture('review')
     t.true(await answers('10.8.0.10:81', 10), 'a preview changes nothing')
     await apply()
     await eventually(t, () => answers('10.8.0.10:81'), false)
@@ -275,8 +385,17 @@ test.serial('a load balancer is created and published, with the same preview', a
   await go('Balancers')
   await submit('Create', { Name: 'site', Address: '203.0.113.7', Port: '80' })
   await apply()
-  await submit('Add a member to site', { Address: '10.8.0.10', Port: '80' })
+  await submit('Add a member to site', { Member: 'db', Port: '80' })
   await apply()
+  await cli(
+    'load-balancer site set name entry',
+    'health-monitor create name probe delay 5 timeout 3 max-retries 3',
+    'load-balancer entry pool site set health-monitor probe',
+  )
+  await shows(
+    t,
+    /entry router shop.*Pool site.*probe: TCP check every 5 s.*db active\s+10.8.0.10:80/s,
+  )
   await eventually(t, () => answers('203.0.113.7'), true)
   await previews(t, 'Remove 10.8.0.10:80', /web\s+203.0.113.7\s+tcp 80/)
   await press('Cancel')
@@ -296,13 +415,15 @@ test.serial(
   'each page fits three widths, passes axe in both themes, and requests no other origin',
   async (t) => {
     await signIn()
-    const [bridge] = (await m1.objects('bridge')).filter(({ name }) => name === 'front')
+    await connect()
     const pages = [
       'overview',
       'why?from=web&to=db:5432',
-      'refused',
+      'flows',
       'networks',
-      `map?network=${bridge?.id}`,
+      'map',
+      'map?view=topology',
+      'container?name=db',
       'hosts',
       'groups',
       'balancers',
@@ -311,17 +432,17 @@ test.serial(
     for (const address of pages) {
       await page.goto(`${url.origin}/#/${address}`)
       if (address.startsWith('why')) await page.getByRole('status').waitFor()
-      for (const width of [375, 800, 1280])
+      if (/^(map|container)/.test(address)) await page.locator('.map > *').waitFor()
+      for (const width of [390, 820, 1440])
         for (const colorScheme of ['light', 'dark'] as const) {
-          const name = `${width}-${colorScheme}-${address.split('?')[0]}`
+          const name = `${width}-${colorScheme}-${address.replace(/\W/g, '-')}`
           await page.setViewportSize({ width, height: 700 })
           await page.emulateMedia({ colorScheme })
           t.is(await page.evaluate('document.documentElement.scrollWidth'), width, name)
           const violations =
             'axe.run().then((all) => all.violations.map((one) => [one.id, one.nodes[0].html]))'
-          if (process.env.PICTURES)
-            await page.screenshot({ path: `${process.env.PICTURES}/${name}.png`, fullPage: true })
-          if (width !== 800) t.deepEqual(await page.evaluate(violations), [], name)
+          await picture(name)
+          if (width !== 820) t.deepEqual(await page.evaluate(violations), [], name)
         }
     }
     t.deepEqual([[...asked], [...thrown]], [[url.origin], []])

@@ -1,0 +1,119 @@
+/** The full description of a container, network, security group or load balancer. */
+import type {
+  Connection,
+  ContainerDetails,
+  ContainerSummary,
+  EndpointDetails,
+  Inspected,
+  RecentConnections,
+} from '../../api/inspect-view.ts'
+import type { Names } from '../../text/names.ts'
+import type { Reader } from '../../topology/store/store.ts'
+import { involves } from './connections.ts'
+import type { Inventory } from './inventory.ts'
+import type { Candidate } from './lookup.ts'
+import { bandwidthOf, Policies } from './policy.ts'
+
+/** The number of connections in a description. */
+const connectionsMax = 50
+
+/** The state from which objects are described. */
+export interface Sources {
+  readonly reader: Reader
+  readonly names: Names
+  readonly inventory: Inventory
+  readonly traffic: Omit<RecentConnections, 'moreConnections'>
+}
+
+/** Describes an object. */
+export function describeObject(
+  sources: Sources,
+  found: Candidate,
+  notes: readonly string[],
+): Inspected {
+  const { reader, names, inventory } = sources
+  switch (found.type) {
+    case 'container':
+      return { ...describeContainer(sources, found.value), notes }
+    case 'network': {
+      const { id, routers } = found.value
+      const containers = inventory.containers
+        .map((one) => ({ ...one, endpoints: one.endpoints.filter(({ bridge }) => bridge === id) }))
+        .filter(({ endpoints }) => endpoints.length > 0)
+      const addresses = new Set(
+        containers.flatMap(({ endpoints }) => endpoints.flatMap((one) => one.addresses)),
+      )
+      const isOfMember = involves(containers)
+      const isOnNetwork = (one: Connection) =>
+        isOfMember(one) && (addresses.has(one.src) || addresses.has(one.dst))
+      return {
+        type: 'network',
+        ...found.value,
+        containers,
+        bandwidth: bandwidthOf(reader, id),
+        policy: new Policies(reader, names).ofNetwork(id, routers),
+        ...recent(sources, isOnNetwork),
+        notes,
+      }
+    }
+    case 'group':
+      return {
+        type: 'group',
+        ...found.value,
+        ...recent(sources, involves(found.value.members)),
+        notes,
+      }
+    case 'balancer': {
+      const isToVip = ({ server }: Connection) =>
+        server.type === 'balancer' && server.id === found.value.id
+      return { type: 'balancer', ...found.value, ...recent(sources, isToVip), notes }
+    }
+  }
+}
+
+function describeContainer(sources: Sources, container: ContainerSummary): ContainerDetails {
+  const { reader, names, inventory } = sources
+  const policies = new Policies(reader, names)
+  const endpoints = container.endpoints.flatMap((summary): EndpointDetails[] => {
+    const { id, bridge } = summary
+    const [port, endpoint] = [reader.get('port', id), reader.get('endpoint', id)]
+    if (port?.kind !== 'bridge') return []
+    const routers = inventory.networks.find((one) => one.id === bridge)?.routers ?? []
+    return [
+      {
+        ...summary,
+        mac: endpoint?.mac ?? port.stations?.[0]?.mac,
+        interface: reader.get('binding', id)?.interface,
+        isUp: port.adminUp,
+        allowedAddresses: endpoint?.allowedAddresses ?? [],
+        bandwidth: bandwidthOf(reader, bridge, port),
+        policy: { ...policies.ofPort(port), network: policies.ofNetwork(bridge, routers) },
+      },
+    ]
+  })
+  const pools = inventory.balancers.flatMap(({ name: balancer, pools }) =>
+    pools.flatMap(({ name, vips, members }) =>
+      members
+        .filter(
+          (one) => one.container?.name === container.name && one.container.host === container.host,
+        )
+        .map(({ state }) => ({ balancer, name, vips: vips.map(({ text }) => text), state })),
+    ),
+  )
+  return {
+    type: 'container',
+    ...container,
+    endpoints,
+    pools,
+    ...recent(sources, involves([container])),
+  }
+}
+
+function recent({ traffic }: Sources, isRelevant: (one: Connection) => boolean): RecentConnections {
+  const all = traffic.connections.filter(isRelevant)
+  return {
+    connections: all.slice(0, connectionsMax),
+    moreConnections: Math.max(0, all.length - connectionsMax),
+    incompleteHosts: traffic.incompleteHosts,
+  }
+}

@@ -1,0 +1,276 @@
+/** The containers, networks, security groups and load balancers of the cluster, under the names that users know. */
+import { etagOf } from '../../api/etag.ts'
+import type {
+  BalancerSummary,
+  ChainSummary,
+  ContainerRef,
+  ContainerSummary,
+  EndpointSummary,
+  GroupSummary,
+  NetworkSummary,
+  PoolSummary,
+} from '../../api/inspect-view.ts'
+import { isOfService } from '../../driver/model/service.ts'
+import { networkEgress } from '../../gateway/uplink/egress.ts'
+import { displayName, type Names } from '../../text/names.ts'
+import { addressOf, canonicalAddress } from '../../topology/cidr.ts'
+import { groupBy } from '../../topology/group-by.ts'
+import type { Chain, HealthMonitor, Network } from '../../topology/model.ts'
+import type { Reader } from '../../topology/store/store.ts'
+import { vtepName } from '../../topology/vtep.ts'
+import { rulesByChain } from './policy.ts'
+import { formatPublished } from './published.ts'
+import { describeRule, isCatchAll } from './rule-text.ts'
+
+/** The objects of the cluster. Each list is sorted by name. */
+export interface Inventory {
+  /** The name of this host, as in `ContainerRef`. */
+  readonly host: string
+  readonly networks: readonly NetworkSummary[]
+  readonly containers: readonly ContainerSummary[]
+  readonly groups: readonly GroupSummary[]
+  readonly balancers: readonly BalancerSummary[]
+}
+
+const { compare } = new Intl.Collator('en', { numeric: true })
+const byName = (a: { name: string | undefined }, b: { name: string | undefined }) =>
+  compare(a.name ?? '', b.name ?? '')
+
+/** Builds the inventory as the host `hostId` sees it. */
+export function listInventory(reader: Reader, names: Names, hostId: string): Inventory {
+  const networks = listNetworks(reader, names, hostId)
+  const containers = listContainers(reader, names, networks)
+  return {
+    host: hostNamer(reader)(hostId),
+    networks,
+    containers,
+    groups: listGroups(reader, names, containers),
+    balancers: listBalancers(reader, names, { networks, containers }),
+  }
+}
+
+/** Returns a function that gives a host's name, or its id if several hosts have that name. */
+export function hostNamer(reader: Reader): (id: string) => string {
+  const hostsNamed = finder(reader.list('host'), ({ name }) => name)
+  return (id) => {
+    const name = reader.get('host', id)?.name
+    return name === undefined || hostsNamed(name).length > 1 ? id : name
+  }
+}
+
+/** Returns a function that lists the containers with an address. Isolated networks may use the same address. */
+export function ownerFinder(containers: readonly ContainerSummary[]) {
+  const owners = containers.flatMap((container) =>
+    container.endpoints.flatMap(({ bridge, addresses }) =>
+      addresses.map((address) => ({ container, bridge, address })),
+    ),
+  )
+  return finder(owners, ({ address }) => address)
+}
+
+function finder<T>(all: readonly T[], keyOf: (one: T) => string): (key: string) => readonly T[] {
+  const groups = groupBy(all, keyOf)
+  return (key) => groups.get(key) ?? []
+}
+
+function distinct<T>(all: readonly T[]): T[] {
+  return [...new Set(all)]
+}
+
+function refOf({ name, host }: ContainerRef): ContainerRef {
+  return { name, host }
+}
+
+/** Returns a router's id and name. */
+export function routerRef(reader: Reader, names: Names, id: string) {
+  return { id, name: reader.get('router', id)?.name ?? displayName(id, names) }
+}
+
+/** Returns one network for each bridge, because the engines of several hosts may share a bridge. */
+function listNetworks(reader: Reader, names: Names, hostId: string): readonly NetworkSummary[] {
+  const isLocal = ({ host = hostId }: Network) => Number(host === hostId)
+  const localFirst = reader.list('network').toSorted((a, b) => isLocal(b) - isLocal(a))
+  const networksOn = finder(localFirst, ({ bridge }) => bridge)
+  const switchesOn = finder(reader.list('vtepPort'), ({ bridge }) => bridge)
+  const gatewaysOn = finder(
+    reader.list('port').filter((port) => port.kind === 'router'),
+    ({ peer = '' }) => {
+      const link = reader.get('port', peer)
+      return link?.kind === 'bridge' ? link.bridge : ''
+    },
+  )
+  const modesOn = new Map(reader.list('host').map(({ id }) => [id, networkEgress(reader, id)]))
+  const egressOf = (network: Network) => {
+    if (network.internal) return []
+    if (network.gatewayMode === 'docker') return ['docker']
+    return (modesOn.get(network.host ?? hostId)?.(network) ?? []).map(({ mode }) => mode)
+  }
+  const summaries = reader.list('bridge').map(({ id, name, mtu }) => {
+    const networks = networksOn(id)
+    const subnets = networks.flatMap((one) => [...one.subnets, ...one.subnets6])
+    return {
+      id,
+      name: networks.flatMap((one) => names.get(one.id) ?? [])[0] ?? name ?? displayName(id, names),
+      subnets: distinct(subnets.map(({ subnet }) => subnet)),
+      gateways: distinct(subnets.flatMap(({ gateway }) => (gateway ? addressOf(gateway) : []))),
+      routers: distinct(gatewaysOn(id).map(({ router }) => router)).map((router) =>
+        routerRef(reader, names, router),
+      ),
+      egress: distinct(networks.flatMap(egressOf)),
+      mtu: networks[0]?.mtu ?? mtu,
+      switches: switchesOn(id)
+        .flatMap(({ vtep }) => reader.get('vtep', vtep) ?? [])
+        .map(vtepName),
+    }
+  })
+  return summaries.sort(byName)
+}
+
+function listContainers(
+  reader: Reader,
+  names: Names,
+  networks: readonly NetworkSummary[],
+): readonly ContainerSummary[] {
+  const networkNames = new Map(networks.map(({ id, name }) => [id, name]))
+  const hostName = hostNamer(reader)
+  const attached = reader.list('binding').flatMap(({ id, host, interface: link }) => {
+    const [port, endpoint] = [reader.get('port', id), reader.get('endpoint', id)]
+    if (port?.kind !== 'bridge') return []
+    const addresses = endpoint
+      ? [endpoint.address, endpoint.address6].flatMap((cidr) => (cidr ? addressOf(cidr) : []))
+      : (port.stations ?? []).flatMap((one) => [...one.addresses, ...(one.addresses6 ?? [])])
+    const portMappings = endpoint?.publications ?? []
+    const summary: EndpointSummary = {
+      id,
+      network: networkNames.get(port.bridge) ?? port.bridge,
+      bridge: port.bridge,
+      addresses: addresses.map((one) => (one.includes(':') ? canonicalAddress(one) : one)),
+      published: formatPublished(portMappings, endpoint?.address6 !== undefined),
+      portMappings,
+      groups: endpoint?.securityGroups ?? [],
+    }
+    const container = endpoint
+      ? { name: displayName(id, names), host: hostName(host) }
+      : { name: link, host: hostName(host), isInterface: true as const }
+    return { container, summary }
+  })
+  return [...groupBy(attached, ({ container }) => `${container.host}\n${container.name}`).values()]
+    .flatMap((all) => {
+      const endpoints = all.map(({ summary }) => summary)
+      endpoints.sort((a, b) => compare(a.network, b.network))
+      return all.slice(0, 1).map(({ container }) => ({ ...container, endpoints }))
+    })
+    .sort((a, b) => byName(a, b) || compare(a.host, b.host))
+}
+
+/**
+ * Any named chain can serve as a group. Without members, a chain is left out if it has another purpose: it is
+ * a filter, the target of a jump, or the outbound chain of a group.
+ */
+function listGroups(
+  reader: Reader,
+  names: Names,
+  containers: readonly ContainerSummary[],
+): readonly GroupSummary[] {
+  const devices = [...reader.list('port'), ...reader.list('router'), ...reader.list('bridge')]
+  const referenced = new Set([
+    ...devices.flatMap((one) => [one.inboundChain, one.outboundChain]),
+    ...reader.list('rule').flatMap(({ action }) => (action.kind === 'jump' ? action.chain : [])),
+  ])
+  const memberships = containers.flatMap((container) =>
+    distinct(container.endpoints.flatMap(({ groups }) => groups)).map((group) => ({
+      group,
+      container,
+    })),
+  )
+  const membersOf = finder(memberships, ({ group }) => group)
+  const chainsNamed = finder(reader.list('chain'), ({ name = '' }) => name)
+  const addressGroups = new Set(reader.list('addressGroup').map(({ name }) => name))
+  const rules = rulesByChain(reader)
+  const summarize = ({ id, name = id, observes = false }: Chain): ChainSummary => ({
+    id,
+    name,
+    observes,
+    rules: (rules.get(id) ?? []).map((rule) => ({
+      id: rule.id,
+      position: rule.position,
+      text: describeRule(reader, names, rule),
+      isCatchAll: isCatchAll(rule),
+    })),
+  })
+  const groups = reader.list('chain').flatMap((chain) => {
+    const { id, name } = chain
+    if (name === undefined) return []
+    const members = membersOf(name).map(({ container }) => refOf(container))
+    const isOutbound = /.-out$/.test(name) && chainsNamed(name.slice(0, -4)).length > 0
+    if (members.length === 0 && (isOutbound || referenced.has(id))) return []
+    const [outbound] = chainsNamed(`${name}-out`)
+    return {
+      name,
+      isUsed: members.length > 0 || outbound !== undefined || addressGroups.has(name),
+      members,
+      inbound: summarize(chain),
+      outbound: outbound && summarize(outbound),
+    }
+  })
+  return groups.sort(byName)
+}
+
+function listBalancers(
+  reader: Reader,
+  names: Names,
+  { networks, containers }: Pick<Inventory, 'networks' | 'containers'>,
+): readonly BalancerSummary[] {
+  const poolsOf = finder(reader.list('balancerPool'), ({ loadBalancer }) => loadBalancer)
+  const membersOf = finder(reader.list('poolMember'), ({ pool }) => pool)
+  const vipsOf = finder(reader.list('vip'), ({ pool }) => pool)
+  const ownersOf = ownerFinder(containers)
+  const place = ({ address, port }: { address: string; port: number }) =>
+    port === 0 ? address : `${address}:${port}`
+  const balancers = reader.list('loadBalancer').map(({ id, name, router, adminUp }) => {
+    const attached = networks.filter(({ routers }) => routers.some((one) => one.id === router))
+    const containerAt = (address: string) => {
+      const owner = ownersOf(address).find(({ bridge }) => attached.some(({ id }) => id === bridge))
+      return owner && refOf(owner.container)
+    }
+    const pools = poolsOf(id).map((pool): PoolSummary => {
+      const members = membersOf(pool.id).map((one) => ({
+        id: one.id,
+        text: place(one),
+        container: containerAt(one.address),
+        weight: one.weight,
+        state: one.adminUp ? (one.status ?? ('active' as const)) : ('down' as const),
+      }))
+      const isOfSwarm = isOfService(pool.id)
+      // Swarm names a task `SERVICE.SLOT.ID`.
+      const service = members.find((one) => isOfSwarm && one.container)?.container?.name.split('.')
+      const monitor = reader.get('healthMonitor', pool.healthMonitor ?? '')
+      return {
+        id: pool.id,
+        name:
+          pool.name ?? service?.[0] ?? vipsOf(pool.id).map(place)[0] ?? displayName(pool.id, names),
+        isUp: pool.adminUp,
+        isOfSwarm,
+        monitor: monitor && describeMonitor(monitor),
+        vips: vipsOf(pool.id).map((vip) => ({
+          ...{ id: vip.id, etag: etagOf(vip), name: vip.name },
+          ...{ address: vip.address, protocol: vip.protocol, port: vip.port },
+          text: `${vip.protocol} ${place(vip)}`,
+          isUp: vip.adminUp,
+          published: vip.published ?? [],
+        })),
+        members: members.sort((a, b) => compare(a.text, b.text)),
+      }
+    })
+    const owner = router === undefined ? undefined : routerRef(reader, names, router)
+    return { id, name, router: owner, isUp: adminUp, pools: pools.sort(byName) }
+  })
+  return balancers.sort(byName)
+}
+
+function describeMonitor(monitor: HealthMonitor): string {
+  const { name, delaySeconds, timeoutSeconds, maxRetries, adminUp } = monitor
+  const failures = `${maxRetries} failure${maxRetries === 1 ? '' : 's'}`
+  const check = `TCP check every ${delaySeconds} s, timeout ${timeoutSeconds} s, inactive after ${failures}`
+  return `${name === undefined ? '' : `${name}: `}${check}${adminUp ? '' : ' (disabled)'}`
+}

@@ -1,0 +1,154 @@
+/** Resolution of the name that `midonet inspect` is given. */
+import { ApiError } from '../../api/error.ts'
+import type { InspectRequest } from '../../api/inspect.ts'
+import type {
+  BalancerSummary,
+  ContainerSummary,
+  GroupSummary,
+  NetworkSummary,
+} from '../../api/inspect-view.ts'
+import { closest } from '../../text/typing.ts'
+import { formatAddress, parseAddress } from '../../topology/cidr.ts'
+import type { Inventory } from './inventory.ts'
+
+/** An object with the words that identify it. */
+export type Candidate = {
+  readonly name: string | undefined
+  /** Addresses, and the names of the object's parts. */
+  readonly aliases: readonly string[]
+  readonly ids: readonly string[]
+} & (
+  | { readonly type: 'container'; readonly value: ContainerSummary }
+  | { readonly type: 'network'; readonly value: NetworkSummary }
+  | { readonly type: 'group'; readonly value: GroupSummary }
+  | { readonly type: 'balancer'; readonly value: BalancerSummary }
+)
+
+const nouns = {
+  container: 'container',
+  network: 'network',
+  group: 'security group',
+  balancer: 'load balancer',
+} as const
+
+/** Shorter words are never taken for the prefix of an id. */
+export const idPrefixMin = 4
+/** The number of matches that the error for an ambiguous name lists. */
+const listedMax = 10
+
+function candidatesOf({ containers, networks, groups, balancers }: Inventory): Candidate[] {
+  return [
+    ...containers.map((value) => ({
+      ...({ type: 'container', value, name: value.name } as const),
+      aliases: value.endpoints.flatMap(({ addresses }) => addresses),
+      ids: value.endpoints.map(({ id }) => id),
+    })),
+    ...networks.map((value) => ({
+      ...({ type: 'network', value, name: value.name } as const),
+      aliases: [...value.subnets, ...value.gateways],
+      ids: [value.id],
+    })),
+    ...groups.map((value) => ({
+      ...({ type: 'group', value, name: value.name } as const),
+      aliases: value.outbound ? [value.outbound.name] : [],
+      ids: [value.inbound.id],
+    })),
+    ...balancers.map((value) => ({
+      ...({ type: 'balancer', value, name: value.name } as const),
+      aliases: value.pools.flatMap(({ name, vips }) => [
+        name,
+        ...vips.flatMap((vip) => [vip.address, vip.name ?? vip.address]),
+      ]),
+      ids: [value.id],
+    })),
+  ]
+}
+
+/** Returns the names of all objects, and of the pools of load balancers. */
+export function namesOf(inventory: Inventory): readonly string[] {
+  const pools = inventory.balancers.flatMap(({ pools }) => pools.map(({ name }) => name))
+  return [...new Set([...candidatesOf(inventory).flatMap(({ name }) => name ?? []), ...pools])]
+}
+
+/**
+ * Finds an object by its name, else by an alias, else by an id prefix. As in `docker inspect`, a container
+ * takes precedence over other objects, and so does a local container over remote ones.
+ * @returns undefined if nothing matches
+ * @throws ApiError code `CONFLICT` if the name is ambiguous
+ */
+export function lookUp(inventory: Inventory, request: InspectRequest) {
+  const { name } = request
+  const address = parseAddress(name)
+  const alias = address === undefined ? name : formatAddress(address)
+  const candidates = candidatesOf(inventory).filter((one) => fits(one, request))
+  const named = candidates.filter((one) => one.name === name)
+  const matches = [
+    named,
+    candidates.filter(({ aliases }) => aliases.includes(alias)),
+    candidates.filter(({ ids }) =>
+      ids.some((id) => id === name || (name.length >= idPrefixMin && id.startsWith(name))),
+    ),
+  ].find(({ length }) => length > 0)
+  if (matches === undefined) return undefined
+  const containers = named.filter((one) => one.type === 'container')
+  const [found] =
+    [matches, containers, containers.filter(({ value }) => value.host === inventory.host)].find(
+      ({ length }) => length === 1,
+    ) ?? []
+  const choice = (one: Candidate) =>
+    `${describe(one)}: midonet inspect ${argumentsFor(one, name, matches)}`
+  const list = (all: readonly Candidate[]) => [
+    ...all.slice(0, listedMax).map(choice),
+    ...(all.length > listedMax ? [`${all.length - listedMax} more`] : []),
+  ]
+  if (found === undefined)
+    throw new ApiError(
+      'CONFLICT',
+      `${name} is ambiguous; choose one of:\n  ${list(matches).join('\n  ')}`,
+    )
+  return { found, notes: list(matches.filter((one) => one !== found)) }
+}
+
+/** Returns the error for a name that matches nothing. */
+export function unknownName(inventory: Inventory, request: InspectRequest): ApiError {
+  const { name, type, host } = request
+  const all = candidatesOf(inventory)
+  const other = all.find((one) => one.name === name)
+  const similar = closest(
+    name,
+    all.flatMap((one) => (fits(one, request) && one.name) || []),
+  )
+  const hint = other
+    ? `there is a ${describe(other)}`
+    : similar
+      ? `did you mean ${similar}?`
+      : 'midonet ps --all lists the running containers'
+  const what =
+    host !== undefined
+      ? `container on host ${host}`
+      : type === undefined
+        ? 'container, network, security group or load balancer'
+        : nouns[type]
+  return new ApiError('NOT_FOUND', `no ${what} is named ${name}; ${hint}`)
+}
+
+function fits(one: Candidate, { type, host }: InspectRequest): boolean {
+  const isOnHost = host === undefined || (one.type === 'container' && one.value.host === host)
+  return isOnHost && (type ?? one.type) === one.type
+}
+
+function describe(one: Candidate): string {
+  const where = one.type === 'container' ? ` on host ${one.value.host}` : ''
+  return `${nouns[one.type]} ${one.name ?? one.ids[0]}${where}`
+}
+
+/** Returns the arguments that select one of several matches. */
+function argumentsFor(one: Candidate, name: string, matches: readonly Candidate[]): string {
+  const isUnique = (request: InspectRequest) =>
+    matches.filter((other) => fits(other, request)).length === 1
+  const word = /^[\w.:/-]+$/.test(name) ? name : `'${name.replaceAll("'", "'\\''")}'`
+  if (isUnique({ name, type: one.type })) return `--type ${one.type} ${word}`
+  if (one.type === 'container' && isUnique({ name, host: one.value.host }))
+    return `--host ${one.value.host} ${word}`
+  return `--type ${one.type} ${one.ids[0]}`
+}

@@ -1,0 +1,38 @@
+/** Published ports in the notation of `docker ps`. */
+import type { PortMapping } from '../../topology/model.ts'
+import { scopeOf } from '../../topology/published.ts'
+
+/** Formats port mappings as in `0.0.0.0:8080->80/tcp`. Consecutive ports are combined into a range. */
+export function formatPublished(mappings: readonly PortMapping[], hasIpv6: boolean): string[] {
+  const all = mappings
+    .flatMap((one) => hostAddressesOf(one, hasIpv6).map((on) => ({ ...one, on, count: 1 })))
+    .sort(
+      (a, b) =>
+        a.protocol.localeCompare(b.protocol) ||
+        Number(a.on > b.on) - Number(a.on < b.on) ||
+        a.hostPort - b.hostPort,
+    )
+  const ranges: typeof all = []
+  for (const one of all) {
+    const last = ranges.at(-1)
+    const continues =
+      last?.on === one.on &&
+      last.protocol === one.protocol &&
+      last.hostPort + last.count === one.hostPort &&
+      last.port + last.count === one.port
+    if (continues) last.count++
+    else ranges.push(one)
+  }
+  return ranges
+    .sort((a, b) => a.hostPort - b.hostPort)
+    .map(({ on, hostPort, port, protocol, count }) => {
+      const span = (first: number) => (count === 1 ? first : `${first}-${first + count - 1}`)
+      return `${on}:${span(hostPort)}->${span(port)}/${protocol}`
+    })
+}
+
+function hostAddressesOf({ hostAddress }: PortMapping, hasIpv6: boolean): readonly string[] {
+  const { ipv4, ipv6, address } = scopeOf(hostAddress)
+  if (address !== undefined) return [ipv6 ? `[${address}]` : address]
+  return [...(ipv4 ? ['0.0.0.0'] : []), ...(ipv6 && (hasIpv6 || !ipv4) ? ['[::]'] : [])]
+}

@@ -1,0 +1,25 @@
+/** The wording that `midonet inspect` and the console share. */
+import type { Bandwidth, Flow } from './inspect-view.ts'
+
+/** Formats a flow's protocol and port, as in `tcp 80`. */
+export function serviceText({ protocol, port }: Pick<Flow, 'protocol' | 'port'>): string {
+  return port === 0 ? protocol || 'any' : `${protocol} ${port}`
+}
+
+/** Returns the label of a flow's verdict. */
+export function verdictText({ verdict }: Pick<Flow, 'verdict'>): string {
+  return verdict === 'passed' ? 'allowed' : verdict === 'observed' ? 'would be denied' : 'denied'
+}
+
+/** Formats bandwidth limits, as in `ingress 10 Mbit/s, egress 500 kbit/s`. */
+export function bandwidthText({ ingressKbps, egressKbps }: Bandwidth): string {
+  const limits = Object.entries({ ingress: ingressKbps, egress: egressKbps }).flatMap(
+    ([direction, kbps]) => (kbps === undefined ? [] : `${direction} ${rateText(kbps)}`),
+  )
+  return limits.join(', ') || 'none'
+}
+
+function rateText(kbps: number): string {
+  if (kbps >= 1e6) return `${kbps / 1e6} Gbit/s`
+  return kbps >= 1e3 ? `${kbps / 1e3} Mbit/s` : `${kbps} kbit/s`
+}

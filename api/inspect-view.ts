@@ -1,0 +1,228 @@
+/**
+ * The descriptions that `midonet ps`, `midonet inspect` and the console show. The commands print them with
+ * `--json`, so fields may be added but not changed.
+ */
+import type { PortMapping } from '../topology/model.ts'
+
+/** The types of object that can be inspected. */
+export const inspectedTypes = ['container', 'network', 'group', 'balancer'] as const
+/** A type of object that can be inspected. */
+export type InspectedType = (typeof inspectedTypes)[number]
+
+/** A container. Its name is unique on its host. */
+export interface ContainerRef {
+  readonly name: string
+  /** The host's name, or its id if several hosts have that name. */
+  readonly host: string
+}
+
+/** A container with all its networks. */
+export interface ContainerSummary extends ContainerRef {
+  /** Set for a host interface or VM that is bound to a network without Docker or CNI. */
+  readonly isInterface?: true
+  readonly endpoints: readonly EndpointSummary[]
+}
+
+/** A container's attachment to one network. */
+export interface EndpointSummary {
+  /** The id of the endpoint and of its virtual port. */
+  readonly id: string
+  readonly network: string
+  /** The id of the network's virtual bridge. */
+  readonly bridge: string
+  /** The addresses without prefix lengths, IPv4 first. */
+  readonly addresses: readonly string[]
+  /** The published ports as `docker ps` prints them, such as `0.0.0.0:8080->80/tcp`. */
+  readonly published: readonly string[]
+  readonly portMappings: readonly PortMapping[]
+  readonly groups: readonly string[]
+}
+
+/** A bridge, under the name of its Docker network. */
+export interface NetworkSummary {
+  /** The id of the bridge. */
+  readonly id: string
+  readonly name: string
+  readonly subnets: readonly string[]
+  readonly gateways: readonly string[]
+  readonly routers: readonly { readonly id: string; readonly name: string }[]
+  /** `routed`, `nat` or `docker`. The list is empty if the network has no external connectivity. */
+  readonly egress: readonly string[]
+  readonly mtu: number | undefined
+  /** The names of the attached hardware switches. */
+  readonly switches: readonly string[]
+}
+
+/** A named chain with its rules in order. */
+export interface ChainSummary {
+  readonly id: string
+  readonly name: string
+  readonly observes: boolean
+  readonly rules: readonly {
+    readonly id: string
+    readonly position: number
+    readonly text: string
+    /** Whether the rule decides every packet, so that no later rule applies. */
+    readonly isCatchAll: boolean
+  }[]
+}
+
+/** A security group: the chain `NAME` and, if it exists, the chain `NAME-out`. */
+export interface GroupSummary {
+  readonly name: string
+  /** False for a chain that nothing uses as a group yet. */
+  readonly isUsed: boolean
+  readonly members: readonly ContainerRef[]
+  readonly inbound: ChainSummary
+  readonly outbound: ChainSummary | undefined
+}
+
+/** A load balancer with its pools. */
+export interface BalancerSummary {
+  readonly id: string
+  readonly name: string | undefined
+  readonly router: { readonly id: string; readonly name: string } | undefined
+  readonly isUp: boolean
+  readonly pools: readonly PoolSummary[]
+}
+
+/** A pool with its VIPs and members. */
+export interface PoolSummary {
+  readonly id: string
+  readonly name: string
+  readonly isUp: boolean
+  /** Whether Swarm manages the pool and would revert any change. */
+  readonly isOfSwarm: boolean
+  /** The health monitor in words. */
+  readonly monitor: string | undefined
+  readonly vips: readonly {
+    readonly id: string
+    readonly etag: string
+    readonly name: string | undefined
+    readonly address: string
+    readonly protocol: string
+    readonly port: number
+    /** The protocol, address and port, as in `tcp 203.0.113.7:80`. */
+    readonly text: string
+    readonly isUp: boolean
+    readonly published: readonly { readonly hostPort: number; readonly port: number }[]
+  }[]
+  readonly members: readonly {
+    readonly id: string
+    /** The address and port. */
+    readonly text: string
+    readonly container: ContainerRef | undefined
+    readonly weight: number
+    readonly state: 'active' | 'inactive' | 'down'
+  }[]
+}
+
+/** One rule in force. Rules are listed in the order of evaluation, and the first match decides. */
+export interface PolicyRule {
+  readonly text: string
+  /** The origin of the rule, such as `group web` or `chain edge, inbound on router shop`. */
+  readonly source: string
+  /** The number of conditional jumps that lead to the rule. */
+  readonly depth: number
+  /** False for a deny rule in observe mode. */
+  readonly isEnforced: boolean
+}
+
+/** A container's attachment to one network, with the policy in force. */
+export interface EndpointDetails extends EndpointSummary {
+  readonly mac: string | undefined
+  /** The interface on the host. */
+  readonly interface: string | undefined
+  readonly isUp: boolean
+  /** The exceptions to source validation. */
+  readonly allowedAddresses: readonly string[]
+  readonly bandwidth: Bandwidth
+  /** An empty list filters nothing. */
+  readonly policy: {
+    readonly inbound: readonly PolicyRule[]
+    readonly outbound: readonly PolicyRule[]
+    /** The rules of the network and its routers, which apply to all of their containers. */
+    readonly network: readonly PolicyRule[]
+  }
+}
+
+/** Bandwidth limits in kbit/s, from the container's point of view. */
+export interface Bandwidth {
+  readonly egressKbps: number | undefined
+  readonly ingressKbps: number | undefined
+}
+
+/** The fields that are read from a line of `midonet flows`. */
+export interface Flow {
+  readonly from: string
+  readonly to: string
+  readonly src: string
+  readonly dst: string
+  readonly protocol: string
+  readonly port: number
+  /** `passed`, `refused`, or `observed` if a group in observe mode would have denied it. */
+  readonly verdict: string
+  readonly cause: string
+  readonly packets: number
+  readonly last: string
+}
+
+/** The response to `GET /flows`. */
+export interface FlowList {
+  readonly flows: readonly (Flow & { readonly first?: string })[]
+  readonly isCut: boolean
+}
+
+/** The client or the server of a connection. `other` is a removed container or an unused address of a network. */
+export type Peer =
+  | { readonly type: 'container'; readonly name: string; readonly host: string }
+  | { readonly type: 'balancer'; readonly name: string; readonly id: string }
+  | { readonly type: 'gateway' | 'outside' | 'other'; readonly name: string }
+
+/** The connections from one client to one port of a server, combined from the flows of all hosts. */
+export interface Connection extends Flow {
+  readonly client: Peer
+  readonly server: Peer
+  /** The name of the host that reported the verdict. */
+  readonly host: string
+}
+
+/** The recent connections of an object, latest first. */
+export interface RecentConnections {
+  readonly connections: readonly Connection[]
+  /** The number of older connections that are not listed. */
+  readonly moreConnections: number
+  /** The running hosts whose traffic is missing or only partly known. */
+  readonly incompleteHosts: readonly string[]
+}
+
+/** A container, as `midonet inspect` and its page in the console show it. */
+export interface ContainerDetails extends ContainerSummary, RecentConnections {
+  readonly type: 'container'
+  readonly endpoints: readonly EndpointDetails[]
+  /** The pools of which the container is a member. */
+  readonly pools: readonly {
+    readonly balancer: string | undefined
+    readonly name: string
+    readonly vips: readonly string[]
+    readonly state: string
+  }[]
+}
+
+/** A network, as `midonet inspect` shows it. */
+export interface NetworkDetails extends NetworkSummary, RecentConnections {
+  readonly type: 'network'
+  /** The containers, each with only its endpoints on this network. */
+  readonly containers: readonly ContainerSummary[]
+  /** The default limit of each container. */
+  readonly bandwidth: Bandwidth
+  readonly policy: readonly PolicyRule[]
+}
+
+/** The response to `GET /inspect`. `notes` lists the other objects that have the same name. */
+export type Inspected = { readonly notes: readonly string[] } & (
+  | ContainerDetails
+  | NetworkDetails
+  | (GroupSummary & RecentConnections & { readonly type: 'group' })
+  | (BalancerSummary & RecentConnections & { readonly type: 'balancer' })
+)

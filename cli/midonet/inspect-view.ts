@@ -1,0 +1,228 @@
+/** The output of `midonet ps` and `midonet inspect`. */
+import { duration, table } from '../../agent/status/status.ts'
+import { bandwidthText, serviceText, verdictText } from '../../api/inspect-text.ts'
+import type {
+  BalancerSummary,
+  ChainSummary,
+  ContainerDetails,
+  ContainerRef,
+  ContainerSummary,
+  GroupSummary,
+  Inspected,
+  NetworkDetails,
+  Peer,
+  PolicyRule,
+  RecentConnections,
+} from '../../api/inspect-view.ts'
+import { joinLines } from '../../text/escape.ts'
+
+type Lines = readonly string[]
+
+/** Formats containers as a table with one row for each of their networks. */
+export function formatContainers(containers: readonly ContainerSummary[], hasHost: boolean): Lines {
+  const rows = containers.flatMap(({ name, host, endpoints }) =>
+    endpoints.map(({ network, addresses, published, groups }) => [
+      name,
+      ...(hasHost ? [host] : []),
+      network,
+      ...[addresses, published, groups].map((all) => all.join(', ') || '-'),
+    ]),
+  )
+  const head = ['NETWORK', 'ADDRESSES', 'PORTS', 'GROUPS']
+  return table(['CONTAINER', ...(hasHost ? ['HOST'] : []), ...head], rows)
+}
+
+/** Formats a description as sections that are separated by empty lines. */
+export function formatInspected(inspected: Inspected, nowMs = Date.now()): string {
+  const sections = [
+    ...sectionsOf(inspected),
+    connectionSection(inspected, nowMs),
+    inspected.notes.length === 0 ? [] : section('Other objects with this name', inspected.notes),
+  ]
+  return sections
+    .filter(({ length }) => length > 0)
+    .map(joinLines)
+    .join('\n\n')
+}
+
+function sectionsOf(inspected: Inspected): readonly Lines[] {
+  switch (inspected.type) {
+    case 'container':
+      return containerSections(inspected)
+    case 'network':
+      return networkSections(inspected)
+    case 'group':
+      return groupSections(inspected)
+    case 'balancer':
+      return balancerSections(inspected)
+  }
+}
+
+function section(title: string, lines: Lines): Lines {
+  return [title, ...lines.map((line) => `  ${line}`)]
+}
+
+/** Aligns rows that have no heading. */
+function columns([first = [], ...rest]: readonly Lines[]): Lines {
+  return table(first, rest)
+}
+
+/** Aligns labels with their values, one value per line. A label without values is left out. */
+function fields(all: Readonly<Record<string, Lines | string | undefined>>): Lines {
+  const rows = Object.entries(all).flatMap(([label, values = []]) =>
+    [values].flat().map((value, at) => [at === 0 ? label : '', value]),
+  )
+  return columns(rows)
+}
+
+function listed(all: Lines): string {
+  return all.join(', ') || 'none'
+}
+
+function policyLines(rules: readonly PolicyRule[]): Lines {
+  if (rules.length === 0) return []
+  return columns(
+    rules.map(({ text, source, depth, isEnforced }) => [
+      `${'  '.repeat(depth)}${text}`,
+      `(${source}${isEnforced ? '' : '; observe mode, not enforced'})`,
+    ]),
+  )
+}
+
+function containerSections(container: ContainerDetails): readonly Lines[] {
+  const { name, host, isInterface, endpoints, pools } = container
+  const rules = (all: readonly PolicyRule[]) =>
+    all.length === 0 ? 'not filtered' : policyLines(all)
+  return [
+    [`${isInterface ? 'Interface' : 'Container'} ${name} on host ${host}`],
+    ...endpoints.map((one) =>
+      section(
+        `Network ${one.network}`,
+        fields({
+          State: one.isUp ? undefined : 'down; the port forwards nothing',
+          Addresses: listed(one.addresses),
+          'Allowed sources': one.allowedAddresses,
+          'MAC address': one.mac,
+          'Host interface': one.interface,
+          'Published ports': one.published.length === 0 ? 'none' : one.published,
+          'Bandwidth limit': bandwidthText(one.bandwidth),
+          'Security groups': listed(one.groups),
+          Inbound: rules(one.policy.inbound),
+          Outbound: rules(one.policy.outbound),
+          'Network rules': policyLines(one.policy.network),
+        }),
+      ),
+    ),
+    pools.length === 0
+      ? []
+      : section(
+          'Load balancers',
+          table(
+            ['BALANCER', 'POOL', 'VIP', 'STATE'],
+            pools.map((one) => [one.balancer ?? '-', one.name, listed(one.vips), one.state]),
+          ),
+        ),
+  ]
+}
+
+function networkSections(network: NetworkDetails): readonly Lines[] {
+  const { containers, policy } = network
+  return [
+    section(
+      `Network ${network.name}`,
+      fields({
+        Subnets: listed(network.subnets),
+        Gateways: listed(network.gateways),
+        Router: listed(network.routers.map(({ name }) => name)),
+        Egress: listed(network.egress),
+        MTU: network.mtu?.toString(),
+        'Hardware switches': network.switches,
+        'Bandwidth limit': bandwidthText(network.bandwidth),
+        Rules: policy.length === 0 ? 'none' : policyLines(policy),
+      }),
+    ),
+    section('Containers', containers.length === 0 ? ['none'] : formatContainers(containers, true)),
+  ]
+}
+
+function containerText({ name, host }: ContainerRef): string {
+  return `${name} on ${host}`
+}
+
+function groupSections({ name, members, inbound, outbound }: GroupSummary): readonly Lines[] {
+  const rules = ({ rules, observes }: ChainSummary) => {
+    const last = rules.findIndex(({ isCatchAll }) => isCatchAll)
+    return [
+      ...(observes ? ['(observe mode: denials are reported but not enforced)'] : []),
+      ...rules.map(({ text }, at) =>
+        last !== -1 && at > last ? `${text}  (never reached)` : text,
+      ),
+      ...(last === -1 ? ['drop everything else, except replies'] : []),
+    ]
+  }
+  return [
+    section(
+      `Security group ${name}`,
+      fields({
+        Members: members.length === 0 ? 'none' : members.map(containerText),
+        Inbound: rules(inbound),
+        Outbound: outbound === undefined ? 'accept everything' : rules(outbound),
+      }),
+    ),
+  ]
+}
+
+function balancerSections({ id, name, router, isUp, pools }: BalancerSummary): readonly Lines[] {
+  const down = (isUp: boolean) => (isUp ? '' : ' (down)')
+  const where = router === undefined ? 'without a router' : `on router ${router.name}`
+  return [
+    [`Load balancer ${name ?? id} ${where}${down(isUp)}`],
+    ...pools.map(({ name, isUp, isOfSwarm, monitor, vips, members }) =>
+      section(
+        `Pool ${name}${isOfSwarm ? ' (Swarm service)' : ''}${down(isUp)}`,
+        fields({
+          VIPs: listed(vips.map((vip) => `${vip.text}${down(vip.isUp)}`)),
+          'Published ports': listed(
+            vips.flatMap(({ published, protocol }) =>
+              published.map(({ hostPort, port }) => `0.0.0.0:${hostPort}->${port}/${protocol}`),
+            ),
+          ),
+          'Health monitor': monitor ?? 'none',
+          Members:
+            members.length === 0
+              ? 'none'
+              : columns(
+                  members.map(({ text, container, weight, state }) => [
+                    text,
+                    container === undefined ? '-' : containerText(container),
+                    `weight ${weight}`,
+                    state,
+                  ]),
+                ),
+        }),
+      ),
+    ),
+  ]
+}
+
+function connectionSection(recent: RecentConnections, nowMs: number): Lines {
+  const { connections, moreConnections, incompleteHosts } = recent
+  const nameOf = ({ type, name }: Peer, address: string) =>
+    type === 'balancer' ? `${name} (${address})` : name
+  const rows = connections.map((one) => [
+    `${duration(Math.max(0, nowMs - Date.parse(one.last)) / 1000)} ago`,
+    nameOf(one.client, one.src),
+    nameOf(one.server, one.dst),
+    serviceText(one),
+    String(one.packets),
+    `${verdictText(one)}${one.cause === '' ? '' : `: ${one.cause}`}`,
+  ])
+  const head = ['LAST', 'FROM', 'TO', 'PORT', 'PACKETS', 'VERDICT']
+  return section('Recent connections', [
+    ...(rows.length === 0 ? ['none'] : table(head, rows)),
+    ...(moreConnections > 0 ? [`${moreConnections} older ones are listed by midonet flows`] : []),
+    ...(incompleteHosts.length > 0
+      ? [`The traffic of ${incompleteHosts.join(', ')} may be incomplete; run midonet flows there`]
+      : []),
+  ])
+}

@@ -1,0 +1,74 @@
+/** The graph of what is attached to what: containers, their networks, and the routers. */
+import type { TopologyView } from '../../api/console-view.ts'
+import type { NetworkSummary } from '../../api/inspect-view.ts'
+import { linkTo, type Query } from '../address.ts'
+import { containerLink } from '../links.tsx'
+import { counted } from '../parts.tsx'
+import type { GraphData, Node } from './graph.tsx'
+
+/** The number of boxes of one kind that are attached to a box. One more box represents the rest. */
+const drawnMax = 10
+const outside = { id: 'outside', name: 'Outside', note: 'through the host', kind: 'outside' }
+
+/** Builds the graph around the network or container that the query selects, or else of all networks. */
+export function topologyGraph(topology: TopologyView, query: Query): GraphData {
+  const { networks, containers } = topology
+  const [nodes, edges] = [new Map<string, Node>(), new Map<string, GraphData['edges'][number]>()]
+  const connect = (from: Node, to: Node) => {
+    nodes.set(from.id, from).set(to.id, to)
+    edges.set(`${from.id}\n${to.id}`, { from: from.id, to: to.id })
+  }
+  const isChosen = ({ id }: NetworkSummary) => id === query.network
+  const boxOf = (network: NetworkSummary): Node => ({
+    id: network.id,
+    name: network.name,
+    note: `network ${network.subnets[0] ?? ''}`,
+    kind: isChosen(network) ? 'chosen' : '',
+    link: linkTo('map', { view: 'topology', network: network.id }),
+  })
+  const members = containers.filter(({ name }) => !query.container || name === query.container)
+  const bridges = new Set(members.flatMap(({ endpoints }) => endpoints.map(({ bridge }) => bridge)))
+  const selected = networks.filter((one) =>
+    query.network ? isChosen(one) : !query.container || bridges.has(one.id),
+  )
+  const shown = selected.slice(0, drawnMax)
+  for (const one of few(selected.map(boxOf), 'network', '')) nodes.set(one.id, one)
+  for (const network of shown) {
+    const attached = members.flatMap((one) => {
+      const endpoint = one.endpoints.find(({ bridge }) => bridge === network.id)
+      const note = `${endpoint?.addresses[0] ?? ''} on ${one.host}`
+      const kind = one.name === query.container ? 'chosen' : ''
+      const id = `${one.host} ${one.name}`
+      return endpoint ? { id, name: one.name, note, kind, link: containerLink(one) } : []
+    })
+    const most = Math.floor((drawnMax * 2) / Math.max(2, shown.length))
+    for (const one of few(attached, 'container', network.name, most)) connect(one, boxOf(network))
+    for (const name of network.switches)
+      connect(
+        { id: `switch ${name}`, name, note: 'hardware switch', kind: 'device' },
+        boxOf(network),
+      )
+    for (const { id, name } of network.routers) {
+      const router = { id: `router ${id}`, name, note: 'router', kind: 'device' }
+      connect(boxOf(network), router)
+      if (network.egress.length > 0) connect(router, outside)
+      const others = networks.filter(
+        (one) => !selected.includes(one) && one.routers.some((other) => other.id === id),
+      )
+      for (const one of few(others.map(boxOf), 'network', name)) connect(router, one)
+    }
+  }
+  return { nodes: [...nodes.values()], edges: [...edges.values()] }
+}
+
+function few(all: readonly Node[], noun: string, filter: string, most = drawnMax): readonly Node[] {
+  if (all.length <= most) return all
+  const rest = {
+    id: `${noun} ${filter}`,
+    name: counted(all.length - most, `more ${noun}`),
+    note: 'show the list',
+    kind: 'several',
+    link: linkTo('networks', { filter }),
+  }
+  return [...all.slice(0, most), rest]
+}

@@ -1,0 +1,217 @@
+/**
+ * The graph of who connects to whom. To stay readable, it combines containers into services, then into networks,
+ * and finally leaves out the allowed connections with the fewest packets.
+ */
+import type { TopologyView } from '../../api/console-view.ts'
+import { serviceText, verdictText } from '../../api/inspect-text.ts'
+import type { Connection, ContainerRef, Peer } from '../../api/inspect-view.ts'
+import { groupBy } from '../../topology/group-by.ts'
+import { linkTo, type Query } from '../address.ts'
+import { containerLink } from '../links.tsx'
+import { counted } from '../parts.tsx'
+import { styleOf } from '../traffic.tsx'
+import type { Edge, GraphData, Node } from './graph.tsx'
+
+const limits = { nodes: 20, edges: 32, ports: 3 } as const
+
+/** The units that a box can represent. */
+export const units = ['container', 'service', 'network'] as const
+type Unit = (typeof units)[number]
+
+/** The graph, the unit of its boxes, and the number of flows that it leaves out. */
+export interface TrafficGraph extends GraphData {
+  readonly unit: Unit
+  readonly omitted: number
+}
+
+/** The box that represents a peer. */
+interface End {
+  readonly id: string
+  /** The peer's identity among the peers of that box. */
+  readonly member: string
+  /** The text that selects the box's flows. */
+  readonly filter: string
+  /** Describes the box, given the number of peers in it. */
+  readonly describe: (count: number) => Omit<Node, 'id'>
+}
+
+/** The flows between two boxes that have the same verdict. */
+type Bundle = readonly { readonly from: End; readonly to: End; readonly flow: Connection }[]
+
+/** Returns the key of a container. */
+export function keyOf({ name, host }: ContainerRef): string {
+  return `${name}\n${host}`
+}
+
+/** Returns a function that finds the endpoint that a peer used. */
+export function endpointFinder({ containers }: TopologyView) {
+  const byKey = new Map(containers.map((one) => [keyOf(one), one.endpoints]))
+  return (peer: Peer, address: string) => {
+    const endpoints = peer.type === 'container' ? byKey.get(keyOf(peer)) : undefined
+    return endpoints?.find(({ addresses }) => addresses.includes(address)) ?? endpoints?.[0]
+  }
+}
+
+/** Builds the graph with the unit that `query.by` selects, or else with the smallest unit that fits. */
+export function trafficGraph(
+  topology: TopologyView,
+  connections: readonly Connection[],
+  query: Query,
+): TrafficGraph {
+  const endpointOf = endpointFinder(topology)
+  const bundle = (unit: Unit) => {
+    const endOf = (peer: Peer, address: string, role: string) =>
+      peer.type === 'container'
+        ? containerEnd(peer, endpointOf(peer, address), unit, query)
+        : otherEnd(peer, address, unit, role)
+    const ends = connections.map((flow) => ({
+      from: endOf(flow.client, flow.src, 'client'),
+      to: endOf(flow.server, flow.dst, 'server'),
+      flow,
+    }))
+    const bundles = groupBy(ends, ({ from, to, flow }) => [from.id, to.id, flow.verdict].join('\n'))
+    return { unit, all: bundles.size, kept: fitting([...bundles.values()]) }
+  }
+  const wanted = units.find((unit) => unit === query.by)
+  let best = bundle(wanted ?? 'container')
+  for (const unit of wanted ? [] : units.slice(1)) {
+    if (best.kept.length === best.all) break
+    const next = bundle(unit)
+    // One or two boxes for whole networks would show less than the busiest services do.
+    if (unit === 'service' || nodesOf(next.kept).length > 2) best = next
+  }
+  return {
+    unit: best.unit,
+    omitted: connections.length - best.kept.flat().length,
+    nodes: nodesOf(best.kept),
+    edges: best.kept.flatMap(edgeOf).sort((a, b) => orderOf(a).localeCompare(orderOf(b))),
+  }
+}
+
+function orderOf({ from, to, label }: Edge): string {
+  return [from, to, label?.tone].join()
+}
+
+/** Selects the bundles that fit the limits: first the denied ones, then those with the most packets. */
+function fitting(bundles: readonly Bundle[]): readonly Bundle[] {
+  const ranked = bundles.map((bundle) => ({
+    bundle,
+    denied: Number(bundle[0]?.flow.verdict !== 'passed'),
+    packets: packetsOf(bundle),
+  }))
+  ranked.sort((a, b) => b.denied - a.denied || b.packets - a.packets)
+  const [kept, ids] = [[] as Bundle[], new Set<string>()]
+  for (const { bundle } of ranked) {
+    const added = bundle.slice(0, 1).flatMap(({ from, to }) => [from.id, to.id])
+    if (kept.length === limits.edges) break
+    if (new Set([...ids, ...added]).size > limits.nodes) continue
+    for (const id of added) ids.add(id)
+    kept.push(bundle)
+  }
+  return kept
+}
+
+function packetsOf(bundle: Bundle): number {
+  return bundle.reduce((sum, { flow }) => sum + flow.packets, 0)
+}
+
+function nodesOf(bundles: readonly Bundle[]): readonly Node[] {
+  const ends = bundles.flat().flatMap(({ from, to }) => [from, to])
+  return [...groupBy(ends, ({ id }) => id)]
+    .flatMap(([id, all]) => {
+      const count = new Set(all.map(({ member }) => member)).size
+      return all.slice(0, 1).map(({ describe }) => ({ id, ...describe(count) }))
+    })
+    .sort((a, b) => a.id.localeCompare(b.id, 'en', { numeric: true }))
+}
+
+function containerEnd(
+  container: ContainerRef,
+  endpoint: ReturnType<ReturnType<typeof endpointFinder>>,
+  unit: Unit,
+  query: Query,
+): End {
+  const { name, host } = container
+  const [member, isChosen] = [keyOf(container), name === query.container]
+  const single = {
+    name,
+    note: `on ${host}`,
+    kind: isChosen ? 'chosen' : '',
+    link: containerLink(container),
+  }
+  if (unit === 'container' || isChosen)
+    return { id: `container ${member}`, member, filter: name, describe: () => single }
+  if (unit === 'network' && endpoint !== undefined && endpoint.bridge !== query.network) {
+    const link = linkTo('map', { network: endpoint.bridge })
+    const describe = (count: number) => ({
+      ...{ name: endpoint.network, kind: 'several', link },
+      note: `network, ${counted(count, 'container')}`,
+    })
+    return { id: `network ${endpoint.bridge}`, member, filter: '', describe }
+  }
+  // Compose names replicas `SERVICE-N`, and Swarm names tasks `SERVICE.SLOT.ID` or `SERVICE.NODE.ID`.
+  const service = name.replace(/(\.\w+\.\w{25}|[-_.]?\d+)$/, '') || name
+  const link = linkTo('map', { filter: service, by: 'container' })
+  const describe = (count: number) =>
+    count === 1
+      ? single
+      : { name: service, note: counted(count, 'container'), kind: 'several', link }
+  return { id: `service ${service}`, member, filter: service, describe }
+}
+
+function otherEnd(peer: Peer, address: string, unit: Unit, role: string): End {
+  const { name } = peer
+  if (peer.type === 'balancer') {
+    const box = { name, note: 'load balancer', kind: 'device', link: linkTo('balancers') }
+    return { id: `balancer ${peer.id} ${name}`, member: name, filter: name, describe: () => box }
+  }
+  const addresses = (count: number) => (count === 1 ? address : `${count} addresses`)
+  // Separate boxes for outside clients and servers keep the arrows in one direction.
+  if (peer.type === 'outside') {
+    const describe = (count: number) => ({
+      name: 'Outside',
+      note: addresses(count),
+      kind: 'outside',
+    })
+    return { id: `outside ${role}`, member: address, filter: 'outside', describe }
+  }
+  if (peer.type === 'gateway') {
+    const describe = (count: number) => ({
+      name: 'Gateway',
+      note: addresses(count),
+      kind: 'device',
+    })
+    return { id: `gateway ${role}`, member: address, filter: 'gateway', describe }
+  }
+  const note = name === address || address === '' ? 'no container' : 'not running'
+  const describe = (count: number) =>
+    count === 1
+      ? { name, note, kind: 'outside' }
+      : { name: 'Other', note: addresses(count), kind: 'outside' }
+  if (unit === 'container') return { id: `other ${name}`, member: name, filter: name, describe }
+  return { id: `other ${role}`, member: name, filter: '', describe }
+}
+
+function edgeOf(bundle: Bundle): readonly Edge[] {
+  const flows = bundle.map(({ flow }) => flow)
+  const services = [...groupBy(flows, serviceText).values()]
+    .flatMap((same) => same.slice(0, 1))
+    .sort((a, b) => a.protocol.localeCompare(b.protocol) || a.port - b.port)
+  const ports = services
+    .slice(0, limits.ports)
+    .map((one, at) => (one.protocol === services[at - 1]?.protocol ? one.port : serviceText(one)))
+  const more = services.length > limits.ports ? ` +${services.length - limits.ports}` : ''
+  const causes = [...new Set(flows.flatMap(({ cause }) => cause || []))].slice(0, limits.ports)
+  return bundle.slice(0, 1).map(({ from, to, flow }) => {
+    const { tone, sign } = styleOf(flow.verdict)
+    const summary = `${verdictText(flow)}, ${counted(packetsOf(bundle), 'packet')}`
+    const filter = [...new Set([from.filter, to.filter])].join(' ').trim()
+    const label = {
+      text: `${from.id === to.id ? '↻ ' : ''}${sign}${ports.join(', ')}${more}`,
+      tone,
+      title: [summary, ...causes].join('\n'),
+      link: linkTo('flows', { filter, verdict: flow.verdict === 'passed' ? 'allowed' : 'denied' }),
+    }
+    return { from: from.id, to: to.id, label }
+  })
+}

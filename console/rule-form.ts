@@ -1,0 +1,126 @@
+/** The translation of the form "Add rule" into the operations of a transaction. */
+import type { TopologyView } from '../api/console-view.ts'
+import type { ChainSummary } from '../api/inspect-view.ts'
+import { type Fields, InputError } from './parts.tsx'
+
+/** The protocols that the form offers, with their numbers. */
+export const protocols: Readonly<Record<string, number | undefined>> = {
+  tcp: 6,
+  udp: 17,
+  icmp: 1,
+  any: undefined,
+}
+const icmpv6 = 58
+
+/** The label of the field for the other side of a connection. */
+export type Side = 'From' | 'To'
+
+/** Returns the suggestions for the other side of a connection. */
+export function peerChoices({ groups, addressGroups, networks }: TopologyView): readonly string[] {
+  const names = new Set([...groups, ...addressGroups].map(({ name }) => name))
+  return [
+    'anywhere',
+    ...[...names].map((name) => `group ${name}`),
+    ...networks.map(({ name }) => `network ${name}`),
+  ]
+}
+
+/**
+ * Returns the operations that append accept rules to a chain, one for each subnet of a network.
+ * @throws InputError
+ */
+export function addRules(
+  fields: Fields,
+  side: Side,
+  { id, rules }: Pick<ChainSummary, 'id' | 'rules'>,
+  topology: TopologyView,
+): readonly object[] {
+  const protocol = fields('Protocol')
+  const ports = readPorts(fields('Ports'), protocol)
+  const { peers, operations = [] } = readPeer(fields(side), topology)
+  const end = side === 'From' ? 'src' : 'dst'
+  const conditions = peers.map(({ group, subnet }) => {
+    const is = protocol === 'icmp' && subnet?.includes(':') ? icmpv6 : protocols[protocol]
+    return {
+      ...(is !== undefined && { protocol: { is } }),
+      ...(ports && { dstPorts: { is: ports } }),
+      ...(group && { [`${end}Group`]: { is: group } }),
+      ...(subnet && { [end]: { is: subnet } }),
+    }
+  })
+  // No packet reaches a rule after a catch-all rule, so that rule and the following ones make room.
+  const stop = rules.findIndex(({ isCatchAll }) => isCatchAll)
+  const moved = stop === -1 ? [] : rules.slice(stop)
+  const first = moved[0]?.position ?? (rules.at(-1)?.position ?? 0) + 1
+  return [
+    ...operations,
+    ...moved.map((rule) => ({
+      ...{ op: 'patch', kind: 'rule', id: rule.id },
+      value: { position: rule.position + conditions.length },
+    })),
+    ...conditions.map((condition, at) => ({
+      ...{ op: 'create', kind: 'rule' },
+      value: { chain: id, position: first + at, condition, action: { kind: 'accept' } },
+    })),
+  ]
+}
+
+/** Returns the ports in their stored form, or undefined for all ports. */
+function readPorts(text: string, protocol: string) {
+  const isAll = text.toLowerCase() === 'all'
+  if (protocol !== 'tcp' && protocol !== 'udp') {
+    if (text === '' || isAll) return undefined
+    throw new InputError(
+      'Ports apply only to tcp and udp. Clear the field, or change the protocol.',
+    )
+  }
+  if (isAll) return undefined
+  const [range, ...more] = text.split(',').map((part) => {
+    const [, low, high = low] = /^\s*(\d+)(?:\s*-\s*(\d+))?\s*$/.exec(part) ?? []
+    const [first, last] = [Number(low), Number(high)]
+    if (first >= 1 && first <= last && last <= 65_535) return { first, last }
+    throw new InputError('Enter ports from 1 to 65535, such as 80,443 or 8000-8080, or “all”.')
+  })
+  return { ...range, ...(more.length > 0 && { more }) }
+}
+
+interface Peers {
+  readonly peers: readonly { readonly group?: string; readonly subnet?: string }[]
+  /** The operations that create what the rules refer to. */
+  readonly operations?: readonly object[]
+}
+
+function readPeer(text: string, topology: TopologyView): Peers {
+  const [, type, name = text] = /^(group|network) (.+)$/.exec(text) ?? []
+  const isNamed = (one: { name: string }) => one.name === name
+  const addressGroup = topology.addressGroups.find(isNamed)
+  const isGroup =
+    type !== 'network' && (addressGroup !== undefined || topology.groups.some(isNamed))
+  const networks = type === 'group' ? [] : topology.networks.filter(isNamed)
+  if (text.toLowerCase() === 'anywhere') return { peers: [{}] }
+  if (isGroup && networks.length > 0)
+    throw new InputError(`${name} is ambiguous. Enter “group ${name}” or “network ${name}”.`)
+  if (isGroup) {
+    const id = addressGroup?.id ?? crypto.randomUUID()
+    const value = { id, name, addresses: [] }
+    const operations = addressGroup ? [] : [{ op: 'create', kind: 'addressGroup', value }]
+    return { peers: [{ group: id }], operations }
+  }
+  if (networks.length > 1)
+    throw new InputError(`Several networks are named ${name}. Enter the subnet instead.`)
+  const subnets = networks.flatMap((one) => one.subnets)
+  if (subnets.length > 0) return { peers: subnets.map((subnet) => ({ subnet })) }
+  if (networks.length > 0) throw new InputError(`Network ${name} has no subnet. Enter an address.`)
+  return { peers: [{ subnet: readSubnet(text, topology) }] }
+}
+
+function readSubnet(text: string, { containers }: TopologyView): string {
+  const [address = '', length] = text.split('/')
+  const isIpv4 = /^\d+(\.\d+){3}$/.test(address) && address.split('.').every((one) => +one < 256)
+  if (isIpv4 || (address.includes(':') && URL.canParse(`http://[${address}]`)))
+    return `${address}/${length ?? (isIpv4 ? 32 : 128)}`
+  const problem = containers.some(({ name }) => name === text)
+    ? `${text} is a container, and its address can change.`
+    : `“${text}” is not a known group or network, or a valid address.`
+  throw new InputError(`${problem} Enter a group, a network, an address, a subnet, or “anywhere”.`)
+}

@@ -1,0 +1,158 @@
+/** The selection and the table of connections, which several pages share. */
+import { serviceText, verdictText } from '../api/inspect-text.ts'
+import type { Connection, Peer, RecentConnections } from '../api/inspect-view.ts'
+import { linkTo, type Query } from './address.ts'
+import type { View } from './agent.ts'
+import { ContainerLink } from './links.tsx'
+import { Badge, counted, matcher, Select, Table } from './parts.tsx'
+
+const hour = { id: '1h', name: 'hour', minutes: 60 }
+const ranges = [
+  { id: '5m', name: '5 minutes', minutes: 5 },
+  hour,
+  { id: '24h', name: '24 hours', minutes: 24 * 60 },
+  { id: '7d', name: '7 days', minutes: 7 * 24 * 60 },
+]
+
+/** The color and the sign of each verdict, so that color is never the only difference. */
+const styles = {
+  passed: { tone: 'good', sign: '' },
+  observed: { tone: 'warning', sign: '! ' },
+  refused: { tone: 'bad', sign: '✕ ' },
+} as const
+
+/** Returns the color and the sign of a verdict. */
+export function styleOf(verdict: string) {
+  return styles[verdict === 'passed' || verdict === 'observed' ? verdict : 'refused']
+}
+
+/** Returns the time range that the query selects. */
+export function rangeOf({ range }: Query): typeof hour {
+  return ranges.find(({ id }) => id === range) ?? hour
+}
+
+/** Returns the connections that match the query's time range, verdict and filter, latest first. */
+export function chooseConnections({ traffic, now }: View, query: Query): readonly Connection[] {
+  const since = new Date(Date.parse(now) - rangeOf(query).minutes * 60_000).toISOString()
+  const matches = matcher(query.filter)
+  return traffic.connections.filter((one) => {
+    const { client, server, src, dst, protocol, port, cause, host, verdict, last } = one
+    const isWanted = !query.verdict || (query.verdict === 'allowed') === (verdict === 'passed')
+    const names = [client, server].map(labelOf)
+    return last >= since && isWanted && matches(names, src, dst, protocol, port, cause, host)
+  })
+}
+
+/** Describes an empty result of `chooseConnections`. */
+export function noConnections(query: Query): string {
+  const verdict = query.verdict ? `${query.verdict === 'allowed' ? 'allowed' : 'denied'} ` : ''
+  const filter = query.filter ? ` that matches “${query.filter}”` : ''
+  return `There was no ${verdict}traffic${filter} in the last ${rangeOf(query).name}.`
+}
+
+/** Renders the fields that select the verdict and the time range. */
+export function TrafficFields({ query }: { query: Query }) {
+  return (
+    <>
+      <Select
+        label="Verdict"
+        name="verdict"
+        value={query.verdict}
+        options={[
+          ['', 'All'],
+          ['allowed', 'Allowed'],
+          ['denied', 'Denied'],
+        ]}
+      />
+      <Select
+        label="In the last"
+        name="range"
+        value={rangeOf(query).id}
+        options={ranges.map(({ id, name }) => [id, name])}
+      />
+    </>
+  )
+}
+
+/** Shows a notice if connections are missing from a list. */
+export function Incomplete({ traffic }: { traffic: RecentConnections }) {
+  const { incompleteHosts: hosts, moreConnections: more } = traffic
+  if (hosts.length === 0 && more === 0) return null
+  return (
+    <p class="hint">
+      {more > 0 && `Not shown: ${counted(more, 'older flow')}. `}
+      {hosts.length > 0 && `The traffic of ${hosts.join(', ')} may be incomplete. `}
+      Run <code>midonet flows</code> on a host for its full list.
+    </p>
+  )
+}
+
+/** Renders a table of connections. */
+export function ConnectionTable({
+  now,
+  rows,
+  empty,
+}: {
+  now: string
+  rows: readonly Connection[]
+  empty: string
+}) {
+  return (
+    <Table
+      name="Connections"
+      kind="flows"
+      rows={rows}
+      empty={empty}
+      columns={{
+        From: ({ client, src }) => <PeerName peer={client} address={src} />,
+        To: ({ server, dst }) => <PeerName peer={server} address={dst} />,
+        Port: serviceText,
+        Verdict: (one) => (
+          <>
+            <Badge tone={styleOf(one.verdict).tone}>
+              {styleOf(one.verdict).sign}
+              {verdictText(one)}
+            </Badge>
+            {one.cause && <small>{`${one.cause}, on ${one.host}`}</small>}
+          </>
+        ),
+        Packets: ({ packets }) => packets.toLocaleString('en'),
+        Last: ({ last }) => (
+          <time title={last}>{agoText((Date.parse(now) - Date.parse(last)) / 1000)}</time>
+        ),
+        Path: ({ from, to, src, protocol, port }) => {
+          const end = to.includes(':') ? `[${to}]` : to
+          const target = port === 0 ? to : `${end}:${port}${protocol === 'udp' ? '/udp' : ''}`
+          return src !== '' && <a href={linkTo('why', { from, to: target })}>Trace</a>
+        },
+      }}
+    />
+  )
+}
+
+function labelOf({ type, name }: Peer): string {
+  return type === 'outside' || type === 'gateway' ? type : name
+}
+
+function PeerName({ peer, address }: { peer: Peer; address: string }) {
+  const name = labelOf(peer)
+  return (
+    <>
+      {peer.type === 'container' ? (
+        <ContainerLink container={peer} />
+      ) : peer.type === 'balancer' ? (
+        <a href={linkTo('balancers')}>{name}</a>
+      ) : (
+        name
+      )}
+      {address !== name && <small>{address}</small>}
+    </>
+  )
+}
+
+function agoText(seconds: number): string {
+  if (seconds < 120) return `${Math.max(0, Math.round(seconds))} s ago`
+  return seconds < 7200
+    ? `${Math.round(seconds / 60)} min ago`
+    : `${Math.round(seconds / 3600)} h ago`
+}
