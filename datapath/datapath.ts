@@ -227,12 +227,37 @@ export interface Connections {
   flushZone(zone: number): void
 }
 
+/** The packets that entered one vport with the same addresses, protocol and port. */
+export interface SeenTraffic {
+  /** An opaque key. */
+  readonly id: string
+  /** The key of the first packet. For TCP, that is a SYN. */
+  readonly first: FlowKey
+  readonly packets: number
+  /** Milliseconds since the first and since the last packet. */
+  readonly ageMs: number
+  readonly idleMs: number
+}
+
+/** The datapath's record of unicast IP traffic, whether it is forwarded or not. */
+export interface Sensor {
+  /** The time after `takeChanged` has returned an id during which further packets do not queue it again. */
+  readonly requeueMs: number
+  /** Returns the id of the next entry that is new or has new packets. */
+  takeChanged(): string | undefined
+  /** Returns undefined if the entry has been evicted. */
+  read(id: string): SeenTraffic | undefined
+  list(): Iterable<SeenTraffic>
+}
+
 /** A flow-based forwarding engine. */
 export interface Datapath {
   readonly kind: 'memory' | 'ebpf' | 'ovs'
   readonly capabilities: Capabilities
   /** Undefined if the datapath has no connection table. See `capabilities`. */
   readonly connections: Connections | undefined
+  /** Absent if the kernel cannot record traffic. */
+  readonly sensor?: Sensor | undefined
   /** The detected kernel features, for display. */
   readonly features: readonly string[]
 

@@ -12,6 +12,7 @@ import { listLinks, routeProtocol } from '../../datapath/linux/rtnetlink.ts'
 import { removeConnections } from '../../datapath/ovs/ct/clean.ts'
 import { removeDatapath } from '../../datapath/ovs/module.ts'
 import { openOvsDatapath } from '../../datapath/ovs/ovs-datapath.ts'
+import { detachSensor } from '../../datapath/ovs/sensor.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { Settings } from '../settings.ts'
 
@@ -81,6 +82,9 @@ function hasOvsDatapath(): boolean {
 
 function removeOvsDatapath(): void {
   if (removeDatapath(name)) removeConnections()
+  withLinks((links) => {
+    for (const { index } of listLinks(links)) detachSensor(links, index)
+  })
 }
 
 /** This empty file exists on a host that uses Open vSwitch. Unlike the datapath, it survives a reboot. */

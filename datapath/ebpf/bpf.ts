@@ -20,13 +20,14 @@ const command = {
   mapById: 14,
   infoByFd: 15,
   loadTypes: 18,
+  pop: 21,
   lookupBatch: 24,
 } as const
 const programTypeTc = 3 // BPF_PROG_TYPE_SCHED_CLS
-/** BPF_MAP_TYPE_HASH, _ARRAY, _LRU_HASH, _LPM_TRIE */
-const mapTypes = { hash: 1, array: 2, recent: 9, prefix: 11 } as const
+/** BPF_MAP_TYPE_HASH, _ARRAY, _LRU_HASH, _LPM_TRIE, _QUEUE */
+const mapTypes = { hash: 1, array: 2, recent: 9, prefix: 11, queue: 22 } as const
 /** BPF_F_NO_PREALLOC for hashes and tries, BPF_F_MMAPABLE for arrays. */
-const mapFlags = { hash: 1, array: 1024, recent: 0, prefix: 1 } as const
+const mapFlags = { hash: 1, array: 1024, recent: 0, prefix: 1, queue: 0 } as const
 const noExist = 1
 /** The number of entries that one batch lookup reads. */
 const batchSize = 4_096
@@ -166,6 +167,13 @@ export class BpfMap {
         `map ${this.shape.name} is full: remove unused entries first`,
       )
     throw this.#error('update', result)
+  }
+
+  /** Moves the oldest value of a queue into the value buffer. Returns false if the queue is empty. */
+  pop(): boolean {
+    const result = this.#call(command.pop, 0, 0)
+    if (result < 0 && errnoName(-result) !== 'ENOENT') throw this.#error('removal', result)
+    return result >= 0
   }
 
   /** Removes the key. A missing key is not an error. */

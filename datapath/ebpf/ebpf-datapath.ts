@@ -51,6 +51,7 @@ import { closeMaps, createMaps, finishMigration, type Maps } from './maps.ts'
 import { MeterTable } from './meter.ts'
 import { PortTable } from './port-table.ts'
 import { mergeRecircState } from './recirculate.ts'
+import { SensorReader } from './sensor/reader.ts'
 import { openTap, PacketSender, type Tap, UpcallReader } from './tap.ts'
 
 const debug = createDebug('midonet:datapath')
@@ -132,6 +133,7 @@ class KernelDatapath implements EbpfDatapath {
   readonly capabilities: Datapath['capabilities']
   readonly features: readonly string[]
   readonly connections: ConnectionMap
+  readonly sensor: SensorReader
   readonly wakeFd: number
 
   readonly #parts: Parts
@@ -159,6 +161,7 @@ class KernelDatapath implements EbpfDatapath {
     ]
     this.#flows = new FlowStore(maps, monotonicMs)
     this.connections = new ConnectionMap(maps, monotonicMs)
+    this.sensor = new SensorReader(maps.byName)
     this.#ports = new PortTable({ links, name, promoteAfterMs, programs, ports: maps.byName.ports })
     for (const port of left.ports) this.#ports.adopt(port)
     finishMigration(maps)

@@ -45,6 +45,7 @@ export const helper = {
   changeTail: 38,
   pullData: 39,
   changeHead: 43,
+  mapPush: 87,
   redirectNeighbor: 152,
   redirectPeer: 155,
   ktimeCoarse: 160,

@@ -13,6 +13,8 @@
  *   zones        hash: zone -> connection count, limit, number of connections dropped at the limit
  *   datagrams    LRU hash: zone, IP Identification, addresses -> state of the first fragment
  *
+ * sensor/layout.ts describes two more maps.
+ *
  * An entry has three action slots. A longer action list is a chain of entries, each linked to the next by its
  * last slot. To replace the actions of a flow, the agent writes new entries and then switches over with one
  * update of `flows`. A packet therefore sees either the old list or the new list, never a mixture.
@@ -277,3 +279,5 @@ export type MapName =
   | 'provisional'
   | 'datagrams'
   | 'zones'
+  | 'seen'
+  | 'changed'

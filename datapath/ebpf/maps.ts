@@ -24,6 +24,7 @@ import {
   table,
   zone,
 } from './layout.ts'
+import { sensorShapes } from './sensor/layout.ts'
 
 /** The open maps of a datapath. */
 export interface Maps {
@@ -70,6 +71,7 @@ const shapes: Readonly<Record<MapName, MapShape>> = {
     valueSize: datagram.size,
     count: datagramsMax,
   },
+  ...sensorShapes,
 }
 
 const earlierConnections: readonly MapShape[] = earlierValueSizes.map((valueSize) => ({
@@ -93,6 +95,8 @@ export function createMaps(connectionLimit: number = connectionsMax): Maps {
     provisional: createMap(shapes.provisional),
     datagrams: createMap(shapes.datagrams),
     zones: createMap(shapes.zones),
+    seen: createMap(shapes.seen),
+    changed: createMap(shapes.changed),
   })
   maps.table.view.setUint32(table.format, format, true)
   return maps
@@ -131,10 +135,12 @@ export function adoptMaps(programId: number, connectionLimit?: number): Maps | u
     const zones = find('zones') ?? createMap(shapes.zones)
     const closed = find('closed') ?? createMap(shapes.closed)
     const provisional = find('provisional') ?? createMap(shapes.provisional)
+    const seen = find('seen') ?? createMap(shapes.seen)
+    const changed = find('changed') ?? createMap(shapes.changed)
     const known = { table: tableMap, flows, entries, ports, meters, zones, closed, provisional }
     const outgrown = before === connections ? undefined : before
     if (outgrown !== undefined) copyConnections(outgrown, connections)
-    const maps = withMemory({ ...known, connections, datagrams }, outgrown)
+    const maps = withMemory({ ...known, connections, datagrams, seen, changed }, outgrown)
     if (maps.table.view.getUint32(table.format, true) === format) return maps
   }
   for (const map of opened) map.close()

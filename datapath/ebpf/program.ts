@@ -51,6 +51,7 @@ import { action, context, count, helper, keyWordAt, shot, skb, stack } from './k
 import { entry, executeMark, masksMax, table } from './layout.ts'
 import { callLocate } from './locate.ts'
 import { emitMergeRecircState, recircStateMin } from './recirculate.ts'
+import { callSensor, emitSensor } from './sensor/program.ts'
 import { emitTunnelKey } from './tunnel-key.ts'
 
 const passCount = r7
@@ -78,7 +79,7 @@ export interface ProgramOptions {
  *   main:  r0 = 0
  *          do r0 = pass(skb, r0) while (r0 is a recirculation state && ++passCount < passes)
  *          return r0, or drop if the passes are used up
- *   pass:  parse the key; look up the flow; update its statistics; run its actions
+ *   pass:  parse the key; on the first pass, call the sensor; look up the flow; update its statistics; run its actions
  */
 export function portProgram(options: ProgramOptions): Program {
   const a = new Assembler()
@@ -94,6 +95,9 @@ export function portProgram(options: ProgramOptions): Program {
   emitExtract(a)
   emitMergeRecircState(a)
   if (options.isTunnel) emitTunnelKey(a)
+  a.load(u32, r1, fp, stack.recircState).when(r1, 'ge', recircStateMin, 'sensed')
+  callSensor(a)
+  a.label('sensed')
   emitLookup(a)
   a.label('found').load(u32, r1, r0, 0).store(u32, fp, stack.scratch, r1)
   a.map(r1, 'entries').mov(r2, fp).op('add', r2, stack.scratch).helper(helper.mapLookup)
@@ -102,6 +106,7 @@ export function portProgram(options: ProgramOptions): Program {
   // `action` shares its register with `flowEntry`.
   a.op('add', action, entry.slots)
   emitActions(a, { withMiss: true, isTunnel: options.isTunnel })
+  emitSensor(a, options.coarseClock ? helper.ktimeCoarse : helper.ktime)
   return a.finish()
 }
 

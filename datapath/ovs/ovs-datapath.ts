@@ -104,6 +104,7 @@ class KernelDatapath implements OvsDatapath {
   readonly kind = 'ovs'
   readonly capabilities: Capabilities
   readonly connections: Connections | undefined
+  readonly sensor: Datapath['sensor']
   readonly features: readonly string[]
   readonly wakeFd: number
 
@@ -130,6 +131,7 @@ class KernelDatapath implements OvsDatapath {
     this.#sender = sender
     this.#receiver = receiver
     this.#ports = ports
+    this.sensor = ports.sensor
     this.#wire = wire
     this.wakeFd = receiver.wakeFd
     const table = openTable()

@@ -1,5 +1,6 @@
 /** The vports: interfaces that are attached to the datapath, each with an upcall socket. */
-import { DatapathError, type Vport } from '../datapath.ts'
+import { DatapathError, type Sensor, type Vport } from '../datapath.ts'
+import { SensorReader } from '../ebpf/sensor/reader.ts'
 import { borrow, restore } from '../linux/interface-restore.ts'
 import { NetlinkError, NetlinkSocket } from '../linux/netlink.ts'
 import { disableIpv6, raiseLink, routeProtocol } from '../linux/rtnetlink.ts'
@@ -7,6 +8,7 @@ import { close, errnoName, interfaceIndex, interfaceName } from '../linux/syscal
 import { openUpcallSocket, portIdOf, type Receiver } from './channel.ts'
 import type { Module } from './module.ts'
 import { vportInternal, vportNetdev, vportsMax } from './protocol.ts'
+import { detachSensor, openSensorFilter, type SensorFilter } from './sensor.ts'
 
 interface Port {
   readonly vport: Vport
@@ -25,6 +27,8 @@ export class VportTable {
   readonly #ports = new Map<number, Port>()
   /** Receives the upcalls that belong to no vport. While it is open, no other agent can start. */
   readonly #own: number
+  readonly #filter: SensorFilter | undefined
+  readonly sensor: Sensor | undefined
 
   /** @throws DatapathError `EBUSY` */
   constructor(name: string, module: Module, receiver: Receiver) {
@@ -34,12 +38,16 @@ export class VportTable {
     this.#own = openUpcallSocket(this.#ownId)
     receiver.add(this.#own)
     disableIpv6(name)
+    this.#filter = openSensorFilter(this.#links, name)
+    this.sensor =
+      this.#filter && new SensorReader(this.#filter.maps, (index) => this.#vportOf(index))
     // Recirculated packets that the agent has generated have vport 0.
     module.directVport(0, this.#ownId)
     for (const { number, type, name: interfaceName, ifindex } of module.vports()) {
       const fd = this.#openSocket(number)
       module.directVport(number, this.#ownId | number)
       this.#ports.set(number, { vport: { number, name: interfaceName }, type, ifindex, fd })
+      if (type === vportNetdev) this.#filter?.attach(ifindex)
     }
   }
 
@@ -57,6 +65,7 @@ export class VportTable {
     disableIpv6(name)
     const port = this.#take(name, index)
     this.#ports.set(port.vport.number, port)
+    this.#filter?.attach(index)
     this.#raise(index)
     return port.vport
   }
@@ -79,6 +88,7 @@ export class VportTable {
     if (port === undefined) return
     this.#ports.delete(number)
     this.#module.removeVport(number)
+    detachSensor(this.#links, port.ifindex)
     restore(this.#links, port.ifindex)
     close(port.fd)
   }
@@ -107,7 +117,14 @@ export class VportTable {
   close(): void {
     for (const { fd } of this.#ports.values()) close(fd)
     close(this.#own)
+    this.#filter?.close()
     this.#links.close()
+  }
+
+  #vportOf(index: number): number {
+    if (this.#ports.get(index)?.ifindex === index) return index
+    for (const [number, { ifindex }] of this.#ports) if (ifindex === index) return number
+    return 0
   }
 
   /** Uses the interface index as the vport number if it is small enough and free, or else any free number. */
@@ -150,7 +167,7 @@ export class VportTable {
 
   #borrow(index: number, name: string): void {
     try {
-      borrow(this.#links, index, name, false)
+      borrow(this.#links, index, name, this.#filter !== undefined)
     } catch (error) {
       if (!(error instanceof NetlinkError)) throw error
       throw new DatapathError(error.code, error.message, { cause: error })

@@ -1,0 +1,40 @@
+/**
+ * The layout of the sensor's maps. The sensor counts the packets of each client, server and port, which a flow
+ * does not distinguish. It never affects forwarding.
+ *
+ *   seen     LRU hash: ingress, addresses, protocol and port -> counter, times, and the first packet's flow key
+ *   changed  queue: keys of `seen` that are new, or that had packets since they were last queued
+ */
+import { keyWords } from '../../../packet/flow-key.ts'
+import type { MapShape } from '../bpf.ts'
+
+/** Field offsets in a key of `seen`. `service` is the protocol, `serviceFlags`, and a port in the high 16 bits. */
+export const seenKey = { inPort: 0, tunnelId: 4, service: 8, addresses: 12, size: 44 } as const
+
+/** The flags in `seenKey.service`. */
+export const serviceFlags = { ipv6: 0x100, isSourcePort: 0x200 } as const
+
+/** Field offsets in a value of `seen`. The times are nanoseconds of the monotonic clock. */
+export const seen = {
+  packets: 0,
+  firstAt: 8,
+  lastAt: 16,
+  queuedAt: 24,
+  sample: 32,
+  size: 32 + 4 * keyWords,
+} as const
+
+/** The minimum interval at which a key is queued again. It is shifted right by 10 bits to fit an instruction. */
+export const requeueTime = { ms: 5_000, shift: 10 } as const
+
+/** The shapes of the maps. */
+export const sensorShapes = {
+  seen: {
+    name: 'seen',
+    type: 'recent',
+    keySize: seenKey.size,
+    valueSize: seen.size,
+    count: 16_384,
+  },
+  changed: { name: 'changed', type: 'queue', keySize: 0, valueSize: seenKey.size, count: 4_096 },
+} as const satisfies Record<string, MapShape>

@@ -1,0 +1,170 @@
+/**
+ * The emitter of the sensor. The eBPF datapath calls it from its port program. Open vSwitch has no such state, so
+ * there it runs as a separate program on each vport.
+ *
+ * Only a SYN creates a TCP entry, so an entry belongs to the side that opened the connection. Other protocols do
+ * not show that. Their key has the lower of the two ports, which gives all replies of a server one entry, and the
+ * agent recognizes that entry as replies.
+ */
+import {
+  etherTypeIpv4,
+  etherTypeIpv6,
+  protoIcmp,
+  protoIcmpv6,
+  protoSctp,
+  protoTcp,
+  protoUdp,
+} from '../../../packet/extract.ts'
+import { fragLater, keyWords } from '../../../packet/flow-key.ts'
+import { icmpEchoRequest } from '../../../packet/icmp.ts'
+import {
+  ethDstHighWord,
+  etherTypeWord,
+  flagsWord,
+  inPortWord,
+  ipHeaderWord,
+  ipSrcWord,
+  macGroupBit,
+  portsWord,
+  tunnelIdWord,
+} from '../../../packet/key-fields.ts'
+import { tcpAck, tcpSyn } from '../../../packet/tcp.ts'
+import {
+  Assembler,
+  fp,
+  type Program,
+  r0,
+  r1,
+  r2,
+  r3,
+  r4,
+  r6,
+  r7,
+  r8,
+  r9,
+  u32,
+  u64,
+} from '../assembler.ts'
+import { emitExtract } from '../extract.ts'
+import { helper, skb, stack } from '../kernel.ts'
+import { emitTunnelKey } from '../tunnel-key.ts'
+import { emitWalk } from '../walk.ts'
+import { requeueTime, seen, seenKey, serviceFlags } from './layout.ts'
+
+/** Points to the packet's flow key, in the caller's frame. */
+const flowKey = r6
+/** Holds `seenKey.service`, and later points to the entry. */
+const service = r7
+const entry = r7
+/** Holds 0 if the packet may create an entry. */
+const isContinuation = r8
+const now = r9
+
+/** Offsets from the frame pointer. */
+const keyAt = -48
+const valueAt = keyAt - seen.size
+
+const echoRequest6 = 128
+/** BPF_NOEXIST (linux/bpf.h). */
+const noExist = 1
+/** TC_ACT_UNSPEC (linux/pkt_cls.h): the packet continues to the next filter, and then to Open vSwitch. */
+const unspecified = -1
+
+/** Calls the sensor for the flow key on the stack. Clobbers r0 to r5. */
+export function callSensor(a: Assembler): void {
+  a.pointAt(r1, stack.key).call('sensor')
+}
+
+/** Returns the program for the vports of Open vSwitch. */
+export function sensorProgram(): Program {
+  const a = new Assembler()
+  a.mov(skb, r1)
+  emitExtract(a)
+  emitTunnelKey(a)
+  callSensor(a)
+  a.label('failed').label('drop').mov(r0, unspecified).exit()
+  emitWalk(a)
+  emitSensor(a, helper.ktime)
+  return a.finish()
+}
+
+/**
+ * Emits the function `sensor`. `clock` is the helper that reads the time of every packet.
+ *
+ *   if (the packet is not unicast IP, or is a later fragment or ICMP other than an echo request) return
+ *   entry = seen[key]
+ *   if (entry) { count the packet; if (it was queued recently) return }
+ *   else if (the packet continues a TCP connection) return
+ *   else create the entry
+ *   push the key to `changed`
+ */
+export function emitSensor(a: Assembler, clock: number): void {
+  a.begin('sensor').mov(flowKey, r1)
+  emitService(a)
+  a.store(u32, fp, keyAt + seenKey.service, service)
+  copyWords(a, inPortWord, keyAt + seenKey.inPort, 1)
+  copyWords(a, tunnelIdWord, keyAt + seenKey.tunnelId, 1)
+  copyWords(a, ipSrcWord, keyAt + seenKey.addresses, 8)
+  a.map(r1, 'seen').pointAt(r2, keyAt).helper(helper.mapLookup).when(r0, 'eq', 0, '.create')
+  a.mov(entry, r0).mov(r1, 1).atomicAdd(entry, seen.packets, r1)
+  a.helper(clock).mov(now, r0).store(u64, entry, seen.lastAt, now)
+  // A coarse clock can be behind the precise time of the entry's creation.
+  a.load(u64, r1, entry, seen.queuedAt).op('sub', r0, r1).when(r0, 'slt', 0, '.done')
+  a.op('shr', r0, requeueTime.shift).when(
+    r0,
+    'lt',
+    Math.floor((requeueTime.ms * 1e6) / 2 ** requeueTime.shift),
+    '.done',
+  )
+  a.store(u64, entry, seen.queuedAt, now).jump('.queue')
+
+  // The precise clock orders a request before its reply.
+  a.label('.create').when(isContinuation, 'ne', 0, '.done').helper(helper.ktime)
+  for (const field of [seen.firstAt, seen.lastAt, seen.queuedAt])
+    a.store(u64, fp, valueAt + field, r0)
+  a.store(u64, fp, valueAt + seen.packets, 1)
+  copyWords(a, 0, valueAt + seen.sample, keyWords)
+  a.map(r1, 'seen')
+    .pointAt(r2, keyAt)
+    .pointAt(r3, valueAt)
+    .mov(r4, noExist)
+    .helper(helper.mapUpdate)
+  a.label('.queue').map(r1, 'changed').pointAt(r2, keyAt).mov(r3, 0).helper(helper.mapPush)
+  a.label('.done').mov(r0, 0).exit()
+}
+
+/** Sets `service` and `isContinuation`, or jumps to `.done`. */
+function emitService(a: Assembler): void {
+  const load = (to: typeof r1, word: number) => a.load(u32, to, flowKey, 4 * word)
+  load(r1, ethDstHighWord).when(r1, 'set', macGroupBit, '.done')
+  load(r1, ipHeaderWord).mov(r2, r1).op('shr', r2, 24).when(r2, 'eq', fragLater, '.done')
+  a.op('and', r1, 0xff).mov(service, r1).mov(isContinuation, 0)
+  load(r2, etherTypeWord)
+    .when(r2, 'eq', etherTypeIpv4, '.ip')
+    .when(r2, 'ne', etherTypeIpv6, '.done')
+  a.op('or', service, serviceFlags.ipv6).label('.ip')
+  // r2 is the source port or the ICMP type, and r3 is the destination port.
+  load(r2, portsWord).mov(r3, r2).op('and', r2, 0xffff).op('shr', r3, 16)
+  a.when(r1, 'eq', protoTcp, '.tcp')
+    .when(r1, 'eq', protoUdp, '.lower')
+    .when(r1, 'eq', protoSctp, '.lower')
+  a.when(r1, 'eq', protoIcmp, '.icmp').when(r1, 'ne', protoIcmpv6, '.known')
+  a.when(r2, 'eq', echoRequest6, '.known').jump('.done')
+  a.label('.icmp').when(r2, 'eq', icmpEchoRequest, '.known').jump('.done')
+  a.label('.lower')
+    .when(r2, 'ge', r3, '.port')
+    .mov(r3, r2)
+    .op('or', service, serviceFlags.isSourcePort)
+    .jump('.port')
+  a.label('.tcp')
+  load(isContinuation, flagsWord)
+    .op('and', isContinuation, tcpSyn | tcpAck)
+    .op('xor', isContinuation, tcpSyn)
+  a.label('.port').op('shl', r3, 16).op('or', service, r3).label('.known')
+}
+
+/** Copies words of the flow key to the stack. */
+function copyWords(a: Assembler, word: number, to: number, count: number): void {
+  for (let at = 0; at < count; at++)
+    a.load(u32, r1, flowKey, 4 * (word + at)).store(u32, fp, to + 4 * at, r1)
+}

@@ -1,0 +1,59 @@
+/** The agent's access to the sensor's maps. */
+import { keyWords } from '../../../packet/flow-key.ts'
+import { inPortWord } from '../../../packet/key-fields.ts'
+import type { SeenTraffic, Sensor } from '../../datapath.ts'
+import type { BpfMap } from '../bpf.ts'
+import { requeueTime, seen, seenKey } from './layout.ts'
+
+/** The open maps of a sensor. */
+export interface SensorMaps {
+  readonly seen: BpfMap
+  readonly changed: BpfMap
+}
+
+/** Reads a sensor. */
+export class SensorReader implements Sensor {
+  readonly requeueMs = requeueTime.ms
+  readonly #maps: SensorMaps
+  readonly #vportOf: (index: number) => number
+
+  /** `vportOf` returns the vport number of an interface index, or 0. */
+  constructor(maps: SensorMaps, vportOf = (index: number) => index) {
+    this.#maps = maps
+    this.#vportOf = vportOf
+  }
+
+  takeChanged(): string | undefined {
+    const { changed } = this.#maps
+    return changed.pop() ? idOf(changed.valueView, 0) : undefined
+  }
+
+  read(id: string): SeenTraffic | undefined {
+    const { seen: map } = this.#maps
+    const { buffer, byteOffset } = map.keyWords
+    Buffer.from(buffer, byteOffset, seenKey.size).write(id, 'latin1')
+    return map.lookup() ? this.#decode(id, map.valueView, 0) : undefined
+  }
+
+  *list(): Iterable<SeenTraffic> {
+    for (const { keys, values, count } of this.#maps.seen.batches())
+      for (let at = 0; at < count; at++)
+        yield this.#decode(idOf(keys.view, at * seenKey.size), values.view, at * seen.size)
+  }
+
+  #decode(id: string, view: DataView, at: number): SeenTraffic {
+    const nowNs = process.hrtime.bigint()
+    const ageOf = (field: number) => Number(nowNs - view.getBigUint64(at + field, true)) / 1e6
+    const first = Uint32Array.from({ length: keyWords }, (_, word) =>
+      view.getUint32(at + seen.sample + 4 * word, true),
+    )
+    first[inPortWord] = this.#vportOf(first[inPortWord] ?? 0)
+    const packets = Number(view.getBigUint64(at + seen.packets, true))
+    const ageMs = ageOf(seen.firstAt)
+    return { id, first, packets, ageMs, idleMs: Math.min(ageMs, ageOf(seen.lastAt)) }
+  }
+}
+
+function idOf({ buffer, byteOffset }: DataView, at: number): string {
+  return Buffer.from(buffer, byteOffset + at, seenKey.size).toString('latin1')
+}
