@@ -254,10 +254,12 @@ export function siblingRoutes(
   const { ipv4, ipv6 } = gateways
   const by = (subnets: Network['subnets'], nextHop: string | undefined) =>
     nextHop === undefined ? [] : subnets.map(({ subnet }) => ({ subnet, nextHop }))
-  return draft
+  const routes = draft
     .list('network')
     .filter((other) => other.router === network.router && other.routerPort !== network.routerPort)
     .flatMap((other) => [...by(other.subnets, ipv4), ...by(other.subnets6, ipv6)])
+  // A multi-host network is stored once for each host, and Docker fails on a duplicate route.
+  return [...new Map(routes.map((route) => [route.subnet, route])).values()]
 }
 
 /** An endpoint's gateway in each address family, without a prefix length. */
