@@ -2,35 +2,72 @@
 import type { ApiSettings } from '../api/api.ts'
 import type { FastPath } from '../datapath/fast-path.ts'
 import type { Driver } from '../driver/driver.ts'
-import type { DockerNetwork } from '../driver/engine/docker.ts'
+import {
+  type DockerContainer,
+  DockerError,
+  type DockerNetwork,
+  type DockerView,
+} from '../driver/engine/docker.ts'
+import type { Gateway } from '../gateway/gateway.ts'
 import { replaceIds } from '../text/names.ts'
 import type { Store } from '../topology/store/store.ts'
-import type { DeniedTraffic } from './flows/denied.ts'
-import { chooseFlows, passedFlows } from './flows/list.ts'
+import type { TrafficRecord } from './flows/record.ts'
 import { traceBetween } from './trace/between.ts'
 import { findTraceRequest, formatRecordedTraces, listTraces } from './trace/list.ts'
 import { expandTracePacket, findTracePort } from './trace/packet.ts'
+import { kernelWorld, type TraceParts } from './trace/world.ts'
 import { listFastConnections } from './worker/conntrack.ts'
 import type { WorkerSupervisor } from './worker/supervisor.ts'
 
+/** The parts of the agent that exist once the store is open and the forwarding worker has started. */
+export interface OpenedParts {
+  readonly hostId: string
+  readonly store: Store
+  readonly forwarding: WorkerSupervisor
+  readonly fastPath: FastPath
+  readonly gateway: Gateway
+}
+
 /** The parts of the agent that the diagnostic commands read. */
 export interface DiagnosticSources {
-  /** Resolves when the store is open and the forwarding worker has started. */
-  readonly opened: Promise<{ store: Store; forwarding: WorkerSupervisor; fastPath: FastPath }>
+  readonly opened: Promise<OpenedParts>
   readonly driver: Driver
-  readonly denied: DeniedTraffic
+  readonly docker: DockerView
+  readonly sandboxes: TraceParts['sandboxes']
+  readonly traffic: TrafficRecord
   /** Lists Docker's networks, or returns the last listing if Docker does not respond. */
   readonly dockerNetworks: () => Promise<readonly DockerNetwork[] | undefined>
+}
+
+/** The number of times that one query reads the datapath's backlog of new connections. */
+const readsMax = 128
+
+/** Returns the sources of a trace. */
+export function tracePartsOf(
+  { hostId, store, forwarding, gateway }: OpenedParts,
+  sandboxes: TraceParts['sandboxes'],
+): TraceParts {
+  const roundTrip: TraceParts['roundTrip'] = (...args) => forwarding.call('traceRoundTrip', ...args)
+  return { reader: store, hostId, gateway, sandboxes, roundTrip }
 }
 
 /** Creates the handlers. Each one waits until the agent has started. */
 export function diagnosticHandlers({
   opened,
   driver,
-  denied,
+  docker,
+  sandboxes,
+  traffic,
   dockerNetworks,
 }: DiagnosticSources): Pick<ApiSettings, 'trace' | 'path' | 'flows' | 'traces' | 'dpctl'> {
-  const currentNames = async () => driver.names(await dockerNetworks())
+  // Concurrent requests share one listing, which takes a call to Docker for each network.
+  let listing: ReturnType<typeof dockerNetworks> | undefined
+  const currentNames = async () => {
+    listing ??= dockerNetworks().finally(() => {
+      listing = undefined
+    })
+    return driver.names(await listing)
+  }
   return {
     async trace(port, packet) {
       const { store, forwarding } = await opened
@@ -44,16 +81,23 @@ export function diagnosticHandlers({
       return { ...result, text: replaceIds(result.text, driver.names(networks)) }
     },
     async path(from, to) {
-      const { store, forwarding } = await opened
-      return traceBetween(store, { from, to }, await currentNames(), (port, packet) =>
-        forwarding.call('traceRoundTrip', port, packet),
-      )
+      const world = kernelWorld(tracePartsOf(await opened, sandboxes))
+      const directory = {
+        names: await currentNames(),
+        findOther: (name: string) => findContainer(docker, name),
+      }
+      return traceBetween(world, directory, { from, to })
     },
     async flows(filter) {
-      const { store, forwarding } = await opened
-      const traffic = await forwarding.call('traffic')
-      const passed = passedFlows(store, driver.names(), traffic, Date.now())
-      return { flows: chooseFlows(passed, denied.listWithCodes(), filter), isCut: traffic.isCut }
+      const { forwarding } = await opened
+      let isCut = false
+      for (let reads = 0; reads < readsMax; reads++) {
+        const { connections, hasMore, isIncomplete } = await forwarding.call('traffic')
+        await traffic.addConnections(connections)
+        isCut = (isIncomplete || hasMore) && filter.dropped !== true
+        if (!hasMore) break
+      }
+      return { flows: await traffic.list(filter), isCut }
     },
     async traces(request) {
       const { store, forwarding } = await opened
@@ -69,5 +113,22 @@ export function diagnosticHandlers({
       const all = [text, ...listFastConnections(fastPath, store)].join('\n').trimStart()
       return { text: replaceIds(all, await currentNames()) }
     },
+  }
+}
+
+/** Looks up a container by name in Docker. If Docker does not respond, the name is unknown. */
+async function findContainer(
+  docker: DockerView,
+  name: string,
+): Promise<DockerContainer | 'stopped' | undefined> {
+  // The name becomes part of a URL.
+  if (!/^[a-zA-Z0-9][\w.-]*$/.test(name)) return undefined
+  try {
+    const running = (await docker.containers?.())?.find((one) => one.name === name)
+    if (running !== undefined) return running
+    return Object(await docker.describe?.(name)).State?.Running === false ? 'stopped' : undefined
+  } catch (error) {
+    if (error instanceof DockerError) return undefined
+    throw error
   }
 }

@@ -13,6 +13,7 @@ import { holdFile } from '../datapath/linux/file-lease.ts'
 import { restoreAll } from '../datapath/linux/interface-restore.ts'
 import { inNamespace } from '../datapath/linux/namespace.ts'
 import { openLinks } from '../datapath/linux/rtnetlink.ts'
+import type { Sandboxes } from '../driver/dns/server.ts'
 import { type DriverSettings, startDriver } from '../driver/driver.ts'
 import { openDocker } from '../driver/engine/docker.ts'
 import { removeSpeakers, type Speakers } from '../gateway/bgp/speakers.ts'
@@ -28,11 +29,11 @@ import type { Revision, Store } from '../topology/store/store.ts'
 import { startApi } from './api.ts'
 import { bgpFolder, startSpeakers } from './bgp.ts'
 import { Console } from './console/console.ts'
-import { diagnosticHandlers } from './diagnostics.ts'
+import { diagnosticHandlers, tracePartsOf } from './diagnostics.ts'
 import { EventHistory } from './events/history.ts'
 import { EventRecorder } from './events/recorder.ts'
-import { DeniedTraffic } from './flows/denied.ts'
 import { FlowLog } from './flows/log.ts'
+import { TrafficRecord } from './flows/record.ts'
 import { followHost, openHostStore, registerHost, thisHost } from './host/host.ts'
 import { installHostCommand } from './host/host-command.ts'
 import { knownHostId, loadHostId } from './host/host-id.ts'
@@ -50,6 +51,7 @@ import { describeReady, EventLog } from './status/event-log.ts'
 import { Metrics } from './status/metrics.ts'
 import { sandboxReader } from './status/sandbox.ts'
 import { readTimers, type Timers } from './timers.ts'
+import { quickWorld, type TraceWorld } from './trace/world.ts'
 import { version } from './version.ts'
 import { cleanDatapath } from './worker/open-datapath.ts'
 import { type WorkerListener, WorkerSupervisor } from './worker/supervisor.ts'
@@ -80,23 +82,31 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
   })
   const held = new DeletionGuard()
   const flowLog = settings.flowLog === undefined ? undefined : new FlowLog(settings.flowLog)
-  const denied = new DeniedTraffic({
-    file: join(settings.stateDir, 'refused-traffic'),
-    reader: () => parts.store,
+  const access = containerAccessOf(settings)
+  let world: TraceWorld | undefined
+  const traffic = new TrafficRecord({
+    stateDir: settings.stateDir,
+    world: () => world,
     names: () => parts.driver?.names() ?? new Map(),
-    onUpdate: (flow, packets) => flowLog?.add(flow, packets),
+    onDenied: (flow, packets) => flowLog?.add(flow, packets),
   })
   const metrics = new Metrics(() => parts)
   let pages: Console | undefined
   const opening = openParts(settings, timers, links, held, {
     denied(denials) {
-      denied.add(denials)
+      traffic.addDenials(denials)
       metrics.countDenied(denials)
     },
+    forwarded: (connections) => void traffic.addConnections(connections),
     timed: (seconds) => metrics.timeUpcalls(seconds),
   })
   // Each consumer handles the failure. This handler only prevents an unhandled rejection before that.
-  opening.catch(() => {})
+  opening.then(
+    (opened) => {
+      world = quickWorld(tracePartsOf(opened, access.sandboxes))
+    },
+    () => {},
+  )
   let parts: Parts = { settings, docker, held, links }
   const recorder = new EventRecorder(new EventHistory(join(settings.stateDir, 'events')), {
     known: () => parts.driver?.names() ?? new Map(),
@@ -128,7 +138,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     timers,
     engineFile: join(settings.stateDir, 'docker-engine'),
     openContainer,
-    ...containerAccessOf(settings),
+    ...access,
     resolvePublishedPort: async (hostPort) => (await opening).gateway.loopbackTarget(hostPort),
     settled,
     timed: (call, outcome, seconds) => metrics.timeCall(call, outcome, seconds),
@@ -137,7 +147,9 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
   const diagnostics = diagnosticHandlers({
     opened: opening,
     driver,
-    denied: denied,
+    docker,
+    sandboxes: access.sandboxes,
+    traffic,
     dockerNetworks,
   })
   const api = await startApi({
@@ -190,7 +202,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     await opened?.speakers.close()
     await opened?.gateway.close()
     await opened?.forwarding.close()
-    denied.close()
+    traffic.close()
     await opened?.store.close()
     removePidFile(settings.runDir)
   })
@@ -211,9 +223,12 @@ function managedOf({ managedSocket: socketPath, scope }: Settings, earlySocket?:
   return socketPath === undefined ? undefined : { socketPath, scope, waiting: earlySocket }
 }
 
-function containerAccessOf({
-  managedSocket,
-}: Settings): Pick<DriverSettings, 'hostsFiles' | 'sandboxes' | 'readSandbox'> {
+function containerAccessOf({ managedSocket }: Settings): Pick<
+  DriverSettings,
+  'hostsFiles' | 'readSandbox'
+> & {
+  readonly sandboxes: Sandboxes
+} {
   // Docker mounts the host's /run and /var/lib under /host in a managed plugin.
   const root = managedSocket === undefined ? '' : '/host'
   const enter = <T>(path: string, work: () => T) =>

@@ -77,10 +77,15 @@ export interface Preview {
 
 /** The part of the response to `POST /path` that the console draws. */
 export interface PathView {
+  /** The verdict as one sentence. */
   readonly verdict: string
+  readonly result: PathResult
   /** The request's path, followed by the reply's path if the request arrives. */
   readonly ways: readonly PathDirection[]
 }
+
+/** The class of a verdict. `intermittent` applies if only some members of a pool are reachable. */
+export type PathResult = 'reachable' | 'unreachable' | 'intermittent' | 'unknown'
 
 /** One direction of a traced round trip. */
 export interface PathDirection {
@@ -91,6 +96,8 @@ export interface PathDirection {
   readonly hops: readonly PathHop[]
   /** The reason for which the packet is dropped, or undefined if it arrives. */
   readonly refusal: string | undefined
+  /** The part of the path that was not checked, if there is one. */
+  readonly unchecked?: string | undefined
 }
 
 /** A device or remote host on a path. */

@@ -1,7 +1,8 @@
 /** Validation of the API requests that do not concern topology objects. */
 
 import { z } from 'zod'
-import { describeInvalidField } from '../text/error.ts'
+import { describeInvalidField, errorMessage } from '../text/error.ts'
+import { parseSince } from '../text/since.ts'
 import { dpctlCommands } from './dpctl-command.ts'
 import { ApiError } from './error.ts'
 import { inspectedTypes } from './inspect-view.ts'
@@ -14,6 +15,7 @@ export const requests = {
     from: z.string().min(1).max(192).optional(),
     to: z.string().min(1).max(192).optional(),
     port: z.coerce.number().int().min(1).max(65_535).optional(),
+    since: z.string().max(64).transform(sinceMs).optional(),
     dropped: z
       .enum(['true', 'false'])
       .transform((word) => word === 'true')
@@ -44,4 +46,13 @@ export function readRequest<T>(call: string, schema: z.ZodType<T>, body: unknown
   const result = schema.safeParse(body)
   if (result.success) return result.data
   throw new ApiError('INVALID_REQUEST', `${call}: ${describeInvalidField(result.error)}`)
+}
+
+function sinceMs(text: string, context: z.RefinementCtx): number {
+  try {
+    return parseSince(text, Date.now())
+  } catch (error) {
+    context.addIssue({ code: 'custom', message: errorMessage(error) })
+    return z.NEVER
+  }
 }

@@ -33,6 +33,7 @@ import {
   withTemporaryState,
 } from './observe/round-trip.ts'
 import { packetAt, type TraceResult, tracePacket } from './observe/trace.ts'
+import { Traffic } from './observe/traffic.ts'
 import { Shortage } from './offload/exhaustion.ts'
 import { Migration, type PortUse } from './offload/migration.ts'
 import type { DeliveryCounters } from './packet-context.ts'
@@ -127,6 +128,7 @@ export interface TraceRequestStatus {
 /** Connects the topology, the simulator, the flow table and the datapath. */
 export class Forwarder {
   readonly topology: VirtualTopology
+  readonly traffic: Traffic
   readonly #datapath: Datapath
   readonly #now: () => number
   /** The start time of the current round, which all its packets share. 0 between rounds. */
@@ -215,6 +217,7 @@ export class Forwarder {
       sim: this.#sim,
       now,
     })
+    this.traffic = this.#createTraffic()
     const { routers } = topology
     this.#healthWorld = {
       routers,
@@ -241,6 +244,17 @@ export class Forwarder {
     })
   }
 
+  #createTraffic(): Traffic {
+    return new Traffic({
+      sensor: this.#datapath.sensor,
+      denials: this.#delivery.denials,
+      topology: this.topology,
+      now: this.#now,
+      withTranslations: (frame, work) => this.#withTranslations(frame, work),
+      withTunnel: (from, trip) => this.#withTunnel(from, trip),
+    })
+  }
+
   #createMigration(portLimit: number | undefined): Migration | undefined {
     const { connections, capabilities } = this.#datapath
     if (connections === undefined) return undefined
@@ -258,6 +272,7 @@ export class Forwarder {
 
   /** Applies a batch from the store, and removes the flows that depend on the changes. */
   apply(batch: ChangeBatch): void {
+    if (this.#isSettled) this.traffic.prepareChange()
     const { tags, bindings, changes } = this.topology.apply(batch)
     this.#flows.invalidate(tags)
     this.#flows.invalidate(this.#vports.change(bindings))
@@ -298,6 +313,7 @@ export class Forwarder {
       },
     )
     this.#isSettled = true
+    this.traffic.adopt()
     this.#states.fetchFromNewHosts()
     if (this.#states.isExpecting) this.#sweepFromMs = this.#states.waitEndMs(this.#now())
     this.#follow(this.#blocks.tick(this.#now()))
@@ -386,6 +402,7 @@ export class Forwarder {
     this.#flows.sweep()
     this.#datapath.connections?.sweep()
     this.#checkHealth(nowMs)
+    this.traffic.step()
     if (nowMs < this.#nextCheckMs) return
     this.#nextCheckMs = nowMs + limits.checkMs
     this.#delivery.denials.tick(nowMs)
@@ -420,9 +437,12 @@ export class Forwarder {
     return this.#sharing.take()
   }
 
-  /** Returns the traffic that was denied since the last call. */
+  /** Returns the traffic that was denied since the last call. A denied reply is reported as its connection. */
   takeDenials(): readonly Denial[] {
-    return this.#delivery.denials.take(this.#now())
+    const denials = this.#delivery.denials.take(this.#now())
+    if (denials.length === 0) return denials
+    this.traffic.step()
+    return denials.map((one) => this.traffic.asRequest(one))
   }
 
   /** Returns and clears the member health results that differ from the store. */
@@ -454,6 +474,8 @@ export class Forwarder {
 
   /** Attaches the interfaces that bindings are waiting for, including replacements. */
   handleNewLink(): void {
+    // The last connections of a removed interface can be simulated only while it has a vport.
+    if (this.#isSettled) this.traffic.step()
     this.#follow(this.#vports.check())
     this.#follow(this.#vports.retry())
   }
@@ -465,17 +487,29 @@ export class Forwarder {
 
   /** Traces a packet that enters `port`, without side effects. */
   trace(port: string, packet: string): TraceResult {
-    const known = this.#migration?.entriesFor(composeFrame(packetAt(this.topology, port, packet)))
-    const trace = () => tracePacket(this.topology, port, packet)
-    return withTemporaryState(this.topology, known ?? [], this.#now(), trace)
+    const frame = composeFrame(packetAt(this.topology, port, packet))
+    return this.#withTranslations(frame, () => tracePacket(this.topology, port, packet))
   }
 
   /** Traces a packet and its reply. @throws TraceError */
   traceRoundTrip(port: string, packet: string, options?: RoundTripOptions): RoundTrip {
-    const roundTrip = traceRoundTrip(this.topology, port, packet, this.#now(), options)
-    const receiver = this.topology.ports.get(roundTrip.receiver ?? '')
-    const host = receiver?.remote?.host
-    return { ...roundTrip, path: this.#probes.status().find((one) => one.host === host) }
+    return this.#withTunnel(port, traceRoundTrip(this.topology, port, packet, this.#now(), options))
+  }
+
+  #withTranslations<T>(frame: Uint8Array, work: () => T): T {
+    const known = this.#migration?.entriesFor(frame) ?? []
+    return withTemporaryState(this.topology, known, this.#now(), work)
+  }
+
+  #withTunnel(from: string, trip: RoundTrip): RoundTrip {
+    const hostOf = (id = '') => this.topology.ports.get(id)?.remote?.host
+    const [near, far] = [hostOf(from), hostOf(trip.receiver)]
+    // Probes test both directions of a tunnel, but only of this host's own tunnels.
+    const host = near === undefined ? far : far === undefined ? near : undefined
+    return {
+      ...trip,
+      path: host === undefined ? undefined : this.#probes.status().find((one) => one.host === host),
+    }
   }
 
   /** Returns the trace requests that have not reached their limit. */

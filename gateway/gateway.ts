@@ -103,7 +103,7 @@ export interface Gateway {
   /** Returns the target of a TCP port that is published on [::1]. */
   loopbackTarget(hostPort: number): { readonly host: string; readonly port: number } | undefined
   status(): GatewayStatus
-  /** Returns the inputs of the host's nftables rules. This lists the host's interfaces. */
+  /** Returns the inputs of the host's current nftables rules. */
   ruleInputs(): { readonly state: DesiredState; readonly environment: HostEnvironment }
   /** Undefined if the fast path is off. Reading this counts the connections, which takes milliseconds. */
   readonly fastPath: FastPathStatus | undefined
@@ -151,6 +151,7 @@ class HostGateway implements Gateway {
   readonly #repairs: Repair[] = []
   readonly #waiting = new Set<Waiter>()
   #state: DesiredState = { uplinks: [], portMappings: [] }
+  #environment: HostEnvironment = { closed: [], lan: [] }
   /** The latest revision with a relevant change. `#applied` is the latest revision that the host reflects. */
   #relevant: Revision
   #applied: Revision = -1
@@ -228,7 +229,7 @@ class HostGateway implements Gateway {
   }
 
   ruleInputs() {
-    return { state: this.#state, environment: this.#firewalls.environment }
+    return { state: this.#state, environment: this.#environment }
   }
 
   status(): GatewayStatus {
@@ -428,6 +429,7 @@ class HostGateway implements Gateway {
     }
     recordRepairs(await this.#firewalls.inspect(families, checking))
     const { environment } = this.#firewalls
+    this.#environment = environment
     // The fast path must know a published UDP port before the host forwards requests to it.
     await this.#fastPath?.follow(state, {
       run: this.#run,

@@ -143,7 +143,9 @@ function useMember(
 
 /** Selects the member for a new connection. Returns undefined if none is available. */
 function choose(sim: Simulation, vip: VirtualVip): VirtualMember | undefined {
-  const { preferred, src, dst, ports } = sim.context
+  const { preferred, tracedMember, src, dst, ports } = sim.context
+  const traced = tracedMember && vip.members.find(({ id }) => id === tracedMember)
+  if (traced) return traced
   if (preferred?.dst !== undefined) {
     // The choice of the previous agent is preserved.
     const member = vip.memberAt(preferred.dst, preferred.dstPort ?? ports >>> 16)

@@ -1,8 +1,17 @@
 /** Deny reasons: the security group, rule, route or pool that is responsible for dropping a packet. */
 import { isHoldChain } from '../../driver/model/label-hold.ts'
-import { protoIcmp, protoIcmpv6, protoSctp, protoTcp, protoUdp } from '../../packet/extract.ts'
+import type { HostDrop } from '../../gateway/host/trace.ts'
+import {
+  etherTypeArp,
+  protoIcmp,
+  protoIcmpv6,
+  protoSctp,
+  protoTcp,
+  protoUdp,
+} from '../../packet/extract.ts'
 import { type Reason, reasonText } from '../../simulator/explain/reason.ts'
 import { type Ref, ref } from '../../simulator/explain/step.ts'
+import { escapeControls } from '../../text/escape.ts'
 import { type Names, replaceIds } from '../../text/names.ts'
 import { formatPortList } from '../../text/port-list.ts'
 import type { Condition, Endpoint, Rule } from '../../topology/model.ts'
@@ -41,7 +50,32 @@ export type DenyReason =
     }
   | { readonly code: 'no-healthy-member'; readonly pool: Ref }
   | { readonly code: 'container-starting' | 'security-group-source' | 'security-group-missing' }
+  | {
+      readonly code: 'address-resolution'
+      readonly protocol: 'arp' | 'nd'
+      readonly cause: DenyReason
+    }
+  /** `from` and `to` are network ids, and `port` is the id of a port. */
+  | { readonly code: 'separate-routers'; readonly from: string; readonly to: string }
+  | { readonly code: 'container-no-route'; readonly port: string; readonly address: string }
+  | {
+      readonly code: 'container-drops' | 'reply-misrouted'
+      readonly port: string
+      readonly src: string
+    }
+  | { readonly code: 'host-rule'; readonly rule: HostDrop; readonly interface: string | undefined }
+  | { readonly code: 'host-no-route'; readonly address: string; readonly error: string }
+  | { readonly code: 'not-routed'; readonly network: string }
+  | { readonly code: 'firewall'; readonly chain: string }
+  | { readonly code: 'loopback'; readonly address: string }
   | { readonly code: 'other'; readonly reason: Reason }
+
+const hostDropTexts: Readonly<Record<HostDrop, string>> = {
+  'foreign-source': "the host drops sources that are not in the router's subnets",
+  'tunnel-port': 'containers may not use the UDP port of the tunnels',
+  'unpublished-port': 'the host forwards only published ports into a MidoNet network',
+  'isolated-network': 'a network of another driver is reachable only through its published ports',
+}
 
 /** The number of accept rules that a description lists. Further rules are only counted. */
 const listedRulesMax = 4
@@ -52,9 +86,10 @@ const protocolNames: ReadonlyMap<number, string> = new Map([
   [protoUdp, 'udp'],
   [protoSctp, 'sctp'],
   [protoIcmpv6, 'icmpv6'],
+  [etherTypeArp, 'arp'],
 ])
 
-/** Returns the common name of an IP protocol. */
+/** Returns the common name of an IP protocol, or of ARP. */
 export function protocolName(protocol: number): string {
   return protocolNames.get(protocol) ?? `protocol ${protocol}`
 }
@@ -143,7 +178,8 @@ function matchOf(reader: Reader, condition: Condition): Match {
 
 /** Returns the text of a deny reason. With `names`, ids are replaced with names or abbreviated. */
 export function denyReasonText(cause: DenyReason, names?: Names): string {
-  const nameOf = ({ name }: Ref) => (names === undefined ? name : replaceIds(name, names))
+  const named = (id: string) => (names === undefined ? id : replaceIds(id, names))
+  const nameOf = ({ name }: Ref) => named(name)
   switch (cause.code) {
     case 'security-group': {
       const verb = cause.direction === 'inbound' ? 'accepts' : 'allows its members to send'
@@ -161,6 +197,31 @@ export function denyReasonText(cause: DenyReason, names?: Names): string {
       return 'a member of a security group may send only from its assigned addresses'
     case 'security-group-missing':
       return "the security group in the container's label does not exist"
+    case 'address-resolution': {
+      const protocol = cause.protocol === 'arp' ? 'ARP' : 'neighbor discovery'
+      return `${protocol} is denied: ${denyReasonText(cause.cause, names)}`
+    }
+    case 'separate-routers':
+      return (
+        `networks ${named(cause.from)} and ${named(cause.to)} are not on the same router; ` +
+        'to join them, create both with -o org.midonet.router=NAME'
+      )
+    case 'container-no-route':
+      return `${named(cause.port)} has no route to ${cause.address}`
+    case 'container-drops':
+      return `the kernel of ${named(cause.port)} drops packets from ${cause.src}; check its addresses and routes`
+    case 'reply-misrouted':
+      return `they are delivered to port ${named(cause.port)} with the source ${cause.src}`
+    case 'host-rule':
+      return hostDropTexts[cause.rule]
+    case 'host-no-route':
+      return `the host has no usable route to ${cause.address} (${cause.error})`
+    case 'not-routed':
+      return `there is no route to network ${named(cause.network)}, which is internal, behind NAT or remote`
+    case 'firewall':
+      return `the host's firewall drops the connection in ${escapeControls(cause.chain)}`
+    case 'loopback':
+      return `only the host itself can connect to its address ${cause.address}`
     case 'other':
       return reasonText(cause.reason)
   }

@@ -5,7 +5,7 @@
 
 import { appendFileSync, renameSync, statSync } from 'node:fs'
 import { errorMessage } from '../../text/error.ts'
-import type { DeniedFlow } from './denied.ts'
+import type { FlowLine } from './history.ts'
 
 /** The limits of the flow log. */
 export const limits = {
@@ -41,7 +41,7 @@ export class FlowLog {
   }
 
   /** Records further denied packets of a connection. */
-  readonly add = (flow: DeniedFlow, packets: number): void => {
+  readonly add = (flow: FlowLine, packets: number): void => {
     const nowMs = this.#now()
     const name = `${flow.from} ${flow.to} ${flow.protocol} ${flow.port} ${flow.cause}`
     const logged = this.#logged.get(name)

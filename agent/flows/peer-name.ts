@@ -1,5 +1,8 @@
 /** Display names for the peers in traffic listings. */
-import type { Endpoint } from '../../topology/model.ts'
+import { servedNetworks } from '../../gateway/uplink/link.ts'
+import { displayName } from '../../text/names.ts'
+import { addressOf } from '../../topology/cidr.ts'
+import type { Endpoint, Uplink, Vip } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 
 /** One peer of a connection. Unknown fields are empty. */
@@ -31,17 +34,32 @@ export class PeerNames {
 
   /** Returns a peer's name. If several endpoints have its address, the one closest to `other` is chosen. */
   nameOf({ port, address }: Peer, other: Peer): string {
-    const endpoint = this.#reader.get('endpoint', port) ?? this.#find(address, other)
-    if (endpoint !== undefined) return this.#names.get(endpoint.id) ?? endpoint.id.slice(0, 12)
-    if (address !== '') return address
     const uplink = this.#reader.get('uplink', port)
-    return uplink === undefined ? this.#portName(port) : 'outside'
+    if (uplink !== undefined) return this.#isHost(uplink, address) ? 'host' : address || 'outside'
+    // A short-lived container may have left the store, while its name is still known.
+    const isEndpoint = this.#names.has(port) || this.#reader.get('endpoint', port) !== undefined
+    const endpoint = isEndpoint ? port : this.#find(address, other)?.id
+    if (endpoint !== undefined) return displayName(endpoint, this.#names)
+    return this.vipAt(address)?.name ?? (address || this.#portName(port))
+  }
+
+  /** Returns a VIP that has an address. */
+  vipAt(address: string): Vip | undefined {
+    return this.#reader.list('vip').find((vip) => vip.address === address)
+  }
+
+  /** The host sends through an uplink from its address on the link, or from a network's gateway address. */
+  #isHost({ router, hostAddress }: Uplink, address: string): boolean {
+    const gateways = servedNetworks(this.#reader, router).flatMap(({ subnets, subnets6 }) =>
+      [...subnets, ...subnets6].flatMap(({ gateway }) => gateway ?? []),
+    )
+    return [hostAddress, ...gateways].some((cidr) => addressOf(cidr) === address)
   }
 
   #portName(port: string): string {
     if (port === '') return 'several'
     const binding = this.#reader.get('binding', port)
-    return binding?.interface ?? port.slice(0, 12)
+    return binding?.interface ?? displayName(port, this.#names)
   }
 
   #find(address: string, { port, address: near }: Peer): Endpoint | undefined {

@@ -1,16 +1,10 @@
-/**
- * Resolution of trace endpoints: a container, a Swarm service, a port, an interface or an IP address, each
- * with an optional transport port (`web:80`, `dns:53/udp`).
- */
+/** Resolution of a name in a trace: a container, a Swarm service, a VIP, a port, an interface or an IP address. */
 
 import { closest } from '../../text/typing.ts'
-import { canonicalAddress, formatAddress, parseAddress } from '../../topology/cidr.ts'
+import { addressOf, canonicalAddress, formatAddress, parseAddress } from '../../topology/cidr.ts'
 import type { BridgePort, Endpoint, Port } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { findLearned, findTracePort, TracePacketError } from './packet.ts'
-
-/** The protocols that an endpoint can specify. */
-export type TraceProtocol = 'tcp' | 'udp'
 
 /** One attachment of a target. A container on two networks has two. */
 export interface TraceEnd {
@@ -21,41 +15,23 @@ export interface TraceEnd {
   readonly addresses: readonly string[]
 }
 
-/** A resolved source or destination. */
-export interface TraceTarget {
-  /** The name as typed, without the port. */
-  readonly name: string
-  readonly service: { readonly port: number; readonly protocol: TraceProtocol } | undefined
-  readonly ends: readonly TraceEnd[]
-}
-
 /** The container names of all hosts by endpoint id. */
 export type ContainerNames = ReadonlyMap<string, string>
 
-/** Resolves a name. @throws TracePacketError with a suggestion if it is unknown */
-export function findTraceTarget(reader: Reader, text: string, names: ContainerNames): TraceTarget {
-  const whole = findEnds(reader, text, names)
-  if (whole.length > 0) return { name: text, service: undefined, ends: whole }
-  const match = /^(?:\[([^\]]+)\]|(.+?))(?::(\d{1,5})(?:\/(tcp|udp))?)?$/i.exec(text)
-  const name = match?.[1] ?? match?.[2] ?? text
-  const port = Number(match?.[3] ?? 0)
-  const protocol = match?.[4]?.toLowerCase() === 'udp' ? 'udp' : 'tcp'
-  const ends = findEnds(reader, name, names)
-  if (ends.length === 0) throw new TracePacketError(unknown(reader, name, names))
-  if (match?.[3] === undefined) return { name, service: undefined, ends }
-  if (port < 1 || port > 65_535)
-    throw new TracePacketError(`${match[3]} is not a valid port; use 1 to 65535`)
-  return { name, service: { port, protocol }, ends }
-}
-
-function findEnds(reader: Reader, name: string, names: ContainerNames): readonly TraceEnd[] {
+/** Resolves a name. As a destination, a service means its VIPs. The result is empty if the name is unknown. */
+export function findEnds(
+  reader: Reader,
+  name: string,
+  names: ContainerNames,
+  role: 'source' | 'destination',
+): readonly TraceEnd[] {
   const address = parseAddress(name)
   if (address !== undefined) return endsOfAddress(reader, formatAddress(address))
   const endpoints = reader.list('endpoint')
   const called = endpoints.filter(({ id }) => names.get(id) === name)
   if (called.length > 0) return called.map(endOf)
   const tasks = endpoints.filter(({ id }) => names.get(id)?.startsWith(`${name}.`) === true)
-  if (tasks.length > 0) return endsOfService(reader, tasks)
+  if (tasks.length > 0) return role === 'source' ? tasks.map(endOf) : endsOfService(reader, tasks)
   const vip = reader.list('vip').find((one) => one.name === name)
   if (vip !== undefined) return [{ port: undefined, network: undefined, addresses: [vip.address] }]
   try {
@@ -82,26 +58,39 @@ function endsOfService(reader: Reader, tasks: readonly Endpoint[]): readonly Tra
   return [...vips].map((address) => ({ port: undefined, network, addresses: [address] }))
 }
 
+/** Different tenants may use the same address, so it can have several ends. */
 function endsOfAddress(reader: Reader, address: string): readonly TraceEnd[] {
-  const endpoint = reader
+  const endpoints = reader
     .list('endpoint')
-    .find((one) => endOf(one).addresses.some((own) => canonicalAddress(own) === address))
-  if (endpoint !== undefined) return [{ ...endOf(endpoint), addresses: [address] }]
-  const port = reader
-    .list('port')
-    .find((one) => one.kind === 'bridge' && addressesBehind(one).includes(address))
-  return [
-    {
-      port: port?.id ?? findLearned(reader, address)[0]?.port,
-      network: undefined,
-      addresses: [address],
-    },
-  ]
+    .filter((one) => addressesOfEndpoint(one).includes(address))
+  if (endpoints.length > 0) return endpoints.map((one) => ({ ...endOf(one), addresses: [address] }))
+  return [{ port: portOfAddress(reader, address), network: undefined, addresses: [address] }]
 }
 
-function endOf({ id, network, address, address6 }: Endpoint): TraceEnd {
-  const addresses = [address, address6].flatMap((cidr) => cidr?.split('/')[0] ?? [])
-  return { port: id, network, addresses }
+/** Returns a bridge port that has an address behind it, preferably `likely`. */
+export function portOfAddress(
+  reader: Reader,
+  address: string,
+  likely?: string,
+): string | undefined {
+  const listed = reader
+    .list('port')
+    .flatMap((one) =>
+      one.kind === 'bridge' && addressesBehind(one).includes(address) ? [one.id] : [],
+    )
+  const all = [...listed, ...findLearned(reader, address).map(({ port }) => port)]
+  return all.find((id) => id === likely) ?? all[0]
+}
+
+/** Returns an endpoint's addresses without prefix lengths, IPv4 first. */
+export function addressesOfEndpoint({ address, address6 }: Endpoint): readonly string[] {
+  return [address, address6].flatMap((cidr) =>
+    cidr === undefined ? [] : canonicalAddress(addressOf(cidr)),
+  )
+}
+
+function endOf(endpoint: Endpoint): TraceEnd {
+  return { port: endpoint.id, network: endpoint.network, addresses: addressesOfEndpoint(endpoint) }
 }
 
 function endOfPort(reader: Reader, port: Port): TraceEnd {
@@ -119,10 +108,16 @@ function addressesBehind({ stations = [] }: BridgePort): readonly string[] {
   return all.map(canonicalAddress)
 }
 
-function unknown(reader: Reader, name: string, names: ContainerNames): string {
-  const all = [...names.values(), ...reader.list('vip').flatMap((vip) => vip.name ?? [])]
-  const suggestion = closest(name, all)
+/** Returns the error for a name that `findEnds` does not know. */
+export function unknownName(reader: Reader, name: string, names: ContainerNames): TracePacketError {
+  const containers = reader.list('endpoint').flatMap(({ id }) => names.get(id) ?? [])
+  const all = [...containers, ...reader.list('vip').flatMap((vip) => vip.name ?? [])]
+  const isNetwork = reader.list('network').some(({ id }) => names.get(id) === name)
+  if (isNetwork) return new TracePacketError(`${name} is a network; specify one of its containers`)
+  const suggestion = closest(name, [...all.filter((one) => one !== name), 'outside', 'host'])
   const hint =
-    suggestion === undefined ? 'midonet status lists them' : `did you mean ${suggestion}?`
-  return `no container, service, port or address is named ${name}; ${hint}`
+    suggestion === undefined ? 'midonet ps lists the containers' : `did you mean ${suggestion}?`
+  return new TracePacketError(
+    `no running container, service, port or address is named ${name}; ${hint}`,
+  )
 }

@@ -5,7 +5,7 @@
  */
 
 import { parseIp, parseIpv6 } from '../../packet/address.ts'
-import { protoIcmp, protoIcmpv6, protoTcp, protoUdp } from '../../packet/extract.ts'
+import { protoIcmp, protoIcmpv6, protoSctp, protoTcp, protoUdp } from '../../packet/extract.ts'
 import { canonicalAddress, parseAddress, parseBlock } from '../../topology/cidr.ts'
 import type { BridgePort, ObjectOf, Port, RouterPort } from '../../topology/model.ts'
 import { learnedMacId } from '../../topology/schema/host.ts'
@@ -21,6 +21,7 @@ const protocols: Readonly<Record<string, number>> = {
   icmp: protoIcmp,
   tcp: protoTcp,
   udp: protoUdp,
+  sctp: protoSctp,
 }
 /** An address with an optional port. An IPv6 address with a port is in brackets. */
 const end = String.raw`(?:\[([0-9a-f:.]+)\](?::(\d{1,5}))?|([0-9.]+)(?::(\d{1,5}))?|([0-9a-f:.]*:[0-9a-f:.]*))`
@@ -89,8 +90,14 @@ export function tracePacketOf(
     if (port > 65_535)
       throw new TracePacketError(`${port} is not a valid port; the maximum is 65535`)
   }
-  const macs = macsFor(reader, portId, src.address, dst.address)
-  const eth = `eth(src=${macs.srcMac},dst=${macs.dstMac})`
+  const { srcMac, dstMac } = findMacs(reader, portId, src.address, dst.address)
+  if (srcMac === undefined || dstMac === undefined) {
+    const { address } = srcMac === undefined ? src : dst
+    throw new TracePacketError(
+      `no MAC address is known for ${address}; specify the packet as a flow key: eth(src=…,dst=…),…`,
+    )
+  }
+  const eth = `eth(src=${srcMac},dst=${dstMac})`
   const ends = `src=${src.address},dst=${dst.address}`
   const ports = `${protocol}(src=${src.port},dst=${dst.port})`
   if (isIpv6) {
@@ -103,13 +110,21 @@ export function tracePacketOf(
   return `${eth},eth_type(0x0800),ipv4(${ip}),${l4}`
 }
 
-function macsFor(reader: Reader, portId: string, src: string, dst: string) {
+/** The MAC addresses of a packet, as far as they are known, and whether the port's link has a router. */
+interface Macs {
+  readonly srcMac: string | undefined
+  readonly dstMac: string | undefined
+  readonly hasGateway: boolean
+}
+
+/** Returns the MAC addresses that the endpoint behind a port would use. @throws TracePacketError */
+export function findMacs(reader: Reader, portId: string, src: string, dst: string): Macs {
   const port = reader.get('port', portId)
   if (port === undefined) throw new TracePacketError(`port ${portId} does not exist`)
   if (port.kind === 'router') {
     const neighbors = [...(port.neighbors ?? []), ...(port.neighbors6 ?? [])]
     const neighbor = neighbors.find(({ address }) => address === src) ?? neighbors[0]
-    return { srcMac: neighbor?.mac ?? '02:00:00:00:00:01', dstMac: port.mac }
+    return { srcMac: neighbor?.mac ?? '02:00:00:00:00:01', dstMac: port.mac, hasGateway: true }
   }
   const onBridge = reader.list('port').filter((other) => isOn(other, port.bridge))
   const learned = (address: string) =>
@@ -117,21 +132,22 @@ function macsFor(reader: Reader, portId: string, src: string, dst: string) {
   const srcMac =
     staticMac([port], src) ?? staticMac(onBridge, src) ?? learned(src) ?? port.stations?.[0]?.mac
   const gateways = onBridge.flatMap((other) => routerPortBehind(reader, other) ?? [])
-  const sharesLink = gateways.some((one) => networksOf(one).some((network) => isIn(network, dst)))
-  const gateway = gateways[0]
+  const sharesLink = gateways.some((one) =>
+    networksOf(one).some((network) => isIn(network, dst) && isIn(network, src)),
+  )
+  const gateway =
+    gateways.find((one) => networksOf(one).some((network) => isIn(network, src))) ?? gateways[0]
   // The router replies to ARP for its VIPs.
   const isVip = reader.list('vip').some(({ address }) => address === dst)
+  // A bridge may have several subnets, and a container reaches the others through its gateway.
+  const isRouted =
+    reader.get('endpoint', portId) !== undefined && gateway !== undefined && !sharesLink
   const dstMac =
+    (isRouted ? gateway.mac : undefined) ??
     staticMac(onBridge, dst) ??
     gateways.find((one) => networksOf(one).some((network) => addressIn(network) === dst))?.mac ??
     (sharesLink && !isVip ? learned(dst) : gateway?.mac)
-  if (srcMac === undefined || dstMac === undefined) {
-    const address = srcMac === undefined ? src : dst
-    throw new TracePacketError(
-      `no MAC address is known for ${address}; specify the packet as a flow key: eth(src=…,dst=…),…`,
-    )
-  }
-  return { srcMac, dstMac }
+  return { srcMac, dstMac, hasGateway: gateway !== undefined }
 }
 
 /** Locates an address that routers have learned and the topology does not list, such as a server behind a VTEP. */

@@ -1,24 +1,44 @@
 /** The verdict of `midonet trace A B`: whether A can reach B, and the reason if it cannot. */
+
+import type { PathResult } from '../../api/console-view.ts'
 import type { RoundTrip } from '../../forwarder/observe/round-trip.ts'
 import type { TraceResult } from '../../forwarder/observe/trace.ts'
 import type { PathStatus } from '../../forwarder/path-probe.ts'
 import { type Reason, reasonText } from '../../simulator/explain/reason.ts'
 import type { TraceStep } from '../../simulator/explain/step.ts'
+import { escapeControls } from '../../text/escape.ts'
 import { type Names, replaceIds } from '../../text/names.ts'
 import { tunnelRemedy } from '../../text/problem/agent.ts'
+import type { Endpoint } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { type DenyReason, denyReasonText, findDenyReason } from '../flows/deny-reason.ts'
+import type { Failure, Path, Unchecked } from './path.ts'
 
 /** A tunnel that carries smaller packets than the network's MTU. */
 export type ReducedMtu = Pick<PathStatus, 'host' | 'mtu' | 'promised'>
 
-/** The conclusion of a round-trip trace. The codes appear in the API and must not change. */
+/** The conclusion of a trace. The codes appear in the API and must not change. */
 export type Verdict =
-  | { readonly code: 'reachable' | 'one-way'; readonly reducedMtu: ReducedMtu | undefined }
-  | { readonly code: 'request-denied' | 'reply-denied'; readonly cause: DenyReason }
-  | { readonly code: 'next-hop-unresolved' }
+  | Failure
+  | { readonly code: 'reachable'; readonly reducedMtu: ReducedMtu | undefined }
   | { readonly code: 'handled-by-router'; readonly reason: Reason | undefined }
-  | { readonly code: 'tunnel-down'; readonly host: string }
+  | { readonly code: 'partly-checked'; readonly unchecked: readonly Unchecked[] }
+  | {
+      readonly code: 'some-members-fail'
+      readonly failing: number
+      readonly members: number
+      readonly failure: Failure
+    }
+
+const results: Readonly<Record<Verdict['code'], PathResult>> = {
+  reachable: 'reachable',
+  'handled-by-router': 'reachable',
+  'partly-checked': 'unknown',
+  'some-members-fail': 'intermittent',
+  'request-denied': 'unreachable',
+  'reply-denied': 'unreachable',
+  'tunnel-down': 'unreachable',
+}
 
 /** The steps that return an error to the sender. */
 const errorSteps: ReadonlySet<TraceStep['code']> = new Set([
@@ -35,20 +55,84 @@ export function findDenial(reader: Reader, trace: TraceResult): DenyReason | und
   return findDenyReason(reader, reasonCode ?? 'no-egress-port', refusedBy)
 }
 
-/** Returns the verdict for a traced request and its reply. */
-export function verdictOf(reader: Reader, { there, arrival, back, path }: RoundTrip): Verdict {
-  const requestCause = findDenial(reader, there) ?? (arrival && findDenial(reader, arrival))
-  if (requestCause !== undefined) return { code: 'request-denied', cause: requestCause }
-  if (there.outcome === 'park') return { code: 'next-hop-unresolved' }
-  if (there.outcome === 'consumed') return { code: 'handled-by-router', reason: there.reasonCode }
-  if (path?.isSilent === true) return { code: 'tunnel-down', host: path.host }
-  const replyCause = back && findDenial(reader, back)
-  if (replyCause !== undefined) return { code: 'reply-denied', cause: replyCause }
-  const reducedMtu =
-    path === undefined || path.mtu === 0
-      ? undefined
-      : { host: path.host, mtu: path.mtu, promised: path.promised }
-  return { code: back === undefined ? 'one-way' : 'reachable', reducedMtu }
+/** Returns why the request of a round trip does not arrive, or undefined if nothing denies it. */
+export function findRequestDenial(
+  reader: Reader,
+  { resolution, there, arrival }: RoundTrip,
+): DenyReason | undefined {
+  return firstDenial(reader, resolution, [there, arrival])
+}
+
+/** Returns why the reply of a round trip does not arrive, or undefined if nothing denies it. */
+export function findReplyDenial(reader: Reader, trip: RoundTrip): DenyReason | undefined {
+  return firstDenial(reader, trip.backResolution, [trip.back, trip.backArrival])
+}
+
+/** The packet's own denial comes first, because a rule that drops everything also drops address resolution. */
+function firstDenial(
+  reader: Reader,
+  resolution: TraceResult | undefined,
+  traces: readonly (TraceResult | undefined)[],
+): DenyReason | undefined {
+  const [own] = traces.flatMap((trace) => (trace && findDenial(reader, trace)) ?? [])
+  const cause = resolution && findDenial(reader, resolution)
+  if (own !== undefined || resolution === undefined || cause === undefined) return own
+  return {
+    code: 'address-resolution',
+    protocol: resolution.packet.includes('arp(') ? 'arp' : 'nd',
+    cause,
+  }
+}
+
+/** Returns the reason for two containers that share neither a bridge nor a router, or else undefined. */
+export function separateRouters(
+  reader: Reader,
+  clients: readonly Endpoint[],
+  servers: readonly Endpoint[],
+): DenyReason | undefined {
+  const networksOf = (all: readonly Endpoint[]) =>
+    all.flatMap(({ network }) => reader.get('network', network) ?? [])
+  const [near, far] = [networksOf(clients), networksOf(servers)]
+  const isJoined = near.some((a) =>
+    far.some((b) => a.bridge === b.bridge || (a.router !== undefined && a.router === b.router)),
+  )
+  const [from, to] = [near[0]?.id, far[0]?.id]
+  return isJoined || from === undefined || to === undefined
+    ? undefined
+    : { code: 'separate-routers', from, to }
+}
+
+/** Returns the path that explains the verdict best: one that fails, or else one that is not fully checked. */
+export function decisivePath(paths: readonly Path[]): Path | undefined {
+  return (
+    paths.find(({ failure }) => failure) ??
+    paths.find(({ unchecked }) => unchecked.length > 0) ??
+    paths[0]
+  )
+}
+
+/** Returns the verdict for all paths of a connection. */
+export function verdictOf(paths: readonly Path[]): Verdict {
+  const { failure, unchecked = [], legs = [] } = decisivePath(paths) ?? {}
+  const failing = paths.filter((one) => one.failure !== undefined).length
+  if (failure !== undefined)
+    return failing === paths.length
+      ? failure
+      : { code: 'some-members-fail', failing, members: paths.length, failure }
+  if (unchecked.length > 0) return { code: 'partly-checked', unchecked }
+  const trips = legs.flatMap((leg) => (leg.kind === 'port' ? [leg.trip] : []))
+  const there = trips.at(-1)?.there
+  if (there?.outcome === 'consumed') return { code: 'handled-by-router', reason: there.reasonCode }
+  const narrow = trips.find(({ path }) => path !== undefined && path.mtu !== 0)?.path
+  return {
+    code: 'reachable',
+    reducedMtu: narrow && { host: narrow.host, mtu: narrow.mtu, promised: narrow.promised },
+  }
+}
+
+/** Returns the class of a verdict. */
+export function resultOf({ code }: Verdict): PathResult {
+  return results[code]
 }
 
 /** Returns a verdict as one sentence. `ends` are the source and the destination as the user typed them. */
@@ -57,29 +141,61 @@ export function verdictText(
   ends: { readonly from: string; readonly to: string },
   names: Names,
 ): string {
-  const from = replaceIds(ends.from, names)
-  const to = replaceIds(ends.to, names)
+  const from = replaceIds(escapeControls(ends.from), names)
+  const to = replaceIds(escapeControls(ends.to), names)
   switch (verdict.code) {
     case 'reachable':
       return `${from} can reach ${to}, and replies return${mtuNote(verdict.reducedMtu, names)}`
-    case 'one-way':
-      return `${from} can send to ${to}${mtuNote(verdict.reducedMtu, names)}`
-    case 'request-denied':
-      return `${from} cannot reach ${to}: ${denyReasonText(verdict.cause, names)}`
-    case 'reply-denied':
-      return `${from} can send to ${to}, but replies are dropped: ${denyReasonText(verdict.cause, names)}`
-    case 'next-hop-unresolved':
-      return `${from} can reach ${to} if the next hop responds: its MAC address is not resolved yet`
     case 'handled-by-router':
       return `${from} can reach ${to}${verdict.reason === undefined ? '' : `: ${reasonText(verdict.reason)}`}`
+    case 'partly-checked': {
+      const parts = new Set(verdict.unchecked.map((one) => uncheckedText(one, names)))
+      return `${from} to ${to} is allowed as far as it was checked: ${[...parts].join('; ')}`
+    }
+    case 'some-members-fail': {
+      const share = `${verdict.failing} of the ${verdict.members} pool members`
+      return `connections from ${from} to ${to} fail for ${share}: ${failureText(verdict.failure, names)}`
+    }
+    case 'reply-denied':
+      return `${from} can send to ${to}, but ${failureText(verdict, names)}`
+    case 'request-denied':
+      return `${from} cannot reach ${to}: ${failureText(verdict, names)}`
     case 'tunnel-down':
-      return `${from} cannot reach ${to}: ${tunnelDownText(verdict.host, names)}; ${tunnelRemedy}`
+      return `${from} cannot reach ${to}: ${failureText(verdict, names)}; ${tunnelRemedy}`
   }
 }
 
-/** Returns the description of a tunnel that delivers no packets. */
-export function tunnelDownText(host: string, names: Names): string {
-  return `the tunnel to host ${replaceIds(host, names)} delivers no packets`
+/** Returns the reason for which a connection fails. */
+export function failureText(failure: Failure, names: Names): string {
+  if (failure.code === 'tunnel-down')
+    return `the tunnel to host ${replaceIds(failure.host, names)} delivers no packets`
+  const prefix = failure.code === 'reply-denied' ? 'replies are dropped: ' : ''
+  return `${prefix}${denyReasonText(failure.cause, names)}`
+}
+
+/** Describes a part of a path that was not checked. */
+export function uncheckedText(part: Unchecked, names: Names): string {
+  const name = (id: string) => replaceIds(escapeControls(id), names)
+  switch (part.code) {
+    case 'external':
+      return `the network beyond ${name(part.interface)} of host ${name(part.host)} was not checked`
+    case 'behind-port':
+      return `the path beyond port ${name(part.port)} was not checked`
+    case 'firewall':
+      return `the host's firewall was not checked (${escapeControls(part.reason)})`
+    case 'other-host':
+      return `the routes and the firewall of host ${name(part.host)} were not checked`
+    case 'other-driver':
+      return `Docker's rules for its network ${name(part.network)} were not checked`
+    case 'container-interface':
+      return `${name(part.port)} uses its interface ${name(part.interface)}, which is not on a MidoNet network`
+    case 'container-routes':
+      return `the routes of ${name(part.port)} are not readable here; run the trace on its host`
+    case 'other-receiver':
+      return `the request is delivered to ${name(part.port)} instead`
+    case 'unresolved':
+      return `no MAC address is known for ${part.address} or its next hop, so it may not exist`
+  }
 }
 
 function mtuNote(reduced: ReducedMtu | undefined, names: Names): string {

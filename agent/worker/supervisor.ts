@@ -8,6 +8,7 @@ import { Worker } from 'node:worker_threads'
 import createDebug from 'debug'
 import type { ForwarderStatus } from '../../forwarder/forwarder.ts'
 import type { Denial } from '../../forwarder/observe/denials.ts'
+import type { Connection } from '../../forwarder/observe/traffic.ts'
 import { errorMessage } from '../../text/error.ts'
 import { type Repair, recordRepair } from '../../text/repair.ts'
 import type { Kind } from '../../topology/model.ts'
@@ -92,6 +93,7 @@ const kindsForwarded: ReadonlySet<Kind> = new Set([
 /** The receiver of the worker's notifications. */
 export interface WorkerListener {
   denied(denials: readonly Denial[]): void
+  forwarded(connections: readonly Connection[]): void
   /** Receives the sampled durations of upcall rounds. */
   timed(seconds: readonly number[]): void
 }
@@ -306,6 +308,9 @@ export class WorkerSupervisor {
         return
       case 'facts':
         this.#writer.add(message.facts)
+        return
+      case 'connections':
+        this.#listener?.forwarded(message.connections)
         return
       case 'refusals':
         this.#listener?.denied(message.refusals)

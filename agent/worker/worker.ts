@@ -17,7 +17,7 @@ import { Forwarder, type TraceRequestStatus } from '../../forwarder/forwarder.ts
 import type { MemberHealth } from '../../forwarder/health.ts'
 import type { Denial } from '../../forwarder/observe/denials.ts'
 import type { RoundTripOptions } from '../../forwarder/observe/round-trip.ts'
-import { listTraffic } from '../../forwarder/observe/traffic.ts'
+import type { Connection } from '../../forwarder/observe/traffic.ts'
 import type { SharedFact } from '../../forwarder/sharing.ts'
 import type { TunnelDevices } from '../../forwarder/tunnels.ts'
 import { errorMessage } from '../../text/error.ts'
@@ -84,6 +84,7 @@ export type WorkerMessage =
   | { readonly kind: 'health'; readonly value: MemberHealth }
   | { readonly kind: 'facts'; readonly facts: readonly SharedFact[] }
   | { readonly kind: 'refusals'; readonly refusals: readonly Denial[] }
+  | { readonly kind: 'connections'; readonly connections: readonly Connection[] }
   | { readonly kind: 'timed'; readonly seconds: readonly number[] }
   | { readonly kind: 'result'; readonly id: number; readonly value: unknown }
   | { readonly kind: 'error'; readonly id: number; readonly message: string }
@@ -94,7 +95,16 @@ export type WorkerMethods = ReturnType<typeof createMethods>
 function createMethods(forwarder: Forwarder, datapath: Datapath) {
   return {
     status: () => forwarder.status(),
-    traffic: () => listTraffic(datapath, forwarder.topology),
+    /** Reads the sensor without waiting for the next report. Call it again while `hasMore` is set. */
+    traffic() {
+      const { traffic } = forwarder
+      const hasMore = traffic.step(true)
+      return {
+        connections: traffic.take(true).map(atWallTime),
+        hasMore,
+        isIncomplete: traffic.isIncomplete,
+      }
+    },
     connections: () => listConnectionSummaries(datapath, forwarder.topology),
     trace: (port: string, packet: string) => forwarder.trace(port, packet),
     traceRoundTrip: (port: string, packet: string, options?: RoundTripOptions) =>
@@ -188,6 +198,9 @@ function work(
     const facts = forwarder.takeFacts()
     if (facts.length > 0) send({ kind: 'facts', facts })
     const refusals = forwarder.takeDenials().map(atWallTime)
+    // A denial may belong to the later leg of a connection, so the connections are sent first.
+    const connections = forwarder.traffic.take(refusals.length > 0).map(atWallTime)
+    if (connections.length > 0) send({ kind: 'connections', connections })
     if (refusals.length > 0) send({ kind: 'refusals', refusals })
     // A short round means that the queue is empty.
     if (handled < limits.upcallsPerRound)
@@ -196,10 +209,10 @@ function work(
 }
 
 /** Converts the timestamps from the monotonic clock to Unix time. */
-function atWallTime(denial: Denial): Denial {
+function atWallTime<T extends Denial | Connection>(report: T): T {
   const { timeOrigin } = performance
-  const { firstMs, lastMs } = denial
-  return { ...denial, firstMs: timeOrigin + firstMs, lastMs: timeOrigin + lastMs }
+  const { firstMs, lastMs } = report
+  return { ...report, firstMs: timeOrigin + firstMs, lastMs: timeOrigin + lastMs }
 }
 
 function waitFor(forwarder: Forwarder, file: StateFile): number {

@@ -1,5 +1,6 @@
 /** The commands `midonet trace` and `midonet flows`. */
 import type { Command } from 'commander'
+import type { PathResult, PathView } from '../../api/console-view.ts'
 import type { Client } from '../client.ts'
 import {
   type AgentOptions,
@@ -16,6 +17,7 @@ interface TraceOptions extends AgentOptions {
   readonly packet?: string
   readonly list?: boolean
   readonly show?: string
+  readonly exitCode?: boolean
   readonly json?: boolean
 }
 
@@ -24,23 +26,25 @@ interface FlowsOptions extends AgentOptions {
   readonly from?: string
   readonly to?: string
   readonly port?: string
+  readonly since?: string
   readonly follow?: boolean
   readonly json?: boolean
 }
 
 function requestTrace(
   client: Client,
-  { in: port, packet, list, show }: TraceOptions,
+  { in: port, packet, list, show, exitCode }: TraceOptions,
   from: string | undefined,
   to: string | undefined,
 ): Promise<TextResponse> {
   const isByOption = [port, packet, list, show].some((option) => option !== undefined)
   if (from !== undefined && to !== undefined && !isByOption)
     return client.call('POST', '/path', { from, to }) as Promise<TextResponse>
+  if (from !== undefined && isByOption)
+    throw new CommandError('do not combine FROM and TO with --in, --packet, --list or --show')
   if (from !== undefined)
-    throw new CommandError(
-      'specify both FROM and TO, and do not combine them with --in, --list or --show',
-    )
+    throw new CommandError(`the destination is missing; example: midonet trace ${from} db:5432`)
+  if (exitCode === true) throw new CommandError('--exit-code requires FROM and TO')
   const given = [list === true, show !== undefined, port !== undefined || packet !== undefined]
   const hasPacket = port !== undefined && packet !== undefined
   if (given.filter(Boolean).length !== 1 || (given[2] === true && !hasPacket))
@@ -55,11 +59,24 @@ function requestTrace(
   return client.call(method, path, body) as Promise<TextResponse>
 }
 
+/** Status 1 remains that of an error, such as an unknown name. */
+const exitCodes: Readonly<Record<PathResult, number>> = {
+  reachable: 0,
+  unreachable: 2,
+  intermittent: 2,
+  unknown: 3,
+}
+
+function exitCodeOf({ result }: TextResponse & Partial<Pick<PathView, 'result'>>): number {
+  if (result !== undefined) return exitCodes[result]
+  throw new CommandError('the agent is too old for --exit-code; restart it to finish the upgrade')
+}
+
 /** Adds the commands to `program`. */
 export function addTrafficCommands(program: Command): void {
   agentCommand('trace', program)
     .description('Check whether a source can reach a destination, and show the path')
-    .argument('[from]', 'Source: a container, port id, interface or IP address')
+    .argument('[from]', 'Source: a container, IP address, port id, interface, host or outside')
     .argument(
       '[to]',
       'Destination: like the source, or a service or published port (web:80, dns:53/udp, :8080)',
@@ -72,26 +89,42 @@ export function addTrafficCommands(program: Command): void {
       '--packet <packet>',
       "Specify that packet: 'icmp A -> B', 'tcp A:PORT -> B:PORT', an Open vSwitch flow key, or hex",
     )
+    .option(
+      '--exit-code',
+      'Exit with status 2 if the connection fails, and 3 if a part of its path was not checked',
+    )
     .option('--list', 'List trace requests and the number of packets that each still captures')
     .option('--show <request>', 'Show the packets captured by a trace request (id or name)')
-    .addHelpText('after', '\nExample:\n  midonet trace web db:5432')
+    .addHelpText(
+      'after',
+      '\nExamples:\n  midonet trace web db:5432\n  midonet trace web outside:443\n  midonet trace outside :8080',
+    )
     .action(async (from: string | undefined, to: string | undefined, options: TraceOptions) => {
       const response = await withAgent(options, (client) => requestTrace(client, options, from, to))
       if (options.json === true) printJson(response)
       else console.log(response.text)
+      if (options.exitCode === true) process.exitCode = exitCodeOf(response)
     })
 
   agentCommand('flows', program)
-    .description('List allowed and denied traffic on this host')
+    .description('List the allowed and denied connections of this host')
     .option('--dropped', 'Show only denied traffic')
     .option('--from <source>', 'Filter by source container, service or address')
     .option('--to <destination>', 'Filter by destination container, service or address')
     .option('--port <port>', 'Filter by destination port')
+    .option(
+      '--since <time>',
+      'Show only connections that were active since a time (10m, 2026-01-31T08:00:00Z)',
+    )
     .option('-f, --follow', 'Keep printing new flows')
     .action(async (options: FlowsOptions) => {
       const path = pathOf(options)
       await withAgent(options, async (client) => {
-        if (options.follow === true) await followFlows(client, path, options.json === true)
+        if (options.follow === true)
+          await followFlows(client, path, {
+            isJson: options.json === true,
+            hasBacklog: options.since !== undefined,
+          })
         else {
           const response = await readFlows(client, path)
           if (options.json === true) printJson(response)

@@ -8,6 +8,9 @@ import { Field, Form } from '../parts.tsx'
 /** The number of container names that the input fields suggest. */
 const offeredMax = 300
 
+/** Only a path that was checked to its end is green. */
+const tones = { reachable: 'good', unreachable: 'bad', intermittent: 'bad', unknown: '' } as const
+
 /** Shows the trace form and the trace for the source and destination in the URL. */
 export function Why({ view, query: { from = '', to = '' } }: PageProps) {
   const [answer, setAnswer] = useState<PathView | Error>()
@@ -42,7 +45,7 @@ export function Why({ view, query: { from = '', to = '' } }: PageProps) {
         <Field
           key={`to ${to}`}
           name="To"
-          hint="db:5432, dns:53/udp or :8080"
+          hint="db:5432, outside:443 or :8080"
           value={to}
           list="names"
         />
@@ -71,10 +74,7 @@ export function Why({ view, query: { from = '', to = '' } }: PageProps) {
 function Result({ path }: { readonly path: PathView }) {
   return (
     <>
-      <p
-        class={`notice ${path.ways.some(({ refusal }) => refusal) ? 'bad' : 'good'}`}
-        role="status"
-      >
+      <p class={`notice ${tones[path.result]}`} role="status">
         <strong>{path.verdict}</strong>
       </p>
       {path.ways.map((direction, at) => (
@@ -87,7 +87,15 @@ function Result({ path }: { readonly path: PathView }) {
   )
 }
 
-function Direction({ title, from, to, steps, hops, refusal }: PathDirection & { title: string }) {
+function Direction({
+  title,
+  from,
+  to,
+  steps,
+  hops,
+  refusal,
+  unchecked,
+}: PathDirection & { title: string }) {
   return (
     <section class="card">
       <h2>{title}</h2>
@@ -108,8 +116,14 @@ function Direction({ title, from, to, steps, hops, refusal }: PathDirection & { 
             {refusal}
           </li>
         )}
-        <li class={refusal ? 'unreached' : 'good'}>
-          <small>{refusal ? 'not reached' : 'to'}</small>
+        {unchecked && (
+          <li>
+            <small>not checked</small>
+            {unchecked}
+          </li>
+        )}
+        <li class={refusal || unchecked ? 'unreached' : 'good'}>
+          <small>{refusal ? 'not reached' : unchecked ? 'not confirmed' : 'to'}</small>
           {to}
         </li>
       </ol>

@@ -10,7 +10,9 @@
 import type { Datapath, InstalledFlow } from '../../datapath/datapath.ts'
 import { formatIp } from '../../packet/address.ts'
 import { addressAt, formatWords6 } from '../../packet/address6.ts'
+import { arpRequest } from '../../packet/arp.ts'
 import {
+  etherTypeArp,
   etherTypeIpv4,
   etherTypeIpv6,
   protoIcmp,
@@ -21,6 +23,7 @@ import {
 } from '../../packet/extract.ts'
 import { type FlowKey, fragLater, word } from '../../packet/flow-key.ts'
 import {
+  arpOp,
   etherType,
   flagsWord,
   inPort,
@@ -36,10 +39,11 @@ import {
   portsWord,
   tcpFlags,
   tpDst,
+  tpSrc,
   tunnelId,
   tunnelIdWord,
 } from '../../packet/key-fields.ts'
-import { tcpAck } from '../../packet/tcp.ts'
+import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { readKey } from '../../simulator/device/tunnel-key.ts'
 import type { Reason } from '../../simulator/explain/reason.ts'
@@ -70,15 +74,21 @@ export interface Denial {
   /** Empty in an aggregated record. */
   readonly src: string
   readonly dst: string
-  /** The IP protocol. */
+  /** The IP protocol, or the EtherType for ARP. */
   readonly protocol: number
   /** The destination port, or 0 if there is none. */
   readonly port: number
+  /** The source port of the first packet. */
+  readonly srcPort: number
+  /** Whether the first packet was a TCP SYN-ACK, which only a server sends. */
+  readonly isSynAck?: boolean
   readonly reason: Reason
   /** The id of the responsible rule, route or VIP, or empty. */
   readonly by: string
   /** Whether the packets passed because the denying group is in observe mode. */
   readonly isObserved: boolean
+  /** Whether the packets were the server's replies. The other fields then describe the request. */
+  readonly isReply?: boolean
   readonly packets: number
   /** The times on the forwarder's clock. */
   readonly firstMs: number
@@ -102,6 +112,8 @@ export interface Noted {
   readonly isCounted: boolean
 }
 
+const synAck = tcpSyn | tcpAck
+
 /** The drop reasons that are unrelated to reachability. */
 const silent: ReadonlySet<Reason> = new Set([
   'same-port',
@@ -110,6 +122,7 @@ const silent: ReadonlySet<Reason> = new Set([
   'ttl-exceeded',
   'ct-invalid',
   'icmp-ignored',
+  'router-reset',
 ])
 
 /** The recently denied connections and the flows that count them. */
@@ -136,15 +149,31 @@ export class Denials {
    * connection. Returns undefined for traffic that is not recorded.
    */
   note(key: FlowKey, sim: Simulation, nowMs: number, reason = reasonOf(sim)): Noted | undefined {
-    if (!isRemembered(key) || silent.has(reason)) return undefined
-    const isFull = (this.#perPort.get(placeOf(key)) ?? 0) >= limits.perPort
-    const isAlone = !isFull || this.#known.has(nameOf(key, sim, reason))
+    if (!isRemembered(key, reason)) return undefined
+    const isAlone = this.#hasRoom(key, sim, reason)
     const known = this.#know(key, sim, reason, isAlone, nowMs)
     this.#count(known, 1, nowMs)
     if (isAlone) seeConnection(key, sim)
     // Replies also match a wide flow with a reply check, unless the flow matches only SYNs.
     const isCounted = isAlone || sim.check === undefined || isTcpOpening(key, sim.mask)
     return { known, endsMs: isAlone ? undefined : nowMs + limits.wideMs, isCounted }
+  }
+
+  /**
+   * Records packets that have failed a reply check in the datapath, unless a flow counts them. Without TCP's flags,
+   * a denied request can match the flow of earlier replies, and then causes no upcall.
+   */
+  noteUncounted(key: FlowKey, sim: Simulation, packets: number, lastMs: number): void {
+    const reason = reasonOf(sim)
+    const known = this.#know(key, sim, reason, this.#hasRoom(key, sim, reason), lastMs)
+    for (const counted of this.#counted.values()) if (counted.known === known) return
+    this.#count(known, packets, lastMs)
+  }
+
+  /** Returns whether a packet's connection can have its own record. */
+  #hasRoom(key: FlowKey, sim: Simulation, reason: Reason): boolean {
+    const isFull = (this.#perPort.get(placeOf(key)) ?? 0) >= limits.perPort
+    return !isFull || this.#known.has(nameOf(key, sim, reason))
   }
 
   /** Starts counting the packets of a flow. */
@@ -161,7 +190,7 @@ export class Denials {
     const isDenied = sim.outcome === 'drop' || isInPart
     const reason = reasonOf(sim)
     if (flow === undefined || !isOfOne || !isDenied) return
-    if (!isRemembered(key) || silent.has(reason)) return
+    if (!isRemembered(key, reason)) return
     const known = this.#know(key, sim, reason, true, flow.usedMs)
     this.#counted.set(flow.id, { known, flow, packets: stats.packets })
   }
@@ -225,8 +254,10 @@ export class Denials {
       to: tunnelId(key) === 0 ? '' : this.#receiverOf(tunnelId(key)),
       src: isAlone ? address(ipSrcWord) : '',
       dst: isAlone ? address(ipDstWord) : '',
-      protocol: isAlone ? ipProto(key) : 0,
+      protocol: !isAlone ? 0 : etherType(key) === etherTypeArp ? etherTypeArp : ipProto(key),
       port: isAlone ? portOf(key) : 0,
+      srcPort: isAlone && hasPorts(key) ? tpSrc(key) : 0,
+      isSynAck: isAlone && ipProto(key) === protoTcp && (tcpFlags(key) & synAck) === synAck,
       reason,
       by,
       isObserved: sim.isObserved && sim.outcome === 'forward',
@@ -247,7 +278,7 @@ export class Denials {
   #forgetOldest(): void {
     let oldest: readonly [string, Known] | undefined
     for (const one of this.#known)
-      if (oldest === undefined || one[tunnelIdWord].lastMs < oldest[1].lastMs) oldest = one
+      if (oldest === undefined || one[1].lastMs < oldest[1].lastMs) oldest = one
     if (oldest !== undefined) this.#forget(...oldest)
   }
 
@@ -280,10 +311,13 @@ export function mayOpen(key: FlowKey): boolean {
   return ipProto(key) !== protoTcp || (tcpFlags(key) & tcpAck) === 0
 }
 
-/** Returns whether a packet is unicast IP. Other traffic is not recorded. */
-function isRemembered(key: FlowKey): boolean {
+/** Returns whether a denied packet is recorded: unicast IP, and ARP requests that a rule denies. */
+function isRemembered(key: FlowKey, reason: Reason): boolean {
+  if (etherType(key) === etherTypeArp) return arpOp(key) === arpRequest && reason === 'rule-drop'
   const isIp = etherType(key) === etherTypeIpv4 || etherType(key) === etherTypeIpv6
-  return isIp && !isEthDstMulticast(key)
+  // The router resets the reply to each of its health checks, which is not a denial.
+  const isProbeReply = reason === 'no-service' && !mayOpen(key)
+  return isIp && !isEthDstMulticast(key) && !silent.has(reason) && !isProbeReply
 }
 
 /** Returns a number for the ingress vport, or for the target port of a tunneled packet. */
@@ -316,6 +350,7 @@ function seeConnection(key: FlowKey, sim: Simulation): void {
   sim.seeEthType()
   sim.seeIpSrc(bits)
   sim.seeIpDst(bits)
+  if (etherType(key) === etherTypeArp) return
   sim.seeProtocol()
   sim.seeFragment()
   if (hasPorts(key)) sim.seeTpDst()

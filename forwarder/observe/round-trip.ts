@@ -37,21 +37,15 @@ export interface RoundTrip {
   readonly resolution?: TraceResult | undefined
   readonly backResolution?: TraceResult | undefined
   /** The pool members that a load balancer may select instead of the traced one. */
-  readonly otherMembers?: readonly Member[] | undefined
+  readonly otherMembers?: readonly string[] | undefined
   /** The state of the tunnel to the receiver's host, if it is remote. */
   readonly path?: PathStatus | undefined
 }
 
-/** A pool member. */
-export interface Member {
-  readonly address: number
-  readonly port: number
-}
-
 /** The decisions of a round trip that the caller makes instead of the topology. */
 export interface RoundTripOptions {
-  /** The member that a load balancer selects. */
-  readonly member?: Member | undefined
+  /** The id of the member that a load balancer selects. */
+  readonly member?: string | undefined
   /** The port and the MAC addresses of the reply, for a receiver that sends it through another interface. */
   readonly replyFrom?:
     | { readonly port: string; readonly srcMac: string; readonly dstMac: string }
@@ -68,8 +62,7 @@ export function traceRoundTrip(
 ): RoundTrip {
   const key = packetAt(topology, id, packet)
   const { member } = options
-  const preferred = member && { dst: member.address, dstPort: member.port }
-  const request = walkIn(topology, id, key, { preferred, isTrackedReply: () => false })
+  const request = walkIn(topology, id, key, { member, isTrackedReply: () => false })
   return {
     ...completeRoundTrip(topology, id, request, nowMs, options),
     resolution: findDeniedResolution(topology, id, key),
@@ -113,14 +106,12 @@ export function completeRoundTrip(
   }
 }
 
-function otherMembersOf({ balancers }: VirtualTopology, { steps }: Simulation): readonly Member[] {
+function otherMembersOf({ balancers }: VirtualTopology, { steps }: Simulation): readonly string[] {
   const step = steps?.find((one) => one.code === 'balance-new')
   const vip = step && balancers.vip(step.vip.id)
   // A sticky VIP sends all connections of a client to the same member.
   if (vip === undefined || vip.isSticky) return []
-  return vip.members.flatMap(({ id, share, address, port }) =>
-    share > 0 && id !== step?.member ? { address, port } : [],
-  )
+  return vip.members.flatMap(({ id, share }) => (share > 0 && id !== step?.member ? id : []))
 }
 
 function trackedZones({ actions, actionCount }: Simulation): readonly number[] {

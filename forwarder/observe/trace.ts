@@ -13,7 +13,6 @@ import type { TraceStep } from '../../simulator/explain/step.ts'
 import { stepText } from '../../simulator/explain/step-text.ts'
 import { simulateAgain } from '../../simulator/simulate.ts'
 import { StateEntry } from '../../simulator/state/entry.ts'
-import type { Preferred } from '../../simulator/walk/chain-context.ts'
 import type { OutcomeKind } from '../../simulator/walk/outcome.ts'
 import { Simulation } from '../../simulator/walk/simulation.ts'
 import { flowActions } from '../flow/actions.ts'
@@ -61,7 +60,8 @@ export function tracePacket(topology: VirtualTopology, id: string, packet: strin
 export interface WalkOptions {
   /** The packet's bytes. By default they are composed from the key. */
   readonly frame?: Uint8Array
-  readonly preferred?: Preferred | undefined
+  /** The id of the pool member that a load balancer selects. */
+  readonly member?: string | undefined
   /** Decides the datapath's reply checks. Without it, the steps show the rules for requests and for replies. */
   readonly isTrackedReply?: Simulation['isTrackedReply']
 }
@@ -71,12 +71,12 @@ export function walkIn(
   topology: VirtualTopology,
   id: string,
   key: FlowKey,
-  { frame = composeFrame(key), preferred, isTrackedReply }: WalkOptions = {},
+  { frame = composeFrame(key), member, isTrackedReply }: WalkOptions = {},
 ): Simulation {
   const port = portNamed(topology, id)
   key[inPortWord] = port.vport
   const sim = tracingSimulation(frame)
-  sim.context.preferred = preferred
+  sim.context.tracedMember = member
   sim.isTrackedReply = isTrackedReply
   simulateAgain(port, false, key, undefined, sim)
   return sim

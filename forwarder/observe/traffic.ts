@@ -1,131 +1,332 @@
-/** A listing of this host's forwarded traffic, derived from the datapath's flows. */
+/**
+ * Recording of the connections that this host's datapath forwards. The datapath's sensor shows who sends to whom.
+ * The first packet of each entry is simulated once more, to find its receiver and to recognize replies. Packets
+ * that this host denies are left to denials.ts, which counts the real drops.
+ */
 
-import type { Datapath, InstalledFlow } from '../../datapath/datapath.ts'
-import { type Action, innerActions } from '../../packet/action.ts'
+import type { SeenTraffic, Sensor } from '../../datapath/datapath.ts'
 import { formatIp } from '../../packet/address.ts'
-import { addressAt, formatWords6 } from '../../packet/address6.ts'
-import {
-  etherTypeIpv4,
-  etherTypeIpv6,
-  protoSctp,
-  protoTcp,
-  protoUdp,
-} from '../../packet/extract.ts'
-import { type FlowKey, fragLater, word } from '../../packet/flow-key.ts'
-import {
-  etherType,
-  ipDstWord,
-  ipFrag,
-  ipProto,
-  ipSrcWord,
-  tpPorts,
-} from '../../packet/key-fields.ts'
+import { composeFrame } from '../../packet/compose.ts'
+import { protoIcmp, protoIcmpv6, protoTcp } from '../../packet/extract.ts'
+import type { FlowKey } from '../../packet/flow-key.ts'
+import { inPort, tunnelId } from '../../packet/key-fields.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
-import { readKey } from '../../simulator/device/tunnel-key.ts'
-import { recirculates } from '../flow/actions.ts'
+import { simulate } from '../../simulator/simulate.ts'
+import type { Simulation } from '../../simulator/walk/simulation.ts'
+import { isStateKey } from '../sync/link.ts'
+import type { Denial, Denials } from './denials.ts'
+import { type Tuple, traceOneWay, tupleOf } from './one-way.ts'
+import { completeRoundTrip, type RoundTrip } from './round-trip.ts'
+import { tracingSimulation } from './trace.ts'
 
-/** The size of a listing. */
+/** The limits of recording. */
 export const limits = {
-  /** The number of flows that are read. Reading them delays new packets. */
-  flows: 5_000,
+  /** The number of entries that are remembered. The longest-idle one is evicted first. */
+  known: 16_384,
+  /** The number of entries that are simulated, and that are read, in one step. New packets wait meanwhile. */
+  simulations: 32,
+  reads: 1_024,
+  /** The number of new entries per port and period. A scan must not hide the connections of other ports. */
+  perPort: 512,
+  periodMs: 10_000,
+  /** The time for which the record counts as incomplete after an entry was skipped. */
+  incompleteMs: 300_000,
+  reportMs: 1_000,
+  /** The number of pool members whose replies are recognized without the state of their connection. */
+  members: 64,
+  /** The precision of the times of denials. */
+  clockSkewMs: 50,
 } as const
 
-/** The traffic in one direction between two ports. Fields that the flow does not match are unknown. */
-export interface TrafficFlow {
-  /** The port ids. Empty for a packet from another host, or for one with several receivers. */
-  readonly from: string
-  readonly to: string
-  /** The original addresses, or empty if the flow does not match them exactly. */
-  readonly src: string
-  readonly dst: string
-  /** The IP protocol, or 0 if it is unknown. */
-  readonly protocol: number
-  /** The transport ports, or 0 if they are unknown. */
-  readonly srcPort: number
-  readonly dstPort: number
+/** The packets that a client has sent to one port of a server since the last report. */
+export interface Connection {
+  /** Identifies the connection in later reports. */
+  readonly id: number
+  /** Present in the first report, and after a change of the topology. */
+  readonly route?: ConnectionRoute | undefined
   readonly packets: number
-  readonly bytes: number
-  /** The time since the last packet. */
-  readonly idleMs: number
+  /** The times on the forwarder's clock. */
+  readonly firstMs: number
+  readonly lastMs: number
 }
 
-/** A listing of forwarded traffic. */
-export interface Traffic {
-  readonly flows: readonly TrafficFlow[]
-  /** Whether the listing is truncated. */
-  readonly isCut: boolean
+/** The simulated path of a connection. */
+export interface ConnectionRoute {
+  /** The id of the ingress port, or empty for a packet from another host. */
+  readonly from: string
+  readonly sent: Tuple
+  readonly trip: RoundTrip
 }
 
-/** Lists the IP traffic that the datapath's flows forward. */
-export function listTraffic(datapath: Datapath, topology: VirtualTopology): Traffic {
-  const flows: TrafficFlow[] = []
-  const receiverOf = receivers(topology)
-  let left: number = limits.flows
-  for (const flow of datapath.flows()) {
-    if (left-- === 0) return { flows, isCut: true }
-    const { key, mask } = flow
-    // Flows within a bridge do not match the EtherType.
-    const isIp =
-      etherType(mask) === 0 || etherType(key) === etherTypeIpv4 || etherType(key) === etherTypeIpv6
-    // A recirculated packet is counted by its last flow.
-    if (isIp && flow.stats.packets > 0 && flow.actions?.length && !recirculates(flow.actions))
-      flows.push(describe(flow, topology, receiverOf))
+/** The dependencies of recording. */
+export interface TrafficWorld {
+  readonly sensor: Sensor | undefined
+  readonly topology: VirtualTopology
+  readonly denials: Pick<Denials, 'noteUncounted'>
+  readonly now: () => number
+  /** Runs `work` with flow state for the connection that the datapath has translated for a frame. */
+  readonly withTranslations: <T>(frame: Uint8Array, work: () => T) => T
+  /** Adds the state of the tunnel that a round trip uses. */
+  readonly withTunnel: (from: string, trip: RoundTrip) => RoundTrip
+}
+
+interface Known {
+  readonly id: number
+  /** The `nameOf` of its requests, as sent and as each possible server receives them. */
+  names: readonly string[]
+  readonly firstMs: number
+  packets: number
+  /** The time of the last simulation, and whether it found a connection that this host forwards. */
+  simulatedMs: number
+  isListed: boolean
+}
+
+/** The connections that the sensor has seen. */
+export class Traffic {
+  readonly #world: TrafficWorld
+  /** The entries by sensor id, the most recently active last. */
+  readonly #known = new Map<string, Known>()
+  /** The entries that opened a connection, by `nameOf`. */
+  readonly #openers = new Map<string, Known>()
+  /** The ids whose later packets the sensor will not announce, each with the time at which that ends. */
+  readonly #muted = new Map<string, number>()
+  readonly #perPort = new Map<string, number>()
+  #reports: Connection[] = []
+  #nextId = 0
+  #changedMs = 0
+  #periodEndMs = 0
+  #skippedMs = Number.NEGATIVE_INFINITY
+  #nextReportMs = 0
+  #simulations = 0
+
+  constructor(world: TrafficWorld) {
+    this.#world = world
   }
-  return { flows, isCut: false }
-}
 
-function describe(
-  { key, mask, actions = [], stats }: InstalledFlow,
-  topology: VirtualTopology,
-  receiverOf: (actions: readonly Action[]) => string,
-): TrafficFlow {
-  const protocol = ipProto(mask) === 0xff ? ipProto(key) : 0
-  const hasPorts = [protoTcp, protoUdp, protoSctp].includes(protocol)
-  const portAt = (shift: number) =>
-    hasPorts && ipFrag(key) !== fragLater && ((tpPorts(mask) >>> shift) & 0xffff) === 0xffff
-      ? (tpPorts(key) >>> shift) & 0xffff
-      : 0
-  return {
-    from: topology.ingressOf(key)?.id ?? '',
-    to: receiverOf(actions),
-    src: addressOf(key, mask, ipSrcWord),
-    dst: addressOf(key, mask, ipDstWord),
-    protocol,
-    srcPort: portAt(0),
-    dstPort: portAt(16),
-    packets: stats.packets,
-    bytes: stats.bytes,
-    idleMs: stats.idleMs,
+  /** Whether connections may be missing from the recent reports. */
+  get isIncomplete(): boolean {
+    const { sensor, now } = this.#world
+    return sensor === undefined || now() - this.#skippedMs < limits.incompleteMs
   }
-}
 
-function addressOf(key: FlowKey, mask: FlowKey, at: 10 | 14): string {
-  const isIpv6 = etherType(key) === etherTypeIpv6
-  for (let next = at; next < at + (isIpv6 ? 4 : 1); next++)
-    if (word(mask, next) !== 0xffff_ffff) return ''
-  return isIpv6 ? formatWords6(addressAt(key, at)) : formatIp(word(key, at))
-}
-
-/** Returns a function that finds the local or remote port that actions deliver to, or empty if there are several. */
-function receivers(topology: VirtualTopology) {
-  const remotePorts = new Map<number, string>()
-  for (const { id, remote } of topology.ports.values())
-    if (remote !== undefined) remotePorts.set(remote.key, id)
-  const find = (actions: readonly Action[], found: Set<string>) => {
-    let receiver = ''
-    for (const action of actions) {
-      for (const inner of innerActions(action)) find(inner, found)
-      if (action.kind === 'setTunnel')
-        receiver =
-          topology.vteps.portAt(action.dst, action.id) ??
-          readKey(action.id, (key) => remotePorts.get(key))?.port ??
-          ''
-      if (action.kind === 'output') found.add(topology.portOf(action.port)?.id ?? receiver)
+  /** Takes over the entries of the previous agent, which has reported their packets. */
+  adopt(): void {
+    const entries = [...(this.#world.sensor?.list() ?? [])].sort((a, b) => b.ageMs - a.ageMs)
+    for (const seen of entries) {
+      const known = this.#add(seen)
+      known.packets = seen.packets
+      if (!this.#isReply(known, tupleOf(seen.first))) this.#setNames(known, [tupleOf(seen.first)])
     }
-    return found
   }
-  return (actions: readonly Action[]): string => {
-    const [first = '', ...others] = find(actions, new Set())
-    return others.length === 0 ? first : ''
+
+  /** Reads new entries while their ports and rules still exist. Call it before the topology changes. */
+  prepareChange(): void {
+    this.step()
+    this.#changedMs = this.#world.now()
+  }
+
+  /** Reads a bounded number of changed entries. `isAll` includes those that are not due. Returns whether more wait. */
+  step(isAll = false): boolean {
+    const { sensor, now } = this.#world
+    if (sensor === undefined) return false
+    const nowMs = now()
+    if (nowMs >= this.#periodEndMs) {
+      this.#perPort.clear()
+      this.#periodEndMs = nowMs + limits.periodMs
+    }
+    this.#simulations = 0
+    const hasRoom = (reads: number) =>
+      reads < limits.reads && this.#simulations < limits.simulations
+    let reads = 0
+    for (; hasRoom(reads); reads++) {
+      const id = sensor.takeChanged()
+      if (id === undefined) break
+      this.#muted.delete(id)
+      if (this.#read(sensor.read(id), nowMs)) this.#muted.set(id, nowMs + sensor.requeueMs)
+    }
+    for (const [id, endMs] of this.#muted) {
+      if (!hasRoom(reads)) return true
+      if (endMs > nowMs && !isAll) break
+      if (endMs <= nowMs) this.#muted.delete(id)
+      // A query reads every entry, so only simulations can make it stop early.
+      if (!isAll) reads++
+      this.#read(sensor.read(id), nowMs)
+    }
+    return !hasRoom(reads)
+  }
+
+  /** Returns the reports since the last call. Unless `isDue` is set, it does so at most once a second. */
+  take(isDue = false): readonly Connection[] {
+    if (this.#reports.length === 0) return none
+    const nowMs = this.#world.now()
+    if (nowMs < this.#nextReportMs && !isDue) return none
+    this.#nextReportMs = nowMs + limits.reportMs
+    const reports = this.#reports
+    this.#reports = []
+    return reports
+  }
+
+  /** Returns a denial from the side that opened its connection. */
+  asRequest(denial: Denial): Denial {
+    const { from, to, src, dst, protocol, port, srcPort } = denial
+    const request = reversed({ protocol, src, dst, srcPort, dstPort: port })
+    const opener = hasTwoDirections(request) ? this.#openers.get(nameOf(request)) : undefined
+    const isLater = opener !== undefined && opener.firstMs <= denial.lastMs + limits.clockSkewMs
+    if (!isLater && !denial.isSynAck) return denial
+    return {
+      ...denial,
+      from: to,
+      to: from,
+      src: dst,
+      dst: src,
+      port: srcPort,
+      srcPort: port,
+      isReply: true,
+    }
+  }
+
+  /** Reports the new packets of an entry. Returns false if the entry is gone or is skipped. */
+  #read(seen: SeenTraffic | undefined, nowMs: number): boolean {
+    if (seen === undefined) return false
+    const before = this.#known.get(seen.id)
+    // The kernel may have evicted the entry and created it again.
+    const isSame = before !== undefined && before.packets <= seen.packets
+    if (!isSame && !this.#admits(seen, nowMs)) return false
+    const known = isSame ? before : this.#add(seen)
+    const packets = seen.packets - known.packets
+    if (packets === 0) return true
+    this.#known.delete(seen.id)
+    this.#known.set(seen.id, known)
+    const lastMs = nowMs - seen.idleMs
+    const firstMs = known.packets === 0 ? known.firstMs : lastMs
+    known.packets = seen.packets
+    // Packets from before a change keep the earlier verdict.
+    const isStale =
+      known.simulatedMs < 0 || (known.simulatedMs <= this.#changedMs && this.#changedMs < lastMs)
+    const route = isStale
+      ? this.#simulate(known, seen.first, packets, Math.floor(lastMs))
+      : undefined
+    if (known.isListed) this.#reports.push({ id: known.id, route, packets, firstMs, lastMs })
+    return true
+  }
+
+  #admits({ first, idleMs }: SeenTraffic, nowMs: number): boolean {
+    const place = `${inPort(first)} ${tunnelId(first)}`
+    const count = (this.#perPort.get(place) ?? 0) + 1
+    this.#perPort.set(place, count)
+    // After such a delay, the kernel's queue may have overflowed.
+    if (count > limits.perPort || idleMs > limits.periodMs) this.#skippedMs = nowMs
+    return count <= limits.perPort
+  }
+
+  #add({ id, ageMs }: SeenTraffic): Known {
+    const firstMs = this.#world.now() - ageMs
+    const known = {
+      id: this.#nextId++,
+      names: [],
+      firstMs,
+      packets: 0,
+      simulatedMs: -1,
+      isListed: false,
+    }
+    this.#known.set(id, known)
+    for (const [oldId, old] of this.#known) {
+      if (this.#known.size <= limits.known) break
+      this.#known.delete(oldId)
+      this.#muted.delete(oldId)
+      this.#setNames(old, [])
+    }
+    return known
+  }
+
+  #simulate(
+    known: Known,
+    key: FlowKey,
+    packets: number,
+    lastMs: number,
+  ): ConnectionRoute | undefined {
+    const { topology, denials, now, withTranslations, withTunnel } = this.#world
+    const nowMs = now()
+    this.#simulations++
+    known.simulatedMs = nowMs
+    known.isListed = false
+    const sent = tupleOf(key)
+    if (isStateKey(key) || this.#isReply(known, sent)) return undefined
+    const [from, frame] = [topology.ingressOf(key)?.id ?? '', composeFrame(key)]
+    const walk = (isReply: boolean): Simulation => {
+      const sim = tracingSimulation(frame)
+      sim.isTrackedReply = () => isReply
+      simulate(topology, key, sim)
+      return sim
+    }
+    return withTranslations(frame, () => {
+      // NAT changes a reply, so only the delivered packet is the reverse of its request.
+      const delivered =
+        sent.protocol === protoTcp ? undefined : traceOneWay(topology, from, walk(true)).delivered
+      if (delivered !== undefined && this.#isReply(known, tupleOf(delivered.key))) return undefined
+      const request = walk(false)
+      const trip = completeRoundTrip(topology, from, request, nowMs)
+      this.#setNames(known, [sent, ...receivedBy(topology, trip)])
+      if (trip.there.reasonCode === 'not-a-reply' && sent.protocol !== protoTcp) {
+        denials.noteUncounted(key, request, packets, lastMs)
+        // The next packets need this simulation too.
+        known.simulatedMs = -1
+      }
+      const isEcho = trip.there.reasonCode === 'echo-request'
+      known.isListed = !request.isObserved && (trip.receiver !== undefined || isEcho)
+      return known.isListed ? { from, sent, trip: withTunnel(from, trip) } : undefined
+    })
+  }
+
+  /** Registers the requests of an entry. The earliest entry keeps a request that several have in common. */
+  #setNames(known: Known, requests: readonly Tuple[]): void {
+    for (const name of known.names)
+      if (this.#openers.get(name) === known) this.#openers.delete(name)
+    known.names = requests.map(nameOf)
+    for (const name of known.names) if (!this.#openers.has(name)) this.#openers.set(name, known)
+  }
+
+  /** Only a request creates a TCP or ICMP entry. With other protocols, the earlier side is the client. */
+  #isReply(known: Known, tuple: Tuple): boolean {
+    if (tuple.protocol === protoTcp || !hasTwoDirections(tuple)) return false
+    const opener = this.#openers.get(nameOf(reversed(tuple)))
+    return opener !== undefined && opener.id < known.id
   }
 }
+
+/** Returns a request as its server receives it. A balanced request can reach any member of the pool. */
+function receivedBy(
+  { balancers }: VirtualTopology,
+  { there, received }: RoundTrip,
+): readonly Tuple[] {
+  if (received === undefined) return []
+  const step = there.typedSteps.find(
+    (one) => one.code === 'balance-new' || one.code === 'balance-existing',
+  )
+  const vip =
+    step &&
+    [...balancers.vips()].find(({ members }) => members.some(({ id }) => id === step.member))
+  const members = (vip?.members ?? []).slice(0, limits.members)
+  return [
+    received,
+    ...members.map(({ address, port }) => ({
+      ...received,
+      dst: formatIp(address),
+      dstPort: port || received.dstPort,
+    })),
+  ]
+}
+
+function hasTwoDirections({ protocol }: Tuple): boolean {
+  return protocol !== protoIcmp && protocol !== protoIcmpv6
+}
+
+function nameOf({ protocol, src, dst, dstPort }: Tuple): string {
+  return `${protocol} ${src} ${dst} ${dstPort}`
+}
+
+function reversed({ protocol, src, dst, srcPort, dstPort }: Tuple): Tuple {
+  return { protocol, src: dst, dst: src, srcPort: dstPort, dstPort: srcPort }
+}
+
+const none: readonly Connection[] = []

@@ -75,6 +75,8 @@ export class ChainContext {
   packet: Uint8Array | undefined
   /** The translation that NAT should prefer. The caller sets it, like `packet`. */
   preferred: Preferred | undefined
+  /** Set by a trace. The id of the pool member that a load balancer selects for a new connection. */
+  tracedMember: string | undefined
   /** Whether a device generated the packet. */
   generated = false
   /** Whether the result depends on data outside the flow key. No flow is installed in that case. */

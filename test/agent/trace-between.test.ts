@@ -4,6 +4,7 @@ import { traceBetween } from '../../agent/trace/between.ts'
 import type { Draft } from '../../topology/store/store.ts'
 import { dockerId, endpointBody, joinBody, networkBody, startAgent } from '../driver/agent.ts'
 import { forwarderOf } from '../driver/forwarder-of.ts'
+import { directoryOf, worldOf } from './trace-world.ts'
 
 const [red, blue] = [dockerId(1), dockerId(2)]
 const names = new Map([
@@ -35,13 +36,14 @@ async function world(t: Parameters<typeof startAgent>[0], change?: (draft: Draft
   ] as const) {
     const body = { ...endpointBody(network, dockerId(n), address), Options: options }
     await must('CreateEndpoint', body)
-    await must('Join', joinBody(network, dockerId(n)))
+    await must('Join', {
+      ...joinBody(network, dockerId(n)),
+      SandboxKey: `/var/run/docker/netns/${n}`,
+    })
   }
   const forwarder = forwarderOf(agent.store)
   return async (from: string, to: string) =>
-    traceBetween(agent.store, { from, to }, names, async (port, packet) =>
-      forwarder.traceRoundTrip(port, packet),
-    )
+    traceBetween(worldOf(agent.store, forwarder), directoryOf(names), { from, to })
 }
 
 function storeGroup(draft: Draft): void {
@@ -78,6 +80,26 @@ test('the verdict names the denying group and its allowed ports', async (t) => {
   )
   t.is((await trace('web', 'db:3306')).typedVerdict.code, 'reachable')
   t.is((await trace('db', 'web:80')).typedVerdict.code, 'reachable')
+})
+
+test('the steps end at the drop, and a reply is allowed as a reply', async (t) => {
+  const trace = await world(t, storeGroup)
+  t.deepEqual((await trace('web', 'db:5432')).text.split('\n').slice(-2), [
+    '  ingress policy of db: no rule allows the packet',
+    '  dropped: denied by a drop rule',
+  ])
+  const { text } = await trace('db', 'web:80')
+  t.regex(text, /^reply:.*ingress policy of db: allowed as a reply.*process must also listen/ms)
+  t.notRegex(text, /drop/)
+})
+
+test('containers on different routers cannot reach each other', async (t) => {
+  const { result, verdict } = await (await world(t))('db', 'cache:80')
+  t.is(result, 'unreachable')
+  t.regex(
+    verdict,
+    /^db cannot reach cache:80: networks shop-net and \w+ are not on the same router/,
+  )
 })
 
 test('a reject rule is reported like a drop rule', async (t) => {
@@ -124,5 +146,8 @@ test('invalid endpoints are rejected with a suggestion', async (t) => {
   await assertRejected('wbe', 'db', /is named wbe; did you mean web\?/)
   await assertRejected('web', 'db:99999', /99999 is not a valid port/)
   await assertRejected('192.0.2.7', 'db', /db publishes no port/)
+  await assertRejected('web', 'http://db:80', /is a URL/)
+  await assertRejected('web', 'db:80/tpc', /tpc is not a valid protocol/)
+  await assertRejected('web', 'shop-net', /shop-net is a network/)
   await assertRejected('outside', ':8080', /no container publishes tcp port 8080/)
 })

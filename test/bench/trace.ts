@@ -14,6 +14,7 @@ import { formatIp, parseIp } from '../../packet/address.ts'
 import { kinds } from '../../topology/model.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Change, Store } from '../../topology/store/store.ts'
+import { directoryOf, worldOf } from '../agent/trace-world.ts'
 import { MemoryDatapath } from '../datapath/memory-datapath.ts'
 import { Engine } from '../lab/engine.ts'
 import { newConnections, pairTo, start } from './connection-pairs.ts'
@@ -53,10 +54,7 @@ async function traceByName(): Promise<Row> {
     store: Promise.resolve(store),
     status: async () => ({}),
     trace: async () => ({}),
-    path: (from, to) =>
-      traceBetween(store, { from, to }, names, async (port, packet) =>
-        forwarder.traceRoundTrip(port, packet),
-      ),
+    path: (from, to) => traceBetween(worldOf(store, forwarder), directoryOf(names), { from, to }),
   })
   const server = await listenOnSocket(join(folder, 'agent.sock'), api)
   try {

@@ -1,7 +1,7 @@
 /** Troubleshooting on one Docker host: a single command finds the cause of each common connectivity fault. */
 
 import test, { type ExecutionContext } from 'ava'
-import { Engine, outsideAddress } from '../../lab/engine.ts'
+import { Engine, image, outsideAddress } from '../../lab/engine.ts'
 import { timers } from '../../lab/timers.ts'
 import { eventually } from '../../wait.ts'
 
@@ -97,6 +97,188 @@ test.serial('trace follows a published port from outside', async (t) => {
     'trace outside web:80',
     /only through a published port; try midonet trace outside :8080/,
   )
+})
+
+const exitCode = async (...ends: string[]) =>
+  (await engine.midonet('trace', '--exit-code', ...ends)).code
+
+test.serial('trace explains networks on different routers, and flows agrees', async (t) => {
+  await engine.mustDocker('network', 'create', '-d', 'midonet', '--subnet', '10.33.0.0/24', 'other')
+  await engine.sleeper('lonely', 'other')
+  t.teardown(async () => {
+    await engine.docker('rm', '-f', 'lonely')
+    await engine.docker('network', 'rm', 'other')
+  })
+  const cause = 'networks other and back are not on the same router; .*org.midonet.router'
+  await expectOutput(
+    t,
+    'trace lonely db:3306',
+    new RegExp(`^lonely cannot reach db:3306: ${cause}`),
+  )
+  await engine.exec('lonely', 'nc', '-w', '1', await engine.address('db', 'back'), '3306')
+  t.regex(
+    await midonet('flows', '--from', 'lonely'),
+    new RegExp(`\\n.* lonely +db +tcp 3306 +\\d+ +denied: ${cause}=NAME$`),
+  )
+  t.deepEqual(
+    await Promise.all([
+      exitCode('web', 'db:3306'),
+      exitCode('web', 'nosuch'),
+      exitCode('lonely', 'db'),
+      exitCode('web', 'outside:443'),
+    ]),
+    [0, 1, 2, 3],
+  )
+})
+
+test.serial('trace says how far it checked when the host has another firewall', async (t) => {
+  const trace = async (to: string) =>
+    String((await engine.post('/path', { from: 'web', to }))?.verdict)
+  t.regex(
+    await trace('outside:443'),
+    /as far as it was checked: the network beyond eth0 of host \S+ was not checked$/,
+  )
+  t.regex(await trace('host:22'), /^web can reach host:22/)
+  const rules = `add table inet other
+    add chain inet other forward { type filter hook forward priority 0; }
+    add chain inet other input { type filter hook input priority 0; }
+    add rule inet other forward tcp dport 25 drop; add rule inet other input tcp dport 23 drop`
+  await engine.run('nft', rules)
+  t.teardown(() => engine.run('nft', 'delete table inet other'))
+  t.regex(
+    await trace('outside:25'),
+    /^web cannot reach outside:25: .* drops the connection in chain forward of the nftables table inet other$/,
+  )
+  t.regex(
+    await trace('host:22'),
+    /the host's firewall was not checked \(nftables has rules in inet other input\)$/,
+  )
+})
+
+test.serial('trace and flows show a port filter that drops ARP', async (t) => {
+  await engine.sleeper('worker', 'front')
+  t.teardown(() => engine.docker('rm', '-f', 'worker'))
+  const port = await engine.mustDocker(
+    'inspect',
+    '-f',
+    '{{.NetworkSettings.Networks.front.EndpointID}}',
+    'worker',
+  )
+  const condition = { dst: { is: '10.31.0.0/24', not: true } }
+  await engine.put(
+    ['chain', { id: 'nonet', name: 'nonet' }],
+    ['rule', { id: 'nonet1', chain: 'nonet', position: 1, condition, action: { kind: 'drop' } }],
+  )
+  await engine.post('/v1/transaction', {
+    operations: [{ op: 'patch', kind: 'port', id: port, value: { inboundChain: 'nonet' } }],
+  })
+  t.true(await engine.isBlocked('worker', await engine.address('web', 'front')))
+  await expectOutput(
+    t,
+    'trace worker web:80',
+    /^worker cannot reach web:80: ARP is denied: rule 1 of nonet/,
+  )
+  await eventually(
+    t,
+    () => midonet('flows', '--dropped'),
+    /worker +web +arp +\d+ +denied: rule 1 of nonet/,
+  )
+})
+
+test.serial('flows lists the connection of a container that has already exited', async (t) => {
+  const since = new Date().toISOString()
+  const web = await engine.address('web', 'front')
+  await engine.docker(
+    'run',
+    '--rm',
+    '--name',
+    'job',
+    '--network',
+    'front',
+    image,
+    'nc',
+    '-w',
+    '1',
+    web,
+    '7',
+  )
+  await eventually(
+    t,
+    () => midonet('flows', '--since', since),
+    /^LAST.*\n\S+ +job +web +tcp 7 +1 +allowed$/,
+  )
+  t.regex(
+    await midonet('flows', '--since', 'yesterday'),
+    /invalid time "yesterday"; use a duration/,
+  )
+})
+
+test.serial('health checks are not listed as traffic', async (t) => {
+  const server = engine.spawn(
+    'nsenter',
+    '-t',
+    await engine.pidOf('web'),
+    '-n',
+    '-m',
+    '-p',
+    'httpd',
+    '-f',
+    '-p',
+    '85',
+  )
+  const router = (await engine.objects('router')).find(({ name }) => name === 'shop')?.id
+  const [address, since] = [await engine.address('web', 'front'), new Date().toISOString()]
+  const up = { adminUp: true }
+  const member = (port: number) =>
+    ['poolMember', { id: `m${port}`, pool: 'p', address, port, weight: 1, ...up }] as const
+  await engine.put(
+    ['loadBalancer', { id: 'lb', router, ...up }],
+    [
+      'healthMonitor',
+      { id: 'h', kind: 'tcp', delaySeconds: 1, timeoutSeconds: 1, maxRetries: 2, ...up },
+    ],
+    ['balancerPool', { id: 'p', loadBalancer: 'lb', healthMonitor: 'h', ...up }],
+    [
+      'vip',
+      {
+        id: 'v',
+        loadBalancer: 'lb',
+        pool: 'p',
+        address: '10.99.0.1',
+        protocol: 'tcp',
+        port: 80,
+        persistence: 'none',
+        ...up,
+      },
+    ],
+    member(85),
+    member(86),
+  )
+  t.teardown(async () => {
+    server.kill()
+    await engine.post('/v1/transaction', {
+      operations: [{ op: 'delete', kind: 'loadBalancer', id: 'lb', cascade: true }],
+    })
+  })
+  const health = async () => (await engine.objects('poolMember')).map(({ status }) => status)
+  await eventually(t, health, ['active', 'inactive'])
+  // Denials are reported in order, so this one shows that earlier ones would be listed by now.
+  await connect(5433)
+  const listed = await eventually(t, () => midonet('flows', '--since', since), /5433/)
+  t.is(listed.split('\n').length, 2, listed)
+})
+
+test.serial('trace explains containers that are stopped or on the default bridge', async (t) => {
+  await engine.sleeper('plain', 'bridge')
+  t.teardown(() => engine.docker('rm', '-f', 'plain'))
+  await expectOutput(
+    t,
+    'trace web plain:80',
+    /^web cannot reach plain:80: a network of another driver is reachable only/,
+  )
+  await engine.mustDocker('kill', 'plain')
+  await expectOutput(t, 'trace web plain:80', /container plain is not running/)
+  await expectOutput(t, 'trace web', /the destination is missing/)
 })
 
 test.serial('trace names a blackhole route', async (t) => {

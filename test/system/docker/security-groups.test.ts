@@ -71,9 +71,9 @@ scenario('trace names the security group that denies a connection', async (t) =>
   const members = `security group db ${only} from group web`
   t.is(await verdict('red1', 'back:80'), `${isNot} back:80: ${members}`)
   t.is(await verdict('front', 'back:80'), 'front can reach back:80, and replies return')
-  t.is(
+  t.regex(
     await verdict('back', outsideAddress),
-    `back can reach ${outsideAddress}, and replies return`,
+    /^back to \S+ is allowed as far as it was checked: the network beyond eth0 /,
   )
 })
 

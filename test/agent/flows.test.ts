@@ -1,13 +1,16 @@
-/** The history of denied traffic: name resolution, persistence, the flow log, and the filters of `midonet flows`. */
+/** The record of traffic: name resolution, persistence, the flow log, and the filters of `midonet flows`. */
 import { mkdtempSync, readFileSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test from 'ava'
-import { type DeniedFlow, DeniedTraffic, limits } from '../../agent/flows/denied.ts'
+import { type FlowLine, limits } from '../../agent/flows/history.ts'
 import { chooseFlows } from '../../agent/flows/list.ts'
 import { FlowLog, limits as logLimits } from '../../agent/flows/log.ts'
+import { TrafficRecord } from '../../agent/flows/record.ts'
 import type { Denial } from '../../forwarder/observe/denials.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
+import { forwarderOf } from '../driver/forwarder-of.ts'
+import { worldOf } from './trace-world.ts'
 
 const folder = () => mkdtempSync(join(tmpdir(), 'midonet-flows-'))
 
@@ -22,24 +25,26 @@ async function storeWithRule() {
 
 const denial = (n: number, more: Partial<Denial> = {}): Denial => ({
   ...{ from: '', to: '', src: `192.0.2.${n % 250}`, dst: '10.0.0.2', protocol: 6, port: 1000 + n },
-  ...{ reason: 'rule-drop', by: 'r', isObserved: false, packets: 2 },
+  ...{ reason: 'rule-drop', by: 'r', isObserved: false, packets: 2, srcPort: 40_000 },
   ...{ firstMs: Date.now() - 1000, lastMs: Date.now() },
   ...more,
 })
 
+async function recordIn(stateDir: string, onDenied = (_: FlowLine, _packets: number) => {}) {
+  const store = await storeWithRule()
+  const world = worldOf(store, forwarderOf(store))
+  return new TrafficRecord({ stateDir, world: () => world, names: () => new Map(), onDenied })
+}
+
 test('denied traffic is reported with its cause, accumulates, and survives an agent restart', async (t) => {
-  const [store, file] = [await storeWithRule(), join(folder(), 'refused')]
+  const stateDir = folder()
   const updates: number[] = []
-  const open = () =>
-    new DeniedTraffic({
-      ...{ file, reader: () => store, names: () => new Map() },
-      onUpdate: (_, packets) => updates.push(packets),
-    })
-  const before = open()
-  before.add([denial(1)])
-  before.add([denial(1, { packets: 3 }), denial(2)])
+  const before = await recordIn(stateDir, (_, packets) => void updates.push(packets))
+  before.addDenials([denial(1)])
+  before.addDenials([denial(1, { packets: 3 }), denial(2, { lastMs: Date.now() + 5 })])
+  await before.list({})
   before.close()
-  const [latest, first] = open().listWithCodes()
+  const [latest, first] = await (await recordIn(stateDir)).list({})
   t.like(latest, { port: 1002, packets: 2, protocol: 'tcp' })
   t.like(first, {
     ...{ from: '192.0.2.1', to: '10.0.0.2', packets: 5, verdict: 'refused' },
@@ -50,7 +55,7 @@ test('denied traffic is reported with its cause, accumulates, and survives an ag
 })
 
 test('a file without cause codes, as release 472bb45 wrote it, is loaded', async (t) => {
-  const [store, file] = [await storeWithRule(), join(folder(), 'refused')]
+  const stateDir = folder()
   const time = new Date().toISOString()
   const flow = {
     from: 'web',
@@ -65,19 +70,14 @@ test('a file without cause codes, as release 472bb45 wrote it, is loaded', async
     first: time,
     last: time,
   }
-  writeFileSync(file, `${JSON.stringify(flow)}\n`)
-  const settings = { file, reader: () => store, names: () => new Map(), onUpdate: () => undefined }
-  t.deepEqual(new DeniedTraffic(settings).list(), [flow])
+  writeFileSync(join(stateDir, 'refused-traffic'), `${JSON.stringify(flow)}\n`)
+  t.deepEqual(await (await recordIn(stateDir)).list({}), [flow])
 })
 
 test('the number of stored entries is bounded', async (t) => {
-  const store = await storeWithRule()
-  const traffic = new DeniedTraffic({
-    ...{ file: join(folder(), 'refused'), reader: () => store },
-    ...{ names: () => new Map(), onUpdate: () => undefined },
-  })
-  traffic.add(Array.from({ length: limits.kept + 500 }, (_, n) => denial(n)))
-  t.is(traffic.list().length, limits.kept)
+  const traffic = await recordIn(folder())
+  traffic.addDenials(Array.from({ length: limits.kept + 500 }, (_, n) => denial(n)))
+  t.is((await traffic.list({})).length, limits.kept)
   traffic.close()
 })
 
@@ -85,7 +85,7 @@ test('a connection is logged once, and again each minute', (t) => {
   const file = join(folder(), 'flows.log')
   let nowMs = 0
   const log = new FlowLog(file, () => nowMs)
-  const flow: DeniedFlow = {
+  const flow: FlowLine = {
     ...{ from: 'we"b\n', to: 'db', src: '10.0.0.1', dst: '10.0.0.2', protocol: 'tcp', port: 22 },
     ...{ verdict: 'refused', cause: 'security group db accepts nothing', packets: 9 },
     ...{ first: '2026-01-01T00:00:00.000Z', last: '2026-01-01T00:00:01.000Z' },
@@ -101,35 +101,37 @@ test('a connection is logged once, and again each minute', (t) => {
   t.like(JSON.parse(lines[0] ?? ''), { from: 'we"b\n', to: 'db', port: 22, verdict: 'refused' })
 })
 
-test('midonet flows filters by name, address, port and verdict', (t) => {
-  const line = {
-    src: '10.0.0.1',
-    dst: '10.0.0.2',
-    protocol: 'tcp',
-    port: 80,
-    cause: '',
-    packets: 1,
-  }
-  const passed = [{ ...line, from: 'web', to: 'db', verdict: 'passed', last: '2' }] as const
-  const denials = [
-    ...[
-      {
-        ...line,
-        from: 'shop.2.abc',
-        to: 'db',
-        port: 22,
-        verdict: 'refused',
-        first: '1',
-        last: '3',
-      },
-    ],
-  ] as DeniedFlow[]
+const at = (second: number) => new Date(1_800_000_000_000 + 1000 * second).toISOString()
+const line = (second: number, more: Partial<FlowLine>): FlowLine => ({
+  ...{ from: 'web', to: 'db', src: '10.0.0.1', dst: '10.0.0.2', protocol: 'tcp', port: 80 },
+  ...{ verdict: 'passed', cause: '', packets: 1, first: at(0), last: at(second) },
+  ...more,
+})
+
+test('midonet flows filters by name, address, port, time and verdict', (t) => {
+  const denials = [line(3, { from: 'shop.2.abc', port: 22, verdict: 'refused' })]
   const ports = (filter: Parameters<typeof chooseFlows>[2]) =>
-    chooseFlows(passed, denials, filter).map(({ port }) => port)
+    chooseFlows([line(2, {})], denials, filter).map(({ port }) => port)
   t.deepEqual(ports({}), [22, 80])
   t.deepEqual(ports({ dropped: true }), [22])
   t.deepEqual(ports({ from: 'shop' }), [22])
   t.deepEqual(ports({ from: 'web' }), [80])
   t.deepEqual(ports({ to: '10.0.0.2' }), [22, 80])
   t.deepEqual(ports({ port: 80 }), [80])
+  t.deepEqual(ports({ since: Date.parse(at(3)) }), [22])
+})
+
+test('a connection has one line, with its latest verdict', (t) => {
+  const verdicts = (allowedAt: number, dropped: boolean) =>
+    chooseFlows(
+      [line(allowedAt, {})],
+      [
+        line(5, { verdict: 'refused', cause: 'new' }),
+        line(2, { verdict: 'refused', cause: 'old' }),
+      ],
+      { dropped },
+    ).map(({ verdict, cause }) => `${verdict} ${cause}`)
+  t.deepEqual(verdicts(4, false), ['refused new'])
+  t.deepEqual(verdicts(6, false), ['passed '])
+  t.deepEqual(verdicts(6, true), ['refused new'])
 })

@@ -1,0 +1,126 @@
+/** The conversion of the forwarder's reports to lines with names and a verdict. */
+
+import type { Denial } from '../../forwarder/observe/denials.ts'
+import type { ConnectionRoute } from '../../forwarder/observe/traffic.ts'
+import { protoIcmpv6, protoTcp } from '../../packet/extract.ts'
+import type { Names } from '../../text/names.ts'
+import type { Reader } from '../../topology/store/store.ts'
+import { continueTrip } from '../trace/follow.ts'
+import type { AtPort, Failure, Path } from '../trace/path.ts'
+import { failureText, findReplyDenial, findRequestDenial } from '../trace/verdict.ts'
+import type { TraceWorld } from '../trace/world.ts'
+import { findDenyReason, protocolName } from './deny-reason.ts'
+import type { FlowLine } from './history.ts'
+import type { PeerNames } from './peer-name.ts'
+
+/** A line without its counter and times. */
+export type Description = Omit<FlowLine, 'packets' | 'first' | 'last'>
+
+/** The sources of names. */
+export interface Naming {
+  readonly reader: Reader
+  readonly names: Names
+  readonly peers: PeerNames
+}
+
+/** Describes packets that this host's datapath has denied. */
+export function describeDenial({ reader, names, peers }: Naming, denial: Denial): Description {
+  const { src, dst, protocol, port, reason, by, isObserved, isReply } = denial
+  const from = { port: denial.from, address: src }
+  const to = { port: denial.to, address: dst }
+  const code = isReply === true ? 'reply-denied' : 'request-denied'
+  return {
+    from: peers.nameOf(from, to),
+    to: peers.nameOf(to, from),
+    src,
+    dst,
+    protocol: protocol === 0 ? '' : protocolName(protocol),
+    port,
+    verdict: isObserved ? 'observed' : 'refused',
+    ...causeOf({ code, cause: findDenyReason(reader, reason, by) }, names),
+  }
+}
+
+/**
+ * Describes a connection that this host's datapath has forwarded. The host or another host may still deny it.
+ * `laterLegs` are the places at which the host returns its packets to the datapath.
+ */
+export async function describeConnection(
+  naming: Naming,
+  world: TraceWorld,
+  route: ConnectionRoute,
+): Promise<{ readonly line: Description; readonly laterLegs: readonly AtPort[] }> {
+  const { reader, names, peers } = naming
+  const { from: port, sent, trip } = route
+  const paths =
+    reader.get('uplink', trip.receiver ?? '') === undefined ? [] : await followUplink(world, route)
+  const failure =
+    paths.length === 0 ? findFailure(reader, route) : commonFailure(paths, sent.protocol)
+  const legs = paths[0]?.legs ?? []
+  const laterLegs = legs.slice(1).filter((leg) => leg.kind === 'port')
+  const isVip = peers.vipAt(sent.dst) !== undefined
+  // A published port is translated by the host or by the uplink. The container's own port is the same for both.
+  const { dst, dstPort } =
+    reader.get('uplink', port) !== undefined && !isVip ? (trip.received ?? sent) : sent
+  const from = { port, address: sent.src }
+  const receiver =
+    legs.length === 0 ? trip.receiver : paths.length === 1 ? paths[0]?.receiver : undefined
+  const end = legs.findLast((leg) => leg.kind === 'host')?.trace.outcome.kind
+  const to = { port: isVip ? '' : (receiver ?? ''), address: dst }
+  const line: Description = {
+    from: peers.nameOf(from, to),
+    to: end === 'local' ? 'host' : end === 'external' ? dst : peers.nameOf(to, from),
+    src: sent.src,
+    dst,
+    protocol: protocolName(sent.protocol),
+    port: dstPort,
+    ...(failure === undefined
+      ? { verdict: 'passed', cause: '' }
+      : { verdict: 'refused', ...causeOf(failure, names) }),
+  }
+  return { line, laterLegs }
+}
+
+function followUplink(
+  world: TraceWorld,
+  { from, sent, trip }: ConnectionRoute,
+): Promise<readonly Path[]> {
+  const protocol = sent.protocol === protoIcmpv6 ? 'icmp' : protocolName(sent.protocol)
+  const start = { kind: 'port', port: from, packet: { ...sent, protocol } } as const
+  // This host's denials record a reply that is dropped on this leg.
+  const request = {
+    ...trip,
+    back: undefined,
+    backArrival: undefined,
+    backResolution: undefined,
+    returned: undefined,
+  }
+  return continueTrip(world, start, request)
+}
+
+/** A connection to a pool counts as denied only if every member denies it. */
+function commonFailure(paths: readonly Path[], protocol: number): Failure | undefined {
+  const failures = paths.map(({ failure }) =>
+    failure?.code === 'reply-denied' && protocol !== protoTcp ? undefined : failure,
+  )
+  return failures.includes(undefined) ? undefined : failures[0]
+}
+
+function findFailure(reader: Reader, { from, sent, trip }: ConnectionRoute): Failure | undefined {
+  const cause = findRequestDenial(reader, trip)
+  if (cause !== undefined) return { code: 'request-denied', cause }
+  if (trip.path?.isSilent === true) return { code: 'tunnel-down', host: trip.path.host }
+  // Only TCP needs a reply. The state that admits it to a remote client exists only on the client's host.
+  const reply =
+    sent.protocol === protoTcp && from !== '' ? findReplyDenial(reader, trip) : undefined
+  return reply && { code: 'reply-denied', cause: reply }
+}
+
+function causeOf(failure: Failure, names: Names): Pick<FlowLine, 'cause' | 'causeCode'> {
+  const cause = failureText(failure, names)
+  if (failure.code === 'tunnel-down') return { cause, causeCode: failure.code }
+  return {
+    cause,
+    causeCode: failure.cause.code === 'other' ? failure.cause.reason : failure.cause.code,
+  }
+}

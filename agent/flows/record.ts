@@ -1,0 +1,166 @@
+/** The record of this host's allowed and denied connections, which feeds `midonet flows` and the flow log. */
+
+import { join } from 'node:path'
+import createDebug from 'debug'
+import type { FlowFilter } from '../../api/api.ts'
+import type { Denial } from '../../forwarder/observe/denials.ts'
+import { type Connection, limits as trafficLimits } from '../../forwarder/observe/traffic.ts'
+import type { Names } from '../../text/names.ts'
+import { withInfrastructure } from '../trace/between.ts'
+import type { TraceWorld } from '../trace/world.ts'
+import { type Description, describeConnection, describeDenial, type Naming } from './describe.ts'
+import { FlowHistory, type FlowLine } from './history.ts'
+import { chooseFlows } from './list.ts'
+import { PeerNames } from './peer-name.ts'
+
+const log = createDebug('midonet:flows')
+
+const limits = {
+  /** The delays before the histories are written. Allowed traffic changes all the time. */
+  deniedWriteMs: 5_000,
+  allowedWriteMs: 60_000,
+  /** The number of reports that wait to be described. */
+  waiting: 64,
+  /** The time by which a report of a connection's later leg can be newer than that of its first leg. */
+  laterLegMs: 6_000,
+} as const
+
+/** The dependencies of the record. */
+export interface TrafficRecordSettings {
+  readonly stateDir: string
+  /** Returns undefined until the agent has started. */
+  readonly world: () => TraceWorld | undefined
+  readonly names: () => Names
+  /** Receives each updated record of a denied connection, and the number of new packets. */
+  readonly onDenied: (flow: FlowLine, packets: number) => void
+}
+
+interface Known {
+  readonly line: Description
+  /** The `legOf` of the packets as this entry saw them, and of those that the host returns to the datapath. */
+  readonly leg: string
+  readonly laterLegs: readonly string[]
+}
+
+/** Describes the forwarder's reports in their order, and keeps their history. */
+export class TrafficRecord {
+  readonly #settings: TrafficRecordSettings
+  readonly #allowed: FlowHistory
+  readonly #denied: FlowHistory
+  /** The connections by the forwarder's id, the most recently active last. */
+  readonly #known = new Map<number, Known>()
+  /** The later legs of recent connections, each with the time of its first leg's last packet. */
+  readonly #laterLegs = new Map<string, number>()
+  #work = Promise.resolve()
+  #waiting = 0
+
+  constructor(settings: TrafficRecordSettings) {
+    this.#settings = settings
+    this.#allowed = new FlowHistory(
+      join(settings.stateDir, 'allowed-traffic'),
+      limits.allowedWriteMs,
+    )
+    this.#denied = new FlowHistory(join(settings.stateDir, 'refused-traffic'), limits.deniedWriteMs)
+  }
+
+  /** Returns the lines that match a filter, after all reports so far. */
+  async list(filter: FlowFilter): Promise<readonly FlowLine[]> {
+    await this.#work
+    return chooseFlows(this.#allowed.list(), this.#denied.list(), filter)
+  }
+
+  addDenials(denials: readonly Denial[]): void {
+    this.#enqueue(async (_, naming) => {
+      for (const denial of denials) {
+        const { from, src, dst, port } = denial
+        this.#add(describeDenial(naming(), denial), legOf(from, src, dst, port), denial)
+      }
+    })
+  }
+
+  /** The result resolves when the connections are recorded. It never rejects. */
+  addConnections(connections: readonly Connection[]): Promise<void> {
+    this.#enqueue(async (world, naming) => {
+      for (const connection of connections) {
+        const known = await this.#describe(connection, world, naming)
+        if (known === undefined) continue
+        for (const leg of known.laterLegs) remember(this.#laterLegs, leg, connection.lastMs)
+        this.#add(known.line, known.leg, connection)
+      }
+    })
+    return this.#work
+  }
+
+  /** Writes pending changes to the files. */
+  close(): void {
+    this.#allowed.close()
+    this.#denied.close()
+  }
+
+  #enqueue(work: (world: TraceWorld, naming: () => Naming) => Promise<void>): void {
+    const world = this.#settings.world()
+    if (world === undefined || this.#waiting >= limits.waiting) return
+    const { reader } = world
+    // The names are collected only for a report that needs them.
+    let cached: Naming | undefined
+    const naming = () => {
+      const names = cached?.names ?? withInfrastructure(reader, this.#settings.names())
+      cached ??= { reader, names, peers: new PeerNames(reader, names) }
+      return cached
+    }
+    this.#waiting++
+    this.#work = this.#work
+      .then(() => work(world, naming))
+      .catch((error) => log('cannot record traffic: %s', error))
+      .finally(() => this.#waiting--)
+  }
+
+  async #describe(
+    { id, route }: Connection,
+    world: TraceWorld,
+    naming: () => Naming,
+  ): Promise<Known | undefined> {
+    let known = this.#known.get(id)
+    if (route !== undefined) {
+      const { line, laterLegs } = await describeConnection(naming(), world, route)
+      const { src, dst, dstPort } = route.sent
+      known = {
+        line,
+        leg: legOf(route.from, src, dst, dstPort),
+        // The denial of a reply has no ingress port.
+        laterLegs: laterLegs.flatMap(({ port, packet }) =>
+          [port, ''].map((from) => legOf(from, packet.src, packet.dst, packet.dstPort)),
+        ),
+      }
+    }
+    if (known !== undefined) remember(this.#known, id, known)
+    return known
+  }
+
+  #add(line: Description, leg: string, { packets, firstMs, lastMs }: Connection | Denial): void {
+    // A connection to a published port crosses the datapath twice, and its first leg has the line.
+    if (lastMs <= (this.#laterLegs.get(leg) ?? 0) + limits.laterLegMs) return
+    const flow = {
+      ...line,
+      packets,
+      first: new Date(firstMs).toISOString(),
+      last: new Date(lastMs).toISOString(),
+    }
+    if (flow.verdict === 'passed') this.#allowed.add(flow)
+    else this.#settings.onDenied(this.#denied.add(flow), packets)
+  }
+}
+
+function legOf(port: string, src: string, dst: string, dstPort: number): string {
+  return `${port} ${src} ${dst} ${dstPort}`
+}
+
+/** Sets a value in a map that keeps only the most recently set keys. */
+function remember<K, V>(map: Map<K, V>, key: K, value: V): void {
+  map.delete(key)
+  map.set(key, value)
+  for (const oldest of map.keys()) {
+    if (map.size <= trafficLimits.known) break
+    map.delete(oldest)
+  }
+}

@@ -1,0 +1,155 @@
+/** The steps of a path as text, and as the directions that the console draws. */
+
+import type { PathDirection, PathHop } from '../../api/console-view.ts'
+import type { TraceResult } from '../../forwarder/observe/trace.ts'
+import type { HostPacket } from '../../gateway/host/trace.ts'
+import type { TraceStep } from '../../simulator/explain/step.ts'
+import { stepText } from '../../simulator/explain/step-text.ts'
+import { escapeControls } from '../../text/escape.ts'
+import { type Names, replaceIds } from '../../text/names.ts'
+import { isIpv6 } from '../../topology/cidr.ts'
+import type { Reader } from '../../topology/store/store.ts'
+import { uplinkChains } from '../../topology/uplink.ts'
+import { denyReasonText, memberOfChain } from '../flows/deny-reason.ts'
+import type { Leg, Path } from './path.ts'
+import { failureText, uncheckedText } from './verdict.ts'
+
+/** The steps that repeat an earlier step or describe only the agent's bookkeeping. */
+const omitted: ReadonlySet<TraceStep['code']> = new Set(['replies-only', 'delete-connection'])
+
+/** Returns the request's direction, followed by the reply's if the request arrives. */
+export function directionsOf(
+  reader: Reader,
+  { from, to }: { readonly from: string; readonly to: string },
+  { legs, failure, unchecked }: Path,
+  names: Names,
+): readonly PathDirection[] {
+  const describe = (order: readonly Leg[], isReply: boolean) => {
+    const parts = order.map((leg) => describeLeg(reader, leg, isReply, names))
+    const hops = parts.flatMap((part) => part.hops)
+    return {
+      steps: parts.flatMap((part) => part.steps),
+      hops: hops.filter(
+        ({ kind, id }, at) => kind !== hops[at - 1]?.kind || id !== hops[at - 1]?.id,
+      ),
+    }
+  }
+  const isRequestLost = failure !== undefined && failure.code !== 'reply-denied'
+  const last = unchecked.at(-1)
+  const request = {
+    from,
+    to,
+    ...describe(legs, false),
+    refusal: isRequestLost ? failureText(failure, names) : undefined,
+    unchecked: isRequestLost || last === undefined ? undefined : uncheckedText(last, names),
+  }
+  const hasReply = legs.some((leg) => leg.kind === 'port' && leg.trip.back !== undefined)
+  if (isRequestLost || (failure === undefined && !hasReply)) return [request]
+  const refusal =
+    failure?.code === 'reply-denied' ? denyReasonText(failure.cause, names) : undefined
+  return [request, { from: to, to: from, ...describe(legs.toReversed(), true), refusal }]
+}
+
+/** Returns a packet's addresses, with the destination port. */
+export function packetText({ protocol, src, dst, dstPort }: HostPacket): string {
+  return `${protocol} ${src} -> ${socketText(dst, dstPort)}`
+}
+
+function socketText(address: string, port: number): string {
+  if (port === 0) return address
+  return isIpv6(address) ? `[${address}]:${port}` : `${address}:${port}`
+}
+
+function describeLeg(
+  reader: Reader,
+  leg: Leg,
+  isReply: boolean,
+  names: Names,
+): Pick<PathDirection, 'steps' | 'hops'> {
+  if (leg.kind === 'host') {
+    const name = replaceIds(leg.host, names)
+    const steps = isReply ? hostReplySteps(leg) : hostSteps(leg)
+    return {
+      steps: steps.map((step) => `host ${name}: ${step}`),
+      hops: [{ kind: 'host', id: leg.host, name }],
+    }
+  }
+  const { there, arrival, resolution, back, backArrival, backResolution } = leg.trip
+  const [own, remote, neighbor] = isReply
+    ? [back, backArrival, backResolution]
+    : [there, arrival, resolution]
+  const isOwnDenied = [own, remote].some((trace) => trace?.outcome === 'drop')
+  const steps = (neighbor === undefined || isOwnDenied ? [own, remote] : [neighbor]).flatMap(
+    (trace: TraceResult | undefined) => trace?.typedSteps ?? [],
+  )
+  return {
+    steps: steps.flatMap((step) =>
+      omitted.has(step.code) ? [] : (policyText(reader, step, names) ?? stepText(step, names)),
+    ),
+    hops: steps.flatMap((step): PathHop | [] => {
+      if ('bridge' in step)
+        return { kind: 'bridge', id: step.bridge.id, name: replaceIds(step.bridge.name, names) }
+      if ('router' in step)
+        return { kind: 'router', id: step.router.id, name: replaceIds(step.router.name, names) }
+      return step.code === 'tunnel-output'
+        ? { kind: 'host', id: step.host, name: replaceIds(step.host, names) }
+        : []
+    }),
+  }
+}
+
+/** Describes a match in a chain that MidoNet has generated, whose ids mean nothing to the user. */
+function policyText(reader: Reader, step: TraceStep, names: Names): string | undefined {
+  if (step.code !== 'rule-match') return undefined
+  const { chain, action } = step
+  const rule = reader.get('rule', step.rule)
+  const uplink = reader.get('uplink', chain.id.split('-')[0] ?? '')
+  if (uplink !== undefined && Object.values(uplinkChains(uplink.id)).includes(chain.id))
+    return `uplink: ${action === 'accept' ? 'passes without NAT' : action}`
+  const member = memberOfChain(reader, chain.id)
+  if (rule === undefined) return undefined
+  if (member === undefined)
+    return `chain ${replaceIds(chain.name, names)}: rule ${rule.position}: ${replaceIds(action, names)}`
+  const policy = `${chain.id.endsWith('-to') ? 'ingress' : 'egress'} policy of ${replaceIds(member.id, names)}`
+  if (rule.action.kind === 'jump')
+    return `${policy}: evaluates ${reader.get('chain', rule.action.chain)?.name ?? rule.action.chain}`
+  if (rule.action.kind === 'drop') return `${policy}: no rule allows the packet`
+  return `${policy}: ${rule.condition?.flow === undefined ? 'allows address resolution' : 'allowed as a reply'}`
+}
+
+function hostSteps({
+  ingress,
+  packet,
+  trace: { mapping, outcome },
+}: Leg & { readonly kind: 'host' }): readonly string[] {
+  const after = 'packet' in outcome ? outcome.packet : packet
+  const target =
+    mapping &&
+    socketText((isIpv6(packet.dst) ? mapping.address6 : mapping.address) ?? '', mapping.port)
+  const first = [
+    ...(ingress ? [`received on ${escapeControls(ingress)}`] : []),
+    ...(mapping ? [`published port ${mapping.hostPort} is translated to ${target}`] : []),
+  ]
+  const source = after.src === packet.src ? [] : [`the source is translated to ${after.src}`]
+  switch (outcome.kind) {
+    case 'drop':
+      return [...first, `dropped by the nftables table inet midonet (${outcome.rule})`]
+    case 'no-route':
+      return [...first, `dropped: no usable route (${outcome.error})`]
+    case 'local':
+      return [...first, 'delivered to the host itself']
+    case 'external':
+      return [...first, ...source, `routed through ${escapeControls(outcome.egress)}`]
+    case 'uplink':
+      return [...first, ...source, `routed through the uplink ${outcome.uplink.interface}`]
+  }
+}
+
+function hostReplySteps({
+  packet,
+  trace: { mapping, outcome },
+}: Leg & { readonly kind: 'host' }): readonly string[] {
+  if (!('packet' in outcome)) return ['replies']
+  const isTranslated = mapping !== undefined || outcome.packet.src !== packet.src
+  return [`allowed as a reply${isTranslated ? ', and the NAT is reversed' : ''}`]
+}

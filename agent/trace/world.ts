@@ -1,0 +1,147 @@
+/** The sources of a trace: the store, the simulator, and the kernel's routes and firewalls. */
+
+import type { RouteDecision, RouteQuery } from '../../datapath/link.ts'
+import { lookUpRoute } from '../../datapath/linux/route-lookup.ts'
+import { openLinks } from '../../datapath/linux/rtnetlink.ts'
+import { interfaceIndex, SystemCallError } from '../../datapath/linux/syscall.ts'
+import type { Sandboxes } from '../../driver/dns/server.ts'
+import type { RoundTrip, RoundTripOptions } from '../../forwarder/observe/round-trip.ts'
+import type { Gateway } from '../../gateway/gateway.ts'
+import { kernelSettings, runCommand } from '../../gateway/host/exec.ts'
+import { findForeignRule, type HostTraffic } from '../../gateway/host/foreign-rules.ts'
+import { decide, type Forwarded } from '../../gateway/host/forward/chain.ts'
+import { describeChain, readForwardChains } from '../../gateway/host/forward/foreign.ts'
+import type { HostRules } from '../../gateway/host/trace.ts'
+import type { Endpoint } from '../../topology/model.ts'
+import type { Reader } from '../../topology/store/store.ts'
+
+/** The decision of a container's routing table. `foreign` is an interface that MidoNet does not serve. */
+export type ContainerRoute =
+  | { readonly kind: 'endpoint'; readonly endpoint: Endpoint; readonly source: string | undefined }
+  | { readonly kind: 'foreign'; readonly interface: string }
+  | { readonly kind: 'local' | 'none' }
+
+/** A packet that a container sends, or with `isInbound`, that it receives on the given endpoint. */
+export type ContainerQuery = Omit<RouteQuery, 'ingress'> & { readonly isInbound?: boolean }
+
+/** What the host's other firewalls do with a connection. `unknown` describes rules that were not evaluated. */
+export type FirewallFinding =
+  | { readonly kind: 'drop'; readonly chain: string }
+  | { readonly kind: 'unknown'; readonly reason: string }
+
+/** Everything that a trace reads. */
+export interface TraceWorld {
+  readonly reader: Reader
+  readonly hostId: string
+  roundTrip(port: string, packet: string, options?: RoundTripOptions): Promise<RoundTrip>
+  host(): HostRules
+  /** Returns undefined if the container's network namespace is on another host or is not accessible. */
+  containerRoute(endpoint: Endpoint, query: ContainerQuery): ContainerRoute | undefined
+  /** Returns undefined if no other firewall affects the traffic. */
+  firewall(
+    traffic: HostTraffic,
+    packet: Forwarded | undefined,
+  ): Promise<FirewallFinding | undefined>
+}
+
+/** The parts of the agent that a trace needs. */
+export interface TraceParts extends Pick<TraceWorld, 'reader' | 'hostId' | 'roundTrip'> {
+  readonly gateway: Gateway
+  readonly sandboxes: Pick<Sandboxes, 'enter'>
+}
+
+/** The running searches for firewall rules. Concurrent traces share them, because each runs several commands. */
+const searches = new Map<string, Promise<string | undefined>>()
+
+/** Returns the world of this host's kernel. */
+export function kernelWorld(parts: TraceParts): TraceWorld {
+  const { reader, hostId, roundTrip, gateway } = parts
+  const host = () => ({ ...gateway.ruleInputs(), route: lookUpRoute })
+  return {
+    reader,
+    hostId,
+    roundTrip,
+    host,
+    containerRoute: (endpoint, query) => routeInContainer(parts, endpoint, query),
+    async firewall(traffic, packet) {
+      const failure = gateway.status().problems.find(({ code }) => code === 'gateway-failed')
+      if (failure !== undefined)
+        return { kind: 'unknown', reason: "MidoNet's rules may be outdated; see midonet status" }
+      const access = { run: runCommand, settings: kernelSettings, environment: host().environment }
+      const name = `${traffic.family} ${traffic.kind}`
+      if (!searches.has(name))
+        searches.set(
+          name,
+          findForeignRule(access, traffic).finally(() => searches.delete(name)),
+        )
+      const reason = await searches.get(name)
+      if (reason === undefined) return undefined
+      return (packet && (await findDroppingChain(packet))) ?? { kind: 'unknown', reason }
+    },
+  }
+}
+
+/** Returns a world that skips the checks which run commands or enter namespaces, for judging recorded traffic. */
+export function quickWorld(parts: TraceParts): TraceWorld {
+  return { ...kernelWorld(parts), containerRoute: () => undefined, firewall: async () => undefined }
+}
+
+/** Returns all endpoints of the container that has `endpoint`. */
+export function siblingsOf(reader: Reader, endpoint: Endpoint): readonly Endpoint[] {
+  const namespace = namespaceOf(endpoint)
+  if (namespace === undefined) return [endpoint]
+  return reader
+    .list('endpoint')
+    .filter((one) => one.host === endpoint.host && namespaceOf(one) === namespace)
+}
+
+function namespaceOf({ sandbox, cni }: Endpoint): string | undefined {
+  return sandbox ?? cni?.netns
+}
+
+async function findDroppingChain(packet: Forwarded): Promise<FirewallFinding | undefined> {
+  for (const chain of await readForwardChains(runCommand, kernelSettings, packet.family)) {
+    const decision = decide(chain, packet)
+    if (decision.verdict === 'drop')
+      return { kind: 'drop', chain: describeChain(chain, decision.by) }
+  }
+  return undefined
+}
+
+function routeInContainer(
+  { reader, hostId, sandboxes }: TraceParts,
+  endpoint: Endpoint,
+  { isInbound, ...query }: ContainerQuery,
+): ContainerRoute | undefined {
+  const namespace = namespaceOf(endpoint)
+  if (endpoint.host !== hostId || namespace === undefined) return undefined
+  // The index of a veth's host end identifies the container's end, whose name and addresses can change.
+  const indexOf = (one: Endpoint) => interfaceIndex(one.interface ?? '')
+  const index = indexOf(endpoint)
+  let decision: RouteDecision | undefined
+  try {
+    decision = sandboxes.enter(namespace, () => {
+      const ingress = nameOfPeer(index)
+      // The path of a namespace may refer to another one in the agent's own mount or PID namespace.
+      if (ingress === undefined) return undefined
+      return lookUpRoute(isInbound === true ? { ...query, ingress } : query)
+    })
+  } catch (error) {
+    if (!(error instanceof SystemCallError)) throw error
+  }
+  if (decision?.kind !== 'unicast') return decision && { kind: decision.kind }
+  const { link, source } = decision
+  const via = siblingsOf(reader, endpoint).find((one) => indexOf(one) === link.peerIndex)
+  return via === undefined || link.kind !== 'veth'
+    ? { kind: 'foreign', interface: link.name }
+    : { kind: 'endpoint', endpoint: via, source }
+}
+
+function nameOfPeer(index: number): string | undefined {
+  const links = openLinks()
+  try {
+    return links.list().find(({ kind, peerIndex }) => kind === 'veth' && peerIndex === index)?.name
+  } finally {
+    links.close()
+  }
+}

@@ -1,0 +1,359 @@
+/**
+ * A differential test of `midonet trace` and `midonet flows`. In seeded random set-ups of two hosts, every source
+ * really connects to every destination, and both commands must describe what happened.
+ *
+ * The outside accepts connections to any private address. A connection that leaks there is therefore answered by
+ * the wrong server, instead of failing like a denied one.
+ */
+import test from 'ava'
+import type { FlowLine } from '../../../agent/flows/history.ts'
+import type { PathResponse } from '../../../agent/trace/between.ts'
+import { isLong, seed } from '../../effort.ts'
+import { type Container, createSetup, type Setup } from '../../lab/differential-setup.ts'
+import { Engine, hostAddress, outsideAddress } from '../../lab/engine.ts'
+import type { EtcdCluster } from '../../lab/etcd-cluster.ts'
+import { joinUnderlay, startStore, stopStore, underlayOf } from '../../lab/hosts.ts'
+import { type Random, randomOf } from '../../lab/random.ts'
+import { ports, Responder } from '../../lab/responder.ts'
+import { waitFor } from '../../wait.ts'
+
+const size = isLong ? { containers: 11, pairs: 2_000 } : { containers: 6, pairs: 1 }
+const [hostAddress6, outsideAddress6] = ['2001:db8::1', '2001:db8::2']
+const servicesOfContainers = [
+  ['tcp', ports.tcp[0]],
+  ['tcp', ports.tcp[1]],
+  ['udp', ports.udp],
+] as const
+
+let etcd: EtcdCluster
+let engines: readonly Engine[] = []
+
+test.before(async () => {
+  etcd = await startStore()
+  const settings = { MIDONET_STORE: etcd.url, MIDONET_UNDERLAY: '192.168.77.0/24' }
+  const prepare = (index: number) => async (engine: Engine) => {
+    joinUnderlay(String(engine.pid), index)
+    const { stderr } = await engine.run(
+      'sh',
+      '-ec',
+      `hostname m${index}
+      ip address add ${hostAddress6}/64 dev eth0 nodad; ip route add default via ${outsideAddress6}
+      ip -n outside address add ${outsideAddress6}/64 dev eth0 nodad
+      for all in 10.0.0.0/8 172.16.0.0/12 203.0.113.0/24 fd00::/16; do ip -n outside route add local $all dev lo; done`,
+    )
+    if (stderr !== '') throw new RangeError(stderr)
+  }
+  engines = await Engine.all([0, 1].map((index) => Engine.start([], settings, prepare(index))))
+})
+test.after.always(async () => {
+  await Promise.all(engines.map((one) => one.close()))
+  if (etcd !== undefined) await stopStore(etcd)
+})
+
+function engine(index: number): Engine {
+  const found = engines[index]
+  if (found === undefined) throw new RangeError(`no engine ${index}`)
+  return found
+}
+
+/** A container, a host or the outside of a host. */
+type Source = Pick<Container, 'name' | 'host' | 'isOurs' | 'sockets'>
+
+interface Probe {
+  readonly source: Source
+  /** The destination as `midonet trace` gets it, without the port. */
+  readonly to: string
+  readonly protocol: string
+  readonly port: number
+  /** The servers that the destination means, or undefined for an address, which means any server. */
+  readonly servers?: readonly string[] | undefined
+}
+
+interface Outcome extends Probe {
+  readonly path: PathResponse
+  readonly address: string
+  /** The server that replied to each attempt. */
+  readonly replies: readonly (string | undefined)[]
+}
+
+function probesOf({ containers, balancer }: Setup, source: Source, random: Random): Probe[] {
+  const both = (to: string, port: number, servers?: readonly string[]) =>
+    ['tcp', 'udp'].map((protocol) => ({ source, to, protocol, port, servers }))
+  const isOutside = source.name === 'outside'
+  const direct = containers.flatMap((other) => {
+    if (other === source || isOutside || !(source.isOurs || other.isOurs)) return []
+    // Only the host of a container on Docker's bridge knows its name.
+    if (!other.isOurs && other.host !== source.host) return []
+    const named = servicesOfContainers.map(([protocol, port]) => ({
+      source,
+      to: other.name,
+      protocol,
+      port,
+      servers: [other.name],
+    }))
+    const address =
+      other.addresses.findLast((one) => one.includes(':')) ?? random.pick(other.addresses) ?? ''
+    const hasFamily =
+      !address.includes(':') ||
+      containers.some((one) => one === source && one.addresses.some((own) => own.includes(':')))
+    const byAddress =
+      hasFamily && source.isOurs
+        ? [{ source, to: address, protocol: 'tcp', port: ports.tcp[0] }]
+        : []
+    return [
+      ...named,
+      ...(source.isOurs && random.below(4) === 0
+        ? [{ source, to: other.name, protocol: 'icmp', port: 0 }]
+        : []),
+      ...byAddress,
+    ]
+  })
+  const published = containers.flatMap(({ name, host, published: port, isOurs }) => {
+    if (port === undefined || !(isOurs || source.isOurs) || (isOutside && host !== source.host))
+      return []
+    return both(host === source.host ? hostAddress : underlayOf(host), port, [name])
+  })
+  const members = balancer?.members.map(({ name }) => name)
+  const balanced =
+    balancer === undefined
+      ? []
+      : [
+          ...both(hostAddress, balancer.hostPort, members),
+          ...(source.isOurs ? both(balancer.address, ports.tcp[1]) : []),
+        ]
+  const external = source.isOurs
+    ? [
+        ...both('outside', ports.udp, ['outside']).slice(1),
+        { source, to: 'outside', protocol: 'tcp', port: ports.tcp[0], servers: ['outside'] },
+        { source, to: 'host', protocol: 'tcp', port: ports.tcp[1], servers: ['host'] },
+      ]
+    : []
+  return [...direct, ...published, ...balanced, ...external]
+}
+
+async function run(probe: Probe): Promise<Outcome> {
+  const { source, to, protocol, port } = probe
+  const name = to.includes(':') && port !== 0 ? `[${to}]` : to
+  const ends = {
+    from: source.name === 'outside' ? outsideAddress : source.name,
+    to: port === 0 ? name : `${name}:${port}/${protocol}`,
+  }
+  const path = (await engine(source.host).post('/path', ends)) as unknown as PathResponse
+  const address =
+    /^request: \w+ \S+ -> \[?([^\]\s]+?)\]?(:\d+)?$/m.exec(
+      port === 0 ? path.text.replace(/^request.*/m, '$&:0') : path.text,
+    )?.[1] ?? ''
+  // The long timeout detects a hang. The short one only has to exceed the time of a successful connection.
+  const withinMs = path.result === 'unreachable' || path.result === 'intermittent' ? 1_500 : 10_000
+  const attempt = async () =>
+    protocol === 'icmp'
+      ? (await engine(source.host).reaches(source.name, address, Math.floor(withinMs / 1000)))
+        ? to
+        : undefined
+      : source.sockets.probe(protocol, address, port, withinMs)
+  const attempts = path.result === 'intermittent' ? 40 : 1
+  return {
+    ...probe,
+    path,
+    address,
+    replies: await Promise.all(Array.from({ length: attempts }, attempt)),
+  }
+}
+
+/** Returns whether the verdict is what really happened. */
+function agreesWithTrace({ path, replies, servers, protocol }: Outcome): boolean {
+  const isMeant = (reply: string | undefined) =>
+    reply !== undefined && (servers?.includes(reply) ?? true)
+  const { result, typedVerdict } = path
+  const codes =
+    typedVerdict.code === 'partly-checked' ? typedVerdict.unchecked.map(({ code }) => code) : []
+  // An echo reply does not show which server has sent it.
+  if (
+    protocol === 'icmp' &&
+    typedVerdict.code === 'request-denied' &&
+    typedVerdict.cause.code === 'separate-routers'
+  )
+    return true
+  if (result === 'unreachable') return !replies.some(isMeant)
+  if (result === 'intermittent') return replies.some(isMeant) && !replies.every(isMeant)
+  if (result === 'reachable') return replies.every((reply) => isMeant(reply) && reply !== 'outside')
+  if (codes.includes('external'))
+    return replies.every((reply) => isMeant(reply) && reply === 'outside')
+  // The routes of a container with several networks can be read only on its own host.
+  if (codes.includes('container-routes')) return true
+  // This test has no firewall and no other obstacle in the parts that a trace cannot check.
+  return (
+    codes.every((code) => code === 'other-host' || code === 'other-driver') &&
+    replies.every(isMeant)
+  )
+}
+
+/** Returns the disagreements between the real connections and the flows of their clients' host. */
+function flowErrors(
+  { containers, balancer }: Setup,
+  outcomes: readonly Outcome[],
+  lines: readonly FlowLine[],
+): string[] {
+  const isOf = ({ source, address, protocol, port }: Outcome, line: FlowLine) =>
+    line.from === source.name &&
+    line.dst === address &&
+    line.protocol.replace('v6', '') === protocol &&
+    line.port === port
+  const isToMember = (line: FlowLine) =>
+    balancer?.members.some(({ addresses }) => addresses.includes(line.dst)) === true
+  const wrong = outcomes.flatMap((outcome) => {
+    const { source, path, replies } = outcome
+    if (!source.isOurs || path.result === 'intermittent') return []
+    const verdicts = lines.filter((line) => isOf(outcome, line)).map(({ verdict }) => verdict)
+    const isDenied = lines.some(
+      (line) =>
+        line.from === source.name &&
+        line.verdict === 'refused' &&
+        (line.src === '' ||
+          line.protocol === 'arp' ||
+          (outcome.address === balancer?.address && isToMember(line))),
+    )
+    const isUnsent = path.there === undefined && path.ways[0]?.steps.length === 0
+    const isRight =
+      replies[0] !== undefined
+        ? verdicts.join() === 'passed'
+        : verdicts.join() === 'refused' ||
+          (verdicts.length === 0 && (isDenied || isUnsent)) ||
+          // The request was delivered, and the reply was lost beyond this host.
+          (verdicts.join() === 'passed' && isReplyUnseen(outcome))
+    return isRight || (isUnsent && verdicts.length === 0)
+      ? []
+      : [`flows has [${verdicts}] for ${describe(outcome)}`]
+  })
+  const clients = new Set(outcomes.map(({ source }) => source.name))
+  const ours = new Set(
+    containers.filter(({ isOurs, name }) => isOurs && clients.has(name)).map(({ name }) => name),
+  )
+  const invented = lines.filter(
+    (line) =>
+      ours.has(line.from) &&
+      line.src !== '' &&
+      line.protocol !== 'arp' &&
+      !outcomes.some((one) => isOf(one, line)) &&
+      !(line.verdict === 'refused' && isToMember(line)),
+  )
+  return [
+    ...wrong,
+    ...invented.map((line) => `flows has a connection that was not made: ${JSON.stringify(line)}`),
+  ]
+}
+
+function isReplyUnseen({ path: { typedVerdict }, protocol }: Outcome): boolean {
+  if (typedVerdict.code === 'partly-checked')
+    return typedVerdict.unchecked.some(({ code }) => code === 'container-routes')
+  return (
+    typedVerdict.code === 'reply-denied' &&
+    (protocol !== 'tcp' || typedVerdict.cause.code !== 'rule')
+  )
+}
+
+function describe({ source, to, protocol, port, address, replies, path }: Outcome): string {
+  const seen = [...new Set(replies)].map((reply) => reply ?? 'no reply').join(', ')
+  return `${source.name}@m${source.host} -> ${to} (${address}) ${protocol} ${port}: ${seen}; ${path.text}`
+}
+
+/** Runs the probes of one source after another, with a bounded number at a time. */
+async function runAll(probes: readonly Probe[]): Promise<Outcome[]> {
+  const [waiting, outcomes] = [[...probes], [] as Outcome[]]
+  const work = async () => {
+    for (let next = waiting.shift(); next !== undefined; next = waiting.shift())
+      outcomes.push(await run(next))
+  }
+  await Promise.all(Array.from({ length: 32 }, work))
+  return outcomes
+}
+
+/** Waits until both hosts know all containers and the balancer. */
+async function converge({ containers }: Setup): Promise<void> {
+  for (const one of engines) {
+    const missing = async () => {
+      const known = new Set((await one.objects('dockerName')).flatMap(({ names }) => names))
+      return containers.flatMap(({ name, isOurs }) => (isOurs && !known.has(name) ? [name] : []))
+    }
+    await waitFor('the names of all containers', missing, [])
+    const published = async () =>
+      (await one.run('nft', 'list', 'chain', 'inet', 'midonet', 'publish')).stdout
+    await waitFor('the published VIPs', published, /udp dport 9000/)
+  }
+}
+
+test('the verdicts of trace and flows are what real connections do', async (t) => {
+  t.timeout(3_600_000)
+  const random = randomOf(seed)
+  const [pairs, counts] = [new Set<string>(), new Map<string, number>()]
+  for (let round = 0; pairs.size < size.pairs; round++) {
+    const setup = await createSetup([engine(0), engine(1)], random, round, size.containers)
+    await converge(setup)
+    const everyAddress = [
+      ...setup.containers.flatMap(({ addresses }) => addresses),
+      '203.0.113.1',
+      setup.balancer?.address ?? '',
+    ]
+    const others: Source[] = []
+    for (const [host, one] of engines.entries()) {
+      const open = (path: string, name: string, addresses: string[]) =>
+        Responder.open(path, name, addresses)
+      others.push({
+        name: 'host',
+        host,
+        isOurs: false,
+        sockets: await open(`/proc/${one.pid}/ns/net`, 'host', []),
+      })
+      others.push({
+        name: 'outside',
+        host,
+        isOurs: false,
+        sockets: await open(await one.namespaceOf('outside'), 'outside', everyAddress),
+      })
+    }
+    const since = new Date().toISOString()
+    const outcomes = await runAll(
+      [...others, ...setup.containers].flatMap((source) => probesOf(setup, source, random)),
+    )
+    const errors = outcomes
+      .filter((one) => !agreesWithTrace(one))
+      .map((one) => `trace is wrong for ${describe(one)}`)
+    for (const [host, one] of engines.entries()) {
+      const local = outcomes.filter(({ source }) => source.host === host)
+      const read = async () =>
+        flowErrors(
+          setup,
+          local,
+          JSON.parse((await one.midonet('flows', '--json', '--since', since)).stdout).flows,
+        )
+      // Denials are reported once a second.
+      errors.push(...(await waitFor('flows', read, [], 5_000).catch(read)))
+    }
+    for (const { source, to, path } of outcomes) {
+      pairs.add(`${round} ${source.host} ${source.name} ${to}`)
+      const { typedVerdict: verdict } = path
+      const kind =
+        'cause' in verdict
+          ? verdict.cause.code
+          : 'unchecked' in verdict
+            ? verdict.unchecked.map(({ code }) => code).join('+')
+            : ''
+      const name = `${verdict.code} ${kind}`.trim()
+      counts.set(name, (counts.get(name) ?? 0) + 1)
+    }
+    for (const { sockets } of others) sockets.close()
+    await setup.remove()
+    if (errors.length > 0) {
+      t.log(`seed ${seed}, round ${round}`, setup.log.join('\n'), errors.slice(0, 40).join('\n\n'))
+      t.fail(`${errors.length} disagreements in ${outcomes.length} connections`)
+    }
+  }
+  t.log(`seed ${seed}: ${pairs.size} pairs`, Object.fromEntries(counts))
+  for (const kind of [
+    'reachable',
+    'request-denied security-group',
+    'request-denied separate-routers',
+    'partly-checked external',
+  ])
+    t.true(counts.has(kind), `no connection had the verdict ${kind}`)
+})
