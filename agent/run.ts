@@ -39,6 +39,7 @@ import { installHostCommand } from './host/host-command.ts'
 import { knownHostId, loadHostId } from './host/host-id.ts'
 import { removePidFile, runningAgent, writePidFile } from './host/pid-file.ts'
 import { OpenStack } from './openstack/openstack.ts'
+import { restoreRunningHost } from './restore.ts'
 import { doubtfulVariables, readSettings, type Settings } from './settings.ts'
 import {
   collectStatus,
@@ -161,6 +162,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     settled,
     status: (options) => collectStatus(parts, options),
     neutron: async (call, body) => (await opening).openStack.handle(call, body),
+    restore: async (text) => restoreRunningHost({ ...(await opening), settings, links }, text),
     console: () => pages,
     metrics: () => metrics.text(),
     events: async ({ since, ...filter }) =>

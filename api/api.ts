@@ -30,6 +30,7 @@ export const limits = {
   bodySizeMax: 1024 * 1024,
   /** Neutron sends the ids of all its objects in one request. */
   neutronSizeMax: 32 * 1024 * 1024,
+  backupSizeMax: 64 * 1024 * 1024,
   responseMs: 14_000,
 } as const
 
@@ -59,6 +60,8 @@ export interface ApiSettings {
   readonly cni?: ((body: unknown) => Promise<unknown>) | undefined
   /** Handles a call from the Neutron plugin or `mm-ctl`. */
   readonly neutron?: ((call: string, body: unknown) => Promise<unknown>) | undefined
+  /** Replaces the topology with a backup. */
+  readonly restore?: ((text: string) => Promise<unknown>) | undefined
   /** Returns the console's backend, or undefined while the agent is starting. */
   readonly console?: (() => ConsoleSource | undefined) | undefined
   /** Lists the recorded events of this host. */
@@ -96,21 +99,12 @@ export function createApi(settings: ApiSettings): Express {
     if (neutron === undefined) throw new ApiError('NOT_FOUND', 'the OpenStack API is not available')
     return respond(response, neutron(String(request.params.call), request.body))
   })
+  serveBackups(app, settings, respond)
   app.use('/v1/transaction', ...readJsonBodies(operationLimits.bodySizeMax))
   app.use(...readJsonBodies(limits.bodySizeMax))
   app.get('/status', ({ query }, response) =>
     respond(response, status({ check: query.check === 'true' })),
   )
-  // This route exports one revision, including secrets, for `midonet store export` while the agent is
-  // running.
-  app.get('/topology', (request, response) => {
-    if (request.secure)
-      throw new ApiError('FORBIDDEN', "the export contains secrets; run it on the agent's host")
-    return respond(
-      response,
-      store.then((opened) => ({ text: exportText(opened) })),
-    )
-  })
   serveForwarding(app, settings, respond)
   serveMonitoring(app, settings, respond)
   app.post('/repair', (request, response) => {
@@ -144,6 +138,35 @@ export function createApi(settings: ApiSettings): Express {
     response.status(status).json({ code, message, ...field, operation: response.locals.operation })
   })
   return app
+}
+
+/** Adds the routes for `midonet backup` and `midonet restore`. Backups contain secrets, so the routes are local. */
+function serveBackups(
+  app: Express,
+  { store, settled, restore }: ApiSettings,
+  respond: (response: Response, work: Promise<unknown>) => Promise<void>,
+): void {
+  app.use('/topology', (request, _, next) => {
+    if (!request.secure) return next()
+    throw new ApiError(
+      'FORBIDDEN',
+      "a backup contains secrets; run the command on the agent's host",
+    )
+  })
+  app.get('/topology', (_, response) =>
+    respond(
+      response,
+      store.then((opened) => ({ text: exportText(opened) })),
+    ),
+  )
+  app.post('/topology', ...readJsonBodies(limits.backupSizeMax), async (request, response) => {
+    if (restore === undefined) throw new ApiError('NOT_FOUND', 'a restore is not available')
+    const result = await restore(readRequest('restore', requests.restore, request.body).text)
+    // The restore is committed, so a slow datapath is not an error.
+    const applied = settled?.((await store).revision) ?? Promise.resolve()
+    await within(limits.responseMs, timeoutMessage, applied).catch(() => {})
+    response.json(result)
+  })
 }
 
 /** Adds the diagnostic routes, which call the forwarding worker. */

@@ -38,6 +38,7 @@ export const requests = {
     words: z.array(z.string().max(8192)).max(2),
   }),
   console: z.object({ port: z.coerce.number().int().min(0).max(65_535).default(0) }),
+  restore: z.object({ text: z.string() }),
   repair: z.object({ source: z.string().min(1).max(64).optional() }),
 } as const
 

@@ -22,7 +22,7 @@ const form = /^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/
 export function loadHostId(stateDir: string): string {
   const file = fileOf(stateDir)
   const known = read(file)
-  if (known === undefined) return makeHostId(stateDir)
+  if (known === undefined) return saveHostId(stateDir, randomUUID())
   if (form.test(known)) return known
   throw new HostIdError(
     'INVALID_HOST_ID',
@@ -30,9 +30,10 @@ export function loadHostId(stateDir: string): string {
   )
 }
 
-function makeHostId(stateDir: string): string {
+/** Stores the host id and returns it. @throws HostIdError */
+export function saveHostId(stateDir: string, id: string): string {
   const file = fileOf(stateDir)
-  const id = randomUUID()
+  if (!form.test(id)) throw new HostIdError('INVALID_HOST_ID', `${id} is not a valid host id`)
   try {
     makeFolder(stateDir)
     // The rename is atomic, so a crash cannot leave a partial id.

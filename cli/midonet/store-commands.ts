@@ -1,4 +1,4 @@
-/** The commands `midonet store export` and `midonet store import`. */
+/** The commands `midonet backup`, `midonet restore`, `midonet store export` and `midonet store import`. */
 import type { Command } from 'commander'
 import { readStatus, type TextResponse, withAgent } from './agent-command.ts'
 import { CommandError } from './error.ts'
@@ -8,31 +8,55 @@ const loadSettings = () => import('../../agent/settings.js')
 
 /** Adds the commands to `program`. */
 export function addStoreCommands(program: Command): void {
+  program
+    .command('backup')
+    .description("Write this host's topology to a file")
+    .argument(
+      '<file>',
+      'Output file (mode 0600, because it contains secrets), or - for standard output',
+    )
+    .option('-f, --force', 'Replace the file if it exists')
+    .action(async (file: string, { force }: { force?: boolean }) =>
+      (await import('./backup.js')).backUp(file, force === true),
+    )
+
+  program
+    .command('restore')
+    .description("Replace this host's topology with a backup; containers keep running")
+    .argument('<file>', 'File from midonet backup or midonet store export, or - for standard input')
+    .action(async (file: string) => {
+      console.log((await (await import('./backup.js')).restore(file)).join('\n'))
+    })
+
   const store = program.command('store').description('Export or import the topology')
 
   store
     .command('export')
     .description('Write the topology to a file')
-    .argument('<file>', 'Output file, created with mode 0600 because it contains secrets')
+    .argument('<file>', 'Output file (replaced if it exists, mode 0600), or - for standard output')
     .action(async (file: string) => {
       const { exportTopology, writeTopology } = await import('./store.js')
       const settings = (await loadSettings()).readSettings(process.env)
-      writeTopology(file, await exportTopology(settings, topologyOf(settings.store)))
+      await writeTopology(file, await exportTopology(settings, topologyOf(settings.store)))
     })
 
   store
     .command('import')
     .description('Copy a topology from a file or a store into an empty store')
-    .argument('<source>', 'Source: an export file, leveldb:DIR or etcd://…')
-    .requiredOption(
+    .argument('<source>', 'Source: an export file, - for standard input, leveldb:DIR or etcd://…')
+    .option(
       '--to <url>',
-      'Import into this store: etcd://h1:2379,h2:2379,h3:2379 or leveldb:DIR',
+      'Import into this store: etcd://h1:2379,h2:2379 or leveldb:DIR (default: MIDONET_STORE)',
     )
-    .action(async (source: string, { to }: { to: string }) => {
+    .action(async (source: string, options: { to?: string }) => {
       const { importTopology } = await import('./store.js')
       const settings = (await loadSettings()).readSettings(process.env)
+      const to = options.to ?? settings.store
       const count = await importTopology(settings, source, to, topologyOf(source))
-      console.log(`imported ${count} objects; set MIDONET_STORE=${to} and restart the agent`)
+      if (count === 0)
+        console.error('midonet: warning: the source has no objects; it may be incomplete')
+      const setting = to === settings.store ? '' : `set MIDONET_STORE=${to} and `
+      console.log(`imported ${count} objects; ${setting}restart the agent`)
     })
 }
 

@@ -1,13 +1,19 @@
 /** `midonet store export` and `midonet store import`. */
-import { readFileSync, writeFileSync } from 'node:fs'
+import { existsSync, statSync } from 'node:fs'
+import { readFile } from 'node:fs/promises'
+import { buffer } from 'node:stream/consumers'
+import { pipeline } from 'node:stream/promises'
 import { etcdAccessOf, openHostStore } from '../../agent/host/host.ts'
 import type { Settings } from '../../agent/settings.ts'
 import { decodeText } from '../../text/decode.ts'
+import { errorMessage } from '../../text/error.ts'
+import { writeSecretFile } from '../../text/secret-file.ts'
 import { StoreError } from '../../topology/error.ts'
 import { EtcdClient } from '../../topology/store/etcd/client.ts'
 import { importToEtcd } from '../../topology/store/etcd/import.ts'
 import { endpointsOf } from '../../topology/store/etcd/open.ts'
-import { exportText, importText } from '../../topology/store/transfer.ts'
+import { countExported, exportText, importText } from '../../topology/store/transfer.ts'
+import { CommandError } from './error.ts'
 
 /** Requests an export from the local agent. */
 export type ExportFromAgent = () => Promise<string>
@@ -17,6 +23,12 @@ export async function exportTopology(
   settings: Settings,
   fromAgent: ExportFromAgent,
 ): Promise<string> {
+  // Opening a missing store would create an empty one, and its export would pass for a backup.
+  const folder = folderOf(settings.store)
+  if (folder !== undefined && !existsSync(folder))
+    throw new CommandError(
+      `the store ${folder} does not exist or is not accessible; check MIDONET_STORE, and run the command as root`,
+    )
   try {
     const store = await openHostStore(settings, undefined)
     try {
@@ -30,9 +42,31 @@ export async function exportTopology(
   }
 }
 
-/** Writes an export to a file that only its owner can read. */
-export function writeTopology(file: string, text: string): void {
-  writeFileSync(file, text, { mode: 0o600 })
+/** Returns the folder of an embedded store. */
+export function folderOf(url: string): string | undefined {
+  return /^leveldb:(.+?)\/*$/.exec(url)?.[1]
+}
+
+/** Reads a file, or standard input for `-`. */
+export async function readTopology(file: string): Promise<string> {
+  try {
+    return decodeText(await (file === '-' ? buffer(process.stdin) : readFile(file)))
+  } catch (error) {
+    throw new CommandError(`cannot read ${file}: ${errorMessage(error)}`)
+  }
+}
+
+/** Writes an export to a file that only its owner can read, or to standard output for `-`. */
+export async function writeTopology(file: string, text: string): Promise<void> {
+  const objects = `${countExported(text)} objects`
+  try {
+    if (file === '-') return await pipeline([text], process.stdout, { end: false })
+    const isReplaced = statSync(file, { throwIfNoEntry: false })?.isFile() === true
+    writeSecretFile(file, text)
+    console.error(`wrote ${objects} to ${file}${isReplaced ? ', replacing its content' : ''}`)
+  } catch (error) {
+    throw new CommandError(`cannot write ${file}: ${errorMessage(error).replace(/, \w+ '.*/, '')}`)
+  }
 }
 
 /** Imports a file or a store URL into the store `to`, and returns the number of objects. */
@@ -45,7 +79,7 @@ export async function importTopology(
   const isStore = /^(leveldb|etcd):/.test(from)
   const text = isStore
     ? await exportTopology({ ...settings, store: from }, fromAgent)
-    : decodeText(readFileSync(from))
+    : await readTopology(from)
   if (to.startsWith('etcd:')) return importAtEtcd(settings, to, text)
   const store = await openHostStore({ ...settings, store: to }, undefined)
   try {

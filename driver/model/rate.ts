@@ -105,6 +105,18 @@ export function putRatePolicy(
   return { qosPolicy: policyId(endpoint) }
 }
 
+/** Copies the policy of an endpoint from another topology. Returns the field that applies it to the port. */
+export function copyRatePolicy(
+  draft: Draft,
+  from: Reader,
+  endpoint: string,
+): { qosPolicy?: string } {
+  const policy = from.get('qosPolicy', policyId(endpoint))
+  if (policy === undefined) return {}
+  draft.put('qosPolicy', policy)
+  return { qosPolicy: policy.id }
+}
+
 /** Deletes the policy of a deleted endpoint, unless a user has applied it to another device. */
 export function deleteRatePolicy(draft: Draft, endpoint: string): void {
   const id = policyId(endpoint)

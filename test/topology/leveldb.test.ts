@@ -80,7 +80,7 @@ const damages: readonly (readonly [
   value: string | undefined,
   message: RegExp,
 ])[] = [
-  ['is not JSON', '/midonet/v1/bridge/br', '{"id":', /bridge\/br: .*restore the folder/],
+  ['is not JSON', '/midonet/v1/bridge/br', '{"id":', /bridge\/br: .*midonet restore FILE/],
   ['does not fit its schema', '/midonet/v1/bridge/br', '{"id":"br"}', /adminUp/],
   ['has the wrong id', '/midonet/v1/bridge/x', '{"id":"br","adminUp":true}', /has the id br/],
   ['is of an unknown kind', '/midonet/v1/tenant/x', '{"id":"x"}', /has an unknown object type/],

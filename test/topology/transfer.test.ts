@@ -37,3 +37,54 @@ test('an export with CRLF line endings is imported', async (t) => {
   await importText(to, exportText(from).replaceAll('\n', '\r\n'))
   t.is(exportText(to), exportText(from))
 })
+
+const header = '{"midonet":"topology","format":1}'
+const chain = '{"kind":"chain","value":{"id":"c","name":"o2"}}'
+
+test('an export that is cut at any line end is reported as incomplete', async (t) => {
+  const from = await openMemoryStore()
+  await from.transact(putNetwork)
+  const lines = exportText(from).trimEnd().split('\n')
+  for (let kept = 2; kept < lines.length; kept++)
+    await t.throwsAsync(
+      importText(await openMemoryStore(), `${lines.slice(0, kept).join('\n')}\n`),
+      {
+        message: RegExp(
+          `^the file is incomplete: it has ${kept - 1} of ${lines.length - 1} objects`,
+        ),
+      },
+    )
+  t.is(lines[0], header, 'earlier versions require exactly this header')
+})
+
+test('reordered keys, blank lines and indentation do not matter', async (t) => {
+  for (const text of [
+    '{"format":1,"midonet":"topology"}\n{"value":{"name":"o2","id":"c"},"kind":"chain"}\n',
+    `${header}\n   \n${chain}\n\t\n`,
+    `\n  ${header} \r  ${chain}`,
+  ]) {
+    const store = await openMemoryStore()
+    await importText(store, text)
+    t.deepEqual(store.list('chain'), [{ id: 'c', name: 'o2' }], text)
+  }
+})
+
+test('an import error names the line, the object and the value', async (t) => {
+  const rule =
+    '{"kind":"rule","value":{"id":"r","chain":"absent","position":1,"action":{"kind":"drop"}}}'
+  for (const [line, message] of [
+    [
+      '{"kind":"qosPolicy","value":{"id":"q","name":"Sië"}}',
+      /^line 3: qosPolicy q: name: must be 1 to 63 ASCII letters.*; found "Sië"$/,
+    ],
+    [
+      rule,
+      /^line 3: rule r: chain: chain absent does not exist; the file is incomplete or was modified$/,
+    ],
+    [header, /^line 3 has no "kind"/],
+    [chain.slice(0, 20), /^line 3 is not a valid JSON object; the file is incomplete$/],
+  ] as const)
+    await t.throwsAsync(importText(await openMemoryStore(), `${header}\n${chain}\n${line}\n`), {
+      message,
+    })
+})

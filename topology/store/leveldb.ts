@@ -218,6 +218,9 @@ function openError(dir: string, error: unknown): StoreError {
   const cause = error instanceof Error && error.cause instanceof Error ? error.cause : error
   const code = cause instanceof Error && 'code' in cause ? cause.code : undefined
   const reason = errorMessage(cause)
+  // The folder exists, so a missing file is one that the store's other files refer to.
+  if (code === 'LEVEL_IO_ERROR' && reason.includes('No such file'))
+    return corrupt(dir, reason, error)
   switch (code) {
     case 'LEVEL_LOCKED':
       return new StoreError(
@@ -240,7 +243,7 @@ function openError(dir: string, error: unknown): StoreError {
 function corrupt(dir: string, what: string, cause?: unknown): StoreError {
   const message =
     `the store ${dir} is damaged: ${what}; ` +
-    'restore the folder from a backup, or move it away to start empty'
+    'run midonet restore FILE, or move the folder away to start empty'
   return new StoreError('CORRUPT', message, { cause })
 }
 

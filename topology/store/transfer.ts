@@ -2,34 +2,57 @@
  * Export and import of a topology. The first line names the format, and each further line is one object as
  * JSON: `{"kind":"bridge","value":{…}}`. Ephemeral objects are omitted, and address groups are exported with
  * complete lists.
+ *
+ * To reveal a truncation, the first object's line has the field `objects` and the last one has `last`. Earlier
+ * versions ignore these fields, but would reject a longer header or a trailer.
  */
 
 import { listComplete } from '../address-group.ts'
-import { StoreError, TopologyError } from '../error.ts'
+import { InvalidObjectError, StoreError, TopologyError } from '../error.ts'
 import { type Kind, kinds, type ObjectOf } from '../model.ts'
 import { parseObject } from '../parse.ts'
 import { isEphemeral } from '../schema/host.ts'
 import { withoutEgress } from '../uplink.ts'
 import { formatOf, type Migration, migrate, rejectNewer, type Stored } from './format.ts'
-import type { Draft, Reader, Store } from './store.ts'
-
-const headerPattern = /^\{"midonet":"topology","format":(\d+)\}$/
+import type { Draft, Entry, Reader, Store } from './store.ts'
 
 /** Kinds that earlier versions would reject. They are exported within other objects, or recreated by agents. */
 const omitted: readonly Kind[] = ['groupedAddress', 'dockerName', 'natShare']
 
+/** The kinds that an export contains. */
+export const exportedKinds = kinds.filter((kind) => !isEphemeral(kind) && !omitted.includes(kind))
+
 /** Exports all durable objects as text. */
 export function exportText(reader: Reader): string {
-  const lines = kinds
-    .filter((kind) => !isEphemeral(kind) && !omitted.includes(kind))
-    .flatMap((kind) => exported(reader, kind).map((value) => JSON.stringify({ kind, value })))
+  const all = exportedKinds.flatMap((kind) =>
+    exported(reader, kind).map((value) => ({ kind, value })),
+  )
+  const lines = all.map((object, at) =>
+    JSON.stringify({
+      ...object,
+      ...(at === 0 && { objects: all.length }),
+      ...(at === all.length - 1 && { last: true }),
+    }),
+  )
   const header = `{"midonet":"topology","format":${formatOf()}}`
   return `${[header, ...lines].join('\n')}\n`
+}
+
+/** Returns the number of objects in the result of `exportText`. */
+export function countExported(text: string): number {
+  return text.split('\n').length - 2
 }
 
 /** Egress modes are omitted because earlier versions reject them. The agent recovers them from the rules. */
 function exported(reader: Reader, kind: Kind): readonly ObjectOf<Kind>[] {
   return kind === 'uplink' ? reader.list(kind).map(withoutEgress) : listComplete(reader, kind)
+}
+
+/** A parsed export. Each object matches its schema, but the topology as a whole is not validated yet. */
+export interface Export {
+  readonly entries: readonly (Entry & { readonly line: number })[]
+  /** False if the file cannot prove that it is complete, because an earlier version wrote it. */
+  readonly isComplete: boolean
 }
 
 /**
@@ -41,63 +64,118 @@ export async function importText(
   text: string,
   steps?: readonly Migration[],
 ): Promise<number> {
-  const [first = '', ...lines] = text.split(/\r?\n/)
-  const format = Number(headerPattern.exec(first)?.[1])
-  if (!(format >= 1))
-    throw new StoreError(
-      'FORMAT',
-      'the file is not a topology export; create one with: midonet store export FILE',
-    )
-  rejectNewer('the topology', format, steps)
-  let count = 0
-  await store.transact((draft) => {
-    count = 0
-    requireEmpty(draft)
-    for (const [at, line] of lines.entries()) {
-      if (line === '') continue
-      for (const object of migrate(parseLine(line, at + 2), format, steps)) {
-        putStored(draft, object, at + 2)
-        count++
-      }
-    }
-  })
-  return count
+  const file = readExport(text, steps)
+  try {
+    await store.transact((draft) => {
+      requireEmpty(draft)
+      for (const entry of file.entries) putEntry(draft, entry)
+    })
+  } catch (error) {
+    throw withLine(error, file)
+  }
+  return file.entries.length
+}
+
+/** Writes an object whose kind is known only at run time. */
+export function putEntry<K extends Kind>(draft: Draft, { kind, value }: Entry<K>): void {
+  draft.put(kind, value)
+}
+
+/** Adds the line of the offending object to a validation error, which starts with `KIND ID: `. */
+export function withLine(error: unknown, { entries, isComplete }: Export): unknown {
+  if (!(error instanceof TopologyError)) return error
+  const entry = entries.find(({ kind, id }) => error.message.startsWith(`${kind} ${id}: `))
+  if (entry === undefined) return error
+  const remedy = isComplete ? 'the file was modified' : 'the file is incomplete or was modified'
+  const message = error.message.replace(/create it first$/, remedy)
+  return new TopologyError(error.code, `line ${entry.line}: ${message}`, { cause: error })
 }
 
 function requireEmpty(draft: Draft): void {
   const nonEmpty = kinds.find((kind) => !isEphemeral(kind) && draft.list(kind).length > 0)
   if (nonEmpty === undefined) return
-  const message = `the target already has objects (${nonEmpty}); import into an empty store`
-  throw new StoreError('NOT_EMPTY', message)
+  const remedy = 'import into an empty store, or replace its content with midonet restore FILE'
+  throw new StoreError('NOT_EMPTY', `the target already has objects (${nonEmpty}); ${remedy}`)
 }
 
-function parseLine(line: string, number: number): Stored {
-  const object: unknown = parseJson(line, number)
-  const field = (name: string): unknown =>
-    Object.getOwnPropertyDescriptor(Object(object), name)?.value
-  return { kind: String(field('kind')), value: field('value') }
+type Fields = Readonly<Record<string, unknown>>
+
+/** Parses an export and migrates its objects. @throws StoreError code `FORMAT`; TopologyError code `INVALID` */
+export function readExport(text: string, steps?: readonly Migration[]): Export {
+  const [header, ...lines] = text
+    .split(/\r\n?|\n/)
+    .flatMap((content, at) => (content.trim() === '' ? [] : { content, line: at + 1 }))
+  const format = formatIn(header?.content ?? '')
+  rejectNewer('the topology', format, steps)
+  const objects = lines.map(({ content, line }) => {
+    const fields = parseLine(content)
+    if (fields !== undefined) return { fields, line }
+    const cause = line === lines.at(-1)?.line ? 'is incomplete' : 'was modified'
+    throw new StoreError('FORMAT', `line ${line} is not a valid JSON object; the file ${cause}`)
+  })
+  const counted = objects.find(({ fields }) => typeof fields.objects === 'number')
+  if (counted !== undefined && !objects.some(({ fields }) => fields.last === true))
+    throw new StoreError(
+      'FORMAT',
+      `the file is incomplete: it has ${objects.length} of ${counted.fields.objects} objects; use a complete ` +
+        `copy, or remove the field "objects" from line ${counted.line} if you deleted lines on purpose`,
+    )
+  const entries = objects.flatMap(({ fields: { kind, value }, line }) => {
+    if (typeof kind !== 'string')
+      throw new StoreError(
+        'FORMAT',
+        `line ${line} has no "kind"; expected {"kind":"bridge","value":{…}}`,
+      )
+    return migrate({ kind, value }, format, steps).map((stored) => ({
+      ...entryOf(stored, line),
+      line,
+    }))
+  })
+  return { entries, isComplete: counted !== undefined }
 }
 
-function putStored(draft: Draft, { kind: name, value }: Stored, number: number): void {
+function formatIn(header: string): number {
+  const { midonet, format } = parseLine(header) ?? {}
+  if (midonet === 'topology' && Number.isSafeInteger(format) && Number(format) >= 1)
+    return Number(format)
+  const problem =
+    header === ''
+      ? 'the file is empty'
+      : header.trim() === '{'
+        ? 'an export must have one JSON object per line; convert the file with jq -c .'
+        : 'the file is not a topology export, which starts with {"midonet":"topology","format":1}'
+  throw new StoreError('FORMAT', problem)
+}
+
+function parseLine(content: string): Fields | undefined {
+  try {
+    const value: unknown = JSON.parse(content.trim())
+    return typeof value === 'object' && value !== null ? { ...value } : undefined
+  } catch {
+    return undefined
+  }
+}
+
+function entryOf({ kind: name, value }: Stored, line: number): Entry {
   const kind = kinds.find((one) => one === name)
   if (kind === undefined)
-    throw new TopologyError(
-      'INVALID',
-      `line ${number}: unknown object type ${JSON.stringify(name)}`,
-    )
-  put(draft, kind, value)
-}
-
-function put<K extends Kind>(draft: Draft, kind: K, value: unknown): void {
-  const object: ObjectOf<K> = parseObject(kind, value)
-  draft.put(kind, object)
-}
-
-function parseJson(line: string, number: number): unknown {
+    throw new TopologyError('INVALID', `line ${line}: unknown object type ${shown(name)}`)
   try {
-    return JSON.parse(line)
-  } catch (cause) {
-    const message = `line ${number} is not valid JSON; the file was truncated or modified`
-    throw new StoreError('FORMAT', message, { cause })
+    const object = parseObject(kind, value)
+    // TypeScript cannot relate the value's type to the kind.
+    return { kind, id: object.id, value: object } as Entry
+  } catch (error) {
+    if (!(error instanceof InvalidObjectError)) throw error
+    const given = error.field.split('.').reduce((part, key) => Object(part)[key], value)
+    const { id } = Object(value)
+    const what = `line ${line}: ${kind}${typeof id === 'string' ? ` ${id.slice(0, 192)}` : ''}`
+    const problem = error.message.slice(kind.length)
+    const found = given === undefined ? '' : `; found ${shown(given)}`
+    throw new TopologyError('INVALID', `${what}${problem}${found}`, { cause: error })
   }
+}
+
+function shown(value: unknown): string {
+  const text = JSON.stringify(value)
+  return text.length > 80 ? `${text.slice(0, 80)}…` : text
 }

@@ -107,26 +107,74 @@ test.serial('the guides to load balancing and to blocking Internet access', asyn
 
 const backupGuide = 'docs/how-to/backup-and-restore.md'
 
-/** Backs up a topology that has a router, deletes the router, and restores it. */
-async function backUpAndRestore(t: ExecutionContext, store: string): Promise<void> {
-  const cli = (command: string, output?: string) => ({
-    commands: `midonet cli -e '${command}'`,
-    output,
-  })
-  await follow(t, [
-    cli('router create name saved'),
-    ...examplesOf(backupGuide, `Back up ${store}`),
-    cli('router saved delete'),
-    ...examplesOf(backupGuide, `Restore ${store}`),
-    cli('router list', 'name saved'),
-  ])
-}
+const cli = (command: string, output?: string) => step(`midonet cli -e '${command}'`, output)
 
-test.serial('backup and restore of the embedded store', async (t) => {
-  await backUpAndRestore(t, 'the embedded store')
+test.serial('backup and restore of a single host whose containers run', async (t) => {
+  const [backUp, restore] = ['Back up', 'Restore'].map((verb) =>
+    examplesOf(backupGuide, `${verb} a single host`),
+  )
+  const inGroup = 'driver-opt=org.midonet.security-groups=site'
+  const server = (name: string, network: string, port: number) =>
+    step(`docker run -d --name ${name} -p ${port}:80 --network name=${network},${inGroup} busybox \\
+      sh -c 'echo ${name} >/tmp/index.html; exec httpd -f -h /tmp'`)
+  const serves = (name: string, port: number) =>
+    eventually(
+      t,
+      async () => (await hosts[0]?.fetch(hostAddress, port))?.stdout ?? '',
+      RegExp(name),
+    )
+  await follow(t, [
+    step('docker network create -d midonet --subnet 10.5.0.0/24 old'),
+    cli('chain create name site; chain site add rule proto tcp dst-port 80,443 type accept'),
+    ...[server('steady', 'old', 8081), server('restarted', 'old', 8082)],
+    ...(backUp ?? []),
+    step('! midonet backup topology.jsonl; docker restart -t 0 restarted'),
+    step('docker network create -d midonet --subnet 10.6.0.0/24 new'),
+    server('newer', 'new', 8083),
+    cli('chain site delete rule pos 1'),
+    step('docker exec restarted nc -w 1 10.5.0.2 80 || echo denied', 'denied'),
+    ...(restore ?? []),
+  ])
+  for (const [at, name] of ['steady', 'restarted', 'newer'].entries()) await serves(name, 8081 + at)
+
+  // The host loses its whole state directory, including its id, and the agent starts with an empty store.
+  await follow(t, [
+    step(
+      'midonet store export - >piped.jsonl; systemctl stop midonet; rm -r /var/lib/midonet/*; systemctl start midonet',
+    ),
+    step('midonet restore piped.jsonl', 'stop the agent and repeat the command'),
+    step('systemctl stop midonet; echo damaged >/var/lib/midonet/store/CURRENT'),
+    step(
+      'midonet restore - <piped.jsonl | grep "moved the damaged store"; systemctl start midonet',
+    ),
+  ])
+  for (const [at, name] of ['steady', 'restarted', 'newer'].entries()) await serves(name, 8081 + at)
+  await follow(t, [
+    step('midonet status', 'no problems'),
+    step('docker rm -f steady restarted newer; docker network rm old new'),
+    cli('chain site delete'),
+  ])
 })
 
 test.serial('the multi-host tutorial, then backup and restore of its etcd', async (t) => {
-  await follow(t, examplesOf('docs/tutorial/multi-host.md'))
-  await backUpAndRestore(t, 'etcd')
+  await follow(t, [
+    ...examplesOf('docs/tutorial/multi-host.md'),
+    cli('router create name saved'),
+    ...examplesOf(backupGuide, 'Back up etcd'),
+    cli('router saved delete'),
+    ...examplesOf(backupGuide, 'Restore etcd'),
+    cli('router list', 'name saved'),
+    step('midonet backup cluster.jsonl'),
+    step('midonet restore cluster.jsonl', 'this host uses etcd'),
+    step(
+      '(echo chain create name big; seq -f "chain big add rule dst-port %g type drop" 3540) >big.rules',
+    ),
+    step(
+      'midonet cli apply --dry-run big.rules',
+      '3541 changes, but the limit of one transaction is 3540',
+    ),
+    // Fewer rules fit if they are large. Only etcd knows that limit.
+    step('head -1200 big.rules | sed "s/dst-port /&$(seq -s , 60001 60063),/" >wide.rules'),
+    step('midonet cli apply --dry-run wide.rules', 'more than etcd accepts in one request'),
+  ])
 })

@@ -1,0 +1,190 @@
+/**
+ * Replacement of a single host's topology with a backup. Docker's state does not return to the time of the
+ * backup, so the result combines both:
+ *
+ *   configuration                      as in the backup
+ *   networks and endpoints in the store  stay, and are added to the restored topology if they are newer
+ *   endpoints only in the backup       restored if their container still has its interface
+ *   networks only in the backup        restored unless a newer network has their addresses
+ *
+ * The reconciler later removes the restored networks that Docker does not have.
+ */
+import { randomUUID } from 'node:crypto'
+import { cidrsOverlap } from '../../topology/cidr.ts'
+import type { Endpoint, Kind, Network, ObjectOf } from '../../topology/model.ts'
+import { referenceMark } from '../../topology/references.ts'
+import type { Draft, Entry, Reader } from '../../topology/store/store.ts'
+import { exportedKinds, putEntry } from '../../topology/store/transfer.ts'
+import { removeUplink, uplinkChains } from '../../topology/uplink.ts'
+import { DriverError } from '../error.ts'
+import { deleteEndpoint } from './endpoint.ts'
+import { hold, isHeld } from './label-hold.ts'
+import { createNetwork, deleteNetwork } from './network.ts'
+import { readNetworkOptions } from './options.ts'
+import { copyRatePolicy } from './rate.ts'
+import { joinGroups, missingGroups } from './security-group.ts'
+
+/** The inputs of a restore. */
+export interface RestorePlan {
+  readonly backup: readonly Entry[]
+  /** The topology before the restore. */
+  readonly current: Reader
+  readonly hostId: string | undefined
+  /** The names of the host's interfaces. */
+  readonly interfaces: ReadonlySet<string>
+}
+
+/** Replaces the topology. @throws DriverError if a current network or container does not fit the backup */
+export function restoreTopology(
+  draft: Draft,
+  { backup, current, hostId, interfaces }: RestorePlan,
+): void {
+  for (const kind of [...exportedKinds, 'groupedAddress'] as const)
+    for (const { id } of current.list(kind)) draft.delete(kind, id)
+  for (const entry of backup) putEntry(draft, entry)
+  copy(
+    draft,
+    'host',
+    current.list('host').filter(({ id }) => id === hostId),
+  )
+  keepUplinks(draft, current)
+
+  const added = current.list('network').filter(({ id }) => draft.get('network', id) === undefined)
+  const dropped = draft.list('endpoint').filter((endpoint) => {
+    const now = current.get('endpoint', endpoint.id)
+    if (now === undefined) return !interfaces.has(endpoint.interface ?? '')
+    return membershipOf(draft, endpoint) !== membershipOf(current, now)
+  })
+  for (const { id } of dropped) deleteEndpoint(draft, id)
+  for (const network of draft.list('network'))
+    if (
+      current.get('network', network.id) === undefined &&
+      added.some((one) => overlap(one, network))
+    )
+      deleteNetwork(draft, network.id)
+  for (const network of added) addNetwork(draft, network)
+  for (const endpoint of current.list('endpoint')) keepEndpoint(draft, current, endpoint)
+  keepAllocations(draft, current, dropped)
+  copy(draft, 'dockerName', current.list('dockerName'))
+}
+
+function copy<K extends Kind>(
+  draft: Draft,
+  kind: K,
+  values: readonly (ObjectOf<K> | undefined)[],
+): void {
+  for (const value of values) if (value !== undefined) draft.put(kind, value)
+}
+
+/** Keeps the NAT rules of the current uplinks, which determine the egress mode of running containers. */
+function keepUplinks(draft: Draft, current: Reader): void {
+  for (const restored of draft.list('uplink')) {
+    const uplink = current.get('uplink', restored.id)
+    if (uplink?.hostAddress !== restored.hostAddress) {
+      // The gateway creates the uplink again, with a link address that is free now.
+      if (current.list('uplink').length > 0) removeUplink(draft, restored.id)
+      continue
+    }
+    const chains: readonly string[] = Object.values(uplinkChains(uplink.id))
+    for (const chain of chains)
+      for (const { kind, id } of [...draft.holders(referenceMark('chain', chain))])
+        if (kind === 'rule' && draft.get(kind, id)?.chain === chain) draft.delete(kind, id)
+    copy(
+      draft,
+      'chain',
+      chains.map((id) => current.get('chain', id)),
+    )
+    copy(
+      draft,
+      'rule',
+      current.list('rule').filter(({ chain }) => chains.includes(chain)),
+    )
+    draft.put('uplink', uplink)
+  }
+}
+
+/** Returns a text that is equal if two versions of an endpoint need the same generated chains. */
+function membershipOf(
+  reader: Reader,
+  { id, securityGroups, groupsLabel, address6 }: Endpoint,
+): string {
+  return JSON.stringify([securityGroups, groupsLabel, address6, isHeld(reader, id)])
+}
+
+function overlap(a: Network, b: Network): boolean {
+  const subnetsOf = ({ subnets, subnets6 }: Network) =>
+    [...subnets, ...subnets6].map(({ subnet }) => subnet)
+  return subnetsOf(a).some((one) => subnetsOf(b).some((other) => cidrsOverlap(one, other)))
+}
+
+/** Creates a newer network on the restored devices, as Docker's request would. */
+function addNetwork(draft: Draft, network: Network): void {
+  const { id, subnets, subnets6, internal, gatewayMode, mtu, cni, freed } = network
+  const options = { ...readNetworkOptions(network.options), internal, gatewayMode, mtu }
+  // Named devices that the backup lacks keep their ids, in the order in which they are requested.
+  const ids = (
+    [
+      ['bridge', network.bridge, options.bridge],
+      ['router', network.router, options.router],
+      ['router', network.provider, options.provider],
+    ] as const
+  ).flatMap(([kind, device, name]) => {
+    if (name === undefined || device === undefined) return []
+    if (draft.list(kind).some((one) => one.name === name || one.id === name)) return []
+    return draft.get(kind, device) === undefined ? device : randomUUID()
+  })
+  const created = createNetwork(draft, {
+    ...{ id, options, subnets, subnets6, host: [], hostId: network.host },
+    ...{ swarm: network.swarm === true, isCni: cni !== undefined },
+    newId: () => ids.shift() ?? randomUUID(),
+  })
+  draft.put('network', { ...created, mtu, ...(cni && { cni }), ...(freed && { freed }) })
+}
+
+/** Keeps a current endpoint. Its port has the settings of the backup, or else only those of its driver options. */
+function keepEndpoint(draft: Draft, current: Reader, endpoint: Endpoint): void {
+  const { id, securityGroups = [], groupsLabel } = endpoint
+  const [port, restored] = [current.get('port', id), draft.get('port', id)]
+  const bridge = draft.get('network', endpoint.network)?.bridge
+  if (port?.kind !== 'bridge' || bridge === undefined) return
+  const stations = port.stations && { stations: port.stations }
+  draft.put('endpoint', endpoint)
+  if (restored?.kind === 'bridge') draft.put('port', { ...restored, ...stations })
+  else {
+    const [missing] = missingGroups(draft, securityGroups)
+    if (missing !== undefined)
+      throw new DriverError(
+        'CONFLICT',
+        `container ${current.get('dockerName', id)?.names[0] ?? id} is in the security group ${missing}, ` +
+          'which the backup lacks; stop the members of that group first',
+      )
+    const isMember = securityGroups.length > 0 || groupsLabel !== undefined
+    draft.put('port', {
+      ...{ id, kind: 'bridge', bridge, adminUp: true, ...stations },
+      ...(isMember && joinGroups(draft, endpoint, securityGroups)),
+      ...copyRatePolicy(draft, current, id),
+    })
+    if (isHeld(current, id)) hold(draft, id)
+  }
+  draft.delete('binding', id)
+  copy(draft, 'binding', [current.get('binding', id)])
+}
+
+/** Keeps the current IPAM pools and addresses, and releases the addresses of the endpoints that are gone. */
+function keepAllocations(draft: Draft, current: Reader, dropped: readonly Endpoint[]): void {
+  const addressesOf = (endpoints: readonly Endpoint[]) =>
+    new Set(
+      endpoints.flatMap(({ address, address6 }) =>
+        [address, address6].map((one) => one?.split('/')[0]),
+      ),
+    )
+  const [released, used] = [addressesOf(dropped), addressesOf(draft.list('endpoint'))]
+  for (const { id, space, subnet } of draft.list('pool'))
+    if (current.list('pool').some((one) => one.space === space && cidrsOverlap(one.subnet, subnet)))
+      draft.delete('pool', id)
+  copy(draft, 'pool', current.list('pool'))
+  for (const { id, pool, address } of draft.list('address'))
+    if (draft.get('pool', pool) === undefined || (released.has(address) && !used.has(address)))
+      draft.delete('address', id)
+  copy(draft, 'address', current.list('address'))
+}
