@@ -157,7 +157,9 @@ export function conditionFields(within: string): readonly Field[] {
     },
     ...macs('hw-src', path('ethSrc')),
     ...macs('hw-dst', path('ethDst')),
-    match('ethertype', path('ethType'), numeric),
+    match('ethertype', path('ethType'), numeric, {
+      nameOf: (text) => `0x${Number(text).toString(16).padStart(4, '0')}`,
+    }),
     match('src', path('src'), network),
     match('dst', path('dst'), network),
     match('proto', path('protocol'), protocol, {

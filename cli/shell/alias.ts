@@ -202,7 +202,8 @@ function hintOf(collection: Collection, word: string): string {
     return `; to delete the rule at this position, use: delete rule pos ${word}`
   if (collection.name === 'chain' || collection.name === 'ip-address-group')
     return `; create it first with: ${collection.name} create name ${quoteWord(word)}`
-  return /^[0-9a-f]{1,3}$/.test(word) ? '; an id prefix needs at least 4 characters' : ''
+  // A word without a digit, such as `db`, is more likely a name.
+  return /^(?=.*\d)[0-9a-f]{1,3}$/.test(word) ? '; an id prefix needs at least 4 characters' : ''
 }
 
 /** The number of candidates that an error lists. */

@@ -61,8 +61,8 @@ test('a unique id prefix selects an object, and an ambiguous one lists the candi
   )
   t.regex(await run('chain security delete'), /^error 1: chain security not found/)
   t.is(
-    await run('router bee show'),
-    'error 1: router bee not found; an id prefix needs at least 4 characters',
+    await run('chain abcd1111 rule 7f show'),
+    'error 1: rule 7f not found; an id prefix needs at least 4 characters',
   )
   t.is(await run('router beef set infilter abcd2; router beef show infilter'), 'abcd2222')
   for (const position of ['2', '2000'])
