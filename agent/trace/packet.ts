@@ -132,16 +132,16 @@ export function findMacs(reader: Reader, portId: string, src: string, dst: strin
   const srcMac =
     staticMac([port], src) ?? staticMac(onBridge, src) ?? learned(src) ?? port.stations?.[0]?.mac
   const gateways = onBridge.flatMap((other) => routerPortBehind(reader, other) ?? [])
-  const sharesLink = gateways.some((one) =>
-    networksOf(one).some((network) => isIn(network, dst) && isIn(network, src)),
-  )
+  const endpoint = reader.get('endpoint', portId)
+  // A bridge may have several subnets, and a container reaches the others through its gateway.
+  const onLink = endpoint ? [endpoint.address, endpoint.address6] : gateways.flatMap(networksOf)
+  const sharesLink = onLink.some((network) => network !== undefined && isIn(network, dst))
   const gateway =
     gateways.find((one) => networksOf(one).some((network) => isIn(network, src))) ?? gateways[0]
   // The router replies to ARP for its VIPs.
   const isVip = reader.list('vip').some(({ address }) => address === dst)
-  // A bridge may have several subnets, and a container reaches the others through its gateway.
   const isRouted =
-    reader.get('endpoint', portId) !== undefined && gateway !== undefined && !sharesLink
+    endpoint !== undefined && gateway !== undefined && !sharesLink
   const dstMac =
     (isRouted ? gateway.mac : undefined) ??
     staticMac(onBridge, dst) ??
