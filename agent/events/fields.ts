@@ -15,7 +15,10 @@ export type NameOf = (kind: Kind, id: string) => string
 /** The fields that an event has elsewhere, that the agents maintain, or that only order objects. */
 const omitted: Partial<Record<Kind, readonly string[]>> = {
   endpoint: ['interface', 'sandbox', 'publications', 'groupsLabel', 'cni'],
-  network: ['ownsBridge', 'ownsRouter', 'ownsProvider', 'routerPort', 'gatewayMode', 'cni'],
+  network: [
+    ...['ownsBridge', 'ownsRouter', 'ownsProvider', 'routerPort', 'gatewayMode', 'cni'],
+    ...['bridge', 'router', 'provider', 'mtu'].map((field) => `org.midonet.${field}`),
+  ],
   binding: ['tunnelKey'],
   rule: ['chain'],
 }
@@ -80,13 +83,14 @@ function flatten({ kind, value }: Entry): ReadonlyMap<string, unknown> {
   // The agent of each host rewrites its interfaces whenever they change.
   if (kind === 'host') return fields.set('name', value.name)
   for (const [field, one] of Object.entries(value)) {
-    if (field === 'id' || one === undefined || omitted[kind]?.includes(field)) continue
+    if (field === 'id' || one === undefined) continue
     if (!['condition', 'action', 'options'].includes(field) || typeof one !== 'object')
       fields.set(field, one)
     else
       for (const [part, inner] of Object.entries(one))
         if (inner !== undefined) fields.set(part === 'kind' ? field : part, inner)
   }
+  for (const field of omitted[kind] ?? []) fields.delete(field)
   // A private bridge or router has the id of its network.
   for (const device of kind === 'network' ? ['bridge', 'router'] : [])
     if (fields.get(device) === value.id) fields.delete(device)
@@ -109,6 +113,7 @@ function format(value: unknown, names: ReadonlyMap<string, string>): string {
   if ('subnet' in value) return String(value.subnet)
   if ('first' in value && 'last' in value) {
     const range = value.first === value.last ? `${value.first}` : `${value.first}-${value.last}`
+    if ('more' in value && Array.isArray(value.more)) return format([range, ...value.more], names)
     return 'ports' in value ? `${range}:${format(value.ports, names)}` : range
   }
   const parts = Object.entries(value).map(([field, one]) => `${field}=${format(one, names)}`)

@@ -2,6 +2,7 @@
  * Recognition of the changes that the agents make as a consequence of another change. One container start writes a
  * dozen objects, but is one event.
  */
+import { isolationChain } from '../../topology/icc.ts'
 import type { Kind } from '../../topology/model.ts'
 import { isEphemeral } from '../../topology/schema/host.ts'
 import type { Change, Reader } from '../../topology/store/store.ts'
@@ -29,6 +30,9 @@ export function withoutGenerated(reader: Reader, all: readonly Change[]): readon
     changed('uplink'),
     changed('chain'),
   ]
+  const isolationChains = all.flatMap(({ kind, before, value }) =>
+    kind === 'network' ? isolationChain((value ?? before)?.bridge ?? '') : [],
+  )
   let tenantLinks: ReadonlySet<string> | undefined
   const isLink = (id: string) => {
     if (id.length !== 32) return false
@@ -42,6 +46,7 @@ export function withoutGenerated(reader: Reader, all: readonly Change[]): readon
     // Deltas are deleted when they are merged into their group.
     if (kind === 'groupedAddress' && value === undefined) return true
     if (id.startsWith('security-group:')) return endpoints.size > 0
+    if (isolationChains.some((chain) => id.startsWith(chain))) return true
     // The id of a generated object starts with the id of its owner.
     const owner = /^[0-9a-z]{25,64}(?=$|[-:])/.exec(id)?.[0]
     if (owner === undefined) return false

@@ -43,15 +43,20 @@ export function bridgeOfLink(reader: Reader, { peer = '' }: RouterPort): string 
   return port?.kind === 'bridge' ? port.bridge : undefined
 }
 
-/** Links a network's bridge to its router. `idle` is the result of `findIdleLinks`. */
-export function putLink(draft: Draft, network: Network, idle: readonly RouterPort[]): void {
+/** Deletes the idle links on a new network's devices that it does not take over. */
+export function clearIdleLinks(draft: Draft, network: Network, idle: readonly RouterPort[]): void {
   const { bridge, router, routerPort } = network
-  if (router === undefined || routerPort === undefined) return
   for (const port of idle) {
     if (port.id === routerPort && port.router === router) continue
     const isInTheWay = port.router === router || bridgeOfLink(draft, port) === bridge
     if (isInTheWay || port.id === routerPort) deleteLink(draft, port.id)
   }
+}
+
+/** Links a network's bridge to its router. An idle link keeps its settings. */
+export function putLink(draft: Draft, network: Network): void {
+  const { bridge, router, routerPort } = network
+  if (router === undefined || routerPort === undefined) return
   const gateways = network.subnets.flatMap(({ gateway }) => gateway ?? [])
   const gateways6 = network.subnets6.flatMap(({ gateway }) => gateway ?? [])
   const bridgePort = bridgeEndOf(routerPort)

@@ -16,7 +16,7 @@ import type { Draft } from '../../topology/store/store.ts'
 import { clusterMtu } from '../../topology/tunnel.ts'
 import { DriverError } from '../error.ts'
 import { bypassesGroups, deleteEndpoint } from './endpoint.ts'
-import { bridgeOfLink, findIdleLinks, putLink } from './gateway-link.ts'
+import { bridgeOfLink, clearIdleLinks, findIdleLinks, putLink } from './gateway-link.ts'
 import { syncIsolation } from './icc.ts'
 import { checkNeutronNetwork, isNeutronBridge } from './neutron-network.ts'
 import { limits, type NetworkOptions } from './options.ts'
@@ -80,13 +80,14 @@ export function createNetwork(draft: Draft, plan: NetworkPlan): Network {
   if (isNeutron) checkNeutronNetwork(draft, network)
   checkRates(draft, readRates(network.options), bypassesGroups(network))
   checkOverlap(network, draft.list('network'), plan.host)
+  clearIdleLinks(draft, network, idle)
   // Routers report this MTU to senders on networks with a larger MTU.
   if (draft.get('bridge', bridge.device.id) === undefined)
     draft.put('bridge', { ...bridge.device, mtu: network.mtu })
   if (router !== undefined) {
     if (draft.get('router', router.device.id) === undefined) draft.put('router', router.device)
     putProvider(draft, network, plan.options.provider)
-    if (shared === undefined) putLink(draft, network, idle)
+    if (shared === undefined) putLink(draft, network)
   }
   draft.put('network', network)
   syncIsolation(draft, network.bridge)

@@ -60,6 +60,8 @@ export function readNetworkOptions(options: Readonly<Record<string, unknown>>): 
     const value = values[key]
     if (value !== undefined) given[key] = readText(key, value)
   }
+  // Swarm stores a network only with its first task, but an invalid rate must fail its creation.
+  readRates(given)
   const mtuKey = given[`${prefix}mtu`] === undefined ? dockerKeys.mtu : `${prefix}mtu`
   return {
     router: readName(given, `${prefix}router`),

@@ -154,3 +154,17 @@ test('the history is bounded, and survives a restart and a torn line', (t) => {
   t.deepEqual(recent.events.map(formatEvent), [`${event(total).time} chain create c${total}\\n`])
   t.is(history.list({ after: last - 2 }).events.length, 2)
 })
+
+test('a list of ports is complete, and the rules of an isolated network are omitted', async (t) => {
+  const { edit, lines, call } = await start(t)
+  const options = { 'org.midonet.bridge': 'lan', 'com.docker.network.bridge.enable_icc': 'false' }
+  await call('CreateNetwork', networkBody({ id: shop, subnet: '10.1.0.0/24', options }))
+  const condition = { dstPorts: { is: { first: 80, last: 80, more: [{ first: 443, last: 444 }] } } }
+  await edit((draft) =>
+    draft.put('rule', { id: 'r', chain: 'c', position: 1, condition, action: { kind: 'drop' } }),
+  )
+  const [bridge = '', network = '', ...rest] = await lines()
+  t.regex(bridge, /^bridge create lan /)
+  t.regex(network, /^network create shop \(host=h, bridge=lan, .*mtu=1500, com.docker\S+=false\)$/)
+  t.deepEqual(rest, ['rule create front (dstPorts=80 443-444, action=drop, id=r)'])
+})

@@ -276,6 +276,15 @@ test('an idle gateway never prevents a network with other settings', async (t) =
   }
 })
 
+test('an idle gateway does not connect an internal network to the earlier router', async (t) => {
+  const { store, edit, up, down } = await start(t)
+  const { router, routerPort } = await up(first, { ...site, ...lan })
+  await edit((draft) => putRoute(draft, router, routerPort))
+  await down(first)
+  await up(second, lan, '10.1.0.0/24', true)
+  t.deepEqual(store.list('port'), [])
+})
+
 test("a private router's load balancer moves to the next network of the same name", async (t) => {
   const { store, edit, up, down } = await start(t)
   const { bridge, router, routerPort } = await up(first)

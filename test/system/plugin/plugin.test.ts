@@ -3,6 +3,7 @@ import test, { type ExecutionContext } from 'ava'
 import { command } from '../../bench/connection-pairs.ts'
 import { isLong } from '../../effort.ts'
 import { builtPlugin } from '../../lab/built-plugin.ts'
+import { captureDuring } from '../../lab/capture.ts'
 import { type Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
 import {
   enablePlugin,
@@ -124,7 +125,13 @@ test.serial(
     const cleaned = await engine.midonet('agent', '--clean')
     t.regex(cleaned.stderr, /the agent is listening on .* docker plugin disable/)
 
-    await engine.mustDocker('rm', '-f', 'web', ...containers)
+    const capture = { command: '/var/lib/midonet/midonet', words: 'web', filter: 'tcp' }
+    const { packets } = await captureDuring(engine, capture, async () => {
+      await fetch()
+      await engine.mustDocker('rm', '-f', 'web', ...containers)
+    })
+    t.regex(packets, /GET \/ HTTP.*200 OK/s)
+    t.regex((await engine.midonet('events', 'web')).stdout, /container disconnect web/)
     await engine.mustDocker('network', 'rm', 'plain', 'tag')
     const left = async () =>
       Object.entries(await engine.leftovers()).filter(([, count]) => count > 0)
