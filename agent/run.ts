@@ -117,7 +117,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     recorder.record({ type: 'agent', action, name: '', attributes: { version } })
   const store = opening.then((opened) => {
     recordAgent('start')
-    recorder.follow(opened.store)
+    recorder.follow(opened.store, opened.hostId)
     return opened.store
   })
   const settled = async (revision: Revision) => {

@@ -4,6 +4,7 @@
  */
 import { appendFileSync, readFileSync, renameSync } from 'node:fs'
 import { errorMessage } from '../../text/error.ts'
+import type { Names } from '../../text/names.ts'
 import { type EventFilter, type EventsResponse, type HistoryEvent, mentions } from './event.ts'
 
 /** The size of the history. */
@@ -49,17 +50,18 @@ export class EventHistory {
     }
   }
 
-  list({ sinceMs, after, name, type }: EventFilter): EventsResponse {
+  /** `names` completes the events that were recorded before the name of their object was known. */
+  list({ sinceMs, after, name, type }: EventFilter, names: Names = new Map()): EventsResponse {
     const since = new Date(sinceMs ?? 0).toISOString()
     // A larger number is from a history that has been deleted.
     const known = after === undefined || after > this.last ? 0 : after
     const isMentioned = name === undefined ? () => true : mentions(name)
-    const events = this.#events.filter(
+    const events = withLateNames(
+      this.#events.filter(({ sequence }) => sequence > known),
+      names,
+    ).filter(
       (event) =>
-        event.sequence > known &&
-        event.time >= since &&
-        (type === undefined || event.type === type) &&
-        isMentioned(event),
+        event.time >= since && (type === undefined || event.type === type) && isMentioned(event),
     )
     const [oldest] = this.#events
     const isCut = oldest !== undefined && oldest.sequence > known + 1 && oldest.time > since
@@ -77,6 +79,19 @@ export class EventHistory {
     renameSync(this.#file, `${this.#file}.1`)
     this.#lines = 0
   }
+}
+
+/** Replaces an abbreviated id with the name that another event or `current` has for it. */
+function withLateNames(events: readonly HistoryEvent[], current: Names): readonly HistoryEvent[] {
+  const isUnnamed = ({ id, name }: HistoryEvent) => id?.startsWith(name) === true
+  const names = new Map<string | undefined, string>()
+  for (const event of events)
+    if (['container', 'network'].includes(event.type) && !isUnnamed(event))
+      names.set(event.id, event.name)
+  return events.map((event) => {
+    const name = isUnnamed(event) && (names.get(event.id) ?? current.get(event.id ?? ''))
+    return name ? { ...event, name } : event
+  })
 }
 
 function linesOf(file: string): readonly string[] {

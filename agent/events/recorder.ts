@@ -14,7 +14,9 @@ import type { EventHistory } from './history.ts'
 /** The limits of the wait for names. */
 export const limits = {
   /** An event is recorded with an abbreviated id after this time. */
-  nameMs: 3_000,
+  nameMs: 5_000,
+  /** Docker is queried for a container's name after this time. It lists a container only once it has started. */
+  startMs: 500,
   pollMs: 100,
   /** The minimum interval between requests for Docker's networks. */
   queryMs: 300,
@@ -28,14 +30,14 @@ export const limits = {
 export interface NameSource {
   /** Returns the names that the driver knows. */
   readonly known: () => Names
-  /** Lists Docker's networks, which the driver does only seconds after their creation. Never rejects. */
+  /** Lists Docker's networks with their endpoints, which the driver does only after some seconds. Never rejects. */
   readonly query: () => Promise<Names>
 }
 
 interface Waiting {
   readonly occurrence: Occurrence
   readonly time: string
-  readonly endMs: number
+  readonly sinceMs: number
 }
 
 /** Adds the changes of the topology, and other occurrences, to the history. */
@@ -45,6 +47,7 @@ export class EventRecorder {
   readonly #names = new Map<string, string>()
   readonly #waiting: Waiting[] = []
   #store: Store | undefined
+  #host = ''
   #stopWatching: (() => void) | undefined
   #timer: NodeJS.Timeout | undefined
   #nextQueryMs = 0
@@ -55,7 +58,8 @@ export class EventRecorder {
   }
 
   /** Records all later changes of the store. */
-  follow(store: Store): void {
+  follow(store: Store, host: string): void {
+    this.#host = host
     this.#store = store
     this.#stopWatching = store.watch(({ changes }) => {
       for (const occurrence of describeChanges(store, changes)) this.record(occurrence)
@@ -63,8 +67,8 @@ export class EventRecorder {
   }
 
   record(occurrence: Occurrence): void {
-    const endMs = performance.now() + limits.nameMs
-    this.#waiting.push({ occurrence, time: new Date().toISOString(), endMs })
+    const sinceMs = performance.now()
+    this.#waiting.push({ occurrence, time: new Date().toISOString(), sinceMs })
     if (this.#waiting.length === 1 || this.#waiting.length === limits.waiting) this.#schedule(0)
   }
 
@@ -73,7 +77,7 @@ export class EventRecorder {
     const type = filter.type === undefined ? undefined : readType(filter.type)
     const last = this.#history.last + this.#waiting.length
     while (this.#history.last < last) await sleep(limits.pollMs / 4)
-    return this.#history.list({ ...filter, type })
+    return this.#history.list({ ...filter, type }, this.#names)
   }
 
   /** Stores the waiting events with the names that are known. */
@@ -93,16 +97,19 @@ export class EventRecorder {
     this.#learn(this.#source.known())
     const nowMs = performance.now()
     const first = this.#waiting.findIndex(
-      ({ occurrence, endMs }) => !isForced && endMs > nowMs && this.#lacksName(occurrence),
+      ({ occurrence, sinceMs }) =>
+        !isForced && nowMs - sinceMs < limits.nameMs && this.#lacksName(occurrence),
     )
     const ready = this.#waiting.splice(0, first < 0 ? this.#waiting.length : first)
     this.#history.add(ready.map((one) => this.#withNames(one)))
     if (first < 0)
       for (const id of this.#names.keys()) if (!this.#exists(id)) this.#names.delete(id)
     this.#schedule(first < 0 ? limits.idleMs : limits.pollMs)
-    const isUnnamedNetwork = ({ occurrence }: Waiting) =>
-      occurrence.type === 'network' && this.#lacksName(occurrence)
-    if (nowMs >= this.#nextQueryMs && this.#waiting.some(isUnnamedNetwork)) void this.#query()
+    const needsQuery = ({ occurrence, sinceMs }: Waiting) =>
+      (occurrence.type === 'network' || nowMs - sinceMs > limits.startMs) &&
+      this.#lacksName(occurrence) &&
+      this.#isLocal(occurrence.name)
+    if (nowMs >= this.#nextQueryMs && this.#waiting.some(needsQuery)) void this.#query()
   }
 
   async #query(): Promise<void> {
@@ -119,6 +126,12 @@ export class EventRecorder {
 
   #lacksName({ name }: Occurrence): boolean {
     return !this.#names.has(name) && this.#exists(name)
+  }
+
+  /** Returns whether this host's Docker lists an endpoint or network. Swarm networks have no host. */
+  #isLocal(id: string): boolean {
+    const { host } = this.#store?.get('endpoint', id) ?? this.#store?.get('network', id) ?? {}
+    return host === undefined || host === this.#host
   }
 
   #exists(id: string): boolean {

@@ -41,8 +41,8 @@ export interface CommandTree {
 }
 
 /** The options and commands whose values are container names. */
-const namedOptions: ReadonlySet<string> = new Set(['--from', '--to', '--in'])
-const namedArguments: ReadonlySet<string> = new Set(['trace'])
+const namedOptions: ReadonlySet<string> = new Set(['--from', '--to', '--in', '--network'])
+const namedArguments: ReadonlySet<string> = new Set(['events', 'capture', 'trace'])
 
 type Source = Pick<Client, 'names' | 'call' | 'list'>
 

@@ -29,7 +29,7 @@ async function start(t: ExecutionContext) {
   const [file, names] = [historyFile(t), new Map<string, string>()]
   const query = async () => new Map([[shop, 'shop']])
   const recorder = new EventRecorder(new EventHistory(file), { known: () => names, query })
-  recorder.follow(context.store)
+  recorder.follow(context.store, hostId)
   t.teardown(() => recorder.close())
   let after = 0
   /** Returns the lines without their times. Without a filter, these are the lines since the last call. */
@@ -167,4 +167,13 @@ test('a list of ports is complete, and the rules of an isolated network are omit
   t.regex(bridge, /^bridge create lan /)
   t.regex(network, /^network create shop \(host=h, bridge=lan, .*mtu=1500, com.docker\S+=false\)$/)
   t.deepEqual(rest, ['rule create front (dstPorts=80 443-444, action=drop, id=r)'])
+})
+
+test('an event that was recorded without its name is found by that name later', (t) => {
+  const history = new EventHistory(historyFile(t))
+  const event = { time: new Date(0).toISOString(), type: 'container', id: web }
+  history.add([{ ...event, action: 'connect', name: web.slice(0, 12) }])
+  t.is(history.list({ name: 'web' }, new Map([[web, 'web']])).events.length, 1)
+  history.add([{ ...event, action: 'disconnect', name: 'web' }])
+  t.is(history.list({ name: 'web' }).events.length, 2)
 })

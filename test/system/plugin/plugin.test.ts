@@ -98,6 +98,11 @@ test.serial(
     t.regex((await engine.run('busybox', 'wget', '-qO-', origin)).stdout, /<title>MidoNet/)
     const status = await engine.run('/var/lib/midonet/midonet', 'status', '--verbose')
     t.regex(status.stdout, /Node\.js 24\..*plain1/s, status.stderr)
+    const capture = { command: '/var/lib/midonet/midonet', words: 'web -c 20', filter: 'tcp' }
+    const { packets } = await captureDuring(engine, capture, async () => {
+      for (let round = 0; round < 3; round++) await fetch()
+    })
+    t.regex(packets, /GET \/ HTTP.*200 OK/s)
     const doctor = await engine.run('/var/lib/midonet/midonet', 'doctor')
     t.regex(
       doctor.stdout,
@@ -125,12 +130,7 @@ test.serial(
     const cleaned = await engine.midonet('agent', '--clean')
     t.regex(cleaned.stderr, /the agent is listening on .* docker plugin disable/)
 
-    const capture = { command: '/var/lib/midonet/midonet', words: 'web', filter: 'tcp' }
-    const { packets } = await captureDuring(engine, capture, async () => {
-      await fetch()
-      await engine.mustDocker('rm', '-f', 'web', ...containers)
-    })
-    t.regex(packets, /GET \/ HTTP.*200 OK/s)
+    await engine.mustDocker('rm', '-f', 'web', ...containers)
     t.regex((await engine.midonet('events', 'web')).stdout, /container disconnect web/)
     await engine.mustDocker('network', 'rm', 'plain', 'tag')
     const left = async () =>
