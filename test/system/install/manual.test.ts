@@ -6,6 +6,7 @@
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import { built, project } from '../../../packaging/project.ts'
+import { isLong } from '../../effort.ts'
 import { fixture } from '../../fixture.ts'
 import { Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
 import { sh } from '../../lab/hosts.ts'
@@ -109,6 +110,25 @@ const backupGuide = 'docs/how-to/backup-and-restore.md'
 
 const cli = (command: string, output?: string) => step(`midonet cli -e '${command}'`, output)
 
+/** The losses of a store, each with its recovery. */
+const storeLosses: readonly (readonly Example[])[] = [
+  [
+    step(
+      'midonet store export - >piped.jsonl; systemctl stop midonet; rm -r /var/lib/midonet/store',
+    ),
+    step('systemctl start midonet; midonet restore piped.jsonl'),
+  ],
+  // The host also loses its id, as after a reinstallation.
+  [
+    step('systemctl stop midonet; rm -r /var/lib/midonet/*; systemctl start midonet'),
+    step('midonet restore piped.jsonl', 'stop the agent and repeat the command'),
+    step('systemctl stop midonet; echo damaged >/var/lib/midonet/store/CURRENT'),
+    step(
+      'midonet restore - <piped.jsonl | grep "moved the damaged store"; systemctl start midonet',
+    ),
+  ],
+]
+
 test.serial('backup and restore of a single host whose containers run', async (t) => {
   const [backUp, restore] = ['Back up', 'Restore'].map((verb) =>
     examplesOf(backupGuide, `${verb} a single host`),
@@ -135,20 +155,11 @@ test.serial('backup and restore of a single host whose containers run', async (t
     step('docker exec restarted nc -w 1 10.5.0.2 80 || echo denied', 'denied'),
     ...(restore ?? []),
   ])
-  for (const [at, name] of ['steady', 'restarted', 'newer'].entries()) await serves(name, 8081 + at)
-
-  // The host loses its whole state directory, including its id, and the agent starts with an empty store.
-  await follow(t, [
-    step(
-      'midonet store export - >piped.jsonl; systemctl stop midonet; rm -r /var/lib/midonet/*; systemctl start midonet',
-    ),
-    step('midonet restore piped.jsonl', 'stop the agent and repeat the command'),
-    step('systemctl stop midonet; echo damaged >/var/lib/midonet/store/CURRENT'),
-    step(
-      'midonet restore - <piped.jsonl | grep "moved the damaged store"; systemctl start midonet',
-    ),
-  ])
-  for (const [at, name] of ['steady', 'restarted', 'newer'].entries()) await serves(name, 8081 + at)
+  for (const loss of isLong ? [[], ...storeLosses] : [[]]) {
+    await follow(t, loss)
+    for (const [at, name] of ['steady', 'restarted', 'newer'].entries())
+      await serves(name, 8081 + at)
+  }
   await follow(t, [
     step('midonet status', 'no problems'),
     step('docker rm -f steady restarted newer; docker network rm old new'),
@@ -166,6 +177,9 @@ test.serial('the multi-host tutorial, then backup and restore of its etcd', asyn
     cli('router list', 'name saved'),
     step('midonet backup cluster.jsonl'),
     step('midonet restore cluster.jsonl', 'this host uses etcd'),
+  ])
+  if (!isLong) return
+  await follow(t, [
     step(
       '(echo chain create name big; seq -f "chain big add rule dst-port %g type drop" 3540) >big.rules',
     ),
