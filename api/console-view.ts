@@ -68,7 +68,7 @@ export interface Preview {
   readonly rules: readonly { readonly text: string; readonly isOpen: boolean }[]
   /** The number of connections that pass before the change. */
   readonly checked: number
-  /** Whether a host has more connections than were checked, or has not responded. */
+  /** Whether there are recent connections that were not checked. */
   readonly isPartial: boolean
   readonly lost: readonly ChangedConnection[]
   /** The recently denied connections that pass after the change. */

@@ -46,6 +46,8 @@ export interface NetworkSummary {
   readonly subnets: readonly string[]
   readonly gateways: readonly string[]
   readonly routers: readonly { readonly id: string; readonly name: string }[]
+  /** The id of the upstream router of the network's router, if there is one. */
+  readonly provider: string | undefined
   /** `routed`, `nat` or `docker`. The list is empty if the network has no external connectivity. */
   readonly egress: readonly string[]
   readonly mtu: number | undefined
@@ -109,6 +111,8 @@ export interface PoolSummary {
   }[]
   readonly members: readonly {
     readonly id: string
+    readonly address: string
+    readonly port: number
     /** The address and port. */
     readonly text: string
     readonly container: ContainerRef | undefined
@@ -176,8 +180,8 @@ export interface FlowList {
 /** The client or the server of a connection. `other` is a removed container or an unused address of a network. */
 export type Peer =
   | { readonly type: 'container'; readonly name: string; readonly host: string }
-  | { readonly type: 'balancer'; readonly name: string; readonly id: string }
-  | { readonly type: 'gateway' | 'outside' | 'other'; readonly name: string }
+  | { readonly type: 'balancer'; readonly name: string; readonly id: string; readonly pool: string }
+  | { readonly type: 'host' | 'gateway' | 'outside' | 'other'; readonly name: string }
 
 /** The connections from one client to one port of a server, combined from the flows of all hosts. */
 export interface Connection extends Flow {
@@ -202,6 +206,7 @@ export interface ContainerDetails extends ContainerSummary, RecentConnections {
   readonly endpoints: readonly EndpointDetails[]
   /** The pools of which the container is a member. */
   readonly pools: readonly {
+    readonly id: string
     readonly balancer: string | undefined
     readonly name: string
     readonly vips: readonly string[]

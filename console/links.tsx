@@ -21,10 +21,10 @@ export function ContainerLink({ container }: { container: ContainerRef }) {
   )
 }
 
-/** Renders a name, as a link if exactly one container has it. */
+/** Renders a name, optionally with a port, as a link if exactly one container has it. */
 export function NameLink({ name, topology }: { name: string; topology: TopologyView }) {
-  const [container, other] = topology.containers.filter((one) => one.name === name)
-  return container && !other ? <ContainerLink container={container} /> : name
+  const [container, other] = topology.containers.filter((one) => one.name === name.split(':')[0])
+  return container && !other ? <a href={containerLink(container)}>{name}</a> : name
 }
 
 /** Renders the first containers of a list. The rest links to the Networks page with `filter`. */

@@ -96,8 +96,7 @@ function Effect({ preview, topology }: { preview: Preview; topology: TopologyVie
         {checked === 0
           ? 'There are no recent connections that this change could block.'
           : `This change blocks ${lost.length || 'none'} of ${counted(checked, 'recent connection')}.`}
-        {isPartial &&
-          ' The list may be incomplete: a host has too many connections or has not reported.'}
+        {isPartial && ' Not all connections could be checked.'}
       </p>
       {table('Blocked connections', 'Reason', lost)}
       {gained.length > 0 && (

@@ -120,10 +120,13 @@ export function ConnectionTable({
         Last: ({ last }) => (
           <time title={last}>{agoText((Date.parse(now) - Date.parse(last)) / 1000)}</time>
         ),
-        Path: ({ from, to, src, protocol, port }) => {
+        Path: ({ client, server, from, src, dst, protocol, port }) => {
+          // In a trace, `host` is the console's host, which need not be that of the flow.
+          if (src === '' || client.type === 'host' || server.type === 'host') return null
+          const to = server.type === 'container' ? server.name : dst
           const end = to.includes(':') ? `[${to}]` : to
           const target = port === 0 ? to : `${end}:${port}${protocol === 'udp' ? '/udp' : ''}`
-          return src !== '' && <a href={linkTo('why', { from, to: target })}>Trace</a>
+          return <a href={linkTo('why', { from, to: target })}>Trace</a>
         },
       }}
     />
@@ -131,6 +134,7 @@ export function ConnectionTable({
 }
 
 function labelOf({ type, name }: Peer): string {
+  if (type === 'host') return `host ${name}`
   return type === 'outside' || type === 'gateway' ? type : name
 }
 

@@ -9,7 +9,7 @@ import type { Operation } from '../../api/operation.ts'
 import type { Names } from '../../text/names.ts'
 import { formatProblem } from '../../text/problem/index.ts'
 import { isEphemeral } from '../../topology/schema/host.ts'
-import { type HostReport, reportLimits } from '../../topology/schema/report.ts'
+import type { HostReport } from '../../topology/schema/report.ts'
 import { describeObject, type Sources } from '../inspect/details.ts'
 import { currentNames, Inspector, type StartedParts } from '../inspect/inspector.ts'
 import { type Inventory, listInventory, routerRef } from '../inspect/inventory.ts'
@@ -17,7 +17,7 @@ import { lookUp, unknownName } from '../inspect/lookup.ts'
 import { problemsOf } from '../status/collect.ts'
 import { version } from '../version.ts'
 import { Reports } from './reports.ts'
-import { trafficOf } from './traffic.ts'
+import { previewedConnections, trafficOf } from './traffic.ts'
 
 const limits = {
   /** The lifetime of the cached view. Docker's names can change without a change in the store. */
@@ -104,20 +104,11 @@ export class Console {
     const { store } = this.#parts
     // The main thread loads the simulator only for previews.
     const { previewChange } = await import('./preview.js')
-    const reports = [...(await this.#reports.collect()).values()]
-    const denied = reports
-      .flatMap(({ refused }) => refused.slice(0, reportLimits.refused))
-      .filter(({ src, protocol }) => src !== '' && ['tcp', 'udp'].includes(protocol))
-    const connections = new Map(
-      [...reports.flatMap((one) => one.talks), ...denied].map(({ src, dst, protocol, port }) => [
-        [src, dst, protocol, port].join(),
-        { src, dst, protocol, port },
-      ]),
-    )
-    const preview = await previewChange(store, this.#names(), [...connections.values()], operations)
-    const isComplete =
-      reports.length === store.list('host').length && reports.every((one) => !one.hasMoreTalks)
-    return { ...preview, isPartial: preview.isPartial || !isComplete }
+    const reports = await this.#reports.collect()
+    const { names, inventory, traffic } = this.#current(reports)
+    const { talks, isPartial } = previewedConnections(inventory, traffic.all, reports)
+    const preview = await previewChange(store, names, talks, operations)
+    return { ...preview, isPartial: preview.isPartial || isPartial }
   }
 
   close(): void {
@@ -125,14 +116,10 @@ export class Console {
     this.#reports.close()
   }
 
-  #names(): Names {
-    return currentNames(this.#parts)
-  }
-
   #current(byHost: ReadonlyMap<string, HostReport>): Required<Shown> {
     const [{ store, hostId }, atMs] = [this.#parts, performance.now()]
     if (this.#shown === undefined || atMs - this.#shown.atMs >= limits.cacheMs) {
-      const names = this.#names()
+      const names = currentNames(this.#parts)
       const inventory = listInventory(store, names, hostId)
       const topology = stamped({
         ...inventory,
@@ -172,9 +159,8 @@ async function collectReport(
 ): Promise<HostReport> {
   const { store, hostId: id, forwarding, speakers, settings, driver } = parts
   // A stopped worker is reported as a problem below.
-  const [status, connections, listed] = await Promise.all([
+  const [status, listed] = await Promise.all([
     forwarding?.status(),
-    forwarding?.call('connections').catch(() => undefined),
     listFlows?.({}).catch(() => undefined),
   ])
   const flows = listed?.flows ?? []
@@ -207,7 +193,8 @@ async function collectReport(
       allowed: flows.filter(({ verdict }) => verdict === 'passed').map(reported),
       isComplete: listed?.isCut === false,
     },
-    ...(connections ?? { talks: [], hasMoreTalks: true }),
+    talks: [],
+    hasMoreTalks: false,
   }
 }
 

@@ -14,6 +14,7 @@ import {
 } from '../../topology/host-format.ts'
 import { type HostReport, reportLimits } from '../../topology/schema/report.ts'
 import type { Store } from '../../topology/store/store.ts'
+import { isPreviewed, summaryOf } from './traffic.ts'
 
 const log = createDebug('midonet:console')
 
@@ -111,11 +112,12 @@ function truncate({ traffic, ...report }: HostReport, hasTraffic: boolean): Host
   const { allowed = [], isComplete = false } = traffic ?? {}
   const fits =
     allowed.length <= reportLimits.allowed && report.refused.length <= reportLimits.refused
+  const latest = allowed.slice(0, reportLimits.allowed)
   return {
     ...report,
-    ...(hasTraffic && {
-      traffic: { allowed: allowed.slice(0, reportLimits.allowed), isComplete: isComplete && fits },
-    }),
+    ...(hasTraffic
+      ? { traffic: { allowed: latest, isComplete: isComplete && fits } }
+      : { talks: latest.filter(isPreviewed).map(summaryOf), hasMoreTalks: !(isComplete && fits) }),
     problems: report.problems.slice(0, reportLimits.problems),
     tunnels: report.tunnels.slice(0, reportLimits.tunnels),
     sessions: report.sessions.slice(0, reportLimits.sessions),

@@ -1,9 +1,12 @@
 /** The traffic in the reports of all hosts. */
-import type { RecentConnections } from '../../api/inspect-view.ts'
-import type { HostReport } from '../../topology/schema/report.ts'
+import type { Flow, RecentConnections } from '../../api/inspect-view.ts'
+import type { ConnectionSummary, HostReport } from '../../topology/schema/report.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import { combineFlows } from '../inspect/connections.ts'
-import { hostNamer, type Inventory } from '../inspect/inventory.ts'
+import { combineFlows, publishedVips } from '../inspect/connections.ts'
+import { hostNamer, type Inventory, ownerFinder } from '../inspect/inventory.ts'
+
+/** A preview checks the connections that had a packet within this time. */
+const previewedMs = 24 * 3_600_000
 
 /** Combines the reported flows, and names the running hosts whose flows are missing or truncated. */
 export function trafficOf(
@@ -23,5 +26,44 @@ export function trafficOf(
       .filter((id) => reports.get(id)?.traffic?.isComplete !== true)
       .map(nameOf)
       .sort(),
+  }
+}
+
+/** Returns whether a preview checks a flow. */
+export function isPreviewed({ src, protocol, last }: Flow): boolean {
+  const isRecent = Date.now() - Date.parse(last) < previewedMs
+  return isRecent && src !== '' && (protocol === 'tcp' || protocol === 'udp')
+}
+
+/** Drops the fields of a flow that a preview does not read. */
+export function summaryOf({ src, dst, protocol, port }: ConnectionSummary): ConnectionSummary {
+  return { src, dst, protocol, port }
+}
+
+/** Returns the connections for a preview, and whether some are unknown or cannot be simulated. */
+export function previewedConnections(
+  { containers, balancers }: Inventory,
+  { connections, incompleteHosts }: ReturnType<typeof trafficOf>,
+  reports: ReadonlyMap<string, HostReport>,
+): { readonly talks: readonly ConnectionSummary[]; readonly isPartial: boolean } {
+  // The address of a removed container may belong to another one now.
+  const recent = connections.filter(
+    (one) => isPreviewed(one) && (one.client.type !== 'other' || one.from === one.src),
+  )
+  const viaVips = recent.flatMap((one) =>
+    balancers
+      .flatMap((balancer) => publishedVips(balancer, one))
+      .map((vip) => ({ ...one, dst: vip.address, port: vip.port || one.port })),
+  )
+  const reported = [...reports.values()].flatMap(({ talks }) => talks)
+  const all = [...recent, ...viaVips, ...reported].map(summaryOf)
+  // The simulation ends at the uplink, so it misses the second leg of a connection to a published port.
+  const ownersOf = ownerFinder(containers)
+  const hasSecondLeg = recent.some(
+    ({ server, dst }) => server.type === 'container' && ownersOf(dst).length === 0,
+  )
+  return {
+    talks: [...new Map(all.map((one) => [Object.values(one).join(), one])).values()],
+    isPartial: hasSecondLeg || incompleteHosts.length > 0,
   }
 }

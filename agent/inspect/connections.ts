@@ -1,5 +1,11 @@
 /** The traffic of the cluster: the flows of all hosts, combined into one line per client, server and port. */
-import type { Connection, ContainerRef, Flow, Peer } from '../../api/inspect-view.ts'
+import type {
+  BalancerSummary,
+  Connection,
+  ContainerRef,
+  Flow,
+  Peer,
+} from '../../api/inspect-view.ts'
 import { blockHas, parseAddress, parseBlock } from '../../topology/cidr.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { type Inventory, ownerFinder } from './inventory.ts'
@@ -18,14 +24,16 @@ const precedence = ['passed', 'observed', 'refused']
 
 /** Combines the flows of several hosts, latest first. */
 export function combineFlows(inventory: Inventory, all: readonly HostFlows[]): Connection[] {
-  const peerOf = peerFinder(inventory)
+  const [peerOf, vipServerOf] = [peerFinder(inventory), vipServerFinder(inventory)]
   const lines = new Map<string, Connection>()
   for (const { host, flows } of all)
     for (const { from, to, src, dst, protocol, port, verdict, cause, packets, last } of flows) {
       const line: Connection = {
         ...{ from, to, src, dst, protocol, port, verdict, cause, packets, last, host },
         client: peerOf(from, src, host),
-        server: peerOf(to, dst, host, { protocol, port }),
+        server:
+          vipServerOf({ from, src, dst, protocol, port }, () => peerOf(dst, dst, host)) ??
+          peerOf(to, dst, host),
       }
       // The client's name separates tenants. A line for many clients has no addresses.
       const key = (src === '' ? [from, to, cause] : [from, src, dst, protocol, port]).join('\n')
@@ -45,23 +53,60 @@ export function involves(containers: readonly ContainerRef[]): (one: Connection)
     [client, server].some((peer) => peer.type === 'container' && keys.has(keyOf(peer)))
 }
 
-function peerFinder({ containers, networks, balancers }: Inventory) {
+/**
+ * Returns the published VIPs through which an outside client may have reached a server. The flow of such a
+ * connection names the pool member instead of the VIP.
+ */
+export function publishedVips(
+  { pools }: BalancerSummary,
+  { client, dst, protocol, port }: Connection,
+) {
+  if (client.type !== 'outside') return []
+  return pools
+    .filter(({ members }) =>
+      members.some((one) => one.address === dst && [0, port].includes(one.port)),
+    )
+    .flatMap(({ vips }) =>
+      vips.filter((vip) => vip.protocol === protocol && vip.published.length > 0),
+    )
+}
+
+/**
+ * Returns a function that finds the server of a connection to the address of a VIP. A container behind another
+ * router does not reach the VIP, so the server is then the result of `plain`.
+ */
+function vipServerFinder({ containers, networks, balancers }: Inventory) {
+  const ownersOf = ownerFinder(containers)
+  const all = balancers.flatMap((balancer) =>
+    balancer.pools.flatMap((pool) => pool.vips.map((vip) => ({ balancer, pool, vip }))),
+  )
+  const vips = groupBy(all, ({ vip }) => vip.address)
+  return (
+    { from, src, dst, protocol, port }: Pick<Flow, 'from' | 'src' | 'dst' | 'protocol' | 'port'>,
+    plain: () => Peer,
+  ): Peer | undefined => {
+    const atAddress = vips.get(dst)
+    if (atAddress === undefined) return undefined
+    const bridge = ownersOf(src).find(({ container }) => container.name === from)?.bridge
+    const network = networks.find(({ id }) => id === bridge)
+    const routers = network && [network.provider, ...network.routers.map(({ id }) => id)]
+    const reached = atAddress.filter(
+      ({ balancer }) => routers?.includes(balancer.router?.id ?? '') ?? true,
+    )
+    const found =
+      reached.find(({ vip }) => vip.protocol === protocol && vip.port === port) ?? reached[0]
+    if (found === undefined) return ownersOf(dst).length === 0 ? plain() : undefined
+    const { balancer, pool } = found
+    const name = pool.isOfSwarm ? pool.name : (balancer.name ?? pool.name)
+    return { type: 'balancer', name, id: balancer.id, pool: pool.id }
+  }
+}
+
+function peerFinder({ containers, networks }: Inventory) {
   const named = groupBy(containers, ({ name }) => name)
   const ownersOf = ownerFinder(containers)
   const blocks = networks.flatMap(({ subnets }) => subnets.flatMap((one) => parseBlock(one) ?? []))
   const gateways = new Set(networks.flatMap((one) => one.gateways))
-  const vips = groupBy(
-    balancers.flatMap(({ id, name, pools }) =>
-      pools.flatMap((pool) =>
-        pool.vips.map((vip) => ({
-          vip,
-          id,
-          name: pool.isOfSwarm ? pool.name : (name ?? pool.name),
-        })),
-      ),
-    ),
-    ({ vip }) => vip.address,
-  )
   const containerOf = (name: string, address: string, reporter: string) => {
     const owners = ownersOf(address).map(({ container }) => container)
     // Flows name only the containers of Docker and CNI. A bound interface appears under its address.
@@ -75,20 +120,10 @@ function peerFinder({ containers, networks, balancers }: Inventory) {
       ? candidates[0]
       : candidates.find(({ host }) => host === reporter)
   }
-  return (
-    name: string,
-    address: string,
-    reporter: string,
-    service?: Pick<Flow, 'protocol' | 'port'>,
-  ): Peer => {
-    const atAddress = (service && ownersOf(address).length === 0 && vips.get(address)) || []
-    const balancer =
-      atAddress.find(
-        ({ vip }) => vip.protocol === service?.protocol && vip.port === service.port,
-      ) ?? atAddress[0]
+  return (name: string, address: string, reporter: string): Peer => {
+    if (name === 'host' && ownersOf(address).length === 0) return { type: 'host', name: reporter }
     const container = containerOf(name, address, reporter)
     if (container) return { type: 'container', name: container.name, host: container.host }
-    if (balancer) return { type: 'balancer', name: balancer.name, id: balancer.id }
     if (gateways.has(address)) return { type: 'gateway', name }
     const parsed = parseAddress(name)
     const isOutside = parsed ? !blocks.some((one) => blockHas(one, parsed)) : name === 'outside'

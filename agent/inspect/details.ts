@@ -9,7 +9,7 @@ import type {
 } from '../../api/inspect-view.ts'
 import type { Names } from '../../text/names.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import { involves } from './connections.ts'
+import { involves, publishedVips } from './connections.ts'
 import type { Inventory } from './inventory.ts'
 import type { Candidate } from './lookup.ts'
 import { bandwidthOf, Policies } from './policy.ts'
@@ -64,8 +64,9 @@ export function describeObject(
         notes,
       }
     case 'balancer': {
-      const isToVip = ({ server }: Connection) =>
-        server.type === 'balancer' && server.id === found.value.id
+      const isToVip = (one: Connection) =>
+        (one.server.type === 'balancer' && one.server.id === found.value.id) ||
+        publishedVips(found.value, one).length > 0
       return { type: 'balancer', ...found.value, ...recent(sources, isToVip), notes }
     }
   }
@@ -91,21 +92,24 @@ function describeContainer(sources: Sources, container: ContainerSummary): Conta
       },
     ]
   })
-  const pools = inventory.balancers.flatMap(({ name: balancer, pools }) =>
-    pools.flatMap(({ name, vips, members }) =>
+  const memberships = inventory.balancers.flatMap(({ name: balancer, pools }) =>
+    pools.flatMap(({ id, name, vips, members }) =>
       members
         .filter(
           (one) => one.container?.name === container.name && one.container.host === container.host,
         )
-        .map(({ state }) => ({ balancer, name, vips: vips.map(({ text }) => text), state })),
+        .map(({ state }) => ({ id, balancer, name, vips: vips.map(({ text }) => text), state })),
     ),
   )
+  const isOwn = involves([container])
+  const isToPool = ({ server }: Connection) =>
+    server.type === 'balancer' && memberships.some(({ id }) => id === server.pool)
   return {
     type: 'container',
     ...container,
     endpoints,
-    pools,
-    ...recent(sources, involves([container])),
+    pools: memberships,
+    ...recent(sources, (one) => isOwn(one) || isToPool(one)),
   }
 }
 

@@ -116,6 +116,7 @@ function listNetworks(reader: Reader, names: Names, hostId: string): readonly Ne
       routers: distinct(gatewaysOn(id).map(({ router }) => router)).map((router) =>
         routerRef(reader, names, router),
       ),
+      provider: networks[0]?.provider,
       egress: distinct(networks.flatMap(egressOf)),
       mtu: networks[0]?.mtu ?? mtu,
       switches: switchesOn(id)
@@ -235,7 +236,7 @@ function listBalancers(
     }
     const pools = poolsOf(id).map((pool): PoolSummary => {
       const members = membersOf(pool.id).map((one) => ({
-        id: one.id,
+        ...{ id: one.id, address: one.address, port: one.port },
         text: place(one),
         container: containerAt(one.address),
         weight: one.weight,

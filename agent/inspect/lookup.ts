@@ -118,11 +118,19 @@ export function unknownName(inventory: Inventory, request: InspectRequest): ApiE
     name,
     all.flatMap((one) => (fits(one, request) && one.name) || []),
   )
+  const routed = inventory.networks.filter(({ routers }) =>
+    routers.some((one) => one.name === name),
+  )
   const hint = other
     ? `there is a ${describe(other)}`
-    : similar
-      ? `did you mean ${similar}?`
-      : 'midonet ps --all lists the running containers'
+    : routed.length > 0
+      ? `it is the router of ${routed
+          .map((one) => `network ${one.name}`)
+          .slice(0, listedMax)
+          .join(', ')}`
+      : similar
+        ? `did you mean ${similar}?`
+        : 'midonet ps --all lists the running containers'
   const what =
     host !== undefined
       ? `container on host ${host}`

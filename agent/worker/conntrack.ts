@@ -17,11 +17,6 @@ import {
   type StateEntry,
   type StateKey,
 } from '../../simulator/state/entry.ts'
-import {
-  type ConnectionSummaries,
-  type ConnectionSummary,
-  reportLimits,
-} from '../../topology/schema/report.ts'
 import type { Reader } from '../../topology/store/store.ts'
 
 interface Tuple {
@@ -30,9 +25,6 @@ interface Tuple {
   /** The source port, with the destination port in the high 16 bits. */
   readonly ports: number
 }
-
-/** The number of connections to read for the console. The worker handles no upcalls while it reads. */
-const connectionsReadMax = 5_000
 
 const protocols: Readonly<Record<number, string>> = {
   [protoIcmp]: 'icmp',
@@ -89,31 +81,6 @@ export function listFastConnections(path: FastPath, store: Reader): readonly str
       return `${formatConnection(protocol, original, reply, state, leftMs)},kept=fast-path${place}`
     },
   ).sort()
-}
-
-/** Lists the distinct (source, destination, protocol, port) of TCP and UDP connections, up to a limit. */
-export function listConnectionSummaries(
-  { connections }: Datapath,
-  { state }: VirtualTopology,
-): ConnectionSummaries {
-  let hasMoreTalks = false
-  const talks = new Map<string, ConnectionSummary>()
-  const take = <T>(all: Iterable<T>, read: (one: T) => readonly [protocol: number, Tuple]) => {
-    let left = connectionsReadMax
-    for (const one of all) {
-      if (left-- === 0 || talks.size >= reportLimits.talks) {
-        hasMoreTalks = true
-        return
-      }
-      const [number, { src, dst, ports }] = read(one)
-      const summary = { src, dst, protocol: protocols[number] ?? '', port: ports >>> 16 }
-      if (number === protoTcp || number === protoUdp)
-        talks.set(Object.values(summary).join(), summary)
-    }
-  }
-  take(connections?.list() ?? [], (one) => [word(one.key, 0) & 0xff, tupleOfTracked(one)])
-  take(state.entries(), (entry) => [entry.protocol, tupleOf(entry, entry.forward)])
-  return { talks: [...talks.keys()].sort().flatMap((name) => talks.get(name) ?? []), hasMoreTalks }
 }
 
 /** Returns the tuple of the original direction. */

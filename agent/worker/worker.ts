@@ -24,7 +24,6 @@ import { errorMessage } from '../../text/error.ts'
 import type { ChangeBatch } from '../../topology/store/store.ts'
 import type { Timers } from '../timers.ts'
 import { AppliedMark } from './applied-mark.ts'
-import { listConnectionSummaries } from './conntrack.ts'
 import { runDpctl } from './dpctl.ts'
 import { type DatapathSettings, type OpenedDatapath, openDatapath } from './open-datapath.ts'
 import { readStateFile, StateFile } from './state-file.ts'
@@ -105,7 +104,6 @@ function createMethods(forwarder: Forwarder, datapath: Datapath) {
         isIncomplete: traffic.isIncomplete,
       }
     },
-    connections: () => listConnectionSummaries(datapath, forwarder.topology),
     trace: (port: string, packet: string) => forwarder.trace(port, packet),
     traceRoundTrip: (port: string, packet: string, options?: RoundTripOptions) =>
       forwarder.traceRoundTrip(port, packet, options),

@@ -208,12 +208,12 @@ function balancerSections({ id, name, router, isUp, pools }: BalancerSummary): r
 function connectionSection(recent: RecentConnections, nowMs: number): Lines {
   const { connections, moreConnections, incompleteHosts } = recent
   const nameOf = ({ type, name }: Peer, address: string) =>
-    type === 'balancer' ? `${name} (${address})` : name
+    type === 'balancer' ? `${name} (${address})` : type === 'host' ? `host ${name}` : name
   const rows = connections.map((one) => [
     `${duration(Math.max(0, nowMs - Date.parse(one.last)) / 1000)} ago`,
     nameOf(one.client, one.src),
     nameOf(one.server, one.dst),
-    serviceText(one),
+    `${serviceText(one)}${one.port > 0 && one.dst.includes(':') ? ' (IPv6)' : ''}`,
     String(one.packets),
     `${verdictText(one)}${one.cause === '' ? '' : `: ${one.cause}`}`,
   ])

@@ -36,7 +36,8 @@ export function topologyGraph(topology: TopologyView, query: Query): GraphData {
   for (const network of shown) {
     const attached = members.flatMap((one) => {
       const endpoint = one.endpoints.find(({ bridge }) => bridge === network.id)
-      const note = `${endpoint?.addresses[0] ?? ''} on ${one.host}`
+      const address = one.endpoints.length === 1 ? endpoint?.addresses[0] : undefined
+      const note = `${address ?? ''} on ${one.host}`.trim()
       const kind = one.name === query.container ? 'chosen' : ''
       const id = `${one.host} ${one.name}`
       return endpoint ? { id, name: one.name, note, kind, link: containerLink(one) } : []

@@ -14,6 +14,9 @@ import type { Edge, GraphData, Node } from './graph.tsx'
 
 const limits = { nodes: 20, edges: 32, ports: 3 } as const
 
+/** Takes the place of the verdict on the line from a load balancer to a member. */
+const membership = 'member'
+
 /** The units that a box can represent. */
 export const units = ['container', 'service', 'network'] as const
 type Unit = (typeof units)[number]
@@ -59,12 +62,15 @@ export function trafficGraph(
   query: Query,
 ): TrafficGraph {
   const endpointOf = endpointFinder(topology)
+  const memberships = membershipsOf(topology, connections).filter(
+    ({ to }) => !query.container || to === query.container,
+  )
   const bundle = (unit: Unit) => {
     const endOf = (peer: Peer, address: string, role: string) =>
       peer.type === 'container'
         ? containerEnd(peer, endpointOf(peer, address), unit, query)
         : otherEnd(peer, address, unit, role)
-    const ends = connections.map((flow) => ({
+    const ends = [...connections, ...memberships].map((flow) => ({
       from: endOf(flow.client, flow.src, 'client'),
       to: endOf(flow.server, flow.dst, 'server'),
       flow,
@@ -82,10 +88,32 @@ export function trafficGraph(
   }
   return {
     unit: best.unit,
-    omitted: connections.length - best.kept.flat().length,
+    omitted:
+      connections.length -
+      best.kept.flat().filter(({ flow }) => flow.verdict !== membership).length,
     nodes: nodesOf(best.kept),
     edges: best.kept.flatMap(edgeOf).sort((a, b) => orderOf(a).localeCompare(orderOf(b))),
   }
+}
+
+/** Returns a line from each load balancer with traffic to its active members. Flows end at the VIP. */
+export function membershipsOf({ balancers }: TopologyView, connections: readonly Connection[]) {
+  const byPool = groupBy(
+    connections.filter(({ verdict }) => verdict !== 'refused'),
+    ({ server }) => (server.type === 'balancer' ? server.pool : ''),
+  )
+  return balancers
+    .flatMap(({ pools }) => pools)
+    .flatMap(({ id, members }) => {
+      const [flow] = byPool.get(id) ?? []
+      return members.flatMap(({ container, address, state }): Connection[] => {
+        if (flow === undefined || container === undefined || state !== 'active') return []
+        const ends = { client: flow.server, server: { type: 'container', ...container } } as const
+        return [
+          { ...flow, ...ends, to: container.name, dst: address, verdict: membership, packets: 0 },
+        ]
+      })
+    })
 }
 
 function orderOf({ from, to, label }: Edge): string {
@@ -96,7 +124,7 @@ function orderOf({ from, to, label }: Edge): string {
 function fitting(bundles: readonly Bundle[]): readonly Bundle[] {
   const ranked = bundles.map((bundle) => ({
     bundle,
-    denied: Number(bundle[0]?.flow.verdict !== 'passed'),
+    denied: Number(!['passed', membership].includes(bundle[0]?.flow.verdict ?? '')),
     packets: packetsOf(bundle),
   }))
   ranked.sort((a, b) => b.denied - a.denied || b.packets - a.packets)
@@ -165,6 +193,10 @@ function otherEnd(peer: Peer, address: string, unit: Unit, role: string): End {
     const box = { name, note: 'load balancer', kind: 'device', link: linkTo('balancers') }
     return { id: `balancer ${peer.id} ${name}`, member: name, filter: name, describe: () => box }
   }
+  if (peer.type === 'host') {
+    const box = { name, note: 'host', kind: 'outside', link: linkTo('hosts') }
+    return { id: `host ${role} ${name}`, member: name, filter: 'host', describe: () => box }
+  }
   const addresses = (count: number) => (count === 1 ? address : `${count} addresses`)
   // Separate boxes for outside clients and servers keep the arrows in one direction.
   if (peer.type === 'outside') {
@@ -183,7 +215,7 @@ function otherEnd(peer: Peer, address: string, unit: Unit, role: string): End {
     })
     return { id: `gateway ${role}`, member: address, filter: 'gateway', describe }
   }
-  const note = name === address || address === '' ? 'no container' : 'not running'
+  const note = address === '' ? 'many addresses' : name === address ? 'no container' : 'not running'
   const describe = (count: number) =>
     count === 1
       ? { name, note, kind: 'outside' }
@@ -203,6 +235,7 @@ function edgeOf(bundle: Bundle): readonly Edge[] {
   const more = services.length > limits.ports ? ` +${services.length - limits.ports}` : ''
   const causes = [...new Set(flows.flatMap(({ cause }) => cause || []))].slice(0, limits.ports)
   return bundle.slice(0, 1).map(({ from, to, flow }) => {
+    if (flow.verdict === membership) return { from: from.id, to: to.id }
     const { tone, sign } = styleOf(flow.verdict)
     const summary = `${verdictText(flow)}, ${counted(packetsOf(bundle), 'packet')}`
     const filter = [...new Set([from.filter, to.filter])].join(' ').trim()

@@ -183,7 +183,11 @@ function Rules(props: RulesProps) {
         </div>
       ))}
       {more}
-      {stop === -1 && <p class="hint">All other traffic is dropped, except replies.</p>}
+      {stop === -1 && (
+        <p class="hint">
+          All other traffic {observes ? 'would be' : 'is'} dropped, except replies.
+        </p>
+      )}
       <NewRule {...props} />
     </div>
   )
@@ -208,7 +212,7 @@ function NewRule({ group, direction, chain, topology, propose }: RulesProps) {
       >
         <Choice name="Protocol" options={Object.keys(protocols)} />
         <Field name="Ports" hint="80,443 or 8000-8080 or all" isOptional />
-        <Field name={side} hint="Group, network, address or anywhere" list="peers" />
+        <Field name={side} hint="Group, network, IP or anywhere" list="peers" />
       </Form>
     </details>
   )

@@ -6,7 +6,7 @@ import type { PageProps } from '../agent.ts'
 import { ContainerLinks } from '../links.tsx'
 import { Graph } from '../map/graph.tsx'
 import { topologyGraph } from '../map/topology-graph.ts'
-import { endpointFinder, keyOf, units } from '../map/traffic-graph.ts'
+import { endpointFinder, keyOf, membershipsOf, units } from '../map/traffic-graph.ts'
 import { TrafficMap } from '../map/traffic-map.tsx'
 import { Filter, Select } from '../parts.tsx'
 import { chooseConnections, Incomplete, noConnections, TrafficFields } from '../traffic.tsx'
@@ -78,7 +78,9 @@ function Traffic({ view, query }: PageProps) {
         <Incomplete traffic={view.traffic} />
       </>
     )
-  const peers = connections.flatMap(({ client, server }) => [client, server])
+  const peers = [...connections, ...membershipsOf(topology, connections)].flatMap(
+    ({ client, server }) => [client, server],
+  )
   const active = new Set(peers.flatMap((peer) => (peer.type === 'container' ? keyOf(peer) : [])))
   const idle = topology.containers.filter(
     (one) =>

@@ -1,8 +1,9 @@
 /** The trace page: the result of `midonet trace A B` as a diagram of the devices on the path. */
 import { useEffect, useState } from 'preact/hooks'
-import type { PathDirection, PathView } from '../../api/console-view.ts'
+import type { PathDirection, PathView, TopologyView } from '../../api/console-view.ts'
 import { linkTo } from '../address.ts'
 import { callApi, type PageProps } from '../agent.ts'
+import { NameLink } from '../links.tsx'
 import { Field, Form } from '../parts.tsx'
 
 /** The number of container names that the input fields suggest. */
@@ -65,20 +66,25 @@ export function Why({ view, query: { from = '', to = '' } }: PageProps) {
           {answer.message}
         </p>
       ) : (
-        <Result path={answer} />
+        <Result path={answer} topology={view.topology} />
       )}
     </>
   )
 }
 
-function Result({ path }: { readonly path: PathView }) {
+function Result({ path, topology }: { path: PathView; topology: TopologyView }) {
   return (
     <>
       <p class={`notice ${tones[path.result]}`} role="status">
         <strong>{path.verdict}</strong>
       </p>
       {path.ways.map((direction, at) => (
-        <Direction key={at} title={at === 0 ? 'Request' : 'Reply'} {...direction} />
+        <Direction
+          key={at}
+          title={at === 0 ? 'Request' : 'Reply'}
+          {...direction}
+          topology={topology}
+        />
       ))}
       <p>
         <a href={location.href}>Link to this trace</a>
@@ -95,14 +101,15 @@ function Direction({
   hops,
   refusal,
   unchecked,
-}: PathDirection & { title: string }) {
+  topology,
+}: PathDirection & { title: string; topology: TopologyView }) {
   return (
     <section class="card">
       <h2>{title}</h2>
       <ol class="path">
         <li>
           <small>from</small>
-          {from}
+          <NameLink name={from} topology={topology} />
         </li>
         {hops.map(({ kind, name }, at) => (
           <li key={at}>
@@ -124,7 +131,7 @@ function Direction({
         )}
         <li class={refusal || unchecked ? 'unreached' : 'good'}>
           <small>{refusal ? 'not reached' : unchecked ? 'not confirmed' : 'to'}</small>
-          {to}
+          <NameLink name={to} topology={topology} />
         </li>
       </ol>
       <details>

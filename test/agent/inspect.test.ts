@@ -268,6 +268,7 @@ test('a name resolves to the local container, and errors name the alternatives',
     [{ name: 'job' }, /ambiguous.*\n.* --host h2 job\n.* --host h3 job$/],
     [{ name: 'shop' }, /ambiguous.*\n.* --type network shop\n.* --type group shop$/],
     [{ name: 'wbe' }, /is named wbe; did you mean web\?/],
+    [{ name: 'edge' }, /it is the router of network .*, network shop$/],
     [{ name: 'nothing' }, /midonet ps --all/],
     [
       { name: 'web', type: 'network' },
@@ -297,7 +298,7 @@ test('only chains that can be groups are listed, and a group includes its outbou
 })
 
 test('a load balancer is found by its name, its pool and its VIP', async (t) => {
-  const { inspect } = await world(t, (draft) => {
+  const { inspect, inventory } = await world(t, (draft) => {
     const [common, pool] = [{ loadBalancer: 'lb', adminUp: true }, 'pool']
     draft.put('loadBalancer', { id: 'lb', name: 'front', router: 'r', adminUp: true })
     draft.put('healthMonitor', {
@@ -311,13 +312,28 @@ test('a load balancer is found by its name, its pool and its VIP', async (t) => 
     const member = { pool, port: 81, weight: 1, adminUp: true }
     draft.put('poolMember', { id: 'a', address: '10.1.0.4', status: 'inactive', ...member })
   })
-  const text = inspect('front', {}, [flow({ to: '203.0.113.7', dst: '203.0.113.7', port: 80 })])
+  // A flow has the name of its VIP, which can also be that of a container.
+  const text = inspect('front', {}, [flow({ to: 'db', dst: '203.0.113.7', port: 80 })])
   t.regex(text, /^Load balancer front on router edge\n\nPool site\n +VIPs +tcp 203.0.113.7:80/)
   t.regex(
     text,
     /every 5 s, timeout 3 s, inactive after 2 failures\n.*10.1.0.4:81 +web on h2 +weight 1 +inactive/,
   )
   t.regex(text, /web +front \(203.0.113.7\) +tcp 80/)
+  const toVip = [flow({ to: 'site', dst: '203.0.113.7', port: 80 })]
+  t.regex(
+    inspect('10.1.0.4', {}, toVip),
+    /web +front \(203.0.113.7\)/,
+    'a member lists the traffic of its pool',
+  )
+  const isolated = {
+    ...inventory,
+    networks: inventory.networks.map((one) => ({ ...one, routers: [] })),
+  }
+  t.deepEqual(combineFlows(isolated, [{ host: 'h1', flows: toVip }])[0]?.server, {
+    type: 'outside',
+    name: '203.0.113.7',
+  })
   for (const name of ['site', '203.0.113.7']) t.regex(inspect(name), /^Load balancer front/)
   t.regex(inspect('10.1.0.4'), /front +site +tcp 203.0.113.7:80 +inactive/)
 })
@@ -328,6 +344,7 @@ test('a connection that two hosts report is listed once, and its denial wins', a
   const others = [
     flow({ src: '10.1.0.4', last: time(4) }),
     flow({ from: '192.0.2.9', src: '192.0.2.9', last: time(3) }),
+    flow({ from: 'host', src: '10.1.0.1', last: time(2.5) }),
     flow({ to: '10.1.0.1', dst: '10.1.0.1', last: time(2) }),
   ]
   const reports = [
@@ -343,19 +360,22 @@ test('a connection that two hosts report is listed once, and its denial wins', a
       [
         ['h2', 'container', 'passed', 'h1'],
         ['outside', 'container', 'passed', 'h1'],
+        ['host', 'container', 'passed', 'h1'],
         ['h1', 'gateway', 'passed', 'h1'],
         ['h1', 'container', 'refused', 'h2'],
       ],
     )
 })
 
-test('a report is bounded, and omits allowed traffic while an older agent is running', async (t) => {
+test('a report is bounded, and has only released fields while an older agent is running', async (t) => {
   const since = time(0)
   const { store } = await world(t, (draft) => {
     for (const id of ['h1', 'h2']) announceAgent(draft, id, since)
     draft.put('reportRequest', { id: 'h2', host: 'h2' })
   })
-  const allowed = Array.from({ length: 500 }, (_, port) => flow({ port }))
+  const allowed = Array.from({ length: 500 }, (_, port) =>
+    flow({ port, last: new Date().toISOString() }),
+  )
   const report: HostReport = {
     ...{ id: 'h1', host: 'h1', version: '', datapath: '', store: '', hasMoreTalks: false },
     ...{ problems: [], tunnels: [], sessions: [], refused: [], talks: [] },
@@ -368,6 +388,6 @@ test('a report is bounded, and omits allowed traffic while an older agent is run
   t.like(stored()?.traffic, { isComplete: false })
   await store.transact((draft) => draft.put('hostFormat', { id: 'h2', since, format: baseFormat }))
   await eventually(t, () => stored()?.traffic === undefined, true)
-  const { traffic: _, ...readable } = report
-  t.deepEqual(stored(), readable)
+  t.deepEqual(stored()?.talks[80], { src: '10.1.0.2', dst: '10.1.0.3', protocol: 'tcp', port: 80 })
+  t.like(stored(), { hasMoreTalks: true })
 })

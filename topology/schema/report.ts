@@ -60,7 +60,7 @@ export const hostReportSchema = z.strictObject({
       isComplete: z.boolean(),
     })
     .optional(),
-  /** Connections, aggregated by source, destination and port. */
+  /** The allowed TCP and UDP connections. They are listed only in a report without `traffic`. */
   talks: z
     .array(z.object({ src: text, dst: text, protocol: text, port: count }))
     .max(reportLimits.talks),
@@ -72,5 +72,3 @@ export const hostReportSchema = z.strictObject({
 export type HostReport = z.infer<typeof hostReportSchema>
 /** The connections from one source to one destination port. */
 export type ConnectionSummary = HostReport['talks'][number]
-/** The connections in a host's report. */
-export type ConnectionSummaries = Pick<HostReport, 'talks' | 'hasMoreTalks'>

@@ -193,6 +193,7 @@ test.serial('a denial on another host is explained with one click from the overv
   await page.reload()
   await shows(t, /front.*shop.*back.*m2.*not reached/s, '.path')
   await shows(t, /security group store accepts only tcp 80/, '.path .bad')
+  t.is(await page.locator('.path a[href*=container]').count(), 2)
   await submit('Trace', { To: 'db:80' })
   await shows(t, /replies return.*Reply/s)
   await submit('Trace', { To: markup })
@@ -224,6 +225,8 @@ test.serial('ps lists containers, and inspect has the traffic of both hosts', as
   const ps = async (...options: string[]) => (await m1.midonet('ps', ...options)).stdout
   t.regex(await ps(), /^CONTAINER .*\nweb +front +10.7.0.10 +0.0.0.0:8080->80\/tcp +-\n$/)
   await eventually(t, () => ps('--all'), /\ndb +m2 +back +10.8.0.10 +- +store\n/)
+  t.regex(await ps('--all', 'db'), /^CONTAINER .*\ndb .*\n$/)
+  t.regex((await m1.midonet('ports', 'db')).stderr, /no container on this host is named db/)
   const [web]: readonly ContainerSummary[] = JSON.parse(await ps('--json'))
   t.like(web?.endpoints[0]?.portMappings[0], { hostPort: 8080, port: 80, protocol: 'tcp' })
   await connect()
@@ -237,7 +240,7 @@ test.serial('ps lists containers, and inspect has the traffic of both hosts', as
       .sort()
       .join()
   }
-  await eventually(t, () => connect().then(verdicts), /5432 refused,80 passed$/, 60_000)
+  await eventually(t, verdicts, '5432 refused,80 passed', 60_000)
   const { stdout } = await m1.midonet('inspect', 'db')
   t.regex(
     stdout,
@@ -254,11 +257,11 @@ test.serial('the map draws allowed and denied traffic, and leads to the details'
   await connect()
   await go('Map')
   const labels = async () => (await page.locator('svg .label text').allTextContents()).sort().join()
-  await eventually(t, () => connect().then(labels), /\b80,.*✕ tcp 5432$/, 60_000)
-  t.regex(String(await boxes()), /^db,.*web$/)
-  await page.locator('svg .label.bad').click()
-  await shows(t, /web\s+10.7.0.10\s+db\s+10.8.0.10\s+tcp 5432\s+✕ denied/, 'table')
-  await page.getByRole('link', { name: 'web' }).first().click()
+  await eventually(t, labels, 'tcp 80,✕ tcp 5432', 60_000)
+  t.deepEqual(await boxes(), ['db', 'web'])
+  await page.getByRole('link', { name: 'tcp 80: allowed' }).click()
+  await shows(t, /^web\s+10.7.0.10\s+db\s+10.8.0.10\s+tcp 80\s+allowed[^✕]*$/, 'tbody')
+  await page.getByRole('link', { name: 'web' }).click()
   await shows(
     t,
     /^web\s+Container on host m1.*10.7.0.10.*0.0.0.0:8080->80\/tcp.*Not filtered.*✕ denied/s,
@@ -380,6 +383,30 @@ test.serial(
   },
 )
 
+test.serial('a group is created, restricted in both directions and deleted', async (t) => {
+  await signIn()
+  await cli('chain create name spare')
+  await go('Groups')
+  await submit('Create group', { Name: 'batch' })
+  await apply()
+  await submit('Add an outbound rule to batch', { Ports: '80', To: 'store' })
+  await apply()
+  await submit('Add an inbound rule to batch', { Ports: '22', From: 'group batch' })
+  await apply()
+  await shows(t, /from group batch.*Outbound.*accept tcp 80 to group store.*1 unused chain/s)
+  t.regex(
+    (await m1.midonet('inspect', 'batch')).stdout,
+    /Outbound +accept tcp 80 to group store\n +accept everything\n/,
+  )
+  await page
+    .getByRole('region', { name: 'Group batch' })
+    .getByRole('button', { name: 'Delete' })
+    .click()
+  await apply()
+  const chains = (await m1.objects('chain')).flatMap(({ name }) => name ?? [])
+  t.deepEqual(chains.sort(), ['spare', 'store', 'store-out'])
+})
+
 test.serial('a load balancer is created and published, with the same preview', async (t) => {
   await signIn()
   await go('Balancers')
@@ -399,6 +426,9 @@ test.serial('a load balancer is created and published, with the same preview', a
   await eventually(t, () => answers('203.0.113.7'), true)
   await previews(t, 'Remove 10.8.0.10:80', /web\s+203.0.113.7\s+tcp 80/)
   await press('Cancel')
+  await page.goto(`${url.origin}/#/map?filter=203.0.113.7`)
+  await eventually(t, () => boxes(), ['db', 'entry', 'web'])
+  await go('Balancers')
   await submit('Publish tcp 203.0.113.7:80', { 'Host port': '8088' })
   await apply()
   const published = () => m2.fetch(hostAddress, 8088, 'ip', 'netns', 'exec', 'outside')
