@@ -222,6 +222,7 @@ export class Forwarder {
     this.#healthWorld = {
       routers,
       isFirstHost: () => topology.isFirstHost,
+      invalidate: (tags) => this.#flows.invalidate(tags),
       send: (port, frame) => this.#delivery.send(port, frame),
       resolve: (port, address) => this.#delivery.resolve(port, address),
     }

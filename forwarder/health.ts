@@ -18,6 +18,7 @@ import type {
 } from '../simulator/device/device.ts'
 import { resolveNextHop } from '../simulator/device/neighbor.ts'
 import { probePorts } from '../simulator/probe.ts'
+import type { Tag } from '../simulator/table/tag.ts'
 import { Simulation } from '../simulator/walk/simulation.ts'
 
 /** The limits of health checking. */
@@ -36,6 +37,7 @@ export interface MemberHealth {
 export interface HealthWorld {
   readonly routers: ReadonlyMap<string, VirtualRouter>
   readonly isFirstHost: () => boolean
+  readonly invalidate: (tags: readonly Tag[]) => void
   readonly send: (port: string, frame: Uint8Array) => void
   readonly resolve: (port: VirtualRouterPort, address: number) => void
 }
@@ -94,7 +96,11 @@ export class HealthChecks {
     if (!isResponsible(port, address, world.isFirstHost())) return
     probe.deadlineMs = nowMs + timeoutMs
     probe.hasReplied = false
-    router.probes ??= new Map()
+    if (router.probes === undefined) {
+      router.probes = new Map()
+      // An earlier flow to the router's address may ignore the port, and would take the replies to the host.
+      world.invalidate([...router.ports].map(({ tag }) => tag))
+    }
     router.probes.delete(probe.sourcePort)
     const { first, last } = probePorts
     probe.sourcePort = first + (this.#sent++ % (last - first + 1))

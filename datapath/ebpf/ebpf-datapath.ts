@@ -28,7 +28,7 @@ import {
   type Vport,
 } from '../datapath.ts'
 import { NetlinkSocket } from '../linux/netlink.ts'
-import { decodeTransmitDrops, queryLink, routeProtocol } from '../linux/rtnetlink.ts'
+import { decodeTransmitDrops, queryLink, readLink, routeProtocol } from '../linux/rtnetlink.ts'
 import {
   type Arena,
   arena,
@@ -37,6 +37,7 @@ import {
   eInterrupted,
   errnoName,
   eventfd,
+  interfaceName,
   poll,
   read,
 } from '../linux/syscall.ts'
@@ -55,6 +56,8 @@ import { SensorReader } from './sensor/reader.ts'
 import { openTap, PacketSender, type Tap, UpcallReader } from './tap.ts'
 
 const debug = createDebug('midonet:datapath')
+
+const tapCheckMs = 5_000
 
 /** Options for `openEbpfDatapath`. */
 export interface EbpfOptions {
@@ -137,6 +140,7 @@ class KernelDatapath implements EbpfDatapath {
   readonly wakeFd: number
 
   readonly #parts: Parts
+  #nextTapCheckMs = 0
   readonly #ports: PortTable
   readonly #flows: FlowStore
   readonly #meters: MeterTable
@@ -268,7 +272,20 @@ class KernelDatapath implements EbpfDatapath {
     return count
   }
 
+  /** Fails if a TAP device was deleted or set down. Opening the datapath again creates both. */
+  #checkTaps(): void {
+    const nowMs = monotonicMs()
+    if (nowMs < this.#nextTapCheckMs) return
+    this.#nextTapCheckMs = nowMs + tapCheckMs
+    const { name, links, upcalls, execute } = this.#parts
+    const isUp = ({ index }: Tap) =>
+      interfaceName(index) !== undefined && readLink(links, index)?.up
+    if (![upcalls, execute].every(isUp))
+      throw new DatapathError('ENETDOWN', `${name}-up or ${name}-in was deleted or set down`)
+  }
+
   wait(timeoutMs: number): void {
+    this.#checkTaps()
     this.#ports.promoteOne()
     const { address, view } = this.#poll
     const ready = poll(address, 2, Math.max(0, Math.ceil(timeoutMs)))

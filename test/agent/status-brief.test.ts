@@ -79,6 +79,24 @@ test('a large status fits a terminal, and problems come first', (t) => {
   t.is(formatBrief(busy).match(/^web/gm)?.length, many.length)
 })
 
+test('load balancers and the address of an IPv6-only container are shown', (t) => {
+  const vip = {
+    id: 'v',
+    loadBalancer: 'front',
+    pool: 'web',
+    address: '10.9.0.1',
+    protocol: 'tcp',
+    port: 80,
+  }
+  const text = formatBrief({
+    ...status,
+    endpoints: [endpoint(2, { address: undefined, address6: 'fd00::2/64' })],
+    vips: [{ ...vip, published: ['8080->80/tcp'], up: true, members: 3, healthyMembers: 2 }],
+  })
+  t.regex(text, /^web2 +red +fd00::2$/m)
+  t.regex(text, /^front +10\.9\.0\.1:80\/tcp +web +2 of 3 +8080->80\/tcp$/m)
+})
+
 test('--all lists containers of other hosts with their host', (t) => {
   const withRemote = { ...status, endpoints: [endpoint(2), endpoint(9, { host: 'm2' })] }
   t.notRegex(formatBrief(withRemote), /web9/)

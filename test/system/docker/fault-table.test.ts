@@ -48,10 +48,13 @@ test.before(async () => {
   await cli(
     ...['chain create name closed', 'load-balancer create name front router site'],
     'health-monitor create name tcp delay 1 timeout 1 max-retries 2',
-    'load-balancer front create pool name all health-monitor tcp',
+    'load-balancer front create pool name all',
     `load-balancer front pool all create member address ${web} protocol-port 80`,
     `load-balancer front pool all create vip address ${vip} protocol-port 80`,
   )
+  // The flow of this connection to the host must not capture the replies to later health checks.
+  await engine.exec('web', 'nc', '10.1.0.1', '9')
+  await cli('load-balancer front pool all set health-monitor tcp')
   await engine.sleeper('guarded', 'name=shop,driver-opt=org.midonet.security-groups=closed')
 })
 
@@ -219,7 +222,7 @@ const repaired: readonly Fault[] = [
     repair: /restarted the forwarding worker/,
     isBrief: true,
   },
-  ...['del midonet-up'].map(
+  ...['del midonet-up', 'del midonet-in', 'set midonet-up down', 'set midonet-in down'].map(
     (change): Fault => ({
       name: `the agent loses a TAP device: ip link ${change}`,
       breaks: peer,

@@ -71,6 +71,8 @@ test.serial(
   'the plugin is installed from a registry, connects containers, and is removed',
   async (t) => {
     const engine = await useBareEngine(t)
+    // As under systemd, the plugin then sees the namespaces of containers that start later.
+    await engine.run('mount', '--make-shared', '/run')
     const plugin = (...words: string[]) => engine.mustDocker('plugin', ...words)
     const reference = await publishPlugin(engine, builtPlugin())
     const refused = await engine.docker('plugin', 'install', reference)
