@@ -41,7 +41,8 @@ function candidatesOf({ containers, networks, groups, balancers }: Inventory): C
     ...containers.map((value) => ({
       ...({ type: 'container', value, name: value.name } as const),
       aliases: value.endpoints.flatMap(({ addresses }) => addresses),
-      ids: value.endpoints.map(({ id }) => id),
+      // CNI identifies a container only by its id, which then serves as its name.
+      ids: [...value.endpoints.map(({ id }) => id), ...(/^[0-9a-f]{64}$/.exec(value.name) ?? [])],
     })),
     ...networks.map((value) => ({
       ...({ type: 'network', value, name: value.name } as const),

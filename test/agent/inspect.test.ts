@@ -282,6 +282,13 @@ test('a name resolves to the local container, and errors name the alternatives',
     t.throws(() => inspect(request.name, request), { message })
 })
 
+test('a CNI container is found by a prefix of its id', async (t) => {
+  const { inventory } = await world(t)
+  const name = idOf(0xab)
+  const containers = inventory.containers.slice(0, 1).map((one) => ({ ...one, name }))
+  t.is(lookUp({ ...inventory, containers }, { name: name.slice(0, 12) })?.found.name, name)
+})
+
 test('only chains that can be groups are listed, and a group includes its outbound chain', async (t) => {
   const { inventory } = await world(t, (draft) => {
     for (const name of ['spare', 'helper']) putChain(draft, name)
