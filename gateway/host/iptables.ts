@@ -178,7 +178,9 @@ async function placeRules(
   const isUnreachable = (rule: string) => last >= 0 && forward.indexOf(rule) > last
   const unreachable = found.filter(isUnreachable)
   for (const rule of unreachable) await change(run, table, '-D', rule)
-  for (const [at, rule] of wanted.entries()) await change(run, table, '-I', rule, end + at + 1)
+  // Docker may delete rules after the listing, which would put a position at the end out of range.
+  for (const [at, rule] of wanted.entries())
+    await (last < 0 ? change(run, table, '-A', rule) : change(run, table, '-I', rule, end + at + 1))
   for (const rule of found) if (!isUnreachable(rule)) await change(run, table, '-D', rule)
   return wanted.some((rule) => !found.includes(rule) || isUnreachable(rule))
 }
@@ -205,11 +207,11 @@ async function bridgesInNftables(run: Run, family: Family): Promise<readonly str
   return [...stdout.matchAll(/"([^"]+)" : jump/g)].flatMap(([, name]) => name ?? []).sort()
 }
 
-/** Inserts a rule at a position in its chain, or deletes it. @throws GatewayError */
+/** Appends a rule, inserts it at a position in its chain, or deletes it. @throws GatewayError */
 async function change(
   run: Run,
   { command }: FilterTable,
-  verb: '-I' | '-D',
+  verb: '-A' | '-I' | '-D',
   rule: string,
   position?: number,
 ): Promise<void> {
