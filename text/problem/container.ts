@@ -29,7 +29,7 @@ export const containerProblems = {
     return (
       `the store lacks ${count(p.networks, 'Docker network')} (${names}) with ` +
       `${count(p.containers, 'running container')}, so new connections fail there; check MIDONET_STORE, ` +
-      'or restore the store. If it is lost, remove these networks and create them again'
+      'or run midonet restore FILE. If it is lost, remove these networks and create them again'
     )
   },
   'network-label-ignored': (p: { network: string; label: string }) =>

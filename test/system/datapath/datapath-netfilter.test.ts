@@ -1,11 +1,6 @@
 /**
-<<<<<<< HEAD
  * Compares MidoNet's connection trackers with the kernel's nf_conntrack. The same packets must give the same
  * verdict, state and timeout. The manual's page on connection tracking lists the intended differences.
-=======
- * Our connection trackers against the kernel's nf_conntrack: the same packets must give the same verdict,
- * state and timeout. The intended differences are those of the table in docs/explanation/connection-tracking.md.
->>>>>>> d625fff (wip2)
  */
 import { execFileSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'

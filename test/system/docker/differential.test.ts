@@ -179,6 +179,7 @@ function agreesWithTrace({ path, replies, servers, protocol }: Outcome): boolean
   if (result === 'reachable') return replies.every((reply) => isMeant(reply) && reply !== 'outside')
   if (codes.includes('external'))
     return replies.every((reply) => isMeant(reply) && reply === 'outside')
+  if (codes.includes('unresolved')) return replies.every((reply) => reply === undefined)
   // The routes of a container with several networks can be read only on its own host.
   if (codes.includes('container-routes')) return true
   // This test has no firewall and no other obstacle in the parts that a trace cannot check.
@@ -213,7 +214,7 @@ function flowErrors(
           line.protocol === 'arp' ||
           (outcome.address === balancer?.address && isToMember(line))),
     )
-    const isUnsent = path.there === undefined && path.ways[0]?.steps.length === 0
+    const isUnsent = path.ways[0]?.steps.length === 0 || path.there?.outcome === 'park'
     const isRight =
       replies[0] !== undefined
         ? verdicts.join() === 'passed'
@@ -286,6 +287,7 @@ test('the verdicts of trace and flows are what real connections do', async (t) =
   t.timeout(3_600_000)
   const random = randomOf(seed)
   const [pairs, counts] = [new Set<string>(), new Map<string, number>()]
+  let disagreements = 0
   for (let round = 0; pairs.size < size.pairs; round++) {
     const setup = await createSetup([engine(0), engine(1)], random, round, size.containers)
     await converge(setup)
@@ -343,12 +345,12 @@ test('the verdicts of trace and flows are what real connections do', async (t) =
     }
     for (const { sockets } of others) sockets.close()
     await setup.remove()
-    if (errors.length > 0) {
-      t.log(`seed ${seed}, round ${round}`, setup.log.join('\n'), errors.slice(0, 40).join('\n\n'))
-      t.fail(`${errors.length} disagreements in ${outcomes.length} connections`)
-    }
+    disagreements += errors.length
+    if (errors.length > 0)
+      t.log(`round ${round}`, setup.log.join('\n'), errors.slice(0, 20).join('\n\n'))
   }
   t.log(`seed ${seed}: ${pairs.size} pairs`, Object.fromEntries(counts))
+  t.is(disagreements, 0)
   for (const kind of [
     'reachable',
     'request-denied security-group',
