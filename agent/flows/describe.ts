@@ -1,14 +1,16 @@
 /** The conversion of the forwarder's reports to lines with names and a verdict. */
 
 import type { Denial } from '../../forwarder/observe/denials.ts'
+import type { RoundTrip } from '../../forwarder/observe/round-trip.ts'
 import type { ConnectionRoute } from '../../forwarder/observe/traffic.ts'
 import { protoIcmpv6, protoTcp } from '../../packet/extract.ts'
 import type { Names } from '../../text/names.ts'
+import type { Vip } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import { continueTrip } from '../trace/follow.ts'
+import { continueTrip, follow } from '../trace/follow.ts'
 import type { AtPort, Failure, Path } from '../trace/path.ts'
 import { failureText, findReplyDenial, findRequestDenial } from '../trace/verdict.ts'
-import type { TraceWorld } from '../trace/world.ts'
+import { siblingsOf, type TraceWorld } from '../trace/world.ts'
 import { findDenyReason, protocolName } from './deny-reason.ts'
 import type { FlowLine } from './history.ts'
 import type { PeerNames } from './peer-name.ts'
@@ -52,24 +54,27 @@ export async function describeConnection(
 ): Promise<{ readonly line: Description; readonly laterLegs: readonly AtPort[] }> {
   const { reader, names, peers } = naming
   const { from: port, sent, trip } = route
-  const paths =
-    reader.get('uplink', trip.receiver ?? '') === undefined ? [] : await followUplink(world, route)
+  const paths = await followFurther(world, route)
   const failure =
     paths.length === 0 ? findFailure(reader, route) : commonFailure(paths, sent.protocol)
   const legs = paths[0]?.legs ?? []
   const laterLegs = legs.slice(1).filter((leg) => leg.kind === 'port')
-  const isVip = peers.vipAt(sent.dst) !== undefined
-  // A published port is translated by the host or by the uplink. The container's own port is the same for both.
-  const { dst, dstPort } =
-    reader.get('uplink', port) !== undefined && !isVip ? (trip.received ?? sent) : sent
+  const vip = [trip, ...laterLegs.map((leg) => leg.trip)].flatMap(
+    (one) => findVip(reader, one, sent.dst) ?? [],
+  )[0]
+  // The host or the uplink may translate a published port. The server's own address and port are the same for both.
+  const server = vip
+    ? { dst: vip.address, dstPort: vip.port || sent.dstPort }
+    : (trip.received ?? sent)
+  const { dst, dstPort } = reader.get('uplink', port) === undefined ? sent : server
   const from = { port, address: sent.src }
-  const receiver =
-    legs.length === 0 ? trip.receiver : paths.length === 1 ? paths[0]?.receiver : undefined
+  const { receiver } = laterLegs.at(-1)?.trip ?? trip
   const end = legs.findLast((leg) => leg.kind === 'host')?.trace.outcome.kind
-  const to = { port: isVip ? '' : (receiver ?? ''), address: dst }
+  const to = { port: reader.get('uplink', receiver ?? '') ? '' : (receiver ?? ''), address: dst }
+  const named = vip === undefined ? peers.nameOf(to, from) : (vip.name ?? vip.address)
   const line: Description = {
     from: peers.nameOf(from, to),
-    to: end === 'local' ? 'host' : end === 'external' ? dst : peers.nameOf(to, from),
+    to: end === 'local' ? 'host' : end === 'external' ? dst : named,
     src: sent.src,
     dst,
     protocol: protocolName(sent.protocol),
@@ -81,12 +86,32 @@ export async function describeConnection(
   return { line, laterLegs }
 }
 
-function followUplink(
+/** Returns the VIP that has balanced a request. Only a new connection's step names it. */
+function findVip(reader: Reader, { there, received }: RoundTrip, dst: string): Vip | undefined {
+  const step = there.typedSteps.find(
+    (one) => one.code === 'balance-new' || one.code === 'balance-existing',
+  )
+  if (step?.code !== 'balance-existing') return step && reader.get('vip', step.vip.id)
+  const pool = reader.get('poolMember', step.member)?.pool
+  const vips = reader
+    .list('vip')
+    .filter((one) => one.pool === pool && one.protocol === protocolName(received?.protocol ?? 0))
+  return vips.find(({ address }) => address === dst) ?? vips[0]
+}
+
+/** Follows a connection beyond what the simulator knows. The result is empty if there is nothing to add. */
+async function followFurther(
   world: TraceWorld,
   { from, sent, trip }: ConnectionRoute,
 ): Promise<readonly Path[]> {
+  const { reader } = world
   const protocol = sent.protocol === protoIcmpv6 ? 'icmp' : protocolName(sent.protocol)
   const start = { kind: 'port', port: from, packet: { ...sent, protocol } } as const
+  const server = reader.get('endpoint', trip.receiver ?? '')
+  // A server with several networks may send its reply through another one.
+  if (server?.host === world.hostId && protocol === 'tcp' && reader.get('port', from) !== undefined)
+    return siblingsOf(reader, server).length > 1 ? follow(world, start) : []
+  if (reader.get('uplink', trip.receiver ?? '') === undefined) return []
   // This host's denials record a reply that is dropped on this leg.
   const request = {
     ...trip,

@@ -40,12 +40,20 @@ export class PeerNames {
     const isEndpoint = this.#names.has(port) || this.#reader.get('endpoint', port) !== undefined
     const endpoint = isEndpoint ? port : this.#find(address, other)?.id
     if (endpoint !== undefined) return displayName(endpoint, this.#names)
-    return this.vipAt(address)?.name ?? (address || this.#portName(port))
+    return this.#vipFor(address, other)?.name ?? (address || this.#portName(port))
   }
 
-  /** Returns a VIP that has an address. */
-  vipAt(address: string): Vip | undefined {
-    return this.#reader.list('vip').find((vip) => vip.address === address)
+  /** Returns the VIP with an address on the router of the other peer. */
+  #vipFor(address: string, { port }: Peer): Vip | undefined {
+    const reader = this.#reader
+    const router = reader.get('network', reader.get('endpoint', port)?.network ?? '')?.router
+    return reader
+      .list('vip')
+      .find(
+        (vip) =>
+          vip.address === address &&
+          reader.get('loadBalancer', vip.loadBalancer)?.router === router,
+      )
   }
 
   /** The host sends through an uplink from its address on the link, or from a network's gateway address. */

@@ -82,7 +82,10 @@ export class TrafficRecord {
   addConnections(connections: readonly Connection[]): Promise<void> {
     this.#enqueue(async (world, naming) => {
       for (const connection of connections) {
-        const known = await this.#describe(connection, world, naming)
+        // A port that is deleted meanwhile must not cost the other connections their lines.
+        const known = await this.#describe(connection, world, naming).catch(
+          (error) => void log('cannot describe a connection: %s', error),
+        )
         if (known === undefined) continue
         for (const leg of known.laterLegs) remember(this.#laterLegs, leg, connection.lastMs)
         this.#add(known.line, known.leg, connection)

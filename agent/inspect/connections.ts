@@ -54,8 +54,8 @@ export function involves(containers: readonly ContainerRef[]): (one: Connection)
 }
 
 /**
- * Returns the published VIPs through which an outside client may have reached a server. The flow of such a
- * connection names the pool member instead of the VIP.
+ * Returns the published VIPs through which an outside client may have reached a server. A member on another
+ * host than the published port sees the connection without its VIP.
  */
 export function publishedVips(
   { pools }: BalancerSummary,

@@ -140,8 +140,7 @@ export function findMacs(reader: Reader, portId: string, src: string, dst: strin
     gateways.find((one) => networksOf(one).some((network) => isIn(network, src))) ?? gateways[0]
   // The router replies to ARP for its VIPs.
   const isVip = reader.list('vip').some(({ address }) => address === dst)
-  const isRouted =
-    endpoint !== undefined && gateway !== undefined && !sharesLink
+  const isRouted = endpoint !== undefined && gateway !== undefined && !sharesLink
   const dstMac =
     (isRouted ? gateway.mac : undefined) ??
     staticMac(onBridge, dst) ??

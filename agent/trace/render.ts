@@ -47,7 +47,22 @@ export function directionsOf(
   if (isRequestLost || (failure === undefined && !hasReply)) return [request]
   const refusal =
     failure?.code === 'reply-denied' ? denyReasonText(failure.cause, names) : undefined
-  return [request, { from: to, to: from, ...describe(legs.toReversed(), true), refusal }]
+  return [
+    request,
+    { from: to, to: from, ...describe(replyLegs(legs, failure !== undefined), true), refusal },
+  ]
+}
+
+/** Returns the legs in the order of the reply, up to the one on which a failing reply is lost. */
+function replyLegs(legs: readonly Leg[], fails: boolean): readonly Leg[] {
+  const lost = legs.findLastIndex((leg) => {
+    if (leg.kind === 'host') return false
+    const { returned, backArrival, backResolution } = leg.trip
+    return (
+      returned?.port !== leg.port || backArrival?.outcome === 'drop' || backResolution !== undefined
+    )
+  })
+  return legs.slice(fails ? Math.max(lost, 0) : 0).toReversed()
 }
 
 /** Returns a packet's addresses, with the destination port. */

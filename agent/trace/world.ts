@@ -81,9 +81,19 @@ export function kernelWorld(parts: TraceParts): TraceWorld {
   }
 }
 
-/** Returns a world that skips the checks which run commands or enter namespaces, for judging recorded traffic. */
+/**
+ * Returns a cheaper world for judging recorded traffic. It runs no commands, and reads a container's routes only if
+ * the container has several networks to choose from.
+ */
 export function quickWorld(parts: TraceParts): TraceWorld {
-  return { ...kernelWorld(parts), containerRoute: () => undefined, firewall: async () => undefined }
+  return {
+    ...kernelWorld(parts),
+    containerRoute: (endpoint, query) =>
+      siblingsOf(parts.reader, endpoint).length > 1
+        ? routeInContainer(parts, endpoint, query)
+        : undefined,
+    firewall: async () => undefined,
+  }
 }
 
 /** Returns all endpoints of the container that has `endpoint`. */

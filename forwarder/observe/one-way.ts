@@ -72,12 +72,14 @@ export function tupleOf(key: FlowKey): Tuple {
 
 /** Applies the reply checks, which the simulator leaves to the datapath. The steps end where one fails. */
 function applyReplyChecks(result: TraceResult, sim: Simulation): TraceResult {
-  const passes = sim.actions
+  const failed = sim.actions
     .slice(0, sim.actionCount)
-    .every((one) => one.kind !== 'checkReply' || sim.isTrackedReply?.(one.zone, one.mark) === true)
-  if (passes) return result
-  const dropAt = result.typedSteps.findIndex(({ code }) => code === 'drop')
-  const end = dropAt < 0 ? undefined : dropAt + 1
+    .filter((one) => one.kind === 'checkReply')
+    .findIndex(({ zone, mark }) => sim.isTrackedReply?.(zone, mark) !== true)
+  if (failed < 0) return result
+  const end = result.typedSteps.flatMap(({ code }, at) => (code === 'replies-only' ? at : []))[
+    failed
+  ]
   const reasonCode = 'not-a-reply'
   return {
     ...result,

@@ -244,12 +244,13 @@ function flowErrors(
   ]
 }
 
+/** `flows` does not know whether a UDP server replies, or how a container on another host routes its replies. */
 function isReplyUnseen({ path: { typedVerdict }, protocol }: Outcome): boolean {
   if (typedVerdict.code === 'partly-checked')
     return typedVerdict.unchecked.some(({ code }) => code === 'container-routes')
   return (
     typedVerdict.code === 'reply-denied' &&
-    (protocol !== 'tcp' || typedVerdict.cause.code !== 'rule')
+    (protocol !== 'tcp' || typedVerdict.cause.code === 'address-resolution')
   )
 }
 
