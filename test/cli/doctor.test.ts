@@ -12,7 +12,9 @@ const cli = new URL('../../cli.js', import.meta.url).pathname
 async function midonet(t: ExecutionContext, version: string, ...words: string[]): Promise<string> {
   const dir = mkdtempSync(join(tmpdir(), 'midonet-doctor-'))
   const socket = join(dir, 'docker.sock')
-  const docker = createServer((_, response) => response.end(JSON.stringify({ ServerVersion: version })))
+  const docker = createServer((_, response) =>
+    response.end(JSON.stringify({ ServerVersion: version })),
+  )
   t.teardown(() => {
     docker.close()
     rmSync(dir, { recursive: true, force: true })
@@ -20,7 +22,9 @@ async function midonet(t: ExecutionContext, version: string, ...words: string[])
   await once(docker.listen(socket), 'listening')
   const env = { ...process.env, MIDONET_RUN_DIR: dir, MIDONET_DOCKER_SOCKET: socket }
   return new Promise((resolve) => {
-    execFile(process.execPath, [cli, ...words], { env }, (_, stdout, stderr) => resolve(stdout + stderr))
+    execFile(process.execPath, [cli, ...words], { env }, (_, stdout, stderr) =>
+      resolve(stdout + stderr),
+    )
   })
 }
 
