@@ -14,6 +14,8 @@ export const limits = {
   checkMs: 5_000,
   /** The minimum pause after a check, as a multiple of its duration. Checks block while the kernel creates links. */
   pause: 50,
+  /** The longest such pause. A check that has waited for a restarting worker must not silence the log. */
+  pauseMaxMs: 20_000,
   /** The polling interval until the agent is ready. */
   readyMs: 200,
   /** The maximum number of lines for one check. Further lines are only counted. */
@@ -106,7 +108,8 @@ export class EventLog {
     this.#timer = setTimeout(
       () => {
         const startMs = performance.now()
-        const next = () => this.#schedule((performance.now() - startMs) * limits.pause)
+        const next = () =>
+          this.#schedule(Math.min(limits.pauseMaxMs, (performance.now() - startMs) * limits.pause))
         this.check().then(next, next)
       },
       Math.max(this.#events.checkMs ?? limits.checkMs, pauseMs),

@@ -8,6 +8,7 @@ import { stepText } from '../../simulator/explain/step-text.ts'
 import { escapeControls } from '../../text/escape.ts'
 import { type Names, replaceIds } from '../../text/names.ts'
 import { isIpv6 } from '../../topology/cidr.ts'
+import type { Rule } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { uplinkChains } from '../../topology/uplink.ts'
 import { denyReasonText, memberOfChain } from '../flows/deny-reason.ts'
@@ -99,7 +100,7 @@ function describeLeg(
   )
   return {
     steps: steps.flatMap((step) =>
-      omitted.has(step.code) ? [] : (policyText(reader, step, names) ?? stepText(step, names)),
+      omitted.has(step.code) ? [] : (policyText(reader, step, names) ?? [stepText(step, names)]),
     ),
     hops: steps.flatMap((step): PathHop | [] => {
       if ('bridge' in step)
@@ -113,23 +114,37 @@ function describeLeg(
   }
 }
 
-/** Describes a match in a chain that MidoNet has generated, whose ids mean nothing to the user. */
-function policyText(reader: Reader, step: TraceStep, names: Names): string | undefined {
-  if (step.code !== 'rule-match') return undefined
+/** The steps for the rules of an uplink or a tenant's link. Their other actions change nothing in a request. */
+const linkActions: Readonly<Record<string, string>> = {
+  accept: 'passes without NAT',
+  snat: 'the source is translated',
+  dnat: 'the destination is translated',
+}
+
+/** Describes a rule match without the ids of rules and generated chains, which mean nothing to the user. */
+function policyText(reader: Reader, step: TraceStep, names: Names): readonly string[] | undefined {
+  const rule = step.code === 'rule-match' ? reader.get('rule', step.rule) : undefined
+  if (step.code !== 'rule-match' || rule === undefined) return undefined
   const { chain, action } = step
-  const rule = reader.get('rule', step.rule)
-  const uplink = reader.get('uplink', chain.id.split('-')[0] ?? '')
-  if (uplink !== undefined && Object.values(uplinkChains(uplink.id)).includes(chain.id))
-    return `uplink: ${action === 'accept' ? 'passes without NAT' : action}`
+  const link = reader.get('port', chain.id.split('-')[0] ?? '')
+  if (link?.kind === 'router' && Object.values(uplinkChains(link.id)).includes(chain.id)) {
+    const text = linkActions[rule.action.kind]
+    return text === undefined ? [] : [`port ${replaceIds(link.id, names)}: ${text}`]
+  }
   const member = memberOfChain(reader, chain.id)
-  if (rule === undefined) return undefined
   if (member === undefined)
-    return `chain ${replaceIds(chain.name, names)}: rule ${rule.position}: ${replaceIds(action, names)}`
-  const policy = `${chain.id.endsWith('-to') ? 'ingress' : 'egress'} policy of ${replaceIds(member.id, names)}`
-  if (rule.action.kind === 'jump')
-    return `${policy}: evaluates ${reader.get('chain', rule.action.chain)?.name ?? rule.action.chain}`
-  if (rule.action.kind === 'drop') return `${policy}: no rule allows the packet`
-  return `${policy}: ${rule.condition?.flow === undefined ? 'allows address resolution' : 'allowed as a reply'}`
+    return [
+      `chain ${replaceIds(chain.name, names)}: rule ${rule.position}: ${replaceIds(action, names)}`,
+    ]
+  const direction = chain.id.endsWith('-to') ? 'ingress' : 'egress'
+  return [`${direction} policy of ${replaceIds(member.id, names)}: ${memberRuleText(reader, rule)}`]
+}
+
+function memberRuleText(reader: Reader, { action, condition }: Rule): string {
+  if (action.kind === 'jump')
+    return `evaluates ${reader.get('chain', action.chain)?.name ?? action.chain}`
+  if (action.kind === 'drop') return 'no rule allows the packet'
+  return condition?.flow === undefined ? 'allows address resolution' : 'allowed as a reply'
 }
 
 function hostSteps({

@@ -26,6 +26,8 @@ export type Verdict =
   | {
       readonly code: 'some-members-fail'
       readonly failing: number
+      /** The other members whose paths were not fully checked. */
+      readonly unchecked: number
       readonly members: number
       readonly failure: Failure
     }
@@ -115,10 +117,11 @@ export function decisivePath(paths: readonly Path[]): Path | undefined {
 export function verdictOf(paths: readonly Path[]): Verdict {
   const { failure, unchecked = [], legs = [] } = decisivePath(paths) ?? {}
   const failing = paths.filter((one) => one.failure !== undefined).length
+  const open = paths.filter((one) => one.failure === undefined && one.unchecked.length > 0).length
   if (failure !== undefined)
     return failing === paths.length
       ? failure
-      : { code: 'some-members-fail', failing, members: paths.length, failure }
+      : { code: 'some-members-fail', failing, unchecked: open, members: paths.length, failure }
   if (unchecked.length > 0) return { code: 'partly-checked', unchecked }
   const trips = legs.flatMap((leg) => (leg.kind === 'port' ? [leg.trip] : []))
   const there = trips.at(-1)?.there
@@ -153,7 +156,7 @@ export function verdictText(
       return `${from} to ${to} is allowed as far as it was checked: ${[...parts].join('; ')}`
     }
     case 'some-members-fail': {
-      const share = `${verdict.failing} of the ${verdict.members} pool members`
+      const share = `${verdict.unchecked > 0 ? 'at least ' : ''}${verdict.failing} of the ${verdict.members} pool members`
       return `connections from ${from} to ${to} fail for ${share}: ${failureText(verdict.failure, names)}`
     }
     case 'reply-denied':

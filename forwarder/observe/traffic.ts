@@ -266,7 +266,7 @@ export class Traffic {
       if (delivered !== undefined && this.#isReply(known, tupleOf(delivered.key))) return undefined
       const request = walk(false)
       const trip = completeRoundTrip(topology, from, request, nowMs)
-      this.#setNames(known, [sent, ...receivedBy(topology, trip)])
+      this.#setNames(known, [sent, ...receivedBy(topology, sent, trip)])
       if (trip.there.reasonCode === 'not-a-reply' && sent.protocol !== protoTcp) {
         denials.noteUncounted(key, request, packets, lastMs)
         // The next packets need this simulation too.
@@ -297,9 +297,12 @@ export class Traffic {
 /** Returns a request as its server receives it. A balanced request can reach any member of the pool. */
 function receivedBy(
   { balancers }: VirtualTopology,
-  { there, received }: RoundTrip,
+  sent: Tuple,
+  { there, ...trip }: RoundTrip,
 ): readonly Tuple[] {
-  if (received === undefined) return []
+  // If the sampled member denies the request, the last translation still shows the source that the others see.
+  const translated = there.typedSteps.findLast((one) => one.code === 'add-connection')?.reply.dst
+  const received = trip.received ?? { ...sent, src: translated ?? sent.src }
   const step = there.typedSteps.find(
     (one) => one.code === 'balance-new' || one.code === 'balance-existing',
   )

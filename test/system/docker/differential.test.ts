@@ -144,7 +144,7 @@ async function run(probe: Probe): Promise<Outcome> {
       port === 0 ? path.text.replace(/^request.*/m, '$&:0') : path.text,
     )?.[1] ?? ''
   // The long timeout detects a hang. The short one only has to exceed the time of a successful connection.
-  const withinMs = path.result === 'unreachable' || path.result === 'intermittent' ? 1_500 : 10_000
+  const withinMs = path.result === 'unreachable' ? 1_500 : 10_000
   const attempt = async () =>
     protocol === 'icmp'
       ? (await engine(source.host).reaches(source.name, address, Math.floor(withinMs / 1000)))
@@ -175,7 +175,12 @@ function agreesWithTrace({ path, replies, servers, protocol }: Outcome): boolean
   )
     return true
   if (result === 'unreachable') return !replies.some(isMeant)
-  if (result === 'intermittent') return replies.some(isMeant) && !replies.every(isMeant)
+  if (typedVerdict.code === 'some-members-fail')
+    return (
+      (replies.some(isMeant) ||
+        typedVerdict.unchecked === typedVerdict.members - typedVerdict.failing) &&
+      !replies.every(isMeant)
+    )
   if (result === 'reachable') return replies.every((reply) => isMeant(reply) && reply !== 'outside')
   if (codes.includes('external'))
     return replies.every((reply) => isMeant(reply) && reply === 'outside')
@@ -338,7 +343,7 @@ test('the verdicts of trace and flows are what real connections do', async (t) =
       const kind =
         'cause' in verdict
           ? verdict.cause.code
-          : 'unchecked' in verdict
+          : verdict.code === 'partly-checked'
             ? verdict.unchecked.map(({ code }) => code).join('+')
             : ''
       const name = `${verdict.code} ${kind}`.trim()
