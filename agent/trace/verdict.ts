@@ -156,7 +156,8 @@ export function verdictText(
       return `${from} to ${to} is allowed as far as it was checked: ${[...parts].join('; ')}`
     }
     case 'some-members-fail': {
-      const share = `${verdict.unchecked > 0 ? 'at least ' : ''}${verdict.failing} of the ${verdict.members} pool members`
+      const bound = verdict.unchecked > 0 ? 'at least ' : ''
+      const share = `${bound}${verdict.failing} of the ${verdict.members} pool members`
       return `connections from ${from} to ${to} fail for ${share}: ${failureText(verdict.failure, names)}`
     }
     case 'reply-denied':
