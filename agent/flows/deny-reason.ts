@@ -221,7 +221,7 @@ export function denyReasonText(cause: DenyReason, names?: Names): string {
     case 'firewall':
       return `the host's firewall drops the connection in ${escapeControls(cause.chain)}`
     case 'loopback':
-      return `only the host itself can connect to its address ${cause.address}`
+      return `a port on the host's loopback address ${cause.address} is reachable only from the host`
     case 'other':
       return reasonText(cause.reason)
   }

@@ -5,7 +5,11 @@
  */
 
 import type { DockerContainer } from '../../driver/engine/docker.ts'
-import { type DesiredPortMapping, desiredState } from '../../gateway/host/desired.ts'
+import {
+  type DesiredPortMapping,
+  desiredState,
+  loopbackTarget,
+} from '../../gateway/host/desired.ts'
 import type { HostPacket } from '../../gateway/host/trace.ts'
 import { addressOf, canonicalAddress, isIpv6, isWithin, parseAddress } from '../../topology/cidr.ts'
 import type { Endpoint, Host } from '../../topology/model.ts'
@@ -283,14 +287,17 @@ function startAtPort(world: TraceWorld, port: string, sent: HostPacket, source: 
 }
 
 /** The host's route back to a client shows the interface on which the client's packets arrive. */
-function startAtHost(
-  world: TraceWorld,
-  { kind }: Party,
-  { network = '' }: TraceEnd,
-  sent: HostPacket,
-): Start {
-  const { route } = world.host()
+function startAtHost(world: TraceWorld, source: Party, end: TraceEnd, sent: HostPacket): Start {
+  const [{ kind }, { network = '' }] = [source, end]
+  const { route, state } = world.host()
   const here = { kind: 'host', host: world.hostId } as const
+  // The agent proxies the ports that are published on ::1, with a connection from the host.
+  const isProxied = kind === 'host' && sent.dst === loopback6 && sent.protocol === 'tcp'
+  const proxied = isProxied ? loopbackTarget(state, sent.dstPort) : undefined
+  if (proxied !== undefined) {
+    const packet = { ...sent, src: everyAddress, dst: proxied.host, dstPort: proxied.port }
+    return startAtHost(world, source, end, packet)
+  }
   if (kind === 'host') {
     const decision = route({ dst: sent.dst })
     const selected = (decision.kind === 'unicast' ? decision.source : undefined) ?? sent.dst

@@ -109,12 +109,19 @@ export class Traffic {
     return sensor === undefined || now() - this.#skippedMs < limits.incompleteMs
   }
 
-  /** Takes over the entries of the previous agent, which has reported their packets. */
+  /** Takes over the entries of the previous agent, which has reported all but the queued ones. */
   adopt(): void {
-    const entries = [...(this.#world.sensor?.list() ?? [])].sort((a, b) => b.ageMs - a.ageMs)
+    const { sensor } = this.#world
+    for (let left = limits.known; left > 0; left--) {
+      const id = sensor?.takeChanged()
+      if (id === undefined) break
+      this.#muted.set(id, 0)
+    }
+    const entries = [...(sensor?.list() ?? [])].sort((a, b) => b.ageMs - a.ageMs)
     for (const seen of entries) {
       const known = this.#add(seen)
-      known.packets = seen.packets
+      // The number of unreported packets is unknown, but a queued entry has at least one.
+      known.packets = seen.packets - Number(this.#muted.has(seen.id))
       if (!this.#isReply(known, tupleOf(seen.first))) this.#setNames(known, [tupleOf(seen.first)])
     }
   }

@@ -139,7 +139,8 @@ export async function createSetup(
     const network = at === size ? undefined : (networks[at] ?? random.pick(networks))
     const [name, host] = [`c${round}x${at}`, random.below(2)]
     const engine = engines[host === 0 ? 0 : 1]
-    const group = random.pick([undefined, undefined, undefined, 'a', 'b'])
+    // The group b has no reject rule, so every set-up has a default deny.
+    const group = at === 1 ? 'b' : random.pick([undefined, undefined, undefined, 'a', 'b'])
     const option =
       group === undefined ? '' : `,driver-opt=org.midonet.security-groups=${group}${round}`
     const published = network?.isInternal !== true && random.below(2) === 0 ? 8000 + at : undefined

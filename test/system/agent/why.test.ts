@@ -73,9 +73,12 @@ test.serial(
     const log = async () => (await engine.run('cat', '/run/flows.log')).stdout
     const [first = ''] = (await eventually(t, log, /\n/)).split('\n')
     t.like(JSON.parse(first), { from: 'web', to: 'db', port: 5432 })
+    await connect(3306)
+    await eventually(t, () => midonet('flows'), /web +db +tcp 3306 +1 +allowed/)
     await engine.stopAgent()
     await engine.startAgent()
     t.regex(await midonet('flows', '--dropped'), line)
+    t.regex(await midonet('flows'), /web +db +tcp 3306 +1 +allowed/)
   },
 )
 

@@ -111,7 +111,14 @@ function probesOf({ containers, balancer }: Setup, source: Source, random: Rando
   const published = containers.flatMap(({ name, host, published: port, isOurs }) => {
     if (port === undefined || !(isOurs || source.isOurs) || (isOutside && host !== source.host))
       return []
-    return both(host === source.host ? hostAddress : underlayOf(host), port, [name])
+    const isOwnPort = source.name === 'host' && host === source.host && isOurs
+    const loopback = isOwnPort
+      ? [...both('127.0.0.1', port, [name]), ...both('::1', port, [name]).slice(0, 1)]
+      : []
+    return [
+      ...both(host === source.host ? hostAddress : underlayOf(host), port, [name]),
+      ...loopback,
+    ]
   })
   const members = balancer?.members.map(({ name }) => name)
   const balanced =
@@ -145,12 +152,14 @@ async function run(probe: Probe): Promise<Outcome> {
     )?.[1] ?? ''
   // The long timeout detects a hang. The short one only has to exceed the time of a successful connection.
   const withinMs = path.result === 'unreachable' ? 1_500 : 10_000
+  // The trace of a port on ::1 shows the connection of the agent's proxy.
+  const dialed = to === '::1' ? to : address
   const attempt = async () =>
     protocol === 'icmp'
       ? (await engine(source.host).reaches(source.name, address, Math.floor(withinMs / 1000)))
         ? to
         : undefined
-      : source.sockets.probe(protocol, address, port, withinMs)
+      : source.sockets.probe(protocol, dialed, port, withinMs)
   const attempts = path.result === 'intermittent' ? 40 : 1
   return {
     ...probe,
