@@ -7,7 +7,7 @@ import { protoIcmpv6, protoTcp } from '../../packet/extract.ts'
 import type { Names } from '../../text/names.ts'
 import type { Vip } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import { continueTrip, follow } from '../trace/follow.ts'
+import { continueTrip, follow, hasKnownRoute } from '../trace/follow.ts'
 import type { AtPort, Failure, Path } from '../trace/path.ts'
 import { failureText, findReplyDenial, findRequestDenial } from '../trace/verdict.ts'
 import { siblingsOf, type TraceWorld } from '../trace/world.ts'
@@ -136,6 +136,10 @@ function findFailure(reader: Reader, { from, sent, trip }: ConnectionRoute): Fai
   if (cause !== undefined) return { code: 'request-denied', cause }
   if (trip.path?.isSilent === true) return { code: 'tunnel-down', host: trip.path.host }
   // Only TCP needs a reply. The state that admits it to a remote client exists only on the client's host.
+  const server = reader.get('endpoint', trip.receiver ?? '')
+  // The simulated reply is not the real one if the server has another network for it.
+  if (server !== undefined && !hasKnownRoute(reader, server, trip.received?.src ?? ''))
+    return undefined
   const reply =
     sent.protocol === protoTcp && from !== '' ? findReplyDenial(reader, trip) : undefined
   return reply && { code: 'reply-denied', cause: reply }

@@ -5,7 +5,7 @@ import type { RoundTrip } from '../../forwarder/observe/round-trip.ts'
 import type { Names } from '../../text/names.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { follow } from './follow.ts'
-import { denied, type Path, withUnchecked } from './path.ts'
+import { type AtHost, type AtPort, denied, type Path, withUnchecked } from './path.ts'
 import { directionsOf, packetText } from './render.ts'
 import { type Directory, requestOf, type TraceRequest } from './request.ts'
 import {
@@ -35,7 +35,7 @@ export async function traceBetween(
   const { reader } = world
   const request = await requestOf(world, directory, ends)
   const { start, before, packet } = request
-  const followed = start === undefined ? [before] : await follow(world, start, before)
+  const followed = start === undefined ? [before] : await followAnyPort(world, start, before)
   const paths = followed.map((path) => checkReceiver(reader, request, path))
   const path = decisivePath(paths) ?? before
   const names = withInfrastructure(reader, directory.names)
@@ -55,6 +55,23 @@ export async function traceBetween(
   ].join('\n')
   const trip = path.legs.findLast((leg) => leg.kind === 'port')?.trip
   return { ...trip, ways, verdict, result, typedVerdict, text }
+}
+
+/**
+ * Follows a request. If its reply is misrouted, another source port is tried, because the first one may coincide
+ * with a real connection whose NAT then applies to the reply.
+ */
+async function followAnyPort(
+  world: TraceWorld,
+  start: AtPort | AtHost,
+  before: Path,
+): Promise<readonly Path[]> {
+  const paths = await follow(world, start, before)
+  const isMisrouted = ({ failure }: Path) =>
+    failure?.code === 'reply-denied' && failure.cause.code === 'reply-misrouted'
+  const { packet } = start
+  if (packet.srcPort === 0 || !paths.some(isMisrouted)) return paths
+  return follow(world, { ...start, packet: { ...packet, srcPort: packet.srcPort + 1 } }, before)
 }
 
 /** Adds the names of hosts and uplinks. */

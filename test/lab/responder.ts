@@ -57,10 +57,18 @@ export class Responder {
     }
     const client = await this.#datagrams(any, 0)
     // A connected socket accepts only replies from the address and port to which it has sent.
-    client.connect(port, address, (error?: Error) =>
-      error ? client.emit('error', error) : client.send('?'),
-    )
-    return firstOf(once(client, 'message', { signal })).finally(() => client.close())
+    let resend: NodeJS.Timeout | undefined
+    client.connect(port, address, (error?: Error) => {
+      if (error) return client.emit('error', error)
+      client.send('?')
+      // Like TCP, the client retransmits, so that a single lost packet does not count as a denial.
+      resend = setInterval(() => client.send('?'), 2_000)
+      return undefined
+    })
+    return firstOf(once(client, 'message', { signal })).finally(() => {
+      clearInterval(resend)
+      client.close()
+    })
   }
 
   close(): void {

@@ -176,11 +176,11 @@ function agreesWithTrace({ path, replies, servers, protocol }: Outcome): boolean
   const { result, typedVerdict } = path
   const codes =
     typedVerdict.code === 'partly-checked' ? typedVerdict.unchecked.map(({ code }) => code) : []
-  // An echo reply does not show which server has sent it.
+  // An echo reply does not show whether the outside has sent it.
   if (
     protocol === 'icmp' &&
     typedVerdict.code === 'request-denied' &&
-    typedVerdict.cause.code === 'separate-routers'
+    ['separate-routers', 'not-routed'].includes(typedVerdict.cause.code)
   )
     return true
   if (result === 'unreachable') return !replies.some(isMeant)
