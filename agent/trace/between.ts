@@ -5,7 +5,7 @@ import type { RoundTrip } from '../../forwarder/observe/round-trip.ts'
 import type { Names } from '../../text/names.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { follow } from './follow.ts'
-import { type AtHost, type AtPort, denied, type Path, withUnchecked } from './path.ts'
+import { type AtHost, type AtPort, clientPort, denied, type Path, withUnchecked } from './path.ts'
 import { directionsOf, packetText } from './render.ts'
 import { type Directory, requestOf, type TraceRequest } from './request.ts'
 import {
@@ -58,7 +58,7 @@ export async function traceBetween(
 }
 
 /**
- * Follows a request. If its reply is misrouted, another source port is tried, because the first one may coincide
+ * Follows a request. If its reply is misrouted, another source port is tried, because the default one may coincide
  * with a real connection whose NAT then applies to the reply.
  */
 async function followAnyPort(
@@ -70,7 +70,7 @@ async function followAnyPort(
   const isMisrouted = ({ failure }: Path) =>
     failure?.code === 'reply-denied' && failure.cause.code === 'reply-misrouted'
   const { packet } = start
-  if (packet.srcPort === 0 || !paths.some(isMisrouted)) return paths
+  if (packet.srcPort !== clientPort || !paths.some(isMisrouted)) return paths
   return follow(world, { ...start, packet: { ...packet, srcPort: packet.srcPort + 1 } }, before)
 }
 

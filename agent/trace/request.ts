@@ -74,7 +74,8 @@ export async function requestOf(
   ends: { readonly from: string; readonly to: string },
 ): Promise<TraceRequest> {
   const { reader } = world
-  const source = await findSource(world, directory, splitService(reader, directory, ends.from).name)
+  const client = splitService(reader, directory, ends.from)
+  const source = await findSource(world, directory, client.name)
   const { name, service } = splitService(reader, directory, ends.to)
   const target = await findDestination(world, directory, name, service)
   const isExternal = (party: Party) => party.kind === 'other-driver' || party.kind === 'outside'
@@ -92,7 +93,7 @@ export async function requestOf(
     protocol: service.protocol,
     src,
     dst,
-    srcPort: service.port && clientPort,
+    srcPort: service.port && (client.service.port || clientPort),
     dstPort: service.port,
   }
   const endpointsOf = ({ kind, ends: all }: Party) =>

@@ -133,10 +133,19 @@ test('each direction lists the devices that it crosses', async (t) => {
 
 test('a trace leaves nothing behind', async (t) => {
   const trace = await world(t, storeGroup)
-  await trace('web', 'db:3306')
-  t.is((await trace('db:3306', 'web:32768')).typedVerdict.code, 'reachable')
-  const { back } = await trace('web', 'db:3306')
-  t.is(back?.outcome, 'forward')
+  t.is((await trace('db:5000', 'web:80')).result, 'reachable')
+  // State from the first trace would admit this packet as a reply.
+  t.is((await trace('web:80', 'db:5000')).result, 'unreachable')
+})
+
+test('a port on the source is the source port of the request', async (t) => {
+  const trace = await world(t, (draft) => {
+    storeGroup(draft)
+    const condition = { protocol: { is: 17 }, srcPorts: { is: { first: 123, last: 123 } } }
+    draft.put('rule', { id: 'g3', chain: 'g', position: 3, condition, action: { kind: 'accept' } })
+  })
+  t.is((await trace('web:123', 'db:123/udp')).result, 'reachable')
+  t.is((await trace('web', 'db:123/udp')).result, 'unreachable')
 })
 
 test('invalid endpoints are rejected with a suggestion', async (t) => {
