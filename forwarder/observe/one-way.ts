@@ -98,21 +98,20 @@ function deliveryOf(topology: VirtualTopology, sim: Simulation): Delivered | und
   const ends = new Set(
     sim.steps?.flatMap((step) => (deliverySteps.has(step.code) && 'port' in step ? step.port : [])),
   )
+  const [end] = ends
+  if (end === undefined || ends.size > 1 || sim.isFlood) return undefined
+  const remoteKey = topology.ports.get(end)?.remote?.key
   const found = applyActions(packet, flowActions(sim)).flatMap(({ port, frame, tunnel }) => {
     const key = createKey()
     if (!extractKey(frame, port, key)) return []
     const behindVtep = tunnel && topology.vteps.portAt(tunnel.dst, tunnel.id)
-    const remote = tunnel && readKey(tunnel.id, (one) => remotePortOf(topology, one))?.port
+    const remote =
+      tunnel && readKey(tunnel.id, (one) => (one === remoteKey ? end : undefined))?.port
     const receiver = tunnel === undefined ? topology.portOf(port)?.id : (behindVtep ?? remote)
-    if (receiver === undefined || !ends.has(receiver)) return []
-    return { receiver, frame, key, isRemote: tunnel !== undefined && behindVtep === undefined }
+    if (receiver !== end) return []
+    return { receiver: end, frame, key, isRemote: tunnel !== undefined && behindVtep === undefined }
   })
-  return ends.size === 1 && !sim.isFlood ? found.at(-1) : undefined
+  return found.at(-1)
 }
 
 const deliverySteps: ReadonlySet<string> = new Set(['output', 'tunnel-output', 'vtep-output'])
-
-function remotePortOf({ ports }: VirtualTopology, key: number): string | undefined {
-  for (const { id, remote } of ports.values()) if (remote?.key === key) return id
-  return undefined
-}
