@@ -22,7 +22,6 @@ import { runCommand } from '../gateway/host/exec.ts'
 import { isContainerLink } from '../gateway/host/interface.ts'
 import { VtepControllers } from '../gateway/vtep/controllers.ts'
 import { errorMessage } from '../text/error.ts'
-import { parseSince } from '../text/since.ts'
 import { DeletionGuard } from '../topology/deletion-guard.ts'
 import { StoreError } from '../topology/error.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
@@ -165,11 +164,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     restore: async (text) => restoreRunningHost({ ...(await opening), settings, links }, text),
     console: () => pages,
     metrics: () => metrics.text(),
-    events: async ({ since, ...filter }) =>
-      recorder.list({
-        ...filter,
-        sinceMs: since === undefined ? 0 : parseSince(since, Date.now()),
-      }),
+    events: ({ since, ...filter }) => recorder.list({ ...filter, sinceMs: since }),
     ...diagnostics,
   }).catch(async (error: unknown) => {
     await driver.close()

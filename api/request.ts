@@ -22,7 +22,7 @@ export const requests = {
       .optional(),
   }),
   events: z.object({
-    since: z.string().max(64).optional(),
+    since: z.string().max(64).transform(sinceMs).optional(),
     after: z.coerce.number().int().min(0).optional(),
     name: z.string().min(1).max(255).optional(),
     type: z.string().min(1).max(64).optional(),
