@@ -53,6 +53,7 @@ test('a queued change is discarded after its client disconnects', async (t) => {
     revision: 0,
     get: (kind, id) => store.get(kind, id),
     list: (kind) => store.list(kind),
+    holders: (mark) => store.holders(mark),
     transact(work) {
       waiting++
       return isFree.then(() => store.transact(work))

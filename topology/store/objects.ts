@@ -10,9 +10,8 @@ import { marksOf } from '../references.ts'
 import { WordIndex, type WordList } from '../word-index.ts'
 import type { Change, Entry, Reader } from './store.ts'
 
-/** A reader that also finds objects by mark, in the store or in a transaction's result. */
+/** A reader that also finds Neutron records by key, in the store or in a transaction's result. */
 export interface Indexed extends Reader {
-  holders(mark: string): Iterable<Entry>
   /** Returns the ids of the Neutron records that have a key in a list. */
   recordsWith(list: WordList, word: string): Iterable<string>
 }

@@ -14,7 +14,7 @@ import { StoreError } from '../error.ts'
 import type { Kind, ObjectOf } from '../model.ts'
 import type { Objects } from './objects.ts'
 import { TransactionQueue } from './queue.ts'
-import type { Change, ChangeBatch, Draft, Revision, Store } from './store.ts'
+import type { Change, ChangeBatch, Draft, Entry, Revision, Store } from './store.ts'
 import { type Job, type Staged, stageAlone, stageJobs, Watchers } from './transaction.ts'
 
 /** The interval between attempts to rewrite the journal after a failure. */
@@ -78,6 +78,10 @@ export class ReplicaStore implements Store {
 
   list<K extends Kind>(kind: K): readonly ObjectOf<K>[] {
     return this.#objects.list(kind)
+  }
+
+  holders(mark: string): Iterable<Entry> {
+    return this.#objects.holders(mark)
   }
 
   transact<T>(

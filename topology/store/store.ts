@@ -37,6 +37,8 @@ export interface Reader {
   get<K extends Kind>(kind: K, id: string): ObjectOf<K> | undefined
   /** Returns the objects of a kind, ordered by id. */
   list<K extends Kind>(kind: K): readonly ObjectOf<K>[]
+  /** Returns the objects that have a mark (topology/references.ts), from an index and in no particular order. */
+  holders(mark: string): Iterable<Entry>
 }
 
 /** An uncommitted transaction. It commits only if the data that it has read is still current. */
@@ -47,8 +49,6 @@ export interface Draft extends Reader {
   delete(kind: Kind, id: string): void
   /** Returns whether any object has a mark (topology/references.ts). */
   isClaimed(mark: string): boolean
-  /** Returns the objects that have a mark, from an index. */
-  holders(mark: string): Iterable<{ readonly kind: Kind; readonly id: string }>
   /** Returns the ids of the Neutron records that have a key in a list, from an index. */
   recordsWith(list: WordList, word: string): Iterable<string>
 }

@@ -19,7 +19,7 @@ import type { Kind, ObjectOf } from '../../model.ts'
 import { nameOf } from '../draft.ts'
 import type { Objects } from '../objects.ts'
 import { TransactionQueue } from '../queue.ts'
-import type { Change, ChangeBatch, Draft, Revision, Store } from '../store.ts'
+import type { Change, ChangeBatch, Draft, Entry, Revision, Store } from '../store.ts'
 import { type Group, Watchers } from '../transaction.ts'
 import type { EtcdCalls } from './client.ts'
 import { type Clock, realClock } from './clock.ts'
@@ -117,6 +117,10 @@ export class EtcdStore implements Store {
 
   list<K extends Kind>(kind: K): readonly ObjectOf<K>[] {
     return this.#objects.list(kind)
+  }
+
+  holders(mark: string): Iterable<Entry> {
+    return this.#objects.holders(mark)
   }
 
   transact<T>(
