@@ -7,10 +7,12 @@ import createDebug from 'debug'
 import type { EarlySocket } from '../api/early-socket.ts'
 import { openFastPath } from '../datapath/fast-path/kernel-fast-path.ts'
 import type { FastPath } from '../datapath/fast-path.ts'
+import type { MonitoredLinks } from '../datapath/link.ts'
 import { openConnections } from '../datapath/linux/conntrack.ts'
 import { openContainer } from '../datapath/linux/container-link.ts'
 import { holdFile } from '../datapath/linux/file-lease.ts'
 import { restoreAll } from '../datapath/linux/interface-restore.ts'
+import { monitorLinks } from '../datapath/linux/link-monitor.ts'
 import { inNamespace } from '../datapath/linux/namespace.ts'
 import { openLinks } from '../datapath/linux/rtnetlink.ts'
 import type { Sandboxes } from '../driver/dns/server.ts'
@@ -76,7 +78,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
   const timers = readTimers(process.env)
   for (const one of doubtfulVariables(process.env)) console.error(`midonet: ${one}`)
   mkdirSync(settings.runDir, { recursive: true, mode: 0o755 })
-  const links = openLinks()
+  const links = monitorLinks()
   const docker = openDocker(settings.dockerSocket, {
     managed: settings.managedSocket !== undefined,
   })
@@ -262,7 +264,7 @@ interface Opened {
 async function openParts(
   settings: Settings,
   timers: Timers,
-  links: ReturnType<typeof openLinks>,
+  links: MonitoredLinks,
   held: DeletionGuard,
   listener: WorkerListener,
 ): Promise<Opened> {

@@ -28,6 +28,12 @@ export interface VethRequest {
   readonly mtu: number
 }
 
+/** An address with its prefix length, and the name of its interface. */
+export interface InterfaceAddress {
+  readonly interface: string
+  readonly cidr: string
+}
+
 /** A route in the host's main table. */
 export interface HostRoute {
   /** `10.1.0.0/24`, `fd00::/64`; `0.0.0.0/0` and `::/0` are the default routes. */
@@ -68,9 +74,9 @@ export interface Links {
   /** Removes an IPv4 or IPv6 address. An unknown address is not an error. */
   removeAddress(name: string, cidr: string): void
   /** Returns the IPv4 addresses of all interfaces, with prefix lengths. */
-  addresses(): readonly { readonly interface: string; readonly cidr: string }[]
+  addresses(): readonly InterfaceAddress[]
   /** Like `addresses`, for IPv6. */
-  addresses6(): readonly { readonly interface: string; readonly cidr: string }[]
+  addresses6(): readonly InterfaceAddress[]
   /** Adds or replaces a route of the main table, of either family. */
   setRoute(route: HostRoute): void
   /** Removes a route. An unknown route is not an error. */
@@ -79,6 +85,55 @@ export interface Links {
   routes(): readonly HostRoute[]
   /** Returns the IPv6 routes of the main table. */
   routes6(): readonly HostRoute[]
+}
+
+/**
+ * A change in a network namespace, whichever process made it. The kernel reports no removal of the IPv4 routes
+ * that depend on a removed address or on a link that goes down.
+ */
+export type HostEvent =
+  /** `before` is undefined for a new link, and `link` for a removed one. */
+  | { readonly kind: 'link'; readonly before: Link | undefined; readonly link: Link | undefined }
+  | (InterfaceAddress & { readonly kind: 'address'; readonly isRemoved: boolean })
+  /** A unicast route of the main table. A route that replaces another causes no removal. */
+  | { readonly kind: 'route'; readonly route: HostRoute; readonly isRemoved: boolean }
+  /** Forwarding, reverse path filtering or proxy ARP changed. `interface` is undefined for all interfaces. */
+  | { readonly kind: 'setting'; readonly interface: string | undefined }
+  /** Events were lost, so anything may have changed. */
+  | { readonly kind: 'lost' }
+
+/**
+ * Links that follow the kernel's notifications. Reading a link makes no request to the kernel. A list of links,
+ * addresses or routes is the same array until it may have changed.
+ */
+export interface MonitoredLinks extends Links {
+  at(index: number): Link | undefined
+  /** Calls `listener` from the event loop after changes. Returns a function that stops the calls. */
+  watch(listener: (events: readonly HostEvent[]) => void): () => void
+  /** Calls the listeners now, with all changes that the kernel has reported so far. */
+  deliver(): void
+  /** Reads the kernel's state again. Links that differ from the table cause events. */
+  readAll(): void
+  close(): void
+}
+
+/** A change of the nftables ruleset. */
+export type RulesetEvent =
+  | {
+      readonly kind: 'commit'
+      /** The tables that the transaction changed, such as `inet midonet` and `ip filter`. */
+      readonly tables: ReadonlySet<string>
+      /** The thread that committed, in the initial PID namespace. */
+      readonly pid: number
+    }
+  /** Events were lost, so any table may have changed. */
+  | { readonly kind: 'lost' }
+
+/** A subscription to changes of the nftables ruleset. */
+export interface RulesetMonitor {
+  /** Reports the pending changes now instead of from the event loop. */
+  poll(): void
+  close(): void
 }
 
 /** A network namespace file that another process has open. */

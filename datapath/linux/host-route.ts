@@ -2,7 +2,7 @@
 import { networkOf, parseCidr, parseIp, parseIpv6 } from '../../packet/address.ts'
 import { networkOf6, parseCidr6 } from '../../packet/address6.ts'
 import { writeU32 } from '../../packet/bytes.ts'
-import { type HostRoute, LinkError } from '../link.ts'
+import { type HostRoute, type KernelRoute, LinkError } from '../link.ts'
 import { ip6Bytes } from './ip6-bytes.ts'
 import { decodeKernelRoute, families } from './kernel-route.ts'
 import { type NetlinkSocket, PayloadWriter } from './netlink.ts'
@@ -28,24 +28,30 @@ export function routeToRemove(route: HostRoute, index: number | undefined): Uint
   return finish(head(route, 0, scopes.nowhere), index)
 }
 
-/** Lists routes, one per next hop. `names` maps interface indexes to names. @throws NetlinkError */
+/** Lists routes, one per next hop. `nameOf` returns the name of an interface index. @throws NetlinkError */
 export function listRoutes(
   socket: NetlinkSocket,
   family: keyof typeof families,
-  names: ReadonlyMap<number, string>,
+  nameOf: (index: number) => string | undefined,
 ): readonly HostRoute[] {
   const payload = new PayloadWriter().u8(families[family]).bytes(new Uint8Array(11)).finish()
   return socket.dump('list routes', getRoute, payload).flatMap((reply) => {
     const route = decodeKernelRoute(reply.payload, family)
-    if (route === undefined) return []
-    const { dst, source, hops } = route
-    return hops.map(({ gateway, index }) => ({
-      dst,
-      gateway,
-      interface: names.get(index),
-      ...(source !== undefined && { source }),
-    }))
+    return route === undefined ? [] : hostRoutes(route, nameOf)
   })
+}
+
+/** Returns one route for each next hop. */
+export function hostRoutes(
+  { dst, source, hops }: KernelRoute,
+  nameOf: (index: number) => string | undefined,
+): readonly HostRoute[] {
+  return hops.map(({ gateway, index }) => ({
+    dst,
+    gateway,
+    interface: nameOf(index),
+    ...(source !== undefined && { source }),
+  }))
 }
 
 /** Writes struct rtmsg, the destination and the gateway. */

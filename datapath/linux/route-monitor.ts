@@ -1,44 +1,13 @@
-/**
- * A monitor of the routes of a namespace, based on rtnetlink notifications. The kernel drops notifications
- * that are not read in time. All routes are read again when that happens, and periodically.
- */
+/** A monitor of the routes of a namespace. All routes are read again after lost notifications, and periodically. */
 
 import type { KernelRoute, RouteMonitor } from '../link.ts'
-import { decodeKernelRoute } from './kernel-route.ts'
+import { decodeKernelRoute, families } from './kernel-route.ts'
 import { inNamespace } from './namespace.ts'
-import { decodeMessages, NetlinkSocket, PayloadWriter } from './netlink.ts'
-import { routeProtocol } from './rtnetlink.ts'
-import {
-  type Arena,
-  arena,
-  bind,
-  check,
-  close,
-  eInterrupted,
-  eNoBuffers,
-  receiveInto,
-  setSocketOption,
-  socket,
-} from './syscall.ts'
+import { NetlinkSocket, PayloadWriter } from './netlink.ts'
+import { NetlinkMonitor } from './netlink-monitor.ts'
+import { message, routeProtocol } from './rtnetlink.ts'
 
-const newRoute = 24 // RTM_NEWROUTE
-const delRoute = 25 // RTM_DELROUTE
-const getRoute = 26 // RTM_GETROUTE
-const afNetlink = 16
-const inet = 2
-const sockRawNonblockCloexec = 3 | 0x800 | 0x80000
-const groupIpv4Route = 0x40 // RTMGRP_IPV4_ROUTE
-const solSocket = 1
-const forceReceiveBuffer = 33 // SO_RCVBUFFORCE
-
-/** The buffer sizes of the monitor. */
-export const limits = {
-  /** The receive buffer size, enough for tens of thousands of notifications. */
-  waitingSize: 16 * 1024 * 1024,
-  receiveSize: 1 << 16,
-  /** The number of datagrams read in one poll. */
-  datagrams: 4_096,
-} as const
+const ipv4RouteGroup = 7 // RTNLGRP_IPV4_ROUTE
 
 /** Watches the IPv4 routes of a protocol in the namespace at `path`. @throws SystemCallError */
 export function openRouteMonitor(path: string, protocol: number): RouteMonitor {
@@ -47,19 +16,22 @@ export function openRouteMonitor(path: string, protocol: number): RouteMonitor {
 
 class Monitor implements RouteMonitor {
   readonly #protocol: number
-  readonly #fd: number
-  readonly #socket: NetlinkSocket
+  readonly #monitor: NetlinkMonitor
+  readonly #socket = new NetlinkSocket(routeProtocol)
   readonly #routes = new Map<string, KernelRoute>()
+  #hasChanged = false
 
   constructor(protocol: number) {
     this.#protocol = protocol
-    this.#fd = check('socket(AF_NETLINK)', socket(afNetlink, sockRawNonblockCloexec, 0))
-    const address = new Uint8Array(12)
-    address[0] = afNetlink
-    address[8] = groupIpv4Route
-    check('bind(AF_NETLINK)', bind(this.#fd, address))
-    setSocketOption(this.#fd, solSocket, forceReceiveBuffer, limits.waitingSize)
-    this.#socket = new NetlinkSocket(routeProtocol)
+    this.#monitor = new NetlinkMonitor({
+      protocol: routeProtocol,
+      groups: [ipv4RouteGroup],
+      message: ({ type, payload }) => {
+        if (type === message.newRoute || type === message.delRoute)
+          this.#take(type === message.newRoute, payload)
+      },
+      lost: () => this.readAll(),
+    })
     this.readAll()
   }
 
@@ -68,49 +40,29 @@ class Monitor implements RouteMonitor {
   }
 
   poll(): boolean {
-    const { bytes, address } = sharedArena()
-    let changed = false
-    for (let count = 0; count < limits.datagrams; count++) {
-      const size = receiveInto(this.#fd, address, limits.receiveSize, 0)
-      if (size === eInterrupted) continue
-      if (size === eNoBuffers) {
-        this.readAll()
-        return true
-      }
-      // No notification is pending.
-      if (size < 0) return changed
-      for (const { type, payload } of decodeMessages(bytes.slice(0, size))) {
-        if (type !== newRoute && type !== delRoute) continue
-        changed = this.#take(type === newRoute, payload) || changed
-      }
-    }
-    return changed
+    this.#hasChanged = false
+    this.#monitor.poll()
+    return this.#hasChanged
   }
 
   readAll(): void {
-    const payload = new PayloadWriter().u8(inet).bytes(new Uint8Array(11)).finish()
-    const replies = this.#socket.dump('list routes', getRoute, payload)
+    const payload = new PayloadWriter().u8(families[4]).bytes(new Uint8Array(11)).finish()
+    const replies = this.#socket.dump('list routes', message.getRoute, payload)
     this.#routes.clear()
+    this.#hasChanged = true
     for (const { payload: reply } of replies) this.#take(true, reply)
   }
 
   close(): void {
-    close(this.#fd)
+    this.#monitor.close()
     this.#socket.close()
   }
 
-  #take(isNew: boolean, payload: Uint8Array): boolean {
+  #take(isNew: boolean, payload: Uint8Array): void {
     const route = decodeKernelRoute(payload)
-    if (route === undefined || route.protocol !== this.#protocol) return false
+    if (route === undefined || route.protocol !== this.#protocol) return
     if (isNew) this.#routes.set(route.dst, route)
     else this.#routes.delete(route.dst)
-    return true
+    this.#hasChanged = true
   }
-}
-
-let shared: Arena | undefined
-
-function sharedArena(): Arena {
-  shared ??= arena(limits.receiveSize)
-  return shared
 }

@@ -3,12 +3,20 @@
  * from linux/rtnetlink.h and linux/if_link.h unless noted.
  */
 import { writeFileSync } from 'node:fs'
-import { formatCidr, formatMac, parseCidr, parseMac } from '../../packet/address.ts'
+import { formatMac, parseCidr, parseMac } from '../../packet/address.ts'
 import { parseCidr6 } from '../../packet/address6.ts'
-import { readU32, writeU32, writeU48 } from '../../packet/bytes.ts'
-import { type HostRoute, type Link, LinkError, type Links, type VethRequest } from '../link.ts'
+import { writeU32, writeU48 } from '../../packet/bytes.ts'
+import {
+  type HostRoute,
+  type InterfaceAddress,
+  type Link,
+  LinkError,
+  type Links,
+  type VethRequest,
+} from '../link.ts'
 import { listRoutes, routeToRemove, routeToSet } from './host-route.ts'
-import { ip6Bytes, ip6Text } from './ip6-bytes.ts'
+import { ip6Bytes } from './ip6-bytes.ts'
+import { addressText } from './kernel-route.ts'
 import {
   decodeAttributes,
   findAttribute,
@@ -25,7 +33,8 @@ import { settingFile } from './sysctl.ts'
 /** NETLINK_ROUTE */
 export const routeProtocol = 0
 
-const message = {
+/** The RTM_* message types. */
+export const message = {
   newLink: 16,
   delLink: 17,
   getLink: 18,
@@ -34,6 +43,7 @@ const message = {
   getAddress: 22,
   newRoute: 24,
   delRoute: 25,
+  getRoute: 26,
 } as const
 const ifla = {
   address: 1,
@@ -63,7 +73,8 @@ export function openLinks(): Links & { close(): void } {
   return new RouteLinks()
 }
 
-class RouteLinks implements Links {
+/** Links that are read from the kernel for each call. */
+export class RouteLinks implements Links {
   readonly #socket = new NetlinkSocket(routeProtocol)
 
   list(): readonly Link[] {
@@ -77,6 +88,10 @@ class RouteLinks implements Links {
       // ERANGE: a name too long for any interface.
       ['ENODEV', 'ERANGE'],
     )
+  }
+
+  at(index: number): Link | undefined {
+    return this.#guard(() => readLink(this.#socket, index), ['ENODEV', 'EINVAL'])
   }
 
   createVeth({ name, peerName, mac, peerMac, mtu }: VethRequest): void {
@@ -135,39 +150,12 @@ class RouteLinks implements Links {
     this.#change(`remove ${cidr} from ${name}`, message.delAddress, 0, payload, harmless)
   }
 
-  addresses(): readonly { readonly interface: string; readonly cidr: string }[] {
-    const names = this.#names()
-    const payload = new PayloadWriter().u8(inet).u8(0).u8(0).u8(0).u32(0).finish()
-    const found: { readonly interface: string; readonly cidr: string }[] = []
-    for (const reply of this.#guard(() =>
-      this.#socket.dump('list addresses', message.getAddress, payload),
-    )) {
-      const attributes = decodeAttributes(reply.payload.subarray(8))
-      const name = names.get(payloadU32(reply.payload.subarray(4)) ?? 0)
-      const address = findAttribute(attributes, ifa.local) ?? findAttribute(attributes, ifa.address)
-      if (name === undefined || address?.length !== 4) continue
-      const prefixLength = reply.payload[1] ?? 0
-      found.push({
-        interface: name,
-        cidr: formatCidr({ address: readU32(address, 0), prefixLength }),
-      })
-    }
-    return found
+  addresses(): readonly InterfaceAddress[] {
+    return this.#addresses(inet)
   }
 
-  addresses6(): readonly { readonly interface: string; readonly cidr: string }[] {
-    const names = this.#names()
-    const payload = new PayloadWriter().u8(inet6).u8(0).u8(0).u8(0).u32(0).finish()
-    const replies = this.#guard(() =>
-      this.#socket.dump('list addresses', message.getAddress, payload),
-    )
-    return replies.flatMap((reply) => {
-      const attributes = decodeAttributes(reply.payload.subarray(8))
-      const name = names.get(payloadU32(reply.payload.subarray(4)) ?? 0)
-      const address = findAttribute(attributes, ifa.address)
-      if (name === undefined || address?.length !== 16) return []
-      return [{ interface: name, cidr: `${ip6Text(address)}/${reply.payload[1] ?? 0}` }]
-    })
+  addresses6(): readonly InterfaceAddress[] {
+    return this.#addresses(inet6)
   }
 
   setRoute(route: HostRoute): void {
@@ -183,25 +171,42 @@ class RouteLinks implements Links {
   }
 
   routes(): readonly HostRoute[] {
-    const names = this.#names()
-    return this.#guard(() => listRoutes(this.#socket, 4, names))
+    return this.#guard(() => listRoutes(this.#socket, 4, this.nameOf()))
   }
 
   routes6(): readonly HostRoute[] {
-    const names = this.#names()
-    return this.#guard(() => listRoutes(this.#socket, 6, names))
+    return this.#guard(() => listRoutes(this.#socket, 6, this.nameOf()))
   }
 
   close(): void {
     this.#socket.close()
   }
 
+  /** Returns the lookup of interface names for one dump. Most links have no address, so none are listed. */
+  protected nameOf(): (index: number) => string | undefined {
+    const names = new Map<number, string | undefined>()
+    return (index) => {
+      if (!names.has(index)) names.set(index, this.at(index)?.name)
+      return names.get(index)
+    }
+  }
+
   #indexOf({ interface: name }: HostRoute): number | undefined {
     return name === undefined ? undefined : this.#index(name)
   }
 
-  #names(): Map<number, string> {
-    return new Map(this.list().map(({ index, name }) => [index, name]))
+  #addresses(family: number): readonly InterfaceAddress[] {
+    const nameOf = this.nameOf()
+    const request = new PayloadWriter().u8(family).u8(0).u8(0).u8(0).u32(0).finish()
+    const replies = this.#guard(() =>
+      this.#socket.dump('list addresses', message.getAddress, request),
+    )
+    return replies.flatMap(({ payload }) => {
+      // A kernel without IPv6 responds with the addresses of all other families.
+      const address = payload[0] === family ? decodeAddress(payload) : undefined
+      const name = address && nameOf(address.index)
+      return address && name !== undefined ? [{ interface: name, cidr: address.cidr }] : []
+    })
   }
 
   #index(name: string): number {
@@ -310,7 +315,20 @@ export function describeEnd(
   return writer.attribute(ifla.address, bytes)
 }
 
-function decodeLink({ payload }: NetlinkMessage): Link {
+/** Decodes struct ifaddrmsg and its attributes, of either family. */
+export function decodeAddress(
+  payload: Uint8Array,
+): { readonly index: number; readonly cidr: string } | undefined {
+  const attributes = decodeAttributes(payload.subarray(8))
+  const address = addressText(
+    findAttribute(attributes, ifa.local) ?? findAttribute(attributes, ifa.address),
+  )
+  if (address === undefined) return undefined
+  return { index: payloadU32(payload.subarray(4)) ?? 0, cidr: `${address}/${payload[1] ?? 0}` }
+}
+
+/** Decodes struct ifinfomsg and its attributes. */
+export function decodeLink({ payload }: NetlinkMessage): Link {
   const view = new DataView(payload.buffer, payload.byteOffset, payload.byteLength)
   const attributes = decodeAttributes(payload.subarray(16))
   const info = findAttribute(attributes, ifla.info)

@@ -173,6 +173,29 @@ export function poll(address: number, count: number, timeoutMs: number): number 
   return settle(cPoll(address, count, timeoutMs))
 }
 
+/**
+ * Calls `wake` from the thread's event loop whenever a descriptor is readable or has an error. It does not keep
+ * the process alive. Returns a function that stops the calls, which must precede closing the descriptor.
+ */
+export function onReadable(fd: number, wake: () => void): () => void {
+  let pending: NodeJS.Immediate | undefined
+  // Koffi calls this outside Node's callback scope, where promises would not continue.
+  const ready = () => {
+    pending ??= setImmediate(() => {
+      pending = undefined
+      // libuv stops polling after an error, such as lost netlink notifications.
+      handle.start(ready)
+      wake()
+    })
+  }
+  const handle = koffi.node.poll(fd, ready)
+  handle.unref()
+  return () => {
+    clearImmediate(pending)
+    handle.close()
+  }
+}
+
 /** epoll_create1(2). */
 export function epollCreate(flags: number): number {
   return settle(cEpollCreate(flags))

@@ -8,7 +8,10 @@ export const jobs: readonly Job[] = [
   { files: ['system/datapath/datapath-ebpf'], shards: ['default'] },
   { files: ['system/datapath/datapath-fast-path'], shards: ['default'] },
   { files: ['system/datapath/datapath-isolation'], shards: ['default', 'soaks'] },
-  { files: ['system/datapath/datapath-links'], shards: ['default'] },
+  {
+    files: ['system/datapath/datapath-links', 'system/datapath/link-monitor'],
+    shards: ['default'],
+  },
   { files: ['system/datapath/datapath-netfilter'], shards: ['default', 'soaks'] },
   { files: ['system/datapath/datapath-program'], shards: ['default'] },
   { files: ['system/datapath/datapath-race'], shards: ['default'] },

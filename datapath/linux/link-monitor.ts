@@ -1,0 +1,248 @@
+/**
+ * The links of a network namespace, as a table that follows rtnetlink notifications. The kernel queues a
+ * notification before it acknowledges a change, and each read applies the pending ones first. A read therefore
+ * sees every completed change, except that the kernel may delay the notification of a carrier change by 1 s.
+ */
+import type { HostEvent, HostRoute, InterfaceAddress, Link, MonitoredLinks } from '../link.ts'
+import { hostRoutes } from './host-route.ts'
+import { decodeKernelRoute, families } from './kernel-route.ts'
+import { decodeAttributes, findAttribute, type NetlinkMessage, payloadU32 } from './netlink.ts'
+import { NetlinkMonitor } from './netlink-monitor.ts'
+import { decodeAddress, decodeLink, message, RouteLinks, routeProtocol } from './rtnetlink.ts'
+
+/** RTNLGRP_* of linux/rtnetlink.h, by the kind of event that they cause. */
+const groups = {
+  link: [1],
+  address: [5, 9],
+  route: [7, 11],
+  setting: [24, 25],
+} as const
+const newNetconf = 80 // RTM_NEWNETCONF
+const netconfIndex = 1 // NETCONFA_IFINDEX
+const newIndex = 49 // IFLA_NEW_IFINDEX
+/** More undelivered events than this are replaced by one `lost`. */
+const eventsMax = 16_384
+
+/** The options of a monitor. */
+export interface MonitorOptions {
+  /** Subscribes only to links. Addresses and routes are then read from the kernel each time. */
+  readonly linksOnly?: boolean
+  /** Overrides the size of the receive buffer in tests. */
+  readonly waitingSize?: number
+}
+
+/** Opens and monitors the links of the thread's network namespace. @throws SystemCallError, LinkError */
+export function monitorLinks(options: MonitorOptions = {}): MonitoredLinks {
+  return new LinkMonitor(options)
+}
+
+class LinkMonitor extends RouteLinks implements MonitoredLinks {
+  readonly #monitor: NetlinkMonitor
+  readonly #linksOnly: boolean
+  readonly #byIndex = new Map<number, Link>()
+  readonly #byName = new Map<string, Link>()
+  readonly #listeners = new Set<(events: readonly HostEvent[]) => void>()
+  /** The results of dumps, each until an event may have changed it. */
+  #addresses: { 4?: readonly InterfaceAddress[]; 6?: readonly InterfaceAddress[] } = {}
+  #routes: { 4?: readonly HostRoute[]; 6?: readonly HostRoute[] } = {}
+  #list: readonly Link[] | undefined
+  #events: HostEvent[] = []
+  #delivery: NodeJS.Immediate | undefined
+  #isStale = true
+
+  constructor({ linksOnly = false, waitingSize }: MonitorOptions) {
+    super()
+    this.#linksOnly = linksOnly
+    this.#monitor = new NetlinkMonitor({
+      protocol: routeProtocol,
+      groups: linksOnly ? groups.link : Object.values(groups).flat(),
+      waitingSize,
+      message: (notification) => this.#apply(notification),
+      lost: () => {
+        this.#isStale = true
+        this.#emit({ kind: 'lost' })
+      },
+    })
+    this.#update()
+    this.#monitor.onPending(() => this.deliver())
+  }
+
+  override list(): readonly Link[] {
+    this.#update()
+    this.#list ??= [...this.#byIndex.values()]
+    return this.#list
+  }
+
+  override find(name: string): Link | undefined {
+    this.#update()
+    return this.#byName.get(name)
+  }
+
+  override at(index: number): Link | undefined {
+    this.#update()
+    return this.#byIndex.get(index)
+  }
+
+  override addresses(): readonly InterfaceAddress[] {
+    this.#updateDumps()
+    this.#addresses[4] ??= super.addresses()
+    return this.#addresses[4]
+  }
+
+  override addresses6(): readonly InterfaceAddress[] {
+    this.#updateDumps()
+    // The kernel announces an IPv6 address only after duplicate address detection, which it runs later.
+    this.#addresses[6] ??= super.addresses6()
+    return this.#addresses[6]
+  }
+
+  override addAddress(name: string, cidr: string): void {
+    super.addAddress(name, cidr)
+    this.#addresses = {}
+  }
+
+  override routes(): readonly HostRoute[] {
+    this.#updateDumps()
+    this.#routes[4] ??= super.routes()
+    return this.#routes[4]
+  }
+
+  override routes6(): readonly HostRoute[] {
+    this.#updateDumps()
+    this.#routes[6] ??= super.routes6()
+    return this.#routes[6]
+  }
+
+  watch(listener: (events: readonly HostEvent[]) => void): () => void {
+    this.#listeners.add(listener)
+    return () => void this.#listeners.delete(listener)
+  }
+
+  deliver(): void {
+    clearImmediate(this.#delivery)
+    try {
+      this.#update()
+    } catch {
+      // The table stays stale, so the next read tries again and reports the error.
+    }
+    const events = this.#events
+    this.#delivery = undefined
+    if (events.length === 0) return
+    this.#events = []
+    for (const listener of this.#listeners) listener(events)
+  }
+
+  readAll(): void {
+    this.#isStale = true
+    this.#update()
+  }
+
+  override close(): void {
+    clearImmediate(this.#delivery)
+    this.#listeners.clear()
+    this.#monitor.close()
+    super.close()
+  }
+
+  protected override nameOf(): (index: number) => string | undefined {
+    return (index) => this.#byIndex.get(index)?.name ?? this.at(index)?.name
+  }
+
+  #update(): void {
+    this.#monitor.poll()
+    if (!this.#isStale) return
+    const links = new Map(super.list().map((link) => [link.index, link]))
+    for (const index of this.#byIndex.keys()) if (!links.has(index)) this.#put(index, undefined)
+    for (const [index, link] of links) this.#put(index, link)
+    this.#forgetDumps()
+    this.#isStale = false
+  }
+
+  #updateDumps(): void {
+    this.#update()
+    if (this.#linksOnly) this.#forgetDumps()
+  }
+
+  #forgetDumps(): void {
+    this.#addresses = {}
+    this.#routes = {}
+  }
+
+  #apply(notification: NetlinkMessage): void {
+    const { type, payload } = notification
+    if (type === message.newLink || type === message.delLink) this.#applyLink(notification)
+    else if (type === message.newAddress || type === message.delAddress) {
+      // The kernel removes the IPv4 routes that depend on an address without a notification.
+      this.#forgetDumps()
+      const address = decodeAddress(payload)
+      const name = address && this.#byIndex.get(address.index)?.name
+      if (address === undefined || name === undefined) return
+      const isRemoved = type === message.delAddress
+      this.#emit({ kind: 'address', interface: name, cidr: address.cidr, isRemoved })
+    } else if (type === message.newRoute || type === message.delRoute) {
+      const family = payload[0] === families[6] ? 6 : 4
+      const route = decodeKernelRoute(payload, family)
+      // A route of another type, such as a blackhole, can replace a unicast route.
+      delete this.#routes[family]
+      if (route === undefined) return
+      for (const one of hostRoutes(route, (index) => this.#byIndex.get(index)?.name))
+        this.#emit({ kind: 'route', route: one, isRemoved: type === message.delRoute })
+    } else if (type === newNetconf) {
+      const index = payloadU32(findAttribute(decodeAttributes(payload.subarray(4)), netconfIndex))
+      this.#emit({ kind: 'setting', interface: this.#byIndex.get(index ?? 0)?.name })
+    }
+  }
+
+  #applyLink(notification: NetlinkMessage): void {
+    // A bridge sends the same message types, with its own family, when a port joins or leaves it.
+    if (notification.payload[0] !== 0) return
+    const link = decodeLink(notification)
+    const isRemoved = notification.type === message.delLink
+    this.#put(link.index, isRemoved ? undefined : link)
+    // A veth gets no notification when its peer is created or changes namespaces.
+    const peer = link.peerElsewhere ? undefined : this.#byIndex.get(link.peerIndex ?? 0)
+    if (peer?.kind !== 'veth' || peer.index === link.index) return
+    const attributes = decodeAttributes(notification.payload.subarray(16))
+    const peerIndex = isRemoved ? payloadU32(findAttribute(attributes, newIndex)) : link.index
+    if (peerIndex !== undefined)
+      this.#put(peer.index, { ...peer, peerIndex, peerElsewhere: isRemoved })
+  }
+
+  #put(index: number, link: Link | undefined): void {
+    const before = this.#byIndex.get(index)
+    if (before === undefined ? link === undefined : link !== undefined && isSame(before, link))
+      return
+    if (before !== undefined && this.#byName.get(before.name) === before)
+      this.#byName.delete(before.name)
+    if (link === undefined) this.#byIndex.delete(index)
+    else {
+      this.#byIndex.set(index, link)
+      this.#byName.set(link.name, link)
+    }
+    this.#list = undefined
+    // The kernel removes the IPv4 routes of a link that goes down without a notification.
+    if (before !== undefined && (before.name !== link?.name || before.up !== link.up))
+      this.#forgetDumps()
+    this.#emit({ kind: 'link', before, link })
+  }
+
+  #emit(event: HostEvent): void {
+    if (this.#listeners.size === 0) return
+    if (this.#events.length >= eventsMax) this.#events = [{ kind: 'lost' }]
+    this.#events.push(event)
+    this.#delivery ??= setImmediate(() => this.deliver())
+  }
+}
+
+function isSame(a: Link, b: Link): boolean {
+  return (
+    a.name === b.name &&
+    a.mac === b.mac &&
+    a.mtu === b.mtu &&
+    a.up === b.up &&
+    a.carrier === b.carrier &&
+    a.kind === b.kind &&
+    a.peerIndex === b.peerIndex &&
+    a.peerElsewhere === b.peerElsewhere
+  )
+}
