@@ -50,9 +50,20 @@ export function readersOf(reader: Reader, format: number): readonly string[] {
     .map(({ id }) => id)
 }
 
+/** The results of `isReadByAll`. A reader returns the same lists until one of their objects changes. */
+const results = new WeakMap<
+  object,
+  { readonly formats: object; readonly known: Map<number, boolean> }
+>()
+
 /** Returns whether all running agents can read a format. */
 export function isReadByAll(reader: Reader, format: number): boolean {
-  return readersOf(reader, format).length === reader.list('hostAlive').length
+  const [alive, formats] = [reader.list('hostAlive'), reader.list('hostFormat')]
+  const cached = results.get(alive)
+  const known = cached?.formats === formats ? cached.known : new Map<number, boolean>()
+  const isRead = known.get(format) ?? readersOf(reader, format).length === alive.length
+  results.set(alive, { formats, known: known.set(format, isRead) })
+  return isRead
 }
 
 /** Returns the names of the hosts whose running agents cannot read a format. */

@@ -14,6 +14,7 @@ import type {
   VtepBinding,
 } from './model.ts'
 import type { Entry } from './store/store.ts'
+import { subnetMarks } from './subnet-marks.ts'
 
 /** A field that references another object. */
 export interface Reference {
@@ -317,6 +318,12 @@ export function routerAddressesOf({ addresses, addresses6 }: RouterPort): readon
 function plainMarksOf({ kind, value }: Entry): readonly string[] {
   if (kind === 'pool') return [spaceMark(value.space)]
   if (kind === 'natShare') return [natZoneMark(value.zone)]
+  if (kind === 'network')
+    return [...value.subnets, ...value.subnets6].flatMap(({ subnet }) => subnetMarks(kind, subnet))
+  if (kind === 'route')
+    return value.gateway === undefined || value.dst.endsWith('/0')
+      ? []
+      : subnetMarks(kind, value.dst)
   // An endpoint may lack these objects after a failure, but they must not be deleted while it exists.
   if (kind === 'endpoint')
     return [

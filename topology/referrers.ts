@@ -1,7 +1,9 @@
 /** Typed lookups in the store's index of marks. They cost what they find, unlike a filter over `list`. */
-import type { Kind, ObjectOf } from './model.ts'
+import { cidrsOverlap } from './cidr.ts'
+import type { Kind, Network, ObjectOf, Route } from './model.ts'
 import { referenceMark } from './references.ts'
 import type { Entry, Reader } from './store/store.ts'
+import { overlapMarks } from './subnet-marks.ts'
 
 /** Returns the objects of a kind that have a mark, ordered by id as in `list`. */
 export function marked<K extends Kind>(reader: Reader, kind: K, mark: string): ObjectOf<K>[] {
@@ -18,6 +20,22 @@ export function referrers<K extends Kind>(
   id: string,
 ): ObjectOf<K>[] {
   return marked(reader, kind, referenceMark(target, id))
+}
+
+/** Returns the networks with a subnet that overlaps `subnet`. A network may be listed twice. */
+export function networksOverlapping(reader: Reader, subnet: string): Network[] {
+  return overlapMarks('network', subnet)
+    .flatMap((mark) => marked(reader, 'network', mark))
+    .filter(({ subnets, subnets6 }) =>
+      [...subnets, ...subnets6].some((one) => cidrsOverlap(one.subnet, subnet)),
+    )
+}
+
+/** Returns the routes with a next hop whose destination overlaps `subnet`, without default routes. */
+export function routesOverlapping(reader: Reader, subnet: string): Route[] {
+  return overlapMarks('route', subnet)
+    .flatMap((mark) => marked(reader, 'route', mark))
+    .filter(({ dst }) => cidrsOverlap(dst, subnet))
 }
 
 function isOfKind<K extends Kind>(

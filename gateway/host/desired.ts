@@ -87,10 +87,9 @@ export function desiredState(store: Reader, host: string): DesiredState {
     .list('uplink')
     .filter((uplink) => uplink.host === host)
     .map((uplink) => ({ uplink, modes: currentModes(store, uplink) ?? noRoutedAddresses }))
-  const routed = uplinks.map(({ modes }) => modes)
   return {
     tunnels: tunnelsOf(store, host),
-    uplinks: uplinks.map(({ uplink, modes }) => describeUplink(store, uplink, modes, routed)),
+    uplinks: uplinks.map(({ uplink, modes }) => describeUplink(store, uplink, modes)),
     portMappings: uplinks
       .flatMap(({ uplink, modes }) => {
         const link = linkOf(store, uplink)
@@ -128,7 +127,6 @@ function describeUplink(
   store: Reader,
   uplink: Uplink,
   routedAddresses: RoutedAddresses,
-  routed: readonly RoutedAddresses[],
 ): DesiredUplink {
   const subnets = routedRanges(store, uplink.router, routedAddresses)
   const isShared = store
@@ -147,7 +145,7 @@ function describeUplink(
     subnets,
     routes: isShared ? sharedRoutes(store, uplink, subnets) : subnets.map(routeTo),
     isShared,
-    hairpin: hairpinClients(store, uplink, routed),
+    hairpin: hairpinClients(store, uplink),
   }
 }
 

@@ -7,7 +7,8 @@ import type { Links } from '../../datapath/link.ts'
 import type { DeletionGuard } from '../../topology/deletion-guard.ts'
 import type { ChangeBatch, Reader } from '../../topology/store/store.ts'
 import { isServed } from '../uplink/link.ts'
-import { interfaceFor, routersServed } from '../uplink/uplink.ts'
+import { interfaceFor } from '../uplink/uplink.ts'
+import { routersServed } from '../uplink/usage.ts'
 import { isContainerLink, isUplinkEnd } from './interface.ts'
 
 /** Decides which unused uplinks may be removed. */
@@ -42,7 +43,7 @@ export class UplinkCollector {
   /** Returns the host ends of the uplinks that appear unused but must be retained until an operator confirms. */
   retained(reader: Reader, links: Links): ReadonlySet<string> {
     const needed = new Set(
-      [...routersServed(reader)].map((router) => interfaceFor(this.#host, router)),
+      [...routersServed(reader, this.#host)].map((router) => interfaceFor(this.#host, router)),
     )
     for (const name of needed) this.#removed.delete(name)
     const localUplinks = reader.list('uplink').filter(({ host }) => host === this.#host)

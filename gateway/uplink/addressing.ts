@@ -1,9 +1,13 @@
 /** Address, route and MTU selection that uplinks and tenant links share. */
 import { createHash } from 'node:crypto'
-import { type Cidr, networkOf, overlaps } from '../../packet/address.ts'
+import { type Cidr, formatIp, networkOf, overlaps } from '../../packet/address.ts'
 import type { Network } from '../../topology/model.ts'
+import { routerPortMark } from '../../topology/references.ts'
+import { marked } from '../../topology/referrers.ts'
+import type { Reader } from '../../topology/store/store.ts'
+import { uplinkRoute } from '../../topology/uplink.ts'
 import { GatewayError } from '../error.ts'
-import { toCidr } from './link.ts'
+import { routesOf, toCidr } from './link.ts'
 
 /** The size of the pool of link subnets. */
 export const limits = {
@@ -19,17 +23,27 @@ export const anywhere = '0.0.0.0/0'
 const reserved = ['169.254.0.0/24', '169.254.169.0/24', '169.254.255.0/24'].map(toCidr)
 
 /** Returns the first free /30 in 169.254.0.0/16. The search starts at an offset derived from the id. */
-export function chooseNetwork(id: string, taken: readonly Cidr[]): number {
+export function chooseNetwork(reader: Reader, id: string, taken: readonly Cidr[]): number {
   const base = networkOf(toCidr('169.254.0.0/16'))
   const start = Number.parseInt(id.slice(0, 8), 16)
   for (let step = 0; step < limits.pool; step++) {
     const address = base + ((start + step) % limits.pool) * 4
     const candidate = { address, prefixLength: 30 }
+    if (marked(reader, 'port', routerPortMark(formatIp(address + 2))).length > 0) continue
     if (![...reserved, ...taken].some((cidr) => overlaps(cidr, candidate))) return address
   }
   throw new GatewayError(
     'NO_ADDRESS',
     '169.254.0.0/16 has no free /30 for an uplink; remove routers, or host addresses in that range',
+  )
+}
+
+/** Returns whether a router has an IPv4 default route other than those of its uplinks and its tenant link. */
+export function hasOperatorDefault(reader: Reader, router: string): boolean {
+  return routesOf(reader, router).some(
+    ({ id, src, dst, port }) =>
+      // A managed default route has an id that is derived from its port.
+      dst === anywhere && src === anywhere && (port === undefined || id !== uplinkRoute(port)),
   )
 }
 

@@ -11,7 +11,7 @@ import type { Network, Uplink } from '../../topology/model.ts'
 import type { EgressMode } from '../../topology/schema/docker.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { uplinkChains, withoutEgress } from '../../topology/uplink.ts'
-import { egressSubnets } from './link.ts'
+import { egressSubnets, rulesOf, servedNetworks, uplinkOn, uplinksOfRouter } from './link.ts'
 import { egressesViaProvider, uplinkRouters } from './select.ts'
 
 /** An endpoint address whose mode differs from its subnet's, because the subnet changed after it started. */
@@ -47,8 +47,7 @@ export function currentModes(reader: Reader, { id, egress }: Uplink): RoutedAddr
 export function withEgress(reader: Reader, uplink: Uplink, routed: RoutedAddresses): Uplink {
   if (!isReadByAll(reader, egressFormat)) return withoutEgress(uplink)
   const routerOf = uplinkRouters(reader)
-  const served = reader
-    .list('network')
+  const served = servedNetworks(reader, uplink.router)
     .filter((network) => routerOf(network) === uplink.router)
     .flatMap((network) => egressSubnets(network).map(({ subnet }) => subnetOf(subnet)))
   const routedSubnets = new Set(routed.subnets)
@@ -58,25 +57,26 @@ export function withEgress(reader: Reader, uplink: Uplink, routed: RoutedAddress
   return { ...uplink, egress: { subnets, endpoints: [...routed.overrides] } }
 }
 
-/** Returns the uplinks of any host that a running agent cannot read. Their own host may be down. */
-export function unreadableUplinks(reader: Reader): readonly Uplink[] {
+/** Returns a router's uplinks on any host that a running agent cannot read. Their own host may be down. */
+export function unreadableUplinks(reader: Reader, router: string): readonly Uplink[] {
   if (isReadByAll(reader, egressFormat)) return []
-  return reader.list('uplink').filter(({ egress }) => egress !== undefined)
+  return uplinksOfRouter(reader, router).filter(({ egress }) => egress !== undefined)
+}
+
+/** Returns the routers that have unreadable uplinks. */
+export function routersWithUnreadableUplinks(reader: Reader): readonly string[] {
+  if (isReadByAll(reader, egressFormat)) return []
+  return reader.list('uplink').flatMap(({ router, egress }) => (egress === undefined ? [] : router))
 }
 
 /** Returns a function that lists the egress mode of each subnet of a network on one host. */
 export function networkEgress(reader: Reader, host: string) {
   const routerOf = uplinkRouters(reader)
-  const routed = new Map(
-    reader
-      .list('uplink')
-      .filter((uplink) => uplink.host === host)
-      .map((uplink) => [uplink.router, currentModes(reader, uplink)?.subnets ?? []]),
-  )
   return (network: Network): readonly { subnet: string; mode: EgressMode }[] => {
     const router = routerOf(network) ?? ''
-    const subnets = routed.get(router)
-    if (subnets === undefined) return []
+    const uplink = uplinkOn(reader, host, router)
+    if (uplink === undefined) return []
+    const subnets = currentModes(reader, uplink)?.subnets ?? []
     // A tenant that leaves through its provider is translated on the link between the two routers.
     const isTranslated = network.provider !== undefined && egressesViaProvider(reader, router)
     return egressSubnets(network).map(({ subnet }) => ({
@@ -89,7 +89,7 @@ export function networkEgress(reader: Reader, host: string) {
 function modesFromRules(reader: Reader, id: string): RoutedAddresses | undefined {
   const { outbound } = uplinkChains(id)
   if (reader.get('port', id)?.outboundChain !== outbound) return undefined
-  const rules = reader.list('rule').filter(({ chain }) => chain === outbound)
+  const rules = rulesOf(reader, outbound)
   const read = (kind: keyof typeof egressRuleNames) => {
     const prefix = `${outbound}-${egressRuleNames[kind]}-`
     return rules

@@ -1,14 +1,59 @@
-/** The addresses of an uplink, and the networks that use it. */
+/** The addresses of an uplink, and lookups of the networks, uplinks and routes of one router. */
 import { type Cidr, formatIp, networkOf, parseCidr } from '../../packet/address.ts'
-import type { Network, Uplink } from '../../topology/model.ts'
+import type { Endpoint, Network, Route, Rule, Uplink } from '../../topology/model.ts'
+import { referrers } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { GatewayError } from '../error.ts'
 
 /** Returns the networks that may use a router's uplink: the networks of the router and of its tenants. */
 export function servedNetworks(reader: Reader, router: string): readonly Network[] {
-  return reader
-    .list('network')
-    .filter((one) => isServed(one) && (one.provider === router || one.router === router))
+  return referrers(reader, 'network', 'router', router).filter(isServed)
+}
+
+/** Returns the networks with egress that are attached to a router, without those of its tenants. */
+export function attachedNetworks(reader: Reader, router: string): readonly Network[] {
+  return servedNetworks(reader, router).filter((network) => network.router === router)
+}
+
+/** Returns the endpoints of networks that are on a host, or on any host if it is undefined. */
+export function endpointsIn(
+  reader: Reader,
+  networks: readonly Network[],
+  host: string | undefined,
+): readonly Endpoint[] {
+  return networks
+    .flatMap(({ id }) => referrers(reader, 'endpoint', 'network', id))
+    .filter((endpoint) => host === undefined || endpoint.host === host)
+}
+
+/** Returns the uplinks of a router on all hosts. */
+export function uplinksOfRouter(reader: Reader, router: string): readonly Uplink[] {
+  return referrers(reader, 'uplink', 'router', router)
+}
+
+/** Returns a router's uplink on a host. */
+export function uplinkOn(reader: Reader, host: string, router: string): Uplink | undefined {
+  return uplinksOfRouter(reader, router).find((uplink) => uplink.host === host)
+}
+
+/** Returns the uplinks of a host. It visits all objects of that host. */
+export function uplinksOfHost(reader: Reader, host: string): readonly Uplink[] {
+  return referrers(reader, 'uplink', 'host', host)
+}
+
+/** Returns the routes of a router. */
+export function routesOf(reader: Reader, router: string): readonly Route[] {
+  return referrers(reader, 'route', 'router', router)
+}
+
+/** Returns the rules of a chain. */
+export function rulesOf(reader: Reader, chain: string): readonly Rule[] {
+  return referrers(reader, 'rule', 'chain', chain).filter((rule) => rule.chain === chain)
+}
+
+/** Returns the IPv4 and IPv6 subnets of a network. */
+export function subnetsOf({ subnets, subnets6 }: Network): readonly string[] {
+  return [...subnets, ...subnets6].map(({ subnet }) => subnet)
 }
 
 /** Returns whether a network uses an uplink. A tenant network needs an IPv4 subnet for that. */

@@ -7,10 +7,11 @@
 
 import { createHash } from 'node:crypto'
 import { addressOf } from '../../topology/cidr.ts'
-import type { Endpoint, PortMapping, Uplink } from '../../topology/model.ts'
+import type { Endpoint, Network, PortMapping, Uplink } from '../../topology/model.ts'
 import { compareScope, everyAddress, loopback6, scopeOf } from '../../topology/published.ts'
+import { referrers } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import { isServed, servedNetworks } from './link.ts'
+import { attachedNetworks, endpointsIn, servedNetworks } from './link.ts'
 import { uplinkRouters } from './select.ts'
 import { tenantAddressOf } from './tenant-address.ts'
 
@@ -40,20 +41,25 @@ interface UnassignedMapping extends Omit<LinkPortMapping, 'linkPort'> {
 /** Returns the port mappings of the local containers that use an uplink, in a stable order. */
 export function portMappingsOf(reader: Reader, uplink: Uplink): readonly LinkPortMapping[] {
   const uplinkOf = uplinkRouters(reader)
-  const networks = new Set(
-    servedNetworks(reader, uplink.router)
-      .filter((network) => uplinkOf(network) === uplink.router)
-      .map(({ id }) => id),
+  const networks = servedNetworks(reader, uplink.router).filter(
+    (network) => uplinkOf(network) === uplink.router,
   )
   const wanted = [...describeAll(reader, networks, uplink.host), ...vipMappings(reader, uplink)]
   const assigned = assignLinkPorts(wanted, ({ hostAddress, hostPort }) =>
     hostAddress === undefined ? hostPort : hashedPort(`${hostAddress} ${hostPort}`),
   )
+  const tenants = new Set(assigned.map(({ router }) => router))
+  tenants.delete(uplink.router)
+  const onTenantLinks = new Map(
+    [...tenants]
+      .flatMap((tenant) => tenantPortMappingsOf(reader, tenant))
+      .map((one) => [keyOf(one), one]),
+  )
   return assigned.flatMap((one): LinkPortMapping[] => {
     if (one.router === uplink.router) return [one]
     // A tenant's container is reached through a second DNAT, on the tenant link.
     const address = tenantAddressOf(reader, one.router)
-    const next = tenantPortMappingsOf(reader, one.router).find((other) => isSame(one, other))
+    const next = onTenantLinks.get(keyOf(one))
     if (address === undefined || next === undefined || one.address === undefined) return []
     return [{ ...one, address, address6: undefined, port: next.linkPort }]
   })
@@ -61,11 +67,9 @@ export function portMappingsOf(reader: Reader, uplink: Uplink): readonly LinkPor
 
 /** Returns the port mappings for the VIPs of the router's load balancer. They exist on every host. */
 function vipMappings(reader: Reader, { router, host }: Uplink): readonly UnassignedMapping[] {
-  const balancer = reader.list('loadBalancer').find((one) => one.router === router && one.adminUp)
-  if (balancer === undefined) return []
-  return reader
-    .list('vip')
-    .filter(({ loadBalancer, adminUp }) => loadBalancer === balancer.id && adminUp)
+  return referrers(reader, 'loadBalancer', 'router', router)
+    .flatMap(({ id, adminUp }) => (adminUp ? referrers(reader, 'vip', 'loadBalancer', id) : []))
+    .filter(({ adminUp }) => adminUp)
     .flatMap(({ id, protocol, address, published = [] }) =>
       published.map(({ hostPort, port }) => ({
         endpoint: id,
@@ -83,35 +87,26 @@ function vipMappings(reader: Reader, { router, host }: Uplink): readonly Unassig
 
 /** Returns the port mappings of a tenant router's containers on all hosts. */
 export function tenantPortMappingsOf(reader: Reader, router: string): readonly AssignedMapping[] {
-  const networks = reader.list('network').filter((one) => isServed(one) && one.router === router)
-  const ids = new Set(networks.map(({ id }) => id))
   const isIpv4 = ({ hostAddress = everyAddress }: UnassignedMapping) => scopeOf(hostAddress).ipv4
   // All hosts share the link, so the link port is derived from the host too.
   return assignLinkPorts(
-    describeAll(reader, ids, undefined).filter(isIpv4),
+    describeAll(reader, attachedNetworks(reader, router), undefined).filter(isIpv4),
     ({ host, hostAddress, hostPort }) => hashedPort(`${host} ${hostAddress} ${hostPort}`),
   )
 }
 
 type AssignedMapping = UnassignedMapping & LinkPortMapping
 
-function isSame(a: AssignedMapping, b: AssignedMapping): boolean {
-  return (
-    a.endpoint === b.endpoint &&
-    a.protocol === b.protocol &&
-    a.hostAddress === b.hostAddress &&
-    a.hostPort === b.hostPort
-  )
+function keyOf({ endpoint, protocol, hostAddress, hostPort }: AssignedMapping): string {
+  return `${endpoint} ${protocol} ${hostAddress} ${hostPort}`
 }
 
 function describeAll(
   reader: Reader,
-  networks: ReadonlySet<string>,
+  networks: readonly Network[],
   host: string | undefined,
 ): readonly UnassignedMapping[] {
-  return reader
-    .list('endpoint')
-    .filter((one) => networks.has(one.network) && (host === undefined || one.host === host))
+  return endpointsIn(reader, networks, host)
     .flatMap(({ id: endpoint, host: endpointHost, network, publications, ...addresses }) =>
       publications.flatMap((mapping): UnassignedMapping[] => {
         const { protocol, hostPort, port } = mapping

@@ -9,6 +9,8 @@
  * that had only NAT. Running containers keep their mode, because a switch would break their connections.
  * egress.ts stores the result.
  */
+
+import { isDeepStrictEqual } from 'node:util'
 import {
   addressOf,
   cidrsOverlap,
@@ -17,11 +19,14 @@ import {
   isWithin,
   subnetOf,
 } from '../../topology/cidr.ts'
-import type { Endpoint, Network, Uplink } from '../../topology/model.ts'
+import type { Endpoint, Network, Route, Uplink } from '../../topology/model.ts'
+import { networksOverlapping, routesOverlapping } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import { isUplinkRoute } from '../../topology/uplink.ts'
 import { currentModes, type EndpointEgress, type RoutedAddresses } from './egress.ts'
-import { egressSubnets, isServed } from './link.ts'
+import { attachedNetworks, egressSubnets, endpointsIn, isServed, routesOf } from './link.ts'
 import { uplinkRouters } from './select.ts'
+import { isUsedOn } from './usage.ts'
 
 /** The limits of an uplink's egress state. */
 export const limits = {
@@ -44,49 +49,61 @@ type Subnet = Network['subnets'][number]
  * Returns the sorted subnets of a router that overlap no subnet of another router, including subnets behind
  * its containers. Networks that use a provider's uplink are behind NAT and do not count.
  */
-export function unsharedSubnets(reader: Reader, router: string): readonly string[] {
+export function unsharedSubnets(reader: Reader, host: string, router: string): readonly string[] {
   const uplinkOf = uplinkRouters(reader)
-  const all = reader
-    .list('network')
-    .filter((network) => isServed(network) && uplinkOf(network) === network.router)
-    .flatMap((network) => egressSubnets(network).map((one) => ({ router: network.router, ...one })))
-  const routerSubnets = all.filter((one) => one.router === router)
-  const others = all.filter((one) => one.router !== router)
-  const routed = routedSubnets(reader, all)
-  const othersRouted = routed.filter((one) => one.router !== router)
-  const overlapsAny = (list: readonly RouterSubnet[], subnet: string) =>
+  const isDirect = (network: Network) => isServed(network) && uplinkOf(network) === network.router
+  const directSubnets = (of: string) =>
+    attachedNetworks(reader, of).filter(isDirect).flatMap(egressSubnets)
+  const isOtherLocal = (other: string | undefined) =>
+    other !== undefined && other !== router && isUsedOn(reader, host, other)
+  const overlapsAny = (list: readonly Subnet[], subnet: string) =>
     list.some((other) => cidrsOverlap(subnet, other.subnet))
-  const unshared = [
-    ...routerSubnets.filter(({ subnet }) => !overlapsAny(others, subnet)),
+  const overlapsNetwork = (subnet: string) =>
+    networksOverlapping(reader, subnet).some(
+      (one) => isOtherLocal(one.router) && isDirect(one) && overlapsAny(egressSubnets(one), subnet),
+    )
+  const overlapsRoute = (subnet: string) =>
+    routesOverlapping(reader, subnet).some(
+      (route) =>
+        isOtherLocal(route.router) &&
+        subnetsBehind([route], directSubnets(route.router)).length > 0,
+    )
+  const own = directSubnets(router)
+  const behind = subnetsBehind(routesOf(reader, router), own)
+    .map(({ subnet }) => subnet)
     // A network takes precedence over a route that overlaps it.
-    ...routed.filter(
-      ({ router: owner, subnet }) =>
-        owner === router && !overlapsAny(all, subnet) && !overlapsAny(othersRouted, subnet),
-    ),
-  ]
-  return [...new Set(unshared.map(({ subnet }) => subnetOf(subnet)))].sort()
-}
-
-interface RouterSubnet extends Subnet {
-  readonly router?: string | undefined
+    .filter((subnet) => !overlapsAny(own, subnet) && !overlapsRoute(subnet))
+  const all = new Set([...own.map(({ subnet }) => subnet), ...behind].map(subnetOf))
+  return [...all].filter((subnet) => !overlapsNetwork(subnet)).sort()
 }
 
 /**
  * Returns the subnets behind containers, such as the clients of a VPN server. They are the destinations of
- * routes whose next hop is in a network of the router, and they use that network's gateway.
+ * a router's routes whose next hop is in one of its subnets, and they use that subnet's gateway.
  */
-function routedSubnets(reader: Reader, networks: readonly RouterSubnet[]): readonly RouterSubnet[] {
-  const byRouter = new Map<string | undefined, RouterSubnet[]>()
-  for (const one of networks) {
-    const known = byRouter.get(one.router)
-    if (known === undefined) byRouter.set(one.router, [one])
-    else known.push(one)
-  }
-  return reader.list('route').flatMap(({ router, action, dst, gateway }) => {
-    if (action !== 'port' || gateway === undefined || dst.endsWith('/0')) return []
-    const network = byRouter.get(router)?.find(({ subnet }) => isWithin(gateway, subnet))
-    return network === undefined ? [] : [{ router, subnet: dst, gateway: network.gateway }]
+function subnetsBehind(routes: readonly Route[], subnets: readonly Subnet[]): readonly Subnet[] {
+  return routes.filter(hasNextHop).flatMap(({ dst, gateway = '' }) => {
+    const found = subnets.find(({ subnet }) => isWithin(gateway, subnet))
+    return found === undefined ? [] : [{ subnet: dst, gateway: found.gateway }]
   })
+}
+
+/** Returns whether a route may lead to a subnet behind a container. */
+export function hasNextHop(route: Route): boolean {
+  const { action, dst, gateway } = route
+  return action === 'port' && gateway !== undefined && !dst.endsWith('/0') && !isUplinkRoute(route)
+}
+
+/** Returns the routers with a network, a tenant's network or a next-hop route that overlaps one of `subnets`. */
+export function routersOverlapping(reader: Reader, subnets: Iterable<string>): ReadonlySet<string> {
+  const routers = new Set<string | undefined>()
+  for (const subnet of subnets) {
+    for (const { router, provider } of networksOverlapping(reader, subnet))
+      routers.add(router).add(provider)
+    for (const route of routesOverlapping(reader, subnet))
+      if (hasNextHop(route)) routers.add(route.router)
+  }
+  return new Set([...routers].filter((router) => router !== undefined))
 }
 
 /** Returns the addresses that an uplink should route without NAT. `foreign` subnets conflict with host routes. */
@@ -95,10 +112,14 @@ export function planRouted(
   uplink: Uplink,
   foreign: ReadonlySet<string>,
 ): RoutedAddresses {
-  const subnets = unsharedSubnets(reader, uplink.router).filter((subnet) => !foreign.has(subnet))
+  const subnets = unsharedSubnets(reader, uplink.host, uplink.router).filter(
+    (subnet) => !foreign.has(subnet),
+  )
   const before = currentModes(reader, uplink)
   // A new uplink has no running endpoints whose mode must be preserved.
   if (before === undefined) return { subnets, overrides: [] }
+  if (before.overrides.length === 0 && isDeepStrictEqual([...before.subnets].sort(), subnets))
+    return { subnets, overrides: [] }
   const modeIn = (routed: readonly string[], address: string) =>
     routed.some((subnet) => isWithin(address, subnet)) ? 'routed' : 'nat'
   const all = endpointsOf(reader, uplink).flatMap((endpoint) =>
@@ -135,11 +156,8 @@ export function routedRanges(
   router: string,
   routed: RoutedAddresses,
 ): readonly RoutedSubnet[] {
-  const networks = reader
-    .list('network')
-    .filter((network) => isServed(network) && network.router === router)
-    .flatMap((network) => egressSubnets(network).map((one) => ({ router, ...one })))
-  const all = [...networks, ...routedSubnets(reader, networks)]
+  const own = attachedNetworks(reader, router).flatMap(egressSubnets)
+  const all = [...own, ...subnetsBehind(routesOf(reader, router), own)]
   const gatewayOf = (subnet: string) => all.find((one) => cidrsOverlap(one.subnet, subnet))?.gateway
   const singles = routed.overrides
     .filter(({ mode }) => mode === 'routed')
@@ -152,15 +170,9 @@ export function routedRanges(
 
 /** Returns the endpoints on the uplink's host that are attached to networks of the uplink's router. */
 export function endpointsOf(reader: Reader, { router, host }: Uplink): readonly Endpoint[] {
-  const networks = new Set(
-    reader
-      .list('network')
-      .filter((network) => isServed(network) && network.router === router)
-      .map(({ id }) => id),
-  )
-  return reader
-    .list('endpoint')
-    .filter(({ network, host: endpointHost }) => endpointHost === host && networks.has(network))
+  const endpoints = endpointsIn(reader, attachedNetworks(reader, router), host)
+  // The order determines the positions of stored rules.
+  return [...endpoints].sort((a, b) => (a.id < b.id ? -1 : 1))
 }
 
 /** Returns the IPv4 and IPv6 addresses of an endpoint. */

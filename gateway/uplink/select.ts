@@ -3,11 +3,12 @@
  * any other router, so the host and its containers communicate without NAT. The provider router serves
  * tenants with overlapping subnets, and all tenants if it has routes, filters or services.
  */
-import { cidrsOverlap } from '../../topology/cidr.ts'
 import type { Network, Port } from '../../topology/model.ts'
+import { referenceMark } from '../../topology/references.ts'
+import { networksOverlapping, referrers } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { isUplinkRoute } from '../../topology/uplink.ts'
-import { isServed } from './link.ts'
+import { attachedNetworks, isServed, routesOf, subnetsOf, uplinksOfRouter } from './link.ts'
 
 /** Returns a function that maps a network to the router whose uplinks connect it to the host. */
 export function uplinkRouters(reader: Reader): (network: Network) => string | undefined {
@@ -26,24 +27,24 @@ export function uplinkRouters(reader: Reader): (network: Network) => string | un
  * break.
  */
 function needsUplinks(reader: Reader, tenant: string): boolean {
-  if (reader.list('uplink').some(({ router }) => router === tenant)) return true
-  const networks = reader.list('network').filter(isServed)
-  const tenantNetworks = networks.filter(({ router }) => router === tenant)
-  const ids = new Set(tenantNetworks.map(({ id }) => id))
-  if (reader.list('endpoint').some(({ network }) => ids.has(network))) return false
-  const others = networks.filter(({ router }) => router !== tenant).flatMap(subnetsOf)
-  return !tenantNetworks
-    .flatMap(subnetsOf)
-    .some((subnet) => others.some((other) => cidrsOverlap(subnet, other)))
+  if (uplinksOfRouter(reader, tenant).length > 0) return true
+  const networks = attachedNetworks(reader, tenant)
+  if (networks.some(({ id }) => hasEndpoints(reader, id))) return false
+  const isOther = (network: Network) => isServed(network) && network.router !== tenant
+  return ![...new Set(networks.flatMap(subnetsOf))].some((subnet) =>
+    networksOverlapping(reader, subnet).some(isOther),
+  )
 }
 
-function subnetsOf({ subnets, subnets6 }: Network): readonly string[] {
-  return [...subnets, ...subnets6].map(({ subnet }) => subnet)
+function hasEndpoints(reader: Reader, network: string): boolean {
+  for (const { kind } of reader.holders(referenceMark('network', network)))
+    if (kind === 'endpoint') return true
+  return false
 }
 
 /** Returns whether a router's egress goes through its provider, even if it has uplinks. */
 export function egressesViaProvider(reader: Reader, router: string): boolean {
-  const network = reader.list('network').find((one) => one.router === router && isServed(one))
+  const [network] = attachedNetworks(reader, router)
   return network?.provider !== undefined && !isPassThrough(reader, network.provider)
 }
 
@@ -53,7 +54,7 @@ function isPassThrough(reader: Reader, provider: string): boolean {
   // A provider that is down must block the egress of its tenants.
   if (router?.adminUp !== true) return false
   if (router.inboundChain !== undefined || router.outboundChain !== undefined) return false
-  const networks = reader.list('network')
+  const networks = referrers(reader, 'network', 'router', provider)
   const gateways = new Set(networks.map(({ routerPort }) => routerPort))
   const tenants = new Set(
     networks.flatMap((one) => (one.provider === provider ? [one.router] : [])),
@@ -64,10 +65,8 @@ function isPassThrough(reader: Reader, provider: string): boolean {
     return isTenantLink || gateways.has(id) || reader.get('uplink', id) !== undefined
   }
   return (
-    !reader
-      .list('port')
-      .some((port) => port.kind === 'router' && port.router === provider && !isManaged(port)) &&
-    !reader.list('route').some((route) => route.router === provider && !isUplinkRoute(route)) &&
-    !reader.list('loadBalancer').some((balancer) => balancer.router === provider)
+    referrers(reader, 'port', 'router', provider).every(isManaged) &&
+    routesOf(reader, provider).every(isUplinkRoute) &&
+    referrers(reader, 'loadBalancer', 'router', provider).length === 0
   )
 }

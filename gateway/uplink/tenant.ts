@@ -8,67 +8,46 @@ import { type Cidr, formatIp } from '../../packet/address.ts'
 import type { Network } from '../../topology/model.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { removeTenantLink, tenantLink, uplinkRoute } from '../../topology/uplink.ts'
-import { anywhere, chooseNetwork, defaultWeight, macOf, smallestMtu } from './addressing.ts'
-import { isServed, toCidr } from './link.ts'
+import {
+  anywhere,
+  chooseNetwork,
+  defaultWeight,
+  hasOperatorDefault,
+  macOf,
+  smallestMtu,
+} from './addressing.ts'
+import { attachedNetworks } from './link.ts'
 import { tenantPortMappingsOf } from './port-mapping.ts'
 import { egressesViaProvider, uplinkRouters } from './select.ts'
 import { providerAddressOf, tenantAddressOf, tenantPortOf } from './tenant-address.ts'
 import { completeRules, hasDesiredRules, type NatLink } from './uplink-chain.ts'
 
-/** Returns the networks that need egress, by the id of their tenant router. */
-function tenantsOf(reader: Reader): ReadonlyMap<string, readonly Network[]> {
-  const tenants = new Map<string, Network[]>()
-  for (const network of reader.list('network')) {
-    if (!isServed(network) || network.provider === undefined || network.router === undefined)
-      continue
-    const networks = tenants.get(network.router)
-    if (networks === undefined) tenants.set(network.router, [network])
-    else networks.push(network)
-  }
-  return tenants
+/** Returns the networks of a router that need a link to a provider. */
+function tenantNetworks(reader: Reader, router: string): readonly Network[] {
+  return attachedNetworks(reader, router).filter(({ provider }) => provider !== undefined)
 }
 
-/** Returns whether `planTenants` would write anything. */
-export function needsTenants(reader: Reader): boolean {
-  const tenants = tenantsOf(reader)
-  if (staleLinks(reader, tenants).length > 0) return true
-  for (const [router, networks] of tenants) if (!isComplete(reader, router, networks)) return true
-  return false
+/** Returns whether `planTenant` would write anything. */
+export function needsTenantPlan(reader: Reader, router: string): boolean {
+  const networks = tenantNetworks(reader, router)
+  if (isStale(reader, router, networks)) return true
+  return networks.length > 0 && !isComplete(reader, router, networks)
 }
 
-/** Creates and removes tenant links in `draft`. New links avoid the subnets in `taken`. */
-export function planTenants(draft: Draft, taken: readonly Cidr[]): void {
-  const tenants = tenantsOf(draft)
-  for (const router of staleLinks(draft, tenants)) removeTenantLink(draft, router)
-  for (const [router, networks] of tenants) {
-    if (tenantPortOf(draft, router) === undefined) createLink(draft, router, networks, taken)
-    completeLink(draft, router, networks)
-  }
+/** Creates, updates or removes a router's tenant link in `draft`. A new link avoids the subnets in `taken`. */
+export function planTenant(draft: Draft, router: string, taken: readonly Cidr[]): void {
+  const networks = tenantNetworks(draft, router)
+  if (isStale(draft, router, networks)) removeTenantLink(draft, router)
+  if (networks.length === 0) return
+  if (tenantPortOf(draft, router) === undefined) createLink(draft, router, networks, taken)
+  completeLink(draft, router, networks)
 }
 
-/** Returns the subnets of all tenant links. */
-export function tenantLinks(reader: Reader): readonly Cidr[] {
-  return reader
-    .list('router')
-    .flatMap(({ id }) => tenantPortOf(reader, id)?.addresses.map(toCidr) ?? [])
-}
-
-/** Returns the routers whose link is no longer needed or connects to the wrong provider. */
-function staleLinks(
-  reader: Reader,
-  tenants: ReadonlyMap<string, readonly Network[]>,
-): readonly string[] {
-  const isStale = (router: string) => {
-    const port = tenantPortOf(reader, router)
-    if (port === undefined) return false
-    const peer = reader.get('port', tenantLink(router).peer)
-    const provider = peer?.kind === 'router' ? peer.router : undefined
-    return provider === undefined || tenants.get(router)?.[0]?.provider !== provider
-  }
-  return reader
-    .list('router')
-    .map(({ id }) => id)
-    .filter(isStale)
+/** Returns whether a router has a link that is no longer needed or connects to the wrong provider. */
+function isStale(reader: Reader, router: string, networks: readonly Network[]): boolean {
+  if (tenantPortOf(reader, router) === undefined) return false
+  const peer = reader.get('port', tenantLink(router).peer)
+  return peer?.kind !== 'router' || networks[0]?.provider !== peer.router
 }
 
 function isComplete(reader: Reader, router: string, networks: readonly Network[]): boolean {
@@ -96,8 +75,7 @@ function createLink(
   const provider = networks[0]?.provider
   if (provider === undefined) return
   const { id, peer } = tenantLink(router)
-  const uplinks = draft.list('uplink').map(({ hostAddress }) => toCidr(hostAddress))
-  const network = chooseNetwork(id, [...taken, ...uplinks, ...tenantLinks(draft)])
+  const network = chooseNetwork(draft, id, taken)
   const [tenantAddress, providerAddress] = [formatIp(network + 2), formatIp(network + 1)]
   const common = { kind: 'router', adminUp: true, mtu: smallestMtu(networks) } as const
   draft.put('port', {
@@ -148,14 +126,7 @@ function completeLink(draft: Draft, router: string, networks: readonly Network[]
 function hasOtherDefault(reader: Reader, networks: readonly Network[]): boolean {
   const router = networks[0]?.router ?? ''
   if (hasUplinks(reader, networks) && !egressesViaProvider(reader, router)) return true
-  return reader.list('route').some(
-    (route) =>
-      route.router === router &&
-      route.dst === anywhere &&
-      route.src === anywhere &&
-      // A managed default route has an id that is derived from its port.
-      (route.port === undefined || route.id !== uplinkRoute(route.port)),
-  )
+  return hasOperatorDefault(reader, router)
 }
 
 /** Returns whether the router that these networks share has uplinks. */

@@ -5,6 +5,7 @@ import type { Rule } from '../../topology/model.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { uplinkChains } from '../../topology/uplink.ts'
 import type { RoutedAddresses } from './egress.ts'
+import { rulesOf } from './link.ts'
 import type { LinkPortMapping } from './port-mapping.ts'
 import type { RoutedSubnet } from './routed-subnet.ts'
 import { allPorts, type LinkEnds, routedRules, uplinkRules } from './uplink-rule.ts'
@@ -65,6 +66,5 @@ function wantedRules(link: NatLink): readonly Rule[] {
 }
 
 function existingRules(reader: Reader, id: string): readonly Rule[] {
-  const chains: readonly string[] = Object.values(uplinkChains(id))
-  return reader.list('rule').filter(({ chain }) => chains.includes(chain))
+  return Object.values(uplinkChains(id)).flatMap((chain) => rulesOf(reader, chain))
 }

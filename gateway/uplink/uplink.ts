@@ -8,18 +8,28 @@ import { isDeepStrictEqual } from 'node:util'
 import { type Cidr, formatIp } from '../../packet/address.ts'
 import { hostCidr, isIpv6 } from '../../topology/cidr.ts'
 import type { Route, Uplink } from '../../topology/model.ts'
+import { referrers } from '../../topology/referrers.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { bindPort } from '../../topology/tunnel.ts'
 import { removeUplink, uplinkRoute, withoutEgress } from '../../topology/uplink.ts'
-import { anywhere, chooseNetwork, defaultWeight, macOf, smallestMtu } from './addressing.ts'
-import { unreadableUplinks, withEgress } from './egress.ts'
-import { hostIp, isServed, routerAddressOf, servedNetworks, toCidr } from './link.ts'
+import {
+  anywhere,
+  chooseNetwork,
+  defaultWeight,
+  hasOperatorDefault,
+  macOf,
+  smallestMtu,
+} from './addressing.ts'
+import { routersWithUnreadableUplinks, unreadableUplinks, withEgress } from './egress.ts'
+import { hostIp, routerAddressOf, servedNetworks, uplinkOn, uplinksOfHost } from './link.ts'
 import { portMappingsOf } from './port-mapping.ts'
 import { isRouted, planRouted, routedRanges, unsharedSubnets } from './routed-subnet.ts'
-import { egressesViaProvider, uplinkRouters } from './select.ts'
-import { needsTenants, planTenants, tenantLinks } from './tenant.ts'
+import { egressesViaProvider } from './select.ts'
+import { needsTenantPlan, planTenant } from './tenant.ts'
+import { tenantPortOf } from './tenant-address.ts'
 import { completeRules, hasDesiredRules, type NatLink } from './uplink-chain.ts'
 import { completeRoute6, hasDesiredRoute6, link6Of, withLink6 } from './uplink6.ts'
+import { isUsedOn, routersServed } from './usage.ts'
 
 /** The properties of an uplink that are derived from its host and router. */
 interface UplinkNames {
@@ -28,16 +38,6 @@ interface UplinkNames {
   readonly interface: string
   readonly datapathInterface: string
   readonly hostMac: string
-}
-
-/** Returns the ids of all routers that need an uplink. */
-export function routersServed(reader: Reader): ReadonlySet<string> {
-  const uplinkOf = uplinkRouters(reader)
-  const served = reader
-    .list('network')
-    .filter(isServed)
-    .flatMap((network) => [uplinkOf(network), network.provider].flatMap((one) => one ?? []))
-  return new Set(served)
 }
 
 /** The state of the host that is not in the store. */
@@ -50,46 +50,63 @@ export interface HostState {
 
 const emptyHostState: HostState = { retained: new Set(), foreign: new Set() }
 
-/** Returns whether `planUplinks` would write anything. Most changes need no transaction. */
-export function needsPlan(reader: Reader, host: string, hostState = emptyHostState): boolean {
-  const { retained, foreign } = hostState
-  if (needsTenants(reader) || unreadableUplinks(reader).length > 0) return true
-  const served = routersServed(reader)
-  const uplinks = uplinksOf(reader, host).filter((uplink) => !retained.has(uplink.interface))
-  if (uplinks.some((uplink) => !served.has(uplink.router) || !isComplete(reader, uplink, foreign)))
-    return true
-  return routersWithoutUplink(reader, host).length > 0
+/** Returns every router that `host` plans, for a full comparison. It visits all networks and routers. */
+export function routersToPlan(reader: Reader, host: string): ReadonlySet<string> {
+  return new Set([
+    ...routersServed(reader, host),
+    ...uplinksOfHost(reader, host).map(({ router }) => router),
+    ...routersWithUnreadableUplinks(reader),
+    ...reader.list('network').flatMap(({ router, provider }) => (provider && router) ?? []),
+    ...reader
+      .list('router')
+      .flatMap(({ id }) => (tenantPortOf(reader, id) === undefined ? [] : id)),
+  ])
 }
 
-/** Returns the names and the MTU of each uplink that `host` needs and does not have yet. */
+/** Returns whether `planUplinks` would write anything for these routers. Most changes need no transaction. */
+export function needsPlan(
+  reader: Reader,
+  host: string,
+  { retained, foreign } = emptyHostState,
+  routers: Iterable<string> = routersToPlan(reader, host),
+): boolean {
+  return [...routers].some((router) => {
+    if (needsTenantPlan(reader, router) || unreadableUplinks(reader, router).length > 0) return true
+    const uplink = uplinkOn(reader, host, router)
+    const isUsed = isUsedOn(reader, host, router)
+    if (uplink === undefined) return isUsed
+    return !retained.has(uplink.interface) && !(isUsed && isComplete(reader, uplink, foreign))
+  })
+}
+
+/** Returns the names and the MTU of each uplink of these routers that `host` needs and does not have yet. */
 export function missingUplinks(
   reader: Reader,
   host: string,
+  routers: Iterable<string> = routersServed(reader, host),
 ): readonly (UplinkNames & { readonly mtu: number })[] {
-  return routersWithoutUplink(reader, host).map((router) => ({
-    ...namesFor(host, router),
-    mtu: smallestMtu(servedNetworks(reader, router)),
-  }))
+  return [...routers]
+    .filter(
+      (router) => uplinkOn(reader, host, router) === undefined && isUsedOn(reader, host, router),
+    )
+    .map((router) => ({
+      ...namesFor(host, router),
+      mtu: smallestMtu(servedNetworks(reader, router)),
+    }))
 }
 
-/** Returns the host end of each uplink, with the subnets that the host would route through it. */
+/** Returns the host end of each of these routers' uplinks, with the subnets that the host would route through it. */
 export function routableSubnets(
   reader: Reader,
   host: string,
+  routers: Iterable<string> = routersServed(reader, host),
 ): readonly { readonly interface: string; readonly subnets: readonly string[] }[] {
-  return [...routersServed(reader)].map((router) => ({
-    interface: interfaceFor(host, router),
-    subnets: unsharedSubnets(reader, router),
-  }))
-}
-
-function uplinksOf(reader: Reader, host: string): readonly Uplink[] {
-  return reader.list('uplink').filter((uplink) => uplink.host === host)
-}
-
-function routersWithoutUplink(reader: Reader, host: string): readonly string[] {
-  const present = new Set(uplinksOf(reader, host).map((uplink) => uplink.router))
-  return [...routersServed(reader)].filter((router) => !present.has(router))
+  return [...routers]
+    .filter((router) => isUsedOn(reader, host, router))
+    .map((router) => ({
+      interface: interfaceFor(host, router),
+      subnets: unsharedSubnets(reader, host, router),
+    }))
 }
 
 function isComplete(reader: Reader, uplink: Uplink, foreign: HostState['foreign']): boolean {
@@ -105,30 +122,32 @@ function isComplete(reader: Reader, uplink: Uplink, foreign: HostState['foreign'
   return staleRoutes(reader, uplink, link).length + missingRoutes(reader, uplink, link).length === 0
 }
 
-/** Creates and removes the uplinks of `host` in `draft`. New uplinks avoid the subnets in `taken`. */
+/**
+ * Creates, updates and removes the uplinks of `host` and the tenant links of these routers in `draft`. The cost
+ * depends only on what the routers have. New links avoid the subnets in `taken`.
+ */
 export function planUplinks(
   draft: Draft,
   host: string,
   taken: readonly Cidr[],
-  hostState = emptyHostState,
+  { retained, foreign } = emptyHostState,
+  routers: Iterable<string> = routersToPlan(draft, host),
 ): void {
-  const { retained, foreign } = hostState
-  const served = routersServed(draft)
+  const plans = [...routers].map((router) => ({ router, isUsed: isUsedOn(draft, host, router) }))
   // Tenant links come first, because the port mappings of uplinks refer to them.
-  planTenants(draft, taken)
-  for (const uplink of unreadableUplinks(draft)) draft.put('uplink', withoutEgress(uplink))
-  for (const uplink of uplinksOf(draft, host)) {
-    if (served.has(uplink.router)) completeUplink(draft, uplink, foreign)
-    else if (!retained.has(uplink.interface)) removeUplink(draft, uplink.id)
+  for (const { router } of plans) planTenant(draft, router, taken)
+  for (const { router, isUsed } of plans) {
+    for (const uplink of unreadableUplinks(draft, router))
+      draft.put('uplink', withoutEgress(uplink))
+    const uplink = uplinkOn(draft, host, router)
+    if (isUsed) completeUplink(draft, uplink ?? newUplink(draft, host, router, taken), foreign)
+    else if (uplink !== undefined && !retained.has(uplink.interface)) removeUplink(draft, uplink.id)
   }
-  for (const router of routersWithoutUplink(draft, host))
-    completeUplink(draft, newUplink(draft, host, router, taken), foreign)
 }
 
 function newUplink(draft: Draft, host: string, router: string, taken: readonly Cidr[]): Uplink {
   const { id, interface: name, hostMac } = namesFor(host, router)
-  const others = draft.list('uplink').map((uplink) => toCidr(uplink.hostAddress))
-  const network = chooseNetwork(id, [...taken, ...others, ...tenantLinks(draft)])
+  const network = chooseNetwork(draft, id, taken)
   return { id, router, host, interface: name, hostMac, hostAddress: `${formatIp(network + 1)}/30` }
 }
 
@@ -234,9 +253,9 @@ function missingRoutes(reader: Reader, uplink: Uplink, link: NatLink): readonly 
 function staleRoutes(reader: Reader, uplink: Uplink, link: NatLink): readonly string[] {
   const wanted = new Set(gatewayRoutes(uplink, link).map(({ id }) => id))
   const start = `${uplinkRoute(uplink.id)}-`
-  return reader
-    .list('route')
-    .flatMap(({ id }) => (id.startsWith(start) && !wanted.has(id) ? [id] : []))
+  return referrers(reader, 'route', 'port', uplink.id).flatMap(({ id }) =>
+    id.startsWith(start) && !wanted.has(id) ? [id] : [],
+  )
 }
 
 function defaultRoute(uplink: Uplink): Route {
@@ -254,13 +273,7 @@ function defaultRoute(uplink: Uplink): Route {
 
 /** Returns whether the router has another default route. The uplinks of other hosts do not count. */
 function hasOtherDefault(reader: Reader, uplink: Uplink): boolean {
-  const isOther = (route: Route) =>
-    route.router === uplink.router &&
-    route.dst === anywhere &&
-    route.src === anywhere &&
-    // A managed default route has an id that is derived from its port.
-    (route.port === undefined || route.id !== uplinkRoute(route.port))
-  return egressesViaProvider(reader, uplink.router) || reader.list('route').some(isOther)
+  return egressesViaProvider(reader, uplink.router) || hasOperatorDefault(reader, uplink.router)
 }
 
 /** Returns the name of the datapath end of the veth pair. */

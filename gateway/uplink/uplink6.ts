@@ -9,7 +9,7 @@ import type { Condition, RouterPort, Rule, Uplink } from '../../topology/model.t
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { uplinkChains, uplinkRoute } from '../../topology/uplink.ts'
 import { defaultWeight } from './addressing.ts'
-import { hostIp, routerAddressOf, servedNetworks } from './link.ts'
+import { hostIp, routerAddressOf, routesOf, servedNetworks } from './link.ts'
 import type { LinkPortMapping } from './port-mapping.ts'
 import type { PortRange } from './uplink-rule.ts'
 import {
@@ -145,13 +145,10 @@ function routeId({ id }: { readonly id: string }): string {
 
 /** Returns whether the router has an IPv6 default route other than those of uplinks on any host. */
 function hasOtherDefault6(reader: Reader, { router }: Uplink): boolean {
-  return reader
-    .list('route')
-    .some(
-      (route) =>
-        route.router === router &&
-        route.dst === anywhere6 &&
-        route.src === anywhere6 &&
-        (route.port === undefined || route.id !== routeId({ id: route.port })),
-    )
+  return routesOf(reader, router).some(
+    (route) =>
+      route.dst === anywhere6 &&
+      route.src === anywhere6 &&
+      (route.port === undefined || route.id !== routeId({ id: route.port })),
+  )
 }

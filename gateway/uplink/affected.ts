@@ -1,0 +1,163 @@
+/**
+ * The routers whose uplink on a host a change of the store may affect: its stored objects, its tenant link, or
+ * the host's interface, routes and port mappings for it. The result may include routers that need no work.
+ */
+
+import { egressFormat, isReadByAll } from '../../topology/host-format.ts'
+import type { Endpoint, Network, Port, Route, Rule, Uplink } from '../../topology/model.ts'
+import type { Change, Entry, Reader } from '../../topology/store/store.ts'
+import { isUplinkRoute, uplinkChains } from '../../topology/uplink.ts'
+import { currentModes, routersWithUnreadableUplinks } from './egress.ts'
+import {
+  attachedNetworks,
+  routesOf,
+  servedNetworks,
+  subnetsOf,
+  uplinksOfHost,
+  uplinksOfRouter,
+} from './link.ts'
+import { hasNextHop, routersOverlapping } from './routed-subnet.ts'
+
+type Routers = readonly (string | undefined)[]
+
+/** Returns the routers that `host` must plan and apply again after changes. `reader` must include the changes. */
+export function affectedRouters(
+  reader: Reader,
+  host: string,
+  changes: readonly Change[],
+): ReadonlySet<string> {
+  const impact = new Impact(reader, host)
+  const routers = new Set<string>()
+  for (const { kind, id, before, value } of changes)
+    for (const one of [before, value]) {
+      // TypeScript cannot relate the value's type to the kind.
+      const found =
+        one === undefined ? [] : impact.of({ kind, id, value: one } as Entry, !before || !value)
+      for (const router of found) if (router !== undefined) routers.add(router)
+    }
+  return routers
+}
+
+class Impact {
+  readonly #reader: Reader
+  readonly #host: string
+  /** The expansions that were returned already. A commit has many changes of one router. */
+  readonly #expanded = new Set<string>()
+
+  constructor(reader: Reader, host: string) {
+    this.#reader = reader
+    this.#host = host
+  }
+
+  /** Returns the routers that depend on one version of an object. `isWhole`: it was created or deleted. */
+  of({ kind, id, value }: Entry, isWhole: boolean): Routers {
+    if (kind === 'endpoint') return this.#ofEndpoint(value)
+    if (kind === 'network') return this.#ofNetwork(value)
+    if (kind === 'port') return this.#ofPort(value)
+    if (kind === 'route') return this.#ofRoute(value)
+    if (kind === 'rule') return this.#ofRule(value)
+    if (kind === 'uplink') return this.#ofUplink(value, isWhole)
+    if (kind === 'router') return this.#withTenants(id)
+    if (kind === 'loadBalancer') return this.#withTenants(value.router)
+    if (kind === 'vip' && value.published !== undefined)
+      return this.#withNeighbours(this.#reader.get('loadBalancer', value.loadBalancer)?.router)
+    if (kind === 'binding' && value.host === this.#host)
+      return [this.#reader.get('uplink', id)?.router]
+    if (kind === 'hostAlive' || kind === 'hostFormat') return this.#ofAgents()
+    return []
+  }
+
+  #ofEndpoint({ network: id, host, publications }: Endpoint): Routers {
+    const { router, provider } = this.#reader.get('network', id) ?? {}
+    if (router === undefined) return []
+    // The containers of a tenant without uplinks decide whether it gets any.
+    if (provider !== undefined && uplinksOfRouter(this.#reader, router).length === 0)
+      return this.#withNeighbours(router)
+    // A tenant link has the port mappings of all hosts.
+    if (publications.length > 0 && provider !== undefined) return [router, provider]
+    if (host !== this.#host) return []
+    if (publications.length > 0) return [router]
+    // The host has a route to each local container of a shared router, and to containers with individual modes.
+    const uplinks = uplinksOfRouter(this.#reader, router)
+    const hasOverrides = (uplink: Uplink) =>
+      currentModes(this.#reader, uplink)?.overrides.length !== 0
+    return uplinks.length !== 1 || uplinks.some(hasOverrides) ? [router] : []
+  }
+
+  #ofNetwork(network: Network): Routers {
+    return [
+      network.provider,
+      ...this.#withTenants(network.router),
+      ...this.#withNeighbours(network.router),
+      ...routersOverlapping(this.#reader, subnetsOf(network)),
+    ]
+  }
+
+  #ofPort(port: Port): Routers {
+    if (port.kind !== 'router') return []
+    // A provider's generated ports do not decide whether its tenants leave through it.
+    const { id, peer, inboundChain } = port
+    const isGenerated = inboundChain === uplinkChains(id).inbound || id === `${peer}-provider`
+    return isGenerated ? this.#withProvider(port.router) : this.#withTenants(port.router)
+  }
+
+  #ofRoute(route: Route): Routers {
+    if (isUplinkRoute(route)) return [route.router]
+    const overlapping = hasNextHop(route) ? routersOverlapping(this.#reader, [route.dst]) : []
+    return [...this.#withTenants(route.router), ...overlapping]
+  }
+
+  #ofRule({ chain }: Rule): Routers {
+    const [, id] = /^([0-9a-f]{32})-(?:in|out|published)$/.exec(chain) ?? []
+    const port = id === undefined ? undefined : this.#reader.get('port', id)
+    if (port?.kind !== 'router') return []
+    const uplink = this.#reader.get('uplink', port.id)
+    if (uplink === undefined) return [port.router]
+    if (uplink.host !== this.#host) return []
+    // Without `egress`, the rules are the record of the egress modes.
+    return uplink.egress === undefined ? this.#withNeighbours(port.router) : [port.router]
+  }
+
+  #ofUplink({ router, host }: Uplink, isWhole: boolean): Routers {
+    if (isWhole || host === this.#host) return this.#withNeighbours(router)
+    // An update of another host's uplink changes only its egress modes.
+    return isReadByAll(this.#reader, egressFormat) ? [] : [router]
+  }
+
+  /** The running agents decide whether egress modes can be stored. */
+  #ofAgents(): Routers {
+    if (!this.#isFirst('agents')) return []
+    if (!isReadByAll(this.#reader, egressFormat)) return routersWithUnreadableUplinks(this.#reader)
+    return uplinksOfHost(this.#reader, this.#host).flatMap(({ router, egress }) =>
+      egress === undefined ? router : [],
+    )
+  }
+
+  #withProvider(router: string): Routers {
+    return [router, attachedNetworks(this.#reader, router)[0]?.provider]
+  }
+
+  /** The configuration of a provider decides whether its tenants leave through it. */
+  #withTenants(router: string | undefined): Routers {
+    if (router === undefined || !this.#isFirst(`tenants ${router}`)) return []
+    return [router, ...servedNetworks(this.#reader, router).map((network) => network.router)]
+  }
+
+  /** The egress modes of a router depend on the routers whose subnets overlap its subnets. */
+  #withNeighbours(router: string | undefined): Routers {
+    if (router === undefined || !this.#isFirst(`neighbours ${router}`)) return []
+    const subnets = new Set([
+      ...attachedNetworks(this.#reader, router).flatMap(subnetsOf),
+      ...routesOf(this.#reader, router)
+        .filter(hasNextHop)
+        .map(({ dst }) => dst),
+    ])
+    return [router, ...routersOverlapping(this.#reader, subnets)]
+  }
+
+  #isFirst(expansion: string): boolean {
+    const isFirst = !this.#expanded.has(expansion)
+    this.#expanded.add(expansion)
+    return isFirst
+  }
+}
