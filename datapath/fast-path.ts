@@ -12,12 +12,12 @@ export interface RouteInUse {
   /** The index of the interface. Undefined unless this is a unicast route with one next hop. */
   readonly device: number | undefined
   readonly gateway: number | undefined
+  /** The index of the interface that the route belongs to, whatever its type. */
+  readonly owner?: number | undefined
 }
 
-/** The host's IPv4 routing configuration. */
-export interface HostRouting {
-  /** Among routes to the same destination, the kernel uses the first. */
-  readonly routes: readonly RouteInUse[]
+/** The host's configuration that overrides its routes. */
+export interface HostPolicy {
   /** Whether `ip rule` lists more than the three default rules. */
   readonly hasRules: boolean
   readonly hasIpsec: boolean
@@ -89,11 +89,15 @@ export const fastLimits = {
 export interface FastPath {
   /** Whether programs are attached, by this agent or a previous one. */
   readonly isInstalled: boolean
-  readRouting(): HostRouting
+  /** Returns the IPv4 routes. Among routes to the same destination, the kernel uses the first. */
+  readRoutes(): readonly RouteInUse[]
+  readPolicy(): HostPolicy
   /** Returns whether another program's tc filters are attached to an interface. */
   isFiltered(link: number): boolean
   /** Applies a plan to the maps and interfaces. Connections are preserved. @throws DatapathError */
   install(plan: FastPlan): void
+  /** Makes the next `install` also restore the programs of the uplinks that it has attached before. */
+  distrust(): void
   /** Accepts new connections for `fastLimits.openS` seconds. */
   open(): void
   /** Stops accepting new connections. Established connections continue. */

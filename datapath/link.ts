@@ -97,6 +97,8 @@ export type HostEvent =
   | (InterfaceAddress & { readonly kind: 'address'; readonly isRemoved: boolean })
   /** A unicast route of the main table. A route that replaces another causes no removal. */
   | { readonly kind: 'route'; readonly route: HostRoute; readonly isRemoved: boolean }
+  /** An IPv4 route of another type or table, such as a blackhole or a local address, was added or removed. */
+  | { readonly kind: 'other-route'; readonly interface: string | undefined }
   /** Forwarding, reverse path filtering or proxy ARP changed. `interface` is undefined for all interfaces. */
   | { readonly kind: 'setting'; readonly interface: string | undefined }
   /** Events were lost, so anything may have changed. */

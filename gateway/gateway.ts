@@ -3,63 +3,43 @@
  *
  *   router ─ port with NAT chains ═ mn… ════ mu… ═ host: one address per router, nftables
  *
- * The desired state comes from the store. The host is compared with it and repaired after each change and
- * every few seconds.
+ * The desired state comes from the store. This file schedules the work of reconciler.ts: a change of the store is
+ * applied at once, a change by other software is repaired within seconds, and a full comparison runs once a minute.
  */
 
-import createDebug from 'debug'
-import type { Connections, Links } from '../datapath/link.ts'
-import { protoUdp } from '../packet/extract.ts'
+import { setImmediate } from 'node:timers/promises'
+import type { Connections, Links, MonitoredLinks } from '../datapath/link.ts'
 import type { Problem } from '../text/problem/index.ts'
-import { type Repair, recordRepair } from '../text/repair.ts'
+import type { Repair } from '../text/repair.ts'
 import { DeletionGuard } from '../topology/deletion-guard.ts'
-import type { Endpoint, Route } from '../topology/model.ts'
-import type { Change, ChangeBatch, Revision, Store } from '../topology/store/store.ts'
-import { isUplinkRoute } from '../topology/uplink.ts'
+import type { Revision, Store } from '../topology/store/store.ts'
 import { asGatewayError, GatewayError, stopped } from './error.ts'
-import {
-  FastPathController,
-  type FastPathParts,
-  type FastPathStatus,
-} from './fast-path/controller.ts'
-import {
-  changedUdpPorts,
-  type DesiredState,
-  desiredState,
-  loopbackTarget,
-  withRetained,
-} from './host/desired.ts'
+import type { FastPathParts, FastPathStatus } from './fast-path/controller.ts'
+import { type DesiredState, loopbackTarget } from './host/desired.ts'
 import { kernelSettings, type Run, runCommand, type Settings } from './host/exec.ts'
-import { Firewalls } from './host/firewall.ts'
+import { kernelRuleset, type MonitorRuleset } from './host/firewall-monitor.ts'
 import { closeFirewalld } from './host/firewalld.ts'
-import { UplinkCollector } from './host/gc.ts'
-import {
-  conflictingSubnets,
-  ensureInterfaces,
-  ensurePair,
-  removeInterfaces,
-} from './host/interface.ts'
-import { closeForward, type Family } from './host/iptables.ts'
-import { type HostEnvironment, Nftables, renderRuleset } from './host/nftables.ts'
-import { toCidr } from './uplink/link.ts'
-import { missingUplinks, needsPlan, planUplinks, routableSubnets } from './uplink/uplink.ts'
-
-const log = createDebug('midonet:gateway')
+import { removeInterfaces } from './host/interface.ts'
+import { closeForward } from './host/iptables.ts'
+import type { HostEnvironment } from './host/nftables.ts'
+import { removeTable } from './host/table.ts'
+import { Reconciler } from './reconciler.ts'
 
 /** The timeouts and limits of the gateway. */
 export const limits = {
   /** The time after which a caller that waits for a change gets an error. */
   settledMs: 15_000,
-  /** The interval for checking links, routes and rules while the store does not change. */
+  /** The interval for repairing the changes that the kernel has reported, and for retrying after a failure. */
   checkMs: 3_000,
-  repairs: 1_000,
+  /** The interval of the full comparison, in checks. It leaves time to repair any fault within a minute. */
+  checksPerComparison: 16,
   waiting: 4_096,
 } as const
 
 /** The settings and dependencies of the gateway. */
 export interface GatewaySettings {
   readonly store: Store
-  readonly links: Links
+  readonly links: MonitoredLinks
   readonly hostId: string
   /**
    * The kernel's conntrack table. Without it, a continuously sending UDP client stays with a port's previous
@@ -75,6 +55,8 @@ export interface GatewaySettings {
   readonly run?: Run
   /** Overrides the kernel settings in tests. */
   readonly settings?: Settings
+  /** Overrides the events of nftables in tests. */
+  readonly monitorRuleset?: MonitorRuleset
 }
 
 /** The uplinks, the number of port mappings and the problems of the gateway. */
@@ -98,7 +80,7 @@ export interface Gateway {
   check(): Promise<void>
   /** The latest repairs, oldest first. */
   readonly repairs: readonly Repair[]
-  /** The number of completed comparisons of the host with the store. */
+  /** The number of completed checks of the host. */
   readonly passes: number
   /** Returns the target of a TCP port that is published on [::1]. */
   loopbackTarget(hostPort: number): { readonly host: string; readonly port: number } | undefined
@@ -118,13 +100,13 @@ export function startGateway(settings: GatewaySettings): Gateway {
 
 /** Removes links, rules and the nftables table from the kernel; the store keeps its objects. */
 export async function removeAll(
-  settings: Pick<GatewaySettings, 'links' | 'run' | 'settings'>,
+  settings: Pick<GatewaySettings, 'run' | 'settings'> & { readonly links: Links },
 ): Promise<void> {
   const run = settings.run ?? runCommand
   removeInterfaces(settings.links)
   await closeForward(run, settings.settings ?? kernelSettings)
   await closeFirewalld(run)
-  await new Nftables(run).remove()
+  await removeTable(run)
 }
 
 interface Waiter {
@@ -134,57 +116,54 @@ interface Waiter {
   readonly timer: NodeJS.Timeout
 }
 
+/** A check or full comparison, and the callers that wait for its end. */
+interface Check {
+  isFull: boolean
+  readonly callers: (() => void)[]
+}
+
 class HostGateway implements Gateway {
-  readonly #store: Store
-  readonly #links: Links
-  readonly #host: string
-  readonly #run: Run
-  readonly #settings: Settings
-  readonly #connections: Connections | undefined
-  readonly #collector: UplinkCollector
-  /** The UDP ports whose conntrack entries must be flushed once the new rules are applied. */
-  readonly #remappedPorts = new Set<number>()
-  readonly #nftables: Nftables
-  readonly #firewalls: Firewalls
-  readonly #fastPath: FastPathController | undefined
-  readonly #stopWatch: () => void
-  readonly #repairs: Repair[] = []
+  readonly #reconciler: Reconciler
+  readonly #stopWatches: readonly (() => void)[]
   readonly #waiting = new Set<Waiter>()
-  #state: DesiredState = { uplinks: [], portMappings: [] }
-  #environment: HostEnvironment = { closed: [], lan: [] }
-  /** The latest revision with a relevant change. `#applied` is the latest revision that the host reflects. */
-  #relevant: Revision
-  #applied: Revision = -1
-  #problem: string | undefined
-  /** The subnets that conflict with a network of the host, each with that network's interface. */
-  #conflicts: ReadonlyMap<string, string> = new Map()
-  #working: Promise<void> | undefined
-  #isDirty = false
-  #timer: NodeJS.Timeout | undefined
   readonly #checkMs: number
+  #problem: string | undefined
+  /** Whether the store has changes that no attempt has been made to apply. */
+  #hasChanges = true
+  #due: Check | undefined
+  #running: (Check & { readonly steps: AsyncIterator<void> }) | undefined
+  #working: Promise<void> | undefined
+  #timer: NodeJS.Timeout | undefined
+  #comparedAtMs = performance.now()
   #passes = 0
   #closed = false
 
   constructor(settings: GatewaySettings) {
-    this.#store = settings.store
-    this.#links = settings.links
-    this.#host = settings.hostId
-    this.#run = settings.run ?? runCommand
-    this.#settings = settings.settings ?? kernelSettings
+    const reconciler = new Reconciler({
+      ...settings,
+      held: settings.held ?? new DeletionGuard(),
+      run: settings.run ?? runCommand,
+      settings: settings.settings ?? kernelSettings,
+      monitorRuleset: settings.monitorRuleset ?? kernelRuleset,
+    })
+    this.#reconciler = reconciler
     this.#checkMs = settings.checkMs ?? limits.checkMs
-    this.#connections = settings.connections
-    this.#nftables = new Nftables(this.#run)
-    this.#firewalls = new Firewalls(this.#run, this.#settings, this.#links)
-    this.#fastPath =
-      settings.fastPath && new FastPathController(settings.fastPath, this.#links, this.#store)
-    this.#collector = new UplinkCollector(this.#host, settings.held ?? new DeletionGuard())
-    this.#relevant = this.#store.revision
-    this.#stopWatch = this.#store.watch((batch) => this.#onChange(batch))
+    this.#stopWatches = [
+      settings.store.watch((batch) => {
+        if (!reconciler.onChange(batch)) return
+        this.#hasChanges = true
+        this.#wake()
+      }),
+      settings.links.watch((events) => {
+        for (const event of events) reconciler.onEvent(event)
+      }),
+    ]
+    this.#scheduleCheck()
     this.#wake()
   }
 
   get repairs(): readonly Repair[] {
-    return this.#repairs
+    return this.#reconciler.repairs
   }
 
   get passes(): number {
@@ -192,13 +171,13 @@ class HostGateway implements Gateway {
   }
 
   get fastPath(): FastPathStatus | undefined {
-    return this.#fastPath?.status
+    return this.#reconciler.fastPath?.status
   }
 
   settled(revision: Revision): Promise<void> {
     // The store is no longer watched after close.
-    const needed = this.#closed ? revision : Math.min(revision, this.#relevant)
-    if (this.#applied >= needed) return Promise.resolve()
+    const needed = this.#closed ? revision : Math.min(revision, this.#reconciler.relevant)
+    if (this.#reconciler.applied >= needed) return Promise.resolve()
     if (this.#closed) return Promise.reject(stopped())
     if (this.#waiting.size >= limits.waiting)
       return Promise.reject(
@@ -214,245 +193,131 @@ class HostGateway implements Gateway {
       }, limits.settledMs)
       const waiting = { revision: needed, resolve, reject, timer }
       this.#waiting.add(waiting)
+      // The change is being applied already, unless the last attempt has failed.
+      if (this.#problem === undefined) return
+      this.#hasChanges = true
       this.#wake()
     })
   }
 
-  async check(): Promise<void> {
-    this.#firewalls.invalidate()
-    this.#wake()
-    await this.#working
+  check(): Promise<void> {
+    if (this.#closed) return Promise.resolve()
+    this.#reconciler.distrustFirewalls()
+    return new Promise((resolve) => this.#requestCheck(true).callers.push(resolve))
   }
 
   loopbackTarget(hostPort: number) {
-    return loopbackTarget(this.#state, hostPort)
+    return loopbackTarget(this.#reconciler.state, hostPort)
   }
 
   ruleInputs() {
-    return { state: this.#state, environment: this.#environment }
+    const { state, environment } = this.#reconciler
+    return { state, environment }
   }
 
   status(): GatewayStatus {
+    const { state, problems } = this.#reconciler
     return {
-      uplinks: this.#state.uplinks.map((uplink) => ({
+      uplinks: state.uplinks.map((uplink) => ({
         router: uplink.router,
         interface: uplink.interface,
         hostAddress: uplink.hostAddress,
         subnets: uplink.subnets.map(({ subnet }) => subnet),
       })),
-      publications: this.#state.portMappings.length,
+      publications: state.portMappings.length,
       problems: [
         ...(this.#problem === undefined
           ? []
           : [{ code: 'gateway-failed', reason: this.#problem } as const]),
-        ...this.#firewalls.problems,
-        ...[...this.#conflicts].map(
-          ([subnet, name]): Problem => ({ code: 'host-route-conflict', subnet, interface: name }),
-        ),
+        ...problems,
       ],
     }
   }
 
   async close(): Promise<void> {
+    const wasClosed = this.#closed
     this.#closed = true
-    this.#stopWatch()
+    for (const stop of this.#stopWatches) stop()
     clearTimeout(this.#timer)
     await this.#working
+    if (!wasClosed) this.#reconciler.close()
     this.#settleWaiters(Number.POSITIVE_INFINITY, stopped())
+    for (const check of [this.#running, this.#due]) for (const done of check?.callers ?? []) done()
   }
 
-  #onChange(batch: ChangeBatch): void {
-    this.#collector.onChange(batch)
-    if (!batch.changes.some((change) => this.#isRelevant(change))) return
-    this.#relevant = batch.revision
-    this.#wake()
-  }
-
-  /** Returns whether a change can affect the desired state of the host. */
-  #isRelevant(change: Change): boolean {
-    switch (change.kind) {
-      case 'network':
-      case 'router':
-      // The running agents decide whether egress modes can be stored.
-      case 'hostAlive':
-      case 'hostFormat':
-      case 'loadBalancer':
-      case 'tunnelZone':
-        return true
-      case 'uplink':
-        // An update of another host's uplink changes only its egress modes.
-        return (
-          change.before === undefined ||
-          change.value === undefined ||
-          change.value.host === this.#host
-        )
-      case 'zoneMember':
-        return (change.value ?? change.before)?.host === this.#host
-      case 'vip':
-        return change.value?.published !== undefined || change.before?.published !== undefined
-      case 'endpoint':
-        return this.#isServed(change.value) || this.#isServed(change.before)
-      case 'route':
-        return affectsUplinks(change.value) || affectsUplinks(change.before)
-      case 'port':
-      case 'binding':
-        // The port or binding of an uplink was deleted.
-        return change.value === undefined && this.#state.uplinks.some(({ id }) => id === change.id)
-      case 'host':
-      case 'bridge':
-      case 'pool':
-      case 'address':
-      case 'dockerName':
-      case 'chain':
-      case 'rule':
-      case 'portGroup':
-      case 'addressGroup':
-      case 'groupedAddress':
-      case 'portActive':
-      case 'learnedMac':
-      case 'learnedNeighbor':
-      case 'learnedRoute':
-      case 'dhcpSubnet':
-      case 'dhcpHost':
-      case 'qosPolicy':
-      case 'traceRequest':
-      case 'balancerPool':
-      case 'poolMember':
-      case 'healthMonitor':
-      case 'mirror':
-      case 'bgpPeer':
-      case 'bgpNetwork':
-      case 'vtep':
-      case 'vtepBinding':
-      case 'vtepPort':
-      case 'vtepState':
-      case 'reportRequest':
-      case 'hostReport':
-      case 'natShare':
-      case 'neutron':
-        return false
-    }
-  }
-
-  /** Returns whether an endpoint has published ports, or needs individual routes or rules on this host. */
-  #isServed(endpoint: Endpoint | undefined): boolean {
-    if (endpoint === undefined) return false
-    if (endpoint.publications.length > 0) return true
-    if (endpoint.host !== this.#host) return false
-    const { uplinks } = this.#state
-    return uplinks.some(
-      ({ isShared, routedAddresses }) => isShared || routedAddresses.overrides.length > 0,
-    )
-  }
-
-  /** Requests a reconciliation. Requests that arrive while one is running are coalesced into one more. */
-  #wake(): void {
-    if (this.#closed) return
-    this.#isDirty = true
-    this.#working ??= this.#work()
-  }
-
-  async #work(): Promise<void> {
+  #scheduleCheck(): void {
     clearTimeout(this.#timer)
+    if (this.#closed) return
+    const intervalMs = this.#checkMs * limits.checksPerComparison
+    const request = () => this.#requestCheck(performance.now() - this.#comparedAtMs >= intervalMs)
+    this.#timer = setTimeout(request, this.#checkMs).unref()
+  }
+
+  /** Requests that arrive before a check has begun share it. */
+  #requestCheck(isFull: boolean): Check {
+    this.#due ??= { isFull, callers: [] }
+    this.#due.isFull ||= isFull
+    this.#wake()
+    return this.#due
+  }
+
+  #wake(): void {
+    if (!this.#closed) this.#working ??= this.#work()
+  }
+
+  /** Alternates between the store's changes and the steps of a check, so that neither waits long for the other. */
+  async #work(): Promise<void> {
     // Yielding first batches the changes of the same tick.
     await Promise.resolve()
-    while (this.#isDirty && !this.#closed) {
-      this.#isDirty = false
-      await this.#reconcile()
-      this.#passes++
+    while (!this.#closed && (this.#hasChanges || (this.#running ?? this.#due) !== undefined)) {
+      if (this.#hasChanges) await this.#applyChanges()
+      if (!this.#closed && (this.#running ?? this.#due) !== undefined) await this.#continueCheck()
     }
     this.#working = undefined
-    if (this.#closed) return
-    this.#timer = setTimeout(() => this.#wake(), this.#checkMs)
-    this.#timer.unref()
   }
 
-  async #reconcile(): Promise<void> {
-    // If the store has not changed since the last reconciliation, every difference is a repair.
-    const settled = this.#applied >= this.#relevant
-    const { revision } = this.#store
+  async #applyChanges(): Promise<void> {
+    const reconciler = this.#reconciler
+    this.#hasChanges = false
+    // An earlier reconciliation covers the changes that arrived while it planned, including its own.
+    if (reconciler.applied < reconciler.relevant)
+      await this.#attempt(() => reconciler.applyChanges())
+  }
+
+  async #continueCheck(): Promise<void> {
+    const check = this.#running ?? this.#beginCheck()
+    let isDone = true
+    await this.#attempt(async () => {
+      isDone = (await check.steps.next()).done === true
+    })
+    if (!isDone) return await setImmediate()
+    this.#running = undefined
+    this.#passes++
+    for (const done of check.callers) done()
+    this.#scheduleCheck()
+  }
+
+  #beginCheck() {
+    const { isFull = false, callers = [] } = this.#due ?? {}
+    if (isFull) this.#comparedAtMs = performance.now()
+    this.#due = undefined
+    this.#running = { isFull, callers, steps: this.#reconciler.check(isFull) }
+    return this.#running
+  }
+
+  /** Runs work of the reconciler, and passes its outcome to the waiting callers. */
+  async #attempt(work: () => Promise<void>): Promise<void> {
+    const { relevant } = this.#reconciler
     try {
-      const retained = this.#collector.retained(this.#store, this.#links)
-      const planned = await this.#plan(retained)
-      const adopting = this.#applied < 0 && !planned
-      await this.#apply(settled || adopting, settled, retained)
-      this.#problem = undefined
-      this.#applied = Math.max(this.#applied, revision)
-      this.#settleWaiters(this.#applied)
+      await work()
+      if (!this.#reconciler.hasFailed) this.#problem = undefined
+      this.#settleWaiters(this.#reconciler.applied)
     } catch (error) {
       const problem = asGatewayError(error)
       if (this.#problem !== problem.message) console.error(`midonet: gateway: ${problem.message}`)
       this.#problem = problem.message
-      this.#settleWaiters(revision, problem)
+      this.#settleWaiters(relevant, problem)
     }
-  }
-
-  /** Updates the uplinks in the store to match its networks. Returns whether anything had to change. */
-  async #plan(retained: ReadonlySet<string>): Promise<boolean> {
-    this.#conflicts = conflictingSubnets(this.#links, routableSubnets(this.#store, this.#host))
-    const hostState = { retained, foreign: new Set(this.#conflicts.keys()) }
-    if (!needsPlan(this.#store, this.#host, hostState)) return false
-    // The links are created first, because the datapath attaches them as soon as it sees their bindings.
-    for (const pair of missingUplinks(this.#store, this.#host)) ensurePair(this.#links, pair)
-    const assigned = this.#links.addresses().map(({ cidr }) => cidr)
-    const routed = this.#links.routes().map(({ dst }) => dst)
-    // Only prefixes of /20 and longer count, so that a Zeroconf route to 169.254.0.0/16 does not exhaust the
-    // pool.
-    const taken = [...assigned, ...routed].filter((cidr) => /^169\.254\..*\/(2\d|3\d)$/.test(cidr))
-    await this.#store.transact((draft) =>
-      planUplinks(draft, this.#host, taken.map(toCidr), hostState),
-    )
-    return true
-  }
-
-  async #apply(
-    repairing: boolean,
-    checking: boolean,
-    retained: ReadonlySet<string>,
-  ): Promise<void> {
-    const state = withRetained(desiredState(this.#store, this.#host), this.#state, retained)
-    // After a restart, the previous port mappings are unknown.
-    if (this.#applied >= 0)
-      for (const port of changedUdpPorts(this.#state, state)) this.#remappedPorts.add(port)
-    this.#state = state
-    for (const what of ensureInterfaces(this.#links, this.#settings, state, retained)) {
-      log('%s', what)
-      if (repairing) this.#repaired(what)
-    }
-    // The rules of the previous agent are the only record of the retained uplinks, so they are left in place.
-    if (state.uplinks.length === 0 && retained.size > 0) return
-    const needed = state.uplinks.length > 0
-    const hasIpv6 = state.uplinks.some(({ link6 }) => link6 !== undefined)
-    const families: readonly Family[] = hasIpv6 ? [4, 6] : needed ? [4] : []
-    const recordRepairs = (notes: readonly string[]) => {
-      if (checking) for (const what of notes) this.#repaired(what)
-    }
-    recordRepairs(await this.#firewalls.inspect(families, checking))
-    const { environment } = this.#firewalls
-    this.#environment = environment
-    // The fast path must know a published UDP port before the host forwards requests to it.
-    await this.#fastPath?.follow(state, {
-      run: this.#run,
-      settings: this.#settings,
-      environment,
-    })
-    // Containers on Docker's own bridges must not reach the tunnels either.
-    const guardsTunnels = (state.tunnels?.length ?? 0) > 0 && environment.closed.length > 0
-    await this.#nftables.apply(
-      needed || guardsTunnels ? renderRuleset(state, environment) : undefined,
-    )
-    if (this.#remappedPorts.size > 0) this.#connections?.forget(protoUdp, this.#remappedPorts)
-    this.#remappedPorts.clear()
-    if (checking && (await this.#nftables.repair()))
-      this.#repaired('nftables: table inet midonet restored')
-    // The table is applied first, because it must filter the traffic that the other firewalls then let
-    // through.
-    recordRepairs(await this.#firewalls.open(families))
-    if (checking) await this.#firewalls.evaluate(families, state)
-  }
-
-  #repaired(what: string): void {
-    recordRepair(this.#repairs, limits.repairs, what)
   }
 
   /** Resolves or rejects the callers that wait for `revision` or an earlier revision. */
@@ -465,10 +330,4 @@ class HostGateway implements Gateway {
       else waiting.reject(error)
     }
   }
-}
-
-/** Returns whether a route affects uplinks: a default route, or a route to a subnet behind a container. */
-function affectsUplinks(route: Route | undefined): boolean {
-  if (route === undefined) return false
-  return route.dst.endsWith('/0') || (route.gateway !== undefined && !isUplinkRoute(route))
 }

@@ -10,7 +10,7 @@ import { listTcx } from '../ebpf/tcx.ts'
 import { type FastPath, type FastPlan, fastLimits } from '../fast-path.ts'
 import { isOwn } from '../linux/interface-restore.ts'
 import { NetlinkSocket } from '../linux/netlink.ts'
-import { listLinks, routeProtocol } from '../linux/rtnetlink.ts'
+import { listLinks, readLink, routeProtocol } from '../linux/rtnetlink.ts'
 import {
   type Direction,
   findFilter,
@@ -20,7 +20,7 @@ import {
 } from '../linux/tc.ts'
 import { FastMaps } from './maps.ts'
 import { hostEgressProgram, inboundProgram, outboundProgram } from './program.ts'
-import { readRouting } from './routing.ts'
+import { readPolicy, readRoutes } from './routing.ts'
 
 const filterName = 'midonet-fast'
 
@@ -54,6 +54,8 @@ class KernelFastPath implements FastPath {
   readonly #loaded = new Map<Role, Loaded>()
   #maps: FastMaps | undefined
   #filters: readonly Filter[]
+  /** The filters of uplinks that this process has attached or checked, by link. */
+  readonly #trusted = new Map<number, Filter>()
 
   constructor() {
     this.#filters = this.#findFilters()
@@ -64,8 +66,12 @@ class KernelFastPath implements FastPath {
     return this.#filters.length > 0
   }
 
-  readRouting() {
-    return readRouting(this.#socket)
+  readRoutes() {
+    return readRoutes(this.#socket)
+  }
+
+  readPolicy() {
+    return readPolicy(this.#socket)
   }
 
   isFiltered(link: number): boolean {
@@ -77,21 +83,28 @@ class KernelFastPath implements FastPath {
     if (this.#maps === undefined) raiseMemoryLimit()
     this.#maps ??= new FastMaps()
     const wanted: Filter[] = []
-    const names = new Map(listLinks(this.#socket).map(({ index, name }) => [index, name]))
     try {
       for (const role of Object.values(programs)) {
-        const links = plan.routes.flatMap((item) => (item.kind === role.on ? [item.link] : []))
-        for (const link of new Set(links))
-          if (this.#mayAttach(role, link))
-            wanted.push(this.#attach(role, link, names.get(link) ?? '', this.#maps))
+        const links = new Set<number>()
+        for (const item of plan.routes) if (item.kind === role.on) links.add(item.link)
+        for (const link of links) {
+          const known = role.on === 'uplink' ? this.#trusted.get(link) : undefined
+          if (known !== undefined) wanted.push(known)
+          else if (this.#mayAttach(role, link)) wanted.push(this.#attach(role, link, this.#maps))
+        }
       }
       this.#maps.write(plan)
     } finally {
-      const obsolete = this.#filters.filter((item) => !wanted.some((other) => isAt(item, other)))
+      const places = new Set(wanted.map(placeOf))
+      const obsolete = this.#filters.filter((item) => !places.has(placeOf(item)))
       this.#filters = [...wanted, ...obsolete]
     }
     this.#detach(this.#filters.slice(wanted.length))
     this.#filters = wanted
+  }
+
+  distrust(): void {
+    this.#trusted.clear()
   }
 
   open(): void {
@@ -141,14 +154,18 @@ class KernelFastPath implements FastPath {
     return !this.isFiltered(link)
   }
 
-  #attach(role: Role, link: number, interfaceName: string, maps: FastMaps): Filter {
+  #attach(role: Role, link: number, maps: FastMaps): Filter {
     const [{ direction }, { fd, id }] = [role, this.#programOf(role, maps)]
     if (findFilter(this.#socket, link, direction)?.programId !== id)
       attachFilter(this.#socket, link, direction, filterName, fd)
-    return { link, interfaceName, direction, programId: id }
+    const interfaceName = readLink(this.#socket, link)?.name ?? ''
+    const filter = { link, interfaceName, direction, programId: id }
+    if (role.on === 'uplink') this.#trusted.set(link, filter)
+    return filter
   }
 
   #detach(filters: readonly Filter[]): void {
+    for (const { link } of filters) this.#trusted.delete(link)
     for (const { link, direction } of filters)
       if (findFilter(this.#socket, link, direction)?.name === filterName)
         removeFilter(this.#socket, link, direction)
@@ -167,6 +184,6 @@ class KernelFastPath implements FastPath {
   }
 }
 
-function isAt(item: Filter, other: Filter): boolean {
-  return item.link === other.link && item.direction === other.direction
+function placeOf({ link, direction }: Filter): number {
+  return direction === 'ingress' ? -link : link
 }

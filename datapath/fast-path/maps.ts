@@ -1,6 +1,7 @@
 /** The agent's access to the maps of the experimental fast path: it writes plans and reads connections. */
 import type { Cidr } from '../../packet/address.ts'
 import { protoTcp, protoUdp } from '../../packet/extract.ts'
+import { cachedByIdentity } from '../../text/cache.ts'
 import { type BpfMap, createMap, describeProgram, openMap } from '../ebpf/bpf.ts'
 import type { FastConnection, FastPlan, FastRoute, SocketAddress } from '../fast-path.ts'
 import type { Arena } from '../linux/syscall.ts'
@@ -19,7 +20,8 @@ import {
   tuple,
 } from './layout.ts'
 
-type Entry = readonly [key: Buffer, value: Buffer]
+/** A key and a value in hexadecimal. */
+type Entry = readonly [key: string, value: string]
 
 const msPerTick = 2 ** tickBits / 1e6
 
@@ -29,7 +31,9 @@ export class FastMaps {
   readonly #control: Arena
   readonly #slots: Arena
   /** The plan that was written last. */
-  #plan = ''
+  #plan: FastPlan | undefined
+  readonly #ways: MapContents
+  readonly #published: MapContents
   #tunnelPorts = ''
 
   /** @throws DatapathError */
@@ -45,6 +49,8 @@ export class FastMaps {
     }
     this.#control = this.byName.control.share()
     this.#slots = this.byName.slots.share()
+    this.#ways = new MapContents(this.byName.ways)
+    this.#published = new MapContents(this.byName.published)
   }
 
   /** Adopts the maps of a program. Returns undefined unless all of them are compatible. */
@@ -61,18 +67,17 @@ export class FastMaps {
 
   /** Writes a plan to the maps. @throws DatapathError */
   write(plan: FastPlan): void {
-    const text = JSON.stringify(plan)
-    if (text === this.#plan) return
-    this.#plan = ''
-    replaceAll(this.byName.ways, plan.routes.map(wayEntry))
-    replaceAll(this.byName.published, [
-      ...plan.published.map(({ at, to }) => publishedEntry(at, protoTcp, 'outside', to)),
-      ...plan.udpTargets.map((one) => publishedEntry(one, protoUdp, 'inside', one)),
+    if (plan === this.#plan) return
+    this.#plan = undefined
+    this.#ways.replace(plan.routes.map(wayEntry))
+    this.#published.replace([
+      ...plan.published.map(publishedEntry),
+      ...plan.udpTargets.map(udpTargetEntry),
       ...plan.tunnelPorts.map(tunnelEntry),
     ])
     if (plan.tunnelPorts.join() !== this.#tunnelPorts) this.#forgetOnPorts(plan.tunnelPorts)
     this.#tunnelPorts = plan.tunnelPorts.join()
-    this.#plan = text
+    this.#plan = plan
   }
 
   /** Ends the containers' UDP connections on ports that tunnels now use. */
@@ -124,20 +129,44 @@ function now(): number {
   return Number(process.hrtime.bigint() >> BigInt(tickBits))
 }
 
-/** Replaces the contents of a map. Unchanged entries are present throughout. */
-function replaceAll(map: BpfMap, entries: readonly Entry[]): void {
-  const textOf = (key: Uint32Array) => Buffer.from(key.buffer).toString('hex')
-  const stale = new Map(Array.from(map.keys(), (key) => [textOf(key), key]))
-  for (const [key, value] of entries) {
-    stale.delete(key.toString('hex'))
-    for (let at = 0; at < key.length; at += 4) map.keyWords[at / 4] = key.readUInt32LE(at)
-    for (const [at, byte] of value.entries()) map.valueView.setUint8(at, byte)
-    map.update()
+/** A map, with a copy of its contents. */
+class MapContents {
+  readonly #map: BpfMap
+  /** Undefined before the first write and after a failed one. */
+  #written: ReadonlyMap<string, string> | undefined
+
+  constructor(map: BpfMap) {
+    this.#map = map
   }
-  for (const key of stale.values()) {
-    map.keyWords.set(key)
-    map.remove()
+
+  /** Replaces the contents by writing only the differences. Unchanged entries are present throughout. */
+  replace(entries: readonly Entry[]): void {
+    const [map, wanted] = [this.#map, new Map(entries)]
+    const written =
+      this.#written ??
+      new Map(Array.from(map.keys(), (key) => [Buffer.from(key.buffer).toString('hex'), '']))
+    const select = (text: string) => {
+      const key = Buffer.from(text, 'hex')
+      for (let at = 0; at < key.length; at += 4) map.keyWords[at / 4] = key.readUInt32LE(at)
+    }
+    this.#written = undefined
+    for (const [key, value] of wanted) {
+      if (written.get(key) === value) continue
+      select(key)
+      for (const [at, byte] of Buffer.from(value, 'hex').entries()) map.valueView.setUint8(at, byte)
+      map.update()
+    }
+    for (const key of written.keys()) {
+      if (wanted.has(key)) continue
+      select(key)
+      map.remove()
+    }
+    this.#written = wanted
   }
+}
+
+function entryOf(key: Buffer, value: Buffer): Entry {
+  return [key.toString('hex'), value.toString('hex')]
 }
 
 /** struct bpf_lpm_trie_key, linux/bpf.h. */
@@ -148,7 +177,7 @@ function prefixKey({ address, prefixLength }: Cidr): Buffer {
   return key
 }
 
-function wayEntry(one: FastRoute): Entry {
+const wayEntry = cachedByIdentity((one: FastRoute): Entry => {
   const value = Buffer.alloc(route.size)
   if (one.kind !== 'host') {
     value.writeUInt32LE(one.link, route.link)
@@ -163,24 +192,32 @@ function wayEntry(one: FastRoute): Entry {
     value.writeUIntBE(one.routerMac, route.macs, 6)
     value.writeUIntBE(one.hostMac, route.macs + 6, 6)
   }
-  return [prefixKey(one.dst), value]
-}
+  return entryOf(prefixKey(one.dst), value)
+})
 
-function publishedEntry(at: SocketAddress, protocol: number, side: Side, to: SocketAddress): Entry {
+const publishedEntry = cachedByIdentity(({ at, to }: FastPlan['published'][number]) =>
+  targetEntry(at, protoTcp, 'outside', to),
+)
+
+const udpTargetEntry = cachedByIdentity((one: SocketAddress) =>
+  targetEntry(one, protoUdp, 'inside', one),
+)
+
+function targetEntry(at: SocketAddress, protocol: number, side: Side, to: SocketAddress): Entry {
   const [key, value] = [Buffer.alloc(tuple.size), Buffer.alloc(target.size)]
   key.writeUInt32BE(at.address, tuple.local)
   key.writeUInt16BE(at.port, tuple.localPort)
   key.set([protocol, sides[side]], tuple.protocol)
   value.writeUInt32BE(to.address, target.address)
   value.writeUInt16BE(to.port, target.port)
-  return [key, value]
+  return entryOf(key, value)
 }
 
 function tunnelEntry(port: number): Entry {
   const key = Buffer.alloc(tuple.size)
   key.writeUInt16BE(port, tuple.remotePort)
   key.writeUInt8(protoUdp, tuple.protocol)
-  return [key, Buffer.alloc(target.size)]
+  return entryOf(key, Buffer.alloc(target.size))
 }
 
 function readConnection(view: DataView, at: number, leftMs: number): FastConnection {

@@ -3,7 +3,7 @@
  * linux/rtnetlink.h.
  */
 import { readU32 } from '../../packet/bytes.ts'
-import type { HostRouting, RouteInUse } from '../fast-path.ts'
+import type { HostPolicy, RouteInUse } from '../fast-path.ts'
 import { families } from '../linux/kernel-route.ts'
 import {
   decodeAttributes,
@@ -24,15 +24,20 @@ const specials: readonly number[] = [8, 9, 18, 22]
 /** NETLINK_XFRM, XFRM_MSG_GETPOLICY of linux/xfrm.h. */
 const [xfrmProtocol, getPolicy] = [6, 0x15]
 
-/** Reads the routes, and detects policy rules and IPsec. @throws NetlinkError */
-export function readRouting(socket: NetlinkSocket): HostRouting {
-  // struct rtmsg and struct fib_rule_hdr have the same size and the same offset of the table field.
-  const all = new PayloadWriter().u8(families[4]).bytes(new Uint8Array(11)).finish()
+/** struct rtmsg and struct fib_rule_hdr have the same size and the same offset of the table field. */
+const all = new PayloadWriter().u8(families[4]).bytes(new Uint8Array(11)).finish()
+
+/** Reads the routes of the local and the main table. @throws NetlinkError */
+export function readRoutes(socket: NetlinkSocket): readonly RouteInUse[] {
   const found = socket.dump('list routes', getRoute, all).map(({ payload }) => decode(payload))
-  const routes = [tables.local, tables.main].flatMap((table) =>
+  return [tables.local, tables.main].flatMap((table) =>
     found.flatMap((one) => (one.table === table ? [one.route] : [])),
   )
-  return { routes, hasRules: hasRules(socket, all), hasIpsec: hasIpsec() }
+}
+
+/** Detects policy rules and IPsec. @throws NetlinkError */
+export function readPolicy(socket: NetlinkSocket): HostPolicy {
+  return { hasRules: hasRules(socket), hasIpsec: hasIpsec() }
 }
 
 function decode(payload: Uint8Array): { table: number | undefined; route: RouteInUse } {
@@ -44,17 +49,19 @@ function decode(payload: Uint8Array): { table: number | undefined; route: RouteI
   const [, prefixLength = 0, , tos, table, , , type] = payload
   const isSpecial = specials.some((one) => findAttribute(attributes, one) !== undefined)
   const isPlain = type === routeUnicast && tos === 0 && !isSpecial
+  const owner = payloadU32(findAttribute(attributes, rta.outInterface))
   return {
     table: payloadU32(findAttribute(attributes, rta.table)) ?? table,
     route: {
       dst: { address: addressOf(rta.dst) ?? 0, prefixLength },
-      device: isPlain ? payloadU32(findAttribute(attributes, rta.outInterface)) : undefined,
+      device: isPlain ? owner : undefined,
+      owner,
       gateway: addressOf(rta.gateway),
     },
   }
 }
 
-function hasRules(socket: NetlinkSocket, all: Uint8Array): boolean {
+function hasRules(socket: NetlinkSocket): boolean {
   try {
     const found = socket.dump('list rules', getRule, all).map(({ payload }) => payload[4])
     return found.length > 0 && found.join() !== [tables.local, tables.main, tables.default].join()

@@ -19,6 +19,7 @@ const groups = {
 } as const
 const newNetconf = 80 // RTM_NEWNETCONF
 const netconfIndex = 1 // NETCONFA_IFINDEX
+const routeLink = 4 // RTA_OIF
 const newIndex = 49 // IFLA_NEW_IFINDEX
 /** More undelivered events than this are replaced by one `lost`. */
 const eventsMax = 16_384
@@ -184,7 +185,12 @@ class LinkMonitor extends RouteLinks implements MonitoredLinks {
       const route = decodeKernelRoute(payload, family)
       // A route of another type, such as a blackhole, can replace a unicast route.
       delete this.#routes[family]
-      if (route === undefined) return
+      if (route === undefined) {
+        if (family === 6) return
+        const index = payloadU32(findAttribute(decodeAttributes(payload.subarray(12)), routeLink))
+        this.#emit({ kind: 'other-route', interface: this.#byIndex.get(index ?? 0)?.name })
+        return
+      }
       for (const one of hostRoutes(route, (index) => this.#byIndex.get(index)?.name))
         this.#emit({ kind: 'route', route: one, isRemoved: type === message.delRoute })
     } else if (type === newNetconf) {

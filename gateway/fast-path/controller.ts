@@ -4,17 +4,21 @@
  * attached until their last connection ends.
  */
 
-import { type FastPath, type FastPlan, fastLimits } from '../../datapath/fast-path.ts'
-import type { Links } from '../../datapath/link.ts'
+import {
+  type FastPath,
+  type FastPlan,
+  fastLimits,
+  type RouteInUse,
+} from '../../datapath/fast-path.ts'
+import type { MonitoredLinks } from '../../datapath/link.ts'
+import { cachedByIdentity } from '../../text/cache.ts'
 import { errorMessage } from '../../text/error.ts'
-import type { Reader } from '../../topology/store/store.ts'
 import type { DesiredState } from '../host/desired.ts'
 import { findForeignRule, type Host } from '../host/foreign-rules.ts'
-import { servedNetworks } from '../uplink/link.ts'
-import { devicesOf, planFastPath } from './plan.ts'
-
-/** The minimum interval for listing firewall rules. The store may change much more often. */
-const ruleCheckMs = 2_000
+import { isUplinkName } from '../host/interface.ts'
+import type { HostNetwork } from '../host/network.ts'
+import type { HostEnvironment } from '../host/nftables.ts'
+import { devicesOf, type HostSnapshot, planFastPath } from './plan.ts'
 
 /** The fast path's entry in `midonet status`. `connections` counts the open connections. */
 export interface FastPathStatus {
@@ -36,18 +40,27 @@ export interface FastPathParts {
 export class FastPathController {
   readonly #path: FastPath
   readonly #isWanted: boolean
-  readonly #links: Links
-  readonly #store: Reader
+  readonly #links: MonitoredLinks
   #devices: readonly string[] = []
   #obstacle: string | undefined = 'no network has an uplink yet'
   #foreignRule: string | undefined
-  #checkedAtMs = Number.NEGATIVE_INFINITY
+  /** The inputs of `#foreignRule`. */
+  #searched:
+    | { readonly version: number | undefined; readonly environment: HostEnvironment }
+    | undefined
+  #planned:
+    | { readonly state: DesiredState; readonly host: HostSnapshot; readonly plan: FastPlan }
+    | undefined
+  /** Reads the routes once for each state of the host's own network. The plan has those of the uplinks. */
+  readonly #snapshotOf = cachedByIdentity(({ links, addresses }: HostNetwork): HostSnapshot => {
+    const isHosts = ({ owner = 0 }: RouteInUse) => !isUplinkName(this.#links.at(owner)?.name)
+    return { links, addresses, routes: this.#path.readRoutes().filter(isHosts) }
+  })
 
-  constructor({ path, isWanted }: FastPathParts, links: Links, store: Reader) {
+  constructor({ path, isWanted }: FastPathParts, links: MonitoredLinks) {
     this.#path = path
     this.#isWanted = isWanted
     this.#links = links
-    this.#store = store
     if (!isWanted) path.close()
   }
 
@@ -58,12 +71,21 @@ export class FastPathController {
     return { devices: obstacle === undefined ? this.#devices : [], obstacle, connections }
   }
 
-  /** Updates the fast path. Never rejects: an error becomes the obstacle, and traffic uses the host's stack. */
-  async follow(state: DesiredState, host: Host): Promise<void> {
+  /**
+   * Updates the fast path. `version` is that of the other firewalls (firewall-monitor.ts), if it was just read.
+   * Never rejects: an error becomes the obstacle, and traffic uses the host's stack.
+   */
+  async follow(
+    state: DesiredState,
+    host: Host,
+    network: HostNetwork,
+    version: number | undefined,
+  ): Promise<void> {
     if (!this.#isWanted && !this.#path.isInstalled) return
     try {
-      if (this.#isWanted && state.uplinks.length > 0) await this.#checkRules(host)
-      this.#obstacle = this.#reconcile(state)
+      if (this.#isWanted && state.uplinks.length > 0) await this.#checkRules(host, version)
+      else this.#searched = undefined
+      this.#obstacle = this.#reconcile(state, this.#snapshotOf(network))
     } catch (error) {
       this.#obstacle = errorMessage(error)
     }
@@ -71,18 +93,34 @@ export class FastPathController {
     else this.#path.close()
   }
 
-  async #checkRules(host: Host): Promise<void> {
-    if (performance.now() - this.#checkedAtMs < ruleCheckMs) return
+  /** Makes the next `follow` look up the uplinks' interfaces and programs again. */
+  distrust(): void {
+    this.#planned = undefined
+    this.#path.distrust()
+  }
+
+  async #checkRules(host: Host, version = this.#searched?.version): Promise<void> {
+    const { environment } = host
+    if (this.#searched?.environment === environment && this.#searched.version === version) return
     this.#foreignRule = await findForeignRule(host)
-    this.#checkedAtMs = performance.now()
+    this.#searched = { version, environment }
+  }
+
+  #plan(state: DesiredState, host: HostSnapshot): FastPlan {
+    if (this.#planned?.state !== state || this.#planned.host !== host) {
+      // A list of links costs one look at the pending events, and each lookup by name another.
+      const indexes = new Map(this.#links.list().map(({ name, index }) => [name, index]))
+      const plan = planFastPath(state, host, indexes)
+      this.#planned = { state, host, plan }
+    }
+    return this.#planned.plan
   }
 
   /** Installs, updates or removes the programs. Returns the reason why new connections cannot use them, if any. */
-  #reconcile(state: DesiredState): string | undefined {
-    const { routes, hasRules, hasIpsec } = this.#path.readRouting()
-    const host = { links: this.#links.list(), addresses: this.#links.addresses(), routes }
+  #reconcile(state: DesiredState, host: HostSnapshot): string | undefined {
+    const { hasRules, hasIpsec } = this.#path.readPolicy()
     const devices = devicesOf(host).map(({ link }) => link)
-    const plan = planFastPath(state, host)
+    const plan = this.#plan(state, host)
     const filtered = devices.find(({ index }) => this.#path.isFiltered(index))
     const [, obstacle] =
       (
@@ -100,27 +138,23 @@ export class FastPathController {
             isTooLarge(plan),
             `the host has over ${fastLimits.routes} routes or ${fastLimits.portMappings} published ports`,
           ],
-          [this.#hasMixedMtus(state), 'networks of one router have different MTUs'],
+          [
+            state.uplinks.some(({ hasMixedMtus }) => hasMixedMtus),
+            'networks of one router have different MTUs',
+          ],
           [this.#foreignRule !== undefined, this.#foreignRule],
         ] as const
       ).find(([applies]) => applies) ?? []
     this.#devices = devices.map(({ name }) => name)
     const isNeeded =
-      obstacle === undefined || (state.uplinks.length > 0 && this.#path.countConnections() > 0)
+      obstacle === undefined ||
+      (state.uplinks.length > 0 && this.#path.isInstalled && this.#path.countConnections() > 0)
     // The plan is not updated without a default route, so that connections survive a brief loss of that
     // route.
-    const isRouted = routes.some(({ dst }) => dst.prefixLength === 0)
+    const isRouted = host.routes.some(({ dst }) => dst.prefixLength === 0)
     if (!isNeeded && this.#path.isInstalled) this.#path.remove()
     if (isNeeded && isRouted && !isTooLarge(plan)) this.#path.install(plan)
     return obstacle
-  }
-
-  /** Returns whether a router's networks differ in MTU. The host must then send ICMP errors to external senders. */
-  #hasMixedMtus({ uplinks }: DesiredState): boolean {
-    return uplinks.some(({ id, mtu }) => {
-      const router = this.#store.get('uplink', id)?.router ?? ''
-      return servedNetworks(this.#store, router).some((network) => network.mtu !== mtu)
-    })
   }
 }
 

@@ -13,7 +13,13 @@ import type { Reader } from '../../topology/store/store.ts'
 import { smallestMtu } from '../uplink/addressing.ts'
 import { currentModes, type RoutedAddresses } from '../uplink/egress.ts'
 import { hairpinClients } from '../uplink/hairpin.ts'
-import { hostIp, routerAddressOf, servedNetworks } from '../uplink/link.ts'
+import {
+  hostIp,
+  routerAddressOf,
+  servedNetworks,
+  uplinksOfHost,
+  uplinksOfRouter,
+} from '../uplink/link.ts'
 import { type LinkPortMapping, portMappingsOf } from '../uplink/port-mapping.ts'
 import {
   addressesOf,
@@ -37,7 +43,9 @@ export interface DesiredUplink {
   readonly hostCidr: string
   readonly hostMac: string
   readonly routerAddress: string
+  /** The smallest MTU of the router's networks, and whether others have a larger one. */
   readonly mtu: number
+  readonly hasMixedMtus?: boolean
   /** The IPv6 addresses of the link, if a network behind it has IPv6. */
   readonly link6?: LinkAddresses | undefined
   readonly routedAddresses: RoutedAddresses
@@ -81,27 +89,43 @@ export interface DesiredState {
   readonly portMappings: readonly DesiredPortMapping[]
 }
 
-/** Returns the desired state of `host`. The order is deterministic. */
+/** The uplink and the port mappings of one router. */
+export interface DesiredRouter {
+  readonly uplink: DesiredUplink
+  readonly portMappings: readonly DesiredPortMapping[]
+}
+
+/** Returns the desired state of `host`. */
 export function desiredState(store: Reader, host: string): DesiredState {
-  const uplinks = store
-    .list('uplink')
-    .filter((uplink) => uplink.host === host)
-    .map((uplink) => ({ uplink, modes: currentModes(store, uplink) ?? noRoutedAddresses }))
+  const routers = uplinksOfHost(store, host).map((uplink) => desiredRouter(store, uplink))
+  return composeState(tunnelsOf(store, host), routers)
+}
+
+/** Returns the part of the desired state that belongs to a stored uplink. */
+export function desiredRouter(store: Reader, stored: Uplink): DesiredRouter {
+  const modes = currentModes(store, stored) ?? noRoutedAddresses
+  const uplink = describeUplink(store, stored, modes)
+  const portMappings = portMappingsOf(store, stored).flatMap((one) =>
+    describePortMapping(store, one, uplink, modes),
+  )
+  return { uplink, portMappings }
+}
+
+/** Joins the parts of a state. The order of the result is deterministic. */
+export function composeState(
+  tunnels: readonly DesiredTunnel[],
+  routers: readonly DesiredRouter[],
+): DesiredState {
+  const sorted = routers.toSorted((a, b) => compareText(a.uplink.id, b.uplink.id))
   return {
-    tunnels: tunnelsOf(store, host),
-    uplinks: uplinks.map(({ uplink, modes }) => describeUplink(store, uplink, modes)),
-    portMappings: uplinks
-      .flatMap(({ uplink, modes }) => {
-        const link = linkOf(store, uplink)
-        return portMappingsOf(store, uplink).flatMap((one) =>
-          describePortMapping(store, one, link, modes),
-        )
-      })
-      .sort(bySpecificAddress),
+    tunnels,
+    uplinks: sorted.map(({ uplink }) => uplink),
+    portMappings: sorted.flatMap(({ portMappings }) => portMappings).sort(bySpecificAddress),
   }
 }
 
-function tunnelsOf(store: Reader, host: string): readonly DesiredTunnel[] {
+/** Returns a host's ends of its tunnel zones. */
+export function tunnelsOf(store: Reader, host: string): readonly DesiredTunnel[] {
   return store.list('zoneMember').flatMap(({ host: member, zone, address }) => {
     const found = member === host ? store.get('tunnelZone', zone) : undefined
     if (found === undefined) return []
@@ -115,32 +139,27 @@ function tunnelsOf(store: Reader, host: string): readonly DesiredTunnel[] {
 
 const noRoutedAddresses: RoutedAddresses = { subnets: [], overrides: [] }
 
-function linkOf(store: Reader, uplink: Uplink) {
-  return {
-    interface: uplink.interface,
-    routerAddress: routerAddressOf(uplink),
-    link6: link6Of(store, uplink),
-  }
-}
-
 function describeUplink(
   store: Reader,
   uplink: Uplink,
   routedAddresses: RoutedAddresses,
 ): DesiredUplink {
   const subnets = routedRanges(store, uplink.router, routedAddresses)
-  const isShared = store
-    .list('uplink')
-    .some(({ router, host }) => router === uplink.router && host !== uplink.host)
+  const isShared = uplinksOfRouter(store, uplink.router).some(({ host }) => host !== uplink.host)
+  const networks = servedNetworks(store, uplink.router)
+  const mtu = smallestMtu(networks)
   return {
-    ...linkOf(store, uplink),
+    interface: uplink.interface,
+    routerAddress: routerAddressOf(uplink),
+    link6: link6Of(store, uplink),
     id: uplink.id,
     router: store.get('router', uplink.router)?.name ?? uplink.router,
     datapathInterface: datapathInterface(uplink),
     hostAddress: hostIp(uplink),
     hostCidr: uplink.hostAddress,
     hostMac: uplink.hostMac,
-    mtu: smallestMtu(servedNetworks(store, uplink.router)),
+    mtu,
+    hasMixedMtus: networks.some((network) => network.mtu !== mtu),
     routedAddresses,
     subnets,
     routes: isShared ? sharedRoutes(store, uplink, subnets) : subnets.map(routeTo),
@@ -187,7 +206,7 @@ function sharedRoutes(
 function describePortMapping(
   store: Reader,
   { endpoint, protocol, hostAddress, hostPort, linkPort, address, address6, port }: LinkPortMapping,
-  link: ReturnType<typeof linkOf>,
+  link: DesiredUplink,
   routed: RoutedAddresses,
 ): readonly DesiredPortMapping[] {
   const target = (inside: string | undefined, linkAddress: string | undefined) => {
@@ -215,57 +234,15 @@ function describePortMapping(
 /** Sorts mappings for a specific address before mappings for all addresses. */
 function bySpecificAddress(a: DesiredPortMapping, b: DesiredPortMapping): number {
   return (
-    compareScope(a.hostAddress, b.hostAddress) ||
-    a.protocol.localeCompare(b.protocol) ||
+    (a.hostAddress === b.hostAddress ? 0 : compareScope(a.hostAddress, b.hostAddress)) ||
+    compareText(a.protocol, b.protocol) ||
     a.hostPort - b.hostPort ||
-    (a.hostAddress ?? '').localeCompare(b.hostAddress ?? '')
+    compareText(a.hostAddress ?? '', b.hostAddress ?? '')
   )
 }
 
-/**
- * Returns the state `now`, plus the last known state of the uplinks that are retained although the store
- * lacks them.
- */
-export function withRetained(
-  now: DesiredState,
-  before: DesiredState,
-  retained: ReadonlySet<string>,
-): DesiredState {
-  if (retained.size === 0) return now
-  const retainedUplinks = before.uplinks.filter((uplink) => retained.has(uplink.interface))
-  const isRetained = (one: DesiredPortMapping) =>
-    retainedUplinks.some((uplink) => uplink.interface === one.interface)
-  return {
-    // A store that has lost the uplinks has lost the zones too, and the tunnels still exist.
-    tunnels: now.tunnels?.length === 0 ? before.tunnels : now.tunnels,
-    uplinks: [
-      ...now.uplinks.filter((uplink) => !retained.has(uplink.interface)),
-      ...retainedUplinks,
-    ],
-    portMappings: [
-      ...now.portMappings.filter((one) => !isRetained(one)),
-      ...before.portMappings.filter(isRetained),
-    ].sort(bySpecificAddress),
-  }
-}
-
-/** Returns the host's UDP ports whose mapping was added, removed or changed. */
-export function changedUdpPorts(before: DesiredState, after: DesiredState): readonly number[] {
-  const targets = ({ portMappings }: DesiredState) =>
-    new Map(
-      portMappings
-        .filter(({ protocol }) => protocol === 'udp')
-        .map((p) => [
-          `${p.hostAddress} ${p.hostPort} ${p.address} ${p.address6} ${p.port}`,
-          p.hostPort,
-        ]),
-    )
-  const [old, now] = [targets(before), targets(after)]
-  const differing = [
-    ...[...old].filter(([target]) => !now.has(target)),
-    ...[...now].filter(([target]) => !old.has(target)),
-  ]
-  return differing.map(([, port]) => port)
+function compareText(a: string, b: string): number {
+  return a === b ? 0 : a < b ? -1 : 1
 }
 
 /** Returns the target of a TCP port that is published on the host's [::1]. */

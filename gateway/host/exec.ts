@@ -2,6 +2,7 @@
 import { execFile, spawn } from 'node:child_process'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { settingFile } from '../../datapath/linux/sysctl.ts'
+import { digestTable } from '../../datapath/linux/xtables.ts'
 
 /** The time and output limits of commands. */
 export const limits = {
@@ -18,6 +19,8 @@ const systemPath = '/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin'
 export interface CommandResult {
   /** The exit status, or undefined if the command does not exist on this host. */
   readonly code: number | undefined
+  /** The signal that ended the command, if one did. `code` is then 1, and `stderr` starts with a description. */
+  readonly signal?: string
   readonly stdout: string
   readonly stderr: string
 }
@@ -35,6 +38,8 @@ export interface Settings {
   write(path: string, value: string): void
   /** Returns the legacy iptables tables that the kernel lists in a file such as `ip_tables_names`. */
   tables(file: string): readonly string[]
+  /** Returns a text that changes with the rules and policies of the legacy tables of both families. */
+  digestLegacyTables(): string
 }
 
 /** Runs a command on this host, and kills it after a timeout. */
@@ -47,7 +52,17 @@ export const runCommand: Run = (command, args, input) =>
       (error, stdout, stderr) => {
         if (error === null) resolve({ code: 0, stdout, stderr })
         else if (error.code === 'ENOENT') resolve({ code: undefined, stdout, stderr })
-        else {
+        else if (error.signal) {
+          const cause = error.killed
+            ? `did not finish within ${limits.commandMs / 1000} s`
+            : `was terminated by ${error.signal}`
+          resolve({
+            code: 1,
+            signal: error.signal,
+            stdout,
+            stderr: `${command} ${cause}\n${stderr}`,
+          })
+        } else {
           const code = typeof error.code === 'number' ? error.code : 1
           resolve({ code, stdout, stderr: stderr === '' ? error.message : stderr })
         }
@@ -81,7 +96,8 @@ export const startDaemon: Run = (command, args) =>
       stderr = error.message
       end('code' in error && error.code === 'ENOENT' ? undefined : 1)
     })
-    child.once('exit', (code) => {
+    child.once('exit', (code, signal) => {
+      if (signal !== null) stderr = `${command} was terminated by ${signal}\n${stderr}`
       if (code === 0) end(0)
       else setTimeout(() => end(code ?? 1), limits.stderrDrainMs)
     })
@@ -111,5 +127,10 @@ export const kernelSettings: Settings = {
     } catch {
       return []
     }
+  },
+  digestLegacyTables() {
+    const digests = (family: 4 | 6, file: string) =>
+      this.tables(file).map((name) => name && `${name} ${digestTable(family, name)}`)
+    return [digests(4, 'ip_tables_names'), digests(6, 'ip6_tables_names')].join(';')
   },
 }

@@ -3,6 +3,7 @@
  * stay isolated.
  */
 
+import { isDeepStrictEqual } from 'node:util'
 import type { Links } from '../../datapath/link.ts'
 import { broadcastOf, formatIp, parseCidr } from '../../packet/address.ts'
 import type { Problem } from '../../text/problem/index.ts'
@@ -10,6 +11,7 @@ import { subnetOf } from '../../topology/cidr.ts'
 import type { DesiredState } from './desired.ts'
 import type { Run, Settings } from './exec.ts'
 import { closeFirewalld, openFirewalld } from './firewalld.ts'
+import type { ForwardChain } from './forward/chain.ts'
 import { findDroppingChains, findNonForwarding, readForwardChains } from './forward/foreign.ts'
 import {
   closedInterfaces,
@@ -18,14 +20,13 @@ import {
   enableForwarding,
   type Family,
   type FilterTable,
+  isForwardingOff,
   listFilters,
   openForward,
 } from './iptables.ts'
+import type { HostNetwork } from './network.ts'
 import type { HostEnvironment, LanAddress } from './nftables.ts'
 import { dockerBridgePrefix } from './nftables.ts'
-
-/** Other firewalls are evaluated in every third check, because that runs several commands. */
-const checksPerEvaluation = 3
 
 /** Inspects the host's other firewalls and opens them for uplinks. */
 export class Firewalls {
@@ -38,9 +39,21 @@ export class Firewalls {
   /** The interfaces of the networks that other software isolates from external traffic. */
   #closed: readonly string[] = []
   #problem: Problem | undefined
-  /** The chains of other firewalls, and the interfaces, that drop uplink traffic. */
+  /** The versions of the other firewalls (firewall-monitor.ts) that were inspected and that `#chains` are from. */
+  #inspectedAt: number | undefined
+  #chainsAt: number | undefined
+  readonly #chains = new Map<Family, readonly ForwardChain[]>()
+  /** The chains of other firewalls that drop uplink traffic, with the inputs of that result. */
   #dropping: readonly Problem[] = []
-  #checks = 0
+  #evaluated: readonly [DesiredState, HostNetwork] | undefined
+  #nonForwarding: readonly Problem[] = []
+  #environment:
+    | {
+        readonly of: HostNetwork
+        readonly named: readonly string[]
+        readonly value: HostEnvironment
+      }
+    | undefined
 
   constructor(run: Run, settings: Settings, links: Links) {
     this.#run = run
@@ -48,34 +61,45 @@ export class Firewalls {
     this.#links = links
   }
 
-  /** The properties of this host that MidoNet's rules depend on. */
-  get environment(): HostEnvironment {
-    const closed = closedLinks(this.#links, this.#closed)
-    const isolatedAddresses = this.#links
-      .addresses()
-      .filter((one) => closed.includes(one.interface))
+  /** Returns the properties of this host that MidoNet's rules depend on. It is the same object until they change. */
+  environment(network: HostNetwork): HostEnvironment {
+    const known = this.#environment
+    if (known?.of === network && known.named === this.#closed) return known.value
+    const closed = closedLinks(network, this.#closed)
+    const isolatedAddresses = network.addresses.filter((one) => closed.includes(one.interface))
     const closedSubnets = [...new Set(isolatedAddresses.map(({ cidr }) => subnetOf(cidr)))].sort()
-    const lookalikes = this.#links
-      .list()
+    const lookalikes = network.links
       .map(({ name }) => name)
       .filter((name) => name.startsWith(dockerBridgePrefix) && !closed.includes(name))
       .sort()
-    return { closed, lookalikes, closedSubnets, lan: lanAddresses(this.#links, closed) }
+    const found = { closed, lookalikes, closedSubnets, lan: lanAddresses(network, closed) }
+    const value = known !== undefined && isDeepStrictEqual(known.value, found) ? known.value : found
+    this.#environment = { of: network, named: this.#closed, value }
+    return value
   }
 
   get problems(): readonly Problem[] {
     // firewalld's chains drop the traffic in that case, and the remedy is a different one.
-    return this.#problem === undefined ? this.#dropping : [this.#problem]
+    if (this.#problem !== undefined) return [this.#problem]
+    return [...this.#dropping, ...this.#nonForwarding]
   }
 
   /**
-   * Enables forwarding, reads the filter tables, and returns the changes. Known families are read again only
-   * if `checking` is set. This allows no new traffic: call `open` after the isolated networks are protected.
+   * Enables forwarding, reads the filter tables, and returns the changes. Known families are read again only if
+   * `version` is given and new. This allows no new traffic: call `open` after the isolated networks are protected.
    */
-  async inspect(families: readonly Family[], checking: boolean): Promise<readonly string[]> {
+  async inspect(
+    families: readonly Family[],
+    version: number | undefined,
+  ): Promise<readonly string[]> {
     const isNew = families.some((family) => !this.#opened?.includes(family))
+    const isChanged =
+      version !== undefined &&
+      (version !== this.#inspectedAt ||
+        families.some((family) => isForwardingOff(this.#settings, family)))
     this.#tables = new Map()
-    if (!checking && !isNew) return []
+    if (!isChanged && !isNew) return []
+    this.#inspectedAt = version
     const names = this.#links.list().map(({ name }) => name)
     const notes: string[] = []
     const found = new Map<Family, readonly FilterTable[]>()
@@ -109,27 +133,35 @@ export class Firewalls {
     return notes
   }
 
-  /** Makes the next `evaluate` read the chains again. */
-  invalidate(): void {
-    this.#checks = 0
-  }
-
   /** Finds the chains of other firewalls that still drop uplink traffic. Call it after `open`. */
-  async evaluate(families: readonly Family[], state: DesiredState): Promise<void> {
-    if (this.#checks++ % checksPerEvaluation !== 0 && this.#dropping.length === 0) return
-    const found: Problem[] = []
+  async evaluate(
+    families: readonly Family[],
+    version: number,
+    state: DesiredState,
+    network: HostNetwork,
+  ): Promise<void> {
+    if (version !== this.#chainsAt) this.#chains.clear()
+    this.#chainsAt = version
     for (const family of families) {
-      const chains = await readForwardChains(this.#run, this.#settings, family)
-      found.push(...findDroppingChains(chains, family, state, this.#links))
+      if (this.#chains.has(family)) continue
+      this.#chains.set(family, await readForwardChains(this.#run, this.#settings, family))
+      this.#evaluated = undefined
     }
-    if (families.length > 0) found.push(...findNonForwarding(this.#settings, this.#links))
-    this.#dropping = found
+    this.#nonForwarding = families.length === 0 ? [] : findNonForwarding(this.#settings, network)
+    if (this.#evaluated?.[0] === state && this.#evaluated[1] === network) return
+    this.#dropping = families.flatMap((family) =>
+      findDroppingChains(this.#chains.get(family) ?? [], family, state, network),
+    )
+    this.#evaluated = [state, network]
   }
 }
 
 /** Returns the host's addresses on broadcast networks. */
-function lanAddresses(links: Links, closed: readonly string[]): readonly LanAddress[] {
-  return links.addresses().flatMap(({ interface: name, cidr }) => {
+function lanAddresses(
+  { addresses }: HostNetwork,
+  closed: readonly string[],
+): readonly LanAddress[] {
+  return addresses.flatMap(({ interface: name, cidr }) => {
     const network = parseCidr(cidr)
     if (network === undefined || network.prefixLength > 30) return []
     if (/^(lo|m[bnpu][0-9a-f]{11}|veth.*)$/.test(name) || closed.includes(name)) return []

@@ -6,9 +6,9 @@
 import type { Links } from '../../datapath/link.ts'
 import type { DeletionGuard } from '../../topology/deletion-guard.ts'
 import type { ChangeBatch, Reader } from '../../topology/store/store.ts'
-import { isServed } from '../uplink/link.ts'
+import { isServed, uplinkOn, uplinksOfHost } from '../uplink/link.ts'
 import { interfaceFor } from '../uplink/uplink.ts'
-import { routersServed } from '../uplink/usage.ts'
+import { isUsedOn, routersServed } from '../uplink/usage.ts'
 import { isContainerLink, isUplinkEnd } from './interface.ts'
 
 /** Decides which unused uplinks may be removed. */
@@ -40,17 +40,22 @@ export class UplinkCollector {
     }
   }
 
-  /** Returns the host ends of the uplinks that appear unused but must be retained until an operator confirms. */
-  retained(reader: Reader, links: Links): ReadonlySet<string> {
+  /**
+   * Returns the host ends of the uplinks that appear unused but must be retained until an operator confirms. If none
+   * was retained before, `routers` limits the search to those that have changed.
+   */
+  retained(reader: Reader, links: Links, routers?: Iterable<string>): ReadonlySet<string> {
+    if (routers && [...routers].every((router) => this.#isAccountedFor(reader, links, router)))
+      return new Set()
     const needed = new Set(
       [...routersServed(reader, this.#host)].map((router) => interfaceFor(this.#host, router)),
     )
     for (const name of needed) this.#removed.delete(name)
-    const localUplinks = reader.list('uplink').filter(({ host }) => host === this.#host)
     const existing = new Set([
-      ...localUplinks.map((uplink) => uplink.interface),
+      ...uplinksOfHost(reader, this.#host).map((uplink) => uplink.interface),
       ...links.list().flatMap((link) => (isUplinkEnd(link) ? [link.name] : [])),
     ])
+    for (const name of this.#removed) if (!existing.has(name)) this.#removed.delete(name)
     const unproven = [...existing].filter((name) => !needed.has(name) && !this.#removed.has(name))
     const cause = { code: 'store-networks-missing', examples: unproven.slice(0, 3) } as const
     // Attached containers without any network in the store show that the store is wrong, however few they are.
@@ -60,5 +65,18 @@ export class UplinkCollector {
       links.list().some(isContainerLink)
     const removal = { gone: unproven.length, all: existing.size, cause, doubtful }
     return new Set(this.#held.allows('uplinks', removal) ? [] : unproven)
+  }
+
+  /** Returns whether a router's uplink is needed, does not exist, or was observed to become obsolete. */
+  #isAccountedFor(reader: Reader, links: Links, router: string): boolean {
+    const name = interfaceFor(this.#host, router)
+    if (isUsedOn(reader, this.#host, router)) {
+      this.#removed.delete(name)
+      return true
+    }
+    return (
+      this.#removed.has(name) ||
+      (uplinkOn(reader, this.#host, router) ?? links.find(name)) === undefined
+    )
   }
 }

@@ -1,14 +1,24 @@
-/** The host end of an uplink: veth pair, address, routes and kernel settings. */
+/**
+ * The host end of an uplink: veth pair, addresses, routes and kernel settings. A change is applied as the difference
+ * from what was applied before. The kernel is read only for an uplink that may have been modified.
+ */
 
-import type { Link, Links } from '../../datapath/link.ts'
+import type { HostEvent, HostRoute, InterfaceAddress, Link, Links } from '../../datapath/link.ts'
+import { cachedByIdentity } from '../../text/cache.ts'
 import { cidrsOverlap, hostCidr, isIpv6 } from '../../topology/cidr.ts'
+import { groupBy } from '../../topology/group-by.ts'
 import { cidr6Of } from '../uplink/uplink6.ts'
-import type { DesiredState, DesiredUplink } from './desired.ts'
+import type { DesiredUplink } from './desired.ts'
 import type { Settings } from './exec.ts'
+
+/** Returns whether a name has the form of an uplink's host end. */
+export function isUplinkName(name: string | undefined): name is string {
+  return /^mu[0-9a-f]{11}$/.test(name ?? '')
+}
 
 /** Returns whether a link is the host end of an uplink, and not an unrelated link with a similar name. */
 export function isUplinkEnd({ name, kind }: Pick<Link, 'name' | 'kind'>): boolean {
-  return kind === 'veth' && /^mu[0-9a-f]{11}$/.test(name)
+  return kind === 'veth' && isUplinkName(name)
 }
 
 /** Returns true for the interface of a running container. It disappears with the container's namespace. */
@@ -16,24 +26,114 @@ export function isContainerLink({ name, peerElsewhere }: Link): boolean {
   return peerElsewhere && /^mn[0-9a-f]{11}$/.test(name)
 }
 
-/**
- * Reconciles the kernel's links, addresses and routes with `state`, and returns the changes. Uplinks that are
- * not in `state` are removed unless they are retained.
- */
-export function ensureInterfaces(
-  links: Links,
-  settings: Settings,
-  state: DesiredState,
-  retained: ReadonlySet<string>,
-): readonly string[] {
-  const changes = state.uplinks.flatMap((uplink) => ensureUplink(links, settings, uplink))
-  const wanted = new Set(state.uplinks.map((uplink) => uplink.interface))
-  for (const link of links.list()) {
-    if (!isUplinkEnd(link) || wanted.has(link.name) || retained.has(link.name)) continue
-    links.remove(link.name)
-    changes.push(`${link.name}: removed, no router needs it`)
+/** The addresses and routes of an uplink's host end. */
+interface Assigned {
+  readonly addresses: readonly string[]
+  readonly routes: readonly HostRoute[]
+}
+
+/** Maintains the host ends of the uplinks. */
+export class Interfaces {
+  readonly #links: Links
+  readonly #settings: Settings
+  /** The uplinks that the kernel is known to have as described, by interface. `new` has no address or route yet. */
+  readonly #trusted = new Map<string, DesiredUplink | 'new'>()
+
+  constructor(links: Links, settings: Settings) {
+    this.#links = links
+    this.#settings = settings
   }
-  return changes
+
+  /** Creates a veth pair ahead of the rest of its uplink. */
+  prepare(pair: Pair): void {
+    if (ensurePair(this.#links, pair)) this.#trusted.set(pair.interface, 'new')
+  }
+
+  /** Makes the kernel match an uplink, and returns the changes. */
+  ensure(uplink: DesiredUplink): readonly string[] {
+    const [links, name] = [this.#links, uplink.interface]
+    const before = this.#trusted.get(name)
+    if (before === uplink) return []
+    this.#trusted.delete(name)
+    const changes: string[] = []
+    const note = (what: string): void => {
+      changes.push(`${name} of router ${uplink.router}: ${what}`)
+    }
+    const isCreated = ensurePair(links, uplink)
+    if (isCreated) note('created')
+    ensureMtu(links, uplink, note)
+    for (const [setting, value] of interfaceSettings(uplink, this.#settings))
+      changes.push(...ensureSetting(this.#settings, setting, value))
+    for (const end of [name, uplink.datapathInterface]) {
+      if (links.find(end)?.up === true) continue
+      links.setUp(end)
+      note(`${end} set up`)
+    }
+    // A change of the link itself may remove addresses and routes.
+    const isKnown = typeof before === 'object' && changes.length === 0
+    const known: Assigned | undefined =
+      isCreated || before === 'new'
+        ? { addresses: [], routes: [] }
+        : isKnown && before.hostCidr === uplink.hostCidr
+          ? { addresses: addressesOf(before), routes: routesOf(before) }
+          : undefined
+    ensureAddresses(links, uplink, known?.addresses ?? readAddresses(links, uplink), note)
+    ensureRoutes(links, uplink, known?.routes ?? readRoutes(links, uplink), note)
+    this.#trusted.set(name, uplink)
+    return changes
+  }
+
+  /** Removes an uplink if it exists, and returns the changes. */
+  remove(name: string): readonly string[] {
+    this.#trusted.delete(name)
+    const link = this.#links.find(name)
+    if (link === undefined || !isUplinkEnd(link)) return []
+    this.#links.remove(name)
+    return [`${name}: removed, no router needs it`]
+  }
+
+  /** Makes the next `ensure` of an uplink compare it with the kernel. */
+  distrust(name: string): void {
+    this.#trusted.delete(name)
+  }
+
+  /** Returns the uplink that an event contradicts, if any. The events of the agent's own changes contradict none. */
+  damagedBy(event: HostEvent): string | undefined {
+    const name = interfaceOf(event)?.replace(/^mn/, 'mu') ?? ''
+    const uplink = this.#trusted.get(name)
+    if (typeof uplink !== 'object') return undefined
+    const isDamaged =
+      event.kind === 'setting'
+        ? interfaceSettings(uplink, this.#settings)
+            .slice(0, 2)
+            .some(([path, value]) => (this.#settings.read(path) ?? value) !== value)
+        : contradicts(event, uplink)
+    return isDamaged ? name : undefined
+  }
+}
+
+function interfaceOf(event: HostEvent): string | undefined {
+  if (event.kind === 'link') return event.before?.name
+  if (event.kind === 'route') return event.route.interface
+  return event.kind === 'lost' ? undefined : event.interface
+}
+
+function contradicts(event: HostEvent, uplink: DesiredUplink): boolean {
+  if (event.kind === 'link') {
+    const { before, link } = event
+    if (link === undefined || link.name !== before?.name || (before.up && !link.up)) return true
+    return link.mtu !== uplink.mtu || link.mac !== before.mac
+  }
+  if (event.kind === 'address') {
+    const isWanted = addressesOf(uplink).includes(event.cidr)
+    return event.isRemoved ? isWanted : !isWanted && isHostCidr(event.cidr)
+  }
+  if (event.kind !== 'route') return false
+  const { dst, gateway, source } = event.route
+  const wanted = uplink.routes.find((route) => route.dst === dst)
+  const isManaged = gateway !== undefined && gateway === gatewayTo(uplink, dst)
+  if (wanted === undefined) return !event.isRemoved && isManaged
+  return event.isRemoved || !isManaged || source !== wanted.source
 }
 
 /**
@@ -42,26 +142,35 @@ export function ensureInterfaces(
  */
 export function conflictingSubnets(
   links: Links,
+  hostRoutes: readonly HostRoute[],
   uplinks: readonly { readonly interface: string; readonly subnets: readonly string[] }[],
 ): ReadonlyMap<string, string> {
-  const hasIpv6 = uplinks.some(({ subnets }) => subnets.some(isIpv6))
-  // Catch-all routes do not identify a network. Examples are ::/0, 2000::/3, and the 0.0.0.0/1 of a VPN.
-  const routes = [...links.routes(), ...(hasIpv6 ? links.routes6() : [])].filter(
-    ({ dst }) => !/\/[01]$|:\/3$/.test(dst),
-  )
-  const others = routes.filter((route) => !/^m[bnpu][0-9a-f]{11}$/.test(route.interface ?? ''))
   const conflicts = new Map<string, string>()
-  for (const { interface: uplinkName, subnets } of uplinks)
+  for (const { interface: name, subnets } of uplinks)
     for (const subnet of subnets) {
-      // An existing route through the uplink takes precedence.
-      if (routes.some((route) => route.interface === uplinkName && route.dst === subnet)) continue
-      const other = others.find(
-        ({ dst, gateway }) =>
-          dst === subnet || (gateway === undefined && cidrsOverlap(dst, subnet)),
+      const other = hostRoutes.find(
+        (route) =>
+          (route.dst === subnet ||
+            (route.gateway === undefined && cidrsOverlap(route.dst, subnet))) &&
+          identifiesNetwork(route),
       )
-      if (other !== undefined) conflicts.set(subnet, other.interface ?? 'none')
+      if (other === undefined) continue
+      // An existing route through the uplink takes precedence.
+      const existing = isIpv6(subnet) ? links.routes6() : links.routes()
+      if (
+        routesByInterface(existing)
+          .get(name)
+          ?.some(({ dst }) => dst === subnet)
+      )
+        continue
+      conflicts.set(subnet, other.interface ?? 'none')
     }
   return conflicts
+}
+
+/** Returns false for MidoNet's routes and for catch-all routes, such as ::/0, 2000::/3 and the 0.0.0.0/1 of a VPN. */
+export function identifiesNetwork(route: HostRoute): boolean {
+  return !/\/[01]$|:\/3$/.test(route.dst) && !/^m[bnpu][0-9a-f]{11}$/.test(route.interface ?? '')
 }
 
 /** Removes all uplinks from the kernel, with their addresses and routes. */
@@ -73,7 +182,7 @@ export function removeInterfaces(links: Links): void {
 type Pair = Pick<DesiredUplink, 'interface' | 'datapathInterface' | 'hostMac' | 'mtu'>
 
 /** Creates the veth pair if it is missing or incomplete. Returns whether it did. */
-export function ensurePair(links: Links, pair: Pair): boolean {
+function ensurePair(links: Links, pair: Pair): boolean {
   const found = links.find(pair.interface)
   const other = links.find(pair.datapathInterface)
   if (found !== undefined && other !== undefined && found.mac === pair.hostMac) return false
@@ -89,45 +198,65 @@ export function ensurePair(links: Links, pair: Pair): boolean {
   return true
 }
 
-function ensureUplink(links: Links, settings: Settings, uplink: DesiredUplink): string[] {
-  const name = uplink.interface
-  const changes: string[] = []
-  const note = (what: string): void => {
-    changes.push(`${name} of router ${uplink.router}: ${what}`)
-  }
-  if (ensurePair(links, uplink)) note('created')
-  ensureMtu(links, uplink, note)
-  for (const [setting, value] of interfaceSettings(uplink, settings))
-    changes.push(...ensureSetting(settings, setting, value))
-  for (const end of [name, uplink.datapathInterface]) {
-    if (links.find(end)?.up === true) continue
-    links.setUp(end)
-    note(`${end} set up`)
-  }
-  ensureAddresses(links, uplink, note)
-  ensureRoutes(links, uplink, note)
-  return changes
+/** A dump is the same array until the kernel changes, so it is indexed once. */
+const routesByInterface = cachedByIdentity((all: readonly HostRoute[]) =>
+  groupBy(all, (route) => route.interface ?? ''),
+)
+const addressesByInterface = cachedByIdentity((all: readonly InterfaceAddress[]) =>
+  groupBy(all, (address) => address.interface),
+)
+
+function readAddresses(links: Links, { interface: name, link6 }: DesiredUplink): readonly string[] {
+  const dumps = [links.addresses(), ...(link6 === undefined ? [] : [links.addresses6()])]
+  return dumps.flatMap((all) => addressesByInterface(all).get(name) ?? []).map(({ cidr }) => cidr)
 }
 
-/** Reconciles an uplink's addresses. The link address comes first, because it is the default source address. */
-function ensureAddresses(links: Links, uplink: DesiredUplink, note: (what: string) => void): void {
-  const { link6 } = uplink
-  const gateways = uplink.subnets.flatMap(({ gateway }) =>
+function readRoutes(links: Links, { interface: name, link6 }: DesiredUplink): readonly HostRoute[] {
+  const dumps = [links.routes(), ...(link6 === undefined ? [] : [links.routes6()])]
+  return dumps.flatMap((all) => routesByInterface(all).get(name) ?? [])
+}
+
+/** Returns an uplink's addresses. The link address comes first, because it is the default source address. */
+function addressesOf({ hostCidr: linkCidr, link6, subnets }: DesiredUplink): readonly string[] {
+  const gateways = subnets.flatMap(({ gateway }) =>
     gateway === undefined ? [] : [hostCidr(gateway)],
   )
-  const linkCidrs6 = link6 === undefined ? [] : [cidr6Of(link6.outside)]
-  const wanted = new Set([uplink.hostCidr, ...linkCidrs6, ...gateways])
-  const existing = [
-    ...links.addresses(),
-    ...(link6 === undefined ? [] : links.addresses6()),
-  ].flatMap((one) => (one.interface === uplink.interface ? [one.cidr] : []))
+  return [
+    ...new Set([linkCidr, ...(link6 === undefined ? [] : [cidr6Of(link6.outside)]), ...gateways]),
+  ]
+}
+
+function routesOf(uplink: DesiredUplink): readonly HostRoute[] {
+  return uplink.routes.map(({ dst, source }) => ({
+    dst,
+    gateway: gatewayTo(uplink, dst),
+    interface: uplink.interface,
+    ...(source !== undefined && { source }),
+  }))
+}
+
+function gatewayTo({ link6, routerAddress }: DesiredUplink, dst: string): string | undefined {
+  return isIpv6(dst) ? link6?.inside : routerAddress
+}
+
+function isHostCidr(cidr: string): boolean {
+  return /[.]\d+\/32$|\/128$/.test(cidr)
+}
+
+function ensureAddresses(
+  links: Links,
+  uplink: DesiredUplink,
+  found: readonly string[],
+  note: (what: string) => void,
+): void {
+  const [wanted, existing] = [new Set(addressesOf(uplink)), new Set(found)]
   for (const cidr of wanted) {
-    if (existing.includes(cidr)) continue
+    if (existing.has(cidr)) continue
     links.addAddress(uplink.interface, cidr)
     note(`address ${cidr} added`)
   }
   for (const cidr of existing) {
-    if (wanted.has(cidr) || !/[.]\d+\/32$|\/128$/.test(cidr)) continue
+    if (wanted.has(cidr) || !isHostCidr(cidr)) continue
     links.removeAddress(uplink.interface, cidr)
     note(`address ${cidr} removed`)
   }
@@ -141,27 +270,31 @@ function ensureMtu(links: Links, uplink: DesiredUplink, note: (what: string) => 
   }
 }
 
-function ensureRoutes(links: Links, uplink: DesiredUplink, note: (what: string) => void): void {
-  const { routerAddress, link6, interface: name } = uplink
-  const all = [...links.routes(), ...(link6 === undefined ? [] : links.routes6())]
-  const existing = all.filter((route) => route.interface === name)
-  const gatewayTo = (dst: string) => (isIpv6(dst) ? link6?.inside : routerAddress)
-  for (const { dst, source } of uplink.routes) {
-    const gateway = gatewayTo(dst)
-    const found = existing.find((route) => route.dst === dst && route.gateway === gateway)
-    if (found !== undefined && found.source === source) continue
-    links.setRoute({ dst, gateway, interface: name, ...(source !== undefined && { source }) })
-    note(`route to ${dst} set`)
+function ensureRoutes(
+  links: Links,
+  uplink: DesiredUplink,
+  found: readonly HostRoute[],
+  note: (what: string) => void,
+): void {
+  // Routes with another gateway or none belong to other software or to the kernel.
+  const managed = found.filter(
+    ({ dst, gateway }) => gateway !== undefined && gateway === gatewayTo(uplink, dst),
+  )
+  const obsolete = new Map(managed.map((route) => [route.dst, route]))
+  for (const route of routesOf(uplink)) {
+    const existing = obsolete.get(route.dst)
+    obsolete.delete(route.dst)
+    if (existing !== undefined && existing.source === route.source) continue
+    links.setRoute(route)
+    note(`route to ${route.dst} set`)
   }
-  for (const route of existing) {
-    // Routes with another gateway or none belong to other software or to the kernel.
-    if (route.gateway === undefined || route.gateway !== gatewayTo(route.dst)) continue
-    if (uplink.routes.some(({ dst }) => dst === route.dst)) continue
+  for (const route of obsolete.values()) {
     links.removeRoute(route)
     note(`route to ${route.dst} removed`)
   }
 }
 
+/** Returns the settings of an uplink. The kernel sends events only for the first two. */
 function interfaceSettings(
   { interface: name, link6 }: DesiredUplink,
   settings: Settings,

@@ -9,9 +9,9 @@
  * different variant than `iptables` does, especially when the agent runs in a container.
  */
 import createDebug from 'debug'
-import type { Links } from '../../datapath/link.ts'
 import { GatewayError } from '../error.ts'
 import type { Run, Settings } from './exec.ts'
+import type { HostNetwork } from './network.ts'
 
 const log = createDebug('midonet:gateway')
 
@@ -80,11 +80,14 @@ export function closedInterfaces(tables: readonly FilterTable[]): readonly strin
  * Returns the bridges of other container networks, which must be reachable only through published ports. A
  * bridge qualifies if it has one of Docker's default names or appears in `named`.
  */
-export function closedLinks(links: Links, named: readonly string[]): readonly string[] {
-  const bridges = links.list().flatMap(({ kind, name }) => (kind === 'bridge' ? [name] : []))
+export function closedLinks(
+  { links, routes }: HostNetwork,
+  named: readonly string[],
+): readonly string[] {
+  const bridges = links.flatMap(({ kind, name }) => (kind === 'bridge' ? [name] : []))
   // A bridge that contains a physical interface may also carry the host's external traffic.
   const out = new Set(
-    links.routes().flatMap((route) => (route.gateway === undefined ? [] : [route.interface])),
+    routes.flatMap((route) => (route.gateway === undefined ? [] : [route.interface])),
   )
   const isDocker = (name: string) => /^(docker0|docker_gwbridge|br-[0-9a-f]{12})$/.test(name)
   return bridges.filter((name) => isDocker(name) || (named.includes(name) && !out.has(name))).sort()
@@ -110,6 +113,11 @@ function rejectsRest(line: string, lines: readonly string[]): boolean {
   return isReached && line === '-A FORWARD -j ufw-reject-forward'
 }
 
+/** Returns whether the host does not forward the packets of a family. */
+export function isForwardingOff(settings: Settings, family: Family): boolean {
+  return settings.read(families[family].forwarding) === '0'
+}
+
 /**
  * Enables forwarding and returns whether it was off. Like Docker, this first sets the FORWARD policy to DROP.
  * Otherwise the host would become a router for its neighbours.
@@ -121,7 +129,7 @@ export async function enableForwarding(
   interfaces: readonly string[] = [],
 ): Promise<boolean> {
   const { command, forwarding } = families[family]
-  if (settings.read(forwarding) !== '0') return false
+  if (!isForwardingOff(settings, family)) return false
   if (family === 6) preserveAcceptRa(settings, interfaces)
   const { code } = await run(command, ['-w', '5', '-P', 'FORWARD', 'DROP'])
   const mark = ['-A', 'FORWARD', '-m', 'comment', '--comment', policyComment]

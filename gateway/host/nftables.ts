@@ -1,14 +1,18 @@
 /**
- * The nftables table `inet midonet`, which implements the host side of the uplinks. Only the agent writes it.
- * It is replaced in one transaction, so the rules are never absent.
+ * The rules of the nftables table `inet midonet`, which implements the host side of the uplinks. trace.ts models
+ * them, and table.ts writes them to the kernel.
+ *
+ * No chain grows with the number of uplinks or published ports: packets find their rules through trees of chains
+ * (chain-tree.ts). The table must have no named set and no map, not even an anonymous `vmap`.
  */
 
-import { createHash } from 'node:crypto'
+import { formatIp, parseIp, parseIpv6 } from '../../packet/address.ts'
+import { cachedByIdentity } from '../../text/cache.ts'
 import { addressOf, hostCidr, isIpv6, lengthOf, subnetOf } from '../../topology/cidr.ts'
 import { everyAddress, loopback6, scopeOf } from '../../topology/published.ts'
-import { GatewayError } from '../error.ts'
+import { addTree, type Chains, linesOf, type TreeEntry } from './chain-tree.ts'
 import type { DesiredPortMapping, DesiredState, DesiredTunnel, DesiredUplink } from './desired.ts'
-import type { CommandResult, Run } from './exec.ts'
+import type { Ruleset } from './table.ts'
 
 /** The nft pattern for the host ends of all uplinks. */
 const anyUplink = '"mu*"'
@@ -33,60 +37,141 @@ export interface HostEnvironment {
   readonly lan: readonly LanAddress[]
 }
 
-/** Returns the table as input for `nft -f -`. */
+/** Returns the chains of the table. */
 export function renderRuleset(
-  state: DesiredState,
+  { tunnels = [], uplinks, portMappings }: DesiredState,
   { closed, lookalikes = [], closedSubnets = [], lan }: HostEnvironment,
-): string {
-  const { tunnels = [] } = state
-  const chains = [
-    chain('guard', 'type filter hook prerouting priority raw', [
-      ...tunnelJumps(tunnels),
-      ...byUplink('iifname', 'from', state.uplinks),
-      ...broadcastRules(state.portMappings, lan),
-    ]),
-    ...state.uplinks.map((uplink) =>
-      chain(`from_${uplink.interface}`, undefined, guardRules(uplink)),
-    ),
-    ...tunnelChains(tunnels, closed, lookalikes),
-    // This runs before Docker's chain, which would send the published ports of Swarm services to its load
-    // balancer.
-    chain('prerouting', 'type nat hook prerouting priority dstnat - 10', [
-      // DNAT runs before the kernel drops martians. WSL2 delivers Windows' loopback traffic by that link.
-      'iifname != "loopback0" ip daddr 127.0.0.0/8 return',
-      'fib daddr type local jump publish',
-    ]),
-    chain('output', 'type nat hook output priority -110', [
-      // The kernel drops replies to ::1 that arrive on a link.
-      `ip6 daddr ${loopback6} return`,
-      'fib daddr type local jump publish',
-    ]),
-    chain('publish', undefined, state.portMappings.flatMap(portMappingRules)),
-    chain('forward', 'type filter hook forward priority filter', forwardRules(closed, lookalikes)),
-    ...(closedSubnets.length === 0 ? [] : neighborChains(state.uplinks, closedSubnets)),
-    chain('postrouting', 'type nat hook postrouting priority srcnat', [
-      ...byUplink('oifname', 'to', state.uplinks),
-      ...masqueradeRules(state.uplinks),
-    ]),
-    ...state.uplinks.map((uplink) => chain(`to_${uplink.interface}`, undefined, hostRules(uplink))),
-  ].join('')
-  const digest = createHash('sha256').update(chains).digest('hex').slice(0, 32)
-  return `table inet midonet {\n\tcomment "${digest}"\n${chains}}\n`
+): Ruleset {
+  const chains: Chains = new Map()
+  const parts = uplinks.map(partsOf)
+  const broadcasts = lan.length === 0 ? [] : broadcastEntries(portMappings)
+  addChain(chains, 'guard', 'type filter hook prerouting priority raw', [
+    ...tunnelJumps(tunnels),
+    `iifname ${anyUplink} jump from`,
+    ...(broadcasts.length === 0 ? [] : lan.map((one) => `${broadcastMatch(one)} jump broadcast`)),
+  ])
+  addUplinkTree(chains, 'from', parts)
+  if (broadcasts.length > 0) {
+    addTree(chains, 'broadcast', broadcasts, portMatch)
+    addChain(chains, 'broadcast_to_host', undefined, lan.map(broadcastRule))
+  }
+  if (tunnels.length > 0) addTunnelChains(chains, tunnels, closed, lookalikes)
+  // This runs before Docker's chain, which would send the published ports of Swarm services to its load
+  // balancer.
+  addChain(chains, 'prerouting', 'type nat hook prerouting priority dstnat - 10', [
+    // DNAT runs before the kernel drops martians. WSL2 delivers Windows' loopback traffic by that link.
+    'iifname != "loopback0" ip daddr 127.0.0.0/8 return',
+    'fib daddr type local jump publish',
+  ])
+  addChain(chains, 'output', 'type nat hook output priority -110', [
+    // The kernel drops replies to ::1 that arrive on a link.
+    `ip6 daddr ${loopback6} return`,
+    'fib daddr type local jump publish',
+  ])
+  addTree(chains, 'publish', portMappings.map(publishEntry), portMatch)
+  const forward = forwardRules(closed, lookalikes)
+  addChain(chains, 'forward', 'type filter hook forward priority filter', forward)
+  if (closedSubnets.length > 0) {
+    // Containers on Docker's other networks connect to published ports. This runs before the masquerading of
+    // those networks, which would use the link address.
+    const clients = anyOf(byFamily(closedSubnets)[0])
+    addChain(chains, 'neighbors', 'type nat hook postrouting priority srcnat - 5', [
+      `oifname ${anyUplink} ct status dnat ip saddr ${clients} jump snat_to`,
+    ])
+    addUplinkTree(chains, 'snat_to', parts)
+  }
+  addChain(chains, 'postrouting', 'type nat hook postrouting priority srcnat', [
+    `oifname ${anyUplink} jump to`,
+    `oifname != ${anyUplink} jump egress`,
+  ])
+  addUplinkTree(chains, 'to', parts)
+  const sources = parts.flatMap(({ egress }) => egress)
+  addTree(chains, 'egress', sources, sourceMatch)
+  for (const part of parts) for (const [name, text] of part.chains) chains.set(name, text)
+  return chains
 }
 
-function chain(name: string, hook: string | undefined, rules: readonly string[]): string {
-  const lines = [...(hook === undefined ? [] : [`${hook}; policy accept;`]), ...rules]
-  return `\tchain ${name} {\n${lines.map((line) => `\t\t${line}\n`).join('')}\t}\n`
+function addChain(
+  chains: Chains,
+  name: string,
+  hook: string | undefined,
+  rules: readonly string[],
+): void {
+  chains.set(name, linesOf([...(hook === undefined ? [] : [`${hook}; policy accept;`]), ...rules]))
 }
 
-/** Returns a verdict map that jumps to each uplink's chain. It costs one lookup, and all host traffic passes it. */
-function byUplink(
-  match: 'iifname' | 'oifname',
-  chainPrefix: 'from' | 'to' | 'neighbors',
-  uplinks: readonly DesiredUplink[],
-): readonly string[] {
-  const jumps = uplinks.map(({ interface: name }) => `"${name}" : jump ${chainPrefix}_${name}`)
-  return jumps.length === 0 ? [] : [`${match} vmap { ${jumps.join(', ')} }`]
+/** The trees that lead to a chain of each uplink, with the interface that they match. */
+const uplinkTrees = { from: 'iifname', to: 'oifname', snat_to: 'oifname' } as const
+type UplinkTree = keyof typeof uplinkTrees
+
+/** The chains of one uplink, and its entries in the trees. */
+interface UplinkParts extends Readonly<Record<UplinkTree, TreeEntry>> {
+  readonly chains: Ruleset
+  readonly egress: readonly TreeEntry[]
+}
+
+const partsOf = cachedByIdentity((uplink: DesiredUplink): UplinkParts => {
+  const name = uplink.interface
+  const chains: Chains = new Map()
+  const add = (tree: UplinkTree, rules: readonly string[]): TreeEntry => {
+    addChain(chains, `${tree}_${name}`, undefined, rules)
+    return { key: name.slice(2), rules: `${uplinkTrees[tree]} "${name}" goto ${tree}_${name}\n` }
+  }
+  return {
+    from: add('from', guardRules(uplink)),
+    to: add('to', hostRules(uplink)),
+    snat_to: add('snat_to', snatRules(uplink)),
+    chains,
+    egress: masqueradeEntries(uplink),
+  }
+})
+
+function addUplinkTree(chains: Chains, tree: UplinkTree, parts: readonly UplinkParts[]): void {
+  const entries = parts.map((part) => part[tree])
+  addTree(chains, tree, entries, (prefix) => `${uplinkTrees[tree]} "mu${prefix}*"`)
+}
+
+/** Returns the key of a port: the first letter of its protocol, and four hexadecimal digits. */
+function portKey({ protocol, hostPort }: DesiredPortMapping): string {
+  return `${protocol[0]}${hostPort.toString(16).padStart(4, '0')}`
+}
+
+function portMatch(prefix: string): string {
+  const protocol = ['tcp', 'udp', 'sctp'].find((name) => name[0] === prefix[0])
+  if (prefix.length === 1) return `meta l4proto ${protocol}`
+  const [low, high] = ['0', 'f'].map((digit) =>
+    Number.parseInt(prefix.slice(1).padEnd(4, digit), 16),
+  )
+  return `${protocol} dport ${low === high ? low : `${low}-${high}`}`
+}
+
+/** Returns the key of a subnet: its IP version, and the hexadecimal digits that all of its addresses share. */
+function sourceKey(subnet: string): string {
+  const address = addressOf(subnet)
+  const digits = isIpv6(subnet)
+    ? `6${parseIpv6(address)?.toString(16).padStart(32, '0')}`
+    : `4${parseIp(address)?.toString(16).padStart(8, '0')}`
+  return digits.slice(0, 1 + (lengthOf(subnet) >> 2))
+}
+
+function sourceMatch(prefix: string): string {
+  const digits = prefix.slice(1)
+  if (digits === '') return `meta nfproto ipv${prefix}`
+  const address =
+    prefix[0] === '4'
+      ? formatIp(Number.parseInt(digits.padEnd(8, '0'), 16))
+      : digits.padEnd(32, '0').replace(/(.{4})(?=.)/g, '$1:')
+  return sourceIn(subnetOf(`${address}/${4 * digits.length}`))
+}
+
+function sourceIn(subnet: string): string {
+  return `${isIpv6(subnet) ? 'ip6' : 'ip'} saddr ${anyOf([subnet])}`
+}
+
+/** Returns a value or an anonymous set, as nft lists it. Every nft can read anonymous sets without data. */
+function anyOf(values: readonly string[]): string {
+  const text = values.map((one) => one.replace(/(\.\d+)\/32$|\/128$/, '$1')).join(', ')
+  return values.length === 1 ? text : `{ ${text} }`
 }
 
 /**
@@ -99,38 +184,44 @@ function guardRules({ router, subnets, routerAddress, link6 }: DesiredUplink): r
   // This runs for every packet, and a few comparisons are cheaper than a lookup in an interval set.
   const isForeign =
     sources.length <= comparisonsMax
-      ? sources.map((one) => `ip saddr != ${one}`).join(' ')
-      : `ip saddr != { ${sources.join(', ')} }`
+      ? sources.map((one) => `ip saddr != ${anyOf([one])}`).join(' ')
+      : `ip saddr != ${anyOf(sources)}`
   const foreign = `counter drop ${comment(`not a source of ${router}`)}`
   return [
     `${isForeign} ${foreign}`,
     `ip daddr 127.0.0.0/8 counter drop ${comment('container to loopback')}`,
     link6 === undefined
       ? `meta nfproto ipv6 counter drop ${comment('no network has IPv6')}`
-      : `ip6 saddr != { ${[...ipv6, link6.inside, 'fe80::/10'].join(', ')} } ${foreign}`,
+      : `ip6 saddr != ${anyOf([...ipv6, link6.inside, 'fe80::/10'])} ${foreign}`,
   ]
 }
 
-/**
- * Returns the rules that redirect LAN broadcasts to published UDP ports, for service discovery. The
- * destination is rewritten to the host's address on that LAN, so replies come from that address and the
- * published port.
- */
-function broadcastRules(
-  mappings: readonly DesiredPortMapping[],
-  lan: readonly LanAddress[],
-): readonly string[] {
-  const ports = mappings.flatMap(({ protocol, hostAddress, hostPort, address }) =>
-    protocol === 'udp' && hostAddress === undefined && address !== undefined ? [hostPort] : [],
-  )
-  if (ports.length === 0) return []
-  const toPorts = `udp dport { ${[...new Set(ports)].sort((a, b) => a - b).join(', ')} }`
-  return lan.map(
-    ({ interface: name, address, broadcast }) =>
-      `iifname "${name}" ip daddr { ${broadcast}, 255.255.255.255 } ${toPorts} ` +
-      `ip daddr set ${address} meta pkttype set host ${comment('broadcasts to published ports')}`,
-  )
+/** Returns the UDP ports that receive LAN broadcasts, for service discovery. */
+function broadcastEntries(mappings: readonly DesiredPortMapping[]): readonly TreeEntry[] {
+  return mappings
+    .filter((one) => one.protocol === 'udp' && one.hostAddress === undefined && one.address)
+    .map(broadcastEntry)
 }
+
+const broadcastEntry = cachedByIdentity((mapping: DesiredPortMapping) => ({
+  key: portKey(mapping),
+  rules: `udp dport ${mapping.hostPort} goto broadcast_to_host\n`,
+}))
+
+function broadcastMatch({ interface: name, broadcast }: LanAddress): string {
+  return `iifname "${name}" ip daddr { ${broadcast}, 255.255.255.255 }`
+}
+
+/** Rewrites the destination to the host's address on the LAN, so that replies come from that address. */
+function broadcastRule(lan: LanAddress): string {
+  const action = `ip daddr set ${lan.address} meta pkttype set host`
+  return `${broadcastMatch(lan)} ${action} ${comment('broadcasts to published ports')}`
+}
+
+const publishEntry = cachedByIdentity((mapping: DesiredPortMapping) => ({
+  key: portKey(mapping),
+  rules: linesOf(portMappingRules(mapping)),
+}))
 
 function portMappingRules(mapping: DesiredPortMapping): readonly string[] {
   const { protocol, hostAddress, hostPort, address, address6, port, endpoint } = mapping
@@ -152,7 +243,7 @@ function portMappingRules(mapping: DesiredPortMapping): readonly string[] {
 export const dockerBridgePrefix = 'br-'
 
 function setOf(names: readonly string[]): string {
-  return `{ ${names.map((name) => `"${name}"`).join(', ')} }`
+  return anyOf(names.map((name) => `"${name}"`))
 }
 
 /** Also matches a bridge that Docker has just created, which is not in `closed` until the next check. */
@@ -175,16 +266,16 @@ function tunnelJumps(tunnels: readonly DesiredTunnel[]): readonly string[] {
 }
 
 /**
- * Returns the chains that protect the tunnels. Hosts trust a tunnel packet because of its source address, so
+ * Adds the chains that protect the tunnels. Hosts trust a tunnel packet because of its source address, so
  * a container must neither spoof a host's address nor obtain this host's address through NAT. It must not use
  * the tunnel port as its source port either, because it would then receive tunnel packets.
  */
-function tunnelChains(
+function addTunnelChains(
+  chains: Chains,
   tunnels: readonly DesiredTunnel[],
   closed: readonly string[],
   lookalikes: readonly string[],
-): readonly string[] {
-  if (tunnels.length === 0) return []
+): void {
   const drop = `counter drop ${comment('container to tunnel port')}`
   const bridges = [
     ...(closed.length === 0 ? [] : [`iifname ${setOf(closed)}`]),
@@ -198,16 +289,14 @@ function tunnelChains(
       `ct ${direction} ${ip} saddr != ${address} ${drop}`
     return [sentBy('dport', 'original'), sentBy('dport', 'reply'), sentBy('sport', 'original')]
   })
-  return [
-    chain('tunnel_ingress', undefined, [
-      ...bridges.map((from) => `${from} fib saddr . iif oif missing ${drop}`),
-      ...[`iifname ${anyUplink}`, ...bridges].map((from) => `${from} fib daddr type local ${drop}`),
-    ]),
-    chain('tunnel_egress', 'type filter hook postrouting priority srcnat + 10', [
-      'ct status & (snat | dnat) == 0 accept',
-      ...new Set(translated),
-    ]),
-  ]
+  addChain(chains, 'tunnel_ingress', undefined, [
+    ...bridges.map((from) => `${from} fib saddr . iif oif missing ${drop}`),
+    ...[`iifname ${anyUplink}`, ...bridges].map((from) => `${from} fib daddr type local ${drop}`),
+  ])
+  addChain(chains, 'tunnel_egress', 'type filter hook postrouting priority srcnat + 10', [
+    'ct status & (snat | dnat) == 0 accept',
+    ...new Set(translated),
+  ])
 }
 
 function forwardRules(closed: readonly string[], lookalikes: readonly string[]): readonly string[] {
@@ -225,70 +314,46 @@ function forwardRules(closed: readonly string[], lookalikes: readonly string[]):
   ]
 }
 
-/** Returns the rules that masquerade egress traffic. One rule per address family covers all routers. */
-function masqueradeRules(uplinks: readonly DesiredUplink[]): readonly string[] {
-  const all = uplinks.flatMap(({ subnets, routerAddress, link6 }) => [
+/** Returns the rules that masquerade a router's egress traffic. */
+function masqueradeEntries({ subnets, routerAddress, link6 }: DesiredUplink): readonly TreeEntry[] {
+  const sources = byFamily([
     ...subnets.map(({ subnet }) => subnet),
     hostCidr(routerAddress),
     ...(link6 === undefined ? [] : [hostCidr(link6.inside)]),
   ])
-  const [ip, ip6] = byFamily(all)
-  const out = `counter masquerade ${comment('egress')}`
-  return Object.entries({ ip, ip6 }).flatMap(([keyword, sources]) =>
-    sources.length === 0
-      ? []
-      : [`oifname != ${anyUplink} ${keyword} saddr { ${sources.join(', ')} } ${out}`],
-  )
+  return sources.flat().map((subnet) => ({
+    key: sourceKey(subnet),
+    rules: `${sourceIn(subnet)} counter masquerade ${comment('egress')}\n`,
+  }))
 }
 
-/**
- * Returns the rules for traffic into an uplink. Source addresses that a container could not reply to are
- * translated to the gateway address, or to the link address for destinations behind the link's NAT.
- */
+/** Returns the rules for traffic into an uplink. They translate the sources that a container cannot reply to. */
 function hostRules(uplink: DesiredUplink): readonly string[] {
   const { link6, isShared, hairpin } = uplink
   const [hairpin4, hairpin6] = byFamily(hairpin)
+  const snat = `goto snat_to_${uplink.interface}`
   return [
-    ...snatToGateway(uplink, 4, 'ip saddr 127.0.0.0/8'),
+    `ip saddr 127.0.0.0/8 ${snat}`,
     ...(isShared ? localSourceRules(uplink) : []),
     // Hairpin NAT: replies must return through the host, which applied DNAT to the request.
-    ...(hairpin4.length === 0
-      ? []
-      : snatToGateway(uplink, 4, `ct status dnat ip saddr { ${hairpin4.join(', ')} }`)),
+    ...(hairpin4.length === 0 ? [] : [`ct status dnat ip saddr ${anyOf(hairpin4)} ${snat}`]),
     ...(hairpin6.length === 0 || link6 === undefined
       ? []
-      : snatToGateway(uplink, 6, `ct status dnat ip6 saddr { ${hairpin6.join(', ')} }`)),
+      : [`ct status dnat ip6 saddr ${anyOf(hairpin6)} ${snat}`]),
   ]
 }
 
-/**
- * Returns the chains for containers on Docker's other networks that connect to published ports. They run
- * before the masquerading of those networks, which would use the link address.
- */
-function neighborChains(uplinks: readonly DesiredUplink[], subnets: readonly string[]): string[] {
-  const match = `ct status dnat ip saddr { ${byFamily(subnets)[0].join(', ')} }`
-  const hook = 'type nat hook postrouting priority srcnat - 5'
-  return [
-    chain('neighbors', hook, byUplink('oifname', 'neighbors', uplinks)),
-    ...uplinks.map((uplink) =>
-      chain(`neighbors_${uplink.interface}`, undefined, snatToGateway(uplink, 4, match)),
-    ),
-  ]
-}
-
-/**
- * Returns SNAT rules for a condition: to the gateway address for routed subnets, and otherwise to the link
- * address.
- */
-function snatToGateway(uplink: DesiredUplink, family: 4 | 6, condition: string): readonly string[] {
-  const { router, subnets } = uplink
-  const keyword = family === 4 ? 'ip' : 'ip6'
+/** Returns SNAT rules: to the gateway address for routed subnets, and otherwise to the link address. */
+function snatRules(uplink: DesiredUplink): readonly string[] {
+  const { router, subnets, link6 } = uplink
   const rules = subnets.flatMap(({ subnet, gateway }) => {
-    if (gateway === undefined || isIpv6(subnet) !== (family === 6)) return []
+    if (gateway === undefined) return []
+    const keyword = isIpv6(subnet) ? 'ip6' : 'ip'
     const action = `counter snat ${keyword} to ${gateway} ${comment(`host to ${router}`)}`
-    return [`${condition} ${keyword} daddr ${subnet} ${action}`]
+    return [`${keyword} daddr ${anyOf([subnet])} ${action}`]
   })
-  return [...rules, `${condition} ${snatToLink(uplink, family)}`]
+  const ipv6 = link6 === undefined ? [] : [`meta nfproto ipv6 ${snatToLink(uplink, 6)}`]
+  return [...rules, ...ipv6, snatToLink(uplink, 4)]
 }
 
 /** Returns the SNAT action for the link address. For IPv6, `masquerade` would pick the gateway address instead. */
@@ -308,9 +373,7 @@ function localSourceRules(uplink: DesiredUplink): readonly string[] {
   return families.map((family) => {
     const [keyword, gateways] = family === 4 ? ['ip', ipv4] : ['ip6', [...ipv6, 'fe80::/10']]
     const others =
-      gateways.length === 0
-        ? `meta nfproto ipv${family}`
-        : `${keyword} saddr != { ${gateways.join(', ')} }`
+      gateways.length === 0 ? `meta nfproto ipv${family}` : `${keyword} saddr != ${anyOf(gateways)}`
     const match = 'fib saddr type local ct status & dnat != dnat'
     return `${others} ${match} ${snatToLink(uplink, family)}`
   })
@@ -332,89 +395,4 @@ function byFamily(all: readonly string[]): readonly [readonly string[], readonly
 /** Returns a comment clause, without quotes in the text and within the 128 characters that nft allows. */
 function comment(text: string): string {
   return `comment "${text.replace(/[^\w .:-]/g, '').slice(0, 120)}"`
-}
-
-/** Applies a ruleset to the kernel's table and restores it when it is modified. */
-export class Nftables {
-  readonly #run: Run
-  #applied: string | undefined
-  /** The listing of the applied ruleset, without counters. */
-  #listed: string | undefined
-
-  constructor(run: Run) {
-    this.#run = run
-  }
-
-  /** Applies a ruleset unless it is already applied. Undefined removes the table. */
-  async apply(text: string | undefined): Promise<void> {
-    if (text === this.#applied && this.#listed !== undefined) return
-    const found = await this.#list()
-    if (this.#listed === undefined && text !== undefined && isEqual(text, found)) {
-      // A previous agent applied the same ruleset.
-      this.#remember(text, found)
-      return
-    }
-    if (text === undefined && found === '') this.#remember(undefined, '')
-    else await this.#replace(text)
-  }
-
-  /** Removes the table. Succeeds if the table does not exist or nft is not installed. */
-  async remove(): Promise<void> {
-    if ((await this.#list()) !== '') await this.#replace(undefined)
-  }
-
-  /** Restores the table if it differs from the applied ruleset. Returns whether it did. */
-  async repair(): Promise<boolean> {
-    // If no table is needed, the check is skipped to avoid running a command every few seconds.
-    if (this.#applied === undefined || this.#listed === undefined) return false
-    if ((await this.#list()) === this.#listed) return false
-    await this.#replace(this.#applied)
-    return true
-  }
-
-  async #replace(text: string | undefined): Promise<void> {
-    this.#listed = undefined
-    const clear = 'add table inet midonet\ndelete table inet midonet\n'
-    this.#nft(await this.#run('nft', ['-f', '-'], clear + (text ?? '')), 'replace')
-    this.#remember(text, await this.#list())
-  }
-
-  #remember(text: string | undefined, listed: string): void {
-    this.#applied = text
-    this.#listed = listed
-  }
-
-  async #list(): Promise<string> {
-    const result = await this.#run('nft', ['-s', 'list', 'table', 'inet', 'midonet'])
-    // Without nft, no table exists. The error is reported when a table has to be written.
-    if (result.code === undefined) return ''
-    if (/No such file or directory/.test(result.stderr)) return ''
-    return this.#nft(result, 'list')
-  }
-
-  #nft(result: CommandResult, what: string): string {
-    if (result.code === 0) return result.stdout
-    if (result.code === undefined)
-      throw new GatewayError(
-        'COMMAND_MISSING',
-        'the command nft was not found; install nftables (on Debian: apt-get install nftables)',
-      )
-    const reason = result.stderr.trim().split('\n').slice(0, 3).join(' ')
-    throw new GatewayError(
-      'COMMAND_FAILED',
-      `nft cannot ${what} the table inet midonet: ${reason}; the kernel needs nf_tables with NAT for inet`,
-    )
-  }
-}
-
-/** Compares a ruleset with a listing by digest and line count, because nft may print a rule in another form. */
-function isEqual(text: string, listing: string): boolean {
-  const digest = /comment "[0-9a-f]{32}"/
-  return (
-    digest.exec(text)?.[0] === digest.exec(listing)?.[0] && countLines(text) === countLines(listing)
-  )
-}
-
-function countLines(text: string): number {
-  return text.split('\n').filter((line) => line.trim() !== '').length
 }

@@ -1,15 +1,31 @@
 /** An in-memory host with the links, commands and kernel settings that the gateway uses. */
-import type { HostRoute, Link, Links, VethRequest } from '../../datapath/link.ts'
+import type {
+  HostEvent,
+  HostRoute,
+  InterfaceAddress,
+  Link,
+  MonitoredLinks,
+  RulesetEvent,
+  VethRequest,
+} from '../../datapath/link.ts'
 import type { CommandResult, Run, Settings } from '../../gateway/host/exec.ts'
+import type { MonitorRuleset } from '../../gateway/host/firewall-monitor.ts'
+import { formatRuleset, parseListing } from '../../gateway/host/table.ts'
 
 /** Simulates the links, firewalls and kernel settings of a host. */
 export class FakeHost {
   readonly #links = new Map<string, Link>()
-  readonly #addresses: { readonly interface: string; readonly cidr: string }[] = []
+  #addresses: InterfaceAddress[] = []
   #routes: HostRoute[] = []
   #nextIndex = 1
-  /** The text of the loaded nftables table. */
-  table = ''
+  #chains = new Map<string, string>()
+  #events: HostEvent[] = []
+  readonly #listeners = new Set<(events: readonly HostEvent[]) => void>()
+  readonly #rulesetListeners = new Set<(event: RulesetEvent) => void>()
+  /** The input of each `nft -f`. */
+  readonly scripts: string[] = []
+  /** The number of dumps of addresses and routes, and of reads of the settings of uplinks. */
+  reads = 0
   /** The iptables rules, in order. */
   rules: string[] = []
   filter: readonly string[] = ['-P FORWARD ACCEPT']
@@ -22,9 +38,10 @@ export class FakeHost {
   readonly missing = new Set<string>()
   readonly commands: string[] = []
 
-  readonly links: Links = {
+  readonly links: MonitoredLinks = {
     list: () => [...this.#links.values()],
     find: (name) => this.#links.get(name),
+    at: (index) => [...this.#links.values()].find((link) => link.index === index),
     createVeth: (request) => this.#createVeth(request),
     remove: (name) => this.#remove(name),
     setUp: (name) => this.#change(name, { up: true }),
@@ -32,27 +49,51 @@ export class FakeHost {
     setMtu: (name, mtu) => this.#change(name, { mtu }),
     addAddress: (name, cidr) => {
       this.#addresses.push({ interface: name, cidr })
+      this.emit({ kind: 'address', interface: name, cidr, isRemoved: false })
     },
     removeAddress: (name, cidr) => {
-      const at = this.#addresses.findIndex((one) => one.interface === name && one.cidr === cidr)
-      if (at >= 0) this.#addresses.splice(at, 1)
+      this.#addresses = this.#addresses.filter((one) => one.interface !== name || one.cidr !== cidr)
+      this.emit({ kind: 'address', interface: name, cidr, isRemoved: true })
     },
-    addresses: () => this.#addresses.filter(({ cidr }) => !cidr.includes(':')),
-    addresses6: () => this.#addresses.filter(({ cidr }) => cidr.includes(':')),
+    addresses: () => this.#dump(this.#addresses.filter(({ cidr }) => !cidr.includes(':'))),
+    addresses6: () => this.#dump(this.#addresses.filter(({ cidr }) => cidr.includes(':'))),
     setRoute: (route) => {
       this.#routes = [...this.#routes.filter(({ dst }) => dst !== route.dst), route]
+      this.emit({ kind: 'route', route, isRemoved: false })
     },
     removeRoute: (route) => {
-      this.#routes = this.#routes.filter(({ dst }) => dst !== route.dst)
+      const isOther = (one: HostRoute) => one.dst !== route.dst || one.interface !== route.interface
+      this.#routes = this.#routes.filter(isOther)
+      this.emit({ kind: 'route', route, isRemoved: true })
     },
-    routes: () => this.#routes.filter(({ dst }) => !dst.includes(':')),
-    routes6: () => this.#routes.filter(({ dst }) => dst.includes(':')),
+    routes: () => this.#dump(this.#routes.filter(({ dst }) => !dst.includes(':'))),
+    routes6: () => this.#dump(this.#routes.filter(({ dst }) => dst.includes(':'))),
+    watch: (listener) => {
+      this.#listeners.add(listener)
+      return () => void this.#listeners.delete(listener)
+    },
+    deliver: () => {
+      const events = this.#events
+      this.#events = []
+      for (const listener of this.#listeners) listener(events)
+    },
+    readAll: () => undefined,
+    close: () => undefined,
   }
 
   readonly settings: Settings = {
-    read: (path) => this.kernel.get(path),
+    read: (path) => {
+      if (path.includes('/mu')) this.reads++
+      return this.kernel.get(path)
+    },
     write: (path, value) => void this.kernel.set(path, value),
     tables: () => (this.legacy === undefined ? [] : ['filter']),
+    digestLegacyTables: () => this.legacy?.join() ?? '',
+  }
+
+  readonly monitorRuleset: MonitorRuleset = (listener) => {
+    this.#rulesetListeners.add(listener)
+    return { poll: () => undefined, close: () => void this.#rulesetListeners.delete(listener) }
   }
 
   readonly run: Run = async (command, args, input) => {
@@ -63,9 +104,42 @@ export class FakeHost {
     return { code: 0, stdout: change(this.legacy ?? [], args).join('\n'), stderr: '' }
   }
 
+  /** The settings of a gateway that runs on this host. */
+  get access() {
+    const { links, run, settings, monitorRuleset } = this
+    return { links, run, settings, monitorRuleset }
+  }
+
+  /** The listing of MidoNet's nftables table. */
+  get table(): string {
+    return formatRuleset(this.#chains)
+  }
+
+  set table(text: string) {
+    this.#chains = new Map(text === '' ? [] : parseListing(text))
+    this.commit('inet midonet')
+  }
+
+  /** Reports a transaction of nftables. */
+  commit(table: string): void {
+    for (const listener of this.#rulesetListeners)
+      listener({ kind: 'commit', tables: new Set([table]), pid: 0 })
+  }
+
+  /** Queues an event of rtnetlink. */
+  emit(event: HostEvent): void {
+    if (this.#listeners.size > 0) this.#events.push(event)
+  }
+
+  #dump<T>(result: T): T {
+    this.reads++
+    return result
+  }
+
   addLink(name: string, kind: string | undefined): void {
     const base = { mac: '02:00:00:00:00:01', mtu: 1500, up: true, peerElsewhere: false }
     this.#links.set(name, { ...base, index: this.#nextIndex++, name, kind, peerIndex: undefined })
+    this.emit({ kind: 'link', before: undefined, link: this.#links.get(name) })
   }
 
   #createVeth({ name, peerName, mac, peerMac, mtu }: VethRequest): void {
@@ -93,19 +167,40 @@ export class FakeHost {
   }
 
   #drop(name: string): void {
+    this.emit({ kind: 'link', before: this.#links.get(name), link: undefined })
     this.#links.delete(name)
     this.#routes = this.#routes.filter((route) => route.interface !== name)
-    for (let at = this.#addresses.length - 1; at >= 0; at--)
-      if (this.#addresses[at]?.interface === name) this.#addresses.splice(at, 1)
+    this.#addresses = this.#addresses.filter((one) => one.interface !== name)
   }
 
   #change(name: string, change: Partial<Link>): void {
-    const link = this.#links.get(name)
-    if (link !== undefined) this.#links.set(name, { ...link, ...change })
+    const before = this.#links.get(name)
+    if (before === undefined) return
+    const link = { ...before, ...change }
+    this.#links.set(name, link)
+    if (!link.up) this.#routes = this.#routes.filter((route) => route.interface !== name)
+    this.emit({ kind: 'link', before, link })
+  }
+
+  #load(script: string): CommandResult {
+    this.scripts.push(script)
+    const [, whole] = /^add table.*\ndelete table.*\n([\s\S]*)/.exec(script) ?? []
+    const chains = new Map(this.#chains)
+    for (const line of whole === undefined ? script.trim().split('\n') : []) {
+      const [, verb, name = '', rest = ''] = /^(\w+ \w+) inet midonet (\S+) ?(.*)/.exec(line) ?? []
+      const text = chains.get(name)
+      if (verb === 'add chain') chains.set(name, rest.replace(/^\{ (.*) \}$/, '$1\n'))
+      else if (text === undefined) return { code: 1, stdout: '', stderr: 'Error: no such chain' }
+      else if (verb === 'flush chain') chains.set(name, text.replace(/^(?!type ).*\n/gm, ''))
+      else if (verb === 'add rule') chains.set(name, `${text}${rest}\n`)
+      else chains.delete(name)
+    }
+    this.table = whole ?? formatRuleset(chains)
+    return { code: 0, stdout: '', stderr: '' }
   }
 
   #nft(args: readonly string[], input: string): CommandResult {
-    if (args.includes('-f')) this.table = input.replace(/^(add|delete) table.*\n/gm, '')
+    if (args.includes('-f')) return this.#load(input)
     if (!args.includes('list')) return { code: 0, stdout: '', stderr: '' }
     if (args.includes('firewalld')) return { code: 1, stdout: '', stderr: '' }
     if (args.includes('docker-bridges')) {
@@ -120,6 +215,7 @@ export class FakeHost {
   #iptables(args: readonly string[]): CommandResult {
     if (args[2] === '-P') this.filter = this.filter.map((line) => line.replace('ACCEPT', 'DROP'))
     else change(this.rules, args)
+    if (args[2] !== '-S') this.commit('ip filter')
     return { code: 0, stdout: [...this.filter, ...this.rules, ''].join('\n'), stderr: '' }
   }
 }

@@ -36,25 +36,24 @@ function route(dst: string, device?: number, gateway = ''): RouteInUse {
 }
 
 const host: HostSnapshot = {
-  links: [
-    ...[link(2, 'eth0'), link(3, 'wg0', 'wireguard')],
-    ...[link(4, uplink.interface, 'veth'), link(5, uplink.datapathInterface, 'veth')],
-  ],
+  links: [link(2, 'eth0'), link(3, 'wg0', 'wireguard')],
   addresses: [
     { interface: 'eth0', cidr: '198.51.100.1/24' },
     { interface: 'eth0', cidr: '192.0.2.1/24' },
     { interface: 'wg0', cidr: '10.9.0.1/24' },
   ],
   routes: [
-    ...[route('192.0.2.1/32'), route('10.1.0.1/32')],
+    route('192.0.2.1/32'),
     ...[route('0.0.0.0/0', 2, '192.0.2.254'), route('0.0.0.0/0', 3), route('10.9.0.0/24', 3)],
-    ...[route('198.51.100.0/24', 2), route('10.1.0.0/24', 4), route('10.1.0.5/32', 4)],
+    route('198.51.100.0/24', 2),
     route('10.4.0.128/25', 2, '192.0.2.253'),
   ],
 }
 
+const indexes = new Map([[uplink.datapathInterface, 5]])
+
 function routesOf(now: HostSnapshot, portMappings: readonly DesiredPortMapping[] = []): string[] {
-  return planFastPath({ uplinks: [uplink], portMappings }, now).routes.map((entry) => {
+  return planFastPath({ uplinks: [uplink], portMappings }, now, indexes).routes.map((entry) => {
     const more =
       entry.kind === 'device'
         ? ` as ${formatIp(entry.source)}${entry.isHairpin ? ' hairpin' : ''}`
@@ -66,7 +65,8 @@ function routesOf(now: HostSnapshot, portMappings: readonly DesiredPortMapping[]
 test("the fast path mirrors the host's routes and handles only those on a supported device", (t) => {
   t.deepEqual(routesOf(host), [
     ...['0.0.0.0/8 host', '127.0.0.0/8 host', '224.0.0.0/3 host'],
-    ...['10.1.0.0/24 uplink', '169.254.1.2/32 uplink', '192.0.2.1/32 host', '10.1.0.1/32 host'],
+    ...['10.1.0.0/24 uplink', '169.254.1.2/32 uplink', '169.254.1.0/30 host', '10.1.0.1/32 host'],
+    '192.0.2.1/32 host',
     ...[
       '0.0.0.0/0 device as 192.0.2.1',
       '10.9.0.0/24 host',
@@ -94,7 +94,7 @@ test('the fast path handles published TCP ports on the addresses of the device',
     mapping(undefined, '10.1.0.5'),
     { ...mapping(undefined, '10.1.0.6'), protocol: 'udp' as const },
   ]
-  const { published, udpTargets } = planFastPath({ uplinks: [uplink], portMappings }, host)
+  const { published, udpTargets } = planFastPath({ uplinks: [uplink], portMappings }, host, indexes)
   t.deepEqual(
     published.map(({ at, to }) => `${formatIp(at.address)} to ${formatIp(to.address)}`),
     ['192.0.2.1 to 10.1.0.2', '198.51.100.1 to 10.1.0.5'],
@@ -121,7 +121,12 @@ function foreignRuleOf(ruleset: string, rules = '', legacy?: string): Promise<st
     return { code: 0, stdout: first === '-V' ? 'v1.8.9 (nf_tables)' : (listed ?? ''), stderr: '' }
   }
   const tables = () => (legacy === undefined ? [''] : ['mangle'])
-  const settings = { read: () => undefined, write: () => undefined, tables }
+  const settings = {
+    read: () => undefined,
+    write: () => undefined,
+    digestLegacyTables: () => '',
+    tables,
+  }
   const environment = { closed: ['docker0'], closedSubnets: ['172.17.0.0/16'], lan: [] }
   return findForeignRule({ run, settings, environment })
 }

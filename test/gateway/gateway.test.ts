@@ -17,8 +17,7 @@ import {
 } from './topology.ts'
 
 function start(t: ExecutionContext, store: Store, host: FakeHost): Gateway {
-  const { links, run, settings } = host
-  const gateway = startGateway({ store, links, hostId, run, settings })
+  const gateway = startGateway({ store, hostId, ...host.access })
   t.teardown(() => gateway.close())
   return gateway
 }
@@ -49,7 +48,7 @@ test('a network with egress has its link, address, route and rules once the gate
   t.true(host.links.find(name)?.up)
   t.like(host.links.addresses()[0], { interface: name, cidr: `${uplink?.hostAddress}/30` })
   t.like(host.links.routes()[0], { dst: '10.1.0.0/24', interface: name })
-  t.regex(host.table, /ip saddr \{ 10\.1\.0\.0\/24, \S+ \} counter masquerade comment "egress"/)
+  t.regex(host.table, /ip saddr 10\.1\.0\.0\/24 counter masquerade comment "egress"/)
   t.is(host.kernel.get('net/ipv4/ip_forward'), '1')
   t.deepEqual(gateway.repairs, [])
   t.deepEqual(gateway.status().problems, [])
@@ -80,8 +79,6 @@ test('everything is removed with the last network', async (t) => {
   await gateway.settled(store.revision)
   t.is(host.links.list().length, 2)
   await commit(store, gateway, (draft) => deleteNetwork(draft, 'red'))
-  // The first reconciliation removes the uplink from the store, and the second removes it from the kernel.
-  await gateway.settled(store.revision)
   t.deepEqual([host.links.list(), host.links.routes(), host.table], [[], [], ''])
   t.deepEqual(store.list('uplink'), [])
 })
@@ -198,7 +195,7 @@ test("Docker's bridges are isolated from MidoNet's containers", async (t) => {
   const gateway = start(t, store, host)
   await gateway.settled(store.revision)
   t.true(host.table.includes('oifname { "br-0123456789ab", "docker0" } counter drop'))
-  t.true(host.table.includes('oifname "br-*" oifname != { "br-lan" } counter drop'))
+  t.true(host.table.includes('oifname "br-*" oifname != "br-lan" counter drop'))
 })
 
 test('a missing nft fails waiting callers, and the gateway recovers once it is installed', async (t) => {
@@ -241,8 +238,7 @@ test('conntrack entries of remapped UDP ports are flushed after the rules are ap
       return 0
     },
   }
-  const { links, run, settings } = host
-  const gateway = startGateway({ store, links, hostId, run, settings, connections })
+  const gateway = startGateway({ store, hostId, ...host.access, connections })
   t.teardown(() => gateway.close())
   await gateway.settled(store.revision)
   // The port mappings of the previous agent are unknown.
@@ -268,15 +264,14 @@ async function setUpUplinks(t: ExecutionContext) {
     })
   })
   const held = new DeletionGuard()
-  const { links, run, settings } = host
   const open = (other: Store) => {
-    const gateway = startGateway({ store: other, links, hostId, run, settings, held })
+    const gateway = startGateway({ store: other, hostId, ...host.access, held })
     t.teardown(() => gateway.close())
     return gateway
   }
   const gateway = open(store)
   await gateway.settled(store.revision)
-  const uplinks = () => links.list().filter(({ name }) => name.startsWith('mu')).length
+  const uplinks = () => host.links.list().filter(({ name }) => name.startsWith('mu')).length
   return { host, store, held, gateway, open, uplinks }
 }
 

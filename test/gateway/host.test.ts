@@ -25,3 +25,9 @@ test('a missing command has no exit status', async (t) => {
   for (const run of [runCommand, startDaemon])
     t.is((await run('/nowhere/command', [])).code, undefined)
 })
+
+test('a command that a signal ends is reported with that signal', async (t) => {
+  const result = await runCommand('sh', ['-c', 'kill -KILL $$'])
+  t.like(result, { code: 1, signal: 'SIGKILL', stderr: 'sh was terminated by SIGKILL\n' })
+  t.regex((await startDaemon('sh', ['-c', 'kill -KILL $$'])).stderr, /terminated by SIGKILL/)
+})

@@ -8,9 +8,8 @@ import { host as hostId, openTopology, putNetwork } from './topology.ts'
 /** Starts a gateway and lets it check the host once after it has settled. */
 async function serve(t: ExecutionContext, host: FakeHost): Promise<void> {
   const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
-  const { links, run, settings } = host
   for (let times = 0; times < 2; times++) {
-    const gateway = startGateway({ store, links, hostId, run, settings })
+    const gateway = startGateway({ store, hostId, ...host.access })
     await gateway.settled(store.revision)
     t.deepEqual(gateway.status().problems, [])
     await gateway.close()
@@ -93,7 +92,7 @@ for (const [release, rules] of Object.entries(dockerRules))
     host.filter = ['-P FORWARD DROP', '-N DOCKER-USER', ...rules]
     for (const name of ['br-app', 'br-lan']) host.addLink(name, 'bridge')
     await serve(t, host)
-    t.true(host.table.includes('oifname { "br-app" } counter drop'))
+    t.true(host.table.includes('"mu*" oifname "br-app" counter drop'))
   })
 
 test('a bridge that carries the external traffic of the host stays open', async (t) => {
@@ -102,8 +101,8 @@ test('a bridge that carries the external traffic of the host stays open', async 
   host.addLink('br-app', 'bridge')
   host.links.setRoute({ dst: '0.0.0.0/0', gateway: '192.0.2.1', interface: 'br-app' })
   await serve(t, host)
-  t.notRegex(host.table, /oifname \{[^}]*br-app/)
-  t.true(host.table.includes('oifname "br-*" oifname != { "br-app" } counter drop'))
+  t.notRegex(host.table, /oifname "br-app"/)
+  t.true(host.table.includes('oifname "br-*" oifname != "br-app" counter drop'))
 })
 
 test("libvirt's rules mark a network as isolated, but an administrator's rules do not", (t) => {

@@ -3,6 +3,7 @@ import test from 'ava'
 import { startGateway } from '../../gateway/gateway.ts'
 import { desiredState, loopbackTarget } from '../../gateway/host/desired.ts'
 import { renderRuleset } from '../../gateway/host/nftables.ts'
+import { formatRuleset } from '../../gateway/host/table.ts'
 import { needsPlan, planUplinks } from '../../gateway/uplink/uplink.ts'
 import type { Network } from '../../topology/model.ts'
 import type { Store } from '../../topology/store/store.ts'
@@ -50,10 +51,11 @@ test('an IPv6-only network gets an uplink and can publish ports', async (t) => {
   const id = uplinks[0]?.id ?? ''
   const toHost = store.list('route').find(({ dst }) => dst === 'fd00:1::1/128')
   t.like(toHost, { src: 'fd00:1::/64', port: id, gateway: uplinks[0]?.link6?.outside })
-  const text = renderRuleset({ uplinks, portMappings }, { closed: [], lan: [] })
+  const text = formatRuleset(renderRuleset({ uplinks, portMappings }, { closed: [], lan: [] }))
   t.regex(text, /meta nfproto ipv6 tcp dport 8080 counter dnat ip6 to \[fd00:1::5\]:80 /)
   t.notRegex(text, /ipv4 tcp dport/)
-  t.regex(text, /ct status dnat ip6 saddr \{ fd00:1::\/64 \} ip6 daddr \S+ .* to fd00:1::1 /)
+  t.regex(text, /ct status dnat ip6 saddr fd00:1::\/64 goto snat_to_mu/)
+  t.regex(text, /ip6 daddr fd00:1::\/64 counter snat ip6 to fd00:1::1 /)
   t.deepEqual(loopbackTarget({ uplinks, portMappings }, 8080), { host: 'fd00:1::5', port: 80 })
   t.is(loopbackTarget({ uplinks, portMappings }, 8081), undefined)
   t.false(needsPlan(store, host))
@@ -69,7 +71,7 @@ test('an IPv6 subnet that two routers share uses NAT66', async (t) => {
   const { uplinks, portMappings } = desiredState(store, host)
   const inside = uplinks.find(({ router }) => router === 'r1')?.link6?.inside ?? ''
   t.like(portMappings[0], { address: undefined, address6: inside, hostPort: 8080 })
-  const text = renderRuleset({ uplinks, portMappings }, { closed: [], lan: [] })
+  const text = formatRuleset(renderRuleset({ uplinks, portMappings }, { closed: [], lan: [] }))
   const port = portMappings[0]?.port
   t.regex(text, new RegExp(`meta nfproto ipv6 tcp dport 8080 .* to \\[${inside}\\]:${port} `))
   t.notRegex(text, /ipv4 tcp dport/)
@@ -125,11 +127,8 @@ test('the host uses its link address toward containers on other hosts, also for 
       { dst: 'fd00:1::5/128', source: 'fd00:1::1' },
     ],
   )
-  const text = renderRuleset(state, { closed: [], lan: [] })
-  t.regex(
-    text,
-    new RegExp(`ip6 saddr != \\{ fd00:1::1/128, fe80::/10 \\} .* snat ip6 to ${outside} `),
-  )
+  const text = formatRuleset(renderRuleset(state, { closed: [], lan: [] }))
+  t.regex(text, new RegExp(`ip6 saddr != \\{ fd00:1::1, fe80::/10 \\} .* snat ip6 to ${outside} `))
 })
 
 test('a port of a container on two networks gets separate rules for each address family', async (t) => {
@@ -145,7 +144,7 @@ test('a port of a container on two networks gets separate rules for each address
   })
   await plan(store)
   const state = desiredState(store, host)
-  const rules = renderRuleset(state, { closed: [], lan: [] }).match(
+  const rules = formatRuleset(renderRuleset(state, { closed: [], lan: [] })).match(
     /(?<=\t\t).* dport .*(?= counter)/g,
   )
   t.deepEqual(rules, [
@@ -163,8 +162,8 @@ test('the host forwards IPv6 only for an IPv6 uplink, and still accepts router a
   fake.kernel.set('net/ipv6/conf/all/forwarding', '0')
   fake.kernel.set('net/ipv6/conf/eth0/accept_ra', '1')
   const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
-  const { links, run, settings } = fake
-  const gateway = startGateway({ store, links, hostId: host, run, settings })
+  const { links } = fake
+  const gateway = startGateway({ store, hostId: host, ...fake.access })
   t.teardown(() => gateway.close())
   await gateway.settled(store.revision)
   t.is(fake.kernel.get('net/ipv6/conf/all/forwarding'), '0')
@@ -181,6 +180,6 @@ test('the host forwards IPv6 only for an IPv6 uplink, and still accepts router a
     ['link', 'fd00:1::1/128'],
   )
   t.true(links.routes6().some(({ dst }) => dst === 'fd00:1::/64'))
-  t.regex(fake.table, /ip6 saddr \{ .*fd6d:6964:6fff::\S+ \} counter masquerade/)
+  t.regex(fake.table, /ip6 saddr fd6d:6964:6fff::\S+ counter masquerade/)
   t.true(fake.commands.some((command) => command.startsWith('ip6tables')))
 })

@@ -3,11 +3,12 @@
  * of input, it prints the current uplinks and repairs as JSON.
  */
 import { createInterface } from 'node:readline'
-import { openLinks } from '../../datapath/linux/rtnetlink.ts'
+import { monitorLinks } from '../../datapath/linux/link-monitor.ts'
 import { removeAll, startGateway } from '../../gateway/gateway.ts'
 import { desiredState } from '../../gateway/host/desired.ts'
 import { kernelSettings, runCommand } from '../../gateway/host/exec.ts'
 import { findDroppingChains, readForwardChains } from '../../gateway/host/forward/foreign.ts'
+import { HostNetworkCache } from '../../gateway/host/network.ts'
 import {
   host as hostId,
   openTopology,
@@ -16,7 +17,7 @@ import {
   putNetwork,
 } from '../gateway/topology.ts'
 
-const links = openLinks()
+const links = monitorLinks()
 const store = await openTopology((draft) => {
   putNetwork(draft, 'red', 'r1', '10.1.0.0/24')
   putNetwork(draft, 'blue', 'r2', '10.2.0.0/24')
@@ -39,6 +40,11 @@ for await (const line of createInterface({ input: process.stdin })) {
   })
   const { repairs, passes } = gateway
   const chains = line === 'evaluate' ? await readForwardChains(runCommand, kernelSettings, 4) : []
-  const dropping = findDroppingChains(chains, 4, desiredState(store, hostId), links)
+  const dropping = findDroppingChains(
+    chains,
+    4,
+    desiredState(store, hostId),
+    new HostNetworkCache(links).read(),
+  )
   console.log(JSON.stringify({ uplinks, repairs, passes, dropping, status: gateway.status() }))
 }

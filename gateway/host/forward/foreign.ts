@@ -2,12 +2,12 @@
  * Detection of other firewalls that drop the traffic of uplinks. A packet must pass every chain on the forward
  * hook, so the accept rules of MidoNet's table cannot override them.
  */
-import type { Links } from '../../../datapath/link.ts'
 import type { Problem } from '../../../text/problem/index.ts'
 import { hostCidr, isIpv6 } from '../../../topology/cidr.ts'
 import type { DesiredState } from '../desired.ts'
 import type { Run, Settings } from '../exec.ts'
 import { type Family, listFilters } from '../iptables.ts'
+import type { HostNetwork } from '../network.ts'
 import { decide, type ForwardChain, type Forwarded } from './chain.ts'
 import { parseFilterTable } from './iptables-rules.ts'
 import { readNftChains } from './nft-rules.ts'
@@ -35,9 +35,9 @@ export function findDroppingChains(
   chains: readonly ForwardChain[],
   family: Family,
   state: DesiredState,
-  links: Links,
+  network: HostNetwork,
 ): readonly Problem[] {
-  const outside = externalInterfaces(links, family)
+  const outside = externalInterfaces(network, family)
   if (outside.length === 0) return []
   const samples = outside.map((name) => sampleTraffic(state, family, name))
   return chains.flatMap((chain): Problem[] => {
@@ -52,8 +52,8 @@ export function findDroppingChains(
 }
 
 /** Returns a problem if no external interface forwards IPv4, although forwarding is enabled for the host. */
-export function findNonForwarding(settings: Settings, links: Links): readonly Problem[] {
-  const names = externalInterfaces(links, 4)
+export function findNonForwarding(settings: Settings, network: HostNetwork): readonly Problem[] {
+  const names = externalInterfaces(network, 4)
   const isOff = (name: string) => settings.read(`net/ipv4/conf/${name}/forwarding`) === '0'
   return names.every(isOff) ? names.map((name) => ({ code: 'forwarding-disabled', name })) : []
 }
@@ -108,8 +108,8 @@ function sampleTraffic(state: DesiredState, family: Family, outside: string): re
 }
 
 /** Returns the interfaces of the default routes. On a host without one, any routed interface may be external. */
-function externalInterfaces(links: Links, family: Family): readonly string[] {
-  const routes = (family === 4 ? links.routes() : links.routes6()).filter(
+function externalInterfaces(network: HostNetwork, family: Family): readonly string[] {
+  const routes = (family === 4 ? network.routes : network.routes6).filter(
     (route) => !/^(lo|docker.*|br-.*|veth.*|m[bnpu][0-9a-f]{11})$/.test(route.interface ?? 'lo'),
   )
   const defaults = routes.filter(({ dst }) => /\/[01]$/.test(dst))

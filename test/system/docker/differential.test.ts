@@ -292,9 +292,8 @@ async function converge({ containers }: Setup): Promise<void> {
       return containers.flatMap(({ name, isOurs }) => (isOurs && !known.has(name) ? [name] : []))
     }
     await waitFor('the names of all containers', missing, [])
-    const published = async () =>
-      (await one.run('nft', 'list', 'chain', 'inet', 'midonet', 'publish')).stdout
-    await waitFor('the published VIPs', published, /udp dport 9000/)
+    const published = async () => (await one.run('nft', 'list', 'table', 'inet', 'midonet')).stdout
+    await waitFor('the published VIPs', published, /udp dport 9000 counter/)
   }
 }
 

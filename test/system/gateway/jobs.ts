@@ -17,6 +17,7 @@ export const jobs: readonly Job[] = [
     shards: ['versions'],
     needs: ['firewalld-trixie'],
   },
+  { files: ['system/gateway/nft-versions'], shards: ['default'], needs: ['firewall-trixie'] },
   { files: ['system/gateway/vtep'], shards: ['default', 'faults'] },
   { files: ['system/gateway/vtep-ovsdb'], shards: ['default', 'soaks'] },
   { files: ['system/gateway/bgp'], shards: ['versions'], ...against('frr', 'trixie') },

@@ -1,0 +1,129 @@
+/**
+ * The desired state of this host, updated one router at a time. The state, an uplink and a port mapping stay the
+ * same object until they change, so that results derived from them can be cached.
+ */
+import { isDeepStrictEqual } from 'node:util'
+import type { ChangeBatch, Reader } from '../../topology/store/store.ts'
+import { uplinkOn } from '../uplink/link.ts'
+import {
+  composeState,
+  type DesiredPortMapping,
+  type DesiredRouter,
+  type DesiredState,
+  type DesiredTunnel,
+  type DesiredUplink,
+  desiredRouter,
+  tunnelsOf,
+} from './desired.ts'
+
+/** The uplink of a router before and after an update. */
+export interface RouterUpdate {
+  readonly router: string
+  readonly before: DesiredUplink | undefined
+  readonly uplink: DesiredUplink | undefined
+  /** The host's UDP ports whose mapping was added, removed or changed. */
+  readonly udpPorts: readonly number[]
+}
+
+/** The tunnels, uplinks and port mappings that this host should have. */
+export class DesiredHost {
+  readonly #store: Reader
+  readonly #host: string
+  readonly #byRouter = new Map<string, DesiredRouter>()
+  readonly #routerByInterface = new Map<string, string>()
+  #tunnels: readonly DesiredTunnel[] = []
+  #hasZoneChanged = true
+  #state: DesiredState | undefined
+
+  constructor(store: Reader, host: string) {
+    this.#store = store
+    this.#host = host
+  }
+
+  get state(): DesiredState {
+    this.#state ??= composeState(this.#tunnels, [...this.#byRouter.values()])
+    return this.#state
+  }
+
+  /** The ids of the routers that have an uplink. */
+  get routers(): Iterable<string> {
+    return this.#byRouter.keys()
+  }
+
+  /** Returns the id of the router whose uplink has this host end. */
+  routerOf(name: string): string | undefined {
+    return this.#routerByInterface.get(name)
+  }
+
+  /** Returns whether a commit may have changed this host's tunnels. The next `update` reads them again. */
+  onChange({ changes }: ChangeBatch): boolean {
+    const isChanged = changes.some(
+      (change) =>
+        change.kind === 'tunnelZone' ||
+        (change.kind === 'zoneMember' &&
+          [change.before?.host, change.value?.host].includes(this.#host)),
+    )
+    this.#hasZoneChanged ||= isChanged
+    return isChanged
+  }
+
+  /** Reads routers from the store again. An uplink in `retained` keeps its last known state. */
+  update(
+    routers: Iterable<string>,
+    retained: ReadonlySet<string>,
+    withTunnels: boolean,
+  ): readonly RouterUpdate[] {
+    if (this.#hasZoneChanged || withTunnels) this.#updateTunnels(retained.size > 0)
+    return [...routers].map((router) => this.#updateRouter(router, retained))
+  }
+
+  #updateTunnels(isRetaining: boolean): void {
+    const tunnels = tunnelsOf(this.#store, this.#host)
+    // A store that has lost the uplinks has lost the zones too, and the tunnels still exist.
+    this.#hasZoneChanged = isRetaining && tunnels.length === 0
+    if (this.#hasZoneChanged || isDeepStrictEqual(tunnels, this.#tunnels)) return
+    this.#tunnels = tunnels
+    this.#state = undefined
+  }
+
+  #updateRouter(router: string, retained: ReadonlySet<string>): RouterUpdate {
+    const known = this.#byRouter.get(router)
+    const before = known?.uplink
+    const stored = uplinkOn(this.#store, this.#host, router)
+    if (retained.has(before?.interface ?? stored?.interface ?? ''))
+      return { router, before, uplink: before, udpPorts: [] }
+    const found = stored && desiredRouter(this.#store, stored)
+    const uplink = isDeepStrictEqual(found?.uplink, before) ? before : found?.uplink
+    const { portMappings, changed } = reuse(known?.portMappings ?? [], found?.portMappings ?? [])
+    if (uplink !== before || changed.length > 0) {
+      this.#state = undefined
+      if (before !== undefined) this.#routerByInterface.delete(before.interface)
+      if (uplink === undefined) this.#byRouter.delete(router)
+      else {
+        this.#byRouter.set(router, { uplink, portMappings })
+        this.#routerByInterface.set(uplink.interface, router)
+      }
+    }
+    const udpPorts = changed.flatMap((one) => (one.protocol === 'udp' ? one.hostPort : []))
+    return { router, before, uplink, udpPorts }
+  }
+}
+
+/** Returns `now` with the objects of `before` for equal mappings, and the mappings that only one list has. */
+function reuse(before: readonly DesiredPortMapping[], now: readonly DesiredPortMapping[]) {
+  const removed = new Map(before.map((one) => [keyOf(one), one]))
+  const added: DesiredPortMapping[] = []
+  const portMappings = now.map((one) => {
+    const key = keyOf(one)
+    const known = removed.get(key)
+    if (known === undefined) added.push(one)
+    removed.delete(key)
+    return known ?? one
+  })
+  return { portMappings, changed: [...added, ...removed.values()] }
+}
+
+function keyOf(one: DesiredPortMapping): string {
+  const { endpoint, protocol, hostAddress, hostPort, address, address6, port } = one
+  return `${endpoint} ${one.interface} ${protocol} ${hostAddress} ${hostPort} ${address} ${address6} ${port}`
+}

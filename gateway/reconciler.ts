@@ -1,0 +1,367 @@
+/**
+ * Reconciliation of the host with the store. The unit of work is a router: its uplink is planned in the store, and
+ * then its interface and rules are updated. Store changes and kernel events select the routers that need this.
+ */
+
+import createDebug from 'debug'
+import type { Connections, HostEvent, MonitoredLinks } from '../datapath/link.ts'
+import { protoUdp } from '../packet/extract.ts'
+import type { Problem } from '../text/problem/index.ts'
+import { type Repair, recordRepair } from '../text/repair.ts'
+import type { DeletionGuard } from '../topology/deletion-guard.ts'
+import type { ChangeBatch, Revision, Store } from '../topology/store/store.ts'
+import { FastPathController, type FastPathParts } from './fast-path/controller.ts'
+import type { DesiredState } from './host/desired.ts'
+import { DesiredHost } from './host/desired-host.ts'
+import type { Run, Settings } from './host/exec.ts'
+import { Firewalls } from './host/firewall.ts'
+import { FirewallMonitor, type MonitorRuleset } from './host/firewall-monitor.ts'
+import { UplinkCollector } from './host/gc.ts'
+import { conflictingSubnets, Interfaces, identifiesNetwork, isUplinkEnd } from './host/interface.ts'
+import type { Family } from './host/iptables.ts'
+import { HostNetworkCache } from './host/network.ts'
+import { type HostEnvironment, renderRuleset } from './host/nftables.ts'
+import { Nftables, type Ruleset } from './host/table.ts'
+import { affectedRouters } from './uplink/affected.ts'
+import { toCidr } from './uplink/link.ts'
+import { routersOverlapping } from './uplink/routed-subnet.ts'
+import {
+  interfaceFor,
+  missingUplinks,
+  needsPlan,
+  planUplinks,
+  routableSubnets,
+  routersToPlan,
+} from './uplink/uplink.ts'
+
+const log = createDebug('midonet:gateway')
+
+/** The bounds of a reconciliation. */
+export const limits = {
+  repairs: 1_000,
+  /** The number of routers that a full comparison handles before it yields. */
+  routersPerStep: 16,
+  /** A plan changes the store, which may call for another. After this many, the result so far is applied. */
+  plans: 3,
+} as const
+
+/** The host-wide settings that the settings of the uplinks follow. */
+const hostSettings = ['net/ipv4/ip_forward', 'net/ipv4/conf/all/rp_filter']
+
+/** The dependencies of a reconciler. */
+export interface ReconcilerParts {
+  readonly store: Store
+  readonly links: MonitoredLinks
+  readonly hostId: string
+  readonly connections?: Connections
+  readonly fastPath?: FastPathParts
+  readonly held: DeletionGuard
+  readonly run: Run
+  readonly settings: Settings
+  readonly monitorRuleset: MonitorRuleset
+}
+
+/** Keeps the host equal to the store. Its asynchronous methods must not overlap. */
+export class Reconciler {
+  readonly repairs: Repair[] = []
+  readonly fastPath: FastPathController | undefined
+  readonly #parts: ReconcilerParts
+  readonly #desired: DesiredHost
+  readonly #collector: UplinkCollector
+  readonly #network: HostNetworkCache
+  readonly #interfaces: Interfaces
+  readonly #monitor: FirewallMonitor
+  readonly #nftables: Nftables
+  readonly #firewalls: Firewalls
+  /** The routers that store changes have affected, and those that kernel events have, until they are reconciled. */
+  #changed = new Set<string>()
+  #suspect = new Set<string>()
+  /** Whether the next reconciliation must cover everything: at startup, after a failure and after lost events. */
+  #needsAll = true
+  #hasFailed = false
+  #retained: ReadonlySet<string> = new Set()
+  /** By router, the subnets that conflict with a network of the host, each with that network's interface. */
+  readonly #conflicts = new Map<string, ReadonlyMap<string, string>>()
+  /** The UDP ports whose conntrack entries must be flushed once the new rules are applied. */
+  readonly #remappedPorts = new Set<number>()
+  #environment: HostEnvironment = { closed: [], lan: [] }
+  #rendered: { readonly state: DesiredState; readonly ruleset: Ruleset } | undefined
+  #hostSettings = ''
+  #relevant: Revision
+  #applied: Revision = -1
+
+  constructor(parts: ReconcilerParts) {
+    const { store, links, hostId, run, settings } = parts
+    this.#parts = parts
+    this.#desired = new DesiredHost(store, hostId)
+    this.#collector = new UplinkCollector(hostId, parts.held)
+    this.#network = new HostNetworkCache(links)
+    this.#interfaces = new Interfaces(links, settings)
+    this.#monitor = new FirewallMonitor(parts.monitorRuleset, settings, run)
+    this.#nftables = new Nftables(run, this.#monitor.countOwnCommits)
+    this.#firewalls = new Firewalls(this.#monitor.run, settings, links)
+    this.fastPath = parts.fastPath && new FastPathController(parts.fastPath, links)
+    this.#relevant = store.revision
+  }
+
+  /** The latest revision with a change that concerns this host. */
+  get relevant(): Revision {
+    return this.#relevant
+  }
+
+  /** The latest of those revisions that the host reflects. */
+  get applied(): Revision {
+    return this.#applied
+  }
+
+  /** Whether the last reconciliation has failed. */
+  get hasFailed(): boolean {
+    return this.#hasFailed
+  }
+
+  get state(): DesiredState {
+    return this.#desired.state
+  }
+
+  get environment(): HostEnvironment {
+    return this.#environment
+  }
+
+  get problems(): readonly Problem[] {
+    const conflicts = [...this.#conflicts.values()].flatMap((ofRouter) => [...ofRouter])
+    return [
+      ...this.#firewalls.problems,
+      ...conflicts.map(
+        ([subnet, name]): Problem => ({ code: 'host-route-conflict', subnet, interface: name }),
+      ),
+    ]
+  }
+
+  /** Records what a commit affects. Returns whether it concerns this host. */
+  onChange(batch: ChangeBatch): boolean {
+    const { store, hostId } = this.#parts
+    this.#collector.onChange(batch)
+    const routers = affectedRouters(store, hostId, batch.changes)
+    if (!this.#desired.onChange(batch) && routers.size === 0) return false
+    for (const router of routers) this.#changed.add(router)
+    this.#relevant = batch.revision
+    return true
+  }
+
+  /** Records what a change in the kernel may have damaged. The next `check` repairs it. */
+  onEvent(event: HostEvent): void {
+    if (event.kind === 'lost') this.#needsAll = true
+    const damaged = this.#interfaces.damagedBy(event)
+    if (damaged !== undefined) this.#distrust(this.#desired.routerOf(damaged))
+    if (!this.#network.onEvent(event)) return
+    // The kernel does not report all removals of routes, and any of them may end a conflict.
+    for (const router of this.#conflicts.keys()) this.#suspect.add(router)
+    if (event.kind === 'route' && identifiesNetwork(event.route))
+      for (const router of routersOverlapping(this.#parts.store, [event.route.dst]))
+        this.#distrust(router)
+  }
+
+  /** Applies the store's changes. @throws GatewayError, LinkError */
+  async applyChanges(): Promise<void> {
+    await this.#reconcile([], false)
+  }
+
+  /**
+   * Repairs what other software has changed, in steps between which other work may run. Without `isFull`, this runs
+   * no command and dumps no table of the kernel unless a change was detected.
+   */
+  async *check(isFull: boolean): AsyncGenerator<void> {
+    if (isFull) yield* this.#compare()
+    const { links, settings, held } = this.#parts
+    links.deliver()
+    const before = this.#hostSettings
+    this.#hostSettings = hostSettings.map((path) => settings.read(path)).join()
+    if (before !== '' && before !== this.#hostSettings)
+      for (const router of this.#desired.routers) this.#distrust(router)
+    if (this.#retained.size > 0 && held.isConfirmed('uplinks')) this.#needsAll = true
+    const suspect = this.#suspect
+    this.#suspect = new Set()
+    await this.#reconcile(suspect, true)
+  }
+
+  /** Compares all uplinks with the store and the kernel, for the changes that cause no event. */
+  async *#compare(): AsyncGenerator<void> {
+    const { store, links, hostId } = this.#parts
+    links.readAll()
+    this.#network.invalidate()
+    this.fastPath?.distrust()
+    yield
+    const isRetaining = this.#collector.retained(store, links).size > 0
+    if (isRetaining || this.#retained.size > 0) this.#needsAll = true
+    if (!this.#needsAll) {
+      this.#removeStrays(true)
+      const routers = [...new Set([...routersToPlan(store, hostId), ...this.#desired.routers])]
+      while (routers.length > 0 && !this.#needsAll && this.#retained.size === 0) {
+        yield
+        const some = routers.splice(0, limits.routersPerStep)
+        for (const router of some) this.#interfaces.distrust(interfaceFor(hostId, router))
+        await this.#reconcile(some, false)
+      }
+    }
+    yield
+  }
+
+  /** Makes the next `check` read the other firewalls, even if no change was detected. */
+  distrustFirewalls(): void {
+    this.#monitor.invalidate()
+  }
+
+  close(): void {
+    this.#monitor.close()
+  }
+
+  #distrust(router: string | undefined): void {
+    if (router === undefined) return
+    this.#interfaces.distrust(interfaceFor(this.#parts.hostId, router))
+    this.#suspect.add(router)
+  }
+
+  /** Reconciles some routers, and those that store changes have affected. `isCheck` includes the other firewalls. */
+  async #reconcile(some: Iterable<string>, isCheck: boolean): Promise<void> {
+    const { links } = this.#parts
+    links.deliver()
+    const isAll = this.#needsAll
+    const isFirst = this.#applied < 0
+    this.#needsAll = false
+    try {
+      if (isAll) this.#network.invalidate()
+      const { routers, revision, isPlanned } = await this.#plan(some, isAll)
+      // At startup, a complete store shows that a previous agent had set up the host.
+      this.#applyInterfaces(routers, isAll, isFirst && !isPlanned)
+      if (isFirst) this.#remappedPorts.clear()
+      // The rules of the previous agent are the only record of the retained uplinks, so they are left in place.
+      if (this.state.uplinks.length > 0 || this.#retained.size === 0)
+        await this.#applyRules(!isFirst && (isCheck || isAll), !isFirst && !isPlanned)
+      this.#applied = Math.max(this.#applied, revision)
+      this.#hasFailed = false
+    } catch (error) {
+      this.#hasFailed = true
+      this.#needsAll = true
+      this.#monitor.invalidate()
+      throw error
+    }
+  }
+
+  /** Updates the uplinks in the store. Returns the routers that it has handled, and the revision that they cover. */
+  async #plan(some: Iterable<string>, isAll: boolean) {
+    const { store, links, hostId } = this.#parts
+    const routers = new Set<string>()
+    for (let count = 0; ; count++) {
+      const revision = this.#relevant
+      let pending = this.#changed
+      this.#changed = new Set()
+      if (count === 0) for (const router of some) pending.add(router)
+      const isFull = isAll && count === 0
+      if (pending.size === 0 && !isFull) return { routers, revision, isPlanned: count > 0 }
+      const wasRetaining = this.#retained.size > 0
+      this.#retained = this.#collector.retained(
+        store,
+        links,
+        isFull || wasRetaining ? undefined : pending,
+      )
+      if (isFull || wasRetaining)
+        pending = new Set([...pending, ...routersToPlan(store, hostId), ...this.#desired.routers])
+      for (const router of pending) routers.add(router)
+      const isWritten = await this.#planRouters(pending)
+      if (!isWritten || count + 1 === limits.plans)
+        return { routers, revision, isPlanned: isWritten || count > 0 }
+    }
+  }
+
+  /** Returns whether the store had to change. */
+  async #planRouters(routers: ReadonlySet<string>): Promise<boolean> {
+    const { store, links, hostId } = this.#parts
+    const network = this.#network.read()
+    const routes = [...network.routes, ...network.routes6]
+    for (const router of routers) {
+      const found = conflictingSubnets(links, routes, routableSubnets(store, hostId, [router]))
+      if (found.size === 0) this.#conflicts.delete(router)
+      else this.#conflicts.set(router, found)
+    }
+    const foreign = new Set([...this.#conflicts.values()].flatMap((found) => [...found.keys()]))
+    const hostState = { retained: this.#retained, foreign }
+    if (!needsPlan(store, hostId, hostState, routers)) return false
+    // The links are created first, because the datapath attaches them as soon as it sees their bindings.
+    for (const pair of missingUplinks(store, hostId, routers)) this.#interfaces.prepare(pair)
+    // The store has the addresses of all uplinks except the retained ones.
+    const addresses = this.#retained.size > 0 ? links.addresses() : network.addresses
+    // Only prefixes of /20 and longer count, so that a Zeroconf route to 169.254.0.0/16 does not exhaust the
+    // pool.
+    const taken = [...addresses.map(({ cidr }) => cidr), ...network.routes.map(({ dst }) => dst)]
+      .filter((cidr) => /^169\.254\..*\/(2\d|3\d)$/.test(cidr))
+      .map(toCidr)
+    await store.transact((draft) => planUplinks(draft, hostId, taken, hostState, routers))
+    return true
+  }
+
+  #applyInterfaces(routers: ReadonlySet<string>, isAll: boolean, isAdopting: boolean): void {
+    const { links, hostId } = this.#parts
+    // Events may have arrived during the plan's transaction.
+    links.deliver()
+    const updates = this.#desired.update(routers, this.#retained, isAll)
+    for (const { udpPorts } of updates) for (const port of udpPorts) this.#remappedPorts.add(port)
+    for (const { router, before, uplink } of updates) {
+      const name = uplink?.interface ?? before?.interface ?? interfaceFor(hostId, router)
+      if (isAll && before !== undefined) this.#interfaces.distrust(name)
+      if (uplink === undefined && this.#retained.has(name)) continue
+      const changes = uplink ? this.#interfaces.ensure(uplink) : this.#interfaces.remove(name)
+      this.#report(changes, isAdopting || uplink === before)
+      // A repaired uplink may have a new interface.
+      if (uplink === before && changes.length > 0) this.fastPath?.distrust()
+    }
+    if (isAll) this.#removeStrays(isAdopting)
+  }
+
+  /** Removes the uplinks that the kernel has, but that belong to no router. */
+  #removeStrays(isRepair: boolean): void {
+    for (const { name } of this.#parts.links.list().filter(isUplinkEnd))
+      if (this.#desired.routerOf(name) === undefined && !this.#retained.has(name))
+        this.#report(this.#interfaces.remove(name), isRepair)
+  }
+
+  async #applyRules(isCheck: boolean, isRepairing: boolean): Promise<void> {
+    const { state } = this
+    const { settings, connections } = this.#parts
+    const hasIpv6 = state.uplinks.some(({ link6 }) => link6 !== undefined)
+    const families: readonly Family[] = hasIpv6 ? [4, 6] : state.uplinks.length > 0 ? [4] : []
+    const version = isCheck ? this.#monitor.readVersion() : undefined
+    const isRepair = isCheck && isRepairing
+    this.#report(await this.#firewalls.inspect(families, version), isRepair)
+    const network = this.#network.read()
+    const environment = this.#firewalls.environment(network)
+    // The fast path must know a published UDP port before the host forwards requests to it.
+    const host = { run: this.#monitor.run, settings, environment }
+    await this.fastPath?.follow(state, host, network, version)
+    const isRestored = await this.#nftables.apply(this.#render(state, environment))
+    if (isRestored) this.#report(['nftables: table inet midonet restored'], true)
+    if (this.#remappedPorts.size > 0) connections?.forget(protoUdp, this.#remappedPorts)
+    this.#remappedPorts.clear()
+    // The table is applied first, because it must filter the traffic that the other firewalls then let
+    // through.
+    this.#report(await this.#firewalls.open(families), isRepair)
+    if (version !== undefined) await this.#firewalls.evaluate(families, version, state, network)
+  }
+
+  #render(state: DesiredState, environment: HostEnvironment): Ruleset {
+    if (this.#rendered?.state === state && this.#environment === environment)
+      return this.#rendered.ruleset
+    // Containers on Docker's own bridges must not reach the tunnels either.
+    const guardsTunnels = (state.tunnels?.length ?? 0) > 0 && environment.closed.length > 0
+    const isNeeded = state.uplinks.length > 0 || guardsTunnels
+    this.#rendered = { state, ruleset: isNeeded ? renderRuleset(state, environment) : new Map() }
+    this.#environment = environment
+    return this.#rendered.ruleset
+  }
+
+  #report(changes: readonly string[], isRepair: boolean): void {
+    for (const what of changes) {
+      log('%s', what)
+      if (isRepair) recordRepair(this.repairs, limits.repairs, what)
+    }
+  }
+}
