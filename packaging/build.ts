@@ -30,15 +30,15 @@ export interface BuiltPlugin {
 /** Builds the plugin for one architecture below `to`. @throws PackagingError */
 export function buildPlugin(target: Target, to: string = built): BuiltPlugin {
   const folder = join(to, target === nativeTarget() ? 'plugin' : `plugin-${target.name}`)
-  fill(folder, target, target === nativeTarget())
+  fill(folder, target, false)
   return pack(folder, join(to, `plugin-${target.name}.tar`))
 }
 
-/** Builds one plugin for all architectures, from Debian packages instead of local files. @throws PackagingError */
+/** Builds one plugin for all architectures, as a release has it. @throws PackagingError */
 export function buildUniversal(): BuiltPlugin {
   const part = (name: Target['name']) => {
     const folder = join(workOf(findTarget(name)), 'plugin')
-    fill(folder, findTarget(name), false)
+    fill(folder, findTarget(name), true)
     return folder
   }
   const folder = join(built, 'plugin-universal')
@@ -46,12 +46,12 @@ export function buildUniversal(): BuiltPlugin {
   return pack(folder, `${folder}.tar`)
 }
 
-function fill(folder: string, target: Target, isLocal: boolean): void {
+function fill(folder: string, target: Target, isRelease: boolean): void {
   const work = workOf(target)
   rmSync(folder, { recursive: true, force: true })
   mkdirSync(folder, { recursive: true })
   const modules = installModules(project, join(work, 'npm'), target)
-  const source = openSource(target, work, isLocal)
+  const source = openSource(target, isRelease)
   makeRootfs(join(folder, 'rootfs'), { target, source, project, built, modules })
   copyFileSync(join(project, 'plugin.json'), join(folder, 'config.json'))
 }

@@ -70,7 +70,10 @@ function putPrograms(to: string, { source }: RootfsSettings): void {
 function require(root: string, path: string): string {
   const found = findIn(root, path)
   if (found !== undefined) return found
-  throw new PackagingError('MISSING', `/${path} is missing; install nftables and iptables`)
+  throw new PackagingError(
+    'MISSING',
+    `/${path} is missing; remove ${dirname(root)} and build again`,
+  )
 }
 
 /** Copies the agent, its console and its packages into the folder `agent`. */
@@ -151,7 +154,10 @@ function findLibrary(root: string, { triplet }: Target, name: string): string {
     const found = findIn(root, `${place}/${name}`)
     if (found !== undefined) return found
   }
-  throw new PackagingError('MISSING', `the library ${name} is missing; install its package`)
+  throw new PackagingError(
+    'MISSING',
+    `the library ${name} is missing; add its package to packaging/source.ts`,
+  )
 }
 
 /** Installs the target's production packages below `folder`, unless the lock file is unchanged. */

@@ -1,17 +1,10 @@
 /**
- * Sources of the third-party files in the root filesystem. Node.js comes from npm. The rest comes from the
- * build host or from unpacked Debian packages.
+ * Sources of the third-party files in the root filesystem. Node.js comes from npm. The rest comes from
+ * unpacked Debian packages, whatever the build host has installed.
  */
-import {
-  existsSync,
-  mkdirSync,
-  mkdtempSync,
-  readdirSync,
-  readFileSync,
-  renameSync,
-  rmSync,
-} from 'node:fs'
-import { join } from 'node:path'
+import { existsSync, mkdirSync, mkdtempSync, readFileSync, renameSync, rmSync } from 'node:fs'
+import { basename, dirname, join } from 'node:path'
+import { downloadedIn, downloadPackages } from './apt.ts'
 import { run } from './command.ts'
 import { PackagingError } from './error.ts'
 import { built, cache, project } from './project.ts'
@@ -25,6 +18,11 @@ export interface Source {
   readonly node: string
 }
 
+/**
+ * The plugin's nft must read the rules of any host. An nft before 1.1.2, such as that of Debian 12, crashes on the
+ * named sets and maps of later versions.
+ */
+const suite = 'trixie'
 /** The programs that the agent runs and the libraries of Node.js. apt adds their dependencies. */
 const debianPackages = ['nftables', 'iptables', 'libstdc++6']
 
@@ -39,72 +37,55 @@ export function workOf({ name }: Target): string {
   return join(built, 'plugin-work', name)
 }
 
-/** Returns the package URLs of a target's programs and libraries. Call `openSource` first. */
+/** Returns the package URLs of a target's programs and libraries. Call `openSource` for a release first. */
 export function debianPartsOf(target: Target): readonly string[] {
-  const archives = readdirSync(join(workOf(target), 'apt/archives')).filter((name) =>
-    name.endsWith('.deb'),
-  )
-  return archives.map((file) => {
-    const [name, version = '', arch] = file.slice(0, -'.deb'.length).split('_')
+  return downloadedIn(join(workOf(target), suite, 'apt')).map((file) => {
+    const [name, version = '', arch] = basename(file, '.deb').split('_')
     return `pkg:deb/debian/${name}@${encodeURIComponent(decodeURIComponent(version))}?arch=${arch}`
   })
 }
 
-/** Fetches a target's files into `work`, or uses the build host's if `isLocal`. @throws PackagingError */
-export function openSource(target: Target, work: string, isLocal: boolean): Source {
-  mkdirSync(work, { recursive: true })
-  return {
-    root: isLocal ? '/' : fetchDebian(target, work),
-    node: fetchNode(target),
-  }
+/**
+ * Fetches a target's files. A release downloads its own Debian packages, because those in the shared cache may lack
+ * security updates. @throws PackagingError
+ */
+export function openSource(target: Target, isRelease: boolean): Source {
+  const folder = isRelease
+    ? join(workOf(target), suite)
+    : join(cache, `rootfs-${suite}-${target.name}`)
+  fillOnce(folder, (work) => {
+    const source = { suite, architecture: target.name, withSecurity: true }
+    for (const file of downloadPackages(join(work, 'apt'), source, debianPackages))
+      run('dpkg-deb', ['-x', file, join(work, 'root')])
+    for (const name of ['lists', 'cache/pkgcache.bin', 'cache/srcpkgcache.bin'])
+      rmSync(join(work, 'apt', name), { recursive: true, force: true })
+  })
+  return { root: join(folder, 'root'), node: fetchNode(target) }
 }
 
-/** Downloads and unpacks the packages and their dependencies without installing them. */
-function fetchDebian(target: Target, work: string): string {
-  const root = join(work, 'debian')
-  if (existsSync(join(root, 'usr/sbin/nft'))) return root
-  rmSync(root, { recursive: true, force: true })
-  const state = join(work, 'apt')
-  for (const folder of ['lists/partial', 'archives/partial'])
-    mkdirSync(join(state, folder), { recursive: true })
-  const options = [
-    ['APT::Architecture', target.name],
-    ['APT::Architectures::', target.name],
-    ['APT::Sandbox::User', 'root'],
-    ['Dir::State', state],
-    ['Dir::State::lists', join(state, 'lists')],
-    // An empty status file makes apt download all dependencies.
-    ['Dir::State::status', '/dev/null'],
-    ['Dir::Cache', state],
-    ['Dir::Cache::archives', join(state, 'archives')],
-  ].flatMap(([key, value]) => ['-o', `${key}=${value}`])
-  run('apt-get', ['-q', ...options, 'update'])
-  const install = ['install', '-y', '--download-only', '--no-install-recommends']
-  run('apt-get', ['-q', ...options, ...install, ...debianPackages])
-  const archives = join(state, 'archives')
-  for (const name of readdirSync(archives).sort())
-    if (name.endsWith('.deb')) run('dpkg-deb', ['-x', join(archives, name), root])
-  return root
+/** Creates a folder unless it exists. The rename keeps a partial download from builds that run at the same time. */
+function fillOnce(folder: string, fill: (work: string) => void): void {
+  if (existsSync(folder)) return
+  mkdirSync(dirname(folder), { recursive: true })
+  const work = mkdtempSync(`${folder}.`)
+  try {
+    fill(work)
+    if (!existsSync(folder)) renameSync(work, folder)
+  } finally {
+    rmSync(work, { recursive: true, force: true })
+  }
 }
 
 /** Returns the path of the Node.js binary, which is downloaded once into the cache. @throws PackagingError */
 export function fetchNode(target: Target): string {
   const name = `node-linux-${target.node}@${nodeRelease.version}`
   const folder = join(cache, name)
-  const node = join(folder, 'package/bin/node')
-  if (existsSync(node)) return node
-  mkdirSync(cache, { recursive: true })
-  // The rename keeps a partial download from other builds, which may run at the same time.
-  const work = mkdtempSync(`${folder}.`)
-  try {
+  fillOnce(folder, (work) => {
     const [packed] = JSON.parse(run('npm', ['pack', name, '--json'], { cwd: work }))
     if (packed?.integrity !== nodeRelease.integrity[target.node])
       throw new PackagingError('INVALID', `${name} has the unexpected hash ${packed?.integrity}`)
     run('tar', ['-xf', packed.filename, '--no-same-owner'], { cwd: work })
     rmSync(join(work, packed.filename))
-    if (!existsSync(node)) renameSync(work, folder)
-  } finally {
-    rmSync(work, { recursive: true, force: true })
-  }
-  return node
+  })
+  return join(folder, 'package/bin/node')
 }

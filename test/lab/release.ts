@@ -4,6 +4,10 @@
  * iptables.
  */
 
+import { readdirSync } from 'node:fs'
+import { nativeTarget } from '../../packaging/target.ts'
+import { cachePathOf } from '../downloads/catalog.ts'
+
 const frr = process.env.MIDONET_FRR_ROOT ?? ''
 const firewall = process.env.MIDONET_FIREWALL_ROOT ?? ''
 
@@ -24,6 +28,14 @@ export const prepareFirewall =
         'iptables-legacy',
         'ip6tables-legacy',
       ])
+
+/** Returns the command that runs Debian 13's nft beside the installed one. The job needs `firewall-trixie`. */
+export function newerNft(): readonly [string, ...string[]] {
+  const root = cachePathOf('firewall-trixie')
+  const libraries = `${root}/usr/lib/${nativeTarget().triplet}`
+  const loader = readdirSync(libraries).find((name) => name.startsWith('ld-linux'))
+  return [`${libraries}/${loader}`, '--library-path', libraries, `${root}/usr/sbin/nft`]
+}
 
 /** Returns a script that wraps programs of `root`, so that they run there with the host's processes and files. */
 function borrow(root: string, to: string, from: string, names: readonly string[]): string {

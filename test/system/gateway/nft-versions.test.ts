@@ -2,7 +2,6 @@
  * The table on a real kernel, with the nft of Debian 12 and that of Debian 13. Either may be the agent's while the
  * other is the host's.
  */
-import { readdirSync } from 'node:fs'
 import { connect, createServer } from 'node:net'
 import test, { type ExecutionContext } from 'ava'
 import type {
@@ -14,15 +13,11 @@ import { kernelSettings, type Run, runCommand } from '../../../gateway/host/exec
 import { FirewallMonitor, kernelRuleset } from '../../../gateway/host/firewall-monitor.ts'
 import { renderRuleset } from '../../../gateway/host/nftables.ts'
 import { Nftables, parseListing } from '../../../gateway/host/table.ts'
-import { nativeTarget } from '../../../packaging/target.ts'
-import { cachePathOf } from '../../downloads/catalog.ts'
+import { newerNft } from '../../lab/release.ts'
 
-const root = cachePathOf('firewall-trixie')
-const libraries = `${root}/usr/lib/${nativeTarget().triplet}`
-const loader = `${libraries}/${readdirSync(libraries).find((name) => name.startsWith('ld-linux'))}`
+const [loader, ...words] = newerNft()
 const older: Run = runCommand
-const newer: Run = (command, args, input) =>
-  runCommand(loader, ['--library-path', libraries, `${root}/usr/sbin/${command}`, ...args], input)
+const newer: Run = (_, args, input) => runCommand(loader, [...words, ...args], input)
 
 function uplink(n: number): DesiredUplink {
   const id = ((n + 1) * 2_654_435_761).toString(16).slice(-8).padEnd(11, '0')

@@ -3,7 +3,11 @@ import { releases } from '../../compat/releases.ts'
 import { against, type Job } from '../../runner/job.ts'
 
 export const jobs: readonly Job[] = [
-  { files: ['system/plugin/plugin'], shards: ['default', 'install'], needs: ['plugin'] },
+  {
+    files: ['system/plugin/plugin'],
+    shards: ['default', 'install'],
+    needs: ['plugin', 'firewall-trixie'],
+  },
   { files: ['system/plugin/plugin-alone'], shards: ['install'], needs: ['plugin'] },
   {
     files: ['system/plugin/upgrade'],

@@ -17,6 +17,7 @@ import {
   useBareEngine,
 } from '../../lab/plugin-machine.ts'
 import { assertNoLoss, openConnection, startPings, trackedTo } from '../../lab/plugin-traffic.ts'
+import { newerNft } from '../../lab/release.ts'
 import { eventually } from '../../wait.ts'
 
 const local = 'MIDONET_SCOPE=local'
@@ -89,12 +90,20 @@ test.serial(
     await createContainers(engine)
     t.deepEqual(await connected(engine), ['plain', 'tag'])
     t.true(await engine.reaches('plain1', outsideAddress))
+    // A named set of a newer nft crashes the nft of Debian 12, but must not crash the plugin's.
+    const newer = async (script: string) =>
+      t.like(await engine.run(...newerNft(), script), { code: 0 })
+    await newer('table inet newer { set blocked { type ipv4_addr; }; }')
     await engine.mustDocker(
       ...['run', '-d', '--name', 'web', '--network', 'plain', '--publish', '8080:80', image],
       ...['sh', '-c', 'echo web >/www/index.html; httpd -f -p 80 -h /www'],
     )
     const fetch = () => engine.fetch(hostAddress, 8080, 'ip', 'netns', 'exec', 'outside')
     await eventually(t, async () => (await fetch()).stdout, 'web\n')
+    // The host's older programs can read what the plugin has written.
+    await newer('delete table inet newer')
+    t.regex((await engine.run('nft', 'list', 'ruleset')).stdout, /tcp dport 8080 counter/)
+    t.like(await engine.run('iptables', '-S'), { code: 0, stderr: '' })
 
     const { origin } = new URL((await engine.midonet('console', '--no-open')).stdout)
     t.regex((await engine.run('busybox', 'wget', '-qO-', origin)).stdout, /<title>MidoNet/)

@@ -1,0 +1,74 @@
+/** Downloads of Debian packages of any release and architecture. Nothing is installed on the build host. */
+import { mkdirSync, readdirSync, writeFileSync } from 'node:fs'
+import { run } from './command.ts'
+import { PackagingError } from './error.ts'
+
+/** The origin of packages. */
+export interface PackageSource {
+  /** The code name of a release, such as `trixie`. */
+  readonly suite: string
+  /** The default is that of the build host. */
+  readonly architecture?: string
+  /** Includes the release's security updates, if the build host has an archive for those. */
+  readonly withSecurity?: boolean
+}
+
+/** Downloads packages and all of their dependencies below `work`, and returns the files. @throws PackagingError */
+export function downloadPackages(
+  work: string,
+  { suite, architecture, withSecurity = false }: PackageSource,
+  packages: readonly string[],
+): readonly string[] {
+  mkdirSync(`${work}/lists/partial`, { recursive: true })
+  mkdirSync(`${work}/cache/archives/partial`, { recursive: true })
+  // An empty status makes apt download every dependency.
+  writeFileSync(`${work}/status`, '')
+  const security = withSecurity ? findArchive('debian-security') : undefined
+  const sources = [
+    `${debianArchive()} ${suite}`,
+    ...(security === undefined ? [] : [`${security} ${suite}-security`]),
+  ]
+  const key = '/usr/share/keyrings/debian-archive-keyring.gpg'
+  const entries = sources.map((source) => `deb [signed-by=${key}] ${source} main\n`)
+  writeFileSync(`${work}/sources.list`, entries.join(''))
+  const settings = {
+    'Dir::Etc::sourcelist': `${work}/sources.list`,
+    'Dir::Etc::sourceparts': '-',
+    'Dir::State::lists': `${work}/lists`,
+    'Dir::State::status': `${work}/status`,
+    'Dir::Cache': `${work}/cache`,
+    'APT::Sandbox::User': 'root',
+    ...(architecture && {
+      'APT::Architecture': architecture,
+      'APT::Architectures::': architecture,
+    }),
+  }
+  const lines = Object.entries(settings).map(([name, value]) => `${name} "${value}";\n`)
+  writeFileSync(`${work}/apt.conf`, lines.join(''))
+  const env = { APT_CONFIG: `${work}/apt.conf` }
+  run('apt-get', ['update'], { env })
+  const install = ['install', '-y', '--download-only', '--no-install-recommends']
+  run('apt-get', [...install, ...packages], { env })
+  return downloadedIn(work)
+}
+
+/** Returns the sorted files that `downloadPackages` has put below `work`. */
+export function downloadedIn(work: string): readonly string[] {
+  const names = readdirSync(`${work}/cache/archives`).filter((name) => name.endsWith('.deb'))
+  return names.sort().map((name) => `${work}/cache/archives/${name}`)
+}
+
+/** Returns the address of the Debian archive that the build host uses. @throws PackagingError */
+export function debianArchive(): string {
+  const found = findArchive('debian')
+  if (found !== undefined) return found
+  throw new PackagingError(
+    'MISSING',
+    'apt knows no Debian archive; name one in /etc/apt/sources.list and run apt-get update',
+  )
+}
+
+function findArchive(name: string): string | undefined {
+  const lines = run('apt-get', ['indextargets', '--format', '$(REPO_URI)', 'Component: main'])
+  return lines.split('\n').find((line) => line.replace(/\/$/, '').endsWith(`/${name}`))
+}
