@@ -265,7 +265,8 @@ export class Speakers {
     const all = new Set([...running.keys(), ...leftover])
     const obsolete = [...all].filter((name) => !wanted.has(name))
     // Deletions since startup were observed. A router that was already missing may indicate the wrong store.
-    const known = new Set(this.#store.list('router').map(({ id }) => speakerName(hostId, id)))
+    const routers = leftover.length === 0 ? [] : this.#store.list('router')
+    const known = new Set(routers.map(({ id }) => speakerName(hostId, id)))
     const unproven = obsolete.filter((name) => !running.has(name) && !known.has(name))
     const cause = { code: 'store-routers-missing' } as const
     if (!this.#held.allows('bgp', { gone: unproven.length, all: all.size, cause })) {

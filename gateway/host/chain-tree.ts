@@ -5,7 +5,6 @@
  * Keys are strings of digits, and each level of the tree matches one more digit. The shape depends only on the
  * entries, so a new entry changes one small chain and at most adds a level below it.
  */
-import { groupBy } from '../../topology/group-by.ts'
 
 /** The bounds of a tree. */
 export const limits = {
@@ -41,21 +40,34 @@ export function addTree(
 ): void {
   const addNode = (chain: string, members: readonly TreeEntry[], depth: number): void => {
     const isLeaf = members.length <= limits.entries || depth === limits.depth
-    const length = isLeaf ? 0 : commonLength(members) + 1
-    const groups = groupBy(members, ({ key }) => (key.length < length ? '' : key.slice(0, length)))
-    const rules = (groups.get('') ?? []).map((entry) => entry.rules)
-    for (const prefix of [...groups.keys()].sort()) {
-      if (prefix === '') continue
-      rules.push(`${matchOf(prefix)} goto ${name}_${prefix}\n`)
-      addNode(`${name}_${prefix}`, groups.get(prefix) ?? [], depth + 1)
+    const at = isLeaf ? Number.POSITIVE_INFINITY : commonLength(members)
+    // An array that is indexed by character code is sorted, and needs no new string for each entry.
+    const groups: TreeEntry[][] = []
+    let rules = ''
+    for (const entry of members) {
+      if (entry.key.length <= at) {
+        rules += entry.rules
+        continue
+      }
+      const digit = entry.key.charCodeAt(at)
+      groups[digit] ??= []
+      groups[digit].push(entry)
     }
-    chains.set(chain, rules.join(''))
+    groups.forEach((group) => {
+      const prefix = group[0]?.key.slice(0, at + 1) ?? ''
+      rules += `${matchOf(prefix)} goto ${name}_${prefix}\n`
+      addNode(`${name}_${prefix}`, group, depth + 1)
+    })
+    chains.set(chain, rules)
   }
   addNode(name, entries, 1)
 }
 
 function commonLength(entries: readonly TreeEntry[]): number {
   let common = entries[0]?.key ?? ''
-  for (const { key } of entries) while (!key.startsWith(common)) common = common.slice(0, -1)
+  for (const { key } of entries) {
+    while (!key.startsWith(common)) common = common.slice(0, -1)
+    if (common === '') break
+  }
   return common.length
 }

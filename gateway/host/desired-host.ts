@@ -1,6 +1,6 @@
 /**
- * The desired state of this host, updated one router at a time. The state, an uplink and a port mapping stay the
- * same object until they change, so that results derived from them can be cached.
+ * The desired state of this host, updated one router at a time. The state, an uplink and most port mappings stay
+ * the same object until they change, so that results derived from them can be cached.
  */
 import { isDeepStrictEqual } from 'node:util'
 import type { ChangeBatch, Reader } from '../../topology/store/store.ts'
@@ -92,35 +92,34 @@ export class DesiredHost {
     const stored = uplinkOn(this.#store, this.#host, router)
     if (retained.has(before?.interface ?? stored?.interface ?? ''))
       return { router, before, uplink: before, udpPorts: [] }
-    const found = stored && desiredRouter(this.#store, stored)
-    const uplink = isDeepStrictEqual(found?.uplink, before) ? before : found?.uplink
-    const { portMappings, changed } = reuse(known?.portMappings ?? [], found?.portMappings ?? [])
-    if (uplink !== before || changed.length > 0) {
-      this.#state = undefined
-      if (before !== undefined) this.#routerByInterface.delete(before.interface)
-      if (uplink === undefined) this.#byRouter.delete(router)
-      else {
-        this.#byRouter.set(router, { uplink, portMappings })
-        this.#routerByInterface.set(uplink.interface, router)
-      }
+    const found = stored && desiredRouter(this.#store, stored, before)
+    const uplink = found?.uplink
+    const changed = changedMappings(known?.portMappings ?? [], found?.portMappings ?? [])
+    if (uplink !== before || changed.length > 0) this.#state = undefined
+    if (before !== undefined) this.#routerByInterface.delete(before.interface)
+    if (found === undefined) this.#byRouter.delete(router)
+    else {
+      this.#byRouter.set(router, found)
+      this.#routerByInterface.set(found.uplink.interface, router)
     }
     const udpPorts = changed.flatMap((one) => (one.protocol === 'udp' ? one.hostPort : []))
     return { router, before, uplink, udpPorts }
   }
 }
 
-/** Returns `now` with the objects of `before` for equal mappings, and the mappings that only one list has. */
-function reuse(before: readonly DesiredPortMapping[], now: readonly DesiredPortMapping[]) {
-  const removed = new Map(before.map((one) => [keyOf(one), one]))
-  const added: DesiredPortMapping[] = []
-  const portMappings = now.map((one) => {
-    const key = keyOf(one)
-    const known = removed.get(key)
-    if (known === undefined) added.push(one)
-    removed.delete(key)
-    return known ?? one
-  })
-  return { portMappings, changed: [...added, ...removed.values()] }
+/** Returns the mappings that only one of two lists has. */
+function changedMappings(
+  before: readonly DesiredPortMapping[],
+  now: readonly DesiredPortMapping[],
+): readonly DesiredPortMapping[] {
+  // Most mappings are the same objects in the same order, so the common start and end are skipped.
+  let [start, end] = [0, 0]
+  const shorter = Math.min(before.length, now.length)
+  while (start < shorter && before[start] === now[start]) start++
+  while (end < shorter - start && before.at(-1 - end) === now.at(-1 - end)) end++
+  const removed = new Map(before.slice(start, before.length - end).map((one) => [keyOf(one), one]))
+  const added = now.slice(start, now.length - end).filter((one) => !removed.delete(keyOf(one)))
+  return [...added, ...removed.values()]
 }
 
 function keyOf(one: DesiredPortMapping): string {

@@ -1,6 +1,8 @@
 /** The desired state of this host's uplinks and port mappings, computed from the store alone. */
 
+import { isDeepStrictEqual } from 'node:util'
 import { tunnelPorts } from '../../packet/vxlan.ts'
+import { cachedByIdentity } from '../../text/cache.ts'
 import { hostCidr, isIpv6, isWithin } from '../../topology/cidr.ts'
 import type { PortMapping, Uplink } from '../../topology/model.ts'
 import {
@@ -101,15 +103,24 @@ export function desiredState(store: Reader, host: string): DesiredState {
   return composeState(tunnelsOf(store, host), routers)
 }
 
-/** Returns the part of the desired state that belongs to a stored uplink. */
-export function desiredRouter(store: Reader, stored: Uplink): DesiredRouter {
-  const modes = currentModes(store, stored) ?? noRoutedAddresses
-  const uplink = describeUplink(store, stored, modes)
-  const portMappings = portMappingsOf(store, stored).flatMap((one) =>
-    describePortMapping(store, one, uplink, modes),
-  )
+/** Returns the part of the desired state that belongs to a stored uplink. It reuses `known` if that is current. */
+export function desiredRouter(store: Reader, stored: Uplink, known?: DesiredUplink): DesiredRouter {
+  const found = describeUplink(store, stored, currentModes(store, stored) ?? noRoutedAddresses)
+  const uplink = known !== undefined && isDeepStrictEqual(found, known) ? known : found
+  const portMappings: DesiredPortMapping[] = []
+  const cache = mappingsThrough(uplink)
+  for (const one of portMappingsOf(store, stored)) {
+    const cached = cache.get(one)
+    const mappings = cached ?? describePortMapping(store, one, uplink, uplink.routedAddresses)
+    if (cached === undefined) cache.set(one, mappings)
+    for (const mapping of mappings) portMappings.push(mapping)
+  }
   return { uplink, portMappings }
 }
+
+const mappingsThrough = cachedByIdentity(
+  (_: DesiredUplink) => new WeakMap<LinkPortMapping, readonly DesiredPortMapping[]>(),
+)
 
 /** Joins the parts of a state. The order of the result is deterministic. */
 export function composeState(
@@ -117,10 +128,13 @@ export function composeState(
   routers: readonly DesiredRouter[],
 ): DesiredState {
   const sorted = routers.toSorted((a, b) => compareText(a.uplink.id, b.uplink.id))
+  // V8's flatMap is much slower than a loop.
+  const mappings: DesiredPortMapping[] = []
+  for (const { portMappings } of sorted) for (const one of portMappings) mappings.push(one)
   return {
     tunnels,
     uplinks: sorted.map(({ uplink }) => uplink),
-    portMappings: sorted.flatMap(({ portMappings }) => portMappings).sort(bySpecificAddress),
+    portMappings: mappings.sort(bySpecificAddress),
   }
 }
 

@@ -6,6 +6,7 @@
  */
 
 import { createHash } from 'node:crypto'
+import { cachedByIdentity } from '../../text/cache.ts'
 import { addressOf } from '../../topology/cidr.ts'
 import type { Endpoint, Network, PortMapping, Uplink } from '../../topology/model.ts'
 import { compareScope, everyAddress, loopback6, scopeOf } from '../../topology/published.ts'
@@ -38,18 +39,20 @@ interface UnassignedMapping extends Omit<LinkPortMapping, 'linkPort'> {
   readonly router: string
 }
 
-/** Returns the port mappings of the local containers that use an uplink, in a stable order. */
+/**
+ * Returns the port mappings of the local containers that use an uplink, in a stable order. The mapping of a container
+ * on the uplink's own router is the same object until it changes.
+ */
 export function portMappingsOf(reader: Reader, uplink: Uplink): readonly LinkPortMapping[] {
   const uplinkOf = uplinkRouters(reader)
   const networks = servedNetworks(reader, uplink.router).filter(
     (network) => uplinkOf(network) === uplink.router,
   )
   const wanted = [...describeAll(reader, networks, uplink.host), ...vipMappings(reader, uplink)]
-  const assigned = assignLinkPorts(wanted, ({ hostAddress, hostPort }) =>
-    hostAddress === undefined ? hostPort : hashedPort(`${hostAddress} ${hostPort}`),
-  )
+  const assigned = assignLinkPorts(wanted, uplinkPort)
   const tenants = new Set(assigned.map(({ router }) => router))
   tenants.delete(uplink.router)
+  if (tenants.size === 0) return assigned
   const onTenantLinks = new Map(
     [...tenants]
       .flatMap((tenant) => tenantPortMappingsOf(reader, tenant))
@@ -106,17 +109,30 @@ function describeAll(
   networks: readonly Network[],
   host: string | undefined,
 ): readonly UnassignedMapping[] {
-  return endpointsIn(reader, networks, host)
-    .flatMap(({ id: endpoint, host: endpointHost, network, publications, ...addresses }) =>
-      publications.flatMap((mapping): UnassignedMapping[] => {
-        const { protocol, hostPort, port } = mapping
-        const router = reader.get('network', network)?.router
-        const targets = targetsOf(mapping, addresses)
-        if (router === undefined || targets === undefined) return []
-        return [{ endpoint, host: endpointHost, router, protocol, hostPort, port, ...targets }]
-      }),
-    )
-    .sort(bySpecificAddress)
+  const all: UnassignedMapping[] = []
+  for (const endpoint of endpointsIn(reader, networks, host)) {
+    if (endpoint.publications.length === 0) continue
+    const router = reader.get('network', endpoint.network)?.router
+    if (router === undefined) continue
+    const known = described.get(endpoint)
+    const mappings = known?.[0]?.router === router ? known : describeEndpoint(endpoint, router)
+    if (mappings !== known) described.set(endpoint, mappings)
+    for (const mapping of mappings) all.push(mapping)
+  }
+  return all.sort(bySpecificAddress)
+}
+
+/** A router may have thousands of mappings, and a change concerns only those of one endpoint. */
+const described = new WeakMap<Endpoint, readonly UnassignedMapping[]>()
+
+function describeEndpoint(endpoint: Endpoint, router: string): readonly UnassignedMapping[] {
+  const { id, host, publications } = endpoint
+  return publications.flatMap((mapping) => {
+    const { protocol, hostPort, port } = mapping
+    const targets = targetsOf(mapping, endpoint)
+    if (targets === undefined) return []
+    return [{ endpoint: id, host, router, protocol, hostPort, port, ...targets }]
+  })
 }
 
 /** Returns the addresses of an endpoint that a port mapping targets, or undefined if no address family matches. */
@@ -146,17 +162,27 @@ function assignLinkPorts(
   wanted: readonly UnassignedMapping[],
   prefer: (one: UnassignedMapping) => number,
 ): readonly AssignedMapping[] {
-  const taken = new Set<string>()
-  const ports = new Map<UnassignedMapping, number>()
+  const taken = { tcp: new Set<number>(), udp: new Set<number>(), sctp: new Set<number>() }
   // Mappings for all addresses are assigned first, so that their link port equals their host port.
-  for (const one of [...wanted].reverse()) {
-    let port = prefer(one)
-    while (taken.has(`${one.protocol} ${port}`)) port = (port % 65_535) + 1
-    taken.add(`${one.protocol} ${port}`)
-    ports.set(one, port)
-  }
-  return wanted.map((one) => ({ ...one, linkPort: ports.get(one) ?? one.hostPort }))
+  const assigned = wanted.toReversed().map((one) => {
+    let linkPort = prefer(one)
+    while (taken[one.protocol].has(linkPort)) linkPort = (linkPort % 65_535) + 1
+    taken[one.protocol].add(linkPort)
+    const known = lastAssigned.get(one)
+    if (known?.linkPort === linkPort) return known
+    const mapping = { ...one, linkPort }
+    lastAssigned.set(one, mapping)
+    return mapping
+  })
+  return assigned.reverse()
 }
+
+const lastAssigned = new WeakMap<UnassignedMapping, AssignedMapping>()
+
+/** The preferred link port on an uplink. */
+const uplinkPort = cachedByIdentity(({ hostAddress, hostPort }: UnassignedMapping) =>
+  hostAddress === undefined ? hostPort : hashedPort(`${hostAddress} ${hostPort}`),
+)
 
 function hashedPort(text: string): number {
   return 1 + (createHash('sha256').update(text).digest().readUInt16BE(0) % 65_535)
@@ -165,8 +191,8 @@ function hashedPort(text: string): number {
 /** Sorts mappings for a specific address before mappings for all addresses. */
 function bySpecificAddress(a: UnassignedMapping, b: UnassignedMapping): number {
   return (
-    compareScope(a.hostAddress, b.hostAddress) ||
-    a.protocol.localeCompare(b.protocol) ||
+    (a.hostAddress === b.hostAddress ? 0 : compareScope(a.hostAddress, b.hostAddress)) ||
+    (a.protocol === b.protocol ? 0 : a.protocol.localeCompare(b.protocol)) ||
     a.hostPort - b.hostPort ||
     (a.hostAddress ?? '').localeCompare(b.hostAddress ?? '') ||
     a.host.localeCompare(b.host)

@@ -22,7 +22,7 @@ import {
 } from './addressing.ts'
 import { routersWithUnreadableUplinks, unreadableUplinks, withEgress } from './egress.ts'
 import { hostIp, routerAddressOf, servedNetworks, uplinkOn, uplinksOfHost } from './link.ts'
-import { portMappingsOf } from './port-mapping.ts'
+import { type LinkPortMapping, portMappingsOf } from './port-mapping.ts'
 import { isRouted, planRouted, routedRanges, unsharedSubnets } from './routed-subnet.ts'
 import { egressesViaProvider } from './select.ts'
 import { needsTenantPlan, planTenant } from './tenant.ts'
@@ -204,6 +204,12 @@ function completeUplink(draft: Draft, uplink: Uplink, foreign: HostState['foreig
   if (!others && !hasManagedRoute) draft.put('route', defaultRoute(uplink))
 }
 
+/** Each port mapping without its routed addresses, and the egress modes that decided this. */
+const onLink = new WeakMap<
+  LinkPortMapping,
+  { readonly modes: string; readonly mapping: LinkPortMapping }
+>()
+
 function describe(
   reader: Reader,
   uplink: Uplink,
@@ -215,11 +221,17 @@ function describe(
   // The host forwards to routed addresses directly, so they need no DNAT on the link.
   const translated = (endpoint: string, address: string | undefined) =>
     address !== undefined && isRouted(reader, addresses, endpoint, address) ? undefined : address
-  const portMappings = portMappingsOf(reader, uplink).map((one) => ({
-    ...one,
-    address: translated(one.endpoint, one.address),
-    address6: translated(one.endpoint, one.address6),
-  }))
+  const modes = createHash('sha256').update(JSON.stringify(addresses)).digest('base64')
+  const portMappings = portMappingsOf(reader, uplink).map((one) => {
+    const known = onLink.get(one)
+    if (known?.modes === modes) return known.mapping
+    const [address, address6] = [one.address, one.address6].map((to) =>
+      translated(one.endpoint, to),
+    )
+    const mapping = { ...one, address, address6 }
+    onLink.set(one, { modes, mapping })
+    return mapping
+  })
   return { ...ends, portMappings, routed: { addresses, subnets }, link6: link6Of(reader, uplink) }
 }
 
