@@ -17,7 +17,7 @@ const names = [
   'grace',
   /** How long an orphan that may still carry traffic is pending deletion. Default 3 min. */
   'pendingDeletion',
-  /** Between two checks of the host's links, routes and firewall rules. Default 3 s. */
+  /** Between two checks for changes of the host. A full comparison runs after 16 periods. Default 3 s. */
   'gatewayCheck',
   /** The lifetime of the host's etcd lease. Default 10 s. */
   'lease',
