@@ -18,6 +18,7 @@ import { openLinks } from '../datapath/linux/rtnetlink.ts'
 import type { Sandboxes } from '../driver/dns/server.ts'
 import { type DriverSettings, startDriver } from '../driver/driver.ts'
 import { openDocker } from '../driver/engine/docker.ts'
+import { collectNames } from '../driver/engine/names.ts'
 import { removeSpeakers, type Speakers } from '../gateway/bgp/speakers.ts'
 import { type Gateway, removeAll, startGateway } from '../gateway/gateway.ts'
 import { runCommand } from '../gateway/host/exec.ts'
@@ -112,7 +113,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
   let parts: Parts = { settings, docker, held, links }
   const recorder = new EventRecorder(new EventHistory(join(settings.stateDir, 'events')), {
     known: () => parts.driver?.names() ?? new Map(),
-    query: async () => parts.driver?.names(await listDockerNetworks(parts)) ?? new Map(),
+    query: async () => collectNames({ networks: await listDockerNetworks(parts) }),
   })
   const recordAgent = (action: string) =>
     recorder.record({ type: 'agent', action, name: '', attributes: { version } })
@@ -144,7 +145,9 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     resolvePublishedPort: async (hostPort) => (await opening).gateway.loopbackTarget(hostPort),
     settled,
     timed: (call, outcome, seconds) => metrics.timeCall(call, outcome, seconds),
+    onNames: (names) => recorder.learn(names),
   })
+  links.watch((events) => void driver.reconciler.followLinks(events))
   const dockerNetworks = () => listDockerNetworks(parts)
   const diagnostics = diagnosticHandlers({
     opened: opening,
@@ -282,7 +285,7 @@ async function openParts(
       return false
     },
   )
-  const stopFollowing = followHost(store, { describe, underlay, isKnown })
+  const stopFollowing = followHost(store, { describe, links, underlay, isKnown })
   const speakers = startSpeakers(settings, { id: hostId, store, links, held })
   // Learned routes must be restored first, or the worker would evict the flows that depend on them.
   await speakers.adopted

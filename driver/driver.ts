@@ -68,6 +68,8 @@ export interface DriverSettings {
   /** Access to the namespaces in which the DNS servers for those names run. */
   readonly sandboxes?: Sandboxes | undefined
   readonly readSandbox?: ReadSandbox | undefined
+  /** Receives the names of Docker's networks and containers after each listing. */
+  readonly onNames?: (names: Names) => void
   /** Replaces the log for warnings, in tests. */
   readonly warn?: (what: string) => void
   /** The Docker API client from `openDocker`. If undefined, nothing is reconciled with Docker. */
@@ -122,6 +124,8 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
   const passMs = timers?.reconcile
   const driver = basename(settings.socketPath, '.sock')
   const engine = new KnownEngine(settings.engineFile)
+  const onListing = () =>
+    settings.onNames?.(collectNames({ networks: reconciler.known, containers: containers.names }))
   const nameSync = new NameSync({ ready, docker, driver, files, sandboxes, passMs })
   const reconciler = new Reconciler({
     ready,
@@ -132,12 +136,16 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
     held: settings.held,
     engine,
     timers,
+    onListing,
   })
   const containers = new Containers({
     ready,
     docker,
     passMs,
-    onList: (all) => nameSync.setContainers(all),
+    onList(all) {
+      nameSync.setContainers(all)
+      onListing()
+    },
   })
   const services = docker && new ServiceWatch(ready, docker, engine)
   const cni = openContainer && ((body: unknown) => handleCni({ ready, openContainer, names }, body))

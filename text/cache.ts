@@ -12,3 +12,23 @@ export function cachedByIdentity<K extends object, V>(compute: (key: K) => V): (
     return value
   }
 }
+
+/**
+ * Returns a function that finds the items of a list by a key. The index is built once for each list, and a store
+ * returns the same list until an object of its kind changes.
+ */
+export function indexed<T>(
+  keysOf: (item: T) => readonly (string | undefined)[],
+): (list: readonly T[], key: string) => readonly T[] {
+  const indexOf = cachedByIdentity((list: readonly T[]) => {
+    const index = new Map<string | undefined, T[]>()
+    for (const item of list)
+      for (const key of new Set(keysOf(item))) {
+        const items = index.get(key)
+        if (items !== undefined) items.push(item)
+        else if (key !== undefined) index.set(key, [item])
+      }
+    return index
+  })
+  return (list, key) => indexOf(list).get(key) ?? []
+}

@@ -4,6 +4,36 @@ import { escapeControls } from './escape.ts'
 /** Network names by network id, and container names by endpoint id. */
 export type Names = ReadonlyMap<string, string>
 
+/**
+ * Returns a table that calls `get` for each lookup. Only iteration calls `ids`, which may repeat an id and may
+ * include ids without a name.
+ */
+export function lookUpNames(
+  get: (id: string) => string | undefined,
+  ids: () => Iterable<string>,
+): Names {
+  const all = () => {
+    const names = new Map<string, string>()
+    for (const id of ids()) {
+      const name = get(id)
+      if (name !== undefined) names.set(id, name)
+    }
+    return names
+  }
+  return {
+    get,
+    has: (id) => get(id) !== undefined,
+    get size() {
+      return all().size
+    },
+    forEach: (visit) => all().forEach(visit),
+    keys: () => all().keys(),
+    values: () => all().values(),
+    entries: () => all().entries(),
+    [Symbol.iterator]: () => all().entries(),
+  }
+}
+
 /** The length to which Docker abbreviates an id. */
 const shortIdLength = 12
 

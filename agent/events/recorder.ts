@@ -5,6 +5,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { ApiError } from '../../api/error.ts'
+import { collectNames } from '../../driver/engine/names.ts'
 import { type Names, replaceIds } from '../../text/names.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { describeChanges, objectTypes } from './describe.ts'
@@ -20,8 +21,6 @@ export const limits = {
   pollMs: 100,
   /** The minimum interval between requests for Docker's networks. */
   queryMs: 300,
-  /** The interval at which names are read while no event waits. */
-  idleMs: 2_000,
   waiting: 1_000,
   messageLength: 1_000,
 } as const
@@ -46,6 +45,8 @@ export class EventRecorder {
   readonly #source: NameSource
   readonly #names = new Map<string, string>()
   readonly #waiting: Waiting[] = []
+  /** The names to forget once no event waits, if their objects are gone. */
+  readonly #doubtful = new Set<string>()
   #store: Store | undefined
   #host = ''
   #stopWatching: (() => void) | undefined
@@ -61,9 +62,27 @@ export class EventRecorder {
   follow(store: Store, host: string): void {
     this.#host = host
     this.#store = store
+    const stored = collectNames({ store })
+    this.learn(stored)
     this.#stopWatching = store.watch(({ changes }) => {
+      for (const { kind, id, value } of changes) {
+        if (kind !== 'endpoint' && kind !== 'network' && kind !== 'dockerName') continue
+        const name = stored.get(id)
+        if (name !== undefined) this.#names.set(id, name)
+        if (value === undefined) this.#doubtful.add(id)
+      }
       for (const occurrence of describeChanges(store, changes)) this.record(occurrence)
     })
+  }
+
+  /** Remembers names for the events of their objects' deletion. Call it with each listing from Docker. */
+  learn(names: Names): void {
+    for (const [id, name] of names) {
+      if (this.#names.get(id) === name) continue
+      // Docker also lists the objects of other drivers.
+      if (this.#exists(id) || this.#waiting.length > 0) this.#names.set(id, name)
+      if (!this.#exists(id) && this.#waiting.length > 0) this.#doubtful.add(id)
+    }
   }
 
   record(occurrence: Occurrence): void {
@@ -94,7 +113,12 @@ export class EventRecorder {
   }
 
   #flush(isForced: boolean): void {
-    this.#learn(this.#source.known())
+    const known = this.#source.known()
+    for (const { occurrence } of this.#waiting)
+      for (const id of [occurrence.name, ...Object.values(occurrence.attributes ?? {})]) {
+        const name = known.get(id)
+        if (name !== undefined) this.learn(new Map([[id, name]]))
+      }
     const nowMs = performance.now()
     const first = this.#waiting.findIndex(
       ({ occurrence, sinceMs }) =>
@@ -102,9 +126,10 @@ export class EventRecorder {
     )
     const ready = this.#waiting.splice(0, first < 0 ? this.#waiting.length : first)
     this.#history.add(ready.map((one) => this.#withNames(one)))
-    if (first < 0)
-      for (const id of this.#names.keys()) if (!this.#exists(id)) this.#names.delete(id)
-    this.#schedule(first < 0 ? limits.idleMs : limits.pollMs)
+    if (first < 0) {
+      for (const id of this.#doubtful) if (!this.#exists(id)) this.#names.delete(id)
+      this.#doubtful.clear()
+    } else this.#schedule(limits.pollMs)
     const needsQuery = ({ occurrence, sinceMs }: Waiting) =>
       (occurrence.type === 'network' || nowMs - sinceMs > limits.startMs) &&
       this.#lacksName(occurrence) &&
@@ -116,12 +141,8 @@ export class EventRecorder {
     this.#nextQueryMs = Number.POSITIVE_INFINITY
     // Docker lists a network only after the driver has responded.
     await sleep(limits.pollMs / 4)
-    this.#learn(await this.#source.query())
+    this.learn(await this.#source.query())
     this.#nextQueryMs = performance.now() + limits.queryMs
-  }
-
-  #learn(names: Names): void {
-    for (const [id, name] of names) this.#names.set(id, name)
   }
 
   #lacksName({ name }: Occurrence): boolean {

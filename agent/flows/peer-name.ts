@@ -1,9 +1,11 @@
 /** Display names for the peers in traffic listings. */
 import { servedNetworks } from '../../gateway/uplink/link.ts'
+import { indexed } from '../../text/cache.ts'
 import { displayName } from '../../text/names.ts'
 import { addressOf } from '../../topology/cidr.ts'
 import type { Endpoint, Uplink, Vip } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import { vipsAt } from '../trace/packet.ts'
 
 /** One peer of a connection. Unknown fields are empty. */
 export interface Peer {
@@ -12,24 +14,19 @@ export interface Peer {
   readonly address: string
 }
 
+/** Isolated networks may use the same address. */
+const endpointsAt = indexed(({ address, address6 }: Endpoint) =>
+  [address, address6].map((cidr) => cidr?.split('/')[0]),
+)
+
 /** Resolves a peer to its container name, or else its address, or else a description of its port. */
 export class PeerNames {
   readonly #reader: Reader
   readonly #names: ReadonlyMap<string, string>
-  /** The endpoints by address. Isolated networks may use the same address. */
-  readonly #byAddress = new Map<string, Endpoint[]>()
 
   constructor(reader: Reader, names: ReadonlyMap<string, string>) {
     this.#reader = reader
     this.#names = names
-    for (const endpoint of reader.list('endpoint'))
-      for (const cidr of [endpoint.address, endpoint.address6]) {
-        const address = cidr?.split('/')[0]
-        if (address === undefined) continue
-        const known = this.#byAddress.get(address)
-        if (known === undefined) this.#byAddress.set(address, [endpoint])
-        else known.push(endpoint)
-      }
   }
 
   /** Returns a peer's name. If several endpoints have its address, the one closest to `other` is chosen. */
@@ -47,13 +44,9 @@ export class PeerNames {
   #vipFor(address: string, { port }: Peer): Vip | undefined {
     const reader = this.#reader
     const router = reader.get('network', reader.get('endpoint', port)?.network ?? '')?.router
-    return reader
-      .list('vip')
-      .find(
-        (vip) =>
-          vip.address === address &&
-          reader.get('loadBalancer', vip.loadBalancer)?.router === router,
-      )
+    return vipsAt(reader.list('vip'), address).find(
+      (vip) => reader.get('loadBalancer', vip.loadBalancer)?.router === router,
+    )
   }
 
   /** The host sends through an uplink from its address on the link, or from a network's gateway address. */
@@ -71,9 +64,10 @@ export class PeerNames {
   }
 
   #find(address: string, { port, address: near }: Peer): Endpoint | undefined {
-    const found = this.#byAddress.get(address) ?? []
+    const endpoints = this.#reader.list('endpoint')
+    const found = endpointsAt(endpoints, address)
     if (found.length < 2) return found[0]
-    const other = this.#reader.get('endpoint', port) ?? this.#byAddress.get(near)?.[0]
+    const other = this.#reader.get('endpoint', port) ?? endpointsAt(endpoints, near)[0]
     const router = (one: Endpoint | undefined) =>
       this.#reader.get('network', one?.network ?? '')?.router
     return (

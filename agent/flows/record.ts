@@ -73,7 +73,7 @@ export class TrafficRecord {
     this.#enqueue(async (_, naming) => {
       for (const denial of denials) {
         const { from, src, dst, port } = denial
-        this.#add(describeDenial(naming(), denial), legOf(from, src, dst, port), denial)
+        this.#add(describeDenial(naming, denial), legOf(from, src, dst, port), denial)
       }
     })
   }
@@ -100,17 +100,12 @@ export class TrafficRecord {
     this.#denied.close()
   }
 
-  #enqueue(work: (world: TraceWorld, naming: () => Naming) => Promise<void>): void {
+  #enqueue(work: (world: TraceWorld, naming: Naming) => Promise<void>): void {
     const world = this.#settings.world()
     if (world === undefined || this.#waiting >= limits.waiting) return
     const { reader } = world
-    // The names are collected only for a report that needs them.
-    let cached: Naming | undefined
-    const naming = () => {
-      const names = cached?.names ?? withInfrastructure(reader, this.#settings.names())
-      cached ??= { reader, names, peers: new PeerNames(reader, names) }
-      return cached
-    }
+    const names = withInfrastructure(reader, this.#settings.names())
+    const naming = { reader, names, peers: new PeerNames(reader, names) }
     this.#waiting++
     this.#work = this.#work
       .then(() => work(world, naming))
@@ -121,11 +116,11 @@ export class TrafficRecord {
   async #describe(
     { id, route }: Connection,
     world: TraceWorld,
-    naming: () => Naming,
+    naming: Naming,
   ): Promise<Known | undefined> {
     let known = this.#known.get(id)
     if (route !== undefined) {
-      const { line, laterLegs } = await describeConnection(naming(), world, route)
+      const { line, laterLegs } = await describeConnection(naming, world, route)
       const { src, dst, dstPort } = route.sent
       known = {
         line,

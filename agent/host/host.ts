@@ -1,9 +1,8 @@
-/** Registration of this host and its interfaces in the topology. */
-
-import { readFileSync } from 'node:fs'
-import { hostname, networkInterfaces } from 'node:os'
+import { hostname } from 'node:os'
+import { isDeepStrictEqual } from 'node:util'
 import createDebug from 'debug'
-import type { Links } from '../../datapath/link.ts'
+import type { HostEvent, Links, MonitoredLinks } from '../../datapath/link.ts'
+import { Poller } from '../../driver/poller.ts'
 import { errorMessage } from '../../text/error.ts'
 import { serveEarlierAgents } from '../../topology/address-group.ts'
 import type { DeletionGuard } from '../../topology/deletion-guard.ts'
@@ -22,18 +21,15 @@ const log = createDebug('midonet:host')
 /** The interfaces that the agent or Docker creates. They are transient and never carry tunnels. */
 const managedInterface = /^(lo|m[npub][0-9a-f]{11}|veth.*|docker0|br-[0-9a-f]{12}|midonet.*|mt-.*)$/
 
-/** The kernel's interface attributes (linux/Documentation/ABI/testing/sysfs-class-net). */
-const interfaceFolder = '/sys/class/net'
-
 const since = new Date(performance.timeOrigin).toISOString()
 
-/** The interval between two checks for interface changes. */
-const checkMs = 2_000
-/**
- * The largest share of time to spend on these checks. A check blocks the main thread while the kernel is busy
- * creating links.
- */
-const checkShare = 1 / 50
+/** The delay of an update, which combines a burst of events, and the delay after a failure. */
+const delays = { updateMs: 200, retryMs: 2_000 } as const
+
+/** The interval of checks without an event. A new host name causes none. */
+const idleMs = 60_000
+
+type HostLinks = Pick<Links, 'list' | 'addresses' | 'addresses6'>
 
 /** Opens the configured store on behalf of `host`. @throws StoreError */
 export function openHostStore(
@@ -63,20 +59,21 @@ export function etcdAccessOf(settings: Settings): Omit<EtcdAccess, 'endpoints'> 
 }
 
 /** Lists the host's interfaces and their addresses, sorted by name. */
-export function interfacesOf(links: Pick<Links, 'list'>): NonNullable<Host['interfaces']> {
-  const addresses = networkInterfaces()
-  return links
-    .list()
-    .filter(({ name }) => !managedInterface.test(name))
+export function interfacesOf(links: HostLinks): NonNullable<Host['interfaces']> {
+  const own = links.list().filter(({ name }) => !managedInterface.test(name))
+  const addresses = [...links.addresses(), ...links.addresses6()].filter(
+    ({ interface: name, cidr }) => !managedInterface.test(name) && !cidr.startsWith('fe80:'),
+  )
+  return own
     .slice(0, 256)
-    .map(({ name, mtu, up, mac }) => ({
+    .map(({ name, mtu, up, carrier, mac }) => ({
       name,
       mtu,
       up,
       ...(mac !== undefined && !/^(00:){5}00$/.test(mac) && { mac }),
-      addresses: (addresses[name] ?? [])
-        .filter(({ address }) => !address.startsWith('fe80:'))
-        .flatMap(({ cidr }) => cidr ?? [])
+      // The addresses of an interface that cannot carry packets must not be chosen for tunnels.
+      addresses: (up && carrier !== false ? addresses : [])
+        .flatMap((one) => (one.interface === name ? [one.cidr] : []))
         .slice(0, 64),
     }))
     .sort((a, b) => (a.name < b.name ? -1 : 1))
@@ -106,12 +103,12 @@ export async function registerHost(store: Store, host: Host, underlay?: string):
 export interface HostWatchSettings {
   /** Returns the current host record. */
   readonly describe: () => Host
-  /** Returns a cheap fingerprint of the interfaces. `describe` is only called when it changes. */
-  readonly fingerprint?: () => string
+  readonly links: Pick<MonitoredLinks, 'watch'>
   readonly underlay: string | undefined
   /** True if the store already has the current host record. */
   readonly isKnown: boolean
-  readonly everyMs?: number
+  /** Overrides the delays in tests. */
+  readonly delayMs?: number
 }
 
 /**
@@ -120,64 +117,42 @@ export interface HostWatchSettings {
  * address. Returns a function that stops the updates.
  */
 export function followHost(store: Store, view: HostWatchSettings): () => void {
-  const { describe, fingerprint = fingerprintInterfaces, underlay, everyMs = checkMs } = view
-  let known = view.isKnown ? fingerprint() : undefined
-  let isWriting = false
-  const check = async () => {
-    const now = fingerprint()
-    if (isWriting || now === known || store.problem !== undefined) return
-    isWriting = true
+  const { describe, links, underlay, delayMs } = view
+  let known = view.isKnown ? store.get('host', describe().id) : undefined
+  const poller = new Poller(async () => {
     try {
-      await registerHost(store, describe(), underlay)
-      known = now
+      const host = describe()
+      if (isDeepStrictEqual(host, known)) return idleMs
+      if (store.problem !== undefined) return delayMs ?? delays.retryMs
+      await registerHost(store, host, underlay)
+      known = host
+      return idleMs
     } catch (error) {
       log('cannot update the host record: %s', errorMessage(error))
-    } finally {
-      isWriting = false
+      return delayMs ?? delays.retryMs
     }
-  }
-  const next = (pauseMs: number) =>
-    setTimeout(() => {
-      const begun = performance.now()
-      void check()
-      timer = next(Math.max(everyMs, (performance.now() - begun) / checkShare))
-    }, pauseMs)
-  let timer = next(everyMs)
-  const stopServing = serveEarlierAgents(store, () => describe().id)
+  })
+  poller.start(delayMs ?? delays.updateMs)
+  const stopWatching = links.watch((events) => {
+    if (events.some(affectsRecord)) poller.within(delayMs ?? delays.updateMs)
+  })
+  const { id } = describe()
+  const stopServing = serveEarlierAgents(store, () => id)
   return () => {
-    clearTimeout(timer)
+    poller.stop()
+    stopWatching()
     stopServing()
   }
 }
 
-/** Computes the fingerprint from files, because a netlink dump blocks while another process creates links. */
-function fingerprintInterfaces(): string {
-  const addresses = networkInterfaces()
-  // This file describes the process's network namespace, whereas /sys may describe another.
-  const lines = readFileSync('/proc/self/net/dev', 'utf8').split('\n').slice(2)
-  return lines
-    .map((line) => line.split(':')[0]?.trim() ?? '')
-    .filter((name) => name !== '' && !managedInterface.test(name))
-    .sort()
-    .flatMap((name) => [
-      name,
-      ...['mtu', 'flags', 'address'].map((file) => readAttribute(name, file)),
-      ...(addresses[name] ?? []).map(({ cidr }) => cidr),
-    ])
-    .join(' ')
-}
-
-/** Reads an attribute. The result is empty if the interface no longer exists. */
-function readAttribute(name: string, file: string): string {
-  try {
-    return readFileSync(`${interfaceFolder}/${name}/${file}`, 'utf8').trim()
-  } catch {
-    return ''
-  }
+function affectsRecord(event: HostEvent): boolean {
+  if (event.kind === 'address') return !managedInterface.test(event.interface)
+  if (event.kind !== 'link') return event.kind === 'lost'
+  return [event.before, event.link].some((link) => link && !managedInterface.test(link.name))
 }
 
 /** Returns the current record of this host. */
-export function thisHost(id: string, links: Pick<Links, 'list'>): Host {
+export function thisHost(id: string, links: HostLinks): Host {
   return { id, name: hostname(), interfaces: interfacesOf(links) }
 }
 

@@ -7,7 +7,7 @@ import type { Links } from '../../datapath/link.ts'
 import type { Driver } from '../../driver/driver.ts'
 import type { DockerNetwork, DockerView } from '../../driver/engine/docker.ts'
 import { collectNames } from '../../driver/engine/names.ts'
-import { type TakenSpace, takenByHost } from '../../driver/model/subnet.ts'
+import { takenByHost } from '../../driver/model/subnet.ts'
 import { findDisconnected } from '../../driver/reconcile/diagnostics.ts'
 import type { Speakers } from '../../gateway/bgp/speakers.ts'
 import type { Gateway } from '../../gateway/gateway.ts'
@@ -144,17 +144,11 @@ export function repairsOf({
   ].toSorted((a, b) => (a.time < b.time ? -1 : 1))
 }
 
-/** Reads the host's addresses and routes from the kernel. The cost grows with the number of containers. */
-export function hostAddressSpaces({ links }: Parts): readonly TakenSpace[] {
-  return links === undefined ? [] : takenByHost(links)
-}
-
 /** Like `findProblems`, for a caller that already has the forwarding status. The result may contain duplicates. */
 export function problemsOf(
   parts: Parts,
   forwarding: ForwardingStatus | undefined,
   dockerNetworks: readonly DockerNetwork[] | undefined,
-  taken = hostAddressSpaces(parts),
 ): Problem[] {
   const { store, driver } = parts
   const forwarder = forwarding?.forwarder
@@ -174,7 +168,7 @@ export function problemsOf(
     ...(driver?.reconciler.problems ?? []),
     ...(driver?.containers.problems ?? []),
     driver?.nameSync.problem,
-    ...localProblems(parts, dockerNetworks, taken),
+    ...localProblems(parts, dockerNetworks),
     driver?.services?.problem,
   ]
   const all = problems.filter((problem) => problem !== undefined)
@@ -195,9 +189,8 @@ function withContainerNames(problem: Problem, driver: Driver | undefined): Probl
 
 /** Returns the problems of this host's networks and containers, with names that `midonet cli` also accepts. */
 function localProblems(
-  { store, hostId, driver, settings }: Parts,
+  { store, hostId, driver, settings, links }: Parts,
   dockerNetworks: readonly DockerNetwork[] | undefined,
-  taken: readonly TakenSpace[],
 ): readonly Problem[] {
   if (store === undefined || hostId === undefined) return []
   const names = driver?.names(dockerNetworks) ?? new Map()
@@ -205,7 +198,7 @@ function localProblems(
     ...findDisconnected(store, hostId, names),
     ...findBalancerProblems(store, hostId, names),
     ...findUnderlayProblems(store, hostId, settings.underlay),
-    ...findOverlapProblems(store, hostId, taken, names),
+    ...findOverlapProblems(store, hostId, links === undefined ? [] : takenByHost(links), names),
   ]
 }
 

@@ -1,6 +1,5 @@
 /** The metrics that are sampled from the current state at each scrape. */
 
-import type { TakenSpace } from '../../driver/model/subnet.ts'
 import type { PortUse } from '../../forwarder/offload/migration.ts'
 import { displayName, type Names } from '../../text/names.ts'
 import { blockHas, parseAddress, parseBlock } from '../../topology/cidr.ts'
@@ -21,11 +20,8 @@ export type Measured = readonly [
   value: number | readonly Sample[] | undefined,
 ]
 
-/** Samples all metrics. `taken` contains the host's addresses and routes. */
-export async function measure(
-  parts: Parts,
-  taken: readonly TakenSpace[],
-): Promise<readonly Measured[]> {
+/** Samples all metrics. */
+export async function measure(parts: Parts): Promise<readonly Measured[]> {
   const { store, settings, driver, hostId = '' } = parts
   const status = await parts.forwarding?.status()
   const { forwarder } = status ?? {}
@@ -51,7 +47,7 @@ export async function measure(
     [
       'problems',
       'Number of problems reported by midonet status.',
-      new Set(problemsOf(parts, status, driver?.reconciler.known, taken)).size,
+      new Set(problemsOf(parts, status, driver?.reconciler.known)).size,
     ],
     ['tunnel_up', 'Whether tunnel probes reach the remote host.', tunnels],
     ['flows', 'Flows in the datapath.', forwarder?.flows],

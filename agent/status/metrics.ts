@@ -1,17 +1,14 @@
 /** Prometheus metrics. Events are counted as they occur, and all other values are read at scrape time. */
 import { Counter, exponentialBuckets, Gauge, Histogram, Registry } from 'prom-client'
-import type { TakenSpace } from '../../driver/model/subnet.ts'
 import type { Denial } from '../../forwarder/observe/denials.ts'
 import { displayName } from '../../text/names.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { memberOfChain } from '../flows/deny-reason.ts'
-import { hostAddressSpaces, type Parts, repairsOf } from './collect.ts'
+import { type Parts, repairsOf } from './collect.ts'
 import { type Measured, measure, networkNameOf, type Sample } from './metric-samples.ts'
 
 /** The maximum number of series of one metric. Further series are omitted. */
 const seriesMax = 2_000
-/** How long the host's addresses and routes are cached. They affect only the `problems` metric. */
-const spacesCacheMs = 60_000
 
 /** The denied packets of one series. Ids are resolved to names at scrape time. */
 interface Tally {
@@ -29,7 +26,6 @@ export class Metrics {
   readonly #registry = new Registry()
   /** The metrics that are reset for each scrape, by name. */
   readonly #measured = new Map<string, Counter | Gauge>()
-  #spaces: { readonly taken: readonly TakenSpace[]; readonly untilMs: number } | undefined
   #lastRepair = ''
   readonly #repairs = new Counter({
     name: 'midonet_repairs_total',
@@ -85,7 +81,7 @@ export class Metrics {
     this.#repairs.inc(repairs.length)
     this.#lastRepair = repairs.at(-1)?.time ?? this.#lastRepair
     const all: readonly Measured[] = [
-      ...(await measure(parts, this.#spacesOf(parts))),
+      ...(await measure(parts)),
       [
         'refused_packets_total',
         'Packets denied on this host, by security group and network.',
@@ -117,13 +113,6 @@ export class Metrics {
     }
     metric.reset()
     for (const [labels, amount] of samples.slice(0, seriesMax)) metric.inc(labels, amount)
-  }
-
-  #spacesOf(parts: Parts): readonly TakenSpace[] {
-    const nowMs = performance.now()
-    if (this.#spaces === undefined || nowMs > this.#spaces.untilMs)
-      this.#spaces = { taken: hostAddressSpaces(parts), untilMs: nowMs + spacesCacheMs }
-    return this.#spaces.taken
   }
 
   #samplesOf(tallies: ReadonlyMap<string, Tally>): readonly Sample[] {

@@ -2,7 +2,7 @@
 
 import type { PathView } from '../../api/console-view.ts'
 import type { RoundTrip } from '../../forwarder/observe/round-trip.ts'
-import type { Names } from '../../text/names.ts'
+import { lookUpNames, type Names } from '../../text/names.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { follow } from './follow.ts'
 import { type AtHost, type AtPort, clientPort, denied, type Path, withUnchecked } from './path.ts'
@@ -76,9 +76,13 @@ async function followAnyPort(
 
 /** Adds the names of hosts and uplinks. */
 export function withInfrastructure(reader: Reader, names: Names): Names {
-  const hosts = reader.list('host').map(({ id, name }) => [id, name] as const)
-  const uplinks = reader.list('uplink').map(({ id }) => [id, 'uplink'] as const)
-  return new Map([...hosts, ...uplinks, ...names])
+  return lookUpNames(
+    (id) => names.get(id) ?? (reader.get('uplink', id) && 'uplink') ?? reader.get('host', id)?.name,
+    () => [
+      ...[...reader.list('host'), ...reader.list('uplink')].map(({ id }) => id),
+      ...names.keys(),
+    ],
+  )
 }
 
 /**

@@ -16,8 +16,9 @@ import {
   traceHost,
   translate,
 } from '../../gateway/host/trace.ts'
+import { indexed } from '../../text/cache.ts'
 import { hostCidr, isIpv6, isWithin } from '../../topology/cidr.ts'
-import type { Endpoint } from '../../topology/model.ts'
+import type { Endpoint, ObjectOf } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { DenyReason } from '../flows/deny-reason.ts'
 import { addressesOfEndpoint, portOfAddress } from './endpoint.ts'
@@ -266,17 +267,17 @@ async function followOtherHost(world: TraceWorld, at: AtHost, before: Path): Pro
   )
 }
 
+const withAddress = indexed(({ interfaces = [] }: ObjectOf<'host'>) =>
+  interfaces.flatMap(({ addresses }) => addresses.map((cidr) => cidr.split('/')[0])),
+)
+
 /** Returns the id of a host other than `except` that has an address. Private bridge addresses recur on all hosts. */
 export function hostOfAddress(
   reader: Reader,
   address: string,
   except?: string,
 ): string | undefined {
-  const owners = reader
-    .list('host')
-    .filter(({ interfaces = [] }) =>
-      interfaces.some(({ addresses }) => addresses.some((cidr) => cidr.startsWith(`${address}/`))),
-    )
+  const owners = withAddress(reader.list('host'), address)
   return owners.length === 1 && owners[0]?.id !== except ? owners[0]?.id : undefined
 }
 

@@ -6,8 +6,11 @@
 
 import { parseIp, parseIpv6 } from '../../packet/address.ts'
 import { protoIcmp, protoIcmpv6, protoSctp, protoTcp, protoUdp } from '../../packet/extract.ts'
+import { indexed } from '../../text/cache.ts'
 import { canonicalAddress, parseAddress, parseBlock } from '../../topology/cidr.ts'
 import type { BridgePort, ObjectOf, Port, RouterPort } from '../../topology/model.ts'
+import { referenceMark, staticEntryMark } from '../../topology/references.ts'
+import { marked } from '../../topology/referrers.ts'
 import { learnedMacId } from '../../topology/schema/host.ts'
 import type { Reader } from '../../topology/store/store.ts'
 
@@ -117,6 +120,10 @@ interface Macs {
   readonly hasGateway: boolean
 }
 
+/** Returns the VIPs that have an address. */
+export const vipsAt = indexed(({ address }: ObjectOf<'vip'>) => [address])
+const neighborsAt = indexed(({ address }: ObjectOf<'learnedNeighbor'>) => [address])
+
 /** Returns the MAC addresses that the endpoint behind a port would use. @throws TracePacketError */
 export function findMacs(reader: Reader, portId: string, src: string, dst: string): Macs {
   const port = reader.get('port', portId)
@@ -126,12 +133,15 @@ export function findMacs(reader: Reader, portId: string, src: string, dst: strin
     const neighbor = neighbors.find(({ address }) => address === src) ?? neighbors[0]
     return { srcMac: neighbor?.mac ?? '02:00:00:00:00:01', dstMac: port.mac, hasGateway: true }
   }
-  const onBridge = reader.list('port').filter((other) => isOn(other, port.bridge))
+  const stationMac = (address: string) => {
+    const mark = staticEntryMark(port.bridge, canonicalAddress(address))
+    return staticMac(marked(reader, 'port', mark).filter(isBridgePort), address)
+  }
   const learned = (address: string) =>
     findLearned(reader, address).find(({ bridge }) => bridge === port.bridge)?.mac
   const srcMac =
-    staticMac([port], src) ?? staticMac(onBridge, src) ?? learned(src) ?? port.stations?.[0]?.mac
-  const gateways = onBridge.flatMap((other) => routerPortBehind(reader, other) ?? [])
+    staticMac([port], src) ?? stationMac(src) ?? learned(src) ?? port.stations?.[0]?.mac
+  const gateways = gatewaysOf(reader, port.bridge)
   const endpoint = reader.get('endpoint', portId)
   // A bridge may have several subnets, and a container reaches the others through its gateway.
   const onLink = endpoint ? [endpoint.address, endpoint.address6] : gateways.flatMap(networksOf)
@@ -139,11 +149,11 @@ export function findMacs(reader: Reader, portId: string, src: string, dst: strin
   const gateway =
     gateways.find((one) => networksOf(one).some((network) => isIn(network, src))) ?? gateways[0]
   // The router replies to ARP for its VIPs.
-  const isVip = reader.list('vip').some(({ address }) => address === dst)
+  const isVip = vipsAt(reader.list('vip'), dst).length > 0
   const isRouted = endpoint !== undefined && gateway !== undefined && !sharesLink
   const dstMac =
     (isRouted ? gateway.mac : undefined) ??
-    staticMac(onBridge, dst) ??
+    stationMac(dst) ??
     gateways.find((one) => networksOf(one).some((network) => addressIn(network) === dst))?.mac ??
     (sharesLink && !isVip ? learned(dst) : gateway?.mac)
   return { srcMac, dstMac, hasGateway: gateway !== undefined }
@@ -151,8 +161,7 @@ export function findMacs(reader: Reader, portId: string, src: string, dst: strin
 
 /** Locates an address that routers have learned and the topology does not list, such as a server behind a VTEP. */
 export function findLearned(reader: Reader, address: string): readonly ObjectOf<'learnedMac'>[] {
-  return reader.list('learnedNeighbor').flatMap((neighbor) => {
-    if (neighbor.address !== address) return []
+  return neighborsAt(reader.list('learnedNeighbor'), address).flatMap((neighbor) => {
     const link = reader.get('port', reader.get('port', neighbor.port)?.peer ?? '')
     if (link?.kind !== 'bridge') return []
     return reader.get('learnedMac', learnedMacId(link.bridge, link.vlan ?? 0, neighbor.mac)) ?? []
@@ -167,8 +176,17 @@ function addressIn(network: string): string {
   return canonicalAddress(network.split('/')[0] ?? '')
 }
 
-function isOn(port: Port, bridge: string): port is BridgePort {
-  return port.kind === 'bridge' && port.bridge === bridge
+function isBridgePort(port: Port): port is BridgePort {
+  return port.kind === 'bridge'
+}
+
+/** Returns the router ports that are linked to a bridge, in the order of the bridge's ports. */
+function gatewaysOf(reader: Reader, bridge: string): readonly RouterPort[] {
+  const linked: BridgePort[] = []
+  for (const { kind, value } of reader.holders(referenceMark('bridge', bridge)))
+    if (kind === 'port' && isBridgePort(value) && value.peer !== undefined) linked.push(value)
+  linked.sort((a, b) => (a.id < b.id ? -1 : 1))
+  return linked.flatMap((port) => routerPortBehind(reader, port) ?? [])
 }
 
 function staticMac(ports: readonly BridgePort[], address: string): string | undefined {

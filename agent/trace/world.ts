@@ -12,6 +12,7 @@ import { findForeignRule, type HostTraffic } from '../../gateway/host/foreign-ru
 import { decide, type Forwarded } from '../../gateway/host/forward/chain.ts'
 import { describeChain, readForwardChains } from '../../gateway/host/forward/foreign.ts'
 import type { HostRules } from '../../gateway/host/trace.ts'
+import { indexed } from '../../text/cache.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 
@@ -100,10 +101,12 @@ export function quickWorld(parts: TraceParts): TraceWorld {
 export function siblingsOf(reader: Reader, endpoint: Endpoint): readonly Endpoint[] {
   const namespace = namespaceOf(endpoint)
   if (namespace === undefined) return [endpoint]
-  return reader
-    .list('endpoint')
-    .filter((one) => one.host === endpoint.host && namespaceOf(one) === namespace)
+  return inNamespace(reader.list('endpoint'), namespace).filter(
+    ({ host }) => host === endpoint.host,
+  )
 }
+
+const inNamespace = indexed((endpoint: Endpoint) => [namespaceOf(endpoint)])
 
 function namespaceOf({ sandbox, cni }: Endpoint): string | undefined {
   return sandbox ?? cni?.netns

@@ -79,10 +79,14 @@ export interface DockerView {
   /**
    * Returns all networks that use `driver` (or `driver:<tag>`) as their network or IPAM driver. Networks in
    * `expected` that are missing from Docker's list are inspected individually, so a network that is absent
-   * from the result does not exist on this engine.
+   * from the result does not exist on this engine. A listed network that is in `unchanged` is not inspected.
    * @throws DockerError if Docker is unreachable
    */
-  networks(driver: string, expected?: readonly string[]): Promise<readonly DockerNetwork[]>
+  networks(
+    driver: string,
+    expected?: readonly string[],
+    unchanged?: readonly DockerNetwork[],
+  ): Promise<readonly DockerNetwork[]>
   /** Returns the engine's identity. Call it after the request whose result it qualifies. @throws DockerError */
   engine?(): Promise<DockerEngine>
   /** Returns the running containers. @throws DockerError if Docker is unreachable */
@@ -96,10 +100,10 @@ export interface DockerView {
   /** Returns whether a service or task no longer exists, by requesting it directly. @throws DockerError */
   isGone?(kind: 'service' | 'task', id: string): Promise<boolean>
   /**
-   * Calls `changed` whenever Docker may have changed an object of `types`, by default a network. Returns a
-   * function that stops watching.
+   * Calls `changed` whenever Docker may have changed an object of `types`, by default a network. `id` is
+   * the object, or undefined if any may have changed. Returns a function that stops watching.
    */
-  watch(changed: () => void, types?: readonly EventType[]): () => void
+  watch(changed: (id?: string) => void, types?: readonly EventType[]): () => void
 }
 
 /** The object types whose events can be watched. */
@@ -145,8 +149,8 @@ export function openDocker(socketPath: string, settings: DockerSettings = {}): D
     }
   }
   return {
-    networks: (driver, expected = []) =>
-      query('its networks', readNetworks(docker, driver, expected)),
+    networks: (driver, expected = [], unchanged = []) =>
+      query('its networks', readNetworks(docker, driver, expected, unchanged)),
     engine: () => query('its state', readEngine(docker, timeoutMs / 2)),
     containers: () => query('its containers', containers()),
     async hasLabel(key) {
@@ -159,8 +163,8 @@ export function openDocker(socketPath: string, settings: DockerSettings = {}): D
     watch(changed, types = ['network']) {
       if (!managed || !types.includes('network') || types.includes('container'))
         return watchEvents(events, changed, types)
-      const all = () => {
-        changed()
+      const all = (id?: string) => {
+        changed(id)
         activate(docker)
       }
       return watchEvents(events, all, types)
@@ -241,6 +245,7 @@ async function readNetworks(
   docker: Dockerode,
   driver: string,
   expected: readonly string[],
+  unchanged: readonly DockerNetwork[],
 ): Promise<DockerNetwork[]> {
   const list = await docker.listNetworks()
   const listed = new Set(list.map(({ Id }) => Id))
@@ -249,9 +254,11 @@ async function readNetworks(
   )
   const ids = [...matching.map(({ Id }) => Id), ...expected.filter((id) => !listed.has(id))]
   const networks: DockerNetwork[] = []
+  const known = new Map(unchanged.flatMap((one) => (listed.has(one.id) ? [[one.id, one]] : [])))
   for (const id of ids) {
-    const network = await unlessGone(docker.getNetwork(id).inspect())
-    if (network !== undefined) networks.push(describe(network))
+    const inspected = known.has(id) ? undefined : await unlessGone(docker.getNetwork(id).inspect())
+    const network = inspected === undefined ? known.get(id) : describe(inspected)
+    if (network !== undefined) networks.push(network)
   }
   return networks
 }
@@ -294,10 +301,28 @@ function canonicalSubnet(text: string): string {
   return block === undefined ? text : formatBlock(block)
 }
 
+/** The events that change a listing. Health checks cause several others every few seconds for each container. */
+const changingEvents = [
+  ...['create', 'update', 'remove', 'destroy', 'prune', 'connect', 'disconnect'],
+  ...['start', 'restart', 'stop', 'die', 'rename'],
+] as const
+
+/** Returns the object of each event in a chunk, or undefined for an event that the chunk has only in part. */
+function objectsOf(chunk: string): readonly (string | undefined)[] {
+  return chunk.split('\n').flatMap((line) => {
+    try {
+      const event: { Actor?: { ID?: string } } = JSON.parse(line)
+      return [event.Actor?.ID || undefined]
+    } catch {
+      return line === '' ? [] : [undefined]
+    }
+  })
+}
+
 /** Subscribes to Docker's events and reconnects after Docker restarts. Returns a function that unsubscribes. */
 function watchEvents(
   docker: Dockerode,
-  changed: () => void,
+  changed: (id?: string) => void,
   types: readonly EventType[],
 ): () => void {
   let retryMs: number = limits.retryMs
@@ -315,12 +340,14 @@ function watchEvents(
   }
   const follow = async () => {
     try {
-      stream = await docker.getEvents({ filters: { type: [...types] } })
+      stream = await docker.getEvents({ filters: { type: [...types], event: [...changingEvents] } })
       if (stopped) return end(stream)
       retryMs = limits.retryMs
       // Anything may have changed while the stream was disconnected.
       changed()
-      stream.on('data', changed)
+      stream.on('data', (chunk) => {
+        for (const id of objectsOf(String(chunk))) changed(id)
+      })
       stream.once('error', reconnect)
       stream.once('close', reconnect)
       stream.once('end', reconnect)

@@ -1,5 +1,6 @@
-/** The table of network and container names, collected from the store and from Docker. */
-import type { Names } from '../../text/names.ts'
+/** The table of network and container names, from the store and from Docker. */
+import { cachedByIdentity } from '../../text/cache.ts'
+import { lookUpNames, type Names } from '../../text/names.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { DockerNetwork } from './docker.ts'
 
@@ -13,17 +14,33 @@ export interface NameSources {
   readonly containers?: Names | undefined
 }
 
-/** Merges all sources into one table. */
-export function collectNames({ store, networks = [], containers }: NameSources): Names {
+const namesInListing = cachedByIdentity((networks: readonly DockerNetwork[]): Names => {
   const names = new Map<string, string>()
-  for (const { id, names: all } of store?.list('dockerName') ?? []) names.set(id, all[0] ?? id)
-  for (const { id, cni } of store?.list('network') ?? []) if (cni) names.set(id, cni.name)
-  for (const { id, cni } of store?.list('endpoint') ?? []) if (cni) names.set(id, cni.container)
   for (const network of networks) {
     names.set(network.id, network.name)
     for (const { id, container } of network.endpoints)
       if (container !== id) names.set(id, container)
   }
-  for (const [id, name] of containers ?? []) names.set(id, name)
   return names
+})
+
+/** Returns one table of all sources. It copies nothing, and shows later changes of the store. */
+export function collectNames({ store, networks, containers }: NameSources): Names {
+  const listed = networks && namesInListing(networks)
+  return lookUpNames(
+    (id) => containers?.get(id) ?? listed?.get(id) ?? (store && storedName(store, id)),
+    () => [
+      ...(['dockerName', 'network', 'endpoint'] as const).flatMap(
+        (kind) => store?.list(kind).map(({ id }) => id) ?? [],
+      ),
+      ...(listed?.keys() ?? []),
+      ...(containers?.keys() ?? []),
+    ],
+  )
+}
+
+function storedName(store: Reader, id: string): string | undefined {
+  const shared = store.get('dockerName', id)
+  const cni = store.get('endpoint', id)?.cni?.container ?? store.get('network', id)?.cni?.name
+  return cni ?? (shared && (shared.names[0] ?? id))
 }

@@ -1,16 +1,21 @@
 /**
- * The reconciler, which compares Docker, the store and the kernel's links at startup, after Docker events,
- * and every 30 seconds. It repairs a difference that two passes some seconds apart have found, unless a
+ * The reconciler, which compares Docker, the store and the kernel's links at startup, after events of
+ * Docker or of a bound link, and every 30 seconds. A pass after an event inspects only the networks that events
+ * have named, and a difference makes the next pass a full one.
+ *
+ * It repairs a difference that two passes some seconds apart have found, unless a
  * driver call has just touched the object. A difference that it cannot repair becomes a problem under the same
  * conditions. Docker's objects are not checked while Docker is unreachable.
  */
 
 import { setTimeout as sleep } from 'node:timers/promises'
 import createDebug from 'debug'
+import type { HostEvent } from '../../datapath/link.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { type Repair, recordRepair } from '../../text/repair.ts'
 import { DeletionGuard } from '../../topology/deletion-guard.ts'
+import { referenceMark } from '../../topology/references.ts'
 import type { Draft } from '../../topology/store/store.ts'
 import { removeAttachment, removeNetwork } from '../cni/network.ts'
 import type { DriverContext } from '../context.ts'
@@ -87,6 +92,8 @@ export interface ReconcilerSettings {
   /** Returns monotonic time in milliseconds. */
   readonly now?: () => number
   readonly timers?: ReconcilerTimers | undefined
+  /** Called when `known` has been replaced. */
+  readonly onListing?: () => void
 }
 
 /** Finds and repairs differences between Docker, the store and the kernel's links. */
@@ -98,6 +105,11 @@ export class Reconciler {
   #seen = new Map<string, Seen>()
   #problem: Problem | undefined
   #known: readonly DockerNetwork[] | undefined
+  /** Docker's last listing without the additions of the inventory. It is empty after a failure. */
+  #listed: readonly DockerNetwork[] = []
+  /** The networks that events have named since the last listing began. Undefined if any may have changed. */
+  #changed: Set<string> | undefined
+  #fullDueMs = 0
   #managesSwarm = true
   #pending: PendingDeletions | undefined
   readonly #engine: KnownEngine
@@ -130,7 +142,10 @@ export class Reconciler {
       const isNew = [...this.#seen.values()].some(({ isWaiting }) => !isWaiting)
       const { confirm, reconcile } = this.#timers
       if (isNew || this.#symptoms.hasUnconfirmed) return confirm
-      return this.problems.length > 0 ? Math.min(reconcile, limits.problemMs) : reconcile
+      // A pass after an event must not postpone the full one.
+      const leftMs = this.#fullDueMs - this.#now()
+      const nextMs = leftMs > 0 ? leftMs + 10 : reconcile
+      return this.problems.length > 0 ? Math.min(nextMs, limits.problemMs) : nextMs
     }, this.#now)
   }
 
@@ -168,7 +183,11 @@ export class Reconciler {
 
   start(): void {
     if (this.#poller.isStarted) return
-    this.#stopWatch = this.#settings.docker?.watch(() => this.#poller.within(limits.eventMs))
+    this.#stopWatch = this.#settings.docker?.watch((id) => {
+      if (id === undefined) this.#changed = undefined
+      else this.#changed?.add(id)
+      this.#poller.within(limits.eventMs)
+    })
     this.#poller.start()
   }
 
@@ -179,11 +198,27 @@ export class Reconciler {
 
   /** Schedules a pass as soon as possible. */
   soon(): void {
+    this.#changed = undefined
     this.#poller.within(0)
+  }
+
+  /** Schedules a pass if a link that still has a binding was removed, renamed or set down. Never rejects. */
+  async followLinks(events: readonly HostEvent[]): Promise<void> {
+    const names = new Set(
+      events.flatMap((event) => {
+        if (event.kind !== 'link' || event.before?.up !== true) return []
+        const { before, link } = event
+        return link?.up === true && link.name === before.name ? [] : [before.name]
+      }),
+    )
+    const context = names.size === 0 ? undefined : await this.#settings.ready.catch(() => undefined)
+    for (const { kind, value } of context?.store.holders(referenceMark('host', context.host)) ?? [])
+      if (kind === 'binding' && names.has(value.interface)) this.#poller.within(limits.eventMs)
   }
 
   /** Runs a pass and resolves when its repairs are done. Never rejects. */
   pass(): Promise<void> {
+    this.#changed = undefined
     return this.#poller.run()
   }
 
@@ -260,7 +295,8 @@ export class Reconciler {
       // The last listing is included because networks of other drivers may use MidoNet's IPAM driver.
       const all = [...made.local, ...ofSwarm, ...(this.#known ?? [])]
       const expected = [...new Set(all.map(({ id }) => id))]
-      const listed = await view?.networks(driver, expected)
+      const listed = await view?.networks(driver, expected, this.#takeUnchanged())
+      this.#listed = listed ?? []
       const inventory = listed && (await this.#inventory?.read(listed, context))
       const docker = inventory?.networks
       const engine = await view?.engine?.()
@@ -268,6 +304,7 @@ export class Reconciler {
       if (engine !== undefined && !this.#isKnownEngine(made, engine, docker ?? [])) return undefined
       this.#managesSwarm = engine === undefined || engine.swarm === 'all'
       this.#known = docker ?? this.#known
+      this.#settings.onListing?.()
       const { containers, stale } = inventory ?? {}
       return { docker, containers, stale, swarm: engine?.swarm }
     } catch (error) {
@@ -275,6 +312,18 @@ export class Reconciler {
       log('cannot reconcile with Docker: %s', errorMessage(error))
       return undefined
     }
+  }
+
+  /** Returns the networks that this pass need not inspect again. */
+  #takeUnchanged(): readonly DockerNetwork[] {
+    const [listed, changed] = [this.#listed, this.#changed]
+    this.#listed = []
+    this.#changed = new Set()
+    const isSuspicious = this.#seen.size > 0 || this.#symptoms.ids.size > 0
+    if (changed !== undefined && !isSuspicious && this.#now() < this.#fullDueMs)
+      return listed.filter(({ id }) => !changed.has(id))
+    this.#fullDueMs = this.#now() + this.#timers.reconcile
+    return []
   }
 
   /** Returns whether the engine created this host's networks, or an operator has confirmed it as a replacement. */

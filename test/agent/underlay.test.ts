@@ -4,6 +4,7 @@ import test from 'ava'
 import { followHost } from '../../agent/host/host.ts'
 import { isUnderlay, joinDefaultZone, underlayAddress } from '../../agent/host/underlay.ts'
 import { formatHosts } from '../../cli/midonet/host-list.ts'
+import type { HostEvent } from '../../datapath/link.ts'
 import type { Host } from '../../topology/model.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import { eventually } from '../wait.ts'
@@ -56,62 +57,34 @@ test('a host joins the default zone, updates its address, and reports why it can
 test('an underlay address that appears after the start is registered', async (t) => {
   const store = await openMemoryStore()
   let interfaces: NonNullable<Host['interfaces']> = []
-  let glances = 0
+  let looks = 0
+  let notify = (_: readonly HostEvent[]) => {}
   const stop = followHost(store, {
-    describe: () => ({ id: 'h1', name: 'one', interfaces }),
-    fingerprint() {
-      glances++
-      return JSON.stringify(interfaces)
+    describe() {
+      looks++
+      return { id: 'h1', name: 'one', interfaces }
+    },
+    links: {
+      watch(listener) {
+        notify = listener
+        return () => {}
+      },
     },
     underlay: '192.0.2.0/24',
-    isKnown: true,
-    everyMs: 5,
+    isKnown: false,
+    delayMs: 1,
   })
   t.teardown(stop)
-  const seen = new Promise<void>((resolve) => store.watch(() => resolve()))
+  await eventually(t, () => store.get('host', 'h1')?.name, 'one')
+  const addressOn = (name: string) =>
+    notify([{ kind: 'address', interface: name, cidr: '192.0.2.7/24', isRemoved: false }])
   interfaces = [{ name: 'eth0', mtu: 1500, up: true, addresses: ['192.0.2.7/24'] }]
-  await seen
-  t.is(store.get('zoneMember', 'default_h1')?.address, '192.0.2.7')
-  const { revision } = store
-  const before = glances
-  await eventually(
-    t,
-    () => glances - before,
-    (count) => count >= 3,
-  )
-  t.is(store.revision, revision, 'once')
-})
-
-test('the check for interface changes does not list the links each time', async (t) => {
-  const store = await openMemoryStore()
-  let looks = 0
-  const describe = () => {
-    looks++
-    return { id: 'h1', name: 'one', interfaces: [] }
-  }
-  let glances = 0
-  const fingerprint = () => {
-    glances++
-    return 'unchanged'
-  }
-  const moreGlances = () => {
-    const before = glances
-    return eventually(
-      t,
-      () => glances - before,
-      (count) => count >= 3,
-    )
-  }
-  const settings = { describe, fingerprint, underlay: undefined, everyMs: 5 }
-  const known = followHost(store, { ...settings, isKnown: true })
-  await moreGlances()
-  known()
-  t.is(looks, 0)
-  const seen = new Promise<void>((resolve) => store.watch(() => resolve()))
-  t.teardown(followHost(store, { ...settings, isKnown: false }))
-  await seen
-  await moreGlances()
-  t.is(looks, 1)
+  addressOn('eth0')
+  await eventually(t, () => store.get('zoneMember', 'default_h1')?.address, '192.0.2.7')
+  const [{ revision }, before] = [store, looks]
+  addressOn('eth0')
+  await eventually(t, () => looks - before, 1)
+  t.is(store.revision, revision, 'an unchanged record is not written again')
 })
 
 test('hosts are listed with their state, ports and zones', (t) => {

@@ -48,6 +48,7 @@ export class ConnectionMap implements Connections {
   limit(zone: number, limit: number | undefined): void {
     if (this.#sweep.flushed.has(zone)) this.#sweep.finish()
     this.#limits.set(zone, limit)
+    this.#sweep.hurry()
   }
 
   use(zone: number): ZoneUse | undefined {

@@ -12,6 +12,9 @@ import type { ZoneLimits } from './zone-limits.ts'
 /** The conversion factor from the kernel's clock. */
 export const nanosecondsPerMillisecond = 1_000_000
 
+/** The longest pause between two passes. A packet can shorten a connection's life without closing it. */
+const pauseMs = 30_000
+
 /** One pass over the table. */
 interface Round {
   readonly batches: Iterator<Batch>
@@ -40,6 +43,10 @@ export class Sweep {
   #round: Round | undefined
   /** The count of the last pass. */
   #count: number | undefined
+  /** The time at which the first connection of the last pass expires, at most `pauseMs` after its start. */
+  #dueMs = 0
+  /** `table.closedCount` at the start of the last pass. */
+  #closed = 0
 
   /** `now` is the monotonic clock in milliseconds. */
   constructor(connections: BpfMap, limits: ZoneLimits, shared: Arena, now: () => number) {
@@ -60,12 +67,23 @@ export class Sweep {
     this.#table.view.setUint32(table.hasNewConnections, 1, true)
   }
 
-  /** Processes one batch. */
+  /** Ends the pause, because a zone has a new limit and its connections must be counted. */
+  hurry(): void {
+    this.#dueMs = 0
+  }
+
+  /** Processes one batch, unless no connection has opened, closed or expired since the last pass. */
   step(): void {
     const { view } = this.#table
     const isEmpty = this.#count === 0 && view.getUint32(table.hasNewConnections, true) === 0
     if (this.#round === undefined && isEmpty) this.#end(this.#begin())
-    else this.#step()
+    else if (this.#round !== undefined || this.#isDue()) this.#step()
+  }
+
+  #isDue(): boolean {
+    const { view } = this.#table
+    if (view.getUint32(table.hasNewConnections, true) !== 0 || this.flushed.size > 0) return true
+    return view.getUint32(table.closedCount, true) !== this.#closed || this.#now() >= this.#dueMs
   }
 
   /** Sweeps the entire table now. */
@@ -76,6 +94,8 @@ export class Sweep {
   }
 
   #begin(): Round {
+    this.#dueMs = this.#now() + pauseMs
+    this.#closed = this.#table.view.getUint32(table.closedCount, true)
     const batches = this.#connections.batches()[Symbol.iterator]()
     return { batches, flushed: [...this.flushed], open: new Map(), connections: 0 }
   }
@@ -98,10 +118,12 @@ export class Sweep {
       const isDirected = (kind & connectionKey.isDirected) !== 0
       const counted = values.view.getUint32(value + connection.owner, true) || zone
       const isGone = this.flushed.has(zone) || this.flushed.has(counted)
-      if (isGone || expiryOf(values.view, value) < nowMs) {
+      const expiryMs = expiryOf(values.view, value)
+      if (isGone || expiryMs < nowMs) {
         this.#remove(keys.words.subarray(key / 4, (key + connectionKey.size) / 4), isGone, nowMs)
         continue
       }
+      if (expiryMs < this.#dueMs) this.#dueMs = expiryMs
       const flags = values.view.getUint16(value + connection.flags, true)
       if (isDirected && (flags & connectionFlags.lowBegan) === 0) continue
       round.connections++

@@ -64,7 +64,14 @@ export class ZoneLimits {
   /** Stores the numbers of open connections that a sweep found. */
   correct(counts: ReadonlyMap<number, number>): void {
     const { keyWords, valueView: view } = this.#zones
-    for (const [number = 0] of [...this.#zones.keys()]) {
+    const wrong: number[] = []
+    for (const { keys, values, count } of this.#zones.batches())
+      for (let at = 0; at < count; at++) {
+        const number = keys.words[at] ?? 0
+        const live = values.view.getUint32(at * zone.size + zone.live, true)
+        if (live !== (counts.get(number) ?? 0)) wrong.push(number)
+      }
+    for (const number of wrong) {
       keyWords[0] = number
       const live = counts.get(number) ?? 0
       if (!this.#zones.lookup() || view.getUint32(zone.live, true) === live) continue
