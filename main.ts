@@ -6,6 +6,7 @@
  * therefore opens the socket before it loads the rest of the agent.
  */
 import { pathToFileURL } from 'node:url'
+import { setFlagsFromString } from 'node:v8'
 import { openEarlySocket } from './api/early-socket.ts'
 import { errorMessage } from './text/error.ts'
 
@@ -13,9 +14,12 @@ import { errorMessage } from './text/error.ts'
 export async function runAgent(): Promise<void> {
   // The agent's file modes must not depend on the umask of the caller.
   process.umask(0o022)
+  // Loading the modules would grow V8's young generation to 32 MB, which an idle agent may never give back.
+  setFlagsFromString('--semi-space-growth-factor=1')
   const path = process.env.MIDONET_MANAGED_SOCKET
   const earlySocket = path ? await openEarlySocket(path) : undefined
   const { runAgent: run } = await import('./agent/run.js')
+  setFlagsFromString('--semi-space-growth-factor=2')
   await run(earlySocket)
 }
 

@@ -56,7 +56,6 @@ import { sandboxReader } from './status/sandbox.ts'
 import { readTimers, type Timers } from './timers.ts'
 import { quickWorld, type TraceWorld } from './trace/world.ts'
 import { version } from './version.ts'
-import { cleanDatapath } from './worker/open-datapath.ts'
 import { type WorkerListener, WorkerSupervisor } from './worker/supervisor.ts'
 import { removeTunnels } from './worker/tunnel.ts'
 
@@ -352,7 +351,9 @@ export async function clean(): Promise<void> {
       'RUNNING',
       `the agent is listening on ${socketPath}; stop it first: docker plugin disable --force NAME`,
     )
-  cleanDatapath(settings.stateDir)
+  // A running agent needs the datapaths only in its worker.
+  const { cleanDatapath } = await import('./worker/open-datapath.js')
+  await cleanDatapath(settings.stateDir)
   restoreAll()
   await removeSpeakers({
     links: openLinks(),

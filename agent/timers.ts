@@ -9,7 +9,7 @@ import { SettingsError } from './settings.ts'
 export const timersVariable = 'MIDONET_TEST_TIMERS'
 
 const names = [
-  /** Between two comparisons with Docker that no event caused. Default 30 s. */
+  /** Between two comparisons with Docker that no event caused. Default 50 s. */
   'reconcile',
   /** How long a difference from Docker must last before it is repaired. Default 3 s. */
   'confirm',

@@ -1,15 +1,30 @@
 /** Access to the addresses and routes inside a container's network namespace. */
-import { openLinks } from '../../datapath/linux/rtnetlink.ts'
+import type { Link } from '../../datapath/link.ts'
+import { RouteLinks } from '../../datapath/linux/rtnetlink.ts'
 import type { Sandboxes } from '../../driver/dns/server.ts'
 import type { ReadSandbox } from '../../driver/reconcile/finding.ts'
 import { addressOf } from '../../topology/cidr.ts'
 
+/** Links that are listed once. A container has few, and nearly all of them have addresses. */
+class SandboxLinks extends RouteLinks {
+  #list: readonly Link[] | undefined
+
+  override list(): readonly Link[] {
+    this.#list ??= super.list()
+    return this.#list
+  }
+
+  override at(index: number): Link | undefined {
+    return this.list().find((link) => link.index === index)
+  }
+}
+
 /** Returns a function that reads a namespace through `enter`. */
 export function sandboxReader(enter: Sandboxes['enter']): ReadSandbox {
   return (path) => {
-    let links: ReturnType<typeof openLinks> | undefined
+    let links: SandboxLinks | undefined
     try {
-      links = enter(path, openLinks)
+      links = enter(path, () => new SandboxLinks())
       const all = [...links.addresses(), ...links.addresses6()]
       const routes = [...links.routes(), ...links.routes6()]
       return {

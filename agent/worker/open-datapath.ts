@@ -1,4 +1,7 @@
-/** The choice of this host's datapath, and the reason that `midonet status` prints. */
+/**
+ * The choice of this host's datapath, and the reason that `midonet status` prints. The code of Open vSwitch is
+ * loaded only on a host that uses it, which saves memory.
+ */
 
 import { existsSync, rmSync, writeFileSync, writeSync } from 'node:fs'
 import { join } from 'node:path'
@@ -9,16 +12,13 @@ import { openEbpfDatapath } from '../../datapath/ebpf/ebpf-datapath.ts'
 import { closeMaps } from '../../datapath/ebpf/maps.ts'
 import { NetlinkSocket } from '../../datapath/linux/netlink.ts'
 import { listLinks, routeProtocol } from '../../datapath/linux/rtnetlink.ts'
-import { removeConnections } from '../../datapath/ovs/ct/clean.ts'
-import { removeDatapath } from '../../datapath/ovs/module.ts'
-import { openOvsDatapath } from '../../datapath/ovs/ovs-datapath.ts'
-import { detachSensor } from '../../datapath/ovs/sensor.ts'
+import type { OvsDatapath } from '../../datapath/ovs/ovs-datapath.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { Settings } from '../settings.ts'
 
 /** An open datapath and the reason for choosing it. */
 export interface OpenedDatapath {
-  readonly datapath: ReturnType<typeof openEbpfDatapath | typeof openOvsDatapath>
+  readonly datapath: ReturnType<typeof openEbpfDatapath> | OvsDatapath
   readonly why: string
 }
 
@@ -31,12 +31,12 @@ const name = 'midonet'
  * Opens the datapath that the settings select, and removes the kernel state of the other one.
  * @throws DatapathError if the requested datapath, or any datapath, is unavailable
  */
-export function openDatapath(settings: DatapathSettings): OpenedDatapath {
-  const opened = choose(settings)
+export async function openDatapath(settings: DatapathSettings): Promise<OpenedDatapath> {
+  const opened = await choose(settings)
   const isOvs = opened.datapath.kind === 'ovs'
   try {
     if (isOvs) detachPrograms()
-    else if (hasOvsDatapath()) removeOvsDatapath()
+    else if (hasOvsDatapath()) await removeOvsDatapath()
   } catch (error) {
     opened.datapath.close()
     throw error
@@ -46,14 +46,21 @@ export function openDatapath(settings: DatapathSettings): OpenedDatapath {
 }
 
 /** Removes the Open vSwitch datapath and the record of it, so that `keep` chooses eBPF again. */
-export function cleanDatapath(stateDir: string): void {
-  if (hasOvsDatapath()) removeOvsDatapath()
+export async function cleanDatapath(stateDir: string): Promise<void> {
+  if (hasOvsDatapath()) await removeOvsDatapath()
   recordChoice(stateDir, false)
 }
 
-function choose({ datapath: choice, connectionLimit, stateDir }: DatapathSettings): OpenedDatapath {
+async function choose({
+  datapath: choice,
+  connectionLimit,
+  stateDir,
+}: DatapathSettings): Promise<OpenedDatapath> {
   const ebpf = (why: string) => ({ datapath: openEbpfDatapath({ name, connectionLimit }), why })
-  const ovs = (why: string) => ({ datapath: openOvsDatapath({ name }), why })
+  const ovs = async (why: string) => {
+    const { openOvsDatapath } = await import('../../datapath/ovs/ovs-datapath.js')
+    return { datapath: openOvsDatapath({ name }), why }
+  }
   if (choice === 'ebpf') return ebpf('MIDONET_DATAPATH is ebpf')
   if (choice === 'ovs') return ovs('MIDONET_DATAPATH is ovs')
   if (countPrograms() > 0)
@@ -63,7 +70,7 @@ function choose({ datapath: choice, connectionLimit, stateDir }: DatapathSetting
   if (choice === 'keep' && !hasOvsDatapath() && !existsSync(ovsMarkerOf(stateDir)))
     return ebpf('the default; MIDONET_DATAPATH=ovs selects Open vSwitch')
   try {
-    return ovs(
+    return await ovs(
       choice === 'keep'
         ? 'this host already used it; MIDONET_DATAPATH=ebpf selects eBPF'
         : 'the kernel has the Open vSwitch module',
@@ -80,7 +87,10 @@ function hasOvsDatapath(): boolean {
   return withLinks(listLinks).some((link) => link.name === name && link.kind === 'openvswitch')
 }
 
-function removeOvsDatapath(): void {
+async function removeOvsDatapath(): Promise<void> {
+  const { removeConnections } = await import('../../datapath/ovs/ct/clean.js')
+  const { removeDatapath } = await import('../../datapath/ovs/module.js')
+  const { detachSensor } = await import('../../datapath/ovs/sensor.js')
   if (removeDatapath(name)) removeConnections()
   withLinks((links) => {
     for (const { index } of listLinks(links)) detachSensor(links, index)

@@ -27,7 +27,7 @@ import type {
 
 const log = createDebug('midonet:forwarding')
 
-/** The supervisor's time limits. */
+/** The supervisor's limits. */
 export const limits = {
   /** The time limit for the worker to apply a change or respond to a call. */
   responseMs: 8_000,
@@ -38,6 +38,8 @@ export const limits = {
   restartMsMax: 5_000,
   /** The number of repairs to record. */
   repairs: 100,
+  /** V8 shrinks a young generation from the event loop, which the worker never runs. The default is 48. */
+  youngGenerationMb: 6,
 } as const
 
 /** The forwarding worker timed out, is not running, or rejected a call. */
@@ -246,7 +248,10 @@ export class WorkerSupervisor {
     const url = new URL('./worker.js', import.meta.url)
     this.#mark = new AppliedMark()
     const workerData: WorkerData = { ...this.#settings, mark: this.#mark.memory }
-    const worker = new Worker(url, { workerData })
+    const worker = new Worker(url, {
+      workerData,
+      resourceLimits: { maxYoungGenerationSizeMb: limits.youngGenerationMb },
+    })
     this.#worker = worker
     // Callers that were waiting for the previous worker now wait for this one.
     this.#settle()

@@ -135,8 +135,8 @@ createDebug.log = (...line: unknown[]) => {
   writeSync(2, `${format(...line)}\n`)
 }
 
-function run(port: MessagePort, settings: WorkerData): void {
-  const { datapath, why } = openDatapath(settings)
+async function run(port: MessagePort, settings: WorkerData): Promise<void> {
+  const { datapath, why } = await openDatapath(settings)
   const links = new NetlinkSocket(routeProtocol)
   try {
     work(port, { ...settings, tunnels: tunnelDevices(links) }, datapath, why)
@@ -257,4 +257,4 @@ function handleRequest(
   }
 }
 
-if (parentPort !== null) run(parentPort, workerData as WorkerData)
+if (parentPort !== null) await run(parentPort, workerData as WorkerData)

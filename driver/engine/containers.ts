@@ -24,7 +24,7 @@ export const limits = {
   /** The delay between an event and the listing request. */
   eventMs: 50,
   /** The interval of periodic listings, which catch missed events. */
-  passMs: 30_000,
+  passMs: 60_000,
   namesMax: 65_536,
   /** How long a new endpoint waits for Docker to report whether any container has the label. */
   labelMs: 1_500,

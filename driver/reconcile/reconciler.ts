@@ -1,6 +1,6 @@
 /**
  * The reconciler, which compares Docker, the store and the kernel's links at startup, after events of
- * Docker or of a bound link, and every 30 seconds. A pass after an event inspects only the networks that events
+ * Docker or of a bound link, and every 50 seconds. A pass after an event inspects only the networks that events
  * have named, and a difference makes the next pass a full one.
  *
  * It repairs a difference that two passes some seconds apart have found, unless a
@@ -39,7 +39,8 @@ const log = createDebug('midonet:driver')
 
 /** Intervals and size limits of reconciliation. */
 export const limits = {
-  passMs: 30_000,
+  /** With `confirmMs`, a difference that causes no event is found within a minute. */
+  passMs: 50_000,
   /** The interval while there is a problem, so that its end is noticed soon. */
   problemMs: 10_000,
   /** The delay between an event and the next pass. Events arrive in bursts. */
@@ -273,7 +274,7 @@ export class Reconciler {
     if (readSandbox !== undefined) {
       // Events cause many passes, and most of them read only the namespaces that already have a symptom.
       const isDue = this.#now() >= this.#sandboxesDueMs
-      if (isDue) this.#sandboxesDueMs = this.#now() + this.#timers.reconcile / 2
+      if (isDue) this.#sandboxesDueMs = this.#now() + this.#timers.reconcile * 0.9
       const { ids } = this.#symptoms
       found.push(
         ...(await findSandboxProblems(snapshot, readSandbox, (id) => isDue || ids.has(id))),

@@ -25,8 +25,8 @@ function useHost(t: ExecutionContext) {
     reboot()
     rmSync(stateDir, { recursive: true, force: true })
   })
-  const start = (choice: Settings['datapath']) => {
-    const { datapath } = openDatapath({ datapath: choice, connectionLimit: 1024, stateDir })
+  const start = async (choice: Settings['datapath']) => {
+    const { datapath } = await openDatapath({ datapath: choice, connectionLimit: 1024, stateDir })
     datapath.close()
     return datapath.kind
   }
@@ -41,54 +41,57 @@ function hideModules(): () => void {
   return () => writeFileSync(setting, program)
 }
 
-test.serial('keep chooses eBPF on a new host and does not load the module', (t) => {
+test.serial('keep chooses eBPF on a new host and does not load the module', async (t) => {
   const { start, stateDir } = useHost(t)
-  t.is(start('keep'), 'ebpf')
-  cleanDatapath(stateDir)
+  t.is(await start('keep'), 'ebpf')
+  await cleanDatapath(stateDir)
   t.false(isModuleLoaded())
 })
 
-test.serial('auto chooses Open vSwitch on a new host, and after a reboot', (t) => {
+test.serial('auto chooses Open vSwitch on a new host, and after a reboot', async (t) => {
   const { start } = useHost(t)
-  t.is(start('auto'), 'ovs')
+  t.is(await start('auto'), 'ovs')
   reboot()
-  t.is(start('auto'), 'ovs')
+  t.is(await start('auto'), 'ovs')
 })
 
 test.serial(
   'keep adopts the datapath of an earlier release, and chooses it after a reboot',
-  (t) => {
+  async (t) => {
     const { start } = useHost(t)
     openOvsDatapath().close()
-    t.is(start('keep'), 'ovs')
+    t.is(await start('keep'), 'ovs')
     reboot()
-    t.is(start('keep'), 'ovs')
+    t.is(await start('keep'), 'ovs')
   },
 )
 
-test.serial('keep chooses eBPF after the setting was ebpf, and after a clean-up', (t) => {
+test.serial('keep chooses eBPF after the setting was ebpf, and after a clean-up', async (t) => {
   const { start, stateDir } = useHost(t)
-  t.deepEqual([start('ovs'), start('ebpf'), start('keep')], ['ovs', 'ebpf', 'ebpf'])
-  t.is(start('ovs'), 'ovs')
-  cleanDatapath(stateDir)
-  t.is(start('keep'), 'ebpf')
+  t.deepEqual(
+    [await start('ovs'), await start('ebpf'), await start('keep')],
+    ['ovs', 'ebpf', 'ebpf'],
+  )
+  t.is(await start('ovs'), 'ovs')
+  await cleanDatapath(stateDir)
+  t.is(await start('keep'), 'ebpf')
 })
 
-test.serial('without the module, keep and auto fall back to eBPF, and ovs fails', (t) => {
+test.serial('without the module, keep and auto fall back to eBPF, and ovs fails', async (t) => {
   const { start } = useHost(t)
   // The first start loads the modules that the eBPF datapath needs.
-  t.deepEqual([start('ebpf'), start('ovs')], ['ebpf', 'ovs'])
+  t.deepEqual([await start('ebpf'), await start('ovs')], ['ebpf', 'ovs'])
   reboot()
   const restore = hideModules()
   t.teardown(restore)
-  t.throws(() => start('ovs'), { message: /no openvswitch module/ })
-  t.deepEqual([start('keep'), start('auto')], ['ebpf', 'ebpf'])
+  await t.throwsAsync(() => start('ovs'), { message: /no openvswitch module/ })
+  t.deepEqual([await start('keep'), await start('auto')], ['ebpf', 'ebpf'])
   restore()
-  t.is(start('keep'), 'ebpf')
+  t.is(await start('keep'), 'ebpf')
 })
 
-test.serial('the datapath opens although the choice cannot be recorded', (t) => {
+test.serial('the datapath opens although the choice cannot be recorded', async (t) => {
   const { start, stateDir } = useHost(t)
   rmSync(stateDir, { recursive: true })
-  t.deepEqual([start('ovs'), start('keep')], ['ovs', 'ovs'])
+  t.deepEqual([await start('ovs'), await start('keep')], ['ovs', 'ovs'])
 })
