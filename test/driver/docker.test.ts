@@ -4,7 +4,9 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import { openDocker } from '../../driver/engine/docker.ts'
+import { Reconciler } from '../../driver/reconcile/reconciler.ts'
 import { eventually } from '../wait.ts'
+import { contextOf } from './agent.ts'
 
 /** Starts a fake Docker API that `handler` serves. Returns its socket path. */
 async function startDocker(t: ExecutionContext, handler: RequestListener): Promise<string> {
@@ -220,4 +222,37 @@ test('a service or task is gone only if inspecting it returns 404', async (t) =>
   t.false(await docker.isGone?.('task', 'x'))
   status = 503
   await t.throwsAsync(async () => docker.isGone?.('service', 'x'), { code: 'DOCKER_UNREACHABLE' })
+})
+
+test('a pass after an event inspects only the network of the event', async (t) => {
+  const networks = ['a', 'b', 'c'].map((Id) => ({ ...pooled, Id, Name: Id }))
+  const inspected: string[] = []
+  let notify: ((id: string) => void) | undefined
+  let filters = ''
+  const path = await startDocker(t, (request, response) => {
+    const url = new URL(request.url ?? '', 'http://docker')
+    const [, kind, id] = url.pathname.split('/')
+    if (kind === 'events') {
+      filters = url.searchParams.get('filters') ?? ''
+      notify = (ID) => response.write(`${JSON.stringify({ Type: 'network', Actor: { ID } })}\n`)
+      return response.flushHeaders()
+    }
+    if (kind !== 'networks') return response.end(kind === 'info' ? '{"ID":"engine"}' : '[]')
+    if (id !== undefined) inspected.push(id)
+    return response.end(JSON.stringify(networks.find(({ Id }) => Id === id) ?? networks))
+  })
+  const ready = contextOf(t)
+  const reconciler = new Reconciler({ ready, docker: openDocker(path), driver: 'midonet' })
+  t.teardown(() => reconciler.stop())
+  reconciler.start()
+  await eventually(t, () => notify !== undefined && reconciler.passes > 0, true)
+  await reconciler.pass()
+  t.deepEqual(inspected.slice(-3), ['a', 'b', 'c'])
+  inspected.length = 0
+  notify?.('b')
+  await eventually(t, () => inspected.includes('b'), true)
+  await eventually(t, () => reconciler.known?.length, 3)
+  t.deepEqual(inspected, ['b'])
+  t.regex(filters, /"connect"/)
+  t.notRegex(filters, /exec|health/)
 })

@@ -108,9 +108,9 @@ export async function startReconciler(
     clock.ms += limits.confirmMs
     await reconciler.pass()
   }
-  /** Runs passes every 30 seconds until the grace period has ended. */
+  /** Runs the periodic passes until the grace period has ended. */
   const later = async () => {
-    for (let ms = 0; ms <= limits.gracePeriodMs; ms += limits.passMs) {
+    for (let ms = 0; ms < limits.gracePeriodMs + limits.passMs; ms += limits.passMs) {
       clock.ms += limits.passMs
       await reconciler.pass()
     }
