@@ -21,6 +21,8 @@ export const natShareFormat = baseFormat
 export const allowedAddressesFormat = 7
 /** The format that can read `uplink.egress`. */
 export const egressFormat = 7
+/** The format whose agents expect an uplink's link addresses on other hosts' uplinks too. */
+export const sharedLinkAddressFormat = 7
 /** The format that can read `hostReport.traffic`. */
 export const reportedTrafficFormat = 7
 /** The format that can read a condition with a list of ports. */

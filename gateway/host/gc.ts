@@ -6,7 +6,7 @@
 import type { Links } from '../../datapath/link.ts'
 import type { DeletionGuard } from '../../topology/deletion-guard.ts'
 import type { ChangeBatch, Reader } from '../../topology/store/store.ts'
-import { isServed, uplinkOn, uplinksOfHost } from '../uplink/link.ts'
+import { isServed, servedNetworks, uplinkOn, uplinksOfHost } from '../uplink/link.ts'
 import { interfaceFor } from '../uplink/uplink.ts'
 import { isUsedOn, routersServed } from '../uplink/usage.ts'
 import { isContainerLink, isUplinkEnd } from './interface.ts'
@@ -56,6 +56,8 @@ export class UplinkCollector {
       ...links.list().flatMap((link) => (isUplinkEnd(link) ? [link.name] : [])),
     ])
     for (const name of this.#removed) if (!existing.has(name)) this.#removed.delete(name)
+    for (const { router, interface: name } of uplinksOfHost(reader, this.#host))
+      if (!needed.has(name) && isKnown(reader, router)) this.#removed.add(name)
     const unproven = [...existing].filter((name) => !needed.has(name) && !this.#removed.has(name))
     const cause = { code: 'store-networks-missing', examples: unproven.slice(0, 3) } as const
     // Attached containers without any network in the store show that the store is wrong, however few they are.
@@ -67,7 +69,7 @@ export class UplinkCollector {
     return new Set(this.#held.allows('uplinks', removal) ? [] : unproven)
   }
 
-  /** Returns whether a router's uplink is needed, does not exist, or was observed to become obsolete. */
+  /** Returns whether a router's uplink is needed, does not exist, or is certainly obsolete. */
   #isAccountedFor(reader: Reader, links: Links, router: string): boolean {
     const name = interfaceFor(this.#host, router)
     if (isUsedOn(reader, this.#host, router)) {
@@ -76,7 +78,13 @@ export class UplinkCollector {
     }
     return (
       this.#removed.has(name) ||
+      isKnown(reader, router) ||
       (uplinkOn(reader, this.#host, router) ?? links.find(name)) === undefined
     )
   }
+}
+
+/** A store that has the networks of a router is not the wrong store, even if this host does not use them. */
+function isKnown(reader: Reader, router: string): boolean {
+  return servedNetworks(reader, router).length > 0
 }

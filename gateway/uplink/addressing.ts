@@ -1,13 +1,14 @@
 /** Address, route and MTU selection that uplinks and tenant links share. */
 import { createHash } from 'node:crypto'
 import { type Cidr, formatIp, networkOf, overlaps } from '../../packet/address.ts'
-import type { Network } from '../../topology/model.ts'
+import { isReadByAll, sharedLinkAddressFormat } from '../../topology/host-format.ts'
+import type { Network, Port, Uplink } from '../../topology/model.ts'
 import { routerPortMark } from '../../topology/references.ts'
 import { marked } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { uplinkRoute } from '../../topology/uplink.ts'
 import { GatewayError } from '../error.ts'
-import { routesOf, toCidr } from './link.ts'
+import { routerAddressOf, routesOf, toCidr } from './link.ts'
 
 /** The size of the pool of link subnets. */
 export const limits = {
@@ -22,19 +23,42 @@ export const anywhere = '0.0.0.0/0'
 /** RFC 3927 reserves the first and last 256 addresses. Clouds serve instance metadata at 169.254.169.254. */
 const reserved = ['169.254.0.0/24', '169.254.169.0/24', '169.254.255.0/24'].map(toCidr)
 
-/** Returns the first free /30 in 169.254.0.0/16. The search starts at an offset derived from the id. */
-export function chooseNetwork(reader: Reader, id: string, taken: readonly Cidr[]): number {
+/** A link that needs addresses: an uplink of a host, or a tenant link. */
+export interface NewLink {
+  readonly id: string
+  readonly host?: string
+  /** The routers at its ends. */
+  readonly routers: readonly string[]
+}
+
+/**
+ * Returns the first free /30 in 169.254.0.0/16. The search starts at an offset derived from the id. Uplinks may
+ * share a /30 if they share neither the host nor the router, so the pool does not limit hosts times routers.
+ */
+export function chooseNetwork(reader: Reader, link: NewLink, taken: readonly Cidr[]): number {
+  const mayShare = isReadByAll(reader, sharedLinkAddressFormat)
+  const isInTheWay = ({ id }: Port) => {
+    const other = mayShare ? reader.get('uplink', id) : undefined
+    return other === undefined || other.host === link.host || link.routers.includes(other.router)
+  }
   const base = networkOf(toCidr('169.254.0.0/16'))
-  const start = Number.parseInt(id.slice(0, 8), 16)
+  const start = Number.parseInt(link.id.slice(0, 8), 16)
   for (let step = 0; step < limits.pool; step++) {
     const address = base + ((start + step) % limits.pool) * 4
     const candidate = { address, prefixLength: 30 }
-    if (marked(reader, 'port', routerPortMark(formatIp(address + 2))).length > 0) continue
+    if (marked(reader, 'port', routerPortMark(formatIp(address + 2))).some(isInTheWay)) continue
     if (![...reserved, ...taken].some((cidr) => overlaps(cidr, candidate))) return address
   }
   throw new GatewayError(
     'NO_ADDRESS',
     '169.254.0.0/16 has no free /30 for an uplink; remove routers, or host addresses in that range',
+  )
+}
+
+/** Returns the other uplinks that have the link addresses of an uplink. */
+export function uplinksSharingLink(reader: Reader, uplink: Uplink): readonly Uplink[] {
+  return marked(reader, 'port', routerPortMark(routerAddressOf(uplink))).flatMap(({ id }) =>
+    id === uplink.id ? [] : (reader.get('uplink', id) ?? []),
   )
 }
 

@@ -7,9 +7,11 @@ import { egressFormat, isReadByAll } from '../../topology/host-format.ts'
 import type { Endpoint, Network, Port, Route, Rule, Uplink } from '../../topology/model.ts'
 import type { Change, Entry, Reader } from '../../topology/store/store.ts'
 import { isUplinkRoute, uplinkChains } from '../../topology/uplink.ts'
+import { uplinksSharingLink } from './addressing.ts'
 import { currentModes, routersWithUnreadableUplinks } from './egress.ts'
 import {
   attachedNetworks,
+  isServed,
   routesOf,
   servedNetworks,
   subnetsOf,
@@ -17,6 +19,7 @@ import {
   uplinksOfRouter,
 } from './link.ts'
 import { hasNextHop, routersOverlapping } from './routed-subnet.ts'
+import { routersOfBridge } from './usage.ts'
 
 type Routers = readonly (string | undefined)[]
 
@@ -26,7 +29,7 @@ export function affectedRouters(
   host: string,
   changes: readonly Change[],
 ): ReadonlySet<string> {
-  const impact = new Impact(reader, host)
+  const impact = new Impact(reader, host, changes)
   const routers = new Set<string>()
   for (const { kind, id, before, value } of changes)
     for (const one of [before, value]) {
@@ -44,7 +47,13 @@ class Impact {
   /** The expansions that were returned already. A commit has many changes of one router. */
   readonly #expanded = new Set<string>()
 
-  constructor(reader: Reader, host: string) {
+  /** The ports that the changes have deleted. */
+  readonly #deleted = new Map<string, Port>()
+
+  constructor(reader: Reader, host: string, changes: readonly Change[]) {
+    for (const { kind, id, before, value } of changes)
+      if (kind === 'port' && before !== undefined && value === undefined)
+        this.#deleted.set(id, before)
     this.#reader = reader
     this.#host = host
   }
@@ -58,17 +67,18 @@ class Impact {
     if (kind === 'rule') return this.#ofRule(value)
     if (kind === 'uplink') return this.#ofUplink(value, isWhole)
     if (kind === 'router') return this.#withTenants(id)
-    if (kind === 'loadBalancer') return this.#withTenants(value.router)
+    if (kind === 'loadBalancer')
+      return [...this.#withTenants(value.router), ...this.#withProvider(value.router)]
     if (kind === 'vip' && value.published !== undefined)
-      return this.#withNeighbours(this.#reader.get('loadBalancer', value.loadBalancer)?.router)
-    if (kind === 'binding' && value.host === this.#host)
-      return [this.#reader.get('uplink', id)?.router]
+      return this.#withProvider(this.#reader.get('loadBalancer', value.loadBalancer)?.router)
+    if (kind === 'binding' && value.host === this.#host) return this.#ofBinding(id)
+    if (kind === 'vtepBinding') return this.#ofBridge(value.bridge)
     if (kind === 'hostAlive' || kind === 'hostFormat') return this.#ofAgents()
     return []
   }
 
   #ofEndpoint({ network: id, host, publications }: Endpoint): Routers {
-    const { router, provider } = this.#reader.get('network', id) ?? {}
+    const { router, provider, host: owner } = this.#reader.get('network', id) ?? {}
     if (router === undefined) return []
     // The containers of a tenant without uplinks decide whether it gets any.
     if (provider !== undefined && uplinksOfRouter(this.#reader, router).length === 0)
@@ -76,12 +86,29 @@ class Impact {
     // A tenant link has the port mappings of all hosts.
     if (publications.length > 0 && provider !== undefined) return [router, provider]
     if (host !== this.#host) return []
-    if (publications.length > 0) return [router]
+    if (publications.length > 0 || owner !== host) return [router, provider]
     // The host has a route to each local container of a shared router, and to containers with individual modes.
     const uplinks = uplinksOfRouter(this.#reader, router)
     const hasOverrides = (uplink: Uplink) =>
       currentModes(this.#reader, uplink)?.overrides.length !== 0
     return uplinks.length !== 1 || uplinks.some(hasOverrides) ? [router] : []
+  }
+
+  #ofBinding(id: string): Routers {
+    const port = this.#reader.get('port', id) ?? this.#deleted.get(id)
+    if (port?.kind !== 'bridge') return this.#withProvider(port?.router)
+    // The container of a network with egress adds nothing to what its network or its endpoint decides.
+    const network = this.#reader.get('network', this.#reader.get('endpoint', id)?.network ?? '')
+    return network !== undefined && isServed(network) ? [] : this.#ofBridge(port.bridge)
+  }
+
+  /** A port of a bridge can be the only reason for the uplinks of the bridge's routers. */
+  #ofBridge(bridge: string): Routers {
+    if (!this.#isFirst(`bridge ${bridge}`)) return []
+    const isOwn = (network: Network) => network.host === this.#host && isServed(network)
+    return routersOfBridge(this.#reader, bridge)
+      .filter((router) => !attachedNetworks(this.#reader, router).some(isOwn))
+      .flatMap((router) => this.#withProvider(router))
   }
 
   #ofNetwork(network: Network): Routers {
@@ -98,7 +125,10 @@ class Impact {
     // A provider's generated ports do not decide whether its tenants leave through it.
     const { id, peer, inboundChain } = port
     const isGenerated = inboundChain === uplinkChains(id).inbound || id === `${peer}-provider`
-    return isGenerated ? this.#withProvider(port.router) : this.#withTenants(port.router)
+    return [
+      ...this.#withProvider(port.router),
+      ...(isGenerated ? [] : this.#withTenants(port.router)),
+    ]
   }
 
   #ofRoute(route: Route): Routers {
@@ -118,8 +148,13 @@ class Impact {
     return uplink.egress === undefined ? this.#withNeighbours(port.router) : [port.router]
   }
 
-  #ofUplink({ router, host }: Uplink, isWhole: boolean): Routers {
-    if (isWhole || host === this.#host) return this.#withNeighbours(router)
+  #ofUplink(uplink: Uplink, isWhole: boolean): Routers {
+    const { router, host } = uplink
+    if (host === this.#host) {
+      const twins = uplinksSharingLink(this.#reader, uplink).map((other) => other.router)
+      return [...this.#withNeighbours(router), ...twins]
+    }
+    if (isWhole) return this.#withNeighbours(router)
     // An update of another host's uplink changes only its egress modes.
     return isReadByAll(this.#reader, egressFormat) ? [] : [router]
   }
@@ -133,7 +168,8 @@ class Impact {
     )
   }
 
-  #withProvider(router: string): Routers {
+  #withProvider(router: string | undefined): Routers {
+    if (router === undefined || !this.#isFirst(`provider ${router}`)) return []
     return [router, attachedNetworks(this.#reader, router)[0]?.provider]
   }
 

@@ -8,14 +8,19 @@ import { cidrsOverlap, hostCidr, subnetOf } from '../../topology/cidr.ts'
 import type { Uplink } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import { uplinksSharingLink } from './addressing.ts'
 import { currentModes } from './egress.ts'
 import { servedNetworks, uplinkOn } from './link.ts'
 import { routersOverlapping } from './routed-subnet.ts'
 
 /** Returns the sorted client subnets that need hairpin NAT. */
 export function hairpinClients(reader: Reader, uplink: Uplink): readonly string[] {
+  // The router takes a client with the link address of one of its remote uplinks for that uplink.
+  const hasLocalTwin = (other: Uplink) =>
+    uplinksSharingLink(reader, other).some(({ host }) => host === uplink.host)
   const linked = referrers(reader, 'port', 'router', uplink.router).flatMap((port) => {
-    if (port.kind !== 'router' || reader.get('uplink', port.id) !== undefined) return []
+    const other = reader.get('uplink', port.id)
+    if (port.kind !== 'router' || (other !== undefined && !hasLocalTwin(other))) return []
     return [...port.addresses, ...(port.addresses6 ?? [])].map(subnetOf)
   })
   return [...new Set([...linked, ...inTenantSubnets(reader, uplink)])].sort()

@@ -8,7 +8,7 @@
 import { createHash } from 'node:crypto'
 import { cachedByIdentity } from '../../text/cache.ts'
 import { addressOf } from '../../topology/cidr.ts'
-import type { Endpoint, Network, PortMapping, Uplink } from '../../topology/model.ts'
+import type { Endpoint, Network, PortMapping, Uplink, Vip } from '../../topology/model.ts'
 import { compareScope, everyAddress, loopback6, scopeOf } from '../../topology/published.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
@@ -68,11 +68,15 @@ export function portMappingsOf(reader: Reader, uplink: Uplink): readonly LinkPor
   })
 }
 
-/** Returns the port mappings for the VIPs of the router's load balancer. They exist on every host. */
-function vipMappings(reader: Reader, { router, host }: Uplink): readonly UnassignedMapping[] {
+/** Returns the VIPs of a router's load balancer that every host publishes. */
+export function publishedVips(reader: Reader, router: string): readonly Vip[] {
   return referrers(reader, 'loadBalancer', 'router', router)
     .flatMap(({ id, adminUp }) => (adminUp ? referrers(reader, 'vip', 'loadBalancer', id) : []))
-    .filter(({ adminUp }) => adminUp)
+    .filter(({ adminUp, published = [] }) => adminUp && published.length > 0)
+}
+
+function vipMappings(reader: Reader, { router, host }: Uplink): readonly UnassignedMapping[] {
+  return publishedVips(reader, router)
     .flatMap(({ id, protocol, address, published = [] }) =>
       published.map(({ hostPort, port }) => ({
         endpoint: id,

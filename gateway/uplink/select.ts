@@ -9,6 +9,7 @@ import { networksOverlapping, referrers } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { isUplinkRoute } from '../../topology/uplink.ts'
 import { attachedNetworks, isServed, routesOf, subnetsOf, uplinksOfRouter } from './link.ts'
+import { tenantPortOf } from './tenant-address.ts'
 
 /** Returns a function that maps a network to the router whose uplinks connect it to the host. */
 export function uplinkRouters(reader: Reader): (network: Network) => string | undefined {
@@ -29,7 +30,8 @@ export function uplinkRouters(reader: Reader): (network: Network) => string | un
 function needsUplinks(reader: Reader, tenant: string): boolean {
   if (uplinksOfRouter(reader, tenant).length > 0) return true
   const networks = attachedNetworks(reader, tenant)
-  if (networks.some(({ id }) => hasEndpoints(reader, id))) return false
+  const isLinked = tenantPortOf(reader, tenant) !== undefined
+  if (isLinked && networks.some(({ id }) => hasEndpoints(reader, id))) return false
   const isOther = (network: Network) => isServed(network) && network.router !== tenant
   return ![...new Set(networks.flatMap(subnetsOf))].some((subnet) =>
     networksOverlapping(reader, subnet).some(isOther),

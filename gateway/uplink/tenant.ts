@@ -6,6 +6,7 @@
  */
 import { type Cidr, formatIp } from '../../packet/address.ts'
 import type { Network } from '../../topology/model.ts'
+import { referrers } from '../../topology/referrers.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { removeTenantLink, tenantLink, uplinkRoute } from '../../topology/uplink.ts'
 import {
@@ -21,6 +22,7 @@ import { tenantPortMappingsOf } from './port-mapping.ts'
 import { egressesViaProvider, uplinkRouters } from './select.ts'
 import { providerAddressOf, tenantAddressOf, tenantPortOf } from './tenant-address.ts'
 import { completeRules, hasDesiredRules, type NatLink } from './uplink-chain.ts'
+import { isPresentOn } from './usage.ts'
 
 /** Returns the networks of a router that need a link to a provider. */
 function tenantNetworks(reader: Reader, router: string): readonly Network[] {
@@ -28,19 +30,39 @@ function tenantNetworks(reader: Reader, router: string): readonly Network[] {
 }
 
 /** Returns whether `planTenant` would write anything. */
-export function needsTenantPlan(reader: Reader, router: string): boolean {
+export function needsTenantPlan(reader: Reader, host: string, router: string): boolean {
   const networks = tenantNetworks(reader, router)
   if (isStale(reader, router, networks)) return true
-  return networks.length > 0 && !isComplete(reader, router, networks)
+  return (
+    networks.length > 0 &&
+    isPresentOn(reader, host, router) &&
+    !isComplete(reader, router, networks)
+  )
 }
 
-/** Creates, updates or removes a router's tenant link in `draft`. A new link avoids the subnets in `taken`. */
-export function planTenant(draft: Draft, router: string, taken: readonly Cidr[]): void {
+/**
+ * Creates, updates or removes a router's tenant link in `draft`. Only the hosts that use the router maintain the
+ * link. A new link avoids the subnets in `taken`.
+ */
+export function planTenant(
+  draft: Draft,
+  host: string,
+  router: string,
+  taken: readonly Cidr[],
+): void {
   const networks = tenantNetworks(draft, router)
   if (isStale(draft, router, networks)) removeTenantLink(draft, router)
-  if (networks.length === 0) return
+  if (networks.length === 0 || !isPresentOn(draft, host, router)) return
   if (tenantPortOf(draft, router) === undefined) createLink(draft, router, networks, taken)
   completeLink(draft, router, networks)
+}
+
+/** Returns the tenants that are linked to a provider. */
+export function linkedTenants(reader: Reader, provider: string): readonly string[] {
+  return referrers(reader, 'port', 'router', provider).flatMap(({ id, peer }) => {
+    const other = id === `${peer}-provider` ? reader.get('port', peer ?? '') : undefined
+    return other?.kind === 'router' ? other.router : []
+  })
 }
 
 /** Returns whether a router has a link that is no longer needed or connects to the wrong provider. */
@@ -75,7 +97,7 @@ function createLink(
   const provider = networks[0]?.provider
   if (provider === undefined) return
   const { id, peer } = tenantLink(router)
-  const network = chooseNetwork(draft, id, taken)
+  const network = chooseNetwork(draft, { id, routers: [router, provider] }, taken)
   const [tenantAddress, providerAddress] = [formatIp(network + 2), formatIp(network + 1)]
   const common = { kind: 'router', adminUp: true, mtu: smallestMtu(networks) } as const
   draft.put('port', {

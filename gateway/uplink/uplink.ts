@@ -21,15 +21,14 @@ import {
   smallestMtu,
 } from './addressing.ts'
 import { routersWithUnreadableUplinks, unreadableUplinks, withEgress } from './egress.ts'
-import { hostIp, routerAddressOf, servedNetworks, uplinkOn, uplinksOfHost } from './link.ts'
+import { hostIp, routerAddressOf, servedNetworks, uplinkOn } from './link.ts'
 import { type LinkPortMapping, portMappingsOf } from './port-mapping.ts'
 import { isRouted, planRouted, routedRanges, unsharedSubnets } from './routed-subnet.ts'
 import { egressesViaProvider } from './select.ts'
-import { needsTenantPlan, planTenant } from './tenant.ts'
-import { tenantPortOf } from './tenant-address.ts'
+import { linkedTenants, needsTenantPlan, planTenant } from './tenant.ts'
 import { completeRules, hasDesiredRules, type NatLink } from './uplink-chain.ts'
 import { completeRoute6, hasDesiredRoute6, link6Of, withLink6 } from './uplink6.ts'
-import { isUsedOn, routersServed } from './usage.ts'
+import { isUsedOn, nearbyRouters, routersServed } from './usage.ts'
 
 /** The properties of an uplink that are derived from its host and router. */
 interface UplinkNames {
@@ -50,17 +49,11 @@ export interface HostState {
 
 const emptyHostState: HostState = { retained: new Set(), foreign: new Set() }
 
-/** Returns every router that `host` plans, for a full comparison. It visits all networks and routers. */
+/** Returns every router that `host` plans, for a full comparison. */
 export function routersToPlan(reader: Reader, host: string): ReadonlySet<string> {
-  return new Set([
-    ...routersServed(reader, host),
-    ...uplinksOfHost(reader, host).map(({ router }) => router),
-    ...routersWithUnreadableUplinks(reader),
-    ...reader.list('network').flatMap(({ router, provider }) => (provider && router) ?? []),
-    ...reader
-      .list('router')
-      .flatMap(({ id }) => (tenantPortOf(reader, id) === undefined ? [] : id)),
-  ])
+  const nearby = [...nearbyRouters(reader, host)]
+  const tenants = nearby.flatMap((router) => linkedTenants(reader, router))
+  return new Set([...nearby, ...tenants, ...routersWithUnreadableUplinks(reader)])
 }
 
 /** Returns whether `planUplinks` would write anything for these routers. Most changes need no transaction. */
@@ -71,7 +64,8 @@ export function needsPlan(
   routers: Iterable<string> = routersToPlan(reader, host),
 ): boolean {
   return [...routers].some((router) => {
-    if (needsTenantPlan(reader, router) || unreadableUplinks(reader, router).length > 0) return true
+    if (needsTenantPlan(reader, host, router) || unreadableUplinks(reader, router).length > 0)
+      return true
     const uplink = uplinkOn(reader, host, router)
     const isUsed = isUsedOn(reader, host, router)
     if (uplink === undefined) return isUsed
@@ -134,21 +128,43 @@ export function planUplinks(
   routers: Iterable<string> = routersToPlan(draft, host),
 ): void {
   const plans = [...routers].map((router) => ({ router, isUsed: isUsedOn(draft, host, router) }))
-  // Tenant links come first, because the port mappings of uplinks refer to them.
-  for (const { router } of plans) planTenant(draft, router, taken)
+  // The routes of a tenant link depend on whether the tenant has uplinks, and the port mappings of an uplink on
+  // the addresses of tenant links.
+  for (const { router, isUsed } of plans)
+    if (isUsed && uplinkOn(draft, host, router) === undefined)
+      createUplink(draft, host, router, taken)
+  for (const { router } of plans) planTenant(draft, host, router, taken)
   for (const { router, isUsed } of plans) {
     for (const uplink of unreadableUplinks(draft, router))
       draft.put('uplink', withoutEgress(uplink))
     const uplink = uplinkOn(draft, host, router)
-    if (isUsed) completeUplink(draft, uplink ?? newUplink(draft, host, router, taken), foreign)
-    else if (uplink !== undefined && !retained.has(uplink.interface)) removeUplink(draft, uplink.id)
+    if (uplink === undefined) continue
+    if (isUsed) completeUplink(draft, uplink, foreign)
+    else if (!retained.has(uplink.interface)) removeUplink(draft, uplink.id)
   }
 }
 
-function newUplink(draft: Draft, host: string, router: string, taken: readonly Cidr[]): Uplink {
+function createUplink(draft: Draft, host: string, router: string, taken: readonly Cidr[]): void {
   const { id, interface: name, hostMac } = namesFor(host, router)
-  const network = chooseNetwork(draft, id, taken)
-  return { id, router, host, interface: name, hostMac, hostAddress: `${formatIp(network + 1)}/30` }
+  const network = chooseNetwork(draft, { id, host, routers: [router] }, taken)
+  const uplink = {
+    id,
+    router,
+    host,
+    interface: name,
+    hostMac,
+    hostAddress: `${formatIp(network + 1)}/30`,
+  }
+  draft.put('port', {
+    id,
+    kind: 'router',
+    router,
+    adminUp: true,
+    mac: macOf(id, 1),
+    addresses: [`${routerAddressOf(uplink)}/30`],
+    neighbors: [{ address: hostIp(uplink), mac: hostMac }],
+  })
+  draft.put('uplink', uplink)
 }
 
 /** Returns the name of the host end of a router's uplink. */
@@ -169,19 +185,7 @@ function namesFor(host: string, router: string): UplinkNames {
 }
 
 function completeUplink(draft: Draft, uplink: Uplink, foreign: HostState['foreign']): void {
-  const { id, router, host } = uplink
-  const known = draft.get('port', id)
-  if (known === undefined)
-    draft.put('port', {
-      id,
-      kind: 'router',
-      router,
-      adminUp: true,
-      mac: macOf(id, 1),
-      addresses: [`${routerAddressOf(uplink)}/30`],
-      neighbors: [{ address: hostIp(uplink), mac: uplink.hostMac }],
-    })
-  if (draft.get('uplink', id) === undefined) draft.put('uplink', uplink)
+  const { id, host } = uplink
   if (draft.get('binding', id) === undefined)
     bindPort(draft, { id, host, interface: datapathInterface(uplink) })
   const link = describe(draft, uplink, foreign)

@@ -7,6 +7,7 @@ import { affectedRouters } from '../../gateway/uplink/affected.ts'
 import { interfaceFor, needsPlan, planUplinks } from '../../gateway/uplink/uplink.ts'
 import { TopologyError } from '../../topology/error.ts'
 import { announceAgent } from '../../topology/host-format.ts'
+import { releaseDevice } from '../../topology/release.ts'
 import type { Change, Draft, Reader, Store } from '../../topology/store/store.ts'
 import { scaled } from '../effort.ts'
 import fc from '../fast-check.ts'
@@ -93,6 +94,17 @@ const steps: readonly Step[] = [
       router: pick(routers) ?? '',
       addresses: ['10.8.0.1/24'],
     })
+  },
+  (draft, pick) => {
+    if (draft.get('port', 'vm') !== undefined)
+      return releaseDevice(draft, { kind: 'port', id: 'vm' })
+    draft.put('port', {
+      id: 'vm',
+      kind: 'bridge',
+      bridge: pick(draft.list('bridge'))?.id ?? 'none',
+      adminUp: true,
+    })
+    draft.put('binding', { id: 'vm', host: pick(hosts) ?? host, interface: 'tap0' })
   },
   (draft, pick) => {
     announceAgent(draft, 'host3', since)

@@ -214,12 +214,12 @@ export class Engine {
     await this.#end('/run/docker.pid', signal, this.#dockerd)
   }
 
-  /** Starts the agent with an octal `umask`. The `settings` also apply to later starts. */
-  async startAgent(umask = '022', settings = this.#settings): Promise<void> {
+  /** Starts the agent with an octal `umask`. The `settings` also apply to later starts, the `program` does not. */
+  async startAgent(umask = '022', settings = this.#settings, program = main): Promise<void> {
     this.#settings = settings
     const script = `umask ${umask}; exec "$0" "$@"`
     const name = process.execPath.split('/').at(-1) ?? ''
-    const words = ['-c', script, process.execPath, main]
+    const words = ['-c', script, process.execPath, program]
     this.#agent = this.#daemon('sh', words, this.#settings, name)
     await this.#waitForStart('the agent', this.#agent, async () => (await this.status()).ready)
   }

@@ -58,7 +58,7 @@ export const vipSchema = z.strictObject({
   port: tpPortSchema,
   /** `sourceIp` sends all connections of a client to the same member. */
   persistence: z.enum(['none', 'sourceIp']),
-  /** Host ports that are forwarded to the VIP on every host where the router has an uplink. */
+  /** Host ports that are forwarded to the VIP on every host, if the router has a network with egress. */
   published: z
     .array(z.strictObject({ hostPort: portSchema, port: portSchema }))
     .max(256)

@@ -1,4 +1,5 @@
 /** The jobs that test the driver on Docker Engines. */
+import { releases } from '../../compat/releases.ts'
 import { against, type Job } from '../../runner/job.ts'
 
 const filesOf = (...names: string[]) => names.map((name) => `system/docker/${name}`)
@@ -22,6 +23,11 @@ export const jobs: readonly Job[] = [
     shards: ['default'],
   },
   { files: filesOf('docker-hosts'), shards: ['default'] },
+  {
+    files: filesOf('uplink-hosts'),
+    shards: ['install'],
+    needs: releases.map((release) => `plugin-${release}` as const),
+  },
   { files: filesOf('fast-path'), shards: ['default'] },
   { files: filesOf('fault-table'), shards: ['default', 'faults'] },
   { files: filesOf('fault-table-hosts'), shards: ['faults'] },
