@@ -5,7 +5,7 @@ import type { Action } from '../packet/action.ts'
 import { word } from '../packet/flow-key.ts'
 import { inPortWord } from '../packet/key-fields.ts'
 import type { Simulation } from '../simulator/walk/simulation.ts'
-import { actionsOf, branches, fragmentPacket, outputsPerPiece, pieces } from './flow/actions.ts'
+import { actionsOf, branches, fragmentPacket, halves } from './flow/actions.ts'
 import type { PacketContext } from './packet-context.ts'
 import { splitTracking } from './reply-check.ts'
 import { forgetTranslation } from './untranslate.ts'
@@ -75,8 +75,9 @@ export class Executor {
       this.#datapath.execute(packet, offload, inPort, actions)
     } catch (error) {
       if (!(error instanceof DatapathError)) throw error
-      if (error.code !== 'E2BIG' || actions.length <= outputsPerPiece) this.#failures++
-      else for (const piece of pieces(actions)) this.execute(packet, offload, inPort, piece)
+      const pieces = error.code === 'E2BIG' ? halves(actions) : []
+      if (pieces.length === 0) this.#failures++
+      for (const piece of pieces) this.execute(packet, offload, inPort, piece)
     }
   }
 }

@@ -4,8 +4,6 @@ import { type Action, innerActions } from '../../packet/action.ts'
 import { fragmentFrame, ipLength } from '../../packet/fragment.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
 
-/** The number of outputs per piece when a flood is too long for the datapath. */
-export const outputsPerPiece = 32
 /** The size of an Ethernet header. `checkPacketLength` does not count a VLAN tag. */
 const headerSize = 14
 /** The upcall for oversized packets. */
@@ -36,25 +34,24 @@ export function hasLengthLimit(actions: readonly Action[]): boolean {
   return actions[0]?.kind === 'checkPacketLength'
 }
 
-/** Splits a long action list. Each piece starts with the rewrites that precede it. */
-export function pieces(actions: readonly Action[]): Action[][] {
-  const list: Action[][] = []
-  let rewrites: Action[] = []
-  let piece: Action[] = []
-  let outputs = 0
-  for (const action of actions) {
-    piece.push(action)
-    if (action.kind !== 'output') {
-      rewrites = [...rewrites, action]
-      continue
-    }
-    if (++outputs < outputsPerPiece) continue
-    list.push(piece)
-    piece = [...rewrites]
-    outputs = 0
+/**
+ * Splits a list between its outputs into two halves, or returns nothing if it has only one output. The second
+ * half starts with the rewrites of the first that are still in effect.
+ */
+export function halves(actions: readonly Action[]): readonly (readonly Action[])[] {
+  const outputs = actions.flatMap(({ kind }, index) => (kind === 'output' ? [index] : []))
+  const middle = outputs[Math.floor(outputs.length / 2) - 1]
+  if (middle === undefined) return []
+  const first = actions.slice(0, middle + 1)
+  const rewrites: Action[] = []
+  for (const action of first) {
+    const { kind } = action
+    const last = rewrites.at(-1)?.kind
+    if (kind === 'popVlan' && last === 'pushVlan') rewrites.pop()
+    else if (kind === last && kind.startsWith('set')) rewrites[rewrites.length - 1] = action
+    else if (kind.startsWith('set') || kind.endsWith('Vlan')) rewrites.push(action)
   }
-  if (outputs > 0) list.push(piece)
-  return list
+  return [first, [...rewrites, ...actions.slice(middle + 1)]]
 }
 
 /** Splits a list after each `recirculate`, which ends a list. The remainder sees the packet as it was before `ct`. */

@@ -1,9 +1,11 @@
 /** The forwarder's behaviour at its limits and on datapath errors. */
 import test from 'ava'
 import { DatapathError, type Upcall } from '../../datapath/datapath.ts'
+import { halves } from '../../forwarder/flow/actions.ts'
 import { formatMac } from '../../packet/address.ts'
 import { createKey, equalKeys } from '../../packet/flow-key.ts'
 import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
+import { parseActions } from '../../packet/text.ts'
 import { frame } from '../packet/frame.ts'
 import { host, type Item, put, World } from './world.ts'
 import { wrap } from './wrapper.ts'
@@ -149,6 +151,17 @@ test('a flood with too many actions for a flow still reaches all ports', (t) => 
   t.is(sent.length, 100)
   t.is(world.forwarder.status().flows, 0)
   t.true((world.forwarder.status().refused.E2BIG ?? 0) > 0)
+})
+
+test('the halves of a flood start with the rewrites that are still in effect', (t) => {
+  const tunnel = (n: number) => `set(tunnel(tun_id=${n},src=10.0.0.1,dst=10.0.0.${n}))`
+  const split = (text: string) => halves(parseActions(text))
+  const start = `set(ipv4(ttl=3)),push_vlan(vid=5,pcp=0),1,pop_vlan,${tunnel(2)},9,${tunnel(3)},9`
+  t.deepEqual(split(`${start},9,${tunnel(4)},9,2`), [
+    parseActions(start),
+    parseActions(`set(ipv4(ttl=3)),${tunnel(3)},9,${tunnel(4)},9,2`),
+  ])
+  t.deepEqual(split(`${tunnel(2)},9`), [])
 })
 
 test('an exact-match flow is installed when there are too many masks', (t) => {
