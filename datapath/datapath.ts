@@ -85,6 +85,8 @@ export interface DatapathCounters {
   readonly upcalls: number
   /** Upcalls that were lost because the queue to the agent was full. */
   readonly lost: number
+  /** A count that grows with the lost upcalls of a vport, for the vports that have any. */
+  readonly lostByPort?: ReadonlyMap<number, number>
   /** The number of queue overruns, if the datapath reports them. The agent caught up after each. */
   readonly overruns?: number
   /** Packets no flow matched; includes those that became upcalls. */
@@ -265,6 +267,7 @@ export interface Datapath {
   addPort(interfaceName: string): Vport
   /** Detaches an interface. An unknown number is not an error, because the kernel may have removed it first. */
   removePort(number: number): void
+  /** Returns the vports. A datapath may return the same array for as long as they do not change. */
   ports(): readonly Vport[]
 
   /**
@@ -309,7 +312,7 @@ export interface Datapath {
     actions: readonly Action[],
   ): void
 
-  /** Handles up to `budget` pending upcalls without blocking, and returns their number. */
+  /** Handles up to `budget` pending upcalls without blocking, and returns their number. Vports take turns. */
   receive(budget: number, handle: (upcall: Upcall) => void): number
   /** Blocks until an upcall is pending, the wake descriptor is written to, or the timeout expires. */
   wait(timeoutMs: number): void

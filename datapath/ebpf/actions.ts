@@ -28,6 +28,7 @@ import {
 import { emitCt } from './conntrack/ct.ts'
 import { callForSlot, copy } from './conntrack/frame.ts'
 import { emitTrack, trackResult } from './conntrack/track.ts'
+import { emitFloodFunctions, emitFloodSlot } from './flood.ts'
 import {
   action,
   checksumFlags,
@@ -38,6 +39,8 @@ import {
   shot,
   skb,
   stack,
+  tunnelFlags,
+  tunnelKey,
   wireVlan,
 } from './kernel.ts'
 import { chainMax, entry, hopAddresses, outputsMax, slot, slotPayload, table } from './layout.ts'
@@ -53,17 +56,14 @@ const slotIndex = r8
 /** The number of `next` slots followed so far. */
 const entryCount = r9
 
-// BPF_F_TUNINFO_IPV6 and BPF_F_ZERO_CSUM_TX (linux/bpf.h). Over IPv4 the outer UDP checksum is
-// omitted, because the inner checksums cover the data. IPv6 has no header checksum, so it needs it.
-const tunnelIpv6 = 0x1
-const zeroChecksum = 0x2
-
 /** Selects the variant of the action interpreter. */
 export interface ActionOptions {
   /** Whether the program looks up flows, and can therefore have a miss. */
   readonly withMiss: boolean
   /** Whether the key has tunnel fields, which upcalls must then include. */
   readonly isTunnel: boolean
+  /** Whether the program runs `flood` slots, which need BTF. */
+  readonly withFloods: boolean
 }
 
 /**
@@ -74,14 +74,22 @@ export interface ActionOptions {
  *   advance:  if (++slotIndex == slots per entry) goto drop
  *             action += slot size; goto loop
  */
-export function emitActions(a: Assembler, { withMiss, isTunnel }: ActionOptions): void {
+export function emitActions(a: Assembler, { withMiss, isTunnel, withFloods }: ActionOptions): void {
   a.mov(slotIndex, 0).mov(entryCount, 0)
   // These bytes are only read after `tunnelSrc6` has written them, but older verifiers cannot prove that.
   clearBlock(a, 24)
   a.label('loop').load(u8, r1, action, 0)
   // The most common kinds are tested first. `end` and unknown kinds drop the packet.
-  const { end, lastPeer, last, hop, checkLength, recirculate, ...rarer } = slot
-  const byUse = { lastPeer, last, hop, checkLength, recirculate, ...rarer }
+  const { end, flood, lastPeer, last, hop, checkLength, recirculate, ...rarer } = slot
+  const byUse = {
+    lastPeer,
+    last,
+    hop,
+    checkLength,
+    recirculate,
+    ...rarer,
+    ...(withFloods && { flood }),
+  }
   for (const [label, kind] of Object.entries(byUse)) a.when(r1, 'eq', kind, label)
   a.jump('drop')
 
@@ -91,6 +99,7 @@ export function emitActions(a: Assembler, { withMiss, isTunnel }: ActionOptions)
   a.op('add', action, entry.slotSize).jump('loop')
   emitNext(a)
   emitOutputs(a)
+  if (withFloods) emitFloodSlot(a)
   emitEthernet(a)
   emitHop(a)
   emitIpBytes(a)
@@ -115,6 +124,7 @@ export function emitActions(a: Assembler, { withMiss, isTunnel }: ActionOptions)
   emitLocate(a)
   emitTrack(a)
   emitCt(a)
+  if (withFloods) emitFloodFunctions(a)
 }
 
 /**
@@ -433,17 +443,15 @@ function emitPorts(a: Assembler): void {
  *   block = struct bpf_tunnel_key { id, remote, local, ttl: 64 }; set_tunnel_key(block)
  */
 function emitTunnel(a: Assembler): void {
-  // struct bpf_tunnel_key (linux/bpf.h) has 44 bytes: id at 0, remote_ipv4 at 4, ttl at 21, local_ipv4 at 28.
   a.label('setTunnel')
   clearBlock(a, 0)
   a.load(u32, r1, action, slotPayload).store(u32, fp, stack.block, r1)
-  a.load(u32, r1, action, slotPayload + 4).store(u32, fp, stack.block + 4, r1)
-  a.load(u32, r1, action, slotPayload + 8).store(u32, fp, stack.block + 28, r1)
-  a.store(u8, fp, stack.block + 21, 64)
-  // Kernels before 6.0 have no local address field and only accept the shorter struct.
-  for (const size of [44, 28]) {
+  a.load(u32, r1, action, slotPayload + 4).store(u32, fp, stack.block + tunnelKey.remote, r1)
+  a.load(u32, r1, action, slotPayload + 8).store(u32, fp, stack.block + tunnelKey.local, r1)
+  a.store(u8, fp, stack.block + tunnelKey.ttl, tunnelKey.defaultTtl)
+  for (const size of tunnelKey.sizes) {
     a.mov(r1, skb).mov(r2, fp).op('add', r2, stack.block).mov(r3, size)
-    a.mov(r4, zeroChecksum).helper(helper.setTunnelKey).when(r0, 'eq', 0, 'advance')
+    a.mov(r4, tunnelFlags.zeroChecksum).helper(helper.setTunnelKey).when(r0, 'eq', 0, 'advance')
   }
   a.jump('failed')
 }
@@ -455,17 +463,17 @@ function emitTunnel(a: Assembler): void {
 function emitTunnel6(a: Assembler): void {
   a.label('tunnelSrc6')
   for (let at = 0; at < 16; at += 4)
-    a.load(u32, r1, action, slotPayload + at).store(u32, fp, stack.block + 28 + at, r1)
+    a.load(u32, r1, action, slotPayload + at).store(u32, fp, stack.block + tunnelKey.local + at, r1)
   a.jump('advance')
 
   a.label('setTunnel6').load(u32, r1, skb, context.len).op('xor', r1, r1)
   for (const at of [16, 20, 24]) a.store(u32, fp, stack.block + at, r1)
   for (let at = 0; at < 20; at += 4)
     a.load(u32, r1, action, slotPayload + at).store(u32, fp, stack.block + at, r1)
-  a.store(u8, fp, stack.block + 21, 64)
-  for (const size of [44, 28]) {
+  a.store(u8, fp, stack.block + tunnelKey.ttl, tunnelKey.defaultTtl)
+  for (const size of tunnelKey.sizes) {
     a.mov(r1, skb).mov(r2, fp).op('add', r2, stack.block).mov(r3, size)
-    a.mov(r4, tunnelIpv6).helper(helper.setTunnelKey).when(r0, 'eq', 0, 'advance')
+    a.mov(r4, tunnelFlags.ipv6).helper(helper.setTunnelKey).when(r0, 'eq', 0, 'advance')
   }
   a.jump('failed')
 }

@@ -27,8 +27,9 @@ import {
   type Upcall,
   type Vport,
 } from '../datapath.ts'
+import { type LinkMonitor, monitorLinks } from '../linux/link-monitor.ts'
 import { NetlinkSocket } from '../linux/netlink.ts'
-import { decodeTransmitDrops, queryLink, readLink, routeProtocol } from '../linux/rtnetlink.ts'
+import { decodeTransmitDrops, queryLink, routeProtocol } from '../linux/rtnetlink.ts'
 import {
   type Arena,
   arena,
@@ -37,7 +38,6 @@ import {
   eInterrupted,
   errnoName,
   eventfd,
-  interfaceName,
   poll,
   read,
 } from '../linux/syscall.ts'
@@ -53,11 +53,10 @@ import { MeterTable } from './meter.ts'
 import { PortTable } from './port-table.ts'
 import { mergeRecircState } from './recirculate.ts'
 import { SensorReader } from './sensor/reader.ts'
-import { openTap, PacketSender, type Tap, UpcallReader } from './tap.ts'
+import { openTap, PacketSender, queueLength, type Tap, UpcallReader } from './tap.ts'
+import { UpcallQueue } from './upcall-queue.ts'
 
 const debug = createDebug('midonet:datapath')
-
-const tapCheckMs = 5_000
 
 /** Options for `openEbpfDatapath`. */
 export interface EbpfOptions {
@@ -93,6 +92,8 @@ export function openEbpfDatapath({
     opened.push(() => close(upcalls.fd))
     const execute = openTap(links, `${name}-in`)
     opened.push(() => close(execute.fd))
+    const monitor = monitorLinks({ linksOnly: true, isPolled: true })
+    opened.push(() => monitor.close())
     const left = findExisting(links, name, connectionLimit)
     const maps = left.maps ?? createMaps(connectionLimit)
     opened.push(() => closeMaps(maps))
@@ -108,7 +109,7 @@ export function openEbpfDatapath({
     } as const
     attach(links, sending, name, programs.execute)
     promote(links, sending, name, programs.execute)
-    const parts = { name, promoteAfterMs, links, maps, programs, upcalls, execute, left }
+    const parts = { name, promoteAfterMs, links, monitor, maps, programs, upcalls, execute, left }
     return new KernelDatapath(parts)
   } catch (error) {
     for (const undo of opened.toReversed()) undo()
@@ -120,6 +121,7 @@ interface Parts {
   readonly name: string
   readonly promoteAfterMs: number
   readonly links: NetlinkSocket
+  readonly monitor: LinkMonitor
   readonly maps: Maps
   readonly programs: Programs
   readonly upcalls: Tap
@@ -140,11 +142,17 @@ class KernelDatapath implements EbpfDatapath {
   readonly wakeFd: number
 
   readonly #parts: Parts
-  #nextTapCheckMs = 0
   readonly #ports: PortTable
   readonly #flows: FlowStore
   readonly #meters: MeterTable
   readonly #reader: UpcallReader
+  readonly #queue: UpcallQueue
+  /** The ports whose flows are encoded for another peer. */
+  readonly #changedPeers = new Set<number>()
+  #hasLostTap = false
+  /** The packets that the TAP device has dropped, and the losses of each port when all losses were `lost`. */
+  #overrun = 0
+  #losses: Pick<DatapathCounters, 'lost' | 'lostByPort'> = { lost: 0 }
   readonly #sender: PacketSender
   readonly #poll: Arena = arena(4096)
   readonly #key = createKey()
@@ -152,7 +160,7 @@ class KernelDatapath implements EbpfDatapath {
 
   constructor(parts: Parts) {
     this.#parts = parts
-    const { maps, links, name, promoteAfterMs, programs, left, upcalls, execute } = parts
+    const { maps, monitor, name, programs, left, upcalls, execute } = parts
     const ct = programs.recirculates
     // A clone that contains only outputs is still accepted, because it needs no copy.
     this.capabilities = { meter: true, clone: false, checkPacketLength: true, ct, track: true }
@@ -163,18 +171,26 @@ class KernelDatapath implements EbpfDatapath {
       ct ? 'ct' : 'no ct',
       'tracked connections',
     ]
-    this.#flows = new FlowStore(maps, monotonicMs)
+    this.#flows = new FlowStore(maps, monotonicMs, programs.floods)
     this.connections = new ConnectionMap(maps, monotonicMs)
     this.sensor = new SensorReader(maps.byName)
-    this.#ports = new PortTable({ links, name, promoteAfterMs, programs, ports: maps.byName.ports })
+    this.#ports = new PortTable({
+      ...parts,
+      ports: maps.byName.ports,
+      onPeerChange: (port) => this.#changedPeers.add(port),
+    })
     for (const port of left.ports) this.#ports.adopt(port)
     finishMigration(maps)
-    for (const [port, peer] of this.#flows.peers()) this.#ports.learn(port, peer)
+    for (const flow of this.#flows.withOtherPeers(this.#peerOf)) this.#rewrite(flow)
+    monitor.watch(() => {
+      this.#hasLostTap = [upcalls, execute].some(({ index }) => monitor.at(index)?.up !== true)
+    })
     this.#meters = new MeterTable(maps.byName.meters)
     this.#reader = new UpcallReader(upcalls.fd)
+    this.#queue = new UpcallQueue(this.#reader, maps.table, (port) => this.#ports.countDrop(port))
     this.#sender = new PacketSender(execute.index)
     this.wakeFd = check('eventfd', eventfd(eventFlags))
-    for (const [index, fd] of [upcalls.fd, this.wakeFd].entries()) {
+    for (const [index, fd] of [upcalls.fd, this.wakeFd, monitor.fd].entries()) {
       this.#poll.view.setInt32(index * 8, fd, true)
       this.#poll.view.setInt16(index * 8 + 4, pollIn, true)
     }
@@ -190,14 +206,21 @@ class KernelDatapath implements EbpfDatapath {
   }
 
   ports(): readonly Vport[] {
-    return this.#ports.list()
+    const ports = this.#ports.list()
+    // `wait` is not called while upcalls keep arriving.
+    this.#followPeers()
+    return ports
   }
 
   install(match: FlowMatch, actions: readonly Action[]): FlowId {
-    const id = this.#flows.install(match, actions, this.#peerOf)
-    for (const port of this.#ports.takeMoved())
-      for (const flow of this.#flows.outputsTo(port)) this.#rewrite(flow)
-    return id
+    return this.#flows.install(match, actions, this.#peerOf)
+  }
+
+  #followPeers(): void {
+    this.#ports.readPeers()
+    if (this.#changedPeers.size === 0) return
+    for (const flow of this.#flows.outputsTo(this.#changedPeers)) this.#rewrite(flow)
+    this.#changedPeers.clear()
   }
 
   /** Re-encodes a flow whose output peer has moved. The old encoding still works, but is slower. */
@@ -205,7 +228,8 @@ class KernelDatapath implements EbpfDatapath {
     try {
       this.#flows.rewrite(flow, this.#peerOf)
     } catch (error) {
-      if (!(error instanceof DatapathError) || error.code !== 'ENOSPC') throw error
+      if (!(error instanceof DatapathError) || !['ENOSPC', 'E2BIG'].includes(error.code))
+        throw error
     }
   }
 
@@ -258,13 +282,13 @@ class KernelDatapath implements EbpfDatapath {
   receive(budget: number, handle: (upcall: Upcall) => void): number {
     let count = 0
     for (let round = 0; round < budget; round++) {
-      const raw = this.#reader.next()
+      const raw = this.#queue.next()
       if (raw === 'none') break
       if (raw === 'noise' || !extractKey(raw.packet, raw.inPort, this.#key)) continue
       this.#key[tunnelIdWord] = raw.tunnelId
       this.#key[tunnelSrcWord] = raw.tunnelSrc
       const { packet, reason, offload } = raw
-      if (raw.recircState === 0) this.#ports.learn(raw.inPort, readField(this.#key, 'ethSrc'))
+      if (raw.recircState === 0) this.#ports.noteSource(raw.inPort, readField(this.#key, 'ethSrc'))
       else mergeRecircState(this.#key, raw.recircState)
       count++
       handle({ reason, packet, key: this.#key, keyComplete: raw.inPort !== 0, offload })
@@ -272,48 +296,51 @@ class KernelDatapath implements EbpfDatapath {
     return count
   }
 
-  /** Fails if a TAP device was deleted or set down. Opening the datapath again creates both. */
-  #checkTaps(): void {
-    const nowMs = monotonicMs()
-    if (nowMs < this.#nextTapCheckMs) return
-    this.#nextTapCheckMs = nowMs + tapCheckMs
-    const { name, links, upcalls, execute } = this.#parts
-    const isUp = ({ index }: Tap) =>
-      interfaceName(index) !== undefined && readLink(links, index)?.up
-    if (![upcalls, execute].every(isUp))
-      throw new DatapathError('ENETDOWN', `${name}-up or ${name}-in was deleted or set down`)
-  }
-
   wait(timeoutMs: number): void {
-    this.#checkTaps()
+    const { name, monitor } = this.#parts
+    // Opening the datapath again creates both devices.
+    if (this.#hasLostTap)
+      throw new DatapathError('ENETDOWN', `${name}-up or ${name}-in was deleted or set down`)
+    if (this.#queue.hasWaiting) return
+    this.#followPeers()
     this.#ports.promoteOne()
     const { address, view } = this.#poll
-    const ready = poll(address, 2, Math.max(0, Math.ceil(timeoutMs)))
+    const waitMs = this.#ports.hasStalePeers ? 0 : Math.max(0, Math.ceil(timeoutMs))
+    const ready = poll(address, 3, waitMs)
     if (ready < 0 && ready !== eInterrupted) check('poll', ready)
     if (ready > 0 && view.getInt16(14, true) !== 0) read(this.wakeFd, address + 64, 8)
+    // A read of the table may have taken events from the socket.
+    if (monitor.hasEvents || (ready > 0 && view.getInt16(22, true) !== 0)) monitor.deliver()
   }
 
   counters(): DatapathCounters {
     const { maps, links, upcalls } = this.#parts
     const counter = (at: number): number => Number(maps.table.view.getBigUint64(at, true))
-    const link = queryLink(links, upcalls.index)
-    const overrun = link === undefined ? 0 : decodeTransmitDrops(link)
+    // Only a full device drops packets.
+    if (this.#queue.longestBacklog >= queueLength) {
+      const link = queryLink(links, upcalls.index)
+      this.#overrun = link === undefined ? this.#overrun : decodeTransmitDrops(link)
+      this.#queue.longestBacklog = 0
+    }
+    const lost = counter(table.lost) + this.#overrun + this.#queue.dropped
+    if (lost !== this.#losses.lost) this.#losses = { lost, lostByPort: this.#ports.losses() }
     return {
       flows: this.#flows.flowCount,
       masks: this.#flows.maskCount,
       upcalls: counter(table.upcalls),
-      lost: counter(table.lost) + overrun,
+      ...this.#losses,
       misses: counter(table.misses),
       portless: counter(table.noFreePort),
     }
   }
 
   close(): void {
-    const { maps, links, programs, upcalls, execute } = this.#parts
+    const { maps, links, monitor, programs, upcalls, execute } = this.#parts
     this.#sender.close()
     for (const fd of [upcalls.fd, execute.fd]) close(fd)
     programs.close()
     closeMaps(maps)
+    monitor.close()
     links.close()
   }
 }

@@ -1,6 +1,7 @@
 /**
  * The encoding of actions as the slots that the programs interpret. Slots are in action order. Adjacent
- * outputs share a slot, and the last output redirects the packet itself instead of a copy.
+ * outputs share a slot, and the last output redirects the packet itself instead of a copy. A long series of
+ * outputs and tunnel keys goes to the flood table.
  */
 import type { Action } from '../../packet/action.ts'
 import { addressOf6, wordsOf6 } from '../../packet/address6.ts'
@@ -8,6 +9,7 @@ import { readU16, readU32, writeU32, writeU48 } from '../../packet/bytes.ts'
 import type { UnderlayAddress } from '../../packet/tunnel-source.ts'
 import { DatapathError } from '../datapath.ts'
 import { decodeRecirculation, encodeRecirculation, splitRecirculation } from './encode-ct.ts'
+import { type FloodAction, type FloodTable, isFloodAction } from './flood-table.ts'
 import { chainMax, entry, hopAddresses, outputsMax, slot, slotPayload } from './layout.ts'
 
 /** The capacity of a chain. Every entry but the last uses one slot as the link. */
@@ -24,6 +26,12 @@ export class SlotList {
   readonly bytes = new Uint8Array(slotsMax * entry.slotSize)
   readonly #view = new DataView(this.bytes.buffer)
   #count = 0
+  readonly #floods: FloodTable | undefined
+
+  /** `floods` is undefined if the programs cannot run `flood` slots. */
+  constructor(floods?: FloodTable) {
+    this.#floods = floods
+  }
 
   get count(): number {
     return this.#count
@@ -31,6 +39,7 @@ export class SlotList {
 
   /** Encodes a list. `hash` is the result of the `hash` action, for `execute`. @throws DatapathError `E2BIG` */
   encode(given: readonly Action[], peerOf: PeerOf, hash = 0): void {
+    this.#floods?.collect()
     this.#count = 0
     this.bytes.fill(0)
     const [first] = given
@@ -38,18 +47,34 @@ export class SlotList {
     const actions = first?.kind === 'checkPacketLength' ? first.lessEqual : given
     const [before, end] = splitRecirculation(actions)
     if (end !== undefined) {
-      for (const action of before.flatMap(flattenClone))
-        if (action.kind === 'output') this.#output(action.port)
-        else if (action.kind !== 'userspace') this.#encodeOne(action)
-        else throw new DatapathError('E2BIG', 'actions after userspace: execute instead')
+      const flat = before.flatMap(flattenClone)
+      if (flat.some(({ kind }) => kind === 'userspace'))
+        throw new DatapathError('E2BIG', 'actions after userspace: execute instead')
+      this.#encodeAll(flat, flat.length)
       encodeRecirculation(end, hash, this.#view, (kind) => this.#add(kind) - slotPayload)
       return
     }
     const ordered = order(actions)
-    for (const [index, action] of ordered.entries()) {
-      if (action.kind !== 'output') this.#encodeOne(action)
-      else if (index < ordered.length - 1) this.#output(action.port)
-      else this.#last(action.port, peerOf(action.port))
+    const last = ordered.at(-1)
+    this.#encodeAll(ordered, last?.kind === 'output' ? ordered.length - 1 : ordered.length)
+    if (last?.kind === 'output') this.#last(last.port, peerOf(last.port))
+  }
+
+  /** Encodes the actions before index `end`. Their outputs send copies. */
+  #encodeAll(actions: readonly Action[], end: number): void {
+    for (let at = 0; at < end; ) {
+      let seriesEnd = at
+      while (seriesEnd < end && isFloodAction(actions[seriesEnd])) seriesEnd++
+      if (this.#floods !== undefined && seriesEnd - at > outputsMax) {
+        const series: readonly FloodAction[] = actions.slice(at, seriesEnd).filter(isFloodAction)
+        for (const list of this.#floods.store(series)) this.#append(slot.flood, list)
+        at = seriesEnd
+      } else
+        do {
+          const action = actions[at++]
+          if (action?.kind === 'output') this.#append(slot.outputs, action.port)
+          else if (action !== undefined) this.#encodeOne(action)
+        } while (at < seriesEnd)
     }
   }
 
@@ -71,16 +96,14 @@ export class SlotList {
     if (peer !== undefined) writeU48(this.bytes, at + 4, peer)
   }
 
-  /** Adds an output, to the last slot if that is an `outputs` slot with room. */
-  #output(port: number): void {
+  /** Adds an item to the last slot if that has the same kind and room, or else to a new slot. */
+  #append(kind: typeof slot.outputs | typeof slot.flood, item: number): void {
     const before = (this.#count - 1) * entry.slotSize
     const room =
-      this.#count > 0 &&
-      this.bytes[before] === slot.outputs &&
-      (this.bytes[before + 1] ?? 0) < outputsMax
-    const start = room ? before : this.#add(slot.outputs) - slotPayload
+      this.#count > 0 && this.bytes[before] === kind && (this.bytes[before + 1] ?? 0) < outputsMax
+    const start = room ? before : this.#add(kind) - slotPayload
     const count = this.bytes[start + 1] ?? 0
-    this.#view.setUint32(start + slotPayload + 4 * count, port, true)
+    this.#view.setUint32(start + slotPayload + 4 * count, item, true)
     this.bytes[start + 1] = count + 1
   }
 
@@ -224,15 +247,21 @@ export function decodePeer(bytes: Uint8Array): readonly [number, number] | undef
   return [view.getUint32(slotPayload, true), readU48(bytes, slotPayload + 4)]
 }
 
+/** Returns the interfaces of the `outputs` slot at an offset, or the lists of a `flood` slot. */
+export function itemsOfSlot(view: DataView, at: number): readonly number[] {
+  const length = Math.min(view.getUint8(at + 1), outputsMax)
+  return Array.from({ length }, (_, index) => view.getUint32(at + slotPayload + 4 * index, true))
+}
+
 /** Decodes slots. Returns undefined if a slot has an unknown kind. */
-export function decodeSlots(bytes: Uint8Array): readonly Action[] | undefined {
+export function decodeSlots(bytes: Uint8Array, floods?: FloodTable): readonly Action[] | undefined {
   const actions: Action[] = []
   let tunnelSrc: bigint | undefined
   for (let start = 0; start < bytes.length; start += entry.slotSize) {
     const kind = bytes[start] ?? slot.end
     if (kind === slot.end) break
     if (kind === slot.checkLength && start === 0) {
-      const lessEqual = decodeSlots(bytes.subarray(entry.slotSize))
+      const lessEqual = decodeSlots(bytes.subarray(entry.slotSize), floods)
       return lessEqual && [decodeCheckLength(bytes, lessEqual)]
     }
     if (kind === slot.natRange || kind === slot.recirculate)
@@ -240,6 +269,11 @@ export function decodeSlots(bytes: Uint8Array): readonly Action[] | undefined {
     const one = bytes.subarray(start, start + entry.slotSize)
     if (kind === slot.tunnelSrc6) {
       tunnelSrc = readAddress6(one, slotPayload)
+      continue
+    }
+    if (kind === slot.flood && floods !== undefined) {
+      const lists = itemsOfSlot(new DataView(one.buffer), one.byteOffset)
+      for (const list of lists) actions.push(...floods.read(list))
       continue
     }
     const decoded = kind === slot.setTunnel6 ? decodeTunnel6(one, tunnelSrc) : decodeSlot(kind, one)
@@ -255,10 +289,7 @@ function decodeSlot(kind: number, bytes: Uint8Array): readonly Action[] | undefi
   const word = (index: number): number => view.getUint32(at + 4 * index, true)
   switch (kind) {
     case slot.outputs:
-      return Array.from({ length: bytes[1] ?? 0 }, (_, index) => ({
-        kind: 'output',
-        port: word(index),
-      }))
+      return itemsOfSlot(view, 0).map((port) => ({ kind: 'output', port }))
     case slot.last:
     case slot.lastPeer:
       return [{ kind: 'output', port: word(0) }]

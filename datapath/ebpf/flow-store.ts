@@ -4,8 +4,9 @@ import type { Action } from '../../packet/action.ts'
 import { type FlowKey, keyWords, maskKey, recirculationBits, word } from '../../packet/flow-key.ts'
 import { ethDstHighWord } from '../../packet/key-fields.ts'
 import type { FlowId, FlowMatch, FlowStats, InstalledFlow } from '../datapath.ts'
-import { decodePeer, decodeSlots, type PeerOf, SlotList } from './encode.ts'
+import { decodePeer, decodeSlots, itemsOfSlot, type PeerOf, SlotList } from './encode.ts'
 import { EntryPool } from './entry-pool.ts'
+import { FloodTable } from './flood-table.ts'
 import {
   chainMax,
   entriesMax,
@@ -40,11 +41,12 @@ export class FlowStore {
   readonly #owners = new Map<number, FlowId>()
   readonly #freeIds: FlowId[] = []
   #idEnd = 1
-  readonly #slots = new SlotList()
+  readonly #slots: SlotList
+  readonly #floods: FloodTable
   readonly #now: () => number
 
-  /** Adopts the flows in the maps. `now` is the monotonic clock in milliseconds. */
-  constructor(maps: Maps, now: () => number) {
+  /** Adopts the flows in the maps. `now` is the monotonic clock in milliseconds. See `Programs.floods`. */
+  constructor(maps: Maps, now: () => number, withFloods = false) {
     this.#maps = maps
     this.#now = now
     this.#masks = new MaskTable(maps.table)
@@ -57,6 +59,8 @@ export class FlowStore {
     }
     this.#masks.prune()
     this.#pool = new EntryPool(executeEntries, entriesMax, now, (index) => used.has(index))
+    this.#floods = new FloodTable(maps.floods, now, () => this.#floodLists())
+    this.#slots = new SlotList(withFloods ? this.#floods : undefined)
   }
 
   get flowCount(): number {
@@ -67,26 +71,46 @@ export class FlowStore {
     return this.#masks.count
   }
 
-  /** Returns the flows whose last output is this port. */
-  outputsTo(port: number): readonly FlowId[] {
-    return [...this.#flows.keys()].filter((id) => {
-      const [first, ...rest] = this.actions(id) ?? []
-      const actions = first?.kind === 'checkPacketLength' ? first.lessEqual : [first, ...rest]
-      const output = actions.findLast((action) => action?.kind === 'output')
-      return output?.kind === 'output' && output.port === port
+  /** Returns the flows whose last output is one of these ports. */
+  outputsTo(ports: ReadonlySet<number>): readonly FlowId[] {
+    const { view } = this.#maps.entries
+    const found: FlowId[] = []
+    this.#visitSlots((kind, at, id) => {
+      const isLast = kind === slot.last || kind === slot.lastPeer
+      if (isLast && ports.has(view.getUint32(at + slotPayload, true))) found.push(id)
     })
+    return found
   }
 
-  /** Yields the pairs of port and peer MAC address that are encoded in flows. */
-  *peers(): Iterable<readonly [number, number]> {
+  /** Returns the flows whose last output is encoded for another peer than `peerOf` returns. */
+  withOtherPeers(peerOf: PeerOf): readonly FlowId[] {
     const { bytes } = this.#maps.entries
-    for (const { entries } of this.#flows.values())
-      for (const index of entries)
-        for (let position = 0; position < entry.slotCount; position++) {
-          const at = index * entry.size + entry.slots + position * entry.slotSize
-          const peer = decodePeer(bytes.subarray(at, at + entry.slotSize))
-          if (peer !== undefined) yield peer
-        }
+    const found: FlowId[] = []
+    this.#visitSlots((kind, at, id) => {
+      const peer = kind === slot.lastPeer && decodePeer(bytes.subarray(at, at + entry.slotSize))
+      if (peer && peerOf(peer[0]) !== peer[1]) found.push(id)
+    })
+    return found
+  }
+
+  #floodLists(): readonly number[] {
+    const lists: number[] = []
+    this.#visitSlots((kind, at) => {
+      if (kind === slot.flood) lists.push(...itemsOfSlot(this.#maps.entries.view, at))
+    })
+    return lists
+  }
+
+  /** Passes the kind and the offset of every slot to `visit`, without decoding any. */
+  #visitSlots(visit: (kind: number, at: number, id: FlowId) => void): void {
+    const { bytes } = this.#maps.entries
+    this.#flows.forEach(({ entries }, id) => {
+      for (const index of entries) {
+        const start = index * entry.size + entry.slots
+        for (let at = start; at < start + slotsEnd; at += entry.slotSize)
+          visit(bytes[at] ?? slot.end, at, id)
+      }
+    })
   }
 
   /** @throws DatapathError `ENOSPC`, `E2BIG` */
@@ -281,7 +305,7 @@ export class FlowStore {
       slots.set(bytes.subarray(start, end), size)
       size += end - start
     }
-    return decodeSlots(slots.subarray(0, size))
+    return decodeSlots(slots.subarray(0, size), this.#floods)
   }
 
   #u64(index: number, offset: number): number {

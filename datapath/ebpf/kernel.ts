@@ -54,6 +54,22 @@ export const helper = {
 /** BPF_F_RECOMPUTE_CSUM, BPF_F_PSEUDO_HDR and BPF_F_MARK_MANGLED_0 (linux/bpf.h). */
 export const checksumFlags = { recompute: 0x1, pseudoHeader: 0x10, zeroMeansNone: 0x20 } as const
 
+/**
+ * BPF_F_TUNINFO_IPV6 and BPF_F_ZERO_CSUM_TX (linux/bpf.h). Over IPv4 the outer UDP checksum is omitted, because
+ * the inner checksums cover the data. IPv6 has no header checksum, so it needs it.
+ */
+export const tunnelFlags = { ipv6: 0x1, zeroChecksum: 0x2 } as const
+
+/** Field offsets of struct bpf_tunnel_key. Kernels before 6.0 lack `local` and accept only the second size. */
+export const tunnelKey = {
+  id: 0,
+  remote: 4,
+  ttl: 21,
+  local: 28,
+  sizes: [44, 28],
+  defaultTtl: 64,
+} as const
+
 /** TC_ACT_SHOT (linux/pkt_cls.h): the tc verdict that drops the packet. */
 export const shot = 2
 

@@ -5,7 +5,8 @@
  *   table        array with one value: settings, counters, mask hints, masks (memory-mapped)
  *   flows        hash: masked key and mask id -> entry index
  *   entries      array: statistics and actions of the flows (memory-mapped)
- *   ports        hash: vport number -> state of the upcall rate limit
+ *   floods       array: the lists and blocks of outputs that `flood` slots refer to (memory-mapped)
+ *   ports        hash: vport number -> state of the upcall limits
  *   meters       hash: meter id -> bucket state, cost per byte, depth
  *   connections  LRU hash: zone and connection key (packet/connection.ts) -> connection state
  *   closed       array: ring of the keys of closed connections
@@ -47,6 +48,8 @@ export const table = {
   upcallPort: 8,
   /** The ingress vport of the packet that `execute` is sending. */
   executePort: 12,
+  /** The number of `upcalls` that the agent has read. The others wait in the TAP device. */
+  upcallsRead: 56,
   misses: 64,
   upcalls: 72,
   lost: 80,
@@ -129,6 +132,8 @@ export const slot = {
   recirculate: 26,
   /** One router hop: `setEth` and `setTtl` combined. The payload is the TTL; see also `hopAddresses`. */
   hop: 27,
+  /** Runs `count` lists of `floods`. */
+  flood: 31,
 } as const
 
 /**
@@ -169,8 +174,23 @@ export const natRange = {
 export const slotPayload = 4
 /** The offset of the two MAC addresses in a `hop` slot. */
 export const hopAddresses = slotPayload + 4
-/** The maximum number of interfaces in one `outputs` slot. */
+/** The maximum number of interfaces in one `outputs` slot, and of lists in one `flood` slot. */
 export const outputsMax = 7
+
+/**
+ * Field offsets in a value of `floods`. The items of a list are blocks, and those of a block are interfaces. A
+ * block with `tunnelFlags` first sets `tunnelKey`, a struct bpf_tunnel_key.
+ */
+export const floodNode = {
+  count: 0,
+  tunnelFlags: 4,
+  tunnelKey: 8,
+  items: 52,
+  itemsMax: 51,
+  size: 256,
+} as const
+/** The capacity of `floods`. */
+export const floodNodesMax = 32_768
 
 /**
  * Field offsets in the header that precedes the frame in an upcall. The first 12 bytes are never split by a
@@ -200,6 +220,15 @@ export const executeMark = 0x4d4e_4558
 export const upcallsPerSecond = 20_000
 /** The upcall burst that each port is allowed. */
 export const upcallBurst = 2000
+/** The backlog of the TAP device from which a port may have only `upcallsReserved` packets in it. */
+export const upcallsShared = 8192
+/** The number of packets for which each port always has room in the TAP device. */
+export const upcallsReserved = 4
+/**
+ * Field offsets in a value of `ports`. `nextDue` is the state of the rate limit. `position` is the value of
+ * `table.upcalls` before the port's last upcall, and `waiting` counts its upcalls since it had none in the device.
+ */
+export const portState = { nextDue: 0, position: 8, waiting: 16, lost: 20, size: 24 } as const
 
 /** Field offsets in a value of `meters`. `emptyAt` and `depth` are in nanoseconds. */
 export const meter = { emptyAt: 0, byteCost: 8, depth: 16, size: 24 } as const
@@ -272,6 +301,7 @@ export type MapName =
   | 'table'
   | 'flows'
   | 'entries'
+  | 'floods'
   | 'ports'
   | 'meters'
   | 'connections'

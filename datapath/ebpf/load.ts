@@ -64,6 +64,11 @@ export class Programs {
     return this.#recirculates
   }
 
+  /** Whether the programs run `flood` slots. */
+  get floods(): boolean {
+    return this.#hasTypes
+  }
+
   /** The program for ordinary vports. @throws DatapathError with the verifier log */
   get port(): Loaded {
     const passes = this.recirculates ? passesMax : 1
@@ -78,7 +83,7 @@ export class Programs {
 
   /** The program for packets that the agent sends. @throws DatapathError with the verifier log */
   get execute(): Loaded {
-    return this.#get('exec', () => this.#load(executeProgram()))
+    return this.#get('exec', () => this.#load(executeProgram(this.floods)))
   }
 
   close(): void {
@@ -95,13 +100,14 @@ export class Programs {
   }
 
   #loadPort(isTunnel: boolean, passes: number): Loaded {
+    const options = { isTunnel, passes, withFloods: this.floods }
     try {
-      return this.#load(portProgram({ coarseClock: true, isTunnel, passes }))
+      return this.#load(portProgram({ coarseClock: true, ...options }))
     } catch (error) {
       // Kernels before 5.11 do not have the coarse clock.
       if (!(error instanceof DatapathError) || !/(unknown|invalid) func/.test(error.message))
         throw error
-      return this.#load(portProgram({ coarseClock: false, isTunnel, passes }))
+      return this.#load(portProgram({ coarseClock: false, ...options }))
     }
   }
 

@@ -14,11 +14,14 @@ import {
   datagramsMax,
   entriesMax,
   entry,
+  floodNode,
+  floodNodesMax,
   flowKeySize,
   flowsMax,
   format,
   type MapName,
   meter,
+  portState,
   portsMax,
   spareConnections,
   table,
@@ -31,16 +34,24 @@ export interface Maps {
   readonly byName: Readonly<Record<MapName, BpfMap>>
   /** The connection table of a previous agent, if it had another size or format. */
   readonly oldConnections: BpfMap | undefined
-  /** The memory of `table` and of `entries`. */
+  /** The memory of `table`, `entries` and `floods`. */
   readonly table: Arena
   readonly entries: Arena
+  readonly floods: Arena
 }
 
 const shapes: Readonly<Record<MapName, MapShape>> = {
   table: { name: 'table', type: 'array', keySize: 4, valueSize: table.size, count: 1 },
   flows: { name: 'flows', type: 'hash', keySize: flowKeySize, valueSize: 4, count: flowsMax },
   entries: { name: 'entries', type: 'array', keySize: 4, valueSize: entry.size, count: entriesMax },
-  ports: { name: 'ports', type: 'hash', keySize: 4, valueSize: 8, count: portsMax },
+  floods: {
+    name: 'floods',
+    type: 'array',
+    keySize: 4,
+    valueSize: floodNode.size,
+    count: floodNodesMax,
+  },
+  ports: { name: 'ports', type: 'hash', keySize: 4, valueSize: portState.size, count: portsMax },
   meters: { name: 'meters', type: 'hash', keySize: 4, valueSize: meter.size, count: portsMax },
   connections: {
     name: 'connections',
@@ -88,6 +99,7 @@ export function createMaps(connectionLimit: number = connectionsMax): Maps {
     table: createMap(shapes.table),
     flows: createMap(shapes.flows),
     entries: createMap(shapes.entries),
+    floods: createMap(shapes.floods),
     ports: createMap(shapes.ports),
     meters: createMap(shapes.meters),
     connections: createMap(shapeFor(connectionLimit)),
@@ -116,14 +128,13 @@ export function adoptMaps(programId: number, connectionLimit?: number): Maps | u
     .filter((map) => map !== undefined)
   const find = (name: MapName): BpfMap | undefined =>
     opened.find(({ shape }) => shape.name === name)
-  const [tableMap, flows, entries, ports, meters] = [
+  const [tableMap, flows, entries, meters] = [
     find('table'),
     find('flows'),
     find('entries'),
-    find('ports'),
     find('meters'),
   ]
-  if (tableMap && flows && entries && ports && meters) {
+  if (tableMap && flows && entries && meters) {
     // Earlier versions had no connection table in the kernel.
     const before = find('connections')
     const kept = before && before.shape.count - spareConnections
@@ -131,6 +142,9 @@ export function adoptMaps(programId: number, connectionLimit?: number): Maps | u
     const isRight =
       before?.shape.count === shape.count && before.shape.valueSize === shape.valueSize
     const connections = before !== undefined && isRight ? before : createMap(shape)
+    // Earlier versions had smaller values. The agent writes them again for each port that it adopts.
+    const ports = find('ports') ?? createMap(shapes.ports)
+    const floods = find('floods') ?? createMap(shapes.floods)
     const datagrams = find('datagrams') ?? createMap(shapes.datagrams)
     const zones = find('zones') ?? createMap(shapes.zones)
     const closed = find('closed') ?? createMap(shapes.closed)
@@ -140,7 +154,7 @@ export function adoptMaps(programId: number, connectionLimit?: number): Maps | u
     const known = { table: tableMap, flows, entries, ports, meters, zones, closed, provisional }
     const outgrown = before === connections ? undefined : before
     if (outgrown !== undefined) copyConnections(outgrown, connections)
-    const maps = withMemory({ ...known, connections, datagrams, seen, changed }, outgrown)
+    const maps = withMemory({ ...known, connections, datagrams, floods, seen, changed }, outgrown)
     if (maps.table.view.getUint32(table.format, true) === format) return maps
   }
   for (const map of opened) map.close()
@@ -148,7 +162,13 @@ export function adoptMaps(programId: number, connectionLimit?: number): Maps | u
 }
 
 function withMemory(byName: Maps['byName'], oldConnections?: BpfMap): Maps {
-  return { byName, oldConnections, table: byName.table.share(), entries: byName.entries.share() }
+  return {
+    byName,
+    oldConnections,
+    table: byName.table.share(),
+    entries: byName.entries.share(),
+    floods: byName.floods.share(),
+  }
 }
 
 /** Migrates the latest entries of the old connection table. Call it when no program uses that table. */

@@ -1,77 +1,94 @@
-/** The vports: interfaces that run the port program. A vport's number is its interface index. */
+/**
+ * The vports: interfaces that run the port program. A vport's number is its interface index.
+ *
+ * The table follows the kernel's link events. `peerOf` and `noteSource` are on the path of a packet, and make no
+ * request to the kernel, because a request waits for the kernel's lock on interfaces.
+ */
 import createDebug from 'debug'
 import { isGroupMac } from '../../packet/address.ts'
 import { DatapathError, type Vport } from '../datapath.ts'
+import type { HostEvent, MonitoredLinks } from '../link.ts'
 import { borrow, restore } from '../linux/interface-restore.ts'
 import { NetlinkError, type NetlinkSocket } from '../linux/netlink.ts'
-import { disableIpv6, raiseLink, readLink, readPeerMac } from '../linux/rtnetlink.ts'
-import { errnoName, interfaceIndex, interfaceName } from '../linux/syscall.ts'
+import { disableIpv6, raiseLink, readPeerMac } from '../linux/rtnetlink.ts'
 import type { ExistingPort } from './adopt.ts'
 import { attach, detach, findAttached, type Loaded, promote } from './attach.ts'
 import type { BpfMap } from './bpf.ts'
+import { portState } from './layout.ts'
 import type { Programs } from './load.ts'
+import { listTcx } from './tcx.ts'
 
 const debug = createDebug('midonet:datapath')
 
 interface Port {
   readonly vport: Vport
-  /** Whether the peer was in another network namespace at `queriedAt`. */
-  isPeerElsewhere: boolean
-  queriedAt: number
-  /** The peer's MAC address, as the kernel reported it at `learnedAt`. */
+  /** The MAC address of a veth's peer in another network namespace. */
   peer: number | undefined
-  learnedAt: number
+  /** The time from which a packet's source address may cause another query of `peer`. */
+  requeryFromMs: number
+  /** The upcalls that the agent has dropped. */
+  dropped: number
 }
 
 /** The interval between promotions to tcx, which limits them to 1% of the time. */
 const promotePauseMs = 1_000
-/** The minimum interval between queries for the namespace of a port's peer. */
-const requeryMs = 100
 /** Keeps a port with constantly changing source addresses from occupying the agent. */
-const learnAgainMs = 10_000
-/** The interval and the size of a check for programs that other software has detached. */
-const verifyMs = 5_000
-const portsPerVerify = 256
+const requeryMs = 10_000
+/** The most peers that one call of `readPeers` queries. */
+const peersPerRead = 32
+/**
+ * The checks for programs that other software has detached, which causes no event. A check covers at least
+ * `leastPorts`, and `checks` of them cover all ports.
+ */
+const verify = { everyMs: 5_000, leastPorts: 64, checks: 9 } as const
 /** The rtnetlink kinds of interfaces whose packets carry tunnel metadata. */
 const tunnelKinds: ReadonlySet<string> = new Set(['vxlan', 'geneve', 'gretap'])
 
+/** The dependencies of the table. */
+export interface PortTableParts {
+  readonly links: NetlinkSocket
+  readonly monitor: MonitoredLinks
+  readonly name: string
+  readonly promoteAfterMs: number
+  readonly programs: Programs
+  /** The upcall limits of each port. A port without an entry makes no upcalls. */
+  readonly ports: BpfMap
+  /** Called when the result of `peerOf` has changed. */
+  readonly onPeerChange: (port: number) => void
+}
+
 /** Attaches and detaches ports, and tracks their veth peers. */
 export class PortTable {
-  readonly #links: NetlinkSocket
-  readonly #name: string
-  readonly #programs: Programs
-  /** The upcall rate limit of each port. A port without an entry makes no upcalls. */
-  readonly #limits: BpfMap
+  readonly #parts: PortTableParts
   readonly #ports = new Map<number, Port>()
-  #moved = new Set<number>()
+  #list: readonly Vport[] | undefined
+  /** The ports whose peer may have changed. */
+  readonly #stalePeers = new Set<number>()
   /** The ports that may still use a filter, oldest first, with the time at which each was added. */
   readonly #unpromoted = new Map<number, number>()
-  readonly #promoteAfterMs: number
   #nextPromotionMs = 0
   #nextVerifyMs = 0
   /** The ports that the current round of checks has not reached yet. */
   #unverified: number[] = []
 
-  constructor(parts: {
-    readonly links: NetlinkSocket
-    readonly name: string
-    readonly promoteAfterMs: number
-    readonly programs: Programs
-    readonly ports: BpfMap
-  }) {
-    this.#links = parts.links
-    this.#name = parts.name
-    this.#promoteAfterMs = parts.promoteAfterMs
-    this.#programs = parts.programs
-    this.#limits = parts.ports
+  constructor(parts: PortTableParts) {
+    this.#parts = parts
+    parts.monitor.watch((events) => {
+      for (const event of events) this.#follow(event)
+    })
+  }
+
+  /** Whether `readPeers` has work to do. */
+  get hasStalePeers(): boolean {
+    return this.#stalePeers.size > 0
   }
 
   /** Attaches an interface. @throws DatapathError `ENODEV` */
   add(interfaceName: string): Vport {
-    const index = interfaceIndex(interfaceName)
-    if (index < 0)
+    const index = this.#parts.monitor.find(interfaceName)?.index
+    if (index === undefined)
       throw new DatapathError(
-        errnoName(-index),
+        'ENODEV',
         `interface ${interfaceName} does not exist: create it first`,
       )
     const known = this.#ports.get(index)
@@ -98,21 +115,20 @@ export class PortTable {
   }
 
   remove(number: number): void {
-    if (!this.#ports.delete(number)) return
-    this.#moved.delete(number)
-    this.#unpromoted.delete(number)
-    detach(this.#links, number, this.#name)
-    restore(this.#links, number)
-    this.#limits.keyWords[0] = number
-    this.#limits.remove()
+    if (!this.#forget(number)) return
+    const { links, name, ports } = this.#parts
+    detach(links, number, name)
+    restore(links, number)
+    ports.keyWords[0] = number
+    ports.remove()
   }
 
-  /** Returns the ports that still work. The kernel removes a program together with its interface. */
+  /** Returns the ports that still work, as the same array until they change. */
   list(): readonly Vport[] {
+    this.#parts.monitor.deliver()
     this.#forgetDetached()
-    for (const number of this.#ports.keys())
-      if (interfaceName(number) === undefined) this.remove(number)
-    return [...this.#ports.values()].map(({ vport }) => vport)
+    this.#list ??= [...this.#ports.values()].map(({ vport }) => vport)
+    return this.#list
   }
 
   /**
@@ -125,12 +141,13 @@ export class PortTable {
     const [oldest] = this.#unpromoted
     if (oldest === undefined || now < this.#nextPromotionMs) return
     const [index, since] = oldest
-    if (now - since < this.#promoteAfterMs) return
+    const { links, name, promoteAfterMs } = this.#parts
+    if (now - since < promoteAfterMs) return
     this.#unpromoted.delete(index)
     const interfaceName = this.#ports.get(index)?.vport.name ?? ''
     const place = { index, interfaceName, direction: 'ingress' } as const
     try {
-      const done = promote(this.#links, place, this.#name, this.#programOf(index))
+      const done = promote(links, place, name, this.#programOf(index))
       if (done) this.#nextPromotionMs = performance.now() + promotePauseMs
     } catch (error) {
       // The filter keeps working.
@@ -141,68 +158,109 @@ export class PortTable {
 
   /** Returns the MAC address of a port's peer if packets can be redirected straight to it. */
   peerOf(number: number): number | undefined {
-    const port = this.#ports.get(number)
-    if (port === undefined) return undefined
-    const now = performance.now()
-    if (now - port.queriedAt >= requeryMs) {
-      const isElsewhere = this.#ask(number)
-      if (isElsewhere !== port.isPeerElsewhere) this.#moved.add(number)
-      port.isPeerElsewhere = isElsewhere
-      port.queriedAt = now
-    }
-    return port.isPeerElsewhere ? port.peer : undefined
+    return this.#ports.get(number)?.peer
   }
 
   /**
-   * Queries the peer's address when a packet has an unknown source address. The packet itself proves nothing,
-   * because a bridge or router behind the port forwards frames with other addresses.
+   * Schedules a query of the peer's address if a packet has another source address. A change inside a container
+   * causes no event. The packet itself proves nothing, because a bridge or router behind the port forwards frames
+   * with other addresses.
    */
-  learn(number: number, source: number): void {
+  noteSource(number: number, source: number): void {
     const port = this.#ports.get(number)
-    if (port === undefined || port.peer === source || isGroupMac(source)) return
+    if (port?.peer === undefined || port.peer === source || isGroupMac(source)) return
     const now = performance.now()
-    if (port.learnedAt > 0 && now - port.learnedAt < learnAgainMs) return
-    port.learnedAt = now
-    const peer = this.#readPeer(number)
-    if (peer === port.peer) return
+    if (now < port.requeryFromMs) return
+    port.requeryFromMs = now + requeryMs
+    this.#stalePeers.add(number)
+  }
+
+  /** Queries some of the peers that may have changed. Call it while no packet waits. */
+  readPeers(): void {
+    let left = peersPerRead
+    for (const number of this.#stalePeers) {
+      if (left-- === 0) return
+      this.#stalePeers.delete(number)
+      this.#setPeer(number, this.#readPeer(number))
+    }
+  }
+
+  /** Counts an upcall that the agent has dropped. */
+  countDrop(number: number): void {
+    const port = this.#ports.get(number)
+    if (port !== undefined) port.dropped++
+  }
+
+  /** Returns the number of lost upcalls of each port that has any. */
+  losses(): ReadonlyMap<number, number> {
+    const losses = new Map<number, number>()
+    for (const { keys, values, count } of this.#parts.ports.batches())
+      for (let at = 0; at < count; at++) {
+        const number = keys.words[at] ?? 0
+        const inKernel = values.view.getUint32(at * portState.size + portState.lost, true)
+        const lost = inKernel + (this.#ports.get(number)?.dropped ?? 0)
+        if (lost > 0) losses.set(number, lost)
+      }
+    return losses
+  }
+
+  #follow(event: HostEvent): void {
+    if (event.kind === 'lost') for (const index of [...this.#ports.keys()]) this.#compare(index)
+    if (event.kind === 'link') this.#compare((event.link ?? event.before)?.index ?? 0)
+  }
+
+  /** Compares a port with its link as it is now, which may be newer than the event. */
+  #compare(index: number): void {
+    if (!this.#ports.has(index)) return
+    const link = this.#parts.monitor.at(index)
+    // The kernel removes a program together with its interface.
+    if (link === undefined) this.remove(index)
+    // The owner of a tunnel adds it again, which sets it up.
+    else if (!link.up && tunnelKinds.has(link.kind ?? '')) this.#forget(index)
+    else if (!link.peerElsewhere) this.#setPeer(index, undefined)
+    // A runtime sets the address before it sets the peer up.
+    else if (link.carrier === true) this.#stalePeers.add(index)
+  }
+
+  #setPeer(number: number, peer: number | undefined): void {
+    const port = this.#ports.get(number)
+    if (port === undefined || port.peer === peer) return
     port.peer = peer
-    this.#moved.add(number)
+    this.#parts.onPeerChange(number)
   }
 
-  /** Returns the ports whose peer information has changed since the last call. */
-  takeMoved(): ReadonlySet<number> {
-    const moved = this.#moved
-    if (moved.size > 0) this.#moved = new Set()
-    return moved
+  #forget(number: number): boolean {
+    if (!this.#ports.delete(number)) return false
+    this.#list = undefined
+    this.#stalePeers.delete(number)
+    this.#unpromoted.delete(number)
+    return true
   }
 
-  /** Forgets ports without a program, and tunnels that are down, so that their owner adds them again. */
+  /** Forgets ports without a program, so that their owner adds them again. */
   #forgetDetached(): void {
     const now = performance.now()
     if (now < this.#nextVerifyMs) return
-    this.#nextVerifyMs = now + verifyMs
+    this.#nextVerifyMs = now + verify.everyMs
     if (this.#unverified.length === 0) this.#unverified = [...this.#ports.keys()]
-    for (const index of this.#unverified.splice(0, portsPerVerify))
+    const count = Math.max(verify.leastPorts, Math.ceil(this.#ports.size / verify.checks))
+    for (const index of this.#unverified.splice(0, count))
       try {
-        const link = this.#ports.has(index) ? readLink(this.#links, index) : undefined
-        if (link === undefined) continue
-        if (this.#isAttached(index) && (link.up || !tunnelKinds.has(link.kind ?? ''))) continue
-        this.#ports.delete(index)
-        this.#unpromoted.delete(index)
+        if (this.#ports.has(index) && !this.#isAttached(index)) this.#forget(index)
       } catch (error) {
-        // The interface is gone, which `list` detects.
+        // The interface is gone, and its event follows.
         if (!(error instanceof NetlinkError)) throw error
       }
   }
 
   #take(index: number, interfaceName: string): Vport {
-    borrow(this.#links, index, interfaceName, true)
+    const { links, name } = this.#parts
+    borrow(links, index, interfaceName, true)
     disableIpv6(interfaceName)
     const vport = this.#remember(index, interfaceName)
     try {
-      const place = { index, interfaceName, direction: 'ingress' } as const
-      attach(this.#links, place, this.#name, this.#programOf(index))
-      raiseLink(this.#links, index)
+      attach(links, { index, interfaceName, direction: 'ingress' }, name, this.#programOf(index))
+      raiseLink(links, index)
     } catch (error) {
       this.remove(index)
       throw error
@@ -212,47 +270,39 @@ export class PortTable {
 
   /** Returns the program for an interface. Tunnels have a separate program. */
   #programOf(index: number): Loaded {
-    const isTunnel = tunnelKinds.has(readLink(this.#links, index)?.kind ?? '')
-    return isTunnel ? this.#programs.tunnel : this.#programs.port
+    const { monitor, programs } = this.#parts
+    return tunnelKinds.has(monitor.at(index)?.kind ?? '') ? programs.tunnel : programs.port
   }
 
   #remember(index: number, name: string): Vport {
-    this.#limits.keyWords[0] = index
-    this.#limits.valueView.setBigUint64(0, 0n, true)
-    this.#limits.update()
+    const { ports } = this.#parts
+    ports.keyWords[0] = index
+    for (let at = 0; at < portState.size; at += 4) ports.valueView.setUint32(at, 0)
+    ports.update()
     const vport = { number: index, name }
     this.#unpromoted.delete(index)
     this.#unpromoted.set(index, performance.now())
-    this.#ports.set(index, {
-      vport,
-      isPeerElsewhere: this.#ask(index),
-      queriedAt: performance.now(),
-      peer: undefined,
-      learnedAt: 0,
-    })
+    this.#ports.set(index, { vport, peer: this.#readPeer(index), requeryFromMs: 0, dropped: 0 })
+    this.#list = undefined
     return vport
   }
 
   #isAttached(index: number): boolean {
-    return findAttached(this.#links, index, this.#name) !== undefined
+    const { links, name, programs } = this.#parts
+    // Most ports run the current program with tcx, which one system call shows.
+    if (listTcx(index, 'ingress')?.includes(programs.port.id) === true) return true
+    return findAttached(links, index, name) !== undefined
   }
 
   #readPeer(index: number): number | undefined {
+    const { links, monitor } = this.#parts
+    if (monitor.at(index)?.peerElsewhere !== true) return undefined
     try {
-      return readPeerMac(this.#links, index)
+      return readPeerMac(links, index)
     } catch (error) {
       // The peer is gone or its namespace is inaccessible, so direct redirection is not used.
       if (!(error instanceof NetlinkError)) throw error
       return undefined
-    }
-  }
-
-  #ask(index: number): boolean {
-    try {
-      return readLink(this.#links, index)?.peerElsewhere === true
-    } catch {
-      // The interface is gone, which `list` will detect.
-      return false
     }
   }
 }

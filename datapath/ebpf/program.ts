@@ -71,6 +71,8 @@ export interface ProgramOptions {
   readonly isTunnel: boolean
   /** The maximum number of passes. Defaults to `passesMax`. */
   readonly passes?: number
+  /** Whether the program runs `flood` slots, which need BTF. */
+  readonly withFloods: boolean
 }
 
 /**
@@ -105,7 +107,7 @@ export function portProgram(options: ProgramOptions): Program {
   emitStatistics(a, options)
   // `action` shares its register with `flowEntry`.
   a.op('add', action, entry.slots)
-  emitActions(a, { withMiss: true, isTunnel: options.isTunnel })
+  emitActions(a, { withMiss: true, isTunnel: options.isTunnel, withFloods: options.withFloods })
   emitSensor(a, options.coarseClock ? helper.ktimeCoarse : helper.ktime)
   return a.finish()
 }
@@ -116,7 +118,7 @@ export function portProgram(options: ProgramOptions): Program {
  *   if (skb.mark != executeMark) drop
  *   skb.mark = 0; locate(); run the actions in entries[0]
  */
-export function executeProgram(): Program {
+export function executeProgram(withFloods: boolean): Program {
   const a = new Assembler()
   a.mov(skb, r1).load(u32, r1, skb, context.mark)
   // Ignore anything else that the kernel sends on this interface.
@@ -126,7 +128,7 @@ export function executeProgram(): Program {
   a.store(u32, fp, stack.scratch, 0)
   a.map(r1, 'entries').mov(r2, fp).op('add', r2, stack.scratch).helper(helper.mapLookup)
   a.when(r0, 'eq', 0, 'drop').mov(action, r0).op('add', action, entry.slots)
-  emitActions(a, { withMiss: false, isTunnel: false })
+  emitActions(a, { withMiss: false, isTunnel: false, withFloods })
   return a.finish()
 }
 

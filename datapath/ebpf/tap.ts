@@ -24,7 +24,14 @@ import {
   socket,
   writeVector,
 } from '../linux/syscall.ts'
-import { executeMark, upcallHeader, upcallMagic } from './layout.ts'
+import {
+  executeMark,
+  portsMax,
+  upcallHeader,
+  upcallMagic,
+  upcallsReserved,
+  upcallsShared,
+} from './layout.ts'
 
 // fcntl.h: O_RDWR, O_NONBLOCK, O_CLOEXEC
 const openFlags = 2 | 0x800 | 0x80000
@@ -40,7 +47,8 @@ const offloadsUdp = 0x60
 export const virtioHeaderSize = 10
 /** The maximum MTU of a TAP device, so that `execute` can send any frame of any vport. */
 const mtuMax = 65_521
-const queueLength = 8192
+/** Room for what upcall.ts admits and for recirculated packets of `execute`. The kernel allows 32,767. */
+export const queueLength = upcallsShared + portsMax * upcallsReserved + 4096
 const tagSize = 4
 const frameMax = 1 << 18
 

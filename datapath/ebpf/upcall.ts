@@ -7,12 +7,21 @@
  */
 import { type Assembler, fp, r0, r1, r2, r3, r4, r5, r8, r9, u8, u32, u64 } from './assembler.ts'
 import { context, count, helper, skb, stack } from './kernel.ts'
-import { table, upcallBurst, upcallHeader, upcallMagic, upcallsPerSecond } from './layout.ts'
+import {
+  portState,
+  table,
+  upcallBurst,
+  upcallHeader,
+  upcallMagic,
+  upcallsPerSecond,
+  upcallsReserved,
+  upcallsShared,
+} from './layout.ts'
 
 /** Holds 0 for a flow miss and 1 for a `userspace` action. */
 const reason = r8
 /** Points to the port's value in the `ports` map. */
-const nextDue = r9
+const port = r9
 
 /** A packet size that, with the header, stays below SKB_MAX_ALLOC (linux/skbuff.h) for 4 kB pages. */
 const truncatedSize = 16_000
@@ -22,7 +31,7 @@ const burstTolerance = interval * upcallBurst
 /**
  * Emits the labels `miss` and `userspace`. The `execute` program makes upcalls only for recirculated packets.
  *
- *   apply the port's rate limit
+ *   apply the port's limits
  *   prepend the header; return redirect(upcall interface)
  *   lost:  count the packet; goto drop
  */
@@ -32,6 +41,7 @@ export function emitUpcalls(a: Assembler, isPortProgram: boolean, isTunnel: bool
     count(a, table.misses)
     a.mov(reason, 0).jump('upcall').label('userspace').mov(reason, 1).label('upcall')
     emitLimit(a)
+    emitShare(a)
     a.load(u32, r3, skb, context.ifindex)
   } else {
     a.label('userspace').jump('drop')
@@ -46,6 +56,11 @@ export function emitUpcalls(a: Assembler, isPortProgram: boolean, isTunnel: bool
   a.mapValue(r1, 'table', table.upcallPort).load(u32, r1, r1, 0).mov(r2, 0)
   a.helper(helper.redirect).exit()
 
+  if (isPortProgram) {
+    // Two processors may count at once, which only makes the port's count a little low.
+    a.label('limited').load(u32, r1, port, portState.lost).op('add', r1, 1)
+    a.store(u32, port, portState.lost, r1)
+  }
   a.label('lost')
   count(a, table.lost)
   a.jump('drop')
@@ -69,18 +84,35 @@ function emitHeadroom(a: Assembler): void {
 /**
  * Applies the port's upcall rate limit with the generic cell rate algorithm (GCRA).
  *
- *   due = max(*nextDue, now)
- *   if (due > now + burstTolerance) goto lost
- *   *nextDue = due + interval
+ *   due = max(port.nextDue, now)
+ *   if (due > now + burstTolerance) goto limited
+ *   port.nextDue = due + interval
  */
 function emitLimit(a: Assembler): void {
   a.load(u32, r1, skb, context.ifindex).store(u32, fp, stack.scratch, r1)
   a.map(r1, 'ports').mov(r2, fp).op('add', r2, stack.scratch).helper(helper.mapLookup)
-  a.when(r0, 'eq', 0, 'lost').mov(nextDue, r0)
-  a.helper(helper.ktime).mov(r1, r0).load(u64, r2, nextDue, 0)
+  a.when(r0, 'eq', 0, 'lost').mov(port, r0)
+  a.helper(helper.ktime).mov(r1, r0).load(u64, r2, port, portState.nextDue)
   a.when(r2, 'ge', r1, 'due').mov(r2, r1)
-  a.label('due').mov(r3, r1).op('add', r3, burstTolerance).when(r2, 'gt', r3, 'lost')
-  a.op('add', r2, interval).store(u64, nextDue, 0, r2)
+  a.label('due').mov(r3, r1).op('add', r3, burstTolerance).when(r2, 'gt', r3, 'limited')
+  a.op('add', r2, interval).store(u64, port, portState.nextDue, r2)
+}
+
+/**
+ * Keeps room for every port in the queue of the TAP device, even while the agent reads nothing.
+ *
+ *   if (port.position < upcallsRead) port.waiting = 0
+ *   if (port.waiting >= upcallsReserved && upcalls >= upcallsRead + upcallsShared) goto limited
+ *   port.waiting++; port.position = upcalls
+ */
+function emitShare(a: Assembler): void {
+  a.mapValue(r1, 'table', 0).load(u64, r2, r1, table.upcallsRead).load(u64, r3, r1, table.upcalls)
+  a.load(u32, r4, port, portState.waiting).load(u64, r1, port, portState.position)
+  a.when(r1, 'ge', r2, 'waiting').mov(r4, 0)
+  a.label('waiting').when(r4, 'lt', upcallsReserved, 'admitted')
+  a.op('add', r2, upcallsShared).when(r3, 'ge', r2, 'limited')
+  a.label('admitted').op('add', r4, 1).store(u32, port, portState.waiting, r4)
+  a.store(u64, port, portState.position, r3)
 }
 
 /** Builds the header in `stack.block`. Expects the vport in r3. */

@@ -28,18 +28,22 @@ const eventsMax = 16_384
 export interface MonitorOptions {
   /** Subscribes only to links. Addresses and routes are then read from the kernel each time. */
   readonly linksOnly?: boolean
+  /** The owner calls `deliver`, because its thread never returns to the event loop. */
+  readonly isPolled?: boolean
   /** Overrides the size of the receive buffer in tests. */
   readonly waitingSize?: number
 }
 
 /** Opens and monitors the links of the thread's network namespace. @throws SystemCallError, LinkError */
-export function monitorLinks(options: MonitorOptions = {}): MonitoredLinks {
+export function monitorLinks(options: MonitorOptions = {}): LinkMonitor {
   return new LinkMonitor(options)
 }
 
-class LinkMonitor extends RouteLinks implements MonitoredLinks {
+/** The table of links and its subscription. */
+export class LinkMonitor extends RouteLinks implements MonitoredLinks {
   readonly #monitor: NetlinkMonitor
   readonly #linksOnly: boolean
+  readonly #isPolled: boolean
   readonly #byIndex = new Map<number, Link>()
   readonly #byName = new Map<string, Link>()
   readonly #listeners = new Set<(events: readonly HostEvent[]) => void>()
@@ -51,9 +55,10 @@ class LinkMonitor extends RouteLinks implements MonitoredLinks {
   #delivery: NodeJS.Immediate | undefined
   #isStale = true
 
-  constructor({ linksOnly = false, waitingSize }: MonitorOptions) {
+  constructor({ linksOnly = false, isPolled = false, waitingSize }: MonitorOptions) {
     super()
     this.#linksOnly = linksOnly
+    this.#isPolled = isPolled
     this.#monitor = new NetlinkMonitor({
       protocol: routeProtocol,
       groups: linksOnly ? groups.link : Object.values(groups).flat(),
@@ -65,7 +70,17 @@ class LinkMonitor extends RouteLinks implements MonitoredLinks {
       },
     })
     this.#update()
-    this.#monitor.onPending(() => this.deliver())
+    if (!isPolled) this.#monitor.onPending(() => this.deliver())
+  }
+
+  /** The socket, which is readable while notifications are pending. */
+  get fd(): number {
+    return this.#monitor.fd
+  }
+
+  /** Whether events have left the socket and await `deliver`. */
+  get hasEvents(): boolean {
+    return this.#events.length > 0
   }
 
   override list(): readonly Link[] {
@@ -236,7 +251,7 @@ class LinkMonitor extends RouteLinks implements MonitoredLinks {
     if (this.#listeners.size === 0) return
     if (this.#events.length >= eventsMax) this.#events = [{ kind: 'lost' }]
     this.#events.push(event)
-    this.#delivery ??= setImmediate(() => this.deliver())
+    if (!this.#isPolled) this.#delivery ??= setImmediate(() => this.deliver())
   }
 }
 

@@ -49,7 +49,7 @@ export function testPorts(test: TestFn, open: () => World): void {
 export function testLimits(test: TestFn, open: () => World): void {
   test.serial('too many actions are rejected without side effects', (t) => {
     const net = new Net(open())
-    const outputs = Array.from({ length: 1000 }, () => net.to(b)).flat()
+    const outputs = Array.from({ length: 10_000 }, () => net.to(b)).flat()
     const match = exact(hello, net.port(a))
     const error = t.throws(() => net.install(match, outputs), { instanceOf: DatapathError })
     t.is(error?.code, 'E2BIG')

@@ -137,19 +137,9 @@ test.serial(
     tapA.send(hello)
     t.is(traffic('mdpw', inside).rx - here.tx, 1, 'the old flow still works')
 
-    // The peer sends a frame once it is up, which triggers the query for its address.
-    await eventually(
-      t,
-      () => datapath.receive(100, () => {}),
-      (count) => count > 0,
-    )
-
-    // Another flow to the same port finds that the peer has moved; the first flow profits too.
-    const other = { key: match.key.slice(), mask: match.mask }
-    other.key[0] = 999
-    // The peer's location is cached for a tenth of a second.
+    // The wait follows the link events, and no packet has to reach the agent.
     const sentByPort = () => {
-      datapath.install(other, [{ kind: 'output', port }])
+      datapath.wait(0)
       const { tx } = traffic('mdpv', [])
       tapA.send(hello)
       return traffic('mdpv', []).tx - tx
@@ -159,7 +149,7 @@ test.serial(
     tapA.send(hello)
     t.is(traffic('mdpw', inside).rx - beforeInside.rx, 1)
     t.is(traffic('mdpv', []).tx - before.tx, 0, 'past the port itself')
-    t.is([...datapath.flows()].length, 2)
+    t.is([...datapath.flows()].length, 1)
 
     // A packet for another address takes the normal path. The peer must see that the packet is not addressed
     // to it, although it has forwarded frames from that address.
