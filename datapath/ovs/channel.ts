@@ -169,6 +169,7 @@ export class Receiver {
   together = 0
   /** The number of socket overflows. The kernel counts the lost packets. */
   overruns = 0
+  readonly overrunsBySocket = new Map<number, number>()
   readonly #epoll: number
   readonly #refusals: number
   readonly #events: Arena = arena(4096)
@@ -237,7 +238,10 @@ export class Receiver {
     const slots = this.#slots
     let got = slots.receive(fd, count)
     while (got === eNoBuffers || got === eInterrupted) {
-      if (got === eNoBuffers) this.overruns++
+      if (got === eNoBuffers) {
+        this.overruns++
+        this.overrunsBySocket.set(fd, (this.overrunsBySocket.get(fd) ?? 0) + 1)
+      }
       got = slots.receive(fd, count)
     }
     if (got < 0) return 0

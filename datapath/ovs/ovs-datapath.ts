@@ -266,7 +266,8 @@ class KernelDatapath implements OvsDatapath {
     const { misses, lost } = this.#module.stats()
     const { size: flows, masks } = this.#flows.records
     const { overruns } = this.#receiver
-    return { flows, masks: masks.size, upcalls: this.#upcalls, lost, overruns, misses }
+    const lostByPort = this.#ports.overruns()
+    return { flows, masks: masks.size, upcalls: this.#upcalls, lost, lostByPort, overruns, misses }
   }
 
   close(): void {

@@ -1,6 +1,6 @@
 /** The encoder of flow and packet requests, which are appended to a batch. */
 
-import { type Action, actionDepth, actionDepthMax } from '../../packet/action.ts'
+import { type Action, actionDepth, actionDepthMax, innerActions } from '../../packet/action.ts'
 import { createKey, type FlowKey, maskKey } from '../../packet/flow-key.ts'
 import { inPort } from '../../packet/key-fields.ts'
 import { DatapathError, type FlowId } from '../datapath.ts'
@@ -14,10 +14,13 @@ import { layersOf } from './plain-key.ts'
 import { flowAttr, flowCommand, keyAttr, packetAttr, packetCommand, vportsMax } from './protocol.ts'
 import type { Shape } from './shape.ts'
 
-/** The size limit of an action list. */
+/** The size limits of an action list. They allow a flood to 1,000 ports and 256 hosts. */
 export const limits = {
-  /** The kernel accepts 32 KiB. The lower limit bounds the processing time of a packet. */
-  actionsSize: 4096,
+  /** The kernel accepts 32 KiB, but a dump ends at a flow that does not fit one message of that size. */
+  actionsSize: 30 * 1024,
+  /** The numbers of actions that are certain to fit the output buffer, without and with a note of their text. */
+  actions: 2_048,
+  notedActions: 512,
 } as const
 
 /** NLM_F_REQUEST. The kernel responds only to report an error. */
@@ -64,7 +67,7 @@ export class Requests {
   ): void {
     const { module, records, out } = this.#parts
     const isSent = areOutputs(actions)
-    checkSize(actions, isSent)
+    checkCount(actions, isSent, mode === 'itself' ? limits.actions : limits.notedActions)
     // Without NLM_F_CREATE, the kernel creates the flow or replaces an existing one.
     out.begin(module.families.flow, request, sequence, flowCommand.create, module.datapath)
     try {
@@ -73,6 +76,7 @@ export class Requests {
       const list = out.nest(flowAttr.actions)
       if (isSent) writeOutputs(out, actions)
       else this.#writeActions(key, shape, actions, mode)
+      if (out.size - list > limits.actionsSize) throw tooMany(actions.length)
       out.close(list)
     } catch (error) {
       out.cancel()
@@ -96,7 +100,7 @@ export class Requests {
     actions: readonly Action[],
     key: FlowKey,
   ): void {
-    checkSize(actions, areOutputs(actions))
+    checkCount(actions, areOutputs(actions), limits.actions)
     const { module, out } = this.#parts
     out.begin(module.families.packet, request, sequence, packetCommand.execute, module.datapath)
     out.attributeBytes(packetAttr.packet, packet)
@@ -108,6 +112,10 @@ export class Requests {
     const list = out.nest(packetAttr.actions)
     const isAsked = actions.some(makesUpcall)
     writeActions(out, isAsked ? actions.filter((one) => !makesUpcall(one)) : actions, key, 0)
+    if (out.size - list > limits.actionsSize) {
+      out.cancel()
+      throw tooMany(actions.length)
+    }
     out.close(list)
     out.end()
   }
@@ -147,10 +155,20 @@ export class Requests {
   }
 }
 
-/** Estimates the size. An action takes at least 8 bytes, and not much more on average. */
-function checkSize(actions: readonly Action[], isSent: boolean): void {
-  if (actions.length * 8 > limits.actionsSize)
-    throw new DatapathError('E2BIG', `${actions.length} actions are too many for one packet`)
+function tooMany(count: number): DatapathError {
+  return new DatapathError('E2BIG', `${count} actions are too many for one packet`)
+}
+
+function countOf(actions: readonly Action[]): number {
+  return actions.reduce(
+    (sum, action) => innerActions(action).reduce((all, inner) => all + countOf(inner), sum + 1),
+    0,
+  )
+}
+
+function checkCount(actions: readonly Action[], isSent: boolean, most: number): void {
+  const count = isSent ? actions.length : countOf(actions)
+  if (count > most) throw tooMany(count)
   if (!isSent && actionDepth(actions) > actionDepthMax)
     throw new DatapathError('E2BIG', `actions may be nested at most ${actionDepthMax} levels deep`)
 }

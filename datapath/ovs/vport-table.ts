@@ -2,9 +2,10 @@
 import { DatapathError, type Sensor, type Vport } from '../datapath.ts'
 import { SensorReader } from '../ebpf/sensor/reader.ts'
 import { borrow, restore } from '../linux/interface-restore.ts'
+import { monitorLinks } from '../linux/link-monitor.ts'
 import { NetlinkError, NetlinkSocket } from '../linux/netlink.ts'
 import { disableIpv6, raiseLink, routeProtocol } from '../linux/rtnetlink.ts'
-import { close, errnoName, interfaceIndex, interfaceName } from '../linux/syscall.ts'
+import { close, interfaceIndex, interfaceName } from '../linux/syscall.ts'
 import { openUpcallSocket, portIdOf, type Receiver } from './channel.ts'
 import type { Module } from './module.ts'
 import { vportInternal, vportNetdev, vportsMax } from './protocol.ts'
@@ -24,7 +25,11 @@ export class VportTable {
   readonly #module: Module
   readonly #receiver: Receiver
   readonly #links = new NetlinkSocket(routeProtocol)
+  readonly #monitor = monitorLinks({ linksOnly: true, isPolled: true })
   readonly #ports = new Map<number, Port>()
+  /** The vport numbers by interface index. */
+  readonly #numbers = new Map<number, number>()
+  #list: readonly Vport[] | undefined
   /** Receives the upcalls that belong to no vport. While it is open, no other agent can start. */
   readonly #own: number
   readonly #filter: SensorFilter | undefined
@@ -40,31 +45,34 @@ export class VportTable {
     disableIpv6(name)
     this.#filter = openSensorFilter(this.#links, name)
     this.sensor =
-      this.#filter && new SensorReader(this.#filter.maps, (index) => this.#vportOf(index))
+      this.#filter && new SensorReader(this.#filter.maps, (index) => this.#numbers.get(index) ?? 0)
     // Recirculated packets that the agent has generated have vport 0.
     module.directVport(0, this.#ownId)
     for (const { number, type, name: interfaceName, ifindex } of module.vports()) {
       const fd = this.#openSocket(number)
       module.directVport(number, this.#ownId | number)
-      this.#ports.set(number, { vport: { number, name: interfaceName }, type, ifindex, fd })
+      this.#remember({ vport: { number, name: interfaceName }, type, ifindex, fd })
       if (type === vportNetdev) this.#filter?.attach(ifindex)
     }
+    this.#monitor.watch((events) => {
+      for (const event of events)
+        if (event.kind === 'lost') for (const index of this.#numbers.keys()) this.#compare(index)
+        else if (event.kind === 'link' && event.before !== undefined)
+          this.#compare(event.before.index)
+    })
   }
 
   /** Attaches an interface. @throws DatapathError `ENODEV` */
   add(name: string): Vport {
-    const index = interfaceIndex(name)
-    if (index < 0)
-      throw new DatapathError(
-        errnoName(-index),
-        `interface ${name} does not exist: create it first`,
-      )
-    for (const port of this.#ports.values())
-      if (port.ifindex === index && port.vport.name === name) return port.vport
+    const index = this.#monitor.find(name)?.index
+    if (index === undefined)
+      throw new DatapathError('ENODEV', `interface ${name} does not exist: create it first`)
+    const known = this.#ports.get(this.#numbers.get(index) ?? 0)
+    if (known?.vport.name === name) return known.vport
     this.#borrow(index, name)
     disableIpv6(name)
     const port = this.#take(name, index)
-    this.#ports.set(port.vport.number, port)
+    this.#remember(port)
     this.#filter?.attach(index)
     this.#raise(index)
     return port.vport
@@ -77,7 +85,7 @@ export class VportTable {
     if (interfaceIndex(name) >= 0)
       throw new DatapathError('EEXIST', `interface ${name} already exists: choose another name`)
     const port = this.#takeFree(name, this.#free(), vportInternal)
-    this.#ports.set(port.vport.number, port)
+    this.#remember(port)
     disableIpv6(name)
     this.#raise(port.ifindex)
     return port.vport
@@ -86,21 +94,29 @@ export class VportTable {
   remove(number: number): void {
     const port = this.#ports.get(number)
     if (port === undefined) return
-    this.#ports.delete(number)
+    this.#forget(port)
     this.#module.removeVport(number)
     detachSensor(this.#links, port.ifindex)
     restore(this.#links, port.ifindex)
-    close(port.fd)
   }
 
-  /** Returns the vports that still exist. The kernel removes a vport together with its interface. */
+  /** Returns the vports that still exist, as the same array until they change. */
   list(): readonly Vport[] {
-    for (const [number, { ifindex, fd }] of this.#ports) {
-      if (interfaceName(ifindex) !== undefined) continue
-      this.#ports.delete(number)
-      close(fd)
-    }
-    return [...this.#ports.values()].map(({ vport }) => vport)
+    this.#monitor.deliver()
+    this.#list ??= [...this.#ports.values()].map(({ vport }) => vport)
+    return this.#list
+  }
+
+  /** Returns the number of socket overflows of each vport that has any. */
+  overruns(): ReadonlyMap<number, number> {
+    const { overrunsBySocket } = this.#receiver
+    if (overrunsBySocket.size === 0) return new Map()
+    return new Map(
+      [...this.#ports].flatMap(([number, { fd }]) => {
+        const count = overrunsBySocket.get(fd)
+        return count === undefined ? [] : [[number, count] as const]
+      }),
+    )
   }
 
   /** Returns the netlink port id that receives a vport's upcalls. */
@@ -118,13 +134,28 @@ export class VportTable {
     for (const { fd } of this.#ports.values()) close(fd)
     close(this.#own)
     this.#filter?.close()
+    this.#monitor.close()
     this.#links.close()
   }
 
-  #vportOf(index: number): number {
-    if (this.#ports.get(index)?.ifindex === index) return index
-    for (const [number, { ifindex }] of this.#ports) if (ifindex === index) return number
-    return 0
+  #remember(port: Port): void {
+    this.#ports.set(port.vport.number, port)
+    this.#numbers.set(port.ifindex, port.vport.number)
+    this.#list = undefined
+  }
+
+  #forget({ vport, ifindex, fd }: Port): void {
+    this.#ports.delete(vport.number)
+    this.#numbers.delete(ifindex)
+    this.#list = undefined
+    this.#receiver.overrunsBySocket.delete(fd)
+    close(fd)
+  }
+
+  /** The kernel removes a vport together with its interface. */
+  #compare(index: number): void {
+    const port = this.#ports.get(this.#numbers.get(index) ?? 0)
+    if (port !== undefined && this.#monitor.at(index) === undefined) this.#forget(port)
   }
 
   /** Uses the interface index as the vport number if it is small enough and free, or else any free number. */
