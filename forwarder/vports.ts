@@ -30,7 +30,10 @@ export class Vports {
   readonly #sharing: Pick<Sharing, 'putActive'>
   readonly #plugs = new Map<string, Plug>()
   readonly #onRepair: ((what: string) => void) | undefined
-  #pending = 0
+  /** The plugs without a vport. */
+  readonly #pending = new Map<string, Plug>()
+  /** The datapath's vports at the last check. */
+  #checked: readonly Vport[] | undefined
 
   constructor(
     datapath: Datapath,
@@ -49,7 +52,7 @@ export class Vports {
   }
 
   get pending(): number {
-    return this.#pending
+    return this.#pending.size
   }
 
   /** Applies changed bindings. Returns the tags to invalidate. */
@@ -68,7 +71,7 @@ export class Vports {
       if (wanted === undefined || this.#plugs.has(id)) continue
       const plug = { interfaceName: wanted, vport: 0, problem: undefined }
       this.#plugs.set(id, plug)
-      this.#pending++
+      this.#pending.set(id, plug)
       this.#plug(id, plug, tags)
     }
     return tags
@@ -77,8 +80,7 @@ export class Vports {
   /** Retries the bindings whose interface did not exist. */
   retry(): Tag[] {
     const tags: Tag[] = []
-    if (this.#pending === 0) return tags
-    for (const [id, plug] of this.#plugs) if (plug.vport === 0) this.#plug(id, plug, tags)
+    for (const [id, plug] of this.#pending) this.#plug(id, plug, tags)
     return tags
   }
 
@@ -89,7 +91,10 @@ export class Vports {
 
   /** Detects vports whose interface was removed. */
   check(): Tag[] {
-    const present = new Set(this.#datapath.ports().map(({ number }) => number))
+    const ports = this.#datapath.ports()
+    if (ports === this.#checked) return []
+    this.#checked = ports
+    const present = new Set(ports.map(({ number }) => number))
     const tags: Tag[] = []
     for (const [id, plug] of this.#plugs)
       if (plug.vport !== 0 && !present.has(plug.vport)) this.#lose(id, plug, tags)
@@ -131,14 +136,14 @@ export class Vports {
     if (plug.vport === plug.lost && this.#datapath.kind === 'ebpf')
       this.#onRepair?.(`${plug.interfaceName}: eBPF program attached again`)
     plug.problem = undefined
-    this.#pending--
+    this.#pending.delete(id)
     tags.push(...this.#topology.setVport(id, plug.vport))
     this.#sharing.putActive(id, true)
   }
 
   #unplug(id: string, plug: Plug, tags: Tag[]): void {
     if (plug.vport === 0) {
-      this.#pending--
+      this.#pending.delete(id)
       return
     }
     tags.push(...this.#topology.setVport(id, 0))
@@ -152,6 +157,6 @@ export class Vports {
     plug.lost = plug.vport
     plug.vport = 0
     plug.problem = 'the interface was removed'
-    this.#pending++
+    this.#pending.set(id, plug)
   }
 }
