@@ -24,6 +24,7 @@ import { type FlowCounters, FlowInstaller } from './flow/installer.ts'
 import { GratuitousArp } from './gratuitous-arp.ts'
 import { HealthChecks, type HealthWorld, type MemberHealth } from './health.ts'
 import { Learning } from './learning.ts'
+import { LostUpcalls } from './lost-upcalls.ts'
 import { Meters } from './meters.ts'
 import type { Denial } from './observe/denials.ts'
 import {
@@ -145,6 +146,7 @@ export class Forwarder {
   /** Undefined if the datapath has no connection tracking. */
   readonly #migration: Migration | undefined
   readonly #shortage = new Shortage()
+  readonly #lost = new LostUpcalls()
   readonly #delivery: Delivery
   readonly #sharing: Sharing
   readonly #blocks: NatBlocks
@@ -314,6 +316,7 @@ export class Forwarder {
       },
     )
     this.#isSettled = true
+    this.#lost.reset(this.#datapath.counters())
     this.traffic.adopt()
     this.#states.fetchFromNewHosts()
     if (this.#states.isExpecting) this.#sweepFromMs = this.#states.waitEndMs(this.#now())
@@ -524,7 +527,8 @@ export class Forwarder {
   }
 
   status(): ForwarderStatus {
-    const { masks, upcalls, lost, overruns, misses, portless = 0 } = this.#datapath.counters()
+    const counters = this.#datapath.counters()
+    const { masks, upcalls, lost, overruns, misses, portless = 0 } = counters
     const portConnections = this.#migration?.uses() ?? []
     const shortage = this.#shortage.problem(portConnections, portless, this.#now())
     const connectionProblem = this.#delivery.problem ?? shortage
@@ -550,6 +554,7 @@ export class Forwarder {
       problems: [
         ...this.#tunnels.problems(),
         ...this.#meters.problems(),
+        ...this.#lost.problems(counters, this.topology, this.#now()),
         ...(connectionProblem ? [connectionProblem] : []),
       ],
       portConnections,

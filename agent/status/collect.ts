@@ -179,8 +179,11 @@ export function problemsOf(
 
 /** The forwarder knows ports only by their ids. */
 function withContainerNames(problem: Problem, driver: Driver | undefined): Problem {
-  if (problem.code !== 'port-connection-limit' || driver === undefined) return problem
+  if (driver === undefined) return problem
   const names = driver.names()
+  if (problem.code === 'upcalls-lost')
+    return { ...problem, ports: problem.ports.map((port) => names.get(port) ?? port) }
+  if (problem.code !== 'port-connection-limit') return problem
   return {
     ...problem,
     ports: problem.ports.map((one) => ({ ...one, port: names.get(one.port) ?? one.port })),

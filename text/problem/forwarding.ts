@@ -54,6 +54,13 @@ export const forwardingProblems = {
     const remedy = `check midonet dpctl dump-conntrack, and ${reuseConnections}`
     return `new connections are dropped (${count} so far): ${cause}; ${remedy}`
   },
+  'upcalls-lost': ({ count, ports }: { count: number; ports: readonly string[] }) => {
+    const source = ports.length === 0 ? '' : ` from ${ports.join(', ')}`
+    const remedy =
+      'find the scan or flood with midonet flows and stop it, or give the agent more CPU time'
+    const cause = 'new flows arrived faster than the agent could install them'
+    return `${count} packets${source} were dropped: ${cause}; ${remedy}`
+  },
 } satisfies Catalog
 
 function droppedText({ count, destination }: Dropped): string {
