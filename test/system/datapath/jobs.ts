@@ -15,6 +15,7 @@ export const jobs: readonly Job[] = [
   { files: ['system/datapath/datapath-netfilter'], shards: ['default', 'soaks'] },
   { files: ['system/datapath/datapath-program'], shards: ['default'] },
   { files: ['system/datapath/datapath-race'], shards: ['default'] },
+  { files: ['system/datapath/datapath-scale'], shards: ['default', 'soaks'] },
   { files: ['system/datapath/l2'], shards: ['default'] },
   { files: ['system/datapath/policy'], shards: ['default'] },
   { files: ['system/datapath/service'], shards: ['default'] },
@@ -23,12 +24,15 @@ export const jobs: readonly Job[] = [
   ...(['5.10', '6.1', '6.12'] as const).map(
     (kernel): Job => ({
       name: 'ebpf',
-      files: ['ct', 'program', 'fast-path'].map((file) => `system/datapath/datapath-${file}`),
+      files: ['ct', 'program', 'fast-path', 'scale'].map(
+        (file) => `system/datapath/datapath-${file}`,
+      ),
       shards: ['kernels'],
       guest: { kernel },
       // Millions of packets would take an emulated machine an hour.
       match: [
         '!*filled to its limit*',
+        '!*1000 ports*',
         '!*any number of short ones*',
         '!*short connections never evict*',
       ],
