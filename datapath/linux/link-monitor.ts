@@ -135,13 +135,14 @@ export class LinkMonitor extends RouteLinks implements MonitoredLinks {
   }
 
   deliver(): void {
-    clearImmediate(this.#delivery)
     try {
       this.#update()
     } catch {
       // The table stays stale, so the next read tries again and reports the error.
     }
     const events = this.#events
+    // The update may have scheduled another delivery.
+    clearImmediate(this.#delivery)
     this.#delivery = undefined
     if (events.length === 0) return
     this.#events = []

@@ -50,7 +50,7 @@ export interface Subscription {
 
 /** Receives the notifications of the network namespace of the thread that opens it. */
 export class NetlinkMonitor {
-  readonly fd: number
+  #fd: number
   readonly #subscription: Subscription
   #stopWaking: (() => void) | undefined
 
@@ -58,19 +58,23 @@ export class NetlinkMonitor {
   constructor(subscription: Subscription) {
     this.#subscription = subscription
     const { protocol, groups, waitingSize = limits.waitingSize } = subscription
-    this.fd = check('socket(AF_NETLINK)', socket(afNetlink, sockRawNonblockCloexec, protocol))
+    this.#fd = check('socket(AF_NETLINK)', socket(afNetlink, sockRawNonblockCloexec, protocol))
     try {
       const address = new Uint8Array(12)
       address[0] = afNetlink
-      check('bind(AF_NETLINK)', bind(this.fd, address))
-      if (setSocketOption(this.fd, solSocket, forceReceiveBuffer, waitingSize) < 0)
-        setSocketOption(this.fd, solSocket, receiveBuffer, waitingSize)
+      check('bind(AF_NETLINK)', bind(this.#fd, address))
+      if (setSocketOption(this.#fd, solSocket, forceReceiveBuffer, waitingSize) < 0)
+        setSocketOption(this.#fd, solSocket, receiveBuffer, waitingSize)
       for (const group of groups)
-        check('NETLINK_ADD_MEMBERSHIP', setSocketOption(this.fd, solNetlink, addMembership, group))
+        check('NETLINK_ADD_MEMBERSHIP', setSocketOption(this.#fd, solNetlink, addMembership, group))
     } catch (error) {
-      close(this.fd)
+      close(this.#fd)
       throw error
     }
+  }
+
+  get fd(): number {
+    return this.#fd
   }
 
   /** Passes on the pending notifications. It never blocks, and takes none of the kernel's locks on interfaces. */
@@ -78,7 +82,7 @@ export class NetlinkMonitor {
     const { bytes, address } = sharedArena()
     let isLost = false
     for (let count = 0; count < limits.datagrams; count++) {
-      const size = receiveInto(this.fd, address, limits.receiveSize, 0)
+      const size = receiveInto(this.#fd, address, limits.receiveSize, 0)
       if (size === eInterrupted) continue
       // The kernel reports a loss before the notifications that preceded it. Those would undo a new dump.
       if (size === eNoBuffers) isLost = true
@@ -93,12 +97,14 @@ export class NetlinkMonitor {
   /** Calls `wake`, which must poll, from the event loop whenever notifications are pending. */
   onPending(wake: () => void): void {
     this.#stopWaking?.()
-    this.#stopWaking = onReadable(this.fd, wake)
+    this.#stopWaking = onReadable(this.#fd, wake)
   }
 
   close(): void {
     this.#stopWaking?.()
-    close(this.fd)
+    close(this.#fd)
+    // The number may soon belong to another socket, whose messages a late poll would take.
+    this.#fd = -1
   }
 }
 

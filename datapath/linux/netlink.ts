@@ -248,7 +248,7 @@ const dumpAttemptsMax = 10
 
 /** A netlink socket for one request at a time, in the network namespace of the thread that opens it. */
 export class NetlinkSocket {
-  readonly #fd: number
+  #fd: number
   readonly #arena: Arena
   #sequence = 1
 
@@ -307,6 +307,8 @@ export class NetlinkSocket {
 
   close(): void {
     close(this.#fd)
+    // A late request must fail, because the number may soon belong to another file.
+    this.#fd = -1
   }
 
   #send(name: string, type: number, flags: number, payload: Uint8Array): void {

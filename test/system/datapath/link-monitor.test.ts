@@ -126,6 +126,20 @@ test.serial('reads make no request while nothing changes, and never list links',
   t.false(dumps.includes('list links'))
 })
 
+test.serial('a closed monitor takes no events from the next one', async (t) => {
+  enterFreshNetwork()
+  const closed = monitorLinks()
+  closed.watch(() => {})
+  ip('link add a0 type veth peer name a1')
+  closed.deliver()
+  closed.close()
+  // The next monitor gets the same descriptors.
+  const { events } = start(t)
+  ip('link add b0 type veth peer name b1')
+  closed.deliver()
+  await eventually(t, () => events.some((one) => one.kind === 'link'), true)
+})
+
 test.serial('an nftables transaction is one event with its tables', async (t) => {
   enterFreshNetwork()
   const events: RulesetEvent[] = []
