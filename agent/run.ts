@@ -90,6 +90,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     stateDir: settings.stateDir,
     world: () => world,
     names: () => parts.driver?.names() ?? new Map(),
+    namesSettled: () => parts.driver?.containers.namesSettled(),
     onDenied: (flow, packets) => flowLog?.add(flow, packets),
   })
   const metrics = new Metrics(() => parts)

@@ -31,6 +31,8 @@ export interface TrafficRecordSettings {
   /** Returns undefined until the agent has started. */
   readonly world: () => TraceWorld | undefined
   readonly names: () => Names
+  /** Resolves when `names` has the containers that are starting. They send packets before Docker names them. */
+  readonly namesSettled?: () => Promise<void> | undefined
   /** Receives each updated record of a denied connection, and the number of new packets. */
   readonly onDenied: (flow: FlowLine, packets: number) => void
 }
@@ -107,7 +109,7 @@ export class TrafficRecord {
     const names = withInfrastructure(reader, this.#settings.names())
     const naming = { reader, names, peers: new PeerNames(reader, names) }
     this.#waiting++
-    this.#work = this.#work
+    this.#work = Promise.all([this.#work, this.#settings.namesSettled?.()])
       .then(() => work(world, naming))
       .catch((error) => log('cannot record traffic: %s', error))
       .finally(() => this.#waiting--)

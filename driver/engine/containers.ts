@@ -9,12 +9,14 @@ import { errorMessage } from '../../text/error.ts'
 import { displayName, type Names } from '../../text/names.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import type { Endpoint } from '../../topology/model.ts'
+import type { Store } from '../../topology/store/store.ts'
 import type { DriverContext } from '../context.ts'
 import { bypassesGroups } from '../model/endpoint.ts'
 import { isHeld, liftHold } from '../model/label-hold.ts'
 import { groupsKey, readGroupsLabel, unknownLabels } from '../model/options.ts'
 import { type GroupsLabel, labelGroups, missingGroups } from '../model/security-group.ts'
 import { Poller } from '../poller.ts'
+import { ContainerNames } from './container-names.ts'
 import type { DockerContainer, DockerView } from './docker.ts'
 
 const log = createDebug('midonet:driver')
@@ -25,7 +27,6 @@ export const limits = {
   eventMs: 50,
   /** The interval of periodic listings, which catch missed events. */
   passMs: 60_000,
-  namesMax: 65_536,
   /** How long a new endpoint waits for Docker to report whether any container has the label. */
   labelMs: 1_500,
   /** The interval of listings while an endpoint is held. */
@@ -48,7 +49,7 @@ export interface ContainersSettings {
 export class Containers {
   readonly #settings: ContainersSettings
   readonly #stops: (() => void)[] = []
-  #names: Names = new Map()
+  readonly #names = new ContainerNames()
   #problems: readonly Problem[] = []
   /** The time at which each held endpoint was first observed. */
   #held: ReadonlyMap<string, number> = new Map()
@@ -65,9 +66,14 @@ export class Containers {
     this.#settings = settings
   }
 
-  /** The names from Docker's last listing. The table is empty before the first listing. */
+  /** The names of running and recently stopped containers. The table is empty before the first listing. */
   get names(): Names {
-    return this.#names
+    return this.#names.table
+  }
+
+  /** Resolves when `names` has the containers that are starting now. The wait is bounded. */
+  namesSettled(): Promise<void> {
+    return this.#names.settled()
   }
 
   /** The labels that could not be applied. */
@@ -76,7 +82,7 @@ export class Containers {
       performance.now() - sinceMs > limits.longHoldMs
     const held = [...this.#held]
       .filter(isLong)
-      .map(([id]): Problem => ({ code: 'label-pending', endpoint: displayName(id, this.#names) }))
+      .map(([id]): Problem => ({ code: 'label-pending', endpoint: displayName(id, this.names) }))
     return [...this.#problems, ...held, ...(this.#labelProblem ? [this.#labelProblem] : [])]
   }
 
@@ -118,13 +124,20 @@ export class Containers {
     if (this.#poller.isStarted || docker?.containers === undefined) return
     this.#poller.start(limits.eventMs)
     const soon = () => this.#poller.within(limits.eventMs)
-    this.#stops.push(docker.watch(soon, ['network', 'container']))
-    // A missing group may just have been created.
-    const watching = ready.then(({ store }) =>
-      store.watch((batch) => {
+    let store: Store | undefined
+    const changed = (id = '', joined?: string) => {
+      if (joined !== undefined && store?.get('network', id) !== undefined)
+        this.#names.inspect(docker, joined)
+      soon()
+    }
+    this.#stops.push(docker.watch(changed, ['network', 'container']))
+    const watching = ready.then((context) => {
+      store = context.store
+      return store.watch((batch) => {
+        // A missing group may just have been created.
         if (batch.changes.some(({ kind }) => kind === 'chain') && this.#problems.length > 0) soon()
-      }),
-    )
+      })
+    })
     watching.then(
       (stop) => (this.#poller.isStarted ? this.#stops.push(stop) : stop()),
       () => undefined,
@@ -145,7 +158,7 @@ export class Containers {
     try {
       const context = await this.#settings.ready
       const containers = (await this.#settings.docker?.containers?.()) ?? []
-      this.#names = namesOf(containers)
+      this.#names.setListing(containers)
       this.#settings.onList?.(containers)
       this.#labelProblem = undefined
       this.#problems = await applyLabels(context, containers)
@@ -162,16 +175,6 @@ export class Containers {
     const held = store.list('endpoint').filter((one) => one.host === host && isHeld(store, one.id))
     this.#held = new Map(held.map(({ id }) => [id, this.#held.get(id) ?? performance.now()]))
   }
-}
-
-function namesOf(containers: readonly DockerContainer[]): Names {
-  const names = containers.flatMap(({ name, endpoints }) =>
-    endpoints.flatMap(({ id, network, networkName }) => [
-      [id, name] as const,
-      [network, networkName] as const,
-    ]),
-  )
-  return new Map(names.slice(0, limits.namesMax))
 }
 
 /** Adds ports to the groups that their containers' labels name. Returns the problems found. */

@@ -100,11 +100,14 @@ export interface DockerView {
   /** Returns whether a service or task no longer exists, by requesting it directly. @throws DockerError */
   isGone?(kind: 'service' | 'task', id: string): Promise<boolean>
   /**
-   * Calls `changed` whenever Docker may have changed an object of `types`, by default a network. `id` is
-   * the object, or undefined if any may have changed. Returns a function that stops watching.
+   * Calls `changed` whenever Docker may have changed an object of `types`, by default a network. Returns a
+   * function that stops watching.
    */
-  watch(changed: (id?: string) => void, types?: readonly EventType[]): () => void
+  watch(changed: ChangeListener, types?: readonly EventType[]): () => void
 }
+
+/** `id` is the object, or undefined if any may have changed. `joined` is a container that has joined that network. */
+export type ChangeListener = (id?: string, joined?: string) => void
 
 /** The object types whose events can be watched. */
 export type EventType = 'network' | 'container' | 'service' | 'node'
@@ -163,8 +166,8 @@ export function openDocker(socketPath: string, settings: DockerSettings = {}): D
     watch(changed, types = ['network']) {
       if (!managed || !types.includes('network') || types.includes('container'))
         return watchEvents(events, changed, types)
-      const all = (id?: string) => {
-        changed(id)
+      const all: ChangeListener = (...event) => {
+        changed(...event)
         activate(docker)
       }
       return watchEvents(events, all, types)
@@ -307,22 +310,24 @@ const changingEvents = [
   ...['start', 'restart', 'stop', 'die', 'rename'],
 ] as const
 
-/** Returns the object of each event in a chunk, or undefined for an event that the chunk has only in part. */
-function objectsOf(chunk: string): readonly (string | undefined)[] {
-  return chunk.split('\n').flatMap((line) => {
-    try {
-      const event: { Actor?: { ID?: string } } = JSON.parse(line)
-      return [event.Actor?.ID || undefined]
-    } catch {
-      return line === '' ? [] : [undefined]
-    }
-  })
+interface DockerEvent {
+  readonly Action?: string
+  readonly Actor?: { readonly ID?: string; readonly Attributes?: { readonly container?: string } }
+}
+
+function readEvent(line: string): Parameters<ChangeListener> {
+  try {
+    const { Action, Actor }: DockerEvent = JSON.parse(line)
+    return [Actor?.ID || undefined, Action === 'connect' ? Actor?.Attributes?.container : undefined]
+  } catch {
+    return []
+  }
 }
 
 /** Subscribes to Docker's events and reconnects after Docker restarts. Returns a function that unsubscribes. */
 function watchEvents(
   docker: Dockerode,
-  changed: (id?: string) => void,
+  changed: ChangeListener,
   types: readonly EventType[],
 ): () => void {
   let retryMs: number = limits.retryMs
@@ -345,8 +350,11 @@ function watchEvents(
       retryMs = limits.retryMs
       // Anything may have changed while the stream was disconnected.
       changed()
+      let partial = ''
       stream.on('data', (chunk) => {
-        for (const id of objectsOf(String(chunk))) changed(id)
+        const lines = `${partial}${chunk}`.split('\n')
+        partial = lines.pop() ?? ''
+        for (const line of lines) changed(...readEvent(line))
       })
       stream.once('error', reconnect)
       stream.once('close', reconnect)

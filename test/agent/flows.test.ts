@@ -2,6 +2,7 @@
 import { mkdtempSync, readFileSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { setImmediate } from 'node:timers/promises'
 import test from 'ava'
 import { type FlowLine, limits } from '../../agent/flows/history.ts'
 import { chooseFlows } from '../../agent/flows/list.ts'
@@ -52,6 +53,19 @@ test('denied traffic is reported with its cause, accumulates, and survives an ag
     causeCode: 'rule',
   })
   t.deepEqual(updates, [2, 3, 2])
+})
+
+test('a line waits for the name of a container that is starting', async (t) => {
+  const store = await storeWithRule()
+  const world = worldOf(store, forwarderOf(store))
+  const names = new Map<string, string>()
+  const traffic = new TrafficRecord({
+    ...{ stateDir: folder(), world: () => world, names: () => names, onDenied() {} },
+    namesSettled: () => setImmediate().then(() => void names.set('port', 'job')),
+  })
+  traffic.addDenials([denial(1, { from: 'port' })])
+  t.like(await traffic.list({}), [{ from: 'job' }])
+  traffic.close()
 })
 
 test('a file without cause codes, as release 472bb45 wrote it, is loaded', async (t) => {

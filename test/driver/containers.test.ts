@@ -1,8 +1,9 @@
 /** The container watcher: names and security group labels. */
 
+import { setImmediate } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import { Containers, limits } from '../../driver/engine/containers.ts'
-import type { DockerContainer } from '../../driver/engine/docker.ts'
+import type { ChangeListener, DockerContainer } from '../../driver/engine/docker.ts'
 import { DockerError } from '../../driver/engine/docker.ts'
 import { createEndpoint, deleteEndpoint } from '../../driver/model/endpoint.ts'
 import { hold, isHeld } from '../../driver/model/label-hold.ts'
@@ -18,8 +19,13 @@ const key = 'org.midonet.security-groups'
 async function start(t: ExecutionContext, securityGroups: readonly string[] = []) {
   const context = await contextOf(t)
   const { store } = context
-  const fake: { containers: DockerContainer[] | undefined; changed: () => void } = {
+  const fake: {
+    containers: DockerContainer[] | undefined
+    changed: ChangeListener
+    inspected: string[]
+  } = {
     containers: [],
+    inspected: [],
     changed: () => {},
   }
   await store.transact((draft) => {
@@ -48,6 +54,11 @@ async function start(t: ExecutionContext, securityGroups: readonly string[] = []
         if (fake.containers === undefined) throw new DockerError('no response')
         return fake.containers
       },
+      async describe(id) {
+        fake.inspected.push(id)
+        await setImmediate()
+        return { Name: '/job', NetworkSettings: { Networks: { red: { EndpointID: endpoint } } } }
+      },
       watch(changed) {
         fake.changed = changed
         return () => {}
@@ -74,6 +85,26 @@ test('endpoints and networks keep their Docker names while Docker is unreachable
   fake.containers = undefined
   await containers.pass()
   t.is(containers.names.get(endpoint), 'shop')
+})
+
+test('a container that no listing shows has a name once it has joined a network', async (t) => {
+  const { containers, fake } = await start(t)
+  containers.start()
+  await containers.pass()
+  fake.changed(dockerId(8), dockerId(9))
+  fake.changed(network, dockerId(3))
+  await containers.namesSettled()
+  t.is(containers.names.get(endpoint), 'job')
+  t.deepEqual(fake.inspected, [dockerId(3)])
+})
+
+test('the name of a stopped container can be looked up, and is not listed', async (t) => {
+  const { containers, fake, listWith } = await start(t)
+  await listWith()
+  fake.containers = []
+  await containers.pass()
+  t.is(containers.names.get(endpoint), 'shop')
+  t.deepEqual([...containers.names], [])
 })
 
 test('a label adds a port to its groups, and a second pass changes nothing', async (t) => {
