@@ -16,6 +16,7 @@ import { canonicalAddress } from './cidr.ts'
 import { baseFormat, isReadByAll, readersOf } from './host-format.ts'
 import type { AddressGroup, GroupedAddress, Kind, ObjectOf } from './model.ts'
 import { referenceMark } from './references.ts'
+import { referrers } from './referrers.ts'
 import { addressesMax } from './schema/policy.ts'
 import type { Draft, Reader, Store } from './store/store.ts'
 
@@ -38,7 +39,7 @@ export interface AddressChanges {
 
 /** Returns a group with its deltas applied to its address list. */
 export function completeGroup(reader: Reader, group: AddressGroup): AddressGroup {
-  const deltas = reader.list('groupedAddress').filter((one) => one.group === group.id)
+  const deltas = referrers(reader, 'groupedAddress', 'addressGroup', group.id)
   return deltas.length === 0 ? group : { ...group, addresses: applyDeltas(group.addresses, deltas) }
 }
 

@@ -1,6 +1,7 @@
 /** Cascading deletion of an object and the objects that it owns. */
 import { TopologyError } from './error.ts'
 import type { Kind, ObjectOf } from './model.ts'
+import { referrers } from './referrers.ts'
 import type { Draft, Reader } from './store/store.ts'
 
 /** Ownership: an object of `kind` belongs to the object of kind `of` that its `field` references. */
@@ -70,8 +71,7 @@ export function partsOf(
   return parts
     .filter(({ of }) => of === kind)
     .flatMap(({ kind: part, field }) =>
-      reader
-        .list(part)
+      referrers(reader, part, kind, id)
         .filter((value) => fieldOf(value, field) === id)
         .map((value) => ({ kind: part, id: value.id })),
     )

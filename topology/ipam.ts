@@ -19,6 +19,7 @@ import {
 } from './cidr.ts'
 import { TopologyError } from './error.ts'
 import type { Address, Pool } from './model.ts'
+import { networksOverlapping, poolsOverlapping, referrers } from './referrers.ts'
 import type { Draft } from './store/store.ts'
 import { addressId, subnetOf } from './validate/pool.ts'
 
@@ -61,14 +62,20 @@ export function requestPool(draft: Draft, request: PoolRequest): Pool {
   if (subnet === undefined && request.range !== undefined) {
     throw invalid(`range ${request.range}: a range needs a subnet; specify the subnet too`)
   }
-  const others = draft.list('pool').filter(({ space }) => space === request.space)
-  const block = subnet ?? chooseSubnet(request, others, requested?.prefixLength || undefined)
+  const isInSpace = ({ space }: Pool) => space === request.space
+  const block =
+    subnet ??
+    chooseSubnet(
+      request,
+      draft.list('pool').filter(isInSpace),
+      requested?.prefixLength || undefined,
+    )
   const text = formatBlock(block)
   const range = request.range === undefined ? undefined : parseRange(request.range, block)
   const id = `${request.space}_${text.replace('/', '-')}`
 
   const existing = draft.get('pool', id)
-  checkFree(block, id, others)
+  checkFree(block, id, poolsOverlapping(draft, text).filter(isInSpace))
   if (existing !== undefined && existing.range !== range) {
     throw new TopologyError(
       'CONFLICT',
@@ -98,9 +105,12 @@ export function releasePool(draft: Draft, id: string): void {
     draft.put('pool', { ...pool, references: pool.references - 1 })
     return
   }
-  for (const address of draft.list('address')) {
-    if (address.pool === id) draft.delete('address', address.id)
-  }
+  deletePool(draft, id)
+}
+
+/** Deletes a pool and its addresses. */
+export function deletePool(draft: Draft, id: string): void {
+  for (const address of referrers(draft, 'address', 'pool', id)) draft.delete('address', address.id)
   draft.delete('pool', id)
 }
 
@@ -140,9 +150,9 @@ function sharedGateway(draft: Draft, pool: Pool, request: AddressRequest): Addre
   // Without --gateway, Docker leaves the choice to the driver, which reuses the existing gateway.
   const existing =
     request.address === undefined
-      ? draft
-          .list('address')
-          .find((one) => one.pool === pool.id && one.gateway && one.host !== request.host)
+      ? referrers(draft, 'address', 'pool', pool.id).find(
+          (one) => one.gateway && one.host !== request.host,
+        )
       : draft.get('address', addressId(pool.id, request.address))
   const isShared = existing?.gateway === true && existing.host !== request.host
   return isShared ? existing : undefined
@@ -163,12 +173,10 @@ export function releaseAddress(draft: Draft, poolId: string, address: string, ho
 
 function successorOf(draft: Draft, { pool, address }: Address): string | undefined {
   const gateway = `${address}/${draft.get('pool', pool)?.subnet.split('/')[1]}`
-  const successor = draft
-    .list('network')
-    .find(
-      ({ host, subnets, subnets6 }) =>
-        host !== undefined && [...subnets, ...subnets6].some((one) => one.gateway === gateway),
-    )
+  const successor = networksOverlapping(draft, gateway).find(
+    ({ host, subnets, subnets6 }) =>
+      host !== undefined && [...subnets, ...subnets6].some((one) => one.gateway === gateway),
+  )
   return successor?.host
 }
 
@@ -191,8 +199,8 @@ function parseRange(text: string, subnet: Block): string {
   )
 }
 
-function checkFree(block: Block, id: string, others: readonly Pool[]): void {
-  const other = others.find((pool) => pool.id !== id && blocksOverlap(block, subnetOf(pool)))
+function checkFree(block: Block, id: string, overlapping: readonly Pool[]): void {
+  const other = overlapping.find((pool) => pool.id !== id)
   if (other === undefined) return
   const message = `subnet ${formatBlock(block)} overlaps with ${other.subnet} of another pool`
   throw new TopologyError('CONFLICT', `${message}; choose another subnet`)

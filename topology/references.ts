@@ -4,6 +4,7 @@ import { canonicalAddress } from './cidr.ts'
 import type {
   BridgePort,
   Condition,
+  Endpoint,
   Kind,
   LoadBalancer,
   PoolMember,
@@ -49,9 +50,19 @@ export function tunnelKeyMark(key: number): string {
   return `tunnel key ${key}`
 }
 
-/** Returns the mark of the pools of an address space. */
-export function spaceMark(space: string): string {
-  return `space ${space}`
+/** Returns the mark of the object of a kind that has a name. */
+export function nameMark(kind: Kind, name: string): string {
+  return `name ${kind} ${name}`
+}
+
+/** Returns the mark of a host's endpoints that publish a host port, or any port if `hostPort` is undefined. */
+export function publisherMark(host: string, hostPort?: number): string {
+  return `publisher ${host} ${hostPort ?? ''}`
+}
+
+/** Returns the mark of the endpoints in a sandbox that publish ports. */
+export function sandboxPublisherMark(host: string, sandbox: string): string {
+  return `sandbox publisher ${host} ${sandbox}`
 }
 
 /** Returns the mark of the shares of a zone's source ports, or of the reserves if `zone` is undefined. */
@@ -273,7 +284,7 @@ export function claimsOf({ kind, value }: Entry): readonly Claim[] {
 function nameClaims(kind: Kind, name: string | undefined): readonly Claim[] {
   if (name === undefined) return []
   const problem = `the name ${name} is already in use; choose another name`
-  return [{ mark: `name ${kind} ${name}`, problem }]
+  return [{ mark: nameMark(kind, name), problem }]
 }
 
 function interfaceClaims(bound: { host: string; interface: string }): readonly Claim[] {
@@ -316,7 +327,7 @@ export function routerAddressesOf({ addresses, addresses6 }: RouterPort): readon
 }
 
 function plainMarksOf({ kind, value }: Entry): readonly string[] {
-  if (kind === 'pool') return [spaceMark(value.space)]
+  if (kind === 'pool') return subnetMarks(kind, value.subnet)
   if (kind === 'natShare') return [natZoneMark(value.zone)]
   if (kind === 'network')
     return [...value.subnets, ...value.subnets6].flatMap(({ subnet }) => subnetMarks(kind, subnet))
@@ -329,9 +340,19 @@ function plainMarksOf({ kind, value }: Entry): readonly string[] {
     return [
       referenceMark('port', value.id),
       ...(value.interface === undefined ? [] : [referenceMark('binding', value.id)]),
+      ...publisherMarks(value),
     ]
   if (kind !== 'port' || value.kind !== 'router') return []
   return [value.mac, ...routerAddressesOf(value)].map(routerPortMark)
+}
+
+function publisherMarks({ host, sandbox, publications }: Endpoint): readonly string[] {
+  if (publications.length === 0) return []
+  return [
+    publisherMark(host),
+    ...publications.map(({ hostPort }) => publisherMark(host, hostPort)),
+    ...(sandbox === undefined ? [] : [sandboxPublisherMark(host, sandbox)]),
+  ]
 }
 
 function staticEntryClaims(port: BridgePort): readonly Claim[] {

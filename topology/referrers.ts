@@ -1,7 +1,7 @@
 /** Typed lookups in the store's index of marks. They cost what they find, unlike a filter over `list`. */
 import { cidrsOverlap } from './cidr.ts'
-import type { Kind, Network, ObjectOf, Route } from './model.ts'
-import { referenceMark } from './references.ts'
+import type { Kind, Network, ObjectOf, Pool, Route } from './model.ts'
+import { nameMark, referenceMark } from './references.ts'
 import type { Entry, Reader } from './store/store.ts'
 import { overlapMarks } from './subnet-marks.ts'
 
@@ -22,6 +22,15 @@ export function referrers<K extends Kind>(
   return marked(reader, kind, referenceMark(target, id))
 }
 
+/** Returns the object of a kind that has a name. Only kinds with unique names are indexed. */
+export function byName<K extends Kind>(
+  reader: Reader,
+  kind: K,
+  name: string,
+): ObjectOf<K> | undefined {
+  return marked(reader, kind, nameMark(kind, name))[0]
+}
+
 /** Returns the networks with a subnet that overlaps `subnet`. A network may be listed twice. */
 export function networksOverlapping(reader: Reader, subnet: string): Network[] {
   return overlapMarks('network', subnet)
@@ -29,6 +38,13 @@ export function networksOverlapping(reader: Reader, subnet: string): Network[] {
     .filter(({ subnets, subnets6 }) =>
       [...subnets, ...subnets6].some((one) => cidrsOverlap(one.subnet, subnet)),
     )
+}
+
+/** Returns the pools of any address space that overlap `subnet`. */
+export function poolsOverlapping(reader: Reader, subnet: string): Pool[] {
+  return overlapMarks('pool', subnet)
+    .flatMap((mark) => marked(reader, 'pool', mark))
+    .filter((pool) => cidrsOverlap(pool.subnet, subnet))
 }
 
 /** Returns the routes with a next hop whose destination overlaps `subnet`, without default routes. */

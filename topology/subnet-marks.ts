@@ -7,8 +7,8 @@ import { parseBlock } from './cidr.ts'
 /** Longer prefixes share a key, which limits the keys of an IPv6 host route. */
 const bytesMax = { 32: 3, 128: 8 } as const
 
-/** The kinds whose subnets are indexed: a network's subnets, and the destination of a route with a next hop. */
-export type SubnetKind = 'network' | 'route'
+/** The kinds whose subnets are indexed. For a route, that is the destination of a route with a next hop. */
+export type SubnetKind = 'network' | 'pool' | 'route'
 
 /** Returns the marks of an object that has a subnet. */
 export function subnetMarks(kind: SubnetKind, subnet: string): readonly string[] {

@@ -1,7 +1,7 @@
 /** Allocation of tunnel keys, and the MTU that remains after encapsulation. */
 import { createHash } from 'node:crypto'
 import { TopologyError } from './error.ts'
-import type { Binding, Host, TunnelZone } from './model.ts'
+import type { Binding, Host, TunnelZone, ZoneMember } from './model.ts'
 import { tunnelKeyMark } from './references.ts'
 import { isTunnelKey, tunnelKeyMax, tunnelKeysLike } from './schema/host.ts'
 import type { Draft, Reader } from './store/store.ts'
@@ -53,23 +53,25 @@ export function freeTunnelKey(draft: Draft, port: string): number {
  * zone. This is the MTU of the underlay interface minus the encapsulation overhead.
  */
 export function overlayMtu(reader: Reader, hostId: string): number | undefined {
-  const mtus = reader
-    .list('zoneMember')
-    .filter(({ host }) => host === hostId)
-    .flatMap(({ zone: zoneId, address }) => {
-      const zone = reader.get('tunnelZone', zoneId)
-      const underlay = underlayMtu(reader.get('host', hostId), address)
-      return zone === undefined || underlay === undefined
-        ? []
-        : [underlay - overheadOf(zone, address)]
-    })
-  return mtus.length === 0 ? undefined : Math.min(...mtus)
+  return smallestMtu(
+    reader,
+    reader.list('zoneMember').filter(({ host }) => host === hostId),
+  )
 }
 
 /** Returns the smallest `overlayMtu` of all hosts, which is safe for a network that spans them. */
 export function clusterMtu(reader: Reader): number | undefined {
-  const hosts = new Set(reader.list('zoneMember').map(({ host }) => host))
-  const mtus = [...hosts].flatMap((host) => overlayMtu(reader, host) ?? [])
+  return smallestMtu(reader, reader.list('zoneMember'))
+}
+
+function smallestMtu(reader: Reader, members: readonly ZoneMember[]): number | undefined {
+  const mtus = members.flatMap(({ zone: zoneId, host, address }) => {
+    const zone = reader.get('tunnelZone', zoneId)
+    const underlay = underlayMtu(reader.get('host', host), address)
+    return zone === undefined || underlay === undefined
+      ? []
+      : [underlay - overheadOf(zone, address)]
+  })
   return mtus.length === 0 ? undefined : Math.min(...mtus)
 }
 

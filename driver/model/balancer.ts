@@ -6,11 +6,12 @@
 
 import { awaitedNetworkFormat, isReadByAll } from '../../topology/host-format.ts'
 import type { LoadBalancer, Network } from '../../topology/model.ts'
+import { referrers } from '../../topology/referrers.ts'
 import type { Draft, Reader, Store } from '../../topology/store/store.ts'
 
 /** Makes the load balancer of a router that is about to be deleted wait for the network's successor. */
 export function awaitNetwork(draft: Draft, router: string, network: Network): void {
-  const balancer = draft.list('loadBalancer').find((one) => one.router === router)
+  const [balancer] = referrers(draft, 'loadBalancer', 'router', router)
   if (balancer === undefined) return
   const { awaitedNetwork: _, ...rest } = balancer
   const { host, names: [name] = [] } = draft.get('dockerName', network.id) ?? {}

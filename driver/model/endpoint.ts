@@ -9,11 +9,13 @@ import { groupsBypassed } from '../../text/problem/docker.ts'
 import { allowedAddressesFormat, hostsBefore } from '../../topology/host-format.ts'
 import type { Endpoint, Network, PortMapping } from '../../topology/model.ts'
 import { hostAddressesOverlap } from '../../topology/published.ts'
-import { staticEntryMark } from '../../topology/references.ts'
+import { publisherMark, sandboxPublisherMark, staticEntryMark } from '../../topology/references.ts'
+import { marked, poolsOverlapping } from '../../topology/referrers.ts'
 import { releaseDevice } from '../../topology/release.ts'
 import { allowedAddressesKey } from '../../topology/schema/docker.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { bindPort } from '../../topology/tunnel.ts'
+import { addressId } from '../../topology/validate/pool.ts'
 import { DriverError } from '../error.ts'
 import { liftHold } from './label-hold.ts'
 import { isDerivedMac, macOfEndpoint } from './mac.ts'
@@ -67,10 +69,15 @@ export function requireNetwork(reader: Reader, id: string): Network {
   throw new DriverError('NOT_FOUND', `${what}; remove it (docker network rm) and create it again`)
 }
 
+/** Returns the MAC address that a new endpoint gets. */
+export function macOfPlan(plan: EndpointPlan): string {
+  return plan.mac ?? macOfEndpoint(plan.address, plan.address6 ?? plan.id)
+}
+
 /** Stores an endpoint and its port. It is idempotent. @throws DriverError code `CONFLICT` */
 export function createEndpoint(draft: Draft, plan: EndpointPlan): Endpoint {
   const network = requireNetwork(draft, plan.network)
-  const mac = plan.mac ?? macOfEndpoint(plan.address, plan.address6 ?? plan.id)
+  const mac = macOfPlan(plan)
   const endpoint: Endpoint = {
     id: plan.id,
     network: network.id,
@@ -171,6 +178,22 @@ export function holderOf(draft: Draft, network: Network, address: string): Endpo
 }
 
 /**
+ * Returns whether the IPAM driver has allocated an endpoint's first address to the endpoint's host. A pool of another
+ * network with the same subnet can make it return true by mistake.
+ */
+export function isAllocatedHere(
+  reader: Reader,
+  { network, host, address, address6 }: Endpoint,
+): boolean {
+  const cidr = address ?? address6
+  // Swarm's leader releases addresses later.
+  if (cidr === undefined || reader.get('network', network)?.swarm === true) return false
+  return poolsOverlapping(reader, cidr).some(
+    ({ id }) => reader.get('address', addressId(id, hostPart(cidr)))?.host === host,
+  )
+}
+
+/**
  * Records a new MAC address of a container's interface. Ports that are declared elsewhere are left unchanged,
  * and members of security groups may use only their original address.
  */
@@ -254,19 +277,22 @@ export function publisherOf(
   endpoint: Endpoint,
   wanted: PortMapping,
 ): Endpoint | undefined {
-  return reader
-    .list('endpoint')
-    .find(
-      (other) =>
-        other.id !== endpoint.id &&
-        other.host === endpoint.host &&
-        other.publications.some((mapping) => collides(mapping, wanted)) &&
-        !isSibling(endpoint, other),
-    )
+  return marked(reader, 'endpoint', publisherMark(endpoint.host, wanted.hostPort)).find(
+    (other) =>
+      other.id !== endpoint.id &&
+      other.publications.some((mapping) => collides(mapping, wanted)) &&
+      !isSibling(endpoint, other),
+  )
+}
+
+/** Returns the other endpoints of a container that publish ports. */
+export function publishingSiblings(reader: Reader, endpoint: Endpoint): readonly Endpoint[] {
+  const mark = sandboxPublisherMark(endpoint.host, endpoint.sandbox ?? '')
+  return marked(reader, 'endpoint', mark).filter((other) => isSibling(endpoint, other))
 }
 
 /** Returns whether two Docker endpoints belong to the same container. */
-export function isSibling(a: Endpoint, b: Endpoint): boolean {
+function isSibling(a: Endpoint, b: Endpoint): boolean {
   if (a.sandbox === undefined || a.cni !== undefined || b.cni !== undefined) return false
   return a.id !== b.id && a.host === b.host && a.sandbox === b.sandbox
 }

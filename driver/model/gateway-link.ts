@@ -11,6 +11,7 @@ import { formatCidr6, networkOf6, parseCidr6 } from '../../packet/address6.ts'
 import { cidrsOverlap } from '../../topology/cidr.ts'
 import type { Network, RouterPort } from '../../topology/model.ts'
 import { referenceMark } from '../../topology/references.ts'
+import { referrers } from '../../topology/referrers.ts'
 import { releaseDevice } from '../../topology/release.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { isOnLink } from '../../topology/validate/route.ts'
@@ -23,17 +24,30 @@ export function bridgeEndOf(routerPort: string): string {
   return routerPort.replace(/:router$/, ':bridge')
 }
 
-/** Returns the idle links that a new network must take over or replace, if they are on its devices. */
-export function findIdleLinks(reader: Reader, network: Addressing): readonly RouterPort[] {
-  const used = new Set(reader.list('network').map(({ routerPort }) => routerPort))
+/** Returns the idle links that a new network must take over or replace: its own, and those on its devices. */
+export function findIdleLinks(
+  reader: Reader,
+  network: Addressing,
+  { bridge, router = '' }: Pick<Network, 'bridge' | 'router'>,
+): readonly RouterPort[] {
   const subnets = [...network.subnets, ...network.subnets6].map(({ subnet }) => subnet)
   const conflicts = ({ id, addresses, addresses6 = [] }: RouterPort) =>
     id === `${network.id}:router` ||
     [...addresses, ...addresses6].some((one) => subnets.some((own) => cidrsOverlap(one, own)))
-  return reader
-    .list('port')
+  const candidates = new Set([
+    `${network.id}:router`,
+    ...referrers(reader, 'port', 'bridge', bridge).flatMap(({ peer }) => peer ?? []),
+    ...referrers(reader, 'port', 'router', router).map(({ id }) => id),
+  ])
+  return [...candidates]
+    .sort()
+    .filter(
+      (id) =>
+        /^[0-9a-z]{25,64}:router$/.test(id) &&
+        referrers(reader, 'network', 'port', id).length === 0,
+    )
+    .flatMap((id) => reader.get('port', id) ?? [])
     .filter((port) => port.kind === 'router')
-    .filter(({ id }) => /^[0-9a-z]{25,64}:router$/.test(id) && !used.has(id))
     .filter(conflicts)
 }
 

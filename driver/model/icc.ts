@@ -7,6 +7,7 @@
 
 import { isolationChain } from '../../topology/icc.ts'
 import type { Condition, Network, Rule } from '../../topology/model.ts'
+import { referrers } from '../../topology/referrers.ts'
 import { releaseChains } from '../../topology/release.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { DriverError } from '../error.ts'
@@ -17,10 +18,11 @@ import { etherTypes, type Line, numbered, ofDiscovery } from './security-group.t
 export function syncIsolation(draft: Draft, bridge: string): void {
   const id = isolationChain(bridge)
   const device = draft.get('bridge', bridge)
-  const networks = draft.list('network').filter((network) => network.bridge === bridge)
+  const networks = referrers(draft, 'network', 'bridge', bridge)
   const isWanted = networks.some(isIsolated)
   if (!isWanted && draft.get('chain', id) === undefined) return
-  for (const rule of draft.list('rule')) if (rule.chain === id) draft.delete('rule', rule.id)
+  for (const rule of referrers(draft, 'rule', 'chain', id))
+    if (rule.chain === id) draft.delete('rule', rule.id)
   const { outboundChain, ...rest } = device ?? {}
   if (device !== undefined && isWanted) {
     checkIsolation(networks, outboundChain === undefined || outboundChain === id)

@@ -12,7 +12,9 @@
 import { parseCidr } from '../../packet/address.ts'
 import { contains6, parseCidr6 } from '../../packet/address6.ts'
 import type { Bridge, Endpoint, Network, Router, RouterPort } from '../../topology/model.ts'
-import type { Draft } from '../../topology/store/store.ts'
+import { referenceMark } from '../../topology/references.ts'
+import { byName, referrers } from '../../topology/referrers.ts'
+import type { Draft, Reader } from '../../topology/store/store.ts'
 import { clusterMtu } from '../../topology/tunnel.ts'
 import { DriverError } from '../error.ts'
 import { bypassesGroups, deleteEndpoint } from './endpoint.ts'
@@ -54,9 +56,10 @@ export function createNetwork(draft: Draft, plan: NetworkPlan): Network {
   const bridge = findBridge(draft, plan)
   const shared = findSharedGateway(draft, plan, bridge.device.id)
   const isNeutron = isNeutronBridge(draft, bridge.device.id)
-  const idle = findIdleLinks(draft, plan)
-  const linked = idle.find((port) => bridgeOfLink(draft, port) === bridge.device.id)
+  const onBridge = findIdleLinks(draft, plan, { bridge: bridge.device.id })
+  const linked = onBridge.find((port) => bridgeOfLink(draft, port) === bridge.device.id)
   const router = isNeutron ? undefined : (shared?.router ?? findRouter(draft, plan, linked))
+  const idle = findIdleLinks(draft, plan, { bridge: bridge.device.id, router: router?.device.id })
   const inherited = idle.find((port) => port.router === router?.device.id)
   const network: Network = {
     id: plan.id,
@@ -79,7 +82,7 @@ export function createNetwork(draft: Draft, plan: NetworkPlan): Network {
   }
   if (isNeutron) checkNeutronNetwork(draft, network)
   checkRates(draft, readRates(network.options), bypassesGroups(network))
-  checkOverlap(network, draft.list('network'), plan.host)
+  checkOverlap(network, networksOnRouter(draft, network.router), plan.host)
   clearIdleLinks(draft, network, idle)
   // Routers report this MTU to senders on networks with a larger MTU.
   if (draft.get('bridge', bridge.device.id) === undefined)
@@ -101,6 +104,10 @@ function mtuOf(draft: Draft, { options }: NetworkPlan): number {
   return fits === undefined ? options.mtu : Math.min(Math.max(fits, limits.mtuMin), limits.mtuMax)
 }
 
+function networksOnRouter(reader: Reader, router: string | undefined): readonly Network[] {
+  return referrers(reader, 'network', 'router', router ?? '').filter((one) => one.router === router)
+}
+
 interface SharedGateway {
   readonly router: Found<Router>
   readonly routerPort: string
@@ -115,8 +122,8 @@ function findSharedGateway(
   plan: NetworkPlan,
   bridge: string,
 ): SharedGateway | undefined {
-  for (const other of draft.list('network')) {
-    if (other.bridge !== bridge || other.id === plan.id) continue
+  for (const other of referrers(draft, 'network', 'bridge', bridge)) {
+    if (other.id === plan.id) continue
     const isSameHost = other.host === plan.hostId
     if (isSameHost && (other.cni !== undefined) === (plan.isCni === true)) continue
     if (JSON.stringify(other.subnets) !== JSON.stringify(plan.subnets)) continue
@@ -160,7 +167,7 @@ interface Found<T> {
 function findBridge(draft: Draft, plan: NetworkPlan): Found<Bridge> {
   const name = plan.options.bridge
   if (name === undefined) return { device: { id: plan.id, adminUp: true }, owned: true }
-  const device = draft.get('bridge', name) ?? draft.list('bridge').find((b) => b.name === name)
+  const device = draft.get('bridge', name) ?? byName(draft, 'bridge', name)
   if (device === undefined) {
     if (name.length > 63)
       throw new DriverError(
@@ -169,7 +176,7 @@ function findBridge(draft: Draft, plan: NetworkPlan): Found<Bridge> {
       )
     return { device: { id: plan.newId(), name, adminUp: true }, owned: true }
   }
-  const users = draft.list('network').filter((network) => network.bridge === device.id)
+  const users = referrers(draft, 'network', 'bridge', device.id)
   return { device, owned: users.some((network) => network.ownsBridge) }
 }
 
@@ -194,10 +201,10 @@ function findRouter(
       'INVALID_OPTION',
       `midonet: router ${name} needs a gateway on this network; specify --subnet, or omit the router`,
     )
-  const device = draft.list('router').find((router) => router.name === name)
+  const device = byName(draft, 'router', name)
   if (device === undefined)
     return { device: { id: plan.newId(), name, adminUp: true }, owned: true }
-  const users = draft.list('network').filter((network) => network.router === device.id)
+  const users = networksOnRouter(draft, device.id)
   return { device, owned: users.some((network) => network.ownsRouter === true) }
 }
 
@@ -205,10 +212,9 @@ function findRouter(
 export function deleteNetwork(draft: Draft, id: string): readonly string[] {
   const network = draft.get('network', id)
   if (network === undefined) return []
-  const links = draft
-    .list('endpoint')
-    .filter((endpoint) => endpoint.network === id)
-    .flatMap((endpoint) => deleteEndpoint(draft, endpoint.id))
+  const links = referrers(draft, 'endpoint', 'network', id).flatMap((endpoint) =>
+    deleteEndpoint(draft, endpoint.id),
+  )
   draft.delete('network', id)
   removeDevices(draft, network)
   draft.delete('dockerName', id)
@@ -230,8 +236,7 @@ export function releaseEndpoint(draft: Draft, id: string): readonly string[] {
 export function freeNetwork(draft: Draft, id: string): readonly string[] {
   const network = draft.get('network', id)
   if (network === undefined) return []
-  if (!draft.list('endpoint').some((endpoint) => endpoint.network === id))
-    return deleteNetwork(draft, id)
+  if (!draft.isClaimed(referenceMark('network', id))) return deleteNetwork(draft, id)
   if (network.freed !== true) draft.put('network', { ...network, freed: true })
   return []
 }
@@ -247,7 +252,7 @@ export function restoreNetwork(draft: Draft, id: string): Network | undefined {
 
 /** Returns routes to the other subnets on the network's router, through the given gateways. */
 export function siblingRoutes(
-  draft: { list: Draft['list'] },
+  reader: Reader,
   network: Network,
   gateways: Gateways,
 ): readonly { readonly subnet: string; readonly nextHop: string }[] {
@@ -255,9 +260,8 @@ export function siblingRoutes(
   const { ipv4, ipv6 } = gateways
   const by = (subnets: Network['subnets'], nextHop: string | undefined) =>
     nextHop === undefined ? [] : subnets.map(({ subnet }) => ({ subnet, nextHop }))
-  const routes = draft
-    .list('network')
-    .filter((other) => other.router === network.router && other.routerPort !== network.routerPort)
+  const routes = networksOnRouter(reader, network.router)
+    .filter((other) => other.routerPort !== network.routerPort)
     .flatMap((other) => [...by(other.subnets, ipv4), ...by(other.subnets6, ipv6)])
   // A multi-host network is stored once for each host, and Docker fails on a duplicate route.
   return [...new Map(routes.map((route) => [route.subnet, route])).values()]

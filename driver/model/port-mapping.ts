@@ -5,7 +5,7 @@ import { everyAddress, everyIpv4, everyIpv6, loopback6, scopeOf } from '../../to
 import type { Reader } from '../../topology/store/store.ts'
 import { DriverError } from '../error.ts'
 import type { PortRequest } from '../request.ts'
-import { collides, isSibling, portTaken, publisherOf } from './endpoint.ts'
+import { collides, portTaken, publisherOf, publishingSiblings } from './endpoint.ts'
 
 /** Limits of the search for a free host port. */
 export const limits = {
@@ -39,7 +39,7 @@ export function placeRequests(
 ): Placed {
   // Docker 28 also sends this option to the endpoint that is the IPv6 gateway.
   const isIpv4Only = hasOtherGateway6 && endpoint.address !== undefined
-  const others = reader.list('endpoint').filter((other) => isSibling(endpoint, other))
+  const others = publishingSiblings(reader, endpoint)
   const unserved: PortRequest[] = []
   const placed = requests.flatMap((request) => {
     const isServed = others.some((other) => other.publications.some((one) => isFor(one, request)))
@@ -97,7 +97,7 @@ export async function chooseMappings(
   requests: readonly PortRequest[],
   reserve: ReservePort,
 ): Promise<readonly PortMapping[]> {
-  const siblings = reader.list('endpoint').filter((other) => isSibling(endpoint, other))
+  const siblings = publishingSiblings(reader, endpoint)
   const known = [endpoint, ...siblings].flatMap(({ publications }) => publications)
   const chosen: PortMapping[] = []
   for (const request of requests) {

@@ -1,6 +1,7 @@
 /** Lookup and creation of the provider router, through which a network's router reaches external networks. */
 
 import type { Network, Router } from '../../topology/model.ts'
+import { byName, referrers } from '../../topology/referrers.ts'
 import type { Draft } from '../../topology/store/store.ts'
 import { DriverError } from '../error.ts'
 import type { NetworkOptions } from './options.ts'
@@ -20,7 +21,7 @@ type Provided = Pick<Network, 'provider' | 'ownsProvider'>
  */
 export function findProvider(draft: Draft, plan: ProviderPlan, router: Router): Provided {
   const name = plan.options.provider
-  const networks = draft.list('network')
+  const networks = referrers(draft, 'network', 'router', router.id)
   const sibling = networks.find((network) => network.router === router.id)
   const known = sibling?.provider === undefined ? undefined : draft.get('router', sibling.provider)
   if (name === undefined && known === undefined) return {}
@@ -30,10 +31,11 @@ export function findProvider(draft: Draft, plan: ProviderPlan, router: Router): 
   }
   const isProvider = networks.some((network) => network.provider === router.id)
   if (sibling !== undefined || isProvider) throw otherProvider(router, undefined, name ?? '')
-  const device = draft.list('router').find((one) => one.name === name)
+  const device = byName(draft, 'router', name ?? '')
   if (device === undefined) return { provider: plan.newId(), ownsProvider: true }
-  const user = networks.find((network) => network.provider === device.id)
-  const owner = networks.find((network) => network.router === device.id)
+  const users = referrers(draft, 'network', 'router', device.id)
+  const user = users.find((network) => network.provider === device.id)
+  const owner = users.find((network) => network.router === device.id)
   if (owner?.provider !== undefined) throw otherProvider(device, undefined, name ?? '')
   return {
     provider: device.id,

@@ -3,9 +3,16 @@
  * it considers it free, and the new use takes precedence.
  */
 
-import { canonicalAddress, cidrsOverlap } from '../../topology/cidr.ts'
-import { type AddressRequest, requestAddress } from '../../topology/ipam.ts'
+import { canonicalAddress } from '../../topology/cidr.ts'
+import { type AddressRequest, deletePool, requestAddress } from '../../topology/ipam.ts'
 import type { Address, Endpoint, Network } from '../../topology/model.ts'
+import { publisherMark } from '../../topology/references.ts'
+import {
+  marked,
+  networksOverlapping,
+  poolsOverlapping,
+  referrers,
+} from '../../topology/referrers.ts'
 import type { Draft } from '../../topology/store/store.ts'
 import { addressId } from '../../topology/validate/pool.ts'
 import type { DriverContext } from '../context.ts'
@@ -21,24 +28,17 @@ export function clearSubnets(
   plan: Pick<Network, 'id' | 'subnets' | 'subnets6'>,
 ): readonly string[] {
   if (pending.size === 0) return []
-  const blocks = ({ subnets, subnets6 }: typeof plan) =>
-    [...subnets, ...subnets6].map(({ subnet }) => subnet)
-  return draft
-    .list('network')
+  return [...plan.subnets, ...plan.subnets6]
+    .flatMap(({ subnet }) => networksOverlapping(draft, subnet))
     .filter(({ id }) => pending.has('network', id) && id !== plan.id)
-    .filter((old) => blocks(old).some((one) => blocks(plan).some((own) => cidrsOverlap(one, own))))
     .flatMap(({ id }) => deleteNetwork(draft, id))
 }
 
 /** Deletes pools that are pending deletion and overlap a subnet, together with their addresses. */
 export function clearPools(draft: Draft, context: ReclaimContext, subnet: string): void {
   if (context.pending.size === 0) return
-  for (const pool of draft.list('pool')) {
-    if (!isPending(context, 'pool', pool.id) || !cidrsOverlap(pool.subnet, subnet)) continue
-    for (const { id } of draft.list('address').filter((one) => one.pool === pool.id))
-      draft.delete('address', id)
-    draft.delete('pool', pool.id)
-  }
+  for (const pool of poolsOverlapping(draft, subnet))
+    if (isPending(context, 'pool', pool.id)) deletePool(draft, pool.id)
 }
 
 /** Allocates an address. An address pending deletion is used only if it is requested or no other is free. */
@@ -51,9 +51,9 @@ export function takeAddress(
   const held =
     context.pending.size === 0
       ? []
-      : draft
-          .list('address')
-          .filter((one) => one.pool === pool && isPending(context, 'address', one.id))
+      : referrers(draft, 'address', 'pool', pool).filter((one) =>
+          isPending(context, 'address', one.id),
+        )
   const wanted = request.address && addressId(pool, canonicalAddress(request.address))
   if (held.some(({ id }) => id === wanted)) draft.delete('address', wanted ?? '')
   try {
@@ -104,9 +104,9 @@ export async function clearPorts(
           one.protocol === protocol && one.hostPort <= hostPort && hostPort <= one.hostPortEnd,
       ),
     )
-  const conflicting = store
-    .list('endpoint')
-    .filter((one) => one.host === host && pending.has('endpoint', one.id) && isWanted(one))
+  const conflicting = marked(store, 'endpoint', publisherMark(host)).filter(
+    (one) => pending.has('endpoint', one.id) && isWanted(one),
+  )
   if (conflicting.length === 0) return
   await store.transact((draft) => {
     for (const { id } of conflicting) publish(draft, id, [])

@@ -86,7 +86,7 @@ export function needsServices(
       put: write,
       delete: write,
       isClaimed: () => false,
-      holders: () => [],
+      holders: (mark) => reader.holders(mark),
       recordsWith: () => [],
     },
     services,

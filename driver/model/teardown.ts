@@ -9,6 +9,7 @@
 
 import type { Kind, Network } from '../../topology/model.ts'
 import { referenceMark } from '../../topology/references.ts'
+import { referrers } from '../../topology/referrers.ts'
 import { type Device, releaseDevice } from '../../topology/release.ts'
 import type { Draft } from '../../topology/store/store.ts'
 import { isUplinkRoute, removeTenantLink, removeUplink } from '../../topology/uplink.ts'
@@ -28,17 +29,16 @@ const configuringFields = ['inboundChain', 'outboundChain', 'qosPolicy', 'portGr
 /** Deletes the devices that only `network` has used. The network itself must already be deleted. */
 export function removeDevices(draft: Draft, network: Network): void {
   const { bridge, router, routerPort, provider } = network
-  const others = draft.list('network')
-  const isUsed = (id: string) => others.some((one) => one.router === id || one.provider === id)
+  const usersOf = (kind: Kind, id: string) => referrers(draft, 'network', kind, id)
+  const isUsed = (id: string) => usersOf('router', id).length > 0
   syncIsolation(draft, bridge)
-  if (router !== undefined && !others.some((other) => other.router === router)) {
+  if (router !== undefined && !usersOf('router', router).some((other) => other.router === router)) {
     removeTenantLink(draft, router)
     if (network.ownsRouter === true && !isUsed(router)) removeServices(draft, router)
   }
-  if (routerPort !== undefined && !others.some((other) => other.routerPort === routerPort))
+  if (routerPort !== undefined && usersOf('port', routerPort).length === 0)
     removeLink(draft, network, routerPort)
-  if (network.ownsBridge && !others.some((other) => other.bridge === bridge))
-    removeBridge(draft, bridge)
+  if (network.ownsBridge && usersOf('bridge', bridge).length === 0) removeBridge(draft, bridge)
   if (router !== undefined && network.ownsRouter === true && !isUsed(router))
     removeRouter(draft, router, network)
   if (provider !== undefined && network.ownsProvider === true && !isUsed(provider))

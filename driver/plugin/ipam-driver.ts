@@ -46,9 +46,9 @@ async function requestPoolCall(context: DriverContext, body: unknown): Promise<o
   const avoid = isChosen ? takenByHost(context.links).map(({ cidr }) => cidr) : []
   const { value } = await store.transact((draft) => {
     if (!isChosen) clearPools(draft, context, request.Pool ?? '')
-    const networks = draft
-      .list('network')
-      .flatMap(({ subnets, subnets6 }) => [...subnets, ...subnets6].map(({ subnet }) => subnet))
+    const networks = (isChosen ? draft.list('network') : []).flatMap(({ subnets, subnets6 }) =>
+      [...subnets, ...subnets6].map(({ subnet }) => subnet),
+    )
     const pool = requestPool(draft, {
       space: readSpace(request.AddressSpace, request.Options),
       subnet: request.Pool || undefined,

@@ -2,6 +2,8 @@
 
 import { errorMessage } from '../../text/error.ts'
 import type { Endpoint, PortMapping } from '../../topology/model.ts'
+import { publisherMark } from '../../topology/references.ts'
+import { marked } from '../../topology/referrers.ts'
 import type { Revision } from '../../topology/store/store.ts'
 import { type DriverContext, settle } from '../context.ts'
 import { DriverError } from '../error.ts'
@@ -135,9 +137,8 @@ function retainPublishedPorts(context: DriverContext): void {
  * after ADD.
  */
 function publishedHere({ store, host }: DriverContext): readonly PortMapping[] {
-  return store
-    .list('endpoint')
-    .filter((endpoint) => endpoint.host === host && endpoint.cni === undefined)
+  return marked(store, 'endpoint', publisherMark(host))
+    .filter((endpoint) => endpoint.cni === undefined)
     .flatMap(({ publications }) => publications)
 }
 

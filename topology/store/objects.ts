@@ -16,12 +16,11 @@ export interface Indexed extends Reader {
   recordsWith(list: WordList, word: string): Iterable<string>
 }
 
-/** The objects of one kind. `list` is rebuilt only after a change. */
+/** The objects of one kind. Only `list` maintains their order, so a write takes constant time. */
 class Table<K extends Kind> {
   readonly #entries = new Map<string, Entry<K>>()
-  /** The sorted ids. New ids wait in `#unsorted` until the order is needed. */
-  #ids: string[] = []
-  #unsorted: string[] = []
+  /** The entries in order at the last `list`, and those added since. Undefined before the first `list`. */
+  #order: { readonly sorted: readonly Entry<K>[]; readonly added: Set<Entry<K>> } | undefined
   #list: readonly ObjectOf<K>[] | undefined
 
   get size(): number {
@@ -34,8 +33,8 @@ class Table<K extends Kind> {
 
   /** Adds an entry with a new id. */
   add(entry: Entry<K>): void {
-    this.#unsorted.push(entry.id)
     this.#entries.set(entry.id, entry)
+    this.#order?.added.add(entry)
     this.#list = undefined
   }
 
@@ -46,41 +45,22 @@ class Table<K extends Kind> {
   }
 
   delete(id: string): void {
-    if (!this.#entries.delete(id)) return
-    this.#sort()
-    this.#ids.splice(this.#position(id), 1)
+    const entry = this.#entries.get(id)
+    if (entry === undefined) return
+    this.#entries.delete(id)
+    this.#order?.added.delete(entry)
     this.#list = undefined
   }
 
   list(): readonly ObjectOf<K>[] {
     if (this.#list !== undefined) return this.#list
-    this.#sort()
-    const values: ObjectOf<K>[] = []
-    for (const id of this.#ids) {
-      const entry = this.#entries.get(id)
-      if (entry !== undefined) values.push(entry.value)
-    }
-    this.#list = Object.freeze(values)
+    const kept = this.#order?.sorted.filter((entry) => this.#entries.get(entry.id) === entry) ?? []
+    const sorted = [...kept, ...(this.#order?.added ?? this.#entries.values())]
+    // Most entries are in order already, so the sort merges in linear time.
+    if (sorted.length > kept.length) sorted.sort((a, b) => (a.id < b.id ? -1 : 1))
+    this.#order = { sorted, added: new Set() }
+    this.#list = Object.freeze(sorted.map(({ value }) => value))
     return this.#list
-  }
-
-  /** An insertion moves half of the ids on average, so many new ids are sorted in one pass instead. */
-  #sort(): void {
-    if (this.#unsorted.length > 64) this.#ids = this.#ids.concat(this.#unsorted).sort()
-    else for (const id of this.#unsorted) this.#ids.splice(this.#position(id), 0, id)
-    this.#unsorted = []
-  }
-
-  /** Returns the index at which `id` is or would be inserted. */
-  #position(id: string): number {
-    let low = 0
-    let high = this.#ids.length
-    while (low < high) {
-      const middle = (low + high) >>> 1
-      if ((this.#ids[middle] ?? '') < id) low = middle + 1
-      else high = middle
-    }
-    return low
   }
 }
 

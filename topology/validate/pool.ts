@@ -3,7 +3,6 @@ import {
   type Block,
   blockCovers,
   blockHas,
-  blocksOverlap,
   canonicalAddress,
   formatBlock,
   parseAddress,
@@ -11,7 +10,7 @@ import {
 } from '../cidr.ts'
 import { TopologyError } from '../error.ts'
 import type { Address, Pool } from '../model.ts'
-import { spaceMark } from '../references.ts'
+import { poolsOverlapping } from '../referrers.ts'
 import type { Indexed } from '../store/objects.ts'
 
 /** Returns the id of an address in a pool. The id uses the canonical form, so it prevents duplicates. */
@@ -44,12 +43,11 @@ export function checkPool(pool: Pool): void {
 
 /** Checks that a pool overlaps no other pool of its address space. */
 export function checkPoolOverlap(pool: Pool, outcome: Indexed): void {
-  const subnet = subnetOf(pool)
-  for (const { kind, id, value } of outcome.holders(spaceMark(pool.space))) {
-    if (kind !== 'pool' || id === pool.id || !blocksOverlap(subnet, subnetOf(value))) continue
+  for (const { id, space, subnet } of poolsOverlapping(outcome, pool.subnet)) {
+    if (id === pool.id || space !== pool.space) continue
     throw new TopologyError(
       'CONFLICT',
-      `subnet ${pool.subnet} overlaps with ${value.subnet} of pool ${id}; choose another subnet`,
+      `subnet ${pool.subnet} overlaps with ${subnet} of pool ${id}; choose another subnet`,
     )
   }
 }
