@@ -14,7 +14,15 @@ import { StoreError } from '../error.ts'
 import type { Kind, ObjectOf } from '../model.ts'
 import type { Objects } from './objects.ts'
 import { TransactionQueue } from './queue.ts'
-import type { Change, ChangeBatch, Draft, Entry, Revision, Store } from './store.ts'
+import type {
+  Change,
+  ChangeBatch,
+  Draft,
+  Entry,
+  Revision,
+  Store,
+  TransactOptions,
+} from './store.ts'
 import { type Job, type Staged, stageAlone, stageJobs, Watchers } from './transaction.ts'
 
 /** The interval between attempts to rewrite the journal after a failure. */
@@ -86,8 +94,9 @@ export class ReplicaStore implements Store {
 
   transact<T>(
     work: (draft: Draft) => T,
+    options?: TransactOptions,
   ): Promise<{ readonly value: T; readonly revision: Revision }> {
-    return this.#queue.transact(work)
+    return this.#queue.transact(work, options)
   }
 
   async check(work: (draft: Draft) => void): Promise<void> {

@@ -53,6 +53,15 @@ export interface Draft extends Reader {
   recordsWith(list: WordList, word: string): Iterable<string>
 }
 
+/** The options of a transaction. */
+export interface TransactOptions {
+  /**
+   * How long the transaction may wait for a later transaction, to share its commit. Transactions always run in
+   * the order in which they were queued.
+   */
+  readonly deferMs?: number | undefined
+}
+
 /** A transactional store of topology objects. */
 export interface Store extends Reader {
   readonly revision: Revision
@@ -69,6 +78,7 @@ export interface Store extends Reader {
    */
   transact<T>(
     work: (draft: Draft) => T,
+    options?: TransactOptions,
   ): Promise<{ readonly value: T; readonly revision: Revision }>
 
   /** A dry run of `transact`, which fails in the same way but commits nothing. */

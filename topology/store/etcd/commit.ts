@@ -1,16 +1,17 @@
 /**
  * The etcd transaction for a commit: the keys to compare and the keys to write.
  *
- * A commit with durable objects compares and writes the head key. A commit with only ephemeral objects
- * compares their keys, the keys that they reference, and a per-host key. The per-host key makes a delayed
- * request fail if it has been retried in the meantime.
+ * A serialized commit compares and writes the head key, so only one host at a time can make one. An independent
+ * commit has only changes that no validation depends on. It compares their keys, the keys that they reference,
+ * and a per-host key. The per-host key makes a delayed request fail if it has been retried in the meantime.
  */
+import { isDeepStrictEqual } from 'node:util'
 import { StoreError } from '../../error.ts'
 import type { Kind } from '../../model.ts'
 import { referencesOf } from '../../references.ts'
 import { isEphemeral } from '../../schema/host.ts'
 import { objectKey, type Written } from '../leveldb.ts'
-import type { Change, Draft, Entry } from '../store.ts'
+import type { Change, Draft, Entry, Reader } from '../store.ts'
 import { headKey } from './history.ts'
 import { type Comparison, comparisonsMax, type Operation, operationsMax } from './message.ts'
 
@@ -35,6 +36,21 @@ interface CommitContext {
   /** The revision on which the changes are based. */
   readonly modifiedBy: number
   readonly lease: bigint
+  /** The objects before the changes. */
+  readonly reader: Reader
+  /** Whether the commit must compare the head, whatever its changes are. */
+  readonly isSerialized: boolean
+}
+
+/**
+ * Returns whether a change needs no serialized commit. Ephemeral objects and names never prevent another
+ * change, and an endpoint's sandbox matters only on its own host.
+ */
+export function isIndependent(change: Change): boolean {
+  if (isEphemeral(change.kind) || change.kind === 'dockerName') return true
+  if (change.kind !== 'endpoint' || change.before === undefined || change.value === undefined)
+    return false
+  return isDeepStrictEqual({ ...change.before, sandbox: '' }, { ...change.value, sandbox: '' })
 }
 
 /** Builds a commit. `id` identifies it in the watch. @throws StoreError code `TOO_LARGE` */
@@ -47,39 +63,55 @@ export function planCommit(
     const message = `a transaction may change at most ${operationsMax} objects`
     throw new StoreError('TOO_LARGE', message)
   }
-  const { writer, modifiedBy, lease } = context
-  const ephemeralCompare = changes.every(({ kind }) => isEphemeral(kind))
-    ? ephemeralComparisons(changes, context)
-    : []
-  const isEphemeralOnly = ephemeralCompare.length > 0 && ephemeralCompare.length <= comparisonsMax
-  const guard: Operation = isEphemeralOnly
-    ? { put: writer, value: id, lease }
-    : { put: headKey, value: id }
+  const { writer, lease } = context
+  const own = context.isSerialized ? undefined : independentComparisons(changes, context)
+  const guard: Operation = own ? { put: writer, value: id, lease } : { put: headKey, value: id }
   const written = changes.map(withText)
   return {
-    compare: isEphemeralOnly ? ephemeralCompare : [{ key: headKey, modifiedBy }],
+    compare: own ?? serializedComparisons(changes, context),
     operations: [guard, ...written.map((change) => operationOf(change, lease))],
-    needsLease: changes.some(({ kind }) => isEphemeral(kind)),
+    needsLease: own !== undefined || changes.some(({ kind }) => isEphemeral(kind)),
     written,
   }
 }
 
-function ephemeralComparisons(
+/** Rewritten endpoints are compared too, because the head does not show that a sandbox has been recorded. */
+function serializedComparisons(
   changes: readonly Change[],
-  context: CommitContext,
+  { modifiedBy }: CommitContext,
 ): readonly Comparison[] {
-  const { writer, modifiedBy } = context
-  const compare = new Map<string, Comparison>([[writer, { key: writer, modifiedBy }]])
-  for (const { kind, id, value } of changes) {
-    const ownKey = objectKey(kind, id)
-    compare.set(ownKey, { key: ownKey, modifiedBy })
-    if (value === undefined) continue
-    for (const reference of referencesOf(entryOf(kind, id, value))) {
-      const key = objectKey(reference.kind, reference.id)
-      if (!compare.has(key)) compare.set(key, { key, exists: true })
-    }
-  }
-  return [...compare.values()]
+  const rewritten = changes
+    .filter(({ kind, value, before }) => kind === 'endpoint' && value && before)
+    .map(({ kind, id }) => objectKey(kind, id))
+  return [headKey, ...rewritten].slice(0, comparisonsMax).map((key) => ({ key, modifiedBy }))
+}
+
+/** Returns undefined if etcd does not accept as many comparisons as the changes need. */
+function independentComparisons(
+  changes: readonly Change[],
+  { writer, modifiedBy, reader }: CommitContext,
+): readonly Comparison[] | undefined {
+  const unchanged = [writer, ...changes.map(({ kind, id }) => objectKey(kind, id))]
+  const existing = new Set(changes.flatMap((change) => requiredKeys(change, reader)))
+  if (unchanged.length + existing.size > comparisonsMax) return undefined
+  return [
+    ...unchanged.map((key) => ({ key, modifiedBy })),
+    ...[...existing].map((key) => ({ key, exists: true }) as const),
+  ]
+}
+
+/** Returns the keys that must still exist. A deleted key counts as unmodified, so it needs its own comparison. */
+function requiredKeys({ kind, id, value }: Change, reader: Reader): readonly string[] {
+  if (value === undefined) return []
+  const owners =
+    kind === 'endpoint' || kind === 'dockerName' ? (['endpoint', 'network'] as const) : []
+  const required = isEphemeral(kind)
+    ? referencesOf(entryOf(kind, id, value))
+    : owners.map((one) => ({ kind: one, id }))
+  // An object that the same commit creates is not in etcd yet.
+  return required.flatMap((one) =>
+    reader.get(one.kind, one.id) ? objectKey(one.kind, one.id) : [],
+  )
 }
 
 function withText({ kind, id, value, before }: Change): Written {

@@ -6,9 +6,9 @@
  *                  ^                        └─ no: catch up, then retry ─┐              ├──> watchers
  *                  └─────────────────────────────────────────────────────┘              └──> replica
  *
- * Every transaction on durable objects compares and writes one key, the head, so these transactions are
- * serializable. Transactions on ephemeral objects compare only their keys and the keys that they reference,
- * so hosts do not contend.
+ * A commit that can affect another host's validation compares and writes one key, the head, so these commits
+ * are serializable. Other commits compare only their keys and the keys that they reference, so hosts do not
+ * contend (commit.ts).
  */
 
 import debug from 'debug'
@@ -18,8 +18,16 @@ import type { StoreError } from '../../error.ts'
 import type { Kind, ObjectOf } from '../../model.ts'
 import { nameOf } from '../draft.ts'
 import type { Objects } from '../objects.ts'
-import { TransactionQueue } from '../queue.ts'
-import type { Change, ChangeBatch, Draft, Entry, Revision, Store } from '../store.ts'
+import { type Committer, TransactionQueue } from '../queue.ts'
+import type {
+  Change,
+  ChangeBatch,
+  Draft,
+  Entry,
+  Revision,
+  Store,
+  TransactOptions,
+} from '../store.ts'
 import { type Group, Watchers } from '../transaction.ts'
 import type { EtcdCalls } from './client.ts'
 import { type Clock, realClock } from './clock.ts'
@@ -86,12 +94,13 @@ export class EtcdStore implements Store {
     this.#guard = parts.held ?? new DeletionGuard(() => this.#clock.now())
     this.#transactions = new EtcdTransactions({ ...parts, clock: this.#clock }, this.#localState())
     const store = this
-    this.#queue = new TransactionQueue({
+    const committer: Committer = {
       get revision() {
         return store.#revision
       },
-      commit: (jobs) => this.#transactions.run(jobs),
-    })
+      commit: (jobs, admit) => this.#transactions.run(jobs, admit),
+    }
+    this.#queue = new TransactionQueue(committer, this.#clock)
     this.#restorer = new EphemeralRestorer(this, { ...parts, clock: this.#clock })
     this.#replication = new ReplicationLoop(parts.client, this.#follower(), this.#clock)
   }
@@ -125,8 +134,9 @@ export class EtcdStore implements Store {
 
   transact<T>(
     work: (draft: Draft) => T,
+    options?: TransactOptions,
   ): Promise<{ readonly value: T; readonly revision: Revision }> {
-    return this.#queue.transact(work)
+    return this.#queue.transact(work, options)
   }
 
   check(work: (draft: Draft) => void): Promise<void> {

@@ -1,6 +1,7 @@
 /**
  * Optimistic transactions on etcd. A transaction runs on the local copy, commits if that copy is still
- * current, and is retried otherwise. Queued transactions share a commit but fail independently.
+ * current, and is retried otherwise. Queued transactions share a commit but fail independently. Each retry
+ * also takes along the transactions that were queued in the meantime, so groups grow when hosts contend.
  */
 
 import { randomUUID } from 'node:crypto'
@@ -10,11 +11,12 @@ import type { Problem } from '../../../text/problem/index.ts'
 import { StoreError } from '../../error.ts'
 import type { Written } from '../leveldb.ts'
 import type { Objects } from '../objects.ts'
+import type { Admit } from '../queue.ts'
 import type { Change } from '../store.ts'
 import { type Group, type Job, type Staged, stageAlone, stageJobs } from '../transaction.ts'
 import type { EtcdCalls } from './client.ts'
 import type { Clock } from './clock.ts'
-import { type CommitPlan, describeLargest, never, planCommit } from './commit.ts'
+import { type CommitPlan, describeLargest, isIndependent, never, planCommit } from './commit.ts'
 import { headKey, writerKey } from './history.ts'
 import type { Lease } from './lease.ts'
 import type { Comparison, Operation } from './message.ts'
@@ -24,7 +26,6 @@ const log = debug('midonet:etcd')
 const limits = {
   /** How long a transaction waits for its outcome. */
   outcomeMs: 10_000,
-  attempts: 200,
   backoffMs: 4,
   backoffMsMax: 200,
   /** The interval between checks whether a full etcd accepts writes again. */
@@ -90,39 +91,49 @@ export class EtcdTransactions {
     this.#full?.stop()
   }
 
-  /** Commits a group, with a bounded number of retries after conflicts. */
-  async run(jobs: readonly Job[]): Promise<void> {
-    const deadline = this.#clock.now() + limits.outcomeMs
-    let isCurrent = false
-    for (let attempt = 0; attempt < limits.attempts; attempt++) {
-      const isOnline = await this.#local.waitOnline()
-      if (!isOnline) return this.#settleOffline(jobs)
+  /** Commits a group. After a conflict, each job is retried until its own deadline. */
+  async run(first: readonly Job[], admit: Admit = () => []): Promise<void> {
+    const deadlines = new Map<Job, number>()
+    for (let attempt = 0, added = first; ; attempt++) {
+      for (const job of added) deadlines.set(job, this.#clock.now() + limits.outcomeMs)
+      if (await this.#attempt([...deadlines.keys()], Math.max(...deadlines.values()))) return
+      await this.#clock.sleep(
+        Math.random() * Math.min(limits.backoffMs * 1.5 ** attempt, limits.backoffMsMax),
+      )
+      for (const [job, deadline] of deadlines)
+        if (this.#clock.now() > deadline && deadlines.delete(job)) job.reject(busy())
+      if (deadlines.size === 0) return
+      added = admit(deadlines.size)
+    }
+  }
+
+  /** Runs the jobs and tries to commit them. Returns false, with no job settled, after a conflict. */
+  async #attempt(jobs: readonly Job[], deadline: number): Promise<boolean> {
+    for (let isCurrent = false; ; ) {
+      if (!(await this.#local.waitOnline())) {
+        this.#settleOffline(jobs)
+        return true
+      }
       const group = stageJobs(this.#local.objects, jobs)
       // A group may both restore and delete an object. The deletion must win, so the group runs again.
       if (this.#local.cancelRestore(group.staged.flatMap(({ missed }) => [...missed]))) continue
       const writes = group.staged.filter(({ changes }) => changes.length > 0).length
-      // A job that fails or changes nothing has no commit to verify it, so it must have read current data.
-      if (writes < jobs.length && !isCurrent) {
-        isCurrent = await this.#catchUp(deadline)
+      // A job that fails or changes nothing must have read current data. Only a comparison of the head proves that.
+      if (writes < jobs.length && !isCurrent && !isSerialized(group)) {
+        await this.#catchUp(deadline)
+        isCurrent = true
         continue
       }
       try {
-        if (writes === 0 || (await this.#try(group, deadline))) return settle(group)
+        if (writes > 0 && !(await this.#try(group, deadline))) return false
+        settle(group)
       } catch (error) {
         if (codeOf(error) !== 'TOO_LARGE') throw error
-        if (jobs.length > 1) return this.#runSplit(jobs)
-        throw tooLarge(group.changes, error)
+        if (jobs.length === 1) throw tooLarge(group.changes, error)
+        await this.#runSplit(jobs)
       }
-      isCurrent = false
-      await this.#clock.sleep(
-        Math.random() * Math.min(limits.backoffMs * 1.5 ** attempt, limits.backoffMsMax),
-      )
-      if (this.#clock.now() > deadline) break
+      return true
     }
-    throw new StoreError(
-      'BUSY',
-      'the transaction keeps conflicting with changes from other hosts; try again later',
-    )
   }
 
   /** Validates a transaction on current data, and has etcd check its size and quota without writing it. */
@@ -132,7 +143,7 @@ export class EtcdTransactions {
     const changes = stageAlone(this.#local.objects, run)
     if (changes.length === 0) return
     try {
-      await this.#parts.client.txn([never], this.#plan(randomUUID(), changes).operations)
+      await this.#parts.client.txn([never], this.#plan(randomUUID(), changes, true).operations)
     } catch (error) {
       throw codeOf(error) === 'TOO_LARGE' ? tooLarge(changes, error) : error
     }
@@ -164,27 +175,30 @@ export class EtcdTransactions {
     }
   }
 
-  /** Waits for the watch to deliver the last change of the head key. Returns whether the copy is current. */
-  async #catchUp(deadline: number): Promise<boolean> {
-    const before = this.#local.etcdRevision
+  /** Waits for the watch to deliver the last change of the head key. @throws StoreError */
+  async #catchUp(deadline: number): Promise<void> {
     const { entries } = await this.#parts.client.range({ key: headKey })
-    const last = entries[0]?.modRevision ?? 0
-    await this.#seen(last, deadline)
-    return before === this.#local.etcdRevision || this.#local.etcdRevision >= last
+    await this.#seen(entries[0]?.modRevision ?? 0, deadline)
   }
 
-  #plan(id: string, changes: readonly Change[]): CommitPlan {
+  #plan(id: string, changes: readonly Change[], isSerialized: boolean): CommitPlan {
     return planCommit(id, changes, {
       writer: writerKey(this.#parts.host),
       modifiedBy: this.#local.etcdRevision,
       lease: this.#parts.lease.id,
+      reader: this.#local.objects,
+      isSerialized,
     })
   }
 
   /** Attempts a commit. Returns false after a conflict. @throws StoreError */
   async #try(group: Group, deadline: number): Promise<boolean> {
     const id = randomUUID()
-    const { compare, operations, needsLease, written } = this.#plan(id, group.changes)
+    const { compare, operations, needsLease, written } = this.#plan(
+      id,
+      group.changes,
+      isSerialized(group),
+    )
     const commit: Commit = { id, group, written, isApplied: false }
     if (needsLease) await this.#parts.lease.take()
     this.#commit = commit
@@ -248,6 +262,11 @@ export class EtcdTransactions {
   }
 }
 
+/** Each job counts, not only the net changes, because a job's result is reported even if a later job undoes it. */
+function isSerialized({ staged }: Group): boolean {
+  return staged.some(({ changes }) => !changes.every(isIndependent))
+}
+
 /** Settles the jobs that the watch has not already resolved. */
 function settle({ staged }: { readonly staged: readonly Staged[] }): void {
   for (const { job, failure } of staged) {
@@ -264,6 +283,13 @@ function tooLarge(changes: readonly Change[], cause: unknown): StoreError {
   const reason = errorMessage(cause)
   const message = `${describeLargest(changes)}; split it up (${reason})`
   return new StoreError('TOO_LARGE', message, { cause })
+}
+
+function busy(): StoreError {
+  return new StoreError(
+    'BUSY',
+    'the transaction keeps conflicting with changes from other hosts; try again later',
+  )
 }
 
 function outcomeUnknown(): StoreError {
