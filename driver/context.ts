@@ -34,6 +34,8 @@ export interface DriverContext {
 export const limits = {
   /** A call is rolled back if the datapath and the gateway have not applied its change within this time. */
   settleMs: 12_000,
+  /** How long a write waits for the call that Docker is known to send next, so that both share a commit. */
+  nextCallMs: 2_000,
 } as const
 
 /** A handler for a driver call. `body` is undefined if the request had no body. */

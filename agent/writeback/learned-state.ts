@@ -2,6 +2,7 @@
 
 import { setTimeout as sleep } from 'node:timers/promises'
 import createDebug from 'debug'
+import { limits as callLimits } from '../../driver/context.ts'
 import { changeMac } from '../../driver/model/endpoint.ts'
 import type { SharedFact } from '../../forwarder/sharing.ts'
 import { formatMac } from '../../packet/address.ts'
@@ -19,20 +20,26 @@ const macPauseMs = 250
 
 type LearnedEntry = Exclude<SharedFact, { readonly kind: 'changedMac' | 'natRequest' }>
 
-/** Routes each update to one of three queues, so that SNAT requests, which packets wait for, are not delayed. */
+/** Routes each update to one of four queues, so that SNAT requests, which packets wait for, are not delayed. */
 export class LearnedStateWriter {
   readonly #learned: WriteQueue<LearnedEntry>
+  /** The active state of ports. Its writes may wait for a driver call, so they must not delay other entries. */
+  readonly #active: WriteQueue<LearnedEntry>
   readonly #nat: WriteQueue<NatRequest>
   readonly #macs: WriteQueue<ChangedMac>
 
-  constructor(store: Pick<Store, 'transact'>, host: string) {
-    this.#learned = new WriteQueue(
-      (updates) =>
-        store.transact((draft) => {
+  constructor(store: Pick<Store, 'transact' | 'get'>, host: string) {
+    const writeEntries = (updates: readonly LearnedEntry[]) => {
+      const canWait = updates.every((update) => precedesJoin(store, update))
+      return store.transact(
+        (draft) => {
           for (const update of updates) writeEntry(draft, update, host)
-        }),
-      () => true,
-    )
+        },
+        { deferMs: canWait ? callLimits.nextCallMs : undefined },
+      )
+    }
+    this.#learned = new WriteQueue(writeEntries, () => true)
+    this.#active = new WriteQueue(writeEntries, () => true)
     this.#nat = new WriteQueue(
       (requests) =>
         store.transact((draft) => {
@@ -52,13 +59,21 @@ export class LearnedStateWriter {
     for (const update of updates)
       if (update.kind === 'changedMac') this.#macs.add(update.value.port, update.value)
       else if (update.kind === 'natRequest') this.#nat.add(update.id, update.value)
+      else if (update.kind === 'portActive') this.#active.add(update.id, update)
       else this.#learned.add(`${update.kind} ${update.id}`, update)
-    for (const queue of [this.#nat, this.#macs, this.#learned]) queue.flush()
+    for (const queue of [this.#nat, this.#macs, this.#learned, this.#active]) queue.flush()
   }
 
   close(): void {
-    for (const queue of [this.#nat, this.#macs, this.#learned]) queue.close()
+    for (const queue of [this.#nat, this.#macs, this.#learned, this.#active]) queue.close()
   }
+}
+
+/** Returns whether an update activates the port of an endpoint that no container has joined yet. */
+function precedesJoin(store: Pick<Store, 'get'>, { kind, id, value }: LearnedEntry): boolean {
+  const endpoint =
+    kind === 'portActive' && value !== undefined ? store.get('endpoint', id) : undefined
+  return endpoint !== undefined && endpoint.sandbox === undefined
 }
 
 /** Writes each change separately, because the store rejects a MAC address that belongs to another endpoint. */

@@ -1,10 +1,15 @@
-/** The Join and Leave calls, which attach a container to an endpoint through a veth pair and detach it. */
+/**
+ * The Join and Leave calls, which attach a container to an endpoint through a veth pair and detach it.
+ *
+ * Hosts take turns to commit, so both calls normally leave the binding alone: CreateEndpoint has already bound
+ * the port, and the unbinding waits for the commit of DeleteEndpoint.
+ */
 
 import { setImmediate } from 'node:timers/promises'
-import { LinkError, type Links, type VethRequest } from '../../datapath/link.ts'
+import { LinkError, type Links } from '../../datapath/link.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
-import { type DriverContext, settle } from '../context.ts'
+import { type DriverContext, limits, settle } from '../context.ts'
 import { interfacePrefixOf } from '../model/docker-option.ts'
 import {
   bindEndpoint,
@@ -23,6 +28,9 @@ export async function joinCall(context: DriverContext, body: unknown): Promise<o
   context.recent.touch(id)
   context.recent.touch(linkNames(id).host)
   return context.locks.take(id, async () => {
+    // An endpoint may join again. An empty transaction commits the unbinding that its Leave has deferred.
+    if (context.store.get('endpoint', id)?.sandbox !== undefined)
+      await context.store.transact(() => {})
     const endpoint = requireEndpoint(context.store, request.NetworkID, id)
     const network = requireNetwork(context.store, request.NetworkID)
     await attach(context, endpoint, network, request.SandboxKey || undefined)
@@ -31,7 +39,7 @@ export async function joinCall(context: DriverContext, body: unknown): Promise<o
   })
 }
 
-/** Creates and binds the veth pair. Rolls back if a step fails. */
+/** Records the sandbox, and creates and binds the veth pair if it is missing. Rolls back if a step fails. */
 async function attach(
   context: DriverContext,
   endpoint: Endpoint,
@@ -39,42 +47,44 @@ async function attach(
   sandbox: string | undefined,
 ): Promise<void> {
   const { store, links } = context
-  const names = linkNames(endpoint.id)
-  const bound = endpoint.interface !== undefined && links.find(endpoint.interface) !== undefined
-  if (bound && store.get('binding', endpoint.id) !== undefined)
-    return settle(context, store.revision)
-  // The binding is written while the kernel creates the link. The datapath sees it only after both are done.
-  const binding = store.transact((draft) => {
-    const current = requireEndpoint(draft, network.id, endpoint.id)
-    bindEndpoint(draft, current, names.host, sandbox)
-  })
+  const link = linkNames(endpoint.id).host
+  const isBound =
+    endpoint.interface !== undefined &&
+    links.find(endpoint.interface) !== undefined &&
+    store.get('binding', endpoint.id) !== undefined
+  if (isBound && endpoint.sandbox === sandbox) return settle(context, store.revision)
   try {
-    createPair(links, {
-      name: names.host,
-      peerName: names.peer,
-      peerMac: endpoint.mac,
-      mtu: network.mtu,
+    if (!isBound) createPair(links, endpoint, network)
+    const { revision } = await store.transact((draft) => {
+      bindEndpoint(draft, requireEndpoint(draft, network.id, endpoint.id), link, sandbox)
     })
-    const { revision } = await binding
     await settle(context, revision)
   } catch (error) {
-    await Promise.allSettled([binding])
     try {
-      await unbind(context, endpoint.id)
+      await store.transact((draft) => unbindEndpoint(draft, endpoint.id))
     } finally {
-      removeLinks(context, [names.host])
+      removeLinks(context, [link])
     }
     throw error
   }
 }
 
-/** Creates a veth pair without first checking for an old pair, because netlink requests are slow on a busy host. */
-function createPair(links: Links, request: VethRequest): void {
+/**
+ * Creates an endpoint's veth pair, which must exist before the datapath sees its binding. It does not first check
+ * for an old pair, because netlink requests are slow on a busy host.
+ */
+export function createPair(
+  links: Links,
+  { id, mac }: Pick<Endpoint, 'id' | 'mac'>,
+  { mtu }: Network,
+): void {
+  const names = linkNames(id)
+  const request = { name: names.host, peerName: names.peer, peerMac: mac, mtu }
   try {
     links.createVeth(request)
   } catch (error) {
     if (!(error instanceof LinkError && error.code === 'EEXIST')) throw error
-    // A pair with this name is left over from an interrupted Join.
+    // A pair with this name is left over from an interrupted call, or from before a Leave.
     links.remove(request.name)
     links.remove(request.peerName)
     links.createVeth(request)
@@ -116,19 +126,23 @@ export function leaveCall(context: DriverContext, body: unknown): object {
   const { EndpointID } = readRequest('Leave', requests.endpointRef, body)
   context.recent.touch(EndpointID)
   context.recent.touch(linkNames(EndpointID).host)
-  const leaving = context.locks.take(EndpointID, () => unbind(context, EndpointID))
-  leaving.catch((error) => {
-    const reason = errorMessage(error)
-    context.warn(
-      `endpoint ${EndpointID.slice(0, 12)} stays bound after Leave until Docker deletes it: ${reason}`,
-    )
+  const { store, warn } = context
+  // The lock orders the transaction, but is released at once, so that DeleteEndpoint can share the commit.
+  void context.locks.take(EndpointID, async () => {
+    const endpoint = store.get('endpoint', EndpointID)
+    if (endpoint === undefined) return
+    const canWait = endpoint.sandbox !== undefined && endpoint.publications.length === 0
+    const unbinding = store
+      .transact((draft) => unbindEndpoint(draft, EndpointID), {
+        deferMs: canWait ? limits.nextCallMs : undefined,
+      })
+      .catch((error) => {
+        const what = `endpoint ${EndpointID.slice(0, 12)} stays bound after Leave until Docker deletes it`
+        warn(`${what}: ${errorMessage(error)}`)
+      })
+    if (!canWait) await unbinding
   })
   return {}
-}
-
-async function unbind({ store }: DriverContext, id: string): Promise<void> {
-  if (store.get('endpoint', id) !== undefined)
-    await store.transact((draft) => unbindEndpoint(draft, id))
 }
 
 /** Deletes an endpoint's links after the response is sent, so that Docker does not wait for the kernel. */

@@ -5,16 +5,21 @@
 
 import { formatCidr, formatIpv6, networkOf, parseCidr, parseMac } from '../../packet/address.ts'
 import { parseCidr6 } from '../../packet/address6.ts'
+import { errorMessage } from '../../text/error.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import type { Draft } from '../../topology/store/store.ts'
-import type { Call, DriverContext } from '../context.ts'
+import { type Call, type DriverContext, limits } from '../context.ts'
 import { DriverError } from '../error.ts'
 import {
+  bindEndpoint,
   createEndpoint,
   deleteEndpoint,
   dropAddress6,
   type EndpointPlan,
   holderOf,
+  isAllocatedHere,
+  linkNames,
+  macOfPlan,
 } from '../model/endpoint.ts'
 import { hold } from '../model/label-hold.ts'
 import {
@@ -27,7 +32,7 @@ import { checkUserOptions, readEndpointOptions, readNetworkOptions } from '../mo
 import { clearSubnets } from '../model/reclaim.ts'
 import { takenByHost } from '../model/subnet.ts'
 import { type NetworkRequest, readRequest, requests } from '../request.ts'
-import { joinCall, leaveCall, removeLinks, removeLinksLater } from './join.ts'
+import { createPair, joinCall, leaveCall, removeLinks, removeLinksLater } from './join.ts'
 import { publishCall, revokeCall } from './ports.ts'
 
 /** The handlers by call name. */
@@ -143,21 +148,37 @@ async function createEndpointCall(context: DriverContext, body: unknown): Promis
     rates,
   }
   context.recent.touch(plan.id)
-  const endpoint = await context.locks.take(plan.id, async () => {
-    const isNew = context.store.get('endpoint', plan.id) === undefined
-    const mayBeLabelled = isNew && securityGroups.length === 0 && (await context.expectsLabel?.())
-    const { value } = await context.store.transact((draft) => {
+  for (const name of Object.values(linkNames(plan.id))) context.recent.touch(name)
+  const endpoint = await context.locks.take(plan.id, () => addEndpoint(context, plan))
+  // Docker rejects a response that repeats a value from its request.
+  return { Interface: given === undefined ? { MacAddress: endpoint.mac } : {} }
+}
+
+/** Stores an endpoint. A new endpoint also gets its veth pair and its binding, which saves Join a turn to commit. */
+async function addEndpoint(context: DriverContext, plan: EndpointPlan): Promise<Endpoint> {
+  const { store } = context
+  const isNew = store.get('endpoint', plan.id) === undefined
+  const mayBeLabelled =
+    isNew && plan.securityGroups.length === 0 && (await context.expectsLabel?.())
+  const network = isNew ? store.get('network', plan.network) : undefined
+  const link = linkNames(plan.id).host
+  if (network !== undefined)
+    createPair(context.links, { id: plan.id, mac: macOfPlan(plan) }, network)
+  try {
+    const { value } = await store.transact((draft) => {
       const stale = clearHolders(draft, context.host, plan)
       const created = createEndpoint(draft, plan)
       if (mayBeLabelled === true) hold(draft, plan.id)
+      if (network !== undefined) bindEndpoint(draft, created, link, undefined)
       return { endpoint: created, ...stale }
     })
     removeLinks(context, value.links)
     for (const what of value.repairs) context.report(`${what}: Docker reassigned the address`)
     return value.endpoint
-  })
-  // Docker rejects a response that repeats a value from its request.
-  return { Interface: given === undefined ? { MacAddress: endpoint.mac } : {} }
+  } catch (error) {
+    if (network !== undefined) removeLinks(context, [link])
+    throw error
+  }
 }
 
 /**
@@ -219,12 +240,25 @@ function readMac(text: string | undefined): string | undefined {
 
 async function deleteEndpointCall(context: DriverContext, body: unknown): Promise<object> {
   const { EndpointID } = readRequest('DeleteEndpoint', requests.endpointRef, body)
-  const links = await context.locks.take(EndpointID, async () => {
-    if (context.store.get('endpoint', EndpointID) === undefined) return []
-    const { value } = await context.store.transact((draft) => releaseEndpoint(draft, EndpointID))
-    return value
+  const { store, warn } = context
+  const endpoint = store.get('endpoint', EndpointID)
+  // Docker sends ReleaseAddress only after this response. That call then waits for the commit of both.
+  const isDeferred = endpoint !== undefined && isAllocatedHere(store, endpoint)
+  const queued = await context.locks.take(EndpointID, async () => {
+    if (store.get('endpoint', EndpointID) === undefined) return undefined
+    const deletion = store
+      .transact((draft) => releaseEndpoint(draft, EndpointID), {
+        deferMs: isDeferred ? limits.nextCallMs : undefined,
+      })
+      .then(({ value }) => void removeLinksLater(context, EndpointID, value))
+    if (!isDeferred) await deletion
+    return { deletion }
   })
-  void removeLinksLater(context, EndpointID, links)
+  queued?.deletion.catch((error) =>
+    warn(
+      `endpoint ${EndpointID.slice(0, 12)} stays until the next cleanup: ${errorMessage(error)}`,
+    ),
+  )
   return {}
 }
 

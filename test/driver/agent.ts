@@ -75,10 +75,15 @@ export async function startAgent(
 export async function contextOf(t: ExecutionContext, now = () => 0): Promise<MemoryContext> {
   const store = await openMemoryStore()
   t.teardown(() => store.close())
+  return contextOn(store, hostId, now)
+}
+
+/** Creates a driver context for a host on an existing store. */
+export function contextOn(store: Store, host: string, now = () => 0): MemoryContext {
   return {
     store,
     links: new FakeLinks(),
-    host: hostId,
+    host,
     settled: async () => {},
     recent: new Recent(now),
     pending: new PendingDeletions(),

@@ -17,18 +17,55 @@ import { linksLeft } from './fake-links.ts'
 const red = dockerId(1)
 const first = dockerId(2)
 
-test('a Join that cannot create its veth pair leaves no binding', async (t) => {
+test('a CreateEndpoint that cannot create its veth pair stores nothing', async (t) => {
+  const { call, links, store } = await startAgent(t)
+  await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
+  const before = contents(store)
+  links.failing.add('createVeth')
+  const { body } = await call(
+    'NetworkDriver.CreateEndpoint',
+    endpointBody(red, first, '10.1.0.2/24'),
+  )
+  t.regex(String(body?.Err), /createVeth failed/)
+  t.deepEqual(contents(store), before)
+})
+
+test('a CreateEndpoint that the store rejects leaves no veth pair', async (t) => {
+  const { call, links } = await startAgent(t)
+  await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
+  const { body } = await call(
+    'NetworkDriver.CreateEndpoint',
+    endpointBody(red, first, '10.2.0.2/24'),
+  )
+  t.regex(String(body?.Err), /outside the network/)
+  t.deepEqual(links.list(), [])
+})
+
+test('a Join that cannot replace a lost veth pair leaves no binding', async (t) => {
   const { call, links, store } = await startAgent(t)
   await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
   await call('NetworkDriver.CreateEndpoint', endpointBody(red, first, '10.1.0.2/24'))
-  const before = contents(store)
+  links.remove('mn00000002000')
   links.failing.add('createVeth')
   const { body } = await call('NetworkDriver.Join', joinBody(red, first))
   t.regex(String(body?.Err), /createVeth failed/)
-  t.deepEqual(contents(store), before)
+  t.deepEqual(store.list('binding'), [])
   t.is(store.get('endpoint', first)?.interface, undefined)
   links.failing.clear()
   t.true('InterfaceName' in ((await call('NetworkDriver.Join', joinBody(red, first))).body ?? {}))
+})
+
+test('a Join directly after a Leave gets a new veth pair and the new sandbox', async (t) => {
+  const { call, links, store } = await startAgent(t)
+  await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
+  await call('NetworkDriver.CreateEndpoint', endpointBody(red, first, '10.1.0.2/24'))
+  await call('NetworkDriver.Join', joinBody(red, first))
+  links.take('mp00000002000')
+  await call('NetworkDriver.Leave', refBody(red, first))
+  await call('NetworkDriver.Join', { ...joinBody(red, first), SandboxKey: '/run/netns/next' })
+  t.truthy(links.find('mp00000002000'))
+  t.is(store.get('endpoint', first)?.sandbox, '/run/netns/next')
+  t.is(store.list('binding').length, 1)
 })
 
 test('a Join is rolled back if the forwarder does not apply it', async (t) => {
@@ -39,10 +76,9 @@ test('a Join is rolled back if the forwarder does not apply it', async (t) => {
   const { call, links, store } = await startAgent(t, { settled })
   await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
   await call('NetworkDriver.CreateEndpoint', endpointBody(red, first, '10.1.0.2/24'))
-  const before = contents(store)
   const { body } = await call('NetworkDriver.Join', joinBody(red, first))
   t.is(body?.Err, 'forwarding is stalled')
-  t.deepEqual(contents(store), before)
+  t.deepEqual(store.list('binding'), [])
   t.deepEqual(links.list(), [])
   shouldFail = false
   t.true('Gateway' in ((await call('NetworkDriver.Join', joinBody(red, first))).body ?? {}))

@@ -110,13 +110,12 @@ interface Model {
   readonly networks: Set<number>
   /** The network of each endpoint. */
   readonly endpoints: Map<number, number>
-  readonly joined: Set<number>
-  /** The endpoints that have ever joined. A link survives Leave. */
-  readonly linked: Set<number>
+  /** The endpoints with a binding. A link survives Leave. */
+  readonly bound: Set<number>
 }
 
 function newModel(): Model {
-  return { networks: new Set(), endpoints: new Map(), joined: new Set(), linked: new Set() }
+  return { networks: new Set(), endpoints: new Map(), bound: new Set() }
 }
 
 interface Step {
@@ -147,18 +146,18 @@ async function play({ call }: Agent, model: Model, { name, network, endpoint }: 
       return send(name, { NetworkID: net })
     case 'CreateEndpoint': {
       const expected = model.networks.has(network) && (isMine || !model.endpoints.has(endpoint))
+      if (expected && !isMine) model.bound.add(endpoint)
       if (expected) model.endpoints.set(endpoint, network)
       const address = `10.${network}.0.${endpoint + 10}/24`
       return expected === (await send(name, endpointBody(net, ep, address)))
     }
     case 'Join':
-      if (isMine) model.joined.add(endpoint)
-      if (isMine) model.linked.add(endpoint)
+      if (isMine) model.bound.add(endpoint)
       return isMine === (await send(name, joinBody(net, ep)))
     case 'ProgramExternalConnectivity':
       return isMine === (await send(name, portsBody(net, ep, [[0, 80]])))
     case 'Leave':
-      model.joined.delete(endpoint)
+      model.bound.delete(endpoint)
       return send(name, refBody(net, ep))
     case 'DeleteEndpoint':
       forget(model, endpoint)
@@ -170,8 +169,7 @@ async function play({ call }: Agent, model: Model, { name, network, endpoint }: 
 
 function forget(model: Model, endpoint: number): void {
   model.endpoints.delete(endpoint)
-  model.joined.delete(endpoint)
-  model.linked.delete(endpoint)
+  model.bound.delete(endpoint)
 }
 
 test(`calls in any order match the model (seed ${seed})`, async (t) => {
@@ -208,8 +206,10 @@ test(`calls in any order match the model (seed ${seed})`, async (t) => {
         t.true(await play(agent, model, each), JSON.stringify(each))
         t.is(store.list('network').length, model.networks.size)
         t.is(store.list('endpoint').length, model.endpoints.size)
-        t.is(store.list('binding').length, model.joined.size)
-        const links = 2 * model.linked.size
+        // Leave defers its write, which any transaction commits.
+        if (each.name === 'Leave') await store.transact(() => {})
+        t.is(store.list('binding').length, model.bound.size)
+        const links = 2 * model.endpoints.size
         t.is((await linksLeft(agent.links, links)).length, links)
       }
       for (const endpoint of [0, 1, 2, 3])

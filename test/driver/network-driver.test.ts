@@ -226,7 +226,7 @@ test('a new endpoint takes over an address that Docker reassigns', async (t) => 
   t.deepEqual(made.body, { Interface: { MacAddress: '02:6d:0a:01:00:02' } })
   const ids = () => store.list('endpoint').map(({ id }) => id)
   t.deepEqual(ids(), [first])
-  t.deepEqual(store.list('binding'), [])
+  t.is(store.get('binding', second), undefined)
   t.is(links.find('mn4720e90104f'), undefined)
   t.regex(String(driver.reconciler.repairs[0]?.what), /endpoint 4720e90104f5, which held 10\.1/)
   t.deepEqual((await call('NetworkDriver.DeleteEndpoint', refBody(red, second))).body, {})

@@ -97,7 +97,7 @@ test('a request for ports is written when the store recovers', async (t) => {
   let refusals = 1
   const transact: Store['transact'] = (work) =>
     refusals-- > 0 ? Promise.reject(new StoreError('UNREACHABLE', 'away')) : store.transact(work)
-  const writer = new LearnedStateWriter({ transact }, 'h0')
+  const writer = new LearnedStateWriter({ transact, get: () => undefined }, 'h0')
   t.teardown(() => writer.close())
   writer.add([{ kind: 'natRequest', id: 'take', value: take(5) }])
   writer.add([{ kind: 'natRequest', id: 'take', value: take(7) }])

@@ -1,6 +1,8 @@
 /** Two Docker Engines that share a store and have the same networks. */
 import { readFileSync } from 'node:fs'
 import test, { type ExecutionContext } from 'ava'
+import { EtcdClient } from '../../../topology/store/etcd/client.ts'
+import { describeCommit, logCommits } from '../../lab/commit-log.ts'
 import { Engine, image } from '../../lab/engine.ts'
 import type { EtcdCluster } from '../../lab/etcd-cluster.ts'
 import { joinUnderlay, startStore, stopStore, underlayOf } from '../../lab/hosts.ts'
@@ -278,6 +280,44 @@ test.serial('a web server is reachable from the other engine', async (t) => {
 
 test.serial('each engine has its own egress', async (t) => {
   for (const index of [0, 1]) t.true(await engine(index).reaches(`shop${index}`, '192.0.2.2'))
+})
+
+/** Runs and removes a container that talks to its gateway. Returns the commits that etcd received meanwhile. */
+async function commitsOfContainer(t: ExecutionContext, on: string): Promise<readonly string[]> {
+  const unnamed = async () => {
+    const named = new Set((await engine(0).objects('dockerName')).map(({ id }) => id))
+    return (await engine(0).objects('endpoint')).filter(({ id }) => !named.has(id)).length
+  }
+  await waitFor('the names of earlier containers', unnamed, 0)
+  const client = new EtcdClient({ endpoints: etcd.endpoints.split(',') })
+  t.teardown(() => client.close())
+  const commits = await logCommits(client)
+  const address = await guest(t, 0, `counted-${on}`, on)
+  t.true(await engine(0).reaches(`counted-${on}`, address.replace(/\d+$/, '1')))
+  // Timers cause the writes of source ports and of a host's interfaces.
+  const read = () => commits.map(describeCommit).filter((one) => !/: (natShare|host)$/.test(one))
+  await eventually(t, read, (all) => all.some((one) => one.includes(' dockerName')))
+  await engine(0).mustDocker('rm', '-f', `counted-${on}`)
+  return eventually(t, read, (all) => all.some((one) => one.includes('-endpoint')))
+}
+
+test.serial("a container takes five commits, or four with Docker's IPAM", async (t) => {
+  const started = [
+    'serialized: binding endpoint port',
+    'independent: endpoint portActive',
+    'independent: dockerName',
+  ]
+  const deleted = '-binding -dockerName -endpoint -port -portActive'
+  t.deepEqual(await commitsOfContainer(t, 'shop'), [
+    'serialized: address pool',
+    ...started,
+    `serialized: -address ${deleted}`,
+  ])
+  await engine(0).mustDocker('network', 'create', '-d', 'midonet', '--subnet', '10.9.0.0/24', 'own')
+  t.teardown(() => engine(0).docker('network', 'rm', 'own'))
+  // The first container waits for the network's uplink.
+  await guest(t, 0, 'first-on-own', 'own')
+  t.deepEqual(await commitsOfContainer(t, 'own'), [...started, `serialized: ${deleted}`])
 })
 
 test.serial('hosts are listed', async (t) => {
