@@ -169,6 +169,7 @@ export interface ContainerLinks {
   find(name: string): Link | undefined
   /** Creates a veth pair with `name` up on the host and `peerName` in the container. @throws LinkError `EEXIST` */
   createVeth(request: VethRequest): void
+  setMac(name: string, mac: string): void
   setUp(name: string): void
   /** Adds an IPv4 or IPv6 address. Idempotent. */
   addAddress(name: string, cidr: string): void

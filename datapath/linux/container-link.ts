@@ -119,6 +119,11 @@ class NamespaceLinks implements ContainerLinks {
     }
   }
 
+  setMac(name: string, mac: string): void {
+    const request = describeEnd(new PayloadWriter().bytes(linkHeader(0)), name, mac).finish()
+    guard(() => this.#socket.change(`set the MAC address of ${name}`, message.newLink, 0, request))
+  }
+
   setUp(name: string): void {
     this.#links.setUp(name)
   }

@@ -306,9 +306,10 @@ export function describeEnd(
   writer: PayloadWriter,
   name: string,
   mac: string | undefined,
-  mtu: number,
+  mtu?: number,
 ): PayloadWriter {
-  writer.attributeText(ifla.name, name).attributeU32(ifla.mtu, mtu)
+  writer.attributeText(ifla.name, name)
+  if (mtu !== undefined) writer.attributeU32(ifla.mtu, mtu)
   if (mac === undefined) return writer
   const bytes = new Uint8Array(6)
   writeU48(bytes, 0, demand(parseMac(mac), `${mac} is not a valid MAC address`))

@@ -17,6 +17,7 @@ import { errorMessage } from '../../text/error.ts'
 import { replaceKnownIds } from '../../text/names.ts'
 import { formatProblem } from '../../text/problem/index.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
+import type { Revision } from '../../topology/store/store.ts'
 import { type DriverContext, settle } from '../context.ts'
 import { within } from '../error.ts'
 import { bindEndpoint, linkNames, requireNetwork } from '../model/endpoint.ts'
@@ -28,6 +29,7 @@ import type { PortRequest } from '../request.ts'
 import { checkAttachment } from './check.ts'
 import { CniError, type CniErrorResponse, describeCniError } from './error.ts'
 import {
+  type AttachmentPlan,
   attachmentId,
   attachmentsOf,
   createAttachment,
@@ -171,19 +173,12 @@ async function attach(context: DriverContext, work: AddOperation): Promise<CniRe
     host: context.host,
     container: need('container', request.container),
     netns: need('netns', request.netns).path,
-    hostSpace: takenByHost(context.links),
+    hostSpace: () => takenByHost(context.links),
   }
-  const { value: endpoint } = await context.store.transact((draft) => createAttachment(draft, plan))
   try {
+    const { endpoint, revision } = await storeAndBind(context, container, plan)
     const network = requireNetwork(context.store, endpoint.network)
-    const link = linkNames(id).host
-    context.links.remove(link)
-    const { mac, host } = { mac: endpoint.mac, host: link }
-    container.createVeth({ name: host, peerName: ifname, peerMac: mac, mtu: network.mtu })
     const routes = configure(work, endpoint, network)
-    const { revision } = await context.store.transact((draft) => {
-      bindEndpoint(draft, endpoint, link, plan.netns)
-    })
     await settle(context, revision)
     const bound = context.store.get('endpoint', id) ?? endpoint
     await publishPorts(context, bound, requested.portMappings.map(portRequest))
@@ -194,10 +189,41 @@ async function attach(context: DriverContext, work: AddOperation): Promise<CniRe
   }
 }
 
+/**
+ * Stores an attachment, and binds its port to a new veth pair. The pair must exist before the binding and needs the
+ * network's MTU, so only the attachment that creates the network takes a second commit.
+ */
+async function storeAndBind(
+  { store, links }: DriverContext,
+  container: ContainerLinks,
+  plan: AttachmentPlan,
+): Promise<{ readonly endpoint: Endpoint; readonly revision: Revision }> {
+  const { host, request, ifname, netns } = plan
+  const link = linkNames(attachmentId(host, request.network, plan.container, ifname)).host
+  const createPair = (mtu: number) => {
+    links.remove(link)
+    container.createVeth({ name: link, peerName: ifname, mtu })
+  }
+  const knownMtu = store.get('network', networkId(host, request.network))?.mtu
+  if (knownMtu !== undefined) createPair(knownMtu)
+  const stored = await store.transact((draft) => {
+    const endpoint = createAttachment(draft, plan)
+    const { mtu } = requireNetwork(draft, endpoint.network)
+    if (mtu === knownMtu) bindEndpoint(draft, endpoint, link, netns)
+    return { endpoint, mtu }
+  })
+  const { endpoint, mtu } = stored.value
+  if (mtu === knownMtu) return { endpoint, revision: stored.revision }
+  createPair(mtu)
+  const { revision } = await store.transact((draft) => bindEndpoint(draft, endpoint, link, netns))
+  return { endpoint, revision }
+}
+
 /** Configures the container's end of the veth pair. Returns the routes that were added. */
 function configure(work: AddOperation, endpoint: Endpoint, network: Network): readonly CniRoute[] {
   const { container, request } = work
   const ifname = need('ifname', request.ifname)
+  container.setMac(ifname, endpoint.mac)
   for (const address of addressesOf(endpoint, request)) container.addAddress(ifname, address)
   container.setUp(ifname)
   return routesOf(work, endpoint, network).filter((route) => container.addRoute(ifname, route))

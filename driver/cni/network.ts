@@ -9,6 +9,8 @@ import { formatIp, networkOf, parseCidr, parseIp } from '../../packet/address.ts
 import { formatCidr6, networkOf6, parseCidr6 } from '../../packet/address6.ts'
 import { releaseAddress, releasePool, requestAddress, requestPool } from '../../topology/ipam.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
+import { referenceMark } from '../../topology/references.ts'
+import { referrers } from '../../topology/referrers.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { addressId } from '../../topology/validate/pool.ts'
 import { createEndpoint } from '../model/endpoint.ts'
@@ -27,7 +29,8 @@ export interface AttachmentPlan {
   readonly container: string
   readonly ifname: string
   readonly netns: string
-  readonly hostSpace: readonly TakenSpace[]
+  /** Reads the host's address ranges. That lists all links, so only a new network calls it. */
+  readonly hostSpace: () => readonly TakenSpace[]
 }
 
 /** Returns the network id for a configuration name on a host. */
@@ -47,7 +50,7 @@ function digest(parts: readonly string[]): string {
 /** Returns a host's CNI attachments to the network called `name`. */
 export function attachmentsOf(reader: Reader, host: string, name: string): readonly Endpoint[] {
   const id = networkId(host, name)
-  return reader.list('endpoint').filter(({ network, cni }) => network === id && cni !== undefined)
+  return referrers(reader, 'endpoint', 'network', id).filter(({ cni }) => cni !== undefined)
 }
 
 /** Stores an attachment and its addresses. The first attachment also creates the network. */
@@ -78,14 +81,14 @@ export function removeAttachment(draft: Draft, id: string): readonly string[] {
   const links = releaseEndpoint(draft, id)
   if (endpoint?.cni === undefined) return links
   for (const address of endpoint.cni.addresses) draft.delete('address', address)
-  const others = draft.list('endpoint').filter(({ network }) => network === endpoint.network)
-  return others.length > 0 ? links : [...links, ...removeNetwork(draft, endpoint.network)]
+  const isUsed = draft.isClaimed(referenceMark('network', endpoint.network))
+  return isUsed ? links : [...links, ...removeNetwork(draft, endpoint.network)]
 }
 
 /** Deletes a network and releases its CNI addresses and pools. Returns the links that are now unused. */
 export function removeNetwork(draft: Draft, id: string): readonly string[] {
   const network = draft.get('network', id)
-  const held = draft.list('endpoint').filter((one) => one.network === id && one.cni !== undefined)
+  const held = referrers(draft, 'endpoint', 'network', id)
   const links = deleteNetwork(draft, id)
   for (const { cni } of held)
     for (const address of cni?.addresses ?? []) draft.delete('address', address)
@@ -128,7 +131,7 @@ function ensureNetwork(draft: Draft, plan: AttachmentPlan): Network {
     },
     subnets: ipv4.map(withGateway),
     subnets6: ipv6.map(withGateway),
-    host: plan.hostSpace,
+    host: existing === undefined ? plan.hostSpace() : [],
     newId: () => crypto.randomUUID(),
     hostId: host,
     isCni: true,

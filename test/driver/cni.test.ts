@@ -45,7 +45,18 @@ test('addresses are allocated in order, and the last DEL removes everything', as
   t.is(containers.opened, 0, 'no namespace stays open')
 })
 
-for (const failing of ['addAddress', 'setUp', 'addRoute'] as const)
+test('an ADD to an existing network takes one commit and does not list the host', async (t) => {
+  const { call, store, links, containers } = await start(t)
+  await call('ADD', 'a')
+  const { revision } = store
+  links.failing.add('addresses')
+  t.is((await call('ADD', 'b')).code, 0)
+  t.is(store.revision, revision + 1)
+  t.is(store.list('binding').length, 2)
+  t.is(containers.inside.get('/run/netns/b')?.get('eth0')?.link.mac, '02:6d:0a:09:00:03')
+})
+
+for (const failing of ['setMac', 'addAddress', 'setUp', 'addRoute'] as const)
   test(`an ADD in which ${failing} fails leaves nothing behind`, async (t) => {
     const { call, store, links, containers } = await start(t)
     const before = contents(store)

@@ -10,6 +10,7 @@ import type { FakeLinks } from './fake-links.ts'
 
 interface Inside {
   readonly link: { -readonly [key in keyof Link]: Link[key] }
+  readonly hostEnd: string
   readonly addresses: string[]
   readonly routes: string[]
 }
@@ -39,13 +40,20 @@ export class FakeContainers {
       return found
     }
     return {
-      find: (name) => interfaces.get(name)?.link,
+      find: (name) => {
+        const found = interfaces.get(name)
+        // The kernel deletes both ends of a pair together.
+        return found && this.#links.exists(found.hostEnd) ? found.link : undefined
+      },
       createVeth: ({ name, peerName, peerMac, mtu }) => {
         this.#links.createVeth({ name, peerName: `mp${name.slice(2)}`, mtu })
         this.#links.take(`mp${name.slice(2)}`)
         const base = { index: 2, mac: peerMac ?? '', mtu, up: false, kind: 'veth' }
         const link = { ...base, name: peerName, peerIndex: undefined, peerElsewhere: true }
-        interfaces.set(peerName, { link, addresses: [], routes: [] })
+        interfaces.set(peerName, { link, hostEnd: name, addresses: [], routes: [] })
+      },
+      setMac: (name, mac) => {
+        must('setMac', name).link.mac = mac
       },
       setUp: (name) => {
         must('setUp', name).link.up = true

@@ -39,6 +39,11 @@ export class FakeLinks implements Links {
     return this.list().find((link) => link.name === name)
   }
 
+  /** Returns whether a link exists in any namespace. */
+  exists(name: string): boolean {
+    return this.#links.some((link) => link.name === name)
+  }
+
   createVeth({ name, peerName, mac, peerMac, mtu }: VethRequest): void {
     this.#fail('createVeth')
     if (this.find(name) !== undefined || this.find(peerName) !== undefined)
