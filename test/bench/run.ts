@@ -10,6 +10,7 @@ import type { Download } from '../downloads/catalog.ts'
 import { fetchDownloads } from '../downloads/fetch.ts'
 import { benchBgp } from './bgp.ts'
 import { benchBgpHosts } from './bgp-hosts.ts'
+import { benchRealChurn } from './churn-real.ts'
 import { benchCli } from './cli.ts'
 import { benchCommit } from './commit.ts'
 import { benchConnections, benchOutside } from './connections.ts'
@@ -26,7 +27,7 @@ import { benchMasks } from './masks.ts'
 import { benchOpenStack } from './openstack.ts'
 import { benchQos } from './qos.ts'
 import type { Row } from './row.ts'
-import { benchScale } from './scale.ts'
+import { benchChurn, benchScale } from './scale.ts'
 import { benchSim } from './sim.ts'
 import { benchStatePush } from './state-push.ts'
 import { benchStore } from './store.ts'
@@ -52,6 +53,7 @@ const benches: readonly Bench[] = [
   { names: ['ovs', 'ct'], needs: ['packages', 'ovn'], run: benchGroupOnModule },
   { names: ['endpoints'], needs: ['packages'], run: benchEndpoints },
   { names: ['store'], run: benchStore },
+  { names: ['churn'], run: benchChurn },
   { names: ['cli'], run: benchCli },
   { names: ['bgp'], needs: ['packages'], run: benchBgp },
   { names: ['bgp-hosts'], needs: ['packages'], run: benchBgpHosts },
@@ -73,6 +75,7 @@ const benches: readonly Bench[] = [
     run: benchOpenStack,
   },
   { names: ['commit'], needs: ['packages'], run: benchCommit },
+  { names: ['churn-real'], needs: ['packages'], run: benchRealChurn },
   { names: ['etcd'], needs: ['packages'], run: benchEtcd },
   { names: ['faults', 'port-move'], needs: ['packages'], run: benchPortMove },
   { names: ['faults'], needs: ['packages'], run: benchFaults },

@@ -20,7 +20,7 @@ import {
 import { encode } from '../../topology/store/etcd/protobuf.ts'
 
 /** The latency model, in milliseconds and bytes per millisecond. */
-export const costs = {
+export const defaultCosts = {
   network: 0.25,
   /** The latency of a transaction, and the minimum interval between two transactions. */
   commit: 3,
@@ -31,7 +31,10 @@ export const costs = {
   bandwidth: 1_250_000,
   /** The overhead per message in bytes: gRPC 5, HTTP/2 9, TLS 29, TCP and IP 52. */
   frame: 95,
-} as const
+}
+
+/** The parameters of the latency model. */
+export type Costs = Readonly<typeof defaultCosts>
 
 interface Version {
   readonly revision: number
@@ -47,9 +50,11 @@ interface Watch {
 /** The server's state. */
 export class FakeEtcd {
   readonly clock: Clock
+  readonly costs: Costs
   readonly #keys = new Map<string, Version[]>()
   readonly #watches = new Set<Watch>()
-  readonly #free: number[] = Array.from({ length: costs.members }, () => 0)
+  /** The time at which each member has sent its last watch message. */
+  readonly #free: number[] = []
   #commitFree = 0
   #clients = 0
   revision = 1
@@ -57,12 +62,13 @@ export class FakeEtcd {
   commits = 0
   refusals = 0
 
-  constructor(clock: Clock) {
+  constructor(clock: Clock, costs: Costs = defaultCosts) {
+    this.costs = costs
     this.clock = clock
   }
 
   client(): FakeClient {
-    return new FakeClient(this, this.#clients++ % costs.members)
+    return new FakeClient(this, this.#clients++ % this.costs.members)
   }
 
   /** The current size of all keys and values in bytes. */
@@ -92,8 +98,8 @@ export class FakeEtcd {
   /** Returns the response time of a transaction that arrives now. */
   admit(): number {
     const now = this.clock.now()
-    this.#commitFree = Math.max(now, this.#commitFree) + costs.apart
-    return this.#commitFree + costs.commit - now
+    this.#commitFree = Math.max(now, this.#commitFree) + this.costs.apart
+    return this.#commitFree + this.costs.commit - now
   }
 
   commit(compare: readonly Comparison[], operations: readonly Operation[]): TxnResponse {
@@ -130,13 +136,14 @@ export class FakeEtcd {
   }
 
   #broadcast(message: Buffer): void {
-    const size = message.length + costs.frame
+    const size = message.length + this.costs.frame
     const now = this.clock.now()
     for (const watch of this.#watches) {
       const { member, client, listener } = watch
-      const free = Math.max(this.#free[member] ?? 0, now) + costs.message + size / costs.bandwidth
+      const free =
+        Math.max(this.#free[member] ?? 0, now) + this.costs.message + size / this.costs.bandwidth
       this.#free[member] = free
-      this.clock.after(free - now + costs.network, () => {
+      this.clock.after(free - now + this.costs.network, () => {
         if (!this.#watches.has(watch)) return
         client.received += size
         client.messages++
@@ -187,25 +194,25 @@ export class FakeClient implements EtcdCalls {
   rotate(): void {}
 
   async range(query: RangeQuery): Promise<RangeResponse> {
-    await this.#etcd.clock.sleep(costs.network)
+    await this.#etcd.clock.sleep(this.#etcd.costs.network)
     const answer = this.#etcd.range(query)
     const size = answer.entries.reduce((sum, { key, value }) => sum + key.length + value.length, 0)
-    this.read += size + costs.frame
-    await this.#etcd.clock.sleep(costs.network + size / costs.bandwidth)
+    this.read += size + this.#etcd.costs.frame
+    await this.#etcd.clock.sleep(this.#etcd.costs.network + size / this.#etcd.costs.bandwidth)
     return answer
   }
 
   async txn(compare: readonly Comparison[], then: readonly Operation[]): Promise<TxnResponse> {
-    this.sent += encodeTxn(compare, then).length + costs.frame
-    await this.#etcd.clock.sleep(costs.network)
+    this.sent += encodeTxn(compare, then).length + this.#etcd.costs.frame
+    await this.#etcd.clock.sleep(this.#etcd.costs.network)
     await this.#etcd.clock.sleep(this.#etcd.admit())
     const answer = this.#etcd.commit(compare, then)
-    await this.#etcd.clock.sleep(costs.network)
+    await this.#etcd.clock.sleep(this.#etcd.costs.network)
     return answer
   }
 
   async watch(_key: string, _end: string, _start: number, listener: WatchListener) {
-    await this.#etcd.clock.sleep(2 * costs.network)
+    await this.#etcd.clock.sleep(2 * this.#etcd.costs.network)
     const close = this.#etcd.watch({ client: this, member: this.#member, listener })
     const alive = { canceled: false, compacted: 0, reason: '', events: [] }
     listener.response({ ...alive, created: true })

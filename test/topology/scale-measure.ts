@@ -1,11 +1,18 @@
 /** Cost measurements on a simulated cluster (scale.ts). */
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
-import { ScaleWorld, type Size, type Whole } from './scale.ts'
+import { kinds } from '../../topology/model.ts'
+import { DockerCalls } from '../driver/docker-calls.ts'
+import { logCommits } from '../lab/commit-log.ts'
+import { type Churn, type ChurnFigures, prepareChurn, runChurn } from './churn.ts'
+import type { Costs } from './fake-etcd.ts'
+import { hostId, ScaleWorld, type Size, type Whole } from './scale.ts'
+import { ModelAgent } from './scale-agent.ts'
 
 /** Sizes in bytes, and times in milliseconds of CPU (cpu) or of the virtual clock. */
 export interface ScaleFigures {
   readonly objects: number
+  readonly uplinks: number
   readonly etcdBytes: number
   /** An agent's memory per port, for the store and for the compiled topology. */
   readonly storeBytesPerPort: number
@@ -13,7 +20,7 @@ export interface ScaleFigures {
   /** The cost of the initial snapshot. */
   readonly startBytes: number
   readonly startCpuMs: number
-  /** The time until the last host has received all three transactions of a new endpoint. */
+  /** The time until the last host has received all commits of a container's start. */
   readonly changeMs: number
   /** The bytes that each host receives per endpoint, and the cost of applying them. */
   readonly changeBytes: number
@@ -38,7 +45,8 @@ export async function measureScale(size: Size, changes: number): Promise<ScaleFi
     const events = new Set(world.others.map((one) => one.events))
     const { networkHosts, hosts } = size
     return {
-      objects: start.objects,
+      objects: kinds.reduce((sum, kind) => sum + writer.store.list(kind).length, 0),
+      uplinks: writer.store.list('uplink').length,
       etcdBytes: world.etcd.size,
       ...start.figures,
       ...change,
@@ -69,24 +77,22 @@ async function measureStart(world: ScaleWorld) {
     startBytes: whole.client.read,
     startCpuMs,
   }
-  return { whole, figures, objects: whole.store.list('port').length + countOthers(whole) }
-}
-
-function countOthers({ store }: Whole): number {
-  const kinds = ['host', 'zoneMember', 'hostAlive', 'bridge', 'router', 'binding'] as const
-  const more = ['network', 'endpoint', 'pool', 'address'] as const
-  return [...kinds, ...more].reduce((sum, kind) => sum + store.list(kind).length, 0)
+  return { whole, figures }
 }
 
 async function measureChanges(world: ScaleWorld, writer: Whole, seen: Whole, changes: number) {
   const times: number[] = []
   const { client } = seen
   const [bytes, busy] = [client.received, client.busyMs]
+  const { host, network } = world.placeOf(0)
+  const agent = new ModelAgent(writer.store, host)
+  const docker = new DockerCalls(host, (name, body) => agent.call(name, body))
   for (let at = 0; at < changes; at++) {
     const start = world.clock.now()
-    await world.addEndpoint(writer)
+    await world.settle(async () => agent.name(await docker.start(network)))
     times.push(await world.seenByAll(start))
   }
+  agent.close()
   times.sort((a, b) => a - b)
   return {
     changeMs: times[Math.floor(times.length / 2)] ?? 0,
@@ -107,37 +113,43 @@ function heapUsed(): number {
   return process.memoryUsage().heapUsed
 }
 
-/** The result of `measureContention`. */
-export interface Contention {
-  readonly hosts: number
-  /** The virtual time until the last endpoint exists. */
-  readonly ms: number
-  /** The numbers of committed transactions, conflicts and failed endpoints. */
-  readonly commits: number
-  readonly refusals: number
-  readonly failed: number
+/** The variations of `measureChurn`. */
+export interface ChurnModel {
+  readonly costs?: Costs
+  /** Leaves out the names of containers, to match agents that run without a Docker Engine. */
+  readonly isNameless?: boolean
 }
 
-/** Makes all hosts create an endpoint simultaneously. Each host has a full copy of a small topology. */
-export async function measureContention(hosts: number): Promise<Contention> {
-  const size = { hosts, ports: hosts, networkPorts: 100, networkHosts: hosts }
-  const world = new ScaleWorld(size)
+/** Runs a workload on hosts that each have a full store. `uplinks` counts those that the gateways have planned. */
+export async function measureChurn(
+  hosts: number,
+  churn: Churn,
+  { costs, isNameless }: ChurnModel = {},
+): Promise<ChurnFigures & { readonly uplinks: number }> {
+  const world = new ScaleWorld({ hosts, ports: 0, networkPorts: 1, networkHosts: 1 }, costs)
+  const agents: ModelAgent[] = []
   try {
     const first = await world.openWhole(0)
     await world.fill(first)
     for (let at = 1; at < hosts; at++) await world.openWhole(at)
-    const { commits, refusals } = world.etcd
-    const start = world.clock.now()
-    const all = () => Promise.allSettled(world.wholes.map((whole) => world.addEndpoint(whole)))
-    const ends = await world.settle(all)
-    return {
-      hosts,
-      ms: world.clock.now() - start,
-      commits: world.etcd.commits - commits,
-      refusals: world.etcd.refusals - refusals,
-      failed: ends.filter(({ status }) => status === 'rejected').length,
-    }
+    agents.push(...world.wholes.map(({ store }, at) => new ModelAgent(store, hostId(at))))
+    const played = agents.map((agent) => ({
+      send: (name: string, body: object) => agent.call(name, body),
+      ...(isNameless !== true && { name: agent.name.bind(agent) }),
+    }))
+    return await world.settle(async () => {
+      const prepared = await prepareChurn(played, churn, world.clock)
+      await Promise.all(agents.map((agent) => agent.planned))
+      const figures = await runChurn(
+        prepared,
+        churn,
+        world.clock,
+        await logCommits(world.etcd.client()),
+      )
+      return { ...figures, uplinks: first.store.list('uplink').length }
+    })
   } finally {
+    for (const agent of agents) agent.close()
     await world.close()
   }
 }

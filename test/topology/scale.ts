@@ -1,13 +1,15 @@
 /**
  * A cluster of many hosts in one process, on a virtual clock. Three hosts have a full store and a compiled
  * topology, as an agent does. The others only run the watch, because their identical copies would not fit
- * into memory. Transactions, validation, messages and watches are real. etcd and the network are a model
+ * into memory. The driver, the gateway's plan, validation, messages and watches are real. etcd and the network are a model
  * (fake-etcd.ts).
  */
 import { bindEndpoint, createEndpoint, linkNames } from '../../driver/model/endpoint.ts'
 import { createNetwork } from '../../driver/model/network.ts'
 import { readNetworkOptions } from '../../driver/model/options.ts'
+import { planUplinks } from '../../gateway/uplink/uplink.ts'
 import { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
+import { announceAgent } from '../../topology/host-format.ts'
 import { requestAddress, requestPool } from '../../topology/ipam.ts'
 import { kinds } from '../../topology/model.ts'
 import { type Follower, ReplicationLoop } from '../../topology/store/etcd/follow.ts'
@@ -17,7 +19,9 @@ import { ReplicaFile } from '../../topology/store/etcd/replica.ts'
 import { EtcdStore } from '../../topology/store/etcd/store.ts'
 import { Objects } from '../../topology/store/objects.ts'
 import type { Change, Draft } from '../../topology/store/store.ts'
-import { type FakeClient, FakeEtcd } from './fake-etcd.ts'
+import { dockerId } from '../driver/agent.ts'
+import type { PlayedNetwork } from '../driver/docker-calls.ts'
+import { type Costs, type FakeClient, FakeEtcd } from './fake-etcd.ts'
 import { VirtualClock } from './virtual-clock.ts'
 
 /** The dimensions of a cluster. */
@@ -34,8 +38,7 @@ const joined = '2026-01-01T00:00:00Z'
 
 /** Returns the id of a host. */
 export const hostId = (at: number): string => `host-${String(at).padStart(4, '0')}`
-const networkId = (at: number): string => at.toString(16).padStart(8, '0').repeat(8)
-const endpointId = (at: number): string => `e${at.toString(16).padStart(7, '0')}`.repeat(8)
+const endpointId = (at: number): string => dockerId(0xe000_0000 + at)
 
 /** A host with a full store and a compiled topology. */
 export interface Whole {
@@ -56,14 +59,14 @@ export interface Listener {
 /** The simulated cluster. */
 export class ScaleWorld {
   readonly clock = new VirtualClock()
-  readonly etcd = new FakeEtcd(this.clock)
+  readonly etcd: FakeEtcd
   readonly size: Size
   readonly wholes: Whole[] = []
   readonly others: Listener[] = []
-  #endpoints = 0
   #isDriven = false
 
-  constructor(size: Size) {
+  constructor(size: Size, costs?: Costs) {
+    this.etcd = new FakeEtcd(this.clock, costs)
     this.size = size
   }
 
@@ -77,7 +80,7 @@ export class ScaleWorld {
       isDone = true
     }
     work.then(done, done)
-    await this.clock.until(() => isDone)
+    await this.clock.until(() => isDone, 600_000)
     this.#isDriven = false
     return work
   }
@@ -138,47 +141,35 @@ export class ScaleWorld {
     )
   }
 
-  /** Writes all hosts, networks and ports through one store. */
+  /** Writes all hosts, networks, uplinks and ports through one store. */
   async fill({ store }: Whole): Promise<void> {
-    const { hosts, ports, networkPorts } = this.size
-    await this.settle(() =>
-      store.transact((draft) => draft.put('tunnelZone', { id: 'zone', encapsulation: 'vxlan' })),
-    )
-    for (let first = 0; first < hosts; first += perTransaction)
-      await this.settle(() =>
-        store.transact((draft) => {
-          for (let at = first; at < Math.min(hosts, first + perTransaction); at++)
-            putHost(draft, at)
-        }),
-      )
-    for (let at = 0; at * networkPorts < ports; at++)
-      await this.settle(() => store.transact((draft) => putNetwork(draft, at)))
-    while (this.#endpoints < ports) {
-      const end = Math.min(ports, this.#endpoints + perTransaction)
-      await this.settle(() =>
-        store.transact((draft) => {
-          for (let at = this.#endpoints; at < end; at++) this.#putEndpoint(draft, at)
-        }),
-      )
-      this.#endpoints = end
+    const { hosts, ports, networkPorts, networkHosts } = this.size
+    const write = async (count: number, step: number, put: (draft: Draft, at: number) => void) => {
+      for (let first = 0; first < count; first += step)
+        await this.settle(() =>
+          store.transact((draft) => {
+            for (let at = first; at < Math.min(count, first + step); at++) put(draft, at)
+          }),
+        )
     }
+    await write(1, 1, (draft) => draft.put('tunnelZone', { id: 'zone', encapsulation: 'vxlan' }))
+    await write(hosts, perTransaction, putHost)
+    await write(Math.ceil(ports / networkPorts), 1, (draft, network) => {
+      for (let at = 0; at < networkHosts; at++)
+        putNetwork(draft, this.placeOf(network * networkPorts + at))
+    })
+    await write(hosts, 1, (draft, at) => planUplinks(draft, hostId(at), []))
+    await write(ports, perTransaction, (draft, at) => putEndpoint(draft, at, this.placeOf(at)))
   }
 
-  /** Adds an endpoint with the three transactions that Docker's calls cause. */
-  async addEndpoint({ store }: Whole): Promise<void> {
-    const at = this.#endpoints++
-    const { host, network } = this.#placeOf(at)
-    const { value } = await this.settle(() =>
-      store.transact((draft) => requestAddress(draft, poolOf(network), { host })),
-    )
-    await this.settle(() => store.transact((draft) => create(draft, at, network, host, value)))
-    await this.settle(() =>
-      store.transact((draft) => {
-        const endpoint = draft.get('endpoint', endpointId(at))
-        if (endpoint !== undefined)
-          bindEndpoint(draft, endpoint, linkNames(endpoint.id).host, undefined)
-      }),
-    )
+  /** Returns the host of a port, and that host's network. Each engine has its own network on a shared bridge. */
+  placeOf(port: number): Place {
+    const { hosts, networkPorts, networkHosts } = this.size
+    const number = Math.floor(port / networkPorts)
+    const host = (number * 13 + ((port % networkPorts) % networkHosts)) % hosts
+    const prefix = `10.${number >> 8}.${number & 255}`
+    const id = dockerId(number * hosts + host)
+    return { host: hostId(host), network: { id, prefix, pool: `midonet-local_${prefix}.0-24` } }
   }
 
   /** Waits until all hosts have the last revision, and returns the time since `sinceMs`. */
@@ -200,25 +191,12 @@ export class ScaleWorld {
     ]
     await this.settle(() => Promise.all(closing))
   }
-
-  #placeOf(at: number): { readonly host: string; readonly network: number } {
-    const { hosts, ports, networkPorts, networkHosts } = this.size
-    const network = Math.floor((at % ports) / networkPorts)
-    return { host: hostId((network * 13 + (at % networkHosts)) % hosts), network }
-  }
-
-  #putEndpoint(draft: Draft, at: number): void {
-    const { host, network } = this.#placeOf(at)
-    const address = requestAddress(draft, poolOf(network), { host })
-    create(draft, at, network, host, address)
-    const endpoint = draft.get('endpoint', endpointId(at))
-    if (endpoint !== undefined)
-      bindEndpoint(draft, endpoint, linkNames(endpoint.id).host, undefined)
-  }
 }
 
-const subnetOf = (network: number): string => `10.${network >> 8}.${network & 255}`
-const poolOf = (network: number): string => `midonet_${subnetOf(network)}.0-24`
+interface Place {
+  readonly host: string
+  readonly network: PlayedNetwork
+}
 
 function putHost(draft: Draft, at: number): void {
   const id = hostId(at)
@@ -226,31 +204,38 @@ function putHost(draft: Draft, at: number): void {
   const own = { name: 'eth0', mtu: 1500, up: true, addresses: [`${address}/8`] }
   draft.put('host', { id, name: id, interfaces: [own] })
   draft.put('zoneMember', { id: `zone_${id}`, zone: 'zone', host: id, address })
-  draft.put('hostAlive', { id, since: joined })
+  announceAgent(draft, id, joined)
 }
 
-function putNetwork(draft: Draft, at: number): void {
-  const [subnet, gateway] = [`${subnetOf(at)}.0/24`, `${subnetOf(at)}.1`]
-  const { id } = requestPool(draft, { space: 'midonet', subnet })
-  requestAddress(draft, id, { address: gateway, gateway: true })
+function putNetwork(draft: Draft, { host, network: { id, prefix } }: Place): void {
+  const [subnet, gateway] = [`${prefix}.0/24`, `${prefix}.1`]
+  const pool = requestPool(draft, { space: 'midonet-local', subnet })
+  requestAddress(draft, pool.id, { address: gateway, gateway: true, host })
   createNetwork(draft, {
-    id: networkId(at),
-    options: readNetworkOptions({}),
+    id,
+    hostId: host,
+    options: readNetworkOptions({
+      'com.docker.network.generic': { 'org.midonet.bridge': `net-${prefix}` },
+    }),
     host: [],
     subnets6: [],
     subnets: [{ subnet, gateway: `${gateway}/24` }],
-    newId: () => networkId(at),
+    newId: () => id,
   })
 }
 
-function create(draft: Draft, at: number, network: number, host: string, address: string): void {
-  createEndpoint(draft, {
-    id: endpointId(at),
-    network: networkId(network),
+function putEndpoint(draft: Draft, at: number, { host, network }: Place): void {
+  const id = endpointId(at)
+  const endpoint = createEndpoint(draft, {
+    id,
+    network: network.id,
     host,
-    address: `${address}/24`,
+    address: `${requestAddress(draft, network.pool ?? '', { host })}/24`,
     address6: undefined,
     mac: undefined,
     securityGroups: [],
   })
+  bindEndpoint(draft, endpoint, linkNames(id).host, `/var/run/docker/netns/${id.slice(0, 12)}`)
+  draft.put('portActive', { id, host })
+  draft.put('dockerName', { id, host, names: [`container-${at}`] })
 }
