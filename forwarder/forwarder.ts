@@ -37,6 +37,7 @@ import { packetAt, type TraceResult, tracePacket } from './observe/trace.ts'
 import { Traffic } from './observe/traffic.ts'
 import { Shortage } from './offload/exhaustion.ts'
 import { Migration, type PortUse } from './offload/migration.ts'
+import { placementKinds } from './offload/placement.ts'
 import type { DeliveryCounters } from './packet-context.ts'
 import { PathProbes, type PathStatus, promisesOf } from './path-probe.ts'
 import { type SharedFact, Sharing } from './sharing.ts'
@@ -281,7 +282,7 @@ export class Forwarder {
     this.#flows.invalidate(this.#vports.change(bindings))
     this.#flows.invalidate(this.#tunnels.sync())
     this.#flows.invalidate(this.#meters.sync())
-    if (changes.some(({ kind }) => placementKinds.has(kind))) this.#migration?.follow()
+    if (changes.some(({ kind }) => placementKinds.has(kind))) this.#migration?.follow(changes)
     this.#states.apply(changes)
     if (changes.some(({ kind }) => localEndpointKinds.has(kind)))
       this.#migration?.followLocalEndpoints(changes)
@@ -576,12 +577,6 @@ export class Forwarder {
     if (tags.length > 0) this.#delivery.invalidate(tags)
   }
 }
-
-/** The kinds of changes that can move connections between the datapath and flow state. */
-const placementKinds: ReadonlySet<Change['kind']> = new Set([
-  ...(['port', 'binding', 'rule', 'chain', 'host', 'router'] as const),
-  ...(['loadBalancer', 'vip', 'balancerPool', 'poolMember'] as const),
-])
 
 /** The kinds of changes that can affect which load balancer endpoints are local. */
 const localEndpointKinds: ReadonlySet<Change['kind']> = new Set([

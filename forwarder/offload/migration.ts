@@ -18,7 +18,7 @@ import { markOf } from '../../simulator/tracked.ts'
 import type { Change } from '../../topology/store/store.ts'
 import { connectionOf, endsOfKey, entryOf, originOf, requestOf } from './convert.ts'
 import { compareLocalEndpoints, endpointPortOf, findLocalEndpoints } from './local-balancing.ts'
-import { findPlacement, type Placement, sharedTranslators } from './placement.ts'
+import { PlacementTable, sharedTranslators } from './placement.ts'
 import { RemoteSenders } from './remote-senders.ts'
 import { entriesOf, type Placed, translationsOf } from './translation.ts'
 
@@ -66,26 +66,25 @@ export class Migration {
   /** The ports that another host has claimed ahead of the store, and the ports whose state is still arriving. */
   readonly #leaving = new Set<string>()
   readonly #arriving = new Set<string>()
-  #placement: Placement = { limited: new Set(), tracked: new Set(), translated: new Set() }
+  readonly #placement: PlacementTable
 
   constructor(world: MigrationWorld) {
     this.#world = world
+    this.#placement = new PlacementTable(world.topology, world.translates)
     this.#portLimit = world.portLimit ?? limits.ofPort
     this.senders = new RemoteSenders(world.connections, world.topology, this.#portLimit)
   }
 
-  /** Recomputes the placement and migrates the affected connections. */
-  follow(): void {
-    const { connections, topology, translates } = this.#world
-    const [before, placement] = [this.#placement, findPlacement(topology, translates)]
-    this.#placement = placement
-    const [come, gone] = [without(placement, before), without(before, placement)]
+  /** Updates the placement and migrates the affected connections. */
+  follow(changes: readonly Change[]): void {
+    const { connections } = this.#world
+    const { come, gone } = this.#placement.follow(changes)
     this.#retarget(come.translated, true)
     this.#retarget(gone.translated, false)
     const left = [...gone.tracked, ...gone.translated].filter((zone) => this.#isNeeded(zone))
     if (left.length > 0) this.#toFlowState(new Set(left))
     this.#release(gone.limited)
-    this.senders.follow(placement.limited)
+    this.senders.follow(this.#placement.limited)
     for (const zone of gone.translated)
       for (const which of ctZones[zone.kind]) connections.flushZone(ctZoneOf(zone, which))
     for (const zone of come.limited) connections.limit(zone.tracked, this.#portLimit)
@@ -285,10 +284,3 @@ export class Migration {
 }
 
 /** Returns the zones that are in the first placement and not in the second. */
-function without(
-  one: Placement,
-  other: Placement,
-): Readonly<Record<keyof Placement, readonly Zone[]>> {
-  const only = (name: keyof Placement) => [...one[name]].filter((zone) => !other[name].has(zone))
-  return { limited: only('limited'), tracked: only('tracked'), translated: only('translated') }
-}
