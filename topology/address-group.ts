@@ -39,7 +39,7 @@ export interface AddressChanges {
 
 /** Returns a group with its deltas applied to its address list. */
 export function completeGroup(reader: Reader, group: AddressGroup): AddressGroup {
-  const deltas = referrers(reader, 'groupedAddress', 'addressGroup', group.id)
+  const deltas = deltasOf(reader, group.id)
   return deltas.length === 0 ? group : { ...group, addresses: applyDeltas(group.addresses, deltas) }
 }
 
@@ -58,15 +58,17 @@ export function updateMembers(
 ): void {
   for (const address of removed) setMembership(draft, group, canonicalAddress(address), false)
   for (const address of added) setMembership(draft, group, canonicalAddress(address), true)
-  const deltas = deltasOf(draft, group.id)
-  const size = deltas.reduce(
-    (sum, { isMember }) => sum + (isMember ? 1 : -1),
-    group.addresses.length,
-  )
-  if (deltas.length === 0) return
+  let [deltas, size] = [0, group.addresses.length]
+  for (const { kind, value } of draft.holders(referenceMark('addressGroup', group.id))) {
+    if (kind !== 'groupedAddress') continue
+    deltas++
+    size += value.isMember ? 1 : -1
+  }
+  if (deltas === 0) return
   const isShort = size <= limits.short || size > addressesMax
-  const isFull = deltas.length > Math.min(size, limits.deltas)
-  if (isShort || isFull || !isReadByAll(draft, baseFormat)) writeList(draft, group, deltas)
+  const isFull = deltas > Math.min(size, limits.deltas)
+  if (isShort || isFull || !isReadByAll(draft, baseFormat))
+    writeList(draft, group, deltasOf(draft, group.id))
 }
 
 /** Writes a group with all its addresses. For an existing group, only the differences are written. */
@@ -135,12 +137,8 @@ function writeList(draft: Draft, group: AddressGroup, deltas: readonly GroupedAd
 }
 
 /** Returns the deltas of a group, ordered by id. */
-function deltasOf(draft: Draft, group: string): readonly GroupedAddress[] {
-  return [...draft.holders(referenceMark('addressGroup', group))]
-    .flatMap(({ kind, id }) =>
-      kind === 'groupedAddress' ? (draft.get('groupedAddress', id) ?? []) : [],
-    )
-    .sort((a, b) => (a.id < b.id ? -1 : 1))
+function deltasOf(reader: Reader, group: string): readonly GroupedAddress[] {
+  return referrers(reader, 'groupedAddress', 'addressGroup', group)
 }
 
 /** Records that an address is or is not a member, unless that is already the case. */

@@ -65,6 +65,11 @@ export function sandboxPublisherMark(host: string, sandbox: string): string {
   return `sandbox publisher ${host} ${sandbox}`
 }
 
+/** Returns the mark of the endpoints in a security group, or of those that have an address. */
+export function memberMark(group: string, address = ''): string {
+  return `member ${address} ${group}`
+}
+
 /** Returns the mark of the shares of a zone's source ports, or of the reserves if `zone` is undefined. */
 export function natZoneMark(zone: string | undefined): string {
   return `nat zone ${zone ?? ''}`
@@ -341,9 +346,15 @@ function plainMarksOf({ kind, value }: Entry): readonly string[] {
       referenceMark('port', value.id),
       ...(value.interface === undefined ? [] : [referenceMark('binding', value.id)]),
       ...publisherMarks(value),
+      ...memberMarks(value),
     ]
   if (kind !== 'port' || value.kind !== 'router') return []
   return [value.mac, ...routerAddressesOf(value)].map(routerPortMark)
+}
+
+function memberMarks({ securityGroups = [], address, address6 }: Endpoint): readonly string[] {
+  const addresses = ['', ...[address, address6].flatMap((cidr) => cidr?.split('/')[0] ?? [])]
+  return securityGroups.flatMap((group) => addresses.map((one) => memberMark(group, one)))
 }
 
 function publisherMarks({ host, sandbox, publications }: Endpoint): readonly string[] {

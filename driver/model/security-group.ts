@@ -14,7 +14,8 @@ import { isDeepStrictEqual } from 'node:util'
 import { etherTypeArp, etherTypeIpv4, etherTypeIpv6, protoIcmpv6 } from '../../packet/extract.ts'
 import { updateMembers } from '../../topology/address-group.ts'
 import type { Chain, Condition, Endpoint, Rule, RuleAction } from '../../topology/model.ts'
-import { referenceMark } from '../../topology/references.ts'
+import { memberMark, referenceMark } from '../../topology/references.ts'
+import { byName } from '../../topology/referrers.ts'
 import { releaseChains } from '../../topology/release.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { DriverError } from '../error.ts'
@@ -68,18 +69,14 @@ export function leaveGroups(draft: Draft, endpoint: Endpoint): void {
   // Earlier versions validated IPv6 sources in a third chain.
   const chains = [...Object.values(chainsOf(endpoint.id)), `${endpoint.id}-source6`]
   releaseChains(draft, chains)
+  const isHeldByOther = (mark: string) => {
+    for (const { id } of draft.holders(mark)) if (id !== endpoint.id) return true
+    return false
+  }
   for (const name of names) {
-    const others = draft
-      .list('endpoint')
-      .filter(({ id, securityGroups }) => id !== endpoint.id && securityGroups?.includes(name))
-    const kept = others.flatMap(addressesOf)
-    changeAddresses(
-      draft,
-      name,
-      [],
-      addressesOf(endpoint).filter((one) => !kept.includes(one)),
-    )
-    if (others.length === 0) removeUnused(draft, name)
+    const gone = addressesOf(endpoint).filter((one) => !isHeldByOther(memberMark(name, one)))
+    changeAddresses(draft, name, [], gone)
+    if (!isHeldByOther(memberMark(name))) removeUnused(draft, name)
   }
 }
 
@@ -123,8 +120,7 @@ export interface GroupsLabel {
 
 /** Returns the names for which no group exists. */
 export function missingGroups(reader: Reader, names: readonly string[]): readonly string[] {
-  const chains = new Set(reader.list('chain').map(({ name }) => name))
-  return names.filter((name) => !chains.has(name))
+  return names.filter((name) => findChain(reader, name) === undefined)
 }
 
 function chainsOf(id: string) {
@@ -147,8 +143,8 @@ function requireChain(draft: Draft, name: string): string {
   throw new DriverError('NOT_FOUND', `midonet: security group ${name} does not exist; ${remedy}`)
 }
 
-function findChain(draft: Draft, name: string): Chain | undefined {
-  return draft.list('chain').find((chain) => chain.name === name)
+function findChain(reader: Reader, name: string): Chain | undefined {
+  return byName(reader, 'chain', name)
 }
 
 function outChain(draft: Draft, name: string): string {
@@ -165,7 +161,7 @@ function defaultRule(chain: string): Rule {
 }
 
 function portGroup(draft: Draft, name: string): string {
-  const known = draft.list('portGroup').find((group) => group.name === name)
+  const known = byName(draft, 'portGroup', name)
   if (known !== undefined) return known.id
   const id = generatedId(name)
   draft.put('portGroup', { id, name })
@@ -178,7 +174,7 @@ function changeAddresses(
   come: readonly string[],
   gone: readonly string[],
 ): void {
-  const known = draft.list('addressGroup').find((group) => group.name === name)
+  const known = byName(draft, 'addressGroup', name)
   const group = known ?? { id: generatedId(name), name, addresses: [] }
   if (known === undefined) draft.put('addressGroup', group)
   updateMembers(draft, group, { come, gone })

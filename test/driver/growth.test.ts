@@ -43,14 +43,15 @@ async function readsBeside(size: number) {
   const journal = { write: async () => {}, rewrite: async () => {}, close: async () => {} }
   const store = new ReplicaStore(journal, { revision: 0, objects })
   await store.transact((draft) => draft.put('host', { id: hostId, name: 'h' }))
+  await store.transact((draft) => draft.put('chain', { id: 'web', name: 'web' }))
   const context = contextOn(store, hostId)
   const calls = { ...networkCalls, ...ipamCalls }
   const docker = new DockerCalls(hostId, async (name, body) => calls[name]?.(context, body))
   const { open: openContainer } = new FakeContainers(context.links)
-  const cni = async (command: string, container: string) => {
+  const cni = async (command: string, container: string, securityGroups?: string[]) => {
     const netns = { path: `/run/netns/${container}`, pid: 1, fd: 3, device: 4, inode: 5 }
     const ipam = { type: 'midonet', subnet: '10.9.0.0/24' }
-    const config = { name: 'blue', type: 'midonet-cni', ipam }
+    const config = { name: 'blue', type: 'midonet-cni', ipam, securityGroups }
     const body = { command, network: 'blue', container, ifname: 'eth0', netns, config }
     const response = await handleCni({ ready: Promise.resolve(context), openContainer }, body)
     if ('error' in response) throw new RangeError(response.error.msg)
@@ -59,7 +60,7 @@ async function readsBeside(size: number) {
   for (let at = 0; at < size; at++) {
     await docker.createNetwork({ prefix: `10.2.${at}`, ipam: 'midonet', bridge: `net-${at}` })
     await docker.start(network)
-    await cni('ADD', `other-${at}`)
+    await cni('ADD', `other-${at}`, ['web'])
   }
   const count = async (operation: () => Promise<unknown>) => {
     objects.reads = {}
@@ -70,13 +71,14 @@ async function readsBeside(size: number) {
   const reads = {
     container: await count(async () => docker.stop(await docker.start(network))),
     attachment: await count(() => cni('ADD', 'new').then(() => cni('DEL', 'new'))),
+    member: await count(() => cni('ADD', 'new', ['web']).then(() => cni('DEL', 'new'))),
     network: await count(async () => docker.deleteNetwork(await docker.createNetwork(settings))),
   }
   await store.close()
   return reads
 }
 
-test('containers, attachments and networks read no more objects in a larger store', async (t) => {
+test('containers, attachments, group members and networks read no more objects in a larger store', async (t) => {
   const few = await readsBeside(3)
   t.true((few.container.endpoint ?? 0) > 0)
   t.deepEqual(await readsBeside(30), few)
