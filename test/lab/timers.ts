@@ -21,5 +21,7 @@ export async function waitForPasses(
   const read = async () => (await agent.status()).passes?.[kind] ?? 0
   // The next pass to end may have begun before this call.
   const target = (await read()) + 1 + count
-  await waitFor(`pass ${target} of the ${kind}`, read, (passes) => passes >= target, 120_000)
+  // With default timers, each pass may take up to a minute to come.
+  const timeoutMs = (count + 2) * 60_000
+  await waitFor(`pass ${target} of the ${kind}`, read, (passes) => passes >= target, timeoutMs)
 }

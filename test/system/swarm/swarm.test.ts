@@ -211,7 +211,7 @@ if (isLong) {
     t.teardown(async () => {
       await swarm.clear()
       const remove = async () => (await leader.midonet('cli', '-e', 'delete chain store')).stderr
-      await waitFor('the group to be unused', remove, '')
+      await waitFor('the group to be unused', remove, /^removed chain /)
     })
     const label = ['--container-label', 'org.midonet.security-groups=store']
     await createWeb(swarm, 'shut', '--mode', 'global', '--endpoint-mode', 'dnsrr', ...label)
