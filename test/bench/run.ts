@@ -1,6 +1,6 @@
 /**
  * `npm run bench [sim|guest|ovs|ct|flows|state|endpoints|cli|bgp|bgp-hosts|docker|conn|trace|hosts|commit|plugin|
- * swarm|masks|qos|vtep|console|openstack|scale]`, or several of them: a table, and build/bench.json. `scale` takes
+ * swarm|masks|qos|vtep|console|openstack|growth|idle|scale]`, or several of them: a table, and build/bench.json. `scale` takes
  * minutes and is measured only when it is named. `inside`, `outside`, `fast-path` and `flood` are the parts
  * of `conn`.
  */
@@ -21,6 +21,7 @@ import { benchEtcd } from './etcd.ts'
 import { benchFaults, benchPortMove } from './faults.ts'
 import { benchFlood } from './flood.ts'
 import { benchFlows } from './flows.ts'
+import { benchAttachmentGrowth, benchIdle, benchNetworkGrowth, benchPortGrowth } from './growth.ts'
 import { benchGroupOnModule, benchOvs, benchSimCost } from './guest.ts'
 import { benchHosts } from './hosts.ts'
 import { benchMasks } from './masks.ts'
@@ -52,6 +53,15 @@ const benches: readonly Bench[] = [
   { names: ['ovs'], run: benchOvs },
   { names: ['ovs', 'ct'], needs: ['packages', 'ovn'], run: benchGroupOnModule },
   { names: ['endpoints'], needs: ['packages'], run: benchEndpoints },
+  { names: ['growth', 'growth-network'], needs: ['packages'], run: benchNetworkGrowth },
+  { names: ['growth', 'growth-port'], needs: ['packages'], run: benchPortGrowth },
+  {
+    names: ['growth', 'growth-member'],
+    needs: ['packages'],
+    run: () => benchAttachmentGrowth('web'),
+  },
+  { names: ['growth', 'growth-cni'], needs: ['packages'], run: () => benchAttachmentGrowth() },
+  { names: ['idle'], needs: ['packages'], run: benchIdle },
   { names: ['store'], run: benchStore },
   { names: ['churn'], run: benchChurn },
   { names: ['cli'], run: benchCli },
