@@ -21,7 +21,7 @@ const names = [
   'gatewayCheck',
   /** The lifetime of the host's etcd lease. Default 10 s. */
   'lease',
-  /** How long an unused flow stays in the datapath. Default 30 s. */
+  /** How long the unused flow of denied traffic stays in the datapath. Default 30 s. */
   'flowIdle',
   /** How long a learned MAC address outlives its last packet. Default 15 s. */
   'macIdle',

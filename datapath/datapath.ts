@@ -6,6 +6,7 @@
 import { type Action, innerActions } from '../packet/action.ts'
 import type { ConnectionTuple } from '../packet/connection.ts'
 import type { FlowKey } from '../packet/flow-key.ts'
+import type { Guard } from '../packet/guard.ts'
 
 /** A network interface that is attached to the datapath. */
 export interface Vport {
@@ -18,6 +19,8 @@ export interface Vport {
 export interface FlowMatch {
   readonly key: FlowKey
   readonly mask: FlowKey
+  /** Further conditions, for a datapath with the capability `guard`. */
+  readonly guard?: Guard | undefined
 }
 
 /** The traffic counters of a flow. */
@@ -121,6 +124,8 @@ export interface Capabilities {
   readonly ct: boolean
   /** Covers `track` and `checkReply`. */
   readonly track: boolean
+  /** Covers the guards of flows, `decrementTtl` and `advertise`. */
+  readonly guard: boolean
 }
 
 /** The maximum number of flow lookups for one packet. A packet that needs more is dropped. */
@@ -131,6 +136,8 @@ const neededFor: Readonly<Partial<Record<Action['kind'], keyof Capabilities>>> =
   hash: 'ct',
   recirculate: 'ct',
   checkReply: 'track',
+  decrementTtl: 'guard',
+  advertise: 'guard',
 }
 
 /** Returns the first capability that the actions need and the datapath lacks. */
@@ -155,6 +162,7 @@ export function arePlain(actions: readonly Action[]): boolean {
     const isPlain = kind !== 'clone' && kind !== 'checkPacketLength'
     if (!isPlain || kind === 'meter' || kind === 'ct' || kind === 'recirculate') return false
     if (kind === 'hash' || kind === 'track' || kind === 'checkReply') return false
+    if (kind === 'decrementTtl' || kind === 'advertise') return false
   }
   return true
 }
@@ -165,9 +173,10 @@ const optional: ReadonlySet<string> = new Set<keyof Capabilities>([
   'checkPacketLength',
   'ct',
   'track',
+  'guard',
 ])
 
-function isOptional(kind: Action['kind']): kind is keyof Capabilities {
+function isOptional(kind: string): kind is keyof Capabilities {
   return optional.has(kind)
 }
 
@@ -271,8 +280,8 @@ export interface Datapath {
   ports(): readonly Vport[]
 
   /**
-   * Installs a flow. A flow with the same masked key and mask is replaced and keeps its id. The caller must
-   * not change `actions` afterwards. If flows with different actions overlap, it is undefined which one a
+   * Installs a flow. A flow with the same masked key and mask is replaced, whatever its guard, and keeps its id.
+   * The caller must not change `actions` afterwards. If flows with different actions overlap, it is undefined which one a
    * packet takes.
    * @throws DatapathError `ENOSPC` (the flow table is full), `E2BIG` (too many actions or masks; use
    * `execute` instead) or `EOPNOTSUPP` (an action is not in `capabilities`)
@@ -330,5 +339,12 @@ export class DatapathError extends Error {
   constructor(code: string, message: string, options?: ErrorOptions) {
     super(message, options)
     this.code = code
+  }
+}
+
+/** A flow needs a new mask, and the datapath has no room for one. */
+export class MaskLimitError extends DatapathError {
+  constructor(limit: number) {
+    super('E2BIG', `${limit} masks are in use: execute instead`)
   }
 }

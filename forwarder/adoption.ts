@@ -7,10 +7,14 @@
  */
 import { type Datapath, type InstalledFlow, passesMax } from '../datapath/datapath.ts'
 import type { Action } from '../packet/action.ts'
+import { parseIp, parseIpv6, parseMac } from '../packet/address.ts'
+import { wordsOf6 } from '../packet/address6.ts'
 import { type FlowKey, isRecirculated, keyWords, readField, word } from '../packet/flow-key.ts'
+import { coversGuard } from '../packet/guard.ts'
 import { formatCt } from '../packet/text-ct.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import { simulate } from '../simulator/simulate.ts'
+import type { Tag } from '../simulator/table/tag.ts'
 import type { Preferred } from '../simulator/walk/chain-context.ts'
 import type { Missing, OutcomeKind } from '../simulator/walk/outcome.ts'
 import type { Simulation } from '../simulator/walk/simulation.ts'
@@ -19,6 +23,8 @@ import { flowActions, recirculates } from './flow/actions.ts'
 import type { FlowInstaller } from './flow/installer.ts'
 import { type Learning, limits as learningLimits } from './learning.ts'
 import type { Denials } from './observe/denials.ts'
+import { predictAgain } from './prepare/predict.ts'
+import type { Sharing } from './sharing.ts'
 
 /** The dependencies of adoption. */
 export interface AdoptionWorld {
@@ -33,6 +39,30 @@ export interface AdoptionWorld {
   readonly recall: () => void
   /** Selects the flows to examine. */
   readonly isJudged: (flow: InstalledFlow) => boolean
+}
+
+/**
+ * Restores the learned state that this host published before the restart. It expires unless it is seen again soon.
+ * Records for deleted ports are withdrawn, because no other host would do that.
+ */
+export function inheritPublished(
+  { remoteLearned, ports }: VirtualTopology,
+  sharing: Sharing,
+  learning: Learning,
+  nowMs: number,
+): void {
+  for (const { kind, value } of [...remoteLearned.own]) {
+    const port = ports.get(value.port)
+    const mac = parseMac(value.mac)
+    if (port === undefined) sharing.drop(kind, value.id)
+    if (port === undefined || mac === undefined) continue
+    if (kind === 'learnedMac' && port.kind === 'bridge' && port.vport !== 0)
+      learning.inheritMac(port, mac, value.vlan, nowMs)
+    if (kind !== 'learnedNeighbor' || port.kind !== 'router') continue
+    const address = parseIp(value.address) ?? parseIpv6(value.address)
+    if (address === undefined) continue
+    learning.inherit(port, typeof address === 'number' ? address : wordsOf6(address), mac, nowMs)
+  }
 }
 
 /** Compares each flow in the datapath with its simulation, and keeps or removes it. */
@@ -77,6 +107,7 @@ function byIdleness({ stats: a }: InstalledFlow, { stats: b }: InstalledFlow): n
 
 function inheritMacs(world: AdoptionWorld, flow: InstalledFlow): void {
   if (flow.stats.idleMs >= learningLimits.macIdleMs || isRecirculated(flow.key)) return
+  if (flow.guard !== undefined) return
   const { topology, sim, learning, nowMs } = world
   simulate(topology, flow.key, sim)
   if (sim.looped || !covers(flow.mask, sim.mask)) return
@@ -90,6 +121,7 @@ function inheritMacs(world: AdoptionWorld, flow: InstalledFlow): void {
 function inheritState(world: AdoptionWorld, flow: InstalledFlow): boolean {
   const { topology, sim, nowMs } = world
   if (isRecirculated(flow.key) || recirculates(flow.actions ?? [])) return false
+  if (flow.guard !== undefined) return false
   sim.context.preferred = preferredBy(flow.actions ?? [])
   // An agent without NAT in the datapath installed a flow for each connection.
   sim.simulatesFullPath = true
@@ -128,6 +160,13 @@ function agrees(world: AdoptionWorld, { key, mask, actions }: InstalledFlow): bo
 /** Adopts a flow if it is still correct. Returns whether it was adopted. */
 function judge(world: AdoptionWorld, flow: InstalledFlow): boolean {
   const { topology, sim, nowMs } = world
+  const predicted = predictAgain(topology, flow, flow.actions ?? [], sim)
+  if (predicted !== undefined) {
+    const { mask, guard, actions, tags } = predicted
+    const isWithin = covers(flow.mask, mask) && coversGuard(flow.guard, guard)
+    const isRight = isWithin && actions !== undefined && equalLists(flow.actions ?? [], actions)
+    return isRight && take(world, flow, tags)
+  }
   if (!agrees(world, flow)) return false
   // Such a flow reveals the session affinity of a sticky VIP's client.
   const sticks = sim.effects.filter(({ kind }) => kind === 'stick')
@@ -136,12 +175,15 @@ function judge(world: AdoptionWorld, flow: InstalledFlow): boolean {
 }
 
 /** Adopts the flow that was just simulated, if there is room. */
-function take({ sim, flows, denials, nowMs }: AdoptionWorld, flow: InstalledFlow): boolean {
+function take(
+  { sim, flows, denials, nowMs }: AdoptionWorld,
+  flow: InstalledFlow,
+  tags: readonly Tag[] = sim.tags.slice(0, sim.tagCount),
+): boolean {
   if (flows.table.size >= flows.limit) return false
   const idleMs = Number.isFinite(flow.stats.idleMs) ? flow.stats.idleMs : 0
-  const { tags, tagCount } = sim
   const { key, actions = [] } = flow
-  const basis = { tags, tagCount, sources: sim.sources, endsMs: undefined }
+  const basis = { tags, tagCount: tags.length, sources: sim.sources, endsMs: undefined }
   const taken = flows.take(flow.id, { key, actions, ...basis }, Math.floor(nowMs - idleMs))
   denials.inherit(taken, flow, sim)
   return true

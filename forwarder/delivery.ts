@@ -69,7 +69,7 @@ export class Delivery {
   constructor(world: DeliveryWorld) {
     const { datapath, topology, flows, sim } = world
     this.#world = world
-    this.denials = new Denials(datapath, topology, flows.table)
+    this.denials = new Denials(datapath, topology, flows)
     this.#executor = new Executor(datapath)
     this.#replies = new ReplyCheck(datapath, topology)
     sim.isTrackedReply = (zone, mark) => {

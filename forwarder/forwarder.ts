@@ -8,17 +8,16 @@
 
 import createDebug from 'debug'
 import type { Datapath, InstalledFlow, Upcall } from '../datapath/datapath.ts'
-import { parseIp, parseIpv6, parseMac } from '../packet/address.ts'
-import { wordsOf6 } from '../packet/address6.ts'
 import { MalformedError } from '../packet/bytes.ts'
 import { composeFrame } from '../packet/compose.ts'
 import type { RecordedTrace } from '../simulator/compile/trace.ts'
 import { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
+import type { Zone } from '../simulator/state/zones.ts'
 import { natSharesTag, type Tag } from '../simulator/table/tag.ts'
 import { Simulation } from '../simulator/walk/simulation.ts'
 import { formatProblem, type Problem } from '../text/problem/index.ts'
 import type { Change, ChangeBatch } from '../topology/store/store.ts'
-import { adoptFlows } from './adoption.ts'
+import { adoptFlows, inheritPublished } from './adoption.ts'
 import { Delivery } from './delivery.ts'
 import { type FlowCounters, FlowInstaller } from './flow/installer.ts'
 import { GratuitousArp } from './gratuitous-arp.ts'
@@ -40,6 +39,7 @@ import { Migration, type PortUse } from './offload/migration.ts'
 import { placementKinds } from './offload/placement.ts'
 import type { DeliveryCounters } from './packet-context.ts'
 import { PathProbes, type PathStatus, promisesOf } from './path-probe.ts'
+import { Preparer } from './prepare/preparer.ts'
 import { type SharedFact, Sharing } from './sharing.ts'
 import { NatBlocks } from './snat/blocks.ts'
 import { isStateKey, messageOf, StateLink } from './sync/link.ts'
@@ -87,6 +87,8 @@ export interface ForwarderOptions {
 export interface ForwarderStatus extends DeliveryCounters, FlowCounters {
   readonly datapath: Datapath['kind']
   readonly flows: number
+  /** The number of those flows that were installed before their first packet. */
+  readonly preparedFlows: number
   readonly flowLimit: number
   readonly masks: number
   readonly upcalls: number
@@ -146,6 +148,8 @@ export class Forwarder {
   readonly #states: StateSync
   /** Undefined if the datapath has no connection tracking. */
   readonly #migration: Migration | undefined
+  /** Undefined if the datapath has no guards. */
+  readonly #preparer: Preparer | undefined
   readonly #shortage = new Shortage()
   readonly #lost = new LostUpcalls()
   readonly #delivery: Delivery
@@ -201,6 +205,8 @@ export class Forwarder {
     this.#gratuitousArp = new GratuitousArp(topology)
     this.#migration = this.#createMigration(options.portConnectionLimit)
     this.#sim.admits = (sender) => this.#migration?.senders.admit(sender) ?? false
+    const admits = (sender: Zone) => this.#migration?.senders.admitEarly(sender) ?? true
+    if (datapath.capabilities.guard) this.#preparer = new Preparer({ topology, flows, admits })
     this.#link = new StateLink(datapath, topology.peers)
     this.#probes = new PathProbes({
       promises: () => promisesOf(topology),
@@ -308,7 +314,7 @@ export class Forwarder {
     }
     // Path MTUs must be known first, or flows with a length check would not be adopted.
     this.#flows.invalidate(this.#tunnels.check())
-    this.#inherit()
+    inheritPublished(this.topology, this.#sharing, this.#learning, this.#now())
     const { kept, removed } = this.#adopt(
       (flow) => !this.#unknown.has(flow),
       () => {
@@ -362,28 +368,6 @@ export class Forwarder {
     return statePages(this.topology, this.#now)
   }
 
-  /**
-   * Restores the learned state that this host published before the restart. It expires unless it is seen
-   * again soon. Records for deleted ports are withdrawn, because no other host would do that.
-   */
-  #inherit(): void {
-    const { remoteLearned, ports } = this.topology
-    const nowMs = this.#now()
-    for (const { kind, value } of [...remoteLearned.own]) {
-      const port = ports.get(value.port)
-      const mac = parseMac(value.mac)
-      if (port === undefined) this.#sharing.drop(kind, value.id)
-      if (port === undefined || mac === undefined) continue
-      if (kind === 'learnedMac' && port.kind === 'bridge' && port.vport !== 0)
-        this.#learning.inheritMac(port, mac, value.vlan, nowMs)
-      if (kind !== 'learnedNeighbor' || port.kind !== 'router') continue
-      const address = parseIp(value.address) ?? parseIpv6(value.address)
-      if (address === undefined) continue
-      const known = typeof address === 'number' ? address : wordsOf6(address)
-      this.#learning.inherit(port, known, mac, nowMs)
-    }
-  }
-
   /** Processes up to `budget` upcalls without blocking, and returns their number. */
   round(budget: number): number {
     this.#roundMs = this.#now()
@@ -394,6 +378,13 @@ export class Forwarder {
     } finally {
       this.#roundMs = 0
     }
+  }
+
+  /** Installs some of the flows whose packets have not arrived yet. Returns whether there are more. */
+  prepare(): boolean {
+    if (this.#preparer === undefined) this.topology.pluggedBridges.clear()
+    else if (this.#preparer.hasWork) this.#preparer.step()
+    return this.#preparer?.hasWork === true
   }
 
   /** Runs the timers. It is cheap if none is due, so call it after every round. */
@@ -536,6 +527,7 @@ export class Forwarder {
     return {
       datapath: this.#datapath.kind,
       flows: this.#flows.table.size,
+      preparedFlows: this.#flows.table.pinned,
       flowLimit: this.#flows.limit,
       masks,
       upcalls,

@@ -249,8 +249,9 @@ export class Learning {
 
   #isInUse(tag: Tag, nowMs: number): boolean {
     let left = limits.flowsPerEntry
-    for (const { usedMs } of this.#world.flows.with(tag)) {
-      if (nowMs - usedMs < limits.neighborUsedMs) return true
+    for (const flow of this.#world.flows.with(tag)) {
+      this.#world.refresh(flow)
+      if (nowMs - flow.usedMs < limits.neighborUsedMs) return true
       if (--left === 0) return true
     }
     return false

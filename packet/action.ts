@@ -2,9 +2,9 @@
  * Datapath actions. They run in order, and an empty list drops the packet.
  *
  * Actions are plain values: the simulator produces them and a datapath encodes them. Set actions also update
- * the checksums. As in the Open vSwitch kernel module, they carry absolute values, never increments. A
- * simulation that derives a value from the packet, such as the TTL minus one, must add that field to the
- * flow's mask.
+ * the checksums. As in the Open vSwitch kernel module, they carry absolute values. A simulation that derives a
+ * value from the packet, such as the TTL minus one, must add that field to the flow's mask. Only a flow with a
+ * guard (guard.ts) may use `decrementTtl` instead.
  */
 import type { CtAction } from './ct.ts'
 import type { UnderlayAddress } from './tunnel-source.ts'
@@ -25,6 +25,18 @@ export type Action =
   /** For IPv6, these set the hop limit and the traffic class. */
   | { readonly kind: 'setTtl'; readonly ttl: number }
   | { readonly kind: 'setTos'; readonly tos: number }
+  /** Subtracts modulo 256. The flow's guard must exclude packets whose TTL would expire. */
+  | { readonly kind: 'decrementTtl'; readonly count: number }
+  /**
+   * Turns the ICMPv6 message of a neighbor solicitation for `target` into the advertisement of `mac`. Its only
+   * option must be the frame's source address. Any other packet goes to the agent.
+   */
+  | {
+      readonly kind: 'advertise'
+      readonly target: bigint
+      readonly mac: number
+      readonly isRouter: boolean
+    }
   | { readonly kind: 'setTpSrc'; readonly port: number }
   | { readonly kind: 'setTpDst'; readonly port: number }
   /** Rewrites the body of an Ethernet/IPv4 ARP packet, to turn a request into a reply. */

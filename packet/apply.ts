@@ -19,6 +19,13 @@
  * 6. A frame shorter than 14 bytes is output unchanged.
  */
 import type { Action } from './action.ts'
+import { wordsOf6 } from './address6.ts'
+import {
+  advertisementFlags,
+  advertisementWords,
+  solicitationAt,
+  solicitationWords,
+} from './advertisement.ts'
 import { readU8, readU16, readU32, writeU16, writeU32, writeU48 } from './bytes.ts'
 import { updateChecksum } from './checksum.ts'
 import type { CtAction } from './ct.ts'
@@ -108,6 +115,10 @@ function applyTo(walk: Walk, actions: readonly Resolved[]): void {
         if (outcome !== 'pass') return
         break
       }
+      case 'advertise':
+        if (advertise(walk.packet, action)) break
+        walk.surroundings.userspace?.(walk.packet, 0)
+        return
       case 'setTunnel':
         walk.tunnel = { tunnel: { id: action.id, dst: action.dst, src: action.src } }
         break
@@ -159,6 +170,7 @@ type Rewrite = Exclude<
       | 'recirculate'
       | 'track'
       | 'checkReply'
+      | 'advertise'
   }
 >
 type Bytes = Uint8Array<ArrayBuffer>
@@ -198,6 +210,8 @@ function rewrite(packet: Bytes, action: Rewrite): Bytes {
       setIpByte(packet, 8, action.ttl)
       setHopLimit(packet, action.ttl)
       return packet
+    case 'decrementTtl':
+      return rewrite(packet, { kind: 'setTtl', ttl: (ttlOf(packet) - action.count) & 0xff })
     case 'setTpSrc':
       setPort(packet, 0, action.port)
       return packet
@@ -233,6 +247,35 @@ function setArp(packet: Bytes, action: Extract<Action, { kind: 'setArp' }>): voi
   writeU32(packet, arp + 14, action.spa)
   writeU48(packet, arp + 18, action.tha)
   writeU32(packet, arp + 24, action.tpa)
+}
+
+/** Returns false, and changes nothing, unless the packet is the expected solicitation. */
+function advertise(packet: Bytes, action: Extract<Action, { kind: 'advertise' }>): boolean {
+  const at = solicitationAt
+  const isExpected =
+    packet.length === at.end &&
+    readU16(packet, 12) === etherTypeIpv6 &&
+    readU32(packet, at.length) === solicitationWords.length &&
+    readU16(packet, at.type) === solicitationWords.type &&
+    readU16(packet, at.option) === solicitationWords.option &&
+    wordsOf6(action.target).every((one, index) => readU32(packet, at.target + 4 * index) === one) &&
+    packet.subarray(at.mac).every((one, index) => packet[6 + index] === one)
+  if (!isExpected) return false
+  const set = (offset: number, value: number) =>
+    setWord(packet, offset, value, [{ at: at.checksum, optional: false }])
+  set(at.type, advertisementWords.type)
+  set(at.flags, advertisementFlags(action.isRouter) << 8)
+  set(at.flags + 2, 0)
+  set(at.option, advertisementWords.option)
+  for (let index = 0; index < 3; index++)
+    set(at.mac + 2 * index, Math.floor(action.mac / 2 ** (32 - 16 * index)) & 0xffff)
+  return true
+}
+
+function ttlOf(packet: Bytes): number {
+  const [ip, ip6] = [findIpv4(packet), findNetwork(packet, etherTypeIpv6, 40)]
+  if (ip !== undefined) return readU8(packet, ip + 8)
+  return ip6 === undefined ? 0 : readU8(packet, ip6 + 7)
 }
 
 function setAddress(packet: Bytes, offset: number, address: number): void {

@@ -54,6 +54,10 @@ function formatAction(action: Action): string {
       return `set(ipv6(dst=${formatIpv6(action.address)}))`
     case 'setTtl':
       return `set(ipv4(ttl=${action.ttl}))`
+    case 'decrementTtl':
+      return `dec_ttl(${action.count})`
+    case 'advertise':
+      return `advertise(target=${formatIpv6(action.target)},mac=${formatMac(action.mac)},router=${Number(action.isRouter)})`
     case 'setTos':
       return `set(ipv4(tos=${formatHex(action.tos)}))`
     case 'setTpSrc':
@@ -138,7 +142,7 @@ type Fields = ReadonlyMap<string, number>
 /** The keywords of all actions other than `set` and `userspace`. */
 const words = [
   ...['meter', 'check_pkt_len', 'check_reply', 'clone', 'ct', 'hash', 'track', 'recirc'],
-  ...['push_vlan', 'pop_vlan'],
+  ...['push_vlan', 'pop_vlan', 'dec_ttl', 'advertise'],
 ]
 
 function parseAction(scanner: Scanner, depth: number): readonly Action[] {
@@ -158,6 +162,13 @@ function parseAction(scanner: Scanner, depth: number): readonly Action[] {
     case 'meter':
       scanner.expect('(')
       return [{ kind: 'meter', id: endAt(scanner, ')', parseNumber(scanner, 'decimal', 32)) }]
+    case 'dec_ttl':
+      scanner.expect('(')
+      return [
+        { kind: 'decrementTtl', count: endAt(scanner, ')', parseNumber(scanner, 'decimal', 8)) },
+      ]
+    case 'advertise':
+      return [parseAdvertise(scanner)]
     case 'check_pkt_len':
       return [parseCheckLength(scanner, depth)]
     case 'clone':
@@ -210,6 +221,16 @@ function parseCheckReply(scanner: Scanner): Action {
   const isRefused = scanner.takes('userspace')
   if (!isRefused) scanner.expect('drop')
   return endAt(scanner, ')', { kind: 'checkReply', ...given, isRefused })
+}
+
+function parseAdvertise(scanner: Scanner): Action {
+  scanner.expect('(target=')
+  const target = parseValue(scanner, 'ipv6', 128)
+  scanner.expect(',mac=')
+  const mac = parseNumber(scanner, 'mac', 48)
+  scanner.expect(',router=')
+  const isRouter = parseNumber(scanner, 'decimal', 1) === 1
+  return endAt(scanner, ')', { kind: 'advertise', target, mac, isRouter })
 }
 
 function parseRecirculation(scanner: Scanner): Action {

@@ -41,9 +41,9 @@ export function isBalancedInDatapath(
   const { localEndpoints: local } = router.zone
   if (local === undefined) return isInDatapath(sim, router.zone)
   const [src, dst] = [ipSrc(sim.work), ipDst(sim.work)]
-  sim.seeIpDst(balancer.listening.bitsFor(dst))
+  sim.seeIpDstAmong(balancer.listening)
   const isRequest = balancer.listens(dst)
-  if (!isRequest) sim.seeIpSrc(balancer.serving.bitsFor(src))
+  if (!isRequest) sim.seeIpSrcAmong(balancer.serving)
   if (!isRequest && !balancer.serves(src)) return false
   const [client, service] = isRequest ? [src, dst] : [dst, src]
   if (!local.services.has(service | 0)) return false
@@ -78,7 +78,7 @@ export function balanceInDatapath(
   if (isIcmpError(sim)) return lookUpReply(sim, ingress)
   const protocol = ipProto(sim.work)
   if (protocol !== protoTcp && protocol !== protoUdp) return 'none'
-  sim.seeIpDst(balancer.listening.bitsFor(dst))
+  sim.seeIpDstAmong(balancer.listening)
   if (balancer.listens(dst)) {
     sim.seeFragment()
     if (ipFrag(sim.work) !== fragNone) {
@@ -91,7 +91,7 @@ export function balanceInDatapath(
     if (vip !== undefined) return lookUpMember(sim, ingress, vip)
   }
   // The source port is not matched, because each outbound connection of a member would then need a flow.
-  sim.seeIpSrc(balancer.serving.bitsFor(src))
+  sim.seeIpSrcAmong(balancer.serving)
   return balancer.serves(src) ? lookUpReply(sim, ingress) : 'none'
 }
 

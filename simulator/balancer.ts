@@ -53,7 +53,7 @@ export type BalanceOutcome = 'none' | 'balanced' | 'refused' | 'ended'
 /** Balances a packet that has entered a router: applies DNAT to a request, and reverses NAT on a reply. */
 export function balance(sim: Simulation, balancer: VirtualBalancer, zone: Zone): BalanceOutcome {
   const dst = ipDst(sim.work)
-  sim.seeIpDst(balancer.listening.bitsFor(dst))
+  sim.seeIpDstAmong(balancer.listening)
   if (balancer.listens(dst)) {
     const outcome = balanceToMember(sim, balancer, zone)
     if (outcome !== 'none') return outcome
@@ -173,7 +173,7 @@ function balanceFromMember(sim: Simulation, balancer: VirtualBalancer, zone: Zon
   const { work, context } = sim
   const src = ipSrc(work)
   if (!isIcmpError(sim)) {
-    sim.seeIpSrc(balancer.serving.bitsFor(src))
+    sim.seeIpSrcAmong(balancer.serving)
     if (!balancer.serves(src)) return 'none'
     sim.seeProtocol()
     const protocol = ipProto(work)

@@ -37,7 +37,7 @@ import type { VirtualBridge, VirtualBridgePort } from './device/device.ts'
 import type { Sources } from './device/workload.ts'
 import type { DropReason } from './explain/reason.ts'
 import { ownerOfAddress, ownerOfMac, ownerOfSource, sourceOf } from './owner.ts'
-import { type AnyAddress, formatAny, memberAddressTag } from './table/tag.ts'
+import { type AnyAddress, formatAny, linksTag, memberAddressTag } from './table/tag.ts'
 import type { Simulation } from './walk/simulation.ts'
 
 /** UDP ports, RFC 2131 section 4.1 and RFC 8415 section 7.2. */
@@ -154,7 +154,7 @@ function maySend(sim: Simulation, port: VirtualBridgePort, sources: Sources): bo
   sim.isSourceUnlisted = true
   if (listedPrefix(container.subnets, source) !== undefined) return true
   // Security group rules also trust the addresses of other networks.
-  sim.tag(bridge.floodTag)
+  sim.tag(linksTag(bridge.id))
   for (const { router } of bridge.routerPorts)
     if ((ownerOfSource(sim, router) ?? port) !== port) return false
   const text = formatAny(source)
@@ -192,7 +192,7 @@ function listedPrefix({ ipv4, ipv6 }: Sources, address: AnyAddress): number | un
 /** Returns whether an address belongs to the bridge's DHCP server or to a load balancer. */
 function isServiceAddress(sim: Simulation, bridge: VirtualBridge, address: number): boolean {
   if (bridge.dhcp?.servers.includes(address) === true) return true
-  sim.tag(bridge.floodTag)
+  sim.tag(linksTag(bridge.id))
   for (const { tag, router } of bridge.routerPorts) {
     sim.tag(tag)
     if (router.balancer?.listens(address) === true) return true
@@ -201,7 +201,7 @@ function isServiceAddress(sim: Simulation, bridge: VirtualBridge, address: numbe
 }
 
 function hasRouter(sim: Simulation, bridge: VirtualBridge): boolean {
-  sim.tag(bridge.floodTag)
+  sim.tag(linksTag(bridge.id))
   return bridge.routerPorts.size > 0
 }
 

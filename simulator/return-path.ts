@@ -67,8 +67,11 @@ function isKeeper({ inbound, remote }: VirtualRouterPort): boolean {
 function remember(sim: Simulation, ingress: VirtualRouterPort): void {
   const { work, context } = sim
   const { routes } = ingress.router
-  const back = routes.lookup(ipDst(work), ipSrc(work), reversed(sim), [ingress.id])
-  if (back?.port === ingress) return
+  const observer = reversed(sim)
+  const back = routes.lookup(ipDst(work), ipSrc(work), observer, [ingress.id])
+  // The host uses the gateway address, whose local route another route overrides.
+  const beyond = back?.action === 'local' ? routes.beyond(back, ipDst(work), observer) : back
+  if (beyond?.port === ingress) return
   within(sim, ingress, () => {
     const found = context.seeTuple(sim, work, false)
     if (found !== 'plain') return
@@ -103,6 +106,7 @@ function reversed(sim: Simulation): RouteObserver {
     seeIpDst: (bits) => sim.seeIpSrc(bits),
     tag: (tag) => sim.tag(tag),
     hash: () => sim.hash(),
+    guard: { dst: sim.guard?.src },
   }
 }
 

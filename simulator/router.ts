@@ -58,6 +58,7 @@ import { routeWithReturnPath } from './return-path.ts'
 import { simulateIpv6 } from './router6.ts'
 import type { Waypoint } from './state/waypoints.ts'
 import { neighborTag } from './table/tag.ts'
+import type { Exclusions } from './walk/guard.ts'
 import type { Simulation } from './walk/simulation.ts'
 
 /** ICMP types and codes, RFC 792 and RFC 1812 section 5.2.7. */
@@ -124,9 +125,11 @@ function simulateArp(sim: Simulation, ingress: VirtualRouterPort): VirtualRouter
 function simulateIpv4(sim: Simulation, ingress: VirtualRouterPort): VirtualRouterPort | undefined {
   const { work } = sim
   const { router } = ingress
-  sim.seeIpSrc(8)
+  if (sim.guard?.src === undefined) sim.seeIpSrc(8)
+  else excludeMartians(sim.guard.src)
   if (isMartian(ipSrc(work) >>> 24)) return sim.drop('martian-source')
-  sim.seeIpDst(8)
+  if (sim.guard?.dst === undefined) sim.seeIpDst(8)
+  else excludeMartians(sim.guard.dst)
   if (isMartian(ipDst(work) >>> 24)) return sim.drop('martian-destination')
   if (!router.adminUp) return prohibit(sim, ingress, 'router-down')
   if (!ingress.adminUp) return prohibit(sim, ingress, 'router-port-down')
@@ -202,7 +205,7 @@ function forwardIpv4(
   if (egress === undefined) return unreachable(sim, ingress, icmp.network, 'route-without-port')
   const confinement = findConfinement(sim, ingress, egress, route.dstLength === 0)
   if (confinement !== undefined) return sim.drop(confinement)
-  sim.seeTtl()
+  sim.seeTtlExpiry()
   const ttl = ipTtl(work)
   if (ttl <= 1) return icmpError(sim, ingress, icmp.timeExceeded, 0, 'ttl-exceeded')
 
@@ -287,7 +290,7 @@ function reject(sim: Simulation, ingress: VirtualRouterPort, reason: DropReason)
 
 /** Returns whether the destination is an address of the load balancer. */
 function isListening(sim: Simulation, balancer: VirtualBalancer): boolean {
-  sim.seeIpDst(balancer.listening.bitsFor(ipDst(sim.work)))
+  sim.seeIpDstAmong(balancer.listening)
   return balancer.listens(ipDst(sim.work))
 }
 
@@ -351,6 +354,12 @@ function maySendError(sim: Simulation): boolean {
 /** Returns whether a first octet is unroutable: 0 (this network), 127 (loopback), or 224 and above. */
 function isMartian(octet: number): boolean {
   return octet === 0 || octet === 127 || octet >= 224
+}
+
+function excludeMartians(exclusions: Exclusions): void {
+  exclusions.excludeSubnet(0, 8)
+  exclusions.excludeSubnet(0x7f00_0000, 8)
+  exclusions.excludeSubnet(0xe000_0000, 3)
 }
 
 function isDirectedBroadcast(port: VirtualRouterPort, address: number): boolean {

@@ -38,6 +38,7 @@ import { neighborTag } from './table/tag.ts'
 import type { Simulation } from './walk/simulation.ts'
 
 const echoRequest = 128
+const linkLocal: Words6 = [0xfe80_0000, 0, 0, 0]
 
 /** ICMPv6 types, and codes of "unreachable": RFC 4443 section 3. */
 const icmp = {
@@ -73,7 +74,8 @@ export function simulateIpv6(
   if (!router.adminUp) return prohibit(sim, ingress, 'router-down')
   if (!ingress.adminUp) return prohibit(sim, ingress, 'router-port-down')
   if (!enterDevice(sim, router)) return undefined
-  sim.seeIpv6Dst(16)
+  if (sim.guard?.dst === undefined) sim.seeIpv6Dst(16)
+  else sim.guard.dst.excludeSubnet(linkLocal, 10)
   if (isLinkLocal6(ipDst(sim.work))) {
     sim.seeIpv6Dst(128)
     if (hasAddress6(ingress, addressAt(sim.work, ipDstWord))) return simulateLocal(sim, ingress)
@@ -106,7 +108,8 @@ function forward(
   const egress = route.port
   if (egress?.ipv6 === undefined)
     return error(sim, ingress, icmp.unreachable, icmp.noRoute, 'route-without-ipv6-port')
-  sim.seeIpv6Src(16)
+  if (sim.guard?.src === undefined) sim.seeIpv6Src(16)
+  else sim.guard.src.excludeSubnet(linkLocal, 10)
   if (isLinkLocal6(ipSrc(work))) {
     const reason = 'link-local-source'
     return error(sim, ingress, icmp.unreachable, icmp.beyondScope, reason)
@@ -114,7 +117,7 @@ function forward(
   if (!hasReturnRoute(sim, ingress)) return sim.drop('container-no-return-route')
   const confinement = findConfinement(sim, ingress, egress, route.dstLength === 0)
   if (confinement !== undefined) return sim.drop(confinement)
-  sim.seeTtl()
+  sim.seeTtlExpiry()
   const hopLimit = ipTtl(work)
   if (hopLimit <= 1) return error(sim, ingress, icmp.timeExceeded, 0, 'hop-limit-exceeded')
   if (route.gateway === undefined) sim.seeIpv6Dst(128)
@@ -252,8 +255,14 @@ const seeDst: See = (sim, bits) => sim.seeIpv6Dst(bits)
 
 /** Returns whether an address is multicast or in ::/32 (unspecified, loopback and IPv4-mapped addresses). */
 function isMartian(sim: Simulation, at: 10 | 14, see: See): boolean {
-  see(sim, 8)
   const first = word(sim.work, at)
+  const exclusions = at === ipSrcWord ? sim.guard?.src : sim.guard?.dst
+  if (exclusions !== undefined) {
+    exclusions.excludeSubnet([0, 0, 0, 0], 32)
+    exclusions.excludeSubnet([0xff00_0000, 0, 0, 0], 8)
+    return first === 0 || first >>> 24 === 0xff
+  }
+  see(sim, 8)
   if (first >>> 24 === 0xff) return true
   if (first >>> 24 !== 0) return false
   see(sim, 32)

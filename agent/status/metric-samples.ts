@@ -51,6 +51,11 @@ export async function measure(parts: Parts): Promise<readonly Measured[]> {
     ],
     ['tunnel_up', 'Whether tunnel probes reach the remote host.', tunnels],
     ['flows', 'Flows in the datapath.', forwarder?.flows],
+    [
+      'flows_prepared',
+      'Flows that were installed before their first packet.',
+      forwarder?.preparedFlows,
+    ],
     ['flows_limit', 'Maximum number of flows in the datapath.', forwarder?.flowLimit],
     ['connections', 'Connections tracked on this host.', forwarder?.connections],
     [

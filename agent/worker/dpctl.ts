@@ -5,6 +5,7 @@ import type { Datapath, FlowStats, InstalledFlow } from '../../datapath/datapath
 import { NetlinkSocket } from '../../datapath/linux/netlink.ts'
 import { routeProtocol } from '../../datapath/linux/rtnetlink.ts'
 import { ensureTunnelDevice, type TunnelDevice } from '../../datapath/linux/tunnel-device.ts'
+import { formatGuard } from '../../packet/guard.ts'
 import { formatActions, formatKey, parseActions, parseKey } from '../../packet/text.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { listConnections } from './conntrack.ts'
@@ -142,9 +143,9 @@ function removeInterface(datapath: Datapath, name: string): void {
   datapath.removePort(port.number)
 }
 
-function formatInstalled({ key, mask, actions, stats }: InstalledFlow): string {
+function formatInstalled({ key, mask, guard, actions, stats }: InstalledFlow): string {
   const done = actions === undefined ? 'unknown' : formatActions(actions)
-  const match = formatKey(key, mask)
+  const match = `${formatKey(key, mask)}${guard === undefined ? '' : `,${formatGuard(guard)}`}`
   return `${match}${match === '' ? '' : ', '}${formatStats(stats)}, actions:${done}`
 }
 
@@ -157,7 +158,8 @@ function formatStats({ packets, bytes, idleMs }: FlowStats): string {
 function remove(datapath: Datapath, text: string | undefined): string {
   if (text === undefined)
     throw new DpctlError('del-flow requires a flow in the format of dump-flows')
-  const { key, mask } = parseKey(text)
+  // The key and the mask identify a flow without its guard.
+  const { key, mask } = parseKey(text.replace(/,guard\([^()]*\)\s*$/, ''))
   const wanted = formatKey(key, mask)
   for (const flow of [...datapath.flows()])
     if (formatKey(flow.key, flow.mask) === wanted) {

@@ -111,7 +111,7 @@ function createMethods(forwarder: Forwarder, datapath: Datapath) {
       requests: forwarder.traceRequests(),
       stories: forwarder.recordedTraces(id ?? '').map(({ number, atMs, text }) => ({
         number,
-        time: new Date(performance.timeOrigin + atMs).toISOString(),
+        time: new Date(wallTimeOf(atMs)).toISOString(),
         text,
       })),
     }),
@@ -200,17 +200,21 @@ function work(
     const connections = forwarder.traffic.take(refusals.length > 0).map(atWallTime)
     if (connections.length > 0) send({ kind: 'connections', connections })
     if (refusals.length > 0) send({ kind: 'refusals', refusals })
+    const isPreparing = hasTopology && forwarder.prepare()
     // A short round means that the queue is empty.
     if (handled < limits.upcallsPerRound)
-      datapath.wait(hasTopology ? waitFor(forwarder, file) : limits.waitMs)
+      datapath.wait(isPreparing ? 0 : hasTopology ? waitFor(forwarder, file) : limits.waitMs)
   }
 }
 
 /** Converts the timestamps from the monotonic clock to Unix time. */
 function atWallTime<T extends Denial | Connection>(report: T): T {
-  const { timeOrigin } = performance
-  const { firstMs, lastMs } = report
-  return { ...report, firstMs: timeOrigin + firstMs, lastMs: timeOrigin + lastMs }
+  return { ...report, firstMs: wallTimeOf(report.firstMs), lastMs: wallTimeOf(report.lastMs) }
+}
+
+/** `performance.timeOrigin` would be wrong after the system clock has been set. */
+function wallTimeOf(monotonicMs: number): number {
+  return Date.now() - (performance.now() - monotonicMs)
 }
 
 function waitFor(forwarder: Forwarder, file: StateFile): number {

@@ -9,6 +9,7 @@
  * the same name. Its handler jumps to `advance` to run the next action.
  */
 import { etherTypeArp, etherTypeIpv4, etherTypeIpv6 } from '../../packet/extract.ts'
+import { emitAdvertise, emitAdvertiseSlot } from './advertise.ts'
 import {
   type Assembler,
   fp,
@@ -110,6 +111,7 @@ export function emitActions(a: Assembler, { withMiss, isTunnel, withFloods }: Ac
   emitTunnel(a)
   emitTunnel6(a)
   emitMeter(a)
+  emitAdvertiseSlot(a)
   emitCheckLength(a)
   emitTracking(a, withMiss)
   emitRecirculate(a, withMiss)
@@ -124,6 +126,7 @@ export function emitActions(a: Assembler, { withMiss, isTunnel, withFloods }: Ac
   emitLocate(a)
   emitTrack(a)
   emitCt(a)
+  emitAdvertise(a)
   if (withFloods) emitFloodFunctions(a)
 }
 
@@ -277,9 +280,16 @@ function emitHop(a: Assembler): void {
   a.jump('setTtl')
 }
 
+/** Replaces the TTL at a stack offset, and leaves the new value in r2. Clobbers r3. */
+function storeTtl(a: Assembler, at: number): void {
+  a.load(u8, r2, fp, at).load(u8, r3, action, 1).op('and', r2, r3)
+  a.load(u8, r3, action, slotPayload).op('add', r2, r3).op('and', r2, 0xff).store(u8, fp, at, r2)
+}
+
 /** Writes the slot's TTL into a stack copy of the TTL, protocol and checksum fields. Clobbers r1 to r3. */
 function changeTtl(a: Assembler, at: number): void {
-  a.load(u16, r1, fp, at).load(u8, r2, action, slotPayload).store(u8, fp, at, r2)
+  a.load(u16, r1, fp, at)
+  storeTtl(a, at)
   a.load(u8, r3, fp, at + 1)
     .op('shl', r3, 8)
     .op('or', r2, r3)
@@ -327,8 +337,12 @@ function emitIpBytes(a: Assembler): void {
 function emitIpv6Bytes(a: Assembler): void {
   a.label('setHopLimit')
   require(a, etherTypeIpv6)
-  a.load(u32, r2, fp, headers.l3).op('add', r2, 7)
-  storeFromSlot(a, 1, recomputeChecksum)
+  a.load(u32, r2, fp, headers.l3).op('add', r2, 6)
+  loadToScratch(a, 2)
+  storeTtl(a, scratch + 1)
+  a.load(u32, r2, fp, headers.l3).op('add', r2, 6).pointAt(r3, scratch).mov(r4, 2)
+  storeBytes(a, recomputeChecksum)
+  a.jump('advance')
 
   a.label('setTrafficClass')
   require(a, etherTypeIpv6)

@@ -163,7 +163,14 @@ class KernelDatapath implements EbpfDatapath {
     const { maps, monitor, name, programs, left, upcalls, execute } = parts
     const ct = programs.recirculates
     // A clone that contains only outputs is still accepted, because it needs no copy.
-    this.capabilities = { meter: true, clone: false, checkPacketLength: true, ct, track: true }
+    this.capabilities = {
+      meter: true,
+      clone: false,
+      checkPacketLength: true,
+      ct,
+      track: true,
+      guard: true,
+    }
     this.features = [
       'meters',
       'check_pkt_len',

@@ -5,6 +5,7 @@
  */
 import type { Action } from '../../packet/action.ts'
 import { addressOf6, wordsOf6 } from '../../packet/address6.ts'
+import { advertisementFlags } from '../../packet/advertisement.ts'
 import { readU16, readU32, writeU32, writeU48 } from '../../packet/bytes.ts'
 import type { UnderlayAddress } from '../../packet/tunnel-source.ts'
 import { DatapathError } from '../datapath.ts'
@@ -122,7 +123,10 @@ export class SlotList {
       this.#setTunnel(action)
       return
     }
-    if (action.kind === 'setTtl' && this.#joinHop(action.ttl)) return
+    if (action.kind === 'setTtl' || action.kind === 'decrementTtl') {
+      this.#changeTtl(action)
+      return
+    }
     const at = this.#add(slot[action.kind])
     const { bytes } = this
     switch (action.kind) {
@@ -130,8 +134,10 @@ export class SlotList {
         writeU48(bytes, at, action.dst)
         writeU48(bytes, at + 6, action.src)
         break
-      case 'setTtl':
-        bytes[at] = action.ttl
+      case 'advertise':
+        this.#address6(at, action.target)
+        writeU48(bytes, at + 16, action.mac)
+        bytes[at - slotPayload + 1] = advertisementFlags(action.isRouter)
         break
       case 'setTos':
         bytes[at] = action.tos
@@ -176,14 +182,16 @@ export class SlotList {
     }
   }
 
-  /** Merges a TTL into the last slot if that is a `setEth`, making it a `hop`. */
-  #joinHop(ttl: number): boolean {
-    const start = (this.#count - 1) * entry.slotSize
-    if (this.bytes[start] !== slot.setEth) return false
-    this.bytes.copyWithin(start + hopAddresses, start + slotPayload, start + slotPayload + 12)
-    this.bytes[start] = slot.hop
-    this.#view.setUint32(start + slotPayload, ttl, true)
-    return true
+  /** Adds a slot, or merges the TTL into the last slot if that is a `setEth`, making it a `hop`. */
+  #changeTtl(action: Extract<Action, { kind: 'setTtl' | 'decrementTtl' }>): void {
+    let start = (this.#count - 1) * entry.slotSize
+    if (this.bytes[start] === slot.setEth) {
+      this.bytes.copyWithin(start + hopAddresses, start + slotPayload, start + slotPayload + 12)
+      this.bytes[start] = slot.hop
+    } else start = this.#add(slot.setTtl) - slotPayload
+    const isRelative = action.kind === 'decrementTtl'
+    this.bytes[start + 1] = isRelative ? 0xff : 0
+    this.#view.setUint32(start + slotPayload, isRelative ? -action.count & 0xff : action.ttl, true)
   }
 
   #setTunnel({ id, dst, src }: Extract<Action, { kind: 'setTunnel' }>): void {
@@ -296,9 +304,20 @@ function decodeSlot(kind: number, bytes: Uint8Array): readonly Action[] | undefi
     case slot.setEth:
       return [decodeEthernet(bytes, at)]
     case slot.hop:
-      return [decodeEthernet(bytes, hopAddresses), { kind: 'setTtl', ttl: view.getUint8(at) }]
+      return [decodeEthernet(bytes, hopAddresses), decodeTtl(view)]
     case slot.setTtl:
-      return [{ kind: 'setTtl', ttl: view.getUint8(at) }]
+      return [decodeTtl(view)]
+    case slot.advertise: {
+      const isRouter = bytes[1] === advertisementFlags(true)
+      return [
+        {
+          kind: 'advertise',
+          target: readAddress6(bytes, at),
+          mac: readU48(bytes, at + 16),
+          isRouter,
+        },
+      ]
+    }
     case slot.setTos:
       return [{ kind: 'setTos', tos: view.getUint8(at) }]
     case slot.setIpSrc:
@@ -334,6 +353,13 @@ function decodeSlot(kind: number, bytes: Uint8Array): readonly Action[] | undefi
     default:
       return undefined
   }
+}
+
+function decodeTtl(view: DataView): Action {
+  const ttl = view.getUint8(slotPayload)
+  return view.getUint8(1) === 0
+    ? { kind: 'setTtl', ttl }
+    : { kind: 'decrementTtl', count: -ttl & 0xff }
 }
 
 function decodeEthernet(bytes: Uint8Array, at: number): Action {

@@ -7,11 +7,13 @@ import type { FlowId, FlowMatch, FlowStats, InstalledFlow } from '../datapath.ts
 import { decodePeer, decodeSlots, itemsOfSlot, type PeerOf, SlotList } from './encode.ts'
 import { EntryPool } from './entry-pool.ts'
 import { FloodTable } from './flood-table.ts'
+import { GuardTable } from './guard.ts'
 import {
   chainMax,
   entriesMax,
   entry,
   executeEntries,
+  guardedFlow,
   masksMax,
   slot,
   slotPayload,
@@ -24,11 +26,15 @@ interface Flow {
   readonly key: Uint32Array
   /** Indexes of the entries, in the order of the chain. */
   entries: readonly number[]
+  /** The entry of the guard, or 0 for none. */
+  guard: number
+  /** The port to which the packet itself is redirected, or 0 for none. */
+  lastPort: number
 }
 
 /** The size of the slots of one entry. */
 const slotsEnd = entry.slotCount * entry.slotSize
-const statWords = entry.slots / 4
+const statWords = entry.guard / 4
 const nanosecondsPerMillisecond = 1_000_000
 
 /** Installs, removes and reads flows. */
@@ -39,6 +45,9 @@ export class FlowStore {
   readonly #flows = new Map<FlowId, Flow>()
   /** Maps the first entry of a chain to its flow, to find a flow that is installed again. */
   readonly #owners = new Map<number, FlowId>()
+  /** The flows by `lastPort`. A container's start must not scan the flows of all others. */
+  readonly #byLastPort = new Map<number, Set<FlowId>>()
+  readonly #guards: GuardTable
   readonly #freeIds: FlowId[] = []
   #idEnd = 1
   readonly #slots: SlotList
@@ -51,11 +60,13 @@ export class FlowStore {
     this.#now = now
     this.#masks = new MaskTable(maps.table)
     const used = new Set<number>()
-    for (const [key, head] of this.#stored()) {
+    this.#guards = new GuardTable(maps.entries)
+    for (const [key, head, guard] of this.#stored()) {
       const chain = this.#readChain(head)
-      for (const index of chain) used.add(index)
+      for (const index of [...chain, guard]) used.add(index)
+      if (guard !== 0) this.#guards.adopt(guard)
       this.#masks.use(key[maskIdWord] ?? 0)
-      this.#remember({ key, entries: chain })
+      this.#remember(key, chain, guard)
     }
     this.#masks.prune()
     this.#pool = new EntryPool(executeEntries, entriesMax, now, (index) => used.has(index))
@@ -73,13 +84,7 @@ export class FlowStore {
 
   /** Returns the flows whose last output is one of these ports. */
   outputsTo(ports: ReadonlySet<number>): readonly FlowId[] {
-    const { view } = this.#maps.entries
-    const found: FlowId[] = []
-    this.#visitSlots((kind, at, id) => {
-      const isLast = kind === slot.last || kind === slot.lastPeer
-      if (isLast && ports.has(view.getUint32(at + slotPayload, true))) found.push(id)
-    })
-    return found
+    return [...ports].flatMap((port) => [...(this.#byLastPort.get(port) ?? [])])
   }
 
   /** Returns the flows whose last output is encoded for another peer than `peerOf` returns. */
@@ -103,37 +108,39 @@ export class FlowStore {
 
   /** Passes the kind and the offset of every slot to `visit`, without decoding any. */
   #visitSlots(visit: (kind: number, at: number, id: FlowId) => void): void {
-    const { bytes } = this.#maps.entries
     this.#flows.forEach(({ entries }, id) => {
-      for (const index of entries) {
-        const start = index * entry.size + entry.slots
-        for (let at = start; at < start + slotsEnd; at += entry.slotSize)
-          visit(bytes[at] ?? slot.end, at, id)
-      }
+      this.#visitChain(entries, (kind, at) => visit(kind, at, id))
     })
   }
 
+  #visitChain(chain: readonly number[], visit: (kind: number, at: number) => void): void {
+    const { bytes } = this.#maps.entries
+    for (const index of chain) {
+      const start = index * entry.size + entry.slots
+      for (let at = start; at < start + slotsEnd; at += entry.slotSize)
+        visit(bytes[at] ?? slot.end, at)
+    }
+  }
+
   /** @throws DatapathError `ENOSPC`, `E2BIG` */
-  install({ key, mask }: FlowMatch, actions: readonly Action[], peerOf: PeerOf): FlowId {
+  install({ key, mask, guard }: FlowMatch, actions: readonly Action[], peerOf: PeerOf): FlowId {
     this.#slots.encode(actions, peerOf)
     const chain = this.#pool.take(chainLength(this.#slots.count))
-    const words = new Uint32Array(keyWords + 1)
-    let maskId: number
+    let [maskId, guardIndex] = [masksMax, 0]
     try {
+      if (guard !== undefined) guardIndex = this.#guards.add(guard, this.#pool)
       maskId = this.#masks.add(mask)
+      const words = new Uint32Array(keyWords + 1)
+      maskKey(key, mask, words)
+      words[ethDstHighWord] =
+        word(words, ethDstHighWord) | (word(key, ethDstHighWord) & recirculationBits)
+      words[maskIdWord] = maskId
+      this.#writeChain(chain)
+      return this.#store(words, chain, guardIndex)
     } catch (error) {
       this.#pool.release(chain)
-      throw error
-    }
-    maskKey(key, mask, words)
-    words[ethDstHighWord] =
-      word(words, ethDstHighWord) | (word(key, ethDstHighWord) & recirculationBits)
-    words[maskIdWord] = maskId
-    this.#writeChain(chain)
-    try {
-      return this.#store(words, chain)
-    } catch (error) {
-      this.#pool.release(chain)
+      this.#guards.release(guardIndex, this.#pool)
+      if (maskId === masksMax) throw error
       // Frees the mask when it is new.
       this.#masks.use(maskId)
       this.#masks.release(maskId)
@@ -149,7 +156,7 @@ export class FlowStore {
     this.#slots.encode(actions, peerOf)
     const chain = this.#pool.take(chainLength(this.#slots.count))
     this.#writeChain(chain)
-    this.#switch(id, flow, chain)
+    this.#switch(id, flow, chain, flow.guard)
   }
 
   /** Writes actions to the entries that are reserved for `execute`. @throws DatapathError `E2BIG` */
@@ -168,8 +175,9 @@ export class FlowStore {
     const { flows } = this.#maps.byName
     flows.keyWords.set(flow.key)
     flows.remove()
-    this.#owners.delete(flow.entries[0] ?? 0)
+    this.#unindex(id, flow)
     this.#pool.release(flow.entries)
+    this.#guards.release(flow.guard, this.#pool)
     this.#masks.release(flow.key[maskIdWord] ?? 0)
   }
 
@@ -196,68 +204,102 @@ export class FlowStore {
       const stats = this.stats(id)
       if (mask === undefined || stats === undefined) continue
       const key = flow.key.subarray(0, keyWords)
-      yield { id, key, mask: mask.slice(), actions: this.#readActions(flow.entries), stats }
+      const [guard, actions] = [this.#guards.at(flow.guard), this.#readActions(flow.entries)]
+      yield { id, key, mask: mask.slice(), ...(guard && { guard }), actions, stats }
     }
   }
 
   /** Returns the kernel flows that can be adopted, and removes the others. */
-  #stored(): readonly (readonly [Uint32Array, number])[] {
+  #stored(): readonly (readonly [key: Uint32Array, head: number, guard: number])[] {
     const { flows } = this.#maps.byName
-    const found: [Uint32Array, number][] = []
+    const found: [Uint32Array, number, number][] = []
     for (const key of [...flows.keys()]) {
       flows.keyWords.set(key)
       if (!flows.lookup()) continue
-      const head = flows.valueView.getUint32(0, true)
+      const value = flows.valueView.getUint32(0, true)
+      const head = value % guardedFlow
       const known = head < entriesMax && this.#masks.isSet(key[maskIdWord] ?? masksMax)
-      if (known) found.push([key, head])
-      else flows.remove()
+      const guardAt = head * entry.size + entry.guard
+      if (!known) flows.remove()
+      else
+        found.push([
+          key,
+          head,
+          value === head ? 0 : this.#maps.entries.view.getUint32(guardAt, true),
+        ])
     }
     return found
   }
 
   /** Points the key at a new chain, as a new flow or as a replacement. */
-  #store(key: FlowKey, chain: readonly number[]): FlowId {
+  #store(key: FlowKey, chain: readonly number[], guard: number): FlowId {
     const { flows } = this.#maps.byName
-    const head = chain[0] ?? 0
-    flows.keyWords.set(key)
-    flows.valueView.setUint32(0, head, true)
-    if (flows.update(true)) {
-      this.#masks.use(key[maskIdWord] ?? 0)
-      return this.#remember({ key, entries: chain })
+    this.#stage(key, chain, guard)
+    if (!flows.update(true)) {
+      const head = flows.lookup() ? flows.valueView.getUint32(0, true) % guardedFlow : 0
+      const before = this.#owners.get(head)
+      const flow = before === undefined ? undefined : this.#flows.get(before)
+      if (before !== undefined && flow !== undefined) {
+        const replaced = flow.guard
+        this.#switch(before, flow, chain, guard)
+        this.#guards.release(replaced, this.#pool)
+        return before
+      }
+      // The flow is in the kernel but unknown here, so another process must have installed it.
+      this.#stage(key, chain, guard)
+      flows.update()
     }
-    const before = flows.lookup() ? this.#owners.get(flows.valueView.getUint32(0, true)) : undefined
-    const flow = before === undefined ? undefined : this.#flows.get(before)
-    if (before !== undefined && flow !== undefined) {
-      this.#switch(before, flow, chain)
-      return before
-    }
-    // The flow is in the kernel but unknown here, so another process must have installed it.
-    flows.valueView.setUint32(0, head, true)
-    flows.update()
     this.#masks.use(key[maskIdWord] ?? 0)
-    return this.#remember({ key, entries: chain })
+    return this.#remember(key, chain, guard)
   }
 
-  #switch(id: FlowId, flow: Flow, chain: readonly number[]): void {
+  /** Sets the key and the value for the next update of `flows`. */
+  #stage(key: FlowKey, [head = 0]: readonly number[], guard: number): void {
     const { flows } = this.#maps.byName
+    this.#maps.entries.view.setUint32(head * entry.size + entry.guard, guard, true)
+    flows.keyWords.set(key)
+    flows.valueView.setUint32(0, guard === 0 ? head : head + guardedFlow, true)
+  }
+
+  #switch(id: FlowId, flow: Flow, chain: readonly number[], guard: number): void {
     const [before, head] = [flow.entries[0] ?? 0, chain[0] ?? 0]
     const { words } = this.#maps.entries
     const from = (before * entry.size) / 4
     words.copyWithin((head * entry.size) / 4, from, from + statWords)
-    flows.keyWords.set(flow.key)
-    flows.valueView.setUint32(0, head, true)
-    flows.update()
-    this.#owners.delete(before)
-    this.#owners.set(head, id)
+    this.#stage(flow.key, chain, guard)
+    this.#maps.byName.flows.update()
+    this.#unindex(id, flow)
     this.#pool.release(flow.entries)
     flow.entries = chain
+    flow.guard = guard
+    this.#index(id, flow)
   }
 
-  #remember(flow: Flow): FlowId {
+  #remember(key: Uint32Array, entries: readonly number[], guard: number): FlowId {
     const id = this.#freeIds.pop() ?? this.#idEnd++
+    const flow = { key, entries, guard, lastPort: 0 }
     this.#flows.set(id, flow)
-    this.#owners.set(flow.entries[0] ?? 0, id)
+    this.#index(id, flow)
     return id
+  }
+
+  #index(id: FlowId, flow: Flow): void {
+    this.#owners.set(flow.entries[0] ?? 0, id)
+    flow.lastPort = 0
+    this.#visitChain(flow.entries, (kind, at) => {
+      if (kind === slot.last || kind === slot.lastPeer)
+        flow.lastPort = this.#maps.entries.view.getUint32(at + slotPayload, true)
+    })
+    if (flow.lastPort === 0) return
+    const ids = this.#byLastPort.get(flow.lastPort)
+    if (ids === undefined) this.#byLastPort.set(flow.lastPort, new Set([id]))
+    else ids.add(id)
+  }
+
+  #unindex(id: FlowId, { entries, lastPort }: Flow): void {
+    this.#owners.delete(entries[0] ?? 0)
+    const ids = this.#byLastPort.get(lastPort)
+    if (ids?.delete(id) === true && ids.size === 0) this.#byLastPort.delete(lastPort)
   }
 
   /** Writes the encoded slots to entries, with statistics at 0. */

@@ -3,8 +3,8 @@
  * that an agent never adopts maps that it would misread.
  *
  *   table        array with one value: settings, counters, mask hints, masks (memory-mapped)
- *   flows        hash: masked key and mask id -> entry index
- *   entries      array: statistics and actions of the flows (memory-mapped)
+ *   flows        hash: masked key and mask id -> entry index, with `guardedFlow` if the flow has a guard
+ *   entries      array: statistics, actions and guards of the flows (memory-mapped)
  *   floods       array: the lists and blocks of outputs that `flood` slots refer to (memory-mapped)
  *   ports        hash: vport number -> state of the upcall limits
  *   meters       hash: meter id -> bucket state, cost per byte, depth
@@ -82,10 +82,29 @@ export const entry = {
   bytes: 8,
   /** The time of the last packet, in nanoseconds of the monotonic clock. */
   usedAt: 16,
+  /** The index of the entry that holds the flow's guard. */
+  guard: 24,
   slots: 32,
   slotSize: 32,
   slotCount: 3,
   size: 128,
+} as const
+
+/** The flag of a flow with a guard. Earlier versions take such a value for an invalid index, and remove the flow. */
+export const guardedFlow = 0x4000_0000
+
+/**
+ * Field offsets in an entry that holds a guard. A range is its first and its last value: 16 bits each for a
+ * port, 32 for IPv4 and 64 for IPv6.
+ */
+export const guardEntry = {
+  isSource: 0,
+  isIpv6: 1,
+  minTtl: 2,
+  portCount: 3,
+  addressCount: 4,
+  ports: 8,
+  addresses: 32,
 } as const
 
 /** The kinds of action slots. A slot has its kind in byte 0, a count in byte 1 and a payload from byte 4. */
@@ -101,6 +120,7 @@ export const slot = {
    */
   lastPeer: 3,
   setEth: 4,
+  /** If byte 1 is 0xff, the payload is added to the TTL instead. The same applies to `hop`. */
   setTtl: 5,
   setTos: 6,
   setIpSrc: 7,
@@ -134,6 +154,8 @@ export const slot = {
   hop: 27,
   /** Runs `count` lists of `floods`. */
   flood: 31,
+  /** The payload is the target and the MAC address, and byte 1 holds the flags of the advertisement. */
+  advertise: 32,
 } as const
 
 /**

@@ -1,6 +1,6 @@
 /** The masks in use. Each has an id, which the keys of its flows include. */
 import { createKey, equalKeys, type FlowKey, keyWords } from '../../packet/flow-key.ts'
-import { DatapathError } from '../datapath.ts'
+import { MaskLimitError } from '../datapath.ts'
 import type { Arena } from '../linux/syscall.ts'
 import { masksMax, table } from './layout.ts'
 
@@ -37,7 +37,7 @@ export class MaskTable {
     this.#uses[id] = (this.#uses[id] ?? 0) + 1
   }
 
-  /** Returns the id of a mask, and adds the mask if it is new. @throws DatapathError `E2BIG` */
+  /** Returns the id of a mask, and adds the mask if it is new. @throws MaskLimitError */
   add(mask: FlowKey): number {
     let free = masksMax
     for (let id = masksMax - 1; id >= 0; id--) {
@@ -45,8 +45,7 @@ export class MaskTable {
       else if (equalKeys(this.#masks[id] ?? mask, mask)) return id
     }
     const words = this.#masks[free]
-    if (words === undefined)
-      throw new DatapathError('E2BIG', `${masksMax} masks are in use: execute instead`)
+    if (words === undefined) throw new MaskLimitError(masksMax)
     words.set(mask)
     const at = this.#word(free)
     this.#memory.words.set(mask, at)

@@ -47,8 +47,9 @@ import {
   u64,
 } from './assembler.ts'
 import { emitExtract } from './extract.ts'
+import { emitGuard } from './guard.ts'
 import { action, context, count, helper, keyWordAt, shot, skb, stack } from './kernel.ts'
-import { entry, executeMark, masksMax, table } from './layout.ts'
+import { entry, executeMark, guardedFlow, masksMax, table } from './layout.ts'
 import { callLocate } from './locate.ts'
 import { emitMergeRecircState, recircStateMin } from './recirculate.ts'
 import { callSensor, emitSensor } from './sensor/program.ts'
@@ -101,13 +102,17 @@ export function portProgram(options: ProgramOptions): Program {
   callSensor(a)
   a.label('sensed')
   emitLookup(a)
-  a.label('found').load(u32, r1, r0, 0).store(u32, fp, stack.scratch, r1)
+  a.label('found')
+    .load(u32, r1, fp, stack.scratch)
+    .op('and', r1, guardedFlow - 1)
+    .store(u32, fp, stack.scratch, r1)
   a.map(r1, 'entries').mov(r2, fp).op('add', r2, stack.scratch).helper(helper.mapLookup)
   a.when(r0, 'eq', 0, 'drop').mov(flowEntry, r0)
   emitStatistics(a, options)
   // `action` shares its register with `flowEntry`.
   a.op('add', action, entry.slots)
   emitActions(a, { withMiss: true, isTunnel: options.isTunnel, withFloods: options.withFloods })
+  emitGuard(a)
   emitSensor(a, options.coarseClock ? helper.ktimeCoarse : helper.ktime)
   return a.finish()
 }
@@ -133,8 +138,8 @@ export function executeProgram(withFloods: boolean): Program {
 }
 
 /**
- * Emits the flow lookup. Jumps to `found` with r0 pointing to the flow's value, or to `miss`. The hints avoid
- * a scan of all masks. `pairHint` serves new connections between the same two workloads.
+ * Emits the flow lookup. Jumps to `found` with the flow's value in `stack.scratch`, or to `miss`. The hints
+ * avoid a scan of all masks. `pairHint` serves new connections between the same two workloads.
  *
  *   try mask *connectionHint
  *   try mask *pairHint; on a match, update connectionHint
@@ -176,10 +181,11 @@ function emitLookup(a: Assembler): void {
 }
 
 /**
- * Looks up the key under mask `maskId`. Falls through with r0 pointing to the flow's value, or jumps.
+ * Looks up the key under mask `maskId`. Falls through with the flow's value in `stack.scratch`, or jumps.
  *
  *   if (the mask is unused) goto otherwise
- *   r0 = flows[key & mask, maskId]; if (!r0) goto otherwise
+ *   value = flows[key & mask, maskId]; if (!value) goto otherwise
+ *   if (value & guardedFlow && !passesGuard(key, value)) goto otherwise
  */
 function emitTryMask(a: Assembler, otherwise: string): void {
   a.mov(r1, maskId).op('mul', r1, table.maskSize)
@@ -195,7 +201,11 @@ function emitTryMask(a: Assembler, otherwise: string): void {
   // does not check every combination of masks.
   a.store(u64, fp, stack.maskedKey + 80, maskId)
   a.map(r1, 'flows').mov(r2, fp).op('add', r2, stack.maskedKey).helper(helper.mapLookup)
-  a.when(r0, 'eq', 0, otherwise)
+  const matched = a.unique('matched')
+  a.when(r0, 'eq', 0, otherwise).load(u32, r2, r0, 0).store(u32, fp, stack.scratch, r2)
+  a.when(r2, 'lt', guardedFlow, matched)
+  a.pointAt(r1, stack.key).call('passesGuard').when(r0, 'eq', 0, otherwise)
+  a.label(matched)
 }
 
 /** Counts the packet and its bytes in `flowEntry`, and records the time. */

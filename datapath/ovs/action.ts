@@ -16,6 +16,7 @@ import {
 import { type FlowKey, fragLater, fragNone, word } from '../../packet/flow-key.ts'
 import { etherType, ipFrag, ipHeaderWord, ipProto, vlanTci } from '../../packet/key-fields.ts'
 import { formatActions } from '../../packet/text.ts'
+import { DatapathError } from '../datapath.ts'
 import { cookieActions, cookieReason } from './action-read.ts'
 import { writeCt, writeTrack } from './ct/action.ts'
 import { portsAttr } from './key.ts'
@@ -236,6 +237,9 @@ function writeAction(
       return
     case 'setArp':
       return
+    case 'decrementTtl':
+    case 'advertise':
+      throw new DatapathError('EOPNOTSUPP', `the ovs datapath does not support ${action.kind}`)
     case 'meter':
       out.attribute32(actionAttr.meter, action.id)
       return

@@ -50,6 +50,7 @@ export function probeModule(module: Module, hasTable: boolean): Probed {
     ),
     ct: tracks,
     track: tracks,
+    guard: false,
   }
   const cache = payloadU32(findAttribute(module.attributes(), datapathAttr.masksCacheSize))
   const features = [

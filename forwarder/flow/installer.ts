@@ -1,7 +1,7 @@
 /**
- * Installation and removal of datapath flows. A flow is removed when a dependency changes, when it is idle,
- * or when the table is full. Installation errors are counted instead of thrown, because a packet without a
- * flow is only slower.
+ * Installation and removal of datapath flows. A flow is removed when a dependency changes, or when the table
+ * needs room. Only the flows of denied traffic expire, because quiet connections must not depend on the agent.
+ * Installation errors are counted instead of thrown, because a packet without a flow is only slower.
  */
 
 import {
@@ -10,9 +10,9 @@ import {
   type FlowId,
   type FlowMatch,
   type FlowStats,
+  MaskLimitError,
 } from '../../datapath/datapath.ts'
 import type { Action } from '../../packet/action.ts'
-import { etherTypeArp } from '../../packet/extract.ts'
 import {
   copyKey,
   createKey,
@@ -22,31 +22,32 @@ import {
   recirculationBits,
   word,
 } from '../../packet/flow-key.ts'
-import { ethDstHighWord, etherType } from '../../packet/key-fields.ts'
+import { ethDstHighWord } from '../../packet/key-fields.ts'
 import type { StateEntry } from '../../simulator/state/entry.ts'
 import type { FlowUse } from '../../simulator/state/flow-state.ts'
 import type { Tag } from '../../simulator/table/tag.ts'
 import type { Aging } from '../../simulator/walk/outcome.ts'
 import { hasLengthLimit } from './actions.ts'
-import { type Flow, type FlowDependencies, FlowTable } from './table.ts'
+import { type Flow, type FlowDependencies, FlowTable, type Pin } from './table.ts'
 
 /** The timeouts and batch sizes of flow management. */
 export const limits = {
+  /** The idle timeout of the flows of denied traffic, and of all flows while the datapath has no free mask. */
   idleMs: 30_000,
-  /** The idle timeout of forwarding ARP flows. Neighbors refresh their entries even while the agent is down. */
-  arpIdleMs: 300_000,
+  /** The time for which flows expire after a mask was refused. A sweep of the whole table takes 13 seconds. */
+  maskShortageMs: 15_000,
   /** The time after a known use during which a flow's statistics are not read, to limit kernel queries. */
   freshMs: 5_000,
   /** The number of flows to evict when the datapath is full. */
   evictions: 16,
   /** The minimum number of flows per sweep. Larger tables are swept by a fiftieth. */
   flowsPerSweep: 64,
+  /** The flows per sweep that are queried although nothing depends on their use, to find deleted ones. */
+  spotChecks: 16,
 } as const
 
 /** A flow to be installed, with its dependencies. */
-export interface NewFlow extends FlowDependencies {
-  readonly key: FlowKey
-  readonly mask: FlowKey
+export interface NewFlow extends FlowDependencies, FlowMatch {
   readonly actions: readonly Action[]
 }
 
@@ -65,6 +66,8 @@ const exact = createKey().fill(0xffff_ffff)
 export class FlowInstaller implements FlowUse {
   readonly table = new FlowTable()
   readonly limit: number
+  /** Receives the tags of every change, whether or not a flow has them. */
+  onInvalidate: ((tags: readonly Tag[]) => void) | undefined
   readonly #datapath: Datapath
   readonly #now: () => number
   readonly #idleMs: number
@@ -73,6 +76,7 @@ export class FlowInstaller implements FlowUse {
   #invalidated = 0
   #expired = 0
   #evicted = 0
+  #maskShortageEndMs = 0
   /** The most recently installed flow, while it exists. */
   readonly #recentKey = createKey()
   #recentMask = createKey()
@@ -117,7 +121,7 @@ export class FlowInstaller implements FlowUse {
     const id = this.#tryInstall(flow)
     if (id === undefined) return undefined
     this.#installed++
-    this.table.add(id, flow, this.#now(), idleLimit(flow, this.#idleMs))
+    this.table.add(id, flow, this.#now(), this.#idleLimit(flow))
     copyKey(flow.key, this.#recentKey)
     this.#recentMask = flow.mask
     // Length-dependent actions cannot be reused for other packets.
@@ -125,9 +129,28 @@ export class FlowInstaller implements FlowUse {
     return this.table.get(id)
   }
 
+  /** Installs a flow that is never evicted. Returns false if the datapath rejects it. */
+  installPinned(flow: NewFlow, pin: Pin): boolean {
+    while (this.table.size >= this.limit) if (!this.#evict()) return false
+    const id = this.#attempt(flow, flow.actions)
+    if (typeof id !== 'number') return false
+    this.#installed++
+    this.table.add(id, flow, this.#now(), Number.POSITIVE_INFINITY, pin)
+    return true
+  }
+
+  /** Gives a flow the idle timeout of denied traffic. */
+  expireWhenIdle(flow: Flow): void {
+    flow.idleMs = this.#idleMs
+  }
+
+  #idleLimit({ actions }: Pick<NewFlow, 'actions'>): number {
+    return actions.length === 0 ? this.#idleMs : Number.POSITIVE_INFINITY
+  }
+
   /** Registers a flow that is already in the datapath. */
   take(id: FlowId, flow: Omit<NewFlow, 'mask'>, usedMs: number): Flow | undefined {
-    this.table.add(id, flow, usedMs, idleLimit(flow, this.#idleMs))
+    this.table.add(id, flow, usedMs, this.#idleLimit(flow))
     return this.table.get(id)
   }
 
@@ -136,6 +159,7 @@ export class FlowInstaller implements FlowUse {
   }
 
   invalidate(tags: readonly Tag[]): void {
+    this.onInvalidate?.(tags)
     for (const tag of tags) {
       if (!this.table.isUsed(tag)) continue
       this.#recentActions = undefined
@@ -164,15 +188,19 @@ export class FlowInstaller implements FlowUse {
     const nowMs = this.#now()
     for (const flow of this.table.ended(nowMs)) this.#expire(flow)
     const count = Math.max(limits.flowsPerSweep, Math.ceil(this.table.size / 50))
+    const longestMs = nowMs < this.#maskShortageEndMs ? this.#idleMs : Number.POSITIVE_INFINITY
     const queried: Flow[] = []
-    for (const flow of this.table.next(count))
-      if (nowMs - flow.usedMs >= Math.min(limits.freshMs, flow.idleMs)) queried.push(flow)
-      else noteUses(flow)
+    for (const flow of this.table.next(count)) {
+      const idleMs = Math.min(flow.idleMs, longestMs)
+      const matters = Number.isFinite(idleMs) || flow.source !== undefined
+      if (nowMs - flow.usedMs < Math.min(limits.freshMs, idleMs)) noteUses(flow)
+      else if (matters || queried.length < limits.spotChecks) queried.push(flow)
+    }
     const stats = this.#datapath.statsOf(queried.map(({ id }) => id))
     for (const [index, flow] of queried.entries()) {
       const isThere = noteStats(flow, stats[index], nowMs)
       noteUses(flow)
-      if (!isThere || nowMs - flow.usedMs >= flow.idleMs) this.#expire(flow)
+      if (!isThere || nowMs - flow.usedMs >= Math.min(flow.idleMs, longestMs)) this.#expire(flow)
     }
   }
 
@@ -212,6 +240,8 @@ export class FlowInstaller implements FlowUse {
       return this.#datapath.install(match, actions)
     } catch (error) {
       if (!(error instanceof DatapathError)) throw error
+      if (error instanceof MaskLimitError)
+        this.#maskShortageEndMs = this.#now() + limits.maskShortageMs
       this.#refused[error.code] = (this.#refused[error.code] ?? 0) + 1
       return error.code
     }
@@ -228,10 +258,6 @@ export class FlowInstaller implements FlowUse {
     this.#remove(flow)
     return true
   }
-}
-
-function idleLimit({ key, actions }: Pick<NewFlow, 'key' | 'actions'>, idleMs: number): number {
-  return etherType(key) === etherTypeArp && actions.length > 0 ? limits.arpIdleMs : idleMs
 }
 
 /** Updates `usedMs`. Returns false if the datapath no longer has the flow. */

@@ -20,9 +20,14 @@ export interface Flow {
   readonly otherSources: readonly Aging[]
   /** The last known time at which the flow carried a packet. */
   usedMs: number
-  /** The idle timeout. */
-  readonly idleMs: number
+  /** The idle timeout, which is Infinity for a flow that forwards. */
+  idleMs: number
   readonly endsMs: number | undefined
+}
+
+/** A group of flows that are neither swept nor evicted. The table keeps its count. */
+export interface Pin {
+  flows: number
 }
 
 /** The dependencies of a flow. */
@@ -40,8 +45,10 @@ export interface FlowDependencies {
 interface TableFlow extends Flow {
   /** The first link, or 0 for none. */
   links: number
-  /** The index in the ring. */
+  /** The index in the ring, or -1 for a pinned flow. */
   place: number
+  /** The group in which a pinned flow counts. */
+  pin: Pin | undefined
 }
 
 /** The limits of eviction. */
@@ -62,7 +69,8 @@ const noSources: readonly never[] = []
 /** The flows by id and by tag. */
 export class FlowTable {
   readonly #flows: (TableFlow | undefined)[] = []
-  /** The ids of all flows, for round-robin scans. */
+  #pinned = 0
+  /** The ids of the flows that are not pinned, for round-robin scans. */
   readonly #ring: FlowId[] = []
   /** The first link of each tag in use. */
   readonly #firsts = new TagTable()
@@ -75,7 +83,11 @@ export class FlowTable {
   #hand = 0
 
   get size(): number {
-    return this.#ring.length
+    return this.#ring.length + this.#pinned
+  }
+
+  get pinned(): number {
+    return this.#pinned
   }
 
   get tagCount(): number {
@@ -91,15 +103,16 @@ export class FlowTable {
     return this.#flows[id]
   }
 
-  /** Adds a flow. It replaces a flow with the same id, as in the datapath. */
+  /** Adds a flow. It replaces a flow with the same id, as in the datapath, and inherits its pin. */
   add(
     id: FlowId,
     { tags, tagCount, sources, endsMs }: FlowDependencies,
     usedMs: number,
     idleMs: number,
+    pin = idleMs === Number.POSITIVE_INFINITY ? this.#flows[id]?.pin : undefined,
   ): void {
     if (this.#flows[id] !== undefined) this.remove(id)
-    const place = this.#ring.length
+    const place = pin === undefined ? this.#ring.length : -1
     const source = sources[0]
     const otherSources = sources.length > 1 ? sources.slice(1) : noSources
     const flow: TableFlow = {
@@ -111,9 +124,11 @@ export class FlowTable {
       endsMs,
       links: 0,
       place,
+      pin,
     }
     this.#flows[id] = flow
-    this.#ring.push(id)
+    if (pin === undefined) this.#ring.push(id)
+    else this.#countPinned(pin, 1)
     if (endsMs !== undefined) this.#ending.add(flow)
     let own = 0
     for (let at = 0; at < tagCount; at++) own = this.#enlist(id, tags[at] ?? 0, own)
@@ -125,7 +140,8 @@ export class FlowTable {
     if (flow === undefined) return false
     this.#flows[id] = undefined
     if (flow.endsMs !== undefined) this.#ending.delete(flow)
-    const last = this.#ring.pop()
+    if (flow.pin !== undefined) this.#countPinned(flow.pin, -1)
+    const last = flow.pin === undefined ? this.#ring.pop() : undefined
     const moved = last === undefined || last === id ? undefined : this.#flows[last]
     if (moved !== undefined) {
       this.#ring[flow.place] = moved.id
@@ -137,6 +153,11 @@ export class FlowTable {
       link = following
     }
     return true
+  }
+
+  #countPinned(pin: Pin, change: 1 | -1): void {
+    pin.flows += change
+    this.#pinned += change
   }
 
   /** Removes the flows that have a tag, and reports each to `removed`. */

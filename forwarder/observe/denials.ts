@@ -48,7 +48,8 @@ import type { VirtualTopology } from '../../simulator/compile/virtual-topology.t
 import { readKey } from '../../simulator/device/tunnel-key.ts'
 import type { Reason } from '../../simulator/explain/reason.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
-import type { Flow, FlowTable } from '../flow/table.ts'
+import type { FlowInstaller } from '../flow/installer.ts'
+import type { Flow } from '../flow/table.ts'
 
 /** The limits of recording. */
 export const limits = {
@@ -129,7 +130,7 @@ const silent: ReadonlySet<Reason> = new Set([
 export class Denials {
   readonly #datapath: Datapath
   readonly #topology: VirtualTopology
-  readonly #flows: FlowTable
+  readonly #flows: FlowInstaller
   /** The records by name, in insertion order. */
   readonly #known = new Map<string, Known>()
   readonly #perPort = new Map<number, number>()
@@ -138,7 +139,7 @@ export class Denials {
   #nextMs = 0
   #nextTakeMs = 0
 
-  constructor(datapath: Datapath, topology: VirtualTopology, flows: FlowTable) {
+  constructor(datapath: Datapath, topology: VirtualTopology, flows: FlowInstaller) {
     this.#datapath = datapath
     this.#topology = topology
     this.#flows = flows
@@ -176,8 +177,9 @@ export class Denials {
     return !isFull || this.#known.has(nameOf(key, sim, reason))
   }
 
-  /** Starts counting the packets of a flow. */
+  /** Starts counting the packets of a flow. It expires when it is idle, which makes room for counting others. */
   follow({ known, isCounted }: Noted, flow: Flow | undefined): void {
+    if (flow !== undefined) this.#flows.expireWhenIdle(flow)
     if (flow !== undefined && isCounted && this.#counted.size < limits.flows)
       this.#counted.set(flow.id, { known, flow, packets: 0 })
   }
@@ -192,6 +194,7 @@ export class Denials {
     if (flow === undefined || !isOfOne || !isDenied) return
     if (!isRemembered(key, reason)) return
     const known = this.#know(key, sim, reason, true, flow.usedMs)
+    this.#flows.expireWhenIdle(flow)
     this.#counted.set(flow.id, { known, flow, packets: stats.packets })
   }
 
@@ -209,7 +212,7 @@ export class Denials {
     const stats = this.#datapath.statsOf(all.map(({ flow }) => flow.id))
     for (const [at, counted] of all.entries()) {
       const { flow, known } = counted
-      const found = this.#flows.get(flow.id) === flow ? stats[at] : undefined
+      const found = this.#flows.table.get(flow.id) === flow ? stats[at] : undefined
       if (found === undefined) {
         this.#counted.delete(flow.id)
         continue

@@ -48,6 +48,11 @@ export class RemoteSenders {
     return true
   }
 
+  /** Like `admit`, for a port that has sent nothing yet. Half of the room is left for real senders. */
+  admitEarly(zone: Zone): boolean {
+    return (this.#zones.has(zone) || this.#zones.size < limits.senders / 2) && this.admit(zone)
+  }
+
   /** Releases deleted ports with their connections, and ports that are now in `here`. */
   follow(here: ReadonlySet<Zone>): void {
     for (const zone of this.#zones) {

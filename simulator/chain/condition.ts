@@ -36,6 +36,8 @@ import {
 import type { VirtualPort, VirtualRule } from '../device/device.ts'
 import { type Check, noVlan } from '../device/rule.ts'
 import { bitsForRange } from '../table/port-bits.ts'
+import type { AnyAddress } from '../table/tag.ts'
+import type { Exclusions } from '../walk/guard.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { isIp, isIpv4 } from '../walk/walk.ts'
 import { noteHiddenByTags, noteHiddenPorts, noteHiddenProtocol } from './hidden.ts'
@@ -112,13 +114,11 @@ function holdsAboveEthernet(sim: Simulation, one: Check): boolean {
     case 'src':
       if (one.words !== undefined) return isInNetwork6(sim, ipSrcWord, one.words, one.b)
       if (!isIpv4(sim)) return false
-      sim.seeIpSrc(one.b)
-      return ((ipSrc(work) ^ one.a) & prefixMask(one.b)) === 0
+      return seeSubnet(sim, true, one.a, one.b, ((ipSrc(work) ^ one.a) & prefixMask(one.b)) === 0)
     case 'dst':
       if (one.words !== undefined) return isInNetwork6(sim, ipDstWord, one.words, one.b)
       if (!isIpv4(sim)) return false
-      sim.seeIpDst(one.b)
-      return ((ipDst(work) ^ one.a) & prefixMask(one.b)) === 0
+      return seeSubnet(sim, false, one.a, one.b, ((ipDst(work) ^ one.a) & prefixMask(one.b)) === 0)
     case 'srcGroup':
       return isIp(sim) && context.srcGroups(sim)?.has(one.id) === true
     case 'dstGroup':
@@ -131,7 +131,9 @@ function holdsAboveEthernet(sim: Simulation, one: Check): boolean {
     case 'dstPorts': {
       if (!seePorts(sim)) return false
       const port = tpDst(work)
-      for (const { first, last } of one.ranges) sim.seeTpDstWithin(bitsForRange(port, first, last))
+      for (const { first, last } of one.ranges)
+        if (sim.guard?.ports === undefined) sim.seeTpDstWithin(bitsForRange(port, first, last))
+        else guardPortRange(sim, sim.guard.ports, first, last)
       return isInRanges(port, one)
     }
     case 'flow':
@@ -161,9 +163,38 @@ function inQuote(sim: Simulation, address: number | undefined, { a, b, words }: 
 
 function isInNetwork6(sim: Simulation, at: 10 | 14, words: Words6, length: number): boolean {
   if (!isIp(sim) || etherType(sim.work) !== etherTypeIpv6) return false
-  if (at === ipSrcWord) sim.seeIpv6Src(length)
-  else sim.seeIpv6Dst(length)
-  return commonBits(sim.work, at, words) >= length
+  return seeSubnet(sim, at === ipSrcWord, words, length, commonBits(sim.work, at, words) >= length)
+}
+
+/** Records that the result depends on whether an address is in a subnet, and returns `isInside`. */
+function seeSubnet(
+  sim: Simulation,
+  isSource: boolean,
+  address: AnyAddress,
+  length: number,
+  isInside: boolean,
+): boolean {
+  const exclusions = isSource ? sim.guard?.src : sim.guard?.dst
+  if (exclusions !== undefined && !isInside) {
+    exclusions.excludeSubnet(address, length)
+    exclusions.namedSubnets.push({ address, length })
+  } else if (isSource) sim.seeIpSrc(length)
+  else sim.seeIpDst(length)
+  return isInside
+}
+
+/** Records in a guard that the result depends on whether the destination port is in a range. */
+function guardPortRange(sim: Simulation, ports: Exclusions, first: number, last: number): void {
+  const port = tpDst(sim.work)
+  ports.namedPorts.push({ first, last })
+  if (port < first || port > last) {
+    ports.excludePorts(first, last)
+    return
+  }
+  // The bits keep this flow apart from the flow for the ports outside the range.
+  sim.seeTpDstWithin(first === last ? 16 : last - first < 0x1000 ? 8 : 1)
+  ports.excludePorts(0, first - 1)
+  ports.excludePorts(last + 1, 0xffff)
 }
 
 function includes({ ids }: Check, port: VirtualPort | undefined): boolean {

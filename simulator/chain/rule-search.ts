@@ -14,6 +14,9 @@ import { isIp } from '../walk/walk.ts'
 import { seePorts } from './condition.ts'
 import { noteHiddenByTags } from './hidden.ts'
 
+/** The number of subnets up to which a simulation with a guard evaluates all their rules. */
+const guardedMax = 256
+
 /** An iterator over candidate rules. It serves one chain at a time and is reused to avoid allocation. */
 export class RuleSearch {
   /** The lists that are being merged, and the position in each. */
@@ -76,17 +79,29 @@ export class RuleSearch {
       this.#push(index.later)
       return
     }
-    sim.seeTpDstWithin(index.named.bitsFor(this.#value >>> 16))
+    if (sim.guard?.ports === undefined) sim.seeTpDstWithin(index.named.bitsFor(this.#value >>> 16))
+    else index.named.guard(sim.guard.ports)
     this.#push(index.ports.get(this.#value >>> 16))
   }
 
   #listAddress(sim: Simulation, index: RuleIndex, isSource: boolean): void {
     if (!isIp(sim)) return
-    if (etherType(sim.work) === etherTypeIpv6) this.#listNetworks6(sim, index, isSource)
+    const isGuarded = (isSource ? sim.guard?.src : sim.guard?.dst) !== undefined
+    if (isGuarded && countSubnets(index) <= guardedMax) this.#listAll(sim, index)
+    else if (etherType(sim.work) === etherTypeIpv6) this.#listNetworks6(sim, index, isSource)
     else this.#listNetworks(sim, index, isSource)
     if (index.groups.size === 0) return
     const groups = isSource ? sim.context.srcGroups(sim) : sim.context.dstGroups(sim)
     for (const group of groups ?? []) this.#push(index.groups.get(group))
+  }
+
+  /** A guard must exclude every subnet that the packet is not in, which the rules do when they are evaluated. */
+  #listAll(sim: Simulation, index: RuleIndex): void {
+    const isIpv6 = etherType(sim.work) === etherTypeIpv6
+    this.#words.set(sim.work.subarray(this.#at, this.#at + 4))
+    const tables = [...(isIpv6 ? index.networks6 : index.networks).values()]
+    const rules = new Set(tables.flatMap((table) => [...table.values()].flat()))
+    this.#push([...rules].sort((a, b) => a.position - b.position))
   }
 
   #listNetworks6(sim: Simulation, index: RuleIndex, isSource: boolean): void {
@@ -113,4 +128,8 @@ export class RuleSearch {
     this.#lists[this.#count] = list
     this.#heads[this.#count++] = 0
   }
+}
+
+function countSubnets({ networks, networks6 }: RuleIndex): number {
+  return [...networks.values(), ...networks6.values()].reduce((sum, { size }) => sum + size, 0)
 }

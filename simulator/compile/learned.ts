@@ -230,7 +230,7 @@ export function unlinkPorts(a: VirtualPort, b: VirtualPort, tags: Tag[]): void {
 function introduce(port: VirtualPort, peer: VirtualPort, tags: Tag[]): void {
   if (port.kind !== 'bridge' || peer.kind !== 'router') return
   port.bridge.routerPorts.add(peer)
-  tags.push(linksTag(peer.router.id))
+  tags.push(linksTag(peer.router.id), linksTag(port.bridge.id))
   addStaticMac(port, peer.mac, tags)
   // The address table covers only untagged frames, so it must not contain addresses from VLANs.
   if (port.vlan !== 0) return
@@ -243,7 +243,7 @@ function retire(port: VirtualPort, peer: VirtualPort, tags: Tag[]): void {
   if (port.kind !== 'bridge' || peer.kind !== 'router') return
   removeStaticMac(port, peer.mac, tags)
   port.bridge.routerPorts.delete(peer)
-  tags.push(linksTag(peer.router.id))
+  tags.push(linksTag(peer.router.id), linksTag(port.bridge.id))
   if (port.vlan !== 0) return
   for (const { address } of peer.addresses) removeAddress(port.bridge, address, tags)
   for (const { words } of peer.ipv6?.addresses ?? []) removeAddress6(port.bridge, words, tags)

@@ -88,6 +88,8 @@ export class VirtualTopology {
   readonly peers: Peers
   readonly remoteLearned: RemoteLearned
   readonly natShares: NatShares
+  /** The bridges on which a port has received a vport. The reader clears the set. */
+  readonly pluggedBridges = new Set<VirtualBridge>()
   /** The port of this host's metadata proxy. */
   metadataProxy: VirtualPort | undefined
   /** Whether any port has ever belonged to a VM. */
@@ -123,6 +125,12 @@ export class VirtualTopology {
     if (bound !== undefined) return bound
     const port = this.ports.get(this.vteps.portAt(tunnelSrc(key), tunnelId(key)) ?? '')
     return port?.vtep?.output.port === vport ? port : undefined
+  }
+
+  /** Returns the addresses that the topology lists first for a port. */
+  stationOf(id: string): NonNullable<BridgePort['stations']>[number] | undefined {
+    const config = this.#configs.get(id)
+    return config?.kind === 'bridge' ? config.stations?.[0] : undefined
   }
 
   /** Returns the port of the routing daemon behind a vport. */
@@ -268,6 +276,7 @@ export class VirtualTopology {
     port.output = vport === 0 ? undefined : Object.freeze({ kind: 'output', port: vport })
     if (vport !== 0) {
       this.#byVport.set(vport, port)
+      if (port.kind === 'bridge') this.pluggedBridges.add(port.bridge)
       this.#tags.push(vportTag(vport))
     } else if (port.kind === 'bridge') forgetLearned(port, this.#tags)
     facts.invalidatePort(port, this.#tags)

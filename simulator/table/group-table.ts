@@ -1,11 +1,24 @@
 /** The reverse index of address groups. */
+import type { Range } from '../../packet/guard.ts'
+import { coarsen, type Exclusions, rangeOfSubnet } from '../walk/guard.ts'
 import { AddressTable } from './address-table.ts'
-import { type AnyAddress, memberTag, type Tag } from './tag.ts'
+import { type AnyAddress, memberBlocksTag, memberTag, type Tag } from './tag.ts'
+
+/** The number of ranges that stand for the members of one family in a guard. */
+const rangesMax = 64
 
 /** The groups of each address. */
 export class Memberships {
   readonly #byAddress = new Map<number, Membership>()
   readonly #byAddress6 = new AddressTable<Membership>()
+
+  readonly #blocks = new Blocks(24)
+  readonly #blocks6 = new Blocks(64)
+
+  /** Excludes the subnets that have members. The caller adds `memberBlocksTag`. */
+  guard(exclusions: Exclusions, isIpv6: boolean): void {
+    for (const range of (isIpv6 ? this.#blocks6 : this.#blocks).ranges) exclusions.exclude(range)
+  }
 
   find(address: number): Membership | undefined {
     return this.#byAddress.get(address | 0)
@@ -22,6 +35,7 @@ export class Memberships {
       membership = { tag: memberTag(address), groups: new Set() }
       if (typeof address === 'number') this.#byAddress.set(address | 0, membership)
       else this.#byAddress6.set(address, membership)
+      this.#count(address, 1, tags)
     }
     membership.groups.add(group)
     tags.push(membership.tag)
@@ -35,6 +49,12 @@ export class Memberships {
     if (membership.groups.size > 0) return
     if (typeof address === 'number') this.#byAddress.delete(address | 0)
     else this.#byAddress6.delete(address)
+    this.#count(address, -1, tags)
+  }
+
+  #count(address: AnyAddress, change: 1 | -1, tags: Tag[]): void {
+    const blocks = typeof address === 'number' ? this.#blocks : this.#blocks6
+    if (blocks.count(address, change)) tags.push(memberBlocksTag)
   }
 
   #get(address: AnyAddress): Membership | undefined {
@@ -47,4 +67,36 @@ export class Memberships {
 export interface Membership {
   readonly tag: Tag
   readonly groups: Set<string>
+}
+
+/** The subnets of one size that contain members. Most new members are in a known subnet, and change no guard. */
+class Blocks {
+  readonly #length: number
+  readonly #blocks = new Map<bigint, { readonly range: Range; members: number }>()
+  #ranges: readonly Range[] | undefined
+
+  constructor(length: number) {
+    this.#length = length
+  }
+
+  get ranges(): readonly Range[] {
+    this.#ranges ??= coarsen(
+      [...this.#blocks.values()].map(({ range }) => range),
+      rangesMax,
+    )
+    return this.#ranges
+  }
+
+  /** Returns whether the set of subnets has changed. */
+  count(address: AnyAddress, change: 1 | -1): boolean {
+    const range = rangeOfSubnet(address, this.#length)
+    const block = this.#blocks.get(range.first) ?? { range, members: 0 }
+    const wasEmpty = block.members === 0
+    block.members += change
+    if (!wasEmpty && block.members > 0) return false
+    if (wasEmpty) this.#blocks.set(range.first, block)
+    else this.#blocks.delete(range.first)
+    this.#ranges = undefined
+    return true
+  }
 }

@@ -4,10 +4,15 @@
  * three lengths are used, because each one adds masks.
  */
 
+import { guardLimits, type Range } from '../../packet/guard.ts'
+import { coarsen, type Exclusions } from '../walk/guard.ts'
+
 export type PortBits = 1 | 8 | 16
 
 /** Lower ports are matched exactly. They may be ICMP codes, which a datapath cannot match by prefix. */
 const firstWidened = 0x100
+/** The number of named ports that a guard reports. It exceeds the number that get prepared flows. */
+const namedMax = 128
 
 /** Returns a prefix length such that the ports with that prefix are all inside the range or all outside it. */
 export function bitsForRange(port: number, first: number, last: number): PortBits {
@@ -26,7 +31,12 @@ export class NamedPorts {
   readonly #blocks = new Set<number>()
   readonly #halves = new Set<number>()
 
+  readonly #ports = new Set<number>()
+  #ranges: readonly Range[] | undefined
+
   add(port: number): void {
+    this.#ports.add(port)
+    this.#ranges = undefined
     this.#blocks.add(port >>> 8)
     this.#halves.add(port >>> 15)
   }
@@ -34,5 +44,18 @@ export class NamedPorts {
   bitsFor(port: number): PortBits {
     if (port < firstWidened || this.#blocks.has(port >>> 8)) return 16
     return this.#halves.has(port >>> 15) ? 8 : 1
+  }
+
+  /** Excludes the ports, and names the first of them. */
+  guard(exclusions: Exclusions): void {
+    this.#ranges ??= coarsen(
+      [...this.#ports].map((port) => ({ first: BigInt(port), last: BigInt(port) })),
+      guardLimits.ports,
+    )
+    for (const range of this.#ranges) exclusions.exclude(range)
+    for (const port of this.#ports) {
+      if (exclusions.namedPorts.length >= namedMax) return
+      exclusions.namedPorts.push({ first: port, last: port })
+    }
   }
 }

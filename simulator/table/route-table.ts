@@ -12,6 +12,8 @@
  * that examined its nearest ancestor with routes, or that found no route. Only that one tag is invalidated.
  */
 import { formatCidr, prefixMask } from '../../packet/address.ts'
+import type { GuardBuilder } from '../walk/guard.ts'
+import { excludeLongerRoutes } from './route-guard.ts'
 import { routeTag, type Tag } from './tag.ts'
 
 /** The properties of an egress port that the table needs. */
@@ -40,6 +42,7 @@ export interface RouteObserver {
   seeIpSrc(bits: number): void
   seeIpDst(bits: number): void
   tag(tag: Tag): void
+  readonly guard?: Pick<GuardBuilder, 'dst'> | undefined
   /** Returns a hash that is equal for all packets of a connection. */
   hash(): number
 }
@@ -154,6 +157,7 @@ export class RouteTable<P extends Exit> {
       node = child
       bits = node.length
     }
+    if (observer.guard?.dst !== undefined) bits = excludeLongerRoutes(node, observer.guard.dst)
     observer.seeIpDst((bits + 7) & ~7)
     return node
   }

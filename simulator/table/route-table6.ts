@@ -6,6 +6,8 @@
 import { commonBits, formatWords6, maskPrefix6, type Words6 } from '../../packet/address6.ts'
 import type { FlowKey } from '../../packet/flow-key.ts'
 import { ipDstWord, ipSrcWord } from '../../packet/key-fields.ts'
+import type { GuardBuilder } from '../walk/guard.ts'
+import { excludeLongerRoutes } from './route-guard.ts'
 import { type Exit, isEqual, isRemote } from './route-table.ts'
 import { routeTag, type Tag } from './tag.ts'
 
@@ -28,6 +30,7 @@ export interface RouteObserver6 {
   seeIpv6Src(bits: number): void
   seeIpv6Dst(bits: number): void
   tag(tag: Tag): void
+  readonly guard?: Pick<GuardBuilder, 'dst'> | undefined
   /** Returns a hash that is equal for all packets of a connection. */
   hash(): number
 }
@@ -126,6 +129,7 @@ export class RouteTable6<P extends Exit> {
       node = child
       bits = node.length
     }
+    if (observer.guard?.dst !== undefined) bits = excludeLongerRoutes(node, observer.guard.dst)
     observer.seeIpv6Dst((bits + 7) & ~7)
     return node
   }

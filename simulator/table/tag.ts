@@ -65,9 +65,9 @@ export function routeTag(router: string, prefix: string): Tag {
   return named(`route:${router}:${prefix}`)
 }
 
-/** Returns the tag of the set of bridges that are linked to a router. */
-export function linksTag(router: string): Tag {
-  return named(`links:${router}`)
+/** Returns the tag of the set of bridges that are linked to a router, or of the routers that are linked to a bridge. */
+export function linksTag(device: string): Tag {
+  return named(`links:${device}`)
 }
 
 /** Returns the tag of a router port's neighbor entry. */
@@ -148,6 +148,9 @@ export const waypointsTag: Tag = named('waypoints')
 export function fullTag(zone: number): Tag {
   return named(`full:${zone}`)
 }
+
+/** The tag of the set of subnets in which address groups have members. */
+export const memberBlocksTag: Tag = named('member-blocks')
 
 /** The tag of the capacity for connection limits of remote senders. */
 export const sendersTag: Tag = named('senders')

@@ -4,7 +4,7 @@ import { etherTypeIpv6 } from '../../packet/extract.ts'
 import { word } from '../../packet/flow-key.ts'
 import { etherType, ipSrcWord } from '../../packet/key-fields.ts'
 import type { Membership, Memberships } from '../table/group-table.ts'
-import { memberTag } from '../table/tag.ts'
+import { memberBlocksTag, memberTag } from '../table/tag.ts'
 import type { Walk } from './walk.ts'
 
 /** The address groups of one address field. */
@@ -25,8 +25,7 @@ export class CachedMembership {
   find(walk: Walk, memberships: Memberships | undefined): ReadonlySet<string> | undefined {
     if (etherType(walk.work) === etherTypeIpv6) return this.#find6(walk, memberships)
     const at = this.#at
-    if (at === ipSrcWord) walk.seeIpSrc(32)
-    else walk.seeIpDst(32)
+    this.#see(walk, memberships, 32)
     const address = word(walk.work, at)
     if (address !== this.#address) {
       this.#address = address
@@ -36,10 +35,19 @@ export class CachedMembership {
     return this.#membership?.groups
   }
 
+  #see(walk: Walk, memberships: Memberships | undefined, bits: 32 | 128): void {
+    const isSource = this.#at === ipSrcWord
+    const exclusions = isSource ? walk.guard?.src : walk.guard?.dst
+    if (exclusions !== undefined) {
+      memberships?.guard(exclusions, bits === 128)
+      walk.tag(memberBlocksTag)
+    } else if (isSource) walk.seeIpSrc(bits)
+    else walk.seeIpDst(bits)
+  }
+
   #find6(walk: Walk, memberships: Memberships | undefined): ReadonlySet<string> | undefined {
     const at = this.#at
-    if (at === ipSrcWord) walk.seeIpv6Src(128)
-    else walk.seeIpv6Dst(128)
+    this.#see(walk, memberships, 128)
     const { work } = walk
     const [a, b, c, d] = [
       word(work, at),

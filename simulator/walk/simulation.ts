@@ -27,6 +27,7 @@ import {
   ipDstWord,
   ipHeaderWord,
   ipSrcWord,
+  ipTtl,
   portsWord,
   tpPorts,
   tpSrc,
@@ -244,9 +245,17 @@ export class Simulation extends Walk {
     this.#ethAction = action
   }
 
+  /** Records that the result depends on whether the TTL expires in the current router. */
+  seeTtlExpiry(): void {
+    const { guard } = this
+    const ttl = ipTtl(this.work)
+    if (guard?.opensTtl !== true || ttl <= 1) this.seeTtl()
+    else guard.minTtl = Math.max(guard.minTtl, ipTtl(this.key) - ttl + 2)
+  }
+
+  /** Decrements the TTL to `ttl`. The caller has called `seeTtlExpiry`. */
   rewriteTtl(ttl: number): void {
     this.#beginRewrite()
-    this.seeTtl()
     this.work[ipHeaderWord] = (word(this.work, ipHeaderWord) & 0xff00_ffff) | (ttl << 16)
   }
 

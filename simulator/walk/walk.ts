@@ -25,12 +25,14 @@ import {
   flagsWord,
   icmpType,
   inPortWord,
+  ipDst,
   ipDstWord,
   ipFrag,
   ipFragBits,
   ipHeaderWord,
   ipProto,
   ipProtoBits,
+  ipSrc,
   ipSrcWord,
   ipTosBits,
   ipTtlBits,
@@ -42,9 +44,11 @@ import {
 import type { DropReason, Reason } from '../explain/reason.ts'
 import type { TraceStep } from '../explain/step.ts'
 import { echo4, echo6 } from '../state/tuple.ts'
+import type { Distinguisher } from '../table/distinguisher.ts'
 import type { PortBits } from '../table/port-bits.ts'
 import type { Tag } from '../table/tag.ts'
 import type { Effect } from './effect.ts'
+import type { Exclusions, GuardBuilder } from './guard.ts'
 import type { Aging } from './outcome.ts'
 
 /**
@@ -99,6 +103,8 @@ export class Walk {
   /** Only the first `tagCount` elements are valid. */
   readonly tags: Tag[] = new Array<Tag>(64).fill(0)
   tagCount = 0
+  /** Set by the caller, for one simulation, to get a flow with a guard. */
+  guard: GuardBuilder | undefined
   /** The fields that were read, as bits of `read` and prefix lengths. */
   #read = 0
   /** The other bits that were read. */
@@ -253,6 +259,17 @@ export class Walk {
       this.#read = (this.#read & ~(lengthBits << dstShift)) | (bits << dstShift)
   }
 
+  /** Records that the result depends on whether the IPv4 source is in a set, and on its value if so. */
+  seeIpSrcAmong(set: Distinguisher): void {
+    if (this.guard?.src === undefined) this.seeIpSrc(set.bitsFor(ipSrc(this.work)))
+    else excludeAll(this.guard.src, set)
+  }
+
+  seeIpDstAmong(set: Distinguisher): void {
+    if (this.guard?.dst === undefined) this.seeIpDst(set.bitsFor(ipDst(this.work)))
+    else excludeAll(this.guard.dst, set)
+  }
+
   /** IPv6 addresses start in the same word as IPv4 addresses. */
   seeIpv6Src(bits: number): void {
     this.seeIpSrc(bits)
@@ -261,6 +278,10 @@ export class Walk {
   seeIpv6Dst(bits: number): void {
     this.seeIpDst(bits)
   }
+}
+
+function excludeAll(exclusions: Exclusions, set: Distinguisher): void {
+  for (const address of set.addresses) exclusions.excludeSubnet(address, 32)
 }
 
 function maskOf(what: number): FlowKey {

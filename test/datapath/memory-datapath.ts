@@ -13,6 +13,7 @@ import {
   type FlowMatch,
   type FlowStats,
   type InstalledFlow,
+  MaskLimitError,
   type MeterRate,
   type MeterState,
   missingCapability,
@@ -33,6 +34,7 @@ import {
   readField,
   writeField,
 } from '../../packet/flow-key.ts'
+import { type Guard, passesGuard } from '../../packet/guard.ts'
 import { ConnectionTable } from './connection-table.ts'
 
 export interface MemoryDatapathOptions {
@@ -52,6 +54,8 @@ export interface MemoryDatapathOptions {
   readonly track?: boolean
   /** Whether it also supports `ct`. */
   readonly ct?: boolean
+  /** Whether it supports guards, so that a forwarder prepares flows. */
+  readonly guard?: boolean
 }
 
 /** A frame that left by a vport. */
@@ -81,6 +85,7 @@ export class MemoryDatapath implements Datapath {
   readonly #matches = new MatchTable()
   /** By id: actions, and packets, bytes, time of the last packet. */
   readonly #actions: (readonly Action[] | undefined)[] = []
+  readonly #guards: (Guard | undefined)[] = []
   readonly #stats: number[] = []
   readonly #freeIds: FlowId[] = []
   /** The installation order of each flow, by id. */
@@ -106,9 +111,10 @@ export class MemoryDatapath implements Datapath {
       connectionsMax: options.connectionsMax ?? 262_144,
       track: options.track ?? true,
       ct: options.ct ?? options.track ?? true,
+      guard: options.guard ?? false,
     }
-    const { now, connectionsMax, track, ct } = this.#options
-    this.capabilities = { meter: true, clone: true, checkPacketLength: true, ct, track }
+    const { now, connectionsMax, track, ct, guard } = this.#options
+    this.capabilities = { meter: true, clone: true, checkPacketLength: true, ct, track, guard }
     this.connections = track ? new ConnectionTable(now, connectionsMax) : undefined
   }
 
@@ -181,6 +187,7 @@ export class MemoryDatapath implements Datapath {
     if (isFull && matches.find(match) === undefined) this.#checkRoom(match)
     const free = this.#freeIds.pop() ?? this.#nextFlow++
     const id = matches.findOrAdd(match, free)
+    this.#guards[id] = given.guard
     if (id !== free) {
       this.#actions[id] = actions
       this.#freeIds.push(free)
@@ -208,8 +215,7 @@ export class MemoryDatapath implements Datapath {
     const { size, masks } = this.#matches
     if (size >= this.#options.flowsMax)
       throw new DatapathError('ENOSPC', `${size} flows: remove some first`)
-    if (masks.find(mask) === undefined)
-      throw new DatapathError('E2BIG', `${masks.size} masks: execute instead`)
+    if (masks.find(mask) === undefined) throw new MaskLimitError(masks.size)
   }
 
   remove(id: FlowId): void {
@@ -238,7 +244,8 @@ export class MemoryDatapath implements Datapath {
       if (actions === undefined || stats === undefined) continue
       const match = { key: createKey(), mask: createKey() }
       this.#matches.read(id, match)
-      yield { id, ...match, actions, stats }
+      const guard = this.#guards[id]
+      yield { id, ...match, ...(guard && { guard }), actions, stats }
     }
   }
 
@@ -316,7 +323,8 @@ export class MemoryDatapath implements Datapath {
     for (const mask of this.#matches.masks.all) {
       if (isAgain && readField(mask.mask, 'recirculation') === 0) continue
       const id = this.#matches.findUnder(mask, key)
-      if (id !== undefined) return id
+      const guard = id === undefined ? undefined : this.#guards[id]
+      if (id !== undefined && (guard === undefined || passesGuard(key, guard))) return id
     }
     return undefined
   }

@@ -66,6 +66,7 @@ export class TranslatingWorld {
     meter: true,
     clone: true,
     checkPacketLength: true,
+    guard: false,
     track: true,
     ct: true,
   }

@@ -127,6 +127,7 @@ test.serial('the features of this kernel are detected', (t) => {
     meter: true,
     clone: true,
     checkPacketLength: true,
+    guard: false,
     ct: true,
     track: true,
   })

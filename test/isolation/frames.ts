@@ -36,6 +36,7 @@ export interface IpOptions {
   readonly fragmentBytes?: number | undefined
   /** Bytes after the end of the packet. */
   readonly padding?: Bytes | undefined
+  readonly ttl?: number | undefined
   /** The number of IPv6 destination options headers. */
   readonly headers?: number | undefined
 }
@@ -60,7 +61,7 @@ export function ip(
       7,
       fragmentBytes ? 0x20 : 0,
       0,
-      64,
+      options.ttl ?? 64,
       protocol,
     ]
     const sum = checksum(Uint8Array.from([...fields, 0, 0, ...addresses]))
@@ -81,7 +82,15 @@ export function ip(
   const data = fragmentBytes
     ? [first, 0, 0, 1, 0, 0, 0, 7, ...fullBody.slice(0, fragmentBytes)]
     : fullBody
-  const fields = [0x60, 0, 0, 0, ...u16(data.length), fragmentBytes ? 44 : first, 255]
+  const fields = [
+    0x60,
+    0,
+    0,
+    0,
+    ...u16(data.length),
+    fragmentBytes ? 44 : first,
+    options.ttl ?? 255,
+  ]
   return [0x86dd, [...fields, ...addresses, ...data, ...padding]]
 }
 
@@ -96,10 +105,16 @@ export function tcp(srcPort: number, dstPort: number, flags: number): Bytes {
 }
 
 /** Builds an ICMP or ICMPv6 packet with a valid checksum. */
-export function icmp(src: string, dst: string, type: number, rest: Bytes): Payload {
+export function icmp(
+  src: string,
+  dst: string,
+  type: number,
+  rest: Bytes,
+  options?: IpOptions,
+): Payload {
   const pseudo = [...addressBytes(src), ...addressBytes(dst), ...u32(4 + rest.length), 0, 0, 0, 58]
   const sum = checksum(Uint8Array.from([...(isIpv6(src) ? pseudo : []), type, 0, 0, 0, ...rest]))
-  return ip(src, dst, isIpv6(src) ? 58 : 1, [type, 0, ...u16(sum), ...rest])
+  return ip(src, dst, isIpv6(src) ? 58 : 1, [type, 0, ...u16(sum), ...rest], options)
 }
 
 /** Builds a "destination unreachable" error that quotes a packet. */
@@ -117,6 +132,27 @@ export function arpReply(
 ): Payload {
   const ends = [macBytes(mac), addressBytes(address), macBytes(toMac), addressBytes(to)].flat()
   return [0x0806, [...u16(hardware), 8, 0, 6, 4, 0, 2, ...ends]]
+}
+
+/** Builds an ARP request. */
+export function arpRequest(mac: string, address: string, target: string): Payload {
+  const ends = [
+    macBytes(mac),
+    addressBytes(address),
+    [0, 0, 0, 0, 0, 0],
+    addressBytes(target),
+  ].flat()
+  return [0x0806, [0, 1, 8, 0, 6, 4, 0, 1, ...ends]]
+}
+
+/** Builds a neighbour solicitation. */
+export function neighborSolicitation(
+  src: string,
+  dst: string,
+  target: string,
+  mac: string,
+): Payload {
+  return icmp(src, dst, 135, [0, 0, 0, 0, ...addressBytes(target), 1, 1, ...macBytes(mac)])
 }
 
 /** Builds a neighbour advertisement. */

@@ -184,11 +184,20 @@ export class Site {
 
   /** Injects a frame and returns the frames that leave as a result. */
   inject(from: SiteEndpoint, frame: Uint8Array): readonly Delivered[] {
+    while (this.forwarder.prepare());
     this.#world.send(from.id, frame)
     while (this.forwarder.round(64) > 0);
     const delivered = this.#world.take()
     this.deliveries += delivered.length
     return delivered
+  }
+
+  /** Like `inject`, with an agent that has prepared its flows and then discards all upcalls. */
+  injectWithoutAgent(from: SiteEndpoint, frame: Uint8Array): readonly Delivered[] {
+    while (this.forwarder.prepare());
+    this.#world.send(from.id, frame)
+    this.#world.datapath.receive(64, () => undefined)
+    return this.#world.take()
   }
 
   /** Returns whether a packet is delivered. It is sent twice, so that the installed flow is tested too. */

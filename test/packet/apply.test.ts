@@ -220,7 +220,13 @@ function applyToModel(model: Model, action: Action): Model {
     case 'recirculate':
     case 'track':
     case 'checkReply':
+    case 'advertise':
       return model
+    case 'decrementTtl':
+      return applyToModel(model, {
+        kind: 'setTtl',
+        ttl: ((ip?.ttl ?? ip6?.hopLimit ?? 0) - action.count) & 0xff,
+      })
     case 'pushVlan':
       return { ...model, tags: [action.tci & 0xefff, ...model.tags] }
     case 'popVlan':

@@ -4,6 +4,7 @@ import { openEbpfDatapath } from '../../../datapath/ebpf/ebpf-datapath.ts'
 import type { World } from '../../datapath/net.ts'
 import { isLong, scaled, soakMs } from '../../effort.ts'
 import { testHostilePort } from '../../isolation/hostile.ts'
+import { testPrepared } from '../../isolation/prepared.ts'
 import { interfaces, testIsolation } from '../../isolation/suite.ts'
 import { enterFreshNetwork, TapPort } from '../../lab/tap-port.ts'
 
@@ -26,6 +27,7 @@ function restore(): World {
 }
 
 testIsolation(test, restore)
+testPrepared(test, restore)
 testHostilePort(test, restore, {
   numRuns: scaled(isLong ? 5_000 : 100),
   interruptAfterTimeLimit: isLong ? soakMs / 10 : 60_000,

@@ -1,0 +1,210 @@
+/** The first packets that workloads send and receive, as Linux builds them, and the flows for those packets. */
+import { broadcastMac, contains, parseIp, parseIpv6, parseMac } from '../../packet/address.ts'
+import {
+  addressOf6,
+  groupMacOf6,
+  linkLocalOf,
+  solicitedNodeOf,
+  wordsOf6,
+} from '../../packet/address6.ts'
+import { arpRequest } from '../../packet/arp.ts'
+import { etherTypeArp, etherTypeIpv4, etherTypeIpv6, protoIcmpv6 } from '../../packet/extract.ts'
+import { createKey, type FlowKey, writeField } from '../../packet/flow-key.ts'
+import type { Guard } from '../../packet/guard.ts'
+import { ipDstWord, ipSrcWord } from '../../packet/key-fields.ts'
+import { tunnelSourceOf } from '../../packet/tunnel-source.ts'
+import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
+import { sourceFor6 } from '../../simulator/device/address.ts'
+import type { VirtualBridgePort, VirtualRouterPort } from '../../simulator/device/device.ts'
+import { resolveNextHop, resolveNextHop6 } from '../../simulator/device/neighbor.ts'
+import { linksTag, type Tag } from '../../simulator/table/tag.ts'
+import type { Simulation } from '../../simulator/walk/simulation.ts'
+import { Exploration } from './explore.ts'
+import { type Prediction, predict, predictAdvertisement } from './predict.ts'
+
+/** An IPv4 address as a number, or an IPv6 address as a bigint. */
+type Address = number | bigint
+
+/** A MAC address with one IP address. */
+interface Node {
+  readonly mac: number
+  readonly address: Address
+}
+
+/** The ingress fields of a key. */
+type Ingress = readonly [vport: number, tunnelId?: number, tunnelSrc?: number]
+
+/** Addresses that stand for all external ones. They are not in use anywhere (RFC 7526, RFC 6666). */
+const external = { ipv4: 0xc058_6301, ipv6: (0x100n << 112n) | 1n } as const
+const defaultTtl = 64
+const neighborSolicitation = 135
+
+/** Collects the predictions for one workload or one pair. */
+export class FirstPackets {
+  readonly predictions: Prediction[] = []
+  /** The dependencies of the choice of packets. Those of their flows are in `predictions`. */
+  readonly tags: Tag[] = []
+  readonly #topology: VirtualTopology
+  readonly #sim: Simulation
+
+  constructor(topology: VirtualTopology, sim: Simulation) {
+    this.#topology = topology
+    this.#sim = sim
+  }
+
+  /** Adds the traffic of a local workload with its gateway, its host and external addresses. */
+  addExternal(port: VirtualBridgePort): void {
+    for (const own of this.#nodesOf(port)) {
+      const gateway = this.#gatewayOf(port, own)
+      if (gateway === undefined) continue
+      const outside = typeof own.address === 'number' ? external.ipv4 : external.ipv6
+      this.#resolve([port.vport], own, gateway, true)
+      this.#send([port.vport], own, gateway)
+      this.#send([port.vport], own, { mac: gateway.mac, address: outside }, 'dst')
+      const { exits } = gateway.port.router
+      this.tags.push(exits.tag)
+      for (const exit of exits.ports.keys()) {
+        if (exit.remote !== undefined) continue
+        this.tags.push(exit.tag)
+        const [host, router] = endsOf(exit, own.address) ?? []
+        if (host === undefined || router === undefined || exit.vport === 0) continue
+        this.#resolve([exit.vport], host, router, true)
+        // The host solicits from the source address of its packet.
+        if (typeof gateway.address === 'bigint')
+          this.#resolve([exit.vport], { ...host, address: gateway.address }, router, false)
+        this.#send([port.vport], own, { mac: gateway.mac, address: host.address })
+        for (const address of [outside, gateway.address, host.address])
+          this.#send([exit.vport], { ...host, address }, { ...own, mac: router.mac }, 'src')
+      }
+    }
+  }
+
+  /** Adds the traffic from one workload to another. At least one of them is local. */
+  addPair(from: VirtualBridgePort, to: VirtualBridgePort): void {
+    const ingress = this.#ingressOf(from, to)
+    const isLocal = from.remote === undefined
+    const receivers = this.#nodesOf(to)
+    for (const sender of this.#nodesOf(from)) {
+      const receiver = receivers.find(({ address }) => typeof address === typeof sender.address)
+      if (receiver === undefined || ingress === undefined) continue
+      if (from.bridge === to.bridge) {
+        if (isLocal) this.#resolve(ingress, sender, receiver, false)
+        // This flow carries the unicast probes of a neighbor entry and their replies.
+        if (typeof sender.address === 'number') this.#predict(arpOf(ingress, sender, receiver))
+        this.#send(ingress, sender, receiver)
+        continue
+      }
+      const gateway = isLocal ? this.#gatewayOf(from, sender) : this.#gatewayOf(to, receiver)
+      if (gateway === undefined) continue
+      if (isLocal) this.#send(ingress, sender, { ...receiver, mac: gateway.mac })
+      else this.#send(ingress, { ...sender, mac: gateway.mac }, receiver)
+    }
+  }
+
+  #ingressOf({ vport, remote }: VirtualBridgePort, to: VirtualBridgePort): Ingress | undefined {
+    if (remote === undefined) return [vport]
+    const [{ path }, key] = [remote, this.#topology.bindings.get(to.id)?.tunnelKey]
+    if (path?.output.kind !== 'output' || key === undefined) return undefined
+    return [path.output.port, key, tunnelSourceOf(path.dst)]
+  }
+
+  /** Returns the first address of each family. */
+  #nodesOf({ id, tag }: VirtualBridgePort): readonly Node[] {
+    this.tags.push(tag)
+    const station = this.#topology.stationOf(id)
+    const mac = parseMac(station?.mac ?? '')
+    if (station === undefined || mac === undefined) return []
+    const addresses = [
+      parseIp(station.addresses[0] ?? ''),
+      parseIpv6(station.addresses6?.[0] ?? ''),
+    ]
+    return addresses.flatMap((address) => (address === undefined ? [] : { mac, address }))
+  }
+
+  #gatewayOf(
+    { bridge }: VirtualBridgePort,
+    { address: own }: Node,
+  ): (Node & { readonly port: VirtualRouterPort }) | undefined {
+    this.tags.push(linksTag(bridge.id))
+    for (const port of bridge.routerPorts) {
+      const address = addressOn(port, own)
+      if (address !== undefined) return { mac: port.mac, address, port }
+    }
+    return undefined
+  }
+
+  #send(ingress: Ingress, from: Node, to: Node, side?: Guard['side']): void {
+    const key = keyOf(ingress, from, to)
+    writeField(key, 'ipTtl', defaultTtl)
+    this.predictions.push(...new Exploration(this.#topology, key, side, this.#sim).predictions)
+  }
+
+  /** Adds address resolution. `isRouter` adds the probes that confirm an entry, which the agent would answer. */
+  #resolve(ingress: Ingress, from: Node, to: Node, isRouter: boolean): void {
+    const target = to.address
+    if (typeof target === 'number') {
+      this.#predict(arpOf(ingress, from, { ...to, mac: broadcastMac }))
+      if (isRouter) this.#predict(arpOf(ingress, from, to))
+      return
+    }
+    const group = solicitedNodeOf(target)
+    const multicast = { mac: groupMacOf6(group), address: group }
+    const linkLocal = { ...from, address: linkLocalOf(from.mac) }
+    for (const sender of isRouter ? [from, linkLocal] : [from])
+      for (const receiver of isRouter ? [multicast, to] : [multicast]) {
+        const key = keyOf(ingress, sender, receiver)
+        writeField(key, 'ipProto', protoIcmpv6)
+        writeField(key, 'ipTtl', 255)
+        writeField(key, 'tpSrc', neighborSolicitation)
+        this.predictions.push(predictAdvertisement(this.#topology, key, target, this.#sim))
+      }
+  }
+
+  #predict(key: FlowKey): void {
+    this.predictions.push(predict(this.#topology, key, undefined, this.#sim))
+  }
+}
+
+/** Returns the address of a router port in the subnet of `other`. */
+function addressOn(port: VirtualRouterPort, other: Address): Address | undefined {
+  if (typeof other === 'bigint') return sourceFor6(port, wordsOf6(other))?.address
+  return port.addresses.find((cidr) => contains(cidr, other))?.address
+}
+
+/** Returns the next hop of a router's exit, which is the host on an uplink, and the router's end of that link. */
+function endsOf(exit: VirtualRouterPort, family: Address): readonly [Node, Node] | undefined {
+  const routes = typeof family === 'number' ? exit.routes : (exit.ipv6?.routes ?? [])
+  for (const { gateway } of routes) {
+    if (gateway === undefined) continue
+    const isIpv4 = typeof gateway === 'number'
+    const hop = isIpv4 ? resolveNextHop(exit, gateway) : resolveNextHop6(exit, gateway)
+    const address = isIpv4 ? gateway : addressOf6(gateway)
+    const own = addressOn(exit, address)
+    if (hop === undefined || own === undefined) return undefined
+    return [
+      { mac: hop.action.dst, address },
+      { mac: exit.mac, address: own },
+    ]
+  }
+  return undefined
+}
+
+function keyOf([vport, tunnelId = 0, tunnelSrc = 0]: Ingress, from: Node, to: Node): FlowKey {
+  const key = createKey()
+  key.set([vport, tunnelId, tunnelSrc])
+  writeField(key, 'ethSrc', from.mac)
+  writeField(key, 'ethDst', to.mac)
+  writeField(key, 'ethType', typeof from.address === 'number' ? etherTypeIpv4 : etherTypeIpv6)
+  const words = (address: Address) => (typeof address === 'number' ? [address] : wordsOf6(address))
+  key.set(words(from.address), ipSrcWord)
+  key.set(words(to.address), ipDstWord)
+  return key
+}
+
+function arpOf(ingress: Ingress, from: Node, to: Node): FlowKey {
+  const key = keyOf(ingress, from, to)
+  writeField(key, 'ethType', etherTypeArp)
+  writeField(key, 'arpOp', arpRequest)
+  writeField(key, 'arpSha', from.mac)
+  return key
+}

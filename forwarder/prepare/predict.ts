@@ -1,0 +1,185 @@
+/**
+ * The flow for a packet that has not arrived yet. The simulator decides as it would for the real packet, but
+ * nothing is learned, tracked or sent. A packet that needs any of those gets no flow.
+ */
+import type { FlowMatch } from '../../datapath/datapath.ts'
+import type { Action } from '../../packet/action.ts'
+import { addressAt, addressOf6, solicitedNodeOf } from '../../packet/address6.ts'
+import { applyActions } from '../../packet/apply.ts'
+import {
+  buildNeighborAdvertisement,
+  buildNeighborSolicitation,
+  readNeighborMessage,
+} from '../../packet/build6.ts'
+import {
+  etherTypeIpv4,
+  etherTypeIpv6,
+  extractKey,
+  protoTcp,
+  protoUdp,
+} from '../../packet/extract.ts'
+import { createKey, type FlowKey } from '../../packet/flow-key.ts'
+import { type Guard, sampleOf } from '../../packet/guard.ts'
+import {
+  addressWords,
+  allBits,
+  ethDst,
+  etherType,
+  ethSrc,
+  inPort,
+  ipDstWord,
+  ipProto,
+  ipSrcWord,
+  ipTtl,
+  portsWord,
+  tpSrc,
+} from '../../packet/key-fields.ts'
+import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
+import { simulate, simulateGenerated } from '../../simulator/simulate.ts'
+import type { Tag } from '../../simulator/table/tag.ts'
+import { GuardBuilder } from '../../simulator/walk/guard.ts'
+import type { Simulation } from '../../simulator/walk/simulation.ts'
+import { flowActions } from '../flow/actions.ts'
+
+/** The packets that share the fate of a predicted one. */
+export interface Prediction extends FlowMatch {
+  /** Undefined if the packets are dropped or need the agent. */
+  readonly actions: readonly Action[] | undefined
+  readonly tags: readonly Tag[]
+}
+
+/** A prediction with the builder of its guard, which lists the ports and subnets that rules name. */
+export interface GuardedPrediction extends Prediction {
+  readonly builder: GuardBuilder
+}
+
+const exact = createKey().fill(allBits)
+
+/** Predicts the flow for a key. `side` is the address that may have any value. The results stay in `sim`. */
+export function predict(
+  topology: VirtualTopology,
+  key: FlowKey,
+  side: Guard['side'] | undefined,
+  sim: Simulation,
+): GuardedPrediction {
+  const hasPorts = ipProto(key) === protoTcp || ipProto(key) === protoUdp
+  const builder = new GuardBuilder({ side, isIpv6: etherType(key) === etherTypeIpv6, hasPorts })
+  sim.guard = builder
+  const outcome = simulate(topology, key, sim)
+  sim.guard = undefined
+  const isFlow = outcome === 'forward' && sim.delivered && !sim.context.unkeyed && isPassive(sim)
+  const actions = isFlow ? flowActions(sim) : undefined
+  const { mask, guard } = builder.build(key, sim.mask)
+  return {
+    key,
+    mask: commonMask(key, mask),
+    guard,
+    actions: actions && builder.minTtl > 0 ? withRelativeTtl(actions, ipTtl(key)) : actions,
+    tags: sim.tags.slice(0, sim.tagCount),
+    builder,
+  }
+}
+
+/** Adds bits to a mask that lose no common packet, so that flows share fewer masks. */
+function commonMask(key: FlowKey, needed: FlowKey): FlowKey {
+  const mask = needed.slice()
+  // The other words of an IPv4 address are zero, so both families can use the same masks.
+  if (etherType(key) === etherTypeIpv4)
+    for (const at of [ipSrcWord, ipDstWord])
+      if (mask[at] === allBits) mask.fill(allBits, at, at + addressWords)
+  if (tpSrc(mask) !== 0) mask[portsWord] = allBits
+  return mask
+}
+
+/** Returns whether the agent has nothing to do for the packet. A router also knows a listed neighbor without learning it. */
+function isPassive({
+  effects,
+  sources,
+  traces,
+  isObserved,
+  isFlood,
+  context,
+}: Simulation): boolean {
+  if (isObserved || isFlood || sources.length + traces.length + context.missed.length > 0)
+    return false
+  return effects.every(({ kind }) => kind === 'learnNeighbor')
+}
+
+function withRelativeTtl(actions: readonly Action[], received: number): readonly Action[] {
+  let ttl = received
+  return actions.map((action): Action => {
+    if (action.kind === 'checkPacketLength')
+      return { ...action, lessEqual: withRelativeTtl(action.lessEqual, ttl) }
+    if (action.kind !== 'setTtl') return action
+    const count = (ttl - action.ttl) & 0xff
+    ttl = action.ttl
+    return { kind: 'decrementTtl', count }
+  })
+}
+
+/**
+ * Predicts the flow that answers a neighbor solicitation. The target is not in the key, so the flow matches the whole
+ * key, and its first action checks the rest of the message.
+ */
+export function predictAdvertisement(
+  topology: VirtualTopology,
+  key: FlowKey,
+  target: bigint,
+  sim: Simulation,
+): Prediction {
+  const packet = solicitationOf(key, target)
+  sim.context.packet = packet
+  const outcome = simulate(topology, key, sim)
+  sim.context.packet = undefined
+  const tags = sim.tags.slice(0, sim.tagCount)
+  const none = { key, mask: exact, actions: undefined, tags }
+  const [effect, ...others] = sim.effects.filter(({ kind }) => kind !== 'learnNeighbor6')
+  const message = readNeighborMessage(packet)
+  const isPlain = others.length + sim.actionCount + sim.traces.length + sim.sources.length === 0
+  if (outcome !== 'consumed' || effect?.kind !== 'advertise' || !isPlain || !message) return none
+  const { port, mac, isRouter } = effect
+  const reply = createKey()
+  // A check for a duplicate address gets another reply, and a meter must see the solicitation.
+  if (message.src === 0n || topology.ingressOf(key)?.meter !== undefined) return none
+  if (!extractKey(buildNeighborAdvertisement(message, effect), 0, reply)) return none
+  const isSent = simulateGenerated(port, reply, sim) === 'forward'
+  tags.push(...sim.tags.slice(0, sim.tagCount))
+  const rest = flowActions(sim)
+  const isDirect = rest.every(
+    (one) => one.kind === 'meter' || (one.kind === 'output' && one.port === inPort(key)),
+  )
+  if (!isSent || !isDirect || sim.context.unkeyed || !isPassive(sim)) return none
+  const actions: readonly Action[] = [
+    { kind: 'advertise', target, mac, isRouter },
+    { kind: 'setEth', dst: message.srcMac, src: mac },
+    { kind: 'setIpv6Src', address: target },
+    { kind: 'setIpv6Dst', address: message.src },
+    ...rest,
+  ]
+  return { ...none, actions }
+}
+
+function solicitationOf(key: FlowKey, target: bigint): Uint8Array {
+  const [src, dst] = ([ipSrcWord, ipDstWord] as const).map((at) => addressOf6(addressAt(key, at)))
+  const frame = buildNeighborSolicitation({ mac: ethSrc(key), src: src ?? 0n, target })
+  if (dst === undefined || dst === solicitedNodeOf(target)) return frame
+  const [unicast] = applyActions(frame, [
+    { kind: 'setEth', dst: ethDst(key), src: ethSrc(key) },
+    { kind: 'setIpv6Dst', address: dst },
+    { kind: 'output', port: 1 },
+  ])
+  return unicast?.frame ?? frame
+}
+
+/** Predicts an installed flow again. Returns undefined unless it has a guard or answers a solicitation. */
+export function predictAgain(
+  topology: VirtualTopology,
+  { key, mask, guard }: FlowMatch,
+  [first]: readonly Action[],
+  sim: Simulation,
+): Prediction | undefined {
+  if (first?.kind === 'advertise') return predictAdvertisement(topology, key, first.target, sim)
+  if (guard === undefined) return undefined
+  const isOpen = guard.minTtl > 0 || guard.addresses.length > 0
+  return predict(topology, sampleOf(key, mask, guard), isOpen ? guard.side : undefined, sim)
+}

@@ -1,0 +1,248 @@
+/**
+ * Installation of flows before their first packet, so that running workloads do not depend on the agent.
+ *
+ * The work is divided into tasks: one for each scope (a router with its bridges, or a bridge without a router),
+ * one for the external traffic of each local workload, and one for each ordered pair in a scope. A task depends on
+ * tags as a flow does, so a change repeats only the tasks that it affects.
+ */
+import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
+import type {
+  VirtualBridge,
+  VirtualBridgePort,
+  VirtualRouter,
+} from '../../simulator/device/device.ts'
+import type { Zone } from '../../simulator/state/zones.ts'
+import { linksTag, type Tag } from '../../simulator/table/tag.ts'
+import { Simulation } from '../../simulator/walk/simulation.ts'
+import type { FlowInstaller } from '../flow/installer.ts'
+import { FlowTable, type Pin } from '../flow/table.ts'
+import { FirstPackets } from './first-packets.ts'
+import type { Prediction } from './predict.ts'
+
+/** The bounds of preparation. */
+export const limits = {
+  /** The local and the remote workloads of one scope that are paired. The oldest local ones are chosen. */
+  local: 64,
+  remote: 128,
+  /** The share of the flow limit up to which each rank of tasks runs: scopes, external, local and remote traffic. */
+  shares: [1, 1 / 2, 7 / 16, 1 / 4],
+  /** The masks of prepared flows. The eBPF datapath has 64. */
+  masks: 44,
+  /** The number of predictions after which waiting packets are served again. */
+  slice: 64,
+} as const
+
+const ranks = { scope: 0, external: 1, local: 2, remote: 3 } as const
+
+interface Task {
+  readonly id: number
+  readonly rank: number
+  /** Returns the tags on which the result depends. */
+  run(): readonly Tag[]
+}
+
+interface Member {
+  readonly isLocal: boolean
+  readonly isPaired: boolean
+  readonly tasks: Set<Task>
+}
+
+interface Scope {
+  readonly task: Task
+  readonly members: Map<VirtualBridgePort, Member>
+  bridges: readonly VirtualBridge[]
+}
+
+/** The dependencies of preparation. */
+export interface PreparerWorld {
+  readonly topology: VirtualTopology
+  readonly flows: FlowInstaller
+  /** Gives a remote port a connection limit if there is plenty of room, and returns whether it has one. */
+  readonly admits: (sender: Zone) => boolean
+}
+
+/** Keeps the prepared flows of this host up to date. */
+export class Preparer {
+  readonly #world: PreparerWorld
+  readonly #sim = new Simulation()
+  readonly #scopes = new Map<VirtualRouter | VirtualBridge, Scope>()
+  readonly #tasks: (Task | undefined)[] = []
+  readonly #freeIds: number[] = []
+  /** The tags of the finished tasks, by task id. */
+  readonly #finished = new FlowTable()
+  readonly #waiting = limits.shares.map(() => new Set<Task>())
+  /** The prepared flows of each mask. */
+  readonly #pins = new Map<string, Pin>()
+  #predictions = 0
+  #lacksLimit = false
+
+  constructor(world: PreparerWorld) {
+    this.#world = world
+    this.#sim.admits = (sender) => {
+      const hasLimit = world.admits(sender)
+      this.#lacksLimit ||= !hasLimit
+      return hasLimit
+    }
+    world.flows.onInvalidate = (tags) => {
+      for (const tag of tags) this.#finished.invalidate(tag, this.#repeat)
+    }
+  }
+
+  /** Whether `step` has something to do. */
+  get hasWork(): boolean {
+    return this.#world.topology.pluggedBridges.size > 0 || this.#next() !== undefined
+  }
+
+  /** Runs the next few tasks. */
+  step(): void {
+    const { pluggedBridges } = this.#world.topology
+    for (const bridge of pluggedBridges) this.#openScope(bridge)
+    pluggedBridges.clear()
+    this.#predictions = 0
+    for (let task = this.#next(); task && this.#predictions++ < limits.slice; task = this.#next()) {
+      this.#waiting[task.rank]?.delete(task)
+      const tags = task.run()
+      const dependencies = { tags, tagCount: tags.length, sources: [], endsMs: undefined }
+      if (this.#tasks[task.id] === task) this.#finished.add(task.id, dependencies, 0, 0)
+    }
+  }
+
+  #next(): Task | undefined {
+    const { table, limit } = this.#world.flows
+    for (const [rank, tasks] of this.#waiting.entries())
+      if (tasks.size > 0 && table.pinned < limit * (limits.shares[rank] ?? 0))
+        for (const task of tasks) return task
+    return undefined
+  }
+
+  readonly #repeat = (id: number): void => {
+    const task = this.#tasks[id]
+    if (task !== undefined) this.#waiting[task.rank]?.add(task)
+  }
+
+  #addTask(rank: number, run: Task['run']): Task {
+    const task = { id: this.#freeIds.pop() ?? this.#tasks.length, rank, run }
+    this.#tasks[task.id] = task
+    this.#repeat(task.id)
+    return task
+  }
+
+  #removeTask(task: Task): void {
+    if (this.#tasks[task.id] !== task) return
+    this.#tasks[task.id] = undefined
+    this.#freeIds.push(task.id)
+    this.#finished.remove(task.id)
+    this.#waiting[task.rank]?.delete(task)
+  }
+
+  #openScope(bridge: VirtualBridge): void {
+    const device = scopeOf(bridge)
+    if (this.#scopes.has(device)) return
+    const task = this.#addTask(ranks.scope, () => this.#survey(device, scope))
+    const scope: Scope = { task, members: new Map(), bridges: [bridge] }
+    this.#scopes.set(device, scope)
+  }
+
+  /** Chooses the workloads of a scope, and adds and removes their tasks. */
+  #survey(device: VirtualRouter | VirtualBridge, scope: Scope): readonly Tag[] {
+    const bridges = bridgesOf(device)
+    for (const bridge of scope.bridges) if (scopeOf(bridge) !== device) this.#openScope(bridge)
+    scope.bridges = bridges
+    const tags = [device, ...bridges].map(({ id }) => linksTag(id))
+    const [local, remote]: [VirtualBridgePort[], VirtualBridgePort[]] = [[], []]
+    for (const { ports, floodTag } of bridges) {
+      tags.push(floodTag)
+      for (const port of ports) {
+        if (port.vport !== 0 && port.hasStaticEntries) local.push(port)
+        else if (port.vport !== 0) tags.push(port.tag)
+        else if (port.remote && port.hasStaticEntries && remote.length < limits.remote)
+          remote.push(port)
+      }
+    }
+    local.sort((a, b) => a.vport - b.vport)
+    const paired = new Set(local.length === 0 ? [] : [...local.slice(0, limits.local), ...remote])
+    const chosen = new Set([...local, ...paired])
+    for (const [port, { isLocal, isPaired }] of scope.members)
+      if (!chosen.has(port) || isLocal !== (port.vport !== 0) || isPaired !== paired.has(port))
+        this.#removeMember(scope, port)
+    for (const port of chosen)
+      if (!scope.members.has(port)) this.#addMember(scope, port, paired.has(port))
+    if (!bridges.some(({ ports }) => ports.some(({ vport }) => vport !== 0))) {
+      this.#scopes.delete(device)
+      this.#removeTask(scope.task)
+    }
+    return tags
+  }
+
+  #addMember({ members }: Scope, port: VirtualBridgePort, isPaired: boolean): void {
+    const member = { isLocal: port.vport !== 0, isPaired, tasks: new Set<Task>() }
+    const add = (rank: number, collect: (packets: FirstPackets) => void) => {
+      const task = this.#addTask(rank, () => this.#prepare(collect))
+      member.tasks.add(task)
+      return task
+    }
+    if (member.isLocal) add(ranks.external, (packets) => packets.addExternal(port))
+    for (const [otherPort, other] of isPaired ? members : []) {
+      if (!other.isPaired || !(member.isLocal || other.isLocal)) continue
+      const rank = member.isLocal && other.isLocal ? ranks.local : ranks.remote
+      other.tasks.add(add(rank, (packets) => packets.addPair(port, otherPort)))
+      other.tasks.add(add(rank, (packets) => packets.addPair(otherPort, port)))
+    }
+    members.set(port, member)
+  }
+
+  #removeMember({ members }: Scope, port: VirtualBridgePort): void {
+    const tasks = members.get(port)?.tasks ?? new Set()
+    members.delete(port)
+    for (const task of tasks) this.#removeTask(task)
+    if (tasks.size <= 1) return
+    for (const { isPaired, tasks: others } of members.values())
+      if (isPaired) for (const task of others) if (tasks.has(task)) others.delete(task)
+  }
+
+  #prepare(collect: (packets: FirstPackets) => void): readonly Tag[] {
+    const packets = new FirstPackets(this.#world.topology, this.#sim)
+    this.#lacksLimit = false
+    collect(packets)
+    this.#predictions += packets.predictions.length
+    const tags = new Set(packets.tags)
+    for (const prediction of packets.predictions) {
+      for (const tag of prediction.tags) tags.add(tag)
+      // The sender's connections would count against their receiver.
+      if (!this.#lacksLimit) this.#install(prediction)
+    }
+    return [...tags]
+  }
+
+  #install({ key, mask, guard, actions, tags }: Prediction): void {
+    const pin = actions && this.#pinOf(mask.join())
+    if (actions === undefined || pin === undefined) return
+    const dependencies = { tags, tagCount: tags.length, sources: [], endsMs: undefined }
+    this.#world.flows.installPinned({ key, mask, guard, actions, ...dependencies }, pin)
+  }
+
+  /** Returns undefined for a new mask if prepared flows have all the masks that they may use. */
+  #pinOf(mask: string): Pin | undefined {
+    const known = this.#pins.get(mask)
+    if (known !== undefined) return known
+    for (const [other, { flows }] of this.#pins) if (flows === 0) this.#pins.delete(other)
+    if (this.#pins.size >= limits.masks) return undefined
+    const pin = { flows: 0 }
+    this.#pins.set(mask, pin)
+    return pin
+  }
+}
+
+/** A bridge with several routers belongs to the first. */
+function scopeOf(bridge: VirtualBridge): VirtualRouter | VirtualBridge {
+  const [link] = bridge.routerPorts
+  return link?.router ?? bridge
+}
+
+function bridgesOf(device: VirtualRouter | VirtualBridge): readonly VirtualBridge[] {
+  const linked =
+    'macs' in device
+      ? [device]
+      : [...device.ports].flatMap(({ peer }) => (peer?.kind === 'bridge' ? peer.bridge : []))
+  return [...new Set(linked)].filter((bridge) => scopeOf(bridge) === device)
+}
