@@ -281,8 +281,8 @@ export interface Datapath {
 
   /**
    * Installs a flow. A flow with the same masked key and mask is replaced, whatever its guard, and keeps its id.
-   * The caller must not change `actions` afterwards. If flows with different actions overlap, it is undefined which one a
-   * packet takes.
+   * The caller must not change `actions` afterwards. If flows with different actions overlap, it is undefined
+   * which one a packet takes.
    * @throws DatapathError `ENOSPC` (the flow table is full), `E2BIG` (too many actions or masks; use
    * `execute` instead) or `EOPNOTSUPP` (an action is not in `capabilities`)
    */

@@ -127,7 +127,7 @@ function inheritState(world: AdoptionWorld, flow: InstalledFlow): boolean {
   sim.simulatesFullPath = true
   const isRight = agrees(world, flow)
   sim.simulatesFullPath = false
-  if (isRight && sim.delivered) commitState(topology.state, sim.effects, nowMs)
+  if (isRight && sim.delivered) commitState(topology.state, sim.effects, lastUseOf(flow, nowMs))
   sim.context.preferred = undefined
   return (
     isRight && sim.context.zone === undefined && !sim.substitutesForDatapath && take(world, flow)
@@ -181,12 +181,16 @@ function take(
   tags: readonly Tag[] = sim.tags.slice(0, sim.tagCount),
 ): boolean {
   if (flows.table.size >= flows.limit) return false
-  const idleMs = Number.isFinite(flow.stats.idleMs) ? flow.stats.idleMs : 0
   const { key, actions = [] } = flow
   const basis = { tags, tagCount: tags.length, sources: sim.sources, endsMs: undefined }
-  const taken = flows.take(flow.id, { key, actions, ...basis }, Math.floor(nowMs - idleMs))
+  const taken = flows.take(flow.id, { key, actions, ...basis }, lastUseOf(flow, nowMs))
   denials.inherit(taken, flow, sim)
   return true
+}
+
+/** The age of a flow that has carried no packet is unknown, so it counts as new. */
+function lastUseOf({ stats }: InstalledFlow, nowMs: number): number {
+  return Math.floor(nowMs - (Number.isFinite(stats.idleMs) ? stats.idleMs : 0))
 }
 
 /** Simulates a key. If a next hop is unresolved, learns it from the flow's actions and simulates again. */

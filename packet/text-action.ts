@@ -56,8 +56,10 @@ function formatAction(action: Action): string {
       return `set(ipv4(ttl=${action.ttl}))`
     case 'decrementTtl':
       return `dec_ttl(${action.count})`
-    case 'advertise':
-      return `advertise(target=${formatIpv6(action.target)},mac=${formatMac(action.mac)},router=${Number(action.isRouter)})`
+    case 'advertise': {
+      const { target, mac, isRouter } = action
+      return `advertise(target=${formatIpv6(target)},mac=${formatMac(mac)},router=${Number(isRouter)})`
+    }
     case 'setTos':
       return `set(ipv4(tos=${formatHex(action.tos)}))`
     case 'setTpSrc':

@@ -57,8 +57,8 @@ import { isProbed, noteProbeReply } from './probe.ts'
 import { routeWithReturnPath } from './return-path.ts'
 import { simulateIpv6 } from './router6.ts'
 import type { Waypoint } from './state/waypoints.ts'
+import type { Exclusions } from './table/guard.ts'
 import { neighborTag } from './table/tag.ts'
-import type { Exclusions } from './walk/guard.ts'
 import type { Simulation } from './walk/simulation.ts'
 
 /** ICMP types and codes, RFC 792 and RFC 1812 section 5.2.7. */

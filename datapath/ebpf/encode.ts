@@ -127,7 +127,10 @@ export class SlotList {
       this.#changeTtl(action)
       return
     }
-    const at = this.#add(slot[action.kind])
+    this.#writePayload(action, this.#add(slot[action.kind]))
+  }
+
+  #writePayload(action: Action, at: number): void {
     const { bytes } = this
     switch (action.kind) {
       case 'setEth':
@@ -176,8 +179,6 @@ export class SlotList {
         this.#view.setUint32(at + 4, action.mark, true)
         if (action.kind === 'track') this.#view.setUint32(at + 8, action.owner ?? 0, true)
         else bytes[at - slotPayload + 1] = action.isRefused ? 1 : 0
-        break
-      case 'popVlan':
         break
     }
   }

@@ -49,7 +49,7 @@ export function emitGuard(a: Assembler): void {
   a.label('.fails').mov(r0, 0).exit()
 }
 
-/** Jumps to `.fails` if r1 is in one of r4 ranges, and otherwise to `done`. One branch per range keeps verification short. */
+/** Jumps to `.fails` if r1 is in one of r4 ranges, and otherwise to `done`. A subtraction saves a branch. */
 function emitRanges(a: Assembler, at: number, size: 2 | 4 | 8, most: number, done: string): void {
   for (let range = 0; range < most; range++) {
     a.when(r4, 'le', range, done)

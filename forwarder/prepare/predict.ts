@@ -36,8 +36,8 @@ import {
 } from '../../packet/key-fields.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { simulate, simulateGenerated } from '../../simulator/simulate.ts'
+import { GuardBuilder } from '../../simulator/table/guard.ts'
 import type { Tag } from '../../simulator/table/tag.ts'
-import { GuardBuilder } from '../../simulator/walk/guard.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
 import { flowActions } from '../flow/actions.ts'
 
@@ -91,7 +91,7 @@ function commonMask(key: FlowKey, needed: FlowKey): FlowKey {
   return mask
 }
 
-/** Returns whether the agent has nothing to do for the packet. A router also knows a listed neighbor without learning it. */
+/** Returns whether the agent has nothing to do for the packet. Routers know listed neighbors without learning. */
 function isPassive({
   effects,
   sources,

@@ -1,7 +1,7 @@
 /** The reverse index of address groups. */
 import type { Range } from '../../packet/guard.ts'
-import { coarsen, type Exclusions, rangeOfSubnet } from '../walk/guard.ts'
 import { AddressTable } from './address-table.ts'
+import { coarsen, type Exclusions, rangeOfSubnet } from './guard.ts'
 import { type AnyAddress, memberBlocksTag, memberTag, type Tag } from './tag.ts'
 
 /** The number of ranges that stand for the members of one family in a guard. */

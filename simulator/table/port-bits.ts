@@ -5,7 +5,7 @@
  */
 
 import { guardLimits, type Range } from '../../packet/guard.ts'
-import { coarsen, type Exclusions } from '../walk/guard.ts'
+import { coarsen, type Exclusions } from './guard.ts'
 
 export type PortBits = 1 | 8 | 16
 

@@ -1,5 +1,5 @@
 /** The guard of a route lookup, for both address families. */
-import type { Exclusions } from '../walk/guard.ts'
+import type { Exclusions } from './guard.ts'
 import type { AnyAddress } from './tag.ts'
 
 /** The limits of the search for more specific routes. */

@@ -12,7 +12,7 @@
  * that examined its nearest ancestor with routes, or that found no route. Only that one tag is invalidated.
  */
 import { formatCidr, prefixMask } from '../../packet/address.ts'
-import type { GuardBuilder } from '../walk/guard.ts'
+import type { GuardBuilder } from './guard.ts'
 import { excludeLongerRoutes } from './route-guard.ts'
 import { routeTag, type Tag } from './tag.ts'
 

@@ -6,7 +6,7 @@
 import { commonBits, formatWords6, maskPrefix6, type Words6 } from '../../packet/address6.ts'
 import type { FlowKey } from '../../packet/flow-key.ts'
 import { ipDstWord, ipSrcWord } from '../../packet/key-fields.ts'
-import type { GuardBuilder } from '../walk/guard.ts'
+import type { GuardBuilder } from './guard.ts'
 import { excludeLongerRoutes } from './route-guard.ts'
 import { type Exit, isEqual, isRemote } from './route-table.ts'
 import { routeTag, type Tag } from './tag.ts'

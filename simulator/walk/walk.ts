@@ -45,10 +45,10 @@ import type { DropReason, Reason } from '../explain/reason.ts'
 import type { TraceStep } from '../explain/step.ts'
 import { echo4, echo6 } from '../state/tuple.ts'
 import type { Distinguisher } from '../table/distinguisher.ts'
+import type { Exclusions, GuardBuilder } from '../table/guard.ts'
 import type { PortBits } from '../table/port-bits.ts'
 import type { Tag } from '../table/tag.ts'
 import type { Effect } from './effect.ts'
-import type { Exclusions, GuardBuilder } from './guard.ts'
 import type { Aging } from './outcome.ts'
 
 /**

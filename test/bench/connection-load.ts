@@ -4,6 +4,7 @@
  *
  *     node connection-load.js ask ADDRESS PORT SECONDS      print the connections per second
  *     node connection-load.js open ADDRESS PORT COUNT       open COUNT connections to one port, or fail
+ *     node connection-load.js first ADDRESS PORT            print the microseconds of one connection
  *     node connection-load.js answer PORT                   serve connections until terminated
  *
  * `ask-udp` and `answer-udp` exchange one datagram in each direction, from a new source port each time.
@@ -81,6 +82,19 @@ function openMany([ip = '', port, count]: readonly string[]): void {
   for (let left = Number(count); left > 0; left--) askTcp(target)
 }
 
+/** An attempt on loopback warms up the process, but no part of the measured path. */
+function timeFirst([ip = '', port]: readonly string[]): number {
+  const [own, target] = [0x7f00_0001, parseIp(ip) ?? 0].map((one) =>
+    socketAddress(one, Number(port)),
+  )
+  const fd = check('socket', socket(afInet, sockStream, 0))
+  connect(fd, own, 16)
+  close(fd)
+  const start = performance.now()
+  askTcp(target)
+  return (performance.now() - start) * 1000
+}
+
 function answerTcp(listener: number): void {
   const fd = accept(listener, 0, 0)
   if (read(fd, byte, 1) === 1) write(fd, byte, 1)
@@ -112,6 +126,7 @@ function answer(once: typeof answerTcp, type: number, firstPort: number): never 
 const [mode, ...words] = process.argv.slice(2)
 if (mode === 'ask') console.log(ask(askTcp, words))
 if (mode === 'ask-udp') console.log(ask(askUdp, words))
+if (mode === 'first') console.log(timeFirst(words))
 if (mode === 'open') openMany(words)
 if (mode === 'answer') answer(answerTcp, sockStream, Number(words[0]))
 if (mode === 'answer-udp') answer(answerUdp, sockDgram, Number(words[0]))

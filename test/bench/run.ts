@@ -1,8 +1,8 @@
 /**
  * `npm run bench [sim|guest|ovs|ct|flows|state|endpoints|cli|bgp|bgp-hosts|docker|conn|trace|hosts|commit|plugin|
  * swarm|masks|qos|vtep|console|openstack|growth|idle|scale]`, or several of them: a table, and build/bench.json. `scale` takes
- * minutes and is measured only when it is named. `inside`, `outside`, `fast-path` and `flood` are the parts
- * of `conn`.
+ * minutes and is measured only when it is named. `inside`, `outside`, `fast-path`, `flood` and `first` are the
+ * parts of `conn`.
  */
 
 import { mkdirSync, writeFileSync } from 'node:fs'
@@ -19,6 +19,7 @@ import { benchDocker } from './docker.ts'
 import { benchEndpoints } from './endpoints.ts'
 import { benchEtcd } from './etcd.ts'
 import { benchFaults, benchPortMove } from './faults.ts'
+import { benchFirstConnection } from './first-connection.ts'
 import { benchFlood } from './flood.ts'
 import { benchFlows } from './flows.ts'
 import { benchAttachmentGrowth, benchIdle, benchNetworkGrowth, benchPortGrowth } from './growth.ts'
@@ -72,6 +73,7 @@ const benches: readonly Bench[] = [
   { names: ['conn', 'outside'], needs: ['packages'], run: () => benchOutside('off') },
   { names: ['conn', 'fast-path'], needs: ['packages'], run: () => benchOutside('on') },
   { names: ['conn', 'flood'], needs: ['packages'], run: benchFlood },
+  { names: ['conn', 'first'], needs: ['packages'], run: benchFirstConnection },
   { names: ['trace'], needs: ['packages'], run: benchTrace },
   { names: ['hosts'], needs: ['packages'], run: benchHosts },
   { names: ['swarm', 'plugin'], needs: ['packages', 'plugin'], run: benchPlugin },

@@ -6,6 +6,7 @@ import { memoryWorld } from './memory-world.ts'
 import { exact } from './net.ts'
 import { testDatapath } from './suite.ts'
 import { testCt, testOwnTable } from './suite-ct.ts'
+import { testGuards } from './suite-guard.ts'
 import { testTcp } from './suite-tcp.ts'
 import { testOwners, testTracking } from './suite-track.ts'
 
@@ -16,6 +17,7 @@ testTracking(test, () => memoryWorld(new MemoryDatapath()))
 testOwners(test, () => memoryWorld(new MemoryDatapath()))
 testCt(test, () => memoryWorld(new MemoryDatapath()))
 testOwnTable(test, () => memoryWorld(new MemoryDatapath()))
+testGuards(test, () => memoryWorld(new MemoryDatapath({ guard: true })))
 testTcp(test, () => memoryWorld(new MemoryDatapath()))
 
 test('idle time follows the clock that was given', (t) => {

@@ -5,8 +5,11 @@
 
 import test, { type ExecutionContext } from 'ava'
 import { flowActions } from '../../forwarder/flow/actions.ts'
+import { predictAgain } from '../../forwarder/prepare/predict.ts'
 import type { Action } from '../../packet/action.ts'
 import { createKey, type FlowKey, keyWords } from '../../packet/flow-key.ts'
+import { passesGuard, sampleOf } from '../../packet/guard.ts'
+import { ipTtl } from '../../packet/key-fields.ts'
 import { formatFlow, formatKey } from '../../packet/text.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { simulate } from '../../simulator/simulate.ts'
@@ -172,19 +175,40 @@ class MismatchError extends Error {
 function checkFlows(world: World, noises: readonly FlowKey[]): void {
   const { topology } = world.forwarder
   const sim = new Simulation()
-  for (const { key, mask, actions } of world.datapath.flows()) {
+  for (const flow of world.datapath.flows()) {
+    const { mask, guard, actions = [] } = flow
+    const key = guard === undefined ? flow.key : sampleOf(flow.key, mask, guard)
+    if (actions[0]?.kind === 'advertise') {
+      const now = predictAgain(topology, flow, actions, sim)?.actions
+      if (write(now) === write(actions)) continue
+      throw new MismatchError(formatFlow(flow, actions), write(actions), write(now ?? null))
+    }
     for (const other of [key, ...noises.map((one) => disturb(key, mask, one))]) {
+      if (guard !== undefined && !passesGuard(other, guard)) continue
       const outcome = simulate(topology, other, sim)
       const now = outcome === 'drop' ? [] : flowActions(sim)
       const isFlow = outcome === 'forward' || outcome === 'drop'
-      if (isFlow && write(sorted(now)) === write(sorted(actions ?? []))) continue
+      if (isFlow && write(sorted(now)) === write(sorted(withAbsoluteTtl(actions, ipTtl(other)))))
+        continue
       throw new MismatchError(
-        `${formatFlow({ key, mask }, actions ?? [])}\n  packet ${formatKey(other)}`,
+        `${formatFlow({ key, mask }, actions)}\n  packet ${formatKey(other)}`,
         write(actions),
         `${outcome} ${write(now)} ${sim.reason}`,
       )
     }
   }
+}
+
+/** Returns the actions as a simulation without a guard has them for a packet with this TTL. */
+function withAbsoluteTtl(actions: readonly Action[], received: number): readonly Action[] {
+  let ttl = received
+  return actions.map((action): Action => {
+    if (action.kind === 'checkPacketLength')
+      return { ...action, lessEqual: withAbsoluteTtl(action.lessEqual, ttl) }
+    if (action.kind !== 'decrementTtl') return action
+    ttl = (ttl - action.count) & 0xff
+    return { kind: 'setTtl', ttl }
+  })
 }
 
 /** Returns the actions with their properties sorted. */
@@ -193,7 +217,7 @@ function sorted(actions: readonly Action[]): unknown[] {
 }
 
 test('after any change no installed flow differs from a fresh simulation', (t) => {
-  let flows = 0
+  let [flows, prepared] = [0, 0]
   check(
     t,
     200,
@@ -208,8 +232,10 @@ test('after any change no installed flow differs from a fresh simulation', (t) =
       ),
       fc.array(noise, { minLength: 3, maxLength: 3 }),
       fc.boolean(),
-      (events, noises, hasEgress) => {
-        const world = new World()
+      // A world with prepared flows takes several times as long to check.
+      fc.constantFrom(false, false, false, true),
+      (events, noises, hasEgress, guard) => {
+        const world = new World({ guard })
         populate(world)
         populatePolicy(world)
         populateServices(world)
@@ -219,13 +245,17 @@ test('after any change no installed flow differs from a fresh simulation', (t) =
         if (hasEgress) populateGateway(world)
         for (const one of events) {
           one.run(world)
+          while (world.forwarder.prepare());
           checkFlows(world, noises)
         }
-        flows += world.forwarder.status().installed
+        const status = world.forwarder.status()
+        flows += guard ? 0 : status.installed
+        prepared += status.preparedFlows
       },
     ),
   )
   t.true(isOften(flows, 1000), `${flows} flows were installed`)
+  t.true(isOften(prepared, 100), `${prepared} flows were prepared`)
 })
 
 test('random bytes never throw and leave no incorrect flow', (t) => {

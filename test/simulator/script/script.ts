@@ -8,7 +8,7 @@
  *   bind PORT INTERFACE [host=HOST] [key=N]              [port=ID] [weight=N] [blackhole|reject]
  *   remove KIND ID
  *   send INTERFACE PACKET                      hit INTERFACE PACKET   (same, no detail)
- *   wait SECONDS      flows      status NAME…  restart [remembered=SECONDS]
+ *   wait SECONDS      flows      status NAME…  restart [remembered=SECONDS] [flows=none]
  *   trace PORT PACKET
  *   lose INTERFACE    gain INTERFACE
  *
@@ -137,6 +137,8 @@ const changes: Readonly<Record<string, Command>> = {
     const seconds = options.get('remembered')
     const pass = () => {
       world.nowMs += Number(seconds ?? 0) * 1000
+      if (options.get('flows') === 'none')
+        for (const { id } of [...world.datapath.flows()]) world.datapath.remove(id)
     }
     world.restart(pass, seconds !== undefined)
   },

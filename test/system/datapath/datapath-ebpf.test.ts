@@ -16,6 +16,7 @@ import { MemoryDatapath } from '../../datapath/memory-datapath.ts'
 import { memoryWorld } from '../../datapath/memory-world.ts'
 import { exact, keyOf, type World } from '../../datapath/net.ts'
 import { testDatapath } from '../../datapath/suite.ts'
+import { testGuards } from '../../datapath/suite-guard.ts'
 import { testSensor } from '../../datapath/suite-sensor.ts'
 import {
   anyTraffic,
@@ -69,6 +70,7 @@ function restore(): World {
 }
 
 testDatapath(test, restore)
+testGuards(test, restore)
 testSensor(test, restore)
 testTracking(test, restore)
 testOwners(test, restore)

@@ -238,11 +238,29 @@ test.serial('names stay correct when Docker rewrites the hosts file', async (t) 
   await eventually(t, ping, ({ code, stdout }) => code === 0 && stdout.includes(`(${own})`))
 })
 
+test.serial(
+  'containers that have never talked reach each other without either agent',
+  async (t) => {
+    const address = await guest(t, 0, 'quiet', 'shop')
+    const others = [await guest(t, 1, 'beside', 'shop'), await guest(t, 1, 'routed', 'back')]
+    const ends = [others[1], address]
+    for (const [index, one] of engines.entries()) {
+      const last = new RegExp(`src=${ends[1 - index]},dst=${ends[index]},`)
+      await waitFor('the flow to the other host', () => one.dpctl('dump-flows'), last)
+    }
+    for (const one of engines) await one.stopAgent('KILL')
+    try {
+      for (const other of others) t.true(await engine(0).reaches('quiet', other), other)
+    } finally {
+      for (const one of engines) await one.startAgent()
+    }
+  },
+)
+
 test.serial('names resolve without an agent, and are removed with their containers', async (t) => {
   const local = await guest(t, 0, 'local', 'shop')
   await guest(t, 1, 'remote', 'shop')
   await eventually(t, () => namesOf(0, 'shop0'), having('remote'))
-  // New flows need an agent, so they are set up before it is killed.
   t.true(await engine(0).reaches('shop0', 'remote'))
   await engine(0).stopAgent('KILL')
   try {

@@ -7,7 +7,7 @@ import test from 'ava'
 import { dockerId, networkBody, post } from '../../driver/agent.ts'
 import { isLong } from '../../effort.ts'
 import { fixture } from '../../fixture.ts'
-import { Engine, EngineError, outsideAddress } from '../../lab/engine.ts'
+import { Engine, EngineError } from '../../lab/engine.ts'
 import type { EtcdCluster } from '../../lab/etcd-cluster.ts'
 import { joinUnderlay, startStore, stopStore } from '../../lab/hosts.ts'
 import { waitForPasses } from '../../lab/timers.ts'
@@ -150,10 +150,10 @@ const checks: Record<string, Check> = {
       return performance.now() - startMs
     },
   },
-  'flowIdle: an unused flow expires after 30 s': {
+  'flowIdle: the unused flow of denied traffic expires after 30 s': {
     leastMs: 30_000,
     async measure() {
-      await engine.reaches('member', outsideAddress)
+      await engine.isBlocked('box', await engine.address('member', 'red'))
       return msUntil(
         emptyAtMs,
         async () => (await forwarder())?.expired ?? 0,

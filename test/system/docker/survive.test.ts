@@ -15,7 +15,7 @@ const sizes = isLong
   ? { deaths: 10, crowd: 100, callers: 40 }
   : { deaths: 3, crowd: 12, callers: 6 }
 /** The long run keeps the real periods. */
-const periods = isLong ? {} : { reconcile: 5_000, grace: 5_000, confirm: 1_000, flowIdle: 4_000 }
+const periods = isLong ? {} : { reconcile: 5_000, grace: 5_000, confirm: 1_000 }
 
 let engine: Engine
 
@@ -214,12 +214,13 @@ test.serial('a long-idle egress connection survives agent restarts', async (t) =
   socket.on('data', (text) => {
     received += text
   })
-  const flows = async () =>
-    (await engine.dpctl('dump-flows'))
-      .split('\n')
-      .filter((line) => /ipv4\([^)]*10\.1\.0\.50,/.test(line))
-  t.notDeepEqual(await flows(), [])
-  await eventually(t, flows, [], 90_000)
+  // Without its flows, only the tracked connection can admit the server's packets.
+  const flows = (await engine.dpctl('dump-flows'))
+    .split('\n')
+    .filter((line) => /ipv4\([^)]*10\.1\.0\.50,/.test(line))
+  t.notDeepEqual(flows, [])
+  for (const line of flows)
+    await engine.post('/dpctl', { command: 'del-flow', words: [line.split(', packets:')[0]] })
   for (const signal of ['KILL', 'TERM'] as const) {
     await restartAgent(signal)
     ;(await accepted).write(signal)

@@ -7,7 +7,7 @@ import { prefixMask } from '../../packet/address.ts'
 import { type FlowKey, word } from '../../packet/flow-key.ts'
 import { type Guard, guardedAddress, guardLimits, type Range } from '../../packet/guard.ts'
 import { ipDstWord, ipSrcWord, portsWord, tpDst, tpDstBits } from '../../packet/key-fields.ts'
-import type { AnyAddress } from '../table/tag.ts'
+import type { AnyAddress } from './tag.ts'
 
 /** The values of one field for which a simulation's result may differ. */
 export class Exclusions {

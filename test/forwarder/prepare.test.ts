@@ -1,0 +1,141 @@
+/** The number and the lifetime of flows. test/isolation/prepared.ts checks what prepared flows do. */
+import test from 'ava'
+import { limits } from '../../forwarder/prepare/preparer.ts'
+import { formatIp, formatMac } from '../../packet/address.ts'
+import { frame } from '../packet/frame.ts'
+import { host, put, World, type WorldOptions } from './world.ts'
+
+const macOf = (n: number) => formatMac(2 ** 41 + n)
+const ipOf = (n: number) => formatIp(0x0a01_0000 + n)
+
+function attach(world: World, n: number): void {
+  const stations = [{ mac: macOf(n), addresses: [ipOf(n)] }]
+  world.put(
+    put('port', { id: `p${n}`, kind: 'bridge', bridge: 'b', adminUp: true, stations }),
+    put('binding', { id: `p${n}`, host, interface: `if${n}` }),
+  )
+}
+
+function prepare(world: World) {
+  while (world.forwarder.prepare());
+  return world.forwarder.status()
+}
+
+/** Returns a bridge whose workloads are numbered from 1. */
+function bridgeOf(count: number, options: WorldOptions = {}): World {
+  const world = new World({ guard: true, ...options })
+  world.put(put('host', { id: host, name: host }), put('bridge', { id: 'b', adminUp: true }))
+  for (let n = 1; n <= count; n++) attach(world, n)
+  prepare(world)
+  return world
+}
+
+function datagram(from: number, to: number, mac = macOf(to)): Uint8Array {
+  const addresses = `ipv4(src=${ipOf(from)},dst=${ipOf(to)},proto=17,ttl=64),udp(src=1,dst=2)`
+  return frame(`eth(src=${macOf(from)},dst=${mac}),eth_type(0x0800),${addresses}`)
+}
+
+function isInKernel(world: World, from: number, to: number): boolean {
+  const { upcalls } = world.datapath.counters()
+  const sent = world.send(`if${from}`, datagram(from, to))
+  return sent[0]?.interface === `if${to}` && world.datapath.counters().upcalls === upcalls
+}
+
+test('only a bounded number of workloads are paired, and the oldest unpaired one takes a free place', (t) => {
+  const world = bridgeOf(limits.local + 10)
+  const full = prepare(world)
+  t.is(full.preparedFlows, prepare(bridgeOf(limits.local)).preparedFlows)
+  t.true(isInKernel(world, 1, limits.local))
+  attach(world, 1000)
+  t.is(prepare(world).installed, full.installed)
+  world.remove('binding', 'p1')
+  prepare(world)
+  t.deepEqual(
+    [1, 2].map((n) => isInKernel(world, 2, limits.local + n)),
+    [true, false],
+  )
+})
+
+test('a new workload installs only its own flows, and its removal leaves none of them', (t) => {
+  const world = bridgeOf(20)
+  const before = prepare(world)
+  attach(world, 21)
+  const after = prepare(world)
+  t.is(after.invalidated, before.invalidated)
+  // Each direction of a pair has an ARP request, an ARP probe and IP traffic.
+  t.is(after.installed - before.installed, 20 * 2 * 3)
+  t.true(isInKernel(world, 21, 1) && isInKernel(world, 1, 21))
+  world.remove('binding', 'p21')
+  world.remove('port', 'p21')
+  t.is(prepare(world).flows, before.flows)
+})
+
+test('prepared flows leave half of the table to other traffic, which cannot evict them', (t) => {
+  const world = bridgeOf(30, { flowLimit: 1000 })
+  const { preparedFlows } = prepare(world)
+  t.true(preparedFlows > 400 && preparedFlows <= 500, `${preparedFlows} flows`)
+  for (let n = 0; n < 2000; n++) world.send('if3', datagram(3, 4, macOf(5000 + n)))
+  t.like(prepare(world), { flows: 1000, preparedFlows })
+  t.true(isInKernel(world, 1, 2))
+})
+
+test('a flow that forwards does not expire', (t) => {
+  const world = bridgeOf(2, { guard: false })
+  t.false(isInKernel(world, 1, 2))
+  world.wait(3_600_000, 1_000)
+  t.true(isInKernel(world, 1, 2))
+})
+
+test('idle flows give up their mask when the datapath needs it', (t) => {
+  const world = bridgeOf(2, { guard: false, masksMax: 1 })
+  const request = `arp(sip=${ipOf(2)},tip=${ipOf(1)},op=1,sha=${macOf(2)})`
+  world.send('if2', frame(`eth(src=${macOf(2)},dst=ff:ff:ff:ff:ff:ff),eth_type(0x0806),${request}`))
+  world.wait(60_000)
+  t.deepEqual([isInKernel(world, 1, 2), isInKernel(world, 1, 2)], [false, false])
+  world.wait(1_000)
+  t.deepEqual([isInKernel(world, 1, 2), isInKernel(world, 1, 2)], [false, true])
+})
+
+test('a new agent keeps the prepared flows that are still correct', (t) => {
+  const world = new World({ guard: true })
+  const station = { mac: macOf(2), addresses: [ipOf(2)], addresses6: ['fd00::2'] }
+  const onRouter = { kind: 'router', router: 'r', adminUp: true } as const
+  const route = { router: 'r', src: '0.0.0.0/0', action: 'port', weight: 1 } as const
+  world.put(
+    put('host', { id: host, name: host }),
+    put('router', { id: 'r', adminUp: true }),
+    put('bridge', { id: 'b', adminUp: true }),
+    put('port', { id: 'b-r', kind: 'bridge', bridge: 'b', adminUp: true, peer: 'r-b' }),
+    put('port', {
+      ...onRouter,
+      id: 'r-b',
+      peer: 'b-r',
+      mac: macOf(1),
+      addresses: ['10.1.0.1/24'],
+      addresses6: ['fd00::1/64'],
+    }),
+    put('port', {
+      ...onRouter,
+      id: 'up',
+      mac: macOf(8),
+      addresses: ['169.254.0.2/30'],
+      neighbors: [{ address: '169.254.0.1', mac: macOf(9) }],
+    }),
+    put('route', { ...route, id: 'in', dst: '10.1.0.0/24', port: 'r-b' }),
+    put('route', { ...route, id: 'out', dst: '0.0.0.0/0', port: 'up', gateway: '169.254.0.1' }),
+    put('port', { id: 'p2', kind: 'bridge', bridge: 'b', adminUp: true, stations: [station] }),
+    put('binding', { id: 'p2', host, interface: 'if2' }),
+    put('binding', { id: 'up', host, interface: 'up' }),
+  )
+  const { flows } = prepare(world)
+  const leaves = () => world.send('if2', datagram(2, 0x2_0000, macOf(1))).length === 1
+  t.true([...world.datapath.flows()].some(({ guard }) => guard !== undefined))
+  world.restart()
+  t.like(world.forwarder.status(), { flows, installed: 0 })
+  t.true(leaves())
+  t.like(prepare(world), { flows, preparedFlows: flows, upcalls: 0 })
+  world.restart(() =>
+    world.put(put('route', { ...route, id: 'hole', dst: '10.3.0.0/24', action: 'blackhole' })),
+  )
+  t.false(leaves())
+})

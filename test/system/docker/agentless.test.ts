@@ -1,0 +1,178 @@
+/**
+ * Containers that have never sent a packet, after the agent is killed. Networks 1 to 3 share a router, and network 4
+ * has its own. A third of the containers are in the group `web`, and a third in the group `db`.
+ */
+import { setTimeout as sleep } from 'node:timers/promises'
+import test from 'ava'
+import { isLong } from '../../effort.ts'
+import { Engine, hostAddress, outsideAddress } from '../../lab/engine.ts'
+import { askDatagram, assertEchoes, Sockets, type Talk } from '../../lab/sockets.ts'
+import { timers } from '../../lab/timers.ts'
+
+const sizes = isLong ? { containers: 50, silenceMs: 600_000 } : { containers: 10, silenceMs: 3_000 }
+const [web, db, published] = [80, 5432, 18_000]
+const [hostAddress6, outsideAddress6] = ['2001:db8::1', '2001:db8::2']
+/** An address of the outside that is on no link of the host. */
+const farAddress = '93.184.0.9'
+
+interface Container {
+  readonly name: string
+  readonly number: number
+  readonly network: number
+  readonly group: 'web' | 'db' | undefined
+  readonly address: string
+  readonly sockets: Sockets
+}
+
+let engine: Engine
+let outside: Sockets
+let host: Sockets
+const containers: Container[] = []
+let idle: readonly Talk[] = []
+
+async function start(number: number): Promise<Container> {
+  const [name, network] = [`c${number}`, 1 + (number % 4)]
+  const group = ([undefined, 'web', 'db'] as const)[number % 3]
+  const option = group === undefined ? '' : `,driver-opt=org.midonet.security-groups=${group}`
+  await engine.sleeper(name, `name=n${network}${option}`, '-p', `${published + number}:${web}`)
+  const sockets = new Sockets(await engine.namespaceOf(name))
+  for (const port of [web, db]) await sockets.serve(port)
+  return {
+    name,
+    number,
+    network,
+    group,
+    address: await engine.address(name, `n${network}`),
+    sockets,
+  }
+}
+
+test.before(async (t) => {
+  t.timeout(sizes.silenceMs + 600_000)
+  engine = await Engine.start([], timers(isLong ? {} : { flowIdle: 500, macIdle: 500 }))
+  await engine.run(
+    ...['sh', '-ec'],
+    `ip address add ${hostAddress6}/64 dev eth0 nodad; ip -n outside address add ${farAddress}/32 dev lo
+    ip -n outside address add ${outsideAddress6}/64 dev eth0 nodad`,
+  )
+  for (const n of [1, 2, 3, 4])
+    await engine.mustDocker(
+      ...['network', 'create', '-d', 'midonet', '--subnet', `10.${n}.0.0/24`, '--ipv6'],
+      ...[
+        '--subnet',
+        `fd00:${n}::/64`,
+        ...(n < 4 ? ['-o', 'org.midonet.router=shared'] : []),
+        `n${n}`,
+      ],
+    )
+  const accept = (chain: string, port: number, more = {}) => {
+    const condition = {
+      protocol: { is: 6 },
+      dstPorts: { is: { first: port, last: port } },
+      ...more,
+    }
+    return { id: chain, chain, position: 1, condition, action: { kind: 'accept' } }
+  }
+  await engine.put(
+    ['addressGroup', { id: 'web', name: 'web', addresses: [] } as never],
+    ...['web', 'db'].map((id) => ['chain', { id, name: id }] as const),
+    ['rule', accept('web', web)],
+    ['rule', accept('db', db, { srcGroup: { is: 'web' } })],
+  )
+  for (let number = 0; number < sizes.containers; number++) containers.push(await start(number))
+  outside = new Sockets(await engine.namespaceOf('outside'))
+  host = new Sockets(`/proc/${engine.pid}/ns/net`)
+  await outside.serve(web)
+  await outside.serveDatagrams(53)
+  await host.serve(8000)
+  const [plain, member, database] = containers as [Container, Container, Container]
+  idle = [
+    await plain.sockets.connect(member.address, web),
+    await member.sockets.connect(database.address, db),
+    await database.sockets.connect(outsideAddress, web),
+    await outside.connect(hostAddress, published + member.number),
+  ]
+  await sleep(sizes.silenceMs)
+  await engine.stopAgent('KILL')
+})
+
+test.after.always(async () => {
+  for (const sockets of [outside, host, ...containers.map((one) => one.sockets)]) sockets?.close()
+  await engine?.close()
+})
+
+function allows(client: Container, server: Container, port: number): boolean {
+  if ((client.network === 4) !== (server.network === 4)) return false
+  if (server.group === undefined) return true
+  return server.group === 'web' ? port === web : port === db && client.group === 'web'
+}
+
+async function connects(
+  from: Sockets,
+  address: string,
+  port: number,
+  isExpected: boolean,
+): Promise<boolean> {
+  const talk = await from
+    .connect(address, port, 0, isExpected ? 10_000 : 1_500)
+    .catch(() => undefined)
+  talk?.socket.destroy()
+  return talk !== undefined
+}
+
+test.serial('idle connections continue', (t) => assertEchoes(t, idle))
+
+test.serial('every allowed pair connects, and every denied pair stays denied', async (t) => {
+  const wrong: string[] = []
+  for (let at = 0; at < containers.length; at += 10) {
+    const attempts = containers
+      .slice(at, at + 10)
+      .flatMap((client) =>
+        containers.flatMap((server) =>
+          server === client ? [] : [web, db].map((port) => ({ client, server, port })),
+        ),
+      )
+    await Promise.all(
+      attempts.map(async ({ client, server, port }) => {
+        const isAllowed = allows(client, server, port)
+        if ((await connects(client.sockets, server.address, port, isAllowed)) !== isAllowed)
+          wrong.push(
+            `${client.name} to ${server.name}:${port} is ${isAllowed ? 'denied' : 'allowed'}`,
+          )
+      }),
+    )
+  }
+  t.deepEqual(wrong, [])
+})
+
+test.serial('every container reaches the outside and its host', async (t) => {
+  for (const { name, network, sockets } of containers) {
+    t.true(await connects(sockets, farAddress, web, true), name)
+    t.true(await connects(sockets, `10.${network}.0.1`, 8000, true), name)
+    t.is((await askDatagram(await sockets.datagrams(), outsideAddress, 53)).port, 53, name)
+    for (const address of [farAddress, outsideAddress6])
+      t.true(await engine.reaches(name, address), name)
+  }
+})
+
+test.serial('published ports work from the outside and from the host', async (t) => {
+  await Promise.all(
+    containers.map(async ({ name, number, group, address }) => {
+      const isOpen = group !== 'db'
+      const results = await Promise.all([
+        connects(outside, hostAddress, published + number, isOpen),
+        connects(host, '127.0.0.1', published + number, isOpen),
+        connects(host, address, web, isOpen),
+      ])
+      t.deepEqual(results, [isOpen, isOpen, isOpen], name)
+    }),
+  )
+})
+
+test.serial('containers reach each other over IPv6', async (t) => {
+  for (const server of containers.filter(({ group }) => group === undefined).slice(0, 4)) {
+    const address = await engine.address6(server.name, `n${server.network}`)
+    for (const client of containers.filter((one) => one !== server && allows(one, server, 0)))
+      t.true(await engine.reaches(client.name, address), `${client.name} to ${server.name}`)
+  }
+})
