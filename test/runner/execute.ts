@@ -4,6 +4,7 @@ import { once } from 'node:events'
 import { closeSync, mkdirSync, openSync, readFileSync, writeFileSync } from 'node:fs'
 import { dirname, join, relative } from 'node:path'
 import { built, project } from '../../packaging/project.ts'
+import { withoutPackageCommands } from '../system-path.ts'
 import { quote } from '../vm/vm.ts'
 import { type Command, isolated } from './isolation.ts'
 import { type Job, nameOf } from './job.ts'
@@ -25,9 +26,10 @@ export async function execute(job: Job, env: Environment, log: string): Promise<
   mkdirSync(dirname(log), { recursive: true })
   // A file, unlike a pipe, does not keep the job open when a test leaves a process behind.
   const output = openSync(log, 'w')
+  const inherited: NodeJS.ProcessEnv = { ...process.env, ...variables }
   const child = spawn(program, args, {
     cwd: project,
-    env: { ...process.env, ...variables },
+    env: { ...inherited, PATH: withoutPackageCommands(inherited.PATH) },
     stdio: ['ignore', output, output],
   })
   closeSync(output)

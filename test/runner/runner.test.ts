@@ -8,6 +8,7 @@ import { setImmediate } from 'node:timers/promises'
 import test from 'ava'
 import { built, project } from '../../packaging/project.ts'
 import { shards } from '../../packaging/test-passes.ts'
+import { execute } from './execute.ts'
 import { nameOf } from './job.ts'
 import { hasLongForm, plan, sourceOf, testFiles } from './plan.ts'
 import { longShards, readRequest } from './request.ts'
@@ -39,6 +40,19 @@ test('failed and skipped tests are both failures', (t) => {
     'a test must not be skipped: left out # SKIP',
     'not ok - bad',
   ])
+})
+
+test('a job does not find the commands of npm packages', async (t) => {
+  const name = `samples/path-${process.pid}`
+  const file = join(built, 'test', `${name}.test.js`)
+  mkdirSync(join(file, '..'), { recursive: true })
+  writeFileSync(file, "import test from 'ava'\ntest(process.env.PATH, (t) => t.pass())")
+  const { passed } = await execute(
+    { files: [name], shards: [], isOnline: true },
+    { PATH: `${join(project, 'node_modules/.bin')}:/usr/sbin:/usr/bin` },
+    `${file}.log`,
+  )
+  t.deepEqual(passed, ['/usr/sbin:/usr/bin'])
 })
 
 test('a pattern that selects no test is a failure', (t) => {

@@ -14,6 +14,7 @@ import { built, cache, project } from '../../packaging/project.ts'
 import { downloaded } from '../downloads/catalog.ts'
 import { fetchDownloads } from '../downloads/fetch.ts'
 import { kernelIn, type Series } from '../downloads/kernel.ts'
+import { withoutPackageCommands } from '../system-path.ts'
 import { GuestError } from './error.ts'
 import { busybox, writeInitrd } from './initrd.ts'
 
@@ -84,11 +85,7 @@ function readIfThere(file: string): string | undefined {
 
 /** The guest's first process once it has its root. */
 function bootScript(modules: string, release: string): string {
-  // npm puts packages' programs first, and one that ava brings is called `nft`.
-  const path = (process.env.PATH ?? '/usr/sbin:/usr/bin:/sbin:/bin')
-    .split(':')
-    .filter((folder) => !folder.endsWith('node_modules/.bin'))
-  return `export PATH=${quote(path.join(':'))} HOME=/root LC_ALL=C.UTF-8
+  return `export PATH=${quote(withoutPackageCommands(process.env.PATH))} HOME=/root LC_ALL=C.UTF-8
 mkdir -p /lib/modules /dev/pts /dev/shm /run/netns
 ln -sfn ${quote(modules)} /lib/modules/${release}
 printf '#!/bin/sh\\nexec ${busybox()} modprobe "$@"\\n' > /run/modprobe
