@@ -25,9 +25,7 @@ import {
   write,
 } from '../../datapath/linux/syscall.ts'
 import { parseIp } from '../../packet/address.ts'
-import { socketAddress } from './socket-address.ts'
-
-export const portCount = 16
+import { portCount, socketAddress } from './socket-address.ts'
 
 const [afInet, sockStream, sockDgram, pollIn] = [2, 1, 2, 1]
 const [solSocket, soRcvtimeo] = [1, 20]

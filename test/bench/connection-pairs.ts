@@ -1,7 +1,7 @@
 /** Client and server containers that run connection-load.ts, and the policy between them. */
 import { type Engine, EngineError } from '../lab/engine.ts'
-import { portCount } from './connection-load.ts'
 import { client, type Measure, type Pair } from './docker.ts'
+import { portCount } from './socket-address.ts'
 
 /** The path of the load generator. */
 export const load = new URL('connection-load.js', import.meta.url).pathname

@@ -3,10 +3,10 @@
  * and to published ports.
  */
 import { type Engine, EngineError, hostAddress, outsideAddress } from '../lab/engine.ts'
-import { portCount } from './connection-load.ts'
 import { firstPort, load, newConnections, pairTo, start, type Way } from './connection-pairs.ts'
 import { client, compare, type Measure, type Pair, roundTrips, row, tcpStream } from './docker.ts'
 import type { Row } from './row.ts'
+import { portCount } from './socket-address.ts'
 
 const seconds = '1'
 

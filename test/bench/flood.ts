@@ -12,7 +12,6 @@ import assert from 'node:assert/strict'
 import { once } from 'node:events'
 import { createInterface } from 'node:readline'
 import { Engine } from '../lab/engine.ts'
-import { portCount } from './connection-load.ts'
 import { command, firstPort, makeGroup, newConnections, pairTo, start } from './connection-pairs.ts'
 import {
   client,
@@ -25,6 +24,7 @@ import {
   row,
 } from './docker.ts'
 import type { Row } from './row.ts'
+import { portCount } from './socket-address.ts'
 
 const load = new URL('flood-load.js', import.meta.url).pathname
 

@@ -1,3 +1,6 @@
+/** The number of consecutive ports on which a server of the benchmarks listens. */
+export const portCount = 16
+
 /** An address and port as struct sockaddr_in, linux/in.h. */
 export function socketAddress(ip: number, port: number): Uint8Array {
   const bytes = new Uint8Array(16)

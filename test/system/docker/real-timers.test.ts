@@ -30,9 +30,26 @@ test.before(async () => {
   await peer.startAgent('022', settings)
   await engine.mustDocker('network', 'create', '-d', 'midonet', '--subnet', '10.1.0.0/24', 'red')
   await engine.sleeper('box', 'red')
+  await engine.sleeper('client', 'red')
   await engine.put(['chain', { id: 'closed', name: 'closed' }])
   await engine.sleeper('member', 'name=red,driver-opt=org.midonet.security-groups=closed')
+  await startTracked()
 })
+
+/** Starts a container behind a bridge's chain, whose connections are tracked as flow state. */
+async function startTracked(): Promise<void> {
+  const create = ['network', 'create', '-d', 'midonet', '--subnet', '10.2.0.0/24', 'blue']
+  const id = (await engine.mustDocker(...create)).trim()
+  const all = { condition: { flow: { is: 'forward' } }, action: { kind: 'accept' } }
+  await engine.put(
+    ['chain', { id: 'track' }],
+    ['rule', { id: 'track', chain: 'track', position: 1, ...all }],
+  )
+  await engine.post('/v1/transaction', {
+    operations: [{ op: 'patch', kind: 'bridge', id, value: { inboundChain: 'track' } }],
+  })
+  await engine.sleeper('tracked', 'blue')
+}
 
 test.after.always(async () => {
   await Promise.all([engine?.close(), peer?.close()])
@@ -153,7 +170,7 @@ const checks: Record<string, Check> = {
   'flowIdle: the unused flow of denied traffic expires after 30 s': {
     leastMs: 30_000,
     async measure() {
-      await engine.isBlocked('box', await engine.address('member', 'red'))
+      await engine.isBlocked('client', await engine.address('member', 'red'))
       return msUntil(
         emptyAtMs,
         async () => (await forwarder())?.expired ?? 0,
@@ -178,7 +195,7 @@ const checks: Record<string, Check> = {
       const next = async (previous: number) => {
         const read = async () => {
           // The file is only rewritten while there are connections.
-          await engine.reaches('member', '10.1.0.1')
+          await engine.reaches('tracked', '10.2.0.1')
           return writtenAtMs()
         }
         return waitFor('the state file to be written', read, (ms) => ms !== previous, 120_000)
