@@ -71,10 +71,10 @@ function placeUnder(
     if (count > Math.max(limits.portsInRange, ranges.length)) return false
     for (const { first, last } of ranges) {
       // The ranges of a list may overlap, but a rule must be listed only once per port.
-      for (let port = first; port <= last; port++)
+      for (let port = first; port <= last; port++) {
         if (index.ports.get(port)?.at(-1) !== rule) push(index.ports, port, rule)
-      index.named.add(first)
-      index.named.add(last)
+        index.named.add(port)
+      }
     }
     if (rule.laterChecks !== undefined) index.later.push(rule)
     return true

@@ -19,7 +19,8 @@ const limits = {
   batchSize: 10,
   connections: 500,
   restMs: 15_000,
-  idleMs: 60_000,
+  /** In the first minute, V8 still compiles the periodic checks and collects the garbage of the setup. */
+  idleMinutes: 5,
 } as const
 
 const range = (from: number, to: number) => Array.from({ length: to - from }, (_, at) => from + at)
@@ -193,9 +194,17 @@ export function benchIdle(): Promise<readonly Row[]> {
       for (const [at, name] of names.entries())
         await host.attach(name, `n${at % 200}`, { subnet: `10.2.${at % 200}.0/24` })
       await sleep(limits.restMs)
-      const before = host.cpuMs()
-      await sleep(limits.idleMs)
-      const perMinute = ((host.cpuMs() - before) / limits.idleMs) * 60
+      const minutes: number[] = []
+      while (minutes.length < limits.idleMinutes) {
+        const before = host.cpuMs()
+        await sleep(60_000)
+        minutes.push((host.cpuMs() - before) / 1000)
+      }
+      console.log(
+        'idle CPU seconds in each minute:',
+        minutes.map((one) => one.toFixed(2)).join(' '),
+      )
+      const perMinute = minutes.reduce((sum, one) => sum + one) / minutes.length
       const common = { peer: null, better: 'lower' } as const
       return [
         { ...common, name: 'idle-cpu', unit: 's a minute', ours: perMinute, goal: 1 },

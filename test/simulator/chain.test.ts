@@ -2,9 +2,11 @@
 
 import test from 'ava'
 import { covers, isDisjoint, packetSetOf } from '../../cli/shell/packet-set.ts'
+import { predict } from '../../forwarder/prepare/predict.ts'
 import { contains, parseCidr, parseIp } from '../../packet/address.ts'
 import { addressOf6, contains6, parseCidr6 } from '../../packet/address6.ts'
-import { type FlowKey, readField } from '../../packet/flow-key.ts'
+import { type FlowKey, matches, readField, writeField } from '../../packet/flow-key.ts'
+import { passesGuard } from '../../packet/guard.ts'
 import { simulate } from '../../simulator/simulate.ts'
 import { Simulation } from '../../simulator/walk/simulation.ts'
 import type { PortList } from '../../text/port-list.ts'
@@ -141,7 +143,7 @@ const somePort = fc.constantFrom(0, 8, 0x35, 0x50, 0x1000, 0x2000)
 const indexable = {
   dstPorts: fc.tuple(somePort, fc.option(somePort)).map(([first, other]) => {
     const more = other === null ? {} : { more: [{ first: other, last: other }] }
-    return { dstPorts: { is: { first, last: first + 1, ...more } } }
+    return { dstPorts: { is: { first, last: first + 2, ...more } } }
   }),
   src: fc
     .constantFrom('10.1.0.2/32', '10.2.0.0/16', '20.1.1.1/32', '10.1.0.0/30')
@@ -201,6 +203,51 @@ test('the first matching rule decides, in a chain of any length', (t) => {
     isOften(dropped, 500) && isOften(indexed, 30),
     `${dropped} packets matched a rule, ${indexed} indexes`,
   )
+})
+
+/** Returns copies of an IPv4 packet with the values in and around the ranges that rules name. */
+function variantsOf(key: FlowKey, side: 'src' | 'dst'): FlowKey[] {
+  const ports = [0, 8, 0x35, 0x50, 0x1000, 0x2000].flatMap((n) => [n, n + 1, n + 2, n + 3])
+  const addresses = ['10.1.0.1', '10.1.0.2', '10.1.0.3', '10.2.0.3', '10.3.0.4', '20.1.1.1']
+  const changed = (field: 'tpDst' | 'ipSrc' | 'ipDst', value: number) => {
+    const copy = key.slice()
+    writeField(copy, field, value)
+    return copy
+  }
+  return [
+    ...ports.map((port) => changed('tpDst', port)),
+    ...addresses.map((one) => changed(side === 'src' ? 'ipSrc' : 'ipDst', parseIp(one) ?? 0)),
+  ]
+}
+
+test('the same rule decides for all packets that pass the guard of a prepared flow', (t) => {
+  let compared = 0
+  const ipv4 = packetKey.filter(
+    (key) => readField(key, 'ethType') === 0x800 && [6, 17].includes(readField(key, 'ipProto')),
+  )
+  const property = fc.property(
+    fc.oneof(chains, fc.array(indexable.dstPorts, { minLength: 12, maxLength: 14 })),
+    fc.array(ipv4, { minLength: 10, maxLength: 10 }),
+    fc.constantFrom('src', 'dst'),
+    (all: Condition[], keys, side) => {
+      const conditions = all.filter(
+        ({ invert, ...rest }) => !invert || Object.keys(rest).length > 0,
+      )
+      const { topology } = worldOf(conditions).forwarder
+      return keys.every((key) => {
+        key[0] = 1
+        const { mask, guard } = predict(topology, key, side, new Simulation())
+        const covered = variantsOf(key, side).filter(
+          (one) => matches(one, key, mask) && (guard === undefined || passesGuard(one, guard)),
+        )
+        if (guard !== undefined) compared += covered.length
+        return covered.every((one) => naive(conditions, one) === naive(conditions, key))
+      })
+    },
+  )
+  const found = fc.check(property, { numRuns: scaled(300) })
+  t.false(found.failed, `SEED=${found.seed}: ${JSON.stringify(found.counterexample)}`)
+  t.true(isOften(compared, 2000), `${compared} packets passed a guard`)
 })
 
 test("the CLI's comparisons of conditions hold for every packet", (t) => {
