@@ -1,6 +1,6 @@
 /**
  * Simulated clusters (test/topology/scale.ts). `benchScale` has 1,000 hosts and 100,000 ports, and takes several
- * minutes and 4 GB of memory. `benchChurn` has 100 hosts that start and stop containers as fast as they can. Both
+ * minutes and 6 GB of memory. `benchChurn` has 100 hosts that start and stop containers as fast as they can. Both
  * print all measurements and return rows for those with a goal.
  */
 import type { Churn } from '../topology/churn.ts'

@@ -39,7 +39,7 @@ export async function measureScale(size: Size, changes: number): Promise<ScaleFi
     await world.fill(writer)
     const start = await measureStart(world)
     world.compile(writer)
-    while (world.others.length < size.hosts - 2) world.openFollower()
+    await world.openFollowers(size.hosts - 2)
     await world.clock.until(() => false, 5)
     const change = await measureChanges(world, writer, start.whole, changes)
     const events = new Set(world.others.map((one) => one.events))

@@ -115,11 +115,17 @@ export class ScaleWorld {
     store.watch((batch) => topology.apply(batch))
   }
 
-  /** Adds a counting host that is up to date. */
-  openFollower(): void {
+  /** Adds counting hosts that are up to date. Only the first reads a snapshot, because all would not fit in memory. */
+  async openFollowers(count: number): Promise<void> {
+    const first = this.#openFollower(undefined)
+    await this.clock.until(() => first.origin !== undefined)
+    while (this.others.length < count) this.#openFollower(first.origin)
+  }
+
+  #openFollower(start: Origin | undefined): Follower {
     const client = this.etcd.client()
     const { clock, etcd } = this
-    let origin: Origin = { cluster: 'fa', revision: etcd.revision }
+    let origin = start
     const counts = { client, revision: etcd.revision, events: 0, atMs: 0 }
     const follower: Follower = {
       get origin() {
@@ -139,6 +145,7 @@ export class ScaleWorld {
     this.others.push(
       Object.assign(counts, { follow: new ReplicationLoop(client, follower, clock) }),
     )
+    return follower
   }
 
   /** Writes all hosts, networks, uplinks and ports through one store. */
