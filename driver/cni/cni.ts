@@ -12,11 +12,11 @@ import {
   type NamespaceFile,
   type OpenContainer,
 } from '../../datapath/link.ts'
-import { parseIp } from '../../packet/address.ts'
 import { errorMessage } from '../../text/error.ts'
 import { replaceKnownIds } from '../../text/names.ts'
 import { formatProblem } from '../../text/problem/index.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
+import { everyAddress, loopback6 } from '../../topology/published.ts'
 import type { Revision } from '../../topology/store/store.ts'
 import { type DriverContext, settle } from '../context.ts'
 import { within } from '../error.ts'
@@ -25,7 +25,7 @@ import { gatewaysFor } from '../model/network.ts'
 import { takenByHost } from '../model/subnet.ts'
 import { removeLinks } from '../plugin/join.ts'
 import { publishPorts } from '../plugin/ports.ts'
-import type { PortRequest } from '../request.ts'
+import { type PortRequest, readHostAddress } from '../request.ts'
 import { checkAttachment } from './check.ts'
 import { CniError, type CniErrorResponse, describeCniError } from './error.ts'
 import {
@@ -291,12 +291,10 @@ function resultOf(
 
 function portRequest(mapping: RequestedSettings['portMappings'][number]): PortRequest {
   const { hostPort, containerPort: port, protocol, hostIP } = mapping
-  const hostAddress = hostIP || '0.0.0.0'
-  if (parseIp(hostAddress) === undefined)
-    throw new CniError(
-      'invalidConfig',
-      `portMappings: hostIP: ${hostAddress} is not a valid IPv4 address`,
-    )
+  const hostAddress = readHostAddress(hostIP || everyAddress)
+  // Only a proxy can serve this address, and the agent holds no socket for a runtime's ports.
+  if (hostAddress === loopback6)
+    throw new CniError('invalidConfig', 'a port cannot be published on ::1; use 127.0.0.1')
   return { protocol, hostAddress, hostPort, hostPortEnd: hostPort, port }
 }
 

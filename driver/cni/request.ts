@@ -32,7 +32,7 @@ const routeSchema = z.object({
 })
 const routes = z.array(routeSchema).max(256)
 const ips = z.array(z.object({ address: eitherCidrSchema, gateway: eitherIpSchema.optional() }))
-const attachment = z.object({ containerID: container, ifname: interfaceSchema })
+const attachment = fromGo(z.object({ containerID: container, ifname: interfaceSchema }))
 
 const requestSchema = z.object({
   command: z.enum(['ADD', 'DEL', 'CHECK', 'GC', 'STATUS']),
@@ -88,37 +88,23 @@ const rate = z
   .union([z.number().transform((bits) => (bits === 0 ? '0' : `${bits}bit`)), z.string()])
   .transform(asOption(readRate))
 const burst = z.number().min(0)
-/** The `bandwidth` capability. containerd capitalizes its keys. */
-const bandwidth = z
-  .record(z.string(), z.unknown())
-  .transform((given) =>
-    Object.fromEntries(
-      Object.entries(given).map(([key, value]) => [
-        key.replace(/^./, (one) => one.toLowerCase()),
-        value,
-      ]),
-    ),
-  )
-  .pipe(
-    z
-      .strictObject({
-        ingressRate: rate,
-        ingressBurst: burst,
-        egressRate: rate,
-        egressBurst: burst,
-      })
-      .partial(),
-  )
-const portMapping = z.object({
-  hostPort: z.int().min(0).max(65_535),
-  containerPort: z.int().min(1).max(65_535),
-  protocol: z
-    .string()
-    .transform((value) => value.toLowerCase())
-    .pipe(z.enum(['tcp', 'udp', 'sctp']))
-    .default('tcp'),
-  hostIP: z.string().max(45).optional(),
-})
+const bandwidth = fromGo(
+  z
+    .strictObject({ ingressRate: rate, ingressBurst: burst, egressRate: rate, egressBurst: burst })
+    .partial(),
+)
+const portMapping = fromGo(
+  z.object({
+    hostPort: z.int().min(0).max(65_535),
+    containerPort: z.int().min(1).max(65_535),
+    protocol: z
+      .string()
+      .transform((value) => value.toLowerCase() || 'tcp')
+      .pipe(z.enum(['tcp', 'udp', 'sctp']))
+      .default('tcp'),
+    hostIP: z.string().max(45).optional(),
+  }),
+)
 
 /** The addressing keys. They may also appear under `ipam` if the IPAM type is `midonet`. */
 const addressKeys = {
@@ -154,7 +140,7 @@ const configSchema = z.object({
   egressRate: rate.optional(),
   /** Only `true` is accepted, because egress is always masqueraded unless the network is internal. */
   ipMasq: z.literal(true).optional(),
-  runtimeConfig: z.object(capabilityKeys).default({}),
+  runtimeConfig: z.preprocess((given) => given ?? {}, fromGo(z.object(capabilityKeys))).default({}),
   args: z.record(z.string(), z.unknown()).nullish(),
 })
 
@@ -189,7 +175,7 @@ export function readCniConfig(config: Readonly<Record<string, unknown>>): CniCon
   // A runtime sends only the capabilities that the configuration declares, so the user relies on each.
   if (isRecord(config.runtimeConfig))
     rejectUnknown(
-      config.runtimeConfig,
+      foldKeys(config.runtimeConfig, capabilityKeys),
       (key) => key in capabilityKeys || isForeignKey(key),
       'runtimeConfig.',
       (key) => `; remove "${key}" from capabilities`,
@@ -242,7 +228,9 @@ const mesosSchema = z.object({
       .default([]),
   }),
 })
-const argsSchema = z.object({ ips: z.array(z.string()).max(16).optional(), mac: mac.optional() })
+const argsSchema = fromGo(
+  z.object({ ips: z.array(z.string()).max(16).optional(), mac: mac.optional() }),
+)
 
 /** The settings that the runtime requests for a container. */
 export interface RequestedSettings {
@@ -258,7 +246,7 @@ export interface RequestedSettings {
 /** Merges the container settings from `runtimeConfig`, `args` and CNI_ARGS. @throws CniError */
 export function readRequestedSettings(config: CniConfig, args: string): RequestedSettings {
   const variables = readVariables(args)
-  const own = config.args?.cni === undefined ? {} : read(argsSchema, config.args.cni, 'args.cni.')
+  const own = read(argsSchema, config.args?.cni ?? {}, 'args.cni.')
   const given = config.args?.['org.apache.mesos']
   const mesos =
     given === undefined
@@ -302,6 +290,27 @@ function ratesOf({ runtimeConfig, ingressRate, egressRate }: CniConfig): Rates {
     ingress: limit(given.ingressRate, given.ingressBurst) ?? ingressRate,
     egress: limit(given.egressRate, given.egressBurst) ?? egressRate,
   }
+}
+
+/**
+ * Adapts a schema to an object that a runtime generates. The reference plugins use Go's JSON decoder, so runtimes
+ * rely on its rules: the case of a key does not matter, and null means absent.
+ */
+function fromGo<Schema extends z.ZodObject>(schema: Schema) {
+  return z.preprocess((given) => (isRecord(given) ? foldKeys(given, schema.shape) : given), schema)
+}
+
+/** Drops null values, and respells each key as in `shape`. The last of two equal keys wins. */
+function foldKeys(
+  given: Readonly<Record<string, unknown>>,
+  shape: object,
+): Record<string, unknown> {
+  const spellings = new Map(Object.keys(shape).map((key) => [key.toLowerCase(), key]))
+  return Object.fromEntries(
+    Object.entries(given)
+      .filter(([, value]) => value !== null)
+      .map(([key, value]) => [spellings.get(key.toLowerCase()) ?? key, value]),
+  )
 }
 
 /** Adapts the parser of a driver option to a schema. The issue's path replaces the option's name. */

@@ -310,3 +310,42 @@ test("the runtime's bandwidth capability overrides the configured rates", async 
   )
   t.deepEqual(store.list('qosPolicy'), [])
 })
+
+test('runtime arguments are read in any case, and null is absent, as in Go', async (t) => {
+  const { call, store } = await start(t)
+  const runtimeConfig = {
+    PortMappings: [
+      { HostPort: 31_997, ContainerPort: 80, Protocol: 'udp', HostIP: '127.0.0.1' },
+      { hostport: 31_997, CONTAINERPORT: 81, protocol: '', hostIp: null },
+    ],
+    MAC: '02:00:00:00:0c:01',
+    Bandwidth: { ingressrate: 8_000_000, EgressRate: null },
+    ips: null,
+  }
+  const args = { cni: { IPs: ['10.9.0.40'], mac: null } }
+  t.like(await call('ADD', 'a', { config: { ...config, runtimeConfig, args } }), { code: 0 })
+  t.like(store.list('endpoint')[0], {
+    address: '10.9.0.40/24',
+    mac: '02:00:00:00:0c:01',
+    publications: [
+      { protocol: 'udp', hostAddress: '127.0.0.1', hostPort: 31_997, port: 80 },
+      { protocol: 'tcp', hostAddress: '0.0.0.0', hostPort: 31_997, port: 81 },
+    ],
+  })
+  t.is(store.list('qosPolicy').length, 1)
+  const attachments = [{ ContainerID: 'a', IfName: 'eth0' }]
+  t.like(await call('GC', 'a', { attachments }), { code: 0, removed: [] })
+  t.like(await call('ADD', 'b', { config: { ...config, runtimeConfig: null } }), { code: 0 })
+})
+
+test('a port is published on an IPv6 hostIP, and an unusable hostIP is rejected', async (t) => {
+  const { call, store } = await start(t)
+  const add = (hostIP: string) => {
+    const runtimeConfig = { portMappings: [{ hostPort: 31_996, containerPort: 80, hostIP }] }
+    return call('ADD', 'a', { config: { ...config, subnet6: 'fd09::/64', runtimeConfig } })
+  }
+  for (const hostIP of ['::1', 'localhost']) t.like(await add(hostIP), { code: 7 })
+  t.deepEqual(store.list('endpoint'), [])
+  t.like(await add('0:0::0'), { code: 0 })
+  t.like(store.list('endpoint')[0]?.publications, [{ hostAddress: '::', hostPort: 31_996 }])
+})
