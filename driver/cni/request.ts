@@ -51,6 +51,8 @@ const requestSchema = z.object({
   /** CNI_ARGS: `KEY=VALUE;…`. */
   args: text.default(''),
   config: z.record(z.string().max(256), z.unknown()),
+  /** The runtime has already bound the host ports, as Podman does with netavark. */
+  holdsPorts: z.boolean().optional(),
   /** The result of a third-party IPAM plugin. */
   ipam: z.object({ ips: ips.max(16), routes: routes.default([]) }).optional(),
   /** The result of ADD, for CHECK. */

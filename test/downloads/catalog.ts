@@ -19,6 +19,7 @@ export const unpackedRoots = {
   frr: ['frr'],
   firewall: ['nftables', 'iptables'],
   firewalld: ['firewalld', 'dbus', 'python3', 'nftables', 'iptables'],
+  podman: ['podman', 'netavark', 'aardvark-dns', 'runc', 'nftables', 'iproute2'],
 } as const
 
 /** Roots whose packages are installed. */

@@ -1,0 +1,134 @@
+/** The netavark plugin API 1.0. Each command is translated to a CNI call, which the agent validates and performs. */
+import { errorMessage } from '../../text/error.ts'
+import { callAgent, openNetns } from './agent.ts'
+import { CniCommandError, codes } from './error.ts'
+import { type Environment, parseInput, readInput } from './input.ts'
+import { isRecord, newest, readResult } from './result.ts'
+
+type Values = Readonly<Record<string, unknown>>
+
+const portsMax = 4096
+/** The CNI configuration key of each option. */
+const containerOptions = new Map([['org.midonet.security-groups', 'securityGroups']])
+const networkOptions = new Map([
+  ...containerOptions,
+  ['org.midonet.router', 'router'],
+  ['org.midonet.bridge', 'bridge'],
+  ['org.midonet.mtu', 'mtu'],
+])
+
+/** Runs one command, and returns the exit status and the object to print. */
+export async function runNetavark(
+  [command, netns = '']: readonly string[],
+  env: Environment,
+  input: AsyncIterable<Buffer | string>,
+  version: string,
+): Promise<{ readonly status: number; readonly reply: object | undefined }> {
+  try {
+    if (command === 'info') return { status: 0, reply: { version, api_version: '1.0.0' } }
+    if (command !== 'create' && command !== 'setup' && command !== 'teardown')
+      throw invalid('the command must be info, create, setup or teardown')
+    const given = parseInput(await readInput(input))
+    if (command === 'create') return { status: 0, reply: await create(given, env) }
+    if (command === 'setup') return { status: 0, reply: await setup(given, netns, env) }
+    await send({ command: 'DEL', ...attachmentOf(given), config: {} }, env)
+    return { status: 0, reply: undefined }
+  } catch (error) {
+    return { status: 1, reply: { error: errorMessage(error) } }
+  }
+}
+
+function send(body: object, env: Environment): Promise<Values> {
+  return callAgent(body, { version: newest, name: 'netavark', values: {} }, env)
+}
+
+/** Validates a network. netavark starts no DNS server for a plugin's network. */
+async function create(network: Values, env: Environment): Promise<object> {
+  await send({ command: 'STATUS', network: network.name, config: configOf(network) }, env)
+  return { ...network, dns_enabled: false }
+}
+
+async function setup(given: Values, netns: string, env: Environment): Promise<object> {
+  const own = recordOf(given.network_options)
+  const config = {
+    ...configOf(recordOf(given.network)),
+    ...readOptions(own.options, containerOptions),
+    runtimeConfig: { ips: own.static_ips, mac: own.static_mac, portMappings: portsOf(given) },
+  }
+  const request = { ...attachmentOf(given), config, netns: openNetns(netns), holdsPorts: true }
+  const result = readResult((await send({ command: 'ADD', ...request }, env)).result)
+  if (result === undefined) throw invalid("the agent's response contains no result")
+  const subnets = result.ips.map(({ address, gateway }) => ({ ipnet: address, gateway }))
+  const link = { mac_address: result.interfaces[1]?.mac, subnets }
+  return { interfaces: { [String(own.interface_name)]: link } }
+}
+
+function attachmentOf({ network, container_id, network_options }: Values) {
+  const ifname = recordOf(network_options).interface_name
+  return { network: recordOf(network).name, container: container_id, ifname }
+}
+
+function configOf(network: Values): Values {
+  const unsupported = {
+    '--interface-name': Boolean(network.network_interface),
+    '--dns': listOf(network.network_dns_servers).length > 0,
+    '--route': listOf(network.routes).length > 0,
+    '--ipam-driver': (recordOf(network.ipam_options).driver || 'host-local') !== 'host-local',
+  }
+  for (const [flag, isGiven] of Object.entries(unsupported))
+    if (isGiven) throw invalid(`${flag} is not supported on a midonet network; omit it`)
+  const subnets = listOf(network.subnets)
+  const ipv6 = subnets.filter(({ subnet }) => String(subnet).includes(':'))
+  const ipv4 = subnets.filter((one) => !ipv6.includes(one))
+  if (subnets.length === 0 || ipv4.length > 1 || ipv6.length > 1)
+    throw invalid('the network needs one subnet per address family; pass --subnet once for each')
+  if (network.ipv6_enabled === true && ipv6.length === 0)
+    throw invalid('--ipv6 needs an IPv6 subnet; add one with --subnet')
+  return {
+    ...readOptions(network.options, networkOptions),
+    subnet: ipv4[0]?.subnet,
+    gateway: ipv4[0]?.gateway ?? undefined,
+    subnet6: ipv6[0]?.subnet,
+    gateway6: ipv6[0]?.gateway ?? undefined,
+    internal: network.internal ?? false,
+  }
+}
+
+function readOptions(options: unknown, known: ReadonlyMap<string, string>): Values {
+  const entries = Object.entries(recordOf(options)).map(([name, value]) => {
+    const key = known.get(name)
+    if (key === undefined)
+      throw invalid(`option ${name.slice(0, 80)} is unknown; use ${[...known.keys()].join(', ')}`)
+    return [key, key === 'mtu' ? Number(value) : value]
+  })
+  return Object.fromEntries(entries)
+}
+
+/** Expands port ranges and protocol lists. */
+function portsOf({ port_mappings }: Values): readonly object[] {
+  const ports: object[] = []
+  for (const one of listOf(port_mappings))
+    for (const protocol of String(one.protocol ?? 'tcp').split(','))
+      for (let at = 0; at < Math.max(1, Number(one.range) || 1); at++) {
+        if (ports.length === portsMax)
+          throw invalid(`a container can publish at most ${portsMax} ports; publish fewer`)
+        const [hostPort, containerPort] = [
+          Number(one.host_port) + at,
+          Number(one.container_port) + at,
+        ]
+        ports.push({ hostPort, containerPort, protocol, hostIP: one.host_ip })
+      }
+  return ports
+}
+
+function recordOf(value: unknown): Values {
+  return isRecord(value) ? value : {}
+}
+
+function listOf(value: unknown): readonly Values[] {
+  return Array.isArray(value) ? value.map(recordOf) : []
+}
+
+function invalid(message: string): CniCommandError {
+  return new CniCommandError(codes.invalidConfig, message)
+}
