@@ -44,16 +44,30 @@ export const installedRoots = {
 /** Only Debian 12's OpenStack runs OpenStack's own tests. */
 const tempestPackages = ['python3-tempest', 'neutron-tempest-plugin', 'python3-pytest']
 
+/**
+ * Packages of conda-forge. The program of `conda-NAME` is in the download's folder `bin`. The folder is renamed
+ * after the installation, so a program must not depend on its prefix.
+ */
+export const condaPackages = {
+  'conda-compose': ['docker-compose=5.5.1'],
+  'conda-traefik': ['traefik=3.7.1'],
+} as const
+
 type RootKind = keyof typeof unpackedRoots | keyof typeof installedRoots
 
 /** A download that is a folder in the cache. `plugin-COMMIT` is the managed plugin of a release. */
-export type Cached = `${RootKind}-${Suite}` | `linux-${Series}` | `plugin-${Release}`
+export type Cached =
+  | keyof typeof condaPackages
+  | `${RootKind}-${Suite}`
+  | `linux-${Series}`
+  | `plugin-${Release}`
 
 /** `plugin` is the managed plugin of this tree; building it downloads Node and npm packages. */
 export type Download = Cached | keyof typeof packageSets | 'plugin'
 
-/** The Debian packages of a root; empty for other downloads. */
+/** The packages of a root or of a conda-forge download; empty for other downloads. */
 export function packagesOf(name: Cached): readonly string[] {
+  if (name in condaPackages) return condaPackages[name as keyof typeof condaPackages]
   const roots: Readonly<Record<string, readonly string[]>> = { ...unpackedRoots, ...installedRoots }
   const packages = roots[name.slice(0, name.indexOf('-'))] ?? []
   return name === 'openstack-bookworm' ? [...packages, ...tempestPackages] : packages

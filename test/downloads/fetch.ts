@@ -13,6 +13,7 @@ import { cache, project } from '../../packaging/project.ts'
 import { nativeTarget } from '../../packaging/target.ts'
 import { fitPlugin, testPluginFolder } from '../lab/built-plugin.ts'
 import { type Cached, cachePathOf, type Download, installedRoots, packagesOf } from './catalog.ts'
+import { installConda } from './conda.ts'
 import { fetchKernel, type Series } from './kernel.ts'
 import { installRoot, unpackRoot } from './package-root.ts'
 import { installPackages, missingPackages, packageSets } from './packages.ts'
@@ -70,6 +71,7 @@ function fetchIntoCache(name: Cached): void {
   remove(partial)
   const [kind = '', version = ''] = name.split('-')
   if (kind === 'linux') fetchKernel(partial, version as Series)
+  else if (kind === 'conda') installConda(partial, packagesOf(name))
   else if (kind === 'plugin') buildReleasedPlugin(partial, version)
   else if (kind in installedRoots) installRoot(partial, version, packagesOf(name))
   else unpackRoot(partial, version, packagesOf(name))
