@@ -267,8 +267,18 @@ function operInfoCall({ store }: DriverContext, body: unknown): object {
   const endpoint = store.get('endpoint', EndpointID)
   if (endpoint === undefined) return { Value: {} }
   const network = store.get('network', endpoint.network)
+  // The format is that of the bridge driver. Docker does not yet read it from a remote driver.
+  const portMap = endpoint.publications.map(({ protocol, hostAddress, hostPort, port }) => ({
+    Proto: { tcp: 6, udp: 17, sctp: 132 }[protocol],
+    IP: (hostAddress.includes(':') ? endpoint.address6 : endpoint.address)?.split('/')[0] ?? '',
+    Port: port,
+    HostIP: hostAddress.split('/')[0],
+    HostPort: hostPort,
+    HostPortEnd: hostPort,
+  }))
   return {
     Value: {
+      ...(portMap.length > 0 && { 'com.docker.network.portmap': portMap }),
       'org.midonet.port': endpoint.id,
       'org.midonet.bridge': network?.bridge ?? '',
       'org.midonet.router': network?.router ?? '',

@@ -1,4 +1,5 @@
 import test from 'ava'
+import { publish } from '../../driver/model/endpoint.ts'
 import {
   contents,
   dockerId,
@@ -57,6 +58,13 @@ test('the recorded calls of a container lifecycle leave nothing behind', async (
   const info = await call('NetworkDriver.EndpointOperInfo', refBody(recordedId, first))
   t.is(info.status, 200)
   t.like(info.body, { Value: { 'org.midonet.interface': 'mn69dc0c0ccf5' } })
+  const mapping = { protocol: 'udp', hostAddress: '0.0.0.0/0', hostPort: 5353, port: 53 } as const
+  await store.transact((draft) => publish(draft, first, [mapping]))
+  const published = await call('NetworkDriver.EndpointOperInfo', refBody(recordedId, first))
+  const binding = { Proto: 17, IP: '10.1.5.77', Port: 53, HostIP: '0.0.0.0', HostPort: 5353 }
+  t.like(published.body, {
+    Value: { 'com.docker.network.portmap': [{ ...binding, HostPortEnd: 5353 }] },
+  })
   for (const name of ['RevokeExternalConnectivity', 'Leave', 'DeleteEndpoint'])
     t.deepEqual((await call(`NetworkDriver.${name}`, refBody(recordedId, first))).body, {})
   t.deepEqual((await call('NetworkDriver.DeleteNetwork', { NetworkID: recordedId })).body, {})
