@@ -292,7 +292,7 @@ export function publishingSiblings(reader: Reader, endpoint: Endpoint): readonly
 }
 
 /** Returns whether two Docker endpoints belong to the same container. */
-function isSibling(a: Endpoint, b: Endpoint): boolean {
+export function isSibling(a: Endpoint, b: Endpoint): boolean {
   if (a.sandbox === undefined || a.cni !== undefined || b.cni !== undefined) return false
   return a.id !== b.id && a.host === b.host && a.sandbox === b.sandbox
 }

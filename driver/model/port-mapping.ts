@@ -6,18 +6,21 @@ import type { Reader } from '../../topology/store/store.ts'
 import { DriverError } from '../error.ts'
 import type { PortRequest } from '../request.ts'
 import { collides, portTaken, publisherOf, publishingSiblings } from './endpoint.ts'
+import { type EphemeralPorts, readEphemeralPorts } from './ephemeral-ports.ts'
 
 /** Limits of the search for a free host port. */
 export const limits = {
-  /** Linux's ephemeral port range, which Docker also uses for `-P`. */
-  chosenMin: 32_768,
-  chosenMax: 60_999,
   /** The maximum number of ports to try for a mapping. */
   triesMax: 256,
 } as const
 
 /** Reserves a host port. Returns the reason for a failure, or undefined on success. */
 export type ReservePort = (mapping: PortMapping) => Promise<string | undefined>
+
+/** A request with a range of host ports, and the ports to skip in it. */
+interface RangeRequest extends PortRequest {
+  readonly isReserved?: EphemeralPorts['isReserved']
+}
 
 /** Port requests, split by whether an endpoint can serve them. */
 export interface Placed {
@@ -41,19 +44,30 @@ export function placeRequests(
   const isIpv4Only = hasOtherGateway6 && endpoint.address !== undefined
   const others = publishingSiblings(reader, endpoint)
   const unserved: PortRequest[] = []
-  const placed = requests.flatMap((request) => {
+  const ephemeral = readEphemeralPorts()
+  const placed = requests.flatMap((given) => {
+    const request = withRange(given, ephemeral)
     const isServed = others.some((other) => other.publications.some((one) => isFor(one, request)))
     const serves = familiesOf(reader, endpoint, request)
     const hostAddress = placeOf(request, {
       ipv4: serves.ipv4 && (isIpv4Only || !isServed),
       ipv6: serves.ipv6 && !isIpv4Only,
-      isDual: serves.ipv4 && serves.ipv6,
+      isShared: isIpv4Only || (serves.ipv4 && serves.ipv6),
     })
-    if (hostAddress !== undefined) return [{ ...request, hostAddress }]
-    if (!isServed && !isIpv4Only) unserved.push(request)
+    if (hostAddress !== undefined) return [{ ...given, hostAddress }]
+    if (!isServed && !isIpv4Only) unserved.push(given)
     return []
   })
   return { requests: placed, unserved }
+}
+
+function withRange(
+  request: PortRequest,
+  { first, last, isReserved }: EphemeralPorts,
+): RangeRequest {
+  return request.hostPort === 0
+    ? { ...request, hostPort: first, hostPortEnd: last, isReserved }
+    : request
 }
 
 interface Families {
@@ -61,7 +75,12 @@ interface Families {
   readonly ipv6: boolean
 }
 
-function familiesOf(reader: Reader, endpoint: Endpoint, { protocol }: PortRequest): Families {
+/** Returns the address families in which an endpoint can publish ports of a protocol. */
+export function familiesOf(
+  reader: Reader,
+  endpoint: Endpoint,
+  { protocol }: Pick<PortRequest, 'protocol'>,
+): Families {
   const { address, address6 } = endpoint
   // IPv6 NAT is not available behind a provider or for SCTP.
   const isPlain = reader.get('network', endpoint.network)?.provider === undefined
@@ -73,7 +92,7 @@ function familiesOf(reader: Reader, endpoint: Endpoint, { protocol }: PortReques
 
 function placeOf(
   { hostAddress, protocol }: PortRequest,
-  { ipv4, ipv6, isDual }: Families & { readonly isDual: boolean },
+  { ipv4, ipv6, isShared }: Families & { readonly isShared: boolean },
 ): string | undefined {
   const reach = scopeOf(hostAddress)
   // The agent proxies connections to [::1], over either address family.
@@ -83,8 +102,8 @@ function placeOf(
   if (!isFour && !isSix) return undefined
   if (reach.address !== undefined) return hostAddress
   if (!isFour) return everyIpv6
-  // The mapping needs a restriction to IPv4 only if the endpoint also has an IPv6 address.
-  return isSix || !isDual ? everyAddress : everyIpv4
+  // The IPv6 wildcard stays free if another network may publish the port there.
+  return isSix || !isShared ? everyAddress : everyIpv4
 }
 
 /**
@@ -100,7 +119,8 @@ export async function chooseMappings(
   const siblings = publishingSiblings(reader, endpoint)
   const known = [endpoint, ...siblings].flatMap(({ publications }) => publications)
   const chosen: PortMapping[] = []
-  for (const request of requests) {
+  const ephemeral = readEphemeralPorts()
+  for (const request of requests.map((one) => withRange(one, ephemeral))) {
     const kept = endpoint.publications.find((mapping) => satisfies(mapping, request))
     const isTaken = (candidate: PortMapping) =>
       chosen.some((mapping) => collides(mapping, candidate)) ||
@@ -121,24 +141,16 @@ function satisfies(mapping: PortMapping, request: PortRequest): boolean {
 
 /** Returns whether a mapping has the requested container port and a host port in the requested range. */
 function isFor({ protocol, port, hostPort }: PortMapping, request: PortRequest): boolean {
-  const range = rangeOf(request)
   if (protocol !== request.protocol || port !== request.port) return false
-  return hostPort >= range.hostPort && hostPort <= range.hostPortEnd
-}
-
-function rangeOf({ hostPort, hostPortEnd }: PortRequest) {
-  return hostPort === 0
-    ? { hostPort: limits.chosenMin, hostPortEnd: limits.chosenMax }
-    : { hostPort, hostPortEnd }
+  return hostPort >= request.hostPort && hostPort <= request.hostPortEnd
 }
 
 async function choose(
-  request: PortRequest,
+  request: RangeRequest,
   first: number | undefined,
   isTaken: (candidate: PortMapping) => boolean,
   reserve: ReservePort,
 ): Promise<PortMapping> {
-  const { hostPort: start } = rangeOf(request)
   let problem: DriverError | undefined
   let tries = 0
   for (const hostPort of candidates(request, first)) {
@@ -154,11 +166,12 @@ async function choose(
     if (reason === undefined) return candidate
     problem ??= new DriverError('PORT_IN_USE', reason)
   }
-  throw problem ?? portTaken({ ...request, hostPort: start })
+  throw problem ?? portTaken(request)
 }
 
-function* candidates(request: PortRequest, first: number | undefined): Generator<number> {
-  const { hostPort, hostPortEnd } = rangeOf(request)
+function* candidates(request: RangeRequest, first: number | undefined): Generator<number> {
+  const { hostPort, hostPortEnd, isReserved } = request
   if (first !== undefined) yield first
-  for (let port = hostPort; port <= hostPortEnd; port++) if (port !== first) yield port
+  for (let port = hostPort; port <= hostPortEnd; port++)
+    if (port !== first && isReserved?.(port) !== true) yield port
 }

@@ -11,6 +11,8 @@ export interface TakenSpace {
   readonly cidr: string
   /** The user of the range. It completes the message "overlaps 10.0.0.0/8 of". */
   readonly owner: string
+  /** Whether the range is only the destination of a route. */
+  readonly isRoute?: boolean
 }
 
 const egressRemedy =
@@ -29,6 +31,7 @@ export function takenByHost(links: Links): readonly TakenSpace[] {
     .map((route) => ({
       cidr: route.dst,
       owner: `this host's route ${routeName(route.interface, route.gateway)}`,
+      isRoute: true,
     }))
   return [...addresses, ...routes]
 }
@@ -56,22 +59,23 @@ export function checkOverlap(
     for (const other of others)
       if (other.id !== network.id) checkAgainstNetwork(network, subnet, other)
     if (!hasEgress(network)) return
-    for (const { cidr, owner } of host) {
-      const space = parseCidr(cidr)
-      if (space !== undefined && overlaps(subnet, space))
-        throw overlap(subnet, cidr, owner, egressRemedy)
-    }
+    const taken = host.find((space) => conflicts(subnet, space))
+    if (taken !== undefined) throw overlap(subnet, taken.cidr, taken.owner, egressRemedy)
   })
+}
+
+/** A wider route, such as that of a VPN, is no conflict: like the default route, it yields to the subnet's route. */
+function conflicts(subnet: Cidr, { cidr, isRoute }: TakenSpace): boolean {
+  const space = parseCidr(cidr)
+  if (space === undefined || !overlaps(subnet, space)) return false
+  return isRoute !== true || space.prefixLength >= subnet.prefixLength
 }
 
 /** Returns the host's address ranges that overlap an existing network, because they were added later. */
 export function findOverlaps(network: Network, host: readonly TakenSpace[]): readonly TakenSpace[] {
   if (!hasEgress(network)) return []
   const subnets = network.subnets.flatMap(({ subnet }) => parseCidr(subnet) ?? [])
-  return host.filter(({ cidr }) => {
-    const space = parseCidr(cidr)
-    return space !== undefined && subnets.some((subnet) => overlaps(subnet, space))
-  })
+  return host.filter((space) => subnets.some((subnet) => conflicts(subnet, space)))
 }
 
 /** Returns whether a network has egress through the host. The host routes to such a subnet if it is unique. */

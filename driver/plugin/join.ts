@@ -19,6 +19,7 @@ import {
   unbindEndpoint,
 } from '../model/endpoint.ts'
 import { gatewaysFor, siblingRoutes } from '../model/network.ts'
+import { leaveEndpoint } from '../model/port-handover.ts'
 import { readRequest, requests } from '../request.ts'
 
 /** Handles Join: creates and binds the veth pair, waits for the datapath, and returns the container's end. */
@@ -133,7 +134,7 @@ export function leaveCall(context: DriverContext, body: unknown): object {
     if (endpoint === undefined) return
     const canWait = endpoint.sandbox !== undefined && endpoint.publications.length === 0
     const unbinding = store
-      .transact((draft) => unbindEndpoint(draft, EndpointID), {
+      .transact((draft) => leaveEndpoint(draft, EndpointID), {
         deferMs: canWait ? limits.nextCallMs : undefined,
       })
       .catch((error) => {

@@ -82,9 +82,15 @@ export async function createNetworkCall(context: DriverContext, body: unknown): 
 export function checkNew(
   { store }: DriverContext,
   { NetworkID, Options }: NetworkRequest,
-  { options }: NetworkPlan,
+  { options, subnets6 }: NetworkPlan,
 ): void {
-  if (store.get('network', NetworkID) === undefined) checkUserOptions(Options, options)
+  if (store.get('network', NetworkID) !== undefined) return
+  checkUserOptions(Options, options)
+  if (Options['com.docker.network.enable_ipv4'] === false && subnets6.length === 0)
+    throw new DriverError(
+      'INVALID_OPTION',
+      'midonet: IPv4 or IPv6 must be enabled; add --ipv6, or remove --ipv4=false',
+    )
 }
 
 /** Converts a CreateNetwork request to a plan. @throws DriverError if the request is invalid */

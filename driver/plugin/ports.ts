@@ -10,6 +10,7 @@ import { DriverError } from '../error.ts'
 import { bindingOf } from '../model/docker-option.ts'
 import { publish, requireEndpoint } from '../model/endpoint.ts'
 import { isNeutronBridge } from '../model/neutron-network.ts'
+import { takeOverIpv4 } from '../model/port-handover.ts'
 import { chooseMappings, placeRequests } from '../model/port-mapping.ts'
 import { clearPorts } from '../model/reclaim.ts'
 import {
@@ -62,7 +63,10 @@ export async function publishPorts(
       for (const request of placed.unserved) handleUnserved(context, endpoint, request)
       const reserve = (one: PortMapping) => ports.reserve(one)
       const chosen = await chooseMappings(store, endpoint, placed.requests, reserve)
-      return await store.transact((draft) => publish(draft, endpoint.id, chosen))
+      return await store.transact((draft) => {
+        publish(draft, endpoint.id, chosen)
+        if (hasOtherGateway6) takeOverIpv4(draft, endpoint.id)
+      })
     } finally {
       retainPublishedPorts(context)
     }

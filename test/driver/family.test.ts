@@ -4,7 +4,19 @@ import { connect, createServer } from 'node:net'
 import { text } from 'node:stream/consumers'
 import test, { type ExecutionContext } from 'ava'
 import { linkNames } from '../../driver/model/endpoint.ts'
-import { type Agent, dockerId, joinBody, portsBody, refBody, startAgent } from './agent.ts'
+import { desiredState } from '../../gateway/host/desired.ts'
+import { renderRuleset } from '../../gateway/host/nftables.ts'
+import { planUplinks } from '../../gateway/uplink/uplink.ts'
+import type { Store } from '../../topology/store/store.ts'
+import {
+  type Agent,
+  dockerId,
+  joinBody,
+  networkBody,
+  portsBody,
+  refBody,
+  startAgent,
+} from './agent.ts'
 import { freePort, listen } from './free-port.ts'
 
 const ipv4 = dockerId(1)
@@ -55,7 +67,7 @@ test('with IPv4 and IPv6 gateways on different networks, each serves its family 
   await must(agent, 'RevokeExternalConnectivity', refBody(ipv4, a))
   await must(agent, 'ProgramExternalConnectivity', publishBody(ipv4, a, port, noProxy))
   await must(agent, 'ProgramExternalConnectivity', publishBody(ipv6, b, port, noProxy))
-  t.deepEqual([published(a), published(b)], [[`0.0.0.0 ${port}`], [`:: ${port}`]])
+  t.deepEqual([published(a), published(b)], [[`0.0.0.0/0 ${port}`], [`:: ${port}`]])
 })
 
 test('a dual-stack network serves the family that no other network serves (Docker 29)', async (t) => {
@@ -79,8 +91,64 @@ test('a dual-stack network serves the family that no other network serves (Docke
   await must(agent, 'Join', joinBody(ipv4, a))
   await must(agent, 'ProgramExternalConnectivity', publishBody(dual, c, port))
   await must(agent, 'ProgramExternalConnectivity', publishBody(ipv4, a, port, noProxy))
-  t.deepEqual([published(a), published(c)], [[`0.0.0.0 ${port}`], [`0.0.0.0 ${port}`]])
-  t.is(store.get('endpoint', a)?.address6, undefined, 'the other endpoint serves IPv6')
+  t.deepEqual(await forwardedTo(store), ['10.1.0.2', 'fd00:3::2'])
+})
+
+/** Returns the targets of the DNAT rules that a host would write for the store. */
+async function forwardedTo(store: Store): Promise<string[]> {
+  const host = store.get('endpoint', a)?.host ?? ''
+  await store.transact((draft) => planUplinks(draft, host, []))
+  const state = desiredState(store, host)
+  const rules = [...renderRuleset(state, { closed: [], lan: [] }).values()].join('')
+  return [...rules.matchAll(/dnat ip6? to \[?([^\] ]+)\]?:80 /g)].map(([, to = '']) => to).sort()
+}
+
+test('an IPv4 network leaves the IPv6 wildcard to a bridge that has the IPv6 gateway', async (t) => {
+  const agent = await start(t)
+  const port = await freePort()
+  await agent.attach(ipv4, a, '10.1.0.2/24', '')
+  await must(agent, 'ProgramExternalConnectivity', publishBody(ipv4, a, port, noProxy))
+  const bridge = await listen(port, '::')
+  t.is(typeof bridge, 'object')
+  if (typeof bridge !== 'string') bridge.close()
+})
+
+test('the next gateway inherits the ports that Docker 29 does not revoke after a reload', async (t) => {
+  const agent = await start(t)
+  const port = await freePort()
+  await agent.attach(ipv4, a, '10.1.0.2/24', '')
+  await must(agent, 'ProgramExternalConnectivity', publishBody(ipv4, a, port))
+  await agent.attach(dual, c, '10.3.0.2/24', 'fd00:3::2/64')
+  await must(agent, 'Leave', refBody(ipv4, a))
+  await must(agent, 'DeleteEndpoint', refBody(ipv4, a))
+  t.deepEqual(agent.published(c), [`0.0.0.0 ${port}`])
+  t.is(await listen(port, '0.0.0.0'), 'EADDRINUSE')
+  await must(agent, 'Leave', refBody(dual, c))
+  await must(agent, 'DeleteEndpoint', refBody(dual, c))
+  t.deepEqual(agent.store.list('endpoint'), [])
+})
+
+test('no endpoint inherits ports if several routers could be the next gateway', async (t) => {
+  const agent = await start(t)
+  const other = dockerId(4)
+  await must(agent, 'CreateNetwork', networkBody({ id: other, subnet: '10.4.0.0/24' }))
+  await agent.attach(ipv4, a, '10.1.0.2/24', '')
+  await must(agent, 'ProgramExternalConnectivity', publishBody(ipv4, a, await freePort()))
+  await agent.attach(other, b, '10.4.0.2/24', '')
+  await agent.attach(dual, c, '10.3.0.2/24', 'fd00:3::2/64')
+  await must(agent, 'Leave', refBody(ipv4, a))
+  await must(agent, 'DeleteEndpoint', refBody(ipv4, a))
+  t.deepEqual([agent.published(b), agent.published(c)], [[], []])
+})
+
+test('a network needs at least one address family', async (t) => {
+  const agent = await start(t)
+  const Options = {
+    'com.docker.network.enable_ipv4': false,
+    'com.docker.network.enable_ipv6': false,
+  }
+  const body = { NetworkID: dockerId(4), Options, IPv4Data: [], IPv6Data: [] }
+  await t.throwsAsync(must(agent, 'CreateNetwork', body), { message: /add --ipv6/ })
 })
 
 test('IPv6 is left to the network of another driver that has its gateway', async (t) => {

@@ -232,7 +232,7 @@ test('overlapping subnets are rejected with a remedy', async (t) => {
     'midonet: subnet 192.168.0.0/16 overlaps 192.168.7.5/24 of interface eth0 of this host; ' +
       'choose another --subnet, or use --internal or -o org.midonet.gateway=docker for one of them',
   )
-  t.regex(await create(red, '172.20.5.0/24'), /this host's route to tun0/)
+  t.regex(await create(red, '172.20.0.0/16'), /this host's route to tun0/)
   t.is(await create(red, '10.99.0.0/24'), 'made')
   t.is(await create(blue, '10.99.0.128/25'), 'made', 'another router has a separate NAT')
   const docker = { 'org.midonet.gateway': 'docker', 'org.midonet.router': 'shop' }

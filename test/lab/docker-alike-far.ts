@@ -244,6 +244,13 @@ d run --rm --network $SIDE-wish $image sh -c "ip -o -4 addr show eth0; ip route"
 d network rm $SIDE-wish >/dev/null`,
     '10.N.11.0\n10.N.11.254\n10.N.11.255\n10.N.11.64',
   ],
+  'a network is created inside a wider route of the host': [
+    `ip route add 10.1$N.0.0/16 via 192.0.2.2
+d network create -d $DRIVER --subnet 10.1$N.5.0/24 $SIDE-vpn 2>&1 >/dev/null | said
+NET=$SIDE-vpn run vpn --ip 10.1$N.5.9; page 10.1$N.5.9 80; at vpn tcp 192.0.2.2 7000
+gone vpn; d network rm $SIDE-vpn >/dev/null; ip route del 10.1$N.0.0/16`,
+    'vpn\noutside saw 192.0.2.1',
+  ],
   'subnets that Docker chooses do not overlap': [
     `d network create -d $DRIVER $SIDE-free >/dev/null
 d run --rm --network $SIDE-free $image ping -c 1 -W $T 192.0.2.2 | grep -o '. packets received'; d network rm $SIDE-free`,

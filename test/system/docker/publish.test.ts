@@ -39,6 +39,19 @@ scenario('a published port is reachable at [::1], also for a container without I
   t.is(await fetchFrom('host', 'localhost', 18082), 'old')
 })
 
+scenario("an ephemeral port follows the host's range and reserved ports", async (t) => {
+  const set = (range: string, reserved: string) =>
+    engine.run(
+      'sh',
+      '-ec',
+      `cd /proc/sys/net/ipv4; echo ${range} >ip_local_port_range; echo ${reserved} >ip_local_reserved_ports`,
+    )
+  t.teardown(() => set('32768 60999', ''))
+  await set('40000 50000', '40000-40004,40005')
+  await webServer('chosen', 'four', '-p', '80')
+  t.is(await fetchFrom('outside', hostAddress, 40_006), 'chosen')
+})
+
 scenario('a port is published on one IPv6 address', async (t) => {
   const ports = ['-p', '[::1]:18083:80', '-p', `[${hostAddress6}]:18084:80`]
   await webServer('one', 'dual', ...ports)
