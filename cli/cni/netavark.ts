@@ -71,7 +71,7 @@ function attachmentOf({ network, container_id, network_options }: Values) {
 function configOf(network: Values): Values {
   const unsupported = {
     '--interface-name': Boolean(network.network_interface),
-    '--dns': listOf(network.network_dns_servers).length > 0,
+    '--dns': [network.network_dns_servers ?? []].flat().length > 0,
     '--route': listOf(network.routes).length > 0,
     '--ipam-driver': (recordOf(network.ipam_options).driver || 'host-local') !== 'host-local',
   }
@@ -121,12 +121,17 @@ function portsOf({ port_mappings }: Values): readonly object[] {
   return ports
 }
 
+/** Only null counts as absent. Ignoring malformed options would start a container without its security groups. */
 function recordOf(value: unknown): Values {
-  return isRecord(value) ? value : {}
+  const given = value ?? {}
+  if (isRecord(given)) return given
+  throw invalid('a field of the request must be an object; use netavark plugin API 1.0')
 }
 
 function listOf(value: unknown): readonly Values[] {
-  return Array.isArray(value) ? value.map(recordOf) : []
+  const given = value ?? []
+  if (Array.isArray(given)) return given.map(recordOf)
+  throw invalid('a field of the request must be a list; use netavark plugin API 1.0')
 }
 
 function invalid(message: string): CniCommandError {

@@ -20,7 +20,6 @@ import { everyAddress, loopback6 } from '../../topology/published.ts'
 import type { Revision } from '../../topology/store/store.ts'
 import { type DriverContext, settle } from '../context.ts'
 import { within } from '../error.ts'
-import { HostPorts } from '../host-ports.ts'
 import { bindEndpoint, linkNames, requireNetwork } from '../model/endpoint.ts'
 import { gatewaysFor } from '../model/network.ts'
 import { takenByHost } from '../model/subnet.ts'
@@ -151,13 +150,6 @@ function add(context: DriverContext, request: CniRequest, open: Opened): Promise
   })
 }
 
-/** Host ports that the runtime has bound, so that the agent must not bind them. */
-class RuntimePorts extends HostPorts {
-  override async reserve(): Promise<undefined> {
-    return undefined
-  }
-}
-
 interface AddOperation {
   readonly request: CniRequest
   readonly config: CniConfig
@@ -189,8 +181,8 @@ async function attach(context: DriverContext, work: AddOperation): Promise<CniRe
     const routes = configure(work, endpoint, network)
     await settle(context, revision)
     const bound = context.store.get('endpoint', id) ?? endpoint
-    const ports = request.holdsPorts ? new RuntimePorts() : context.ports
-    await publishPorts({ ...context, ports }, bound, requested.portMappings.map(portRequest))
+    const wanted = requested.portMappings.map(portRequest)
+    await publishPorts(context, bound, wanted, { isBoundByRuntime: request.holdsPorts === true })
     return resultOf(context, work, endpoint, network, routes)
   } catch (error) {
     await detach(context, id)

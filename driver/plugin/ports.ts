@@ -36,7 +36,7 @@ export async function publishCall(context: DriverContext, body: unknown): Promis
   const hasOtherGateway6 = readHasOtherGateway6(request.Options)
   await context.locks.take(request.EndpointID, () => {
     const endpoint = requireEndpoint(context.store, request.NetworkID, request.EndpointID)
-    return publishPorts(context, endpoint, wanted, hasOtherGateway6)
+    return publishPorts(context, endpoint, wanted, { hasOtherGateway6 })
   })
   return {}
 }
@@ -46,7 +46,7 @@ export async function publishPorts(
   context: DriverContext,
   endpoint: Endpoint,
   wanted: readonly PortRequest[],
-  hasOtherGateway6 = false,
+  { hasOtherGateway6 = false, isBoundByRuntime = false } = {},
 ): Promise<void> {
   const { store, ports } = context
   if (wanted.length === 0 && endpoint.publications.length === 0) return
@@ -61,7 +61,8 @@ export async function publishPorts(
       await clearPorts(context, wanted)
       const placed = placeRequests(store, endpoint, wanted, hasOtherGateway6)
       for (const request of placed.unserved) handleUnserved(context, endpoint, request)
-      const reserve = (one: PortMapping) => ports.reserve(one)
+      const reserve = async (one: PortMapping) =>
+        isBoundByRuntime ? undefined : ports.reserve(one)
       const chosen = await chooseMappings(store, endpoint, placed.requests, reserve)
       return await store.transact((draft) => {
         publish(draft, endpoint.id, chosen)
