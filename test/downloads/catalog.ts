@@ -50,6 +50,7 @@ const tempestPackages = ['python3-tempest', 'neutron-tempest-plugin', 'python3-p
  */
 export const condaPackages = {
   'conda-compose': ['docker-compose=5.5.1'],
+  'conda-nomad': ['nomad=1.11.3'],
   'conda-traefik': ['traefik=3.7.1'],
 } as const
 
