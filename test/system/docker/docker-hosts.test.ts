@@ -314,28 +314,42 @@ async function commitsOfContainer(t: ExecutionContext, on: string): Promise<read
   t.true(await engine(0).reaches(`counted-${on}`, address.replace(/\d+$/, '1')))
   // Timers cause the writes of source ports and of a host's interfaces.
   const read = () => commits.map(describeCommit).filter((one) => !/: (natShare|host)$/.test(one))
-  await eventually(t, read, (all) => all.some((one) => one.includes(' dockerName')))
+  const isStarted = (all: readonly string[]) =>
+    [' dockerName', ' portActive'].every((kind) => all.join().includes(kind))
+  await eventually(t, read, isStarted)
   await engine(0).mustDocker('rm', '-f', `counted-${on}`)
   return eventually(t, read, (all) => all.some((one) => one.includes('-endpoint')))
 }
 
-test.serial("a container takes five commits, or four with Docker's IPAM", async (t) => {
-  const started = [
-    'serialized: binding endpoint port',
-    'independent: endpoint portActive',
-    'independent: dockerName',
-  ]
+/**
+ * Returns the serialized commits, and the kinds that the others wrote. The worker reports an active port at a time
+ * of its own, so that write shares a commit with any of the others, or with none.
+ */
+function summarize(commits: readonly string[]) {
+  const isSerialized = (commit: string) => commit.startsWith('serialized: ')
+  const others = commits.filter((commit) => !isSerialized(commit))
+  return {
+    serialized: commits.filter(isSerialized).map((commit) => commit.replace('serialized: ', '')),
+    independent: others.flatMap((commit) => commit.split(' ').slice(1)).sort(),
+  }
+}
+
+test.serial("a container takes three serialized commits, or two with Docker's IPAM", async (t) => {
+  const independent = ['dockerName', 'endpoint', 'portActive']
+  const created = 'binding endpoint port'
   const deleted = '-binding -dockerName -endpoint -port -portActive'
-  t.deepEqual(await commitsOfContainer(t, 'shop'), [
-    'serialized: address pool',
-    ...started,
-    `serialized: -address ${deleted}`,
-  ])
+  t.deepEqual(summarize(await commitsOfContainer(t, 'shop')), {
+    serialized: ['address pool', created, `-address ${deleted}`],
+    independent,
+  })
   await engine(0).mustDocker('network', 'create', '-d', 'midonet', '--subnet', '10.9.0.0/24', 'own')
   t.teardown(() => engine(0).docker('network', 'rm', 'own'))
   // The first container waits for the network's uplink.
   await guest(t, 0, 'first-on-own', 'own')
-  t.deepEqual(await commitsOfContainer(t, 'own'), [...started, `serialized: ${deleted}`])
+  t.deepEqual(summarize(await commitsOfContainer(t, 'own')), {
+    serialized: [created, deleted],
+    independent,
+  })
 })
 
 test.serial('hosts are listed', async (t) => {
