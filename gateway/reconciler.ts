@@ -21,6 +21,7 @@ import { conflictingSubnets, Interfaces, identifiesNetwork, isUplinkEnd } from '
 import type { Family } from './host/iptables.ts'
 import { HostNetworkCache } from './host/network.ts'
 import { type HostEnvironment, renderRuleset } from './host/nftables.ts'
+import { findSourceProblems } from './host/source-address.ts'
 import { Nftables, type Ruleset } from './host/table.ts'
 import { affectedRouters } from './uplink/affected.ts'
 import { toCidr } from './uplink/link.ts'
@@ -129,8 +130,10 @@ export class Reconciler {
 
   get problems(): readonly Problem[] {
     const conflicts = [...this.#conflicts.values()].flatMap((ofRouter) => [...ofRouter])
+    const sources = this.state.uplinks.flatMap((uplink) => uplink.sources ?? [])
     return [
       ...this.#firewalls.problems,
+      ...findSourceProblems(sources, this.#parts.links),
       ...conflicts.map(
         ([subnet, name]): Problem => ({ code: 'host-route-conflict', subnet, interface: name }),
       ),

@@ -7,6 +7,7 @@
 import { parseIp, parseIpv6 } from '../../packet/address.ts'
 import type { Network } from '../../topology/model.ts'
 import { everyAddress } from '../../topology/published.ts'
+import { sourceAddressKeys } from '../../topology/source-address.ts'
 import { DriverError } from '../error.ts'
 import { readHostAddress } from '../request.ts'
 
@@ -19,6 +20,8 @@ export const dockerKeys = {
   /** Whether inter-container communication is allowed. */
   icc: `${bridge}enable_icc`,
   binding: `${bridge}host_binding_ipv4`,
+  source: sourceAddressKeys[4],
+  source6: sourceAddressKeys[6],
   prefix: `${docker}container_iface_prefix`,
   /** The name of the same option in older Docker documentation. */
   legacyPrefix: `${docker}container_interface_prefix`,
@@ -37,6 +40,10 @@ const checks: Readonly<Record<string, Check>> = {
   [dockerKeys.mtu]: () => undefined,
   [dockerKeys.icc]: notBoolean,
   [dockerKeys.binding]: checkBinding,
+  [dockerKeys.source]: (value) =>
+    parseIp(value) === undefined ? 'must be one IPv4 address of this host' : undefined,
+  [dockerKeys.source6]: (value) =>
+    parseIpv6(value) === undefined ? 'must be one IPv6 address of this host' : undefined,
   [dockerKeys.prefix]: checkPrefix,
   [dockerKeys.legacyPrefix]: checkPrefix,
   // Docker implements these options itself.
@@ -63,12 +70,6 @@ const checks: Readonly<Record<string, Check>> = {
     'external clients can reach only published ports; publish ports with -p',
   ),
   [`${bridge}firewalld_zone`]: unsupported('MidoNet creates no Linux bridge to assign to a zone'),
-  [`${docker}host_ipv4`]: unsupported(
-    "the host's routing table selects the source address of egress traffic",
-  ),
-  [`${docker}host_ipv6`]: unsupported(
-    "the host's routing table selects the source address of egress traffic",
-  ),
   [`${docker}enable_ipv4`]: unsupported('use --ipv4'),
   [`${docker}enable_ipv6`]: unsupported('use --ipv6'),
   [`${docker}internal`]: unsupported('use --internal'),

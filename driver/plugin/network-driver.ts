@@ -30,6 +30,7 @@ import {
 } from '../model/network.ts'
 import { checkUserOptions, readEndpointOptions, readNetworkOptions } from '../model/options.ts'
 import { clearSubnets } from '../model/reclaim.ts'
+import { checkSourceAddresses } from '../model/source-address.ts'
 import { takenByHost } from '../model/subnet.ts'
 import { type NetworkRequest, readRequest, requests } from '../request.ts'
 import { createPair, joinCall, leaveCall, removeLinks, removeLinksLater } from './join.ts'
@@ -80,13 +81,14 @@ export async function createNetworkCall(context: DriverContext, body: unknown): 
 
 /** Validates the options of a new network. Docker may repeat the call for an existing network. @throws DriverError */
 export function checkNew(
-  { store }: DriverContext,
+  { store, links }: DriverContext,
   { NetworkID, Options }: NetworkRequest,
-  { options, subnets6 }: NetworkPlan,
+  plan: NetworkPlan,
 ): void {
   if (store.get('network', NetworkID) !== undefined) return
-  checkUserOptions(Options, options)
-  if (Options['com.docker.network.enable_ipv4'] === false && subnets6.length === 0)
+  checkUserOptions(Options, plan.options)
+  checkSourceAddresses(store, links, plan)
+  if (Options['com.docker.network.enable_ipv4'] === false && plan.subnets6.length === 0)
     throw new DriverError(
       'INVALID_OPTION',
       'midonet: IPv4 or IPv6 must be enabled; add --ipv6, or remove --ipv4=false',

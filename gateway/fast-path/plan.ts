@@ -7,6 +7,7 @@ import { cachedByIdentity } from '../../text/cache.ts'
 import { hostCidr, isIpv6, subnetOf } from '../../topology/cidr.ts'
 import { everyAddress, scopeOf } from '../../topology/published.ts'
 import type { DesiredPortMapping, DesiredState, DesiredUplink } from '../host/desired.ts'
+import { findEgressSource } from '../host/source-address.ts'
 import { macOf } from '../uplink/addressing.ts'
 import { toCidr } from '../uplink/link.ts'
 
@@ -139,14 +140,12 @@ function uplinkRoutes(uplink: DesiredUplink, link: number | undefined): readonly
   const sources = [...subnets.map(({ subnet }) => subnet), hostCidr(uplink.routerAddress)]
   const gateways = subnets.flatMap(({ gateway }) => gateway ?? []).map(hostCidr)
   const routes = [
+    // The fast path translates only to the address that masquerading would choose.
     ...sources.map(
-      (subnet): FastRoute => ({
-        dst: toCidr(subnet),
-        kind: 'uplink',
-        link,
-        mtu: uplink.mtu,
-        ...macs,
-      }),
+      (subnet): FastRoute =>
+        findEgressSource(uplink.sources, subnet) === undefined
+          ? { dst: toCidr(subnet), kind: 'uplink', link, mtu: uplink.mtu, ...macs }
+          : toHost(subnet),
     ),
     ...[subnetOf(uplink.hostCidr), ...gateways].map(toHost),
   ]

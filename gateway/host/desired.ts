@@ -33,6 +33,7 @@ import {
 import { datapathInterface } from '../uplink/uplink.ts'
 import type { LinkAddresses } from '../uplink/uplink-rule.ts'
 import { link6Of } from '../uplink/uplink6.ts'
+import { type EgressSources, egressSourcesOf } from './source-address.ts'
 
 /** One router's link to this host. */
 export interface DesiredUplink {
@@ -59,6 +60,8 @@ export interface DesiredUplink {
   readonly isShared: boolean
   /** The client subnets that need hairpin NAT, because the router's replies would bypass the host. */
   readonly hairpin: readonly string[]
+  /** The source addresses of egress traffic, if a network requests one. */
+  readonly sources?: EgressSources
 }
 
 /** A port mapping on the host: DNAT from a host port to an address behind an uplink. */
@@ -162,6 +165,7 @@ function describeUplink(
   const isShared = uplinksOfRouter(store, uplink.router).some(({ host }) => host !== uplink.host)
   const networks = servedNetworks(store, uplink.router)
   const mtu = smallestMtu(networks)
+  const sources = egressSourcesOf(store, uplink, routedAddresses)
   return {
     interface: uplink.interface,
     routerAddress: routerAddressOf(uplink),
@@ -179,6 +183,7 @@ function describeUplink(
     routes: isShared ? sharedRoutes(store, uplink, subnets) : subnets.map(routeTo),
     isShared,
     hairpin: hairpinClients(store, uplink),
+    ...(sources !== undefined && { sources }),
   }
 }
 

@@ -12,6 +12,7 @@ import { addressOf, hostCidr, isIpv6, lengthOf, subnetOf } from '../../topology/
 import { everyAddress, loopback6, scopeOf } from '../../topology/published.ts'
 import { addTree, type Chains, linesOf, type TreeEntry } from './chain-tree.ts'
 import type { DesiredPortMapping, DesiredState, DesiredTunnel, DesiredUplink } from './desired.ts'
+import { findEgressSource } from './source-address.ts'
 import type { Ruleset } from './table.ts'
 
 /** The nft pattern for the host ends of all uplinks. */
@@ -122,7 +123,7 @@ const partsOf = cachedByIdentity((uplink: DesiredUplink): UplinkParts => {
     to: add('to', hostRules(uplink)),
     snat_to: add('snat_to', snatRules(uplink)),
     chains,
-    egress: masqueradeEntries(uplink),
+    egress: egressEntries(uplink),
   }
 })
 
@@ -314,17 +315,23 @@ function forwardRules(closed: readonly string[], lookalikes: readonly string[]):
   ]
 }
 
-/** Returns the rules that masquerade a router's egress traffic. */
-function masqueradeEntries({ subnets, routerAddress, link6 }: DesiredUplink): readonly TreeEntry[] {
+/** Returns the rules that translate the source of a router's egress traffic. */
+function egressEntries(uplink: DesiredUplink): readonly TreeEntry[] {
+  const { subnets, routerAddress, link6 } = uplink
   const sources = byFamily([
     ...subnets.map(({ subnet }) => subnet),
     hostCidr(routerAddress),
     ...(link6 === undefined ? [] : [hostCidr(link6.inside)]),
   ])
-  return sources.flat().map((subnet) => ({
-    key: sourceKey(subnet),
-    rules: `${sourceIn(subnet)} counter masquerade ${comment('egress')}\n`,
-  }))
+  return sources.flat().map((subnet) => {
+    const address = findEgressSource(uplink.sources, subnet)
+    const action =
+      address === undefined ? 'masquerade' : `snat ${isIpv6(subnet) ? 'ip6' : 'ip'} to ${address}`
+    return {
+      key: sourceKey(subnet),
+      rules: `${sourceIn(subnet)} counter ${action} ${comment('egress')}\n`,
+    }
+  })
 }
 
 /** Returns the rules for traffic into an uplink. They translate the sources that a container cannot reply to. */

@@ -7,10 +7,11 @@
  */
 
 import type { RouteDecision, RouteQuery } from '../../datapath/link.ts'
-import { addressOf, isIpv6, isWithin } from '../../topology/cidr.ts'
+import { addressOf, hostCidr, isIpv6, isWithin } from '../../topology/cidr.ts'
 import { everyAddress, loopback6, scopeOf } from '../../topology/published.ts'
 import type { DesiredPortMapping, DesiredState, DesiredUplink } from './desired.ts'
 import { dockerBridgePrefix, type HostEnvironment } from './nftables.ts'
+import { findEgressSource } from './source-address.ts'
 
 /** The first packet of a connection. The ports are 0 for a protocol without ports. */
 export interface HostPacket {
@@ -78,7 +79,10 @@ export function traceHost(
   if (from !== undefined && isIsolated(environment, egress))
     return end({ kind: 'drop', rule: 'isolated-network', egress })
   const own = isFromContainer ? route({ dst: packet.dst }) : undefined
-  const src = (own?.kind === 'unicast' ? own.source : undefined) ?? packet.src
+  const src =
+    findEgressSource(from?.sources, hostCidr(packet.src)) ??
+    (own?.kind === 'unicast' ? own.source : undefined) ??
+    packet.src
   return end({ kind: 'external', egress, packet: { ...packet, src } })
 }
 

@@ -15,4 +15,10 @@ export const gatewayProblems = {
   'host-route-conflict': (p: { subnet: string; interface: string }) =>
     `subnet ${p.subnet} is also on interface ${p.interface} of this host, so the host cannot reach ` +
     'containers at these addresses; change one of the two subnets',
+  'source-address-missing': ({ address }: { address: string }) =>
+    `a network uses ${address} as the source of its egress traffic, but this host no longer has that ` +
+    'address, so replies are lost; assign it to an interface again',
+  'source-address-unused': (p: { subnet: string; address: string }) =>
+    `egress traffic from ${p.subnet} does not come from ${p.address}, because the subnet shares its ` +
+    "router's NAT with another one; use unique subnets, or give the network its own router",
 } satisfies Catalog
