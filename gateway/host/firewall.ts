@@ -16,13 +16,13 @@ import { findDroppingChains, findNonForwarding, readForwardChains } from './forw
 import {
   closedInterfaces,
   closedLinks,
-  closeForward,
   enableForwarding,
   type Family,
   type FilterTable,
   isForwardingOff,
   listFilters,
   openForward,
+  ownsPolicy,
 } from './iptables.ts'
 import type { HostNetwork } from './network.ts'
 import type { HostEnvironment, LanAddress } from './nftables.ts'
@@ -35,6 +35,8 @@ export class Firewalls {
   readonly #links: Links
   /** The address families that are open for uplinks, or undefined before the first check. */
   #opened: readonly Family[] | undefined
+  /** The families whose DROP policy MidoNet may have set. They need its exceptions even without uplinks. */
+  #owned: readonly Family[] = [4, 6]
   #tables: ReadonlyMap<Family, readonly FilterTable[]> = new Map()
   /** The interfaces of the networks that other software isolates from external traffic. */
   #closed: readonly string[] = []
@@ -92,7 +94,7 @@ export class Firewalls {
     families: readonly Family[],
     version: number | undefined,
   ): Promise<readonly string[]> {
-    const isNew = families.some((family) => !this.#opened?.includes(family))
+    const isNew = !isDeepStrictEqual(families, this.#opened)
     const isChanged =
       version !== undefined &&
       (version !== this.#inspectedAt ||
@@ -103,12 +105,14 @@ export class Firewalls {
     const names = this.#links.list().map(({ name }) => name)
     const notes: string[] = []
     const found = new Map<Family, readonly FilterTable[]>()
-    for (const family of families) {
-      if (await enableForwarding(this.#run, this.#settings, family, names))
+    for (const family of new Set([...families, ...(this.#opened ?? []), ...this.#owned])) {
+      const isUsed = families.includes(family)
+      if (isUsed && (await enableForwarding(this.#run, this.#settings, family, names)))
         notes.push(`IPv${family} forwarding enabled`)
       found.set(family, await listFilters(this.#run, this.#settings, family))
     }
     this.#tables = found
+    this.#owned = [...found].flatMap(([family, tables]) => (ownsPolicy(tables) ? family : []))
     this.#closed = closedInterfaces([...found.values()].flat())
     return notes
   }
@@ -116,15 +120,17 @@ export class Firewalls {
   /** Allows uplink traffic through the firewalls that `inspect` found to block it. Returns the changes. */
   async open(families: readonly Family[]): Promise<readonly string[]> {
     if (families.length === 0 && this.#opened?.length !== 0) {
-      await closeForward(this.#run, this.#settings)
       await closeFirewalld(this.#run)
       this.#problem = undefined
     }
     const notes: string[] = []
-    for (const [family, tables] of this.#tables)
-      if (await openForward(this.#run, family, tables))
+    const hasLookalikes = (this.#environment?.value.lookalikes?.length ?? 0) > 0
+    for (const [family, tables] of this.#tables) {
+      const users = { hasUplinks: families.includes(family), closed: this.#closed, hasLookalikes }
+      if (await openForward(this.#run, family, tables, users))
         notes.push(`iptables: IPv${family} rules for uplinks restored`)
-    if (this.#tables.size > 0) {
+    }
+    if (this.#tables.size > 0 && families.length > 0) {
       const { changed, problem } = await openFirewalld(this.#run)
       if (changed) notes.push('firewalld: uplinks added to a zone')
       this.#problem = problem

@@ -12,6 +12,7 @@ import createDebug from 'debug'
 import { GatewayError } from '../error.ts'
 import type { Run, Settings } from './exec.ts'
 import type { HostNetwork } from './network.ts'
+import { dockerBridgePrefix } from './nftables.ts'
 
 const log = createDebug('midonet:gateway')
 
@@ -32,6 +33,8 @@ export interface FilterTable {
   readonly lines: readonly string[]
 }
 
+/** The iptables pattern for the host ends of all uplinks. */
+const anyUplink = 'mu+'
 /** The comment that marks MidoNet's accept rules. */
 const comment = ['-m', 'comment', '--comment', 'midonet']
 /**
@@ -93,13 +96,22 @@ export function closedLinks(
   return bridges.filter((name) => isDocker(name) || (named.includes(name) && !out.has(name))).sort()
 }
 
-/** Returns MidoNet's rules for a table, in the format of its listing. `others` are Docker's bridges. */
-function wantedRules({ lines }: FilterTable, others: readonly string[]): readonly string[] {
+/** Returns whether MidoNet set the DROP policy of one of a family's tables. */
+export function ownsPolicy(tables: readonly FilterTable[]): boolean {
+  return tables.some(({ lines }) => lines.includes(policyMark))
+}
+
+/** Returns MidoNet's rules for a table, in the format of its listing. `bridges` are Docker's. */
+function wantedRules(
+  { lines }: FilterTable,
+  hasUplinks: boolean,
+  bridges: readonly string[],
+): readonly string[] {
   if (!lines.includes('-P FORWARD DROP') && !lines.some((line) => rejectsRest(line, lines)))
     return []
-  // If Docker filters its bridges in another table, it adds no exceptions to a DROP policy that MidoNet set.
-  const guarded = lines.includes(policyMark) ? others : []
-  return ['mu+', ...guarded].flatMap((name) =>
+  // Docker adds exceptions only to a table that has its chains. There, it relies on the policy to drop the rest.
+  const needsExceptions = lines.includes(policyMark) && !lines.includes('-N DOCKER')
+  return [...(hasUplinks ? [anyUplink] : []), ...(needsExceptions ? bridges : [])].flatMap((name) =>
     ['-i', '-o'].map(
       (direction) => `-A FORWARD ${direction} ${name} ${comment.join(' ')} -j ACCEPT`,
     ),
@@ -150,25 +162,36 @@ function preserveAcceptRa(settings: Settings, interfaces: readonly string[]): vo
   }
 }
 
-/** Reconciles MidoNet's rules in the filter tables. Returns whether one was missing or unreachable. */
+/** What the exceptions to the FORWARD policy of one family depend on. */
+export interface ForwardUsers {
+  readonly hasUplinks: boolean
+  /** The interfaces that Docker's or libvirt's rules name, in any table and family. */
+  readonly closed: readonly string[]
+  /** Whether the host has an interface that is named like Docker's bridges but is not one. */
+  readonly hasLookalikes: boolean
+}
+
+/**
+ * Reconciles MidoNet's rules in the filter tables. Returns whether one for the uplinks was missing or unreachable.
+ * The exceptions for Docker's bridges stay for as long as MidoNet's policy does, even without uplinks.
+ */
 export async function openForward(
   run: Run,
   family: Family,
   tables: readonly FilterTable[],
+  { hasUplinks, closed, hasLookalikes }: ForwardUsers,
 ): Promise<boolean> {
-  const ownsPolicy = tables.some(({ lines }) => lines.includes(policyMark))
-  const others = ownsPolicy
-    ? [...closedInterfaces(tables), ...(await bridgesInNftables(run, family))]
-    : []
+  const inNftables = ownsPolicy(tables) ? await bridgesInNftables(run, family, hasLookalikes) : []
+  const bridges = [...new Set([...closed, ...inNftables])]
   let isRestored = false
   for (const table of tables)
-    if (await placeRules(run, table, wantedRules(table, [...new Set(others)]))) isRestored = true
+    if (await placeRules(run, table, wantedRules(table, hasUplinks, bridges))) isRestored = true
   return isRestored
 }
 
 /**
- * Puts MidoNet's rules last, or just before a rule that rejects the rest. Returns whether one was missing or
- * unreachable. Merely moving them behind a new rule of Docker or an administrator repairs nothing.
+ * Puts MidoNet's rules last, or just before a rule that rejects the rest. Returns whether one for the uplinks was
+ * missing or unreachable. Merely moving them behind a new rule of Docker or an administrator repairs nothing.
  */
 async function placeRules(
   run: Run,
@@ -190,14 +213,33 @@ async function placeRules(
   for (const [at, rule] of wanted.entries())
     await (last < 0 ? change(run, table, '-A', rule) : change(run, table, '-I', rule, end + at + 1))
   for (const rule of found) if (!isUnreachable(rule)) await change(run, table, '-D', rule)
-  return wanted.some((rule) => !found.includes(rule) || isUnreachable(rule))
+  return wanted.filter(isForUplinks).some((rule) => !found.includes(rule) || isUnreachable(rule))
 }
 
-/** Removes MidoNet's rules from all tables. Forwarding and the FORWARD policy are left unchanged. */
-export async function closeForward(run: Run, settings: Settings): Promise<void> {
-  for (const family of [4, 6] as const)
-    for (const table of await listFilters(run, settings, family))
-      for (const rule of managedRules(table)) await change(run, table, '-D', rule)
+/**
+ * Removes the rules for uplinks from all tables. Returns a sentence for each family whose forwarding and policy stay
+ * as MidoNet set them, because other software may rely on them by now.
+ */
+export async function closeForward(run: Run, settings: Settings): Promise<readonly string[]> {
+  const left: string[] = []
+  for (const family of [4, 6] as const) {
+    const tables = await listFilters(run, settings, family)
+    for (const table of tables)
+      for (const rule of managedRules(table))
+        if (isForUplinks(rule) || !ownsPolicy([table])) await change(run, table, '-D', rule)
+    if (!ownsPolicy(tables)) continue
+    const { command, forwarding } = families[family]
+    left.push(
+      `IPv${family} forwarding stays on until the next boot, with the FORWARD policy DROP and its exceptions ` +
+        `for Docker's bridges; if nothing else needs forwarding, run: sysctl -w ${forwarding}=0 && ` +
+        `${command} -P FORWARD ACCEPT`,
+    )
+  }
+  return left
+}
+
+function isForUplinks(rule: string): boolean {
+  return rule.includes(` ${anyUplink} `)
 }
 
 function managedRules({ lines }: FilterTable): readonly string[] {
@@ -207,12 +249,24 @@ function managedRules({ lines }: FilterTable): readonly string[] {
   )
 }
 
-/** Returns the bridges in the map that Docker 29 creates with `firewall-backend: nftables`. */
-async function bridgesInNftables(run: Run, family: Family): Promise<readonly string[]> {
+/**
+ * Returns the bridges in the map that Docker 29 creates with `firewall-backend: nftables`. Docker's default names
+ * are included in advance, so that a new network does not wait for the next check.
+ */
+async function bridgesInNftables(
+  run: Run,
+  family: Family,
+  hasLookalikes: boolean,
+): Promise<readonly string[]> {
   const table = [family === 4 ? 'ip' : 'ip6', 'docker-bridges', 'filter-forward-in-jumps']
   const { code, stdout } = await run('nft', ['list', 'map', ...table])
   if (code !== 0) return []
-  return [...stdout.matchAll(/"([^"]+)" : jump/g)].flatMap(([, name]) => name ?? []).sort()
+  const listed = [...stdout.matchAll(/"([^"]+)" : jump/g)].flatMap(([, name]) => name ?? []).sort()
+  const defaults = ['docker0', 'docker_gwbridge']
+  // The pattern would make the host a router for the network of such an interface.
+  if (hasLookalikes) return [...defaults, ...listed]
+  const custom = listed.filter((name) => !name.startsWith(dockerBridgePrefix))
+  return [...defaults, `${dockerBridgePrefix}+`, ...custom]
 }
 
 /** Appends a rule, inserts it at a position in its chain, or deletes it. @throws GatewayError */

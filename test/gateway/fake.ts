@@ -29,6 +29,8 @@ export class FakeHost {
   /** The iptables rules, in order. */
   rules: string[] = []
   filter: readonly string[] = ['-P FORWARD ACCEPT']
+  /** The listing of the IPv6 filter table. */
+  filter6: string[] = ['-P FORWARD ACCEPT']
   /** The rules of the legacy tables, or undefined if those are not in use. */
   legacy: string[] | undefined
   /** The bridges in Docker's nftables tables. */
@@ -100,6 +102,7 @@ export class FakeHost {
     this.commands.push([command, ...args].join(' '))
     if (this.missing.has(command)) return { code: undefined, stdout: '', stderr: '' }
     if (command === 'nft') return this.#nft(args, input ?? '')
+    if (command.startsWith('ip6tables')) return this.#ip6tables(args)
     if (!command.endsWith('-legacy')) return this.#iptables(args)
     return { code: 0, stdout: change(this.legacy ?? [], args).join('\n'), stderr: '' }
   }
@@ -210,6 +213,13 @@ export class FakeHost {
     if (this.table === '')
       return { code: 1, stdout: '', stderr: 'Error: No such file or directory' }
     return { code: 0, stdout: this.table, stderr: '' }
+  }
+
+  #ip6tables(args: readonly string[]): CommandResult {
+    if (args[2] === '-P') this.filter6[0] = '-P FORWARD DROP'
+    else change(this.filter6, args)
+    if (args[2] !== '-S') this.commit('ip6 filter')
+    return { code: 0, stdout: [...this.filter6, ''].join('\n'), stderr: '' }
   }
 
   #iptables(args: readonly string[]): CommandResult {

@@ -117,18 +117,66 @@ test("libvirt's rules mark a network as isolated, but an administrator's rules d
   t.deepEqual(closedInterfaces([{ command: 'iptables', lines }]), ['virbr0'])
 })
 
+/** The interfaces that MidoNet's rules accept in both directions. */
+function accepted(rules: readonly string[]): readonly string[] {
+  const names = rules.flatMap((rule) => / -i (\S+) .* midonet -j ACCEPT/.exec(rule)?.[1] ?? [])
+  return names.filter((name) => rules.includes(accept('FORWARD', '-o', name)))
+}
+
+const dockerDefaults = ['docker0', 'docker_gwbridge', 'br-+']
+
 test("MidoNet's DROP policy does not block the bridges that Docker filters with nftables", async (t) => {
   const host = new FakeHost()
-  host.dockerBridges = ['docker0', 'br-app']
+  host.dockerBridges = ['docker0', 'br-0123456789ab', 'custom']
   await serve(t, host)
   t.is(host.filter[0], '-P FORWARD DROP')
-  for (const name of ['docker0', 'br-app', 'mu+'])
-    for (const direction of ['-i', '-o'])
-      t.true(host.rules.includes(accept('FORWARD', direction, name)), `${direction} ${name}`)
+  t.deepEqual(accepted(host.rules), ['mu+', ...dockerDefaults, 'custom'])
   // The exception is removed when Docker deletes the network.
   host.dockerBridges = ['docker0']
   await serve(t, host)
-  t.false(host.rules.includes(accept('FORWARD', '-i', 'br-app')))
+  t.deepEqual(accepted(host.rules), ['mu+', ...dockerDefaults])
+})
+
+test("the exceptions for Docker's bridges outlive MidoNet's networks, in both families", async (t) => {
+  const host = new FakeHost()
+  host.kernel.set('net/ipv6/conf/all/forwarding', '0')
+  host.dockerBridges = ['docker0']
+  const subnets6 = [{ subnet: 'fd00:1::/64', gateway: 'fd00:1::1/64' }]
+  const store = await openTopology((draft) => {
+    putNetwork(draft, 'red', 'r1', '10.1.0.0/24')
+    putNetwork(draft, 'dual', 'r2', '10.2.0.0/24', { subnets6 })
+  })
+  const gateway = startGateway({ store, hostId, ...host.access })
+  t.teardown(() => gateway.close())
+  await gateway.settled(store.revision)
+  t.deepEqual(accepted(host.filter6), ['mu+', ...dockerDefaults])
+  const remove = async (id: string) =>
+    gateway.settled((await store.transact((draft) => draft.delete('network', id))).revision)
+  await remove('dual')
+  t.deepEqual(accepted(host.filter6), dockerDefaults)
+  await remove('red')
+  host.dockerBridges = ['docker0', 'later']
+  await gateway.check()
+  for (const rules of [host.rules, host.filter6])
+    t.deepEqual(accepted(rules), [...dockerDefaults, 'later'])
+  t.deepEqual(gateway.repairs, [])
+})
+
+test("the host does not become a router for an interface that is named like Docker's bridges", async (t) => {
+  const host = new FakeHost()
+  host.dockerBridges = ['br-0123456789ab']
+  host.links.createVeth({ name: 'br-lan', peerName: 'lan0', mtu: 1500 })
+  await serve(t, host)
+  t.deepEqual(accepted(host.rules), ['mu+', 'docker0', 'docker_gwbridge', 'br-0123456789ab'])
+})
+
+test("a table with Docker's chains gets no exception, because Docker relies on its policy", async (t) => {
+  const host = new FakeHost()
+  host.filter = ['-P FORWARD ACCEPT', '-N DOCKER']
+  host.rules = ['-A DOCKER-ISOLATION-STAGE-2 -o docker0 -j DROP']
+  await serve(t, host)
+  t.is(host.filter[0], '-P FORWARD DROP')
+  t.deepEqual(accepted(host.rules), ['mu+'])
 })
 
 test('a foreign policy applies to everything but uplinks', async (t) => {

@@ -29,9 +29,10 @@ const store = await openTopology((draft) => {
 const gateway = startGateway({ store, links, hostId, checkMs: 1_000 })
 
 for await (const line of createInterface({ input: process.stdin })) {
+  let left: readonly string[] = []
   if (line === 'remove') {
     await gateway.close()
-    await removeAll({ links })
+    left = await removeAll({ links })
   } else await gateway.settled(store.revision)
   const uplinks = store.list('uplink').map((uplink) => {
     const port = store.get('port', uplink.id)
@@ -46,5 +47,7 @@ for await (const line of createInterface({ input: process.stdin })) {
     desiredState(store, hostId),
     new HostNetworkCache(links).read(),
   )
-  console.log(JSON.stringify({ uplinks, repairs, passes, dropping, status: gateway.status() }))
+  console.log(
+    JSON.stringify({ uplinks, repairs, passes, dropping, left, status: gateway.status() }),
+  )
 }

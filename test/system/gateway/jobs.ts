@@ -6,6 +6,7 @@ export const jobs: readonly Job[] = [
   { files: ['system/gateway/bgp'], shards: ['default', 'faults'] },
   { files: ['system/gateway/bgp-hosts'], shards: ['default', 'faults'] },
   { files: ['system/gateway/bgp-virtual'], shards: ['default', 'faults'] },
+  { files: ['system/gateway/forward-policy'], shards: ['default'] },
   { files: ['system/gateway/gateway'], shards: ['default'] },
   {
     files: ['system/gateway/gateway-firewalld'],
