@@ -142,7 +142,8 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     engineFile: join(settings.stateDir, 'docker-engine'),
     openContainer,
     ...access,
-    resolvePublishedPort: async (hostPort) => (await opening).gateway.loopbackTarget(hostPort),
+    resolvePublishedPort: async (address, port) =>
+      (await opening).gateway.proxyTarget(address, port),
     settled,
     timed: (call, outcome, seconds) => metrics.timeCall(call, outcome, seconds),
     onNames: (names) => recorder.learn(names),
@@ -363,7 +364,7 @@ export async function clean(): Promise<void> {
   })
   removeTunnels()
   openFastPath().remove()
-  await removeAll({ links: openLinks() })
+  for (const left of await removeAll({ links: openLinks() })) console.error(`midonet: ${left}`)
   rmSync(stateFileOf(settings), { force: true })
   const attached = openLinks().list().filter(isContainerLink).length
   if (attached > 0)

@@ -4,7 +4,8 @@
  * Packets for a published port are redirected before they reach a socket. Without the reservation, Docker's
  * built-in drivers or another program could bind the port and would then receive no traffic.
  *
- * The kernel cannot redirect connections to [::1], so these sockets accept and proxy them.
+ * The kernel cannot redirect connections to [::1], or IPv6 connections to a container without IPv6, so these sockets
+ * accept and proxy them.
  */
 import { createSocket } from 'node:dgram'
 import { readFileSync } from 'node:fs'
@@ -12,7 +13,7 @@ import { connect, createServer, type Socket } from 'node:net'
 import { pipeline } from 'node:stream'
 import createDebug from 'debug'
 import type { PortMapping } from '../topology/model.ts'
-import { everyAddress, everyIpv6, loopback6, scopeOf } from '../topology/published.ts'
+import { everyAddress, everyIpv6, scopeOf } from '../topology/published.ts'
 
 const log = createDebug('midonet:driver')
 
@@ -20,12 +21,16 @@ const log = createDebug('midonet:driver')
 export const limits = {
   /** The fraction of the agent's file descriptor limit that reservations may use. */
   share: 0.25,
-  /** The maximum number of concurrent connections to a port on [::1]. */
-  connectionsMax: 256,
+  /** The maximum number of concurrent proxied connections of one socket, and of all sockets. */
+  connectionsMax: 1_024,
+  proxiedMax: 4_096,
+  /** The idle time after which TCP keepalive probes check that the client of a proxied connection still exists. */
+  keepAliveMs: 15_000,
 } as const
 
-/** Resolves the address and port through which the host reaches a published TCP port. */
+/** Resolves the target for a TCP connection to a published port on an address of the host. */
 export type PortResolver = (
+  address: string,
   hostPort: number,
 ) => Promise<{ readonly host: string; readonly port: number } | undefined>
 
@@ -45,6 +50,7 @@ export class HostPorts {
   readonly #resolvePort: PortResolver
   readonly #held = new Map<string, Reservation>()
   readonly #max = Math.floor(openFilesMax() * limits.share)
+  #proxied = 0
 
   constructor(resolvePort: PortResolver = async () => undefined) {
     this.#resolvePort = resolvePort
@@ -60,7 +66,7 @@ export class HostPorts {
     for (const socketAddress of socketAddressesOf(mapping)) {
       const key = keyOf(socketAddress)
       if (this.#held.has(key)) continue
-      const held = await bindSocket(socketAddress, this.#resolvePort)
+      const held = await bindSocket(socketAddress, (client) => this.#accept(client))
       if (typeof held === 'string') {
         // A host without IPv6 has no IPv6 ports to reserve.
         if (socketAddress.address === everyIpv6 && held !== reasons.EADDRINUSE) continue
@@ -88,6 +94,21 @@ export class HostPorts {
     for (const key of this.#held.keys()) this.#release(key)
   }
 
+  #accept(client: Socket): void {
+    client.on('error', () => undefined)
+    // Each connection has two descriptors, and remote clients must not be able to use up those of the agent.
+    if (this.#proxied >= Math.min(limits.proxiedMax, this.#max / 2)) {
+      client.resetAndDestroy()
+      return
+    }
+    this.#proxied++
+    client.once('close', () => this.#proxied--)
+    proxy(client, this.#resolvePort).catch((error) => {
+      log('cannot proxy a connection: %s', error)
+      client.destroy()
+    })
+  }
+
   #release(key: string): void {
     this.#held.get(key)?.close()
     this.#held.delete(key)
@@ -104,7 +125,7 @@ function socketAddressesOf(mapping: PortMapping): readonly SocketAddress[] {
   if (protocol === 'sctp') return []
   const { ipv4, ipv6, address } = scopeOf(hostAddress)
   if (address !== undefined) return [{ protocol, address, port }]
-  // UDP to [::1] is not proxied. Without a socket, its sender gets an immediate error.
+  // UDP is not proxied. Without a socket, its sender gets an immediate error.
   const needsIpv6 = ipv6 && (hostAddress === everyIpv6 || protocol === 'tcp')
   return [
     ...(ipv4 ? [{ protocol, address: everyAddress, port }] : []),
@@ -126,7 +147,7 @@ function reasonOf(error: Error): string {
 /** Binds a port. Returns the socket, or the reason for the failure. */
 function bindSocket(
   { protocol, address, port }: SocketAddress,
-  resolvePort: PortResolver,
+  accept: (client: Socket) => void,
 ): Promise<Reservation | string> {
   const ipv6Only = address.includes(':')
   return new Promise((resolve) => {
@@ -140,9 +161,7 @@ function bindSocket(
       })
       return
     }
-    const server = createServer({ allowHalfOpen: true }, (client) => {
-      proxy(client, () => resolvePort(port)).catch((error) => log('port %d: %s', port, error))
-    })
+    const server = createServer({ allowHalfOpen: true, noDelay: true }, accept)
     server.maxConnections = limits.connectionsMax
     server.once('error', fail)
     server.listen({ host: address, port, ipv6Only, exclusive: true }, () => {
@@ -152,15 +171,17 @@ function bindSocket(
   })
 }
 
-/** Proxies a connection to [::1]. Any other connection arrives only while its port is not published. */
-async function proxy(client: Socket, find: () => ReturnType<PortResolver>): Promise<void> {
-  client.on('error', () => undefined)
-  const target = client.remoteAddress === loopback6 ? await find() : undefined
-  if (target === undefined || client.destroyed) {
+/** Proxies a connection, or resets it if it has no target, such as one that arrives before its port is published. */
+async function proxy(client: Socket, resolvePort: PortResolver): Promise<void> {
+  const { localAddress = '', localPort = 0 } = client
+  const target = await resolvePort(localAddress.replace(/%.*/, ''), localPort)
+  if (client.destroyed) return
+  if (target === undefined) {
     client.resetAndDestroy()
     return
   }
-  const container = connect({ ...target, allowHalfOpen: true })
+  client.setKeepAlive(true, limits.keepAliveMs)
+  const container = connect({ ...target, allowHalfOpen: true, noDelay: true })
   container.once('error', () => client.resetAndDestroy())
   const done = () => undefined
   pipeline(client, container, done)

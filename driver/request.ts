@@ -2,7 +2,7 @@
 import { z } from 'zod'
 import { formatIpv6, parseIp, parseIpv6 } from '../packet/address.ts'
 import { describeInvalidField } from '../text/error.ts'
-import { everyAddress } from '../topology/published.ts'
+import { everyAddress, everyIpv4 } from '../topology/published.ts'
 import { DriverError } from './error.ts'
 
 /** Docker's ids: 64 hexadecimal digits, or 25 letters and digits for Swarm's networks. */
@@ -125,7 +125,9 @@ export function readPortMap(
     )
   return readRequest('com.docker.network.portmap', portMapSchema, list).map((entry) => ({
     protocol: protocols[entry.Proto],
-    hostAddress: readHostAddress(entry.HostIP || binding),
+    // As on Docker's bridge, only an omitted address includes IPv6.
+    hostAddress:
+      entry.HostIP === everyAddress ? everyIpv4 : readHostAddress(entry.HostIP || binding),
     hostPort: entry.HostPort,
     hostPortEnd: Math.max(entry.HostPort, entry.HostPortEnd ?? 0),
     port: entry.Port,

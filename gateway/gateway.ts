@@ -15,13 +15,14 @@ import { DeletionGuard } from '../topology/deletion-guard.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
 import { asGatewayError, GatewayError, stopped } from './error.ts'
 import type { FastPathParts, FastPathStatus } from './fast-path/controller.ts'
-import { type DesiredState, loopbackTarget } from './host/desired.ts'
+import type { DesiredState } from './host/desired.ts'
 import { kernelSettings, type Run, runCommand, type Settings } from './host/exec.ts'
 import { kernelRuleset, type MonitorRuleset } from './host/firewall-monitor.ts'
 import { closeFirewalld } from './host/firewalld.ts'
 import { removeInterfaces } from './host/interface.ts'
 import { closeForward } from './host/iptables.ts'
 import type { HostEnvironment } from './host/nftables.ts'
+import { type ProxyTarget, proxyTarget } from './host/proxy-target.ts'
 import { removeTable } from './host/table.ts'
 import { Reconciler } from './reconciler.ts'
 
@@ -82,8 +83,8 @@ export interface Gateway {
   readonly repairs: readonly Repair[]
   /** The number of completed checks of the host. */
   readonly passes: number
-  /** Returns the target of a TCP port that is published on [::1]. */
-  loopbackTarget(hostPort: number): { readonly host: string; readonly port: number } | undefined
+  /** Returns the target for a TCP connection that the socket of a published port has accepted. */
+  proxyTarget(address: string, hostPort: number): ProxyTarget | undefined
   status(): GatewayStatus
   /** Returns the inputs of the host's current nftables rules. */
   ruleInputs(): { readonly state: DesiredState; readonly environment: HostEnvironment }
@@ -98,15 +99,19 @@ export function startGateway(settings: GatewaySettings): Gateway {
   return new HostGateway(settings)
 }
 
-/** Removes links, rules and the nftables table from the kernel; the store keeps its objects. */
+/**
+ * Removes links, rules and the nftables table from the kernel; the store keeps its objects. Returns a sentence for
+ * each change to the host that stays.
+ */
 export async function removeAll(
   settings: Pick<GatewaySettings, 'run' | 'settings'> & { readonly links: Links },
-): Promise<void> {
+): Promise<readonly string[]> {
   const run = settings.run ?? runCommand
   removeInterfaces(settings.links)
-  await closeForward(run, settings.settings ?? kernelSettings)
+  const left = await closeForward(run, settings.settings ?? kernelSettings)
   await closeFirewalld(run)
   await removeTable(run)
+  return left
 }
 
 interface Waiter {
@@ -124,6 +129,7 @@ interface Check {
 
 class HostGateway implements Gateway {
   readonly #reconciler: Reconciler
+  readonly #store: Store
   readonly #stopWatches: readonly (() => void)[]
   readonly #waiting = new Set<Waiter>()
   readonly #checkMs: number
@@ -147,6 +153,7 @@ class HostGateway implements Gateway {
       monitorRuleset: settings.monitorRuleset ?? kernelRuleset,
     })
     this.#reconciler = reconciler
+    this.#store = settings.store
     this.#checkMs = settings.checkMs ?? limits.checkMs
     this.#stopWatches = [
       settings.store.watch((batch) => {
@@ -206,8 +213,8 @@ class HostGateway implements Gateway {
     return new Promise((resolve) => this.#requestCheck(true).callers.push(resolve))
   }
 
-  loopbackTarget(hostPort: number) {
-    return loopbackTarget(this.#reconciler.state, hostPort)
+  proxyTarget(address: string, hostPort: number) {
+    return proxyTarget(this.#store, this.#reconciler.state, address, hostPort)
   }
 
   ruleInputs() {

@@ -1,9 +1,9 @@
 /**
  * The host addresses on which a port is published. `publication.hostAddress` is one address or a wildcard:
  *
- *   0.0.0.0     all IPv4 addresses, and all IPv6 addresses if the container has IPv6
- *   0.0.0.0/0   all IPv4 addresses; the container's IPv6 egress is on another network
- *   ::          all IPv6 addresses; the container's IPv4 egress is on another network
+ *   0.0.0.0     all addresses; IPv6 needs TCP or a container with IPv6
+ *   0.0.0.0/0   all IPv4 addresses: the user named 0.0.0.0, or the container's IPv6 egress is on another network
+ *   ::          all IPv6 addresses: the user named ::, or the container's IPv4 egress is on another network
  */
 import { parseIp, parseIpv6 } from '../packet/address.ts'
 
@@ -35,6 +35,11 @@ export function scopeOf(hostAddress: string): AddressScope {
     ipv6: parseIpv6(hostAddress) !== undefined,
     address: hostAddress,
   }
+}
+
+/** Returns a host address as Docker writes it, which is the same for both IPv4 wildcards. */
+export function withoutScope(hostAddress: string): string {
+  return hostAddress === everyIpv4 ? everyAddress : hostAddress
 }
 
 /** Returns whether two host addresses or wildcards share an address. */

@@ -60,9 +60,10 @@ export function publisherMark(host: string, hostPort?: number): string {
   return `publisher ${host} ${hostPort ?? ''}`
 }
 
-/** Returns the mark of the endpoints in a sandbox that publish ports. */
-export function sandboxPublisherMark(host: string, sandbox: string): string {
-  return `sandbox publisher ${host} ${sandbox}`
+/** Returns the mark of the endpoints in one network namespace, or undefined if the endpoint is in none. */
+export function namespaceMark({ host, sandbox, cni }: Endpoint): string | undefined {
+  const namespace = sandbox ?? cni?.netns
+  return namespace === undefined ? undefined : `namespace ${host} ${namespace}`
 }
 
 /** Returns the mark of the endpoints in a security group, or of those that have an address. */
@@ -345,6 +346,7 @@ function plainMarksOf({ kind, value }: Entry): readonly string[] {
     return [
       referenceMark('port', value.id),
       ...(value.interface === undefined ? [] : [referenceMark('binding', value.id)]),
+      ...[namespaceMark(value)].filter((mark) => mark !== undefined),
       ...publisherMarks(value),
       ...memberMarks(value),
     ]
@@ -357,13 +359,9 @@ function memberMarks({ securityGroups = [], address, address6 }: Endpoint): read
   return securityGroups.flatMap((group) => addresses.map((one) => memberMark(group, one)))
 }
 
-function publisherMarks({ host, sandbox, publications }: Endpoint): readonly string[] {
+function publisherMarks({ host, publications }: Endpoint): readonly string[] {
   if (publications.length === 0) return []
-  return [
-    publisherMark(host),
-    ...publications.map(({ hostPort }) => publisherMark(host, hostPort)),
-    ...(sandbox === undefined ? [] : [sandboxPublisherMark(host, sandbox)]),
-  ]
+  return [publisherMark(host), ...publications.map(({ hostPort }) => publisherMark(host, hostPort))]
 }
 
 function staticEntryClaims(port: BridgePort): readonly Claim[] {

@@ -1,7 +1,7 @@
 /** Typed lookups in the store's index of marks. They cost what they find, unlike a filter over `list`. */
 import { cidrsOverlap } from './cidr.ts'
-import type { Kind, Network, ObjectOf, Pool, Route } from './model.ts'
-import { nameMark, referenceMark } from './references.ts'
+import type { Endpoint, Kind, Network, ObjectOf, Pool, Route } from './model.ts'
+import { nameMark, namespaceMark, referenceMark } from './references.ts'
 import type { Entry, Reader } from './store/store.ts'
 import { overlapMarks } from './subnet-marks.ts'
 
@@ -59,4 +59,11 @@ function isOfKind<K extends Kind>(
   kind: K,
 ): entry is Entry & { readonly value: ObjectOf<K> } {
   return entry.kind === kind
+}
+
+/** Returns the other endpoints of the container that has `endpoint`. */
+export function siblingsOf(reader: Reader, endpoint: Endpoint): readonly Endpoint[] {
+  const mark = namespaceMark(endpoint)
+  if (mark === undefined) return []
+  return marked(reader, 'endpoint', mark).filter(({ id }) => id !== endpoint.id)
 }

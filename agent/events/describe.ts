@@ -2,6 +2,7 @@
  * Translation of a committed transaction into events. Containers and networks appear with their ids, because Docker
  * reveals their names later (recorder.ts).
  */
+
 import { groupBy } from '../../topology/group-by.ts'
 import {
   type Endpoint,
@@ -11,6 +12,7 @@ import {
   type PoolMember,
   type PortMapping,
 } from '../../topology/model.ts'
+import { withoutScope } from '../../topology/published.ts'
 import type { Change, Entry, Reader } from '../../topology/store/store.ts'
 import type { Occurrence } from './event.ts'
 import { attributesOf, changesOf, limits as fieldLimits, type NameOf } from './fields.ts'
@@ -171,7 +173,7 @@ function findContainer(reader: Reader, { pool, address }: PoolMember): Endpoint 
 /** Returns the events for the ports that a container has begun or ceased to publish. */
 function describePorts(head: Occurrence, { before, value }: Change<'endpoint'>): Occurrence[] {
   const textOf = ({ hostAddress, hostPort, port, protocol }: PortMapping) =>
-    `${hostAddress.includes(':') ? `[${hostAddress}]` : hostAddress}:${hostPort}->${port}/${protocol}`
+    `${hostAddress.includes(':') ? `[${hostAddress}]` : withoutScope(hostAddress)}:${hostPort}->${port}/${protocol}`
   const [old, current] = [
     new Set(before?.publications.map(textOf)),
     new Set(value?.publications.map(textOf)),

@@ -6,11 +6,12 @@ import type { ConnectionRoute } from '../../forwarder/observe/traffic.ts'
 import { protoIcmpv6, protoTcp } from '../../packet/extract.ts'
 import type { Names } from '../../text/names.ts'
 import type { Vip } from '../../topology/model.ts'
+import { siblingsOf } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { continueTrip, follow, hasKnownRoute } from '../trace/follow.ts'
 import type { AtPort, Failure, Path } from '../trace/path.ts'
 import { failureText, findReplyDenial, findRequestDenial } from '../trace/verdict.ts'
-import { siblingsOf, type TraceWorld } from '../trace/world.ts'
+import type { TraceWorld } from '../trace/world.ts'
 import { findDenyReason, protocolName } from './deny-reason.ts'
 import type { FlowLine } from './history.ts'
 import type { PeerNames } from './peer-name.ts'
@@ -110,7 +111,7 @@ async function followFurther(
   const server = reader.get('endpoint', trip.receiver ?? '')
   // A server with several networks may send its reply through another one.
   if (server?.host === world.hostId && protocol === 'tcp' && reader.get('port', from) !== undefined)
-    return siblingsOf(reader, server).length > 1 ? follow(world, start) : []
+    return siblingsOf(reader, server).length > 0 ? follow(world, start) : []
   if (reader.get('uplink', trip.receiver ?? '') === undefined) return []
   // This host's denials record a reply that is dropped on this leg.
   const request = {

@@ -18,6 +18,7 @@ import { displayName, type Names } from '../../text/names.ts'
 import { describeProblems, type Problem } from '../../text/problem/index.ts'
 import type { DeletionGuard } from '../../topology/deletion-guard.ts'
 import { kinds } from '../../topology/model.ts'
+import { withoutScope } from '../../topology/published.ts'
 import type { Store } from '../../topology/store/store.ts'
 import type { OpenStack } from '../openstack/openstack.ts'
 import type { Settings } from '../settings.ts'
@@ -259,7 +260,7 @@ function endpointsOf(store: Store | undefined, names: Names): EndpointStatus[] {
     interface: endpoint.interface,
     published: endpoint.publications.map(
       ({ protocol, hostAddress, hostPort, port }) =>
-        `${hostAddress === '' ? '' : `${hostAddress}:`}${hostPort}->${port}/${protocol}`,
+        `${hostAddress === '' ? '' : `${withoutScope(hostAddress)}:`}${hostPort}->${port}/${protocol}`,
     ),
     groups: endpoint.securityGroups ?? [],
     groupsLabel: endpoint.groupsLabel,

@@ -19,13 +19,14 @@ import {
 import { indexed } from '../../text/cache.ts'
 import { hostCidr, isIpv6, isWithin } from '../../topology/cidr.ts'
 import type { Endpoint, ObjectOf } from '../../topology/model.ts'
+import { siblingsOf } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { DenyReason } from '../flows/deny-reason.ts'
 import { addressesOfEndpoint, portOfAddress } from './endpoint.ts'
 import { findMacs, tracePacketOf } from './packet.ts'
 import { type AtHost, type AtPort, denied, emptyPath, type Path, withUnchecked } from './path.ts'
 import { findReplyDenial, findRequestDenial, separateRouters } from './verdict.ts'
-import { siblingsOf, type TraceWorld } from './world.ts'
+import type { TraceWorld } from './world.ts'
 
 /** The limits of a trace. */
 export const limits = {
@@ -170,7 +171,7 @@ function assumeRoutes(
 export function hasKnownRoute(reader: Reader, endpoint: Endpoint, dst: string): boolean {
   if (isOnLink(reader, endpoint.id, dst)) return true
   const hasDockerGateway = reader.get('network', endpoint.network)?.gatewayMode === 'docker'
-  return !hasDockerGateway && siblingsOf(reader, endpoint).length === 1
+  return !hasDockerGateway && siblingsOf(reader, endpoint).length === 0
 }
 
 function isOnLink(reader: Reader, port: string, address: string): boolean {

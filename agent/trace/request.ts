@@ -5,11 +5,8 @@
  */
 
 import type { DockerContainer } from '../../driver/engine/docker.ts'
-import {
-  type DesiredPortMapping,
-  desiredState,
-  loopbackTarget,
-} from '../../gateway/host/desired.ts'
+import { type DesiredPortMapping, desiredState } from '../../gateway/host/desired.ts'
+import { proxyTarget } from '../../gateway/host/proxy-target.ts'
 import type { HostPacket } from '../../gateway/host/trace.ts'
 import { addressOf, canonicalAddress, isIpv6, isWithin, parseAddress } from '../../topology/cidr.ts'
 import type { Endpoint, Host } from '../../topology/model.ts'
@@ -204,10 +201,11 @@ function addressesOfHost(
     ...listed.filter((one) => !isLoopback(one) && !one.startsWith('fe80:')),
   ]
   if (mappings.length === 0) return all
-  const served = mappings.flatMap(({ hostAddress = everyAddress, address, address6 }) => {
-    const { address: one } = scopeOf(hostAddress)
+  const served = mappings.flatMap(({ protocol, hostAddress = everyAddress, address, address6 }) => {
+    const { address: one, ipv6 } = scopeOf(hostAddress)
+    const hasIpv6 = address6 !== undefined || (ipv6 && protocol === 'tcp')
     return one === undefined
-      ? all.filter((own) => (isIpv6(own) ? address6 : address) !== undefined)
+      ? all.filter((own) => (isIpv6(own) ? hasIpv6 : address !== undefined))
       : [one]
   })
   return served.toSorted((a, b) => Number(isLoopback(a)) - Number(isLoopback(b)))
@@ -290,15 +288,10 @@ function startAtPort(world: TraceWorld, port: string, sent: HostPacket, source: 
 /** The host's route back to a client shows the interface on which the client's packets arrive. */
 function startAtHost(world: TraceWorld, source: Party, end: TraceEnd, sent: HostPacket): Start {
   const [{ kind }, { network = '' }] = [source, end]
-  const { route, state } = world.host()
+  const { route } = world.host()
   const here = { kind: 'host', host: world.hostId } as const
-  // The agent proxies the ports that are published on ::1, with a connection from the host.
-  const isProxied = kind === 'host' && sent.dst === loopback6 && sent.protocol === 'tcp'
-  const proxied = isProxied ? loopbackTarget(state, sent.dstPort) : undefined
-  if (proxied !== undefined) {
-    const packet = { ...sent, src: everyAddress, dst: proxied.host, dstPort: proxied.port }
-    return startAtHost(world, source, end, packet)
-  }
+  const proxied = startAtProxy(world, source, end, sent)
+  if (proxied !== undefined) return proxied
   if (kind === 'host') {
     const decision = route({ dst: sent.dst })
     const selected = (decision.kind === 'unicast' ? decision.source : undefined) ?? sent.dst
@@ -336,6 +329,20 @@ function startAtHost(world: TraceWorld, source: Party, end: TraceEnd, sent: Host
       ? withUnchecked(emptyPath, { code: 'other-driver', network })
       : emptyPath
   return { packet: sent, start: { ...here, ingress: back.link.name, packet: sent }, before }
+}
+
+/** Returns the start of the connection that the agent's proxy opens for a client, if it serves that client. */
+function startAtProxy(world: TraceWorld, source: Party, end: TraceEnd, sent: HostPacket) {
+  const { route, state } = world.host()
+  const isFromHost = source.kind === 'host'
+  if (sent.protocol !== 'tcp' || (isLoopback(sent.dst) && !isFromHost)) return undefined
+  const target = proxyTarget(world.reader, state, sent.dst, sent.dstPort)
+  if (target === undefined || route({ dst: sent.dst }).kind !== 'local') return undefined
+  const packet = { ...sent, src: everyAddress, dst: target.host, dstPort: target.port }
+  const start = startAtHost(world, { ...source, kind: 'host' }, end, packet)
+  if (isFromHost) return start
+  const reason = "the client connects to the agent's proxy, through the IPv6 input chain"
+  return { ...start, before: withUnchecked(start.before, { code: 'firewall', reason }) }
 }
 
 function isLoopback(address: string): boolean {

@@ -12,8 +12,8 @@ import { findForeignRule, type HostTraffic } from '../../gateway/host/foreign-ru
 import { decide, type Forwarded } from '../../gateway/host/forward/chain.ts'
 import { describeChain, readForwardChains } from '../../gateway/host/forward/foreign.ts'
 import type { HostRules } from '../../gateway/host/trace.ts'
-import { indexed } from '../../text/cache.ts'
 import type { Endpoint } from '../../topology/model.ts'
+import { siblingsOf } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
 
 /** The decision of a container's routing table. `foreign` is an interface that MidoNet does not serve. */
@@ -90,23 +90,12 @@ export function quickWorld(parts: TraceParts): TraceWorld {
   return {
     ...kernelWorld(parts),
     containerRoute: (endpoint, query) =>
-      siblingsOf(parts.reader, endpoint).length > 1
+      siblingsOf(parts.reader, endpoint).length > 0
         ? routeInContainer(parts, endpoint, query)
         : undefined,
     firewall: async () => undefined,
   }
 }
-
-/** Returns all endpoints of the container that has `endpoint`. */
-export function siblingsOf(reader: Reader, endpoint: Endpoint): readonly Endpoint[] {
-  const namespace = namespaceOf(endpoint)
-  if (namespace === undefined) return [endpoint]
-  return inNamespace(reader.list('endpoint'), namespace).filter(
-    ({ host }) => host === endpoint.host,
-  )
-}
-
-const inNamespace = indexed((endpoint: Endpoint) => [namespaceOf(endpoint)])
 
 function namespaceOf({ sandbox, cni }: Endpoint): string | undefined {
   return sandbox ?? cni?.netns
@@ -144,7 +133,9 @@ function routeInContainer(
   }
   if (decision?.kind !== 'unicast') return decision && { kind: decision.kind }
   const { link, source } = decision
-  const via = siblingsOf(reader, endpoint).find((one) => indexOf(one) === link.peerIndex)
+  const via = [endpoint, ...siblingsOf(reader, endpoint)].find(
+    (one) => indexOf(one) === link.peerIndex,
+  )
   return via === undefined || link.kind !== 'veth'
     ? { kind: 'foreign', interface: link.name }
     : { kind: 'endpoint', endpoint: via, source }

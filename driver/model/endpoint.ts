@@ -8,9 +8,9 @@ import { parseCidr } from '../../packet/address.ts'
 import { groupsBypassed } from '../../text/problem/docker.ts'
 import { allowedAddressesFormat, hostsBefore } from '../../topology/host-format.ts'
 import type { Endpoint, Network, PortMapping } from '../../topology/model.ts'
-import { hostAddressesOverlap } from '../../topology/published.ts'
-import { publisherMark, sandboxPublisherMark, staticEntryMark } from '../../topology/references.ts'
-import { marked, poolsOverlapping } from '../../topology/referrers.ts'
+import { hostAddressesOverlap, withoutScope } from '../../topology/published.ts'
+import { publisherMark, staticEntryMark } from '../../topology/references.ts'
+import { marked, poolsOverlapping, siblingsOf } from '../../topology/referrers.ts'
 import { releaseDevice } from '../../topology/release.ts'
 import { allowedAddressesKey } from '../../topology/schema/docker.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
@@ -287,8 +287,9 @@ export function publisherOf(
 
 /** Returns the other endpoints of a container that publish ports. */
 export function publishingSiblings(reader: Reader, endpoint: Endpoint): readonly Endpoint[] {
-  const mark = sandboxPublisherMark(endpoint.host, endpoint.sandbox ?? '')
-  return marked(reader, 'endpoint', mark).filter((other) => isSibling(endpoint, other))
+  return siblingsOf(reader, endpoint).filter(
+    (other) => other.publications.length > 0 && isSibling(endpoint, other),
+  )
 }
 
 /** Returns whether two Docker endpoints belong to the same container. */
@@ -305,6 +306,6 @@ export function collides(a: PortMapping, b: PortMapping): boolean {
 
 /** Returns the error for a port conflict, in Docker's wording. */
 export function portTaken({ hostAddress, hostPort }: PortMapping): DriverError {
-  const what = `Bind for ${hostAddress}:${hostPort} failed: port is already allocated`
+  const what = `Bind for ${withoutScope(hostAddress)}:${hostPort} failed: port is already allocated`
   return new DriverError('PORT_IN_USE', what)
 }

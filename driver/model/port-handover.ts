@@ -4,7 +4,7 @@
  */
 import type { Endpoint, PortMapping } from '../../topology/model.ts'
 import { everyIpv6, scopeOf } from '../../topology/published.ts'
-import { referrers } from '../../topology/referrers.ts'
+import { siblingsOf } from '../../topology/referrers.ts'
 import type { Draft } from '../../topology/store/store.ts'
 import {
   collides,
@@ -66,7 +66,7 @@ function findNextGateway(draft: Draft, endpoint: Endpoint): Endpoint | undefined
     const network = draft.get('network', id)
     return network?.gatewayMode === 'virtual' && !network.internal ? network.router : undefined
   }
-  const siblings = referrers(draft, 'endpoint', 'host', endpoint.host).filter(
+  const siblings = siblingsOf(draft, endpoint).filter(
     (one) => isSibling(endpoint, one) && one[family] !== undefined && routerOf(one) !== undefined,
   )
   if (new Set(siblings.map(routerOf)).size !== 1) return undefined

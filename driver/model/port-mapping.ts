@@ -51,7 +51,7 @@ export function placeRequests(
     const serves = familiesOf(reader, endpoint, request)
     const hostAddress = placeOf(request, {
       ipv4: serves.ipv4 && (isIpv4Only || !isServed),
-      ipv6: serves.ipv6 && !isIpv4Only,
+      ipv6: (serves.ipv6 || (!isServed && isProxied(reader, endpoint, request))) && !isIpv4Only,
       isShared: isIpv4Only || (serves.ipv4 && serves.ipv6),
     })
     if (hostAddress !== undefined) return [{ ...given, hostAddress }]
@@ -90,6 +90,14 @@ export function familiesOf(
   }
 }
 
+/** Returns whether the agent's proxy serves a request for IPv6 alone, on an endpoint without IPv6. */
+function isProxied(reader: Reader, endpoint: Endpoint, request: PortRequest): boolean {
+  if (request.protocol !== 'tcp' || scopeOf(request.hostAddress).ipv4) return false
+  // The agent holds no socket for the ports of a CNI runtime, and a tenant link has only the IPv4 mappings.
+  if (endpoint.cni !== undefined || endpoint.address === undefined) return false
+  return reader.get('network', endpoint.network)?.provider === undefined
+}
+
 function placeOf(
   { hostAddress, protocol }: PortRequest,
   { ipv4, ipv6, isShared }: Families & { readonly isShared: boolean },
@@ -100,7 +108,7 @@ function placeOf(
     return protocol === 'tcp' && (ipv4 || ipv6) ? hostAddress : undefined
   const [isFour, isSix] = [reach.ipv4 && ipv4, reach.ipv6 && ipv6]
   if (!isFour && !isSix) return undefined
-  if (reach.address !== undefined) return hostAddress
+  if (reach.address !== undefined || !reach.ipv6) return hostAddress
   if (!isFour) return everyIpv6
   // The IPv6 wildcard stays free if another network may publish the port there.
   return isSix || !isShared ? everyAddress : everyIpv4

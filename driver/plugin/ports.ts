@@ -89,8 +89,8 @@ function handleUnserved({ warn }: DriverContext, endpoint: Endpoint, request: Po
   if (hostAddress.includes(':'))
     throw new DriverError(
       'INVALID_OPTION',
-      `midonet: a port cannot be published on ${hostAddress}: the container has no IPv6 address ` +
-        'to forward it to; use an IPv4 address',
+      `midonet: a ${protocol.toUpperCase()} port cannot be published on ${hostAddress}: the container has ` +
+        'no IPv6 address to forward it to; use an IPv4 address, or create the network with --ipv6',
     )
   const port = `${hostAddress}:${hostPort}/${protocol} of endpoint ${endpoint.id.slice(0, 12)}`
   warn(`port ${port} is not forwarded: the container has no IPv4 address on its network`)

@@ -5,16 +5,11 @@ import { tunnelPorts } from '../../packet/vxlan.ts'
 import { cachedByIdentity } from '../../text/cache.ts'
 import { hostCidr, isIpv6, isWithin } from '../../topology/cidr.ts'
 import type { PortMapping, Uplink } from '../../topology/model.ts'
-import {
-  compareScope,
-  everyAddress,
-  hostAddressesOverlap,
-  loopback6,
-} from '../../topology/published.ts'
+import { compareScope, everyAddress, scopeOf } from '../../topology/published.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { smallestMtu } from '../uplink/addressing.ts'
 import { currentModes, type RoutedAddresses } from '../uplink/egress.ts'
-import { hairpinClients } from '../uplink/hairpin.ts'
+import { type DirectClients, directClients, hairpinClients } from '../uplink/hairpin.ts'
 import {
   hostIp,
   routerAddressOf,
@@ -60,6 +55,8 @@ export interface DesiredUplink {
   readonly isShared: boolean
   /** The client subnets that need hairpin NAT, because the router's replies would bypass the host. */
   readonly hairpin: readonly string[]
+  /** The further clients that need it for single containers, which are attached to their subnets too. */
+  readonly directClients?: readonly DirectClients[]
   /** The source addresses of egress traffic, if a network requests one. */
   readonly sources?: EgressSources
 }
@@ -77,6 +74,8 @@ export interface DesiredPortMapping {
   readonly address?: string | undefined
   /** The target for IPv6 clients. */
   readonly address6?: string | undefined
+  /** The IPv4 target of a mapping on IPv6 alone, to which only the agent's proxy connects. */
+  readonly proxyAddress?: string | undefined
   readonly port: number
 }
 
@@ -165,6 +164,10 @@ function describeUplink(
   const isShared = uplinksOfRouter(store, uplink.router).some(({ host }) => host !== uplink.host)
   const networks = servedNetworks(store, uplink.router)
   const mtu = smallestMtu(networks)
+  const hairpin = hairpinClients(store, uplink)
+  const direct = directClients(store, uplink, routedAddresses).filter(
+    ({ subnet }) => !hairpin.includes(subnet),
+  )
   const sources = egressSourcesOf(store, uplink, routedAddresses)
   return {
     interface: uplink.interface,
@@ -182,7 +185,8 @@ function describeUplink(
     subnets,
     routes: isShared ? sharedRoutes(store, uplink, subnets) : subnets.map(routeTo),
     isShared,
-    hairpin: hairpinClients(store, uplink),
+    hairpin,
+    ...(direct.length > 0 && { directClients: direct }),
     ...(sources !== undefined && { sources }),
   }
 }
@@ -242,10 +246,11 @@ function describePortMapping(
   const ipv4 = target(address, link.routerAddress)
   const ipv6 = target(address6, link.link6?.inside)
   const common = { endpoint, interface: link.interface, protocol, hostAddress, hostPort }
+  const field = scopeOf(hostAddress ?? everyAddress).ipv4 ? 'address' : 'proxyAddress'
   if (ipv4 !== undefined && ipv4.port === ipv6?.port)
-    return [{ ...common, address: ipv4.address, address6: ipv6.address, port: ipv4.port }]
+    return [{ ...common, [field]: ipv4.address, address6: ipv6.address, port: ipv4.port }]
   return [
-    ...(ipv4 === undefined ? [] : [{ ...common, ...ipv4 }]),
+    ...(ipv4 === undefined ? [] : [{ ...common, [field]: ipv4.address, port: ipv4.port }]),
     ...(ipv6 === undefined ? [] : [{ ...common, address6: ipv6.address, port: ipv6.port }]),
   ]
 }
@@ -262,17 +267,4 @@ function bySpecificAddress(a: DesiredPortMapping, b: DesiredPortMapping): number
 
 function compareText(a: string, b: string): number {
   return a === b ? 0 : a < b ? -1 : 1
-}
-
-/** Returns the target of a TCP port that is published on the host's [::1]. */
-export function loopbackTarget(
-  { portMappings }: DesiredState,
-  hostPort: number,
-): { readonly host: string; readonly port: number } | undefined {
-  const found = portMappings.find(
-    ({ protocol, hostPort: port, hostAddress = everyAddress }) =>
-      protocol === 'tcp' && port === hostPort && hostAddressesOverlap(hostAddress, loopback6),
-  )
-  const host = found?.address ?? found?.address6
-  return found === undefined || host === undefined ? undefined : { host, port: found.port }
 }

@@ -81,7 +81,10 @@ export function renderRuleset(
     ])
     addUplinkTree(chains, 'snat_to', parts)
   }
+  const direct = parts.flatMap((part) => part.direct)
+  if (direct.length > 0) addTree(chains, 'direct', direct, sourceMatch)
   addChain(chains, 'postrouting', 'type nat hook postrouting priority srcnat', [
+    ...(direct.length === 0 ? [] : [`oifname ${anyUplink} ct status dnat jump direct`]),
     `oifname ${anyUplink} jump to`,
     `oifname != ${anyUplink} jump egress`,
   ])
@@ -109,6 +112,7 @@ type UplinkTree = keyof typeof uplinkTrees
 interface UplinkParts extends Readonly<Record<UplinkTree, TreeEntry>> {
   readonly chains: Ruleset
   readonly egress: readonly TreeEntry[]
+  readonly direct: readonly TreeEntry[]
 }
 
 const partsOf = cachedByIdentity((uplink: DesiredUplink): UplinkParts => {
@@ -124,6 +128,7 @@ const partsOf = cachedByIdentity((uplink: DesiredUplink): UplinkParts => {
     snat_to: add('snat_to', snatRules(uplink)),
     chains,
     egress: egressEntries(uplink),
+    direct: directEntries(uplink),
   }
 })
 
@@ -200,7 +205,8 @@ function guardRules({ router, subnets, routerAddress, link6 }: DesiredUplink): r
 /** Returns the UDP ports that receive LAN broadcasts, for service discovery. */
 function broadcastEntries(mappings: readonly DesiredPortMapping[]): readonly TreeEntry[] {
   return mappings
-    .filter((one) => one.protocol === 'udp' && one.hostAddress === undefined && one.address)
+    .filter((one) => one.protocol === 'udp' && one.address !== undefined)
+    .filter(({ hostAddress = everyAddress }) => scopeOf(hostAddress).address === undefined)
     .map(broadcastEntry)
 }
 
@@ -348,6 +354,17 @@ function hostRules(uplink: DesiredUplink): readonly string[] {
       ? []
       : [`ct status dnat ip6 saddr ${anyOf(hairpin6)} ${snat}`]),
   ]
+}
+
+/** Returns the hairpin NAT for the clients that share another network with the container that they connect to. */
+function directEntries({ interface: name, directClients = [] }: DesiredUplink): TreeEntry[] {
+  return directClients.map(({ subnet, target }) => {
+    const destination = `${isIpv6(target) ? 'ip6' : 'ip'} daddr ${target}`
+    return {
+      key: sourceKey(subnet),
+      rules: `oifname "${name}" ${sourceIn(subnet)} ${destination} goto snat_to_${name}\n`,
+    }
+  })
 }
 
 /** Returns SNAT rules: to the gateway address for routed subnets, and otherwise to the link address. */

@@ -138,8 +138,11 @@ function sourceIntoUplink(
   const linkAddress = isIpv6(dst) ? (uplink.link6?.outside ?? src) : addressOf(uplink.hostCidr)
   const gateways = uplink.subnets.filter(({ gateway }) => gateway !== undefined)
   const neighbors = isIpv6(src) ? [] : (environment.closedSubnets ?? [])
+  const direct = (uplink.directClients ?? []).flatMap((one) =>
+    one.target === dst ? one.subnet : [],
+  )
   const isHairpin =
-    isPublished && [...uplink.hairpin, ...neighbors].some((one) => isWithin(src, one))
+    isPublished && [...uplink.hairpin, ...direct, ...neighbors].some((one) => isWithin(src, one))
   if (isHairpin || isWithin(src, '127.0.0.0/8'))
     return gateways.find(({ subnet }) => isWithin(dst, subnet))?.gateway ?? linkAddress
   if (isPublished || !uplink.isShared || gateways.some(({ gateway }) => gateway === src)) return src

@@ -5,6 +5,7 @@
 
 import { egressFormat, isReadByAll } from '../../topology/host-format.ts'
 import type { Endpoint, Network, Port, Route, Rule, Uplink } from '../../topology/model.ts'
+import { siblingsOf } from '../../topology/referrers.ts'
 import type { Change, Entry, Reader } from '../../topology/store/store.ts'
 import { isUplinkRoute, uplinkChains } from '../../topology/uplink.ts'
 import { uplinksSharingLink } from './addressing.ts'
@@ -60,7 +61,7 @@ class Impact {
 
   /** Returns the routers that depend on one version of an object. `isWhole`: it was created or deleted. */
   of({ kind, id, value }: Entry, isWhole: boolean): Routers {
-    if (kind === 'endpoint') return this.#ofEndpoint(value)
+    if (kind === 'endpoint') return [...this.#ofEndpoint(value), ...this.#ofSiblings(value)]
     if (kind === 'network') return this.#ofNetwork(value)
     if (kind === 'port') return this.#ofPort(value)
     if (kind === 'route') return this.#ofRoute(value)
@@ -92,6 +93,14 @@ class Impact {
     const hasOverrides = (uplink: Uplink) =>
       currentModes(this.#reader, uplink)?.overrides.length !== 0
     return uplinks.length !== 1 || uplinks.some(hasOverrides) ? [router] : []
+  }
+
+  /** The hairpin NAT of a container's published ports depends on the container's other networks. */
+  #ofSiblings(endpoint: Endpoint): Routers {
+    if (endpoint.host !== this.#host) return []
+    return siblingsOf(this.#reader, endpoint).flatMap((sibling) =>
+      sibling.publications.length > 0 ? this.#ofEndpoint(sibling) : [],
+    )
   }
 
   #ofBinding(id: string): Routers {

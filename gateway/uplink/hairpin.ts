@@ -1,17 +1,18 @@
 /**
- * Hairpin NAT: the client subnets that the host must masquerade, because the router would otherwise send
- * replies directly and bypass the host. Replies to clients behind another uplink follow the path of the
- * request (simulator/return-path.ts).
+ * Hairpin NAT: the client subnets that the host must masquerade, because the router or the container would
+ * otherwise send replies directly and bypass the host. Replies to clients behind another uplink follow the
+ * path of the request (simulator/return-path.ts).
  */
 
-import { cidrsOverlap, hostCidr, subnetOf } from '../../topology/cidr.ts'
+import { addressOf, cidrsOverlap, hostCidr, subnetOf } from '../../topology/cidr.ts'
 import type { Uplink } from '../../topology/model.ts'
-import { referrers } from '../../topology/referrers.ts'
+import { referrers, siblingsOf } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { uplinksSharingLink } from './addressing.ts'
-import { currentModes } from './egress.ts'
-import { servedNetworks, uplinkOn } from './link.ts'
-import { routersOverlapping } from './routed-subnet.ts'
+import { currentModes, type RoutedAddresses } from './egress.ts'
+import { endpointsIn, routerAddressOf, servedNetworks, uplinkOn } from './link.ts'
+import { isRouted, routersOverlapping } from './routed-subnet.ts'
+import { link6Of } from './uplink6.ts'
 
 /** Returns the sorted client subnets that need hairpin NAT. */
 export function hairpinClients(reader: Reader, uplink: Uplink): readonly string[] {
@@ -24,6 +25,35 @@ export function hairpinClients(reader: Reader, uplink: Uplink): readonly string[
     return [...port.addresses, ...(port.addresses6 ?? [])].map(subnetOf)
   })
   return [...new Set([...linked, ...inTenantSubnets(reader, uplink)])].sort()
+}
+
+/** The clients that one container behind an uplink would reply to through another of its interfaces. */
+export interface DirectClients {
+  readonly subnet: string
+  /** The address to which the host forwards the container's published ports. */
+  readonly target: string
+}
+
+/** Returns the subnets of the other interfaces of the local containers that publish ports through an uplink. */
+export function directClients(
+  reader: Reader,
+  uplink: Uplink,
+  routed: RoutedAddresses,
+): readonly DirectClients[] {
+  const found = new Map<string, DirectClients>()
+  for (const endpoint of endpointsIn(reader, servedNetworks(reader, uplink.router), uplink.host)) {
+    if (endpoint.publications.length === 0) continue
+    for (const sibling of siblingsOf(reader, endpoint))
+      for (const field of ['address', 'address6'] as const) {
+        const [own, other] = [endpoint[field], sibling[field]]
+        if (own === undefined || other === undefined) continue
+        const link = field === 'address' ? routerAddressOf(uplink) : link6Of(reader, uplink)?.inside
+        const target = isRouted(reader, routed, endpoint.id, addressOf(own)) ? addressOf(own) : link
+        const subnet = subnetOf(other)
+        if (target !== undefined) found.set(`${subnet} ${target}`, { subnet, target })
+      }
+  }
+  return [...found.values()]
 }
 
 /**

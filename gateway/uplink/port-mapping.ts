@@ -27,7 +27,7 @@ export interface LinkPortMapping {
   readonly hostAddress: string | undefined
   readonly hostPort: number
   readonly linkPort: number
-  /** The IPv4 target, which is the container or its tenant link. Undefined if the mapping is IPv6-only. */
+  /** The IPv4 target, which is the container or its tenant link. Undefined if only IPv6 reaches it. */
   readonly address: string | undefined
   /** The IPv6 target. */
   readonly address6?: string | undefined
@@ -141,12 +141,13 @@ function describeEndpoint(endpoint: Endpoint, router: string): readonly Unassign
 
 /** Returns the addresses of an endpoint that a port mapping targets, or undefined if no address family matches. */
 function targetsOf(
-  { hostAddress }: PortMapping,
+  { hostAddress, protocol }: PortMapping,
   addresses: Pick<Endpoint, 'address' | 'address6'>,
 ): Pick<UnassignedMapping, 'hostAddress' | 'address' | 'address6'> | undefined {
   const reach = scopeOf(hostAddress)
-  // The agent proxies connections to ::1 itself, so the target may be of either family.
-  const isIpv4 = reach.ipv4 || hostAddress === loopback6
+  // The agent proxies connections to ::1, and IPv6 connections to a container without IPv6.
+  const isProxied = hostAddress === loopback6 || (protocol === 'tcp' && !addresses.address6)
+  const isIpv4 = reach.ipv4 || (reach.ipv6 && isProxied)
   const address = isIpv4 && addresses.address ? addressOf(addresses.address) : undefined
   const address6 = reach.ipv6 ? addresses.address6?.split('/')[0] : undefined
   if (address === undefined && address6 === undefined) return undefined

@@ -103,7 +103,24 @@ test('host_binding_ipv4 is the default address of published ports', async (t) =>
   t.deepEqual(published(), ['127.0.0.1'])
   await must(agent, 'RevokeExternalConnectivity', { NetworkID: red, EndpointID: a })
   await must(agent, 'ProgramExternalConnectivity', portsBody(red, a, [[port, 80]], '0.0.0.0'))
-  t.deepEqual(published(), ['0.0.0.0'])
+  t.deepEqual(published(), ['0.0.0.0/0'])
+})
+
+test('a source address is rejected where the host does not translate the traffic', async (t) => {
+  const agent = await startAgent(t)
+  const source = { 'com.docker.network.host_ipv4': '192.0.2.1' }
+  const rejects = (message: RegExp, options: object, more = {}) =>
+    t.throwsAsync(create(agent, { ...source, ...options }, more), { message })
+  await rejects(/an internal network has no egress/, {}, { internal: true })
+  await rejects(/gateway bridge translates/, { 'org.midonet.gateway': 'docker' })
+  await rejects(/behind a provider router/, { 'org.midonet.provider': 'edge' })
+  const options = { 'org.midonet.router': 'tenant', 'org.midonet.provider': 'edge' }
+  await must(
+    agent,
+    'CreateNetwork',
+    networkBody({ id: dockerId(2), subnet: '10.2.0.0/24', options }),
+  )
+  await rejects(/behind a provider router/, { 'org.midonet.router': 'tenant' })
 })
 
 test('the interface prefix is passed to Docker', async (t) => {
@@ -125,6 +142,11 @@ const rejected = [
     'x',
     /unknown option .*; the supported options are org\.midonet\.router/,
   ],
+  ['com.docker.network.host_ipv4', 'eth0', /must be one IPv4 address/],
+  ['com.docker.network.host_ipv4', '2001:db8::1', /must be one IPv4 address/],
+  ['com.docker.network.host_ipv4', '127.0.0.1', /use the address of an external interface/],
+  ['com.docker.network.host_ipv4', '203.0.113.9', /this host does not have the address/],
+  ['com.docker.network.host_ipv6', '2001:db8::1', /the network has no IPv6 subnet/],
   ['encrypted', '', /is not encrypted/],
   ['router', 'shop', /did you mean org\.midonet\.router\?/],
   ['enable_icc', 'false', /did you mean com\.docker\.network\.bridge\.enable_icc\?/],

@@ -214,7 +214,8 @@ test('a mapping for which the endpoint has no address is rejected or reported', 
   t.deepEqual(agent.published(b), [])
   t.regex(agent.warnings.join(), /127\.0\.0\.1:\d+\/tcp .* is not forwarded/)
   await agent.attach(ipv4, a, '10.1.0.2/24', '')
-  const on6 = portsBody(ipv4, a, [[port, 80]], '2001:db8::1')
+  const udp = { Proto: 17, Port: 53, HostIP: '2001:db8::1', HostPort: port, HostPortEnd: port }
+  const on6 = { NetworkID: ipv4, EndpointID: a, Options: { 'com.docker.network.portmap': [udp] } }
   await t.throwsAsync(must(agent, 'ProgramExternalConnectivity', on6), {
     message: /cannot be published on 2001:db8::1: .* use an IPv4 address/,
   })
@@ -267,7 +268,7 @@ test('connections to [::1] are proxied to the container', async (t) => {
     typeof address === 'object' ? { host: '127.0.0.1', port: address?.port ?? 0 } : undefined
   const port = await freePort()
   const agent = await start(t, {
-    resolvePublishedPort: async (hostPort) => (hostPort === port ? target : undefined),
+    resolvePublishedPort: async (_, hostPort) => (hostPort === port ? target : undefined),
   })
   await agent.attach(ipv6, b, '', 'fd00:6::2/64')
   await must(agent, 'ProgramExternalConnectivity', publishBody(ipv6, b, port))

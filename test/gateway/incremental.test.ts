@@ -130,9 +130,11 @@ test('damage that the kernel reports is repaired without a full comparison', asy
   })
   links.setMtu(e.datapathInterface, 600)
   host.table = host.table.replace(/.*dport 20001.*\n/, '')
-  await eventually(t, () => gateway.repairs.at(-1)?.what, 'nftables: table inet midonet restored')
+  // A check that is already running may restore the table, and leave the interfaces to the next one.
+  const repairs = () => gateway.repairs.map(({ what }) => what).join()
+  await eventually(t, repairs, /nftables: table inet midonet restored/)
+  await eventually(t, describe, before)
   t.is(comparisons, 0)
-  t.deepEqual(describe(), before)
   t.regex(host.table, /dport 20001/)
 })
 

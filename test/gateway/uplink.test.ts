@@ -281,12 +281,12 @@ test('an exhausted address pool is an error with a remedy', async (t) => {
   )
 })
 
-test('published ports of other hosts, internal networks and IPv6 addresses are ignored', async (t) => {
+test('published ports of other hosts and internal networks are ignored, and so is UDP on IPv6', async (t) => {
   const store = await planned((draft) => {
     draft.put('host', { id: 'host2', name: 'two' })
     putNetwork(draft, 'red', 'r1', '10.1.0.0/24')
     putNetwork(draft, 'in', 'r1', '10.2.0.0/24', { internal: true })
-    putEndpoint(draft, 'a', 'red', '10.1.0.5/24', [publish('tcp 8080 80'), publish('tcp :::81 80')])
+    putEndpoint(draft, 'a', 'red', '10.1.0.5/24', [publish('tcp 8080 80'), publish('udp :::81 80')])
     putEndpoint(draft, 'b', 'in', '10.2.0.5/24', [publish('tcp 8081 80')])
     draft.put('endpoint', {
       id: 'c',

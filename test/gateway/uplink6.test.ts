@@ -1,8 +1,9 @@
 /** Tests of IPv6 on uplinks. */
 import test from 'ava'
 import { startGateway } from '../../gateway/gateway.ts'
-import { desiredState, loopbackTarget } from '../../gateway/host/desired.ts'
+import { desiredState } from '../../gateway/host/desired.ts'
 import { renderRuleset } from '../../gateway/host/nftables.ts'
+import { proxyTarget } from '../../gateway/host/proxy-target.ts'
 import { formatRuleset } from '../../gateway/host/table.ts'
 import { needsPlan, planUplinks } from '../../gateway/uplink/uplink.ts'
 import type { Network } from '../../topology/model.ts'
@@ -56,8 +57,11 @@ test('an IPv6-only network gets an uplink and can publish ports', async (t) => {
   t.notRegex(text, /ipv4 tcp dport/)
   t.regex(text, /ct status dnat ip6 saddr fd00:1::\/64 goto snat_to_mu/)
   t.regex(text, /ip6 daddr fd00:1::\/64 counter snat ip6 to fd00:1::1 /)
-  t.deepEqual(loopbackTarget({ uplinks, portMappings }, 8080), { host: 'fd00:1::5', port: 80 })
-  t.is(loopbackTarget({ uplinks, portMappings }, 8081), undefined)
+  t.deepEqual(proxyTarget(store, { uplinks, portMappings }, '::1', 8080), {
+    host: 'fd00:1::5',
+    port: 80,
+  })
+  t.is(proxyTarget(store, { uplinks, portMappings }, '::1', 8081), undefined)
   t.false(needsPlan(store, host))
 })
 
@@ -77,8 +81,8 @@ test('an IPv6 subnet that two routers share uses NAT66', async (t) => {
   t.notRegex(text, /ipv4 tcp dport/)
   const rules = store.list('rule').filter(({ chain }) => chain.endsWith('published'))
   t.like(rules, [{ action: { kind: 'dnat', targets: [{ first: 'fd00:1::5' }] } }])
-  t.deepEqual(loopbackTarget({ uplinks, portMappings }, 8080), { host: inside, port })
-  t.is(loopbackTarget({ uplinks, portMappings }, 8081), undefined)
+  t.deepEqual(proxyTarget(store, { uplinks, portMappings }, '::1', 8080), { host: inside, port })
+  t.is(proxyTarget(store, { uplinks, portMappings }, '::1', 8081), undefined)
 })
 
 test('a container of an earlier version keeps NAT66, and a new container is routed', async (t) => {
@@ -153,7 +157,11 @@ test('a port of a container on two networks gets separate rules for each address
     'meta nfproto ipv6 tcp dport 8080',
   ])
   t.is(state.portMappings.find(({ hostPort }) => hostPort === 8080)?.address, '10.2.0.5')
-  t.is(loopbackTarget(state, 82)?.host, '10.2.0.5', 'connections to [::1] are proxied over IPv4')
+  t.is(
+    proxyTarget(store, state, '::1', 82)?.host,
+    '10.2.0.5',
+    'connections to [::1] are proxied over IPv4',
+  )
 })
 
 test('the host forwards IPv6 only for an IPv6 uplink, and still accepts router advertisements', async (t) => {

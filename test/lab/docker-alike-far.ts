@@ -16,6 +16,12 @@ export const out: Cases = {
     'at box talk udp 192.0.2.2 7000 5$N',
     'outside saw 192.0.2.1:5N',
   ],
+  'host_ipv4 sets the source address': [
+    `d network create -d $DRIVER --subnet 10.$N.21.0/24 -o com.docker.network.host_ipv4=192.0.2.7 $SIDE-mail >/dev/null
+NET=$SIDE-mail run mail; at mail tcp 192.0.2.2 7000; at mail udp 192.0.2.2 7000; at box tcp 192.0.2.2 7000
+gone mail; d network rm $SIDE-mail >/dev/null`,
+    'outside saw 192.0.2.7\noutside saw 192.0.2.7\noutside saw 192.0.2.1',
+  ],
   'hop count to an external host': [
     'at box hops 192.0.2.2',
     { theirs: '10.N.0.1\n192.0.2.2', ours: '10.N.0.1\n10.N.0.1\n192.0.2.2' },
@@ -47,6 +53,19 @@ export const published: Cases = {
   'a published port answers the host': ['tcp 192.0.2.1 80$N', 'web saw 192.0.2.1'],
   'a published port answers the host’s loopback': ['tcp 127.0.0.1 80$N', 'web saw 10.N.0.1'],
   'a published port answers at ::1': ['tcp ::1 80$N', 'web saw 10.N.0.1'],
+  'an IPv6 client reaches the TCP port of a container without IPv6': [
+    'outside tcp 2001:db8::1 80$N',
+    'web saw 10.N.0.1',
+  ],
+  'an IPv6 client reaches the UDP port of a container without IPv6': [
+    'outside udp 2001:db8::1 80$N',
+    { theirs: 'web saw 10.N.0.1', ours: 'Connection refused' },
+  ],
+  'the wildcard of one family does not include the other': [
+    `run four -p 0.0.0.0:26$N:80 -p "[::]:27$N:80" -p 0.0.0.0:28$N:80 -p "[::]:28$N:80"
+for port in 26 27 28; do outside page 192.0.2.1 $port$N; outside page 2001:db8::1 $port$N; done; gone four`,
+    'four\nConnection refused\nConnection refused\nfour\nfour\nfour',
+  ],
   'a published UDP port answers the host': ['udp 192.0.2.1 80$N', 'web saw 192.0.2.1'],
   'a published UDP port answers the host’s loopback': ['udp 127.0.0.1 80$N', 'web saw 10.N.0.1'],
   'a published port answers at the gateway': ['tcp $P.1 80$N', 'web saw 10.N.0.1'],
@@ -184,6 +203,12 @@ inside box timeout $T wget -qO- http://$SIDE-new; gone new`,
 at box tcp $P.34 80; d network connect --ip $P.31 --alias back $SIDE $SIDE-life
 at box page $P.31 80; inside box timeout $T wget -qO- http://back; gone life`,
     'No route to host\nlife\nlife',
+  ],
+  'the published port of a container on two networks answers both': [
+    `d network create -d $DRIVER --subnet 10.$N.22.0/24 $SIDE-back >/dev/null
+NET=$SIDE-back run app; run proxy -p 29$N:80; d network connect $SIDE-back $SIDE-proxy
+at app page 192.0.2.1 29$N; at box page 192.0.2.1 29$N; gone app proxy; d network rm $SIDE-back >/dev/null`,
+    'proxy\nproxy',
   ],
   'a container on two networks is reached by both': [
     `d network create -d $DRIVER --subnet 10.$N.10.0/24 $SIDE-more >/dev/null

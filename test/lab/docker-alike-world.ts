@@ -84,7 +84,12 @@ export class AlikeWorld {
       ([name, script]) => `cat >/run/alike/${name} <<'END'\n#!/bin/bash\n${script}\nEND`,
     )
     const made = ['mkdir -p /run/alike', ...write, 'chmod +x /run/alike/*']
-    await engine.run('bash', '-c', made.join('\n'))
+    const addresses = [
+      'ip address add 192.0.2.7/24 dev eth0',
+      'ip address add 2001:db8::1/64 dev eth0 nodad',
+      'ip -n outside address add 2001:db8::2/64 dev eth0 nodad',
+    ]
+    await engine.run('bash', '-c', [...made, ...addresses].join('\n'))
     await Promise.all([
       world.#serve(['ip', 'netns', 'exec', 'outside'], 'outside', 7000),
       world.#serve([], 'host', 5000),

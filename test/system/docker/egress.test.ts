@@ -8,6 +8,7 @@ import {
   engine,
   fetchFrom,
   hostAddress6,
+  network,
   outsideAddress6,
   removeObject,
   runScript,
@@ -100,6 +101,38 @@ scenario('source addresses are preserved over IPv6', async (t) => {
   t.is(await seenAs('ours', outsideAddress6, 5434), hostAddress6)
   t.is(await fetchFrom('outside', hostAddress6, port), `ours sees ${outsideAddress6}`)
   t.is(await fetchFrom('ours', hostAddress6, port), `ours sees ${gateway6}`)
+})
+
+scenario('a source address applies to both families, and its loss is reported', async (t) => {
+  const [source, source6] = ['192.0.2.7', '2001:db8::7']
+  const assign = () => shell(`ip address add ${source}/24 dev eth0`)
+  await assign()
+  await shell(`ip address add ${source6}/64 dev eth0 nodad preferred_lft 0`)
+  t.teardown(() =>
+    shell(`ip address del ${source}/24 dev eth0; ip address del ${source6}/64 dev eth0`),
+  )
+  await network(
+    'mail',
+    ...['--subnet', '10.7.0.0/24', '--ipv6', '--subnet', 'fd00:7::/64'],
+    ...['-o', `com.docker.network.host_ipv4=${source}`],
+    ...['-o', `com.docker.network.host_ipv6=${source6}`],
+  )
+  await engine.sleeper('mail', 'mail')
+  await startScript(t, 'outside', addressServer('0.0.0.0', 5435))
+  await startScript(t, 'outside', addressServer('::', 5436))
+  t.is(await seenAs('mail', outsideAddress, 5435), source)
+  t.is(await seenAs('mail', outsideAddress6, 5436), source6)
+  t.is(await seenAs('ours', outsideAddress6, 5436), hostAddress6)
+  const trace = await engine.midonet('trace', 'mail', `${outsideAddress}:5435`)
+  t.regex(trace.stdout, /the source is translated to 192\.0\.2\.7$/m)
+  await shell(`ip address del ${source}/24 dev eth0`)
+  t.like((await engine.status()).problemDetails, [
+    { code: 'source-address-missing', address: source },
+  ])
+  t.is(await tryFrom('mail', outsideAddress, 5435), 'timeout')
+  await assign()
+  await shell('ip -n outside neighbor flush dev eth0')
+  t.is(await seenAs('mail', outsideAddress, 5435), source)
 })
 
 scenario("an administrator's rules block ports by interface, subnet and port", async (t) => {

@@ -128,6 +128,21 @@ test.serial(
   },
 )
 
+test.serial('a network with a source address does not use the fast path', async (t) => {
+  await onHost('ip address add 192.0.2.7/24 dev eth0')
+  const source = ['-o', 'com.docker.network.host_ipv4=192.0.2.7', '--subnet', '10.7.0.0/24']
+  await engine.mustDocker('network', 'create', '-d', 'midonet', ...source, 'mail')
+  await engine.sleeper('mail', 'mail', '-p', '8025:25')
+  const mail = await socketsOf('mail')
+  t.teardown(() => mail.close())
+  await mail.serve(25)
+  const talks = [await mail.connect(outsideAddress, 443), await outside.connect(hostAddress, 8025)]
+  t.is(talks[0]?.seenAs, `192.0.2.7:${talks[0]?.socket.localPort}`)
+  t.true(await allEcho(talks))
+  await endAll(talks)
+  t.is(await wayOfNew(), 'fast')
+})
+
 test.serial('a foreign nftables table disables the fast path', async (t) => {
   await onHost(`nft 'add table inet mine; add chain inet mine through { type filter hook forward priority 5; }
     add rule inet mine through counter'`)

@@ -1,15 +1,18 @@
 /** Published ports next to those of Docker's own networks, and over IPv6. */
 import { hostAddress, image } from '../../lab/engine.ts'
 import {
+  cli,
   engine,
   fetchFrom,
   hostAddress6,
   network,
+  outsideAddress6,
   removeAll,
   shell,
   startScript,
   webServer,
   withSetup,
+  witness,
 } from '../../lab/shared-engine.ts'
 import { eventually } from '../../wait.ts'
 
@@ -37,6 +40,54 @@ scenario('a published port is reachable at [::1], also for a container without I
   await webServer('old', 'four', '-p', '18082:80')
   t.is(await fetchFrom('host', '::1', 18082), 'old')
   t.is(await fetchFrom('host', 'localhost', 18082), 'old')
+})
+
+scenario('IPv6 clients reach a container without IPv6, unless a group filters it', async (t) => {
+  await webServer('old', 'four', '-p', '18089:80')
+  await cli('chain create name local', 'chain local add rule src 10.1.0.0/24 type accept')
+  await webServer(
+    'member',
+    'name=four,driver-opt=org.midonet.security-groups=local',
+    '-p',
+    '18090:80',
+  )
+  t.is(await fetchFrom('outside', hostAddress6, 18089), 'old')
+  t.is(await fetchFrom('outside', hostAddress6, 18090), 'refused')
+  t.is(await fetchFrom('host', '::1', 18090), 'member')
+  const trace = async (port: number) =>
+    (await engine.midonet('trace', outsideAddress6, `[${hostAddress6}]:${port}`)).stdout
+  t.regex(await trace(18089), /the agent's proxy.*port old: output/s)
+  t.notRegex(await trace(18090), /\bmember\b/)
+})
+
+scenario('a container on two networks answers its published port from both', async (t) => {
+  await network('back', '--subnet', '10.4.0.0/24', '--ipv6', '--subnet', 'fd00:4::/64')
+  await network('third', '--subnet', '10.5.0.0/24')
+  await witness('proxy', 'dual', '-p', '18091:80')
+  await engine.mustDocker('network', 'connect', 'back', 'proxy')
+  await engine.mustDocker('network', 'connect', 'third', 'proxy')
+  await Promise.all(['dual', 'back', 'third', 'four'].map((on) => engine.sleeper(`on-${on}`, on)))
+  for (const client of ['on-dual', 'on-back', 'on-third']) {
+    t.regex(await fetchFrom(client, hostAddress, 18091), /^proxy sees 10\.[34]\.0\.1$/, client)
+    const trace = await engine.midonet('trace', client, `${hostAddress}:18091`, '--exit-code')
+    t.is(trace.code, 0, trace.stdout)
+  }
+  for (const client of ['on-dual', 'on-back'])
+    t.regex(await fetchFrom(client, hostAddress6, 18091), /^proxy sees fd00:[34]::1$/, client)
+  // A client that shares no network with the container keeps its address.
+  const seesOwn = async (on: string) =>
+    t.is(
+      await fetchFrom(`on-${on}`, hostAddress, 18091),
+      `proxy sees ${await engine.address(`on-${on}`, on)}`,
+    )
+  await seesOwn('four')
+  await engine.mustDocker('network', 'disconnect', 'third', 'proxy')
+  await eventually(
+    t,
+    () => shell('nft list table inet midonet'),
+    (rules) => !/saddr 10\.5\S+ ip daddr/.test(rules),
+  )
+  await seesOwn('third')
 })
 
 scenario("an ephemeral port follows the host's range and reserved ports", async (t) => {

@@ -1,0 +1,56 @@
+/**
+ * The targets of the agent's TCP proxy (driver/host-ports.ts). It serves the IPv6 connections to a published port
+ * that the kernel cannot forward: those to ::1, and those for a container without IPv6.
+ */
+import { isIpv6 } from '../../topology/cidr.ts'
+import type { Endpoint } from '../../topology/model.ts'
+import { everyAddress, hostAddressesOverlap, loopback6 } from '../../topology/published.ts'
+import type { Reader } from '../../topology/store/store.ts'
+import type { DesiredState } from './desired.ts'
+
+/** The address and port to which the proxy connects. */
+export interface ProxyTarget {
+  readonly host: string
+  readonly port: number
+}
+
+/** Returns the target for a TCP connection to an address of the host, or undefined if the proxy must not serve it. */
+export function proxyTarget(
+  reader: Reader,
+  { portMappings }: DesiredState,
+  address: string,
+  hostPort: number,
+): ProxyTarget | undefined {
+  if (!isIpv6(address)) return undefined
+  const mappings = portMappings.filter(
+    ({ protocol, hostPort: port, hostAddress = everyAddress }) =>
+      port === hostPort && protocol === 'tcp' && hostAddressesOverlap(hostAddress, address),
+  )
+  const [first] = mappings
+  const endpoint = reader.get('endpoint', first?.endpoint ?? '')
+  // The agent holds no socket for the ports of a CNI runtime or of a Swarm service.
+  if (first === undefined || endpoint === undefined || endpoint.cni !== undefined) return undefined
+  if (address !== loopback6) {
+    const isForwarded = mappings.some(({ address6 }) => address6 !== undefined)
+    if (isForwarded || isFiltered(reader, endpoint)) return undefined
+  }
+  const host = first.address ?? first.proxyAddress ?? first.address6
+  return host === undefined ? undefined : { host, port: first.port }
+}
+
+/**
+ * Returns whether a chain may filter the traffic to an endpoint. Its rules would see the host as the source of a
+ * proxied connection, and would grant every IPv6 client what they grant the host.
+ */
+function isFiltered(reader: Reader, { id, network }: Endpoint): boolean {
+  const { bridge, router, provider, routerPort } = reader.get('network', network) ?? {}
+  const gateway = reader.get('port', routerPort ?? '')
+  return [
+    reader.get('port', id),
+    reader.get('bridge', bridge ?? ''),
+    reader.get('port', gateway?.peer ?? ''),
+    gateway,
+    reader.get('router', router ?? ''),
+    reader.get('router', provider ?? ''),
+  ].some((device) => (device?.inboundChain ?? device?.outboundChain) !== undefined)
+}
