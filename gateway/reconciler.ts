@@ -8,6 +8,7 @@ import type { Connections, HostEvent, MonitoredLinks } from '../datapath/link.ts
 import { protoUdp } from '../packet/extract.ts'
 import type { Problem } from '../text/problem/index.ts'
 import { type Repair, recordRepair } from '../text/repair.ts'
+import { subnetOf } from '../topology/cidr.ts'
 import type { DeletionGuard } from '../topology/deletion-guard.ts'
 import type { ChangeBatch, Revision, Store } from '../topology/store/store.ts'
 import { FastPathController, type FastPathParts } from './fast-path/controller.ts'
@@ -24,7 +25,7 @@ import { type HostEnvironment, renderRuleset } from './host/nftables.ts'
 import { findSourceProblems } from './host/source-address.ts'
 import { Nftables, type Ruleset } from './host/table.ts'
 import { affectedRouters } from './uplink/affected.ts'
-import { toCidr } from './uplink/link.ts'
+import { hostOnlyNetworks, subnetsOf, toCidr } from './uplink/link.ts'
 import { routersOverlapping } from './uplink/routed-subnet.ts'
 import {
   interfaceFor,
@@ -129,7 +130,12 @@ export class Reconciler {
   }
 
   get problems(): readonly Problem[] {
-    const conflicts = [...this.#conflicts.values()].flatMap((ofRouter) => [...ofRouter])
+    const { store, hostId } = this.#parts
+    const conflicts = [...this.#conflicts].flatMap(([router, found]) => {
+      // A network without egress may repeat a subnet of the host on purpose.
+      const optional = hostOnlyNetworks(store, hostId, router).flatMap(subnetsOf).map(subnetOf)
+      return [...found].filter(([subnet]) => !optional.includes(subnet))
+    })
     const sources = this.state.uplinks.flatMap((uplink) => uplink.sources ?? [])
     return [
       ...this.#firewalls.problems,

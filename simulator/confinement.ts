@@ -27,16 +27,20 @@ export function hasReturnRoute(sim: Simulation, ingress: VirtualRouterPort): boo
   return routes.lookupBy(ingress, ipDst(work), ipSrc(work), sim) !== undefined
 }
 
-/** Returns the reason for which a packet may not be routed to `egress`, or undefined if it may. */
+/**
+ * Returns the reason for which a packet may not be routed to `egress`, or undefined if it may. The route that passes
+ * an internal network's gateway address to the host exists only together with uplink rules that limit it to replies.
+ */
 export function findConfinement(
   sim: Simulation,
   ingress: VirtualRouterPort,
   egress: VirtualRouterPort,
   isDefaultRoute: boolean,
+  isToGateway: boolean,
 ): DropReason | undefined {
   if (ingress.role === 'internal') {
     sim.tag(egress.tag)
-    if (egress.role === 'uplink' || isDefaultRoute) return 'internal-network'
+    if (isDefaultRoute || (egress.role === 'uplink' && !isToGateway)) return 'internal-network'
   }
   const { dstRewritten, balance } = sim.context.frame
   if (egress !== ingress || dstRewritten || balance !== undefined) return undefined

@@ -187,7 +187,8 @@ function routeIpv4(
       const host = isProbed(sim, router.probes)
         ? undefined
         : router.routes.beyond(route, ipSrc(entered), sim)
-      return host === undefined ? simulateLocal(sim, ingress) : forwardIpv4(sim, ingress, host)
+      if (host === undefined) return simulateLocal(sim, ingress)
+      return forwardIpv4(sim, ingress, host, ingress.localRoutes.includes(route))
     }
     case 'port':
       return forwardIpv4(sim, ingress, routeWithReturnPath(sim, ingress, route))
@@ -198,12 +199,13 @@ function forwardIpv4(
   sim: Simulation,
   ingress: VirtualRouterPort,
   route: VirtualRoute,
+  isToGateway = false,
 ): VirtualRouterPort | undefined {
   const { work } = sim
   const { router } = ingress
   const egress = route.port
   if (egress === undefined) return unreachable(sim, ingress, icmp.network, 'route-without-port')
-  const confinement = findConfinement(sim, ingress, egress, route.dstLength === 0)
+  const confinement = findConfinement(sim, ingress, egress, route.dstLength === 0, isToGateway)
   if (confinement !== undefined) return sim.drop(confinement)
   sim.seeTtlExpiry()
   const ttl = ipTtl(work)

@@ -91,7 +91,8 @@ export function simulateIpv6(
       return error(sim, ingress, icmp.unreachable, icmp.rejected, 'reject-route')
     case 'local': {
       const host = router.routes6.beyond(route, sim.work, sim)
-      return host === undefined ? simulateLocal(sim, ingress) : forward(sim, ingress, host)
+      if (host === undefined) return simulateLocal(sim, ingress)
+      return forward(sim, ingress, host, ingress.ipv6.localRoutes.includes(route))
     }
     case 'port':
       return forward(sim, ingress, route)
@@ -102,6 +103,7 @@ function forward(
   sim: Simulation,
   ingress: VirtualRouterPort,
   route: VirtualRoute6,
+  isToGateway = false,
 ): VirtualRouterPort | undefined {
   const { work } = sim
   const { router } = ingress
@@ -115,7 +117,7 @@ function forward(
     return error(sim, ingress, icmp.unreachable, icmp.beyondScope, reason)
   }
   if (!hasReturnRoute(sim, ingress)) return sim.drop('container-no-return-route')
-  const confinement = findConfinement(sim, ingress, egress, route.dstLength === 0)
+  const confinement = findConfinement(sim, ingress, egress, route.dstLength === 0, isToGateway)
   if (confinement !== undefined) return sim.drop(confinement)
   sim.seeTtlExpiry()
   const hopLimit = ipTtl(work)

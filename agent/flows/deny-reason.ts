@@ -1,6 +1,8 @@
 /** Deny reasons: the security group, rule, route or pool that is responsible for dropping a packet. */
+
 import { isHoldChain } from '../../driver/model/label-hold.ts'
 import type { HostDrop } from '../../gateway/host/trace.ts'
+import { internalRuleName } from '../../gateway/uplink/uplink-rule.ts'
 import {
   etherTypeArp,
   protoIcmp,
@@ -132,6 +134,8 @@ export function memberOfChain(reader: Reader, chain: string): Endpoint | undefin
 function denyReasonOfRule(reader: Reader, rule: Rule): DenyReason {
   const { id, chain, position, action, condition } = rule
   if (isHoldChain(chain)) return { code: 'container-starting' }
+  if (id.startsWith(`${chain}-${internalRuleName}-`) && chain.endsWith('-out'))
+    return { code: 'other', reason: 'internal-network' }
   const endpoint = memberOfChain(reader, chain)
   if (endpoint === undefined)
     return {
@@ -217,7 +221,7 @@ export function denyReasonText(cause: DenyReason, names?: Names): string {
     case 'host-no-route':
       return `the host has no usable route to ${cause.address} (${cause.error})`
     case 'not-routed':
-      return `there is no route to network ${named(cause.network)}, which is internal, behind NAT or remote`
+      return `there is no route to network ${named(cause.network)}, which is isolated, behind NAT or remote`
     case 'firewall':
       return `the host's firewall drops the connection in ${escapeControls(cause.chain)}`
     case 'loopback':

@@ -1,5 +1,5 @@
 /** Display names for the peers in traffic listings. */
-import { servedNetworks } from '../../gateway/uplink/link.ts'
+import { hostOnlyNetworks, servedNetworks } from '../../gateway/uplink/link.ts'
 import { indexed } from '../../text/cache.ts'
 import { displayName } from '../../text/names.ts'
 import { addressOf } from '../../topology/cidr.ts'
@@ -50,8 +50,10 @@ export class PeerNames {
   }
 
   /** The host sends through an uplink from its address on the link, or from a network's gateway address. */
-  #isHost({ router, hostAddress }: Uplink, address: string): boolean {
-    const gateways = servedNetworks(this.#reader, router).flatMap(({ subnets, subnets6 }) =>
+  #isHost({ router, host, hostAddress }: Uplink, address: string): boolean {
+    const reader = this.#reader
+    const networks = [...servedNetworks(reader, router), ...hostOnlyNetworks(reader, host, router)]
+    const gateways = networks.flatMap(({ subnets, subnets6 }) =>
       [...subnets, ...subnets6].flatMap(({ gateway }) => gateway ?? []),
     )
     return [hostAddress, ...gateways].some((cidr) => addressOf(cidr) === address)

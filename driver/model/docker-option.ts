@@ -5,6 +5,7 @@
  */
 
 import { parseIp, parseIpv6 } from '../../packet/address.ts'
+import { gatewayModeKeys } from '../../topology/host-access.ts'
 import type { Network } from '../../topology/model.ts'
 import { everyAddress } from '../../topology/published.ts'
 import { sourceAddressKeys } from '../../topology/source-address.ts'
@@ -64,8 +65,8 @@ const checks: Readonly<Record<string, Check>> = {
     false,
     "only a network of Docker's bridge driver can be the default",
   ),
-  [`${bridge}gateway_mode_ipv4`]: checkGatewayMode,
-  [`${bridge}gateway_mode_ipv6`]: checkGatewayMode,
+  [gatewayModeKeys[4]]: checkGatewayMode,
+  [gatewayModeKeys[6]]: checkGatewayMode,
   [`${bridge}trusted_host_interfaces`]: unsupported(
     'external clients can reach only published ports; publish ports with -p',
   ),

@@ -11,6 +11,7 @@
 
 import { parseCidr } from '../../packet/address.ts'
 import { contains6, parseCidr6 } from '../../packet/address6.ts'
+import { hostOnlySubnets } from '../../topology/host-access.ts'
 import type { Bridge, Endpoint, Network, Router, RouterPort } from '../../topology/model.ts'
 import { referenceMark } from '../../topology/references.ts'
 import { byName, referrers } from '../../topology/referrers.ts'
@@ -190,8 +191,10 @@ function findRouter(
   const all = [...plan.subnets, ...plan.subnets6]
   const hasGateway = all.some(({ gateway }) => gateway !== undefined)
   if (name === undefined) {
-    // An internal Swarm network still needs a router for its service VIPs.
-    if (!hasGateway || (plan.options.internal && plan.swarm !== true)) return undefined
+    // An internal network needs a router only for the VIPs of Swarm services, or for access from the host.
+    const hasHostAccess = hostOnlySubnets({ ...plan, options: plan.options.given }).length > 0
+    if (!hasGateway || (plan.options.internal && plan.swarm !== true && !hasHostAccess))
+      return undefined
     const earlier = draft.get('router', linked?.router ?? '')
     const isPrivate = earlier !== undefined && earlier.name === undefined
     return { device: isPrivate ? earlier : { id: plan.id, adminUp: true }, owned: true }

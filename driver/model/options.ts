@@ -52,8 +52,7 @@ export const limits = {
 
 /** Parses the options of CreateNetwork. @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION` */
 export function readNetworkOptions(options: Readonly<Record<string, unknown>>): NetworkOptions {
-  const generic = options[genericKey]
-  const values = { ...(isRecord(generic) ? generic : {}), ...options }
+  const values = { ...userOptionsOf(options), ...options }
   rejectUnknown(values, networkKeys)
   const given: Record<string, string> = {}
   for (const key of [...networkKeys, ...Object.values(dockerKeys)]) {
@@ -83,8 +82,15 @@ export function checkUserOptions(
   options: Readonly<Record<string, unknown>>,
   network: Pick<NetworkOptions, 'internal' | 'gatewayMode'>,
 ): void {
-  const typed = options[genericKey]
-  if (isRecord(typed)) checkDockerOptions(typed, network, networkKeys)
+  checkDockerOptions(userOptionsOf(options), network, networkKeys)
+}
+
+/** Returns the options of CreateNetwork that the user gave with `-o`. */
+export function userOptionsOf(
+  options: Readonly<Record<string, unknown>>,
+): Readonly<Record<string, unknown>> {
+  const generic = options[genericKey]
+  return isRecord(generic) ? generic : {}
 }
 
 /** The parsed options of an endpoint. */

@@ -120,7 +120,13 @@ function overlap(a: Network, b: Network): boolean {
 /** Creates a newer network on the restored devices, as Docker's request would. */
 function addNetwork(draft: Draft, network: Network): void {
   const { id, subnets, subnets6, internal, gatewayMode, mtu, cni, freed } = network
-  const options = { ...readNetworkOptions(network.options), internal, gatewayMode, mtu }
+  const options = {
+    ...readNetworkOptions(network.options),
+    internal,
+    gatewayMode,
+    mtu,
+    given: network.options,
+  }
   // Named devices that the backup lacks keep their ids, in the order in which they are requested.
   const ids = (
     [

@@ -21,6 +21,7 @@ import {
   linkNames,
   macOfPlan,
 } from '../model/endpoint.ts'
+import { withHostAccess } from '../model/host-access.ts'
 import { hold } from '../model/label-hold.ts'
 import {
   createNetwork,
@@ -28,7 +29,12 @@ import {
   type NetworkPlan,
   releaseEndpoint,
 } from '../model/network.ts'
-import { checkUserOptions, readEndpointOptions, readNetworkOptions } from '../model/options.ts'
+import {
+  checkUserOptions,
+  readEndpointOptions,
+  readNetworkOptions,
+  userOptionsOf,
+} from '../model/options.ts'
 import { clearSubnets } from '../model/reclaim.ts'
 import { checkSourceAddresses } from '../model/source-address.ts'
 import { takenByHost } from '../model/subnet.ts'
@@ -65,7 +71,8 @@ export const lenientNetworkCalls: Readonly<Record<string, Call>> = {
 /** Handles CreateNetwork for a local network. */
 export async function createNetworkCall(context: DriverContext, body: unknown): Promise<object> {
   const request = readRequest('CreateNetwork', requests.createNetwork, body)
-  const plan = { ...planOf(context, request), hostId: context.host }
+  const local = { ...planOf(context, request), hostId: context.host }
+  const plan = withHostAccess(local, userOptionsOf(request.Options))
   checkNew(context, request, plan)
   context.recent.touch(plan.id)
   await context.locks.take(plan.id, async () => {

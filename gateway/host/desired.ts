@@ -12,8 +12,8 @@ import { currentModes, type RoutedAddresses } from '../uplink/egress.ts'
 import { type DirectClients, directClients, hairpinClients } from '../uplink/hairpin.ts'
 import {
   hostIp,
+  mtuNetworks,
   routerAddressOf,
-  servedNetworks,
   uplinksOfHost,
   uplinksOfRouter,
 } from '../uplink/link.ts'
@@ -160,9 +160,9 @@ function describeUplink(
   uplink: Uplink,
   routedAddresses: RoutedAddresses,
 ): DesiredUplink {
-  const subnets = routedRanges(store, uplink.router, routedAddresses)
+  const subnets = routedRanges(store, uplink, routedAddresses)
   const isShared = uplinksOfRouter(store, uplink.router).some(({ host }) => host !== uplink.host)
-  const networks = servedNetworks(store, uplink.router)
+  const networks = mtuNetworks(store, uplink.host, uplink.router)
   const mtu = smallestMtu(networks)
   const hairpin = hairpinClients(store, uplink)
   const direct = directClients(store, uplink, routedAddresses).filter(
@@ -213,10 +213,12 @@ function sharedRoutes(
     })
   // IPv6 source address selection would pick the gateway address, which has the longest matching prefix.
   const source = link6Of(store, uplink)?.outside
-  const remote = subnets.map(({ subnet: dst }) => ({
-    dst,
-    source: isIpv6(dst) ? source : undefined,
-  }))
+  const remote = subnets.map((range) => {
+    const dst = range.subnet
+    // Such a network exists only on this host.
+    if (range.hostOnly !== undefined) return routeTo(range)
+    return { dst, source: isIpv6(dst) ? source : undefined }
+  })
   const all = new Map([...remote, ...local].map((route) => [route.dst, route]))
   return [...all.values()]
 }

@@ -6,7 +6,7 @@
 import type { Links } from '../../datapath/link.ts'
 import type { DeletionGuard } from '../../topology/deletion-guard.ts'
 import type { ChangeBatch, Reader } from '../../topology/store/store.ts'
-import { isServed, servedNetworks, uplinkOn, uplinksOfHost } from '../uplink/link.ts'
+import { isHostOnly, isServed, servedNetworks, uplinkOn, uplinksOfHost } from '../uplink/link.ts'
 import { interfaceFor } from '../uplink/uplink.ts'
 import { isUsedOn, routersServed } from '../uplink/usage.ts'
 import { isContainerLink, isUplinkEnd } from './interface.ts'
@@ -34,7 +34,7 @@ export class UplinkCollector {
         this.#removed.add(change.before.interface)
       if (change.kind !== 'network' || change.before === undefined) continue
       const { provider, router } = change.before
-      if (!isServed(change.before)) continue
+      if (!isServed(change.before) && !isHostOnly(change.before)) continue
       for (const one of [provider, router])
         if (one !== undefined) this.#removed.add(interfaceFor(this.#host, one))
     }

@@ -1,5 +1,6 @@
 /** The addresses of an uplink, and lookups of the networks, uplinks and routes of one router. */
 import { type Cidr, formatIp, networkOf, parseCidr } from '../../packet/address.ts'
+import { hostOnlySubnets } from '../../topology/host-access.ts'
 import type { Endpoint, Network, Route, Rule, Uplink } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
@@ -13,6 +14,24 @@ export function servedNetworks(reader: Reader, router: string): readonly Network
 /** Returns the networks with egress that are attached to a router, without those of its tenants. */
 export function attachedNetworks(reader: Reader, router: string): readonly Network[] {
   return servedNetworks(reader, router).filter((network) => network.router === router)
+}
+
+/** Returns a router's networks on a host that use its uplink only for traffic with that host. */
+export function hostOnlyNetworks(reader: Reader, host: string, router: string): readonly Network[] {
+  return referrers(reader, 'network', 'router', router).filter(
+    (network) => network.host === host && isHostOnly(network),
+  )
+}
+
+/** Returns whether a network has no egress through an uplink, but is reachable from its host. */
+export function isHostOnly(network: Network): boolean {
+  return network.provider === undefined && hostOnlySubnets(network).length > 0
+}
+
+/** Returns the networks that decide the MTU of an uplink. Those without egress must not lower it for the others. */
+export function mtuNetworks(reader: Reader, host: string, router: string): readonly Network[] {
+  const served = servedNetworks(reader, router)
+  return served.length > 0 ? served : hostOnlyNetworks(reader, host, router)
 }
 
 /** Returns the endpoints of networks that are on a host, or on any host if it is undefined. */

@@ -19,12 +19,21 @@ import {
   isWithin,
   subnetOf,
 } from '../../topology/cidr.ts'
+import { hostOnlySubnets } from '../../topology/host-access.ts'
 import type { Endpoint, Network, Route, Uplink } from '../../topology/model.ts'
 import { networksOverlapping, routesOverlapping } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { isUplinkRoute } from '../../topology/uplink.ts'
 import { currentModes, type EndpointEgress, type RoutedAddresses } from './egress.ts'
-import { attachedNetworks, egressSubnets, endpointsIn, isServed, routesOf } from './link.ts'
+import {
+  attachedNetworks,
+  egressSubnets,
+  endpointsIn,
+  hostOnlyNetworks,
+  isHostOnly,
+  isServed,
+  routesOf,
+} from './link.ts'
 import { uplinkRouters } from './select.ts'
 import { isUsedOn } from './usage.ts'
 
@@ -41,6 +50,8 @@ export const limits = {
 export interface RoutedSubnet {
   readonly subnet: string
   readonly gateway: string | undefined
+  /** Set if the range has no egress. An internal network may only reply to the host. */
+  readonly hostOnly?: 'replies' | 'both-ways'
 }
 
 type Subnet = Network['subnets'][number]
@@ -74,6 +85,13 @@ export function unsharedSubnets(reader: Reader, host: string, router: string): r
     // A network takes precedence over a route that overlaps it.
     .filter((subnet) => !overlapsAny(own, subnet) && !overlapsRoute(subnet))
   const all = new Set([...own.map(({ subnet }) => subnet), ...behind].map(subnetOf))
+  // A subnet without egress yields to every other one, so it never forces NAT on a network.
+  const overlapsHostOnly = (subnet: string) =>
+    networksOverlapping(reader, subnet).some(
+      (one) => one.router !== router && one.host === host && isHostOnly(one),
+    )
+  for (const { subnet } of hostOnlyNetworks(reader, host, router).flatMap(hostOnlySubnets))
+    if (!overlapsHostOnly(subnet) && !overlapsRoute(subnet)) all.add(subnetOf(subnet))
   return [...all].filter((subnet) => !overlapsNetwork(subnet)).sort()
 }
 
@@ -153,18 +171,26 @@ export function isRouted(
 /** Returns the routed subnets and the individually routed addresses, sorted, each with its gateway. */
 export function routedRanges(
   reader: Reader,
-  router: string,
+  { host, router }: Uplink,
   routed: RoutedAddresses,
 ): readonly RoutedSubnet[] {
   const own = attachedNetworks(reader, router).flatMap(egressSubnets)
   const all = [...own, ...subnetsBehind(routesOf(reader, router), own)]
   const gatewayOf = (subnet: string) => all.find((one) => cidrsOverlap(one.subnet, subnet))?.gateway
+  const hostOnly = hostOnlyNetworks(reader, host, router).flatMap((network) =>
+    hostOnlySubnets(network).map(({ subnet, gateway = '' }) => ({
+      subnet: subnetOf(subnet),
+      gateway: addressOf(gateway),
+      hostOnly: network.internal ? ('replies' as const) : ('both-ways' as const),
+    })),
+  )
   const singles = routed.overrides
     .filter(({ mode }) => mode === 'routed')
     .map(({ address }) => hostCidr(address))
   return [...new Set([...routed.subnets, ...singles])].sort().map((subnet) => {
     const gateway = gatewayOf(subnet)
-    return { subnet, gateway: gateway === undefined ? undefined : addressOf(gateway) }
+    const range = { subnet, gateway: gateway === undefined ? undefined : addressOf(gateway) }
+    return hostOnly.find((one) => one.subnet === subnet) ?? range
   })
 }
 

@@ -41,6 +41,7 @@ const protocols = { icmp: protoIcmp, tcp: protoTcp, udp: protoUdp, icmpv6: proto
 /** The position of the first NAT rule of either family. The rules for routed addresses have lower positions. */
 export const translated = 100_000
 const positions = {
+  internal: 400,
   vip: 500,
   override: 1_000,
   perOverride: 8,
@@ -86,6 +87,9 @@ export function routedRules(
       !overrides.some((one) => one.address === address),
   )
   return [
+    ...gateways.flatMap((range) =>
+      range.hostOnly === 'replies' ? replyOnlyRules(ends, range) : [],
+    ),
     ...vips.map((address) =>
       outbound(
         `answers-of-${address}`,
@@ -108,6 +112,23 @@ export function routedRules(
       const name = isIpv6(one.address) ? egressRuleNames.routed6 : egressRuleNames.routed
       return pass(`${name}-${one.endpoint}`, positions.single + at, hostCidr(one.address))
     }),
+  ]
+}
+
+/** The part of the id that marks the rule that drops an internal network's connections to the host. */
+export const internalRuleName = 'internal'
+
+/** Returns the rules that let an internal network reply to its host, and send nothing else to it. */
+function replyOnlyRules({ id }: LinkEnds, { subnet }: RoutedSubnet): readonly Rule[] {
+  const chains = uplinkChains(id)
+  const [inbound, outbound] = [ruleFactory(chains.inbound), ruleFactory(chains.outbound)]
+  const name = subnet.replace('/', '-')
+  const [inSubnet, accept] = [{ is: subnet }, { kind: 'accept' } as const]
+  const { internal: position } = positions
+  return [
+    inbound(`host-to-${name}`, position, { dst: inSubnet, flow: forward }, accept),
+    outbound(`replies-of-${name}`, position, { src: inSubnet, flow: { is: 'return' } }, accept),
+    outbound(`${internalRuleName}-${name}`, position + 1, { src: inSubnet }, { kind: 'drop' }),
   ]
 }
 

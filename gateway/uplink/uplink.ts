@@ -21,7 +21,7 @@ import {
   smallestMtu,
 } from './addressing.ts'
 import { routersWithUnreadableUplinks, unreadableUplinks, withEgress } from './egress.ts'
-import { hostIp, routerAddressOf, servedNetworks, uplinkOn } from './link.ts'
+import { hostIp, mtuNetworks, routerAddressOf, servedNetworks, uplinkOn } from './link.ts'
 import { type LinkPortMapping, portMappingsOf } from './port-mapping.ts'
 import { isRouted, planRouted, routedRanges, unsharedSubnets } from './routed-subnet.ts'
 import { egressesViaProvider } from './select.ts'
@@ -85,7 +85,7 @@ export function missingUplinks(
     )
     .map((router) => ({
       ...namesFor(host, router),
-      mtu: smallestMtu(servedNetworks(reader, router)),
+      mtu: smallestMtu(mtuNetworks(reader, host, router)),
     }))
 }
 
@@ -106,7 +106,7 @@ export function routableSubnets(
 function isComplete(reader: Reader, uplink: Uplink, foreign: HostState['foreign']): boolean {
   if (reader.get('binding', uplink.id) === undefined) return false
   const hasManagedRoute = reader.get('route', uplinkRoute(uplink.id)) !== undefined
-  if (hasManagedRoute === hasOtherDefault(reader, uplink)) return false
+  if (hasManagedRoute !== needsDefaultRoute(reader, uplink)) return false
   const link = describe(reader, uplink, foreign)
   const port = reader.get('port', uplink.id)
   if (!isDeepStrictEqual(uplink, withEgress(reader, uplink, link.routed.addresses))) return false
@@ -203,9 +203,9 @@ function completeUplink(draft: Draft, uplink: Uplink, foreign: HostState['foreig
   if (!isDeepStrictEqual(uplink, updated)) draft.put('uplink', updated)
   for (const route of missingRoutes(draft, uplink, link)) draft.put('route', route)
   const hasManagedRoute = draft.get('route', uplinkRoute(id)) !== undefined
-  const others = hasOtherDefault(draft, uplink)
-  if (others && hasManagedRoute) draft.delete('route', uplinkRoute(id))
-  if (!others && !hasManagedRoute) draft.put('route', defaultRoute(uplink))
+  const isNeeded = needsDefaultRoute(draft, uplink)
+  if (!isNeeded && hasManagedRoute) draft.delete('route', uplinkRoute(id))
+  if (isNeeded && !hasManagedRoute) draft.put('route', defaultRoute(uplink))
 }
 
 /** Each port mapping without its routed addresses, and the egress modes that decided this. */
@@ -221,7 +221,7 @@ function describe(
 ): NatLink & Required<Pick<NatLink, 'routed'>> {
   const ends = { id: uplink.id, inside: routerAddressOf(uplink), outside: hostIp(uplink) }
   const addresses = planRouted(reader, uplink, foreign)
-  const subnets = routedRanges(reader, uplink.router, addresses)
+  const subnets = routedRanges(reader, uplink, addresses)
   // The host forwards to routed addresses directly, so they need no DNAT on the link.
   const translated = (endpoint: string, address: string | undefined) =>
     address !== undefined && isRouted(reader, addresses, endpoint, address) ? undefined : address
@@ -287,9 +287,10 @@ function defaultRoute(uplink: Uplink): Route {
   }
 }
 
-/** Returns whether the router has another default route. The uplinks of other hosts do not count. */
-function hasOtherDefault(reader: Reader, uplink: Uplink): boolean {
-  return egressesViaProvider(reader, uplink.router) || hasOperatorDefault(reader, uplink.router)
+/** Returns whether a network needs egress, and the router has no default route but those of its uplinks. */
+function needsDefaultRoute(reader: Reader, { router }: Uplink): boolean {
+  if (servedNetworks(reader, router).length === 0) return false
+  return !egressesViaProvider(reader, router) && !hasOperatorDefault(reader, router)
 }
 
 /** Returns the name of the datapath end of the veth pair. */

@@ -5,11 +5,13 @@
  */
 
 import { formatIpv6, parseIp } from '../../packet/address.ts'
+import { isIpv6 } from '../../topology/cidr.ts'
+import { hostOnlySubnets } from '../../topology/host-access.ts'
 import type { Condition, RouterPort, Rule, Uplink } from '../../topology/model.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { uplinkChains, uplinkRoute } from '../../topology/uplink.ts'
 import { defaultWeight } from './addressing.ts'
-import { hostIp, routerAddressOf, routesOf, servedNetworks } from './link.ts'
+import { attachedNetworks, hostIp, hostOnlyNetworks, routerAddressOf, routesOf } from './link.ts'
 import type { LinkPortMapping } from './port-mapping.ts'
 import type { PortRange } from './uplink-rule.ts'
 import {
@@ -29,13 +31,16 @@ const anywhere6 = '::/0'
 
 /** Returns the link's IPv6 addresses, or undefined if no network behind the uplink has IPv6. */
 export function link6Of(reader: Reader, uplink: Uplink): LinkAddresses | undefined {
-  const networks = servedNetworks(reader, uplink.router)
-  const hasIpv6 = networks.some(
-    ({ router, subnets6 }) =>
-      router === uplink.router && subnets6.some(({ gateway }) => gateway !== undefined),
-  )
-  if (!hasIpv6) return undefined
+  const hostOnly = hostOnlyNetworks(reader, uplink.host, uplink.router).flatMap(hostOnlySubnets)
+  if (!hasEgress6(reader, uplink) && !hostOnly.some(({ subnet }) => isIpv6(subnet)))
+    return undefined
   return { inside: embed(routerAddressOf(uplink)), outside: embed(hostIp(uplink)) }
+}
+
+function hasEgress6(reader: Reader, { router }: Uplink): boolean {
+  return attachedNetworks(reader, router).some(({ subnets6 }) =>
+    subnets6.some(({ gateway }) => gateway !== undefined),
+  )
 }
 
 /** Returns an address with the prefix length of the link. */
@@ -113,7 +118,7 @@ export function hasDesiredRoute6(
   link: LinkAddresses | undefined,
 ): boolean {
   const hasManagedRoute = reader.get('route', routeId(uplink)) !== undefined
-  return hasManagedRoute === (link !== undefined && !hasOtherDefault6(reader, uplink))
+  return hasManagedRoute === (link !== undefined && needsDefaultRoute6(reader, uplink))
 }
 
 /** Creates or removes the IPv6 default route. */
@@ -123,7 +128,7 @@ export function completeRoute6(
   link: LinkAddresses | undefined,
 ): void {
   if (hasDesiredRoute6(draft, uplink, link)) return
-  if (link === undefined || hasOtherDefault6(draft, uplink)) {
+  if (link === undefined || !needsDefaultRoute6(draft, uplink)) {
     draft.delete('route', routeId(uplink))
     return
   }
@@ -143,9 +148,10 @@ function routeId({ id }: { readonly id: string }): string {
   return `${uplinkRoute(id)}6`
 }
 
-/** Returns whether the router has an IPv6 default route other than those of uplinks on any host. */
-function hasOtherDefault6(reader: Reader, { router }: Uplink): boolean {
-  return routesOf(reader, router).some(
+/** Returns whether a network needs IPv6 egress, and the router has no IPv6 default route but those of its uplinks. */
+function needsDefaultRoute6(reader: Reader, uplink: Uplink): boolean {
+  if (!hasEgress6(reader, uplink)) return false
+  return !routesOf(reader, uplink.router).some(
     (route) =>
       route.dst === anywhere6 &&
       route.src === anywhere6 &&

@@ -7,12 +7,13 @@ import { referenceMark } from '../../topology/references.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { isUplinkRoute } from '../../topology/uplink.ts'
-import { attachedNetworks, servedNetworks, uplinksOfRouter } from './link.ts'
+import { attachedNetworks, hostOnlyNetworks, servedNetworks, uplinksOfRouter } from './link.ts'
 import { publishedVips } from './port-mapping.ts'
 import { uplinkRouters } from './select.ts'
 
 /** Returns whether a host needs an uplink of a router. */
 export function isUsedOn(reader: Reader, host: string, router: string): boolean {
+  if (hostOnlyNetworks(reader, host, router).length > 0) return true
   const uplinkOf = uplinkRouters(reader)
   const networks = servedNetworks(reader, router).filter(
     (network) => network.provider === router || uplinkOf(network) === router,

@@ -26,6 +26,16 @@ gone mail; d network rm $SIDE-mail >/dev/null`,
     'at box hops 192.0.2.2',
     { theirs: '10.N.0.1\n192.0.2.2', ours: '10.N.0.1\n10.N.0.1\n192.0.2.2' },
   ],
+  'the host reaches a container of an internal network': [
+    `d network create -d $DRIVER --internal --subnet 10.$N.23.0/24 $SIDE-db >/dev/null
+NET=$SIDE-db run db --ip 10.$N.23.9; page 10.$N.23.9 80; pings 10.$N.23.9; gone db; d network rm $SIDE-db >/dev/null`,
+    'db\nanswers',
+  ],
+  'a container of an internal network connects to the host': [
+    `d network create -d $DRIVER --internal --subnet 10.$N.24.0/24 $SIDE-db >/dev/null
+NET=$SIDE-db run db --ip 10.$N.24.9; [ $SIDE = ours ] && T=1; at db tcp 10.$N.24.1 5000; gone db; d network rm $SIDE-db >/dev/null`,
+    { theirs: 'host saw 10.N.24.9', ours: 'silence' },
+  ],
   'egress from an internal network fails': [
     `d network create -d $DRIVER --internal --subnet 10.$N.7.0/24 $SIDE-in >/dev/null
 d run --rm --network $SIDE-in $image ping -c 1 -W 1 192.0.2.2 2>&1 | grep -o 'Network is unreachable\\|[0-9]*% packet loss'

@@ -72,18 +72,50 @@ scenario('the host reaches its containers', async (t) => {
   t.is((await engine.run('busybox', 'ping', '-c', '1', '-W', '10', address)).code, 0)
 })
 
-scenario('an internal network has no egress and is unreachable from the host', async (t) => {
-  await network('cellar', '--subnet', '10.4.0.0/24', '--internal')
+scenario('an internal network has no egress, and only replies to the host', async (t) => {
+  await network(
+    'cellar',
+    '--subnet',
+    '10.4.0.0/24',
+    '--internal',
+    '--ipv6',
+    '--subnet',
+    'fd00:4::/64',
+  )
   await engine.sleeper('cellar1', 'cellar')
-  await engine.sleeper('cellar2', 'cellar')
+  await webServer('cellar2', 'cellar')
   const address = await engine.address('cellar2', 'cellar')
   t.true(await engine.reaches('cellar1', address))
   t.true(await engine.isBlocked('cellar1', outsideAddress))
   t.true(await engine.isBlocked('cellar1', await engine.address('red1', 'red')))
-  t.regex(
-    (await engine.run('busybox', 'ping', '-c', '1', '-W', '1', address)).stdout,
-    / 0 packets received/,
+  t.true(await engine.isBlocked('red1', address))
+  await startScript(
+    t,
+    'host',
+    "require('node:http').createServer((_, to) => to.end('host')).listen(8099, () => console.log('ready'))",
   )
+  for (const [own, gateway] of [
+    [address, '10.4.0.1'],
+    [await engine.address6('cellar2', 'cellar'), 'fd00:4::1'],
+  ] as const) {
+    t.is(await fetchFrom('host', own), 'cellar2')
+    t.is(await fetchFrom('host', own, 81), 'refused')
+    for (const size of [56, 3000])
+      t.regex(await shell(`busybox ping -c 1 -W 15 -s ${size} ${own}`), / 1 packets received/)
+    t.is(await fetchFrom('host', gateway, 8099), 'host')
+    t.is(await tryFrom('cellar2', gateway, 8099), 'timeout')
+  }
+  const trace = async (from: string, to: string) =>
+    await engine.midonet('trace', from, to, '--exit-code')
+  t.is((await trace('host', 'cellar2:80')).code, 0)
+  t.regex((await trace('cellar2', '10.4.0.1:8099')).stdout, /^cellar2 .*internal network/)
+})
+
+scenario('an isolated internal network is unreachable from the host', async (t) => {
+  const isolated = 'com.docker.network.bridge.gateway_mode_ipv4=isolated'
+  await network('safe', '--subnet', '10.4.0.0/24', '--internal', '-o', isolated)
+  await webServer('safe1', 'safe')
+  t.regex(await tryFrom('host', await engine.address('safe1', 'safe')), /^(timeout|unreachable)$/)
 })
 
 scenario(
@@ -293,6 +325,8 @@ scenario('with gateway=docker, Docker provides egress and published ports', asyn
   t.is(await fetchFrom('outside', hostAddress, 8082), 'shown')
   t.true(await engine.reaches('shown', outsideAddress))
   t.true(await engine.reaches('shown', await engine.address('red1', 'red')))
+  t.is(await fetchFrom('host', await engine.address('shown', 'theirs')), 'shown')
+  t.is(await fetchFrom('shown', '10.8.0.1', 8082), 'shown')
 })
 
 scenario('the IPAM driver allocates addresses, also without a subnet', async (t) => {
