@@ -90,10 +90,19 @@ export type NetworkRequest = z.infer<typeof requests.createNetwork>
 /** The store's limit on the port mappings of one container. */
 const portMappingsMax = 4096
 
+const exposedPortSchema = z.object({
+  Proto: z.union([z.literal(6), z.literal(17), z.literal(132)], 'must be 6, 17 or 132'),
+  Port: z.int().min(1).max(65535),
+})
+
+/** Returns the exposed ports in the options of CreateEndpoint. They are only reported, so an invalid list is empty. */
+export function readExposedPorts(values: Readonly<Record<string, unknown>>): readonly object[] {
+  const list = values['com.docker.network.endpoint.exposedports']
+  return z.array(exposedPortSchema).safeParse(list).data ?? []
+}
+
 const portMapSchema = z.array(
-  z.object({
-    Proto: z.union([z.literal(6), z.literal(17), z.literal(132)], 'must be 6, 17 or 132'),
-    Port: z.int().min(1).max(65535),
+  exposedPortSchema.extend({
     HostIP: z.string().max(45).nullish(),
     HostPort: z.int().min(0).max(65535),
     HostPortEnd: z.int().min(0).max(65535).nullish(),

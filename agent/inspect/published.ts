@@ -1,11 +1,13 @@
 /** Published ports in the notation of `docker ps`. */
+import { hostAddressesOf } from '../../driver/model/port-binding.ts'
 import type { PortMapping } from '../../topology/model.ts'
-import { scopeOf } from '../../topology/published.ts'
 
 /** Formats port mappings as in `0.0.0.0:8080->80/tcp`. Consecutive ports are combined into a range. */
 export function formatPublished(mappings: readonly PortMapping[], hasIpv6: boolean): string[] {
   const all = mappings
-    .flatMap((one) => hostAddressesOf(one, hasIpv6).map((on) => ({ ...one, on, count: 1 })))
+    .flatMap((one) =>
+      hostAddressesOf(one, hasIpv6).map((on) => ({ ...one, on: bracketed(on), count: 1 })),
+    )
     .sort(
       (a, b) =>
         a.protocol.localeCompare(b.protocol) ||
@@ -31,8 +33,6 @@ export function formatPublished(mappings: readonly PortMapping[], hasIpv6: boole
     })
 }
 
-function hostAddressesOf({ hostAddress }: PortMapping, hasIpv6: boolean): readonly string[] {
-  const { ipv4, ipv6, address } = scopeOf(hostAddress)
-  if (address !== undefined) return [ipv6 ? `[${address}]` : address]
-  return [...(ipv4 ? ['0.0.0.0'] : []), ...(ipv6 && (hasIpv6 || !ipv4) ? ['[::]'] : [])]
+function bracketed(address: string): string {
+  return address.includes(':') ? `[${address}]` : address
 }

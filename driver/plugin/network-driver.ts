@@ -33,6 +33,7 @@ import { clearSubnets } from '../model/reclaim.ts'
 import { takenByHost } from '../model/subnet.ts'
 import { type NetworkRequest, readRequest, requests } from '../request.ts'
 import { createPair, joinCall, leaveCall, removeLinks, removeLinksLater } from './join.ts'
+import { describePorts, rememberExposedPorts } from './port-info.ts'
 import { publishCall, revokeCall } from './ports.ts'
 
 /** The handlers by call name. */
@@ -156,6 +157,7 @@ async function createEndpointCall(context: DriverContext, body: unknown): Promis
   context.recent.touch(plan.id)
   for (const name of Object.values(linkNames(plan.id))) context.recent.touch(name)
   const endpoint = await context.locks.take(plan.id, () => addEndpoint(context, plan))
+  rememberExposedPorts(context.store, endpoint, request.Options)
   // Docker rejects a response that repeats a value from its request.
   return { Interface: given === undefined ? { MacAddress: endpoint.mac } : {} }
 }
@@ -273,18 +275,9 @@ function operInfoCall({ store }: DriverContext, body: unknown): object {
   const endpoint = store.get('endpoint', EndpointID)
   if (endpoint === undefined) return { Value: {} }
   const network = store.get('network', endpoint.network)
-  // The format is that of the bridge driver. Docker does not yet read it from a remote driver.
-  const portMap = endpoint.publications.map(({ protocol, hostAddress, hostPort, port }) => ({
-    Proto: { tcp: 6, udp: 17, sctp: 132 }[protocol],
-    IP: (hostAddress.includes(':') ? endpoint.address6 : endpoint.address)?.split('/')[0] ?? '',
-    Port: port,
-    HostIP: hostAddress.split('/')[0],
-    HostPort: hostPort,
-    HostPortEnd: hostPort,
-  }))
   return {
     Value: {
-      ...(portMap.length > 0 && { 'com.docker.network.portmap': portMap }),
+      ...describePorts(store, endpoint),
       'org.midonet.port': endpoint.id,
       'org.midonet.bridge': network?.bridge ?? '',
       'org.midonet.router': network?.router ?? '',

@@ -28,6 +28,28 @@ test('the handshake matches what Docker 20.10 expects', async (t) => {
   })
 })
 
+test('EndpointOperInfo has the exposed ports, and both wildcards of a dual-stack endpoint', async (t) => {
+  const { call, store } = await startAgent(t)
+  const IPv6Data = [{ Pool: 'fd00:1::/64', Gateway: 'fd00:1::1/64' }]
+  await call('NetworkDriver.CreateNetwork', {
+    ...networkBody({ id: red, subnet: '10.1.0.0/24' }),
+    IPv6Data,
+  })
+  const exposed = { 'com.docker.network.endpoint.exposedports': [{ Proto: 17, Port: 53 }] }
+  await call('NetworkDriver.CreateEndpoint', {
+    ...endpointBody(red, first, '', { options: exposed }),
+    Interface: { Address: '10.1.0.2/24', AddressIPv6: 'fd00:1::2/64' },
+  })
+  const mapping = { protocol: 'udp', hostAddress: '0.0.0.0', hostPort: 5353, port: 53 } as const
+  await store.transact((draft) => publish(draft, first, [mapping]))
+  const { body } = await call('NetworkDriver.EndpointOperInfo', refBody(red, first))
+  const portMap = [
+    { IP: '10.1.0.2', HostIP: '0.0.0.0', HostPort: 5353 },
+    { IP: 'fd00:1::2', HostIP: '::', HostPort: 5353 },
+  ]
+  t.like(body, { Value: { ...exposed, 'com.docker.network.portmap': portMap } })
+})
+
 test('the recorded calls of a container lifecycle leave nothing behind', async (t) => {
   const { call, store, links } = await startAgent(t)
   t.deepEqual((await call('NetworkDriver.CreateNetwork', recordedNetwork)).body, {})
