@@ -32,6 +32,8 @@ import { startApi } from './api.ts'
 import { bgpFolder, startSpeakers } from './bgp.ts'
 import { Console } from './console/console.ts'
 import { diagnosticHandlers, tracePartsOf } from './diagnostics.ts'
+import { startDockerProxy } from './docker-proxy/proxy.ts'
+import { checkProxySocket } from './docker-proxy/socket-path.ts'
 import { EventHistory } from './events/history.ts'
 import { EventRecorder } from './events/recorder.ts'
 import { FlowLog } from './flows/log.ts'
@@ -75,6 +77,7 @@ export class AgentError extends Error {
 /** Runs the agent until SIGTERM or SIGINT. `waiting` is the managed plugin's socket, which is already open. */
 export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
   const settings = readSettings(process.env)
+  checkProxySocket(settings)
   const timers = readTimers(process.env)
   for (const one of doubtfulVariables(process.env)) console.error(`midonet: ${one}`)
   mkdirSync(settings.runDir, { recursive: true, mode: 0o755 })
@@ -157,6 +160,13 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     traffic,
     dockerNetworks,
   })
+  // The proxy precedes the API, so that it is listening when the status is ready.
+  const proxy = await startDockerProxy(settings, { store, docker, report: driver.report }).catch(
+    async (error: unknown) => {
+      await driver.close()
+      throw error
+    },
+  )
   const api = await startApi({
     socketPath: join(settings.runDir, 'agent.sock'),
     tls: apiTlsOf(settings),
@@ -172,7 +182,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     events: ({ since, ...filter }) => recorder.list({ ...filter, sinceMs: since }),
     ...diagnostics,
   }).catch(async (error: unknown) => {
-    await driver.close()
+    await Promise.all([driver.close(), proxy?.close()])
     throw error
   })
   process.on('SIGHUP', () => {
@@ -195,7 +205,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     events.close()
     pages?.close()
     parts.openStack?.close()
-    await Promise.all([driver.close(), api.close()])
+    await Promise.all([driver.close(), api.close(), proxy?.close()])
     const opened = await opening.catch(() => undefined)
     if (opened !== undefined) recordAgent('stop')
     recorder.close()

@@ -72,6 +72,11 @@ const schema = z.strictObject({
   dockerSocket: path
     .default('/var/run/docker.sock')
     .describe('Socket of the Docker Engine API, which the agent reads for reconciliation.'),
+  dockerProxySocket: path
+    .optional()
+    .describe(
+      'Root-only socket for a Docker API proxy that adds the ports of containers. Disabled if empty.',
+    ),
   datapath: choice(['keep', 'auto', 'ovs', 'ebpf'])
     .default('ebpf')
     .describe(

@@ -17,8 +17,8 @@ import {
   type Stats,
   unlinkSync,
 } from 'node:fs'
-import { createServer, type RequestListener, type Server } from 'node:http'
-import { connect } from 'node:net'
+import { createServer, Server as HttpServer, type RequestListener } from 'node:http'
+import { connect, type Server } from 'node:net'
 import { dirname, join } from 'node:path'
 import createDebug from 'debug'
 import { errorMessage } from '../text/error.ts'
@@ -58,23 +58,39 @@ interface Bound {
   readonly stats: Stats
 }
 
-/**
- * Listens on `path` until it is closed. A deleted socket file is recreated, and `report` is called.
- * @throws SocketError
- */
-export async function listenOnSocket(
+/** Serves HTTP on `path`, as `serveOnSocket` describes. @throws SocketError */
+export function listenOnSocket(
   path: string,
   handler: RequestListener,
   report: (what: string) => void = log,
 ): Promise<SocketServer> {
-  let bound = await bind(path, handler)
+  const options = {
+    maxHeaderSize: limits.headerSizeMax,
+    headersTimeout: limits.headersMs,
+    requestTimeout: limits.requestMs,
+    connectionsCheckingInterval: limits.checkMs,
+  }
+  return serveOnSocket(path, () => createServer(options, handler), report)
+}
+
+/**
+ * Listens on `path` until it is closed. A deleted socket file is recreated with a new server, and `report` is
+ * called. Closing ends the connections of an HTTP server. For any other server, the caller must end them.
+ * @throws SocketError
+ */
+export async function serveOnSocket(
+  path: string,
+  create: () => Server,
+  report: (what: string) => void,
+): Promise<SocketServer> {
+  let bound = await bind(path, create())
   let busy = false
   const check = async () => {
     if (busy || inspect(path) !== undefined) return
     busy = true
     const old = bound
     try {
-      bound = await bind(path, handler)
+      bound = await bind(path, create())
       void stop(old.server)
       report(`recreated the socket ${path}, which had been deleted`)
     } catch (error) {
@@ -94,17 +110,8 @@ export async function listenOnSocket(
   }
 }
 
-async function bind(path: string, handler: RequestListener): Promise<Bound> {
+async function bind(path: string, server: Server): Promise<Bound> {
   let staging: string | undefined
-  const server = createServer(
-    {
-      maxHeaderSize: limits.headerSizeMax,
-      headersTimeout: limits.headersMs,
-      requestTimeout: limits.requestMs,
-      connectionsCheckingInterval: limits.checkMs,
-    },
-    handler,
-  )
   server.maxConnections = limits.connectionsMax
   try {
     mkdirSync(dirname(path), { recursive: true, mode: 0o755 })
@@ -175,6 +182,7 @@ function isSame(a: Stats | undefined, b: Stats): boolean {
 
 function stop(server: Server): Promise<void> {
   return new Promise((resolve) => {
+    if (!(server instanceof HttpServer)) return void server.close(() => resolve())
     const timer = setTimeout(() => server.closeAllConnections(), limits.closeMs)
     server.close(() => {
       clearTimeout(timer)

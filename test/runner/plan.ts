@@ -13,6 +13,7 @@ import { jobs as install } from '../system/install/jobs.ts'
 import { jobs as openstack } from '../system/openstack/jobs.ts'
 import { jobs as plugin } from '../system/plugin/jobs.ts'
 import { jobs as swarm } from '../system/swarm/jobs.ts'
+import { jobs as tools } from '../system/tools/jobs.ts'
 import type { Job } from './job.ts'
 
 /** Every test file, as jobs name it. */
@@ -79,4 +80,5 @@ export const plan: readonly Job[] = [
   openstack,
   plugin,
   swarm,
+  tools,
 ].flat()
