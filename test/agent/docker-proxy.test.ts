@@ -9,6 +9,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import { replacePorts } from '../../agent/docker-proxy/json-edit.ts'
 import { limits, startDockerProxy } from '../../agent/docker-proxy/proxy.ts'
+import { DockerSocket, relayResponse } from '../../agent/docker-proxy/relay.ts'
 import { checkProxySocket } from '../../agent/docker-proxy/socket-path.ts'
 import { readSettings } from '../../agent/settings.ts'
 import { publish } from '../../driver/model/endpoint.ts'
@@ -83,6 +84,28 @@ test('Docker proxy: a response is complete although Docker closes with unread in
   })
   await eventually(t, () => size, output.length, 10_000)
   client.destroy()
+})
+
+test('Docker proxy: bytes that are buffered when Docker resets its connection are delivered', async (t) => {
+  const { dir } = await startAgent(t)
+  const server = createServer({ pauseOnConnect: true }).listen(join(dir, 'pairs.sock'))
+  t.teardown(() => void server.close())
+  const pair = async (socket: Socket): Promise<Socket> => {
+    socket.on('error', () => {}).connect(join(dir, 'pairs.sock'))
+    return (await once(server, 'connection'))[0]
+  }
+  const [docker, client] = [new DockerSocket(), new DockerSocket()]
+  const [engine, user] = [await pair(docker), await pair(client)]
+  docker.write('unread input')
+  client.cork()
+  relayResponse(docker, client)
+  const first = 'x'.repeat(client.writableHighWaterMark)
+  engine.write(first)
+  await eventually(t, () => docker.isPaused(), true)
+  engine.write('rest')
+  await eventually(t, () => docker.readableLength, 4)
+  engine.destroy()
+  t.true((await text(user)) === `${first}rest`)
 })
 
 test('Docker proxy: a client that closes a silent stream releases its connection to Docker', async (t) => {

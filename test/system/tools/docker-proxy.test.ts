@@ -77,8 +77,12 @@ test.serial('the commands of the guide show a published port', async (t) => {
 })
 
 test.serial('only root can connect', async (t) => {
-  const asUser = `setpriv --reuid 65534 --regid 65534 --clear-groups docker ps`
-  t.regex((await runProxied(engine, asUser)).stderr, /permission denied while trying to connect/)
+  const connectAs = async (user: number) => {
+    const script = `process.setuid(${user})
+      net.connect('${proxySocket}').on('error', (error) => console.log(error.code)).end()`
+    return (await engine.run(process.execPath, '-e', script)).stdout
+  }
+  t.deepEqual([await connectAs(0), await connectAs(65534)], ['', 'EACCES\n'])
 })
 
 test.serial('a dual-stack container has the ports that it has on a bridge', async (t) => {
@@ -173,12 +177,14 @@ if (isLong) {
   test.serial('streams survive a silence of more than a minute', async (t) => {
     await running()
     await sh(`docker run -d --name late --network none ${image} sh -c 'sleep 65; echo late'`)
+    // Docker locks a container during a copy, so the copy has a separate one.
+    await engine.sleeper('target', 'none')
     const scripts = [
       'docker logs -f late',
       'docker wait late',
       '(sleep 65; echo input) | docker exec -i box cat',
       `echo | docker exec -i box sh -c 'cat >/dev/null; sleep 65; echo output'`,
-      '(sleep 65; tar -C /etc -c passwd) | docker cp - box:/tmp && docker exec box ls /tmp',
+      '(sleep 65; tar -C /etc -c passwd) | docker cp - target:/tmp && docker exec target ls /tmp',
     ]
     t.deepEqual(await Promise.all(scripts.map(sh)), ['late', '0', 'input', 'output', 'passwd'])
   })

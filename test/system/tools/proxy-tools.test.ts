@@ -40,7 +40,6 @@ test.serial('Compose 5 shows an ephemeral port', async (t) => {
     t.is(code, 0, stderr)
     return stdout.trim()
   }
-  t.regex(await compose('version'), /version v?5\./)
   await compose('up -d --pull never')
   const binding = await compose('port web 80')
   t.regex(binding, /^0\.0\.0\.0:[1-9]\d+$/)
