@@ -1,4 +1,5 @@
 /** The containers, networks, security groups and load balancers of the cluster, under the names that users know. */
+
 import { etagOf } from '../../api/etag.ts'
 import type {
   BalancerSummary,
@@ -10,6 +11,7 @@ import type {
   NetworkSummary,
   PoolSummary,
 } from '../../api/inspect-view.ts'
+import { portBindingsOf } from '../../driver/model/port-binding.ts'
 import { isOfService } from '../../driver/model/service.ts'
 import { networkEgress } from '../../gateway/uplink/egress.ts'
 import { displayName, type Names } from '../../text/names.ts'
@@ -146,7 +148,7 @@ function listContainers(
       network: networkNames.get(port.bridge) ?? port.bridge,
       bridge: port.bridge,
       addresses: addresses.map((one) => (one.includes(':') ? canonicalAddress(one) : one)),
-      published: formatPublished(portMappings, endpoint?.address6 !== undefined),
+      published: formatPublished(endpoint ? portBindingsOf(reader, endpoint) : []),
       portMappings,
       groups: endpoint?.securityGroups ?? [],
     }

@@ -1,13 +1,10 @@
 /** Published ports in the notation of `docker ps`. */
-import { hostAddressesOf } from '../../driver/model/port-binding.ts'
 import type { PortMapping } from '../../topology/model.ts'
 
-/** Formats port mappings as in `0.0.0.0:8080->80/tcp`. Consecutive ports are combined into a range. */
-export function formatPublished(mappings: readonly PortMapping[], hasIpv6: boolean): string[] {
-  const all = mappings
-    .flatMap((one) =>
-      hostAddressesOf(one, hasIpv6).map((on) => ({ ...one, on: bracketed(on), count: 1 })),
-    )
+/** Formats port bindings as in `0.0.0.0:8080->80/tcp`. Consecutive ports are combined into a range. */
+export function formatPublished(bindings: readonly PortMapping[]): string[] {
+  const all = bindings
+    .map((one) => ({ ...one, on: bracketed(one.hostAddress), count: 1 }))
     .sort(
       (a, b) =>
         a.protocol.localeCompare(b.protocol) ||

@@ -1,24 +1,24 @@
 /** The ports of an endpoint as Docker reports them for its bridge driver: one binding for each host address. */
 import type { Endpoint, PortMapping } from '../../topology/model.ts'
-import { scopeOf } from '../../topology/published.ts'
+import { isProxyOpen } from '../../topology/port-proxy.ts'
+import { everyAddress, everyIpv6, scopeOf } from '../../topology/published.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { familiesOf } from './port-mapping.ts'
 
-/** Returns the host addresses of a mapping. The wildcards are `0.0.0.0` and `::`, and each covers one family. */
-export function hostAddressesOf({ hostAddress }: PortMapping, hasIpv6: boolean): readonly string[] {
-  const { ipv4, ipv6, address } = scopeOf(hostAddress)
-  if (address !== undefined) return [address]
-  return [...(ipv4 ? ['0.0.0.0'] : []), ...(ipv6 && (hasIpv6 || !ipv4) ? ['::'] : [])]
-}
-
-/** Returns an endpoint's mappings, with one entry for each of their host addresses. */
+/** Returns an endpoint's mappings, one for each host address. The wildcards `0.0.0.0` and `::` cover one family. */
 export function portBindingsOf(reader: Reader, endpoint: Endpoint): readonly PortMapping[] {
-  return endpoint.publications.flatMap((mapping) =>
-    hostAddressesOf(mapping, familiesOf(reader, endpoint, mapping).ipv6).map((hostAddress) => ({
-      ...mapping,
-      hostAddress,
-    })),
-  )
+  return endpoint.publications.flatMap((mapping) => {
+    const { ipv4, ipv6, address } = scopeOf(mapping.hostAddress)
+    if (address !== undefined) return mapping
+    const servesIpv6 =
+      familiesOf(reader, endpoint, mapping).ipv6 ||
+      (mapping.protocol === 'tcp' && isProxyOpen(reader, endpoint))
+    const wildcards = [
+      ...(ipv4 ? [everyAddress] : []),
+      ...(ipv6 && (servesIpv6 || !ipv4) ? [everyIpv6] : []),
+    ]
+    return wildcards.map((hostAddress) => ({ ...mapping, hostAddress }))
+  })
 }
 
 /**

@@ -95,6 +95,8 @@ function isProxied(reader: Reader, endpoint: Endpoint, request: PortRequest): bo
   if (request.protocol !== 'tcp' || scopeOf(request.hostAddress).ipv4) return false
   // The agent holds no socket for the ports of a CNI runtime, and a tenant link has only the IPv4 mappings.
   if (endpoint.cni !== undefined || endpoint.address === undefined) return false
+  // The proxy would not serve a member of a group (topology/port-proxy.ts).
+  if (endpoint.securityGroups?.length) return false
   return reader.get('network', endpoint.network)?.provider === undefined
 }
 

@@ -8,7 +8,7 @@ import type { Revision } from '../../topology/store/store.ts'
 import { type DriverContext, settle } from '../context.ts'
 import { DriverError } from '../error.ts'
 import { bindingOf } from '../model/docker-option.ts'
-import { publish, requireEndpoint } from '../model/endpoint.ts'
+import { publish, publishingSiblings, requireEndpoint } from '../model/endpoint.ts'
 import { isNeutronBridge } from '../model/neutron-network.ts'
 import { takeOverIpv4 } from '../model/port-handover.ts'
 import { chooseMappings, placeRequests } from '../model/port-mapping.ts'
@@ -55,6 +55,7 @@ export async function publishPorts(
       'INVALID_OPTION',
       "midonet: Neutron networks do not support published ports; assign a floating IP to the container's port",
     )
+  const before = [endpoint, ...publishingSiblings(store, endpoint)]
   // The lock prevents two calls from choosing the same port.
   const { revision } = await context.locks.take(portSelectionKey, async () => {
     try {
@@ -75,7 +76,11 @@ export async function publishPorts(
   try {
     await settle(context, revision)
   } catch (error) {
-    await withdraw(context, endpoint.id, endpoint.publications)
+    // The endpoint comes first, because it may have taken IPv4 from its siblings.
+    await store.transact((draft) => {
+      for (const { id, publications } of before) publish(draft, id, publications)
+    })
+    await releaseUnusedPorts(context)
     throw error
   }
 }
@@ -104,7 +109,7 @@ export async function revokeCall(context: DriverContext, body: unknown): Promise
   const call = 'RevokeExternalConnectivity'
   const { EndpointID } = readRequest(call, requests.endpointRef, body)
   context.recent.touch(EndpointID)
-  const revision = await context.locks.take(EndpointID, () => withdraw(context, EndpointID, []))
+  const revision = await context.locks.take(EndpointID, () => withdraw(context, EndpointID))
   if (revision !== undefined)
     await settle(context, revision, revokeMs).catch((error) => {
       const reason = errorMessage(error)
@@ -113,16 +118,11 @@ export async function revokeCall(context: DriverContext, body: unknown): Promise
   return {}
 }
 
-/** Reduces an endpoint's mappings to `rest`. Returns the revision, or undefined if there were no mappings. */
-async function withdraw(
-  context: DriverContext,
-  id: string,
-  rest: readonly PortMapping[],
-): Promise<Revision | undefined> {
+/** Removes an endpoint's mappings. Returns the revision, or undefined if there were none. */
+async function withdraw(context: DriverContext, id: string): Promise<Revision | undefined> {
   const { store } = context
-  const endpoint = store.get('endpoint', id)
-  if (endpoint === undefined || endpoint.publications.length + rest.length === 0) return undefined
-  const { revision } = await store.transact((draft) => publish(draft, id, rest))
+  if (!store.get('endpoint', id)?.publications.length) return undefined
+  const { revision } = await store.transact((draft) => publish(draft, id, []))
   // The port's next user may bind it as soon as Docker receives the response.
   await releaseUnusedPorts(context)
   return revision

@@ -3,7 +3,7 @@
  * that the kernel cannot forward: those to ::1, and those for a container without IPv6.
  */
 import { isIpv6 } from '../../topology/cidr.ts'
-import type { Endpoint } from '../../topology/model.ts'
+import { isProxyOpen } from '../../topology/port-proxy.ts'
 import { everyAddress, hostAddressesOverlap, loopback6 } from '../../topology/published.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { DesiredState } from './desired.ts'
@@ -32,25 +32,8 @@ export function proxyTarget(
   if (first === undefined || endpoint === undefined || endpoint.cni !== undefined) return undefined
   if (address !== loopback6) {
     const isForwarded = mappings.some(({ address6 }) => address6 !== undefined)
-    if (isForwarded || isFiltered(reader, endpoint)) return undefined
+    if (isForwarded || !isProxyOpen(reader, endpoint)) return undefined
   }
   const host = first.address ?? first.proxyAddress ?? first.address6
   return host === undefined ? undefined : { host, port: first.port }
-}
-
-/**
- * Returns whether a chain may filter the traffic to an endpoint. Its rules would see the host as the source of a
- * proxied connection, and would grant every IPv6 client what they grant the host.
- */
-function isFiltered(reader: Reader, { id, network }: Endpoint): boolean {
-  const { bridge, router, provider, routerPort } = reader.get('network', network) ?? {}
-  const gateway = reader.get('port', routerPort ?? '')
-  return [
-    reader.get('port', id),
-    reader.get('bridge', bridge ?? ''),
-    reader.get('port', gateway?.peer ?? ''),
-    gateway,
-    reader.get('router', router ?? ''),
-    reader.get('router', provider ?? ''),
-  ].some((device) => (device?.inboundChain ?? device?.outboundChain) !== undefined)
 }

@@ -30,7 +30,7 @@ async function startProxy(
   const { dir, store, call } = await startAgent(t)
   await call('NetworkDriver.CreateNetwork', networkBody({ id: dockerId(1), subnet: '10.1.0.0/24' }))
   await call('NetworkDriver.CreateEndpoint', endpointBody(dockerId(1), endpoint, '10.1.0.2/24'))
-  const mapping = { protocol: 'tcp', hostAddress: '0.0.0.0', hostPort: 8080, port: 80 } as const
+  const mapping = { protocol: 'tcp', hostAddress: '0.0.0.0/0', hostPort: 8080, port: 80 } as const
   await store.transact((draft) => publish(draft, endpoint, [mapping]))
   const [path, dockerSocket] = [join(dir, 'proxy/docker.sock'), join(dir, 'docker.sock')]
   if (serve !== undefined) {

@@ -119,7 +119,14 @@ test('ps has a row for each network of a container, and escapes control characte
     ['CONTAINER', 'HOST', 'NETWORK', 'ADDRESSES', 'PORTS', 'GROUPS'],
     ['db', 'h2', 'shop', '10.1.0.3', '-', 'db'],
   ])
-  t.deepEqual(rows[5], ['web', 'h1', 'shop', '10.1.0.2', '0.0.0.0:8080->80/tcp', '-'])
+  t.deepEqual(rows[5], [
+    'web',
+    'h1',
+    'shop',
+    '10.1.0.2',
+    '0.0.0.0:8080->80/tcp, [::]:8080->80/tcp',
+    '-',
+  ])
   t.is(rows.length, 7)
   t.is(inventory.containers.length, 5)
   t.false(rows.join().includes('\u001b'))
@@ -131,14 +138,14 @@ test('published ports use the notation of docker ps', (t) => {
     mapping(53, 53, { hostAddress: '127.0.0.1' }),
     mapping(54, 53, { hostAddress: 'fd00::1' }),
   ]
-  t.deepEqual(formatPublished([...range, ...bound, mapping(9003, 93)], false), [
+  t.deepEqual(formatPublished([...range, ...bound, mapping(9003, 93)]), [
     '127.0.0.1:53->53/tcp',
     '[fd00::1]:54->53/tcp',
     '0.0.0.0:9000-9002->90-92/udp',
     '0.0.0.0:9003->93/tcp',
   ])
   t.deepEqual(
-    formatPublished([mapping(80, 80), mapping(81, 80, { hostAddress: '0.0.0.0/0' })], true),
+    formatPublished([mapping(80, 80), mapping(80, 80, { hostAddress: '::' }), mapping(81, 80)]),
     ['0.0.0.0:80->80/tcp', '[::]:80->80/tcp', '0.0.0.0:81->80/tcp'],
   )
 })

@@ -136,9 +136,26 @@ test('an internal network gets no gateway at Join and no egress through a shared
   t.deepEqual(store.list('route'), [])
 })
 
-test('an internal network that names no router has none', async (t) => {
+test('an internal network has a router for access from the host, unless it names its bridge', async (t) => {
   const { call, store } = await startAgent(t)
   const body = networkBody({ id: red, subnet: '10.1.0.0/24', internal: true })
+  for (let times = 0; times < 2; times++)
+    t.deepEqual((await call('NetworkDriver.CreateNetwork', body)).body, {})
+  t.is(store.get('network', red)?.router, red)
+  await call('NetworkDriver.CreateEndpoint', endpointBody(red, first, '10.1.0.2/24'))
+  t.false('Gateway' in ((await call('NetworkDriver.Join', joinBody(red, first))).body ?? {}))
+  await call('NetworkDriver.DeleteNetwork', { NetworkID: red })
+  t.deepEqual(contents(store), [])
+  const options = { 'org.midonet.bridge': 'wire' }
+  const named = networkBody({ id: red, subnet: '10.1.0.0/24', internal: true, options })
+  await call('NetworkDriver.CreateNetwork', named)
+  t.like(store.list('network'), [{ id: red, router: undefined }])
+})
+
+test('an isolated internal network that names no router has none', async (t) => {
+  const { call, store } = await startAgent(t)
+  const options = { 'com.docker.network.bridge.gateway_mode_ipv4': 'isolated' }
+  const body = networkBody({ id: red, subnet: '10.1.0.0/24', internal: true, options })
   await call('NetworkDriver.CreateNetwork', body)
   t.deepEqual(contents(store), [`bridge/${red}`, `network/${red}`])
   await call('NetworkDriver.CreateEndpoint', endpointBody(red, first, '10.1.0.2/24'))

@@ -6,6 +6,7 @@ import { desiredState } from '../../gateway/host/desired.ts'
 import { affectedRouters } from '../../gateway/uplink/affected.ts'
 import { interfaceFor, needsPlan, planUplinks } from '../../gateway/uplink/uplink.ts'
 import { TopologyError } from '../../topology/error.ts'
+import { gatewayModeKeys } from '../../topology/host-access.ts'
 import { announceAgent } from '../../topology/host-format.ts'
 import { releaseDevice } from '../../topology/release.ts'
 import type { Change, Draft, Reader, Store } from '../../topology/store/store.ts'
@@ -17,6 +18,7 @@ const hosts = [host, 'host2', 'host3']
 const routers = ['r0', 'r1', 'r2', 't0', 't1', 'edge']
 const subnets = ['10.1.0.0/24', '10.1.1.0/24', '10.1.0.0/16', '10.2.0.0/24', '10.3.0.0/24']
 const since = '2026-01-01T00:00:00.000Z'
+const hostAccess = { [gatewayModeKeys[4]]: 'nat', [gatewayModeKeys[6]]: 'nat' }
 
 type Step = (draft: Draft, pick: <T>(list: readonly T[]) => T | undefined, n: number) => void
 
@@ -37,7 +39,14 @@ const addNetwork: Step = (draft, pick, n) => {
   putNetwork(draft, `n${n}`, router, subnet, {
     ...scope,
     ...(router.startsWith('t') && { provider: 'edge' }),
-    ...pick([{}, {}, {}, { internal: true }, { mtu: 1400 }]),
+    ...pick([
+      {},
+      {},
+      {},
+      { internal: true },
+      { internal: true, options: hostAccess },
+      { mtu: 1400 },
+    ]),
     ...pick([{}, { subnets6: [{ subnet: `fd00:${n % 3}::/64`, gateway: `fd00:${n % 3}::1/64` }] }]),
   })
 }
@@ -54,7 +63,9 @@ const addEndpoint: Step = (draft, pick, n) => {
     pick([[], [publish(`tcp ${8000 + n} 80`)]]) ?? [],
   )
   const endpoint = draft.get('endpoint', `e${n}`)
-  if (endpoint) draft.put('endpoint', { ...endpoint, host: network.host ?? pick(hosts) ?? host })
+  // Some endpoints belong to the same container.
+  const place = { host: network.host ?? pick(hosts) ?? host, sandbox: `/run/netns/${n % 3}` }
+  if (endpoint) draft.put('endpoint', { ...endpoint, ...place })
 }
 
 const steps: readonly Step[] = [

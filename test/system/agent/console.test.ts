@@ -223,7 +223,10 @@ test.serial('tables filter on any field and link to the containers', async (t) =
 
 test.serial('ps lists containers, and inspect has the traffic of both hosts', async (t) => {
   const ps = async (...options: string[]) => (await m1.midonet('ps', ...options)).stdout
-  t.regex(await ps(), /^CONTAINER .*\nweb +front +10.7.0.10 +0.0.0.0:8080->80\/tcp +-\n$/)
+  t.regex(
+    await ps(),
+    /^CONTAINER .*\nweb +front +10.7.0.10 +0.0.0.0:8080->80\/tcp, \[::\]:8080->80\/tcp +-\n$/,
+  )
   await eventually(t, () => ps('--all'), /\ndb +m2 +back +10.8.0.10 +- +store\n/)
   t.regex(await ps('--all', 'db'), /^CONTAINER .*\ndb .*\n$/)
   t.regex((await m1.midonet('ports', 'db')).stderr, /no container on this host is named db/)

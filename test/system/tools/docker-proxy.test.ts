@@ -120,7 +120,7 @@ test.serial('the reported port is reachable, also on both drivers', async (t) =>
   const { inspected } = await portsOf('both')
   t.true((inspected['80/tcp'] ?? []).length > 0)
   await sh('docker network disconnect bridge both')
-  await check(['0.0.0.0'])
+  await check(['0.0.0.0', '::'])
 })
 
 test.serial('attach and exec carry input, output, the end of input and the status', async (t) => {
