@@ -40,11 +40,12 @@ export const allPorts: PortRange = { first: 1, last: 65_535 }
 const protocols = { icmp: protoIcmp, tcp: protoTcp, udp: protoUdp, icmpv6: protoIcmpv6 } as const
 /** The position of the first NAT rule of either family. The rules for routed addresses have lower positions. */
 export const translated = 100_000
+/** The first position of each kind of rule. A position is unique in its chain. */
 const positions = {
-  internal: 400,
-  vip: 500,
   override: 1_000,
   perOverride: 8,
+  internal: 66_000,
+  vip: 70_000,
   single: 80_000,
   subnet: 90_000,
 } as const
@@ -87,13 +88,13 @@ export function routedRules(
       !overrides.some((one) => one.address === address),
   )
   return [
-    ...gateways.flatMap((range) =>
-      range.hostOnly === 'replies' ? replyOnlyRules(ends, range) : [],
-    ),
-    ...vips.map((address) =>
+    ...gateways
+      .filter(({ hostOnly }) => hostOnly === 'replies')
+      .flatMap(({ subnet }, at) => replyOnlyRules(ends, subnet, positions.internal + 3 * at)),
+    ...vips.map((address, at) =>
       outbound(
         `answers-of-${address}`,
-        positions.vip,
+        positions.vip + at,
         { src: { is: hostCidr(address) } },
         { kind: 'reverseDnat', verdict: 'accept' },
       ),
@@ -118,17 +119,23 @@ export function routedRules(
 /** The part of the id that marks the rule that drops an internal network's connections to the host. */
 export const internalRuleName = 'internal'
 
-/** Returns the rules that let an internal network reply to its host, and send nothing else to it. */
-function replyOnlyRules({ id }: LinkEnds, { subnet }: RoutedSubnet): readonly Rule[] {
+/** Returns the rules that let an internal network reply to its host, but not connect to it. */
+function replyOnlyRules({ id }: LinkEnds, subnet: string, position: number): readonly Rule[] {
   const chains = uplinkChains(id)
   const [inbound, outbound] = [ruleFactory(chains.inbound), ruleFactory(chains.outbound)]
   const name = subnet.replace('/', '-')
   const [inSubnet, accept] = [{ is: subnet }, { kind: 'accept' } as const]
-  const { internal: position } = positions
   return [
     inbound(`host-to-${name}`, position, { dst: inSubnet, flow: forward }, accept),
     outbound(`replies-of-${name}`, position, { src: inSubnet, flow: { is: 'return' } }, accept),
-    outbound(`${internalRuleName}-${name}`, position + 1, { src: inSubnet }, { kind: 'drop' }),
+    // Later fragments have no ports. The host discards them unless their first fragment was a reply.
+    outbound(
+      `fragments-of-${name}`,
+      position + 1,
+      { src: inSubnet, fragments: 'nonHeader' },
+      accept,
+    ),
+    outbound(`${internalRuleName}-${name}`, position + 2, { src: inSubnet }, { kind: 'drop' }),
   ]
 }
 

@@ -303,6 +303,17 @@ test('published ports of other hosts and internal networks are ignored, and so i
   )
 })
 
+test('several VIPs of one routed subnet are published', async (t) => {
+  const store = await planned((draft) => {
+    putNetwork(draft, 'red', 'r1', '10.1.0.0/24')
+    putVip(draft, 'r1', [{ hostPort: 8080, port: 80 }])
+    const [first] = draft.list('vip')
+    const published = [{ hostPort: 8081, port: 80 }]
+    if (first) draft.put('vip', { ...first, id: 'api:tcp', address: '10.1.0.10', published })
+  })
+  t.is(store.list('rule').filter(({ id }) => id.includes('-answers-of-')).length, 2)
+})
+
 test('a VIP of the router is published on each host', async (t) => {
   const store = await planned((draft) => {
     putNetwork(draft, 'red', 'r1', '10.1.0.0/24')
