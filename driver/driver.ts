@@ -148,7 +148,8 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
     },
   })
   const services = docker && new ServiceWatch(ready, docker, engine)
-  const cni = openContainer && ((body: unknown) => handleCni({ ready, openContainer, names }, body))
+  const cniSettings = openContainer && { ready, openContainer, names, dns: nameSync.attachments }
+  const cni = cniSettings && ((body: unknown) => handleCni(cniSettings, body))
   const opened: { close(): Promise<void> }[] = []
   const close = async () => {
     await Promise.all(opened.map((server) => server.close()))

@@ -1,5 +1,7 @@
 /** The netavark plugin API 1.0. Each command is translated to a CNI call, which the agent validates and performs. */
 import { errorMessage } from '../../text/error.ts'
+import { containerOptionNames, networkOptionNames } from '../../text/option-names.ts'
+import { podmanDomain } from '../../text/podman.ts'
 import { callAgent, openNetns } from './agent.ts'
 import { CniCommandError, codes } from './error.ts'
 import { type Environment, parseInput, readInput } from './input.ts'
@@ -8,13 +10,13 @@ import { isRecord, newest, readResult } from './result.ts'
 type Values = Readonly<Record<string, unknown>>
 
 const portsMax = 4096
-/** The CNI configuration key of each option. */
-const containerOptions = new Map([['org.midonet.security-groups', 'securityGroups']])
-const networkOptions = new Map([
-  ...containerOptions,
-  ['org.midonet.router', 'router'],
-  ['org.midonet.bridge', 'bridge'],
-  ['org.midonet.mtu', 'mtu'],
+/** Option names by CNI configuration key. On a network, a container's option is the default of all containers. */
+type OptionNames = Readonly<Record<string, string>>
+const allOptionNames: OptionNames = { ...networkOptionNames, ...containerOptionNames }
+/** The words that a Podman user knows for the fields that the agent names in its errors. */
+const fieldNames = new Map([
+  ...Object.entries(allOptionNames),
+  ['names', 'container name or alias'],
 ])
 
 /** Runs one command, and returns the exit status and the object to print. */
@@ -34,33 +36,55 @@ export async function runNetavark(
     await send({ command: 'DEL', ...attachmentOf(given), config: {} }, env)
     return { status: 0, reply: undefined }
   } catch (error) {
-    return { status: 1, reply: { error: errorMessage(error) } }
+    return { status: 1, reply: { error: inPodmanTerms(errorMessage(error)) } }
   }
+}
+
+function inPodmanTerms(message: string): string {
+  return message.replace(/^(\w+)(\.\d+)?(?=: )/, (all, key) => fieldNames.get(key) ?? all)
 }
 
 function send(body: object, env: Environment): Promise<Values> {
   return callAgent(body, { version: newest, name: 'netavark', values: {} }, env)
 }
 
-/** Validates a network. netavark starts no DNS server for a plugin's network. */
+/** Validates a network, which Podman then stores. */
 async function create(network: Values, env: Environment): Promise<object> {
-  await send({ command: 'STATUS', network: network.name, config: configOf(network) }, env)
-  return { ...network, dns_enabled: false }
+  await send(
+    { command: 'STATUS', network: network.name, config: configOf(network), checksGroups: true },
+    env,
+  )
+  return network
 }
 
 async function setup(given: Values, netns: string, env: Environment): Promise<object> {
   const own = recordOf(given.network_options)
   const config = {
     ...configOf(recordOf(given.network)),
-    ...readOptions(own.options, containerOptions),
+    ...readOptions(own.options, containerOptionNames),
     runtimeConfig: { ips: own.static_ips, mac: own.static_mac, portMappings: portsOf(given) },
   }
-  const request = { ...attachmentOf(given), config, netns: openNetns(netns), holdsPorts: true }
+  const names = namesOf(given)
+  const request = {
+    ...attachmentOf(given),
+    config,
+    names,
+    netns: openNetns(netns),
+    holdsPorts: true,
+  }
   const result = readResult((await send({ command: 'ADD', ...request }, env)).result)
   if (result === undefined) throw invalid("the agent's response contains no result")
   const subnets = result.ips.map(({ address, gateway }) => ({ ipnet: address, gateway }))
   const link = { mac_address: result.interfaces[1]?.mac, subnets }
-  return { interfaces: { [String(own.interface_name)]: link } }
+  // A DNS server in the reply would replace those of `podman run --dns`, which netavark does not pass on.
+  const dns = names && { dns_search_domains: [podmanDomain] }
+  return { interfaces: { [String(own.interface_name)]: link }, ...dns }
+}
+
+/** Returns the container's name and aliases, unless the network was created with `--disable-dns`. */
+function namesOf({ network, container_name, network_options }: Values): unknown[] | undefined {
+  if (!flagOf(recordOf(network).dns_enabled)) return undefined
+  return [...new Set([container_name, ...itemsOf(recordOf(network_options).aliases)])]
 }
 
 function attachmentOf({ network, container_id, network_options }: Values) {
@@ -71,7 +95,7 @@ function attachmentOf({ network, container_id, network_options }: Values) {
 function configOf(network: Values): Values {
   const unsupported = {
     '--interface-name': Boolean(network.network_interface),
-    '--dns': [network.network_dns_servers ?? []].flat().length > 0,
+    '--dns': itemsOf(network.network_dns_servers).length > 0,
     '--route': listOf(network.routes).length > 0,
     '--ipam-driver': (recordOf(network.ipam_options).driver || 'host-local') !== 'host-local',
   }
@@ -82,23 +106,26 @@ function configOf(network: Values): Values {
   const ipv4 = subnets.filter((one) => !ipv6.includes(one))
   if (subnets.length === 0 || ipv4.length > 1 || ipv6.length > 1)
     throw invalid('the network needs one subnet per address family; pass --subnet once for each')
-  if (network.ipv6_enabled === true && ipv6.length === 0)
+  if (flagOf(network.ipv6_enabled) && ipv6.length === 0)
     throw invalid('--ipv6 needs an IPv6 subnet; add one with --subnet')
   return {
-    ...readOptions(network.options, networkOptions),
+    ...readOptions(network.options, allOptionNames),
     subnet: ipv4[0]?.subnet,
     gateway: ipv4[0]?.gateway ?? undefined,
     subnet6: ipv6[0]?.subnet,
     gateway6: ipv6[0]?.gateway ?? undefined,
-    internal: network.internal ?? false,
+    internal: flagOf(network.internal),
   }
 }
 
-function readOptions(options: unknown, known: ReadonlyMap<string, string>): Values {
+function readOptions(options: unknown, known: OptionNames): Values {
   const entries = Object.entries(recordOf(options)).map(([name, value]) => {
-    const key = known.get(name)
+    const key = Object.keys(known).find((one) => known[one] === name)
     if (key === undefined)
-      throw invalid(`option ${name.slice(0, 80)} is unknown; use ${[...known.keys()].join(', ')}`)
+      throw invalid(
+        `option ${name.slice(0, 80)} is unknown; use ${Object.values(known).join(', ')}`,
+      )
+    if (typeof value !== 'string') throw malformed('a string')
     return [key, key === 'mtu' ? Number(value) : value]
   })
   return Object.fromEntries(entries)
@@ -109,12 +136,12 @@ function portsOf({ port_mappings }: Values): readonly object[] {
   const ports: object[] = []
   for (const one of listOf(port_mappings))
     for (const protocol of String(one.protocol ?? 'tcp').split(','))
-      for (let at = 0; at < Math.max(1, Number(one.range) || 1); at++) {
+      for (let at = 0; at < Math.max(1, portOf(one.range ?? 1)); at++) {
         if (ports.length === portsMax)
           throw invalid(`a container can publish at most ${portsMax} ports; publish fewer`)
         const [hostPort, containerPort] = [
-          Number(one.host_port) + at,
-          Number(one.container_port) + at,
+          portOf(one.host_port) + at,
+          portOf(one.container_port) + at,
         ]
         ports.push({ hostPort, containerPort, protocol, hostIP: one.host_ip })
       }
@@ -125,13 +152,33 @@ function portsOf({ port_mappings }: Values): readonly object[] {
 function recordOf(value: unknown): Values {
   const given = value ?? {}
   if (isRecord(given)) return given
-  throw invalid('a field of the request must be an object; use netavark plugin API 1.0')
+  throw malformed('an object')
+}
+
+function itemsOf(value: unknown): readonly unknown[] {
+  const given = value ?? []
+  if (Array.isArray(given)) return given
+  throw malformed('a list')
 }
 
 function listOf(value: unknown): readonly Values[] {
-  const given = value ?? []
-  if (Array.isArray(given)) return given.map(recordOf)
-  throw invalid('a field of the request must be a list; use netavark plugin API 1.0')
+  return itemsOf(value).map(recordOf)
+}
+
+function flagOf(value: unknown): boolean {
+  const given = value ?? false
+  if (typeof given === 'boolean') return given
+  throw malformed('true or false')
+}
+
+function portOf(value: unknown): number {
+  if (typeof value === 'number' && Number.isInteger(value) && value >= 0 && value <= 65_535)
+    return value
+  throw malformed('an integer from 0 to 65535')
+}
+
+function malformed(expected: string): CniCommandError {
+  return invalid(`a field of the request must be ${expected}; use netavark plugin API 1.0`)
 }
 
 function invalid(message: string): CniCommandError {

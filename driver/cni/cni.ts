@@ -22,6 +22,7 @@ import { type DriverContext, settle } from '../context.ts'
 import { within } from '../error.ts'
 import { bindEndpoint, linkNames, requireNetwork } from '../model/endpoint.ts'
 import { gatewaysFor } from '../model/network.ts'
+import { requireChain } from '../model/security-group.ts'
 import { takenByHost } from '../model/subnet.ts'
 import { removeLinks } from '../plugin/join.ts'
 import { publishPorts } from '../plugin/ports.ts'
@@ -55,6 +56,8 @@ export interface CniSettings {
   readonly openContainer: OpenContainer
   /** Returns network and container names by network or endpoint id, for error messages. */
   readonly names?: () => ReadonlyMap<string, string>
+  /** Starts the name resolution in a network namespace. */
+  readonly dns?: { serve(netns: string): Promise<void> } | undefined
 }
 
 /** The result of ADD in the format of CNI 1.1, without the version and DNS fields. */
@@ -92,7 +95,8 @@ export async function handleCni(settings: CniSettings, body: unknown): Promise<C
   }
 }
 
-async function call({ ready, openContainer }: CniSettings, body: unknown): Promise<CniResponse> {
+async function call(settings: CniSettings, body: unknown): Promise<CniResponse> {
+  const { ready, openContainer, dns } = settings
   const request = readCniRequest(body)
   if (request.command === 'STATUS') return status(request, ready)
   const starting = 'midonet is starting: its store is not open yet; try again in a moment'
@@ -100,7 +104,7 @@ async function call({ ready, openContainer }: CniSettings, body: unknown): Promi
   const opened = (file: NamespaceFile) => openNamespace(openContainer, file)
   switch (request.command) {
     case 'ADD':
-      return { result: await add(context, request, opened) }
+      return { result: await add(context, request, opened, dns) }
     case 'DEL':
       await remove(context, idOf(context, request))
       return {}
@@ -133,7 +137,12 @@ function openNamespace(open: OpenContainer, file: NamespaceFile): ContainerLinks
 
 type Opened = (file: NamespaceFile) => ContainerLinks
 
-function add(context: DriverContext, request: CniRequest, open: Opened): Promise<CniResult> {
+function add(
+  context: DriverContext,
+  request: CniRequest,
+  open: Opened,
+  dns: CniSettings['dns'],
+): Promise<CniResult> {
   const config = readCniConfig(request.config)
   const requested = readRequestedSettings(config, request.args)
   const id = idOf(context, request)
@@ -143,7 +152,7 @@ function add(context: DriverContext, request: CniRequest, open: Opened): Promise
   return context.locks.take(id, async () => {
     const container = open(need('netns', request.netns))
     try {
-      return await attach(context, { request, config, requested, id, container })
+      return await attach(context, { request, config, requested, id, container, dns })
     } finally {
       container.close()
     }
@@ -156,6 +165,7 @@ interface AddOperation {
   readonly requested: RequestedSettings
   readonly id: string
   readonly container: ContainerLinks
+  readonly dns: CniSettings['dns']
 }
 
 async function attach(context: DriverContext, work: AddOperation): Promise<CniResult> {
@@ -183,6 +193,7 @@ async function attach(context: DriverContext, work: AddOperation): Promise<CniRe
     const bound = context.store.get('endpoint', id) ?? endpoint
     const wanted = requested.portMappings.map(portRequest)
     await publishPorts(context, bound, wanted, { isBoundByRuntime: request.holdsPorts === true })
+    if (request.names !== undefined) await work.dns?.serve(plan.netns)
     return resultOf(context, work, endpoint, network, routes)
   } catch (error) {
     await detach(context, id)
@@ -351,7 +362,7 @@ async function collectGarbage(context: DriverContext, request: CniRequest): Prom
 
 /** Checks whether an ADD would succeed. Traffic continues without an agent, so the error code is 50, never 51. */
 async function status(request: CniRequest, ready: Promise<DriverContext>): Promise<CniResponse> {
-  readCniConfig(request.config)
+  const { securityGroups } = readCniConfig(request.config)
   try {
     const timeoutMessage = 'the forwarder did not apply the change in time; see midonet status'
     const works = async () => {
@@ -359,6 +370,7 @@ async function status(request: CniRequest, ready: Promise<DriverContext>): Promi
       if (store.problem !== undefined)
         throw new CniError('unavailable', formatProblem(store.problem))
       await settled(store.revision)
+      if (request.checksGroups) for (const name of securityGroups) requireChain(store, name)
     }
     await within(limits.statusMs, timeoutMessage, works())
     return {}

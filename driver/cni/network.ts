@@ -7,6 +7,7 @@
 import { createHash } from 'node:crypto'
 import { formatIp, networkOf, parseCidr, parseIp } from '../../packet/address.ts'
 import { formatCidr6, networkOf6, parseCidr6 } from '../../packet/address6.ts'
+import { networkOptionNames } from '../../text/option-names.ts'
 import { releaseAddress, releasePool, requestAddress, requestPool } from '../../topology/ipam.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
 import { referenceMark } from '../../topology/references.ts'
@@ -72,6 +73,8 @@ export function createAttachment(draft: Draft, plan: AttachmentPlan): Endpoint {
   const { container, ifname, netns } = plan
   const cni = { container, interface: ifname, netns, addresses: [...taken.addresses] }
   draft.put('endpoint', { ...endpoint, cni })
+  const { names } = plan.request
+  if (names !== undefined) draft.put('dockerName', { id, host: plan.host, names })
   return { ...endpoint, cni }
 }
 
@@ -123,10 +126,10 @@ function ensureNetwork(draft: Draft, plan: AttachmentPlan): Network {
       gatewayMode: 'virtual',
       internal: config.internal,
       given: {
-        'org.midonet.bridge': bridge,
-        ...(config.router !== undefined && { 'org.midonet.router': config.router }),
-        ...(config.provider !== undefined && { 'org.midonet.provider': config.provider }),
-        ...(config.mtu !== undefined && { 'org.midonet.mtu': String(config.mtu) }),
+        [networkOptionNames.bridge]: bridge,
+        ...(config.router !== undefined && { [networkOptionNames.router]: config.router }),
+        ...(config.provider !== undefined && { [networkOptionNames.provider]: config.provider }),
+        ...(config.mtu !== undefined && { [networkOptionNames.mtu]: String(config.mtu) }),
       },
     },
     subnets: ipv4.map(withGateway),

@@ -7,12 +7,13 @@ import {
   cidrSchema,
   eitherCidrSchema,
   eitherIpSchema,
+  hostNameSchema,
   interfaceSchema,
   nameSchema,
 } from '../../topology/schema/field.ts'
 import { burstKbMin } from '../../topology/schema/qos.ts'
 import { DriverError } from '../error.ts'
-import { readAllowedAddresses } from '../model/options.ts'
+import { groupsKey, readAllowedAddresses } from '../model/options.ts'
 import { type Rate, type Rates, readRate } from '../model/rate.ts'
 import { CniError } from './error.ts'
 
@@ -53,6 +54,10 @@ const requestSchema = z.object({
   config: z.record(z.string().max(256), z.unknown()),
   /** The runtime has already bound the host ports, as Podman does with netavark. */
   holdsPorts: z.boolean().optional(),
+  /** The names under which the containers of the network resolve this one. Only Podman has names. */
+  names: z.array(hostNameSchema).min(1).max(32, 'must be at most 32 names').optional(),
+  /** STATUS validates a new network, whose security groups must exist. */
+  checksGroups: z.boolean().optional(),
   /** The result of a third-party IPAM plugin. */
   ipam: z.object({ ips: ips.max(16), routes: routes.default([]) }).optional(),
   /** The result of ADD, for CHECK. */
@@ -81,7 +86,9 @@ export function readCniRequest(body: unknown): CniRequest {
 }
 
 const mac = z.string().refine((value) => parseMac(value) !== undefined, 'must be a MAC address')
-const groups = z.union([z.array(nameSchema).max(16), z.string().transform(namesIn)])
+const groups = z
+  .union([z.array(z.string()), z.string().transform(namesIn)])
+  .pipe(z.array(nameSchema).max(16))
 const allowedAddresses = z
   .union([z.array(z.string()), z.string()])
   .transform(asOption((key, given) => readAllowedAddresses(key, [given].flat().join())))
@@ -254,7 +261,7 @@ export function readRequestedSettings(config: CniConfig, args: string): Requeste
     given === undefined
       ? undefined
       : read(mesosSchema, given, 'args.org.apache.mesos.').network_info
-  const label = mesos?.labels?.labels.find(({ key }) => key === 'org.midonet.security-groups')
+  const label = mesos?.labels?.labels.find(({ key }) => key === groupsKey)
   const variable = variables.get('IP')
   const ipLists = [
     config.runtimeConfig.ips ?? [],

@@ -1,7 +1,6 @@
 /**
- * The nftables table in a container that redirects DNS queries for certain names to another port. It matches
- * the name in each query and rewrites ports without connection tracking, because one socket may query both
- * servers.
+ * The nftables tables in a container that redirect DNS queries for certain names to the agent's socket. They
+ * match the name in each query, because one socket may query both servers.
  */
 import { groupBy } from '../../topology/group-by.ts'
 
@@ -15,7 +14,48 @@ const [chunkSize, offsetMax] = [16, 255]
 /** A mask that clears the case bit of an ASCII letter. */
 const caseless = 0xdf
 
-/** Returns a script for `nft -f` that replaces the table, or deletes it if there are no names. */
+/** The means by which queries reach the agent's socket in a container. */
+export interface Redirect {
+  /** The loopback address of the socket. */
+  readonly address: string
+  /** Returns a script for `nft -f` that replaces the table, or deletes it if there are no names. */
+  filter(names: readonly string[], port: number): string
+}
+
+/** Redirects queries to Docker's DNS server. */
+export const fromDocker: Redirect = { address: dockerResolver, filter: nameFilter }
+
+/**
+ * Redirects queries to any DNS server of an address family. Connection tracking restores the server's address in
+ * the response. A separate zone keeps the other queries of the same socket out of that connection. The zone is the
+ * port number, so that the connections to a previous agent's socket are not used again.
+ */
+export function fromAnyServer(family: 4 | 6): Redirect {
+  const [ip, address, target] =
+    family === 4 ? ['ip', dockerResolver, dockerResolver] : ['ip6', '::1', '[::1]']
+  const filter = (names: readonly string[], port: number) => {
+    const removal = `table ${ip} midonet\ndelete table ${ip} midonet\n`
+    if (names.length === 0) return removal
+    const queryRules = matchesOf(names).map((match) => `    ${match} ct zone set ${port} accept\n`)
+    return `${removal}table ${ip} midonet {
+  chain questions {
+${queryRules.join('')}  }
+  chain output {
+    type filter hook output priority raw;
+    udp dport 53 jump questions
+    ${ip} saddr ${address} udp sport ${port} ct zone set ${port}
+  }
+  chain translate {
+    type nat hook output priority -101;
+    udp dport 53 ct zone ${port} dnat to ${target}:${port}
+  }
+}
+`
+  }
+  return { address, filter }
+}
+
+/** Returns the script of `fromDocker`. Only the port changes, which needs no connection tracking. */
 export function nameFilter(names: readonly string[], port: number): string {
   const removal = 'table ip midonet\ndelete table ip midonet\n'
   if (names.length === 0) return removal

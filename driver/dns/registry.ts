@@ -26,8 +26,8 @@ interface HostContext {
 }
 
 /**
- * Returns whether a network belongs to a single engine. Docker resolves Swarm networks itself, and CNI has no
- * names.
+ * Returns whether a network belongs to a single engine. Docker resolves Swarm networks itself, and
+ * attachments.ts resolves CNI networks.
  */
 function isEngineNetwork(network: Network | undefined): network is Network {
   return network !== undefined && network.swarm !== true && network.cni === undefined

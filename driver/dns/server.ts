@@ -1,5 +1,6 @@
 /**
- * A DNS server in a container's network namespace that resolves containers on other hosts.
+ * A DNS server in a container's network namespace that resolves the containers that its runtime does not. With
+ * Docker, these are the containers on other hosts:
  *
  *   query to 127.0.0.11:53 ─┬─ for a remote container ──▶ the agent's socket
  *                           └─ all others ──────────────▶ Docker's DNS server
@@ -10,7 +11,7 @@ import { createSocket, type Socket } from 'node:dgram'
 import { once } from 'node:events'
 import createDebug from 'debug'
 import dns from 'dns-packet'
-import { dockerResolver, nameFilter } from './redirect.ts'
+import { fromDocker, type Redirect } from './redirect.ts'
 
 const log = createDebug('midonet:driver')
 
@@ -46,14 +47,16 @@ export class NameServerError extends Error {
 export class NameServer {
   readonly sandbox: string
   readonly #sandboxes: Sandboxes
+  readonly #redirect: Redirect
   #socket: Socket | undefined
   #names: NameTable = new Map()
   /** The names that the kernel redirects to this server, or undefined before the table is installed. */
   #filtered: string | undefined
   #rate = { second: 0, count: 0 }
 
-  constructor(sandboxes: Sandboxes, sandbox: string) {
+  constructor(sandboxes: Sandboxes, sandbox: string, redirect: Redirect = fromDocker) {
     this.#sandboxes = sandboxes
+    this.#redirect = redirect
     this.sandbox = sandbox
   }
 
@@ -63,7 +66,7 @@ export class NameServer {
     this.#names = names
     const filtered = [...names.keys()].join()
     if (filtered === this.#filtered) return
-    const filter = nameFilter([...names.keys()], this.#socket?.address().port ?? 0)
+    const filter = this.#redirect.filter([...names.keys()], this.#socket?.address().port ?? 0)
     const { code, stderr } = await this.#sandboxes.enter(this.sandbox, () =>
       this.#sandboxes.nft(filter),
     )
@@ -80,9 +83,10 @@ export class NameServer {
   async #listen(): Promise<Socket> {
     // Node creates the socket after the address lookup, which must finish before the thread leaves the
     // namespace.
+    const family = this.#redirect.address.includes(':') ? 6 : 4
     const socket = createSocket({
-      type: 'udp4',
-      lookup: (address, _, found) => found(null, address, 4),
+      type: `udp${family}`,
+      lookup: (address, _, found) => found(null, address, family),
     })
     socket.on('error', (error) => log('name server in %s: %s', this.sandbox, error))
     socket.on('message', (question, { address, port }) => {
@@ -92,7 +96,7 @@ export class NameServer {
     })
     try {
       const listening = once(socket, 'listening')
-      this.#sandboxes.enter(this.sandbox, () => socket.bind(0, dockerResolver))
+      this.#sandboxes.enter(this.sandbox, () => socket.bind(0, this.#redirect.address))
       await listening
       return socket.unref()
     } catch (error) {

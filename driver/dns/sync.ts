@@ -20,6 +20,7 @@ import type { DockerContainer, DockerView } from '../engine/docker.ts'
 import { attachBalancers, balancedNetworks, candidateNetworks } from '../model/balancer.ts'
 import { linkNames } from '../model/endpoint.ts'
 import { Poller } from '../poller.ts'
+import { AttachmentNames } from './attachments.ts'
 import {
   findStarting,
   type ModificationTimes,
@@ -75,6 +76,8 @@ interface CachedContainer {
 
 /** Makes the containers of other hosts resolvable in the containers of this host. */
 export class NameSync {
+  /** The name resolution of Podman's containers, which does not depend on Docker. */
+  readonly attachments: AttachmentNames | undefined
   readonly #settings: NameSyncSettings
   readonly #stops: (() => void)[] = []
   /** The running containers from Docker's last listing. */
@@ -99,14 +102,16 @@ export class NameSync {
   constructor(settings: NameSyncSettings) {
     this.#settings = settings
     this.#passMs = settings.passMs ?? limits.passMs
+    this.attachments = settings.sandboxes && new AttachmentNames(settings.ready, settings.sandboxes)
   }
 
   /** The reason why local containers cannot resolve remote names, if any. */
   get problem(): Problem | undefined {
-    return this.#problem
+    return this.#problem ?? this.attachments?.problem
   }
 
   start(): void {
+    this.attachments?.start()
     if (this.#poller.isStarted || this.#settings.docker?.describe === undefined) return
     this.#poller.start(limits.changeMs)
     const watching = this.#settings.ready.then(({ store }) =>
@@ -121,6 +126,7 @@ export class NameSync {
   }
 
   stop(): void {
+    this.attachments?.stop()
     this.#poller.stop()
     for (const server of this.#servers.values()) server.close()
     for (const stop of this.#stops.splice(0)) stop()

@@ -42,5 +42,5 @@ export function collectNames({ store, networks, containers }: NameSources): Name
 function storedName(store: Reader, id: string): string | undefined {
   const shared = store.get('dockerName', id)
   const cni = store.get('endpoint', id)?.cni?.container ?? store.get('network', id)?.cni?.name
-  return cni ?? (shared && (shared.names[0] ?? id))
+  return shared === undefined ? cni : (shared.names[0] ?? id)
 }

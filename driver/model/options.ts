@@ -1,5 +1,6 @@
 /** The `-o` options of a network and the `--driver-opt` options of an endpoint. */
 
+import { containerOptionNames } from '../../text/option-names.ts'
 import { blockOf, formatBlock, parseAddress, parseBlock } from '../../topology/cidr.ts'
 import { allowedAddressesKey } from '../../topology/schema/docker.ts'
 import { macSchema, nameSchema } from '../../topology/schema/field.ts'
@@ -37,7 +38,7 @@ const networkKeys = [
   ...Object.values(rateKeys),
 ]
 /** The name of the endpoint option and container label that assigns security groups. */
-export const groupsKey = `${prefix}security-groups`
+export const groupsKey = containerOptionNames.securityGroups
 const endpointKeys: readonly string[] = [groupsKey, allowedAddressesKey, ...Object.values(rateKeys)]
 const poolKeys = [`${prefix}space`]
 

@@ -3,6 +3,7 @@
  * a limit has a QoS policy of its own, whose directions are those of its port and thus the reverse.
  */
 
+import { containerOptionNames } from '../../text/option-names.ts'
 import { hostsBefore, outboundBandwidthFormat } from '../../topology/host-format.ts'
 import { referenceMark } from '../../topology/references.ts'
 import type { Bandwidth } from '../../topology/schema/qos.ts'
@@ -11,8 +12,8 @@ import { DriverError } from '../error.ts'
 
 /** The names of the network and endpoint options. */
 export const rateKeys = {
-  ingress: 'org.midonet.ingress-rate',
-  egress: 'org.midonet.egress-rate',
+  ingress: containerOptionNames.ingressRate,
+  egress: containerOptionNames.egressRate,
 } as const
 
 /** A limit, or the explicit absence of one, which overrides a default. */

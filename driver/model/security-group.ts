@@ -136,8 +136,9 @@ function outName(name: string): string {
   return `${name}-out`
 }
 
-function requireChain(draft: Draft, name: string): string {
-  const chain = findChain(draft, name)
+/** Returns the id of a group's ingress chain. @throws DriverError code `NOT_FOUND` */
+export function requireChain(reader: Reader, name: string): string {
+  const chain = findChain(reader, name)
   if (chain !== undefined) return chain.id
   const remedy = `create it with: midonet cli -e 'chain create name ${name}'`
   throw new DriverError('NOT_FOUND', `midonet: security group ${name} does not exist; ${remedy}`)

@@ -1,5 +1,6 @@
 /** Schemas of the Docker driver's state: pools, addresses, networks, endpoints and uplinks. */
 import { z } from 'zod'
+import { containerOptionNames } from '../../text/option-names.ts'
 import {
   cidr6Schema,
   cidrSchema,
@@ -90,7 +91,7 @@ export const networkSchema = z.strictObject({
 })
 
 /** The endpoint option that sets `allowedAddresses`; drop reasons name it. */
-export const allowedAddressesKey = 'org.midonet.allowed-addresses'
+export const allowedAddressesKey = containerOptionNames.allowedAddresses
 
 /** A Docker endpoint on host `host`; its port and binding have the same id. */
 export const endpointSchema = z.strictObject({

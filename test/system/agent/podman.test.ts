@@ -1,11 +1,14 @@
 /** The commands of the Podman guide, with Podman 5 and netavark of Debian 13. */
 import test from 'ava'
 import { downloaded } from '../../downloads/catalog.ts'
-import { Engine, hostAddress } from '../../lab/engine.ts'
+import { fixture } from '../../fixture.ts'
+import { Engine, hostAddress, type Leftovers, outsideAddress } from '../../lab/engine.ts'
 import { examplesOf } from '../../lab/manual.ts'
 import { eventually } from '../../wait.ts'
 
-/** Both programs run with the libraries of their release. The runtime and conmon are this machine's. */
+const [hostAddress6, outsideAddress6] = ['2001:db8::1', '2001:db8::2']
+
+/** Podman's programs run with the libraries of their release. The runtime and conmon are this machine's. */
 const prepare = String.raw`
 mkdir -p /run/bin /run/image/bin /run/local
 cp "$(command -v busybox)" /run/image/bin/
@@ -14,6 +17,8 @@ libraries=$(echo $1/usr/lib/*-linux-gnu)
 load="$(echo $libraries/ld-linux*) --library-path $libraries"
 wrap podman "$load $1/usr/bin/podman --root=/run/podman --runroot=/run/podman-run --storage-driver=vfs"
 wrap netavark "$load $1/usr/lib/podman/netavark"
+wrap aardvark-dns "$load $1/usr/lib/podman/aardvark-dns"
+echo "<html>" >/run/image/index.html
 cp "$2" /run/node
 wrap midonet "/run/node $3/cli.js"
 wrap midonet-netavark "/run/node $3/cli/netavark.js"
@@ -21,41 +26,173 @@ mount --bind /run/local /usr/local
 printf '%s\n' '[containers]' 'default_ulimits=[]' '[network]' 'network_backend="netavark"' \
   'network_config_dir="/run/networks"' '[engine]' 'cgroup_manager="cgroupfs"' 'runtime="runc"' \
   'events_logger="file"' 'lock_type="file"' 'helper_binaries_dir=["/run/bin"]' >/run/containers.conf
+ip address add ${hostAddress6}/64 dev eth0 nodad
+ip -n outside address add ${outsideAddress6}/64 dev eth0 nodad
+echo nameserver ${outsideAddress} >/run/resolv.conf
+mount --bind /run/resolv.conf /etc/resolv.conf
 `
 
-test('Podman 5 runs a container with ports, IPv6 and a security group', async (t) => {
-  const engine = await Engine.open()
-  t.teardown(() => engine.close())
+/** The DNS server of the host, which knows one name. */
+const upstream = `
+const { respondToQuery } = await import('${new URL('../../../driver/dns/server.js', import.meta.url)}')
+const socket = (await import('node:dgram')).createSocket('udp4').bind(53, '${outsideAddress}')
+const names = new Map([['example.test', ['192.0.2.80']]])
+socket.on('message', (query, { port, address }) => socket.send(respondToQuery(query, names), port, address))
+`
+
+let engine: Engine
+let before: Leftovers
+test.after.always('the Podman machine is taken down', () => engine?.close())
+
+const run = (script: string) =>
+  engine.run(
+    'sh',
+    '-ec',
+    `export PATH=/run/bin:$PATH CONTAINERS_CONF=/run/containers.conf PODMAN_IGNORE_CGROUPSV1_WARNING=1\n${script}`,
+  )
+
+async function sh(script: string): Promise<string> {
+  const { code, stdout, stderr } = await run(script)
+  if (code === 0) return stdout
+  throw new Error(`${script}\n${stdout}${stderr}`)
+}
+
+const busybox = () =>
+  `--cap-add=NET_RAW --cgroup-parent=${engine.cgroup} --rootfs /run/image /bin/busybox`
+const server = () => `${busybox()} sh -c 'busybox httpd -p 81; exec busybox httpd -f'`
+const start = (name: string, flags: string) =>
+  sh(`podman run -d --name ${name} ${flags} ${server()}`)
+const create = (flags: string) => run(`podman network create -d midonet ${flags}`)
+const fetch = (address: string, port: number) =>
+  engine.fetchWithin(1, address, port, 'ip', 'netns', 'exec', 'outside')
+
+const tablesOf = (container: string) =>
+  sh(`nsenter -n -t $(podman inspect -f {{.State.Pid}} ${container}) nft list tables`)
+
+/** Returns the addresses that a container receives for a DNS query. */
+async function lookUp(container: string, query: string): Promise<readonly string[]> {
+  const { stdout } = await run(`podman exec ${container} /bin/busybox nslookup -timeout=2 ${query}`)
+  // nslookup repeats the query for each search domain, and each network adds one.
+  const found = [...stdout.matchAll(/^Name:.*\nAddress: (\S+)/gm)].map(([, one = '']) => one)
+  return [...new Set(found)].sort()
+}
+
+/** Runs the guide, which leaves the network `shop` and the container `web`. */
+const guide = fixture(async () => {
+  engine = await Engine.open()
   await engine.startAgent()
-  const before = await engine.leftovers()
+  before = await engine.leftovers()
   const built = new URL('../../../', import.meta.url).pathname
   const words = [downloaded('podman-trixie'), process.execPath, built]
-  t.like(await engine.run('sh', '-ec', prepare, 'sh', ...words), { code: 0 })
-  const run = (script: string) =>
-    engine.run(
-      'sh',
-      '-ec',
-      `export PATH=/run/bin:$PATH CONTAINERS_CONF=/run/containers.conf\n${script}`,
-    )
-  const sh = async (script: string) => {
-    const { code, stdout, stderr } = await run(script)
-    t.is(code, 0, `${script}: ${stderr}`)
-    return stdout
-  }
-  const rootfs = `--cap-add=NET_RAW --cgroup-parent=${engine.cgroup} --rootfs /run/image /bin/busybox`
-  const server = `${rootfs} sh -c 'busybox httpd -p 81; exec busybox httpd -f'`
-  t.regex(await sh('podman --version'), /version 5\./)
+  const { code, stderr } = await engine.run('sh', '-ec', prepare, 'sh', ...words)
+  if (code !== 0) throw new Error(stderr)
+  engine.spawn('ip', 'netns', 'exec', 'outside', '/run/node', '--input-type=module', '-e', upstream)
   for (const { commands } of examplesOf('docs/how-to/podman.md'))
-    await sh(commands.replace('IMAGE', server))
-  const fetch = (port: number) =>
-    engine.fetchWithin(1, hostAddress, port, 'ip', 'netns', 'exec', 'outside')
-  await eventually(t, async () => (await fetch(8080)).stdout, /html/i)
-  t.is((await fetch(8081)).code, 124, 'the group denies port 81')
-  t.like(await engine.objects('endpoint'), [{ publications: [{ port: 80 }, { port: 81 }] }])
+    await sh(commands.replace('IMAGE', server()).replace('BUSYBOX', busybox()))
+})
+
+test.serial('Podman 5 publishes ports in both families, behind a security group', async (t) => {
+  await guide()
+  t.regex(await sh('podman --version'), /version 5\./)
+  for (const address of [hostAddress, hostAddress6]) {
+    await eventually(t, async () => (await fetch(address, 8080)).stdout, /html/i)
+    t.is((await fetch(address, 8081)).code, 124, 'the group denies port 81')
+  }
   t.regex(await sh('podman port web'), /81\/tcp -> 0.0.0.0:8081/)
-  await sh('podman exec web /bin/busybox ping -c 1 -W 5 fd00:3::1')
-  const typo = await run('podman network create -d midonet --subnet 10.4.0.0/24 -o routr=a bad')
-  t.regex(typo.stderr, /option routr is unknown/)
-  await sh('podman rm -f -t 0 web')
+  await start('six', `--network shop -p [${hostAddress6}]:8086:80`)
+  t.teardown(() => sh('podman rm -f -t 0 six'))
+  await eventually(t, async () => (await fetch(hostAddress6, 8086)).stdout, /html/i)
+  t.regex((await fetch(hostAddress, 8086)).stderr, /refused/)
+})
+
+test.serial('names follow the containers, and other names do not need the agent', async (t) => {
+  await guide()
+  await start('db', '--network shop:alias=sql,ip=10.3.0.9,ip=fd00:3::9')
+  const addresses = ['10.3.0.9', 'fd00:3::9']
+  const id = (await sh('podman ps -q -f name=db')).trim()
+  for (const query of ['db', 'SQL', 'db.dns.podman', id, `db ${outsideAddress6}`])
+    t.deepEqual(await lookUp('web', query), addresses, query)
+  t.regex((await engine.midonet('trace', 'db', 'web:80')).stdout, /db.*web/s)
+  await engine.stopAgent('KILL')
+  t.deepEqual(await lookUp('web', '-type=a example.test'), ['192.0.2.80'])
+  await engine.startAgent()
+  await eventually(t, () => lookUp('web', 'db'), addresses)
+  await sh('podman network disconnect shop db')
+  await eventually(t, () => tablesOf('db'), '')
+  t.deepEqual(await lookUp('web', '-type=a db'), [])
+  await sh('podman network connect --alias again --ip 10.3.0.10 shop db')
+  t.deepEqual(await lookUp('web', '-type=a again'), ['10.3.0.10'])
+  await sh('podman rm -f -t 0 db')
+  t.deepEqual((await engine.status()).problems, [])
+})
+
+test.serial('names stay within a network, which can be internal or without DNS', async (t) => {
+  await guide()
+  t.like(await create('--internal --subnet 10.7.0.0/24 inner'), { code: 0 })
+  t.like(await create('--disable-dns --subnet 10.8.0.0/24 mute'), { code: 0 })
+  t.teardown(() => sh('podman network rm -f -t 0 inner mute'))
+  await start('vault', '--network inner --dns 127.0.0.11')
+  await start('both', '--network inner --network shop')
+  await start('quiet', '--network mute')
+  t.deepEqual(await lookUp('vault', 'both'), ['10.7.0.3'])
+  t.deepEqual(await lookUp('both', 'vault'), ['10.7.0.2'])
+  t.deepEqual(await lookUp('both', '-type=a web'), ['10.3.0.2'])
+  t.deepEqual(await lookUp('both', '-type=a example.test'), ['192.0.2.80'])
+  t.deepEqual(await lookUp('web', '-type=a vault'), [])
+  t.is(await tablesOf('quiet'), '')
+})
+
+test.serial("a container also resolves the names on one of Podman's bridges", async (t) => {
+  await guide()
+  await sh('podman network create --subnet 10.11.0.0/24 plain')
+  t.teardown(() => sh('podman network rm -f -t 0 plain'))
+  await start('neighbor', '--network plain')
+  await start('mixed', '--network plain --network shop')
+  t.deepEqual(await lookUp('mixed', '-type=a neighbor'), ['10.11.0.2'])
+  t.deepEqual(await lookUp('mixed', '-type=a web'), ['10.3.0.2'])
+})
+
+test.serial('the options of a network and of a container reach the topology', async (t) => {
+  await guide()
+  const options = [
+    'router=tenant',
+    'provider=edge',
+    'mtu=1400',
+    'ingress-rate=10mbit',
+    'security-groups=web',
+  ]
+  const flags = options.map((one) => `-o org.midonet.${one}`).join(' ')
+  t.like(await create(`--subnet 10.9.0.0/24 ${flags} rich`), { code: 0 })
+  t.teardown(() => sh('podman network rm -f -t 0 rich'))
+  const own = 'org.midonet.egress-rate=2mbit,org.midonet.allowed-addresses=10.9.0.50+10.10.0.0/24'
+  await start('limited', `--network rich:${own}`)
+  const endpoint = (await engine.objects('endpoint')).find((one) => one.address === '10.9.0.2/24')
+  t.like(endpoint, { securityGroups: ['web'], allowedAddresses: ['10.9.0.50/32', '10.10.0.0/24'] })
+  const policies = JSON.stringify(await engine.objects('qosPolicy'))
+  for (const kbps of [10_000, 2_000]) t.regex(policies, new RegExp(`"kbps":${kbps}\\b`))
+  const routers = (await engine.objects('router')).map(({ name }) => name)
+  t.true(routers.includes('tenant') && routers.includes('edge'), String(routers))
+  t.regex(await sh('podman exec limited /bin/busybox ip link show eth0'), /mtu 1400/)
+})
+
+test.serial('invalid options are rejected when the network is created', async (t) => {
+  await guide()
+  for (const [option, message] of [
+    ['routr=a', /option routr is unknown/],
+    ['org.midonet.security-groups=wbe', /security group wbe does not exist; create it/],
+    ['org.midonet.security-groups=a/b', /org.midonet.security-groups: must be/],
+    ['org.midonet.egress-rate=fast', /org.midonet.egress-rate: .*is not a rate/],
+    ['org.midonet.allowed-addresses=all', /org.midonet.allowed-addresses: .*is not an address/],
+    ['org.midonet.mtu=big', /org.midonet.mtu: /],
+  ] as const)
+    t.regex((await create(`--subnet 10.4.0.0/24 -o ${option} bad`)).stderr, message)
+  const alias = await run(`podman run --rm --network shop:alias=a/b ${busybox()} true`)
+  t.regex(alias.stderr, /container name or alias: must be/)
+})
+
+test.serial('removing the containers leaves nothing behind', async (t) => {
+  await guide()
+  await sh('podman rm -f -t 0 --all')
   await eventually(t, () => engine.leftovers(), before)
+  t.deepEqual(await engine.objects('dockerName'), [])
 })

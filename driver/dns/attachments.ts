@@ -1,0 +1,190 @@
+/**
+ * Name resolution for Podman's containers, which are CNI attachments with stored names. netavark starts no DNS
+ * server for a plugin's network and does not pass `--dns` to the plugin. The containers therefore keep the DNS
+ * servers that Podman configures, and only their queries for container names are redirected to the agent.
+ */
+import { setImmediate } from 'node:timers/promises'
+import { errorMessage, withTimeout } from '../../text/error.ts'
+import { podmanDomain } from '../../text/podman.ts'
+import type { Problem } from '../../text/problem/index.ts'
+import { groupBy } from '../../topology/group-by.ts'
+import type { Endpoint } from '../../topology/model.ts'
+import type { Revision } from '../../topology/store/store.ts'
+import { type DriverContext, KeyedMutex } from '../context.ts'
+import { DriverError } from '../error.ts'
+import { Poller } from '../poller.ts'
+import { fromAnyServer } from './redirect.ts'
+import { NameServer, type NameTable, type Sandboxes } from './server.ts'
+
+/** Intervals and size limits of the name resolution. */
+export const limits = {
+  /** The delay between a change and the next pass. */
+  changeMs: 50,
+  /** The interval of periodic passes, which release the namespaces that were removed without DEL. */
+  passMs: 10_000,
+  /** The delay after a failed pass. It doubles up to `passMs`. */
+  retryMs: 250,
+  /** How long a new container waits until the other local containers can resolve it. */
+  othersMs: 2_000,
+  /** The maximum number of containers with names on a bridge. */
+  containers: 1_000,
+} as const
+
+/** An attachment that has names. */
+interface Member {
+  readonly endpoint: Endpoint
+  readonly bridge: string
+  readonly names: readonly string[]
+}
+
+/** The attachments with names at one revision of the store. */
+interface Directory {
+  readonly revision: Revision
+  readonly byBridge: ReadonlyMap<string, readonly Member[]>
+  /** This host's attachments by the path of their network namespace. */
+  readonly bySandbox: ReadonlyMap<string, readonly Member[]>
+}
+
+/** Runs DNS servers in the namespaces of this host's attachments that have names. */
+export class AttachmentNames {
+  readonly #ready: Promise<DriverContext>
+  readonly #sandboxes: Sandboxes
+  /** The servers by namespace path: one for IPv4, followed by one for IPv6 if the container has used IPv6. */
+  readonly #servers = new Map<string, NameServer[]>()
+  readonly #locks = new KeyedMutex()
+  readonly #poller = new Poller(() => this.#pass())
+  #directory: Directory | undefined
+  #stopWatching: (() => void) | undefined
+  #problem: Problem | undefined
+  #failures = 0
+
+  constructor(ready: Promise<DriverContext>, sandboxes: Sandboxes) {
+    this.#ready = ready
+    this.#sandboxes = sandboxes
+  }
+
+  /** The reason why a local container cannot resolve names, if any. */
+  get problem(): Problem | undefined {
+    return this.#problem
+  }
+
+  start(): void {
+    this.#poller.start()
+    this.#ready.then(
+      ({ store }) => {
+        if (!this.#poller.isStarted) return
+        this.#stopWatching ??= store.watch(({ changes }) => {
+          if (changes.some(({ kind }) => kind === 'dockerName'))
+            this.#poller.within(limits.changeMs)
+        })
+      },
+      () => undefined,
+    )
+  }
+
+  stop(): void {
+    this.#poller.stop()
+    this.#stopWatching?.()
+    for (const sandbox of this.#servers.keys()) this.#close(sandbox)
+  }
+
+  /** Serves a new attachment, and announces it to the local containers. @throws DriverError code `NOT_READY` */
+  async serve(sandbox: string): Promise<void> {
+    const context = await this.#ready
+    await this.#update(context, sandbox).catch((error) => {
+      const what = `midonet: cannot serve container names in ${sandbox}: ${errorMessage(error)}`
+      const remedy = 'check that the agent can run nft, or create the network with --disable-dns'
+      throw new DriverError('NOT_READY', `${what}; ${remedy}`)
+    })
+    // The pass continues after the timeout.
+    await withTimeout(limits.othersMs, this.#pass(), () => new RangeError()).catch(() => undefined)
+  }
+
+  async #pass(): Promise<number> {
+    const context = await this.#ready.catch(() => undefined)
+    if (context === undefined) return limits.passMs
+    const { bySandbox, byBridge } = this.#read(context)
+    let failure: Problem | undefined
+    let entries = 0
+    for (const sandbox of new Set([...bySandbox.keys(), ...this.#servers.keys()])) {
+      const own = bySandbox.get(sandbox) ?? []
+      for (const { bridge } of own) entries = Math.max(entries, byBridge.get(bridge)?.length ?? 0)
+      await this.#update(context, sandbox).catch((error) => {
+        const container = own[0]?.names[0]
+        if (container !== undefined)
+          failure ??= { code: 'dns-server-failed', container, reason: errorMessage(error), sandbox }
+      })
+      await setImmediate()
+    }
+    const limit = limits.containers
+    const excess =
+      entries > limit ? ({ code: 'dns-entry-limit', limit, entries } as const) : undefined
+    // A first failure usually means that the container has just stopped.
+    this.#problem = (this.#failures > 0 ? failure : undefined) ?? excess
+    this.#failures = failure === undefined ? 0 : this.#failures + 1
+    if (failure === undefined) return limits.passMs
+    return Math.min(limits.passMs, limits.retryMs * 2 ** (this.#failures - 1))
+  }
+
+  /** Brings the servers of a namespace up to date. Rejects if the namespace is missing or nft fails. */
+  #update(context: DriverContext, sandbox: string): Promise<void> {
+    return this.#locks.take(sandbox, async () => {
+      const directory = this.#read(context)
+      const own = directory.bySandbox.get(sandbox) ?? []
+      let isInUse = false
+      try {
+        // A socket keeps its namespace alive, so it must be closed when the path is gone.
+        this.#sandboxes.enter(sandbox, () => undefined)
+        isInUse = own.length > 0
+        const names = tableOf(directory, own)
+        for (const server of this.#serversOf(sandbox, own)) await server.serve(names)
+      } finally {
+        if (!isInUse || !this.#poller.isStarted) this.#close(sandbox)
+      }
+    })
+  }
+
+  #serversOf(sandbox: string, own: readonly Member[]): readonly NameServer[] {
+    const create = (family: 4 | 6) =>
+      new NameServer(this.#sandboxes, sandbox, fromAnyServer(family))
+    const servers = this.#servers.get(sandbox) ?? [create(4)]
+    if (own.some(({ endpoint }) => endpoint.address6 !== undefined)) servers[1] ??= create(6)
+    this.#servers.set(sandbox, servers)
+    return servers
+  }
+
+  #close(sandbox: string): void {
+    for (const server of this.#servers.get(sandbox) ?? []) server.close()
+    this.#servers.delete(sandbox)
+  }
+
+  #read({ store, host }: DriverContext): Directory {
+    if (this.#directory?.revision === store.revision) return this.#directory
+    const members = store.list('dockerName').flatMap(({ id, names }): Member[] => {
+      const endpoint = store.get('endpoint', id)
+      const bridge = endpoint?.cni && store.get('network', endpoint.network)?.bridge
+      return endpoint === undefined || bridge === undefined ? [] : [{ endpoint, bridge, names }]
+    })
+    const local = members.filter(({ endpoint }) => endpoint.host === host)
+    this.#directory = {
+      revision: store.revision,
+      byBridge: groupBy(members, ({ bridge }) => bridge),
+      bySandbox: groupBy(local, ({ endpoint }) => endpoint.cni?.netns ?? ''),
+    }
+    return this.#directory
+  }
+}
+
+/** Returns the addresses on a container's bridges by `NAME` and by `NAME.dns.podman`. */
+function tableOf({ byBridge }: Directory, own: readonly Member[]): NameTable {
+  const table = new Map<string, string[]>()
+  for (const bridge of new Set(own.map((one) => one.bridge)))
+    for (const { endpoint, names } of byBridge.get(bridge)?.slice(0, limits.containers) ?? []) {
+      const cidrs = [endpoint.address ?? [], endpoint.address6 ?? []].flat()
+      const addresses = cidrs.map((cidr) => cidr.replace(/\/.*/, ''))
+      for (const name of new Set(names.map((one) => one.toLowerCase())))
+        for (const key of [name, `${name}.${podmanDomain}`])
+          table.set(key, [...(table.get(key) ?? []), ...addresses])
+    }
+  return table
+}

@@ -1,0 +1,17 @@
+/** The names of the driver options that Docker, Podman and CNI share, by their key in a CNI configuration. */
+
+/** The options that apply to a network as a whole. */
+export const networkOptionNames = {
+  router: 'org.midonet.router',
+  provider: 'org.midonet.provider',
+  bridge: 'org.midonet.bridge',
+  mtu: 'org.midonet.mtu',
+} as const
+
+/** The options that apply to each container. */
+export const containerOptionNames = {
+  securityGroups: 'org.midonet.security-groups',
+  allowedAddresses: 'org.midonet.allowed-addresses',
+  ingressRate: 'org.midonet.ingress-rate',
+  egressRate: 'org.midonet.egress-rate',
+} as const
