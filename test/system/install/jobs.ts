@@ -12,6 +12,11 @@ export const jobs: readonly Job[] = [
     needs: ['container-packages', 'bare-bookworm', 'systemd-trixie'],
   },
   {
+    files: ['system/install/quickstart-packages'],
+    shards: ['install'],
+    needs: ['container-packages', 'bare-bookworm'],
+  },
+  {
     files: ['system/install/bare-packages'],
     shards: ['install'],
     needs: ['container-packages', 'systemd-trixie', 'plugin'],

@@ -111,6 +111,16 @@ if (isLong) {
     await removeAll(t)
   })
 
+  test.serial('down keeps a table that another firewall has started to use', async (t) => {
+    await quickstart(t)
+    t.is((await engine.run('iptables', '-N', 'ufw-user-input')).code, 0)
+    t.teardown(() => engine.run('nft', 'delete table ip filter'))
+    const output = await quickstart(t, '--down')
+    t.regex(output, /kept the nftables table ip filter/)
+    t.notRegex(output, /the host is restored/)
+    t.is((await engine.run('iptables', '-S', 'ufw-user-input')).code, 0)
+  })
+
   test.serial('down restarts a stopped Docker to check what is in use', async (t) => {
     await quickstart(t)
     await engine.run('sh', '-c', 'kill -KILL $(cat /run/docker.pid); rm /run/docker.pid')
