@@ -10,6 +10,7 @@ import { installModules, putAgent } from './rootfs.ts'
 import { fetchNode, workOf } from './source.ts'
 import { findTarget, type Target, targets } from './target.ts'
 import { copyFile, copyTree, filesBelow, normalize } from './tree.ts'
+import { unmanagedFiles } from './unmanaged.ts'
 
 const [home, documents, settings] = [
   'usr/lib/midonet',
@@ -65,6 +66,7 @@ function madeFiles(): Readonly<Record<string, string | Buffer>> {
     ...Object.fromEntries(
       Object.keys(about().bin).map((name) => [`usr/bin/${name}`, starter(name)]),
     ),
+    ...unmanagedFiles,
     'usr/lib/cni/midonet-cni': starter('midonet-cni'),
     'usr/share/bash-completion/completions/midonet': midonet('completion', 'bash'),
     // zsh loads the file at the first Tab, which must already complete.

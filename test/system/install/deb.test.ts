@@ -1,9 +1,11 @@
 import { execFileSync } from 'node:child_process'
 import { copyFileSync, readFileSync } from 'node:fs'
 import test from 'ava'
+import { unmanagedFiles } from '../../../packaging/unmanaged.ts'
 import { fixture } from '../../fixture.ts'
 import { BareMachine } from '../../lab/bare-machine.ts'
 import { startRouter } from '../../lab/bgp-world.ts'
+import { commandsOf } from '../../lab/manual.ts'
 import { online } from '../../runner/isolation.ts'
 import { waitFor } from '../../wait.ts'
 
@@ -86,6 +88,13 @@ zpty -n -w z "$(printf "midonet doc\t")"; zpty -r z said "*tor*"; print -r -- $s
     await sh('zcat /usr/share/man/man1/midonet.1.gz'),
     /MIDONET_UNDERLAY.*MIDONET STORE EXPORT/s,
   )
+})
+
+test.serial('it has the Podman plugin and the exclusions for network managers', async (t) => {
+  const link = '/usr/local/libexec/netavark/midonet'
+  const commands = commandsOf('docs/how-to/podman.md', 'Install the plugin').join('')
+  t.regex(await sh(`${commands}${link} info; rm ${link}`), /^\{"version":"\d.*api_version/)
+  for (const [path, text] of Object.entries(unmanagedFiles)) t.is(await sh(`cat /${path}`), text)
 })
 
 test.serial('the hardened service connects containers and runs BGP', async (t) => {

@@ -27,6 +27,11 @@ export const jobs: readonly Job[] = [
     needs: ['container-packages', 'systemd-bookworm'],
   },
   {
+    files: ['system/install/network-managers'],
+    shards: ['install'],
+    needs: ['container-packages', 'systemd-bookworm'],
+  },
+  {
     files: ['system/install/release'],
     shards: ['install'],
     needs: ['wheel-packages', 'arm64-emulator'],

@@ -52,6 +52,7 @@ async function runsWhenInstalled(
     run(home, 'sh', '-c', `echo {} | CNI_COMMAND=VERSION ${programs}/midonet-cni`),
     /supportedVersions/,
   )
+  t.regex(run(home, join(programs, 'midonet-netavark'), 'info'), /^\{"version":"\d.*api_version/)
   t.regex(run(home, join(programs, 'midonet'), '--version'), /^\d+\.\d+\.\d+$/m)
   t.false(run(home, 'find', '-path', '*/midonet-docker/build/*', '-name', '*.test.*').length > 0)
   const machine = await Engine.open()

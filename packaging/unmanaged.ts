@@ -1,0 +1,33 @@
+/**
+ * The configuration that keeps network managers off the agent's interfaces. Their defaults skip Docker's
+ * interfaces by the name `veth*`, and would run DHCP on the agent's or remove their addresses.
+ */
+
+/** NetworkManager has no character classes, so only the length tells these names from those of other programs. */
+const id = '?'.repeat(11)
+
+/** Shell patterns for the names of all interfaces that the agent creates on the host. */
+export const linkPatterns: readonly string[] = [
+  ...['mn', 'mp', 'mu', 'mb'].map((prefix) => prefix + id),
+  ...['mt-*', 'midonet', 'midonet-*'],
+]
+
+const comment = '# The MidoNet agent configures these interfaces.'
+
+/** The drop-in files by their path in the Debian package. */
+export const unmanagedFiles: Readonly<Record<string, string>> = {
+  // A separate section still applies if the administrator sets `unmanaged-devices`.
+  'usr/lib/NetworkManager/conf.d/midonet.conf': `${comment}
+[device-midonet]
+match-device=${linkPatterns.map((pattern) => `interface-name:${pattern}`).join(',')}
+managed=0
+`,
+  // The first matching file applies, so this one must sort before those that match every interface.
+  'usr/lib/systemd/network/00-midonet.network': `${comment}
+[Match]
+Name=${linkPatterns.join(' ')}
+
+[Link]
+Unmanaged=yes
+`,
+}
