@@ -3,7 +3,7 @@
  * interfaces by the name `veth*`, and would run DHCP on the agent's or remove their addresses.
  */
 
-/** NetworkManager has no character classes, so only the length tells these names from those of other programs. */
+/** NetworkManager has no character classes, so only the length distinguishes these names from others. */
 const id = '?'.repeat(11)
 
 /** Shell patterns for the names of all interfaces that the agent creates on the host. */
