@@ -12,12 +12,22 @@ export const jobs: readonly Job[] = [
     needs: ['container-packages', 'bare-bookworm', 'systemd-trixie'],
   },
   {
+    files: ['system/install/quickstart-packages'],
+    shards: ['install'],
+    needs: ['container-packages', 'bare-bookworm'],
+  },
+  {
     files: ['system/install/bare-packages'],
     shards: ['install'],
     needs: ['container-packages', 'systemd-trixie', 'plugin'],
   },
   {
     files: ['system/install/deb'],
+    shards: ['install'],
+    needs: ['container-packages', 'systemd-bookworm'],
+  },
+  {
+    files: ['system/install/network-managers'],
     shards: ['install'],
     needs: ['container-packages', 'systemd-bookworm'],
   },
