@@ -1,9 +1,9 @@
 /**
  * IP address management: pools and address allocation on a draft.
  *
- * Each allocated address is an object and transactions are serialized, so no address is allocated twice. The
- * search continues after the last allocation (next fit), so a released address is not reused until the pool
- * wraps around.
+ * Each allocated address is an object and transactions are serialized, so no address is allocated twice. By
+ * default, the search continues after the last allocation (next fit), so a released address is not reused until
+ * the pool wraps around. A request can instead ask for the lowest free address (first fit).
  */
 import {
   type Block,
@@ -42,6 +42,8 @@ export interface AddressRequest {
   readonly gateway?: boolean | undefined
   /** The id of the requesting host. */
   readonly host?: string | undefined
+  /** Selects the lowest free address, even if it was just released. */
+  readonly isFirstFit?: boolean | undefined
 }
 
 /** The default address pools in order of preference, with the prefix length of their subnets. */
@@ -135,7 +137,7 @@ export function requestAddress(draft: Draft, poolId: string, request: AddressReq
   }
   const allocated =
     request.address === undefined
-      ? takeNext(draft, pool)
+      ? takeFree(draft, pool, request.isFirstFit ?? false)
       : formatAddress(checkRequested(draft, pool, request.address))
   const gateway = request.gateway ?? false
   const { host } = request
@@ -238,13 +240,16 @@ function blockAfter({ bits, prefixLength }: Block, last: bigint): Block {
   return blockOf(bits, inside.last + 1n, prefixLength)
 }
 
-function takeNext(draft: Draft, pool: Pool): string {
+function takeFree(draft: Draft, pool: Pool, isFirstFit: boolean): string {
   const { bits } = subnetOf(pool)
-  for (const { value, after } of freeOrder(pool)) {
+  const next = parseAddress(pool.next ?? '')?.value ?? 0n
+  for (const { value, after } of freeOrder(pool, isFirstFit ? 0n : next)) {
     const text = formatAddress({ bits, value })
     // Every step but the last finds an allocated address, so their number bounds the loop.
     if (draft.get('address', addressId(pool.id, text)) !== undefined) continue
-    draft.put('pool', { ...pool, next: formatAddress({ bits, value: after }) })
+    // First fit never moves the cursor back, so that next fit can take over without reusing an address.
+    if (!isFirstFit || value >= next)
+      draft.put('pool', { ...pool, next: formatAddress({ bits, value: after }) })
     return text
   }
   const where = pool.range ?? pool.subnet
@@ -253,13 +258,15 @@ function takeNext(draft: Draft, pool: Pool): string {
   )
 }
 
-/** Yields each address of a pool once, starting where the last search ended. */
-function* freeOrder(pool: Pool): Generator<{ readonly value: bigint; readonly after: bigint }> {
+/** Yields each address of a pool once, starting at `next` if the pool contains it. */
+function* freeOrder(
+  pool: Pool,
+  next: bigint,
+): Generator<{ readonly value: bigint; readonly after: bigint }> {
   const { first, last } = hostsOf(subnetOf(pool))
   const range = parseBlock(pool.range ?? pool.subnet)
   const low = range !== undefined && range.first > first ? range.first : first
   const high = range !== undefined && range.last < last ? range.last : last
-  const next = parseAddress(pool.next ?? '')?.value ?? low
   const start = next < low || next > high ? low : next
   for (let value = start; value <= high; value += 1n) {
     yield { value, after: value < high ? value + 1n : low }

@@ -4,6 +4,8 @@
  */
 
 import { isAnySubnet, releaseAddress, releasePool, requestPool } from '../../topology/ipam.ts'
+import type { Pool } from '../../topology/model.ts'
+import type { Reader } from '../../topology/store/store.ts'
 import { addressId } from '../../topology/validate/pool.ts'
 import type { Call, DriverContext } from '../context.ts'
 import { DriverError } from '../error.ts'
@@ -82,11 +84,24 @@ async function requestAddressCall(context: DriverContext, body: unknown): Promis
       address: request.Address || undefined,
       gateway: request.Options[addressType] === gatewayType,
       host: context.host,
+      isFirstFit: mayReuse(draft, pool, context.host),
     })
     context.recent.touch(addressId(pool.id, address))
     return `${address}/${pool.subnet.split('/')[1]}`
   })
   return { Address: value, Data: {} }
+}
+
+/**
+ * Returns whether a released address may be allocated again at once. Docker's IPAM does so outside a Swarm, which
+ * keeps dynamic addresses away from the fixed addresses of stopped containers. However, a host that does not follow
+ * the store would give the new container the location and the security groups of the previous one.
+ */
+function mayReuse(reader: Reader, { space }: Pool, host: string): boolean {
+  if (space.startsWith(globalSpace)) return false
+  return reader
+    .list('host')
+    .every(({ id }) => id === host || reader.get('hostAlive', id) !== undefined)
 }
 
 async function releaseAddressCall({ store, host }: DriverContext, body: unknown): Promise<object> {

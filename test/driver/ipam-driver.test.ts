@@ -148,3 +148,29 @@ test('a full pool returns an error', async (t) => {
   await address(agent, made.PoolID)
   t.regex(String((await address(agent, made.PoolID)).Error), /all addresses of .* are in use/)
 })
+
+/** Allocates and releases an address, as a container that starts and stops. */
+async function borrow(agent: Agent, PoolID: unknown): Promise<string> {
+  const Address = String((await address(agent, PoolID)).Address).replace('/24', '')
+  await agent.call('IpamDriver.ReleaseAddress', { PoolID, Address })
+  return Address
+}
+
+test('a released address is reused at once, unless another host is down', async (t) => {
+  const agent = await startAgent(t)
+  const { PoolID } = await pool(agent, '10.9.0.0/24')
+  const twice = async () => [await borrow(agent, PoolID), await borrow(agent, PoolID)]
+  t.deepEqual(await twice(), ['10.9.0.1', '10.9.0.1'])
+  await agent.store.transact((draft) => draft.put('host', { id: 'other', name: 'other' }))
+  t.deepEqual(await twice(), ['10.9.0.2', '10.9.0.3'])
+  await agent.store.transact((draft) =>
+    draft.put('hostAlive', { id: 'other', since: new Date().toISOString() }),
+  )
+  t.deepEqual(await twice(), ['10.9.0.1', '10.9.0.1'])
+})
+
+test("the addresses of a Swarm's pool rotate, as with Docker's IPAM", async (t) => {
+  const agent = await startAgent(t)
+  const { PoolID } = await pool(agent, '10.9.0.0/24', { AddressSpace: 'midonet-global' })
+  t.deepEqual([await borrow(agent, PoolID), await borrow(agent, PoolID)], ['10.9.0.1', '10.9.0.2'])
+})

@@ -1,8 +1,28 @@
 /** Cases for traffic within a network, the configuration that containers see, and traffic with the host. */
 import type { Cases } from './docker-alike.ts'
 
+/** Defines `create NAME [OPTION…]`, which creates a network with the side's own IPAM driver, and `subnet NAME`. */
+const ownIpam = `create() { d network create -d $DRIVER --ipam-driver \${DRIVER/bridge/default} "\${@:2}" $SIDE-$1 >/dev/null; }
+subnet() { d network inspect -f '{{(index .IPAM.Config 0).Subnet}}' $SIDE-$1; }`
+
+/** The IPAM driver of each side. */
+const addresses: Cases = {
+  'a restarted neighbor leaves the fixed address of a stopped container free': [
+    `${ownIpam}
+create fixed --subnet 10.$N.20.0/24 --ipv6 --subnet fd00:$N:20::/64
+NET=$SIDE-fixed; run app; run db --ip 10.$N.20.4 --ip6 fd00:$N:20::4; d stop $SIDE-db >/dev/null
+for _ in 1 2; do
+  d restart $SIDE-app >/dev/null
+  d inspect -f '{{range .NetworkSettings.Networks}}{{.IPAddress}} {{.GlobalIPv6Address}}{{end}}' $SIDE-app
+done
+d start $SIDE-db 2>&1 | said; at app pings 10.$N.20.4; gone app db; d network rm $NET >/dev/null`,
+    '10.N.20.2 fd00:N:20::2\n10.N.20.2 fd00:N:20::2\nside-db\nanswers',
+  ],
+}
+
 /** Within one network. */
 export const near: Cases = {
+  ...addresses,
   'a neighbour answers pings': ['at box pings $P.10', 'answers'],
   'a neighbour is found by its name': [
     "inside box ping -c 1 -W $T $SIDE-web | grep -o '. packets received'",

@@ -272,3 +272,14 @@ test('0.0.0.0/26 and ::/80 request a free subnet of that size', async (t) => {
     message: /a range needs a subnet/,
   })
 })
+
+test('first fit reuses the lowest address, and next fit then continues after the highest', async (t) => {
+  const { store, pool } = await storeWithPool({ subnet: '10.1.0.0/24', range: '10.1.0.64/26' })
+  const lowest = () => run(store, (draft) => requestAddress(draft, pool.id, { isFirstFit: true }))
+  t.deepEqual([await lowest(), await lowest()], ['10.1.0.64', '10.1.0.65'])
+  for (const address of ['10.1.0.64', '10.1.0.65'])
+    await run(store, (draft) => releaseAddress(draft, pool.id, address))
+  t.is(await lowest(), '10.1.0.64')
+  t.is(await take(store, pool), '10.1.0.66')
+  t.is(await lowest(), '10.1.0.65')
+})
