@@ -85,6 +85,10 @@ export interface Links {
   routes(): readonly HostRoute[]
   /** Returns the IPv6 routes of the main table. */
   routes6(): readonly HostRoute[]
+  /** Adds or removes the route that marks an IPv4 subnet as in use, and that matches no packet. Idempotent. */
+  setReserved(subnet: string, isReserved: boolean): void
+  /** Returns the subnets that have such a route. */
+  reservedSubnets(): readonly string[]
 }
 
 /**

@@ -13,6 +13,7 @@ import {
   PayloadWriter,
   payloadU32,
 } from '../linux/netlink.ts'
+import { isReservation } from '../linux/reserved-route.ts'
 import { SystemCallError } from '../linux/syscall.ts'
 
 const [getRoute, getRule] = [26, 34]
@@ -29,7 +30,9 @@ const all = new PayloadWriter().u8(families[4]).bytes(new Uint8Array(11)).finish
 
 /** Reads the routes of the local and the main table. @throws NetlinkError */
 export function readRoutes(socket: NetlinkSocket): readonly RouteInUse[] {
-  const found = socket.dump('list routes', getRoute, all).map(({ payload }) => decode(payload))
+  const found = socket
+    .dump('list routes', getRoute, all)
+    .flatMap(({ payload }) => (isReservation(payload) ? [] : decode(payload)))
   return [tables.local, tables.main].flatMap((table) =>
     found.flatMap((one) => (one.table === table ? [one.route] : [])),
   )

@@ -28,6 +28,7 @@ import {
   payloadText,
   payloadU32,
 } from './netlink.ts'
+import { listReservations, reservationOf } from './reserved-route.ts'
 import { settingFile } from './sysctl.ts'
 
 /** NETLINK_ROUTE */
@@ -176,6 +177,16 @@ export class RouteLinks implements Links {
 
   routes6(): readonly HostRoute[] {
     return this.#guard(() => listRoutes(this.#socket, 6, this.nameOf()))
+  }
+
+  setReserved(subnet: string, isReserved: boolean): void {
+    const [type, flags] = isReserved ? [message.newRoute, flag.create] : [message.delRoute, 0]
+    const name = `${isReserved ? 'reserve' : 'release'} subnet ${subnet}`
+    this.#change(name, type, flags, reservationOf(subnet), ['EEXIST', 'ESRCH'])
+  }
+
+  reservedSubnets(): readonly string[] {
+    return this.#guard(() => listReservations(this.#socket))
   }
 
   close(): void {

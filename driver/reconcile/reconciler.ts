@@ -32,6 +32,7 @@ import { findDifferences } from './diff.ts'
 import type { Finding, HasEnd, ReadSandbox, Snapshot } from './finding.ts'
 import { findFullNetworks } from './full-networks.ts'
 import { Inventory } from './inventory.ts'
+import { followSubnets, syncSubnets } from './reserved-subnets.ts'
 import { findSandboxProblems } from './sandbox-problems.ts'
 import { Symptoms } from './symptoms.ts'
 
@@ -116,6 +117,7 @@ export class Reconciler {
   readonly #engine: KnownEngine
   readonly #held: DeletionGuard
   #stopWatch: (() => void) | undefined
+  #stopFollowing: Promise<(() => void) | undefined> | undefined
   readonly #poller: Poller
   readonly #timers: Required<ReconcilerTimers>
   readonly #inventory: Inventory | undefined
@@ -189,12 +191,14 @@ export class Reconciler {
       else this.#changed?.add(id)
       this.#poller.within(limits.eventMs)
     })
+    this.#stopFollowing = this.#settings.ready.then(followSubnets, () => undefined)
     this.#poller.start()
   }
 
   stop(): void {
     this.#poller.stop()
     this.#stopWatch?.()
+    void this.#stopFollowing?.then((stop) => stop?.())
   }
 
   /** Schedules a pass as soon as possible. */
@@ -236,6 +240,7 @@ export class Reconciler {
   async #pass(): Promise<void> {
     try {
       const context = await this.#settings.ready
+      syncSubnets(context)
       const isCompared = this.#settings.docker !== undefined
       const state: DockerState | undefined = isCompared ? await this.#queryDocker(context) : {}
       const snapshot: Snapshot = {

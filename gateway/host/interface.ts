@@ -173,8 +173,9 @@ export function identifiesNetwork(route: HostRoute): boolean {
   return !/\/[01]$|:\/3$/.test(route.dst) && !/^m[bnpu][0-9a-f]{11}$/.test(route.interface ?? '')
 }
 
-/** Removes all uplinks from the kernel, with their addresses and routes. */
+/** Removes all uplinks from the kernel, with their addresses and routes, and the routes that reserve subnets. */
 export function removeInterfaces(links: Links): void {
+  for (const subnet of links.reservedSubnets()) links.setReserved(subnet, false)
   for (const link of links.list()) if (isUplinkEnd(link)) links.remove(link.name)
 }
 

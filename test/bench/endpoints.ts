@@ -134,6 +134,8 @@ class NoLinks implements Links {
   addresses6 = (): readonly never[] => []
   setRoute(): void {}
   removeRoute(): void {}
+  setReserved(): void {}
+  reservedSubnets = (): readonly never[] => []
   routes = (): readonly never[] => []
   routes6 = (): readonly never[] => []
 }

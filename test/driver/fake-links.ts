@@ -25,6 +25,7 @@ export class FakeLinks implements Links {
   readonly #links: FakeLink[] = []
   readonly #addresses: { interface: string; cidr: string }[] = []
   readonly #routes: HostRoute[] = []
+  readonly #reserved = new Set<string>()
   #nextIndex = 2
   /** The names of the methods that currently fail. */
   readonly failing = new Set<keyof Links>()
@@ -123,6 +124,15 @@ export class FakeLinks implements Links {
 
   routes6(): readonly never[] {
     return []
+  }
+
+  setReserved(subnet: string, isReserved: boolean): void {
+    if (isReserved) this.#reserved.add(subnet)
+    else this.#reserved.delete(subnet)
+  }
+
+  reservedSubnets(): readonly string[] {
+    return [...this.#reserved]
   }
 
   #fail(call: keyof Links): void {

@@ -174,3 +174,27 @@ test("the addresses of a Swarm's pool rotate, as with Docker's IPAM", async (t) 
   const { PoolID } = await pool(agent, '10.9.0.0/24', { AddressSpace: 'midonet-global' })
   t.deepEqual([await borrow(agent, PoolID), await borrow(agent, PoolID)], ['10.9.0.1', '10.9.0.2'])
 })
+
+test('a subnet is reserved while a local network with this IPAM driver has it', async (t) => {
+  const agent = await startAgent(t)
+  const { links } = agent
+  const create = (seed: number, subnet: string) =>
+    agent.call(
+      'NetworkDriver.CreateNetwork',
+      networkBody({ id: dockerId(seed), subnet, internal: true }),
+    )
+  const remove = (seed: number) =>
+    agent.call('NetworkDriver.DeleteNetwork', { NetworkID: dockerId(seed) })
+  await pool(agent, '172.18.0.0/16')
+  await create(1, '172.19.0.0/16')
+  t.deepEqual(links.reservedSubnets(), [], "neither a bare pool nor a subnet of Docker's IPAM")
+  for (const seed of [2, 3]) await create(seed, '172.18.0.0/16')
+  await remove(2)
+  t.deepEqual(links.reservedSubnets(), ['172.18.0.0/16'])
+  links.setReserved('172.18.0.0/16', false)
+  links.setReserved('172.20.0.0/16', true)
+  await agent.driver.reconciler.pass()
+  t.deepEqual(links.reservedSubnets(), ['172.18.0.0/16'], 'a pass repairs both differences')
+  await remove(3)
+  t.deepEqual(links.reservedSubnets(), [])
+})

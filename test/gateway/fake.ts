@@ -68,6 +68,8 @@ export class FakeHost {
     },
     routes: () => this.#dump(this.#routes.filter(({ dst }) => !dst.includes(':'))),
     routes6: () => this.#dump(this.#routes.filter(({ dst }) => dst.includes(':'))),
+    setReserved: () => undefined,
+    reservedSubnets: () => [],
     watch: (listener) => {
       this.#listeners.add(listener)
       return () => void this.#listeners.delete(listener)

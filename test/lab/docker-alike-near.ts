@@ -5,6 +5,9 @@ import type { Cases } from './docker-alike.ts'
 const ownIpam = `create() { d network create -d $DRIVER --ipam-driver \${DRIVER/bridge/default} "\${@:2}" $SIDE-$1 >/dev/null; }
 subnet() { d network inspect -f '{{(index .IPAM.Config 0).Subnet}}' $SIDE-$1; }`
 
+/** Makes the sides take turns, because they share Docker's default address pools. */
+const inTurn = 'exec 9>/run/alike/pools.lock; flock 9'
+
 /** The IPAM driver of each side. */
 const addresses: Cases = {
   'a restarted neighbor leaves the fixed address of a stopped container free': [
@@ -17,6 +20,22 @@ for _ in 1 2; do
 done
 d start $SIDE-db 2>&1 | said; at app pings 10.$N.20.4; gone app db; d network rm $NET >/dev/null`,
     '10.N.20.2 fd00:N:20::2\n10.N.20.2 fd00:N:20::2\nside-db\nanswers',
+  ],
+  // Docker 20.10 continues after the subnet that it chose last, and later versions choose the lowest free one.
+  'a later bridge network gets an unused subnet': [
+    `${ownIpam}; ${inTurn}
+d network create $SIDE-first >/dev/null; IFS=. read -r _ n _ < <(subnet first)
+create open --subnet 172.$((n + 1)).0.0/16; create closed --internal --subnet 172.$((n + 2)).7.0/24
+d network create $SIDE-later >/dev/null; IFS=. read -r _ m _ < <(subnet later); echo "$((m - n - 1)) skipped"
+d network rm $SIDE-{first,open,closed,later} >/dev/null; ip route | grep -cE "172[.]($((n + 1))|$((n + 2)))[.]"`,
+    '2 skipped\n0',
+  ],
+  'the subnet of an earlier bridge network is not used again': [
+    `${ownIpam}; ${inTurn}
+d network create --subnet 172.30.0.0/16 $SIDE-first >/dev/null
+create open; create closed --internal; { subnet open; subnet closed; } | grep -vc '^172[.]30[.]'
+create same --subnet 172.30.1.0/24 2>&1 | grep -o overlaps; d network rm $SIDE-{first,open,closed} >/dev/null`,
+    '2\noverlaps',
   ],
 }
 

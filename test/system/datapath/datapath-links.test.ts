@@ -1,3 +1,4 @@
+import { execFileSync } from 'node:child_process'
 import { writeFileSync } from 'node:fs'
 import test from 'ava'
 import { Assembler, r0 } from '../../../datapath/ebpf/assembler.ts'
@@ -128,6 +129,21 @@ test.serial('routes are set, replaced, listed and removed', (t) => {
   links.removeRoute({ ...direct, interface: 'mdnone' })
   t.deepEqual(byDst(links.routes()), byDst([connected, fallback]))
   links.remove('mdr0')
+})
+
+test.serial('a reserved subnet is listed, and keeps its route for every TOS', (t) => {
+  links.createVeth({ name: 'mdv0', peerName: 'mdv1', mtu: 1500 })
+  t.teardown(() => links.remove('mdv0'))
+  links.setUp('mdv1')
+  links.addAddress('mdv0', '10.96.0.1/16')
+  const routes = links.routes()
+  for (const isReserved of [true, true, false, false]) {
+    links.setReserved('10.96.7.0/24', isReserved)
+    t.deepEqual(links.reservedSubnets(), isReserved ? ['10.96.7.0/24'] : [])
+    t.deepEqual(links.routes(), routes)
+    for (const tos of ['0x00', '0x1c', '0xfc'])
+      t.regex(String(execFileSync('ip', ['route', 'get', '10.96.7.1', 'tos', tos])), /dev mdv0/)
+  }
 })
 
 test.serial('IPv6 routes are set, replaced, listed and removed', (t) => {
