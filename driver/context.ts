@@ -24,6 +24,8 @@ export interface DriverContext {
   readonly prepareNames?: (network: Network) => void
   /** Returns whether the container of a new endpoint may have the security group label. Never rejects. */
   readonly expectsLabel?: () => Promise<boolean>
+  /** Returns whether Docker has yet to answer this agent for the first time, as at boot. */
+  readonly isDockerStarting?: () => boolean
   /** Records a repair. */
   readonly report: (what: string) => void
   /** Logs a failure that the current call cannot return to Docker. */

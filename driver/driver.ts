@@ -111,6 +111,7 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
       ...context,
       prepareNames: (network) => nameSync.prepareNames(context, network),
       expectsLabel: () => containers.expectsLabel(context),
+      isDockerStarting: () => docker !== undefined && reconciler.known === undefined,
     }),
   )
   // Each call reports the failure to Docker. This handler only prevents an unhandled rejection.

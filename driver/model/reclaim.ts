@@ -18,6 +18,7 @@ import { addressId } from '../../topology/validate/pool.ts'
 import type { DriverContext } from '../context.ts'
 import type { PendingDeletions, PendingKind } from '../pending-deletion.ts'
 import type { PortRequest } from '../request.ts'
+import { clearAbandonedEndpoints } from './abandoned.ts'
 import { publish } from './endpoint.ts'
 import { deleteNetwork } from './network.ts'
 
@@ -91,11 +92,13 @@ function isPending({ pending, recent }: ReclaimContext, kind: PendingKind, id: s
 
 type ReclaimContext = Pick<DriverContext, 'pending' | 'recent'>
 
-/** Removes the port mappings of local endpoints that are pending deletion and have a requested host port. */
+/** Removes the port mappings of abandoned endpoints, and of those pending deletion that have a requested port. */
 export async function clearPorts(
-  { store, pending, host }: DriverContext,
+  context: DriverContext,
   wanted: readonly PortRequest[],
 ): Promise<void> {
+  const { store, pending, host } = context
+  await clearAbandonedEndpoints(context)
   if (pending.size === 0) return
   const isWanted = ({ publications }: Endpoint) =>
     publications.some(({ protocol, hostPort }) =>

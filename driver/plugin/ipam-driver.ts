@@ -9,6 +9,7 @@ import type { Reader } from '../../topology/store/store.ts'
 import { addressId } from '../../topology/validate/pool.ts'
 import type { Call, DriverContext } from '../context.ts'
 import { DriverError } from '../error.ts'
+import { clearAbandonedAddress, clearAbandonedEndpoints } from '../model/abandoned.ts'
 import { readSpace } from '../model/options.ts'
 import { clearPools, takeAddress } from '../model/reclaim.ts'
 import { takenByHost } from '../model/subnet.ts'
@@ -73,6 +74,7 @@ async function releasePoolCall({ store }: DriverContext, body: unknown): Promise
 
 async function requestAddressCall(context: DriverContext, body: unknown): Promise<object> {
   const request = readRequest('RequestAddress', requests.requestAddress, body)
+  await clearAbandonedEndpoints(context)
   const { value } = await context.store.transact((draft) => {
     const pool = draft.get('pool', request.PoolID)
     if (pool === undefined)
@@ -80,6 +82,7 @@ async function requestAddressCall(context: DriverContext, body: unknown): Promis
         'NOT_FOUND',
         `midonet: pool ${request.PoolID} is unknown; remove the network and create it again`,
       )
+    if (request.Address) clearAbandonedAddress(draft, context, pool.id, request.Address)
     const address = takeAddress(draft, context, pool.id, {
       address: request.Address || undefined,
       gateway: request.Options[addressType] === gatewayType,

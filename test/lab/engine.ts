@@ -9,6 +9,7 @@
  * PID 1 of the namespaces exits when its standard input closes, so all processes inside end with the test.
  */
 import { type ChildProcess, execFile, spawn, spawnSync } from 'node:child_process'
+import { once } from 'node:events'
 import { mkdirSync, mkdtempSync, openSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { request } from 'node:http'
 import { tmpdir } from 'node:os'
@@ -71,8 +72,8 @@ interface Inspected {
 
 export class Engine {
   readonly #dir: string
-  readonly #first: ChildProcess
-  readonly #pid: number
+  #first: ChildProcess
+  #pid: number
   readonly #children = new Set<ChildProcess>()
   #dockerd: ChildProcess | undefined
   #agent: ChildProcess | undefined
@@ -346,6 +347,21 @@ export class Engine {
     for (const kind of ['network', 'endpoint', 'port', 'binding', 'address', 'uplink', 'route'])
       counts[kind] = (await this.objects(kind)).length
     return counts
+  }
+
+  /**
+   * Kills every process at once and starts the machine again with neither Docker nor agent running. Only the data
+   * directories survive: the namespaces, /run and /sys are new.
+   */
+  async reboot(): Promise<void> {
+    const ended = once(this.#first, 'exit')
+    // The kernel kills the other processes of the namespace before it reports the end of the first.
+    process.kill(this.#pid, 'SIGKILL')
+    await ended
+    await waitFor('the control groups to be empty', () => removeCgroups(this.#name()), true)
+    const { first, pid } = await startMachine(this.#dir, env)
+    this.#first = first
+    this.#pid = pid
   }
 
   /** Ends everything inside and removes what was made. */

@@ -1,0 +1,58 @@
+/** The calls of a Docker that starts after a power loss, and does not release what it had before. */
+import test, { type ExecutionContext } from 'ava'
+import { Recent } from '../../driver/context.ts'
+import { linkNames } from '../../driver/model/endpoint.ts'
+import { ipamCalls } from '../../driver/plugin/ipam-driver.ts'
+import { networkCalls } from '../../driver/plugin/network-driver.ts'
+import { contextOf, dockerId, endpointBody, hostId, networkBody, portsBody } from './agent.ts'
+import { freePort } from './free-port.ts'
+
+const [network, lost, running] = [dockerId(1), dockerId(2), dockerId(3)]
+const PoolID = 'local_10.9.0.0-24'
+
+/** 10.9.0.2 has no endpoint, the endpoint of 10.9.0.3 has lost its link, and that of 10.9.0.4 is running. */
+async function afterPowerLoss(t: ExecutionContext, isStarting: boolean) {
+  let context = await contextOf(t)
+  t.teardown(() => context.ports.close())
+  const calls = { ...networkCalls, ...ipamCalls }
+  const call = async (name: string, body: object) => calls[name]?.(context, body)
+  const request = (Address = '', Options: object | null = null) =>
+    call('IpamDriver.RequestAddress', { PoolID, Address, Options })
+  const port = await freePort()
+  const publish = (id: string) =>
+    call('NetworkDriver.ProgramExternalConnectivity', portsBody(network, id, [[port, 80]]))
+  await context.store.transact((draft) => draft.put('host', { id: hostId, name: 'h' }))
+  await call('IpamDriver.RequestPool', { AddressSpace: 'local', Pool: '10.9.0.0/24' })
+  await request('', { RequestAddressType: 'com.docker.network.gateway' })
+  await call('NetworkDriver.CreateNetwork', networkBody({ id: network, subnet: '10.9.0.0/24' }))
+  for (const last of [2, 3, 4]) await request(`10.9.0.${last}`)
+  await call('NetworkDriver.CreateEndpoint', endpointBody(network, lost, '10.9.0.3/24'))
+  await call('NetworkDriver.CreateEndpoint', endpointBody(network, running, '10.9.0.4/24'))
+  await publish(lost)
+  context.links.remove(linkNames(lost).host)
+  context = { ...context, recent: new Recent(() => 0), isDockerStarting: () => isStarting }
+  return { request, publish }
+}
+
+test('at boot, a container gets the address of an endpoint that has no link', async (t) => {
+  const { request } = await afterPowerLoss(t, true)
+  t.like(await request(), { Address: '10.9.0.3/24' })
+  t.like(await request(), { Address: '10.9.0.5/24' }, '10.9.0.2 may be an auxiliary address')
+})
+
+test('at boot, a container gets its fixed address if no endpoint has it', async (t) => {
+  const { request } = await afterPowerLoss(t, true)
+  t.like(await request('10.9.0.2'), { Address: '10.9.0.2/24' })
+  for (const last of [1, 2, 4]) await t.throwsAsync(request(`10.9.0.${last}`), { code: 'CONFLICT' })
+})
+
+test('at boot, a container gets the published port of an endpoint that has no link', async (t) => {
+  const { publish } = await afterPowerLoss(t, true)
+  t.deepEqual(await publish(running), {})
+})
+
+test('once Docker answers, only the reconciler removes abandoned objects', async (t) => {
+  const { request, publish } = await afterPowerLoss(t, false)
+  for (const last of [2, 3]) await t.throwsAsync(request(`10.9.0.${last}`), { code: 'CONFLICT' })
+  await t.throwsAsync(publish(running), { code: 'PORT_IN_USE' })
+})
