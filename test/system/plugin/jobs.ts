@@ -21,6 +21,17 @@ export const jobs: readonly Job[] = [
     needs: ['plugin', 'plugin-472bb45'],
     guest: { kernel: '6.1', processors: 2, memoryMb: 3072 },
   },
+  { files: ['system/docker/reboot'], shards: ['faults'] },
+  {
+    files: ['system/docker/reboot'],
+    match: [1, 2, 3, 4, 5].map((boot) => `boot ${boot}:*`),
+    shards: ['versions'],
+    ...against('docker', 'sid'),
+  },
+  ...['vpn', 'lan-address'].flatMap((name): Job[] => [
+    { files: [`system/recipes/${name}`], shards: ['faults'] },
+    { files: [`system/recipes/${name}`], shards: ['versions'], ...against('docker', 'sid') },
+  ]),
   ...(['trixie', 'sid'] as const).map(
     (suite): Job => ({
       files: ['system/plugin/plugin-alone'],
