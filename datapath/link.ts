@@ -229,6 +229,9 @@ export interface RouteMonitor {
 
 /** The host's netfilter connection table. */
 export interface Connections {
-  /** Deletes the connections of an IP protocol to any of `ports`, on any address. Returns their number. */
+  /**
+   * Deletes the connections of an IP protocol to any of `ports`, on any address. Returns their number. Of TCP, it
+   * deletes only those with DNAT that have had no reply.
+   */
   forget(protocol: number, ports: ReadonlySet<number>): number
 }

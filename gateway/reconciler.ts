@@ -5,7 +5,7 @@
 
 import createDebug from 'debug'
 import type { Connections, HostEvent, MonitoredLinks } from '../datapath/link.ts'
-import { protoUdp } from '../packet/extract.ts'
+import { protoTcp, protoUdp } from '../packet/extract.ts'
 import type { Problem } from '../text/problem/index.ts'
 import { type Repair, recordRepair } from '../text/repair.ts'
 import type { DeletionGuard } from '../topology/deletion-guard.ts'
@@ -84,6 +84,8 @@ export class Reconciler {
   readonly #conflicts = new Map<string, ReadonlyMap<string, string>>()
   /** The UDP ports whose conntrack entries must be flushed once the new rules are applied. */
   readonly #remappedPorts = new Set<number>()
+  /** The same for TCP. An unanswered SYN would otherwise reach the next container with the old target's address. */
+  readonly #withdrawnPorts = new Set<number>()
   #environment: HostEnvironment = { closed: [], lan: [] }
   #rendered: { readonly state: DesiredState; readonly ruleset: Ruleset } | undefined
   #hostSettings = ''
@@ -305,6 +307,7 @@ export class Reconciler {
     links.deliver()
     const updates = this.#desired.update(routers, this.#retained, isAll)
     for (const { udpPorts } of updates) for (const port of udpPorts) this.#remappedPorts.add(port)
+    for (const { tcpPorts } of updates) for (const port of tcpPorts) this.#withdrawnPorts.add(port)
     for (const { router, before, uplink } of updates) {
       const name = uplink?.interface ?? before?.interface ?? interfaceFor(hostId, router)
       if (isAll && before !== undefined) this.#interfaces.distrust(name)
@@ -341,6 +344,8 @@ export class Reconciler {
     if (isRestored) this.#report(['nftables: table inet midonet restored'], true)
     if (this.#remappedPorts.size > 0) connections?.forget(protoUdp, this.#remappedPorts)
     this.#remappedPorts.clear()
+    if (this.#withdrawnPorts.size > 0) connections?.forget(protoTcp, this.#withdrawnPorts)
+    this.#withdrawnPorts.clear()
     // The table is applied first, because it must filter the traffic that the other firewalls then let
     // through.
     this.#report(await this.#firewalls.open(families), isRepair)

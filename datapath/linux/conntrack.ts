@@ -1,9 +1,10 @@
 /**
  * Deletion of host conntrack entries for published ports. A UDP client that never pauses keeps its entry
- * alive, and with it the port's previous target.
+ * alive, and with it the port's previous target. So does a TCP client that retransmits an unanswered SYN.
  *
  * Constants are from linux/netfilter/nfnetlink.h and linux/netfilter/nfnetlink_conntrack.h.
  */
+import { protoTcp } from '../../packet/extract.ts'
 import type { Connections } from '../link.ts'
 import {
   type Attribute,
@@ -20,7 +21,9 @@ const message = { get: subsystem | 1, delete: subsystem | 2 } as const
 /** Requests both families. Each connection's message starts with its family. */
 const anyFamily = 0
 // enum ctattr_type, ctattr_tuple, ctattr_l4proto
-const cta = { tupleOriginal: 1, id: 12 } as const
+const cta = { tupleOriginal: 1, status: 3, id: 12, statusMask: 26 } as const
+/** IPS_SEEN_REPLY and IPS_DST_NAT, which are in the last byte of the status. */
+const status = { seenReply: 0x02, dnat: 0x20 } as const
 const tupleProtocol = 2
 const protocolAttribute = { number: 1, destinationPort: 3 } as const
 
@@ -30,10 +33,17 @@ export function openConnections(): Connections {
   return {
     forget(protocol, ports) {
       let forgotten = 0
-      const all = header(anyFamily).finish()
-      for (const { payload } of socket.dump('list connections', message.get, all)) {
+      const mask = protocol === protoTcp ? status.seenReply | status.dnat : 0
+      const request = header(anyFamily)
+      // Kernels before 5.15 ignore this filter.
+      if (mask !== 0)
+        request
+          .attribute(cta.status, Uint8Array.of(0, 0, 0, status.dnat))
+          .attribute(cta.statusMask, Uint8Array.of(0, 0, 0, mask))
+      for (const { payload } of socket.dump('list connections', message.get, request.finish())) {
         const attributes = decodeAttributes(payload.subarray(4))
-        if (isTo(attributes, protocol, ports))
+        const bits = findAttribute(attributes, cta.status)?.[3] ?? 0
+        if ((bits & mask) === (status.dnat & mask) && isTo(attributes, protocol, ports))
           forgotten += deleteConnection(socket, payload[0] ?? anyFamily, attributes)
       }
       return forgotten

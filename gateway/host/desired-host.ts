@@ -23,6 +23,8 @@ export interface RouterUpdate {
   readonly uplink: DesiredUplink | undefined
   /** The host's UDP ports whose mapping was added, removed or changed. */
   readonly udpPorts: readonly number[]
+  /** The host's TCP ports whose mapping was removed or changed. */
+  readonly tcpPorts: readonly number[]
 }
 
 /** The tunnels, uplinks and port mappings that this host should have. */
@@ -91,10 +93,11 @@ export class DesiredHost {
     const before = known?.uplink
     const stored = uplinkOn(this.#store, this.#host, router)
     if (retained.has(before?.interface ?? stored?.interface ?? ''))
-      return { router, before, uplink: before, udpPorts: [] }
+      return { router, before, uplink: before, udpPorts: [], tcpPorts: [] }
     const found = stored && desiredRouter(this.#store, stored, before)
     const uplink = found?.uplink
-    const changed = changedMappings(known?.portMappings ?? [], found?.portMappings ?? [])
+    const { added, removed } = changedMappings(known?.portMappings ?? [], found?.portMappings ?? [])
+    const changed = [...added, ...removed]
     if (uplink !== before || changed.length > 0) this.#state = undefined
     if (before !== undefined) this.#routerByInterface.delete(before.interface)
     if (found === undefined) this.#byRouter.delete(router)
@@ -103,7 +106,8 @@ export class DesiredHost {
       this.#routerByInterface.set(found.uplink.interface, router)
     }
     const udpPorts = changed.flatMap((one) => (one.protocol === 'udp' ? one.hostPort : []))
-    return { router, before, uplink, udpPorts }
+    const tcpPorts = removed.flatMap((one) => (one.protocol === 'tcp' ? one.hostPort : []))
+    return { router, before, uplink, udpPorts, tcpPorts }
   }
 }
 
@@ -111,7 +115,7 @@ export class DesiredHost {
 function changedMappings(
   before: readonly DesiredPortMapping[],
   now: readonly DesiredPortMapping[],
-): readonly DesiredPortMapping[] {
+): Record<'added' | 'removed', readonly DesiredPortMapping[]> {
   // Most mappings are the same objects in the same order, so the common start and end are skipped.
   let [start, end] = [0, 0]
   const shorter = Math.min(before.length, now.length)
@@ -119,7 +123,7 @@ function changedMappings(
   while (end < shorter - start && before.at(-1 - end) === now.at(-1 - end)) end++
   const removed = new Map(before.slice(start, before.length - end).map((one) => [keyOf(one), one]))
   const added = now.slice(start, now.length - end).filter((one) => !removed.delete(keyOf(one)))
-  return [...added, ...removed.values()]
+  return { added, removed: [...removed.values()] }
 }
 
 function keyOf(one: DesiredPortMapping): string {

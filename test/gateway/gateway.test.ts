@@ -225,7 +225,7 @@ test('waiting callers get an error after close', async (t) => {
   await t.throwsAsync(gateway.settled(revision + 1), { code: 'STOPPED' })
 })
 
-test('conntrack entries of remapped UDP ports are flushed after the rules are applied', async (t) => {
+test('conntrack entries of remapped ports are flushed after the rules are applied', async (t) => {
   const host = new FakeHost()
   const store = await openTopology((draft) => {
     putNetwork(draft, 'red', 'r1', '10.1.0.0/24')
@@ -247,7 +247,7 @@ test('conntrack entries of remapped UDP ports are flushed after the rules are ap
   await commit(store, gateway, (draft) =>
     putEndpoint(draft, 'e2', 'red', '10.1.0.3/24', [publish('udp 53 53'), publish('tcp 80 80')]),
   )
-  t.deepEqual(forgotten, ['17: 53 false', '17: 53 true'])
+  t.deepEqual(forgotten, ['17: 53 false', '6: 80 false', '17: 53 true'])
 })
 
 const routers = ['r1', 'r2', 'r3', 'r4']

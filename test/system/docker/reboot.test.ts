@@ -7,7 +7,16 @@ import test from 'ava'
 import { scaled } from '../../effort.ts'
 import { fixture } from '../../fixture.ts'
 import { hostAddress, image, outsideAddress } from '../../lab/engine.ts'
-import { cli, engine, network, startScript } from '../../lab/shared-engine.ts'
+import {
+  cli,
+  engine,
+  network,
+  shell,
+  startScript,
+  tryFrom,
+  webServer,
+} from '../../lab/shared-engine.ts'
+import { Sockets } from '../../lab/sockets.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 const bootMs = 120_000
@@ -103,6 +112,24 @@ async function states(): Promise<readonly string[]> {
   )
 }
 
+test.serial(
+  'an unanswered SYN does not reach the next container with the same address',
+  async (t) => {
+    await network('reused', '--subnet=10.3.0.0/24')
+    t.teardown(() => shell('/usr/bin/docker rm -f next; /usr/bin/docker network rm reused'))
+    await webServer('silent', 'reused', '--label=org.midonet.security-groups=none', '-p', '8200:80')
+    const sockets = new Sockets(await engine.namespaceOf('outside'))
+    t.teardown(() => sockets.close())
+    await eventually(t, () => tryFrom('outside', hostAddress, 8200), 'timeout')
+    const connect = () => sockets.connect(hostAddress, 8200, 40_000, 1_000)
+    await t.throwsAsync(connect, { name: 'AbortError' })
+    await engine.mustDocker('rm', '-f', 'silent')
+    await webServer('next', 'reused')
+    t.is(await engine.address('next', 'reused'), '10.3.0.2')
+    await t.throwsAsync(connect, { code: 'ECONNREFUSED' })
+  },
+)
+
 for (let count = 0; count < scaled(20); count++) {
   const { title, start, before } = boots[count % boots.length] ?? { start: agentFirst }
   test.serial(`boot ${count + 1}: ${title}`, async (t) => {
@@ -120,7 +147,7 @@ for (let count = 0; count < scaled(20); count++) {
       containers.map(({ name }) => `${name} running`),
       30_000,
     )
-    await eventually(t, () => allowed.filter((one) => !responses().includes(one)), [], bootMs)
+    await eventually(t, responses, allowed, bootMs)
     t.is(await engine.address('stock-db', 'stock'), '10.1.0.4')
     t.is(await engine.address('own-db', 'own'), '10.2.0.4')
     t.true(await engine.reaches('own-app', outsideAddress), 'egress works')
