@@ -144,6 +144,10 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     ...access,
     resolvePublishedPort: async (hostPort) => (await opening).gateway.loopbackTarget(hostPort),
     settled,
+    starting: opening.then(
+      ({ forwarding }) => forwarding.started(),
+      () => undefined,
+    ),
     timed: (call, outcome, seconds) => metrics.timeCall(call, outcome, seconds),
     onNames: (names) => recorder.learn(names),
   })

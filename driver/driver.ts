@@ -55,6 +55,7 @@ export interface DriverSettings {
   /** Resolves when the datapath and the gateway have applied a revision. Join and port publishing wait for it. */
   readonly settled: (revision: Revision) => Promise<void>
   readonly timed?: PluginCalls['timed']
+  readonly starting?: PluginCalls['starting']
   /** Opens a container's network namespace. If undefined, CNI is disabled. */
   readonly openContainer?: OpenContainer | undefined
   /** Resolves the address and port through which this host reaches a published TCP port. */
@@ -155,10 +156,10 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
     await Promise.all(opened.map((server) => server.close()))
   }
   try {
-    const { managed } = settings
+    const { managed, starting } = settings
     if (managed !== undefined) {
       const managedApp = createPluginApp(
-        { ...callsFor(managed.scope, links, ready), names, timed },
+        { ...callsFor(managed.scope, links, ready), names, timed, starting },
         ready,
         settings.limits,
       )
@@ -167,7 +168,7 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
       opened.push(waiting ?? (await listenOnSocket(managed.socketPath, managedApp, report)))
     }
     const pluginApp = createPluginApp(
-      { ...callsFor('local', links, ready), names, timed },
+      { ...callsFor('local', links, ready), names, timed, starting },
       ready,
       settings.limits,
     )

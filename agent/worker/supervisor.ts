@@ -31,6 +31,8 @@ const log = createDebug('midonet:forwarding')
 export const limits = {
   /** The time limit for the worker to apply a change or respond to a call. */
   responseMs: 8_000,
+  /** How long the first worker counts as starting. It needs seconds of CPU time, which is scarce during a boot. */
+  startMs: 120_000,
   /** The time limit for the worker to save its state and exit. */
   closeMs: 4_000,
   /** The initial and the maximum delay before a restart. The delay doubles after each failure. */
@@ -183,6 +185,15 @@ export class WorkerSupervisor {
       if (needed < this.#mark.awaited) this.#settle()
       this.#late ??= setTimeout(() => this.#rejectOverdue(), limits.responseMs)
     })
+  }
+
+  /** Resolves when the worker has applied the store for the first time, has failed, or has used up its time. */
+  async started(): Promise<void> {
+    const endMs = performance.now() + limits.startMs
+    const isSlow = (error: unknown) =>
+      error instanceof ForwardingError && error.code === 'TIMEOUT' && this.#lastError === undefined
+    while (performance.now() < endMs)
+      if (!(await this.settled(this.#store.revision).then(() => false, isSlow))) return
   }
 
   /** Notifies the worker that the interface of a binding exists. The worker would otherwise take up to a second. */

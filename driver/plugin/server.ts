@@ -20,7 +20,9 @@ const log = createDebug('midonet:driver')
 export const limits = {
   /** Each call lists every port that the image exposes: 26 bytes per port, or 2 MB for all ports. */
   bodySizeMax: 16 * 1024 * 1024,
-  /** Every call receives a response within this time. */
+  /** How long a call is delayed while the agent starts. With `callMs`, it is below Docker's timeout of 30 seconds. */
+  startMs: 9_000,
+  /** Every call then receives a response within this time. */
   callMs: 20_000,
   /** How long a call waits for the store to open. */
   readyMs: 5_000,
@@ -37,6 +39,11 @@ export interface PluginCalls {
   readonly lenient: Readonly<Record<string, Call>>
   /** Returns network and container names by network or endpoint id, for error messages. */
   readonly names?: () => ReadonlyMap<string, string>
+  /**
+   * Settles when the agent has started. Docker does not retry a container that fails to start at boot, so each of its
+   * calls waits a while, instead of one call timing out on a busy host.
+   */
+  readonly starting?: Promise<unknown> | undefined
   /** Receives the duration of each call that needed the store. */
   readonly timed?: ((call: string, outcome: 'ok' | 'error', seconds: number) => void) | undefined
 }
@@ -48,11 +55,11 @@ const contentType = 'application/vnd.docker.plugins.v1.1+json'
 
 /** Creates the Express application for a plugin socket. */
 export function createPluginApp(
-  { plain, calls, lenient, names = () => new Map(), timed }: PluginCalls,
+  { plain, calls, lenient, names = () => new Map(), timed, starting }: PluginCalls,
   ready: Promise<DriverContext>,
   bounds: PluginLimits = {},
 ): Express {
-  const { callMs, readyMs, callsMax, bodySizeMax } = { ...limits, ...bounds }
+  const { startMs: delayMs, callMs, readyMs, callsMax, bodySizeMax } = { ...limits, ...bounds }
   const app = express()
   app.disable('x-powered-by')
   app.disable('etag')
@@ -80,6 +87,7 @@ export function createPluginApp(
       if (running > callsMax)
         throw new DriverError('BUSY', 'midonet: too many concurrent requests; try again')
       const body = isLenient ? tryBody(request.body) : parseBody(name, request.body)
+      if (starting !== undefined) await within(delayMs, '', starting).catch(() => undefined)
       const started = withContext(ready, readyMs, (context) => work(context, body))
       const timeoutMessage = `midonet: ${name} took longer than ${callMs / 1000} s; try again`
       send(response, 200, await within(callMs, timeoutMessage, started))

@@ -133,6 +133,20 @@ test('the error of a store that cannot be opened reaches Docker', async (t) => {
   t.is(body?.Err, 'the store is locked by pid 7')
 })
 
+test('calls wait for an agent that is starting, but only for a limited time', async (t) => {
+  let resolve = () => {}
+  const starting = new Promise<void>((done) => {
+    resolve = done
+  })
+  const patient = await startAgent(t, { starting })
+  const waiting = patient.call('NetworkDriver.CreateNetwork', network)
+  const impatient = await startAgent(t, { starting, limits: { startMs: 200 } })
+  t.deepEqual((await impatient.call('NetworkDriver.CreateNetwork', network)).body, {})
+  t.deepEqual(patient.store.list('network'), [])
+  resolve()
+  t.deepEqual((await waiting).body, {})
+})
+
 test('a call that hangs times out, and the next call works', async (t) => {
   const settled = () => new Promise<void>(() => {})
   const { call } = await startAgent(t, { settled, limits: { callMs: 100 } })
