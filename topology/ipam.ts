@@ -42,8 +42,8 @@ export interface AddressRequest {
   readonly gateway?: boolean | undefined
   /** The id of the requesting host. */
   readonly host?: string | undefined
-  /** Selects the lowest free address, even if it was just released. */
-  readonly isFirstFit?: boolean | undefined
+  /** Selects first fit, starting at this result of `lowestFree`. */
+  readonly lowest?: bigint | undefined
 }
 
 /** The default address pools in order of preference, with the prefix length of their subnets. */
@@ -137,7 +137,7 @@ export function requestAddress(draft: Draft, poolId: string, request: AddressReq
   }
   const allocated =
     request.address === undefined
-      ? takeFree(draft, pool, request.isFirstFit ?? false)
+      ? takeFree(draft, pool, request.lowest)
       : formatAddress(checkRequested(draft, pool, request.address))
   const gateway = request.gateway ?? false
   const { host } = request
@@ -240,15 +240,15 @@ function blockAfter({ bits, prefixLength }: Block, last: bigint): Block {
   return blockOf(bits, inside.last + 1n, prefixLength)
 }
 
-function takeFree(draft: Draft, pool: Pool, isFirstFit: boolean): string {
+function takeFree(draft: Draft, pool: Pool, lowest: bigint | undefined): string {
   const { bits } = subnetOf(pool)
   const next = parseAddress(pool.next ?? '')?.value ?? 0n
-  for (const { value, after } of freeOrder(pool, isFirstFit ? 0n : next)) {
+  for (const { value, after } of freeOrder(pool, lowest ?? next)) {
     const text = formatAddress({ bits, value })
     // Every step but the last finds an allocated address, so their number bounds the loop.
     if (draft.get('address', addressId(pool.id, text)) !== undefined) continue
     // First fit never moves the cursor back, so that next fit can take over without reusing an address.
-    if (!isFirstFit || value >= next)
+    if (lowest === undefined || value >= next)
       draft.put('pool', { ...pool, next: formatAddress({ bits, value: after }) })
     return text
   }
@@ -258,15 +258,21 @@ function takeFree(draft: Draft, pool: Pool, isFirstFit: boolean): string {
   )
 }
 
+/** Returns the first and the last address that a pool allocates dynamically. */
+export function allocationRange(pool: Pool): { readonly low: bigint; readonly high: bigint } {
+  const { first, last } = hostsOf(subnetOf(pool))
+  const range = parseBlock(pool.range ?? pool.subnet)
+  const low = range !== undefined && range.first > first ? range.first : first
+  const high = range !== undefined && range.last < last ? range.last : last
+  return { low, high }
+}
+
 /** Yields each address of a pool once, starting at `next` if the pool contains it. */
 function* freeOrder(
   pool: Pool,
   next: bigint,
 ): Generator<{ readonly value: bigint; readonly after: bigint }> {
-  const { first, last } = hostsOf(subnetOf(pool))
-  const range = parseBlock(pool.range ?? pool.subnet)
-  const low = range !== undefined && range.first > first ? range.first : first
-  const high = range !== undefined && range.last < last ? range.last : last
+  const { low, high } = allocationRange(pool)
   const start = next < low || next > high ? low : next
   for (let value = start; value <= high; value += 1n) {
     yield { value, after: value < high ? value + 1n : low }

@@ -4,6 +4,7 @@
  */
 
 import { isAnySubnet, releaseAddress, releasePool, requestPool } from '../../topology/ipam.ts'
+import { lowestFree } from '../../topology/lowest-address.ts'
 import type { Pool } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { addressId } from '../../topology/validate/pool.ts'
@@ -87,7 +88,7 @@ async function requestAddressCall(context: DriverContext, body: unknown): Promis
       address: request.Address || undefined,
       gateway: request.Options[addressType] === gatewayType,
       host: context.host,
-      isFirstFit: mayReuse(draft, pool, context.host),
+      lowest: mayReuse(draft, pool, context.host) ? lowestFree(context.store, pool) : undefined,
     })
     context.recent.touch(addressId(pool.id, address))
     return `${address}/${pool.subnet.split('/')[1]}`

@@ -8,6 +8,7 @@ import {
   requestAddress,
   requestPool,
 } from '../../topology/ipam.ts'
+import { lowestFree } from '../../topology/lowest-address.ts'
 import type { Pool } from '../../topology/model.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Store } from '../../topology/store/store.ts'
@@ -275,11 +276,33 @@ test('0.0.0.0/26 and ::/80 request a free subnet of that size', async (t) => {
 
 test('first fit reuses the lowest address, and next fit then continues after the highest', async (t) => {
   const { store, pool } = await storeWithPool({ subnet: '10.1.0.0/24', range: '10.1.0.64/26' })
-  const lowest = () => run(store, (draft) => requestAddress(draft, pool.id, { isFirstFit: true }))
+  const lowest = () =>
+    run(store, (draft) => requestAddress(draft, pool.id, { lowest: lowestFree(store, pool) }))
   t.deepEqual([await lowest(), await lowest()], ['10.1.0.64', '10.1.0.65'])
   for (const address of ['10.1.0.64', '10.1.0.65'])
     await run(store, (draft) => releaseAddress(draft, pool.id, address))
   t.is(await lowest(), '10.1.0.64')
   t.is(await take(store, pool), '10.1.0.66')
   t.is(await lowest(), '10.1.0.65')
+})
+
+test('first fit finds the lowest free address after any requests and releases', async (t) => {
+  const play = fc.asyncProperty(fc.array(step, { maxLength: 60 }), async (steps) => {
+    const { store, pool } = await storeWithPool({ subnet: '10.1.0.0/24', range: '10.1.0.16/28' })
+    const range = Array.from({ length: 16 }, (_, n) => `10.1.0.${16 + n}`)
+    for (const one of steps) {
+      const taken = store.list('address').map(({ address }) => address)
+      const expected = range.find((address) => !taken.includes(address))
+      if (one.kind !== 'take') {
+        const address = `10.1.0.${one.host + 1}`
+        if (one.kind === 'free')
+          await run(store, (draft) => releaseAddress(draft, pool.id, address))
+        else if (!taken.includes(address)) await take(store, pool, address)
+      } else if (expected !== undefined) {
+        const lowest = lowestFree(store, pool)
+        t.is(await run(store, (draft) => requestAddress(draft, pool.id, { lowest })), expected)
+      }
+    }
+  })
+  await t.notThrowsAsync(fc.assert(play, { numRuns: scaled(50) }))
 })

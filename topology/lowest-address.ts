@@ -1,0 +1,43 @@
+/** An index of the lowest free address of each pool, so that first fit does not read every allocated address. */
+import { cachedByIdentity } from '../text/cache.ts'
+import { formatAddress, parseAddress } from './cidr.ts'
+import { allocationRange } from './ipam.ts'
+import type { Pool } from './model.ts'
+import type { Store } from './store/store.ts'
+import { addressId, subnetOf } from './validate/pool.ts'
+
+/** Every address from `low` to before `end` is allocated, except those in `gaps`. */
+interface Scanned {
+  readonly low: bigint
+  end: bigint
+  readonly gaps: Set<bigint>
+}
+
+/** The index of a store by pool id. It follows the store's commits until the store closes. */
+const indexOf = cachedByIdentity((store: Store) => {
+  const index = new Map<string, Scanned>()
+  store.watch(({ changes }) => {
+    for (const change of changes) {
+      if (change.kind === 'pool' && (!change.value || change.value.range !== change.before?.range))
+        index.delete(change.id)
+      if (change.kind !== 'address') continue
+      const { pool = '', address = '' } = change.value ?? change.before ?? {}
+      const [scanned, value] = [index.get(pool), parseAddress(address)?.value]
+      if (scanned === undefined || value === undefined) continue
+      if (change.value !== undefined) scanned.gaps.delete(value)
+      else if (scanned.low <= value && value < scanned.end) scanned.gaps.add(value)
+    }
+  })
+  return index
+})
+
+/** Returns where a first-fit search should start. It ignores uncommitted changes, so the address may be taken. */
+export function lowestFree(store: Store, pool: Pool): bigint {
+  const [index, { low, high }, { bits }] = [indexOf(store), allocationRange(pool), subnetOf(pool)]
+  const scanned = index.get(pool.id) ?? { low, end: low, gaps: new Set() }
+  index.set(pool.id, scanned)
+  const isTaken = (value: bigint) =>
+    store.get('address', addressId(pool.id, formatAddress({ bits, value }))) !== undefined
+  while (scanned.end <= high && isTaken(scanned.end)) scanned.end++
+  return [...scanned.gaps].reduce((lowest, gap) => (gap < lowest ? gap : lowest), scanned.end)
+}
