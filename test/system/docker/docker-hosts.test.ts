@@ -326,11 +326,10 @@ test.serial("a container takes five commits, or four with Docker's IPAM", async 
     'independent: dockerName',
   ]
   const deleted = '-binding -dockerName -endpoint -port -portActive'
-  t.deepEqual(await commitsOfContainer(t, 'shop'), [
-    'serialized: address pool',
-    ...started,
-    `serialized: -address ${deleted}`,
-  ])
+  const [allocation = '', ...rest] = await commitsOfContainer(t, 'shop')
+  // The pool changes only if the address is used for the first time.
+  t.regex(allocation, /^serialized: address( pool)?$/)
+  t.deepEqual(rest, [...started, `serialized: -address ${deleted}`])
   await engine(0).mustDocker('network', 'create', '-d', 'midonet', '--subnet', '10.9.0.0/24', 'own')
   t.teardown(() => engine(0).docker('network', 'rm', 'own'))
   // The first container waits for the network's uplink.
