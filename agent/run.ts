@@ -148,6 +148,10 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     resolvePublishedPort: async (address, port) =>
       (await opening).gateway.proxyTarget(address, port),
     settled,
+    starting: opening.then(
+      ({ forwarding }) => forwarding.started(),
+      () => undefined,
+    ),
     timed: (call, outcome, seconds) => metrics.timeCall(call, outcome, seconds),
     onNames: (names) => recorder.learn(names),
   })

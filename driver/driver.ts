@@ -55,6 +55,7 @@ export interface DriverSettings {
   /** Resolves when the datapath and the gateway have applied a revision. Join and port publishing wait for it. */
   readonly settled: (revision: Revision) => Promise<void>
   readonly timed?: PluginCalls['timed']
+  readonly starting?: PluginCalls['starting']
   /** Opens a container's network namespace. If undefined, CNI is disabled. */
   readonly openContainer?: OpenContainer | undefined
   /** Resolves the address and port through which this host reaches a published TCP port. */
@@ -111,6 +112,7 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
       ...context,
       prepareNames: (network) => nameSync.prepareNames(context, network),
       expectsLabel: () => containers.expectsLabel(context),
+      isDockerStarting: () => docker !== undefined && reconciler.known === undefined,
     }),
   )
   // Each call reports the failure to Docker. This handler only prevents an unhandled rejection.
@@ -155,10 +157,10 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
     await Promise.all(opened.map((server) => server.close()))
   }
   try {
-    const { managed } = settings
+    const { managed, starting } = settings
     if (managed !== undefined) {
       const managedApp = createPluginApp(
-        { ...callsFor(managed.scope, links, ready), names, timed },
+        { ...callsFor(managed.scope, links, ready), names, timed, starting },
         ready,
         settings.limits,
       )
@@ -167,7 +169,7 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
       opened.push(waiting ?? (await listenOnSocket(managed.socketPath, managedApp, report)))
     }
     const pluginApp = createPluginApp(
-      { ...callsFor('local', links, ready), names, timed },
+      { ...callsFor('local', links, ready), names, timed, starting },
       ready,
       settings.limits,
     )

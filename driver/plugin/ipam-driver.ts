@@ -4,9 +4,13 @@
  */
 
 import { isAnySubnet, releaseAddress, releasePool, requestPool } from '../../topology/ipam.ts'
+import { lowestFree } from '../../topology/lowest-address.ts'
+import type { Pool } from '../../topology/model.ts'
+import type { Reader } from '../../topology/store/store.ts'
 import { addressId } from '../../topology/validate/pool.ts'
 import type { Call, DriverContext } from '../context.ts'
 import { DriverError } from '../error.ts'
+import { clearAbandonedAddress, clearAbandonedEndpoints } from '../model/abandoned.ts'
 import { readSpace } from '../model/options.ts'
 import { clearPools, takeAddress } from '../model/reclaim.ts'
 import { takenByHost } from '../model/subnet.ts'
@@ -71,6 +75,7 @@ async function releasePoolCall({ store }: DriverContext, body: unknown): Promise
 
 async function requestAddressCall(context: DriverContext, body: unknown): Promise<object> {
   const request = readRequest('RequestAddress', requests.requestAddress, body)
+  await clearAbandonedEndpoints(context)
   const { value } = await context.store.transact((draft) => {
     const pool = draft.get('pool', request.PoolID)
     if (pool === undefined)
@@ -78,15 +83,29 @@ async function requestAddressCall(context: DriverContext, body: unknown): Promis
         'NOT_FOUND',
         `midonet: pool ${request.PoolID} is unknown; remove the network and create it again`,
       )
+    if (request.Address) clearAbandonedAddress(draft, context, pool.id, request.Address)
     const address = takeAddress(draft, context, pool.id, {
       address: request.Address || undefined,
       gateway: request.Options[addressType] === gatewayType,
       host: context.host,
+      lowest: mayReuse(draft, pool, context.host) ? lowestFree(context.store, pool) : undefined,
     })
     context.recent.touch(addressId(pool.id, address))
     return `${address}/${pool.subnet.split('/')[1]}`
   })
   return { Address: value, Data: {} }
+}
+
+/**
+ * Returns whether a released address may be allocated again at once. Docker's IPAM does so outside a Swarm, which
+ * keeps dynamic addresses away from the fixed addresses of stopped containers. However, a host that does not follow
+ * the store would give the new container the location and the security groups of the previous one.
+ */
+function mayReuse(reader: Reader, { space }: Pool, host: string): boolean {
+  if (space.startsWith(globalSpace)) return false
+  return reader
+    .list('host')
+    .every(({ id }) => id === host || reader.get('hostAlive', id) !== undefined)
 }
 
 async function releaseAddressCall({ store, host }: DriverContext, body: unknown): Promise<object> {

@@ -12,6 +12,7 @@ import { jobs as gateway } from '../system/gateway/jobs.ts'
 import { jobs as install } from '../system/install/jobs.ts'
 import { jobs as openstack } from '../system/openstack/jobs.ts'
 import { jobs as plugin } from '../system/plugin/jobs.ts'
+import { jobs as recipes } from '../system/recipes/jobs.ts'
 import { jobs as swarm } from '../system/swarm/jobs.ts'
 import { jobs as tools } from '../system/tools/jobs.ts'
 import type { Job } from './job.ts'
@@ -79,6 +80,7 @@ export const plan: readonly Job[] = [
   install,
   openstack,
   plugin,
+  recipes,
   swarm,
   tools,
 ].flat()

@@ -338,8 +338,10 @@ test.serial("a container takes three serialized commits, or two with Docker's IP
   const independent = ['dockerName', 'endpoint', 'portActive']
   const created = 'binding endpoint port'
   const deleted = '-binding -dockerName -endpoint -port -portActive'
-  t.deepEqual(summarize(await commitsOfContainer(t, 'shop')), {
-    serialized: ['address pool', created, `-address ${deleted}`],
+  // The pool changes only if the address is used for the first time.
+  const commits = (await commitsOfContainer(t, 'shop')).map((one) => one.replace(' pool', ''))
+  t.deepEqual(summarize(commits), {
+    serialized: ['address', created, `-address ${deleted}`],
     independent,
   })
   await engine(0).mustDocker('network', 'create', '-d', 'midonet', '--subnet', '10.9.0.0/24', 'own')

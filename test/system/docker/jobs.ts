@@ -34,6 +34,13 @@ export const jobs: readonly Job[] = [
   { files: filesOf('fault-table-hosts'), shards: ['faults'] },
   { files: filesOf('label-at-boot'), shards: ['faults'] },
   { files: filesOf('real-timers'), shards: ['default', 'faults'] },
+  { files: filesOf('reboot'), shards: ['faults'] },
+  {
+    files: filesOf('reboot'),
+    match: [1, 2, 3, 4, 5].map((boot) => `boot ${boot}:*`),
+    shards: ['versions'],
+    ...against('docker', 'sid'),
+  },
   { files: filesOf('soak'), shards: ['default', 'soaks'] },
   { files: filesOf('survive'), shards: ['default', 'faults'] },
   { ...bundle('docker', 'publish'), shards: ['versions'], ...against('docker', 'trixie') },
