@@ -127,6 +127,14 @@ function changedMappings(
 }
 
 function keyOf(one: DesiredPortMapping): string {
-  const { endpoint, protocol, hostAddress, hostPort, address, address6, port } = one
-  return `${endpoint} ${one.interface} ${protocol} ${hostAddress} ${hostPort} ${address ?? one.proxyAddress} ${address6} ${port}`
+  const {
+    endpoint,
+    protocol,
+    hostAddress,
+    hostPort,
+    address = one.proxyAddress,
+    address6,
+    port,
+  } = one
+  return `${endpoint} ${one.interface} ${protocol} ${hostAddress} ${hostPort} ${address} ${address6} ${port}`
 }

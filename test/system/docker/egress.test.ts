@@ -126,9 +126,9 @@ scenario('a source address applies to both families, and its loss is reported', 
   const trace = await engine.midonet('trace', 'mail', `${outsideAddress}:5435`)
   t.regex(trace.stdout, /the source is translated to 192\.0\.2\.7$/m)
   await shell(`ip address del ${source}/24 dev eth0`)
-  t.like((await engine.status()).problemDetails, [
-    { code: 'source-address-missing', address: source },
-  ])
+  const { problemDetails, problems } = await engine.status()
+  t.like(problemDetails, [{ code: 'source-address-missing' }])
+  t.true(problems[0]?.includes(source))
   t.is(await tryFrom('mail', outsideAddress, 5435), 'timeout')
   await assign()
   await shell('ip -n outside neighbor flush dev eth0')

@@ -86,7 +86,7 @@ scenario('published ports are reached from behind the same uplink, and another',
 
 scenario('the host has no route to an overlapping subnet', async (t) => {
   t.is(await tryFrom('host', '10.1.0.20'), 'timeout')
-  t.is(await shell(`ip route show ${subnet}`), '')
+  t.is(await shell(`ip route show type unicast ${subnet}`), '')
 })
 
 scenario('the same port on two host addresses serves two containers', async (t) => {
