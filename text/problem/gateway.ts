@@ -17,7 +17,7 @@ export const gatewayProblems = {
     'containers at these addresses; change one of the two subnets',
   'source-address-missing': ({ address }: { address: string }) =>
     `a network uses ${address} as the source of its egress traffic, but this host no longer has that ` +
-    'address, so replies are lost; assign it to an interface again',
+    'address, so replies may be lost; assign it to an interface again',
   'source-address-unused': (p: { subnet: string; address: string }) =>
     `egress traffic from ${p.subnet} does not come from ${p.address}, because the subnet shares its ` +
     "router's NAT with another one; use unique subnets, or give the network its own router",

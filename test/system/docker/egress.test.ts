@@ -129,6 +129,8 @@ scenario('a source address applies to both families, and its loss is reported', 
   const { problemDetails, problems } = await engine.status()
   t.like(problemDetails, [{ code: 'source-address-missing' }])
   t.true(problems[0]?.includes(source))
+  // The neighbor would still deliver replies to the host's MAC address.
+  await shell('ip -n outside neighbor flush dev eth0')
   t.is(await tryFrom('mail', outsideAddress, 5435), 'timeout')
   await assign()
   await shell('ip -n outside neighbor flush dev eth0')

@@ -6,6 +6,7 @@ import {
   hostAddress6,
   network,
   outsideAddress6,
+  shell,
   webServer,
   withSetup,
 } from '../../lab/shared-engine.ts'
@@ -31,8 +32,10 @@ scenario('a container with a gateway for each family publishes by both', async (
   await webServer('two', 'four', '--network', 'six', '-p', '18087:80')
   t.deepEqual(await responses(), ['two', 'two'])
   await engine.mustDocker('network', 'disconnect', 'six', 'two')
-  // Docker does not wait for the host's rules to be removed.
-  await eventually(t, responses, ['two', 'refused'])
+  // Docker does not wait for the host's rules to be removed. The agent's proxy then serves IPv6 clients.
+  const rules = () => shell('nft list table inet midonet')
+  await eventually(t, rules, (text) => !/dport 18087 .* dnat ip6/.test(text))
+  await eventually(t, responses, ['two', 'two'])
   await engine.mustDocker('network', 'connect', 'six', 'two')
   t.deepEqual(await responses(), ['two', 'two'])
   await engine.mustDocker('rm', '-f', 'two')

@@ -201,7 +201,7 @@ if (isLong) {
       '--stop-timeout=0',
     )
     const before = await portsOf('kept')
-    t.is(before.listed.length, 2)
+    t.is(before.listed.length, 3)
     await engine.stopAgent('KILL')
     await engine.startAgent()
     t.deepEqual(await portsOf('kept'), before)
