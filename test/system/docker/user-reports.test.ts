@@ -156,9 +156,9 @@ test.serial(
       ...['-o', 'org.midonet.router=shared', 'wide'],
     )
     t.regex(refused.stderr, /10\.7\.0\.0\/16 overlaps 10\.7\.0\.0\/24 of network/)
-    // These simulate a VPN and another program's interface.
+    // This simulates a VPN. A narrower subnet would be accepted, but the route's own is not.
     await one.run('ip', 'route', 'add', '172.16.0.0/12', 'via', '192.0.2.2')
-    const vpn = ['network', 'create', '--driver', 'midonet', '--subnet', '172.20.0.0/16', 'vpn']
+    const vpn = ['network', 'create', '--driver', 'midonet', '--subnet', '172.16.0.0/12', 'vpn']
     t.regex((await one.docker(...vpn)).stderr, /overlaps 172\.16\.0\.0\/12 of this host's route/)
     const subnets: string[] = []
     for (const name of ['free1', 'free2']) {
