@@ -156,10 +156,11 @@ test.serial(
       ...['-o', 'org.midonet.router=shared', 'wide'],
     )
     t.regex(refused.stderr, /10\.7\.0\.0\/16 overlaps 10\.7\.0\.0\/24 of network/)
-    // This simulates a VPN. A narrower subnet would be accepted, but the route's own is not.
+    // These simulate VPNs. A subnet may be inside a route, but must not contain one.
     await one.run('ip', 'route', 'add', '172.16.0.0/12', 'via', '192.0.2.2')
-    const vpn = ['network', 'create', '--driver', 'midonet', '--subnet', '172.16.0.0/12', 'vpn']
-    t.regex((await one.docker(...vpn)).stderr, /overlaps 172\.16\.0\.0\/12 of this host's route/)
+    await one.run('ip', 'route', 'add', '172.20.5.0/24', 'via', '192.0.2.2')
+    const vpn = ['network', 'create', '--driver', 'midonet', '--subnet', '172.20.0.0/16', 'vpn']
+    t.regex((await one.docker(...vpn)).stderr, /overlaps 172\.20\.5\.0\/24 of this host's route/)
     const subnets: string[] = []
     for (const name of ['free1', 'free2']) {
       await one.mustDocker(
@@ -180,7 +181,7 @@ test.serial(
       subnets.join(),
     )
     await one.mustDocker('network', 'rm', 'free1', 'free2')
-    await one.run('ip', 'route', 'del', '172.16.0.0/12')
+    await one.run('ip', 'route', 'flush', 'root', '172.16.0.0/12', 'via', '192.0.2.2')
   },
 )
 
