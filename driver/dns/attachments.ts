@@ -40,6 +40,7 @@ interface Member {
 /** The attachments with names at one revision of the store. */
 interface Directory {
   readonly revision: Revision
+  readonly ids: ReadonlySet<string>
   readonly byBridge: ReadonlyMap<string, readonly Member[]>
   /** This host's attachments by the path of their network namespace. */
   readonly bySandbox: ReadonlyMap<string, readonly Member[]>
@@ -74,7 +75,8 @@ export class AttachmentNames {
       ({ store }) => {
         if (!this.#poller.isStarted) return
         this.#stopWatching ??= store.watch(({ changes }) => {
-          if (changes.some(({ kind }) => kind === 'dockerName'))
+          // A pass reads all names, so the starts and stops of Docker's containers must not cause one.
+          if (changes.some(({ kind, id }) => kind === 'dockerName' && this.#matters(store, id)))
             this.#poller.within(limits.changeMs)
         })
       },
@@ -98,6 +100,11 @@ export class AttachmentNames {
     })
     // The pass continues after the timeout.
     await withTimeout(limits.othersMs, this.#pass(), () => new RangeError()).catch(() => undefined)
+  }
+
+  /** Returns whether the names of an endpoint, which may have been deleted, are or were those of an attachment. */
+  #matters(store: DriverContext['store'], id: string): boolean {
+    return store.get('endpoint', id)?.cni !== undefined || this.#directory?.ids.has(id) === true
   }
 
   async #pass(): Promise<number> {
@@ -168,6 +175,7 @@ export class AttachmentNames {
     const local = members.filter(({ endpoint }) => endpoint.host === host)
     this.#directory = {
       revision: store.revision,
+      ids: new Set(members.map(({ endpoint }) => endpoint.id)),
       byBridge: groupBy(members, ({ bridge }) => bridge),
       bySandbox: groupBy(local, ({ endpoint }) => endpoint.cni?.netns ?? ''),
     }

@@ -9,9 +9,16 @@ import { readExposedPorts } from '../request.ts'
  * The exposed ports by endpoint id. They are not stored, because they do not affect traffic and Docker requests
  * them while it attaches the container. An endpoint that precedes the agent's start reports none.
  */
-const exposedPortsOf = cachedByIdentity((_: Store) => new Map<string, readonly object[]>())
+const exposedPortsOf = cachedByIdentity((store: Store) => {
+  const known = new Map<string, readonly object[]>()
+  store.watch(({ changes }) => {
+    for (const { kind, id, value } of changes)
+      if (kind === 'endpoint' && value === undefined) known.delete(id)
+  })
+  return known
+})
 
-/** Records the exposed ports in the options of CreateEndpoint, and discards those of deleted endpoints. */
+/** Records the exposed ports in the options of CreateEndpoint. They are discarded with the endpoint. */
 export function rememberExposedPorts(
   store: Store,
   endpoint: Endpoint,
@@ -19,9 +26,8 @@ export function rememberExposedPorts(
 ): void {
   const ports = readExposedPorts(options)
   if (ports.length === 0 || !reportsPorts(store, endpoint)) return
-  const known = exposedPortsOf(store)
-  for (const id of known.keys()) if (store.get('endpoint', id) === undefined) known.delete(id)
-  known.set(endpoint.id, ports)
+  if (store.get('endpoint', endpoint.id) !== undefined)
+    exposedPortsOf(store).set(endpoint.id, ports)
 }
 
 /** Returns the exposed and published ports of an endpoint in the format of the bridge driver. */

@@ -2,7 +2,9 @@
  * The targets of the agent's TCP proxy (driver/host-ports.ts). It serves the IPv6 connections to a published port
  * that the kernel cannot forward: those to ::1, and those for a container without IPv6.
  */
+import { cachedByIdentity } from '../../text/cache.ts'
 import { isIpv6 } from '../../topology/cidr.ts'
+import { groupBy } from '../../topology/group-by.ts'
 import { isProxyOpen } from '../../topology/port-proxy.ts'
 import { everyAddress, hostAddressesOverlap, loopback6 } from '../../topology/published.ts'
 import type { Reader } from '../../topology/store/store.ts'
@@ -14,6 +16,11 @@ export interface ProxyTarget {
   readonly port: number
 }
 
+/** External clients cause the lookups, so their cost must not grow with the number of published ports. */
+const byPort = cachedByIdentity((mappings: DesiredState['portMappings']) =>
+  groupBy(mappings, ({ protocol, hostPort }) => `${protocol} ${hostPort}`),
+)
+
 /** Returns the target for a TCP connection to an address of the host, or undefined if the proxy must not serve it. */
 export function proxyTarget(
   reader: Reader,
@@ -22,9 +29,8 @@ export function proxyTarget(
   hostPort: number,
 ): ProxyTarget | undefined {
   if (!isIpv6(address)) return undefined
-  const mappings = portMappings.filter(
-    ({ protocol, hostPort: port, hostAddress = everyAddress }) =>
-      port === hostPort && protocol === 'tcp' && hostAddressesOverlap(hostAddress, address),
+  const mappings = (byPort(portMappings).get(`tcp ${hostPort}`) ?? []).filter(
+    ({ hostAddress = everyAddress }) => hostAddressesOverlap(hostAddress, address),
   )
   const [first] = mappings
   const endpoint = reader.get('endpoint', first?.endpoint ?? '')
