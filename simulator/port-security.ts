@@ -2,8 +2,9 @@
  * Source validation for VMs and containers. Rules cannot express it, because they can match neither the ARP
  * sender nor the target of a neighbor advertisement.
  *
- * A VM or a member of a security group may use only the addresses that are listed for its port. Any other
- * container may also use addresses that the topology has not assigned, as on Docker's bridge.
+ * A VM, a member of a security group and a container with a network policy may use only the addresses that are
+ * listed for their port, and so may the neighbors of a container with an ingress list. Any other container may also
+ * use addresses that the topology has not assigned, as on Docker's bridge.
  */
 
 import { contains, joinMac } from '../packet/address.ts'
@@ -174,8 +175,12 @@ function mayClaim(
   if (container === undefined) return false
   const owner = ownerOfAddress(sim, bridge, address)
   if (owner !== undefined) return owner === port
-  if (typeof address !== 'number') return !container.isMember || isLinkLocal6(address[0])
-  return !container.isMember && !isServiceAddress(sim, bridge, address)
+  if (typeof address !== 'number' && isLinkLocal6(address[0])) return true
+  if (container.isMember) return false
+  // An ingress list may trust any address, so a neighbor must not be able to borrow one.
+  sim.tag(linksTag(bridge.id))
+  if (bridge.ingressLists > 0) return false
+  return typeof address !== 'number' || !isServiceAddress(sim, bridge, address)
 }
 
 /** Returns the prefix length of the first listed subnet that contains an address. */

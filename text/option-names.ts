@@ -15,3 +15,10 @@ export const containerOptionNames = {
   ingressRate: 'org.midonet.ingress-rate',
   egressRate: 'org.midonet.egress-rate',
 } as const
+
+/** The options of a network policy. On a network, they are the defaults of its containers. */
+export const policyOptionNames = {
+  ingress: 'org.midonet.ingress',
+  egress: 'org.midonet.egress',
+  observe: 'org.midonet.observe',
+} as const

@@ -31,6 +31,8 @@ export const portListFormat = 7
 export const awaitedNetworkFormat = 7
 /** The format that can read `qosPolicy.outboundBandwidth`. */
 export const outboundBandwidthFormat = 7
+/** The format that can read `endpoint.policy` and `endpoint.usesDnsProxy`. */
+export const policyFormat = 7
 
 /** Records that a host's agent is running, its start time, and the format that it can read. */
 export function announceAgent(draft: Draft, id: string, since: string): void {

@@ -17,6 +17,7 @@ import { addressId } from '../../topology/validate/pool.ts'
 import { createEndpoint } from '../model/endpoint.ts'
 import { createNetwork, deleteNetwork, releaseEndpoint } from '../model/network.ts'
 import { limits } from '../model/options.ts'
+import { putNames } from '../model/policy-peers.ts'
 import type { TakenSpace } from '../model/subnet.ts'
 import { CniError } from './error.ts'
 import type { CniConfig, CniRequest, RequestedSettings } from './request.ts'
@@ -74,7 +75,7 @@ export function createAttachment(draft: Draft, plan: AttachmentPlan): Endpoint {
   const cni = { container, interface: ifname, netns, addresses: [...taken.addresses] }
   draft.put('endpoint', { ...endpoint, cni })
   const { names } = plan.request
-  if (names !== undefined) draft.put('dockerName', { id, host: plan.host, names })
+  if (names !== undefined) putNames(draft, { id, host: plan.host, names })
   return { ...endpoint, cni }
 }
 

@@ -7,6 +7,7 @@ import type { DockerName, Network } from '../../topology/model.ts'
 import type { Reader, Store } from '../../topology/store/store.ts'
 import type { DockerContainer } from '../engine/docker.ts'
 import { balancedNetworks } from '../model/balancer.ts'
+import { putNames } from '../model/policy-peers.ts'
 import type { NamedContainer } from './container-names.ts'
 import type { HostEntry } from './hosts-file.ts'
 
@@ -93,7 +94,7 @@ export async function writeNames(
   while (wanted.length + orphaned.length > 0) {
     const [values, ids] = [wanted.splice(0, limits.written), orphaned.splice(0, limits.written)]
     await store.transact((draft) => {
-      for (const value of values) if (isNamed(draft, value.id)) draft.put('dockerName', value)
+      for (const value of values) if (isNamed(draft, value.id)) putNames(draft, value)
       for (const id of ids) if (!isNamed(draft, id)) draft.delete('dockerName', id)
     })
   }

@@ -156,7 +156,7 @@ export function interfacePrefixOf({ options }: Pick<Network, 'options'>): string
 }
 
 /** Parses a boolean like Go's `strconv.ParseBool`, which Docker uses. */
-function readBoolean(value: string): boolean | undefined {
+export function readBoolean(value: string): boolean | undefined {
   if (['1', 't', 'T', 'true', 'TRUE', 'True'].includes(value)) return true
   if (['0', 'f', 'F', 'false', 'FALSE', 'False'].includes(value)) return false
   return undefined

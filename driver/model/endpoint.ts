@@ -5,9 +5,10 @@
 
 import { createHash } from 'node:crypto'
 import { parseCidr } from '../../packet/address.ts'
-import { groupsBypassed } from '../../text/problem/docker.ts'
-import { allowedAddressesFormat, hostsBefore } from '../../topology/host-format.ts'
+import { groupsBypassed, groupsWithPolicy } from '../../text/problem/docker.ts'
+import { allowedAddressesFormat, hostsBefore, policyFormat } from '../../topology/host-format.ts'
 import type { Endpoint, Network, PortMapping } from '../../topology/model.ts'
+import { dnsProxyAddress, hasLists, isEnforced, type Policy } from '../../topology/policy/list.ts'
 import { hostAddressesOverlap, withoutScope } from '../../topology/published.ts'
 import { publisherMark, staticEntryMark } from '../../topology/references.ts'
 import { marked, poolsOverlapping, siblingsOf } from '../../topology/referrers.ts'
@@ -20,6 +21,9 @@ import { DriverError } from '../error.ts'
 import { liftHold } from './label-hold.ts'
 import { isDerivedMac, macOfEndpoint } from './mac.ts'
 import { checkNeutronAddress } from './neutron-network.ts'
+import { checkPolicy, effectivePolicy, putPolicy, releasePolicy } from './policy.ts'
+import type { HostAddresses } from './policy-host.ts'
+import { leavePeerGroups } from './policy-peers.ts'
 import {
   checkRates,
   deleteRatePolicy,
@@ -45,6 +49,11 @@ export interface EndpointPlan {
   readonly allowedAddresses?: readonly string[] | undefined
   /** The bandwidth limits that override those of the network. */
   readonly rates?: Rates | undefined
+  /** The policy options that override those of the network. */
+  readonly policy?: Policy | undefined
+  readonly usesDnsProxy?: boolean | undefined
+  /** The peers `host` and `internet` start with these addresses, and then follow the host (driver/host-peers.ts). */
+  readonly hostAddresses?: HostAddresses | undefined
 }
 
 /** Returns the names of an endpoint's veth pair. Docker moves `peer` into the container. */
@@ -78,6 +87,7 @@ export function macOfPlan(plan: EndpointPlan): string {
 export function createEndpoint(draft: Draft, plan: EndpointPlan): Endpoint {
   const network = requireNetwork(draft, plan.network)
   const mac = macOfPlan(plan)
+  const policy = effectivePolicy(plan.policy, network)
   const endpoint: Endpoint = {
     id: plan.id,
     network: network.id,
@@ -88,6 +98,8 @@ export function createEndpoint(draft: Draft, plan: EndpointPlan): Endpoint {
     publications: [],
     ...(plan.securityGroups.length > 0 && { securityGroups: [...plan.securityGroups] }),
     ...(plan.allowedAddresses !== undefined && { allowedAddresses: [...plan.allowedAddresses] }),
+    ...(policy !== undefined && { policy }),
+    ...(plan.usesDnsProxy === true && { usesDnsProxy: true }),
   }
   const existing = draft.get('endpoint', plan.id)
   if (existing !== undefined) {
@@ -96,7 +108,7 @@ export function createEndpoint(draft: Draft, plan: EndpointPlan): Endpoint {
     throw new DriverError('CONFLICT', `${what}; restart the container`)
   }
   checkAddress(network, plan.address)
-  checkOptions(draft, network, plan)
+  checkOptions(draft, network, endpoint)
   const rates = withDefaults(plan.rates ?? {}, readRates(network.options))
   checkRates(draft, rates, bypassesGroups(network))
   for (const cidr of [plan.address, plan.address6]) checkNeutronAddress(draft, network.bridge, cidr)
@@ -106,6 +118,7 @@ export function createEndpoint(draft: Draft, plan: EndpointPlan): Endpoint {
     bridge: network.bridge,
     adminUp: true,
     ...(plan.securityGroups.length > 0 && joinGroups(draft, endpoint, plan.securityGroups)),
+    ...putPolicy(draft, endpoint, plan.hostAddresses ?? (() => [])),
     ...putRatePolicy(draft, plan.id, rates),
     stations: [
       {
@@ -127,6 +140,7 @@ function isSame(a: Endpoint, b: Endpoint): boolean {
     e.address,
     e.address6,
     e.allowedAddresses,
+    e.policy,
     // Groups that come from a label are not part of the driver call.
     e.groupsLabel === undefined ? e.securityGroups : undefined,
   ]
@@ -141,13 +155,22 @@ export function bypassesGroups({ gatewayMode, internal }: Network): boolean {
   return gatewayMode === 'docker' && !internal
 }
 
-function checkOptions(reader: Reader, network: Network, plan: EndpointPlan): void {
-  if (plan.securityGroups.length > 0 && bypassesGroups(network))
+function checkOptions(reader: Reader, network: Network, endpoint: Endpoint): void {
+  const { securityGroups, policy, allowedAddresses, usesDnsProxy } = endpoint
+  if (securityGroups !== undefined && bypassesGroups(network))
     throw new DriverError('INVALID_OPTION', `midonet: ${groupsBypassed}`)
-  if (plan.allowedAddresses === undefined) return
-  const hosts = hostsBefore(reader, allowedAddressesFormat).join(', ')
+  if (securityGroups !== undefined && hasLists(policy))
+    throw new DriverError('INVALID_OPTION', `midonet: ${groupsWithPolicy}`)
+  if (policy !== undefined) checkPolicy(reader, policy, network)
+  if (allowedAddresses !== undefined)
+    checkFormat(reader, allowedAddressesFormat, allowedAddressesKey)
+  if (usesDnsProxy === true) checkFormat(reader, policyFormat, `the DNS server ${dnsProxyAddress}`)
+}
+
+function checkFormat(reader: Reader, format: number, feature: string): void {
+  const hosts = hostsBefore(reader, format).join(', ')
   if (hosts === '') return
-  const what = `midonet: ${allowedAddressesKey} requires this version of MidoNet on all hosts`
+  const what = `midonet: ${feature} requires this version of MidoNet on all hosts`
   throw new DriverError('INVALID_OPTION', `${what}; upgrade ${hosts} first`)
 }
 
@@ -195,12 +218,13 @@ export function isAllocatedHere(
 
 /**
  * Records a new MAC address of a container's interface. Ports that are declared elsewhere are left unchanged,
- * and members of security groups may use only their original address.
+ * and containers with security groups or a policy may use only their original address.
  */
 export function changeMac(draft: Draft, id: string, from: string, to: string): void {
   const [endpoint, port] = [draft.get('endpoint', id), draft.get('port', id)]
   if (endpoint?.mac !== from || port?.kind !== 'bridge') return
   if (endpoint.securityGroups !== undefined || endpoint.groupsLabel !== undefined) return
+  if (isEnforced(endpoint.policy)) return
   // Such an address is reserved for the container that will get the IP address in it.
   if (isDerivedMac(to) && to !== macOfEndpoint(endpoint.address, endpoint.address6 ?? id)) return
   const stations = port.stations?.map((one) => (one.mac === from ? { ...one, mac: to } : one))
@@ -210,7 +234,8 @@ export function changeMac(draft: Draft, id: string, from: string, to: string): v
 
 /** Removes the IPv6 address of an endpoint. */
 export function dropAddress6(draft: Draft, endpoint: Endpoint): void {
-  const { address6: _, ...rest } = endpoint
+  const { address6, ...rest } = endpoint
+  if (address6 !== undefined) leavePeerGroups(draft, endpoint, [hostPart(address6)])
   const port = draft.get('port', endpoint.id)
   if (port?.kind === 'bridge' && port.stations !== undefined)
     draft.put('port', {
@@ -250,9 +275,12 @@ export function unbindEndpoint(draft: Draft, id: string): void {
 export function deleteEndpoint(draft: Draft, id: string): readonly string[] {
   const endpoint = draft.get('endpoint', id)
   if (endpoint === undefined) return []
+  const port = draft.get('port', id)
+  leavePeerGroups(draft, endpoint)
   draft.delete('endpoint', id)
   draft.delete('dockerName', id)
   releaseDevice(draft, { kind: 'port', id })
+  releasePolicy(draft, port ?? {})
   leaveGroups(draft, endpoint)
   liftHold(draft, id)
   deleteRatePolicy(draft, id)

@@ -1,7 +1,8 @@
 /** The `-o` options of a network and the `--driver-opt` options of an endpoint. */
 
-import { containerOptionNames } from '../../text/option-names.ts'
+import { containerOptionNames, policyOptionNames } from '../../text/option-names.ts'
 import { blockOf, formatBlock, parseAddress, parseBlock } from '../../topology/cidr.ts'
+import { dnsProxyAddress, type Policy } from '../../topology/policy/list.ts'
 import { allowedAddressesKey } from '../../topology/schema/docker.ts'
 import { macSchema, nameSchema } from '../../topology/schema/field.ts'
 import { DriverError } from '../error.ts'
@@ -11,6 +12,7 @@ import {
   dockerKeys,
   unknownOption,
 } from './docker-option.ts'
+import { readPolicy } from './policy-options.ts'
 import { type Rates, rateKeys, readRates } from './rate.ts'
 
 /** The parsed options of a network. */
@@ -31,15 +33,22 @@ export interface NetworkOptions {
 
 const prefix = 'org.midonet.'
 const genericKey = 'com.docker.network.generic'
+const dnsServersKey = 'com.docker.network.endpoint.dnsservers'
 const internalKey = 'com.docker.network.internal'
 
 const networkKeys = [
   ...['router', 'bridge', 'mtu', 'gateway', 'provider'].map((key) => prefix + key),
   ...Object.values(rateKeys),
+  ...Object.values(policyOptionNames),
 ]
 /** The name of the endpoint option and container label that assigns security groups. */
 export const groupsKey = containerOptionNames.securityGroups
-const endpointKeys: readonly string[] = [groupsKey, allowedAddressesKey, ...Object.values(rateKeys)]
+const endpointKeys: readonly string[] = [
+  groupsKey,
+  allowedAddressesKey,
+  ...Object.values(rateKeys),
+  ...Object.values(policyOptionNames),
+]
 const poolKeys = [`${prefix}space`]
 
 /** Limits and defaults of option values. */
@@ -55,12 +64,13 @@ export const limits = {
 export function readNetworkOptions(options: Readonly<Record<string, unknown>>): NetworkOptions {
   const values = { ...userOptionsOf(options), ...options }
   rejectUnknown(values, networkKeys)
+  // Swarm stores a network only with its first task, but an invalid list or rate must fail its creation.
+  readPolicy(values)
   const given: Record<string, string> = {}
   for (const key of [...networkKeys, ...Object.values(dockerKeys)]) {
     const value = values[key]
     if (value !== undefined) given[key] = readText(key, value)
   }
-  // Swarm stores a network only with its first task, but an invalid rate must fail its creation.
   readRates(given)
   const mtuKey = given[`${prefix}mtu`] === undefined ? dockerKeys.mtu : `${prefix}mtu`
   return {
@@ -100,6 +110,9 @@ export interface EndpointOptions {
   readonly securityGroups: readonly string[]
   readonly allowedAddresses: readonly string[] | undefined
   readonly rates: Rates
+  readonly policy: Policy
+  /** Whether the container's first DNS server is the agent's proxy. */
+  readonly usesDnsProxy: boolean
 }
 
 /** Parses the options of CreateEndpoint. @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION` */
@@ -107,6 +120,7 @@ export function readEndpointOptions(options: Readonly<Record<string, unknown>>):
   rejectUnknown(options, endpointKeys)
   checkDockerEndpointOptions(options, endpointKeys)
   const [groups, allowed] = [options[groupsKey], options[allowedAddressesKey]]
+  const servers = options[dnsServersKey]
   return {
     securityGroups: groups === undefined ? [] : readGroups(readText(groupsKey, groups)),
     allowedAddresses:
@@ -114,6 +128,8 @@ export function readEndpointOptions(options: Readonly<Record<string, unknown>>):
         ? undefined
         : readAllowedAddresses(allowedAddressesKey, readText(allowedAddressesKey, allowed)),
     rates: readRates(options),
+    policy: readPolicy(options),
+    usesDnsProxy: Array.isArray(servers) && servers[0] === dnsProxyAddress,
   }
 }
 

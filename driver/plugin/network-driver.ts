@@ -35,6 +35,7 @@ import {
   readNetworkOptions,
   userOptionsOf,
 } from '../model/options.ts'
+import { hostAddressesOf } from '../model/policy-host.ts'
 import { clearSubnets } from '../model/reclaim.ts'
 import { checkSourceAddresses } from '../model/source-address.ts'
 import { takenByHost } from '../model/subnet.ts'
@@ -150,7 +151,7 @@ export async function deleteNetworkCall(context: DriverContext, body: unknown): 
 
 async function createEndpointCall(context: DriverContext, body: unknown): Promise<object> {
   const request = readRequest('CreateEndpoint', requests.createEndpoint, body)
-  const { securityGroups, allowedAddresses, rates } = readEndpointOptions(request.Options)
+  const options = readEndpointOptions(request.Options)
   const given = request.Interface?.MacAddress || undefined
   const plan = {
     id: request.EndpointID,
@@ -159,9 +160,8 @@ async function createEndpointCall(context: DriverContext, body: unknown): Promis
     address: readAddress(request.Interface?.Address),
     address6: readAddress6(request.Interface?.AddressIPv6),
     mac: readMac(given),
-    securityGroups,
-    allowedAddresses,
-    rates,
+    ...options,
+    hostAddresses: hostAddressesOf(context.links),
   }
   context.recent.touch(plan.id)
   for (const name of Object.values(linkNames(plan.id))) context.recent.touch(name)

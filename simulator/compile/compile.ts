@@ -68,6 +68,7 @@ export function compileBridge({ id, name, adminUp }: Bridge, zone: Zone): Virtua
     adminUp,
     floodTag: floodTag(id),
     ports: [],
+    ingressLists: 0,
     accessPorts: 0,
     routerPorts: new Set(),
     macs: new MacTable(),
@@ -116,6 +117,7 @@ export function compileBridgePort(
     vlan: port.vlan ?? 0,
     hasStaticEntries: false,
     container: undefined,
+    resolved: undefined,
     ...portState(port, zone),
   }
 }

@@ -5,6 +5,7 @@
 import { parseMac } from '../../packet/address.ts'
 import { canonicalAddress } from '../../topology/cidr.ts'
 import type { Endpoint } from '../../topology/model.ts'
+import { isEnforced } from '../../topology/policy/list.ts'
 import type { Change } from '../../topology/store/store.ts'
 import type { Sources, VirtualContainer } from '../device/workload.ts'
 import { memberAddressTag, type Tag } from '../table/tag.ts'
@@ -127,8 +128,8 @@ class Container implements VirtualContainer {
   }
 }
 
-function isMember({ securityGroups, groupsLabel }: Endpoint): boolean {
-  return securityGroups !== undefined || groupsLabel !== undefined
+function isMember({ securityGroups, groupsLabel, policy }: Endpoint): boolean {
+  return securityGroups !== undefined || groupsLabel !== undefined || isEnforced(policy)
 }
 
 function addressesOf({ address, address6 }: Endpoint): readonly string[] {

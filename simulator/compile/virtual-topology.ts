@@ -44,6 +44,7 @@ import { Mirrors } from './mirror.ts'
 import { Mtus } from './mtu.ts'
 import { NatShares } from './nat-share.ts'
 import { Peers } from './peer.ts'
+import { PortPolicies } from './port-policy.ts'
 import { QosPolicies } from './qos.ts'
 import { RemoteLearned } from './remote-learned.ts'
 import { PortRoles } from './role.ts'
@@ -81,6 +82,7 @@ export class VirtualTopology {
   readonly #dhcp = new DhcpServices()
   readonly #mirrors = new Mirrors()
   readonly #containers = new Containers()
+  readonly portPolicies: PortPolicies
   readonly #roles = new PortRoles()
   readonly balancers = new Balancers()
   readonly #speakers = new Speakers()
@@ -104,6 +106,7 @@ export class VirtualTopology {
   constructor(host: string) {
     this.host = host
     this.peers = new Peers(host)
+    this.portPolicies = new PortPolicies(host)
     this.remoteLearned = new RemoteLearned(host)
     this.natShares = new NatShares(host, this.peers)
     this.state.ports = this.natShares
@@ -192,6 +195,7 @@ export class VirtualTopology {
     this.#speakers.apply(changes, this, this.#tags, bindings)
     this.vteps.apply(changes, this, this.#tags)
     this.#containers.apply(changes, this, this.#tags)
+    this.portPolicies.apply(changes, this, this.#tags)
     this.#roles.apply(changes, this, this.#tags)
     this.qos.apply(changes, this, this.#tags)
     const resized = this.#mtus.apply(changes, this.bridges, this.#tags)

@@ -16,6 +16,7 @@ import type {
 import type { Zone } from '../state/zones.ts'
 import type { AddressTable } from '../table/address-table.ts'
 import type { Distinguisher } from '../table/distinguisher.ts'
+import type { Memberships } from '../table/group-table.ts'
 import type { MacTable } from '../table/mac-table.ts'
 import type { NamedPorts } from '../table/port-bits.ts'
 import type { RouteEntry, RouteTable } from '../table/route-table.ts'
@@ -76,6 +77,8 @@ export interface VirtualBridgePort extends PortState {
   hasStaticEntries: boolean
   /** The container of an endpoint with source validation. */
   container: VirtualContainer | undefined
+  /** The addresses that the container has resolved, by DNS entry. Undefined if its egress list has no such entry. */
+  resolved: Memberships | undefined
 }
 
 /** A port of any device. */
@@ -89,6 +92,8 @@ export interface VirtualBridge extends Filtered {
   readonly floodTag: Tag
   /** Ordered by id, so that floods always have the same order. */
   readonly ports: VirtualBridgePort[]
+  /** The number of containers with an ingress list. While there is one, no container may use an unlisted address. */
+  ingressLists: number
   /** The number of access ports. A bridge with any is VLAN-aware. */
   accessPorts: number
   /** The linked router ports, which resolve next hops from `addresses`. */

@@ -13,7 +13,7 @@ export interface VirtualMachine {
 
 /** The data that source validation needs about a container. */
 export interface VirtualContainer {
-  /** Whether it is in a security group. A member may use only `sources`. */
+  /** Whether it is in a security group or has a network policy. A member may use only `sources`. */
   readonly isMember: boolean
   /** Its assigned and its allowed addresses. */
   readonly sources: Sources

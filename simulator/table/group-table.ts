@@ -15,7 +15,14 @@ export class Memberships {
   readonly #blocks = new Blocks(24)
   readonly #blocks6 = new Blocks(64)
 
-  /** Excludes the subnets that have members. The caller adds `memberBlocksTag`. */
+  /** The tag of the set of subnets that have members. */
+  readonly blocksTag: Tag
+
+  constructor(blocksTag: Tag = memberBlocksTag) {
+    this.blocksTag = blocksTag
+  }
+
+  /** Excludes the subnets that have members. The caller adds `blocksTag`. */
   guard(exclusions: Exclusions, isIpv6: boolean): void {
     for (const range of (isIpv6 ? this.#blocks6 : this.#blocks).ranges) exclusions.exclude(range)
   }
@@ -54,7 +61,7 @@ export class Memberships {
 
   #count(address: AnyAddress, change: 1 | -1, tags: Tag[]): void {
     const blocks = typeof address === 'number' ? this.#blocks : this.#blocks6
-    if (blocks.count(address, change)) tags.push(memberBlocksTag)
+    if (blocks.count(address, change)) tags.push(this.blocksTag)
   }
 
   #get(address: AnyAddress): Membership | undefined {

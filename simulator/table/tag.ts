@@ -152,6 +152,11 @@ export function fullTag(zone: number): Tag {
 /** The tag of the set of subnets in which address groups have members. */
 export const memberBlocksTag: Tag = named('member-blocks')
 
+/** Returns the tag of the set of subnets in which a port has learned addresses from DNS. */
+export function learnedBlocksTag(port: string): Tag {
+  return named(`learned-blocks:${port}`)
+}
+
 /** The tag of the capacity for connection limits of remote senders. */
 export const sendersTag: Tag = named('senders')
 

@@ -118,6 +118,7 @@ export class ChainContext {
   readonly quotes = new Quotes()
   readonly #srcMembers = new CachedMembership(ipSrcWord)
   readonly #dstMembers = new CachedMembership(ipDstWord)
+  readonly #dstResolved = new CachedMembership(ipDstWord)
 
   start(): void {
     this.generated = false
@@ -442,8 +443,14 @@ export class ChainContext {
     return this.#srcMembers.find(walk, this.zone?.memberships)
   }
 
+  /** Includes the groups of the DNS names that the ingress port's container has resolved to the address. */
   dstGroups(walk: Walk): ReadonlySet<string> | undefined {
-    return this.#dstMembers.find(walk, this.zone?.memberships)
+    const stored = this.#dstMembers.find(walk, this.zone?.memberships)
+    const { inPort } = this.frame
+    if (inPort?.kind !== 'bridge' || inPort.resolved === undefined) return stored
+    this.#dstResolved.clear()
+    const own = this.#dstResolved.find(walk, inPort.resolved)
+    return stored && own ? new Set([...stored, ...own]) : (stored ?? own)
   }
 }
 

@@ -40,7 +40,7 @@ export class CachedMembership {
     const exclusions = isSource ? walk.guard?.src : walk.guard?.dst
     if (exclusions !== undefined) {
       memberships?.guard(exclusions, bits === 128)
-      walk.tag(memberBlocksTag)
+      walk.tag(memberships?.blocksTag ?? memberBlocksTag)
     } else if (isSource) walk.seeIpSrc(bits)
     else walk.seeIpDst(bits)
   }

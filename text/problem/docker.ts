@@ -67,3 +67,8 @@ export const dockerProblems = {
     `container ${p.container} cannot resolve the names that the agent serves by DNS ` +
     `(${p.reason}); check that the agent can run nft and open ${p.sandbox}`,
 } satisfies Catalog
+
+/** The reason why an endpoint cannot have both kinds of filters. */
+export const groupsWithPolicy =
+  'a container cannot have security groups together with org.midonet.ingress or org.midonet.egress, ' +
+  "including the network's defaults; remove one of them"

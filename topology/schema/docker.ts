@@ -1,6 +1,8 @@
 /** Schemas of the Docker driver's state: pools, addresses, networks, endpoints and uplinks. */
 import { z } from 'zod'
 import { containerOptionNames } from '../../text/option-names.ts'
+import type { Direction } from '../policy/entry.ts'
+import { isCanonicalEntry, limits as listLimits } from '../policy/list.ts'
 import {
   cidr6Schema,
   cidrSchema,
@@ -93,6 +95,13 @@ export const networkSchema = z.strictObject({
 /** The endpoint option that sets `allowedAddresses`; drop reasons name it. */
 export const allowedAddressesKey = containerOptionNames.allowedAddresses
 
+function listSchema(direction: Direction) {
+  const entry = z.string().refine((text) => isCanonicalEntry(text, direction), {
+    message: `must be an ${direction} entry in canonical form, such as db:5432`,
+  })
+  return z.array(entry).max(listLimits.entries).optional()
+}
+
 /** A Docker endpoint on host `host`; its port and binding have the same id. */
 export const endpointSchema = z.strictObject({
   id: idSchema,
@@ -115,6 +124,16 @@ export const endpointSchema = z.strictObject({
     .min(1)
     .max(64)
     .optional(),
+  /** The network policy, with the network's defaults applied. A missing list leaves its direction open. */
+  policy: z
+    .strictObject({
+      ingress: listSchema('ingress'),
+      egress: listSchema('egress'),
+      observes: z.boolean().optional(),
+    })
+    .optional(),
+  /** The container sends its DNS queries to the agent's proxy. */
+  usesDnsProxy: z.boolean().optional(),
   /** Present if CNI ADD created the endpoint. It identifies the container and its allocated addresses. */
   cni: z
     .strictObject({

@@ -1,0 +1,28 @@
+/** The DNS proxy as the diagnostics see it. */
+
+/** A name that a container has resolved, and one address of the answer. */
+export interface ResolvedName {
+  /** The name that the container asked for, in lower case and without a trailing dot. */
+  readonly name: string
+  readonly address: string
+  /** Unix time in milliseconds. An address with an open connection is kept beyond it. */
+  readonly expiresMs: number
+}
+
+/** A query that the proxy has judged. */
+export interface JudgedQuery {
+  readonly endpoint: string
+  readonly name: string
+  /** `observed` means that the egress list lacks the name, but is in observe mode. */
+  readonly verdict: 'allowed' | 'denied' | 'observed'
+}
+
+/** Read access to the lookups of this host's containers. */
+export interface Lookups {
+  /** Returns the names that an endpoint has resolved to an address, the most recent first. */
+  namesOf(endpoint: string, address: string): readonly string[]
+  /** Returns the addresses that are stored for an endpoint. */
+  resolvedBy(endpoint: string): readonly ResolvedName[]
+  /** Calls `listener` for each judged query. Returns a function that unsubscribes. */
+  watch(listener: (query: JudgedQuery) => void): () => void
+}

@@ -1,0 +1,85 @@
+/**
+ * The address groups of the container names in network policies. A group exists while a list names it. It is updated
+ * in the transaction that stores a container's names or deletes its endpoint, so a reused address inherits nothing.
+ */
+import { updateMembers } from '../../topology/address-group.ts'
+import { addressOf } from '../../topology/cidr.ts'
+import type { DockerName, Endpoint, Network } from '../../topology/model.ts'
+import type { Peer } from '../../topology/policy/entry.ts'
+import { peerGroupId } from '../../topology/policy/ids.ts'
+import { referrers } from '../../topology/referrers.ts'
+import type { Draft, Reader } from '../../topology/store/store.ts'
+
+/** Returns the networks whose containers the lists on a network can name: those on its bridge and on its router. */
+export function networksAround(reader: Reader, { bridge, router }: Network): readonly Network[] {
+  const routed = referrers(reader, 'network', 'router', router ?? '')
+  return [
+    ...referrers(reader, 'network', 'bridge', bridge),
+    ...routed.filter((one) => one.router === router && one.bridge !== bridge),
+  ]
+}
+
+/** Creates the group of a container name with its current members, unless it exists. */
+export function ensurePeerGroup(
+  draft: Draft,
+  network: Network,
+  peer: Extract<Peer, { kind: 'container' }>,
+): void {
+  const id = peerGroupId(network, peer.name, peer.network)
+  if (draft.get('addressGroup', id) !== undefined) return
+  const isNamed = (endpoint: Endpoint) =>
+    draft.get('dockerName', endpoint.id)?.names.some((name) => name.toLowerCase() === peer.name)
+  const addresses = networksAround(draft, network)
+    .flatMap((one) => referrers(draft, 'endpoint', 'network', one.id))
+    .filter((endpoint) => isNamed(endpoint) && groupsOf(draft, endpoint).includes(id))
+    .flatMap(addressesOf)
+  draft.put('addressGroup', { id, addresses: [...new Set(addresses)] })
+}
+
+/** Stores the names of an endpoint or a network, and updates the groups that depend on them. */
+export function putNames(draft: Draft, value: DockerName): void {
+  const own = draft.get('endpoint', value.id)
+  const endpoints = own === undefined ? referrers(draft, 'endpoint', 'network', value.id) : [own]
+  const before = endpoints.map((endpoint) => groupsOf(draft, endpoint))
+  draft.put('dockerName', value)
+  for (const [at, endpoint] of endpoints.entries()) {
+    const [now, addresses] = [groupsOf(draft, endpoint), addressesOf(endpoint)]
+    const former = before[at]?.filter((id) => !now.includes(id)) ?? []
+    change(draft, former, { come: [], gone: addresses })
+    change(draft, now, { come: addresses, gone: [] })
+  }
+}
+
+/** Removes addresses of an endpoint, by default all of them, from the groups of its names. */
+export function leavePeerGroups(
+  draft: Draft,
+  endpoint: Endpoint,
+  gone = addressesOf(endpoint),
+): void {
+  change(draft, groupsOf(draft, endpoint), { come: [], gone })
+}
+
+function change(
+  draft: Draft,
+  ids: readonly string[],
+  changes: Parameters<typeof updateMembers>[2],
+) {
+  for (const id of ids) {
+    const group = draft.get('addressGroup', id)
+    if (group !== undefined) updateMembers(draft, group, changes)
+  }
+}
+
+/** Returns the ids of the groups to which an endpoint belongs if they exist. */
+function groupsOf(reader: Reader, endpoint: Endpoint): readonly string[] {
+  const names = reader.get('dockerName', endpoint.id)?.names
+  const network = names && reader.get('network', endpoint.network)
+  if (names === undefined || network === undefined) return []
+  const networkName = network.cni?.name ?? reader.get('dockerName', network.id)?.names[0]
+  const scopes = networkName === undefined ? [undefined] : [undefined, networkName]
+  return scopes.flatMap((scope) => names.map((name) => peerGroupId(network, name, scope)))
+}
+
+function addressesOf({ address, address6 }: Endpoint): readonly string[] {
+  return [address, address6].flatMap((cidr) => (cidr === undefined ? [] : addressOf(cidr)))
+}

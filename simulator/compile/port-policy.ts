@@ -1,0 +1,78 @@
+/** The parts of network policies that are not chains: resolved addresses, and strict source validation. */
+import { parseIp, parseIpv6 } from '../../packet/address.ts'
+import { wordsOf6 } from '../../packet/address6.ts'
+import type { Endpoint } from '../../topology/model.ts'
+import { entriesOf, isEnforced } from '../../topology/policy/list.ts'
+import type { Change } from '../../topology/store/store.ts'
+import type { VirtualBridge } from '../device/device.ts'
+import { Memberships } from '../table/group-table.ts'
+import { learnedBlocksTag, linksTag, type Tag } from '../table/tag.ts'
+import type { Devices } from './compile.ts'
+
+/** An address that a container has resolved, in the group of the DNS entry that allows the name. */
+export interface ResolvedAddress {
+  readonly port: string
+  readonly group: string
+  readonly address: string
+}
+
+/** Maintains `resolved` of each bridge port and `ingressLists` of each bridge. */
+export class PortPolicies {
+  readonly #host: string
+  /** The endpoints that have a policy. */
+  readonly #endpoints = new Map<string, Endpoint>()
+  /** The resolved addresses of this host's endpoints. They outlive a change of the port, but not the endpoint. */
+  readonly #resolved = new Map<string, Memberships>()
+  /** The bridge on which each ingress list is counted. */
+  readonly #counted = new Map<string, VirtualBridge>()
+
+  constructor(host: string) {
+    this.#host = host
+  }
+
+  /** Applies a batch after the ports, and pushes the tags of the flows that depend on the result. */
+  apply(changes: readonly Change[], { ports }: Devices, tags: Tag[]): void {
+    for (const { kind, id, value } of changes) {
+      if (kind === 'endpoint' && value?.policy !== undefined) this.#endpoints.set(id, value)
+      else if (kind === 'endpoint' ? !this.#endpoints.delete(id) : kind !== 'port') continue
+      const [endpoint, found] = [this.#endpoints.get(id), ports.get(id)]
+      const port = found?.kind === 'bridge' ? found : undefined
+      const policy = endpoint?.policy
+      const isCounted = policy?.ingress !== undefined && isEnforced(policy)
+      this.#count(id, isCounted ? port?.bridge : undefined, tags)
+      const resolved = this.#tableOf(id, endpoint)
+      if (port === undefined || port.resolved === resolved) continue
+      port.resolved = resolved
+      tags.push(port.tag)
+    }
+  }
+
+  /** Adds or removes resolved addresses. It ignores ports whose egress list has no DNS name. */
+  setResolved(addresses: readonly ResolvedAddress[], isMember: boolean): readonly Tag[] {
+    const tags: Tag[] = []
+    for (const { port, group, address: text } of addresses) {
+      const address6 = parseIpv6(text)
+      const address = address6 === undefined ? parseIp(text) : wordsOf6(address6)
+      if (address === undefined) continue
+      if (isMember) this.#resolved.get(port)?.join(group, address, tags)
+      else this.#resolved.get(port)?.leave(group, address, tags)
+    }
+    return tags
+  }
+
+  #tableOf(id: string, endpoint: Endpoint | undefined): Memberships | undefined {
+    const entries = endpoint?.host === this.#host ? entriesOf(endpoint.policy, 'egress') : []
+    if (!entries.some(({ peer }) => peer.kind === 'dns')) this.#resolved.delete(id)
+    else if (!this.#resolved.has(id)) this.#resolved.set(id, new Memberships(learnedBlocksTag(id)))
+    return this.#resolved.get(id)
+  }
+
+  #count(id: string, bridge: VirtualBridge | undefined, tags: Tag[]): void {
+    const before = this.#counted.get(id)
+    if (before === bridge) return
+    if (before !== undefined && --before.ingressLists === 0) tags.push(linksTag(before.id))
+    if (bridge !== undefined && ++bridge.ingressLists === 1) tags.push(linksTag(bridge.id))
+    if (bridge === undefined) this.#counted.delete(id)
+    else this.#counted.set(id, bridge)
+  }
+}

@@ -1,0 +1,198 @@
+/**
+ * The entries of a container's ingress and egress lists:
+ *
+ *   PEER[:PORT[-PORT]][/PROTOCOL]
+ *
+ * Endpoints store each entry in its canonical text, which is also the text that diagnostics quote.
+ */
+import { domainToASCII } from 'node:url'
+import { blockOf, formatAddress, formatBlock, parseAddress, parseBlock } from '../cidr.ts'
+
+/** The direction of a list, as seen from the container. */
+export type Direction = 'ingress' | 'egress'
+
+/** Both directions, in the order in which they are shown. */
+export const directions: readonly Direction[] = ['ingress', 'egress']
+
+/** The other end of the connections that an entry allows. */
+export type Peer =
+  | { readonly kind: 'any' | 'internet' | 'host' }
+  /** `network` is undefined for the container's own network. */
+  | { readonly kind: 'container'; readonly name: string; readonly network: string | undefined }
+  | { readonly kind: 'cidr'; readonly cidr: string }
+  /** `name` may start with `*.`, which matches any depth but not the domain itself. */
+  | { readonly kind: 'dns'; readonly name: string }
+
+const protocols = ['tcp', 'udp', 'sctp', 'icmp'] as const
+
+/** A parsed entry. */
+export interface PolicyEntry {
+  readonly peer: Peer
+  /** Undefined for all protocols. */
+  readonly protocol: (typeof protocols)[number] | undefined
+  /** The server's ports, or undefined for all ports. */
+  readonly ports: { readonly first: number; readonly last: number } | undefined
+}
+
+/** An entry that cannot be parsed. The message says what to write instead. */
+export class EntryError extends Error {
+  override readonly name = 'EntryError'
+  readonly code = 'INVALID_ENTRY'
+}
+
+/** The ports of common URL schemes and service names, for suggestions. */
+const knownPorts: ReadonlyMap<string, number> = new Map(
+  Object.entries({
+    ...{ http: 80, https: 443, ws: 80, wss: 443, ssh: 22, git: 9418, ftp: 21, smtp: 25 },
+    ...{ postgres: 5432, postgresql: 5432, mysql: 3306, redis: 6379, rediss: 6379 },
+    ...{ amqp: 5672, amqps: 5671, mongodb: 27_017, ldap: 389, ldaps: 636 },
+  }),
+)
+
+/** Names that a container resolves without DNS, so that no lookup would ever open them. */
+const hostAliases: readonly string[] = [
+  ...['localhost', 'host-gateway', 'host.docker.internal', 'gateway.docker.internal'],
+  'host.containers.internal',
+]
+
+const containerName = /^[0-9a-z_][0-9a-z_.-]{0,252}$/
+const dnsLabel = /^[0-9a-z_]([0-9a-z_-]{0,61}[0-9a-z_])?$/
+
+/** Parses an entry. Case and a trailing dot are ignored. @throws EntryError */
+export function parseEntry(typed: string, direction: Direction): PolicyEntry {
+  const text = typed.toLowerCase()
+  if (text.includes('://')) throw new EntryError(describeUrl(text))
+  const [, address = text, suffix] = /^(.*)\/([a-z].*|)$/.exec(text) ?? []
+  const [peerText, portText] = splitPort(address)
+  const protocol = protocols.find((one) => one === suffix)
+  if (suffix !== undefined && protocol === undefined)
+    throw new EntryError(
+      `an entry has no path, and the protocol must be tcp, udp, sctp or icmp; write ${address.replace(/\/[a-z].*/, '')}`,
+    )
+  if (protocols.some((one) => one === peerText) && portText === undefined)
+    throw new EntryError(`the peer is missing; write any/${peerText}`)
+  const rest = text.slice(address.length - (portText === undefined ? 0 : portText.length + 1))
+  const peer = parsePeer(peerText, rest, direction)
+  if (portText === undefined) return { peer, protocol, ports: undefined }
+  if (protocol === 'icmp') throw new EntryError(`ICMP has no ports; write ${peerText}/icmp`)
+  return { peer, protocol: protocol ?? 'tcp', ports: parsePorts(portText, formatPeer(peer, true)) }
+}
+
+/** Returns the canonical text of an entry. */
+export function formatEntry({ peer, protocol, ports }: PolicyEntry): string {
+  if (ports === undefined) return `${formatPeer(peer)}${protocol ? `/${protocol}` : ''}`
+  const range = ports.first === ports.last ? ports.first : `${ports.first}-${ports.last}`
+  return `${formatPeer(peer, true)}:${range}${protocol === 'tcp' ? '' : `/${protocol}`}`
+}
+
+/** Returns the canonical text of a peer. An IPv6 peer needs brackets if a port follows. */
+export function formatPeer(peer: Peer, hasPort = false): string {
+  switch (peer.kind) {
+    case 'container':
+      return peer.network === undefined ? peer.name : `${peer.name}@${peer.network}`
+    case 'dns':
+      return peer.name
+    case 'cidr': {
+      const isIpv6 = peer.cidr.includes(':')
+      const text = peer.cidr.replace(isIpv6 ? /\/128$/ : /\/32$/, '')
+      return isIpv6 && hasPort ? `[${text}]` : text
+    }
+    default:
+      return peer.kind
+  }
+}
+
+/** Returns whether a lower-case name without a trailing dot matches the name of a DNS entry. */
+export function matchesName(pattern: string, name: string): boolean {
+  if (!pattern.startsWith('*.')) return name === pattern
+  return name.length >= pattern.length && name.endsWith(pattern.slice(1))
+}
+
+function describeUrl(text: string): string {
+  const url = URL.canParse(text) ? new URL(text) : undefined
+  const scheme = url?.protocol.slice(0, -1) ?? ''
+  const port = url?.port || (knownPorts.get(scheme) ?? 'PORT')
+  const host = url?.hostname.replace('%2a', '*') || 'NAME'
+  return `an entry is a peer and a port, not a URL; write ${host}:${port}${scheme === 'udp' ? '/udp' : ''}`
+}
+
+function splitPort(text: string): readonly [peer: string, port: string | undefined] {
+  const bracketed = /^\[([^\]]*)\](\/\d+)?(?::(.*))?$/.exec(text)
+  if (bracketed !== null) return [`${bracketed[1]}${bracketed[2] ?? ''}`, bracketed[3]]
+  if (parseAddress(text) !== undefined || parseBlock(text) !== undefined) return [text, undefined]
+  const at = text.lastIndexOf(':')
+  return at < 0 ? [text, undefined] : [text.slice(0, at), text.slice(at + 1)]
+}
+
+function parsePorts(text: string, peer: string): NonNullable<PolicyEntry['ports']> {
+  const [, from, to = from] = /^(\d{1,5})(?:-(\d{1,5}))?$/.exec(text) ?? []
+  const [first, last] = [Number(from), Number(to)]
+  if (first >= 1 && first <= last && last <= 65_535) return { first, last }
+  if (last >= 1 && last < first && first <= 65_535)
+    throw new EntryError(`a range starts with its lowest port; write ${peer}:${last}-${first}`)
+  if (text === '' || text === '*') throw new EntryError(`to allow all ports, write ${peer}`)
+  const example = knownPorts.get(text) ?? 443
+  throw new EntryError(`a port is a number from 1 to 65535, as in ${peer}:${example}`)
+}
+
+/** `rest` is the port and protocol as typed, which suggestions repeat. */
+function parsePeer(text: string, rest: string, direction: Direction): Peer {
+  if (text === 'any' || text === 'internet' || text === 'host') return { kind: text }
+  if (text === 'none') throw new EntryError('none takes no port; write none')
+  if (text === '' || text === '*') throw new EntryError(`the peer is missing; write any${rest}`)
+  if (/^\d+(-\d+)?$/.test(text))
+    throw new EntryError(
+      `an entry is a peer and the server's own port, as in any${rest.startsWith(':') ? '' : `:${text}`}${rest}`,
+    )
+  if (hostAliases.includes(text.replace(/\.$/, '')))
+    throw new EntryError(`for the Docker host, write host${rest}`)
+  if (/^[\d.*]+(\/.*)?$/.test(text) || /[:/]/.test(text)) return parseCidrPeer(text, rest)
+  const [name = '', network, ...others] = text.split('@')
+  if (network === undefined && /[.*]/.test(name)) return parseDnsPeer(name, rest, direction)
+  const names = network === undefined ? [name] : [name, network]
+  if (others.length === 0 && names.every((one) => containerName.test(one)))
+    return { kind: 'container', name, network }
+  throw new EntryError(
+    'a container is written as NAME or NAME@NETWORK, with letters, digits and _ . -',
+  )
+}
+
+function parseCidrPeer(text: string, rest: string): Peer {
+  const address = parseAddress(text)
+  const block = address ? blockOf(address.bits, address.value, address.bits) : parseBlock(text)
+  if (block === undefined) {
+    const mapping = /^([^:]+):(\d+)$/.exec(text)
+    throw new EntryError(
+      mapping === null
+        ? 'it is not a valid address or subnet; write it like 10.1.0.5:443, 10.1.0.0/24:443 or [fd00::/64]:443'
+        : `an entry has one port, which is the server's own, as in ${mapping[1]}${rest}`,
+    )
+  }
+  const peer = { kind: 'cidr', cidr: formatBlock(block) } as const
+  if (block.value === block.first) return peer
+  const single = { ...peer, cidr: `${formatAddress(block)}/${block.bits}` }
+  const [subnet, one] = [peer, single].map((it) => `${formatPeer(it, rest[0] === ':')}${rest}`)
+  throw new EntryError(`write ${subnet} for the subnet, or ${one} for the address`)
+}
+
+function parseDnsPeer(typed: string, rest: string, direction: Direction): Peer {
+  const text = typed.replace(/\.$/, '')
+  const isWildcard = text.startsWith('*.')
+  const domain = isWildcard ? text.slice(2) : text
+  const ascii = /^[ -~]*$/.test(domain) ? domain : domainToASCII(domain)
+  const isValid = ascii.length <= 253 && ascii.split('.').every((label) => dnsLabel.test(label))
+  if (direction === 'ingress')
+    throw new EntryError(
+      'DNS names are valid only in an egress list; write an address or subnet' +
+        (isValid && !isWildcard ? `, or ${text}@NETWORK${rest} for a container` : ''),
+    )
+  if (isValid && (isWildcard || ascii.includes('.')))
+    return { kind: 'dns', name: `${isWildcard ? '*.' : ''}${ascii}` }
+  if (isValid) throw new EntryError(`a container name has no trailing dot; write ${text}${rest}`)
+  const suffix = /^(?:.*\*[^.]*\.(?=[^.]+\.)|\*\.?|\.)([^*]+)$/.exec(text)?.[1]
+  if (text.includes('*') || suffix !== undefined)
+    throw new EntryError(
+      `a wildcard is the first label of a DNS name, as in *.${suffix ?? 'example.com'}${rest}`,
+    )
+  throw new EntryError('a DNS name has labels of 1 to 63 letters, digits and - _ between its dots')
+}

@@ -1,0 +1,84 @@
+/**
+ * The ids of the objects that network policies generate (driver/model/policy.ts), and the way back from a rule to
+ * its entry. Containers with equal lists share their chains.
+ */
+import { createHash } from 'node:crypto'
+import type { Endpoint, Network } from '../model.ts'
+import { referenceMark } from '../references.ts'
+import type { Reader } from '../store/store.ts'
+import type { Direction } from './entry.ts'
+
+const prefix = 'policy:'
+
+function digest(value: unknown): string {
+  return createHash('sha256').update(JSON.stringify(value)).digest('hex').slice(0, 32)
+}
+
+/** Returns whether a policy has generated a chain, rule or address group. */
+export function isOfPolicy(id: string): boolean {
+  return id.startsWith(prefix)
+}
+
+/** Returns the id of the chain of a list. `content` is everything that determines its rules. */
+export function listChainId(direction: Direction, content: unknown): string {
+  return `${prefix}${direction}:${digest(content)}`
+}
+
+/** The id of the chain for a direction without a list. It only tracks connections, so that their replies pass. */
+export const openChainId = `${prefix}open`
+
+/** Returns the id of a rule in the chain of a list. `entry` is the index of the entry that the rule implements. */
+export function listRuleId(chain: string, position: number, entry: number | undefined): string {
+  return `${chain}-${position}${entry === undefined ? '' : `-entry-${entry}`}`
+}
+
+/**
+ * Returns the id of the group of a DNS entry's name. It is empty in the store: each port has its own members,
+ * which are the addresses that its container has looked up.
+ */
+export function dnsGroupId(name: string): string {
+  return `${prefix}dns:${digest(name)}`
+}
+
+/** Returns the id of the group of the containers with a name. `networkName` is that of a `NAME@NETWORK` entry. */
+export function peerGroupId(
+  { bridge, router }: Pick<Network, 'bridge' | 'router'>,
+  name: string,
+  networkName: string | undefined,
+): string {
+  const scope = networkName === undefined ? [bridge] : [router ?? bridge, networkName.toLowerCase()]
+  return `${prefix}peer:${digest([...scope, name.toLowerCase()])}`
+}
+
+/** Returns the id of the group of a host's own addresses. */
+export function hostGroupId(host: string): string {
+  return `${prefix}host:${digest(host)}`
+}
+
+/** Returns the id of the chain that accepts the peers that count as `internet` on a host. */
+export function internetChainId(host: string, direction: Direction): string {
+  return `${prefix}internet-${direction}:${digest(host)}`
+}
+
+/** The list behind a rule. */
+export interface RuleOrigin {
+  readonly direction: Direction
+  /** One of the endpoints that share the list. */
+  readonly endpoint: Endpoint
+  /** The entry that the rule implements. It is undefined for the other rules, such as the final deny. */
+  readonly entry: string | undefined
+}
+
+/** Returns the origin of a rule in the chain of a list, or undefined for any other rule. */
+export function originOfRule(reader: Reader, rule: string): RuleOrigin | undefined {
+  const [, chain, side, entry] =
+    /^(policy:(ingress|egress):[0-9a-f]+)-\d+(?:-entry-(\d+))?$/.exec(rule) ?? []
+  if (chain === undefined) return undefined
+  const direction = side === 'ingress' ? 'ingress' : 'egress'
+  for (const { kind, id } of reader.holders(referenceMark('chain', chain))) {
+    const endpoint = kind === 'port' ? reader.get('endpoint', id) : undefined
+    if (endpoint?.policy?.[direction] !== undefined)
+      return { direction, endpoint, entry: endpoint.policy[direction][Number(entry)] }
+  }
+  return undefined
+}

@@ -1,0 +1,97 @@
+/** A container's network policy, and its lists as users type them. */
+import { dashes, unquote, withoutInvisible } from '../../text/typing.ts'
+import { type Direction, EntryError, formatEntry, type PolicyEntry, parseEntry } from './entry.ts'
+
+/** The size limits of a list. */
+export const limits = { characters: 4_096, entries: 256 } as const
+
+/** The address of the agent's DNS proxy. Uplinks never use 169.254.0.0/24. */
+export const dnsProxyAddress = '169.254.0.53'
+
+/** The lists of an endpoint, in canonical text. A missing list leaves its direction open, and `none` is empty. */
+export interface Policy {
+  readonly ingress?: readonly string[] | undefined
+  readonly egress?: readonly string[] | undefined
+  /** Observe mode: the traffic that the lists would deny is allowed and reported. */
+  readonly observes?: boolean | undefined
+}
+
+/** Returns whether a policy has a list, and therefore chains. */
+export function hasLists(policy: Policy | undefined): policy is Policy {
+  return policy?.ingress !== undefined || policy?.egress !== undefined
+}
+
+/** Returns whether a policy denies any traffic. */
+export function isEnforced(policy: Policy | undefined): boolean {
+  return hasLists(policy) && policy.observes !== true
+}
+
+/** Returns the entries of a stored list, which the schema has validated. */
+export function entriesOf(
+  policy: Policy | undefined,
+  direction: Direction,
+): readonly PolicyEntry[] {
+  return (policy?.[direction] ?? []).map((text) => parseEntry(text, direction))
+}
+
+/** Returns a list as a user would write it. */
+export function formatList(list: readonly string[]): string {
+  return list.length === 0 ? 'none' : list.join(' ')
+}
+
+/** Converts a typed list to canonical entries without duplicates. @throws EntryError that quotes the entry */
+export function parseList(text: string, direction: Direction): string[] {
+  if (text.length > limits.characters)
+    throw new EntryError(
+      `a list can have at most ${limits.characters} characters; use wildcards or subnets`,
+    )
+  const words = wordsOf(text)
+  if (words.length === 0)
+    throw new EntryError(
+      'the list is empty; write none to deny everything, or any to allow everything',
+    )
+  if (words.some((word) => word.toLowerCase() === 'none')) {
+    if (words.length === 1) return []
+    throw new EntryError('"none" cannot be combined with other entries; remove it')
+  }
+  const entries = new Set(words.map((word, at) => canonical(word, words[at - 1], direction)))
+  if (entries.size <= limits.entries) return [...entries]
+  throw new EntryError(
+    `a list can have at most ${limits.entries} entries; use wildcards or subnets`,
+  )
+}
+
+function wordsOf(typed: string): readonly string[] {
+  const text = withoutInvisible(typed).replaceAll(dashes, '-').trim()
+  // YAML folds a `>` scalar into one line, in which a comment would hide the entries after it.
+  const bare = text.includes('\n') ? text.replaceAll(/(^|\s)#.*/g, '$1') : text
+  return unquote(bare.includes(' ') && !/["'].*["'].*["']/.test(bare) ? bare : ` ${bare} `)
+    .split(/[\s,+]+/)
+    .map(unquote)
+    .filter((word) => word !== '' && word !== '-')
+}
+
+function canonical(word: string, previous: string | undefined, direction: Direction): string {
+  try {
+    if (word.startsWith('#'))
+      throw new EntryError('a comment needs a list with several lines; use a | block in YAML')
+    const peer = /^(.+):\d[^:]*$/.exec(previous ?? '')?.[1]
+    if (peer !== undefined && /^\d+(-\d+)?(\/[a-z]+)?$/i.test(word))
+      throw new EntryError(`each port needs its own peer; write ${peer}:${word}`)
+    return formatEntry(parseEntry(word, direction))
+  } catch (error) {
+    if (!(error instanceof EntryError)) throw error
+    // A pasted URL may contain a password.
+    const shown = JSON.stringify(word.replace(/\/\/[^/]*@/, '//').slice(0, 120))
+    throw new EntryError(`invalid entry ${shown}: ${error.message}`)
+  }
+}
+
+/** Returns whether a text is the canonical form of an entry. */
+export function isCanonicalEntry(text: string, direction: Direction): boolean {
+  try {
+    return formatEntry(parseEntry(text, direction)) === text
+  } catch {
+    return false
+  }
+}
