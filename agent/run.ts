@@ -156,6 +156,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     onNames: (names) => recorder.learn(names),
   })
   links.watch((events) => void driver.reconciler.followLinks(events))
+  links.watch((events) => driver.hostPeers.followLinks(events))
   const dockerNetworks = () => listDockerNetworks(parts)
   const diagnostics = diagnosticHandlers({
     opened: opening,

@@ -1,7 +1,7 @@
 /** The state and helpers that the network and IPAM drivers share. */
 
 import type { Links } from '../datapath/link.ts'
-import type { Network } from '../topology/model.ts'
+import type { DockerName, Network } from '../topology/model.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
 import { within } from './error.ts'
 import type { HostPorts } from './host-ports.ts'
@@ -22,6 +22,8 @@ export interface DriverContext {
   readonly ports: HostPorts
   /** Called before the first process of a container on the network starts. */
   readonly prepareNames?: (network: Network) => void
+  /** Returns the container names that the policies around a network need and the store lacks. Never rejects. */
+  readonly findNames?: (network: Network) => Promise<readonly DockerName[]>
   /** Returns whether the container of a new endpoint may have the security group label. Never rejects. */
   readonly expectsLabel?: () => Promise<boolean>
   /** Returns whether Docker has yet to answer this agent for the first time, as at boot. */

@@ -19,6 +19,7 @@ import { Containers } from './engine/containers.ts'
 import type { DockerNetwork, DockerView } from './engine/docker.ts'
 import { KnownEngine } from './engine/known-engine.ts'
 import { collectNames } from './engine/names.ts'
+import { HostPeers } from './host-peers.ts'
 import { HostPorts, type PortResolver } from './host-ports.ts'
 import { PendingDeletions } from './pending-deletion.ts'
 import { ipamCalls, plainIpamCalls } from './plugin/ipam-driver.ts'
@@ -91,6 +92,7 @@ export interface Driver {
   readonly reconciler: Reconciler
   readonly containers: Containers
   readonly nameSync: NameSync
+  readonly hostPeers: HostPeers
   readonly services: ServiceWatch | undefined
   /** Stops serving. Links and stored objects are unchanged, and the store stays open. */
   close(): Promise<void>
@@ -111,6 +113,7 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
     (context): DriverContext => ({
       ...context,
       prepareNames: (network) => nameSync.prepareNames(context, network),
+      findNames: (network) => nameSync.joining.find(context, network),
       expectsLabel: () => containers.expectsLabel(context),
       isDockerStarting: () => docker !== undefined && reconciler.known === undefined,
     }),
@@ -150,6 +153,7 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
     },
   })
   const services = docker && new ServiceWatch(ready, docker, engine)
+  const hostPeers = new HostPeers(ready)
   const cniSettings = openContainer && { ready, openContainer, names, dns: nameSync.attachments }
   const cni = cniSettings && ((body: unknown) => handleCni(cniSettings, body))
   const opened: { close(): Promise<void> }[] = []
@@ -175,23 +179,19 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
     )
     opened.push(await listenOnSocket(settings.socketPath, pluginApp, report))
     const following = ready.then(followPorts, () => () => undefined)
-    reconciler.start()
-    containers.start()
-    nameSync.start()
-    services?.start()
+    const watchers = [reconciler, containers, nameSync, hostPeers, services]
+    for (const one of watchers) one?.start()
     return {
       names,
       reconciler,
       containers,
       nameSync,
+      hostPeers,
       services,
       report,
       cni,
       async close() {
-        reconciler.stop()
-        containers.stop()
-        nameSync.stop()
-        services?.stop()
+        for (const one of watchers) one?.stop()
         void following.then((stop) => stop())
         await close()
       },

@@ -64,6 +64,7 @@ export const requests = {
   container: z.object({
     Name: text,
     HostsPath: text.nullish(),
+    Config: z.object({ Labels: z.record(z.string(), z.string()).nullish() }).nullish(),
     NetworkSettings: z
       .object({
         Networks: z

@@ -71,6 +71,11 @@ export function memberMark(group: string, address = ''): string {
   return `member ${address} ${group}`
 }
 
+/** Returns the mark of a network's endpoints that have a policy. */
+export function policyMark(network: string): string {
+  return `policy ${network}`
+}
+
 /** Returns the mark of the shares of a zone's source ports, or of the reserves if `zone` is undefined. */
 export function natZoneMark(zone: string | undefined): string {
   return `nat zone ${zone ?? ''}`
@@ -349,6 +354,7 @@ function plainMarksOf({ kind, value }: Entry): readonly string[] {
       ...[namespaceMark(value)].filter((mark) => mark !== undefined),
       ...publisherMarks(value),
       ...memberMarks(value),
+      ...(value.policy === undefined ? [] : [policyMark(value.network)]),
     ]
   if (kind !== 'port' || value.kind !== 'router') return []
   return [value.mac, ...routerAddressesOf(value)].map(routerPortMark)

@@ -27,7 +27,7 @@ export interface NamedContainer {
 
 /** Parses Docker's description of a container. @throws DriverError code `INVALID_REQUEST` if it is invalid */
 export function readContainer(id: string, description: unknown): NamedContainer {
-  const { Name, HostsPath, NetworkSettings } = readRequest(
+  const { Name, HostsPath, Config, NetworkSettings } = readRequest(
     'container',
     requests.container,
     description,
@@ -41,6 +41,7 @@ export function readContainer(id: string, description: unknown): NamedContainer 
     names: [
       ...new Set([
         containerName,
+        ...serviceNames(containerName, Config?.Labels ?? {}, name),
         ...(one?.DNSNames ?? []),
         ...(one?.Aliases ?? []),
         id.slice(0, 12),
@@ -48,6 +49,28 @@ export function readContainer(id: string, description: unknown): NamedContainer 
     ].filter((text) => text !== ''),
   }))
   return { id, hostsPath: HostsPath || undefined, networks }
+}
+
+/**
+ * Returns the names of a Swarm task's service, which Docker does not list as aliases. An image can set labels too, so
+ * they count only if the names of the container and the network confirm them.
+ */
+function serviceNames(
+  container: string,
+  labels: Readonly<Record<string, string>>,
+  network: string,
+): readonly string[] {
+  const service = labels['com.docker.swarm.service.name']
+  if (service === undefined || /^(.+)\.[0-9a-z]+\.[0-9a-z]{25}$/.exec(container)?.[1] !== service)
+    return []
+  const stack = `${labels['com.docker.stack.namespace']}_`
+  const isOfStack = service.startsWith(stack) && network.startsWith(stack)
+  return isOfStack ? [service.slice(stack.length), service] : [service]
+}
+
+/** Reads a container from Docker's container directory. Throws if its file is missing or invalid. */
+export function readStoredContainer(folder: string, id: string): NamedContainer {
+  return readContainer(id, JSON.parse(readFileSync(join(folder, id, 'config.v2.json'), 'utf8')))
 }
 
 /** The last observed modification time of each hosts file, by container id. */
@@ -68,8 +91,7 @@ export function findStarting(folder: string, seen: ModificationTimes): readonly 
       if (mtimeMs < since) seen.delete(id)
       if (mtimeMs < since || seen.get(id) === mtimeMs) continue
       seen.set(id, mtimeMs)
-      const text = readFileSync(join(folder, id, 'config.v2.json'), 'utf8')
-      found.push(readContainer(id, JSON.parse(text)))
+      found.push(readStoredContainer(folder, id))
     } catch {
       // The container is being created or removed.
     }

@@ -1,13 +1,13 @@
 /**
  * The registry through which hosts share container names. Without a Swarm, each engine has a separate network
- * on the shared virtual bridge and resolves only its local containers.
+ * on the shared virtual bridge and resolves only its local containers. Network policies find their peers here too.
  */
 import { isDeepStrictEqual } from 'node:util'
 import type { DockerName, Network } from '../../topology/model.ts'
 import type { Reader, Store } from '../../topology/store/store.ts'
 import type { DockerContainer } from '../engine/docker.ts'
 import { balancedNetworks } from '../model/balancer.ts'
-import { putNames } from '../model/policy-peers.ts'
+import { isNearPolicy, putNames } from '../model/policy-peers.ts'
 import type { NamedContainer } from './container-names.ts'
 import type { HostEntry } from './hosts-file.ts'
 
@@ -61,31 +61,56 @@ export function remoteContainers(context: HostContext): ReadonlyMap<string, read
   return found
 }
 
-/** Publishes the Docker names of this host's networks and containers for other hosts and load balancers. */
+/** Returns the networks of this host's engine whose containers a policy may name. */
+export function policyNetworks({ store, host }: HostContext): readonly Network[] {
+  return store
+    .list('network')
+    .filter(
+      (one) => one.cni === undefined && (one.host ?? host) === host && isNearPolicy(store, one),
+    )
+}
+
+/** Returns whether the aliases of an endpoint are stored. They then follow a rename for as long as it exists. */
+export function hasAliases(reader: Reader, endpoint: string): boolean {
+  return (reader.get('dockerName', endpoint)?.names.length ?? 0) > 1
+}
+
+/** Returns the names that can be stored. */
+export function namesToStore(names: readonly string[]): string[] {
+  return names.filter((name) => namePattern.test(name)).slice(0, limits.names)
+}
+
+/** Publishes the Docker names of this host's networks and containers for other hosts, policies and load balancers. */
 export async function writeNames(
   { store, host }: HostContext & { readonly store: Store },
   networkNames: ReadonlyMap<string, string>,
   containers: Iterable<NamedContainer>,
   listed: readonly DockerContainer[],
 ): Promise<void> {
-  const shared = new Set(sharedNetworks({ store, host }).map(({ id }) => id))
+  const detailed = new Set(
+    [...sharedNetworks({ store, host }), ...policyNetworks({ store, host })].map(({ id }) => id),
+  )
+  const needsAliases = (network: string, id: string) =>
+    detailed.has(network) || hasAliases(store, id)
   const wanted: DockerName[] = []
   const want = (id: string, given: readonly string[]) => {
-    const names = given.filter((name) => namePattern.test(name)).slice(0, limits.names)
-    const value = { id, host, names }
-    if (names.length > 0 && !isDeepStrictEqual(store.get('dockerName', id), value))
-      wanted.push(value)
+    const names = namesToStore(given)
+    const stored = store.get('dockerName', id)
+    // All hosts of a Swarm network would write its name.
+    const owner = store.get('network', id)?.swarm === true ? (stored?.host ?? host) : host
+    const value = { id, host: owner, names }
+    if (names.length > 0 && !isDeepStrictEqual(stored, value)) wanted.push(value)
   }
   const balanced = balancedNetworks(store, host).map(({ id }) => id)
-  for (const id of new Set([...shared, ...balanced])) want(id, [networkNames.get(id) ?? ''])
+  for (const id of new Set([...detailed, ...balanced])) want(id, [networkNames.get(id) ?? ''])
   for (const { networks } of containers)
     for (const one of networks)
-      if (shared.has(one.id) && store.get('endpoint', one.endpoint) !== undefined)
+      if (needsAliases(one.id, one.endpoint) && store.get('endpoint', one.endpoint) !== undefined)
         want(one.endpoint, one.names)
   // Swarm containers and networks joined only by a router are included, because traces and flows show names.
   for (const { name, endpoints } of store.list('host').length > 1 ? listed : [])
     for (const { id, network } of endpoints)
-      if (!shared.has(network) && store.get('endpoint', id)?.host === host) want(id, [name])
+      if (!needsAliases(network, id) && store.get('endpoint', id)?.host === host) want(id, [name])
   // An earlier version may have deleted an object without deleting its names.
   const orphaned = store
     .list('dockerName')

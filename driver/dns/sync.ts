@@ -28,7 +28,14 @@ import {
   readContainer,
 } from './container-names.ts'
 import { type HostEntry, hasEntries, type LockFile, updateFile, withEntries } from './hosts-file.ts'
-import { remoteContainers, sharedNetworks, writeNames } from './registry.ts'
+import { JoiningNames } from './joining-names.ts'
+import {
+  hasAliases,
+  policyNetworks,
+  remoteContainers,
+  sharedNetworks,
+  writeNames,
+} from './registry.ts'
 import { NameServer, type NameTable, type Sandboxes } from './server.ts'
 
 const log = createDebug('midonet:driver')
@@ -78,6 +85,7 @@ interface CachedContainer {
 export class NameSync {
   /** The name resolution of Podman's containers, which does not depend on Docker. */
   readonly attachments: AttachmentNames | undefined
+  readonly joining: JoiningNames
   readonly #settings: NameSyncSettings
   readonly #stops: (() => void)[] = []
   /** The running containers from Docker's last listing. */
@@ -101,6 +109,10 @@ export class NameSync {
 
   constructor(settings: NameSyncSettings) {
     this.#settings = settings
+    this.joining = new JoiningNames(
+      settings.docker,
+      () => `${settings.files?.root ?? ''}${this.#folder}`,
+    )
     this.#passMs = settings.passMs ?? limits.passMs
     this.attachments = settings.sandboxes && new AttachmentNames(settings.ready, settings.sandboxes)
   }
@@ -192,6 +204,7 @@ export class NameSync {
     const { docker, driver } = this.#settings
     const shared = sharedNetworks({ store, host })
     const isNamed = ({ id }: Network) => this.#networkNames.has(id)
+    const nearPolicy = policyNetworks({ store, host })
     const needed = [...shared, ...balancedNetworks(store, host), ...candidateNetworks(store, host)]
     if (!needed.every(isNamed))
       for (const { id, name } of (await docker?.networks(driver)) ?? [])
@@ -205,6 +218,7 @@ export class NameSync {
         endpoints.filter((one) => one.networkName !== 'bridge').map(({ network }) => network),
       ),
     )
+    for (const { id } of nearPolicy) networks.add(id)
     const known = new Map<string, CachedContainer>()
     for (const listed of this.#listed ?? []) {
       const { id, name, endpoints } = listed
@@ -218,7 +232,7 @@ export class NameSync {
         ({ endpoint }) => !key.includes(endpoint) && store.get('endpoint', endpoint) !== undefined,
       )
       if (before !== undefined && (before.key === key || isIncomplete)) known.set(id, before)
-      else if (isOn(networks)(listed)) {
+      else if (isOn(networks)(listed) || endpoints.some((one) => hasAliases(store, one.id))) {
         const description = await docker?.describe?.(id)
         if (description === undefined) continue
         const container = readContainer(id, description)
@@ -359,13 +373,21 @@ export class NameSync {
   /** Returns a test for whether Docker's DNS server resolves a lower-case name for this container. */
   #resolvedByDocker(self: NamedContainer): (name: string) => boolean {
     const networks = new Set(self.networks.map(({ id }) => id))
-    const names = new Set<string>()
-    for (const container of [self, ...[...this.#known.values()].map((one) => one.container)])
-      for (const one of container.networks)
-        if (networks.has(one.id))
-          for (const name of one.names)
-            names.add(name.toLowerCase()).add(`${name}.${one.name}`.toLowerCase())
-    return (name) => names.has(name)
+    const collect = () => {
+      const found = new Set<string>()
+      for (const container of [self, ...[...this.#known.values()].map((one) => one.container)])
+        for (const one of container.networks)
+          if (networks.has(one.id))
+            for (const name of one.names)
+              found.add(name.toLowerCase()).add(`${name}.${one.name}`.toLowerCase())
+      return found
+    }
+    // Most containers have no remote names to test.
+    let names: ReadonlySet<string> | undefined
+    return (name) => {
+      names ??= collect()
+      return names.has(name)
+    }
   }
 }
 
@@ -409,6 +431,6 @@ function keyOf(name: string, endpoints: readonly string[]): string {
 }
 
 function affectsNames({ kind, value }: Change): boolean {
-  if (kind === 'endpoint') return value === undefined
+  if (kind === 'endpoint') return value === undefined || value.policy !== undefined
   return kind === 'dockerName' || kind === 'network' || kind === 'loadBalancer'
 }

@@ -9,6 +9,7 @@ import { errorMessage } from '../../text/error.ts'
 import { displayName, type Names } from '../../text/names.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import type { Endpoint } from '../../topology/model.ts'
+import { hasLists } from '../../topology/policy/list.ts'
 import type { Store } from '../../topology/store/store.ts'
 import type { DriverContext } from '../context.ts'
 import { bypassesGroups } from '../model/endpoint.ts'
@@ -197,6 +198,10 @@ async function applyLabels(
       if (label === undefined) {
         if (isHeld(context.store, id))
           await context.locks.take(id, () => context.store.transact((draft) => liftHold(draft, id)))
+        continue
+      }
+      if (hasLists(endpoint.policy)) {
+        problems.push({ code: 'label-with-policy', container: name })
         continue
       }
       problems.push(...problemsOf(context, name, label))

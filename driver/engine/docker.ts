@@ -1,6 +1,6 @@
 /**
- * The Docker API client for reconciliation. Docker holds locks during a driver call, so only `hasLabel`,
- * which takes no lock, may be called from inside such a call.
+ * The Docker API client for reconciliation. Docker holds locks during a driver call, so only `hasLabel` and
+ * `owners`, which take no lock, may be called from inside such a call.
  */
 
 import createDebug from 'debug'
@@ -74,6 +74,17 @@ export interface DockerContainer {
   }[]
 }
 
+/** The containers of a network's endpoints. */
+export interface EndpointOwners {
+  readonly name: string
+  readonly owners: readonly {
+    readonly endpoint: string
+    readonly name: string
+    /** The container id, if Docker knows the name. */
+    readonly container: string | undefined
+  }[]
+}
+
 /** The part of the Docker API that the driver uses. Tests provide a fake. */
 export interface DockerView {
   /**
@@ -93,6 +104,8 @@ export interface DockerView {
   containers?(): Promise<readonly DockerContainer[]>
   /** Returns whether any container, running or stopped, has a label. @throws DockerError */
   hasLabel?(key: string): Promise<boolean>
+  /** Returns a network's name and the containers of some endpoints, also while they start. @throws DockerError */
+  owners?(network: string, endpoints: readonly string[]): Promise<EndpointOwners>
   /** Returns the output of `docker inspect`, or undefined if the container does not exist. @throws DockerError */
   describe?(id: string): Promise<unknown>
   /** Returns the Swarm's services, or undefined if this node is not the leader. @throws DockerError */
@@ -160,6 +173,8 @@ export function openDocker(socketPath: string, settings: DockerSettings = {}): D
       const listing = docker.listContainers({ all: true, filters: { label: [key] } })
       return (await query('its labelled containers', listing)).length > 0
     },
+    owners: (network, endpoints) =>
+      query(`network ${network}`, readOwners(docker, network, endpoints)),
     describe: (id) => query(`container ${id}`, unlessGone(docker.getContainer(id).inspect())),
     services: () => query('its services', services()),
     isGone: (kind, id) => query(`its ${kind} ${id}`, isGone(docker, kind, id)),
@@ -205,6 +220,30 @@ function containersReader(docker: Dockerode): () => Promise<DockerContainer[]> {
     known = images
     return describeContainers(list, images)
   }
+}
+
+async function readOwners(
+  docker: Dockerode,
+  network: string,
+  endpoints: readonly string[],
+): Promise<EndpointOwners> {
+  const { Name, Containers }: Dockerode.NetworkInspectInfo = await docker
+    .getNetwork(network)
+    .inspect()
+  const wanted = new Set(endpoints)
+  const listed = Object.entries(Containers ?? {}).filter(([, one]) => wanted.has(one.EndpointID))
+  // An endpoint is listed under its container's id only after Join.
+  const joining = listed.flatMap(([key, one]) => (key.startsWith('ep-') ? `^/?${one.Name}$` : []))
+  const found =
+    joining.length === 0
+      ? []
+      : await docker.listContainers({ all: true, filters: { name: joining } })
+  const owners = listed.map(([key, { EndpointID: endpoint, Name: name }]) => ({
+    endpoint,
+    name,
+    container: key.startsWith('ep-') ? found.find(({ Names }) => nameOf(Names) === name)?.Id : key,
+  }))
+  return { name: Name, owners }
 }
 
 function isMidonetLabel(key: string): boolean {

@@ -7,6 +7,7 @@ import { addressOf } from '../../topology/cidr.ts'
 import type { DockerName, Endpoint, Network } from '../../topology/model.ts'
 import type { Peer } from '../../topology/policy/entry.ts'
 import { peerGroupId } from '../../topology/policy/ids.ts'
+import { policyMark } from '../../topology/references.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 
@@ -17,6 +18,14 @@ export function networksAround(reader: Reader, { bridge, router }: Network): rea
     ...referrers(reader, 'network', 'bridge', bridge),
     ...routed.filter((one) => one.router === router && one.bridge !== bridge),
   ]
+}
+
+/** Returns whether a policy may name or observe the containers of a network, so that their names must be stored. */
+export function isNearPolicy(reader: Reader, network: Network): boolean {
+  return networksAround(reader, network).some(({ id }) => {
+    for (const _ of reader.holders(policyMark(id))) return true
+    return false
+  })
 }
 
 /** Creates the group of a container name with its current members, unless it exists. */

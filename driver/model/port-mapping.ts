@@ -1,6 +1,7 @@
 /** Selection of the host addresses and host ports on which container ports are published. */
 
 import type { Endpoint, PortMapping } from '../../topology/model.ts'
+import { hasLists } from '../../topology/policy/list.ts'
 import { everyAddress, everyIpv4, everyIpv6, loopback6, scopeOf } from '../../topology/published.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { DriverError } from '../error.ts'
@@ -95,8 +96,8 @@ function isProxied(reader: Reader, endpoint: Endpoint, request: PortRequest): bo
   if (request.protocol !== 'tcp' || scopeOf(request.hostAddress).ipv4) return false
   // The agent holds no socket for the ports of a CNI runtime, and a tenant link has only the IPv4 mappings.
   if (endpoint.cni !== undefined || endpoint.address === undefined) return false
-  // The proxy would not serve a member of a group (topology/port-proxy.ts).
-  if (endpoint.securityGroups?.length) return false
+  // The proxy would not serve a filtered port (topology/port-proxy.ts).
+  if (endpoint.securityGroups?.length || hasLists(endpoint.policy)) return false
   return reader.get('network', endpoint.network)?.provider === undefined
 }
 

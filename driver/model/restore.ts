@@ -12,6 +12,7 @@
 import { randomUUID } from 'node:crypto'
 import { cidrsOverlap } from '../../topology/cidr.ts'
 import type { Endpoint, Kind, Network, ObjectOf } from '../../topology/model.ts'
+import { hasLists } from '../../topology/policy/list.ts'
 import { referenceMark } from '../../topology/references.ts'
 import type { Draft, Entry, Reader } from '../../topology/store/store.ts'
 import { exportedKinds, putEntry } from '../../topology/store/transfer.ts'
@@ -21,6 +22,7 @@ import { deleteEndpoint } from './endpoint.ts'
 import { hold, isHeld } from './label-hold.ts'
 import { createNetwork, deleteNetwork } from './network.ts'
 import { readNetworkOptions } from './options.ts'
+import { putPolicy, releasePolicy } from './policy.ts'
 import { copyRatePolicy } from './rate.ts'
 import { joinGroups, missingGroups } from './security-group.ts'
 
@@ -48,6 +50,7 @@ export function restoreTopology(
     current.list('host').filter(({ id }) => id === hostId),
   )
   keepUplinks(draft, current)
+  removePolicies(draft)
 
   const added = current.list('network').filter(({ id }) => draft.get('network', id) === undefined)
   const dropped = draft.list('endpoint').filter((endpoint) => {
@@ -66,6 +69,28 @@ export function restoreTopology(
   for (const endpoint of current.list('endpoint')) keepEndpoint(draft, current, endpoint)
   keepAllocations(draft, current, dropped)
   copy(draft, 'dockerName', current.list('dockerName'))
+  renewPolicies(draft)
+}
+
+/** Removes the compiled policies of the backup, whose groups have the members of its time. */
+function removePolicies(draft: Draft): void {
+  for (const { id, policy } of draft.list('endpoint')) {
+    const port = draft.get('port', id)
+    if (!hasLists(policy) || port === undefined) continue
+    const { inboundChain: _, outboundChain: __, ...bare } = port
+    draft.put('port', bare)
+    releasePolicy(draft, port)
+  }
+}
+
+function renewPolicies(draft: Draft): void {
+  for (const endpoint of draft.list('endpoint')) {
+    const port = draft.get('port', endpoint.id)
+    if (!hasLists(endpoint.policy) || port === undefined) continue
+    const interfaces = draft.get('host', endpoint.host)?.interfaces ?? []
+    const addresses = () => interfaces.flatMap((one) => one.addresses)
+    draft.put('port', { ...port, ...putPolicy(draft, endpoint, addresses) })
+  }
 }
 
 function copy<K extends Kind>(

@@ -19,6 +19,8 @@ import {
   unbindEndpoint,
 } from '../model/endpoint.ts'
 import { gatewaysFor, siblingRoutes } from '../model/network.ts'
+import { checkDnsServer } from '../model/policy-dns.ts'
+import { putNames } from '../model/policy-peers.ts'
 import { leaveEndpoint } from '../model/port-handover.ts'
 import { readRequest, requests } from '../request.ts'
 
@@ -34,6 +36,11 @@ export async function joinCall(context: DriverContext, body: unknown): Promise<o
       await context.store.transact(() => {})
     const endpoint = requireEndpoint(context.store, request.NetworkID, id)
     const network = requireNetwork(context.store, request.NetworkID)
+    checkDnsServer(
+      context.store,
+      { ...endpoint, sandbox: request.SandboxKey || undefined },
+      network,
+    )
     await attach(context, endpoint, network, request.SandboxKey || undefined)
     context.prepareNames?.(network)
     return joinResponse(context, endpoint, network)
@@ -56,7 +63,11 @@ async function attach(
   if (isBound && endpoint.sandbox === sandbox) return settle(context, store.revision)
   try {
     if (!isBound) createPair(links, endpoint, network)
+    const names = (await context.findNames?.(network)) ?? []
     const { revision } = await store.transact((draft) => {
+      for (const one of names)
+        if ((draft.get('endpoint', one.id) ?? draft.get('network', one.id)) !== undefined)
+          putNames(draft, one)
       bindEndpoint(draft, requireEndpoint(draft, network.id, endpoint.id), link, sandbox)
     })
     await settle(context, revision)

@@ -5,6 +5,7 @@
 import type { Link } from '../../datapath/link.ts'
 import { canonicalAddress } from '../../topology/cidr.ts'
 import type { Endpoint, PortMapping } from '../../topology/model.ts'
+import { isEnforced } from '../../topology/policy/list.ts'
 import { type DockerNetwork, isDriver } from '../engine/docker.ts'
 import type { Snapshot, Symptom } from './finding.ts'
 import type { PortBinding } from './host-config.ts'
@@ -19,6 +20,7 @@ export function findContainerProblems(snapshot: Snapshot): readonly Symptom[] {
     ...(snapshot.containers ?? []).flatMap((container) => [
       ...findLinkProblems(snapshot, container, links),
       ...findUnpublished(snapshot, container),
+      ...findBypasses(snapshot, container),
     ]),
   ]
 }
@@ -100,6 +102,21 @@ function findUnpublished({ store }: Snapshot, running: RunningContainer): Sympto
   const isInternal = networks.every(({ internal }) => internal)
   const problem = { code: 'port-not-published', container, ports, isInternal } as const
   return [{ id: first.id, others: own.map(({ id }) => id), problem }]
+}
+
+function findBypasses(
+  { store }: Snapshot,
+  { name: container, endpoints }: RunningContainer,
+): Symptom[] {
+  const isRestricted = endpoints
+    .map(({ id }) => store.get('endpoint', id)?.policy)
+    .some((policy) => policy?.egress !== undefined && isEnforced(policy))
+  return endpoints
+    .filter(({ network }) => isRestricted && store.get('network', network) === undefined)
+    .map(({ id, networkName: network }) => ({
+      id,
+      problem: { code: 'policy-bypassed', container, network },
+    }))
 }
 
 function isServed(endpoints: readonly Endpoint[], binding: PortBinding): boolean {

@@ -61,6 +61,9 @@ export const containerProblems = {
     (p.isInternal
       ? 'connect the container to a network that is not internal, or remove the port'
       : `if one of its networks has an address of that IP version, ${restart(p)}`),
+  'policy-bypassed': (p: Attachment) =>
+    `container ${p.container}: its egress list does not apply to network ${p.network}, which has another ` +
+    `driver; run: docker network disconnect ${p.network} ${p.container}`,
   'endpoint-stale': (p: Attachment & { networkId: string }) =>
     `network ${p.network}: container ${p.container} is not running, but its endpoint still holds an ` +
     `address; run: docker network disconnect --force ${p.networkId} ${p.container}`,

@@ -16,6 +16,11 @@ export const groupsBypassed =
   'with org.midonet.gateway=docker, published ports and egress bypass security groups; ' +
   'create the network without that option'
 
+/** The reason why an endpoint cannot have both kinds of filters. */
+export const groupsWithPolicy =
+  'a container cannot have security groups together with org.midonet.ingress or org.midonet.egress, ' +
+  "including the network's defaults; remove one of them"
+
 const enable = (type: string, name: string) => `run: midonet cli -e '${type} ${name} set state up'`
 
 /** The catalog of Docker problems. */
@@ -56,6 +61,8 @@ export const dockerProblems = {
   'security-group-missing': (p: Container & { group: string }) =>
     `container ${p.container}: security group ${p.group} in the label ${groupsLabel} does not exist, ` +
     `so it allows no traffic; create it with: midonet cli -e 'chain create name ${p.group}'`,
+  'label-with-policy': (p: Container) =>
+    `container ${p.container}: its network policy applies, and the label ${groupsLabel} does not; ${groupsWithPolicy}`,
   'security-groups-bypassed': (p: Container) => `container ${p.container}: ${groupsBypassed}`,
 
   'dns-entry-limit': (p: { limit: number; entries: number }) =>
@@ -67,8 +74,3 @@ export const dockerProblems = {
     `container ${p.container} cannot resolve the names that the agent serves by DNS ` +
     `(${p.reason}); check that the agent can run nft and open ${p.sandbox}`,
 } satisfies Catalog
-
-/** The reason why an endpoint cannot have both kinds of filters. */
-export const groupsWithPolicy =
-  'a container cannot have security groups together with org.midonet.ingress or org.midonet.egress, ' +
-  "including the network's defaults; remove one of them"
