@@ -1,45 +1,38 @@
-# Two networks behind one virtual router, security groups, and a published service:
+# A three-tier application in which each service may use only the connections that it lists:
 #
-#   outside ── 8080 ──▶ web (group web) ── shop-front ── router shop ── shop-back ── db (group db)
+#   anyone ── 8080 ──▶ proxy ──▶ app ──▶ db
+#                                 └────▶ api.stripe.com, *.github.com
 #
-# The groups are chains of the topology, which you create before the first `docker compose up`:
-#
-#   midonet cli -e 'chain create name web' -e 'ip-address-group create name web' \
-#               -e 'chain web add rule proto tcp dst-port 80 type accept' \
-#               -e 'chain create name db' \
-#               -e 'chain db add rule ip-address-group-src web proto tcp dst-port 5432 type accept'
-#
-# This file assigns the groups with labels, which work with every Compose version including 1.29. With a label, egress is
-# unfiltered for a moment after the container starts. With Compose 2.27 or later, use the driver option instead, which
-# applies from the first packet:
-#
-#     networks:
-#       front:
-#         driver_opts: { org.midonet.security-groups: web }
+# It needs Compose 2.27.1 or later. See docs/how-to/network-policy.md.
 services:
-  web:
-    image: ${WEB_IMAGE:-nginx}
-    command: ${WEB_COMMAND:-nginx -g "daemon off;"}
-    labels: { org.midonet.security-groups: web }
+  proxy:
+    image: ${PROXY_IMAGE:-caddy}
+    command: ${PROXY_COMMAND:-caddy reverse-proxy --from :80 --to app:8080}
     ports: ["8080:80"]
+    dns: 169.254.0.53
     networks:
-      front: {}
+      default:
+        driver_opts:
+          org.midonet.ingress: any:80
+          org.midonet.egress: app:8080
+  app:
+    image: ${APP_IMAGE:-python:3-alpine}
+    command: ${APP_COMMAND:-python -m http.server 8080 --directory /srv}
+    dns: 169.254.0.53
+    networks:
+      default:
+        driver_opts:
+          org.midonet.ingress: proxy:8080
+          org.midonet.egress: db:5432 api.stripe.com:443 *.github.com:443
   db:
     image: ${DB_IMAGE:-postgres}
     command: ${DB_COMMAND:-postgres}
-    labels: { org.midonet.security-groups: db }
     environment: { POSTGRES_PASSWORD: "${DB_PASSWORD:-change-me}" }
+    dns: 169.254.0.53
     networks:
-      back:
-        ipv4_address: 10.42.0.10
+      default:
+        driver_opts:
+          org.midonet.ingress: app:5432
+          org.midonet.egress: none
 networks:
-  front:
-    name: shop-front
-    driver: midonet
-    driver_opts: { org.midonet.router: shop }
-    ipam: { driver: midonet, config: [{ subnet: 10.41.0.0/24 }] }
-  back:
-    name: shop-back
-    driver: midonet
-    driver_opts: { org.midonet.router: shop }
-    ipam: { driver: midonet, config: [{ subnet: 10.42.0.0/24 }] }
+  default: { driver: midonet }

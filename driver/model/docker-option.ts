@@ -5,6 +5,7 @@
  */
 
 import { parseIp, parseIpv6 } from '../../packet/address.ts'
+import { closest } from '../../text/typing.ts'
 import { gatewayModeKeys } from '../../topology/host-access.ts'
 import type { Network } from '../../topology/model.ts'
 import { everyAddress } from '../../topology/published.ts'
@@ -128,9 +129,11 @@ export function checkDockerEndpointOptions(
   }
 }
 
-/** Returns the error for an unknown option. It suggests a known option if only the prefix differs. */
+/** Returns the error for an unknown option. It suggests a known option whose last part is similar. */
 export function unknownOption(key: string, known: readonly string[]): DriverError {
-  const suggestion = known.find((one) => one.endsWith(`.${key.toLowerCase().replace(/^.*\./, '')}`))
+  const lastLabel = (name: string) => name.toLowerCase().replace(/^.*\./, '')
+  const label = closest(lastLabel(key), known.map(lastLabel))
+  const suggestion = known.find((one) => lastLabel(one) === label)
   const list =
     known.length === 0
       ? 'no options are supported here'

@@ -5,10 +5,11 @@
 import { updateMembers } from '../../topology/address-group.ts'
 import { addressOf } from '../../topology/cidr.ts'
 import type { DockerName, Endpoint, Network } from '../../topology/model.ts'
-import type { Peer } from '../../topology/policy/entry.ts'
+import { directions, type Peer } from '../../topology/policy/entry.ts'
 import { peerGroupId } from '../../topology/policy/ids.ts'
+import { entriesOf } from '../../topology/policy/list.ts'
 import { policyMark } from '../../topology/references.ts'
-import { referrers } from '../../topology/referrers.ts'
+import { marked, referrers } from '../../topology/referrers.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 
 /** Returns the networks whose containers the lists on a network can name: those on its bridge and on its router. */
@@ -65,7 +66,24 @@ export function leavePeerGroups(
   endpoint: Endpoint,
   gone = addressesOf(endpoint),
 ): void {
-  change(draft, groupsOf(draft, endpoint), { come: [], gone })
+  // A backup has the members of the groups, but not the names.
+  const isNamed = draft.get('dockerName', endpoint.id) !== undefined
+  const groups = isNamed ? groupsOf(draft, endpoint) : groupsAround(draft, endpoint)
+  change(draft, groups, { come: [], gone })
+}
+
+/** Returns the ids of all groups that the lists around an endpoint name. */
+function groupsAround(reader: Reader, endpoint: Endpoint): readonly string[] {
+  const own = reader.get('network', endpoint.network)
+  const ids = new Set<string>()
+  for (const network of own === undefined ? [] : networksAround(reader, own)) {
+    const policies = marked(reader, 'endpoint', policyMark(network.id)).map((one) => one.policy)
+    // Replicas have equal policies.
+    for (const policy of new Map(policies.map((one) => [JSON.stringify(one), one])).values())
+      for (const { peer } of directions.flatMap((direction) => entriesOf(policy, direction)))
+        if (peer.kind === 'container') ids.add(peerGroupId(network, peer.name, peer.network))
+  }
+  return [...ids]
 }
 
 function change(

@@ -12,6 +12,7 @@ import { jobs as gateway } from '../system/gateway/jobs.ts'
 import { jobs as install } from '../system/install/jobs.ts'
 import { jobs as openstack } from '../system/openstack/jobs.ts'
 import { jobs as plugin } from '../system/plugin/jobs.ts'
+import { jobs as policy } from '../system/policy/jobs.ts'
 import { jobs as recipes } from '../system/recipes/jobs.ts'
 import { jobs as swarm } from '../system/swarm/jobs.ts'
 import { jobs as tools } from '../system/tools/jobs.ts'
@@ -80,6 +81,7 @@ export const plan: readonly Job[] = [
   install,
   openstack,
   plugin,
+  policy,
   recipes,
   swarm,
   tools,

@@ -1,4 +1,4 @@
-/** `examples/compose.yaml` with Debian 12's Compose 1, and in the long run with Compose 2. */
+/** `examples/security-groups.yaml` with Debian 12's Compose 1, and in the long run with Compose 2. */
 import { join } from 'node:path'
 import { project } from '../../../packaging/project.ts'
 import { downloaded } from '../../downloads/catalog.ts'
@@ -30,7 +30,7 @@ function testExample(version: number, separator: string, findProgram: () => stri
         ...[`WEB_COMMAND=${serve(80)}`, `DB_COMMAND=${serve(5432)}`],
       ]
       const compose = async (...args: string[]) => {
-        const file = ['-f', join(project, 'examples/compose.yaml'), '-p', 'shop']
+        const file = ['-f', join(project, 'examples/security-groups.yaml'), '-p', 'shop']
         const { code, stderr } = await engine.run(
           'env',
           ...variables,

@@ -1,0 +1,88 @@
+/** Lists whose peers run on another host. */
+import test from 'ava'
+import { dnsProxyAddress } from '../../../topology/policy/list.ts'
+import { Engine, image } from '../../lab/engine.ts'
+import { joinUnderlay, startStore, stopStore } from '../../lab/hosts.ts'
+import { eventually } from '../../wait.ts'
+
+test('container names are peers across hosts, over IPv4 and IPv6', async (t) => {
+  const etcd = await startStore()
+  t.teardown(() => stopStore(etcd))
+  const settings = { MIDONET_STORE: etcd.url, MIDONET_UNDERLAY: '192.168.77.0/24' }
+  const engines = await Engine.all(
+    [0, 1].map((index) =>
+      Engine.start([], settings, ({ pid }) => joinUnderlay(String(pid), index)),
+    ),
+  )
+  t.teardown(() => Promise.all(engines.map((one) => one.close())))
+  const [near, far] = engines
+  if (near === undefined || far === undefined) throw new RangeError('two engines are needed')
+  const ipam = [
+    '--ipam-driver',
+    'midonet',
+    '--subnet',
+    '10.7.0.0/24',
+    '--ipv6',
+    '--subnet',
+    'fd00:7::/64',
+  ]
+  for (const one of engines)
+    await one.mustDocker(
+      'network',
+      'create',
+      '-d',
+      'midonet',
+      ...ipam,
+      '-o',
+      'org.midonet.bridge=shop',
+      'shop',
+    )
+  const serve = (name: string, attachment: string) =>
+    far.mustDocker(
+      'run',
+      '-d',
+      '--name',
+      name,
+      '--network',
+      attachment,
+      image,
+      'sh',
+      '-c',
+      `echo ${name} >/www/index.html; exec httpd -f -h /www`,
+    )
+  await serve('db1', 'name=shop,alias=db,driver-opt=org.midonet.ingress=app:80')
+  await serve('open', 'shop')
+  await near.sleeper(
+    'app1',
+    'name=shop,alias=app,driver-opt=org.midonet.egress=db:80',
+    '--dns',
+    dnsProxyAddress,
+  )
+  await near.sleeper('other', 'shop')
+  const get = async (from: string, address: string) => {
+    const prefix = ['nsenter', '-t', await near.pidOf(from), '-n', '--']
+    const { code, stdout } = await near.fetchWithin(2, address, 80, ...prefix)
+    return code === 124 ? 'timeout' : stdout.trim()
+  }
+  for (const address of ['address', 'address6'] as const) {
+    const [db, open] = [await far[address]('db1', 'shop'), await far[address]('open', 'shop')]
+    await eventually(t, () => get('app1', db), 'db1')
+    await eventually(t, () => get('other', open), 'open')
+    t.deepEqual(await Promise.all([get('app1', open), get('other', db)]), ['timeout', 'timeout'])
+  }
+  await eventually(
+    t,
+    async () => (await near.exec('app1', 'wget', '-qO-', 'http://db/')).stdout,
+    'db1\n',
+  )
+
+  const address = await near.address('app1', 'shop')
+  await near.mustDocker('rm', '-f', 'app1')
+  await near.sleeper('next', 'shop', '--ip', address)
+  await eventually(t, async () => get('next', await far.address('open', 'shop')), 'open')
+  t.is(
+    await get('next', await far.address('db1', 'shop')),
+    'timeout',
+    'a reused address inherits nothing',
+  )
+})

@@ -1,0 +1,315 @@
+/** Ingress and egress lists with containers, subnets, `host` and `internet` as peers. */
+import { hostAddress, image, outsideAddress } from '../../lab/engine.ts'
+import {
+  addRemoteAddresses,
+  countArrivals,
+  httpScript,
+  proxyDns,
+  remote,
+  withPolicy,
+} from '../../lab/policy.ts'
+import {
+  engine,
+  fetchFrom,
+  network,
+  outsideAddress6,
+  runScript,
+  shell,
+  startScript,
+  tryFrom,
+  withSetup,
+  witness,
+} from '../../lab/shared-engine.ts'
+import { eventually } from '../../wait.ts'
+
+const scenario = withSetup(async () => {
+  await addRemoteAddresses()
+  const router = ['-o', 'org.midonet.router=shop']
+  await network('red', '--subnet', '10.1.0.0/24', '--ipv6', '--subnet', 'fd00:1::/64', ...router)
+  await network('blue', '--subnet', '10.2.0.0/24', ...router)
+  const db = withPolicy('red', { ingress: 'app:80 job@blue:80', egress: 'none' })
+  await witness('db1', `${db},alias=db`, ...proxyDns)
+  await witness('other', 'red')
+})
+
+const on = (options: Record<string, string>) => withPolicy('red', options)
+const start = (name: string, options: Record<string, string>, ...more: string[]) =>
+  engine.sleeper(name, on(options), ...proxyDns, ...more)
+const generated = async () =>
+  (await Promise.all(['chain', 'rule', 'addressGroup'].map((kind) => engine.objects(kind))))
+    .flat()
+    .map(({ id }) => String(id))
+    .filter((id) => id.startsWith('policy:'))
+
+scenario('basics: only the listed connections pass, over IPv4 and IPv6', async (t) => {
+  const before = await generated()
+  await start('app', { egress: 'db:80' })
+  for (const address of ['address', 'address6'] as const) {
+    const [db, app, other] = await Promise.all([
+      engine[address]('db1', 'red'),
+      engine[address]('app', 'red'),
+      engine[address]('other', 'red'),
+    ])
+    t.regex(await fetchFrom('app', db), /^db1 sees /)
+    const denied = [
+      tryFrom('app', db, 81),
+      tryFrom('app', other),
+      tryFrom('other', db),
+      tryFrom('db1', other),
+    ]
+    t.deepEqual(await Promise.all(denied), Array(4).fill('timeout'))
+    t.true(await engine.reaches('other', app), 'a missing list leaves its direction open')
+  }
+  await engine.mustDocker('rm', '-f', 'app')
+  await eventually(t, generated, before)
+})
+
+scenario(
+  'basics: the first connection of a new container passes without a retransmission',
+  async (t) => {
+    // The alias is the only name that the ingress list of db has for this container.
+    const script = `wget -qO- http://db/; grep ^Tcp: /proc/net/snmp | tail -n 1 | cut -d' ' -f13`
+    for (const attachment of [`${on({ egress: 'db:80' })},alias=app`, 'name=red,alias=app']) {
+      const flags = ['--rm', '--network', attachment, ...proxyDns]
+      t.regex(
+        await engine.mustDocker('run', ...flags, image, 'sh', '-c', script),
+        /^db1 sees \S+\n0$/,
+      )
+    }
+  },
+)
+
+scenario('basics: a container with an invalid policy does not start', async (t) => {
+  const failure = async (attachment: string, ...flags: string[]) => {
+    const { code, stderr } = await engine.docker(
+      'run',
+      '--rm',
+      '--network',
+      attachment,
+      ...flags,
+      image,
+      'true',
+    )
+    t.not(code, 0)
+    return stderr
+  }
+  const before = [await engine.leftovers(), await generated()]
+  t.regex(
+    await failure(on({ egress: 'db:80 https://api.stripe.com/v1' }), ...proxyDns),
+    /org\.midonet\.egress: invalid entry "https:\/\/api\.stripe\.com\/v1": .*write api\.stripe\.com:443/,
+  )
+  t.regex(await failure(on({ egress: 'none' })), /add "dns: 169\.254\.0\.53" to the service/)
+  t.regex(
+    await failure(on({ egres: 'none' })),
+    /unknown option org\.midonet\.egres; did you mean org\.midonet\.egress\?/,
+  )
+  t.regex(await failure(on({ ingress: 'none', 'security-groups': 'web' })), /remove one of them/)
+  await eventually(t, async () => [await engine.leftovers(), await generated()], before)
+})
+
+scenario(
+  'a container that starts before the first policy on its network is allowed at once',
+  async (t) => {
+    await network('green', '--subnet', '10.3.0.0/24')
+    await witness('cache1', 'name=green,alias=cache')
+    const script = `wget -qO- http://cache/; grep ^Tcp: /proc/net/snmp | tail -n 1 | cut -d' ' -f13`
+    const flags = ['--rm', '--network', withPolicy('green', { egress: 'cache:80' }), ...proxyDns]
+    t.regex(
+      await engine.mustDocker('run', ...flags, image, 'sh', '-c', script),
+      /^cache1 sees \S+\n0$/,
+    )
+  },
+)
+
+scenario('a name on another network of the router matches only there', async (t) => {
+  const db = await engine.address('db1', 'red')
+  await engine.sleeper('job1', 'name=blue,alias=job')
+  await engine.sleeper('job2', 'name=red,alias=job')
+  await engine.sleeper('app2', 'name=blue,alias=app')
+  t.regex(await fetchFrom('job1', db), /^db1 sees 10\.2\.0\./)
+  t.deepEqual(await Promise.all([tryFrom('job2', db), tryFrom('app2', db)]), ['timeout', 'timeout'])
+})
+
+scenario('a reused address and a renamed container inherit nothing', async (t) => {
+  const db = await engine.address('db1', 'red')
+  await engine.sleeper('app', 'red', '--ip', '10.1.0.50')
+  t.is(await fetchFrom('app', db), 'db1 sees 10.1.0.50')
+  await engine.mustDocker('rm', '-f', 'app')
+  await engine.sleeper('next', 'red', '--ip', '10.1.0.50')
+  t.is(await tryFrom('next', db), 'timeout')
+  await engine.mustDocker('rename', 'next', 'app')
+  await eventually(t, () => tryFrom('app', db), 'db1 sees 10.1.0.50')
+  await engine.mustDocker('rename', 'app', 'former')
+  await eventually(t, () => tryFrom('former', db), 'timeout')
+})
+
+scenario(
+  'internet excludes the host, its links, private ranges and other containers',
+  async (t) => {
+    await network('public', '--subnet', '203.0.113.0/24', '-o', 'org.midonet.router=shop')
+    await witness('neighbor', 'public')
+    await startScript(t, 'outside', httpScript('outside', 80, 81))
+    await startScript(t, 'host', httpScript('host', 80))
+    await start('app', { egress: 'internet:80' })
+    await engine.sleeper('open', 'red')
+    t.is(await fetchFrom('app', remote.public), 'outside')
+    t.is(await fetchFrom('app', remote.public6), 'outside')
+    const excluded = [remote.private, outsideAddress, outsideAddress6, hostAddress, '10.1.0.1']
+    excluded.push(await engine.address('neighbor', 'public'), await engine.address('other', 'red'))
+    for (const address of excluded) t.not(await tryFrom('open', address), 'timeout', address)
+    const results = [
+      ...excluded.map((one) => tryFrom('app', one)),
+      tryFrom('app', remote.public, 81),
+    ]
+    t.deepEqual(await Promise.all(results), Array(results.length).fill('timeout'))
+
+    t.teardown(() => shell('ip address del 198.51.100.1/24 dev eth0'))
+    await shell('ip address add 198.51.100.1/24 dev eth0')
+    t.is(await fetchFrom('open', remote.public), 'outside')
+    await eventually(t, () => tryFrom('app', remote.public), 'timeout')
+  },
+)
+
+scenario('host is every address of the host, in both directions', async (t) => {
+  await startScript(t, 'host', httpScript('host', 80, 81))
+  await startScript(t, 'outside', httpScript('outside', 80))
+  await witness('app', on({ egress: 'host:80', ingress: 'host:80' }), ...proxyDns, '-p', '8080:80')
+  const docker0 = /inet ([\d.]+)/.exec(await shell('ip -4 address show docker0'))?.[1] ?? ''
+  for (const address of [hostAddress, '10.1.0.1', docker0, 'fd00:1::1'])
+    t.is(await fetchFrom('app', address), 'host', address)
+  const app = await engine.address('app', 'red')
+  t.regex(await fetchFrom('host', app), /^app sees/)
+  t.regex(await fetchFrom('host', '127.0.0.1', 8080), /^app sees/)
+  const denied = [
+    ...[tryFrom('app', hostAddress, 81), tryFrom('app', outsideAddress)],
+    ...[tryFrom('other', app), tryFrom('outside', hostAddress, 8080)],
+    // The host translates these to its own address, which must not make them the host.
+    ...[tryFrom('other', hostAddress, 8080), tryFrom('other', '10.1.0.1', 8080)],
+  ]
+  t.deepEqual(await Promise.all(denied), Array(denied.length).fill('timeout'))
+})
+
+scenario('a published port admits only the clients in the ingress list', async (t) => {
+  await witness(
+    'web',
+    on({ ingress: `${outsideAddress}:80`, egress: 'none' }),
+    ...proxyDns,
+    '-p',
+    '8080:80',
+  )
+  await witness('closed', on({ ingress: 'db:80' }), '-p', '8081:80')
+  t.is(await fetchFrom('outside', hostAddress, 8080), `web sees ${outsideAddress}`)
+  t.is(await tryFrom('outside', hostAddress, 8081), 'timeout')
+  t.is(await tryFrom('other', await engine.address('web', 'red')), 'timeout')
+})
+
+scenario("a network's lists are defaults, which a container overrides by direction", async (t) => {
+  const defaults = ['-o', 'org.midonet.ingress=web:80', '-o', 'org.midonet.egress=none']
+  await network('green', '--subnet', '10.3.0.0/24', ...defaults)
+  await witness('store', 'green', ...proxyDns)
+  await witness('web', withPolicy('green', { egress: 'any' }))
+  await engine.sleeper('idle', 'green', ...proxyDns)
+  const [store, web] = [
+    await engine.address('store', 'green'),
+    await engine.address('web', 'green'),
+  ]
+  t.is(await fetchFrom('web', store), `store sees ${web}`)
+  t.true(await engine.reaches('web', outsideAddress))
+  t.true(await engine.isBlocked('store', outsideAddress))
+  t.is(await tryFrom('idle', store), 'timeout')
+  const { stderr } = await engine.docker(
+    'network',
+    'create',
+    '-d',
+    'midonet',
+    '-o',
+    'org.midonet.egress=db:80,443',
+    'bad',
+  )
+  t.regex(stderr, /write db:443/)
+})
+
+scenario('UDP entries pass fragmented datagrams, and ICMP needs its own entry', async (t) => {
+  await start('echo', { ingress: 'app:7/udp app/icmp', egress: 'none' })
+  await start('app', { ingress: 'none', egress: 'echo:7/udp echo/icmp other:80' })
+  const echo = `const socket = require('dgram').createSocket('udp6')
+    socket.on('message', (data, from) => socket.send(data, from.port, from.address)).bind(7, () => console.log('up'))`
+  await startScript(t, 'echo', echo)
+  for (const address of [
+    await engine.address('echo', 'red'),
+    await engine.address6('echo', 'red'),
+  ]) {
+    const client = `const socket = require('dgram').createSocket('udp${address.includes(':') ? 6 : 4}')
+      socket.on('message', (data) => { console.log(data.length); process.exit() })
+      socket.send(Buffer.alloc(4000), 7, '${address}'); setTimeout(process.exit, 5000)`
+    t.is(await runScript('app', client), '4000', address)
+    t.true(await engine.reaches('app', address), address)
+  }
+  t.true(await engine.isBlocked('app', await engine.address('other', 'red')))
+})
+
+scenario('status names a restricted container with a second driver or a group label', async (t) => {
+  await start('app', { egress: 'none' }, '--label', 'org.midonet.security-groups=web')
+  await engine.mustDocker('network', 'connect', 'bridge', 'app')
+  const problems = async () => (await engine.midonet('status')).stdout
+  await eventually(t, async () => /app: its network policy applies/.test(await problems()), true)
+  await eventually(t, async () => /does not apply to network bridge/.test(await problems()), true)
+  t.is(await tryFrom('app', await engine.address('other', 'red')), 'timeout')
+})
+
+scenario('a container with published ports has lists on two networks', async (t) => {
+  await witness('app', on({ ingress: 'any:80', egress: 'other:80' }), ...proxyDns, '-p', '8080:80')
+  await witness('peer', 'blue')
+  await engine.mustDocker(
+    'network',
+    'connect',
+    '--driver-opt',
+    'org.midonet.egress=peer:80',
+    'blue',
+    'app',
+  )
+  t.regex(await fetchFrom('app', await engine.address('peer', 'blue')), /^peer sees 10\.2\./)
+  t.is(await fetchFrom('outside', hostAddress, 8080), `app sees ${outsideAddress}`)
+  await engine.mustDocker('restart', '-t', '0', 'app')
+  t.regex(await fetchFrom('app', await engine.address('peer', 'blue')), /^peer sees 10\.2\./)
+})
+
+scenario('a forbidden first connection sends no packet, also when Docker starts', async (t) => {
+  const forbidden = await countArrivals('forbidden', 'th dport 81')
+  const allowed = await countArrivals('allowed', 'tcp dport 80')
+  const script = `nc -w 1 ${remote.public} 81 & nc -w 1 ${remote.public6} 81 &
+    nc -w 1 ${remote.public} 80; exec sleep 1000000`
+  const flags = ['--restart', 'always', '--stop-timeout', '0', ...proxyDns]
+  const attachment = `${on({ egress: `${remote.public}:80 db:80` })},alias=app`
+  await engine.mustDocker(
+    'run',
+    '-d',
+    '--name',
+    'first',
+    '--network',
+    attachment,
+    ...flags,
+    image,
+    'sh',
+    '-c',
+    script,
+  )
+  await eventually(t, allowed, 1)
+  await engine.stopDocker()
+  await engine.startDocker()
+  await eventually(t, allowed, 2)
+  await engine.stopDocker()
+  await engine.stopAgent()
+  await engine.startAgent()
+  await engine.startDocker()
+  await eventually(t, allowed, 3)
+  t.is(await forbidden(), 0)
+  await engine.mustDocker('start', 'db1', 'other')
+  await eventually(
+    t,
+    async () => /^db1 sees/.test(await tryFrom('first', await engine.address('db1', 'red'))),
+    true,
+  )
+  await tryFrom('other', remote.public, 81)
+  t.true((await forbidden()) > 0, 'the counter sees the packets of a container without a list')
+})
