@@ -31,7 +31,7 @@ export const portListFormat = 7
 export const awaitedNetworkFormat = 7
 /** The format that can read `qosPolicy.outboundBandwidth`. */
 export const outboundBandwidthFormat = 7
-/** The format that can read `endpoint.policy` and `endpoint.usesDnsProxy`. */
+/** The format that can read the policy fields of `endpoint`, `dockerName.withoutDns` and `balancerPool.peerNames`. */
 export const policyFormat = 7
 
 /** Records that a host's agent is running, its start time, and the format that it can read. */

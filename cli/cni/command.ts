@@ -128,7 +128,8 @@ async function add(work: Work): Promise<Result> {
     if (result === undefined)
       throw new CniCommandError(codes.undecodable, "the agent's response contains no CNI result")
     const { dns } = config.values
-    return { ...result, dns: isRecord(dns) ? dns : given?.dns }
+    // The agent returns only the name server of a policy, so the search domains and options remain.
+    return { ...result, dns: { ...(isRecord(dns) ? dns : given?.dns), ...result.dns } }
   } catch (error) {
     // Release the address, which the IPAM plugin may have allocated even if it then failed. The original
     // error is the one to report.

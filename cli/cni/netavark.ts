@@ -1,6 +1,10 @@
 /** The netavark plugin API 1.0. Each command is translated to a CNI call, which the agent validates and performs. */
 import { errorMessage } from '../../text/error.ts'
-import { containerOptionNames, networkOptionNames } from '../../text/option-names.ts'
+import {
+  containerOptionNames,
+  networkOptionNames,
+  policyOptionNames,
+} from '../../text/option-names.ts'
 import { podmanDomain } from '../../text/podman.ts'
 import { callAgent, openNetns } from './agent.ts'
 import { CniCommandError, codes } from './error.ts'
@@ -12,7 +16,8 @@ type Values = Readonly<Record<string, unknown>>
 const portsMax = 4096
 /** Option names by CNI configuration key. On a network, a container's option is the default of all containers. */
 type OptionNames = Readonly<Record<string, string>>
-const allOptionNames: OptionNames = { ...networkOptionNames, ...containerOptionNames }
+const ownOptionNames: OptionNames = { ...containerOptionNames, ...policyOptionNames }
+const allOptionNames: OptionNames = { ...networkOptionNames, ...ownOptionNames }
 /** The words that a Podman user knows for the fields that the agent names in its errors. */
 const fieldNames = new Map([
   ...Object.entries(allOptionNames),
@@ -61,14 +66,15 @@ async function setup(given: Values, netns: string, env: Environment): Promise<ob
   const own = recordOf(given.network_options)
   const config = {
     ...configOf(recordOf(given.network)),
-    ...readOptions(own.options, containerOptionNames),
+    ...readOptions(own.options, ownOptionNames),
     runtimeConfig: { ips: own.static_ips, mac: own.static_mac, portMappings: portsOf(given) },
   }
-  const names = namesOf(given)
+  const names = [...new Set([given.container_name, ...itemsOf(own.aliases)])]
+  const hasDns = flagOf(recordOf(given.network).dns_enabled)
   const request = {
     ...attachmentOf(given),
     config,
-    names,
+    ...(hasDns ? { names } : { peerNames: names }),
     netns: openNetns(netns),
     holdsPorts: true,
   }
@@ -76,15 +82,12 @@ async function setup(given: Values, netns: string, env: Environment): Promise<ob
   if (result === undefined) throw invalid("the agent's response contains no result")
   const subnets = result.ips.map(({ address, gateway }) => ({ ipnet: address, gateway }))
   const link = { mac_address: result.interfaces[1]?.mac, subnets }
-  // A DNS server in the reply would replace those of `podman run --dns`, which netavark does not pass on.
-  const dns = names && { dns_search_domains: [podmanDomain] }
-  return { interfaces: { [String(own.interface_name)]: link }, ...dns }
-}
-
-/** Returns the container's name and aliases, unless the network was created with `--disable-dns`. */
-function namesOf({ network, container_name, network_options }: Values): unknown[] | undefined {
-  if (!flagOf(recordOf(network).dns_enabled)) return undefined
-  return [...new Set([container_name, ...itemsOf(recordOf(network_options).aliases)])]
+  return {
+    interfaces: { [String(own.interface_name)]: link },
+    ...(hasDns && { dns_search_domains: [podmanDomain] }),
+    // A DNS server in the reply replaces those of `podman run --dns`, so only a policy has one.
+    ...(result.dns && { dns_server_ips: result.dns.nameservers }),
+  }
 }
 
 function attachmentOf({ network, container_id, network_options }: Values) {

@@ -5,7 +5,13 @@ import { formatCidr6, networkOf6, parseCidr6 } from '../../packet/address6.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import type { DriverContext } from '../context.ts'
 import { CniError } from './error.ts'
-import { type CniConfig, type CniRequest, readRequestedSettings } from './request.ts'
+import { findPolicyDifference } from './policy.ts'
+import {
+  type CniConfig,
+  type CniRequest,
+  type RequestedSettings,
+  readRequestedSettings,
+} from './request.ts'
 
 interface CheckInput {
   readonly context: DriverContext
@@ -36,7 +42,10 @@ export function checkAttachment(input: CheckInput): void {
   const { mac = endpoint.mac } = previous.interfaces[at] ?? {}
   if (macText(mac) !== link.mac) throw differs(`interface ${ifname} has ${link.mac}, not ${mac}`)
   checkAddresses(input, at)
-  checkPorts(input, endpoint)
+  const requested = readRequestedSettings(input.config, request)
+  checkPorts(requested, endpoint)
+  const difference = findPolicyDifference(endpoint, requested.policy)
+  if (difference !== undefined) throw differs(`${difference}; restart the container`)
 }
 
 function checkAddresses({ request, container }: CheckInput, at: number): void {
@@ -54,9 +63,8 @@ function checkAddresses({ request, container }: CheckInput, at: number): void {
       throw differs(`there is no route to ${dst} through ${ifname}`)
 }
 
-function checkPorts({ config, request }: CheckInput, { publications }: Endpoint): void {
-  for (const { hostPort, containerPort, protocol } of readRequestedSettings(config, request.args)
-    .portMappings) {
+function checkPorts({ portMappings }: RequestedSettings, { publications }: Endpoint): void {
+  for (const { hostPort, containerPort, protocol } of portMappings) {
     const isPublished = publications.some(
       (one) =>
         one.port === containerPort &&

@@ -16,12 +16,15 @@ import { errorMessage } from '../../text/error.ts'
 import { replaceKnownIds } from '../../text/names.ts'
 import { formatProblem } from '../../text/problem/index.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
+import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import { everyAddress, loopback6 } from '../../topology/published.ts'
+import { siblingsOf } from '../../topology/referrers.ts'
 import type { Revision } from '../../topology/store/store.ts'
 import { type DriverContext, settle } from '../context.ts'
 import { within } from '../error.ts'
 import { bindEndpoint, linkNames, requireNetwork } from '../model/endpoint.ts'
 import { gatewaysFor } from '../model/network.ts'
+import { hostAddressesOf } from '../model/policy-host.ts'
 import { requireChain } from '../model/security-group.ts'
 import { takenByHost } from '../model/subnet.ts'
 import { removeLinks } from '../plugin/join.ts'
@@ -37,6 +40,7 @@ import {
   networkId,
   removeAttachment,
 } from './network.ts'
+import { checkDefaultPolicy } from './policy.ts'
 import {
   type CniConfig,
   type CniRequest,
@@ -60,7 +64,7 @@ export interface CniSettings {
   readonly dns?: { serve(netns: string): Promise<void> } | undefined
 }
 
-/** The result of ADD in the format of CNI 1.1, without the version and DNS fields. */
+/** The result of ADD in the format of CNI 1.1, without the version and the configured DNS fields. */
 export interface CniResult {
   readonly interfaces: readonly {
     readonly name: string
@@ -70,6 +74,7 @@ export interface CniResult {
   }[]
   readonly ips: readonly { readonly interface: number; address: string; gateway?: string }[]
   readonly routes: readonly CniRoute[]
+  readonly dns?: { readonly nameservers: readonly string[] }
 }
 
 /** The agent's response to `midonet-cni`. */
@@ -144,7 +149,7 @@ function add(
   dns: CniSettings['dns'],
 ): Promise<CniResult> {
   const config = readCniConfig(request.config)
-  const requested = readRequestedSettings(config, request.args)
+  const requested = readRequestedSettings(config, request)
   const id = idOf(context, request)
   context.recent.touch(id)
   context.recent.touch(linkNames(id).host)
@@ -184,11 +189,13 @@ async function attach(context: DriverContext, work: AddOperation): Promise<CniRe
     container: need('container', request.container),
     netns: need('netns', request.netns).path,
     hostSpace: () => takenByHost(context.links),
+    hostAddresses: hostAddressesOf(context.links),
   }
   try {
     const { endpoint, revision } = await storeAndBind(context, container, plan)
     const network = requireNetwork(context.store, endpoint.network)
-    const routes = configure(work, endpoint, network)
+    const configured = configure(work, endpoint, network)
+    const routes = [...configured, ...routeToDnsProxy(context, work, network, configured)]
     await settle(context, revision)
     const bound = context.store.get('endpoint', id) ?? endpoint
     const wanted = requested.portMappings.map(portRequest)
@@ -239,6 +246,23 @@ function configure(work: AddOperation, endpoint: Endpoint, network: Network): re
   for (const address of addressesOf(endpoint, request)) container.addAddress(ifname, address)
   container.setUp(ifname)
   return routesOf(work, endpoint, network).filter((route) => container.addRoute(ifname, route))
+}
+
+/** Adds a route to the DNS proxy if the default route leads elsewhere. Returns the routes that were added. */
+function routeToDnsProxy(
+  { store }: DriverContext,
+  { id, container, request }: AddOperation,
+  network: Network,
+  routes: readonly CniRoute[],
+): readonly CniRoute[] {
+  const endpoint = store.get('endpoint', id)
+  if (endpoint?.usesDnsProxy !== true) return []
+  if (routes.some(({ dst, table }) => dst === '0.0.0.0/0' && table === undefined)) return []
+  // The lookups must stay with an earlier attachment, which may have the default route.
+  if (siblingsOf(store, endpoint).some((one) => one.usesDnsProxy === true)) return []
+  const gw = gatewaysOf(network, endpoint).ipv4
+  const route = { dst: `${dnsProxyAddress}/32`, ...(gw !== undefined && { gw }) }
+  return container.addRoute(need('ifname', request.ifname), route) ? [route] : []
 }
 
 function addressesOf(endpoint: Endpoint, { ipam }: CniRequest): readonly string[] {
@@ -298,6 +322,7 @@ function resultOf(
       return { interface: 1, address, ...(gateway !== undefined && { gateway }) }
     }),
     routes,
+    ...(endpoint.usesDnsProxy === true && { dns: { nameservers: [dnsProxyAddress] } }),
   }
 }
 
@@ -362,7 +387,7 @@ async function collectGarbage(context: DriverContext, request: CniRequest): Prom
 
 /** Checks whether an ADD would succeed. Traffic continues without an agent, so the error code is 50, never 51. */
 async function status(request: CniRequest, ready: Promise<DriverContext>): Promise<CniResponse> {
-  const { securityGroups } = readCniConfig(request.config)
+  const config = readCniConfig(request.config)
   try {
     const timeoutMessage = 'the forwarder did not apply the change in time; see midonet status'
     const works = async () => {
@@ -370,7 +395,9 @@ async function status(request: CniRequest, ready: Promise<DriverContext>): Promi
       if (store.problem !== undefined)
         throw new CniError('unavailable', formatProblem(store.problem))
       await settled(store.revision)
-      if (request.checksGroups) for (const name of securityGroups) requireChain(store, name)
+      if (request.checksGroups !== true) return
+      checkDefaultPolicy(store, config)
+      for (const name of config.securityGroups) requireChain(store, name)
     }
     await within(limits.statusMs, timeoutMessage, works())
     return {}

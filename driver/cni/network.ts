@@ -8,6 +8,7 @@ import { createHash } from 'node:crypto'
 import { formatIp, networkOf, parseCidr, parseIp } from '../../packet/address.ts'
 import { formatCidr6, networkOf6, parseCidr6 } from '../../packet/address6.ts'
 import { networkOptionNames } from '../../text/option-names.ts'
+import { isReadByAll, policyFormat } from '../../topology/host-format.ts'
 import { releaseAddress, releasePool, requestAddress, requestPool } from '../../topology/ipam.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
 import { referenceMark } from '../../topology/references.ts'
@@ -17,9 +18,11 @@ import { addressId } from '../../topology/validate/pool.ts'
 import { createEndpoint } from '../model/endpoint.ts'
 import { createNetwork, deleteNetwork, releaseEndpoint } from '../model/network.ts'
 import { limits } from '../model/options.ts'
+import type { HostAddresses } from '../model/policy-host.ts'
 import { putNames } from '../model/policy-peers.ts'
 import type { TakenSpace } from '../model/subnet.ts'
 import { CniError } from './error.ts'
+import { usesDnsProxy } from './policy.ts'
 import type { CniConfig, CniRequest, RequestedSettings } from './request.ts'
 
 /** The parameters of a new attachment. */
@@ -33,6 +36,7 @@ export interface AttachmentPlan {
   readonly netns: string
   /** Reads the host's address ranges. That lists all links, so only a new network calls it. */
   readonly hostSpace: () => readonly TakenSpace[]
+  readonly hostAddresses: HostAddresses
 }
 
 /** Returns the network id for a configuration name on a host. */
@@ -60,22 +64,28 @@ export function createAttachment(draft: Draft, plan: AttachmentPlan): Endpoint {
   const network = ensureNetwork(draft, plan)
   const taken = allocateAddresses(draft, network, plan)
   const id = attachmentId(plan.host, plan.request.network, plan.container, plan.ifname)
+  const address = taken.ips.find((ip) => !ip.includes(':'))
   const endpoint = createEndpoint(draft, {
     id,
     network: network.id,
     host: plan.host,
-    address: taken.ips.find((ip) => !ip.includes(':')),
+    address,
     address6: taken.ips.find((ip) => ip.includes(':')),
     mac: plan.requested.mac,
     securityGroups: plan.requested.securityGroups,
     allowedAddresses: plan.requested.allowedAddresses,
     rates: plan.requested.rates,
+    policy: plan.requested.policy,
+    usesDnsProxy: usesDnsProxy(plan.config, plan.requested.policy, address !== undefined),
+    hostAddresses: plan.hostAddresses,
   })
   const { container, ifname, netns } = plan
   const cni = { container, interface: ifname, netns, addresses: [...taken.addresses] }
   draft.put('endpoint', { ...endpoint, cni })
-  const { names } = plan.request
-  if (names !== undefined) putNames(draft, { id, host: plan.host, names })
+  const named = { id, host: plan.host, names: [...plan.requested.names] }
+  if (plan.request.names !== undefined) putNames(draft, named)
+  else if (named.names.length > 0 && isReadByAll(draft, policyFormat))
+    putNames(draft, { ...named, withoutDns: true })
   return { ...endpoint, cni }
 }
 

@@ -2,6 +2,8 @@
 
 import { z } from 'zod'
 import { parseMac } from '../../packet/address.ts'
+import { type Direction, EntryError } from '../../topology/policy/entry.ts'
+import { type Policy, parseList } from '../../topology/policy/list.ts'
 import {
   cidr6Schema,
   cidrSchema,
@@ -13,7 +15,9 @@ import {
 } from '../../topology/schema/field.ts'
 import { burstKbMin } from '../../topology/schema/qos.ts'
 import { DriverError } from '../error.ts'
+import { readBoolean } from '../model/docker-option.ts'
 import { groupsKey, readAllowedAddresses } from '../model/options.ts'
+import { readPolicy } from '../model/policy-options.ts'
 import { type Rate, type Rates, readRate } from '../model/rate.ts'
 import { CniError } from './error.ts'
 
@@ -34,6 +38,8 @@ const routeSchema = z.object({
 const routes = z.array(routeSchema).max(256)
 const ips = z.array(z.object({ address: eitherCidrSchema, gateway: eitherIpSchema.optional() }))
 const attachment = fromGo(z.object({ containerID: container, ifname: interfaceSchema }))
+const namesMax = 32
+const names = z.array(hostNameSchema).min(1).max(namesMax, `must be at most ${namesMax} names`)
 
 const requestSchema = z.object({
   command: z.enum(['ADD', 'DEL', 'CHECK', 'GC', 'STATUS']),
@@ -54,9 +60,11 @@ const requestSchema = z.object({
   config: z.record(z.string().max(256), z.unknown()),
   /** The runtime has already bound the host ports, as Podman does with netavark. */
   holdsPorts: z.boolean().optional(),
-  /** The names under which the containers of the network resolve this one. Only Podman has names. */
-  names: z.array(hostNameSchema).min(1).max(32, 'must be at most 32 names').optional(),
-  /** STATUS validates a new network, whose security groups must exist. */
+  /** The names under which the containers of the network resolve this one. Only netavark sends them. */
+  names: names.optional(),
+  /** The names of a container on a network without name resolution. Policies can use the valid ones. */
+  peerNames: z.array(z.unknown()).max(4096).optional(),
+  /** STATUS validates a new network, whose security groups must exist and whose policy must be enforceable. */
   checksGroups: z.boolean().optional(),
   /** The result of a third-party IPAM plugin. */
   ipam: z.object({ ips: ips.max(16), routes: routes.default([]) }).optional(),
@@ -92,6 +100,14 @@ const groups = z
 const allowedAddresses = z
   .union([z.array(z.string()), z.string()])
   .transform(asOption((key, given) => readAllowedAddresses(key, [given].flat().join())))
+const list = (direction: Direction) =>
+  z
+    .union([z.array(z.string()), z.string()], 'must be a string or a list of strings')
+    .transform(asOption((_, given) => parseList([given].flat().join(' '), direction)))
+const flag = z.preprocess(
+  (given) => (typeof given === 'string' ? (readBoolean(given) ?? given) : given),
+  z.boolean('must be true or false'),
+)
 /** A number is in bits per second, as for the `bandwidth` plugin. */
 const rate = z
   .union([z.number().transform((bits) => (bits === 0 ? '0' : `${bits}bit`)), z.string()])
@@ -134,6 +150,16 @@ const capabilityKeys = {
   bandwidth: bandwidth.nullish(),
   mac: mac.optional(),
   ips: z.array(z.string().max(64)).max(16).nullish(),
+  /** Podman's aliases by network name. */
+  aliases: z
+    .record(
+      z.string(),
+      z
+        .array(hostNameSchema)
+        .max(namesMax - 1)
+        .nullable(),
+    )
+    .nullish(),
 }
 const configSchema = z.object({
   ...addressKeys,
@@ -145,6 +171,11 @@ const configSchema = z.object({
   isDefaultGateway: z.boolean().default(true),
   securityGroups: groups.default([]),
   allowedAddresses: allowedAddresses.optional(),
+  ingress: list('ingress').optional(),
+  egress: list('egress').optional(),
+  observe: flag.optional(),
+  /** `midonet-cni` returns this key to the runtime. */
+  dns: z.unknown().optional(),
   ingressRate: rate.optional(),
   egressRate: rate.optional(),
   /** Only `true` is accepted, because egress is always masqueraded unless the network is internal. */
@@ -163,7 +194,6 @@ const commonKeys = new Set([
   'name',
   'type',
   'ipam',
-  'dns',
   'capabilities',
   'prevResult',
   'disableCheck',
@@ -249,19 +279,24 @@ export interface RequestedSettings {
   readonly securityGroups: readonly string[]
   readonly allowedAddresses: readonly string[] | undefined
   readonly rates: Rates
+  /** The configured policy, with the task's own keys applied. */
+  readonly policy: Policy
+  /** The names by which policies can refer to the container. */
+  readonly names: readonly string[]
   readonly portMappings: readonly z.infer<typeof portMapping>[]
 }
 
 /** Merges the container settings from `runtimeConfig`, `args` and CNI_ARGS. @throws CniError */
-export function readRequestedSettings(config: CniConfig, args: string): RequestedSettings {
-  const variables = readVariables(args)
+export function readRequestedSettings(config: CniConfig, request: CniRequest): RequestedSettings {
+  const variables = readVariables(request.args)
   const own = read(argsSchema, config.args?.cni ?? {}, 'args.cni.')
   const given = config.args?.['org.apache.mesos']
   const mesos =
     given === undefined
       ? undefined
       : read(mesosSchema, given, 'args.org.apache.mesos.').network_info
-  const label = mesos?.labels?.labels.find(({ key }) => key === groupsKey)
+  const labels = mesos?.labels?.labels ?? []
+  const label = labels.find(({ key }) => key === groupsKey)
   const variable = variables.get('IP')
   const ipLists = [
     config.runtimeConfig.ips ?? [],
@@ -280,11 +315,50 @@ export function readRequestedSettings(config: CniConfig, args: string): Requeste
     securityGroups: label?.value === undefined ? config.securityGroups : namesIn(label.value),
     allowedAddresses: config.allowedAddresses,
     rates: ratesOf(config),
+    policy: policyOf(config, labels),
+    names: request.names ?? peerNamesOf(config, request, variables),
     portMappings: [
       ...(config.runtimeConfig.portMappings ?? []),
       ...read(z.array(portMapping), ports, 'port_mappings.'),
     ],
   }
+}
+
+/** Returns the configured policy, in which each of a task's labels replaces its key. @throws DriverError */
+export function policyOf(
+  { ingress, egress, observe }: CniConfig,
+  labels: readonly { readonly key: string; readonly value?: string | undefined }[] = [],
+): Policy {
+  const own = readPolicy(Object.fromEntries(labels.map(({ key, value = '' }) => [key, value])))
+  return {
+    ingress: own.ingress ?? ingress,
+    egress: own.egress ?? egress,
+    observes: own.observes ?? observe,
+  }
+}
+
+/** Returns the names that a runtime passes for its own purposes. An invalid one must not fail the container. */
+function peerNamesOf(
+  { runtimeConfig }: CniConfig,
+  { network, peerNames = [] }: CniRequest,
+  variables: ReadonlyMap<string, string>,
+): readonly string[] {
+  const [pod, job, group] = ['K8S_POD_NAME', 'NOMAD_JOB_ID', 'NOMAD_GROUP_NAME'].map((key) =>
+    variables.get(key),
+  )
+  // Equal names in different namespaces must not be the same peer. Podman repeats the name as the namespace.
+  const qualified = (name: string | undefined, key: string) => {
+    const namespace = variables.get(key) || 'default'
+    return name && (namespace === 'default' || namespace === pod ? name : `${name}.${namespace}`)
+  }
+  const given = [
+    ...peerNames,
+    qualified(pod, 'K8S_POD_NAMESPACE'),
+    qualified(job && group && `${job}-${group}`, 'NOMAD_NAMESPACE'),
+    ...(runtimeConfig.aliases?.[network] ?? []),
+  ]
+  const valid = given.flatMap((name) => hostNameSchema.safeParse(name).data ?? [])
+  return [...new Set(valid)].slice(0, namesMax)
 }
 
 /** Returns the runtime's limits, or else the configured ones. A runtime sends 0 for a direction that it omits. */
@@ -328,7 +402,7 @@ function asOption<In, Out>(parse: (key: string, given: In) => Out) {
     try {
       return parse('option', given)
     } catch (error) {
-      if (!(error instanceof DriverError)) throw error
+      if (!(error instanceof DriverError || error instanceof EntryError)) throw error
       context.addIssue({ code: 'custom', message: error.message.replace(/^.*?option: /, '') })
       return z.NEVER
     }

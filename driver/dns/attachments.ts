@@ -1,7 +1,7 @@
 /**
  * Name resolution for Podman's containers, which are CNI attachments with stored names. netavark starts no DNS
  * server for a plugin's network and does not pass `--dns` to the plugin. The containers therefore keep the DNS
- * servers that Podman configures, and only their queries for container names are redirected to the agent.
+ * servers that Podman configures, or a policy's proxy. Only their queries for container names are redirected to the agent.
  */
 import { setImmediate } from 'node:timers/promises'
 import { errorMessage, withTimeout } from '../../text/error.ts'
@@ -167,8 +167,8 @@ export class AttachmentNames {
 
   #read({ store, host }: DriverContext): Directory {
     if (this.#directory?.revision === store.revision) return this.#directory
-    const members = store.list('dockerName').flatMap(({ id, names }): Member[] => {
-      const endpoint = store.get('endpoint', id)
+    const members = store.list('dockerName').flatMap(({ id, names, withoutDns }): Member[] => {
+      const endpoint = withoutDns ? undefined : store.get('endpoint', id)
       const bridge = endpoint?.cni && store.get('network', endpoint.network)?.bridge
       return endpoint === undefined || bridge === undefined ? [] : [{ endpoint, bridge, names }]
     })

@@ -42,5 +42,6 @@ export function collectNames({ store, networks, containers }: NameSources): Name
 function storedName(store: Reader, id: string): string | undefined {
   const shared = store.get('dockerName', id)
   const cni = store.get('endpoint', id)?.cni?.container ?? store.get('network', id)?.cni?.name
-  return shared === undefined ? cni : (shared.names[0] ?? id)
+  // The names that a CNI runtime passes for policies are not unique.
+  return shared === undefined || shared.withoutDns ? cni : (shared.names[0] ?? id)
 }

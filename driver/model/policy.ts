@@ -45,7 +45,10 @@ const protocolNumbers = {
 type Filters = Pick<Port, 'inboundChain' | 'outboundChain'>
 
 /** Applies a network's defaults to the options of an endpoint. Returns undefined if there is no policy. */
-export function effectivePolicy(own: Policy | undefined, network: Network): Endpoint['policy'] {
+export function effectivePolicy(
+  own: Policy | undefined,
+  network: Pick<Network, 'options'>,
+): Endpoint['policy'] {
   const defaults = readPolicy(network.options)
   const [ingress, egress] = [own?.ingress ?? defaults.ingress, own?.egress ?? defaults.egress]
   const observes = own?.observes ?? defaults.observes
@@ -58,7 +61,11 @@ export function effectivePolicy(own: Policy | undefined, network: Network): Endp
 }
 
 /** Rejects a policy that a network cannot enforce. @throws DriverError code `INVALID_OPTION` */
-export function checkPolicy(reader: Reader, policy: Policy, network: Network): void {
+export function checkPolicy(
+  reader: Reader,
+  policy: Policy,
+  network: Pick<Network, 'gatewayMode' | 'internal'>,
+): void {
   const hosts = hostsBefore(reader, policyFormat).join(', ')
   if (hosts !== '')
     reject(`network policies require this version of MidoNet on all hosts; upgrade ${hosts} first`)

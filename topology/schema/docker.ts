@@ -156,6 +156,8 @@ export const dockerNameSchema = z.strictObject({
   host: idSchema,
   /** The primary name, followed by the aliases that Docker's DNS server resolves. */
   names: z.array(hostNameSchema).min(1).max(32),
+  /** The names of this CNI attachment are only for policies, so the agent serves no DNS for them. */
+  withoutDns: z.literal(true).optional(),
 })
 
 const egressModeSchema = z.enum(['routed', 'nat'])

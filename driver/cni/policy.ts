@@ -1,0 +1,57 @@
+/**
+ * Network policies of CNI attachments. A runtime takes a container's DNS servers from the result of ADD, so the
+ * attachment is given the DNS proxy without a setting of the user's.
+ */
+import { groupsWithPolicy } from '../../text/problem/docker.ts'
+import type { Endpoint } from '../../topology/model.ts'
+import { directions } from '../../topology/policy/entry.ts'
+import {
+  dnsProxyAddress,
+  entriesOf,
+  formatList,
+  hasLists,
+  type Policy,
+} from '../../topology/policy/list.ts'
+import type { Reader } from '../../topology/store/store.ts'
+import { checkPolicy } from '../model/policy.ts'
+import { needsDnsProxy } from '../model/policy-dns.ts'
+import { CniError } from './error.ts'
+import { type CniConfig, policyOf } from './request.ts'
+
+/** Returns whether an attachment gets the DNS proxy. @throws CniError code `invalidConfig` if it cannot use it */
+export function usesDnsProxy(config: CniConfig, policy: Policy, hasIpv4: boolean): boolean {
+  if (config.internal || !needsDnsProxy(policy)) return false
+  if (!hasIpv4) {
+    const peer = entriesOf(policy, 'egress').find((one) => one.peer.kind === 'dns')?.peer
+    if (peer?.kind !== 'dns') return false
+    const what = `egress: "${peer.name}" requires the DNS proxy, which has only an IPv4 address`
+    throw new CniError('invalidConfig', `${what}; add an IPv4 subnet to the network`)
+  }
+  const { nameservers }: { nameservers?: unknown } = Object(config.dns)
+  if ([nameservers ?? []].flat().every((one) => one === dnsProxyAddress)) return true
+  const what = `dns.nameservers: egress and observe require the DNS proxy at ${dnsProxyAddress}`
+  throw new CniError('invalidConfig', `${what}; remove the other servers`)
+}
+
+/** Rejects a new network if no container could start with its default policy. @throws CniError, DriverError */
+export function checkDefaultPolicy(reader: Reader, config: CniConfig): void {
+  const policy = policyOf(config)
+  if (policy.observes !== true && !hasLists(policy)) return
+  if (hasLists(policy) && config.securityGroups.length > 0)
+    throw new CniError('invalidConfig', groupsWithPolicy)
+  checkPolicy(reader, policy, { gatewayMode: 'virtual', internal: config.internal })
+  usesDnsProxy(config, policy, config.subnet !== undefined)
+}
+
+/** Describes the first key in which an endpoint's policy differs from the requested one, if any. */
+export function findPolicyDifference({ policy }: Endpoint, wanted: Policy): string | undefined {
+  const show = (list: Policy['ingress']) => (list ? `"${formatList(list.toSorted())}"` : 'not set')
+  for (const direction of directions) {
+    const [applied, configured] = [show(policy?.[direction]), show(wanted[direction])]
+    if (applied !== configured)
+      return `${direction} is ${applied} on the attachment, but ${configured} in the configuration`
+  }
+  const [applied, configured] = [policy?.observes === true, wanted.observes === true]
+  if (applied === configured) return undefined
+  return `observe is ${applied} on the attachment, but ${configured} in the configuration`
+}
