@@ -217,13 +217,15 @@ function keepSticking(sim: Simulation, vip: VirtualVip, member: VirtualMember): 
   else sim.sources.push(stick)
 }
 
+const balanceKinds = { question: 'led', sourced: 'sourced', answer: 'done' } as const
+
 /** Continues with routing. `sourced` is a request to which hairpin SNAT has already been applied. */
 function proceed(
   sim: Simulation,
   { id, router }: VirtualRouterPort,
   what: 'question' | 'sourced' | 'answer',
 ): 'balanced' {
-  sim.context.frame.balance = { kind: what === 'question' ? 'led' : 'done' }
+  sim.context.frame.balance = { kind: balanceKinds[what] }
   // Errors from the router must quote the untranslated packet.
   const kinds: readonly CtZone[] =
     what === 'sourced'

@@ -219,6 +219,7 @@ export function leaveBalanced(
   switch (todo.kind) {
     case 'back':
     case 'led':
+    case 'sourced':
     case 'done':
       return true
     case 'known':

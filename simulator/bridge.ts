@@ -27,6 +27,7 @@ import {
   vlanTci,
 } from '../packet/key-fields.ts'
 import { noteNeighbor } from './arp.ts'
+import { isAdmitted } from './balancer-policy.ts'
 import { simulateSolicitation } from './bridge6.ts'
 import { sharesLink } from './device/address.ts'
 import { isActive, placeTag, type VirtualBridge, type VirtualBridgePort } from './device/device.ts'
@@ -140,6 +141,7 @@ function noteSource(sim: Simulation, ingress: VirtualBridgePort, vlan: number): 
   const low = ethSrcLow(sim.work)
   const entry = bridge.macs.find(vlan * 0x1_0000 + high, low)
   if (entry === undefined) {
+    if (isAdmitted(sim)) return
     const mac = joinMac(high, low)
     sim.tag(macTag(bridge.id, mac, vlan))
     sim.effects.push({ kind: 'learnMac', port: ingress, mac, vlan })

@@ -43,6 +43,7 @@ import {
   leaveBalancedInDatapath,
   resumeBalancing,
 } from './balancer-ct.ts'
+import { admitsClient, asAdmitted, findHairpinList } from './balancer-policy.ts'
 import { isOrphan } from './chain/orphan.ts'
 import { findConfinement, hasReturnRoute } from './confinement.ts'
 import { hasAddress, sharesLink, sourceFor } from './device/address.ts'
@@ -220,7 +221,8 @@ function forwardIpv4(
     if (isDirectedBroadcast(egress, address)) return sim.drop('directed-broadcast')
   }
   if (!fitsLink(sim, ingress, egress, sim.mayFragment)) return tooBig(sim, ingress, linkMtu(egress))
-  if (!leave(sim, ingress, egress)) {
+  const list = egress === ingress ? findHairpinList(sim, egress) : undefined
+  if ((list !== undefined && !admitsClient(sim, egress, list)) || !leave(sim, ingress, egress)) {
     // Rules may have matched the egress port.
     sim.tag(egress.tag)
     return undefined
@@ -230,7 +232,8 @@ function forwardIpv4(
   sim.tag(hop.tag)
   sim.steps?.push(routeStep(router, route, egress))
   sim.rewriteTtl(ttl - 1)
-  sim.rewriteEth(hop.action, hop.words)
+  const { action, words } = list === undefined ? hop : asAdmitted(hop)
+  sim.rewriteEth(action, words)
   return egress
 }
 

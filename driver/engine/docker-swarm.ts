@@ -11,6 +11,8 @@ export interface DockerService {
    * the tasks.
    */
   readonly virtualIps: readonly DockerAddress[]
+  /** The other names that resolve to a VIP, such as the short name of a stack's service. */
+  readonly aliases?: readonly { readonly network: string; readonly name: string }[]
   /** The ports that are published on all hosts (ingress mode). */
   readonly ports: readonly DockerPort[]
   readonly tasks: readonly DockerTask[]
@@ -141,6 +143,7 @@ async function readServices(
     virtualIps: (Endpoint?.VirtualIPs ?? []).flatMap(({ NetworkID, Addr }) =>
       NetworkID && Addr ? [{ network: NetworkID, address: withoutPrefix(Addr) }] : [],
     ),
+    aliases: aliasesOf(Spec),
     ports: (Endpoint?.Ports ?? []).flatMap(describePort),
     ...describeTasks(
       tasks.filter(({ ServiceID }) => ServiceID === ID),
@@ -148,6 +151,13 @@ async function readServices(
     ),
   }))
   return described.some(needsOrder) ? inOrder(docker, described) : described
+}
+
+/** Docker has replaced each network's name with its id. Clients before API 1.25 set the networks on the service. */
+function aliasesOf(spec: Dockerode.ServiceSpec | undefined): NonNullable<DockerService['aliases']> {
+  return (spec?.TaskTemplate?.Networks ?? spec?.Networks ?? []).flatMap(
+    ({ Target = '', Aliases }) => (Aliases ?? []).map((name) => ({ network: Target, name })),
+  )
 }
 
 /** Returns whether a service publishes ports and has several networks besides `ingress`. */

@@ -23,8 +23,10 @@ import { bridgeOfLink, clearIdleLinks, findIdleLinks, putLink } from './gateway-
 import { syncIsolation } from './icc.ts'
 import { checkNeutronNetwork, isNeutronBridge } from './neutron-network.ts'
 import { limits, type NetworkOptions } from './options.ts'
+import { putVipNames } from './policy-peers.ts'
 import { findProvider, putProvider } from './provider.ts'
 import { checkRates, readRates } from './rate.ts'
+import { namedVipsOn } from './service-ids.ts'
 import { checkOverlap, subnetOf, type TakenSpace } from './subnet.ts'
 import { removeDevices } from './teardown.ts'
 
@@ -218,6 +220,8 @@ export function deleteNetwork(draft: Draft, id: string): readonly string[] {
   const links = referrers(draft, 'endpoint', 'network', id).flatMap((endpoint) =>
     deleteEndpoint(draft, endpoint.id),
   )
+  // A service's pool can outlive its network, which determines the groups of its names.
+  for (const vip of namedVipsOn(draft, network)) putVipNames(draft, vip, undefined)
   draft.delete('network', id)
   removeDevices(draft, network)
   draft.delete('dockerName', id)

@@ -1,6 +1,7 @@
 /**
  * The address groups of the container names in network policies. A group exists while a list names it. It is updated
  * in the transaction that stores a container's names or deletes its endpoint, so a reused address inherits nothing.
+ * The group of a Swarm service's name also has its VIP, which is what the name resolves to.
  */
 import { updateMembers } from '../../topology/address-group.ts'
 import { addressOf } from '../../topology/cidr.ts'
@@ -11,6 +12,7 @@ import { entriesOf } from '../../topology/policy/list.ts'
 import { policyMark } from '../../topology/references.ts'
 import { marked, referrers } from '../../topology/referrers.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
+import { type NamedVip, namedVipsOn } from './service-ids.ts'
 
 /** Returns the networks whose containers the lists on a network can name: those on its bridge and on its router. */
 export function networksAround(reader: Reader, { bridge, router }: Network): readonly Network[] {
@@ -39,11 +41,16 @@ export function ensurePeerGroup(
   if (draft.get('addressGroup', id) !== undefined) return
   const isNamed = (endpoint: Endpoint) =>
     draft.get('dockerName', endpoint.id)?.names.some((name) => name.toLowerCase() === peer.name)
-  const addresses = networksAround(draft, network)
+  const around = networksAround(draft, network)
+  const vips = around
+    .flatMap((one) => namedVipsOn(draft, one))
+    .filter((vip) => groupsOfVip(draft, vip).includes(id))
+    .map(({ address }) => address)
+  const addresses = around
     .flatMap((one) => referrers(draft, 'endpoint', 'network', one.id))
     .filter((endpoint) => isNamed(endpoint) && groupsOf(draft, endpoint).includes(id))
     .flatMap(addressesOf)
-  draft.put('addressGroup', { id, addresses: [...new Set(addresses)] })
+  draft.put('addressGroup', { id, addresses: [...new Set([...addresses, ...vips])] })
 }
 
 /** Stores the names of an endpoint or a network, and updates the groups that depend on them. */
@@ -86,6 +93,26 @@ function groupsAround(reader: Reader, endpoint: Endpoint): readonly string[] {
   return [...ids]
 }
 
+/** Moves a service's VIP from the groups of its former names to those of its current names. */
+export function putVipNames(
+  draft: Draft,
+  before: NamedVip | undefined,
+  now: NamedVip | undefined,
+): void {
+  const groups = now === undefined ? [] : groupsOfVip(draft, now)
+  if (before !== undefined) {
+    // Docker may have given the address to a container before the service's removal is seen.
+    const isKept = (id: string) =>
+      (before.address === now?.address && groups.includes(id)) ||
+      referrers(draft, 'endpoint', 'network', before.network).some(
+        (one) => addressesOf(one).includes(before.address) && groupsOf(draft, one).includes(id),
+      )
+    const former = groupsOfVip(draft, before).filter((id) => !isKept(id))
+    change(draft, former, { come: [], gone: [before.address] })
+  }
+  if (now !== undefined) change(draft, groups, { come: [now.address], gone: [] })
+}
+
 function change(
   draft: Draft,
   ids: readonly string[],
@@ -100,8 +127,16 @@ function change(
 /** Returns the ids of the groups to which an endpoint belongs if they exist. */
 function groupsOf(reader: Reader, endpoint: Endpoint): readonly string[] {
   const names = reader.get('dockerName', endpoint.id)?.names
-  const network = names && reader.get('network', endpoint.network)
-  if (names === undefined || network === undefined) return []
+  return names === undefined ? [] : groupsOfNames(reader, endpoint.network, names)
+}
+
+function groupsOfVip(reader: Reader, { network, names }: NamedVip): readonly string[] {
+  return groupsOfNames(reader, network, names)
+}
+
+function groupsOfNames(reader: Reader, id: string, names: readonly string[]): readonly string[] {
+  const network = reader.get('network', id)
+  if (network === undefined) return []
   const networkName = network.cni?.name ?? reader.get('dockerName', network.id)?.names[0]
   const scopes = networkName === undefined ? [undefined] : [undefined, networkName]
   return scopes.flatMap((scope) => names.map((name) => peerGroupId(network, name, scope)))

@@ -1,7 +1,7 @@
 /**
  * Network policies in the topology. Each list becomes a chain on the container's port:
  *
- *   accept replies, ARP and neighbor discovery ▸ accept each entry ▸ drop
+ *   accept replies, ARP and neighbor discovery ▸ accept each entry ▸ accept what a load balancer has admitted ▸ drop
  *
  * Container names, DNS names and `host` are address groups, and `internet` is a jump (policy-peers.ts and
  * policy-host.ts). A chain's id is the hash of its content, so replicas share it. The last port to leave deletes it.
@@ -13,6 +13,7 @@ import { hostsBefore, policyFormat } from '../../topology/host-format.ts'
 import type { Condition, Endpoint, Network, Port } from '../../topology/model.ts'
 import type { Direction, Peer, PolicyEntry } from '../../topology/policy/entry.ts'
 import {
+  admittedMac,
   dnsGroupId,
   hostGroupId,
   internetChainId,
@@ -117,6 +118,9 @@ function putList(draft: Draft, plan: ListPlan): string {
   const lines: readonly { readonly line: Line; readonly entry?: number }[] = [
     ...preambleOf(network).map((line) => ({ line })),
     ...entries.flatMap((one, entry) => linesOf(one, plan).map((line) => ({ line, entry }))),
+    ...(direction === 'ingress' && entries.length > 0 ? admittedBy(network) : []).map((line) => ({
+      line,
+    })),
     { line: [undefined, { kind: 'drop' }] },
   ]
   const chain = listChainId(direction, [policy[direction], policy.observes, lines])
@@ -139,6 +143,17 @@ function preambleOf({ subnets6 }: Network): readonly Line[] {
     [{ ethType: { is: etherTypes.arp } }, accept],
     ...link.map((is): Line => [{ ...ofDiscovery, dst: { is } }, accept]),
   ]
+}
+
+/** Containers can choose a MAC address but not the gateway's IP address, and for the host it is the reverse. */
+function admittedBy({ router, subnets }: Network): readonly Line[] {
+  const gateways = router === undefined ? [] : subnets.flatMap(({ gateway }) => gateway ?? [])
+  return gateways.map(
+    (one): Line => [
+      { ethSrc: { is: { address: admittedMac } }, src: { is: hostCidr(addressOf(one)) } },
+      accept,
+    ],
+  )
 }
 
 function linesOf({ peer, protocol, ports }: PolicyEntry, plan: ListPlan): readonly Line[] {

@@ -11,12 +11,14 @@
  * VIP on all hosts, on the network through which the tasks reply.
  */
 import { deleteCascading, partsOf } from '../../topology/cascade.ts'
+import { isReadByAll, policyFormat } from '../../topology/host-format.ts'
 import type { Kind, Network, ObjectOf } from '../../topology/model.ts'
+import { hostNameSchema } from '../../topology/schema/field.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import type { DockerService, DockerTask } from '../engine/docker-swarm.ts'
+import { putVipNames } from './policy-peers.ts'
+import { namedVipOf, poolId, prefix, vipId } from './service-ids.ts'
 
-/** The id prefix of the objects that are created for services. */
-const prefix = 'swarm:'
 const protocols = ['tcp', 'udp'] as const
 
 /** Size limits of a service. */
@@ -25,6 +27,8 @@ export const limits = {
   tasks: 4096,
   /** The maximum number of published ports for each protocol. */
   ports: 256,
+  /** The maximum number of names by which policies can refer to a VIP. */
+  names: 32,
 } as const
 
 /** Returns the Swarm networks that have a router. Freed networks are included until their services are removed. */
@@ -118,9 +122,11 @@ export function planServices(
       if (vip.address.includes(':')) continue
       pools.add(putService(draft, network, { ...service, address: vip.address }, kept))
     }
-  for (const { id } of draft.list('balancerPool'))
-    if (id.startsWith(prefix) && !pools.has(id) && !kept.has(idOf(id)))
-      deleteCascading(draft, 'balancerPool', id)
+  for (const { id } of draft.list('balancerPool')) {
+    if (!id.startsWith(prefix) || pools.has(id) || kept.has(idOf(id))) continue
+    putVipNames(draft, namedVipOf(draft, id), undefined)
+    deleteCascading(draft, 'balancerPool', id)
+  }
   for (const { id } of draft.list('loadBalancer'))
     if (id.startsWith(prefix) && partsOf(draft, 'loadBalancer', id).length === 0)
       draft.delete('loadBalancer', id)
@@ -141,17 +147,24 @@ function putService(
   kept: Kept,
 ): string {
   const { address } = service
-  const pool = `${prefix}${service.id}:${network.id}`
+  const pool = poolId(service.id, network.id)
+  const before = namedVipOf(draft, pool)
+  const names = isReadByAll(draft, policyFormat) ? namesOf(service, network.id) : []
   const loadBalancer = balancerOf(draft, network.router ?? '')
   const ports = publishes(draft, network, service) ? service.ports : []
-  put(draft, 'balancerPool', { id: pool, loadBalancer, adminUp: true })
+  put(draft, 'balancerPool', {
+    id: pool,
+    loadBalancer,
+    adminUp: true,
+    ...(names.length > 0 && { peerNames: names }),
+  })
   for (const protocol of protocols) {
     const published = ports
       .filter((one) => one.protocol === protocol)
       .slice(0, limits.ports)
       .map(({ hostPort, port }) => ({ hostPort, port }))
     put(draft, 'vip', {
-      id: `${pool}:${protocol}`,
+      id: vipId(pool, protocol),
       loadBalancer,
       pool,
       address,
@@ -162,6 +175,7 @@ function putService(
       adminUp: true,
     })
   }
+  putVipNames(draft, before, { network: network.id, address, names })
   const members = service.tasks
     .slice(0, limits.tasks)
     .flatMap((task) => memberOf(task, pool, network.id))
@@ -170,6 +184,13 @@ function putService(
   for (const { id, pool: of } of draft.list('poolMember'))
     if (of === pool && !known.has(id) && !kept.has(idOf(id))) draft.delete('poolMember', id)
   return pool
+}
+
+function namesOf({ name, aliases = [] }: DockerService, network: string): string[] {
+  const names = [name, ...aliases.filter((one) => one.network === network).map((one) => one.name)]
+  return [...new Set(names)]
+    .filter((one) => hostNameSchema.safeParse(one).success)
+    .slice(0, limits.names)
 }
 
 /**

@@ -2,7 +2,9 @@ import test from 'ava'
 import type { DockerView } from '../../driver/engine/docker.ts'
 import type { DockerService, DockerTask } from '../../driver/engine/docker-swarm.ts'
 import { KnownEngine } from '../../driver/engine/known-engine.ts'
+import { createEndpoint } from '../../driver/model/endpoint.ts'
 import { deleteNetwork } from '../../driver/model/network.ts'
+import { putNames } from '../../driver/model/policy-peers.ts'
 import { needsServices, planServices } from '../../driver/model/service.ts'
 import { networkCalls } from '../../driver/plugin/network-driver.ts'
 import { ServiceWatch } from '../../driver/swarm/service-watch.ts'
@@ -224,3 +226,41 @@ test('a network that is marked as freed is restored if a service uses it', async
   t.is(store.get('network', network)?.freed, undefined)
   t.false(needsServices(store, [service(task('one', 2))]))
 })
+
+for (const isServiceFirst of [true, false])
+  test(`a service's VIP is a policy peer, with the ${isServiceFirst ? 'service' : 'list'} first`, async (t) => {
+    const context = await contextOf(t)
+    const { store, host } = context
+    await create(context)
+    const attach = (id: string, last: number, egress?: readonly string[]) =>
+      store.transact((draft) => {
+        const addresses = { address: `10.110.0.${last}/24`, address6: undefined, mac: undefined }
+        createEndpoint(draft, {
+          id,
+          network,
+          host,
+          ...addresses,
+          securityGroups: [],
+          policy: { egress },
+        })
+        putNames(draft, { id, host, names: [id] })
+      })
+    const plan = async (...services: DockerService[]) => {
+      await store.transact((draft) => planServices(draft, services))
+      t.false(needsServices(store, services))
+      return store.list('addressGroup').flatMap(({ addresses }) => addresses)
+    }
+    const aliases = [
+      { network, name: 'WWW' },
+      { network: 'another', name: 'far' },
+    ]
+    if (isServiceFirst) await plan({ ...service(), aliases })
+    await attach('client', 2, ['web:80', 'www:80', 'far:80'])
+    t.is(needsServices(store, [{ ...service(), aliases }]), !isServiceFirst)
+    t.deepEqual(await plan({ ...service(), aliases }), ['10.110.0.9', '10.110.0.9'])
+    t.deepEqual(await plan(service()), ['10.110.0.9'], 'the alias is removed')
+    t.deepEqual(await plan(), [])
+    await plan(service())
+    await attach('web', 9)
+    t.deepEqual(await plan(), ['10.110.0.9'], 'a container of that name has taken the address')
+  })

@@ -19,6 +19,17 @@ export function isOfPolicy(id: string): boolean {
   return id.startsWith(prefix)
 }
 
+/** Returns whether a chain is that of an ingress list. */
+export function isIngressChain(id: string): boolean {
+  return id.startsWith(`${prefix}ingress:`)
+}
+
+/**
+ * The source MAC address of a hairpinned request that an ingress list has accepted at the load balancer
+ * (simulator/balancer-policy.ts). It is the derived address of 0.0.0.1, which no container has.
+ */
+export const admittedMac = '02:6d:00:00:00:01'
+
 /** Returns the id of the chain of a list. `content` is everything that determines its rules. */
 export function listChainId(direction: Direction, content: unknown): string {
   return `${prefix}${direction}:${digest(content)}`

@@ -31,6 +31,8 @@ export const balancerPoolSchema = z.strictObject({
   /** A pool that is down accepts no new connections, as if all its members were down. */
   adminUp: z.boolean(),
   healthMonitor: idSchema.optional(),
+  /** The name and aliases of a Swarm service, by which network policies allow its VIP. */
+  peerNames: z.array(hostNameSchema).min(1).max(32).optional(),
 })
 
 /** A backend server. Port 0 preserves the connection's destination port. */
