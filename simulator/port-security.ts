@@ -4,11 +4,11 @@
  *
  * A VM, a member of a security group and a container with a network policy may use only the addresses that are
  * listed for their port, and so may the neighbors of a container with an ingress list. Any other container may also
- * use addresses that the topology has not assigned, as on Docker's bridge.
+ * use addresses that the topology has not assigned, as on Docker's bridge, but not to reach an ingress list.
  */
 
 import { contains, joinMac } from '../packet/address.ts'
-import { commonBits, isLinkLocal6, wordsOf6 } from '../packet/address6.ts'
+import { addressAt, commonBits, isLinkLocal6, wordsOf6 } from '../packet/address6.ts'
 import { readU16, readU32 } from '../packet/bytes.ts'
 import { transportStart } from '../packet/connection.ts'
 import { protoNone, protoUnreadable } from '../packet/extension.ts'
@@ -27,6 +27,8 @@ import {
   etherTypeWord,
   ethSrc,
   icmpType,
+  ipDst,
+  ipDstWord,
   ipFrag,
   ipProto,
   ipSrc,
@@ -34,6 +36,7 @@ import {
   portsWord,
   tpDst,
 } from '../packet/key-fields.ts'
+import { isIngressChain } from '../topology/policy/ids.ts'
 import type { VirtualBridge, VirtualBridgePort } from './device/device.ts'
 import type { Sources } from './device/workload.ts'
 import type { DropReason } from './explain/reason.ts'
@@ -152,6 +155,7 @@ function maySend(sim: Simulation, port: VirtualBridgePort, sources: Sources): bo
   if (listed !== undefined) return true
   const { container, bridge } = port
   if (container === undefined || !mayClaim(sim, port, sources, source)) return false
+  if (isRoutedToIngressList(sim, bridge)) return false
   sim.isSourceUnlisted = true
   if (listedPrefix(container.subnets, source) !== undefined) return true
   // Security group rules also trust the addresses of other networks.
@@ -161,6 +165,28 @@ function maySend(sim: Simulation, port: VirtualBridgePort, sources: Sources): bo
   const text = formatAny(source)
   sim.tag(memberAddressTag(text))
   return !container.memberAddresses.has(text)
+}
+
+/** Returns whether the destination has an ingress list on another network of the router, or is a VIP that may. */
+function isRoutedToIngressList(sim: Simulation, bridge: VirtualBridge): boolean {
+  const { work } = sim
+  sim.tag(linksTag(bridge.id))
+  for (const { tag, router } of bridge.routerPorts) {
+    sim.tag(linksTag(router.id))
+    for (const { peer } of router.ports) {
+      if (peer?.kind !== 'bridge') continue
+      sim.tag(linksTag(peer.bridge.id))
+      if (peer.bridge.ingressLists === 0) continue
+      const address = etherType(work) === etherTypeIpv6 ? addressAt(work, ipDstWord) : ipDst(work)
+      sim.seeIpDst(typeof address === 'number' ? 32 : 128)
+      sim.tag(tag)
+      if (typeof address === 'number' && router.balancer?.listens(address) === true) return true
+      const owner = ownerOfAddress(sim, peer.bridge, address)
+      if (owner !== undefined) sim.tag(owner.tag)
+      if (owner?.outbound?.observes === false && isIngressChain(owner.outbound.id)) return true
+    }
+  }
+  return false
 }
 
 /** Returns whether the port may advertise an address to its neighbors. */

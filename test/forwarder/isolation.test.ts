@@ -4,6 +4,8 @@ import { MemoryDatapath } from '../datapath/memory-datapath.ts'
 import { memoryWorld } from '../datapath/memory-world.ts'
 import { scaled } from '../effort.ts'
 import { testHostilePort } from '../isolation/hostile.ts'
+import { testHostileEgress } from '../isolation/policy-egress.ts'
+import { testHostileIngress } from '../isolation/policy-ingress.ts'
 import { testPrepared } from '../isolation/prepared.ts'
 import { testIsolation } from '../isolation/suite.ts'
 
@@ -14,7 +16,8 @@ for (const [name, options] of [
 ] as const) {
   const world = () => memoryWorld(new MemoryDatapath(options))
   testIsolation(test, world, name)
-  testHostilePort(test, world, { numRuns: scaled(200) }, name)
+  for (const testProperty of [testHostilePort, testHostileEgress, testHostileIngress])
+    testProperty(test, world, { numRuns: scaled(200) }, name)
 }
 
 testPrepared(test, () => memoryWorld(new MemoryDatapath({ guard: true })))

@@ -3,6 +3,8 @@ import test from 'ava'
 import type { World } from '../datapath/net.ts'
 import { scaled } from '../effort.ts'
 import { testHostilePort } from '../isolation/hostile.ts'
+import { testHostileEgress } from '../isolation/policy-egress.ts'
+import { testHostileIngress } from '../isolation/policy-ingress.ts'
 import { interfaces, testIsolation } from '../isolation/suite.ts'
 import { addInterfaces, restore } from './ovs-world.ts'
 
@@ -16,7 +18,8 @@ function restoreWithoutConnections(): World {
 }
 
 testIsolation(test, restoreWithoutConnections)
-testHostilePort(test, restoreWithoutConnections, {
-  numRuns: scaled(100),
-  interruptAfterTimeLimit: 120_000,
-})
+for (const testProperty of [testHostilePort, testHostileEgress, testHostileIngress])
+  testProperty(test, restoreWithoutConnections, {
+    numRuns: scaled(100),
+    interruptAfterTimeLimit: 120_000,
+  })

@@ -34,6 +34,8 @@ export function ethernet(src: string, dst: string, [type, bytes]: Payload, tags:
 export interface IpOptions {
   /** Makes the packet a first fragment with this many bytes of the body. */
   readonly fragmentBytes?: number | undefined
+  /** Makes the fragment a later one, which has no transport header. */
+  readonly isLater?: boolean | undefined
   /** Bytes after the end of the packet. */
   readonly padding?: Bytes | undefined
   readonly ttl?: number | undefined
@@ -50,6 +52,7 @@ export function ip(
   options: IpOptions = {},
 ): Payload {
   const { fragmentBytes, padding = [], headers = 0 } = options
+  const offset = fragmentBytes && options.isLater ? 4 : 0
   const addresses = [...addressBytes(src), ...addressBytes(dst)]
   if (!isIpv6(src)) {
     const data = body.slice(0, fragmentBytes)
@@ -60,7 +63,7 @@ export function ip(
       0,
       7,
       fragmentBytes ? 0x20 : 0,
-      0,
+      offset,
       options.ttl ?? 64,
       protocol,
     ]
@@ -80,7 +83,7 @@ export function ip(
   const first = headers > 0 ? 60 : protocol
   const fullBody = [...chain.flat(), ...body]
   const data = fragmentBytes
-    ? [first, 0, 0, 1, 0, 0, 0, 7, ...fullBody.slice(0, fragmentBytes)]
+    ? [first, 0, 0, 1 + 8 * offset, 0, 0, 0, 7, ...fullBody.slice(0, fragmentBytes)]
     : fullBody
   const fields = [
     0x60,

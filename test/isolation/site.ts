@@ -7,9 +7,12 @@ import { createEndpoint } from '../../driver/model/endpoint.ts'
 import { macOfEndpoint, macOfGateway } from '../../driver/model/mac.ts'
 import { createNetwork } from '../../driver/model/network.ts'
 import { readNetworkOptions } from '../../driver/model/options.ts'
+import { putNames } from '../../driver/model/policy-peers.ts'
 import { Forwarder } from '../../forwarder/forwarder.ts'
 import { noDevices } from '../../forwarder/tunnels.ts'
 import { type Condition, kinds } from '../../topology/model.ts'
+import { dnsGroupId } from '../../topology/policy/ids.ts'
+import type { Policy } from '../../topology/policy/list.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Change, Draft, Store } from '../../topology/store/store.ts'
 import { MemoryDatapath } from '../datapath/memory-datapath.ts'
@@ -41,6 +44,9 @@ export const outside: SiteEndpoint = {
   ...{ ip: '169.254.1.1', ip6: 'fd99::1' },
 }
 
+/** The addresses of the host's external interface. */
+export const hostAddresses = { ip: '198.51.100.1', ip6: '2001:db8:99::1' } as const
+
 /** A security group rule. */
 export type Rule = readonly [action: 'accept' | 'drop', condition?: Condition]
 
@@ -49,6 +55,9 @@ export interface Attachment {
   readonly groups?: readonly string[]
   readonly allowed?: readonly string[]
   readonly sandbox?: string
+  readonly policy?: Policy | undefined
+  /** The name by which policies refer to the container. */
+  readonly name?: string
 }
 
 /** A builder for the topology. */
@@ -72,6 +81,27 @@ export class Plan {
       subnets: [{ subnet: `10.${number}.0.0/24`, gateway: `${gateway.ip}/24` }],
       subnets6: [{ subnet: `fd00:${number}::/64`, gateway: `${gateway.ip6}/64` }],
     })
+    putNames(this.draft, { id: `n${number}`, host, names: [`n${number}`] })
+  }
+
+  /** Adds a VIP for all TCP and UDP ports of one member. */
+  vip(address: string, member: SiteEndpoint): void {
+    const [loadBalancer, pool, adminUp] = ['balancer', 'pool', true]
+    this.draft.put('loadBalancer', { id: loadBalancer, router: 'shared', adminUp })
+    this.draft.put('balancerPool', { id: pool, loadBalancer, adminUp })
+    this.draft.put('poolMember', {
+      id: 'member',
+      pool,
+      address: member.ip,
+      port: 0,
+      weight: 1,
+      adminUp,
+    })
+    for (const protocol of ['tcp', 'udp'] as const)
+      this.draft.put('vip', {
+        ...{ id: protocol, loadBalancer, pool, address, protocol },
+        ...{ port: 0, persistence: 'none', adminUp },
+      })
   }
 
   uplink(): void {
@@ -122,12 +152,14 @@ export class Plan {
 
   container(
     { id, network, ip, ip6 }: SiteEndpoint,
-    { groups = [], allowed, sandbox }: Attachment = {},
+    { groups = [], allowed, sandbox, policy, name }: Attachment = {},
   ): void {
     const endpoint = createEndpoint(this.draft, {
       ...{ id, network: `n${network}`, host, address: `${ip}/24`, address6: `${ip6}/64` },
-      ...{ mac: undefined, securityGroups: groups, allowedAddresses: allowed },
+      ...{ mac: undefined, securityGroups: groups, allowedAddresses: allowed, policy },
+      hostAddresses: () => [`${hostAddresses.ip}/24`, `${hostAddresses.ip6}/64`],
     })
+    if (name !== undefined) putNames(this.draft, { id, host, names: [name] })
     if (sandbox !== undefined) this.draft.put('endpoint', { ...endpoint, sandbox })
     this.#bind(id)
   }
@@ -180,6 +212,21 @@ export class Site {
 
   async change(write: (plan: Plan) => void): Promise<void> {
     await this.store.transact((draft) => write(new Plan(draft)))
+  }
+
+  /** Adds or removes the addresses that a container has resolved for a DNS entry. */
+  setResolved(
+    from: SiteEndpoint,
+    name: string,
+    addresses: readonly string[],
+    isMember = true,
+  ): void {
+    const resolved = addresses.map((address) => ({
+      port: from.id,
+      group: dnsGroupId(name),
+      address,
+    }))
+    this.forwarder.topology.portPolicies.setResolved(resolved, isMember)
   }
 
   /** Injects a frame and returns the frames that leave as a result. */

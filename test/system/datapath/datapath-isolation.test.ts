@@ -4,6 +4,8 @@ import { openEbpfDatapath } from '../../../datapath/ebpf/ebpf-datapath.ts'
 import type { World } from '../../datapath/net.ts'
 import { isLong, scaled, soakMs } from '../../effort.ts'
 import { testHostilePort } from '../../isolation/hostile.ts'
+import { testHostileEgress } from '../../isolation/policy-egress.ts'
+import { testHostileIngress } from '../../isolation/policy-ingress.ts'
 import { testPrepared } from '../../isolation/prepared.ts'
 import { interfaces, testIsolation } from '../../isolation/suite.ts'
 import { enterFreshNetwork, TapPort } from '../../lab/tap-port.ts'
@@ -32,3 +34,8 @@ testHostilePort(test, restore, {
   numRuns: scaled(isLong ? 5_000 : 100),
   interruptAfterTimeLimit: isLong ? soakMs / 10 : 60_000,
 })
+for (const testPolicy of [testHostileEgress, testHostileIngress])
+  testPolicy(test, restore, {
+    numRuns: scaled(isLong ? 5_000 : 30),
+    interruptAfterTimeLimit: isLong ? soakMs / 10 : 60_000,
+  })
