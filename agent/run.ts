@@ -32,6 +32,8 @@ import { startApi } from './api.ts'
 import { bgpFolder, startSpeakers } from './bgp.ts'
 import { Console } from './console/console.ts'
 import { diagnosticHandlers, tracePartsOf } from './diagnostics.ts'
+import { Addresses, type AddressWorker } from './dns/addresses.ts'
+import { DnsProxy, type DnsProxyHost } from './dns/proxy.ts'
 import { startDockerProxy } from './docker-proxy/proxy.ts'
 import { checkProxySocket } from './docker-proxy/socket-path.ts'
 import { EventHistory } from './events/history.ts'
@@ -126,9 +128,9 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     return opened.store
   })
   const settled = async (revision: Revision) => {
-    const { store, forwarding, gateway } = await opening
-    await gateway.settled(revision)
-    // The gateway may have written a later revision with the NAT rules of its uplinks.
+    const { store, forwarding, gateway, lookups } = await opening
+    await Promise.all([gateway.settled(revision), lookups.settled()])
+    // Later revisions may contain the NAT rules of the gateway's uplinks, and the port of the DNS proxy.
     await forwarding.settled(Math.max(revision, store.revision))
   }
 
@@ -220,6 +222,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     await opened?.speakers.close()
     await opened?.gateway.close()
     await opened?.forwarding.close()
+    opened?.lookups.close()
     traffic.close()
     await opened?.store.close()
     removePidFile(settings.runDir)
@@ -272,6 +275,7 @@ interface Opened {
   readonly hostId: string
   readonly store: Store
   readonly forwarding: WorkerSupervisor
+  readonly lookups: DnsProxy
   readonly gateway: Gateway
   readonly speakers: Speakers
   readonly vteps: VtepControllers
@@ -305,19 +309,10 @@ async function openParts(
   const speakers = startSpeakers(settings, { id: hostId, store, links, held })
   // Learned routes must be restored first, or the worker would evict the flows that depend on them.
   await speakers.adopted
-  const { flowLimit, connectionLimit, portConnectionLimit, datapath } = settings
-  const forwarding = new WorkerSupervisor(
-    store,
-    {
-      hostId,
-      flowLimit,
-      connectionLimit,
-      portConnectionLimit,
-      datapath,
-      timers,
-      stateDir: settings.stateDir,
-      stateFile: stateFileOf(settings),
-    },
+  const { forwarding, lookups } = startForwarding(
+    settings,
+    timers,
+    { store, hostId, links },
     listener,
   )
   const fastPath = openFastPath()
@@ -333,7 +328,53 @@ async function openParts(
   const { vtepCa: ca, vtepCert: cert, vtepKey: key } = settings
   const vteps = new VtepControllers(store, hostId, { ca, cert, key })
   const openStack = new OpenStack(settings, { store, hostId, links, held, forwarding })
-  return { hostId, store, forwarding, gateway, fastPath, speakers, vteps, openStack, stopFollowing }
+  return {
+    hostId,
+    store,
+    forwarding,
+    lookups,
+    gateway,
+    fastPath,
+    speakers,
+    vteps,
+    openStack,
+    stopFollowing,
+  }
+}
+
+/** Starts the forwarding worker, and the DNS proxy whose addresses the worker needs from its start. */
+function startForwarding(
+  settings: Settings,
+  timers: Timers,
+  host: Pick<DnsProxyHost, 'store' | 'hostId' | 'links'>,
+  listener: WorkerListener,
+): Pick<Opened, 'forwarding' | 'lookups'> {
+  const { flowLimit, connectionLimit, portConnectionLimit, datapath, stateDir } = settings
+  const worker: AddressWorker = {
+    open: (members) => forwarding.call('openResolved', members),
+    release: (members) => forwarding.call('releaseResolved', members),
+  }
+  const addresses = new Addresses(addressFileOf(settings), worker, timers.dnsHold)
+  const limits = { flowLimit, connectionLimit, portConnectionLimit }
+  const forwarding = new WorkerSupervisor(
+    host.store,
+    {
+      ...limits,
+      hostId: host.hostId,
+      datapath,
+      timers,
+      stateDir,
+      stateFile: stateFileOf(settings),
+    },
+    listener,
+    () => addresses.members(),
+  )
+  const onNewLink = () => forwarding.handleNewLink()
+  return { forwarding, lookups: new DnsProxy({ ...host, addresses, onNewLink }) }
+}
+
+function addressFileOf({ runDir }: Pick<Settings, 'runDir'>): string {
+  return join(runDir, 'dns-addresses')
 }
 
 function stateFileOf({ runDir }: Pick<Settings, 'runDir'>): string {
@@ -380,7 +421,7 @@ export async function clean(): Promise<void> {
   removeTunnels()
   openFastPath().remove()
   for (const left of await removeAll({ links: openLinks() })) console.error(`midonet: ${left}`)
-  rmSync(stateFileOf(settings), { force: true })
+  for (const file of [stateFileOf(settings), addressFileOf(settings)]) rmSync(file, { force: true })
   const attached = openLinks().list().filter(isContainerLink).length
   if (attached > 0)
     console.error(

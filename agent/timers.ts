@@ -31,6 +31,8 @@ const names = [
   'stateFile',
   /** Between two searches for problems and repairs to log. Default 5 s. */
   'eventLog',
+  /** The shortest time for which a resolved address stays allowed. Default 1 h. */
+  'dnsHold',
 ] as const
 
 /** Periods in milliseconds. */

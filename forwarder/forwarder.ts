@@ -10,6 +10,7 @@ import createDebug from 'debug'
 import type { Datapath, InstalledFlow, Upcall } from '../datapath/datapath.ts'
 import { MalformedError } from '../packet/bytes.ts'
 import { composeFrame } from '../packet/compose.ts'
+import type { ResolvedAddress } from '../simulator/compile/port-policy.ts'
 import type { RecordedTrace } from '../simulator/compile/trace.ts'
 import { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import type { Zone } from '../simulator/state/zones.ts'
@@ -366,6 +367,11 @@ export class Forwarder {
   /** Returns the flow state as messages, to be persisted for the next agent. */
   statePages(): IterableIterator<Uint8Array> {
     return statePages(this.topology, this.#now)
+  }
+
+  /** Adds or removes addresses that containers have resolved, and removes the flows that contradict the result. */
+  setResolved(addresses: readonly ResolvedAddress[], isMember: boolean): void {
+    this.#follow(this.topology.portPolicies.setResolved(addresses, isMember))
   }
 
   /** Processes up to `budget` upcalls without blocking, and returns their number. */

@@ -1,16 +1,13 @@
 /**
- * The path between OpenStack VMs and their host's metadata proxy, which bypasses all devices and chains. The
- * proxy sees an alias address that is derived from the port (topology/metadata.ts). A VM therefore cannot
- * impersonate another, and connections need no state.
+ * The path between OpenStack VMs and their host's metadata proxy (see host-service.ts and topology/metadata.ts).
  *
  *  VM ── port ── [ source becomes the alias ] ──▶ proxy
  *  VM ◀─ port ── [ destination is restored ] ──── proxy
  */
 
-import { macHigh, macLow } from '../packet/address.ts'
 import { etherTypeArp, etherTypeIpv4, protoTcp } from '../packet/extract.ts'
-import { fields, fragNone } from '../packet/flow-key.ts'
-import { etherType, ipDst, ipFrag, ipProto, ipSrc, tpDst, vlanTci } from '../packet/key-fields.ts'
+import { fields } from '../packet/flow-key.ts'
+import { etherType, ipDst, ipSrc, tpDst, vlanTci } from '../packet/key-fields.ts'
 import {
   aliasOf,
   metadataIp,
@@ -18,19 +15,23 @@ import {
   metadataTcpPort,
   readAlias,
 } from '../topology/metadata.ts'
-import type { Binding } from '../topology/model.ts'
 import type { VirtualPort } from './device/device.ts'
 import { dhcpServerMac } from './dhcp.ts'
+import {
+  aliasKeyOf,
+  deliver,
+  isAddressedTo,
+  portOfAliasKey,
+  unfragmentedProtocol,
+  type WorkloadFinder,
+} from './host-service.ts'
 import { exitPort } from './port.ts'
-import { tunnelKeyTag } from './table/tag.ts'
 import type { Simulation } from './walk/simulation.ts'
 
 /** Looks up the proxy and the VMs of this host. */
-export interface MetadataFinder {
+export interface MetadataFinder extends WorkloadFinder {
   /** The proxy's port, if the host has a proxy. */
   readonly metadataProxy: VirtualPort | undefined
-  readonly bindings: ReadonlyMap<string, Binding>
-  portOfKey(key: number): VirtualPort | undefined
 }
 
 /** Forwards a packet to or from the metadata proxy. Returns whether the packet was one. */
@@ -44,10 +45,8 @@ export function takesMetadata(sim: Simulation, finder: MetadataFinder, port: Vir
   if (port.vm === undefined || !port.adminUp || !isRequest(sim)) return false
   sim.seeIpSrc(32)
   const index = port.vm.addresses.indexOf(ipSrc(sim.work))
-  const tunnelKey = finder.bindings.get(port.id)?.tunnelKey
+  const tunnelKey = aliasKeyOf(sim, finder, port)
   if (index < 0 || tunnelKey === undefined) return false
-  sim.tag(port.tag)
-  sim.tag(tunnelKeyTag(tunnelKey))
   sim.steps?.push({ code: 'metadata-request', port: port.id })
   sim.rewriteIpSrc(aliasOf(tunnelKey, index))
   deliver(sim, proxy, metadataMac)
@@ -58,13 +57,7 @@ function isRequest(sim: Simulation): boolean {
   const { work } = sim
   sim.seeEthType()
   if (vlanTci(work) !== 0 || etherType(work) !== etherTypeIpv4) return false
-  sim.seeIpDst(8)
-  if (ipDst(work) >>> 24 !== metadataIp >>> 24) return false
-  sim.seeIpDst(32)
-  if (ipDst(work) !== metadataIp) return false
-  sim.seeProtocol()
-  sim.seeFragment()
-  if (ipProto(work) !== protoTcp || ipFrag(work) !== fragNone) return false
+  if (!isAddressedTo(sim, metadataIp) || unfragmentedProtocol(sim) !== protoTcp) return false
   sim.seeTpDst()
   return tpDst(work) === metadataTcpPort
 }
@@ -82,21 +75,9 @@ function leaveProxy(sim: Simulation, finder: MetadataFinder, proxy: VirtualPort)
   if (etherType(sim.work) !== etherTypeIpv4) return sim.drop('metadata-not-ipv4')
   sim.seeIpDst(32)
   const { tunnelKey, index } = readAlias(ipDst(sim.work))
-  sim.tag(tunnelKeyTag(tunnelKey))
-  const port = finder.portOfKey(tunnelKey)
-  if (port !== undefined) sim.tag(port.tag)
+  const port = portOfAliasKey(sim, finder, tunnelKey)
   const address = port?.vm?.addresses[index]
-  if (port?.vm === undefined || address === undefined || !port.adminUp)
-    return sim.drop('metadata-unknown-alias')
+  if (port?.vm === undefined || address === undefined) return sim.drop('metadata-unknown-alias')
   sim.rewriteIpDst(address)
-  deliver(sim, port, port.vm.mac)
-  return undefined
-}
-
-function deliver(sim: Simulation, port: VirtualPort, dst: number): void {
-  const src = dhcpServerMac
-  const words = Uint32Array.of(macHigh(dst), macLow(dst), macHigh(src), macLow(src))
-  sim.tag(port.tag)
-  sim.rewriteEth({ kind: 'setEth', dst, src }, words)
-  exitPort(sim, port)
+  return deliver(sim, port, port.vm.mac)
 }

@@ -10,6 +10,7 @@ import { inPortWord, tunnelSrc, vlanTci } from '../packet/key-fields.ts'
 import { floodExterior, simulateBridge } from './bridge.ts'
 import type { VirtualBridgePort, VirtualPort, VirtualRouterPort } from './device/device.ts'
 import { takesDhcp } from './dhcp.ts'
+import { type DnsProxyFinder, takesDns } from './dns-proxy.ts'
 import { enterDevice, leaveDevice, passIn, passOut, vlanZone } from './filter.ts'
 import { type MetadataFinder, takesMetadata } from './metadata.ts'
 import { mirrorAt } from './mirror.ts'
@@ -32,7 +33,7 @@ import type { flood, OutcomeKind } from './walk/outcome.ts'
 import type { Simulation } from './walk/simulation.ts'
 
 /** Looks up the ingress port of a packet. */
-export interface PortFinder extends TunnelFinder, MetadataFinder, PathFinder {
+export interface PortFinder extends TunnelFinder, MetadataFinder, DnsProxyFinder, PathFinder {
   readonly zones: Pick<Zones, 'waypoints'>
   ingressOf(key: FlowKey): VirtualPort | undefined
   /** Returns the router port whose routing daemon is behind a vport. */
@@ -45,7 +46,7 @@ export function simulate(topology: PortFinder, key: FlowKey, sim: Simulation): O
   start(sim, key)
   const port = topology.ingressOf(key)
   if (port !== undefined) {
-    if (!takesMetadata(sim, topology, port)) arrive(sim, port)
+    if (!takesMetadata(sim, topology, port) && !takesDns(sim, topology, port)) arrive(sim, port)
   } else if (!receiveFromTunnel(sim, topology, depart))
     enterUnbound(sim, topology.portOfDaemon(word(key, inPortWord)))
   return finish(sim)

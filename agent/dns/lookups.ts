@@ -15,6 +15,11 @@ export interface JudgedQuery {
   readonly name: string
   /** `observed` means that the egress list lacks the name, but is in observe mode. */
   readonly verdict: 'allowed' | 'denied' | 'observed'
+  /**
+   * Set for an unlisted name that the C library has probably made up: a reverse lookup, or a full name with one of
+   * the host's search domains appended. It does not belong in an egress list.
+   */
+  readonly isIncidental?: boolean
 }
 
 /** Read access to the lookups of this host's containers. */

@@ -20,6 +20,7 @@ import type { DeletionGuard } from '../../topology/deletion-guard.ts'
 import { kinds } from '../../topology/model.ts'
 import { withoutScope } from '../../topology/published.ts'
 import type { Store } from '../../topology/store/store.ts'
+import type { DnsProxy } from '../dns/proxy.ts'
 import type { OpenStack } from '../openstack/openstack.ts'
 import type { Settings } from '../settings.ts'
 import { version } from '../version.ts'
@@ -37,6 +38,7 @@ export interface Parts {
   readonly hostId?: string
   readonly store?: Store
   readonly forwarding?: WorkerSupervisor
+  readonly lookups?: DnsProxy
   readonly gateway?: Gateway
   readonly speakers?: Speakers
   readonly vteps?: VtepControllers
@@ -165,6 +167,7 @@ export function problemsOf(
     ...(parts.speakers?.problems ?? []),
     ...(parts.vteps?.problems ?? []),
     ...(parts.openStack?.problems ?? []),
+    ...(parts.lookups?.problems(() => driver?.names()) ?? []),
     expectsDocker(parts) ? driver?.reconciler.problem : undefined,
     ...(driver?.reconciler.problems ?? []),
     ...(driver?.containers.problems ?? []),

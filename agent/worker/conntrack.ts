@@ -17,6 +17,7 @@ import {
   type StateEntry,
   type StateKey,
 } from '../../simulator/state/entry.ts'
+import type { Zone } from '../../simulator/state/zones.ts'
 import type { Reader } from '../../topology/store/store.ts'
 
 interface Tuple {
@@ -55,6 +56,30 @@ export function listConnections(
       lines.push(`${formatEntry(entry, nowMs)},kept=agent,${zone.kind}=${zone.id}`)
   }
   return lines.sort().join('\n')
+}
+
+/** Returns the addresses at both ends of the open connections of each port. It reads the whole table. */
+export function connectedAddresses(
+  { connections }: Datapath,
+  { zones, state }: VirtualTopology,
+  ports: ReadonlySet<string>,
+): ReadonlyMap<string, ReadonlySet<string>> {
+  const found = new Map([...ports].map((port) => [port, new Set<string>()]))
+  const setOf = (zone: Zone | undefined) => (zone?.kind === 'port' ? found.get(zone.id) : undefined)
+  const add = (set: Set<string>, { src, dst }: Tuple) => set.add(src).add(dst)
+  for (const one of connections?.list() ?? []) {
+    if (isClosed(one.flags)) continue
+    const set =
+      setOf(zones.ofDatapath(one.zone)?.zone) ??
+      setOf(zones.ofDatapath(one.owner ?? one.zone)?.zone)
+    if (set !== undefined) add(set, tupleOfTracked(one))
+  }
+  for (const entry of state.entries()) {
+    const set = setOf(zones.at(entry.zoneNumber))
+    if (set !== undefined && !isClosed(connectionFlagsOf(entry)))
+      add(set, tupleOf(entry, entry.forward))
+  }
+  return found
 }
 
 /** Lists the fast path's connections as sorted lines. `port` is included if the address identifies one container. */

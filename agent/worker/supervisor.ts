@@ -9,6 +9,7 @@ import createDebug from 'debug'
 import type { ForwarderStatus } from '../../forwarder/forwarder.ts'
 import type { Denial } from '../../forwarder/observe/denials.ts'
 import type { Connection } from '../../forwarder/observe/traffic.ts'
+import type { ResolvedAddress } from '../../simulator/compile/port-policy.ts'
 import { errorMessage } from '../../text/error.ts'
 import { type Repair, recordRepair } from '../../text/repair.ts'
 import type { Kind } from '../../topology/model.ts'
@@ -141,6 +142,7 @@ export class WorkerSupervisor {
   readonly #stopWatch: () => void
   readonly #writer: LearnedStateWriter
   readonly #listener: WorkerListener | undefined
+  readonly #resolved: () => readonly ResolvedAddress[]
   readonly #calls = new Map<number, PendingCall>()
   /** The waiting callers in order of arrival. */
   #settling: Settling[] = []
@@ -159,7 +161,14 @@ export class WorkerSupervisor {
   #closed = false
   #datapath: ForwardingStatus['datapath']
 
-  constructor(store: Store, settings: WorkerSettings, listener?: WorkerListener) {
+  /** `resolved` returns the addresses that containers have resolved, for each new worker. */
+  constructor(
+    store: Store,
+    settings: WorkerSettings,
+    listener?: WorkerListener,
+    resolved: () => readonly ResolvedAddress[] = () => [],
+  ) {
+    this.#resolved = resolved
     this.#listener = listener
     this.#store = store
     this.#settings = settings
@@ -273,7 +282,7 @@ export class WorkerSupervisor {
     })
     worker.on('exit', () => this.#restart(worker))
     this.#sent = this.#store.revision
-    this.#post({ kind: 'snapshot', batch: snapshotOf(this.#store) })
+    this.#post({ kind: 'snapshot', batch: snapshotOf(this.#store), resolved: this.#resolved() })
   }
 
   #restart(worker: Worker): void {

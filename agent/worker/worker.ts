@@ -20,10 +20,13 @@ import type { RoundTripOptions } from '../../forwarder/observe/round-trip.ts'
 import type { Connection } from '../../forwarder/observe/traffic.ts'
 import type { SharedFact } from '../../forwarder/sharing.ts'
 import type { TunnelDevices } from '../../forwarder/tunnels.ts'
+import type { ResolvedAddress } from '../../simulator/compile/port-policy.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { ChangeBatch } from '../../topology/store/store.ts'
+import { membersOf, type Releasable } from '../dns/addresses.ts'
 import type { Timers } from '../timers.ts'
 import { AppliedMark } from './applied-mark.ts'
+import { connectedAddresses } from './conntrack.ts'
 import { runDpctl } from './dpctl.ts'
 import { type DatapathSettings, type OpenedDatapath, openDatapath } from './open-datapath.ts'
 import { readStateFile, StateFile } from './state-file.ts'
@@ -48,7 +51,12 @@ export interface WorkerData extends WorkerSettings {
 
 /** A message from the main thread. The first message is the only `snapshot`. */
 export type WorkerRequest =
-  | { readonly kind: 'snapshot' | 'batch'; readonly batch: ChangeBatch }
+  | {
+      readonly kind: 'snapshot'
+      readonly batch: ChangeBatch
+      readonly resolved: readonly ResolvedAddress[]
+    }
+  | { readonly kind: 'batch'; readonly batch: ChangeBatch }
   | { readonly kind: 'newLink' }
   | {
       readonly kind: 'call'
@@ -103,6 +111,15 @@ function createMethods(forwarder: Forwarder, datapath: Datapath) {
         hasMore,
         isIncomplete: traffic.isIncomplete,
       }
+    },
+    openResolved: (addresses: readonly ResolvedAddress[]) => forwarder.setResolved(addresses, true),
+    /** Removes the addresses that have no open connection, and returns for each whether it was removed. */
+    releaseResolved(addresses: readonly Releasable[]): readonly boolean[] {
+      const ports = new Set(addresses.map(({ port }) => port))
+      const peers = connectedAddresses(datapath, forwarder.topology, ports)
+      const isIdle = addresses.map(({ port, address }) => peers.get(port)?.has(address) !== true)
+      forwarder.setResolved(addresses.filter((_, at) => isIdle[at]).flatMap(membersOf), false)
+      return isIdle
     },
     trace: (port: string, packet: string) => forwarder.trace(port, packet),
     traceRoundTrip: (port: string, packet: string, options?: RoundTripOptions) =>
@@ -240,6 +257,8 @@ function handleRequest(
   switch (request.kind) {
     case 'snapshot':
       forwarder.apply(request.batch)
+      // Adoption would otherwise remove the flows of open connections to these addresses.
+      forwarder.setResolved(request.resolved, true)
       forwarder.adopt(readStateFile(stateFile))
       if (mark.reach(request.batch.revision)) send({ kind: 'applied' })
       return

@@ -118,6 +118,7 @@ export function compileBridgePort(
     hasStaticEntries: false,
     container: undefined,
     resolved: undefined,
+    dnsClient: undefined,
     ...portState(port, zone),
   }
 }

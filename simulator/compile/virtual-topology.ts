@@ -38,6 +38,7 @@ import {
 } from './compile.ts'
 import { Containers } from './container.ts'
 import { DhcpServices } from './dhcp.ts'
+import { DnsClients } from './dns-client.ts'
 import * as facts from './learned.ts'
 import { addAddress6, removeAddress6 } from './learned.ts'
 import { Mirrors } from './mirror.ts'
@@ -83,6 +84,7 @@ export class VirtualTopology {
   readonly #mirrors = new Mirrors()
   readonly #containers = new Containers()
   readonly portPolicies: PortPolicies
+  readonly dnsClients: DnsClients
   readonly #roles = new PortRoles()
   readonly balancers = new Balancers()
   readonly #speakers = new Speakers()
@@ -107,6 +109,7 @@ export class VirtualTopology {
     this.host = host
     this.peers = new Peers(host)
     this.portPolicies = new PortPolicies(host)
+    this.dnsClients = new DnsClients(host)
     this.remoteLearned = new RemoteLearned(host)
     this.natShares = new NatShares(host, this.peers)
     this.state.ports = this.natShares
@@ -196,6 +199,7 @@ export class VirtualTopology {
     this.vteps.apply(changes, this, this.#tags)
     this.#containers.apply(changes, this, this.#tags)
     this.portPolicies.apply(changes, this, this.#tags)
+    this.dnsClients.apply(changes, this, this.#tags)
     this.#roles.apply(changes, this, this.#tags)
     this.qos.apply(changes, this, this.#tags)
     const resized = this.#mtus.apply(changes, this.bridges, this.#tags)

@@ -25,7 +25,7 @@ import type { AnyAddress, Tag } from '../table/tag.ts'
 import type { VirtualBalancer } from './balancer.ts'
 import type { RemotePort, VtepEnd } from './remote.ts'
 import type { Check, NatAction } from './rule.ts'
-import type { VirtualContainer, VirtualMachine } from './workload.ts'
+import type { DnsClient, VirtualContainer, VirtualMachine } from './workload.ts'
 
 /** A port, bridge or router, each of which can have chains. */
 export interface Filtered {
@@ -79,6 +79,8 @@ export interface VirtualBridgePort extends PortState {
   container: VirtualContainer | undefined
   /** The addresses that the container has resolved, by DNS entry. Undefined if its egress list has no such entry. */
   resolved: Memberships | undefined
+  /** Defined for a local container whose queries go to the DNS proxy. */
+  dnsClient: DnsClient | undefined
 }
 
 /** A port of any device. */

@@ -25,6 +25,13 @@ export interface VirtualContainer {
   readonly memberAddresses: ReadonlyMap<string, number>
 }
 
+/** A container that its host's DNS proxy serves. */
+export interface DnsClient {
+  readonly mac: number
+  readonly address: number | undefined
+  readonly address6: Words6 | undefined
+}
+
 /** The addresses that may be used with one MAC address. */
 export interface Sources {
   readonly ipv4: Cidr[]

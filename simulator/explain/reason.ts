@@ -374,6 +374,11 @@ const dropReasons = {
     label: 'the alias is of no machine of this host',
   },
 
+  // The DNS proxy
+  'dns-proxy-not-running': { text: 'the DNS proxy is not running' },
+  'dns-proxy-not-dns': { text: 'the DNS proxy may send only DNS responses' },
+  'dns-proxy-unknown-alias': { text: "the DNS proxy's alias matches no container on this host" },
+
   // The forwarder, outside a simulation
   'malformed-frame': { text: 'malformed frame' },
   'queue-full': {

@@ -24,6 +24,7 @@ const renderers: Renderers = {
   'to-daemon': ({ port, vport }, name) =>
     `port ${name(port)}: output to the routing daemon on vport ${vport}`,
   'from-daemon': ({ port }, name) => `port ${name(port)}: received from the routing daemon`,
+  'dns-query': ({ port }, name) => `port ${name(port)}: query for the DNS proxy`,
   'metadata-request': ({ port }, name) => `port ${name(port)}: request for the metadata proxy`,
   'redirect-in': ({ port }, name) => `redirected to the ingress of port ${name(port)}`,
   'redirect-out': ({ port }, name) => `redirected to the egress of port ${name(port)}`,

@@ -28,7 +28,7 @@ export type PortStep =
   | Step<'enter', { port: string; device: 'bridge' | 'router' }>
   | Step<'link', { port: string; peer: string }>
   | Step<'output' | 'mirror-output' | 'to-daemon', { port: string; vport: number }>
-  | Step<'from-daemon' | 'metadata-request', { port: string }>
+  | Step<'from-daemon' | 'metadata-request' | 'dns-query', { port: string }>
   | Step<'redirect-in' | 'redirect-out' | 'redirect-skipped', { port: string }>
   | Step<'dscp', { port: string; dscp: number }>
   | Step<'tunnel-output' | 'tunnel-input', { port: string; host: string; key: number }>

@@ -44,6 +44,7 @@ export class Memberships {
       else this.#byAddress6.set(address, membership)
       this.#count(address, 1, tags)
     }
+    if (membership.groups.has(group)) return
     membership.groups.add(group)
     tags.push(membership.tag)
   }

@@ -20,15 +20,15 @@ const taps = readProjectFile('datapath/ebpf/ebpf-datapath.ts').matchAll(
 
 /** The names by the source file that creates the interfaces. */
 export const linksBySource: Readonly<Record<string, readonly string[]>> = {
-  'agent/openstack/metadata.ts': [
-    nameIn('agent/openstack/metadata.ts', /outer, inner\] = \['(.*?)'/),
-  ],
   // The user chooses the name of an interface that `midonet dpctl` adds.
   'agent/worker/dpctl.ts': [],
   'agent/worker/tunnel.ts': [nameOf({ kind: 'vxlan', port: 4789 }), nameOf({ kind: 'gre' })],
   'datapath/ebpf/ebpf-datapath.ts': [...taps].map(([, suffix]) => datapath + suffix),
   // The kernel creates an interface with the name of an Open vSwitch datapath.
   'datapath/ovs/module.ts': [datapath],
+  'datapath/linux/service-namespace.ts': ['agent/dns/proxy.ts', 'agent/openstack/metadata.ts'].map(
+    (path) => nameIn(path, /^const linkName = '(.*)'/m),
+  ),
   'driver/cni/cni.ts': [host],
   'driver/plugin/join.ts': [host, peer],
   'gateway/bgp/namespace.ts': [speakerInterface('port')],

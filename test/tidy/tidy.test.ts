@@ -108,7 +108,7 @@ const packages: Record<string, readonly string[]> = {
   ],
   express: ['api/', 'driver/plugin/server.ts'],
   dockerode: ['driver/engine/docker.ts', 'driver/engine/docker-swarm.ts'],
-  'dns-packet': ['driver/dns/server.ts'],
+  'dns-packet': ['driver/dns/server.ts', 'agent/dns/message.ts'],
   'prom-client': ['agent/status/metrics.ts'],
   preact: ['console/'],
   'preact/hooks': ['console/'],

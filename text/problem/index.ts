@@ -9,6 +9,7 @@ import { bgpProblems } from './bgp.ts'
 import type { ProblemOf } from './catalog.ts'
 import { containerProblems } from './container.ts'
 import { deletionProblems } from './deletion.ts'
+import { dnsProblems } from './dns.ts'
 import { dockerProblems } from './docker.ts'
 import { forwardingProblems } from './forwarding.ts'
 import { gatewayProblems } from './gateway.ts'
@@ -22,6 +23,7 @@ const catalog = {
   ...bgpProblems,
   ...containerProblems,
   ...deletionProblems,
+  ...dnsProblems,
   ...dockerProblems,
   ...forwardingProblems,
   ...gatewayProblems,

@@ -7,6 +7,8 @@ export const limits = { characters: 4_096, entries: 256 } as const
 
 /** The address of the agent's DNS proxy. Uplinks never use 169.254.0.0/24. */
 export const dnsProxyAddress = '169.254.0.53'
+/** The proxy's address for containers without IPv4. */
+export const dnsProxyAddress6 = 'fd6d:6964:6f::53'
 
 /** The lists of an endpoint, in canonical text. A missing list leaves its direction open, and `none` is empty. */
 export interface Policy {

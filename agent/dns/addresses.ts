@@ -1,0 +1,279 @@
+/**
+ * The addresses that this host's containers have resolved. The forwarding worker has a copy of those that are in a
+ * group. Removing an address cuts its connections, so only the worker removes one, after it has found none.
+ */
+import { setTimeout as sleep } from 'node:timers/promises'
+import type { ResolvedAddress } from '../../simulator/compile/port-policy.ts'
+import { AddressFile, type Line, type NameExpiry, readLines } from './address-file.ts'
+import type { ResolvedName } from './lookups.ts'
+
+/** The limits of stored addresses. */
+export const limits = {
+  perEndpoint: 4_096,
+  /** Eviction starts when less room is left, so that lookups need not wait for it. */
+  reserve: 256,
+  /** The number of addresses that one eviction examines. */
+  batch: 1_024,
+  namesPerAddress: 8,
+  /** The shortest time for which an address is kept. Clients cache addresses beyond their TTL. */
+  holdMs: 3_600_000,
+  /** Each removal reads the whole connection table. These bound how often, and the worker's share of time. */
+  pauseMs: 100,
+  share: 1 / 20,
+} as const
+
+/** The calls of the forwarding worker. Both reject if it is not running. */
+export interface AddressWorker {
+  /** Resolves when the datapath allows the addresses. */
+  open(addresses: readonly ResolvedAddress[]): Promise<void>
+  /** Removes the addresses that have no open connection, and returns for each whether it was removed. */
+  release(addresses: readonly Releasable[]): Promise<readonly boolean[]>
+}
+
+/** A stored address with all its groups. */
+export interface Releasable {
+  readonly port: string
+  readonly address: string
+  readonly groups: readonly string[]
+}
+
+/** An address of an answer, with the groups that it is to join. */
+export interface Grant {
+  readonly address: string
+  readonly ttlS: number
+  readonly groups: readonly string[]
+}
+
+interface Stored extends Releasable {
+  groups: readonly string[]
+  /** The most recent first. */
+  names: readonly NameExpiry[]
+  /** Counts the events after which the worker's copy may differ. `confirmed` is the last that it has caught up with. */
+  version: number
+  confirmed: number
+  /** Whether the worker is examining the address, and no lookup has returned it since. */
+  isLeaving: boolean
+}
+
+/** The addresses of all endpoints. */
+export class Addresses {
+  /** By endpoint and address, the least recently resolved first. */
+  readonly #tables = new Map<string, Map<string, Stored>>()
+  readonly #file: AddressFile
+  readonly #worker: AddressWorker
+  readonly #holdMs: number
+  /** The endpoints whose last lookup found no room. */
+  readonly full = new Set<string>()
+  readonly #evicting = new Map<string, Promise<void>>()
+  /** Resolves when the connection table may be read again. */
+  #turn: Promise<unknown> = Promise.resolve()
+  #isSweeping = false
+
+  /** Loads the addresses of the previous agent. */
+  constructor(path: string, worker: AddressWorker, holdMs: number = limits.holdMs) {
+    this.#worker = worker
+    this.#holdMs = holdMs
+    this.#file = new AddressFile(path, () => this.#all().map(lineOf))
+    for (const [port, address, groups, names] of readLines(path))
+      if (address === undefined) this.#tables.delete(port)
+      else if (groups === undefined) this.#tables.get(port)?.delete(address)
+      else Object.assign(this.#touch(port, address), { groups, names })
+  }
+
+  /** The interval at which to call `sweep`. */
+  get sweepMs(): number {
+    return this.#holdMs / 12
+  }
+
+  /** The reason why the file is out of date, if it is. */
+  get failure(): string | undefined {
+    return this.#file.failure
+  }
+
+  endpoints(): readonly string[] {
+    return [...this.#tables.keys()]
+  }
+
+  /** Returns what a new worker must know before it adopts flows. */
+  members(): readonly ResolvedAddress[] {
+    return this.#all().flatMap(membersOf)
+  }
+
+  namesOf(endpoint: string, address: string): readonly string[] {
+    return (this.#tables.get(endpoint)?.get(address)?.names ?? []).map(([name]) => name)
+  }
+
+  resolvedBy(endpoint: string): readonly ResolvedName[] {
+    return [...(this.#tables.get(endpoint)?.values() ?? [])].flatMap(({ address, names }) =>
+      names.map(([name, expiresMs]) => ({ name, address, expiresMs })),
+    )
+  }
+
+  /**
+   * Stores the addresses of an answer. Returns true if all are open already, and otherwise a promise of whether
+   * they have been opened. An address without groups is only remembered, and is skipped if there is no room.
+   */
+  add(endpoint: string, name: string, grants: readonly Grant[]): true | Promise<boolean> {
+    if (this.#hasRoom(endpoint, grants)) return this.#store(endpoint, name, grants)
+    if (grants.some(({ groups }) => groups.length > 0))
+      return this.#addLater(endpoint, name, grants)
+    void this.#evict(endpoint)
+    return true
+  }
+
+  /** Deletes the addresses of a deleted endpoint. The worker does that by itself. */
+  forget(endpoint: string): void {
+    this.full.delete(endpoint)
+    if (this.#tables.delete(endpoint)) this.#file.append([[endpoint]])
+  }
+
+  /** Makes the next lookups of an endpoint call the worker, which drops its copy when the egress list changes. */
+  distrust(endpoint: string): void {
+    for (const stored of this.#tables.get(endpoint)?.values() ?? []) stored.version++
+  }
+
+  /** Removes the expired addresses that have no open connection. */
+  async sweep(): Promise<void> {
+    if (this.#file.failure !== undefined) this.#file.rewrite()
+    if (this.#isSweeping) return
+    this.#isSweeping = true
+    await this.#release(() => {
+      const nowMs = Date.now()
+      return this.#all().filter(({ names }) => names.every(([, expiresMs]) => expiresMs <= nowMs))
+    })
+    this.#isSweeping = false
+  }
+
+  close(): void {
+    this.#file.close()
+  }
+
+  #all(): readonly Stored[] {
+    return [...this.#tables.values()].flatMap((table) => [...table.values()])
+  }
+
+  #hasRoom(endpoint: string, grants: readonly Grant[]): boolean {
+    const table = this.#tables.get(endpoint)
+    const added = grants.filter(({ address }) => table?.has(address) !== true).length
+    const room = limits.perEndpoint - (table?.size ?? 0) - added
+    if (added > 0 && room < limits.reserve) void this.#evict(endpoint)
+    return added === 0 || room >= 0
+  }
+
+  async #addLater(endpoint: string, name: string, grants: readonly Grant[]): Promise<boolean> {
+    for (let examined = 0; examined < limits.perEndpoint; examined += limits.batch) {
+      await this.#evict(endpoint)
+      if (!this.#tables.has(endpoint)) return false
+      if (this.#hasRoom(endpoint, grants)) return this.#store(endpoint, name, grants)
+    }
+    this.full.add(endpoint)
+    return false
+  }
+
+  #store(endpoint: string, name: string, grants: readonly Grant[]): true | Promise<boolean> {
+    const nowMs = Date.now()
+    const lines: Line[] = []
+    const unconfirmed = new Map<Stored, number>()
+    for (const { address, ttlS, groups } of grants) {
+      const stored = this.#touch(endpoint, address)
+      const keepMs = Math.max(ttlS * 1000, this.#holdMs)
+      const before = stored.names.find(([one]) => one === name)?.[1] ?? 0
+      // The margin saves a write for each repeated lookup.
+      const expiresMs = before >= nowMs + keepMs ? before : nowMs + Math.ceil(keepMs * 1.1)
+      stored.names = withName(stored.names, [name, expiresMs])
+      const added = groups.filter((group) => !stored.groups.includes(group))
+      if (added.length > 0) {
+        stored.groups = [...stored.groups, ...added]
+        stored.version++
+      }
+      if (added.length > 0 || expiresMs !== before) lines.push(lineOf(stored))
+      if (groups.length > 0 && stored.confirmed !== stored.version)
+        unconfirmed.set(stored, stored.version)
+    }
+    const opening = unconfirmed.size === 0 || this.#open(unconfirmed)
+    this.#file.append(lines)
+    return opening
+  }
+
+  async #open(versions: ReadonlyMap<Stored, number>): Promise<boolean> {
+    try {
+      await this.#worker.open([...versions.keys()].flatMap(membersOf))
+    } catch {
+      return false
+    }
+    for (const [stored, version] of versions) stored.confirmed = version
+    return true
+  }
+
+  /** Returns the record of an address, which is created if necessary and becomes the most recent. */
+  #touch(port: string, address: string): Stored {
+    const table = this.#tables.get(port) ?? new Map<string, Stored>()
+    this.#tables.set(port, table)
+    const fresh = { port, address, groups: [], names: [], version: 0, confirmed: -1 }
+    const stored = table.get(address) ?? { ...fresh, isLeaving: false }
+    table.delete(address)
+    table.set(address, stored)
+    stored.isLeaving = false
+    return stored
+  }
+
+  #evict(endpoint: string): Promise<void> {
+    const oldest = () => [...(this.#tables.get(endpoint)?.values() ?? [])].slice(0, limits.batch)
+    const evicting =
+      this.#evicting.get(endpoint) ??
+      this.#release(oldest).finally(() => this.#evicting.delete(endpoint))
+    this.#evicting.set(endpoint, evicting)
+    return evicting
+  }
+
+  /** Waits for its turn, and then has the worker examine the addresses that `choose` returns. */
+  #release(choose: () => readonly Stored[]): Promise<void> {
+    const released = this.#turn.then(() => this.#releaseNow(choose()))
+    this.#turn = released.then((pauseMs) => (pauseMs > 0 ? sleep(pauseMs) : undefined))
+    return released.then(() => undefined)
+  }
+
+  /** Returns the pause that must follow. */
+  async #releaseNow(chosen: readonly Stored[]): Promise<number> {
+    if (chosen.length === 0) return 0
+    for (const stored of chosen) {
+      stored.isLeaving = true
+      // A lookup from now on calls the worker, which handles that call after the removal.
+      stored.version++
+    }
+    const begunMs = performance.now()
+    const removed = await this.#worker
+      .release(chosen.map(({ port, address, groups }) => ({ port, address, groups })))
+      .catch(() => undefined)
+    const spentMs = performance.now() - begunMs
+    const lines: Line[] = []
+    for (const [at, stored] of chosen.entries()) {
+      const { port, address } = stored
+      const table = this.#tables.get(port)
+      if (!stored.isLeaving || table?.get(address) !== stored) continue
+      if (removed?.[at] === true) {
+        table.delete(address)
+        this.full.delete(port)
+        lines.push([port, address])
+      } else this.#touch(port, address)
+    }
+    this.#file.append(lines)
+    return removed === undefined ? limits.pauseMs : Math.max(limits.pauseMs, spentMs / limits.share)
+  }
+}
+
+/** Puts a name first. A name that is dropped passes its time on, because the address must not expire earlier. */
+function withName(names: readonly NameExpiry[], added: NameExpiry): readonly NameExpiry[] {
+  const others = names.filter(([name]) => name !== added[0])
+  const dropped = others.splice(limits.namesPerAddress - 1)
+  return [[added[0], Math.max(added[1], ...dropped.map(([, expiresMs]) => expiresMs))], ...others]
+}
+
+function lineOf({ port, address, groups, names }: Stored): Line {
+  return [port, address, groups, names]
+}
+
+/** Returns the memberships of an address. */
+export function membersOf({ port, address, groups }: Releasable): readonly ResolvedAddress[] {
+  return groups.map((group) => ({ port, group, address }))
+}

@@ -1,0 +1,248 @@
+/**
+ * DNS messages (RFC 1035, RFC 6891). Nothing of a container's query is forwarded except its name and type. An
+ * upstream answer is returned as it is, up to a record boundary, because encoding it again would lose its name
+ * compression and damage records of unknown types.
+ */
+import dns from 'dns-packet'
+import { formatIp } from '../../packet/address.ts'
+import { formatWords6 } from '../../packet/address6.ts'
+
+/** The size limits of messages. */
+export const limits = {
+  /** The largest query, and the largest answer over UDP. It needs no fragments on any IPv6 path. */
+  udpSize: 1_232,
+  /** The largest answer over UDP for a client without EDNS. */
+  plainSize: 512,
+  tcpSize: 65_535,
+  /** The records of an answer that are used. */
+  records: 512,
+  /** The CNAME records that are followed. */
+  chain: 16,
+  /** Longer TTLs are lowered to this, so that no client remembers an address for longer than the proxy. */
+  ttlS: 86_400,
+} as const
+
+/** The response codes that the proxy uses. */
+export const rcodes = { ok: 0, formErr: 1, servFail: 2, nxDomain: 3, notImp: 4 } as const
+/** The record types that the proxy interprets. */
+export const types = { a: 1, cname: 5, ptr: 12, aaaa: 28, opt: 41 } as const
+
+const headerSize = 12
+const classIn = 1
+const flags = { response: 0x8000, opcode: 0x7800, rcode: 0x000f } as const
+/** An OPT record without options that offers `udpSize`. */
+const optRecord = Buffer.of(0, 0, types.opt, limits.udpSize >> 8, limits.udpSize, 0, 0, 0, 0, 0, 0)
+/** The labels that are forwarded. Any other byte could make two different names look alike as text. */
+const plainLabel = /^[\w*/-]+$/
+
+/** A container's query. */
+export interface Query {
+  readonly id: number
+  /** The name in lower case, without a trailing dot. Undefined if a label has an unusual byte, such as a dot. */
+  readonly name: string | undefined
+  readonly type: number
+  /** Whether it is a standard query of the class IN. */
+  readonly isStandard: boolean
+  /** The largest answer that the client accepts over UDP. Undefined without EDNS. */
+  readonly ednsSize: number | undefined
+  /** The header and the question as received. The answer repeats them with the client's letter case. */
+  readonly head: Buffer
+}
+
+/** A record's name or address, with its TTL. */
+export interface Timed {
+  readonly text: string
+  readonly ttlS: number
+}
+
+/** An upstream server's answer. */
+export interface Answer {
+  readonly rcode: number
+  readonly isTruncated: boolean
+  /** The targets of the CNAME chain that starts at the question's name. */
+  readonly aliases: readonly Timed[]
+  /** The addresses at the end of that chain, if the question asks for addresses. */
+  readonly addresses: readonly Timed[]
+  readonly bytes: Buffer
+  /** The end of each record in the answer and authority sections, and the number of the former. */
+  readonly ends: readonly number[]
+  readonly answerCount: number
+}
+
+interface ResourceRecord {
+  readonly owner: string | undefined
+  readonly type: number
+  readonly ttlS: number
+  readonly dataAt: number
+  readonly end: number
+}
+
+/** Parses a query. Returns undefined for a message that must not be answered. */
+export function readQuery(message: Buffer): Query | undefined {
+  if (message.length < headerSize || message.length > limits.udpSize) return undefined
+  const bits = message.readUInt16BE(2)
+  if ((bits & flags.response) !== 0 || message.readUInt16BE(4) !== 1) return undefined
+  const question = readName(message, headerSize)
+  if (question === undefined || question.end + 4 > message.length) return undefined
+  let additionals: readonly dns.Answer[] = []
+  try {
+    if (message.length > question.end + 4) additionals = dns.decode(message).additionals ?? []
+  } catch {
+    return undefined
+  }
+  const opt = additionals.find((one) => one.type === 'OPT')
+  return {
+    id: message.readUInt16BE(0),
+    name: question.name,
+    type: message.readUInt16BE(question.end),
+    isStandard: (bits & flags.opcode) === 0 && message.readUInt16BE(question.end + 2) === classIn,
+    ednsSize: opt?.type === 'OPT' ? opt.udpPayloadSize : undefined,
+    head: message.subarray(0, question.end + 4),
+  }
+}
+
+/** Builds the query for an upstream server. */
+export function buildQuery(id: number, name: string, type: number, hasEdns: boolean): Buffer {
+  const questions = [{ name: name || '.', type: 'A' } as const]
+  const query = dns.encode({ id, type: 'query', flags: dns.RECURSION_DESIRED, questions })
+  query.writeUInt16BE(type, query.length - 4)
+  if (!hasEdns) return query
+  query.writeUInt16BE(1, 10)
+  return Buffer.concat([query, optRecord])
+}
+
+/** Parses the answer to a query of `buildQuery`, and lowers its TTLs in place. Returns undefined if it is none. */
+export function readAnswer(bytes: Buffer, query: Buffer): Answer | undefined {
+  const asked = readName(query, headerSize)
+  if (bytes.length < headerSize || asked?.name === undefined) return undefined
+  const bits = bytes.readUInt16BE(2)
+  const isResponse = (bits & (flags.response | flags.opcode)) === flags.response
+  if (!isResponse || bytes.readUInt16BE(0) !== query.readUInt16BE(0)) return undefined
+  const [rcode, isTruncated] = [bits & flags.rcode, (bits & dns.TRUNCATED_RESPONSE) !== 0]
+  const empty = { rcode, isTruncated, aliases: [], addresses: [], bytes, ends: [], answerCount: 0 }
+  // A server that rejects a query may omit the question.
+  if (!isFinal(empty) && bytes.readUInt16BE(4) === 0) return empty
+  const [question, start] = [readName(bytes, headerSize), asked.end + 4]
+  if (bytes.readUInt16BE(4) !== 1 || question?.name !== asked.name || bytes.length < start)
+    return undefined
+  if (bytes.readUInt32BE(asked.end) !== query.readUInt32BE(asked.end)) return undefined
+  if (!isFinal(empty)) return empty
+  const answerCount = Math.min(bytes.readUInt16BE(6), limits.records)
+  const count = Math.min(bytes.readUInt16BE(6) + bytes.readUInt16BE(8), limits.records)
+  const records = readRecords(bytes, start, count)
+  if (records === undefined) return undefined
+  const type = rcode === rcodes.ok ? query.readUInt16BE(asked.end) : 0
+  const chain = followChain(bytes, records.slice(0, answerCount), asked.name, type)
+  return { ...empty, ...chain, ends: records.map(({ end }) => end), answerCount }
+}
+
+/** Returns whether an answer settles the question, so that no other server or transport is needed. */
+export function isFinal({ rcode, isTruncated }: Pick<Answer, 'rcode' | 'isTruncated'>): boolean {
+  return !isTruncated && (rcode === rcodes.ok || rcode === rcodes.nxDomain)
+}
+
+/** Builds a response without records. */
+export function buildEmptyResponse(query: Query, rcode: number): Buffer {
+  return assemble(query, rcode, Buffer.alloc(0), 0, 0)
+}
+
+/** Builds the response with as many records of an answer as fit in `size` bytes. */
+export function buildResponse(query: Query, answer: Answer, size: number): Buffer {
+  const room = size - (query.ednsSize === undefined ? 0 : optRecord.length)
+  // Compression pointers only point backwards, so the records before any boundary remain valid.
+  const count = answer.ends.findLastIndex((end) => end <= room) + 1
+  const answers = Math.min(count, answer.answerCount)
+  const bits = answer.rcode | (answers < answer.answerCount ? dns.TRUNCATED_RESPONSE : 0)
+  const records = answer.bytes.subarray(query.head.length, answer.ends[count - 1] ?? 0)
+  return assemble(query, bits, records, answers, count - answers)
+}
+
+function assemble(
+  { head, ednsSize }: Query,
+  bits: number,
+  records: Buffer,
+  answers: number,
+  authorities: number,
+): Buffer {
+  const response = Buffer.concat([head, records, ...(ednsSize === undefined ? [] : [optRecord])])
+  const repeated = head.readUInt16BE(2) & (flags.opcode | dns.RECURSION_DESIRED)
+  response.writeUInt16BE(flags.response | dns.RECURSION_AVAILABLE | repeated | bits, 2)
+  response.writeUInt16BE(answers, 6)
+  response.writeUInt16BE(authorities, 8)
+  response.writeUInt16BE(ednsSize === undefined ? 0 : 1, 10)
+  return response
+}
+
+/** Reads a name. dns-packet cannot do this, because it joins labels that contain dots without a trace. */
+function readName(
+  bytes: Buffer,
+  start: number,
+): { readonly name: string | undefined; readonly end: number } | undefined {
+  const labels: string[] = []
+  let [at, floor, size, jumps, end] = [start, start, 1, 0, 0]
+  for (let length = bytes[at]; length !== 0; length = bytes[at]) {
+    if (length === undefined || at + 1 >= bytes.length) return undefined
+    if (length >= 0xc0) {
+      end ||= at + 2
+      at = bytes.readUInt16BE(at) & 0x3fff
+      if (at < headerSize || at >= floor || ++jumps > 127) return undefined
+      floor = at
+      continue
+    }
+    size += length + 1
+    if (length > 63 || size > 255) return undefined
+    labels.push(bytes.toString('latin1', at + 1, at + 1 + length))
+    at += length + 1
+  }
+  const isPlain = labels.every((label) => plainLabel.test(label))
+  return { name: isPlain ? labels.join('.').toLowerCase() : undefined, end: end || at + 1 }
+}
+
+function readRecords(bytes: Buffer, start: number, count: number): ResourceRecord[] | undefined {
+  const records: ResourceRecord[] = []
+  for (let at = start; records.length < count; ) {
+    const owner = readName(bytes, at)
+    if (owner === undefined || owner.end + 10 > bytes.length) return undefined
+    const dataAt = owner.end + 10
+    at = dataAt + bytes.readUInt16BE(dataAt - 2)
+    if (at > bytes.length) return undefined
+    const ttlS = Math.min(bytes.readUInt32BE(owner.end + 4), limits.ttlS)
+    bytes.writeUInt32BE(ttlS, owner.end + 4)
+    const type = bytes.readUInt16BE(owner.end + 2) === classIn ? bytes.readUInt16BE(owner.end) : 0
+    records.push({ owner: owner.name, type, ttlS, dataAt, end: at })
+  }
+  return records
+}
+
+/** Records for other names are ignored. They would let a zone's owner open addresses under any name. */
+function followChain(
+  bytes: Buffer,
+  records: readonly ResourceRecord[],
+  asked: string,
+  type: number,
+): Pick<Answer, 'aliases' | 'addresses'> {
+  const aliases: Timed[] = []
+  let name = asked
+  while (aliases.length < limits.chain) {
+    const link = records.find((one) => one.type === types.cname && one.owner === name)
+    const target = link && readName(bytes, link.dataAt)
+    if (link === undefined || target?.name === undefined || target.end !== link.end) break
+    name = target.name
+    aliases.push({ text: name, ttlS: link.ttlS })
+  }
+  const size = type === types.a ? 4 : type === types.aaaa ? 16 : undefined
+  const addresses = records
+    .filter((one) => one.type === type && one.owner === name && one.end - one.dataAt === size)
+    .map(({ dataAt, ttlS }) => {
+      const word = (at: number) => bytes.readUInt32BE(dataAt + 4 * at)
+      const text =
+        size === 4 ? formatIp(word(0)) : formatWords6([word(0), word(1), word(2), word(3)])
+      return { text, ttlS }
+    })
+  return { aliases, addresses }
+}
+
+/** Returns a message with the length prefix of DNS over TCP. */
+export function framed(message: Buffer): Buffer {
+  return Buffer.concat([Buffer.of(message.length >> 8, message.length), message])
+}

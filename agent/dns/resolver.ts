@@ -1,0 +1,168 @@
+/** The decisions about one container's queries, from the received message to the response. */
+import { withTimeout } from '../../text/error.ts'
+import type { PolicyEntry } from '../../topology/policy/entry.ts'
+import { dnsGroupId } from '../../topology/policy/ids.ts'
+import { entriesOf, type Policy } from '../../topology/policy/list.ts'
+import { mayOpen, patternsFor, resolvesAnyName } from '../../topology/policy/names.ts'
+import type { Addresses } from './addresses.ts'
+import type { JudgedQuery } from './lookups.ts'
+import {
+  type Answer,
+  buildEmptyResponse,
+  buildResponse,
+  limits as messageLimits,
+  type Query,
+  rcodes,
+  readQuery,
+  types,
+} from './message.ts'
+import type { Upstream } from './upstream.ts'
+
+/** The limits of one container's lookups. */
+export const limits = {
+  /** Further queries get SERVFAIL. Each needs a socket. */
+  inFlight: 256,
+  /** The time for which an answer waits for its addresses to be allowed. */
+  confirmMs: 1_000,
+  /** The CNAME targets that are remembered, and the shortest time for which each is. */
+  aliases: 1_024,
+  aliasMs: 5_000,
+} as const
+
+/**
+ * The types that are forwarded under a list of names: A, NS, CNAME, SOA, PTR, MX, TXT, AAAA, SRV, NAPTR, DS, SSHFP,
+ * DNSKEY, TLSA and CAA. SVCB and HTTPS are missing, because clients would connect to their address hints, which are
+ * not open. Without those records, they ask for A and AAAA.
+ */
+const listedTypes: ReadonlySet<number> = new Set([
+  1, 2, 5, 6, 12, 15, 16, 28, 33, 35, 43, 44, 48, 52, 257,
+])
+
+/** What the resolvers of all containers share. */
+export interface ResolverWorld {
+  readonly upstream: Pick<Upstream, 'ask' | 'config'>
+  readonly addresses: Pick<Addresses, 'add'>
+  isHostAddress(address: string): boolean
+  report(query: JudgedQuery): void
+}
+
+/** The resolver of one endpoint. */
+export class Resolver {
+  readonly #world: ResolverWorld
+  readonly #endpoint: string
+  readonly #egress: readonly PolicyEntry[]
+  readonly #groups: ReadonlyMap<string, string>
+  /** The verdict for a name that no DNS entry matches. */
+  readonly #otherwise: JudgedQuery['verdict']
+  readonly #udpSize: number
+  /** The targets of allowed names, with the DNS entries that they inherit and the end of each. Oldest first. */
+  readonly #aliases = new Map<string, Map<string, number>>()
+  #inFlight = 0
+
+  /** `mtu` is that of the endpoint's network. */
+  constructor(world: ResolverWorld, endpoint: string, policy: Policy | undefined, mtu: number) {
+    this.#world = world
+    this.#endpoint = endpoint
+    this.#egress = entriesOf(policy, 'egress')
+    const patterns = this.#egress.flatMap(({ peer }) => (peer.kind === 'dns' ? peer.name : []))
+    this.#groups = new Map(patterns.map((pattern) => [pattern, dnsGroupId(pattern)]))
+    const isOpen = policy?.egress === undefined || resolvesAnyName(this.#egress)
+    this.#otherwise = isOpen ? 'allowed' : policy.observes === true ? 'observed' : 'denied'
+    this.#udpSize = Math.min(messageLimits.udpSize, mtu - headersSize)
+  }
+
+  /** Returns the response to a message, or undefined if it is not a query. */
+  async respond(message: Buffer, transport: 'udp' | 'tcp'): Promise<Buffer | undefined> {
+    const query = readQuery(message)
+    if (query === undefined) return undefined
+    const { name, type } = query
+    if (name === undefined) return buildEmptyResponse(query, rcodes.nxDomain)
+    const patterns = this.#patternsOf(name)
+    const verdict = patterns.length > 0 ? 'allowed' : this.#otherwise
+    const isIncidental = verdict !== 'allowed' && this.#isIncidental(name, type)
+    this.#world.report({
+      endpoint: this.#endpoint,
+      name,
+      verdict,
+      ...(isIncidental && { isIncidental }),
+    })
+    // musl stops searching at REFUSED, and Docker's resolver turns it into SERVFAIL.
+    if (verdict === 'denied') return buildEmptyResponse(query, rcodes.nxDomain)
+    if (!query.isStandard || isMetaType(type)) return buildEmptyResponse(query, rcodes.notImp)
+    if (this.#otherwise !== 'allowed' && !listedTypes.has(type))
+      return buildEmptyResponse(query, rcodes.ok)
+    if (this.#inFlight >= limits.inFlight) return buildEmptyResponse(query, rcodes.servFail)
+    this.#inFlight++
+    try {
+      const answer = await this.#world.upstream.ask(name, type)
+      if (answer === undefined || !(await this.#open(name, patterns, answer)))
+        return buildEmptyResponse(query, rcodes.servFail)
+      return buildResponse(query, answer, this.#sizeFor(query, transport))
+    } finally {
+      this.#inFlight--
+    }
+  }
+
+  #sizeFor({ ednsSize = 0 }: Query, transport: 'udp' | 'tcp'): number {
+    if (transport === 'tcp') return messageLimits.tcpSize
+    return Math.min(Math.max(ednsSize, messageLimits.plainSize), this.#udpSize)
+  }
+
+  /** Returns the names of the DNS entries that allow a name, directly or through a CNAME record. */
+  #patternsOf(name: string): readonly string[] {
+    const own = patternsFor(this.#egress, name)
+    const inherited = [...(this.#aliases.get(name) ?? [])]
+    if (inherited.length === 0) return own
+    const nowMs = performance.now()
+    const live = inherited.flatMap(([pattern, endMs]) => (endMs > nowMs ? pattern : []))
+    return [...new Set([...own, ...live])]
+  }
+
+  #isIncidental(name: string, type: number): boolean {
+    if (type === types.ptr && /\.(in-addr|ip6)\.arpa$/.test(name)) return true
+    // A short name with a search domain may be a real host. A name that has a dot by itself hardly ever is.
+    return this.#world.upstream
+      .config()
+      .search.some(
+        (one) => name.endsWith(`.${one}`) && name.slice(0, -one.length - 1).includes('.'),
+      )
+  }
+
+  /** Returns whether the container may receive the answer. */
+  #open(name: string, patterns: readonly string[], answer: Answer): boolean | Promise<boolean> {
+    const { addresses, isHostAddress } = this.#world
+    if (patterns.length > 0) this.#rememberAliases(patterns, answer)
+    if (answer.addresses.length === 0) return true
+    const grants = answer.addresses.map(({ text: address, ttlS }) => {
+      const opening = patterns.filter((one) => mayOpen(one, address, isHostAddress(address)))
+      return { address, ttlS, groups: opening.flatMap((one) => this.#groups.get(one) ?? []) }
+    })
+    const opened = addresses.add(this.#endpoint, name, grants)
+    if (opened === true) return true
+    const confirmed = withTimeout(limits.confirmMs, opened, () => new Error('timed out'))
+    // Observe mode denies nothing.
+    return confirmed.catch(() => false).then((isOpen) => isOpen || this.#otherwise === 'observed')
+  }
+
+  #rememberAliases(patterns: readonly string[], { aliases }: Answer): void {
+    for (const { text, ttlS } of aliases) {
+      const ends = this.#aliases.get(text) ?? new Map<string, number>()
+      const endMs = performance.now() + Math.max(ttlS * 1000, limits.aliasMs)
+      for (const one of patterns) ends.set(one, Math.max(endMs, ends.get(one) ?? 0))
+      this.#aliases.delete(text)
+      this.#aliases.set(text, ends)
+    }
+    for (const oldest of this.#aliases.keys()) {
+      if (this.#aliases.size <= limits.aliases) break
+      this.#aliases.delete(oldest)
+    }
+  }
+}
+
+/** The size of an IPv6 header and a UDP header. */
+const headersSize = 48
+
+/** Zone transfers, ANY and the like (RFC 6895 section 3.1). */
+function isMetaType(type: number): boolean {
+  return type === 0 || type === types.opt || (type >= 128 && type <= 255)
+}

@@ -1,0 +1,125 @@
+/**
+ * An anonymous network namespace for the sockets of one of the agent's proxies. It disappears with the agent, and
+ * contains nothing else, so workloads cannot use it to reach the host or its other services.
+ */
+import { parseIp, parseIpv6 } from '../../packet/address.ts'
+import type { ContainerLinks, Links } from '../link.ts'
+import { openContainer } from './container-link.ts'
+import { ip6Bytes } from './ip6-bytes.ts'
+import { inNamespace, inNewNamespace } from './namespace.ts'
+import { NetlinkSocket } from './netlink.ts'
+import { linkHeader, message, openLinks, routeProtocol } from './rtnetlink.ts'
+import { bind, check, close, open, setSocketOption, socket } from './syscall.ts'
+
+const families = { inet: 2, inet6: 10 } as const
+const socketTypes = { tcp: 1, udp: 2 } as const
+/** O_CLOEXEC and SOCK_CLOEXEC. A child process would otherwise keep the namespace alive. */
+const closeOnExec = 0x80000
+const [socketLevel, reuseAddress] = [1, 2]
+const noArp = 0x80 // IFF_NOARP, linux/if.h
+
+/** The name of the namespace's end of its veth pair. */
+export const innerName = 'eth0'
+
+/** The veth pair that connects a namespace to the datapath. */
+export interface ServiceLink {
+  /** The name of the host's end. */
+  readonly name: string
+  /** The MAC address and the IP address of the namespace's end. */
+  readonly mac: string
+  readonly cidr: string
+  /** If absent, the namespace reaches only its subnets, and sends to them without resolving neighbors. */
+  readonly gateway?: string
+}
+
+/** A namespace with its veth pair. */
+export class ServiceNamespace {
+  readonly #host: Pick<Links, 'remove'>
+  readonly #name: string
+  readonly #fd: number
+  #links: ReturnType<typeof openLinks> | undefined
+
+  /** Replaces the veth pair of a previous agent. @throws LinkError, SystemCallError */
+  constructor(host: Pick<Links, 'remove'>, link: ServiceLink) {
+    this.#host = host
+    this.#name = link.name
+    host.remove(link.name)
+    this.#fd = inNewNamespace(() =>
+      check('open the namespace', open('/proc/thread-self/ns/net', closeOnExec)),
+    )
+    try {
+      const inside = this.enter(() => openContainer({ path: '/proc/thread-self/ns/net' }))
+      try {
+        this.#connect(inside, link)
+      } finally {
+        inside.close()
+      }
+    } catch (error) {
+      this.close()
+      throw error
+    }
+  }
+
+  /** The interfaces and addresses of the namespace. */
+  get links(): Links {
+    this.#links ??= this.enter(openLinks)
+    return this.#links
+  }
+
+  /** Runs synchronous work in the namespace. @throws SystemCallError */
+  enter<T>(work: () => T): T {
+    return inNamespace(`/proc/self/fd/${this.#fd}`, work)
+  }
+
+  /** Returns the descriptor of a bound socket. Node.js would open it later, in the host's namespace. */
+  bind(protocol: keyof typeof socketTypes, address: string, port: number): number {
+    const family = address.includes(':') ? families.inet6 : families.inet
+    const type = socketTypes[protocol] | closeOnExec
+    const fd = this.enter(() => check('socket', socket(family, type, 0)))
+    try {
+      if (protocol === 'tcp') setSocketOption(fd, socketLevel, reuseAddress, 1)
+      check(`bind ${address}`, bind(fd, socketAddress(family, address, port)))
+      return fd
+    } catch (error) {
+      close(fd)
+      throw error
+    }
+  }
+
+  /** Removes the veth pair. The namespace ends when its last socket is closed. */
+  close(): void {
+    try {
+      this.#host.remove(this.#name)
+    } finally {
+      this.#links?.close()
+      close(this.#fd)
+    }
+  }
+
+  #connect(inside: ContainerLinks, { name, mac, cidr, gateway }: ServiceLink): void {
+    inside.createVeth({ name, peerName: innerName, peerMac: mac, mtu: 1500 })
+    if (gateway === undefined) this.enter(() => disableArp(inside.find(innerName)?.index ?? 0))
+    inside.addAddress(innerName, cidr)
+    inside.setUp(innerName)
+    if (gateway !== undefined) inside.addRoute(innerName, { dst: '0.0.0.0/0', gw: gateway })
+  }
+}
+
+function disableArp(index: number): void {
+  const route = new NetlinkSocket(routeProtocol)
+  try {
+    route.change('disable ARP', message.newLink, 0, linkHeader(index, noArp, noArp))
+  } finally {
+    route.close()
+  }
+}
+
+/** struct sockaddr_in of linux/in.h, or struct sockaddr_in6 of linux/in6.h. */
+function socketAddress(family: number, address: string, port: number): Uint8Array {
+  const bytes = Buffer.alloc(family === families.inet ? 16 : 28)
+  bytes.writeUInt16LE(family, 0)
+  bytes.writeUInt16BE(port, 2)
+  if (family === families.inet) bytes.writeUInt32BE(parseIp(address) ?? 0, 4)
+  else bytes.set(ip6Bytes(parseIpv6(address) ?? 0n), 8)
+  return bytes
+}

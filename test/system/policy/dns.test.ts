@@ -1,0 +1,355 @@
+/**
+ * The DNS proxy with a Docker Engine. The host's resolvers are mocks, on loopback and outside. All of 44.1.0.0/16
+ * is a server outside the machine.
+ */
+import { createSocket } from 'node:dgram'
+import { readFileSync } from 'node:fs'
+import { setTimeout as sleep } from 'node:timers/promises'
+import test from 'ava'
+import dns from 'dns-packet'
+import { limits as addressLimits } from '../../../agent/dns/addresses.ts'
+import { formatIp } from '../../../packet/address.ts'
+import { aliasOf } from '../../../topology/metadata.ts'
+import { dnsProxyAddress, dnsProxyAddress6 } from '../../../topology/policy/list.ts'
+import { isLong } from '../../effort.ts'
+import { fixture } from '../../fixture.ts'
+import {
+  hostNamespaceOf,
+  type LookUpOptions,
+  lookUp,
+  MockUpstream,
+  openSocket,
+  setResolvers,
+} from '../../lab/dns-upstream.ts'
+import { Engine, hostAddress, outsideAddress } from '../../lab/engine.ts'
+import { assertEchoes, Sockets } from '../../lab/sockets.ts'
+import { timers } from '../../lab/timers.ts'
+import { eventually } from '../../wait.ts'
+
+const [loopback, dockerResolver] = ['127.0.0.53', '127.0.0.11']
+const upstream = new MockUpstream({
+  'api.example.com': ['44.1.0.1'],
+  'secret.example.com': ['44.1.0.2'],
+  'www.example.org': { cname: 'edge.cdn.example.net' },
+  'edge.cdn.example.net': ['44.1.0.3'],
+  'stream.example.org': ['44.1.0.4'],
+  'idle.example.org': ['44.1.0.5'],
+  'host.example.org': [hostAddress],
+  'big.example.org': Array.from({ length: 200 }, (_, at) => `44.1.1.${at + 1}`),
+})
+const killer = `--import ${new URL('../../lab/worker-killer.js', import.meta.url).href}`
+const opened: Sockets[] = []
+let engine: Engine
+
+test.after.always(async () => {
+  for (const one of [...opened, upstream]) one.close()
+  await engine?.close()
+})
+
+const start = fixture(async () => {
+  engine = await Engine.start([], { NODE_OPTIONS: killer }, (one) => setResolvers(one, loopback))
+  await engine.outside('ip', 'address', 'add', '44.1.0.0/16', 'dev', 'lo')
+  await upstream.listen(loopback, 53, hostNamespaceOf(engine))
+  await upstream.listen(outsideAddress, 53, await engine.namespaceOf('outside'))
+  await (await socketsOf('outside')).serve(443)
+  await network('net', '--subnet', '10.1.0.0/24')
+})
+
+function network(name: string, ...options: string[]): Promise<string> {
+  return engine.mustDocker('network', 'create', '-d', 'midonet', ...options, name)
+}
+
+async function socketsOf(name: string): Promise<Sockets> {
+  const sockets = new Sockets(await engine.namespaceOf(name))
+  opened.push(sockets)
+  return sockets
+}
+
+const listed = 'api.example.com:443 *.example.org:443'
+
+/** Starts a container that uses the proxy. An empty list leaves its egress open. */
+async function container(name: string, egress = listed, ...options: string[]) {
+  await start()
+  const attachment = egress === '' ? 'net' : `name=net,driver-opt=org.midonet.egress=${egress}`
+  await engine.sleeper(name, attachment, '--dns', dnsProxyAddress, ...options)
+  const [namespace, sockets] = [await engine.namespaceOf(name), await socketsOf(name)]
+  return {
+    namespace,
+    sockets,
+    /** Asks Docker's resolver, as the container's programs do. */
+    ask: (host: string, how?: LookUpOptions) => lookUp(namespace, dockerResolver, host, how),
+    askProxy: (host: string, how?: LookUpOptions) => lookUp(namespace, dnsProxyAddress, host, how),
+    reaches: (address: string, port = 443) =>
+      sockets
+        .connect(address, port)
+        .then((talk) => talk.echoes().finally(() => talk.socket.destroy())),
+    isDenied: (address: string, port = 443) =>
+      sockets.connect(address, port, 0, 700).then(
+        () => false,
+        () => true,
+      ),
+  }
+}
+
+async function removeContainers(): Promise<void> {
+  for (const sockets of opened.splice(1)) sockets.close()
+  const ids = (await engine.mustDocker('ps', '-aq')).split('\n').filter((id) => id !== '')
+  if (ids.length > 0) await engine.mustDocker('rm', '-f', ...ids)
+}
+
+test.afterEach.always(async (t) => {
+  if (!t.passed) t.log(engine.log('node'))
+  await removeContainers()
+})
+
+const answer = (...addresses: string[]) => ({ rcode: 'NOERROR', addresses, isTruncated: false })
+const noSuchName = { ...answer(), rcode: 'NXDOMAIN' }
+
+test.serial('a lookup opens its addresses, for that container only', async (t) => {
+  const [app, other] = [await container('app'), await container('other')]
+  t.true(await app.isDenied('44.1.0.1'))
+  t.deepEqual(await app.ask('api.example.com'), answer('44.1.0.1'))
+  t.true(await app.reaches('44.1.0.1'))
+  t.deepEqual(await app.ask('WWW.example.org', { transport: 'tcp' }), answer('44.1.0.3'))
+  t.true(await app.reaches('44.1.0.3'))
+  t.true(await other.isDenied('44.1.0.1'))
+  t.deepEqual(await app.ask('secret.example.com'), noSuchName)
+  t.false(upstream.names.includes('secret.example.com'))
+  t.deepEqual(await app.ask('other'), answer(await engine.address('other', 'net')))
+  t.deepEqual((await engine.status()).problems, [])
+})
+
+test.serial(
+  'the first act of a container can be a lookup, and the last takes the proxy along',
+  async (t) => {
+    await start()
+    const attachment = `name=net,driver-opt=org.midonet.egress=${listed}`
+    const run = ['run', '--rm', '--network', attachment, '--dns', dnsProxyAddress, 'midonet-test']
+    const query = ['nslookup', '-type=a', '-retry=1', 'api.example.com', dnsProxyAddress]
+    t.regex(await engine.mustDocker(...run, ...query), /Address: 44\.1\.0\.1/)
+    const left = async () =>
+      JSON.stringify(await engine.objects('port')) + (await engine.run('ip', '-o', 'link')).stdout
+    await eventually(t, left, (text) => !/dns/.test(text))
+  },
+)
+
+if (isLong) {
+  test.serial('no upstream server sees an unlisted name, on loopback or elsewhere', async (t) => {
+    const [app, closed] = [await container('app'), await container('closed', 'none')]
+    for (const [server, from] of [
+      [outsideAddress, hostAddress],
+      [loopback, '127.0.0.1'],
+    ] as const) {
+      await setResolvers(engine, server)
+      await eventually(
+        t,
+        () => app.ask('api.example.com').then(() => upstream.seen.at(-1)?.from),
+        from,
+      )
+      upstream.seen.length = 0
+      for (const type of ['A', 'AAAA', 'TXT', 'MX', 'NULL'] as const)
+        for (const transport of ['udp', 'tcp'] as const) {
+          t.deepEqual(await app.ask('data.example.com', { type, transport }), noSuchName)
+          t.deepEqual(await closed.ask('api.example.com', { type, transport }), noSuchName)
+        }
+      t.deepEqual(await app.ask('4.3.2.1.in-addr.arpa', { type: 'PTR' }), noSuchName)
+      const direct = await lookUp(app.namespace, outsideAddress, 'data.example.com', {
+        withinMs: 700,
+      })
+      t.is(direct.rcode, 'TIMEOUT')
+      t.deepEqual(upstream.names, [])
+    }
+  })
+
+  test.serial("without the dns option, Docker may forward from the host's namespace", async (t) => {
+    await start()
+    const { Version } = await engine.askDocker<{ Version: string }>('/version')
+    const bypasses: boolean[] = []
+    for (const [at, server] of [outsideAddress, loopback].entries()) {
+      await setResolvers(engine, server)
+      await engine.sleeper(`plain${at}`, 'net')
+      // No packet can leave a container without an interface.
+      await engine.exec(`plain${at}`, 'ip', 'link', 'set', 'eth0', 'down')
+      const [namespace, name] = [await engine.namespaceOf(`plain${at}`), `leak${at}.example.com`]
+      await lookUp(namespace, dockerResolver, name, { withinMs: 5_000 })
+      bypasses.push(upstream.names.includes(name))
+    }
+    t.log(`Docker ${Version}: remote ${bypasses[0]}, loopback ${bypasses[1]}`)
+    t.deepEqual(bypasses, [Number.parseInt(Version, 10) >= 28, true])
+  })
+
+  test.serial('10,000 lookups of rotating addresses cause no SYN retransmission', async (t) => {
+    const app = await container('app')
+    let count = 0
+    upstream.records.set('rotating.example.org', () => [formatIp(0x2c01_1000 + count++)])
+    const [before, begunMs] = [await engine.status(), performance.now()]
+    for (let done = 0; done < 10_000; done++) {
+      // The proxy drops queries beyond its rate.
+      while (performance.now() - begunMs < done * 1.25) await sleep(5)
+      const { rcode, addresses } = await app.ask('rotating.example.org')
+      if (rcode !== 'NOERROR') return t.fail(`lookup ${done}: ${rcode}`)
+      await (await app.sockets.connect(addresses[0] ?? '', 443)).end()
+    }
+    t.log(`${Math.round(performance.now() - begunMs)} ms`)
+    const counters = readFileSync(app.namespace.replace('ns/net', 'net/netstat'), 'utf8')
+    const [names = [], values = []] = counters.split('\n').map((line) => line.split(' '))
+    t.is(values[names.indexOf('TCPSynRetrans')], '0')
+    t.is(count, 10_000)
+    const { stdout } = await engine.run('wc', '-l', '/run/midonet/dns-addresses')
+    t.true(Number.parseInt(stdout, 10) <= 3 * addressLimits.perEndpoint + addressLimits.batch)
+    t.deepEqual((await engine.status()).problems, before.problems)
+    return t.true(await app.isDenied('44.1.16.0'))
+  })
+
+  test.serial('lookups cause no upcall each, and prepared flows leave the proxy out', async (t) => {
+    const open = await container('open', '')
+    await eventually(
+      t,
+      async () => (await engine.status()).forwarding?.forwarder?.preparedFlows ?? 0,
+      (n) => n > 0,
+    )
+    const upcalls = async () => (await engine.status()).forwarding?.forwarder?.upcalls ?? 0
+    const ask = async () => {
+      for (const transport of ['udp', 'tcp'] as const)
+        t.deepEqual(await open.ask('secret.example.com', { transport }), answer('44.1.0.2'))
+    }
+    await ask()
+    const before = await upcalls()
+    for (let left = 100; left > 0; left--) await ask()
+    t.true((await upcalls()) - before < 20)
+  })
+
+  test.serial('a large answer is truncated over UDP and complete over TCP', async (t) => {
+    const app = await container('app')
+    const short = await app.askProxy('big.example.org')
+    t.true(short.isTruncated && short.addresses.length > 0)
+    t.is((await app.ask('big.example.org', { transport: 'tcp' })).addresses.length, 200)
+    t.true(await app.reaches('44.1.1.200'))
+  })
+
+  test.serial(
+    'a name that points at the host opens nothing, nor does the proxy namespace',
+    async (t) => {
+      const [app, open] = [await container('app'), await container('open', '')]
+      const host = new Sockets(hostNamespaceOf(engine))
+      opened.push(host)
+      await host.serve(443)
+      t.true(await open.reaches(hostAddress))
+      t.deepEqual(await app.ask('host.example.org'), answer(hostAddress))
+      t.true(await app.isDenied(hostAddress))
+      const aliases = (await engine.objects('binding')).map((one) =>
+        formatIp(aliasOf(Number(one.tunnelKey), 0)),
+      )
+      const targets = [...aliases, '169.254.0.54'].flatMap((to) =>
+        [app, open].map((from) => ({ from, to })),
+      )
+      const results = await Promise.all(
+        targets.map(({ from, to }) =>
+          lookUp(from.namespace, to, 'secret.example.com', { withinMs: 700 }),
+        ),
+      )
+      t.deepEqual([...new Set(results.map(({ rcode }) => rcode))], ['TIMEOUT'])
+    },
+  )
+
+  test.serial("one container's flood leaves another's lookups alone", async (t) => {
+    const [app, noisy] = [await container('app'), await container('noisy', 'none')]
+    const flood = createSocket('udp4')
+    t.teardown(() => void flood.close())
+    flood.bind({ fd: openSocket(noisy.namespace, 2, 2) })
+    const query = dns.encode({ questions: [{ name: 'flood.example.com', type: 'A' }] })
+    for (let round = 0; round < 40; round++) {
+      for (let left = 500; left > 0; left--) flood.send(query, 53, dnsProxyAddress)
+      t.deepEqual(await app.ask('api.example.com'), answer('44.1.0.1'))
+    }
+    await eventually(t, () => noisy.askProxy('flood.example.com', { withinMs: 300 }), noSuchName)
+  })
+
+  test.serial('the proxy answers over IPv6', async (t) => {
+    await start()
+    const { Version } = await engine.askDocker<{ Version: string }>('/version')
+    const only6 = Number.parseInt(Version, 10) >= 28 ? ['--ipv4=false'] : []
+    await network('six', '--ipv6', '--subnet', 'fd00:6::/64', ...only6)
+    await engine.sleeper(
+      'six',
+      'name=six,driver-opt=org.midonet.egress=any',
+      '--dns',
+      dnsProxyAddress6,
+    )
+    const namespace = await engine.namespaceOf('six')
+    for (const transport of ['udp', 'tcp'] as const)
+      for (const server of [dnsProxyAddress6, ...(only6.length > 0 ? [dockerResolver] : [])])
+        t.deepEqual(
+          await lookUp(namespace, server, 'api.example.com', { transport }),
+          answer('44.1.0.1'),
+        )
+  })
+
+  test.serial(
+    'the proxy reports a missing upstream server, and restores its interface',
+    async (t) => {
+      const app = await container('app')
+      const codes = async () => (await engine.status()).problemDetails?.map(({ code }) => code)
+      await setResolvers(engine)
+      await eventually(t, codes, ['dns-upstream-missing'])
+      t.is((await app.askProxy('api.example.com')).rcode, 'SERVFAIL')
+      await setResolvers(engine, '127.0.0.54', loopback)
+      await eventually(t, codes, [])
+      for (const change of ['set midonet-dns down', 'delete midonet-dns']) {
+        t.is((await engine.run('ip', 'link', ...change.split(' '))).code, 0)
+        await eventually(
+          t,
+          () => app.askProxy('api.example.com', { withinMs: 500 }),
+          answer('44.1.0.1'),
+        )
+      }
+    },
+  )
+
+  test.serial(
+    "a stream outlives its record's expiry, a worker's crash and an agent's restart",
+    async (t) => {
+      const app = await container('app')
+      await app.ask('stream.example.org')
+      await app.ask('api.example.com')
+      const talk = await app.sockets.connect('44.1.0.4', 443)
+      await engine.run('sh', '-c', 'kill -USR2 $(cat /run/midonet/agent.pid)')
+      const forwarding = async () => (await engine.status()).forwarding
+      await eventually(t, forwarding, (one) => one?.restarts === 1 && one.running)
+      await assertEchoes(t, [talk])
+      await engine.stopAgent('KILL')
+      await assertEchoes(t, [talk])
+      await engine.startAgent('022', timers({ dnsHold: 3_000 }))
+      await assertEchoes(t, [talk])
+      t.true(await app.reaches('44.1.0.1'), 'an address without a connection survives too')
+
+      const late = await container('late')
+      await late.ask('stream.example.org')
+      const kept = await late.sockets.connect('44.1.0.4', 443)
+      await late.ask('idle.example.org')
+      await (await late.sockets.connect('44.1.0.5', 443)).end()
+      const saved = async () => (await engine.run('cat', '/run/midonet/dns-addresses')).stdout
+      await eventually(t, saved, /"44\.1\.0\.5"\]/)
+      t.true(await late.isDenied('44.1.0.5'))
+      await assertEchoes(t, [kept])
+      await engine.stopAgent()
+      await engine.startAgent()
+      await assertEchoes(t, [kept, talk])
+      t.deepEqual(await late.ask('api.example.com'), answer('44.1.0.1'))
+      await kept.end()
+      await eventually(t, saved, /"44\.1\.0\.4"\]/)
+      t.true(await late.isDenied('44.1.0.4'))
+      await engine.stopAgent()
+      await engine.startAgent('022', { NODE_OPTIONS: killer })
+    },
+  )
+
+  test.serial('a container that gets the address of another inherits nothing', async (t) => {
+    const first = await container('first')
+    await first.ask('api.example.com')
+    t.true(await first.reaches('44.1.0.1'))
+    await engine.mustDocker('restart', '-t', '0', 'first')
+    const sockets = await socketsOf('first')
+    await t.throwsAsync(sockets.connect('44.1.0.1', 443, 0, 700))
+  })
+}
