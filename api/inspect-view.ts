@@ -2,7 +2,7 @@
  * The descriptions that `midonet ps`, `midonet inspect` and the console show. The commands print them with
  * `--json`, so fields may be added but not changed.
  */
-import type { PortMapping } from '../topology/model.ts'
+import type { Endpoint, PortMapping } from '../topology/model.ts'
 
 /** The types of object that can be inspected. */
 export const inspectedTypes = ['container', 'network', 'group', 'balancer'] as const
@@ -36,6 +36,8 @@ export interface EndpointSummary {
   readonly published: readonly string[]
   readonly portMappings: readonly PortMapping[]
   readonly groups: readonly string[]
+  /** The network policy. A missing list leaves its direction open. */
+  readonly lists?: NonNullable<Endpoint['policy']>
 }
 
 /** A bridge, under the name of its Docker network. */
@@ -167,6 +169,10 @@ export interface Flow {
   /** `passed`, `refused`, or `observed` if a group in observe mode would have denied it. */
   readonly verdict: string
   readonly cause: string
+  /** The name that the client has resolved to `dst`. With the protocol `dns`, it is the name of a denied lookup. */
+  readonly dnsName?: string | undefined
+  /** The entries of ingress and egress lists that have allowed the connection, in words. */
+  readonly allowedBy?: string | undefined
   readonly packets: number
   readonly last: string
 }

@@ -283,7 +283,7 @@ export class Forwarder {
 
   /** Applies a batch from the store, and removes the flows that depend on the changes. */
   apply(batch: ChangeBatch): void {
-    if (this.#isSettled) this.traffic.prepareChange()
+    if (this.#isSettled) this.traffic.prepareChange(batch.changes)
     const { tags, bindings, changes } = this.topology.apply(batch)
     this.#flows.invalidate(tags)
     this.#flows.invalidate(this.#vports.change(bindings))

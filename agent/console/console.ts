@@ -4,12 +4,14 @@ import { createHash } from 'node:crypto'
 import type { ApiSettings } from '../../api/api.ts'
 import type { ConsoleView, Preview, TopologyView } from '../../api/console-view.ts'
 import type { InspectRequest } from '../../api/inspect.ts'
-import type { Flow, Inspected, RecentConnections } from '../../api/inspect-view.ts'
+import type { Inspected, RecentConnections } from '../../api/inspect-view.ts'
 import type { Operation } from '../../api/operation.ts'
 import type { Names } from '../../text/names.ts'
 import { formatProblem } from '../../text/problem/index.ts'
+import { isOfPolicy } from '../../topology/policy/ids.ts'
 import { isEphemeral } from '../../topology/schema/host.ts'
 import type { HostReport } from '../../topology/schema/report.ts'
+import { reportedFlow } from '../inspect/connections.ts'
 import { describeObject, type Sources } from '../inspect/details.ts'
 import { currentNames, Inspector, type StartedParts } from '../inspect/inspector.ts'
 import { type Inventory, listInventory, routerRef } from '../inspect/inventory.ts'
@@ -124,7 +126,10 @@ export class Console {
       const topology = stamped({
         ...inventory,
         routers: store.list('router').map(({ id }) => routerRef(store, names, id)),
-        addressGroups: store.list('addressGroup').map(({ id, name = id }) => ({ id, name })),
+        addressGroups: store
+          .list('addressGroup')
+          .filter(({ id }) => !isOfPolicy(id))
+          .map(({ id, name = id }) => ({ id, name })),
       })
       this.#shown = { atMs, names, inventory, topology }
     }
@@ -188,28 +193,12 @@ async function collectReport(
     })),
     refused: flows
       .filter(({ verdict }) => verdict !== 'passed')
-      .map((flow) => ({ ...reported(flow), first: flow.first ?? flow.last })),
+      .map((flow) => ({ ...reportedFlow(flow), first: flow.first ?? flow.last })),
     traffic: {
-      allowed: flows.filter(({ verdict }) => verdict === 'passed').map(reported),
+      allowed: flows.filter(({ verdict }) => verdict === 'passed').map(reportedFlow),
       isComplete: listed?.isCut === false,
     },
     talks: [],
     hasMoreTalks: false,
   }
-}
-
-/** Drops the fields that a report does not store, so that an unchanged report equals the stored one. */
-function reported({
-  from,
-  to,
-  src,
-  dst,
-  protocol,
-  port,
-  verdict,
-  cause,
-  packets,
-  last,
-}: Flow): Flow {
-  return { from, to, src, dst, protocol, port, verdict, cause, packets, last }
 }

@@ -17,7 +17,9 @@ import { escapeControls } from '../../text/escape.ts'
 import { type Names, replaceIds } from '../../text/names.ts'
 import { formatPortList } from '../../text/port-list.ts'
 import type { Condition, Endpoint, Rule } from '../../topology/model.ts'
+import type { Direction } from '../../topology/policy/entry.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import { listDirectionOf } from '../policy/decision.ts'
 
 /** The commonly used fields of a rule's condition. Address groups are given by name. */
 export type Match = Pick<
@@ -34,6 +36,8 @@ export type DenyReason =
       /** The conditions of the groups' accept rules. */
       readonly allowed: readonly Match[]
     }
+  /** No entry of a container's list matches. `lookup` is the name if the DNS proxy has denied it. */
+  | { readonly code: 'policy'; readonly direction: Direction; readonly lookup?: string }
   | {
       readonly code: 'rule'
       readonly rule: string
@@ -106,6 +110,9 @@ export function findDenyReason(reader: Reader, reason: Reason, deniedBy: string)
     case 'rule-reject':
     case 'rule-observed':
     case 'not-a-reply': {
+      // The list of a short-lived container is deleted before its denials are reported.
+      const direction = listDirectionOf(deniedBy)
+      if (direction !== undefined) return { code: 'policy', direction }
       const rule = reader.get('rule', deniedBy)
       if (rule === undefined) break
       return denyReasonOfRule(reader, rule)
@@ -189,6 +196,10 @@ export function denyReasonText(cause: DenyReason, names?: Names): string {
       const verb = cause.direction === 'inbound' ? 'accepts' : 'allows its members to send'
       return `security group ${cause.groups.join(' and ')} ${verb} ${allowedText(cause.allowed)}`
     }
+    case 'policy':
+      return cause.direction === 'egress'
+        ? 'not in its egress list'
+        : "not in the destination's ingress list"
     case 'rule':
       return `rule ${cause.position} of ${nameOf(cause.chain)} ${cause.action}s ${trafficText(cause.match)}`
     case 'route':

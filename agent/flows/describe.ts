@@ -4,10 +4,14 @@ import type { Denial } from '../../forwarder/observe/denials.ts'
 import type { RoundTrip } from '../../forwarder/observe/round-trip.ts'
 import type { ConnectionRoute } from '../../forwarder/observe/traffic.ts'
 import { protoIcmpv6, protoTcp } from '../../packet/extract.ts'
-import type { Names } from '../../text/names.ts'
+import { displayName, type Names } from '../../text/names.ts'
 import type { Vip } from '../../topology/model.ts'
 import { siblingsOf } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import { allowingEntries, entriesText } from '../policy/decision.ts'
+import type { DeniedLookup } from '../policy/denied-lookups.ts'
+import type { Recent } from '../policy/recent.ts'
+import { addressesOfEndpoint } from '../trace/endpoint.ts'
 import { continueTrip, follow, hasKnownRoute } from '../trace/follow.ts'
 import type { AtPort, Failure, Path } from '../trace/path.ts'
 import { failureText, findReplyDenial, findRequestDenial } from '../trace/verdict.ts'
@@ -24,10 +28,12 @@ export interface Naming {
   readonly reader: Reader
   readonly names: Names
   readonly peers: PeerNames
+  readonly recent?: Recent | undefined
 }
 
 /** Describes packets that this host's datapath has denied. */
-export function describeDenial({ reader, names, peers }: Naming, denial: Denial): Description {
+export function describeDenial(naming: Naming, denial: Denial): Description {
+  const { reader, names, peers } = naming
   const { src, dst, protocol, port, reason, by, isObserved, isReply } = denial
   const from = { port: denial.from, address: src }
   const to = { port: denial.to, address: dst }
@@ -41,7 +47,30 @@ export function describeDenial({ reader, names, peers }: Naming, denial: Denial)
     port,
     verdict: isObserved ? 'observed' : 'refused',
     ...causeOf({ code, cause: findDenyReason(reader, reason, by) }, names),
+    ...dnsNameOf(naming, denial.from, dst),
   }
+}
+
+/** Describes queries that the DNS proxy has denied. */
+export function describeLookup({ names, recent }: Naming, lookup: DeniedLookup): Description {
+  const endpoint = recent?.endpoint(lookup.endpoint)
+  const cause = { code: 'policy', direction: 'egress' } as const
+  return {
+    from: displayName(lookup.endpoint, names),
+    to: lookup.name || 'several',
+    src: (endpoint && addressesOfEndpoint(endpoint)[0]) ?? '',
+    dst: '',
+    protocol: 'dns',
+    port: 0,
+    verdict: lookup.isObserved ? 'observed' : 'refused',
+    ...causeOf({ code: 'request-denied', cause }, names),
+    ...(lookup.name !== '' && { dnsName: lookup.name }),
+  }
+}
+
+function dnsNameOf({ recent }: Naming, port: string, dst: string): Pick<FlowLine, 'dnsName'> {
+  const [dnsName] = recent?.dnsNames(port, dst) ?? []
+  return dnsName === undefined ? {} : { dnsName }
 }
 
 /**
@@ -73,6 +102,9 @@ export async function describeConnection(
   const end = legs.findLast((leg) => leg.kind === 'host')?.trace.outcome.kind
   const to = { port: reader.get('uplink', receiver ?? '') ? '' : (receiver ?? ''), address: dst }
   const named = vip === undefined ? peers.nameOf(to, from) : (vip.name ?? vip.address)
+  const allowedBy = entriesText(
+    allowingEntries(reader, [trip, ...laterLegs.map((leg) => leg.trip)]),
+  )
   const line: Description = {
     from: peers.nameOf(from, to),
     to: end === 'local' ? 'host' : end === 'external' ? dst : named,
@@ -81,8 +113,9 @@ export async function describeConnection(
     protocol: protocolName(sent.protocol),
     port: dstPort,
     ...(failure === undefined
-      ? { verdict: 'passed', cause: '' }
+      ? { verdict: 'passed', cause: '', ...(allowedBy !== '' && { allowedBy }) }
       : { verdict: 'refused', ...causeOf(failure, names) }),
+    ...dnsNameOf(naming, port, dst),
   }
   return { line, laterLegs }
 }

@@ -30,6 +30,10 @@ export interface FlowLine {
   readonly cause: string
   /** The code of `cause`: that of a `DenyReason`, or else of a drop reason. Older files lack it. */
   readonly causeCode?: string
+  /** The name that the client has resolved to `dst`. With the protocol `dns`, it is the name of a denied lookup. */
+  readonly dnsName?: string
+  /** The entries of ingress and egress lists that have allowed the connection, in words. */
+  readonly allowedBy?: string
   /** The client's packets. */
   readonly packets: number
   /** ISO 8601, UTC. */

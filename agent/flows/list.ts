@@ -1,5 +1,6 @@
 /** The selection of the lines of `midonet flows`. */
 import type { FlowFilter } from '../../api/api.ts'
+import type { Flow } from '../../api/inspect-view.ts'
 import type { FlowLine } from './history.ts'
 
 /** The kernel's counters for allowed and denied packets use different clocks, which can be this far apart. */
@@ -26,13 +27,17 @@ export function chooseFlows(
     wanted === name ||
     wanted === address ||
     (name !== address && name.startsWith(`${wanted}.`))
+  const isToMeant = (flow: FlowLine) =>
+    flow.protocol === 'dns' ? to === undefined : isMeant(to, flow.to, flow.dst)
   return [...latest.values()]
     .filter((flow) => (port ?? flow.port) === flow.port && Date.parse(flow.last) >= since)
-    .filter((flow) => isMeant(from, flow.from, flow.src) && isMeant(to, flow.to, flow.dst))
+    .filter((flow) => isMeant(from, flow.from, flow.src))
+    .filter((flow) => isToMeant(flow) || (to !== undefined && to.toLowerCase() === flow.dnsName))
     .sort((a, b) => (a.last > b.last ? -1 : a.last < b.last ? 1 : 0))
 }
 
 /** Identifies a connection. The client's name separates tenants, and an aggregated record has only its cause. */
-export function connectionOf({ from, to, src, dst, protocol, port, cause }: FlowLine): string {
-  return (src === '' ? [from, to, cause] : [from, src, dst, protocol, port]).join('\n')
+export function connectionOf({ from, to, src, dst, protocol, port, cause }: Flow): string {
+  // A denied lookup has a name instead of an address.
+  return (src === '' ? [from, to, cause] : [from, src, dst || to, protocol, port]).join('\n')
 }

@@ -58,7 +58,8 @@ export class FlowLog {
     }
     const { last: time, from, to, src, dst, protocol, port, verdict, cause, causeCode } = flow
     const line = { time, verdict, from, to, src, dst, protocol, port, cause, causeCode }
-    this.#write(`${JSON.stringify({ ...line, packets: packets + (logged?.packets ?? 0) })}\n`)
+    const total = packets + (logged?.packets ?? 0)
+    this.#write(`${JSON.stringify({ ...line, dnsName: flow.dnsName, packets: total })}\n`)
   }
 
   #mayWrite(nowMs: number): boolean {

@@ -6,9 +6,17 @@ import type { FlowFilter } from '../../api/api.ts'
 import type { Denial } from '../../forwarder/observe/denials.ts'
 import { type Connection, limits as trafficLimits } from '../../forwarder/observe/traffic.ts'
 import type { Names } from '../../text/names.ts'
+import type { DeniedLookup } from '../policy/denied-lookups.ts'
+import type { Recent } from '../policy/recent.ts'
 import { withInfrastructure } from '../trace/between.ts'
 import type { TraceWorld } from '../trace/world.ts'
-import { type Description, describeConnection, describeDenial, type Naming } from './describe.ts'
+import {
+  type Description,
+  describeConnection,
+  describeDenial,
+  describeLookup,
+  type Naming,
+} from './describe.ts'
 import { FlowHistory, type FlowLine } from './history.ts'
 import { chooseFlows } from './list.ts'
 import { PeerNames } from './peer-name.ts'
@@ -33,6 +41,8 @@ export interface TrafficRecordSettings {
   readonly names: () => Names
   /** Resolves when `names` has the containers that are starting. They send packets before Docker names them. */
   readonly namesSettled?: () => Promise<void> | undefined
+  /** Returns the source of the DNS names of addresses. */
+  readonly recent?: () => Recent | undefined
   /** Receives each updated record of a denied connection, and the number of new packets. */
   readonly onDenied: (flow: FlowLine, packets: number) => void
 }
@@ -80,6 +90,13 @@ export class TrafficRecord {
     })
   }
 
+  addLookups(lookups: readonly DeniedLookup[]): void {
+    this.#enqueue(async (_, naming) => {
+      for (const lookup of lookups)
+        this.#add(describeLookup(naming, lookup), '', { ...lookup, packets: lookup.queries })
+    })
+  }
+
   /** The result resolves when the connections are recorded. It never rejects. */
   addConnections(connections: readonly Connection[]): Promise<void> {
     this.#enqueue(async (world, naming) => {
@@ -107,7 +124,12 @@ export class TrafficRecord {
     if (world === undefined || this.#waiting >= limits.waiting) return
     const { reader } = world
     const names = withInfrastructure(reader, this.#settings.names())
-    const naming = { reader, names, peers: new PeerNames(reader, names) }
+    const naming = {
+      reader,
+      names,
+      peers: new PeerNames(reader, names),
+      recent: this.#settings.recent?.(),
+    }
     this.#waiting++
     this.#work = Promise.all([this.#work, this.#settings.namesSettled?.()])
       .then(() => work(world, naming))
@@ -120,8 +142,10 @@ export class TrafficRecord {
     world: TraceWorld,
     naming: Naming,
   ): Promise<Known | undefined> {
+    // The denials have the line of a connection that only observe mode lets pass.
+    if (route?.isObserved === true) this.#known.delete(id)
     let known = this.#known.get(id)
-    if (route !== undefined) {
+    if (route !== undefined && route.isObserved !== true) {
       const { line, laterLegs } = await describeConnection(naming, world, route)
       const { src, dst, dstPort } = route.sent
       known = {
@@ -137,7 +161,7 @@ export class TrafficRecord {
     return known
   }
 
-  #add(line: Description, leg: string, { packets, firstMs, lastMs }: Connection | Denial): void {
+  #add(line: Description, leg: string, { packets, firstMs, lastMs }: Omit<Connection, 'id'>): void {
     // A connection to a published port crosses the datapath twice, and its first leg has the line.
     if (lastMs <= (this.#laterLegs.get(leg) ?? 0) + limits.laterLegMs) return
     const flow = {

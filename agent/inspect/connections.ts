@@ -8,6 +8,7 @@ import type {
 } from '../../api/inspect-view.ts'
 import { blockHas, parseAddress, parseBlock } from '../../topology/cidr.ts'
 import { groupBy } from '../../topology/group-by.ts'
+import { connectionOf } from '../flows/list.ts'
 import { type Inventory, ownerFinder } from './inventory.ts'
 
 /** The flows that one host has reported. */
@@ -22,21 +23,36 @@ export interface HostFlows {
  */
 const precedence = ['passed', 'observed', 'refused']
 
+/** Drops the fields that a report does not store, so that an unchanged report equals the stored one. */
+export function reportedFlow(flow: Flow): Flow {
+  const { from, to, src, dst, protocol, port, verdict, cause, packets, last } = flow
+  const { dnsName, allowedBy } = flow
+  return {
+    ...{ from, to, src, dst, protocol, port, verdict, cause, packets, last },
+    ...(dnsName !== undefined && { dnsName }),
+    ...(allowedBy !== undefined && { allowedBy }),
+  }
+}
+
 /** Combines the flows of several hosts, latest first. */
 export function combineFlows(inventory: Inventory, all: readonly HostFlows[]): Connection[] {
   const [peerOf, vipServerOf] = [peerFinder(inventory), vipServerFinder(inventory)]
   const lines = new Map<string, Connection>()
   for (const { host, flows } of all)
-    for (const { from, to, src, dst, protocol, port, verdict, cause, packets, last } of flows) {
+    for (const flow of flows) {
+      const { from, to, src, dst, protocol, verdict, dnsName, last } = flow
+      // A container chooses the name of a denied lookup, which must not pass for the name of another container.
+      const server: Peer =
+        protocol === 'dns'
+          ? { type: 'outside', name: to }
+          : (vipServerOf(flow, () => peerOf(dst, dst, host)) ?? peerOf(to, dst, host))
       const line: Connection = {
-        ...{ from, to, src, dst, protocol, port, verdict, cause, packets, last, host },
+        ...reportedFlow(flow),
+        host,
         client: peerOf(from, src, host),
-        server:
-          vipServerOf({ from, src, dst, protocol, port }, () => peerOf(dst, dst, host)) ??
-          peerOf(to, dst, host),
+        server: server.type === 'outside' ? { ...server, name: dnsName ?? server.name } : server,
       }
-      // The client's name separates tenants. A line for many clients has no addresses.
-      const key = (src === '' ? [from, to, cause] : [from, src, dst, protocol, port]).join('\n')
+      const key = connectionOf(flow)
       const known = lines.get(key)
       const order = precedence.indexOf(verdict) - precedence.indexOf(known?.verdict ?? '')
       if (known === undefined || order > 0 || (order === 0 && last > known.last))

@@ -151,6 +151,7 @@ function listContainers(
       published: formatPublished(endpoint ? portBindingsOf(reader, endpoint) : []),
       portMappings,
       groups: endpoint?.securityGroups ?? [],
+      ...(endpoint?.policy !== undefined && { lists: endpoint.policy }),
     }
     const container = endpoint
       ? { name: displayName(id, names), host: hostName(host) }

@@ -5,8 +5,11 @@ import type { Names } from '../../text/names.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { isolationChain } from '../../topology/icc.ts'
 import type { BridgePort, Rule } from '../../topology/model.ts'
+import type { Direction } from '../../topology/policy/entry.ts'
+import { openChainId } from '../../topology/policy/ids.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { memberOfChain } from '../flows/deny-reason.ts'
+import { chainOf, listDirectionOf } from '../policy/decision.ts'
 import { describeRule, isCatchAll, isUnconditional } from './rule-text.ts'
 
 /** The simulator drops a packet whose jumps are nested more deeply. */
@@ -27,9 +30,24 @@ export class Policies {
   /** Returns the rules of a port from its container's point of view, which is the opposite of the bridge's. */
   ofPort(port: BridgePort): Omit<EndpointDetails['policy'], 'network'> {
     return {
-      inbound: this.#ofPortChain(port.outboundChain),
-      outbound: this.#ofPortChain(port.inboundChain),
+      inbound: this.#ofList(port, 'ingress') ?? this.#ofPortChain(port.outboundChain),
+      outbound: this.#ofList(port, 'egress') ?? this.#ofPortChain(port.inboundChain),
     }
+  }
+
+  /** Returns the entries of a list as rules, or undefined if the port's chain is not that of its network policy. */
+  #ofList({ id }: BridgePort, direction: Direction): readonly PolicyRule[] | undefined {
+    const policy = this.#reader.get('endpoint', id)?.policy
+    const chain = chainOf(this.#reader, id, direction) ?? ''
+    if (chain === openChainId) return []
+    const list = listDirectionOf(chain) === direction ? policy?.[direction] : undefined
+    if (list === undefined) return undefined
+    const side = direction === 'ingress' ? 'from' : 'to'
+    return [
+      builtIn('accept replies', 'default'),
+      ...list.map((entry) => builtIn(`accept ${side} ${entry}`, `${direction} list`)),
+      { ...builtIn('drop everything else', 'default'), isEnforced: policy?.observes !== true },
+    ]
   }
 
   /** Returns the rules of a bridge and its routers. */

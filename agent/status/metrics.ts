@@ -1,14 +1,24 @@
 /** Prometheus metrics. Events are counted as they occur, and all other values are read at scrape time. */
 import { Counter, exponentialBuckets, Gauge, Histogram, Registry } from 'prom-client'
 import type { Denial } from '../../forwarder/observe/denials.ts'
+import { escapeControls } from '../../text/escape.ts'
 import { displayName } from '../../text/names.ts'
+import { policyOptionNames } from '../../text/option-names.ts'
+import type { Endpoint } from '../../topology/model.ts'
+import type { Direction } from '../../topology/policy/entry.ts'
+import { referrers } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { memberOfChain } from '../flows/deny-reason.ts'
+import { listDirectionOf } from '../policy/decision.ts'
+import type { DeniedLookup } from '../policy/denied-lookups.ts'
+import { addressesOfEndpoint } from '../trace/endpoint.ts'
 import { type Parts, repairsOf } from './collect.ts'
 import { type Measured, measure, networkNameOf, type Sample } from './metric-samples.ts'
 
 /** The maximum number of series of one metric. Further series are omitted. */
 const seriesMax = 2_000
+/** The number of DNS names per container that have their own series. A container can invent any number. */
+const namesMax = 10
 
 /** The denied packets of one series. Ids are resolved to names at scrape time. */
 interface Tally {
@@ -23,6 +33,9 @@ export class Metrics {
   readonly #parts: () => Parts
   readonly #byGroup = new Map<string, Tally>()
   readonly #byContainer = new Map<string, Tally>()
+  readonly #byLookup = new Map<string, Tally>()
+  /** The DNS names that have their own series, by endpoint. */
+  readonly #lookupNames = new Map<string, Set<string>>()
   readonly #registry = new Registry()
   /** The metrics that are reset for each scrape, by name. */
   readonly #measured = new Map<string, Counter | Gauge>()
@@ -62,15 +75,37 @@ export class Metrics {
     const { store } = this.#parts()
     if (store === undefined) return
     this.#pruneDeleted(store)
-    for (const { by, from, to, isObserved, packets } of denials) {
+    for (const denial of denials) {
+      const { by, from, to, isObserved, packets } = denial
       const chain = store.get('rule', by)?.chain ?? ''
-      const member = memberOfChain(store, chain)
+      const direction = listDirectionOf(by)
+      const member = direction ? ownerOfList(store, denial, direction) : memberOfChain(store, chain)
       const { id = '', network = '' } =
-        member ?? store.get('endpoint', to) ?? store.get('endpoint', from) ?? {}
-      const group = member?.securityGroups?.join() ?? store.get('chain', chain)?.name ?? ''
+        member ??
+        (direction ? {} : (store.get('endpoint', to) ?? store.get('endpoint', from))) ??
+        {}
+      const group = direction
+        ? policyOptionNames[direction]
+        : (member?.securityGroups?.join() ?? store.get('chain', chain)?.name ?? '')
       const verdict = isObserved ? 'observed' : 'refused'
       add(this.#byGroup, { network, endpoint: '', labels: { group, verdict }, packets })
       if (id !== '') add(this.#byContainer, { network, endpoint: id, labels: { verdict }, packets })
+    }
+  }
+
+  countLookups(lookups: readonly DeniedLookup[]): void {
+    const { store } = this.#parts()
+    if (store === undefined) return
+    this.#pruneDeleted(store)
+    for (const { endpoint, name: asked, isObserved, queries: packets } of lookups) {
+      const network = store.get('endpoint', endpoint)?.network
+      if (network === undefined) continue
+      const named = this.#lookupNames.get(endpoint) ?? new Set()
+      this.#lookupNames.set(endpoint, named)
+      if (named.size < namesMax && this.#byLookup.size < seriesMax / 2) named.add(asked)
+      const name = named.has(asked) ? escapeControls(asked) : ''
+      const labels = { name, verdict: isObserved ? 'observed' : 'refused' }
+      add(this.#byLookup, { network, endpoint, labels, packets })
     }
   }
 
@@ -91,6 +126,11 @@ export class Metrics {
         'container_refused_packets_total',
         'Packets denied on this host, by the container whose port denied them.',
         this.#samplesOf(this.#byContainer),
+      ],
+      [
+        'container_refused_lookups_total',
+        "DNS queries denied by a container's egress list. Only its first names have a label.",
+        this.#samplesOf(this.#byLookup),
       ],
     ]
     for (const one of all) this.#set(one)
@@ -129,9 +169,24 @@ export class Metrics {
   #pruneDeleted(reader: Reader): void {
     for (const [key, { network }] of this.#byGroup)
       if (network !== '' && reader.get('network', network) === undefined) this.#byGroup.delete(key)
-    for (const [key, { endpoint }] of this.#byContainer)
-      if (reader.get('endpoint', endpoint) === undefined) this.#byContainer.delete(key)
+    for (const tallies of [this.#byContainer, this.#byLookup])
+      for (const [key, { endpoint }] of tallies)
+        if (reader.get('endpoint', endpoint) === undefined) tallies.delete(key)
+    for (const endpoint of this.#lookupNames.keys())
+      if (reader.get('endpoint', endpoint) === undefined) this.#lookupNames.delete(endpoint)
   }
+}
+
+/** Returns the container whose list has denied packets. Containers share chains, so the rule alone is not enough. */
+function ownerOfList(reader: Reader, denial: Denial, direction: Direction): Endpoint | undefined {
+  const isClient = (direction === 'egress') !== (denial.isReply === true)
+  const [port, address] = isClient ? [denial.from, denial.src] : [denial.to, denial.dst]
+  const chain = reader.get('rule', denial.by)?.chain ?? ''
+  const owners = referrers(reader, 'port', 'chain', chain).flatMap(
+    ({ id }) => reader.get('endpoint', id) ?? [],
+  )
+  const found = owners.find((one) => one.id === port || addressesOfEndpoint(one).includes(address))
+  return found ?? (owners.length === 1 ? owners[0] : undefined)
 }
 
 function add(tallies: Map<string, Tally>, tally: Tally): void {

@@ -4,6 +4,8 @@ import type { PathView } from '../../api/console-view.ts'
 import type { RoundTrip } from '../../forwarder/observe/round-trip.ts'
 import { lookUpNames, type Names } from '../../text/names.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import { type AllowingEntry, allowingEntries, entriesText, quoteList } from '../policy/decision.ts'
+import { assumeLookup, withAssumedAddress, withRemoteLookups } from './dns-name.ts'
 import { follow } from './follow.ts'
 import { type AtHost, type AtPort, clientPort, denied, type Path, withUnchecked } from './path.ts'
 import { directionsOf, packetText } from './render.ts'
@@ -22,6 +24,8 @@ import type { TraceWorld } from './world.ts'
 export interface PathResponse extends Partial<RoundTrip>, PathView {
   /** The verdict as a typed value. */
   readonly typedVerdict: Verdict
+  /** The entries of ingress and egress lists that allow the request. */
+  readonly entries: readonly AllowingEntry[]
   /** The complete trace as text. */
   readonly text: string
 }
@@ -34,27 +38,73 @@ export async function traceBetween(
 ): Promise<PathResponse> {
   const { reader } = world
   const request = await requestOf(world, directory, ends)
-  const { start, before, packet } = request
-  const followed = start === undefined ? [before] : await followAnyPort(world, start, before)
+  const { before, packet, dnsName } = request
+  const followed = await followRequest(world, request)
   const paths = followed.map((path) => checkReceiver(reader, request, path))
   const path = decisivePath(paths) ?? before
   const names = withInfrastructure(reader, directory.names)
   const typedVerdict = verdictOf(paths)
   const [verdict, result] = [verdictText(typedVerdict, ends, names), resultOf(typedVerdict)]
-  const ways = directionsOf(reader, ends, path, names)
+  const ways = withLookup(reader, request, directionsOf(reader, ends, path, names))
+  const trips = path.legs.flatMap((leg) => (leg.kind === 'port' ? leg.trip : []))
+  const entries = allowingEntries(reader, trips)
+  const shown =
+    dnsName?.isAssumed && path.legs.length === 0 ? { ...packet, dst: dnsName.name } : packet
   const text = [
     verdict,
+    ...(entries.length === 0 || path.failure ? [] : [`Allowed by ${entriesText(entries)}.`]),
+    ...(trips.some(isOnlyObserved) && !path.failure
+      ? ['A rule in observe mode would deny the connection.']
+      : []),
     ...ways.flatMap(({ steps }, at) => [
       '',
-      at === 0 ? `request: ${packetText(packet)}` : 'reply:',
+      at === 0 ? `request: ${packetText(shown)}` : 'reply:',
       ...steps.map((step) => `  ${step}`),
     ]),
     ...(result === 'reachable' && packet.dstPort !== 0
       ? ['', 'Only the network was checked. A process must also listen on the port.']
       : []),
   ].join('\n')
-  const trip = path.legs.findLast((leg) => leg.kind === 'port')?.trip
-  return { ...trip, ways, verdict, result, typedVerdict, text }
+  return { ...trips.at(-1), ways, verdict, result, typedVerdict, entries, text }
+}
+
+function isOnlyObserved({ there, arrival }: RoundTrip): boolean {
+  return [there, arrival].some((one) => one?.typedSteps.some(({ code }) => code === 'observe-only'))
+}
+
+/** Follows a request, and withdraws the conclusions that depend on lookups which this host does not know. */
+async function followRequest(
+  world: TraceWorld,
+  { start, before, dnsName }: TraceRequest,
+): Promise<readonly Path[]> {
+  if (start === undefined) return [before]
+  if (start.kind === 'host') return followAnyPort(world, start, before)
+  if (dnsName?.isAssumed !== true) {
+    const paths = await followAnyPort(world, start, before)
+    return paths.map((path) => withRemoteLookups(world, start, path))
+  }
+  const paths = await followAnyPort(assumeLookup(world, start, dnsName.name), start, before)
+  return paths.map((path) => withAssumedAddress(world.reader, start, dnsName.name, path))
+}
+
+/** Adds the lookup of a DNS name as the first step of the request. */
+function withLookup(
+  reader: Reader,
+  { dnsName, packet, before }: TraceRequest,
+  ways: PathView['ways'],
+): PathView['ways'] {
+  if (dnsName === undefined) return ways
+  const { name, isAssumed, client } = dnsName
+  const egress = reader.get('endpoint', client)?.policy?.egress ?? []
+  const step =
+    before.failure?.code === 'request-denied' && before.failure.cause.code === 'policy'
+      ? `the lookup of ${name} is denied: no entry matches in ${quoteList(egress)}`
+      : isAssumed
+        ? `no lookup of ${name} is known, so the trace assumes the public address ${packet.dst}`
+        : `the container has resolved ${name} to ${packet.dst}`
+  return ways.map((way, at) =>
+    at === 0 ? { ...way, steps: [`DNS proxy: ${step}`, ...way.steps] } : way,
+  )
 }
 
 /**

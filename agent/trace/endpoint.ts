@@ -2,6 +2,7 @@
 
 import { closest } from '../../text/typing.ts'
 import { addressOf, canonicalAddress, formatAddress, parseAddress } from '../../topology/cidr.ts'
+import { groupBy } from '../../topology/group-by.ts'
 import type { BridgePort, Endpoint, Port } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { findLearned, findTracePort, TracePacketError } from './packet.ts'
@@ -36,11 +37,35 @@ export function findEnds(
   if (vip !== undefined) return [{ port: undefined, network: undefined, addresses: [vip.address] }]
   try {
     const port = reader.get('port', findTracePort(reader, name, []))
-    return port === undefined ? [] : [endOfPort(reader, port)]
+    if (port !== undefined) return [endOfPort(reader, port)]
   } catch (error) {
-    if (error instanceof TracePacketError) return []
-    throw error
+    if (!(error instanceof TracePacketError)) throw error
   }
+  return endsOfAlias(reader, name, names, role)
+}
+
+/** Resolves an alias such as a Compose service name, also as `ALIAS.NETWORK`. The store has those near a policy. */
+function endsOfAlias(
+  reader: Reader,
+  name: string,
+  names: ContainerNames,
+  role: 'source' | 'destination',
+): readonly TraceEnd[] {
+  if (['host', 'localhost', 'outside'].includes(name)) return []
+  const found = reader.list('endpoint').filter(({ id, network }) => {
+    const aliases = reader.get('dockerName', id)?.names ?? []
+    return aliases.some((one) => name === one || name === `${one}.${names.get(network)}`)
+  })
+  const containers = [...new Set(found.map(({ id }) => names.get(id) ?? id))]
+  // The source decides which of several destinations is meant, but nothing decides between sources.
+  const bridgeOf = ({ network }: Endpoint) => reader.get('network', network)?.bridge
+  const isOneService = [...groupBy(found, (one) => bridgeOf(one) ?? '').values()].some(
+    ({ length }) => length === containers.length,
+  )
+  if (role === 'destination' || isOneService || found.length === 0) return found.map(endOf)
+  throw new TracePacketError(
+    `containers on several networks have the alias ${name}; specify one of ${containers.slice(0, 5).join(', ')}`,
+  )
 }
 
 /** Returns the VIPs of a service, or its tasks if it has none. */

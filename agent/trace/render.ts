@@ -12,6 +12,7 @@ import type { Rule } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { uplinkChains } from '../../topology/uplink.ts'
 import { denyReasonText, memberOfChain } from '../flows/deny-reason.ts'
+import { listStepText } from '../policy/decision.ts'
 import type { Leg, Path } from './path.ts'
 import { failureText, uncheckedText } from './verdict.ts'
 
@@ -95,13 +96,18 @@ function describeLeg(
     ? [back, backArrival, backResolution]
     : [there, arrival, resolution]
   const isOwnDenied = [own, remote].some((trace) => trace?.outcome === 'drop')
-  const steps = (neighbor === undefined || isOwnDenied ? [own, remote] : [neighbor]).flatMap(
-    (trace: TraceResult | undefined) => trace?.typedSteps ?? [],
+  const traces = (neighbor === undefined || isOwnDenied ? [own, remote] : [neighbor]).flatMap(
+    (trace: TraceResult | undefined) => trace ?? [],
   )
+  const steps = traces.flatMap(({ typedSteps }) => typedSteps)
+  const textsOf = (trace: TraceResult) =>
+    trace.typedSteps.flatMap((step, at) => {
+      if (omitted.has(step.code)) return []
+      const text = listStepText(reader, trace, at, names) ?? policyText(reader, step, names)
+      return text ?? stepText(step, names)
+    })
   return {
-    steps: steps.flatMap((step) =>
-      omitted.has(step.code) ? [] : (policyText(reader, step, names) ?? [stepText(step, names)]),
-    ),
+    steps: traces.flatMap(textsOf),
     hops: steps.flatMap((step): PathHop | [] => {
       if ('bridge' in step)
         return { kind: 'bridge', id: step.bridge.id, name: replaceIds(step.bridge.name, names) }

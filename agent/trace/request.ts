@@ -1,7 +1,7 @@
 /**
  * The first packet of `midonet trace FROM TO`, and the place at which it starts. Besides the names of endpoint.ts,
  * either end can be `outside`, `host` or a container of another network driver. The destination can also be a host
- * by name, and can have a port: `db:5432`, `dns:53/udp`, `m2:8080`, `:8080`.
+ * by name or a DNS name, and can have a port: `db:5432`, `dns:53/udp`, `m2:8080`, `:8080`.
  */
 
 import type { DockerContainer } from '../../driver/engine/docker.ts'
@@ -12,6 +12,8 @@ import { addressOf, canonicalAddress, isIpv6, isWithin, parseAddress } from '../
 import type { Endpoint, Host } from '../../topology/model.ts'
 import { everyAddress, loopback6, scopeOf } from '../../topology/published.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import type { Lookups } from '../dns/lookups.ts'
+import { denyLookup, dnsNameOf } from './dns-name.ts'
 import {
   addressesOfEndpoint,
   type ContainerNames,
@@ -40,6 +42,7 @@ export interface Directory {
   readonly names: ContainerNames
   /** Looks up a local container that has no MidoNet endpoint. */
   findOther(name: string): Promise<DockerContainer | 'stopped' | undefined>
+  readonly lookups?: Pick<Lookups, 'resolvedBy'> | undefined
 }
 
 /** A request to be followed. */
@@ -51,12 +54,15 @@ export interface TraceRequest {
   /** The endpoints of the source and of the destination, if they were specified by name. */
   readonly clients: readonly Endpoint[]
   readonly servers: readonly Endpoint[]
+  /** Present if the destination is a DNS name. `client` is the endpoint that looks it up. */
+  readonly dnsName?: { readonly name: string; readonly client: string; readonly isAssumed: boolean }
 }
 
 /** A resolved source or destination. */
 interface Party {
   readonly kind: 'named' | 'address' | 'outside' | 'host' | 'other-driver'
   readonly ends: readonly TraceEnd[]
+  readonly dnsName?: Omit<NonNullable<TraceRequest['dnsName']>, 'client'>
 }
 
 interface Service {
@@ -74,7 +80,7 @@ export async function requestOf(
   const client = splitService(reader, directory, ends.from)
   const source = await findSource(world, directory, client.name)
   const { name, service } = splitService(reader, directory, ends.to)
-  const target = await findDestination(world, directory, name, service)
+  const target = await findDestination(world, directory, name, service, source)
   const isExternal = (party: Party) => party.kind === 'other-driver' || party.kind === 'outside'
   if (isExternal(source) && isExternal(target))
     throw new TracePacketError(`neither ${ends.from} nor ${name} is on a MidoNet network`)
@@ -96,10 +102,51 @@ export async function requestOf(
   const endpointsOf = ({ kind, ends: all }: Party) =>
     kind === 'named' ? all.flatMap(({ port = '' }) => reader.get('endpoint', port) ?? []) : []
   const parties = { clients: endpointsOf(source), servers: endpointsOf(target) }
-  if (end.port !== undefined) return { ...parties, ...startAtPort(world, end.port, packet, source) }
+  if (end.port !== undefined) {
+    const start = startAtPort(world, end.port, packet, source)
+    return { ...parties, ...start, ...judgeName(reader, target, start, end.port) }
+  }
   if (source.kind === 'outside' && parties.servers.length > 0)
     throw new TracePacketError(adviceFor(name, parties.servers, service))
   return { ...parties, ...startAtHost(world, source, end, packet) }
+}
+
+/** Applies the DNS proxy's decision about a name that the container has not resolved. */
+function judgeName(
+  reader: Reader,
+  { dnsName }: Party,
+  { start }: Start,
+  port: string,
+): Partial<TraceRequest> {
+  if (dnsName === undefined) return {}
+  const client = start?.kind === 'port' ? start.port : port
+  const endpoint = dnsName.isAssumed ? reader.get('endpoint', client) : undefined
+  const before = endpoint && denyLookup(endpoint, dnsName.name)
+  return { dnsName: { ...dnsName, client }, ...(before && { start: undefined, before }) }
+}
+
+/** Resolves a DNS name as the source has resolved it. Only the users of the DNS proxy have known lookups. */
+function findDnsName(
+  { reader }: TraceWorld,
+  { lookups, names }: Directory,
+  text: string,
+  source: Party,
+): Party | undefined {
+  const name = dnsNameOf(text)
+  const clients = source.ends.flatMap(({ port = '' }) => reader.get('endpoint', port) ?? [])
+  if (name === undefined || !clients.some((one) => one.usesDnsProxy === true)) return undefined
+  // Each replica has its own lookups, and the trace may start at any of them.
+  const isOneContainer = new Set(clients.map(({ id }) => names.get(id))).size === 1
+  const addresses = (isOneContainer ? clients : [])
+    .flatMap(({ id }) => lookups?.resolvedBy(id) ?? [])
+    .filter((one) => one.name === name)
+    .toSorted((a, b) => b.expiresMs - a.expiresMs)
+    .map(({ address }) => address)
+  const isAssumed = addresses.length === 0
+  return {
+    ...partyOf('address', isAssumed ? outsideAddresses : addresses),
+    dnsName: { name, isAssumed },
+  }
 }
 
 /** Splits `name:port/protocol`. Without a port, the request is an ICMP echo. */
@@ -158,6 +205,7 @@ async function findDestination(
   directory: Directory,
   name: string,
   service: Service,
+  source: Party,
 ): Promise<Party> {
   const { reader, hostId } = world
   const ends = name === '' ? [] : findEnds(reader, name, directory.names, 'destination')
@@ -175,6 +223,9 @@ async function findDestination(
     if (mappings.length > 0 || name !== '')
       return partyOf('host', addressesOfHost(world, host, mappings))
   }
+  const byDns = findDnsName(world, directory, name, source)
+  // The name of a container may have dots too.
+  if (byDns !== undefined && (await directory.findOther(name)) === undefined) return byDns
   if (name !== '') return findOther(world, directory, name)
   throw new TracePacketError(
     `no container publishes ${service.protocol} port ${service.port}; midonet ps lists the published ports`,

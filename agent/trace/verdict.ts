@@ -174,6 +174,10 @@ export function failureText(failure: Failure, names: Names): string {
   if (failure.code === 'tunnel-down')
     return `the tunnel to host ${replaceIds(failure.host, names)} delivers no packets`
   const prefix = failure.code === 'reply-denied' ? 'replies are dropped: ' : ''
+  if (failure.code === 'reply-denied' && failure.cause.code === 'policy') {
+    const owner = failure.cause.direction === 'egress' ? 'server' : 'client'
+    return `${prefix}they match no tracked connection and no entry in the ${owner}'s ${failure.cause.direction} list`
+  }
   return `${prefix}${denyReasonText(failure.cause, names)}`
 }
 
@@ -197,6 +201,10 @@ export function uncheckedText(part: Unchecked, names: Names): string {
       return `the routes of ${name(part.port)} are not readable here; run the trace on its host`
     case 'other-receiver':
       return `the request is delivered to ${name(part.port)} instead`
+    case 'name-unresolved':
+      return `the addresses of ${part.name} are not known on this host, so the rules for them were not checked`
+    case 'remote-lookups':
+      return `the DNS entries of ${name(part.port)} depend on its lookups; run the trace on its host`
     case 'unresolved':
       return `no MAC address is known for ${part.address} or its next hop, so it may not exist`
   }

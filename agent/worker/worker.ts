@@ -110,6 +110,7 @@ function createMethods(forwarder: Forwarder, datapath: Datapath) {
         connections: traffic.take(true).map(atWallTime),
         hasMore,
         isIncomplete: traffic.isIncomplete,
+        completeMs: traffic.completeMs,
       }
     },
     openResolved: (addresses: readonly ResolvedAddress[]) => forwarder.setResolved(addresses, true),

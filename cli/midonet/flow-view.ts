@@ -3,6 +3,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import type { FlowLine } from '../../agent/flows/history.ts'
 import { connectionOf } from '../../agent/flows/list.ts'
 import { table } from '../../agent/status/status.ts'
+import { decisionText, destinationText } from '../../api/inspect-text.ts'
 import { escapeControls } from '../../text/escape.ts'
 import { parseSince } from '../../text/since.ts'
 import type { Client } from '../client.ts'
@@ -21,13 +22,6 @@ const seenMax = 20_000
 
 const incompleteNote =
   'Some allowed connections are missing: they were too many, or the kernel cannot run eBPF programs.'
-
-/** The table's label for each value of the JSON field `verdict`. */
-const verdictLabels: Readonly<Record<FlowLine['verdict'], string>> = {
-  passed: 'allowed',
-  refused: 'denied',
-  observed: 'would be denied',
-}
 
 /** The filter options of the command. */
 export interface FlowFilterOptions {
@@ -94,16 +88,15 @@ export async function followFlows(
 }
 
 function cellsOf(flow: FlowLine): readonly string[] {
-  const { last, from, to, src, protocol, port, packets, verdict, cause } = flow
-  const what = verdictLabels[verdict]
+  const { last, from, src, protocol, port, packets } = flow
   return [
     last.slice(0, 10) === new Date().toISOString().slice(0, 10)
       ? last.slice(11, 19)
       : last.slice(0, 16).replace('T', ' '),
     from,
-    to,
+    destinationText(flow),
     port === 0 ? protocol || '-' : `${protocol} ${port}${src.includes(':') ? ' (IPv6)' : ''}`,
     String(packets),
-    cause === '' ? what : `${what}: ${cause}`,
+    decisionText(flow),
   ]
 }

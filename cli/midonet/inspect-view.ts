@@ -1,6 +1,12 @@
 /** The output of `midonet ps` and `midonet inspect`. */
 import { duration, table } from '../../agent/status/status.ts'
-import { bandwidthText, serviceText, verdictText } from '../../api/inspect-text.ts'
+import {
+  bandwidthText,
+  decisionText,
+  destinationText,
+  listsText,
+  serviceText,
+} from '../../api/inspect-text.ts'
 import type {
   BalancerSummary,
   ChainSummary,
@@ -20,15 +26,17 @@ type Lines = readonly string[]
 
 /** Formats containers as a table with one row for each of their networks. */
 export function formatContainers(containers: readonly ContainerSummary[], hasHost: boolean): Lines {
+  const hasPolicy = containers.some(({ endpoints }) => endpoints.some(({ lists }) => lists))
   const rows = containers.flatMap(({ name, host, endpoints }) =>
-    endpoints.map(({ network, addresses, published, groups }) => [
+    endpoints.map(({ network, addresses, published, groups, lists }) => [
       name,
       ...(hasHost ? [host] : []),
       network,
       ...[addresses, published, groups].map((all) => all.join(', ') || '-'),
+      ...(hasPolicy ? [listsText(lists) || '-'] : []),
     ]),
   )
-  const head = ['NETWORK', 'ADDRESSES', 'PORTS', 'GROUPS']
+  const head = ['NETWORK', 'ADDRESSES', 'PORTS', 'GROUPS', ...(hasPolicy ? ['POLICY'] : [])]
   return table(['CONTAINER', ...(hasHost ? ['HOST'] : []), ...head], rows)
 }
 
@@ -107,6 +115,7 @@ function containerSections(container: ContainerDetails): readonly Lines[] {
           'Published ports': one.published.length === 0 ? 'none' : one.published,
           'Bandwidth limit': bandwidthText(one.bandwidth),
           'Security groups': listed(one.groups),
+          'Network policy': listsText(one.lists) || undefined,
           Inbound: rules(one.policy.inbound),
           Outbound: rules(one.policy.outbound),
           'Network rules': policyLines(one.policy.network),
@@ -212,10 +221,13 @@ function connectionSection(recent: RecentConnections, nowMs: number): Lines {
   const rows = connections.map((one) => [
     `${duration(Math.max(0, nowMs - Date.parse(one.last)) / 1000)} ago`,
     nameOf(one.client, one.src),
-    nameOf(one.server, one.dst),
+    destinationText({
+      ...one,
+      to: one.server.type === 'outside' ? one.to : nameOf(one.server, one.dst),
+    }),
     `${serviceText(one)}${one.port > 0 && one.dst.includes(':') ? ' (IPv6)' : ''}`,
     String(one.packets),
-    `${verdictText(one)}${one.cause === '' ? '' : `: ${one.cause}`}`,
+    decisionText(one),
   ])
   const head = ['LAST', 'FROM', 'TO', 'PORT', 'PACKETS', 'VERDICT']
   return section('Recent connections', [

@@ -84,6 +84,13 @@ export async function containerWarnings(
       warnings.add(
         `this ${setting} replaces the security groups of container ${name} in that direction`,
       )
+    if (
+      /filter$/.test(setting) &&
+      (at(endpoint, 'policy.ingress') ?? at(endpoint, 'policy.egress'))
+    )
+      warnings.add(
+        `this ${setting} replaces the network policy of container ${name} in that direction`,
+      )
   }
   const container = values.get('container')?.text
   if (collection.kind === 'poolMember' && container !== undefined)

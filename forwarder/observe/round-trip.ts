@@ -3,7 +3,8 @@
  * have created on this host or on the receiver's.
  */
 
-import { parseMac } from '../../packet/address.ts'
+import { parseIp, parseIpv6, parseMac } from '../../packet/address.ts'
+import { wordsOf6 } from '../../packet/address6.ts'
 import { readU16, writeU16 } from '../../packet/bytes.ts'
 import { composeFrame } from '../../packet/compose.ts'
 import { etherTypeIpv6, etherTypeVlan, protoIcmp, protoIcmpv6 } from '../../packet/extract.ts'
@@ -12,6 +13,7 @@ import { etherType, ipProto, portsWord, tpSrc } from '../../packet/key-fields.ts
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import type { StateEntry } from '../../simulator/state/entry.ts'
 import { echo4, echo6 } from '../../simulator/state/tuple.ts'
+import { Memberships } from '../../simulator/table/group-table.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
 import type { PathStatus } from '../path-probe.ts'
 import { type Tuple, traceOneWay, tupleOf } from './one-way.ts'
@@ -50,6 +52,8 @@ export interface RoundTripOptions {
   readonly replyFrom?:
     | { readonly port: string; readonly srcMac: string; readonly dstMac: string }
     | undefined
+  /** Replaces the lookups of the sender with one address in the groups of some DNS entries. */
+  readonly resolved?: { readonly address: string; readonly groups: readonly string[] } | undefined
 }
 
 /** Traces a packet from a port, and then its reply, without side effects. @throws TraceError */
@@ -62,11 +66,34 @@ export function traceRoundTrip(
 ): RoundTrip {
   const key = packetAt(topology, id, packet)
   const { member } = options
-  const request = walkIn(topology, id, key, { member, isTrackedReply: () => false })
+  const request = withResolved(topology, id, options.resolved, () =>
+    walkIn(topology, id, key, { member, isTrackedReply: () => false }),
+  )
   return {
     ...completeRoundTrip(topology, id, request, nowMs, options),
     resolution: findDeniedResolution(topology, id, key),
     otherMembers: otherMembersOf(topology, request),
+  }
+}
+
+/** Runs `work` while a port has a temporary table of resolved addresses. Its real table is not touched. */
+function withResolved<T>(
+  { ports }: VirtualTopology,
+  id: string,
+  resolved: RoundTripOptions['resolved'],
+  work: () => T,
+): T {
+  const port = ports.get(id)
+  if (resolved === undefined || port?.kind !== 'bridge') return work()
+  const address6 = parseIpv6(resolved.address)
+  const address = address6 === undefined ? (parseIp(resolved.address) ?? 0) : wordsOf6(address6)
+  const [real, assumed] = [port.resolved, new Memberships()]
+  for (const group of resolved.groups) assumed.join(group, address, [])
+  port.resolved = assumed
+  try {
+    return work()
+  } finally {
+    port.resolved = real
   }
 }
 

@@ -13,6 +13,7 @@ import { inPort, tunnelId } from '../../packet/key-fields.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { simulate } from '../../simulator/simulate.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
+import type { Change } from '../../topology/store/store.ts'
 import { isStateKey } from '../sync/link.ts'
 import type { Denial, Denials } from './denials.ts'
 import { type Tuple, traceOneWay, tupleOf } from './one-way.ts'
@@ -34,6 +35,8 @@ export const limits = {
   reportMs: 1_000,
   /** The number of pool members whose replies are recognized without the state of their connection. */
   members: 64,
+  /** The number of steps before an observed container changes. They suffice for `perPort` entries. */
+  finalSteps: 16,
   /** The precision of the times of denials. */
   clockSkewMs: 50,
 } as const
@@ -56,6 +59,8 @@ export interface ConnectionRoute {
   readonly from: string
   readonly sent: Tuple
   readonly trip: RoundTrip
+  /** Set if only observe mode lets the packets pass. denials.ts then reports them too. */
+  readonly isObserved?: true
 }
 
 /** The dependencies of recording. */
@@ -109,6 +114,11 @@ export class Traffic {
     return sensor === undefined || now() - this.#skippedMs < limits.incompleteMs
   }
 
+  /** The time since an entry was last skipped. It is 0 without a sensor, and infinite if none was skipped. */
+  get completeMs(): number {
+    return this.#world.sensor === undefined ? 0 : this.#world.now() - this.#skippedMs
+  }
+
   /** Takes over the entries of the previous agent, which has reported all but the queued ones. */
   adopt(): void {
     const { sensor } = this.#world
@@ -127,8 +137,12 @@ export class Traffic {
   }
 
   /** Reads new entries while their ports and rules still exist. Call it before the topology changes. */
-  prepareChange(): void {
-    this.step()
+  prepareChange(changes: readonly Change[] = []): void {
+    // A proposal must have all connections of a short-lived container.
+    const isFinal = changes.some((one) => one.kind === 'endpoint' && one.before?.policy?.observes)
+    let hasMore = this.step(isFinal) && isFinal
+    for (let steps = 1; hasMore && steps < limits.finalSteps; steps++) hasMore = this.step(true)
+    if (hasMore) this.#skippedMs = this.#world.now()
     this.#changedMs = this.#world.now()
   }
 
@@ -280,8 +294,10 @@ export class Traffic {
         known.simulatedMs = -1
       }
       const isEcho = trip.there.reasonCode === 'echo-request'
-      known.isListed = !request.isObserved && (trip.receiver !== undefined || isEcho)
-      return known.isListed ? { from, sent, trip: withTunnel(from, trip) } : undefined
+      known.isListed = trip.receiver !== undefined || isEcho
+      if (!known.isListed) return undefined
+      const route = { from, sent, trip: withTunnel(from, trip) }
+      return request.isObserved ? { ...route, isObserved: true } : route
     })
   }
 

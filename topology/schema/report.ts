@@ -27,6 +27,8 @@ const flowSchema = z.object({
   port: count,
   verdict: text,
   cause: text,
+  dnsName: text.optional(),
+  allowedBy: text.optional(),
   packets: count,
   last: text,
 })

@@ -1,0 +1,103 @@
+/** The entries of ingress and egress lists that have decided about a traced packet. */
+import type { RoundTrip } from '../../forwarder/observe/round-trip.ts'
+import type { TraceResult } from '../../forwarder/observe/trace.ts'
+import { type Names, replaceIds } from '../../text/names.ts'
+import type { Direction, PolicyEntry } from '../../topology/policy/entry.ts'
+import { isOfPolicy, originOfRule } from '../../topology/policy/ids.ts'
+import { formatList } from '../../topology/policy/list.ts'
+import type { Reader } from '../../topology/store/store.ts'
+
+/** The number of entries that a denial quotes. */
+const quotedMax = 8
+
+/** The entry of a list that has allowed a request. */
+export interface AllowingEntry {
+  readonly direction: Direction
+  readonly entry: string
+}
+
+/** Returns the direction of the list behind a rule or chain. The list need not exist any more. */
+export function listDirectionOf(id: string): Direction | undefined {
+  const side = /^policy:(ingress|egress):/.exec(id)?.[1]
+  return side === 'ingress' || side === 'egress' ? side : undefined
+}
+
+/** Returns the chain that filters one direction of a container's port, whose inbound traffic is the egress. */
+export function chainOf(reader: Reader, port: string, direction: Direction): string | undefined {
+  return reader.get('port', port)?.[direction === 'egress' ? 'inboundChain' : 'outboundChain']
+}
+
+/** Returns whether an entry's protocol and ports match a connection. */
+export function coversService(entry: PolicyEntry, protocol: string, port: number): boolean {
+  const { first = port, last = port } = entry.ports ?? {}
+  return (entry.protocol ?? protocol) === protocol && first <= port && port <= last
+}
+
+/** Returns the entries that have allowed the requests of the legs of a path. */
+export function allowingEntries(
+  reader: Reader,
+  trips: readonly RoundTrip[],
+): readonly AllowingEntry[] {
+  return trips
+    .flatMap(({ there, arrival }) => [there, arrival])
+    .flatMap((trace) => {
+      // The rule of `internet` is a jump that may return, so only the last match in a list decides.
+      const last = new Map<Direction | undefined, string>()
+      for (const step of trace?.typedSteps ?? [])
+        if (step.code === 'rule-match') last.set(listDirectionOf(step.rule), step.rule)
+      return [...last.values()].flatMap((rule) => {
+        const { direction, entry } = originOfRule(reader, rule) ?? {}
+        return direction === undefined || entry === undefined ? [] : { direction, entry }
+      })
+    })
+}
+
+/** Quotes entries, as in `egress entry "db:5432" and ingress entry "app:5432"`. */
+export function entriesText(entries: readonly AllowingEntry[]): string {
+  return entries.map(({ direction, entry }) => `${direction} entry "${entry}"`).join(' and ')
+}
+
+/** Describes the step `at` of a trace in the words of its list. Returns undefined for a step of any other chain. */
+export function listStepText(
+  reader: Reader,
+  { typedSteps, port }: Pick<TraceResult, 'typedSteps' | 'port'>,
+  at: number,
+  names: Names,
+): readonly string[] | undefined {
+  const step = typedSteps[at]
+  if (step === undefined || !('chain' in step) || !isOfPolicy(step.chain.id)) return undefined
+  const direction = listDirectionOf(step.chain.id)
+  if (direction === undefined) return []
+  // Containers share chains, so only the path shows whose list this is.
+  const owner = [port, ...typedSteps.slice(0, at).flatMap((one) => ('port' in one ? one.port : []))]
+    .filter((id) => chainOf(reader, id, direction) === step.chain.id)
+    .at(direction === 'egress' ? 0 : -1)
+  const list = `${direction} list${owner === undefined ? '' : ` of ${replaceIds(owner, names)}`}`
+  if (step.code === 'observe-only') return [`${list}: passes only because of observe mode`]
+  const [rule, origin] = [reader.get('rule', step.rule), originOfRule(reader, step.rule)]
+  if (rule === undefined || origin === undefined) return undefined
+  if (rule.action.kind === 'drop')
+    return [`${list}: no entry matches in ${quoteList(origin.endpoint.policy?.[direction] ?? [])}`]
+  if (origin.entry === undefined)
+    return [`${list}: ${rule.condition?.flow ? 'allowed as a reply' : 'allows address resolution'}`]
+  const next = typedSteps[at + 1]
+  const isAccepted =
+    rule.action.kind === 'accept' ||
+    (next?.code === 'rule-match' && next.action === 'accept' && !listDirectionOf(next.rule))
+  return isAccepted ? [`${list}: allowed by "${origin.entry}"`] : []
+}
+
+/** Quotes the first entries of a list. */
+export function quoteList(list: readonly string[]): string {
+  const more = list.length > quotedMax ? ` and ${list.length - quotedMax} more` : ''
+  return `"${formatList(list.slice(0, quotedMax))}"${more}`
+}
+
+/** Returns the text of a packet's trace, with the rules of lists in the words of their entries. */
+export function withListSteps(reader: Reader, trace: TraceResult, names: Names): string {
+  const [packet, ...rest] = trace.text.split('\n')
+  const lines = rest.flatMap(
+    (line, at) => listStepText(reader, trace, at, names)?.map((text) => `  ${text}`) ?? line,
+  )
+  return [packet, ...lines].join('\n')
+}
