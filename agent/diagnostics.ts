@@ -11,7 +11,9 @@ import {
 import type { Gateway } from '../gateway/gateway.ts'
 import { replaceIds } from '../text/names.ts'
 import type { Store } from '../topology/store/store.ts'
+import type { Lookups } from './dns/lookups.ts'
 import type { TrafficRecord } from './flows/record.ts'
+import { withListSteps } from './policy/decision.ts'
 import { traceBetween } from './trace/between.ts'
 import { findTraceRequest, formatRecordedTraces, listTraces } from './trace/list.ts'
 import { expandTracePacket, findTracePort } from './trace/packet.ts'
@@ -26,6 +28,7 @@ export interface OpenedParts {
   readonly forwarding: WorkerSupervisor
   readonly fastPath: FastPath
   readonly gateway: Gateway
+  readonly lookups: Lookups
 }
 
 /** The parts of the agent that the diagnostic commands read. */
@@ -35,6 +38,8 @@ export interface DiagnosticSources {
   readonly docker: DockerView
   readonly sandboxes: TraceParts['sandboxes']
   readonly traffic: TrafficRecord
+  /** Adds the denied DNS lookups that are still pending to `traffic`. */
+  readonly flushLookups: () => void
   /** Lists Docker's networks, or returns the last listing if Docker does not respond. */
   readonly dockerNetworks: () => Promise<readonly DockerNetwork[] | undefined>
 }
@@ -58,6 +63,7 @@ export function diagnosticHandlers({
   docker,
   sandboxes,
   traffic,
+  flushLookups,
   dockerNetworks,
 }: DiagnosticSources): Pick<ApiSettings, 'trace' | 'path' | 'flows' | 'traces' | 'dpctl'> {
   // Concurrent requests share one listing, which takes a call to Docker for each network.
@@ -78,13 +84,15 @@ export function diagnosticHandlers({
       const endpoints = [...(networks?.flatMap((network) => network.endpoints) ?? []), ...attached]
       const id = findTracePort(store, port, endpoints)
       const result = await forwarding.call('trace', id, expandTracePacket(store, id, packet))
-      return { ...result, text: replaceIds(result.text, driver.names(networks)) }
+      const names = driver.names(networks)
+      return { ...result, text: replaceIds(withListSteps(store, result, names), names) }
     },
     async path(from, to) {
       const world = kernelWorld(tracePartsOf(await opened, sandboxes))
       const directory = {
         names: await currentNames(),
         findOther: (name: string) => findContainer(docker, name),
+        lookups: (await opened).lookups,
       }
       return traceBetween(world, directory, { from, to })
     },
@@ -97,6 +105,7 @@ export function diagnosticHandlers({
         isCut = (isIncomplete || hasMore) && filter.dropped !== true
         if (!hasMore) break
       }
+      flushLookups()
       return { flows: await traffic.list(filter), isCut }
     },
     async traces(request) {

@@ -45,6 +45,7 @@ import { installHostCommand } from './host/host-command.ts'
 import { knownHostId, loadHostId } from './host/host-id.ts'
 import { removePidFile, runningAgent, writePidFile } from './host/pid-file.ts'
 import { OpenStack } from './openstack/openstack.ts'
+import { LookupMonitor } from './policy/monitor.ts'
 import { restoreRunningHost } from './restore.ts'
 import { doubtfulVariables, readSettings, type Settings } from './settings.ts'
 import {
@@ -91,11 +92,13 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
   const flowLog = settings.flowLog === undefined ? undefined : new FlowLog(settings.flowLog)
   const access = containerAccessOf(settings)
   let world: TraceWorld | undefined
+  let monitor: LookupMonitor | undefined
   const traffic = new TrafficRecord({
     stateDir: settings.stateDir,
     world: () => world,
     names: () => parts.driver?.names() ?? new Map(),
     namesSettled: () => parts.driver?.containers.namesSettled(),
+    recent: () => monitor?.recent,
     onDenied: (flow, packets) => flowLog?.add(flow, packets),
   })
   const metrics = new Metrics(() => parts)
@@ -112,6 +115,10 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
   opening.then(
     (opened) => {
       world = quickWorld(tracePartsOf(opened, access.sandboxes))
+      monitor = new LookupMonitor(opened.store, opened.lookups, (lookups) => {
+        traffic.addLookups(lookups)
+        metrics.countLookups(lookups)
+      })
     },
     () => {},
   )
@@ -166,6 +173,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     docker,
     sandboxes: access.sandboxes,
     traffic,
+    flushLookups: () => monitor?.flush(),
     dockerNetworks,
   })
   // The proxy precedes the API, so that it is listening when the status is ready.
@@ -222,6 +230,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     await opened?.speakers.close()
     await opened?.gateway.close()
     await opened?.forwarding.close()
+    monitor?.close()
     opened?.lookups.close()
     traffic.close()
     await opened?.store.close()
