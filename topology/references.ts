@@ -71,6 +71,11 @@ export function memberMark(group: string, address = ''): string {
   return `member ${address} ${group}`
 }
 
+/** Returns the mark of the networks on a bridge or a router. Unlike `referenceMark`, it does not include ports. */
+export function deviceMark(kind: 'bridge' | 'router', id: string): string {
+  return `networks ${kind}/${id}`
+}
+
 /** Returns the mark of a network's endpoints that have a policy. */
 export function policyMark(network: string): string {
   return `policy ${network}`
@@ -341,7 +346,11 @@ function plainMarksOf({ kind, value }: Entry): readonly string[] {
   if (kind === 'pool') return subnetMarks(kind, value.subnet)
   if (kind === 'natShare') return [natZoneMark(value.zone)]
   if (kind === 'network')
-    return [...value.subnets, ...value.subnets6].flatMap(({ subnet }) => subnetMarks(kind, subnet))
+    return [
+      ...[...value.subnets, ...value.subnets6].flatMap(({ subnet }) => subnetMarks(kind, subnet)),
+      deviceMark('bridge', value.bridge),
+      ...(value.router === undefined ? [] : [deviceMark('router', value.router)]),
+    ]
   if (kind === 'route')
     return value.gateway === undefined || value.dst.endsWith('/0')
       ? []

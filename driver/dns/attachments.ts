@@ -1,7 +1,8 @@
 /**
  * Name resolution for Podman's containers, which are CNI attachments with stored names. netavark starts no DNS
  * server for a plugin's network and does not pass `--dns` to the plugin. The containers therefore keep the DNS
- * servers that Podman configures, or a policy's proxy. Only their queries for container names are redirected to the agent.
+ * servers that Podman configures, or a policy's proxy. Only their queries for container names are redirected to the
+ * agent.
  */
 import { setImmediate } from 'node:timers/promises'
 import { errorMessage, withTimeout } from '../../text/error.ts'

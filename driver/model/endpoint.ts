@@ -52,7 +52,7 @@ export interface EndpointPlan {
   /** The policy options that override those of the network. */
   readonly policy?: Policy | undefined
   readonly usesDnsProxy?: boolean | undefined
-  /** The peers `host` and `internet` start with these addresses, and then follow the host (driver/host-peers.ts). */
+  /** The peers `host` and `internet` start with these addresses, and then follow the host (reconcile/host-peers.ts). */
   readonly hostAddresses?: HostAddresses | undefined
 }
 

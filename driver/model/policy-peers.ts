@@ -9,17 +9,17 @@ import type { DockerName, Endpoint, Network } from '../../topology/model.ts'
 import { directions, type Peer } from '../../topology/policy/entry.ts'
 import { peerGroupId } from '../../topology/policy/ids.ts'
 import { entriesOf } from '../../topology/policy/list.ts'
-import { policyMark } from '../../topology/references.ts'
+import { deviceMark, policyMark } from '../../topology/references.ts'
 import { marked, referrers } from '../../topology/referrers.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { type NamedVip, namedVipsOn } from './service-ids.ts'
 
 /** Returns the networks whose containers the lists on a network can name: those on its bridge and on its router. */
 export function networksAround(reader: Reader, { bridge, router }: Network): readonly Network[] {
-  const routed = referrers(reader, 'network', 'router', router ?? '')
+  const routed = marked(reader, 'network', deviceMark('router', router ?? ''))
   return [
-    ...referrers(reader, 'network', 'bridge', bridge),
-    ...routed.filter((one) => one.router === router && one.bridge !== bridge),
+    ...marked(reader, 'network', deviceMark('bridge', bridge)),
+    ...routed.filter((one) => one.bridge !== bridge),
   ]
 }
 

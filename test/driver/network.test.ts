@@ -269,8 +269,11 @@ test('options are checked', async (t) => {
   }
   t.is(
     await create({ 'org.midonet.mut': '1400' }),
-    'midonet: unknown option org.midonet.mut; the supported options are org.midonet.router, ' +
-      'org.midonet.bridge, org.midonet.mtu, org.midonet.gateway, org.midonet.provider, org.midonet.ingress-rate, org.midonet.egress-rate',
+    'midonet: unknown option org.midonet.mut; did you mean org.midonet.mtu?',
+  )
+  t.regex(
+    await create({ 'org.midonet.color': 'red' }),
+    /unknown option org\.midonet\.color; the supported options are org\.midonet\.router, org\.midonet\.bridge,/,
   )
   t.regex(await create({ 'org.midonet.mtu': '12' }), /org\.midonet\.mtu must be a number of bytes/)
   t.regex(await create({ 'org.midonet.gateway': 'x' }), /must be virtual or docker/)

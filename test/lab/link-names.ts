@@ -24,11 +24,11 @@ export const linksBySource: Readonly<Record<string, readonly string[]>> = {
   'agent/worker/dpctl.ts': [],
   'agent/worker/tunnel.ts': [nameOf({ kind: 'vxlan', port: 4789 }), nameOf({ kind: 'gre' })],
   'datapath/ebpf/ebpf-datapath.ts': [...taps].map(([, suffix]) => datapath + suffix),
-  // The kernel creates an interface with the name of an Open vSwitch datapath.
-  'datapath/ovs/module.ts': [datapath],
   'datapath/linux/service-namespace.ts': ['agent/dns/proxy.ts', 'agent/openstack/metadata.ts'].map(
     (path) => nameIn(path, /^const linkName = '(.*)'/m),
   ),
+  // The kernel creates an interface with the name of an Open vSwitch datapath.
+  'datapath/ovs/module.ts': [datapath],
   'driver/cni/cni.ts': [host],
   'driver/plugin/join.ts': [host, peer],
   'gateway/bgp/namespace.ts': [speakerInterface('port')],

@@ -55,6 +55,11 @@ export class SwarmMachines {
     }
   }
 
+  /** The address, port and network namespace of the machines' DNS server. Nothing listens there by default. */
+  get resolver(): readonly [string, number, string] {
+    return [center, 53, `/run/netns/${namespace}`]
+  }
+
   /** The first machine, which is the initial leader. */
   get leader(): Engine {
     return this.machine(0)

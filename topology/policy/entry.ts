@@ -67,7 +67,8 @@ export function parseEntry(typed: string, direction: Direction): PolicyEntry {
   const protocol = protocols.find((one) => one === suffix)
   if (suffix !== undefined && protocol === undefined)
     throw new EntryError(
-      `an entry has no path, and the protocol must be tcp, udp, sctp or icmp; write ${address.replace(/\/[a-z].*/, '')}`,
+      'an entry has no path, and the protocol must be tcp, udp, sctp or icmp; ' +
+        `write ${address.replace(/\/[a-z].*/, '')}`,
     )
   if (protocols.some((one) => one === peerText) && portText === undefined)
     throw new EntryError(`the peer is missing; write any/${peerText}`)

@@ -99,6 +99,24 @@ async function addPair(t: ExecutionContext): Promise<void> {
   for (const at of ['a', 'b']) await must(t, 'ADD', at)
 }
 
+test.serial('the keys ingress and egress restrict an attachment', async (t) => {
+  const named = (name: string) => ({ CNI_ARGS: `IgnoreUnknown=1;K8S_POD_NAME=${name}` })
+  await must(t, 'ADD', 'a', { ...net, ingress: 'app/icmp' }, named('db'))
+  const added = await must(t, 'ADD', 'b', { ...net, egress: ['db/icmp'] }, named('app'))
+  await must(t, 'ADD', 'c', net, named('other'))
+  t.deepEqual(added.dns, { nameservers: ['169.254.0.53'] })
+  t.true(await reaches('b', '10.9.0.2'))
+  t.true(await reaches('c', '10.9.0.3'))
+  const denied = [
+    reaches('c', '10.9.0.2', 1),
+    reaches('b', '10.9.0.4', 1),
+    reaches('b', outsideAddress, 1),
+  ]
+  t.deepEqual(await Promise.all(denied), [false, false, false])
+  const lookup = await inside('b', 'busybox', 'nslookup', '-type=a', 'example.com', '169.254.0.53')
+  t.regex(lookup.stdout, /NXDOMAIN/)
+})
+
 test.serial('ADD provides an address, a route, egress and access to neighbors', async (t) => {
   const added = await must(t, 'ADD', 'a')
   t.is(added.cniVersion, '1.1.0')

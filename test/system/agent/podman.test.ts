@@ -175,6 +175,30 @@ test.serial('the options of a network and of a container reach the topology', as
   t.regex(await sh('podman exec limited /bin/busybox ip link show eth0'), /mtu 1400/)
 })
 
+test.serial(
+  'a network policy names containers and DNS names, and sets the DNS server',
+  async (t) => {
+    await guide()
+    await engine.outside('ip', 'address', 'add', '192.0.2.80/32', 'dev', 'lo')
+    await sh(
+      'podman network create -d midonet --subnet 10.8.0.0/24 -o org.midonet.egress=none jail',
+    )
+    await start('store', "--network 'jail:org.midonet.ingress=agent:80'")
+    await start('agent', "--network 'jail:org.midonet.egress=store:80 example.test/icmp'")
+    await start('free', "--network 'jail:org.midonet.egress=any'")
+    t.teardown(() => sh('podman rm -f -t 0 store agent free'))
+    const passes = async (from: string, command: string) =>
+      (await run(`podman exec ${from} /bin/busybox ${command}`)).code === 0
+    await eventually(t, () => passes('agent', 'nc -w 2 store 80 -e /bin/busybox true'), true)
+    t.false(await passes('agent', 'nc -w 2 store 81 -e /bin/busybox true'))
+    t.false(await passes('free', 'nc -w 2 store 80 -e /bin/busybox true'))
+    t.false(await passes('agent', 'ping -c 1 -W 1 192.0.2.80'))
+    t.true(await passes('agent', 'ping -c 1 -W 5 example.test'))
+    t.deepEqual(await lookUp('store', '-type=a example.test'), [])
+    t.deepEqual(await lookUp('free', '-type=a example.test'), ['192.0.2.80'])
+  },
+)
+
 test.serial('invalid options are rejected when the network is created', async (t) => {
   await guide()
   for (const [option, message] of [
@@ -183,6 +207,7 @@ test.serial('invalid options are rejected when the network is created', async (t
     ['org.midonet.security-groups=a/b', /org.midonet.security-groups: must be/],
     ['org.midonet.egress-rate=fast', /org.midonet.egress-rate: .*is not a rate/],
     ['org.midonet.allowed-addresses=all', /org.midonet.allowed-addresses: .*is not an address/],
+    ['org.midonet.egress=http://a.example', /org.midonet.egress: .*write a.example:80/],
     ['org.midonet.mtu=big', /org.midonet.mtu: /],
   ] as const)
     t.regex((await create(`--subnet 10.4.0.0/24 -o ${option} bad`)).stderr, message)

@@ -182,7 +182,7 @@ if (isLong) {
     const app = await container('app')
     let count = 0
     upstream.records.set('rotating.example.org', () => [formatIp(0x2c01_1000 + count++)])
-    const [before, begunMs] = [await engine.status(), performance.now()]
+    const begunMs = performance.now()
     for (let done = 0; done < 10_000; done++) {
       // The proxy drops queries beyond its rate.
       while (performance.now() - begunMs < done * 1.25) await sleep(5)
@@ -197,7 +197,7 @@ if (isLong) {
     t.is(count, 10_000)
     const { stdout } = await engine.run('wc', '-l', '/run/midonet/dns-addresses')
     t.true(Number.parseInt(stdout, 10) <= 3 * addressLimits.perEndpoint + addressLimits.batch)
-    t.deepEqual((await engine.status()).problems, before.problems)
+    t.deepEqual((await engine.status()).problems, [])
     return t.true(await app.isDenied('44.1.16.0'))
   })
 

@@ -9,6 +9,33 @@ export const jobs: readonly Job[] = [
   { ...lists, shards: ['faults'] },
   { files: ['system/policy/lists-hosts'], shards: ['faults'] },
   { ...dns, shards: ['default', 'faults'] },
+  {
+    name: 'lists-example',
+    files: ['system/policy/example'],
+    shards: ['versions'],
+    needs: ['docker-sid'],
+  },
+  { name: 'lists-swarm', files: ['system/policy/swarm'], shards: ['faults'], needs: ['plugin'] },
+  {
+    name: 'lists-swarm',
+    files: ['system/policy/swarm'],
+    shards: ['versions'],
+    ...against('docker', 'sid', ['plugin']),
+  },
+  {
+    name: 'lists-ovs',
+    files: [...lists.files, ...dns.files],
+    match: [
+      'basics: only*',
+      'UDP entries*',
+      'a lookup opens*',
+      'a large answer*',
+      'a stream outlives*',
+    ],
+    shards: ['ovs'],
+    guest: { kernel: '6.1', processors: 2, memoryMb: 3_072 },
+    env: { MIDONET_TEST_DATAPATH: 'ovs' },
+  },
   ...(['trixie', 'sid'] as const).flatMap((suite) =>
     [lists, dns].map((job): Job => ({ ...job, shards: ['versions'], ...against('docker', suite) })),
   ),

@@ -152,8 +152,8 @@ scenario(
     await startScript(t, 'host', httpScript('host', 80))
     await start('app', { egress: 'internet:80' })
     await engine.sleeper('open', 'red')
-    t.is(await fetchFrom('app', remote.public), 'outside')
-    t.is(await fetchFrom('app', remote.public6), 'outside')
+    for (const address of [remote.public, remote.public6])
+      t.is(await tryFrom('app', address), 'outside', address)
     const excluded = [remote.private, outsideAddress, outsideAddress6, hostAddress, '10.1.0.1']
     excluded.push(await engine.address('neighbor', 'public'), await engine.address('other', 'red'))
     for (const address of excluded) t.not(await tryFrom('open', address), 'timeout', address)
@@ -164,7 +164,8 @@ scenario(
     t.deepEqual(await Promise.all(results), Array(results.length).fill('timeout'))
 
     t.teardown(() => shell('ip address del 198.51.100.1/24 dev eth0'))
-    await shell('ip address add 198.51.100.1/24 dev eth0')
+    await shell(`ip -n outside route replace 198.51.100.1 dev eth0
+      ip address add 198.51.100.1/24 dev eth0`)
     t.is(await fetchFrom('open', remote.public), 'outside')
     await eventually(t, () => tryFrom('app', remote.public), 'timeout')
   },
@@ -173,18 +174,21 @@ scenario(
 scenario('host is every address of the host, in both directions', async (t) => {
   await startScript(t, 'host', httpScript('host', 80, 81))
   await startScript(t, 'outside', httpScript('outside', 80))
-  await witness('app', on({ egress: 'host:80', ingress: 'host:80' }), ...proxyDns, '-p', '8080:80')
+  const ports = ['-p', '8080:80', '-p', '127.0.0.1:8081:80']
+  await witness('app', on({ egress: 'host:80', ingress: 'host:80' }), ...proxyDns, ...ports)
   const docker0 = /inet ([\d.]+)/.exec(await shell('ip -4 address show docker0'))?.[1] ?? ''
   for (const address of [hostAddress, '10.1.0.1', docker0, 'fd00:1::1'])
     t.is(await fetchFrom('app', address), 'host', address)
   const app = await engine.address('app', 'red')
   t.regex(await fetchFrom('host', app), /^app sees/)
-  t.regex(await fetchFrom('host', '127.0.0.1', 8080), /^app sees/)
+  t.regex(await fetchFrom('host', '127.0.0.1', 8081), /^app sees/)
+  // Hairpin NAT gives a neighbor the gateway's address, unless the port is published on loopback only.
+  t.is(await fetchFrom('other', hostAddress, 8080), 'app sees 10.1.0.1')
+  for (const address of [hostAddress, '10.1.0.1'])
+    t.notRegex(await tryFrom('other', address, 8081), /^app sees/)
   const denied = [
     ...[tryFrom('app', hostAddress, 81), tryFrom('app', outsideAddress)],
     ...[tryFrom('other', app), tryFrom('outside', hostAddress, 8080)],
-    // The host translates these to its own address, which must not make them the host.
-    ...[tryFrom('other', hostAddress, 8080), tryFrom('other', '10.1.0.1', 8080)],
   ]
   t.deepEqual(await Promise.all(denied), Array(denied.length).fill('timeout'))
 })

@@ -1,11 +1,11 @@
 /** A watcher that keeps the policy peers `host` and `internet` in step with the host's addresses and the networks. */
 import createDebug from 'debug'
-import type { HostEvent } from '../datapath/link.ts'
-import { isOfPolicy } from '../topology/policy/ids.ts'
-import type { Change } from '../topology/store/store.ts'
-import type { DriverContext } from './context.ts'
-import { hasHostPeers, hostAddressesOf, planHostPeers } from './model/policy-host.ts'
-import { Poller } from './poller.ts'
+import type { HostEvent } from '../../datapath/link.ts'
+import { isOfPolicy } from '../../topology/policy/ids.ts'
+import type { Change } from '../../topology/store/store.ts'
+import type { DriverContext } from '../context.ts'
+import { hasHostPeers, hostAddressesOf, planHostPeers } from '../model/policy-host.ts'
+import { Poller } from '../poller.ts'
 
 const log = createDebug('midonet:driver')
 

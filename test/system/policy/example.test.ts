@@ -1,0 +1,110 @@
+/** `examples/compose.yaml` with Compose 2, against a mock of the Internet. */
+import { readFileSync } from 'node:fs'
+import { join } from 'node:path'
+import test from 'ava'
+import { project } from '../../../packaging/project.ts'
+import { downloaded } from '../../downloads/catalog.ts'
+import { fixture } from '../../fixture.ts'
+import { hostNamespaceOf, MockUpstream, setResolvers } from '../../lab/dns-upstream.ts'
+import { Engine, hostAddress, image } from '../../lab/engine.ts'
+import { Sockets } from '../../lab/sockets.ts'
+import { eventually } from '../../wait.ts'
+
+const upstream = new MockUpstream({
+  'api.stripe.com': ['44.1.0.1'],
+  'api.github.com': ['44.1.0.2'],
+  'example.com': ['44.1.0.3'],
+})
+let engine: Engine
+let outside: Sockets | undefined
+
+test.after.always(async () => {
+  upstream.close()
+  outside?.close()
+  await engine?.close()
+})
+
+const start = fixture(async () => {
+  engine = await Engine.start([], {}, (one) => setResolvers(one, '127.0.0.53'))
+  await upstream.listen('127.0.0.53', 53, hostNamespaceOf(engine))
+  await engine.outside('ip', 'address', 'add', '44.1.0.0/16', 'dev', 'lo')
+  outside = new Sockets(await engine.namespaceOf('outside'))
+  for (const port of [80, 443]) await outside.serve(port)
+})
+
+const ports = { PROXY: 80, APP: 8080, DB: 5432 }
+
+function compose(file: string, ...args: string[]) {
+  const variables = Object.entries(ports).flatMap(([name, port]) => [
+    `${name}_IMAGE=${image}`,
+    `${name}_COMMAND=httpd -f -p ${port} -h /www`,
+  ])
+  const program = `${downloaded('docker-sid')}/usr/libexec/docker/cli-plugins/docker-compose`
+  const script = 'printf %s "$0" >/run/compose.yaml; exec env "$@"'
+  const words = [...variables, program, '-f', '/run/compose.yaml', '-p', 'shop', ...args]
+  return engine.run('sh', '-c', script, file, ...words)
+}
+
+async function connects(service: string, target: string): Promise<boolean> {
+  const command = ['nc', '-w', '2', ...target.split(':'), '-e', 'true']
+  return (await engine.exec(`shop-${service}-1`, ...command)).code === 0
+}
+
+test.serial('the example allows exactly its listed connections', async (t) => {
+  await start()
+  const file = readFileSync(join(project, 'examples/compose.yaml'), 'utf8')
+  t.like(await compose(file, 'up', '-d'), { code: 0 })
+  const prefix = ['ip', 'netns', 'exec', 'outside']
+  await eventually(
+    t,
+    async () => (await engine.fetchWithin(2, hostAddress, 8080, ...prefix)).stdout,
+    /<\/HTML>/,
+  )
+  const allowed = [
+    'proxy app:8080',
+    'app db:5432',
+    'app api.stripe.com:443',
+    'app api.github.com:443',
+  ]
+  const denied = [
+    ...['proxy db:5432', 'db app:8080', 'app proxy:80', 'app api.stripe.com:80'],
+    ...['app example.com:443', 'app 44.1.0.3:443', 'db api.stripe.com:443', 'proxy 44.1.0.1:443'],
+  ]
+  const results = await Promise.all(
+    [...allowed, ...denied].map(async (one) => {
+      const [from = '', to = ''] = one.split(' ')
+      return (await connects(from, to)) ? [one] : []
+    }),
+  )
+  t.deepEqual(results.flat(), allowed)
+  t.deepEqual(upstream.names.toSorted(), ['api.github.com', 'api.stripe.com'])
+  t.deepEqual((await engine.status()).problems, [])
+  t.like(await compose(file, 'down', '--timeout', '0'), { code: 0 })
+  await eventually(t, () => engine.objects('port'), [])
+  t.deepEqual([await engine.objects('chain'), await engine.objects('addressGroup')], [[], []])
+})
+
+test.serial('a list can be a block scalar, and a bad entry stops compose up', async (t) => {
+  await start()
+  const withList = (list: string) => `services:
+  app:
+    image: ${image}
+    command: sleep 1000
+    dns: 169.254.0.53
+    networks:
+      default:
+        driver_opts:
+          org.midonet.egress: |
+            API.Stripe.com.:443,
+            ${list}
+networks:
+  default: { driver: midonet }
+`
+  t.teardown(() => compose(withList(''), 'down', '--timeout', '0'))
+  const { code, stderr } = await compose(withList('https://api.github.com/repos'), 'up', '-d')
+  t.not(code, 0)
+  t.regex(stderr, /invalid entry "https:\/\/api.github.com\/repos".*write api.github.com:443/)
+  t.like(await compose(withList('*.github.com:443'), 'up', '-d'), { code: 0 })
+  for (const target of ['api.stripe.com:443', 'api.github.com:443'])
+    t.true(await connects('app', target), target)
+})

@@ -1,0 +1,115 @@
+/** Network policies of a Swarm stack on two nodes, with the managed plugin. */
+import test from 'ava'
+import { builtPlugin } from '../../lab/built-plugin.ts'
+import { MockUpstream } from '../../lab/dns-upstream.ts'
+import { type Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
+import { pluginName } from '../../lab/plugin-machine.ts'
+import { Sockets } from '../../lab/sockets.ts'
+import { SwarmMachines, swarmMs } from '../../lab/swarm-machines.ts'
+import { createService } from '../../lab/swarm-web.ts'
+import { eventually, waitFor } from '../../wait.ts'
+
+const service = (name: string, node: string, options: object, more: object = {}) => ({
+  [name]: {
+    image,
+    command: ['sh', '-c', `echo ${name} >/www/index.html; exec httpd -f -p 80 -h /www`],
+    dns: '169.254.0.53',
+    stop_grace_period: '1s',
+    deploy: { placement: { constraints: [`node.hostname==${node}`] } },
+    networks: { default: { driver_opts: options } },
+    ...more,
+  },
+})
+const lists = (ingress: string, egress: string) => ({
+  'org.midonet.ingress': ingress,
+  'org.midonet.egress': egress,
+})
+
+test.serial('services are peers by name, through their VIPs and their tasks', async (t) => {
+  const swarm = await SwarmMachines.open(builtPlugin(), 2)
+  const [near, far] = [swarm.machine(0), swarm.machine(1)]
+  const upstream = new MockUpstream({ 'api.example.com': ['44.1.0.1'] })
+  const outside = new Sockets(await near.namespaceOf('outside'))
+  t.teardown(async () => {
+    if (!t.passed) t.log(swarm.log())
+    upstream.close()
+    outside.close()
+    await swarm.close()
+  })
+  await upstream.listen(...swarm.resolver)
+  await near.outside('ip', 'address', 'add', '44.1.0.1/32', 'dev', 'lo')
+  await outside.serve(443)
+
+  await swarm.createNetwork('net', '10.110.0.0/24')
+  const create = (name: string, node: string, list: object, ...more: string[]) => {
+    const options = Object.entries(list).map(([key, value]) => `,driver-opt=${key}=${value}`)
+    const flags = ['--network', `name=net${options.join('')}`, '--dns', '169.254.0.53', ...more]
+    const script = `echo ${name} >/www/index.html; exec httpd -f -p 80 -h /www`
+    const where = ['--constraint', `node.hostname==${node}`]
+    return createService(near, name, ['sh', '-c', script], ...flags, ...where)
+  }
+  await create('db', 'm2', lists('app:80', 'none'))
+  await create('cache', 'm1', lists('app:80', 'none'))
+  const published = ['--publish', '8080:80']
+  await create(
+    'app',
+    'm1',
+    lists(`${outsideAddress}:80`, 'db:80 cache:80 api.example.com:443'),
+    ...published,
+  )
+  await create('other', 'm1', {})
+  for (const name of ['db', 'cache', 'app', 'other']) await swarm.converged(name)
+
+  const inTask = async (engine: Engine, name: string, ...command: string[]) =>
+    engine.exec(await engine.mustDocker('ps', '-q', '-f', `name=${name}`), ...command)
+  const get = async (engine: Engine, from: string, to: string) => {
+    const script = `printf 'GET / HTTP/1.0\\r\\n\\r\\n' | nc -w 2 ${to} 80 | tail -n 1`
+    return (await inTask(engine, from, 'sh', '-c', script)).stdout.trim()
+  }
+  for (const name of ['db', 'cache'])
+    for (const to of [name, `tasks.${name}`]) await eventually(t, () => get(near, 'app', to), name)
+  await eventually(t, () => get(near, 'other', 'other'), 'other')
+  const denied = [
+    ...['db', 'tasks.db', 'cache', 'tasks.cache', 'app'].map((to) => get(near, 'other', to)),
+    ...[get(near, 'app', 'other'), get(far, 'db', 'other'), get(far, 'db', 'cache')],
+  ]
+  t.deepEqual(await Promise.all(denied), Array(denied.length).fill(''))
+  for (const engine of swarm.engines) {
+    const fetch = () => engine.fetchWithin(2, hostAddress, 8080, 'ip', 'netns', 'exec', 'outside')
+    await eventually(t, async () => (await fetch()).stdout.trim(), 'app')
+  }
+
+  const connect = (name: string) => inTask(near, 'app', 'nc', '-w', '2', name, '443', '-e', 'true')
+  t.not((await connect('44.1.0.1')).code, 0)
+  t.like(await connect('api.example.com'), { code: 0 })
+  t.not((await connect('secret.example.com')).code, 0)
+  t.false(upstream.names.includes('secret.example.com'))
+
+  await swarm.clear()
+  await waitFor('an empty topology', () => swarm.leftovers(), [], swarmMs)
+})
+
+test.serial('the services of a stack are peers by their short names', async (t) => {
+  const swarm = await SwarmMachines.open(builtPlugin(), 1)
+  t.teardown(() => swarm.close())
+  const stack = {
+    version: '3.8',
+    services: {
+      ...service('db', 'm1', lists('app:80', 'none')),
+      ...service('app', 'm1', lists('none', 'db:80')),
+      ...service('other', 'm1', {}),
+    },
+    networks: { default: { driver: pluginName } },
+  }
+  const deploy = 'printf %s "$0" | docker stack deploy --resolve-image never -c - shop'
+  const { code, stderr } = await swarm.leader.run('sh', '-c', deploy, JSON.stringify(stack))
+  t.is(code, 0, stderr)
+  for (const name of ['db', 'app', 'other']) await swarm.converged(`shop_${name}`)
+  const get = async (from: string) => {
+    const id = await swarm.leader.mustDocker('ps', '-q', '-f', `name=shop_${from}`)
+    const script = `printf 'GET / HTTP/1.0\\r\\n\\r\\n' | nc -w 2 db 80 | tail -n 1`
+    return (await swarm.leader.exec(id, 'sh', '-c', script)).stdout.trim()
+  }
+  await eventually(t, () => get('app'), 'db')
+  t.is(await get('other'), '')
+})
