@@ -48,7 +48,11 @@ async function onEngine(
 }
 
 /** Returns a row for each path, and a row called `name` for the highest number of upcalls. */
-async function measureWays(engine: Engine, ways: readonly Way[], name: string): Promise<Row[]> {
+export async function measureWays(
+  engine: Engine,
+  ways: readonly Way[],
+  name: string,
+): Promise<Row[]> {
   const rows: Row[] = []
   const upcalls = new Map<string, number>()
   for (const way of ways) {

@@ -181,20 +181,22 @@ export function roundTrips(engine: Engine): Measure {
   }
 }
 
-/** Measures a container's complete life cycle, including Docker's own work. */
+/** Measures a container's complete life cycle, including Docker's own work. `ours` and `peer` are networks. */
 export async function compareAttach(
   name: string,
   engine: Engine,
   ours: string,
   peer: string,
+  ourFlags: readonly string[] = [],
 ): Promise<Row> {
   const networks = [ours, peer] as const
   const times = new Map<string, number[]>(networks.map((network) => [network, []]))
   for (let round = -1; round < attachRounds; round++)
     for (const at of [0, 1] as const) {
       const network = networks[(at + round + 2) % 2] ?? peer
+      const flags = network === ours ? ourFlags : []
       const started = performance.now()
-      await engine.mustDocker('run', '--rm', '--network', network, image, 'true')
+      await engine.mustDocker('run', '--rm', '--network', network, ...flags, image, 'true')
       if (round >= 0) times.get(network)?.push((performance.now() - started) / 1000)
       // Docker finishes its cleanup shortly after the command exits.
       await sleep(300)

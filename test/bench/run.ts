@@ -1,8 +1,8 @@
 /**
  * `npm run bench [sim|guest|ovs|ct|flows|state|endpoints|cli|bgp|bgp-hosts|docker|conn|trace|hosts|commit|plugin|
- * swarm|masks|qos|vtep|console|openstack|growth|idle|scale]`, or several of them: a table, and build/bench.json. `scale` takes
- * minutes and is measured only when it is named. `inside`, `outside`, `fast-path`, `flood` and `first` are the
- * parts of `conn`.
+ * swarm|masks|qos|vtep|console|openstack|growth|idle|policy|scale]`, or several of them: a table, and build/bench.json.
+ * `scale` takes minutes and is measured only when it is named. `inside`, `outside`, `fast-path`, `flood` and `first`
+ * are the parts of `conn`.
  */
 
 import { mkdirSync, writeFileSync } from 'node:fs'
@@ -27,6 +27,7 @@ import { benchGroupOnModule, benchOvs, benchSimCost } from './guest.ts'
 import { benchHosts } from './hosts.ts'
 import { benchMasks } from './masks.ts'
 import { benchOpenStack } from './openstack.ts'
+import { benchPolicy } from './policy.ts'
 import { benchQos } from './qos.ts'
 import type { Row } from './row.ts'
 import { benchChurn, benchScale } from './scale.ts'
@@ -74,6 +75,7 @@ const benches: readonly Bench[] = [
   { names: ['conn', 'fast-path'], needs: ['packages'], run: () => benchOutside('on') },
   { names: ['conn', 'flood'], needs: ['packages'], run: benchFlood },
   { names: ['conn', 'first'], needs: ['packages'], run: benchFirstConnection },
+  { names: ['policy'], needs: ['packages'], run: benchPolicy },
   { names: ['trace'], needs: ['packages'], run: benchTrace },
   { names: ['hosts'], needs: ['packages'], run: benchHosts },
   { names: ['swarm', 'plugin'], needs: ['packages', 'plugin'], run: benchPlugin },

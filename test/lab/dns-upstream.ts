@@ -110,7 +110,7 @@ export class MockUpstream {
   }
 }
 
-/** Makes the agent and Docker of a machine see only these servers. Call it before either of them starts. */
+/** Makes the agent and Docker of a machine see only these servers. Call it before the agent starts. */
 export async function setResolvers(engine: Engine, ...servers: readonly string[]): Promise<void> {
   const text = servers.map((address) => `nameserver ${address}\n`).join('')
   // The engine of another release has its own mount namespace, whose holder is named in its start script.

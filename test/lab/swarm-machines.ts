@@ -8,6 +8,7 @@ import { existsSync, mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { waitFor } from '../wait.ts'
+import { setResolvers } from './dns-upstream.ts'
 import { Engine, EngineError } from './engine.ts'
 import { pluginName, startPlugin } from './plugin-machine.ts'
 import { SwarmStore } from './swarm-store.ts'
@@ -206,9 +207,8 @@ ip link set ${link} name under0
 ip address add ${underlayOf(index)}/24 dev under0
 ip link set under0 up
 # As under systemd: the plugin sees the namespaces of containers that start after it.
-mount --make-shared /run
-echo nameserver ${center} >/run/resolv.conf
-mount --bind /run/resolv.conf /etc/resolv.conf`
+mount --make-shared /run`
   const { code, stderr } = await engine.run('sh', '-ec', script)
   if (code !== 0) throw new EngineError(stderr)
+  await setResolvers(engine, center)
 }

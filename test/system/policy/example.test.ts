@@ -1,12 +1,10 @@
-/** `examples/compose.yaml` with Compose 2, against a mock of the Internet. */
-import { readFileSync } from 'node:fs'
-import { join } from 'node:path'
+/** `examples/compose.yaml` and the manual's policies with Compose 2, against a mock of the Internet. */
 import test from 'ava'
-import { project } from '../../../packaging/project.ts'
 import { downloaded } from '../../downloads/catalog.ts'
 import { fixture } from '../../fixture.ts'
 import { hostNamespaceOf, MockUpstream, setResolvers } from '../../lab/dns-upstream.ts'
 import { Engine, hostAddress, image } from '../../lab/engine.ts'
+import { examplesOf, readProjectFile } from '../../lab/manual.ts'
 import { Sockets } from '../../lab/sockets.ts'
 import { eventually } from '../../wait.ts'
 
@@ -14,6 +12,7 @@ const upstream = new MockUpstream({
   'api.stripe.com': ['44.1.0.1'],
   'api.github.com': ['44.1.0.2'],
   'example.com': ['44.1.0.3'],
+  'packages.example.com': ['44.1.0.4'],
 })
 let engine: Engine
 let outside: Sockets | undefined
@@ -52,7 +51,7 @@ async function connects(service: string, target: string): Promise<boolean> {
 
 test.serial('the example allows exactly its listed connections', async (t) => {
   await start()
-  const file = readFileSync(join(project, 'examples/compose.yaml'), 'utf8')
+  const file = readProjectFile('examples/compose.yaml')
   t.like(await compose(file, 'up', '-d'), { code: 0 })
   const prefix = ['ip', 'netns', 'exec', 'outside']
   await eventually(
@@ -107,4 +106,31 @@ networks:
   t.like(await compose(withList('*.github.com:443'), 'up', '-d'), { code: 0 })
   for (const target of ['api.stripe.com:443', 'api.github.com:443'])
     t.true(await connects('app', target), target)
+})
+
+test.serial('the first examples of the README and of the guide', async (t) => {
+  await start()
+  for (const page of ['README.md', 'docs/how-to/network-policy.md']) {
+    const [, example = ''] = /^```yaml\n(.*?)^```/ms.exec(readProjectFile(page)) ?? []
+    const file = example.replace('my-app', `${image}\n    command: sleep 1000`)
+    t.like(await compose(file, 'up', '-d'), { code: 0 })
+    t.true(await connects('app', 'api.github.com:443'), page)
+    t.false(await connects('app', 'example.com:443'), page)
+    await compose(file, 'down', '--timeout', '0')
+  }
+})
+
+test.serial('the guide to sandboxing', async (t) => {
+  await start()
+  for (const { commands, output } of examplesOf('docs/how-to/sandbox-untrusted-code.md')) {
+    const [program, ...words] = commands.trim().split(' ')
+    const result = await (program === 'midonet'
+      ? engine.midonet(...words)
+      : engine.run('sh', '-ec', commands.replace('busybox', image)))
+    if (output === undefined) t.is(result.code, 0, result.stderr)
+    else t.is(result.stdout.split('\n')[0], output.split('\n')[0])
+  }
+  const connect = (to: string) => engine.exec('job', 'nc', '-w', '2', to, '443', '-e', 'true')
+  t.like(await connect('packages.example.com'), { code: 0 })
+  for (const to of ['example.com', '44.1.0.3']) t.not((await connect(to)).code, 0, to)
 })

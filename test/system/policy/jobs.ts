@@ -2,6 +2,7 @@
 import { against, type Job } from '../../runner/job.ts'
 
 const lists = { files: ['system/policy/lists'] }
+const swarm = { name: 'lists-swarm', files: ['system/policy/swarm'] }
 const dns = { name: 'dns-proxy', files: ['system/policy/dns'] }
 
 export const jobs: readonly Job[] = [
@@ -15,10 +16,10 @@ export const jobs: readonly Job[] = [
     shards: ['versions'],
     needs: ['docker-sid'],
   },
-  { name: 'lists-swarm', files: ['system/policy/swarm'], shards: ['faults'], needs: ['plugin'] },
+  // The stack files of Docker 20.10 have no driver options for a service's network.
+  { ...swarm, match: ['services are*'], shards: ['faults'], needs: ['plugin'] },
   {
-    name: 'lists-swarm',
-    files: ['system/policy/swarm'],
+    ...swarm,
     shards: ['versions'],
     ...against('docker', 'sid', ['plugin']),
   },
@@ -34,7 +35,7 @@ export const jobs: readonly Job[] = [
     ],
     shards: ['ovs'],
     guest: { kernel: '6.1', processors: 2, memoryMb: 3_072 },
-    env: { MIDONET_TEST_DATAPATH: 'ovs' },
+    env: { MIDONET_DATAPATH: 'ovs' },
   },
   ...(['trixie', 'sid'] as const).flatMap((suite) =>
     [lists, dns].map((job): Job => ({ ...job, shards: ['versions'], ...against('docker', suite) })),

@@ -93,7 +93,7 @@ test.serial('the services of a stack are peers by their short names', async (t) 
   const swarm = await SwarmMachines.open(builtPlugin(), 1)
   t.teardown(() => swarm.close())
   const stack = {
-    version: '3.8',
+    version: '3.13',
     services: {
       ...service('db', 'm1', lists('app:80', 'none')),
       ...service('app', 'm1', lists('none', 'db:80')),

@@ -1,0 +1,69 @@
+/** The objects that the driver generates for network policies, and the policies that it rejects. */
+import test, { type ExecutionContext } from 'ava'
+import { putNames } from '../../driver/model/policy-peers.ts'
+import { completeGroup } from '../../topology/address-group.ts'
+import { policyFormat } from '../../topology/host-format.ts'
+import { contents, dockerId, endpointBody, networkBody, refBody, startAgent } from './agent.ts'
+
+const red = dockerId(1)
+const [first, second, third] = [dockerId(11), dockerId(12), dockerId(13)]
+
+async function prepared(t: ExecutionContext) {
+  const { call, store } = await startAgent(t)
+  await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
+  const create = async (id: string, host: number, options: object = {}) => {
+    const body = endpointBody(red, id, `10.1.0.${host}/24`, { options })
+    return String((await call('NetworkDriver.CreateEndpoint', body)).body?.Err ?? 'made')
+  }
+  const remove = (id: string) => call('NetworkDriver.DeleteEndpoint', refBody(red, id))
+  const members = () =>
+    store.list('addressGroup').flatMap((group) => completeGroup(store, group).addresses)
+  return { store, create, remove, members }
+}
+
+test('replicas share their chains, and the last one deletes them', async (t) => {
+  const { store, create, remove } = await prepared(t)
+  const before = contents(store)
+  const options = { 'org.midonet.egress': 'db:5432 host internet:443 *.example.com' }
+  t.is(await create(first, 2, options), 'made')
+  const rules = store.list('rule')
+  t.is(await create(second, 3, options), 'made')
+  t.deepEqual(store.list('rule'), rules)
+  t.is(store.get('port', first)?.inboundChain, store.get('port', second)?.inboundChain)
+  await remove(first)
+  t.deepEqual(store.list('rule'), rules)
+  await remove(second)
+  t.deepEqual(contents(store), before)
+})
+
+test("a peer leaves its group with its endpoint, also if a restore has lost the peer's names", async (t) => {
+  const { store, create, remove, members } = await prepared(t)
+  await create(first, 2, { 'org.midonet.ingress': 'app' })
+  for (const [id, host] of [
+    [second, 3],
+    [third, 4],
+  ] as const) {
+    await create(id, host)
+    const { host: at = '' } = store.get('endpoint', id) ?? {}
+    await store.transact((draft) => putNames(draft, { id, host: at, names: ['App'] }))
+  }
+  t.deepEqual(members().toSorted(), ['10.1.0.3', '10.1.0.4'])
+  await remove(second)
+  t.deepEqual(members(), ['10.1.0.4'])
+  await store.transact((draft) => draft.delete('dockerName', third))
+  await remove(third)
+  t.deepEqual(members(), [])
+})
+
+test('a policy is rejected while an older agent is in the cluster', async (t) => {
+  const { store, create } = await prepared(t)
+  const since = '2026-01-01T00:00:00.000Z'
+  await store.transact((draft) => {
+    draft.put('host', { id: 'old', name: 'old-host' })
+    draft.put('hostAlive', { id: 'old', since })
+    draft.put('hostFormat', { id: 'old', since, format: policyFormat - 1 })
+  })
+  const before = contents(store)
+  t.regex(await create(first, 2, { 'org.midonet.ingress': 'none' }), /upgrade old-host first/)
+  t.deepEqual(contents(store), before)
+})
