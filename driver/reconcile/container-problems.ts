@@ -108,9 +108,7 @@ function findBypasses(
   { store }: Snapshot,
   { name: container, endpoints }: RunningContainer,
 ): Symptom[] {
-  const isRestricted = endpoints
-    .map(({ id }) => store.get('endpoint', id)?.policy)
-    .some((policy) => policy?.egress !== undefined && isEnforced(policy))
+  const isRestricted = endpoints.some(({ id }) => isEnforced(store.get('endpoint', id)?.policy))
   return endpoints
     .filter(({ network }) => isRestricted && store.get('network', network) === undefined)
     .map(({ id, networkName: network }) => ({

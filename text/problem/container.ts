@@ -62,8 +62,11 @@ export const containerProblems = {
       ? 'connect the container to a network that is not internal, or remove the port'
       : `if one of its networks has an address of that IP version, ${restart(p)}`),
   'policy-bypassed': (p: Attachment) =>
-    `container ${p.container}: its egress list does not apply to network ${p.network}, which has another ` +
-    `driver; run: docker network disconnect ${p.network} ${p.container}`,
+    `container ${p.container}: its network policy does not apply to network ${p.network}, which has another driver; ` +
+    // Swarm attaches this network for the routing mesh, and it cannot be disconnected.
+    (p.network === 'ingress'
+      ? "publish the service's ports with mode=host"
+      : `run: docker network disconnect ${p.network} ${p.container}`),
   'endpoint-stale': (p: Attachment & { networkId: string }) =>
     `network ${p.network}: container ${p.container} is not running, but its endpoint still holds an ` +
     `address; run: docker network disconnect --force ${p.networkId} ${p.container}`,

@@ -79,6 +79,9 @@ test.serial('services are peers by name, through their VIPs and their tasks', as
     await eventually(t, async () => (await fetch()).stdout.trim(), 'app')
   }
 
+  const status = async () => JSON.stringify((await near.status()).problems)
+  await eventually(t, status, /does not apply to network ingress.*mode=host/)
+
   const connect = (name: string) => inTask(near, 'app', 'nc', '-w', '2', name, '443', '-e', 'true')
   t.not((await connect('44.1.0.1')).code, 0)
   t.like(await connect('api.example.com'), { code: 0 })
