@@ -79,7 +79,7 @@ export class Resolver {
     if (name === undefined) return buildEmptyResponse(query, rcodes.nxDomain)
     const patterns = this.#patternsOf(name)
     const verdict = patterns.length > 0 ? 'allowed' : this.#otherwise
-    const isIncidental = verdict !== 'allowed' && this.#isIncidental(name, type)
+    const isIncidental = patterns.length === 0 && this.#isIncidental(name, type)
     this.#world.report({
       endpoint: this.#endpoint,
       name,
