@@ -1,4 +1,4 @@
-/** The API handlers behind `midonet trace`, `midonet flows` and `midonet dpctl`. */
+/** The API handlers behind `midonet trace`, `midonet flows`, `midonet policy` and `midonet dpctl`. */
 import type { ApiSettings } from '../api/api.ts'
 import type { FastPath } from '../datapath/fast-path.ts'
 import type { Driver } from '../driver/driver.ts'
@@ -8,12 +8,14 @@ import {
   type DockerNetwork,
   type DockerView,
 } from '../driver/engine/docker.ts'
+import type { Connection } from '../forwarder/observe/traffic.ts'
 import type { Gateway } from '../gateway/gateway.ts'
 import { replaceIds } from '../text/names.ts'
 import type { Store } from '../topology/store/store.ts'
 import type { Lookups } from './dns/lookups.ts'
 import type { TrafficRecord } from './flows/record.ts'
 import { withListSteps } from './policy/decision.ts'
+import { type PolicyParts, policyHandlers } from './policy/handlers.ts'
 import { traceBetween } from './trace/between.ts'
 import { findTraceRequest, formatRecordedTraces, listTraces } from './trace/list.ts'
 import { expandTracePacket, findTracePort } from './trace/packet.ts'
@@ -38,14 +40,29 @@ export interface DiagnosticSources {
   readonly docker: DockerView
   readonly sandboxes: TraceParts['sandboxes']
   readonly traffic: TrafficRecord
+  /** Receives the forwarder's reports that a query has read. */
+  readonly forwarded: Forwarded
+  readonly policy: () => Promise<PolicyParts>
   /** Adds the denied DNS lookups that are still pending to `traffic`. */
   readonly flushLookups: () => void
   /** Lists Docker's networks, or returns the last listing if Docker does not respond. */
   readonly dockerNetworks: () => Promise<readonly DockerNetwork[] | undefined>
 }
 
+/** Records connections. The result resolves when they can be listed. */
+export type Forwarded = (connections: readonly Connection[]) => Promise<void>
+
 /** The number of times that one query reads the datapath's backlog of new connections. */
 const readsMax = 128
+
+/** Records the connections that the forwarder has not reported yet. `hasMore` is set if they were too many. */
+export async function readTraffic(forwarding: WorkerSupervisor, forwarded: Forwarded) {
+  for (let reads = 1; ; reads++) {
+    const { connections, ...state } = await forwarding.call('traffic')
+    await forwarded(connections)
+    if (!state.hasMore || reads === readsMax) return state
+  }
+}
 
 /** Returns the sources of a trace. */
 export function tracePartsOf(
@@ -63,9 +80,14 @@ export function diagnosticHandlers({
   docker,
   sandboxes,
   traffic,
+  forwarded,
+  policy,
   flushLookups,
   dockerNetworks,
-}: DiagnosticSources): Pick<ApiSettings, 'trace' | 'path' | 'flows' | 'traces' | 'dpctl'> {
+}: DiagnosticSources): Pick<
+  ApiSettings,
+  'trace' | 'path' | 'flows' | 'policy' | 'traces' | 'dpctl'
+> {
   // Concurrent requests share one listing, which takes a call to Docker for each network.
   let listing: ReturnType<typeof dockerNetworks> | undefined
   const currentNames = async () => {
@@ -97,17 +119,12 @@ export function diagnosticHandlers({
       return traceBetween(world, directory, { from, to })
     },
     async flows(filter) {
-      const { forwarding } = await opened
-      let isCut = false
-      for (let reads = 0; reads < readsMax; reads++) {
-        const { connections, hasMore, isIncomplete } = await forwarding.call('traffic')
-        await traffic.addConnections(connections)
-        isCut = (isIncomplete || hasMore) && filter.dropped !== true
-        if (!hasMore) break
-      }
+      const { hasMore, isIncomplete } = await readTraffic((await opened).forwarding, forwarded)
+      const isCut = (isIncomplete || hasMore) && filter.dropped !== true
       flushLookups()
       return { flows: await traffic.list(filter), isCut }
     },
+    policy: policyHandlers(policy, currentNames),
     async traces(request) {
       const { store, forwarding } = await opened
       if (request === undefined)

@@ -19,6 +19,7 @@ import type { Sandboxes } from '../driver/dns/server.ts'
 import { type DriverSettings, startDriver } from '../driver/driver.ts'
 import { openDocker } from '../driver/engine/docker.ts'
 import { collectNames } from '../driver/engine/names.ts'
+import { hostAddressesOf } from '../driver/model/policy-host.ts'
 import { removeSpeakers, type Speakers } from '../gateway/bgp/speakers.ts'
 import { type Gateway, removeAll, startGateway } from '../gateway/gateway.ts'
 import { runCommand } from '../gateway/host/exec.ts'
@@ -31,7 +32,7 @@ import type { Revision, Store } from '../topology/store/store.ts'
 import { startApi } from './api.ts'
 import { bgpFolder, startSpeakers } from './bgp.ts'
 import { Console } from './console/console.ts'
-import { diagnosticHandlers, tracePartsOf } from './diagnostics.ts'
+import { diagnosticHandlers, type Forwarded, readTraffic, tracePartsOf } from './diagnostics.ts'
 import { Addresses, type AddressWorker } from './dns/addresses.ts'
 import { DnsProxy, type DnsProxyHost } from './dns/proxy.ts'
 import { startDockerProxy } from './docker-proxy/proxy.ts'
@@ -46,6 +47,8 @@ import { knownHostId, loadHostId } from './host/host-id.ts'
 import { removePidFile, runningAgent, writePidFile } from './host/pid-file.ts'
 import { OpenStack } from './openstack/openstack.ts'
 import { LookupMonitor } from './policy/monitor.ts'
+import { Observer } from './policy/observer.ts'
+import { Recent } from './policy/recent.ts'
 import { restoreRunningHost } from './restore.ts'
 import { doubtfulVariables, readSettings, type Settings } from './settings.ts'
 import {
@@ -93,6 +96,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
   const access = containerAccessOf(settings)
   let world: TraceWorld | undefined
   let monitor: LookupMonitor | undefined
+  let observer: Observer | undefined
   const traffic = new TrafficRecord({
     stateDir: settings.stateDir,
     world: () => world,
@@ -103,25 +107,35 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
   })
   const metrics = new Metrics(() => parts)
   let pages: Console | undefined
+  const forwarded: Forwarded = (connections) => {
+    observer?.addConnections(connections)
+    return traffic.addConnections(connections)
+  }
   const opening = openParts(settings, timers, links, held, {
     denied(denials) {
       traffic.addDenials(denials)
       metrics.countDenied(denials)
     },
-    forwarded: (connections) => void traffic.addConnections(connections),
+    forwarded: (connections) => void forwarded(connections),
     timed: (seconds) => metrics.timeUpcalls(seconds),
   })
+  const policy = opening.then((opened) => {
+    const { store: reader, hostId, lookups, recent } = opened
+    world = quickWorld(tracePartsOf(opened, access.sandboxes))
+    monitor = new LookupMonitor(recent, lookups, (denied) => {
+      traffic.addLookups(denied)
+      metrics.countLookups(denied)
+    })
+    const hostAddresses = hostAddressesOf(links)
+    observer = new Observer({
+      ...{ store: reader, hostId, lookups, recent, hostAddresses },
+      folder: join(settings.stateDir, 'observations'),
+      readTraffic: async () => (await readTraffic(opened.forwarding, forwarded)).completeMs,
+    })
+    return { reader, hostId, lookups, hostAddresses, observer }
+  })
   // Each consumer handles the failure. This handler only prevents an unhandled rejection before that.
-  opening.then(
-    (opened) => {
-      world = quickWorld(tracePartsOf(opened, access.sandboxes))
-      monitor = new LookupMonitor(opened.store, opened.lookups, (lookups) => {
-        traffic.addLookups(lookups)
-        metrics.countLookups(lookups)
-      })
-    },
-    () => {},
-  )
+  policy.catch(() => {})
   let parts: Parts = { settings, docker, held, links }
   const recorder = new EventRecorder(new EventHistory(join(settings.stateDir, 'events')), {
     known: () => parts.driver?.names() ?? new Map(),
@@ -173,6 +187,8 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     docker,
     sandboxes: access.sandboxes,
     traffic,
+    forwarded,
+    policy: () => policy,
     flushLookups: () => monitor?.flush(),
     dockerNetworks,
   })
@@ -229,7 +245,9 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     await opened?.vteps.close()
     await opened?.speakers.close()
     await opened?.gateway.close()
+    await observer?.finish()
     await opened?.forwarding.close()
+    observer?.close()
     monitor?.close()
     opened?.lookups.close()
     traffic.close()
@@ -285,6 +303,7 @@ interface Opened {
   readonly store: Store
   readonly forwarding: WorkerSupervisor
   readonly lookups: DnsProxy
+  readonly recent: Recent
   readonly gateway: Gateway
   readonly speakers: Speakers
   readonly vteps: VtepControllers
@@ -318,7 +337,7 @@ async function openParts(
   const speakers = startSpeakers(settings, { id: hostId, store, links, held })
   // Learned routes must be restored first, or the worker would evict the flows that depend on them.
   await speakers.adopted
-  const { forwarding, lookups } = startForwarding(
+  const { forwarding, lookups, recent } = startForwarding(
     settings,
     timers,
     { store, hostId, links },
@@ -342,6 +361,7 @@ async function openParts(
     store,
     forwarding,
     lookups,
+    recent,
     gateway,
     fastPath,
     speakers,
@@ -357,7 +377,7 @@ function startForwarding(
   timers: Timers,
   host: Pick<DnsProxyHost, 'store' | 'hostId' | 'links'>,
   listener: WorkerListener,
-): Pick<Opened, 'forwarding' | 'lookups'> {
+): Pick<Opened, 'forwarding' | 'lookups' | 'recent'> {
   const { flowLimit, connectionLimit, portConnectionLimit, datapath, stateDir } = settings
   const worker: AddressWorker = {
     open: (members) => forwarding.call('openResolved', members),
@@ -379,7 +399,10 @@ function startForwarding(
     () => addresses.members(),
   )
   const onNewLink = () => forwarding.handleNewLink()
-  return { forwarding, lookups: new DnsProxy({ ...host, addresses, onNewLink }) }
+  // This watcher precedes that of the proxy, which forgets the lookups of a deleted endpoint.
+  const recent = new Recent(host.store, addresses)
+  host.store.watch(({ changes }) => recent.apply(changes))
+  return { forwarding, recent, lookups: new DnsProxy({ ...host, addresses, onNewLink }) }
 }
 
 function addressFileOf({ runDir }: Pick<Settings, 'runDir'>): string {

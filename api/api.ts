@@ -21,6 +21,7 @@ import {
   readOperations,
   transactionSchema,
 } from './operation.ts'
+import { type PolicySource, servePolicies } from './policy.ts'
 import { readRequest, requests } from './request.ts'
 
 const log = createDebug('midonet:driver')
@@ -46,6 +47,8 @@ export interface ApiSettings {
   readonly path?: ((from: string, to: string) => Promise<unknown>) | undefined
   /** Lists the allowed and denied traffic on this host. */
   readonly flows?: ((filter: FlowFilter) => Promise<FlowList>) | undefined
+  /** Shows and suggests network policies. */
+  readonly policy?: PolicySource | undefined
   /** Returns the traces of one trace request, or lists all trace requests. */
   readonly traces?: ((request: string | undefined) => Promise<unknown>) | undefined
   /** Runs a command of `midonet dpctl`. */
@@ -172,7 +175,7 @@ function serveBackups(
 /** Adds the diagnostic routes, which call the forwarding worker. */
 function serveForwarding(
   app: Express,
-  { trace, path, flows, traces, dpctl }: ApiSettings,
+  { trace, path, flows, policy, traces, dpctl }: ApiSettings,
   respond: (response: Response, work: Promise<unknown>) => Promise<void>,
 ): void {
   app.post('/trace', (request, response) => {
@@ -189,6 +192,11 @@ function serveForwarding(
     if (flows === undefined) throw new ApiError('NOT_FOUND', 'forwarding is not running')
     return respond(response, flows(filter))
   })
+  const policies = () => {
+    if (policy === undefined) throw new ApiError('NOT_FOUND', 'forwarding is not running')
+    return policy
+  }
+  servePolicies(app, policies, respond)
   app.get(['/traces', '/traces/:id'], (request, response) => {
     if (traces === undefined) throw new ApiError('NOT_FOUND', 'forwarding is not running')
     const id: unknown = request.params.id

@@ -33,6 +33,8 @@ export const requests = {
     type: z.enum(inspectedTypes).optional(),
     host: z.string().min(1, 'must not be empty').max(255).optional(),
   }),
+  policy: z.object({ name: z.string().min(1, 'must not be empty').max(255).optional() }),
+  observation: z.object({ network: z.string().min(1, 'must not be empty').max(255) }),
   dpctl: z.object({
     command: z.enum(dpctlCommands),
     words: z.array(z.string().max(8192)).max(2),

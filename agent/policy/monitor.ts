@@ -1,27 +1,27 @@
-/** Passes the lookups that the DNS proxy denies to the diagnostics, and remembers removed containers for them. */
-import type { Store } from '../../topology/store/store.ts'
+/** Passes the lookups that the DNS proxy denies to the diagnostics. */
 import type { Lookups } from '../dns/lookups.ts'
 import { type DeniedLookup, DeniedLookups, limits } from './denied-lookups.ts'
-import { Recent } from './recent.ts'
+import type { Recent } from './recent.ts'
 
 /** The monitor of one host. Its timer runs only while denials are pending. */
 export class LookupMonitor {
   readonly recent: Recent
   readonly #denied = new DeniedLookups()
   readonly #report: (lookups: readonly DeniedLookup[]) => void
-  readonly #stops: readonly (() => void)[]
+  readonly #stop: () => void
   #timer: NodeJS.Timeout | undefined
 
-  constructor(store: Store, lookups: Lookups, report: (lookups: readonly DeniedLookup[]) => void) {
-    this.recent = new Recent(store, lookups)
+  constructor(
+    recent: Recent,
+    lookups: Lookups,
+    report: (lookups: readonly DeniedLookup[]) => void,
+  ) {
+    this.recent = recent
     this.#report = report
-    this.#stops = [
-      store.watch(({ changes }) => this.recent.apply(changes)),
-      lookups.watch((query) => {
-        this.#denied.add(query, Date.now())
-        this.#schedule()
-      }),
-    ]
+    this.#stop = lookups.watch((query) => {
+      this.#denied.add(query, Date.now())
+      this.#schedule()
+    })
   }
 
   /** Reports the pending denials without waiting for related queries. */
@@ -30,7 +30,7 @@ export class LookupMonitor {
   }
 
   close(): void {
-    for (const stop of this.#stops) stop()
+    this.#stop()
     clearTimeout(this.#timer)
     this.flush()
   }

@@ -62,7 +62,6 @@ export class Recent {
   apply(changes: readonly Change[]): void {
     for (const { kind, id, before, value } of changes) {
       if (before === undefined) continue
-      // A container leaves its network before its endpoint is deleted, and the proxy then still has its lookups.
       const resolved = kind === 'endpoint' ? this.#lookups.resolvedBy(id) : []
       if (resolved.length > 0) this.#resolved.set(id, resolved.slice(-limits.addresses))
       if (value !== undefined) continue

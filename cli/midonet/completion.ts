@@ -42,7 +42,9 @@ export interface CommandTree {
 
 /** The options and commands whose values are container names. */
 const namedOptions: ReadonlySet<string> = new Set(['--from', '--to', '--in', '--network'])
-const namedArguments: ReadonlySet<string> = new Set(['events', 'capture', 'trace'])
+const namedArguments: ReadonlySet<string> = new Set(['events', 'capture', 'trace', 'show'])
+/** The commands whose argument is a network with an observation. */
+const observedArguments: ReadonlySet<string> = new Set(['suggest', 'reset'])
 
 type Source = Pick<Client, 'names' | 'call' | 'list'>
 
@@ -62,6 +64,7 @@ export async function complete(
   const values =
     command.options.find(({ long }) => long === before)?.argChoices ??
     (command.name() === 'inspect' && !isOption ? await inspectable(client, before) : undefined) ??
+    (observedArguments.has(command.name()) && !isOption ? await observed(client) : undefined) ??
     (isNamed ? await namesOf(client) : undefined)
   const candidates = values ?? [
     ...command.commands.map((one) => one.name()),
@@ -86,6 +89,11 @@ async function inspectable(client: Source, before: string): Promise<readonly str
       ? client.list('host').then((hosts) => hosts.map(({ name }) => String(name)))
       : (client.call('GET', '/inspect/names') as Promise<readonly string[]>)
   return (await names.catch(() => [])).filter((name) => escapeControls(name) === name)
+}
+
+/** Returns the networks that have an observation, including those that have been removed. */
+function observed(client: Source): Promise<readonly string[]> {
+  return (client.call('GET', '/policy/observed') as Promise<readonly string[]>).catch(() => [])
 }
 
 /** Returns the container and network names, or nothing if the agent is not running. */

@@ -1,0 +1,205 @@
+/** The observation of one network: the list entries that its services have needed, with replicas merged. */
+import { addressOf } from '../../topology/cidr.ts'
+import {
+  type Direction,
+  directions,
+  formatEntry,
+  type PolicyEntry,
+  parseEntry,
+} from '../../topology/policy/entry.ts'
+import {
+  dnsProxyAddress,
+  dnsProxyAddress6,
+  isCanonicalEntry,
+  limits as listLimits,
+} from '../../topology/policy/list.ts'
+
+/** The limits of an observation. */
+export const limits = {
+  services: 256,
+  /** The number of entries in each direction of a service, and the number of its names. */
+  perService: listLimits.entries,
+  perNetwork: 8_192,
+  /** More client addresses than this on one port become `internet` or `any`. */
+  clients: 8,
+} as const
+
+const losses = ['overload', 'no-sensor', 'agent-killed', 'unnamed', 'network-full'] as const
+const marks = ['full', 'lacks-alias', 'unlisted-name'] as const
+
+/** A reason for which connections may be missing. */
+export type Loss = (typeof losses)[number]
+/** A fact about a service that its entries do not show. */
+export type Mark = (typeof marks)[number]
+
+/** The record of one service. The entries are in canonical text. */
+export interface ServiceRecord extends Readonly<Record<Direction, Set<string>>> {
+  /** The DNS names that it has looked up. */
+  readonly lookups: Set<string>
+  readonly marks: Set<Mark>
+}
+
+/** The names that Docker allows for containers, aliases and networks. */
+const namePattern = /^\w[\w.-]{0,254}$/
+
+/**
+ * Returns whether the text of an entry means that entry and has no wildcard. A container chooses the names that it
+ * looks up, and a service may have a name such as `any`.
+ */
+export function isExact(entry: PolicyEntry, direction: Direction): boolean {
+  const text = formatEntry(entry)
+  if (!isListable(text, direction)) return false
+  const { peer, protocol, ports } = parseEntry(text, direction)
+  const isSameService = protocol === entry.protocol && ports?.first === entry.ports?.first
+  return isSameService && peer.kind === entry.peer.kind
+}
+
+/** Returns whether an egress list can name exactly this DNS name. */
+export function isListableName(name: string): boolean {
+  return isExact({ peer: { kind: 'dns', name }, protocol: undefined, ports: undefined }, 'egress')
+}
+
+function isListable(text: string, direction: Direction): boolean {
+  return /^[\w.:@/[\]-]+$/.test(text) && isCanonicalEntry(text, direction)
+}
+
+/** The observation of the networks that have had one name. Times are Unix times in milliseconds. */
+export class Observation {
+  readonly network: string
+  readonly firstMs: number
+  lastMs: number
+  /** The time for which at least one container has been observed. */
+  observedMs = 0
+  /** Whether containers are being observed. If that is set in a file, its agent did not stop in order. */
+  isRunning = false
+  /** The key of the network in the Compose file. */
+  networkKey: string
+  /** The DNS server that an egress list requires. An internal network requires none. */
+  dns: string | undefined
+  readonly losses = new Set<Loss>()
+  readonly services = new Map<string, ServiceRecord>()
+  /** Whether the file is out of date. */
+  isChanged = true
+  #size = 0
+
+  constructor(network: string, nowMs: number) {
+    this.network = network
+    this.networkKey = network
+    this.firstMs = nowMs
+    this.lastMs = nowMs
+  }
+
+  /** Reads the result of `toJSON`, and skips invalid entries. Returns undefined if the value is not an observation. */
+  static from(value: unknown): Observation | undefined {
+    const saved: Readonly<Record<string, unknown>> = Object(value)
+    const { network, networkKey, dns, firstMs, lastMs, observedMs } = saved
+    if (!isName(network) || !isTime(firstMs) || !isTime(lastMs) || !isTime(observedMs))
+      return undefined
+    const read = Object.assign(new Observation(network, firstMs), { lastMs, observedMs })
+    read.networkKey = isName(networkKey) ? networkKey : network
+    read.dns = [dnsProxyAddress, dnsProxyAddress6].find((one) => one === dns)
+    for (const loss of losses) if (textsOf(saved.losses).includes(loss)) read.lose(loss)
+    if (saved.isRunning === true) read.lose('agent-killed')
+    for (const one of Array.isArray(saved.services) ? saved.services : []) {
+      const fields: Readonly<Record<string, unknown>> = Object(one)
+      const service = isName(fields.name) ? read.service(fields.name) : undefined
+      if (service === undefined) continue
+      for (const direction of directions)
+        for (const text of textsOf(fields[direction]))
+          if (isListable(text, direction)) read.#insert(service, direction, text)
+      for (const name of textsOf(fields.lookups)) read.addLookup(service, name)
+      for (const mark of marks) if (textsOf(fields.marks).includes(mark)) read.mark(service, mark)
+    }
+    read.isChanged = false
+    return read
+  }
+
+  toJSON(): object {
+    const { network, networkKey, dns, firstMs, lastMs, observedMs, isRunning } = this
+    return {
+      ...{ network, networkKey, dns, firstMs, lastMs, observedMs, isRunning },
+      losses: [...this.losses],
+      services: [...this.services].map(([name, sets]) => ({
+        name,
+        ...Object.fromEntries(Object.entries(sets).map(([key, set]) => [key, [...set]])),
+      })),
+    }
+  }
+
+  /** Returns the record of a service, which is created if there is room. */
+  service(name: string): ServiceRecord | undefined {
+    if (this.services.has(name)) return this.services.get(name)
+    if (this.services.size >= limits.services) return void this.lose('network-full')
+    this.services.set(name, {
+      ...{ ingress: new Set(), egress: new Set() },
+      ...{ lookups: new Set(), marks: new Set() },
+    })
+    this.isChanged = true
+    return this.services.get(name)
+  }
+
+  /** Adds an entry for which `isExact` holds. `isInternet` tells whether the peer `internet` includes an address. */
+  add(
+    service: ServiceRecord,
+    direction: Direction,
+    entry: PolicyEntry,
+    isInternet: (address: string) => boolean,
+  ): void {
+    const text = formatEntry(entry)
+    if (service[direction].has(text)) return
+    if (direction === 'egress' || entry.peer.kind !== 'cidr') {
+      this.#insert(service, direction, text)
+      return
+    }
+    // A public server has too many clients to list. Destinations are never merged, since that would allow new ones.
+    const { ingress } = service
+    const isPublic = isInternet(addressOf(entry.peer.cidr))
+    const merged = formatEntry({ ...entry, peer: { kind: isPublic ? 'internet' : 'any' } })
+    if (ingress.has(merged) || ingress.has(formatEntry({ ...entry, peer: { kind: 'any' } }))) return
+    const similar = [...ingress].filter((one) => {
+      const { peer, ...rest } = parseEntry(one, direction)
+      if (peer.kind !== 'cidr' || formatEntry({ ...rest, peer: entry.peer }) !== text) return false
+      return isInternet(addressOf(peer.cidr)) === isPublic
+    })
+    const isMany = similar.length >= limits.clients
+    if (isMany) for (const one of similar) this.#size -= Number(ingress.delete(one))
+    this.#insert(service, direction, isMany ? merged : text)
+  }
+
+  /** Adds a name that a service has looked up, if a list can have it. */
+  addLookup(service: ServiceRecord, name: string): void {
+    if (!service.lookups.has(name) && isListableName(name)) this.#insert(service, 'lookups', name)
+  }
+
+  mark(service: ServiceRecord, mark: Mark): void {
+    this.isChanged ||= !service.marks.has(mark)
+    service.marks.add(mark)
+  }
+
+  lose(loss: Loss): void {
+    this.isChanged ||= !this.losses.has(loss)
+    this.losses.add(loss)
+  }
+
+  #insert(service: ServiceRecord, set: Direction | 'lookups', text: string): void {
+    if (service[set].size >= limits.perService) this.mark(service, 'full')
+    else if (this.#size >= limits.perNetwork) this.lose('network-full')
+    else {
+      service[set].add(text)
+      this.#size++
+      this.isChanged = true
+    }
+  }
+}
+
+function isName(value: unknown): value is string {
+  return typeof value === 'string' && namePattern.test(value)
+}
+
+function isTime(value: unknown): value is number {
+  return typeof value === 'number' && value >= 0 && !Number.isNaN(new Date(value).getTime())
+}
+
+function textsOf(value: unknown): readonly string[] {
+  return Array.isArray(value) ? value.filter((one) => typeof one === 'string') : []
+}

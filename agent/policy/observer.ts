@@ -1,0 +1,278 @@
+/**
+ * Observe mode: the recording of what this host's observed containers do, for `midonet policy suggest`.
+ *
+ *   connection reports ─ sighting.ts ─┐
+ *   DNS queries ──────────────────────┼─ observation.ts ─ observations.ts (files) ─ suggest.ts
+ *   endpoints and their names ────────┘
+ */
+import createDebug from 'debug'
+import { type Connection, limits as trafficLimits } from '../../forwarder/observe/traffic.ts'
+import { withTimeout } from '../../text/error.ts'
+import type { Endpoint } from '../../topology/model.ts'
+import { dnsProxyAddress, dnsProxyAddress6 } from '../../topology/policy/list.ts'
+import type { Change, Store } from '../../topology/store/store.ts'
+import type { JudgedQuery, Lookups } from '../dns/lookups.ts'
+import { isListableName, type Observation, type ServiceRecord } from './observation.ts'
+import { Observations } from './observations.ts'
+import { serviceOf } from './service-name.ts'
+import {
+  entriesFor,
+  isInternet,
+  observedEndpoint,
+  type Sighting,
+  type SightingWorld,
+  sightingsOf,
+} from './sighting.ts'
+
+const log = createDebug('midonet:flows')
+
+/** The limits of recording. */
+export const limits = {
+  /** The delay before new entries are written. */
+  writeMs: 1_000,
+  /** The interval at which the duration and the forwarder's losses are recorded. */
+  checkMs: 60_000,
+  /** The time for which an event waits for the names of its containers. Docker reports none while it boots. */
+  nameMs: 60_000,
+  waiting: 4_096,
+  /** The time after the end of a container in which the forwarder still reads its connections. */
+  lateMs: 5_000,
+  /** The time for which a stopping agent waits for the forwarder's last reports. */
+  finishMs: 1_000,
+} as const
+
+/** The dependencies of the observer. */
+export interface ObserverSettings extends SightingWorld {
+  readonly folder: string
+  readonly store: Pick<Store, 'list' | 'watch'>
+  readonly lookups: Pick<Lookups, 'watch'>
+  /** Passes the forwarder's pending reports to `addConnections`. Returns its `completeMs`. */
+  readonly readTraffic: () => Promise<number>
+  /** Returns the Unix time in milliseconds. */
+  readonly now?: () => number
+}
+
+/** An event of an observed endpoint. Without details, it only shows that the endpoint exists. */
+interface Event {
+  readonly endpoint: string
+  readonly sighting?: Sighting
+  readonly lookup?: string
+}
+
+/** The observer of one host. */
+export class Observer {
+  readonly observations: Observations
+  readonly #settings: ObserverSettings
+  readonly #now: () => number
+  /** The observed endpoints in the store. */
+  readonly #present = new Set<string>()
+  /** The sightings by connection id. Later reports have no route, but may have new DNS names or follow a reset. */
+  readonly #connections = new Map<number, readonly Sighting[]>()
+  readonly #waiting = new Map<string, { readonly event: Event; readonly endMs: number }>()
+  /** The start of each observation's latest period with containers. */
+  readonly #startsMs = new WeakMap<Observation, number>()
+  readonly #stops: readonly (() => void)[]
+  #hasNews = false
+  #timer: NodeJS.Timeout | undefined
+
+  constructor(settings: ObserverSettings) {
+    const { store, lookups } = settings
+    this.#settings = settings
+    this.#now = settings.now ?? Date.now
+    this.observations = new Observations(settings.folder)
+    const checking = setInterval(() => void this.#checkIfActive(), limits.checkMs).unref()
+    this.#stops = [
+      () => clearInterval(checking),
+      store.watch(({ changes }) => this.#follow(changes)),
+      lookups.watch((query) => this.#addLookup(query)),
+    ]
+    for (const { id } of store.list('endpoint'))
+      if (observedEndpoint(settings, id) !== undefined) this.#present.add(id)
+    this.#addPresent()
+  }
+
+  addConnections(connections: readonly Connection[]): void {
+    for (const { id, route } of connections) {
+      const sightings = route ? sightingsOf(this.#settings, route) : this.#connections.get(id)
+      this.#connections.delete(id)
+      if (sightings === undefined || sightings.length === 0) continue
+      this.#connections.set(id, sightings)
+      for (const sighting of sightings) this.#add({ endpoint: sighting.endpoint, sighting })
+    }
+    for (const oldest of this.#connections.keys()) {
+      if (this.#connections.size <= trafficLimits.known) break
+      this.#connections.delete(oldest)
+    }
+  }
+
+  /** Brings the observations up to date with the datapath. Rejects if the forwarding worker is not running. */
+  async update(): Promise<void> {
+    const completeMs = await this.#settings.readTraffic()
+    this.#retry()
+    this.#countTime()
+    const skippedMs = this.#now() - completeMs
+    for (const one of this.observations.list()) {
+      const startMs = this.#startsMs.get(one) ?? Number.POSITIVE_INFINITY
+      if (completeMs === 0 && Number.isFinite(startMs)) one.lose('no-sensor')
+      else if (startMs <= skippedMs && skippedMs <= one.lastMs + limits.lateMs) one.lose('overload')
+    }
+    this.#hasNews = this.#present.size > 0
+    this.observations.save()
+  }
+
+  /** Returns whether events of a network still wait for the names of containers. */
+  isWaiting(network: string): boolean {
+    return [...this.#waiting.values()].some(({ event }) =>
+      [network, undefined].includes(this.#networkName(event.endpoint)),
+    )
+  }
+
+  /** Discards the observation of a network. The containers that are in observe mode start a new one. */
+  reset(network: string): void {
+    for (const [key, { event }] of this.#waiting)
+      if (this.#networkName(event.endpoint) === network) this.#waiting.delete(key)
+    this.observations.delete(network)
+    this.#addPresent()
+  }
+
+  /** Reads the forwarder's last reports. Call it before the worker stops. Never rejects. */
+  finish(): Promise<void> {
+    return withTimeout(limits.finishMs, this.#checkIfActive(), () => new RangeError()).catch(
+      () => {},
+    )
+  }
+
+  close(): void {
+    for (const stop of this.#stops) stop()
+    for (const { event } of this.#waiting.values()) this.#record(event, true)
+    this.#waiting.clear()
+    this.#present.clear()
+    this.#countTime()
+    clearTimeout(this.#timer)
+    this.observations.save()
+  }
+
+  async #checkIfActive(): Promise<void> {
+    if (this.#hasNews) await this.update().catch((error) => log('cannot read traffic: %s', error))
+  }
+
+  #follow(changes: readonly Change[]): void {
+    let isChanged = false
+    for (const { kind, id, value } of changes) {
+      if (kind !== 'endpoint') continue
+      const isObserved = value !== undefined && observedEndpoint(this.#settings, id) !== undefined
+      if (!isObserved) isChanged = this.#present.delete(id) || isChanged
+      // Docker deletes an endpoint that could not join, and never names it.
+      else if (value.sandbox !== undefined || value.cni !== undefined) {
+        this.#present.add(id)
+        this.#add({ endpoint: id })
+      }
+    }
+    if (changes.some(({ kind }) => kind === 'dockerName')) this.#retry()
+    if (!isChanged) return
+    this.#countTime()
+    this.#saveSoon()
+  }
+
+  #addPresent(): void {
+    for (const endpoint of this.#present) this.#add({ endpoint })
+  }
+
+  #addLookup({ endpoint, name, isIncidental }: JudgedQuery): void {
+    if (this.#present.has(endpoint) && isIncidental !== true) this.#add({ endpoint, lookup: name })
+  }
+
+  #add(event: Event): void {
+    this.#hasNews = true
+    this.#saveSoon()
+    if (this.#record(event, this.#waiting.size >= limits.waiting)) return
+    const key = JSON.stringify(event)
+    if (!this.#waiting.has(key))
+      this.#waiting.set(key, { event, endMs: this.#now() + limits.nameMs })
+  }
+
+  #retry(): void {
+    const nowMs = this.#now()
+    for (const [key, { event, endMs }] of this.#waiting)
+      if (this.#record(event, endMs <= nowMs)) this.#waiting.delete(key)
+  }
+
+  #saveSoon(): void {
+    this.#timer ??= setTimeout(() => {
+      this.#timer = undefined
+      this.#retry()
+      this.observations.save()
+      if (this.#waiting.size > 0) this.#saveSoon()
+    }, limits.writeMs).unref()
+  }
+
+  /** Returns false if the event must wait for names. With `isLast`, it is recorded as far as possible. */
+  #record({ endpoint: id, sighting, lookup }: Event, isLast: boolean): boolean {
+    const world = this.#settings
+    const endpoint = world.recent.endpoint(id)
+    if (endpoint === undefined) return true
+    if (!isLast && [id, sighting?.other].some((one) => this.#awaitsNames(one))) return false
+    const observation = this.#observationOf(endpoint)
+    const service = observation && this.#serviceOf(observation, endpoint)
+    if (observation === undefined) return true
+    if (service === undefined) {
+      const isUnnamed = world.recent.names(id).length === 0
+      if (isUnnamed && (sighting ?? lookup) !== undefined) observation.lose('unnamed')
+      return true
+    }
+    if (lookup !== undefined) observation.addLookup(service, lookup)
+    if (sighting === undefined) return true
+    for (const entry of entriesFor(world, sighting))
+      observation.add(service, sighting.direction, entry, (address) => isInternet(world, address))
+    const names = sighting.direction === 'egress' ? world.recent.dnsNames(id, sighting.address) : []
+    if (!names.every(isListableName)) observation.mark(service, 'unlisted-name')
+    return true
+  }
+
+  /** A CNI runtime passes its names at once. A Docker container has its short id as soon as its aliases are known. */
+  #awaitsNames(id: string | undefined): boolean {
+    const { recent } = this.#settings
+    const endpoint = recent.endpoint(id ?? '')
+    if (endpoint === undefined || endpoint.cni !== undefined) return false
+    return recent.names(endpoint.id).length < 2 || this.#networkName(endpoint.id) === undefined
+  }
+
+  #networkName(endpoint: string): string | undefined {
+    const { recent } = this.#settings
+    return recent.names(recent.endpoint(endpoint)?.network ?? '')[0]
+  }
+
+  #observationOf(endpoint: Endpoint): Observation | undefined {
+    const [name, nowMs] = [this.#networkName(endpoint.id), this.#now()]
+    const network = this.#settings.recent.network(endpoint.network)
+    const observation = name === undefined ? undefined : this.observations.open(name, nowMs)
+    if (observation === undefined || network === undefined || observation.isRunning)
+      return observation
+    const proxy = network.subnets.length > 0 ? dnsProxyAddress : dnsProxyAddress6
+    observation.dns = network.internal ? undefined : proxy
+    if (!this.#present.has(endpoint.id)) return observation
+    this.#startsMs.set(observation, nowMs)
+    return Object.assign(observation, { isRunning: true, isChanged: true, lastMs: nowMs })
+  }
+
+  #serviceOf(observation: Observation, { id, cni }: Endpoint): ServiceRecord | undefined {
+    const stored = this.#settings.recent.names(id)
+    const names = stored.length === 0 && cni !== undefined ? [cni.container] : stored
+    if (names.length === 0) return undefined
+    const { name, networkKey, lacksAlias } = serviceOf(names, observation.network)
+    const service = observation.service(name)
+    if (networkKey) observation.networkKey = networkKey
+    if (service !== undefined && lacksAlias) observation.mark(service, 'lacks-alias')
+    return service
+  }
+
+  /** Adds the time since the last call to the running observations, and ends those without containers. */
+  #countTime(): void {
+    const nowMs = this.#now()
+    const networks = new Set([...this.#present].map((id) => this.#networkName(id)))
+    for (const one of this.observations.list().filter(({ isRunning }) => isRunning)) {
+      one.observedMs += Math.max(0, nowMs - one.lastMs)
+      Object.assign(one, { lastMs: nowMs, isRunning: networks.has(one.network), isChanged: true })
+    }
+  }
+}

@@ -1,0 +1,96 @@
+/** The routes behind `midonet policy`, and their responses. */
+import type { Express, Response } from 'express'
+import { readRequest, requests } from './request.ts'
+
+/** A remark about a suggestion. Programs should read `code`. */
+export interface PolicyNote {
+  readonly code: string
+  readonly message: string
+}
+
+/** The lists that allow what a service was seen to do. An empty list is written as `none`. */
+export interface SuggestedService {
+  readonly name: string
+  readonly ingress: readonly string[]
+  readonly egress: readonly string[]
+  /** The same lists as the options of an endpoint. */
+  readonly driverOpts: Readonly<Record<string, string>>
+  readonly notes: readonly PolicyNote[]
+}
+
+/** The response of `GET /policy/suggestion`. */
+export interface Suggestion {
+  readonly network: string
+  /** The key of the network in the Compose file, as far as the names show it. */
+  readonly networkKey: string
+  /** The name of the host whose containers were observed. */
+  readonly host: string
+  /** The start and the end of the observation, in ISO 8601. */
+  readonly first: string
+  readonly last: string
+  /** The time within that range for which containers were running. */
+  readonly observedSeconds: number
+  /** False if records were lost or did not fit. The notes give the reasons. */
+  readonly isComplete: boolean
+  /** The DNS server that the services need. It is absent for an internal network. */
+  readonly dns?: string
+  readonly notes: readonly PolicyNote[]
+  readonly services: readonly SuggestedService[]
+}
+
+/** An entry of a list with the addresses that it currently matches. */
+export interface EntryInForce {
+  readonly entry: string
+  readonly kind: 'any' | 'internet' | 'host' | 'container' | 'cidr' | 'dns'
+  /**
+   * The first addresses, each with the name of its container or the DNS name that was looked up. It is absent if the
+   * entry has no members, and for a DNS name of a container on another host.
+   */
+  readonly matches?: readonly { readonly address: string; readonly name?: string }[]
+  /** The number of all matches. */
+  readonly matchCount?: number
+}
+
+/** The policy of a container on one network. A missing list leaves its direction open. */
+export interface PolicyInForce {
+  readonly container: string
+  readonly network: string
+  readonly host: string
+  readonly mode: 'enforce' | 'observe' | 'none'
+  readonly ingress?: readonly EntryInForce[]
+  readonly egress?: readonly EntryInForce[]
+}
+
+/** The handlers of the routes. Each rejects with an ApiError of code `NOT_FOUND` for an unknown name. */
+export interface PolicySource {
+  /** Lists the policies of a network, container or service, or else all policies. */
+  show(name: string | undefined): Promise<readonly PolicyInForce[]>
+  suggest(network: string): Promise<Suggestion>
+  reset(network: string): Promise<void>
+  /** Lists the networks that have an observation, for shell completion. */
+  observed(): Promise<readonly string[]>
+}
+
+/** Adds the routes. */
+export function servePolicies(
+  app: Express,
+  source: () => PolicySource,
+  respond: (response: Response, work: Promise<unknown>) => Promise<void>,
+): void {
+  app.get('/policy', ({ query }, response) =>
+    respond(response, source().show(readRequest('show', requests.policy, query).name)),
+  )
+  app.get('/policy/suggestion', ({ query }, response) => {
+    const { network } = readRequest('suggest', requests.observation, query)
+    return respond(response, source().suggest(network))
+  })
+  app.get('/policy/observed', (_, response) => respond(response, source().observed()))
+  app.post('/policy/reset', ({ body }, response) => {
+    const { network } = readRequest('reset', requests.observation, body)
+    const done = source().reset(network)
+    return respond(
+      response,
+      done.then(() => ({ network })),
+    )
+  })
+}

@@ -1,0 +1,89 @@
+/** The output of `midonet policy show` and `midonet policy suggest`. */
+import { duration, table } from '../../agent/status/status.ts'
+import type { EntryInForce, PolicyInForce, Suggestion } from '../../api/policy.ts'
+import { joinLines } from '../../text/escape.ts'
+import { policyOptionNames } from '../../text/option-names.ts'
+import { directions } from '../../topology/policy/entry.ts'
+
+const limits = {
+  /** The number of matches that a row shows. */
+  matches: 4,
+  /** A longer list gets one line for each entry. */
+  listLength: 80,
+} as const
+
+const modeTexts = {
+  enforce: 'enforced',
+  observe: 'observe mode, nothing is denied',
+  none: 'no policy',
+} as const
+
+/** Formats policies as one section for each container and network. `name` is the filter. */
+export function formatPolicies(policies: readonly PolicyInForce[], name?: string): string {
+  if (policies.length === 0)
+    return name === undefined
+      ? `no container has a policy; set ${policyOptionNames.ingress} or ${policyOptionNames.egress}`
+      : joinLines([`network ${name} has no containers`])
+  const hasHosts = policies.some(({ host }) => host !== policies[0]?.host)
+  const sections = policies.map((policy) => {
+    const { container, network, host, mode } = policy
+    const [first = [], ...rest] = directions.flatMap((direction) => {
+      const list = policy[direction]
+      if (list === undefined) return [[direction, '(no list)', 'everything']]
+      if (list.length === 0) return [[direction, 'none', 'nothing']]
+      return list.map((one, at) => [at === 0 ? direction : '', one.entry, matchesText(one, host)])
+    })
+    const title = `${container} on ${network}${hasHosts ? `, host ${host}` : ''}: ${modeTexts[mode]}`
+    const rows = mode === 'none' ? [] : table(first, rest)
+    return joinLines([title, ...rows.map((row) => `  ${row}`)])
+  })
+  return sections.join('\n\n')
+}
+
+function matchesText({ entry, kind, matches, matchCount = 0 }: EntryInForce, host: string): string {
+  if (kind === 'any') return 'all addresses'
+  if (kind === 'internet') return 'public addresses'
+  if (kind === 'cidr') return entry.match(/\/\d/) ? 'this subnet' : 'this address'
+  if (matches === undefined) return `known only on host ${host}`
+  if (matchCount === 0)
+    return kind === 'dns' ? 'no address yet' : 'no running container has this name'
+  const shown = matches.slice(0, limits.matches).map(({ address, name }) => {
+    const isNamed = name !== undefined && (kind !== 'dns' || entry.startsWith('*'))
+    return isNamed ? `${address} (${name})` : address
+  })
+  const more = matchCount > shown.length ? ` and ${matchCount - shown.length} more` : ''
+  return `${shown.join(', ')}${more}`
+}
+
+/** Formats a suggestion as a Compose file, which can be pasted or used as an override file. */
+export function formatSuggestion(suggestion: Suggestion): string {
+  const { network, networkKey, host, first, last, observedSeconds, isComplete, dns } = suggestion
+  const time = (iso: string) => iso.slice(0, 19).replace('T', ' ')
+  const services = suggestion.services.flatMap(({ name, driverOpts, notes }) => [
+    `  ${scalar(name)}:`,
+    ...notes.map(({ message }) => `    # ${message}`),
+    ...(dns === undefined ? [] : [`    dns: ${dns.includes(':') ? scalar(dns) : dns}`]),
+    ...['    networks:', `      ${scalar(networkKey)}:`, '        driver_opts:'],
+    ...Object.entries(driverOpts).flatMap(([key, list]) =>
+      list.length <= limits.listLength
+        ? `          ${key}: ${scalar(list)}`
+        : [`          ${key}: >-`, ...list.split(' ').map((entry) => `            ${entry}`)],
+    ),
+  ])
+  return joinLines([
+    `# Network ${network} on host ${host}, observed for ${duration(observedSeconds)}`,
+    `# between ${time(first)} and ${time(last)} UTC.`,
+    isComplete ? '# No records were lost.' : '# WARNING: Some traffic may be missing.',
+    ...suggestion.notes.map(({ message }) => `# ${message}`),
+    `# Review the lists. To enforce them, also remove ${policyOptionNames.observe}.`,
+    services.length === 0 ? 'services: {}' : 'services:',
+    ...services,
+  ])
+}
+
+/** Quotes a text unless both YAML 1.1 and 1.2 read it as that string. */
+function scalar(text: string): string {
+  const isPlain = /^[a-z][\w.:@/ -]*$/i.test(text) && !/:( |$)/.test(text)
+  const isKeyword = /^(y|n|yes|no|on|off|true|false|null|e\d+)$/i.test(text)
+  return isPlain && !isKeyword ? text : JSON.stringify(text)
+}
