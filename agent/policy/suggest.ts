@@ -91,7 +91,10 @@ function suggestService(name: string, record: ServiceRecord): SuggestedService {
     noteIf(entries.length > 0, code, `${text}: ${quote(entries)}`)
   const of = (list: readonly PolicyEntry[], ...kinds: readonly Peer['kind'][]) =>
     list.filter(({ peer }) => kinds.includes(peer.kind))
-  const opened = of(ingress, 'cidr').map((one) => ({ ...one, peer: { kind: 'any' } as const }))
+  const opened = of(ingress, 'cidr', 'host').map((one) => ({
+    ...one,
+    peer: { kind: 'any' } as const,
+  }))
   return {
     name,
     ...lists,
@@ -103,7 +106,7 @@ function suggestService(name: string, record: ServiceRecord): SuggestedService {
       ...[...marks].map((code) => ({ code, message: markTexts[code] })),
       ...quoting(
         'client-address',
-        'To allow all clients instead of the observed addresses',
+        'To allow all clients instead of only the observed ones',
         opened,
       ),
       ...quoting(

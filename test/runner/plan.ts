@@ -13,6 +13,7 @@ import { jobs as install } from '../system/install/jobs.ts'
 import { jobs as openstack } from '../system/openstack/jobs.ts'
 import { jobs as plugin } from '../system/plugin/jobs.ts'
 import { jobs as policy } from '../system/policy/jobs.ts'
+import { jobs as suggestions } from '../system/policy/suggest-jobs.ts'
 import { jobs as recipes } from '../system/recipes/jobs.ts'
 import { jobs as swarm } from '../system/swarm/jobs.ts'
 import { jobs as tools } from '../system/tools/jobs.ts'
@@ -83,6 +84,7 @@ export const plan: readonly Job[] = [
   plugin,
   policy,
   recipes,
+  suggestions,
   swarm,
   tools,
 ].flat()

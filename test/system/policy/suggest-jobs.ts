@@ -1,0 +1,10 @@
+/** The jobs that test observe mode and `midonet policy`. The download `docker-sid` also provides Compose 2. */
+import { against, type Job } from '../../runner/job.ts'
+
+const suggest = { name: 'policy-suggest', files: ['system/policy/suggest'] }
+
+export const jobs: readonly Job[] = [
+  { ...suggest, shards: ['faults'], needs: ['docker-sid'] },
+  { ...suggest, shards: ['versions'], ...against('docker', 'trixie', ['docker-sid']) },
+  { ...suggest, shards: ['versions'], ...against('docker', 'sid') },
+]
