@@ -5,8 +5,8 @@
 import { once } from 'node:events'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
-import type { FlowLine } from '../../../agent/flows/history.ts'
 import type { PolicyInForce, Suggestion } from '../../../api/policy.ts'
+import type { FlowsResponse } from '../../../cli/midonet/flow-view.ts'
 import { built } from '../../../packaging/project.ts'
 import { downloaded } from '../../downloads/catalog.ts'
 import { fixture } from '../../fixture.ts'
@@ -20,7 +20,7 @@ const upstream = new MockUpstream({
   'api.example.com': { cname: 'edge.example.net' },
   'edge.example.net': ['44.1.0.2'],
   'batch.example.com': ['44.1.0.3'],
-  'probe.example.com': ['44.1.0.4'],
+  'readiness-probe.example.com': ['44.1.0.4'],
   'unseen.example.com': ['44.1.0.5'],
 })
 let engine: Engine
@@ -126,7 +126,7 @@ async function runWorkload(t: ExecutionContext, compose: string, firstClient: nu
       ...clients.map((one) => `ip netns exec outside curl --interface ${one} ${published}`),
       ...[get('proxy-1', 'app'), get('proxy-1', `[${app6}]:81`)],
       ...[get('app-1', db), get('app-2', 'api.example.com'), get('app-2', '44.1.0.9')],
-      'docker exec store-app-1 nslookup -type=a probe.example.com',
+      'docker exec store-app-1 nslookup -type=a readiness-probe.example.com',
       `docker exec store-no-1 ping -c 1 ${db}`,
       // The container is gone before the report of its connections.
       `${compose} run -T --rm --use-aliases job sh -c 'wget -qO- http://batch.example.com && wget -qO- http://app'`,
@@ -147,7 +147,7 @@ test.serial(
     t.deepEqual(await listsOf('store_front'), {
       app: [
         'job:80 proxy:80 proxy:81',
-        'any@store_back:80 api.example.com:80 44.1.0.9:80 probe.example.com/icmp',
+        'any@store_back:80 api.example.com:80 44.1.0.9:80 readiness-probe.example.com/icmp',
       ],
       job: ['none', 'app:80 batch.example.com:80'],
       proxy: ['internet:80', 'app:80 app:81'],
@@ -163,7 +163,8 @@ test.serial(
     await must(t, 'for one in front back; do midonet policy suggest store_$one >$one.yaml; done')
     await must(t, `${enforcing} up -d`)
     await runWorkload(t, enforcing, 101)
-    const denials = () => json<FlowLine[]>('flows', '--dropped', '--since', since)
+    const denials = async () =>
+      (await json<FlowsResponse>('flows', '--dropped', '--since', since)).flows
     t.deepEqual(await denials(), [])
 
     const db = await engine.address('store-any-1', 'store_back')
@@ -177,7 +178,7 @@ test.serial(
       ],
       ...[
         'app-1 unseen.example.com 80',
-        'app-1 probe.example.com 80',
+        'app-1 readiness-probe.example.com 80',
         'proxy-1 api.example.com 80',
       ],
     ]
@@ -240,3 +241,24 @@ test.serial('a reset starts a new observation, and a killed agent is reported', 
   await must(t, 'docker exec box wget -qO- http://example.com')
   t.deepEqual(await listsOf('plain'), { box: ['none', 'example.com:80'] })
 })
+
+test.serial(
+  'a burst just before a container ends is recorded, and a larger one is reported',
+  async (t) => {
+    await start()
+    await must(t, 'docker network create -d midonet -o org.midonet.observe=true burst')
+    const connect = (ports: number) =>
+      must(
+        t,
+        `docker run --rm --name client --network burst --dns 169.254.0.53 busybox \
+        sh -c 'for port in $(seq 1001 ${1000 + ports}); do nc 44.1.0.1 $port 2>&-; done; true'`,
+      )
+    await connect(200)
+    const whole = await json<Suggestion>('policy', 'suggest', 'burst')
+    t.deepEqual([whole.isComplete, whole.services[0]?.egress.length], [true, 200])
+    await connect(2_000)
+    const { stdout, stderr } = await engine.midonet('policy', 'suggest', 'burst')
+    t.regex(stdout, /WARNING.*# Some entries are missing/s)
+    t.regex(stderr, /the suggestion may be incomplete/)
+  },
+)
