@@ -284,6 +284,7 @@ export class Forwarder {
   /** Applies a batch from the store, and removes the flows that depend on the changes. */
   apply(batch: ChangeBatch): void {
     if (this.#isSettled) this.traffic.prepareChange(batch.changes)
+    this.traffic.follow(batch.changes)
     const { tags, bindings, changes } = this.topology.apply(batch)
     this.#flows.invalidate(tags)
     this.#flows.invalidate(this.#vports.change(bindings))
@@ -477,7 +478,7 @@ export class Forwarder {
   /** Attaches the interfaces that bindings are waiting for, including replacements. */
   handleNewLink(): void {
     // The last connections of a removed interface can be simulated only while it has a vport.
-    if (this.#isSettled) this.traffic.step()
+    if (this.#isSettled) this.traffic.prepareLinkChange()
     this.#follow(this.#vports.check())
     this.#follow(this.#vports.retry())
   }

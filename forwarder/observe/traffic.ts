@@ -96,6 +96,8 @@ export class Traffic {
   /** The ids whose later packets the sensor will not announce, each with the time at which that ends. */
   readonly #muted = new Map<string, number>()
   readonly #perPort = new Map<string, number>()
+  /** The ids of the endpoints in observe mode. */
+  readonly #observed = new Set<string>()
   #reports: Connection[] = []
   #nextId = 0
   #changedMs = 0
@@ -136,14 +138,31 @@ export class Traffic {
     }
   }
 
+  /** Follows the containers that are in observe mode. Call it for every batch, after `prepareChange`. */
+  follow(changes: readonly Change[]): void {
+    for (const { kind, id, value } of changes)
+      if (kind === 'endpoint' && value?.policy?.observes === true) this.#observed.add(id)
+      else if (kind === 'endpoint') this.#observed.delete(id)
+  }
+
   /** Reads new entries while their ports and rules still exist. Call it before the topology changes. */
-  prepareChange(changes: readonly Change[] = []): void {
-    // A proposal must have all connections of a short-lived container.
-    const isFinal = changes.some((one) => one.kind === 'endpoint' && one.before?.policy?.observes)
-    let hasMore = this.step(isFinal) && isFinal
-    for (let steps = 1; hasMore && steps < limits.finalSteps; steps++) hasMore = this.step(true)
-    if (hasMore) this.#skippedMs = this.#world.now()
+  prepareChange(changes: readonly Change[]): void {
+    // A suggestion must have all connections of a short-lived container.
+    if (!changes.some(({ kind, id }) => kind === 'endpoint' && this.#observed.has(id))) this.step()
+    else if (this.#catchUp(true)) this.#skippedMs = this.#world.now()
     this.#changedMs = this.#world.now()
+  }
+
+  /** Reads new entries while their vports still exist. An interface can disappear before its endpoint does. */
+  prepareLinkChange(): void {
+    if (this.#observed.size > 0) this.#catchUp(false)
+    else this.step()
+  }
+
+  /** Repeats `step`, and returns whether entries still wait. */
+  #catchUp(isAll: boolean): boolean {
+    for (let steps = 0; steps < limits.finalSteps; steps++) if (!this.step(isAll)) return false
+    return true
   }
 
   /** Reads a bounded number of changed entries. `isAll` includes those that are not due. Returns whether more wait. */
@@ -268,12 +287,16 @@ export class Traffic {
   ): ConnectionRoute | undefined {
     const { topology, denials, now, withTranslations, withTunnel } = this.#world
     const nowMs = now()
+    const isFirst = known.simulatedMs < 0
     this.#simulations++
     known.simulatedMs = nowMs
     known.isListed = false
     const sent = tupleOf(key)
     if (isStateKey(key) || this.#isReply(known, sent)) return undefined
     const [from, frame] = [topology.ingressOf(key)?.id ?? '', composeFrame(key)]
+    // The vport of the sender has gone, so the connection cannot be simulated any more.
+    if (isFirst && from === '' && tunnelId(key) === 0 && this.#observed.size > 0)
+      this.#skippedMs = nowMs
     const walk = (isReply: boolean): Simulation => {
       const sim = tracingSimulation(frame)
       sim.isTrackedReply = () => isReply

@@ -255,7 +255,24 @@ test.serial(
       )
     await connect(200)
     const whole = await json<Suggestion>('policy', 'suggest', 'burst')
-    t.deepEqual([whole.isComplete, whole.services[0]?.egress.length], [true, 200])
+    const entries = (protocol: string, length: number) =>
+      Array.from({ length }, (_, at) => `44.1.0.1:${1001 + at}${protocol}`)
+    t.deepEqual([whole.isComplete, whole.services[0]?.egress], [true, entries('', 200)])
+
+    // The interface disappears while its endpoint remains, as it can when Docker removes the namespace first.
+    await engine.sleeper('sender', 'burst', '--dns', '169.254.0.53')
+    await must(t, 'docker exec sender ping -c 1 44.1.0.1')
+    const burst = `const socket = require('dgram').createSocket('udp4')
+      for (let port = 1001; port <= 1200; port++)
+        socket.send('', port, '44.1.0.1', () => port === 1200 && socket.close())`
+    const enter = ['-t', await engine.pidOf('sender'), '-n', 'sh', '-ec']
+    const script = '"$0" -e "$1"; ip link delete eth0'
+    t.like(await engine.run('nsenter', ...enter, script, process.execPath, burst), { code: 0 })
+    await must(t, 'sleep 1; docker rm -f sender')
+    const { isComplete, services } = await json<Suggestion>('policy', 'suggest', 'burst')
+    const sent = services[1]?.egress.filter((one) => one.endsWith('/udp'))
+    t.deepEqual([isComplete, sent], [true, entries('/udp', 200)])
+
     await connect(2_000)
     const { stdout, stderr } = await engine.midonet('policy', 'suggest', 'burst')
     t.regex(stdout, /WARNING.*# Some entries are missing/s)
