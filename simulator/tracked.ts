@@ -71,11 +71,14 @@ export function judgeTracked(
 ): ChainVerdict {
   const { context } = sim
   const requestAt = sim.steps?.length ?? 0
+  const deniedBefore = sim.check && sim.deniedBy
   const forward = judge(sim, chain, 'forward')
   if (!context.matchedDirection || !mayConnect(sim)) return forward
   const isAllowed = forward === 'accept'
   const replyAt = sim.steps?.length ?? 0
   const replyVerdict = judge(sim, chain, 'return')
+  // An earlier reply check drops a request before it gets here, so the earlier rule remains the cause.
+  if (deniedBefore !== undefined && replyVerdict === 'accept') sim.deniedBy = deniedBefore
   const { tracked: zone } = port.zone
   // A reply belongs to a connection that the other side has opened.
   const mark = markOf(port, sender === 'peer' ? 'workload' : 'peer')

@@ -81,10 +81,13 @@ function applyReplyChecks(result: TraceResult, sim: Simulation): TraceResult {
     failed
   ]
   const reasonCode = 'not-a-reply'
+  const typedSteps = result.typedSteps.slice(0, end)
   return {
     ...result,
     steps: result.steps.slice(0, end),
-    typedSteps: result.typedSteps.slice(0, end),
+    typedSteps,
+    // The simulation has continued past the check, and may have met other rules.
+    refusedBy: typedSteps.findLast((step) => step.code === 'rule-match')?.rule ?? result.refusedBy,
     outcome: 'drop',
     reason: reasonText(reasonCode),
     reasonCode,

@@ -75,6 +75,24 @@ test('a denied connection is reported with its rule, and each attempt is counted
   t.is(reported(here).length, 0, 'there is no report without new denials')
 })
 
+test('a request that both ports deny is reported with the rule of its sender', (t) => {
+  const here = world()
+  here.put(
+    put('chain', { id: 'closed' }),
+    put('rule', {
+      ...{ id: 'own-replies', chain: 'closed', position: 1, action: { kind: 'accept' } },
+      condition: { flow: { is: 'return' } },
+    }),
+    put('rule', { id: 'first', chain: 'closed', position: 2, action: { kind: 'drop' } }),
+    put('port', {
+      ...{ id: 'p1', kind: 'bridge', bridge: 'b', adminUp: true, inboundChain: 'closed' },
+      stations: [{ mac: mac(1), addresses: ['10.0.0.1'] }],
+    }),
+  )
+  t.deepEqual(here.send('i1', tcp(1, 2, 22)), [])
+  t.like(reported(here), [{ by: 'first' }])
+})
+
 test('each denied client has a separate flow, so that the datapath counts per client', (t) => {
   const here = world()
   here.send('i1', tcp(1, 2, 22))
