@@ -1,11 +1,13 @@
 /** The operations of the API, each of which changes one object in a transaction draft. */
 import { randomUUID } from 'node:crypto'
 import { z } from 'zod'
+import { policyOptionNames } from '../text/option-names.ts'
 import { putGroup } from '../topology/address-group.ts'
 import { speakerInterface } from '../topology/bgp.ts'
 import { deleteCascading } from '../topology/cascade.ts'
 import { type Kind, kinds, type ObjectOf } from '../topology/model.ts'
 import { parseObject } from '../topology/parse.ts'
+import { isOfPolicy } from '../topology/policy/ids.ts'
 import { ephemeralKinds } from '../topology/schema/host.ts'
 import type { Draft } from '../topology/store/store.ts'
 import { bindPort } from '../topology/tunnel.ts'
@@ -144,6 +146,13 @@ function applyOperation(draft: Draft, operation: Operation): OperationResult {
   const { op, kind, id: name, value, precondition, cascade } = operation
   if (!isWritable(kind))
     throw new ApiError('FORBIDDEN', `${kind} objects are read-only, because the agents manage them`)
+  // Containers share these objects, and a later container with the same list would inherit a change.
+  if (isOfPolicy(name) || (kind === 'rule' && isOfPolicy(String(fieldOf(value, 'chain')))))
+    throw new ApiError(
+      'FORBIDDEN',
+      `the ${kind} belongs to a network policy and is read-only; change ${policyOptionNames.ingress} or ` +
+        `${policyOptionNames.egress}, and create the container again`,
+    )
   const current = getExpanded(draft, kind, name)
   checkPrecondition(precondition, current && redact(kind, current))
   if (op === 'create' && current !== undefined)
