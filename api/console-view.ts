@@ -80,6 +80,8 @@ export interface PathView {
   /** The verdict as one sentence. */
   readonly verdict: string
   readonly result: PathResult
+  /** Sentences about a request that passes: the entries that allow it, and whether observe mode does. */
+  readonly notes: readonly string[]
   /** The request's path, followed by the reply's path if the request arrives. */
   readonly ways: readonly PathDirection[]
 }

@@ -17,9 +17,16 @@ export function decisionText(flow: Pick<Flow, 'verdict' | 'cause' | 'allowedBy'>
   return `${verdictText(flow)}${flow.allowedBy === undefined ? '' : ` by ${flow.allowedBy}`}`
 }
 
-/** Returns the name of a flow's destination, with the DNS name under which the client knows it. */
-export function destinationText({ to, dnsName }: Pick<Flow, 'to' | 'dnsName'>): string {
-  return dnsName === undefined || dnsName === to ? to : `${dnsName} (${to})`
+/** Lists the DNS names of one address, as in `a.example.com or b.example.com or 3 more`. */
+export function dnsNamesText({ dnsNames = [] }: Pick<Flow, 'dnsNames'>): string {
+  const more = dnsNames.length > 2 ? [`${dnsNames.length - 2} more`] : []
+  return [...dnsNames.slice(0, 2), ...more].join(' or ')
+}
+
+/** Returns the name of a flow's destination, with the DNS names under which the client knows it. */
+export function destinationText(flow: Pick<Flow, 'to' | 'dnsNames'>): string {
+  const names = dnsNamesText(flow)
+  return names === '' || names === flow.to ? flow.to : `${names} (${flow.to})`
 }
 
 /** Summarizes a network policy, as in `ingress, egress (observe mode)`. */

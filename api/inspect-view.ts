@@ -169,8 +169,11 @@ export interface Flow {
   /** `passed`, `refused`, or `observed` if a group in observe mode would have denied it. */
   readonly verdict: string
   readonly cause: string
-  /** The name that the client has resolved to `dst`. With the protocol `dns`, it is the name of a denied lookup. */
-  readonly dnsName?: string | undefined
+  /**
+   * The names that the client has resolved to `dst`, the most recent first. The packets do not show which of them
+   * it has meant. With the protocol `dns`, this is the name of a denied lookup.
+   */
+  readonly dnsNames?: string[] | undefined
   /** The entries of ingress and egress lists that have allowed the connection, in words. */
   readonly allowedBy?: string | undefined
   readonly packets: number

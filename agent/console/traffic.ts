@@ -62,8 +62,12 @@ export function previewedConnections(
   const hasSecondLeg = recent.some(
     ({ server, dst }) => server.type === 'container' && ownersOf(dst).length === 0,
   )
+  // The simulation has no resolved addresses, so it denies the connections that a DNS entry allows.
+  const hasDnsEntry = recent.some(
+    ({ server, dnsNames, allowedBy }) => server.type !== 'outside' && dnsNames && allowedBy,
+  )
   return {
     talks: [...new Map(all.map((one) => [Object.values(one).join(), one])).values()],
-    isPartial: hasSecondLeg || incompleteHosts.length > 0,
+    isPartial: hasSecondLeg || hasDnsEntry || incompleteHosts.length > 0,
   }
 }

@@ -6,6 +6,7 @@ import { isolationChain } from '../../topology/icc.ts'
 import type { Kind } from '../../topology/model.ts'
 import { isOfPolicy } from '../../topology/policy/ids.ts'
 import { isEphemeral } from '../../topology/schema/host.ts'
+import { isOfServicePort } from '../../topology/service-port.ts'
 import type { Change, Reader } from '../../topology/store/store.ts'
 import { tenantLink } from '../../topology/uplink.ts'
 
@@ -47,6 +48,7 @@ export function withoutGenerated(reader: Reader, all: readonly Change[]): readon
     // Deltas are deleted when they are merged into their group.
     if (kind === 'groupedAddress' && value === undefined) return true
     if (isOfPolicy(id) || (kind === 'groupedAddress' && isOfPolicy(value?.group ?? ''))) return true
+    if (isOfServicePort(id)) return true
     if (id.startsWith('security-group:')) return endpoints.size > 0
     if (isolationChains.some((chain) => id.startsWith(chain))) return true
     // The id of a generated object starts with the id of its owner.

@@ -19,7 +19,7 @@ import { formatPortList } from '../../text/port-list.ts'
 import type { Condition, Endpoint, Rule } from '../../topology/model.ts'
 import type { Direction } from '../../topology/policy/entry.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import { listDirectionOf } from '../policy/decision.ts'
+import { listDirectionOf, type Unopened, unopenedText } from '../policy/decision.ts'
 
 /** The commonly used fields of a rule's condition. Address groups are given by name. */
 export type Match = Pick<
@@ -36,8 +36,15 @@ export type DenyReason =
       /** The conditions of the groups' accept rules. */
       readonly allowed: readonly Match[]
     }
-  /** No entry of a container's list matches. `lookup` is the name if the DNS proxy has denied it. */
-  | { readonly code: 'policy'; readonly direction: Direction; readonly lookup?: string }
+  /** No entry of a container's list matches. */
+  | {
+      readonly code: 'policy'
+      readonly direction: Direction
+      /** The name, if the DNS proxy has denied it. */
+      readonly lookup?: string
+      /** Present if a DNS entry has the destination's name and port, but has not opened its address. */
+      readonly unopened?: Unopened
+    }
   | {
       readonly code: 'rule'
       readonly rule: string
@@ -197,6 +204,7 @@ export function denyReasonText(cause: DenyReason, names?: Names): string {
       return `security group ${cause.groups.join(' and ')} ${verb} ${allowedText(cause.allowed)}`
     }
     case 'policy':
+      if (cause.unopened !== undefined) return unopenedText(cause.unopened)
       return cause.direction === 'egress'
         ? 'not in its egress list'
         : "not in the destination's ingress list"

@@ -8,7 +8,7 @@ import { displayName, type Names } from '../../text/names.ts'
 import type { Vip } from '../../topology/model.ts'
 import { siblingsOf } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import { allowingEntries, entriesText } from '../policy/decision.ts'
+import { allowingEntries, entriesText, findUnopened } from '../policy/decision.ts'
 import type { DeniedLookup } from '../policy/denied-lookups.ts'
 import type { Recent } from '../policy/recent.ts'
 import { addressesOfEndpoint } from '../trace/endpoint.ts'
@@ -38,16 +38,20 @@ export function describeDenial(naming: Naming, denial: Denial): Description {
   const from = { port: denial.from, address: src }
   const to = { port: denial.to, address: dst }
   const code = isReply === true ? 'reply-denied' : 'request-denied'
+  const service = { dst, protocol: protocol === 0 ? '' : protocolName(protocol), port }
+  const resolved = dnsNamesOf(naming, denial.from, dst)
+  const cause = findDenyReason(reader, reason, by)
+  const isEgress = isReply !== true && cause.code === 'policy' && cause.direction === 'egress'
+  const client = isEgress ? naming.recent?.endpoint(denial.from) : undefined
+  const unopened = client && findUnopened(reader, client, resolved.dnsNames ?? [], service)
   return {
     from: peers.nameOf(from, to),
     to: peers.nameOf(to, from),
     src,
-    dst,
-    protocol: protocol === 0 ? '' : protocolName(protocol),
-    port,
+    ...service,
     verdict: isObserved ? 'observed' : 'refused',
-    ...causeOf({ code, cause: findDenyReason(reader, reason, by) }, names),
-    ...dnsNameOf(naming, denial.from, dst),
+    ...causeOf({ code, cause: { ...cause, ...(unopened && { unopened }) } }, names),
+    ...resolved,
   }
 }
 
@@ -57,20 +61,25 @@ export function describeLookup({ names, recent }: Naming, lookup: DeniedLookup):
   const cause = { code: 'policy', direction: 'egress' } as const
   return {
     from: displayName(lookup.endpoint, names),
-    to: lookup.name || 'several',
+    to: lookup.name || 'other names',
     src: (endpoint && addressesOfEndpoint(endpoint)[0]) ?? '',
     dst: '',
     protocol: 'dns',
     port: 0,
     verdict: lookup.isObserved ? 'observed' : 'refused',
     ...causeOf({ code: 'request-denied', cause }, names),
-    ...(lookup.name !== '' && { dnsName: lookup.name }),
+    ...(lookup.name !== '' && { dnsNames: [lookup.name] }),
   }
 }
 
-function dnsNameOf({ recent }: Naming, port: string, dst: string): Pick<FlowLine, 'dnsName'> {
-  const [dnsName] = recent?.dnsNames(port, dst) ?? []
-  return dnsName === undefined ? {} : { dnsName }
+/** Returns the names that the container at a port has resolved to an address. */
+export function dnsNamesOf(
+  { recent }: Naming,
+  port: string,
+  dst: string,
+): Pick<FlowLine, 'dnsNames'> {
+  const dnsNames = [...(recent?.dnsNames(port, dst) ?? [])]
+  return dnsNames.length === 0 ? {} : { dnsNames }
 }
 
 /**
@@ -115,7 +124,6 @@ export async function describeConnection(
     ...(failure === undefined
       ? { verdict: 'passed', cause: '', ...(allowedBy !== '' && { allowedBy }) }
       : { verdict: 'refused', ...causeOf(failure, names) }),
-    ...dnsNameOf(naming, port, dst),
   }
   return { line, laterLegs }
 }

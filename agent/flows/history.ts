@@ -30,8 +30,11 @@ export interface FlowLine {
   readonly cause: string
   /** The code of `cause`: that of a `DenyReason`, or else of a drop reason. Older files lack it. */
   readonly causeCode?: string
-  /** The name that the client has resolved to `dst`. With the protocol `dns`, it is the name of a denied lookup. */
-  readonly dnsName?: string
+  /**
+   * The names that the client has resolved to `dst`, the most recent first. The packets do not show which of them
+   * it has meant. With the protocol `dns`, this is the name of a denied lookup.
+   */
+  readonly dnsNames?: string[]
   /** The entries of ingress and egress lists that have allowed the connection, in words. */
   readonly allowedBy?: string
   /** The client's packets. */

@@ -27,12 +27,14 @@ export function chooseFlows(
     wanted === name ||
     wanted === address ||
     (name !== address && name.startsWith(`${wanted}.`))
+  const dnsName = to?.toLowerCase().replace(/\.$/, '') ?? ''
+  // A container chooses the name of a denied lookup, which must not pass for the name of a service.
   const isToMeant = (flow: FlowLine) =>
-    flow.protocol === 'dns' ? to === undefined : isMeant(to, flow.to, flow.dst)
+    flow.dnsNames?.includes(dnsName) === true ||
+    (flow.protocol === 'dns' ? to === undefined : isMeant(to, flow.to, flow.dst))
   return [...latest.values()]
     .filter((flow) => (port ?? flow.port) === flow.port && Date.parse(flow.last) >= since)
-    .filter((flow) => isMeant(from, flow.from, flow.src))
-    .filter((flow) => isToMeant(flow) || (to !== undefined && to.toLowerCase() === flow.dnsName))
+    .filter((flow) => isMeant(from, flow.from, flow.src) && isToMeant(flow))
     .sort((a, b) => (a.last > b.last ? -1 : a.last < b.last ? 1 : 0))
 }
 

@@ -59,7 +59,7 @@ export class FlowLog {
     const { last: time, from, to, src, dst, protocol, port, verdict, cause, causeCode } = flow
     const line = { time, verdict, from, to, src, dst, protocol, port, cause, causeCode }
     const total = packets + (logged?.packets ?? 0)
-    this.#write(`${JSON.stringify({ ...line, dnsName: flow.dnsName, packets: total })}\n`)
+    this.#write(`${JSON.stringify({ ...line, dnsNames: flow.dnsNames, packets: total })}\n`)
   }
 
   #mayWrite(nowMs: number): boolean {

@@ -6,6 +6,7 @@ import type { FlowFilter } from '../../api/api.ts'
 import type { Denial } from '../../forwarder/observe/denials.ts'
 import { type Connection, limits as trafficLimits } from '../../forwarder/observe/traffic.ts'
 import type { Names } from '../../text/names.ts'
+import { isOfDnsProxy } from '../../topology/service-port.ts'
 import type { DeniedLookup } from '../policy/denied-lookups.ts'
 import type { Recent } from '../policy/recent.ts'
 import { withInfrastructure } from '../trace/between.ts'
@@ -15,6 +16,7 @@ import {
   describeConnection,
   describeDenial,
   describeLookup,
+  dnsNamesOf,
   type Naming,
 } from './describe.ts'
 import { FlowHistory, type FlowLine } from './history.ts'
@@ -49,6 +51,8 @@ export interface TrafficRecordSettings {
 
 interface Known {
   readonly line: Description
+  /** The id of the ingress port. */
+  readonly port: string
   /** The `legOf` of the packets as this entry saw them, and of those that the host returns to the datapath. */
   readonly leg: string
   readonly laterLegs: readonly string[]
@@ -143,13 +147,18 @@ export class TrafficRecord {
     naming: Naming,
   ): Promise<Known | undefined> {
     // The denials have the line of a connection that only observe mode lets pass.
-    if (route?.isObserved === true) this.#known.delete(id)
+    // Every query reaches the DNS proxy, so "allowed" would misrepresent the denied lookups.
+    if (route?.isObserved === true || isOfDnsProxy(route?.trip.receiver ?? '')) {
+      this.#known.delete(id)
+      return undefined
+    }
     let known = this.#known.get(id)
-    if (route !== undefined && route.isObserved !== true) {
+    if (route !== undefined) {
       const { line, laterLegs } = await describeConnection(naming, world, route)
       const { src, dst, dstPort } = route.sent
       known = {
         line,
+        port: route.from,
         leg: legOf(route.from, src, dst, dstPort),
         // The denial of a reply has no ingress port.
         laterLegs: laterLegs.flatMap(({ port, packet }) =>
@@ -157,7 +166,10 @@ export class TrafficRecord {
         ),
       }
     }
-    if (known !== undefined) remember(this.#known, id, known)
+    if (known === undefined) return undefined
+    // A later connection to the same address can be for another name.
+    known = { ...known, line: { ...known.line, ...dnsNamesOf(naming, known.port, known.line.dst) } }
+    remember(this.#known, id, known)
     return known
   }
 

@@ -26,10 +26,10 @@ const precedence = ['passed', 'observed', 'refused']
 /** Drops the fields that a report does not store, so that an unchanged report equals the stored one. */
 export function reportedFlow(flow: Flow): Flow {
   const { from, to, src, dst, protocol, port, verdict, cause, packets, last } = flow
-  const { dnsName, allowedBy } = flow
+  const { dnsNames, allowedBy } = flow
   return {
     ...{ from, to, src, dst, protocol, port, verdict, cause, packets, last },
-    ...(dnsName !== undefined && { dnsName }),
+    ...(dnsNames !== undefined && { dnsNames }),
     ...(allowedBy !== undefined && { allowedBy }),
   }
 }
@@ -40,7 +40,7 @@ export function combineFlows(inventory: Inventory, all: readonly HostFlows[]): C
   const lines = new Map<string, Connection>()
   for (const { host, flows } of all)
     for (const flow of flows) {
-      const { from, to, src, dst, protocol, verdict, dnsName, last } = flow
+      const { from, to, src, dst, protocol, verdict, last } = flow
       // A container chooses the name of a denied lookup, which must not pass for the name of another container.
       const server: Peer =
         protocol === 'dns'
@@ -50,15 +50,27 @@ export function combineFlows(inventory: Inventory, all: readonly HostFlows[]): C
         ...reportedFlow(flow),
         host,
         client: peerOf(from, src, host),
-        server: server.type === 'outside' ? { ...server, name: dnsName ?? server.name } : server,
+        server,
       }
       const key = connectionOf(flow)
       const known = lines.get(key)
       const order = precedence.indexOf(verdict) - precedence.indexOf(known?.verdict ?? '')
-      if (known === undefined || order > 0 || (order === 0 && last > known.last))
-        lines.set(key, line)
+      const isNewer = known === undefined || order > 0 || (order === 0 && last > known.last)
+      lines.set(key, isNewer ? withDetails(line, known) : withDetails(known, line))
     }
   return [...lines.values()].sort((a, b) => Number(a.last < b.last) - Number(a.last > b.last))
+}
+
+/** Completes a line from another host's. Only the client's host knows its lookups and its egress entry. */
+function withDetails(line: Connection, other: Connection | undefined): Connection {
+  const { dnsNames, allowedBy } = other ?? {}
+  const isFuller = line.allowedBy !== undefined && allowedBy?.endsWith(line.allowedBy) === true
+  const isAllowed = line.verdict === 'passed' && (line.allowedBy === undefined || isFuller)
+  return {
+    ...(dnsNames !== undefined && { dnsNames }),
+    ...line,
+    ...(isAllowed && allowedBy !== undefined && { allowedBy }),
+  }
 }
 
 /** Returns a test for whether one of the containers is the client or the server of a connection. */

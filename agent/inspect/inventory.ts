@@ -18,6 +18,7 @@ import { displayName, type Names } from '../../text/names.ts'
 import { addressOf, canonicalAddress } from '../../topology/cidr.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import type { Chain, HealthMonitor, Network } from '../../topology/model.ts'
+import { isOfServicePort } from '../../topology/service-port.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { vtepName } from '../../topology/vtep.ts'
 import { rulesByChain } from './policy.ts'
@@ -107,7 +108,8 @@ function listNetworks(reader: Reader, names: Names, hostId: string): readonly Ne
     if (network.gatewayMode === 'docker') return ['docker']
     return (modesOn.get(network.host ?? hostId)?.(network) ?? []).map(({ mode }) => mode)
   }
-  const summaries = reader.list('bridge').map(({ id, name, mtu }) => {
+  const bridges = reader.list('bridge').filter(({ id }) => !isOfServicePort(id))
+  const summaries = bridges.map(({ id, name, mtu }) => {
     const networks = networksOn(id)
     const subnets = networks.flatMap((one) => [...one.subnets, ...one.subnets6])
     return {
@@ -138,7 +140,7 @@ function listContainers(
   const hostName = hostNamer(reader)
   const attached = reader.list('binding').flatMap(({ id, host, interface: link }) => {
     const [port, endpoint] = [reader.get('port', id), reader.get('endpoint', id)]
-    if (port?.kind !== 'bridge') return []
+    if (port?.kind !== 'bridge' || isOfServicePort(id)) return []
     const addresses = endpoint
       ? [endpoint.address, endpoint.address6].flatMap((cidr) => (cidr ? addressOf(cidr) : []))
       : (port.stations ?? []).flatMap((one) => [...one.addresses, ...(one.addresses6 ?? [])])

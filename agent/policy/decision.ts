@@ -2,9 +2,17 @@
 import type { RoundTrip } from '../../forwarder/observe/round-trip.ts'
 import type { TraceResult } from '../../forwarder/observe/trace.ts'
 import { type Names, replaceIds } from '../../text/names.ts'
-import type { Direction, PolicyEntry } from '../../topology/policy/entry.ts'
+import { addressOf, canonicalAddress } from '../../topology/cidr.ts'
+import type { Endpoint } from '../../topology/model.ts'
+import {
+  type Direction,
+  formatEntry,
+  matchesName,
+  type PolicyEntry,
+} from '../../topology/policy/entry.ts'
 import { isOfPolicy, originOfRule } from '../../topology/policy/ids.ts'
-import { formatList } from '../../topology/policy/list.ts'
+import { entriesOf, formatList } from '../../topology/policy/list.ts'
+import { mayOpen } from '../../topology/policy/names.ts'
 import type { Reader } from '../../topology/store/store.ts'
 
 /** The number of entries that a denial quotes. */
@@ -14,6 +22,13 @@ const quotedMax = 8
 export interface AllowingEntry {
   readonly direction: Direction
   readonly entry: string
+}
+
+/** A DNS entry that has not opened an address of its name. */
+export interface Unopened {
+  readonly entry: string
+  /** With `early`, the entry may open the address, but the packet has preceded the lookup. */
+  readonly why: 'host' | 'reserved' | 'private' | 'early'
 }
 
 /** Returns the direction of the list behind a rule or chain. The list need not exist any more. */
@@ -31,6 +46,47 @@ export function chainOf(reader: Reader, port: string, direction: Direction): str
 export function coversService(entry: PolicyEntry, protocol: string, port: number): boolean {
   const { first = port, last = port } = entry.ports ?? {}
   return (entry.protocol ?? protocol) === protocol && first <= port && port <= last
+}
+
+/**
+ * Explains a denial by an egress list that has one of the destination's `names`. "Not in its egress list" would
+ * contradict what the user has written. Returns undefined if no DNS entry has such a name and the port.
+ */
+export function findUnopened(
+  reader: Reader,
+  { host, policy }: Endpoint,
+  names: readonly string[],
+  {
+    dst,
+    protocol,
+    port,
+  }: { readonly dst: string; readonly protocol: string; readonly port: number },
+): Unopened | undefined {
+  if (names.length === 0) return undefined
+  const isOfHost = (reader.get('host', host)?.interfaces ?? []).some(({ addresses }) =>
+    addresses.some((cidr) => canonicalAddress(addressOf(cidr)) === dst),
+  )
+  const found = entriesOf(policy, 'egress').flatMap((one): Unopened | [] => {
+    const { peer } = one
+    if (peer.kind !== 'dns' || !coversService(one, protocol.replace('v6', ''), port)) return []
+    const name = names.find((candidate) => matchesName(peer.name, candidate))
+    if (name === undefined) return []
+    const entry = formatEntry(one)
+    if (mayOpen(peer.name, dst, isOfHost)) return { entry, why: 'early' }
+    return { entry, why: isOfHost ? 'host' : mayOpen(name, dst, false) ? 'private' : 'reserved' }
+  })
+  return found.find(({ why }) => why === 'early') ?? found[0]
+}
+
+/** Returns the reason for which a DNS entry has not applied, with a remedy. */
+export function unopenedText({ entry, why }: Unopened): string {
+  const reason = {
+    host: 'never opens an address of the host; add an entry for host',
+    reserved: 'never opens a reserved address; add an entry for the address',
+    private: 'is a wildcard, which never opens a private address; add the exact name',
+    early: 'opens an address only after the container has looked it up',
+  }[why]
+  return `its egress entry "${entry}" ${reason}`
 }
 
 /** Returns the entries that have allowed the requests of the legs of a path. */

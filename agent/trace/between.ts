@@ -4,8 +4,22 @@ import type { PathView } from '../../api/console-view.ts'
 import type { RoundTrip } from '../../forwarder/observe/round-trip.ts'
 import { lookUpNames, type Names } from '../../text/names.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import { type AllowingEntry, allowingEntries, entriesText, quoteList } from '../policy/decision.ts'
-import { assumeLookup, withAssumedAddress, withRemoteLookups } from './dns-name.ts'
+import {
+  type AllowingEntry,
+  allowingEntries,
+  entriesText,
+  listDirectionOf,
+  quoteList,
+} from '../policy/decision.ts'
+import {
+  assumeLookup,
+  dependsOnRemoteLookups,
+  isUnlisted,
+  mayMatchByAddress,
+  withAssumedAddress,
+  withRemoteLookups,
+  withUnopened,
+} from './dns-name.ts'
 import { follow } from './follow.ts'
 import { type AtHost, type AtPort, clientPort, denied, type Path, withUnchecked } from './path.ts'
 import { directionsOf, packetText } from './render.ts'
@@ -39,7 +53,7 @@ export async function traceBetween(
   const { reader } = world
   const request = await requestOf(world, directory, ends)
   const { before, packet, dnsName } = request
-  const followed = await followRequest(world, request)
+  const followed = await followRequest(world, directory, request)
   const paths = followed.map((path) => checkReceiver(reader, request, path))
   const path = decisivePath(paths) ?? before
   const names = withInfrastructure(reader, directory.names)
@@ -50,12 +64,13 @@ export async function traceBetween(
   const entries = allowingEntries(reader, trips)
   const shown =
     dnsName?.isAssumed && path.legs.length === 0 ? { ...packet, dst: dnsName.name } : packet
+  const notes = [
+    ...(entries.length === 0 ? [] : [`Allowed by ${entriesText(entries)}.`]),
+    ...observeNotes(world, request, trips),
+  ].filter(() => path.failure === undefined)
   const text = [
     verdict,
-    ...(entries.length === 0 || path.failure ? [] : [`Allowed by ${entriesText(entries)}.`]),
-    ...(trips.some(isOnlyObserved) && !path.failure
-      ? ['A rule in observe mode would deny the connection.']
-      : []),
+    ...notes,
     ...ways.flatMap(({ steps }, at) => [
       '',
       at === 0 ? `request: ${packetText(shown)}` : 'reply:',
@@ -65,23 +80,49 @@ export async function traceBetween(
       ? ['', 'Only the network was checked. A process must also listen on the port.']
       : []),
   ].join('\n')
-  return { ...trips.at(-1), ways, verdict, result, typedVerdict, entries, text }
+  return { ...trips.at(-1), ways, verdict, result, notes, typedVerdict, entries, text }
 }
 
-function isOnlyObserved({ there, arrival }: RoundTrip): boolean {
-  return [there, arrival].some((one) => one?.typedSteps.some(({ code }) => code === 'observe-only'))
+/** Returns a sentence if the request, or the lookup of its name, passes only because of observe mode. */
+function observeNotes(
+  world: TraceWorld,
+  { start, dnsName }: TraceRequest,
+  trips: readonly RoundTrip[],
+): readonly string[] {
+  const chains = trips
+    .flatMap(({ there, arrival }) => [...there.typedSteps, ...(arrival?.typedSteps ?? [])])
+    .flatMap((step) => (step.code === 'observe-only' ? step.chain.id : []))
+  const client = world.reader.get('endpoint', dnsName?.client ?? '')
+  const isObservedName =
+    dnsName !== undefined && client?.policy?.observes === true && isUnlisted(client, dnsName.name)
+  // A request that the DNS entries allow can be for the target of a CNAME record, whose lookup passes too.
+  if (chains.length === 0)
+    return isObservedName
+      ? [`Without observe mode, the lookup of ${dnsName.name} may be denied.`]
+      : []
+  const isDoubtful =
+    start?.kind === 'port' &&
+    chains.every((chain) => listDirectionOf(chain) === 'egress') &&
+    (dnsName?.isAssumed === true
+      ? !isObservedName && mayMatchByAddress(world.reader, start)
+      : dependsOnRemoteLookups(world, start))
+  return [`Without observe mode, the connection ${isDoubtful ? 'may' : 'would'} be denied.`]
 }
 
 /** Follows a request, and withdraws the conclusions that depend on lookups which this host does not know. */
 async function followRequest(
   world: TraceWorld,
+  { lookups }: Directory,
   { start, before, dnsName }: TraceRequest,
 ): Promise<readonly Path[]> {
   if (start === undefined) return [before]
   if (start.kind === 'host') return followAnyPort(world, start, before)
   if (dnsName?.isAssumed !== true) {
     const paths = await followAnyPort(world, start, before)
-    return paths.map((path) => withRemoteLookups(world, start, path))
+    const names = dnsName ? [dnsName.name] : (lookups?.namesOf(start.port, start.packet.dst) ?? [])
+    return paths.map((path) =>
+      withUnopened(world.reader, start, names, withRemoteLookups(world, start, path)),
+    )
   }
   const paths = await followAnyPort(assumeLookup(world, start, dnsName.name), start, before)
   return paths.map((path) => withAssumedAddress(world.reader, start, dnsName.name, path))

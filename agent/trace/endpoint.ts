@@ -5,6 +5,7 @@ import { addressOf, canonicalAddress, formatAddress, parseAddress } from '../../
 import { groupBy } from '../../topology/group-by.ts'
 import type { BridgePort, Endpoint, Port } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import { dnsNameOf } from './dns-name.ts'
 import { findLearned, findTracePort, TracePacketError } from './packet.ts'
 
 /** One attachment of a target. A container on two networks has two. */
@@ -140,8 +141,11 @@ export function unknownName(reader: Reader, name: string, names: ContainerNames)
   const isNetwork = reader.list('network').some(({ id }) => names.get(id) === name)
   if (isNetwork) return new TracePacketError(`${name} is a network; specify one of its containers`)
   const suggestion = closest(name, [...all.filter((one) => one !== name), 'outside', 'host'])
-  const hint =
-    suggestion === undefined ? 'midonet ps lists the containers' : `did you mean ${suggestion}?`
+  const remedy =
+    dnsNameOf(name) === undefined
+      ? 'midonet ps lists the containers'
+      : 'a DNS name is valid only as the destination of a container that uses the DNS proxy, so specify its address'
+  const hint = suggestion === undefined ? remedy : `did you mean ${suggestion}?`
   return new TracePacketError(
     `no running container, service, port or address is named ${name}; ${hint}`,
   )

@@ -20,6 +20,7 @@ import { indexed } from '../../text/cache.ts'
 import { hostCidr, isIpv6, isWithin } from '../../topology/cidr.ts'
 import type { Endpoint, ObjectOf } from '../../topology/model.ts'
 import { siblingsOf } from '../../topology/referrers.ts'
+import { isOfDnsProxy } from '../../topology/service-port.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { DenyReason } from '../flows/deny-reason.ts'
 import { addressesOfEndpoint, portOfAddress } from './endpoint.ts'
@@ -134,7 +135,7 @@ function deliver(
   const path = { ...before, receiver }
   const endpoint = reader.get('endpoint', receiver)
   if (endpoint === undefined)
-    return portOfAddress(reader, dst, receiver) === receiver
+    return isOfDnsProxy(receiver) || portOfAddress(reader, dst, receiver) === receiver
       ? path
       : withUnchecked(path, { code: 'behind-port', port: receiver })
   const inbound = world.containerRoute(endpoint, { dst, src, isInbound: true })

@@ -42,7 +42,7 @@ export interface Directory {
   readonly names: ContainerNames
   /** Looks up a local container that has no MidoNet endpoint. */
   findOther(name: string): Promise<DockerContainer | 'stopped' | undefined>
-  readonly lookups?: Pick<Lookups, 'resolvedBy'> | undefined
+  readonly lookups?: Pick<Lookups, 'namesOf' | 'resolvedBy'> | undefined
 }
 
 /** A request to be followed. */

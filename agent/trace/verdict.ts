@@ -204,7 +204,7 @@ export function uncheckedText(part: Unchecked, names: Names): string {
     case 'name-unresolved':
       return `the addresses of ${part.name} are not known on this host, so the rules for them were not checked`
     case 'remote-lookups':
-      return `the DNS entries of ${name(part.port)} depend on its lookups; run the trace on its host`
+      return `the DNS lookups of ${name(part.port)} are not known here; run the trace on its host`
     case 'unresolved':
       return `no MAC address is known for ${part.address} or its next hop, so it may not exist`
   }

@@ -221,10 +221,7 @@ function connectionSection(recent: RecentConnections, nowMs: number): Lines {
   const rows = connections.map((one) => [
     `${duration(Math.max(0, nowMs - Date.parse(one.last)) / 1000)} ago`,
     nameOf(one.client, one.src),
-    destinationText({
-      ...one,
-      to: one.server.type === 'outside' ? one.to : nameOf(one.server, one.dst),
-    }),
+    destinationText({ ...one, to: nameOf(one.server, one.dst) }),
     `${serviceText(one)}${one.port > 0 && one.dst.includes(':') ? ' (IPv6)' : ''}`,
     String(one.packets),
     decisionText(one),

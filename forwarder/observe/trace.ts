@@ -11,7 +11,7 @@ import type { VirtualPort } from '../../simulator/device/device.ts'
 import { type Reason, reasonText } from '../../simulator/explain/reason.ts'
 import type { TraceStep } from '../../simulator/explain/step.ts'
 import { stepText } from '../../simulator/explain/step-text.ts'
-import { simulateAgain } from '../../simulator/simulate.ts'
+import { simulate, simulateAgain } from '../../simulator/simulate.ts'
 import { StateEntry } from '../../simulator/state/entry.ts'
 import type { OutcomeKind } from '../../simulator/walk/outcome.ts'
 import { Simulation } from '../../simulator/walk/simulation.ts'
@@ -78,7 +78,11 @@ export function walkIn(
   const sim = tracingSimulation(frame)
   sim.context.tracedMember = member
   sim.isTrackedReply = isTrackedReply
-  simulateAgain(port, false, key, undefined, sim)
+  const usesProxy =
+    port === topology.dnsClients.proxy || (port.kind === 'bridge' && port.dnsClient !== undefined)
+  // Queries and responses of the DNS proxy bypass all devices, which only the entry for received packets knows.
+  if (usesProxy && port.vport !== 0) simulate(topology, key, sim)
+  else simulateAgain(port, false, key, undefined, sim)
   return sim
 }
 

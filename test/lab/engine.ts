@@ -8,13 +8,14 @@
  *
  * PID 1 of the namespaces exits when its standard input closes, so all processes inside end with the test.
  */
+
 import { type ChildProcess, execFile, spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdirSync, mkdtempSync, openSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { request } from 'node:http'
+import { get, request } from 'node:http'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { text } from 'node:stream/consumers'
+import { text as readText, text } from 'node:stream/consumers'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Status } from '../../agent/status/status.ts'
 import type { DpctlCommand } from '../../api/dpctl-command.ts'
@@ -248,6 +249,13 @@ export class Engine {
   /** Objects of one kind in the agent's store. */
   objects(kind: string): Promise<readonly Record<string, unknown>[]> {
     return getJson(this.#outer(agentSocket), `/v1/${kind}`)
+  }
+
+  /** The agent's Prometheus metrics. */
+  async metrics(): Promise<string> {
+    const request = get({ socketPath: this.#outer(agentSocket), path: '/metrics' })
+    const [response] = await once(request, 'response')
+    return readText(response)
   }
 
   /** A GET of the Docker Engine API, which is much cheaper than starting Docker's CLI. */

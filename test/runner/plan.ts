@@ -12,6 +12,7 @@ import { jobs as gateway } from '../system/gateway/jobs.ts'
 import { jobs as install } from '../system/install/jobs.ts'
 import { jobs as openstack } from '../system/openstack/jobs.ts'
 import { jobs as plugin } from '../system/plugin/jobs.ts'
+import { jobs as policyDiagnostics } from '../system/policy/diagnostics-jobs.ts'
 import { jobs as policy } from '../system/policy/jobs.ts'
 import { jobs as suggestions } from '../system/policy/suggest-jobs.ts'
 import { jobs as recipes } from '../system/recipes/jobs.ts'
@@ -87,4 +88,5 @@ export const plan: readonly Job[] = [
   suggestions,
   swarm,
   tools,
+  policyDiagnostics,
 ].flat()

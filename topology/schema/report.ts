@@ -27,7 +27,7 @@ const flowSchema = z.object({
   port: count,
   verdict: text,
   cause: text,
-  dnsName: text.optional(),
+  dnsNames: z.array(text).optional(),
   allowedBy: text.optional(),
   packets: count,
   last: text,

@@ -1,0 +1,12 @@
+/** The jobs that test the diagnostics of network policies. */
+import type { Job } from '../../runner/job.ts'
+
+export const jobs: readonly Job[] = [
+  { files: ['system/policy/diagnostics'], shards: ['faults'] },
+  {
+    files: ['system/docker/differential'],
+    match: ['policies:*'],
+    variant: 'policies',
+    shards: ['faults'],
+  },
+]
