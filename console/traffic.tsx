@@ -1,5 +1,5 @@
 /** The selection and the table of connections, which several pages share. */
-import { serviceText, verdictText } from '../api/inspect-text.ts'
+import { dnsNamesText, serviceText, verdictText } from '../api/inspect-text.ts'
 import type { Connection, Peer, RecentConnections } from '../api/inspect-view.ts'
 import { linkTo, type Query } from './address.ts'
 import type { View } from './agent.ts'
@@ -38,7 +38,7 @@ export function chooseConnections({ traffic, now }: View, query: Query): readonl
   return traffic.connections.filter((one) => {
     const { client, server, src, dst, protocol, port, cause, host, verdict, last } = one
     const isWanted = !query.verdict || (query.verdict === 'allowed') === (verdict === 'passed')
-    const names = [client, server].map(labelOf)
+    const names = [...[client, server].map(labelOf), one.dnsNames, one.allowedBy]
     return last >= since && isWanted && matches(names, src, dst, protocol, port, cause, host)
   })
 }
@@ -105,7 +105,7 @@ export function ConnectionTable({
       empty={empty}
       columns={{
         From: ({ client, src }) => <PeerName peer={client} address={src} />,
-        To: ({ server, dst }) => <PeerName peer={server} address={dst} />,
+        To: (flow) => <ServerName flow={flow} />,
         Port: serviceText,
         Verdict: (one) => (
           <>
@@ -114,16 +114,18 @@ export function ConnectionTable({
               {verdictText(one)}
             </Badge>
             {one.cause && <small>{`${one.cause}, on ${one.host}`}</small>}
+            {one.allowedBy && <small>by {one.allowedBy}</small>}
           </>
         ),
         Packets: ({ packets }) => packets.toLocaleString('en'),
         Last: ({ last }) => (
           <time title={last}>{agoText((Date.parse(now) - Date.parse(last)) / 1000)}</time>
         ),
-        Path: ({ client, server, from, src, dst, protocol, port }) => {
+        Path: ({ client, server, from, src, dst, dnsNames, protocol, port }) => {
           // In a trace, `host` is the console's host, which need not be that of the flow.
           if (src === '' || client.type === 'host' || server.type === 'host') return null
-          const to = server.type === 'container' ? server.name : dst
+          const to = server.type === 'container' ? server.name : dst || dnsNames?.[0]
+          if (to === undefined) return null
           const end = to.includes(':') ? `[${to}]` : to
           const target = port === 0 ? to : `${end}:${port}${protocol === 'udp' ? '/udp' : ''}`
           return <a href={linkTo('why', { from, to: target })}>Trace</a>
@@ -136,6 +138,25 @@ export function ConnectionTable({
 function labelOf({ type, name }: Peer): string {
   if (type === 'host') return `host ${name}`
   return type === 'outside' || type === 'gateway' ? type : name
+}
+
+/** An outside server appears under the names that its client has looked up. */
+function ServerName({ flow }: { flow: Connection }) {
+  const { server, to, dst, protocol } = flow
+  const names = protocol === 'dns' ? to : dnsNamesText(flow)
+  if (names === '' || server.type !== 'outside')
+    return (
+      <>
+        <PeerName peer={server} address={dst} />
+        {names && <small>{names}</small>}
+      </>
+    )
+  return (
+    <>
+      <span title={flow.dnsNames?.join(', ')}>{names}</span>
+      <small>{protocol === 'dns' ? 'lookup' : dst}</small>
+    </>
+  )
 }
 
 function PeerName({ peer, address }: { peer: Peer; address: string }) {

@@ -3,7 +3,7 @@
  * and finally leaves out the allowed connections with the fewest packets.
  */
 import type { TopologyView } from '../../api/console-view.ts'
-import { serviceText, verdictText } from '../../api/inspect-text.ts'
+import { dnsNamesText, serviceText, verdictText } from '../../api/inspect-text.ts'
 import type { Connection, ContainerRef, Peer } from '../../api/inspect-view.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { linkTo, type Query } from '../address.ts'
@@ -72,7 +72,7 @@ export function trafficGraph(
         : otherEnd(peer, address, unit, role)
     const ends = [...connections, ...memberships].map((flow) => ({
       from: endOf(flow.client, flow.src, 'client'),
-      to: endOf(flow.server, flow.dst, 'server'),
+      to: dnsEnd(flow, unit) ?? endOf(flow.server, flow.dst, 'server'),
       flow,
     }))
     const bundles = groupBy(ends, ({ from, to, flow }) => [from.id, to.id, flow.verdict].join('\n'))
@@ -187,6 +187,23 @@ function containerEnd(
   return { id: `service ${service}`, member, filter: service, describe }
 }
 
+/** An outside server with a DNS name has its own box, until the containers are combined. */
+function dnsEnd(flow: Connection, unit: Unit): End | undefined {
+  const isLookup = flow.protocol === 'dns'
+  const name = isLookup ? flow.to : dnsNamesText({ dnsNames: flow.dnsNames?.toSorted() })
+  if (flow.server.type !== 'outside' || name === '') return undefined
+  const filter = flow.dnsNames?.[0] ?? 'dns'
+  if (unit === 'container') {
+    const box = { name, note: 'DNS name', kind: 'outside' }
+    return { id: `dns ${name}`, member: name, filter, describe: () => box }
+  }
+  const describe = (count: number) =>
+    count === 1
+      ? { name, note: 'DNS name', kind: 'outside' }
+      : { name: 'Outside', note: counted(count, 'DNS name'), kind: 'outside' }
+  return { id: 'dns', member: name, filter: 'outside', describe }
+}
+
 function otherEnd(peer: Peer, address: string, unit: Unit, role: string): End {
   const { name } = peer
   if (peer.type === 'balancer') {
@@ -233,7 +250,9 @@ function edgeOf(bundle: Bundle): readonly Edge[] {
     .slice(0, limits.ports)
     .map((one, at) => (one.protocol === services[at - 1]?.protocol ? one.port : serviceText(one)))
   const more = services.length > limits.ports ? ` +${services.length - limits.ports}` : ''
-  const causes = [...new Set(flows.flatMap(({ cause }) => cause || []))].slice(0, limits.ports)
+  const causes = [
+    ...new Set(flows.flatMap(({ cause, allowedBy }) => cause || allowedBy || [])),
+  ].slice(0, limits.ports)
   return bundle.slice(0, 1).map(({ from, to, flow }) => {
     if (flow.verdict === membership) return { from: from.id, to: to.id }
     const { tone, sign } = styleOf(flow.verdict)

@@ -1,6 +1,6 @@
 /** The page of one container. It shows the same description as `midonet inspect`. */
 import { useEffect, useState } from 'preact/hooks'
-import { bandwidthText } from '../../api/inspect-text.ts'
+import { bandwidthText, listsText } from '../../api/inspect-text.ts'
 import type { ContainerDetails, EndpointDetails, PolicyRule } from '../../api/inspect-view.ts'
 import { linkTo } from '../address.ts'
 import { AgentError, callApi, type PageProps } from '../agent.ts'
@@ -101,6 +101,7 @@ function Endpoint({ endpoint }: { endpoint: EndpointDetails }) {
           Addresses: addresses.length > 0 ? <Lines items={addresses} /> : 'none',
           'Published ports': published.length > 0 ? <Lines items={published} /> : 'none',
           'Security groups': groups.length > 0 ? <GroupLinks groups={groups} /> : 'none',
+          'Network policy': listsText(endpoint.lists),
           'Bandwidth limit': bandwidthText(endpoint.bandwidth),
           'MAC address': endpoint.mac,
           'Host interface': endpoint.interface,

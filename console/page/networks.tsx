@@ -1,6 +1,7 @@
 /** The page that lists the networks and containers of all hosts. */
 import { useMemo } from 'preact/hooks'
 import type { TopologyView } from '../../api/console-view.ts'
+import { listsText } from '../../api/inspect-text.ts'
 import { linkTo } from '../address.ts'
 import type { PageProps } from '../agent.ts'
 import { ContainerLink, GroupLinks } from '../links.tsx'
@@ -14,7 +15,7 @@ export function Networks({ view: { topology }, query: { filter } }: PageProps) {
     <>
       <h1>Networks</h1>
       <div class="fields">
-        <Filter value={filter} hint="Name, address, port, host or group" />
+        <Filter value={filter} hint="Name, address, port, host, group or list entry" />
       </div>
       <h2>{counted(networks.length, 'network')}</h2>
       <Table
@@ -52,6 +53,9 @@ export function Networks({ view: { topology }, query: { filter } }: PageProps) {
           Groups: ({ endpoints }) => (
             <GroupLinks groups={[...new Set(endpoints.flatMap(({ groups }) => groups))]} />
           ),
+          Policy: ({ endpoints }) => (
+            <Lines items={endpoints.map(({ lists }) => listsText(lists))} />
+          ),
         }}
       />
     </>
@@ -68,7 +72,7 @@ function choose(topology: TopologyView, filter: string | undefined) {
     }),
   )
   const containers = topology.containers.filter(({ name, host, endpoints }) => {
-    const found = endpoints.filter(({ bridge, addresses, published, groups }) => {
+    const found = endpoints.filter(({ bridge, addresses, published, groups, lists }) => {
       const on = all.get(bridge)
       if (on === undefined) return false
       const isFound = matches(
@@ -77,6 +81,7 @@ function choose(topology: TopologyView, filter: string | undefined) {
         addresses,
         published,
         groups,
+        [listsText(lists), lists?.ingress, lists?.egress],
         on.name,
         on.subnets,
         on.router,

@@ -46,7 +46,7 @@ export function Why({ view, query: { from = '', to = '' } }: PageProps) {
         <Field
           key={`to ${to}`}
           name="To"
-          hint="db:5432, outside:443 or :8080"
+          hint="db:5432, example.com:443 or :8080"
           value={to}
           list="names"
         />
@@ -78,6 +78,9 @@ function Result({ path, topology }: { path: PathView; topology: TopologyView }) 
       <p class={`notice ${tones[path.result]}`} role="status">
         <strong>{path.verdict}</strong>
       </p>
+      {path.notes.map((note) => (
+        <p key={note}>{note}</p>
+      ))}
       {path.ways.map((direction, at) => (
         <Direction
           key={at}
