@@ -1,6 +1,7 @@
 /** The entries of ingress and egress lists that have decided about a traced packet. */
 import type { RoundTrip } from '../../forwarder/observe/round-trip.ts'
 import type { TraceResult } from '../../forwarder/observe/trace.ts'
+import type { TraceStep } from '../../simulator/explain/step.ts'
 import { type Names, replaceIds } from '../../text/names.ts'
 import { addressOf, canonicalAddress } from '../../topology/cidr.ts'
 import type { Endpoint } from '../../topology/model.ts'
@@ -95,17 +96,21 @@ export function allowingEntries(
   trips: readonly RoundTrip[],
 ): readonly AllowingEntry[] {
   return trips
-    .flatMap(({ there, arrival }) => [there, arrival])
-    .flatMap((trace) => {
-      // The rule of `internet` is a jump that may return, so only the last match in a list decides.
-      const last = new Map<Direction | undefined, string>()
-      for (const step of trace?.typedSteps ?? [])
-        if (step.code === 'rule-match') last.set(listDirectionOf(step.rule), step.rule)
-      return [...last.values()].flatMap((rule) => {
-        const { direction, entry } = originOfRule(reader, rule) ?? {}
+    .flatMap(({ there, arrival }) => [there.typedSteps, arrival?.typedSteps ?? []])
+    .flatMap((steps) =>
+      steps.flatMap((step, at) => {
+        if (step.code !== 'rule-match' || !accepts(step, steps[at + 1])) return []
+        const { direction, entry } = originOfRule(reader, step.rule) ?? {}
         return direction === undefined || entry === undefined ? [] : { direction, entry }
-      })
-    })
+      }),
+    )
+}
+
+/** Returns whether a rule of a list has accepted the packet. The rule of `internet` is a jump that may return. */
+function accepts(step: TraceStep, next: TraceStep | undefined): boolean {
+  if (step.code !== 'rule-match') return false
+  if (step.action !== 'jump') return step.action === 'accept'
+  return next?.code === 'rule-match' && next.action === 'accept' && !listDirectionOf(next.rule)
 }
 
 /** Quotes entries, as in `egress entry "db:5432" and ingress entry "app:5432"`. */
@@ -124,23 +129,20 @@ export function listStepText(
   if (step === undefined || !('chain' in step) || !isOfPolicy(step.chain.id)) return undefined
   const direction = listDirectionOf(step.chain.id)
   if (direction === undefined) return []
-  // Containers share chains, so only the path shows whose list this is.
-  const owner = [port, ...typedSteps.slice(0, at).flatMap((one) => ('port' in one ? one.port : []))]
-    .filter((id) => chainOf(reader, id, direction) === step.chain.id)
-    .at(direction === 'egress' ? 0 : -1)
+  // Containers share chains, so only the path shows whose list this is. A load balancer has no such step.
+  const last = typedSteps.slice(0, at).findLast((one) => 'port' in one)?.port ?? port
+  const owner = chainOf(reader, last, direction) === step.chain.id ? last : undefined
   const list = `${direction} list${owner === undefined ? '' : ` of ${replaceIds(owner, names)}`}`
   if (step.code === 'observe-only') return [`${list}: passes only because of observe mode`]
   const [rule, origin] = [reader.get('rule', step.rule), originOfRule(reader, step.rule)]
   if (rule === undefined || origin === undefined) return undefined
   if (rule.action.kind === 'drop')
     return [`${list}: no entry matches in ${quoteList(origin.endpoint.policy?.[direction] ?? [])}`]
-  if (origin.entry === undefined)
-    return [`${list}: ${rule.condition?.flow ? 'allowed as a reply' : 'allows address resolution'}`]
-  const next = typedSteps[at + 1]
-  const isAccepted =
-    rule.action.kind === 'accept' ||
-    (next?.code === 'rule-match' && next.action === 'accept' && !listDirectionOf(next.rule))
-  return isAccepted ? [`${list}: allowed by "${origin.entry}"`] : []
+  if (origin.entry !== undefined)
+    return accepts(step, typedSteps[at + 1]) ? [`${list}: allowed by "${origin.entry}"`] : []
+  if (rule.condition?.flow !== undefined) return [`${list}: allowed as a reply`]
+  if (rule.condition?.ethSrc !== undefined) return [`${list}: already allowed at the load balancer`]
+  return [`${list}: allows address resolution`]
 }
 
 /** Quotes the first entries of a list. */

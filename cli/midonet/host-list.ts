@@ -1,6 +1,7 @@
 /** `midonet host list`: the hosts of the cluster with their state, port count and tunnel zones. */
 import { table } from '../../agent/status/status.ts'
 import type { Binding, Host, TunnelZone, ZoneMember } from '../../topology/model.ts'
+import { isOfServicePort } from '../../topology/service-port.ts'
 
 /** The topology objects from which the list is built. */
 export interface HostObjects {
@@ -31,7 +32,7 @@ export function hostRows({ hosts, zones, members, bindings, alive }: HostObjects
       id,
       name,
       isAlive: alive.has(id),
-      ports: bindings.filter(({ host }) => host === id).length,
+      ports: bindings.filter((one) => one.host === id && !isOfServicePort(one.id)).length,
       zones: members
         .filter(({ host }) => host === id)
         .map(({ zone, address }) => `${zoneName.get(zone) ?? zone} ${address}`)

@@ -97,7 +97,8 @@ export function addTrafficCommands(program: Command): void {
     .option('--show <request>', 'Show the packets captured by a trace request (id or name)')
     .addHelpText(
       'after',
-      '\nExamples:\n  midonet trace web db:5432\n  midonet trace web outside:443\n  midonet trace outside :8080',
+      '\nExamples:\n  midonet trace web db:5432\n  midonet trace web outside:443\n' +
+        '  midonet trace web example.com:443\n  midonet trace outside :8080',
     )
     .action(async (from: string | undefined, to: string | undefined, options: TraceOptions) => {
       const response = await withAgent(options, (client) => requestTrace(client, options, from, to))
