@@ -1,5 +1,6 @@
 /** Seeded random set-ups of two Docker hosts, with a server in every container. */
 import { addressOf } from '../../topology/cidr.ts'
+import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import type { Engine } from './engine.ts'
 import type { Random } from './random.ts'
 import { ports, Responder } from './responder.ts'
@@ -9,6 +10,7 @@ export interface Container {
   readonly host: number
   /** False for a container on Docker's bridge network. */
   readonly isOurs: boolean
+  readonly usesDnsProxy: boolean
   readonly addresses: readonly string[]
   /** The host ports of its first TCP port and of its UDP port. */
   readonly published: number | undefined
@@ -110,12 +112,62 @@ function planChains(random: Random, round: number, networks: readonly Network[])
   ])
 }
 
-/** Creates `size` containers on random networks, and one on Docker's bridge. */
+/** The records of the hosts' resolver. The outside has all of these addresses. */
+export const records: Readonly<Record<string, readonly [string]>> = {
+  'api.example.com': ['203.0.113.10'],
+  'lan.example.com': ['172.30.0.10'],
+  'www.example.org': ['203.0.113.11'],
+  'lan.example.org': ['172.30.0.11'],
+  'unlisted.example.net': ['203.0.113.12'],
+}
+
+/** Returns the random options of a network policy. `others` are the containers that its lists may name. */
+function planPolicy(
+  random: Random,
+  own: Network,
+  others: readonly { readonly name: string; readonly network: Network | undefined }[],
+): string {
+  const peers = others.flatMap(({ name, network }) => {
+    if (network === undefined) return []
+    const isRouted = network.router !== undefined && network.router === own.router
+    return network === own
+      ? [name, own.subnet]
+      : isRouted
+        ? [`${name}@${network.name}`, network.subnet]
+        : []
+  })
+  const services = [
+    '',
+    `:${ports.tcp[0]}`,
+    `:${ports.tcp[1]}`,
+    `:${ports.udp}/udp`,
+    '/icmp',
+    ':80-81',
+  ]
+  const entry = (from: readonly string[]) => `${random.pick(from)}${random.pick(services)}`
+  const list = (...groups: readonly (readonly string[])[]) =>
+    random.below(8) === 0
+      ? 'none'
+      : groups.flatMap((one) => (one.length > 0 ? entry(one) : [])).join(' ')
+  const general = ['host', 'host', 'internet', 'any', '203.0.113.0/24', '192.0.2.0/24']
+  const names = own.isInternal ? [] : ['api.example.com', '*.example.org', 'lan.example.com']
+  const sides = random.pick([['ingress'], ['egress'], ['egress'], ['ingress', 'egress']]) ?? []
+  return Object.entries({
+    ...(sides.includes('ingress') && { ingress: list(peers, peers, general) }),
+    ...(sides.includes('egress') && { egress: list(peers, peers, general, names, names, names) }),
+    ...(random.below(5) === 0 && { observe: 'true' }),
+  })
+    .map(([key, value]) => `,driver-opt=org.midonet.${key}=${value}`)
+    .join('')
+}
+
+/** Creates `size` containers on random networks, and one on Docker's bridge. Most have lists if `hasPolicies`. */
 export async function createSetup(
   engines: readonly [Engine, Engine],
   random: Random,
   round: number,
   size: number,
+  hasPolicies: boolean,
 ): Promise<Setup> {
   const log: string[] = []
   const docker = (host: number, ...args: string[]) => {
@@ -135,14 +187,19 @@ export async function createSetup(
     for (const host of [0, 1])
       await docker(host, 'network', 'create', '-d', 'midonet', ...options, name)
   const containers: (Container & { readonly network: Network | undefined })[] = []
-  for (let at = 0; at <= size; at++) {
-    const network = at === size ? undefined : (networks[at] ?? random.pick(networks))
-    const [name, host] = [`c${round}x${at}`, random.below(2)]
+  const planned = Array.from({ length: size + 1 }, (_, at) => ({
+    name: `c${round}x${at}`,
+    network: at === size ? undefined : (networks[at] ?? random.pick(networks)),
+  }))
+  for (const [at, { name, network }] of planned.entries()) {
+    const host = random.below(2)
     const engine = engines[host === 0 ? 0 : 1]
     // The group b has no reject rule, so every set-up has a default deny.
     const group = at === 1 ? 'b' : random.pick([undefined, undefined, undefined, 'a', 'b'])
-    const option =
+    const isListed = hasPolicies && network !== undefined && at !== 1 && random.below(5) > 0
+    const membership =
       group === undefined ? '' : `,driver-opt=org.midonet.security-groups=${group}${round}`
+    const option = isListed ? planPolicy(random, network, planned) : membership
     const published = network?.isInternal !== true && random.below(2) === 0 ? 8000 + at : undefined
     const publish =
       published === undefined
@@ -158,6 +215,7 @@ export async function createSetup(
       '--network',
       attach,
       ...publish,
+      ...(isListed ? ['--dns', dnsProxyAddress] : []),
       'midonet-test',
       'sleep',
       '1000000',
@@ -167,7 +225,7 @@ export async function createSetup(
       await docker(host, 'network', 'connect', second.name, name)
     const { NetworkSettings } = await engine.askDocker<Inspected>(`/containers/${name}/json`)
     const attached = Object.values(NetworkSettings.Networks)
-    if (network !== undefined && group === undefined && random.below(5) === 0) {
+    if (network !== undefined && option === '' && random.below(5) === 0) {
       const value = { inboundChain: `${random.pick(['replies', 'subnet'])}${round}` }
       await transact(host, [{ op: 'patch', kind: 'port', id: attached[0]?.EndpointID, value }])
     }
@@ -179,6 +237,7 @@ export async function createSetup(
       name,
       host,
       isOurs: network !== undefined,
+      usesDnsProxy: isListed && !network.isInternal,
       addresses,
       published,
       sockets,

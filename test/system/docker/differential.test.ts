@@ -5,11 +5,13 @@
  * The outside accepts connections to any private address. A connection that leaks there is therefore answered by
  * the wrong server, instead of failing like a denied one.
  */
-import test from 'ava'
+import test, { type ExecutionContext } from 'ava'
 import type { FlowLine } from '../../../agent/flows/history.ts'
 import type { PathResponse } from '../../../agent/trace/between.ts'
+import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 import { isLong, seed } from '../../effort.ts'
-import { type Container, createSetup, type Setup } from '../../lab/differential-setup.ts'
+import { type Container, createSetup, records, type Setup } from '../../lab/differential-setup.ts'
+import { hostNamespaceOf, lookUp, MockUpstream, setResolvers } from '../../lab/dns-upstream.ts'
 import { Engine, hostAddress, outsideAddress } from '../../lab/engine.ts'
 import type { EtcdCluster } from '../../lab/etcd-cluster.ts'
 import { joinUnderlay, startStore, stopStore, underlayOf } from '../../lab/hosts.ts'
@@ -25,6 +27,7 @@ const servicesOfContainers = [
   ['udp', ports.udp],
 ] as const
 
+const upstream = new MockUpstream(records)
 let etcd: EtcdCluster
 let engines: readonly Engine[] = []
 
@@ -42,10 +45,13 @@ test.before(async () => {
       for all in 10.0.0.0/8 172.16.0.0/12 203.0.113.0/24 fd00::/16; do ip -n outside route add local $all dev lo; done`,
     )
     if (stderr !== '') throw new RangeError(stderr)
+    await setResolvers(engine, '127.0.0.53')
+    await upstream.listen('127.0.0.53', 53, hostNamespaceOf(engine))
   }
   engines = await Engine.all([0, 1].map((index) => Engine.start([], settings, prepare(index))))
 })
 test.after.always(async () => {
+  upstream.close()
   await Promise.all(engines.map((one) => one.close()))
   if (etcd !== undefined) await stopStore(etcd)
 })
@@ -169,6 +175,49 @@ async function run(probe: Probe): Promise<Outcome> {
   }
 }
 
+/**
+ * Resolves each name in a container and connects to its address. Returns those connections, and the traces that
+ * contradict them: before and after the lookup, and on both hosts.
+ */
+async function runNames(source: Container) {
+  const [outcomes, errors] = [[] as Outcome[], [] as string[]]
+  const namespace = await engine(source.host).namespaceOf(source.name)
+  const work = Object.entries(records).map(async ([name, [address]]) => {
+    const trace = (to: string) =>
+      Promise.all(
+        engines.flatMap((one) =>
+          ports.tcp.map(async (port) => {
+            const path = await one.post('/path', { from: source.name, to: `${to}:${port}` })
+            return { port, path: path as unknown as PathResponse }
+          }),
+        ),
+      )
+    const before = await trace(name)
+    const { addresses } = await lookUp(namespace, dnsProxyAddress, name)
+    const isResolved = addresses.length > 0
+    const after = [...(await trace(name)), ...(isResolved ? await trace(address) : [])]
+    for (const port of ports.tcp) {
+      const probe = { source, to: address, protocol: 'tcp', port, servers: ['outside'] }
+      const outcome = isResolved ? await run(probe) : undefined
+      if (outcome !== undefined) outcomes.push(outcome)
+      const isReached = outcome?.replies[0] !== undefined
+      for (const { path } of [...before, ...after].filter((one) => one.port === port))
+        if (path.result === (isReached ? 'unreachable' : 'reachable'))
+          errors.push(`trace is wrong for ${name}, reached: ${isReached}; ${path.text}`)
+    }
+    const { typedVerdict, text } = before[source.host * ports.tcp.length]?.path ?? {}
+    const cause = typedVerdict?.code === 'request-denied' ? typedVerdict.cause : undefined
+    if ((cause?.code === 'policy' && cause.lookup === name) === isResolved)
+      errors.push(`trace is wrong for the lookup of ${name}, resolved: ${isResolved}; ${text}`)
+  })
+  await Promise.all(work)
+  for (const one of engines) {
+    const path = await one.post('/path', { from: source.name, to: `${dnsProxyAddress}:53/udp` })
+    if (path?.result === 'unreachable') errors.push(`trace is wrong for the proxy; ${path.text}`)
+  }
+  return { outcomes, errors }
+}
+
 /** Returns whether the verdict is what really happened. */
 function agreesWithTrace({ path, replies, servers, protocol }: Outcome): boolean {
   const isMeant = (reply: string | undefined) =>
@@ -219,7 +268,16 @@ function flowErrors(
   const wrong = outcomes.flatMap((outcome) => {
     const { source, path, replies } = outcome
     if (!source.isOurs || path.result === 'intermittent') return []
-    const verdicts = lines.filter((line) => isOf(outcome, line)).map(({ verdict }) => verdict)
+    // Each member of a pool has its own rules.
+    const isBalanced = outcome.address === balancer?.address || outcome.port === balancer?.hostPort
+    const own = lines.filter((line) => isOf(outcome, line))
+    if (!isBalanced && own.some((line) => contradictsPolicy(line, path)))
+      return [`flows has ${JSON.stringify(own)} for ${describe(outcome)}`]
+    // The lines of a container in observe mode are aggregated like denials.
+    const isObserved = (own.length > 0 ? own : lines.filter(({ src }) => src === '')).some(
+      (line) => line.from === source.name && line.verdict === 'observed',
+    )
+    const verdicts = isObserved ? ['passed'] : own.map(({ verdict }) => verdict)
     const isDenied = lines.some(
       (line) =>
         line.from === source.name &&
@@ -233,7 +291,9 @@ function flowErrors(
       replies[0] !== undefined
         ? verdicts.join() === 'passed'
         : verdicts.join() === 'refused' ||
-          (verdicts.length === 0 && (isDenied || isUnsent)) ||
+          (own.length === 0 && (isDenied || isUnsent)) ||
+          // The line of an observed request describes only this host's datapath.
+          isObserved ||
           // The request was delivered, and the reply was lost beyond this host.
           (verdicts.join() === 'passed' && isReplyUnseen(outcome))
     return isRight || (isUnsent && verdicts.length === 0)
@@ -248,14 +308,26 @@ function flowErrors(
     (line) =>
       ours.has(line.from) &&
       line.src !== '' &&
-      line.protocol !== 'arp' &&
+      !['arp', 'dns'].includes(line.protocol) &&
       !outcomes.some((one) => isOf(one, line)) &&
-      !(line.verdict === 'refused' && isToMember(line)),
+      !(line.verdict !== 'passed' && isToMember(line)),
   )
   return [
     ...wrong,
     ...invented.map((line) => `flows has a connection that was not made: ${JSON.stringify(line)}`),
   ]
+}
+
+/** Returns whether a line and a trace name different lists or entries as decisive. */
+function contradictsPolicy(
+  line: FlowLine,
+  { typedVerdict, verdict, notes }: PathResponse,
+): boolean {
+  if (typedVerdict.code === 'request-denied' && typedVerdict.cause.code === 'policy')
+    return line.verdict === 'refused' && !verdict.endsWith(`: ${line.cause}`)
+  if (typedVerdict.code !== 'reachable') return false
+  if (line.verdict === 'observed') return !notes.some((note) => note.includes('observe mode'))
+  return line.allowedBy !== undefined && !notes.includes(`Allowed by ${line.allowedBy}.`)
 }
 
 /** `flows` does not know whether a UDP server replies, or how a container on another host routes its replies. */
@@ -297,13 +369,27 @@ async function converge({ containers }: Setup): Promise<void> {
   }
 }
 
-test('the verdicts of trace and flows are what real connections do', async (t) => {
+let round = 0
+
+/** Compares set-ups until `wanted` pairs have been tried. Each of `kinds` must occur among the verdicts. */
+async function compare(
+  t: ExecutionContext,
+  wanted: number,
+  hasPolicies: boolean,
+  kinds: readonly string[],
+): Promise<void> {
   t.timeout(3_600_000)
   const random = randomOf(seed)
   const [pairs, counts] = [new Set<string>(), new Map<string, number>()]
   let disagreements = 0
-  for (let round = 0; pairs.size < size.pairs; round++) {
-    const setup = await createSetup([engine(0), engine(1)], random, round, size.containers)
+  for (; pairs.size < wanted; round++) {
+    const setup = await createSetup(
+      [engine(0), engine(1)],
+      random,
+      round,
+      size.containers,
+      hasPolicies,
+    )
     await converge(setup)
     const everyAddress = [
       ...setup.containers.flatMap(({ addresses }) => addresses),
@@ -331,9 +417,14 @@ test('the verdicts of trace and flows are what real connections do', async (t) =
     const outcomes = await runAll(
       [...others, ...setup.containers].flatMap((source) => probesOf(setup, source, random)),
     )
-    const errors = outcomes
-      .filter((one) => !agreesWithTrace(one))
-      .map((one) => `trace is wrong for ${describe(one)}`)
+    const errors: string[] = []
+    for (const one of setup.containers.filter(({ usesDnsProxy }) => usesDnsProxy)) {
+      const named = await runNames(one)
+      outcomes.push(...named.outcomes)
+      errors.push(...named.errors)
+    }
+    for (const one of outcomes)
+      if (!agreesWithTrace(one)) errors.push(`trace is wrong for ${describe(one)}`)
     for (const [host, one] of engines.entries()) {
       const local = outcomes.filter(({ source }) => source.host === host)
       const read = async () =>
@@ -365,11 +456,23 @@ test('the verdicts of trace and flows are what real connections do', async (t) =
   }
   t.log(`seed ${seed}: ${pairs.size} pairs`, Object.fromEntries(counts))
   t.is(disagreements, 0)
-  for (const kind of [
+  for (const kind of kinds) t.true(counts.has(kind), `no connection had the verdict ${kind}`)
+}
+
+test.serial('the verdicts of trace and flows are what real connections do', (t) =>
+  compare(t, size.pairs, false, [
     'reachable',
     'request-denied security-group',
     'request-denied separate-routers',
     'partly-checked external',
-  ])
-    t.true(counts.has(kind), `no connection had the verdict ${kind}`)
-})
+  ]),
+)
+
+if (isLong)
+  test.serial('policies: the verdicts for lists, DNS names and observe mode are real too', (t) =>
+    compare(t, size.pairs / 4, true, [
+      'reachable',
+      'request-denied policy',
+      'partly-checked external',
+    ]),
+  )

@@ -4,6 +4,12 @@ import type { Job } from '../../runner/job.ts'
 export const jobs: readonly Job[] = [
   { files: ['system/policy/diagnostics'], shards: ['faults'] },
   {
+    name: 'policy-console',
+    files: ['system/policy/console'],
+    shards: ['faults'],
+    needs: ['console-packages'],
+  },
+  {
     files: ['system/docker/differential'],
     match: ['policies:*'],
     variant: 'policies',

@@ -192,7 +192,7 @@ test.serial('the lists and the DNS proxy survive the CLI and a restore', async (
   t.is(await connect('plain', 'db'), '')
 })
 
-test.serial('a neighbor of an ingress list is told how to use another address', async (t) => {
+test.serial('the remedy for a neighbor of an ingress list allows its other address', async (t) => {
   const borrow = async (name: string, address: string) => {
     await engine.exec(name, 'ip', 'address', 'add', `${address}/32`, 'dev', 'eth0')
     const target = await engine.address('trial', 'shop')

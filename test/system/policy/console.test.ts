@@ -1,0 +1,109 @@
+/** Network policies in the console. The host's resolver is a mock, and the outside has the address that it returns. */
+import test, { type ExecutionContext } from 'ava'
+import axe from 'axe-core'
+import type { Browser, Page } from 'playwright-core'
+import { freePort } from '../../driver/free-port.ts'
+import { forwardPort, openBrowser } from '../../lab/browser.ts'
+import { hostNamespaceOf, MockUpstream, setResolvers } from '../../lab/dns-upstream.ts'
+import { Engine } from '../../lab/engine.ts'
+import { proxyDns, withPolicy } from '../../lab/policy.ts'
+import { eventually } from '../../wait.ts'
+
+const upstream = new MockUpstream({ 'api.example.com': ['44.1.0.1'] })
+const longName = `${'x'.repeat(60)}.${'y'.repeat(60)}.example.net`
+const thrown: string[] = []
+let engine: Engine
+let browser: Browser
+let page: Page
+let url: URL
+
+test.before(async (t) => {
+  t.timeout(300_000)
+  engine = await Engine.start([], {}, (one) => setResolvers(one, '127.0.0.53'))
+  await upstream.listen('127.0.0.53', 53, hostNamespaceOf(engine))
+  await engine.outside('ip', 'address', 'add', '44.1.0.1/32', 'dev', 'lo')
+  await engine.mustDocker('network', 'create', '-d', 'midonet', '--subnet', '10.1.0.0/24', 'shop')
+  await engine.sleeper(
+    'db',
+    withPolicy('shop', { ingress: 'app:81', observe: 'true' }),
+    ...proxyDns,
+  )
+  await engine.sleeper('app', withPolicy('shop', { egress: 'db api.example.com:80' }), ...proxyDns)
+  const targets = ['db 80', 'api.example.com 80', 'api.example.com 81', 'secret.example.com 80']
+  for (const target of [...targets, `${longName} 80`])
+    await engine.exec('app', 'nc', '-w', '1', ...target.split(' '))
+  const port = String(await freePort())
+  url = new URL((await engine.midonet('console', '--no-open', '--port', port)).stdout)
+  await forwardPort(engine.pid, Number(port))
+  browser = await openBrowser()
+  page = await browser.newPage({ viewport: { width: 1440, height: 900 } })
+  page.on('pageerror', ({ message }) => thrown.push(message))
+  await page.goto(url.href)
+  await page.getByRole('navigation').waitFor()
+})
+
+test.after.always(async () => {
+  upstream.close()
+  await Promise.all([browser?.close(), engine?.close()])
+})
+
+const open = (address: string) => page.goto(`${url.origin}/#/${address}`)
+const shows = (t: ExecutionContext, pattern: RegExp, where = 'main') =>
+  eventually(t, () => page.locator(where).first().innerText(), pattern, 60_000)
+
+test.serial(
+  'flows have DNS names and entries, and a denied lookup leads to its trace',
+  async (t) => {
+    await open('flows?filter=api.example.com')
+    await shows(
+      t,
+      /api.example.com\s+44.1.0.1\s+tcp 80\s+allowed\s+by egress entry "api.example.com:80"/,
+    )
+    await shows(t, /api.example.com\s+44.1.0.1\s+tcp 81\s+✕ denied\s+not in its egress list/)
+    await open('flows?filter=secret&verdict=denied')
+    await shows(t, /^app\s+10.1.0.3\s+secret.example.com\s+lookup\s+dns\s+✕ denied[^✕]*$/, 'tbody')
+    await page.getByRole('main').getByRole('link', { name: 'Trace' }).click()
+    await shows(t, /app cannot reach secret.example.com: not in its egress list/)
+    await open('why?from=app&to=db:80')
+    await shows(
+      t,
+      /Allowed by egress entry "db".\s+Without observe mode, the connection would be denied/,
+    )
+  },
+)
+
+test.serial('a container shows its lists and its mode, and is found by an entry', async (t) => {
+  await open('networks?filter=app:81')
+  await shows(t, /1 container\n.*\sdb\s.*ingress \(observe mode\)/s)
+  await page.getByRole('link', { name: 'db' }).click()
+  await shows(
+    t,
+    /Network policy\s+ingress \(observe mode\).*accept from app:81\s+ingress list.*not enforced/s,
+  )
+})
+
+test.serial('the map has a box for each DNS name', async (t) => {
+  await open('map?filter=example.com')
+  const boxes = async () => (await page.locator('svg .name').allTextContents()).sort()
+  await eventually(t, boxes, ['api.example.com', 'app', 'secret.example.com'])
+})
+
+test.serial('no page shows a generated object, and a long name fits a narrow window', async (t) => {
+  await page.evaluate(axe.source)
+  const pages = ['overview', 'flows', 'networks', 'map', 'map?view=topology', 'groups']
+  for (const address of [...pages, 'container?name=app']) {
+    await open(address)
+    if (/^(map|container)/.test(address)) await page.locator('.map > *').waitFor()
+    t.notRegex(await page.locator('main').innerHTML(), /policy:|dns-proxy|midonet-dns/, address)
+    for (const width of [390, 820, 1440]) {
+      await page.setViewportSize({ width, height: 900 })
+      t.is(await page.evaluate('document.documentElement.scrollWidth'), width, address)
+    }
+    const folder = process.env.PICTURES
+    const path = `${folder}/policy-${address.replace(/\W/g, '-')}.png`
+    if (folder) await page.screenshot({ path, fullPage: true })
+    const violations = 'axe.run().then((all) => all.violations.map((one) => one.id))'
+    t.deepEqual(await page.evaluate(violations), [], address)
+  }
+  t.deepEqual(thrown, [])
+})
