@@ -3,6 +3,10 @@ import fc from 'fast-check'
 import { isLong, seed, soakMs } from './effort.ts'
 
 // A long run has dozens of properties, so each gets a tenth of the time of a soak.
-fc.configureGlobal({ seed, ...(isLong && { interruptAfterTimeLimit: soakMs / 10 }) })
+fc.configureGlobal({
+  seed,
+  includeErrorInReport: true,
+  ...(isLong && { interruptAfterTimeLimit: soakMs / 10 }),
+})
 
 export default fc

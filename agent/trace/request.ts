@@ -11,6 +11,7 @@ import type { HostPacket } from '../../gateway/host/trace.ts'
 import { addressOf, canonicalAddress, isIpv6, isWithin, parseAddress } from '../../topology/cidr.ts'
 import type { Endpoint, Host } from '../../topology/model.ts'
 import { everyAddress, loopback6, scopeOf } from '../../topology/published.ts'
+import { siblingsOf } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { Lookups } from '../dns/lookups.ts'
 import { denyLookup, dnsNameOf } from './dns-name.ts'
@@ -121,7 +122,9 @@ function judgeName(
   if (dnsName === undefined) return {}
   const client = start?.kind === 'port' ? start.port : port
   const endpoint = dnsName.isAssumed ? reader.get('endpoint', client) : undefined
-  const before = endpoint && denyLookup(endpoint, dnsName.name)
+  // If the container's routes are unknown, it may send the query through another network, without this list.
+  const isKnown = endpoint && (start?.kind === 'port' || siblingsOf(reader, endpoint).length === 0)
+  const before = isKnown ? denyLookup(endpoint, dnsName.name) : undefined
   return { dnsName: { ...dnsName, client }, ...(before && { start: undefined, before }) }
 }
 

@@ -17,7 +17,7 @@ import type { Change, ChangeBatch, Revision, Store } from '../../topology/store/
 import { LearnedStateWriter } from '../writeback/learned-state.ts'
 import { writeMemberHealth } from '../writeback/member-health.ts'
 import { AppliedMark } from './applied-mark.ts'
-import { closeLeakedTaps } from './leaked-taps.ts'
+import { closeLeakedDescriptors } from './leaked-descriptors.ts'
 import type {
   WorkerData,
   WorkerMessage,
@@ -292,7 +292,7 @@ export class WorkerSupervisor {
     this.#wakeFd = undefined
     if (this.#closed) return
     this.#failCalls(this.#stopped())
-    closeLeakedTaps()
+    closeLeakedDescriptors()
     this.#restarts++
     setTimeout(() => {
       if (!this.#closed) this.#start()

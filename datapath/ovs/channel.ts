@@ -64,6 +64,11 @@ export function portIdOf(name: string): number {
   return (0x4000 | (hash & 0x3fff)) << 16
 }
 
+/** Returns whether a netlink socket has a port id of `portIdOf`. */
+export function isUpcallSocket(protocol: number, portId: number): boolean {
+  return protocol === genericProtocol && portId >>> 30 === 1
+}
+
 /** Opens a socket for upcalls under a port id. @throws DatapathError `EBUSY` */
 export function openUpcallSocket(portId: number): number {
   const fd = check('socket(AF_NETLINK)', socket(afNetlink, sockRawCloexec, genericProtocol))

@@ -32,6 +32,8 @@ export function ethernet(src: string, dst: string, [type, bytes]: Payload, tags:
 
 /** Variations of an IP packet. */
 export interface IpOptions {
+  /** The Identification of the datagram. */
+  readonly id?: number
   /** Makes the packet a first fragment with this many bytes of the body. */
   readonly fragmentBytes?: number | undefined
   /** Makes the fragment a later one, which has no transport header. */
@@ -51,7 +53,7 @@ export function ip(
   body: Bytes,
   options: IpOptions = {},
 ): Payload {
-  const { fragmentBytes, padding = [], headers = 0 } = options
+  const { fragmentBytes, padding = [], headers = 0, id = 7 } = options
   const offset = fragmentBytes && options.isLater ? 4 : 0
   const addresses = [...addressBytes(src), ...addressBytes(dst)]
   if (!isIpv6(src)) {
@@ -60,8 +62,7 @@ export function ip(
       0x45,
       0,
       ...u16(20 + data.length),
-      0,
-      7,
+      ...u16(id),
       fragmentBytes ? 0x20 : 0,
       offset,
       options.ttl ?? 64,
@@ -83,7 +84,7 @@ export function ip(
   const first = headers > 0 ? 60 : protocol
   const fullBody = [...chain.flat(), ...body]
   const data = fragmentBytes
-    ? [first, 0, 0, 1 + 8 * offset, 0, 0, 0, 7, ...fullBody.slice(0, fragmentBytes)]
+    ? [first, 0, 0, 1 + 8 * offset, 0, 0, ...u16(id), ...fullBody.slice(0, fragmentBytes)]
     : fullBody
   const fields = [
     0x60,

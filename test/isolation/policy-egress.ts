@@ -87,6 +87,9 @@ function textsOf({ peer: [texts], service }: Entry): readonly string[] {
   )
 }
 
+/** Each case has its own Identification, because a kernel remembers the first fragments of earlier cases. */
+let id = 0
+
 function payloadOf(packet: Packet, src: string, dst: string, isReverse = false): build.Payload {
   const { kind, family, flags, decoy, fragmentBytes, isLater, headers } = packet
   const data = new Array<number>(24).fill(0)
@@ -94,7 +97,7 @@ function payloadOf(packet: Packet, src: string, dst: string, isReverse = false):
     const [from, to] = isReverse ? [port, 7] : [7, port]
     return kind === 'tcp' ? [...build.tcp(from, to, flags), ...data] : build.udp(from, to, data)
   }
-  const options = { fragmentBytes, isLater, headers, padding: decoy ? header(decoy) : [] }
+  const options = { id, fragmentBytes, isLater, headers, padding: decoy ? header(decoy) : [] }
   const icmp = (type: number) => build.icmp(src, dst, type, [0, 1, 0, 1, ...data], options)
   const [request, reply] = family === 'ip' ? [8, 0] : [128, 129]
   switch (kind) {
@@ -173,6 +176,9 @@ export function testHostileEgress(
             plan.container(db, { name: 'db', policy: { egress: [name] } })
             plan.container(hostile, { policy: { egress, ingress } })
           }, world())
+          id++
+          /** The destinations that have received an allowed first fragment. The rest of its datagram follows. */
+          const begun = new Set<string>()
           const own = Object.values(targets.own)
           site.setResolved(hostile, name, own)
           site.setResolved(db, name, Object.values(targets.foreign))
@@ -185,10 +191,14 @@ export function testHostileEgress(
               (one) => !isDiscovery || one === outside.id || one === routed.id,
             )
             if (leaked.length === 0) continue
+            const isFragment =
+              packet.fragmentBytes !== undefined && kind !== 'error' && kind !== 'notIp'
+            if (isFragment && packet.isLater && begun.has(targets[target][family])) continue
             if (!allows(entries, packet, at >= expiresAt))
               throw new Error(
                 `egress ${egress}: ${leaked} received packet ${at}: ${JSON.stringify(packet)}`,
               )
+            if (isFragment && !packet.isLater) begun.add(targets[target][family])
             reached.add(target)
           }
         },
