@@ -26,6 +26,8 @@ const log = createDebug('midonet:driver')
 export const limits = {
   /** The delay between an event and the listing request. */
   eventMs: 50,
+  /** The delay of the second listing after a network event. Docker updates its list after it has sent the event. */
+  confirmMs: 1_000,
   /** The interval of periodic listings, which catch missed events. */
   passMs: 60_000,
   /** How long a new endpoint waits for Docker to report whether any container has the label. */
@@ -58,9 +60,13 @@ export class Containers {
   #overdue: Promise<boolean> | undefined
   /** The failure of the last label query, if any. */
   #labelProblem: Problem | undefined
+  /** A listing that begins before this time may still lack the last change of a MidoNet network. */
+  #reliableFromMs = 0
   readonly #poller = new Poller(async () => {
+    const isEarly = performance.now() < this.#reliableFromMs
     await this.#pass()
-    return this.#held.size > 0 ? limits.heldMs : (this.#settings.passMs ?? limits.passMs)
+    if (this.#held.size > 0) return limits.heldMs
+    return isEarly ? limits.confirmMs : (this.#settings.passMs ?? limits.passMs)
   })
 
   constructor(settings: ContainersSettings) {
@@ -127,8 +133,10 @@ export class Containers {
     const soon = () => this.#poller.within(limits.eventMs)
     let store: Store | undefined
     const changed = (id = '', joined?: string) => {
-      if (joined !== undefined && store?.get('network', id) !== undefined)
-        this.#names.inspect(docker, joined)
+      if (store?.get('network', id) !== undefined) {
+        this.#reliableFromMs = performance.now() + limits.confirmMs
+        if (joined !== undefined) this.#names.inspect(docker, joined)
+      }
       soon()
     }
     this.#stops.push(docker.watch(changed, ['network', 'container']))

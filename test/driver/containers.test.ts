@@ -23,9 +23,11 @@ async function start(t: ExecutionContext, securityGroups: readonly string[] = []
     containers: DockerContainer[] | undefined
     changed: ChangeListener
     inspected: string[]
+    listings: number
   } = {
     containers: [],
     inspected: [],
+    listings: 0,
     changed: () => {},
   }
   await store.transact((draft) => {
@@ -51,6 +53,7 @@ async function start(t: ExecutionContext, securityGroups: readonly string[] = []
     docker: {
       networks: async () => [],
       async containers() {
+        fake.listings++
         if (fake.containers === undefined) throw new DockerError('no response')
         return fake.containers
       },
@@ -96,6 +99,21 @@ test('a container that no listing shows has a name once it has joined a network'
   await containers.namesSettled()
   t.is(containers.names.get(endpoint), 'job')
   t.deepEqual(fake.inspected, [dockerId(3)])
+})
+
+test('a network event is followed by a second listing, because Docker updates its list later', async (t) => {
+  const { containers, fake } = await start(t)
+  containers.start()
+  fake.changed(network)
+  await containers.pass()
+  await eventually(
+    t,
+    () => fake.listings,
+    (count) => count > 1,
+  )
+  const endpoints = [{ id: endpoint, network, networkName: 'red', addresses: [] }]
+  fake.containers = [{ id: dockerId(3), name: 'shop', labels: {}, endpoints }]
+  await eventually(t, () => containers.names.get(endpoint), 'shop')
 })
 
 test('the name of a stopped container can be looked up, and is not listed', async (t) => {
