@@ -87,8 +87,8 @@ function textsOf({ peer: [texts], service }: Entry): readonly string[] {
   )
 }
 
-/** Each case has its own Identification, because a kernel remembers the first fragments of earlier cases. */
-let id = 0
+/** Each case has its own Identification, because a datapath remembers the first fragments of earlier cases and tests. */
+let id = 100
 
 function payloadOf(packet: Packet, src: string, dst: string, isReverse = false): build.Payload {
   const { kind, family, flags, decoy, fragmentBytes, isLater, headers } = packet
