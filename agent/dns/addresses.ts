@@ -20,6 +20,8 @@ export const limits = {
   /** Each removal reads the whole connection table. These bound how often, and the worker's share of time. */
   pauseMs: 100,
   share: 1 / 20,
+  /** A call also takes long if the worker is starting, which must not delay removals for minutes. */
+  pauseMsMax: 5_000,
 } as const
 
 /** The calls of the forwarding worker. Both reject if it is not running. */
@@ -258,7 +260,8 @@ export class Addresses {
       } else this.#touch(port, address)
     }
     this.#file.append(lines)
-    return removed === undefined ? limits.pauseMs : Math.max(limits.pauseMs, spentMs / limits.share)
+    const pauseMs = removed === undefined ? 0 : Math.min(spentMs / limits.share, limits.pauseMsMax)
+    return Math.max(limits.pauseMs, pauseMs)
   }
 }
 
