@@ -36,6 +36,8 @@ const linkName = 'midonet-dns'
 const ownCidrs = { ipv4: '169.254.0.54/30', ipv6: 'fd6d:6964:6f::54/64' } as const
 const resolvConf = '/etc/resolv.conf'
 const retryMs = 1_000
+/** How long the namespace outlives its last client. Deleting a link is slow, and Docker must not wait for it. */
+export const lingerMs = 500
 
 /** The dependencies of the proxy. */
 export interface DnsProxyHost {
@@ -67,6 +69,8 @@ export class DnsProxy implements Lookups {
   /** The last reconciliation. They run one after another, and never reject. */
   #reconciled: Promise<void> = Promise.resolve()
   #isQueued = false
+  /** The time at which the namespace has lost its last client. */
+  #unusedMs: number | undefined
   #retry: NodeJS.Timeout | undefined
   #isClosed = false
 
@@ -209,6 +213,13 @@ export class DnsProxy implements Lookups {
   async #reconcile(): Promise<void> {
     const { store, hostId, links } = this.#host
     const isWanted = this.#wanted.size > 0
+    this.#unusedMs = isWanted ? undefined : (this.#unusedMs ?? performance.now())
+    const leftMs = (this.#unusedMs ?? -lingerMs) + lingerMs - performance.now()
+    if (this.#namespace !== undefined && leftMs > 0) {
+      this.#serve(this.#namespace)
+      this.#retry = setTimeout(() => this.#queue(), leftMs).unref()
+      return
+    }
     const link = this.#namespace && links.find(linkName)
     if (!isWanted || link === undefined) this.#closeNamespace()
     else if (!link.up) links.setUp(linkName)

@@ -188,6 +188,7 @@ export async function compareAttach(
   ours: string,
   peer: string,
   ourFlags: readonly string[] = [],
+  pauseMs = 0,
 ): Promise<Row> {
   const networks = [ours, peer] as const
   const times = new Map<string, number[]>(networks.map((network) => [network, []]))
@@ -199,7 +200,7 @@ export async function compareAttach(
       await engine.mustDocker('run', '--rm', '--network', network, ...flags, image, 'true')
       if (round >= 0) times.get(network)?.push((performance.now() - started) / 1000)
       // Docker finishes its cleanup shortly after the command exits.
-      await sleep(300)
+      await sleep(300 + pauseMs)
     }
   const of = (network: string) => median(times.get(network) ?? [])
   return { name, unit: 's', ours: of(ours), peer: of(peer), goal: 1, better: 'lower' }

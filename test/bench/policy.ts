@@ -1,5 +1,6 @@
 /** The cost of network policies: new connections, DNS lookups and container starts. */
 import { setTimeout as sleep } from 'node:timers/promises'
+import { lingerMs } from '../../agent/dns/proxy.ts'
 import { formatIp } from '../../packet/address.ts'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import { lookUp, MockUpstream, setResolvers } from '../lab/dns-upstream.ts'
@@ -28,7 +29,7 @@ export async function benchPolicy(): Promise<Row[]> {
     await engine.sleeper('db', 'ruled')
     await engine.sleeper('idle', 'open')
     // No other container uses the DNS proxy yet, so each of these starts also starts the proxy.
-    const first = await compareStart('policy-start-first', engine)
+    const first = await compareStart('policy-start-first', engine, lingerMs)
     const connections = await compareConnections(engine)
     const starts = await compareStart('policy-start', engine)
     return [...connections, ...(await compareLookups(engine, upstream)), starts, first]
@@ -38,10 +39,13 @@ export async function benchPolicy(): Promise<Row[]> {
   }
 }
 
-async function compareStart(name: string, engine: Engine): Promise<Row> {
+async function compareStart(name: string, engine: Engine, pauseMs = 0): Promise<Row> {
   const lists = ['ingress=proxy:8080', 'egress=db:5432 api.example.com:443 *.example.org:443']
   const attachment = ['name=ruled', ...lists.map((one) => `driver-opt=org.midonet.${one}`)].join()
-  return { ...(await compareAttach(name, engine, attachment, 'open', proxyDns)), goal: 1.1 }
+  return {
+    ...(await compareAttach(name, engine, attachment, 'open', proxyDns, pauseMs)),
+    goal: 1.1,
+  }
 }
 
 /** Both ends have a list of 100 entries of mixed kinds, of which only the last allows the connections. */
