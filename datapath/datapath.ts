@@ -221,8 +221,8 @@ export interface Connections {
   verdict(frame: Uint8Array, zone: number, mark: number): ReplyVerdict
   /** Updates the mark of the packet's connection, after the current rules have allowed it. */
   setMark(frame: Uint8Array, zone: number, mark: number): void
-  /** Lists all unexpired connections. This reads the entire table. */
-  list(): Iterable<TrackedConnection>
+  /** Lists the unexpired connections. This reads the entire table, but decodes only those of the selected zones. */
+  list(hasZone?: (zone: number) => boolean): Iterable<TrackedConnection>
   /** Returns the number of connections without reading the table. It may be a few seconds old. */
   count(): number
   /** Inserts a connection that was tracked elsewhere. */

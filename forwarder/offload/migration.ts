@@ -253,7 +253,11 @@ export class Migration {
   #toFlowState(left: ReadonlySet<Zone>): void {
     const { connections, topology, now } = this.#world
     const [entries, placed, moved]: [StateEntry[], Placed[], TrackedConnection[]] = [[], [], []]
-    for (const connection of connections.list()) {
+    const hasZone = (number: number) => {
+      const zone = topology.zones.ofDatapath(number)?.zone
+      return zone !== undefined && left.has(zone)
+    }
+    for (const connection of connections.list(hasZone)) {
       const { zone, which } = topology.zones.ofDatapath(connection.zone) ?? {}
       if (zone === undefined || !left.has(zone)) continue
       const { src, dst } = originOf(connection)

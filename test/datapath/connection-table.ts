@@ -268,7 +268,11 @@ export class ConnectionTable implements Connections {
     return count
   }
 
-  *list(): Iterable<TrackedConnection> {
+  list(hasZone = (_: number) => true): Iterable<TrackedConnection> {
+    return [...this.#all()].filter(({ zone }) => hasZone(zone))
+  }
+
+  *#all(): Iterable<TrackedConnection> {
     for (const entry of new Set(this.#connections.values())) {
       const one = this.#snapshot(entry)
       if (one !== undefined) yield one

@@ -92,15 +92,16 @@ export class ConnectionMap implements Connections {
     return found.leftMs < 0 ? undefined : found
   }
 
-  *list(): Iterable<TrackedConnection> {
+  *list(hasZone?: (zone: number) => boolean): Iterable<TrackedConnection> {
     const nowMs = this.#now()
     const { flushed } = this.#sweep
     const words = connectionKey.size / 4
     for (const { keys, values, count } of this.#connections.batches())
       for (let index = 0; index < count; index++) {
+        const zone = word(keys.words, index * words)
+        if (hasZone?.(zone) === false) continue
         const at = index * connection.size
         const { expiresMs, flags } = readValue(values.view, at)
-        const zone = word(keys.words, index * words)
         const key = keys.words.slice(index * words + 1, (index + 1) * words)
         if (expiresMs < nowMs || (isDirected(key) && (flags & isOrigin) === 0)) continue
         const one = readConnection(zone, key, values.view, at, nowMs)

@@ -129,7 +129,7 @@ export class KernelConnections implements Connections {
     return packet !== undefined && mayBegin(packet, 'ct') && this.#get(zone, packet) === undefined
   }
 
-  *list(): Iterable<TrackedConnection> {
+  *list(hasZone?: (zone: number) => boolean): Iterable<TrackedConnection> {
     const { zones, census, flush } = this.#parts
     if (zones.size === 0) return
     flush()
@@ -140,7 +140,7 @@ export class KernelConnections implements Connections {
         scan.next((bytes, at) => {
           const entry = readEntry(bytes, at)
           const zone = entry && zones.at(entry.zone)
-          if (entry === undefined || zone === undefined) return
+          if (entry === undefined || zone === undefined || hasZone?.(zone) === false) return
           if (!census.isFlushed(zone) && !census.isFlushed(entry.owner))
             part.push(describe(zone, entry))
         })
