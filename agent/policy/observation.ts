@@ -138,7 +138,7 @@ export class Observation {
     return this.services.get(name)
   }
 
-  /** Adds an entry for which `isExact` holds. `isInternet` tells whether the peer `internet` includes an address. */
+  /** Adds an entry for which `isExact` holds. `isInternet` returns whether the peer `internet` includes an address. */
   add(
     service: ServiceRecord,
     direction: Direction,

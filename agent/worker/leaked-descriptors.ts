@@ -1,4 +1,4 @@
-/** Release of the exclusive descriptors of a worker thread that was terminated, for example because it ran out of memory. */
+/** Release of the exclusive descriptors of a terminated worker thread, such as one that ran out of memory. */
 import { closeSync, readdirSync, readFileSync, readlinkSync } from 'node:fs'
 import { isUpcallSocket } from '../../datapath/ovs/channel.ts'
 

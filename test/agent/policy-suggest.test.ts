@@ -3,7 +3,6 @@ import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'n
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
-import fc from 'fast-check'
 import type { JudgedQuery, ResolvedName } from '../../agent/dns/lookups.ts'
 import { policyHandlers } from '../../agent/policy/handlers.ts'
 import { isListableName, limits } from '../../agent/policy/observation.ts'
@@ -21,6 +20,7 @@ import type { Endpoint } from '../../topology/model.ts'
 import { parseList } from '../../topology/policy/list.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Draft } from '../../topology/store/store.ts'
+import fc from '../fast-check.ts'
 
 const shortId = '0123456789ab'
 const task = 'x'.repeat(25)

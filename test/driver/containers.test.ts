@@ -104,8 +104,8 @@ test('a container that no listing shows has a name once it has joined a network'
 test('a network event is followed by a second listing, because Docker updates its list later', async (t) => {
   const { containers, fake } = await start(t)
   containers.start()
-  fake.changed(network)
   await containers.pass()
+  fake.changed(network)
   await eventually(
     t,
     () => fake.listings,
