@@ -43,6 +43,8 @@ const log = debug('midonet:etcd')
 /** The endpoints and credentials of an etcd cluster. */
 export interface EtcdAccess {
   readonly endpoints: readonly string[]
+  /** Returns the endpoints of a cluster whose members change. The client asks whenever it switches endpoints. */
+  readonly currentEndpoints?: (() => readonly string[]) | undefined
   /** Paths of PEM files. A CA or a certificate enables TLS. */
   readonly caFile?: string | undefined
   readonly certFile?: string | undefined
@@ -109,7 +111,8 @@ export type EtcdCalls = Pick<
 export class EtcdClient {
   readonly #access: EtcdAccess
   readonly #credentials: ChannelCredentials
-  readonly #clients: Client[]
+  #endpoints: readonly string[]
+  #clients: Client[]
   /** The pending unary calls. */
   readonly #calls = new Set<{ cancel(): void }>()
   #at = 0
@@ -120,12 +123,30 @@ export class EtcdClient {
   constructor(access: EtcdAccess) {
     this.#access = access
     this.#credentials = credentialsOf(access)
+    this.#endpoints = access.endpoints
     this.#clients = access.endpoints.map((one) => this.#connect(one))
   }
 
   /** Switches to the next endpoint. */
   rotate(): void {
-    this.#at = (this.#at + 1) % this.#clients.length
+    const endpoints = this.#access.currentEndpoints?.() ?? this.#endpoints
+    if (this.#isClosed || endpoints.length === 0 || endpoints.join() === this.#endpoints.join()) {
+      this.#at = (this.#at + 1) % this.#clients.length
+      return
+    }
+    const before = this.#clients
+    this.#clients = endpoints.map(
+      (one) => before[this.#endpoints.indexOf(one)] ?? this.#connect(one),
+    )
+    this.#endpoints = endpoints
+    this.#at = 0
+    for (const client of before) if (!this.#clients.includes(client)) client.close()
+  }
+
+  /** Makes one attempt at a call that is not safe to repeat, or that concerns the current endpoint. */
+  async callOnce(path: string, request: Buffer, ms: number): Promise<Buffer> {
+    await this.#connected(Math.min(ms, limits.callMs))
+    return this.#unary(path, request, await this.#metadata(), ms)
   }
 
   async range(query: RangeQuery): Promise<RangeResponse> {
@@ -313,7 +334,7 @@ export class EtcdClient {
       })
       if (!isLate) continue
       this.#reconnect(client)
-      throw unreachable(`${this.#access.endpoints[this.#at]}: cannot connect`)
+      throw unreachable(`${this.#endpoints[this.#at]}: cannot connect`)
     }
   }
 
@@ -323,7 +344,7 @@ export class EtcdClient {
    */
   #reconnect(client: Client): void {
     const at = this.#clients.indexOf(client)
-    const endpoint = this.#access.endpoints[at]
+    const endpoint = this.#endpoints[at]
     if (endpoint === undefined || this.#isClosed) return
     this.#clients[at] = this.#connect(endpoint)
     client.close()
@@ -336,7 +357,7 @@ export class EtcdClient {
   }
 
   #storeError({ code, details }: ServiceError): StoreError {
-    const where = this.#access.endpoints[this.#at] ?? ''
+    const where = this.#endpoints[this.#at] ?? ''
     log('%s: %s %s', where, status[code], details)
     return etcdError(where, status[code] ?? 'REFUSED', details)
   }
