@@ -4,10 +4,11 @@
  */
 import { readFileSync } from 'node:fs'
 import { z } from 'zod'
+import { parseSocketAddress } from '../packet/socket-address.ts'
 import { damagedLine, decodeText, TextError } from '../text/decode.ts'
 import { parseJson } from '../text/json.ts'
 import { closest, withoutInvisible } from '../text/typing.ts'
-import { isUnderlay } from './host/underlay.ts'
+import { isInnerSubnet, isUnderlay } from './host/underlay.ts'
 
 const path = z.string().regex(/^\//, 'must be an absolute path')
 
@@ -93,6 +94,28 @@ const schema = z.strictObject({
     .optional()
     .describe(
       'Subnet between the hosts, or the address of this host on it. Joins the tunnel zone `default`.',
+    ),
+  encrypt: choice(['off', 'migrate', 'on'])
+    .optional()
+    .describe(
+      'WireGuard between hosts: `on`, `migrate` or `off`. If empty, on only with `midonet cluster`.',
+    ),
+  endpoint: z
+    .string()
+    .refine(
+      (text) => parseSocketAddress(text, 1) !== undefined,
+      'must be an address with an optional port, such as 203.0.113.7:51872',
+    )
+    .optional()
+    .describe(
+      '`ADDRESS[:PORT]` at which other hosts reach the WireGuard port, if it is behind a port forward.',
+    ),
+  encryptSubnet: z
+    .string()
+    .refine(isInnerSubnet, 'must be an IPv4 subnet from /16 to /28, such as 198.19.128.0/20')
+    .optional()
+    .describe(
+      'Unused subnet for the addresses inside WireGuard. If empty, that of the cluster or 198.19.128.0/20.',
     ),
   apiListen: z
     .string()

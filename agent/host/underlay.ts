@@ -1,5 +1,5 @@
 /** Automatic membership in the default tunnel zone, which connects all hosts. */
-import { contains, parseCidr, parseIp, parseIpv6 } from '../../packet/address.ts'
+import { contains, networkOf, parseCidr, parseIp, parseIpv6 } from '../../packet/address.ts'
 import { contains6, parseCidr6 } from '../../packet/address6.ts'
 import type { Host } from '../../topology/model.ts'
 import { zoneMemberId } from '../../topology/schema/host.ts'
@@ -11,6 +11,14 @@ export const defaultZone = 'default'
 /** Returns true if the text is an IPv4 or IPv6 address or network. */
 export function isUnderlay(text: string): boolean {
   return [parseIp, parseIpv6, parseCidr, parseCidr6].some((parse) => parse(text) !== undefined)
+}
+
+/** Returns true if the text is a unicast IPv4 subnet of a suitable size for the addresses inside WireGuard. */
+export function isInnerSubnet(text: string): boolean {
+  const cidr = parseCidr(text)
+  if (cidr === undefined || cidr.prefixLength < 16 || cidr.prefixLength > 28) return false
+  const first = cidr.address >>> 24
+  return networkOf(cidr) === cidr.address && first !== 0 && first !== 127 && first < 224
 }
 
 /** Returns the host's address that matches the underlay setting, or undefined if there is none. */

@@ -6,6 +6,7 @@
  * flows therefore reach the next agent, and a second concurrent agent fails to bind.
  */
 import { DatapathError } from '../datapath.ts'
+import { genericProtocol } from '../linux/generic-netlink.ts'
 import {
   type Arena,
   arena,
@@ -25,7 +26,6 @@ import {
   socket,
   write,
 } from '../linux/syscall.ts'
-import { genericProtocol } from './protocol.ts'
 import { MessageSlots } from './slots.ts'
 
 // bits/socket.h, asm-generic/socket.h, linux/netlink.h

@@ -1,5 +1,6 @@
 /** Synchronous requests to the Open vSwitch kernel module about a datapath and its vports. */
 import { DatapathError } from '../datapath.ts'
+import { findFamily, findOptionalFamily, genericProtocol } from '../linux/generic-netlink.ts'
 import {
   type Attribute,
   decodeAttributes,
@@ -13,14 +14,12 @@ import {
 } from '../linux/netlink.ts'
 import { hostU32 } from './key.ts'
 import {
-  control,
   datapathAttr,
   datapathCommand,
   datapathVersion,
   featureUnaligned,
   flowAttr,
   flowCommand,
-  genericProtocol,
   messageHeader,
   vportAttr,
   vportCommand,
@@ -263,36 +262,15 @@ function findDatapath(socket: NetlinkSocket, family: number, name: string): numb
 
 /** Resolves the family ids. The lookup makes the kernel load the module. */
 function findFamilies(socket: NetlinkSocket): Families {
-  const find = (name: string): number => {
-    const payload = new PayloadWriter().u8(control.getFamily).u8(1).u16(0)
-    const [reply] = socket.query(
-      `find ${name}`,
-      control.family,
-      payload.attributeText(control.attrName, name).finish(),
-    )
-    const id = findAttribute(decodeAttributes(reply?.payload.subarray(4) ?? none), control.attrId)
-    return id === undefined ? 0 : (id[0] ?? 0) | ((id[1] ?? 0) << 8)
-  }
   return {
-    datapath: find('ovs_datapath'),
-    vport: find('ovs_vport'),
-    flow: find('ovs_flow'),
-    packet: find('ovs_packet'),
-    meter: findIfThere(() => find('ovs_meter')),
-    limit: findIfThere(() => find('ovs_ct_limit')),
+    datapath: findFamily(socket, 'ovs_datapath'),
+    vport: findFamily(socket, 'ovs_vport'),
+    flow: findFamily(socket, 'ovs_flow'),
+    packet: findFamily(socket, 'ovs_packet'),
+    meter: findOptionalFamily(socket, 'ovs_meter'),
+    limit: findOptionalFamily(socket, 'ovs_ct_limit'),
   }
 }
-
-function findIfThere(find: () => number): number {
-  try {
-    return find()
-  } catch (error) {
-    if (error instanceof NetlinkError && error.code === 'ENOENT') return 0
-    throw error
-  }
-}
-
-const none = new Uint8Array()
 
 /** genlmsghdr and ovs_header */
 export function header(command: number, version: number, datapath: number): PayloadWriter {

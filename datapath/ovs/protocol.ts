@@ -1,13 +1,7 @@
 /** Constants of linux/openvswitch.h and linux/genetlink.h, as of Linux 6.12. Older kernels lack some of them. */
 
-/** NETLINK_GENERIC */
-export const genericProtocol = 16
-
 /** nlmsghdr, genlmsghdr and ovs_header: where attributes start. */
 export const messageHeader = 24
-
-/** GENL_ID_CTRL, CTRL_CMD_GETFAMILY and CTRL_ATTR_FAMILY_… */
-export const control = { family: 16, getFamily: 3, attrId: 1, attrName: 2 } as const
 
 /** OVS_DP_CMD_… */
 export const datapathCommand = { create: 1, remove: 2, get: 3, set: 4 } as const
