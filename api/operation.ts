@@ -67,6 +67,7 @@ export const transactionSchema = z.strictObject({
 /** The read-only kinds, which the agents, Docker or Neutron manage. */
 const managedKinds: ReadonlySet<string> = new Set<Kind>([
   'host',
+  'removedHost',
   'pool',
   'address',
   'network',

@@ -55,6 +55,7 @@ import {
   learnedNeighborSchema,
   learnedRouteSchema,
   portActiveSchema,
+  removedHostSchema,
   tunnelKeySchema,
   tunnelZoneSchema,
   zoneMemberSchema,
@@ -247,6 +248,7 @@ export const schemas = {
   hostReport: hostReportSchema,
   neutron: neutronSchema,
   natShare: natShareSchema,
+  removedHost: removedHostSchema,
 } as const
 
 /** The name of an object type. */
@@ -258,6 +260,8 @@ export type ObjectOf<K extends Kind> = Objects[K]
 
 /** A host that runs an agent. */
 export type Host = ObjectOf<'host'>
+/** A host that an operator has removed. */
+export type RemovedHost = ObjectOf<'removedHost'>
 /** A virtual Ethernet switch. */
 export type Bridge = ObjectOf<'bridge'>
 /** A virtual IP router. */

@@ -50,6 +50,7 @@ const parsers: Parsers = {
   reportRequest: parser('reportRequest', schemas.reportRequest),
   hostReport: parser('hostReport', schemas.hostReport),
   neutron: parser('neutron', schemas.neutron),
+  removedHost: parser('removedHost', schemas.removedHost),
   natShare: parser('natShare', schemas.natShare),
 }
 

@@ -99,6 +99,7 @@ export function marksOf(entry: Entry): readonly string[] {
 export function referencesOf({ kind, id, value }: Entry): readonly Reference[] {
   switch (kind) {
     case 'host':
+    case 'removedHost':
     case 'pool':
     case 'chain':
     case 'portGroup':
@@ -274,6 +275,7 @@ export function claimsOf({ kind, value }: Entry): readonly Claim[] {
         problem: `${one} is already in use in dhcpSubnet ${value.subnet}; choose another value`,
       }))
     case 'host':
+    case 'removedHost':
     case 'hostAlive':
     case 'hostFormat':
     case 'groupedAddress':

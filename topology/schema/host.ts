@@ -42,6 +42,15 @@ export const hostSchema = z.strictObject({
     .optional(),
 })
 
+/** A host that an operator has removed. Its agent does not register again while this object exists. */
+export const removedHostSchema = z.strictObject({
+  /** The host's id. */
+  id: idSchema,
+  name: z.string().min(1).max(253),
+  /** The time of the removal in ISO 8601, UTC. */
+  time: z.iso.datetime(),
+})
+
 /** A set of hosts, and the encapsulation of the tunnels between them. */
 export const tunnelZoneSchema = z.strictObject({
   id: idSchema,

@@ -20,6 +20,7 @@ import { checkVtep, checkVtepPort } from './vtep.ts'
 export function checkObject({ kind, value }: Entry, outcome: Indexed): void {
   switch (kind) {
     case 'host':
+    case 'removedHost':
     case 'bridge':
     case 'router':
     case 'endpoint':
