@@ -157,6 +157,7 @@ export function problemsOf(
   const forwarder = forwarding?.forwarder
   const problems: (Problem | undefined)[] = [
     store === undefined ? { code: 'agent-starting' } : store.problem,
+    ...(store?.warnings ?? []),
     ...(parts.held?.problems ?? []),
     forwarding === undefined || forwarding.running
       ? undefined

@@ -1,7 +1,7 @@
 /** Certificates and credentials for a test cluster with mutual TLS and password authentication. */
 import { spawnSync } from 'node:child_process'
 import { writeFileSync } from 'node:fs'
-import { join } from 'node:path'
+import { dirname, join } from 'node:path'
 import { daysAgo } from './wall-clock.ts'
 
 /** The test certificates cannot be created. */
@@ -14,6 +14,8 @@ export class CertificateError extends Error {
 export const user = { name: 'midonet', password: 'correct-horse' } as const
 /** The etcd administrator. */
 export const root = { name: 'root', password: 'battery-staple' } as const
+
+const elliptic = ['-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:prime256v1', '-nodes']
 
 /** The TLS files of a test cluster. */
 export class Secrets {
@@ -32,9 +34,8 @@ export class Secrets {
       extensions,
       `subjectAltName=IP:${address}\nextendedKeyUsage=serverAuth,clientAuth\n`,
     )
-    const elliptic = ['-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:prime256v1', '-nodes']
     const authority = ['-keyout', file('ca.key'), '-out', this.ca, '-subj', '/CN=test authority']
-    openssl('req', '-x509', ...elliptic, ...authority, '-days', '4')
+    openssl('req', '-x509', ...elliptic, ...authority, '-days', '8')
     const request = file('etcd.csr')
     openssl('req', ...elliptic, '-keyout', this.key, '-out', request, '-subj', '/CN=etcd')
     const signer = ['-CA', this.ca, '-CAkey', file('ca.key'), '-CAcreateserial', '-days', '4']
@@ -66,9 +67,23 @@ export class Secrets {
   }
 }
 
+/** Issues a client certificate with a lifetime of one day, of which `leftS` seconds remain. */
+export function issueClient(ca: string, path: string, leftS: number) {
+  const [certFile, keyFile, request] = [`${path}.crt`, `${path}.key`, `${path}.csr`]
+  openssl('req', ...elliptic, '-keyout', keyFile, '-out', request, '-subj', '/CN=agent')
+  const signer = ['-CA', ca, '-CAkey', join(dirname(ca), 'ca.key'), '-days', '1']
+  const words = ['x509', '-req', '-in', request, ...signer, '-out', certFile]
+  opensslAt({ ...daysAgo(1), FAKETIME: `-${86_400 - leftS}` }, words)
+  return { certFile, keyFile }
+}
+
+/** The certificates are valid from yesterday, in case the clock is set back. */
 function openssl(...words: readonly string[]): void {
-  // The certificates are valid from yesterday, in case the clock is set back.
-  const env = { ...process.env, ...daysAgo(1) }
+  opensslAt(daysAgo(1), words)
+}
+
+function opensslAt(clock: Readonly<Record<string, string>>, words: readonly string[]): void {
+  const env = { ...process.env, ...clock }
   const { status, stderr } = spawnSync('openssl', words, { encoding: 'utf8', env })
   if (status !== 0) throw new CertificateError(`openssl ${words.join(' ')}: ${stderr}`)
 }

@@ -1,11 +1,24 @@
 /** Problems of the topology store. */
 import type { Catalog, Failure } from './catalog.ts'
 
+interface Expiry {
+  readonly file: string
+  readonly time: string
+}
+
+const renew = 'replace the file, which the agent then reads without a restart'
+
 /** The catalog of store problems. */
 export const storeProblems = {
   'store-unavailable': ({ reason }: Failure) => reason,
   'store-unreachable': ({ reason }: Failure) =>
     `the store is unreachable (${reason}); forwarding continues, but changes are not possible`,
+  'store-certificate-expiring': ({ file, time }: Expiry) =>
+    `the certificate ${file} for the store expires at ${time}; ${renew}`,
+  'store-certificate-expired': ({ file, time }: Expiry) =>
+    `the certificate ${file} for the store expired at ${time}, so new connections fail; ${renew}`,
+  'store-certificate-unusable': ({ reason }: Failure) =>
+    `the previous certificates for the store stay in use, because ${reason}`,
   'store-write-failed': ({ reason }: Failure) =>
     `the store cannot be written (${reason}); free up space on its disk. Forwarding continues, and ` +
     'changes are accepted again as soon as writes succeed',

@@ -7,6 +7,7 @@ export const jobs: readonly Job[] = [
   { files: ['system/etcd/etcd-linear'], shards: ['default', 'faults'] },
   { files: ['system/etcd/etcd-restore'], shards: ['default', 'faults'] },
   { files: ['system/etcd/etcd-store'], shards: ['default'] },
+  { files: ['system/etcd/etcd-tls'], shards: ['faults'] },
   { files: ['system/etcd/etcd-trouble'], shards: ['default'] },
   ...(['trixie', 'sid'] as const).flatMap((suite) =>
     ['store', 'fault', 'linear', 'trouble', 'restore'].map(

@@ -3,7 +3,8 @@
  *
  * Passwords and tokens never appear in messages or logs.
  */
-import { readFileSync } from 'node:fs'
+import { isIP } from 'node:net'
+import { checkServerIdentity } from 'node:tls'
 import {
   ChannelCredentials,
   Client,
@@ -14,6 +15,7 @@ import {
   status,
 } from '@grpc/grpc-js'
 import debug from 'debug'
+import type { Problem } from '../../../text/problem/index.ts'
 import { StoreError } from '../../error.ts'
 import { etcdError, unreachable } from './error.ts'
 import {
@@ -37,18 +39,15 @@ import {
   type TxnResponse,
   type WatchResponse,
 } from './message.ts'
+import { TlsFiles, type TlsPaths } from './tls.ts'
 
 const log = debug('midonet:etcd')
 
 /** The endpoints and credentials of an etcd cluster. */
-export interface EtcdAccess {
+export interface EtcdAccess extends TlsPaths {
   readonly endpoints: readonly string[]
   /** Returns the endpoints of a cluster whose members change. The client asks whenever it switches endpoints. */
   readonly currentEndpoints?: (() => readonly string[]) | undefined
-  /** Paths of PEM files. A CA or a certificate enables TLS. */
-  readonly caFile?: string | undefined
-  readonly certFile?: string | undefined
-  readonly keyFile?: string | undefined
   readonly user?: string | undefined
   readonly password?: string | undefined
 }
@@ -60,6 +59,10 @@ const limits = {
   /** An attempt gets 1 ms more per this many bytes, because resending a large request slows a busy etcd. */
   bytesPerMs: 1_000,
   sizeMsMax: 1_500,
+  /** While etcd accepts connections but responds too late, an attempt gets up to this many times as long. */
+  slownessMax: 4,
+  /** The minimum interval between two checks for changed TLS files. */
+  reloadMs: 1_000,
   /** The timeout of a call, including all attempts. */
   callMs: 5_000,
   keepMs: 1_500,
@@ -105,12 +108,17 @@ export interface WatchHandle {
 export type EtcdCalls = Pick<
   EtcdClient,
   'rotate' | 'range' | 'txn' | 'watch' | 'grantLease' | 'renewLease' | 'close'
->
+> &
+  Partial<Pick<EtcdClient, 'warnings'>>
 
 /** A connection to an etcd cluster. A call that cannot reach an endpoint is retried on the next. */
 export class EtcdClient {
   readonly #access: EtcdAccess
-  readonly #credentials: ChannelCredentials
+  readonly #tls: TlsFiles | undefined
+  #reloadedAt = performance.now()
+  /** The last failure of each endpoint that has not responded since. */
+  readonly #reasons = new Map<string, string>()
+  #slowness = 1
   #endpoints: readonly string[]
   #clients: Client[]
   /** The pending unary calls. */
@@ -122,9 +130,15 @@ export class EtcdClient {
   /** @throws StoreError code `OPEN_FAILED` if a TLS file cannot be read */
   constructor(access: EtcdAccess) {
     this.#access = access
-    this.#credentials = credentialsOf(access)
+    this.#tls = (access.caFile ?? access.certFile) === undefined ? undefined : new TlsFiles(access)
     this.#endpoints = access.endpoints
     this.#clients = access.endpoints.map((one) => this.#connect(one))
+  }
+
+  /** The problems of the TLS files, such as a certificate that expires soon. */
+  get warnings(): readonly Problem[] {
+    this.#reload(limits.reloadMs)
+    return this.#tls?.problemsAt(Date.now()) ?? []
   }
 
   /** Switches to the next endpoint. */
@@ -134,6 +148,8 @@ export class EtcdClient {
       this.#at = (this.#at + 1) % this.#clients.length
       return
     }
+    this.#reload()
+    for (const one of this.#endpoints) if (!endpoints.includes(one)) this.#reasons.delete(one)
     const before = this.#clients
     this.#clients = endpoints.map(
       (one) => before[this.#endpoints.indexOf(one)] ?? this.#connect(one),
@@ -174,7 +190,7 @@ export class EtcdClient {
   /** Renews a lease. Returns its remaining seconds, or 0 if it has expired. */
   async renewLease(id: bigint): Promise<number> {
     const metadata = await this.#metadata()
-    const token = this.#token
+    const [token, where] = [this.#token, this.#endpoint]
     return new Promise((resolve, reject) => {
       const stream = this.#duplex('/etcdserverpb.Lease/LeaseKeepAlive', metadata, limits.keepMs)
       stream.on('data', (message: Buffer) => {
@@ -182,7 +198,7 @@ export class EtcdClient {
         stream.cancel()
       })
       stream.on('error', (error: ServiceError) => {
-        const reason = this.#storeError(error)
+        const reason = this.#storeError(where, error)
         if (reason.code === 'UNAUTHENTICATED') this.#discardToken(token)
         reject(reason)
       })
@@ -202,6 +218,7 @@ export class EtcdClient {
     // A member without a leader ends the watch instead of staying silent.
     metadata.set('hasleader', 'true')
     const stream = this.#duplex('/etcdserverpb.Watch/Watch', metadata)
+    const where = this.#endpoint
     let isEnded = false
     const finish = (error: StoreError) => {
       if (isEnded) return
@@ -211,7 +228,9 @@ export class EtcdClient {
     stream.on('data', (message: Buffer) => {
       if (!isEnded) listener.response(decodeWatch(message))
     })
-    stream.on('error', (error: ServiceError) => finish(this.#storeError(error)))
+    stream.on('error', (error: ServiceError) => {
+      if (!isEnded) finish(this.#storeError(where, error))
+    })
     stream.on('end', () => finish(unreachable('etcd ended the watch')))
     stream.write(encodeWatch(key, end, start))
     return {
@@ -234,6 +253,7 @@ export class EtcdClient {
 
   async #call(path: string, request: Buffer): Promise<Buffer> {
     const deadline = performance.now() + limits.callMs
+    const slowness = this.#slowness
     const sizeMs = Math.min(Math.floor(request.length / limits.bytesPerMs), limits.sizeMsMax)
     let last: StoreError | undefined
     let authFailures = 0
@@ -245,7 +265,8 @@ export class EtcdClient {
         await this.#connected(limits.connectMs * factor)
         const metadata = await this.#metadata()
         token = this.#token
-        return await this.#unary(path, request, metadata, limits.attemptMs * factor + sizeMs)
+        const ms = limits.attemptMs * factor * slowness + sizeMs
+        return await this.#unary(path, request, metadata, ms)
       } catch (error) {
         if (!(error instanceof StoreError)) throw error
         last = error
@@ -259,11 +280,17 @@ export class EtcdClient {
         else throw error
       }
     }
-    throw last ?? unreachable('no endpoint responded')
+    if (last !== undefined && last.code !== 'UNREACHABLE') throw last
+    const reasons = this.#endpoints.flatMap((one) => this.#reasons.get(one) ?? [])
+    // A member that is down or paused fails sooner, or at the next connection.
+    if (last?.message.includes(tooSlow)) this.#slowness = Math.min(2 * slowness, limits.slownessMax)
+    throw reasons.length > 0
+      ? unreachable(reasons.join('; '))
+      : (last ?? unreachable('no endpoint responded'))
   }
 
   #unary(path: string, request: Buffer, metadata: Metadata, ms: number): Promise<Buffer> {
-    const client = this.#client
+    const [client, where, began] = [this.#client, this.#endpoint, performance.now()]
     return new Promise((resolve, reject) => {
       const call = client.makeUnaryRequest(
         path,
@@ -275,8 +302,10 @@ export class EtcdClient {
         (error, response) => {
           this.#calls.delete(call)
           if (error?.code === status.DEADLINE_EXCEEDED) this.#reconnect(client)
-          if (error !== null) reject(this.#storeError(error))
-          else resolve(response ?? Buffer.alloc(0))
+          if (error !== null) return reject(this.#storeError(where, error))
+          this.#reasons.delete(where)
+          if (performance.now() - began < limits.attemptMs / 2) this.#slowness = 1
+          resolve(response ?? Buffer.alloc(0))
         },
       )
       this.#calls.add(call)
@@ -314,7 +343,26 @@ export class EtcdClient {
   }
 
   #connect(endpoint: string): Client {
-    return new Client(endpoint, this.#credentials, channelOptions)
+    if (this.#tls === undefined)
+      return new Client(endpoint, ChannelCredentials.createInsecure(), channelOptions)
+    const host = endpoint.replace(/^\[|\]?:\d+$/g, '')
+    const credentials = ChannelCredentials.createFromSecureContext(this.#tls.context, {
+      checkServerIdentity: (_, certificate) => checkServerIdentity(host, certificate),
+    })
+    // gRPC sends the host as the server name, which must not be an address (RFC 6066, section 3).
+    const name = isIP(host) !== 0 && { 'grpc.ssl_target_name_override': 'etcd.invalid' }
+    return new Client(endpoint, credentials, { ...channelOptions, ...name })
+  }
+
+  /** Replaces all connections if the TLS files have changed. Pending calls and watches continue on the old ones. */
+  #reload(afterMs = 0): void {
+    if (this.#isClosed || performance.now() - this.#reloadedAt < afterMs) return
+    this.#reloadedAt = performance.now()
+    if (this.#tls?.reload() !== true) return
+    log('the TLS files have changed')
+    const before = this.#clients
+    this.#clients = this.#endpoints.map((one) => this.#connect(one))
+    for (const client of before) client.close()
   }
 
   /**
@@ -323,7 +371,8 @@ export class EtcdClient {
    * @throws StoreError code `UNREACHABLE`
    */
   async #connected(ms: number): Promise<void> {
-    const client = this.#client
+    this.#reload(limits.reloadMs)
+    const [client, where] = [this.#client, this.#endpoint]
     const channel = client.getChannel()
     const end = Date.now() + ms
     for (;;) {
@@ -334,7 +383,7 @@ export class EtcdClient {
       })
       if (!isLate) continue
       this.#reconnect(client)
-      throw unreachable(`${this.#endpoints[this.#at]}: cannot connect`)
+      throw this.#noted(where, unreachable(`${where}: cannot connect`))
     }
   }
 
@@ -343,6 +392,7 @@ export class EtcdClient {
    * for as long as the partition lasted.
    */
   #reconnect(client: Client): void {
+    this.#reload()
     const at = this.#clients.indexOf(client)
     const endpoint = this.#endpoints[at]
     if (endpoint === undefined || this.#isClosed) return
@@ -356,27 +406,26 @@ export class EtcdClient {
     return client
   }
 
-  #storeError({ code, details }: ServiceError): StoreError {
-    const where = this.#endpoints[this.#at] ?? ''
+  get #endpoint(): string {
+    return this.#endpoints[this.#at] ?? ''
+  }
+
+  #storeError(where: string, { code, details }: ServiceError): StoreError {
     log('%s: %s %s', where, status[code], details)
-    return etcdError(where, status[code] ?? 'REFUSED', details)
+    const reason = code === status.DEADLINE_EXCEEDED ? tooSlow : details
+    const error = etcdError(where, status[code] ?? 'REFUSED', reason)
+    // This client cancels calls itself, for example after a lease has been renewed.
+    return code === status.CANCELLED ? error : this.#noted(where, error)
+  }
+
+  #noted(where: string, error: StoreError): StoreError {
+    if (error.problem.code === 'store-unreachable') this.#reasons.set(where, error.problem.reason)
+    return error
   }
 }
+
+const tooSlow = 'no response in time'
 
 function identity(bytes: Buffer): Buffer {
   return bytes
-}
-
-function credentialsOf({ caFile, certFile, keyFile }: EtcdAccess): ChannelCredentials {
-  if (caFile === undefined && certFile === undefined) return ChannelCredentials.createInsecure()
-  const read = (file: string | undefined) => (file === undefined ? null : readPem(file))
-  return ChannelCredentials.createSsl(read(caFile), read(keyFile), read(certFile))
-}
-
-function readPem(file: string): Buffer {
-  try {
-    return readFileSync(file)
-  } catch (cause) {
-    throw new StoreError('OPEN_FAILED', `${file} cannot be read; specify a PEM file`, { cause })
-  }
 }

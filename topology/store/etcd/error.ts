@@ -55,7 +55,8 @@ export function etcdError(where: string, status: string, details: string): Store
       known?.code ?? status,
       `etcd at ${where} ${problem}: ${details}; ${remedy}`,
     )
-  if (known === undefined && transient.has(status)) return unreachable(`${where}: ${details}`)
+  if (known === undefined && transient.has(status))
+    return unreachable(`${where}: ${causeOf(details)}`)
   if (status === 'UNAUTHENTICATED' || status === 'PERMISSION_DENIED')
     return new StoreError(
       status,
@@ -63,6 +64,14 @@ export function etcdError(where: string, status: string, details: string): Store
     )
   const code = status === 'OUT_OF_RANGE' ? 'COMPACTED' : status
   return new StoreError(known?.code ?? code, `etcd at ${where}: ${details}`)
+}
+
+/** Removes the text that gRPC and OpenSSL put around the cause of a failed connection. */
+function causeOf(details: string): string {
+  const cause = /Last error: (?:Error[^:]*: )?(.*?)\.?\s*(?:Resolution note.*)?$/s.exec(
+    details,
+  )?.[1]
+  return /SSL routines:[^:]*:([^:]+)/.exec(details)?.[1] ?? cause ?? details
 }
 
 /** Returns the error for operations that fail because etcd does not respond. */
