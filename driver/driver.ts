@@ -20,6 +20,7 @@ import type { DockerNetwork, DockerView } from './engine/docker.ts'
 import { KnownEngine } from './engine/known-engine.ts'
 import { collectNames } from './engine/names.ts'
 import { HostPorts, type PortResolver } from './host-ports.ts'
+import { patientCalls } from './patience.ts'
 import { PendingDeletions } from './pending-deletion.ts'
 import { ipamCalls, plainIpamCalls } from './plugin/ipam-driver.ts'
 import { lenientNetworkCalls, networkCalls } from './plugin/network-driver.ts'
@@ -210,13 +211,14 @@ function callsFor(scope: Scope, links: Links, ready: Promise<DriverContext>): Pl
     'NetworkDriver.GetCapabilities': () => capabilities,
     ...plainIpamCalls,
   }
-  const calls = { ...networkCalls, ...ipamCalls }
-  if (scope === 'local') return { plain, calls, lenient: lenientNetworkCalls }
+  const calls = patientCalls({ ...networkCalls, ...ipamCalls })
+  const lenient = patientCalls(lenientNetworkCalls)
+  if (scope === 'local') return { plain, calls, lenient }
   const allocate = (body: () => unknown) => allocateNetwork(links, ready, body())
   return {
     plain: { ...plain, 'NetworkDriver.AllocateNetwork': allocate },
-    calls: { ...calls, ...swarmCalls },
-    lenient: { ...lenientNetworkCalls, ...lenientSwarmCalls },
+    calls: { ...calls, ...patientCalls(swarmCalls) },
+    lenient: { ...lenient, ...lenientSwarmCalls },
   }
 }
 

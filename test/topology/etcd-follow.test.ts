@@ -67,7 +67,7 @@ class SlowEtcd {
 /** Replicates from `origin` until the follower is online, for at most a minute. */
 async function follow(etcd: SlowEtcd, origin: Origin) {
   let isOnline = false
-  const seen = { origin, replaced: 0 }
+  const seen = { origin, replaced: 0, outages: 0 }
   const follower: Follower = {
     get origin() {
       return seen.origin
@@ -81,6 +81,7 @@ async function follow(etcd: SlowEtcd, origin: Origin) {
     },
     online(is) {
       isOnline = is
+      if (!is) seen.outages++
     },
   }
   const following = new ReplicationLoop(etcd.client(), follower, etcd.clock)
@@ -136,4 +137,13 @@ test('a watch does not resume from the same revision of a different history', as
     1,
     'written by an earlier version',
   )
+})
+
+test('a stall of the process does not make a watch count as silent', async (t) => {
+  const etcd = new SlowEtcd(100, 10_000)
+  // Each timer fires five seconds late, as in a process that gets no CPU.
+  const every = etcd.clock.every.bind(etcd.clock)
+  etcd.clock.every = (ms, run) => every(ms + 5_000, run)
+  const known = { cluster: 'a1', revision: 100, guards: guardsOf('now') }
+  t.like(await follow(etcd, known), { isWell: true, replaced: 0, outages: 0 })
 })

@@ -154,3 +154,27 @@ test('recording a sandbox does not bring back an endpoint that another host dele
   t.deepEqual(await commits(), ['serialized: -endpoint'])
   t.is(one.get('endpoint', id), undefined)
 })
+
+test('a transaction that may wait outlasts a short outage, but not a long one', async (t) => {
+  const world = new ScaleWorld({ hosts: 1, ports: 0, networkPorts: 1, networkHosts: 1 })
+  t.teardown(() => world.close())
+  const { client, store } = await world.openWhole(0)
+  const range = client.range.bind(client)
+  /** Makes the reads fail that precede the commit of a transaction without changes. */
+  const outcomeDuring = (outageMs: number, waitMs?: number) => {
+    const end = world.clock.now() + outageMs
+    client.range = (query) =>
+      world.clock.now() < end ? Promise.reject(unreachable('no response in time')) : range(query)
+    return world.settle(() =>
+      store
+        .transact(() => {}, { waitMs })
+        .then(
+          () => 'ok',
+          (error) => error.code,
+        ),
+    )
+  }
+  t.is(await outcomeDuring(8_000), 'UNREACHABLE')
+  t.is(await outcomeDuring(8_000, 17_000), 'ok')
+  t.is(await outcomeDuring(30_000, 17_000), 'UNREACHABLE')
+})

@@ -44,7 +44,7 @@ export class TransactionQueue {
   /** See `Store.transact`. */
   transact<T>(
     work: (draft: Draft) => T,
-    { deferMs }: TransactOptions = {},
+    { deferMs, waitMs }: TransactOptions = {},
   ): Promise<{ readonly value: T; readonly revision: Revision }> {
     return new Promise((resolve, reject) => {
       let outcome: { readonly value: T } | undefined
@@ -57,6 +57,7 @@ export class TransactionQueue {
           resolve({ value: outcome.value, revision: this.#committer.revision })
         },
         reject,
+        waitMs,
       }
       this.#enqueue(job, deferMs)
     })

@@ -60,6 +60,11 @@ export interface TransactOptions {
    * the order in which they were queued.
    */
   readonly deferMs?: number | undefined
+  /**
+   * How long the transaction waits for a store that is slow, busy or has just become unreachable, instead of
+   * failing early. Later transactions may overtake it in the meantime.
+   */
+  readonly waitMs?: number | undefined
 }
 
 /** A transactional store of topology objects. */
@@ -67,6 +72,8 @@ export interface Store extends Reader {
   readonly revision: Revision
   /** The store's current problem, if any. */
   readonly problem?: Problem | undefined
+  /** The problems that do not keep the store from working yet. */
+  readonly warnings?: readonly Problem[]
   /** The maximum number of objects that one transaction can change, if the engine has such a limit. */
   readonly changesMax?: number
 

@@ -28,7 +28,7 @@ export function importMark(): Operation {
 const limits = {
   pageSize: 1_000,
   probeMs: 500,
-  silenceMs: 1_500,
+  silenceMs: 2_000,
   retryMs: 50,
   retryMsMax: 200,
   lastedMs: 1_000,
@@ -157,9 +157,9 @@ export class ReplicationLoop {
     const start = (this.#follower.origin?.revision ?? 0) + 1
     const ended = deferred()
     let handle: WatchHandle | undefined
-    const health = new WatchHealth(this.#clock.now())
+    const health = new WatchHealth()
     const response = (message: WatchResponse) => {
-      health.record(this.#clock.now(), message)
+      health.record(message)
       if (health.isEnded) return
       try {
         this.#handleResponse(message)
@@ -174,7 +174,7 @@ export class ReplicationLoop {
     }
     const listener: WatchListener = { response: response, ended: (error) => ended.reject(error) }
     const stopProbes = this.#clock.every(limits.probeMs, () => {
-      const problem = health.problemAt(this.#clock.now())
+      const problem = health.tick()
       if (problem === undefined) return handle?.probe()
       if (problem === 'late') this.#mustRead = true
       ended.reject(unreachable(`the watch is ${problem}`))
@@ -227,30 +227,31 @@ export class ReplicationLoop {
   }
 }
 
-/** The health of a watch. A watch is silent if it stops responding, and late if it does not catch up. */
+/**
+ * The health of a watch. A watch is silent if it stops responding, and late if it does not catch up. Time is counted
+ * in probe intervals, so a stall of this process, in which it can read no response, counts as one interval.
+ */
 class WatchHealth {
-  readonly #began: number
-  #lastResponse: number
+  #ageMs = 0
+  #silentMs = 0
   #hasResponded = false
   /** The watch has reached the revision that etcd had when it started. */
   isCurrent = false
   isEnded = false
 
-  constructor(now: number) {
-    this.#began = now
-    this.#lastResponse = now
-  }
-
-  record(now: number, { created }: WatchResponse): void {
-    this.#lastResponse = now
+  record({ created }: WatchResponse): void {
+    this.#silentMs = 0
     if (!created) this.#hasResponded = true
   }
 
-  /** Since etcd 3.4.25 and 3.5.8, a member ignores progress requests until the watch has caught up. */
-  problemAt(now: number): 'silent' | 'late' | undefined {
+  /** Counts a probe interval, and returns the problem of the watch, if any. */
+  tick(): 'silent' | 'late' | undefined {
+    this.#ageMs += limits.probeMs
+    this.#silentMs += limits.probeMs
+    // Since etcd 3.4.25 and 3.5.8, a member ignores progress requests until the watch has caught up.
     if (!this.isCurrent || !this.#hasResponded)
-      return now - this.#began > limits.catchUpMs ? 'late' : undefined
-    return now - this.#lastResponse > limits.silenceMs + limits.probeMs ? 'silent' : undefined
+      return this.#ageMs > limits.catchUpMs ? 'late' : undefined
+    return this.#silentMs > limits.silenceMs ? 'silent' : undefined
   }
 }
 

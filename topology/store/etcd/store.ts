@@ -14,7 +14,7 @@
 import debug from 'debug'
 import type { Problem } from '../../../text/problem/index.ts'
 import { DeletionGuard } from '../../deletion-guard.ts'
-import type { StoreError } from '../../error.ts'
+import { StoreError } from '../../error.ts'
 import type { Kind, ObjectOf } from '../../model.ts'
 import { nameOf } from '../draft.ts'
 import type { Objects } from '../objects.ts'
@@ -46,6 +46,10 @@ const log = debug('midonet:etcd')
 
 /** How long after a disconnection transactions still wait for etcd to return. */
 const graceMs = 2_000
+
+/** The codes of failures that have written nothing and may end soon, and the interval between attempts. */
+const transientErrors: ReadonlySet<string> = new Set(['UNREACHABLE', 'BUSY', 'RECOVERING'])
+const retryMs = 100
 
 /** The codes of authentication errors, which waiting does not resolve. */
 const authErrors: ReadonlySet<string> = new Set(['PERMISSION_DENIED', 'UNAUTHENTICATED'])
@@ -115,6 +119,10 @@ export class EtcdStore implements Store {
     return this.#transactions.problem ?? this.#parts.replica.problem
   }
 
+  get warnings(): readonly Problem[] {
+    return this.#parts.client.warnings ?? []
+  }
+
   /** The etcd revision that the objects reflect. */
   get etcdRevision(): number {
     return this.#origin?.revision ?? 0
@@ -136,7 +144,9 @@ export class EtcdStore implements Store {
     work: (draft: Draft) => T,
     options?: TransactOptions,
   ): Promise<{ readonly value: T; readonly revision: Revision }> {
-    return this.#queue.transact(work, options)
+    const waitMs = options?.waitMs
+    if (waitMs === undefined) return this.#queue.transact(work, options)
+    return this.#persist(waitMs, (left) => this.#queue.transact(work, { ...options, waitMs: left }))
   }
 
   check(work: (draft: Draft) => void): Promise<void> {
@@ -173,6 +183,22 @@ export class EtcdStore implements Store {
   /** The reason why the store was last offline. */
   get failure(): StoreError {
     return this.#why
+  }
+
+  /** Repeats a transaction outside the queue, where it delays no other. It does not wait for a long outage. */
+  async #persist<T>(waitMs: number, attempt: (leftMs: number) => Promise<T>): Promise<T> {
+    const began = this.#clock.now()
+    for (;;) {
+      try {
+        return await attempt(Math.max(began + waitMs - this.#clock.now(), graceMs))
+      } catch (error) {
+        if (!(error instanceof StoreError) || !transientErrors.has(error.code)) throw error
+        const isDown = !this.#online && error.code !== 'RECOVERING'
+        const since = isDown ? Math.min(began, this.#offlineSince) : began
+        if (this.#clock.now() >= since + waitMs) throw error
+      }
+      await this.#clock.sleep(retryMs)
+    }
   }
 
   #localState() {

@@ -95,7 +95,8 @@ export class EtcdTransactions {
   async run(first: readonly Job[], admit: Admit = () => []): Promise<void> {
     const deadlines = new Map<Job, number>()
     for (let attempt = 0, added = first; ; attempt++) {
-      for (const job of added) deadlines.set(job, this.#clock.now() + limits.outcomeMs)
+      for (const job of added)
+        deadlines.set(job, this.#clock.now() + (job.waitMs ?? limits.outcomeMs))
       if (await this.#attempt([...deadlines.keys()], Math.max(...deadlines.values()))) return
       await this.#clock.sleep(
         Math.random() * Math.min(limits.backoffMs * 1.5 ** attempt, limits.backoffMsMax),
