@@ -17,6 +17,7 @@ const options = z
   .transform((value) => value ?? {})
 
 const ipamData = z.object({
+  AddressSpace: text.nullish(),
   Pool: text,
   Gateway: text.nullish(),
 })

@@ -173,13 +173,14 @@ export function releaseAddress(draft: Draft, poolId: string, address: string, ho
   else draft.put('address', { ...existing, host: successor })
 }
 
-function successorOf(draft: Draft, { pool, address }: Address): string | undefined {
+function successorOf(draft: Draft, { pool, address, host: owner }: Address): string | undefined {
   const gateway = `${address}/${draft.get('pool', pool)?.subnet.split('/')[1]}`
-  const successor = networksOverlapping(draft, gateway).find(
+  const users = networksOverlapping(draft, gateway).filter(
     ({ host, subnets, subnets6 }) =>
       host !== undefined && [...subnets, ...subnets6].some((one) => one.gateway === gateway),
   )
-  return successor?.host
+  // Docker may release the gateway before it deletes its network, so the networks of other hosts come first.
+  return (users.find(({ host }) => host !== owner) ?? users[0])?.host
 }
 
 function parseSubnet(text: string, { v6 }: PoolRequest): Block {

@@ -13,6 +13,7 @@ const parsers: Parsers = {
   route: parser('route', schemas.route),
   binding: parser('binding', schemas.binding),
   pool: parser('pool', schemas.pool),
+  poolClaim: parser('poolClaim', schemas.poolClaim),
   address: parser('address', schemas.address),
   network: parser('network', schemas.network),
   endpoint: parser('endpoint', schemas.endpoint),

@@ -109,6 +109,7 @@ export function referencesOf({ kind, id, value }: Entry): readonly Reference[] {
     case 'healthMonitor':
     // An earlier version ignores the following kinds, so it may delete the objects that they refer to.
     case 'dockerName':
+    case 'poolClaim':
     case 'natShare':
     case 'neutron':
       return []
@@ -285,6 +286,7 @@ export function claimsOf({ kind, value }: Entry): readonly Claim[] {
     case 'learnedRoute':
     case 'route':
     case 'pool':
+    case 'poolClaim':
     case 'address':
     case 'network':
     case 'endpoint':

@@ -12,7 +12,7 @@ import { tenantLink } from '../../topology/uplink.ts'
 
 /** The kinds that only hold the agents' bookkeeping. */
 const internalKinds: ReadonlySet<Kind> = new Set([
-  ...(['pool', 'address', 'dockerName', 'uplink', 'removedHost'] as const),
+  ...(['pool', 'poolClaim', 'address', 'dockerName', 'uplink', 'removedHost'] as const),
   ...(['natShare', 'neutron', 'vtepPort'] as const),
 ])
 

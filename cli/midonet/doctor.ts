@@ -1,4 +1,3 @@
-import { request } from 'node:http'
 import { release } from 'node:os'
 import { readSettings } from '../../agent/settings.ts'
 import type { Status } from '../../agent/status/status.ts'
@@ -8,6 +7,7 @@ import { errorMessage } from '../../text/error.ts'
 import type { ProblemCode } from '../../text/problem/index.ts'
 import type { Client } from '../client.ts'
 import { readCheckedStatus } from './agent-command.ts'
+import { callDocker } from './docker-api.ts'
 import { checkConnectivity } from './doctor-stream.ts'
 
 const limits = {
@@ -151,7 +151,8 @@ async function checkDocker(): Promise<CheckResult> {
   const { dockerSocket, pluginSocket } = readSettings(process.env)
   let info: DockerInfo
   try {
-    info = await queryDocker(dockerSocket, '/info')
+    const request = { socketPath: dockerSocket, path: '/info', timeoutMs: limits.dockerMs }
+    info = (await callDocker(request)).value as DockerInfo
   } catch (error) {
     const code = error instanceof Error && 'code' in error ? error.code : undefined
     if (code === 'EACCES')
@@ -173,26 +174,6 @@ async function checkDocker(): Promise<CheckResult> {
     .at(-1)
     ?.replace(/\.sock$/, '')
   return { state: 'ok', detail: `Docker ${info.ServerVersion}, driver ${name}` }
-}
-
-function queryDocker(socketPath: string, path: string): Promise<DockerInfo> {
-  return new Promise((resolve, reject) => {
-    const sent = request({ socketPath, path }, (response) => {
-      const parts: Buffer[] = []
-      response.on('data', (part: Buffer) => parts.push(part))
-      response.on('end', () => {
-        try {
-          resolve(JSON.parse(Buffer.concat(parts).toString()))
-        } catch (error) {
-          reject(error)
-        }
-      })
-      response.on('error', reject)
-    })
-    sent.setTimeout(limits.dockerMs, () => sent.destroy(new Error('the request timed out')))
-    sent.on('error', reject)
-    sent.end()
-  })
 }
 
 /** Reports on the agent's own check, which has just restored its rules and evaluated the other firewalls. */

@@ -22,6 +22,7 @@ import { CommandError } from './error.ts'
 import { addEventsCommand } from './events-command.ts'
 import { formatHosts, type HostObjects, hostRows } from './host-list.ts'
 import { addInspectCommands } from './inspect-commands.ts'
+import { addNetworkCommands } from './network-commands.ts'
 import { addPolicyCommands } from './policy-commands.ts'
 import { addStatusCommands } from './status-commands.ts'
 import { addStoreCommands } from './store-commands.ts'
@@ -66,6 +67,7 @@ program
 addStatusCommands(program)
 addInspectCommands(program)
 addTrafficCommands(program)
+addNetworkCommands(program)
 addPolicyCommands(program)
 addEventsCommand(program)
 addCaptureCommand(program)

@@ -43,6 +43,12 @@ export function sharedNetworks({ store, host }: HostContext): readonly Network[]
   return networks.filter((one) => one.host === host && elsewhere.has(one.bridge))
 }
 
+/** Returns this host's networks to which another host could attach by name (driver/model/attach.ts). */
+export function attachableNetworks({ store, host }: HostContext): readonly Network[] {
+  if (store.list('host').length < 2) return []
+  return store.list('network').filter((one) => isEngineNetwork(one) && one.host === host)
+}
+
 /** Returns the remote containers on each bridge that this host shares, by bridge id. */
 export function remoteContainers(context: HostContext): ReadonlyMap<string, readonly HostEntry[]> {
   const { store, host } = context
@@ -101,8 +107,9 @@ export async function writeNames(
     const value = { id, host: owner, names }
     if (names.length > 0 && !isDeepStrictEqual(stored, value)) wanted.push(value)
   }
-  const balanced = balancedNetworks(store, host).map(({ id }) => id)
-  for (const id of new Set([...detailed, ...balanced])) want(id, [networkNames.get(id) ?? ''])
+  const others = [...balancedNetworks(store, host), ...attachableNetworks({ store, host })]
+  for (const id of new Set([...detailed, ...others.map((one) => one.id)]))
+    want(id, [networkNames.get(id) ?? ''])
   for (const { networks } of containers)
     for (const one of networks)
       if (needsAliases(one.id, one.endpoint) && store.get('endpoint', one.endpoint) !== undefined)

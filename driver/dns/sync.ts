@@ -30,6 +30,7 @@ import {
 import { type HostEntry, hasEntries, type LockFile, updateFile, withEntries } from './hosts-file.ts'
 import { JoiningNames } from './joining-names.ts'
 import {
+  attachableNetworks,
   hasAliases,
   policyNetworks,
   remoteContainers,
@@ -205,7 +206,12 @@ export class NameSync {
     const shared = sharedNetworks({ store, host })
     const isNamed = ({ id }: Network) => this.#networkNames.has(id)
     const nearPolicy = policyNetworks({ store, host })
-    const needed = [...shared, ...balancedNetworks(store, host), ...candidateNetworks(store, host)]
+    const needed = [
+      ...shared,
+      ...attachableNetworks({ store, host }),
+      ...balancedNetworks(store, host),
+      ...candidateNetworks(store, host),
+    ]
     if (!needed.every(isNamed))
       for (const { id, name } of (await docker?.networks(driver)) ?? [])
         this.#networkNames.set(id, name)

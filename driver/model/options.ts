@@ -2,6 +2,7 @@
 
 import { containerOptionNames, policyOptionNames } from '../../text/option-names.ts'
 import { blockOf, formatBlock, parseAddress, parseBlock } from '../../topology/cidr.ts'
+import { networkNameKey } from '../../topology/named-network.ts'
 import { dnsProxyAddress, type Policy } from '../../topology/policy/list.ts'
 import { allowedAddressesKey } from '../../topology/schema/docker.ts'
 import { macSchema, nameSchema } from '../../topology/schema/field.ts'
@@ -38,6 +39,7 @@ const internalKey = 'com.docker.network.internal'
 
 const networkKeys = [
   ...['router', 'bridge', 'mtu', 'gateway', 'provider'].map((key) => prefix + key),
+  networkNameKey,
   ...Object.values(rateKeys),
   ...Object.values(policyOptionNames),
 ]
@@ -49,7 +51,7 @@ const endpointKeys: readonly string[] = [
   ...Object.values(rateKeys),
   ...Object.values(policyOptionNames),
 ]
-const poolKeys = [`${prefix}space`]
+const poolKeys = [`${prefix}space`, networkNameKey]
 
 /** Limits and defaults of option values. */
 export const limits = {
@@ -76,7 +78,7 @@ export function readNetworkOptions(options: Readonly<Record<string, unknown>>): 
   return {
     router: readName(given, `${prefix}router`),
     provider: readProvider(given),
-    bridge: readBridge(given),
+    bridge: [readBridge(given), readName(given, networkNameKey)].find((one) => one !== undefined),
     mtu: readMtu(mtuKey, given[mtuKey]),
     gatewayMode: readGatewayMode(given[`${prefix}gateway`]),
     internal: options[internalKey] === true,
@@ -199,6 +201,15 @@ export function readSpace(space: string, options: Readonly<Record<string, unknow
     'INVALID_OPTION',
     `midonet: ${key} must be 1 to 31 letters, digits or . _ -`,
   )
+}
+
+/** Returns the name in `--ipam-opt org.midonet.network=NAME`. @throws DriverError */
+export function readPoolName(options: Readonly<Record<string, unknown>>): string | undefined {
+  // The short form would be ignored, and each host would get a separate network.
+  if ('network' in options) throw unknownOption('network', poolKeys)
+  const value = options[networkNameKey]
+  if (value === undefined) return undefined
+  return readName({ [networkNameKey]: readText(networkNameKey, value) }, networkNameKey)
 }
 
 /** Rejects unknown options that have MidoNet's prefix. */

@@ -11,15 +11,26 @@ import { addressId } from '../../topology/validate/pool.ts'
 import type { Call, DriverContext } from '../context.ts'
 import { DriverError } from '../error.ts'
 import { clearAbandonedAddress, clearAbandonedEndpoints } from '../model/abandoned.ts'
-import { readSpace } from '../model/options.ts'
+import { claimId, clearClaims, dropClaim, requestNamedPool } from '../model/attach.ts'
+import { readPoolName, readSpace } from '../model/options.ts'
 import { clearPools, takeAddress } from '../model/reclaim.ts'
 import { takenByHost } from '../model/subnet.ts'
 import { readRequest, requests } from '../request.ts'
 
 const addressType = 'RequestAddressType'
 const gatewayType = 'com.docker.network.gateway'
+const localSpace = 'midonet-local'
 /** The address space in which Docker requests the subnets of Swarm networks. */
 export const globalSpace = 'midonet-global'
+
+/** Why a Swarm network has no `org.midonet.network`. */
+export const swarmHasNoName =
+  'midonet: a Swarm network already spans its hosts; remove org.midonet.network, or use -d midonet without a tag'
+
+/** Returns whether an address space is one of this driver's. */
+export function isStoreSpace(space: string | null | undefined): boolean {
+  return space === localSpace || space === globalSpace
+}
 
 /** The handlers that need no store. */
 export const plainIpamCalls: Readonly<Record<string, () => object>> = {
@@ -29,7 +40,7 @@ export const plainIpamCalls: Readonly<Record<string, () => object>> = {
     RequiresRequestReplay: false,
   }),
   'IpamDriver.GetDefaultAddressSpaces': () => ({
-    LocalDefaultAddressSpace: 'midonet-local',
+    LocalDefaultAddressSpace: localSpace,
     GlobalDefaultAddressSpace: globalSpace,
   }),
 }
@@ -44,7 +55,10 @@ export const ipamCalls: Readonly<Record<string, Call>> = {
 
 async function requestPoolCall(context: DriverContext, body: unknown): Promise<object> {
   const request = readRequest('RequestPool', requests.requestPool, body)
-  const { store } = context
+  const { store, host } = context
+  const name = readPoolName(request.Options)
+  if (name !== undefined && request.AddressSpace === globalSpace)
+    throw new DriverError('INVALID_OPTION', swarmHasNoName)
   // An automatically chosen subnet must not overlap the host's ranges or any network.
   const isChosen = isAnySubnet(request.Pool ?? '')
   const avoid = isChosen ? takenByHost(context.links).map(({ cidr }) => cidr) : []
@@ -53,23 +67,34 @@ async function requestPoolCall(context: DriverContext, body: unknown): Promise<o
     const networks = (isChosen ? draft.list('network') : []).flatMap(({ subnets, subnets6 }) =>
       [...subnets, ...subnets6].map(({ subnet }) => subnet),
     )
-    const pool = requestPool(draft, {
+    const wanted = {
       space: readSpace(request.AddressSpace, request.Options),
       subnet: request.Pool || undefined,
       range: request.SubPool || undefined,
       v6: request.V6 ?? false,
       avoid: [...avoid, ...networks],
-    })
+    }
+    clearClaims(draft)
+    const pool =
+      name === undefined
+        ? requestPool(draft, wanted)
+        : requestNamedPool(draft, context, { ...wanted, name, isChosen })
+    // The claim of an earlier request that Docker has abandoned must not name this network.
+    if (name === undefined) dropClaim(draft, host, pool.id)
     context.recent.touch(pool.id)
     return pool
   })
+  if (name !== undefined) context.recent.touch(claimId(host, value.id))
   return { PoolID: value.id, Pool: value.subnet, Data: {} }
 }
 
-async function releasePoolCall({ store }: DriverContext, body: unknown): Promise<object> {
+async function releasePoolCall({ store, host }: DriverContext, body: unknown): Promise<object> {
   const { PoolID } = readRequest('ReleasePool', requests.poolRef, body)
   if (store.get('pool', PoolID) !== undefined)
-    await store.transact((draft) => releasePool(draft, PoolID))
+    await store.transact((draft) => {
+      dropClaim(draft, host, PoolID)
+      releasePool(draft, PoolID)
+    })
   return {}
 }
 

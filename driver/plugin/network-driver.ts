@@ -7,9 +7,11 @@ import { formatCidr, formatIpv6, networkOf, parseCidr, parseMac } from '../../pa
 import { parseCidr6 } from '../../packet/address6.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { Endpoint } from '../../topology/model.ts'
+import { networkNameKey } from '../../topology/named-network.ts'
 import type { Draft } from '../../topology/store/store.ts'
 import { type Call, type DriverContext, limits } from '../context.ts'
 import { DriverError } from '../error.ts'
+import { resolveName } from '../model/attach.ts'
 import {
   bindEndpoint,
   createEndpoint,
@@ -40,6 +42,7 @@ import { clearSubnets } from '../model/reclaim.ts'
 import { checkSourceAddresses } from '../model/source-address.ts'
 import { takenByHost } from '../model/subnet.ts'
 import { type NetworkRequest, readRequest, requests } from '../request.ts'
+import { isStoreSpace, swarmHasNoName } from './ipam-driver.ts'
 import { createPair, joinCall, leaveCall, removeLinks, removeLinksLater } from './join.ts'
 import { describePorts, rememberExposedPorts } from './port-info.ts'
 import { publishCall, revokeCall } from './ports.ts'
@@ -73,14 +76,18 @@ export const lenientNetworkCalls: Readonly<Record<string, Call>> = {
 /** Handles CreateNetwork for a local network. */
 export async function createNetworkCall(context: DriverContext, body: unknown): Promise<object> {
   const request = readRequest('CreateNetwork', requests.createNetwork, body)
-  const local = { ...planOf(context, request), hostId: context.host }
-  const plan = withHostAccess(local, userOptionsOf(request.Options))
+  const plan = { ...planOf(context, request), hostId: context.host }
+  const pools = [...request.IPv4Data, ...request.IPv6Data]
+  const hasStoreIpam = pools.some(({ AddressSpace }) => isStoreSpace(AddressSpace))
   checkNew(context, request, plan)
   context.recent.touch(plan.id)
   await context.locks.take(plan.id, async () => {
     const { value } = await context.store.transact((draft) => {
       const links = clearSubnets(draft, context.pending, plan)
-      createNetwork(draft, plan)
+      const named = resolveName(draft, context, plan, hasStoreIpam)
+      // An inherited option can rule out an option of this host.
+      if (named !== plan) checkNew(context, request, named)
+      createNetwork(draft, withHostAccess(named, userOptionsOf(request.Options)))
       return links
     })
     removeLinks(context, value)
@@ -96,6 +103,8 @@ export function checkNew(
 ): void {
   if (store.get('network', NetworkID) !== undefined) return
   checkUserOptions(Options, plan.options)
+  if (plan.swarm === true && networkNameKey in plan.options.given)
+    throw new DriverError('INVALID_OPTION', swarmHasNoName)
   checkSourceAddresses(store, links, plan)
   if (Options['com.docker.network.enable_ipv4'] === false && plan.subnets6.length === 0)
     throw new DriverError(

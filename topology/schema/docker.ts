@@ -42,6 +42,15 @@ export const addressSchema = z.strictObject({
   host: idSchema.optional(),
 })
 
+/** A host's request for a pool of a named network that it is about to create (driver/model/attach.ts). */
+export const poolClaimSchema = z.strictObject({
+  /** `<host>_<pool>`. */
+  id: idSchema,
+  host: idSchema,
+  pool: idSchema,
+  network: nameSchema,
+})
+
 /** A mapping of a host port to a container port. */
 export const portMappingSchema = z.strictObject({
   protocol: z.enum(['tcp', 'udp', 'sctp']),

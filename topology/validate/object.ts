@@ -25,6 +25,7 @@ export function checkObject({ kind, value }: Entry, outcome: Indexed): void {
     case 'router':
     case 'endpoint':
     case 'dockerName':
+    case 'poolClaim':
     case 'portGroup':
     case 'addressGroup':
     case 'groupedAddress':

@@ -24,6 +24,15 @@ export const jobs: readonly Job[] = [
     shards: ['default'],
   },
   { files: filesOf('docker-hosts'), shards: ['default'] },
+  { files: filesOf('attach'), shards: ['faults'], needs: ['docker-sid', 'conda-compose'] },
+  ...(['trixie', 'sid'] as const).map(
+    (suite): Job => ({
+      files: filesOf('attach'),
+      match: ['!Compose*'],
+      shards: ['versions'],
+      ...against('docker', suite),
+    }),
+  ),
   {
     files: filesOf('uplink-hosts'),
     shards: ['install'],

@@ -1,0 +1,157 @@
+/**
+ * `midonet network create` and `attach`. They create the Docker network of a multi-host network on this host, with
+ * the flags that Docker must know. The driver validates the result (driver/model/attach.ts).
+ */
+import { basename } from 'node:path'
+import type { Command } from 'commander'
+import { errorMessage } from '../../text/error.ts'
+import { addressOf } from '../../topology/cidr.ts'
+import type { Network } from '../../topology/model.ts'
+import {
+  type NameSources,
+  networkNameKey,
+  networksNamed,
+  subnetsOf,
+} from '../../topology/named-network.ts'
+import { printJson, withAgent } from './agent-command.ts'
+import { callDocker } from './docker-api.ts'
+import { CommandError } from './error.ts'
+
+/** Docker waits for the driver, which waits for a slow store. */
+const timeoutMs = 120_000
+
+interface Options {
+  readonly subnet?: readonly string[]
+  readonly ipv6?: boolean
+  readonly internal?: boolean
+  readonly opt?: readonly string[]
+  readonly json?: boolean
+}
+
+/** The fields of Docker's description of a network that are used here. */
+interface DockerNetwork {
+  readonly Id: string
+  readonly Name: string
+  readonly IPAM: { readonly Driver: string }
+}
+
+/** Adds the commands to `midonet`. */
+export function addNetworkCommands(program: Command): void {
+  const network = program.command('network').description('Create networks that span hosts')
+  const collect = (value: string, before: readonly string[] = []) => [...before, value]
+  const define = (name: string, description: string) =>
+    network
+      .command(name)
+      .description(description)
+      .argument('<name>', 'The name of the network in the cluster and in Docker')
+      .option('-o, --opt <key=value>', 'Set a driver option (repeatable)', collect)
+      .option('--json', 'Print JSON')
+  define('create', 'Create a multi-host network, or attach this host to it if it exists')
+    .option('--subnet <cidr>', 'Use this subnet instead of a free one (repeatable)', collect)
+    .option('--ipv6', 'Enable IPv6')
+    .option('--internal', 'Disable external connectivity')
+    .action((name: string, options: Options) => ensureNetwork(name, options, true))
+  define('attach', 'Attach this host to an existing multi-host network').action(
+    (name: string, options: Options) => ensureNetwork(name, options, false),
+  )
+}
+
+async function ensureNetwork(name: string, options: Options, mayCreate: boolean): Promise<void> {
+  const { readSettings } = await import('../../agent/settings.js')
+  const { dockerSocket, pluginSocket } = readSettings(process.env)
+  const driver = basename(pluginSocket, '.sock')
+  const members = networksNamed(await readSources(), name)
+  if (members.length === 0 && !mayCreate)
+    throw new CommandError(
+      `the cluster has no network named ${name}; create it with: midonet network create ${name}`,
+    )
+  const filters = encodeURIComponent(JSON.stringify({ name: [name] }))
+  const listed = (await docker(dockerSocket, `/networks?filters=${filters}`)) as DockerNetwork[]
+  const existing = listed.find(({ Name }) => Name === name)
+  if (existing !== undefined) checkExisting(existing, members, options, driver)
+  const body = requestOf(name, options, driver, members[0])
+  const { Id: id } =
+    existing ?? ((await docker(dockerSocket, '/networks/create', body)) as DockerNetwork)
+  const stored = await withAgent({}, (client) => client.find('network', id))
+  const subnets = stored ? subnetsOf(stored as unknown as Network).map(({ subnet }) => subnet) : []
+  const state = existing ? 'unchanged' : members.length === 0 ? 'created' : 'attached'
+  const verbs = { unchanged: 'Already attached to', created: 'Created', attached: 'Attached to' }
+  if (options.json === true) printJson({ name, id, subnets, state })
+  else console.log(`${verbs[state]} network ${name} (${subnets.join(', ')})`)
+}
+
+function readSources(): Promise<NameSources> {
+  return withAgent({}, async (client) => {
+    const [networks, bridges, names] = await Promise.all(
+      ['network', 'bridge', 'dockerName'].map((kind) => client.list(kind)),
+    )
+    return { networks, bridges, names } as unknown as NameSources
+  })
+}
+
+/** A repeated command succeeds only if the network has what it asks for. */
+function checkExisting(
+  { Id, Name, IPAM }: DockerNetwork,
+  members: readonly Network[],
+  { subnet = [], ipv6, internal, opt }: Options,
+  driver: string,
+): void {
+  const own = members.find(({ id }) => id === Id)
+  const isSame =
+    own !== undefined &&
+    IPAM.Driver.includes(driver) &&
+    subnet.every((one) => subnetsOf(own).some((stored) => stored.subnet === one)) &&
+    (ipv6 !== true || own.subnets6.length > 0) &&
+    (internal !== true || own.internal) &&
+    Object.entries(readOptions(opt)).every(([key, value]) => own.options[key] === value)
+  if (isSame) return
+  throw new CommandError(
+    `Docker on this host already has a different network named ${Name}; ` +
+      `choose another name, or remove it with: docker network rm ${Name}`,
+  )
+}
+
+function requestOf(name: string, options: Options, driver: string, member: Network | undefined) {
+  const known = member === undefined ? [] : subnetsOf(member)
+  const subnets = options.subnet ?? []
+  const isIpv6 = (subnet: string) => subnet.includes(':')
+  // A family for which the user gives no subnet gets those of the existing network.
+  const inherited = known.filter((one) => !subnets.some((s) => isIpv6(s) === isIpv6(one.subnet)))
+  const Config = [...subnets, ...inherited.map(({ subnet }) => subnet)].map((Subnet) => {
+    const gateway = known.find((one) => one.subnet === Subnet)?.gateway
+    return { Subnet, ...(gateway !== undefined && { Gateway: addressOf(gateway) }) }
+  })
+  return {
+    Name: name,
+    CheckDuplicate: true,
+    Driver: driver,
+    Internal: options.internal === true || member?.internal === true,
+    ...(member?.subnets.length === 0 && { EnableIPv4: false }),
+    EnableIPv6: options.ipv6 === true || Config.some(({ Subnet }) => isIpv6(Subnet)),
+    IPAM: { Driver: driver, Config, Options: { [networkNameKey]: name } },
+    Options: readOptions(options.opt),
+  }
+}
+
+function readOptions(words: readonly string[] = []): Readonly<Record<string, string>> {
+  return Object.fromEntries(
+    words.map((word) => {
+      const at = word.indexOf('=')
+      if (at > 0) return [word.slice(0, at), word.slice(at + 1)]
+      throw new CommandError(`--opt ${word} has no value; use KEY=VALUE`)
+    }),
+  )
+}
+
+async function docker(socketPath: string, path: string, body?: object): Promise<unknown> {
+  const { status, value } = await callDocker({
+    ...{ socketPath, path, timeoutMs },
+    ...(body && { body }),
+  }).catch((error) => {
+    const what = `Docker is not responding at ${socketPath}: ${errorMessage(error)}`
+    throw new CommandError(`${what}; start Docker, or set MIDONET_DOCKER_SOCKET`)
+  })
+  if (status < 300) return value
+  // Docker prefixes the driver's message with the name of its call.
+  throw new CommandError(String(Object(value).message).replace(/^.*?\bmidonet: /, ''))
+}

@@ -1,0 +1,39 @@
+/** The lookup of a multi-host network by name. Each attached host has its own network object, on the same bridge. */
+import type { Bridge, DockerName, Network } from './model.ts'
+
+/** The network option and IPAM option that names a multi-host network. */
+export const networkNameKey = 'org.midonet.network'
+
+/** The objects in which names are found. */
+export interface NameSources {
+  readonly networks: readonly Network[]
+  readonly bridges: readonly Bridge[]
+  readonly names: readonly DockerName[]
+}
+
+/**
+ * Returns the networks with a name: those created with that name, else those on the bridge of that name, else those
+ * that have it in Docker. The result includes all other networks on their bridges.
+ */
+export function networksNamed(
+  { networks, bridges, names }: NameSources,
+  name: string,
+): readonly Network[] {
+  const bridge = bridges.find((one) => one.name === name)
+  const inDocker = new Set(names.filter((one) => one.names[0] === name).map(({ id }) => id))
+  const found = [
+    networks.filter(({ options }) => options[networkNameKey] === name),
+    networks.filter((one) => one.bridge === bridge?.id),
+    networks.filter(({ id, swarm }) => inDocker.has(id) && swarm !== true),
+  ].find(({ length }) => length > 0)
+  const used = new Set(found?.map((one) => one.bridge))
+  return networks.filter((one) => used.has(one.bridge))
+}
+
+/** Returns the subnets of both address families. */
+export function subnetsOf({
+  subnets,
+  subnets6,
+}: Pick<Network, 'subnets' | 'subnets6'>): Network['subnets'] {
+  return [...subnets, ...subnets6]
+}
