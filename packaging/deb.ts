@@ -1,4 +1,4 @@
-/** `npm run deb [amd64] [arm64]`: the reproducible Debian package, which bundles Node.js. */
+/** `npm run deb [amd64] [arm64]`: the reproducible Debian package, which bundles Node.js and etcd. */
 import { chmodSync, mkdirSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { gzipSync } from 'node:zlib'
@@ -6,8 +6,8 @@ import { run, runAsProgram } from './command.ts'
 import { maintainer, packDeb } from './dpkg.ts'
 import { manualPage } from './manual.ts'
 import { about, built, project } from './project.ts'
-import { installModules, putAgent } from './rootfs.ts'
-import { fetchNode, workOf } from './source.ts'
+import { installModules, putAgent, putEtcd } from './rootfs.ts'
+import { fetchEtcd, fetchNode, glibcMin, workOf } from './source.ts'
 import { findTarget, type Target, targets } from './target.ts'
 import { copyFile, copyTree, filesBelow, normalize } from './tree.ts'
 import { unmanagedFiles } from './unmanaged.ts'
@@ -31,7 +31,7 @@ const copied = {
 }
 
 /** Builds the package in the folder `to` and returns its path. @throws PackagingError */
-export function buildDeb(target: Target, to: string = built): string {
+export function buildDeb(target: Target, to: string = built, isRelease = false): string {
   const work = workOf(target)
   const root = join(work, 'deb')
   rmSync(root, { recursive: true, force: true })
@@ -40,6 +40,8 @@ export function buildDeb(target: Target, to: string = built): string {
   const node = fetchNode(target)
   copyFile(node, join(root, home, 'node'))
   copyFile(join(node, '../../LICENSE'), join(root, documents, 'copyright.node'))
+  const etcd = fetchEtcd(target, isRelease)
+  putEtcd(join(root, home), join(root, documents, 'copyright.etcd'), etcd, target)
   for (const [path, from] of Object.entries(copied)) copyFile(join(project, from), join(root, path))
   for (const folder of ['docs', 'examples'])
     copyTree(join(project, folder), join(root, documents, folder), () => true)
@@ -50,7 +52,9 @@ export function buildDeb(target: Target, to: string = built): string {
   writeFileSync(join(root, 'DEBIAN/control'), controlOf(target, root))
   normalize(
     root,
-    (path) => /^(usr\/bin\/|usr\/lib\/cni\/|DEBIAN\/p)/.test(path) || path === `${home}/node`,
+    (path) =>
+      /^(usr\/bin\/|usr\/lib\/(cni|midonet\/libexec)\/|DEBIAN\/p)/.test(path) ||
+      path === `${home}/node`,
   )
   // The settings may contain the etcd password.
   chmodSync(join(root, settings), 0o600)
@@ -86,7 +90,7 @@ Version: ${about().version}
 Architecture: ${name}
 Maintainer: ${maintainer}
 Installed-Size: ${Math.ceil(size / 1024)}
-Depends: libc6 (>= 2.36), libstdc++6, init-system-helpers, nftables, iptables
+Depends: libc6 (>= ${glibcMin}), libstdc++6, init-system-helpers, nftables, iptables
 Suggests: docker.io | docker-ce, frr, iproute2
 Section: net
 Priority: optional

@@ -83,7 +83,7 @@ function buildAll(to: string): string {
     if (name !== 'plugin-work') rmSync(join(built, name), { recursive: true })
   mkdirSync(to)
   run('npm', ['pack', '--ignore-scripts=false', '--pack-destination', to], { cwd: project })
-  for (const target of targets) buildDeb(target, to)
+  for (const target of targets) buildDeb(target, to, true)
   renameSync(buildUniversal().archive, join(to, `midonet-plugin-${version}.tar`))
   buildOpenStack(to)
   writeFileSync(

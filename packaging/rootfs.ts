@@ -1,6 +1,6 @@
 /**
  * The plugin's root filesystem: Node, the agent with its packages, the commands that the agent runs
- * (nft, iptables), and the libraries of all these. No shell, no package manager, no setuid program.
+ * (nft, iptables, etcd), and the libraries of all these. No shell, no package manager, no setuid program.
  */
 import { mkdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { basename, dirname, join } from 'node:path'
@@ -48,6 +48,7 @@ export function makeRootfs(to: string, settings: RootfsSettings): void {
   writeFileSync(join(to, 'etc/passwd'), 'root:x:0:0:root:/:/usr/sbin/nologin\n')
   putPrograms(to, settings)
   putAgent(join(to, home), settings)
+  putEtcd(join(to, home), join(to, home, 'copyright.etcd'), settings.source.etcd, settings.target)
   copyFile(join(settings.project, 'packaging/host-command'), join(to, home, 'host-command'))
   putLibraries(to, settings)
   normalize(to, (path) => isProgram(path))
@@ -55,7 +56,7 @@ export function makeRootfs(to: string, settings: RootfsSettings): void {
 
 /** Returns whether a file of the root filesystem must be executable. */
 export function isProgram(path: string): boolean {
-  return /^usr\/s?bin\/|\/ld-linux[^/]*$/.test(path) || path.endsWith('/cli.js')
+  return /^usr\/s?bin\/|\/libexec\/|\/ld-linux[^/]*$/.test(path) || path.endsWith('/cli.js')
 }
 
 function putPrograms(to: string, { source }: RootfsSettings): void {
@@ -93,6 +94,13 @@ export function putAgent(
   const cli = readFileSync(join(built, 'cli.js'), 'utf8')
   writeFileSync(join(agent, 'build/cli.js'), cli.replace(/^#!.*/, '#!/usr/bin/node'))
   copyTree(modules, join(agent, 'node_modules'), (path) => isUsed(path, target))
+}
+
+/** Copies the etcd server from the folder of `fetchEtcd` to where agent/cluster/etcd-binary.ts looks for it. */
+export function putEtcd(agent: string, copyright: string, etcd: string, { node }: Target): void {
+  const root = join(etcd, 'root')
+  copyFile(require(root, 'usr/bin/etcd'), join(agent, 'libexec', node, 'etcd'))
+  copyFile(require(root, 'usr/share/doc/etcd-server/copyright'), copyright)
 }
 
 /** Returns the compiled folders that belong to the agent. */
@@ -142,7 +150,7 @@ function putLibraries(to: string, { source, target }: RootfsSettings): void {
 }
 
 function neededBy(file: string): readonly string[] {
-  const looksLike = /\.(node|so[.\d]*)$|\/s?bin\/[^/.]+$|\.so\.\d/.test(file)
+  const looksLike = /\.(node|so[.\d]*)$|\/(s?bin|libexec\/\w+)\/[^/.]+$|\.so\.\d/.test(file)
   if (!looksLike || file.endsWith('/midonet')) return []
   const bytes = readFileSync(file)
   return isElf(bytes) ? readElf(bytes).needed : []

@@ -1,4 +1,4 @@
-/** The CycloneDX bill of materials of a release: npm packages, Node.js, and the plugin's Debian packages. */
+/** The CycloneDX bill of materials of a release: npm packages, Node.js, etcd and the plugin's Debian packages. */
 import { run } from './command.ts'
 import { about, project, sourceDate } from './project.ts'
 import { nodeRelease } from './source.ts'

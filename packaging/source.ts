@@ -16,6 +16,8 @@ export interface Source {
   readonly root: string
   /** The Node runtime. */
   readonly node: string
+  /** The folder of `fetchEtcd`. */
+  readonly etcd: string
 }
 
 /**
@@ -25,6 +27,9 @@ export interface Source {
 const suite = 'trixie'
 /** The programs that the agent runs and the libraries of Node.js. apt adds their dependencies. */
 const debianPackages = ['nftables', 'iptables', 'libstdc++6']
+
+/** The oldest C library on which the Debian package runs, which is that of Debian 12. */
+export const glibcMin = '2.36'
 
 /** The bundled Node.js release: npm's packages of the official builds, pinned by hash. */
 export const nodeRelease: {
@@ -39,10 +44,24 @@ export function workOf({ name }: Target): string {
 
 /** Returns the package URLs of a target's programs and libraries. Call `openSource` for a release first. */
 export function debianPartsOf(target: Target): readonly string[] {
-  return downloadedIn(join(workOf(target), suite, 'apt')).map((file) => {
-    const [name, version = '', arch] = basename(file, '.deb').split('_')
-    return `pkg:deb/debian/${name}@${encodeURIComponent(decodeURIComponent(version))}?arch=${arch}`
+  const etcd = downloadedIn(join(fetchEtcd(target, true), 'apt'))
+  const binaries = [...downloadedIn(join(workOf(target), suite, 'apt')), ...etcd].map((file) => {
+    const [name = '', version = '', arch = ''] = basename(file, '.deb').split('_')
+    return packageUrl(name, decodeURIComponent(version), arch)
   })
+  // The Go libraries are linked into etcd, so only its control file names them.
+  const linked = etcd
+    .flatMap((file) => [...fieldOf(file, 'Static-Built-Using').matchAll(/(\S+) \(= (\S+)\)/g)])
+    .map(([, name = '', version = '']) => packageUrl(name, version, 'source'))
+  return [...binaries, ...linked]
+}
+
+function packageUrl(name: string, version: string, arch: string): string {
+  return `pkg:deb/debian/${name}@${encodeURIComponent(version)}?arch=${arch}`
+}
+
+function fieldOf(file: string, field: string): string {
+  return run('dpkg-deb', ['--field', file, field])
 }
 
 /**
@@ -54,13 +73,46 @@ export function openSource(target: Target, isRelease: boolean): Source {
     ? join(workOf(target), suite)
     : join(cache, `rootfs-${suite}-${target.name}`)
   fillOnce(folder, (work) => {
-    const source = { suite, architecture: target.name, withSecurity: true }
-    for (const file of downloadPackages(join(work, 'apt'), source, debianPackages))
+    for (const file of download(work, target, debianPackages))
       run('dpkg-deb', ['-x', file, join(work, 'root')])
-    for (const name of ['lists', 'cache/pkgcache.bin', 'cache/srcpkgcache.bin'])
-      rmSync(join(work, 'apt', name), { recursive: true, force: true })
   })
-  return { root: join(folder, 'root'), node: fetchNode(target) }
+  return { root: join(folder, 'root'), node: fetchNode(target), etcd: fetchEtcd(target, isRelease) }
+}
+
+/** Returns a folder that has the files of Debian's etcd server below `root`. @throws PackagingError */
+export function fetchEtcd(target: Target, isRelease: boolean): string {
+  const folder = isRelease
+    ? join(workOf(target), `etcd-${suite}`)
+    : join(cache, `etcd-server-${suite}-${target.name}`)
+  fillOnce(folder, (work) => {
+    for (const file of download(work, target, ['etcd-server'])) {
+      // The other packages serve only the installation scripts, or are the C library of the host.
+      if (!basename(file).startsWith('etcd-server_')) rmSync(file)
+      else {
+        checkGlibc(file)
+        run('dpkg-deb', ['-x', file, join(work, 'root')])
+      }
+    }
+  })
+  return folder
+}
+
+/** The Debian package runs etcd with the host's C library, which can be older than that of `suite`. */
+function checkGlibc(file: string): void {
+  const [, needed] = /libc6 \(>= ([\d.]+)/.exec(fieldOf(file, 'Depends')) ?? []
+  if (needed === undefined || needed.localeCompare(glibcMin, 'en', { numeric: true }) <= 0) return
+  throw new PackagingError(
+    'INVALID',
+    `${basename(file)} needs glibc ${needed}, but the package supports ${glibcMin}; raise glibcMin`,
+  )
+}
+
+function download(work: string, target: Target, packages: readonly string[]): readonly string[] {
+  const source = { suite, architecture: target.name, withSecurity: true }
+  const files = downloadPackages(join(work, 'apt'), source, packages)
+  for (const name of ['lists', 'cache/pkgcache.bin', 'cache/srcpkgcache.bin'])
+    rmSync(join(work, 'apt', name), { recursive: true, force: true })
+  return files
 }
 
 /** Creates a folder unless it exists. The rename keeps a partial download from builds that run at the same time. */

@@ -8,11 +8,11 @@ import { buildPlugin } from '../../../packaging/build.ts'
 import { nativeTarget } from '../../../packaging/target.ts'
 import { testPluginFolder } from '../../lab/built-plugin.ts'
 
-test('a second build of the plugin has the same bytes, and fewer than 145 MB', (t) => {
+test('a second build of the plugin has the same bytes, and fewer than 175 MB', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'midonet-plugin-'))
   t.teardown(() => rmSync(folder, { recursive: true }))
   const first = readFileSync(join(testPluginFolder, `plugin-${nativeTarget().name}.tar`))
   const second = buildPlugin(nativeTarget(), folder)
   t.is(second.digest, createHash('sha256').update(first).digest('hex'))
-  t.true(second.archiveSize < 145e6, `${second.archiveSize} bytes`)
+  t.true(second.archiveSize < 175e6, `${second.archiveSize} bytes`)
 })

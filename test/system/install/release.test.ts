@@ -77,6 +77,8 @@ test.serial(
     const bill = readFileSync(`${first}/build/release/midonet-${version}.cdx.json`, 'utf8')
     for (const part of ['npm/koffi@', 'npm/preact@', 'generic/node@24', 'deb/debian/nftables@'])
       t.true(bill.includes(`pkg:${part}`), part)
+    for (const part of ['etcd-server@', 'golang-github-coreos-bbolt@'])
+      t.true(bill.includes(`pkg:deb/debian/${part}`), part)
     t.false(bill.includes('pkg:npm/ava@'))
     // With what was downloaded: Debian's packages may change at any moment.
     const again = `git clone -q first tree; cd tree; mkdir build; cp -a ../first/build/plugin-work build; ${install}; ${release}`
@@ -95,6 +97,7 @@ test.serial("on arm64 the plugin's programs and native packages are those for it
     "import('/opt/midonet/build/agent/run.js').then(() => console.log(process.arch, fs.existsSync('/usr/local')))"
   t.is(emulated('/usr/bin/node', '-e', load), 'arm64 false\n')
   t.regex(emulated('/usr/sbin/iptables-legacy', '--version'), /^iptables v1/)
+  t.regex(emulated('/opt/midonet/libexec/arm64/etcd', '--version'), /^etcd Version: 3\.5/)
 })
 
 test.serial(
