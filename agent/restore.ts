@@ -53,8 +53,8 @@ export async function readBackup(
   if (url.startsWith('etcd:'))
     throw new ApiError(
       'INVALID_REQUEST',
-      'this host uses etcd, so a restore would affect the whole cluster; restore an etcd snapshot, ' +
-        'or run midonet store import on an empty etcd',
+      'this host uses etcd, so a restore would affect the whole cluster; use midonet cluster restore, or ' +
+        'with your own etcd, restore an etcd snapshot or run midonet store import on an empty etcd',
     )
   const scratch = await openMemoryStore()
   try {

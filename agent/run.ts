@@ -31,6 +31,8 @@ import { StoreError } from '../topology/error.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
 import { startApi } from './api.ts'
 import { bgpFolder, startSpeakers } from './bgp.ts'
+import { Cluster, stopEtcd } from './cluster/cluster.ts'
+import { withCluster } from './cluster/settings.ts'
 import { Console } from './console/console.ts'
 import { diagnosticHandlers, type Forwarded, readTraffic, tracePartsOf } from './diagnostics.ts'
 import { Addresses, type AddressWorker } from './dns/addresses.ts'
@@ -49,6 +51,7 @@ import { OpenStack } from './openstack/openstack.ts'
 import { LookupMonitor } from './policy/monitor.ts'
 import { Observer } from './policy/observer.ts'
 import { Recent } from './policy/recent.ts'
+import { createStopper, type Stopper } from './restart.ts'
 import { restoreRunningHost } from './restore.ts'
 import { doubtfulVariables, readSettings, type Settings } from './settings.ts'
 import {
@@ -82,7 +85,8 @@ export class AgentError extends Error {
 
 /** Runs the agent until SIGTERM or SIGINT. `waiting` is the managed plugin's socket, which is already open. */
 export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
-  const settings = readSettings(process.env)
+  const given = readSettings(process.env)
+  const settings = withCluster(given)
   checkProxySocket(settings)
   const timers = readTimers(process.env)
   for (const one of doubtfulVariables(process.env)) console.error(`midonet: ${one}`)
@@ -111,14 +115,27 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     observer?.addConnections(connections)
     return traffic.addConnections(connections)
   }
-  const opening = openParts(settings, timers, links, held, {
-    denied(denials) {
-      traffic.addDenials(denials)
-      metrics.countDenied(denials)
-    },
-    forwarded: (connections) => void forwarded(connections),
-    timed: (seconds) => metrics.timeUpcalls(seconds),
+  const cluster = new Cluster({
+    ...{ settings: given, timers, links, hostId: loadHostId(settings.stateDir) },
+    restart: (handover) => void stopping.then((stopper) => stopper.restart(handover)),
   })
+  let setStopper = (_: Stopper) => {}
+  const stopping = new Promise<Stopper>((resolve) => {
+    setStopper = resolve
+  })
+  const opening = openParts(
+    settings,
+    timers,
+    { links, held, cluster },
+    {
+      denied(denials) {
+        traffic.addDenials(denials)
+        metrics.countDenied(denials)
+      },
+      forwarded: (connections) => void forwarded(connections),
+      timed: (seconds) => metrics.timeUpcalls(seconds),
+    },
+  )
   const policy = opening.then((opened) => {
     const { store: reader, hostId, lookups, recent } = opened
     world = quickWorld(tracePartsOf(opened, access.sandboxes))
@@ -136,7 +153,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
   })
   // Each consumer handles the failure. This handler only prevents an unhandled rejection before that.
   policy.catch(() => {})
-  let parts: Parts = { settings, docker, held, links }
+  let parts: Parts = { settings, docker, held, links, cluster }
   const recorder = new EventRecorder(new EventHistory(join(settings.stateDir, 'events')), {
     known: () => parts.driver?.names() ?? new Map(),
     query: async () => collectNames({ networks: await listDockerNetworks(parts) }),
@@ -209,6 +226,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     status: (options) => collectStatus(parts, options),
     neutron: async (call, body) => (await opening).openStack.handle(call, body),
     restore: async (text) => restoreRunningHost({ ...(await opening), settings, links }, text),
+    cluster: () => store.then(() => cluster),
     console: () => pages,
     metrics: () => metrics.text(),
     events: ({ since, ...filter }) => recorder.list({ ...filter, sinceMs: since }),
@@ -233,8 +251,9 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     record: (occurrence) => recorder.record(occurrence),
     checkMs: timers.eventLog,
   })
-  const stop = stopper(async () => {
+  const stopper = createStopper(async () => {
     events.close()
+    await cluster.close()
     pages?.close()
     parts.openStack?.close()
     await Promise.all([driver.close(), api.close(), proxy?.close()])
@@ -259,11 +278,12 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     parts = all
     pages = new Console(all, diagnostics.flows)
     driver.reconciler.start()
+    setStopper(stopper)
     log('ready')
     events.start(async () => describeReady(await collectStatus(parts)))
   } catch (error) {
     console.error(`midonet: ${errorMessage(error)}`)
-    await stop(1)
+    await stopper.exit(1)
   }
 }
 
@@ -315,13 +335,12 @@ interface Opened {
 async function openParts(
   settings: Settings,
   timers: Timers,
-  links: MonitoredLinks,
-  held: DeletionGuard,
+  { links, held, cluster }: { links: MonitoredLinks; held: DeletionGuard; cluster: Cluster },
   listener: WorkerListener,
 ): Promise<Opened> {
   const hostId = loadHostId(settings.stateDir)
   if (settings.managedSocket !== undefined) installHostCommand(settings.stateDir)
-  const store = await openHostStore(settings, hostId, held, timers.lease)
+  const store = await cluster.open(held, () => openHostStore(settings, hostId, held, timers.lease))
   // If the store is unavailable, the old host record remains until `followHost` can update it.
   const { underlay } = settings
   const describe = () => thisHost(hostId, links)
@@ -413,21 +432,6 @@ function stateFileOf({ runDir }: Pick<Settings, 'runDir'>): string {
   return join(runDir, 'flow-state')
 }
 
-/** Installs the signal handlers. The returned function shuts down once and exits within 8 s. */
-function stopper(close: () => Promise<void>): (status: number) => Promise<void> {
-  let stopping = false
-  const stop = async (status: number) => {
-    if (stopping) return
-    stopping = true
-    setTimeout(() => process.exit(status), 8_000).unref()
-    await close().catch((error) => console.error(`midonet: ${error}`))
-    process.exit(status)
-  }
-  process.on('SIGTERM', () => void stop(0))
-  process.on('SIGINT', () => void stop(0))
-  return stop
-}
-
 /** Removes the kernel state that earlier agents created. @throws AgentError if an agent is running */
 export async function clean(): Promise<void> {
   const settings = readSettings(process.env)
@@ -445,6 +449,7 @@ export async function clean(): Promise<void> {
   const { cleanDatapath } = await import('./worker/open-datapath.js')
   await cleanDatapath(settings.stateDir)
   restoreAll()
+  await stopEtcd(settings)
   await removeSpeakers({
     links: openLinks(),
     hostId: knownHostId(settings.stateDir),

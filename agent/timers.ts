@@ -33,6 +33,12 @@ const names = [
   'eventLog',
   /** The shortest time for which a resolved address stays allowed. Default 1 h. */
   'dnsHold',
+  /** The lifetime of a host's certificate in a cluster. Default 1 year. */
+  'certificate',
+  /** How long a voter may be down before it is replaced. Default 10 min. */
+  'voterDown',
+  /** Between two snapshots of a cluster. Default 1 h. */
+  'snapshot',
 ] as const
 
 /** Periods in milliseconds. */

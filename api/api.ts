@@ -8,6 +8,7 @@ import { replaceKnownIds } from '../text/names.ts'
 import { InvalidObjectError, StoreError, TopologyError } from '../topology/error.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
 import { exportText } from '../topology/store/transfer.ts'
+import { type ClusterSource, serveCluster } from './cluster.ts'
 import { LoopbackConsole } from './console-loopback.ts'
 import type { ConsoleView, Preview } from './console-view.ts'
 import { ApiError, within } from './error.ts'
@@ -65,6 +66,8 @@ export interface ApiSettings {
   readonly neutron?: ((call: string, body: unknown) => Promise<unknown>) | undefined
   /** Replaces the topology with a backup. */
   readonly restore?: ((text: string) => Promise<unknown>) | undefined
+  /** Returns the cluster that MidoNet manages, as soon as the store is open. */
+  readonly cluster?: (() => Promise<ClusterSource>) | undefined
   /** Returns the console's backend, or undefined while the agent is starting. */
   readonly console?: (() => ConsoleSource | undefined) | undefined
   /** Lists the recorded events of this host. */
@@ -103,6 +106,7 @@ export function createApi(settings: ApiSettings): Express {
     return respond(response, neutron(String(request.params.call), request.body))
   })
   serveBackups(app, settings, respond)
+  if (settings.cluster !== undefined) serveCluster(app, settings.cluster, limits.backupSizeMax)
   app.use('/v1/transaction', ...readJsonBodies(operationLimits.bodySizeMax))
   app.use(...readJsonBodies(limits.bodySizeMax))
   app.get('/status', ({ query }, response) =>

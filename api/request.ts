@@ -7,6 +7,8 @@ import { dpctlCommands } from './dpctl-command.ts'
 import { ApiError } from './error.ts'
 import { inspectedTypes } from './inspect-view.ts'
 
+const address = z.string().max(64).optional()
+
 /** The schema of each request. */
 export const requests = {
   trace: z.object({ port: z.string().min(1).max(192), packet: z.string().min(1) }),
@@ -41,6 +43,24 @@ export const requests = {
   }),
   console: z.object({ port: z.coerce.number().int().min(0).max(65_535).default(0) }),
   restore: z.object({ text: z.string() }),
+  cluster: z.discriminatedUnion('operation', [
+    z.object({ operation: z.literal('init'), address, encrypts: z.boolean() }),
+    z.object({ operation: z.literal('join'), address, token: z.string().max(4096) }),
+    z.object({ operation: z.literal('restore'), address, text: z.string(), force: z.boolean() }),
+    z.object({ operation: z.literal('leave'), force: z.boolean() }),
+    z.object({ operation: z.literal('recover') }),
+    z.object({ operation: z.literal('backup') }),
+    z.object({ operation: z.literal('voters'), count: z.literal([3, 5]) }),
+    z.object({
+      operation: z.literal('token'),
+      ttlMs: z
+        .int()
+        .min(1)
+        .max(365 * 86_400_000),
+    }),
+    z.object({ operation: z.literal('tokens') }),
+    z.object({ operation: z.literal('revoke'), id: z.string().max(4096) }),
+  ]),
   repair: z.object({ source: z.string().min(1).max(64).optional() }),
 } as const
 

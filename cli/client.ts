@@ -1,6 +1,7 @@
 /** The client of the agent's API. It uses the local Unix socket, or TLS with a token. */
 import { readFileSync } from 'node:fs'
 import { Agent, type ClientRequest, type IncomingMessage, request } from 'node:http'
+import { createInterface } from 'node:readline'
 import { decodeText } from '../text/decode.ts'
 import { describeNonAscii, unquote } from '../text/typing.ts'
 import { CliError } from './error.ts'
@@ -91,6 +92,26 @@ export class Client {
     return (await this.#request(method, path, body)).value
   }
 
+  /** Posts a request whose response has one JSON value per line, and passes each on as it arrives. */
+  async stream(path: string, body: unknown, receiver: (value: unknown) => void): Promise<void> {
+    await this.#request('POST', path, body, false, async (incoming) => {
+      if (incoming.statusCode !== 200) return receive(incoming)
+      const lines = createInterface({ input: incoming })
+      // An agent that ends in the middle leaves the stream without its last value.
+      incoming.on('error', () => lines.close())
+      lines.on('error', () => {})
+      lines.on('line', (line) => {
+        try {
+          receiver(parse(line))
+        } catch {
+          incoming.destroy()
+        }
+      })
+      await new Promise((resolve) => lines.once('close', resolve))
+      return { value: undefined, next: undefined }
+    })
+  }
+
   close(): void {
     this.#agent.destroy()
   }
@@ -100,12 +121,13 @@ export class Client {
     path: string,
     body?: unknown,
     isRetry = false,
+    read = receive,
   ): Promise<ApiResponse> {
     const text = body === undefined ? undefined : JSON.stringify(body)
     const sent = await this.#open(method, path, isRetry)
     return new Promise((resolve, reject) => {
       sent.on('response', (incoming: IncomingMessage) => {
-        receive(incoming).then(resolve, reject)
+        read(incoming).then(resolve, reject)
       })
       sent.setTimeout(limits.responseMs, () =>
         sent.destroy(new CliError('UNREACHABLE', 'the agent did not respond; check its log')),
@@ -114,7 +136,7 @@ export class Client {
         // The agent closed the connection before it had read this request, so a retry is safe.
         const code = 'code' in error ? error.code : undefined
         const isUnread = code === 'EPIPE' || (sent.reusedSocket && code === 'ECONNRESET')
-        if (isUnread && !isRetry) resolve(this.#request(method, path, body, true))
+        if (isUnread && !isRetry) resolve(this.#request(method, path, body, true, read))
         else reject(unreachable(this.#settings, error))
       })
       sent.end(text)

@@ -13,6 +13,7 @@ import type { EtcdAccess } from '../../topology/store/etcd/client.ts'
 import { openStore } from '../../topology/store/open.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { bindPort } from '../../topology/tunnel.ts'
+import { followEndpoints } from '../cluster/settings.ts'
 import type { Settings } from '../settings.ts'
 import { joinDefaultZone } from './underlay.ts'
 
@@ -43,7 +44,10 @@ export function openHostStore(
     held,
     leaseMs,
     ...etcdAccessOf(settings),
-    ...(host !== undefined && { replicaDir: `${settings.stateDir}/replica` }),
+    ...(host !== undefined && {
+      replicaDir: `${settings.stateDir}/replica`,
+      currentEndpoints: followEndpoints(settings.stateDir, host),
+    }),
   })
 }
 

@@ -20,6 +20,7 @@ import type { DeletionGuard } from '../../topology/deletion-guard.ts'
 import { kinds } from '../../topology/model.ts'
 import { withoutScope } from '../../topology/published.ts'
 import type { Store } from '../../topology/store/store.ts'
+import type { Cluster } from '../cluster/cluster.ts'
 import type { DnsProxy } from '../dns/proxy.ts'
 import type { OpenStack } from '../openstack/openstack.ts'
 import type { Settings } from '../settings.ts'
@@ -44,6 +45,7 @@ export interface Parts {
   readonly vteps?: VtepControllers
   readonly openStack?: OpenStack
   readonly driver?: Driver
+  readonly cluster?: Cluster
 }
 
 /** Returns whether Docker is expected on this host: its socket exists, or the store has objects that it created. */
@@ -104,7 +106,7 @@ export async function collectStatus(parts: Parts, { check = false } = {}): Promi
       features: [],
     },
     store: {
-      url: settings.store,
+      url: parts.cluster?.storeUrl ?? settings.store,
       revision: store?.revision ?? 0,
       objects: Object.fromEntries(kinds.map((kind) => [kind, store?.list(kind).length ?? 0])),
     },
@@ -158,6 +160,7 @@ export function problemsOf(
   const problems: (Problem | undefined)[] = [
     store === undefined ? { code: 'agent-starting' } : store.problem,
     ...(store?.warnings ?? []),
+    ...(parts.cluster?.problems ?? []),
     ...(parts.held?.problems ?? []),
     forwarding === undefined || forwarding.running
       ? undefined

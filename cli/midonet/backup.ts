@@ -1,5 +1,6 @@
 /** `midonet backup` and `midonet restore`. They use the agent if it is running, and otherwise open its store. */
 import { renameSync, statSync } from 'node:fs'
+import { withCluster } from '../../agent/cluster/settings.ts'
 import { openHostStore } from '../../agent/host/host.ts'
 import { knownHostId, saveHostId } from '../../agent/host/host-id.ts'
 import { hostIdOf, type Restored, readBackup, restoreBackup } from '../../agent/restore.ts'
@@ -21,7 +22,9 @@ export async function backUp(file: string, force: boolean): Promise<void> {
     )
   const fromAgent = async () => ((await callAgent('GET')) as TextResponse).text
   const text = await fromAgent().catch((error) =>
-    isStopped(error) ? exportTopology(readSettings(process.env), fromAgent) : Promise.reject(error),
+    isStopped(error)
+      ? exportTopology(withCluster(readSettings(process.env)), fromAgent)
+      : Promise.reject(error),
   )
   if (countExported(text) === 0)
     throw new CommandError('the store is empty, so there is nothing to back up')
@@ -34,7 +37,7 @@ export async function restore(file: string): Promise<readonly string[]> {
   try {
     return describe((await callAgent('POST', { text })) as Restored)
   } catch (error) {
-    if (isStopped(error)) return restoreStopped(readSettings(process.env), text)
+    if (isStopped(error)) return restoreStopped(withCluster(readSettings(process.env)), text)
     if (!(error instanceof CliError) || !['NOT_FOUND', 'TOO_LARGE'].includes(String(error.cause)))
       throw error
     const problem =

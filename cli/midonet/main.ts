@@ -17,6 +17,7 @@ import {
   withAgent,
 } from './agent-command.ts'
 import { addCaptureCommand } from './capture-command.ts'
+import { addClusterCommands } from './cluster-commands.ts'
 import { complete, completionScript, shells } from './completion.ts'
 import { CommandError } from './error.ts'
 import { addEventsCommand } from './events-command.ts'
@@ -145,6 +146,7 @@ agentCommand('list', host)
     else console.log(formatHosts(hosts))
   })
 
+addClusterCommands(program)
 addStoreCommands(program)
 
 agentCommand('version', program)

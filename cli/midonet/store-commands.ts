@@ -4,7 +4,10 @@ import { readStatus, type TextResponse, withAgent } from './agent-command.ts'
 import { CommandError } from './error.ts'
 
 /** The settings module loads slowly, so only the commands that need it load it. */
-const loadSettings = () => import('../../agent/settings.js')
+async function loadSettings() {
+  const { readSettings } = await import('../../agent/settings.js')
+  return (await import('../../agent/cluster/settings.js')).withCluster(readSettings(process.env))
+}
 
 /** Adds the commands to `program`. */
 export function addStoreCommands(program: Command): void {
@@ -36,7 +39,7 @@ export function addStoreCommands(program: Command): void {
     .argument('<file>', 'Output file (replaced if it exists, mode 0600), or - for standard output')
     .action(async (file: string) => {
       const { exportTopology, writeTopology } = await import('./store.js')
-      const settings = (await loadSettings()).readSettings(process.env)
+      const settings = await loadSettings()
       await writeTopology(file, await exportTopology(settings, topologyOf(settings.store)))
     })
 
@@ -50,7 +53,7 @@ export function addStoreCommands(program: Command): void {
     )
     .action(async (source: string, options: { to?: string }) => {
       const { importTopology } = await import('./store.js')
-      const settings = (await loadSettings()).readSettings(process.env)
+      const settings = await loadSettings()
       const to = options.to ?? settings.store
       const count = await importTopology(settings, source, to, topologyOf(source))
       if (count === 0)

@@ -51,6 +51,9 @@ const cOpen: Call = libc.func('int open(const char *, int)')
 const cClose: Call = libc.func('int close(int)')
 const cIoctl: Call = libc.func('int ioctl(int, unsigned long, uintptr_t)')
 const cFcntl: Call = libc.func('int fcntl(int, int, int)')
+const cExecv: (path: string, words: readonly (string | null)[]) => number = libc.func(
+  'int execv(const char *, const char **)',
+)
 const cMmap: Call = libc.func('intptr_t mmap(uintptr_t, size_t, int, int, int, int64_t)')
 const cEventfd: Call = libc.func('int eventfd(unsigned int, int)')
 const cSetns: Call = libc.func('int setns(int, int)')
@@ -229,6 +232,11 @@ export function ioctl(fd: number, request: number, argument: number): number {
 /** fcntl(2), where its argument is a number. */
 export function fileControl(fd: number, command: number, argument: number): number {
   return settle(cFcntl(fd, command, argument))
+}
+
+/** execv(3), which returns only after a failure. */
+export function execute(path: string, words: readonly string[]): number {
+  return settle(cExecv(path, [...words, null]))
 }
 
 /** eventfd(2) with an initial value of 0. */

@@ -95,7 +95,9 @@ const folders = layers.map(([folder]) => folder)
 const packages: Record<string, readonly string[]> = {
   koffi: ['datapath/linux/syscall.ts'],
   '@grpc/grpc-js': ['topology/store/etcd/client.ts'],
-  protobufjs: ['topology/store/etcd/protobuf.ts'],
+  protobufjs: ['topology/store/etcd/protobuf.ts', 'agent/cluster/etcd-admin.ts'],
+  '@peculiar/x509': ['agent/cluster/x509.ts'],
+  'reflect-metadata': ['agent/cluster/x509.ts'],
   'classic-level': ['topology/store/leveldb.ts'],
   zod: [
     'topology/',
@@ -105,6 +107,7 @@ const packages: Record<string, readonly string[]> = {
     'driver/cni/request.ts',
     'driver/neutron/objects/resource.ts',
     'agent/settings.ts',
+    'agent/cluster/',
   ],
   express: ['api/', 'driver/plugin/server.ts'],
   dockerode: ['driver/engine/docker.ts', 'driver/engine/docker-swarm.ts'],

@@ -7,6 +7,7 @@ import { agentProblems } from './agent.ts'
 import { balancerProblems } from './balancer.ts'
 import { bgpProblems } from './bgp.ts'
 import type { ProblemOf } from './catalog.ts'
+import { clusterProblems } from './cluster.ts'
 import { containerProblems } from './container.ts'
 import { deletionProblems } from './deletion.ts'
 import { dnsProblems } from './dns.ts'
@@ -21,6 +22,7 @@ const catalog = {
   ...agentProblems,
   ...balancerProblems,
   ...bgpProblems,
+  ...clusterProblems,
   ...containerProblems,
   ...deletionProblems,
   ...dnsProblems,

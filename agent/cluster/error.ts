@@ -1,0 +1,7 @@
+/** The error of cluster operations. */
+import { ApiError } from '../../api/error.ts'
+
+/** Rejects an operation. The message names the remedy, and never contains a token. */
+export function refuse(message: string, cause?: unknown): never {
+  throw new ApiError('CONFLICT', message, { cause })
+}

@@ -1,0 +1,65 @@
+/** The end of an agent: an exit, or its replacement with a new agent in the same process. */
+import { replaceProcess } from '../datapath/linux/exec.ts'
+import { errorMessage } from '../text/error.ts'
+
+/** The variable that passes the outcome of a handover to the next agent. */
+const outcomeVariable = '_MIDONET_HANDOVER'
+const closeMs = 8_000
+
+/** The result of the work between the previous agent and this one. */
+export interface Outcome {
+  readonly failure?: string
+  readonly warning?: string
+}
+
+/** Ends the agent. */
+export interface Stopper {
+  /** Shuts down once, and exits within 8 s. */
+  exit(status: number): Promise<void>
+  /** Shuts down, runs `handover`, and starts a new agent. The process id stays, so no supervisor is needed. */
+  restart(handover?: () => Promise<string | undefined>): Promise<void>
+}
+
+/** Returns the outcome that the previous agent has passed. */
+export function takeOutcome(): Outcome {
+  const text = process.env[outcomeVariable]
+  delete process.env[outcomeVariable]
+  return text === undefined ? {} : JSON.parse(text)
+}
+
+/** Installs the signal handlers. */
+export function createStopper(close: () => Promise<void>): Stopper {
+  let state: 'running' | 'restarting' | 'exiting' = 'running'
+  let closed: Promise<void> | undefined
+  const shutDown = (status: number) => {
+    const timer = setTimeout(() => process.exit(status), closeMs).unref()
+    closed ??= close().catch((error) => console.error(`midonet: ${error}`))
+    return closed.finally(() => clearTimeout(timer))
+  }
+  const stopper: Stopper = {
+    async exit(status) {
+      if (state === 'exiting') return
+      state = 'exiting'
+      await shutDown(status)
+      process.exit(status)
+    },
+    async restart(handover) {
+      if (state !== 'running') return
+      state = 'restarting'
+      // Nothing else may keep the event loop alive.
+      setInterval(() => {}, closeMs)
+      await shutDown(1)
+      const outcome: Outcome = await Promise.resolve(handover?.()).then(
+        (warning) => (warning === undefined ? {} : { warning }),
+        (error) => ({ failure: errorMessage(error).slice(0, 16_384) }),
+      )
+      if (state !== 'restarting') return
+      console.error(`midonet: ${outcome.failure ?? 'restarting with the new state of the cluster'}`)
+      process.env[outcomeVariable] = JSON.stringify(outcome)
+      replaceProcess(process.execPath, [...process.execArgv, ...process.argv.slice(1)])
+    },
+  }
+  process.on('SIGTERM', () => void stopper.exit(0))
+  process.on('SIGINT', () => void stopper.exit(0))
+  return stopper
+}

@@ -1,0 +1,111 @@
+/** The routes behind `midonet cluster`, and their responses. */
+import type { Express } from 'express'
+import type { z } from 'zod'
+import { errorMessage } from '../text/error.ts'
+import type { ProblemDetail } from '../text/problem/index.ts'
+import { ApiError } from './error.ts'
+import { readJsonBodies } from './json-body.ts'
+import { readRequest, requests } from './request.ts'
+
+/** The interval of empty lines during an operation, which keep the client waiting. */
+const heartbeatMs = 5_000
+
+/** A host in `GET /cluster`. */
+export interface ClusterHostStatus {
+  readonly id: string
+  readonly name: string
+  readonly address: string | undefined
+  readonly isLocal: boolean
+  /** A learner is about to become a voter, and a client runs no etcd. */
+  readonly role: 'voter' | 'learner' | 'client'
+  readonly isLeader: boolean
+  readonly agent: 'alive' | 'down' | 'unknown'
+  readonly etcd: 'up' | 'no-leader' | 'down' | undefined
+  readonly etcdVersion: string | undefined
+  readonly etcdBytes: number | undefined
+}
+
+/** The state of a cluster, as one member sees it. */
+export interface MemberStatus {
+  readonly id: string
+  readonly generation: number
+  readonly hasQuorum: boolean
+  readonly voters: number
+  /** The number of voters that suits the number of hosts. It is unknown without a quorum. */
+  readonly votersWanted: number | undefined
+  /** Whether the other hosts keep their quorum if this host stops. */
+  readonly mayStop: boolean
+  readonly encrypts: boolean
+  readonly certificateExpires: string
+  readonly lastSnapshot: { readonly path: string; readonly time: string } | undefined
+  readonly hosts: readonly ClusterHostStatus[]
+  readonly problems: readonly ProblemDetail[]
+}
+
+/** The response of `GET /cluster`. */
+export interface ClusterStatus {
+  /** `external` is a cluster on an operator's own etcd. */
+  readonly mode: 'single' | 'member' | 'external'
+  readonly cluster?: MemberStatus
+  /** The Unix time in milliseconds at which the agent started. */
+  readonly agentStarted: number
+  /** An operation is running on this host. */
+  readonly isChanging: boolean
+  /** The outcome of the operation that has restarted the agent. */
+  readonly failure?: string
+  readonly warning?: string
+}
+
+/** The body of `POST /cluster`. */
+export type ClusterRequest = z.infer<typeof requests.cluster>
+
+/** The result of an operation. */
+export interface ClusterResult {
+  /** The agent restarts to finish the operation. `GET /cluster` then has the outcome. */
+  readonly restarts?: boolean
+  /** A new token or a backup. */
+  readonly text?: string
+  readonly tokens?: readonly { readonly id: string; readonly expires: string }[]
+}
+
+/** A line of the response of `POST /cluster`. The last one has the result or the error. */
+export interface ClusterEvent {
+  readonly progress?: string
+  readonly result?: ClusterResult
+  readonly error?: string
+}
+
+/** The handlers of the routes. */
+export interface ClusterSource {
+  status(): Promise<ClusterStatus>
+  operate(request: ClusterRequest, report: (line: string) => void): Promise<ClusterResult>
+}
+
+/** Adds the routes. Operations handle keys and tokens, so they are local. */
+export function serveCluster(
+  app: Express,
+  source: () => Promise<ClusterSource>,
+  sizeMax: number,
+): void {
+  app.get('/cluster', async (_, response) => {
+    response.json(await (await source()).status())
+  })
+  app.post('/cluster', (request, _, next) => {
+    if (request.secure) throw new ApiError('FORBIDDEN', "run this command on the agent's host")
+    next()
+  })
+  app.post('/cluster', ...readJsonBodies(sizeMax), async ({ body }, response) => {
+    const request = readRequest('cluster', requests.cluster, body)
+    const cluster = await source()
+    const send = (event: ClusterEvent) => void response.write(`${JSON.stringify(event)}\n`)
+    const heartbeat = setInterval(() => send({}), heartbeatMs)
+    response.type('application/x-ndjson')
+    try {
+      send({ result: await cluster.operate(request, (progress) => send({ progress })) })
+    } catch (error) {
+      send({ error: errorMessage(error) })
+    }
+    clearInterval(heartbeat)
+    response.end()
+  })
+}

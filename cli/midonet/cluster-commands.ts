@@ -1,0 +1,237 @@
+/** The commands of `midonet cluster`. The agent does the work, so interrupting a command leaves nothing half done. */
+import { statSync } from 'node:fs'
+import { text as readText } from 'node:stream/consumers'
+import { pipeline } from 'node:stream/promises'
+import { setTimeout as sleep } from 'node:timers/promises'
+import type { Command } from 'commander'
+import type {
+  ClusterEvent,
+  ClusterRequest,
+  ClusterResult,
+  ClusterStatus,
+} from '../../api/cluster.ts'
+import { errorMessage } from '../../text/error.ts'
+import { escapeLines } from '../../text/escape.ts'
+import { writeSecretFile } from '../../text/secret-file.ts'
+import { CliError } from '../error.ts'
+import {
+  type AgentOptions,
+  agentCommand,
+  printJson,
+  readStatus,
+  withAgent,
+} from './agent-command.ts'
+import { formatCluster, summaryOf } from './cluster-view.ts'
+import { CommandError } from './error.ts'
+
+const limits = {
+  /** How long a command waits for an agent that is restarting or busy, and for one that is not running. */
+  changeMs: 180_000,
+  absentMs: 8_000,
+  pollMs: 100,
+} as const
+
+const unitsMs: Readonly<Record<string, number>> = { s: 1e3, m: 6e4, h: 36e5, d: 864e5 }
+const addressHelp = 'Use this address of the host, or its address in this subnet'
+
+interface Options {
+  readonly address?: string
+  readonly force?: boolean
+  readonly json?: boolean
+}
+
+/** Adds the commands to `program`. */
+export function addClusterCommands(program: Command): void {
+  const cluster = program
+    .command('cluster')
+    .description('Create, join and maintain a cluster of hosts')
+  cluster
+    .command('init')
+    .description('Create a cluster on this host, and print the command that joins it')
+    .option('--address <address>', `${addressHelp} (default: that of the default route)`)
+    .option('--no-encrypt', 'Do not encrypt the traffic between hosts')
+    .action(async ({ address, encrypt }: Options & { encrypt: boolean }) => {
+      await change({ operation: 'init', address, encrypts: encrypt })
+      await printToken({ ttl: '24h' })
+    })
+  cluster
+    .command('join')
+    .description('Join a cluster, and bring the networks of this host along')
+    .argument('<token>', 'Token from midonet cluster init or token, or - for standard input')
+    .option('--address <address>', `${addressHelp} (default: the one that reaches the cluster)`)
+    .action(async (word: string, { address }: Options) => {
+      const token = word === '-' ? await readText(process.stdin) : word
+      await change({ operation: 'join', token, address })
+    })
+  agentCommand('status', cluster)
+    .description('Show the hosts and the voters; exit with status 1 if the cluster has a problem')
+    .action(async (options: AgentOptions & Options) => {
+      const status = await readCluster(options)
+      if (options.json === true) printJson({ mode: status.mode, ...status.cluster })
+      else console.log(formatCluster(status))
+      const { hasQuorum = true, problems = [] } = status.cluster ?? {}
+      if (!hasQuorum || problems.length > 0) process.exitCode = 1
+    })
+  addTokenCommands(cluster)
+  cluster
+    .command('voters')
+    .description('Set the number of voters for a cluster that has enough hosts')
+    .argument('<count>', '3 (the default) or 5')
+    .action(async (word: string) => {
+      if (word !== '3' && word !== '5') throw new CommandError('specify 3 or 5 voters')
+      await operate({ operation: 'voters', count: word === '5' ? 5 : 3 })
+      console.log(`The cluster will have ${word} voters when it has ${word} hosts.`)
+    })
+  cluster
+    .command('leave')
+    .description('Leave the cluster; the containers and networks of this host stay')
+    .option('-f, --force', 'Leave even if the cluster is unreachable or loses its only voter')
+    .action(({ force = false }: Options) => change({ operation: 'leave', force }))
+  addRecoveryCommands(cluster)
+}
+
+function addTokenCommands(cluster: Command): void {
+  const token = cluster.command('token').description('Create, list and revoke join tokens')
+  token
+    .command('create', { isDefault: true })
+    .description('Print a command that joins this cluster (the default)')
+    .option('--ttl <duration>', 'Let the token expire after this time, at most 365d', '24h')
+    .option('-q, --quiet', 'Print only the token')
+    .action(printToken)
+  token
+    .command('list')
+    .description('List the valid tokens, without their secrets')
+    .option('--json', 'Print JSON')
+    .action(async ({ json }: Options) => {
+      const { tokens = [] } = await operate({ operation: 'tokens' })
+      if (json === true) printJson(tokens)
+      else
+        console.log(
+          ['ID      EXPIRES', ...tokens.map((one) => `${one.id}  ${one.expires}`)].join('\n'),
+        )
+    })
+  token
+    .command('revoke')
+    .description('Revoke a token; the hosts that have joined with it stay')
+    .argument('<id>', 'ID from midonet cluster token list, or the token')
+    .action(async (id: string) => {
+      const { tokens = [] } = await operate({ operation: 'revoke', id })
+      console.log(`The token ${tokens[0]?.id} is revoked.`)
+    })
+}
+
+function addRecoveryCommands(cluster: Command): void {
+  cluster
+    .command('backup')
+    .description("Write the cluster's topology and keys to a file; run it on a voter")
+    .argument(
+      '<file>',
+      'Output file (mode 0600, because it contains keys), or - for standard output',
+    )
+    .option('-f, --force', 'Replace the file if it exists')
+    .action(backUp)
+  cluster
+    .command('restore')
+    .description('Return the whole cluster to a backup; containers keep running')
+    .argument('<file>', 'File from midonet cluster backup, a snapshot, or - for standard input')
+    .option('--address <address>', `${addressHelp}, if it is not a member yet`)
+    .option('-f, --force', 'Restore even though the cluster is working')
+    .action(async (file: string, { address, force = false }: Options) => {
+      const text = await (await import('./store.js')).readTopology(file)
+      await change({ operation: 'restore', text, address, force })
+    })
+  cluster
+    .command('recover')
+    .description('Continue with the data of this voter after the others were lost')
+    .action(() => change({ operation: 'recover' }))
+}
+
+async function backUp(file: string, { force }: Options): Promise<void> {
+  if (
+    force !== true &&
+    file !== '-' &&
+    statSync(file, { throwIfNoEntry: false })?.isFile() === true
+  )
+    throw new CommandError(
+      `${file} already exists; choose another name, or replace it with --force`,
+    )
+  const { text = '' } = await operate({ operation: 'backup' })
+  try {
+    if (file === '-') return await pipeline([text], process.stdout, { end: false })
+    writeSecretFile(file, text)
+  } catch (error) {
+    throw new CommandError(`cannot write ${file}: ${errorMessage(error).replace(/, \w+ '.*/, '')}`)
+  }
+  console.error(`wrote ${file}; keep it secret, because it contains the key of the cluster`)
+}
+
+async function printToken({ ttl, quiet }: { ttl: string; quiet?: boolean }): Promise<void> {
+  const [, count, unit = ''] = /^(\d+) *([smhd])$/i.exec(ttl.trim()) ?? []
+  const ttlMs = Number(count) * (unitsMs[unit.toLowerCase()] ?? 0)
+  if (!(ttlMs > 0 && ttlMs <= 365 * 864e5))
+    throw new CommandError(`--ttl ${ttl} is invalid; use a time from 1s to 365d, such as 30m or 7d`)
+  const { text, tokens = [] } = await operate({ operation: 'token', ttlMs })
+  if (quiet === true) return console.log(text)
+  const until = `${tokens[0]?.expires.slice(0, 16).replace('T', ' ')} UTC`
+  console.log(`Run this command on each host that joins. It is valid until ${until}.\n`)
+  console.log(`  midonet cluster join ${text}`)
+}
+
+/** Runs an operation that may restart the agent, and prints the resulting state. */
+async function change(request: ClusterRequest): Promise<void> {
+  const before = await waitForAgent(limits.absentMs)
+  const { restarts } = await operate(request)
+  if (restarts === true) progress('restarting the agent; containers keep running')
+  const after = restarts === true ? await waitForAgent(limits.changeMs, before) : before
+  if (restarts === true && after.failure !== undefined)
+    throw new CommandError(`${after.failure}; repeat the command`)
+  if (restarts === true && after.mode !== (request.operation === 'leave' ? 'single' : 'member'))
+    throw new CommandError('the agent was stopped before it had finished; repeat the command')
+  if (restarts === true && after.warning !== undefined) progress(`warning: ${after.warning}`)
+  console.log(
+    after.cluster === undefined ? 'This host is a single host.' : summaryOf(after.cluster),
+  )
+}
+
+/** Waits until the agent is ready and idle. With `before`, it must be the successor of that agent. */
+async function waitForAgent(absentMs: number, before?: ClusterStatus): Promise<ClusterStatus> {
+  const begunMs = performance.now()
+  let seenMs = begunMs
+  for (; performance.now() - begunMs < limits.changeMs; await sleep(limits.pollMs))
+    try {
+      const status = await readCluster({})
+      seenMs = performance.now()
+      if (status.isChanging || status.agentStarted === before?.agentStarted) continue
+      if (before === undefined || (await withAgent({}, readStatus)).ready) return status
+    } catch (error) {
+      const isAbsent = error instanceof CliError && error.code === 'UNREACHABLE'
+      const isDenied = Object(Object(error).cause).code === 'EACCES'
+      if (!isAbsent || isDenied || performance.now() - seenMs > absentMs) throw error
+    }
+  throw new CommandError(
+    'the agent has not finished in time; check its log, and repeat the command',
+  )
+}
+
+function readCluster(options: AgentOptions): Promise<ClusterStatus> {
+  return withAgent(
+    options,
+    async (client) => (await client.call('GET', '/cluster')) as ClusterStatus,
+  )
+}
+
+async function operate(request: ClusterRequest): Promise<ClusterResult> {
+  let last: ClusterEvent = {}
+  await withAgent({}, (client) =>
+    client.stream('/cluster', request, (event) => {
+      last = event as ClusterEvent
+      if (last.progress !== undefined) progress(last.progress)
+    }),
+  )
+  if (last.result !== undefined) return last.result
+  throw new CommandError(last.error ?? 'the agent has stopped; start it, and repeat the command')
+}
+
+function progress(line: string): void {
+  console.error(escapeLines(line))
+}

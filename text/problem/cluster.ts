@@ -1,0 +1,20 @@
+/** Problems of a cluster that MidoNet manages. */
+import type { Catalog, Failure } from './catalog.ts'
+
+/** The catalog of cluster problems. */
+export const clusterProblems = {
+  'cluster-etcd-failed': ({ reason }: Failure) =>
+    `the etcd of this host does not run (${reason}); the agent keeps trying to start it`,
+  'cluster-service-failed': ({ reason }: Failure) =>
+    `this host cannot serve the other hosts of its cluster (${reason}); check that it has its address ` +
+    'and that no other program uses the port',
+  'cluster-renewal-failed': ({ reason }: Failure) =>
+    `this host cannot get its certificates from a voter (${reason}); check the voters with midonet cluster status`,
+  'cluster-snapshot-failed': ({ reason }: Failure) =>
+    `the hourly snapshot of the cluster has failed (${reason}); check the free space of the state directory`,
+  'cluster-voter-down': ({ host }: { host: string }) =>
+    `the voter ${host} is down; start it, or run midonet host remove ${host} if it will not return. ` +
+    'A spare host takes its vote after 10 minutes',
+  'cluster-revoked': () =>
+    'this host was removed from its cluster; run midonet cluster leave, and then join again if you need to',
+} satisfies Catalog
