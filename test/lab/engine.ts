@@ -246,6 +246,11 @@ export class Engine {
     return getJson(this.#outer(agentSocket), '/status')
   }
 
+  /** A GET of the agent's API. */
+  ask<T>(path: string): Promise<T> {
+    return getJson(this.#outer(agentSocket), path)
+  }
+
   /** Objects of one kind in the agent's store. */
   objects(kind: string): Promise<readonly Record<string, unknown>[]> {
     return getJson(this.#outer(agentSocket), `/v1/${kind}`)

@@ -228,7 +228,8 @@ ip -n hs-net link set ${far} master br0 up
 ${/^\d+$/.test(namespace) ? `nsenter -t ${namespace} -n` : `ip netns exec ${namespace}`} sh -ec '${inside}'`)
 }
 
-function makeCore(mtu: number): void {
+/** Creates the underlay. */
+export function makeCore(mtu: number): void {
   sh(`ip netns add hs-net
 ip -n hs-net link add br0 mtu ${mtu} type bridge
 ip -n hs-net link set br0 up
@@ -250,7 +251,7 @@ ip -n ${host} link set lo up`)
   }
 }
 
-function removeNamespaces(): void {
+export function removeNamespaces(): void {
   const { stdout } = spawnSync('ip', ['netns', 'list'], { encoding: 'utf8' })
   for (const line of stdout.split('\n')) {
     const [name = ''] = line.split(' ')

@@ -11,6 +11,8 @@ export const jobs: readonly Job[] = [
   { files: ['system/cluster/hosts-state'], shards: ['default'] },
   { files: ['system/cluster/hosts-underlay'], shards: ['default'] },
   { files: ['system/cluster/l2-hosts'], shards: ['faults'] },
+  { files: ['system/cluster/managed'], shards: ['faults'] },
+  { files: ['system/cluster/managed-members'], shards: ['faults'] },
   { files: ['system/cluster/policy-hosts'], shards: ['default'] },
   { files: ['system/cluster/service-hosts'], shards: ['faults'] },
   { files: ['system/cluster/six-hosts'], shards: ['faults'] },
