@@ -1,10 +1,11 @@
 /** The end of an agent: an exit, or its replacement with a new agent in the same process. */
 import { replaceProcess } from '../datapath/linux/exec.ts'
-import { errorMessage } from '../text/error.ts'
+import { errorMessage, withTimeout } from '../text/error.ts'
 
 /** The variable that passes the outcome of a handover to the next agent. */
 const outcomeVariable = '_MIDONET_HANDOVER'
-const closeMs = 8_000
+/** The time limits for the shutdown. A handover needs the store, which may wait for an unreachable etcd. */
+const limits = { closeMs: 8_000, beforeHandoverMs: 60_000 } as const
 
 /** The result of the work between the previous agent and this one. */
 export interface Outcome {
@@ -31,25 +32,30 @@ export function takeOutcome(): Outcome {
 export function createStopper(close: () => Promise<void>): Stopper {
   let state: 'running' | 'restarting' | 'exiting' = 'running'
   let closed: Promise<void> | undefined
-  const shutDown = (status: number) => {
-    const timer = setTimeout(() => process.exit(status), closeMs).unref()
+  const shutDown = (ms: number) => {
     closed ??= close().catch((error) => console.error(`midonet: ${error}`))
-    return closed.finally(() => clearTimeout(timer))
+    return withTimeout(ms, closed, () => new Error('the agent did not stop in time'))
   }
   const stopper: Stopper = {
     async exit(status) {
       if (state === 'exiting') return
       state = 'exiting'
-      await shutDown(status)
+      await shutDown(limits.closeMs).catch(() => {})
       process.exit(status)
     },
     async restart(handover) {
       if (state !== 'running') return
       state = 'restarting'
-      // Nothing else may keep the event loop alive.
-      setInterval(() => {}, closeMs)
-      await shutDown(1)
-      const outcome: Outcome = await Promise.resolve(handover?.()).then(
+      // The event loop must not run empty while everything is closed.
+      setInterval(() => {}, limits.closeMs)
+      const done =
+        handover === undefined
+          ? shutDown(limits.closeMs).then(
+              () => undefined,
+              () => undefined,
+            )
+          : shutDown(limits.beforeHandoverMs).then(handover)
+      const outcome: Outcome = await done.then(
         (warning) => (warning === undefined ? {} : { warning }),
         (error) => ({ failure: errorMessage(error).slice(0, 16_384) }),
       )

@@ -16,7 +16,7 @@ import { timers } from '../../lab/timers.ts'
 import { eventually } from '../../wait.ts'
 
 const folder = '/var/lib/midonet/cluster'
-const periods = { lease: 5_000, certificate: 60_000, snapshot: 5_000 }
+const periods = { lease: 5_000, certificate: 90_000, snapshot: 5_000 }
 let engines: readonly Engine[] = []
 let [one, two, three] = [] as unknown as [Engine, Engine, Engine]
 let token = ''
@@ -33,10 +33,16 @@ test.before(async (t) => {
   }
 })
 
-test.beforeEach((t) => t.timeout(600_000))
+let hasFailed = false
+
+test.beforeEach((t) => {
+  t.timeout(600_000)
+  if (hasFailed) throw new Error('each test continues from the previous one, which has failed')
+})
 
 test.afterEach.always((t) => {
-  if (!t.passed) for (const engine of engines) t.log(engine.log('node'))
+  if (!t.passed && !hasFailed) for (const engine of engines) t.log(engine.log('node'))
+  hasFailed ||= !t.passed
 })
 
 test.after.always(() => stopMachines(engines))
@@ -77,7 +83,7 @@ test.serial('certificates renew themselves without a restart', async (t) => {
   const state = async () => ({ ...(await clusterOf(one)), upS: (await one.status()).upS })
   const before = await state()
   const expiredMs = Date.parse(before.certificateExpires ?? '')
-  await eventually(t, Date.now, (ms) => ms > expiredMs + 1_000, 90_000)
+  await eventually(t, Date.now, (ms) => ms > expiredMs + 1_000, 120_000)
   const after = await state()
   t.true(after.hasQuorum)
   t.true(after.upS > before.upS + 20)

@@ -97,10 +97,16 @@ test.before(async (t) => {
   })()
 })
 
-test.beforeEach((t) => t.timeout(600_000))
+let hasFailed = false
+
+test.beforeEach((t) => {
+  t.timeout(600_000)
+  if (hasFailed) throw new Error('each test continues from the previous one, which has failed')
+})
 
 test.afterEach.always(async (t) => {
-  if (t.passed) return void t.deepEqual(broken, [])
+  if (t.passed || hasFailed) return void t.deepEqual(broken, [])
+  hasFailed = true
   for (const one of engines)
     t.log(one.log('node'), (await one.run('tail', '-n', '5', `${folder}/etcd.log`)).stdout)
 })
