@@ -12,8 +12,9 @@ export interface NameSources {
 }
 
 /**
- * Returns the networks with a name: those created with that name, else those on the bridge of that name, else those
- * that have it in Docker. The result includes all other networks on their bridges.
+ * Returns the networks with a name: those on the bridge of that name, else those created with that name, else those
+ * that have it in Docker. The result includes all other networks on their bridges. The bridge comes first, because
+ * a joining host resolves a conflict of names by renaming its bridge.
  */
 export function networksNamed(
   { networks, bridges, names }: NameSources,
@@ -22,8 +23,8 @@ export function networksNamed(
   const bridge = bridges.find((one) => one.name === name)
   const inDocker = new Set(names.filter((one) => one.names[0] === name).map(({ id }) => id))
   const found = [
-    networks.filter(({ options }) => options[networkNameKey] === name),
     networks.filter((one) => one.bridge === bridge?.id),
+    networks.filter(({ options }) => options[networkNameKey] === name),
     networks.filter(({ id, swarm }) => inDocker.has(id) && swarm !== true),
   ].find(({ length }) => length > 0)
   const used = new Set(found?.map((one) => one.bridge))

@@ -29,8 +29,14 @@ import { networksAround, putNames } from './policy-peers.ts'
 /** The bounds of one transaction, well below the request size that etcd accepts. Only a single unit may exceed them. */
 const batchMax = { objects: 500, bytes: 256 * 1024 } as const
 
-/** Address groups are copied with complete lists. Shares of SNAT ports are granted again in the cluster. */
-const copiedKinds: readonly Kind[] = [...exportedKinds, 'dockerName']
+/**
+ * Address groups are copied with complete lists. Shares of SNAT ports are granted again in the cluster, and only
+ * the cluster decides which hosts are removed.
+ */
+const copiedKinds: readonly Kind[] = [
+  ...exportedKinds.filter((kind) => kind !== 'removedHost'),
+  'dockerName',
+]
 
 interface Plan extends Sides {
   readonly count: number

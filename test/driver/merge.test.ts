@@ -1,5 +1,6 @@
 /** A single host that brings its topology into a cluster. */
 import test, { type ExecutionContext } from 'ava'
+import { requireNetwork } from '../../driver/model/endpoint.ts'
 import { findMergeConflicts, mergeTopology } from '../../driver/model/merge.ts'
 import { putNames } from '../../driver/model/policy-peers.ts'
 import { ipamCalls } from '../../driver/plugin/ipam-driver.ts'
@@ -131,6 +132,26 @@ test('a merge lists all conflicts with names, and writes nothing', async (t) => 
   t.regex(text, /address 192.0.2.1 belongs to another host/)
   await t.throwsAsync(mergeTopology(a.store, b.store, 'b'), { code: 'CONFLICT' })
   t.is(a.store.revision, revision)
+})
+
+test('after the remedy for two networks of one name, the name means that of the cluster', async (t) => {
+  const [a, b] = [await hostOn(t, 'a'), await hostOn(t, 'b')]
+  for (const [at, { store, docker }] of [a, b].entries()) {
+    const { id } = await docker.createNetwork({
+      prefix: `10.${at}.0`,
+      ipam: 'midonet',
+      bridge: 'shop',
+    })
+    await store.transact((draft) => {
+      const network = requireNetwork(draft, id)
+      draft.put('network', { ...network, options: { 'org.midonet.network': 'shop' } })
+      if (at === 1) draft.put('bridge', { id: network.bridge, name: 'shop-b', adminUp: true })
+    })
+  }
+  await mergeTopology(a.store, b.store, 'b')
+  const { send } = await hostOn(t, 'c', a.store)
+  const request = { AddressSpace: 'midonet-local', Options: { 'org.midonet.network': 'shop' } }
+  t.like(await send('IpamDriver.RequestPool', request), { Pool: '10.0.0.0/24' })
 })
 
 test('a large merge that is interrupted after any batch can be repeated', async (t) => {

@@ -5,6 +5,7 @@ export const jobs: readonly Job[] = [
   { files: ['system/etcd/disk-full'], shards: ['default'] },
   { files: ['system/etcd/etcd-fault'], shards: ['default', 'faults'] },
   { files: ['system/etcd/etcd-linear'], shards: ['default', 'faults'] },
+  { files: ['system/etcd/etcd-merge'], shards: ['faults'] },
   { files: ['system/etcd/etcd-restore'], shards: ['default', 'faults'] },
   { files: ['system/etcd/etcd-store'], shards: ['default'] },
   { files: ['system/etcd/etcd-tls'], shards: ['faults'] },
