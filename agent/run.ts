@@ -43,10 +43,13 @@ import { EventHistory } from './events/history.ts'
 import { EventRecorder } from './events/recorder.ts'
 import { FlowLog } from './flows/log.ts'
 import { TrafficRecord } from './flows/record.ts'
+import { hostCommands } from './host/commands.ts'
 import { followHost, openHostStore, registerHost, thisHost } from './host/host.ts'
 import { installHostCommand } from './host/host-command.ts'
 import { knownHostId, loadHostId } from './host/host-id.ts'
+import { Membership } from './host/membership.ts'
 import { removePidFile, runningAgent, writePidFile } from './host/pid-file.ts'
+import { HostWriteBack } from './host/write-back.ts'
 import { OpenStack } from './openstack/openstack.ts'
 import { LookupMonitor } from './policy/monitor.ts'
 import { Observer } from './policy/observer.ts'
@@ -227,6 +230,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     neutron: async (call, body) => (await opening).openStack.handle(call, body),
     restore: async (text) => restoreRunningHost({ ...(await opening), settings, links }, text),
     cluster: () => store.then(() => cluster),
+    hosts: hostCommands(opening),
     console: () => pages,
     metrics: () => metrics.text(),
     events: ({ since, ...filter }) => recorder.list({ ...filter, sinceMs: since }),
@@ -261,6 +265,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     if (opened !== undefined) recordAgent('stop')
     recorder.close()
     opened?.stopFollowing()
+    opened?.membership.close()
     await opened?.vteps.close()
     await opened?.speakers.close()
     await opened?.gateway.close()
@@ -329,6 +334,7 @@ interface Opened {
   readonly vteps: VtepControllers
   readonly openStack: OpenStack
   readonly stopFollowing: () => void
+  readonly membership: Membership
   readonly fastPath: FastPath
 }
 
@@ -340,18 +346,19 @@ async function openParts(
 ): Promise<Opened> {
   const hostId = loadHostId(settings.stateDir)
   if (settings.managedSocket !== undefined) installHostCommand(settings.stateDir)
-  const store = await cluster.open(held, () => openHostStore(settings, hostId, held, timers.lease))
+  const writeBack = new HostWriteBack(hostId, links)
+  const store = await cluster.open(held, () =>
+    openHostStore(settings, hostId, held, timers.lease, writeBack),
+  )
   // If the store is unavailable, the old host record remains until `followHost` can update it.
   const { underlay } = settings
   const describe = () => thisHost(hostId, links)
-  const isKnown = await registerHost(store, describe(), underlay).then(
-    () => true,
-    (error) => {
-      if (!(error instanceof StoreError)) throw error
-      console.error(`midonet: ${error.message}`)
-      return false
-    },
-  )
+  const isKnown = await registerHost(store, describe(), underlay).catch((error) => {
+    if (!(error instanceof StoreError)) throw error
+    console.error(`midonet: ${error.message}`)
+    return false
+  })
+  const membership = new Membership({ store, hostId, links, writeBack, waitMs: timers.writeBack })
   const stopFollowing = followHost(store, { describe, links, underlay, isKnown })
   const speakers = startSpeakers(settings, { id: hostId, store, links, held })
   // Learned routes must be restored first, or the worker would evict the flows that depend on them.
@@ -387,6 +394,7 @@ async function openParts(
     vteps,
     openStack,
     stopFollowing,
+    membership,
   }
 }
 

@@ -39,6 +39,8 @@ const names = [
   'voterDown',
   /** Between two snapshots of a cluster. Default 1 h. */
   'snapshot',
+  /** How long the allocation of addresses waits for other hosts after a restore. Default 60 s. */
+  'writeBack',
 ] as const
 
 /** Periods in milliseconds. */

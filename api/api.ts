@@ -12,6 +12,7 @@ import { type ClusterSource, serveCluster } from './cluster.ts'
 import { LoopbackConsole } from './console-loopback.ts'
 import type { ConsoleView, Preview } from './console-view.ts'
 import { ApiError, within } from './error.ts'
+import { type HostCommands, serveHosts } from './hosts.ts'
 import { type InspectRequest, type InspectSource, serveInspection } from './inspect.ts'
 import type { FlowList, Inspected } from './inspect-view.ts'
 import { readJsonBodies } from './json-body.ts'
@@ -68,6 +69,8 @@ export interface ApiSettings {
   readonly restore?: ((text: string) => Promise<unknown>) | undefined
   /** Returns the cluster that MidoNet manages, as soon as the store is open. */
   readonly cluster?: (() => Promise<ClusterSource>) | undefined
+  /** Removes and admits hosts. */
+  readonly hosts?: HostCommands | undefined
   /** Returns the console's backend, or undefined while the agent is starting. */
   readonly console?: (() => ConsoleSource | undefined) | undefined
   /** Lists the recorded events of this host. */
@@ -114,6 +117,7 @@ export function createApi(settings: ApiSettings): Express {
   )
   serveForwarding(app, settings, respond)
   serveMonitoring(app, settings, respond)
+  serveHosts(app, settings.hosts, respond)
   app.post('/repair', (request, response) => {
     const { source } = readRequest('repair', requests.repair, request.body)
     const sources = confirm?.(source) ?? []

@@ -68,6 +68,7 @@ export const transactionSchema = z.strictObject({
 const managedKinds: ReadonlySet<string> = new Set<Kind>([
   'host',
   'removedHost',
+  'recovery',
   'pool',
   'poolClaim',
   'address',

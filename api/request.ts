@@ -61,6 +61,8 @@ export const requests = {
     z.object({ operation: z.literal('tokens') }),
     z.object({ operation: z.literal('revoke'), id: z.string().max(4096) }),
   ]),
+  removeHost: z.object({ host: z.string().min(1).max(253), force: z.boolean().default(false) }),
+  admitHost: z.object({ host: z.string().min(1).max(253) }),
   repair: z.object({ source: z.string().min(1).max(64).optional() }),
 } as const
 

@@ -229,7 +229,8 @@ async function prepare(
   const [store, host] = await Promise.all([settings.store, settings.hostId])
   await store.transact((draft) => {
     // Endpoints and bindings refer to the host object.
-    if (draft.get('host', host) === undefined) draft.put('host', { id: host, name: hostname() })
+    if ((draft.get('host', host) ?? draft.get('removedHost', host)) === undefined)
+      draft.put('host', { id: host, name: hostname() })
   })
   return {
     store,

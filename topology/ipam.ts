@@ -19,6 +19,7 @@ import {
 } from './cidr.ts'
 import { TopologyError } from './error.ts'
 import type { Address, Pool } from './model.ts'
+import { requireRecovered } from './recovery.ts'
 import { networksOverlapping, poolsOverlapping, referrers } from './referrers.ts'
 import type { Draft } from './store/store.ts'
 import { addressId, subnetOf } from './validate/pool.ts'
@@ -56,9 +57,10 @@ const defaults = [
 /**
  * Adds a reference to the pool of a subnet, or creates the pool.
  * @throws TopologyError CONFLICT if another pool of the address space overlaps, INVALID if the request is
- * invalid or no subnet is free
+ * invalid or no subnet is free; StoreError RECOVERING after a restore
  */
 export function requestPool(draft: Draft, request: PoolRequest): Pool {
+  requireRecovered(draft)
   const requested = request.subnet === undefined ? undefined : parseSubnet(request.subnet, request)
   const subnet = isAnySubnet(request.subnet) ? undefined : requested
   if (subnet === undefined && request.range !== undefined) {
@@ -99,15 +101,19 @@ export function isAnySubnet(subnet: string | undefined): boolean {
   return !subnet || parseBlock(subnet)?.value === 0n
 }
 
-/** Releases a reference to a pool. The last release deletes the pool and its remaining addresses. */
-export function releasePool(draft: Draft, id: string): void {
+/**
+ * Releases a reference to a pool. The last release deletes the pool and its remaining addresses, unless another host
+ * than `host` has an address. The engine of a removed host releases references that the store no longer counts.
+ */
+export function releasePool(draft: Draft, id: string, host?: string): void {
   const pool = draft.get('pool', id)
   if (pool === undefined) return
   if (pool.references > 1) {
     draft.put('pool', { ...pool, references: pool.references - 1 })
     return
   }
-  deletePool(draft, id)
+  const isOfOther = (one: Address) => host !== undefined && (one.host ?? host) !== host
+  if (!referrers(draft, 'address', 'pool', id).some(isOfOther)) deletePool(draft, id)
 }
 
 /** Deletes a pool and its addresses. */
@@ -119,9 +125,10 @@ export function deletePool(draft: Draft, id: string): void {
 /**
  * Allocates and returns the requested address, or the next free address of the pool.
  * @throws TopologyError MISSING_REFERENCE if the pool does not exist, CONFLICT if the address is in use,
- * INVALID if the address is outside the pool or the pool is exhausted
+ * INVALID if the address is outside the pool or the pool is exhausted; StoreError RECOVERING after a restore
  */
 export function requestAddress(draft: Draft, poolId: string, request: AddressRequest = {}): string {
+  requireRecovered(draft)
   const pool = draft.get('pool', poolId)
   if (pool === undefined) {
     const message = `pool ${poolId} does not exist; request the pool first`

@@ -56,6 +56,7 @@ import {
   learnedNeighborSchema,
   learnedRouteSchema,
   portActiveSchema,
+  recoverySchema,
   removedHostSchema,
   tunnelKeySchema,
   tunnelZoneSchema,
@@ -251,6 +252,7 @@ export const schemas = {
   neutron: neutronSchema,
   natShare: natShareSchema,
   removedHost: removedHostSchema,
+  recovery: recoverySchema,
 } as const
 
 /** The name of an object type. */
@@ -264,6 +266,8 @@ export type ObjectOf<K extends Kind> = Objects[K]
 export type Host = ObjectOf<'host'>
 /** A host that an operator has removed. */
 export type RemovedHost = ObjectOf<'removedHost'>
+/** The write-back after the last restore of the store. */
+export type Recovery = ObjectOf<'recovery'>
 /** A virtual Ethernet switch. */
 export type Bridge = ObjectOf<'bridge'>
 /** A virtual IP router. */

@@ -51,6 +51,7 @@ const parsers: Parsers = {
   reportRequest: parser('reportRequest', schemas.reportRequest),
   hostReport: parser('hostReport', schemas.hostReport),
   neutron: parser('neutron', schemas.neutron),
+  recovery: parser('recovery', schemas.recovery),
   removedHost: parser('removedHost', schemas.removedHost),
   natShare: parser('natShare', schemas.natShare),
 }

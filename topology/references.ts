@@ -100,6 +100,7 @@ export function referencesOf({ kind, id, value }: Entry): readonly Reference[] {
   switch (kind) {
     case 'host':
     case 'removedHost':
+    case 'recovery':
     case 'pool':
     case 'chain':
     case 'portGroup':
@@ -277,6 +278,7 @@ export function claimsOf({ kind, value }: Entry): readonly Claim[] {
       }))
     case 'host':
     case 'removedHost':
+    case 'recovery':
     case 'hostAlive':
     case 'hostFormat':
     case 'groupedAddress':

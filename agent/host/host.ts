@@ -8,14 +8,17 @@ import { serveEarlierAgents } from '../../topology/address-group.ts'
 import type { DeletionGuard } from '../../topology/deletion-guard.ts'
 import { announceAgent } from '../../topology/host-format.ts'
 import type { Binding, Host } from '../../topology/model.ts'
-import { isTunnelKey, tunnelKeysLike } from '../../topology/schema/host.ts'
+import { claimsOf } from '../../topology/references.ts'
+import { marked } from '../../topology/referrers.ts'
+import { isTunnelKey, tunnelKeysLike, zoneMemberId } from '../../topology/schema/host.ts'
 import type { EtcdAccess } from '../../topology/store/etcd/client.ts'
+import type { WriteBack } from '../../topology/store/etcd/store.ts'
 import { openStore } from '../../topology/store/open.ts'
-import type { Store } from '../../topology/store/store.ts'
+import type { Draft, Store } from '../../topology/store/store.ts'
 import { bindPort } from '../../topology/tunnel.ts'
 import { followEndpoints } from '../cluster/settings.ts'
 import type { Settings } from '../settings.ts'
-import { joinDefaultZone } from './underlay.ts'
+import { defaultZone, joinDefaultZone } from './underlay.ts'
 
 const log = createDebug('midonet:host')
 
@@ -38,11 +41,13 @@ export function openHostStore(
   host: string | undefined,
   held?: DeletionGuard,
   leaseMs?: number,
+  writeBack?: WriteBack,
 ): Promise<Store> {
   return openStore(settings.store, {
     host,
     held,
     leaseMs,
+    writeBack,
     ...etcdAccessOf(settings),
     ...(host !== undefined && {
       replicaDir: `${settings.stateDir}/replica`,
@@ -83,10 +88,14 @@ export function interfacesOf(links: HostLinks): NonNullable<Host['interfaces']> 
     .sort((a, b) => (a.name < b.name ? -1 : 1))
 }
 
-/** Writes the host record and its liveness, and assigns tunnel keys to the host's ports that need one. */
-export async function registerHost(store: Store, host: Host, underlay?: string): Promise<void> {
+/**
+ * Writes the host record and its liveness, and assigns tunnel keys to the host's ports that need one. Returns false
+ * if it must be repeated, because the host was removed or a running host has its underlay address.
+ */
+export async function registerHost(store: Store, host: Host, underlay?: string): Promise<boolean> {
   let problem: string | undefined
-  await store.transact((draft) => {
+  const { value: isComplete } = await store.transact((draft) => {
+    if (draft.get('removedHost', host.id) !== undefined) return false
     draft.put('host', host)
     problem = underlay === undefined ? undefined : joinDefaultZone(draft, host, underlay)
     announceAgent(draft, host.id, since)
@@ -99,8 +108,27 @@ export async function registerHost(store: Store, host: Host, underlay?: string):
     for (const binding of own)
       if (hasKey(binding, keys)) keys.add(binding.tunnelKey ?? 0)
       else bindPort(draft, keyless(binding))
+    return claimZoneAddress(draft, host.id)
   })
   if (problem !== undefined) console.error(`midonet: ${problem}`)
+  return isComplete
+}
+
+/**
+ * Takes the host's address in the default zone over from a host that is down, which it has probably replaced. If that
+ * host is running, this host leaves the zone instead, and the result is false.
+ */
+function claimZoneAddress(draft: Draft, host: string): boolean {
+  const value = draft.get('zoneMember', zoneMemberId(defaultZone, host))
+  if (value === undefined) return true
+  for (const { mark } of claimsOf({ kind: 'zoneMember', id: value.id, value }))
+    for (const other of marked(draft, 'zoneMember', mark)) {
+      if (other.host === host) continue
+      const isAlive = draft.get('hostAlive', other.host) !== undefined
+      draft.delete('zoneMember', isAlive ? value.id : other.id)
+      if (isAlive) return false
+    }
+  return true
 }
 
 /** The inputs of `followHost`. */
@@ -128,7 +156,7 @@ export function followHost(store: Store, view: HostWatchSettings): () => void {
       const host = describe()
       if (isDeepStrictEqual(host, known)) return idleMs
       if (store.problem !== undefined) return delayMs ?? delays.retryMs
-      await registerHost(store, host, underlay)
+      if (!(await registerHost(store, host, underlay))) return delayMs ?? delays.retryMs
       known = host
       return idleMs
     } catch (error) {
@@ -142,8 +170,15 @@ export function followHost(store: Store, view: HostWatchSettings): () => void {
   })
   const { id } = describe()
   const stopServing = serveEarlierAgents(store, () => id)
+  // The record returns when a removed host is admitted again.
+  const stopRestoring = store.watch(({ changes }) => {
+    if (!changes.some((one) => one.kind === 'host' && one.id === id && !one.value)) return
+    known = undefined
+    poller.within(delayMs ?? delays.updateMs)
+  })
   return () => {
     poller.stop()
+    stopRestoring()
     stopWatching()
     stopServing()
   }

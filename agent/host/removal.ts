@@ -117,7 +117,7 @@ const stages: readonly ((reader: Reader, host: string) => readonly Step[])[] = [
         run: (draft) => dropAddress(draft, pool, address, host),
       })),
   (reader, host) =>
-    (['dockerName', 'natShare'] as const).flatMap((kind) =>
+    (['dockerName', 'natShare', 'poolClaim'] as const).flatMap((kind) =>
       reader.list(kind).flatMap((one) => (one.host === host ? deletion(kind, one.id) : [])),
     ),
   (reader, host) =>

@@ -22,6 +22,7 @@ import { withoutScope } from '../../topology/published.ts'
 import type { Store } from '../../topology/store/store.ts'
 import type { Cluster } from '../cluster/cluster.ts'
 import type { DnsProxy } from '../dns/proxy.ts'
+import type { Membership } from '../host/membership.ts'
 import type { OpenStack } from '../openstack/openstack.ts'
 import type { Settings } from '../settings.ts'
 import { version } from '../version.ts'
@@ -38,6 +39,7 @@ export interface Parts {
   readonly links?: Links
   readonly hostId?: string
   readonly store?: Store
+  readonly membership?: Membership
   readonly forwarding?: WorkerSupervisor
   readonly lookups?: DnsProxy
   readonly gateway?: Gateway
@@ -161,6 +163,7 @@ export function problemsOf(
     store === undefined ? { code: 'agent-starting' } : store.problem,
     ...(store?.warnings ?? []),
     ...(parts.cluster?.problems ?? []),
+    ...(parts.membership?.problems ?? []),
     ...(parts.held?.problems ?? []),
     forwarding === undefined || forwarding.running
       ? undefined
@@ -180,6 +183,9 @@ export function problemsOf(
     driver?.services?.problem,
   ]
   const all = problems.filter((problem) => problem !== undefined)
+  // The other problems of a removed host are consequences, and their remedies do not work.
+  const removed = all.filter(({ code }) => code === 'host-removed')
+  if (removed.length > 0) return removed
   // The paused removal of uplinks has the same cause, and confirming it would only do more harm.
   const isStoreLost = all.some(({ code }) => code === 'networks-not-in-store')
   return isStoreLost ? all.filter(({ code }) => code !== 'store-networks-missing') : all

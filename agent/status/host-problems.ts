@@ -3,18 +3,31 @@ import { findOverlaps, type TakenSpace } from '../../driver/model/subnet.ts'
 import type { PathStatus } from '../../forwarder/path-probe.ts'
 import { displayName, type Names } from '../../text/names.ts'
 import type { Problem } from '../../text/problem/index.ts'
+import { referrers } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { underlayAddress } from '../host/underlay.ts'
 
-/** Returns a problem if the host has no address in the underlay subnet. */
+/** Returns a problem if the host has no address in the underlay subnet, or another host has the same. */
 export function findUnderlayProblems(
   reader: Reader,
   hostId: string,
   underlay: string | undefined,
 ): readonly Problem[] {
   const host = reader.get('host', hostId)
-  if (underlay === undefined || !host || underlayAddress(host, underlay) !== undefined) return []
-  return [{ code: 'underlay-address-missing', underlay }]
+  if (underlay === undefined || host === undefined) return []
+  const address = underlayAddress(host, underlay)
+  if (address === undefined) return [{ code: 'underlay-address-missing', underlay }]
+  return reader
+    .list('host')
+    .filter((other) => other.id !== hostId && underlayAddress(other, address) !== undefined)
+    .flatMap(({ id, name }): readonly Problem[] => {
+      const other = { host: name, id, address }
+      if (reader.get('hostAlive', id) === undefined) return [{ code: 'host-replaced', ...other }]
+      const hasAddress = referrers(reader, 'zoneMember', 'host', id).some(
+        (member) => member.address === address,
+      )
+      return hasAddress ? [{ code: 'underlay-address-taken', ...other }] : []
+    })
 }
 
 /** Returns the overlaps between the host's address ranges and the networks that have containers on it. */

@@ -21,7 +21,7 @@ import { addClusterCommands } from './cluster-commands.ts'
 import { complete, completionScript, shells } from './completion.ts'
 import { CommandError } from './error.ts'
 import { addEventsCommand } from './events-command.ts'
-import { formatHosts, type HostObjects, hostRows } from './host-list.ts'
+import { addHostCommands } from './host-commands.ts'
 import { addInspectCommands } from './inspect-commands.ts'
 import { addNetworkCommands } from './network-commands.ts'
 import { addPolicyCommands } from './policy-commands.ts'
@@ -136,16 +136,7 @@ agentCommand('ctl', program)
     },
   )
 
-const host = program.command('host').description('Inspect the hosts of the cluster')
-
-agentCommand('list', host)
-  .description('List hosts with their agent state, port count and tunnel zones')
-  .action(async (options: AgentOptions & { readonly json?: boolean }) => {
-    const hosts = await withAgent(options, readHosts)
-    if (options.json === true) printJson(hostRows(hosts))
-    else console.log(formatHosts(hosts))
-  })
-
+addHostCommands(program)
 addClusterCommands(program)
 addStoreCommands(program)
 
@@ -170,16 +161,6 @@ program
     if (shell !== 'words') console.log(completionScript(shell))
     else console.log((await withAgent({}, (client) => complete(program, words, client))).join('\n'))
   })
-
-/** Reads the topology objects for `midonet host list`. */
-async function readHosts(client: Client): Promise<HostObjects> {
-  const list = (kind: string) => client.list(kind)
-  const [hosts, zones, members, bindings, alive] = await Promise.all(
-    ['host', 'tunnelZone', 'zoneMember', 'binding', 'hostAlive'].map(list),
-  )
-  const known = { hosts, zones, members, bindings } as unknown as Omit<HostObjects, 'alive'>
-  return { ...known, alive: new Set(alive?.map(({ id }) => id)) }
-}
 
 async function binding(client: Client, words: readonly string[] = []) {
   const [port, name, ...rest] = words

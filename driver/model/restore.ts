@@ -13,7 +13,7 @@ import { randomUUID } from 'node:crypto'
 import { cidrsOverlap } from '../../topology/cidr.ts'
 import type { Endpoint, Kind, Network, ObjectOf } from '../../topology/model.ts'
 import { hasLists } from '../../topology/policy/list.ts'
-import { referenceMark } from '../../topology/references.ts'
+import { referrers } from '../../topology/referrers.ts'
 import type { Draft, Entry, Reader } from '../../topology/store/store.ts'
 import { exportedKinds, putEntry } from '../../topology/store/transfer.ts'
 import { removeUplink, uplinkChains } from '../../topology/uplink.ts'
@@ -24,7 +24,7 @@ import { createNetwork, deleteNetwork } from './network.ts'
 import { readNetworkOptions } from './options.ts'
 import { putPolicy, releasePolicy } from './policy.ts'
 import { copyRatePolicy } from './rate.ts'
-import { joinGroups, missingGroups } from './security-group.ts'
+import { joinExistingGroups, missingGroups } from './security-group.ts'
 
 /** The inputs of a restore. */
 export interface RestorePlan {
@@ -66,10 +66,13 @@ export function restoreTopology(
     )
       deleteNetwork(draft, network.id)
   for (const network of added) addNetwork(draft, network)
-  for (const endpoint of current.list('endpoint')) keepEndpoint(draft, current, endpoint)
+  for (const endpoint of current.list('endpoint')) {
+    requireGroups(draft, current, endpoint)
+    keepEndpoint(draft, current, endpoint)
+  }
   keepAllocations(draft, current, dropped)
   copy(draft, 'dockerName', current.list('dockerName'))
-  renewPolicies(draft)
+  for (const endpoint of draft.list('endpoint')) renewPolicy(draft, endpoint)
 }
 
 /** Removes the compiled policies of the backup, whose groups have the members of its time. */
@@ -83,17 +86,17 @@ function removePolicies(draft: Draft): void {
   }
 }
 
-function renewPolicies(draft: Draft): void {
-  for (const endpoint of draft.list('endpoint')) {
-    const port = draft.get('port', endpoint.id)
-    if (!hasLists(endpoint.policy) || port === undefined) continue
-    const interfaces = draft.get('host', endpoint.host)?.interfaces ?? []
-    const addresses = () => interfaces.flatMap((one) => one.addresses)
-    draft.put('port', { ...port, ...putPolicy(draft, endpoint, addresses) })
-  }
+/** Compiles an endpoint's policy, and applies it to its port. */
+export function renewPolicy(draft: Draft, endpoint: Endpoint): void {
+  const port = draft.get('port', endpoint.id)
+  if (!hasLists(endpoint.policy) || port === undefined) return
+  const interfaces = draft.get('host', endpoint.host)?.interfaces ?? []
+  const addresses = () => interfaces.flatMap((one) => one.addresses)
+  draft.put('port', { ...port, ...putPolicy(draft, endpoint, addresses) })
 }
 
-function copy<K extends Kind>(
+/** Writes the values that exist. */
+export function copy<K extends Kind>(
   draft: Draft,
   kind: K,
   values: readonly (ObjectOf<K> | undefined)[],
@@ -110,26 +113,24 @@ function keepUplinks(draft: Draft, current: Reader): void {
       if (current.list('uplink').length > 0) removeUplink(draft, restored.id)
       continue
     }
-    const chains: readonly string[] = Object.values(uplinkChains(uplink.id))
-    for (const chain of chains)
-      for (const { kind, id } of [...draft.holders(referenceMark('chain', chain))])
-        if (kind === 'rule' && draft.get(kind, id)?.chain === chain) draft.delete(kind, id)
-    copy(
-      draft,
-      'chain',
-      chains.map((id) => current.get('chain', id)),
-    )
-    copy(
-      draft,
-      'rule',
-      current.list('rule').filter(({ chain }) => chains.includes(chain)),
-    )
+    copyLinkChains(draft, current, uplink.id)
     draft.put('uplink', uplink)
   }
 }
 
+/** Replaces the chains of an uplink or tenant link with the current ones. */
+export function copyLinkChains(draft: Draft, current: Reader, id: string): void {
+  for (const chain of Object.values(uplinkChains(id))) {
+    const rulesOf = (reader: Reader) =>
+      referrers(reader, 'rule', 'chain', chain).filter((rule) => rule.chain === chain)
+    for (const rule of rulesOf(draft)) draft.delete('rule', rule.id)
+    copy(draft, 'chain', [current.get('chain', chain)])
+    copy(draft, 'rule', rulesOf(current))
+  }
+}
+
 /** Returns a text that is equal if two versions of an endpoint need the same generated chains. */
-function membershipOf(
+export function membershipOf(
   reader: Reader,
   { id, securityGroups, groupsLabel, address6 }: Endpoint,
 ): string {
@@ -143,7 +144,7 @@ function overlap(a: Network, b: Network): boolean {
 }
 
 /** Creates a newer network on the restored devices, as Docker's request would. */
-function addNetwork(draft: Draft, network: Network): void {
+export function addNetwork(draft: Draft, network: Network): void {
   const { id, subnets, subnets6, internal, gatewayMode, mtu, cni, freed } = network
   const options = {
     ...readNetworkOptions(network.options),
@@ -172,8 +173,19 @@ function addNetwork(draft: Draft, network: Network): void {
   draft.put('network', { ...created, mtu, ...(cni && { cni }), ...(freed && { freed }) })
 }
 
+/** Rejects a backup that lacks a group of a newer endpoint. @throws DriverError code `CONFLICT` */
+function requireGroups(draft: Draft, current: Reader, { id, securityGroups = [] }: Endpoint): void {
+  const [missing] = draft.get('port', id) === undefined ? missingGroups(draft, securityGroups) : []
+  if (missing === undefined) return
+  throw new DriverError(
+    'CONFLICT',
+    `container ${current.get('dockerName', id)?.names[0] ?? id} is in the security group ${missing}, ` +
+      'which the backup lacks; stop the members of that group first',
+  )
+}
+
 /** Keeps a current endpoint. Its port has the settings of the backup, or else only those of its driver options. */
-function keepEndpoint(draft: Draft, current: Reader, endpoint: Endpoint): void {
+export function keepEndpoint(draft: Draft, current: Reader, endpoint: Endpoint): void {
   const { id, securityGroups = [], groupsLabel } = endpoint
   const [port, restored] = [current.get('port', id), draft.get('port', id)]
   const bridge = draft.get('network', endpoint.network)?.bridge
@@ -182,17 +194,10 @@ function keepEndpoint(draft: Draft, current: Reader, endpoint: Endpoint): void {
   draft.put('endpoint', endpoint)
   if (restored?.kind === 'bridge') draft.put('port', { ...restored, ...stations })
   else {
-    const [missing] = missingGroups(draft, securityGroups)
-    if (missing !== undefined)
-      throw new DriverError(
-        'CONFLICT',
-        `container ${current.get('dockerName', id)?.names[0] ?? id} is in the security group ${missing}, ` +
-          'which the backup lacks; stop the members of that group first',
-      )
     const isMember = securityGroups.length > 0 || groupsLabel !== undefined
     draft.put('port', {
       ...{ id, kind: 'bridge', bridge, adminUp: true, ...stations },
-      ...(isMember && joinGroups(draft, endpoint, securityGroups)),
+      ...(isMember && joinExistingGroups(draft, endpoint)),
       ...copyRatePolicy(draft, current, id),
     })
     if (isHeld(current, id)) hold(draft, id)

@@ -15,7 +15,7 @@ import { etherTypeArp, etherTypeIpv4, etherTypeIpv6, protoIcmpv6 } from '../../p
 import { updateMembers } from '../../topology/address-group.ts'
 import type { Chain, Condition, Endpoint, Rule, RuleAction } from '../../topology/model.ts'
 import { memberMark, referenceMark } from '../../topology/references.ts'
-import { byName } from '../../topology/referrers.ts'
+import { byName, referrers } from '../../topology/referrers.ts'
 import { releaseChains } from '../../topology/release.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { DriverError } from '../error.ts'
@@ -88,7 +88,27 @@ export function renewGroups(draft: Draft, before: Endpoint, now: Endpoint): void
   const { inboundChain: _, outboundChain: __, portGroups: ___, ...bare } = port
   draft.put('port', bare)
   leaveGroups(draft, before)
-  draft.put('port', { ...bare, ...joinGroups(draft, now, now.securityGroups ?? []) })
+  draft.put('port', { ...bare, ...joinExistingGroups(draft, now) })
+}
+
+/** Adds an endpoint to those of its groups that exist. A missing group allows no traffic. */
+export function joinExistingGroups(draft: Draft, endpoint: Endpoint): Membership {
+  const names = endpoint.securityGroups?.filter((name) => findChain(draft, name) !== undefined)
+  return joinGroups(draft, endpoint, names ?? [])
+}
+
+/** Returns the groups of an endpoint that did not exist when its chains were created, as after a restore. */
+export function lostGroups(
+  reader: Reader,
+  { id, securityGroups = [] }: Endpoint,
+): readonly string[] {
+  if (securityGroups.length === 0) return []
+  const targets = referrers(reader, 'rule', 'chain', chainsOf(id).to).flatMap(({ action }) =>
+    action.kind === 'jump' ? action.chain : [],
+  )
+  // A group that was renamed still applies.
+  if (targets.length >= securityGroups.length) return []
+  return securityGroups.filter((name) => !targets.includes(findChain(reader, name)?.id ?? ''))
 }
 
 /**

@@ -93,7 +93,8 @@ async function releasePoolCall({ store, host }: DriverContext, body: unknown): P
   if (store.get('pool', PoolID) !== undefined)
     await store.transact((draft) => {
       dropClaim(draft, host, PoolID)
-      releasePool(draft, PoolID)
+      // A Swarm's addresses belong to whichever host was its leader.
+      releasePool(draft, PoolID, PoolID.startsWith(globalSpace) ? undefined : host)
     })
   return {}
 }

@@ -3,6 +3,7 @@ import { createHash, randomUUID } from 'node:crypto'
 import {
   bindEndpoint,
   createEndpoint,
+  deleteEndpoint,
   type EndpointPlan,
   linkNames,
 } from '../../driver/model/endpoint.ts'
@@ -28,12 +29,18 @@ export function addHost(draft: Draft, id: string, isAlive = true): void {
   if (isAlive) announceAgent(draft, id, '2026-01-01T00:00:00.000Z')
 }
 
-/** Creates a host's copy of the network `name` with the subnet 10.`third`.0.0/24. */
-export function addNetwork(draft: Draft, host: string, name: string, third: number): void {
+/** Creates a host's copy of a network with the subnet 10.`third`.0.0/24, on devices that have `name`. */
+export function addNetwork(
+  draft: Draft,
+  host: string,
+  name: string,
+  third: number,
+  inDocker = name,
+): void {
   const [subnet, gateway] = [`10.${third}.0.0/24`, `10.${third}.0.1`]
   const pool = requestPool(draft, { space: 'midonet-local', subnet })
   requestAddress(draft, pool.id, { address: gateway, gateway: true, host })
-  const id = idOf(`${host}${name}`)
+  const id = idOf(`${host}${inDocker}`)
   createNetwork(draft, {
     ...{ id, host: [], hostId: host, newId: randomUUID },
     options: readNetworkOptions({ 'org.midonet.bridge': name, 'org.midonet.router': name }),
@@ -43,7 +50,7 @@ export function addNetwork(draft: Draft, host: string, name: string, third: numb
   putNames(draft, { id, host, names: [name] })
 }
 
-/** Starts the container `name` on a host's copy of a network, and returns its address. */
+/** Starts the container `name` on a host's copy of a network, and returns its address, the lowest free one. */
 export function addContainer(
   draft: Draft,
   [host, on, name]: readonly [host: string, network: string, name: string],
@@ -51,7 +58,10 @@ export function addContainer(
 ): string {
   const [id, network] = [idOf(name), idOf(`${host}${on}`)]
   const subnet = draft.get('network', network)?.subnets[0]?.subnet ?? ''
-  const address = requestAddress(draft, `midonet-local_${subnet.replace('/', '-')}`, { host })
+  const address = requestAddress(draft, `midonet-local_${subnet.replace('/', '-')}`, {
+    host,
+    lowest: 0n,
+  })
   const endpoint = createEndpoint(draft, {
     ...{ id, network, host, address: `${address}/24`, address6: undefined, mac: undefined },
     ...{ securityGroups: [], ...plan },
@@ -59,4 +69,12 @@ export function addContainer(
   bindEndpoint(draft, endpoint, linkNames(id).host, `/run/netns/${name}`)
   putNames(draft, { id, host, names: [name] })
   return address
+}
+
+/** Removes a container and releases its address. */
+export function removeContainer(draft: Draft, name: string): void {
+  const address = draft.get('endpoint', idOf(name))?.address?.split('/')[0]
+  deleteEndpoint(draft, idOf(name))
+  for (const one of draft.list('address'))
+    if (one.address === address) draft.delete('address', one.id)
 }

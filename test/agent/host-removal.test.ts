@@ -2,6 +2,7 @@
 import test from 'ava'
 import { removeHost } from '../../agent/host/removal.ts'
 import { reconcileServicePort } from '../../agent/host/service-port.ts'
+import { releasePool } from '../../topology/ipam.ts'
 import { kinds } from '../../topology/model.ts'
 import { dnsProxyPortId } from '../../topology/policy/dns-proxy.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
@@ -81,4 +82,11 @@ test('a removal that is interrupted after any commit can be repeated', async (t)
     await removeHost(store, 'h2')
     t.deepEqual(sorted(store), expected)
   }
+})
+
+test("a removed host's engine cannot release a pool that another host uses", async (t) => {
+  const { store, expected } = await twoHosts()
+  await removeHost(store, 'h2')
+  await store.transact((draft) => releasePool(draft, 'midonet-local_10.3.0.0-24', 'h2'))
+  t.deepEqual(sorted(store), expected)
 })

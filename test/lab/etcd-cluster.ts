@@ -194,15 +194,22 @@ export class EtcdCluster {
     return file
   }
 
-  /** Destroys all members and their data, and restores a snapshot as etcd's manual describes. */
-  async restore(file: string): Promise<void> {
+  /** Destroys all members and their data, and restores a snapshot. Another `token` changes the cluster id. */
+  async restore(file: string, token = 'etcd-cluster'): Promise<void> {
     for (let at = 0; at < this.size; at++) await this.kill(at)
     // Since etcd 3.6, only etcdutl can restore a snapshot.
     const newer = program('etcdutl')
     const tool = existsSync(newer) ? newer : program('etcdctl')
     for (const member of this.#members) {
       rmSync(join(this.#dir, member.name), { recursive: true, force: true })
-      const words = ['snapshot', 'restore', file, ...this.#words(member)]
+      const words = [
+        'snapshot',
+        'restore',
+        file,
+        ...this.#words(member),
+        '--initial-cluster-token',
+        token,
+      ]
       const env = { ...process.env, ETCDCTL_API: '3' }
       const { status, stderr } = spawnSync(tool, words, { encoding: 'utf8', env })
       if (status !== 0) throw new ClusterError(`${tool} snapshot restore: ${stderr}`)

@@ -14,6 +14,7 @@ import { dnsProblems } from './dns.ts'
 import { dockerProblems } from './docker.ts'
 import { forwardingProblems } from './forwarding.ts'
 import { gatewayProblems } from './gateway.ts'
+import { hostProblems } from './host.ts'
 import { openStackProblems } from './openstack.ts'
 import { storeProblems } from './store.ts'
 import { vtepProblems } from './vtep.ts'
@@ -29,6 +30,7 @@ const catalog = {
   ...dockerProblems,
   ...forwardingProblems,
   ...gatewayProblems,
+  ...hostProblems,
   ...openStackProblems,
   ...storeProblems,
   ...vtepProblems,

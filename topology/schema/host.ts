@@ -51,6 +51,20 @@ export const removedHostSchema = z.strictObject({
   time: z.iso.datetime(),
 })
 
+/** The id of the only `recovery` object. */
+export const recoveryId = 'store'
+
+/** The write-back after the last restore of the store (topology/recovery.ts). */
+export const recoverySchema = z.strictObject({
+  id: idSchema,
+  /** The number of the restore. It shows a host that was offline that it has missed one. */
+  generation: z.int().min(1),
+  /** The hosts that have not written their objects back. */
+  unconfirmed: z.array(idSchema).max(16_384),
+  /** The allocation of addresses still waits for these hosts. */
+  isWaiting: z.boolean(),
+})
+
 /** A set of hosts, and the encapsulation of the tunnels between them. */
 export const tunnelZoneSchema = z.strictObject({
   id: idSchema,

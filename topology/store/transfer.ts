@@ -17,7 +17,13 @@ import { formatOf, type Migration, migrate, rejectNewer, type Stored } from './f
 import type { Draft, Entry, Reader, Store } from './store.ts'
 
 /** Kinds that earlier versions would reject. They are exported within other objects, or recreated by agents. */
-const omitted: readonly Kind[] = ['groupedAddress', 'dockerName', 'poolClaim', 'natShare']
+const omitted: readonly Kind[] = [
+  'groupedAddress',
+  'dockerName',
+  'poolClaim',
+  'natShare',
+  'recovery',
+]
 
 /** The kinds that an export contains. */
 export const exportedKinds = kinds.filter((kind) => !isEphemeral(kind) && !omitted.includes(kind))

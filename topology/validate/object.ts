@@ -21,6 +21,7 @@ export function checkObject({ kind, value }: Entry, outcome: Indexed): void {
   switch (kind) {
     case 'host':
     case 'removedHost':
+    case 'recovery':
     case 'bridge':
     case 'router':
     case 'endpoint':

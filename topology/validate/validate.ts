@@ -4,6 +4,7 @@
  * Only the changed objects and their dependents are checked, so the cost of a commit does not grow with the
  * topology.
  */
+import { hostRemoved } from '../../text/problem/host.ts'
 import { TopologyError } from '../error.ts'
 import type { Kind } from '../model.ts'
 import { claimsOf, referenceMark, referencesOf } from '../references.ts'
@@ -15,12 +16,27 @@ import { checkPoolOverlap } from './pool.ts'
 
 /** Validates `changes`. `outcome` is the topology with the changes applied. @throws TopologyError */
 export function checkRules(changes: readonly Change[], outcome: Indexed): void {
+  checkOwners(changes, outcome)
   for (const change of changes) {
     const entry = entryOf(change)
     if (entry === undefined) checkUnused(change.kind, change.id, outcome)
     else checkPut(entry, change, outcome)
   }
   for (const change of changes) if (change.kind === 'port') checkLink(change, outcome)
+}
+
+/** Rejects new objects of a removed host. An import may contain a host whose removal was interrupted. */
+function checkOwners(changes: readonly Change[], outcome: Indexed): void {
+  const ownerOf = (kind: Kind, value: Change['value']) =>
+    kind === 'host' ? value?.id : value !== undefined && 'host' in value ? value.host : undefined
+  for (const { kind, value, before } of changes) {
+    const owner = ownerOf(kind, value)
+    if (owner === undefined || owner === ownerOf(kind, before)) continue
+    const removed = outcome.get('removedHost', owner)
+    if (removed === undefined) continue
+    if (changes.some((one) => one.kind === 'removedHost' && one.id === owner)) continue
+    throw new TopologyError('CONFLICT', hostRemoved(removed.name, owner, removed.time))
+  }
 }
 
 function checkPut(entry: Entry, change: Change, outcome: Indexed): void {

@@ -41,6 +41,8 @@ export const jobs: readonly Job[] = [
   { files: filesOf('fast-path'), shards: ['default'] },
   { files: filesOf('fault-table'), shards: ['default', 'faults'] },
   { files: filesOf('fault-table-hosts'), shards: ['faults'] },
+  { files: filesOf('write-back'), shards: ['faults'] },
+  { files: filesOf('replace-host'), shards: ['faults'] },
   { files: filesOf('label-at-boot'), shards: ['faults'] },
   { files: filesOf('real-timers'), shards: ['default', 'faults'] },
   { files: filesOf('reboot'), shards: ['faults'] },

@@ -8,7 +8,7 @@ import { StoreError } from '../../error.ts'
 import type { EtcdCalls, WatchHandle, WatchListener } from './client.ts'
 import { type Clock, realClock } from './clock.ts'
 import { unreachable } from './error.ts'
-import { Guards, headKey, type Origin } from './history.ts'
+import { Guards, type History, headKey, type Origin } from './history.ts'
 import type { KeyValue, Operation, WatchEvent, WatchResponse } from './message.ts'
 
 const log = debug('midonet:etcd')
@@ -43,12 +43,20 @@ const limits = {
   catchUpMs: 5_000,
 } as const
 
+/** The relation of a snapshot to the follower's objects. */
+export type Basis = 'later' | 'otherHistory' | 'writtenBack'
+
 /** The receiver of replicated changes. */
 export interface Follower {
   /** The last applied revision, or undefined before the first snapshot. */
   readonly origin: Origin | undefined
-  /** Applies a snapshot. @throws StoreError code `HELD` if it would delete too many objects */
-  replace(entries: readonly KeyValue[], origin: Origin): void
+  /**
+   * Applies a snapshot.
+   * @throws StoreError code `HELD` if it would delete too many objects, or `RECOVERING` if `writeBack` must run first
+   */
+  replace(entries: readonly KeyValue[], origin: Origin, basis: Basis): void
+  /** Adds the objects to etcd that a restore has lost. @throws StoreError */
+  writeBack?(): Promise<void>
   apply(events: readonly WatchEvent[], origin: Origin): void
   online(isOnline: boolean, why?: StoreError): void
 }
@@ -62,6 +70,8 @@ export class ReplicationLoop {
   readonly #guards = new Guards()
   /** A snapshot is needed, because an import has occurred or the watch cannot catch up. */
   #mustRead = false
+  /** etcd was restored, emptied or filled by an import since the follower's revision. */
+  #hasChanged = false
   readonly #done: Promise<void>
 
   constructor(client: EtcdCalls, follower: Follower, clock: Clock = realClock) {
@@ -102,36 +112,47 @@ export class ReplicationLoop {
   async #synchronize(): Promise<number> {
     const { origin } = this.#follower
     const { entries, cluster, revision } = await this.#client.range({ key: headKey })
-    const isRecent =
-      origin?.cluster === cluster &&
-      origin.revision <= revision &&
-      revision - origin.revision <= limits.behind
     const [head] = entries
-    const canResume =
-      isRecent &&
-      head !== undefined &&
-      !this.#mustRead &&
-      (await this.#guards.canResume(this.#client, origin))
-    if (!canResume) await this.#readNow()
+    let history: History = 'changed'
+    if (origin?.cluster === cluster && origin.revision <= revision && head !== undefined)
+      history = await this.#guards.compare(this.#client, origin)
+    const isRecent = revision - (origin?.revision ?? 0) <= limits.behind
+    if (history !== 'same' || !isRecent || this.#mustRead)
+      await this.#readNow(origin !== undefined && history === 'changed')
     return head?.modRevision ?? 0
   }
 
+  /** Applies a snapshot. If the follower has objects to write back, it does so first. */
+  async #readNow(hasChanged = false): Promise<void> {
+    try {
+      await this.#readComplete(hasChanged || this.#hasChanged ? 'otherHistory' : 'later')
+    } catch (error) {
+      if (!(error instanceof StoreError) || error.code !== 'RECOVERING') throw error
+      this.#mustRead = true
+      this.#follower.online(false, error)
+      await this.#follower.writeBack?.()
+      await this.#readComplete('writtenBack')
+    }
+    this.#mustRead = false
+    this.#hasChanged = false
+  }
+
   /** Reads a snapshot at a revision at which no import was in progress. */
-  async #readNow(): Promise<void> {
+  async #readComplete(basis: Basis): Promise<void> {
     const { entries, revision, cluster } = await this.#client.range({ key: importKey })
     if (entries.length > 0) throw this.#importing()
-    await this.#readAll(revision, cluster)
-    this.#mustRead = false
+    await this.#readAll(revision, cluster, basis)
   }
 
   #importing(): StoreError {
     this.#mustRead = true
+    this.#hasChanged = true
     const message =
       'a topology is being imported; if the import was interrupted, repeat it: midonet store import'
     return new StoreError('IMPORTING', message)
   }
 
-  async #readAll(revision: number, cluster: string): Promise<void> {
+  async #readAll(revision: number, cluster: string, basis: Basis): Promise<void> {
     const entries: KeyValue[] = []
     for (let key = prefix; ; ) {
       const page = await this.#client.range({
@@ -146,7 +167,11 @@ export class ReplicationLoop {
       key = `${last.key}\0`
     }
     if (this.#stop.signal.aborted) return
-    this.#follower.replace(entries, { cluster, revision, guards: this.#guards.replace(entries) })
+    this.#follower.replace(
+      entries,
+      { cluster, revision, guards: this.#guards.replace(entries) },
+      basis,
+    )
   }
 
   /**
@@ -187,6 +212,7 @@ export class ReplicationLoop {
     } catch (error) {
       if (!(error instanceof StoreError) || error.code !== 'COMPACTED') throw error
       log('revision %d was compacted; reading a snapshot', start)
+      stopProbes()
       await this.#readNow()
     } finally {
       stopProbes()
@@ -207,7 +233,10 @@ export class ReplicationLoop {
     const last = Math.min(begun?.revision ?? Infinity, emptied?.revision ?? Infinity)
     this.#deliver(events.filter(({ revision }) => revision < last))
     if (begun !== undefined) throw this.#importing()
-    if (emptied !== undefined) throw unreachable('the topology was deleted from etcd')
+    if (emptied === undefined) return
+    this.#mustRead = true
+    this.#hasChanged = true
+    throw unreachable('the topology was deleted from etcd')
   }
 
   /** Delivers events with one call per revision, and skips revisions that a restarted watch repeats. */

@@ -6,7 +6,10 @@
  * revision identify the history up to it.
  */
 
+import { hash } from 'node:crypto'
 import { StoreError } from '../../error.ts'
+import { formatRead } from '../../host-format.ts'
+import { kinds } from '../../model.ts'
 import { Digest } from '../digest.ts'
 import type { EtcdCalls } from './client.ts'
 
@@ -15,6 +18,15 @@ export const headKey = '/midonet/head'
 /** The range of the per-host guard keys, which transactions on ephemeral objects write. */
 const writersStart = '/midonet/writer/'
 const writersEnd = '/midonet/writer0'
+
+/**
+ * The end of each digest, which identifies the objects that this version can read. The replica of another version may
+ * lack objects that its agent has ignored, so a watch must not resume from it.
+ */
+const modelMark = hash('sha256', `${formatRead} ${kinds.join()}`).slice(0, 8)
+
+/** Whether etcd's history still contains a revision. It is unknown if etcd has compacted that revision. */
+export type History = 'same' | 'changed' | 'unknown'
 
 /** A revision in a specific history of a cluster. */
 export interface Origin {
@@ -49,24 +61,22 @@ export class Guards {
   follow(changes: readonly Pair[]): string {
     for (const { key, value } of changes)
       if (key === headKey || key.startsWith(writersStart)) this.#digest.set(key, value)
-    return this.#digest.text
+    return `${this.#digest.text}${modelMark}`
   }
 
-  /**
-   * Returns whether etcd's history still contains `origin`, and resumes from it if so. A compacted revision
-   * cannot be verified.
-   */
-  async canResume(client: Pick<EtcdCalls, 'range'>, origin: Origin): Promise<boolean> {
-    if (origin.guards === undefined) return false
+  /** Compares etcd's history with `origin`. If it is the same, the guards resume from there. */
+  async compare(client: Pick<EtcdCalls, 'range'>, origin: Origin): Promise<History> {
+    if (origin.guards === undefined) return 'unknown'
     const { revision } = origin
     try {
       const [head, writers] = await Promise.all([
         client.range({ key: headKey, revision }),
         client.range({ key: writersStart, end: writersEnd, revision }),
       ])
-      return this.replace([...head.entries, ...writers.entries]) === origin.guards
+      if (this.replace([...head.entries, ...writers.entries]) === origin.guards) return 'same'
+      return origin.guards.startsWith(this.#digest.text) ? 'unknown' : 'changed'
     } catch (error) {
-      if (error instanceof StoreError && error.code === 'COMPACTED') return false
+      if (error instanceof StoreError && error.code === 'COMPACTED') return 'unknown'
       throw error
     }
   }

@@ -7,7 +7,11 @@ import { type Deletion, type DeletionGuard, pausedProblem } from '../../deletion
 import { StoreError } from '../../error.ts'
 import { type Kind, kinds } from '../../model.ts'
 import { isEphemeral } from '../../schema/host.ts'
+import { objectKey } from '../leveldb.ts'
 import type { Change, Reader } from '../store.ts'
+import { isIndependent } from './commit.ts'
+import { headKey } from './history.ts'
+import type { KeyValue } from './message.ts'
 
 /** The argument of `midonet repair --confirm`. */
 const source = 'store'
@@ -29,6 +33,24 @@ export function checkLoss(
     doubtful: !hasHead && gone > 0,
   }
   if (!guard.allows(source, removal)) throw new StoreError('HELD', pausedProblem(source, removal))
+}
+
+/**
+ * Returns whether a snapshot contradicts the objects that were read at `revision`: an object differs, although neither
+ * its key nor the head was written since. This reveals a restore even if etcd has compacted that revision.
+ */
+export function isRewound(
+  entries: readonly KeyValue[],
+  changes: readonly Change[],
+  revision: number,
+): boolean {
+  const lost = changes
+    .filter((change) => change.before !== undefined && !isIndependent(change))
+    // An object that this host has written may have undefined fields, which etcd's copy lacks.
+    .filter(({ before, value }) => JSON.stringify(before) !== JSON.stringify(value))
+  if (lost.length === 0) return false
+  const keys = new Set([headKey, ...lost.map(({ kind, id }) => objectKey(kind, id))])
+  return entries.some(({ key, modRevision }) => modRevision <= revision && keys.has(key))
 }
 
 /** Returns whether the loss of such objects matters. Port shares are created and deleted automatically. */

@@ -5,7 +5,7 @@ import { StoreError } from '../../error.ts'
 import { type EtcdAccess, EtcdClient } from './client.ts'
 import { Lease } from './lease.ts'
 import { openReplicaFile } from './replica.ts'
-import { EtcdStore } from './store.ts'
+import { EtcdStore, type WriteBack } from './store.ts'
 
 /** The settings of an etcd store besides its URL. */
 export interface EtcdOptions extends Omit<EtcdAccess, 'endpoints'> {
@@ -15,6 +15,8 @@ export interface EtcdOptions extends Omit<EtcdAccess, 'endpoints'> {
   readonly replicaDir?: string | undefined
   /** The guard that pauses mass deletions from etcd. */
   readonly held?: DeletionGuard | undefined
+  /** Adds the host's objects to an etcd that was restored. Without it, they are lost. */
+  readonly writeBack?: WriteBack | undefined
   /** The lifetime of the host's lease, a multiple of 1000; for tests. */
   readonly leaseMs?: number | undefined
 }
@@ -29,12 +31,13 @@ export async function openEtcdStore(url: string, options: EtcdOptions = {}): Pro
   const host = options.host ?? randomUUID()
   const lease = new Lease(client, host, options.leaseMs)
   const { objects, revision } = snapshot
-  const { held } = options
+  const { held, writeBack } = options
   const store = new EtcdStore({
     client,
     lease,
     host,
     held,
+    writeBack,
     replica: file,
     objects,
     revision,

@@ -16,14 +16,15 @@ import type { Problem } from '../../../text/problem/index.ts'
 import { DeletionGuard } from '../../deletion-guard.ts'
 import { StoreError } from '../../error.ts'
 import type { Kind, ObjectOf } from '../../model.ts'
-import { nameOf } from '../draft.ts'
-import type { Objects } from '../objects.ts'
+import { nameOf, Overlay } from '../draft.ts'
+import { Objects } from '../objects.ts'
 import { type Committer, TransactionQueue } from '../queue.ts'
 import type {
   Change,
   ChangeBatch,
   Draft,
   Entry,
+  Reader,
   Revision,
   Store,
   TransactOptions,
@@ -34,12 +35,12 @@ import { type Clock, realClock } from './clock.ts'
 import { decodeObject, differences } from './decode.ts'
 import { unreachable } from './error.ts'
 import { EphemeralRestorer } from './facts.ts'
-import { type Follower, ReplicationLoop } from './follow.ts'
+import { type Basis, type Follower, ReplicationLoop } from './follow.ts'
 import { headKey, type Origin } from './history.ts'
 import type { Lease } from './lease.ts'
-import { checkLoss, endLoss } from './loss.ts'
+import { checkLoss, endLoss, isRewound } from './loss.ts'
 import { type KeyValue, operationsMax, type WatchEvent } from './message.ts'
-import type { ReplicaFile } from './replica.ts'
+import { ReplicaFile } from './replica.ts'
 import { EtcdTransactions } from './transact.ts'
 
 const log = debug('midonet:etcd')
@@ -54,6 +55,17 @@ const retryMs = 100
 /** The codes of authentication errors, which waiting does not resolve. */
 const authErrors: ReadonlySet<string> = new Set(['PERMISSION_DENIED', 'UNAUTHENTICATED'])
 
+/** How long a write-back waits for its copy of etcd's content. */
+const openMs = 30_000
+
+/** The repair of etcd's content from the replica, after etcd has lost changes. */
+export interface WriteBack {
+  /** Decides before `snapshot` replaces the replica. `hasChanged` is true if it is certainly of another history. */
+  isNeeded(replica: Reader, snapshot: Reader, hasChanged: boolean): boolean
+  /** Writes to `store`, which has etcd's content. The replica does not change in the meantime. @throws StoreError */
+  run(replica: Reader, store: Store): Promise<void>
+}
+
 /** The dependencies and initial state of an etcd store. */
 export interface EtcdParts {
   readonly client: EtcdCalls
@@ -66,6 +78,9 @@ export interface EtcdParts {
   readonly clock?: Clock | undefined
   /** The guard that pauses mass deletions from etcd. */
   readonly held?: DeletionGuard | undefined
+  readonly writeBack?: WriteBack | undefined
+  /** The client and the lease belong to another store, and stay open. */
+  readonly isBorrowed?: boolean
 }
 
 /** A store that is replicated from etcd and commits to etcd. */
@@ -87,6 +102,8 @@ export class EtcdStore implements Store {
   #offlineSince: number
   #why: StoreError = unreachable('not connected yet')
   #closed: Promise<void> | undefined
+  /** The store through which a write-back is running. */
+  #restored: EtcdStore | undefined
 
   constructor(parts: EtcdParts) {
     this.#parts = parts
@@ -163,10 +180,15 @@ export class EtcdStore implements Store {
       await this.#queue.close()
       this.#transactions.close()
       this.#watchers.clear()
-      this.#parts.lease.close()
       const followed = this.#replication.close()
-      // Closing the client cancels the calls that the replication loop is waiting for.
-      this.#parts.client.close()
+      const stopped = this.#restored?.close()
+      this.#wake()
+      if (this.#parts.isBorrowed !== true) {
+        this.#parts.lease.close()
+        // Closing the client cancels the calls that the replication loop is waiting for.
+        this.#parts.client.close()
+      }
+      await stopped
       await followed
       await this.#parts.replica.close()
     })()
@@ -175,7 +197,7 @@ export class EtcdStore implements Store {
 
   /** Waits until the store is online, authentication fails, or `ms` have passed. Returns whether it is online. */
   async reached(ms: number): Promise<boolean> {
-    const isRejected = () => authErrors.has(this.#why.code)
+    const isRejected = () => authErrors.has(this.#why.code) || this.#closed !== undefined
     await this.#until(() => this.#online || isRejected(), this.#clock.now() + ms)
     return this.#online
   }
@@ -223,7 +245,8 @@ export class EtcdStore implements Store {
       get origin() {
         return store.#origin
       },
-      replace: (entries, origin) => this.#replace(entries, origin),
+      replace: (entries, origin, basis) => this.#replace(entries, origin, basis),
+      writeBack: () => this.#writeBack(),
       apply: (events, origin) => this.#apply(events, origin),
       online: (isOnline, why) => this.#setOnline(isOnline, why),
     }
@@ -238,11 +261,45 @@ export class EtcdStore implements Store {
     this.#wake()
   }
 
-  /** Applies a snapshot. @throws StoreError code `HELD` if it would delete too many objects */
-  #replace(entries: readonly KeyValue[], origin: Origin): void {
-    const changes = differences(this.#objects, entries)
+  /** @throws StoreError code `HELD` or `RECOVERING` if a snapshot must not replace the objects yet */
+  #checkSnapshot(entries: readonly KeyValue[], changes: readonly Change[], basis: Basis): void {
+    if (basis === 'writtenBack' || this.#objects.count === 0) return
+    const { host, writeBack } = this.#parts
+    // A removed host must stop at once, although its objects may be most of the topology.
+    if (changes.some(({ kind, id, value }) => kind === 'removedHost' && id === host && value))
+      return
     const hasHead = entries.some(({ key }) => key === headKey)
     checkLoss(this.#guard, this.#objects, changes, hasHead)
+    if (writeBack === undefined) return
+    const snapshot = new Overlay(this.#objects)
+    snapshot.absorb(changes)
+    const hasChanged = basis === 'otherHistory' || isRewound(entries, changes, this.etcdRevision)
+    if (writeBack.isNeeded(this.#objects, snapshot, hasChanged))
+      throw new StoreError('RECOVERING', { code: 'store-writing-back' })
+  }
+
+  /** Runs the write-back on a second store, so that the readers of this one keep seeing the replica. */
+  async #writeBack(): Promise<void> {
+    if (this.#closed !== undefined) return
+    const { client, lease, host, clock, writeBack } = this.#parts
+    const restored = new EtcdStore({
+      ...{ client, lease, host, clock, isBorrowed: true },
+      ...{ replica: new ReplicaFile(), objects: new Objects(), revision: 0, origin: undefined },
+    })
+    this.#restored = restored
+    try {
+      if (!(await restored.reached(openMs))) throw restored.failure
+      await writeBack?.run(this.#objects, restored)
+    } finally {
+      await restored.close()
+      this.#restored = undefined
+    }
+  }
+
+  /** See `Follower.replace`. */
+  #replace(entries: readonly KeyValue[], origin: Origin, basis: Basis): void {
+    const changes = differences(this.#objects, entries)
+    this.#checkSnapshot(entries, changes, basis)
     log('read revision %d: %d keys, %d changes', origin.revision, entries.length, changes.length)
     this.#origin = origin
     const commit = this.#transactions.inProgress

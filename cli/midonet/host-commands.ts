@@ -1,0 +1,69 @@
+/** `midonet host`: the listing, removal and readmission of the hosts of a cluster. */
+import type { Command } from 'commander'
+import type { HostRemoval } from '../../agent/host/removal.ts'
+import { escapeControls } from '../../text/escape.ts'
+import type { Client } from '../client.ts'
+import { type AgentOptions, agentCommand, printJson, withAgent } from './agent-command.ts'
+import { formatHosts, type HostObjects, hostRows } from './host-list.ts'
+
+type Options = AgentOptions & { readonly json?: boolean; readonly force?: boolean }
+
+const hostArgument = 'Name or id of the host'
+
+/** Adds the commands. */
+export function addHostCommands(program: Command): void {
+  const host = program.command('host').description('List and remove the hosts of the cluster')
+
+  agentCommand('list', host)
+    .description('List hosts with their agent state, port count and tunnel zones')
+    .action(async (options: Options) => {
+      const hosts = await withAgent(options, readHosts)
+      if (options.json === true) printJson(hostRows(hosts))
+      else console.log(formatHosts(hosts))
+    })
+
+  agentCommand('remove', host)
+    .description('Remove a host that will not return, and release its addresses and names')
+    .argument('<host>', hostArgument)
+    .option(
+      '--force',
+      'Remove the host although its agent is running, which disconnects its containers',
+    )
+    .action(async (text: string, options: Options) => {
+      const body = { host: text, force: options.force }
+      const result = await withAgent(options, (client) =>
+        client.call('POST', '/hosts/remove', body),
+      )
+      if (options.json === true) return printJson(result)
+      const { id, name, endpoints, networks } = result as HostRemoval
+      const parts = `${counted(endpoints, 'endpoint')} and ${counted(networks, 'network')}`
+      console.log(`removed host ${escapeControls(name)} (${id}) with ${parts}`)
+    })
+
+  agentCommand('admit', host)
+    .description('Allow a removed host to register again')
+    .argument('<host>', hostArgument)
+    .action(async (text: string, options: Options) => {
+      const body = { host: text }
+      const result = await withAgent(options, (client) => client.call('POST', '/hosts/admit', body))
+      if (options.json === true) return printJson(result)
+      const { id, name } = result as Pick<HostRemoval, 'id' | 'name'>
+      console.log(
+        `host ${escapeControls(name)} (${id}) may register again; create its networks and containers again`,
+      )
+    })
+}
+
+function counted(count: number, noun: string): string {
+  return `${count} ${noun}${count === 1 ? '' : 's'}`
+}
+
+/** Reads the topology objects for `midonet host list`. */
+async function readHosts(client: Client): Promise<HostObjects> {
+  const list = (kind: string) => client.list(kind)
+  const [hosts, zones, members, bindings, alive] = await Promise.all(
+    ['host', 'tunnelZone', 'zoneMember', 'binding', 'hostAlive'].map(list),
+  )
+  const known = { hosts, zones, members, bindings } as unknown as Omit<HostObjects, 'alive'>
+  return { ...known, alive: new Set(alive?.map(({ id }) => id)) }
+}
