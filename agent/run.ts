@@ -39,6 +39,8 @@ import { Addresses, type AddressWorker } from './dns/addresses.ts'
 import { DnsProxy, type DnsProxyHost } from './dns/proxy.ts'
 import { startDockerProxy } from './docker-proxy/proxy.ts'
 import { checkProxySocket } from './docker-proxy/socket-path.ts'
+import { removeDevice } from './encryption/device.ts'
+import { Encryption } from './encryption/encryption.ts'
 import { EventHistory } from './events/history.ts'
 import { EventRecorder } from './events/recorder.ts'
 import { FlowLog } from './flows/log.ts'
@@ -231,6 +233,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     restore: async (text) => restoreRunningHost({ ...(await opening), settings, links }, text),
     cluster: () => store.then(() => cluster),
     hosts: hostCommands(opening),
+    rotateKey: async () => (await opening).encryption.rotateKey(),
     console: () => pages,
     metrics: () => metrics.text(),
     events: ({ since, ...filter }) => recorder.list({ ...filter, sinceMs: since }),
@@ -266,6 +269,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     recorder.close()
     opened?.stopFollowing()
     opened?.membership.close()
+    opened?.encryption.close()
     await opened?.vteps.close()
     await opened?.speakers.close()
     await opened?.gateway.close()
@@ -330,6 +334,7 @@ interface Opened {
   readonly lookups: DnsProxy
   readonly recent: Recent
   readonly gateway: Gateway
+  readonly encryption: Encryption
   readonly speakers: Speakers
   readonly vteps: VtepControllers
   readonly openStack: OpenStack
@@ -351,7 +356,7 @@ async function openParts(
     openHostStore(settings, hostId, held, timers.lease, writeBack),
   )
   // If the store is unavailable, the old host record remains until `followHost` can update it.
-  const { underlay } = settings
+  const underlay = settings.encrypt === 'on' ? undefined : settings.underlay
   const describe = () => thisHost(hostId, links)
   const isKnown = await registerHost(store, describe(), underlay).catch((error) => {
     if (!(error instanceof StoreError)) throw error
@@ -363,12 +368,6 @@ async function openParts(
   const speakers = startSpeakers(settings, { id: hostId, store, links, held })
   // Learned routes must be restored first, or the worker would evict the flows that depend on them.
   await speakers.adopted
-  const { forwarding, lookups, recent } = startForwarding(
-    settings,
-    timers,
-    { store, hostId, links },
-    listener,
-  )
   const fastPath = openFastPath()
   const gateway = startGateway({
     store,
@@ -379,6 +378,14 @@ async function openParts(
     checkMs: timers.gatewayCheck,
     fastPath: { path: fastPath, isWanted: settings.fastPath === 'on' },
   })
+  const encryption = new Encryption(settings, { store, hostId, links, gateway })
+  await encryption.start()
+  const { forwarding, lookups, recent } = startForwarding(
+    settings,
+    timers,
+    { store, hostId, links },
+    listener,
+  )
   const { vtepCa: ca, vtepCert: cert, vtepKey: key } = settings
   const vteps = new VtepControllers(store, hostId, { ca, cert, key })
   const openStack = new OpenStack(settings, { store, hostId, links, held, forwarding })
@@ -389,6 +396,7 @@ async function openParts(
     lookups,
     recent,
     gateway,
+    encryption,
     fastPath,
     speakers,
     vteps,
@@ -421,6 +429,7 @@ function startForwarding(
       timers,
       stateDir,
       stateFile: stateFileOf(settings),
+      isEncryptedOnly: settings.encrypt === 'on',
     },
     listener,
     () => addresses.members(),
@@ -464,6 +473,7 @@ export async function clean(): Promise<void> {
     runDir: bgpFolder(settings),
   })
   removeTunnels()
+  removeDevice(openLinks())
   openFastPath().remove()
   for (const left of await removeAll({ links: openLinks() })) console.error(`midonet: ${left}`)
   for (const file of [stateFileOf(settings), addressFileOf(settings)]) rmSync(file, { force: true })

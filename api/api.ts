@@ -71,6 +71,8 @@ export interface ApiSettings {
   readonly cluster?: (() => Promise<ClusterSource>) | undefined
   /** Removes and admits hosts. */
   readonly hosts?: HostCommands | undefined
+  /** Replaces the host's WireGuard key. */
+  readonly rotateKey?: (() => Promise<unknown>) | undefined
   /** Returns the console's backend, or undefined while the agent is starting. */
   readonly console?: (() => ConsoleSource | undefined) | undefined
   /** Lists the recorded events of this host. */
@@ -123,6 +125,10 @@ export function createApi(settings: ApiSettings): Express {
     const sources = confirm?.(source) ?? []
     if (sources.length === 0) throw new ApiError('NOT_FOUND', nothingPaused(source))
     response.json({ text: `confirmed the deletions for ${sources.join(', ')}` })
+  })
+  app.post('/host-key/rotate', (_, response) => {
+    if (settings.rotateKey === undefined) throw new ApiError('NOT_FOUND', 'this host has no key')
+    return respond(response, settings.rotateKey())
   })
   app.get('/names', (_, response) => {
     response.json(Object.fromEntries(names?.() ?? []))

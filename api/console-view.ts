@@ -20,6 +20,8 @@ export interface ConsoleView {
   readonly now: string
   readonly hosts: readonly HostView[]
   readonly switches: readonly SwitchView[]
+  /** The WireGuard peers of the host that serves the console, unless its encryption is off. */
+  readonly encryption?: EncryptionView | undefined
 }
 
 /** The topology objects that the console shows. */
@@ -37,6 +39,7 @@ export interface HostView {
   readonly id: string
   readonly name: string
   readonly isAlive: boolean
+  readonly encrypt: 'off' | 'migrate' | 'on'
   readonly addresses: readonly string[]
   /** Undefined until the host has responded. */
   readonly report:
@@ -107,4 +110,15 @@ export interface PathHop {
   readonly kind: 'bridge' | 'router' | 'host'
   readonly id: string
   readonly name: string
+}
+
+/** The encryption between one host and the others. */
+export interface EncryptionView {
+  readonly warnings: readonly string[]
+  readonly peers: readonly {
+    readonly host: string
+    readonly state: 'encrypted' | 'connecting' | 'clear' | 'no-key'
+    readonly endpoint: string | undefined
+    readonly handshakeAgeS: number | undefined
+  }[]
 }

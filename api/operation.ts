@@ -69,6 +69,7 @@ const managedKinds: ReadonlySet<string> = new Set<Kind>([
   'host',
   'removedHost',
   'recovery',
+  'hostKey',
   'pool',
   'poolClaim',
   'address',

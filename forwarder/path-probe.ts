@@ -235,7 +235,9 @@ export function promisesOf({ peers, ports }: VirtualTopology): ReadonlyMap<strin
   for (const port of ports.values()) {
     const known = port.kind === 'bridge' ? promises.get(port.remote?.host ?? '') : undefined
     if (port.kind !== 'bridge' || port.remote === undefined || known === undefined) continue
-    promises.set(port.remote.host, Math.max(known, port.bridge.mtu || limits.usual))
+    // A network may be older than the encryption. Its senders are notified of the lower limit.
+    const most = port.remote.path?.encryptedMtu || Number.POSITIVE_INFINITY
+    promises.set(port.remote.host, Math.max(known, Math.min(port.bridge.mtu || limits.usual, most)))
   }
   return promises
 }

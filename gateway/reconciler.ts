@@ -366,7 +366,8 @@ export class Reconciler {
       return this.#rendered.ruleset
     // Containers on Docker's own bridges must not reach the tunnels either.
     const guardsTunnels = (state.tunnels?.length ?? 0) > 0 && environment.closed.length > 0
-    const isNeeded = state.uplinks.length > 0 || guardsTunnels
+    const isEncrypted = state.tunnels?.some(({ innerSubnet }) => innerSubnet) === true
+    const isNeeded = state.uplinks.length > 0 || guardsTunnels || isEncrypted
     this.#rendered = { state, ruleset: isNeeded ? renderRuleset(state, environment) : new Map() }
     this.#environment = environment
     return this.#rendered.ruleset

@@ -14,7 +14,7 @@ export function collectHelp(help: Help, words: readonly string[] = []): readonly
   const text = help(...words)
   // `midonet cli` has a command language instead of subcommands.
   const listed = words[0] === 'cli' ? '' : (text.split('\nCommands:\n')[1]?.split('\n\n')[0] ?? '')
-  const commands = (listed.match(/(?<=^ {2})[a-z]+/gm) ?? []).filter((name) => name !== 'help')
+  const commands = (listed.match(/(?<=^ {2})[a-z-]+/gm) ?? []).filter((name) => name !== 'help')
   return [{ words, text }, ...commands.flatMap((name) => collectHelp(help, [...words, name]))]
 }
 

@@ -50,8 +50,15 @@ export function sendAway(
 ): undefined {
   const { id } = port
   const { host, key, tunnel, path } = remote
-  if (tunnel === undefined || path === undefined) return sim.drop('no-tunnel')
-  sim.steps?.push({ code: 'tunnel-output', port: id, host, key })
+  if (tunnel === undefined || path === undefined)
+    return sim.drop(remote.lacksKey ? 'no-encrypted-tunnel' : 'no-tunnel')
+  sim.steps?.push({
+    code: 'tunnel-output',
+    port: id,
+    host,
+    key,
+    ...(path.encryptedMtu !== undefined && { isEncrypted: true }),
+  })
   if (fitsTunnel(sim, port, path)) sim.send(host, tunnel, path.output, errand)
   return undefined
 }

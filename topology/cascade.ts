@@ -14,6 +14,7 @@ const parts: readonly { readonly kind: Kind; readonly field: string; readonly of
   { kind: 'rule', field: 'chain', of: 'chain' },
   { kind: 'zoneMember', field: 'zone', of: 'tunnelZone' },
   { kind: 'portActive', field: 'id', of: 'port' },
+  { kind: 'hostKey', field: 'id', of: 'host' },
   { kind: 'hostAlive', field: 'id', of: 'host' },
   { kind: 'hostFormat', field: 'id', of: 'host' },
   { kind: 'groupedAddress', field: 'group', of: 'addressGroup' },

@@ -13,6 +13,7 @@
  *
  * Rules are separate objects, ordered within their chain by position.
  */
+
 import { z } from 'zod'
 import { advertisementSchema } from './schema/advertisement.ts'
 import {
@@ -62,6 +63,7 @@ import {
   tunnelZoneSchema,
   zoneMemberSchema,
 } from './schema/host.ts'
+import { hostKeySchema } from './schema/host-key.ts'
 import { mirrorSchema } from './schema/mirror.ts'
 import { natShareSchema } from './schema/nat-share.ts'
 import { neutronSchema, vmSchema } from './schema/neutron.ts'
@@ -253,6 +255,7 @@ export const schemas = {
   natShare: natShareSchema,
   removedHost: removedHostSchema,
   recovery: recoverySchema,
+  hostKey: hostKeySchema,
 } as const
 
 /** The name of an object type. */
@@ -264,6 +267,8 @@ export type ObjectOf<K extends Kind> = Objects[K]
 
 /** A host that runs an agent. */
 export type Host = ObjectOf<'host'>
+/** A host's WireGuard key and addresses. */
+export type HostKey = ObjectOf<'hostKey'>
 /** A host that an operator has removed. */
 export type RemovedHost = ObjectOf<'removedHost'>
 /** The write-back after the last restore of the store. */

@@ -52,6 +52,7 @@ const parsers: Parsers = {
   hostReport: parser('hostReport', schemas.hostReport),
   neutron: parser('neutron', schemas.neutron),
   recovery: parser('recovery', schemas.recovery),
+  hostKey: parser('hostKey', schemas.hostKey),
   removedHost: parser('removedHost', schemas.removedHost),
   natShare: parser('natShare', schemas.natShare),
 }

@@ -143,6 +143,7 @@ export function referencesOf({ kind, id, value }: Entry): readonly Reference[] {
       return [named('id', 'vtep', id), named('host', 'host', value.host)]
     case 'groupedAddress':
       return [named('group', 'addressGroup', value.group)]
+    case 'hostKey':
     case 'hostAlive':
     case 'hostFormat':
     case 'reportRequest':
@@ -265,6 +266,11 @@ export function claimsOf({ kind, value }: Entry): readonly Claim[] {
           problem: `address ${value.address} belongs to another host in zone ${value.zone}; use a unique address`,
         },
       ]
+    case 'hostKey':
+      return [value.publicKey, value.address].map((one) => ({
+        mark: `host key ${one}`,
+        problem: `${one} belongs to the WireGuard interface of another host; run midonet status on both`,
+      }))
     case 'port':
       return value.kind === 'bridge' ? staticEntryClaims(value) : []
     case 'rule': {

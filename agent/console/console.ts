@@ -67,7 +67,7 @@ export class Console {
 
   /** Returns the data of all pages, without the parts whose stamps are in the list `known`. */
   async view(known: string): Promise<ConsoleView> {
-    const { store, vteps } = this.#parts
+    const { store, vteps, encryption } = this.#parts
     const reports = await this.#reports.collect()
     const { topology, traffic } = this.#current(reports)
     const hosts = store.list('host').map(({ id, name }) => {
@@ -77,7 +77,8 @@ export class Console {
         .flatMap((one) => (one.host === id ? one.address : []))
       const isAlive = report !== undefined || store.get('hostAlive', id) !== undefined
       const omitted = { talks: undefined, refused: undefined, traffic: undefined }
-      return { id, name, isAlive, addresses, report: report && { ...report, ...omitted } }
+      const encrypt = store.get('hostKey', id)?.mode ?? ('off' as const)
+      return { id, name, isAlive, addresses, encrypt, report: report && { ...report, ...omitted } }
     })
     const stamps = known.split(',')
     return {
@@ -88,6 +89,7 @@ export class Console {
       now: new Date().toISOString(),
       hosts: hosts.sort((a, b) => a.name.localeCompare(b.name)),
       switches: vteps?.status() ?? [],
+      encryption: encryption?.status(),
     }
   }
 

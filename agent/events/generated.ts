@@ -13,7 +13,7 @@ import { tenantLink } from '../../topology/uplink.ts'
 /** The kinds that only hold the agents' bookkeeping. */
 const internalKinds: ReadonlySet<Kind> = new Set([
   ...(['pool', 'poolClaim', 'address', 'dockerName', 'uplink', 'removedHost'] as const),
-  ...(['natShare', 'recovery', 'neutron', 'vtepPort'] as const),
+  ...(['hostKey', 'natShare', 'recovery', 'neutron', 'vtepPort'] as const),
 ])
 
 /** Returns whether changes to a kind can be events. */

@@ -85,7 +85,7 @@ export type DenyReason =
 
 const hostDropTexts: Readonly<Record<HostDrop, string>> = {
   'foreign-source': "the host drops sources that are not in the router's subnets",
-  'tunnel-port': 'containers may not use the UDP port of the tunnels',
+  'tunnel-port': 'containers may not use the UDP port or the inner addresses of the tunnels',
   'unpublished-port': 'the host forwards only published ports into a MidoNet network',
   'isolated-network': 'a network of another driver is reachable only through its published ports',
 }

@@ -23,7 +23,8 @@ import { defaultZone, joinDefaultZone } from './underlay.ts'
 const log = createDebug('midonet:host')
 
 /** The interfaces that the agent or Docker creates. They are transient and never carry tunnels. */
-const managedInterface = /^(lo|m[npub][0-9a-f]{11}|veth.*|docker0|br-[0-9a-f]{12}|midonet.*|mt-.*)$/
+const managedInterface =
+  /^(lo|m[npub][0-9a-f]{11}|veth.*|docker0|br-[0-9a-f]{12}|midonet.*|mt-(?!wg$).*)$/
 
 const since = new Date(performance.timeOrigin).toISOString()
 

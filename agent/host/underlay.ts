@@ -1,8 +1,10 @@
 /** Automatic membership in the default tunnel zone, which connects all hosts. */
+
 import { contains, networkOf, parseCidr, parseIp, parseIpv6 } from '../../packet/address.ts'
 import { contains6, parseCidr6 } from '../../packet/address6.ts'
 import type { Host } from '../../topology/model.ts'
 import { zoneMemberId } from '../../topology/schema/host.ts'
+import { wireGuardInterface } from '../../topology/schema/host-key.ts'
 import type { Draft } from '../../topology/store/store.ts'
 
 /** The id and name of the zone. The first host creates the zone, and no agent changes it afterwards. */
@@ -23,7 +25,10 @@ export function isInnerSubnet(text: string): boolean {
 
 /** Returns the host's address that matches the underlay setting, or undefined if there is none. */
 export function underlayAddress({ interfaces = [] }: Host, underlay: string): string | undefined {
-  const own = interfaces.flatMap(({ addresses }) => addresses).map((cidr) => cidr.split('/')[0])
+  const own = interfaces
+    .filter(({ name }) => name !== wireGuardInterface)
+    .flatMap(({ addresses }) => addresses)
+    .map((cidr) => cidr.split('/')[0])
   return own.find((address) => address !== undefined && isIn(address, underlay))
 }
 

@@ -23,6 +23,7 @@ import type { Store } from '../../topology/store/store.ts'
 import type { Cluster } from '../cluster/cluster.ts'
 import type { DnsProxy } from '../dns/proxy.ts'
 import type { Membership } from '../host/membership.ts'
+import type { Encryption } from '../encryption/encryption.ts'
 import type { OpenStack } from '../openstack/openstack.ts'
 import type { Settings } from '../settings.ts'
 import { version } from '../version.ts'
@@ -43,6 +44,7 @@ export interface Parts {
   readonly forwarding?: WorkerSupervisor
   readonly lookups?: DnsProxy
   readonly gateway?: Gateway
+  readonly encryption?: Encryption
   readonly speakers?: Speakers
   readonly vteps?: VtepControllers
   readonly openStack?: OpenStack
@@ -119,6 +121,7 @@ export async function collectStatus(parts: Parts, { check = false } = {}): Promi
     fastPath: parts.gateway?.fastPath,
     sessions: parts.speakers?.sessions() ?? [],
     vteps: parts.vteps?.status() ?? [],
+    encryption: parts.encryption?.status(),
     forwarding,
     repairs: repairsOf(parts),
     passes: {
@@ -139,6 +142,7 @@ export function repairsOf({
   driver,
   forwarding,
   gateway,
+  encryption,
   speakers,
   openStack,
 }: Parts): Status['repairs'] {
@@ -147,6 +151,7 @@ export function repairsOf({
     ...(forwarding?.repairs ?? []),
     ...(openStack?.repairs ?? []),
     ...(gateway?.repairs ?? []),
+    ...(encryption?.repairs ?? []),
     ...(speakers?.repairs ?? []),
   ].toSorted((a, b) => (a.time < b.time ? -1 : 1))
 }
@@ -171,6 +176,7 @@ export function problemsOf(
     ...(forwarder?.problems ?? []).map((problem) => withContainerNames(problem, driver)),
     ...(store === undefined ? [] : findPathProblems(store, forwarder?.paths ?? [])),
     ...(parts.gateway?.status().problems ?? []),
+    ...(parts.encryption?.problems ?? []),
     ...(parts.speakers?.problems ?? []),
     ...(parts.vteps?.problems ?? []),
     ...(parts.openStack?.problems ?? []),

@@ -76,6 +76,7 @@ export async function measure(parts: Parts): Promise<readonly Measured[]> {
       Number(store !== undefined && store.problem === undefined),
     ],
     ['store_revision', 'Store revision on this host.', store?.revision],
+    ...measureEncryption(parts, hostName(hostId)),
     ...measureGateways(parts),
     ...(store === undefined ? [] : measureTopology(store, names, hostId)),
   ]
@@ -85,6 +86,37 @@ function measureLimited(uses: readonly PortUse[], names: Names): readonly Sample
   return uses
     .filter(({ refused }) => refused > 0)
     .map(({ port, refused }) => [{ container: displayName(port, names) }, refused])
+}
+
+function measureEncryption({ encryption }: Parts, from: string): readonly Measured[] {
+  const peers = encryption?.status()?.peers ?? []
+  const byPeer = (sampleValue: (peer: (typeof peers)[number]) => number | undefined) =>
+    peers.flatMap((peer): Sample[] => {
+      const value = sampleValue(peer)
+      return value === undefined ? [] : [[{ from, to: peer.host }, value]]
+    })
+  return [
+    [
+      'peer_encrypted',
+      'Whether the tunnel to the remote host uses WireGuard and has a session.',
+      byPeer(({ state }) => Number(state === 'encrypted')),
+    ],
+    [
+      'peer_handshake_age_seconds',
+      'Time since the last WireGuard handshake with the remote host.',
+      byPeer(({ handshakeAgeS }) => handshakeAgeS),
+    ],
+    [
+      'peer_received_bytes_total',
+      'Bytes that WireGuard has received from the remote host.',
+      byPeer(({ receivedBytes }) => receivedBytes),
+    ],
+    [
+      'peer_sent_bytes_total',
+      'Bytes that WireGuard has sent to the remote host.',
+      byPeer(({ sentBytes }) => sentBytes),
+    ],
+  ]
 }
 
 function measureGateways({ speakers, vteps }: Parts): readonly Measured[] {

@@ -7,6 +7,7 @@ import { escapeControls, joinLines } from '../../text/escape.ts'
 import type { ProblemDetail } from '../../text/problem/index.ts'
 import type { Repair } from '../../text/repair.ts'
 import type { EgressMode } from '../../topology/schema/docker.ts'
+import { type EncryptionStatus, summarizeEncryption } from '../encryption/status.ts'
 import type { DatapathStatus, ForwardingStatus } from '../worker/supervisor.ts'
 
 /** A network's entry in the status. */
@@ -99,6 +100,8 @@ export interface Status {
   readonly sessions: readonly SessionStatus[]
   /** Hardware switches. Agents of earlier versions omit this field. */
   readonly vteps?: readonly VtepStatus[]
+  /** Present unless the setting `encrypt` is off. */
+  readonly encryption?: EncryptionStatus | undefined
   readonly forwarding: ForwardingStatus | undefined
   readonly repairs: readonly Repair[]
   /** Completed periodic checks since the agent started. Agents of earlier versions omit it. */
@@ -144,6 +147,7 @@ export function formatStatus(status: Status): string {
     ...formatConnections(status),
     ...formatSessions(status.sessions),
     ...formatVteps(status.vteps),
+    ...formatPeers(status),
     ...formatFastPath(status),
     ...(forwarder?.tunnels ?? []).map(
       ({ interface: name, problem }) => `tunnel ${name}: ${problem ?? 'up'}`,
@@ -202,6 +206,38 @@ export function formatFastPath({ fastPath }: Status): readonly string[] {
       ? `active on ${devices.join(', ')}`
       : `disabled for new connections: ${obstacle}`
   return [`fast path (experimental) ${state} (${connections} open)`]
+}
+
+/** Formats the encryption as one line and its warnings, or as no line if it is off. */
+export function formatEncryption({ encryption }: Status): readonly string[] {
+  if (encryption === undefined) return []
+  return [summarizeEncryption(encryption), ...encryption.warnings.map((one) => `WARNING ${one}`)]
+}
+
+/** Formats the encryption in full after an empty line. Returns no lines if it is off. */
+function formatPeers(status: Status): readonly string[] {
+  if (status.encryption === undefined) return []
+  const { publicKey, address, endpoint, mtu, peers } = status.encryption
+  const larger = status.networks.filter((network) => mtu !== undefined && network.mtu > mtu)
+  const names = [...new Set(larger.map(({ name, id }) => name ?? short(id)))].join(', ')
+  const rows = peers.map((peer) => [
+    peer.host,
+    peer.state,
+    peer.address ?? '-',
+    peer.endpoint ?? '-',
+    peer.handshakeAgeS === undefined ? 'never' : `${duration(peer.handshakeAgeS)} ago`,
+    ...[peer.receivedBytes, peer.sentBytes].map(String),
+  ])
+  const head = ['PEER', 'STATE', 'INNER ADDRESS', 'ENDPOINT', 'HANDSHAKE', 'RECEIVED', 'SENT']
+  return [
+    '',
+    ...formatEncryption(status),
+    ...(publicKey
+      ? [`public key ${publicKey}, inner address ${address}, endpoint ${endpoint}`]
+      : []),
+    ...(names ? [`networks whose MTU exceeds the path MTU ${mtu} between hosts: ${names}`] : []),
+    ...(rows.length === 0 ? [] : table(head, rows)),
+  ]
 }
 
 /** Formats the VIPs of load balancers as a table after an empty line. Returns no lines if there are none. */

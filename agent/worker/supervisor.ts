@@ -13,6 +13,7 @@ import type { ResolvedAddress } from '../../simulator/compile/port-policy.ts'
 import { errorMessage } from '../../text/error.ts'
 import { type Repair, recordRepair } from '../../text/repair.ts'
 import type { Kind } from '../../topology/model.ts'
+import { encryptedZone } from '../../topology/schema/host-key.ts'
 import type { Change, ChangeBatch, Revision, Store } from '../../topology/store/store.ts'
 import { LearnedStateWriter } from '../writeback/learned-state.ts'
 import { writeMemberHealth } from '../writeback/member-health.ts'
@@ -282,7 +283,11 @@ export class WorkerSupervisor {
     })
     worker.on('exit', () => this.#restart(worker))
     this.#sent = this.#store.revision
-    this.#post({ kind: 'snapshot', batch: snapshotOf(this.#store), resolved: this.#resolved() })
+    this.#post({
+      kind: 'snapshot',
+      batch: snapshotOf(this.#store, this.#settings),
+      resolved: this.#resolved(),
+    })
   }
 
   #restart(worker: Worker): void {
@@ -301,7 +306,7 @@ export class WorkerSupervisor {
   }
 
   #feed(batch: ChangeBatch): void {
-    const changes = batch.changes.filter((change) => kindsForwarded.has(change.kind))
+    const changes = batch.changes.filter((change) => isForwarded(change, this.#settings))
     if (changes.length === 0 || this.#worker === undefined) return
     this.#sent = batch.revision
     this.#post({ kind: 'batch', batch: { revision: batch.revision, changes } })
@@ -418,11 +423,18 @@ export class WorkerSupervisor {
 
 const wakeToken = new Uint8Array(new BigUint64Array([1n]).buffer)
 
-function snapshotOf(store: Store): ChangeBatch {
+function snapshotOf(store: Store, settings: WorkerSettings): ChangeBatch {
   const changes: Change[] = []
   // The type checker cannot see that the kind and the value match.
   for (const kind of kindsForwarded)
     for (const value of store.list(kind))
       changes.push({ kind, id: value.id, value, before: undefined } as Change)
-  return { revision: store.revision, changes }
+  return { revision: store.revision, changes: changes.filter((one) => isForwarded(one, settings)) }
+}
+
+/** An outdated replica or a restored backup may list an encrypting host in a zone that is not encrypted. */
+function isForwarded(change: Change, { hostId, isEncryptedOnly }: WorkerSettings): boolean {
+  if (change.kind !== 'zoneMember' || !isEncryptedOnly) return kindsForwarded.has(change.kind)
+  const member = change.value ?? change.before
+  return member?.host !== hostId || member.zone === encryptedZone
 }

@@ -40,6 +40,8 @@ export interface WorkerSettings extends DatapathSettings {
   readonly portConnectionLimit: number
   /** The path of the flow state file. */
   readonly stateFile: string
+  /** True if the host must use no tunnel zone but the encrypted one. */
+  readonly isEncryptedOnly?: boolean
   readonly timers: Timers
 }
 

@@ -1,4 +1,5 @@
 import { release } from 'node:os'
+import { summarizeEncryption } from '../../agent/encryption/status.ts'
 import { readSettings } from '../../agent/settings.ts'
 import type { Status } from '../../agent/status/status.ts'
 import { table } from '../../agent/status/status.ts'
@@ -34,6 +35,7 @@ type CheckResult = Omit<Finding, 'what'>
 const codesOf: Readonly<Record<string, RegExp>> = {
   agent: /^(agent-starting|forwarding-stopped)$/,
   docker: /^docker-(not-responding|sync-failed)$/,
+  encryption: /^encryption-/,
   firewall: /^(firewall|gateway-failed|forwarding-disabled)/,
   store: /^(store|etcd|replica)-|-store$/,
   tunnels: /^(tunnel-|underlay-|path-mtu-|host-unreachable)/,
@@ -87,6 +89,7 @@ export async function runChecks(
     withAgent(() => checkStore(client)),
   )
   await check('tunnels', withAgent(checkTunnels))
+  if (status?.encryption !== undefined) await check('encryption', withAgent(checkEncryption))
   const isStoreBroken = findings.some(({ what, state }) => what === 'store' && state === 'problem')
   await check(
     'stream',
@@ -201,4 +204,15 @@ function checkTunnels({ forwarding }: Status): CheckResult {
   const { length } = forwarding?.forwarder?.paths ?? []
   if (length === 0) return { state: 'not tried', detail: 'there are no other hosts' }
   return { state: 'ok', detail: `${length} of ${length} hosts receive full-size packets` }
+}
+
+function checkEncryption({ encryption }: Status): CheckResult {
+  if (encryption === undefined) return { state: 'not tried', detail: 'encryption is off' }
+  const { warnings, peers } = encryption
+  const others = peers.flatMap(({ host, state }) =>
+    state === 'encrypted' ? [] : `${host}: ${state}`,
+  )
+  const notes = [...others, ...warnings]
+  const detail = [summarizeEncryption(encryption), ...notes].join('; ')
+  return { state: notes.length === 0 ? 'ok' : 'warning', detail }
 }

@@ -12,7 +12,7 @@ const hostArgument = 'Name or id of the host'
 
 /** Adds the commands. */
 export function addHostCommands(program: Command): void {
-  const host = program.command('host').description('List and remove the hosts of the cluster')
+  const host = program.command('host').description('Manage the hosts of the cluster')
 
   agentCommand('list', host)
     .description('List hosts with their agent state, port count and tunnel zones')
@@ -51,6 +51,15 @@ export function addHostCommands(program: Command): void {
       console.log(
         `host ${escapeControls(name)} (${id}) may register again; create its networks and containers again`,
       )
+    })
+
+  agentCommand('rotate-key', host)
+    .description("Replace this host's WireGuard key, which can pause its traffic for a few seconds")
+    .action(async (options: AgentOptions & { readonly json?: boolean }) => {
+      const rotate = (client: Client) => client.call('POST', '/host-key/rotate', {})
+      const result = await withAgent(options, rotate)
+      if (options.json === true) printJson(result)
+      else console.log(`The new public key is ${Object(result).publicKey}`)
     })
 }
 

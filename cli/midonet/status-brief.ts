@@ -5,6 +5,7 @@
 import {
   duration,
   type EndpointStatus,
+  formatEncryption,
   formatFastPath,
   formatSessions,
   formatVips,
@@ -42,6 +43,7 @@ export function formatBrief(
     `${host.name}: ${summaryOf(status.ready, problems.length)}`,
     ...problems.map((problem) => `PROBLEM ${problem}`),
     `midonet ${status.version}, up ${duration(status.upS)}, datapath ${datapath.kind}, store ${kept}`,
+    ...formatEncryption(status),
     ...formatFastPath(status),
   ]
   const networkTable = table(

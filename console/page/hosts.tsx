@@ -21,6 +21,7 @@ export function Hosts({ view }: PageProps) {
             <Badge tone={isAlive ? 'good' : 'bad'}>{isAlive ? 'running' : 'down'}</Badge>
           ),
           Underlay: ({ addresses }) => addresses.join(', '),
+          Encryption: ({ encrypt }) => encrypt,
           Version: ({ report }) => report?.version,
           Datapath: ({ report }) => report?.datapath,
           Store: ({ report }) => report?.store,
@@ -41,6 +42,7 @@ export function Hosts({ view }: PageProps) {
           ),
         }}
       />
+      <Encryption view={view} />
       <Gateways view={view} />
     </>
   )
@@ -57,6 +59,41 @@ export function MissingReports({ view }: { view: View }) {
       No report yet from {names.join(', ')}. An agent that is too old for the console never sends
       one.
     </p>
+  )
+}
+
+const peerStates = {
+  encrypted: 'encrypted',
+  connecting: 'no session',
+  clear: 'not encrypted',
+  'no-key': 'no key',
+} as const
+
+/** Shows the WireGuard peers of the host that serves the console. */
+function Encryption({ view: { encryption } }: Pick<PageProps, 'view'>) {
+  if (encryption === undefined) return null
+  return (
+    <>
+      <h2>Encryption from this host</h2>
+      {encryption.warnings.map((warning) => (
+        <p key={warning} class="notice">
+          {warning}
+        </p>
+      ))}
+      <Table
+        name="Encryption"
+        rows={encryption.peers}
+        empty="There are no other hosts."
+        columns={{
+          To: ({ host }) => host,
+          State: ({ state }) => (
+            <Badge tone={state === 'encrypted' ? 'good' : 'bad'}>{peerStates[state]}</Badge>
+          ),
+          Endpoint: ({ endpoint }) => endpoint,
+          Handshake: ({ handshakeAgeS: age }) => (age === undefined ? 'never' : `${age} s ago`),
+        }}
+      />
+    </>
   )
 }
 

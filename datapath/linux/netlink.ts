@@ -351,6 +351,16 @@ export class NetlinkSocket {
   }
 }
 
+/** Runs requests on a socket that is closed afterwards. */
+export function withSocket<T>(protocol: number, work: (socket: NetlinkSocket) => T): T {
+  const socket = new NetlinkSocket(protocol)
+  try {
+    return work(socket)
+  } finally {
+    socket.close()
+  }
+}
+
 /** The end of a dump carries the errno that ended it early, if one did. */
 function checkDone(name: string, { payload }: NetlinkMessage): void {
   const result = (payloadU32(payload) ?? 0) | 0

@@ -11,9 +11,9 @@ import {
   decodeAttributes,
   findAttribute,
   flag,
-  NetlinkSocket,
   PayloadWriter,
   payloadU32,
+  withSocket,
 } from './netlink.ts'
 import { linkHeader, message, routeProtocol } from './rtnetlink.ts'
 
@@ -104,15 +104,6 @@ export function changeWireGuard(name: string, changes: readonly DeviceChange[]):
     for (const change of changes)
       socket.change(`set the ${change.kind} of ${name}`, family, 0, encodeChange(name, change))
   })
-}
-
-function withSocket<T>(protocol: number, work: (socket: NetlinkSocket) => T): T {
-  const socket = new NetlinkSocket(protocol)
-  try {
-    return work(socket)
-  } finally {
-    socket.close()
-  }
 }
 
 /** Writes struct genlmsghdr and the name of the device. */

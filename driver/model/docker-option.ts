@@ -10,6 +10,7 @@ import { gatewayModeKeys } from '../../topology/host-access.ts'
 import type { Network } from '../../topology/model.ts'
 import { everyAddress } from '../../topology/published.ts'
 import { sourceAddressKeys } from '../../topology/source-address.ts'
+import type { Reader } from '../../topology/store/store.ts'
 import { DriverError } from '../error.ts'
 import { readHostAddress } from '../request.ts'
 
@@ -76,9 +77,8 @@ const checks: Readonly<Record<string, Check>> = {
   [`${docker}enable_ipv6`]: unsupported('use --ipv6'),
   [`${docker}internal`]: unsupported('use --internal'),
   [`${docker}driver.overlay.vxlanid_list`]: unsupported('tunnel keys are assigned automatically'),
-  encrypted: unsupported(
-    'traffic between hosts is not encrypted; set MIDONET_UNDERLAY to an encrypted network such as WireGuard',
-  ),
+  // `checkEncrypted` needs the store. Like Docker's overlay driver, it treats any value as a request.
+  encrypted: () => undefined,
   parent: unsupported(
     'attach a host interface to the virtual bridge with midonet ctl --bind-port PORT INTERFACE',
   ),
@@ -102,6 +102,23 @@ export function checkDockerOptions(
     const what = `midonet: option ${key}=${String(value).slice(0, 80)}`
     throw new DriverError('INVALID_OPTION', `${what}: ${problem}`)
   }
+}
+
+/** Checks that all tunnels are encrypted if a new network asks for that. @throws DriverError */
+export function checkEncrypted(
+  reader: Reader,
+  host: string,
+  given: Readonly<Record<string, unknown>>,
+): void {
+  if (!Object.hasOwn(given, 'encrypted')) return
+  const hosts = [host, ...reader.list('zoneMember').map((member) => member.host)]
+  const clear = hosts.find((id) => reader.get('hostKey', id)?.mode !== 'on')
+  if (clear === undefined) return
+  const name = reader.get('host', clear)?.name ?? clear
+  throw new DriverError(
+    'INVALID_OPTION',
+    `midonet: option encrypted: traffic from host ${name} is not encrypted; set MIDONET_ENCRYPT=on on all hosts`,
+  )
 }
 
 /**

@@ -8,6 +8,7 @@
  * The same steps run twice: on a draft that is discarded, to find all conflicts, and then in transactions. Each
  * step decides from what the cluster has at that time, so a merge can be repeated, and hosts can join concurrently.
  */
+
 import { listComplete, updateMembers } from '../../topology/address-group.ts'
 import { addressOf } from '../../topology/cidr.ts'
 import type { Endpoint, Kind, Pool } from '../../topology/model.ts'
@@ -16,6 +17,7 @@ import { hostGroupId, internetChainId } from '../../topology/policy/ids.ts'
 import { staticAddressesOf, staticEntryMark, tunnelKeyMark } from '../../topology/references.ts'
 import { byName, networksOverlapping, referrers } from '../../topology/referrers.ts'
 import { tunnelKeysLike } from '../../topology/schema/host.ts'
+import { encryptedZone } from '../../topology/schema/host-key.ts'
 import { Overlay } from '../../topology/store/draft.ts'
 import type { Draft, Entry, Reader, Store } from '../../topology/store/store.ts'
 import { exportedKinds, putEntry } from '../../topology/store/transfer.ts'
@@ -90,7 +92,9 @@ async function planOf(cluster: Store, live: Reader, hostId: string): Promise<Pla
   )
   // Names come last, because storing them fills the peer groups.
   const names = entries.filter(({ kind }) => kind === 'dockerName')
-  const others = entries.filter(({ kind }) => kind !== 'dockerName')
+  // The host's address inside WireGuard may be taken in the cluster. Its agent then chooses another one.
+  const isInner = (one: Entry) => one.kind === 'zoneMember' && one.value.zone === encryptedZone
+  const others = entries.filter((one) => one.kind !== 'dockerName' && !isInner(one))
   const units = [
     ...orderUnits(others, cluster.changesMax ?? Infinity),
     ...[...names, ...namesAround(cluster, own)].map((entry) => [entry]),

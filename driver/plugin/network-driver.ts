@@ -12,6 +12,7 @@ import type { Draft } from '../../topology/store/store.ts'
 import { type Call, type DriverContext, limits } from '../context.ts'
 import { DriverError } from '../error.ts'
 import { resolveName } from '../model/attach.ts'
+import { checkEncrypted } from '../model/docker-option.ts'
 import {
   bindEndpoint,
   createEndpoint,
@@ -97,7 +98,7 @@ export async function createNetworkCall(context: DriverContext, body: unknown): 
 
 /** Validates the options of a new network. Docker may repeat the call for an existing network. @throws DriverError */
 export function checkNew(
-  { store, links }: DriverContext,
+  { store, links, host }: DriverContext,
   { NetworkID, Options }: NetworkRequest,
   plan: NetworkPlan,
 ): void {
@@ -105,6 +106,7 @@ export function checkNew(
   checkUserOptions(Options, plan.options)
   if (plan.swarm === true && networkNameKey in plan.options.given)
     throw new DriverError('INVALID_OPTION', swarmHasNoName)
+  checkEncrypted(store, host, userOptionsOf(Options))
   checkSourceAddresses(store, links, plan)
   if (Options['com.docker.network.enable_ipv4'] === false && plan.subnets6.length === 0)
     throw new DriverError(

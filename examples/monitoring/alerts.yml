@@ -26,6 +26,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: 'The tunnel from {{ $labels.from }} to {{ $labels.to }} is down; check the firewalls between them.'
+      - alert: MidonetPeerNotEncrypted
+        expr: midonet_peer_encrypted == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.from }} has no encrypted tunnel to {{ $labels.to }}; run midonet status on both.'
       - alert: MidonetFlowsNearLimit
         expr: midonet_flows / midonet_flows_limit > 0.9
         for: 10m

@@ -62,6 +62,7 @@ export class DesiredHost {
     const isChanged = changes.some(
       (change) =>
         change.kind === 'tunnelZone' ||
+        (change.kind === 'hostKey' && change.id === this.#host) ||
         (change.kind === 'zoneMember' &&
           [change.before?.host, change.value?.host].includes(this.#host)),
     )

@@ -3,7 +3,7 @@
 import { isDeepStrictEqual } from 'node:util'
 import { tunnelPorts } from '../../packet/vxlan.ts'
 import { cachedByIdentity } from '../../text/cache.ts'
-import { hostCidr, isIpv6, isWithin } from '../../topology/cidr.ts'
+import { addressOf, hostCidr, isIpv6, isWithin, subnetOf } from '../../topology/cidr.ts'
 import type { PortMapping, Uplink } from '../../topology/model.ts'
 import { compareScope, everyAddress, scopeOf } from '../../topology/published.ts'
 import type { Reader } from '../../topology/store/store.ts'
@@ -84,6 +84,8 @@ export interface DesiredTunnel {
   readonly address: string
   /** Undefined for GRE. */
   readonly udpPort: number | undefined
+  /** The subnet of the addresses inside WireGuard, if the tunnel is encrypted. */
+  readonly innerSubnet?: string
 }
 
 /** The tunnels, uplinks and port mappings that a host should have. */
@@ -140,8 +142,18 @@ export function composeState(
   }
 }
 
-/** Returns a host's ends of its tunnel zones. */
+/** Returns a host's ends of its tunnel zones. That of the encrypted zone must be guarded before the host joins. */
 export function tunnelsOf(store: Reader, host: string): readonly DesiredTunnel[] {
+  const inner = store.get('hostKey', host)?.address
+  const ends = zoneEndsOf(store, host)
+  if (inner === undefined) return ends
+  return [
+    ...ends,
+    { address: addressOf(inner), udpPort: tunnelPorts.vxlan, innerSubnet: subnetOf(inner) },
+  ]
+}
+
+function zoneEndsOf(store: Reader, host: string): readonly DesiredTunnel[] {
   return store.list('zoneMember').flatMap(({ host: member, zone, address }) => {
     const found = member === host ? store.get('tunnelZone', zone) : undefined
     if (found === undefined) return []

@@ -10,6 +10,7 @@ import { formatIp, parseIp, parseIpv6 } from '../../packet/address.ts'
 import { cachedByIdentity } from '../../text/cache.ts'
 import { addressOf, hostCidr, isIpv6, lengthOf, subnetOf } from '../../topology/cidr.ts'
 import { everyAddress, loopback6, scopeOf } from '../../topology/published.ts'
+import { wireGuardInterface } from '../../topology/schema/host-key.ts'
 import { addTree, type Chains, linesOf, type TreeEntry } from './chain-tree.ts'
 import type { DesiredPortMapping, DesiredState, DesiredTunnel, DesiredUplink } from './desired.ts'
 import { findEgressSource } from './source-address.ts'
@@ -57,6 +58,7 @@ export function renderRuleset(
     addChain(chains, 'broadcast_to_host', undefined, lan.map(broadcastRule))
   }
   if (tunnels.length > 0) addTunnelChains(chains, tunnels, closed, lookalikes)
+  for (const { innerSubnet } of tunnels) if (innerSubnet) addInnerChains(chains, innerSubnet)
   // This runs before Docker's chain, which would send the published ports of Swarm services to its load
   // balancer.
   addChain(chains, 'prerouting', 'type nat hook prerouting priority dstnat - 10', [
@@ -304,6 +306,27 @@ function addTunnelChains(
     'ct status & (snat | dnat) == 0 accept',
     ...new Set(translated),
   ])
+}
+
+/**
+ * Adds the chains that confine the inner addresses to WireGuard. The tunnel socket listens on all interfaces and
+ * trusts these addresses, and the host must not encrypt a packet on behalf of a container or a neighbor.
+ */
+function addInnerChains(chains: Chains, subnet: string): void {
+  const drop = `counter drop ${comment('inner address outside WireGuard')}`
+  const confine = (side: 'iifname' | 'oifname') =>
+    ['saddr', 'daddr'].map(
+      (field) => `ip ${field} ${subnet} ${side} != "${wireGuardInterface}" ${side} != "lo" ${drop}`,
+    )
+  addChain(chains, 'inner_ingress', 'type filter hook prerouting priority raw', confine('iifname'))
+  addChain(
+    chains,
+    'inner_forward',
+    'type filter hook forward priority filter',
+    ['iifname', 'oifname'].map((side) => `${side} "${wireGuardInterface}" ${drop}`),
+  )
+  const last = 'type filter hook postrouting priority srcnat + 10'
+  addChain(chains, 'inner_egress', last, confine('oifname'))
 }
 
 function forwardRules(closed: readonly string[], lookalikes: readonly string[]): readonly string[] {

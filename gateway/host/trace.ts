@@ -57,7 +57,7 @@ export function traceHost(
   const isFromContainer = from !== undefined || isIsolated(environment, ingress ?? '')
   if (from !== undefined && !isSourceOf(from, sent.src))
     return { mapping: undefined, outcome: { kind: 'drop', rule: 'foreign-source' } }
-  if (isFromContainer && usesTunnelPort(state, sent))
+  if (isFromContainer && (usesTunnelPort(state, sent) || isInner(state, sent.dst)))
     return { mapping: undefined, outcome: { kind: 'drop', rule: 'tunnel-port' } }
   const isToHost = route({ dst: sent.dst }).kind === 'local'
   const mapping = isToHost ? findPortMapping(state, sent) : undefined
@@ -119,6 +119,10 @@ function usesTunnelPort({ tunnels = [] }: DesiredState, packet: HostPacket): boo
       isIpv6(address) === isIpv6(dst) &&
       [srcPort, dstPort].includes(udpPort ?? -1),
   )
+}
+
+function isInner({ tunnels = [] }: DesiredState, address: string): boolean {
+  return tunnels.some(({ innerSubnet }) => innerSubnet && isWithin(address, innerSubnet))
 }
 
 /** Returns whether an interface is the bridge of a network that another driver isolates. */

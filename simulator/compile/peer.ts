@@ -4,11 +4,13 @@
  *
  *  port ─ binding ─ host ─ zoneMember ─ tunnelZone ─ zoneMember ─ this host
  */
+
 import type { Action } from '../../packet/action.ts'
 import { parseIp, parseIpv6 } from '../../packet/address.ts'
 import { tunnelSourceOf, type UnderlayAddress } from '../../packet/tunnel-source.ts'
 import { probedFormat } from '../../topology/host-format.ts'
-import type { HostFormat, TunnelZone } from '../../topology/model.ts'
+import type { Host, HostFormat, TunnelZone } from '../../topology/model.ts'
+import { encryptedZone, wireGuardInterface } from '../../topology/schema/host-key.ts'
 import type { Change } from '../../topology/store/store.ts'
 import {
   type Place,
@@ -31,6 +33,9 @@ const overhead6: Readonly<Record<TunnelNeed['kind'], number>> = {
   gre: 40 + 8 + 14,
 }
 
+/** The difference between an IPv6 and an IPv4 header. */
+const longerHeader = 20
+
 /** The timers of remote ports. */
 export const limits = {
   /**
@@ -41,6 +46,7 @@ export const limits = {
 } as const
 
 interface Zone {
+  readonly id: string
   readonly need: TunnelNeed
   readonly members: Map<string, UnderlayAddress>
 }
@@ -72,6 +78,8 @@ export class Peers {
   readonly #tunnelPaths = new Map<string, TunnelPath>()
   /** The underlay path MTUs that the kernel reports. */
   readonly #paths = new Map<string, number>()
+  /** The MTUs of the hosts' WireGuard interfaces. */
+  readonly #innerMtus = new Map<string, number>()
   /** The probed tunnel MTUs that are lower than expected. */
   readonly #probed = new Map<string, number>()
   /** The start time of each agent, and the format version that it supports. */
@@ -138,6 +146,12 @@ export class Peers {
     return this.#alive.has(host)
   }
 
+  /** Returns whether only one of this host and another one is in the encrypted zone. */
+  #differsInEncryption(host: string): boolean {
+    const members = this.#zones.get(encryptedZone)?.members
+    return members?.has(host) !== members?.has(this.#host)
+  }
+
   isBound(port: string): boolean {
     return this.#bound.has(port)
   }
@@ -152,7 +166,8 @@ export class Peers {
       path && Object.freeze({ kind: 'setTunnel', id, dst: path.dst, src: path.src })
     const [isAlive, isPlugged] = [this.#alive.has(host), !this.#unplugged.has(port)]
     const tunnels = { tunnel: header(key), flood: header(floodBit | key) }
-    return { host, key, isAlive, isPlugged, path, ...tunnels }
+    const lacksKey = path === undefined && this.#differsInEncryption(host)
+    return { host, key, isAlive, isPlugged, path, lacksKey, ...tunnels }
   }
 
   /** Applies a batch. Returns the ports whose path has changed. */
@@ -174,6 +189,9 @@ export class Peers {
             moved.add(port)
           }
           break
+        case 'host':
+          isOther = this.#changeInnerMtu(change.id, change.value) || isOther
+          break
         case 'hostFormat':
           put(this.#formats, change.id, change.value)
           break
@@ -182,7 +200,7 @@ export class Peers {
           isOther = true
           break
         case 'zoneMember':
-          this.#changeMember(change)
+          this.#changeMember(change, moved)
           isOther = true
           break
         default:
@@ -291,19 +309,45 @@ export class Peers {
     if (value === undefined) this.#zones.delete(id)
     else {
       const { encapsulation: kind, udpPort: port } = value
-      this.#zones.set(id, { need: port === undefined ? { kind } : { kind, port }, members })
+      this.#zones.set(id, { id, need: port === undefined ? { kind } : { kind, port }, members })
     }
   }
 
-  #changeMember({ value, before }: Extract<Change, { kind: 'zoneMember' }>): void {
+  #changeMember(
+    { value, before }: Extract<Change, { kind: 'zoneMember' }>,
+    moved: Set<string>,
+  ): void {
     const member = value ?? before
     if (member === undefined) return
     // The zone may come later in the same batch.
-    const zone = this.#zones.get(member.zone) ?? { need: { kind: 'vxlan' }, members: new Map() }
+    const zone = this.#zones.get(member.zone) ?? {
+      id: member.zone,
+      need: { kind: 'vxlan' },
+      members: new Map(),
+    }
     this.#zones.set(member.zone, zone)
     const address = value && (parseIp(value.address) ?? parseIpv6(value.address))
     if (address === undefined) zone.members.delete(member.host)
     else zone.members.set(member.host, address)
+    if (member.zone !== encryptedZone) return
+    // The reason for a missing path may have changed.
+    for (const [host, ports] of this.#portsOf)
+      if (host !== this.#host && [host, this.#host].includes(member.host))
+        for (const port of ports) moved.add(port)
+  }
+
+  /** Returns whether the MTU of a host's WireGuard interface has changed. */
+  #changeInnerMtu(id: string, host: Host | undefined): boolean {
+    const mtu = host?.interfaces?.find(({ name }) => name === wireGuardInterface)?.mtu
+    if (mtu === this.#innerMtus.get(id)) return false
+    put(this.#innerMtus, id, mtu)
+    return true
+  }
+
+  /** Returns the largest inner packet that WireGuard carries to a host without fragments, or 0 if it is unknown. */
+  #encryptedMtu(host: string, { kind }: TunnelNeed): number {
+    const mtus = [host, this.#host].flatMap((one) => this.#innerMtus.get(one) ?? [])
+    return mtus.length === 0 ? 0 : Math.min(...mtus) - overhead6[kind] + longerHeader
   }
 
   /** Recomputes the tunnels, their accepted sources and the paths to hosts from the zones. */
@@ -344,7 +388,7 @@ export class Peers {
 
   #findPaths(moved: Set<string>): void {
     const paths = new Map<string, TunnelPath>()
-    for (const { need, members } of this.#ownZones()) {
+    for (const { id, need, members } of this.#ownZones()) {
       const vport = this.#tunnels.get(nameOf(need))?.vport ?? 0
       const src = members.get(this.#host)
       if (vport === 0 || src === undefined) continue
@@ -352,10 +396,18 @@ export class Peers {
       for (const [host, dst] of members) {
         if (host === this.#host || paths.has(host)) continue
         const path = typeof dst === 'bigint' ? (this.#paths.get(host) ?? 0) : 0
-        const known = path === 0 ? 0 : path - overhead6[need.kind]
+        const encryptedMtu = id === encryptedZone ? this.#encryptedMtu(host, need) : undefined
+        const known = encryptedMtu ?? (path === 0 ? 0 : path - overhead6[need.kind])
         const probed = this.#probed.get(host) ?? known
         const mtu = known === 0 ? probed : Math.min(known, probed)
-        paths.set(host, { host, src, dst, mtu, output })
+        paths.set(host, {
+          host,
+          src,
+          dst,
+          mtu,
+          output,
+          ...(encryptedMtu !== undefined && { encryptedMtu }),
+        })
       }
     }
     for (const host of new Set([...paths.keys(), ...this.#tunnelPaths.keys()])) {
@@ -383,7 +435,7 @@ export function nameOf({ kind, port }: TunnelNeed): string {
 function isSame(a: TunnelPath | undefined, b: TunnelPath | undefined): boolean {
   if (a === undefined || b === undefined) return a === b
   const isSamePath = a.src === b.src && a.dst === b.dst && a.mtu === b.mtu
-  return isSamePath && equalOutputs(a.output, b.output)
+  return isSamePath && a.encryptedMtu === b.encryptedMtu && equalOutputs(a.output, b.output)
 }
 
 function equalOutputs(a: Action, b: Action): boolean {

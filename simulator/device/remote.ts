@@ -17,6 +17,8 @@ export interface TunnelPath {
   readonly dst: UnderlayAddress
   /** The largest inner IP packet, or 0 if there is no known limit. */
   readonly mtu: number
+  /** Present if WireGuard encrypts the tunnel: the limit of its interfaces, or 0 if that is unknown. */
+  readonly encryptedMtu?: number
   /** The action that outputs to the tunnel's vport. */
   readonly output: Action
 }
@@ -31,6 +33,8 @@ export interface RemotePort {
   readonly isPlugged: boolean
   /** Undefined while there is no tunnel to the host. */
   readonly path: TunnelPath | undefined
+  /** True if there is no tunnel because only one of the two hosts encrypts. */
+  readonly lacksKey?: boolean
   /** The tunnel headers for this port, and for a flood to all of the host's ports on its bridge. */
   readonly tunnel: Action | undefined
   readonly flood: Action | undefined

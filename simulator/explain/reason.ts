@@ -319,6 +319,10 @@ const dropReasons = {
     text: "there is no tunnel to the port's host",
     label: 'port is on another host that no tunnel leads to',
   },
+  'no-encrypted-tunnel': {
+    text: 'only one of the two hosts has a WireGuard key; run midonet status on both',
+    label: 'only one of the two hosts encrypts',
+  },
   'tunnel-unknown-source': {
     text: 'the tunnel source is not a member of the tunnel zone',
     label: 'the tunnel comes from no member of the zone',

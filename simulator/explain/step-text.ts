@@ -30,8 +30,9 @@ const renderers: Renderers = {
   'redirect-out': ({ port }, name) => `redirected to the egress of port ${name(port)}`,
   'redirect-skipped': ({ port }, name) => `redirect skipped: port ${name(port)} is not active`,
   dscp: ({ port, dscp }, name) => `port ${name(port)}: marked with DSCP ${dscp}`,
-  'tunnel-output': ({ port, host, key }, name) =>
-    `port ${name(port)}: tunneled to host ${name(host)} with key ${key}`,
+  'tunnel-output': ({ port, host, key, isEncrypted }, name) =>
+    `port ${name(port)}: tunneled to host ${name(host)} with key ${key}` +
+    (isEncrypted ? ', encrypted by WireGuard' : ''),
   'tunnel-input': ({ port, host, key }, name) =>
     `received from host ${name(host)} with tunnel key ${key} for port ${name(port)}`,
   'vtep-output': ({ port, address, vni }, name) =>

@@ -31,7 +31,8 @@ export type PortStep =
   | Step<'from-daemon' | 'metadata-request' | 'dns-query', { port: string }>
   | Step<'redirect-in' | 'redirect-out' | 'redirect-skipped', { port: string }>
   | Step<'dscp', { port: string; dscp: number }>
-  | Step<'tunnel-output' | 'tunnel-input', { port: string; host: string; key: number }>
+  | Step<'tunnel-output', { port: string; host: string; key: number; isEncrypted?: boolean }>
+  | Step<'tunnel-input', { port: string; host: string; key: number }>
   | Step<'vtep-output' | 'vtep-input', { port: string; address: string; vni: number }>
 
 /** A decision of a bridge. */

@@ -61,6 +61,24 @@ export async function benchGroupOnModule(): Promise<Row[]> {
   return [...rows('conn', 'connectionsPerSecond'), ...rows('echo', 'echoesPerSecond')]
 }
 
+/** Compares encrypted TCP with the kernel's bridge and VXLAN, over the same WireGuard and over IPsec. */
+export async function benchEncryption(): Promise<Row[]> {
+  const [line] = await jsonLines('node build/test/bench/encrypted-load.js')
+  const row = (name: string, side: string, goal: number): Row => {
+    const figures: unknown = Reflect.get(Object(line), side)
+    return versus(
+      name,
+      'Mbit/s',
+      numberOf(figures, 'ours'),
+      numberOf(figures, 'peer'),
+      goal,
+      'higher',
+    )
+  }
+  // The guest has no AES instructions, so the second row has no goal.
+  return [row('encrypted-tcp', 'wireGuard', 0.95), row('encrypted-tcp-ipsec', 'ipsec', 0)]
+}
+
 /** Measures throughput and round trips after all flows are installed. */
 async function benchSteady(): Promise<Row[]> {
   const lines: unknown[] = []

@@ -17,7 +17,6 @@ const seconds = 1
 /** The number of slices for small packets, which are shorter. */
 const slices = 15
 const sliceSeconds = 0.5
-const mtu = 1450
 const udpLoad = new URL('udp-load.js', import.meta.url).pathname
 /** Both ends of a round trip share a CPU, because scheduler placement would otherwise dominate the result. */
 const oneCpu = ['taskset', '-c', '0'] as const
@@ -39,7 +38,7 @@ export async function benchHosts(): Promise<Row[]> {
   const hosts = await Hosts.open({ count: 2 })
   const servers: ChildProcess[] = []
   try {
-    await furnish(hosts)
+    await furnish(hosts, 1450, [underlayOf(0), underlayOf(1)])
     for (const { server } of [ours, peer]) {
       servers.push(start(server, 'iperf3', '-s'))
       servers.push(start(server, ...oneCpu, 'sockperf', 'server', '-p', '11111'))
@@ -58,7 +57,12 @@ export async function benchHosts(): Promise<Row[]> {
   }
 }
 
-async function furnish(hosts: Hosts): Promise<void> {
+/** Connects both pairs of stations. The kernel's tunnel runs between the two `addresses` of the hosts. */
+export async function furnish(
+  hosts: Hosts,
+  mtu: number,
+  addresses: readonly string[],
+): Promise<void> {
   const stations = [
     ['a', 0, 'addr add 10.1.0.2/24 dev eth0'],
     ['b', 1, 'addr add 10.1.0.3/24 dev eth0'],
@@ -73,12 +77,18 @@ async function furnish(hosts: Hosts): Promise<void> {
   )
   await hosts.bind('a', 0)
   await hosts.bind('b', 1)
+  await bridgeInKernel(mtu, addresses)
+}
+
+/** Creates or replaces the kernel's bridges and their tunnel. */
+export async function bridgeInKernel(mtu: number, addresses: readonly string[]): Promise<void> {
   for (const [host, name] of [
     [0, 'p'],
     [1, 'q'],
   ] as const) {
-    const ends = `local ${underlayOf(host)} remote ${underlayOf(1 - host)}`
-    const script = `ip link add br-k mtu ${mtu} type bridge
+    const ends = `local ${addresses[host]} remote ${addresses[1 - host]}`
+    const script = `for old in br-k vx-k; do ip link del $old 2>/dev/null || true; done
+ip link add br-k mtu ${mtu} type bridge
 ip link add vx-k mtu ${mtu} type vxlan id 77 dstport 4790 ${ends}
 ip link set vx-k master br-k up; ip link set v-${name} master br-k up; ip link set br-k up`
     await run(['netns', 'exec', hostName(host), 'sh', '-ec', script])

@@ -1,8 +1,8 @@
 /**
  * `npm run bench [sim|guest|ovs|ct|flows|state|endpoints|cli|bgp|bgp-hosts|docker|conn|trace|hosts|commit|plugin|
- * swarm|masks|qos|vtep|console|openstack|growth|idle|policy|scale]`, or several of them: a table, and build/bench.json.
- * `scale` takes minutes and is measured only when it is named. `inside`, `outside`, `fast-path`, `flood` and `first`
- * are the parts of `conn`.
+ * swarm|masks|qos|vtep|console|openstack|growth|idle|policy|encryption|scale]`, or several of them: a table,
+ * and build/bench.json. `scale` takes minutes and is measured only when it is named. `inside`, `outside`, `fast-path`,
+ * `flood` and `first` are the parts of `conn`.
  */
 
 import { mkdirSync, writeFileSync } from 'node:fs'
@@ -23,7 +23,7 @@ import { benchFirstConnection } from './first-connection.ts'
 import { benchFlood } from './flood.ts'
 import { benchFlows } from './flows.ts'
 import { benchAttachmentGrowth, benchIdle, benchNetworkGrowth, benchPortGrowth } from './growth.ts'
-import { benchGroupOnModule, benchOvs, benchSimCost } from './guest.ts'
+import { benchEncryption, benchGroupOnModule, benchOvs, benchSimCost } from './guest.ts'
 import { benchHosts } from './hosts.ts'
 import { benchMasks } from './masks.ts'
 import { benchOpenStack } from './openstack.ts'
@@ -52,6 +52,7 @@ const benches: readonly Bench[] = [
   { names: ['masks'], run: benchMasks },
   { names: ['qos'], needs: ['packages'], run: benchQos },
   { names: ['guest'], run: benchSimCost },
+  { names: ['encryption'], run: benchEncryption },
   { names: ['ovs'], run: benchOvs },
   { names: ['ovs', 'ct'], needs: ['packages', 'ovn'], run: benchGroupOnModule },
   { names: ['endpoints'], needs: ['packages'], run: benchEndpoints },

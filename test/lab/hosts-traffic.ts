@@ -18,7 +18,7 @@ const limits = {
   replyS: 20 * slowness,
   transferMs: 60_000 * slowness,
   /** A stream ends by itself if its test does not close it. */
-  streamS: 600,
+  streamS: 600 * slowness,
   /** The number of replies that shows a stream to be flowing. */
   progress: 25,
 } as const
@@ -77,8 +77,8 @@ export class StationProcess {
 
 /** Echo requests at a fixed interval. */
 export class PingStream extends StationProcess {
-  constructor(from: string, address: string) {
-    super(from, 'busybox', 'ping', '-i', `${intervalMs / 1000}`, address)
+  constructor(from: string, address: string, options = ['-i', `${intervalMs / 1000}`]) {
+    super(from, 'busybox', 'ping', ...options, address)
   }
 
   /** The sequence numbers of unanswered requests, up to the last answered one. */

@@ -25,6 +25,8 @@ export interface HostsOptions {
   readonly isSecure?: boolean
   /** True if each agent has a separate wall clock. */
   readonly hasClocks?: boolean
+  /** True if the agents start one after the other, which leaves etcd enough time on one emulated processor. */
+  readonly startsInTurn?: boolean
   /** The settings of all agents. */
   readonly settings?: Readonly<Record<string, string>>
 }
@@ -115,7 +117,8 @@ export class Hosts {
       return new Stage(namespace(hostName(index)), datapath, settings)
     })
     const hosts = new Hosts(etcd, stages, clocks)
-    await Promise.all(stages.map((stage) => stage.startAgent()))
+    if (options.startsInTurn) for (const stage of stages) await stage.startAgent()
+    else await Promise.all(stages.map((stage) => stage.startAgent()))
     hosts.ids = await Promise.all(stages.map((stage) => stage.id()))
     return hosts
   }

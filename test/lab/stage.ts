@@ -58,7 +58,7 @@ export class StageError extends Error {
 export class Stage {
   readonly machine: Machine
   readonly #datapath: string
-  readonly #settings: Readonly<Record<string, string>>
+  #settings: Readonly<Record<string, string>>
   readonly dir = mkdtempSync(join(tmpdir(), 'midonet-stage-'))
   readonly #children: ChildProcess[] = []
   readonly #stations: string[] = []
@@ -134,6 +134,13 @@ ip netns add ${name} && touch ${mark}`)
     await waitFor('the agent to forward', () => this.#startState(), 'forwarding', startMs)
   }
 
+  /** Stops the agent, and starts one with changed settings. */
+  async restartAgent(settings: Readonly<Record<string, string>> = {}): Promise<void> {
+    await this.stopAgent('TERM')
+    this.#settings = { ...this.#settings, ...settings }
+    await this.startAgent()
+  }
+
   async #startState(): Promise<string> {
     if (!this.#isAgentRunning) {
       // Like a service manager, restart an agent that gave up on etcd, which is slow in a guest.
@@ -143,7 +150,9 @@ ip netns add ${name} && touch ${mark}`)
       this.#spawnAgent()
     }
     const status = Object(await this.ask('GET', '/status').catch(() => undefined))
-    return status.forwarding?.forwarder === undefined ? `starting:\n${this.said}` : 'forwarding'
+    return status.forwarding?.forwarder === undefined
+      ? `starting: ${JSON.stringify(status.problems ?? status)}\n${this.said}`
+      : 'forwarding'
   }
 
   get #isAgentRunning(): boolean {

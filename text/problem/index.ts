@@ -2,6 +2,7 @@
  * The problems that `midonet status` reports. A component returns a `Problem`, which is a code with
  * parameters, and `formatProblem` renders it. To add a problem, add an entry to the catalog of its area.
  */
+
 import { escapeControls } from '../escape.ts'
 import { agentProblems } from './agent.ts'
 import { balancerProblems } from './balancer.ts'
@@ -12,6 +13,7 @@ import { containerProblems } from './container.ts'
 import { deletionProblems } from './deletion.ts'
 import { dnsProblems } from './dns.ts'
 import { dockerProblems } from './docker.ts'
+import { encryptionProblems } from './encryption.ts'
 import { forwardingProblems } from './forwarding.ts'
 import { gatewayProblems } from './gateway.ts'
 import { hostProblems } from './host.ts'
@@ -28,6 +30,7 @@ const catalog = {
   ...deletionProblems,
   ...dnsProblems,
   ...dockerProblems,
+  ...encryptionProblems,
   ...forwardingProblems,
   ...gatewayProblems,
   ...hostProblems,

@@ -23,6 +23,7 @@ const omitted: readonly Kind[] = [
   'poolClaim',
   'natShare',
   'recovery',
+  'hostKey',
 ]
 
 /** The kinds that an export contains. */

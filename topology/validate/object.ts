@@ -45,6 +45,7 @@ export function checkObject({ kind, value }: Entry, outcome: Indexed): void {
     case 'reportRequest':
     case 'hostReport':
     case 'natShare':
+    case 'hostKey':
     case 'neutron':
       return
     case 'vtep':

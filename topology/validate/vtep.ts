@@ -1,6 +1,8 @@
 /** Validation of hardware switches and their ports. */
+
 import { TopologyError } from '../error.ts'
 import type { Vtep, VtepPort } from '../model.ts'
+import { encryptedZone } from '../schema/host-key.ts'
 import type { Reader } from '../store/store.ts'
 import { vtepName } from '../vtep.ts'
 
@@ -9,6 +11,11 @@ const vxlanPort = 4789
 /** Checks that the zone uses `vxlan_over_ipv4`, the only encapsulation in vtep(5). */
 export function checkVtep(vtep: Vtep, outcome: Reader): void {
   const { encapsulation, udpPort = vxlanPort, name } = outcome.get('tunnelZone', vtep.zone) ?? {}
+  if (vtep.zone === encryptedZone)
+    throw new TopologyError(
+      'INVALID',
+      `vtep ${vtepName(vtep)}: switches do not support WireGuard; move the switch to another tunnel zone`,
+    )
   const isOverIpv6 = outcome
     .list('zoneMember')
     .some(({ zone, address }) => zone === vtep.zone && address.includes(':'))

@@ -4,6 +4,14 @@ import type { Job } from '../../runner/job.ts'
 export const jobs: readonly Job[] = [
   { files: ['system/cluster/balance-hosts'], shards: ['default'] },
   { files: ['system/cluster/hosts'], shards: ['default'] },
+  {
+    files: ['system/cluster/hosts-encryption'],
+    shards: ['ovs-cluster'],
+    guest: { kernel: '6.1', processors: 2, memoryMb: 3_072 },
+    // An emulated kernel needs minutes to verify the eBPF programs. managed-encryption covers that datapath.
+    env: { MIDONET_TEST_DATAPATH: 'ovs' },
+  },
+  { files: ['system/cluster/hosts-fail-closed'], shards: ['faults'] },
   { files: ['system/cluster/hosts-fairness'], shards: ['default'] },
   { files: ['system/cluster/hosts-fault'], shards: ['default', 'faults'] },
   { files: ['system/cluster/hosts-narrow'], shards: ['default'] },

@@ -1,0 +1,152 @@
+/**
+ * The WireGuard interface and its peers. Only differences are written, so a restart of the agent disturbs no
+ * session. Each peer may use only its inner address, which makes the source of a tunnel packet authentic.
+ */
+import type { Links } from '../../datapath/link.ts'
+import { listUnreachable, setUnreachable } from '../../datapath/linux/unreachable-route.ts'
+import {
+  changeWireGuard,
+  createWireGuard,
+  type DeviceChange,
+  type PeerState,
+  readWireGuard,
+  wireGuardPort,
+} from '../../datapath/linux/wireguard.ts'
+import { addressOf, hostCidr, subnetOf } from '../../topology/cidr.ts'
+import type { HostKey } from '../../topology/model.ts'
+import { wireGuardInterface as name } from '../../topology/schema/host-key.ts'
+import { EncryptionError } from './error.ts'
+import type { KeyPair } from './key.ts'
+
+/** The timers of WireGuard peers. */
+export const limits = {
+  /** The interval of keepalives, which hold a NAT mapping open. */
+  keepaliveS: 25,
+  /** WireGuard renews a session after two minutes, and rejects it after three. */
+  sessionS: 180,
+} as const
+
+/** The desired state of the interface. */
+export interface DevicePlan {
+  readonly key: KeyPair
+  /** The inner address with its prefix length. */
+  readonly address: string
+  /** Undefined while the underlay interface is missing. */
+  readonly mtu: number | undefined
+  readonly peers: readonly HostKey[]
+  /** True if the store may have lost objects, so that no peer may be removed for being absent. */
+  readonly keepsPeers: boolean
+}
+
+/** The MTU on Ethernet over either IP version. */
+const safeMtu = 1420
+
+/** Returns whether a peer has a session. */
+export function hasSession(peer: PeerState | undefined, nowS = Date.now() / 1000): boolean {
+  return peer !== undefined && peer.handshakeS > 0 && nowS - peer.handshakeS < limits.sessionS
+}
+
+/**
+ * Returns the changes that turn the kernel's peers into the wanted ones. The kernel learns a peer's endpoint from its
+ * packets. That endpoint is replaced only if the stored one differs from `applied`, or if it has no session.
+ */
+export function planPeers(
+  found: readonly PeerState[],
+  { peers, keepsPeers }: Pick<DevicePlan, 'peers' | 'keepsPeers'>,
+  applied: ReadonlyMap<string, string>,
+  nowS?: number,
+): readonly DeviceChange[] {
+  const byKey = new Map(found.map((peer) => [peer.publicKey, peer]))
+  const byAddress = new Map(found.map((peer) => [peer.allowed.join(), peer]))
+  const changes = peers.flatMap(({ id, publicKey, address, endpoint: stored }): DeviceChange[] => {
+    const allowed = hostCidr(addressOf(address))
+    const known = byKey.get(publicKey)
+    // After a rotation, the host is still where its previous key was.
+    const before = known ?? byAddress.get(allowed)
+    const isLearned = hasSession(before, nowS) && (applied.get(id) ?? stored) === stored
+    const endpoint = isLearned ? before?.endpoint : stored
+    const { keepaliveS } = limits
+    const isSame = known?.allowed.join() === allowed && known.keepaliveS === keepaliveS
+    if (isSame && known.endpoint === endpoint) return []
+    return [{ kind: 'peer', peer: { publicKey, allowed: [allowed], endpoint, keepaliveS } }]
+  })
+  const wanted = new Set(peers.map(({ publicKey }) => publicKey))
+  const revoked = keepsPeers ? [] : found.filter(({ publicKey }) => !wanted.has(publicKey))
+  return [...changes, ...revoked.map(({ publicKey }) => ({ kind: 'remove', publicKey }) as const)]
+}
+
+/** Maintains the interface. */
+export class Device {
+  readonly #links: Links
+  /** The stored endpoints by host, as of the last call of `apply`. */
+  #endpoints: ReadonlyMap<string, string> = new Map()
+  #applied: Pick<DevicePlan, 'address'> | undefined
+
+  constructor(links: Links) {
+    this.#links = links
+  }
+
+  get exists(): boolean {
+    return this.#links.find(name)?.kind === 'wireguard'
+  }
+
+  /** The interface's address with its prefix length, or the last one if the interface has been removed. */
+  get address(): string | undefined {
+    return this.#applied?.address ?? this.#addresses()[0]
+  }
+
+  /** Reads the peers from the kernel. */
+  peers(): readonly PeerState[] {
+    return this.exists ? readWireGuard(name).peers : []
+  }
+
+  /** Applies a plan. Returns whether that undid a change by other software. @throws Error from the kernel */
+  apply(plan: DevicePlan): boolean {
+    const { key, address, mtu } = plan
+    const [links, subnet] = [this.#links, subnetOf(address)]
+    const isKnown = this.#applied?.address === address
+    const lacksRoute = setUnreachable(subnet, true)
+    if (!isKnown) removeRoutesExcept(subnet)
+    const link = links.find(name)
+    if (link === undefined) createWireGuard(name, mtu ?? safeMtu)
+    else if (link.kind !== 'wireguard')
+      throw new EncryptionError(`${name} is not a WireGuard interface; remove or rename it`)
+    else if (mtu !== undefined && link.mtu !== mtu) links.setMtu(name, mtu)
+    const state = readWireGuard(name)
+    if (state.publicKey !== key.publicKey)
+      changeWireGuard(name, [{ kind: 'key', privateKey: key.privateKey }])
+    if (state.port !== wireGuardPort) changeWireGuard(name, [{ kind: 'port', port: wireGuardPort }])
+    if (link?.up !== true) links.setUp(name)
+    const hasAddress = this.#setAddress(address)
+    changeWireGuard(name, planPeers(state.peers, plan, this.#endpoints))
+    this.#endpoints = new Map(plan.peers.map(({ id, endpoint }) => [id, endpoint]))
+    this.#applied = { address }
+    return isKnown && (lacksRoute || link?.up !== true || !hasAddress)
+  }
+
+  /** Makes `address` the only address. Returns whether it and its route were there. */
+  #setAddress(address: string): boolean {
+    const links = this.#links
+    const found = this.#addresses()
+    const hasRoute = links.routes().some((one) => one.interface === name)
+    if (hasRoute && found.join() === address) return true
+    // The kernel adds the route of the subnet together with the address.
+    for (const other of found) links.removeAddress(name, other)
+    links.addAddress(name, address)
+    return false
+  }
+
+  #addresses(): readonly string[] {
+    return this.#links.addresses().flatMap((one) => (one.interface === name ? one.cidr : []))
+  }
+}
+
+/** Removes the interface and the route beneath it. The key stays in the state directory. */
+export function removeDevice(links: Links): void {
+  if (links.find(name)?.kind === 'wireguard') links.remove(name)
+  removeRoutesExcept(undefined)
+}
+
+function removeRoutesExcept(subnet: string | undefined): void {
+  for (const other of listUnreachable()) if (other !== subnet) setUnreachable(other, false)
+}
