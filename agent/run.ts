@@ -363,7 +363,10 @@ async function openParts(
     console.error(`midonet: ${error.message}`)
     return false
   })
-  const membership = new Membership({ store, hostId, links, writeBack, waitMs: timers.writeBack })
+  const membership = new Membership({
+    ...{ store, hostId, links, writeBack, waitMs: timers.writeBack },
+    isRevoked: () => cluster.problems.some(({ code }) => code === 'cluster-revoked'),
+  })
   const stopFollowing = followHost(store, { describe, links, underlay, isKnown })
   const speakers = startSpeakers(settings, { id: hostId, store, links, held })
   // Learned routes must be restored first, or the worker would evict the flows that depend on them.

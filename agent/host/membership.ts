@@ -26,7 +26,8 @@ const limits = {
   /** How long the allocation of addresses waits for hosts that do not write back. */
   waitMs: 60_000,
   retryMs: 1_000,
-  idleMs: 60_000,
+  /** The interval of checks without an event. A revocation causes none. */
+  idleMs: 2_000,
 } as const
 
 /** The dependencies of `Membership`. */
@@ -35,6 +36,8 @@ export interface MembershipSettings {
   readonly hostId: string
   readonly links: Pick<Links, 'list' | 'setDown'>
   readonly writeBack: { readonly problems: readonly Problem[] }
+  /** Returns whether the cluster has revoked this host's certificate, so that it cannot read its removal. */
+  readonly isRevoked?: () => boolean
   /** Replaces the time for which hosts are awaited, in tests. */
   readonly waitMs?: number | undefined
 }
@@ -48,11 +51,14 @@ export class Membership {
   #wait: { readonly generation: number; readonly endMs: number } | undefined
   /** The security groups that a local endpoint's port lacks. */
   #lost: readonly { readonly id: string; readonly group: string }[] = []
+  #areGroupsDue = true
 
   constructor(settings: MembershipSettings) {
     this.#settings = settings
     this.#stopWatching = settings.store.watch(({ changes }) => {
-      if (changes.some((change) => this.#isRelevant(change))) this.#poller.within(0)
+      if (!changes.some((change) => this.#isRelevant(change))) return
+      this.#areGroupsDue = true
+      this.#poller.within(0)
     })
     this.#poller.start()
   }
@@ -83,16 +89,17 @@ export class Membership {
   }
 
   async #pass(): Promise<number> {
-    const { store, hostId } = this.#settings
+    const { store, hostId, isRevoked } = this.#settings
     try {
-      if (store.get('removedHost', hostId) !== undefined) return this.#stopPorts()
+      if (store.get('removedHost', hostId) !== undefined || isRevoked?.()) return this.#stopPorts()
       if (recoveryOf(store) === undefined) return limits.idleMs
-      await this.#completeGroups()
+      if (this.#areGroupsDue) await this.#completeGroups()
       // The store shows a restored topology only after the write-back, so nothing is left to write.
       if (isUnconfirmed(store, hostId)) await store.transact((draft) => confirmHost(draft, hostId))
       return await this.#followWait()
     } catch (error) {
       log('cannot follow the state of the cluster: %s', errorMessage(error))
+      this.#areGroupsDue = true
       return limits.retryMs
     }
   }
@@ -112,7 +119,7 @@ export class Membership {
     if (this.#wait?.generation !== generation)
       this.#wait = { generation, endMs: performance.now() + waitMs }
     const leftMs = this.#wait.endMs - performance.now()
-    if (leftMs > 0 && awaitedHosts(store).length > 0) return leftMs
+    if (leftMs > 0 && awaitedHosts(store).length > 0) return Math.min(leftMs, limits.idleMs)
     await store.transact((draft) => endWait(draft, generation))
     return limits.idleMs
   }
@@ -124,6 +131,7 @@ export class Membership {
       referrers(store, 'endpoint', 'host', hostId).flatMap((endpoint) =>
         lostGroups(store, endpoint).map((group) => ({ id: endpoint.id, group })),
       )
+    this.#areGroupsDue = false
     this.#lost = findLost()
     const due = this.#lost.filter(({ group }) => byName(store, 'chain', group) !== undefined)
     for (const id of new Set(due.map((one) => one.id)))

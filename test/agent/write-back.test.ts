@@ -232,3 +232,14 @@ test('a network that was created again keeps its new devices, unless the old one
     )
   }
 })
+
+test('a host whose certificate is revoked stops the ports of its containers', async (t) => {
+  const { live: store } = await cluster()
+  const all = ['mn0123456789a', 'eth0'].map((name) => ({ name, up: true, peerElsewhere: true }))
+  const stopped: string[] = []
+  const links = { list: () => all as Link[], setDown: (name: string) => void stopped.push(name) }
+  const settings = { store, hostId: 'h1', links, writeBack: { problems: [] } }
+  const membership = new Membership({ ...settings, isRevoked: () => true })
+  t.teardown(() => membership.close())
+  await eventually(t, () => [...new Set(stopped)], ['mn0123456789a'])
+})

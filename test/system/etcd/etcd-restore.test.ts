@@ -4,10 +4,12 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
+import { HostWriteBack } from '../../../agent/host/write-back.ts'
 import { DeletionGuard } from '../../../topology/deletion-guard.ts'
 import { openEtcdStore } from '../../../topology/store/etcd/open.ts'
 import type { EtcdStore } from '../../../topology/store/etcd/store.ts'
 import type { Draft } from '../../../topology/store/store.ts'
+import { addContainer, addHost, addNetwork, idOf } from '../../agent/cluster-world.ts'
 import { isLong, seed } from '../../effort.ts'
 import { EtcdCluster } from '../../lab/etcd-cluster.ts'
 import { keysPerRevision, largeQuota, writeRevisions } from '../../lab/etcd-load.ts'
@@ -35,7 +37,8 @@ class Hosts {
     const standing = this.stores.get(host)
     if (standing !== undefined) return standing
     const replicaDir = join(this.#dir, `${host}`)
-    const options = { host: `h${host}`, replicaDir, held: this.held }
+    const writeBack = new HostWriteBack(`h${host}`, { find: () => undefined })
+    const options = { host: `h${host}`, replicaDir, held: this.held, writeBack }
     const store = await openEtcdStore(this.cluster.url, options)
     this.stores.set(host, store)
     return store
@@ -78,7 +81,10 @@ async function commit(store: EtcdStore, work: (draft: Draft) => void): Promise<v
   const attempt = () =>
     store.transact(work).then(
       () => 'committed',
-      (error) => (Object(error).code === 'UNREACHABLE' ? String(error) : Promise.reject(error)),
+      (error) =>
+        ['UNREACHABLE', 'RECOVERING'].includes(Object(error).code)
+          ? String(error)
+          : Promise.reject(error),
     )
   await waitFor('a commit', attempt, 'committed', 60_000)
   // The watch confirms a commit before its request returns, and a request that is still in flight
@@ -174,6 +180,36 @@ test.serial('an old snapshot or an empty etcd deletes nothing without confirmati
   await eventually(t, () => again.problem?.code, 'etcd-empty')
   t.is(namesOf(again), 'a b')
 })
+
+for (const isRestored of [true, false])
+  test.serial(
+    `a host that was stopped during a compaction writes back ${isRestored ? 'after a' : 'nothing without a'} restore`,
+    async (t) => {
+      const cluster = await EtcdCluster.start(1)
+      t.teardown(() => cluster.stop())
+      const hosts = new Hosts(t, cluster)
+      const store = await hosts.come(0)
+      await commit(store, (draft) => {
+        addHost(draft, 'h0')
+        addNetwork(draft, 'h0', 'shop', 3)
+      })
+      const snapshot = cluster.save()
+      await commit(store, (draft) => addContainer(draft, ['h0', 'shop', 'web']))
+      await hosts.leave(0)
+      if (isRestored) await cluster.restore(snapshot)
+      // Neither the revision nor the guard keys now show whether the history is the same.
+      for (let n = 0; n < 4; n++) cluster.ctl('put', '/other', String(n))
+      const { header } = JSON.parse(cluster.ctl('put', '/other', 'last', '-w', 'json'))
+      cluster.ctl('compact', String(header.revision))
+      const again = await hosts.come(0)
+      await put(again, 'latest')
+      const keys = cluster.objects()
+      t.deepEqual(
+        [keys.has(`endpoint/${idOf('web')}`), keys.has('recovery/store')],
+        [true, isRestored],
+      )
+    },
+  )
 
 // etcd rescans a watch's backlog for every 1,000 revisions, and sends nothing in the meantime.
 for (const revisions of [4_900, 20_000])
