@@ -12,6 +12,7 @@ import { benchBgp } from './bgp.ts'
 import { benchBgpHosts } from './bgp-hosts.ts'
 import { benchRealChurn } from './churn-real.ts'
 import { benchCli } from './cli.ts'
+import { benchCluster } from './cluster.ts'
 import { benchCommit } from './commit.ts'
 import { benchConnections, benchOutside } from './connections.ts'
 import { benchConsole } from './console.ts'
@@ -77,6 +78,7 @@ const benches: readonly Bench[] = [
   { names: ['conn', 'flood'], needs: ['packages'], run: benchFlood },
   { names: ['conn', 'first'], needs: ['packages'], run: benchFirstConnection },
   { names: ['policy'], needs: ['packages'], run: benchPolicy },
+  { names: ['cluster'], needs: ['packages'], run: benchCluster },
   { names: ['trace'], needs: ['packages'], run: benchTrace },
   { names: ['hosts'], needs: ['packages'], run: benchHosts },
   { names: ['swarm', 'plugin'], needs: ['packages', 'plugin'], run: benchPlugin },

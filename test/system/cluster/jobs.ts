@@ -21,6 +21,7 @@ export const jobs: readonly Job[] = [
   { files: ['system/cluster/l2-hosts'], shards: ['faults'] },
   { files: ['system/cluster/managed'], shards: ['faults'] },
   { files: ['system/cluster/managed-members'], shards: ['faults'] },
+  { files: ['system/cluster/tutorial'], name: 'cluster-tutorial', shards: ['default'] },
   { files: ['system/cluster/policy-hosts'], shards: ['default'] },
   { files: ['system/cluster/service-hosts'], shards: ['faults'] },
   { files: ['system/cluster/six-hosts'], shards: ['faults'] },

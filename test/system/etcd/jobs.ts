@@ -8,6 +8,7 @@ export const jobs: readonly Job[] = [
   { files: ['system/etcd/etcd-merge'], shards: ['faults'] },
   { files: ['system/etcd/etcd-restore'], shards: ['default', 'faults'] },
   { files: ['system/etcd/etcd-store'], shards: ['default'] },
+  { files: ['system/etcd/etcd-upkeep'], shards: ['faults'] },
   { files: ['system/etcd/etcd-tls'], shards: ['faults'] },
   { files: ['system/etcd/etcd-trouble'], shards: ['default'] },
   ...(['trixie', 'sid'] as const).flatMap((suite) =>

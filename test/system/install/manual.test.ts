@@ -167,9 +167,9 @@ test.serial('backup and restore of a single host whose containers run', async (t
   ])
 })
 
-test.serial('the multi-host tutorial, then backup and restore of its etcd', async (t) => {
+test.serial("an operator's own etcd, then its backup and restore", async (t) => {
   await follow(t, [
-    ...examplesOf('docs/tutorial/multi-host.md'),
+    ...examplesOf('docs/how-to/own-etcd.md', 'Try it with one member'),
     cli('router create name saved'),
     ...examplesOf(backupGuide, 'Back up etcd'),
     cli('router saved delete'),
