@@ -219,9 +219,10 @@ async function leave(member: Member, force: boolean, report: Report): Promise<Cl
     const { hasQuorum, hosts } = await describeCluster(member)
     const remedy = 'repair the cluster first, or add --force to leave without it'
     if (!hasQuorum) refuse(`the cluster has no quorum; ${remedy}`)
+    // A host without a vote must not get one now.
+    if (hosts.length > 1) await register(host, member.membership, 'leaving')
     if (hasSeat() && hosts.length > 1) {
       report('handing over the vote of this host')
-      await register(host, member.membership, 'leaving')
       const endMs = performance.now() + limits.handoverMs
       while (hasSeat() && performance.now() < endMs) await sleep(100)
       if (hasSeat()) {
