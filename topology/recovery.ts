@@ -42,6 +42,13 @@ export function requireRecovered(reader: Reader): void {
   if (problem !== undefined) throw new StoreError('RECOVERING', problem)
 }
 
+/** Starts the wait before any host has noticed the restore. The first one that does replaces this record. */
+export function awaitOtherHosts(draft: Draft, own: string): void {
+  const unconfirmed = draft.list('host').flatMap(({ id }) => (id === own ? [] : id))
+  if (recoveryOf(draft) === undefined && unconfirmed.length > 0)
+    draft.put('recovery', { id: recoveryId, generation: 0, unconfirmed, isWaiting: true })
+}
+
 /** Records that the store has all objects of a host. */
 export function confirmHost(draft: Draft, host: string): void {
   const recovery = recoveryOf(draft)

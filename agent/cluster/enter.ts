@@ -60,7 +60,9 @@ export async function found(host: ClusterHost, options: Founding, report: Report
   const roster = await foundGeneration(host, { address: place.address, authority, backup })
   report(backup ? `restored the backup of ${backup.created}` : 'created the store')
   const replicated = roster.generation
-  host.restart(() => moveIn(host, { format: 1, ...place, encrypts, roster, replicated }))
+  host.restart(() =>
+    moveIn(host, { format: 1, ...place, encrypts, roster, replicated }, backup !== undefined),
+  )
 }
 
 /** Joins the cluster of a token, and restarts the agent as its member. @throws ApiError */

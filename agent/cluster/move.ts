@@ -7,6 +7,7 @@ import { hostname } from 'node:os'
 import { join } from 'node:path'
 import { mergeTopology } from '../../driver/model/merge.ts'
 import { errorMessage } from '../../text/error.ts'
+import { awaitOtherHosts } from '../../topology/recovery.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import { openStore } from '../../topology/store/open.ts'
 import type { Store } from '../../topology/store/store.ts'
@@ -32,16 +33,22 @@ export async function using<T>(
 }
 
 /** Merges the embedded store into the cluster, and makes this host a member. */
-export async function moveIn(host: ClusterHost, membership: Membership): Promise<undefined> {
+export async function moveIn(
+  host: ClusterHost,
+  membership: Membership,
+  isRestored = false,
+): Promise<undefined> {
   const { settings, hostId, files } = host
   const replica = join(settings.stateDir, 'replica')
   // A replica of another cluster would look like the state before a restore.
   rmSync(replica, { recursive: true, force: true })
   await followRoster(host, membership)
   await using(openStore(settings.store), (own) =>
-    using(openHostStore(withCluster(settings, membership), hostId), (cluster) =>
-      mergeTopology(cluster, own, hostId),
-    ),
+    using(openHostStore(withCluster(settings, membership), hostId), async (cluster) => {
+      // This host has no replica from which it could notice the restore, so it must wait for those that have one.
+      if (isRestored) await cluster.transact((draft) => awaitOtherHosts(draft, hostId))
+      await mergeTopology(cluster, own, hostId)
+    }),
   )
   await register(host, membership)
   saveMembership(files, membership)
@@ -55,6 +62,7 @@ export async function moveIn(host: ClusterHost, membership: Membership): Promise
 export async function moveOut(
   host: ClusterHost,
   membership: Membership,
+  isRevoked: boolean,
 ): Promise<string | undefined> {
   const { settings, hostId, files, etcd } = host
   const warning = await using(
@@ -74,7 +82,7 @@ export async function moveOut(
       const isListed = cluster.get('host', hostId) !== undefined && cluster.list('host').length > 1
       rmSync(files.membership)
       try {
-        if (isListed) await removeHost(cluster, hostId, { force: true })
+        if (isListed && !isRevoked) await removeHost(cluster, hostId, { force: true })
         return undefined
       } catch (error) {
         return (

@@ -231,6 +231,8 @@ async function leave(member: Member, force: boolean, report: Report): Promise<Cl
       }
     }
   }
-  await member.pauseFor(async () => host.restart(() => moveOut(host, member.membership)))
+  await member.pauseFor(async () =>
+    host.restart(() => moveOut(host, member.membership, member.isRevoked)),
+  )
   return {}
 }

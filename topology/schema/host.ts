@@ -58,7 +58,7 @@ export const recoveryId = 'store'
 export const recoverySchema = z.strictObject({
   id: idSchema,
   /** The number of the restore. It shows a host that was offline that it has missed one. */
-  generation: z.int().min(1),
+  generation: z.int().min(0),
   /** The hosts that have not written their objects back. */
   unconfirmed: z.array(idSchema).max(16_384),
   /** The allocation of addresses still waits for these hosts. */
