@@ -14,7 +14,7 @@ import { isTunnelKey, tunnelKeysLike, zoneMemberId } from '../../topology/schema
 import type { EtcdAccess } from '../../topology/store/etcd/client.ts'
 import type { WriteBack } from '../../topology/store/etcd/store.ts'
 import { openStore } from '../../topology/store/open.ts'
-import type { Draft, Store } from '../../topology/store/store.ts'
+import type { Change, Draft, Store } from '../../topology/store/store.ts'
 import { bindPort } from '../../topology/tunnel.ts'
 import { followEndpoints } from '../cluster/settings.ts'
 import type { Settings } from '../settings.ts'
@@ -171,9 +171,11 @@ export function followHost(store: Store, view: HostWatchSettings): () => void {
   })
   const { id } = describe()
   const stopServing = serveEarlierAgents(store, () => id)
-  // The record returns when a removed host is admitted again.
+  // The record returns when a removed host is admitted again. A restored one may list outdated interfaces.
+  const isOutdated = (one: Change) =>
+    one.kind === 'recovery' || (one.kind === 'host' && one.id === id && !one.value)
   const stopRestoring = store.watch(({ changes }) => {
-    if (!changes.some((one) => one.kind === 'host' && one.id === id && !one.value)) return
+    if (!changes.some(isOutdated)) return
     known = undefined
     poller.within(delayMs ?? delays.updateMs)
   })

@@ -8,7 +8,7 @@ export const jobs: readonly Job[] = [
     files: ['system/cluster/hosts-encryption'],
     shards: ['ovs-cluster'],
     guest: { kernel: '6.1', processors: 2, memoryMb: 3_072 },
-    // An emulated kernel needs minutes to verify the eBPF programs. managed-encryption covers that datapath.
+    // Agents start faster on this datapath in a guest. managed-encryption covers eBPF.
     env: { MIDONET_TEST_DATAPATH: 'ovs' },
   },
   { files: ['system/cluster/hosts-fail-closed'], shards: ['faults'] },
@@ -20,6 +20,11 @@ export const jobs: readonly Job[] = [
   { files: ['system/cluster/hosts-underlay'], shards: ['default'] },
   { files: ['system/cluster/l2-hosts'], shards: ['faults'] },
   { files: ['system/cluster/managed'], shards: ['faults'] },
+  {
+    files: ['system/cluster/managed-encryption'],
+    shards: ['kernels'],
+    guest: { kernel: '6.1', processors: 2, memoryMb: 3_072 },
+  },
   { files: ['system/cluster/managed-members'], shards: ['faults'] },
   { files: ['system/cluster/tutorial'], name: 'cluster-tutorial', shards: ['default'] },
   { files: ['system/cluster/policy-hosts'], shards: ['default'] },
