@@ -15,10 +15,12 @@ export class DockerCluster {
     this.settings = { ...etcd.settings, MIDONET_UNDERLAY: '192.168.77.0/24', ...settings }
   }
 
+  /** `program` is the agent of a release. The default is that of the working tree. */
   static async start(
     t: ExecutionContext,
     count: number,
     settings: Readonly<Record<string, string>> = {},
+    program?: string,
   ): Promise<DockerCluster> {
     const cluster = new DockerCluster(await startStore(), settings)
     t.teardown(async () => {
@@ -26,17 +28,22 @@ export class DockerCluster {
       await Promise.all(cluster.#engines.map((one) => one.close()))
       await stopStore(cluster.etcd)
     })
-    await Engine.all(Array.from({ length: count }, (_, index) => cluster.boot(index)))
+    await Engine.all(Array.from({ length: count }, (_, index) => cluster.boot(index, program)))
     return cluster
   }
 
   /** Starts a new machine with the name and the underlay address of host `index`. */
-  async boot(index: number): Promise<Engine> {
-    this.#engines[index] = await Engine.start([], this.settings, async (engine) => {
+  async boot(index: number, program?: string): Promise<Engine> {
+    const prepare = async (engine: Engine) => {
+      this.#engines[index] = engine
       await engine.run('hostname', `h${index}`)
       joinUnderlay(String(engine.pid), index)
-    })
-    return this.engine(index)
+    }
+    if (program === undefined) return Engine.start([], this.settings, prepare)
+    const engine = await Engine.startBare()
+    await prepare(engine)
+    await engine.startAgent('022', this.settings, program)
+    return engine
   }
 
   engine(index: number): Engine {
