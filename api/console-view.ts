@@ -21,7 +21,7 @@ export interface ConsoleView {
   readonly hosts: readonly HostView[]
   readonly switches: readonly SwitchView[]
   /** The WireGuard peers of the host that serves the console, unless its encryption is off. */
-  readonly encryption?: EncryptionView | undefined
+  readonly encryption: EncryptionView | undefined
 }
 
 /** The topology objects that the console shows. */

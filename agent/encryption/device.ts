@@ -3,6 +3,7 @@
  * session. Each peer may use only its inner address, which makes the source of a tunnel packet authentic.
  */
 import type { Links } from '../../datapath/link.ts'
+import { NetlinkError } from '../../datapath/linux/netlink.ts'
 import { listUnreachable, setUnreachable } from '../../datapath/linux/unreachable-route.ts'
 import {
   changeWireGuard,
@@ -97,7 +98,13 @@ export class Device {
 
   /** Reads the peers from the kernel. */
   peers(): readonly PeerState[] {
-    return this.exists ? readWireGuard(name).peers : []
+    try {
+      return this.exists ? readWireGuard(name).peers : []
+    } catch (error) {
+      // The interface has just been deleted.
+      if (error instanceof NetlinkError && error.code === 'ENODEV') return []
+      throw error
+    }
   }
 
   /** Applies a plan. Returns whether that undid a change by other software. @throws Error from the kernel */

@@ -80,7 +80,8 @@ export function interfacesOf(links: HostLinks): NonNullable<Host['interfaces']> 
       name,
       mtu,
       up,
-      ...(mac !== undefined && !/^(00:){5}00$/.test(mac) && { mac }),
+      // WireGuard and other layer 3 interfaces have no MAC address.
+      ...(mac !== '' && !/^(00:){5}00$/.test(mac) && { mac }),
       // The addresses of an interface that cannot carry packets must not be chosen for tunnels.
       addresses: (up && carrier !== false ? addresses : [])
         .flatMap((one) => (one.interface === name ? [one.cidr] : []))

@@ -7,6 +7,7 @@ import { planPeers } from '../../agent/encryption/device.ts'
 import { generateKey, loadKey } from '../../agent/encryption/key.ts'
 import { describePeers, findPeerProblems, peerKeys } from '../../agent/encryption/peers.ts'
 import { chooseAddress, type Wanted, writesFor } from '../../agent/encryption/record.ts'
+import { thisHost } from '../../agent/host/host.ts'
 import { removeHost } from '../../agent/host/removal.ts'
 import { readSettings } from '../../agent/settings.ts'
 import { decodeDevice, encodeChange, type PeerState } from '../../datapath/linux/wireguard.ts'
@@ -15,6 +16,7 @@ import type { HostKey } from '../../topology/model.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { exportText } from '../../topology/store/transfer.ts'
+import { underlayMtu } from '../../topology/tunnel.ts'
 import { addHost } from './cluster-world.ts'
 
 const nowS = 1_000_000
@@ -186,4 +188,16 @@ test("Docker's option encrypted is accepted only when all hosts insist on encryp
   await t.notThrowsAsync(check([keyOf(1), keyOf(2)]))
   await t.throwsAsync(check([keyOf(1)]), { message: /host h2 is not encrypted/ })
   await t.throwsAsync(check([keyOf(1, 'migrate'), keyOf(2)]), { message: /host h1 is not/ })
+})
+
+test('the host record lists the WireGuard interface, which has no MAC address', async (t) => {
+  const link = { index: 2, name: 'mt-wg', mac: '', mtu: 1440, up: true, kind: 'wireguard' }
+  const host = thisHost('h1', {
+    list: () => [{ ...link, peerIndex: undefined, peerElsewhere: false }],
+    addresses: () => [{ interface: 'mt-wg', cidr: '10.9.0.1/28' }],
+    addresses6: () => [],
+  })
+  const store = await clusterOf(0, [])
+  await store.transact((draft) => draft.put('host', host))
+  t.is(underlayMtu(store.get('host', 'h1'), '10.9.0.1'), 1440)
 })

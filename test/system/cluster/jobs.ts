@@ -6,9 +6,9 @@ export const jobs: readonly Job[] = [
   { files: ['system/cluster/hosts'], shards: ['default'] },
   {
     files: ['system/cluster/hosts-encryption'],
-    shards: ['ovs-cluster'],
+    shards: ['kernels'],
     guest: { kernel: '6.1', processors: 2, memoryMb: 3_072 },
-    // Agents start faster on this datapath in a guest. managed-encryption covers eBPF.
+    // managed-encryption covers the eBPF datapath.
     env: { MIDONET_TEST_DATAPATH: 'ovs' },
   },
   { files: ['system/cluster/hosts-fail-closed'], shards: ['faults'] },
@@ -22,7 +22,7 @@ export const jobs: readonly Job[] = [
   { files: ['system/cluster/managed'], shards: ['faults'] },
   {
     files: ['system/cluster/managed-encryption'],
-    shards: ['kernels'],
+    shards: ['ovs-cluster'],
     guest: { kernel: '6.1', processors: 2, memoryMb: 3_072 },
   },
   { files: ['system/cluster/managed-members'], shards: ['faults'] },
