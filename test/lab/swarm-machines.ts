@@ -38,13 +38,22 @@ export class SwarmMachines {
     this.#dir = dir
   }
 
-  /** Starts the machines and etcd, installs `plugin` everywhere, and creates the Swarm. All nodes are managers. */
-  static async open(plugin: string, count = 3): Promise<SwarmMachines> {
+  /**
+   * Starts the machines and etcd, installs `plugin` everywhere, and creates the Swarm. All nodes are managers.
+   * With the store `none`, each plugin starts as a single host.
+   */
+  static async open(
+    plugin: string,
+    count = 3,
+    store: 'etcd' | 'none' = 'etcd',
+  ): Promise<SwarmMachines> {
     removeNamespace()
     makeUnderlay()
     const engines = await Engine.all(Array.from({ length: count }, () => Engine.startBare()))
     const machines = new SwarmMachines(engines, mkdtempSync(join(tmpdir(), 'midonet-swarm-')))
-    const settings = [`MIDONET_STORE=etcd://${center}:2379`, 'MIDONET_UNDERLAY=10.200.0.0/24']
+    const shared = [`MIDONET_STORE=etcd://${center}:2379`, 'MIDONET_UNDERLAY=10.200.0.0/24']
+    const settings = store === 'etcd' ? shared : []
+    if (store === 'none') machines.store.kill()
     try {
       await Promise.all(engines.map((engine, index) => connect(engine, index)))
       await Promise.all(engines.map((engine) => startPlugin(engine, plugin, ...settings)))

@@ -128,6 +128,20 @@ ip netns exec a busybox ping -q -i 0.1 -c 250 10.1.0.3 & sleep 1; dpkg -i /packa
   t.regex(await sh('midonet status --verbose'), /flow limit: 20000/)
 })
 
+test.serial('etcd outlives the agent, stops with the package, and keeps its data', async (t) => {
+  await startBgp()
+  t.regex(await sh('midonet cluster init --no-encrypt'), /midonet cluster join/)
+  const etcd = () => sh('pgrep -xa etcd || true')
+  const before = await etcd()
+  t.regex(before, /^\d+ \/usr\/lib\/midonet\/libexec\//)
+  await sh('systemctl restart midonet; midonet cli -e "chain create name kept"')
+  t.is(await etcd(), before)
+  await sh('apt-get remove -y midonet')
+  t.is(await etcd(), '')
+  await sh(`${install} /package.deb`)
+  await waitFor('the stored chain', () => sh('midonet cli -e "chain list"'), /kept/)
+})
+
 test.serial('purging the package leaves nothing behind', async (t) => {
   await startBgp()
   t.regex(await sh('apt-get purge -y midonet'), /Purging/)

@@ -4,6 +4,7 @@ import { against, type Job } from '../../runner/job.ts'
 export const jobs: readonly Job[] = [
   { files: ['system/swarm/swarm'], shards: ['default', 'faults'], needs: ['plugin'] },
   { files: ['system/swarm/swarm-churn'], shards: ['soaks'], needs: ['plugin'] },
+  { files: ['system/swarm/swarm-cluster'], shards: ['install'], needs: ['plugin'] },
   { files: ['system/swarm/swarm-fault'], shards: ['faults'], needs: ['plugin'] },
   ...(['trixie', 'sid'] as const).map(
     (suite): Job => ({
