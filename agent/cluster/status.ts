@@ -2,6 +2,7 @@
 import { X509Certificate } from 'node:crypto'
 import type { ClusterHostStatus, MemberStatus } from '../../api/cluster.ts'
 import { describeProblems } from '../../text/problem/index.ts'
+import { waitProblem } from '../../topology/recovery.ts'
 import { listSnapshots } from './backup.ts'
 import { fingerprintOf, readCredentials } from './credentials.ts'
 import { EtcdAdmins } from './etcd-admin.ts'
@@ -63,6 +64,9 @@ export async function describeCluster(member: Member): Promise<MemberStatus> {
     certificateExpires: new Date(new X509Certificate(cert).validTo).toISOString(),
     lastSnapshot: listSnapshots(own.files.snapshots)[0],
     hosts: hosts.toSorted((a, b) => a.name.localeCompare(b.name)),
-    problems: describeProblems([...member.problems, ...(store?.problem ? [store.problem] : [])]),
+    problems: describeProblems([
+      ...member.problems,
+      ...[store?.problem, store && waitProblem(store)].filter((one) => one !== undefined),
+    ]),
   }
 }

@@ -28,6 +28,8 @@ const limits = {
   /** How long a command waits for an agent that is restarting or busy, and for one that is not running. */
   changeMs: 180_000,
   absentMs: 8_000,
+  /** The cluster itself waits a minute for hosts that are down. */
+  writeBackMs: 90_000,
   pollMs: 100,
 } as const
 
@@ -188,9 +190,21 @@ async function change(request: ClusterRequest): Promise<void> {
   if (restarts === true && after.mode !== (request.operation === 'leave' ? 'single' : 'member'))
     throw new CommandError('the agent was stopped before it had finished; repeat the command')
   if (restarts === true && after.warning !== undefined) progress(`warning: ${after.warning}`)
+  if (restarts === true && ['restore', 'recover'].includes(request.operation)) await waitForHosts()
   console.log(
     after.cluster === undefined ? 'This host is a single host.' : summaryOf(after.cluster),
   )
+}
+
+/** Waits until the other hosts have written their containers back, so that new containers can start. */
+async function waitForHosts(): Promise<void> {
+  progress('waiting for the other hosts to write their containers back')
+  for (const endMs = performance.now() + limits.writeBackMs; ; await sleep(5 * limits.pollMs)) {
+    const { problemDetails = [] } = await withAgent({}, readStatus)
+    const problem = problemDetails.find(({ code }) => /^(store|etcd)-/.test(code))
+    if (problem === undefined) return
+    if (performance.now() > endMs) return progress(`warning: ${problem.message}`)
+  }
 }
 
 /** Waits until the agent is ready and idle. With `before`, it must be the successor of that agent. */
