@@ -465,11 +465,11 @@ export async function clean(): Promise<void> {
       'RUNNING',
       `the agent is listening on ${socketPath}; stop it first: docker plugin disable --force NAME`,
     )
+  await stopEtcd(settings)
   // A running agent needs the datapaths only in its worker.
   const { cleanDatapath } = await import('./worker/open-datapath.js')
   await cleanDatapath(settings.stateDir)
   restoreAll()
-  await stopEtcd(settings)
   await removeSpeakers({
     links: openLinks(),
     hostId: knownHostId(settings.stateDir),

@@ -1,6 +1,5 @@
 /** The routes behind `midonet cluster`, and their responses. */
 import type { Express } from 'express'
-import type { z } from 'zod'
 import { errorMessage } from '../text/error.ts'
 import type { ProblemDetail } from '../text/problem/index.ts'
 import { ApiError } from './error.ts'
@@ -57,7 +56,7 @@ export interface ClusterStatus {
 }
 
 /** The body of `POST /cluster`. */
-export type ClusterRequest = z.infer<typeof requests.cluster>
+export type ClusterRequest = ReturnType<typeof requests.cluster.parse>
 
 /** The result of an operation. */
 export interface ClusterResult {

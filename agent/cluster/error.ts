@@ -5,3 +5,8 @@ import { ApiError } from '../../api/error.ts'
 export function refuse(message: string, cause?: unknown): never {
   throw new ApiError('CONFLICT', message, { cause })
 }
+
+/** Reports a failure that may end, or that another host may not have. */
+export function unavailable(message: string): never {
+  throw new ApiError('BUSY', message)
+}

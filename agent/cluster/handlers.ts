@@ -12,7 +12,7 @@ import {
   readCredentials,
   serialOf,
 } from './credentials.ts'
-import { refuse } from './error.ts'
+import { refuse, unavailable } from './error.ts'
 import { installedEtcd } from './etcd-process.ts'
 import { type ClusterHost, issueCertificate, withEtcd } from './host.ts'
 import type { Membership } from './membership.ts'
@@ -58,7 +58,7 @@ export function handlersOf(member: MemberView): Handlers {
       const { id, certificate } = identify(caller)
       const isMember = member.membership.roster.members.some((one) => one.host === id)
       if (!isMember || Date.parse(certificate.validTo) < Date.now())
-        throw new Error('only the hosts that run etcd get the key of the authority')
+        unavailable('only the hosts that run etcd get the key of the authority')
       return { key: authorityOf(host).key }
     },
     async roster({ roster }, caller) {
@@ -77,18 +77,18 @@ export function handlersOf(member: MemberView): Handlers {
 /** This is not a refusal, so the caller tries another voter. */
 function authorityOf({ files }: ClusterHost): Authority {
   const authority = readAuthority(files)
-  if (authority === undefined) throw new Error(`${hostname()} is not a voter`)
+  if (authority === undefined) unavailable(`${hostname()} is not a voter`)
   return authority
 }
 
-/** Checks a joining host, and issues its certificate. The host becomes a client, and the controller decides its vote. */
+/** Checks a joining host, and issues its certificate. The controller decides later whether it votes. */
 async function admit(
   { host, membership, store }: MemberView,
   request: RequestOf<'join'>,
   caller: Caller,
 ): Promise<ResponseOf<'join'>> {
   const { host: id, name, address, publicKey } = request
-  if (store === undefined) throw new Error('the agent is starting')
+  if (store === undefined) unavailable('the agent is starting')
   const authority = authorityOf(host)
   const { roster, encrypts } = membership
   await withEtcd(host, membership, async (client) => {
@@ -110,7 +110,8 @@ async function admit(
     )
       refuse(
         `host ${known.name} at ${known.address} has the same host id. If this host is a copy of it, ` +
-          `delete host-id in its state directory and restart the agent; otherwise run midonet host remove ${known.name} first`,
+          'delete host-id in its state directory and restart the agent; ' +
+          `otherwise run midonet host remove ${known.name} first`,
       )
     await store.transact((draft) => draft.delete('removedHost', id))
     const serial = serialOf(publicKey)

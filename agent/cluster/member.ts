@@ -18,6 +18,7 @@ import { limits as backupLimits, createBackup, listSnapshots, saveSnapshot } fro
 import { findPlace } from './checks.ts'
 import { Controller } from './controller.ts'
 import { isDue, readAuthority, readCredentials, serialOf } from './credentials.ts'
+import { unavailable } from './error.ts'
 import { handlersOf, type MemberView } from './handlers.ts'
 import { type ClusterHost, followRoster, issueOwn, withEtcd, writeRevoked } from './host.ts'
 import { type Membership, saveMembership } from './membership.ts'
@@ -193,7 +194,7 @@ export class Member implements MemberView {
       this.#serial ??= serialOf(credentials.key)
       this.#followAddress()
       await this.#service.serve(this.membership.address, credentials).catch((error) => {
-        throw new Error(`TCP port ${ports.service}: ${Object(error).code ?? errorMessage(error)}`)
+        unavailable(`TCP port ${ports.service}: ${Object(error).code ?? errorMessage(error)}`)
       })
     })
     return limits.localMs
@@ -225,7 +226,7 @@ export class Member implements MemberView {
       await writeRevoked(host, authority, roster.revoked)
     this.#revoked = roster.revoked.join()
     this.#starts = (await followRoster(host, membership)) ? 0 : this.#starts + 1
-    if (this.#starts > 2) throw new Error(etcd.failure)
+    if (this.#starts > 2) unavailable(etcd.failure)
   }
 
   async #runRemote(): Promise<number> {

@@ -22,7 +22,7 @@ const pem = z.string().max(8_192)
 
 /** The request and the response of each call. */
 export const calls = {
-  /** Open to everybody. */
+  /** Requires no authentication. */
   hello: [
     z.object({}),
     z.object({ protocol: z.int(), version: z.string().max(64), nowMs: z.number(), ca: pem }),

@@ -62,7 +62,7 @@ export function revoke(serial: string): Operation {
   return put('revoked', { id: serial, sinceMs: Date.now() })
 }
 
-/** Returns the condition that nobody has written a record since `records` were read. */
+/** Returns the condition that a record is unchanged since `records` were read. */
 export function unchanged({ revision }: Records, kind: Kind, id: string): Comparison {
   return { key: `${prefix}${kind}/${id}`, modifiedBy: revision }
 }
