@@ -54,7 +54,9 @@ export function nextStep({ seats, hosts, wanted, spares, patience }: Situation):
   const ordered = seats.toSorted(
     (a, b) => Number(isUp(a)) - Number(isUp(b)) || Number(a.isLeader) - Number(b.isLeader),
   )
-  const going = ordered.find(({ mustGo }) => mustGo)
+  // A working voter must stay while the others would have no quorum without it.
+  const hasMargin = seats.length === 1 || (seats.filter(isUp).length - 1) * 2 > seats.length - 1
+  const going = ordered.find((one) => one.mustGo && (hasMargin || !isUp(one)))
   if (going !== undefined && !going.isLeader) return { kind: 'remove', id: going.id }
   if (going !== undefined) {
     const successor = seats.find((one) => !one.mustGo && isUp(one))
