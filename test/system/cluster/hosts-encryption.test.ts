@@ -93,9 +93,11 @@ test.serial('a cluster migrates host by host without losing a packet', async (t)
 test.serial('commands and metrics show each peer, and never the private key', async (t) => {
   await migrated()
   const stage = hosts.stage(0)
+  const mac = (await hosts.in('b', 'cat /sys/class/net/eth0/address')).trim()
+  const packet = `'eth(src=02:00:00:00:0a:01,dst=${mac}),eth_type(0x88b5)'`
   const outputs = [
     await stage.cli('status', '--verbose'),
-    await stage.cli('trace', 'a', b),
+    await stage.cli('trace', '--in', 'a', '--packet', packet),
     String(
       await stage.sh(`curl -s --unix-socket ${stage.dir}/run/agent.sock http://agent/metrics`),
     ),
