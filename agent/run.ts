@@ -232,7 +232,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     neutron: async (call, body) => (await opening).openStack.handle(call, body),
     restore: async (text) => restoreRunningHost({ ...(await opening), settings, links }, text),
     cluster: () => store.then(() => cluster),
-    hosts: hostCommands(opening),
+    hosts: hostCommands(opening, () => cluster.storeUrl !== undefined),
     rotateKey: async () => (await opening).encryption.rotateKey(),
     console: () => pages,
     metrics: () => metrics.text(),

@@ -8,7 +8,7 @@ import type { Store } from '../../topology/store/store.ts'
 import { exportText } from '../../topology/store/transfer.ts'
 import { readAuthority } from './credentials.ts'
 import { refuse } from './error.ts'
-import { type ClusterHost, withEtcd } from './host.ts'
+import { type ClusterHost, isEncrypted, withEtcd } from './host.ts'
 import type { Membership } from './membership.ts'
 import { hostRecordSchema, readRecords, wantedVoters } from './registry.ts'
 import { serialSchema, voterAddresses } from './roster.ts'
@@ -40,7 +40,7 @@ export async function createBackup(
   membership: Membership,
   store: Store,
 ): Promise<string> {
-  const { roster, encrypts } = membership
+  const [{ roster }, encrypts] = [membership, isEncrypted(host, membership)]
   const authority =
     readAuthority(host.files) ??
     refuse(

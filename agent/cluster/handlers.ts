@@ -14,7 +14,7 @@ import {
 } from './credentials.ts'
 import { refuse, unavailable } from './error.ts'
 import { installedEtcd } from './etcd-process.ts'
-import { type ClusterHost, issueCertificate, withEtcd } from './host.ts'
+import { type ClusterHost, isEncrypted, issueCertificate, withEtcd } from './host.ts'
 import type { Membership } from './membership.ts'
 import { protocolVersion, type RequestOf, type ResponseOf } from './protocol.ts'
 import { put, type Records, readRecords, revoke, unchanged } from './registry.ts'
@@ -90,7 +90,7 @@ async function admit(
   const { host: id, name, address, publicKey } = request
   if (store === undefined) unavailable('the agent is starting')
   const authority = authorityOf(host)
-  const { roster, encrypts } = membership
+  const [{ roster }, encrypts] = [membership, isEncrypted(host, membership)]
   await withEtcd(host, membership, async (client) => {
     const records = await readRecords(client)
     checkToken(records, request.token)

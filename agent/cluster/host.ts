@@ -25,6 +25,11 @@ export interface ClusterHost {
   restart(handover?: Handover): void
 }
 
+/** Returns whether this host sends only encrypted traffic. Its setting overrides the choice of `init`. */
+export function isEncrypted({ settings }: ClusterHost, { encrypts }: Membership): boolean {
+  return settings.encrypt === undefined ? encrypts : settings.encrypt === 'on'
+}
+
 /** Issues a certificate for any host. */
 export async function issueCertificate(
   { timers }: ClusterHost,

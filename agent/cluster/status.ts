@@ -6,6 +6,7 @@ import { waitProblem } from '../../topology/recovery.ts'
 import { listSnapshots } from './backup.ts'
 import { fingerprintOf, readCredentials } from './credentials.ts'
 import { EtcdAdmins } from './etcd-admin.ts'
+import { isEncrypted } from './host.ts'
 import type { Member } from './member.ts'
 import { tlsFilesOf } from './membership.ts'
 import { type Records, readRecords, wantedVoters } from './registry.ts'
@@ -60,7 +61,7 @@ export async function describeCluster(member: Member): Promise<MemberStatus> {
     voters,
     votersWanted: records && targetOf(staying ?? 0, wantedVoters(records)),
     mayStop: working.filter(({ host }) => host !== own.hostId).length * 2 > voters,
-    encrypts: (own.settings.encrypt ?? (membership.encrypts ? 'on' : 'off')) === 'on',
+    encrypts: isEncrypted(own, membership),
     certificateExpires: new Date(new X509Certificate(cert).validTo).toISOString(),
     lastSnapshot: listSnapshots(own.files.snapshots)[0],
     hosts: hosts.toSorted((a, b) => a.name.localeCompare(b.name)),

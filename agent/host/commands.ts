@@ -12,6 +12,7 @@ interface Named {
 /** Returns the handlers of the agent that has `hostId`. */
 export function hostCommands(
   opened: Promise<{ readonly store: Store; readonly hostId: string }>,
+  isManaged: () => boolean = () => false,
 ): HostCommands {
   return {
     async remove(text, force) {
@@ -29,6 +30,11 @@ export function hostCommands(
     },
     async admit(text) {
       const { store } = await opened
+      if (isManaged())
+        throw new ApiError(
+          'CONFLICT',
+          'a removed host needs a new certificate; run midonet cluster leave and midonet cluster join TOKEN on it',
+        )
       const host = findHost(store, 'removedHost', text)
       if (host === undefined)
         throw new ApiError(

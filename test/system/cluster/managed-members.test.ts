@@ -96,6 +96,7 @@ test.serial('a removed voter loses its vote and its certificate', async (t) => {
   await killServices(three)
   await must(one, 'host', 'remove', '--force', 'h3')
   const [voter] = await settle(one, 1, 2)
+  t.regex((await one.midonet('host', 'admit', 'h3')).stderr, /needs a new certificate/)
   await three.startAgent()
   await eventually(
     t,
