@@ -21,7 +21,7 @@ import { eventually, waitFor } from '../../wait.ts'
 
 const hostsChild = new URL('../../lab/hosts-child.js', import.meta.url).pathname
 const stations = ['a', 'b', 'c'].map(stationOf)
-const [, b = '', c = ''] = stations.map(addressOf)
+const [a = '', b = '', c = ''] = stations.map(addressOf)
 const streamOptions = ['-i', '0.1', ...markerOptions]
 let hosts: Hosts
 
@@ -29,6 +29,14 @@ test.before(async () => {
   hosts = await Hosts.open({ startsInTurn: true, settings: { MIDONET_TEST_TIMERS: 'lease=30000' } })
   // The networks are older than the encryption, so their MTU is too large for it.
   await furnishHosts(hosts, 1450, stations)
+  // On Open vSwitch the agent answers ARP, so the stream's stations must not probe while it restarts.
+  for (const [from, to, address] of [
+    ['a', 'b', b],
+    ['b', 'a', a],
+  ] as const) {
+    const mac = (await hosts.in(to, 'cat /sys/class/net/eth0/address')).trim()
+    await hosts.in(from, `ip neighbor replace ${address} lladdr ${mac} dev eth0 nud permanent`)
+  }
   // Without a default route, packets for the inner subnet could not leak.
   for (const stage of hosts.stages) await stage.sh(`ip route add default via ${storeAddress}`)
 })
