@@ -325,7 +325,7 @@ test.serial('hosts, tunnels and switches; problems come first, and names stay te
   await addSwitch()
   await m2.sleeper('odd', 'front', '--label', `org.midonet.security-groups=${markup}`)
   await go('Hosts')
-  await shows(t, /m2\s+running\s+192.168.77.2\s+\S+\s+ebpf\s+etcd.*m2\s+m1\s+up/s)
+  await shows(t, /m2\s+running\s+192.168.77.2\s+off\s+\S+\s+ebpf\s+etcd.*m2\s+m1\s+up/s)
   await shows(t, /rack1\s+connected to m\d\s+1\s+0 learned, 3 advertised\s+it has no port swp9/)
   await go('Overview')
   await shows(t, /2 problems.*m2: container odd: .*label/s)

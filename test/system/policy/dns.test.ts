@@ -116,7 +116,7 @@ test.serial('a lookup opens its addresses, for that container only', async (t) =
   t.deepEqual(await app.ask('secret.example.com'), noSuchName)
   t.false(upstream.names.includes('secret.example.com'))
   t.deepEqual(await app.ask('other'), answer(await engine.address('other', 'net')))
-  t.deepEqual((await engine.status()).problems, [])
+  await eventually(t, async () => (await engine.status()).problems, [])
 })
 
 test.serial(
@@ -197,7 +197,7 @@ if (isLong) {
     t.is(count, 10_000)
     const { stdout } = await engine.run('wc', '-l', '/run/midonet/dns-addresses')
     t.true(Number.parseInt(stdout, 10) <= 3 * addressLimits.perEndpoint + addressLimits.batch)
-    t.deepEqual((await engine.status()).problems, [])
+    await eventually(t, async () => (await engine.status()).problems, [])
     return t.true(await app.isDenied('44.1.16.0'))
   })
 
