@@ -175,9 +175,9 @@ ip -n ${hostName(host)} link set v-${name} up`)
    * Waits until the datapath of every host reflects the topology. An agent answers a transaction
    * only after it has applied that transaction and all earlier ones.
    */
-  async synchronize(): Promise<void> {
+  async synchronize(hosts: Iterable<number> = this.stages.keys()): Promise<void> {
     const operations = [{ op: 'put', kind: 'chain', id: 'barrier', value: { id: 'barrier' } }]
-    for (const host of this.stages.keys()) await this.transact(operations, repeatable, host)
+    for (const host of hosts) await this.transact(operations, repeatable, host)
   }
 
   /** Tries again after the errors with the codes `retried`. */

@@ -216,7 +216,7 @@ add rule ip box out ip saddr 172.30.0.2 masquerade'`)
 async function checkSizes(t: ExecutionContext, mtu: number): Promise<void> {
   for (const host of [0, 1])
     await eventually(t, async () => (await statusOf(hosts.stage(host))).encryption?.mtu, mtu)
-  await hosts.synchronize()
+  await hosts.synchronize([0, 1])
   await reaches('a', b)
   await hosts.in('a', 'ip route flush cache')
   // This also counts the fragments of tunnel packets before they are encrypted.
