@@ -6,7 +6,7 @@
  */
 
 import type { Action } from '../../packet/action.ts'
-import { parseIp, parseIpv6 } from '../../packet/address.ts'
+import { parseCidr, parseIp, parseIpv6 } from '../../packet/address.ts'
 import { tunnelSourceOf, type UnderlayAddress } from '../../packet/tunnel-source.ts'
 import { probedFormat } from '../../topology/host-format.ts'
 import type { Host, HostFormat, TunnelZone } from '../../topology/model.ts'
@@ -78,8 +78,8 @@ export class Peers {
   readonly #tunnelPaths = new Map<string, TunnelPath>()
   /** The underlay path MTUs that the kernel reports. */
   readonly #paths = new Map<string, number>()
-  /** The MTUs of the hosts' WireGuard interfaces. */
-  readonly #innerMtus = new Map<string, number>()
+  /** The hosts' WireGuard interfaces. */
+  readonly #inner = new Map<string, { readonly mtu: number; readonly address: number | undefined }>()
   /** The probed tunnel MTUs that are lower than expected. */
   readonly #probed = new Map<string, number>()
   /** The start time of each agent, and the format version that it supports. */
@@ -190,7 +190,7 @@ export class Peers {
           }
           break
         case 'host':
-          isOther = this.#changeInnerMtu(change.id, change.value) || isOther
+          isOther = this.#changeInner(change.id, change.value) || isOther
           break
         case 'hostFormat':
           put(this.#formats, change.id, change.value)
@@ -336,29 +336,36 @@ export class Peers {
         for (const port of ports) moved.add(port)
   }
 
-  /** Returns whether the MTU of a host's WireGuard interface has changed. */
-  #changeInnerMtu(id: string, host: Host | undefined): boolean {
-    const mtu = host?.interfaces?.find(({ name }) => name === wireGuardInterface)?.mtu
-    if (mtu === this.#innerMtus.get(id)) return false
-    put(this.#innerMtus, id, mtu)
-    return true
+  /** Returns whether a host's WireGuard interface has changed. */
+  #changeInner(id: string, host: Host | undefined): boolean {
+    const found = host?.interfaces?.find(({ name }) => name === wireGuardInterface)
+    const inner = found && { mtu: found.mtu, address: parseCidr(found.addresses[0] ?? '')?.address }
+    const known = this.#inner.get(id)
+    put(this.#inner, id, inner)
+    return inner?.mtu !== known?.mtu || inner?.address !== known?.address
   }
 
   /** Returns the largest inner packet that WireGuard carries to a host without fragments, or 0 if it is unknown. */
   #encryptedMtu(host: string, { kind }: TunnelNeed): number {
-    const mtus = [host, this.#host].flatMap((one) => this.#innerMtus.get(one) ?? [])
+    const mtus = [host, this.#host].flatMap((one) => this.#inner.get(one)?.mtu ?? [])
     return mtus.length === 0 ? 0 : Math.min(...mtus) - overhead6[kind] + longerHeader
   }
 
   /** Recomputes the tunnels, their accepted sources and the paths to hosts from the zones. */
   #reconsider(moved: Set<string>, tags: Tag[]): void {
     const accepted = new Map<string, Map<number, string>>()
-    for (const { need, members } of this.#ownZones()) {
+    for (const { id, need, members } of this.#ownZones()) {
       const name = nameOf(need)
       const hosts = accepted.get(name) ?? new Map()
       accepted.set(name, hosts)
-      for (const [host, address] of members)
-        if (host !== this.#host) hosts.set(tunnelSourceOf(address), host)
+      // In a migration, a host may send through WireGuard before this one has seen it join the encrypted zone.
+      const isMigrating = id !== encryptedZone && this.#inner.has(this.#host)
+      for (const [host, address] of members) {
+        if (host === this.#host) continue
+        const inner = isMigrating ? this.#inner.get(host)?.address : undefined
+        if (inner !== undefined) hosts.set(tunnelSourceOf(inner), host)
+        hosts.set(tunnelSourceOf(address), host)
+      }
       if (!this.#tunnels.has(name)) this.#tunnels.set(name, { need, vport: 0, hosts: new Map() })
     }
     for (const [name, tunnel] of this.#tunnels) {
