@@ -79,7 +79,10 @@ export class Peers {
   /** The underlay path MTUs that the kernel reports. */
   readonly #paths = new Map<string, number>()
   /** The hosts' WireGuard interfaces. */
-  readonly #inner = new Map<string, { readonly mtu: number; readonly address: number | undefined }>()
+  readonly #inner = new Map<
+    string,
+    { readonly mtu: number; readonly address: number | undefined }
+  >()
   /** The probed tunnel MTUs that are lower than expected. */
   readonly #probed = new Map<string, number>()
   /** The start time of each agent, and the format version that it supports. */

@@ -37,7 +37,9 @@ test.before(async () => {
     const mac = (await hosts.in(to, 'cat /sys/class/net/eth0/address')).trim()
     await hosts.in(from, `ip neighbor replace ${address} lladdr ${mac} dev eth0 nud permanent`)
     // A learned address expires with its host's lease, and a start takes longer here. A container's is static too.
-    await hosts.stage(0).ask('PATCH', `/v1/port/${to}`, { stations: [{ mac, addresses: [address] }] })
+    await hosts
+      .stage(0)
+      .ask('PATCH', `/v1/port/${to}`, { stations: [{ mac, addresses: [address] }] })
   }
   await hosts.synchronize()
   // Without a default route, packets for the inner subnet could not leak.
