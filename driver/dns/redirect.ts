@@ -13,6 +13,8 @@ const nameOffset = 8 + 12
 const [chunkSize, offsetMax] = [16, 255]
 /** A mask that clears the case bit of an ASCII letter. */
 const caseless = 0xdf
+/** The query types A, MX and AAAA. Docker's server answers these for its own containers, and forwards the others. */
+const queryTypes = '{ 1, 15, 28 }'
 
 /** The means by which queries reach the agent's socket in a container. */
 export interface Redirect {
@@ -74,36 +76,47 @@ ${queryRules.join('')}  }
 `
 }
 
-/** Returns the match of each rule. Names of equal length that differ in only one chunk share a rule with a set. */
+/** A name in wire format, as chunks of hex digits. */
+interface WireName {
+  readonly chunks: readonly string[]
+  /** The label lengths are compared exactly, because only letters are caseless (RFC 1035, 2.3.3). */
+  readonly masks: readonly string[]
+}
+
+/** Returns the match of each rule. Names with equal label lengths that differ in one chunk share a rule with a set. */
 function matchesOf(names: readonly string[]): readonly string[] {
-  const sizes = groupBy(names.flatMap(chunksOf), (chunks) => String(chunks.join('').length))
-  return [...sizes.values()].flatMap((sameLength) => {
-    const variety = (sameLength[0] ?? []).map(
-      (_, at) => new Set(sameLength.map((chunks) => chunks[at])).size,
-    )
+  const shapes = groupBy(names.flatMap(wireNameOf), ({ masks }) => masks.join(''))
+  return [...shapes].flatMap(([mask, alike]) => {
+    const masks = alike[0]?.masks ?? []
+    const variety = masks.map((_, at) => new Set(alike.map(({ chunks }) => chunks[at])).size)
     const varying = variety.indexOf(Math.max(...variety))
-    const rules = groupBy(sameLength, (chunks) => chunks.with(varying, '').join())
+    const rules = groupBy(alike, ({ chunks }) => chunks.with(varying, '').join())
+    const type = `@th,${8 * nameOffset + 4 * mask.length},16 ${queryTypes}`
     return [...rules.values()].map((members) => {
-      const set = `{ ${members.map((chunks) => `0x${chunks[varying]}`).join(', ')} }`
+      const set = `{ ${members.map(({ chunks }) => `0x${chunks[varying]}`).join(', ')} }`
       const compare = (chunk: string, at: number) => {
         const read = `@th,${8 * (nameOffset + at * chunkSize)},${4 * chunk.length}`
-        const mask = caseless.toString(16).repeat(chunk.length / 2)
-        return `${read} & 0x${mask} == ${at === varying ? set : `0x${chunk}`}`
+        return `${read} & 0x${masks[at]} == ${at === varying ? set : `0x${chunk}`}`
       }
-      return (members[0] ?? []).map(compare).join(' ')
+      return [...(members[0]?.chunks ?? []).map(compare), type].join(' ')
     })
   })
 }
 
-/** Encodes a name in wire format as chunks of hex digits. Returns nothing for a name that cannot be matched. */
-function chunksOf(name: string): readonly (readonly string[])[] {
+/** Encodes a name. Returns nothing for a name that cannot be matched. */
+function wireNameOf(name: string): readonly WireName[] {
   const labels = name.split('.').map((label) => Buffer.from(label))
   const bytes = [...labels.flatMap((label) => [label.length, ...label]), 0]
   const isName = labels.every(({ length }) => length > 0 && length < 64)
   if (!isName || nameOffset + bytes.length > offsetMax) return []
-  const folded = Buffer.from(bytes.map((byte) => byte & caseless))
-  const length = Math.ceil(bytes.length / chunkSize)
-  return [
-    Array.from({ length }, (_, at) => folded.toString('hex', at * chunkSize, (at + 1) * chunkSize)),
-  ]
+  const mask = [...labels.flatMap((label) => [0xff, ...label.map(() => caseless)]), 0xff]
+  const folded = bytes.map((byte, at) => byte & (mask[at] ?? 0))
+  return [{ chunks: chunksOf(folded), masks: chunksOf(mask) }]
+}
+
+function chunksOf(bytes: readonly number[]): readonly string[] {
+  const all = Buffer.from(bytes)
+  return Array.from({ length: Math.ceil(all.length / chunkSize) }, (_, at) =>
+    all.toString('hex', at * chunkSize, (at + 1) * chunkSize),
+  )
 }

@@ -51,7 +51,7 @@ test('responses are ignored, and malformed queries do not throw', (t) => {
 
 test('names of equal length share a rule, and names are never inserted as text', (t) => {
   const filter = nameFilter(['db', 'mq', 'a"; flush ruleset', 'no..label'], 4000)
-  t.true(filter.includes('@th,160,32 & 0xdfdfdfdf == { 0x02444200, 0x024d5100 }'))
+  t.true(filter.includes('@th,160,32 & 0xffdfdfff == { 0x02444200, 0x024d5100 }'))
   t.is(filter.match(/dport set/g)?.length, 2)
   t.notRegex(filter, /flush/)
   t.notRegex(nameFilter([], 0), /chain/)

@@ -188,6 +188,28 @@ test.serial('DNS resolves remote containers by name, alias and network', async (
   t.is(await lookUp('shop0', `${long}-1`), '')
 })
 
+test.serial('other query types and longer names still go to the external DNS server', async (t) => {
+  await eventually(t, () => lookUp('shop0', 'db1'), await engine(1).address('db1', 'shop'))
+  // The rule counts the queries that the table of the agent has not redirected to another port.
+  const enter = ['-t', await engine(0).pidOf('shop0'), '-n', 'nft']
+  const nft = async (script: string) => (await engine(0).run('nsenter', ...enter, script)).stdout
+  await nft(
+    'table ip count { chain out { type filter hook output priority -200; udp dport 53 counter; }; }',
+  )
+  t.teardown(() => nft('delete table ip count'))
+  const passed = async () => Number(/packets (\d+)/.exec(await nft('list table ip count'))?.[1])
+  await lookUp('shop0', 'db1')
+  t.is(await passed(), 0)
+  for (const [name, type] of [
+    ['db1', 'txt'],
+    [`db1.${'0'.repeat(32)}.example.com`, 'a'],
+  ] as const) {
+    const before = await passed()
+    await lookUp('shop0', name, type)
+    t.true((await passed()) > before, `${type} ${name}`)
+  }
+})
+
 test.serial(
   'DNS resolves both families, and the server stops with the last remote name',
   async (t) => {
