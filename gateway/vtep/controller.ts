@@ -5,9 +5,8 @@ import createDebug from 'debug'
 import { errorMessage } from '../../text/error.ts'
 import { formatProblem, type Problem } from '../../text/problem/index.ts'
 import type { Vtep } from '../../topology/model.ts'
-import type { Store } from '../../topology/store/store.ts'
 import { ovsdbPort, vtepName } from '../../topology/vtep.ts'
-import { Session } from './session.ts'
+import { Session, type SessionSettings } from './session.ts'
 import { printable } from './state.ts'
 import type { Transport } from './transport.ts'
 
@@ -25,9 +24,7 @@ const limits = {
 } as const
 
 /** The dependencies of a controller. */
-export interface ControllerSettings {
-  readonly store: Store
-  readonly host: string
+export interface ControllerSettings extends Omit<SessionSettings, 'wake'> {
   readonly transport: Transport
 }
 
@@ -58,6 +55,11 @@ export class Controller {
 
   get isOwner(): boolean {
     return this.#session?.isOwner === true
+  }
+
+  /** The open session, if any. */
+  get session(): Session | undefined {
+    return this.#session?.ovsdb.isOpen === true ? this.#session : undefined
   }
 
   /** The reason why this host does not control the switch. */
@@ -91,14 +93,14 @@ export class Controller {
   }
 
   async #connect(): Promise<void> {
-    const { store, host, transport } = this.#settings
+    const { store, transport } = this.#settings
     // A host whose topology may be stale leaves the switch to the other hosts.
     if (store.problem !== undefined) {
       this.#problem = { code: 'vtep-paused', vtep: vtepName(this.vtep) }
       return
     }
     const socket = await transport.open(this.vtep, this.#stop.signal)
-    const session = new Session(socket, { store, host, wake: () => this.wake() })
+    const session = new Session(socket, { ...this.#settings, wake: () => this.wake() })
     this.#session = session
     try {
       while (!this.#stop.signal.aborted && store.problem === undefined) {

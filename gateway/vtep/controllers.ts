@@ -50,7 +50,13 @@ export class VtepControllers {
   #mayHaveState = true
 
   constructor(store: Store, host: string, keys?: VtepKeys) {
-    this.#settings = { store, host, transport: new Transport(keys) }
+    const sessions = () =>
+      new Map(
+        [...this.#controllers].flatMap(([id, { session }]) =>
+          session ? [[id, session] as const] : [],
+        ),
+      )
+    this.#settings = { store, host, sessions, transport: new Transport(keys) }
     this.#stopWatching = store.watch(({ changes }) => {
       if (changes.some(({ kind }) => kindsRead.has(kind))) this.#follow()
     })
@@ -133,13 +139,15 @@ export class VtepControllers {
     const { store, host } = this.#settings
     const [nowMs, retained] = [performance.now(), new Set<string>()]
     const wasIdle = this.#controllers.size === 0
+    const sessions = [...this.#settings.sessions().values()]
+    const isServed = (id: string) => sessions.some((session) => session.serves(id))
     for (const [id, controller] of this.#controllers) {
-      const ownedMs = controller.isOwner ? nowMs : (this.#ownedMs.get(controller) ?? nowMs)
+      const ownedMs = isServed(id) ? nowMs : (this.#ownedMs.get(controller) ?? nowMs)
       this.#ownedMs.set(controller, ownedMs)
       if (nowMs - ownedMs < limits.failoverMs) retained.add(id)
     }
     for (const state of store.list('vtepState'))
-      if (state.host === host && this.#controllers.get(state.id)?.isOwner !== true)
+      if (state.host === host && !isServed(state.id) && !this.#controllers.get(state.id)?.isOwner)
         await store.transact((draft) => {
           if (draft.get('vtepState', state.id)?.host === host) draft.delete('vtepState', state.id)
         })

@@ -23,11 +23,30 @@ export interface SwitchTraits {
   readonly hasReplicationMode: boolean
 }
 
-/** Returns the logical switches of a VTEP. Its tunnel zone must contain a host. */
+/** A logical switch of a database. The physical switches that are bound to its bridge share it. */
+export interface SharedSwitch extends LogicalSwitch {
+  readonly parts: readonly LogicalSwitch[]
+}
+
+/** Joins the logical switches that have the same name. The first one determines the common settings. */
+export function shareSwitches(all: readonly LogicalSwitch[]): readonly SharedSwitch[] {
+  return [...groupBy(all, ({ name }) => name).values()].flatMap((parts) => {
+    const [first] = parts
+    if (first === undefined) return []
+    const macs = parts.length === 1 ? first.macs : new Map(parts.flatMap((one) => [...one.macs]))
+    return { ...first, macs, parts }
+  })
+}
+
+/**
+ * Returns the logical switches of a VTEP. Its tunnel zone must contain a host. `earlier` are those of other VTEPs in
+ * the same database, whose proxy and replication mode it must share.
+ */
 export function wantedSwitches(
   reader: Reader,
   vtep: Vtep,
   traits: SwitchTraits,
+  earlier: readonly LogicalSwitch[] = [],
 ): readonly LogicalSwitch[] {
   const members = new Map(
     reader
@@ -42,10 +61,11 @@ export function wantedSwitches(
     const onBridge = ports.get(port.bridge) ?? []
     // Hosts without a running agent are included, because their kernels continue to forward.
     const hosts = new Set(onBridge.flatMap(({ id }) => reader.get('binding', id)?.host ?? []))
-    const proxy = chooseProxy(reader, port, [...members.keys()], hosts)
+    const shared = earlier.find((one) => one.port.bridge === port.bridge)?.port.tunnel
+    const proxy = shared?.proxy ?? chooseProxy(reader, port, [...members.keys()], hosts)
     const mayReplicate = traits.hasReplicationMode && [...hosts].every((host) => members.has(host))
     const replication: Replication = mayReplicate
-      ? (vtep.replication ?? 'source_node')
+      ? (shared?.replication ?? vtep.replication ?? 'source_node')
       : 'service_node'
     const flooded = new Set([proxy, ...(replication === 'source_node' ? hosts : [])])
     const macs = new Map<string, string>()

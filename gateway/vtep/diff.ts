@@ -3,7 +3,7 @@
  * logical switches that have its description, their remote MAC addresses, and their VLAN bindings.
  */
 import type { Vtep } from '../../topology/model.ts'
-import type { LogicalSwitch } from './desired.ts'
+import type { SharedSwitch } from './desired.ts'
 import type { JsonObject } from './json-stream.ts'
 import type { Operation } from './ovsdb.ts'
 import type { SwitchTables } from './tables.ts'
@@ -17,7 +17,16 @@ const macTables = ['Ucast_Macs_Local', 'Ucast_Macs_Remote', 'Mcast_Macs_Local', 
 /** A reference to an existing row, or to a row that the same transaction inserts. */
 type Reference = readonly ['uuid' | 'named-uuid', string]
 
-/** The next changes to a switch's tables. */
+/** A switch whose rows MidoNet manages. */
+type Managed = Pick<Vtep, 'id' | 'managementIp'>
+
+/** A problem of one switch. */
+export interface Conflict {
+  readonly vtep: string
+  readonly text: string
+}
+
+/** The next changes to a database's tables. */
 export interface Difference {
   /** Empty if nothing more can be changed. */
   readonly transactions: readonly (readonly Operation[])[]
@@ -27,26 +36,28 @@ export interface Difference {
    * The conflicts that prevent the desired state, with remedies. The list is complete if there are no
    * transactions.
    */
-  readonly problems: readonly string[]
+  readonly problems: readonly Conflict[]
   /** The desired logical switches that exist on the switch, by UUID. */
-  readonly existing: ReadonlyMap<string, LogicalSwitch>
+  readonly existing: ReadonlyMap<string, SharedSwitch>
 }
 
 /** Returns the next changes. Call it again after applying them, until none are left. `hasMacs` skips remote MACs. */
 export function differenceOf(
   tables: SwitchTables,
-  vtep: Pick<Vtep, 'id' | 'managementIp'>,
-  wanted: readonly LogicalSwitch[],
+  vteps: readonly Managed[],
+  wanted: readonly SharedSwitch[],
   hasMacs = false,
 ): Difference {
-  const plan = new Plan(tables, vtep)
+  const plan = new Plan(tables)
   // Each step depends on the rows of the earlier steps. VLANs are bound last, when everything else is ready.
   const steps = [
-    () => plan.removeSwitches(wanted),
+    () => plan.removeSwitches(vteps, wanted),
     () => plan.putSwitches(wanted),
     () => plan.putFloods(),
     () => hasMacs || plan.putMacs(),
-    () => plan.bindVlans(),
+    () => {
+      for (const vtep of vteps) plan.bindVlans(vtep)
+    },
   ]
   for (const step of steps) if (plan.transactions.length === 0) step()
   return plan
@@ -54,22 +65,18 @@ export function differenceOf(
 
 class Plan implements Difference {
   isBulk = false
-  readonly problems: string[] = []
-  readonly existing = new Map<string, LogicalSwitch>()
+  readonly problems: Conflict[] = []
+  readonly existing = new Map<string, SharedSwitch>()
   /** The transactions that are full. `#operations` is the transaction under construction. */
   readonly #closed: Operation[][] = []
   #operations: Operation[] = []
   #hasNamedRows = false
   readonly #tables: SwitchTables
-  readonly #managementIp: string
-  readonly #description: string
   /** The locators by address. OVSDB rejects duplicates and garbage-collects unreferenced locators. */
   readonly #locators = new Map<string, Reference>()
 
-  constructor(tables: SwitchTables, { id, managementIp }: Pick<Vtep, 'id' | 'managementIp'>) {
+  constructor(tables: SwitchTables) {
     this.#tables = tables
-    this.#managementIp = managementIp
-    this.#description = `kept by midonet for vtep ${id}`
     for (const [uuid, { dst_ip, tunnel_key }] of tables.rows('Physical_Locator'))
       if (tunnel_key === undefined) this.#locators.set(dst_ip, ['uuid', uuid])
   }
@@ -78,10 +85,11 @@ class Plan implements Difference {
     return this.#operations.length === 0 ? this.#closed : [...this.#closed, this.#operations]
   }
 
-  removeSwitches(wanted: readonly LogicalSwitch[]): void {
+  removeSwitches(vteps: readonly Managed[], wanted: readonly SharedSwitch[]): void {
+    const managed = new Set(vteps.map(({ id }) => descriptionOf(id)))
     const names = new Set(wanted.map(({ name }) => name))
     for (const [uuid, { name, description }] of this.#tables.rows('Logical_Switch')) {
-      if (description !== this.#description || names.has(name) || !this.#makeRoom()) continue
+      if (!managed.has(description) || names.has(name) || !this.#makeRoom()) continue
       for (const [port, { vlan_bindings }] of this.#tables.rows('Physical_Port'))
         for (const [vlan, bound] of vlan_bindings)
           if (bound === uuid) this.#mutateVlan(port, 'delete', vlan, uuid)
@@ -92,7 +100,7 @@ class Plan implements Difference {
     }
   }
 
-  putSwitches(wanted: readonly LogicalSwitch[]): void {
+  putSwitches(wanted: readonly SharedSwitch[]): void {
     const rows = [...this.#tables.rows('Logical_Switch')]
     const byName = new Map(rows.map(([uuid, row]) => [row.name, { uuid, ...row }]))
     const names = new Set(wanted.map(({ name }) => name))
@@ -102,11 +110,12 @@ class Plan implements Difference {
       const holder = others.find(({ tunnel_key }) => tunnel_key === String(vni))
       if (holder !== undefined) {
         const what = `VNI ${vni} is used by logical switch ${holder.name}, which MidoNet does not manage`
-        this.problems.push(`${what}; remove that switch, or give it a VNI below 10000`)
+        const text = `${what}; remove that switch, or give it a VNI below 10000`
+        for (const { port } of one.parts) this.problems.push({ vtep: port.vtep, text })
         continue
       }
       const mode = this.#tables.hasReplicationMode ? tunnel.replication : undefined
-      const [found, description] = [byName.get(one.name), this.#description]
+      const [found, description] = [byName.get(one.name), descriptionOf(one.port.vtep)]
       const isSame = found?.tunnel_key === String(vni) && found.replication_mode === mode
       if (isSame && found.description === description) this.existing.set(found.uuid, one)
       else if (this.#makeRoom()) {
@@ -157,12 +166,14 @@ class Plan implements Difference {
     this.isBulk = this.#closed.length > 0
   }
 
-  bindVlans(): void {
+  bindVlans({ id: vtep, managementIp }: Managed): void {
+    const report = (text: string) => this.problems.push({ vtep, text })
     const wanted = new Map<string, Map<number, string>>()
-    for (const [uuid, { bindings }] of this.existing)
-      for (const { physicalPort, vlan } of bindings)
+    for (const [uuid, { parts }] of this.existing)
+      for (const { physicalPort, vlan } of parts.find(({ port }) => port.vtep === vtep)?.bindings ??
+        [])
         wanted.set(physicalPort, (wanted.get(physicalPort) ?? new Map()).set(vlan, uuid))
-    for (const [port, { name, vlan_bindings }] of this.#tables.physicalPorts(this.#managementIp)) {
+    for (const [port, { name, vlan_bindings }] of this.#tables.physicalPorts(managementIp)) {
       if (!this.#makeRoom()) return
       const vlans = wanted.get(name)
       wanted.delete(name)
@@ -174,16 +185,12 @@ class Plan implements Difference {
         if (bound !== undefined && !this.existing.has(bound)) {
           const other = this.#tables.rows('Logical_Switch').get(bound)?.name
           const what = `VLAN ${vlan} of port ${name} is bound to logical switch ${other}`
-          this.problems.push(
-            `${what}, which MidoNet does not manage; unbind it, or use another VLAN`,
-          )
+          report(`${what}, which MidoNet does not manage; unbind it, or use another VLAN`)
         } else if (bound !== uuid) this.#mutateVlan(port, 'insert', vlan, uuid)
       }
     }
     for (const name of wanted.keys())
-      this.problems.push(
-        `it has no port ${name}; put the port under OVSDB control, or bind another port`,
-      )
+      report(`it has no port ${name}; put the port under OVSDB control, or bind another port`)
   }
 
   /** Starts a new transaction if the current one is full. Returns false if the UUIDs of new rows are needed first. */
@@ -228,6 +235,10 @@ class Plan implements Difference {
     const mutations = [['vlan_bindings', mutator, ['map', [[vlan, ['uuid', uuid]]]]]]
     this.#operations.push({ op: 'mutate', table: 'Physical_Port', where: whereIs(port), mutations })
   }
+}
+
+function descriptionOf(vtep: string): string {
+  return `kept by midonet for vtep ${vtep}`
 }
 
 function whereIs(uuid: string): readonly unknown[] {

@@ -35,9 +35,13 @@ export class LocalMacs {
     const [store, host] = [this.#store, this.#host]
     const [seen, ids] = [new Set<string>(), new Set<string>()]
     const updates: MacEntry[] = []
-    for (const [uuid, { MAC: mac, logical_switch }] of tables.rows('Ucast_Macs_Local')) {
-      const port = store.get('port', switches.get(logical_switch)?.port.id ?? '')
+    const isShared = tables.rows('Physical_Switch').size > 1
+    for (const [uuid, { MAC: mac, logical_switch, locator }] of tables.rows('Ucast_Macs_Local')) {
+      const own = switches.get(logical_switch)?.port
+      const port = store.get('port', own?.id ?? '')
       if (port?.kind !== 'bridge' || ids.size >= limits.macs) continue
+      if (isShared && tables.rows('Physical_Locator').get(locator)?.dst_ip !== own?.tunnel.address)
+        continue
       const { bridge, vlan = 0 } = port
       const id = learnedMacId(bridge, vlan, mac)
       const known = store.get('learnedMac', id)

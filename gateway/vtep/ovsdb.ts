@@ -19,7 +19,7 @@ const defaultLimits: OvsdbLimits = { idleMs: 5_000, responseMs: 20_000, sizeMax:
 
 /** One operation of a transaction (RFC 7047, section 5.2). */
 export interface Operation extends JsonObject {
-  readonly op: 'insert' | 'update' | 'mutate' | 'delete' | 'assert'
+  readonly op: 'insert' | 'update' | 'mutate' | 'select' | 'delete' | 'assert'
 }
 
 /** Receives the server's notifications: `update`, `locked` and `stolen`. */
@@ -96,13 +96,17 @@ export class Ovsdb {
     })
   }
 
-  /** Runs operations atomically. @throws VtepError; after `CONNECTION`, the outcome is unknown */
-  async transact(database: string, operations: readonly Operation[]): Promise<void> {
+  /**
+   * Runs operations atomically and returns their results.
+   * @throws VtepError; after `CONNECTION`, the outcome is unknown
+   */
+  async transact(database: string, operations: readonly Operation[]): Promise<readonly unknown[]> {
     const results = await this.call('transact', [database, ...operations])
     if (!Array.isArray(results)) throw new VtepError('PROTOCOL', 'a transaction has no results')
     // A commit error follows the results of the operations (RFC 7047, section 4.1.3).
     const failure = results.find((result) => objectOf(result).error !== undefined)
     if (failure !== undefined) throw rejectionOf(failure)
+    return results
   }
 
   /** Closes the connection, which rejects all pending calls and releases the lock. */

@@ -1,19 +1,22 @@
 /**
  * One OVSDB connection to a switch. Every host in the zone connects, but only the holder of the database lock
  * reads and writes the tables and publishes the switch's state.
+ *
+ * A database may describe several switches (vtep(5)), and has one lock for all of them. Its holder therefore serves
+ * each switch whose session on this host has reached the same database.
  */
 import type { Duplex } from 'node:stream'
 import { isDeepStrictEqual } from 'node:util'
 import type { Vtep, VtepState } from '../../topology/model.ts'
 import type { Store } from '../../topology/store/store.ts'
-import { type LogicalSwitch, wantedSwitches } from './desired.ts'
+import { type LogicalSwitch, type SharedSwitch, shareSwitches, wantedSwitches } from './desired.ts'
 import { type Difference, differenceOf } from './diff.ts'
 import { VtepError } from './error.ts'
 import { objectOf } from './json-stream.ts'
 import { LocalMacs } from './local-macs.ts'
 import { type Operation, Ovsdb } from './ovsdb.ts'
 import { describeSwitch, findTunnelIp } from './state.ts'
-import { database, SwitchTables } from './tables.ts'
+import { database, readSwitchRows, SwitchTables, selectSwitches } from './tables.ts'
 
 const lock = 'midonet'
 const limits = {
@@ -21,6 +24,8 @@ const limits = {
   differences: 100,
   /** The maximum number of rejections. A row may disappear between reading it and the transaction. */
   refusals: 3,
+  /** The interval for reading which switches the database describes. */
+  identifyMs: 5_000,
 } as const
 
 /** The dependencies of a session. */
@@ -29,13 +34,18 @@ export interface SessionSettings {
   readonly host: string
   /** Requests a synchronization. */
   readonly wake: () => void
+  /** Returns the open sessions of this host, by the id of their switch. */
+  readonly sessions: () => ReadonlyMap<string, Session>
 }
 
 /** Synchronizes one switch with the store while this host holds the lock. */
 export class Session {
   readonly ovsdb: Ovsdb
   readonly #settings: SessionSettings
-  readonly #localMacs: LocalMacs
+  /** The switches of the last synchronization, by id. */
+  #served = new Map<string, { readonly vtep: Vtep; readonly localMacs: LocalMacs }>()
+  /** The UUIDs of the database's physical switches, and that of this session's switch if there are several. */
+  #rows: { all: ReadonlySet<string>; own: string | undefined; readMs: number } | undefined
   #lock: 'unasked' | 'waiting' | 'held' | 'unsupported' = 'unasked'
   /** The switch's tables. Only the owner has them. */
   #tables: SwitchTables | undefined
@@ -43,7 +53,6 @@ export class Session {
 
   constructor(socket: Duplex, settings: SessionSettings) {
     this.#settings = settings
-    this.#localMacs = new LocalMacs(settings.store, settings.host)
     this.ovsdb = new Ovsdb(socket, (method, params) => {
       if (method === 'update') this.#tables?.update(params[1])
       if (method === 'locked') this.#lock = 'held'
@@ -57,29 +66,58 @@ export class Session {
     return this.#tables !== undefined && this.ovsdb.isOpen
   }
 
-  /** Synchronizes the switch and the store if this host is the owner. @throws VtepError, StoreError */
+  /** Returns whether this session synchronizes a switch. */
+  serves(vtep: string): boolean {
+    return this.isOwner && this.#served.has(vtep)
+  }
+
+  /** Synchronizes the database and the store if this host is the owner. @throws VtepError, StoreError */
   async sync(vtep: Vtep): Promise<void> {
-    const { store, host } = this.#settings
+    await this.#identify(vtep)
     if (!(await this.#mayOwn(vtep))) return
-    const tables = this.#tables ?? (await this.#monitor())
-    const end = findTunnelIp(store, vtep, tables)
-    const found =
-      'problem' in end
-        ? { problems: [end.problem], localMacs: 0, remoteMacs: 0 }
-        : await this.#serve(vtep, tables, end.tunnelIp)
-    await this.#writeState(describeSwitch(store, vtep, tables, { host, ...found }))
+    await this.#serve(this.#tables ?? (await this.#monitor()), [vtep, ...this.#siblingsOf(vtep)])
   }
 
-  /** Removes MidoNet's configuration from the switch if this host is the owner. @throws VtepError */
+  /** Removes a deleted switch's configuration if this host is the owner. @throws VtepError, StoreError */
   async clear(vtep: Vtep): Promise<void> {
-    if (this.#tables !== undefined) await this.#converge(vtep, this.#tables, [])
+    if (this.#tables !== undefined) await this.#serve(this.#tables, this.#siblingsOf(vtep))
   }
 
-  async #mayOwn({ id }: Vtep): Promise<boolean> {
+  async #identify({ managementIp }: Vtep): Promise<void> {
+    const { store, sessions } = this.#settings
+    const readMs = performance.now()
+    const isRecent = this.#rows !== undefined && readMs - this.#rows.readMs < limits.identifyMs
+    if (isRecent || store.list('vtep').length < 2) return
+    const [result] = await this.ovsdb.transact(database, [selectSwitches])
+    const rows = readSwitchRows(result)
+    const own =
+      rows.size < 2 ? undefined : [...rows].find(([, ips]) => ips.includes(managementIp))?.[0]
+    const hasChanged = own !== this.#rows?.own
+    this.#rows = { all: new Set(rows.keys()), own, readMs }
+    if (hasChanged) for (const session of sessions().values()) session.#settings.wake()
+  }
+
+  /** Returns the other switches of the zone that this database describes. */
+  #siblingsOf({ id, zone }: Vtep): readonly Vtep[] {
+    const { store, sessions } = this.#settings
+    return [...sessions()].flatMap(([other, session]) => {
+      const [vtep, row] = [store.get('vtep', other), session.#rows?.own]
+      const isSibling =
+        row !== undefined && row !== this.#rows?.own && this.#rows?.all.has(row) === true
+      return isSibling && other !== id && vtep?.zone === zone ? [vtep] : []
+    })
+  }
+
+  async #mayOwn(vtep: Vtep): Promise<boolean> {
     if (this.#lock === 'unasked') await this.#requestLock()
     if (this.#lock !== 'unsupported') return this.#lock === 'held'
     // If the switch does not support locks, the owner is the host that wrote the switch's state to the store.
     const { store, host } = this.#settings
+    const { id } = vtep
+    if (this.#siblingsOf(vtep).some((other) => other.id < id)) {
+      if (this.isOwner) this.ovsdb.close('the session of another switch controls its database now')
+      return false
+    }
     const emptyState = { name: '', description: '', ports: [], localMacs: 0, remoteMacs: 0 }
     if (store.get('vtepState', id) === undefined)
       await this.#writeState({ id, host, ...emptyState, problems: [] })
@@ -137,33 +175,81 @@ export class Session {
     this.#settings.wake()
   }
 
-  async #serve(vtep: Vtep, tables: SwitchTables, tunnelIp: string) {
-    const { store } = this.#settings
-    const faults = tables.physicalSwitch(vtep.managementIp)?.switch_fault_status
-    if (vtep.replication === undefined && faults?.includes('unsupported_source_node_replication'))
-      await this.#stopReplicating(vtep.id)
+  async #serve(tables: SwitchTables, vteps: readonly Vtep[]): Promise<void> {
+    const { store, host } = this.#settings
+    const before = this.#served
+    const deleted = [...before.values()].flatMap(({ vtep }) =>
+      store.get('vtep', vtep.id) ? [] : [vtep],
+    )
+    const ends = vteps
+      .toSorted((a, b) => (a.id < b.id ? -1 : 1))
+      .map((vtep) => ({
+        vtep,
+        localMacs: before.get(vtep.id)?.localMacs ?? new LocalMacs(store, host),
+        ...findTunnelIp(store, vtep, tables),
+      }))
+    // A deleted switch stays in the list until its rows are gone.
+    for (const end of ends) before.set(end.vtep.id, end)
+    const usable = ends.filter((end) => 'tunnelIp' in end)
+    const wanted = shareSwitches(await this.#wantedBy(tables, usable))
+    const managed = [...usable.map(({ vtep }) => vtep), ...deleted]
+    const { existing, problems } = await this.#converge(managed, tables, wanted)
+    this.#served = new Map(ends.map((end) => [end.vtep.id, end]))
+    for (const { vtep, localMacs, ...end } of ends) {
+      const found =
+        'problem' in end
+          ? { problems: [end.problem], localMacs: 0, remoteMacs: 0 }
+          : {
+              ...end,
+              problems: problems.flatMap((one) => (one.vtep === vtep.id ? [one.text] : [])),
+              ...(await this.#publish(tables, partsOf(existing, vtep), localMacs)),
+            }
+      await this.#writeState(describeSwitch(store, vtep, tables, { host, ...found }))
+    }
+  }
+
+  async #wantedBy(
+    tables: SwitchTables,
+    ends: readonly { readonly vtep: Vtep; readonly tunnelIp: string }[],
+  ): Promise<readonly LogicalSwitch[]> {
     const { hasReplicationMode } = tables
-    const wanted = wantedSwitches(store, vtep, { tunnelIp, hasReplicationMode })
-    const { existing, problems } = await this.#converge(vtep, tables, wanted)
+    const wanted: LogicalSwitch[] = []
+    for (const { vtep, tunnelIp } of ends) {
+      const faults = tables.physicalSwitch(vtep.managementIp)?.switch_fault_status
+      if (vtep.replication === undefined && faults?.includes('unsupported_source_node_replication'))
+        await this.#stopReplicating(vtep.id)
+      wanted.push(
+        ...wantedSwitches(this.#settings.store, vtep, { tunnelIp, hasReplicationMode }, wanted),
+      )
+    }
+    return wanted
+  }
+
+  /** Stores the tunnels and the MAC addresses of one switch. Returns the numbers of addresses. */
+  async #publish(
+    tables: SwitchTables,
+    existing: ReadonlyMap<string, LogicalSwitch>,
+    local: LocalMacs,
+  ) {
     // This must come last, so that a VNI with another use on the switch is never connected to the bridge.
     for (const { port } of existing.values()) await this.#writeTunnel(port)
-    const localMacs = await this.#localMacs.sync(tables, existing)
+    const localMacs = await local.sync(tables, existing)
     const remoteMacs = [...existing.values()].reduce((sum, { macs }) => sum + macs.size, 0)
-    return { tunnelIp, problems: [...problems], localMacs, remoteMacs }
+    return { localMacs, remoteMacs }
   }
 
   /** Applies differences until none is left. A server sends updates before its response, so `tables` is current. */
   async #converge(
-    vtep: Vtep,
+    vteps: readonly Vtep[],
     tables: SwitchTables,
-    wanted: readonly LogicalSwitch[],
+    wanted: readonly SharedSwitch[],
   ): Promise<Pick<Difference, 'existing' | 'problems'>> {
     let hasMacs = false
     for (let [count, rejections] = [0, 0]; count < limits.differences; count++) {
       if (!hasMacs) await this.#monitorMacs(tables)
       const { transactions, isBulk, existing, problems } = differenceOf(
         tables,
-        vtep,
+        vteps,
         wanted,
         hasMacs,
       )
@@ -174,8 +260,9 @@ export class Session {
         hasMacs ||= isBulk
       } catch (error) {
         if (!isRejection(error)) throw error
+        const text = `it rejected a change: ${error.message}`
         if (++rejections === limits.refusals)
-          return { existing, problems: [`it rejected a change: ${error.message}`] }
+          return { existing, problems: vteps.map(({ id }) => ({ vtep: id, text })) }
       }
     }
     throw new VtepError('PROTOCOL', 'the switch does not retain its configuration')
@@ -219,6 +306,18 @@ export class Session {
         draft.put('vtepState', state)
     })
   }
+}
+
+/** Returns one switch's part of each logical switch, by UUID. */
+function partsOf(
+  existing: Difference['existing'],
+  { id }: Vtep,
+): ReadonlyMap<string, LogicalSwitch> {
+  return new Map(
+    [...existing].flatMap(([uuid, { parts }]) =>
+      parts.flatMap((part) => (part.port.vtep === id ? [[uuid, part] as const] : [])),
+    ),
+  )
 }
 
 function isRejection(error: unknown): error is VtepError {

@@ -54,7 +54,7 @@ const readers = {
   },
   Physical_Locator: { dst_ip: text, tunnel_key: optional },
   Physical_Locator_Set: { locators: set },
-  Ucast_Macs_Local: { MAC: mac, logical_switch: text },
+  Ucast_Macs_Local: { MAC: mac, logical_switch: text, locator: text },
   Ucast_Macs_Remote: { MAC: mac, logical_switch: text, locator: text },
   Mcast_Macs_Remote: { MAC: mac, logical_switch: text, locator_set: text },
 } as const
@@ -72,7 +72,22 @@ export type Row<T extends Table> = {
     : never
 }
 
-/** The cached rows of one switch. */
+/** The operation whose result `readSwitchRows` parses. */
+export const selectSwitches = {
+  op: 'select',
+  table: 'Physical_Switch',
+  where: [],
+  columns: ['_uuid', 'management_ips'],
+} as const
+
+/** Returns the management addresses of a database's physical switches, by row UUID. */
+export function readSwitchRows(result: unknown): ReadonlyMap<string, readonly string[]> {
+  const { rows } = objectOf(result)
+  const all = Array.isArray(rows) ? rows.map(objectOf) : []
+  return new Map(all.map((row) => [text(row._uuid), set(row.management_ips)]))
+}
+
+/** The cached rows of one database. */
 export class SwitchTables {
   readonly #schema: JsonObject
   readonly #rows = new Map(

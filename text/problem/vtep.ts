@@ -19,7 +19,8 @@ export const vtepProblems = {
   'vtep-paused': (p: Switch) =>
     `switch ${p.vtep}: its tables are not updated until the store is available again`,
   'vtep-locked': (p: Switch) =>
-    `switch ${p.vtep}: another controller holds its lock; stop that controller`,
+    `switch ${p.vtep}: another controller holds its lock; stop that controller. Switches in one ` +
+    'database must be in the same tunnel zone',
   // The controlling host stores these as text in `vtepState.problems`, where hosts of any version read them.
   'vtep-degraded': (p: Switch & Failure) => `switch ${p.vtep}: ${p.reason}`,
 } satisfies Catalog

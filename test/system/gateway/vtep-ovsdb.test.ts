@@ -258,3 +258,49 @@ test.serial('each fault is reported until it is resolved', async (t) => {
   await change(store, 'bridge', 'red', { adminUp: true, mtu: 1500 })
   await reports(t, controllers, /bridge red has an MTU of 1500/)
 })
+
+test.serial('two switches in one database share their logical switches', async (t) => {
+  const port = await freePort()
+  const words = [`--remote=ptcp:${port}:127.0.0.2`]
+  const { server, store, control } = await open(t, {}, { words })
+  await server.sh(`vtep-ctl set Physical_Switch br0 management_ips=127.0.0.1 -- add-ps br1 -- add-port br1 swp1 \
+-- set Physical_Switch br1 management_ips=127.0.0.2 tunnel_ips=192.0.2.10`)
+  const second = { managementIp: '127.0.0.2', managementPort: port, zone: 'z' }
+  await change(store, 'vtep', 'sx', second)
+  for (const [vlan, bridge] of ['red', 'blue'].entries())
+    await change(store, 'vtepBinding', `sx.${vlan}`, {
+      vtep: 'sx',
+      physicalPort: 'swp1',
+      vlan,
+      bridge,
+    })
+  const [first, other] = [control('h1'), control('h2')]
+  const bindings = () =>
+    server.sh(
+      'for name in br0 br1; do echo $name $(vtep-ctl list-bindings $name swp1); done; vtep-ctl list-ls',
+    )
+  const both = 'br0 0000 mn-red\nbr1 0000 mn-red 0001 mn-blue\nmn-blue\nmn-red'
+  await eventually(t, bindings, both, timeoutMs)
+  await reports(t, first, /^$/)
+  t.is(
+    new Set(
+      store.list('vtepPort').flatMap((one) => (one.bridge === 'red' ? [one.tunnel?.proxy] : [])),
+    ).size,
+    1,
+  )
+
+  await server.sh(
+    `vtep-ctl add-ucast-local mn-red ${macOf(1)} ${tunnelIp} -- add-ucast-local mn-red ${macOf(2)} 192.0.2.10`,
+  )
+  const learned = () =>
+    store.list('learnedMac').map(({ mac, port: id }) => `${mac} ${store.get('vtepPort', id)?.vtep}`)
+  await eventually(t, learned, [`${macOf(1)} sw`, `${macOf(2)} sx`])
+
+  const owner = () => store.list('vtepState').map(({ host }) => host)
+  const [leaving, next] = owner()[0] === 'h1' ? [first, 'h2'] : [other, 'h1']
+  await leaving.close()
+  await eventually(t, owner, [next, next], timeoutMs)
+  t.is(await bindings(), both)
+  await change(store, 'vtep', 'sx')
+  await eventually(t, bindings, 'br0 0000 mn-red\nbr1\nmn-red', timeoutMs)
+})
