@@ -1,9 +1,8 @@
 /** `npm run deb [amd64] [arm64]`: the reproducible Debian package, which bundles Node.js and etcd. */
-import { chmodSync, mkdirSync, rmSync, statSync, writeFileSync } from 'node:fs'
-import { dirname, join } from 'node:path'
-import { gzipSync } from 'node:zlib'
+import { chmodSync, rmSync, statSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
 import { run, runAsProgram } from './command.ts'
-import { maintainer, packDeb } from './dpkg.ts'
+import { compress, documentsOf, maintainer, packDeb, writeFiles } from './dpkg.ts'
 import { manualPage } from './manual.ts'
 import { about, built, project } from './project.ts'
 import { installModules, putAgent, putEtcd } from './rootfs.ts'
@@ -25,10 +24,15 @@ const copied = {
   'DEBIAN/postrm': 'packaging/debian/postrm',
   'usr/lib/systemd/system/midonet.service': 'packaging/debian/midonet.service',
   [settings]: 'packaging/debian/settings.jsonc',
-  [`${documents}/copyright`]: 'LICENSE',
+  'usr/share/lintian/overrides/midonet': 'packaging/debian/lintian-overrides',
   [`${documents}/README.md`]: 'README.md',
   [`${documents}/CHANGELOG.md`]: 'CHANGELOG.md',
 }
+
+const bundled = `
+The package includes Node.js (see copyright.node), etcd (see copyright.etcd) and
+npm packages, whose licenses are in their folders in /${home}/node_modules.
+`
 
 /** Builds the package in the folder `to` and returns its path. @throws PackagingError */
 export function buildDeb(target: Target, to: string = built, isRelease = false): string {
@@ -45,10 +49,7 @@ export function buildDeb(target: Target, to: string = built, isRelease = false):
   for (const [path, from] of Object.entries(copied)) copyFile(join(project, from), join(root, path))
   for (const folder of ['docs', 'examples'])
     copyTree(join(project, folder), join(root, documents, folder), () => true)
-  for (const [path, content] of Object.entries(madeFiles())) {
-    mkdirSync(dirname(join(root, path)), { recursive: true })
-    writeFileSync(join(root, path), content)
-  }
+  writeFiles(root, madeFiles())
   writeFileSync(join(root, 'DEBIAN/control'), controlOf(target, root))
   normalize(
     root,
@@ -71,12 +72,13 @@ function madeFiles(): Readonly<Record<string, string | Buffer>> {
       Object.keys(about().bin).map((name) => [`usr/bin/${name}`, starter(name)]),
     ),
     ...unmanagedFiles,
+    ...documentsOf('midonet', bundled),
     'usr/lib/cni/midonet-cni': starter('midonet-cni'),
     'usr/share/bash-completion/completions/midonet': midonet('completion', 'bash'),
     // zsh loads the file at the first Tab, which must already complete.
     'usr/share/zsh/vendor-completions/_midonet': `${midonet('completion', 'zsh')}_midonet "$@"\n`,
     'usr/share/fish/vendor_completions.d/midonet.fish': midonet('completion', 'fish'),
-    'usr/share/man/man1/midonet.1.gz': gzipSync(
+    'usr/share/man/man1/midonet.1.gz': compress(
       manualPage(about().version, (...words) => midonet(...words, '--help')),
     ),
     'DEBIAN/conffiles': `/${settings}\n`,
@@ -90,7 +92,7 @@ Version: ${about().version}
 Architecture: ${name}
 Maintainer: ${maintainer}
 Installed-Size: ${Math.ceil(size / 1024)}
-Depends: libc6 (>= ${glibcMin}), libstdc++6, init-system-helpers, nftables, iptables
+Depends: libc6 (>= ${glibcMin}), libstdc++6, init-system-helpers (>= 1.54), nftables, iptables
 Suggests: docker.io | docker-ce, frr, iproute2
 Section: net
 Priority: optional

@@ -1,9 +1,9 @@
 /** `npm run openstack`: the drivers for Neutron and Octavia, as a wheel and as a Debian package. */
-import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { run, runAsProgram } from './command.ts'
-import { maintainer, packDeb } from './dpkg.ts'
+import { documentsOf, maintainer, packDeb, writeFiles } from './dpkg.ts'
 import { about, built, project, sourceDate } from './project.ts'
 import { copyFile, copyTree, normalize } from './tree.ts'
 
@@ -18,7 +18,7 @@ export function buildOpenStack(to: string = built): readonly string[] {
   const work = mkdtempSync(join(tmpdir(), 'midonet-openstack-'))
   const [source, root] = [join(work, 'source'), join(work, 'deb')]
   try {
-    copyTree(join(project, 'openstack'), source, (path) => /\.(py|toml)$/.test(path))
+    copyTree(join(project, 'openstack'), source, (path) => /\.(py|toml|json)$/.test(path))
     copyFile(join(project, 'LICENSE'), join(source, 'LICENSE'))
     normalize(source, () => false)
     // The zip format cannot represent times before 1980.
@@ -31,14 +31,16 @@ export function buildOpenStack(to: string = built): readonly string[] {
     })
     const wheel = join(to, `midonet_openstack-${about().version}-py3-none-any.whl`)
     run(python, ['-m', 'zipfile', '--extract', wheel, join(root, 'usr/lib/python3/dist-packages')])
-    copyFile(join(project, 'LICENSE'), join(root, 'usr/share/doc', name, 'copyright'))
+    copyFile(join(project, 'CHANGELOG.md'), join(root, 'usr/share/doc', name, 'CHANGELOG.md'))
     copyFile(
       join(project, 'docs/how-to/openstack.md'),
       join(root, 'usr/share/doc', name, 'README.md'),
     )
-    mkdirSync(join(root, 'DEBIAN'))
-    writeFileSync(join(root, 'DEBIAN/control'), control())
-    writeFileSync(join(root, 'DEBIAN/prerm'), `#!/bin/sh\nexec py3clean -p ${name}\n`)
+    writeFiles(root, {
+      ...documentsOf(name),
+      'DEBIAN/control': control(),
+      'DEBIAN/prerm': `#!/bin/sh\nset -e\nexec py3clean -p ${name}\n`,
+    })
     normalize(root, (path) => path === 'DEBIAN/prerm')
     return [wheel, packDeb(root, join(to, `${name}_${about().version}_all.deb`))]
   } finally {

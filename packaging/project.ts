@@ -24,7 +24,7 @@ export function about(): About {
   return JSON.parse(readFileSync(join(project, 'package.json'), 'utf8'))
 }
 
-/** Returns the timestamp for all packaged files, in seconds since 1970. */
+/** Returns the timestamp for all packaged files, in seconds since 1970. Debian rejects dates near 1970. */
 export function sourceDate(): number {
-  return Number(process.env.SOURCE_DATE_EPOCH ?? 0)
+  return Number(process.env.SOURCE_DATE_EPOCH ?? Date.UTC(2026, 0, 1) / 1000)
 }

@@ -112,7 +112,7 @@ function sourceFolders(project: string): readonly string[] {
 
 /** Returns false for the sources, types, documents and foreign binaries in npm packages. */
 function isUsed(path: string, { node }: Target): boolean {
-  if (/^(\.|@types\/|undici-types\/)/.test(path) || /^koffi\/(vendor|doc)\//.test(path))
+  if (/(^|\/)\.|^(@types|undici-types)\//.test(path) || /^koffi\/(vendor|doc)\//.test(path))
     return false
   if (/(^|\/)(test|tests|docs?|examples?|benchmarks?)\//.test(path)) return false
   if (/^zod\/src\//.test(path)) return false

@@ -34,6 +34,8 @@ export const packageSets = {
   ],
   'console-packages': ['chromium', 'fonts-dejavu-core', 'prometheus'],
   'wheel-packages': wheelPackages,
+  lintian: ['lintian'],
+  'ipv6-clients': ['isc-dhcp-client', 'ndisc6'],
   'container-packages': ['slirp4netns', 'systemd-container'],
   'arm64-emulator': ['qemu-user-static'],
   ovn: ['ovn-central', 'ovn-host'],

@@ -142,6 +142,19 @@ test.serial('etcd outlives the agent, stops with the package, and keeps its data
   await waitFor('the stored chain', () => sh('midonet cli -e "chain list"'), /kept/)
 })
 
+test.serial("removing the package in a chroot leaves the host's network", async (t) => {
+  await startBgp()
+  const state = () => sh('nft list tables; ls /sys/class/net; pgrep bgpd')
+  const before = await state()
+  // With the agent stopped, only the script can know that the kernel's state is not its own.
+  const said = await sh(`systemctl stop midonet; mkdir /image
+unshare --mount sh -ec 'mount --rbind / /image; mount -t tmpfs none /image/run
+chroot /image /var/lib/dpkg/info/midonet.prerm remove'; rmdir /image`)
+  t.teardown(() => sh('systemctl start midonet'))
+  t.is(said, '')
+  t.is(await state(), before)
+})
+
 test.serial('purging the package leaves nothing behind', async (t) => {
   await startBgp()
   t.regex(await sh('apt-get purge -y midonet'), /Purging/)

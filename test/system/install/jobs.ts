@@ -31,6 +31,7 @@ export const jobs: readonly Job[] = [
     shards: ['install'],
     needs: ['container-packages', 'systemd-bookworm'],
   },
+  { files: ['system/install/lintian'], shards: ['install'], needs: ['lintian', 'wheel-packages'] },
   {
     files: ['system/install/release'],
     shards: ['install'],
