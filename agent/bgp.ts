@@ -58,6 +58,7 @@ function openNamespaceView(path: string): NamespaceView {
   return {
     links,
     monitor,
+    configure: (setting, value) => inNamespace(path, () => writeSetting(setting, value)),
     close() {
       links.close()
       monitor.close()

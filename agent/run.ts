@@ -20,6 +20,7 @@ import { type DriverSettings, startDriver } from '../driver/driver.ts'
 import { openDocker } from '../driver/engine/docker.ts'
 import { collectNames } from '../driver/engine/names.ts'
 import { hostAddressesOf } from '../driver/model/policy-host.ts'
+import { drainBefore } from '../gateway/bgp/drain.ts'
 import { removeSpeakers, type Speakers } from '../gateway/bgp/speakers.ts'
 import { type Gateway, removeAll, startGateway } from '../gateway/gateway.ts'
 import { runCommand } from '../gateway/host/exec.ts'
@@ -50,6 +51,7 @@ import { followHost, openHostStore, registerHost, thisHost } from './host/host.t
 import { installHostCommand } from './host/host-command.ts'
 import { knownHostId, loadHostId } from './host/host-id.ts'
 import { Membership } from './host/membership.ts'
+import { isNamespaceMarked, markName, markNamespace } from './host/namespace-mark.ts'
 import { removePidFile, runningAgent, writePidFile } from './host/pid-file.ts'
 import { HostWriteBack } from './host/write-back.ts'
 import { OpenStack } from './openstack/openstack.ts'
@@ -229,6 +231,10 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     store,
     settled,
     status: (options) => collectStatus(parts, options),
+    drainBefore: async (change, commit) => {
+      const { store, hostId: host } = await opening
+      return drainBefore({ store, host }, change, commit)
+    },
     neutron: async (call, body) => (await opening).openStack.handle(call, body),
     restore: async (text) => restoreRunningHost({ ...(await opening), settings, links }, text),
     cluster: () => store.then(() => cluster),
@@ -252,6 +258,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     }
   })
   writePidFile(settings.runDir)
+  markNamespace()
   const events = new EventLog({
     problems: () => findProblems(parts),
     repairs: () => repairsOf(parts),
@@ -260,6 +267,8 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
   })
   const stopper = createStopper(async () => {
     events.close()
+    // A gateway hands its traffic over while everything else still works.
+    await parts.speakers?.close()
     await cluster.close()
     pages?.close()
     parts.openStack?.close()
@@ -271,7 +280,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     opened?.membership.close()
     opened?.encryption.close()
     await opened?.vteps.close()
-    await opened?.speakers.close()
+    if (parts.speakers === undefined) await opened?.speakers.close()
     await opened?.gateway.close()
     await observer?.finish()
     await opened?.forwarding.close()
@@ -389,6 +398,7 @@ async function openParts(
     { store, hostId, links },
     listener,
   )
+  void forwarding.started().then(() => speakers.start())
   const { vtepCa: ca, vtepCert: cert, vtepKey: key } = settings
   const vteps = new VtepControllers(store, hostId, { ca, cert, key })
   const openStack = new OpenStack(settings, { store, hostId, links, held, forwarding })
@@ -465,16 +475,22 @@ export async function clean(): Promise<void> {
       'RUNNING',
       `the agent is listening on ${socketPath}; stop it first: docker plugin disable --force NAME`,
     )
+  if (isNamespaceMarked())
+    throw new AgentError(
+      'RUNNING',
+      `an agent with another run directory is using this network namespace; find it with: ss -xlp | grep ${markName}`,
+    )
   await stopEtcd(settings)
-  // A running agent needs the datapaths only in its worker.
-  const { cleanDatapath } = await import('./worker/open-datapath.js')
-  await cleanDatapath(settings.stateDir)
-  restoreAll()
+  // The speakers go first, because their last messages to the peers need the datapath.
   await removeSpeakers({
     links: openLinks(),
     hostId: knownHostId(settings.stateDir),
     runDir: bgpFolder(settings),
   })
+  // A running agent needs the datapaths only in its worker.
+  const { cleanDatapath } = await import('./worker/open-datapath.js')
+  await cleanDatapath(settings.stateDir)
+  restoreAll()
   removeTunnels()
   removeDevice(openLinks())
   openFastPath().remove()

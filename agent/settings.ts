@@ -166,6 +166,12 @@ const schema = z.strictObject({
     .optional()
     .describe('URL of the Nova metadata service for the VMs on this host.'),
   metadataSecret: z.string().optional().describe('The `metadata_proxy_shared_secret` of Nova.'),
+  metadataCa: z
+    .string()
+    .optional()
+    .describe(
+      'CA certificate file (PEM) for an `https` metadata service. Default: the public CAs.',
+    ),
   flowLog: z
     .string()
     .refine((text) => /^(\/.+|journal)$/.test(text), 'must be an absolute path or journal')

@@ -16,7 +16,7 @@ import { type HostCommands, serveHosts } from './hosts.ts'
 import { type InspectRequest, type InspectSource, serveInspection } from './inspect.ts'
 import type { FlowList, Inspected } from './inspect-view.ts'
 import { readJsonBodies } from './json-body.ts'
-import { createObjectsRouter } from './objects.ts'
+import { createObjectsRouter, type DrainBefore } from './objects.ts'
 import {
   type Operation,
   limits as operationLimits,
@@ -42,6 +42,7 @@ export interface ApiSettings {
   readonly store: Promise<Store>
   /** Resolves when the datapath and the gateway reflect a revision. */
   readonly settled?: (revision: Revision) => Promise<void>
+  readonly drainBefore?: DrainBefore
   /** With `check`, the agent first compares Docker and the host with the store again. */
   readonly status: (options: { readonly check: boolean }) => Promise<unknown>
   readonly trace: (port: string, packet: string) => Promise<unknown>
@@ -137,7 +138,7 @@ export function createApi(settings: ApiSettings): Express {
     if (cni === undefined) throw new ApiError('NOT_FOUND', 'the CNI API is not available')
     response.json(await cni(request.body))
   })
-  app.use('/v1', createObjectsRouter({ store, settled }))
+  app.use('/v1', createObjectsRouter({ store, settled, drainBefore: settings.drainBefore }))
   app.use((request) => {
     const what = `${request.method} ${request.path.slice(0, 80)}`
     throw new ApiError('NOT_FOUND', `no such resource: ${what}`)

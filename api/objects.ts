@@ -40,24 +40,25 @@ import { Watchers } from './watch.ts'
 /** The time limits for opening the store and for a commit. */
 export const limits = { readyMs: 5_000, commitMs: 12_000 } as const
 
+/** Runs `commit` after the BGP sessions that a change would end have been drained. */
+export type DrainBefore = <T>(
+  change: { readonly kinds: readonly Kind[]; readonly apply: (draft: Draft) => unknown },
+  commit: () => Promise<T>,
+) => Promise<T>
+
 interface Settings {
+  readonly drainBefore?: DrainBefore | undefined
   readonly store: Promise<Store>
   /** Resolves when the datapath and the gateway reflect a revision. */
   readonly settled?: ((revision: Revision) => Promise<void>) | undefined
 }
 
 /** Creates the router for `/v1`. */
-export function createObjectsRouter({ store, settled }: Settings): Router {
+export function createObjectsRouter({ store, settled, drainBefore }: Settings): Router {
   const router = Router({ caseSensitive: true, strict: true })
   const opened = () => within(limits.readyMs, 'the store is not open yet; try again', store)
-  const commit = async (operations: readonly Operation[], caller: Response) => {
-    const late = 'the store timed out; read the object to check whether the change was applied'
-    const work = applyFor(caller, await opened(), operations)
-    const { value, revision } = await within(limits.commitMs, late, work)
-    // The change is committed, so a slow datapath is not an error.
-    await within(limits.commitMs, late, settled?.(revision) ?? Promise.resolve()).catch(() => {})
-    return { done: value, revision }
-  }
+  const commit = async (operations: readonly Operation[], caller: Response) =>
+    commitTo(await opened(), operations, caller, { settled, drainBefore })
   const watchers = new Watchers(store, settled)
 
   router.get('/', async (_, response) => {
@@ -111,6 +112,26 @@ export function createObjectsRouter({ store, settled }: Settings): Router {
     response.status(204).end()
   })
   return router
+}
+
+async function commitTo(
+  store: Store,
+  operations: readonly Operation[],
+  caller: Response,
+  { settled, drainBefore }: Omit<Settings, 'store'>,
+) {
+  const late = 'the store timed out; read the object to check whether the change was applied'
+  const work = () => within(limits.commitMs, late, applyFor(caller, store, operations))
+  const change = {
+    kinds: operations.map(({ kind }) => kind),
+    apply: (draft: Draft) => applyNoting(caller, draft, operations),
+  }
+  const mayDrain =
+    drainBefore !== undefined && store.problem === undefined && store.list('bgpPeer').length > 0
+  const { value, revision } = await (mayDrain ? drainBefore(change, work) : work())
+  // The change is committed, so a slow datapath is not an error.
+  await within(limits.commitMs, late, settled?.(revision) ?? Promise.resolve()).catch(() => {})
+  return { done: value, revision }
 }
 
 function operationsMaxOf({ changesMax = Infinity }: Store): number {

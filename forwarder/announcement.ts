@@ -1,5 +1,4 @@
 /** The content and schedule of router advertisements (RFC 4861 section 6.2). */
-import { isLinkLocal6, networkOf6 } from '../packet/address6.ts'
 import type { RouterAnnouncement } from '../packet/build6.ts'
 import { isActive, type VirtualPort, type VirtualRouterPort } from '../simulator/device/device.ts'
 
@@ -7,17 +6,14 @@ import { isActive, type VirtualPort, type VirtualRouterPort } from '../simulator
 export function announcementOf(port: VirtualRouterPort): RouterAnnouncement | undefined {
   const { ipv6, mac } = port
   const advertisement = ipv6?.advertisement
-  if (ipv6 === undefined || advertisement === undefined) return undefined
-  const prefixes = ipv6.addresses
-    .filter(({ words }) => !isLinkLocal6(words[0]))
-    .map((own) => ({
-      network: networkOf6(own),
-      prefixLength: own.prefixLength,
-      // SLAAC needs 64 bits for the interface identifier (RFC 4862).
-      autonomous: advertisement.autonomous && own.prefixLength === 64,
-      validSeconds: advertisement.valid,
-      preferredSeconds: Math.min(advertisement.preferred, advertisement.valid),
-    }))
+  if (advertisement === undefined) return undefined
+  const prefixes = advertisement.prefixes.map(({ address: network, prefixLength, autonomous }) => ({
+    network,
+    prefixLength,
+    autonomous,
+    validSeconds: advertisement.valid,
+    preferredSeconds: Math.min(advertisement.preferred, advertisement.valid),
+  }))
   return {
     mac,
     lifetimeSeconds: advertisement.lifetime,
@@ -25,6 +21,8 @@ export function announcementOf(port: VirtualRouterPort): RouterAnnouncement | un
     otherConfiguration: advertisement.otherConfiguration,
     mtu: clientMtu(port),
     prefixes,
+    // The servers outlast two lost advertisements (RFC 8106 section 5.1).
+    dns: { servers: advertisement.dnsServers, lifetimeSeconds: 3 * advertisement.interval },
   }
 }
 

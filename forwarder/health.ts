@@ -1,24 +1,27 @@
 /**
  * TCP health checks of pool members. The router periodically sends each member a SYN. A SYN-ACK is a success.
  * The router resets it like any packet to a closed port, so no connection is established. A timeout or a
- * reset is a failure. `maxRetries` consecutive failures make the member inactive, and one success makes it
+ * reset is a failure. `maxRetries` consecutive failures make the member inactive, and `minSuccesses` make it
  * active again.
  *
  * Each member is checked by the host that it runs on, because its replies end there. If its location is
  * unknown, the first host checks it.
  */
 import { macHigh, macLow } from '../packet/address.ts'
+import { addressOf6 } from '../packet/address6.ts'
+import { createKey } from '../packet/flow-key.ts'
+import { ipDstWord } from '../packet/key-fields.ts'
 import { buildSyn } from '../packet/probe.ts'
-import { sourceFor } from '../simulator/device/address.ts'
+import { sourceFor, sourceFor6 } from '../simulator/device/address.ts'
 import type {
   Monitored,
   Probe,
   VirtualRouter,
   VirtualRouterPort,
 } from '../simulator/device/device.ts'
-import { resolveNextHop } from '../simulator/device/neighbor.ts'
+import { resolveNextHop, resolveNextHop6 } from '../simulator/device/neighbor.ts'
 import { probePorts } from '../simulator/probe.ts'
-import type { Tag } from '../simulator/table/tag.ts'
+import type { AnyAddress, Tag } from '../simulator/table/tag.ts'
 import { Simulation } from '../simulator/walk/simulation.ts'
 
 /** The limits of health checking. */
@@ -39,13 +42,14 @@ export interface HealthWorld {
   readonly isFirstHost: () => boolean
   readonly invalidate: (tags: readonly Tag[]) => void
   readonly send: (port: string, frame: Uint8Array) => void
-  readonly resolve: (port: VirtualRouterPort, address: number) => void
+  readonly resolve: (port: VirtualRouterPort, address: AnyAddress) => void
 }
 
 /** Schedules and evaluates health checks. */
 export class HealthChecks {
   readonly #probes = new Map<string, Probe>()
   readonly #scratch = new Simulation()
+  readonly #key = createKey()
   #known: readonly Monitored[] = []
   #sent = 0
 
@@ -105,23 +109,38 @@ export class HealthChecks {
     const { first, last } = probePorts
     probe.sourcePort = first + (this.#sent++ % (last - first + 1))
     router.probes.set(probe.sourcePort, probe)
-    const hop = resolveNextHop(port, address)
-    const own = sourceFor(port, address)
-    if (hop === undefined || own === undefined) {
+    const hop =
+      typeof address === 'number' ? resolveNextHop(port, address) : resolveNextHop6(port, address)
+    const addresses = addressesFor(port, address)
+    if (hop === undefined || addresses === undefined) {
       world.resolve(port, address)
       return
     }
-    const from = { src: own.address, srcMac: port.mac, srcPort: probe.sourcePort }
-    const to = { dst: address, dstMac: hop.action.dst, dstPort: monitored.member.port }
-    world.send(port.id, buildSyn({ ...from, ...to, sequence: Math.imul(this.#sent, 64_021) >>> 0 }))
+    const from = { srcMac: port.mac, srcPort: probe.sourcePort }
+    const to = { dstMac: hop.action.dst, dstPort: monitored.member.port }
+    const sequence = Math.imul(this.#sent, 64_021) >>> 0
+    world.send(port.id, buildSyn({ addresses, ...from, ...to, sequence }))
   }
 
   /** Returns the port on a member's link. Members behind another router are not checked. */
-  #egress(router: VirtualRouter, address: number): VirtualRouterPort | undefined {
+  #egress(router: VirtualRouter, address: AnyAddress): VirtualRouterPort | undefined {
     this.#scratch.tagCount = 0
-    const route = router.routes.lookup(0, address, this.#scratch)
+    if (typeof address !== 'number') this.#key.set(address, ipDstWord)
+    const route =
+      typeof address === 'number'
+        ? router.routes.lookup(0, address, this.#scratch)
+        : router.routes6.lookup(this.#key, this.#scratch)
     return route?.action === 'port' && route.gateway === undefined ? route.port : undefined
   }
+}
+
+function addressesFor(port: VirtualRouterPort, member: AnyAddress) {
+  if (typeof member === 'number') {
+    const own = sourceFor(port, member)
+    return own && { src: own.address, dst: member }
+  }
+  const own = sourceFor6(port, member)
+  return own && { src: own.address, dst: addressOf6(member) }
 }
 
 const fresh = {
@@ -129,6 +148,7 @@ const fresh = {
   sourcePort: 0,
   hasReplied: false,
   failures: 0,
+  successes: 0,
   port: undefined,
 } as const
 
@@ -138,8 +158,11 @@ function judge(probe: Probe, nowMs: number): MemberHealth['status'] | undefined 
   if (!probe.hasReplied && nowMs < probe.deadlineMs) return undefined
   probe.deadlineMs = Number.POSITIVE_INFINITY
   probe.failures = probe.hasReplied ? 0 : probe.failures + 1
-  if (probe.hasReplied) return 'active'
-  return probe.failures >= probe.monitored.monitor.maxRetries ? 'inactive' : undefined
+  probe.successes = probe.hasReplied ? probe.successes + 1 : 0
+  const { member, monitor } = probe.monitored
+  const needed = member.status === 'inactive' ? (monitor.minSuccesses ?? 1) : 1
+  if (probe.successes >= needed) return 'active'
+  return probe.failures >= monitor.maxRetries ? 'inactive' : undefined
 }
 
 /** Returns whether to report a status. A timeout is meaningless if the member is now known to be on another host. */
@@ -150,13 +173,28 @@ function isJudge(probe: Probe, status: MemberHealth['status'], world: HealthWorl
 }
 
 /** Returns whether this host is responsible for checking an address on a port's link. */
-function isResponsible(port: VirtualRouterPort, address: number, isFirstHost: boolean): boolean {
+function isResponsible(
+  port: VirtualRouterPort,
+  address: AnyAddress,
+  isFirstHost: boolean,
+): boolean {
   const bridge = port.peer?.kind === 'bridge' ? port.peer.bridge : undefined
-  const mac = bridge?.addresses.get(address | 0)?.mac
+  const [entry, isLearned, isRemote] =
+    typeof address === 'number'
+      ? [
+          bridge?.addresses.get(address | 0),
+          port.learned.has(address | 0),
+          port.remoteNeighbors.has(address | 0),
+        ]
+      : [
+          bridge?.addresses6.get(address),
+          port.ipv6?.learned.get(address),
+          port.ipv6?.remoteNeighbors.get(address),
+        ]
+  const mac = entry?.mac
   const macEntry = mac === undefined ? undefined : bridge?.macs.find(macHigh(mac), macLow(mac))
   const place = bridge === undefined ? port : macEntry?.port
   if (place?.vtep !== undefined) return place.vtep.isProxy
   if (place !== undefined && (place.vport !== 0 || place.bound)) return place.vport !== 0
-  if (port.learned.has(address | 0)) return true
-  return isFirstHost && !port.remoteNeighbors.has(address | 0)
+  return Boolean(isLearned) || (isFirstHost && !isRemote)
 }

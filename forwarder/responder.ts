@@ -1,4 +1,5 @@
 /** The packets that the agent generates: ARP and neighbor discovery, echo and DHCP replies, and errors. */
+
 import type { Action } from '../packet/action.ts'
 import { addressOf6, type Words6 } from '../packet/address6.ts'
 import { applyActions } from '../packet/apply.ts'
@@ -13,6 +14,7 @@ import {
   readRouterSolicitation,
 } from '../packet/build6.ts'
 import { buildDhcpReply } from '../packet/dhcp-reply.ts'
+import { buildDhcp6Reply } from '../packet/dhcp6-reply.ts'
 import { buildRejection, buildTooBig } from '../packet/reject.ts'
 import { sourceFor, sourceFor6 } from '../simulator/device/address.ts'
 import type { VirtualPort, VirtualRouterPort } from '../simulator/device/device.ts'
@@ -194,7 +196,11 @@ export class Responder {
       this.#dhcpHeld++
       return { kind: 'refused' }
     }
-    const frame = buildDhcpReply(packetAt(packet, changes), lease, serverMac)
+    const request = packetAt(packet, changes)
+    const frame =
+      'addresses' in lease
+        ? buildDhcp6Reply(request, lease, serverMac)
+        : buildDhcpReply(request, lease, serverMac)
     if (frame === undefined) return { kind: 'none' }
     this.#dhcpReplies++
     return { kind: 'frame', frame }

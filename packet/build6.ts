@@ -89,6 +89,7 @@ export interface RouterAnnouncement {
     readonly validSeconds: number
     readonly preferredSeconds: number
   }[]
+  readonly dns?: { readonly servers: readonly bigint[]; readonly lifetimeSeconds: number }
 }
 
 /** Builds a router advertisement to all nodes or to one node. */
@@ -105,6 +106,7 @@ export function buildRouterAdvertisement(
     // An MTU below 1280 cannot be advertised.
     ...(given.mtu >= errorSizeMax ? [mtuOption(given.mtu)] : []),
     ...given.prefixes.map(prefixOption),
+    ...dnsOptions(given),
   ]
   return buildIcmpv6(
     { dst: to.mac, src: given.mac },
@@ -156,6 +158,17 @@ function prefixOption(prefix: RouterAnnouncement['prefixes'][number]): NdOption 
   writer.u32(0)
   writer.u128(prefix.network)
   return { type: 3, value }
+}
+
+/** RFC 8106 section 5.1. */
+function dnsOptions({ dns }: RouterAnnouncement): readonly NdOption[] {
+  if (dns === undefined || dns.servers.length === 0) return []
+  const value = new Uint8Array(6 + 16 * dns.servers.length)
+  const writer = new Writer(value)
+  writer.u16(0)
+  writer.u32(dns.lifetimeSeconds)
+  for (const server of dns.servers) writer.u128(server)
+  return [{ type: 25, value }]
 }
 
 /** The relevant fields of a neighbor solicitation or advertisement. */

@@ -1,12 +1,24 @@
-/** DHCP options that an administrator gives by number or name, with values in text. */
-import { parseIp } from './address.ts'
-import { MalformedError } from './bytes.ts'
+/** DHCP and DHCPv6 options that an administrator gives by number or name, with values in text. */
+import { parseIp, parseIpv6 } from './address.ts'
+import { MalformedError, Writer } from './bytes.ts'
 import type { DhcpOption } from './dhcp.ts'
 
 /** The syntax of a value. Lists are comma-separated. `domains` are encoded as in RFC 3397. */
-type Form = 'address' | 'addresses' | 'u8' | 'u16' | 'u32' | 'bool' | 'text' | 'domains' | 'hex'
+type Form =
+  | 'address'
+  | 'addresses'
+  | 'addresses6'
+  | 'u8'
+  | 'u16'
+  | 'u32'
+  | 'bool'
+  | 'text'
+  | 'domains'
+  | 'hex'
 
-const named: Readonly<Record<string, readonly [code: number, form: Form]>> = {
+type Names = Readonly<Record<string, readonly [code: number, form: Form]>>
+
+const named: Names = {
   'subnet-mask': [1, 'address'],
   'time-offset': [2, 'u32'],
   router: [3, 'addresses'],
@@ -64,10 +76,27 @@ const named: Readonly<Record<string, readonly [code: number, form: Form]>> = {
   wpad: [252, 'text'],
 }
 
-/** The options of the DHCP exchange itself. Overriding them would break the reply. */
-const reserved: ReadonlySet<number> = new Set([0, 50, 52, 53, 54, 55, 57, 61, 82, 255])
+const named6: Names = {
+  'sip-server-domain': [21, 'domains'],
+  'sip-server': [22, 'addresses6'],
+  'dns-server': [23, 'addresses6'],
+  'domain-search': [24, 'domains'],
+  'nis-server': [27, 'addresses6'],
+  'nis+-server': [28, 'addresses6'],
+  'nis-domain': [29, 'domains'],
+  'nis+-domain': [30, 'domains'],
+  'sntp-server': [31, 'addresses6'],
+  'information-refresh-time': [32, 'u32'],
+  'posix-timezone': [41, 'text'],
+  'tzdb-timezone': [42, 'text'],
+  'bootfile-url': [59, 'text'],
+}
 
-const formByCode = new Map(Object.values(named))
+/** `reserved` are the options of the exchange itself. Overriding them would break the reply. */
+const families = {
+  4: { names: named, reserved: [0, 50, 52, 53, 54, 55, 57, 61, 82, 255] },
+  6: { names: named6, reserved: [1, 2, 3, 4, 5, 6, 8, 9, 11, 12, 13, 14, 25, 26] },
+}
 
 /** The names that `encodeNamedOption` takes. */
 export const optionNames: readonly string[] = Object.keys(named)
@@ -76,9 +105,14 @@ export const optionNames: readonly string[] = Object.keys(named)
  * Encodes an option by number or name. The value of an unnamed option is hex (`0x…`) or text. @throws
  * MalformedError if the option is unknown or the value is invalid
  */
-export function encodeNamedOption(option: number | string, value: string): DhcpOption {
-  const [code, form] = find(option)
-  if (reserved.has(code))
+export function encodeNamedOption(
+  option: number | string,
+  value: string,
+  family: 4 | 6 = 4,
+): DhcpOption {
+  const { names, reserved } = families[family]
+  const [code, form] = find(names, option)
+  if (reserved.includes(code))
     throw new MalformedError(`option ${code} is reserved for the DHCP protocol`)
   const encoded = encodeValue(form, value)
   if (encoded === undefined)
@@ -87,17 +121,18 @@ export function encodeNamedOption(option: number | string, value: string): DhcpO
   return { code, value: encoded }
 }
 
-function find(option: number | string): readonly [code: number, form: Form | 'any'] {
-  if (typeof option === 'string' && Object.hasOwn(named, option)) return named[option] ?? [0, 'any']
+function find(names: Names, option: number | string): readonly [code: number, form: Form | 'any'] {
+  if (typeof option === 'string' && Object.hasOwn(names, option)) return names[option] ?? [0, 'any']
   const code = Number(option)
   if (!Number.isInteger(code) || code < 1 || code > 254)
-    throw new MalformedError(`unknown option ${option}: use a number or a name such as ntp-server`)
-  return [code, formByCode.get(code) ?? 'any']
+    throw new MalformedError(`unknown option ${option}: use a number or a name such as dns-server`)
+  return Object.values(names).find(([known]) => known === code) ?? [code, 'any']
 }
 
 const wants: Readonly<Record<Form | 'any', string>> = {
   address: 'an IPv4 address',
   addresses: 'a list of IPv4 addresses such as 10.1.0.2,10.1.0.3',
+  addresses6: 'a list of IPv6 addresses such as fd00::2,fd00::3',
   u8: 'a number up to 255',
   u16: 'a number up to 65535',
   u32: 'a number up to 4294967295',
@@ -114,6 +149,8 @@ function encodeValue(form: Form | 'any', text: string): Uint8Array | undefined {
     case 'address':
     case 'addresses':
       return encodeAddresses(text, form === 'address' ? 1 : 32)
+    case 'addresses6':
+      return encodeAddresses6(text)
     case 'u8':
     case 'u16':
     case 'u32':
@@ -148,6 +185,18 @@ function encodeAddresses(text: string, countMax: number): Uint8Array | undefined
   for (const [at, address] of addresses.entries()) {
     if (address === undefined) return undefined
     view.setUint32(4 * at, address)
+  }
+  return value
+}
+
+/** An address may be in brackets, as dnsmasq requires. */
+function encodeAddresses6(text: string): Uint8Array | undefined {
+  const addresses = text.split(',').map((one) => parseIpv6(one.trim().replace(/^\[(.*)\]$/, '$1')))
+  const value = new Uint8Array(16 * addresses.length)
+  const writer = new Writer(value)
+  for (const address of addresses) {
+    if (address === undefined) return undefined
+    writer.u128(address)
   }
   return value
 }

@@ -7,8 +7,16 @@
  * The MAC address carries the decision to the member's host, where the list accepts it.
  */
 import { macHigh, macLow, parseMac } from '../packet/address.ts'
-import { protoTcp, protoUdp } from '../packet/extract.ts'
-import { ethSrcHighWord, ethSrcLow, ipDst, ipProto } from '../packet/key-fields.ts'
+import { addressAt } from '../packet/address6.ts'
+import { etherTypeIpv6, protoTcp, protoUdp } from '../packet/extract.ts'
+import {
+  etherType,
+  ethSrcHighWord,
+  ethSrcLow,
+  ipDst,
+  ipDstWord,
+  ipProto,
+} from '../packet/key-fields.ts'
 import { admittedMac, isIngressChain } from '../topology/policy/ids.ts'
 import { runChain } from './chain/chain.ts'
 import type { NextHop, VirtualChain, VirtualRouterPort } from './device/device.ts'
@@ -29,8 +37,10 @@ export function findHairpinList(
   // An ICMP error is accepted as a part of its connection.
   if (port.peer?.kind !== 'bridge' || (protocol !== protoTcp && protocol !== protoUdp))
     return undefined
-  sim.seeIpDst(32)
-  const member = ownerOfAddress(sim, port.peer.bridge, ipDst(sim.work))
+  const isIpv6 = etherType(sim.work) === etherTypeIpv6
+  sim.seeIpDst(isIpv6 ? 128 : 32)
+  const address = isIpv6 ? addressAt(sim.work, ipDstWord) : ipDst(sim.work)
+  const member = ownerOfAddress(sim, port.peer.bridge, address)
   if (member === undefined) return undefined
   sim.tag(member.tag)
   return member.outbound && isIngressChain(member.outbound.id) ? member.outbound : undefined

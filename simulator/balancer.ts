@@ -1,5 +1,5 @@
 /**
- * IPv4 load balancing on a router. Connections to a VIP are distributed among the members of its pool.
+ * Load balancing on a router. Connections to a VIP are distributed among the members of its pool.
  * Balanced packets bypass the router's chains in both directions.
  *
  *   client ──▶ VIP   [ member chosen, destination rewritten ] ─▶ routed ─▶ [ source, if need be ] ─▶ member
@@ -14,11 +14,21 @@
  * VIPs with the same server, only the source port changes.
  */
 
+import { wordsOf6 } from '../packet/address6.ts'
 import { protoTcp, protoUdp } from '../packet/extract.ts'
 import { fragLater, fragNone } from '../packet/flow-key.ts'
-import { ipDst, ipFrag, ipProto, ipSrc, tpDst, tpSrc } from '../packet/key-fields.ts'
+import {
+  ipDst,
+  ipDstWord,
+  ipFrag,
+  ipProto,
+  ipSrc,
+  ipSrcWord,
+  tpDst,
+  tpSrc,
+} from '../packet/key-fields.ts'
 import { changeDst, changeSrc } from './chain/nat.ts'
-import { sourceFor } from './device/address.ts'
+import { sourceFor, sourceFor6 } from './device/address.ts'
 import {
   anyPort,
   hashOf,
@@ -29,7 +39,9 @@ import {
 import type { VirtualRouterPort } from './device/device.ts'
 import type { DropReason } from './explain/reason.ts'
 import { ref } from './explain/step.ts'
+import { noNumber } from './state/address-book.ts'
 import { keyKinds, StateEntry, type StateKey, zoneOf } from './state/entry.ts'
+import { numberAt } from './state/tuple.ts'
 import type { Zone } from './state/zones.ts'
 import { fullTag, stickTag, type Tag } from './table/tag.ts'
 import { isSpent, longerSpent } from './walk/closed-tuples.ts'
@@ -52,16 +64,44 @@ export type BalanceOutcome = 'none' | 'balanced' | 'refused' | 'ended'
 
 /** Balances a packet that has entered a router: applies DNAT to a request, and reverses NAT on a reply. */
 export function balance(sim: Simulation, balancer: VirtualBalancer, zone: Zone): BalanceOutcome {
-  const dst = ipDst(sim.work)
-  sim.seeIpDstAmong(balancer.listening)
-  if (balancer.listens(dst)) {
-    const outcome = balanceToMember(sim, balancer, zone)
-    if (outcome !== 'none') return outcome
-  }
-  return balanceFromMember(sim, balancer, zone)
+  const address = vipAddressOf(sim, balancer)
+  const outcome = address === undefined ? 'none' : balanceToMember(sim, balancer, zone, address)
+  return outcome === 'none' ? balanceFromMember(sim, balancer, zone) : outcome
 }
 
-function balanceToMember(sim: Simulation, balancer: VirtualBalancer, zone: Zone): BalanceOutcome {
+/** Returns the destination if it is the address of a VIP. */
+export function vipAddressOf(sim: Simulation, balancer: VirtualBalancer): number | undefined {
+  const { ipv6 } = balancer
+  if (ipv6 !== undefined)
+    return sim.isIpv6Among(ipDstWord, ipv6.listening)
+      ? numberAt(ipv6.book, sim.work, ipDstWord)
+      : undefined
+  sim.seeIpDstAmong(balancer.listening)
+  return balancer.listens(ipDst(sim.work)) ? ipDst(sim.work) : undefined
+}
+
+/** Returns the source if it is the address of a member. */
+function memberAddressOf(sim: Simulation, balancer: VirtualBalancer): number | undefined {
+  const { ipv6 } = balancer
+  if (ipv6 !== undefined)
+    return sim.isIpv6Among(ipSrcWord, ipv6.serving)
+      ? numberAt(ipv6.book, sim.work, ipSrcWord)
+      : undefined
+  sim.seeIpSrcAmong(balancer.serving)
+  return balancer.serves(ipSrc(sim.work)) ? ipSrc(sim.work) : undefined
+}
+
+/** Returns a number for an address of the current tuple that is equal on all hosts. */
+function addressHashOf({ context: { isIpv6, zone } }: Simulation, address: number): number {
+  return isIpv6 && zone !== undefined ? zone.state.book.hashOf(address) : address
+}
+
+function balanceToMember(
+  sim: Simulation,
+  balancer: VirtualBalancer,
+  zone: Zone,
+  address: number,
+): BalanceOutcome {
   const { work, context } = sim
   if (isIcmpError(sim)) {
     context.comeTo(zone)
@@ -78,7 +118,7 @@ function balanceToMember(sim: Simulation, balancer: VirtualBalancer, zone: Zone)
   sim.seeFragment()
   if (ipFrag(work) !== fragNone) return drop(sim, 'balancer-fragment')
   sim.seeTpDst()
-  const vip = balancer.vip(protocol, ipDst(work), tpDst(work))
+  const vip = balancer.vip(protocol, address, tpDst(work))
   return vip === undefined ? 'none' : admit(sim, vip, zone)
 }
 
@@ -89,14 +129,15 @@ function admit(sim: Simulation, vip: VirtualVip, zone: Zone): BalanceOutcome {
   context.seeTuple(sim, sim.work, true)
   const key = context.find(sim, keyKinds.balance)
   const keeper = key && memberOf(sim, vip, key)
-  const stick = vip.isSticky ? vip.stickOf(context.src) : undefined
+  const client = addressHashOf(sim, context.src)
+  const stick = vip.isSticky ? vip.stickOf(client) : undefined
   if (stick !== undefined) sim.sources.push(stick)
   if (key !== undefined && keeper !== undefined) return useMember(sim, key, keeper, 'plain')
-  const member = choose(sim, vip)
+  const member = choose(sim, vip, client)
   if (member === undefined) return rejectFor(sim, vip)
   sim.tag(member.tag)
   if (vip.isSticky && stick?.member !== member.id)
-    sim.effects.push({ kind: 'stick', vip, client: context.src, member: member.id })
+    sim.effects.push({ kind: 'stick', vip, client, member: member.id })
   sim.steps?.push({ code: 'balance-new', vip: ref(vip), member: member.id })
   changeDst(sim, 'plain', member.address, portOf(member, context.ports >>> 16))
   context.frame.balance = { kind: 'new', member, stale: key?.entry }
@@ -142,18 +183,22 @@ function useMember(
 }
 
 /** Selects the member for a new connection. Returns undefined if none is available. */
-function choose(sim: Simulation, vip: VirtualVip): VirtualMember | undefined {
-  const { preferred, tracedMember, src, dst, ports } = sim.context
+function choose(sim: Simulation, vip: VirtualVip, client: number): VirtualMember | undefined {
+  const { preferred, tracedMember, zone, ports } = sim.context
   const traced = tracedMember && vip.members.find(({ id }) => id === tracedMember)
   if (traced) return traced
-  if (preferred?.dst !== undefined) {
+  const before =
+    preferred?.dst6 === undefined
+      ? preferred?.dst
+      : zone?.state.book.numberOf(...wordsOf6(preferred.dst6))
+  if (before !== undefined) {
     // The choice of the previous agent is preserved.
-    const member = vip.memberAt(preferred.dst, preferred.dstPort ?? ports >>> 16)
+    const member = vip.memberAt(before, preferred?.dstPort ?? ports >>> 16)
     if (member !== undefined && mayKeep(vip, member)) return member
   }
   sim.choices.add(sim, vip.poolTag)
-  if (!vip.isSticky) return vip.choose(hashOf(src, dst, ports))
-  return chooseSticky(vip, src, (tag) => sim.choices.add(sim, tag))
+  if (!vip.isSticky) return vip.choose(hashOf(client, vip.addressHash, ports))
+  return chooseSticky(vip, client, (tag) => sim.choices.add(sim, tag))
 }
 
 /** Selects the member for a client of a sticky VIP. `rest` receives the tags that the choice depends on. */
@@ -166,15 +211,16 @@ export function chooseSticky(
   const stick = vip.stickOf(client)
   const kept = stick && vip.members.find(({ id }) => id === stick.member)
   if (kept !== undefined) rest(kept.tag)
-  return kept !== undefined && kept.share > 0 ? kept : vip.choose(hashOf(client, vip.address, 0))
+  return kept !== undefined && kept.share > 0
+    ? kept
+    : vip.choose(hashOf(client, vip.addressHash, 0))
 }
 
 function balanceFromMember(sim: Simulation, balancer: VirtualBalancer, zone: Zone): BalanceOutcome {
   const { work, context } = sim
-  const src = ipSrc(work)
   if (!isIcmpError(sim)) {
-    sim.seeIpSrcAmong(balancer.serving)
-    if (!balancer.serves(src)) return 'none'
+    const src = memberAddressOf(sim, balancer)
+    if (src === undefined) return 'none'
     sim.seeProtocol()
     const protocol = ipProto(work)
     if (protocol !== protoTcp && protocol !== protoUdp) return 'none'
@@ -250,30 +296,44 @@ function open(
   egress: VirtualRouterPort,
 ): StateEntry | undefined {
   const { context } = sim
-  const { zone, protocol, src, dst, ports } = context
+  const { zone, protocol, src, dst, ports, isIpv6 } = context
   if (zone === undefined) return undefined
-  if (zone.state.isFull) {
+  const own = ingress === egress ? routerAddressFor(egress, member, isIpv6) : undefined
+  const source = own ?? src
+  if (zone.state.isFull || (isIpv6 && [src, source, member.address].includes(noNumber))) {
     sim.tag(fullTag(0))
     return sim.drop('flow-state-full')
   }
-  const own = ingress === egress ? sourceFor(egress, member.address)?.address : undefined
-  const source = own ?? src
   const found = findPort(sim, zone, member, source, own !== undefined)
   if (found === undefined || (stale !== undefined && typeof found !== 'number')) {
-    sim.tag(fullTag(zoneOf(zone.number, false)))
+    sim.tag(fullTag(zoneOf(zone.number, isIpv6)))
     return sim.drop('nat-ports-exhausted')
   }
   const [port, closed] =
     typeof found === 'number' ? [found, undefined] : [found.backward.ports >>> 16, found]
   const replyPorts = portOf(member, ports >>> 16) | (port << 16)
   const entry = new StateEntry(
-    zone.number,
+    zoneOf(zone.number, isIpv6),
     protocol,
     { kind: keyKinds.balance, src, dst, ports },
     { kind: keyKinds.reverseBalance, src: member.address, dst: source, ports: replyPorts },
+    isIpv6 ? zone.state.book : undefined,
   )
   context.add(sim, entry, stale ?? closed)
   return entry
+}
+
+/** Returns the address of a port that hairpin NAT uses for a member. */
+function routerAddressFor(
+  port: VirtualRouterPort,
+  member: VirtualMember,
+  isIpv6: boolean,
+): number | undefined {
+  if (!isIpv6) return sourceFor(port, member.address)?.address
+  const { book } = port.router.zone.state
+  const words = book.wordsOf(member.address)
+  const own = words && sourceFor6(port, words)
+  return own && book.numberOf(...own.words)
 }
 
 /**
@@ -297,7 +357,7 @@ function findPort(
   const held = shared?.held
   const isAllowed = isRouterAddress && held === undefined && own >= first && own < first + count
   if (isAllowed && holderOf(sim, member, source, own) === undefined) return own
-  const hash = hashOf(context.src, member.address, own)
+  const hash = hashOf(addressHashOf(sim, context.src), addressHashOf(sim, member.address), own)
   const start = hash % Math.max(1, count)
   let closed: StateEntry | undefined
   for (let at = 0; at < Math.min(count, limits.probes); at++) {

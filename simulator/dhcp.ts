@@ -1,5 +1,5 @@
 /**
- * The DHCP server of a bridge. It runs at the client's exterior port before the port's chains, so the chains
+ * The DHCP and DHCPv6 server of a bridge. It runs at the client's exterior port before the port's chains, so the chains
  * need not allow DHCP. An unknown client gets no reply. Its messages are forwarded like other broadcasts,
  * possibly to another server on the network.
  *
@@ -8,7 +8,8 @@
  */
 
 import { macHigh, macLow } from '../packet/address.ts'
-import { etherTypeIpv4, protoUdp } from '../packet/extract.ts'
+import { dhcp6Ports } from '../packet/dhcp6-reply.ts'
+import { etherTypeIpv4, etherTypeIpv6, protoUdp } from '../packet/extract.ts'
 import { fragNone } from '../packet/flow-key.ts'
 import {
   ethDstHighWord,
@@ -30,31 +31,42 @@ import type { Simulation } from './walk/simulation.ts'
 export const dhcpServerMac = 0x02a8_9cde_3927
 /** Destination port 67 and source port 68, in the format of `tpPorts`. */
 const portsOfClient = (67 << 16) | 68
+const portsOfClient6 = (dhcp6Ports.server << 16) | dhcp6Ports.client
 
 /** Consumes a DHCP message from a known client. Returns whether the packet was one. */
 export function takesDhcp(sim: Simulation, port: VirtualBridgePort, service: DhcpService): boolean {
   const { bridge } = port
   const { work } = sim
   if (!port.adminUp || !bridge.adminUp) return false
-  if (!isForServer(sim, bridge, service)) return false
+  const leases6 = service.leases6 !== undefined && isForServers6(sim) ? service.leases6 : undefined
+  if (leases6 === undefined && !isForServer(sim, bridge, service)) return false
   sim.seeProtocol()
   sim.seeFragment()
   if (ipProto(work) !== protoUdp || ipFrag(work) !== fragNone) return false
   sim.seeTpSrc()
   sim.seeTpDst()
-  if (tpPorts(work) !== portsOfClient) return false
+  if (tpPorts(work) !== (leases6 === undefined ? portsOfClient : portsOfClient6)) return false
   sim.seeEthSrc()
   const mac = ethSrc(work)
   sim.tag(dhcpTag(bridge.id, mac))
-  const lease = service.leases.get(mac)
+  const lease = (leases6 ?? service.leases).get(mac)
   if (lease === undefined) {
     sim.steps?.push({ code: 'dhcp-unknown-client', bridge: ref(bridge) })
     return false
   }
-  const serverMac = serverMacOf(sim, bridge, lease.server)
+  const serverMac = 'server' in lease ? serverMacOf(sim, bridge, lease.server) : dhcpServerMac
   sim.effects.push({ kind: 'dhcp', port, lease, serverMac, changes: sim.changes() })
   sim.consume('dhcp-request')
   return true
+}
+
+/** Returns whether the packet is untagged IPv6 to the MAC address of the group of all DHCPv6 servers, ff02::1:2. */
+function isForServers6(sim: Simulation): boolean {
+  const { work } = sim
+  sim.seeEthDst()
+  if (work[ethDstHighWord] !== 0x3333 || ethDstLow(work) !== 0x0001_0002) return false
+  sim.seeEthType()
+  return vlanTci(work) === 0 && etherType(work) === etherTypeIpv6
 }
 
 /** Returns whether the packet is untagged IPv4 that is broadcast or addressed to a server. */

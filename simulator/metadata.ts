@@ -15,6 +15,7 @@ import {
   metadataTcpPort,
   readAlias,
 } from '../topology/metadata.ts'
+import { runChain } from './chain/chain.ts'
 import type { VirtualPort } from './device/device.ts'
 import { dhcpServerMac } from './dhcp.ts'
 import {
@@ -47,10 +48,25 @@ export function takesMetadata(sim: Simulation, finder: MetadataFinder, port: Vir
   const index = port.vm.addresses.indexOf(ipSrc(sim.work))
   const tunnelKey = aliasKeyOf(sim, finder, port)
   if (index < 0 || tunnelKey === undefined) return false
+  if (!isAllowed(sim, port)) return true
   sim.steps?.push({ code: 'metadata-request', port: port.id })
   sim.rewriteIpSrc(aliasOf(tunnelKey, index))
   deliver(sim, proxy, metadataMac)
   return true
+}
+
+/** Applies the VM's egress rules, as Neutron does. The connection is not tracked, because its replies pass no chain. */
+function isAllowed(sim: Simulation, port: VirtualPort): boolean {
+  const { context } = sim
+  sim.tag(port.tag)
+  if (port.inbound === undefined) return true
+  context.enter(sim.devices + 1, port)
+  context.comeTo(port.zone)
+  context.assumed = 'forward'
+  const verdict = runChain(sim, port.inbound)
+  context.assumed = undefined
+  if (verdict === 'reject') sim.drop('rule-drop')
+  return verdict === 'accept'
 }
 
 function isRequest(sim: Simulation): boolean {

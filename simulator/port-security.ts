@@ -37,6 +37,7 @@ import {
   tpDst,
 } from '../packet/key-fields.ts'
 import { isIngressChain } from '../topology/policy/ids.ts'
+import { isVipOf } from './device/address.ts'
 import type { VirtualBridge, VirtualBridgePort } from './device/device.ts'
 import type { Sources } from './device/workload.ts'
 import type { DropReason } from './explain/reason.ts'
@@ -136,7 +137,8 @@ function checkIpv6(
   const isVm = port.container === undefined
   const isRouting = type === icmp6.routerAdvertisement || type === icmp6.redirect
   if (isRouting && (isVm || hasRouter(sim, port.bridge))) return 'server'
-  if (isVm && isToService(sim, dhcp.client6)) return 'server'
+  if ((isVm || port.bridge.dhcp?.leases6 !== undefined) && isToService(sim, dhcp.client6))
+    return 'server'
   if (type === icmp6.neighborAdvertisement) {
     const message = sim.context.neighborMessage(sim)
     if (message === undefined || !mayClaim(sim, port, sources, wordsOf6(message.target)))
@@ -180,7 +182,7 @@ function isRoutedToIngressList(sim: Simulation, bridge: VirtualBridge): boolean 
       const address = etherType(work) === etherTypeIpv6 ? addressAt(work, ipDstWord) : ipDst(work)
       sim.seeIpDst(typeof address === 'number' ? 32 : 128)
       sim.tag(tag)
-      if (typeof address === 'number' && router.balancer?.listens(address) === true) return true
+      if (isVipOf(router, address)) return true
       const owner = ownerOfAddress(sim, peer.bridge, address)
       if (owner !== undefined) sim.tag(owner.tag)
       if (owner?.outbound?.observes === false && isIngressChain(owner.outbound.id)) return true
@@ -206,7 +208,7 @@ function mayClaim(
   // An ingress list may trust any address, so a neighbor must not be able to borrow one.
   sim.tag(linksTag(bridge.id))
   if (bridge.ingressLists > 0) return false
-  return typeof address !== 'number' || !isServiceAddress(sim, bridge, address)
+  return !isServiceAddress(sim, bridge, address)
 }
 
 /** Returns the prefix length of the first listed subnet that contains an address. */
@@ -221,12 +223,12 @@ function listedPrefix({ ipv4, ipv6 }: Sources, address: AnyAddress): number | un
 }
 
 /** Returns whether an address belongs to the bridge's DHCP server or to a load balancer. */
-function isServiceAddress(sim: Simulation, bridge: VirtualBridge, address: number): boolean {
-  if (bridge.dhcp?.servers.includes(address) === true) return true
+function isServiceAddress(sim: Simulation, bridge: VirtualBridge, address: AnyAddress): boolean {
+  if (typeof address === 'number' && bridge.dhcp?.servers.includes(address) === true) return true
   sim.tag(linksTag(bridge.id))
   for (const { tag, router } of bridge.routerPorts) {
     sim.tag(tag)
-    if (router.balancer?.listens(address) === true) return true
+    if (isVipOf(router, address)) return true
   }
   return false
 }

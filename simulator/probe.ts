@@ -1,8 +1,19 @@
 /** Recognition of replies to health checks (forwarder/health.ts) at a router. */
 
-import { protoTcp } from '../packet/extract.ts'
+import { addressAt, equalWords6 } from '../packet/address6.ts'
+import { etherTypeIpv6, protoTcp } from '../packet/extract.ts'
 import { fragLater, fragNone } from '../packet/flow-key.ts'
-import { flagsWord, ipFrag, ipProto, ipSrc, tcpFlags, tpDst, tpSrc } from '../packet/key-fields.ts'
+import {
+  etherType,
+  flagsWord,
+  ipFrag,
+  ipProto,
+  ipSrc,
+  ipSrcWord,
+  tcpFlags,
+  tpDst,
+  tpSrc,
+} from '../packet/key-fields.ts'
 import { tcpAck, tcpSyn } from '../packet/tcp.ts'
 import type { Probe, VirtualRouter } from './device/device.ts'
 import type { Simulation } from './walk/simulation.ts'
@@ -29,12 +40,18 @@ export function noteProbeReply(sim: Simulation, probes: ReadonlyMap<number, Prob
   const { work } = sim
   sim.seeFragment()
   if (ipFrag(work) !== fragNone) return
-  sim.seeIpSrc(32)
+  const isIpv6 = etherType(work) === etherTypeIpv6
+  sim.seeIpSrc(isIpv6 ? 128 : 32)
   sim.seeTpSrc()
   sim.seeTpDst()
   sim.seeBits(flagsWord, synAck)
   if ((tcpFlags(work) & synAck) !== synAck) return
   const probe = probes.get(tpDst(work))
-  if (probe === undefined || probe.monitored.address !== ipSrc(work)) return
-  if (probe.monitored.member.port === tpSrc(work)) sim.effects.push({ kind: 'probeAnswer', probe })
+  if (probe === undefined) return
+  const { address, member } = probe.monitored
+  const isFromMember =
+    typeof address === 'number'
+      ? !isIpv6 && address === ipSrc(work)
+      : isIpv6 && equalWords6(address, addressAt(work, ipSrcWord))
+  if (isFromMember && member.port === tpSrc(work)) sim.effects.push({ kind: 'probeAnswer', probe })
 }

@@ -36,26 +36,21 @@ import {
 } from '../packet/key-fields.ts'
 import { tcpRst } from '../packet/tcp.ts'
 import { noteNeighbor } from './arp.ts'
-import { type BalanceOutcome, balance, leaveBalanced, returnPorts } from './balancer.ts'
-import {
-  balanceInDatapath,
-  isBalancedInDatapath,
-  leaveBalancedInDatapath,
-  resumeBalancing,
-} from './balancer-ct.ts'
-import { admitsClient, asAdmitted, findHairpinList } from './balancer-policy.ts'
+import { type BalanceOutcome, balance, returnPorts, vipAddressOf } from './balancer.ts'
+import { balanceInDatapath, isBalancedInDatapath, resumeBalancing } from './balancer-ct.ts'
+import { asAdmitted } from './balancer-policy.ts'
 import { isOrphan } from './chain/orphan.ts'
 import { findConfinement, hasReturnRoute } from './confinement.ts'
 import { hasAddress, sharesLink, sourceFor } from './device/address.ts'
-import type { VirtualBalancer } from './device/balancer.ts'
 import type { VirtualRoute, VirtualRouterPort } from './device/device.ts'
 import { resolveNextHop } from './device/neighbor.ts'
 import type { DropReason } from './explain/reason.ts'
 import { ref, routeStep } from './explain/step.ts'
-import { enterDevice, leaveDevice } from './filter.ts'
+import { enterDevice } from './filter.ts'
 import { fitsLink, linkMtu } from './link-mtu.ts'
 import { isProbed, noteProbeReply } from './probe.ts'
 import { routeWithReturnPath } from './return-path.ts'
+import { leaveRouter } from './router-exit.ts'
 import { simulateIpv6 } from './router6.ts'
 import type { Waypoint } from './state/waypoints.ts'
 import type { Exclusions } from './table/guard.ts'
@@ -171,7 +166,8 @@ function routeIpv4(
   if (balanced === 'refused') return reject(sim, ingress, 'no-healthy-member')
   if (balanced === 'none') {
     if (!enterDevice(sim, router)) return undefined
-    if (balancer !== undefined && isListening(sim, balancer)) return simulateLocal(sim, ingress)
+    if (balancer !== undefined && vipAddressOf(sim, balancer) !== undefined)
+      return simulateLocal(sim, ingress)
   }
 
   const via = returnPorts(sim.context.frame.balance)
@@ -221,28 +217,16 @@ function forwardIpv4(
     if (isDirectedBroadcast(egress, address)) return sim.drop('directed-broadcast')
   }
   if (!fitsLink(sim, ingress, egress, sim.mayFragment)) return tooBig(sim, ingress, linkMtu(egress))
-  const list = egress === ingress ? findHairpinList(sim, egress) : undefined
-  if ((list !== undefined && !admitsClient(sim, egress, list)) || !leave(sim, ingress, egress)) {
-    // Rules may have matched the egress port.
-    sim.tag(egress.tag)
-    return undefined
-  }
+  const exit = leaveRouter(sim, ingress, egress)
+  if (exit === 'stopped') return undefined
   const hop = resolveNextHop(egress, address)
   if (hop === undefined) return waitForNeighbor(sim, ingress, egress, address, route)
   sim.tag(hop.tag)
   sim.steps?.push(routeStep(router, route, egress))
   sim.rewriteTtl(ttl - 1)
-  const { action, words } = list === undefined ? hop : asAdmitted(hop)
+  const { action, words } = exit === 'passed' ? hop : asAdmitted(hop)
   sim.rewriteEth(action, words)
   return egress
-}
-
-/** Applies the outbound chain, or finishes balancing instead. Returns false if the packet stops here. */
-function leave(sim: Simulation, ingress: VirtualRouterPort, egress: VirtualRouterPort): boolean {
-  const todo = sim.context.frame.balance
-  if (todo === undefined) return leaveDevice(sim, ingress.router, egress)
-  if (todo.kind === 'led') return leaveBalancedInDatapath(sim, ingress, egress)
-  return leaveBalanced(sim, todo, ingress, egress)
 }
 
 function waitForNeighbor(
@@ -291,12 +275,6 @@ function reject(sim: Simulation, ingress: VirtualRouterPort, reason: DropReason)
   }
   const code = protocol === protoUdp ? icmp.port : icmp.protocol
   return unreachable(sim, ingress, code, reason)
-}
-
-/** Returns whether the destination is an address of the load balancer. */
-function isListening(sim: Simulation, balancer: VirtualBalancer): boolean {
-  sim.seeIpDstAmong(balancer.listening)
-  return balancer.listens(ipDst(sim.work))
 }
 
 function prohibit(sim: Simulation, ingress: VirtualRouterPort, reason: DropReason): undefined {

@@ -25,6 +25,8 @@ import {
   tpPorts,
 } from '../packet/key-fields.ts'
 import { tcpRst } from '../packet/tcp.ts'
+import { balance, vipAddressOf } from './balancer.ts'
+import { asAdmitted } from './balancer-policy.ts'
 import { findConfinement, hasReturnRoute } from './confinement.ts'
 import { hasAddress6, sourceFor6 } from './device/address.ts'
 import type { VirtualRoute6, VirtualRouterPort } from './device/device.ts'
@@ -32,8 +34,10 @@ import { resolveNextHop6 } from './device/neighbor.ts'
 import { isDiscovery, simulateDiscovery } from './discovery6.ts'
 import type { DropReason } from './explain/reason.ts'
 import { ref, routeStep } from './explain/step.ts'
-import { enterDevice, leaveDevice } from './filter.ts'
+import { enterDevice } from './filter.ts'
 import { fitsLink, linkMtu } from './link-mtu.ts'
+import { isProbed, noteProbeReply } from './probe.ts'
+import { leaveRouter } from './router-exit.ts'
 import { neighborTag } from './table/tag.ts'
 import type { Simulation } from './walk/simulation.ts'
 
@@ -73,7 +77,30 @@ export function simulateIpv6(
   const { router } = ingress
   if (!router.adminUp) return prohibit(sim, ingress, 'router-down')
   if (!ingress.adminUp) return prohibit(sim, ingress, 'router-port-down')
-  if (!enterDevice(sim, router)) return undefined
+  return passesEntry(sim, ingress) ? routeIpv6(sim, ingress) : undefined
+}
+
+/** Applies the load balancer, or else the inbound chain. Returns whether the packet is to be routed. */
+function passesEntry(sim: Simulation, ingress: VirtualRouterPort): boolean {
+  const { router } = ingress
+  const { balancer6: balancer } = router
+  if (balancer === undefined) return enterDevice(sim, router)
+  // The check needs the source before it is translated. A link-local source is rejected later, if it is routed.
+  if (!isLinkLocal6(ipSrc(sim.work)) && !hasReturnRoute(sim, ingress)) {
+    sim.drop('container-no-return-route')
+    return false
+  }
+  const balanced = balance(sim, balancer, router.zone)
+  if (balanced === 'refused') reject(sim, ingress, 'no-healthy-member')
+  if (balanced !== 'none') return balanced === 'balanced'
+  if (!enterDevice(sim, router)) return false
+  if (vipAddressOf(sim, balancer) === undefined) return true
+  simulateLocal(sim, ingress)
+  return false
+}
+
+function routeIpv6(sim: Simulation, ingress: VirtualRouterPort): VirtualRouterPort | undefined {
+  const { router } = ingress
   if (sim.guard?.dst === undefined) sim.seeIpv6Dst(16)
   else sim.guard.dst.excludeSubnet(linkLocal, 10)
   if (isLinkLocal6(ipDst(sim.work))) {
@@ -90,9 +117,11 @@ export function simulateIpv6(
     case 'reject':
       return error(sim, ingress, icmp.unreachable, icmp.rejected, 'reject-route')
     case 'local': {
-      const host = router.routes6.beyond(route, sim.work, sim)
+      const host = isProbed(sim, router.probes)
+        ? undefined
+        : router.routes6.beyond(route, sim.work, sim)
       if (host === undefined) return simulateLocal(sim, ingress)
-      return forward(sim, ingress, host, ingress.ipv6.localRoutes.includes(route))
+      return forward(sim, ingress, host, ingress.ipv6?.localRoutes.includes(route))
     }
     case 'port':
       return forward(sim, ingress, route)
@@ -128,17 +157,15 @@ function forward(
     const reason = 'link-mtu-exceeded'
     return error(sim, ingress, icmp.tooBig, 0, reason, linkMtu(egress))
   }
-  if (!leaveDevice(sim, router, egress)) {
-    // Rules may have matched the egress port.
-    sim.tag(egress.tag)
-    return undefined
-  }
+  const exit = leaveRouter(sim, ingress, egress)
+  if (exit === 'stopped') return undefined
   const hop = resolveNextHop6(egress, address)
   if (hop === undefined) return waitForNeighbor(sim, ingress, egress, address)
   sim.tag(hop.tag)
   sim.steps?.push(routeStep(router, route, egress))
   sim.rewriteTtl(hopLimit - 1)
-  sim.rewriteEth(hop.action, hop.words)
+  const { action, words } = exit === 'passed' ? hop : asAdmitted(hop)
+  sim.rewriteEth(action, words)
   return egress
 }
 
@@ -165,9 +192,20 @@ function simulateLocal(sim: Simulation, ingress: VirtualRouterPort): undefined {
   sim.seeProtocol()
   sim.seeFragment()
   if (ipFrag(work) !== fragNone) return sim.drop('router-fragment')
-  const protocol = ipProto(work)
-  const reason = 'no-service'
-  switch (protocol) {
+  const { probes } = ingress.router
+  if (probes !== undefined && ipProto(work) === protoTcp) noteProbeReply(sim, probes)
+  if (ipProto(work) !== protoIcmpv6) return reject(sim, ingress, 'no-service')
+  sim.seeTpSrc()
+  sim.seeTpDst()
+  if (tpPorts(work) !== echoRequest) return sim.drop('icmp-ignored')
+  sim.effects.push({ kind: 'echo', port: ingress, changes: sim.changes(sim.entered) })
+  return sim.consume('echo-request')
+}
+
+/** Rejects a packet that has no service: with a reset for TCP, and otherwise with an ICMPv6 error. */
+function reject(sim: Simulation, ingress: VirtualRouterPort, reason: DropReason): undefined {
+  const { work } = sim
+  switch (ipProto(work)) {
     case protoTcp:
       sim.seeBits(flagsWord, tcpRst)
       if ((tcpFlags(work) & tcpRst) !== 0) return sim.drop('router-reset')
@@ -181,8 +219,6 @@ function simulateLocal(sim: Simulation, ingress: VirtualRouterPort): undefined {
         reason,
         addressAt(sim.work, ipDstWord),
       )
-    case protoIcmpv6:
-      break
     case protoNone:
       return sim.drop(reason)
     default: {
@@ -190,11 +226,6 @@ function simulateLocal(sim: Simulation, ingress: VirtualRouterPort): undefined {
       return errorFrom(sim, ingress, type, code, reason, addressAt(sim.work, ipDstWord))
     }
   }
-  sim.seeTpSrc()
-  sim.seeTpDst()
-  if (tpPorts(work) !== echoRequest) return sim.drop('icmp-ignored')
-  sim.effects.push({ kind: 'echo', port: ingress, changes: sim.changes(sim.entered) })
-  return sim.consume('echo-request')
 }
 
 function prohibit(sim: Simulation, ingress: VirtualRouterPort, reason: DropReason): undefined {

@@ -3,7 +3,7 @@
  * separate namespace, behind a vport that is bound to no port:
  *
  *   peer ── vport of the port ═ router port ─ router
- *                 ▲ │ BGP and BFD of peers to the port's own address, ARP replies
+ *                 ▲ │ BGP and BFD of peers to the port's own address; ARP replies and neighbor advertisements
  *                 │ ▼
  *          vport of the speaker ── daemon
  *
@@ -15,7 +15,14 @@
  */
 
 import { arpReply } from '../packet/arp.ts'
-import { etherTypeArp, etherTypeIpv4, protoTcp, protoUdp } from '../packet/extract.ts'
+import {
+  etherTypeArp,
+  etherTypeIpv4,
+  etherTypeIpv6,
+  protoIcmpv6,
+  protoTcp,
+  protoUdp,
+} from '../packet/extract.ts'
 import { fields, fragLater } from '../packet/flow-key.ts'
 import {
   arpOp,
@@ -24,9 +31,11 @@ import {
   etherType,
   ethSrc,
   ipDst,
+  ipDstWord,
   ipFrag,
   ipProto,
   ipSrc,
+  ipSrcWord,
   tpDst,
   tpSrc,
   vlanTci,
@@ -37,10 +46,11 @@ import { exitPort, sendAway } from './port.ts'
 import type { Simulation } from './walk/simulation.ts'
 
 const bgp = 179
+const neighborAdvertisement = 136
 /** RFC 5881 (control, echo), RFC 5883 (over several hops). */
 const bfdPorts: readonly number[] = [3784, 3785, 4784]
 
-/** Sends BGP, BFD and ARP replies from peers to the daemon. Returns whether the router should skip the packet. */
+/** Sends BGP, BFD and address resolution replies to the daemon. Returns whether the router should skip the packet. */
 export function isForDaemon(sim: Simulation, port: VirtualRouterPort, speaker: Speaker): boolean {
   const { work } = sim
   const { output, remote } = speaker
@@ -57,9 +67,24 @@ export function isForDaemon(sim: Simulation, port: VirtualRouterPort, speaker: S
     if (speaker.peers.has(ipSrc(work) | 0)) sendToDaemon(sim, port, speaker)
     return false
   }
-  if (etherType(work) !== etherTypeIpv4 || !isFromPeer(sim, speaker)) return false
+  const { ipv6 } = speaker
+  if (etherType(work) === etherTypeIpv6 && ipv6 !== undefined) {
+    if (!sim.isIpv6Among(ipDstWord, ipv6.own)) return false
+    // A peer may advertise its address from its link-local address, so the source is not checked.
+    if (isNeighborAdvertisement(sim)) sendToDaemon(sim, port, speaker)
+    if (!sim.isIpv6Among(ipSrcWord, ipv6.peers)) return false
+  } else if (etherType(work) !== etherTypeIpv4 || !isFromPeer(sim, speaker)) return false
+  if (!isRoutingProtocol(sim)) return false
   sendToDaemon(sim, port, speaker)
   return true
+}
+
+function isNeighborAdvertisement(sim: Simulation): boolean {
+  sim.seeProtocol()
+  sim.seeFragment()
+  if (ipProto(sim.work) !== protoIcmpv6 || ipFrag(sim.work) === fragLater) return false
+  sim.seeTpSrc()
+  return tpSrc(sim.work) === neighborAdvertisement
 }
 
 function sendToDaemon(sim: Simulation, port: VirtualRouterPort, speaker: Speaker): void {
@@ -85,7 +110,11 @@ function isFromPeer(sim: Simulation, { own, peers }: Speaker): boolean {
   sim.seeIpDst(bits)
   if (bits < 32 || !own.has(ipDst(work))) return false
   sim.seeIpSrc(32)
-  if (!peers.has(ipSrc(work) | 0)) return false
+  return peers.has(ipSrc(work) | 0)
+}
+
+function isRoutingProtocol(sim: Simulation): boolean {
+  const { work } = sim
   sim.seeProtocol()
   sim.seeFragment()
   if (ipFrag(work) === fragLater) return false
@@ -105,8 +134,9 @@ export function fromDaemon(sim: Simulation, port: VirtualRouterPort): VirtualPor
   sim.seeEthSrc()
   if (ethSrc(work) !== port.mac) return sim.drop('daemon-wrong-mac')
   sim.seeEthType()
-  const isUntagged = vlanTci(work) === 0
-  if (!isUntagged || (etherType(work) !== etherTypeIpv4 && etherType(work) !== etherTypeArp))
+  const type = etherType(work)
+  const isIpv6 = type === etherTypeIpv6 && port.speaker?.ipv6 !== undefined
+  if (vlanTci(work) !== 0 || !(isIpv6 || type === etherTypeIpv4 || type === etherTypeArp))
     return sim.drop('daemon-not-ipv4')
   sim.steps?.push({ code: 'from-daemon', port: port.id })
   return exitPort(sim, port)

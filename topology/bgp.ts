@@ -5,7 +5,7 @@
  * to which it is bound without an interface; that binding names the link to the daemon.
  */
 import { createHash } from 'node:crypto'
-import { contains, parseCidr, parseIp } from '../packet/address.ts'
+import { isWithin } from './cidr.ts'
 import type { BgpPeer, Binding, RouterPort } from './model.ts'
 
 /** The weights of learned routes, which are the customary administrative distances. */
@@ -28,13 +28,9 @@ export function shortHash(id: string): string {
 
 /** Returns the router's peers that are in a subnet of the port. */
 export function peersAt(port: RouterPort, peers: readonly BgpPeer[]): readonly BgpPeer[] {
-  const cidrs = port.addresses.flatMap((text) => parseCidr(text) ?? [])
-  return peers.filter(({ router, address }) => {
-    const number = parseIp(address)
-    return (
-      router === port.router &&
-      number !== undefined &&
-      cidrs.some((cidr) => cidr.prefixLength < 32 && contains(cidr, number))
-    )
-  })
+  const cidrs = [...port.addresses, ...(port.addresses6 ?? [])]
+  return peers.filter(
+    ({ router, address }) =>
+      router === port.router && cidrs.some((cidr) => isWithin(address, cidr)),
+  )
 }

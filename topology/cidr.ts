@@ -130,3 +130,15 @@ export function cidrsOverlap(a: string, b: string): boolean {
 export function isWithin(address: string, subnet: string): boolean {
   return cidrsOverlap(hostCidr(address), subnet)
 }
+
+const notUnicast = ['0.0.0.0/8', '127.0.0.0/8', '224.0.0.0/3', '::/32', 'fe80::/10', 'ff00::/8']
+
+/** Returns whether an address can belong to a host and is valid beyond its link. */
+export function isRoutableUnicast(address: string): boolean {
+  return !notUnicast.some((subnet) => isWithin(address, subnet))
+}
+
+/** Returns an address with a port: `10.1.0.5:80` or `[fd00::5]:80`. */
+export function withPort(address: string, port: number | string): string {
+  return isIpv6(address) ? `[${address}]:${port}` : `${address}:${port}`
+}

@@ -33,6 +33,13 @@ export const awaitedNetworkFormat = 7
 export const outboundBandwidthFormat = 7
 /** The format that can read the policy fields of `endpoint`, `dockerName.withoutDns` and `balancerPool.peerNames`. */
 export const policyFormat = 7
+/** The format whose agents drain a BGP session on request. */
+export const drainFormat = 7
+/**
+ * The format that can read IPv6 in VIPs, DHCP and tenant links, and the other fields that Neutron's objects need:
+ * `port.onLink`, the lists of an advertisement and `healthMonitor.minSuccesses`.
+ */
+export const fullIpv6Format = 7
 
 /** Records that a host's agent is running, its start time, and the format that it can read. */
 export function announceAgent(draft: Draft, id: string, since: string): void {

@@ -23,7 +23,7 @@ import {
   poolMemberSchema,
   vipSchema,
 } from './schema/balance.ts'
-import { asnSchema, bgpNetworkSchema, bgpPeerSchema } from './schema/bgp.ts'
+import { asnSchema, bgpDrainSchema, bgpNetworkSchema, bgpPeerSchema } from './schema/bgp.ts'
 import { dhcpHostSchema, dhcpSubnetSchema } from './schema/dhcp.ts'
 import {
   addressSchema,
@@ -66,7 +66,7 @@ import {
 import { hostKeySchema } from './schema/host-key.ts'
 import { mirrorSchema } from './schema/mirror.ts'
 import { natShareSchema } from './schema/nat-share.ts'
-import { neutronSchema, vmSchema } from './schema/neutron.ts'
+import { neutronSchema, vmSchema, workerLeaseSchema } from './schema/neutron.ts'
 import {
   addressGroupSchema,
   chainSchema,
@@ -171,6 +171,8 @@ export const routerPortSchema = z.strictObject({
     .array(z.strictObject({ address: ip6Schema, mac: macSchema }))
     .max(64)
     .optional(),
+  /** Neighbours on the link that are outside the port's subnets, so that they can be next hops. */
+  onLink: z.array(eitherIpSchema).max(24).optional(),
   /** Router advertisements are off by default. */
   advertisement: advertisementSchema.optional(),
 })
@@ -256,6 +258,8 @@ export const schemas = {
   removedHost: removedHostSchema,
   recovery: recoverySchema,
   hostKey: hostKeySchema,
+  bgpDrain: bgpDrainSchema,
+  workerLease: workerLeaseSchema,
 } as const
 
 /** The name of an object type. */

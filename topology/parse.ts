@@ -54,6 +54,8 @@ const parsers: Parsers = {
   recovery: parser('recovery', schemas.recovery),
   hostKey: parser('hostKey', schemas.hostKey),
   removedHost: parser('removedHost', schemas.removedHost),
+  bgpDrain: parser('bgpDrain', schemas.bgpDrain),
+  workerLease: parser('workerLease', schemas.workerLease),
   natShare: parser('natShare', schemas.natShare),
 }
 

@@ -1,6 +1,6 @@
 /** The index keys (marks) of an object: the objects that it references and the values that it claims exclusively. */
 
-import { canonicalAddress } from './cidr.ts'
+import { canonicalAddress, subnetOf } from './cidr.ts'
 import type {
   BridgePort,
   Condition,
@@ -113,6 +113,8 @@ export function referencesOf({ kind, id, value }: Entry): readonly Reference[] {
     case 'poolClaim':
     case 'natShare':
     case 'neutron':
+    case 'bgpDrain':
+    case 'workerLease':
       return []
     case 'loadBalancer':
       return optional('router', 'router', value.router)
@@ -229,11 +231,11 @@ export function claimsOf({ kind, value }: Entry): readonly Claim[] {
       return [...nameClaims(kind, value.name), listenClaim(value)]
     case 'bgpPeer': {
       const problem = `router ${value.router} already has peer ${value.address}; change the existing peer`
-      return [{ mark: `bgp peer ${value.router} ${value.address}`, problem }]
+      return [{ mark: `bgp peer ${value.router} ${canonicalAddress(value.address)}`, problem }]
     }
     case 'bgpNetwork': {
       const problem = `router ${value.router} advertises ${value.prefix} already`
-      return [{ mark: `bgp network ${value.router} ${value.prefix}`, problem }]
+      return [{ mark: `bgp network ${value.router} ${subnetOf(value.prefix)}`, problem }]
     }
     case 'poolMember':
       return [serverClaim(value)]
@@ -278,7 +280,7 @@ export function claimsOf({ kind, value }: Entry): readonly Claim[] {
       return [{ mark: `rule ${value.chain} ${value.position}`, problem }]
     }
     case 'dhcpHost':
-      return [value.mac, value.address].map((one) => ({
+      return [value.mac, canonicalAddress(value.address)].map((one) => ({
         mark: `dhcp ${value.subnet} ${one}`,
         problem: `${one} is already in use in dhcpSubnet ${value.subnet}; choose another value`,
       }))
@@ -305,6 +307,8 @@ export function claimsOf({ kind, value }: Entry): readonly Claim[] {
     case 'hostReport':
     case 'natShare':
     case 'neutron':
+    case 'bgpDrain':
+    case 'workerLease':
       return []
   }
 }

@@ -3,6 +3,7 @@
  * reveals their names later (recorder.ts).
  */
 
+import { withPort } from '../../topology/cidr.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import {
   type Endpoint,
@@ -145,7 +146,7 @@ function subjectOf({ kind, id, before, value }: Change, nameOf: NameOf): string 
   if (object !== undefined && 'name' in object && object.name) return object.name
   if (kind === 'poolMember' || kind === 'vip') {
     const { address, port } = value ?? before ?? {}
-    return `${address}:${port}`
+    return withPort(String(address), String(port))
   }
   return kind === 'route' ? ((value ?? before)?.dst ?? id) : id
 }

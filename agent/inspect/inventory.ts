@@ -15,7 +15,7 @@ import { portBindingsOf } from '../../driver/model/port-binding.ts'
 import { isOfService } from '../../driver/model/service.ts'
 import { networkEgress } from '../../gateway/uplink/egress.ts'
 import { displayName, type Names } from '../../text/names.ts'
-import { addressOf, canonicalAddress } from '../../topology/cidr.ts'
+import { addressOf, canonicalAddress, withPort } from '../../topology/cidr.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import type { Chain, HealthMonitor, Network } from '../../topology/model.ts'
 import { isOfServicePort } from '../../topology/service-port.ts'
@@ -232,7 +232,7 @@ function listBalancers(
   const vipsOf = finder(reader.list('vip'), ({ pool }) => pool)
   const ownersOf = ownerFinder(containers)
   const place = ({ address, port }: { address: string; port: number }) =>
-    port === 0 ? address : `${address}:${port}`
+    port === 0 ? address : withPort(address, port)
   const balancers = reader.list('loadBalancer').map(({ id, name, router, adminUp }) => {
     const attached = networks.filter(({ routers }) => routers.some((one) => one.id === router))
     const containerAt = (address: string) => {

@@ -10,11 +10,13 @@ import createDebug from 'debug'
 import { ApiError } from '../../api/error.ts'
 import { readRequest } from '../../api/request.ts'
 import type { Links } from '../../datapath/link.ts'
+import type { Nova } from '../../driver/neutron/metadata-proxy.ts'
 import { requests } from '../../driver/neutron/objects/resource.ts'
 import { bindPhysicalNetworks, findUnboundNetworks } from '../../driver/neutron/physical.ts'
 import { Plugging, type PluggingHost } from '../../driver/neutron/plugging.ts'
 import { collectStatusReport, type StatusReport } from '../../driver/neutron/status-report.ts'
 import { NeutronSync } from '../../driver/neutron/sync.ts'
+import { WorkerLease } from '../../driver/neutron/worker-lease.ts'
 import { errorMessage } from '../../text/error.ts'
 import { formatProblem, type Problem } from '../../text/problem/index.ts'
 import type { DeletionGuard } from '../../topology/deletion-guard.ts'
@@ -46,19 +48,22 @@ export class OpenStack {
   readonly #host: Host
   readonly #sync: NeutronSync
   readonly #plugging: Plugging
+  readonly #lease: WorkerLease
   #closeProxy: (() => void) | undefined
   #problem: Problem | undefined
+  #metadataProblem: Problem | undefined
   #isClosed = false
 
   constructor(settings: Settings, host: Host) {
     this.#host = host
     this.#sync = new NeutronSync(host.store, host.held)
     this.#plugging = new Plugging({ ...host, received: countReceived })
+    this.#lease = new WorkerLease(host.store, host.hostId)
     void this.#reconcile(settings)
   }
 
   get problems(): readonly Problem[] {
-    const own = this.#problem === undefined ? [] : [this.#problem]
+    const own = [this.#problem, this.#metadataProblem].filter((one) => one !== undefined)
     return [...own, ...this.#sync.problems, ...findUnboundNetworks(this.#host.store)]
   }
 
@@ -79,6 +84,8 @@ export class OpenStack {
         this.#sync.verify().catch((error) => log('cannot verify the Neutron objects: %s', error))
         return { differences: this.#sync.compare(revisions) }
       }
+      case 'lease':
+        return { term: await this.#lease.acquire(readRequest(call, requests.lease, body).holder) }
       case 'news':
         return this.#awaitStatusReport(readRequest(call, requests.news, body).known)
       case 'plug': {
@@ -128,11 +135,21 @@ export class OpenStack {
     }
   }
 
-  async #reconcile({
-    physicalNetworks,
-    metadataServer: url,
-    metadataSecret: secret = '',
-  }: Settings): Promise<void> {
+  #novaOf(url: string, { metadataSecret: secret = '', metadataCa }: Settings): Nova {
+    const report = (reason: string | undefined) => {
+      this.#metadataProblem =
+        reason === undefined ? undefined : { code: 'openstack-metadata-failed', url, reason }
+    }
+    return {
+      url,
+      secret,
+      report,
+      ...(metadataCa !== undefined && { ca: readFileSync(metadataCa) }),
+    }
+  }
+
+  async #reconcile(settings: Settings): Promise<void> {
+    const { physicalNetworks, metadataServer: url } = settings
     const { store, links, hostId } = this.#host
     const pairs = (physicalNetworks?.split(',') ?? []).map((pair) => pair.trim().split(':'))
     const interfaces = new Map(pairs.map(([network = '', name = '']) => [network, name]))
@@ -140,7 +157,7 @@ export class OpenStack {
       try {
         await bindPhysicalNetworks({ ...this.#host, interfaces })
         if (url !== undefined)
-          this.#closeProxy ??= await openMetadataProxy(store, links, { url, secret })
+          this.#closeProxy ??= await openMetadataProxy(store, links, this.#novaOf(url, settings))
         await reconcileMetadataPort(store, hostId, url !== undefined)
         this.#problem = undefined
         if (url === undefined && interfaces.size === 0) return

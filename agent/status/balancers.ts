@@ -2,16 +2,17 @@
 import { findObject } from '../../driver/neutron/objects/cloud.ts'
 import { displayName, type Names } from '../../text/names.ts'
 import type { Problem } from '../../text/problem/index.ts'
-import { addressOf } from '../../topology/cidr.ts'
+import { addressOf, isIpv6 } from '../../topology/cidr.ts'
+import { groupBy } from '../../topology/group-by.ts'
 import type { PoolMember, Vip } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { VipStatus } from './status.ts'
 
 /** Returns an entry for each VIP. */
 export function describeVips(store: Reader, names: Names): readonly VipStatus[] {
-  const members = membersByPool(store)
+  const members = groupBy(store.list('poolMember'), sideOf)
   return store.list('vip').map((vip) => {
-    const all = members.get(vip.pool) ?? []
+    const all = members.get(sideOf(vip)) ?? []
     return {
       id: vip.id,
       ...namesOf(store, vip, names),
@@ -36,19 +37,22 @@ export function findBalancerProblems(
 ): readonly Problem[] {
   const vips = store.list('vip').filter((vip) => isUp(store, vip) && !isOrchestrated(store, vip))
   if (vips.length === 0) return []
-  const members = membersByPool(store)
+  const members = groupBy(store.list('poolMember'), sideOf)
   const containers = new Map(
     store
       .list('endpoint')
       .filter((endpoint) => endpoint.host === host)
-      .map(({ id, network, address = '' }) => [
-        `${store.get('network', network)?.router} ${addressOf(address)}`,
-        id,
-      ]),
+      .flatMap(({ id, network, address, address6 }) =>
+        [address, address6].flatMap((cidr) =>
+          cidr === undefined
+            ? []
+            : [[`${store.get('network', network)?.router} ${addressOf(cidr)}`, id] as const],
+        ),
+      ),
   )
   const problems: Problem[] = []
-  for (const vip of new Map(vips.map((one) => [one.pool, one])).values()) {
-    const all = members.get(vip.pool) ?? []
+  for (const vip of new Map(vips.map((one) => [sideOf(one), one])).values()) {
+    const all = members.get(sideOf(vip)) ?? []
     if (all.some(isHealthy)) continue
     const { loadBalancer: balancer, pool } = namesOf(store, vip, names)
     const failing = all.filter(({ status }) => status === 'inactive').length
@@ -88,12 +92,7 @@ function isHealthy({ adminUp, weight, status }: PoolMember): boolean {
   return adminUp && weight > 0 && status !== 'inactive'
 }
 
-function membersByPool(store: Reader): ReadonlyMap<string, readonly PoolMember[]> {
-  const members = new Map<string, PoolMember[]>()
-  for (const member of store.list('poolMember')) {
-    const others = members.get(member.pool)
-    if (others === undefined) members.set(member.pool, [member])
-    else others.push(member)
-  }
-  return members
+/** Returns a key for a pool and an address family. A VIP uses only the members of its family. */
+function sideOf({ pool, address }: Vip | PoolMember): string {
+  return `${pool} ${isIpv6(address)}`
 }

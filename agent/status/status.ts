@@ -6,6 +6,7 @@ import type { VtepStatus } from '../../gateway/vtep/controllers.ts'
 import { escapeControls, joinLines } from '../../text/escape.ts'
 import type { ProblemDetail } from '../../text/problem/index.ts'
 import type { Repair } from '../../text/repair.ts'
+import { withPort } from '../../topology/cidr.ts'
 import type { EgressMode } from '../../topology/schema/docker.ts'
 import { type EncryptionStatus, summarizeEncryption } from '../encryption/status.ts'
 import type { DatapathStatus, ForwardingStatus } from '../worker/supervisor.ts'
@@ -245,7 +246,7 @@ export function formatVips(vips: readonly VipStatus[] = []): readonly string[] {
   if (vips.length === 0) return []
   const rows = vips.map((vip) => [
     vip.loadBalancer,
-    `${vip.address}:${vip.port === 0 ? '*' : vip.port}/${vip.protocol}`,
+    `${withPort(vip.address, vip.port === 0 ? '*' : vip.port)}/${vip.protocol}`,
     vip.pool,
     vip.up ? `${vip.healthyMembers} of ${vip.members}` : 'disabled',
     vip.published.join(' ') || '-',
@@ -271,6 +272,11 @@ export function formatSessions(sessions: readonly SessionStatus[]): readonly str
         String(one.advertised),
         one.bfd ?? '-',
       ]),
+    ),
+    ...sessions.flatMap(({ peer, state, lastReset }) =>
+      state === 'Established' || lastReset === undefined
+        ? []
+        : `last reset of ${peer}: ${lastReset}`,
     ),
   ]
 }

@@ -7,7 +7,7 @@ import type { TraceStep } from '../../simulator/explain/step.ts'
 import { stepText } from '../../simulator/explain/step-text.ts'
 import { escapeControls } from '../../text/escape.ts'
 import { type Names, replaceIds } from '../../text/names.ts'
-import { isIpv6 } from '../../topology/cidr.ts'
+import { isIpv6, withPort } from '../../topology/cidr.ts'
 import type { Rule } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { uplinkChains } from '../../topology/uplink.ts'
@@ -73,8 +73,7 @@ export function packetText({ protocol, src, dst, dstPort }: HostPacket): string 
 }
 
 function socketText(address: string, port: number): string {
-  if (port === 0) return address
-  return isIpv6(address) ? `[${address}]:${port}` : `${address}:${port}`
+  return port === 0 ? address : withPort(address, port)
 }
 
 function describeLeg(

@@ -129,6 +129,7 @@ const healthMonitor = stored({
     number('delay', 'delaySeconds'),
     number('timeout', 'timeoutSeconds'),
     number('max-retries', 'maxRetries'),
+    number('min-successes', 'minSuccesses'),
     choice('type', 'kind', { TCP: 'tcp' }),
     state,
   ],

@@ -49,7 +49,7 @@ interface Container {
   readonly isLocal: boolean
 }
 
-/** Returns one entry for each endpoint that has an IPv4 address. */
+/** Returns one entry for each address of an endpoint. */
 async function containersOf(client: Client, pool = ''): Promise<readonly Container[]> {
   const balancer = (await client.find('balancerPool', pool))?.loadBalancer
   const router = (await client.find('loadBalancer', String(balancer)))?.router
@@ -59,10 +59,14 @@ async function containersOf(client: Client, pool = ''): Promise<readonly Contain
     client.names(),
   ])
   const local = new Set<unknown>(networks.map(({ id }) => id))
-  return endpoints.flatMap(({ id, address, network }: Item) => {
-    const host = textOf(address)?.split('/')[0]
-    return host === undefined ? [] : { name: names[id], address: host, isLocal: local.has(network) }
-  })
+  return endpoints.flatMap(({ id, address, address6, network }: Item) =>
+    [address, address6].flatMap((cidr) => {
+      const host = textOf(cidr)?.split('/')[0]
+      return host === undefined
+        ? []
+        : { name: names[id], address: host, isLocal: local.has(network) }
+    }),
+  )
 }
 
 /** Adds the address of the container that a command names. */
@@ -75,7 +79,7 @@ async function withAddress(
   if (name === undefined && address !== undefined && /^[a-z][^:]*$/i.test(address))
     throw new CliError(
       'REFUSED',
-      `address ${address} is not an IPv4 address; use container ${address}`,
+      `address ${address} is not an IP address; use container ${address}`,
     )
   if (name === undefined) return values
   const named = (await containersOf(client, pool)).filter((one) => one.name === name)
@@ -87,13 +91,17 @@ async function withAddress(
     )
   }
   const local = named.filter(({ isLocal }) => isLocal)
-  const addresses = (local.length > 0 ? local : named).map((one) => one.address)
+  const all = (local.length > 0 ? local : named).map((one) => one.address)
+  // A dual-stack container is added with its IPv4 address, unless the command names the other.
+  const addresses = all.some((one) => !one.includes(':'))
+    ? all.filter((one) => !one.includes(':'))
+    : all
   if (addresses.length === 1)
     return new Map([...values, ['address', { text: addresses[0], not: false }]])
   throw new CliError(
     'NOT_FOUND',
     addresses.length === 0
-      ? `container ${name} not found; it must be running and have an IPv4 address on a MidoNet network`
+      ? `container ${name} not found; it must be running and have an address on a MidoNet network`
       : `container ${name} has the addresses ${addresses.join(', ')}; choose one with address ADDRESS`,
   )
 }

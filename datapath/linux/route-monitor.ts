@@ -7,9 +7,10 @@ import { NetlinkSocket, PayloadWriter } from './netlink.ts'
 import { NetlinkMonitor } from './netlink-monitor.ts'
 import { message, routeProtocol } from './rtnetlink.ts'
 
-const ipv4RouteGroup = 7 // RTNLGRP_IPV4_ROUTE
+/** RTNLGRP_IPV4_ROUTE and RTNLGRP_IPV6_ROUTE. */
+const routeGroups = [7, 11]
 
-/** Watches the IPv4 routes of a protocol in the namespace at `path`. @throws SystemCallError */
+/** Watches the IPv4 and IPv6 routes of a protocol in the namespace at `path`. @throws SystemCallError */
 export function openRouteMonitor(path: string, protocol: number): RouteMonitor {
   return inNamespace(path, () => new Monitor(protocol))
 }
@@ -25,7 +26,7 @@ class Monitor implements RouteMonitor {
     this.#protocol = protocol
     this.#monitor = new NetlinkMonitor({
       protocol: routeProtocol,
-      groups: [ipv4RouteGroup],
+      groups: routeGroups,
       message: ({ type, payload }) => {
         if (type === message.newRoute || type === message.delRoute)
           this.#take(type === message.newRoute, payload)
@@ -46,8 +47,10 @@ class Monitor implements RouteMonitor {
   }
 
   readAll(): void {
-    const payload = new PayloadWriter().u8(families[4]).bytes(new Uint8Array(11)).finish()
-    const replies = this.#socket.dump('list routes', message.getRoute, payload)
+    const replies = Object.values(families).flatMap((family) => {
+      const payload = new PayloadWriter().u8(family).bytes(new Uint8Array(11)).finish()
+      return this.#socket.dump('list routes', message.getRoute, payload)
+    })
     this.#routes.clear()
     this.#hasChanged = true
     for (const { payload: reply } of replies) this.#take(true, reply)
@@ -59,9 +62,16 @@ class Monitor implements RouteMonitor {
   }
 
   #take(isNew: boolean, payload: Uint8Array): void {
-    const route = decodeKernelRoute(payload)
+    const isIpv6 = payload[0] === families[6]
+    const route = decodeKernelRoute(payload, isIpv6 ? 6 : 4)
     if (route === undefined || route.protocol !== this.#protocol) return
+    // The kernel deletes the next hops of an IPv6 route one by one.
+    const isDeleted = (hop: KernelRoute['hops'][number]) =>
+      route.hops.some(({ gateway, index }) => gateway === hop.gateway && index === hop.index)
+    const known = isIpv6 && !isNew ? this.#routes.get(route.dst) : undefined
+    const hops = known?.hops.filter((hop) => !isDeleted(hop)) ?? []
     if (isNew) this.#routes.set(route.dst, route)
+    else if (hops.length > 0) this.#routes.set(route.dst, { ...route, hops })
     else this.#routes.delete(route.dst)
     this.#hasChanged = true
   }

@@ -31,6 +31,10 @@ export interface Nova {
   readonly url: string
   /** Nova's `metadata_proxy_shared_secret`. */
   readonly secret: string
+  /** The CA certificates for HTTPS, if they are not the public ones. */
+  readonly ca?: Buffer | undefined
+  /** Receives the reason for each failed request, and undefined after each response. */
+  readonly report: (failure: string | undefined) => void
 }
 
 /** Creates the proxy server. The caller starts listening. */
@@ -45,7 +49,7 @@ export function createMetadataProxy(reader: Reader, nova: Nova): Server {
     else if (!/^\/[!-~]*$/.test(url) || 'transfer-encoding' in headers)
       response.writeHead(400).end()
     else if (Number(headers['content-length']) > limits.bodySize) response.writeHead(413).end()
-    else forward(request, response, new URL(nova.url), identity)
+    else forward(request, response, nova, identity)
   })
   server.maxConnections = limits.connections
   server.maxRequestsPerSocket = 100
@@ -95,17 +99,20 @@ function identify(
 function forward(
   request: IncomingMessage,
   response: ServerResponse,
-  base: URL,
+  { url, ca, report }: Nova,
   identity: Readonly<Record<string, string>>,
 ): void {
+  const base = new URL(url)
   const upstream = (base.protocol === 'https:' ? https : http).request(base, {
     method: request.method ?? 'GET',
     path: request.url ?? '/',
     headers: { ...identity, 'Content-Length': request.headers['content-length'] ?? 0 },
     signal: AbortSignal.timeout(limits.responseMs),
     agent: false,
+    ca,
   })
   upstream.on('response', (upstreamResponse) => {
+    report(undefined)
     for (const name of ['content-type', 'content-length'] as const)
       if (upstreamResponse.headers[name] !== undefined)
         response.setHeader(name, upstreamResponse.headers[name])
@@ -113,7 +120,8 @@ function forward(
     pipeline(upstreamResponse, response, (error) => error && log('metadata: %s', error.message))
   })
   upstream.on('error', (error) => {
-    log('metadata: %s', error.message)
+    // A VM that closes its connection aborts the request, which is not a fault of the service.
+    if (!response.destroyed) report(error.message)
     if (response.headersSent) response.destroy()
     else response.writeHead(502).end("nova's metadata service is not responding\n")
   })

@@ -7,7 +7,7 @@ import { canonicalAddress } from '../../topology/cidr.ts'
 import type { NeutronRecord } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { findObject, neutronIdOf, objectOf } from './objects/cloud.ts'
-import { containerOwner, roleOf } from './objects/key.ts'
+import { containerOwner, isForeign, roleOf } from './objects/key.ts'
 import type { Resource } from './objects/resource.ts'
 
 /** The updates that the plugin must write to Neutron. */
@@ -67,14 +67,13 @@ function activityOf(reader: Reader): (record: NeutronRecord) => boolean | undefi
     if (port !== undefined) {
       const role = roleOf(port)
       // Other mechanism drivers report the status of the ports that they have bound.
-      const isMidonetPort = /^(midonet|unbound|binding_failed)$/.test(
-        `${record.given?.['binding:vif_type'] ?? 'unbound'}`,
-      )
-      if (role === 'reservation' || !isMidonetPort) return undefined
+      if (role === 'reservation' || isForeign(port)) return undefined
       return isUp(port.id) && (role !== 'vm' || isPlugged(parents.get(port.id) ?? port.id))
     }
     const trunk = objectOf('trunks', record)
-    if (trunk !== undefined) return isPlugged(trunk.port_id)
+    const parent = trunk && findObject(reader, 'ports', trunk.port_id)
+    if (trunk !== undefined)
+      return parent && isForeign(parent) ? undefined : isPlugged(trunk.port_id)
     const floating = objectOf('floatingips', record)
     if (floating === undefined) return undefined
     const served = reader.get('addressGroup', `${floating.router_id}:public`)?.addresses ?? []

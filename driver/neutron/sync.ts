@@ -8,6 +8,7 @@ import type { Problem } from '../../text/problem/index.ts'
 import { type Repair, recordRepair } from '../../text/repair.ts'
 import type { DeletionGuard } from '../../topology/deletion-guard.ts'
 import { StoreError } from '../../topology/error.ts'
+import { fullIpv6Format, isReadByAll } from '../../topology/host-format.ts'
 import type { NeutronRecord } from '../../topology/model.ts'
 import { isEphemeral } from '../../topology/schema/host.ts'
 import { neutronResources } from '../../topology/schema/neutron.ts'
@@ -52,7 +53,7 @@ export class NeutronSync {
     this.#held = held
     this.#now = now
     this.close = store.watch(({ changes }) => {
-      this.#isVerified &&= changes.every(({ kind }) => isEphemeral(kind))
+      this.#isVerified &&= changes.every(({ kind }) => isEphemeral(kind) && kind !== 'hostAlive')
     })
   }
 
@@ -181,6 +182,8 @@ export class NeutronSync {
     const { value } = await this.#store.transact((draft) => {
       const writer = new Writer(
         draft,
+        // Read from the replica, so that the start of an agent does not conflict with this transaction.
+        isReadByAll(this.#store, fullIpv6Format),
         batch.filter((one) => typeof one === 'string'),
       )
       for (const one of batch) if (typeof one !== 'string') writer.take(one, now)

@@ -26,10 +26,12 @@ export class Writer {
   /** The `<kind>/<id>` of the objects that were written, and of those that a record no longer produces. */
   readonly #written = new Set<string>()
   readonly #dropped = new Set<string>()
+  readonly #isUpgraded: boolean
   #writes = 0
 
   /** `due` lists records to translate even if they do not change. */
-  constructor(draft: Draft, due: Iterable<string> = []) {
+  constructor(draft: Draft, isUpgraded: boolean, due: Iterable<string> = []) {
+    this.#isUpgraded = isUpgraded
     this.#draft = draft
     this.#records = new Records(draft)
     this.#due = new Set(due)
@@ -82,7 +84,7 @@ export class Writer {
 
   #translate(record: NeutronRecord): void {
     const writes = this.#writes
-    const cloud = new Cloud(this.#records)
+    const cloud = new Cloud(this.#records, this.#isUpgraded)
     const object = objectOf(record.resource, record)
     const plan = translate(cloud, record.resource, object)
     const made = new Set<string>()

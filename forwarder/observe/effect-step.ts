@@ -1,5 +1,5 @@
 /** Conversion of a simulation's side effects to trace steps. */
-import { formatIp } from '../../packet/address.ts'
+import { formatIp, formatIpv6 } from '../../packet/address.ts'
 import { formatWords6 } from '../../packet/address6.ts'
 import { type EffectStep, ref, type TracedTuple } from '../../simulator/explain/step.ts'
 import type { StateKey } from '../../simulator/state/entry.ts'
@@ -30,8 +30,12 @@ export function effectStep(effect: Effect): EffectStep | undefined {
       return { code: 'send-router-advertisement', port: effect.port.id }
     case 'refusal':
       return { code: 'send-rejection', port: effect.port.id }
-    case 'dhcp':
-      return { code: 'send-dhcp-reply', address: formatIp(effect.lease.address) }
+    case 'dhcp': {
+      const { lease } = effect
+      const address =
+        'addresses' in lease ? lease.addresses.map(formatIpv6).join(', ') : formatIp(lease.address)
+      return { code: 'send-dhcp-reply', address }
+    }
     case 'addState': {
       const { forward, backward } = effect.entry
       return { code: 'add-connection', original: tupleOf(forward), reply: tupleOf(backward) }

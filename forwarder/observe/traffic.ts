@@ -5,7 +5,6 @@
  */
 
 import type { SeenTraffic, Sensor } from '../../datapath/datapath.ts'
-import { formatIp } from '../../packet/address.ts'
 import { composeFrame } from '../../packet/compose.ts'
 import { protoIcmp, protoIcmpv6, protoTcp } from '../../packet/extract.ts'
 import type { FlowKey } from '../../packet/flow-key.ts'
@@ -358,9 +357,9 @@ function receivedBy(
   const members = (vip?.members ?? []).slice(0, limits.members)
   return [
     received,
-    ...members.map(({ address, port }) => ({
+    ...members.map(({ addressText, port }) => ({
       ...received,
-      dst: formatIp(address),
+      dst: addressText,
       dstPort: port || received.dstPort,
     })),
   ]

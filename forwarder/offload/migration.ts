@@ -191,7 +191,8 @@ export class Migration {
         ...connectionOf(entry, ends, now()),
       })
     } else {
-      // The entries of a router's chains and those for an uplink's return path stay in flow state.
+      // The entries of a router's chains and IPv6 VIPs, and those for an uplink's return path, stay in flow state.
+      if (port === undefined && entry.book !== undefined) return false
       const isLocal = zone.localEndpoints?.has(entry.forward.src, entry.forward.dst) === true
       if (!(zone.isInDatapath || isLocal)) return false
       if (port === undefined && kind !== keyKinds.balance) return false

@@ -1,5 +1,11 @@
 /** The interface to the routing daemon that runs BGP for a router on this host. */
 
+/**
+ * A step towards the planned end of a session. `draining`: the peer is asked to prefer other paths (RFC 8326).
+ * `closed`: the session is shut down, which withdraws the routes in both directions.
+ */
+export type DrainStage = 'draining' | 'closed'
+
 /** The settings of one BGP peer. Times are in seconds. */
 export interface PeerConfig {
   readonly address: string
@@ -9,6 +15,7 @@ export interface PeerConfig {
   readonly connectRetry: number
   readonly password: string | undefined
   readonly bfd: boolean
+  readonly drain?: DrainStage | undefined
 }
 
 /** The configuration of a BGP speaker. */
@@ -16,7 +23,7 @@ export interface SpeakerConfig {
   readonly asn: number
   readonly routerId: string
   readonly peers: readonly PeerConfig[]
-  /** The networks advertised to every peer. Learned routes are never re-advertised. */
+  /** The networks advertised to every peer of their family. Learned routes are never re-advertised. */
   readonly networks: readonly string[]
   /** The maximum number of prefixes from one peer. The session is closed if the peer exceeds it. */
   readonly prefixesMax: number
@@ -34,6 +41,8 @@ export interface Session {
   readonly advertised: number
   /** The BFD state of the peer, or undefined without BFD. */
   readonly bfd: string | undefined
+  /** Why the session last ended or failed to start. */
+  readonly lastReset: string | undefined
 }
 
 /** A routing daemon in a network namespace. It outlives the agent. */
@@ -46,7 +55,9 @@ export interface RoutingDaemon {
   supervise(): Promise<readonly string[]>
   /** Returns the current sessions. @throws RoutingDaemonError */
   sessions(): Promise<readonly Session[]>
-  /** Stops the daemon and removes its files. */
+  /** Restarts all processes. @throws RoutingDaemonError */
+  restart(): Promise<void>
+  /** Notifies the peers, stops the daemon and removes its files. */
   stop(): Promise<void>
 }
 

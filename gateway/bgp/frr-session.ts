@@ -1,26 +1,30 @@
-/** Parsers for FRR's `show bgp … summary json` and `show bfd peers json`. */
+/** Parsers for FRR's `show bgp neighbors json` and `show bfd peers json`. */
 import type { Session } from './daemon.ts'
 
 type Json = Readonly<Record<string, unknown>>
 
 /** Returns one session per peer. Malformed input is ignored. */
-export function readSessions(summary: string, bfd: string): readonly Session[] {
+export function readSessions(neighbors: string, bfd: string): readonly Session[] {
   const bfdStates = new Map(
     list(parse(bfd)).map((one) => [String(one.peer), String(one.status ?? 'unknown')]),
   )
-  const response = object(parse(summary))
-  // The peers are at the top level if the command names an address family, and nested otherwise.
-  const peers = object(response.peers ?? object(response.ipv4Unicast).peers)
-  return Object.entries(peers).map(([peer, value]) => {
+  return Object.entries(object(parse(neighbors))).map(([peer, value]) => {
     const one = object(value)
+    const families = Object.values(object(one.addressFamilyInfo)).map(object)
+    const sum = (counter: string) =>
+      families.reduce((all, family) => all + number(family[counter]), 0)
+    const reasons = [one.lastResetDueTo, one.lastNotificationReason].filter(
+      (text) => typeof text === 'string',
+    )
     return {
       peer,
       asn: number(one.remoteAs),
-      state: String(one.state ?? 'Unknown'),
-      forMs: number(one.peerUptimeMsec),
-      received: number(one.pfxRcd),
-      advertised: number(one.pfxSnt),
+      state: String(one.bgpState ?? 'Unknown'),
+      forMs: number(one.bgpTimerUpMsec ?? one.lastResetTimerMsecs),
+      received: sum('acceptedPrefixCounter'),
+      advertised: sum('sentPrefixCounter'),
       bfd: bfdStates.get(peer),
+      lastReset: reasons.join(': ') || undefined,
     }
   })
 }

@@ -19,6 +19,7 @@ import {
 } from 'node:fs'
 import { dirname } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
+import { isIpv6 } from '../../topology/cidr.ts'
 import { type Run, startDaemon } from '../host/exec.ts'
 import {
   type RoutingDaemon,
@@ -37,8 +38,11 @@ const names = ['zebra', 'bgpd', 'bfdd'] as const
 const netlinkBytes = 90_000_000
 type Name = (typeof names)[number]
 
-/** The format of `applied.json`. If the file has another format, bgpd is restarted. */
-const version = 1
+/**
+ * The formats of `applied.json`. An agent restarts bgpd if it cannot read the file. Released agents read only the
+ * first format, and could not undo a drain or IPv6 settings.
+ */
+const versions = { plain: 1, extended: 2 } as const
 
 /** The timeouts for starting and stopping a daemon. */
 export const limits = {
@@ -114,14 +118,24 @@ class Frr implements RoutingDaemon {
   }
 
   async sessions(): Promise<readonly Session[]> {
-    const [summary, bfd] = await Promise.all([
-      this.#query('bgpd', 'show bgp ipv4 unicast summary json'),
+    const [neighbors, bfd] = await Promise.all([
+      this.#query('bgpd', 'show bgp neighbors json'),
       this.#query('bfdd', 'show bfd peers json'),
+      // Without zebra, the learned routes are stale.
+      this.#query('zebra', 'show version'),
     ])
-    return readSessions(summary, bfd)
+    return readSessions(neighbors, bfd)
+  }
+
+  restart(): Promise<void> {
+    return this.#restart(false)
   }
 
   async stop(): Promise<void> {
+    // On SIGTERM, bgpd sends no NOTIFICATION to a peer that supports graceful restart.
+    await this.#configure(['configure terminal', 'router bgp', 'bgp shutdown']).catch((error) => {
+      if (!(error instanceof RoutingDaemonError)) throw error
+    })
     for (const name of names.toReversed()) await this.#terminate(name)
     rmSync(this.#settings.folder, { recursive: true, force: true })
     this.#applied = undefined
@@ -136,12 +150,7 @@ class Frr implements RoutingDaemon {
     this.#applied = undefined
     this.#write(desired, current)
     try {
-      const vty = await Vty.open(this.#path('bgpd.vty'))
-      try {
-        await vty.executeAll(['enable', ...commands])
-      } finally {
-        vty.close()
-      }
+      await this.#configure(commands)
     } catch (error) {
       if (!(error instanceof RoutingDaemonError)) throw error
       this.#notes.push(`bgpd was restarted: ${error.message}`)
@@ -150,6 +159,15 @@ class Frr implements RoutingDaemon {
     this.#writeApplied(desired)
     this.#applied = desired
     return true
+  }
+
+  async #configure(commands: readonly string[]): Promise<void> {
+    const vty = await Vty.open(this.#path('bgpd.vty'))
+    try {
+      await vty.executeAll(['enable', ...commands])
+    } finally {
+      vty.close()
+    }
   }
 
   async #query(name: Name, command: string): Promise<string> {
@@ -228,6 +246,10 @@ class Frr implements RoutingDaemon {
 
   #writeApplied(config: SpeakerConfig): void {
     const path = this.#path('applied.json')
+    const isExtended =
+      config.peers.some(({ address, drain }) => drain !== undefined || isIpv6(address)) ||
+      config.networks.some(isIpv6)
+    const version = isExtended ? versions.extended : versions.plain
     writeFileSync(`${path}.new`, JSON.stringify({ version, config }), { mode: 0o600 })
     renameSync(`${path}.new`, path)
   }
@@ -236,7 +258,7 @@ class Frr implements RoutingDaemon {
   #readApplied(): SpeakerConfig | undefined {
     try {
       const read = JSON.parse(readFileSync(this.#path('applied.json'), 'utf8'))
-      if (read.version !== version) return undefined
+      if (!Object.values(versions).includes(read.version)) return undefined
       // No validation is needed, because `#writeApplied` wrote the file atomically in this format.
       const config: SpeakerConfig = {
         ...read.config,

@@ -2,11 +2,11 @@
 
 import type { KernelRoute, Links, RouteMonitor } from '../../datapath/link.ts'
 import type { Problem } from '../../text/problem/index.ts'
-import type { LearnedRoute } from '../../topology/model.ts'
+import type { BgpPeer, LearnedRoute } from '../../topology/model.ts'
 import type { Store } from '../../topology/store/store.ts'
 import type { Run } from '../host/exec.ts'
-import type { RoutingDaemon, Session, SpeakerConfig } from './daemon.ts'
-import { learnedRoutes, writeLearned } from './learned.ts'
+import type { DrainStage, PeerConfig, RoutingDaemon, Session, SpeakerConfig } from './daemon.ts'
+import { learnedRoutes, withoutRedundant, writeLearned } from './learned.ts'
 import {
   attachNamespace,
   createNamespace,
@@ -18,10 +18,29 @@ import {
 } from './namespace.ts'
 import type { BgpRouter } from './plan.ts'
 
+const limits = {
+  /** The default hold time, within which a peer notices a dead gateway. FRR's profile `datacenter` has it too. */
+  holdS: 9,
+  /** The time without a response after which FRR is reported. */
+  silentMs: 3_000,
+  /** FRR is restarted after this time and this number of failed queries. One failure may be a pause of the agent. */
+  restartMs: 15_000,
+  restartFailures: 3,
+} as const
+
+/** The state of the host that affects what its daemons advertise. */
+export interface Advertising {
+  /** Whether all networks are withdrawn. */
+  readonly isWithdrawn: boolean
+  readonly drainOf: (peer: string) => DrainStage | undefined
+}
+
 /** Access to the links and routes of an existing namespace. */
 export interface NamespaceView {
   readonly links: Links
   readonly monitor: RouteMonitor
+  /** Changes a kernel setting. */
+  readonly configure: (setting: string, value: string) => void
   close(): void
 }
 
@@ -50,6 +69,9 @@ export class Instance {
   #isDirty = true
   #ignored = 0
   #sessions: readonly Session[] = []
+  #isQuerying = false
+  /** The queries since the daemon last responded or was restarted. */
+  #silence: { readonly sinceMs: number; failures: number } | undefined
 
   constructor(settings: InstanceSettings, router: BgpRouter) {
     this.#settings = settings
@@ -63,16 +85,23 @@ export class Instance {
     return this.#router
   }
 
-  /** The sessions as of the last refresh. */
+  /** The sessions as of the last refresh, or none if that failed. */
   get sessions(): readonly Session[] {
     return this.#sessions
   }
 
   /** The current problems of this speaker. */
   get problems(): readonly Problem[] {
-    if (this.#ignored === 0) return []
-    const [router, limit] = [this.#router.name, this.#settings.routesMax]
-    return [{ code: 'bgp-route-limit', router, ignored: this.#ignored, limit }]
+    const [router, limit, silence] = [this.#router.name, this.#settings.routesMax, this.#silence]
+    const isSilent =
+      silence !== undefined &&
+      silence.failures > 0 &&
+      performance.now() - silence.sinceMs >= limits.silentMs
+    const ignored = this.#ignored
+    return [
+      ...(isSilent ? [{ code: 'bgp-unresponsive', router } as const] : []),
+      ...(ignored === 0 ? [] : [{ code: 'bgp-route-limit', router, ignored, limit } as const]),
+    ]
   }
 
   /**
@@ -86,7 +115,7 @@ export class Instance {
   }
 
   /** Reconciles the namespace, links and daemon, and returns the changes. @throws GatewayError, RoutingDaemonError */
-  async apply(router: BgpRouter, withdrawn: boolean): Promise<readonly string[]> {
+  async apply(router: BgpRouter, advertising: Advertising): Promise<readonly string[]> {
     const { run, outer } = this.#settings
     this.#router = router
     const notes: string[] = []
@@ -95,22 +124,43 @@ export class Instance {
       await createNamespace(run, this.#path)
       notes.push('namespace created')
     }
-    const { links: inner } = this.#open()
-    notes.push(...(await ensureLinks({ run, outer, inner, path: this.#path }, router.ports)))
+    const { links: inner, configure } = this.#open()
+    notes.push(
+      ...(await ensureLinks({ run, outer, inner, configure, path: this.#path }, router.ports)),
+    )
     this.#indexPorts()
     followCarrier(outer, router.ports)
-    await this.#daemon.apply(configOf(router, withdrawn, this.#settings.routesMax))
+    await this.#daemon.apply(configOf(router, advertising, this.#settings.routesMax))
     return notes.map((what) => `BGP of router ${router.name}: ${what}`)
   }
 
-  /** Restarts the daemon's processes if they have exited. @throws RoutingDaemonError */
+  /** Restarts the daemon's processes if they have exited or hang. @throws RoutingDaemonError */
   async supervise(): Promise<readonly string[]> {
-    const notes = await this.#daemon.supervise()
+    const notes = [...(await this.#daemon.supervise())]
+    const { sinceMs = 0, failures = 0 } = this.#silence ?? {}
+    const hangs =
+      failures >= limits.restartFailures && performance.now() - sinceMs >= limits.restartMs
+    if (hangs && notes.length === 0) {
+      await this.#daemon.restart()
+      notes.push('FRR stopped responding and was restarted')
+    }
+    if (notes.length > 0) this.#silence = undefined
     return notes.map((what) => `BGP of router ${this.#router.name}: ${what}`)
   }
 
-  async refreshSessions(): Promise<void> {
-    this.#sessions = await this.#daemon.sessions()
+  /** Queries the sessions in the background, so that a daemon that hangs does not delay the other routers. */
+  refreshSessions(): void {
+    if (this.#isQuerying) return
+    this.#isQuerying = true
+    this.#silence ??= { sinceMs: performance.now(), failures: 0 }
+    const silence = this.#silence
+    const finish = (sessions: readonly Session[] | undefined) => {
+      this.#isQuerying = false
+      this.#sessions = sessions ?? []
+      if (sessions === undefined) silence.failures++
+      else this.#silence = undefined
+    }
+    this.#daemon.sessions().then(finish, () => finish(undefined))
   }
 
   /** Processes pending route and link notifications from the kernel. This is cheap. */
@@ -140,6 +190,14 @@ export class Instance {
       this.#isDirty = true
       throw error
     }
+  }
+
+  /** Deletes the learned routes that another gateway has too, so that all hosts use that one. @throws StoreError */
+  async yieldRoutes(): Promise<void> {
+    const { store, host } = this.#settings
+    if (this.#view === undefined) return
+    const { routes } = this.#learned(this.#view.monitor.routes.values())
+    await writeLearned(store, this.#router.id, host, withoutRedundant(store, routes))
   }
 
   /** Stops the daemon and removes its namespace, links and learned routes. */
@@ -198,35 +256,26 @@ export class Instance {
 
 function configOf(
   { asn, routerId, ports, networks }: BgpRouter,
-  withdrawn: boolean,
+  { isWithdrawn, drainOf }: Advertising,
   routesMax: number,
 ): SpeakerConfig {
   return {
     asn,
     routerId,
-    networks: withdrawn ? [] : networks,
+    networks: isWithdrawn ? [] : networks,
     // Prefixes beyond `routesMax` only cost memory, but the host's memory needs a bound too.
     prefixesMax: routesMax * 4,
-    peers: ports
-      .flatMap(({ peers }) => peers)
-      .map(
-        ({
-          address,
-          asn: peerAsn,
-          holdTime = 180,
-          keepAlive,
-          connectRetry = 10,
-          password,
-          bfd,
-        }) => ({
-          address,
-          asn: peerAsn,
-          holdTime,
-          keepAlive: keepAlive ?? Math.min(60, Math.floor(holdTime / 3)),
-          connectRetry,
-          password,
-          bfd: bfd === true,
-        }),
-      ),
+    peers: ports.flatMap(({ peers }) => peers).map((peer) => peerConfigOf(peer, drainOf(peer.id))),
   }
+}
+
+function peerConfigOf(peer: BgpPeer, drain: DrainStage | undefined): PeerConfig {
+  const { address, asn, keepAlive, connectRetry = 10, password, bfd = false } = peer
+  const holdTime = peer.holdTime ?? Math.max(limits.holdS, 3 * (keepAlive ?? 0))
+  const timers = {
+    holdTime,
+    keepAlive: keepAlive ?? Math.min(60, Math.floor(holdTime / 3)),
+    connectRetry,
+  }
+  return { address, asn, ...timers, password, bfd, drain }
 }

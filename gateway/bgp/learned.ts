@@ -2,7 +2,7 @@
 import type { KernelRoute } from '../../datapath/link.ts'
 import { learnedWeights, shortHash } from '../../topology/bgp.ts'
 import type { LearnedRoute } from '../../topology/model.ts'
-import type { Store } from '../../topology/store/store.ts'
+import type { Reader, Store } from '../../topology/store/store.ts'
 import type { BgpRouter } from './plan.ts'
 
 /** The rtm_protocol of the routes that zebra installs for bgpd: RTPROT_BGP in linux/rtnetlink.h. */
@@ -56,6 +56,19 @@ export function learnedRoutes(
     }
   }
   return { routes, ignored }
+}
+
+/** Returns the routes to those destinations that no other running gateway of the router reaches. */
+export function withoutRedundant(
+  reader: Reader,
+  routes: ReadonlyMap<string, LearnedRoute>,
+): ReadonlyMap<string, LearnedRoute> {
+  const [own] = routes.values()
+  const others = reader
+    .list('learnedRoute')
+    .filter((one) => one.router === own?.router && one.host !== own.host)
+  const reached = new Set(others.map(({ dst }) => dst))
+  return new Map([...routes].filter(([, { dst }]) => !reached.has(dst)))
 }
 
 /** Replaces the stored routes of a router on a host with `wanted`. Returns the number of changes. */

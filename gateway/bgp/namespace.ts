@@ -8,6 +8,7 @@
 import { existsSync, readdirSync, rmSync, statfsSync } from 'node:fs'
 import type { Link, Links } from '../../datapath/link.ts'
 import { shortHash } from '../../topology/bgp.ts'
+import { isIpv6 } from '../../topology/cidr.ts'
 import { GatewayError } from '../error.ts'
 import type { Run } from '../host/exec.ts'
 import type { BgpPort } from './plan.ts'
@@ -89,7 +90,7 @@ export async function removeNamespace(run: Run, path: string): Promise<void> {
   if (existsSync(path)) await ip(run, 'netns', 'del', nameOf(path))
 }
 
-/** The kernel settings of the namespace. It acts as an IPv4-only host that does not forward. */
+/** The kernel settings of the namespace. It acts as a host that does not forward. */
 export const namespaceSettings: readonly (readonly [string, string])[] = [
   ['net/ipv4/ip_forward', '0'],
   // Routing to a peer may be asymmetric.
@@ -98,8 +99,12 @@ export const namespaceSettings: readonly (readonly [string, string])[] = [
   // The subnets of ports may overlap, so ARP uses each address only on the link that has it.
   ['net/ipv4/conf/all/arp_ignore', '1'],
   ['net/ipv4/conf/all/arp_announce', '2'],
-  ['net/ipv6/conf/all/disable_ipv6', '1'],
+  // IPv6 is enabled only on the links that have an IPv6 peer.
   ['net/ipv6/conf/default/disable_ipv6', '1'],
+  // The router has the same addresses, and its advertisements must not configure the daemon.
+  ['net/ipv6/conf/all/accept_dad', '0'],
+  ['net/ipv6/conf/default/accept_dad', '0'],
+  ['net/ipv6/conf/default/accept_ra', '0'],
 ]
 
 /** Access to both ends of the links: `outer` in the host's namespace, and `inner` in the daemon's. */
@@ -108,6 +113,8 @@ export interface LinkSides {
   readonly outer: Links
   readonly inner: Links
   readonly path: string
+  /** Changes a kernel setting of the daemon's namespace. */
+  readonly configure: (setting: string, value: string) => void
 }
 
 /** Creates or repairs the link of each port and removes obsolete links. Returns the changes. */
@@ -145,23 +152,28 @@ async function ensureLink(sides: LinkSides, port: BgpPort): Promise<boolean> {
   const { interface: name } = port
   const mtu = name === undefined ? linkedMtu : (outer.find(name)?.mtu ?? 1500)
   const [outerEnd, other] = [outer.find(port.link), inner.find(port.inner)]
-  const assigned = inner
-    .addresses()
-    .filter((one) => one.interface === port.inner)
+  const assigned = [...inner.addresses(), ...inner.addresses6()]
+    .filter((one) => one.interface === port.inner && !one.cidr.startsWith('fe80:'))
     .map(({ cidr }) => cidr)
-  const isCurrent =
-    outerEnd !== undefined &&
-    other?.mac === port.mac &&
-    other.mtu === mtu &&
-    assigned.toSorted().join() === port.addresses.toSorted().join()
-  if (isCurrent) return false
-  outer.remove(port.link)
-  inner.remove(port.inner)
-  const end = ['name', port.inner, 'mtu', `${mtu}`, 'address', port.mac, 'netns', nameOf(path)]
-  await ip(run, 'link', 'add', port.link, 'mtu', `${mtu}`, 'type', 'veth', 'peer', ...end)
+  const isNew = outerEnd === undefined || other?.mac !== port.mac || other.mtu !== mtu
+  if (isNew) {
+    outer.remove(port.link)
+    inner.remove(port.inner)
+    const end = ['name', port.inner, 'mtu', `${mtu}`, 'address', port.mac, 'netns', nameOf(path)]
+    await ip(run, 'link', 'add', port.link, 'mtu', `${mtu}`, 'type', 'veth', 'peer', ...end)
+  }
+  // Addresses change in place, so that the sessions of the other family continue.
+  const kept = isNew ? [] : assigned
+  const obsolete = kept.filter((cidr) => !port.addresses.includes(cidr))
+  if (!isNew && obsolete.length === 0 && kept.length === port.addresses.length) return false
+  for (const cidr of obsolete) inner.removeAddress(port.inner, cidr)
+  sides.configure(
+    `net/ipv6/conf/${port.inner}/disable_ipv6`,
+    port.addresses.some(isIpv6) ? '0' : '1',
+  )
   for (const cidr of port.addresses) inner.addAddress(port.inner, cidr)
   inner.setUp(port.inner)
-  return true
+  return isNew
 }
 
 function nameOf(path: string): string {

@@ -1,9 +1,19 @@
 /** Selection of the routers that run BGP on this host, with their ports and peers. */
 
-import { parseCidr, parseIp } from '../../packet/address.ts'
+import { formatIp, parseIp } from '../../packet/address.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { isSpeakerBinding, peersAt, shortHash, speakerInterface } from '../../topology/bgp.ts'
+import {
+  addressOf,
+  canonicalAddress,
+  isIpv6,
+  isWithin,
+  lengthOf,
+  subnetOf,
+} from '../../topology/cidr.ts'
+import { groupBy } from '../../topology/group-by.ts'
 import type { BgpPeer, Router, RouterPort } from '../../topology/model.ts'
+import { referrers } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
 
 /** A router port that has a BGP peer in its subnet. */
@@ -15,7 +25,9 @@ export interface BgpPort {
   readonly link: string
   readonly inner: string
   readonly mac: string
+  /** The port's IPv4 addresses, and its IPv6 addresses that have a peer in their subnet. */
   readonly addresses: readonly string[]
+  /** The peers, with their addresses in canonical form. */
   readonly peers: readonly BgpPeer[]
 }
 
@@ -25,18 +37,75 @@ export interface BgpRouter {
   /** The router's name, or its id if it has no name. */
   readonly name: string
   readonly asn: number
-  /** The BGP identifier, which must be unique in the AS. It is the lowest address of the ports. */
+  /** The BGP identifier, which must be unique in the AS. It is the lowest IPv4 address of the ports, if any. */
   readonly routerId: string
   readonly ports: readonly BgpPort[]
   readonly networks: readonly string[]
 }
 
+/** The sessions of one port, and the host that runs them. */
+export interface PlacedPort {
+  readonly host: string
+  readonly router: Router & { readonly asn: number }
+  readonly port: BgpPort
+}
+
+/** Returns the ports that run BGP on any host, sorted by router and id. */
+export function placePorts(reader: Reader): readonly PlacedPort[] {
+  const all = groupBy(reader.list('bgpPeer'), ({ router }) => router)
+  return [...all.keys()].sort().flatMap((id) => {
+    const router = reader.get('router', id)
+    if (router?.asn === undefined || !router.adminUp) return []
+    const { asn } = router
+    const ports = referrers(reader, 'port', 'router', id).toSorted((a, b) => (a.id < b.id ? -1 : 1))
+    return ports.flatMap((port) => {
+      if (port.kind !== 'router' || !port.adminUp || !isLinkUp(reader, port)) return []
+      const speaker = speakerOf(reader, port)
+      const peers = speaker === undefined ? [] : peersAt(port, all.get(id) ?? [])
+      if (speaker === undefined || peers.length === 0) return []
+      return {
+        host: speaker.host,
+        router: { ...router, asn },
+        port: describePort(port, speaker.interface, peers),
+      }
+    })
+  })
+}
+
 /** Returns the routers that run BGP on `host`, sorted by id. */
 export function planRouters(reader: Reader, host: string): readonly BgpRouter[] {
-  const peers = reader.list('bgpPeer')
-  if (peers.length === 0) return []
-  const routers = reader.list('router').flatMap((router) => describe(reader, host, router, peers))
-  return routers.toSorted((a, b) => (a.id < b.id ? -1 : 1))
+  const local = placePorts(reader).filter((one) => one.host === host)
+  return [...groupBy(local, ({ router }) => router.id).values()].flatMap((placed) => {
+    const [router, ports] = [placed[0]?.router, placed.map(({ port }) => port)]
+    if (router === undefined) return []
+    const { id, name = id, asn } = router
+    const networks = referrers(reader, 'bgpNetwork', 'router', id).map(({ prefix }) =>
+      subnetOf(prefix),
+    )
+    return { id, name, asn, routerId: routerIdOf(ports), ports, networks: networks.sort() }
+  })
+}
+
+/** Returns a problem for each family in which a router has networks to advertise, but only peers of the other. */
+export function findNetworkProblems(reader: Reader): readonly Problem[] {
+  const sides = groupBy(
+    reader.list('bgpNetwork'),
+    ({ router, prefix }) => `${router} ${isIpv6(prefix)}`,
+  )
+  return [...sides.values()].flatMap(([network]): readonly Problem[] => {
+    if (network === undefined) return []
+    const { router, prefix } = network
+    const peers = referrers(reader, 'bgpPeer', 'router', router)
+    if (peers.length === 0 || peers.some(({ address }) => isIpv6(address) === isIpv6(prefix)))
+      return []
+    return [
+      {
+        code: 'bgp-network-unadvertised',
+        router: reader.get('router', router)?.name ?? router,
+        prefix,
+      },
+    ]
+  })
 }
 
 /** Returns a problem for each peer that no host can open a session with. */
@@ -65,34 +134,6 @@ function speakerOf(
   return { host: binding.host, interface: peer === undefined ? binding.interface : undefined }
 }
 
-function describe(
-  reader: Reader,
-  host: string,
-  router: Router,
-  all: readonly BgpPeer[],
-): readonly BgpRouter[] {
-  const { id, name = id, asn, adminUp } = router
-  if (asn === undefined || !adminUp || !all.some((peer) => peer.router === id)) return []
-  const ports = reader.list('port').flatMap((port) => {
-    if (port.kind !== 'router' || port.router !== id || !port.adminUp) return []
-    const speaker = speakerOf(reader, port)
-    const peers = speaker?.host === host && isLinkUp(reader, port) ? peersAt(port, all) : []
-    return peers.length === 0 ? [] : [describePort(port, speaker?.interface, peers)]
-  })
-  if (ports.length === 0) return []
-  const networks = reader.list('bgpNetwork').filter((network) => network.router === id)
-  return [
-    {
-      id,
-      name,
-      asn,
-      routerId: routerIdOf(ports),
-      ports: ports.toSorted((a, b) => (a.id < b.id ? -1 : 1)),
-      networks: networks.map(({ prefix }) => prefix).sort(),
-    },
-  ]
-}
-
 /** Returns false if the port is linked to a port or device that is administratively down. */
 function isLinkUp(reader: Reader, { peer }: RouterPort): boolean {
   const end = peer === undefined ? undefined : reader.get('port', peer)
@@ -103,7 +144,7 @@ function isLinkUp(reader: Reader, { peer }: RouterPort): boolean {
 }
 
 function describePort(
-  { id, mac, addresses }: RouterPort,
+  { id, mac, addresses, addresses6 = [] }: RouterPort,
   name: string | undefined,
   peers: readonly BgpPeer[],
 ): BgpPort {
@@ -113,15 +154,23 @@ function describePort(
     link: speakerInterface(id),
     inner: `p${shortHash(id)}`,
     mac,
-    addresses,
-    peers: peers.toSorted((a, b) => (a.address < b.address ? -1 : 1)),
+    addresses: [
+      ...addresses,
+      ...addresses6
+        .filter((cidr) => peers.some(({ address }) => isWithin(address, cidr)))
+        .map((cidr) => `${addressOf(cidr)}/${lengthOf(cidr)}`),
+    ],
+    peers: peers
+      .map((peer) => ({ ...peer, address: canonicalAddress(peer.address) }))
+      .sort((a, b) => (a.address < b.address ? -1 : 1)),
   }
 }
 
 function routerIdOf(ports: readonly BgpPort[]): string {
   const all = ports
     .flatMap(({ addresses }) => addresses)
-    .flatMap((text) => (parseCidr(text) === undefined ? [] : (text.split('/')[0] ?? [])))
-  const [lowest = '0.0.0.1'] = all.sort((a, b) => (parseIp(a) ?? 0) - (parseIp(b) ?? 0))
-  return lowest
+    .flatMap((cidr) => parseIp(addressOf(cidr)) ?? [])
+  if (all.length > 0) return formatIp(Math.min(...all))
+  // Any nonzero number is valid (RFC 6286), but some routers require a unicast address. This one is in 10.0.0.0/8.
+  return formatIp(0x0a00_0000 + Number.parseInt(shortHash(ports[0]?.id ?? '').slice(0, 6), 16))
 }

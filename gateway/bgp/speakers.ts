@@ -3,15 +3,18 @@
  * subnet of a locally bound port. The store determines the daemons and receives their learned routes.
  */
 
+import { setTimeout as sleep } from 'node:timers/promises'
 import createDebug from 'debug'
 import type { Links } from '../../datapath/link.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { type Repair, recordRepair } from '../../text/repair.ts'
 import { DeletionGuard } from '../../topology/deletion-guard.ts'
-import type { Kind } from '../../topology/model.ts'
+import type { BgpPeer, Kind } from '../../topology/model.ts'
 import type { ChangeBatch, Store } from '../../topology/store/store.ts'
 import { type Run, runCommand } from '../host/exec.ts'
+import type { Session } from './daemon.ts'
+import { Drains, limits as drainLimits, sessionKinds } from './drain.ts'
 import { findFrr, openFrr } from './frr.ts'
 import { Instance, type InstanceSettings } from './instance.ts'
 import {
@@ -21,7 +24,7 @@ import {
   removeNamespace,
   speakerName,
 } from './namespace.ts'
-import { type BgpRouter, findPeerProblems, planRouters } from './plan.ts'
+import { type BgpRouter, findNetworkProblems, findPeerProblems, planRouters } from './plan.ts'
 
 const log = createDebug('midonet:bgp')
 
@@ -40,18 +43,13 @@ export const limits = {
   retryMsMax: 30_000,
   /** Networks are withdrawn if the store has been unreachable for this long and no other host responds. */
   isolatedMs: 10_000,
+  /** The longest delay of the agent's stop, for the daemons and the store to take the drain. */
+  stopMs: 3_000,
   repairs: 100,
 } as const
 
 /** The kinds of objects that determine the daemons' configuration. */
-const kindsUsed: ReadonlySet<Kind> = new Set([
-  'bridge',
-  'router',
-  'port',
-  'binding',
-  'bgpPeer',
-  'bgpNetwork',
-])
+const kindsUsed: ReadonlySet<Kind> = new Set([...sessionKinds, 'bgpNetwork'])
 
 /** The settings and dependencies of the speakers. */
 export interface SpeakersSettings {
@@ -82,6 +80,8 @@ export interface SessionStatus {
   readonly received: number
   readonly advertised: number
   readonly bfd: string | undefined
+  /** Why the session last ended or failed to start. Agents of earlier versions omit it. */
+  readonly lastReset?: string | undefined
 }
 
 /** Runs one speaker instance for each router that uses BGP on this host. */
@@ -90,6 +90,10 @@ export class Speakers {
   readonly #store: Store
   readonly #held: DeletionGuard
   readonly #instances = new Map<string, Instance>()
+  readonly #drains: Drains
+  /** The routers that should run here, even if their daemons do not. */
+  #planned: readonly BgpRouter[] = []
+  #isStarted = false
   readonly #stopWatch: () => void
   readonly repairs: Repair[] = []
   /** Resolves when the routes that already running daemons have learned are in the store again. */
@@ -111,24 +115,49 @@ export class Speakers {
     this.#store = settings.store
     this.#held = settings.held ?? new DeletionGuard()
     this.#stopWatch = this.#store.watch((batch) => this.#onChange(batch))
+    this.#drains = new Drains(settings.store, settings.hostId)
     this.adopted = this.#adopt()
+  }
+
+  /** Starts managing the daemons. Call it once the host forwards, because a gateway attracts traffic. */
+  start(): void {
+    if (this.#closed) return
+    this.#isStarted = true
     this.#working = this.adopted.then(() => this.#work(true))
   }
 
+  /** Returns an entry for each configured peer. Its state is `Unknown` unless the daemon has just reported it. */
   sessions(): readonly SessionStatus[] {
-    return [...this.#instances.values()].flatMap(({ router, sessions }) =>
-      sessions.map((one) => ({
-        router: router.name,
-        asn: router.asn,
-        peer: one.peer,
-        peerAsn: one.asn,
-        state: one.state,
-        forS: Math.round(one.forMs / 1000),
-        received: one.received,
-        advertised: one.advertised,
-        bfd: one.bfd,
-      })),
+    return this.#planned.flatMap((router) =>
+      peersOf(router).map(({ address: peer, asn: peerAsn }) => {
+        const { state = 'Unknown', forMs = 0, ...found } = this.#sessionOf(router, peer) ?? {}
+        const { received = 0, advertised = 0, bfd, lastReset }: Partial<Session> = found
+        const counts = { forS: Math.round(forMs / 1000), received, advertised }
+        return {
+          router: router.name,
+          asn: router.asn,
+          peer,
+          peerAsn,
+          state,
+          ...counts,
+          bfd,
+          lastReset,
+        }
+      }),
     )
+  }
+
+  #sessionOf(router: BgpRouter, address: string): Session | undefined {
+    return this.#instances.get(router.id)?.sessions.find(({ peer }) => peer === address)
+  }
+
+  /** Returns whether a peer's session is established or its state is unknown. */
+  #mayBeEstablished(id: string): boolean {
+    return this.#planned.some((router) => {
+      const peer = peersOf(router).find((one) => one.id === id)
+      const state = peer && (this.#sessionOf(router, peer.address)?.state ?? 'Established')
+      return state === 'Established'
+    })
   }
 
   /** The current BGP problems. */
@@ -139,26 +168,42 @@ export class Speakers {
       ...(this.#withdrawn ? [{ code: 'bgp-isolated' } as const] : []),
       ...[...this.#instances.values()].flatMap(({ problems }) => problems),
       ...findPeerProblems(this.#store),
+      ...findNetworkProblems(this.#store),
     ]
   }
 
-  /** Stops watching the store. The daemons keep running. */
+  /** Moves traffic to the other gateways, and stops watching the store. The daemons and their sessions remain. */
   async close(): Promise<void> {
     this.#closed = true
     this.#stopWatch()
     clearTimeout(this.#timer)
     await this.#working
+    if (this.#isStarted && this.sessions().some(({ state }) => state === 'Established')) {
+      const draining = this.#drainAll().catch((error) => log('cannot drain: %s', error))
+      await Promise.race([draining, sleep(limits.stopMs, undefined, { ref: false })])
+      await sleep(drainLimits.drainingMs)
+    }
     for (const instance of this.#instances.values()) instance.close()
   }
 
+  /** Peers that have no other path continue to use this gateway, whose kernel forwards without the agent. */
+  async #drainAll(): Promise<void> {
+    const advertising = { isWithdrawn: this.#withdrawn, drainOf: () => 'draining' as const }
+    for (const instance of this.#instances.values())
+      await instance.apply(instance.router, advertising)
+    for (const instance of this.#instances.values()) await instance.yieldRoutes()
+  }
+
   #onChange({ changes }: ChangeBatch): void {
+    if (changes.some(({ kind }) => kind === 'bgpDrain')) this.#schedule(0)
     if (!changes.some(({ kind }) => kindsUsed.has(kind))) return
     this.#isDirty = true
     this.#schedule(0)
   }
 
   async #adopt(): Promise<void> {
-    for (const router of planRouters(this.#store, this.#settings.hostId)) {
+    this.#planned = planRouters(this.#store, this.#settings.hostId)
+    for (const router of this.#planned) {
       const instance = this.#make(router)
       try {
         if (!(await instance.adopt())) continue
@@ -182,7 +227,7 @@ export class Speakers {
   }
 
   #schedule(afterMs: number): void {
-    if (this.#closed || this.#working !== undefined) return
+    if (this.#closed || !this.#isStarted || this.#working !== undefined) return
     clearTimeout(this.#timer)
     this.#timer = setTimeout(() => {
       this.#working = this.#work(false)
@@ -204,11 +249,14 @@ export class Speakers {
 
   async #tick(isFirst: boolean): Promise<void> {
     const now = performance.now()
-    if (this.#isDirty || isFirst || now >= this.#due.retry) {
+    const isDraining = this.#drains.advance(now, (peer) => this.#mayBeEstablished(peer))
+    if (this.#isDirty || isFirst || isDraining || now >= this.#due.retry) {
       this.#isDirty = false
       this.#due.retry = Number.POSITIVE_INFINITY
-      await this.#reconcile()
+      // A daemon that fails must not hold back the change that is waiting for the drain.
+      await this.#reconcile().finally(() => this.#drains.applied(performance.now()))
     }
+    await this.#drains.confirm(now).catch((error) => log('%s', error))
     if (this.#instances.size === 0) return
     const isDue = (what: 'links' | 'check' | 'readAll', everyMs: number) => {
       if (now < this.#due[what]) return false
@@ -241,13 +289,18 @@ export class Speakers {
 
   async #reconcile(): Promise<void> {
     const planned = planRouters(this.#store, this.#settings.hostId)
+    this.#planned = planned
+    const advertising = {
+      isWithdrawn: this.#withdrawn,
+      drainOf: (peer: string) => this.#drains.stages.get(peer),
+    }
     await this.#removeObsolete(planned)
     if (planned.length > 0) findFrr(this.#settings.frrDir)
     for (const router of planned) {
       const known = this.#instances.get(router.id)
       const instance = known ?? this.#make(router)
       this.#instances.set(router.id, instance)
-      for (const what of await instance.apply(router, this.#withdrawn)) {
+      for (const what of await instance.apply(router, advertising)) {
         log('%s', what)
         if (known !== undefined && !this.#isDirty) this.#repaired(what)
       }
@@ -292,7 +345,7 @@ export class Speakers {
     await this.#followIsolation(now)
     for (const instance of this.#instances.values()) {
       for (const what of await instance.supervise()) this.#repaired(what)
-      await instance.refreshSessions().catch((error) => log('%s', error))
+      instance.refreshSessions()
     }
   }
 
@@ -319,6 +372,10 @@ export class Speakers {
     this.#due.retry = performance.now() + this.#retryMs
     this.#retryMs = Math.min(this.#retryMs * 2, limits.retryMsMax)
   }
+}
+
+function peersOf({ ports }: BgpRouter): readonly BgpPeer[] {
+  return ports.flatMap(({ peers }) => peers)
 }
 
 /** Removes daemons, namespaces and links from the host. */

@@ -10,7 +10,7 @@ import { referrers, siblingsOf } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { uplinksSharingLink } from './addressing.ts'
 import { currentModes, type RoutedAddresses } from './egress.ts'
-import { endpointsIn, routerAddressOf, servedNetworks, uplinkOn } from './link.ts'
+import { endpointsIn, routerAddressOf, servedNetworks, subnetsOf, uplinkOn } from './link.ts'
 import { isRouted, routersOverlapping } from './routed-subnet.ts'
 import { link6Of } from './uplink6.ts'
 
@@ -63,7 +63,7 @@ export function directClients(
 function inTenantSubnets(reader: Reader, { router, host }: Uplink): readonly string[] {
   const tenantSubnets = servedNetworks(reader, router)
     .filter((network) => network.router !== router)
-    .flatMap(({ subnets }) => subnets.map(({ subnet }) => subnet))
+    .flatMap(subnetsOf)
   const distinct = [...new Set(tenantSubnets)]
   return [...routersOverlapping(reader, distinct)]
     .flatMap((other) => uplinkOn(reader, host, other) ?? [])

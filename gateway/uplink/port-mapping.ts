@@ -61,10 +61,11 @@ export function portMappingsOf(reader: Reader, uplink: Uplink): readonly LinkPor
   return assigned.flatMap((one): LinkPortMapping[] => {
     if (one.router === uplink.router) return [one]
     // A tenant's container is reached through a second DNAT, on the tenant link.
-    const address = tenantAddressOf(reader, one.router)
+    const address = one.address && tenantAddressOf(reader, one.router)
+    const address6 = one.address6 && tenantAddressOf(reader, one.router, 'addresses6')
     const next = onTenantLinks.get(keyOf(one))
-    if (address === undefined || next === undefined || one.address === undefined) return []
-    return [{ ...one, address, address6: undefined, port: next.linkPort }]
+    if (next === undefined || (address ?? address6) === undefined) return []
+    return [{ ...one, address, address6, port: next.linkPort }]
   })
 }
 
@@ -94,10 +95,12 @@ function vipMappings(reader: Reader, { router, host }: Uplink): readonly Unassig
 
 /** Returns the port mappings of a tenant router's containers on all hosts. */
 export function tenantPortMappingsOf(reader: Reader, router: string): readonly AssignedMapping[] {
-  const isIpv4 = ({ hostAddress = everyAddress }: UnassignedMapping) => scopeOf(hostAddress).ipv4
+  const hasIpv6 = tenantAddressOf(reader, router, 'addresses6') !== undefined
+  const isCarried = ({ hostAddress = everyAddress }: UnassignedMapping) =>
+    hasIpv6 || scopeOf(hostAddress).ipv4
   // All hosts share the link, so the link port is derived from the host too.
   return assignLinkPorts(
-    describeAll(reader, attachedNetworks(reader, router), undefined).filter(isIpv4),
+    describeAll(reader, attachedNetworks(reader, router), undefined).filter(isCarried),
     ({ host, hostAddress, hostPort }) => hashedPort(`${host} ${hostAddress} ${hostPort}`),
   )
 }

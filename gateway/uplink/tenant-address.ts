@@ -14,8 +14,12 @@ export function tenantPortOf(reader: Reader, router: string): RouterPort | undef
 }
 
 /** Returns the SNAT address of a tenant. */
-export function tenantAddressOf(reader: Reader, router: string): string | undefined {
-  const [cidr] = tenantPortOf(reader, router)?.addresses ?? []
+export function tenantAddressOf(
+  reader: Reader,
+  router: string,
+  field: 'addresses' | 'addresses6' = 'addresses',
+): string | undefined {
+  const [cidr] = tenantPortOf(reader, router)?.[field] ?? []
   return cidr === undefined ? undefined : addressOf(cidr)
 }
 

@@ -4,7 +4,9 @@
  *
  *   network ── tenant's router ── .2 link .1 ── provider's router ── uplink ══ host
  */
+import { isDeepStrictEqual } from 'node:util'
 import { type Cidr, formatIp } from '../../packet/address.ts'
+import { fullIpv6Format, isReadByAll } from '../../topology/host-format.ts'
 import type { Network } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
@@ -22,6 +24,14 @@ import { tenantPortMappingsOf } from './port-mapping.ts'
 import { egressesViaProvider, uplinkRouters } from './select.ts'
 import { providerAddressOf, tenantAddressOf, tenantPortOf } from './tenant-address.ts'
 import { completeRules, hasDesiredRules, type NatLink } from './uplink-chain.ts'
+import {
+  cidr6Of,
+  completeRoute6,
+  derived6,
+  hasDesiredRoute6,
+  hasGateway6,
+  hasOperatorDefault6,
+} from './uplink6.ts'
 import { isPresentOn } from './usage.ts'
 
 /** Returns the networks of a router that need a link to a provider. */
@@ -76,6 +86,9 @@ function isComplete(reader: Reader, router: string, networks: readonly Network[]
   const link = describe(reader, router)
   const port = tenantPortOf(reader, router)
   if (link === undefined || port?.mtu !== smallestMtu(networks)) return false
+  if ((port.addresses6 === undefined) !== (link.link6 === undefined)) return false
+  if (!hasDesiredRoute6(reader, { id: link.id, router }, gateway6Of(reader, link, networks)))
+    return false
   const hasManagedRoute = reader.get('route', uplinkRoute(link.id)) !== undefined
   return hasManagedRoute !== hasOtherDefault(reader, networks) && hasDesiredRules(reader, link)
 }
@@ -85,7 +98,23 @@ function describe(reader: Reader, router: string): NatLink | undefined {
   const inside = tenantAddressOf(reader, router)
   if (port === undefined || inside === undefined) return undefined
   const portMappings = tenantPortMappingsOf(reader, router)
-  return { id: port.id, inside, outside: providerAddressOf(port), portMappings }
+  const ends = { inside, outside: providerAddressOf(port) }
+  // Every host writes the link, and an agent of an earlier version would remove the rules for IPv6.
+  const hasIpv6 =
+    tenantNetworks(reader, router).some(hasGateway6) && isReadByAll(reader, fullIpv6Format)
+  return { id: port.id, ...ends, portMappings, link6: hasIpv6 ? derived6(ends) : undefined }
+}
+
+/** Returns the gateway of the link's IPv6 default route, or undefined if it must have none. */
+function gateway6Of(
+  reader: Reader,
+  { link6 }: NatLink,
+  networks: readonly Network[],
+): string | undefined {
+  const router = networks[0]?.router ?? ''
+  const isUnused =
+    link6 === undefined || leavesDirectly(reader, networks) || hasOperatorDefault6(reader, router)
+  return isUnused ? undefined : link6.outside
 }
 
 function createLink(
@@ -122,10 +151,22 @@ function completeLink(draft: Draft, router: string, networks: readonly Network[]
   const link = describe(draft, router)
   if (link === undefined) return
   const mtu = smallestMtu(networks)
-  for (const id of Object.values(tenantLink(router))) {
+  const { id: own, peer } = tenantLink(router)
+  for (const [id, address6] of [
+    [own, link.link6?.inside],
+    [peer, link.link6?.outside],
+  ] as const) {
     const port = draft.get('port', id)
-    if (port?.kind === 'router' && port.mtu !== mtu) draft.put('port', { ...port, mtu })
+    if (port?.kind !== 'router') continue
+    const { addresses6: _, ...rest } = port
+    const wanted = {
+      ...rest,
+      mtu,
+      ...(address6 !== undefined && { addresses6: [cidr6Of(address6)] }),
+    }
+    if (!isDeepStrictEqual(port, wanted)) draft.put('port', wanted)
   }
+  completeRoute6(draft, { id: own, router }, gateway6Of(draft, link, networks))
   completeRules(draft, link)
   const route = uplinkRoute(link.id)
   const hasManagedRoute = draft.get('route', route) !== undefined
@@ -146,12 +187,12 @@ function completeLink(draft: Draft, router: string, networks: readonly Network[]
 
 /** Returns whether the tenant has another default route, from an operator or through its uplinks. */
 function hasOtherDefault(reader: Reader, networks: readonly Network[]): boolean {
-  const router = networks[0]?.router ?? ''
-  if (hasUplinks(reader, networks) && !egressesViaProvider(reader, router)) return true
-  return hasOperatorDefault(reader, router)
+  return leavesDirectly(reader, networks) || hasOperatorDefault(reader, networks[0]?.router ?? '')
 }
 
-/** Returns whether the router that these networks share has uplinks. */
-function hasUplinks(reader: Reader, [network]: readonly Network[]): boolean {
-  return network !== undefined && uplinkRouters(reader)(network) === network.router
+/** Returns whether the router that these networks share sends its egress through uplinks of its own. */
+function leavesDirectly(reader: Reader, [network]: readonly Network[]): boolean {
+  const router = network?.router
+  if (network === undefined || router === undefined) return false
+  return uplinkRouters(reader)(network) === router && !egressesViaProvider(reader, router)
 }

@@ -27,7 +27,7 @@ import { isRouted, planRouted, routedRanges, unsharedSubnets } from './routed-su
 import { egressesViaProvider } from './select.ts'
 import { linkedTenants, needsTenantPlan, planTenant } from './tenant.ts'
 import { completeRules, hasDesiredRules, type NatLink } from './uplink-chain.ts'
-import { completeRoute6, hasDesiredRoute6, link6Of, withLink6 } from './uplink6.ts'
+import { completeRoute6, gateway6Of, hasDesiredRoute6, link6Of, withLink6 } from './uplink6.ts'
 import { isUsedOn, nearbyRouters, routersServed } from './usage.ts'
 
 /** The properties of an uplink that are derived from its host and router. */
@@ -112,7 +112,11 @@ function isComplete(reader: Reader, uplink: Uplink, foreign: HostState['foreign'
   if (!isDeepStrictEqual(uplink, withEgress(reader, uplink, link.routed.addresses))) return false
   const hasIpv6 = port?.kind === 'router' && port.addresses6 !== undefined
   if (hasIpv6 !== (link.link6 !== undefined)) return false
-  if (!hasDesiredRoute6(reader, uplink, link.link6) || !hasDesiredRules(reader, link)) return false
+  if (
+    !hasDesiredRoute6(reader, uplink, gateway6Of(reader, uplink, link.link6)) ||
+    !hasDesiredRules(reader, link)
+  )
+    return false
   return staleRoutes(reader, uplink, link).length + missingRoutes(reader, uplink, link).length === 0
 }
 
@@ -197,7 +201,7 @@ function completeUplink(draft: Draft, uplink: Uplink, foreign: HostState['foreig
     if (link.link6 === undefined) completeRoute6(draft, uplink, undefined)
     draft.put('port', withLink6(port, uplink, link.link6))
   }
-  completeRoute6(draft, uplink, link.link6)
+  completeRoute6(draft, uplink, gateway6Of(draft, uplink, link.link6))
   completeRules(draft, link)
   const updated = withEgress(draft, uplink, link.routed.addresses)
   if (!isDeepStrictEqual(uplink, updated)) draft.put('uplink', updated)

@@ -1,18 +1,20 @@
 /**
  * IPv6 on an uplink: link addresses derived from the IPv4 addresses, and NAT66 for addresses that are not
- * routed (routed-subnet.ts). It is enabled when a network of the router has IPv6. Tenants behind a provider
- * are not supported.
+ * routed (routed-subnet.ts). It is enabled when a network of the router or of a tenant has IPv6. A tenant link
+ * (tenant.ts) uses the same addresses and rules.
  */
 
 import { formatIpv6, parseIp } from '../../packet/address.ts'
 import { isIpv6 } from '../../topology/cidr.ts'
 import { hostOnlySubnets } from '../../topology/host-access.ts'
-import type { Condition, RouterPort, Rule, Uplink } from '../../topology/model.ts'
+import type { Condition, Network, RouterPort, Rule, Uplink } from '../../topology/model.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { uplinkChains, uplinkRoute } from '../../topology/uplink.ts'
 import { defaultWeight } from './addressing.ts'
-import { attachedNetworks, hostIp, hostOnlyNetworks, routerAddressOf, routesOf } from './link.ts'
+import { hostIp, hostOnlyNetworks, routerAddressOf, routesOf, servedNetworks } from './link.ts'
 import type { LinkPortMapping } from './port-mapping.ts'
+import { egressesViaProvider } from './select.ts'
+import { tenantPortOf } from './tenant-address.ts'
 import type { PortRange } from './uplink-rule.ts'
 import {
   dnatTo,
@@ -34,13 +36,24 @@ export function link6Of(reader: Reader, uplink: Uplink): LinkAddresses | undefin
   const hostOnly = hostOnlyNetworks(reader, uplink.host, uplink.router).flatMap(hostOnlySubnets)
   if (!hasEgress6(reader, uplink) && !hostOnly.some(({ subnet }) => isIpv6(subnet)))
     return undefined
-  return { inside: embed(routerAddressOf(uplink)), outside: embed(hostIp(uplink)) }
+  return derived6({ inside: routerAddressOf(uplink), outside: hostIp(uplink) })
+}
+
+/** Returns the IPv6 addresses that correspond to a link's IPv4 addresses. */
+export function derived6({ inside, outside }: LinkAddresses): LinkAddresses {
+  return { inside: embed(inside), outside: embed(outside) }
 }
 
 function hasEgress6(reader: Reader, { router }: Uplink): boolean {
-  return attachedNetworks(reader, router).some(({ subnets6 }) =>
-    subnets6.some(({ gateway }) => gateway !== undefined),
+  const hasTenantLink6 = (tenant = '') => tenantPortOf(reader, tenant)?.addresses6 !== undefined
+  return servedNetworks(reader, router).some((network) =>
+    network.router === router ? hasGateway6(network) : hasTenantLink6(network.router),
   )
+}
+
+/** Returns whether a network has IPv6 with a gateway. */
+export function hasGateway6({ subnets6 }: Network): boolean {
+  return subnets6.some(({ gateway }) => gateway !== undefined)
 }
 
 /** Returns an address with the prefix length of the link. */
@@ -111,50 +124,50 @@ function publishedRule6(
 
 const ipv6PositionOffset = 0x2_0000
 
-/** Returns whether the IPv6 default route is in the desired state. */
-export function hasDesiredRoute6(
-  reader: Reader,
-  uplink: Uplink,
-  link: LinkAddresses | undefined,
-): boolean {
-  const hasManagedRoute = reader.get('route', routeId(uplink)) !== undefined
-  return hasManagedRoute === (link !== undefined && needsDefaultRoute6(reader, uplink))
+/** The port of an IPv6 default route, which is an uplink or a tenant link. */
+interface Exit {
+  readonly id: string
+  readonly router: string
+}
+
+/** Returns whether the IPv6 default route is in the desired state. It exists if `gateway` is defined. */
+export function hasDesiredRoute6(reader: Reader, exit: Exit, gateway: string | undefined): boolean {
+  return reader.get('route', routeId(exit))?.gateway === gateway
 }
 
 /** Creates or removes the IPv6 default route. */
-export function completeRoute6(
-  draft: Draft,
-  uplink: Uplink,
-  link: LinkAddresses | undefined,
-): void {
-  if (hasDesiredRoute6(draft, uplink, link)) return
-  if (link === undefined || !needsDefaultRoute6(draft, uplink)) {
-    draft.delete('route', routeId(uplink))
-    return
-  }
-  draft.put('route', {
-    id: routeId(uplink),
-    router: uplink.router,
-    src: anywhere6,
-    dst: anywhere6,
-    action: 'port',
-    port: uplink.id,
-    gateway: link.outside,
-    weight: defaultWeight,
-  })
+export function completeRoute6(draft: Draft, exit: Exit, gateway: string | undefined): void {
+  if (hasDesiredRoute6(draft, exit, gateway)) return
+  const [id, { router }] = [routeId(exit), exit]
+  const route = { id, router, src: anywhere6, dst: anywhere6, port: exit.id, weight: defaultWeight }
+  if (gateway === undefined) draft.delete('route', id)
+  else draft.put('route', { ...route, action: 'port', gateway })
 }
 
 function routeId({ id }: { readonly id: string }): string {
   return `${uplinkRoute(id)}6`
 }
 
-/** Returns whether a network needs IPv6 egress, and the router has no IPv6 default route but those of its uplinks. */
-function needsDefaultRoute6(reader: Reader, uplink: Uplink): boolean {
-  if (!hasEgress6(reader, uplink)) return false
-  return !routesOf(reader, uplink.router).some(
-    (route) =>
-      route.dst === anywhere6 &&
-      route.src === anywhere6 &&
-      (route.port === undefined || route.id !== routeId({ id: route.port })),
+/** Returns the gateway of an uplink's IPv6 default route, or undefined if it must have none. */
+export function gateway6Of(
+  reader: Reader,
+  uplink: Uplink,
+  link: LinkAddresses | undefined,
+): string | undefined {
+  const { router } = uplink
+  if (link === undefined || !hasEgress6(reader, uplink) || hasOperatorDefault6(reader, router))
+    return undefined
+  const usesProvider =
+    tenantPortOf(reader, router)?.addresses6 !== undefined && egressesViaProvider(reader, router)
+  return usesProvider ? undefined : link.outside
+}
+
+/** Returns whether a router has an IPv6 default route other than those of its uplinks and its tenant link. */
+export function hasOperatorDefault6(reader: Reader, router: string): boolean {
+  return routesOf(reader, router).some(
+    ({ id, src, dst, port }) =>
+      dst === anywhere6 &&
+      src === anywhere6 &&
+      (port === undefined || id !== routeId({ id: port })),
   )
 }

@@ -5,8 +5,10 @@
  *  whether a member keeps its connections   the member's tag: its established connections
  *  a member's share of new connections      the pool's tag: the selection for new connections
  */
-import { parseIp } from '../../packet/address.ts'
+import { parseIp, parseIpv6 } from '../../packet/address.ts'
+import { wordsOf6 } from '../../packet/address6.ts'
 import { protoTcp, protoUdp } from '../../packet/extract.ts'
+import { isIpv6 } from '../../topology/cidr.ts'
 import type {
   BalancerPool,
   HealthMonitor,
@@ -24,7 +26,8 @@ import {
   VirtualVip,
 } from '../device/balancer.ts'
 import type { Monitored, VirtualRouter } from '../device/device.ts'
-import { poolTag, serverTag, type Tag } from '../table/tag.ts'
+import type { AddressBook } from '../state/address-book.ts'
+import { type AnyAddress, poolTag, serverTag, type Tag } from '../table/tag.ts'
 import { invalidateDevice } from './learned.ts'
 
 const kinds: ReadonlySet<Kind> = new Set([
@@ -46,6 +49,11 @@ export class Balancers {
   #monitored: readonly Monitored[] | undefined
   /** The routers that have an active load balancer. */
   readonly #routers = new Set<VirtualRouter>()
+  readonly #book: AddressBook
+
+  constructor(book: AddressBook) {
+    this.#book = book
+  }
 
   /** Applies a batch after the routers. */
   apply(
@@ -60,6 +68,11 @@ export class Balancers {
       const router = routers.get(id)
       if (router !== undefined) this.#renew(router, tags)
     }
+    for (const router of touched.size === 0 ? [] : this.#routers) {
+      if (routers.get(router.id) === router) continue
+      this.#routers.delete(router)
+      this.#replaceNumbers(router.balancer6, undefined)
+    }
   }
 
   /** The members that have a health monitor. The same array is returned until they change. */
@@ -73,7 +86,7 @@ export class Balancers {
       if (router === undefined) return []
       // A member without a fixed port cannot be probed.
       if (member.port === anyPort) return []
-      return [{ member, address: parseIp(member.address) ?? 0, router, monitor }]
+      return [{ member, address: addressOf(member), router, monitor }]
     })
     return this.#monitored
   }
@@ -84,13 +97,15 @@ export class Balancers {
   }
 
   *vips(): IterableIterator<VirtualVip> {
-    for (const { balancer } of this.#routers) yield* balancer?.vips ?? []
+    for (const { balancer, balancer6 } of this.#routers) {
+      yield* balancer?.vips ?? []
+      yield* balancer6?.vips ?? []
+    }
   }
 
   /** Expires the session affinity of idle clients. */
   sweep(nowMs: number): void {
-    for (const { balancer } of this.#routers)
-      for (const vip of balancer?.vips ?? []) vip.sweep(nowMs)
+    for (const vip of this.vips()) vip.sweep(nowMs)
   }
 
   /** Stores a changed object and collects the routers that it affects, before and after the change. */
@@ -136,40 +151,68 @@ export class Balancers {
   }
 
   #renew(router: VirtualRouter, tags: Tag[]): void {
-    const before = router.balancer
     const config = [...this.#balancers.values()].find((one) => one.router === router.id)
-    const after = config?.adminUp === true ? this.#compile(config, before) : undefined
-    if (before === undefined && after === undefined) return
-    router.balancer = after
-    if (after === undefined) this.#routers.delete(router)
+    for (const field of ['balancer', 'balancer6'] as const) {
+      const before = router[field]
+      const after =
+        config?.adminUp === true ? this.#compile(config, field === 'balancer6', before) : undefined
+      if (before === undefined && after === undefined) continue
+      router[field] = after
+      if (field === 'balancer6') this.#replaceNumbers(before, after)
+      if (shapeOf(before) !== shapeOf(after)) invalidateDevice(router, tags)
+      pushChanged(before, after, tags)
+    }
+    if ((router.balancer ?? router.balancer6) === undefined) this.#routers.delete(router)
     else this.#routers.add(router)
-    if (shapeOf(before) !== shapeOf(after)) invalidateDevice(router, tags)
-    pushChanged(before, after, tags)
   }
 
-  #compile(config: LoadBalancer, before: VirtualBalancer | undefined): VirtualBalancer | undefined {
-    const members = new Map<string, VirtualMember[]>()
-    for (const { id, loadBalancer } of this.#pools.values())
-      if (loadBalancer === config.id) members.set(id, [])
+  /** Keeps the addresses of an IPv6 balancer in the address book for as long as it exists. */
+  #replaceNumbers(before: VirtualBalancer | undefined, after: VirtualBalancer | undefined): void {
+    const numbersOf = (one: VirtualBalancer | undefined) =>
+      one === undefined ? [] : [...one.listening.addresses, ...one.serving.addresses]
+    for (const number of numbersOf(after)) this.#book.hold(number)
+    for (const number of numbersOf(before)) this.#book.release(number)
+  }
+
+  #compile(
+    config: LoadBalancer,
+    isV6: boolean,
+    before: VirtualBalancer | undefined,
+  ): VirtualBalancer | undefined {
+    const own = [...this.#vips.values()].filter(
+      (vip) => vip.loadBalancer === config.id && vip.adminUp && isIpv6(vip.address) === isV6,
+    )
+    if (own.length === 0) return undefined
+    const members = new Map(own.map(({ pool }): [string, VirtualMember[]] => [pool, []]))
     for (const member of this.#members.values()) {
       const pool = this.#pools.get(member.pool)
-      if (pool !== undefined) members.get(member.pool)?.push(compileMember(member, pool))
+      if (pool !== undefined && isIpv6(member.address) === isV6)
+        members.get(member.pool)?.push(compileMember(member, pool, this.#book))
     }
-    const vips: VirtualVip[] = []
-    for (const vip of this.#vips.values()) {
-      if (vip.loadBalancer !== config.id || !vip.adminUp) continue
+    const vips = own.map((vip) => {
       const old = before?.vips.find(({ id }) => id === vip.id)
-      vips.push(new VirtualVip(settingsOf(vip, members.get(vip.pool) ?? []), old))
-    }
-    return vips.length === 0 ? undefined : new VirtualBalancer(vips)
+      return new VirtualVip(settingsOf(vip, members.get(vip.pool) ?? [], this.#book), old)
+    })
+    return new VirtualBalancer(vips, isV6 ? this.#book : undefined)
   }
 }
 
-function settingsOf(vip: Vip, members: readonly VirtualMember[]) {
+function addressOf({ address }: Vip | PoolMember): AnyAddress {
+  return parseIp(address) ?? wordsOf6(parseIpv6(address) ?? 0n)
+}
+
+function numberOf(object: Vip | PoolMember, book: AddressBook): number {
+  const address = addressOf(object)
+  return typeof address === 'number' ? address : book.numberOf(...address)
+}
+
+function settingsOf(vip: Vip, members: readonly VirtualMember[], book: AddressBook) {
+  const address = numberOf(vip, book)
   return {
     id: vip.id,
     name: vip.name ?? vip.id,
-    address: parseIp(vip.address) ?? 0,
+    address,
+    addressHash: isIpv6(vip.address) ? book.hashOf(address) : address,
     port: vip.port,
     protocol: protocols[vip.protocol],
     isSticky: vip.persistence === 'sourceIp',
@@ -178,13 +221,14 @@ function settingsOf(vip: Vip, members: readonly VirtualMember[]) {
   }
 }
 
-function compileMember(member: PoolMember, pool: BalancerPool): VirtualMember {
+function compileMember(member: PoolMember, pool: BalancerPool, book: AddressBook): VirtualMember {
   const isWell = member.status !== 'inactive'
   const isUp = pool.adminUp && member.adminUp
   return {
     id: member.id,
     tag: serverTag(member.id),
-    address: parseIp(member.address) ?? 0,
+    address: numberOf(member, book),
+    addressText: member.address,
     port: member.port,
     share: isWell && isUp ? member.weight : 0,
     keeps: isWell,

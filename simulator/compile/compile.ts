@@ -100,6 +100,7 @@ export function compileRouter({ id, name, adminUp }: Router, zone: Zone): Virtua
     exits: createExits(id),
     traces: undefined,
     balancer: undefined,
+    balancer6: undefined,
     probes: undefined,
   }
 }
@@ -145,6 +146,7 @@ export function compileRouterPort(
     macHigh: macHigh(mac),
     macLow: macLow(mac),
     addresses,
+    onLink: (port.onLink ?? []).flatMap((text) => parseIp(text) ?? []),
     gratuitousArp: port.gratuitousArp === true,
     mtu: port.mtu ?? 0,
     neighbors,

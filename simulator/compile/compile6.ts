@@ -1,6 +1,6 @@
 /** Compilation of the IPv6 parts of router ports and routes. */
 import { parseIpv6, parseMac } from '../../packet/address.ts'
-import { linkLocalOf, networkOf6, parseCidr6, wordsOf6 } from '../../packet/address6.ts'
+import { type Cidr6, linkLocalOf, networkOf6, parseCidr6, wordsOf6 } from '../../packet/address6.ts'
 import type { Route, RouterPort } from '../../topology/model.ts'
 import type {
   Advertisement,
@@ -33,6 +33,7 @@ export function compileRouterPort6(port: RouterPort): RouterPort6 | undefined {
   return {
     addresses,
     linkLocal,
+    onLink: (port.onLink ?? []).flatMap((text) => parseIpv6(text) ?? []).map(wordsOf6),
     neighbors,
     learned: new AddressTable(),
     remoteNeighbors: new AddressTable(),
@@ -42,7 +43,7 @@ export function compileRouterPort6(port: RouterPort): RouterPort6 | undefined {
       .filter(isRouted)
       .map((own, at) => localRoute(`local6:${port.id}:${at}`, own)),
     routes: new Set(),
-    advertisement: compileAdvertisement(port),
+    advertisement: compileAdvertisement(port, configured.filter(isRouted)),
     advertiseMs: 0,
   }
 }
@@ -85,15 +86,30 @@ export function compileRoute6(
   }
 }
 
-function compileAdvertisement({ advertisement }: RouterPort): Advertisement | undefined {
+function compileAdvertisement(
+  { advertisement }: RouterPort,
+  own: readonly Cidr6[],
+): Advertisement | undefined {
   if (advertisement?.enabled !== true) return undefined
   const interval = advertisement.intervalSeconds ?? defaults.interval
+  const { autonomous: byDefault = true } = advertisement
+  const listed = advertisement.prefixes?.flatMap(({ prefix, autonomous }) => {
+    const cidr = parseCidr6(prefix)
+    return cidr === undefined ? [] : { cidr, autonomous }
+  })
+  const prefixes = listed ?? own.map((cidr) => ({ cidr, autonomous: undefined }))
   return {
     interval,
     lifetime: advertisement.lifetimeSeconds ?? 3 * interval,
     managed: advertisement.managed === true,
     otherConfiguration: advertisement.otherConfiguration === true,
-    autonomous: advertisement.autonomous !== false,
+    prefixes: prefixes.map(({ cidr, autonomous = byDefault }) => ({
+      address: networkOf6(cidr),
+      prefixLength: cidr.prefixLength,
+      // SLAAC needs 64 bits for the interface identifier (RFC 4862).
+      autonomous: autonomous && cidr.prefixLength === 64,
+    })),
+    dnsServers: (advertisement.dnsServers ?? []).flatMap((text) => parseIpv6(text) ?? []),
     valid: advertisement.validSeconds ?? defaults.valid,
     preferred: advertisement.preferredSeconds ?? defaults.preferred,
   }

@@ -1,7 +1,10 @@
 /** Compilation of DHCP subnets and hosts into a lease for each bridge and MAC address. */
-import { parseCidr, parseIp, parseMac } from '../../packet/address.ts'
+
+import { parseCidr, parseIp, parseIpv6, parseMac } from '../../packet/address.ts'
 import { encodeNamedOption } from '../../packet/dhcp-named-option.ts'
 import type { DhcpLease } from '../../packet/dhcp-reply.ts'
+import type { Dhcp6Lease } from '../../packet/dhcp6-reply.ts'
+import { isIpv6 } from '../../topology/cidr.ts'
 import type { DhcpHost, DhcpSubnet } from '../../topology/model.ts'
 import type { Change } from '../../topology/store/store.ts'
 import type { VirtualBridge } from '../device/device.ts'
@@ -9,6 +12,8 @@ import { addressTag, dhcpTag, type Tag } from '../table/tag.ts'
 import { invalidateDevice } from './learned.ts'
 
 const daySeconds = 86_400
+/** The number of a client's IPv6 addresses that fit into a message with its options. */
+const addresses6Max = 16
 
 /** Maintains the DHCP service of each bridge. */
 export class DhcpServices {
@@ -78,13 +83,16 @@ export class DhcpServices {
     const before = bridge.dhcp
     const subnets = this.#subnetsOf(bridge.id)
     const servers = subnets.map(serverOf).filter((server) => server !== undefined)
-    bridge.dhcp = subnets.length === 0 ? undefined : { servers, leases: new Map() }
-    if (String(before?.servers) !== String(bridge.dhcp?.servers)) {
+    const leases6 = subnets.some(({ subnet }) => isIpv6(subnet)) ? new Map() : undefined
+    bridge.dhcp = subnets.length === 0 ? undefined : { servers, leases: new Map(), leases6 }
+    const hasSameFamilies = (before?.leases6 === undefined) === (leases6 === undefined)
+    if (!hasSameFamilies || String(before?.servers) !== String(bridge.dhcp?.servers)) {
       invalidateDevice(bridge, tags)
       for (const server of [...(before?.servers ?? []), ...servers])
         tags.push(addressTag(bridge.id, server))
     }
-    for (const mac of before?.leases.keys() ?? []) tags.push(dhcpTag(bridge.id, mac))
+    for (const leases of [before?.leases, before?.leases6])
+      for (const mac of leases?.keys() ?? []) tags.push(dhcpTag(bridge.id, mac))
     for (const { id } of subnets)
       for (const host of this.#bySubnet.get(id) ?? []) {
         const mac = this.#hosts.get(host)?.mac
@@ -104,16 +112,19 @@ export class DhcpServices {
     const mac = parseMac(text)
     if (mac === undefined || dhcp === undefined) return
     const hosts = [...(this.#byMac.get(text) ?? [])].flatMap((id) => this.#hosts.get(id) ?? [])
-    let lease: DhcpLease | undefined
-    // If several subnets have the client, the one with the lowest id wins.
-    for (const host of hosts.sort(
-      (a, b) => Number(a.subnet > b.subnet) - Number(a.subnet < b.subnet),
-    )) {
-      const subnet = this.#subnets.get(host.subnet)
-      if (subnet?.enabled !== true || subnet.bridge !== bridge.id) continue
-      lease = compileLease(this.#offers.get(subnet.id), host, bridge.clientMtu)
-      break
-    }
+    const served = hosts
+      .sort((a, b) => Number(a.subnet > b.subnet) - Number(a.subnet < b.subnet))
+      .flatMap((host) => {
+        const subnet = this.#subnets.get(host.subnet)
+        return subnet?.enabled === true && subnet.bridge === bridge.id ? { host, subnet } : []
+      })
+    // If several IPv4 subnets have the client, the one with the lowest id wins.
+    const first = served.find(({ host }) => !isIpv6(host.address))
+    const lease =
+      first && compileLease(this.#offers.get(first.subnet.id), first.host, bridge.clientMtu)
+    const served6 = served.filter(({ host }) => isIpv6(host.address))
+    if (served6.length === 0) dhcp.leases6?.delete(mac)
+    else dhcp.leases6?.set(mac, compileLease6(served6))
     if (lease === undefined) dhcp.leases.delete(mac)
     else dhcp.leases.set(mac, lease)
     tags.push(dhcpTag(bridge.id, mac))
@@ -167,6 +178,25 @@ function compileLease(
     domain,
     name: host.name,
     extra: (host.options ?? []).map(({ option, value }) => encodeNamedOption(option, value)),
+  }
+}
+
+/** A client gets its addresses of all subnets. For each other setting, the first subnet that has it wins. */
+function compileLease6(
+  served: readonly { readonly host: DhcpHost; readonly subnet: DhcpSubnet }[],
+): Dhcp6Lease {
+  const named = [
+    ...served.flatMap(({ host }) => host.options ?? []),
+    ...served.flatMap(({ subnet: { dnsServers = [], domain } }) => [
+      ...(dnsServers.length === 0 ? [] : [{ option: 'dns-server', value: dnsServers.join() }]),
+      ...(domain === undefined ? [] : [{ option: 'domain-search', value: domain }]),
+    ]),
+  ]
+  const all = named.map(({ option, value }) => encodeNamedOption(option, value, 6))
+  return {
+    addresses: served.slice(0, addresses6Max).flatMap(({ host }) => parseIpv6(host.address) ?? []),
+    leaseSeconds: Math.min(...served.map(({ subnet }) => subnet.leaseSeconds ?? daySeconds)),
+    options: all.filter(({ code }, at) => all.findIndex((one) => one.code === code) === at),
   }
 }
 

@@ -4,14 +4,16 @@
  * linked port runs on the host of its binding (topology/bgp.ts). The daemon's interface is bound like a
  * port's.
  */
-import { contains, parseIp } from '../../packet/address.ts'
+import { contains, parseIp, parseIpv6 } from '../../packet/address.ts'
+import { contains6 } from '../../packet/address6.ts'
 import { isSpeakerBinding, speakerInterface } from '../../topology/bgp.ts'
 import type { BgpPeer, Binding } from '../../topology/model.ts'
 import type { Change } from '../../topology/store/store.ts'
 import type { Speaker, VirtualPort, VirtualRouterPort } from '../device/device.ts'
 import type { RemotePort } from '../device/remote.ts'
-import { Distinguisher } from '../table/distinguisher.ts'
+import { Distinguisher, Distinguisher6 } from '../table/distinguisher.ts'
 import { type Tag, vportTag } from '../table/tag.ts'
+import { wordsOf } from './compile.ts'
 
 /** The prefix of the binding ids of daemons. No port id can start with it. */
 const prefix = '/bgp/'
@@ -28,7 +30,7 @@ export interface SpeakerWorld {
 
 interface Wanted {
   readonly port: VirtualRouterPort
-  readonly peers: readonly number[]
+  readonly peers: readonly string[]
   readonly isHere: boolean
 }
 
@@ -148,8 +150,8 @@ export class Speakers {
       const port = ports.get(id)
       const place = this.#places.get(id)
       if (port?.kind !== 'router' || (port.peer === undefined) !== (place === undefined)) continue
-      const near = peers.filter(({ router }) => router === port.router.id).flatMap(addressOf)
-      const on = near.filter((address) => port.addresses.some((cidr) => contains(cidr, address)))
+      const near = peers.filter(({ router }) => router === port.router.id)
+      const on = near.map(({ address }) => address).filter((address) => isInSubnetOf(port, address))
       const isHere = place === undefined || place === host
       if (on.length > 0) wanted.set(id, { port, peers: on, isHere })
     }
@@ -163,14 +165,20 @@ export class Speakers {
     tags: Tag[],
     changed: string[],
   ): void {
-    const text = peers.toSorted((a, b) => a - b).join()
+    const text = peers.toSorted().join()
     const known = this.#speaking.get(id)
     if (known?.port === port && known.text === text) return
     const one = { port, text, isHere, vport: known?.vport ?? 0 }
     this.#speaking.set(id, one)
     const name = prefix + id
+    const peers6 = wordsOf(peers)
+    const own6 = (port.ipv6?.addresses ?? []).map(({ words }) => words)
     port.speaker = {
-      peers: new Set(peers.map((address) => address | 0)),
+      peers: new Set(peers.flatMap((text) => parseIp(text) ?? []).map((address) => address | 0)),
+      ipv6:
+        peers6.length === 0
+          ? undefined
+          : { peers: new Distinguisher6(peers6), own: new Distinguisher6(own6) },
       own: new Distinguisher(port.addresses.map(({ address }) => address)),
       vport: 0,
       output: undefined,
@@ -209,7 +217,8 @@ export class Speakers {
   }
 }
 
-function addressOf({ address }: BgpPeer): readonly number[] {
-  const number = parseIp(address)
-  return number === undefined ? [] : [number]
+function isInSubnetOf({ addresses, ipv6 }: VirtualRouterPort, text: string): boolean {
+  const [address, address6] = [parseIp(text), parseIpv6(text)]
+  if (address !== undefined) return addresses.some((cidr) => contains(cidr, address))
+  return address6 !== undefined && ipv6?.addresses.some((own) => contains6(own, address6)) === true
 }

@@ -86,7 +86,7 @@ export class VirtualTopology {
   readonly portPolicies: PortPolicies
   readonly dnsClients: DnsClients
   readonly #roles = new PortRoles()
-  readonly balancers = new Balancers()
+  readonly balancers = new Balancers(this.state.book)
   readonly #speakers = new Speakers()
   readonly vteps = new Vteps()
   readonly peers: Peers

@@ -1,7 +1,8 @@
 /** Queries on the addresses of a router port. */
 import { type Cidr, contains } from '../../packet/address.ts'
 import { commonBits, equalWords6, type Words6 } from '../../packet/address6.ts'
-import type { PortAddress6, VirtualRouterPort } from './device.ts'
+import type { AnyAddress } from '../table/tag.ts'
+import type { PortAddress6, VirtualRouter, VirtualRouterPort } from './device.ts'
 
 /** Returns whether the port has an IPv4 address. */
 export function hasAddress(port: VirtualRouterPort, address: number): boolean {
@@ -9,10 +10,10 @@ export function hasAddress(port: VirtualRouterPort, address: number): boolean {
   return false
 }
 
-/** Returns whether an IPv4 address is in one of the port's subnets. */
+/** Returns whether an IPv4 address is in one of the port's subnets, or is declared to be on its link. */
 export function sharesLink(port: VirtualRouterPort, address: number): boolean {
   for (const cidr of port.addresses) if (contains(cidr, address)) return true
-  return false
+  return port.onLink.includes(address)
 }
 
 /** Returns the source for packets to `address`: the port's address in that subnet, or else its first address. */
@@ -27,7 +28,11 @@ export function hasAddress6({ ipv6 }: VirtualRouterPort, words: Words6): boolean
 
 /** Returns whether an IPv6 address is in one of the port's subnets, including the link-local subnet. */
 export function sharesLink6({ ipv6 }: VirtualRouterPort, words: Words6): boolean {
-  return ipv6?.addresses.some((own) => isIn(own, words)) === true
+  if (ipv6 === undefined) return false
+  return (
+    ipv6.addresses.some((own) => isIn(own, words)) ||
+    ipv6.onLink.some((one) => equalWords6(one, words))
+  )
 }
 
 /** The IPv6 equivalent of `sourceFor`. */
@@ -37,4 +42,10 @@ export function sourceFor6({ ipv6 }: VirtualRouterPort, words: Words6): PortAddr
 
 function isIn({ words, prefixLength }: PortAddress6, other: Words6): boolean {
   return commonBits(words, 0, other) >= prefixLength
+}
+
+/** Returns whether an address of either family belongs to a VIP of the router. */
+export function isVipOf({ balancer, balancer6 }: VirtualRouter, address: AnyAddress): boolean {
+  if (typeof address === 'number') return balancer?.listens(address) === true
+  return balancer6?.ipv6?.listening.has(address) === true
 }

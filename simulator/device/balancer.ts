@@ -5,8 +5,11 @@
  * member's id, and the highest score wins. All hosts therefore agree, and adding or removing a member moves
  * only that member's connections. For weight w the score is -w / ln(h), with the hash h between 0 and 1,
  * which makes the wins proportional to w.
+ *
+ * A router has a balancer for each address family. As in flow state, an IPv6 address is a number in the address book.
  */
-import { Distinguisher } from '../table/distinguisher.ts'
+import type { AddressBook } from '../state/address-book.ts'
+import { Distinguisher, Distinguisher6 } from '../table/distinguisher.ts'
 import { NamedPorts } from '../table/port-bits.ts'
 import { Spread } from '../table/spread.ts'
 import type { Tag } from '../table/tag.ts'
@@ -31,6 +34,7 @@ export interface VirtualMember {
   readonly id: string
   readonly tag: Tag
   readonly address: number
+  readonly addressText: string
   readonly port: number
   /** The member's weight for new connections, or 0 if it must not get any. */
   readonly share: number
@@ -55,6 +59,8 @@ export interface VipSettings {
   readonly id: string
   readonly name: string
   readonly address: number
+  /** A number for the address that is equal on all hosts. */
+  readonly addressHash: number
   readonly port: number
   readonly protocol: number
   readonly isSticky: boolean
@@ -67,6 +73,7 @@ export class VirtualVip implements VipSettings {
   readonly id: string
   readonly name: string
   readonly address: number
+  readonly addressHash: number
   readonly port: number
   readonly protocol: number
   readonly isSticky: boolean
@@ -87,6 +94,7 @@ export class VirtualVip implements VipSettings {
     this.id = settings.id
     this.name = settings.name
     this.address = settings.address
+    this.addressHash = settings.addressHash
     this.port = settings.port
     this.protocol = settings.protocol
     this.isSticky = settings.isSticky
@@ -182,12 +190,20 @@ export class VirtualVip implements VipSettings {
   }
 }
 
-/** The VIPs of one router, indexed for lookup. */
+/** The VIPs of one router and address family, indexed for lookup. */
 export class VirtualBalancer {
   readonly vips: readonly VirtualVip[]
   /** The VIP addresses and the member addresses. */
   readonly listening: Distinguisher
   readonly serving: Distinguisher
+  /** The same for IPv6. Undefined in an IPv4 balancer. */
+  readonly ipv6:
+    | {
+        readonly book: AddressBook
+        readonly listening: Distinguisher6
+        readonly serving: Distinguisher6
+      }
+    | undefined
   /** The VIP ports. */
   readonly ports = new NamedPorts()
   /**
@@ -199,11 +215,17 @@ export class VirtualBalancer {
   /** The members' protocols and ports by address. */
   readonly #servers = new Map<number, Set<number>>()
 
-  constructor(vips: readonly VirtualVip[]) {
+  /** `book` is given for IPv6. */
+  constructor(vips: readonly VirtualVip[], book?: AddressBook) {
     this.vips = vips
     const members = vips.flatMap((vip) => vip.members)
     this.listening = new Distinguisher(vips.map(({ address }) => address))
     this.serving = new Distinguisher(members.map(({ address }) => address))
+    const wordsOf = ({ addresses }: Distinguisher) =>
+      new Distinguisher6(
+        addresses.map((number) => book?.wordsOf(number)).filter((words) => words !== undefined),
+      )
+    this.ipv6 = book && { book, listening: wordsOf(this.listening), serving: wordsOf(this.serving) }
     let fits = vips.every((vip) => vip.members.length <= limits.spreadMembers)
     for (const vip of vips) {
       this.ports.add(vip.port)

@@ -2,10 +2,12 @@
  * The compiled forms of ports, bridges, routers and chains. compile/ creates them from stored objects. They
  * refer to each other, so they share one file. Their behavior is in port.ts, bridge.ts, router.ts and chain/.
  */
+
 import type { Action } from '../../packet/action.ts'
 import type { Cidr } from '../../packet/address.ts'
-import type { Words6 } from '../../packet/address6.ts'
+import type { Cidr6, Words6 } from '../../packet/address6.ts'
 import type { DhcpLease } from '../../packet/dhcp-reply.ts'
+import type { Dhcp6Lease } from '../../packet/dhcp6-reply.ts'
 import type {
   HealthMonitor,
   Mirror,
@@ -15,7 +17,7 @@ import type {
 } from '../../topology/model.ts'
 import type { Zone } from '../state/zones.ts'
 import type { AddressTable } from '../table/address-table.ts'
-import type { Distinguisher } from '../table/distinguisher.ts'
+import type { Distinguisher, Distinguisher6 } from '../table/distinguisher.ts'
 import type { Memberships } from '../table/group-table.ts'
 import type { MacTable } from '../table/mac-table.ts'
 import type { NamedPorts } from '../table/port-bits.ts'
@@ -159,6 +161,8 @@ export interface VirtualRouterPort extends PortState {
   readonly macHigh: number
   readonly macLow: number
   readonly addresses: readonly Cidr[]
+  /** The neighbors outside the port's subnets. */
+  readonly onLink: readonly number[]
   /** Whether the addresses are announced with gratuitous ARP. */
   readonly gratuitousArp: boolean
   /** The egress MTU, or 0 to use that of the link. */
@@ -195,8 +199,9 @@ export interface VirtualRouter extends Filtered {
   readonly routes6: RouteTable6<VirtualRouterPort>
   readonly exits: Exits
   traces: readonly VirtualTrace[] | undefined
-  /** Undefined unless the router has an active load balancer. */
+  /** Each is undefined unless the router has an active VIP of that address family. */
   balancer: VirtualBalancer | undefined
+  balancer6: VirtualBalancer | undefined
   /** The pending health checks by source port. */
   probes: Map<number, Probe> | undefined
 }
@@ -238,6 +243,8 @@ export interface RouterPort6 {
   /** The configured addresses, followed by the link-local address derived from the MAC address. */
   readonly addresses: readonly PortAddress6[]
   readonly linkLocal: PortAddress6
+  /** The neighbors outside the port's subnets. */
+  readonly onLink: readonly Words6[]
   /** The static and the learned neighbors. */
   readonly neighbors: AddressTable<number>
   readonly learned: AddressTable<LearnedNeighbor>
@@ -266,7 +273,8 @@ export interface Advertisement {
   readonly lifetime: number
   readonly managed: boolean
   readonly otherConfiguration: boolean
-  readonly autonomous: boolean
+  readonly prefixes: readonly (Cidr6 & { readonly autonomous: boolean })[]
+  readonly dnsServers: readonly bigint[]
   readonly valid: number
   readonly preferred: number
 }
@@ -283,6 +291,8 @@ export interface Speaker {
   readonly peers: ReadonlySet<number>
   /** The port's own addresses. */
   readonly own: Distinguisher
+  /** The same for IPv6, or undefined if the port has no IPv6 peer. */
+  readonly ipv6: { readonly peers: Distinguisher6; readonly own: Distinguisher6 } | undefined
   /** 0 while the daemon's interface does not exist. */
   vport: number
   /** The action that outputs to the daemon. */
@@ -297,6 +307,8 @@ export interface DhcpService {
   readonly servers: readonly number[]
   /** Keyed by MAC address. */
   readonly leases: Map<number, DhcpLease>
+  /** The same for DHCPv6. Undefined if no IPv6 subnet is enabled. */
+  readonly leases6: Map<number, Dhcp6Lease> | undefined
 }
 
 /** The health check state of a pool member. */
@@ -308,7 +320,9 @@ export interface Probe {
   sourcePort: number
   /** Set when the simulator sees the reply. */
   hasReplied: boolean
+  /** The numbers of consecutive failures and successes. One of them is 0. */
   failures: number
+  successes: number
   /** The router port through which the member was last probed. */
   port: VirtualRouterPort | undefined
 }
@@ -316,7 +330,7 @@ export interface Probe {
 /** A pool member with its health monitor. */
 export interface Monitored {
   readonly member: PoolMember
-  readonly address: number
+  readonly address: AnyAddress
   readonly router: string
   readonly monitor: HealthMonitor
 }

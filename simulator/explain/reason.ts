@@ -169,7 +169,7 @@ const dropReasons = {
     label: 'a fragment cannot be balanced',
   },
   'balancer-not-ipv4': {
-    text: 'load balancing supports only IPv4',
+    text: 'the datapath balances only IPv4',
     label: 'only IPv4 is balanced',
   },
   'balancer-changed': {
@@ -366,7 +366,7 @@ const dropReasons = {
     label: 'the routing daemon uses another MAC address',
   },
   'daemon-not-ipv4': {
-    text: 'the routing daemon may send only untagged IPv4 and ARP',
+    text: 'the routing daemon may send only untagged IPv4 and ARP, and IPv6 if it has an IPv6 peer',
     label: 'the routing daemon speaks IPv4 only',
   },
   'metadata-not-ipv4': {

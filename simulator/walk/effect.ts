@@ -3,6 +3,7 @@
 import type { Action } from '../../packet/action.ts'
 import type { Words6 } from '../../packet/address6.ts'
 import type { DhcpLease } from '../../packet/dhcp-reply.ts'
+import type { Dhcp6Lease } from '../../packet/dhcp6-reply.ts'
 import type { VirtualVip } from '../device/balancer.ts'
 import type { Probe, VirtualBridgePort, VirtualPort, VirtualRouterPort } from '../device/device.ts'
 import type { DropReason } from '../explain/reason.ts'
@@ -87,7 +88,7 @@ export type Effect =
   | {
       readonly kind: 'dhcp'
       readonly port: VirtualBridgePort
-      readonly lease: DhcpLease
+      readonly lease: DhcpLease | Dhcp6Lease
       readonly serverMac: number
       /** The rewrites before the packet reached the port, for example by a trunk. */
       readonly changes: readonly Action[]

@@ -3,6 +3,7 @@
  * The dependencies are the header bits that were read and the tags of the state that was used.
  */
 
+import { addressAt } from '../../packet/address6.ts'
 import { protoNone, protoUnreadable } from '../../packet/extension.ts'
 import { etherTypeIpv4, etherTypeIpv6, protoIcmp, protoIcmpv6 } from '../../packet/extract.ts'
 import {
@@ -44,7 +45,7 @@ import {
 import type { DropReason, Reason } from '../explain/reason.ts'
 import type { TraceStep } from '../explain/step.ts'
 import { echo4, echo6 } from '../state/tuple.ts'
-import type { Distinguisher } from '../table/distinguisher.ts'
+import type { Distinguisher, Distinguisher6 } from '../table/distinguisher.ts'
 import type { Exclusions, GuardBuilder } from '../table/guard.ts'
 import type { PortBits } from '../table/port-bits.ts'
 import type { Tag } from '../table/tag.ts'
@@ -268,6 +269,17 @@ export class Walk {
   seeIpDstAmong(set: Distinguisher): void {
     if (this.guard?.dst === undefined) this.seeIpDst(set.bitsFor(ipDst(this.work)))
     else excludeAll(this.guard.dst, set)
+  }
+
+  /** Like `seeIpSrcAmong`, for either IPv6 address. Returns whether the address is in the set. */
+  isIpv6Among(at: typeof ipSrcWord | typeof ipDstWord, set: Distinguisher6): boolean {
+    const address = addressAt(this.work, at)
+    const exclusions = at === ipSrcWord ? this.guard?.src : this.guard?.dst
+    if (exclusions !== undefined)
+      for (const one of set.addresses) exclusions.excludeSubnet(one, 128)
+    else if (at === ipSrcWord) this.seeIpv6Src(set.bitsFor(address))
+    else this.seeIpv6Dst(set.bitsFor(address))
+    return set.has(address)
   }
 
   /** IPv6 addresses start in the same word as IPv4 addresses. */

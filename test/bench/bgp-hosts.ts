@@ -4,13 +4,15 @@
  *   host 2     host 1 (gateway) ─ up1 ═ eth0 in hs-r1 (AS 3)
  */
 import { readdirSync, readFileSync } from 'node:fs'
+import { shared } from '../lab/bgp-gateways.ts'
 import { startRouter } from '../lab/bgp-world.ts'
 import { Hosts, hostName } from '../lab/hosts.ts'
-import { guest, type Stage } from '../lab/stage.ts'
+import type { Stage } from '../lab/stage.ts'
 import { BenchError, countLearned, measureLearning, until } from './bgp-learn.ts'
 import type { Row } from './row.ts'
 
 const router = 'hs-r1'
+const { sh } = shared
 
 export async function benchBgpHosts(): Promise<Row[]> {
   const hosts = await Hosts.open({ count: 2 })
@@ -31,12 +33,6 @@ export async function benchBgpHosts(): Promise<Row[]> {
     }
     await hosts.close()
   }
-}
-
-/** Runs a script outside the hosts, because a namespace created on one host is invisible to the others. */
-async function sh(script: string): Promise<string> {
-  const { code, stdout, stderr } = await guest.run('sh', '-c', script)
-  return code === 0 ? stdout : `${stdout}${stderr} (status ${code})`
 }
 
 async function furnish(hosts: Hosts): Promise<void> {

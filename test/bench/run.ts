@@ -1,6 +1,6 @@
 /**
- * `npm run bench [sim|guest|ovs|ct|flows|state|endpoints|cli|bgp|bgp-hosts|docker|conn|trace|hosts|commit|plugin|
- * swarm|masks|qos|vtep|console|openstack|growth|idle|policy|encryption|scale]`, or several of them: a table,
+ * `npm run bench [sim|guest|ovs|ct|flows|state|endpoints|cli|bgp|bgp-hosts|bgp-gateways|docker|conn|trace|hosts|commit|
+ * plugin|swarm|masks|qos|vtep|console|openstack|growth|idle|policy|encryption|scale]`, or several of them: a table,
  * and build/bench.json. `scale` takes minutes and is measured only when it is named. `inside`, `outside`, `fast-path`,
  * `flood` and `first` are the parts of `conn`.
  */
@@ -9,6 +9,7 @@ import { mkdirSync, writeFileSync } from 'node:fs'
 import type { Download } from '../downloads/catalog.ts'
 import { fetchDownloads } from '../downloads/fetch.ts'
 import { benchBgp } from './bgp.ts'
+import { benchBgpGateways } from './bgp-gateways.ts'
 import { benchBgpHosts } from './bgp-hosts.ts'
 import { benchRealChurn } from './churn-real.ts'
 import { benchCli } from './cli.ts'
@@ -71,6 +72,7 @@ const benches: readonly Bench[] = [
   { names: ['cli'], run: benchCli },
   { names: ['bgp'], needs: ['packages'], run: benchBgp },
   { names: ['bgp-hosts'], needs: ['packages'], run: benchBgpHosts },
+  { names: ['bgp-gateways'], needs: ['packages'], run: benchBgpGateways },
   { names: ['docker'], needs: ['packages'], run: benchDocker },
   { names: ['conn', 'inside'], needs: ['packages'], run: benchConnections },
   { names: ['conn', 'outside'], needs: ['packages'], run: () => benchOutside('off') },

@@ -139,6 +139,7 @@ test('changed networks become incremental commands, and an equal configuration n
     'no network 172.16.0.0/24',
     'network 172.16.1.0/24',
     'exit-address-family',
+    'exit',
     'end',
   ])
   t.is(changesBetween(config, { ...config, asn: 101 }), undefined)
@@ -157,22 +158,23 @@ class ModelDaemon {
     if (line === '' || line === 'configure terminal' || line === 'end' || line === 'exit')
       this.#place = 'top'
     else if (line.startsWith('router bgp')) this.#place = 'router'
-    else if (line.startsWith('address-family')) this.#place = 'family'
+    else if (/^(address-family|route-map)/.test(line)) this.#place = line
     else if (line === 'exit-address-family') this.#place = 'router'
     else this.#say(line)
   }
 
   #say(line: string): void {
-    const gone = /^no neighbor (\S+)$/.exec(line)
-    if (gone !== null) {
-      for (const key of this.said.keys())
-        if (key.includes(`neighbor ${gone[1]} `)) this.said.delete(key)
+    const [, whole] = /^no (neighbor \S+|neighbor \S+ bfd|route-map \S+)$/.exec(line) ?? []
+    if (whole !== undefined) {
+      for (const key of this.said.keys()) if (`${key} `.includes(`${whole} `)) this.said.delete(key)
       return
     }
     // These statements are stored in their negated form.
     const kept = ['ebgp-requires-policy', 'default ipv4-unicast', 'network import-check']
     const isOff = line.startsWith('no ') && !kept.some((one) => line.endsWith(one))
     const text = isOff ? line.slice(3) : line
+    // FRR keeps the settings of a family that no peer uses, and they have no effect.
+    if (text.startsWith('maximum-paths')) return
     const key = `${this.#place} ${subjectOf(text)}`
     if (isOff) this.said.delete(key)
     else this.said.set(key, text)
@@ -190,19 +192,20 @@ function subjectOf(text: string): string {
 }
 
 const anyPeer = fc.record({
-  address: fc.constantFrom('10.0.1.2', '10.0.2.2', '10.0.3.2'),
+  address: fc.constantFrom('10.0.1.2', '10.0.2.2', '10.0.3.2', '2001:db8::2'),
   asn: fc.constantFrom(3, 4, 100),
   holdTime: fc.constantFrom(9, 180),
   keepAlive: fc.constantFrom(1, 3),
   connectRetry: fc.constantFrom(1, 10),
   password: fc.constantFrom(undefined, 'one', 'two'),
   bfd: fc.boolean(),
+  drain: fc.constantFrom(undefined, 'draining', 'closed'),
 })
 const anyConfig: fc.Arbitrary<SpeakerConfig> = fc.record({
   asn: fc.constant(100),
   routerId: fc.constantFrom('10.0.1.1', '10.0.2.1'),
   peers: fc.uniqueArray(anyPeer, { maxLength: 3, selector: ({ address }) => address }),
-  networks: fc.uniqueArray(fc.constantFrom('10.1.0.0/16', '10.2.0.0/16', '172.16.0.0/24')),
+  networks: fc.uniqueArray(fc.constantFrom('10.1.0.0/16', '172.16.0.0/24', '2001:db8:1::/48')),
   prefixesMax: fc.constantFrom(100, 200),
 })
 
@@ -250,13 +253,19 @@ test('vty responses are parsed wherever the stream is split', (t) => {
 })
 
 test('sessions are parsed from the output of FRR, and malformed output is ignored', (t) => {
-  const peer = { remoteAs: 3, state: 'Established', peerUptimeMsec: 5_000, pfxRcd: 2, pfxSnt: 1 }
-  const summary = JSON.stringify({ peers: { '10.0.1.2': peer } })
+  const peer = {
+    remoteAs: 3,
+    bgpState: 'Established',
+    bgpTimerUpMsec: 5_000,
+    addressFamilyInfo: { ipv4Unicast: { acceptedPrefixCounter: 2, sentPrefixCounter: 1 } },
+    lastResetDueTo: 'Admin. shutdown',
+  }
+  const neighbors = JSON.stringify({ '10.0.1.2': peer })
   const bfd = JSON.stringify([{ peer: '10.0.1.2', status: 'up' }])
   const session = { peer: '10.0.1.2', asn: 3, state: 'Established', forMs: 5_000 }
-  const whole = { ...session, received: 2, advertised: 1, bfd: 'up' }
-  t.deepEqual(readSessions(summary, bfd), [whole])
-  t.deepEqual(readSessions(`{"ipv4Unicast":${summary}}`, ''), [{ ...whole, bfd: undefined }])
+  const whole = { ...session, received: 2, advertised: 1, bfd: 'up', lastReset: 'Admin. shutdown' }
+  t.deepEqual(readSessions(neighbors, bfd), [whole])
+  t.deepEqual(readSessions(neighbors, ''), [{ ...whole, bfd: undefined }])
   fc.assert(fc.property(fc.json(), fc.json(), (a, b) => Array.isArray(readSessions(a, b))))
   t.deepEqual(readSessions('% no', '% no'), [])
 })

@@ -19,7 +19,9 @@ const onEachKernel = [
   core,
   group('datapath-ovs-kernel', 'datapath-ovs-conntrack', 'datapath-ovs-netfilter', 'fairness-ovs'),
   group('hosts-ovs', 'tunnel-ovs'),
-  ...['policy', 'group', 'service', 'balance', 'six', 'l2'].map((name) => group(`${name}-ovs`)),
+  ...['policy', 'group', 'service', 'balance', 'balance6', 'six', 'l2'].map((name) =>
+    group(`${name}-ovs`),
+  ),
 ]
 
 export const jobs: readonly Job[] = [

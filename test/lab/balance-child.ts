@@ -26,8 +26,8 @@ function serve(port: number, name: string): void {
   createServer((socket) => {
     socket.on('data', () => socket.write(name))
     socket.on('error', () => socket.destroy())
-  }).listen(port, '0.0.0.0')
-  const udp = createSocket('udp4')
+  }).listen(port, '::')
+  const udp = createSocket('udp6')
   udp.on('message', (_, { address, port: from }) => udp.send(name, from, address))
   udp.bind(port, () => process.stdout.write(`${process.pid}\n`))
 }
@@ -86,7 +86,7 @@ async function tcpLine(host: string, port: number): Promise<Line> {
 }
 
 async function udpLine(host: string, port: number): Promise<Line> {
-  const socket = createSocket('udp4')
+  const socket = createSocket(host.includes(':') ? 'udp6' : 'udp4')
   socket.connect(port, host)
   await once(socket, 'connect')
   let received = ''

@@ -11,24 +11,33 @@ import { type Machine, Stage } from './stage.ts'
 import { furnishWorld, WorldError, type WorldSpec } from './stage-world.ts'
 import { ask, ping, serve } from './station.ts'
 
-const world: WorldSpec = {
-  bridges: {
-    red: { router: 'r', address: '10.1.0.1/24' },
-    blue: { router: 'r', address: '10.2.0.1/24' },
-  },
-  stations: {
-    a: { bridge: 'red', address: '10.1.0.2/24', gateway: '10.1.0.1' },
-    b: { bridge: 'red', address: '10.1.0.3/24', gateway: '10.1.0.1' },
-    d: { bridge: 'red', address: '10.1.0.4/24', gateway: '10.1.0.1' },
-    c: { bridge: 'blue', address: '10.2.0.2/24', gateway: '10.2.0.1' },
-  },
+/** Returns address `n` of network `net`, in which the router has address 1. */
+const addressOf = (family: 4 | 6, net: number, n: number) =>
+  family === 4 ? `10.${net}.0.${n}` : `fd00:${net}::${n}`
+
+function worldOf(family: 4 | 6): WorldSpec {
+  const cidrs = (net: number, n: number) => ({
+    address: `${addressOf(4, net, n)}/24`,
+    ...(family === 6 && { address6: `${addressOf(6, net, n)}/64` }),
+  })
+  const station = (net: number, n: number) => ({
+    bridge: net === 1 ? 'red' : 'blue',
+    ...cidrs(net, n),
+    ...{ [family === 4 ? 'gateway' : 'gateway6']: addressOf(family, net, 1) },
+  })
+  return {
+    bridges: { red: { router: 'r', ...cidrs(1, 1) }, blue: { router: 'r', ...cidrs(2, 1) } },
+    stations: { a: station(1, 2), b: station(1, 3), d: station(1, 4), c: station(2, 2) },
+  }
 }
-const members = { a: '10.1.0.2', b: '10.1.0.3' } as const
-const vip = '203.0.113.9'
+
+const members = { a: 2, b: 3 } as const
 const child = new URL('./balance-child.js', import.meta.url).pathname
 
 export interface BalanceOptions {
   readonly datapath: string
+  /** The address family of the VIP and the members. The default is IPv4. */
+  readonly family?: 4 | 6
   readonly open: () => Promise<Machine>
 }
 
@@ -36,13 +45,19 @@ class BalanceStage extends Stage {
   /** The PIDs of the servers. */
   readonly #servers = new Map<string, number>()
   #talks = 0
+  family: 4 | 6 = 4
+
+  get vip(): string {
+    return this.family === 4 ? '203.0.113.9' : '2001:db8::9'
+  }
 
   async furnish(): Promise<void> {
-    await furnishWorld(this, world)
+    const { family, vip } = this
+    await furnishWorld(this, worldOf(family))
     await this.give('loadBalancer', { id: 'lb', router: 'r', adminUp: true })
     await this.give('balancerPool', { id: 'web', loadBalancer: 'lb', adminUp: true })
     for (const name of ['a', 'b'] as const) {
-      const place = { pool: 'web', address: members[name], port: 8080 }
+      const place = { pool: 'web', address: addressOf(family, 1, members[name]), port: 8080 }
       await this.give('poolMember', { id: name, ...place, weight: 1, adminUp: true })
       await this.serve(name)
       await serve(this, name, 8081)
@@ -68,13 +83,15 @@ class BalanceStage extends Stage {
 
   /** Disconnects a server, so that it sends neither replies nor resets. */
   async kill(name: string): Promise<void> {
+    await this.in(name, 'echo 1 >/proc/sys/net/ipv6/conf/eth0/keep_addr_on_down')
     await this.sh(`ip -n ${name} link set eth0 down`)
     await this.unserve(name)
   }
 
   /** Undoes `kill`. */
   async revive(name: string): Promise<void> {
-    await this.sh(`ip -n ${name} link set eth0 up; ip -n ${name} route add default via 10.1.0.1`)
+    const gateway = addressOf(this.family, 1, 1)
+    await this.sh(`ip -n ${name} link set eth0 up; ip -n ${name} route add default via ${gateway}`)
     await this.serve(name)
     await this.status(name, 'active')
   }
@@ -98,7 +115,7 @@ class BalanceStage extends Stage {
 
   /** Opens `count` connections and returns the server that replied to each. */
   async poll(station: string, count: number): Promise<readonly string[]> {
-    const said = await this.in(station, `${process.execPath} ${child} poll ${vip} 80 ${count}`)
+    const said = await this.in(station, `${process.execPath} ${child} poll ${this.vip} 80 ${count}`)
     return said.trim().split(/ (?!E)/)
   }
 
@@ -106,7 +123,7 @@ class BalanceStage extends Stage {
   async talk(t: ExecutionContext, over: 'tcp' | 'udp'): Promise<Talk> {
     const stopFile = `${this.dir}/stop-${++this.#talks}`
     t.teardown(() => writeFileSync(stopFile, ''))
-    const words = [process.execPath, child, 'talk', over, vip, '80', stopFile]
+    const words = [process.execPath, child, 'talk', over, this.vip, '80', stopFile]
     let text = ''
     this.spawn('ip', 'netns', 'exec', 'c', ...words).stdout?.on('data', (chunk) => {
       text += chunk
@@ -138,10 +155,11 @@ function countOf(answers: readonly string[], name: string): number {
 }
 
 /** Declares the tests. */
-export function testBalance(test: TestFn, { datapath, open }: BalanceOptions): void {
+export function testBalance(test: TestFn, { datapath, open, family = 4 }: BalanceOptions): void {
   let stage: BalanceStage
   test.before(async () => {
     stage = new BalanceStage(await open(), datapath)
+    stage.family = family
     await stage.furnish()
   })
   test.after.always(async () => {
@@ -152,10 +170,11 @@ export function testBalance(test: TestFn, { datapath, open }: BalanceOptions): v
     const answers = await stage.poll('c', 64)
     t.is(countOf(answers, 'a') + countOf(answers, 'b'), 64, answers.join())
     t.true(countOf(answers, 'a') > 8 && countOf(answers, 'b') > 8, answers.join())
-    t.regex(await ping(stage, 'c', vip), /3 packets received/)
+    t.regex(await ping(stage, 'c', stage.vip), /3 packets received/)
+    const to = `[${stage.vip}]:80`
     for (const over of ['tcp', 'udp'] as const)
       await withPort(stage, 8081, async () =>
-        t.is(await ask(stage, 'c', { over, to: `${vip}:80` }), 'from 10.2.0.2 got 5\n'),
+        t.is(await ask(stage, 'c', { over, to }), `from ${addressOf(family, 2, 2)} got 5\n`),
       )
   })
 
@@ -176,7 +195,7 @@ export function testBalance(test: TestFn, { datapath, open }: BalanceOptions): v
 
   test.serial('a health monitor detects healthy and unhealthy members', async (t) => {
     t.teardown(() => stage.ask('PATCH', '/v1/balancerPool/web', { healthMonitor: null }))
-    await stage.monitor({ delaySeconds: 1, timeoutSeconds: 1, maxRetries: 3 })
+    await stage.monitor({ delaySeconds: 1, timeoutSeconds: 1, maxRetries: 3, minSuccesses: 2 })
     const statuses = async () => [await stage.statusOf('a'), await stage.statusOf('b')]
     await stage.unserve('b')
     await eventually(t, statuses, ['active', 'inactive'])

@@ -157,10 +157,29 @@ export async function statusOf(stage: Stage): Promise<string> {
   return JSON.stringify(await stage.ask('GET', '/status'))
 }
 
-/** How often the sessions of an outside router have ended, as lines of its JSON. */
+/** Runs commands in the CLI of an external router. */
+export function vtysh(
+  stage: Pick<Stage, 'sh'>,
+  router: string,
+  ...commands: readonly string[]
+): Promise<string> {
+  const options = commands.map((command) => `-c '${command}'`).join(' ')
+  return stage.sh(`ip netns exec ${router} vtysh --vty_socket /run/router-${router} ${options}`)
+}
+
+/** Returns what an external router knows about one of its peers. */
+export async function neighborOf(
+  stage: Pick<Stage, 'sh'>,
+  router: string,
+  address: string,
+): Promise<Readonly<Record<string, unknown>>> {
+  return JSON.parse(await vtysh(stage, router, `show bgp neighbors ${address} json`))[address]
+}
+
+/** Returns how often each session of an external router has ended. */
 export async function droppedSessions(stage: Pick<Stage, 'sh'>, router: string): Promise<string> {
-  const show = `vtysh --vty_socket /run/router-${router} -c "show ip bgp neighbors json"`
-  const lines = await stage.sh(`ip netns exec ${router} ${show} | grep connectionsDropped`)
-  if (!lines.includes('connectionsDropped')) throw new StageError(`${router}: ${lines}`)
-  return lines
+  const json = await vtysh(stage, router, 'show ip bgp neighbors json')
+  const counts = json.match(/"connectionsDropped": ?\d+/g)
+  if (counts === null) throw new StageError(`${router}: ${json}`)
+  return counts.join()
 }

@@ -25,6 +25,12 @@ export class Pings {
     await waitFor(`reply ${target} of ping`, read, ({ length }) => length >= target, 60_000)
   }
 
+  /** The number of requests up to the latest reply that had no reply. */
+  get lost(): number {
+    const answered = this.#answered
+    return (answered.at(-1) ?? -1) + 1 - new Set(answered).size
+  }
+
   /** Asserts that every request up to the latest reply, including the first, had one reply. */
   assertNoLoss(t: ExecutionContext): void {
     const answered = this.#answered

@@ -20,7 +20,9 @@ export function address(s: number, n: number): number {
 export function address6(s: number, n: number): string {
   return `fd00:${s}::${n}`
 }
-function words6(s: number, n: number): readonly number[] {
+
+/** Returns the same address as the words of a flow key. */
+export function words6(s: number, n: number): readonly number[] {
   return [0xfd00_0000 + s, 0, 0, n]
 }
 
@@ -49,6 +51,7 @@ const someWords6 = fc.oneof(
       [0xfe80_0000, 0, 0x00ff, 0xfe00_00f0],
       [0xff02_0000, 0, 0x0001, 0xff00_0001],
       [0xff02_0000, 0, 0, 1],
+      [0xff02_0000, 0, 0, 0x0001_0002],
       [0, 0, 0, 1],
       [0, 0, 0, 0],
     ),
@@ -78,7 +81,7 @@ export const packetKey: fc.Arbitrary<FlowKey> = fc
     ttl: fc.constantFrom(0, 1, 2, 64, 64),
     frag: fc.constantFrom(0, 0, 0, 0, 1, 2),
     protocol: fc.constantFrom(1, 1, 6, 17, 47),
-    // The last pair is that of a DHCP client.
+    // These include the ports of DHCP and DHCPv6 clients, BGP and BFD.
     ports: fc.constantFrom(
       8,
       0,
@@ -86,6 +89,7 @@ export const packetKey: fc.Arbitrary<FlowKey> = fc
       0x0035_1000,
       0x0050_2000,
       0x0043_0044,
+      0x0223_0222,
       0x00b3_4000,
       0x0ec8_4000,
     ),

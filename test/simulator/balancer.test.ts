@@ -18,6 +18,7 @@ function member(n: number, share: number): VirtualMember {
     id,
     tag: serverTag(id),
     address: 0x0a01_0002 + n,
+    addressText: '',
     port: 80,
     share,
     keeps: true,
@@ -27,7 +28,7 @@ function member(n: number, share: number): VirtualMember {
 }
 
 function vipOf(members: readonly VirtualMember[], before?: VirtualVip): VirtualVip {
-  const place = { address: 0x1400_0009, port: 80, protocol: 6 }
+  const place = { address: 0x1400_0009, addressHash: 0x1400_0009, port: 80, protocol: 6 }
   return new VirtualVip(
     { id: 'v', name: 'v', ...place, isSticky: true, poolTag: poolTag('p'), members },
     before,

@@ -90,7 +90,7 @@ test('a schema error names the field', (t) => {
   t.is(refused({ asn: 0 }), 'asn')
   t.is(refused({ asn: 23_456 }), 'asn')
   t.is(refused({ asn: 0xffff_ffff }), 'asn')
-  t.is(refused({ address: 'fd00::1' }), 'address')
+  t.is(refused({ address: 'fd00::1/64' }), 'address')
   t.is(refused({ holdTime: 2 }), 'holdTime')
   t.is(refused({ connectRetry: 0 }), 'connectRetry')
   // A password must not be able to add a line to the daemon's configuration.

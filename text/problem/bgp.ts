@@ -21,6 +21,12 @@ export const bgpProblems = {
   'bgp-route-limit': (p: { router: string; ignored: number; limit: number }) =>
     `router ${p.router}: ${p.ignored} learned routes are ignored because the limit is ${p.limit}; ` +
     'raise MIDONET_BGP_ROUTES',
+  'bgp-unresponsive': (p: { router: string }) =>
+    `BGP of router ${p.router}: FRR is not responding, so the state of its sessions is unknown; the agent ` +
+    'restarts FRR after 15 seconds',
+  'bgp-network-unadvertised': (p: { router: string; prefix: string }) =>
+    `router ${p.router}: ${p.prefix} is not advertised, because no BGP peer has an address of that family; ` +
+    'add such a peer',
   'bgp-asn-missing': (p: Peer) => `${subject(p)}: the router has no AS number; set asn`,
   'bgp-peer-unreachable': (p: Peer) =>
     `${subject(p)}: the router has no port in the peer's subnet; add such a port`,

@@ -11,6 +11,9 @@ interface Affected extends Failure {
 export const openStackProblems = {
   'openstack-host-failed': ({ reason }: Failure) =>
     `OpenStack physical networks or metadata are unavailable on this host: ${reason}`,
+  'openstack-metadata-failed': (p: Failure & { readonly url: string }) =>
+    `the last request to Nova's metadata service at ${p.url} failed: ${p.reason}; check that service, ` +
+    'and set MIDONET_METADATA_CA if its certificate is from a private CA',
   'openstack-object-rejected': (p: Affected) =>
     `OpenStack object ${p.object} cannot be applied: ${p.reason}${andMore(p.more)}`,
   'openstack-object-incomplete': (p: Affected) =>

@@ -5,7 +5,7 @@
  *                                          └──▶ healthMonitor
  */
 import { z } from 'zod'
-import { hostNameSchema, idSchema, ipSchema, nameSchema } from './field.ts'
+import { eitherIpSchema, hostNameSchema, idSchema, nameSchema } from './field.ts'
 
 /** A TCP or UDP port, or 0 for all ports. */
 const tpPortSchema = z.int().min(0).max(65_535)
@@ -35,11 +35,11 @@ export const balancerPoolSchema = z.strictObject({
   peerNames: z.array(hostNameSchema).min(1).max(32).optional(),
 })
 
-/** A backend server. Port 0 preserves the connection's destination port. */
+/** A backend server for the VIPs of its address family. Port 0 preserves the connection's destination port. */
 export const poolMemberSchema = z.strictObject({
   id: idSchema,
   pool: idSchema,
-  address: ipSchema,
+  address: eitherIpSchema,
   port: tpPortSchema,
   /** The member's relative share of new connections. Weight 0 receives none. */
   weight: z.int().min(0).max(65_535),
@@ -55,7 +55,7 @@ export const vipSchema = z.strictObject({
   name: nameSchema.optional(),
   loadBalancer: idSchema,
   pool: idSchema,
-  address: ipSchema,
+  address: eitherIpSchema,
   protocol: z.enum(['tcp', 'udp']),
   port: tpPortSchema,
   /** `sourceIp` sends all connections of a client to the same member. */
@@ -76,7 +76,9 @@ export const healthMonitorSchema = z.strictObject({
   kind: z.literal('tcp'),
   delaySeconds: z.int().min(1).max(3600),
   timeoutSeconds: z.int().min(1).max(600),
-  /** The number of consecutive failures that make a member inactive. One success reactivates it. */
+  /** The number of consecutive failures that make a member inactive. */
   maxRetries: z.int().min(1).max(100),
+  /** The number of consecutive successes that make an inactive member active. The default is 1. */
+  minSuccesses: z.int().min(1).max(100).optional(),
   adminUp: z.boolean(),
 })

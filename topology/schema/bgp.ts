@@ -6,7 +6,7 @@
  * A host runs a session with a peer if it binds a port of the router in the peer's subnet.
  */
 import { z } from 'zod'
-import { cidrSchema, idSchema, ipSchema } from './field.ts'
+import { eitherCidrSchema, eitherIpSchema, idSchema } from './field.ts'
 
 /** A four-byte AS number (RFC 6793), except AS_TRANS and the reserved first and last (RFC 7607, RFC 7300). */
 export const asnSchema = z
@@ -21,14 +21,15 @@ export const bgpPeerSchema = z.strictObject({
   router: idSchema,
   /** The peer's AS number. The session is iBGP if it equals the router's. */
   asn: asnSchema,
-  address: ipSchema,
-  /** The hold time in seconds (RFC 4271). The default is 180, and 0 disables the timer. */
+  /** The session carries the prefixes of this address's family. */
+  address: eitherIpSchema,
+  /** The hold time in seconds (RFC 4271). The default is 9 or three keepalives, and 0 disables the timer. */
   holdTime: z
     .int()
     .max(65_535)
     .refine((seconds) => seconds === 0 || seconds >= 3, { message: 'must be 0, or at least 3' })
     .optional(),
-  /** The keepalive interval in seconds. The default is 60. */
+  /** The keepalive interval in seconds. The default is a third of the hold time, at most 60. */
   keepAlive: z.int().min(0).max(65_535).optional(),
   /** The interval between connection attempts in seconds. The default is 10. */
   connectRetry: z.int().min(1).max(65_535).optional(),
@@ -48,5 +49,20 @@ export const bgpPeerSchema = z.strictObject({
 export const bgpNetworkSchema = z.strictObject({
   id: idSchema,
   router: idSchema,
-  prefix: cidrSchema,
+  prefix: eitherCidrSchema,
+})
+
+/**
+ * A step of the planned end of a session (gateway/bgp/drain.ts). The host that changes the topology writes the
+ * request, and the gateway confirms it with a second object.
+ */
+export const bgpDrainSchema = z.strictObject({
+  id: idSchema,
+  /** The host that wrote this object. */
+  host: idSchema,
+  gateway: idSchema,
+  /** The id of the `bgpPeer`. */
+  peer: idSchema,
+  /** The id of the request that this object confirms. It is absent in a request. */
+  confirms: idSchema.optional(),
 })

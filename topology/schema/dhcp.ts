@@ -1,6 +1,13 @@
 /** Schemas of the DHCP server on a bridge. */
 import { z } from 'zod'
-import { cidrSchema, idSchema, ipSchema, macSchema } from './field.ts'
+import {
+  cidrSchema,
+  eitherCidrSchema,
+  eitherIpSchema,
+  idSchema,
+  ipSchema,
+  macSchema,
+} from './field.ts'
 
 const domainSchema = z
   .string()
@@ -18,11 +25,12 @@ export const dhcpSubnetSchema = z.strictObject({
   bridge: idSchema,
   /** A disabled subnet does not reply to clients. */
   enabled: z.boolean(),
-  subnet: cidrSchema,
+  /** An IPv6 subnet is served by DHCPv6, which has no `gateway`, `server`, `mtu` or `routes`. */
+  subnet: eitherCidrSchema,
   gateway: ipSchema.optional(),
   /** The server identifier: an address in the subnet, or 169.254.169.254. The default is the gateway. */
   server: ipSchema.optional(),
-  dnsServers: z.array(ipSchema).max(16).optional(),
+  dnsServers: z.array(eitherIpSchema).max(16).optional(),
   /** Clients receive the smaller of this value and the bridge's MTU. */
   mtu: z.int().min(576).max(65_535).optional(),
   /** Static routes (option 121), to which the default route is added. Gateway 0.0.0.0 means on-link. */
@@ -40,7 +48,7 @@ export const dhcpHostSchema = z.strictObject({
   id: idSchema,
   subnet: idSchema,
   mac: macSchema,
-  address: ipSchema,
+  address: eitherIpSchema,
   name: hostNameSchema.optional(),
   /** Options, by number or name, that add to or override those of the subnet. */
   options: z

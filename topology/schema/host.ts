@@ -180,6 +180,8 @@ export const ephemeralKinds = [
   'vtepState',
   'reportRequest',
   'hostReport',
+  'bgpDrain',
+  'workerLease',
 ] as const
 
 /** Returns whether objects of a kind are attached to a host's lease. */

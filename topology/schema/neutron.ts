@@ -70,3 +70,14 @@ export const vmSchema = z.strictObject({
     .max(sourcesMax)
     .optional(),
 })
+
+/** The lease that lets one of several Octavia controllers act (driver/neutron/worker-lease.ts). */
+export const workerLeaseSchema = z.strictObject({
+  id: idSchema,
+  /** The host through which the holder last renewed it. */
+  host: idSchema,
+  holder: idSchema,
+  /** A random id that changes whenever the lease is granted instead of renewed. */
+  term: idSchema,
+  renewals: z.int().min(0),
+})

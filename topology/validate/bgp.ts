@@ -1,5 +1,5 @@
 /** Validation of BGP peers and networks. */
-import { formatCidr, networkOf, parseCidr, parseIp } from '../../packet/address.ts'
+import { canonicalAddress, formatBlock, isRoutableUnicast, parseBlock } from '../cidr.ts'
 import { TopologyError } from '../error.ts'
 import type { BgpNetwork, BgpPeer } from '../model.ts'
 import { routerPortMark } from '../references.ts'
@@ -8,10 +8,9 @@ import type { Indexed } from '../store/objects.ts'
 /** Checks a peer's address and timers. @throws TopologyError */
 export function checkBgpPeer(peer: BgpPeer, outcome: Indexed): void {
   const { id, router, address, holdTime = 180, keepAlive } = peer
-  const first = (parseIp(address) ?? 0) >>> 24
-  if (first === 0 || first === 127 || first >= 224)
+  if (!isRoutableUnicast(address))
     throw invalid(
-      `bgpPeer ${id}: address: ${address} is not a valid unicast address; use the peer's address`,
+      `bgpPeer ${id}: address: ${address} is not a valid unicast address; use the peer's address in a subnet of a port`,
     )
   if (keepAlive !== undefined && holdTime !== 0 && keepAlive * 3 > holdTime) {
     const most = Math.floor(holdTime / 3)
@@ -19,7 +18,7 @@ export function checkBgpPeer(peer: BgpPeer, outcome: Indexed): void {
       `bgpPeer ${id}: keepAlive: ${keepAlive} s is more than a third of the hold time; use ${most}`,
     )
   }
-  for (const { kind, value } of outcome.holders(routerPortMark(address)))
+  for (const { kind, value } of outcome.holders(routerPortMark(canonicalAddress(address))))
     if (kind === 'port' && value.kind === 'router' && value.router === router)
       throw invalid(
         `bgpPeer ${id}: address: ${address} belongs to the router; use the peer's address`,
@@ -28,10 +27,9 @@ export function checkBgpPeer(peer: BgpPeer, outcome: Indexed): void {
 
 /** @throws TopologyError if the prefix has host bits */
 export function checkBgpNetwork({ id, prefix }: BgpNetwork): void {
-  const cidr = parseCidr(prefix)
-  if (cidr === undefined || cidr.address === networkOf(cidr)) return
-  const network = formatCidr({ ...cidr, address: networkOf(cidr) })
-  throw invalid(`bgpNetwork ${id}: prefix: ${prefix} has host bits; use ${network}`)
+  const block = parseBlock(prefix)
+  if (block === undefined || block.value === block.first) return
+  throw invalid(`bgpNetwork ${id}: prefix: ${prefix} has host bits; use ${formatBlock(block)}`)
 }
 
 function invalid(message: string): TopologyError {

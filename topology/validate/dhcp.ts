@@ -10,6 +10,7 @@ import {
 } from '../../packet/address.ts'
 import { MalformedError } from '../../packet/bytes.ts'
 import { encodeNamedOption } from '../../packet/dhcp-named-option.ts'
+import { isIpv6, isRoutableUnicast, isWithin, parseBlock, subnetOf } from '../cidr.ts'
 import { TopologyError } from '../error.ts'
 import { metadataAddress } from '../metadata.ts'
 import type { DhcpHost, DhcpSubnet } from '../model.ts'
@@ -22,12 +23,26 @@ export const limits = {
 } as const
 
 /** Checks a subnet's prefix, gateway, server and routes. @throws TopologyError */
-export function checkDhcpSubnet({ id, subnet, gateway, server, routes }: DhcpSubnet): void {
+export function checkDhcpSubnet(value: DhcpSubnet): void {
+  const { id, subnet, gateway, server, routes, dnsServers } = value
+  const [name, block] = [`dhcpSubnet ${id}`, parseBlock(subnet)]
+  if (block?.value !== block?.first)
+    throw invalid(`${name}: subnet: ${subnet} has host bits; use ${subnetOf(subnet)}`)
+  const foreign = dnsServers?.find((one) => isIpv6(one) !== isIpv6(subnet))
+  if (foreign !== undefined)
+    throw invalid(
+      `${name}: dnsServers: ${foreign} is not of the address family of ${subnet}; remove it`,
+    )
   const cidr = parseCidr(subnet)
-  if (cidr === undefined) return
-  const name = `dhcpSubnet ${id}`
-  if (cidr.address !== networkOf(cidr))
-    throw invalid(`${name}: subnet: ${subnet} has host bits; use ${networkText(cidr)}`)
+  if (cidr === undefined) {
+    const field = (['gateway', 'server', 'mtu', 'routes'] as const).find(
+      (one) => value[one] !== undefined,
+    )
+    if (field === undefined) return
+    throw invalid(
+      `${name}: ${field}: DHCPv6 has no such setting; remove it, and enable router advertisements`,
+    )
+  }
   if (gateway === undefined && server === undefined)
     throw invalid(`${name}: clients need a server's address; set a gateway or a server`)
   for (const [field, text] of [
@@ -50,9 +65,8 @@ export function checkDhcpSubnet({ id, subnet, gateway, server, routes }: DhcpSub
 export function checkDhcpHost(host: DhcpHost, outcome: Indexed): void {
   const { id, address } = host
   const subnet = outcome.get('dhcpSubnet', host.subnet)
-  const cidr = subnet === undefined ? undefined : parseCidr(subnet.subnet)
-  if (subnet !== undefined && cidr !== undefined) {
-    if (!isHostOf(cidr, address)) {
+  if (subnet !== undefined) {
+    if (!isAssignable(subnet.subnet, address)) {
       const problem = `${address} is not a host address in ${subnet.subnet}; choose an address in that subnet`
       throw invalid(`dhcpHost ${id}: address: ${problem}`)
     }
@@ -62,16 +76,18 @@ export function checkDhcpHost(host: DhcpHost, outcome: Indexed): void {
           `dhcpHost ${id}: address: ${address} is the address of the ${field}; choose another address`,
         )
   }
+  if (isIpv6(address) && host.name !== undefined)
+    throw invalid(`dhcpHost ${id}: name: host names are sent only over IPv4; remove it`)
   checkOptions(host)
 }
 
-function checkOptions({ id, options = [] }: DhcpHost): void {
+function checkOptions({ id, address, options = [] }: DhcpHost): void {
   const codes = new Set<number>()
   let size = 0
   for (const [at, { option, value }] of options.entries()) {
     const field = `dhcpHost ${id}: options.${at}`
     try {
-      const encoded = encodeNamedOption(option, value)
+      const encoded = encodeNamedOption(option, value, isIpv6(address) ? 6 : 4)
       size += encoded.value.length + 2
       if (codes.has(encoded.code)) throw invalid(`${field}: option ${option} is listed twice`)
       codes.add(encoded.code)
@@ -84,8 +100,16 @@ function checkOptions({ id, options = [] }: DhcpHost): void {
     throw invalid(`dhcpHost ${id}: options: over ${limits.optionBytes} bytes; shorten them`)
 }
 
+/** Returns whether an address of either family can be assigned to a host in a subnet. */
+export function isAssignable(subnet: string, address: string): boolean {
+  const cidr = parseCidr(subnet)
+  return cidr === undefined
+    ? isRoutableUnicast(address) && isWithin(address, subnet)
+    : isHostOf(cidr, address)
+}
+
 /** Returns whether an address is a host address of a subnet. In a /31 or /32, all are (RFC 3021). */
-export function isHostOf(cidr: Cidr, text: string): boolean {
+function isHostOf(cidr: Cidr, text: string): boolean {
   const address = parseIp(text)
   if (address === undefined || !contains(cidr, address)) return false
   if (cidr.prefixLength >= 31) return true

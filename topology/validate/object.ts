@@ -47,6 +47,8 @@ export function checkObject({ kind, value }: Entry, outcome: Indexed): void {
     case 'natShare':
     case 'hostKey':
     case 'neutron':
+    case 'bgpDrain':
+    case 'workerLease':
       return
     case 'vtep':
       checkVtep(value, outcome)

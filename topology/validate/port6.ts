@@ -25,6 +25,11 @@ export function checkAddresses6(port: RouterPort): void {
       throw invalid(
         `port ${port.id}: neighbors6.${index}: ${address} is multicast; use a unicast address`,
       )
+  for (const [index, { prefix, autonomous }] of (port.advertisement?.prefixes ?? []).entries())
+    if (autonomous === true && parseCidr6(prefix)?.prefixLength !== 64)
+      throw invalid(
+        `port ${port.id}: advertisement.prefixes.${index}: SLAAC needs a /64; omit autonomous`,
+      )
   if (port.addresses6 !== undefined) return
   for (const field of ['neighbors6', 'advertisement'] as const)
     if (port[field] !== undefined)

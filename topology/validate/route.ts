@@ -76,8 +76,9 @@ function checkNextHop({ id, router, port: portId, gateway }: Route, outcome: Ind
   )
 }
 
-/** Returns whether a gateway is a static neighbour, or another host in one of the port's subnets. */
+/** Returns whether a gateway is declared as a neighbour, or is another host in one of the port's subnets. */
 export function isOnLink(port: RouterPort, gateway: string): boolean {
+  if (port.onLink?.some((one) => canonicalAddress(one) === canonicalAddress(gateway))) return true
   const address = parseIp(gateway)
   if (address === undefined) return isOnLink6(port, gateway)
   if (port.neighbors?.some((neighbor) => neighbor.address === gateway)) return true

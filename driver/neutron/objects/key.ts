@@ -32,6 +32,11 @@ export function roleOf({
   return owner === 'network:floatingip' || owner === containerOwner ? 'reservation' : 'vm'
 }
 
+/** Returns whether another mechanism driver has bound a port, such as one for SR-IOV or bare metal. */
+export function isForeign({ 'binding:vif_type': type }: Neutron['ports']): boolean {
+  return !['', 'midonet', 'unbound', 'binding_failed'].includes(type)
+}
+
 /** The networks, rather than single addresses, among a port's allowed address pairs. */
 export function widePairsOf(port: Neutron['ports']): readonly string[] {
   const wide: string[] = []

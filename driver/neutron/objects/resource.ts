@@ -75,6 +75,9 @@ const schemas = {
     'provider:network_type': text,
     'provider:physical_network': text,
     'provider:segmentation_id': optional(z.int()),
+    segments: list(z.unknown()),
+    ipv4_address_scope: text,
+    ipv6_address_scope: text,
     created_at: text,
   }),
   subnets: z.object({
@@ -87,6 +90,7 @@ const schemas = {
     host_routes: list(route),
     allocation_pools: list(z.object({ start: address, end: address })),
     ipv6_ra_mode: text,
+    ipv6_address_mode: text,
   }),
   routers: z.object({
     id,
@@ -114,6 +118,7 @@ const schemas = {
     qos_policy_id: optional(id),
     dns_name: text,
     'binding:host_id': text,
+    'binding:vif_type': text,
     updated_at: text,
   }),
   trunks: z.object({
@@ -167,6 +172,7 @@ const schemas = {
             delay: z.int(),
             timeout: z.int(),
             fall_threshold: z.int(),
+            rise_threshold: optional(z.int()),
           }),
         ),
         members: list(
@@ -176,6 +182,7 @@ const schemas = {
             ip_address: address,
             protocol_port: tpPort,
             weight: z.int(),
+            subnet_id: optional(id),
           }),
         ),
       }),
@@ -219,6 +226,7 @@ export const requests = {
     z.object({ changes: z.array(change).max(1_000), repair: z.boolean().optional() }),
   ),
   compare: z.object({ revisions: z.partialRecord(resource, z.record(id, revision)) }),
+  lease: z.object({ holder: id }),
   news: z.object({ known: z.string().max(64).optional() }),
   plug: z.object({ port: z.string().min(1).max(192), interface: z.string().min(1).max(15) }),
   unplug: z.object({ port: z.string().min(1).max(192) }),

@@ -1,6 +1,6 @@
 /** Selection of the Neutron ports and addresses that appear in the topology. */
 import type { Cloud } from '../objects/cloud.ts'
-import { keys, roleOf } from '../objects/key.ts'
+import { isForeign, keys, roleOf } from '../objects/key.ts'
 import type { Neutron } from '../objects/resource.ts'
 
 type Port = Neutron['ports']
@@ -21,4 +21,12 @@ export function livePort(cloud: Cloud, port: Port | undefined): Port | undefined
 export function vmPort(cloud: Cloud, port: Port | undefined): Port | undefined {
   if (port === undefined || roleOf(port) !== 'vm') return undefined
   return cloud.find('loadbalancers', keys.port(port.id)).length === 0 ? port : undefined
+}
+
+/** Returns whether a port is reached through the physical network, because another driver has bound it or its trunk. */
+export function isElsewhere(cloud: Cloud, port: Port): boolean {
+  if (isForeign(port)) return true
+  const parentId = cloud.find('trunks', keys.port(port.id)).at(-1)?.port_id
+  const parent = parentId === undefined ? undefined : cloud.get('ports', parentId)
+  return parent !== undefined && isForeign(parent)
 }

@@ -7,11 +7,14 @@
  *   in by the gateway              enter
  *   from inside          leave ──▶ enter
  */
+import { protoTcp, protoUdp } from '../../../packet/extract.ts'
 import type { Condition, RuleAction } from '../../../topology/model.ts'
 import { etherTypes, type Line } from '../../model/security-group.ts'
 import type { Cloud } from '../objects/cloud.ts'
 import { keys } from '../objects/key.ts'
 import { hostCidr, isIpv4, type Neutron } from '../objects/resource.ts'
+import { portLists, type Scopes } from './address-scope.ts'
+import type { Link } from './link.ts'
 import type { Plan } from './plan.ts'
 import { protocolOf } from './security-group.ts'
 
@@ -28,6 +31,7 @@ export interface Gateway {
 }
 
 const forwardedMax = 1_000
+const subnetsMax = 2_000
 const verdict = 'return'
 const only = (ip: string) => ({ is: hostCidr(ip) })
 const jump = (chain: string): RuleAction => ({ kind: 'jump', chain })
@@ -43,12 +47,15 @@ export function floatingIpsOf(
     .filter(({ id, floating_ip_address: ip }) => isIpv4(ip) && cloud.holderOf(network, ip) === id)
 }
 
-/** Adds a router's NAT rules. Returns the router's chains. */
-export function addNat(
-  plan: Plan,
-  cloud: Cloud,
-  gateway: Gateway,
-): { readonly inboundChain: string; readonly outboundChain: string } {
+/** The NAT rules of a router's own chains, and the condition for its public addresses. */
+export interface Nat {
+  readonly inbound: readonly Line[]
+  readonly outbound: readonly Line[]
+  readonly isPublic: { readonly is: string }
+}
+
+/** Adds the chains that translate. Returns the rules that jump to them. */
+export function addNat(plan: Plan, cloud: Cloud, gateway: Gateway, scopes: Scopes): Nat {
   const { router, port, address, isSnat, floating } = gateway
   // A load balancer listens on its floating IP itself.
   const pairs = floating.flatMap(
@@ -57,19 +64,28 @@ export function addNat(
         ? []
         : [{ outer, inner }],
   )
-  const forwarded = plan.atMost(forwardedMax, 'forwarded ports', floating.flatMap(forwardingsOf))
+  const forwarded = plan.atMost(
+    forwardedMax,
+    'forwarded ports',
+    floating.flatMap((one) => forwardingsOf(plan, one)),
+  )
   const addresses = [address, ...floating.map((one) => one.floating_ip_address)]
   const isPublic = { is: plan.add('addressGroup', { id: `${router}:public`, addresses }) }
+  const isPrivate = { ...isPublic, not: true }
+  const routed = portLists(scopes.routed)
   const byGateway = { is: [port] }
   const targets = [{ first: address, last: address, ports: { first: 1, last: 65_535 } }]
   // Traffic to the gateway address is either a reply or addressed to the router itself.
   const toOthers: Condition = { dst: { ...only(address), not: true } }
   const leave = plan.addChain(`${router}:leave`, [
-    ...forwardedReplies(floating),
+    ...forwardedReplies(plan, router, floating),
     ...pairs.flatMap(({ outer, inner }): Line[] => [
       [{ src: only(inner) }, { kind: 'staticSnat', address: outer, verdict }],
       [{ icmpDataDst: only(inner) }, { kind: 'staticSnat', address: outer, verdict }],
     ]),
+    ...(isSnat
+      ? routed.map((inPorts): Line => [{ inPorts, dstGroup: isPrivate }, { kind: verdict }])
+      : []),
     [isSnat ? toOthers : { ...toOthers, dstGroup: isPublic }, { kind: 'snat', targets, verdict }],
   ])
   const enter = plan.addChain(`${router}:enter`, [
@@ -83,40 +99,71 @@ export function addNat(
     ),
   ])
   const ethType = { is: etherTypes.ipv4 }
-  const unsolicited: Line = [
-    { inPorts: byGateway, ethType, dstGroup: { ...isPublic, not: true } },
-    { kind: 'drop' },
-  ]
+  const [accept, drop] = [{ kind: 'accept' }, { kind: 'drop' }] as const
+  const fromOutside = (links: readonly Link[], action: RuleAction) =>
+    plan
+      .atMost(subnetsMax, 'subnets', ipv4SubnetsOf(links))
+      .map((is): Line => [{ inPorts: byGateway, dst: { is } }, action])
+  const unsolicited: readonly Line[] = isSnat
+    ? [
+        ...fromOutside(scopes.routed, accept),
+        [{ inPorts: byGateway, ethType, dstGroup: isPrivate }, drop],
+      ]
+    : fromOutside(scopes.foreign, drop)
   // SNAT translates only TCP, UDP and ICMP. Other protocols must not leave with a tenant's source address.
-  const untranslated: Line = [
-    { outPorts: byGateway, ethType, srcGroup: { ...isPublic, not: true } },
-    { kind: 'drop' },
+  const untranslated: readonly Line[] = [
+    ...routed.map((inPorts): Line => [{ inPorts, outPorts: byGateway, ethType }, accept]),
+    [{ outPorts: byGateway, ethType, srcGroup: isPrivate }, drop],
   ]
   return {
-    inboundChain: plan.addChain(`${router}:in`, [
-      ...(isSnat ? [unsolicited] : []),
+    isPublic,
+    inbound: [
+      ...unsolicited,
       [{ inPorts: { ...byGateway, not: true }, dstGroup: isPublic }, jump(leave)],
       [{ dstGroup: isPublic }, jump(enter)],
-    ]),
-    outboundChain: plan.addChain(`${router}:out`, [
-      [{ outPorts: byGateway, ethType }, jump(leave)],
-      ...(isSnat ? [untranslated] : []),
-    ]),
+    ],
+    outbound: [[{ outPorts: byGateway, ethType }, jump(leave)], ...(isSnat ? untranslated : [])],
   }
 }
 
-/** Returns reverse DNAT rules for the targets of port forwarding, so that other VMs avoid the flow state lookup. */
-function forwardedReplies(floating: readonly FloatingIp[]): readonly Line[] {
-  const servers = floating
-    .flatMap((one) => one.port_forwardings)
-    .map((one) => one.internal_ip_address)
-  return [...new Set(servers)]
-    .slice(0, forwardedMax / 4)
-    .map((ip) => [{ src: only(ip) }, { kind: 'reverseDnat', verdict }])
+function ipv4SubnetsOf(links: readonly Link[]): readonly string[] {
+  return [...new Set(links.flatMap(({ addresses }) => addresses.map(({ subnet }) => subnet.cidr)))]
+    .filter(isIpv4)
+    .sort()
 }
 
-function forwardingsOf({ floating_ip_address: outer, port_forwardings: all }: FloatingIp): Line[] {
+/** Returns the reverse DNAT rule for the targets of port forwarding. Other VMs avoid its flow state lookup. */
+function forwardedReplies(
+  plan: Plan,
+  router: string,
+  floating: readonly FloatingIp[],
+): readonly Line[] {
+  const servers = floating
+    .flatMap((one) => one.port_forwardings)
+    .filter(isTranslatable)
+    .slice(0, forwardedMax)
+  if (servers.length === 0) return []
+  const addresses = [...new Set(servers.map((one) => one.internal_ip_address))].sort()
+  const is = plan.add('addressGroup', { id: `${router}:forwarded`, addresses })
+  return [[{ srcGroup: { is } }, { kind: 'reverseDnat', verdict }]]
+}
+
+function isTranslatable({ protocol }: FloatingIp['port_forwardings'][number]): boolean {
+  const number = protocolOf(protocol)
+  return number === protoTcp || number === protoUdp
+}
+
+function forwardingsOf(
+  plan: Plan,
+  { floating_ip_address: outer, port_forwardings: all }: FloatingIp,
+): Line[] {
   return all.flatMap((one) => {
+    if (!isTranslatable(one)) {
+      plan.leftOut.push(
+        `${outer} cannot forward ${one.protocol}; use TCP, UDP or a whole floating IP`,
+      )
+      return []
+    }
     const from = rangeOf(one.external_port ?? one.external_port_range)
     const to = rangeOf(one.internal_port ?? one.internal_port_range)
     const target = { first: one.internal_ip_address, last: one.internal_ip_address }

@@ -20,6 +20,8 @@ export function cableId(physicalNetwork: string): string {
 export function translateNetwork(plan: Plan, cloud: Cloud, network: Neutron['networks']): void {
   const { id, admin_state_up: adminUp, mtu = 0 } = network
   plan.add('bridge', { id, name: nameOf(network), adminUp, ...(mtu >= 68 && { mtu }) })
+  if (network.segments.length > 1)
+    plan.leftOut.push('its segments are not connected; create a network for each segment')
   const physical = network['provider:physical_network']
   if (physical === '' || cloud.find('networks', keys.segment(network)).at(-1)?.id !== id) return
   const bridge = plan.add('bridge', { id: cableId(physical), adminUp: true })

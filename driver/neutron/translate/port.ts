@@ -7,9 +7,9 @@ import { sourcesMax } from '../../../topology/schema/neutron.ts'
 import type { Cloud } from '../objects/cloud.ts'
 import { hostCidr, isIpv4, type Neutron } from '../objects/resource.ts'
 import { addLeases } from './dhcp.ts'
-import { livePort, vmPort } from './live-port.ts'
+import { isElsewhere, livePort, vmPort } from './live-port.ts'
 import type { Plan } from './plan.ts'
-import { joinSecurityGroups } from './security-group.ts'
+import { addMemberships, joinSecurityGroups } from './security-group.ts'
 import { addSubport, parentOf, withSubports } from './trunk.ts'
 
 interface Source {
@@ -21,11 +21,15 @@ interface Source {
 export function translatePort(plan: Plan, cloud: Cloud, given: Neutron['ports']): void {
   const port = vmPort(cloud, livePort(cloud, given))
   if (port === undefined) return
+  const isSecure = port.port_security_enabled ?? !port.device_owner.startsWith('network:')
+  if (isElsewhere(cloud, port)) {
+    if (isSecure) addMemberships(plan, cloud, port)
+    return
+  }
   const parent = parentOf(cloud, port.id)
   // An unbound port may only reserve an address that other ports use through allowed address pairs.
   const isUsed = parent !== undefined || port['binding:host_id'] !== ''
   const qosPolicy = port.qos_policy_id ?? cloud.get('networks', port.network_id)?.qos_policy_id
-  const isSecure = port.port_security_enabled ?? !port.device_owner.startsWith('network:')
   const value: BridgePort = {
     id: port.id,
     kind: 'bridge',
@@ -36,9 +40,18 @@ export function translatePort(plan: Plan, cloud: Cloud, given: Neutron['ports'])
   }
   if (isSecure) Object.assign(value, joinSecurityGroups(plan, cloud, port))
   if (qosPolicy !== undefined && cloud.has('qos_policies', qosPolicy)) value.qosPolicy = qosPolicy
+  if (parent !== undefined && hasBandwidthLimit(cloud, qosPolicy))
+    plan.leftOut.push(
+      'a subport has no bandwidth limit of its own; set the policy on the parent port',
+    )
   if (parent === undefined) plan.add('port', withSubports(plan, cloud, value))
   else addSubport(plan, value, parent)
   addLeases(plan, cloud, port)
+}
+
+function hasBandwidthLimit(cloud: Cloud, policy: string | undefined): boolean {
+  const rules = policy === undefined ? [] : (cloud.get('qos_policies', policy)?.rules ?? [])
+  return rules.some(({ type }) => type === 'bandwidth_limit')
 }
 
 // These functions run for each port and use loops on purpose. V8 recompiles a function for each `map` whose

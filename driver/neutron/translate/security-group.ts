@@ -4,7 +4,7 @@
  * rest.
  */
 import { createHash } from 'node:crypto'
-import { protoIcmp, protoIcmpv6 } from '../../../packet/extract.ts'
+import { protoIcmp, protoIcmpv6, protoSctp, protoTcp, protoUdp } from '../../../packet/extract.ts'
 import type { Condition } from '../../../topology/model.ts'
 import { etherTypes, type Line, ofDiscovery } from '../../model/security-group.ts'
 import { byAge, type Cloud } from '../objects/cloud.ts'
@@ -79,6 +79,16 @@ export function joinSecurityGroups(
   cloud: Cloud,
   port: Neutron['ports'],
 ): { readonly inboundChain: string; readonly outboundChain: string } {
+  const { egress, ingress } = sharedChainsOf(addMemberships(plan, cloud, port))
+  return { inboundChain: plan.addChain(...egress), outboundChain: plan.addChain(...ingress) }
+}
+
+/** Adds a port's addresses to the address groups of its security groups. Returns the sorted ids of those. */
+export function addMemberships(
+  plan: Plan,
+  cloud: Cloud,
+  port: Neutron['ports'],
+): readonly string[] {
   const groups = port.security_groups.filter((id) => cloud.has('security_groups', id)).sort()
   const wide = widePairsOf(port)
   for (const { ip_address: text } of [...port.fixed_ips, ...port.allowed_address_pairs]) {
@@ -86,8 +96,7 @@ export function joinSecurityGroups(
     for (const group of wide.includes(text) ? [] : groups)
       plan.add('groupedAddress', { id: `${group}_${address}`, group, address, isMember: true })
   }
-  const { egress, ingress } = sharedChainsOf(groups)
-  return { inboundChain: plan.addChain(...egress), outboundChain: plan.addChain(...ingress) }
+  return groups
 }
 
 type SharedChains = Readonly<Record<Direction, readonly [id: string, lines: readonly Line[]]>>
@@ -105,6 +114,7 @@ function sharedChainsOf(groups: readonly string[]): SharedChains {
     `groups:${digest}:${direction}`,
     [
       ...discoveryRules,
+      ...dhcpRules[direction],
       ...groups.map((id): Line => [undefined, { kind: 'jump', chain: `${id}:${direction}` }]),
       [undefined, { kind: 'drop' }],
     ],
@@ -122,6 +132,22 @@ const discoveryRules: readonly Line[] = [
   accept({ ...ofDiscovery, srcPorts: range(143) }),
 ]
 
+/** Accepts a DHCP or DHCPv6 client, whose server may be on the physical network. Port security stops servers. */
+const dhcpRules: Readonly<Record<Direction, readonly Line[]>> = {
+  egress: [acceptUdp('ipv4', 68, 67), acceptUdp('ipv6', 546, 547)],
+  ingress: [acceptUdp('ipv4', 67, 68), acceptUdp('ipv6', 547, 546)],
+}
+
+function acceptUdp(family: 'ipv4' | 'ipv6', from: number, to: number): Line {
+  const protocol = { is: protoUdp }
+  return accept({
+    ethType: { is: etherTypes[family] },
+    protocol,
+    srcPorts: range(from),
+    dstPorts: range(to),
+  })
+}
+
 function conditionsOf(plan: Plan, cloud: Cloud, rule: GroupRule): Condition[] {
   const { port_range_min: first, port_range_max: last } = rule
   const isIpv6 = rule.ethertype === 'IPv6'
@@ -137,7 +163,15 @@ function conditionsOf(plan: Plan, cloud: Cloud, rule: GroupRule): Condition[] {
     // For ICMP, the port range holds the type and the code.
     if (first !== undefined) condition.srcPorts = range(first)
     if (last !== undefined) condition.dstPorts = range(last)
-  } else if (first !== undefined) condition.dstPorts = range(first, last)
+  } else if (first !== undefined) {
+    if (![protoTcp, protoUdp, protoSctp].includes(protocol)) {
+      plan.leftOut.push(
+        `rule ${rule.id} allows nothing, because only TCP, UDP and SCTP have ports; remove its ports`,
+      )
+      return []
+    }
+    condition.dstPorts = range(first, last)
+  }
   return remotesOf(cloud, rule).map((remote) => ({ ...condition, ...remote }))
 }
 

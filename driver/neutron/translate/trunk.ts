@@ -8,7 +8,7 @@
 import type { BridgePort } from '../../../topology/model.ts'
 import type { Line } from '../../model/security-group.ts'
 import type { Cloud } from '../objects/cloud.ts'
-import { keys } from '../objects/key.ts'
+import { isForeign, keys } from '../objects/key.ts'
 import type { Neutron } from '../objects/resource.ts'
 import { livePort, vmPort } from './live-port.ts'
 import type { Plan } from './plan.ts'
@@ -25,8 +25,10 @@ export function parentOf(cloud: Cloud, port: string): Parent | undefined {
   const vlan = trunk?.sub_ports.find((one) => one.port_id === port)?.segmentation_id
   if (trunk === undefined || vlan === undefined || trunk.port_id === port) return undefined
   if (trunkOf(cloud, trunk.port_id)?.id !== trunk.id) return undefined
-  const exists = (id: string) =>
-    vmPort(cloud, livePort(cloud, cloud.get('ports', id))) !== undefined
+  const exists = (id: string) => {
+    const found = vmPort(cloud, livePort(cloud, cloud.get('ports', id)))
+    return found !== undefined && !isForeign(found)
+  }
   return exists(port) && exists(trunk.port_id) ? { port: trunk.port_id, vlan } : undefined
 }
 

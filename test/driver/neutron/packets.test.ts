@@ -1,54 +1,13 @@
 /** Packet forwarding through translated Neutron objects, on two in-memory hosts. */
 import test from 'ava'
-import type { NeutronChange } from '../../../driver/neutron/objects/resource.ts'
 import { formatIp, parseIpv6, parseMac } from '../../../packet/address.ts'
 import { buildNeighborAdvertisement, buildNeighborSolicitation } from '../../../packet/build6.ts'
 import { readField } from '../../../packet/flow-key.ts'
 import { aliasOf, metadataPortId } from '../../../topology/metadata.ts'
-import { kinds } from '../../../topology/model.ts'
-import { Cluster } from '../../forwarder/cluster.ts'
 import { keyOf, put } from '../../forwarder/world.ts'
-import { frame } from '../../packet/frame.ts'
 import { clientFrame } from '../../simulator/script/service.ts'
-import { given, mac, network, openGroup, openSync, port } from './world.ts'
-
-const all = 'ff:ff:ff:ff:ff:ff'
-const eth = (from: number, to: number, vlan?: number) => (rest: string) => {
-  const inner = vlan === undefined ? rest : `vlan(vid=${vlan},pcp=0),${rest}`
-  return frame(`eth(src=${mac(from)},dst=${to === 0 ? all : mac(to)}),${inner}`)
-}
-const ipv4 = (src: string, dst: string, proto: number) =>
-  `eth_type(0x0800),ipv4(src=${src},dst=${dst},proto=${proto},tos=0,ttl=64,frag=no)`
-const udp = (src: string, dst: string, to = 7, from = 7) =>
-  `${ipv4(src, dst, 17)},udp(src=${from},dst=${to})`
-const icmp6 = (src: string, type: number) =>
-  `eth_type(0x86dd),ipv6(src=${src},dst=fd00::2,proto=58,tclass=0,hlimit=255,frag=no),icmpv6(type=${type},code=0)`
-
-/** Creates network red with p1 (10.1.0.11) on the first host and p2 (10.1.0.12) on the second, and applies `more`. */
-async function open(...more: readonly NeutronChange[]) {
-  const { store, apply } = await openSync()
-  await apply(
-    openGroup,
-    ...network('red', '10.1.0'),
-    port(1, 'red', '10.1.0.11'),
-    port(2, 'red', '10.1.0.12'),
-    ...more,
-  )
-  const cluster = new Cluster(['h1', 'h2'])
-  cluster.put(...kinds.flatMap((kind) => store.list(kind).map((value) => put(kind, value))))
-  for (const { id, peer } of store.list('port'))
-    if (peer === undefined) cluster.bind(id, id === 'p1' ? 'h1' : 'h2')
-  cluster.run(5_000, 250)
-  /** Sends a frame and returns the resulting frames as `PORT[.VLAN] SOURCE>DESTINATION`. */
-  const send = (from: string, bytes: Uint8Array) =>
-    cluster.exchange(from, bytes, 200).map((one) => {
-      const key = keyOf(one.frame)
-      const vlan = readField(key, 'vlan') & 0xfff
-      const ends = [readField(key, 'ipSrc'), readField(key, 'ipDst')].map(formatIp)
-      return `${one.interface}${vlan === 0 ? '' : `.${vlan}`} ${ends.join('>')}`
-    })
-  return { cluster, send }
-}
+import { edge, eth, floating, icmp6, ipv4, open, udp } from './traffic.ts'
+import { given, mac, network, openSync, port } from './world.ts'
 
 test('a VM cannot spoof addresses or configure other VMs', async (t) => {
   const { send } = await open(
@@ -215,18 +174,6 @@ test('a load balancer works on a subnet without a router', async (t) => {
   ])
 })
 
-const edge = [
-  ...network('public', '203.0.113'),
-  given('routers', 'edge', { gw_port_id: 'p6' }),
-  port(5, 'red', '10.1.0.1', { device_owner: 'network:router_interface', device_id: 'edge' }),
-  port(6, 'public', '203.0.113.2', { device_owner: 'network:router_gateway', device_id: 'edge' }),
-]
-const floating = {
-  floating_network_id: 'public',
-  floating_ip_address: '203.0.113.11',
-  router_id: 'edge',
-}
-
 test("a floating IP is reached by an operator's router on the external network, as for BGP", async (t) => {
   const { cluster, send } = await open(
     ...edge,
@@ -297,4 +244,67 @@ test("a port that only claims to be a router's gateway is ignored", async (t) =>
     store.list('route').map((route) => route.port),
     ['p6:router'],
   )
+})
+
+test('a thousand forwarded ports reach a thousand servers, which can reply', async (t) => {
+  const server = (n: number) => `10.8.${n >> 7}.${(n & 127) + 1}`
+  const port_forwardings = Array.from({ length: 1_000 }, (_, n) => ({
+    ...{ protocol: 'udp', external_port: 1_000 + n },
+    ...{ internal_port: 7, internal_ip_address: server(n) },
+  }))
+  const routes = [{ destination: '10.8.0.0/16', nexthop: '10.1.0.12' }]
+  const { send, sync } = await open(
+    ...edge,
+    given('routers', 'edge', { gw_port_id: 'p6', routes }),
+    given('floatingips', 'f', { ...floating, port_forwardings }),
+    port(2, 'red', '10.1.0.12', { port_security_enabled: false }),
+    port(9, 'public', '203.0.113.9'),
+  )
+  t.deepEqual(sync.problems, [])
+  for (const n of [0, 250, 999]) {
+    t.deepEqual(send('p9', eth(9, 6)(udp('203.0.113.9', '203.0.113.11', 1_000 + n, 2_000))), [
+      `p2 203.0.113.9>${server(n)}`,
+    ])
+    t.deepEqual(send('p2', eth(2, 5)(udp(server(n), '203.0.113.9', 2_000, 7))), [
+      'p9 203.0.113.11>203.0.113.9',
+    ])
+  }
+})
+
+test('a port of another mechanism driver is reached by the physical network', async (t) => {
+  const security_group_rules = [
+    { id: 'r', direction: 'ingress', ethertype: 'IPv4', remote_group_id: 'open' },
+  ]
+  const { send } = await open(
+    ...network('red', '10.1.0', { 'provider:physical_network': 'lan' }),
+    given('security_groups', 'db', { security_group_rules }),
+    port(2, 'red', '10.1.0.12', { security_groups: ['db'] }),
+    port(3, 'red', '10.1.0.13', { 'binding:vif_type': 'hw_veb' }),
+  )
+  t.deepEqual(send('physical-lan', eth(3, 2)(udp('10.1.0.13', '10.1.0.12'))), [
+    'p2 10.1.0.13>10.1.0.12',
+  ])
+  t.deepEqual(send('p1', eth(1, 3)(udp('10.1.0.11', '10.1.0.13'))), [
+    'physical-lan 10.1.0.11>10.1.0.13',
+  ])
+  t.deepEqual(send('physical-lan', eth(4, 2)(udp('10.1.0.14', '10.1.0.12'))), [])
+})
+
+test('rules and forwardings that an earlier version accepted without effect are reported', async (t) => {
+  const rule = { id: 'r', direction: 'ingress', ethertype: 'IPv4', port_range_min: 80 }
+  const forwarding = { external_port: 80, internal_port: 7, internal_ip_address: '10.1.0.12' }
+  for (const [change, reason] of [
+    [
+      given('security_groups', 'g', { security_group_rules: [{ ...rule, protocol: 'dccp' }] }),
+      /rule r allows nothing/,
+    ],
+    [
+      given('floatingips', 'f', {
+        ...floating,
+        port_forwardings: [{ ...forwarding, protocol: 'sctp' }],
+      }),
+      /203\.0\.113\.11 cannot forward sctp/,
+    ],
+  ] as const)
+    t.regex(JSON.stringify((await open(...edge, change)).sync.problems), reason)
 })

@@ -1,9 +1,12 @@
-/** Random load balancing: one balancer per router, two pools per balancer, six members and four VIPs. */
+/**
+ * Random load balancing: one balancer per router, two pools per balancer, of which the second has IPv6, six members
+ * and four VIPs.
+ */
 
 import { formatIp } from '../../../packet/address.ts'
 import fc from '../../fast-check.ts'
 import { put, type World } from '../../forwarder/world.ts'
-import { address, subnet } from '../arbitrary.ts'
+import { address, address6, subnet } from '../arbitrary.ts'
 import { type WorldEvent, worldEvent } from './event.ts'
 
 const up = fc.constantFrom(true, true, true, false)
@@ -37,7 +40,8 @@ const member = worldEvent(
     status: fc.constantFrom('active' as const, 'inactive' as const, undefined, undefined),
   }),
   (world, { n, of, which, subnet: s, host, port, weight, adminUp, status }) => {
-    const place = { pool: `pool${of}${which}`, address: formatIp(address(s, host)), port }
+    const own = which === 0 ? formatIp(address(s, host)) : address6(s, host)
+    const place = { pool: `pool${of}${which}`, address: own, port }
     const isTaken = world.topology
       .list('poolMember')
       .some((one) => one.id !== `m${n}` && placeOf(one) === placeOf(place))
@@ -57,14 +61,18 @@ const vip = worldEvent(
       fc.tuple(subnet, fc.constantFrom(1, 2, 4, 4)).map(([s, host]) => address(s, host)),
       fc.constantFrom(0x1401_0101, 0x1480_4001),
     ),
+    six: fc.oneof(
+      fc.tuple(subnet, fc.constantFrom(1, 2, 4, 4)).map(([s, host]) => address6(s, host)),
+      fc.constant('2001:db8::8'),
+    ),
     port: fc.constantFrom(0x35, 0x50, 0x1000),
     protocol: fc.constantFrom('tcp' as const, 'udp' as const),
     persistence: fc.constantFrom('none' as const, 'sourceIp' as const),
     adminUp: up,
   }),
-  (world, { n, of, which, address: number, ...rest }) => {
+  (world, { n, of, which, address: number, six, ...rest }) => {
     const value = { id: `v${n}`, loadBalancer: `lb${of}`, pool: `pool${of}${which}`, ...rest }
-    const place = { ...value, address: formatIp(number) }
+    const place = { ...value, address: which === 0 ? formatIp(number) : six }
     const isTaken = world.topology
       .list('vip')
       .some((one) => one.id !== value.id && listenOf(one) === listenOf(place))
@@ -107,26 +115,23 @@ export function populateBalance(world: World): void {
   for (const n of [0, 1])
     world.put(
       put('loadBalancer', { id: `lb${n}`, router: `r${n}`, adminUp: true }),
-      ...[0, 1].map((which) =>
-        put('balancerPool', { id: `pool${n}${which}`, loadBalancer: `lb${n}`, adminUp: true }),
-      ),
-      put('poolMember', {
-        id: `m${n}`,
-        pool: `pool${n}0`,
-        address: formatIp(address(n, 2)),
-        port: 0x50,
-        weight: 1,
-        adminUp: true,
-      }),
-      put('vip', {
-        id: `v${n}`,
-        loadBalancer: `lb${n}`,
-        pool: `pool${n}0`,
-        address: formatIp(address(1 - n, 4)),
-        port: 0x50,
-        protocol: 'tcp',
-        persistence: n === 0 ? 'none' : 'sourceIp',
-        adminUp: true,
+      ...[0, 1].flatMap((which) => {
+        const at = (s: number, host: number) =>
+          which === 0 ? formatIp(address(s, host)) : address6(s, host)
+        const common = { pool: `pool${n}${which}`, port: 0x50, adminUp: true }
+        const [loadBalancer, number] = [`lb${n}`, n + 2 * which]
+        return [
+          put('balancerPool', { id: common.pool, loadBalancer, adminUp: true }),
+          put('poolMember', { id: `m${number}`, ...common, address: at(n, 2), weight: 1 }),
+          put('vip', {
+            id: `v${number}`,
+            ...common,
+            loadBalancer,
+            address: at(1 - n, 4),
+            protocol: 'tcp',
+            persistence: n === 0 ? 'none' : 'sourceIp',
+          }),
+        ]
       }),
     )
 }

@@ -5,7 +5,7 @@ import { writeField } from '../../../packet/flow-key.ts'
 import fc from '../../fast-check.ts'
 import { host, put, type World } from '../../forwarder/world.ts'
 import { frameOf } from '../../packet/frame.ts'
-import { address, packetKey } from '../arbitrary.ts'
+import { address, address6, packetKey, words6 } from '../arbitrary.ts'
 import { aim, type WorldEvent, worldEvent } from './event.ts'
 
 const autonomy = worldEvent(
@@ -27,15 +27,13 @@ const peer = worldEvent(
     at: fc.nat({ max: 1 }),
     on: fc.constantFrom(4, 5),
     who: fc.constantFrom(2, 3),
+    isSix: fc.boolean(),
     isThere: fc.constantFrom(true, true, false),
   }),
-  (world, { n, at, on, who, isThere }) => {
-    const id = `peer${n}`
+  (world, { n, at, on, who, isSix, isThere }) => {
+    const [id, own] = [`peer${n}`, isSix ? address6(on, who) : formatIp(address(on, who))]
     if (!isThere) world.remove('bgpPeer', id)
-    else
-      world.put(
-        put('bgpPeer', { id, router: `r${at}`, asn: 3, address: formatIp(address(on, who)) }),
-      )
+    else world.put(put('bgpPeer', { id, router: `r${at}`, asn: 3, address: own }))
   },
 )
 
@@ -43,7 +41,7 @@ const learned = worldEvent(
   'learned',
   fc.record({
     n: fc.nat({ max: 3 }),
-    dst: fc.constantFrom('0.0.0.0/0', '20.0.0.0/8', '20.128.0.0/9', '10.2.0.0/25'),
+    dst: fc.constantFrom('0.0.0.0/0', '20.0.0.0/8', '20.128.0.0/9', '10.2.0.0/25', '2001:db8::/33'),
     on: fc.constantFrom(0, 1),
     who: fc.constantFrom(2, 3),
     weight: fc.constantFrom(20, 20, 200),
@@ -56,7 +54,7 @@ const learned = worldEvent(
       world.remove('learnedRoute', id)
       return
     }
-    const gateway = formatIp(address(4 + on, who))
+    const gateway = dst.includes(':') ? address6(4 + on, who) : formatIp(address(4 + on, who))
     const { router } = port
     world.put(put('learnedRoute', { id, router, dst, port: port.id, gateway, weight, host }))
   },
@@ -79,6 +77,7 @@ export const peerPacket = fc
       key[18] = key[9] !== undefined && key[9] >>> 24 === 2 ? 0 : ports
     }
     if (key[8] !== 0x86dd) writeField(key, 'ipSrc', address(4 + n, who))
+    else key.set([...words6(4 + n, who), ...words6(4 + n, 1)], 10)
     return { key, on: `qf${n}`, pick: 0 }
   })
 
@@ -108,6 +107,7 @@ export function populateBgp(world: World): void {
     for (const on of [4, 5]) {
       const id = `peer-${at}-${on}`
       world.put(put('bgpPeer', { id, router, asn: 3, address: formatIp(address(on, 2)) }))
+      world.put(put('bgpPeer', { id: `${id}-6`, router, asn: 3, address: address6(on, 2) }))
     }
   }
 }

@@ -171,6 +171,23 @@ test.serial(
   },
 )
 
+test.serial(
+  "--clean with another run directory, as in a chroot, leaves the agent's state",
+  async (t) => {
+    const elsewhere = ['MIDONET_RUN_DIR=/run/chroot', 'MIDONET_STATE_DIR=/run/chroot/state']
+    const main = new URL('../../../main.js', import.meta.url).pathname
+    const { code, stderr } = await engine.run(
+      'env',
+      ...elsewhere,
+      process.execPath,
+      main,
+      '--clean',
+    )
+    t.is(code, 1)
+    t.regex(stderr, /an agent with another run directory is using this network namespace/)
+  },
+)
+
 test.serial('--clean restores bound interfaces', async (t) => {
   await sh(t, station('s4', 'cable4', '10.5.0.204/24'))
   const before = await portrait(engine, 'cable4')

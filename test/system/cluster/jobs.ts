@@ -3,6 +3,7 @@ import type { Job } from '../../runner/job.ts'
 
 export const jobs: readonly Job[] = [
   { files: ['system/cluster/balance-hosts'], shards: ['default'] },
+  { files: ['system/cluster/balance6-hosts'], shards: ['default'] },
   { files: ['system/cluster/hosts'], shards: ['default'] },
   {
     files: ['system/cluster/hosts-encryption'],

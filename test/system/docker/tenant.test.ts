@@ -7,7 +7,9 @@ import { hostAddress, outsideAddress } from '../../lab/engine.ts'
 import {
   engine,
   fetchFrom,
+  hostAddress6,
   network,
+  outsideAddress6,
   shell,
   tryFrom,
   withSetup,
@@ -152,6 +154,32 @@ scenario('tenants behind a provider’s router share its uplink', async (t) => {
   )
   t.regex(hops.stdout, /1 +10\.1\.0\.1 [\s\S]* 2 +169\.254\.[\s\S]* 4 +192\.0\.2\.2 /)
 })
+
+for (const provider of ['', 'edge'])
+  scenario(
+    `tenants with the same IPv6 subnet have egress ${provider && 'by a provider'}`.trim(),
+    async (t) => {
+      const via = provider === '' ? [] : ['-o', `org.midonet.provider=${provider}`]
+      await (await socketsOf(t, 'outside')).serve(7600)
+      const talks = []
+      for (const [at, tenant] of ['jade', 'opal'].entries()) {
+        await tenantNetwork(tenant, '--ipv6', '--subnet', 'fd00:1::/64', ...via)
+        await witness(`${tenant}-web`, tenant, '--ip6', 'fd00:1::20', '-p', `809${at}:80`)
+        // Both connections are open at the same time, from the same address and port to the same port.
+        talks.push(await (await socketsOf(t, `${tenant}-web`)).connect(outsideAddress6, 7600, 6000))
+      }
+      for (const talk of talks) {
+        t.true(talk.seenAs.includes(hostAddress6), talk.seenAs)
+        t.true(await talk.echoes(), talk.seenAs)
+      }
+      for (const [at, name] of ['jade-web', 'opal-web'].entries()) {
+        t.true(await engine.reaches(name, outsideAddress6), name)
+        t.is(await fetchFrom('outside', hostAddress6, 8090 + at), `${name} sees ${outsideAddress6}`)
+      }
+      await engine.mustDocker('rm', '-f', 'jade-web', 'opal-web')
+      await engine.mustDocker('network', 'rm', 'jade', 'opal')
+    },
+  )
 
 scenario('a tenant with a unique subnet is routed without NAT', async (t) => {
   await addProvider()

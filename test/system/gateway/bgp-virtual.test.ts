@@ -5,7 +5,6 @@
  *   a (host 1) ─ red ─ east (AS 100) ── transit ── west (AS 200) ─ blue ─ b (host 2)
  */
 import test, { type ExecutionContext } from 'ava'
-import { isLong } from '../../effort.ts'
 import { learnedBy, sessionsOf, statusOf } from '../../lab/bgp-world.ts'
 import { Hosts } from '../../lab/hosts.ts'
 import { eventually, waitFor } from '../../wait.ts'
@@ -99,7 +98,6 @@ test.serial(
   'two virtual routers exchange their networks, from one host and from two',
   async (t) => {
     await runBgp(t)
-    // Without BFD, the peer of a speaker that moves keeps the old session until its next keepalive.
     await eventually(t, sessions, ['192.0.2.1 Established up, 192.0.2.2 Established up', ''])
     const status = await hosts.stage(0).cli('status')
     t.regex(status, /east +100 +192\.0\.2\.2 +200 +Established +\d+ s +1 +1 +up$/m)
@@ -115,17 +113,17 @@ test.serial(
   },
 )
 
-if (isLong)
-  test.serial('without BFD, a session follows a moved speaker at the next keepalive', async (t) => {
-    for (const peer of ['east-peer', 'west-peer']) {
-      const patch = (bfd: boolean) => hosts.stage(0).ask('PATCH', `/v1/bgpPeer/${peer}`, { bfd })
-      t.teardown(() => patch(true))
-      await patch(false)
-    }
-    await runBgp(t)
-    await moveWest()
-    // Keepalives are 60 s apart, and the hold time is 180 s.
-    await eventually(t, sessions, ['192.0.2.2 Established -', '192.0.2.1 Established -'], 150_000)
-    await eventually(t, learned, [both, both])
-    t.regex(await ping(), / 1 packets received/)
-  })
+test.serial('without BFD, the peer of a speaker that moves is notified', async (t) => {
+  for (const peer of ['east-peer', 'west-peer']) {
+    const patch = (bfd: boolean) => hosts.stage(0).ask('PATCH', `/v1/bgpPeer/${peer}`, { bfd })
+    t.teardown(() => patch(true))
+    await patch(false)
+  }
+  await runBgp(t)
+  await moveWest()
+  // A peer that kept the old session would reject the new one until its hold timer expired.
+  await eventually(t, () => statusOf(hosts.stage(0)), /"lastReset":"[^"]*Administrative Shutdown/)
+  await eventually(t, sessions, ['192.0.2.2 Established -', '192.0.2.1 Established -'])
+  await eventually(t, learned, [both, both])
+  t.regex(await ping(), / 1 packets received/)
+})

@@ -4,6 +4,9 @@
  * traffic.
  */
 
+import { once } from 'node:events'
+import { get } from 'node:http'
+import { text } from 'node:stream/consumers'
 import test, { type ExecutionContext } from 'ava'
 import { isLong } from '../../effort.ts'
 import { fixture } from '../../fixture.ts'
@@ -11,9 +14,11 @@ import {
   droppedSessions,
   layCables,
   learnedBy,
+  neighborOf,
   sessionsOf,
   startRouters,
   statusOf,
+  vtysh,
 } from '../../lab/bgp-world.ts'
 import { Engine } from '../../lab/engine.ts'
 import { frrDir, prepareFrr } from '../../lab/release.ts'
@@ -166,9 +171,9 @@ test.serial(
     const peers = await type(...known, 'router router0 list bgp-peer')
     t.regex(peers, /10\.0\.2\.2/)
     t.notRegex(peers, /hunter2/)
-    const text = await stage.cli('status')
-    t.regex(text, /10\.0\.1\.2 +3 +Establ.* up\n/)
-    t.notRegex(text, /hunter2|PROBLEM BGP/)
+    const table = await stage.cli('status')
+    t.regex(table, /10\.0\.1\.2 +3 +Establ.* up\n/)
+    t.notRegex(table, /hunter2|PROBLEM BGP/)
   },
 )
 
@@ -203,8 +208,8 @@ test.serial('a connection survives on the other uplink when an uplink goes down'
 test.serial('BFD detects an uplink that drops everything, and connections continue', async (t) => {
   const talks = await connect(t)
   await stage.sh('ip link set tap0 nomaster')
-  // BGP's own hold time is 180 s, so only BFD can end this wait. The benchmark measures the time.
   await eventually(t, learned, second)
+  await eventually(t, status, /"lastReset":"[^"]*BFD/)
   await assertEchoes(t, talks)
   await stage.sh('ip link set tap0 master br0')
   await eventually(t, learned, both, 60_000)
@@ -226,6 +231,86 @@ test.serial('a dead daemon is restarted, and the repair is recorded', async (t) 
   await stage.sh(`kill -KILL $(cat ${stage.dir}/run/bgp/*/bgpd.pid)`)
   await eventually(t, status, /bgpd exited and was restarted/)
   await eventually(t, learned, both)
+})
+
+async function sessionGauges(): Promise<string> {
+  const request = get({ socketPath: `${stage.dir}/run/agent.sock`, path: '/metrics' })
+  const metrics = await text((await once(request, 'response'))[0])
+  return [...metrics.matchAll(/^midonet_bgp_session_up\S+ (\d)$/gm)].map(([, up]) => up).join()
+}
+
+test.serial(
+  'a daemon that hangs is reported, its sessions are down, and it restarts',
+  async (t) => {
+    await twoUplinks()
+    t.is(await sessionGauges(), '1,1')
+    t.like(await neighborOf(stage, 'r2', '10.0.2.1'), { bgpTimerHoldTimeMsecs: 9_000 })
+    await stage.sh(`kill -STOP $(cat ${stage.dir}/run/bgp/*/bgpd.pid)`)
+    await eventually(t, status, /bgp-unresponsive/)
+    t.is(await sessionGauges(), '0,0')
+    t.notRegex(await sessions(), /Established/)
+    await eventually(t, status, /FRR stopped responding and was restarted/, 60_000)
+    await twoUplinks()
+    t.notRegex(await status(), /bgp-unresponsive/)
+  },
+)
+
+test.serial('`bfd false` ends the BFD session', async (t) => {
+  await twoUplinks()
+  const [peer] = await idsOf('bgpPeer?asn=3')
+  t.teardown(() => stage.ask('PATCH', `/v1/bgpPeer/${peer}`, { bfd: true }))
+  await stage.ask('PATCH', `/v1/bgpPeer/${peer}`, { bfd: false })
+  await eventually(t, sessions, '10.0.1.2 Established -, 10.0.2.2 Established -')
+  await eventually(t, () => vtysh(stage, 'r1', 'show bfd peers brief'), /10\.0\.1\.1 +(down|init)/)
+})
+
+test.serial('an IPv6 session exchanges IPv6 prefixes beside the IPv4 sessions', async (t) => {
+  await twoUplinks()
+  const before = await droppedSessions(stage, 'r1')
+  const addresses = `set -e
+ip netns exec r2 sh -c 'echo 1 >/proc/sys/net/ipv6/conf/all/forwarding'
+ip -n r2 addr add 2001:db8:2::2/64 dev eth0 nodad
+ip -n r2 addr add 2001:db8:ff::2/64 dev eth1 nodad
+ip -n o addr add 2001:db8:ff::9/64 dev eth1 nodad
+ip -n o route add default via 2001:db8:ff::2
+ip -n a addr add 2001:db8:a::2/64 dev eth0 nodad
+ip -n a route add default via 2001:db8:a::1`
+  t.is(await stage.sh(addresses), '')
+  const neighbor = 'neighbor 2001:db8:2::1'
+  await vtysh(
+    stage,
+    'r2',
+    ...['configure', 'router bgp 4', `${neighbor} remote-as 100`, `${neighbor} bfd`],
+    ...[`${neighbor} bfd profile patient`, 'address-family ipv6 unicast', `${neighbor} activate`],
+    'network 2001:db8:ff::/64',
+  )
+  const [router] = await idsOf('router?name=edge')
+  const ports = (await stage.ask('GET', `/v1/port?router=${router}`)) as Record<string, string[]>[]
+  const added = { '172.16.0.1/24': '2001:db8:a::1/64', '10.0.2.1/30': '2001:db8:2::1/64' }
+  for (const [own, more] of Object.entries(added)) {
+    const port = ports.find(({ addresses }) => addresses?.includes(own))
+    await stage.ask('PATCH', `/v1/port/${port?.id}`, { addresses6: [more] })
+  }
+  const output = await type(
+    ...known,
+    'router router0 add bgp-network net 2001:db8:a::/64',
+    'router router0 add bgp-peer asn 6 address 2001:db8:2::2 bfd true connect-retry 1',
+  )
+  t.notRegex(output, /status/)
+  const [peer] = await idsOf('bgpPeer?asn=6')
+  await eventually(t, status, /"lastReset":"[^"]*Bad Peer AS/)
+  await stage.ask('PATCH', `/v1/bgpPeer/${peer}`, { asn: 4 })
+  await eventually(t, sessions, /2001:db8:2::2 Established up/, 60_000)
+  await eventually(t, learned, /2001:db8:ff::\/64 via 2001:db8:2::2/)
+  await eventually(t, () => stage.sh('ip -6 -n r2 route'), /2001:db8:a::\/64 .*proto bgp/)
+  t.regex(await ping(stage, 'a', '2001:db8:ff::9'), / 3 packets received/)
+  t.regex(await ping(stage, 'o', '2001:db8:a::2'), / 3 packets received/)
+  t.is(await droppedSessions(stage, 'r1'), before)
+  await stage.ask('DELETE', `/v1/bgpPeer/${peer}`)
+  await eventually(t, learned, both)
+  await eventually(t, status, /bgp-network-unadvertised/)
+  const [network] = await idsOf('bgpNetwork?prefix=2001:db8:a::/64')
+  await stage.ask('DELETE', `/v1/bgpNetwork/${network}`)
 })
 
 /** Adds or deletes kernel routes on r1, which then advertises or withdraws them. */
@@ -277,6 +362,10 @@ test.serial('deleting all peers removes the daemons, namespaces and links', asyn
   t.regex(await left(), /midonet-bgp/)
   await deletePeers()
   t.is(await stage.sh('pgrep -f "[r]un/bgp"'), ' (status 1)')
+  // This peer has no BFD, so only a NOTIFICATION ends its session before the hold time.
+  t.like(await neighborOf(stage, 'r2', '10.0.2.1'), {
+    lastNotificationReason: 'Cease/Administrative Shutdown',
+  })
   await eventually(t, learned, '')
 })
 
