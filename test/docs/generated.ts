@@ -1,10 +1,14 @@
-/** The generated parts of the manual and of plugin.json. Their sources are the settings schema and the help texts. */
+/**
+ * The generated parts of the manual and of plugin.json. Their sources are the settings schema, the help texts and
+ * the OpenStack support list.
+ */
 import { join } from 'node:path'
 import { describeSettings } from '../../agent/settings.ts'
 import { run } from '../../packaging/command.ts'
 import { collectHelp } from '../../packaging/manual.ts'
 import { built } from '../../packaging/project.ts'
 import { readProjectFile } from '../lab/manual.ts'
+import { type Service, support } from '../lab/openstack/support.ts'
 
 /** A function for each file, which returns the file with its generated parts brought up to date. */
 export const generators: Readonly<Record<string, (text: string) => string>> = {
@@ -12,6 +16,8 @@ export const generators: Readonly<Record<string, (text: string) => string>> = {
   'docs/reference/configuration.md': (text) =>
     fill(fill(text, 'settings', settingsTable()), 'plugin defaults', pluginDefaultsTable()),
   'docs/reference/commands.md': (text) => fill(text, 'commands', commandSections()),
+  'docs/reference/openstack-support.md': (text) =>
+    fill(fill(text, 'neutron', supportTable('neutron')), 'octavia', supportTable('octavia')),
 }
 
 /** Replaces the text between the markers of the named block. */
@@ -59,6 +65,17 @@ function pluginDefaultsTable(): string {
     return inPlugin === value ? [] : [[code(name), code(inPlugin)]]
   })
   return table(['Variable', 'Default in the plugin'], rows)
+}
+
+function supportTable(service: Service): string {
+  return table(
+    ['Resource', 'Implemented', 'Applied by the service', 'Rejected', 'Notes'],
+    Object.entries(support[service]).map(([name, { implemented, server, rejected, note = '' }]) => [
+      code(name),
+      ...[implemented, server, rejected].map((names = []) => names.map(code).join(', ')),
+      note,
+    ]),
+  )
 }
 
 function commandSections(): string {

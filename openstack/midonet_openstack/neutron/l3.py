@@ -10,6 +10,7 @@ from neutron_lib.plugins import constants as plugins
 from neutron_lib.services import base
 
 from midonet_openstack.client import Json
+from midonet_openstack.neutron import limits
 
 
 class MidonetL3Plugin(base.ServicePluginBase, extraroute_db.ExtraRoute_dbonly_mixin,
@@ -41,3 +42,14 @@ class MidonetPortForwardingPlugin(pf_plugin.PortForwardingPlugin):
     required_service_plugins: list[str] = []
     _rpc_notifications_required = False
     __native_pagination_support = __native_sorting_support = __filter_validation_support = True
+
+    def create_floatingip_port_forwarding(self, context: Any, floatingip_id: str,
+                                          port_forwarding: Json) -> Any:
+        limits.check_forwarding(port_forwarding['port_forwarding'])
+        return super().create_floatingip_port_forwarding(context, floatingip_id, port_forwarding)
+
+    def update_floatingip_port_forwarding(self, context: Any, id: str, floatingip_id: str,
+                                          port_forwarding: Json) -> Any:
+        limits.check_forwarding(port_forwarding['port_forwarding'])
+        return super().update_floatingip_port_forwarding(
+            context, id, floatingip_id, port_forwarding)

@@ -11,7 +11,7 @@ from neutron_lib.services.qos import base as qos_base
 from neutron_lib.services.qos import constants as qos
 from neutron_lib.services.trunk import constants as trunk
 
-from midonet_openstack.neutron import changes, worker
+from midonet_openstack.neutron import changes, limits, worker
 
 # The name of the driver, and of the VIF type for which Nova calls mm-ctl.
 NAME = 'midonet'
@@ -36,7 +36,11 @@ class MidonetMechanismDriver(api.MechanismDriver):
         self._trunk = TrunkDriver(
             NAME, [NAME], [trunk.SEGMENTATION_TYPE_VLAN], can_trunk_bound_port=True)
         changes.subscribe()
+        limits.subscribe()
         worker.subscribe()
+
+    def supported_extensions(self, extensions: set[str]) -> set[str]:
+        return limits.without_ignored(extensions)
 
     def get_workers(self) -> list[worker.MidonetWorker]:
         return [worker.MidonetWorker()]
@@ -46,7 +50,8 @@ class MidonetMechanismDriver(api.MechanismDriver):
         if context.current[portbindings.VNIC_TYPE] != portbindings.VNIC_NORMAL:
             return
         agents = directory.get_plugin().get_agents(
-            context._plugin_context.elevated(), filters={'agent_type': [worker.AGENT_TYPE]})
+            context._plugin_context.elevated(),
+            filters={'agent_type': [worker.AGENT_TYPE], 'admin_state_up': [True]})
         if _short(context.host) not in {_short(agent['host']) for agent in agents}:
             return
         for segment in context.segments_to_bind:
@@ -55,6 +60,14 @@ class MidonetMechanismDriver(api.MechanismDriver):
                            portbindings.VIF_DETAILS_CONNECTIVITY: self.connectivity}
                 context.set_binding(segment[api.ID], NAME, details)
                 return
+
+    def create_network_precommit(self, context: Any) -> None:
+        limits.check_segments(context.network_segments)
+
+    def _check_port(self, context: Any) -> None:
+        limits.check_port(context.current, context.original or {})
+
+    create_port_precommit = update_port_precommit = _check_port
 
     def _notify_network(self, context: Any) -> None:
         changes.notify(context._plugin_context, 'networks', context.current['id'])

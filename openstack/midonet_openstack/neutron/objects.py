@@ -1,7 +1,7 @@
 """Reads Neutron's objects in their API form, and sends them to the agents."""
 import itertools
 from concurrent import futures
-from typing import Any, Iterator, NamedTuple
+from typing import Any, Iterator, NamedTuple, Optional
 
 from neutron.db import models_v2
 from neutron.db.models import address_group, l3, securitygroup
@@ -53,6 +53,15 @@ def read_revisions() -> dict[str, dict[str, int]]:
             name: dict(admin.session.query(model.id, StandardAttribute.revision_number)
                        .filter(model.standard_attr_id == StandardAttribute.id).all())
             for name, (plugin, _, model) in RESOURCES.items() if directory.get_plugin(plugin)}
+
+
+def read_scopes() -> set[tuple[str, Optional[str]]]:
+    """Returns each network that has a subnet from a pool, with the pool's address scope."""
+    admin = context.get_admin_context()
+    subnet, pool = models_v2.Subnet, models_v2.SubnetPool
+    with db_api.CONTEXT_READER.using(admin):
+        query = admin.session.query(subnet.network_id, pool.address_scope_id)
+        return {(row[0], row[1]) for row in query.filter(subnet.subnetpool_id == pool.id)}
 
 
 def read(name: str, ids: list[str]) -> dict[str, Json]:

@@ -6,7 +6,7 @@ import gc
 import os
 import threading
 import time
-from typing import Any, Callable
+from typing import Any, Callable, Optional
 
 from neutron.objects import trunk
 from neutron_lib import constants, context, exceptions, worker
@@ -49,6 +49,7 @@ class MidonetWorker(worker.BaseWorker):
         self._heartbeats: dict[str, float] = {}
         self._is_stopped = False
         self._compare_at = 0.0
+        self._scopes: set[tuple[str, Optional[str]]] = set()
 
     def start(self, **_: Any) -> None:
         super().start(desc='MidoNet worker')
@@ -93,6 +94,11 @@ class MidonetWorker(worker.BaseWorker):
             return
         self._compare_at = time.monotonic() + COMPARE_S
         repair()
+        # The address scope of a network changes without a new revision.
+        scopes = objects.read_scopes()
+        changed = sorted({network for network, _ in scopes ^ self._scopes})
+        objects.send([{'resource': 'networks', 'id': one} for one in changed])
+        self._scopes = scopes
 
     def _follow(self) -> None:
         news = objects.CLIENT.call('/neutron/news', {'known': self._digest})

@@ -1,5 +1,6 @@
 """The provider agent, which sends load balancers to the agents and their status to Octavia."""
 import contextlib
+import hashlib
 import threading
 import time
 from typing import Any, Iterator, Optional
@@ -18,26 +19,92 @@ CLIENT = Client()
 PENDING_S = 1
 # The interval of a full resynchronization, which also updates the members' health.
 ALL_S = 20
+RENEW_S = 5
+# The number of consecutive failures after which a pending load balancer is reported as ERROR.
+FAILURES_MAX = 3
 GONE = (constants.PENDING_DELETE, constants.DELETED)
 
 
 def run(exit_event: threading.Event) -> None:
-    """Runs in a separate process. Octavia's driver agent restarts it if it raises."""
-    paths = cfg.CONF.driver_agent
-    octavia = driver_lib.DriverLibrary(
-        paths.status_socket_path, paths.stats_socket_path, paths.get_socket_path)
-    all_at = 0.0
+    """Runs in a separate process of each controller."""
+    worker = Worker()
     while not exit_event.wait(PENDING_S):
-        is_all = time.monotonic() >= all_at
         try:
-            for balancer_id in _find_all() if is_all else _find(pending_only=True):
-                status = _send(balancer_id)
-                if status:
-                    octavia.update_loadbalancer_status(status)
+            worker.step()
+        except LeaseLostError:
+            LOG.debug('Another controller holds the lease')
         except AgentError as error:
             LOG.warning('No MidoNet agent is reachable: %s', error)
-        else:
-            all_at = time.monotonic() + ALL_S if is_all else all_at
+        except Exception:
+            LOG.exception('The MidoNet provider agent will try again')
+
+
+class LeaseLostError(Exception):
+    """Another controller holds the lease, or has held it since the current pass began."""
+
+
+class Worker:
+    """Acts only while it holds the lease (driver/neutron/worker-lease.ts)."""
+
+    def __init__(self) -> None:
+        paths = cfg.CONF.driver_agent
+        self._octavia = driver_lib.DriverLibrary(
+            paths.status_socket_path, paths.stats_socket_path, paths.get_socket_path)
+        # The name survives a restart, so that a controller does not wait for its own lease.
+        name = f'{cfg.CONF.host} {paths.status_socket_path}'
+        self._holder = hashlib.sha256(name.encode()).hexdigest()
+        self._term: Optional[str] = None
+        self._renew_at = self._all_at = 0.0
+        self._failures: dict[str, int] = {}
+
+    def step(self) -> None:
+        """Handles the pending load balancers, or periodically all of them."""
+        is_all = time.monotonic() >= self._all_at
+        pending = _find(pending_only=True)
+        self._failures = {one: count for one, count in self._failures.items() if one in pending}
+        if not (is_all or pending):
+            return
+        self._term = None
+        self._renew()
+        for balancer_id in dict.fromkeys([*pending, *(_find_all() if is_all else ())]):
+            if time.monotonic() >= self._renew_at:
+                self._renew()
+            self._handle(balancer_id, balancer_id in pending)
+        if is_all:
+            self._all_at = time.monotonic() + ALL_S
+
+    def _handle(self, balancer_id: str, is_pending: bool) -> None:
+        """A failure must not keep the other load balancers waiting."""
+        try:
+            if self._failures.get(balancer_id, 0) < FAILURES_MAX:
+                self._report(_send(balancer_id))
+            else:
+                failed = {'id': balancer_id, 'provisioning_status': constants.ERROR}
+                self._report({'loadbalancers': [failed]})
+            self._failures.pop(balancer_id, None)
+        except LeaseLostError:
+            raise
+        except AgentError as error:
+            # This ends the pass if the agents are down.
+            self._renew()
+            LOG.warning('Cannot send load balancer %s: %s', balancer_id, error)
+        except Exception as error:
+            LOG.warning('Cannot update load balancer %s: %s', balancer_id,
+                        getattr(error, 'fault_string', error))
+            if is_pending:
+                self._failures[balancer_id] = self._failures.get(balancer_id, 0) + 1
+
+    def _report(self, status: Optional[Json]) -> None:
+        if status:
+            self._renew()
+            self._octavia.update_loadbalancer_status(status)
+
+    def _renew(self) -> None:
+        term = CLIENT.call('/neutron/lease', {'holder': self._holder})['term']
+        if term is None or self._term not in (None, term):
+            raise LeaseLostError()
+        self._term = term
+        self._renew_at = time.monotonic() + RENEW_S
 
 
 def _find(pending_only: bool) -> list[str]:
@@ -81,7 +148,8 @@ def _send(balancer_id: str) -> Optional[Json]:
 
 def _news(balancer: Any, row: Any, operating: str, is_refused: bool) -> Json:
     news = {} if row.operating_status == operating else {'operating_status': operating}
-    # Octavia rejects requests while a change is pending, so this overwrites no other change.
+    # Octavia rejects requests while a change is pending, and no other worker acts, so this
+    # overwrites no other change.
     if not balancer.provisioning_status.startswith('PENDING'):
         return news
     owners = (balancer, getattr(row, 'pool', row), row)
@@ -101,9 +169,9 @@ def _describe(balancer: Any) -> Json:
     pools = [
         {'id': pool.id, 'enabled': pool.enabled,
          'session_persistence': fields(pool.session_persistence, 'type'),
-         'health_monitor': fields(pool.health_monitor,
-                                  'id', 'enabled', 'delay', 'timeout', 'fall_threshold'),
-         'members': each(pool.members, 'ip_address', 'protocol_port', 'weight')}
+         'health_monitor': fields(pool.health_monitor, 'id', 'enabled', 'delay', 'timeout',
+                                  'fall_threshold', 'rise_threshold'),
+         'members': each(pool.members, 'ip_address', 'protocol_port', 'weight', 'subnet_id')}
         for pool in balancer.pools if pool.provisioning_status not in GONE]
     return {'id': balancer.id, 'enabled': balancer.enabled, 'pools': pools,
             'vip': fields(balancer.vip, 'ip_address', 'subnet_id', 'port_id'),
@@ -119,10 +187,11 @@ def _judge(balancer: Any) -> Iterator[tuple[str, Any, str]]:
     for pool in balancer.pools:
         health = _read_health(pool)
         for member in pool.members:
-            yield judged('members', member, health.get(member.id, constants.NO_MONITOR))
+            yield judged('members', member, health.get(member.id, constants.OFFLINE))
         if pool.health_monitor:
             yield judged('healthmonitors', pool.health_monitor, constants.ONLINE)
-        pools[pool.id] = _sum_up(set(health.values()))
+        pools[pool.id] = _sum_up({constants.ERROR if one == constants.ERROR else constants.ONLINE
+                                  for one in health.values()})
         yield judged('pools', pool, pools[pool.id])
     for listener in balancer.listeners:
         yield judged('listeners', listener, pools.get(listener.default_pool_id, constants.ONLINE))
@@ -130,11 +199,13 @@ def _judge(balancer: Any) -> Iterator[tuple[str, Any, str]]:
 
 
 def _read_health(pool: Any) -> dict[str, str]:
-    if not (pool.health_monitor and pool.health_monitor.enabled):
-        return {}
-    members = CLIENT.call(f'/v1/poolMember?pool={pool.id}&adminUp=true&limit=10000')
-    return {one['id']: constants.ERROR if one.get('status') == 'inactive' else constants.ONLINE
-            for one in members}
+    """Returns the status of each enabled member. The agents omit one that they cannot reach."""
+    members = [one.id for one in pool.members
+               if one.enabled and one.provisioning_status not in GONE]
+    known = CLIENT.call(f'/v1/poolMember?pool={pool.id}&limit=10000') if members else []
+    statuses = {'active': constants.ONLINE, 'inactive': constants.ERROR}
+    found = {one['id']: statuses.get(one.get('status'), constants.NO_MONITOR) for one in known}
+    return {one: found.get(one, constants.ERROR) for one in members}
 
 
 def _sum_up(statuses: set[str]) -> str:

@@ -74,8 +74,9 @@ ip -n hs-wan address add 203.0.113.1/24 dev eth0`)
     await waitFor('Neutron to know the hosts', known, count, 240_000)
   }
 
-  #startHost(index: number): Promise<Engine> {
-    const settings = {
+  /** Returns the settings of a host's agent. */
+  settingsOf(index: number): Readonly<Record<string, string>> {
+    return {
       MIDONET_STORE: this.etcd.url,
       MIDONET_UNDERLAY: '192.168.77.0/24',
       MIDONET_API_LISTEN: `${underlayOf(index)}:8443`,
@@ -86,7 +87,10 @@ ip -n hs-wan address add 203.0.113.1/24 dev eth0`)
       MIDONET_METADATA_SECRET: metadataSecret,
       MIDONET_PHYSICAL_NETWORKS: 'external:eth1',
     }
-    return Engine.start([], settings, async (engine) => {
+  }
+
+  #startHost(index: number): Promise<Engine> {
+    return Engine.start([], this.settingsOf(index), async (engine) => {
       joinUnderlay(String(engine.pid), index)
       cpSync(this.controller.file('/etc/midonet'), `/proc/${engine.pid}/root/run/api`, {
         recursive: true,
@@ -142,6 +146,27 @@ ip -n hs-wan link set compute${index} master eth0 up`)
     return this.call('PUT', `${collection}/${id}`, {
       [singular(collection)]: fields,
     }) as Promise<Resource>
+  }
+
+  /** Creates a network with subnets, and attaches them to `router` if it is given. */
+  async createNetwork(subnets: readonly object[], fields: object = {}, router?: string) {
+    const { id } = await this.create('networks', fields)
+    const ids: string[] = []
+    for (const subnet of subnets) {
+      const ip_version = JSON.stringify(subnet).includes('::') ? 6 : 4
+      ids.push((await this.create('subnets', { network_id: id, ip_version, ...subnet })).id)
+      if (router !== undefined)
+        await this.call('PUT', `routers/${router}/add_router_interface`, { subnet_id: ids.at(-1) })
+    }
+    return { id, subnets: ids }
+  }
+
+  /** Configures and starts Octavia. */
+  async addOctavia(): Promise<void> {
+    await this.controller.sh(
+      `sh /project/test/openstack/set-up-octavia; ${manual('Configure Octavia')}`,
+    )
+    await this.serves('lbaas/providers')
   }
 
   /** Waits until an object has a status. @throws WaitError */

@@ -1,5 +1,6 @@
 /** Simulated VMs. Each is a network namespace behind a TAP device that Nova's own code plugs. */
 import { type ChildProcess, execFileSync, spawn } from 'node:child_process'
+import { randomUUID } from 'node:crypto'
 import { once } from 'node:events'
 import { project } from '../../../packaging/project.ts'
 import { namespace } from '../hosts.ts'
@@ -22,6 +23,25 @@ export function nova(
 unshare --mount sh -c 'mount -t sysfs none /sys; ${command} 2>&1'`,
     pid,
   )
+}
+
+/** Creates a port for each of `ports`, and starts a VM on it on the first host. */
+export async function startMachines(
+  cloud: Cloud,
+  ...ports: readonly object[]
+): Promise<readonly Machine[]> {
+  const device = { device_owner: 'compute:nova', 'binding:host_id': 'compute0' }
+  const machines: Machine[] = []
+  for (const fields of ports)
+    machines.push(
+      new Machine(await cloud.create('ports', { ...device, device_id: randomUUID(), ...fields })),
+    )
+  await nova(cloud, 0, 'plug', ...machines.map(({ port }) => port))
+  for (const machine of machines) {
+    await machine.runOn(cloud.host(0))
+    await cloud.becomes(`ports/${machine.port.id}`, 'ACTIVE')
+  }
+  return machines
 }
 
 async function startRelay(...words: readonly string[]): Promise<ChildProcess> {
@@ -134,6 +154,11 @@ ip -n ${this.name} link set wire master eth0 up; ip -n ${this.name} link set lo 
     return this.sh(
       `busybox udhcpc -i ${link} -nq -t 10 -T 1 -O mtu -O staticroutes -s ${script}; ip address show ${link}`,
     )
+  }
+
+  /** The first address that Neutron has allocated. */
+  get address(): string {
+    return Object(this.port.fixed_ips)[0].ip_address
   }
 
   override close(): void {

@@ -16,7 +16,16 @@ export const jobs: readonly Job[] = [
     ],
     needs,
   },
-  ...['openstack', 'openstack-api', 'openstack-fault', 'openstack-tempest'].map(
-    (file): Job => ({ files: [`system/openstack/${file}`], shards: ['openstack'], needs }),
-  ),
+  {
+    files: ['system/openstack/openstack-neutron'],
+    shards: ['openstack'],
+    needs: [...needs, 'ipv6-clients'],
+  },
+  ...[
+    'openstack',
+    'openstack-octavia',
+    'openstack-api',
+    'openstack-fault',
+    'openstack-tempest',
+  ].map((file): Job => ({ files: [`system/openstack/${file}`], shards: ['openstack'], needs })),
 ]

@@ -433,10 +433,7 @@ test.serial(
   async (t) => {
     t.timeout(12 * 60_000)
     await expose()
-    await cloud.controller.sh(
-      `sh /project/test/openstack/set-up-octavia; ${manual('Configure Octavia')}`,
-    )
-    await cloud.serves('lbaas/providers')
+    await cloud.addOctavia()
     const vip = {
       vip_subnet_id: (await cloud.named('subnets', 'red')).id,
       vip_address: '10.1.0.80',
