@@ -1,11 +1,12 @@
 /**
  * Gratuitous ARP from router ports (RFC 5227 section 2.3). Without it, a physical router would keep using the
- * old MAC address of a floating IP, and a switch would keep forwarding to the previous gateway host.
+ * old MAC address of a floating IP or VIP, and a switch would keep forwarding to the previous gateway host.
  */
-import { parseCidr } from '../packet/address.ts'
+import { parseCidr, parseIp } from '../packet/address.ts'
 import { buildArpRequest } from '../packet/build.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import type { VirtualRouterPort } from '../simulator/device/device.ts'
+import { repliesFor } from '../simulator/router.ts'
 import type { Change } from '../topology/store/store.ts'
 
 const limits = {
@@ -40,6 +41,7 @@ export class GratuitousArp {
     const { host } = this.#topology
     for (const change of changes) {
       if (change.kind === 'port') this.#noteAddresses(change)
+      if (change.kind === 'vip') this.#noteVip(change)
       if (change.kind === 'binding' && change.value?.host === host && change.before?.host !== host)
         this.#noteCable(change.id)
     }
@@ -50,8 +52,7 @@ export class GratuitousArp {
     for (const due of this.#due.splice(0, limits.atOnce)) {
       const { address, times } = due
       const port = this.#topology.ports.get(due.port)
-      if (port?.kind !== 'router' || !port.addresses.some((one) => one.address === address))
-        continue
+      if (port?.kind !== 'router' || !repliesFor(port, address)) continue
       send(port.id, buildArpRequest({ sha: port.mac, spa: address, tpa: address }))
       if (times > 1) this.#due.push({ ...due, times: times - 1 })
     }
@@ -63,6 +64,21 @@ export class GratuitousArp {
     const known = new Set(before?.kind === 'router' ? before.addresses : [])
     for (const text of value.addresses)
       if (!known.has(text)) this.#add(id, parseCidr(text)?.address)
+  }
+
+  #noteVip({ before, value }: Change<'vip'>): void {
+    const address = value && parseIp(value.address)
+    if (value === undefined || address === undefined || !this.#topology.isFirstHost) return
+    const { loadBalancer, adminUp } = value
+    if (
+      before?.address === value.address &&
+      before.loadBalancer === loadBalancer &&
+      before.adminUp === adminUp
+    )
+      return
+    const router = this.#topology.routers.get(this.#topology.balancers.routerOf(loadBalancer))
+    for (const port of router?.ports ?? [])
+      if (port.gratuitousArp && repliesFor(port, address)) this.#add(port.id, address)
   }
 
   /** Handles a newly bound port to a physical network. One address per router suffices to update the switches. */

@@ -354,7 +354,7 @@ function isDirectedBroadcast(port: VirtualRouterPort, address: number): boolean 
 }
 
 /** Returns whether a port replies to ARP for an address. That includes VIPs in its subnets. */
-function repliesFor(port: VirtualRouterPort, address: number): boolean {
+export function repliesFor(port: VirtualRouterPort, address: number): boolean {
   if (hasAddress(port, address)) return true
   return port.router.balancer?.listens(address) === true && sharesLink(port, address)
 }

@@ -155,7 +155,7 @@ export const routerPortSchema = z.strictObject({
   mac: macSchema,
   /** The router's addresses on this link. Each adds a local /32 route and a connected route. */
   addresses: z.array(cidrSchema).max(1024),
-  /** Announces new addresses of the port with gratuitous ARP. */
+  /** Announces new addresses of the port, and new VIPs in its subnets, with gratuitous ARP. */
   gratuitousArp: z.boolean().optional(),
   /**
    * The router's IPv6 addresses on this link. Even an empty list enables IPv6 on the port, with a link-local

@@ -96,6 +96,11 @@ export class Balancers {
     return undefined
   }
 
+  /** Returns the id of a load balancer's router, or an empty string. */
+  routerOf(id: string): string {
+    return this.#balancers.get(id)?.router ?? ''
+  }
+
   *vips(): IterableIterator<VirtualVip> {
     for (const { balancer, balancer6 } of this.#routers) {
       yield* balancer?.vips ?? []
@@ -118,7 +123,7 @@ export class Balancers {
         touched.add(change.id)
         return
       case 'loadBalancer':
-        touched.add(this.#balancers.get(change.id)?.router ?? '')
+        this.#touch(change.id, touched)
         setOrDelete(this.#balancers, change.id, change.value)
         touched.add(change.value?.router ?? '')
         return
@@ -147,7 +152,7 @@ export class Balancers {
   }
 
   #touch(balancer: string | undefined, touched: Set<string>): void {
-    touched.add(this.#balancers.get(balancer ?? '')?.router ?? '')
+    touched.add(this.routerOf(balancer ?? ''))
   }
 
   #renew(router: VirtualRouter, tags: Tag[]): void {

@@ -8,15 +8,17 @@ import { inNamespace } from '../../datapath/linux/namespace.ts'
 import { bind, check, setSocketOption, socket } from '../../datapath/linux/syscall.ts'
 import { socketAddress } from '../bench/socket-address.ts'
 
-const [afInet, sockStream, sockDgram] = [2, 1, 2]
+const [afInet, afInet6, sockStream, sockDgram] = [2, 10, 1, 2]
 const [solSocket, soReuseAddress] = [1, 2]
 
 /** The sockets of one network namespace. `close` closes all of them. */
 export class Sockets {
   readonly #path: string
+  readonly #family: number
   readonly #closers: (() => void)[] = []
 
-  constructor(path: string) {
+  constructor(path: string, family: 4 | 6 = 4) {
+    this.#family = family === 4 ? afInet : afInet6
     this.#path = path
   }
 
@@ -46,7 +48,7 @@ export class Sockets {
   }
 
   async datagrams(port = 0): Promise<Datagrams> {
-    const made = createSocket('udp4')
+    const made = createSocket(this.#family === afInet ? 'udp4' : 'udp6')
     this.#closers.push(() => made.close())
     const listening = once(made, 'listening')
     made.bind({ fd: this.#open(sockDgram, port) })
@@ -72,9 +74,12 @@ export class Sockets {
   }
 
   #open(type: number, port: number): number {
-    const fd = inNamespace(this.#path, () => check('socket', socket(afInet, type, 0)))
+    const fd = inNamespace(this.#path, () => check('socket', socket(this.#family, type, 0)))
     setSocketOption(fd, solSocket, soReuseAddress, 1)
-    check('bind', bind(fd, socketAddress(0, port)))
+    // Both families have the port at the same offset, and the unspecified address is all zeros.
+    const address = Buffer.concat([socketAddress(0, port)], 28)
+    address.writeUInt16LE(this.#family)
+    check('bind', bind(fd, address))
     return fd
   }
 }

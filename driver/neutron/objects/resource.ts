@@ -151,6 +151,7 @@ const schemas = {
     id,
     enabled: isOn,
     vip: z.object({ ip_address: address, subnet_id: id, port_id: id }),
+    additional_vips: list(z.object({ ip_address: address, subnet_id: id })),
     listeners: list(
       z.object({
         id,

@@ -1,7 +1,7 @@
 /**
  * Translation of Octavia load balancers. Members reply through their gateway, so a load balancer runs on a router
  * that connects the VIP's subnet with theirs. Without one, it gets a dedicated router whose only port is the VIP's.
- * A listener becomes one VIP, plus one for a floating IP.
+ * A listener becomes one VIP for each address of the load balancer, and for each floating IP.
  *
  * A member that the router cannot reach is left out, which the provider agent reports to Octavia as ERROR.
  */
@@ -9,7 +9,7 @@ import { isWithin } from '../../../topology/cidr.ts'
 import type { Cloud } from '../objects/cloud.ts'
 import { keys, roleOf } from '../objects/key.ts'
 import { isIpv4, type Neutron } from '../objects/resource.ts'
-import { addLink, addRoute, isNeighbor, linksOf } from './link.ts'
+import { addLink, addRoute, isNeighbor, type Link, linksOf } from './link.ts'
 import { livePort } from './live-port.ts'
 import { Plan } from './plan.ts'
 
@@ -17,34 +17,35 @@ type Balancer = Neutron['loadbalancers']
 type Pool = Balancer['pools'][number]
 type Member = Pool['members'][number]
 
+const addressesMax = 16
+
 /** A router that can run a load balancer. */
 interface Place {
   /** Undefined for a dedicated router. */
   readonly router: string | undefined
   readonly reaches: (member: Member) => boolean
+  /** Returns whether the router can serve a VIP on a subnet of the VIP's network. */
+  readonly serves: (subnet: Neutron['subnets']) => boolean
 }
 
 /** Adds a load balancer with its pools, members and VIPs. */
 export function translateLoadBalancer(plan: Plan, cloud: Cloud, balancer: Balancer): void {
   const { vip, pools } = balancer
   const port = livePort(cloud, cloud.get('ports', vip.port_id))
-  const subnet = cloud.get('subnets', vip.subnet_id)
-  if (port === undefined || subnet === undefined || roleOf(port) !== 'vm') return
-  if (!port.fixed_ips.some((one) => one.ip_address === vip.ip_address)) return
+  if (port === undefined || roleOf(port) !== 'vm') return
   if (cloud.find('loadbalancers', keys.port(port.id)).at(-1)?.id !== balancer.id) return
-  if (!isIpv4(vip.ip_address) && !cloud.isUpgraded) {
-    plan.awaitUpgrade('an IPv6 VIP')
-    return
-  }
-  const place = placeOf(
-    cloud,
-    subnet,
-    pools.flatMap(({ members }) => members),
-  )
-  const router = place.router ?? addDedicatedRouter(plan, balancer, port, subnet)
+  const [first, ...additional] = addressesOf(plan, cloud, balancer, port)
+  if (first?.ip !== vip.ip_address) return
+  const allMembers = pools.flatMap(({ members }) => members)
+  const place = placeOf(cloud, first.subnet, allMembers, additional)
+  const addresses = [first]
+  for (const one of additional)
+    if (place.serves(one.subnet)) addresses.push(one)
+    else plan.leftOut.push(`VIP ${one.ip} is unused; attach its subnet to router ${place.router}`)
+  const router = place.router ?? addDedicatedRouter(plan, balancer.id, { port, addresses })
   const isUsable = (member: Member) => {
     const { ip_address: address } = member
-    const isSameFamily = isIpv4(address) === isIpv4(vip.ip_address)
+    const isSameFamily = addresses.some(({ ip }) => isIpv4(ip) === isIpv4(address))
     if (isSameFamily && place.reaches(member)) return true
     const remedy = isSameFamily
       ? "give its subnet, and attach that to a router on the VIP's subnet"
@@ -62,7 +63,7 @@ export function translateLoadBalancer(plan: Plan, cloud: Cloud, balancer: Balanc
   for (const listener of balancer.listeners) {
     const pool = pools.find(({ id }) => id === listener.default_pool_id)
     if (pool === undefined) continue
-    for (const address of [vip.ip_address, ...(isIpv4(vip.ip_address) ? floating : [])])
+    for (const address of [...addresses.map(({ ip }) => ip), ...floating])
       plan.add('vip', {
         id: `${listener.id}:${address}`,
         loadBalancer,
@@ -76,10 +77,35 @@ export function translateLoadBalancer(plan: Plan, cloud: Cloud, balancer: Balanc
   }
 }
 
+/** Returns the addresses of a load balancer that its port holds, with their subnets. */
+function addressesOf(
+  plan: Plan,
+  cloud: Cloud,
+  { vip, additional_vips: additional }: Balancer,
+  port: Neutron['ports'],
+): Link['addresses'] {
+  const all = plan.atMost(addressesMax, 'VIP addresses', [vip, ...additional])
+  return all.flatMap(({ ip_address: ip, subnet_id: id }) => {
+    const subnet = cloud.get('subnets', id)
+    if (subnet === undefined || !port.fixed_ips.some((one) => one.ip_address === ip)) return []
+    if (isIpv4(ip) || cloud.isUpgraded) return { ip, subnet }
+    plan.awaitUpgrade('an IPv6 VIP')
+    return []
+  })
+}
+
 /** Returns the place that reaches the most members. The gateway of the VIP's subnet wins a tie. */
-function placeOf(cloud: Cloud, subnet: Neutron['subnets'], members: readonly Member[]): Place {
-  const subnetOf = ({ subnet_id: id }: Member) =>
-    id === undefined ? subnet : cloud.get('subnets', id)
+function placeOf(
+  cloud: Cloud,
+  subnet: Neutron['subnets'],
+  members: readonly Member[],
+  additional: Link['addresses'],
+): Place {
+  const homes = [subnet, ...additional.map((one) => one.subnet)]
+  const subnetOf = ({ subnet_id: id, ip_address: address }: Member) =>
+    id === undefined
+      ? homes.find(({ cidr }) => isIpv4(cidr) === isIpv4(address))
+      : cloud.get('subnets', id)
   const own = routerOf(cloud, subnet)
   const others = new Set(members.map(subnetOf))
   const routers = new Set([
@@ -89,15 +115,18 @@ function placeOf(cloud: Cloud, subnet: Neutron['subnets'], members: readonly Mem
   const places = [...routers].flatMap((id): Place[] => {
     const router = id === undefined ? undefined : cloud.get('routers', id)
     // A dedicated router applies SNAT, so a member may be anywhere behind the gateway of the VIP's subnet.
-    if (router === undefined)
-      return [{ router: undefined, reaches: (one) => subnetOf(one)?.id === subnet.id }]
+    if (router === undefined) {
+      const reaches = (member: Member) => homes.some((one) => one.id === subnetOf(member)?.id)
+      return [{ router: undefined, reaches, serves: () => true }]
+    }
     const linked = linksOf(new Plan(), cloud, router).flatMap(({ addresses }) =>
       addresses.map((one) => one.subnet),
     )
-    if (!linked.some((one) => one.id === subnet.id)) return []
+    const serves = (wanted: Neutron['subnets']) => linked.some((one) => one.id === wanted.id)
+    if (!serves(subnet)) return []
     const reaches = (member: Member) => {
       const [home, address] = [subnetOf(member), member.ip_address]
-      if (home === undefined || !linked.some((one) => one.id === home.id)) return false
+      if (home === undefined || !serves(home)) return false
       if (isWithin(address, home.cidr)) return true
       // Through another tenant's router, only the subnets that Octavia has checked may be reached.
       const routed = [
@@ -106,10 +135,10 @@ function placeOf(cloud: Cloud, subnet: Neutron['subnets'], members: readonly Mem
       ]
       return id === own && routed.some((cidr) => isWithin(address, cidr))
     }
-    return [{ router: id, reaches }]
+    return [{ router: id, reaches, serves }]
   })
   const count = ({ reaches }: Place) => members.filter(reaches).length
-  const [first = { router: own, reaches: () => false }, ...rest] = places
+  const [first = { router: own, reaches: () => false, serves: () => false }, ...rest] = places
   return rest.reduce((best, one) => (count(one) > count(best) ? one : best), first)
 }
 
@@ -121,21 +150,16 @@ function routerOf(cloud: Cloud, subnet: Neutron['subnets']): string | undefined 
     .findLast((port) => cloud.has('routers', port.device_id))?.device_id
 }
 
-function addDedicatedRouter(
-  plan: Plan,
-  { id, vip }: Balancer,
-  port: Neutron['ports'],
-  subnet: Neutron['subnets'],
-): string {
+function addDedicatedRouter(plan: Plan, id: string, { port, addresses }: Link): string {
   // Octavia creates the port administratively down.
-  const link = {
-    port: { ...port, admin_state_up: true },
-    addresses: [{ ip: vip.ip_address, subnet }],
-  }
+  const link = { port: { ...port, admin_state_up: true }, addresses }
   addLink(plan, id, link, { gratuitousArp: true })
-  const { gateway_ip: gateway } = subnet
-  if (gateway !== undefined && isNeighbor(link, gateway))
-    addRoute(plan, id, link, { dst: isIpv4(gateway) ? '0.0.0.0/0' : '::/0', gateway, weight: 200 })
+  for (const dst of ['0.0.0.0/0', '::/0']) {
+    const gateway = addresses
+      .flatMap(({ subnet }) => subnet.gateway_ip ?? [])
+      .find((ip) => isIpv4(ip) === isIpv4(dst) && isNeighbor(link, ip))
+    if (gateway !== undefined) addRoute(plan, id, link, { dst, gateway, weight: 200 })
+  }
   return plan.add('router', { id, adminUp: true })
 }
 

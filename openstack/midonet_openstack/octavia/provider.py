@@ -18,8 +18,8 @@ REMEDIES = {
     'vip_sg_ids': "a VIP has no security groups; filter clients by the members' security groups",
     'vip_qos_policy_id': "a VIP has no QoS policy; set one on the members' ports",
     'allowed_cidrs': "allowed_cidrs; filter clients by the members' security groups",
-    'additional_vips': 'a load balancer has one address; create another load balancer',
 }
+ADDRESSES_MAX = 16
 DELAY_MAX_S = 3600
 TIMEOUT_MAX_S = 600
 
@@ -35,6 +35,8 @@ class MidonetProviderDriver(provider_base.ProviderDriver):
 
     def loadbalancer_create(self, loadbalancer: Any) -> None:
         _require_unicast(loadbalancer.vip_address)
+        _require(len(loadbalancer.additional_vips or ()) < ADDRESSES_MAX,
+                 f'a load balancer has at most {ADDRESSES_MAX} addresses; create another one')
         _require_supported('loadbalancers', vars(loadbalancer))
         for listener in loadbalancer.listeners or ():
             self.listener_create(listener)

@@ -175,6 +175,8 @@ def _describe(balancer: Any) -> Json:
         for pool in balancer.pools if pool.provisioning_status not in GONE]
     return {'id': balancer.id, 'enabled': balancer.enabled, 'pools': pools,
             'vip': fields(balancer.vip, 'ip_address', 'subnet_id', 'port_id'),
+            'additional_vips': [fields(one, 'ip_address', 'subnet_id')
+                                for one in balancer.additional_vips],
             'listeners': each(balancer.listeners, 'protocol', 'protocol_port', 'default_pool_id')}
 
 

@@ -308,3 +308,32 @@ test('rules and forwardings that an earlier version accepted without effect are 
   ] as const)
     t.regex(JSON.stringify((await open(...edge, change)).sync.problems), reason)
 })
+
+test('a public VIP that moves to the router of its first member is announced', async (t) => {
+  const balancer = (members: readonly object[]) =>
+    given('loadbalancers', 'l', {
+      revision_number: 1 + members.length,
+      vip: { ip_address: '203.0.113.80', subnet_id: 'public', port_id: 'p8' },
+      listeners: [{ id: 'l', protocol: 'UDP', protocol_port: 7, default_pool_id: 'l' }],
+      pools: [{ id: 'l', members }],
+    })
+  const { cluster, send, change } = await open(
+    ...edge,
+    ...network('public', '203.0.113', { 'provider:physical_network': 'lan' }),
+  )
+  const fields = `sip=203.0.113.1,tip=203.0.113.80,op=1,sha=${mac(9)},tha=00:00:00:00:00:00`
+  const resolve = () =>
+    cluster
+      .exchange('physical-lan', eth(9, 0)(`eth_type(0x0806),arp(${fields})`), 200)
+      .filter((one) => readField(keyOf(one.frame), 'arpOp') === 2)
+      .map((one) => readField(keyOf(one.frame), 'arpSha'))
+  await change(port(8, 'public', '203.0.113.80', { admin_state_up: false }), balancer([]))
+  t.deepEqual(resolve(), [parseMac(mac(8))])
+  await change(
+    balancer([{ id: 'm', ip_address: '10.1.0.12', protocol_port: 9, weight: 1, subnet_id: 'red' }]),
+  )
+  t.deepEqual(resolve(), [parseMac(mac(6))])
+  t.deepEqual(send('physical-lan', eth(9, 6)(udp('203.0.113.1', '203.0.113.80', 7, 2000))), [
+    'p2 203.0.113.1>10.1.0.12',
+  ])
+})

@@ -43,7 +43,18 @@ export async function open(...more: readonly NeutronChange[]) {
       const ends = [readField(key, 'ipSrc'), readField(key, 'ipDst')].map(formatIp)
       return `${one.interface}${vlan === 0 ? '' : `.${vlan}`} ${ends.join('>')}`
     })
-  return { cluster, send, sync }
+  /** Applies later changes, and lets the hosts send their announcements. */
+  const change = async (...changes: readonly NeutronChange[]) => {
+    const stop = store.watch(({ changes: all }) => {
+      cluster.put(
+        ...all.flatMap(({ kind, value }) => (value === undefined ? [] : put(kind, value))),
+      )
+      for (const { kind, id, value } of all) if (value === undefined) cluster.remove(kind, id)
+    })
+    await apply(...changes).finally(stop)
+    cluster.run(5_000, 250)
+  }
+  return { cluster, send, sync, change }
 }
 
 export const edge = [

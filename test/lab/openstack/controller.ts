@@ -99,7 +99,7 @@ export class Controller {
   /** Returns the errors in the service logs. */
   log(): Promise<string> {
     return this.sh(
-      "cat /var/log/*.out /var/log/neutron/* | grep -aE 'ERROR|CRITICAL|Error|WARNING midonet_' | grep -v 'Failed to bind' | tail -n 25 | cut -c 1-300",
+      "cat /var/log/*.out /var/log/neutron/* | grep -aE 'ERROR|CRITICAL|Error|WARNING midonet_' | grep -vE 'Failed to bind| INFO ' | tail -n 25 | cut -c 1-300",
     )
   }
 

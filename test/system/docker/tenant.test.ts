@@ -42,8 +42,8 @@ const scenario = withSetup(async () => {
   await witness('blue-web', 'blue', '--ip', '10.1.0.20', '-p', '8081:80')
 })
 
-async function socketsOf(t: ExecutionContext, name: string): Promise<Sockets> {
-  const sockets = new Sockets(await engine.namespaceOf(name))
+async function socketsOf(t: ExecutionContext, name: string, family?: 6): Promise<Sockets> {
+  const sockets = new Sockets(await engine.namespaceOf(name), family)
   t.teardown(() => sockets.close())
   return sockets
 }
@@ -160,13 +160,15 @@ for (const provider of ['', 'edge'])
     `tenants with the same IPv6 subnet have egress ${provider && 'by a provider'}`.trim(),
     async (t) => {
       const via = provider === '' ? [] : ['-o', `org.midonet.provider=${provider}`]
-      await (await socketsOf(t, 'outside')).serve(7600)
+      await (await socketsOf(t, 'outside', 6)).serve(7600)
       const talks = []
       for (const [at, tenant] of ['jade', 'opal'].entries()) {
         await tenantNetwork(tenant, '--ipv6', '--subnet', 'fd00:1::/64', ...via)
         await witness(`${tenant}-web`, tenant, '--ip6', 'fd00:1::20', '-p', `809${at}:80`)
         // Both connections are open at the same time, from the same address and port to the same port.
-        talks.push(await (await socketsOf(t, `${tenant}-web`)).connect(outsideAddress6, 7600, 6000))
+        talks.push(
+          await (await socketsOf(t, `${tenant}-web`, 6)).connect(outsideAddress6, 7600, 6000),
+        )
       }
       for (const talk of talks) {
         t.true(talk.seenAs.includes(hostAddress6), talk.seenAs)

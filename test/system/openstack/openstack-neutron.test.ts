@@ -63,7 +63,7 @@ test.serial('every attribute of every announced extension is classified', async 
 test.serial('Neutron rejects what MidoNet cannot apply', async (t) => {
   const rejects = (collection: string, fields: object, message: RegExp) =>
     t.throwsAsync(cloud.create(collection, fields), { message })
-  const segments = [50, 51].map((vlan) => ({ ...physical(vlan), mtu: undefined }))
+  const segments = [{ ...physical(50), mtu: undefined }, { 'provider:network_type': 'midonet' }]
   await rejects('networks', { segments }, /has one segment/)
   await rejects('networks', { availability_zone_hints: ['a'] }, /AvailabilityZoneNotFound/)
   for (const field of ['device_profile', 'numa_affinity_policy'])
@@ -209,7 +209,12 @@ const hasLinkLocal = (t: ExecutionContext, vm: Machine) =>
 
 test.serial('advertisements have name servers and a flag for each prefix', async (t) => {
   const subnets = [
-    { cidr: 'fd00:a::/64', ...modes('slaac'), dns_nameservers: ['fd00:a::53'] },
+    {
+      cidr: 'fd00:a::/64',
+      gateway_ip: 'fd00:a::1',
+      ...modes('slaac'),
+      dns_nameservers: ['fd00:a::53'],
+    },
     { cidr: 'fd00:b::/64', ...modes('dhcpv6-stateful') },
     { cidr: 'fd00:c::/64' },
   ]

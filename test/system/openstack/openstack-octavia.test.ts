@@ -15,7 +15,12 @@ test.before(async (t) => {
   cloud = await Cloud.open(1)
   await cloud.controller.sh(manual('Create networks'))
   await cloud.addOctavia()
-  const slaac = { cidr: 'fd00:2::/64', ipv6_ra_mode: 'slaac', ipv6_address_mode: 'slaac' }
+  const slaac = {
+    cidr: 'fd00:2::/64',
+    gateway_ip: 'fd00:2::1',
+    ipv6_ra_mode: 'slaac',
+    ipv6_address_mode: 'slaac',
+  }
   const edge = await cloud.named('routers', 'edge')
   const inner = await cloud.createNetwork([{ cidr: '10.2.0.0/24' }, slaac], {}, edge.id)
   const apart = await cloud.createNetwork([{ cidr: '10.3.0.0/24' }])
@@ -53,8 +58,8 @@ function addressOf(vm: Machine | undefined, subnet: string): string {
 }
 
 /** Creates a load balancer for TCP port 80 with an empty pool. */
-async function createBalancer(vip_subnet_id: string) {
-  const balancer = await cloud.create('lbaas/loadbalancers', { vip_subnet_id })
+async function createBalancer(vip_subnet_id: string, more: object = {}) {
+  const balancer = await cloud.create('lbaas/loadbalancers', { vip_subnet_id, ...more })
   const add = async (collection: string, fields: object) => {
     await settle(balancer)
     return `lbaas/${collection}/${(await cloud.create(`lbaas/${collection}`, fields)).id}`
@@ -73,9 +78,8 @@ async function createBalancer(vip_subnet_id: string) {
 
 const operates = (path: string, status: string) => cloud.becomes(path, status, 'operating_status')
 
-/** Returns a valid value for each rejected attribute that needs no other service, such as Barbican. */
-const samples = (subnet_id: string): Record<string, Record<string, unknown>> => ({
-  loadbalancers: { additional_vips: [{ subnet_id }] },
+/** A valid value for each rejected attribute that needs no other service, such as Barbican. */
+const samples: Record<string, Record<string, unknown>> = {
   listeners: {
     ...{ allowed_cidrs: ['10.0.0.0/8'], connection_limit: 10, timeout_client_data: 7 },
     ...{ timeout_member_connect: 7, timeout_member_data: 7, timeout_tcp_inspect: 7 },
@@ -83,7 +87,7 @@ const samples = (subnet_id: string): Record<string, Record<string, unknown>> => 
   },
   pools: { tls_enabled: true, tls_ciphers: 'AES256-SHA' },
   members: { backup: true, monitor_address: '10.2.0.9', monitor_port: 9 },
-})
+}
 
 test.serial('every attribute is classified, and the rejected ones are rejected', async (t) => {
   const { all, unclassified } = await enumerate(cloud.controller, 'octavia')
@@ -92,12 +96,11 @@ test.serial('every attribute is classified, and the rejected ones are rejected',
   const { balancer, pool_id, add } = await createBalancer(subnets.inner)
   const own = { loadbalancer_id: balancer.id, protocol: 'TCP' }
   const requests: Record<string, readonly [collection: string, fields: object]> = {
-    loadbalancers: ['loadbalancers', { vip_subnet_id: subnets.inner }],
     listeners: ['listeners', { ...own, protocol_port: 81 }],
     pools: ['pools', { ...own, lb_algorithm: 'SOURCE_IP_PORT' }],
     members: [`pools/${pool_id}/members`, { address: '10.2.0.9', protocol_port: 9 }],
   }
-  for (const [resource, values] of Object.entries(samples(subnets.inner6))) {
+  for (const [resource, values] of Object.entries(samples)) {
     const [collection = '', fields] = requests[resource] ?? []
     for (const [name, value] of Object.entries(values)) {
       t.true(support.octavia[resource]?.rejected?.includes(name), name)
@@ -142,6 +145,22 @@ test.serial('an IPv6 VIP balances over the healthy IPv6 members', async (t) => {
   // The client is on the members' subnet, so they see the router.
   for (let times = 0; times < 6; times++) t.is(await client?.seenBy(vip, 80), 'fd00:2::1')
 })
+
+test.serial(
+  'each address of a dual-stack load balancer uses the members of its family',
+  async (t) => {
+    const additional_vips = [{ subnet_id: subnets.inner6 }]
+    const { balancer, vip, addMember } = await createBalancer(subnets.inner, { additional_vips })
+    for (const subnet of [subnets.inner, subnets.inner6])
+      await addMember(addressOf(server, subnet), subnet)
+    await settle(balancer)
+    const [{ ip_address: vip6 }] = Object((await cloud.get(pathOf(balancer))).additional_vips)
+    for (let times = 0; times < 4; times++) {
+      t.is(await client?.seenBy(vip, 80), '10.2.0.1')
+      t.is(await client?.seenBy(vip6, 80), 'fd00:2::1')
+    }
+  },
+)
 
 test.serial('a load balancer that cannot be deleted does not stall the others', async (t) => {
   const [stuck, other] = [await createBalancer(subnets.inner), await createBalancer(subnets.inner)]
