@@ -268,7 +268,8 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
   const stopper = createStopper(async () => {
     events.close()
     // A gateway hands its traffic over while everything else still works.
-    await parts.speakers?.close()
+    const { speakers } = parts
+    await speakers?.close()
     await cluster.close()
     pages?.close()
     parts.openStack?.close()
@@ -280,7 +281,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     opened?.membership.close()
     opened?.encryption.close()
     await opened?.vteps.close()
-    if (parts.speakers === undefined) await opened?.speakers.close()
+    if (speakers === undefined) await opened?.speakers.close()
     await opened?.gateway.close()
     await observer?.finish()
     await opened?.forwarding.close()
