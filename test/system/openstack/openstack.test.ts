@@ -488,11 +488,13 @@ test.serial(
     const received = one.sh("timeout 200 bash --norc -c 'cat </dev/tcp/203.0.113.1/9000'")
     await eventually(t, () => one.sh('ss -tn state established'), /:9000/)
     t.notRegex(await nova(cloud, 1, 'plug', one.port), /ERROR/)
-    t.true(await two.reaches('10.1.0.11'))
+    t.true(await two.reaches('10.1.0.11'), 'on the source')
     t.is(await hostOf(one.port.id), 'compute0')
     await one.runOn(cloud.host(1))
     await one.sh('busybox arping -U -c 1 -I eth0 10.1.0.11')
-    t.true(await two.reaches('10.1.0.11'))
+    // The target host takes the port after it has seen that frame.
+    await eventually(t, () => hostOf(one.port.id), 'compute1')
+    t.true(await two.reaches('10.1.0.11'), 'on the target')
     await wan.sh(`touch /run/netns/moved-${one.tap}`)
     t.regex(await received, /moved/, await talk)
     await wan.sh(`rm /run/netns/moved-${one.tap}`)
@@ -500,7 +502,7 @@ test.serial(
     await cloud.update('ports', one.port.id, { 'binding:host_id': 'compute1' })
     t.is(await hostOf(one.port.id), 'compute1')
     await cloud.becomes(`ports/${one.port.id}`, 'ACTIVE')
-    t.true(await wan.reaches('203.0.113.11'))
+    t.true(await wan.reaches('203.0.113.11'), 'after Neutron has the new host')
   },
 )
 
