@@ -207,6 +207,7 @@ test.serial('a connection survives on the other uplink when an uplink goes down'
 
 test.serial('BFD detects an uplink that drops everything, and connections continue', async (t) => {
   const talks = await connect(t)
+  t.teardown(() => stage.sh('ip link set tap0 master br0'))
   await stage.sh('ip link set tap0 nomaster')
   await eventually(t, learned, second)
   await eventually(t, status, /"lastReset":"[^"]*BFD/)
