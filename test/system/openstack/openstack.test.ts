@@ -506,6 +506,16 @@ test.serial(
   },
 )
 
+test.serial('Nova gets the event for which it waits before a live migration', async (t) => {
+  await plug()
+  const count = () =>
+    cloud.services.events.filter((event) => event === `network-vif-plugged ${three.port.id}`).length
+  const before = count()
+  await cloud.update('ports', three.port.id, { 'binding:profile': { migrating_to: 'compute0' } })
+  t.teardown(() => cloud.update('ports', three.port.id, { 'binding:profile': {} }))
+  await eventually(t, count, (now) => now > before)
+})
+
 test.serial("ports are read from Neutron's tables as its API has them", async (t) => {
   await plug()
   const { id: qos_policy_id } = await cloud.create('qos/policies', { name: 'none' })
