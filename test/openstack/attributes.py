@@ -29,15 +29,17 @@ def of_neutron() -> dict[str, list[str]]:
     manager.init()
     announced = extensions.PluginAwareExtensionManager.get_instance()
     announced.extend_resources('2.0', attributes.RESOURCES)
-    served = {one.collection for one in announced.get_resources()}
-    served |= {'networks', 'subnets', 'subnetpools', 'ports'}
+    served = {one.collection: one.attr_map for one in announced.get_resources()}
+    served |= dict.fromkeys(('networks', 'subnets', 'subnetpools', 'ports'))
 
     def writable(fields: dict[str, Any]) -> list[str]:
         return [name for name, field in fields.get('parameters', fields).items()
                 if isinstance(field, dict) and (field.get('allow_post') or field.get('allow_put'))]
 
-    return {name: writable(fields) for name, fields in attributes.RESOURCES.items()
-            if served & {name, name.replace('_', '-')}}
+    # An extension registers its attributes centrally, or passes them with its resource.
+    known = attributes.RESOURCES
+    return {name.replace('-', '_'): writable(own or {}) + writable(
+        known.get(name) or known.get(name.replace('-', '_')) or {}) for name, own in served.items()}
 
 
 def of_octavia() -> dict[str, list[str]]:

@@ -11,6 +11,8 @@ from midonet_openstack.client import Json
 EXTENSION_DRIVERS = {
     'port-device-profile': 'port_device_profile',
     'port-numa-affinity-policy': 'port_numa_affinity_policy',
+    # Neutron does not start if this extension lacks the previous one.
+    'port-numa-affinity-policy-socket': 'port_numa_affinity_policy',
 }
 # The protocols for which Neutron accepts ports, although no datapath reads them.
 WITHOUT_PORTS = ('dccp', '33', 'udplite', '136')

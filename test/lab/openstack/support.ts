@@ -24,7 +24,7 @@ export async function enumerate(controller: Controller, service: Service) {
   const unclassified = new Set<string>()
   for (const [name, attributes] of Object.entries(found)) {
     // An alias is a second path to the same QoS rules.
-    const resource = name.replace(/^alias[_-]/, '')
+    const resource = name.replace(/^alias_/, '')
     const { implemented = [], server = [], rejected = [] } = support[service][resource] ?? {}
     const classified = [...support.common, ...implemented, ...server, ...rejected]
     for (const attribute of attributes) {

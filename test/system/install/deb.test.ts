@@ -145,12 +145,14 @@ test.serial('etcd outlives the agent, stops with the package, and keeps its data
 test.serial("removing the package in a chroot leaves the host's network", async (t) => {
   await startBgp()
   const state = () => sh('nft list tables; ls /sys/class/net; pgrep bgpd')
-  const before = await state()
   // With the agent stopped, only the script can know that the kernel's state is not its own.
-  const said = await sh(`systemctl stop midonet; mkdir /image
+  await sh('systemctl stop midonet')
+  t.teardown(() => sh('systemctl start midonet'))
+  const before = await state()
+  t.regex(before, /table inet midonet/)
+  const said = await sh(`mkdir /image
 unshare --mount sh -ec 'mount --rbind / /image; mount -t tmpfs none /image/run
 chroot /image /var/lib/dpkg/info/midonet.prerm remove'; rmdir /image`)
-  t.teardown(() => sh('systemctl start midonet'))
   t.is(said, '')
   t.is(await state(), before)
 })
