@@ -62,7 +62,6 @@ ${bfdd.join('\n')}
 END
 : >${dir}/zebra.conf
 chown -R frr:frr ${dir}
-echo 1 >/proc/sys/net/ipv4/ip_forward
 ip netns exec ${name} sh -c "echo 1 >/proc/sys/net/ipv4/ip_forward"
 ip netns exec ${name} sh -c "echo 0 >/proc/sys/net/ipv4/conf/all/rp_filter"
 ${start('zebra', '-s 90000000')} 2>/dev/null
@@ -75,6 +74,7 @@ ${start('bfdd', '--bfdctl', `${dir}/bfdd.sock`)} 2>/dev/null
 export async function layCables(stage: Stage): Promise<string> {
   return await stage.sh(`set -e
 chmod 711 ${stage.dir}
+echo 1 >/proc/sys/net/ipv4/ip_forward
 for n in a r1 r2 lan o; do ip netns add $n; ip -n $n link set lo up; done
 ip link add va type veth peer name eth0 netns a
 ip -n a addr add 172.16.0.2/24 dev eth0

@@ -8,6 +8,9 @@
 import { once } from 'node:events'
 import { type Engine, EngineError, image } from './engine.ts'
 
+/** The Docker CLI sometimes logs this line when it exits before its wait request has ended. */
+const cliNoise = /^time=.*error waiting for container: context canceled"\n/gm
+
 /** `N` is 81 or 82. It is part of each side's subnets, and the suffix of its host ports. */
 export const sides = [
   { name: 'theirs', driver: 'bridge', n: 82 },
@@ -104,6 +107,7 @@ export class AlikeWorld {
     const { stdout, stderr } = await this.engine.run('bash', '-c', text)
     const { name, n } = side
     return `${stdout}${stderr}`
+      .replace(cliNoise, '')
       .replaceAll(name, 'side')
       .replace(new RegExp(`(10\\.|fd00:|:5)${n}\\b`, 'g'), '$1N')
       .replace(new RegExp(`\\b(\\d\\d)${n}\\b`, 'g'), '$1N')

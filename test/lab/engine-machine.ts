@@ -57,6 +57,8 @@ fi
 echo 0 >/proc/sys/net/ipv4/ip_forward
 ip link set lo up
 ip netns add outside
+# A new namespace inherits this setting from the machine.
+ip netns exec outside sh -c 'echo 0 >/proc/sys/net/ipv4/ip_forward'
 ip link add eth0 type veth peer name eth0 netns outside
 ip address add ${hostAddress}/24 dev eth0
 ip link set eth0 up

@@ -1,4 +1,4 @@
-"""Prints, as JSON, the attributes that a client can set for each resource of `neutron` or `octavia`.
+"""Prints, as JSON, the writable attributes of each resource of `neutron` or `octavia`.
 
 They come from the installed packages, with the configuration of the running service.
 """

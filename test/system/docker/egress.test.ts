@@ -199,7 +199,7 @@ scenario(
        s.on('message', (text, { port, address }) => s.send(text, port, address))`,
       )
       const ask = `const s = require('node:dgram').createSocket('udp4').bind(0, () => {
-        s.setBroadcast(true); s.send('x', ${port}, '192.0.2.255') })
+        s.setBroadcast(true); setInterval(() => s.send('x', ${port}, '192.0.2.255'), 250) })
       s.on('message', (_, { port, address }) => { console.log(address + ':' + port); process.exit() })
       setTimeout(() => process.exit(), 15000)`
       t.is(await runScript('outside', ask), `${hostAddress}:${port}`, name)
