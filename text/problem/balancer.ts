@@ -10,7 +10,7 @@ interface Pool {
 }
 
 function causeOf({ members, failing }: Pool): string {
-  if (members === 0) return 'add a member'
+  if (members === 0) return "add a member of the VIP's address family"
   if (failing === 0) return 'all members are down or have weight 0, so enable one'
   return `the health check fails for ${failing} of ${members} members, so check that they run and listen on their port`
 }
