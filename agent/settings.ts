@@ -210,13 +210,22 @@ const keys: readonly string[] = Object.keys(schema.shape)
 /** Settings whose values are never printed and never trimmed. */
 const secrets: readonly string[] = ['storePassword', 'storeUser', 'metadataSecret']
 
+const unusedMetadataCa = {
+  path: ['metadataCa'],
+  message: 'must be empty unless metadataServer is an https URL',
+}
+
+function usesMetadataCa({ metadataCa, metadataServer = '' }: Settings): boolean {
+  return metadataCa === undefined || metadataServer.startsWith('https:')
+}
+
 /** Reads all settings. @throws SettingsError */
 export function readSettings(env: Environment, file = settingsFile): Settings {
   const values = { ...readFile(file), ...readEnvironment(env) }
   // The default store is inside the state directory, wherever that is.
   if (values.store === undefined && typeof values.stateDir === 'string')
     values.store = `leveldb:${values.stateDir}/store`
-  const result = schema.safeParse(values)
+  const result = schema.refine(usesMetadataCa, unusedMetadataCa).safeParse(values)
   if (result.success) return result.data
   const issue = result.error.issues[0]
   const key = String(issue?.path[0])

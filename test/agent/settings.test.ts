@@ -67,3 +67,11 @@ test('the error for a read-only state directory names it and a remedy', (t) => {
     message: /^cannot write to \/proc\/midonet \(.*set MIDONET_STATE_DIR/,
   })
 })
+
+test('a metadata CA is rejected unless the metadata service uses HTTPS', (t) => {
+  const read = (url: string) => () =>
+    readSettings({ MIDONET_METADATA_CA: '/ca.crt', MIDONET_METADATA_SERVER: url }, '/nonexistent')
+  for (const url of ['', 'http://controller:8775'])
+    t.throws(read(url), { message: /MIDONET_METADATA_CA.*an https URL/ })
+  t.is(read('https://controller:8775')().metadataCa, '/ca.crt')
+})
