@@ -110,12 +110,13 @@ export function findNetworkProblems(reader: Reader): readonly Problem[] {
 
 /** Returns a problem for each peer that no host can open a session with. */
 export function findPeerProblems(reader: Reader): readonly Problem[] {
-  const ports = reader.list('port').filter((port) => port.kind === 'router')
   return reader.list('bgpPeer').flatMap((peer): readonly Problem[] => {
     const router = reader.get('router', peer.router)
     const subject = { router: router?.name ?? peer.router, peer: peer.address }
     if (router?.asn === undefined) return [{ code: 'bgp-asn-missing', ...subject }]
-    const adjacent = ports.filter((port) => peersAt(port, [peer]).length > 0)
+    const adjacent = referrers(reader, 'port', 'router', peer.router)
+      .filter((port) => port.kind === 'router')
+      .filter((port) => peersAt(port, [peer]).length > 0)
     const [first] = adjacent
     if (first === undefined) return [{ code: 'bgp-peer-unreachable', ...subject }]
     if (adjacent.some((port) => speakerOf(reader, port) !== undefined)) return []
