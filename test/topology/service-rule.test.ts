@@ -35,6 +35,13 @@ test('unusable settings are rejected with a remedy', async (t) => {
   await no(/host bits; use 10\.1\.0\.0\/24/, (d) =>
     d.put('dhcpSubnet', { ...net, subnet: '10.1.0.7/24' }),
   )
+  await no(/gateway: DHCPv6 has no such setting/, (d) =>
+    d.put('dhcpSubnet', { ...bare, id: 'six', subnet: 'fd00:2::/64', gateway: 'fd00:2::1' }),
+  )
+  for (const field of ['gateway', 'server'])
+    await no(new RegExp(`${field}: fd00::1 `), (d) =>
+      d.put('dhcpSubnet', { ...net, [field]: 'fd00::1' }),
+    )
   await no(/set a gateway or a server/, (d) => d.put('dhcpSubnet', bare))
   await no(/gateway: 10\.2\.0\.1 is not a host address/, (d) =>
     d.put('dhcpSubnet', { ...net, gateway: '10.2.0.1' }),

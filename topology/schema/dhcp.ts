@@ -27,9 +27,9 @@ export const dhcpSubnetSchema = z.strictObject({
   enabled: z.boolean(),
   /** An IPv6 subnet is served by DHCPv6, which has no `gateway`, `server`, `mtu` or `routes`. */
   subnet: eitherCidrSchema,
-  gateway: ipSchema.optional(),
+  gateway: eitherIpSchema.optional(),
   /** The server identifier: an address in the subnet, or 169.254.169.254. The default is the gateway. */
-  server: ipSchema.optional(),
+  server: eitherIpSchema.optional(),
   dnsServers: z.array(eitherIpSchema).max(16).optional(),
   /** Clients receive the smaller of this value and the bridge's MTU. */
   mtu: z.int().min(576).max(65_535).optional(),
