@@ -1,6 +1,5 @@
 /** The API handlers behind `midonet trace`, `midonet flows`, `midonet policy` and `midonet dpctl`. */
 import type { ApiSettings } from '../api/api.ts'
-import type { FastPath } from '../datapath/fast-path.ts'
 import type { Driver } from '../driver/driver.ts'
 import {
   type DockerContainer,
@@ -20,7 +19,6 @@ import { traceBetween } from './trace/between.ts'
 import { findTraceRequest, formatRecordedTraces, listTraces } from './trace/list.ts'
 import { expandTracePacket, findTracePort } from './trace/packet.ts'
 import { kernelWorld, type TraceParts } from './trace/world.ts'
-import { listFastConnections } from './worker/conntrack.ts'
 import type { WorkerSupervisor } from './worker/supervisor.ts'
 
 /** The parts of the agent that exist once the store is open and the forwarding worker has started. */
@@ -28,7 +26,6 @@ export interface OpenedParts {
   readonly hostId: string
   readonly store: Store
   readonly forwarding: WorkerSupervisor
-  readonly fastPath: FastPath
   readonly gateway: Gateway
   readonly lookups: Lookups
 }
@@ -133,11 +130,10 @@ export function diagnosticHandlers({
       return { ...traces, text: replaceIds(formatRecordedTraces(traces), await currentNames()) }
     },
     async dpctl(command, words) {
-      const { forwarding, fastPath, store } = await opened
+      const { forwarding } = await opened
       const text = await forwarding.call('dpctl', command, words)
       if (command !== 'dump-conntrack') return { text }
-      const all = [text, ...listFastConnections(fastPath, store)].join('\n').trimStart()
-      return { text: replaceIds(all, await currentNames()) }
+      return { text: replaceIds(text, await currentNames()) }
     },
   }
 }

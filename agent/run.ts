@@ -5,8 +5,8 @@ import { connect } from 'node:net'
 import { join } from 'node:path'
 import createDebug from 'debug'
 import type { EarlySocket } from '../api/early-socket.ts'
-import { openFastPath } from '../datapath/fast-path/kernel-fast-path.ts'
-import type { FastPath } from '../datapath/fast-path.ts'
+import { removeFastPathFilters } from '../datapath/linux/legacy-filters.ts'
+import { fastPathRemoved } from './status/fast-path.ts'
 import type { MonitoredLinks } from '../datapath/link.ts'
 import { openConnections } from '../datapath/linux/conntrack.ts'
 import { openContainer } from '../datapath/linux/container-link.ts'
@@ -350,7 +350,6 @@ interface Opened {
   readonly openStack: OpenStack
   readonly stopFollowing: () => void
   readonly membership: Membership
-  readonly fastPath: FastPath
 }
 
 async function openParts(
@@ -359,6 +358,7 @@ async function openParts(
   { links, held, cluster }: { links: MonitoredLinks; held: DeletionGuard; cluster: Cluster },
   listener: WorkerListener,
 ): Promise<Opened> {
+  if (settings.fastPath === 'on') console.error(`midonet: ${fastPathRemoved}`)
   const hostId = loadHostId(settings.stateDir)
   if (settings.managedSocket !== undefined) installHostCommand(settings.stateDir)
   const writeBack = new HostWriteBack(hostId, links)
@@ -381,7 +381,6 @@ async function openParts(
   const speakers = startSpeakers(settings, { id: hostId, store, links, held })
   // Learned routes must be restored first, or the worker would evict the flows that depend on them.
   await speakers.adopted
-  const fastPath = openFastPath()
   const gateway = startGateway({
     store,
     links,
@@ -389,7 +388,6 @@ async function openParts(
     held,
     connections: openConnections(),
     checkMs: timers.gatewayCheck,
-    fastPath: { path: fastPath, isWanted: settings.fastPath === 'on' },
   })
   const encryption = new Encryption(settings, { store, hostId, links, gateway })
   await encryption.start()
@@ -411,7 +409,6 @@ async function openParts(
     recent,
     gateway,
     encryption,
-    fastPath,
     speakers,
     vteps,
     openStack,
@@ -494,7 +491,7 @@ export async function clean(): Promise<void> {
   restoreAll()
   removeTunnels()
   removeDevice(openLinks())
-  openFastPath().remove()
+  removeFastPathFilters()
   for (const left of await removeAll({ links: openLinks() })) console.error(`midonet: ${left}`)
   for (const file of [stateFileOf(settings), addressFileOf(settings)]) rmSync(file, { force: true })
   const attached = openLinks().list().filter(isContainerLink).length

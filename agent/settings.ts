@@ -86,7 +86,7 @@ const schema = z.strictObject({
   fastPath: choice(['off', 'on'])
     .default('off')
     .describe(
-      'Experimental. `on` lets external traffic bypass the network stack and firewall of the host.',
+      'No effect. Version 0.2.0 removed the experimental fast path.',
     ),
   underlay: z
     .string()

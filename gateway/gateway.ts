@@ -14,7 +14,6 @@ import type { Repair } from '../text/repair.ts'
 import { DeletionGuard } from '../topology/deletion-guard.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
 import { asGatewayError, GatewayError, stopped } from './error.ts'
-import type { FastPathParts, FastPathStatus } from './fast-path/controller.ts'
 import type { DesiredState } from './host/desired.ts'
 import { kernelSettings, type Run, runCommand, type Settings } from './host/exec.ts'
 import { kernelRuleset, type MonitorRuleset } from './host/firewall-monitor.ts'
@@ -47,7 +46,6 @@ export interface GatewaySettings {
    * target.
    */
   readonly connections?: Connections
-  readonly fastPath?: FastPathParts
   /** The guard that holds back unusually large removals. */
   readonly held?: DeletionGuard
   /** Overrides `limits.checkMs` in tests. */
@@ -88,8 +86,6 @@ export interface Gateway {
   status(): GatewayStatus
   /** Returns the inputs of the host's current nftables rules. */
   ruleInputs(): { readonly state: DesiredState; readonly environment: HostEnvironment }
-  /** Undefined if the fast path is off. Reading this counts the connections, which takes milliseconds. */
-  readonly fastPath: FastPathStatus | undefined
   /** Stops watching and repairing. Links and rules stay in place and keep working. */
   close(): Promise<void>
 }
@@ -175,10 +171,6 @@ class HostGateway implements Gateway {
 
   get passes(): number {
     return this.#passes
-  }
-
-  get fastPath(): FastPathStatus | undefined {
-    return this.#reconciler.fastPath?.status
   }
 
   settled(revision: Revision): Promise<void> {

@@ -11,7 +11,6 @@ import { type Repair, recordRepair } from '../text/repair.ts'
 import { subnetOf } from '../topology/cidr.ts'
 import type { DeletionGuard } from '../topology/deletion-guard.ts'
 import type { ChangeBatch, Revision, Store } from '../topology/store/store.ts'
-import { FastPathController, type FastPathParts } from './fast-path/controller.ts'
 import type { DesiredState } from './host/desired.ts'
 import { DesiredHost } from './host/desired-host.ts'
 import type { Run, Settings } from './host/exec.ts'
@@ -56,7 +55,6 @@ export interface ReconcilerParts {
   readonly links: MonitoredLinks
   readonly hostId: string
   readonly connections?: Connections
-  readonly fastPath?: FastPathParts
   readonly held: DeletionGuard
   readonly run: Run
   readonly settings: Settings
@@ -66,7 +64,6 @@ export interface ReconcilerParts {
 /** Keeps the host equal to the store. Its asynchronous methods must not overlap. */
 export class Reconciler {
   readonly repairs: Repair[] = []
-  readonly fastPath: FastPathController | undefined
   readonly #parts: ReconcilerParts
   readonly #desired: DesiredHost
   readonly #collector: UplinkCollector
@@ -104,7 +101,6 @@ export class Reconciler {
     this.#monitor = new FirewallMonitor(parts.monitorRuleset, settings, run)
     this.#nftables = new Nftables(run, this.#monitor.countOwnCommits)
     this.#firewalls = new Firewalls(this.#monitor.run, settings, links)
-    this.fastPath = parts.fastPath && new FastPathController(parts.fastPath, links)
     this.#relevant = store.revision
   }
 
@@ -200,7 +196,6 @@ export class Reconciler {
     const { store, links, hostId } = this.#parts
     links.readAll()
     this.#network.invalidate()
-    this.fastPath?.distrust()
     yield
     const isRetaining = this.#collector.retained(store, links).size > 0
     if (isRetaining || this.#retained.size > 0) this.#needsAll = true
@@ -323,8 +318,6 @@ export class Reconciler {
       if (uplink === undefined && this.#retained.has(name)) continue
       const changes = uplink ? this.#interfaces.ensure(uplink) : this.#interfaces.remove(name)
       this.#report(changes, isAdopting || uplink === before)
-      // A repaired uplink may have a new interface.
-      if (uplink === before && changes.length > 0) this.fastPath?.distrust()
     }
     if (isAll) this.#removeStrays(isAdopting)
   }
@@ -338,7 +331,7 @@ export class Reconciler {
 
   async #applyRules(isCheck: boolean, isRepairing: boolean): Promise<void> {
     const { state } = this
-    const { settings, connections } = this.#parts
+    const { connections } = this.#parts
     const hasIpv6 = state.uplinks.some(({ link6 }) => link6 !== undefined)
     const families: readonly Family[] = hasIpv6 ? [4, 6] : state.uplinks.length > 0 ? [4] : []
     const version = isCheck ? this.#monitor.readVersion() : undefined
@@ -346,9 +339,6 @@ export class Reconciler {
     this.#report(await this.#firewalls.inspect(families, version), isRepair)
     const network = this.#network.read()
     const environment = this.#firewalls.environment(network)
-    // The fast path must know a published UDP port before the host forwards requests to it.
-    const host = { run: this.#monitor.run, settings, environment }
-    await this.fastPath?.follow(state, host, network, version)
     const isRestored = await this.#nftables.apply(this.#render(state, environment))
     if (isRestored) this.#report(['nftables: table inet midonet restored'], true)
     if (this.#remappedPorts.size > 0) connections?.forget(protoUdp, this.#remappedPorts)

@@ -29,6 +29,7 @@ import type { Settings } from '../settings.ts'
 import { version } from '../version.ts'
 import type { ForwardingStatus, WorkerSupervisor } from '../worker/supervisor.ts'
 import { describeVips, findBalancerProblems } from './balancers.ts'
+import { describeFastPath } from './fast-path.ts'
 import { findOverlapProblems, findPathProblems, findUnderlayProblems } from './host-problems.ts'
 import type { EndpointStatus, NetworkStatus, Status } from './status.ts'
 
@@ -118,7 +119,7 @@ export async function collectStatus(parts: Parts, { check = false } = {}): Promi
     endpoints: endpointsOf(store, names),
     vips: store === undefined ? [] : describeVips(store, names),
     uplinks: uplinksOf(store),
-    fastPath: parts.gateway?.fastPath,
+    fastPath: describeFastPath(settings),
     sessions: parts.speakers?.sessions() ?? [],
     vteps: parts.vteps?.status() ?? [],
     encryption: parts.encryption?.status(),

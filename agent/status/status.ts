@@ -1,7 +1,7 @@
 /** The status document and its full text form, which `midonet status --verbose` prints. */
 
 import type { SessionStatus } from '../../gateway/bgp/speakers.ts'
-import type { FastPathStatus } from '../../gateway/fast-path/controller.ts'
+import type { FastPathStatus } from './fast-path.ts'
 import type { VtepStatus } from '../../gateway/vtep/controllers.ts'
 import { escapeControls, joinLines } from '../../text/escape.ts'
 import type { ProblemDetail } from '../../text/problem/index.ts'
@@ -95,7 +95,7 @@ export interface Status {
     readonly interface: string
     readonly address: string
   }[]
-  /** Present while the fast path is enabled or still has connections. */
+  /** Present if the setting `fastPath` is on. */
   readonly fastPath?: FastPathStatus | undefined
   /** The BGP sessions of this host. */
   readonly sessions: readonly SessionStatus[]
@@ -201,12 +201,10 @@ function egressText({ internal, gateway, egress }: NetworkStatus): string {
 /** Formats the state of the fast path as one line, or as no line if the fast path is off. */
 export function formatFastPath({ fastPath }: Status): readonly string[] {
   if (fastPath === undefined) return []
-  const { devices, obstacle, connections } = fastPath
-  const state =
-    obstacle === undefined
-      ? `active on ${devices.join(', ')}`
-      : `disabled for new connections: ${obstacle}`
-  return [`fast path (experimental) ${state} (${connections} open)`]
+  // The agent may still be of version 0.1.0, which has a fast path.
+  const { devices, obstacle } = fastPath
+  if (obstacle === undefined) return [`fast path active on ${devices.join(', ')}`]
+  return [`fast path not in use: ${obstacle}`]
 }
 
 /** Formats the encryption as one line and its warnings, or as no line if it is off. */

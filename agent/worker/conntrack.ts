@@ -1,9 +1,8 @@
 /**
- * `midonet dpctl dump-conntrack`: the tracked connections of the datapath, the flow state and the fast path.
+ * `midonet dpctl dump-conntrack`: the tracked connections of the datapath and the flow state.
  * The format is that of Open vSwitch, followed by the owner and the zone of each connection.
  */
 import type { Datapath, TrackedConnection } from '../../datapath/datapath.ts'
-import type { FastPath, SocketAddress } from '../../datapath/fast-path.ts'
 import { originOf } from '../../forwarder/offload/convert.ts'
 import { formatIp } from '../../packet/address.ts'
 import { formatWords6 } from '../../packet/address6.ts'
@@ -18,7 +17,6 @@ import {
   type StateKey,
 } from '../../simulator/state/entry.ts'
 import type { Zone } from '../../simulator/state/zones.ts'
-import type { Reader } from '../../topology/store/store.ts'
 
 interface Tuple {
   readonly src: string
@@ -80,32 +78,6 @@ export function connectedAddresses(
       add(set, tupleOf(entry, entry.forward))
   }
   return found
-}
-
-/** Lists the fast path's connections as sorted lines. `port` is included if the address identifies one container. */
-export function listFastConnections(path: FastPath, store: Reader): readonly string[] {
-  const owners = new Map<string | undefined, string | undefined>()
-  for (const { id, address } of store.list('endpoint')) {
-    const ip = address?.split('/')[0]
-    owners.set(ip, owners.has(ip) ? undefined : id)
-  }
-  const between = (from: SocketAddress, to: SocketAddress): Tuple => ({
-    src: formatIp(from.address),
-    dst: formatIp(to.address),
-    ports: (from.port | (to.port << 16)) >>> 0,
-  })
-  return Array.from(
-    path.connections(),
-    ({ kind, protocol, inside, outside, far, state, leftMs }) => {
-      const [original, reply] =
-        kind === 'published'
-          ? [between(far, outside), between(inside, far)]
-          : [between(inside, far), between(far, outside)]
-      const owner = owners.get(formatIp(inside.address))
-      const place = owner === undefined ? '' : `,port=${owner}`
-      return `${formatConnection(protocol, original, reply, state, leftMs)},kept=fast-path${place}`
-    },
-  ).sort()
 }
 
 /** Returns the tuple of the original direction. */

@@ -1,5 +1,5 @@
 /**
- * Detection of third-party firewall rules, which the fast path would bypass and a trace cannot evaluate. A rule
+ * Detection of third-party firewall rules, which a trace cannot evaluate. A rule
  * counts unless it is known not to affect container traffic. Rules that cannot be read count too.
  */
 import { cidrsOverlap, lengthOf } from '../../topology/cidr.ts'

@@ -12,27 +12,25 @@ const vip = '203.0.113.7'
 
 /** Measures the single-host rows of `conn` with the default settings. */
 export function benchConnections(): Promise<Row[]> {
-  return onEngine({}, async (engine, same, peer) =>
+  return onEngine(async (engine, same, peer) =>
     measureWays(engine, await waysInside(engine, same, peer), 'conn-upcalls'),
   )
 }
 
-/** Measures the rows for egress and published ports. The fast path's rows end in `-fast`. */
-export async function benchOutside(fastPath: 'off' | 'on'): Promise<Row[]> {
-  const rows = await onEngine({ MIDONET_FAST_PATH: fastPath }, async (engine, same, peer) => {
+/** Measures the rows for egress and published ports. */
+export function benchOutside(): Promise<Row[]> {
+  return onEngine(async (engine, same, peer) => {
     const outside = serveOutside(engine, same, peer)
     const ways = await waysOutside(engine, ...outside)
     const standing = await benchStanding(engine, ...outside)
     return [...standing, ...(await measureWays(engine, ways, 'conn-upcalls-outside'))]
   })
-  return fastPath === 'on' ? rows.map((one) => ({ ...one, name: `${one.name}-fast` })) : rows
 }
 
 async function onEngine(
-  settings: Readonly<Record<string, string>>,
   measure: (engine: Engine, same: Pair, peer: Pair) => Promise<Row[]>,
 ): Promise<Row[]> {
-  const engine = await Engine.start([], settings)
+  const engine = await Engine.start()
   try {
     const network = ['network', 'create', '--driver']
     const router = ['-o', 'org.midonet.router=bench']

@@ -1,7 +1,7 @@
 /**
  * `npm run bench [sim|guest|ovs|ct|flows|state|endpoints|cli|bgp|bgp-hosts|bgp-gateways|docker|conn|trace|hosts|commit|
  * plugin|swarm|masks|qos|vtep|console|openstack|growth|idle|policy|encryption|scale]`, or several of them: a table,
- * and build/bench.json. `scale` takes minutes and is measured only when it is named. `inside`, `outside`, `fast-path`,
+ * and build/bench.json. `scale` takes minutes and is measured only when it is named. `inside`, `outside`,
  * `flood` and `first` are the parts of `conn`.
  */
 
@@ -75,8 +75,7 @@ const benches: readonly Bench[] = [
   { names: ['bgp-gateways'], needs: ['packages'], run: benchBgpGateways },
   { names: ['docker'], needs: ['packages'], run: benchDocker },
   { names: ['conn', 'inside'], needs: ['packages'], run: benchConnections },
-  { names: ['conn', 'outside'], needs: ['packages'], run: () => benchOutside('off') },
-  { names: ['conn', 'fast-path'], needs: ['packages'], run: () => benchOutside('on') },
+  { names: ['conn', 'outside'], needs: ['packages'], run: benchOutside },
   { names: ['conn', 'flood'], needs: ['packages'], run: benchFlood },
   { names: ['conn', 'first'], needs: ['packages'], run: benchFirstConnection },
   { names: ['policy'], needs: ['packages'], run: benchPolicy },

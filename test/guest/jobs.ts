@@ -28,7 +28,6 @@ export const jobs: readonly Job[] = [
   { ...core, shards: ['default'], guest: { kernel: '6.1' } },
   ...[
     ...onEachKernel,
-    group('fast-path-ovs'),
     group('vtep-ovs'),
     group('isolation-ovs'),
     group('scale-ovs'),

@@ -6,7 +6,6 @@ export const jobs: readonly Job[] = [
   { files: ['system/datapath/datapath-agent'], shards: ['default'] },
   { files: ['system/datapath/datapath-ct'], shards: ['default', 'soaks'] },
   { files: ['system/datapath/datapath-ebpf'], shards: ['default'] },
-  { files: ['system/datapath/datapath-fast-path'], shards: ['default'] },
   { files: ['system/datapath/datapath-isolation'], shards: ['default', 'soaks'] },
   {
     files: ['system/datapath/datapath-links', 'system/datapath/link-monitor'],
@@ -24,7 +23,7 @@ export const jobs: readonly Job[] = [
   ...(['5.10', '6.1', '6.12'] as const).map(
     (kernel): Job => ({
       name: 'ebpf',
-      files: ['ct', 'program', 'fast-path', 'scale'].map(
+      files: ['ct', 'program', 'scale'].map(
         (file) => `system/datapath/datapath-${file}`,
       ),
       shards: ['kernels'],

@@ -39,7 +39,6 @@ export const jobs: readonly Job[] = [
     needs: releases.map((release) => `plugin-${release}` as const),
   },
   { files: filesOf('upgrade-hosts'), shards: ['install'], needs: ['plugin-472bb45'] },
-  { files: filesOf('fast-path'), shards: ['default'] },
   { files: filesOf('fault-table'), shards: ['default', 'faults'] },
   { files: filesOf('fault-table-hosts'), shards: ['faults'] },
   { files: filesOf('write-back'), shards: ['faults'] },
