@@ -85,9 +85,7 @@ const schema = z.strictObject({
     ),
   fastPath: choice(['off', 'on'])
     .default('off')
-    .describe(
-      'No effect. Version 0.2.0 removed the experimental fast path.',
-    ),
+    .describe('No effect. Version 0.2.0 removed the experimental fast path.'),
   underlay: z
     .string()
     .refine(isUnderlay, 'must be an address or a subnet such as 192.0.2.0/24')

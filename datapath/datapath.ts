@@ -156,17 +156,6 @@ export function missingCapability(
   return undefined
 }
 
-/** Returns whether the list has no nested actions and no optional actions. */
-export function arePlain(actions: readonly Action[]): boolean {
-  for (const { kind } of actions) {
-    const isPlain = kind !== 'clone' && kind !== 'checkPacketLength'
-    if (!isPlain || kind === 'meter' || kind === 'ct' || kind === 'recirculate') return false
-    if (kind === 'hash' || kind === 'track' || kind === 'checkReply') return false
-    if (kind === 'decrementTtl' || kind === 'advertise') return false
-  }
-  return true
-}
-
 const optional: ReadonlySet<string> = new Set<keyof Capabilities>([
   'meter',
   'clone',

@@ -483,11 +483,6 @@ export class Forwarder {
     this.#follow(this.#vports.retry())
   }
 
-  /** Handles the removal of the interface behind a vport. */
-  handleLinkGone(vport: number): void {
-    this.#follow(this.#vports.lose(vport))
-  }
-
   /** Traces a packet that enters `port`, without side effects. */
   trace(port: string, packet: string): TraceResult {
     const frame = composeFrame(packetAt(this.topology, port, packet))

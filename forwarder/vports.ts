@@ -101,13 +101,6 @@ export class Vports {
     return tags
   }
 
-  /** Handles the removal of a vport's interface. Its port waits for a new one. */
-  lose(vport: number): Tag[] {
-    const tags: Tag[] = []
-    for (const [id, plug] of this.#plugs) if (plug.vport === vport) this.#lose(id, plug, tags)
-    return tags
-  }
-
   /** Returns the vports that have no binding and are not in `others`. */
   unknown(others: ReadonlySet<number>): readonly Vport[] {
     const known = new Set([...this.#plugs.values()].map(({ vport }) => vport))

@@ -111,5 +111,3 @@ export function solicitedNodeOf(address: bigint): bigint {
 
 /** ff02::1 */
 export const allNodes6 = 0xff02_0000_0000_0000_0000_0000_0000_0001n
-/** ff02::2 */
-export const allRouters6 = 0xff02_0000_0000_0000_0000_0000_0000_0002n

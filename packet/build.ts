@@ -1,6 +1,6 @@
 /** Builders for the IPv4 frames that a virtual device originates: ARP, echo replies and ICMP errors. */
 import { broadcastMac, isGroupMac } from './address.ts'
-import { type Arp, arp, arpReply, arpRequest } from './arp.ts'
+import { type Arp, arp, arpRequest } from './arp.ts'
 import {
   type Codec,
   decode,
@@ -18,11 +18,6 @@ import { type Ipv4, ipv4, ipv4Header } from './ipv4.ts'
 /** Builds a broadcast ARP request for `tpa`. */
 export function buildArpRequest(from: { sha: number; spa: number; tpa: number }): Uint8Array {
   return buildArp(broadcastMac, { op: arpRequest, ...from, tha: 0 })
-}
-
-/** Builds a unicast ARP reply. */
-export function buildArpReply(reply: Omit<Arp, 'op'>): Uint8Array {
-  return buildArp(reply.tha, { op: arpReply, ...reply })
 }
 
 function buildArp(dst: number, message: Arp): Uint8Array {

@@ -1,6 +1,6 @@
 /** Builders for the IPv6 frames that a virtual device originates: neighbor discovery, echo replies and errors. */
 import { isGroupMac } from './address.ts'
-import { allNodes6, allRouters6, groupMacOf6, linkLocalOf, solicitedNodeOf } from './address6.ts'
+import { allNodes6, groupMacOf6, linkLocalOf, solicitedNodeOf } from './address6.ts'
 import { attempt, buildFrame } from './build.ts'
 import { encode, Reader, Writer } from './bytes.ts'
 import { type Ethernet, ethernet } from './ethernet.ts'
@@ -18,7 +18,7 @@ const hopLimit = 64
 const errorSizeMax = 1280
 
 /** Builds an untagged ICMPv6 frame. */
-function buildIcmpv6(
+export function buildIcmpv6(
   link: { readonly dst: number; readonly src: number },
   addresses: { readonly src: bigint; readonly dst: bigint },
   message: Icmpv6,
@@ -123,16 +123,8 @@ export function buildRouterAdvertisement(
   )
 }
 
-/** Builds a router solicitation. */
-export function buildRouterSolicitation(mac: number): Uint8Array {
-  return buildIcmpv6(
-    { dst: groupMacOf6(allRouters6), src: mac },
-    { src: linkLocalOf(mac), dst: allRouters6 },
-    { kind: 'routerSolicitation', options: [macOption(ndSourceMac, mac)] },
-  )
-}
-
-function macOption(type: number, mac: number): NdOption {
+/** Builds a link-layer address option (RFC 4861, section 4.6.1). */
+export function macOption(type: number, mac: number): NdOption {
   const value = new Uint8Array(6)
   new Writer(value).u48(mac)
   return { type, value }

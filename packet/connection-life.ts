@@ -105,3 +105,6 @@ export function lifetimeOf(protocol: number, flags: number): number {
       return idleMs.other
   }
 }
+
+/** `connectionFlags.replied`, as a bit of the reply direction's byte. */
+export const repliedBit = connectionFlags.replied >>> replyShift

@@ -52,14 +52,6 @@ export interface PacketConnection {
   readonly kind: 'plain' | 'echoReply' | 'error'
 }
 
-/** The numbers of a TCP segment. */
-export interface Segment {
-  readonly sequence: number
-  readonly acknowledgment: number
-  /** The sequence number that follows it. Ethernet padding counts as data. */
-  readonly end: number
-}
-
 /** ICMPv6 types, RFC 4443; those below 128 are errors. */
 const echo6 = { request: 128, reply: 129 } as const
 const fixedHeader6 = 40
@@ -82,16 +74,6 @@ export function connectionOf(frame: Uint8Array, flowKey: FlowKey): PacketConnect
     ports: tpPorts(flowKey),
   }
   return { ...keyOf(protocol, isIpv6, tuple, undefined), tcpFlags, kind: 'plain' }
-}
-
-/** Returns the sequence numbers of a TCP frame, or zeros if its header is truncated. */
-export function segmentOf(frame: Uint8Array, { key, tcpFlags }: PacketConnection): Segment {
-  const start = transportStart(frame, isIpv6Connection(key))
-  if (start === 0 || frame.length < start + 14) return { sequence: 0, acknowledgment: 0, end: 0 }
-  const sequence = readU32(frame, start + 4)
-  const data = frame.length - start - 4 * (readU8(frame, start + 12) >>> 4)
-  const end = (sequence + data + ((tcpFlags & (tcpSyn | tcpFin)) === 0 ? 0 : 1)) >>> 0
-  return { sequence, acknowledgment: readU32(frame, start + 8), end }
 }
 
 /** Whether a packet is the first of a TCP handshake. */

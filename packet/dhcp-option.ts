@@ -21,8 +21,6 @@ export const optionLeaseTime = 51
 export const optionMessageType = 53
 /** Server identifier. */
 export const optionServerId = 54
-/** Parameter request list. */
-export const optionParameterList = 55
 /** Classless static routes. */
 export const optionClasslessRoutes = 121
 
@@ -32,8 +30,6 @@ export const dhcpDiscover = 1
 export const dhcpOffer = 2
 /** DHCPREQUEST */
 export const dhcpRequest = 3
-/** DHCPDECLINE */
-export const dhcpDecline = 4
 /** DHCPACK */
 export const dhcpAck = 5
 /** DHCPNAK */

@@ -48,21 +48,9 @@ export interface IcmpError {
 export const icmpEchoReply = 0
 /** Type: destination unreachable. */
 export const icmpUnreachable = 3
-/** Type: redirect. */
-export const icmpRedirect = 5
 /** Type: echo request. */
 export const icmpEchoRequest = 8
-/** Type: time exceeded. */
-export const icmpTimeExceeded = 11
 
-/** Code: network unreachable. The codes are from RFC 792 and RFC 1812, section 5.2.7.1. */
-export const unreachableNetwork = 0
-/** Code: host unreachable. */
-export const unreachableHost = 1
-/** Code: port unreachable. */
-export const unreachablePort = 3
-/** Code: fragmentation needed. */
-export const fragmentationNeeded = 4
 /** Code: administratively prohibited. */
 export const unreachableProhibited = 13
 

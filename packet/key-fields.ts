@@ -49,18 +49,10 @@ export const addressWords = 4
 
 /** Mask of a field that fills its word. */
 export const allBits = 0xffff_ffff
-/** Mask of the high 16 bits of a MAC address, in the first of its two words. */
-export const macHighBits = 0xffff
 /** The multicast (I/G) bit, in the first word of a MAC address. */
 export const macGroupBit = 0x100
-/** Mask of `vlan` in `vlanWord`. */
-export const vlanBits = 0xffff
-/** Mask of the VLAN id in `vlanWord`. */
-export const vlanIdBits = 0xfff
 /** The bit of `vlanWord` that is set if the frame has a tag. It takes the place of the DEI bit. */
 export const vlanPresentBit = 0x1000
-/** Mask of `ethType` in `etherTypeWord`. */
-export const etherTypeBits = 0xffff
 /** Mask of `ipProto` in `ipHeaderWord`. */
 export const ipProtoBits = 0xff
 /** Mask of `ipTos` in `ipHeaderWord`. */
@@ -69,14 +61,8 @@ export const ipTosBits = 0xff00
 export const ipTtlBits = 0xff_0000
 /** Mask of `ipFrag` in `ipHeaderWord`. */
 export const ipFragBits = 0xff00_0000
-/** Mask of `tpSrc` in `portsWord`. */
-export const tpSrcBits = 0xffff
 /** Mask of `tpDst` in `portsWord`. */
 export const tpDstBits = 0xffff_0000
-/** Mask of `tcpFlags` in `flagsWord`. */
-export const tcpFlagsBits = 0xffff
-/** Mask of `arpOp` in `flagsWord`. */
-export const arpOpBits = 0xffff_0000
 
 /** Returns the number of the ingress vport. */
 export function inPort(key: FlowKey): number {
@@ -131,11 +117,6 @@ export function ethSrc(key: FlowKey): number {
 /** Returns whether the destination MAC address is a multicast or broadcast address. */
 export function isEthDstMulticast(key: FlowKey): boolean {
   return ((key[3] ?? 0) & 0x100) !== 0
-}
-
-/** Returns whether the source MAC address has the multicast bit set. */
-export function isEthSrcMulticast(key: FlowKey): boolean {
-  return ((key[5] ?? 0) & 0x100) !== 0
 }
 
 /** Returns the VLAN TCI with `vlanPresentBit` set, or 0 for an untagged frame. */
@@ -228,27 +209,12 @@ export function arpOp(key: FlowKey): number {
   return (key[19] ?? 0) >>> 16
 }
 
-/** Sets the IPv4 TOS byte or the IPv6 traffic class. */
-export function writeIpTos(key: FlowKey, tos: number): void {
-  key[9] = ((key[9] ?? 0) & 0xffff_00ff) | (tos << 8)
-}
-
 /** Sets the IPv4 TTL or the IPv6 hop limit. */
 export function writeIpTtl(key: FlowKey, ttl: number): void {
   key[9] = ((key[9] ?? 0) & 0xff00_ffff) | (ttl << 16)
 }
 
-/** Sets the transport source port. */
-export function writeTpSrc(key: FlowKey, port: number): void {
-  key[18] = ((key[18] ?? 0) & 0xffff_0000) | port
-}
-
 /** Sets the transport destination port. */
 export function writeTpDst(key: FlowKey, port: number): void {
   key[18] = ((key[18] ?? 0) & 0xffff) | (port << 16)
-}
-
-/** Sets the ARP operation. */
-export function writeArpOp(key: FlowKey, op: number): void {
-  key[19] = ((key[19] ?? 0) & 0xffff) | (op << 16)
 }

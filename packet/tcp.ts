@@ -41,8 +41,6 @@ export const tcpFin = 0x01
 export const tcpSyn = 0x02
 /** The RST flag. */
 export const tcpRst = 0x04
-/** The PSH flag. */
-export const tcpPsh = 0x08
 /** The ACK flag. */
 export const tcpAck = 0x10
 

@@ -15,11 +15,7 @@ export function formatActions(actions: readonly Action[]): string {
  * `tp`. @throws TextError
  */
 export function parseActions(text: string): readonly Action[] {
-  return parseActionsFrom(new Scanner(text))
-}
-
-/** Reads actions up to the end of the text. @throws TextError */
-export function parseActionsFrom(scanner: Scanner): readonly Action[] {
+  const scanner = new Scanner(text)
   const actions = parseList(scanner, 1)
   if (!scanner.atEnd) scanner.fail('"," or the end')
   return actions

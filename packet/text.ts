@@ -28,7 +28,7 @@ import {
   writeField,
 } from './flow-key.ts'
 import { vlanPresentBit } from './key-fields.ts'
-import { formatActions, parseActionsFrom } from './text-action.ts'
+import { formatActions } from './text-action.ts'
 import { type Group, groups, groupsOf, type TextField, vlanGroup } from './text-field.ts'
 import {
   formatMask,
@@ -70,17 +70,6 @@ export function parseKey(text: string): KeyAndMask {
   while (scanner.takes(','))
   if (!scanner.atEnd) scanner.fail('"," or the end')
   return parsed
-}
-
-/** Parses the output of `formatFlow`. @throws TextError */
-export function parseFlow(text: string): KeyAndMask & { readonly actions: readonly Action[] } {
-  const scanner = new Scanner(text)
-  const parsed = { key: createKey(), mask: createKey() }
-  while (!scanner.takes('actions:')) {
-    parseGroup(scanner, parsed)
-    scanner.expect(',')
-  }
-  return { ...parsed, actions: parseActionsFrom(scanner) }
 }
 
 /** The mask of all fields that a packet with this key has. */

@@ -1,7 +1,6 @@
 /** The status document and its full text form, which `midonet status --verbose` prints. */
 
 import type { SessionStatus } from '../../gateway/bgp/speakers.ts'
-import type { FastPathStatus } from './fast-path.ts'
 import type { VtepStatus } from '../../gateway/vtep/controllers.ts'
 import { escapeControls, joinLines } from '../../text/escape.ts'
 import type { ProblemDetail } from '../../text/problem/index.ts'
@@ -10,6 +9,7 @@ import { withPort } from '../../topology/cidr.ts'
 import type { EgressMode } from '../../topology/schema/docker.ts'
 import { type EncryptionStatus, summarizeEncryption } from '../encryption/status.ts'
 import type { DatapathStatus, ForwardingStatus } from '../worker/supervisor.ts'
+import type { FastPathStatus } from './fast-path.ts'
 
 /** A network's entry in the status. */
 export interface NetworkStatus {

@@ -293,7 +293,7 @@ export const connection = {
   size: 64,
 } as const
 /**
- * Field offsets of `SequenceState` (tcp-state.ts). Protocols other than TCP store the time of their first
+ * Field offsets of the sequence state of a direction. Protocols other than TCP store the time of their first
  * packet here instead, in nanoseconds shifted right by `createdShift`.
  */
 export const numbers = { next: 0, acknowledged: 4, createdAt: 0 } as const

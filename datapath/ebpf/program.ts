@@ -214,10 +214,3 @@ function emitStatistics(a: Assembler, { coarseClock }: ProgramOptions): void {
   a.load(u32, r1, skb, context.len).atomicAdd(flowEntry, entry.bytes, r1)
   a.helper(coarseClock ? helper.ktimeCoarse : helper.ktime).store(u64, flowEntry, entry.usedAt, r0)
 }
-
-/** Returns a program that only drops. Loading it at startup tests whether the kernel accepts programs. */
-export function probeProgram(): Program {
-  const a = new Assembler()
-  count(a, table.failures)
-  return a.mov(r0, shot).exit().finish()
-}

@@ -203,12 +203,6 @@ export class FlowTable {
     }
   }
 
-  /** Returns the next hard timeout, or Infinity if there is none. */
-  nextEndMs(): number {
-    for (const { endsMs } of this.#ending) if (endsMs !== undefined) return endsMs
-    return Number.POSITIVE_INFINITY
-  }
-
   /** Returns the longest-idle flow among the next few. */
   longestIdle(idleMs: (flow: Flow) => number): Flow | undefined {
     let found: Flow | undefined

@@ -2,7 +2,7 @@
  * The reference model of a datapath's connection table. The in-memory datapath uses it, and the kernel
  * datapaths are tested against it.
  *
- * A connection belongs to one zone and is created by its first packet there. datapath/tcp-state.ts has the
+ * A connection belongs to one zone and is created by its first packet there. tcp-state.ts has the
  * TCP states. A `track` connection has one key for both directions. A `ct` connection has two keys, because
  * NAT may change the reply tuple, so it takes two entries.
  */
@@ -23,7 +23,6 @@ import type {
   ZoneUse,
 } from '../../datapath/datapath.ts'
 import { candidates, probes } from '../../datapath/nat-choice.ts'
-import { applySegment, firstNumbers, type TcpState } from '../../datapath/tcp-state.ts'
 import {
   type ConnectionTuple,
   connectionOf,
@@ -34,7 +33,6 @@ import {
   mayBegin,
   type PacketConnection,
   reverseTuple,
-  segmentOf,
   tupleOfKey,
 } from '../../packet/connection.ts'
 import {
@@ -54,6 +52,7 @@ import { etherTypeIpv6, protoTcp } from '../../packet/extract.ts'
 import { type FlowKey, fragFirst, fragLater } from '../../packet/flow-key.ts'
 import { etherType, ipDstWord, ipFrag, ipSrcWord, portsWord } from '../../packet/key-fields.ts'
 import { isSameAddress, translateFrame } from '../../packet/translate.ts'
+import { applySegment, firstNumbers, segmentOf, type TcpState } from './tcp-state.ts'
 
 /** The result of the `ct` action. */
 export interface CtResult {

@@ -4,7 +4,6 @@
  */
 
 import {
-  arePlain,
   type Capabilities,
   type Datapath,
   type DatapathCounters,
@@ -413,4 +412,15 @@ function withRecirculation(match: FlowMatch): FlowMatch {
   const mask = match.mask.slice()
   writeField(mask, 'recirculation', 0xffff)
   return { key: match.key, mask }
+}
+
+/** Returns whether the list has no nested actions and no optional actions. */
+function arePlain(actions: readonly Action[]): boolean {
+  for (const { kind } of actions) {
+    const isPlain = kind !== 'clone' && kind !== 'checkPacketLength'
+    if (!isPlain || kind === 'meter' || kind === 'ct' || kind === 'recirculate') return false
+    if (kind === 'hash' || kind === 'track' || kind === 'checkReply') return false
+    if (kind === 'decrementTtl' || kind === 'advertise') return false
+  }
+  return true
 }

@@ -318,11 +318,11 @@ test('the flows of a vport are removed when its link disappears', (t) => {
   const world = new World()
   world.put(...bridgeOf(2))
   world.send('if0', eth(1, 2))
-  const [, second] = world.datapath.ports()
-  world.forwarder.handleLinkGone(second?.number ?? 0)
+  t.is(world.forwarder.status().flows, 1)
+  world.datapath.loseInterface('if1')
+  world.forwarder.handleNewLink()
   t.is(world.forwarder.status().flows, 0)
   t.is(world.forwarder.status().pendingPorts, 1)
-  world.forwarder.handleLinkGone(4711)
 })
 
 test('a starting agent removes unknown ports and flows', (t) => {

@@ -26,12 +26,9 @@ const onEachKernel = [
 
 export const jobs: readonly Job[] = [
   { ...core, shards: ['default'], guest: { kernel: '6.1' } },
-  ...[
-    ...onEachKernel,
-    group('vtep-ovs'),
-    group('isolation-ovs'),
-    group('scale-ovs'),
-  ].map((one): Job => ({ ...one, shards: ['ovs'], guest: { kernel: '6.1' } })),
+  ...[...onEachKernel, group('vtep-ovs'), group('isolation-ovs'), group('scale-ovs')].map(
+    (one): Job => ({ ...one, shards: ['ovs'], guest: { kernel: '6.1' } }),
+  ),
   { ...group('docker-ovs'), shards: ['ovs'], guest: { kernel: '6.1', processors: 2 } },
   ...onEachKernel.map((one): Job => ({ ...one, shards: ['kernels'], guest: { kernel: '6.12' } })),
 ]

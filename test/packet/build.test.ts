@@ -1,13 +1,9 @@
 import test from 'ava'
-import {
-  buildArpReply,
-  buildArpRequest,
-  buildEchoReply,
-  buildFrame,
-  buildIcmpError,
-} from '../../packet/build.ts'
+import { arp, arpReply } from '../../packet/arp.ts'
+import { buildArpRequest, buildEchoReply, buildFrame, buildIcmpError } from '../../packet/build.ts'
 import { Reader } from '../../packet/bytes.ts'
 import { ethernet } from '../../packet/ethernet.ts'
+import { etherTypeArp } from '../../packet/extract.ts'
 import { icmp } from '../../packet/icmp.ts'
 import { ipv4 } from '../../packet/ipv4.ts'
 import { scaled } from '../effort.ts'
@@ -35,8 +31,9 @@ function withoutId(frame: Uint8Array): string {
 
 test('ARP as Linux sends it', (t) => {
   t.is(hexOf(buildArpRequest({ sha: a.mac, spa: a.ip, tpa: b.ip })), captures.arpRequest)
-  const reply = { sha: b.mac, spa: b.ip, tha: a.mac, tpa: a.ip }
-  t.is(hexOf(buildArpReply(reply)), captures.arpReply)
+  const reply = { op: arpReply, sha: b.mac, spa: b.ip, tha: a.mac, tpa: a.ip }
+  const header = { dst: a.mac, src: b.mac, vlan: undefined, etherType: etherTypeArp }
+  t.is(hexOf(buildFrame(header, arp, reply)), captures.arpReply)
 })
 
 test('an echo reply as Linux sends it', (t) => {

@@ -6,7 +6,6 @@ import {
   formatFlow,
   formatKey,
   parseActions,
-  parseFlow,
   parseKey,
   TextError,
 } from '../../packet/text.ts'
@@ -175,7 +174,9 @@ test('every key and mask comes back from its text, masked', (t) => {
 test('every flow comes back from its text', (t) => {
   fc.assert(
     fc.property(anyMask, fc.array(anyDeepAction, { maxLength: 6 }), (mask, actions) => {
-      const back = parseFlow(formatFlow({ key: mask, mask }, actions))
+      const text = formatFlow({ key: mask, mask }, actions)
+      const [match = '', list = ''] = text.split(/(?:^|, )actions:/)
+      const back = { ...parseKey(match), actions: parseActions(list) }
       t.deepEqual(back, { key: mask, mask, actions })
     }),
     { numRuns: scaled(1000) },
@@ -190,7 +191,7 @@ test('no text makes the parsers throw anything else', (t) => {
   )
   fc.assert(
     fc.property(anyText, (text) => {
-      for (const parse of [parseKey, parseActions, parseFlow])
+      for (const parse of [parseKey, parseActions])
         try {
           parse(text)
         } catch (error) {

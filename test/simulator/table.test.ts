@@ -255,11 +255,14 @@ test('only flows with a hard timeout expire, and they expire on time', (t) => {
     [...table.ended(150)].map(({ id }) => id),
     [2],
   )
-  t.is(table.nextEndMs(), 100)
+  const endedBy = (nowMs: number) => [...table.ended(nowMs)].map(({ id }) => id)
+  t.deepEqual(endedBy(99), [])
+  t.deepEqual(endedBy(100), [2])
   table.remove(2)
-  t.is(table.nextEndMs(), 200)
+  t.deepEqual(endedBy(199), [])
+  t.deepEqual(endedBy(200), [3])
   table.remove(3)
-  t.is(table.nextEndMs(), Number.POSITIVE_INFINITY)
+  t.deepEqual(endedBy(Number.POSITIVE_INFINITY), [])
 })
 
 test('a round-robin scan reaches all flows, even while flows are removed', (t) => {

@@ -11,11 +11,11 @@ import {
   fragmentMs,
   idleMs,
   provisionalMax,
+  repliedBit,
   streamAfterMs,
 } from '../../../packet/connection-life.ts'
 import { protoIcmp, protoIcmpv6, protoTcp, protoUdp } from '../../../packet/extract.ts'
 import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../../../packet/tcp.ts'
-import { repliedBit } from '../../tcp-state.ts'
 import {
   type Assembler,
   fp,

@@ -1,18 +1,25 @@
 /**
- * The emitter of the TCP state machine. It implements tcp-state.ts. The code is emitted once for each
+ * The emitter of the TCP state machine. Its model is test/datapath/tcp-state.ts. The code is emitted once for each
  * direction, so that all offsets are constants.
  *
  * Registers: those of frame.ts. In addition, r5 holds the connection's flags, r4 the TCP flags, r0 the end of
  * the segment, and r3 the resulting bits.
+ *
+ *   new ──SYN-ACK──▶ half-open ──ACK──▶ established ──FIN──▶ half-closed ──FIN──▶ closed
+ *                                            └──RST──▶ reset
+ *
+ * A segment changes the state only if its numbers match those that its direction has sent before. An off-path
+ * sender can therefore neither complete nor close a connection. Other segments are left to the receiver's
+ * TCP.
  */
 import {
   connectionFlags,
   directionFlags,
+  repliedBit,
   replyShift,
   tolerance,
 } from '../../../packet/connection-life.ts'
 import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../../../packet/tcp.ts'
-import { repliedBit } from '../../tcp-state.ts'
 import { type Assembler, fp, type Register, r0, r1, r2, r3, r4, r5, u32 } from '../assembler.ts'
 import { context, skb } from '../kernel.ts'
 import { numbers } from '../layout.ts'

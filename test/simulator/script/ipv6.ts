@@ -13,12 +13,14 @@ import {
   allNodes6,
   formatCidr6,
   groupMacOf6,
+  linkLocalOf,
   solicitedNodeOf,
 } from '../../../packet/address6.ts'
 import { attempt } from '../../../packet/build.ts'
 import {
+  buildIcmpv6,
   buildNeighborSolicitation,
-  buildRouterSolicitation,
+  macOption,
   readNeighborMessage,
 } from '../../../packet/build6.ts'
 import { encode, Reader, writeU16 } from '../../../packet/bytes.ts'
@@ -27,6 +29,7 @@ import { ethernet } from '../../../packet/ethernet.ts'
 import {
   type Icmpv6,
   icmpv6,
+  ndSourceMac,
   ndTargetMac,
   type RouterAdvertisement,
 } from '../../../packet/icmpv6.ts'
@@ -166,6 +169,15 @@ function quoting(
 function readEnd(text: string): readonly [address: string, port: string] {
   const match = /^\[(.+)\]:(\d+)$/.exec(text)
   return [match?.[1] ?? text, match?.[2] ?? '0']
+}
+
+function buildRouterSolicitation(mac: number): Uint8Array {
+  const allRouters = 0xff02_0000_0000_0000_0000_0000_0000_0002n
+  return buildIcmpv6(
+    { dst: groupMacOf6(allRouters), src: mac },
+    { src: linkLocalOf(mac), dst: allRouters },
+    { kind: 'routerSolicitation', options: [macOption(ndSourceMac, mac)] },
+  )
 }
 
 function readDiscovery(

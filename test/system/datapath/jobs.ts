@@ -23,9 +23,7 @@ export const jobs: readonly Job[] = [
   ...(['5.10', '6.1', '6.12'] as const).map(
     (kernel): Job => ({
       name: 'ebpf',
-      files: ['ct', 'program', 'scale'].map(
-        (file) => `system/datapath/datapath-${file}`,
-      ),
+      files: ['ct', 'program', 'scale'].map((file) => `system/datapath/datapath-${file}`),
       shards: ['kernels'],
       guest: { kernel },
       // Millions of packets would take an emulated machine an hour.

@@ -1,21 +1,34 @@
 /**
- * The TCP state machine of the connection trackers. ebpf/conntrack/tcp.ts emits the same logic as eBPF.
- *
- *   new ──SYN-ACK──▶ half-open ──ACK──▶ established ──FIN──▶ half-closed ──FIN──▶ closed
- *                                            └──RST──▶ reset
- *
- * A segment changes the state only if its numbers match those that its direction has sent before. An off-path
- * sender can therefore neither complete nor close a connection. Other segments are left to the receiver's
- * TCP.
+ * The reference model of the TCP state machine that datapath/ebpf/conntrack/tcp.ts describes and emits as eBPF.
  */
-import type { Segment } from '../packet/connection.ts'
+import { readU8, readU32 } from '../../packet/bytes.ts'
+import { isIpv6Connection, type PacketConnection, transportStart } from '../../packet/connection.ts'
 import {
   connectionFlags,
   directionFlags,
+  repliedBit,
   replyShift,
   tolerance,
-} from '../packet/connection-life.ts'
-import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../packet/tcp.ts'
+} from '../../packet/connection-life.ts'
+import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../../packet/tcp.ts'
+
+/** The numbers of a TCP segment. */
+export interface Segment {
+  readonly sequence: number
+  readonly acknowledgment: number
+  /** The sequence number that follows it. Ethernet padding counts as data. */
+  readonly end: number
+}
+
+/** Returns the sequence numbers of a TCP frame, or zeros if its header is truncated. */
+export function segmentOf(frame: Uint8Array, { key, tcpFlags }: PacketConnection): Segment {
+  const start = transportStart(frame, isIpv6Connection(key))
+  if (start === 0 || frame.length < start + 14) return { sequence: 0, acknowledgment: 0, end: 0 }
+  const sequence = readU32(frame, start + 4)
+  const data = frame.length - start - 4 * (readU8(frame, start + 12) >>> 4)
+  const end = (sequence + data + ((tcpFlags & (tcpSyn | tcpFin)) === 0 ? 0 : 1)) >>> 0
+  return { sequence, acknowledgment: readU32(frame, start + 8), end }
+}
 
 /** The sequence state of one direction. */
 export interface SequenceState {
@@ -77,9 +90,6 @@ interface Step {
   /** False for a connection that was picked up mid-stream or migrated, until this direction has sent. */
   readonly isSynced: boolean
 }
-
-/** `connectionFlags.replied`, as a bit of the reply direction's byte. */
-export const repliedBit = connectionFlags.replied >>> replyShift
 
 function isValidReset({ tcpFlags, segment, isReply, flags, own, isSynced }: Step): boolean {
   if (!isSynced) return true
