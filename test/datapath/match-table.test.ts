@@ -1,4 +1,4 @@
-/** Compares the match table with a plain list, and checks its hash distribution. */
+/** Compares the match table with a plain list, and checks that it finds its flows after it has grown. */
 import test, { type ExecutionContext } from 'ava'
 import { MatchTable } from '../../datapath/match-table.ts'
 import { createKey, equalKeys, type FlowKey, maskKey, matches } from '../../packet/flow-key.ts'

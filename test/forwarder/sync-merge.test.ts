@@ -50,6 +50,13 @@ class Host {
       .map(({ there, back, flags, version }) => JSON.stringify([there, back, flags, version]))
       .sort()
   }
+
+  /** Returns the client and the translated port of each entry. */
+  translations(): string[] {
+    return [...this.state.entries()]
+      .map(({ forward, backward }) => `${forward.src} as ${backward.ports >>> 16}`)
+      .sort()
+  }
 }
 
 test('an entry of either address family is replicated unchanged', (t) => {
@@ -85,17 +92,20 @@ test('a translation that replaces an idle translation wins on all hosts', (t) =>
   one.add(6, 4000, 10_000)
   one.add(5, 4001, 10_000)
   for (const record of one.records(10_000)) other.receive(record, 'a', 2, 10_000)
+  t.deepEqual(other.translations(), ['5 as 4001', '6 as 4000'])
   t.deepEqual(other.view(), one.view())
 })
 
 test('a late message does not restore an entry that its sender has removed', (t) => {
   const [one, other] = [new Host('a'), new Host('b')]
   const old = one.add(5, 4000, 0)
-  const [late] = one.records(0)
+  const late = one.records(0)
   one.state.remove(old, [])
   one.add(6, 4000, 100)
   for (const record of one.records(100)) other.receive(record, 'a', 2, 100)
-  if (late !== undefined) t.is(other.receive(late, 'a', 1, 5000).kind, 'ignored')
+  const outcomes = late.map((record) => other.receive(record, 'a', 1, 5000).kind)
+  t.deepEqual(outcomes, ['ignored'])
+  t.deepEqual(other.translations(), ['6 as 4000'])
   t.deepEqual(other.view(), one.view())
 })
 
@@ -113,7 +123,7 @@ test('a connection that the balancer moves to another member is updated', (t) =>
   t.is(entry.version, 1)
   for (const record of one.records(10)) other.receive(record, 'a', 2, 10)
   t.deepEqual(other.view(), one.view())
-  t.is(other.state.size, 1)
+  t.deepEqual(other.translations(), [`5 as ${0x1fa0}`])
 })
 
 interface Step {
@@ -179,6 +189,14 @@ test('after a full exchange all hosts have the same entries, without duplicate t
       settle(t, hosts, nowMs)
       const [first, ...others] = hosts.map((host) => host.view())
       for (const other of others) t.deepEqual(other, first)
+      // A conflict removes one of two entries, never both.
+      const isAnyAdded = steps.some(({ what }) => what === 'add')
+      for (const { state } of hosts) {
+        const entries = [...state.entries()]
+        t.is(entries.length > 0, isAnyAdded)
+        t.is(new Set(entries.map(({ forward }) => forward.src)).size, entries.length)
+        t.is(new Set(entries.map(({ backward }) => backward.ports)).size, entries.length)
+      }
     }),
     { numRuns: scaled(1500) },
   )
