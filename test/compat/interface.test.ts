@@ -1,22 +1,33 @@
 /** The commands, options and settings that a released version's help listed are still accepted. */
-import { execFileSync } from 'node:child_process'
 import { existsSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import test from 'ava'
 import { describeSettings } from '../../agent/settings.ts'
-import { built } from '../../packaging/project.ts'
+import { project } from '../../packaging/project.ts'
 import { fixtureOf, releases } from './releases.ts'
 
-/** The commands and options in a help text; those of `midonet agent` carry that prefix. */
-function wordsOf(help: string): readonly string[] {
+/** Returns the pages of a help text, each with the words that select it, such as `policy show`. */
+function pagesOf(help: string): readonly (readonly [command: string, page: string])[] {
   return help.split(/^(?=Usage: )/m).flatMap((page) => {
-    const command = /^Usage: ([a-z ]+) \[/.exec(page)?.[1]
-    const entries = page.matchAll(/^ {2}(?:(-\w), )?((?:--)?[a-z][a-z-]*)/gm)
-    return [...entries].flatMap(([, ...words]) =>
-      words.filter(Boolean).map((word) => `${command} ${word}`),
-    )
+    const command = /^Usage: midonet((?: [a-z][a-z-]*)*)/.exec(page)?.[1]
+    return command === undefined ? [] : [[command.trim(), page] as const]
   })
 }
+
+/** Returns the options, subcommands, aliases and object types on a page. The names of arguments are free to change. */
+function wordsOf(page: string): readonly string[] {
+  const options = /^ {2}(?:(-\w), | {4})?(--[a-z][a-z\d-]*)/gm
+  const names = /^ {2}([a-z][a-z-]*)(?:\|([a-z-]+))?/gm
+  const lists = page.match(/^(Commands|Object types):\n( .*\n)+/gm)?.join('') ?? ''
+  return [...page.matchAll(options), ...lists.matchAll(names)].flatMap(([, ...words]) =>
+    words.filter(Boolean),
+  )
+}
+
+/** Today's help. Each page would cost a process, and test/docs/ already checks that this reference equals it. */
+const currentPages = new Map(
+  pagesOf(readFileSync(join(project, 'docs/reference/commands.md'), 'utf8')),
+)
 
 /** Each setting of a help text with its default, which closes its description in parentheses. */
 function defaultsOf(help: string): Record<string, string | undefined> {
@@ -28,15 +39,16 @@ for (const release of releases.filter((one) => existsSync(fixtureOf(one, 'help.t
   const before = readFileSync(fixtureOf(release, 'help.txt'), 'utf8')
 
   test(`the commands and options of ${release} still exist`, (t) => {
-    const help = (...words: string[]) =>
-      execFileSync(process.execPath, [join(built, 'cli.js'), ...words, '--help'], {
-        encoding: 'utf8',
-      })
-    const now = wordsOf(help() + help('agent'))
-    for (const word of ['midonet status', 'midonet -V', 'midonet agent --clean'])
-      t.true(wordsOf(before).includes(word), word)
+    const released: string[] = []
+    const now: string[] = []
+    for (const [command, page] of pagesOf(before)) {
+      const qualify = (word: string) => `${command} ${word}`.trim()
+      released.push(...wordsOf(page).map(qualify))
+      now.push(...wordsOf(currentPages.get(command) ?? '').map(qualify))
+    }
+    for (const word of ['status', '-V', 'agent --clean']) t.true(released.includes(word), word)
     t.deepEqual(
-      wordsOf(before).filter((word) => !now.includes(word)),
+      released.filter((word) => !now.includes(word)),
       [],
     )
   })
@@ -47,3 +59,19 @@ for (const release of releases.filter((one) => existsSync(fixtureOf(one, 'help.t
     t.like(Object.fromEntries(now), defaultsOf(before))
   })
 }
+
+test('each page of the help of ff1e547d is compared', (t) => {
+  const help = readFileSync(fixtureOf('ff1e547d', 'help.txt'), 'utf8')
+  const asked = [...help.matchAll(/^\$ midonet (.*) --help$/gm)].map(([, command]) => command)
+  const pages = new Map(pagesOf(help))
+  t.deepEqual([...pages.keys()], asked)
+  const samples = [
+    ['', 'ports'],
+    ['cli', '--dry-run'],
+    ['cli', 'tunnel-zone'],
+    ['network create', '--ipv6'],
+    ['cluster token', 'revoke'],
+  ] as const
+  for (const [command, word] of samples)
+    t.true(wordsOf(pages.get(command) ?? '').includes(word), word)
+})

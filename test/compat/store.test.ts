@@ -55,12 +55,13 @@ const commanded = [
   ...['tunnelZone', 'zoneMember'],
 ]
 
-/** Returns the objects that the commands created, without generated ids. */
+/** Returns the objects that the commands created, without generated ids and the results of health checks. */
 function withoutIds(store: Store): readonly string[] {
   return kinds
     .filter((kind) => commanded.includes(kind))
     .flatMap((kind) => store.list(kind).map((value) => `${kind} ${JSON.stringify(value)}`))
     .map((text) => text.replaceAll(/[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|host-1/g, 'ID'))
+    .map((text) => text.replace(/,"status":"\w+"/, ''))
     .sort()
 }
 

@@ -48,7 +48,7 @@ for (const release of releases)
     // 544a776 had no routed mode, so the upgrade adds rules. Since 472bb45, only the source port range differs.
     const withoutSnat = (all: typeof rules) =>
       all.map((rule) => (rule.action.kind === 'snat' ? rule.id : rule))
-    if (release === '472bb45') t.deepEqual(withoutSnat(rules), withoutSnat(before.rules))
+    if (release !== '544a776') t.deepEqual(withoutSnat(rules), withoutSnat(before.rules))
 
     await setOlderAgent(7)
     t.true(needsPlan(store, host))

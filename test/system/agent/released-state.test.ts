@@ -1,29 +1,22 @@
-/** A real agent, and a real etcd, start from what the release 472bb45 stored. */
+/** A real agent, and a real etcd, start from what the releases stored. */
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { isDeepStrictEqual } from 'node:util'
 import { gunzipSync } from 'node:zlib'
 import test from 'ava'
 import { openEtcdStore } from '../../../topology/store/etcd/open.ts'
 import { openMemoryStore } from '../../../topology/store/memory.ts'
 import { exportText, importText } from '../../../topology/store/transfer.ts'
 import { fixtureOf } from '../../compat/releases.ts'
+import { missingFrom, parseLines, shapeOf } from '../../compat/shape.ts'
 import { Engine } from '../../lab/engine.ts'
 import { EtcdCluster } from '../../lab/etcd-cluster.ts'
+import { must } from '../../lab/managed-cluster.ts'
 import { eventually } from '../../wait.ts'
 
 const release = '472bb45'
 const read = (name: string) => readFileSync(fixtureOf(release, name))
-
-/** The path and type of every value in a JSON document, such as `.networks[].mtu: number`. */
-function shapeOf(value: unknown, path = ''): readonly string[] {
-  if (Array.isArray(value))
-    return [`${path}: array`, ...value.flatMap((one) => shapeOf(one, `${path}[]`))]
-  const own = `${path}: ${typeof value}`
-  // The keys of `drops` are the reasons of the packets that happened to be dropped.
-  if (typeof value !== 'object' || value === null || path.endsWith('.drops')) return [own]
-  return [own, ...Object.entries(value).flatMap(([key, one]) => shapeOf(one, `${path}.${key}`))]
-}
 
 test.serial(`the etcd snapshot of ${release} opens whole and accepts changes`, async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'midonet-snapshot-'))
@@ -60,10 +53,7 @@ for link; do ip link add "$link" up type veth peer name "p-$link"; ip link set "
     await engine.mustDocker('network', 'create', '-d', 'midonet', '--subnet', '10.90.0.0/24', 'new')
     await engine.sleeper('box', 'new')
     const status = async () => JSON.parse((await engine.midonet('status', '--json')).stdout)
-    const missing = async () => {
-      const now = shapeOf(await status())
-      return [...new Set(shapeOf(before))].filter((key) => !now.includes(key))
-    }
+    const missing = async () => missingFrom(shapeOf(await status()), shapeOf(before))
     await eventually(t, missing, [])
     const now = await engine.status()
     t.is(now.host.id, before.host.id)
@@ -74,3 +64,44 @@ for link; do ip link add "$link" up type veth peer name "p-$link"; ip link set "
       )
   },
 )
+
+test.serial('the networks, histories and observation of ff1e547d survive a start', async (t) => {
+  const stored = (name: string) => readFileSync(fixtureOf('ff1e547d', name), 'utf8')
+  const engine = await Engine.open()
+  t.teardown(() => engine.close())
+  const archive = fixtureOf('ff1e547d', 'state.tar.gz')
+  t.like(await engine.run('tar', '-xzf', archive, '-C', '/var/lib/midonet'), { code: 0 })
+  const linesOf = async (name: string) =>
+    parseLines((await engine.run('cat', `/var/lib/midonet/${name}`)).stdout)
+  const events = await linesOf('events')
+  const flows = [...(await linesOf('refused-traffic')), ...(await linesOf('allowed-traffic'))]
+  t.is(events.length, 84)
+  t.is(flows.length, 3)
+  await engine.startAgent()
+
+  const before = JSON.parse(stored('status.json'))
+  const now = await engine.status()
+  t.is(now.host.id, before.host.id)
+  // The names come from Docker, which does not run here.
+  for (const { name: _, ...network } of before.networks)
+    t.like(
+      now.networks.find(({ id }) => id === network.id),
+      network,
+    )
+  for (const { container: _, network: __, ...endpoint } of before.endpoints)
+    t.like(
+      now.endpoints.find(({ id }) => id === endpoint.id),
+      endpoint,
+    )
+
+  const listed = parseLines(await must(engine, 'events', '--json'))
+  t.deepEqual(listed.slice(0, events.length), events)
+  t.like(listed[events.length], { sequence: events.length + 1 })
+  const listedFlows: unknown[] = JSON.parse(await must(engine, 'flows', '--json')).flows
+  for (const flow of flows)
+    t.true(
+      listedFlows.some((one) => isDeepStrictEqual(one, flow)),
+      JSON.stringify({ flow, listedFlows }),
+    )
+  t.regex(await must(engine, 'policy', 'suggest', 'trial'), /watched[\s\S]*192\.0\.2\.2:80/)
+})
