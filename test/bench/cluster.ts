@@ -1,7 +1,7 @@
 /** The time from three installed hosts to a ping between containers on two of them. */
 import { hasWireGuard } from '../../datapath/linux/wireguard.ts'
 import { type Engine, image } from '../lab/engine.ts'
-import { must, onUnderlay, startMachines, stopMachines, tokenIn } from '../lab/managed-cluster.ts'
+import { must, onUnderlay, startMachines, tokenIn } from '../lab/managed-cluster.ts'
 import { median } from './docker.ts'
 import type { Row } from './row.ts'
 
@@ -11,11 +11,11 @@ const rounds = 3
 export async function benchCluster(): Promise<Row[]> {
   const seconds: number[] = []
   for (let round = 0; round < rounds; round++) {
-    const engines = await startMachines(3)
+    const machines = await startMachines(3)
     try {
-      seconds.push(await form(engines as [Engine, Engine, Engine]))
+      seconds.push(await form([machines.engine(0), machines.engine(1), machines.engine(2)]))
     } finally {
-      await stopMachines(engines)
+      await machines.close()
     }
   }
   return [

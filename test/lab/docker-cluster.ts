@@ -1,49 +1,111 @@
-/** Docker Engines that share an etcd, for tests of hosts that fail, return and are replaced. */
+/** Docker Engines on one underlay. They share an etcd, or form their own cluster with `midonet cluster`. */
 import type { ExecutionContext } from 'ava'
-import { Engine } from './engine.ts'
+import { Engine, EngineError } from './engine.ts'
 import type { EtcdCluster } from './etcd-cluster.ts'
-import { joinUnderlay, startStore, stopStore } from './hosts.ts'
+import { joinUnderlay, makeCore, removeNamespaces, startStore } from './hosts.ts'
 
-/** Engines with the host names `h0`, `h1` and so on, which end with the test. */
+type Settings = Readonly<Record<string, string>>
+
+export interface DockerClusterOptions {
+  /** The settings of the agents, besides those of the store and the underlay. */
+  readonly settings?: Settings | ((index: number) => Settings)
+  /** True if each agent starts as a single host with its embedded store, and no etcd runs. */
+  readonly isStandalone?: boolean
+  /** The MTU of the underlay. */
+  readonly mtu?: number
+  /** Returns the name of a host. The default names are `h0`, `h1` and so on. */
+  readonly nameOf?: (index: number) => string
+  /** Returns the agent of a release that a host starts with. The default is that of the working tree. */
+  readonly programOf?: (index: number) => string | undefined
+  /** Runs on each machine before its agent starts. */
+  readonly prepare?: (engine: Engine, index: number) => Promise<void>
+}
+
 export class DockerCluster {
-  readonly etcd: EtcdCluster
-  readonly settings: Readonly<Record<string, string>>
+  readonly #etcd: EtcdCluster | undefined
+  readonly #options: DockerClusterOptions
   readonly #engines: Engine[] = []
 
-  private constructor(etcd: EtcdCluster, settings: Readonly<Record<string, string>>) {
-    this.etcd = etcd
-    this.settings = { ...etcd.settings, MIDONET_UNDERLAY: '192.168.77.0/24', ...settings }
+  private constructor(etcd: EtcdCluster | undefined, options: DockerClusterOptions) {
+    this.#etcd = etcd
+    this.#options = options
   }
 
-  /** `program` is the agent of a release. The default is that of the working tree. */
+  /** Starts hosts that run until `close`. */
+  static async open(count: number, options: DockerClusterOptions = {}): Promise<DockerCluster> {
+    const { isStandalone = false, mtu = 1500 } = options
+    if (isStandalone) makeCore(mtu)
+    const cluster = new DockerCluster(isStandalone ? undefined : await startStore(mtu), options)
+    const boot = (index: number) => cluster.boot(index, options.programOf?.(index))
+    try {
+      await Engine.all(Array.from({ length: count }, (_, index) => boot(index)))
+    } catch (error) {
+      await cluster.close()
+      throw error
+    }
+    return cluster
+  }
+
+  /** Starts hosts that end with the test. `program` is the agent of a release. */
   static async start(
     t: ExecutionContext,
     count: number,
-    settings: Readonly<Record<string, string>> = {},
+    settings: Settings = {},
     program?: string,
   ): Promise<DockerCluster> {
-    const cluster = new DockerCluster(await startStore(), settings)
-    t.teardown(async () => {
-      if (!t.passed) for (const one of cluster.#engines) t.log(one.log('node'))
-      await Promise.all(cluster.#engines.map((one) => one.close()))
-      await stopStore(cluster.etcd)
-    })
-    await Engine.all(Array.from({ length: count }, (_, index) => cluster.boot(index, program)))
-    return cluster
+    const cluster = await DockerCluster.open(count, { settings, programOf: () => program })
+    return cluster.closeAfter(t)
+  }
+
+  get etcd(): EtcdCluster {
+    if (this.#etcd === undefined) throw new EngineError('standalone hosts share no etcd')
+    return this.#etcd
+  }
+
+  get engines(): readonly Engine[] {
+    return this.#engines
+  }
+
+  /** Returns the environment of a host's agent. */
+  settingsOf(index: number): Settings {
+    const { settings = {} } = this.#options
+    const shared = this.#etcd && { ...this.#etcd.settings, MIDONET_UNDERLAY: '192.168.77.0/24' }
+    return { ...shared, ...(typeof settings === 'function' ? settings(index) : settings) }
   }
 
   /** Starts a new machine with the name and the underlay address of host `index`. */
   async boot(index: number, program?: string): Promise<Engine> {
     const prepare = async (engine: Engine) => {
       this.#engines[index] = engine
-      await engine.run('hostname', `h${index}`)
-      joinUnderlay(String(engine.pid), index)
+      await engine.run('hostname', this.#options.nameOf?.(index) ?? `h${index}`)
+      joinUnderlay(String(engine.pid), index, this.#options.mtu)
+      await this.#options.prepare?.(engine, index)
     }
-    if (program === undefined) return Engine.start([], this.settings, prepare)
+    if (program === undefined) return Engine.start([], this.settingsOf(index), prepare)
     const engine = await Engine.startBare()
     await prepare(engine)
-    await engine.startAgent('022', this.settings, program)
+    await engine.startAgent('022', this.settingsOf(index), program)
     return engine
+  }
+
+  /** Adds the logs of the agents to the report of a test that has failed. */
+  logFailure(t: ExecutionContext): void {
+    if (!t.passed) for (const one of this.#engines) t.log(one.log('node'))
+  }
+
+  /** Ends the hosts when the test ends. */
+  closeAfter(t: ExecutionContext): this {
+    t.teardown(() => {
+      this.logFailure(t)
+      return this.close()
+    })
+    return this
+  }
+
+  async close(): Promise<void> {
+    await Promise.all(this.#engines.map((one) => one.close()))
+    await this.#etcd?.stop()
+    removeNamespaces()
   }
 
   engine(index: number): Engine {

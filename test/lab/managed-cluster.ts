@@ -3,32 +3,21 @@ import { once } from 'node:events'
 import { createInterface } from 'node:readline'
 import type { MemberStatus } from '../../api/cluster.ts'
 import { waitFor } from '../wait.ts'
-import { Engine, EngineError } from './engine.ts'
-import { joinUnderlay, makeCore, removeNamespaces } from './hosts.ts'
+import { DockerCluster, type DockerClusterOptions } from './docker-cluster.ts'
+import { type Engine, EngineError } from './engine.ts'
 
 const cli = new URL('../../cli.js', import.meta.url).pathname
 
 /** The option that selects the underlay, because a machine's default route leads elsewhere. */
 export const onUnderlay = ['--address', '192.168.77.0/24'] as const
 
-/** Starts machines named h1, h2 and so on. */
+/** Starts single hosts named h1, h2 and so on, as in the manual. */
 export function startMachines(
   count: number,
-  settings: Record<string, string> = {},
-): Promise<Engine[]> {
-  makeCore(1500)
-  const prepare = (index: number) => async (engine: Engine) => {
-    joinUnderlay(String(engine.pid), index)
-    await engine.run('hostname', `h${index + 1}`)
-  }
-  return Engine.all(
-    Array.from({ length: count }, (_, index) => Engine.start([], settings, prepare(index))),
-  )
-}
-
-export async function stopMachines(engines: readonly Engine[]): Promise<void> {
-  await Promise.all(engines.map((one) => one.close()))
-  removeNamespaces()
+  options: DockerClusterOptions = {},
+): Promise<DockerCluster> {
+  const nameOf = (index: number) => `h${index + 1}`
+  return DockerCluster.open(count, { ...options, isStandalone: true, nameOf })
 }
 
 /** Runs `midonet` and returns its output. @throws EngineError when it fails */

@@ -1,5 +1,5 @@
 /** Hosts that change their address, leave, are removed or replace the whole cluster. */
-import test from 'ava'
+import test, { type ExecutionContext } from 'ava'
 import type { Engine } from '../../lab/engine.ts'
 import { underlayOf } from '../../lab/hosts.ts'
 import {
@@ -9,7 +9,6 @@ import {
   onUnderlay,
   settle,
   startMachines,
-  stopMachines,
   tokenIn,
 } from '../../lab/managed-cluster.ts'
 import { timers } from '../../lab/timers.ts'
@@ -17,37 +16,25 @@ import { eventually } from '../../wait.ts'
 
 const folder = '/var/lib/midonet/cluster'
 const periods = { lease: 5_000, certificate: 90_000, snapshot: 5_000 }
-let engines: readonly Engine[] = []
-let [one, two, three] = [] as unknown as [Engine, Engine, Engine]
-let token = ''
 
-test.before(async (t) => {
-  t.timeout(300_000)
-  engines = await startMachines(3, timers(periods))
-  ;[one, two, three] = engines as [Engine, Engine, Engine]
-  token = tokenIn(await must(one, 'cluster', 'init', '--no-encrypt', ...onUnderlay))
+/** Starts machines that end with the test. The first two form a cluster, and each has a container on `shop`. */
+async function formCluster(t: ExecutionContext, count: 2 | 3) {
+  t.timeout(600_000)
+  const machines = await startMachines(count, { settings: timers(periods) })
+  machines.closeAfter(t)
+  const one = machines.engine(0)
+  const two = machines.engine(1)
+  const token = tokenIn(await must(one, 'cluster', 'init', '--no-encrypt', ...onUnderlay))
   await must(two, 'cluster', 'join', token)
   for (const [index, engine] of [one, two].entries()) {
     await must(engine, 'network', 'create', 'shop')
     await engine.sleeper(`shop${index}`, 'shop')
   }
-})
-
-let hasFailed = false
-
-test.beforeEach((t) => {
-  t.timeout(600_000)
-  if (hasFailed) throw new Error('each test continues from the previous one, which has failed')
-})
-
-test.afterEach.always((t) => {
-  if (!t.passed && !hasFailed) for (const engine of engines) t.log(engine.log('node'))
-  hasFailed ||= !t.passed
-})
-
-test.after.always(() => stopMachines(engines))
+  return { machines, one, two, token }
+}
 
 test.serial('the only voter can change its address', async (t) => {
+  const { one, two } = await formCluster(t, 2)
   const change = `ip address delete ${underlayOf(0)}/24 dev under0; ip address add ${underlayOf(8)}/24 dev under0`
   await one.run('sh', '-c', change)
   const voter = async () => (await clusterOf(two))?.hosts.find(({ role }) => role === 'voter')
@@ -59,12 +46,13 @@ test.serial('the only voter can change its address', async (t) => {
   )
   const address = await one.address('shop0', 'shop')
   await eventually(t, () => two.reaches('shop1', address, 1), true)
-  token = await must(two, 'cluster', 'token', '-q')
+  t.true((await must(two, 'cluster', 'token', '-q')).includes(`_${underlayOf(8)}_`))
 })
 
 test.serial(
   'the only voter hands over its vote, leaves with its containers and joins again',
   async (t) => {
+    const { one, two } = await formCluster(t, 2)
     t.regex(await must(one, 'cluster', 'leave'), /single host/)
     t.deepEqual(await settle(two, 1, 1), ['h2'])
     t.is((await two.objects('endpoint')).length, 1)
@@ -72,7 +60,7 @@ test.serial(
     const [network] = await one.objects('network')
     const gateway = JSON.stringify(network?.subnets).match(/"gateway":"([\d.]+)/)?.[1] ?? ''
     t.true(await one.reaches('shop0', gateway))
-    token = await must(two, 'cluster', 'token', '-q')
+    const token = await must(two, 'cluster', 'token', '-q')
     await must(one, 'cluster', 'join', token)
     const address = await one.address('shop0', 'shop')
     await eventually(t, () => two.reaches('shop1', address, 1), true)
@@ -80,7 +68,8 @@ test.serial(
 )
 
 test.serial('certificates renew themselves without a restart', async (t) => {
-  const state = async () => ({ ...(await clusterOf(one)), upS: (await one.status()).upS })
+  const { two } = await formCluster(t, 2)
+  const state = async () => ({ ...(await clusterOf(two)), upS: (await two.status()).upS })
   const before = await state()
   const expiredMs = Date.parse(before.certificateExpires ?? '')
   await eventually(t, Date.now, (ms) => ms > expiredMs + 1_000, 120_000)
@@ -91,6 +80,8 @@ test.serial('certificates renew themselves without a restart', async (t) => {
 })
 
 test.serial('a removed voter loses its vote and its certificate', async (t) => {
+  const { machines, one, two, token } = await formCluster(t, 3)
+  const three = machines.engine(2)
   await must(three, 'cluster', 'join', token)
   await settle(one, 3, 3)
   await killServices(three)
@@ -103,7 +94,7 @@ test.serial('a removed voter loses its vote and its certificate', async (t) => {
     async () => (await three.status()).problems.join(),
     /removed from its cluster/,
   )
-  const url = `https://${underlayOf(voter === 'h1' ? 8 : 1)}:7379`
+  const url = `https://${underlayOf(voter === 'h1' ? 0 : 1)}:7379`
   const files = [
     '--cacert',
     `${folder}/ca.crt`,
@@ -131,19 +122,19 @@ test.serial('a removed voter loses its vote and its certificate', async (t) => {
 })
 
 test.serial('a new host restores a snapshot after the only voter is lost', async (t) => {
-  const [name] = await settle(one, 1, 2)
-  const [lost, kept] = name === 'h1' ? [one, two] : [two, one]
-  const snapshot = (await lost.run('cat', (await clusterOf(lost))?.lastSnapshot?.path ?? '')).stdout
-  await killServices(lost)
+  const { machines, one, two } = await formCluster(t, 3)
+  const three = machines.engine(2)
+  t.deepEqual(await settle(one, 1, 2), ['h1'])
+  const address = await two.address('shop1', 'shop')
+  const readSnapshot = async () =>
+    (await one.run('cat', (await clusterOf(one))?.lastSnapshot?.path ?? '')).stdout
+  const snapshot = await eventually(t, readSnapshot, (text) => text.includes(`${address}/`))
+  await killServices(one)
   await three.run('sh', '-c', 'printf %s "$0" >/run/snapshot.json', snapshot)
-  await three.run('rm', '-r', '/var/lib/midonet/host-id', '/var/lib/midonet/store')
-  await three.stopAgent()
-  await three.startAgent()
   await must(three, 'cluster', 'restore', '/run/snapshot.json', ...onUnderlay)
-  await must(three, 'host', 'remove', name ?? '')
+  await must(three, 'host', 'remove', 'h1')
   t.deepEqual(await settle(three, 1, 2), ['h3'])
   await must(three, 'network', 'attach', 'shop')
   await three.sleeper('shop2', 'shop')
-  const address = await kept.address(kept === one ? 'shop0' : 'shop1', 'shop')
   await eventually(t, () => three.reaches('shop2', address, 1), true)
 })

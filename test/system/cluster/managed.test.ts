@@ -1,6 +1,7 @@
 /** The life of a cluster of five real engines. Connections that are opened along the way must survive all of it. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
+import type { DockerCluster } from '../../lab/docker-cluster.ts'
 import type { Engine } from '../../lab/engine.ts'
 import { underlayOf } from '../../lab/hosts.ts'
 import {
@@ -11,7 +12,6 @@ import {
   onUnderlay,
   settle,
   startMachines,
-  stopMachines,
   tokenIn,
 } from '../../lab/managed-cluster.ts'
 import { assertEchoes, Sockets, type Talk } from '../../lab/sockets.ts'
@@ -23,6 +23,7 @@ const init = ['cluster', 'init', '--no-encrypt', ...onUnderlay]
 const folder = '/var/lib/midonet/cluster'
 const slowMs = 120_000
 
+let machines: DockerCluster | undefined
 let engines: readonly Engine[] = []
 let token = ''
 const sockets: Sockets[] = []
@@ -87,7 +88,8 @@ const hasBridge = async (engine: Engine, name: string) =>
 
 test.before(async (t) => {
   t.timeout(300_000)
-  engines = await startMachines(5, timers(periods))
+  machines = await startMachines(5, { settings: timers(periods) })
+  engines = machines.engines
   await addLocalNetwork(at('h1'), '10.1.0.0/24', 'first')
   await addLocalNetwork(at('h2'), '10.2.0.0/24', 'second')
   sending = (async () => {
@@ -114,7 +116,7 @@ test.afterEach.always(async (t) => {
 test.after.always(async () => {
   sending = undefined
   for (const one of sockets) one.close()
-  await stopMachines(engines)
+  await machines?.close()
 })
 
 test.serial('init checks the host first, and each mistake has a remedy', async (t) => {

@@ -4,31 +4,28 @@
  */
 import test, { type ExecutionContext } from 'ava'
 import { hasWireGuard } from '../../../datapath/linux/wireguard.ts'
+import type { DockerCluster } from '../../lab/docker-cluster.ts'
 import { type Engine, image } from '../../lab/engine.ts'
 import { storeAddress } from '../../lab/hosts.ts'
-import {
-  killServices,
-  settle,
-  startMachines,
-  stopMachines,
-  tokenIn,
-} from '../../lab/managed-cluster.ts'
+import { killServices, settle, startMachines, tokenIn } from '../../lab/managed-cluster.ts'
 import { type Example, examplesOf, outputPattern } from '../../lab/manual.ts'
 import { eventually } from '../../wait.ts'
 
 const cli = new URL('../../../cli.js', import.meta.url).pathname
+let machines: DockerCluster | undefined
 let engines: readonly Engine[] = []
 let token = ''
 
 test.before(async () => {
-  engines = await startMachines(3)
+  machines = await startMachines(3)
+  engines = machines.engines
   for (const one of engines) {
     await one.run('ip', 'route', 'replace', 'default', 'via', storeAddress)
     await one.mustDocker('tag', image, 'busybox')
   }
 })
 
-test.after.always(() => stopMachines(engines))
+test.after.always(() => machines?.close())
 
 function hostsOf(commands: string): readonly Engine[] {
   const [, where = '1'] = /^# On (.*)/.exec(commands) ?? []
