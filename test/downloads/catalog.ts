@@ -89,3 +89,8 @@ export function downloaded(name: Cached): string {
     `${name} is not downloaded; add it to the needs of the job, and run the job by npm test`,
   )
 }
+
+/** Returns the path of a program in the plugin of a release: the agent, or the command `midonet`. */
+export function releasedProgram(release: Release, name: 'main' | 'cli' = 'main'): string {
+  return `${downloaded(`plugin-${release}`)}/rootfs/opt/midonet/build/${name}.js`
+}

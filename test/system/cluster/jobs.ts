@@ -27,6 +27,11 @@ export const jobs: readonly Job[] = [
     guest: { kernel: '6.1', processors: 2, memoryMb: 3_072 },
   },
   { files: ['system/cluster/managed-members'], shards: ['faults'] },
+  {
+    files: ['system/cluster/managed-upgrade'],
+    shards: ['install'],
+    needs: ['plugin', 'plugin-ff1e547d'],
+  },
   { files: ['system/cluster/tutorial'], name: 'cluster-tutorial', shards: ['default'] },
   { files: ['system/cluster/policy-hosts'], shards: ['default'] },
   { files: ['system/cluster/service-hosts'], shards: ['faults'] },

@@ -1,5 +1,4 @@
 /** The jobs that test the driver on Docker Engines. */
-import { releases } from '../../compat/releases.ts'
 import { against, type Job } from '../../runner/job.ts'
 
 const filesOf = (...names: string[]) => names.map((name) => `system/docker/${name}`)
@@ -36,9 +35,15 @@ export const jobs: readonly Job[] = [
   {
     files: filesOf('uplink-hosts'),
     shards: ['install'],
-    needs: releases.map((release) => `plugin-${release}` as const),
+    needs: ['plugin-544a776', 'plugin-472bb45'],
   },
-  { files: filesOf('upgrade-hosts'), shards: ['install'], needs: ['plugin-472bb45'] },
+  ...['upgrade-hosts', 'upgrade-fast-path'].map(
+    (file): Job => ({
+      files: filesOf(file),
+      shards: ['install'],
+      needs: ['plugin-472bb45', 'plugin-ff1e547d'],
+    }),
+  ),
   { files: filesOf('fault-table'), shards: ['default', 'faults'] },
   { files: filesOf('fault-table-hosts'), shards: ['faults'] },
   { files: filesOf('write-back'), shards: ['faults'] },

@@ -43,53 +43,61 @@ for (const release of releases)
     const { stdout } = await engine.run('/var/lib/midonet/midonet', 'version')
     t.is(stdout, `midonet ${version}, agent ${version}\n`)
     // Docker keeps the earlier default, so the choice of the datapath does not change.
-    t.is(await settingOf(engine, 'MIDONET_DATAPATH'), 'auto')
+    t.is(await settingOf(engine, 'MIDONET_DATAPATH'), release === 'ff1e547d' ? 'keep' : 'auto')
   })
 
-// The flow-state file and the eBPF maps of that release hold these connections.
-test.serial('TCP connections survive the upgrade from 472bb45', async (t) => {
-  const engine = await useRelease(t, '472bb45')
-  const reference = await withoutRootfs(builtPlugin(), (empty) => publishPlugin(engine, empty))
-  await command(engine, [
-    'chain create name closed',
-    'chain create name web',
-    'chain web add rule proto tcp dst-port 7100-7102 type accept',
-  ])
-  const inGroup = (group: string) => `name=red,driver-opt=org.midonet.security-groups=${group}`
-  await engine.sleeper('client', inGroup('closed'))
-  await engine.sleeper('server', inGroup('web'), '--publish', '8080:7101')
-  const address = await engine.address('server', 'red')
-  const connections = [
-    await openConnection(engine, { client: 'client', address, server: 'server', serverPort: 7100 }),
-    await openConnection(engine, { port: 8080, server: 'server', serverPort: 7101 }),
-  ]
-  const tracked = () => Promise.all([trackedTo(engine, 7100), trackedTo(engine, 7101)])
-  const before = await tracked()
-  for (const entries of before) t.regex(entries.join('\n'), /established/)
-  // Those two are idle during the upgrade, and this one is not.
-  const busy = await openConnection(engine, {
-    client: 'client',
-    address,
-    server: 'server',
-    serverPort: 7102,
-  })
-  let isUpgrading = true
-  const talk = async () => {
-    while (isUpgrading) await busy.roundTrip()
-    await busy.roundTrip()
-  }
-  const talking = t.notThrowsAsync(talk)
+// The flow-state file and the eBPF maps of these releases hold the connections.
+for (const release of ['472bb45', 'ff1e547d'] as const)
+  test.serial(`TCP connections survive the upgrade from ${release}`, async (t) => {
+    const engine = await useRelease(t, release)
+    const reference = await withoutRootfs(builtPlugin(), (empty) => publishPlugin(engine, empty))
+    await command(engine, [
+      'chain create name closed',
+      'chain create name web',
+      'chain web add rule proto tcp dst-port 7100-7102 type accept',
+    ])
+    const inGroup = (group: string) => `name=red,driver-opt=org.midonet.security-groups=${group}`
+    await engine.sleeper('client', inGroup('closed'))
+    await engine.sleeper('server', inGroup('web'), '--publish', '8080:7101')
+    const address = await engine.address('server', 'red')
+    const connections = [
+      await openConnection(engine, {
+        client: 'client',
+        address,
+        server: 'server',
+        serverPort: 7100,
+      }),
+      await openConnection(engine, { port: 8080, server: 'server', serverPort: 7101 }),
+    ]
+    const tracked = () => Promise.all([trackedTo(engine, 7100), trackedTo(engine, 7101)])
+    const before = await tracked()
+    for (const entries of before) t.regex(entries.join('\n'), /established/)
+    // Those two are idle during the upgrade, and this one is not.
+    const busy = await openConnection(engine, {
+      client: 'client',
+      address,
+      server: 'server',
+      serverPort: 7102,
+    })
+    let isUpgrading = true
+    const talk = async () => {
+      while (isUpgrading) await busy.roundTrip()
+      await busy.roundTrip()
+    }
+    const talking = t.notThrowsAsync(talk)
 
-  try {
-    await upgradePlugin(engine, reference)
-    await copyRootfs(engine, builtPlugin())
-    await enablePlugin(engine)
-  } finally {
-    isUpgrading = false
-  }
-  await talking
-  t.deepEqual(await tracked(), before)
-  for (const { roundTrip } of connections) await t.notThrowsAsync(roundTrip)
-  await t.notThrowsAsync(openConnection(engine, { port: 8080, server: 'server', serverPort: 7101 }))
-  t.true(await engine.isBlocked('server', await engine.address('client', 'red')))
-})
+    try {
+      await upgradePlugin(engine, reference)
+      await copyRootfs(engine, builtPlugin())
+      await enablePlugin(engine)
+    } finally {
+      isUpgrading = false
+    }
+    await talking
+    t.deepEqual(await tracked(), before)
+    for (const { roundTrip } of connections) await t.notThrowsAsync(roundTrip)
+    await t.notThrowsAsync(
+      openConnection(engine, { port: 8080, server: 'server', serverPort: 7101 }),
+    )
+    t.true(await engine.isBlocked('server', await engine.address('client', 'red')))
+  })
