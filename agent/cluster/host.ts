@@ -1,6 +1,6 @@
 /** The local host, as the parts of the cluster see it. */
 import type { Links } from '../../datapath/link.ts'
-import { writeSecretFile } from '../../text/secret-file.ts'
+import { writeSecretFile } from '../../text/file.ts'
 import { EtcdClient } from '../../topology/store/etcd/client.ts'
 import type { Settings } from '../settings.ts'
 import type { Timers } from '../timers.ts'

@@ -6,7 +6,7 @@ import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { z } from 'zod'
 import { errorMessage } from '../../text/error.ts'
-import { writeSecretFile } from '../../text/secret-file.ts'
+import { writeSecretFile } from '../../text/file.ts'
 import { refuse } from './error.ts'
 import { addressSchema, endpointOf, ports, rosterSchema, voterAddresses } from './roster.ts'
 

@@ -2,7 +2,7 @@
 import { createPrivateKey, createPublicKey, randomBytes } from 'node:crypto'
 import { chmodSync, existsSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { writeSecretFile } from '../../text/secret-file.ts'
+import { writeSecretFile } from '../../text/file.ts'
 import { EncryptionError } from './error.ts'
 
 /** An X25519 key pair in base64. */

@@ -12,7 +12,7 @@ import type {
 } from '../../api/cluster.ts'
 import { errorMessage } from '../../text/error.ts'
 import { escapeLines } from '../../text/escape.ts'
-import { writeSecretFile } from '../../text/secret-file.ts'
+import { writeSecretFile } from '../../text/file.ts'
 import { CliError } from '../error.ts'
 import {
   type AgentOptions,

@@ -7,8 +7,8 @@
  */
 import { once } from 'node:events'
 import { connect, createServer, type Server, type Socket } from 'node:net'
+import { realClock } from '../../runtime/clock.ts'
 import { EtcdClient } from '../../topology/store/etcd/client.ts'
-import { realClock } from '../../topology/store/etcd/clock.ts'
 import { post } from '../driver/agent.ts'
 import { logCommits } from '../lab/commit-log.ts'
 import {

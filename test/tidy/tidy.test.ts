@@ -8,8 +8,9 @@ const root = new URL('../../..', import.meta.url).pathname
 const devices = ['simulator/table', 'simulator/state', 'simulator/device'] as const
 const walks = [...devices, 'simulator/explain', 'simulator/walk', 'simulator/chain'] as const
 const simulator = [...walks, 'simulator', 'simulator/compile'] as const
-const basics = ['packet', 'text', 'topology'] as const
-const forwarding = [...basics, 'datapath/datapath.ts', ...simulator] as const
+const pure = ['packet', 'text', 'topology'] as const
+const basics = [...pure, 'runtime'] as const
+const forwarding = [...pure, 'datapath/datapath.ts', ...simulator] as const
 const forwarder = ['forwarder/flow', 'forwarder/sync', 'forwarder'] as const
 const driverBase = [...basics, 'datapath/link.ts', 'driver', 'driver/engine/docker.ts'] as const
 const driverModel = [...driverBase, 'driver/engine/docker-swarm.ts', 'driver/model'] as const
@@ -28,7 +29,8 @@ const client = ['text', 'cli'] as const
 const layers: readonly (readonly [folder: string, ...below: readonly string[]])[] = [
   ['packet'],
   ['text'],
-  ['topology', 'packet', 'text'],
+  ['runtime', 'text'],
+  ['topology', 'packet', 'text', 'runtime'],
   ['datapath/datapath.ts', 'packet'],
   ['datapath/link.ts'],
   ['datapath/linux', 'packet', 'text', 'datapath/link.ts'],
@@ -116,6 +118,7 @@ const packages: Record<string, readonly string[]> = {
   '@dagrejs/dagre': ['console/map/layout.ts'],
   commander: ['cli/midonet/'],
   debug: [
+    'runtime/',
     'topology/',
     'datapath/',
     'forwarder/forwarder.ts',

@@ -1,5 +1,5 @@
 /** The workload of the scale model and of its check on real agents: hosts that keep starting and stopping containers. */
-import type { Clock } from '../../topology/store/etcd/clock.ts'
+import type { Clock } from '../../runtime/clock.ts'
 import {
   DockerCalls,
   type PlayedContainer,

@@ -5,7 +5,7 @@ import { Overlay } from '../../topology/store/draft.ts'
 import { EphemeralRestorer } from '../../topology/store/etcd/facts.ts'
 import { Objects } from '../../topology/store/objects.ts'
 import type { Change, Draft, Store } from '../../topology/store/store.ts'
-import { VirtualClock } from './virtual-clock.ts'
+import { VirtualClock } from '../runtime/virtual-clock.ts'
 
 function gone(id: string, host = 'h1'): Change {
   const before = { id, host }

@@ -4,7 +4,7 @@ import type { EtcdCalls, WatchListener } from '../../topology/store/etcd/client.
 import { type Follower, ReplicationLoop } from '../../topology/store/etcd/follow.ts'
 import { Guards, headKey, type Origin } from '../../topology/store/etcd/history.ts'
 import type { KeyValue, RangeQuery, WatchResponse } from '../../topology/store/etcd/message.ts'
-import { VirtualClock } from './virtual-clock.ts'
+import { VirtualClock } from '../runtime/virtual-clock.ts'
 
 const alive: WatchResponse = {
   created: false,

@@ -5,8 +5,8 @@
  *   client ── network ── member ── serialized commits ── each watch of the member in turn
  */
 
+import type { Clock } from '../../runtime/clock.ts'
 import type { EtcdCalls, WatchListener } from '../../topology/store/etcd/client.ts'
-import type { Clock } from '../../topology/store/etcd/clock.ts'
 import {
   type Comparison,
   decodeWatch,

@@ -21,8 +21,8 @@ import { Objects } from '../../topology/store/objects.ts'
 import type { Change, Draft } from '../../topology/store/store.ts'
 import { dockerId } from '../driver/agent.ts'
 import type { PlayedNetwork } from '../driver/docker-calls.ts'
+import { VirtualClock } from '../runtime/virtual-clock.ts'
 import { type Costs, type FakeClient, FakeEtcd } from './fake-etcd.ts'
-import { VirtualClock } from './virtual-clock.ts'
 
 /** The dimensions of a cluster. */
 export interface Size {

@@ -9,6 +9,12 @@ export const tunnelRemedy =
 export const agentProblems = {
   'agent-starting': () => 'the agent is starting',
   'forwarding-stopped': ({ reason }: Failure) => `forwarding is not running: ${reason}`,
+  'task-failed': (p: Failure & { task: string }) =>
+    `the agent's task ${p.task} keeps failing: ${p.reason}; the agent repeats it until it succeeds`,
+  'task-stalled': (p: { task: string; minutes: number }) =>
+    `the agent's task ${p.task} has not finished for ${p.minutes} min; restart the agent`,
+  'check-failed': (p: Failure & { component: string }) =>
+    `the state of ${p.component} is unknown: ${p.reason}; restart the agent if this persists`,
   'underlay-address-missing': ({ underlay }: { underlay: string }) =>
     `no interface of this host has an address in ${underlay} (MIDONET_UNDERLAY), so other hosts are ` +
     'unreachable; add such an address, or change the setting',

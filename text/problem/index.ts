@@ -21,22 +21,23 @@ import { openStackProblems } from './openstack.ts'
 import { storeProblems } from './store.ts'
 import { vtepProblems } from './vtep.ts'
 
+/** The areas are in the order of the status, in which a cause precedes its consequences. */
 const catalog = {
-  ...agentProblems,
-  ...balancerProblems,
-  ...bgpProblems,
+  ...storeProblems,
   ...clusterProblems,
-  ...containerProblems,
+  ...hostProblems,
   ...deletionProblems,
-  ...dnsProblems,
-  ...dockerProblems,
-  ...encryptionProblems,
+  ...agentProblems,
   ...forwardingProblems,
   ...gatewayProblems,
-  ...hostProblems,
-  ...openStackProblems,
-  ...storeProblems,
+  ...encryptionProblems,
+  ...bgpProblems,
   ...vtepProblems,
+  ...openStackProblems,
+  ...dnsProblems,
+  ...dockerProblems,
+  ...containerProblems,
+  ...balancerProblems,
 }
 
 /** A condition that keeps the agent or containers from working, as a code with parameters. */
@@ -47,6 +48,13 @@ export type ProblemCode = Problem['code']
 
 /** All problem codes, in alphabetical order. */
 export const problemCodes = Object.keys(catalog).sort() as readonly ProblemCode[]
+
+const ranks = new Map(Object.keys(catalog).map((code, rank) => [code, rank]))
+
+/** Orders problems as the catalog does. */
+export function compareProblems(a: Problem, b: Problem): number {
+  return (ranks.get(a.code) ?? 0) - (ranks.get(b.code) ?? 0)
+}
 
 /** A rendered problem, as the status JSON contains it. */
 export interface ProblemDetail {

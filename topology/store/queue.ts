@@ -1,7 +1,7 @@
 /** The transaction queue. All waiting transactions are committed as one group. */
 import assert from 'node:assert/strict'
+import { type Clock, realClock } from '../../runtime/clock.ts'
 import { StoreError } from '../error.ts'
-import { type Clock, realClock } from './etcd/clock.ts'
 import type { Draft, Revision, TransactOptions } from './store.ts'
 import type { Job } from './transaction.ts'
 

@@ -1,9 +1,9 @@
 /** Restoration of a host's ephemeral objects after its lease was lost, retried until it succeeds. */
 import debug from 'debug'
+import { type Clock, realClock } from '../../../runtime/clock.ts'
 import { StoreError } from '../../error.ts'
 import { nameOf } from '../draft.ts'
 import type { Change, Store } from '../store.ts'
-import { type Clock, realClock } from './clock.ts'
 import { isLostEphemeral, restore } from './commit.ts'
 import type { Lease } from './lease.ts'
 

@@ -4,9 +4,9 @@
  */
 import { randomUUID } from 'node:crypto'
 import debug from 'debug'
+import { type Clock, realClock } from '../../../runtime/clock.ts'
 import { StoreError } from '../../error.ts'
 import type { EtcdCalls, WatchHandle, WatchListener } from './client.ts'
-import { type Clock, realClock } from './clock.ts'
 import { unreachable } from './error.ts'
 import { Guards, type History, headKey, type Origin } from './history.ts'
 import type { KeyValue, Operation, WatchEvent, WatchResponse } from './message.ts'

@@ -12,6 +12,7 @@
  */
 
 import debug from 'debug'
+import { type Clock, realClock } from '../../../runtime/clock.ts'
 import type { Problem } from '../../../text/problem/index.ts'
 import { DeletionGuard } from '../../deletion-guard.ts'
 import { StoreError } from '../../error.ts'
@@ -31,7 +32,6 @@ import type {
 } from '../store.ts'
 import { type Group, Watchers } from '../transaction.ts'
 import type { EtcdCalls } from './client.ts'
-import { type Clock, realClock } from './clock.ts'
 import { decodeObject, differences } from './decode.ts'
 import { unreachable } from './error.ts'
 import { EphemeralRestorer } from './facts.ts'

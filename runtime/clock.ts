@@ -1,4 +1,4 @@
-/** The clock interface of the etcd engine, which tests replace with a virtual clock. */
+/** The source of time and timers, which tests replace with a virtual clock. */
 import { setTimeout as delay } from 'node:timers/promises'
 
 /** A source of time and timers. */

@@ -1,6 +1,6 @@
 /** A clock that advances only on demand, and runs due timers in order. */
 import { setImmediate } from 'node:timers/promises'
-import type { Clock } from '../../topology/store/etcd/clock.ts'
+import type { Clock } from '../../runtime/clock.ts'
 
 interface Due {
   readonly at: number
@@ -67,6 +67,16 @@ export class VirtualClock implements Clock {
       if (this.#heap[0]?.at !== this.#now) await setImmediate()
     }
     return true
+  }
+
+  /** Advances time by `ms`, and runs the timers that become due. */
+  async advance(ms: number): Promise<void> {
+    let isOver = false
+    this.after(ms, () => {
+      isOver = true
+    })
+    await this.until(() => isOver && this.#heap[0]?.at !== this.#now, ms)
+    await setImmediate()
   }
 
   #push(due: Due): void {

@@ -1,0 +1,37 @@
+/** The fields of the catalog that decide whether a problem shows. A code without an entry always shows at once. */
+import type { ProblemCode } from './index.ts'
+
+interface Visibility {
+  /** The problem shows once checks that are this far apart have found it. */
+  readonly delayMs?: number
+  /** The problems of which this one is a consequence. */
+  readonly suppressedBy?: readonly ProblemCode[]
+}
+
+const storeFailures = [
+  'store-unavailable',
+  'store-unreachable',
+  'store-write-failed',
+  'etcd-quota-exceeded',
+] as const
+
+const visibilities: { readonly [Code in ProblemCode]?: Visibility } = {
+  // Most tasks write to the store, and a single failure is often a race with a container that stops.
+  'task-failed': { delayMs: 500, suppressedBy: storeFailures },
+  // A first failure usually means that the container has just stopped.
+  'dns-server-failed': { delayMs: 200 },
+  // The paused removal of uplinks has the same cause, and confirming it would only do more harm.
+  'store-networks-missing': { suppressedBy: ['networks-not-in-store'] },
+}
+
+/** Returns how long a problem must persist before it shows. */
+export function delayMsOf(code: ProblemCode): number {
+  return visibilities[code]?.delayMs ?? 0
+}
+
+/** Returns whether a problem is a consequence of one of the present problems. */
+export function isSuppressed(code: ProblemCode, present: ReadonlySet<ProblemCode>): boolean {
+  // The other problems of a removed host are consequences, and their remedies do not work.
+  if (present.has('host-removed')) return code !== 'host-removed'
+  return visibilities[code]?.suppressedBy?.some((cause) => present.has(cause)) ?? false
+}
