@@ -15,10 +15,10 @@ import { type Repair, recordRepair } from '../../text/repair.ts'
 import type { Kind } from '../../topology/model.ts'
 import { encryptedZone } from '../../topology/schema/host-key.ts'
 import type { Change, ChangeBatch, Revision, Store } from '../../topology/store/store.ts'
-import { LearnedStateWriter } from '../writeback/learned-state.ts'
-import { writeMemberHealth } from '../writeback/member-health.ts'
 import { AppliedMark } from './applied-mark.ts'
 import { closeLeakedDescriptors } from './leaked-descriptors.ts'
+import { LearnedStateWriter } from './learned-state.ts'
+import { writeMemberHealth } from './member-health.ts'
 import type {
   WorkerData,
   WorkerMessage,

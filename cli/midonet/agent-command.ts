@@ -1,6 +1,6 @@
 /** The options and the connection that all commands which query an agent share. */
 import type { Command } from 'commander'
-import type { Status } from '../../agent/status/status.ts'
+import type { Status } from '../../diagnostics/status/status.ts'
 import { agentSocket } from '../agent-socket.ts'
 import { Client } from '../client.ts'
 

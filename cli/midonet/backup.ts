@@ -1,11 +1,11 @@
 /** `midonet backup` and `midonet restore`. They use the agent if it is running, and otherwise open its store. */
 import { renameSync, statSync } from 'node:fs'
-import { withCluster } from '../../agent/cluster/settings.ts'
 import { openHostStore } from '../../agent/host/host.ts'
 import { knownHostId, saveHostId } from '../../agent/host/host-id.ts'
-import { hostIdOf, type Restored, readBackup, restoreBackup } from '../../agent/restore.ts'
 import { readSettings, type Settings } from '../../agent/settings.ts'
+import { withCluster } from '../../cluster/settings.ts'
 import { openLinks } from '../../datapath/linux/rtnetlink.ts'
+import { hostIdOf, type Restored, readBackup, restoreBackup } from '../../driver/recovery/backup.ts'
 import { StoreError } from '../../topology/error.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { countExported } from '../../topology/store/transfer.ts'

@@ -1,7 +1,7 @@
 /** The text of `midonet cluster status`. */
 
-import { table } from '../../agent/status/status.ts'
 import type { ClusterHostStatus, ClusterStatus, MemberStatus } from '../../api/cluster.ts'
+import { table } from '../../diagnostics/status/status.ts'
 import { joinLines } from '../../text/escape.ts'
 
 /** Formats the status. */

@@ -1,7 +1,7 @@
 /** The command `midonet events`. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Command } from 'commander'
-import { type EventsResponse, formatEvent } from '../../agent/events/event.ts'
+import { type EventsResponse, formatEvent } from '../../diagnostics/events/event.ts'
 import { parseSince } from '../../text/since.ts'
 import type { Client } from '../client.ts'
 import { type AgentOptions, agentCommand, withAgent } from './agent-command.ts'

@@ -1,9 +1,9 @@
 /** The output of `midonet flows`: a table, or a stream of lines with `--follow`. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { FlowLine } from '../../agent/flows/history.ts'
-import { connectionOf } from '../../agent/flows/list.ts'
-import { table } from '../../agent/status/status.ts'
 import { decisionText, destinationText } from '../../api/inspect-text.ts'
+import type { FlowLine } from '../../diagnostics/flows/history.ts'
+import { connectionOf } from '../../diagnostics/flows/list.ts'
+import { table } from '../../diagnostics/status/status.ts'
 import { escapeControls } from '../../text/escape.ts'
 import { parseSince } from '../../text/since.ts'
 import type { Client } from '../client.ts'

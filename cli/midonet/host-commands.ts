@@ -1,6 +1,6 @@
 /** `midonet host`: the listing, removal and readmission of the hosts of a cluster. */
 import type { Command } from 'commander'
-import type { HostRemoval } from '../../agent/host/removal.ts'
+import type { HostRemoval } from '../../cluster/hosts/removal.ts'
 import { escapeControls } from '../../text/escape.ts'
 import type { Client } from '../client.ts'
 import { type AgentOptions, agentCommand, printJson, withAgent } from './agent-command.ts'

@@ -1,5 +1,5 @@
 /** The output of `midonet ps` and `midonet inspect`. */
-import { duration, table } from '../../agent/status/status.ts'
+
 import {
   bandwidthText,
   decisionText,
@@ -20,6 +20,7 @@ import type {
   PolicyRule,
   RecentConnections,
 } from '../../api/inspect-view.ts'
+import { duration, table } from '../../diagnostics/status/status.ts'
 import { joinLines } from '../../text/escape.ts'
 
 type Lines = readonly string[]

@@ -1,6 +1,7 @@
 /** The output of `midonet policy show` and `midonet policy suggest`. */
-import { duration, table } from '../../agent/status/status.ts'
+
 import type { EntryInForce, PolicyInForce, Suggestion } from '../../api/policy.ts'
+import { duration, table } from '../../diagnostics/status/status.ts'
 import { joinLines } from '../../text/escape.ts'
 import { policyOptionNames } from '../../text/option-names.ts'
 import { directions } from '../../topology/policy/entry.ts'

@@ -1,6 +1,6 @@
 /**
  * The default output of `midonet status`: problems first, then the local networks and containers. On a terminal it
- * is shortened to fit 80x24 characters. agent/status/status.ts formats `--verbose`.
+ * is shortened to fit 80x24 characters. diagnostics/status/status.ts formats `--verbose`.
  */
 import {
   duration,
@@ -14,7 +14,7 @@ import {
   networkRows,
   type Status,
   table,
-} from '../../agent/status/status.ts'
+} from '../../diagnostics/status/status.ts'
 import { joinLines } from '../../text/escape.ts'
 
 const limits = { lines: 22, networks: 5, switches: 3, vips: 3, cell: 24, line: 80 } as const

@@ -1,6 +1,6 @@
 /** The commands `midonet status`, `midonet doctor` and `midonet repair`. */
 import type { Command } from 'commander'
-import { formatStatus } from '../../agent/status/status.ts'
+import { formatStatus } from '../../diagnostics/status/status.ts'
 import {
   type AgentOptions,
   agentCommand,

@@ -6,7 +6,7 @@ import { CommandError } from './error.ts'
 /** The settings module loads slowly, so only the commands that need it load it. */
 async function loadSettings() {
   const { readSettings } = await import('../../agent/settings.js')
-  return (await import('../../agent/cluster/settings.js')).withCluster(readSettings(process.env))
+  return (await import('../../cluster/settings.js')).withCluster(readSettings(process.env))
 }
 
 /** Adds the commands to `program`. */

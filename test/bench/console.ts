@@ -1,9 +1,9 @@
 /** The console's load time and input latency with 5,000 containers, and the cost of a metrics scrape. */
 
-import { Console } from '../../agent/console/console.ts'
 import { readSettings } from '../../agent/settings.ts'
 import { createApi } from '../../api/api.ts'
 import { LoopbackConsole } from '../../api/console-loopback.ts'
+import { Console } from '../../diagnostics/console/console.ts'
 import { openDocker } from '../../driver/engine/docker.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import { openBrowser } from '../lab/browser.ts'

@@ -1,7 +1,7 @@
 /** The cost of network policies: new connections, DNS lookups and container starts. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { lingerMs } from '../../agent/dns/proxy.ts'
 import { formatIp } from '../../packet/address.ts'
+import { lingerMs } from '../../policy/dns/proxy.ts'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import { lookUp, MockUpstream, setResolvers } from '../lab/dns-upstream.ts'
 import { Engine, EngineError, outsideAddress } from '../lab/engine.ts'

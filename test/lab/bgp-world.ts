@@ -5,7 +5,7 @@
  *   172.16.0.2       10.0.1.1, 10.0.2.1 └ up2out ═══════════ up2in ═ r2 (AS 4) ┴ lan ── o
  *                                                                              198.51.100.9
  */
-import type { Status } from '../../agent/status/status.ts'
+import type { Status } from '../../diagnostics/status/status.ts'
 import { type Stage, StageError } from './stage.ts'
 
 interface Peer {

@@ -1,6 +1,6 @@
 /** The encryption of test hosts, as `midonet status` reports it. */
-import type { PeerStatus } from '../../agent/encryption/status.ts'
-import type { Status } from '../../agent/status/status.ts'
+import type { PeerStatus } from '../../cluster/encryption/status.ts'
+import type { Status } from '../../diagnostics/status/status.ts'
 import { waitFor } from '../wait.ts'
 import type { Stage } from './stage.ts'
 

@@ -24,9 +24,10 @@ export const linksBySource: Readonly<Record<string, readonly string[]>> = {
   'agent/worker/dpctl.ts': [],
   'agent/worker/tunnel.ts': [nameOf({ kind: 'vxlan', port: 4789 }), nameOf({ kind: 'gre' })],
   'datapath/ebpf/ebpf-datapath.ts': [...taps].map(([, suffix]) => datapath + suffix),
-  'datapath/linux/service-namespace.ts': ['agent/dns/proxy.ts', 'agent/openstack/metadata.ts'].map(
-    (path) => nameIn(path, /^const linkName = '(.*)'/m),
-  ),
+  'datapath/linux/service-namespace.ts': [
+    'policy/dns/proxy.ts',
+    'driver/openstack/metadata.ts',
+  ].map((path) => nameIn(path, /^const linkName = '(.*)'/m)),
   // The kernel creates an interface with the name of an Open vSwitch datapath.
   'datapath/ovs/module.ts': [datapath],
   'driver/cni/cni.ts': [host],

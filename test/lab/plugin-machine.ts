@@ -3,7 +3,7 @@ import { cpSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import type { ExecutionContext } from 'ava'
-import type { Status } from '../../agent/status/status.ts'
+import type { Status } from '../../diagnostics/status/status.ts'
 import { waitFor } from '../wait.ts'
 import { Engine, EngineError } from './engine.ts'
 

@@ -1,6 +1,7 @@
 /** Shortened periods for an agent under test, and waiting for its periodic passes. */
-import type { Status } from '../../agent/status/status.ts'
+
 import { type Timers, timersVariable } from '../../agent/timers.ts'
+import type { Status } from '../../diagnostics/status/status.ts'
 import { waitFor } from '../wait.ts'
 
 /**

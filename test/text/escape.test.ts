@@ -1,7 +1,7 @@
 /** Escaping of control characters in names, in each function that formats text for people. */
 import test from 'ava'
-import { table } from '../../agent/status/status.ts'
 import { quoteWord } from '../../cli/shell/words.ts'
+import { table } from '../../diagnostics/status/status.ts'
 import { escapeControls, escapeLines } from '../../text/escape.ts'
 import { displayName, replaceIds, replaceKnownIds } from '../../text/names.ts'
 import { formatProblem } from '../../text/problem/index.ts'

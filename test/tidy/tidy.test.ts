@@ -95,9 +95,9 @@ const folders = layers.map(([folder]) => folder)
 const packages: Record<string, readonly string[]> = {
   koffi: ['datapath/linux/syscall.ts'],
   '@grpc/grpc-js': ['topology/store/etcd/client.ts'],
-  protobufjs: ['topology/store/etcd/protobuf.ts', 'agent/cluster/etcd-admin.ts'],
-  '@peculiar/x509': ['agent/cluster/x509.ts'],
-  'reflect-metadata': ['agent/cluster/x509.ts'],
+  protobufjs: ['topology/store/etcd/protobuf.ts', 'cluster/etcd-admin.ts'],
+  '@peculiar/x509': ['cluster/x509.ts'],
+  'reflect-metadata': ['cluster/x509.ts'],
   'classic-level': ['topology/store/leveldb.ts'],
   zod: [
     'topology/',
@@ -111,8 +111,8 @@ const packages: Record<string, readonly string[]> = {
   ],
   express: ['api/', 'driver/plugin/server.ts'],
   dockerode: ['driver/engine/docker.ts', 'driver/engine/docker-swarm.ts'],
-  'dns-packet': ['driver/dns/server.ts', 'agent/dns/message.ts'],
-  'prom-client': ['agent/status/metrics.ts'],
+  'dns-packet': ['driver/dns/server.ts', 'policy/dns/message.ts'],
+  'prom-client': ['diagnostics/status/metrics.ts'],
   preact: ['console/'],
   'preact/hooks': ['console/'],
   '@dagrejs/dagre': ['console/map/layout.ts'],

@@ -2,7 +2,7 @@
  * The parts of an agent that write to the store, on a simulated host: the driver's calls, the gateway's plan, the
  * active state of ports and the names of containers. The kernel and the forwarder take no time.
  */
-import { LearnedStateWriter } from '../../agent/writeback/learned-state.ts'
+import { LearnedStateWriter } from '../../agent/worker/learned-state.ts'
 import type { DriverContext } from '../../driver/context.ts'
 import { writeNames } from '../../driver/dns/registry.ts'
 import { ipamCalls } from '../../driver/plugin/ipam-driver.ts'

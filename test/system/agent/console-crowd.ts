@@ -1,8 +1,9 @@
 /** A console for a large application: hundreds of containers with generated flows, on a store in memory. */
-import { Console } from '../../../agent/console/console.ts'
+
 import { readSettings } from '../../../agent/settings.ts'
 import { createApi } from '../../../api/api.ts'
 import { LoopbackConsole } from '../../../api/console-loopback.ts'
+import { Console } from '../../../diagnostics/console/console.ts'
 import { openDocker } from '../../../driver/engine/docker.ts'
 import { addressOf } from '../../../topology/cidr.ts'
 import { openMemoryStore } from '../../../topology/store/memory.ts'

@@ -285,7 +285,7 @@ test.serial('the cluster starts again after every certificate has expired', asyn
     certificate: await read(at(voters[0]), 'ca.crt'),
     key: await read(at(voters[0]), 'ca.key'),
   }
-  const { issue } = await import('../../../agent/cluster/x509.js')
+  const { issue } = await import('../../../cluster/x509.js')
   const ids = await Promise.all(engines.map(async (one) => (await one.status()).host.id))
   await Promise.all(engines.map(killServices))
   for (const [index, one] of engines.entries()) {

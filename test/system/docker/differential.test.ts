@@ -6,8 +6,8 @@
  * the wrong server, instead of failing like a denied one.
  */
 import test, { type ExecutionContext } from 'ava'
-import type { FlowLine } from '../../../agent/flows/history.ts'
-import type { PathResponse } from '../../../agent/trace/between.ts'
+import type { FlowLine } from '../../../diagnostics/flows/history.ts'
+import type { PathResponse } from '../../../diagnostics/trace/between.ts'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 import { isLong, seed } from '../../effort.ts'
 import { type Container, createSetup, records, type Setup } from '../../lab/differential-setup.ts'

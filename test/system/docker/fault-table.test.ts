@@ -5,7 +5,7 @@
  *                                   └─ tiny: a /29
  */
 import test from 'ava'
-import type { Status } from '../../../agent/status/status.ts'
+import type { Status } from '../../../diagnostics/status/status.ts'
 import { post } from '../../driver/agent.ts'
 import { isLong } from '../../effort.ts'
 import { Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'

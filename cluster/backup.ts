@@ -1,0 +1,105 @@
+/** Backups of a cluster: one file with the topology at one revision, the hosts and the certificate authority. */
+import { createPrivateKey, X509Certificate } from 'node:crypto'
+import { existsSync, mkdirSync, readdirSync, rmSync } from 'node:fs'
+import { join } from 'node:path'
+import { z } from 'zod'
+import { writeSecretFile } from '../text/file.ts'
+import type { Store } from '../topology/store/store.ts'
+import { exportText } from '../topology/store/transfer.ts'
+import { readAuthority } from './credentials.ts'
+import { refuse } from './error.ts'
+import { type ClusterHost, isEncrypted, withEtcd } from './host.ts'
+import type { Membership } from './membership.ts'
+import { hostRecordSchema, readRecords, wantedVoters } from './registry.ts'
+import { serialSchema, voterAddresses } from './roster.ts'
+
+/** The interval of automatic snapshots, and the numbers that are kept. */
+export const limits = { intervalMs: 3_600_000, recent: 24, daily: 7 } as const
+
+/** Tokens are omitted, so that a restore does not revive a revoked one. */
+const backupSchema = z.object({
+  midonet: z.literal('cluster'),
+  format: z.literal(1),
+  created: z.iso.datetime(),
+  generation: z.int(),
+  encrypts: z.boolean(),
+  voters: z.union([z.literal(3), z.literal(5)]),
+  authority: z.object({ certificate: z.string(), key: z.string() }),
+  hosts: z.array(hostRecordSchema),
+  revoked: z.array(serialSchema),
+  /** In the format of `midonet store export`. */
+  topology: z.string(),
+})
+
+/** The content of a backup. */
+export type Backup = z.infer<typeof backupSchema>
+
+/** Returns a backup of the current state. @throws ApiError on a host without a vote; StoreError without a quorum */
+export async function createBackup(
+  host: ClusterHost,
+  membership: Membership,
+  store: Store,
+): Promise<string> {
+  const [{ roster }, encrypts] = [membership, isEncrypted(host, membership)]
+  const authority =
+    readAuthority(host.files) ??
+    refuse(
+      `only a voter has the key of the cluster; run the command on ${voterAddresses(roster).join(' or ')}`,
+    )
+  const records = await withEtcd(host, membership, readRecords)
+  // This waits until the replica is current.
+  await store.check(() => {})
+  const backup: Backup = {
+    ...{ midonet: 'cluster', format: 1, created: new Date().toISOString() },
+    ...{ generation: roster.generation, encrypts, voters: wantedVoters(records), authority },
+    hosts: [...records.host],
+    revoked: records.revoked.map(({ id }) => id),
+    topology: exportText(store),
+  }
+  return `${JSON.stringify(backup)}\n`
+}
+
+/** Parses a backup. The messages never quote it, because it contains a key. @throws ApiError */
+export function parseBackup(text: string): Backup {
+  if (/^\s*\{"midonet":"topology"/.test(text))
+    refuse('the file is the backup of a single host; restore it with midonet restore')
+  try {
+    const backup = backupSchema.parse(JSON.parse(text))
+    const { certificate, key } = backup.authority
+    if (new X509Certificate(certificate).checkPrivateKey(createPrivateKey(key))) return backup
+  } catch {
+    // The message follows.
+  }
+  const [, format] = /"midonet":\s*"cluster",\s*"format":\s*(\d+)/.exec(text.slice(0, 100)) ?? []
+  if (format === undefined) refuse('the file is not from midonet cluster backup')
+  return refuse(
+    format === '1'
+      ? 'the backup is incomplete or was modified; use another copy'
+      : 'the backup is from a later version; upgrade this host first',
+  )
+}
+
+const snapshotName = /^(\d{4}-\d\d-\d\dT\d\d)(\d\d)(\d\d\.\d{3}Z)\.json$/
+
+/** Returns the snapshots of a folder, the newest first. */
+export function listSnapshots(folder: string): readonly { path: string; time: string }[] {
+  return (existsSync(folder) ? readdirSync(folder) : [])
+    .filter((name) => snapshotName.test(name))
+    .sort()
+    .reverse()
+    .map((name) => ({ path: join(folder, name), time: name.replace(snapshotName, '$1:$2:$3') }))
+}
+
+/** Writes a snapshot, deletes the expired ones, and returns its path. */
+export function saveSnapshot(folder: string, text: string, now = new Date()): string {
+  mkdirSync(folder, { recursive: true, mode: 0o700 })
+  const path = join(folder, `${now.toISOString().replaceAll(':', '')}.json`)
+  writeSecretFile(path, text)
+  const days = new Set<string>()
+  for (const older of listSnapshots(folder).slice(limits.recent)) {
+    const day = older.time.slice(0, 10)
+    if (!days.has(day) && days.size < limits.daily) days.add(day)
+    else if (older.path !== path) rmSync(older.path)
+  }
+  return path
+}

@@ -1,0 +1,293 @@
+/**
+ * The controller, which is active on the host of etcd's leader. It revokes the certificates of removed hosts,
+ * changes the members (voters.ts), maintains their databases (upkeep.ts), and sends each new roster to all hosts.
+ */
+import { isDeepStrictEqual } from 'node:util'
+import createDebug from 'debug'
+import type { Store } from '../topology/store/store.ts'
+import { readCredentials } from './credentials.ts'
+import { type EtcdAdmin, EtcdAdmins, type EtcdMember, type EtcdStatus } from './etcd-admin.ts'
+import { minorOf } from './etcd-process.ts'
+import type { MemberView } from './handlers.ts'
+import { removeHost } from './hosts/removal.ts'
+import { tlsFilesOf } from './membership.ts'
+import { callHost } from './protocol.ts'
+import * as registry from './registry.ts'
+import { isNewer, peerUrlOf, type Roster, limits as rosterLimits } from './roster.ts'
+import { keepUp } from './upkeep.ts'
+import { nextStep, type Seat, type Step, targetOf } from './voters.ts'
+
+const log = createDebug('midonet:cluster')
+
+const limits = {
+  busyMs: 300,
+  idleMs: 5_000,
+  upkeepMs: 60_000,
+  /** The times after which a voter is replaced, and after which a learner that has not caught up is removed. */
+  voterMs: 600_000,
+  learnerMs: 300_000,
+  /** A voter counts as down in the roster after this part of `voterMs`. */
+  downShare: 1 / 30,
+  /** The time after which the certificate of an unfinished join is revoked. */
+  joiningMs: 3_600_000,
+  /** The number of hosts that one pass asks for a vote, and to which it sends the roster. */
+  candidates: 8,
+  deliveries: 64,
+} as const
+
+/** The cluster as the leader sees it at the start of a pass. */
+interface View {
+  readonly admin: EtcdAdmin
+  readonly own: EtcdStatus
+  readonly store: Store
+  readonly records: registry.Records
+  readonly roster: Roster
+  readonly members: readonly EtcdMember[]
+  /** By member id, for the members that respond. */
+  readonly statuses: ReadonlyMap<string, EtcdStatus>
+}
+
+/** The controller of one host. */
+export class Controller {
+  readonly #member: MemberView
+  readonly #admins: EtcdAdmins
+  /** By member id, the times since which this leader has known the member and has not reached it. */
+  readonly #seen = new Map<string, { readonly firstMs: number; downMs: number | undefined }>()
+  /** By host id, the time of its last addition, so that a host that has failed is tried last. */
+  readonly #tried = new Map<string, number>()
+  /** By host id, the roster that it has, and the time of the last attempt to send one. */
+  readonly #delivered = new Map<string, { roster?: Roster; triedMs: number }>()
+  #upkeepMs = 0
+
+  constructor(member: MemberView) {
+    this.#member = member
+    this.#admins = new EtcdAdmins(tlsFilesOf(member.host.files))
+  }
+
+  /** Runs a pass, and returns the delay until the next. Never rejects. */
+  async pass(): Promise<number> {
+    const { host, membership, store } = this.#member
+    const hasSeat = membership.roster.members.some((one) => one.host === host.hostId)
+    const own = hasSeat ? await this.#admins.statusAt(membership.address) : undefined
+    if (own === undefined || own.leader !== own.id || store === undefined) {
+      this.#seen.clear()
+      this.#admins.close(hasSeat ? [membership.address] : [])
+      return hasSeat && own?.leader === undefined ? 1_000 : limits.idleMs
+    }
+    try {
+      return (await this.#lead(await this.#look(own, store))) ? limits.busyMs : limits.idleMs
+    } catch (error) {
+      // etcd rejects most changes for a few seconds after the previous one.
+      log('the controller will try again: %s', error)
+      return 1_000
+    }
+  }
+
+  close(): void {
+    this.#admins.close()
+  }
+
+  async #look(own: EtcdStatus, store: Store): Promise<View> {
+    const { membership } = this.#member
+    const admin = this.#admins.at(membership.address)
+    const records = await registry.readRecords(admin.client)
+    const roster = records.roster[0]?.roster ?? membership.roster
+    const members = await admin.members()
+    const statuses = new Map([[own.id, own]])
+    const others = roster.members.filter(({ id }) => id !== own.id)
+    await Promise.all(
+      others.map(async ({ id, address }) => {
+        const status = await this.#admins.statusAt(address)
+        if (status?.id === id && status.leader !== undefined) statuses.set(id, status)
+      }),
+    )
+    this.#admins.close([membership.address, ...others.map(({ address }) => address)])
+    const nowMs = performance.now()
+    for (const id of this.#seen.keys())
+      if (!members.some((one) => one.id === id)) this.#seen.delete(id)
+    for (const { id } of members) {
+      const seen = this.#seen.get(id) ?? { firstMs: nowMs, downMs: undefined }
+      seen.downMs = statuses.has(id) ? undefined : (seen.downMs ?? nowMs)
+      this.#seen.set(id, seen)
+    }
+    return { admin, own, store, records, roster, members, statuses }
+  }
+
+  /** Makes at most one change. Returns whether more may follow. */
+  async #lead(view: View): Promise<boolean> {
+    const { roster, statuses, records } = view
+    // A full database rejects all other work.
+    if (performance.now() > this.#upkeepMs && statuses.size === view.members.length) {
+      this.#upkeepMs = performance.now() + limits.upkeepMs
+      const voters = roster.members.flatMap(({ id, address, isVoter }) => {
+        const status = statuses.get(id)
+        return isVoter && status ? { admin: this.#admins.at(address), status } : []
+      })
+      await keepUp(voters)
+    }
+    this.#member.adopt(roster)
+    if (await this.#publish(view, this.#seatsInRoster(view))) return true
+    void this.#deliver(roster, records.host)
+    if (await this.#prune(view)) return true
+    const step = await this.#decide(view)
+    if (step !== undefined) await this.#take(step, view)
+    for (const { id, address } of roster.members)
+      if (view.members.some((one) => one.id === id && one.urls.join() !== peerUrlOf(address)))
+        await view.admin.setUrl(id, peerUrlOf(address))
+    return step !== undefined
+  }
+
+  get #voterMs(): number {
+    return this.#member.host.timers.voterDown ?? limits.voterMs
+  }
+
+  #downMs(id: string): number | undefined {
+    const sinceMs = this.#seen.get(id)?.downMs
+    return sinceMs === undefined ? undefined : performance.now() - sinceMs
+  }
+
+  #seatsInRoster({ roster, members, records }: View): Roster['members'] {
+    return roster.members.flatMap(({ id, host, address }) => {
+      const member = members.find((one) => one.id === id)
+      if (member === undefined) return []
+      const isVoter = !member.isLearner
+      const isDown = isVoter && (this.#downMs(id) ?? 0) > this.#voterMs * limits.downShare
+      const current = records.host.find((one) => one.id === host)?.address ?? address
+      return { id, host, address: current, isVoter, isDown }
+    })
+  }
+
+  /** Writes the roster if it has changed, and returns whether it has. */
+  async #publish({ admin, records, roster }: View, members: Roster['members']): Promise<boolean> {
+    const contacts = records.host
+      .filter(({ id, state }) => state === 'member' && !members.some(({ host }) => host === id))
+      .slice(0, rosterLimits.contacts)
+      .map(({ address }) => address)
+    const revoked = records.revoked
+      .toSorted((a, b) => a.sinceMs - b.sinceMs)
+      .slice(-rosterLimits.revoked)
+      .map(({ id }) => id)
+    const next = { ...roster, members, contacts, revoked }
+    if (isDeepStrictEqual(next, roster)) return false
+    const condition = registry.unchanged(records, 'roster', 'current')
+    await admin.client.txn(
+      [condition],
+      [registry.putRoster({ ...next, version: next.version + 1 })],
+    )
+    return true
+  }
+
+  /** Sends the roster to the hosts that lack it. A host behind NAT asks for it instead. */
+  async #deliver(roster: Roster, hosts: readonly registry.HostRecord[]): Promise<void> {
+    const { host } = this.#member
+    const nowMs = performance.now()
+    const ids = new Set(hosts.map(({ id }) => id))
+    for (const map of [this.#delivered, this.#tried])
+      for (const id of map.keys()) if (!ids.has(id)) map.delete(id)
+    const triedMs = (id: string) => this.#delivered.get(id)?.triedMs ?? -Infinity
+    const due = hosts.filter(({ id, state }) => {
+      const known = this.#delivered.get(id)?.roster
+      if (id === host.hostId || state === 'joining') return false
+      return known === undefined ? nowMs - triedMs(id) > 1_000 : isNewer(roster, known)
+    })
+    const chosen = due.toSorted((a, b) => triedMs(a.id) - triedMs(b.id)).slice(0, limits.deliveries)
+    await Promise.allSettled(
+      chosen.map(async ({ id, address }) => {
+        this.#delivered.set(id, { triedMs: nowMs })
+        const trust = { ...readCredentials(host.files), revoked: roster.revoked }
+        const response = await callHost(address, 'roster', { roster }, trust)
+        if (response.host === id) this.#delivered.set(id, { roster, triedMs: nowMs })
+        this.#member.adopt(response.roster)
+      }),
+    )
+  }
+
+  /** Deletes expired tokens, and revokes the hosts that are gone once they have no vote. */
+  async #prune({ admin, records, roster, store }: View): Promise<boolean> {
+    const expired = records.token.filter(({ expiresMs }) => expiresMs < Date.now())
+    await registry.writeRecords(
+      admin.client,
+      expired.map(({ id }) => registry.remove('token', id)),
+    )
+    const revoked = new Set(roster.revoked)
+    const isGone = ({ id, state, sinceMs, serial }: registry.HostRecord) =>
+      !roster.members.some(({ host }) => host === id) &&
+      (store.get('removedHost', id) !== undefined ||
+        revoked.has(serial) ||
+        (state === 'joining' && Date.now() - sinceMs > limits.joiningMs))
+    const gone = records.host.find(isGone)
+    if (gone === undefined) return false
+    // The host may have joined again, which the replica shows only after it has caught up.
+    await store.check(() => {})
+    if (!isGone(gone)) return true
+    // A host that leaves can lose its access before it has deleted all its objects.
+    if (store.get('removedHost', gone.id) !== undefined && store.get('host', gone.id) !== undefined)
+      await removeHost(store, gone.id, { force: true })
+    const operations = [registry.remove('host', gone.id), registry.revoke(gone.serial)]
+    await admin.client.txn([registry.unchanged(records, 'host', gone.id)], operations)
+    return true
+  }
+
+  async #decide(view: View): Promise<Step | undefined> {
+    const { records, roster, members, store, own } = view
+    const staying = records.host.filter(
+      ({ id, state }) => state === 'member' && store.get('removedHost', id) === undefined,
+    )
+    const hostOf = (id: string) => roster.members.find((one) => one.id === id)?.host
+    const seats = members.map(
+      ({ id, isLearner }): Seat => ({
+        ...{ id, isVoter: !isLearner, isLeader: id === own.id, downMs: this.#downMs(id) },
+        mustGo: !staying.some((one) => one.id === hostOf(id)),
+        ageMs: performance.now() - (this.#seen.get(id)?.firstMs ?? 0),
+      }),
+    )
+    const wanted = registry.wantedVoters(records)
+    const isDead = ({ downMs = -1 }: Seat) => downMs >= this.#voterMs
+    const isLooking =
+      seats.every(({ isVoter }) => isVoter) &&
+      (seats.length < targetOf(staying.length, wanted) ||
+        seats.some((one) => one.mustGo || isDead(one)))
+    // A host whose member is dead, for example after it has lost its data, can take a new seat.
+    const seated = seats.filter((one) => !isDead(one)).map(({ id }) => hostOf(id))
+    const free = staying.filter(
+      ({ id }) => !seated.includes(id) && store.get('hostAlive', id) !== undefined,
+    )
+    const spares = isLooking ? await this.#findSpares(free, view) : []
+    const patience = { voterMs: this.#voterMs, learnerMs: limits.learnerMs }
+    return nextStep({ seats, hosts: staying.length, wanted, spares, patience })
+  }
+
+  /** Returns the hosts that this host reaches, and whose etcd can join: that of the same or the next release. */
+  async #findSpares(free: readonly registry.HostRecord[], { statuses, roster }: View) {
+    const trust = { ...readCredentials(this.#member.host.files), revoked: roster.revoked }
+    const oldest = Math.min(...[...statuses.values()].map(({ version }) => minorOf(version)))
+    const start = Math.floor(Math.random() * free.length)
+    const asked = [...free.slice(start), ...free.slice(0, start)].slice(0, limits.candidates)
+    const found = await Promise.all(
+      asked.map(async ({ id, address }) => {
+        const { host, etcd } = await callHost(address, 'candidate', {}, trust).catch(() => ({
+          host: undefined,
+          etcd: undefined,
+        }))
+        return host === id && (etcd === oldest || etcd === oldest + 1) ? [id] : []
+      }),
+    )
+    return found.flat().toSorted((a, b) => (this.#tried.get(a) ?? 0) - (this.#tried.get(b) ?? 0))
+  }
+
+  async #take(step: Step, view: View): Promise<void> {
+    const { admin, records, roster } = view
+    log('%o', step)
+    if (step.kind === 'lead') return admin.moveLeader(step.id)
+    if (step.kind !== 'add') return admin[step.kind](step.id)
+    const { host } = step
+    const address = records.host.find(({ id }) => id === host)?.address ?? ''
+    const id = await admin.addLearner(peerUrlOf(address))
+    this.#tried.set(host, performance.now())
+    // If this fails, the next pass finds a member without a host and removes it.
+    await this.#publish(view, [
+      ...roster.members,
+      { id, host, address, isVoter: false, isDown: false },
+    ])
+  }
+}

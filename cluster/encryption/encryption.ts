@@ -1,0 +1,329 @@
+/**
+ * Encryption of the tunnels between hosts with the kernel's WireGuard. Each pass moves the host along these steps,
+ * and repeats those whose result has been lost:
+ *
+ *   key file ─▶ hostKey ─▶ interface and peers ─▶ firewall rules ─▶ (migrate: handshakes) ─▶ member of the zone
+ *
+ * The interface is derived from the local replica, so it needs no reachable store. With `on`, the forwarding worker
+ * never sees the host's other zones (worker/supervisor.ts), so no state of the store can make it send in the clear.
+ */
+
+import { underlayAddress } from '../../agent/host/underlay.ts'
+import type { Settings } from '../../agent/settings.ts'
+import { ApiError } from '../../api/error.ts'
+import type { HostEvent, MonitoredLinks } from '../../datapath/link.ts'
+import { hasWireGuard, wireGuardPort } from '../../datapath/linux/wireguard.ts'
+import { Poller } from '../../driver/poller.ts'
+import type { Gateway } from '../../gateway/gateway.ts'
+import { formatSocketAddress, parseSocketAddress } from '../../packet/socket-address.ts'
+import { errorMessage, withTimeout } from '../../text/error.ts'
+import type { Problem } from '../../text/problem/index.ts'
+import { type Repair, recordRepair } from '../../text/repair.ts'
+import { addressOf, cidrsOverlap, isIpv6, lengthOf, subnetOf } from '../../topology/cidr.ts'
+import { StoreError } from '../../topology/error.ts'
+import type { HostKey, Kind } from '../../topology/model.ts'
+import { wireGuardInterface } from '../../topology/schema/host-key.ts'
+import type { Reader, Store } from '../../topology/store/store.ts'
+import { overlayMtu, underlayMtu } from '../../topology/tunnel.ts'
+import { Device, removeDevice } from './device.ts'
+import { EncryptionError } from './error.ts'
+import { generateKey, type KeyPair, loadKey, saveKey } from './key.ts'
+import {
+  awaitsHandshake,
+  describePeers,
+  findPeerProblems,
+  findRequiring,
+  findUnusedZones,
+  peerKeys,
+} from './peers.ts'
+import { chooseAddress, encryptedMember, isAdmitted, type Wanted, writesFor } from './record.ts'
+import type { EncryptionStatus } from './status.ts'
+
+/** The timers and limits of the encryption. */
+export const limits = {
+  /** The interval of passes. The kernel reports no change of a WireGuard peer. */
+  checkMs: 10_000,
+  /** The interval after a failure, and while the host waits to join the zone. */
+  retryMs: 1_000,
+  /** WireGuard repeats a handshake every 5 s, and a host behind NAT may need a keepalive interval. */
+  handshakeMs: 30_000,
+  /** How long the start of the forwarding waits for the firewall rules. */
+  guardMs: 5_000,
+  repairs: 100,
+} as const
+
+/** The outer IP and UDP headers, and WireGuard's header and authentication tag. */
+const overheads = { 4: 20 + 8 + 32, 6: 40 + 8 + 32 } as const
+
+const watchedKinds: ReadonlySet<Kind> = new Set<Kind>([
+  ...(['host', 'hostAlive', 'hostKey', 'removedHost'] as const),
+  ...(['tunnelZone', 'zoneMember'] as const),
+])
+
+/** The parts of the agent that the encryption uses. */
+export interface EncryptionParts {
+  readonly store: Store
+  readonly hostId: string
+  readonly links: MonitoredLinks
+  readonly gateway: Pick<Gateway, 'settled'>
+}
+
+/** Maintains the host's key, its WireGuard interface and its membership in the encrypted zone. */
+export class Encryption {
+  readonly repairs: Repair[] = []
+  readonly #settings: Settings
+  readonly #parts: EncryptionParts
+  readonly #device: Device
+  readonly #poller = new Poller(() => this.#inTurn(() => this.#pass()))
+  readonly #stopWatches: readonly (() => void)[]
+  /** The end of the last pass or rotation. They must not overlap, or a pass would publish the previous key. */
+  #turn: Promise<unknown> = Promise.resolve()
+  #key: KeyPair | undefined
+  #isSupported = false
+  #isRemoved = false
+  #failure: Problem | undefined
+  /** The time since which each running host has had no session. */
+  #waitingSince: ReadonlyMap<string, number> = new Map()
+
+  constructor(settings: Settings, parts: EncryptionParts) {
+    this.#settings = settings
+    this.#parts = parts
+    this.#device = new Device(parts.links)
+    const soon = () => this.#poller.within(0)
+    this.#stopWatches = [
+      parts.store.watch(({ changes }) => {
+        if (changes.some(({ kind }) => watchedKinds.has(kind))) soon()
+      }),
+      parts.links.watch((events) => {
+        if (this.#mode !== undefined && events.some(affectsDevice)) soon()
+      }),
+    ]
+  }
+
+  /**
+   * Starts the passes. After a reboot, the tunnel socket would accept forged inner addresses until the firewall rules
+   * exist, so a member of the zone waits for them. Never rejects.
+   */
+  async start(): Promise<void> {
+    const { store, hostId, gateway } = this.#parts
+    const isBoot = !this.#device.exists && encryptedMember(store, hostId) !== undefined
+    this.#poller.start()
+    if (!isBoot) return
+    const late = () => new Error('timed out')
+    // The gateway reports its own failure.
+    await withTimeout(limits.guardMs, gateway.settled(store.revision), late).catch(() => undefined)
+  }
+
+  /** Stops the passes. The interface stays and keeps working. */
+  close(): void {
+    this.#poller.stop()
+    for (const stop of this.#stopWatches) stop()
+  }
+
+  /** Returns the status, or undefined if the host does not encrypt. */
+  status(): EncryptionStatus | undefined {
+    const { store, hostId } = this.#parts
+    const mode = this.#mode
+    if (mode === undefined) return undefined
+    const own = store.get('hostKey', hostId)
+    const mtu = encryptedMember(store, hostId) && overlayMtu(store, hostId)
+    const [publicKey, address, endpoint] = [own?.publicKey, own?.address, own?.endpoint]
+    const warnings = storeWarnings(this.#settings)
+    return { mode, publicKey, address, endpoint, mtu, peers: this.#peers(), warnings }
+  }
+
+  get problems(): readonly Problem[] {
+    const { store, hostId } = this.#parts
+    if (this.#failure !== undefined) return [this.#failure]
+    if (this.#mode === undefined) return findRequiring(store, hostId)
+    const isOverdue = (id: string) =>
+      performance.now() - (this.#waitingSince.get(id) ?? Infinity) > limits.handshakeMs
+    return [
+      ...findPeerProblems(this.#peers(), isOverdue),
+      ...(this.#mode === 'on' ? findUnusedZones(store, hostId) : []),
+    ]
+  }
+
+  /**
+   * Replaces the host's key, and returns the public key. The store comes first: if a later step fails, the next pass
+   * publishes the previous key again. @throws ApiError, StoreError
+   */
+  rotateKey(): Promise<{ readonly publicKey: string }> {
+    const { store, hostId } = this.#parts
+    return this.#inTurn(async () => {
+      if (this.#mode === undefined)
+        throw new ApiError('CONFLICT', 'this host does not encrypt; set MIDONET_ENCRYPT first')
+      if (store.problem?.code === 'store-unreachable')
+        throw new ApiError(
+          'CONFLICT',
+          'the store is unreachable, so the key is unchanged; try later',
+        )
+      const key = generateKey()
+      await store.transact((draft) => {
+        const own = draft.get('hostKey', hostId)
+        if (own === undefined)
+          throw new ApiError('CONFLICT', 'this host has no key in the store; see midonet status')
+        draft.put('hostKey', { ...own, publicKey: key.publicKey })
+      })
+      this.#key = saveKey(this.#settings.stateDir, key)
+      this.#applyDevice(key)
+      return { publicKey: key.publicKey }
+    })
+  }
+
+  get #mode(): HostKey['mode'] | undefined {
+    const { encrypt } = this.#settings
+    return encrypt === 'off' ? undefined : encrypt
+  }
+
+  #inTurn<T>(work: () => Promise<T>): Promise<T> {
+    const result = this.#turn.then(work)
+    this.#turn = result.catch(() => undefined)
+    return result
+  }
+
+  #peers(): EncryptionStatus['peers'] {
+    const { store, hostId: id } = this.#parts
+    return describePeers(store, { id, mode: this.#mode ?? 'migrate' }, this.#device.peers())
+  }
+
+  /** Runs a pass, and returns the delay until the next one. */
+  async #pass(): Promise<number> {
+    try {
+      const mode = this.#mode
+      this.#isSupported ||= mode !== undefined && hasWireGuard()
+      if (mode === undefined || !this.#isSupported) {
+        this.#failure = mode && { code: 'encryption-unsupported', mode }
+        await this.#withdraw()
+        return limits.checkMs
+      }
+      const isDone = await this.#encrypt(mode)
+      this.#failure = undefined
+      return isDone ? limits.checkMs : limits.retryMs
+    } catch (error) {
+      // The store reports its own failure.
+      if (error instanceof StoreError) return limits.retryMs
+      this.#failure = { code: 'encryption-failed', reason: reasonOf(error) }
+      return limits.retryMs
+    }
+  }
+
+  /** Leaves the zone, and only then removes the interface, which other hosts use until then. */
+  async #withdraw(): Promise<void> {
+    const { store, hostId, links } = this.#parts
+    await this.#write(() => ({ key: undefined, isMember: false, allowsClear: this.#mode !== 'on' }))
+    if (this.#isRemoved || encryptedMember(store, hostId) !== undefined) return
+    removeDevice(links)
+    this.#isRemoved = true
+  }
+
+  /** Returns whether the host is a member of the zone. */
+  async #encrypt(mode: HostKey['mode']): Promise<boolean> {
+    const { store, hostId, gateway } = this.#parts
+    this.#key ??= loadKey(this.#settings.stateDir)
+    const key = this.#key
+    const wanted = (reader: Reader, mayJoin: boolean): Wanted => ({
+      key: this.#recordOf(reader, key, mode),
+      isMember: mayJoin || encryptedMember(reader, hostId) !== undefined,
+      allowsClear: mode !== 'on',
+    })
+    this.#applyDevice(key)
+    if (await this.#write((reader) => wanted(reader, false))) this.#applyDevice(key)
+    const waiting = this.#peers().filter(awaitsHandshake)
+    const since = (id: string) => this.#waitingSince.get(id) ?? performance.now()
+    this.#waitingSince = new Map(waiting.map(({ id }) => [id, since(id)]))
+    if (encryptedMember(store, hostId) !== undefined) return true
+    // The MTU of new networks is derived from the host's record, so that must list the interface.
+    const inner = addressOf(store.get('hostKey', hostId)?.address ?? '/')
+    if (underlayMtu(store.get('host', hostId), inner) === undefined) return false
+    // Joining moves the traffic into WireGuard, which would interrupt it where no handshake succeeds.
+    if (mode === 'migrate' && waiting.length > 0) return false
+    await gateway.settled(store.revision)
+    return await this.#write((reader) => wanted(reader, true))
+  }
+
+  /** Commits the difference between the store and the wanted objects. Returns whether there was one. */
+  async #write(wanted: (reader: Reader) => Wanted): Promise<boolean> {
+    const { store, hostId } = this.#parts
+    // A transaction would wait for the store, and so would the repairs of the interface.
+    if (store.problem?.code === 'store-unreachable' || !isAdmitted(store, hostId)) return false
+    if (writesFor(store, hostId, wanted(store)).length === 0) return false
+    await store.transact((draft) => {
+      for (const write of writesFor(draft, hostId, wanted(draft))) write(draft)
+    })
+    return true
+  }
+
+  /** Returns the host's record, or undefined if it has never had an underlay address. @throws EncryptionError */
+  #recordOf(reader: Reader, { publicKey }: KeyPair, mode: HostKey['mode']): HostKey | undefined {
+    const { hostId: id, links } = this.#parts
+    const { endpoint: given, encryptSubnet: subnet, underlay } = this.#settings
+    if (underlay === undefined)
+      throw new EncryptionError('the host has no underlay; set MIDONET_UNDERLAY')
+    const parsed = parseSocketAddress(given ?? this.#underlay(reader) ?? '', wireGuardPort)
+    const endpoint = parsed ? formatSocketAddress(parsed) : reader.get('hostKey', id)?.endpoint
+    if (endpoint === undefined) return undefined
+    const current = this.#device.address
+    const address = chooseAddress(reader, id, { subnet, current })
+    if (address !== current) checkRoutes(links, subnetOf(address))
+    return { id, publicKey, address, endpoint, mode }
+  }
+
+  #underlay(reader: Reader): string | undefined {
+    const [host, { underlay }] = [reader.get('host', this.#parts.hostId), this.#settings]
+    return host && underlay && underlayAddress(host, underlay)
+  }
+
+  #applyDevice(key: KeyPair): void {
+    const { store, hostId } = this.#parts
+    const own = store.get('hostKey', hostId)
+    const current = this.#device.address
+    // A restored record may have an earlier address. The pass is about to replace it if the current one is free.
+    const isFree = store.list('hostKey').every((one) => one.address !== current)
+    const isKept = own && current && isFree && subnetOf(own.address) === subnetOf(current)
+    const address = isKept ? current : (own?.address ?? current)
+    if (address === undefined) return
+    const peers = peerKeys(store, hostId, address)
+    const outer = this.#underlay(store) ?? ''
+    const hasIpv6 = isIpv6(outer) || peers.some(({ endpoint }) => endpoint.startsWith('['))
+    const linkMtu = underlayMtu(store.get('host', hostId), outer)
+    const mtu = linkMtu && linkMtu - overheads[hasIpv6 ? 6 : 4]
+    const keepsPeers = own === undefined && store.get('removedHost', hostId) === undefined
+    if (this.#device.apply({ key, address, mtu, peers, keepsPeers }))
+      recordRepair(this.repairs, limits.repairs, `interface ${wireGuardInterface} restored`)
+  }
+}
+
+function affectsDevice(event: HostEvent): boolean {
+  if (event.kind === 'link') return event.before?.name === wireGuardInterface
+  if (event.kind === 'route') return event.route.interface === wireGuardInterface
+  return (
+    event.kind === 'lost' || (event.kind === 'address' && event.interface === wireGuardInterface)
+  )
+}
+
+/** Checks that the host routes no part of the inner subnet. Very short prefixes are default routes of VPNs. */
+function checkRoutes(links: MonitoredLinks, subnet: string): void {
+  const route = links
+    .routes()
+    .filter(({ dst, interface: name }) => name !== wireGuardInterface && lengthOf(dst) >= 8)
+    .find(({ dst }) => cidrsOverlap(dst, subnet))
+  if (route !== undefined)
+    throw new EncryptionError(
+      `the inner subnet ${subnet} overlaps the route to ${route.dst}; set MIDONET_ENCRYPT_SUBNET on all hosts`,
+    )
+}
+
+function reasonOf(error: unknown): string {
+  const isPortTaken = error instanceof Error && 'code' in error && error.code === 'EADDRINUSE'
+  return isPortTaken
+    ? `UDP port ${wireGuardPort} is in use; stop the program that uses it`
+    : errorMessage(error)
+}
+
+/** Whoever can write to the store can add a key, so the encryption is only as good as the store's protection. */
+function storeWarnings({ store, storeCa, storeCert, storeUser }: Settings): readonly string[] {
+  if (!store.startsWith('etcd') || (storeCa !== undefined && (storeCert ?? storeUser))) return []
+  const missing = storeCa === undefined ? 'TLS' : 'authentication'
+  return [`etcd is used without ${missing}, so anyone who reaches it can add a key; secure etcd`]
+}

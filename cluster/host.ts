@@ -1,0 +1,92 @@
+/** The local host, as the parts of the cluster see it. */
+
+import type { Settings } from '../agent/settings.ts'
+import type { Timers } from '../agent/timers.ts'
+import type { Links } from '../datapath/link.ts'
+import { writeSecretFile } from '../text/file.ts'
+import { EtcdClient } from '../topology/store/etcd/client.ts'
+import { type Authority, certificateMs, publicKeyOf } from './credentials.ts'
+import type { EtcdProcess } from './etcd-process.ts'
+import { type ClusterFiles, type Membership, storeEndpoints, tlsFilesOf } from './membership.ts'
+import type { Subject } from './x509.ts'
+
+/** Work that runs between the end of this agent and the start of the next. It may return a warning. */
+export type Handover = () => Promise<string | undefined>
+
+/** The dependencies of every cluster operation. */
+export interface ClusterHost {
+  /** The settings as the operator gave them, without those of the cluster. */
+  readonly settings: Settings
+  readonly timers: Timers
+  readonly hostId: string
+  readonly files: ClusterFiles
+  readonly etcd: EtcdProcess
+  readonly links: Links
+  /** Replaces the agent with a new one, which reads its settings again. The kernel keeps forwarding. */
+  restart(handover?: Handover): void
+}
+
+/** Returns whether this host sends only encrypted traffic. Its setting overrides the choice of `init`. */
+export function isEncrypted({ settings }: ClusterHost, { encrypts }: Membership): boolean {
+  return settings.encrypt === undefined ? encrypts : settings.encrypt === 'on'
+}
+
+/** Issues a certificate for any host. */
+export async function issueCertificate(
+  { timers }: ClusterHost,
+  authority: Authority,
+  subject: Subject,
+): Promise<string> {
+  const { issue } = await import('./x509.js')
+  return issue(authority, subject, timers.certificate ?? certificateMs)
+}
+
+/** Issues and stores this host's certificate. */
+export async function issueOwn(
+  host: ClusterHost,
+  authority: Authority,
+  { key, address }: { readonly key: string; readonly address: string },
+): Promise<void> {
+  const subject = { host: host.hostId, address, publicKey: publicKeyOf(key) }
+  writeSecretFile(host.files.certificate, await issueCertificate(host, authority, subject))
+}
+
+/** Writes the revocation list, which etcd reads for each new connection. */
+export async function writeRevoked(
+  { files }: ClusterHost,
+  authority: Authority,
+  serials: readonly string[],
+): Promise<void> {
+  const { revocationList } = await import('./x509.js')
+  writeSecretFile(files.revoked, await revocationList(authority, serials))
+}
+
+/** Runs `work` with a connection to the cluster's etcd. */
+export async function withEtcd<T>(
+  { files, hostId }: ClusterHost,
+  membership: Membership,
+  work: (client: EtcdClient) => Promise<T>,
+): Promise<T> {
+  const endpoints = storeEndpoints(membership, hostId)
+  const client = new EtcdClient({ ...tlsFilesOf(files), endpoints })
+  try {
+    return await work(client)
+  } finally {
+    client.close()
+  }
+}
+
+/** Starts or stops etcd as the roster says. Returns false if it had to be started. */
+export async function followRoster(
+  { etcd, hostId }: ClusterHost,
+  { roster, address }: Membership,
+): Promise<boolean> {
+  const { generation, members } = roster
+  const own = members.find(({ host }) => host === hostId)
+  const data = own && etcd.dataOf(generation, own.id)
+  if (data === undefined) await etcd.stop()
+  const wasRunning =
+    data === undefined || (await etcd.ensure({ hostId, data, address, listen: address, members }))
+  etcd.retireData(data)
+  return wasRunning
+}

@@ -1,0 +1,87 @@
+/**
+ * The files of a cluster in the state directory. The host is a member exactly while `cluster.json` exists, so
+ * writing that file commits `init` and `join`, and deleting it commits `leave`.
+ */
+import { readFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { z } from 'zod'
+import { errorMessage } from '../text/error.ts'
+import { writeSecretFile } from '../text/file.ts'
+import { refuse } from './error.ts'
+import { addressSchema, endpointOf, ports, rosterSchema, voterAddresses } from './roster.ts'
+
+const membershipSchema = z.object({
+  format: z.literal(1),
+  /** The address at which the other hosts reach this host. */
+  address: addressSchema,
+  /** The host takes another address of this subnet if it loses `address`. */
+  subnet: z.string(),
+  encrypts: z.boolean(),
+  roster: rosterSchema,
+  /** The generation of the etcd cluster from which the replica comes. */
+  replicated: z.int(),
+})
+
+/** What a host knows about its cluster. */
+export type Membership = z.infer<typeof membershipSchema>
+
+/** The paths of a cluster's files. */
+export type ClusterFiles = Readonly<
+  Record<
+    'folder' | 'membership' | 'ca' | 'caKey' | 'certificate' | 'key' | 'revoked' | 'snapshots',
+    string
+  >
+>
+
+/** Returns the paths below a state directory. */
+export function clusterFiles(stateDir: string): ClusterFiles {
+  const folder = join(stateDir, 'cluster')
+  return {
+    folder,
+    membership: join(folder, 'cluster.json'),
+    ca: join(folder, 'ca.crt'),
+    caKey: join(folder, 'ca.key'),
+    certificate: join(folder, 'host.crt'),
+    key: join(folder, 'host.key'),
+    revoked: join(folder, 'revoked.crl'),
+    snapshots: join(folder, 'snapshots'),
+  }
+}
+
+/** Returns the membership, or undefined on a host outside such a cluster. @throws ApiError if the file is damaged */
+export function readMembership({ membership }: ClusterFiles): Membership | undefined {
+  try {
+    return membershipSchema.parse(JSON.parse(readFileSync(membership, 'utf8')))
+  } catch (error) {
+    // Another user cannot open any store either, and gets that error instead.
+    if (['ENOENT', 'ENOTDIR', 'EACCES'].includes(Object(error).code)) return undefined
+    const reason =
+      error instanceof z.ZodError ? 'it is not valid in this version' : errorMessage(error)
+    return refuse(
+      `cannot read ${membership} (${reason}); restore the file, or delete it and join the cluster again`,
+      error,
+    )
+  }
+}
+
+/** Writes the membership atomically. */
+export function saveMembership(files: ClusterFiles, membership: Membership): void {
+  writeSecretFile(files.membership, `${JSON.stringify(membership)}\n`)
+}
+
+/** Returns etcd's client endpoints. The roster may still have the previous address of this host. */
+export function storeEndpoints(
+  { roster, address }: Membership,
+  hostId?: string,
+): readonly string[] {
+  const own = roster.members.some(({ host, isVoter }) => isVoter && host === hostId)
+  const others = { ...roster, members: roster.members.filter(({ host }) => host !== hostId) }
+  return [...(own ? [address] : []), ...voterAddresses(others)].map((one) =>
+    endpointOf(one, ports.store),
+  )
+}
+
+/** Returns the TLS files with which this host connects to etcd. */
+export function tlsFilesOf({ ca, certificate, key }: ClusterFiles) {
+  return { caFile: ca, certFile: certificate, keyFile: key } as const
+}

@@ -1,0 +1,111 @@
+/**
+ * The move of a host's topology between its embedded store and a cluster. These functions run between two agents,
+ * so no write can get lost. Until they commit (membership.ts), an interruption leaves the host as it was.
+ */
+import { existsSync, renameSync, rmSync } from 'node:fs'
+import { hostname } from 'node:os'
+import { join } from 'node:path'
+import { openHostStore } from '../agent/host/host.ts'
+import { mergeTopology } from '../driver/model/merge.ts'
+import { errorMessage } from '../text/error.ts'
+import { awaitOtherHosts } from '../topology/recovery.ts'
+import { openMemoryStore } from '../topology/store/memory.ts'
+import { openStore } from '../topology/store/open.ts'
+import type { Store } from '../topology/store/store.ts'
+import { exportText, importText } from '../topology/store/transfer.ts'
+import { type ClusterHost, followRoster } from './host.ts'
+import { removeHost } from './hosts/removal.ts'
+import { register } from './member.ts'
+import { type Membership, saveMembership } from './membership.ts'
+import { withCluster } from './settings.ts'
+
+/** Runs `work` on a store, and closes it. */
+export async function using<T>(
+  opening: Promise<Store>,
+  work: (store: Store) => Promise<T>,
+): Promise<T> {
+  const store = await opening
+  try {
+    return await work(store)
+  } finally {
+    await store.close()
+  }
+}
+
+/** Merges the embedded store into the cluster, and makes this host a member. */
+export async function moveIn(
+  host: ClusterHost,
+  membership: Membership,
+  isRestored = false,
+): Promise<undefined> {
+  const { settings, hostId, files } = host
+  const replica = join(settings.stateDir, 'replica')
+  // A replica of another cluster would look like the state before a restore.
+  rmSync(replica, { recursive: true, force: true })
+  await followRoster(host, membership)
+  await using(openStore(settings.store), (own) =>
+    using(openHostStore(withCluster(settings, membership), hostId), async (cluster) => {
+      // This host has no replica from which it could notice the restore, so it must wait for those that have one.
+      if (isRestored) await cluster.transact((draft) => awaitOtherHosts(draft, hostId))
+      await mergeTopology(cluster, own, hostId)
+    }),
+  )
+  await register(host, membership)
+  saveMembership(files, membership)
+  moveAside(folderOf(host), 'before-cluster')
+}
+
+/**
+ * Copies the cluster's topology without the other hosts into the embedded store, and ends the membership. Returns a
+ * warning if the cluster still lists this host.
+ */
+export async function moveOut(
+  host: ClusterHost,
+  membership: Membership,
+  isRevoked: boolean,
+): Promise<string | undefined> {
+  const { settings, hostId, files, etcd } = host
+  const warning = await using(
+    openHostStore(withCluster(settings, membership), hostId),
+    async (cluster) => {
+      const text = await using(openMemoryStore(), async (copy) => {
+        await importText(copy, exportText(cluster))
+        for (const { id } of copy.list('host'))
+          if (id !== hostId) await removeHost(copy, id, { force: true })
+        await copy.transact((draft) => {
+          for (const { id } of draft.list('removedHost')) draft.delete('removedHost', id)
+        })
+        return exportText(copy)
+      })
+      moveAside(folderOf(host), 'before-cluster')
+      await using(openStore(settings.store), (own) => importText(own, text))
+      const isListed = cluster.get('host', hostId) !== undefined && cluster.list('host').length > 1
+      rmSync(files.membership)
+      try {
+        if (isListed && !isRevoked) await removeHost(cluster, hostId, { force: true })
+        return undefined
+      } catch (error) {
+        return (
+          `the cluster may still list this host (${errorMessage(error)}); ` +
+          `if so, run midonet host remove ${hostname()} on one of its hosts`
+        )
+      }
+    },
+  )
+  await etcd.stop()
+  etcd.retireData()
+  const { ca, caKey, certificate, key, revoked } = files
+  for (const path of [ca, caKey, certificate, key, revoked, join(settings.stateDir, 'replica')])
+    rmSync(path, { recursive: true, force: true })
+  return warning
+}
+
+function folderOf({ settings }: ClusterHost): string {
+  return settings.store.replace(/^leveldb:|\/+$/g, '')
+}
+
+function moveAside(folder: string, suffix: string): void {
+  if (!existsSync(folder)) return
+  rmSync(`${folder}.${suffix}`, { recursive: true, force: true })
+  renameSync(folder, `${folder}.${suffix}`)
+}

@@ -1,0 +1,99 @@
+/**
+ * The cluster's own records in etcd: hosts, tokens, revoked certificates and the roster. They are outside the
+ * topology's key range, so no API, export or replica contains them.
+ */
+import { z } from 'zod'
+import type { EtcdCalls } from '../topology/store/etcd/client.ts'
+import type { Comparison, Operation } from '../topology/store/etcd/message.ts'
+import { addressSchema, hostIdSchema, type Roster, rosterSchema, serialSchema } from './roster.ts'
+
+const prefix = '/midonet-cluster/'
+const batchSize = 50
+
+/** The schema of a host's record. */
+export const hostRecordSchema = z.object({
+  id: hostIdSchema,
+  name: z.string().max(253),
+  address: addressSchema,
+  serial: serialSchema,
+  /** A joining host has a certificate, but has not yet started as a member. */
+  state: z.enum(['joining', 'member', 'leaving']),
+  sinceMs: z.number(),
+})
+
+const schemas = {
+  host: hostRecordSchema,
+  token: z.object({ id: z.string(), digest: z.string(), expiresMs: z.number() }),
+  revoked: z.object({ id: serialSchema, sinceMs: z.number() }),
+  /** The only record has the id `voters`. */
+  setting: z.object({ id: z.string(), value: z.number() }),
+  /** The only record has the id `current`. */
+  roster: z.object({ id: z.string(), roster: rosterSchema }),
+} as const
+
+type Kind = keyof typeof schemas
+type RecordOf<K extends Kind> = z.infer<(typeof schemas)[K]>
+
+/** A host of the cluster. */
+export type HostRecord = RecordOf<'host'>
+
+/** All records at one revision. */
+export type Records = { readonly [K in Kind]: readonly RecordOf<K>[] } & {
+  readonly revision: number
+}
+
+/** Returns the operation that writes a record. */
+export function put<K extends Kind>(kind: K, record: RecordOf<K>): Operation {
+  return { put: `${prefix}${kind}/${record.id}`, value: JSON.stringify(record) }
+}
+
+/** Returns the operation that deletes a record. */
+export function remove(kind: Kind, id: string): Operation {
+  return { delete: `${prefix}${kind}/${id}` }
+}
+
+/** Returns the operation that writes the roster. */
+export function putRoster(roster: Roster): Operation {
+  return put('roster', { id: 'current', roster })
+}
+
+/** Returns the operation that revokes the certificates with a serial number. */
+export function revoke(serial: string): Operation {
+  return put('revoked', { id: serial, sinceMs: Date.now() })
+}
+
+/** Returns the condition that a record is unchanged since `records` were read. */
+export function unchanged({ revision }: Records, kind: Kind, id: string): Comparison {
+  return { key: `${prefix}${kind}/${id}`, modifiedBy: revision }
+}
+
+/** Returns the number of voters that the operator has chosen. */
+export function wantedVoters({ setting }: Records): 3 | 5 {
+  return setting.find(({ id }) => id === 'voters')?.value === 5 ? 5 : 3
+}
+
+/** Reads all records. @throws StoreError */
+export async function readRecords(client: Pick<EtcdCalls, 'range'>): Promise<Records> {
+  const { entries, revision } = await client.range({ key: prefix, end: `${prefix.slice(0, -1)}0` })
+  const list = <T>(kind: Kind, schema: z.ZodType<T>) =>
+    entries
+      .filter(({ key }) => key.startsWith(`${prefix}${kind}/`))
+      .flatMap(({ value }) => schema.safeParse(JSON.parse(value)).data ?? [])
+  return {
+    revision,
+    host: list('host', schemas.host),
+    token: list('token', schemas.token),
+    revoked: list('revoked', schemas.revoked),
+    setting: list('setting', schemas.setting),
+    roster: list('roster', schemas.roster),
+  }
+}
+
+/** Writes any number of records, without conditions. @throws StoreError */
+export async function writeRecords(
+  client: Pick<EtcdCalls, 'txn'>,
+  operations: readonly Operation[],
+): Promise<void> {
+  for (let at = 0; at < operations.length; at += batchSize)
+    await client.txn([], operations.slice(at, at + batchSize))
+}

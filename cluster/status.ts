@@ -1,0 +1,73 @@
+/** The data of `midonet cluster status`. It asks each member of etcd, so it also works without a quorum. */
+import { X509Certificate } from 'node:crypto'
+import type { ClusterHostStatus, MemberStatus } from '../api/cluster.ts'
+import { describeProblems } from '../text/problem/index.ts'
+import { waitProblem } from '../topology/recovery.ts'
+import { listSnapshots } from './backup.ts'
+import { fingerprintOf, readCredentials } from './credentials.ts'
+import { EtcdAdmins } from './etcd-admin.ts'
+import { isEncrypted } from './host.ts'
+import type { Member } from './member.ts'
+import { tlsFilesOf } from './membership.ts'
+import { type Records, readRecords, wantedVoters } from './registry.ts'
+import { targetOf } from './voters.ts'
+
+/** Returns the state of the cluster as this member sees it. */
+export async function describeCluster(member: Member): Promise<MemberStatus> {
+  const { host: own, membership, store } = member
+  const { members, generation } = membership.roster
+  const admins = new EtcdAdmins(tlsFilesOf(own.files))
+  const statuses = await Promise.all(members.map(({ address }) => admins.statusAt(address)))
+  const seats = members.map((one, at) => {
+    const status = statuses[at]?.id === one.id ? statuses[at] : undefined
+    return { ...one, status, isWorking: one.isVoter && status?.leader !== undefined }
+  })
+  const working = seats.filter(({ isWorking }) => isWorking)
+  const asked = working.find(({ status }) => status?.leader === status?.id) ?? working[0]
+  const records: Records | undefined =
+    asked && (await readRecords(admins.at(asked.address).client).catch(() => undefined))
+  admins.close()
+  const ids = new Set([
+    ...(store?.list('host') ?? []).map(({ id }) => id),
+    ...seats.map(({ host }) => host),
+  ])
+  const hosts = [...ids].map((id): ClusterHostStatus => {
+    const [seat, record] = [
+      seats.find(({ host }) => host === id),
+      records?.host.find((one) => one.id === id),
+    ]
+    const { status } = seat ?? {}
+    const isAlive = store?.get('hostAlive', id) !== undefined
+    return {
+      id,
+      name: store?.get('host', id)?.name ?? record?.name ?? id,
+      address: id === own.hostId ? membership.address : (record?.address ?? seat?.address),
+      isLocal: id === own.hostId,
+      role: seat === undefined ? 'client' : seat.isVoter ? 'voter' : 'learner',
+      isLeader: status !== undefined && status.leader === status.id,
+      agent: records === undefined ? 'unknown' : isAlive ? 'alive' : 'down',
+      etcd: seat && (status === undefined ? 'down' : status.leader ? 'up' : 'no-leader'),
+      etcdVersion: status?.version,
+      etcdBytes: status?.size,
+    }
+  })
+  const voters = seats.filter(({ isVoter }) => isVoter).length
+  const { ca, cert } = readCredentials(own.files)
+  const staying = records?.host.filter(({ state }) => state === 'member').length
+  return {
+    id: fingerprintOf(ca).slice(0, 12),
+    generation,
+    hasQuorum: records !== undefined,
+    voters,
+    votersWanted: records && targetOf(staying ?? 0, wantedVoters(records)),
+    mayStop: working.filter(({ host }) => host !== own.hostId).length * 2 > voters,
+    encrypts: isEncrypted(own, membership),
+    certificateExpires: new Date(new X509Certificate(cert).validTo).toISOString(),
+    lastSnapshot: listSnapshots(own.files.snapshots)[0],
+    hosts: hosts.toSorted((a, b) => a.name.localeCompare(b.name)),
+    problems: describeProblems([
+      ...member.problems,
+      ...[store?.problem, store && waitProblem(store)].filter((one) => one !== undefined),
+    ]),
+  }
+}

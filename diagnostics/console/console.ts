@@ -1,0 +1,206 @@
+/** The backend of the web console. */
+
+import { createHash } from 'node:crypto'
+import { version } from '../../agent/version.ts'
+import type { ApiSettings } from '../../api/api.ts'
+import type { ConsoleView, Preview, TopologyView } from '../../api/console-view.ts'
+import type { InspectRequest } from '../../api/inspect.ts'
+import type { Inspected, RecentConnections } from '../../api/inspect-view.ts'
+import type { Operation } from '../../api/operation.ts'
+import type { Names } from '../../text/names.ts'
+import { formatProblem } from '../../text/problem/index.ts'
+import { isOfPolicy } from '../../topology/policy/ids.ts'
+import { isEphemeral } from '../../topology/schema/host.ts'
+import type { HostReport } from '../../topology/schema/report.ts'
+import { reportedFlow } from '../inspect/connections.ts'
+import { describeObject, type Sources } from '../inspect/details.ts'
+import { currentNames, Inspector, type StartedParts } from '../inspect/inspector.ts'
+import { type Inventory, listInventory, routerRef } from '../inspect/inventory.ts'
+import { lookUp, unknownName } from '../inspect/lookup.ts'
+import { problemsOf } from '../status/collect.ts'
+import { Reports } from './reports.ts'
+import { previewedConnections, trafficOf } from './traffic.ts'
+
+const limits = {
+  /** The lifetime of the cached view. Docker's names can change without a change in the store. */
+  cacheMs: 2_000,
+  /** The number of allowed connections, and of denied connections, that a page receives. */
+  connections: 1_000,
+} as const
+
+/** A value and a hash of it, by which a page finds out whether it has changed. */
+interface Stamped<T> {
+  readonly value: T
+  readonly stamp: string
+}
+
+/** The cached view. The traffic is combined again only after a report has changed. */
+interface Shown {
+  readonly atMs: number
+  readonly names: Names
+  readonly inventory: Inventory
+  readonly topology: Stamped<TopologyView>
+  traffic?: {
+    readonly reports: readonly HostReport[]
+    readonly all: Sources['traffic']
+    readonly latest: Stamped<RecentConnections>
+  }
+}
+
+/** Serves the console's view and previews. */
+export class Console {
+  /** The backend of the commands, which shares the console's host reports. */
+  readonly inspector: Inspector
+  readonly #parts: StartedParts
+  readonly #reports: Reports
+  readonly #stopWatching: () => void
+  #shown: Shown | undefined
+
+  constructor(parts: StartedParts, flows: ApiSettings['flows']) {
+    this.#parts = parts
+    this.#reports = new Reports(parts.store, parts.hostId, () => collectReport(parts, flows))
+    this.inspector = new Inspector(parts, this.#reports)
+    this.#stopWatching = parts.store.watch(({ changes }) => {
+      if (changes.some(({ kind }) => !isEphemeral(kind))) this.#shown = undefined
+    })
+  }
+
+  /** Returns the data of all pages, without the parts whose stamps are in the list `known`. */
+  async view(known: string): Promise<ConsoleView> {
+    const { store, vteps, encryption } = this.#parts
+    const reports = await this.#reports.collect()
+    const { topology, traffic } = this.#current(reports)
+    const hosts = store.list('host').map(({ id, name }) => {
+      const report = reports.get(id)
+      const addresses = store
+        .list('zoneMember')
+        .flatMap((one) => (one.host === id ? one.address : []))
+      const isAlive = report !== undefined || store.get('hostAlive', id) !== undefined
+      const omitted = { talks: undefined, refused: undefined, traffic: undefined }
+      const encrypt = store.get('hostKey', id)?.mode ?? ('off' as const)
+      return { id, name, isAlive, addresses, encrypt, report: report && { ...report, ...omitted } }
+    })
+    const stamps = known.split(',')
+    return {
+      stamp: topology.stamp,
+      ...(!stamps.includes(topology.stamp) && { topology: topology.value }),
+      trafficStamp: traffic.latest.stamp,
+      ...(!stamps.includes(traffic.latest.stamp) && { traffic: traffic.latest.value }),
+      now: new Date().toISOString(),
+      hosts: hosts.sort((a, b) => a.name.localeCompare(b.name)),
+      switches: vteps?.status() ?? [],
+      encryption: encryption?.status(),
+    }
+  }
+
+  /** Describes a container as `midonet inspect` does, but from the cached view. @throws ApiError */
+  async container(request: InspectRequest): Promise<Inspected> {
+    const { names, inventory, traffic } = this.#current(await this.#reports.collect())
+    const wanted = { ...request, type: 'container' } as const
+    const { found } = lookUp(inventory, wanted) ?? {}
+    if (found === undefined) throw unknownName(inventory, wanted)
+    const sources = { reader: this.#parts.store, names, inventory, traffic: traffic.all }
+    return describeObject(sources, found, [])
+  }
+
+  /** Lists the connections whose verdict a transaction would change. It throws the transaction's errors. */
+  async preview(operations: readonly Operation[]): Promise<Preview> {
+    const { store } = this.#parts
+    // The main thread loads the simulator only for previews.
+    const { previewChange } = await import('./preview.js')
+    const reports = await this.#reports.collect()
+    const { names, inventory, traffic } = this.#current(reports)
+    const { talks, isPartial } = previewedConnections(inventory, traffic.all, reports)
+    const preview = await previewChange(store, names, talks, operations)
+    return { ...preview, isPartial: preview.isPartial || isPartial }
+  }
+
+  close(): void {
+    this.#stopWatching()
+    this.#reports.close()
+  }
+
+  #current(byHost: ReadonlyMap<string, HostReport>): Required<Shown> {
+    const [{ store, hostId }, atMs] = [this.#parts, performance.now()]
+    if (this.#shown === undefined || atMs - this.#shown.atMs >= limits.cacheMs) {
+      const names = currentNames(this.#parts)
+      const inventory = listInventory(store, names, hostId)
+      const topology = stamped({
+        ...inventory,
+        routers: store.list('router').map(({ id }) => routerRef(store, names, id)),
+        addressGroups: store
+          .list('addressGroup')
+          .filter(({ id }) => !isOfPolicy(id))
+          .map(({ id, name = id }) => ({ id, name })),
+      })
+      this.#shown = { atMs, names, inventory, topology }
+    }
+    const [shown, reports] = [this.#shown, [...byHost.values()]]
+    const before = shown.traffic?.reports
+    const isSame =
+      before?.length === reports.length && before.every((one, at) => one === reports[at])
+    if (shown.traffic === undefined || !isSame) {
+      const all = trafficOf(store, shown.inventory, byHost)
+      shown.traffic = { reports, all, latest: stamped(latestOf(all)) }
+    }
+    return { ...shown, traffic: shown.traffic }
+  }
+}
+
+function stamped<T>(value: T): Stamped<T> {
+  return { value, stamp: createHash('sha256').update(JSON.stringify(value)).digest('base64url') }
+}
+
+/** Limits allowed and denied connections separately, so that busy clients cannot hide the denials. */
+function latestOf({ connections: all, incompleteHosts }: Sources['traffic']): RecentConnections {
+  const counts = { allowed: 0, denied: 0 }
+  const connections = all.filter(
+    ({ verdict }) => ++counts[verdict === 'passed' ? 'allowed' : 'denied'] <= limits.connections,
+  )
+  return { connections, moreConnections: all.length - connections.length, incompleteHosts }
+}
+
+async function collectReport(
+  parts: StartedParts,
+  listFlows: ApiSettings['flows'],
+): Promise<HostReport> {
+  const { store, hostId: id, forwarding, speakers, settings, driver } = parts
+  // A stopped worker is reported as a problem below.
+  const [status, listed] = await Promise.all([
+    forwarding?.status(),
+    listFlows?.({}).catch(() => undefined),
+  ])
+  const flows = listed?.flows ?? []
+  const { paths = [] } = status?.forwarder ?? {}
+  return {
+    id,
+    host: id,
+    version,
+    datapath: status?.datapath?.kind ?? 'none',
+    store: `${settings.store.split(':')[0]}${store.problem === undefined ? '' : ' (degraded)'}`,
+    problems: [...new Set(problemsOf(parts, status, driver?.reconciler.known).map(formatProblem))],
+    tunnels: paths
+      .map(({ host, isSilent, mtu }) => ({
+        to: store.get('host', host)?.name ?? host,
+        isUp: !isSilent,
+        mtu,
+      }))
+      .sort((a, b) => Number(a.isUp) - Number(b.isUp) || b.mtu - a.mtu),
+    sessions: (speakers?.sessions() ?? []).map(({ router, peer, state, received, advertised }) => ({
+      router,
+      peer,
+      state,
+      received,
+      advertised,
+    })),
+    refused: flows
+      .filter(({ verdict }) => verdict !== 'passed')
+      .map((flow) => ({ ...reportedFlow(flow), first: flow.first ?? flow.last })),
+    traffic: {
+      allowed: flows.filter(({ verdict }) => verdict === 'passed').map(reportedFlow),
+      isComplete: listed?.isCut === false,
+    },
+    talks: [],
+    hasMoreTalks: false,
+  }
+}

@@ -1,0 +1,197 @@
+/** The conversion of the forwarder's reports to lines with names and a verdict. */
+
+import type { Denial } from '../../forwarder/observe/denials.ts'
+import type { RoundTrip } from '../../forwarder/observe/round-trip.ts'
+import type { ConnectionRoute } from '../../forwarder/observe/traffic.ts'
+import { protoIcmpv6, protoTcp } from '../../packet/extract.ts'
+import { allowingEntries, entriesText, findUnopened } from '../../policy/decision.ts'
+import type { DeniedLookup } from '../../policy/denied-lookups.ts'
+import type { Recent } from '../../policy/recent.ts'
+import { displayName, type Names } from '../../text/names.ts'
+import type { Vip } from '../../topology/model.ts'
+import { siblingsOf } from '../../topology/referrers.ts'
+import type { Reader } from '../../topology/store/store.ts'
+import { addressesOfEndpoint } from '../trace/endpoint.ts'
+import { continueTrip, follow, hasKnownRoute } from '../trace/follow.ts'
+import type { AtPort, Failure, Path } from '../trace/path.ts'
+import { failureText, findReplyDenial, findRequestDenial } from '../trace/verdict.ts'
+import type { TraceWorld } from '../trace/world.ts'
+import { findDenyReason, protocolName } from './deny-reason.ts'
+import type { FlowLine } from './history.ts'
+import type { PeerNames } from './peer-name.ts'
+
+/** A line without its counter and times. */
+export type Description = Omit<FlowLine, 'packets' | 'first' | 'last'>
+
+/** The sources of names. */
+export interface Naming {
+  readonly reader: Reader
+  readonly names: Names
+  readonly peers: PeerNames
+  readonly recent?: Recent | undefined
+}
+
+/** Describes packets that this host's datapath has denied. */
+export function describeDenial(naming: Naming, denial: Denial): Description {
+  const { reader, names, peers } = naming
+  const { src, dst, protocol, port, reason, by, isObserved, isReply } = denial
+  const from = { port: denial.from, address: src }
+  const to = { port: denial.to, address: dst }
+  const code = isReply === true ? 'reply-denied' : 'request-denied'
+  const service = { dst, protocol: protocol === 0 ? '' : protocolName(protocol), port }
+  const resolved = dnsNamesOf(naming, denial.from, dst)
+  const cause = findDenyReason(reader, reason, by)
+  const isEgress = isReply !== true && cause.code === 'policy' && cause.direction === 'egress'
+  const client = isEgress ? naming.recent?.endpoint(denial.from) : undefined
+  const unopened = client && findUnopened(reader, client, resolved.dnsNames ?? [], service)
+  return {
+    from: peers.nameOf(from, to),
+    to: peers.nameOf(to, from),
+    src,
+    ...service,
+    verdict: isObserved ? 'observed' : 'refused',
+    ...causeOf({ code, cause: { ...cause, ...(unopened && { unopened }) } }, names),
+    ...resolved,
+  }
+}
+
+/** Describes queries that the DNS proxy has denied. */
+export function describeLookup({ names, recent }: Naming, lookup: DeniedLookup): Description {
+  const endpoint = recent?.endpoint(lookup.endpoint)
+  const cause = { code: 'policy', direction: 'egress' } as const
+  return {
+    from: displayName(lookup.endpoint, names),
+    to: lookup.name || 'other names',
+    src: (endpoint && addressesOfEndpoint(endpoint)[0]) ?? '',
+    dst: '',
+    protocol: 'dns',
+    port: 0,
+    verdict: lookup.isObserved ? 'observed' : 'refused',
+    ...causeOf({ code: 'request-denied', cause }, names),
+    ...(lookup.name !== '' && { dnsNames: [lookup.name] }),
+  }
+}
+
+/** Returns the names that the container at a port has resolved to an address. */
+export function dnsNamesOf(
+  { recent }: Naming,
+  port: string,
+  dst: string,
+): Pick<FlowLine, 'dnsNames'> {
+  const dnsNames = [...(recent?.dnsNames(port, dst) ?? [])]
+  return dnsNames.length === 0 ? {} : { dnsNames }
+}
+
+/**
+ * Describes a connection that this host's datapath has forwarded. The host or another host may still deny it.
+ * `laterLegs` are the places at which the host returns its packets to the datapath.
+ */
+export async function describeConnection(
+  naming: Naming,
+  world: TraceWorld,
+  route: ConnectionRoute,
+): Promise<{ readonly line: Description; readonly laterLegs: readonly AtPort[] }> {
+  const { reader, names, peers } = naming
+  const { from: port, sent, trip } = route
+  const paths = await followFurther(world, route)
+  const failure =
+    paths.length === 0 ? findFailure(reader, route) : commonFailure(paths, sent.protocol)
+  const legs = paths[0]?.legs ?? []
+  const laterLegs = legs.slice(1).filter((leg) => leg.kind === 'port')
+  const vip = [trip, ...laterLegs.map((leg) => leg.trip)].flatMap(
+    (one) => findVip(reader, one, sent.dst) ?? [],
+  )[0]
+  // The host or the uplink may translate a published port. The server's own address and port are the same for both.
+  const server = vip
+    ? { dst: vip.address, dstPort: vip.port || sent.dstPort }
+    : (trip.received ?? sent)
+  const { dst, dstPort } = reader.get('uplink', port) === undefined ? sent : server
+  const from = { port, address: sent.src }
+  const { receiver } = laterLegs.at(-1)?.trip ?? trip
+  const end = legs.findLast((leg) => leg.kind === 'host')?.trace.outcome.kind
+  const to = { port: reader.get('uplink', receiver ?? '') ? '' : (receiver ?? ''), address: dst }
+  const named = vip === undefined ? peers.nameOf(to, from) : (vip.name ?? vip.address)
+  const allowedBy = entriesText(
+    allowingEntries(reader, [trip, ...laterLegs.map((leg) => leg.trip)]),
+  )
+  const line: Description = {
+    from: peers.nameOf(from, to),
+    to: end === 'local' ? 'host' : end === 'external' ? dst : named,
+    src: sent.src,
+    dst,
+    protocol: protocolName(sent.protocol),
+    port: dstPort,
+    ...(failure === undefined
+      ? { verdict: 'passed', cause: '', ...(allowedBy !== '' && { allowedBy }) }
+      : { verdict: 'refused', ...causeOf(failure, names) }),
+  }
+  return { line, laterLegs }
+}
+
+/** Returns the VIP that has balanced a request. Only a new connection's step names it. */
+function findVip(reader: Reader, { there, received }: RoundTrip, dst: string): Vip | undefined {
+  const step = there.typedSteps.find(
+    (one) => one.code === 'balance-new' || one.code === 'balance-existing',
+  )
+  if (step?.code !== 'balance-existing') return step && reader.get('vip', step.vip.id)
+  const pool = reader.get('poolMember', step.member)?.pool
+  const vips = reader
+    .list('vip')
+    .filter((one) => one.pool === pool && one.protocol === protocolName(received?.protocol ?? 0))
+  return vips.find(({ address }) => address === dst) ?? vips[0]
+}
+
+/** Follows a connection beyond what the simulator knows. The result is empty if there is nothing to add. */
+async function followFurther(
+  world: TraceWorld,
+  { from, sent, trip }: ConnectionRoute,
+): Promise<readonly Path[]> {
+  const { reader } = world
+  const protocol = sent.protocol === protoIcmpv6 ? 'icmp' : protocolName(sent.protocol)
+  const start = { kind: 'port', port: from, packet: { ...sent, protocol } } as const
+  const server = reader.get('endpoint', trip.receiver ?? '')
+  // A server with several networks may send its reply through another one.
+  if (server?.host === world.hostId && protocol === 'tcp' && reader.get('port', from) !== undefined)
+    return siblingsOf(reader, server).length > 0 ? follow(world, start) : []
+  if (reader.get('uplink', trip.receiver ?? '') === undefined) return []
+  // This host's denials record a reply that is dropped on this leg.
+  const request = {
+    ...trip,
+    back: undefined,
+    backArrival: undefined,
+    backResolution: undefined,
+    returned: undefined,
+  }
+  return continueTrip(world, start, request)
+}
+
+/** A connection to a pool counts as denied only if every member denies it. */
+function commonFailure(paths: readonly Path[], protocol: number): Failure | undefined {
+  const failures = paths.map(({ failure }) =>
+    failure?.code === 'reply-denied' && protocol !== protoTcp ? undefined : failure,
+  )
+  return failures.includes(undefined) ? undefined : failures[0]
+}
+
+function findFailure(reader: Reader, { from, sent, trip }: ConnectionRoute): Failure | undefined {
+  const cause = findRequestDenial(reader, trip)
+  if (cause !== undefined) return { code: 'request-denied', cause }
+  if (trip.path?.isSilent === true) return { code: 'tunnel-down', host: trip.path.host }
+  // Only TCP needs a reply. The state that admits it to a remote client exists only on the client's host.
+  const server = reader.get('endpoint', trip.receiver ?? '')
+  // The simulated reply is not the real one if the server has another network for it.
+  if (server !== undefined && !hasKnownRoute(reader, server, trip.received?.src ?? ''))
+    return undefined
+  const reply =
+    sent.protocol === protoTcp && from !== '' ? findReplyDenial(reader, trip) : undefined
+  return reply && { code: 'reply-denied', cause: reply }
+}
+
+function causeOf(failure: Failure, names: Names): Pick<FlowLine, 'cause' | 'causeCode'> {
+  const cause = failureText(failure, names)
+  if (failure.code === 'tunnel-down') return { cause, causeCode: failure.code }
+  return {
+    cause,
+    causeCode: failure.cause.code === 'other' ? failure.cause.reason : failure.cause.code,
+  }
+}

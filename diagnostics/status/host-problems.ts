@@ -1,0 +1,65 @@
+/** Detection of problems in the host's own interfaces and routes, and in the paths to other hosts. */
+
+import { underlayAddress } from '../../agent/host/underlay.ts'
+import { findOverlaps, type TakenSpace } from '../../driver/model/subnet.ts'
+import type { PathStatus } from '../../forwarder/path-probe.ts'
+import { displayName, type Names } from '../../text/names.ts'
+import type { Problem } from '../../text/problem/index.ts'
+import { referrers } from '../../topology/referrers.ts'
+import type { Reader } from '../../topology/store/store.ts'
+
+/** Returns a problem if the host has no address in the underlay subnet, or another host has the same. */
+export function findUnderlayProblems(
+  reader: Reader,
+  hostId: string,
+  underlay: string | undefined,
+): readonly Problem[] {
+  const host = reader.get('host', hostId)
+  if (underlay === undefined || host === undefined) return []
+  const address = underlayAddress(host, underlay)
+  if (address === undefined) return [{ code: 'underlay-address-missing', underlay }]
+  return reader
+    .list('host')
+    .filter((other) => other.id !== hostId && underlayAddress(other, address) !== undefined)
+    .flatMap(({ id, name }): readonly Problem[] => {
+      const other = { host: name, id, address }
+      if (reader.get('hostAlive', id) === undefined) return [{ code: 'host-replaced', ...other }]
+      const hasAddress = referrers(reader, 'zoneMember', 'host', id).some(
+        (member) => member.address === address,
+      )
+      return hasAddress ? [{ code: 'underlay-address-taken', ...other }] : []
+    })
+}
+
+/** Returns the overlaps between the host's address ranges and the networks that have containers on it. */
+export function findOverlapProblems(
+  reader: Reader,
+  hostId: string,
+  taken: readonly TakenSpace[],
+  names: Names,
+): readonly Problem[] {
+  const used = new Set(
+    reader.list('endpoint').flatMap(({ host, network }) => (host === hostId ? [network] : [])),
+  )
+  return reader
+    .list('network')
+    .filter(({ id }) => used.has(id))
+    .flatMap((network) =>
+      findOverlaps(network, taken).map(({ cidr, owner }) => ({
+        code: 'subnet-overlap',
+        network: displayName(network.id, names),
+        subnets: network.subnets.map(({ subnet }) => subnet),
+        owner,
+        cidr,
+      })),
+    )
+}
+
+/** Returns a problem for each host that tunnel probes do not reach, or reach only with a reduced MTU. */
+export function findPathProblems(reader: Reader, paths: readonly PathStatus[]): readonly Problem[] {
+  return paths.flatMap(({ host: id, promised, mtu, isSilent }): readonly Problem[] => {
+    const host = reader.get('host', id)?.name ?? id
+    if (isSilent) return [{ code: 'host-unreachable', host }]
+    return mtu === 0 ? [] : [{ code: 'path-mtu-too-small', host, mtu, expected: promised }]
+  })
+}

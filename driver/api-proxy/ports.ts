@@ -1,0 +1,185 @@
+/** The ports in Docker's responses to container inspect and list requests. */
+import { setTimeout as sleep } from 'node:timers/promises'
+import createDebug from 'debug'
+import type { Endpoint } from '../../topology/model.ts'
+import type { Store } from '../../topology/store/store.ts'
+import type { DockerView } from '../engine/docker.ts'
+import { within } from '../error.ts'
+import { portBindingsOf, reportsPorts } from '../model/port-binding.ts'
+import { replacePorts } from './json-edit.ts'
+
+const log = createDebug('midonet:proxy')
+
+/** The limits on the work for one response. */
+export const limits = {
+  /** How long a response waits for the store while the agent starts. */
+  storeMs: 10_000,
+  /** How long a list waits for exposed ports. Docker blocks the inspection of a container that is busy. */
+  exposedMs: 5_000,
+  /** The number of concurrent inspections for one list. */
+  inspectionsMax: 8,
+  /** The number of containers whose exposed ports are cached. */
+  cachedMax: 10_000,
+} as const
+
+/** The sources of the ports. */
+export interface PortSources {
+  readonly store: Promise<Store>
+  readonly docker: Pick<DockerView, 'describe'>
+}
+
+/** A port in a list response. */
+interface ListedPort {
+  readonly IP?: string
+  readonly PrivatePort: number
+  readonly PublicPort?: number
+  readonly Type: string
+}
+
+/** The ports in an inspect response, by names such as `80/tcp`. A port that is only exposed has `null`. */
+type PortMap = Record<string, readonly { HostIp: string; HostPort: string }[] | null>
+
+/** The fields of a container that both responses may have. */
+interface Container {
+  readonly Id: string
+  readonly Ports?: readonly ListedPort[] | null
+  readonly Config?: { readonly ExposedPorts?: object | null } | null
+  readonly NetworkSettings?: {
+    readonly Ports?: PortMap | null
+    readonly Networks?: Readonly<Record<string, { readonly EndpointID?: string } | null>> | null
+  } | null
+}
+
+/** Adds ports to responses. Published ports come from the store, which has them before `start` returns. */
+export class PortFiller {
+  readonly #sources: PortSources
+  /** The exposed ports by container id, oldest first. They never change, and a list response lacks them. */
+  readonly #exposed = new Map<string, readonly ListedPort[]>()
+
+  constructor(sources: PortSources) {
+    this.#sources = sources
+  }
+
+  /** Returns the body of a response with the ports added. @throws if the store does not open */
+  async fill(body: string): Promise<string> {
+    const parsed = parse(body)
+    if (parsed === undefined) return body
+    const starting = 'the agent is still opening its store; see midonet status'
+    const store = await within(limits.storeMs, starting, this.#sources.store)
+    if (!Array.isArray(parsed)) return replacePorts(body, [inspectedPorts(store, parsed)])
+    const attached = new Set(parsed.filter((one) => endpointsOf(store, one).length > 0))
+    await this.#loadExposed([...attached].map(({ Id }) => Id))
+    const listed = (one: Container) =>
+      merge([
+        ...(one.Ports ?? []),
+        ...publishedOf(store, one),
+        ...(this.#exposed.get(one.Id) ?? []),
+      ])
+    return replacePorts(
+      body,
+      parsed.map((one) => (attached.has(one) ? listed(one) : undefined)),
+    )
+  }
+
+  async #loadExposed(ids: readonly string[]): Promise<void> {
+    const missing = ids.filter((id) => !this.#exposed.has(id))
+    if (missing.length === 0) return
+    const work = async () => {
+      for (let id = missing.pop(); id !== undefined; id = missing.pop()) await this.#inspect(id)
+    }
+    const workers = Array.from({ length: limits.inspectionsMax }, work)
+    await Promise.race([Promise.all(workers), sleep(limits.exposedMs, undefined, { ref: false })])
+    // The next list continues with the rest.
+    missing.length = 0
+  }
+
+  async #inspect(id: string): Promise<void> {
+    try {
+      this.#exposed.set(id, exposedOf(Object(await this.#sources.docker.describe?.(id))))
+      const [oldest = id] = this.#exposed.keys()
+      if (this.#exposed.size > limits.cachedMax) this.#exposed.delete(oldest)
+    } catch (error) {
+      log('no exposed ports: %s', error)
+    }
+  }
+}
+
+function parse(body: string): Container | Container[] | undefined {
+  try {
+    return JSON.parse(body) ?? undefined
+  } catch {
+    return undefined
+  }
+}
+
+/** Returns the endpoints whose ports Docker omits. A stopped container has none. */
+function endpointsOf(store: Store, container: Container): readonly Endpoint[] {
+  return Object.values(container.NetworkSettings?.Networks ?? {})
+    .flatMap((network) => store.get('endpoint', network?.EndpointID ?? '') ?? [])
+    .filter((endpoint) => reportsPorts(store, endpoint))
+}
+
+function publishedOf(store: Store, container: Container): readonly ListedPort[] {
+  return endpointsOf(store, container)
+    .flatMap((endpoint) => portBindingsOf(store, endpoint))
+    .map(({ hostAddress, port, hostPort, protocol }) => ({
+      IP: hostAddress,
+      PrivatePort: port,
+      PublicPort: hostPort,
+      Type: protocol,
+    }))
+}
+
+function exposedOf(container: Container): readonly ListedPort[] {
+  return Object.keys(container.Config?.ExposedPorts ?? {}).flatMap(portNamed)
+}
+
+/** Parses a name such as `80/tcp` or `80`. The result is empty for any other text. */
+function portNamed(name: string): readonly ListedPort[] {
+  const [, port, Type = 'tcp'] = name.toLowerCase().match(/^(\d+)(?:\/(\w+))?$/) ?? []
+  return port === undefined ? [] : [{ PrivatePort: Number(port), Type }]
+}
+
+function nameOf({ PrivatePort, Type }: ListedPort): string {
+  return `${PrivatePort}/${Type}`
+}
+
+/** Removes duplicates and the exposed entry of each published port, and orders the ports as Docker 28 does. */
+function merge(ports: readonly ListedPort[]): readonly ListedPort[] {
+  const published = new Set(ports.filter((one) => one.PublicPort !== undefined).map(nameOf))
+  const kept = ports.filter((one) => one.PublicPort !== undefined || !published.has(nameOf(one)))
+  const unique = new Map(kept.map((one) => [`${nameOf(one)} ${one.IP} ${one.PublicPort}`, one]))
+  return [...unique.values()].sort(
+    (a, b) => a.PrivatePort - b.PrivatePort || (a.PublicPort ?? 0) - (b.PublicPort ?? 0),
+  )
+}
+
+/** Returns the ports for an inspect response, or undefined if Docker's are complete. */
+function inspectedPorts(store: Store, container: Container): PortMap | undefined {
+  if (endpointsOf(store, container).length === 0) return undefined
+  // Docker reports the ports on the container's networks of other drivers.
+  const reported = Object.entries(container.NetworkSettings?.Ports ?? {}).flatMap(
+    ([name, bindings]) =>
+      portNamed(name).flatMap((port) =>
+        (bindings ?? []).map((one) => ({
+          ...port,
+          IP: one.HostIp,
+          PublicPort: Number(one.HostPort),
+        })),
+      ),
+  )
+  const all = merge([...reported, ...publishedOf(store, container), ...exposedOf(container)])
+  // Docker orders the names as text.
+  const ports: PortMap = Object.fromEntries(
+    all
+      .map(nameOf)
+      .sort()
+      .map((name) => [name, null]),
+  )
+  for (const one of all) {
+    if (one.PublicPort === undefined) continue
+    const binding = { HostIp: one.IP ?? '', HostPort: String(one.PublicPort) }
+    ports[nameOf(one)] = [...(ports[nameOf(one)] ?? []), binding]
+  }
+  return ports
+}

@@ -1,0 +1,47 @@
+/** Access to the addresses and routes inside a container's network namespace. */
+import type { Link } from '../../datapath/link.ts'
+import { RouteLinks } from '../../datapath/linux/rtnetlink.ts'
+import { addressOf } from '../../topology/cidr.ts'
+import type { Sandboxes } from '../dns/server.ts'
+import type { ReadSandbox } from './finding.ts'
+
+/** Links that are listed once. A container has few, and nearly all of them have addresses. */
+class SandboxLinks extends RouteLinks {
+  #list: readonly Link[] | undefined
+
+  override list(): readonly Link[] {
+    this.#list ??= super.list()
+    return this.#list
+  }
+
+  override at(index: number): Link | undefined {
+    return this.list().find((link) => link.index === index)
+  }
+}
+
+/** Returns a function that reads a namespace through `enter`. */
+export function sandboxReader(enter: Sandboxes['enter']): ReadSandbox {
+  return (path) => {
+    let links: SandboxLinks | undefined
+    try {
+      links = enter(path, () => new SandboxLinks())
+      const all = [...links.addresses(), ...links.addresses6()]
+      const routes = [...links.routes(), ...links.routes6()]
+      return {
+        interfaces: links.list().map(({ name, mac, up, carrier }) => ({
+          mac,
+          isUp: up && carrier !== false,
+          addresses: all.flatMap((one) => (one.interface === name ? addressOf(one.cidr) : [])),
+        })),
+        gatewayRoutes: routes.flatMap(({ dst, gateway }) =>
+          gateway !== undefined || /\/[01]$/.test(dst) ? dst : [],
+        ),
+      }
+    } catch {
+      // The container has just stopped, or the agent may not enter namespaces.
+      return undefined
+    } finally {
+      links?.close()
+    }
+  }
+}

@@ -1,0 +1,161 @@
+/** The entries of ingress and egress lists that have decided about a traced packet. */
+import type { RoundTrip } from '../forwarder/observe/round-trip.ts'
+import type { TraceResult } from '../forwarder/observe/trace.ts'
+import type { TraceStep } from '../simulator/explain/step.ts'
+import { type Names, replaceIds } from '../text/names.ts'
+import { addressOf, canonicalAddress } from '../topology/cidr.ts'
+import type { Endpoint } from '../topology/model.ts'
+import {
+  type Direction,
+  formatEntry,
+  matchesName,
+  type PolicyEntry,
+} from '../topology/policy/entry.ts'
+import { isOfPolicy, originOfRule } from '../topology/policy/ids.ts'
+import { entriesOf, formatList } from '../topology/policy/list.ts'
+import { mayOpen } from '../topology/policy/names.ts'
+import type { Reader } from '../topology/store/store.ts'
+
+/** The number of entries that a denial quotes. */
+const quotedMax = 8
+
+/** The entry of a list that has allowed a request. */
+export interface AllowingEntry {
+  readonly direction: Direction
+  readonly entry: string
+}
+
+/** A DNS entry that has not opened an address of its name. */
+export interface Unopened {
+  readonly entry: string
+  /** With `early`, the entry may open the address, but the packet has preceded the lookup. */
+  readonly why: 'host' | 'reserved' | 'private' | 'early'
+}
+
+/** Returns the direction of the list behind a rule or chain. The list need not exist any more. */
+export function listDirectionOf(id: string): Direction | undefined {
+  const side = /^policy:(ingress|egress):/.exec(id)?.[1]
+  return side === 'ingress' || side === 'egress' ? side : undefined
+}
+
+/** Returns the chain that filters one direction of a container's port, whose inbound traffic is the egress. */
+export function chainOf(reader: Reader, port: string, direction: Direction): string | undefined {
+  return reader.get('port', port)?.[direction === 'egress' ? 'inboundChain' : 'outboundChain']
+}
+
+/** Returns whether an entry's protocol and ports match a connection. */
+export function coversService(entry: PolicyEntry, protocol: string, port: number): boolean {
+  const { first = port, last = port } = entry.ports ?? {}
+  return (entry.protocol ?? protocol) === protocol && first <= port && port <= last
+}
+
+/**
+ * Explains a denial by an egress list that has one of the destination's `names`. "Not in its egress list" would
+ * contradict what the user has written. Returns undefined if no DNS entry has such a name and the port.
+ */
+export function findUnopened(
+  reader: Reader,
+  { host, policy }: Endpoint,
+  names: readonly string[],
+  {
+    dst,
+    protocol,
+    port,
+  }: { readonly dst: string; readonly protocol: string; readonly port: number },
+): Unopened | undefined {
+  if (names.length === 0) return undefined
+  const isOfHost = (reader.get('host', host)?.interfaces ?? []).some(({ addresses }) =>
+    addresses.some((cidr) => canonicalAddress(addressOf(cidr)) === dst),
+  )
+  const found = entriesOf(policy, 'egress').flatMap((one): Unopened | [] => {
+    const { peer } = one
+    if (peer.kind !== 'dns' || !coversService(one, protocol.replace('v6', ''), port)) return []
+    const name = names.find((candidate) => matchesName(peer.name, candidate))
+    if (name === undefined) return []
+    const entry = formatEntry(one)
+    if (mayOpen(peer.name, dst, isOfHost)) return { entry, why: 'early' }
+    return { entry, why: isOfHost ? 'host' : mayOpen(name, dst, false) ? 'private' : 'reserved' }
+  })
+  return found.find(({ why }) => why === 'early') ?? found[0]
+}
+
+/** Returns the reason for which a DNS entry has not applied, with a remedy. */
+export function unopenedText({ entry, why }: Unopened): string {
+  const reason = {
+    host: 'never opens an address of the host; add an entry for host',
+    reserved: 'never opens a reserved address; add an entry for the address',
+    private: 'is a wildcard, which never opens a private address; add the exact name',
+    early: 'opens an address only after the container has looked it up',
+  }[why]
+  return `its egress entry "${entry}" ${reason}`
+}
+
+/** Returns the entries that have allowed the requests of the legs of a path. */
+export function allowingEntries(
+  reader: Reader,
+  trips: readonly RoundTrip[],
+): readonly AllowingEntry[] {
+  return trips
+    .flatMap(({ there, arrival }) => [there.typedSteps, arrival?.typedSteps ?? []])
+    .flatMap((steps) =>
+      steps.flatMap((step, at) => {
+        if (step.code !== 'rule-match' || !accepts(step, steps[at + 1])) return []
+        const { direction, entry } = originOfRule(reader, step.rule) ?? {}
+        return direction === undefined || entry === undefined ? [] : { direction, entry }
+      }),
+    )
+}
+
+/** Returns whether a rule of a list has accepted the packet. The rule of `internet` is a jump that may return. */
+function accepts(step: TraceStep, next: TraceStep | undefined): boolean {
+  if (step.code !== 'rule-match') return false
+  if (step.action !== 'jump') return step.action === 'accept'
+  return next?.code === 'rule-match' && next.action === 'accept' && !listDirectionOf(next.rule)
+}
+
+/** Quotes entries, as in `egress entry "db:5432" and ingress entry "app:5432"`. */
+export function entriesText(entries: readonly AllowingEntry[]): string {
+  return entries.map(({ direction, entry }) => `${direction} entry "${entry}"`).join(' and ')
+}
+
+/** Describes the step `at` of a trace in the words of its list. Returns undefined for a step of any other chain. */
+export function listStepText(
+  reader: Reader,
+  { typedSteps, port }: Pick<TraceResult, 'typedSteps' | 'port'>,
+  at: number,
+  names: Names,
+): readonly string[] | undefined {
+  const step = typedSteps[at]
+  if (step === undefined || !('chain' in step) || !isOfPolicy(step.chain.id)) return undefined
+  const direction = listDirectionOf(step.chain.id)
+  if (direction === undefined) return []
+  // Containers share chains, so only the path shows whose list this is. A load balancer has no such step.
+  const last = typedSteps.slice(0, at).findLast((one) => 'port' in one)?.port ?? port
+  const owner = chainOf(reader, last, direction) === step.chain.id ? last : undefined
+  const list = `${direction} list${owner === undefined ? '' : ` of ${replaceIds(owner, names)}`}`
+  if (step.code === 'observe-only') return [`${list}: passes only because of observe mode`]
+  const [rule, origin] = [reader.get('rule', step.rule), originOfRule(reader, step.rule)]
+  if (rule === undefined || origin === undefined) return undefined
+  if (rule.action.kind === 'drop')
+    return [`${list}: no entry matches in ${quoteList(origin.endpoint.policy?.[direction] ?? [])}`]
+  if (origin.entry !== undefined)
+    return accepts(step, typedSteps[at + 1]) ? [`${list}: allowed by "${origin.entry}"`] : []
+  if (rule.condition?.flow !== undefined) return [`${list}: allowed as a reply`]
+  if (rule.condition?.ethSrc !== undefined) return [`${list}: already allowed at the load balancer`]
+  return [`${list}: allows address resolution`]
+}
+
+/** Quotes the first entries of a list. */
+export function quoteList(list: readonly string[]): string {
+  const more = list.length > quotedMax ? ` and ${list.length - quotedMax} more` : ''
+  return `"${formatList(list.slice(0, quotedMax))}"${more}`
+}
+
+/** Returns the text of a packet's trace, with the rules of lists in the words of their entries. */
+export function withListSteps(reader: Reader, trace: TraceResult, names: Names): string {
+  const [packet, ...rest] = trace.text.split('\n')
+  const lines = rest.flatMap(
+    (line, at) => listStepText(reader, trace, at, names)?.map((text) => `  ${text}`) ?? line,
+  )
+  return [packet, ...lines].join('\n')
+}

@@ -1,0 +1,175 @@
+/**
+ * The conversion of a connection to the list entries that allow it. An egress list sees a packet as it is sent, and an
+ * ingress list sees it as it is received, after any NAT.
+ */
+
+import { addressesOfEndpoint } from '../../diagnostics/trace/endpoint.ts'
+import { networksAround } from '../../driver/model/policy-peers.ts'
+import { namedVipsOn } from '../../driver/model/service-ids.ts'
+import type { Tuple } from '../../forwarder/observe/one-way.ts'
+import type { ConnectionRoute } from '../../forwarder/observe/traffic.ts'
+import { protoIcmp, protoIcmpv6, protoSctp, protoTcp, protoUdp } from '../../packet/extract.ts'
+import { indexed } from '../../text/cache.ts'
+import { addressOf, hostCidr, isWithin, subnetOf } from '../../topology/cidr.ts'
+import type { Endpoint, Network } from '../../topology/model.ts'
+import { dnsPort } from '../../topology/policy/dns-proxy.ts'
+import type { Direction, Peer, PolicyEntry } from '../../topology/policy/entry.ts'
+import { dnsProxyAddress, dnsProxyAddress6 } from '../../topology/policy/list.ts'
+import { mayOpen } from '../../topology/policy/names.ts'
+import { isPublic } from '../../topology/policy/ranges.ts'
+import type { Reader } from '../../topology/store/store.ts'
+import type { Recent } from '../recent.ts'
+import { isExact } from './observation.ts'
+import { serviceOf } from './service-name.ts'
+
+/** The sources of the conversion. */
+export interface SightingWorld {
+  readonly hostId: string
+  readonly recent: Recent
+  /** Returns the addresses of the host's interfaces in CIDR notation. */
+  readonly hostAddresses: () => readonly string[]
+}
+
+/** One end of a connection at an observed endpoint. */
+export interface Sighting extends Omit<PolicyEntry, 'peer'> {
+  readonly endpoint: string
+  readonly direction: Direction
+  /** The address of the other end. */
+  readonly address: string
+  /** The endpoint at the other end, if a list can name it. Its names may arrive later than the connection. */
+  readonly other: string | undefined
+}
+
+const protocols: ReadonlyMap<number, PolicyEntry['protocol']> = new Map([
+  [protoTcp, 'tcp'],
+  [protoUdp, 'udp'],
+  [protoSctp, 'sctp'],
+  [protoIcmp, 'icmp'],
+  [protoIcmpv6, 'icmp'],
+] as const)
+
+const endpointsAt = indexed(addressesOfEndpoint)
+
+/** Returns an endpoint if it is on this host and in observe mode. */
+export function observedEndpoint(
+  { recent, hostId }: SightingWorld,
+  id: string,
+): Endpoint | undefined {
+  const endpoint = recent.endpoint(id)
+  return endpoint?.host === hostId && endpoint.policy?.observes === true ? endpoint : undefined
+}
+
+/** Returns the sightings of a connection at its client and at its server. */
+export function sightingsOf(
+  world: SightingWorld,
+  { from, sent, trip }: ConnectionRoute,
+): readonly Sighting[] {
+  const { recent } = world
+  const { receiver = '', received } = trip
+  const [client, server] = [from, receiver].map((id) => observedEndpoint(world, id))
+  const isLookup =
+    sent.dstPort === dnsPort && [dnsProxyAddress, dnsProxyAddress6].includes(sent.dst)
+  const sightings: Sighting[] = []
+  const add = (
+    own: Endpoint,
+    direction: Direction,
+    packet: Tuple,
+    address: string,
+    hint: string,
+  ) => {
+    const protocol = protocols.get(packet.protocol)
+    const hasPorts = protocol !== undefined && protocol !== 'icmp'
+    // The later fragments of a datagram have no port.
+    if (hasPorts && packet.dstPort === 0) return
+    const ports = hasPorts ? { first: packet.dstPort, last: packet.dstPort } : undefined
+    const other = findNeighbor(recent, own, address, hint)?.id
+    sightings.push({ endpoint: own.id, direction, protocol, ports, address, other })
+  }
+  if (client !== undefined && !isLookup) add(client, 'egress', sent, sent.dst, receiver)
+  if (server === undefined || received === undefined) return sightings
+  // A load balancer evaluates the list before it hides a client on the server's own network.
+  const isHairpin =
+    trip.there.typedSteps.some(
+      ({ code }) => code === 'balance-new' || code === 'balance-existing',
+    ) && networkOf(recent, from)?.bridge === networkOf(recent, receiver)?.bridge
+  add(server, 'ingress', received, isHairpin ? sent.src : received.src, from)
+  return sightings
+}
+
+function networkOf(recent: Recent, endpoint: string): Network | undefined {
+  return recent.network(recent.endpoint(endpoint)?.network ?? '')
+}
+
+/** Finds the endpoint with an address on the bridge or router of `own`. `hint` is the port that the packet passed. */
+function findNeighbor(recent: Recent, own: Endpoint, address: string, hint: string) {
+  const { bridge, router } = recent.network(own.network) ?? {}
+  const fits = (one: Endpoint | undefined) => {
+    const network = one && addressesOfEndpoint(one).includes(address) && recent.network(one.network)
+    if (!network) return false
+    return network.bridge === bridge || (router !== undefined && network.router === router)
+  }
+  const current = [recent.endpoint(hint), ...endpointsAt(recent.reader.list('endpoint'), address)]
+  // The addresses of the outside must not cost a search of the removed endpoints.
+  const isOutside = recent.reader.get('uplink', hint) !== undefined
+  return current.find(fits) ?? (isOutside ? undefined : recent.removedEndpoints().find(fits))
+}
+
+/** Returns the narrowest entries that allow a sighting and that survive a change of addresses. */
+export function entriesFor(world: SightingWorld, sighting: Sighting): readonly PolicyEntry[] {
+  const { endpoint, direction, protocol, ports, address } = sighting
+  const exact = (peers: readonly Peer[]) =>
+    peers.map((peer) => ({ peer, protocol, ports })).filter((one) => isExact(one, direction))
+  const network = networkOf(world.recent, endpoint)
+  const [named] = exact(
+    network === undefined ? [] : containerPeers(world.recent, network, sighting),
+  )
+  if (named !== undefined) return [named]
+  const gateways = subnetsOf(network).flatMap(({ gateway }) => gateway ?? [])
+  if ([...gateways, ...world.hostAddresses()].some((cidr) => addressOf(cidr) === address))
+    return exact([{ kind: 'host' }])
+  // The packets do not show which of the names of an address the client has used.
+  const names = direction === 'egress' ? world.recent.dnsNames(endpoint, address) : []
+  const resolved = exact(
+    names.filter((name) => mayOpen(name, address, false)).map((name) => ({ kind: 'dns', name })),
+  )
+  return resolved.length > 0 ? resolved : exact([{ kind: 'cidr', cidr: hostCidr(address) }])
+}
+
+/** Returns the ways to name the container or the Swarm service at the other end, the shortest first. */
+function containerPeers(
+  recent: Recent,
+  own: Network,
+  { other, address }: Sighting,
+): readonly Peer[] {
+  const { reader } = recent
+  const vip =
+    other === undefined
+      ? networksAround(reader, own)
+          .flatMap((one) => namedVipsOn(reader, one))
+          .find((one) => one.address === address)
+      : undefined
+  const network = vip ? recent.network(vip.network) : networkOf(recent, other ?? '')
+  if (network === undefined) return []
+  const [networkName = ''] = recent.names(network.id)
+  const name = (
+    vip?.names[0] ?? serviceOf(recent.names(other ?? ''), networkName).name
+  ).toLowerCase()
+  // A name with a dot, or one like `host`, needs its network even on the same bridge.
+  const scopes = [...(network.bridge === own.bridge ? [undefined] : []), networkName.toLowerCase()]
+  return scopes.map((scope) => ({ kind: 'container', name, network: scope }))
+}
+
+/** Returns whether the peer `internet` includes an address. See driver/model/policy-host.ts. */
+export function isInternet({ recent, hostAddresses }: SightingWorld, address: string): boolean {
+  if (!isPublic(hostCidr(address))) return false
+  const local = [...hostAddresses().map(subnetOf), ...virtualSubnets(recent.reader)]
+  return !local.some((subnet) => isWithin(address, subnet))
+}
+
+function virtualSubnets(reader: Reader): readonly string[] {
+  return reader.list('network').flatMap((one) => subnetsOf(one).map(({ subnet }) => subnet))
+}
+
+function subnetsOf(network: Network | undefined) {
+  return network === undefined ? [] : [...network.subnets, ...network.subnets6]
+}

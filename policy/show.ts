@@ -1,0 +1,134 @@
+/** The policies in force, with the current members of each entry. */
+import { ApiError } from '../api/error.ts'
+import type { EntryInForce, PolicyInForce } from '../api/policy.ts'
+import { hostNamer } from '../diagnostics/inspect/inventory.ts'
+import { addressesOfEndpoint } from '../diagnostics/trace/endpoint.ts'
+import { networksAround } from '../driver/model/policy-peers.ts'
+import { displayName, type Names } from '../text/names.ts'
+import { closest } from '../text/typing.ts'
+import { completeGroup } from '../topology/address-group.ts'
+import { addressOf } from '../topology/cidr.ts'
+import type { Endpoint, Network } from '../topology/model.ts'
+import { type Direction, formatEntry, matchesName, type Peer } from '../topology/policy/entry.ts'
+import { hostGroupId, peerGroupId } from '../topology/policy/ids.ts'
+import { entriesOf } from '../topology/policy/list.ts'
+import { mayOpen } from '../topology/policy/names.ts'
+import { referrers } from '../topology/referrers.ts'
+import type { Reader } from '../topology/store/store.ts'
+import type { Lookups } from './dns/lookups.ts'
+
+/** The number of matches that are listed for one entry. */
+const matchesMax = 64
+
+/** The sources of the listing. */
+export interface ShowWorld {
+  readonly reader: Reader
+  readonly hostId: string
+  readonly names: Names
+  readonly lookups: Pick<Lookups, 'resolvedBy'>
+  /** Returns the addresses of the host's interfaces in CIDR notation. */
+  readonly hostAddresses: () => readonly string[]
+}
+
+type Matches = NonNullable<EntryInForce['matches']>
+
+const { compare } = new Intl.Collator('en', { numeric: true })
+
+/** Lists the policies of the cluster, or of a container, service or network. @throws ApiError code `NOT_FOUND` */
+export function listPolicies(world: ShowWorld, name?: string): readonly PolicyInForce[] {
+  const { reader, names } = world
+  const hostName = hostNamer(reader)
+  const owners = new Map<string, ReadonlyMap<string, string>>()
+  const endpoints =
+    name === undefined
+      ? reader.list('endpoint').filter(({ policy }) => policy !== undefined)
+      : select(world, name)
+  const policies = endpoints.flatMap((endpoint): PolicyInForce[] => {
+    const { id, policy } = endpoint
+    const network = reader.get('network', endpoint.network)
+    if (network === undefined) return []
+    const around = owners.get(network.id) ?? ownersAround(world, network)
+    owners.set(network.id, around)
+    const describe = (direction: Direction) =>
+      entriesOf(policy, direction).map((entry): EntryInForce => {
+        const all = matchesOf(world, { endpoint, network, owners: around }, entry.peer)
+        const matches = all && { matches: all.slice(0, matchesMax), matchCount: all.length }
+        return { entry: formatEntry(entry), kind: entry.peer.kind, ...matches }
+      })
+    return [
+      {
+        container: displayName(id, names),
+        network: displayName(network.id, names),
+        host: hostName(endpoint.host),
+        mode: policy === undefined ? 'none' : policy.observes === true ? 'observe' : 'enforce',
+        ...(policy?.ingress !== undefined && { ingress: describe('ingress') }),
+        ...(policy?.egress !== undefined && { egress: describe('egress') }),
+      },
+    ]
+  })
+  return policies.sort((a, b) => compare(a.network, b.network) || compare(a.container, b.container))
+}
+
+/** As in `midonet inspect`, a container takes precedence over a network. */
+function select({ reader, names }: ShowWorld, name: string): readonly Endpoint[] {
+  const endpoints = reader.list('endpoint')
+  const containers = endpoints.filter(({ id }) => displayName(id, names) === name)
+  if (containers.length > 0) return containers
+  const networks = reader.list('network')
+  const bridges = networks.flatMap(({ id, bridge }) => (names.get(id) === name ? bridge : []))
+  if (bridges.length > 0)
+    return endpoints.filter((one) =>
+      bridges.includes(reader.get('network', one.network)?.bridge ?? ''),
+    )
+  const replicas = endpoints.filter(({ id }) => reader.get('dockerName', id)?.names.includes(name))
+  if (replicas.length > 0) return replicas
+  const known = [...endpoints, ...networks].flatMap(({ id }) => names.get(id) ?? [])
+  const similar = closest(name, known)
+  const hint = similar
+    ? `did you mean ${similar}?`
+    : 'midonet ps --all lists the running containers'
+  throw new ApiError('NOT_FOUND', `no container, service or network is named ${name}; ${hint}`)
+}
+
+/** Returns the names of the containers that the lists on a network can name, by address. */
+function ownersAround({ reader, names }: ShowWorld, network: Network): ReadonlyMap<string, string> {
+  return new Map(
+    networksAround(reader, network)
+      .flatMap(({ id }) => referrers(reader, 'endpoint', 'network', id))
+      .flatMap((one) => addressesOfEndpoint(one).map((at) => [at, displayName(one.id, names)])),
+  )
+}
+
+interface Place {
+  readonly endpoint: Endpoint
+  readonly network: Network
+  readonly owners: ReadonlyMap<string, string>
+}
+
+/** Reads the groups that the rules use, so that the result is what the datapath enforces. */
+function matchesOf(world: ShowWorld, place: Place, peer: Peer): Matches | undefined {
+  const { reader } = world
+  const { endpoint, network, owners } = place
+  const membersOf = (id: string) => {
+    const group = reader.get('addressGroup', id)
+    return group === undefined ? [] : completeGroup(reader, group).addresses.toSorted(compare)
+  }
+  if (peer.kind === 'container')
+    return membersOf(peerGroupId(network, peer.name, peer.network)).map((address) => {
+      const name = owners.get(address)
+      return { address, ...(name !== undefined && { name }) }
+    })
+  if (peer.kind === 'host') {
+    const gateways = [...network.subnets, ...network.subnets6].flatMap((one) => one.gateway ?? [])
+    const addresses = [...gateways.map(addressOf), ...membersOf(hostGroupId(endpoint.host))]
+    return [...new Set(addresses)].map((address) => ({ address }))
+  }
+  if (peer.kind !== 'dns' || endpoint.host !== world.hostId) return undefined
+  const own = new Set(world.hostAddresses().map(addressOf))
+  return world.lookups
+    .resolvedBy(endpoint.id)
+    .filter(({ name }) => matchesName(peer.name, name))
+    .filter(({ address }) => mayOpen(peer.name, address, own.has(address)))
+    .map(({ address, name }) => ({ address, name }))
+    .reverse()
+}

@@ -1,0 +1,151 @@
+/** The record of traffic: name resolution, persistence, the flow log, and the filters of `midonet flows`. */
+import { mkdtempSync, readFileSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { setImmediate } from 'node:timers/promises'
+import test from 'ava'
+import { type FlowLine, limits } from '../../diagnostics/flows/history.ts'
+import { chooseFlows } from '../../diagnostics/flows/list.ts'
+import { FlowLog, limits as logLimits } from '../../diagnostics/flows/log.ts'
+import { TrafficRecord } from '../../diagnostics/flows/record.ts'
+import type { Denial } from '../../forwarder/observe/denials.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
+import { forwarderOf } from '../driver/forwarder-of.ts'
+import { worldOf } from './trace-world.ts'
+
+const folder = () => mkdtempSync(join(tmpdir(), 'midonet-flows-'))
+
+async function storeWithRule() {
+  const store = await openMemoryStore()
+  await store.transact((draft) => {
+    draft.put('chain', { id: 'c', name: 'shop' })
+    draft.put('rule', { id: 'r', chain: 'c', position: 7, action: { kind: 'drop' } })
+  })
+  return store
+}
+
+const denial = (n: number, more: Partial<Denial> = {}): Denial => ({
+  ...{ from: '', to: '', src: `192.0.2.${n % 250}`, dst: '10.0.0.2', protocol: 6, port: 1000 + n },
+  ...{ reason: 'rule-drop', by: 'r', isObserved: false, packets: 2, srcPort: 40_000 },
+  ...{ firstMs: Date.now() - 1000, lastMs: Date.now() },
+  ...more,
+})
+
+async function recordIn(stateDir: string, onDenied = (_: FlowLine, _packets: number) => {}) {
+  const store = await storeWithRule()
+  const world = worldOf(store, forwarderOf(store))
+  return new TrafficRecord({ stateDir, world: () => world, names: () => new Map(), onDenied })
+}
+
+test('denied traffic is reported with its cause, accumulates, and survives an agent restart', async (t) => {
+  const stateDir = folder()
+  const updates: number[] = []
+  const before = await recordIn(stateDir, (_, packets) => void updates.push(packets))
+  before.addDenials([denial(1)])
+  before.addDenials([denial(1, { packets: 3 }), denial(2, { lastMs: Date.now() + 5 })])
+  await before.list({})
+  before.close()
+  const [latest, first] = await (await recordIn(stateDir)).list({})
+  t.like(latest, { port: 1002, packets: 2, protocol: 'tcp' })
+  t.like(first, {
+    ...{ from: '192.0.2.1', to: '10.0.0.2', packets: 5, verdict: 'refused' },
+    cause: 'rule 7 of shop drops all remaining traffic',
+    causeCode: 'rule',
+  })
+  t.deepEqual(updates, [2, 3, 2])
+})
+
+test('a line waits for the name of a container that is starting', async (t) => {
+  const store = await storeWithRule()
+  const world = worldOf(store, forwarderOf(store))
+  const names = new Map<string, string>()
+  const traffic = new TrafficRecord({
+    ...{ stateDir: folder(), world: () => world, names: () => names, onDenied() {} },
+    namesSettled: () => setImmediate().then(() => void names.set('port', 'job')),
+  })
+  traffic.addDenials([denial(1, { from: 'port' })])
+  t.like(await traffic.list({}), [{ from: 'job' }])
+  traffic.close()
+})
+
+test('a file without cause codes, as release 472bb45 wrote it, is loaded', async (t) => {
+  const stateDir = folder()
+  const time = new Date().toISOString()
+  const flow = {
+    from: 'web',
+    to: 'db',
+    src: '10.0.0.1',
+    dst: '10.0.0.2',
+    protocol: 'tcp',
+    port: 22,
+    verdict: 'refused',
+    cause: 'a rule drops it',
+    packets: 9,
+    first: time,
+    last: time,
+  }
+  writeFileSync(join(stateDir, 'refused-traffic'), `${JSON.stringify(flow)}\n`)
+  t.deepEqual(await (await recordIn(stateDir)).list({}), [flow])
+})
+
+test('the number of stored entries is bounded', async (t) => {
+  const traffic = await recordIn(folder())
+  traffic.addDenials(Array.from({ length: limits.kept + 500 }, (_, n) => denial(n)))
+  t.is((await traffic.list({})).length, limits.kept)
+  traffic.close()
+})
+
+test('a connection is logged once, and again each minute', (t) => {
+  const file = join(folder(), 'flows.log')
+  let nowMs = 0
+  const log = new FlowLog(file, () => nowMs)
+  const flow: FlowLine = {
+    ...{ from: 'we"b\n', to: 'db', src: '10.0.0.1', dst: '10.0.0.2', protocol: 'tcp', port: 22 },
+    ...{ verdict: 'refused', cause: 'security group db accepts nothing', packets: 9 },
+    ...{ first: '2026-01-01T00:00:00.000Z', last: '2026-01-01T00:00:01.000Z' },
+  }
+  for (let n = 0; n < 10; n++) log.add(flow, 1)
+  nowMs = logLimits.againMs
+  log.add(flow, 1)
+  const lines = readFileSync(file, 'utf8').trim().split('\n')
+  t.deepEqual(
+    lines.map((line) => JSON.parse(line).packets),
+    [1, 10],
+  )
+  t.like(JSON.parse(lines[0] ?? ''), { from: 'we"b\n', to: 'db', port: 22, verdict: 'refused' })
+})
+
+const at = (second: number) => new Date(1_800_000_000_000 + 1000 * second).toISOString()
+const line = (second: number, more: Partial<FlowLine>): FlowLine => ({
+  ...{ from: 'web', to: 'db', src: '10.0.0.1', dst: '10.0.0.2', protocol: 'tcp', port: 80 },
+  ...{ verdict: 'passed', cause: '', packets: 1, first: at(0), last: at(second) },
+  ...more,
+})
+
+test('midonet flows filters by name, address, port, time and verdict', (t) => {
+  const denials = [line(3, { from: 'shop.2.abc', port: 22, verdict: 'refused' })]
+  const ports = (filter: Parameters<typeof chooseFlows>[2]) =>
+    chooseFlows([line(2, {})], denials, filter).map(({ port }) => port)
+  t.deepEqual(ports({}), [22, 80])
+  t.deepEqual(ports({ dropped: true }), [22])
+  t.deepEqual(ports({ from: 'shop' }), [22])
+  t.deepEqual(ports({ from: 'web' }), [80])
+  t.deepEqual(ports({ to: '10.0.0.2' }), [22, 80])
+  t.deepEqual(ports({ port: 80 }), [80])
+  t.deepEqual(ports({ since: Date.parse(at(3)) }), [22])
+})
+
+test('a connection has one line, with its latest verdict', (t) => {
+  const verdicts = (allowedAt: number, dropped: boolean) =>
+    chooseFlows(
+      [line(allowedAt, {})],
+      [
+        line(5, { verdict: 'refused', cause: 'new' }),
+        line(2, { verdict: 'refused', cause: 'old' }),
+      ],
+      { dropped },
+    ).map(({ verdict, cause }) => `${verdict} ${cause}`)
+  t.deepEqual(verdicts(4, false), ['refused new'])
+  t.deepEqual(verdicts(6, false), ['passed '])
+  t.deepEqual(verdicts(6, true), ['refused new'])
+})

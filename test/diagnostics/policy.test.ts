@@ -1,0 +1,310 @@
+/** The diagnostics of network policies: traces, denied lookups, the lines of flows, and their metrics. */
+import test, { type ExecutionContext } from 'ava'
+import { readSettings } from '../../agent/settings.ts'
+import { destinationText } from '../../api/inspect-text.ts'
+import type { Flow } from '../../api/inspect-view.ts'
+import { Client } from '../../cli/client.ts'
+import { describeChanges } from '../../diagnostics/events/describe.ts'
+import { describeLookup } from '../../diagnostics/flows/describe.ts'
+import { chooseFlows } from '../../diagnostics/flows/list.ts'
+import { PeerNames } from '../../diagnostics/flows/peer-name.ts'
+import { combineFlows } from '../../diagnostics/inspect/connections.ts'
+import { listInventory } from '../../diagnostics/inspect/inventory.ts'
+import { Metrics } from '../../diagnostics/status/metrics.ts'
+import { traceBetween } from '../../diagnostics/trace/between.ts'
+import { openDocker } from '../../driver/engine/docker.ts'
+import { putNames } from '../../driver/model/policy-peers.ts'
+import { reconcileServicePort } from '../../driver/service-port.ts'
+import { DeniedLookups, limits } from '../../policy/denied-lookups.ts'
+import type { JudgedQuery, ResolvedName } from '../../policy/dns/lookups.ts'
+import { dnsProxyPortId } from '../../topology/policy/dns-proxy.ts'
+import { isIngressChain } from '../../topology/policy/ids.ts'
+import { dnsProxyAddress } from '../../topology/policy/list.ts'
+import { openSession } from '../cli/bench.ts'
+import {
+  dockerId,
+  endpointBody,
+  hostId,
+  joinBody,
+  networkBody,
+  startAgent,
+} from '../driver/agent.ts'
+import { forwarderOf } from '../driver/forwarder-of.ts'
+import { directoryOf, worldOf } from './trace-world.ts'
+
+const [shop, app, db] = [dockerId(1), dockerId(11), dockerId(12)]
+const names = new Map([
+  [shop, 'shop'],
+  [app, 'app'],
+  [db, 'db'],
+])
+type Options = Readonly<Record<string, string>>
+
+/** Puts `app` (10.1.0.2) and `db` (10.1.0.3) on one network, with the options of their policies. */
+async function world(t: ExecutionContext, ofApp: Options, ofDb: Options = {}) {
+  const agent = await startAgent(t)
+  const { store } = agent
+  const must = async (name: string, body: object) => {
+    const { body: response } = await agent.call(`NetworkDriver.${name}`, body)
+    if (response?.Err !== undefined) throw new RangeError(String(response.Err))
+  }
+  const interfaces = [{ name: 'eth0', mtu: 1500, up: true, addresses: ['192.0.2.1/24'] }]
+  await store.transact((draft) => draft.put('host', { id: hostId, name: 'h', interfaces }))
+  await must('CreateNetwork', networkBody({ id: shop, subnet: '10.1.0.0/24' }))
+  for (const [id, address, given] of [
+    [app, '10.1.0.2/24', ofApp],
+    [db, '10.1.0.3/24', ofDb],
+  ] as const) {
+    const Options = {
+      ...Object.fromEntries(Object.entries(given).map(([key, one]) => [`org.midonet.${key}`, one])),
+      'com.docker.network.endpoint.dnsservers': [dnsProxyAddress],
+    }
+    await must('CreateEndpoint', { ...endpointBody(shop, id, address), Options })
+    await must('Join', { ...joinBody(shop, id), SandboxKey: `/var/run/docker/netns/${id}` })
+    await store.transact((draft) =>
+      putNames(draft, { id, host: hostId, names: [names.get(id) ?? ''] }),
+    )
+  }
+  // There is no uplink, so `db` is the next hop for all other addresses.
+  await store.transact((draft) => {
+    const { router = '', routerPort: port = '' } = draft.get('network', shop) ?? {}
+    const hop = { action: 'port', port, gateway: '10.1.0.3', weight: 100 } as const
+    draft.put('route', { id: 'default', router, src: '0.0.0.0/0', dst: '0.0.0.0/0', ...hop })
+  })
+  /** Traces from `app`, which has resolved `resolved`. No address is open, and `host` is where the trace runs. */
+  const trace = (to: string, resolved: readonly ResolvedName[] = [], host = hostId) => {
+    const lookups = {
+      resolvedBy: () => resolved,
+      namesOf: (_: string, at: string) =>
+        resolved.flatMap((one) => (one.address === at ? one.name : [])),
+    }
+    const seen = { ...worldOf(store, forwarderOf(store)), hostId: host }
+    return traceBetween(seen, { ...directoryOf(names), lookups }, { from: 'app', to })
+  }
+  return { ...agent, trace }
+}
+
+test('the first list that denies is the cause, and an allowed request has its entries', async (t) => {
+  const { trace } = await world(t, { egress: 'internet db:80-81' }, { ingress: 'internet app:80' })
+  t.is((await trace('db:82')).verdict, 'app cannot reach db:82: not in its egress list')
+  const denied = await trace('db:81')
+  t.like(denied, {
+    verdict: "app cannot reach db:81: not in the destination's ingress list",
+    notes: [],
+  })
+  t.regex(
+    denied.text,
+    /egress list of app: allowed by "db:80-81"\n.*\n.*of db: no entry matches in "internet app:80"/,
+  )
+  t.deepEqual((await trace('db:80')).entries, [
+    { direction: 'egress', entry: 'db:80-81' },
+    { direction: 'ingress', entry: 'app:80' },
+  ])
+})
+
+test('a member of a pool is judged at the load balancer', async (t) => {
+  const { trace, store } = await world(t, { ingress: 'app:80' }, { ingress: 'app:80' })
+  await store.transact((draft) => {
+    const up = { loadBalancer: 'lb', adminUp: true }
+    draft.put('loadBalancer', {
+      id: 'lb',
+      router: draft.get('network', shop)?.router ?? '',
+      adminUp: true,
+    })
+    draft.put('balancerPool', { id: 'p', ...up })
+    draft.put('poolMember', {
+      id: 'm',
+      pool: 'p',
+      address: '10.1.0.3',
+      port: 80,
+      weight: 1,
+      adminUp: true,
+    })
+    const vip = { address: '10.9.0.1', protocol: 'tcp', port: 80, persistence: 'none' } as const
+    draft.put('vip', { id: 'v', pool: 'p', ...up, ...vip })
+  })
+  const { text, notes } = await trace('10.9.0.1:80')
+  t.deepEqual(notes, ['Allowed by ingress entry "app:80".'])
+  t.regex(
+    text,
+    /ingress list: allowed by "app:80".*ingress list of db: already allowed at the load balancer/s,
+  )
+})
+
+test('a name that was not looked up is denied only if its address does not matter', async (t) => {
+  const { trace } = await world(t, { egress: 'api.example.com:443 44.0.0.0/8:22' })
+  t.like((await trace('example.com:22')).typedVerdict, { cause: { lookup: 'example.com' } })
+  t.is((await trace('api.example.com:80')).result, 'unreachable')
+  t.is((await trace('api.example.com:22')).result, 'unknown')
+  t.deepEqual((await trace('api.example.com:443')).entries, [
+    { direction: 'egress', entry: 'api.example.com:443' },
+  ])
+})
+
+test('a listed name whose address is not open has its own cause', async (t) => {
+  const { trace } = await world(t, { egress: '*.example.com:443' })
+  for (const [address, cause] of [
+    ['192.0.2.1', /"\*.example.com:443" never opens an address of the host/],
+    ['169.254.9.9', /never opens a reserved address/],
+    ['10.7.0.1', /is a wildcard, which never opens a private address/],
+    ['44.1.0.1', /only after the container has looked it up$/],
+  ] as const) {
+    const resolved = [{ name: 'a.example.com', address, expiresMs: 1 }]
+    for (const to of ['a.example.com', address]) {
+      t.regex((await trace(`${to}:443`, resolved)).verdict, cause)
+      t.regex((await trace(`${to}:80`, resolved)).verdict, /not in its egress list$/)
+    }
+  }
+})
+
+test('another host does not claim a denial that depends on lookups', async (t) => {
+  const { trace } = await world(t, { egress: '*.example.com:443' })
+  t.regex((await trace('44.1.0.1:443', [], 'other')).verdict, /lookups of app are not known here/)
+  for (const to of ['44.1.0.1:80', '10.7.0.1:443'])
+    t.is((await trace(to, [], 'other')).result, 'unreachable')
+})
+
+test('a query bypasses the egress list, but needs the proxy', async (t) => {
+  const { trace } = await world(t, { egress: 'none' })
+  t.regex((await trace(`${dnsProxyAddress}:53/udp`)).verdict, /: the DNS proxy is not running$/)
+})
+
+test('observe mode is noted, with a doubt if lookups are unknown', async (t) => {
+  const { trace } = await world(t, { egress: 'db.example.com:80', observe: 'true' })
+  t.like(await trace('db:80'), {
+    result: 'reachable',
+    notes: ['Without observe mode, the connection would be denied.'],
+  })
+  t.deepEqual((await trace('db:80', [], 'other')).notes, [
+    'Without observe mode, the connection may be denied.',
+  ])
+})
+
+const query = (name: string, more: Partial<JudgedQuery> = {}): JudgedQuery => ({
+  ...{ endpoint: app, name, verdict: 'denied' },
+  ...more,
+})
+
+test('denied lookups are combined by name, and only made-up names are aggregated', (t) => {
+  const denied = new DeniedLookups()
+  denied.add(query('example.com', { verdict: 'allowed' }), 0)
+  t.true(denied.isEmpty)
+  for (const nowMs of [0, 5]) denied.add(query('example.com.au'), nowMs)
+  denied.add(query('example.com.au.corp.example', { isIncidental: true }), 0)
+  t.deepEqual(denied.take(limits.waitMs - 1), [])
+  t.like(denied.take(limits.waitMs), [
+    { name: 'example.com.au', queries: 2, firstMs: 0, lastMs: 5 },
+    { name: '', queries: 1 },
+  ])
+  t.true(denied.isEmpty)
+})
+
+test('each container has a quota of denied names for each period', (t) => {
+  const denied = new DeniedLookups()
+  for (let n = 0; n < 1_000; n++) denied.add(query(`n${n}.example.com`), 0)
+  denied.add(query('other.example.com', { endpoint: db }), 0)
+  const taken = denied.take(0, true)
+  t.is(taken.length, limits.listed + 2)
+  t.like(taken.slice(-2), [
+    { name: '', queries: 1_000 - limits.listed },
+    { name: 'other.example.com' },
+  ])
+  for (const nowMs of [limits.periodMs - 1, limits.periodMs])
+    denied.add(query('late.example.com'), nowMs)
+  t.like(denied.take(0, true), [{ name: '' }, { name: 'late.example.com' }])
+})
+
+const lookupOf = (name: string) => ({
+  endpoint: app,
+  name,
+  isObserved: false,
+  queries: 1,
+  firstMs: 0,
+  lastMs: 0,
+})
+
+test('a container has ten names in the metrics, until it is removed', async (t) => {
+  const { store, call } = await world(t, { egress: 'none' })
+  const settings = readSettings({ MIDONET_DOCKER_SOCKET: '/nonexistent/docker.sock' })
+  const metrics = new Metrics(() => ({
+    settings,
+    docker: openDocker(settings.dockerSocket),
+    store,
+  }))
+  metrics.countLookups(Array.from({ length: 30 }, (_, n) => lookupOf(`n${n}.example.com`)))
+  const series = async () => (await metrics.text()).match(/^midonet_container_refused_lookups.*/gm)
+  t.is((await series())?.length, 11)
+  t.regex((await series())?.at(-1) ?? '', /name="",verdict="refused"\} 20$/)
+  await call('NetworkDriver.DeleteEndpoint', { NetworkID: shop, EndpointID: app })
+  t.is(await series(), null)
+})
+
+test('the name of a denied lookup does not pass for a container', async (t) => {
+  const { store } = await world(t, { egress: 'none' })
+  const naming = { reader: store, names, peers: new PeerNames(store, names) }
+  const [short, long] = ['db', 'db.example.com'].map((name) => ({
+    ...describeLookup(naming, lookupOf(name)),
+    ...{ packets: 1, first: '2026-01-01T00:00:00Z', last: '2026-01-01T00:00:00Z' },
+  }))
+  if (short === undefined || long === undefined) return t.fail()
+  t.deepEqual(chooseFlows([], [long], { to: 'db' }), [])
+  t.deepEqual(chooseFlows([], [long], { to: 'DB.example.com.' }), [long])
+  const inventory = listInventory(store, names, hostId)
+  t.like(combineFlows(inventory, [{ host: 'h', flows: [short] }]), [
+    { server: { type: 'outside' } },
+  ])
+})
+
+test("a connection between hosts keeps the names and entries of its client's host", async (t) => {
+  const inventory = listInventory((await world(t, {})).store, names, hostId)
+  const atServer: Flow = {
+    ...{ from: 'app', to: 'db', src: '10.1.0.2', dst: '10.1.0.3', protocol: 'tcp', port: 80 },
+    ...{ verdict: 'passed', cause: '', allowedBy: 'ingress entry "app"', packets: 1, last: '2' },
+  }
+  const allowedBy = `egress entry "a.example.com" and ${atServer.allowedBy}`
+  const dnsNames = ['a', 'b', 'c'].map((label) => `${label}.example.com`)
+  const reports = [
+    { host: 'h2', flows: [atServer] },
+    { host: 'h', flows: [{ ...atServer, allowedBy, dnsNames, last: '1' }] },
+  ]
+  for (const order of [reports, reports.toReversed()])
+    t.like(combineFlows(inventory, order), [{ allowedBy, dnsNames, last: '2' }])
+  t.is(destinationText({ to: 'db', dnsNames }), 'a.example.com or b.example.com or 1 more (db)')
+})
+
+test('the port of the DNS proxy is no container, network or event', async (t) => {
+  const { store } = await world(t, {})
+  const before = listInventory(store, names, hostId)
+  const events: unknown[] = []
+  store.watch(({ changes }) => void events.push(describeChanges(store, changes)))
+  const binding = { id: dnsProxyPortId(hostId), host: hostId, interface: 'midonet-dns' }
+  await reconcileServicePort(store, binding, true)
+  t.deepEqual(listInventory(store, names, hostId), before)
+  await reconcileServicePort(store, binding, false)
+  t.deepEqual(events, [[], []])
+})
+
+test('the CLI cannot change the objects of a list, and warns before it replaces one', async (t) => {
+  const { store, apiSocketPath: socketPath } = await world(t, {}, { ingress: 'app:80' })
+  const client = new Client({ socketPath })
+  t.teardown(() => client.close())
+  const messages: string[] = []
+  const { run } = openSession(client, false, { report: (message) => messages.push(message) })
+  const chain = store.list('chain').find(({ id }) => isIngressChain(id))?.id
+  const [rule, group] = [
+    store.list('rule').find((one) => one.chain === chain),
+    store.list('addressGroup')[0],
+  ]
+  const { revision } = store
+  for (const command of [
+    `chain ${chain} add rule type accept`,
+    `chain ${chain} set observe true`,
+    `chain ${chain} delete rule ${rule?.id}`,
+    `delete chain ${chain}`,
+    `ip-address-group ${group?.id} add ip address 10.1.0.9`,
+  ])
+    t.regex(await run(command), /belongs to a network policy and is read-only/, command)
+  t.is(store.revision, revision)
+  await run(`chain create name own; bridge ${shop} port ${db} set outfilter own`)
+  t.regex(messages.join('\n'), /replaces the network policy of container/)
+})

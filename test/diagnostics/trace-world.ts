@@ -1,0 +1,25 @@
+/** A trace world for tests without a kernel. Its host has no routes, and its containers' routes are not readable. */
+import type { Directory } from '../../diagnostics/trace/request.ts'
+import type { TraceWorld } from '../../diagnostics/trace/world.ts'
+import type { Forwarder } from '../../forwarder/forwarder.ts'
+import type { Names } from '../../text/names.ts'
+import type { Reader } from '../../topology/store/store.ts'
+
+export function worldOf(reader: Reader, forwarder: Forwarder): TraceWorld {
+  return {
+    reader,
+    hostId: reader.list('binding')[0]?.host ?? '',
+    roundTrip: async (...args) => forwarder.traceRoundTrip(...args),
+    host: () => ({
+      state: { uplinks: [], portMappings: [] },
+      environment: { closed: [], lan: [] },
+      route: () => ({ kind: 'none', error: 'ENETUNREACH' }),
+    }),
+    containerRoute: () => undefined,
+    firewall: async () => undefined,
+  }
+}
+
+export function directoryOf(names: Names): Directory {
+  return { names, findOther: async () => undefined }
+}

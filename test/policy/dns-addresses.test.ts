@@ -1,0 +1,56 @@
+/** The addresses that containers have resolved: their limit, and the file that passes them to the next agent. */
+import { appendFileSync, mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import test, { type ExecutionContext } from 'ava'
+import { formatIp } from '../../packet/address.ts'
+import { Addresses, type AddressWorker, limits } from '../../policy/dns/addresses.ts'
+
+function start(t: ExecutionContext, isConnected: (address: string) => boolean = () => false) {
+  const folder = mkdtempSync(join(tmpdir(), 'midonet-dns-'))
+  t.teardown(() => rmSync(folder, { recursive: true }))
+  const worker: AddressWorker = {
+    open: async () => {},
+    release: async (addresses) => addresses.map(({ address }) => !isConnected(address)),
+  }
+  const file = join(folder, 'addresses')
+  const open = () => {
+    const addresses = new Addresses(file, worker)
+    t.teardown(() => addresses.close())
+    return addresses
+  }
+  return { file, open }
+}
+
+const grant = (at: number) => [{ address: formatIp(0x2c01_0000 + at), ttlS: 0, groups: ['g'] }]
+
+test('the next agent reads the addresses, also after an interrupted write', async (t) => {
+  const { file, open } = start(t)
+  const first = open()
+  await first.add('a', 'one.test', grant(1))
+  await first.add('b', 'two.test', grant(2))
+  first.forget('b')
+  appendFileSync(file, '["a","44.1.0.9",["g"],[["cut')
+  const second = open()
+  t.deepEqual(second.members(), [{ port: 'a', group: 'g', address: '44.1.0.1' }])
+  await second.add('a', 'three.test', grant(3))
+  t.deepEqual(open().namesOf('a', '44.1.0.3'), ['three.test'])
+})
+
+test('a full table evicts the oldest idle addresses', async (t) => {
+  const addresses = start(t, (address) => address === '44.1.0.0').open()
+  for (let at = 0; at < limits.perEndpoint + 10; at++)
+    if (!(await addresses.add('a', 'x.test', grant(at)))) t.fail(`address ${at} was rejected`)
+  t.true(addresses.members().length <= limits.perEndpoint)
+  t.deepEqual(addresses.namesOf('a', '44.1.0.0'), ['x.test'])
+  t.deepEqual(addresses.namesOf('a', '44.1.0.1'), [])
+})
+
+test('a lookup fails if all addresses have connections, but only for that container', async (t) => {
+  const addresses = start(t, () => true).open()
+  for (let at = 0; at < limits.perEndpoint; at++) await addresses.add('a', 'x.test', grant(at))
+  t.false(await addresses.add('a', 'x.test', grant(limits.perEndpoint)))
+  t.deepEqual([...addresses.full], ['a'])
+  t.true(await addresses.add('a', 'x.test', grant(0)))
+  t.true(await addresses.add('b', 'x.test', grant(0)))
+})

@@ -1,0 +1,178 @@
+/** The DNS proxy's decisions and its parser, with real sockets to a mock upstream server on loopback. */
+import test, { type ExecutionContext } from 'ava'
+import dns from 'dns-packet'
+import type { Grant } from '../../policy/dns/addresses.ts'
+import type { JudgedQuery } from '../../policy/dns/lookups.ts'
+import { buildQuery, buildResponse, readAnswer, readQuery } from '../../policy/dns/message.ts'
+import { Resolver } from '../../policy/dns/resolver.ts'
+import { parseResolvConf, Upstream } from '../../policy/dns/upstream.ts'
+import { parseList } from '../../topology/policy/list.ts'
+import fc from '../fast-check.ts'
+import { MockUpstream, summarize } from '../lab/dns-upstream.ts'
+
+const records = {
+  'api.example.com': ['44.1.0.1'],
+  'www.example.org': { cname: 'edge.example.net' },
+  'edge.example.net': ['44.1.0.3'],
+  'inward.example.org': ['10.0.0.5', '127.0.0.1', '169.254.169.254', '44.9.9.9', '44.1.0.4'],
+  'intranet.example.com': ['10.0.0.5'],
+}
+const queryFor = (name: string, type: dns.RecordType = 'A') =>
+  dns.encode({ id: 7, flags: dns.RECURSION_DESIRED, questions: [{ name, type }] })
+
+async function start(t: ExecutionContext, list: string, observes = false) {
+  const upstream = new MockUpstream(records)
+  const port = await upstream.listen('127.0.0.1', 0)
+  t.teardown(() => upstream.close())
+  const opened: string[] = []
+  const judged: JudgedQuery[] = []
+  const confirmation: { result: true | Promise<boolean> } = { result: true }
+  const add = (_endpoint: string, _name: string, grants: readonly Grant[]) => {
+    opened.push(...grants.filter(({ groups }) => groups.length > 0).map(({ address }) => address))
+    return confirmation.result
+  }
+  const world = {
+    upstream: new Upstream(() => ({ servers: [{ address: '127.0.0.1', port }], search: [] })),
+    addresses: { add },
+    isHostAddress: (address: string) => address === '44.9.9.9',
+    report: (query: JudgedQuery) => void judged.push(query),
+  }
+  const resolver = new Resolver(world, 'e', { egress: parseList(list, 'egress'), observes }, 1500)
+  const ask = async (name: string, type?: dns.RecordType) =>
+    summarize((await resolver.respond(queryFor(name, type), 'udp')) ?? Buffer.alloc(0))
+  return { upstream, resolver, ask, opened, judged, confirmation }
+}
+
+test('a wildcard matches any depth, but neither its apex nor a longer label', async (t) => {
+  const { ask, upstream } = await start(t, '*.example.org:443')
+  for (const name of ['example.org', 'badexample.org', 'example.org.evil.test', 'A.b.Example.org'])
+    await ask(name)
+  t.deepEqual(upstream.names, ['a.b.example.org'])
+})
+
+test('the target of a CNAME is allowed only after its alias has been resolved', async (t) => {
+  const { ask, opened } = await start(t, 'www.example.org:443')
+  t.is((await ask('edge.example.net')).rcode, 'NXDOMAIN')
+  t.deepEqual((await ask('www.example.org')).addresses, ['44.1.0.3'])
+  t.deepEqual((await ask('edge.example.net')).addresses, ['44.1.0.3'])
+  t.deepEqual(opened, ['44.1.0.3', '44.1.0.3'])
+})
+
+test('an answer opens no local address, and a private one only for an exact name', async (t) => {
+  const { ask, opened } = await start(t, '*.example.org intranet.example.com')
+  await ask('inward.example.org')
+  t.deepEqual(opened.splice(0), ['44.1.0.4'])
+  await ask('intranet.example.com')
+  t.deepEqual(opened, ['10.0.0.5'])
+})
+
+test('records for other names and answers with another id open nothing', async (t) => {
+  const { ask, opened, upstream } = await start(t, 'api.example.com')
+  const record = (name: string, data: string) => ({ type: 'A', name, data }) as const
+  upstream.tamper = (response) => [
+    { ...response, id: (response.id ?? 0) ^ 1, answers: [record('api.example.com', '44.6.6.1')] },
+    { ...response, answers: [record('other.test', '44.6.6.2'), ...(response.answers ?? [])] },
+  ]
+  await ask('api.example.com')
+  t.deepEqual(opened, ['44.1.0.1'])
+})
+
+test('the answer waits for the datapath, and fails if the addresses cannot be opened', async (t) => {
+  const { ask, confirmation, opened } = await start(t, 'api.example.com')
+  const events: string[] = []
+  confirmation.result = (async () => {
+    while (opened.length === 0) await new Promise((next) => setTimeout(next, 20))
+    events.push('opened')
+    return true
+  })()
+  events.push((await ask('api.example.com')).rcode)
+  t.deepEqual(events, ['opened', 'NOERROR'])
+  confirmation.result = Promise.resolve(false)
+  t.like(await ask('api.example.com'), { rcode: 'SERVFAIL', addresses: [] })
+})
+
+test('observe mode resolves an unlisted name and reports it', async (t) => {
+  const { ask, judged, opened } = await start(t, 'none', true)
+  t.deepEqual((await ask('api.example.com')).addresses, ['44.1.0.1'])
+  t.deepEqual(judged, [{ endpoint: 'e', name: 'api.example.com', verdict: 'observed' }])
+  t.deepEqual(opened, [])
+})
+
+test('a label that contains a dot does not pass as a listed name', async (t) => {
+  const { resolver, upstream } = await start(t, 'api.example.com')
+  const query = queryFor('apiXexample.com')
+  query.write('.', query.indexOf('X'))
+  t.is(summarize((await resolver.respond(query, 'udp')) ?? Buffer.alloc(0)).rcode, 'NXDOMAIN')
+  t.deepEqual(upstream.names, [])
+})
+
+/** Messages with a few bytes replaced, cut at any point, and followed by arbitrary bytes. */
+function damaged(message: Buffer) {
+  const changes = fc.array(fc.tuple(fc.nat(message.length - 1), fc.nat(255)), { maxLength: 5 })
+  const cut = fc.oneof(fc.constant(message.length), fc.nat(message.length))
+  const tail = fc.oneof(fc.constant(new Uint8Array()), fc.uint8Array({ maxLength: 40 }))
+  return fc.tuple(changes, cut, tail).map(([replaced, size, more]) => {
+    const bytes = Buffer.from(message)
+    for (const [at, value] of replaced) bytes[at] = value
+    return Buffer.concat([bytes.subarray(0, size), more])
+  })
+}
+
+test('no query makes the proxy fail, or sends an unlisted name upstream', async (t) => {
+  const { resolver, upstream } = await start(t, 'api.example.com')
+  const queries = fc.oneof(
+    damaged(queryFor('api.example.com')),
+    damaged(buildQuery(7, 'api.example.com', 1, true)),
+    fc.uint8Array({ maxLength: 1_400 }).map((bytes) => Buffer.from(bytes)),
+  )
+  await fc.assert(
+    fc.asyncProperty(queries, async (query) => {
+      const response = await resolver.respond(query, 'udp')
+      if (response === undefined) return true
+      return response.length <= 1_232 && response.readUInt16BE(0) === query.readUInt16BE(0)
+    }),
+    { numRuns: 3_000 },
+  )
+  t.deepEqual(upstream.names, ['api.example.com'])
+})
+
+test('no answer makes the parser fail, or yields an address that it does not contain', (t) => {
+  const query = buildQuery(7, 'www.example.org', 1, true)
+  const asked = readQuery(query)
+  const answer = dns.encode({
+    id: 7,
+    type: 'response',
+    questions: [{ name: 'www.example.org', type: 'A' }],
+    answers: [
+      { type: 'CNAME', name: 'www.example.org', data: 'edge.example.net' },
+      { type: 'A', name: 'edge.example.net', data: '44.1.0.3' },
+    ],
+  })
+  let accepted = 0
+  fc.assert(
+    fc.property(damaged(answer), (bytes) => {
+      const read = readAnswer(bytes, query)
+      if (read === undefined || asked === undefined) return true
+      accepted += read.addresses.length
+      const response = buildResponse(asked, read, 512)
+      const isContained = ({ text }: { text: string }) =>
+        response.includes(Buffer.from(text.split('.').map(Number)))
+      return response.length <= 512 && read.addresses.every(isContained)
+    }),
+    { numRuns: 20_000 },
+  )
+  t.true(accepted > 0)
+})
+
+test('resolv.conf is read as the C library reads it, without the proxy itself', (t) => {
+  const text =
+    '# comment\r\nnameserver 169.254.0.53\nnameserver\t10.0.0.1 ; main\r\nnameserver bad\n' +
+    'domain a.test\nsearch B.test. c.test\nnameserver ::1'
+  t.deepEqual(parseResolvConf(text), {
+    servers: [
+      { address: '10.0.0.1', port: 53 },
+      { address: '::1', port: 53 },
+    ],
+    search: ['b.test', 'c.test'],
+  })
+})

@@ -1,0 +1,455 @@
+/** The record of observe mode, and the output of `midonet policy`. */
+import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import test, { type ExecutionContext } from 'ava'
+import { formatPolicies, formatSuggestion } from '../../cli/midonet/policy-view.ts'
+import { ensurePeerGroup } from '../../driver/model/policy-peers.ts'
+import { poolId, vipId } from '../../driver/model/service-ids.ts'
+import type { Tuple } from '../../forwarder/observe/one-way.ts'
+import type { RoundTrip } from '../../forwarder/observe/round-trip.ts'
+import type { JudgedQuery, ResolvedName } from '../../policy/dns/lookups.ts'
+import { policyHandlers } from '../../policy/handlers.ts'
+import { isListableName, limits } from '../../policy/observe/observation.ts'
+import { Observations, observationsMax } from '../../policy/observe/observations.ts'
+import { Observer, limits as observerLimits } from '../../policy/observe/observer.ts'
+import { serviceOf } from '../../policy/observe/service-name.ts'
+import { Recent } from '../../policy/recent.ts'
+import { lookUpNames } from '../../text/names.ts'
+import type { Endpoint } from '../../topology/model.ts'
+import { parseList } from '../../topology/policy/list.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
+import type { Draft } from '../../topology/store/store.ts'
+import fc from '../fast-check.ts'
+
+const shortId = '0123456789ab'
+const task = 'x'.repeat(25)
+
+for (const [network, names, expected] of [
+  ['shop_default', `shop-app-2 web app ${shortId}`, { name: 'app', networkKey: 'default' }],
+  ['my_shop_db_net', `my_shop_a-1_1 ${shortId} a-1`, { name: 'a-1', networkKey: 'db_net' }],
+  ['shared', `shop-app-1 web app ${shortId}`, { name: 'app' }],
+  ['shop_default', `fixed app ${shortId}`, { name: 'app' }],
+  ['shop_default', `shop_app.1.${task} app shop_app`, { name: 'app', networkKey: 'default' }],
+  ['net', `box ${shortId} hostname`, { name: 'box' }],
+  ['shop_default', `shop-app-1 ${shortId}`, { name: 'shop-app-1' }],
+  [
+    'shop_default',
+    `shop-job-run-${shortId} ${shortId}`,
+    { name: 'job', networkKey: 'default', lacksAlias: true },
+  ],
+] as const)
+  test(`the service of ${names} on ${network}`, (t) => {
+    t.deepEqual(serviceOf(names.split(' '), network), expected)
+  })
+
+function temporaryFolder(t: ExecutionContext): string {
+  const folder = mkdtempSync(join(tmpdir(), 'midonet-observations-'))
+  t.teardown(() => rmSync(folder, { recursive: true }))
+  return folder
+}
+
+/** The container with id `N` has the address 10.1.0.N. */
+function putContainer(draft: Draft, id: string, more: Partial<Endpoint> = {}): void {
+  const { host = 'h1' } = more
+  draft.put('port', { id, kind: 'bridge', bridge: 'n', adminUp: true })
+  draft.put('binding', { id, host, interface: `mn${id}` })
+  draft.put('endpoint', {
+    ...{ id, network: 'n', host, mac: `02:00:00:00:00:0${id}`, address: `10.1.0.${id}/24` },
+    ...{ publications: [], sandbox: `/run/${id}`, policy: { observes: true }, ...more },
+  })
+}
+
+function putNames(draft: Draft, id: string, service: string): void {
+  draft.put('dockerName', { id, host: 'h1', names: [`shop-${service}-${id}`, service, shortId] })
+}
+
+/** A host with the observed services app (2) and db (3). */
+async function hostOf(t: ExecutionContext) {
+  const store = await openMemoryStore()
+  await store.transact((draft) => {
+    draft.put('host', { id: 'h1', name: 'h1' })
+    draft.put('bridge', { id: 'n', adminUp: true })
+    draft.put('network', {
+      ...{ id: 'n', bridge: 'n', internal: false, ownsBridge: true, gatewayMode: 'virtual' },
+      ...{ mtu: 1500, options: {}, subnets6: [] },
+      subnets: [{ subnet: '10.1.0.0/24', gateway: '10.1.0.1/24' }],
+    })
+    draft.put('dockerName', { id: 'n', host: 'h1', names: ['shop_default'] })
+    for (const [id, service] of Object.entries({ 2: 'app', 3: 'db' })) {
+      putContainer(draft, id)
+      putNames(draft, id, service)
+    }
+  })
+  const state = { nowMs: 0, completeMs: Number.POSITIVE_INFINITY, nextId: 0 }
+  const resolved: ResolvedName[] = []
+  let report = (_: JudgedQuery) => {}
+  const lookups = {
+    resolvedBy: (id: string) => (id === '2' ? resolved : []),
+    namesOf: (id: string, at: string) =>
+      lookups.resolvedBy(id).flatMap(({ name, address }) => (address === at ? name : [])),
+    watch(listener: typeof report) {
+      report = listener
+      return () => {}
+    },
+  }
+  const recent = new Recent(store, lookups)
+  store.watch(({ changes }) => recent.apply(changes))
+  const parts = { hostId: 'h1', lookups, hostAddresses: () => ['44.9.0.1/24'] }
+  const readTraffic = async () => state.completeMs
+  const settings = { ...parts, store, recent, readTraffic, now: () => state.nowMs }
+  const running: Observer[] = []
+  t.teardown(() => running.forEach((one) => void one.close()))
+  const folder = temporaryFolder(t)
+  let observer = new Observer({ ...settings, folder })
+  running.push(observer)
+  const names = lookUpNames(
+    (id) => recent.names(id)[0],
+    () => [],
+  )
+  const api = policyHandlers(
+    async () => ({ ...parts, reader: store, observer }),
+    async () => names,
+  )
+  const suggest = () => api.suggest('shop_default')
+  /** Reports a connection, and returns a function that reports more of its packets. */
+  const send = (from: string, sent: Tuple, end: Partial<RoundTrip>, ...steps: string[]) => {
+    // The observer reads only the codes of a trace.
+    const trip = { there: { typedSteps: steps.map((code) => ({ code })) }, ...end } as RoundTrip
+    const packets = { id: state.nextId++, packets: 1, firstMs: 0, lastMs: 0 }
+    observer.addConnections([{ ...packets, route: { from, sent, trip } }])
+    return () => observer.addConnections([packets])
+  }
+  return {
+    ...{ store, state, resolved, folder, api, suggest, send },
+    service: async (name: string) => (await suggest()).services.find((one) => one.name === name),
+    restart() {
+      observer.close()
+      observer = new Observer({ ...settings, folder })
+      running[0] = observer
+    },
+    lookUp(name: string, address?: string, more: Partial<JudgedQuery> = {}) {
+      report({ endpoint: '2', name, verdict: 'allowed', ...more })
+      if (address !== undefined) resolved.push({ name, address, expiresMs: 0 })
+    },
+    /** Reports a connection between container ids or addresses. `more` applies to the received packet. */
+    connect(from: string, to: string, dstPort: number, more: Partial<Tuple> = {}) {
+      const addressOf = (one: string) => (one.length === 1 ? `10.1.0.${one}` : one)
+      const sent = { protocol: 6, src: addressOf(from), dst: addressOf(to), srcPort: 9, dstPort }
+      const received = { ...sent, ...more }
+      return send(from, { ...sent, protocol: received.protocol }, { receiver: to, received })
+    },
+  }
+}
+
+test('a suggestion is a Compose file with the observed connections', async (t) => {
+  const host = await hostOf(t)
+  host.lookUp('api.example.com', '44.1.0.1')
+  host.connect('2', '169.254.0.53', 53, { protocol: 17 })
+  host.connect('2', '44.1.0.1', 443)
+  host.connect('2', '3', 5432)
+  host.connect('2', '44.9.0.1', 514, { protocol: 17 })
+  host.connect('2001:db8::7', '2', 8080, { dstPort: 80 })
+  host.state.nowMs = 300_000
+  t.is(
+    formatSuggestion(await host.suggest()),
+    `# Network shop_default on host h1, observed for 5 min
+# between 1970-01-01 00:00:00 and 1970-01-01 00:05:00 UTC.
+# No records were lost.
+# Review the lists. To enforce them, also remove org.midonet.observe.
+services:
+  app:
+    # To allow all clients instead of only the observed ones: any:80
+    dns: 169.254.0.53
+    networks:
+      default:
+        driver_opts:
+          org.midonet.ingress: "[2001:db8::7]:80"
+          org.midonet.egress: host:514/udp db:5432 api.example.com:443
+  db:
+    dns: 169.254.0.53
+    networks:
+      default:
+        driver_opts:
+          org.midonet.ingress: app:5432
+          org.midonet.egress: none`,
+  )
+})
+
+test('a wildcard is only a comment, and a lookup without a connection opens no port', async (t) => {
+  const host = await hostOf(t)
+  for (const [at, label] of ['a', 'b', 'c'].entries()) {
+    host.lookUp(`${label}.cdn.example`, `44.1.0.${at}`)
+    host.connect('2', `44.1.0.${at}`, 443)
+  }
+  host.lookUp('_mongodb._tcp.example.org')
+  host.lookUp('a.cdn.example.corp.example')
+  host.lookUp('1.0.1.44.in-addr.arpa', undefined, { isIncidental: true })
+  const app = await host.service('app')
+  t.is(
+    app?.egress.join(' '),
+    'a.cdn.example:443 b.cdn.example:443 c.cdn.example:443 _mongodb._tcp.example.org/icmp',
+  )
+  t.like(app?.notes, [{ code: 'lookup-only' }, { code: 'wildcard' }])
+  t.regex(formatSuggestion(await host.suggest()), /# .*: \*\.cdn\.example:443\n.*>-\n +a\.cdn/s)
+})
+
+test('a name that a container has chosen cannot widen a list', async (t) => {
+  const host = await hostOf(t)
+  const names = [
+    '*.com',
+    'any',
+    'db',
+    '0.0.0.0/0',
+    '1.2.3.4',
+    'a.b any',
+    'a.b,any',
+    'a.b\n#',
+    'a.b:1-9',
+  ]
+  for (const name of names) host.lookUp(name, '44.1.0.1')
+  host.connect('2', '44.1.0.1', 443)
+  // An answer never opens a link-local address.
+  host.lookUp('inward.example', '169.254.1.1')
+  host.connect('2', '169.254.1.1', 80)
+  const app = await host.service('app')
+  t.deepEqual(app?.egress, ['44.1.0.1:443', '169.254.1.1:80', 'inward.example/icmp'])
+  t.like(app?.notes, [{ code: 'unlisted-name' }, { code: 'server-address' }])
+})
+
+test('a listable name is one plain entry', (t) => {
+  const unit = fc.constantFrom(...'aaabb11...-_*:/@#$+, "\n\u00e4')
+  fc.assert(
+    fc.property(fc.string({ unit, maxLength: 6 }), (name) => {
+      if (!isListableName(name)) return
+      t.regex(name, /^[\w-]+(\.[\w-]+)+$/)
+      t.deepEqual(parseList(`${name}:80`, 'egress'), [`${name}:80`])
+    }),
+    { numRuns: 3_000, examples: [['a.b']] },
+  )
+})
+
+test('many clients of a port are merged, but destinations are not', async (t) => {
+  const host = await hostOf(t)
+  for (let n = 1; n <= limits.clients + 3; n++) {
+    host.connect(`44.1.0.${n}`, '2', 80)
+    // These are public addresses, but they are on the host's link.
+    host.connect(`44.9.0.${n + 1}`, '2', 81)
+    if (n <= limits.clients) host.connect(`44.1.0.${n}`, '3', 80)
+    host.connect('3', `44.1.0.${n}`, 443)
+  }
+  for (const port of [80, 81]) host.connect('192.168.0.9', '2', port)
+  host.connect('3', '2', 81)
+  t.deepEqual((await host.service('app'))?.ingress, ['any:81', 'internet:80', '192.168.0.9:80'])
+  const db = await host.service('db')
+  t.deepEqual([db?.ingress.length, db?.egress.length], [limits.clients, limits.clients + 4])
+})
+
+test('a list that would be too long is cut to a valid one, with a warning', async (t) => {
+  const host = await hostOf(t)
+  for (let port = 1; port <= 300; port++) host.connect('3', '44.1.0.1', port)
+  for (let n = 0; n < 100; n++) host.lookUp(`${'x'.repeat(60)}${n}.example`)
+  const { services, isComplete } = await host.suggest()
+  t.false(isComplete)
+  t.is(services[1]?.egress.length, limits.perService)
+  for (const { driverOpts, egress, notes } of services) {
+    t.deepEqual(parseList(driverOpts['org.midonet.egress'] ?? '', 'egress'), [...egress])
+    t.is(notes[0]?.code, 'full')
+  }
+})
+
+test('a connection waits for the names of its containers, but not forever', async (t) => {
+  const host = await hostOf(t)
+  await host.store.transact((draft) => {
+    for (const id of ['4', '5']) putContainer(draft, id)
+  })
+  for (const id of ['4', '5']) host.connect(id, '3', 5432)
+  t.like(await host.suggest(), { isComplete: false, notes: [{ code: 'waiting' }] })
+  await host.store.transact((draft) => putNames(draft, '4', 'app'))
+  t.like(await host.service('app'), { egress: ['db:5432'] })
+  host.state.nowMs += observerLimits.nameMs
+  t.like(await host.suggest(), { isComplete: false, notes: [{ code: 'unnamed' }] })
+  t.deepEqual((await host.service('db'))?.ingress, ['app:5432', '10.1.0.5:5432'])
+})
+
+test('a container on another host is a peer, but gets no lists', async (t) => {
+  const host = await hostOf(t)
+  await host.store.transact((draft) => {
+    draft.put('host', { id: 'h2', name: 'h2' })
+    putContainer(draft, '4', { host: 'h2' })
+    putNames(draft, '4', 'remote')
+  })
+  host.connect('10.1.0.4', '3', 5432)
+  host.connect('2', '4', 80)
+  const { services, notes } = await host.suggest()
+  t.like(services, [{ egress: ['remote:80'] }, { ingress: ['remote:5432'] }])
+  t.deepEqual([services.length, notes.map(({ code }) => code)], [2, ['one-host']])
+})
+
+test('the VIP of a Swarm service has its name, and hairpin NAT does not hide the client', async (t) => {
+  const host = await hostOf(t)
+  await host.store.transact((draft) => {
+    const [network, pool] = [draft.get('network', 'n'), poolId('service', 'n')]
+    if (network !== undefined) draft.put('network', { ...network, swarm: true })
+    draft.put('loadBalancer', { id: 'lb', adminUp: true })
+    draft.put('balancerPool', { id: pool, loadBalancer: 'lb', adminUp: true, peerNames: ['db'] })
+    draft.put('vip', {
+      ...{ id: vipId(pool, 'tcp'), loadBalancer: 'lb', pool, adminUp: true },
+      ...{ address: '10.1.0.9', protocol: 'tcp', port: 0, persistence: 'none' },
+    })
+  })
+  const sent = { protocol: 6, src: '10.1.0.2', dst: '10.1.0.9', srcPort: 9, dstPort: 5432 }
+  const received = { ...sent, src: '10.1.0.1', dst: '10.1.0.3' }
+  host.send('2', sent, { receiver: '3', received }, 'balance-new')
+  host.send(
+    'uplink',
+    { ...received, dstPort: 22 },
+    { receiver: '3', received: { ...received, dstPort: 22 } },
+  )
+  t.like((await host.suggest()).services, [
+    { egress: ['db:5432'] },
+    { ingress: ['host:22', 'app:5432'] },
+  ])
+})
+
+test('the record outlives containers and the agent, and counts only their time', async (t) => {
+  const host = await hostOf(t)
+  host.lookUp('api.example.com', '44.1.0.1')
+  host.state.nowMs = 10_000
+  await host.store.transact((draft) => {
+    for (const id of ['2', '3'])
+      for (const kind of ['dockerName', 'endpoint', 'binding', 'port'] as const)
+        draft.delete(kind, id)
+  })
+  host.resolved.length = 0
+  host.connect('2', '44.1.0.1', 443)
+  host.connect('2', '3', 5432)
+  host.state.nowMs = 99_000
+  const before = await host.suggest()
+  t.like(before, {
+    observedSeconds: 10,
+    services: [{ egress: ['db:5432', 'api.example.com:443'] }],
+  })
+  host.restart()
+  t.deepEqual(await host.suggest(), before)
+  await host.api.reset('shop_default')
+  t.deepEqual(readdirSync(host.folder), [])
+  await t.throwsAsync(host.suggest(), {
+    code: 'NOT_FOUND',
+    message: /has run in observe mode; set/,
+  })
+  await t.throwsAsync(host.api.suggest('default'), { message: /did you mean shop_default\?/ })
+})
+
+test('an open connection is recorded again after a reset, and with each new name', async (t) => {
+  const host = await hostOf(t)
+  host.lookUp('a.example', '44.1.0.1')
+  const sendMore = host.connect('2', '44.1.0.1', 443)
+  host.connect('2', '3', 22)
+  await host.api.reset('shop_default')
+  t.deepEqual((await host.service('app'))?.egress, [])
+  host.lookUp('b.example', '44.1.0.1')
+  sendMore()
+  t.deepEqual((await host.service('app'))?.egress, ['a.example:443', 'b.example:443'])
+})
+
+test('only a loss during the observation makes it incomplete', async (t) => {
+  const host = await hostOf(t)
+  const losses = async () => (await host.suggest()).notes.map(({ code }) => code)
+  Object.assign(host.state, { nowMs: 5_000, completeMs: 6_000 })
+  t.deepEqual(await losses(), [])
+  host.state.completeMs = 4_000
+  t.deepEqual(await losses(), ['overload'])
+  t.deepEqual(
+    [...(new Observations(host.folder).list()[0]?.losses ?? [])],
+    ['overload', 'agent-killed'],
+  )
+  host.state.completeMs = Number.POSITIVE_INFINITY
+  host.restart()
+  t.deepEqual(await losses(), ['overload'])
+  host.state.completeMs = 0
+  t.deepEqual(await losses(), ['overload', 'no-sensor'])
+})
+
+test('malformed files and entries are skipped', async (t) => {
+  const host = await hostOf(t)
+  host.connect('2', '3', 5432)
+  await host.suggest()
+  const path = join(host.folder, readdirSync(host.folder)[0] ?? '')
+  writeFileSync(path, readFileSync(path, 'utf8').replace('"db:5432"', '"*.com",7,"a b","db:1"'))
+  writeFileSync(join(host.folder, 'cut'), '{"network":')
+  writeFileSync(join(host.folder, 'null'), 'null')
+  const read = new Observations(host.folder).list()
+  t.deepEqual(
+    read.map(({ services }) => [...(services.get('app')?.egress ?? [])]),
+    [['db:1']],
+  )
+})
+
+test('the numbers of observations, services and entries are bounded', (t) => {
+  const folder = temporaryFolder(t)
+  const all = new Observations(folder)
+  for (let n = 0; n < observationsMax; n++)
+    Object.assign(all.open(`n${n}`, n) ?? {}, { isRunning: n !== 7 })
+  all.save()
+  const last = all.open('last', 99)
+  if (last === undefined) return t.fail('an observation that has ended must make room')
+  last.isRunning = true
+  t.deepEqual([all.get('n7'), all.open('more', 99)], [undefined, undefined])
+  all.save()
+  t.is(readdirSync(folder).length, observationsMax)
+  for (let n = 0; n <= limits.services; n++) {
+    const service = last.service(`s${n}`)
+    for (let name = 0; service && name < 40; name++) last.addLookup(service, `n${name}.example`)
+  }
+  const entries = [...last.services.values()].reduce((sum, { lookups }) => sum + lookups.size, 0)
+  t.deepEqual([last.services.size, entries], [limits.services, limits.perNetwork])
+  t.true(last.losses.has('network-full'))
+})
+
+test('show lists what each entry matches', async (t) => {
+  const host = await hostOf(t)
+  const egress = [
+    'db:5432',
+    'cahce:6379',
+    '*.example.com:443',
+    'a.example:80',
+    '10.9.0.0/16',
+    'host',
+  ]
+  await host.store.transact((draft) => {
+    const [app, db, network] = [
+      draft.get('endpoint', '2'),
+      draft.get('endpoint', '3'),
+      draft.get('network', 'n'),
+    ]
+    if (!app || !db || !network) return
+    draft.put('endpoint', { ...app, policy: { egress } })
+    draft.put('endpoint', { ...db, policy: { ingress: [], observes: true } })
+    ensurePeerGroup(draft, network, { kind: 'container', name: 'db', network: undefined })
+  })
+  host.lookUp('api.example.com', '44.1.0.1')
+  // A wildcard does not open a private address.
+  host.lookUp('lan.example.com', '192.168.0.1')
+  t.is(
+    formatPolicies(await host.api.show('shop_default')),
+    `shop-app-2 on shop_default: enforced
+  ingress  (no list)          everything
+  egress   db:5432            10.1.0.3 (shop-db-3)
+           cahce:6379         no running container has this name
+           *.example.com:443  44.1.0.1 (api.example.com)
+           a.example:80       no address yet
+           10.9.0.0/16        this subnet
+           host               10.1.0.1
+
+shop-db-3 on shop_default: observe mode, nothing is denied
+  ingress  none       nothing
+  egress   (no list)  everything`,
+  )
+  for (const name of ['db', 'shop-db-3'])
+    t.deepEqual(
+      (await host.api.show(name)).map(({ container }) => container),
+      ['shop-db-3'],
+    )
+  await t.throwsAsync(host.api.show('shop-bd-3'), { code: 'NOT_FOUND', message: /mean shop-db-3/ })
+})
