@@ -3,7 +3,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import createDebug from 'debug'
 import { limits as callLimits } from '../../driver/context.ts'
-import { changeMac } from '../../driver/model/endpoint.ts'
+import { changeMac } from '../../driver/model/endpoint/endpoint.ts'
 import type { SharedFact } from '../../forwarder/sharing.ts'
 import { formatMac } from '../../packet/address.ts'
 import type { ChangedMac } from '../../simulator/walk/effect.ts'

@@ -1,6 +1,6 @@
 /**
  * `midonet network create` and `attach`. They create the Docker network of a multi-host network on this host, with
- * the flags that Docker must know. The driver validates the result (driver/model/attach.ts).
+ * the flags that Docker must know. The driver validates the result (driver/model/network/attach.ts).
  */
 import { basename } from 'node:path'
 import type { Command } from 'commander'

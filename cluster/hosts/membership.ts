@@ -4,7 +4,7 @@
  */
 import createDebug from 'debug'
 import type { Links } from '../../datapath/link.ts'
-import { lostGroups, renewGroups } from '../../driver/model/security-group.ts'
+import { lostGroups, renewGroups } from '../../driver/model/policy/security-group.ts'
 import { Poller } from '../../driver/poller.ts'
 import { isContainerLink } from '../../gateway/host/interface.ts'
 import { errorMessage } from '../../text/error.ts'

@@ -17,7 +17,7 @@ import {
   type WriteBackPlan,
   writeBackSteps,
   writeShares,
-} from '../../driver/model/write-back.ts'
+} from '../../driver/recovery/write-back.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { StoreError } from '../../topology/error.ts'

@@ -1,6 +1,6 @@
 /** Deny reasons: the security group, rule, route or pool that is responsible for dropping a packet. */
 
-import { isHoldChain } from '../../driver/model/label-hold.ts'
+import { isHoldChain } from '../../driver/model/policy/label-hold.ts'
 import type { HostDrop } from '../../gateway/host/trace.ts'
 import { internalRuleName } from '../../gateway/uplink/uplink-rule.ts'
 import {

@@ -11,8 +11,8 @@ import type {
   NetworkSummary,
   PoolSummary,
 } from '../../api/inspect-view.ts'
-import { portBindingsOf } from '../../driver/model/port-binding.ts'
-import { isOfService } from '../../driver/model/service.ts'
+import { portBindingsOf } from '../../driver/model/ports/port-binding.ts'
+import { isOfService } from '../../driver/model/swarm/service.ts'
 import { networkEgress } from '../../gateway/uplink/egress.ts'
 import { displayName, type Names } from '../../text/names.ts'
 import { addressOf, canonicalAddress, withPort } from '../../topology/cidr.ts'

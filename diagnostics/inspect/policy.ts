@@ -1,6 +1,6 @@
 /** The policy in force on a port or network. It is read from the chains that packets traverse. */
 import type { Bandwidth, EndpointDetails, PolicyRule } from '../../api/inspect-view.ts'
-import { isHoldChain } from '../../driver/model/label-hold.ts'
+import { isHoldChain } from '../../driver/model/policy/label-hold.ts'
 import { chainOf, listDirectionOf } from '../../policy/decision.ts'
 import type { Names } from '../../text/names.ts'
 import { groupBy } from '../../topology/group-by.ts'

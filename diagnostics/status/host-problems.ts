@@ -1,7 +1,7 @@
 /** Detection of problems in the host's own interfaces and routes, and in the paths to other hosts. */
 
 import { underlayAddress } from '../../agent/host/underlay.ts'
-import { findOverlaps, type TakenSpace } from '../../driver/model/subnet.ts'
+import { findOverlaps, type TakenSpace } from '../../driver/model/network/subnet.ts'
 import type { PathStatus } from '../../forwarder/path-probe.ts'
 import { displayName, type Names } from '../../text/names.ts'
 import type { Problem } from '../../text/problem/index.ts'

@@ -5,7 +5,7 @@ import type { Endpoint } from '../../topology/model.ts'
 import type { Store } from '../../topology/store/store.ts'
 import type { DockerView } from '../engine/docker.ts'
 import { within } from '../error.ts'
-import { portBindingsOf, reportsPorts } from '../model/port-binding.ts'
+import { portBindingsOf, reportsPorts } from '../model/ports/port-binding.ts'
 import { replacePorts } from './json-edit.ts'
 
 const log = createDebug('midonet:proxy')

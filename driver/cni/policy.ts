@@ -13,8 +13,8 @@ import {
   type Policy,
 } from '../../topology/policy/list.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import { checkPolicy } from '../model/policy.ts'
-import { needsDnsProxy } from '../model/policy-dns.ts'
+import { needsDnsProxy } from '../model/policy/dns.ts'
+import { checkPolicy } from '../model/policy/policy.ts'
 import { CniError } from './error.ts'
 import { type CniConfig, policyOf } from './request.ts'
 

@@ -15,10 +15,10 @@ import {
 } from '../../topology/schema/field.ts'
 import { burstKbMin } from '../../topology/schema/qos.ts'
 import { DriverError } from '../error.ts'
-import { readBoolean } from '../model/docker-option.ts'
-import { groupsKey, readAllowedAddresses } from '../model/options.ts'
-import { readPolicy } from '../model/policy-options.ts'
-import { type Rate, type Rates, readRate } from '../model/rate.ts'
+import { type Rate, type Rates, readRate } from '../model/endpoint/rate.ts'
+import { readBoolean } from '../model/options/docker-option.ts'
+import { groupsKey, readAllowedAddresses } from '../model/options/options.ts'
+import { readPolicy } from '../model/policy/options.ts'
 import { CniError } from './error.ts'
 
 /** Kubernetes has no setting for the burst, so its runtimes send the largest 32-bit number. */

@@ -9,7 +9,7 @@ import type { DockerName, Network } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { DriverContext } from '../context.ts'
 import type { DockerView } from '../engine/docker.ts'
-import { isNearPolicy, networksAround } from '../model/policy-peers.ts'
+import { isNearPolicy, networksAround } from '../model/policy/peers.ts'
 import { readStoredContainer } from './container-names.ts'
 import { namesToStore } from './registry.ts'
 

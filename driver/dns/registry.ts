@@ -6,8 +6,8 @@ import { isDeepStrictEqual } from 'node:util'
 import type { DockerName, Network } from '../../topology/model.ts'
 import type { Reader, Store } from '../../topology/store/store.ts'
 import type { DockerContainer } from '../engine/docker.ts'
-import { balancedNetworks } from '../model/balancer.ts'
-import { isNearPolicy, putNames } from '../model/policy-peers.ts'
+import { balancedNetworks } from '../model/network/balancer.ts'
+import { isNearPolicy, putNames } from '../model/policy/peers.ts'
 import type { NamedContainer } from './container-names.ts'
 import type { HostEntry } from './hosts-file.ts'
 
@@ -43,7 +43,7 @@ export function sharedNetworks({ store, host }: HostContext): readonly Network[]
   return networks.filter((one) => one.host === host && elsewhere.has(one.bridge))
 }
 
-/** Returns this host's networks to which another host could attach by name (driver/model/attach.ts). */
+/** Returns this host's networks to which another host could attach by name (driver/model/network/attach.ts). */
 export function attachableNetworks({ store, host }: HostContext): readonly Network[] {
   if (store.list('host').length < 2) return []
   return store.list('network').filter((one) => isEngineNetwork(one) && one.host === host)

@@ -10,18 +10,18 @@ import { LinkError, type Links } from '../../datapath/link.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
 import { type DriverContext, limits, settle } from '../context.ts'
-import { interfacePrefixOf } from '../model/docker-option.ts'
 import {
   bindEndpoint,
   linkNames,
   requireEndpoint,
   requireNetwork,
   unbindEndpoint,
-} from '../model/endpoint.ts'
-import { gatewaysFor, siblingRoutes } from '../model/network.ts'
-import { checkDnsServer } from '../model/policy-dns.ts'
-import { putNames } from '../model/policy-peers.ts'
-import { leaveEndpoint } from '../model/port-handover.ts'
+} from '../model/endpoint/endpoint.ts'
+import { gatewaysFor, siblingRoutes } from '../model/network/network.ts'
+import { interfacePrefixOf } from '../model/options/docker-option.ts'
+import { checkDnsServer } from '../model/policy/dns.ts'
+import { putNames } from '../model/policy/peers.ts'
+import { leaveEndpoint } from '../model/ports/port-handover.ts'
 import { readRequest, requests } from '../request.ts'
 
 /** Handles Join: creates and binds the veth pair, waits for the datapath, and returns the container's end. */

@@ -11,8 +11,6 @@ import { networkNameKey } from '../../topology/named-network.ts'
 import type { Draft } from '../../topology/store/store.ts'
 import { type Call, type DriverContext, limits } from '../context.ts'
 import { DriverError } from '../error.ts'
-import { resolveName } from '../model/attach.ts'
-import { checkEncrypted } from '../model/docker-option.ts'
 import {
   bindEndpoint,
   createEndpoint,
@@ -23,25 +21,27 @@ import {
   isAllocatedHere,
   linkNames,
   macOfPlan,
-} from '../model/endpoint.ts'
-import { withHostAccess } from '../model/host-access.ts'
-import { hold } from '../model/label-hold.ts'
+} from '../model/endpoint/endpoint.ts'
+import { clearSubnets } from '../model/endpoint/reclaim.ts'
+import { resolveName } from '../model/network/attach.ts'
+import { withHostAccess } from '../model/network/host-access.ts'
 import {
   createNetwork,
   deleteNetwork,
   type NetworkPlan,
   releaseEndpoint,
-} from '../model/network.ts'
+} from '../model/network/network.ts'
+import { checkSourceAddresses } from '../model/network/source-address.ts'
+import { takenByHost } from '../model/network/subnet.ts'
+import { checkEncrypted } from '../model/options/docker-option.ts'
 import {
   checkUserOptions,
   readEndpointOptions,
   readNetworkOptions,
   userOptionsOf,
-} from '../model/options.ts'
-import { hostAddressesOf } from '../model/policy-host.ts'
-import { clearSubnets } from '../model/reclaim.ts'
-import { checkSourceAddresses } from '../model/source-address.ts'
-import { takenByHost } from '../model/subnet.ts'
+} from '../model/options/options.ts'
+import { hostAddressesOf } from '../model/policy/host-peers.ts'
+import { hold } from '../model/policy/label-hold.ts'
 import { type NetworkRequest, readRequest, requests } from '../request.ts'
 import { isStoreSpace, swarmHasNoName } from './ipam-driver.ts'
 import { createPair, joinCall, leaveCall, removeLinks, removeLinksLater } from './join.ts'

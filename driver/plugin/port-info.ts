@@ -2,7 +2,7 @@
 import { cachedByIdentity } from '../../text/cache.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import type { Store } from '../../topology/store/store.ts'
-import { portBindingsOf, reportsPorts } from '../model/port-binding.ts'
+import { portBindingsOf, reportsPorts } from '../model/ports/port-binding.ts'
 import { readExposedPorts } from '../request.ts'
 
 /**

@@ -7,12 +7,12 @@ import { marked } from '../../topology/referrers.ts'
 import type { Revision } from '../../topology/store/store.ts'
 import { type DriverContext, settle } from '../context.ts'
 import { DriverError } from '../error.ts'
-import { bindingOf } from '../model/docker-option.ts'
-import { publish, publishingSiblings, requireEndpoint } from '../model/endpoint.ts'
-import { isNeutronBridge } from '../model/neutron-network.ts'
-import { takeOverIpv4 } from '../model/port-handover.ts'
-import { chooseMappings, placeRequests } from '../model/port-mapping.ts'
-import { clearPorts } from '../model/reclaim.ts'
+import { publish, publishingSiblings, requireEndpoint } from '../model/endpoint/endpoint.ts'
+import { clearPorts } from '../model/endpoint/reclaim.ts'
+import { isNeutronBridge } from '../model/network/neutron-network.ts'
+import { bindingOf } from '../model/options/docker-option.ts'
+import { takeOverIpv4 } from '../model/ports/port-handover.ts'
+import { chooseMappings, placeRequests } from '../model/ports/port-mapping.ts'
 import {
   type PortRequest,
   readHasOtherGateway6,

@@ -2,7 +2,7 @@
 import type { Link } from '../../datapath/link.ts'
 import type { Address, Endpoint, Network, Pool } from '../../topology/model.ts'
 import { type DockerNetwork, isDriver } from '../engine/docker.ts'
-import { linkNames } from '../model/endpoint.ts'
+import { linkNames } from '../model/endpoint/endpoint.ts'
 import { globalSpace } from '../plugin/ipam-driver.ts'
 import { findAttachments } from './cni.ts'
 import type { Finding, Snapshot } from './finding.ts'

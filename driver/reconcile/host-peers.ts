@@ -4,7 +4,7 @@ import type { HostEvent } from '../../datapath/link.ts'
 import { isOfPolicy } from '../../topology/policy/ids.ts'
 import type { Change } from '../../topology/store/store.ts'
 import type { DriverContext } from '../context.ts'
-import { hasHostPeers, hostAddressesOf, planHostPeers } from '../model/policy-host.ts'
+import { hasHostPeers, hostAddressesOf, planHostPeers } from '../model/policy/host-peers.ts'
 import { Poller } from '../poller.ts'
 
 const log = createDebug('midonet:driver')

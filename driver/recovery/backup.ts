@@ -22,7 +22,7 @@ import {
   withLine,
 } from '../../topology/store/transfer.ts'
 import { DriverError } from '../error.ts'
-import { restoreTopology } from '../model/restore.ts'
+import { restoreTopology } from './restore.ts'
 
 /** The number of replaced topologies that are kept. */
 const savedMax = 10

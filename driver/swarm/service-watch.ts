@@ -15,7 +15,7 @@ import {
   needsServices,
   networksServed,
   planServices,
-} from '../model/service.ts'
+} from '../model/swarm/service.ts'
 import { Poller } from '../poller.ts'
 
 const log = createDebug('midonet:driver')

@@ -4,8 +4,8 @@
  */
 
 import { addressesOfEndpoint } from '../../diagnostics/trace/endpoint.ts'
-import { networksAround } from '../../driver/model/policy-peers.ts'
-import { namedVipsOn } from '../../driver/model/service-ids.ts'
+import { networksAround } from '../../driver/model/policy/peers.ts'
+import { namedVipsOn } from '../../driver/model/swarm/service-ids.ts'
 import type { Tuple } from '../../forwarder/observe/one-way.ts'
 import type { ConnectionRoute } from '../../forwarder/observe/traffic.ts'
 import { protoIcmp, protoIcmpv6, protoSctp, protoTcp, protoUdp } from '../../packet/extract.ts'
@@ -159,7 +159,7 @@ function containerPeers(
   return scopes.map((scope) => ({ kind: 'container', name, network: scope }))
 }
 
-/** Returns whether the peer `internet` includes an address. See driver/model/policy-host.ts. */
+/** Returns whether the peer `internet` includes an address. See driver/model/policy/host-peers.ts. */
 export function isInternet({ recent, hostAddresses }: SightingWorld, address: string): boolean {
   if (!isPublic(hostCidr(address))) return false
   const local = [...hostAddresses().map(subnetOf), ...virtualSubnets(recent.reader)]

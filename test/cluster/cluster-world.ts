@@ -6,10 +6,10 @@ import {
   deleteEndpoint,
   type EndpointPlan,
   linkNames,
-} from '../../driver/model/endpoint.ts'
-import { createNetwork } from '../../driver/model/network.ts'
-import { readNetworkOptions } from '../../driver/model/options.ts'
-import { putNames } from '../../driver/model/policy-peers.ts'
+} from '../../driver/model/endpoint/endpoint.ts'
+import { createNetwork } from '../../driver/model/network/network.ts'
+import { readNetworkOptions } from '../../driver/model/options/options.ts'
+import { putNames } from '../../driver/model/policy/peers.ts'
 import { announceAgent } from '../../topology/host-format.ts'
 import { requestAddress, requestPool } from '../../topology/ipam.ts'
 import { zoneMemberId } from '../../topology/schema/host.ts'

@@ -11,7 +11,7 @@ import { describePeers, findPeerProblems, peerKeys } from '../../cluster/encrypt
 import { chooseAddress, type Wanted, writesFor } from '../../cluster/encryption/record.ts'
 import { removeHost } from '../../cluster/hosts/removal.ts'
 import { decodeDevice, encodeChange, type PeerState } from '../../datapath/linux/wireguard.ts'
-import { checkEncrypted } from '../../driver/model/docker-option.ts'
+import { checkEncrypted } from '../../driver/model/options/docker-option.ts'
 import type { HostKey } from '../../topology/model.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Store } from '../../topology/store/store.ts'

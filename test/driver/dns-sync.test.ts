@@ -6,9 +6,13 @@ import test, { type ExecutionContext } from 'ava'
 import type { DriverContext } from '../../driver/context.ts'
 import { NameSync } from '../../driver/dns/sync.ts'
 import type { DockerContainer } from '../../driver/engine/docker.ts'
-import { bindEndpoint, createEndpoint, deleteEndpoint } from '../../driver/model/endpoint.ts'
-import { createNetwork } from '../../driver/model/network.ts'
-import { readNetworkOptions } from '../../driver/model/options.ts'
+import {
+  bindEndpoint,
+  createEndpoint,
+  deleteEndpoint,
+} from '../../driver/model/endpoint/endpoint.ts'
+import { createNetwork } from '../../driver/model/network/network.ts'
+import { readNetworkOptions } from '../../driver/model/options/options.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { contextOf, dockerId } from './agent.ts'
 

@@ -1,7 +1,7 @@
 /** Docker engines on several hosts that share a store, a network and its address pool. */
 import test from 'ava'
-import { createNetwork, deleteNetwork } from '../../driver/model/network.ts'
-import { readNetworkOptions } from '../../driver/model/options.ts'
+import { createNetwork, deleteNetwork } from '../../driver/model/network/network.ts'
+import { readNetworkOptions } from '../../driver/model/options/options.ts'
 import { findDifferences } from '../../driver/reconcile/diff.ts'
 import { releaseAddress, requestAddress, requestPool } from '../../topology/ipam.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'

@@ -1,5 +1,5 @@
 import test from 'ava'
-import { publish } from '../../driver/model/endpoint.ts'
+import { publish } from '../../driver/model/endpoint/endpoint.ts'
 import {
   contents,
   dockerId,

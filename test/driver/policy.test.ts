@@ -1,6 +1,6 @@
 /** The objects that the driver generates for network policies, and the policies that it rejects. */
 import test, { type ExecutionContext } from 'ava'
-import { putNames } from '../../driver/model/policy-peers.ts'
+import { putNames } from '../../driver/model/policy/peers.ts'
 import { completeGroup } from '../../topology/address-group.ts'
 import { policyFormat } from '../../topology/host-format.ts'
 import { contents, dockerId, endpointBody, networkBody, refBody, startAgent } from './agent.ts'

@@ -1,6 +1,6 @@
 /** The options for bandwidth limits, and the QoS policies that they become. */
 import test from 'ava'
-import { readRate } from '../../driver/model/rate.ts'
+import { readRate } from '../../driver/model/endpoint/rate.ts'
 import {
   contents,
   dockerId,

@@ -1,7 +1,7 @@
 /** The objects of users that refer to a container or network when Docker or a CNI runtime deletes it. */
 import test, { type ExecutionContext } from 'ava'
 import { handleCni } from '../../driver/cni/cni.ts'
-import { attachBalancers } from '../../driver/model/balancer.ts'
+import { attachBalancers } from '../../driver/model/network/balancer.ts'
 import { networkCalls } from '../../driver/plugin/network-driver.ts'
 import type { Condition, RuleAction } from '../../topology/model.ts'
 import type { Draft } from '../../topology/store/store.ts'

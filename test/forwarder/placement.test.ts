@@ -1,9 +1,9 @@
 /** The incremental placement of connections, compared with a complete computation. */
 import test from 'ava'
-import { createEndpoint, deleteEndpoint } from '../../driver/model/endpoint.ts'
-import { createNetwork } from '../../driver/model/network.ts'
-import { readNetworkOptions } from '../../driver/model/options.ts'
-import { labelGroups } from '../../driver/model/security-group.ts'
+import { createEndpoint, deleteEndpoint } from '../../driver/model/endpoint/endpoint.ts'
+import { createNetwork } from '../../driver/model/network/network.ts'
+import { readNetworkOptions } from '../../driver/model/options/options.ts'
+import { labelGroups } from '../../driver/model/policy/security-group.ts'
 import { type Placement, PlacementTable } from '../../forwarder/offload/placement.ts'
 import { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'

@@ -1,7 +1,7 @@
 /** Planning of single routers: it must give the result of a full comparison, at a cost that ignores the rest. */
 import { isDeepStrictEqual } from 'node:util'
 import test from 'ava'
-import { deleteNetwork } from '../../driver/model/network.ts'
+import { deleteNetwork } from '../../driver/model/network/network.ts'
 import { desiredState } from '../../gateway/host/desired.ts'
 import { affectedRouters } from '../../gateway/uplink/affected.ts'
 import { interfaceFor, needsPlan, planUplinks } from '../../gateway/uplink/uplink.ts'

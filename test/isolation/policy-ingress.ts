@@ -3,7 +3,7 @@
  * unless an entry allows the container that has really sent it.
  */
 import type { TestFn } from 'ava'
-import { putNames } from '../../driver/model/policy-peers.ts'
+import { putNames } from '../../driver/model/policy/peers.ts'
 import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
 import { admittedMac } from '../../topology/policy/ids.ts'
 import type { Policy } from '../../topology/policy/list.ts'

@@ -3,11 +3,11 @@
  * router with an uplink. Container N.M has the addresses 10.N.0.M and fd00:N::M.
  */
 
-import { createEndpoint } from '../../driver/model/endpoint.ts'
-import { macOfEndpoint, macOfGateway } from '../../driver/model/mac.ts'
-import { createNetwork } from '../../driver/model/network.ts'
-import { readNetworkOptions } from '../../driver/model/options.ts'
-import { putNames } from '../../driver/model/policy-peers.ts'
+import { createEndpoint } from '../../driver/model/endpoint/endpoint.ts'
+import { macOfEndpoint, macOfGateway } from '../../driver/model/endpoint/mac.ts'
+import { createNetwork } from '../../driver/model/network/network.ts'
+import { readNetworkOptions } from '../../driver/model/options/options.ts'
+import { putNames } from '../../driver/model/policy/peers.ts'
 import { Forwarder } from '../../forwarder/forwarder.ts'
 import { noDevices } from '../../forwarder/tunnels.ts'
 import { type Condition, kinds } from '../../topology/model.ts'

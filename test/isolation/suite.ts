@@ -3,7 +3,7 @@
  * that must pass.
  */
 import type { TestFn } from 'ava'
-import { changeMac } from '../../driver/model/endpoint.ts'
+import { changeMac } from '../../driver/model/endpoint/endpoint.ts'
 import { formatIpv6, parseMac } from '../../packet/address.ts'
 import { linkLocalOf } from '../../packet/address6.ts'
 import { tcpAck, tcpSyn } from '../../packet/tcp.ts'

@@ -1,6 +1,6 @@
 /** The topology follows an endpoint whose interface changes its MAC address. */
 import test from 'ava'
-import { changeMac } from '../../driver/model/endpoint.ts'
+import { changeMac } from '../../driver/model/endpoint/endpoint.ts'
 import { formatMac } from '../../packet/address.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import { host, put, World } from '../forwarder/world.ts'

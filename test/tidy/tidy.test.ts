@@ -203,7 +203,7 @@ test('a layering violation is detected', (t) => {
   t.is(bad('simulator/walk/walk.ts', '../chain/chain.ts').length, 1)
   t.is(bad('forwarder/sync/sync.ts', '../forwarder.ts').length, 1)
   t.is(bad('forwarder/forwarder.ts', '../datapath/linux/rtnetlink.ts').length, 1)
-  t.is(bad('driver/model/network.ts', '../swarm/swarm.ts').length, 1)
+  t.is(bad('driver/model/network/network.ts', '../swarm/swarm.ts').length, 1)
   t.is(bad('agent/run.ts', '../cli/midonet/main.ts').length, 1)
   t.is(bad('driver/plugin/server.ts', 'koffi').length, 1)
   t.is(bad('simulator/bridge.ts', '../packet/address.ts').length, 0)

@@ -4,9 +4,9 @@
  * into memory. The driver, the gateway's plan, validation, messages and watches are real. etcd and the network are a model
  * (fake-etcd.ts).
  */
-import { bindEndpoint, createEndpoint, linkNames } from '../../driver/model/endpoint.ts'
-import { createNetwork } from '../../driver/model/network.ts'
-import { readNetworkOptions } from '../../driver/model/options.ts'
+import { bindEndpoint, createEndpoint, linkNames } from '../../driver/model/endpoint/endpoint.ts'
+import { createNetwork } from '../../driver/model/network/network.ts'
+import { readNetworkOptions } from '../../driver/model/options/options.ts'
 import { planUplinks } from '../../gateway/uplink/uplink.ts'
 import { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { announceAgent } from '../../topology/host-format.ts'

@@ -42,7 +42,7 @@ export const addressSchema = z.strictObject({
   host: idSchema.optional(),
 })
 
-/** A host's request for a pool of a named network that it is about to create (driver/model/attach.ts). */
+/** A host's request for a pool of a named network that it is about to create (driver/model/network/attach.ts). */
 export const poolClaimSchema = z.strictObject({
   /** `<host>_<pool>`. */
   id: idSchema,

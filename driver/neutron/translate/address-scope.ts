@@ -5,7 +5,7 @@
  */
 import { groupBy } from '../../../topology/group-by.ts'
 import type { Condition } from '../../../topology/model.ts'
-import { etherTypes, type Line } from '../../model/security-group.ts'
+import { etherTypes, type Line } from '../../model/policy/security-group.ts'
 import type { Cloud } from '../objects/cloud.ts'
 import { isIpv4 } from '../objects/resource.ts'
 import { type Link, routerSideOf } from './link.ts'

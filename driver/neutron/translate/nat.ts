@@ -9,7 +9,7 @@
  */
 import { protoTcp, protoUdp } from '../../../packet/extract.ts'
 import type { Condition, RuleAction } from '../../../topology/model.ts'
-import { etherTypes, type Line } from '../../model/security-group.ts'
+import { etherTypes, type Line } from '../../model/policy/security-group.ts'
 import type { Cloud } from '../objects/cloud.ts'
 import { keys } from '../objects/key.ts'
 import { hostCidr, isIpv4, type Neutron } from '../objects/resource.ts'

@@ -1,7 +1,7 @@
 /** The result of translating one Neutron object. */
 import type { Kind, ObjectOf, Port } from '../../../topology/model.ts'
 import type { Entry } from '../../../topology/store/store.ts'
-import type { Line } from '../../model/security-group.ts'
+import type { Line } from '../../model/policy/security-group.ts'
 
 /** The maximum number of rules in a chain, so that replacing all of them fits into a transaction. */
 export const rulesMax = 3_000

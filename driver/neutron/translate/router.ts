@@ -1,7 +1,7 @@
 /** Translation of routers. A router keeps its id. */
 import { isRoutableUnicast, isWithin } from '../../../topology/cidr.ts'
 import type { RouterPort } from '../../../topology/model.ts'
-import type { Line } from '../../model/security-group.ts'
+import type { Line } from '../../model/policy/security-group.ts'
 import type { Cloud } from '../objects/cloud.ts'
 import { keys, roleOf } from '../objects/key.ts'
 import { hostCidr, isIpv4, type Neutron } from '../objects/resource.ts'

@@ -6,7 +6,7 @@
 import { createHash } from 'node:crypto'
 import { protoIcmp, protoIcmpv6, protoSctp, protoTcp, protoUdp } from '../../../packet/extract.ts'
 import type { Condition } from '../../../topology/model.ts'
-import { etherTypes, type Line, ofDiscovery } from '../../model/security-group.ts'
+import { etherTypes, type Line, ofDiscovery } from '../../model/policy/security-group.ts'
 import { byAge, type Cloud } from '../objects/cloud.ts'
 import { keys, widePairsOf } from '../objects/key.ts'
 import { isIpv4, type Neutron } from '../objects/resource.ts'

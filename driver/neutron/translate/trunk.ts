@@ -6,7 +6,7 @@
  *   VM ◀─ parent ◀ push tag 7 ─────────── trunk end ◁
  */
 import type { BridgePort } from '../../../topology/model.ts'
-import type { Line } from '../../model/security-group.ts'
+import type { Line } from '../../model/policy/security-group.ts'
 import type { Cloud } from '../objects/cloud.ts'
 import { isForeign, keys } from '../objects/key.ts'
 import type { Neutron } from '../objects/resource.ts'

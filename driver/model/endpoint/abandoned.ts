@@ -1,0 +1,62 @@
+/**
+ * Removal of the endpoints and addresses of the previous boot that Docker has not released, because a power loss
+ * erased its record of them or the agent missed its calls. Docker starts each container with a restart policy only
+ * once, and before it answers the reconciler, so these objects must make way immediately.
+ */
+import { addressOf, hostCidr } from '../../../topology/cidr.ts'
+import type { Endpoint } from '../../../topology/model.ts'
+import { staticEntryMark } from '../../../topology/references.ts'
+import { networksOverlapping, poolsOverlapping, referrers } from '../../../topology/referrers.ts'
+import type { Draft } from '../../../topology/store/store.ts'
+import { addressId } from '../../../topology/validate/pool.ts'
+import type { DriverContext } from '../../context.ts'
+import { releaseEndpoint } from '../network/network.ts'
+import { linkNames } from './endpoint.ts'
+
+/** Deletes the Docker endpoints of this host that have no link, with their addresses and published ports. */
+export async function clearAbandonedEndpoints(context: DriverContext): Promise<void> {
+  const { store, links, host, recent } = context
+  if (context.isDockerStarting?.() !== true) return
+  const abandoned = referrers(store, 'endpoint', 'host', host).filter(
+    ({ id, cni, interface: link = linkNames(id).host }) =>
+      cni === undefined && !recent.has(id) && links.find(link) === undefined,
+  )
+  if (abandoned.length === 0) return
+  const { value: removed } = await store.transact((draft) => {
+    const existing = abandoned.filter(({ id }) => draft.get('endpoint', id) !== undefined)
+    for (const { id } of existing) releaseEndpoint(draft, id)
+    for (const address of existing.flatMap(addressesOf))
+      for (const pool of poolsOverlapping(draft, hostCidr(address)))
+        clearAbandonedAddress(draft, context, pool.id, address)
+    return existing
+  })
+  for (const { id } of removed)
+    context.report(`endpoint ${id.slice(0, 12)}: its container did not survive the reboot; removed`)
+}
+
+/**
+ * Releases an address of this host that no endpoint has. An auxiliary address looks the same, so the caller must know
+ * that the address is meant for a container.
+ */
+export function clearAbandonedAddress(
+  draft: Draft,
+  { host, recent, isDockerStarting }: DriverContext,
+  pool: string,
+  text: string,
+): void {
+  const found =
+    isDockerStarting?.() === true ? draft.get('address', addressId(pool, text)) : undefined
+  if (found?.host !== host || found.gateway || recent.has(found.id)) return
+  // The containers of another driver's network have no endpoints in the store.
+  const networks = networksOverlapping(draft, hostCidr(found.address)).filter(
+    (one) => one.swarm !== true && (one.host ?? host) === host,
+  )
+  const isUsed = networks.some(({ bridge }) =>
+    draft.isClaimed(staticEntryMark(bridge, found.address)),
+  )
+  if (networks.length > 0 && !isUsed) draft.delete('address', found.id)
+}
+
+function addressesOf({ address, address6 }: Endpoint): readonly string[] {
+  return [address, address6].flatMap((cidr) => (cidr === undefined ? [] : addressOf(cidr)))
+}

@@ -1,0 +1,35 @@
+/**
+ * The DNS server that a Docker container with an egress list must use. Docker's resolver forwards queries for the
+ * host's servers from the host's network namespace, where no policy applies and no address can be learned.
+ */
+import { policyOptionNames } from '../../../text/option-names.ts'
+import type { Endpoint, Network } from '../../../topology/model.ts'
+import { dnsProxyAddress, type Policy } from '../../../topology/policy/list.ts'
+import { siblingsOf } from '../../../topology/referrers.ts'
+import type { Reader } from '../../../topology/store/store.ts'
+import { DriverError } from '../../error.ts'
+import { bypassesGroups } from '../endpoint/endpoint.ts'
+
+/** Returns whether a policy restricts or observes the lookups of a container with egress. */
+export function needsDnsProxy(policy: Policy | undefined): boolean {
+  return restrictsEgress(policy) || policy?.observes === true
+}
+
+function restrictsEgress(policy: Policy | undefined): boolean {
+  return policy?.egress !== undefined && !policy.egress.includes('any')
+}
+
+/** Rejects a joining container whose queries would bypass its policy. @throws DriverError code `INVALID_OPTION` */
+export function checkDnsServer(reader: Reader, endpoint: Endpoint, network: Network): void {
+  if (network.internal || bypassesGroups(network) || !needsDnsProxy(endpoint.policy)) return
+  // Docker omits the DNS servers if another network of the container has already published its ports.
+  if ([endpoint, ...siblingsOf(reader, endpoint)].some((one) => one.usesDnsProxy === true)) return
+  const option = restrictsEgress(endpoint.policy)
+    ? policyOptionNames.egress
+    : policyOptionNames.observe
+  throw new DriverError(
+    'INVALID_OPTION',
+    `midonet: ${option} requires MidoNet's DNS proxy as the container's first DNS server; ` +
+      `add "dns: ${dnsProxyAddress}" to the service, or --dns ${dnsProxyAddress} to the command`,
+  )
+}

@@ -1,0 +1,147 @@
+/**
+ * The address groups of the container names in network policies. A group exists while a list names it. It is updated
+ * in the transaction that stores a container's names or deletes its endpoint, so a reused address inherits nothing.
+ * The group of a Swarm service's name also has its VIP, which is what the name resolves to.
+ */
+import { updateMembers } from '../../../topology/address-group.ts'
+import { addressOf } from '../../../topology/cidr.ts'
+import type { DockerName, Endpoint, Network } from '../../../topology/model.ts'
+import { directions, type Peer } from '../../../topology/policy/entry.ts'
+import { peerGroupId } from '../../../topology/policy/ids.ts'
+import { entriesOf } from '../../../topology/policy/list.ts'
+import { deviceMark, policyMark } from '../../../topology/references.ts'
+import { marked, referrers } from '../../../topology/referrers.ts'
+import type { Draft, Reader } from '../../../topology/store/store.ts'
+import { type NamedVip, namedVipsOn } from '../swarm/service-ids.ts'
+
+/** Returns the networks whose containers the lists on a network can name: those on its bridge and on its router. */
+export function networksAround(reader: Reader, { bridge, router }: Network): readonly Network[] {
+  const routed = marked(reader, 'network', deviceMark('router', router ?? ''))
+  return [
+    ...marked(reader, 'network', deviceMark('bridge', bridge)),
+    ...routed.filter((one) => one.bridge !== bridge),
+  ]
+}
+
+/** Returns whether a policy may name or observe the containers of a network, so that their names must be stored. */
+export function isNearPolicy(reader: Reader, network: Network): boolean {
+  return networksAround(reader, network).some(({ id }) => {
+    for (const _ of reader.holders(policyMark(id))) return true
+    return false
+  })
+}
+
+/** Creates the group of a container name with its current members, unless it exists. */
+export function ensurePeerGroup(
+  draft: Draft,
+  network: Network,
+  peer: Extract<Peer, { kind: 'container' }>,
+): void {
+  const id = peerGroupId(network, peer.name, peer.network)
+  if (draft.get('addressGroup', id) !== undefined) return
+  const isNamed = (endpoint: Endpoint) =>
+    draft.get('dockerName', endpoint.id)?.names.some((name) => name.toLowerCase() === peer.name)
+  const around = networksAround(draft, network)
+  const vips = around
+    .flatMap((one) => namedVipsOn(draft, one))
+    .filter((vip) => groupsOfVip(draft, vip).includes(id))
+    .map(({ address }) => address)
+  const addresses = around
+    .flatMap((one) => referrers(draft, 'endpoint', 'network', one.id))
+    .filter((endpoint) => isNamed(endpoint) && groupsOf(draft, endpoint).includes(id))
+    .flatMap(addressesOf)
+  draft.put('addressGroup', { id, addresses: [...new Set([...addresses, ...vips])] })
+}
+
+/** Stores the names of an endpoint or a network, and updates the groups that depend on them. */
+export function putNames(draft: Draft, value: DockerName): void {
+  const own = draft.get('endpoint', value.id)
+  const endpoints = own === undefined ? referrers(draft, 'endpoint', 'network', value.id) : [own]
+  const before = endpoints.map((endpoint) => groupsOf(draft, endpoint))
+  draft.put('dockerName', value)
+  for (const [at, endpoint] of endpoints.entries()) {
+    const [now, addresses] = [groupsOf(draft, endpoint), addressesOf(endpoint)]
+    const former = before[at]?.filter((id) => !now.includes(id)) ?? []
+    change(draft, former, { come: [], gone: addresses })
+    change(draft, now, { come: addresses, gone: [] })
+  }
+}
+
+/** Removes addresses of an endpoint, by default all of them, from the groups of its names. */
+export function leavePeerGroups(
+  draft: Draft,
+  endpoint: Endpoint,
+  gone = addressesOf(endpoint),
+): void {
+  // A backup has the members of the groups, but not the names.
+  const isNamed = draft.get('dockerName', endpoint.id) !== undefined
+  const groups = isNamed ? groupsOf(draft, endpoint) : groupsAround(draft, endpoint)
+  change(draft, groups, { come: [], gone })
+}
+
+/** Returns the ids of all groups that the lists around an endpoint name. */
+function groupsAround(reader: Reader, endpoint: Endpoint): readonly string[] {
+  const own = reader.get('network', endpoint.network)
+  const ids = new Set<string>()
+  for (const network of own === undefined ? [] : networksAround(reader, own)) {
+    const policies = marked(reader, 'endpoint', policyMark(network.id)).map((one) => one.policy)
+    // Replicas have equal policies.
+    for (const policy of new Map(policies.map((one) => [JSON.stringify(one), one])).values())
+      for (const { peer } of directions.flatMap((direction) => entriesOf(policy, direction)))
+        if (peer.kind === 'container') ids.add(peerGroupId(network, peer.name, peer.network))
+  }
+  return [...ids]
+}
+
+/** Moves a service's VIP from the groups of its former names to those of its current names. */
+export function putVipNames(
+  draft: Draft,
+  before: NamedVip | undefined,
+  now: NamedVip | undefined,
+): void {
+  const groups = now === undefined ? [] : groupsOfVip(draft, now)
+  if (before !== undefined) {
+    // Docker may have given the address to a container before the service's removal is seen.
+    const isKept = (id: string) =>
+      (before.address === now?.address && groups.includes(id)) ||
+      referrers(draft, 'endpoint', 'network', before.network).some(
+        (one) => addressesOf(one).includes(before.address) && groupsOf(draft, one).includes(id),
+      )
+    const former = groupsOfVip(draft, before).filter((id) => !isKept(id))
+    change(draft, former, { come: [], gone: [before.address] })
+  }
+  if (now !== undefined) change(draft, groups, { come: [now.address], gone: [] })
+}
+
+function change(
+  draft: Draft,
+  ids: readonly string[],
+  changes: Parameters<typeof updateMembers>[2],
+) {
+  for (const id of ids) {
+    const group = draft.get('addressGroup', id)
+    if (group !== undefined) updateMembers(draft, group, changes)
+  }
+}
+
+/** Returns the ids of the groups to which an endpoint belongs if they exist. */
+function groupsOf(reader: Reader, endpoint: Endpoint): readonly string[] {
+  const names = reader.get('dockerName', endpoint.id)?.names
+  return names === undefined ? [] : groupsOfNames(reader, endpoint.network, names)
+}
+
+function groupsOfVip(reader: Reader, { network, names }: NamedVip): readonly string[] {
+  return groupsOfNames(reader, network, names)
+}
+
+function groupsOfNames(reader: Reader, id: string, names: readonly string[]): readonly string[] {
+  const network = reader.get('network', id)
+  if (network === undefined) return []
+  const networkName = network.cni?.name ?? reader.get('dockerName', network.id)?.names[0]
+  const scopes = networkName === undefined ? [undefined] : [undefined, networkName]
+  return scopes.flatMap((scope) => names.map((name) => peerGroupId(network, name, scope)))
+}
+
+function addressesOf({ address, address6 }: Endpoint): readonly string[] {
+  return [address, address6].flatMap((cidr) => (cidr === undefined ? [] : addressOf(cidr)))
+}

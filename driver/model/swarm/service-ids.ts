@@ -1,0 +1,40 @@
+/** The ids of the load balancing objects of Swarm services (service.ts), and the names of their VIPs. */
+import type { Network } from '../../../topology/model.ts'
+import type { Reader } from '../../../topology/store/store.ts'
+
+/** The id prefix of the objects that are created for services. */
+export const prefix = 'swarm:'
+
+/** The address of a service on a network, with the names that resolve to it. */
+export interface NamedVip {
+  readonly network: string
+  readonly address: string
+  readonly names: readonly string[]
+}
+
+/** Returns the id of a service's pool on a network. */
+export function poolId(service: string, network: string): string {
+  return `${prefix}${service}:${network}`
+}
+
+/** Returns the id of a pool's VIP for one protocol. */
+export function vipId(pool: string, protocol: 'tcp' | 'udp'): string {
+  return `${pool}:${protocol}`
+}
+
+/** Returns the VIP of a service's pool, or undefined if no names are stored for it. */
+export function namedVipOf(reader: Reader, pool: string): NamedVip | undefined {
+  const names = reader.get('balancerPool', pool)?.peerNames
+  const address = reader.get('vip', vipId(pool, 'tcp'))?.address
+  const network = pool.split(':')[2]
+  return names && address && network ? { network, address, names } : undefined
+}
+
+/** Returns the named VIPs on a network. */
+export function namedVipsOn(reader: Reader, { id, swarm }: Network): readonly NamedVip[] {
+  if (swarm !== true) return []
+  return reader
+    .list('balancerPool')
+    .flatMap((pool) => namedVipOf(reader, pool.id) ?? [])
+    .filter(({ network }) => network === id)
+}

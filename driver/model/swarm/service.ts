@@ -1,0 +1,254 @@
+/**
+ * Swarm services in the topology. Docker assigns a service a VIP on each of its networks (`--endpoint-mode
+ * vip`) and resolves the service name to it, but balances it only for its overlay driver. On MidoNet
+ * networks, the router does:
+ *
+ *   router ── loadBalancer `swarm:<router>` ── vip, TCP and UDP, all ports
+ *                                └── balancerPool `swarm:<service>:<network>` ── a member a task
+ *
+ * A task receives connections while Docker reports it as running, which implies healthy if it has a health
+ * check. A task that is shutting down keeps its connections. Ports in ingress mode are published through the
+ * VIP on all hosts, on the network through which the tasks reply.
+ */
+import { deleteCascading, partsOf } from '../../../topology/cascade.ts'
+import { isReadByAll, policyFormat } from '../../../topology/host-format.ts'
+import type { Kind, Network, ObjectOf } from '../../../topology/model.ts'
+import { hostNameSchema } from '../../../topology/schema/field.ts'
+import type { Draft, Reader } from '../../../topology/store/store.ts'
+import type { DockerService, DockerTask } from '../../engine/docker-swarm.ts'
+import { putVipNames } from '../policy/peers.ts'
+import { namedVipOf, poolId, prefix, vipId } from './service-ids.ts'
+
+const protocols = ['tcp', 'udp'] as const
+
+/** Size limits of a service. */
+export const limits = {
+  /** The maximum number of pool members. */
+  tasks: 4096,
+  /** The maximum number of published ports for each protocol. */
+  ports: 256,
+  /** The maximum number of names by which policies can refer to a VIP. */
+  names: 32,
+} as const
+
+/** Returns the Swarm networks that have a router. Freed networks are included until their services are removed. */
+export function networksServed(reader: Reader): readonly Network[] {
+  return reader
+    .list('network')
+    .filter(({ swarm, router }) => swarm === true && router !== undefined)
+}
+
+/** The ids of services and tasks that are missing from Docker's listing. */
+export interface Absent {
+  readonly services: readonly string[]
+  readonly tasks: readonly string[]
+}
+
+/** Returns the stored services and tasks that Docker does not list, even as ended. The listing may be incomplete. */
+export function findAbsent(reader: Reader, services: readonly DockerService[]): Absent {
+  const listed = new Set(services.map(({ id }) => id))
+  const tasks = new Set(
+    services.flatMap((one) => [...one.tasks.map(({ id }) => id), ...(one.ended ?? [])]),
+  )
+  const served = reader.list('balancerPool').filter(({ id }) => id.startsWith(prefix))
+  const pools = new Set(served.filter(({ id }) => listed.has(idOf(id))).map(({ id }) => id))
+  const members = reader.list('poolMember').filter(({ pool }) => pools.has(pool))
+  const absent = (ids: readonly string[], known: ReadonlySet<string>) => [
+    ...new Set(ids.filter((id) => !known.has(id))),
+  ]
+  return {
+    services: absent(
+      served.map(({ id }) => idOf(id)),
+      listed,
+    ),
+    tasks: absent(
+      members.map(({ id }) => idOf(id)),
+      tasks,
+    ),
+  }
+}
+
+/** Extracts the service or task id from the id of a pool or member. */
+function idOf(id: string): string {
+  return id.split(':')[1] ?? ''
+}
+
+/** Returns whether `planServices` would change anything. */
+export function needsServices(
+  reader: Reader,
+  services: readonly DockerService[],
+  kept: Kept = nothing,
+): boolean {
+  let needed = false
+  const write = () => {
+    needed = true
+  }
+  planServices(
+    {
+      get: (kind, id) => reader.get(kind, id),
+      list: (kind) => reader.list(kind),
+      put: write,
+      delete: write,
+      isClaimed: () => false,
+      holders: (mark) => reader.holders(mark),
+      recordsWith: () => [],
+    },
+    services,
+    kept,
+  )
+  return needed
+}
+
+/** The ids of services and tasks that are missing from the listing but may still exist. */
+export type Kept = ReadonlySet<string>
+
+const nothing: Kept = new Set()
+
+/**
+ * Updates load balancers, VIPs and members to match the services, and deletes those of removed services.
+ * Objects whose ids are in `kept` are unchanged.
+ */
+export function planServices(
+  draft: Draft,
+  services: readonly DockerService[],
+  kept: Kept = nothing,
+): void {
+  const pools = new Set<string>()
+  for (const network of networksServed(draft))
+    for (const service of services) {
+      const vip = service.virtualIps.find((one) => one.network === network.id)
+      if (vip === undefined) continue
+      restoreNetwork(draft, network.id)
+      if (vip.address.includes(':')) continue
+      pools.add(putService(draft, network, { ...service, address: vip.address }, kept))
+    }
+  for (const { id } of draft.list('balancerPool')) {
+    if (!id.startsWith(prefix) || pools.has(id) || kept.has(idOf(id))) continue
+    putVipNames(draft, namedVipOf(draft, id), undefined)
+    deleteCascading(draft, 'balancerPool', id)
+  }
+  for (const { id } of draft.list('loadBalancer'))
+    if (id.startsWith(prefix) && partsOf(draft, 'loadBalancer', id).length === 0)
+      draft.delete('loadBalancer', id)
+}
+
+/** Clears the freed mark. Docker never frees a network that has a service, so the mark was wrong. */
+function restoreNetwork(draft: Draft, id: string): void {
+  const network = draft.get('network', id)
+  if (network?.freed !== true) return
+  const { freed: _, ...restored } = network
+  draft.put('network', restored)
+}
+
+function putService(
+  draft: Draft,
+  network: Network,
+  service: DockerService & { readonly address: string },
+  kept: Kept,
+): string {
+  const { address } = service
+  const pool = poolId(service.id, network.id)
+  const before = namedVipOf(draft, pool)
+  const names = isReadByAll(draft, policyFormat) ? namesOf(service, network.id) : []
+  const loadBalancer = balancerOf(draft, network.router ?? '')
+  const ports = publishes(draft, network, service) ? service.ports : []
+  put(draft, 'balancerPool', {
+    id: pool,
+    loadBalancer,
+    adminUp: true,
+    ...(names.length > 0 && { peerNames: names }),
+  })
+  for (const protocol of protocols) {
+    const published = ports
+      .filter((one) => one.protocol === protocol)
+      .slice(0, limits.ports)
+      .map(({ hostPort, port }) => ({ hostPort, port }))
+    put(draft, 'vip', {
+      id: vipId(pool, protocol),
+      loadBalancer,
+      pool,
+      address,
+      protocol,
+      port: 0,
+      persistence: 'none',
+      ...(published.length > 0 && { published }),
+      adminUp: true,
+    })
+  }
+  putVipNames(draft, before, { network: network.id, address, names })
+  const members = service.tasks
+    .slice(0, limits.tasks)
+    .flatMap((task) => memberOf(task, pool, network.id))
+  for (const member of members) put(draft, 'poolMember', member)
+  const known = new Set(members.map(({ id }) => id))
+  for (const { id, pool: of } of draft.list('poolMember'))
+    if (of === pool && !known.has(id) && !kept.has(idOf(id))) draft.delete('poolMember', id)
+  return pool
+}
+
+function namesOf({ name, aliases = [] }: DockerService, network: string): string[] {
+  const names = [name, ...aliases.filter((one) => one.network === network).map((one) => one.name)]
+  return [...new Set(names)]
+    .filter((one) => hostNameSchema.safeParse(one).success)
+    .slice(0, limits.names)
+}
+
+/**
+ * Returns whether a network publishes a service's ports. That is the first of its networks with egress to the
+ * hosts.
+ */
+function publishes(reader: Reader, network: Network, { virtualIps }: DockerService): boolean {
+  const hasEgress = (one: Network | undefined) =>
+    one?.swarm === true &&
+    one.router !== undefined &&
+    one.provider === undefined &&
+    !one.internal &&
+    one.gatewayMode === 'virtual'
+  return (
+    virtualIps.find((one) => hasEgress(reader.get('network', one.network)))?.network === network.id
+  )
+}
+
+/** Returns the router's only load balancer, which may be the operator's. Creates it if it does not exist. */
+function balancerOf(draft: Draft, router: string): string {
+  const found = draft.list('loadBalancer').find((balancer) => balancer.router === router)
+  if (found !== undefined) return found.id
+  const id = `${prefix}${router}`
+  draft.put('loadBalancer', { id, router, adminUp: true })
+  return id
+}
+
+function memberOf(task: DockerTask, pool: string, network: string): ObjectOf<'poolMember'>[] {
+  const address = task.addresses.find((one) => one.network === network)?.address
+  if (address === undefined || address.includes(':')) return []
+  return [
+    {
+      id: `${prefix}${task.id}:${network}`,
+      pool,
+      address,
+      port: 0,
+      weight: 1,
+      adminUp: !task.ending,
+      status: task.running ? 'active' : 'inactive',
+    },
+  ]
+}
+
+function put<K extends Kind>(draft: Draft, kind: K, value: ObjectOf<K>): void {
+  const existing = draft.get(kind, value.id)
+  if (JSON.stringify(sorted(existing)) !== JSON.stringify(sorted(value))) draft.put(kind, value)
+}
+
+function sorted(value: object | undefined): readonly unknown[] {
+  return Object.entries(value ?? {}).sort(([a], [b]) => (a < b ? -1 : 1))
+}
+
+/** Deletes the load balancer that was created for a router's services. An operator's load balancer is left alone. */
+export function removeServices(draft: Draft, router: string): void {
+  deleteCascading(draft, 'loadBalancer', `${prefix}${router}`)
+}
+
+/** Returns whether a load balancing object belongs to a Swarm service. */
+export function isOfService(id: string): boolean {
+  return id.startsWith(prefix)
+}
