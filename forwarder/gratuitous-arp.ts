@@ -6,7 +6,7 @@ import { parseCidr, parseIp } from '../packet/address.ts'
 import { buildArpRequest } from '../packet/build.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import type { VirtualRouterPort } from '../simulator/device/device.ts'
-import { repliesFor } from '../simulator/router.ts'
+import { repliesFor } from '../simulator/router/router.ts'
 import type { Change } from '../topology/store/store.ts'
 
 const limits = {

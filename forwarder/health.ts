@@ -12,6 +12,7 @@ import { addressOf6 } from '../packet/address6.ts'
 import { createKey } from '../packet/flow-key.ts'
 import { ipDstWord } from '../packet/key-fields.ts'
 import { buildSyn } from '../packet/probe.ts'
+import { probePorts } from '../simulator/balancer/probe.ts'
 import { sourceFor, sourceFor6 } from '../simulator/device/address.ts'
 import type {
   Monitored,
@@ -20,7 +21,6 @@ import type {
   VirtualRouterPort,
 } from '../simulator/device/device.ts'
 import { resolveNextHop, resolveNextHop6 } from '../simulator/device/neighbor.ts'
-import { probePorts } from '../simulator/probe.ts'
 import type { AnyAddress, Tag } from '../simulator/table/tag.ts'
 import { Simulation } from '../simulator/walk/simulation.ts'
 

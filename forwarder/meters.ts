@@ -6,7 +6,7 @@
 import { type Datapath, DatapathError, type MeterRate } from '../datapath/datapath.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import type { VirtualPort } from '../simulator/device/device.ts'
-import { policyOf } from '../simulator/qos.ts'
+import { policyOf } from '../simulator/port/qos.ts'
 import type { Tag } from '../simulator/table/tag.ts'
 import type { Problem } from '../text/problem/index.ts'
 import { type Bandwidth, burstKbMin } from '../topology/schema/qos.ts'

@@ -1,7 +1,7 @@
 /**
  * Path MTU probing of tunnels. Each host is periodically sent a packet of its networks' MTU through the
  * tunnel, and acknowledges it. If the underlay silently drops that size, a binary search finds the largest
- * size that arrives, which is then reported to senders (simulator/link-mtu.ts).
+ * size that arrives, which is then reported to senders (simulator/router/link-mtu.ts).
  *
  *  idle ──▶ full size ── reply ──▶ idle
  *             └─ lost ─▶ minimum ── lost ──▶ down: no packets or no replies arrive

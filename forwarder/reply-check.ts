@@ -11,7 +11,7 @@ import { extractKey } from '../packet/extract.ts'
 import { createKey, type FlowKey } from '../packet/flow-key.ts'
 import { ethDstHighWord, vlanWord } from '../packet/key-fields.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
-import { allowsRequest } from '../simulator/tracked.ts'
+import { allowsRequest } from '../simulator/port/tracked.ts'
 import { Simulation } from '../simulator/walk/simulation.ts'
 
 /** Evaluates the `checkReply` actions of a packet. */

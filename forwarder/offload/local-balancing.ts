@@ -8,9 +8,9 @@ import type {
   VirtualRouter,
   VirtualRouterPort,
 } from '../../simulator/device/device.ts'
+import { isTracked } from '../../simulator/port/tracked.ts'
 import { LocalEndpoints } from '../../simulator/state/local-endpoints.ts'
 import { addressTag, type Tag } from '../../simulator/table/tag.ts'
-import { isTracked } from '../../simulator/tracked.ts'
 
 /** Returns whether a port is local and its connections are not replicated. */
 export type IsHere = (port: string) => boolean

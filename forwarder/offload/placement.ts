@@ -2,8 +2,8 @@
 import { canPlan } from '../../simulator/chain/nat-plan.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import type { VirtualPort, VirtualRouter } from '../../simulator/device/device.ts'
+import { isTracked } from '../../simulator/port/tracked.ts'
 import type { Zone } from '../../simulator/state/zones.ts'
-import { isTracked } from '../../simulator/tracked.ts'
 import type { Change } from '../../topology/store/store.ts'
 import { uplinkChains } from '../../topology/uplink.ts'
 

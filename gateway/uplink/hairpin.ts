@@ -1,7 +1,7 @@
 /**
  * Hairpin NAT: the client subnets that the host must masquerade, because the router or the container would
  * otherwise send replies directly and bypass the host. Replies to clients behind another uplink follow the
- * path of the request (simulator/return-path.ts).
+ * path of the request (simulator/router/return-path.ts).
  */
 
 import { addressOf, cidrsOverlap, hostCidr, subnetOf } from '../../topology/cidr.ts'

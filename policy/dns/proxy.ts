@@ -2,7 +2,7 @@
  * The DNS proxy of this host's containers. It follows the store, and has a namespace and a port only while a
  * container needs it.
  *
- *   container ─ simulator/dns-proxy.ts ─ listener.ts ─ resolver.ts ─ upstream.ts ─ the host's resolvers
+ *   container ─ simulator/service/dns-proxy.ts ─ listener.ts ─ resolver.ts ─ upstream.ts ─ the host's resolvers
  *                                                           └─ addresses.ts ─ forwarding worker
  */
 import type { MonitoredLinks } from '../../datapath/link.ts'

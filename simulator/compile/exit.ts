@@ -1,4 +1,4 @@
-/** Tracking of the router ports that have gateway routes, for simulator/return-path.ts. */
+/** Tracking of the router ports that have gateway routes, for simulator/router/return-path.ts. */
 import type { Exits, VirtualRoute, VirtualRouterPort } from '../device/device.ts'
 import { routeTag, type Tag } from '../table/tag.ts'
 

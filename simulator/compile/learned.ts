@@ -101,7 +101,7 @@ export function forgetMac(entry: MacEntry, tags: Tag[]): void {
   }
 }
 
-/** Remembers a removed MAC address, which stale neighbor caches may still use (simulator/stale.ts). */
+/** Remembers a removed MAC address, which stale neighbor caches may still use (simulator/bridge/stale.ts). */
 function rememberMac(bridge: VirtualBridge, mac: number, tags: Tag[]): void {
   const { formerMacs } = bridge
   formerMacs.delete(mac)

@@ -47,7 +47,7 @@ export interface TunnelEnd {
   readonly hosts: ReadonlyMap<number, string>
 }
 
-/** The tunnel from this host to the VTEP behind a port (simulator/vtep.ts). */
+/** The tunnel from this host to the VTEP behind a port (simulator/tunnel/vtep.ts). */
 export interface VtepEnd {
   /** The VTEP's address, for traces. */
   readonly address: string

@@ -26,7 +26,7 @@ export function isIngressChain(id: string): boolean {
 
 /**
  * The source MAC address of a hairpinned request that an ingress list has accepted at the load balancer
- * (simulator/balancer-policy.ts). It is the derived address of 0.0.0.1, which no container has.
+ * (simulator/balancer/balancer-policy.ts). It is the derived address of 0.0.0.1, which no container has.
  */
 export const admittedMac = '02:6d:00:00:00:01'
 
