@@ -23,10 +23,10 @@ test('a scope drains, waits for its passes, and closes in reverse order despite 
   child.onDrain(failing('child drain'))
   child.loop({
     name: 'slow',
-    pass: () =>
-      clock.sleep(500).then(() => {
-        steps.push('pass')
-      }),
+    async pass() {
+ await clock.sleep(500)
+ steps.push('pass')
+},
   })
   scope.onClose(failing('worker'))
   await clock.advance(1)

@@ -15,11 +15,40 @@ const forwarder = ['forwarder/flow', 'forwarder/sync', 'forwarder'] as const
 const driverBase = [...basics, 'datapath/link.ts', 'driver', 'driver/engine/docker.ts'] as const
 const driverModel = [...driverBase, 'driver/engine/docker-swarm.ts', 'driver/model'] as const
 const driverParts = [
-  ...['driver/engine', 'driver/plugin', 'driver/swarm', 'driver/dns', 'driver/cni'],
-  ...['driver/reconcile', 'driver/neutron'],
+  'driver/engine',
+  'driver/plugin',
+  'driver/swarm',
+  'driver/dns',
+  'driver/cni',
+  'driver/reconcile',
+  'driver/recovery',
 ] as const
 const gatewayBase = [...basics, 'datapath/link.ts', 'gateway/error.ts'] as const
 const gatewayHost = [...gatewayBase, 'gateway/uplink', 'gateway/host'] as const
+/** What the agent's core consists of. The features receive it. */
+const core = [
+  ...forwarding,
+  ...forwarder,
+  ...driverModel,
+  ...driverParts,
+  ...gatewayHost,
+  'api',
+  'datapath',
+  'datapath/linux',
+  'driver/neutron/objects',
+  'driver/driver.ts',
+  'gateway',
+] as const
+const feature = [...core, 'agent'] as const
+const features = [
+  'cluster',
+  'diagnostics',
+  'driver/api-proxy',
+  'driver/openstack',
+  'gateway/bgp/feature.ts',
+  'gateway/vtep/feature.ts',
+  'policy',
+] as const
 const client = ['text', 'cli'] as const
 
 /**
@@ -62,6 +91,7 @@ const layers: readonly (readonly [folder: string, ...below: readonly string[]])[
   ['driver/swarm', ...driverModel, 'driver/engine', 'driver/plugin'],
   ['driver/cni', ...driverModel, 'driver/plugin'],
   ['driver/reconcile', ...driverModel, 'driver/engine', 'driver/plugin', 'driver/cni'],
+  ['driver/recovery', ...driverModel, 'api'],
   ['driver/neutron', ...driverModel, 'driver/neutron/objects', 'api'],
   ['driver/driver.ts', ...driverModel, ...driverParts, 'api/socket.ts', 'api/early-socket.ts'],
   ['gateway/error.ts', 'text', 'datapath/link.ts'],
@@ -80,14 +110,16 @@ const layers: readonly (readonly [folder: string, ...below: readonly string[]])[
     'topology/group-by.ts',
   ],
   ['packaging', 'text'],
-  [
-    'agent',
-    ...[...forwarding, ...forwarder, 'api'],
-    ...['datapath', 'datapath/linux'],
-    ...[...driverModel, ...driverParts, 'driver/neutron/objects', 'driver/driver.ts'],
-    ...[...gatewayHost, 'gateway'],
-  ],
-  ['cli/midonet', ...client, 'topology', 'datapath/linux', 'api', 'agent'],
+  ['agent', ...core],
+  ['driver/api-proxy', ...feature],
+  ['driver/openstack', ...feature, 'driver/neutron'],
+  ['gateway/bgp/feature.ts', ...feature],
+  ['gateway/vtep/feature.ts', ...feature],
+  ['cluster', ...feature],
+  ['policy', ...feature],
+  ['diagnostics', ...feature, 'cluster', 'policy'],
+  ['agent/start', ...feature, ...features],
+  ['cli/midonet', ...client, 'topology', 'datapath/linux', 'api', 'driver/recovery', 'agent', 'cluster', 'diagnostics'],
 ]
 const folders = layers.map(([folder]) => folder)
 
@@ -107,7 +139,7 @@ const packages: Record<string, readonly string[]> = {
     'driver/cni/request.ts',
     'driver/neutron/objects/resource.ts',
     'agent/settings.ts',
-    'agent/cluster/',
+    'cluster/',
   ],
   express: ['api/', 'driver/plugin/server.ts'],
   dockerode: ['driver/engine/docker.ts', 'driver/engine/docker-swarm.ts'],
@@ -127,6 +159,9 @@ const packages: Record<string, readonly string[]> = {
     'gateway/',
     'main.ts',
     'agent/',
+    'cluster/',
+    'diagnostics/',
+    'policy/',
   ],
 }
 
@@ -199,7 +234,7 @@ test('a layering violation is detected', (t) => {
   t.is(bad('packet/arp.ts', '../topology/model.ts').length, 1)
   t.is(bad('driver/plugin/server.ts', '../../simulator/bridge/bridge.ts').length, 1)
   t.is(bad('simulator/bridge/bridge.ts', '../datapath/datapath.ts').length, 1)
-  t.is(bad('simulator/bridge/bridge.ts', './compile/learned.ts').length, 1)
+  t.is(bad('simulator/bridge/bridge.ts', '../compile/learned.ts').length, 1)
   t.is(bad('simulator/walk/walk.ts', '../chain/chain.ts').length, 1)
   t.is(bad('forwarder/sync/sync.ts', '../forwarder.ts').length, 1)
   t.is(bad('forwarder/forwarder.ts', '../datapath/linux/rtnetlink.ts').length, 1)
