@@ -128,7 +128,10 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     return traffic.addConnections(connections)
   }
   const cluster = new Cluster({
-    ...{ settings: given, timers, links, hostId: loadHostId(settings.stateDir) },
+    settings: given,
+    timers,
+    links,
+    hostId: loadHostId(settings.stateDir),
     restart: (handover) => void stopping.then((stopper) => stopper.restart(handover)),
   })
   let setStopper = (_: Stopper) => {}
@@ -157,7 +160,11 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     })
     const hostAddresses = hostAddressesOf(links)
     observer = new Observer({
-      ...{ store: reader, hostId, lookups, recent, hostAddresses },
+      store: reader,
+      hostId,
+      lookups,
+      recent,
+      hostAddresses,
       folder: join(settings.stateDir, 'observations'),
       readTraffic: async () => (await readTraffic(opened.forwarding, forwarded)).completeMs,
     })
@@ -379,7 +386,11 @@ async function openParts(
     return false
   })
   const membership = new Membership({
-    ...{ store, hostId, links, writeBack, waitMs: timers.writeBack },
+    store,
+    hostId,
+    links,
+    writeBack,
+    waitMs: timers.writeBack,
     isRevoked: () => cluster.problems.some(({ code }) => code === 'cluster-revoked'),
   })
   const stopFollowing = followHost(store, { describe, links, underlay, isKnown })

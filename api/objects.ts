@@ -93,7 +93,8 @@ export function createObjectsRouter({ store, settled, drainBefore }: Settings): 
     else response.json(value)
   })
   router.get('/:kind/:id/:part', async (request, response) => {
-    const [kind, part] = [readKind(request.params.kind), readKind(request.params.part)]
+    const kind = readKind(request.params.kind)
+    const part = readKind(request.params.part)
     const reader = await opened()
     find(reader, kind, request.params.id)
     sendPage(request, response, usersOf(reader, kind, request.params.id, part))

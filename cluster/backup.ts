@@ -40,7 +40,8 @@ export async function createBackup(
   membership: Membership,
   store: Store,
 ): Promise<string> {
-  const [{ roster }, encrypts] = [membership, isEncrypted(host, membership)]
+  const { roster } = membership
+  const encrypts = isEncrypted(host, membership)
   const authority =
     readAuthority(host.files) ??
     refuse(
@@ -50,8 +51,13 @@ export async function createBackup(
   // This waits until the replica is current.
   await store.check(() => {})
   const backup: Backup = {
-    ...{ midonet: 'cluster', format: 1, created: new Date().toISOString() },
-    ...{ generation: roster.generation, encrypts, voters: wantedVoters(records), authority },
+    midonet: 'cluster',
+    format: 1,
+    created: new Date().toISOString(),
+    generation: roster.generation,
+    encrypts,
+    voters: wantedVoters(records),
+    authority,
     hosts: [...records.host],
     revoked: records.revoked.map(({ id }) => id),
     topology: exportText(store),

@@ -236,7 +236,10 @@ export class Controller {
     const hostOf = (id: string) => roster.members.find((one) => one.id === id)?.host
     const seats = members.map(
       ({ id, isLearner }): Seat => ({
-        ...{ id, isVoter: !isLearner, isLeader: id === own.id, downMs: this.#downMs(id) },
+        id,
+        isVoter: !isLearner,
+        isLeader: id === own.id,
+        downMs: this.#downMs(id),
         mustGo: !staying.some((one) => one.id === hostOf(id)),
         ageMs: performance.now() - (this.#seen.get(id)?.firstMs ?? 0),
       }),

@@ -64,6 +64,7 @@ export function readAuthority({ ca, caKey }: ClusterFiles): Authority | undefine
 /** Returns whether a certificate must be replaced, because of its age or because the host has a new address. */
 export function isDue(pem: string, address: string, nowMs = Date.now()): boolean {
   const certificate = new X509Certificate(pem)
-  const [fromMs, toMs] = [Date.parse(certificate.validFrom), Date.parse(certificate.validTo)]
+  const fromMs = Date.parse(certificate.validFrom)
+  const toMs = Date.parse(certificate.validTo)
   return certificate.checkIP(address) === undefined || nowMs < fromMs || nowMs > (fromMs + toMs) / 2
 }

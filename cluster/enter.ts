@@ -76,8 +76,12 @@ export async function joinCluster(
   const place = choosePlace(host, address, await sourceFor(voter, ports.service))
   const key = newKey()
   const request = {
-    ...{ token: { id: token.id, secret: token.secret }, host: host.hostId, name: hostname() },
-    ...{ address: place.address, publicKey: publicKeyOf(key), hasWireGuard: hasWireGuard() },
+    token: { id: token.id, secret: token.secret },
+    host: host.hostId,
+    name: hostname(),
+    address: place.address,
+    publicKey: publicKeyOf(key),
+    hasWireGuard: hasWireGuard(),
   }
   await host.etcd.stop()
   const voters = [voter, ...token.addresses.filter((one) => one !== voter)]

@@ -20,7 +20,8 @@ const { root } = protobuf.parse(`
 `)
 
 const limits = { statusMs: 2_000, changeMs: 8_000, defragmentMs: 300_000 } as const
-const [disarmAction, noSpaceAlarm] = [2, 1]
+const disarmAction = 2
+const noSpaceAlarm = 1
 
 /** A member as etcd lists it. */
 export interface EtcdMember {
@@ -68,8 +69,12 @@ export class EtcdAdmin {
       limits.statusMs,
     )
     return {
-      ...{ id: header.member, version, revision: Number(header.revision) },
-      ...{ leader: leader === '0' ? undefined : leader, size: Number(size), used: Number(used) },
+      id: header.member,
+      version,
+      revision: Number(header.revision),
+      leader: leader === '0' ? undefined : leader,
+      size: Number(size),
+      used: Number(used),
     }
   }
 

@@ -90,7 +90,8 @@ async function admit(
   const { host: id, name, address, publicKey } = request
   if (store === undefined) unavailable('the agent is starting')
   const authority = authorityOf(host)
-  const [{ roster }, encrypts] = [membership, isEncrypted(host, membership)]
+  const { roster } = membership
+  const encrypts = isEncrypted(host, membership)
   await withEtcd(host, membership, async (client) => {
     const records = await readRecords(client)
     checkToken(records, request.token)

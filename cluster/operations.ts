@@ -79,7 +79,8 @@ async function init({ host, member, report }: Context, request: RequestOf<'init'
 }
 
 async function join({ host, member, store, report }: Context, request: RequestOf<'join'>) {
-  const [token, { address }] = [parseToken(request.token), request]
+  const token = parseToken(request.token)
+  const { address } = request
   if (member === undefined) await joinCluster(host, { token, address, own: store }, report)
   else if (fingerprintOf(readCredentials(host.files).ca) !== token.fingerprint)
     refuse('this host belongs to another cluster; run midonet cluster leave first')

@@ -106,7 +106,11 @@ export async function callAny<T>(
 
 function post(host: string, call: Call, body: object, { revoked = [], ...credentials }: Trust) {
   const options = {
-    ...{ host, port: ports.service, method: 'POST', path: `/${call}`, agent: false },
+    host,
+    port: ports.service,
+    method: 'POST',
+    path: `/${call}`,
+    agent: false,
     ...credentials,
     rejectUnauthorized: credentials.ca !== undefined || call !== 'hello',
     checkServerIdentity: (name: string, certificate: PeerCertificate) =>

@@ -32,10 +32,8 @@ export async function describeCluster(member: Member): Promise<MemberStatus> {
     ...seats.map(({ host }) => host),
   ])
   const hosts = [...ids].map((id): ClusterHostStatus => {
-    const [seat, record] = [
-      seats.find(({ host }) => host === id),
-      records?.host.find((one) => one.id === id),
-    ]
+    const seat = seats.find(({ host }) => host === id)
+    const record = records?.host.find((one) => one.id === id)
     const { status } = seat ?? {}
     const isAlive = store?.get('hostAlive', id) !== undefined
     return {

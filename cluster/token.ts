@@ -21,7 +21,8 @@ const form = /^mn1_([0-9a-f:.+]+)_([0-9a-f]{32})_([0-9a-f]{6})_([0-9a-f]{32})$/
 
 /** Generates a token. */
 export function newToken(addresses: readonly string[], fingerprint: string): Token {
-  const [id, secret] = [randomBytes(3).toString('hex'), randomBytes(16).toString('hex')]
+  const id = randomBytes(3).toString('hex')
+  const secret = randomBytes(16).toString('hex')
   return { addresses, fingerprint, id, secret }
 }
 

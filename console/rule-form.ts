@@ -55,11 +55,14 @@ export function addRules(
   return [
     ...operations,
     ...moved.map((rule) => ({
-      ...{ op: 'patch', kind: 'rule', id: rule.id },
+      op: 'patch',
+      kind: 'rule',
+      id: rule.id,
       value: { position: rule.position + conditions.length },
     })),
     ...conditions.map((condition, at) => ({
-      ...{ op: 'create', kind: 'rule' },
+      op: 'create',
+      kind: 'rule',
       value: { chain: id, position: first + at, condition, action: { kind: 'accept' } },
     })),
   ]
@@ -77,7 +80,8 @@ function readPorts(text: string, protocol: string) {
   if (isAll) return undefined
   const [range, ...more] = text.split(',').map((part) => {
     const [, low, high = low] = /^\s*(\d+)(?:\s*-\s*(\d+))?\s*$/.exec(part) ?? []
-    const [first, last] = [Number(low), Number(high)]
+    const first = Number(low)
+    const last = Number(high)
     if (first >= 1 && first <= last && last <= 65_535) return { first, last }
     throw new InputError('Enter ports from 1 to 65535, such as 80,443 or 8000-8080, or “all”.')
   })

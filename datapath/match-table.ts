@@ -220,7 +220,8 @@ export class MatchTable {
   #makeRoom(id: FlowId): void {
     if (id >= this.#hashes.length) {
       const capacity = Math.max(this.#hashes.length * 2, id + 1)
-      const [keys, hashes] = [new Uint32Array(capacity * keyWords), new Int32Array(capacity)]
+      const keys = new Uint32Array(capacity * keyWords)
+      const hashes = new Int32Array(capacity)
       keys.set(this.#keys)
       hashes.set(this.#hashes)
       this.#keys = keys

@@ -117,7 +117,9 @@ export class Delivery {
     // A recirculated packet starts at its waypoint, regardless of its ingress port.
     const start = isRecirculated(key) ? '' : topology.ingressOf(key)?.id
     const outcome = this.#simulate(packet, key, asReceived)
-    const [generated, installable, endsMs] = [false, keyComplete, undefined]
+    const generated = false
+    const installable = keyComplete
+    const endsMs = undefined
     this.#settle(outcome, { packet, offload, key, start, generated, installable, endsMs })
     if (this.#queue.length > 0) this.#runQueue()
   }

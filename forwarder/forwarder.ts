@@ -501,7 +501,8 @@ export class Forwarder {
 
   #withTunnel(from: string, trip: RoundTrip): RoundTrip {
     const hostOf = (id = '') => this.topology.ports.get(id)?.remote?.host
-    const [near, far] = [hostOf(from), hostOf(trip.receiver)]
+    const near = hostOf(from)
+    const far = hostOf(trip.receiver)
     // Probes test both directions of a tunnel, but only of this host's own tunnels.
     const host = near === undefined ? far : far === undefined ? near : undefined
     return {

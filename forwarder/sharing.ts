@@ -78,7 +78,8 @@ export class Sharing {
   }
 
   putNeighbor(port: VirtualRouterPort, address: AnyAddress, mac: number): void {
-    const [text, router] = [format(address), port.router.id]
+    const text = format(address)
+    const router = port.router.id
     const id = learnedNeighborId(router, text)
     const value = { id, router, port: port.id, address: text, mac: formatMac(mac) }
     this.#add({ kind: 'learnedNeighbor', id, value: { ...value, host: this.#host } })

@@ -61,7 +61,8 @@ function findTranslation(
   const own = extractKey(packet, 0, key) ? connectionOf(packet, key) : undefined
   const connection = own && connections?.find(composeFrame(reverseKey(key)), zone)
   if (own === undefined || connection?.translated === undefined) return undefined
-  const [now, origin] = [tupleOfKey(own.key, own.isLow), originOf(connection)]
+  const now = tupleOfKey(own.key, own.isLow)
+  const origin = originOf(connection)
   const before = isSameEnds(now, connection.translated)
     ? origin
     : reverseTuple(connection.translated)

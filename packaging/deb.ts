@@ -11,11 +11,9 @@ import { findTarget, type Target, targets } from './target.ts'
 import { copyFile, copyTree, filesBelow, normalize } from './tree.ts'
 import { unmanagedFiles } from './unmanaged.ts'
 
-const [home, documents, settings] = [
-  'usr/lib/midonet',
-  'usr/share/doc/midonet',
-  'etc/midonet/midonet.json',
-]
+const home = 'usr/lib/midonet'
+const documents = 'usr/share/doc/midonet'
+const settings = 'etc/midonet/midonet.json'
 
 /** Project files, keyed by their path in the package. */
 const copied = {

@@ -16,7 +16,8 @@ const name = 'python3-midonet-openstack'
 /** Builds both packages in the folder `to` and returns their paths. @throws PackagingError */
 export function buildOpenStack(to: string = built): readonly string[] {
   const work = mkdtempSync(join(tmpdir(), 'midonet-openstack-'))
-  const [source, root] = [join(work, 'source'), join(work, 'deb')]
+  const source = join(work, 'source')
+  const root = join(work, 'deb')
   try {
     copyTree(join(project, 'openstack'), source, (path) => /\.(py|toml|json)$/.test(path))
     copyFile(join(project, 'LICENSE'), join(source, 'LICENSE'))

@@ -28,12 +28,10 @@ export function describeParts(debian: readonly string[]): string {
     const [, name = '', version = ''] = /^pkg:(?:deb\/)?\w+\/(.+)@([^?]+)/.exec(purl) ?? []
     const expression = licenses.get(purl)
     return {
-      ...{
-        type: 'library',
-        name: decodeURIComponent(name),
-        version: decodeURIComponent(version),
-        purl,
-      },
+      type: 'library',
+      name: decodeURIComponent(name),
+      version: decodeURIComponent(version),
+      purl,
       ...(expression !== undefined && { licenses: [{ expression }] }),
     }
   })

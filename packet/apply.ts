@@ -273,7 +273,8 @@ function advertise(packet: Bytes, action: Extract<Action, { kind: 'advertise' }>
 }
 
 function ttlOf(packet: Bytes): number {
-  const [ip, ip6] = [findIpv4(packet), findNetwork(packet, etherTypeIpv6, 40)]
+  const ip = findIpv4(packet)
+  const ip6 = findNetwork(packet, etherTypeIpv6, 40)
   if (ip !== undefined) return readU8(packet, ip + 8)
   return ip6 === undefined ? 0 : readU8(packet, ip6 + 7)
 }

@@ -163,7 +163,8 @@ type Keyed = Pick<PacketConnection, 'key' | 'isLow'>
 function quoted4(frame: Uint8Array, ip: number): Keyed | undefined {
   if (frame.length < ip + 20 || (readU16(frame, ip + 6) & 0x1fff) !== 0) return undefined
   const start = ip + (readU8(frame, ip) & 0xf) * 4
-  const [src, dst] = [Uint32Array.of(readU32(frame, ip + 12), 0, 0, 0), readU32(frame, ip + 16)]
+  const src = Uint32Array.of(readU32(frame, ip + 12), 0, 0, 0)
+  const dst = readU32(frame, ip + 16)
   const tuple = { src, dst: Uint32Array.of(dst, 0, 0, 0) }
   return replyKeyOf(frame, start, readU8(frame, ip + 9), tuple, false)
 }

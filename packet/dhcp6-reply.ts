@@ -98,7 +98,8 @@ export function buildDhcp6Reply(
 function replyTo(request: Message, lease: Dhcp6Lease, duid: Uint8Array): Uint8Array | undefined {
   const { type, id, options } = request
   const find = (code: number) => options.find((one) => one.code === code)
-  const [client, server] = [find(codes.clientId), find(codes.serverId)]
+  const client = find(codes.clientId)
+  const server = find(codes.serverId)
   const isInformation = type === types.informationRequest
   const isAddressed =
     server === undefined

@@ -55,7 +55,8 @@ export function walkExtensions(frame: Uint8Array, start: number, first: number):
   for (let count = 0; isExtension(protocol); count++) {
     if (count === extensionsMax) return { protocol: protoUnreadable, frag, start: 0 }
     if (frame.length < at + 4) return { protocol: protoNone, frag, start: 0 }
-    const [next, size] = [readU8(frame, at), readU8(frame, at + 1)]
+    const next = readU8(frame, at)
+    const size = readU8(frame, at + 1)
     if (protocol === protoFragment) {
       if ((readU16(frame, at + 2) & 0xfff8) !== 0)
         return { protocol: protoFragment, frag: fragLater, start: 0 }

@@ -21,7 +21,8 @@ function fragmentIdOf6(frame: Uint8Array, start: number): number | undefined {
   for (let count = 0; count < extensionsMax && isExtension(protocol); count++) {
     if (frame.length < at + 8) return undefined
     if (protocol === protoFragment) return readU32(frame, at + 4)
-    const [next, size] = [readU8(frame, at), readU8(frame, at + 1)]
+    const next = readU8(frame, at)
+    const size = readU8(frame, at + 1)
     at += protocol === protoAuthentication ? (size + 2) * 4 : (size + 1) * 8
     protocol = next
   }

@@ -10,9 +10,11 @@ export interface SocketAddress {
 /** Parses an address with a port. The port may be omitted if there is a default. */
 export function parseSocketAddress(text: string, defaultPort = 0): SocketAddress | undefined {
   const match = /^\[(.*:.*)\](?::(\d{1,5}))?$/.exec(text) ?? /^([^:]*):(\d{1,5})$/.exec(text)
-  const [host, port] = [match?.[1] ?? text, Number(match?.[2] ?? defaultPort)]
+  const host = match?.[1] ?? text
+  const port = Number(match?.[2] ?? defaultPort)
   if (port < 1 || port > 65_535) return undefined
-  const [ipv4, ipv6] = [parseIp(host), parseIpv6(host)]
+  const ipv4 = parseIp(host)
+  const ipv6 = parseIpv6(host)
   if (ipv4 !== undefined) return { address: formatIp(ipv4), port }
   return ipv6 === undefined ? undefined : { address: formatIpv6(ipv6), port }
 }

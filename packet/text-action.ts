@@ -319,7 +319,10 @@ function parseSetPorts(scanner: Scanner): readonly Action[] {
 function parseSetArp(scanner: Scanner): readonly Action[] {
   const { mac, ip, u16 } = shapes
   const given = parseAll(scanner, { sip: ip, tip: ip, op: u16, sha: mac, tha: mac })
-  const [spa, tpa, sha, tha] = [given('sip'), given('tip'), given('sha'), given('tha')]
+  const spa = given('sip')
+  const tpa = given('tip')
+  const sha = given('sha')
+  const tha = given('tha')
   return [{ kind: 'setArp', op: given('op'), sha, spa, tha, tpa }]
 }
 
@@ -335,8 +338,10 @@ function parseSetTunnel(scanner: Scanner): readonly Action[] {
     if (name.startsWith('ipv6_')) given.set(name, parseValue(scanner, 'ipv6', 128))
     else given.set(name, parseNumber(scanner, name === 'tun_id' ? 'hex' : 'ip', 32))
   })
-  const [id, family] = [given.get('tun_id'), given.has('ipv6_dst') ? 'ipv6_' : '']
-  const [dst, src] = [given.get(`${family}dst`), given.get(`${family}src`)]
+  const id = given.get('tun_id')
+  const family = given.has('ipv6_dst') ? 'ipv6_' : ''
+  const dst = given.get(`${family}dst`)
+  const src = given.get(`${family}src`)
   if (typeof id !== 'number' || dst === undefined || src === undefined || given.size !== 3)
     return scanner.fail('tun_id=, src= and dst= of one family in this group')
   return [{ kind: 'setTunnel', id, dst, src }]

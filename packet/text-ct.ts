@@ -64,8 +64,10 @@ function parseRange(scanner: Scanner): NatRange {
   if (side === 'dst') scanner.expect('dst=')
   const { position } = scanner
   const [, first = '', last = first, low = '0', high = low] = rangeText.exec(scanner.word()) ?? []
-  const [firstAddress, lastAddress] = [addressOf(first), addressOf(last)]
-  const [firstPort, lastPort] = [Number(low), Number(high)]
+  const firstAddress = addressOf(first)
+  const lastAddress = addressOf(last)
+  const firstPort = Number(low)
+  const lastPort = Number(high)
   const arePorts = firstPort <= lastPort && lastPort <= 0xffff && (firstPort > 0 || lastPort === 0)
   if (firstAddress === undefined || lastAddress === undefined || !arePorts)
     return scanner.fail('addresses and ports such as 10.0.0.1-10.0.0.9:1024-65535', position)

@@ -134,7 +134,8 @@ export function listStepText(
   const owner = chainOf(reader, last, direction) === step.chain.id ? last : undefined
   const list = `${direction} list${owner === undefined ? '' : ` of ${replaceIds(owner, names)}`}`
   if (step.code === 'observe-only') return [`${list}: passes only because of observe mode`]
-  const [rule, origin] = [reader.get('rule', step.rule), originOfRule(reader, step.rule)]
+  const rule = reader.get('rule', step.rule)
+  const origin = originOfRule(reader, step.rule)
   if (rule === undefined || origin === undefined) return undefined
   if (rule.action.kind === 'drop')
     return [`${list}: no entry matches in ${quoteList(origin.endpoint.policy?.[direction] ?? [])}`]

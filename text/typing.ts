@@ -49,7 +49,9 @@ function distanceOf(a: string, b: string): number {
     const row = [i]
     for (let j = 1; j <= b.length; j++) {
       const isSame = a[i - 1] === b[j - 1]
-      const [left = 0, above = 0, corner = 0] = [row[j - 1], previous[j], previous[j - 1]]
+      const left = row[j - 1] ?? 0
+      const above = previous[j] ?? 0
+      const corner = previous[j - 1] ?? 0
       let least = Math.min(left + 1, above + 1, corner + (isSame ? 0 : 1))
       if (i > 1 && a[i - 1] === b[j - 2] && a[i - 2] === b[j - 1])
         least = Math.min(least, (secondLast[j - 2] ?? 0) + 1)

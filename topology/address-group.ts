@@ -58,7 +58,8 @@ export function updateMembers(
 ): void {
   for (const address of removed) setMembership(draft, group, canonicalAddress(address), false)
   for (const address of added) setMembership(draft, group, canonicalAddress(address), true)
-  let [deltas, size] = [0, group.addresses.length]
+  let deltas = 0
+  let size = group.addresses.length
   for (const { kind, value } of draft.holders(referenceMark('addressGroup', group.id))) {
     if (kind !== 'groupedAddress') continue
     deltas++

@@ -122,7 +122,8 @@ export function lengthOf(cidr: string): number {
 
 /** Returns whether two CIDRs share an address. Invalid text overlaps nothing. */
 export function cidrsOverlap(a: string, b: string): boolean {
-  const [first, second] = [cachedBlock(a), cachedBlock(b)]
+  const first = cachedBlock(a)
+  const second = cachedBlock(b)
   return first !== undefined && second !== undefined && blocksOverlap(first, second)
 }
 

@@ -69,7 +69,8 @@ const results = new WeakMap<
 
 /** Returns whether all running agents can read a format. */
 export function isReadByAll(reader: Reader, format: number): boolean {
-  const [alive, formats] = [reader.list('hostAlive'), reader.list('hostFormat')]
+  const alive = reader.list('hostAlive')
+  const formats = reader.list('hostFormat')
   const cached = results.get(alive)
   const known = cached?.formats === formats ? cached.known : new Map<number, boolean>()
   const isRead = known.get(format) ?? readersOf(reader, format).length === alive.length

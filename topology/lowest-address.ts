@@ -22,7 +22,8 @@ const indexOf = cachedByIdentity((store: Store) => {
         index.delete(change.id)
       if (change.kind !== 'address') continue
       const { pool = '', address = '' } = change.value ?? change.before ?? {}
-      const [scanned, value] = [index.get(pool), parseAddress(address)?.value]
+      const scanned = index.get(pool)
+      const value = parseAddress(address)?.value
       if (scanned === undefined || value === undefined) continue
       if (change.value !== undefined) scanned.gaps.delete(value)
       else if (scanned.low <= value && value < scanned.end) scanned.gaps.add(value)
@@ -33,7 +34,9 @@ const indexOf = cachedByIdentity((store: Store) => {
 
 /** Returns where a first-fit search should start. It ignores uncommitted changes, so the address may be taken. */
 export function lowestFree(store: Store, pool: Pool): bigint {
-  const [index, { low, high }, { bits }] = [indexOf(store), allocationRange(pool), subnetOf(pool)]
+  const index = indexOf(store)
+  const { low, high } = allocationRange(pool)
+  const { bits } = subnetOf(pool)
   const scanned = index.get(pool.id) ?? { low, end: low, gaps: new Set() }
   index.set(pool.id, scanned)
   const isTaken = (value: bigint) =>

@@ -128,7 +128,8 @@ export function writeNatRequest(draft: Draft, host: string, request: NatRequest)
     }
     case 'take': {
       const { zone, wish } = request
-      const [shares, reserves] = [sharesOf(draft, zone), sharesOf(draft, undefined)]
+      const shares = sharesOf(draft, zone)
+      const reserves = sharesOf(draft, undefined)
       const hostCount = draft.list('host').length
       const taken = chooseBlocks({ host, hostCount, shares, reserves }, wish)
       const share = shareOf(draft, host, zone)

@@ -44,7 +44,8 @@ export function withoutScope(hostAddress: string): string {
 
 /** Returns whether two host addresses or wildcards share an address. */
 export function hostAddressesOverlap(a: string, b: string): boolean {
-  const [one, other] = [scopeOf(a), scopeOf(b)]
+  const one = scopeOf(a)
+  const other = scopeOf(b)
   if (!(one.ipv4 && other.ipv4) && !(one.ipv6 && other.ipv6)) return false
   return one.address === undefined || other.address === undefined || one.address === other.address
 }

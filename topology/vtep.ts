@@ -42,7 +42,8 @@ export function plugVtep(draft: Draft, { vtep, bridge }: VtepBinding): void {
   if (problem !== undefined) throw new TopologyError('INVALID', problem)
   const id = vtepPortId(vtep, bridge)
   if (draft.get('vtepPort', id) !== undefined) return
-  const [vni, tunnelKey] = [vniOf(draft, bridge), freeTunnelKey(draft, id)]
+  const vni = vniOf(draft, bridge)
+  const tunnelKey = freeTunnelKey(draft, id)
   draft.put('port', { id, kind: 'bridge', bridge, adminUp: true })
   draft.put('vtepPort', { id, vtep, bridge, vni, tunnelKey })
 }

@@ -7,7 +7,8 @@ const log = createDebug('midonet:main')
 
 /** Copies the command. A failure, such as a full disk, does not stop the agent. */
 export function installHostCommand(stateDir: string): void {
-  const [file, fresh] = [join(stateDir, 'midonet'), join(stateDir, 'midonet.new')]
+  const file = join(stateDir, 'midonet')
+  const fresh = join(stateDir, 'midonet.new')
   try {
     copyFileSync(new URL('../../../host-command', import.meta.url), fresh)
     chmodSync(fresh, 0o755)

@@ -33,8 +33,10 @@ export function underlayAddress({ interfaces = [] }: Host, underlay: string): st
 }
 
 function isIn(address: string, underlay: string): boolean {
-  const [ipv4, ipv6] = [parseIp(address), parseIpv6(address)]
-  const [network, network6] = [parseCidr(underlay), parseCidr6(underlay)]
+  const ipv4 = parseIp(address)
+  const ipv6 = parseIpv6(address)
+  const network = parseCidr(underlay)
+  const network6 = parseCidr6(underlay)
   if (ipv4 !== undefined)
     return network === undefined ? parseIp(underlay) === ipv4 : contains(network, ipv4)
   if (ipv6 === undefined) return false

@@ -8,7 +8,8 @@
  */
 import type { Revision } from '../../topology/store/store.ts'
 
-const [appliedAt, awaitedAt] = [0, 1]
+const appliedAt = 0
+const awaitedAt = 1
 const none = 2n ** 63n - 1n
 
 /** The applied and the awaited revision. */

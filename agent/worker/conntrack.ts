@@ -140,7 +140,8 @@ function formatConnection(
 }
 
 function formatTuple(protocol: number, { src, dst, ports }: Tuple): string {
-  const [from, to] = [ports & 0xffff, ports >>> 16]
+  const from = ports & 0xffff
+  const to = ports >>> 16
   const isPing = protocol === protoIcmp || protocol === protoIcmpv6
   const rest = isPing ? `id=${from}` : `sport=${from},dport=${to}`
   return `src=${src},dst=${dst},${rest}`

@@ -142,10 +142,8 @@ function portsOf({ port_mappings }: Values): readonly object[] {
       for (let at = 0; at < Math.max(1, portOf(one.range ?? 1)); at++) {
         if (ports.length === portsMax)
           throw invalid(`a container can publish at most ${portsMax} ports; publish fewer`)
-        const [hostPort, containerPort] = [
-          portOf(one.host_port) + at,
-          portOf(one.container_port) + at,
-        ]
+        const hostPort = portOf(one.host_port) + at
+        const containerPort = portOf(one.container_port) + at
         ports.push({ hostPort, containerPort, protocol, hostIP: one.host_ip })
       }
   return ports

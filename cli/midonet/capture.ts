@@ -24,7 +24,8 @@ export async function capture(endpoint: Endpoint, what: string, count: number): 
   const path = endpoint.sandbox ?? ''
   const namespace = inodeOf(path)
   const source = open(endpoint, path, what)
-  let [written, end] = [0, '']
+  let written = 0
+  let end = ''
   const interrupt = () => {
     end = 'interrupted'
   }

@@ -145,7 +145,9 @@ function readOptions(words: readonly string[] = []): Readonly<Record<string, str
 
 async function docker(socketPath: string, path: string, body?: object): Promise<unknown> {
   const { status, value } = await callDocker({
-    ...{ socketPath, path, timeoutMs },
+    socketPath,
+    path,
+    timeoutMs,
     ...(body && { body }),
   }).catch((error) => {
     const what = `Docker is not responding at ${socketPath}: ${errorMessage(error)}`

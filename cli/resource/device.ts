@@ -204,7 +204,8 @@ function combineAddresses(
   values: Values,
 ): Readonly<Record<string, unknown>> {
   const all = values.get('addresses')
-  const [one, within] = [values.get('address'), values.get('net')]
+  const one = values.get('address')
+  const within = values.get('net')
   if (all !== undefined) return byFamily(all.text?.split(',') ?? [])
   if (one === undefined && within === undefined) return {}
   const [current = ''] = addressesOf(item ?? { id: '' })

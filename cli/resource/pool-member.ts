@@ -75,7 +75,8 @@ async function withAddress(
   pool: string | undefined,
   values: Values,
 ): Promise<Values> {
-  const [name, address] = [values.get('container')?.text, values.get('address')?.text]
+  const name = values.get('container')?.text
+  const address = values.get('address')?.text
   if (name === undefined && address !== undefined && /^[a-z][^:]*$/i.test(address))
     throw new CliError(
       'REFUSED',

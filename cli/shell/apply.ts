@@ -228,7 +228,8 @@ function describe(
   if (collection === undefined || item === undefined) return kind
   const verb = before === undefined ? 'add' : after === undefined ? 'remove' : 'change'
   const pairs = collection.attributes.flatMap(({ name, hidden, synonym }) => {
-    const [now, old] = [collection.read(item, name), before && collection.read(before, name)]
+    const now = collection.read(item, name)
+    const old = before && collection.read(before, name)
     const isShown = hidden !== true && synonym !== true && (verb !== 'change' || now !== old)
     return isShown && now !== undefined ? [`${name} ${quoteWord(names.get(now) ?? now)}`] : []
   })

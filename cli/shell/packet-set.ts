@@ -104,7 +104,8 @@ function rangesOf(name: string, value: unknown): readonly Range[] | undefined {
 /** IPv6 addresses are numbered after IPv4 addresses, so that the families never overlap. */
 function addressRanges(text: string): readonly Range[] | undefined {
   const span = (first: bigint, bits: number): Range => [first, first + (1n << BigInt(bits)) - 1n]
-  const [cidr, cidr6] = [parseCidr(text), parseCidr6(text)]
+  const cidr = parseCidr(text)
+  const cidr6 = parseCidr6(text)
   if (cidr !== undefined) return [span(BigInt(networkOf(cidr) >>> 0), 32 - cidr.prefixLength)]
   return cidr6 && [span((1n << 32n) + networkOf6(cidr6), 128 - cidr6.prefixLength)]
 }

@@ -110,7 +110,8 @@ export class PlannedClient extends Client {
     for (const [kind, loading] of this.#kinds) {
       const { before, now } = await loading
       for (const id of new Set([...before.keys(), ...now.keys()])) {
-        const [old, after] = [before.get(id), now.get(id)]
+        const old = before.get(id)
+        const after = now.get(id)
         if (old !== after && canonicalJson(old) !== canonicalJson(after))
           changes.push({ kind, before: old, after })
       }

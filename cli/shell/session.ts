@@ -222,10 +222,8 @@ export class Session {
           `created ip-address-group ${value?.name} for the members of security group ${value?.name}`,
         )
       const order = new RuleOrder(await this.#client.list('rule', { chain: String(item.chain) }))
-      const [printer, index] = [
-        this.#explainer(),
-        order.rules.findIndex(({ id }) => id === item.id),
-      ]
+      const printer = this.#explainer()
+      const index = order.rules.findIndex(({ id }) => id === item.id)
       if (index >= 0)
         warnings.push(
           (await uselessRuleWarning(printer, order, index)) ??

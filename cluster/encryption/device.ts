@@ -110,7 +110,8 @@ export class Device {
   /** Applies a plan. Returns whether that undid a change by other software. @throws Error from the kernel */
   apply(plan: DevicePlan): boolean {
     const { key, address, mtu } = plan
-    const [links, subnet] = [this.#links, subnetOf(address)]
+    const links = this.#links
+    const subnet = subnetOf(address)
     const isKnown = this.#applied?.address === address
     const lacksRoute = setUnreachable(subnet, true)
     if (!isKnown) removeRoutesExcept(subnet)

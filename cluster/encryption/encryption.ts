@@ -127,7 +127,9 @@ export class Encryption {
     if (mode === undefined) return undefined
     const own = store.get('hostKey', hostId)
     const mtu = encryptedMember(store, hostId) && overlayMtu(store, hostId)
-    const [publicKey, address, endpoint] = [own?.publicKey, own?.address, own?.endpoint]
+    const publicKey = own?.publicKey
+    const address = own?.address
+    const endpoint = own?.endpoint
     const warnings = storeWarnings(this.#settings)
     return { mode, publicKey, address, endpoint, mtu, peers: this.#peers(), warnings }
   }
@@ -270,7 +272,8 @@ export class Encryption {
   }
 
   #underlay(reader: Reader): string | undefined {
-    const [host, { underlay }] = [reader.get('host', this.#parts.hostId), this.#settings]
+    const host = reader.get('host', this.#parts.hostId)
+    const { underlay } = this.#settings
     return host && underlay && underlayAddress(host, underlay)
   }
 

@@ -78,7 +78,8 @@ export function writesFor(
 ): readonly ((draft: Draft) => void)[] {
   if (!isAdmitted(reader, host)) return []
   const writes: ((draft: Draft) => void)[] = []
-  const [id, clear] = [zoneMemberId(encryptedZone, host), zoneMemberId(defaultZone, host)]
+  const id = zoneMemberId(encryptedZone, host)
+  const clear = zoneMemberId(defaultZone, host)
   const address = isMember && key !== undefined ? addressOf(key.address) : undefined
   if (!isDeepStrictEqual(reader.get('hostKey', host), key))
     writes.push((draft) => (key ? draft.put('hostKey', key) : draft.delete('hostKey', host)))

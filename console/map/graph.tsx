@@ -152,7 +152,8 @@ function Linked({ to, children }: { to: string | undefined; children: ComponentC
 }
 
 function Label({ edge, at: { x, y } }: { edge: Edge; at: Pick<Placed, 'x' | 'y'> }) {
-  const [{ label }, { width, height }] = [edge, labelSize(edge)]
+  const { label } = edge
+  const { width, height } = labelSize(edge)
   if (label === undefined) return null
   return (
     <a href={label.link} class={`label ${label.tone}`} aria-label={`${label.text}: ${label.title}`}>
@@ -167,7 +168,8 @@ function Label({ edge, at: { x, y } }: { edge: Edge; at: Pick<Placed, 'x' | 'y'>
 
 function Box({ node, box, loops }: { node: Node; box: Placed; loops: readonly Edge[] }) {
   const { name, note, kind, link } = node
-  const [left, top] = [box.x - box.width / 2, box.y - box.height / 2]
+  const left = box.x - box.width / 2
+  const top = box.y - box.height / 2
   return (
     <>
       <Linked to={link}>

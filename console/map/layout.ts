@@ -32,7 +32,11 @@ type Point = readonly [along: number, across: number]
 export function layOut(shapes: Shapes, isVertical: boolean): Layout {
   const graph = new graphlib.Graph({ multigraph: true }).setGraph({
     rankdir: isVertical ? 'TB' : 'LR',
-    ...{ nodesep: 16, edgesep: 8, ranksep: 72, marginx: 3, marginy: 3 },
+    nodesep: 16,
+    edgesep: 8,
+    ranksep: 72,
+    marginx: 3,
+    marginy: 3,
   })
   const names = shapes.edges.map(({ from, to }, at) => ({
     v: `${from}`,
@@ -68,7 +72,8 @@ export function layOut(shapes: Shapes, isVertical: boolean): Layout {
   const allEnds = routes.flatMap(({ ends }) => ends).sort((a, b) => a.toward - b.toward)
   const anchorOf = (end: (typeof allEnds)[number]): Point => {
     const siblings = allEnds.filter(({ box, side }) => box === end.box && side === end.side)
-    const [[along, across], [depth, breadth]] = [pointOf(end.box), sizeOf(end.box)]
+    const [along, across] = pointOf(end.box)
+    const [depth, breadth] = sizeOf(end.box)
     const step = Math.min(14, (breadth - 12) / siblings.length)
     const offset = (siblings.indexOf(end) - (siblings.length - 1) / 2) * step
     return [along + (end.side * depth) / 2, across + offset]

@@ -13,7 +13,8 @@ const outside = { id: 'outside', name: 'Outside', note: 'through the host', kind
 /** Builds the graph around the network or container that the query selects, or else of all networks. */
 export function topologyGraph(topology: TopologyView, query: Query): GraphData {
   const { networks, containers } = topology
-  const [nodes, edges] = [new Map<string, Node>(), new Map<string, GraphData['edges'][number]>()]
+  const nodes = new Map<string, Node>()
+  const edges = new Map<string, GraphData['edges'][number]>()
   const connect = (from: Node, to: Node) => {
     nodes.set(from.id, from).set(to.id, to)
     edges.set(`${from.id}\n${to.id}`, { from: from.id, to: to.id })

@@ -128,7 +128,8 @@ function fitting(bundles: readonly Bundle[]): readonly Bundle[] {
     packets: packetsOf(bundle),
   }))
   ranked.sort((a, b) => b.denied - a.denied || b.packets - a.packets)
-  const [kept, ids] = [[] as Bundle[], new Set<string>()]
+  const kept = [] as Bundle[]
+  const ids = new Set<string>()
   for (const { bundle } of ranked) {
     const added = bundle.slice(0, 1).flatMap(({ from, to }) => [from.id, to.id])
     if (kept.length === limits.edges) break
@@ -160,7 +161,8 @@ function containerEnd(
   query: Query,
 ): End {
   const { name, host } = container
-  const [member, isChosen] = [keyOf(container), name === query.container]
+  const member = keyOf(container)
+  const isChosen = name === query.container
   const single = {
     name,
     note: `on ${host}`,
@@ -172,7 +174,9 @@ function containerEnd(
   if (unit === 'network' && endpoint !== undefined && endpoint.bridge !== query.network) {
     const link = linkTo('map', { network: endpoint.bridge })
     const describe = (count: number) => ({
-      ...{ name: endpoint.network, kind: 'several', link },
+      name: endpoint.network,
+      kind: 'several',
+      link,
       note: `network, ${counted(count, 'container')}`,
     })
     return { id: `network ${endpoint.bridge}`, member, filter: '', describe }

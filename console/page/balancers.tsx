@@ -31,7 +31,8 @@ export function Balancers({ view: { topology } }: PageProps) {
   // A router has at most one load balancer.
   const free = routers.filter(({ id }) => !balancers.some(({ router }) => router?.id === id))
   const add = (fields: Fields) => {
-    const [id, name] = [crypto.randomUUID(), fields('Name')]
+    const id = crypto.randomUUID()
+    const name = fields('Name')
     const router = free.find((one) => one.name === fields('Router'))?.id
     const balancer = create('loadBalancer', { id, name, router })
     propose(`Create load balancer ${name}`, balancer, ...poolCreation(id, fields))
@@ -84,12 +85,18 @@ function VipFields() {
 }
 
 function poolCreation(loadBalancer: string, fields: Fields): readonly object[] {
-  const [name, pool] = [fields('Name'), crypto.randomUUID()]
+  const name = fields('Name')
+  const pool = crypto.randomUUID()
   return [
     create('balancerPool', { id: pool, name, loadBalancer }),
     create('vip', {
-      ...{ name, loadBalancer, pool, persistence: 'none' },
-      ...{ address: fields('Address'), port: Number(fields('Port')), protocol: fields('Protocol') },
+      name,
+      loadBalancer,
+      pool,
+      persistence: 'none',
+      address: fields('Address'),
+      port: Number(fields('Port')),
+      protocol: fields('Protocol'),
     }),
   ]
 }

@@ -39,10 +39,8 @@ export function Groups({ view: { topology }, query }: PageProps) {
     )
   })
   matching.sort((a, b) => Number(b.name === query.filter) - Number(a.name === query.filter))
-  const [groups, chains] = [
-    matching.filter((one) => one.isUsed),
-    matching.filter((one) => !one.isUsed),
-  ]
+  const groups = matching.filter((one) => one.isUsed)
+  const chains = matching.filter((one) => !one.isUsed)
   const create = (fields: Fields) =>
     propose(`Create group ${fields('Name')}`, ...creation(fields('Name'), topology))
   return (

@@ -10,7 +10,8 @@ import { MissingReports } from './hosts.tsx'
 /** Renders the page. */
 export function Overview({ view, query }: PageProps) {
   const { hosts, topology } = view
-  const [problems, range] = [problemsOf(view), rangeOf(query)]
+  const problems = problemsOf(view)
+  const range = rangeOf(query)
   const denied = chooseConnections(view, { range: range.id, verdict: 'denied' })
   const figures = [
     [

@@ -261,7 +261,8 @@ function emitEthernet(a: Assembler): void {
  *   } else { store_bytes(0, new MAC addresses); goto setTtl }
  */
 function emitHop(a: Assembler): void {
-  const [ttlAt, size] = [14 + 8, 14 + 12]
+  const ttlAt = 14 + 8
+  const size = 14 + 12
   // The flow lookup has finished, so its key buffer is free.
   const header = stack.maskedKey
   require(a.label('hop'), etherTypeIpv4, 'hopSlow')
@@ -531,7 +532,9 @@ function require(a: Assembler, kind: number, otherwise = 'advance'): void {
  * packet has no such checksum. `withIcmp` includes ICMPv6. Clobbers r1 and r4.
  */
 function findChecksum(a: Assembler, otherwise: string, withIcmp = false): void {
-  const [udp, found, icmp] = [a.unique('udp'), a.unique('found'), a.unique('icmp')]
+  const udp = a.unique('udp')
+  const found = a.unique('found')
+  const icmp = a.unique('icmp')
   a.load(u32, r2, fp, headers.l4).when(r2, 'eq', 0, otherwise).load(u32, r4, skb, context.len)
   a.load(u32, r1, fp, headers.proto).when(r1, 'eq', 17, udp)
   if (withIcmp) a.when(r1, 'eq', 58, icmp)

@@ -10,9 +10,11 @@ import { action, context, helper, skb, stack } from './kernel.ts'
 import { slotPayload } from './layout.ts'
 
 /** The offsets from the frame pointer of the frame's copy, and of the new message. Both are aligned at `at.type`. */
-const [received, reply] = [-32 - at.type, -128 - at.type]
+const received = -32 - at.type
+const reply = -128 - at.type
 const messageSize = at.end - at.type
-const [targetAt, macAt] = [slotPayload, slotPayload + 16]
+const targetAt = slotPayload
+const macAt = slotPayload + 16
 
 /** Emits the handler of the slot. */
 export function emitAdvertiseSlot(a: Assembler): void {

@@ -442,7 +442,8 @@ export function testRun(
   repeat = 1,
 ): { readonly result: number; readonly frame: Uint8Array; readonly ns: number } {
   const attr = beginCall()
-  const [input, output] = [attr.buffer, attr.buffer + 32_768]
+  const input = attr.buffer
+  const output = attr.buffer + 32_768
   attr.bytes.set(frame, input)
   attr.u32(0, fd).u32(8, frame.length).u32(12, 32_768)
   attr.pointer(16, attr.address(input)).pointer(24, attr.address(output)).u32(32, repeat)

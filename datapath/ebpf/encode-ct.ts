@@ -75,7 +75,8 @@ export function decodeRecirculation(bytes: Uint8Array): readonly Action[] {
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength)
   const at = bytes[0] === slot.natRange ? entry.slotSize : 0
   const word = (offset: number): number => view.getUint32(at + offset, true)
-  const [flags, named] = [view.getUint8(at + ctSlot.flags), view.getUint8(at + ctSlot.present)]
+  const flags = view.getUint8(at + ctSlot.flags)
+  const named = view.getUint8(at + ctSlot.present)
   const id = view.getUint16(at + ctSlot.recirculation, true)
   const mark = { value: word(ctSlot.mark), mask: word(ctSlot.markMask) }
   const ct: CtAction = {

@@ -126,7 +126,8 @@ export class FlowStore {
   install({ key, mask, guard }: FlowMatch, actions: readonly Action[], peerOf: PeerOf): FlowId {
     this.#slots.encode(actions, peerOf)
     const chain = this.#pool.take(chainLength(this.#slots.count))
-    let [maskId, guardIndex] = [masksMax, 0]
+    let maskId = masksMax
+    let guardIndex = 0
     try {
       if (guard !== undefined) guardIndex = this.#guards.add(guard, this.#pool)
       maskId = this.#masks.add(mask)
@@ -204,7 +205,8 @@ export class FlowStore {
       const stats = this.stats(id)
       if (mask === undefined || stats === undefined) continue
       const key = flow.key.subarray(0, keyWords)
-      const [guard, actions] = [this.#guards.at(flow.guard), this.#readActions(flow.entries)]
+      const guard = this.#guards.at(flow.guard)
+      const actions = this.#readActions(flow.entries)
       yield { id, key, mask: mask.slice(), ...(guard && { guard }), actions, stats }
     }
   }
@@ -262,7 +264,8 @@ export class FlowStore {
   }
 
   #switch(id: FlowId, flow: Flow, chain: readonly number[], guard: number): void {
-    const [before, head] = [flow.entries[0] ?? 0, chain[0] ?? 0]
+    const before = flow.entries[0] ?? 0
+    const head = chain[0] ?? 0
     const { words } = this.#maps.entries
     const from = (before * entry.size) / 4
     words.copyWithin((head * entry.size) / 4, from, from + statWords)

@@ -128,12 +128,10 @@ export function adoptMaps(programId: number, connectionLimit?: number): Maps | u
     .filter((map) => map !== undefined)
   const find = (name: MapName): BpfMap | undefined =>
     opened.find(({ shape }) => shape.name === name)
-  const [tableMap, flows, entries, meters] = [
-    find('table'),
-    find('flows'),
-    find('entries'),
-    find('meters'),
-  ]
+  const tableMap = find('table')
+  const flows = find('flows')
+  const entries = find('entries')
+  const meters = find('meters')
   if (tableMap && flows && entries && meters) {
     // Earlier versions had no connection table in the kernel.
     const before = find('connections')

@@ -227,7 +227,8 @@ export class PacketSender {
     at: number | undefined,
   ): number {
     const { bytes, view, address } = this.#memory
-    const [headerAt, packetAt] = [64, 4096]
+    const headerAt = 64
+    const packetAt = 4096
     if (offload === undefined) bytes.fill(0, headerAt, headerAt + virtioHeaderSize)
     else bytes.set(offload.subarray(0, virtioHeaderSize), headerAt)
     if (at === undefined) bytes.set(packet, packetAt)

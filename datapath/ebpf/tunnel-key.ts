@@ -22,7 +22,8 @@ const remoteAt = 4
  *   tunnelId = tunnel key; copy both fields to stack.tunnel
  */
 export function emitTunnelKey(a: Assembler): void {
-  const [id, src] = [keyWordAt(tunnelIdWord), keyWordAt(tunnelSrcWord)]
+  const id = keyWordAt(tunnelIdWord)
+  const src = keyWordAt(tunnelSrcWord)
   getKey(a, 0)
   a.when(r0, 'ne', 0, 'tunnel6')
   a.load(u32, r1, fp, stack.block).store(u32, fp, id, r1)

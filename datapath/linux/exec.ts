@@ -2,7 +2,8 @@
 import { readdirSync } from 'node:fs'
 import { check, execute, fileControl } from './syscall.ts'
 
-const [setFlags, closeOnExecFlag] = [2, 1]
+const setFlags = 2
+const closeOnExecFlag = 1
 
 /** Keeps all descriptors except the standard ones from other programs. LevelDB opens its files without that flag. */
 export function closeOnExec(): void {

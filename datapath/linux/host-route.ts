@@ -56,7 +56,8 @@ export function hostRoutes(
 
 /** Writes struct rtmsg, the destination and the gateway. */
 function head({ dst, gateway }: HostRoute, protocol: number, scope: number): PayloadWriter {
-  const [ipv4, ipv6] = [parseCidr(dst), parseCidr6(dst)]
+  const ipv4 = parseCidr(dst)
+  const ipv6 = parseCidr6(dst)
   const prefixLength = ipv4?.prefixLength ?? ipv6?.prefixLength
   if (prefixLength === undefined) throw new LinkError('EINVAL', `${dst} is not a valid network`)
   const payload = new PayloadWriter().u8(families[ipv4 === undefined ? 6 : 4])
@@ -76,7 +77,8 @@ function finish(payload: PayloadWriter, index: number | undefined): Uint8Array {
 
 /** Encodes an address of either family. @throws LinkError `EINVAL` */
 export function bytesOf(text: string): Uint8Array {
-  const [ipv4, ipv6] = [parseIp(text), text.includes(':') ? parseIpv6(text) : undefined]
+  const ipv4 = parseIp(text)
+  const ipv6 = text.includes(':') ? parseIpv6(text) : undefined
   if (ipv4 !== undefined) return ipBytes(ipv4)
   if (ipv6 !== undefined) return ip6Bytes(ipv6)
   throw new LinkError('EINVAL', `${text} is not a valid address`)

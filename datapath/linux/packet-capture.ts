@@ -38,11 +38,19 @@ export const limits = {
   batch: 32,
 } as const
 
-const [familyPacket, rawCloexec, allProtocols] = [17, 3 | 0x80000, 3]
-const [solSocket, receiveBufferForce, timestamp] = [1, 33, 29]
-const [solPacket, statistics, auxiliaryData] = [263, 6, 8]
-const [dontWait, truncatedLength] = [0x40, 0x20]
-const [vlanValid, vlanTypeValid] = [0x10, 0x40]
+const familyPacket = 17
+const rawCloexec = 3 | 0x80000
+const allProtocols = 3
+const solSocket = 1
+const receiveBufferForce = 33
+const timestamp = 29
+const solPacket = 263
+const statistics = 6
+const auxiliaryData = 8
+const dontWait = 0x40
+const truncatedLength = 0x20
+const vlanValid = 0x10
+const vlanTypeValid = 0x40
 const eNetworkDown = -100
 
 /** The layout of the memory for one frame: a struct iovec, control messages and the data. */
@@ -118,7 +126,8 @@ export class PacketCapture {
     poll(this.#polled.address, 1, waitMs)
     const { view, address } = this.#headers
     for (let at = 0; at < limits.batch; at++) {
-      const [start, own] = [at * header.size, this.#slots.address + at * slot.size]
+      const start = at * header.size
+      const own = this.#slots.address + at * slot.size
       view.setBigUint64(start + header.vector, BigInt(own + slot.vector), true)
       view.setBigUint64(start + header.vectors, 1n, true)
       view.setBigUint64(start + header.control, BigInt(own + slot.control), true)

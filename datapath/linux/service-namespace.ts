@@ -15,7 +15,8 @@ const families = { inet: 2, inet6: 10 } as const
 const socketTypes = { tcp: 1, udp: 2 } as const
 /** O_CLOEXEC and SOCK_CLOEXEC. A child process would otherwise keep the namespace alive. */
 const closeOnExec = 0x80000
-const [socketLevel, reuseAddress] = [1, 2]
+const socketLevel = 1
+const reuseAddress = 2
 const noArp = 0x80 // IFF_NOARP, linux/if.h
 
 /** The name of the namespace's end of its veth pair. */

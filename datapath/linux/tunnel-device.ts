@@ -35,7 +35,8 @@ const kinds = { vxlan: 'vxlan', gre: 'gretap', geneve: 'geneve' } as const
 // linux/rtnetlink.h: RTM_…, IFLA_…; linux/if_link.h: IFLA_INFO_…
 const message = { newLink: 16, delLink: 17, getLink: 18 } as const
 const ifla = { name: 3, mtu: 4, info: 18 } as const
-const [infoKind, infoData] = [1, 2]
+const infoKind = 1
+const infoData = 2
 /** An empty struct ifinfomsg. The name attribute identifies the link. */
 const anyLink = new Uint8Array(16)
 

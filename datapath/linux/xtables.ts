@@ -8,7 +8,8 @@ import { close, getSocketOption, socket } from './syscall.ts'
 
 const sockDgramCloexec = 2 | 0x80000
 /** IPT_SO_GET_INFO and IPT_SO_GET_ENTRIES. IPv6 uses the same numbers. */
-const [getInfo, getEntries] = [64, 65]
+const getInfo = 64
+const getEntries = 65
 /** struct ipt_getinfo and struct ipt_get_entries. Both start with the name of the table. */
 const info = { size: 84, entriesSize: 80 } as const
 const entries = { headerSize: 40, size: 32 } as const

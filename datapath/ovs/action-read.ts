@@ -178,7 +178,8 @@ function readEnd(
   type4: number,
   type6: number,
 ): UnderlayAddress | undefined {
-  const [ipv4, ipv6] = [findAttribute(attributes, type4), findAttribute(attributes, type6)]
+  const ipv4 = findAttribute(attributes, type4)
+  const ipv6 = findAttribute(attributes, type6)
   if (ipv4?.length === 4) return readU32(ipv4, 0)
   if (ipv6?.length !== 16) return undefined
   const word = (index: number) => readU32(ipv6, 4 * index)

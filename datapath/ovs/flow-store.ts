@@ -376,7 +376,8 @@ export class FlowStore {
     sequence: number,
     { errno, reason }: { errno: number; reason: string | undefined },
   ): void {
-    const [kind, id] = [sequence & kindBits, sequence & ~kindBits]
+    const kind = sequence & kindBits
+    const id = sequence & ~kindBits
     if (errno === 0 || kind === numbered.remove) return
     debug('request %s rejected: %s %s', sequence.toString(16), errnoName(errno), reason ?? '')
     if (kind === numbered.execute) return

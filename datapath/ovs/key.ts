@@ -107,7 +107,8 @@ function writeRecirculation(out: Output, recirculation: number, asMask: boolean)
 
 /** Writes the results of `ct` and `hash`. The key's hash is the lowest byte of the kernel's. */
 function writeCtAndHash(out: Output, { key, mask }: KernelMatch, asMask: boolean): void {
-  const [found, requested] = [word(key, ethSrcHighWord) >>> 16, word(mask, ethSrcHighWord) >>> 16]
+  const found = word(key, ethSrcHighWord) >>> 16
+  const requested = word(mask, ethSrcHighWord) >>> 16
   const states = statesToMatch(found & 0xff, requested & 0xff)
   if (states !== 0) out.attribute32(keyAttr.ctState, asMask ? states : found & states)
   if (requested >>> 8 !== 0) out.attribute32(keyAttr.hash, (asMask ? requested : found) >>> 8)

@@ -352,7 +352,8 @@ class KernelDatapath implements OvsDatapath {
   }
 
   #deliver(reason: Upcall['reason'], packet: Uint8Array, complete: boolean, handle: Handler): void {
-    const [own, kernelKey] = [this.#key, this.#kernelKey]
+    const own = this.#key
+    const kernelKey = this.#kernelKey
     const isAlike = complete && isReadAlike(packet, kernelKey)
     if (!isAlike) {
       if (!extractKey(packet, word(kernelKey, inPortWord), own)) return

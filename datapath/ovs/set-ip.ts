@@ -33,7 +33,8 @@ export function writeIpv6Set(out: Output, action: IpAction): void {
   const isSrc = kind === 'setIpv6Src'
   const isDst = kind === 'setIpv6Dst'
   const words = isSrc || isDst ? wordsOf6(action.address) : noWords
-  let [rest, restMask] = [0, 0]
+  let rest = 0
+  let restMask = 0
   if (kind === 'setTos') [rest, restMask] = [(action.tos & 0xff) << 16, 0x00ff_0000]
   if (kind === 'setTtl') [rest, restMask] = [(action.ttl & 0xff) << 8, 0xff00]
   const start = out.open(actionAttr.setMasked)
@@ -53,7 +54,8 @@ export function writeIpv4Set(out: Output, action: IpAction): void {
   const [src, srcMask] = action.kind === 'setIpSrc' ? [action.address, 0xffff_ffff] : [0, 0]
   const [dst, dstMask] = action.kind === 'setIpDst' ? [action.address, 0xffff_ffff] : [0, 0]
   // u8 protocol, tos, ttl, fragment
-  let [rest, restMask] = [0, 0]
+  let rest = 0
+  let restMask = 0
   if (action.kind === 'setTos') [rest, restMask] = [(action.tos & 0xff) << 16, 0x00ff_0000]
   if (action.kind === 'setTtl') [rest, restMask] = [(action.ttl & 0xff) << 8, 0xff00]
   const start = out.open(actionAttr.setMasked)

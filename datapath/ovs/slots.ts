@@ -22,7 +22,8 @@ export class MessageSlots {
     this.#headers = arena(count * (headerSize + vectorSize))
     const { view, address } = this.#headers
     for (let index = 0; index < count; index++) {
-      const [at, vector] = [index * headerSize, count * headerSize + index * vectorSize]
+      const at = index * headerSize
+      const vector = count * headerSize + index * vectorSize
       view.setBigUint64(at + 16, BigInt(address + vector), true)
       view.setBigUint64(at + 24, 1n, true)
       view.setBigUint64(vector, BigInt(this.memory.address + index * size), true)

@@ -149,7 +149,9 @@ export class StatsReader {
 
   #note(bytes: Uint8Array, start: number, end: number): void {
     const { records } = this.#parts
-    let [packets, count, usedMs] = [0, 0, 0]
+    let packets = 0
+    let count = 0
+    let usedMs = 0
     let id: FlowId | undefined
     for (let at = start; at + 4 <= end; ) {
       const size = (bytes[at] ?? 0) | ((bytes[at + 1] ?? 0) << 8)

@@ -121,7 +121,8 @@ export class Console {
   }
 
   #current(byHost: ReadonlyMap<string, HostReport>): Required<Shown> {
-    const [{ store, hostId }, atMs] = [this.#parts, performance.now()]
+    const { store, hostId } = this.#parts
+    const atMs = performance.now()
     if (this.#shown === undefined || atMs - this.#shown.atMs >= limits.cacheMs) {
       const names = currentNames(this.#parts)
       const inventory = listInventory(store, names, hostId)
@@ -135,7 +136,8 @@ export class Console {
       })
       this.#shown = { atMs, names, inventory, topology }
     }
-    const [shown, reports] = [this.#shown, [...byHost.values()]]
+    const shown = this.#shown
+    const reports = [...byHost.values()]
     const before = shown.traffic?.reports
     const isSame =
       before?.length === reports.length && before.every((one, at) => one === reports[at])

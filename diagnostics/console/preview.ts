@@ -95,7 +95,8 @@ function copyOf(reader: Reader): { objects: Objects; topology: VirtualTopology }
     // The value always matches its kind, but the type system cannot express that.
     reader.list(kind).map((value) => ({ kind, id: value.id, value, before: undefined }) as Change),
   )
-  const [objects, topology] = [new Objects(), new VirtualTopology(host)]
+  const objects = new Objects()
+  const topology = new VirtualTopology(host)
   objects.apply(changes)
   const here = changes.map((one) =>
     one.kind === 'binding' && one.value ? { ...one, value: { ...one.value, host } } : one,

@@ -83,7 +83,9 @@ export class Reports {
   }
 
   async #exchange(): Promise<void> {
-    const [store, id, nowMs] = [this.#store, this.#host, performance.now()]
+    const store = this.#store
+    const id = this.#host
+    const nowMs = performance.now()
     const hosts = store.list('hostAlive').length
     const isRequesting = hosts > 1 && nowMs - this.#requestedMs < limits.requestMs
     if (isRequesting !== (store.get('reportRequest', id) !== undefined))

@@ -114,7 +114,8 @@ function describe(scene: Scene, change: Change): readonly Occurrence[] {
     const [from, to] = isMember ? ['…', `… ${address}`] : [`… ${address}`, '…']
     return [{ ...head, id, changes: [{ field: 'addresses', from, to }] }]
   }
-  const [before, now] = [entryOf(change, change.before), entryOf(change, change.value)]
+  const before = entryOf(change, change.before)
+  const now = entryOf(change, change.value)
   const entry = now ?? before
   if (entry === undefined) return []
   const ports = change.kind === 'endpoint' ? describePorts(head, change) : []
@@ -175,10 +176,8 @@ function findContainer(reader: Reader, { pool, address }: PoolMember): Endpoint 
 function describePorts(head: Occurrence, { before, value }: Change<'endpoint'>): Occurrence[] {
   const textOf = ({ hostAddress, hostPort, port, protocol }: PortMapping) =>
     `${hostAddress.includes(':') ? `[${hostAddress}]` : withoutScope(hostAddress)}:${hostPort}->${port}/${protocol}`
-  const [old, current] = [
-    new Set(before?.publications.map(textOf)),
-    new Set(value?.publications.map(textOf)),
-  ]
+  const old = new Set(before?.publications.map(textOf))
+  const current = new Set(value?.publications.map(textOf))
   const sides = [
     ['unpublish', old, current],
     ['publish', current, old],

@@ -45,7 +45,8 @@ export function attributesOf(entry: Entry, nameOf: NameOf): Record<string, strin
 
 /** Returns the fields that differ. Of a long list, it returns the removed and the added entries. */
 export function changesOf(before: Entry, now: Entry, nameOf: NameOf): readonly FieldChange[] {
-  const [old, current] = [flatten(before), flatten(now)]
+  const old = flatten(before)
+  const current = flatten(now)
   const names = new Map([...referencedNames(before, nameOf), ...referencedNames(now, nameOf)])
   const changes = [...new Set([...old.keys(), ...current.keys()])]
     .filter((field) => !isDeepStrictEqual(old.get(field), current.get(field)))

@@ -26,12 +26,10 @@ export function withoutGenerated(reader: Reader, all: readonly Change[]): readon
   const changed = (kind: Kind) => new Set(all.flatMap((one) => (one.kind === kind ? one.id : [])))
   const changes = all.filter(({ kind }) => isReported(kind))
   if (changes.length === 0) return changes
-  const [endpoints, networks, uplinks, chains] = [
-    changed('endpoint'),
-    changed('network'),
-    changed('uplink'),
-    changed('chain'),
-  ]
+  const endpoints = changed('endpoint')
+  const networks = changed('network')
+  const uplinks = changed('uplink')
+  const chains = changed('chain')
   const isolationChains = all.flatMap(({ kind, before, value }) =>
     kind === 'network' ? isolationChain((value ?? before)?.bridge ?? '') : [],
   )

@@ -28,7 +28,16 @@ export function reportedFlow(flow: Flow): Flow {
   const { from, to, src, dst, protocol, port, verdict, cause, packets, last } = flow
   const { dnsNames, allowedBy } = flow
   return {
-    ...{ from, to, src, dst, protocol, port, verdict, cause, packets, last },
+    from,
+    to,
+    src,
+    dst,
+    protocol,
+    port,
+    verdict,
+    cause,
+    packets,
+    last,
     ...(dnsNames !== undefined && { dnsNames }),
     ...(allowedBy !== undefined && { allowedBy }),
   }
@@ -36,7 +45,8 @@ export function reportedFlow(flow: Flow): Flow {
 
 /** Combines the flows of several hosts, latest first. */
 export function combineFlows(inventory: Inventory, all: readonly HostFlows[]): Connection[] {
-  const [peerOf, vipServerOf] = [peerFinder(inventory), vipServerFinder(inventory)]
+  const peerOf = peerFinder(inventory)
+  const vipServerOf = vipServerFinder(inventory)
   const lines = new Map<string, Connection>()
   for (const { host, flows } of all)
     for (const flow of flows) {

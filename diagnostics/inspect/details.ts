@@ -77,7 +77,8 @@ function describeContainer(sources: Sources, container: ContainerSummary): Conta
   const policies = new Policies(reader, names)
   const endpoints = container.endpoints.flatMap((summary): EndpointDetails[] => {
     const { id, bridge } = summary
-    const [port, endpoint] = [reader.get('port', id), reader.get('endpoint', id)]
+    const port = reader.get('port', id)
+    const endpoint = reader.get('endpoint', id)
     if (port?.kind !== 'bridge') return []
     const routers = inventory.networks.find((one) => one.id === bridge)?.routers ?? []
     return [

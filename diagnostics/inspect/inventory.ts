@@ -139,7 +139,8 @@ function listContainers(
   const networkNames = new Map(networks.map(({ id, name }) => [id, name]))
   const hostName = hostNamer(reader)
   const attached = reader.list('binding').flatMap(({ id, host, interface: link }) => {
-    const [port, endpoint] = [reader.get('port', id), reader.get('endpoint', id)]
+    const port = reader.get('port', id)
+    const endpoint = reader.get('endpoint', id)
     if (port?.kind !== 'bridge' || isOfServicePort(id)) return []
     const addresses = endpoint
       ? [endpoint.address, endpoint.address6].flatMap((cidr) => (cidr ? addressOf(cidr) : []))
@@ -241,7 +242,9 @@ function listBalancers(
     }
     const pools = poolsOf(id).map((pool): PoolSummary => {
       const members = membersOf(pool.id).map((one) => ({
-        ...{ id: one.id, address: one.address, port: one.port },
+        id: one.id,
+        address: one.address,
+        port: one.port,
         text: place(one),
         container: containerAt(one.address),
         weight: one.weight,
@@ -259,8 +262,12 @@ function listBalancers(
         isOfSwarm,
         monitor: monitor && describeMonitor(monitor),
         vips: vipsOf(pool.id).map((vip) => ({
-          ...{ id: vip.id, etag: etagOf(vip), name: vip.name },
-          ...{ address: vip.address, protocol: vip.protocol, port: vip.port },
+          id: vip.id,
+          etag: etagOf(vip),
+          name: vip.name,
+          address: vip.address,
+          protocol: vip.protocol,
+          port: vip.port,
           text: `${vip.protocol} ${place(vip)}`,
           isUp: vip.adminUp,
           published: vip.published ?? [],

@@ -93,7 +93,8 @@ export class Policies {
 
   /** Lists a chain and the chains that it jumps to. Each chain is listed once, which bounds the result. */
   #expand(first: string | undefined, sourceOf: (chain: string) => string): readonly PolicyRule[] {
-    const [listed, lines] = [new Set<string>(), [] as PolicyRule[]]
+    const listed = new Set<string>()
+    const lines = [] as PolicyRule[]
     const visit = (id: string, depth: number, nesting: number) => {
       listed.add(id)
       const { name = id, observes = false } = this.#reader.get('chain', id) ?? {}

@@ -90,7 +90,8 @@ function describeTraffic(reader: Reader, names: Names, condition: Condition): st
     ...rarePhrases(reader, names, fields),
   ]
   const text = parts.filter(Boolean).join(' ')
-  const [all, none] = [text === 'traffic' ? 'everything' : text, `everything except ${text}`]
+  const all = text === 'traffic' ? 'everything' : text
+  const none = `everything except ${text}`
   const matched = !invert ? all : text === 'traffic' ? 'nothing' : none
   return fragments === undefined ? matched : `${matched}, ${fragmentTexts[fragments]}`
 }

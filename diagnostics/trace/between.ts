@@ -58,7 +58,8 @@ export async function traceBetween(
   const path = decisivePath(paths) ?? before
   const names = withInfrastructure(reader, directory.names)
   const typedVerdict = verdictOf(paths)
-  const [verdict, result] = [verdictText(typedVerdict, ends, names), resultOf(typedVerdict)]
+  const verdict = verdictText(typedVerdict, ends, names)
+  const result = resultOf(typedVerdict)
   const ways = withLookup(reader, request, directionsOf(reader, ends, path, names))
   const trips = path.legs.flatMap((leg) => (leg.kind === 'port' ? leg.trip : []))
   const entries = allowingEntries(reader, trips)

@@ -55,7 +55,8 @@ export function expandTracePacket(reader: Reader, portId: string, text: string):
   const match = form.exec(text.trim())
   if (match === null) return text
   const [protocol = '', ...ends] = match.slice(1)
-  const [src, dst] = [endOf(ends.slice(0, 5), 32_768), endOf(ends.slice(5), 80)]
+  const src = endOf(ends.slice(0, 5), 32_768)
+  const dst = endOf(ends.slice(5), 80)
   return tracePacketOf(reader, portId, { protocol: protocol.toLowerCase(), src, dst })
 }
 
@@ -204,7 +205,8 @@ function routerPortBehind(reader: Reader, port: BridgePort): RouterPort | undefi
 }
 
 function isIn(network: string, address: string): boolean {
-  const [block, one] = [parseBlock(network), parseAddress(address)]
+  const block = parseBlock(network)
+  const one = parseAddress(address)
   if (block === undefined || one === undefined || block.bits !== one.bits) return false
   return block.first <= one.value && one.value <= block.last
 }

@@ -165,11 +165,9 @@ function splitService(
       `${text} is a URL; specify a container or an address with a port, such as web:80`,
     )
   const match = /^(?:\[([^\]]+)\]|(.*?))(?::(\d+)(?:\/(\w+))?)?$/.exec(text)
-  const [name, port, protocol] = [
-    match?.[1] ?? match?.[2] ?? text,
-    match?.[3],
-    match?.[4]?.toLowerCase() ?? 'tcp',
-  ]
+  const name = match?.[1] ?? match?.[2] ?? text
+  const port = match?.[3]
+  const protocol = match?.[4]?.toLowerCase() ?? 'tcp'
   if (port === undefined) return { name, service: echo }
   if (Number(port) < 1 || Number(port) > 65_535)
     throw new TracePacketError(`${port} is not a valid port; use 1 to 65535`)
@@ -341,7 +339,8 @@ function startAtPort(world: TraceWorld, port: string, sent: HostPacket, source: 
 
 /** The host's route back to a client shows the interface on which the client's packets arrive. */
 function startAtHost(world: TraceWorld, source: Party, end: TraceEnd, sent: HostPacket): Start {
-  const [{ kind }, { network = '' }] = [source, end]
+  const { kind } = source
+  const { network = '' } = end
   const { route } = world.host()
   const here = { kind: 'host', host: world.hostId } as const
   const proxied = startAtProxy(world, source, end, sent)

@@ -94,11 +94,13 @@ export function separateRouters(
 ): DenyReason | undefined {
   const networksOf = (all: readonly Endpoint[]) =>
     all.flatMap(({ network }) => reader.get('network', network) ?? [])
-  const [near, far] = [networksOf(clients), networksOf(servers)]
+  const near = networksOf(clients)
+  const far = networksOf(servers)
   const isJoined = near.some((a) =>
     far.some((b) => a.bridge === b.bridge || (a.router !== undefined && a.router === b.router)),
   )
-  const [from, to] = [near[0]?.id, far[0]?.id]
+  const from = near[0]?.id
+  const to = far[0]?.id
   return isJoined || from === undefined || to === undefined
     ? undefined
     : { code: 'separate-routers', from, to }

@@ -47,11 +47,13 @@ export function checkDefaultPolicy(reader: Reader, config: CniConfig): void {
 export function findPolicyDifference({ policy }: Endpoint, wanted: Policy): string | undefined {
   const show = (list: Policy['ingress']) => (list ? `"${formatList(list.toSorted())}"` : 'not set')
   for (const direction of directions) {
-    const [applied, configured] = [show(policy?.[direction]), show(wanted[direction])]
+    const applied = show(policy?.[direction])
+    const configured = show(wanted[direction])
     if (applied !== configured)
       return `${direction} is ${applied} on the attachment, but ${configured} in the configuration`
   }
-  const [applied, configured] = [policy?.observes === true, wanted.observes === true]
+  const applied = policy?.observes === true
+  const configured = wanted.observes === true
   if (applied === configured) return undefined
   return `observe is ${applied} on the attachment, but ${configured} in the configuration`
 }

@@ -10,7 +10,8 @@ export const dockerResolver = '127.0.0.11'
 /** The offset of the query name, after the UDP and DNS headers (RFC 1035, 4.1). */
 const nameOffset = 8 + 12
 /** The maximum size of an nftables comparison in bytes, and the highest offset that nftables can read. */
-const [chunkSize, offsetMax] = [16, 255]
+const chunkSize = 16
+const offsetMax = 255
 /** A mask that clears the case bit of an ASCII letter. */
 const caseless = 0xdf
 /** The query types A, MX and AAAA. Docker's server answers these for its own containers, and forwards the others. */

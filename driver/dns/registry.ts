@@ -124,7 +124,8 @@ export async function writeNames(
     .filter((one) => one.host === host && !isNamed(store, one.id))
     .map(({ id }) => id)
   while (wanted.length + orphaned.length > 0) {
-    const [values, ids] = [wanted.splice(0, limits.written), orphaned.splice(0, limits.written)]
+    const values = wanted.splice(0, limits.written)
+    const ids = orphaned.splice(0, limits.written)
     await store.transact((draft) => {
       for (const value of values) if (isNamed(draft, value.id)) putNames(draft, value)
       for (const id of ids) if (!isNamed(draft, id)) draft.delete('dockerName', id)

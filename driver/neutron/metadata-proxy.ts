@@ -84,7 +84,8 @@ function identify(
   const port = reader.get('port', id)
   const address = port?.kind === 'bridge' ? port.stations?.[0]?.addresses[index] : undefined
   const given = reader.get('neutron', recordId('ports', id))?.given
-  const [instance, project] = [`${given?.device_id ?? ''}`, `${given?.project_id ?? ''}`]
+  const instance = `${given?.device_id ?? ''}`
+  const project = `${given?.project_id ?? ''}`
   // A port's owner can set the device id to any text.
   if (address === undefined || ![instance, project].every((one) => /^[\w-]+$/.test(one)))
     return undefined

@@ -126,7 +126,8 @@ export class OpenStack {
     const isOver = () => this.#isClosed || performance.now() > deadline
     for (;;) {
       this.#requireStore()
-      const [revision, begunMs] = [store.revision, performance.now()]
+      const revision = store.revision
+      const begunMs = performance.now()
       const news = collectStatusReport(store)
       const digest = createHash('sha256').update(JSON.stringify(news)).digest('hex')
       if (digest !== known || isOver()) return { ...news, digest }

@@ -322,7 +322,8 @@ export class Reconciler {
 
   /** Returns the networks that this pass need not inspect again. */
   #takeUnchanged(): readonly DockerNetwork[] {
-    const [listed, changed] = [this.#listed, this.#changed]
+    const listed = this.#listed
+    const changed = this.#changed
     this.#listed = []
     this.#changed = new Set()
     const isSuspicious = this.#seen.size > 0 || this.#symptoms.ids.size > 0

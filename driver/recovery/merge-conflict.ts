@@ -23,7 +23,8 @@ export function poolConflicts(sides: Sides): readonly string[] {
       (one) => one.space === pool.space && (one.id !== pool.id || !isSameNetwork(sides, one)),
     )
     if (other === undefined) return addressConflicts(sides, pool)
-    const [here, there] = [describePool(own, pool), describePool(cluster, other)]
+    const here = describePool(own, pool)
+    const there = describePool(cluster, other)
     return `${here} on this host overlaps ${there} in the cluster; ${recreate}`
   })
 }

@@ -166,8 +166,14 @@ export function addNetwork(draft: Draft, network: Network): void {
     return draft.get(kind, device) === undefined ? device : randomUUID()
   })
   const created = createNetwork(draft, {
-    ...{ id, options, subnets, subnets6, host: [], hostId: network.host },
-    ...{ swarm: network.swarm === true, isCni: cni !== undefined },
+    id,
+    options,
+    subnets,
+    subnets6,
+    host: [],
+    hostId: network.host,
+    swarm: network.swarm === true,
+    isCni: cni !== undefined,
     newId: () => ids.shift() ?? randomUUID(),
   })
   draft.put('network', { ...created, mtu, ...(cni && { cni }), ...(freed && { freed }) })
@@ -187,7 +193,8 @@ function requireGroups(draft: Draft, current: Reader, { id, securityGroups = [] 
 /** Keeps a current endpoint. Its port has the settings of the backup, or else only those of its driver options. */
 export function keepEndpoint(draft: Draft, current: Reader, endpoint: Endpoint): void {
   const { id, securityGroups = [], groupsLabel } = endpoint
-  const [port, restored] = [current.get('port', id), draft.get('port', id)]
+  const port = current.get('port', id)
+  const restored = draft.get('port', id)
   const bridge = draft.get('network', endpoint.network)?.bridge
   if (port?.kind !== 'bridge' || bridge === undefined) return
   const stations = port.stations && { stations: port.stations }
@@ -196,7 +203,11 @@ export function keepEndpoint(draft: Draft, current: Reader, endpoint: Endpoint):
   else {
     const isMember = securityGroups.length > 0 || groupsLabel !== undefined
     draft.put('port', {
-      ...{ id, kind: 'bridge', bridge, adminUp: true, ...stations },
+      id,
+      kind: 'bridge',
+      bridge,
+      adminUp: true,
+      ...stations,
       ...(isMember && joinExistingGroups(draft, endpoint)),
       ...copyRatePolicy(draft, current, id),
     })
@@ -214,7 +225,8 @@ function keepAllocations(draft: Draft, current: Reader, dropped: readonly Endpoi
         [address, address6].map((one) => one?.split('/')[0]),
       ),
     )
-  const [released, used] = [addressesOf(dropped), addressesOf(draft.list('endpoint'))]
+  const released = addressesOf(dropped)
+  const used = addressesOf(draft.list('endpoint'))
   for (const { id, space, subnet } of draft.list('pool'))
     if (current.list('pool').some((one) => one.space === space && cidrsOverlap(one.subnet, subnet)))
       draft.delete('pool', id)

@@ -270,7 +270,8 @@ function writeNames(draft: Draft, { replica }: WriteBackPlan, id: string): void 
 function writeEndpoint(draft: Draft, plan: WriteBackPlan, endpoint: Endpoint): void {
   const { replica, isOutdated } = plan
   const { id } = endpoint
-  const [stored, port] = [draft.get('endpoint', id), replica.get('port', id)]
+  const stored = draft.get('endpoint', id)
+  const port = replica.get('port', id)
   const bridge = draft.get('network', endpoint.network)?.bridge
   if (bridge === undefined)
     throw new TopologyError('MISSING_REFERENCE', 'its network is not in the store')

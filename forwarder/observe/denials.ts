@@ -243,7 +243,8 @@ export class Denials {
 
   /** Returns the record of the packet's connection, or the port's aggregate record if `isAlone` is false. */
   #know(key: FlowKey, sim: Simulation, reason: Reason, isAlone: boolean, nowMs: number): Known {
-    const [by, place] = [sim.deniedBy?.id ?? '', placeOf(key)]
+    const by = sim.deniedBy?.id ?? ''
+    const place = placeOf(key)
     const name = isAlone ? nameOf(key, sim, reason) : `${place} ${by} ${reason}`
     const existing = this.#known.get(name)
     if (existing !== undefined) return existing

@@ -87,7 +87,8 @@ function withResolved<T>(
   if (resolved === undefined || port?.kind !== 'bridge') return work()
   const address6 = parseIpv6(resolved.address)
   const address = address6 === undefined ? (parseIp(resolved.address) ?? 0) : wordsOf6(address6)
-  const [real, assumed] = [port.resolved, new Memberships()]
+  const real = port.resolved
+  const assumed = new Memberships()
   for (const group of resolved.groups) assumed.join(group, address, [])
   port.resolved = assumed
   try {

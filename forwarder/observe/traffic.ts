@@ -292,7 +292,8 @@ export class Traffic {
     known.isListed = false
     const sent = tupleOf(key)
     if (isStateKey(key) || this.#isReply(known, sent)) return undefined
-    const [from, frame] = [topology.ingressOf(key)?.id ?? '', composeFrame(key)]
+    const from = topology.ingressOf(key)?.id ?? ''
+    const frame = composeFrame(key)
     // The vport of the sender has gone, so the connection cannot be simulated any more.
     if (isFirst && from === '' && tunnelId(key) === 0 && this.#observed.size > 0)
       this.#skippedMs = nowMs

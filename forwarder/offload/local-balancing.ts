@@ -65,7 +65,8 @@ export function compareLocalEndpoints(
     [...one.clients].flatMap(([address, link]) =>
       other.clients.get(address) === link ? [] : address >>> 0,
     )
-  const [come, gone] = [only(after, before), only(before, after)]
+  const come = only(after, before)
+  const gone = only(before, after)
   for (const address of [...come, ...gone]) tags.push(addressTag(router.id, address))
   // A deleted port's connections are removed with it, so the table need not be scanned.
   return { tags, come: come.length > 0, gone: gone.some((one) => endpointPortOf(router, one)) }

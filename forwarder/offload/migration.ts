@@ -112,10 +112,8 @@ export class Migration {
     let hasGrown = false
     for (const router of translates ? topology.routers.values() : []) {
       const { zone } = router
-      const [before, near] = [
-        zone.localEndpoints,
-        zone.isInDatapath ? undefined : findLocalEndpoints(router, isHere),
-      ]
+      const before = zone.localEndpoints
+      const near = zone.isInDatapath ? undefined : findLocalEndpoints(router, isHere)
       if (before === undefined && near === undefined) continue
       const { tags, come, gone } = compareLocalEndpoints(router, before, near)
       zone.localEndpoints = near

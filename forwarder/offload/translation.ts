@@ -19,7 +19,8 @@ export function translationsOf(
   port: VirtualPort | undefined,
   nowMs: number,
 ): readonly TrackedConnection[] {
-  const [origin, reply] = [endsOfKey(entry.forward), endsOfKey(entry.backward)]
+  const origin = endsOfKey(entry.forward)
+  const reply = endsOfKey(entry.backward)
   if (origin === undefined || reply === undefined) return []
   const one = (
     which: CtZone,

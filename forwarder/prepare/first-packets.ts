@@ -103,7 +103,8 @@ export class FirstPackets {
 
   #ingressOf({ vport, remote }: VirtualBridgePort, to: VirtualBridgePort): Ingress | undefined {
     if (remote === undefined) return [vport]
-    const [{ path }, key] = [remote, this.#topology.bindings.get(to.id)?.tunnelKey]
+    const { path } = remote
+    const key = this.#topology.bindings.get(to.id)?.tunnelKey
     if (path?.output.kind !== 'output' || key === undefined) return undefined
     return [path.output.port, key, tunnelSourceOf(path.dst)]
   }

@@ -128,7 +128,8 @@ export class NatBlocks {
     const renewals = natShares.reserves.get(host)?.renewals
     if (renewals !== this.#renewals) this.#renewedMs = nowMs
     this.#renewals = renewals
-    const [before, phase] = [this.#phase, this.#findPhase()]
+    const before = this.#phase
+    const phase = this.#findPhase()
     this.#phase = phase
     const hasInherited = this.#wasExpecting && !this.#isExpecting() && natShares.hasUnreserved
     this.#wasExpecting = this.#isExpecting()
@@ -160,7 +161,8 @@ export class NatBlocks {
     const known = this.#requests.get(held)
     if (known !== undefined && nowMs - known.lastMs < limits.lookMs) return
     const { natShares } = this.#topology
-    const [zone, wish] = [natZoneName(held.zone), natShares.wishOf(held)]
+    const zone = natZoneName(held.zone)
+    const wish = natShares.wishOf(held)
     const isPossible = chooseBlocks(natShares.zoneShares(zone), wish).length > 0
     this.#requests.set(held, { isPossible, firstMs: known?.firstMs ?? nowMs, lastMs: nowMs })
     if (!isPossible || this.#phase !== 'taking') return

@@ -53,7 +53,8 @@ export class NatRelease {
     const isMeant = (zone: string) => everywhere.length > 0 || zones.has(zone)
     const isNeeded = !natShares.isAlone && everywhere.length + zones.size > 0
     const census = isNeeded ? takeCensus(this.#topology, isMeant) : new Map<string, PortsInUse>()
-    const [idle, held] = [new Map<string, number>(), new Map<string, readonly Span[]>()]
+    const idle = new Map<string, number>()
+    const held = new Map<string, readonly Span[]>()
     for (const zone of new Set([...zones, ...census.keys()])) {
       const used = census.get(zone) ?? new PortsInUse()
       const own = natShares.shares.get(zone)?.get(host)
@@ -64,7 +65,8 @@ export class NatRelease {
         idle.set(`${zone} ${block.first}`, sinceMs)
         return nowMs - sinceMs >= limits.idleMs
       })
-      const [keptBefore, kept] = [own?.kept ?? [], this.#keptOf(zone, used, everywhere)]
+      const keptBefore = own?.kept ?? []
+      const kept = this.#keptOf(zone, used, everywhere)
       if (closed.length > 0 || JSON.stringify(kept) !== JSON.stringify(keptBefore))
         this.#request(`tidy ${zone}`, { kind: 'tidy', zone, closed, keptBefore, kept })
     }
@@ -107,7 +109,8 @@ export class NatRelease {
       if (!this.#isSilent(host)) continue
       const isRemoved = natShares.nameOf(host) === undefined
       const renewals = natShares.reserves.get(host)?.renewals
-      const [state, before] = [`${isRemoved} ${renewals}`, this.#silent.get(host)]
+      const state = `${isRemoved} ${renewals}`
+      const before = this.#silent.get(host)
       const since = before?.state === state ? before : { state, sinceMs: nowMs }
       silent.set(host, since)
       if (zone === undefined && !isRemoved) continue

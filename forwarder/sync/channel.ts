@@ -50,7 +50,13 @@ export interface ChannelCounters {
 
 /** Creates the counters that channels share. */
 export function createCounters(): ChannelCounters {
-  const [sent, again, acknowledged, givenUp, taken, repeated, malformed] = [0, 0, 0, 0, 0, 0, 0]
+  const sent = 0
+  const again = 0
+  const acknowledged = 0
+  const givenUp = 0
+  const taken = 0
+  const repeated = 0
+  const malformed = 0
   return { sent, again, acknowledged, givenUp, taken, repeated, malformed }
 }
 

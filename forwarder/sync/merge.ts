@@ -152,7 +152,8 @@ function compare(a: StateEntry, b: StateEntry): number {
     if (x !== y) return x - y
   for (const side of ['backward', 'forward'] as const)
     for (const end of ['dst', 'src'] as const) {
-      const [x, y] = [wordsOf(a, a[side][end]), wordsOf(b, b[side][end])]
+      const x = wordsOf(a, a[side][end])
+      const y = wordsOf(b, b[side][end])
       for (let at = 0; at < x.length; at++) {
         const difference = (x[at] ?? 0) - (y[at] ?? 0)
         if (difference !== 0) return difference

@@ -229,7 +229,8 @@ function readRecord(reader: Reader, names: readonly string[]): StateRecord {
     case recordKinds.entry:
       return readEntry(reader, name)
     case recordKinds.stick: {
-      const [vip, member] = [name(), name()]
+      const vip = name()
+      const member = name()
       return { kind: 'stick', vip, member, client: reader.u32(), ageMs: reader.u32() }
     }
     case recordKinds.fetch:
@@ -249,8 +250,10 @@ function readEntry(reader: Reader, name: () => string): EntryRecord {
     throw new MalformedError('flow state: unknown zone kind or key kind')
   const protocol = reader.u8()
   const bits = reader.u8()
-  const [number, ageMs] = [reader.u32(), reader.u32()]
-  const [ingress, egress] = [name(), name()]
+  const number = reader.u32()
+  const ageMs = reader.u32()
+  const ingress = name()
+  const egress = name()
   const isIpv6 = (bits & flagIpv6) !== 0
   const there = readTuple(reader, isIpv6)
   const back = readTuple(reader, isIpv6)

@@ -41,7 +41,8 @@ function tupleOf(
 ): StateTuple | undefined {
   if ((zoneNumber & zoneIpv6) === 0)
     return { src: [src >>> 0], dst: [dst >>> 0], ports: ports >>> 0 }
-  const [from, to] = [book.wordsOf(src), book.wordsOf(dst)]
+  const from = book.wordsOf(src)
+  const to = book.wordsOf(dst)
   return from && to && { src: from, dst: to, ports: ports >>> 0 }
 }
 

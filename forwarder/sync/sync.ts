@@ -382,7 +382,8 @@ function firstShare(
   ingress: string,
   egress: string,
 ): Share {
-  const [version, seenMs] = [entry.version, entry.lastSeenMs]
+  const version = entry.version
+  const seenMs = entry.lastSeenMs
   return { hosts, version, seenMs, from: '', epoch: 0, number: 0, ingress, egress }
 }
 

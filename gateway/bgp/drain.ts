@@ -167,7 +167,8 @@ export class Drains {
 
   /** Confirms the finished requests, and deletes the confirmations of deleted requests. @throws StoreError */
   async confirm(nowMs: number): Promise<void> {
-    const [store, host] = [this.#store, this.#host]
+    const store = this.#store
+    const host = this.#host
     const finished = [...this.#progress].filter(
       ([id, { stage, appliedMs = nowMs }]) =>
         stage === 'closed' &&

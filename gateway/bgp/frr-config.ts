@@ -65,7 +65,8 @@ export function changesBetween(
   desired: SpeakerConfig,
 ): readonly string[] | undefined {
   if (current.asn !== desired.asn) return undefined
-  const [before, after] = [statementsOf(current), statementsOf(desired)]
+  const before = statementsOf(current)
+  const after = statementsOf(desired)
   const known = new Map(before.map((one) => [one.key, one.set]))
   const desiredKeys = new Set(after.map(({ key }) => key))
   const removedPeers = new Set(current.peers.map(({ address }) => address))

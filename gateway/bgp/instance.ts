@@ -92,7 +92,9 @@ export class Instance {
 
   /** The current problems of this speaker. */
   get problems(): readonly Problem[] {
-    const [router, limit, silence] = [this.#router.name, this.#settings.routesMax, this.#silence]
+    const router = this.#router.name
+    const limit = this.#settings.routesMax
+    const silence = this.#silence
     const isSilent =
       silence !== undefined &&
       silence.failures > 0 &&

@@ -39,7 +39,8 @@ export function learnedRoutes(
       .map(({ address }) => address),
   )
   const routes = new Map<string, LearnedRoute>()
-  let [count, ignored] = [0, 0]
+  let count = 0
+  let ignored = 0
   for (const { dst, hops } of kernel) {
     const usable = hops.filter(({ isDown }) => !isDown)
     if (usable.length === 0) continue

@@ -151,7 +151,8 @@ async function ensureLink(sides: LinkSides, port: BgpPort): Promise<boolean> {
   const { run, outer, inner, path } = sides
   const { interface: name } = port
   const mtu = name === undefined ? linkedMtu : (outer.find(name)?.mtu ?? 1500)
-  const [outerEnd, other] = [outer.find(port.link), inner.find(port.inner)]
+  const outerEnd = outer.find(port.link)
+  const other = inner.find(port.inner)
   const assigned = [...inner.addresses(), ...inner.addresses6()]
     .filter((one) => one.interface === port.inner && !one.cidr.startsWith('fe80:'))
     .map(({ cidr }) => cidr)

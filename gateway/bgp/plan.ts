@@ -76,7 +76,8 @@ export function placePorts(reader: Reader): readonly PlacedPort[] {
 export function planRouters(reader: Reader, host: string): readonly BgpRouter[] {
   const local = placePorts(reader).filter((one) => one.host === host)
   return [...groupBy(local, ({ router }) => router.id).values()].flatMap((placed) => {
-    const [router, ports] = [placed[0]?.router, placed.map(({ port }) => port)]
+    const router = placed[0]?.router
+    const ports = placed.map(({ port }) => port)
     if (router === undefined) return []
     const { id, name = id, asn } = router
     const networks = referrers(reader, 'bgpNetwork', 'router', id).map(({ prefix }) =>

@@ -263,11 +263,9 @@ export class Speakers {
       this.#due[what] = now + everyMs
       return true
     }
-    const [links, check, all] = [
-      isDue('links', limits.linksMs),
-      isDue('check', limits.checkMs),
-      isDue('readAll', limits.readAllMs),
-    ]
+    const links = isDue('links', limits.linksMs)
+    const check = isDue('check', limits.checkMs)
+    const all = isDue('readAll', limits.readAllMs)
     for (const instance of this.#instances.values()) {
       if (links) instance.followLinks()
       if (all) instance.readAll()

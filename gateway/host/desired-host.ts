@@ -118,7 +118,8 @@ function changedMappings(
   now: readonly DesiredPortMapping[],
 ): Record<'added' | 'removed', readonly DesiredPortMapping[]> {
   // Most mappings are the same objects in the same order, so the common start and end are skipped.
-  let [start, end] = [0, 0]
+  let start = 0
+  let end = 0
   const shorter = Math.min(before.length, now.length)
   while (start < shorter && before[start] === now[start]) start++
   while (end < shorter - start && before.at(-1 - end) === now.at(-1 - end)) end++

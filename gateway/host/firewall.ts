@@ -171,7 +171,8 @@ function lanAddresses(
     const network = parseCidr(cidr)
     if (network === undefined || network.prefixLength > 30) return []
     if (/^(lo|m[bnpu][0-9a-f]{11}|veth.*)$/.test(name) || closed.includes(name)) return []
-    const [address, broadcast] = [formatIp(network.address), formatIp(broadcastOf(network))]
+    const address = formatIp(network.address)
+    const broadcast = formatIp(broadcastOf(network))
     return [{ interface: name, address, broadcast }]
   })
 }

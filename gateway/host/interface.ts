@@ -51,7 +51,8 @@ export class Interfaces {
 
   /** Makes the kernel match an uplink, and returns the changes. */
   ensure(uplink: DesiredUplink): readonly string[] {
-    const [links, name] = [this.#links, uplink.interface]
+    const links = this.#links
+    const name = uplink.interface
     const before = this.#trusted.get(name)
     if (before === uplink) return []
     this.#trusted.delete(name)
@@ -250,7 +251,8 @@ function ensureAddresses(
   found: readonly string[],
   note: (what: string) => void,
 ): void {
-  const [wanted, existing] = [new Set(addressesOf(uplink)), new Set(found)]
+  const wanted = new Set(addressesOf(uplink))
+  const existing = new Set(found)
   for (const cidr of wanted) {
     if (existing.has(cidr)) continue
     links.addAddress(uplink.interface, cidr)

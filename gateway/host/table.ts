@@ -54,7 +54,8 @@ export class Nftables {
     const commits = this.#countCommits()
     this.#verifiedAt = undefined
     const found = await this.#list()
-    const [suspects, differing] = [differences(found, applied), differences(found, ruleset)]
+    const suspects = differences(found, applied)
+    const differing = differences(found, ruleset)
     if (differing.length === 0) this.#verifiedAt = commits
     else await this.#rewrite(changeScript(found, ruleset, differing), ruleset, commits)
     this.#applied = ruleset

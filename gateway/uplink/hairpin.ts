@@ -45,7 +45,8 @@ export function directClients(
     if (endpoint.publications.length === 0) continue
     for (const sibling of siblingsOf(reader, endpoint))
       for (const field of ['address', 'address6'] as const) {
-        const [own, other] = [endpoint[field], sibling[field]]
+        const own = endpoint[field]
+        const other = sibling[field]
         if (own === undefined || other === undefined) continue
         const link = field === 'address' ? routerAddressOf(uplink) : link6Of(reader, uplink)?.inside
         const target = isRouted(reader, routed, endpoint.id, addressOf(own)) ? addressOf(own) : link

@@ -127,7 +127,8 @@ function createLink(
   if (provider === undefined) return
   const { id, peer } = tenantLink(router)
   const network = chooseNetwork(draft, { id, routers: [router, provider] }, taken)
-  const [tenantAddress, providerAddress] = [formatIp(network + 2), formatIp(network + 1)]
+  const tenantAddress = formatIp(network + 2)
+  const providerAddress = formatIp(network + 1)
   const common = { kind: 'router', adminUp: true, mtu: smallestMtu(networks) } as const
   draft.put('port', {
     ...common,

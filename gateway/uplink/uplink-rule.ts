@@ -74,7 +74,8 @@ export function routedRules(
   mappings: readonly LinkPortMapping[],
 ): readonly Rule[] {
   const chains = uplinkChains(ends.id)
-  const [inbound, outbound] = [ruleFactory(chains.inbound), ruleFactory(chains.outbound)]
+  const inbound = ruleFactory(chains.inbound)
+  const outbound = ruleFactory(chains.outbound)
   const pass = (name: string, position: number, address: string): readonly Rule[] => [
     inbound(name, position, { dst: { is: address } }, { kind: 'accept' }),
     outbound(name, position, { src: { is: address } }, { kind: 'accept' }),
@@ -122,9 +123,11 @@ export const internalRuleName = 'internal'
 /** Returns the rules that let an internal network reply to its host, but not connect to it. */
 function replyOnlyRules({ id }: LinkEnds, subnet: string, position: number): readonly Rule[] {
   const chains = uplinkChains(id)
-  const [inbound, outbound] = [ruleFactory(chains.inbound), ruleFactory(chains.outbound)]
+  const inbound = ruleFactory(chains.inbound)
+  const outbound = ruleFactory(chains.outbound)
   const name = subnet.replace('/', '-')
-  const [inSubnet, accept] = [{ is: subnet }, { kind: 'accept' } as const]
+  const inSubnet = { is: subnet }
+  const accept = { kind: 'accept' } as const
   return [
     inbound(`host-to-${name}`, position, { dst: inSubnet, flow: forward }, accept),
     outbound(`replies-of-${name}`, position, { src: inSubnet, flow: { is: 'return' } }, accept),

@@ -138,7 +138,8 @@ export function hasDesiredRoute6(reader: Reader, exit: Exit, gateway: string | u
 /** Creates or removes the IPv6 default route. */
 export function completeRoute6(draft: Draft, exit: Exit, gateway: string | undefined): void {
   if (hasDesiredRoute6(draft, exit, gateway)) return
-  const [id, { router }] = [routeId(exit), exit]
+  const id = routeId(exit)
+  const { router } = exit
   const route = { id, router, src: anywhere6, dst: anywhere6, port: exit.id, weight: defaultWeight }
   if (gateway === undefined) draft.delete('route', id)
   else draft.put('route', { ...route, action: 'port', gateway })

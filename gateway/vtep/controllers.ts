@@ -137,7 +137,8 @@ export class VtepControllers {
   async #sweep(): Promise<void> {
     if (!this.#mayHaveState) return
     const { store, host } = this.#settings
-    const [nowMs, retained] = [performance.now(), new Set<string>()]
+    const nowMs = performance.now()
+    const retained = new Set<string>()
     const wasIdle = this.#controllers.size === 0
     const sessions = [...this.#settings.sessions().values()]
     const isServed = (id: string) => sessions.some((session) => session.serves(id))

@@ -115,7 +115,8 @@ class Plan implements Difference {
         continue
       }
       const mode = this.#tables.hasReplicationMode ? tunnel.replication : undefined
-      const [found, description] = [byName.get(one.name), descriptionOf(one.port.vtep)]
+      const found = byName.get(one.name)
+      const description = descriptionOf(one.port.vtep)
       const isSame = found?.tunnel_key === String(vni) && found.replication_mode === mode
       if (isSame && found.description === description) this.existing.set(found.uuid, one)
       else if (this.#makeRoom()) {

@@ -1,7 +1,11 @@
 /** A parser for a stream of JSON objects without delimiters (RFC 7047, section 4). */
 import { VtepError } from './error.ts'
 
-const [quote, backslash, open, close, space] = [0x22, 0x5c, 0x7b, 0x7d, 0x20]
+const quote = 0x22
+const backslash = 0x5c
+const open = 0x7b
+const close = 0x7d
+const space = 0x20
 
 /** A parsed JSON object. */
 export type JsonObject = Readonly<Record<string, unknown>>

@@ -32,8 +32,10 @@ export class LocalMacs {
    * device has moved, so only a new row overrides an entry on another port.
    */
   async sync(tables: SwitchTables, switches: ReadonlyMap<string, LogicalSwitch>): Promise<number> {
-    const [store, host] = [this.#store, this.#host]
-    const [seen, ids] = [new Set<string>(), new Set<string>()]
+    const store = this.#store
+    const host = this.#host
+    const seen = new Set<string>()
+    const ids = new Set<string>()
     const updates: MacEntry[] = []
     const isShared = tables.rows('Physical_Switch').size > 1
     for (const [uuid, { MAC: mac, logical_switch, locator }] of tables.rows('Ucast_Macs_Local')) {

@@ -82,7 +82,8 @@ export class Ovsdb {
   ): Promise<unknown> {
     if (this.#reason !== undefined) return Promise.reject(this.#reason)
     return new Promise((resolve, reject) => {
-      const [id, { responseMs }] = [this.#nextId++, this.#limits]
+      const id = this.#nextId++
+      const { responseMs } = this.#limits
       const timer = setTimeout(
         () => this.close(`no response in ${responseMs / 1000} s`),
         responseMs,

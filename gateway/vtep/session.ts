@@ -101,7 +101,8 @@ export class Session {
   #siblingsOf({ id, zone }: Vtep): readonly Vtep[] {
     const { store, sessions } = this.#settings
     return [...sessions()].flatMap(([other, session]) => {
-      const [vtep, row] = [store.get('vtep', other), session.#rows?.own]
+      const vtep = store.get('vtep', other)
+      const row = session.#rows?.own
       const isSibling =
         row !== undefined && row !== this.#rows?.own && this.#rows?.all.has(row) === true
       return isSibling && other !== id && vtep?.zone === zone ? [vtep] : []

@@ -118,11 +118,13 @@ export function readAnswer(bytes: Buffer, query: Buffer): Answer | undefined {
   const bits = bytes.readUInt16BE(2)
   const isResponse = (bits & (flags.response | flags.opcode)) === flags.response
   if (!isResponse || bytes.readUInt16BE(0) !== query.readUInt16BE(0)) return undefined
-  const [rcode, isTruncated] = [bits & flags.rcode, (bits & dns.TRUNCATED_RESPONSE) !== 0]
+  const rcode = bits & flags.rcode
+  const isTruncated = (bits & dns.TRUNCATED_RESPONSE) !== 0
   const empty = { rcode, isTruncated, aliases: [], addresses: [], bytes, ends: [], answerCount: 0 }
   // A server that rejects a query may omit the question.
   if (!isFinal(empty) && bytes.readUInt16BE(4) === 0) return empty
-  const [question, start] = [readName(bytes, headerSize), asked.end + 4]
+  const question = readName(bytes, headerSize)
+  const start = asked.end + 4
   if (bytes.readUInt16BE(4) !== 1 || question?.name !== asked.name || bytes.length < start)
     return undefined
   if (bytes.readUInt32BE(asked.end) !== query.readUInt32BE(asked.end)) return undefined
@@ -179,7 +181,11 @@ function readName(
   start: number,
 ): { readonly name: string | undefined; readonly end: number } | undefined {
   const labels: string[] = []
-  let [at, floor, size, jumps, end] = [start, start, 1, 0, 0]
+  let at = start
+  let floor = start
+  let size = 1
+  let jumps = 0
+  let end = 0
   for (let length = bytes[at]; length !== 0; length = bytes[at]) {
     if (length === undefined || at + 1 >= bytes.length) return undefined
     if (length >= 0xc0) {

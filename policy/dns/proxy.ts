@@ -173,7 +173,8 @@ export class DnsProxy implements Lookups {
   /** Updates the plan of an endpoint, and returns whether it has changed. */
   #plan(id: string): boolean {
     const { store, hostId } = this.#host
-    const [endpoint, binding] = [store.get('endpoint', id), store.get('binding', id)]
+    const endpoint = store.get('endpoint', id)
+    const binding = store.get('binding', id)
     const network = endpoint && store.get('network', endpoint.network)
     const key = binding?.host === hostId ? binding.tunnelKey : undefined
     if (endpoint === undefined || network === undefined || key === undefined)

@@ -117,7 +117,13 @@ export class Observation {
   toJSON(): object {
     const { network, networkKey, dns, firstMs, lastMs, observedMs, isRunning } = this
     return {
-      ...{ network, networkKey, dns, firstMs, lastMs, observedMs, isRunning },
+      network,
+      networkKey,
+      dns,
+      firstMs,
+      lastMs,
+      observedMs,
+      isRunning,
       losses: [...this.losses],
       services: [...this.services].map(([name, sets]) => ({
         name,
@@ -131,8 +137,10 @@ export class Observation {
     if (this.services.has(name)) return this.services.get(name)
     if (this.services.size >= limits.services) return void this.lose('network-full')
     this.services.set(name, {
-      ...{ ingress: new Set(), egress: new Set() },
-      ...{ lookups: new Set(), marks: new Set() },
+      ingress: new Set(),
+      egress: new Set(),
+      lookups: new Set(),
+      marks: new Set(),
     })
     this.isChanged = true
     return this.services.get(name)

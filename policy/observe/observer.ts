@@ -243,7 +243,8 @@ export class Observer {
   }
 
   #observationOf(endpoint: Endpoint): Observation | undefined {
-    const [name, nowMs] = [this.#networkName(endpoint.id), this.#now()]
+    const name = this.#networkName(endpoint.id)
+    const nowMs = this.#now()
     const network = this.#settings.recent.network(endpoint.network)
     const observation = name === undefined ? undefined : this.observations.open(name, nowMs)
     if (observation === undefined || network === undefined || observation.isRunning)

@@ -80,10 +80,12 @@ export function suggestionOf(observation: Observation, around: Circumstances): S
 }
 
 function suggestService(name: string, record: ServiceRecord): SuggestedService {
-  const [clients, servers] = [sorted(record.ingress, 'ingress'), sorted(record.egress, 'egress')]
+  const clients = sorted(record.ingress, 'ingress')
+  const servers = sorted(record.egress, 'egress')
   const lookups = onlyLookedUp(record.lookups, servers)
   const wanted = { ingress: withoutCovered(clients), egress: [...servers, ...lookups] }
-  const [ingress, egress] = [fitting(wanted.ingress), fitting(wanted.egress)]
+  const ingress = fitting(wanted.ingress)
+  const egress = fitting(wanted.egress)
   const isCut = ingress.length < wanted.ingress.length || egress.length < wanted.egress.length
   const marks = new Set<Mark>([...record.marks, ...(isCut ? (['full'] as const) : [])])
   const lists = { ingress: ingress.map(formatEntry), egress: egress.map(formatEntry) }

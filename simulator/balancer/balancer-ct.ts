@@ -40,7 +40,8 @@ export function isBalancedInDatapath(
 ): boolean {
   const { localEndpoints: local } = router.zone
   if (local === undefined) return isInDatapath(sim, router.zone)
-  const [src, dst] = [ipSrc(sim.work), ipDst(sim.work)]
+  const src = ipSrc(sim.work)
+  const dst = ipDst(sim.work)
   sim.seeIpDstAmong(balancer.listening)
   const isRequest = balancer.listens(dst)
   if (!isRequest) sim.seeIpSrcAmong(balancer.serving)
@@ -74,7 +75,8 @@ export function balanceInDatapath(
   balancer: VirtualBalancer,
   ingress: VirtualRouterPort,
 ): BalanceOutcome {
-  const [src, dst] = [ipSrc(sim.work), ipDst(sim.work)]
+  const src = ipSrc(sim.work)
+  const dst = ipDst(sim.work)
   if (isIcmpError(sim)) return lookUpReply(sim, ingress)
   const protocol = ipProto(sim.work)
   if (protocol !== protoTcp && protocol !== protoUdp) return 'none'

@@ -24,7 +24,8 @@ import { ownerOfAddress } from '../port/owner.ts'
 import type { Simulation } from '../walk/simulation.ts'
 
 const mac = parseMac(admittedMac) ?? 0
-const [high, low] = [macHigh(mac), macLow(mac)]
+const high = macHigh(mac)
+const low = macLow(mac)
 
 /** Returns the ingress list that applies to a balanced request that leaves through its ingress port. */
 export function findHairpinList(

@@ -353,7 +353,8 @@ function findPort(
   const { firstPort, lastPort } = limits
   // All hosts share the router's address, so each allocates from its own port blocks.
   const shared = isRouterAddress ? sharedPorts(sim, zone, limits, firstPort, lastPort) : undefined
-  const [first, count] = [shared?.first ?? firstPort, shared?.count ?? lastPort - firstPort + 1]
+  const first = shared?.first ?? firstPort
+  const count = shared?.count ?? lastPort - firstPort + 1
   const held = shared?.held
   const isAllowed = isRouterAddress && held === undefined && own >= first && own < first + count
   if (isAllowed && holderOf(sim, member, source, own) === undefined) return own

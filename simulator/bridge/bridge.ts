@@ -161,7 +161,8 @@ function noteSource(sim: Simulation, ingress: VirtualBridgePort, vlan: number): 
  */
 function isElsewhere(sim: Simulation, ingress: VirtualBridgePort, vlan: number): boolean {
   const { bridge } = ingress
-  const [high, low] = [word(sim.work, ethSrcHighWord), ethSrcLow(sim.work)]
+  const high = word(sim.work, ethSrcHighWord)
+  const low = ethSrcLow(sim.work)
   const entry = bridge.macs.find(vlan * 0x1_0000 + high, low)
   sim.tag(entry === undefined ? macTag(bridge.id, joinMac(high, low), vlan) : placeTag(entry))
   return entry !== undefined && entry.port !== ingress

@@ -61,7 +61,8 @@ function portClass(sim: Walk, target: NatTarget): NatTarget {
 /** Converts a rule's target to the range of a `ct` action. */
 export function rangeOf(side: NatRange['side'], { base, ...target }: NatTarget): NatRange {
   if (base === undefined) return { side, ...target }
-  const [firstAddress, lastAddress] = [base, base + BigInt(target.lastAddress)]
+  const firstAddress = base
+  const lastAddress = base + BigInt(target.lastAddress)
   return { side, ...target, firstAddress, lastAddress }
 }
 

@@ -27,7 +27,8 @@ export function compileRouterPort6(port: RouterPort): RouterPort6 | undefined {
   const addresses = [...configured, linkLocal]
   const neighbors = new AddressTable<number>()
   for (const { address, mac } of port.neighbors6 ?? []) {
-    const [words, number] = [parseIpv6(address), parseMac(mac)]
+    const words = parseIpv6(address)
+    const number = parseMac(mac)
     if (words !== undefined && number !== undefined) neighbors.set(wordsOf6(words), number)
   }
   return {
@@ -70,7 +71,8 @@ export function compileRoute6(
   route: Route,
   port: VirtualRouterPort | undefined,
 ): VirtualRoute6 | undefined {
-  const [src, dst] = [parseCidr6(route.src), parseCidr6(route.dst)]
+  const src = parseCidr6(route.src)
+  const dst = parseCidr6(route.dst)
   if (src === undefined || dst === undefined) return undefined
   const gateway = route.gateway === undefined ? undefined : parseIpv6(route.gateway)
   return {

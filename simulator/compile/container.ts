@@ -28,7 +28,8 @@ export class Containers {
       if (port?.kind === 'bridge' && port.container === undefined) touched.add(port.id)
     }
     for (const id of touched) {
-      const [port, endpoint] = [ports.get(id), this.#endpoints.get(id)]
+      const port = ports.get(id)
+      const endpoint = this.#endpoints.get(id)
       if (port?.kind !== 'bridge' || (port.container ?? endpoint) === undefined) continue
       const isValidated = endpoint !== undefined && !endpoint.allowedAddresses?.includes('any')
       port.container = isValidated

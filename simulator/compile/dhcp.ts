@@ -139,7 +139,8 @@ function serverOf({ server, gateway }: DhcpSubnet): number | undefined {
 type Offer = Omit<DhcpLease, 'mac' | 'address' | 'name' | 'extra'>
 
 function compileOffer(subnet: DhcpSubnet): Offer | undefined {
-  const [cidr, server] = [parseCidr(subnet.subnet), serverOf(subnet)]
+  const cidr = parseCidr(subnet.subnet)
+  const server = serverOf(subnet)
   if (cidr === undefined || server === undefined) return undefined
   return {
     prefixLength: cidr.prefixLength,
@@ -148,7 +149,8 @@ function compileOffer(subnet: DhcpSubnet): Offer | undefined {
     dnsServers: (subnet.dnsServers ?? []).flatMap((text) => parseIp(text) ?? []),
     mtu: subnet.mtu,
     routes: (subnet.routes ?? []).flatMap(({ dst, gateway }) => {
-      const [network, via] = [parseCidr(dst), parseIp(gateway)]
+      const network = parseCidr(dst)
+      const via = parseIp(gateway)
       return network === undefined || via === undefined ? [] : [{ dst: network, gateway: via }]
     }),
     leaseSeconds: subnet.leaseSeconds ?? daySeconds,
@@ -161,7 +163,8 @@ function compileLease(
   host: DhcpHost,
   clientMtu: number,
 ): DhcpLease | undefined {
-  const [mac, address] = [parseMac(host.mac), parseIp(host.address)]
+  const mac = parseMac(host.mac)
+  const address = parseIp(host.address)
   if (offer === undefined || mac === undefined || address === undefined) return undefined
   const { prefixLength, server, gateway, dnsServers, routes, leaseSeconds, domain } = offer
   const mtus = [offer.mtu ?? 0, clientMtu].filter((mtu) => mtu !== 0)

@@ -46,7 +46,8 @@ export class DnsClients {
   }
 
   #changeEndpoint(id: string, value: Endpoint | undefined, touched: Set<string>): void {
-    const [before, after] = [this.#endpoints.get(id), value?.host === this.#host && value]
+    const before = this.#endpoints.get(id)
+    const after = value?.host === this.#host && value
     if (after) this.#endpoints.set(id, after)
     else this.#endpoints.delete(id)
     for (const [at, endpoint] of [before, after].entries()) {

@@ -275,7 +275,8 @@ export function invalidatePort(port: VirtualPort, tags: Tag[]): void {
 
 /** Installs a port's routes while it is active. They are reinserted if it moves, because local routes rank first. */
 function refreshRoutes(port: VirtualRouterPort, tags: Tag[]): void {
-  const [up, isRemote] = [isActive(port), port.remote !== undefined]
+  const up = isActive(port)
+  const isRemote = port.remote !== undefined
   if (up === port.routesUp && isRemote === port.routesRemote) return
   if (port.routesUp) changeRoutes(port, false, tags)
   port.routesUp = up

@@ -106,7 +106,9 @@ export class NatShares implements PortSource {
 
   /** Applies a batch after `peers`. */
   apply(changes: readonly Change[], tags: Tag[]): void {
-    let [hasHosts, hasAgents, isAllOther] = [false, false, false]
+    let hasHosts = false
+    let hasAgents = false
+    let isAllOther = false
     const zones = new Set<string>()
     for (const change of changes) {
       const { kind, id } = change
@@ -156,7 +158,8 @@ export class NatShares implements PortSource {
 
   /** Returns the request to make when ports run low. It doubles this host's ports. */
   wishOf({ zone, asked, size }: HeldPorts): BlockRequest {
-    const [range, avoided] = [rangeOf(asked), this.#equalParts(asked)]
+    const range = rangeOf(asked)
+    const avoided = this.#equalParts(asked)
     const blocks = this.#shares.get(natZoneName(zone))?.get(this.#host)?.blocks ?? []
     const held = countPorts(without(within(blocks, range), avoided))
     return { range, avoided, count: held + Math.max(size, blockSizeOf(range, this.#hosts.length)) }

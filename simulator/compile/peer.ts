@@ -112,10 +112,8 @@ export class Peers {
   /** Returns this host's address in a zone and the vport of the zone's tunnel, if both exist. */
   ownEnd(id: string): { readonly src: UnderlayAddress; readonly vport: number } | undefined {
     const zone = this.#zones.get(id)
-    const [src, tunnel] = [
-      zone?.members.get(this.#host),
-      zone && this.#tunnels.get(nameOf(zone.need)),
-    ]
+    const src = zone?.members.get(this.#host)
+    const tunnel = zone && this.#tunnels.get(nameOf(zone.need))
     return src === undefined || !tunnel?.vport ? undefined : { src, vport: tunnel.vport }
   }
 
@@ -167,7 +165,8 @@ export class Peers {
     const path = key === 0 ? undefined : this.#tunnelPaths.get(host)
     const header = (id: number): Action | undefined =>
       path && Object.freeze({ kind: 'setTunnel', id, dst: path.dst, src: path.src })
-    const [isAlive, isPlugged] = [this.#alive.has(host), !this.#unplugged.has(port)]
+    const isAlive = this.#alive.has(host)
+    const isPlugged = !this.#unplugged.has(port)
     const tunnels = { tunnel: header(key), flood: header(floodBit | key) }
     const lacksKey = path === undefined && this.#differsInEncryption(host)
     return { host, key, isAlive, isPlugged, path, lacksKey, ...tunnels }

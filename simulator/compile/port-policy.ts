@@ -35,7 +35,8 @@ export class PortPolicies {
     for (const { kind, id, value } of changes) {
       if (kind === 'endpoint' && value?.policy !== undefined) this.#endpoints.set(id, value)
       else if (kind === 'endpoint' ? !this.#endpoints.delete(id) : kind !== 'port') continue
-      const [endpoint, found] = [this.#endpoints.get(id), ports.get(id)]
+      const endpoint = this.#endpoints.get(id)
+      const found = ports.get(id)
       const port = found?.kind === 'bridge' ? found : undefined
       const policy = endpoint?.policy
       const isCounted = policy?.ingress !== undefined && isEnforced(policy)

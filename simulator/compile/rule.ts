@@ -98,7 +98,8 @@ function addressOf(text: string): AnyAddress {
 }
 
 function prefixOf(from: string, to: string): PrefixTranslation {
-  const [inner, outer] = [parseCidr6(from), parseCidr6(to)]
+  const inner = parseCidr6(from)
+  const outer = parseCidr6(to)
   return {
     from: wordsOf6(inner?.address ?? 0n),
     to: wordsOf6(outer?.address ?? 0n),

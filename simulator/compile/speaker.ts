@@ -51,7 +51,8 @@ export function nameSpeakers(changes: readonly Change[]): readonly Change[] {
   return changes.flatMap((change): Change[] => {
     if (change.kind !== 'binding') return [change]
     const { kind, id, value, before } = change
-    const [comes, goes] = [isSpeakers(value), isSpeakers(before)]
+    const comes = isSpeakers(value)
+    const goes = isSpeakers(before)
     if (!comes && !goes) return [change]
     const spoken: BindingChange = {
       kind,
@@ -218,7 +219,8 @@ export class Speakers {
 }
 
 function isInSubnetOf({ addresses, ipv6 }: VirtualRouterPort, text: string): boolean {
-  const [address, address6] = [parseIp(text), parseIpv6(text)]
+  const address = parseIp(text)
+  const address6 = parseIpv6(text)
   if (address !== undefined) return addresses.some((cidr) => contains(cidr, address))
   return address6 !== undefined && ipv6?.addresses.some((own) => contains6(own, address6)) === true
 }

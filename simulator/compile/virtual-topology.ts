@@ -267,7 +267,8 @@ export class VirtualTopology {
       if (isSpeakerName(id)) this.#speakers.reach(id, this.peers.remoteOf(id), this.#tags)
       const port = this.ports.get(id)
       if (port === undefined) continue
-      const [wasHere, isBound] = [port.remote === undefined, this.peers.isBound(id)]
+      const wasHere = port.remote === undefined
+      const isBound = this.peers.isBound(id)
       if (port.kind === 'bridge' && port.bound !== isBound)
         if (isBound) this.remoteLearned.recall(port, this.#tags)
         else forgetNeighborsBehind(port, this.#tags)

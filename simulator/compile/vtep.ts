@@ -61,7 +61,8 @@ export class Vteps {
   }
 
   #renew(id: string, world: World, tags: Tag[]): void {
-    const [port, config] = [world.ports.get(id), this.#configs.get(id)]
+    const port = world.ports.get(id)
+    const config = this.#configs.get(id)
     const end = config && compileEnd(config, world)
     if (port === undefined || JSON.stringify(end) === JSON.stringify(port.vtep)) return
     port.vtep = end
@@ -72,7 +73,8 @@ export class Vteps {
 
 function compileEnd({ vni, tunnel }: VtepPort, { host, peers }: World): VtepEnd | undefined {
   if (tunnel === undefined) return undefined
-  const [own, dst] = [peers.ownEnd(tunnel.zone), parseIp(tunnel.address)]
+  const own = peers.ownEnd(tunnel.zone)
+  const dst = parseIp(tunnel.address)
   if (typeof own?.src !== 'number' || dst === undefined) return undefined
   return {
     address: tunnel.address,

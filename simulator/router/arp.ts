@@ -21,7 +21,8 @@ export function noteNeighbor(sim: Simulation, port: VirtualRouterPort, isForRout
   const mac = arpSha(work)
   if (port.neighbors.has(address | 0) || hasAddress(port, address)) return
   if ((word(work, arpShaHighWord) & 0x100) !== 0 || mac === 0) return
-  const [own, remote] = [port.learned.get(address | 0)?.mac, port.remoteNeighbors.get(address | 0)]
+  const own = port.learned.get(address | 0)?.mac
+  const remote = port.remoteNeighbors.get(address | 0)
   // A reply shows that the neighbor is alive, so it refreshes the entry.
   const isReply = arpOp(work) === arpReply
   const isNews =

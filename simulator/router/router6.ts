@@ -222,7 +222,8 @@ function reject(sim: Simulation, ingress: VirtualRouterPort, reason: DropReason)
     case protoNone:
       return sim.drop(reason)
     default: {
-      const [type, code] = [icmp.parameterProblem, icmp.unknownHeader]
+      const type = icmp.parameterProblem
+      const code = icmp.unknownHeader
       return errorFrom(sim, ingress, type, code, reason, addressAt(sim.work, ipDstWord))
     }
   }

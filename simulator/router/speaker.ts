@@ -122,7 +122,8 @@ function isRoutingProtocol(sim: Simulation): boolean {
   if (protocol !== protoTcp && protocol !== protoUdp) return false
   sim.seeTpSrc()
   sim.seeTpDst()
-  const [src, dst] = [tpSrc(work), tpDst(work)]
+  const src = tpSrc(work)
+  const dst = tpDst(work)
   return protocol === protoTcp ? src === bgp || dst === bgp : bfdPorts.includes(dst)
 }
 

@@ -80,17 +80,16 @@ export class AddressTable<T> {
   #initialSlot(at: number): number {
     const words = this.#words
     const from = at * 4
-    const [a = 0, b = 0, c = 0, d = 0] = [
-      words[from],
-      words[from + 1],
-      words[from + 2],
-      words[from + 3],
-    ]
+    const a = words[from] ?? 0
+    const b = words[from + 1] ?? 0
+    const c = words[from + 2] ?? 0
+    const d = words[from + 3] ?? 0
     return hashAddress(a, b, c, d) & this.#mask
   }
 
   #grow(): void {
-    const [words, values] = [this.#words, this.#values]
+    const words = this.#words
+    const values = this.#values
     const length = values.length * 2
     this.#mask = length - 1
     this.#size = 0

@@ -65,7 +65,8 @@ export class Distinguisher6 {
 
   /** Returns the index of the first element that is not lower than the address. */
   #place(address: Words6): number {
-    let [low, high] = [0, this.addresses.length]
+    let low = 0
+    let high = this.addresses.length
     while (low < high) {
       const middle = (low + high) >>> 1
       if (compare6(this.addresses[middle] ?? address, address) < 0) low = middle + 1

@@ -34,7 +34,8 @@ export class Exclusions {
    * if `value` itself is excluded, so that only an exact match is correct.
    */
   rangesFor(value: bigint, mask: bigint, all: bigint, most: number): readonly Range[] | undefined {
-    const [first, last] = [value & mask, value | (all & ~mask)]
+    const first = value & mask
+    const last = value | (all & ~mask)
     const ranges = this.#excluded.filter((one) => one.last >= first && one.first <= last)
     if (ranges.some((one) => one.first <= value && value <= one.last)) return undefined
     return coarsen(ranges, most, value)
@@ -113,7 +114,8 @@ export class GuardBuilder {
   ): { readonly mask: FlowKey; readonly guard: Guard | undefined } {
     const mask = read.slice()
     const field = { side: this.src === undefined ? 'dst' : 'src', isIpv6: this.#isIpv6 } as const
-    const [addresses, ports] = [this.#addresses(key, mask, field), this.#ports(key, mask)]
+    const addresses = this.#addresses(key, mask, field)
+    const ports = this.#ports(key, mask)
     const isNeeded = addresses.length + ports.length + this.minTtl > 0
     return {
       mask,

@@ -79,7 +79,9 @@ export class MacTable<T> {
   }
 
   #grow(): void {
-    const [highs, lows, values] = [this.#highs, this.#lows, this.#values]
+    const highs = this.#highs
+    const lows = this.#lows
+    const values = this.#values
     const length = values.length * 2
     this.#mask = length - 1
     this.#size = 0

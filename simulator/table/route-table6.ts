@@ -36,7 +36,8 @@ export interface RouteObserver6 {
 }
 
 /** The word indexes of the source and destination in a flow key. */
-const [srcAt, dstAt] = [ipSrcWord, ipDstWord]
+const srcAt = ipSrcWord
+const dstAt = ipDstWord
 
 interface Node<P extends Exit> {
   readonly prefix: Words6

@@ -80,7 +80,8 @@ export function receiveFromTunnel(sim: Simulation, tunnels: TunnelFinder, depart
   if (tunnel === undefined) return false
   sim.tag(vportTag(vport))
   sim.seeTunnel()
-  const [id, source] = [tunnelId(sim.key), tunnelSrc(sim.key)]
+  const id = tunnelId(sim.key)
+  const source = tunnelSrc(sim.key)
   const host = tunnel.hosts.get(source)
   sim.tag(tunnelSourceTag(tunnel.name, source))
   if (host === undefined) {

@@ -28,7 +28,8 @@ function isFirstOf(list: readonly Action[], actions: readonly Action[], count: n
   if (list.length !== count) return false
   // The comparison runs backwards, because the last actions are the most likely to differ.
   for (let at = count - 1; at >= 0; at--) {
-    const [one, other] = [list[at], actions[at]]
+    const one = list[at]
+    const other = actions[at]
     if (one !== other && !isSame(one, other)) return false
   }
   return true
@@ -52,7 +53,10 @@ function isSame(one: Action | undefined, other: Action | undefined): boolean {
 
 /** Copies a list. Literals avoid a runtime call for the common lengths. */
 function copyOf(actions: readonly Action[], count: number): readonly Action[] {
-  const [first, second, third, fourth] = [actions[0], actions[1], actions[2], actions[3]]
+  const first = actions[0]
+  const second = actions[1]
+  const third = actions[2]
+  const fourth = actions[3]
   if (count === 1 && first) return [first]
   if (count === 3 && first && second && third) return [first, second, third]
   if (count === 4 && first && second && third && fourth) return [first, second, third, fourth]

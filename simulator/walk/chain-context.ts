@@ -234,7 +234,8 @@ export class ChainContext {
     ports: number,
   ): StateEntry | undefined {
     const { book } = state
-    const [src, dst] = [numberAt(book, work, ipDstWord), numberAt(book, work, ipSrcWord)]
+    const src = numberAt(book, work, ipDstWord)
+    const dst = numberAt(book, work, ipSrcWord)
     if ([src, dst, forward.src, forward.dst].includes(noNumber)) return undefined
     const back = { kind: keyKinds.track, src, dst, ports }
     return new StateEntry(zoneOf(number, true), protocol, forward, back, book)

@@ -49,12 +49,10 @@ export class CachedMembership {
     const at = this.#at
     this.#see(walk, memberships, 128)
     const { work } = walk
-    const [a, b, c, d] = [
-      word(work, at),
-      word(work, at + 1),
-      word(work, at + 2),
-      word(work, at + 3),
-    ]
+    const a = word(work, at)
+    const b = word(work, at + 1)
+    const c = word(work, at + 2)
+    const d = word(work, at + 3)
     const membership = memberships?.find6(a, b, c, d)
     walk.tag(membership?.tag ?? memberTag([a, b, c, d]))
     return membership?.groups

@@ -46,7 +46,8 @@ export class Quotes {
 
   /** The translated quote, or undefined if it is unchanged. */
   get changed(): IcmpQuote | undefined {
-    const [now, then] = [this.#quote, this.#received]
+    const now = this.#quote
+    const then = this.#received
     if (now === undefined || then === undefined) return undefined
     const isSame = now.src === then.src && now.dst === then.dst && now.ports === then.ports
     return isSame ? undefined : now

@@ -43,9 +43,24 @@ export class EntryError extends Error {
 /** The ports of common URL schemes and service names, for suggestions. */
 const knownPorts: ReadonlyMap<string, number> = new Map(
   Object.entries({
-    ...{ http: 80, https: 443, ws: 80, wss: 443, ssh: 22, git: 9418, ftp: 21, smtp: 25 },
-    ...{ postgres: 5432, postgresql: 5432, mysql: 3306, redis: 6379, rediss: 6379 },
-    ...{ amqp: 5672, amqps: 5671, mongodb: 27_017, ldap: 389, ldaps: 636 },
+    http: 80,
+    https: 443,
+    ws: 80,
+    wss: 443,
+    ssh: 22,
+    git: 9418,
+    ftp: 21,
+    smtp: 25,
+    postgres: 5432,
+    postgresql: 5432,
+    mysql: 3306,
+    redis: 6379,
+    rediss: 6379,
+    amqp: 5672,
+    amqps: 5671,
+    mongodb: 27_017,
+    ldap: 389,
+    ldaps: 636,
   }),
 )
 
@@ -127,7 +142,8 @@ function splitPort(text: string): readonly [peer: string, port: string | undefin
 
 function parsePorts(text: string, peer: string): NonNullable<PolicyEntry['ports']> {
   const [, from, to = from] = /^(\d{1,5})(?:-(\d{1,5}))?$/.exec(text) ?? []
-  const [first, last] = [Number(from), Number(to)]
+  const first = Number(from)
+  const last = Number(to)
   if (first >= 1 && first <= last && last <= 65_535) return { first, last }
   if (last >= 1 && last < first && first <= 65_535)
     throw new EntryError(`a range starts with its lowest port; write ${peer}:${last}-${first}`)

@@ -15,7 +15,8 @@ export const reportLimits = {
   talks: 200,
 } as const
 
-const [text, count] = [z.string(), z.number()]
+const text = z.string()
+const count = z.number()
 
 /** A line of `midonet flows`. */
 const flowSchema = z.object({

@@ -25,7 +25,8 @@ export const limits = {
 /** Checks a subnet's prefix, gateway, server and routes. @throws TopologyError */
 export function checkDhcpSubnet(value: DhcpSubnet): void {
   const { id, subnet, gateway, server, routes, dnsServers } = value
-  const [name, block] = [`dhcpSubnet ${id}`, parseBlock(subnet)]
+  const name = `dhcpSubnet ${id}`
+  const block = parseBlock(subnet)
   if (block?.value !== block?.first)
     throw invalid(`${name}: subnet: ${subnet} has host bits; use ${subnetOf(subnet)}`)
   const foreign = dnsServers?.find((one) => isIpv6(one) !== isIpv6(subnet))

@@ -69,7 +69,8 @@ function checkTargets(id: string, action: RuleAction): void {
     throw invalid(id, 'action.targets: the targets mix IPv4 and IPv6; write a rule for each')
   for (const [at, { first, last, ports }] of action.targets.entries()) {
     const field = `action.targets.${at}`
-    const [low, high] = [numberOf(first), numberOf(last)]
+    const low = numberOf(first)
+    const high = numberOf(last)
     if ((parseIp(first) === undefined) !== (parseIp(last) === undefined))
       throw invalid(id, `${field}: ${first} and ${last} mix IPv4 and IPv6; use one address family`)
     if (low > high) throw invalid(id, `${field}: last is before first; write ${last} first`)
@@ -102,7 +103,8 @@ type PrefixAction = Extract<RuleAction, { kind: 'prefixSnat' | 'prefixDnat' }>
 
 /** Prefixes are limited to 64 bits, so that a word remains for the checksum adjustment. */
 function checkPrefixes(id: string, action: PrefixAction): void {
-  const [from, to] = [parseCidr6(action.from), parseCidr6(action.to)]
+  const from = parseCidr6(action.from)
+  const to = parseCidr6(action.to)
   if (from?.prefixLength !== to?.prefixLength)
     throw invalid(
       id,

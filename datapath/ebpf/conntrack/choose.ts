@@ -74,7 +74,8 @@ export function emitChoice(a: Assembler): void {
 
 /** Applies the range to the reply key. A range of the wrong address family makes the packet invalid. */
 function emitRange(a: Assembler, side: 'src' | 'dst'): void {
-  const [ipv6, ports] = [a.unique('ipv6'), a.unique('ports')]
+  const ipv6 = a.unique('ipv6')
+  const ports = a.unique('ports')
   // The packet's source is the destination of the replies.
   const [from, to] = side === 'src' ? [0, 16] : [16, 0]
   const address = local.otherKey + connectionKey.addresses + to
@@ -110,7 +111,9 @@ function emitAddress(a: Assembler, originalWord: number, chosenWord: number): vo
 
 /** Fills in `search` for TCP, UDP and ICMP echo. An echo has its id in both port fields. */
 function emitPorts(a: Assembler, side: 'src' | 'dst'): void {
-  const [plain, both, done] = [a.unique('plain'), a.unique('both'), a.unique('ranged')]
+  const plain = a.unique('plain')
+  const both = a.unique('both')
+  const done = a.unique('ranged')
   a.load(u16, r4, headers, headerField.range + natRange.portCount).when(r4, 'eq', 0, done)
   a.mov(r2, 0x1_0001).mov(r3, 0)
   loadPacketFlags(a, r1, packetFlags.isEcho)

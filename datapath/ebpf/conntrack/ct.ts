@@ -63,7 +63,8 @@ const tupleSize = connectionKey.size - connectionKey.ports
 /** Shifting nanoseconds right by this many bits gives approximately seconds. */
 const secondBits = 30
 // BPF_ANY and BPF_NOEXIST (linux/bpf.h).
-const [upsert, ifAbsent] = [0, 1]
+const upsert = 0
+const ifAbsent = 1
 
 /**
  * Emits the function `lookUpConnection`.
@@ -236,7 +237,8 @@ function emitNew(a: Assembler): void {
 
 /** Removes the entry with the given key, and its entry for the opposite direction. */
 function emitRemove(a: Assembler, key: number): void {
-  const [alone, done] = [a.unique('alone'), a.unique('vacant')]
+  const alone = a.unique('alone')
+  const done = a.unique('vacant')
   lookUp(a, 'connections', key).when(r0, 'eq', 0, done)
   copy(
     a,

@@ -144,7 +144,8 @@ export function emitInitialize(a: Assembler): void {
  *   conn.expiresAt = now + timeout
  */
 export function emitUpdate(a: Assembler, tracker: Tracker): void {
-  const [origin, reply] = [connection.numbers, connection.other]
+  const origin = connection.numbers
+  const reply = connection.other
   const isShared = tracker === 'track'
   a.store(u32, fp, local.oldFlags, r5)
     .when(r5, 'set', reset, '.updated')
@@ -175,7 +176,9 @@ export function emitUpdate(a: Assembler, tracker: Tracker): void {
  *   byte |= r3
  */
 function emitDirection(a: Assembler, direction: Direction): void {
-  const [other, write, done] = [a.unique('other'), a.unique('write'), a.unique('written')]
+  const other = a.unique('other')
+  const write = a.unique('write')
+  const done = a.unique('written')
   a.load(u32, r1, fp, local.protocol).when(r1, 'ne', protoTcp, other)
   emitSegment(a, direction, '.updated')
   a.jump(write)
@@ -193,7 +196,9 @@ function emitDirection(a: Assembler, direction: Direction): void {
 
 /** Sets r2 to the expiry time for the flags in r5. This implements `lifetimeOf`. Clobbers r1. */
 function emitExpiry(a: Assembler): void {
-  const [udp, halfOpen, end] = [a.unique('udp'), a.unique('halfOpen'), a.unique('end')]
+  const udp = a.unique('udp')
+  const halfOpen = a.unique('halfOpen')
+  const end = a.unique('end')
   const set = (milliseconds: number): Assembler => nanoseconds(a, r2, milliseconds)
   a.load(u32, r1, fp, local.protocol)
   set(idleMs.icmp).when(r1, 'eq', protoIcmp, end).when(r1, 'eq', protoIcmpv6, end)
@@ -220,7 +225,8 @@ function emitExpiry(a: Assembler): void {
  * limit is not enforced then.
  */
 export function emitCount(a: Assembler): void {
-  const [admitted, done] = [a.unique('admitted'), a.unique('counted')]
+  const admitted = a.unique('admitted')
+  const done = a.unique('counted')
   a.mapValue(r1, 'table', table.hasNewConnections).store(u32, r1, 0, 1)
   lookUp(a, 'zones', local.limitZone).when(r0, 'eq', 0, done)
   a.load(u32, r1, r0, zone.live).load(u32, r2, r0, zone.limit).when(r1, 'lt', r2, admitted)
@@ -279,7 +285,9 @@ const rings = {
  *   *ringSlot = key; connections[key].ringIndex = index
  */
 function emitEnqueue(a: Assembler, key: number, ring: keyof typeof rings): void {
-  const [evict, keep, done] = [a.unique('evict'), a.unique('keep'), a.unique('enqueued')]
+  const evict = a.unique('evict')
+  const keep = a.unique('keep')
+  const done = a.unique('enqueued')
   const { counter, size, mark } = rings[ring]
   const loadRingIndex = (): Assembler => a.load(u32, r2, fp, local.buffer).op('add', r2, mark)
   a.mapValue(r2, 'table', counter).load(u32, r1, r2, 0).op('add', r1, 1).store(u32, r2, 0, r1)

@@ -27,7 +27,8 @@ import {
 } from './frame.ts'
 
 const otherPorts = local.otherKey + connectionKey.ports
-const [oldValue, newValue] = [local.buffer, local.buffer + 16]
+const oldValue = local.buffer
+const newValue = local.buffer + 16
 /** The checksum difference of the field that was rewritten last. */
 const checksumDiff = r9
 
@@ -55,7 +56,9 @@ export function emitRewrite(a: Assembler): void {
     [0, 16, ctStates.srcNat],
     [16, 0, ctStates.dstNat],
   ] as const) {
-    const [ipv6, address, same] = [a.unique('ipv6'), a.unique('address'), a.unique('same')]
+    const ipv6 = a.unique('ipv6')
+    const address = a.unique('address')
+    const same = a.unique('same')
     const target = local.otherKey + connectionKey.addresses + to
     a.load(u32, r1, headers, headerField.l4).when(r1, 'eq', 0, address)
     a.load(u16, r1, fp, local.ports + from / 8).load(u16, r2, fp, otherPorts + to / 8)
@@ -155,7 +158,8 @@ function updateChecksum(a: Assembler): void {
 
 /** Adds `checksumDiff` to the TCP, UDP or ICMP checksum of the outer packet. */
 function updateTransportChecksum(a: Assembler, which: 'all' | 'butIcmp', flags: number): void {
-  const [found, done] = [a.unique('checksum'), a.unique('followed')]
+  const found = a.unique('checksum')
+  const done = a.unique('followed')
   a.load(u32, r2, headers, headerField.l4)
     .when(r2, 'eq', 0, done)
     .load(u32, r1, headers, headerField.proto)
@@ -173,7 +177,8 @@ function updateTransportChecksum(a: Assembler, which: 'all' | 'butIcmp', flags: 
 
 /** Adds `checksumDiff` to the quoted transport checksum or, if there is none, to the ICMP checksum. */
 function updateQuotedChecksum(a: Assembler): void {
-  const [none, done] = [a.unique('none'), a.unique('followed')]
+  const none = a.unique('none')
+  const done = a.unique('followed')
   updateChecksum(a.load(u32, r2, fp, at.checksum).when(r2, 'eq', 0, none))
   updateErrorChecksum(a.jump(done).label(none).mov(r3, 0).mov(r4, checksumDiff))
   a.label(done)
@@ -187,8 +192,10 @@ function updateErrorChecksum(a: Assembler): void {
 
 /** Sets `at.transport` and `at.checksum` for the packet that an ICMP error quotes. */
 function findQuoted(a: Assembler): void {
-  const [sized, placed] = [a.unique('sized'), a.unique('placed')]
-  const [none, done] = [a.unique('none'), a.unique('quoted')]
+  const sized = a.unique('sized')
+  const placed = a.unique('placed')
+  const none = a.unique('none')
+  const done = a.unique('quoted')
   a.mov(r3, 40).load(u32, r1, headers, headerField.kind).when(r1, 'eq', etherTypeIpv6, sized)
   loadBytes(a.load(u32, r2, headers, headerField.l4).op('add', r2, 8), 1, '.failed', oldValue)
   a.load(u8, r3, fp, oldValue).op('and', r3, 15).op('shl', r3, 2)

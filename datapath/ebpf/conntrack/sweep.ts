@@ -112,7 +112,8 @@ export class Sweep {
   #read(round: Round, { keys, values, count }: Batch): void {
     const nowMs = this.#now()
     for (let index = 0; index < count; index++) {
-      const [key, value] = [index * connectionKey.size, index * connection.size]
+      const key = index * connectionKey.size
+      const value = index * connection.size
       const zone = keys.view.getUint32(key, true)
       const kind = keys.view.getUint32(key + connectionKey.kind, true)
       const isDirected = (kind & connectionKey.isDirected) !== 0

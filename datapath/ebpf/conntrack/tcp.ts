@@ -53,7 +53,9 @@ export function emitSegmentEnd(a: Assembler): void {
  *   r3 = RST ? reset() : SYN ? syn() : data()
  */
 export function emitSegment(a: Assembler, direction: Direction, ignored: string): void {
-  const [syn, reset, done] = [a.unique('syn'), a.unique('reset'), a.unique('segment')]
+  const syn = a.unique('syn')
+  const reset = a.unique('reset')
+  const done = a.unique('segment')
   a.mov(r3, 0).load(u32, r4, fp, local.tcpFlags).when(r4, 'set', tcpRst, reset)
   emitSegmentEnd(a)
   a.when(r4, 'set', tcpSyn, syn)
@@ -73,7 +75,9 @@ export function emitSegment(a: Assembler, direction: Direction, ignored: string)
  */
 function emitData(a: Assembler, direction: Direction, ignored: string): void {
   const { isReply, numbersAt } = direction
-  const [synced, advance, recorded] = [a.unique('synced'), a.unique('advance'), a.unique('noted')]
+  const synced = a.unique('synced')
+  const advance = a.unique('advance')
+  const recorded = a.unique('noted')
   unlessSet(a, r4, tcpAck, ignored).when(r5, 'set', syncedBit(direction), synced)
   if (!isReply) unlessSet(a, r5, replied, ignored)
   a.jump(advance).label(synced)
@@ -102,7 +106,8 @@ function emitData(a: Assembler, direction: Direction, ignored: string): void {
  */
 function emitSyn(a: Assembler, direction: Direction, ignored: string): void {
   const { isReply, numbersAt, peerAt } = direction
-  const [valid, recorded] = [a.unique('valid'), a.unique('noted')]
+  const valid = a.unique('valid')
+  const recorded = a.unique('noted')
   a.when(r5, 'set', assured, ignored)
   unlessSet(a, r5, syncedBit(direction), recorded)
   unlessSet(a, r4, tcpAck, valid)
@@ -118,7 +123,8 @@ function emitSyn(a: Assembler, direction: Direction, ignored: string): void {
  */
 function emitReset(a: Assembler, direction: Direction, ignored: string): void {
   const { isReply, numbersAt } = direction
-  const [valid, bySequence] = [a.unique('valid'), a.unique('bySequence')]
+  const valid = a.unique('valid')
+  const bySequence = a.unique('bySequence')
   unlessSet(a, r5, syncedBit(direction), valid)
   if (isReply) {
     unlessSet(a.when(r5, 'set', replied, bySequence), r4, tcpAck, ignored)

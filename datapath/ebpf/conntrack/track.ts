@@ -39,7 +39,9 @@ import { emitTuple } from './tuple.ts'
 /** The return values of the emitted function. `other` means that the packet is not a reply. */
 export const trackResult = { pass: 0, other: 1, stale: 2, drop: 3 } as const
 
-const [zoneAt, markAt, ownerAt] = [slotPayload, slotPayload + 4, slotPayload + 8]
+const zoneAt = slotPayload
+const markAt = slotPayload + 4
+const ownerAt = slotPayload + 8
 
 /**
  * Emits the function `trackConnection`.
@@ -72,11 +74,9 @@ export function emitTrack(a: Assembler): void {
  *   if (source <= destination) { flags |= isLow; key = tuple } else key = reversed tuple
  */
 function emitKey(a: Assembler): void {
-  const [kind, ports, addresses] = [
-    connectionKey.kind,
-    connectionKey.ports,
-    connectionKey.addresses,
-  ]
+  const kind = connectionKey.kind
+  const ports = connectionKey.ports
+  const addresses = connectionKey.addresses
   a.store(u32, fp, local.otherKey + kind, r1).load(u32, r1, ctAction, zoneAt)
   a.store(u32, fp, local.otherKey, r1)
   for (const at of [0, 8]) {

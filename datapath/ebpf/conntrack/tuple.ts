@@ -103,7 +103,8 @@ function emitPorts(a: Assembler): void {
 /** Classifies an ICMP message as an echo or an error. Expects the offset of the message in r2. */
 function emitIcmp(a: Assembler, isIpv6: boolean): void {
   const [request, reply] = isIpv6 ? [128, 129] : [8, 0]
-  const [echo, error] = [a.unique('echo'), a.unique('error')]
+  const echo = a.unique('echo')
+  const error = a.unique('error')
   a.label(isIpv6 ? '.icmpv6' : '.icmpv4').when(r2, 'eq', 0, '.other')
   loadBytes(a, 8)
   a.load(u8, r1, fp, local.buffer).mov(r2, packetFlags.isEcho | packetFlags.isRequest)
@@ -118,7 +119,9 @@ function emitIcmp(a: Assembler, isIpv6: boolean): void {
 
 /** Reads the reversed tuple of the quoted packet, because the error travels in its reply direction. */
 function emitQuote(a: Assembler, isIpv6: boolean, request: number, reply: number): void {
-  const [plain, ports, echo] = [a.unique('plain'), a.unique('ports'), a.unique('echo')]
+  const plain = a.unique('plain')
+  const ports = a.unique('ports')
+  const echo = a.unique('echo')
   const [size, protocolAt, src, dst] = isIpv6 ? [40, 6, 8, 24] : [20, 9, 12, 16]
   a.load(u32, r2, headers, headerField.l4).op('add', r2, 8)
   loadBytes(a, size)
@@ -160,7 +163,8 @@ function emitQuote(a: Assembler, isIpv6: boolean, request: number, reply: number
 
 /** Sets r1 to the IP Identification of a fragment. Jumps to `otherwise` if it cannot be read. */
 export function emitDatagramId(a: Assembler, otherwise: string): void {
-  const [ipv6, done] = [a.unique('id6'), a.unique('id')]
+  const ipv6 = a.unique('id6')
+  const done = a.unique('id')
   a.load(u32, r2, headers, headerField.l3)
     .load(u32, r1, headers, headerField.kind)
     .when(r1, 'eq', etherTypeIpv6, ipv6)

@@ -273,7 +273,8 @@ function writeNat(payload: PayloadWriter, side: 'src' | 'dst', entry: Entry): vo
   const hasPort = isRequest === undefined || (side === 'src' && !isMoved('dst'))
   if (!isMoved(side) && (!hasPort || portOf(translated) === portOf(ends))) return
   const of = isIpv6 ? ipv6 : ipv4
-  const [address, port] = [addressBytes(translated[side], isIpv6), be16(portOf(translated))]
+  const address = addressBytes(translated[side], isIpv6)
+  const port = be16(portOf(translated))
   payload.nest(side === 'src' ? cta.natSrc : cta.natDst, () => {
     payload.attribute(of.first, address).attribute(of.last, address)
     payload.nest(natPorts.all, () =>

@@ -12,7 +12,8 @@ import type { ConntrackTable } from './table.ts'
 /** NFNL_SUBSYS_CTNETLINK_TIMEOUT, and enum ctnl_timeout_msg_types. */
 const message = { create: 0x800, remove: 0x802 } as const
 const attr = { name: 1, family: 2, protocol: 3, data: 4 } as const
-const [afInet, afInet6] = [2, 10]
+const afInet = 2
+const afInet6 = 10
 
 /** In the order of enum ctattr_timeout_tcp. */
 const tcpMs = Object.values({

@@ -117,7 +117,8 @@ export class ZoneLimits {
   }
 
   #update(zone: number, limited: Limited, limit: number, live: number): void {
-    const [wasCrowded, wasFull] = [this.isCrowded(zone), this.isFull(zone)]
+    const wasCrowded = this.isCrowded(zone)
+    const wasFull = this.isFull(zone)
     limited.limit = limit
     limited.live = live
     const room = limit - live

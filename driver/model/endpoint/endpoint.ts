@@ -226,7 +226,8 @@ export function isAllocatedHere(
  * and containers with security groups or a policy may use only their original address.
  */
 export function changeMac(draft: Draft, id: string, from: string, to: string): void {
-  const [endpoint, port] = [draft.get('endpoint', id), draft.get('port', id)]
+  const endpoint = draft.get('endpoint', id)
+  const port = draft.get('port', id)
   if (endpoint?.mac !== from || port?.kind !== 'bridge') return
   if (endpoint.securityGroups !== undefined || endpoint.groupsLabel !== undefined) return
   if (isEnforced(endpoint.policy)) return

@@ -107,7 +107,8 @@ function checkOverlap6(network: Network, others: readonly Network[]): void {
     if (network.router !== other.router || network.routerPort === other.routerPort) continue
     for (const { subnet } of network.subnets6)
       for (const { subnet: taken } of other.subnets6) {
-        const [own, space] = [parseCidr6(subnet), parseCidr6(taken)]
+        const own = parseCidr6(subnet)
+        const space = parseCidr6(taken)
         if (own === undefined || space === undefined || !overlaps6(own, space)) continue
         const what = `midonet: subnet ${subnet} overlaps ${taken} of network ${other.id.slice(0, 12)}`
         throw new DriverError(

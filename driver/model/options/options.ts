@@ -121,7 +121,8 @@ export interface EndpointOptions {
 export function readEndpointOptions(options: Readonly<Record<string, unknown>>): EndpointOptions {
   rejectUnknown(options, endpointKeys)
   checkDockerEndpointOptions(options, endpointKeys)
-  const [groups, allowed] = [options[groupsKey], options[allowedAddressesKey]]
+  const groups = options[groupsKey]
+  const allowed = options[allowedAddressesKey]
   const servers = options[dnsServersKey]
   return {
     securityGroups: groups === undefined ? [] : readGroups(readText(groupsKey, groups)),

@@ -33,7 +33,8 @@ export function hold(draft: Draft, id: string): void {
 /** Removes an endpoint's hold, if any. The port may already be deleted. */
 export function liftHold(draft: Draft, id: string): void {
   if (!isHeld(draft, id)) return
-  const [port, chains] = [draft.get('port', id), chainsOf(id)]
+  const port = draft.get('port', id)
+  const chains = chainsOf(id)
   if (port !== undefined) {
     const { inboundChain, outboundChain, ...bare } = port
     draft.put('port', {

@@ -60,7 +60,8 @@ export function putNames(draft: Draft, value: DockerName): void {
   const before = endpoints.map((endpoint) => groupsOf(draft, endpoint))
   draft.put('dockerName', value)
   for (const [at, endpoint] of endpoints.entries()) {
-    const [now, addresses] = [groupsOf(draft, endpoint), addressesOf(endpoint)]
+    const now = groupsOf(draft, endpoint)
+    const addresses = addressesOf(endpoint)
     const former = before[at]?.filter((id) => !now.includes(id)) ?? []
     change(draft, former, { come: [], gone: addresses })
     change(draft, now, { come: addresses, gone: [] })

@@ -51,7 +51,8 @@ export function effectivePolicy(
   network: Pick<Network, 'options'>,
 ): Endpoint['policy'] {
   const defaults = readPolicy(network.options)
-  const [ingress, egress] = [own?.ingress ?? defaults.ingress, own?.egress ?? defaults.egress]
+  const ingress = own?.ingress ?? defaults.ingress
+  const egress = own?.egress ?? defaults.egress
   const observes = own?.observes ?? defaults.observes
   if (ingress === undefined && egress === undefined && observes !== true) return undefined
   return {

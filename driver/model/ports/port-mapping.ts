@@ -115,7 +115,8 @@ function placeOf(
   // The agent proxies connections to [::1], over either address family.
   if (hostAddress === loopback6)
     return protocol === 'tcp' && (ipv4 || ipv6) ? hostAddress : undefined
-  const [isFour, isSix] = [reach.ipv4 && ipv4, reach.ipv6 && ipv6]
+  const isFour = reach.ipv4 && ipv4
+  const isSix = reach.ipv6 && ipv6
   if (!isFour && !isSix) return undefined
   if (reach.address !== undefined || !reach.ipv6) return hostAddress
   if (!isFour) return everyIpv6

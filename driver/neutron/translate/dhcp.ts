@@ -80,7 +80,8 @@ export function nameServersOf({
 /** Adds a DHCP host entry for a port's first address on each subnet. */
 export function addLeases(plan: Plan, cloud: Cloud, port: Neutron['ports']): void {
   const served = new Set<string>()
-  const [options, options6] = [optionsOf(plan, port, 4), optionsOf(plan, port, 6)]
+  const options = optionsOf(plan, port, 4)
+  const options6 = optionsOf(plan, port, 6)
   const name = /^[0-9A-Za-z][0-9A-Za-z-]{0,62}(?=\.|$)/.exec(port.dns_name)?.[0]
   for (const { subnet_id: id, ip_address: address } of port.fixed_ips) {
     const subnet = served.has(id) ? undefined : cloud.get('subnets', id)

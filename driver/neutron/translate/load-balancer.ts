@@ -125,7 +125,8 @@ function placeOf(
     const serves = (wanted: Neutron['subnets']) => linked.some((one) => one.id === wanted.id)
     if (!serves(subnet)) return []
     const reaches = (member: Member) => {
-      const [home, address] = [subnetOf(member), member.ip_address]
+      const home = subnetOf(member)
+      const address = member.ip_address
       if (home === undefined || !serves(home)) return false
       if (isWithin(address, home.cidr)) return true
       // Through another tenant's router, only the subnets that Octavia has checked may be reached.

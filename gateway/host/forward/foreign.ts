@@ -98,7 +98,8 @@ function sampleTraffic(state: DesiredState, family: Family, outside: string): re
     const { interface: out, protocol, port, hostPort, hostAddress = '' } = mapping
     const address = family === 4 ? mapping.address : mapping.address6
     if (address === undefined || /^(127\.|::1$)/.test(hostAddress)) return []
-    const [destination, states] = [hostCidr(address), ['new', 'dnat']]
+    const destination = hostCidr(address)
+    const states = ['new', 'dnat']
     return {
       traffic: `connections to the published port ${hostPort}/${protocol}`,
       request: { family, in: outside, out, destination, protocol, port, states },

@@ -190,7 +190,8 @@ export class EtcdClient {
   /** Renews a lease. Returns its remaining seconds, or 0 if it has expired. */
   async renewLease(id: bigint): Promise<number> {
     const metadata = await this.#metadata()
-    const [token, where] = [this.#token, this.#endpoint]
+    const token = this.#token
+    const where = this.#endpoint
     return new Promise((resolve, reject) => {
       const stream = this.#duplex('/etcdserverpb.Lease/LeaseKeepAlive', metadata, limits.keepMs)
       stream.on('data', (message: Buffer) => {
@@ -290,7 +291,9 @@ export class EtcdClient {
   }
 
   #unary(path: string, request: Buffer, metadata: Metadata, ms: number): Promise<Buffer> {
-    const [client, where, began] = [this.#client, this.#endpoint, performance.now()]
+    const client = this.#client
+    const where = this.#endpoint
+    const began = performance.now()
     return new Promise((resolve, reject) => {
       const call = client.makeUnaryRequest(
         path,
@@ -372,7 +375,8 @@ export class EtcdClient {
    */
   async #connected(ms: number): Promise<void> {
     this.#reload(limits.reloadMs)
-    const [client, where] = [this.#client, this.#endpoint]
+    const client = this.#client
+    const where = this.#endpoint
     const channel = client.getChannel()
     const end = Date.now() + ms
     for (;;) {

@@ -82,7 +82,8 @@ export function encodeRange({ key, end, limit, revision }: RangeQuery): Buffer {
 /** Decodes a RangeResponse. */
 export function decodeRange(message: Buffer): RangeResponse {
   const { header, kvs, more } = decode('RangeResponse', message)
-  const [cluster, revision] = [toHex(header?.clusterId), toNumber(header?.revision)]
+  const cluster = toHex(header?.clusterId)
+  const revision = toNumber(header?.revision)
   return { cluster, revision, entries: kvs.map(toKeyValue), more }
 }
 

@@ -102,7 +102,8 @@ export class ReplicaFile {
   async #flush(): Promise<void> {
     clearTimeout(this.#timer)
     this.#timer = undefined
-    const [level, last] = [this.#level, this.#last]
+    const level = this.#level
+    const last = this.#last
     if (!this.#isDue || level === undefined || last === undefined) return
     this.#isDue = false
     try {

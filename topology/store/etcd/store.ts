@@ -283,8 +283,15 @@ export class EtcdStore implements Store {
     if (this.#closed !== undefined) return
     const { client, lease, host, clock, writeBack } = this.#parts
     const restored = new EtcdStore({
-      ...{ client, lease, host, clock, isBorrowed: true },
-      ...{ replica: new ReplicaFile(), objects: new Objects(), revision: 0, origin: undefined },
+      client,
+      lease,
+      host,
+      clock,
+      isBorrowed: true,
+      replica: new ReplicaFile(),
+      objects: new Objects(),
+      revision: 0,
+      origin: undefined,
     })
     this.#restored = restored
     try {
