@@ -1,6 +1,6 @@
 #!/usr/bin/env node
 /**
- * The agent's entry point. agent/run.ts contains the agent itself.
+ * The agent's entry point. agent/start/ contains the agent itself.
  *
  * Docker permanently disables a managed plugin that has no socket 12 s after it starts or restarts. This file
  * therefore opens the socket before it loads the rest of the agent.
@@ -18,14 +18,14 @@ export async function runAgent(): Promise<void> {
   setFlagsFromString('--semi-space-growth-factor=1')
   const path = process.env.MIDONET_MANAGED_SOCKET
   const earlySocket = path ? await openEarlySocket(path) : undefined
-  const { runAgent: run } = await import('./agent/run.js')
+  const { runAgent: run } = await import('./agent/start/run.js')
   setFlagsFromString('--semi-space-growth-factor=2')
   await run(earlySocket)
 }
 
 /** Removes the kernel state that earlier agents created. It fails while an agent is running. */
 export async function clean(): Promise<void> {
-  await (await import('./agent/run.js')).clean()
+  await (await import('./agent/start/clean.js')).clean()
 }
 
 if (import.meta.url === pathToFileURL(process.argv[1] ?? '').href)

@@ -5,7 +5,7 @@ import { errorMessage, withTimeout } from '../text/error.ts'
 /** The variable that passes the outcome of a handover to the next agent. */
 const outcomeVariable = '_MIDONET_HANDOVER'
 /** The time limits for the shutdown. A handover needs the store, which may wait for an unreachable etcd. */
-const limits = { closeMs: 8_000, beforeHandoverMs: 60_000 } as const
+const limits = { closeMs: 8_000, beforeHandoverMs: 60_000, longestTimerMs: 2 ** 31 - 1 } as const
 
 /** The result of the work between the previous agent and this one. */
 export interface Outcome {
@@ -33,27 +33,26 @@ export function createStopper(close: () => Promise<void>): Stopper {
   let state: 'running' | 'restarting' | 'exiting' = 'running'
   let closed: Promise<void> | undefined
   const shutDown = (ms: number) => {
-    closed ??= close().catch((error) => console.error(`midonet: ${error}`))
+    closed ??= close()
     return withTimeout(ms, closed, () => new Error('the agent did not stop in time'))
   }
+  const logFailure = (error: unknown) => void console.error(`midonet: ${errorMessage(error)}`)
   const stopper: Stopper = {
     async exit(status) {
       if (state === 'exiting') return
       state = 'exiting'
-      await shutDown(limits.closeMs).catch(() => {})
+      await shutDown(limits.closeMs).catch(logFailure)
       process.exit(status)
     },
     async restart(handover) {
       if (state !== 'running') return
       state = 'restarting'
       // The event loop must not run empty while everything is closed.
-      setInterval(() => {}, limits.closeMs)
+      setTimeout(() => {}, limits.longestTimerMs)
+      // A handover moves the store, so it must not run unless everything has closed.
       const done =
         handover === undefined
-          ? shutDown(limits.closeMs).then(
-              () => undefined,
-              () => undefined,
-            )
+          ? shutDown(limits.closeMs).then(() => undefined, logFailure)
           : shutDown(limits.beforeHandoverMs).then(handover)
       const outcome: Outcome = await done.then(
         (warning) => (warning === undefined ? {} : { warning }),

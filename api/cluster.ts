@@ -1,10 +1,11 @@
 /** The routes behind `midonet cluster`, and their responses. */
-import type { Express } from 'express'
+
 import { errorMessage } from '../text/error.ts'
 import type { ProblemDetail } from '../text/problem/index.ts'
 import { ApiError } from './error.ts'
 import { readJsonBodies } from './json-body.ts'
 import { readRequest, requests } from './request.ts'
+import { limits, type Routes } from './routes.ts'
 
 /** The interval of empty lines during an operation, which keep the client waiting. */
 const heartbeatMs = 5_000
@@ -81,30 +82,27 @@ export interface ClusterSource {
 }
 
 /** Adds the routes. Operations handle keys and tokens, so they are local. */
-export function serveCluster(
-  app: Express,
-  source: () => Promise<ClusterSource>,
-  sizeMax: number,
-): void {
-  app.get('/cluster', async (_, response) => {
-    response.json(await (await source()).status())
-  })
-  app.post('/cluster', (request, _, next) => {
-    if (request.secure) throw new ApiError('FORBIDDEN', "run this command on the agent's host")
-    next()
-  })
-  app.post('/cluster', ...readJsonBodies(sizeMax), async ({ body }, response) => {
-    const request = readRequest('cluster', requests.cluster, body)
-    const cluster = await source()
-    const send = (event: ClusterEvent) => void response.write(`${JSON.stringify(event)}\n`)
-    const heartbeat = setInterval(() => send({}), heartbeatMs)
-    response.type('application/x-ndjson')
-    try {
-      send({ result: await cluster.operate(request, (progress) => send({ progress })) })
-    } catch (error) {
-      send({ error: errorMessage(error) })
-    }
-    clearInterval(heartbeat)
-    response.end()
-  })
+export function clusterRoutes(cluster: ClusterSource): Routes {
+  return (app) => {
+    app.get('/cluster', async (_, response) => {
+      response.json(await cluster.status())
+    })
+    app.post('/cluster', (request, _, next) => {
+      if (request.secure) throw new ApiError('FORBIDDEN', "run this command on the agent's host")
+      next()
+    })
+    app.post('/cluster', ...readJsonBodies(limits.backupSizeMax), async ({ body }, response) => {
+      const request = readRequest('cluster', requests.cluster, body)
+      const send = (event: ClusterEvent) => void response.write(`${JSON.stringify(event)}\n`)
+      const heartbeat = setInterval(() => send({}), heartbeatMs)
+      response.type('application/x-ndjson')
+      try {
+        send({ result: await cluster.operate(request, (progress) => send({ progress })) })
+      } catch (error) {
+        send({ error: errorMessage(error) })
+      }
+      clearInterval(heartbeat)
+      response.end()
+    })
+  }
 }

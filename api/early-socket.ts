@@ -9,9 +9,8 @@ import { listenOnSocket, type SocketServer } from './socket.ts'
 
 /** A listening socket without a handler. */
 export interface EarlySocket extends SocketServer {
-  readonly path: string
-  /** Passes the queued and all later requests to `handler`. `report` receives repairs of the socket file. */
-  serve(handler: RequestListener, report: (what: string) => void): void
+  /** Passes the queued and all later requests to `handler`. */
+  serve(handler: RequestListener): void
 }
 
 /** Opens the socket. @throws SocketError */
@@ -19,21 +18,14 @@ export async function openEarlySocket(path: string): Promise<EarlySocket> {
   // The socket's connection limit bounds this queue.
   const waiting: Parameters<RequestListener>[] = []
   let handle: RequestListener | undefined
-  let onRepair: ((what: string) => void) | undefined
-  const server = await listenOnSocket(
-    path,
-    (request, response) => {
-      if (handle === undefined) waiting.push([request, response])
-      else handle(request, response)
-    },
-    (what) => onRepair?.(what),
-  )
+  const server = await listenOnSocket(path, (request, response) => {
+    if (handle === undefined) waiting.push([request, response])
+    else handle(request, response)
+  })
   return {
-    path,
-    close: () => server.close(),
-    serve(handler, report) {
+    ...server,
+    serve(handler) {
       handle = handler
-      onRepair = report
       for (const call of waiting.splice(0)) handler(...call)
     },
   }

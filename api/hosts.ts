@@ -1,7 +1,7 @@
 /** The routes of `midonet host remove` and `midonet host admit`. */
-import type { Express, Response } from 'express'
-import { ApiError } from './error.ts'
+
 import { readRequest, requests } from './request.ts'
+import { jsonBody, type Routes, respond } from './routes.ts'
 
 /** The handlers. `host` is the name, the id or a prefix of the id. */
 export interface HostCommands {
@@ -10,21 +10,15 @@ export interface HostCommands {
 }
 
 /** Adds the routes. */
-export function serveHosts(
-  app: Express,
-  commands: HostCommands | undefined,
-  respond: (response: Response, work: Promise<unknown>) => Promise<void>,
-): void {
-  const hosts = () => {
-    if (commands === undefined) throw new ApiError('NOT_FOUND', 'host commands are not available')
-    return commands
+export function hostRoutes(commands: HostCommands): Routes {
+  return (app) => {
+    app.post('/hosts/remove', ...jsonBody, (request, response) => {
+      const { host, force } = readRequest('host remove', requests.removeHost, request.body)
+      return respond(response, commands.remove(host, force))
+    })
+    app.post('/hosts/admit', ...jsonBody, (request, response) => {
+      const { host } = readRequest('host admit', requests.admitHost, request.body)
+      return respond(response, commands.admit(host))
+    })
   }
-  app.post('/hosts/remove', (request, response) => {
-    const { host, force } = readRequest('host remove', requests.removeHost, request.body)
-    return respond(response, hosts().remove(host, force))
-  })
-  app.post('/hosts/admit', (request, response) => {
-    const { host } = readRequest('host admit', requests.admitHost, request.body)
-    return respond(response, hosts().admit(host))
-  })
 }

@@ -1,7 +1,8 @@
 /** The routes behind `midonet ps` and `midonet inspect`. */
-import type { Express, Response } from 'express'
+
 import type { ContainerSummary, Inspected } from './inspect-view.ts'
 import { readRequest, requests } from './request.ts'
+import { type Routes, respond } from './routes.ts'
 
 /** The object that `GET /inspect` describes. */
 export type InspectRequest = ReturnType<typeof requests.inspect.parse>
@@ -17,19 +18,17 @@ export interface InspectSource {
 }
 
 /** Adds the routes. */
-export function serveInspection(
-  app: Express,
-  source: () => InspectSource,
-  respond: (response: Response, work: Promise<unknown>) => Promise<void>,
-): void {
-  app.get('/containers', (request, response) => {
-    const { all } = readRequest('ps', requests.containers, request.query)
-    return respond(response, source().containers(all === 'true'))
-  })
-  app.get('/inspect', (request, response) =>
-    respond(response, source().inspect(readRequest('inspect', requests.inspect, request.query))),
-  )
-  app.get('/inspect/names', (_, response) => {
-    response.json(source().names())
-  })
+export function inspectRoutes(source: InspectSource): Routes {
+  return (app) => {
+    app.get('/containers', (request, response) => {
+      const { all } = readRequest('ps', requests.containers, request.query)
+      return respond(response, source.containers(all === 'true'))
+    })
+    app.get('/inspect', (request, response) =>
+      respond(response, source.inspect(readRequest('inspect', requests.inspect, request.query))),
+    )
+    app.get('/inspect/names', (_, response) => {
+      response.json(source.names())
+    })
+  }
 }

@@ -13,6 +13,7 @@
  *   GET    /v1/watch?kind=A,B&list=true         stream changes (see watch.ts)
  *   GET    /v1/openapi.json                     return the OpenAPI document
  */
+
 import { randomUUID } from 'node:crypto'
 import { type Request, type Response, Router } from 'express'
 import { listComplete } from '../topology/address-group.ts'
@@ -34,11 +35,12 @@ import {
 } from './operation.ts'
 import { pageOf, readListQuery } from './query.ts'
 import { readRequest } from './request.ts'
+import { afterCommit } from './routes.ts'
 import { redact, redactAll } from './secret.ts'
 import { Watchers } from './watch.ts'
 
-/** The time limits for opening the store and for a commit. */
-export const limits = { readyMs: 5_000, commitMs: 12_000 } as const
+/** The time limit for a commit. */
+export const limits = { commitMs: 12_000 } as const
 
 /** Runs `commit` after the BGP sessions that a change would end have been drained. */
 export type DrainBefore = <T>(
@@ -46,23 +48,23 @@ export type DrainBefore = <T>(
   commit: () => Promise<T>,
 ) => Promise<T>
 
-interface Settings {
+/** The dependencies of the routes under `/v1`. */
+export interface ObjectsDependencies {
   readonly drainBefore?: DrainBefore | undefined
-  readonly store: Promise<Store>
+  readonly store: Store
   /** Resolves when the datapath and the gateway reflect a revision. */
   readonly settled?: ((revision: Revision) => Promise<void>) | undefined
 }
 
 /** Creates the router for `/v1`. */
-export function createObjectsRouter({ store, settled, drainBefore }: Settings): Router {
+export function createObjectsRouter({ store, settled, drainBefore }: ObjectsDependencies): Router {
   const router = Router({ caseSensitive: true, strict: true })
-  const opened = () => within(limits.readyMs, 'the store is not open yet; try again', store)
   const commit = async (operations: readonly Operation[], caller: Response) =>
-    commitTo(await opened(), operations, caller, { settled, drainBefore })
+    commitTo(store, operations, caller, { settled, drainBefore })
   const watchers = new Watchers(store, settled)
 
-  router.get('/', async (_, response) => {
-    response.json({ kinds, operationsMax: operationsMaxOf(await opened()) })
+  router.get('/', (_, response) => {
+    response.json({ kinds, operationsMax: operationsMaxOf(store) })
   })
   router.get('/openapi.json', (_, response) => {
     response.json(describeApi())
@@ -72,12 +74,10 @@ export function createObjectsRouter({ store, settled, drainBefore }: Settings): 
     const { done, revision } = await commit(readTransaction(request), response)
     response.json({ revision, results: done.map(({ created: _, ...result }) => result) })
   })
-  router.post('/transaction/check', async (request, response) =>
-    check(await opened(), request, response),
-  )
+  router.post('/transaction/check', async (request, response) => check(store, request, response))
   router.get('/:kind', async (request, response) => {
     const kind = readKind(request.params.kind)
-    sendPage(request, response, redactAll(kind, listComplete(await opened(), kind)))
+    sendPage(request, response, redactAll(kind, listComplete(store, kind)))
   })
   router.post('/:kind', async (request, response) => {
     const value = readBody(request)
@@ -87,7 +87,7 @@ export function createObjectsRouter({ store, settled, drainBefore }: Settings): 
     sendDone(response, (await commit([{ ...operation, value }], response)).done[0])
   })
   router.get('/:kind/:id', async (request, response) => {
-    const value = find(await opened(), readKind(request.params.kind), request.params.id)
+    const value = find(store, readKind(request.params.kind), request.params.id)
     response.set('ETag', etagOf(value))
     if (matchesTags(request.headers['if-none-match'] ?? '', value)) response.status(304).end()
     else response.json(value)
@@ -95,9 +95,8 @@ export function createObjectsRouter({ store, settled, drainBefore }: Settings): 
   router.get('/:kind/:id/:part', async (request, response) => {
     const kind = readKind(request.params.kind)
     const part = readKind(request.params.part)
-    const reader = await opened()
-    find(reader, kind, request.params.id)
-    sendPage(request, response, usersOf(reader, kind, request.params.id, part))
+    find(store, kind, request.params.id)
+    sendPage(request, response, usersOf(store, kind, request.params.id, part))
   })
   for (const op of ['put', 'patch'] as const)
     router[op]('/:kind/:id', async (request, response) => {
@@ -119,7 +118,7 @@ async function commitTo(
   store: Store,
   operations: readonly Operation[],
   caller: Response,
-  { settled, drainBefore }: Omit<Settings, 'store'>,
+  { settled, drainBefore }: Omit<ObjectsDependencies, 'store'>,
 ) {
   const late = 'the store timed out; read the object to check whether the change was applied'
   const work = () => within(limits.commitMs, late, applyFor(caller, store, operations))
@@ -130,8 +129,7 @@ async function commitTo(
   const mayDrain =
     drainBefore !== undefined && store.problem === undefined && store.list('bgpPeer').length > 0
   const { value, revision } = await (mayDrain ? drainBefore(change, work) : work())
-  // The change is committed, so a slow datapath is not an error.
-  await within(limits.commitMs, late, settled?.(revision) ?? Promise.resolve()).catch(() => {})
+  await afterCommit(settled?.(revision), limits.commitMs)
   return { done: value, revision }
 }
 

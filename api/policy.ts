@@ -1,6 +1,7 @@
 /** The routes behind `midonet policy`, and their responses. */
-import type { Express, Response } from 'express'
+
 import { readRequest, requests } from './request.ts'
+import { jsonBody, type Routes, respond } from './routes.ts'
 
 /** A remark about a suggestion. Programs should read `code`. */
 export interface PolicyNote {
@@ -72,25 +73,23 @@ export interface PolicySource {
 }
 
 /** Adds the routes. */
-export function servePolicies(
-  app: Express,
-  source: () => PolicySource,
-  respond: (response: Response, work: Promise<unknown>) => Promise<void>,
-): void {
-  app.get('/policy', ({ query }, response) =>
-    respond(response, source().show(readRequest('show', requests.policy, query).name)),
-  )
-  app.get('/policy/suggestion', ({ query }, response) => {
-    const { network } = readRequest('suggest', requests.observation, query)
-    return respond(response, source().suggest(network))
-  })
-  app.get('/policy/observed', (_, response) => respond(response, source().observed()))
-  app.post('/policy/reset', ({ body }, response) => {
-    const { network } = readRequest('reset', requests.observation, body)
-    const done = source().reset(network)
-    return respond(
-      response,
-      done.then(() => ({ network })),
+export function policyRoutes(source: PolicySource): Routes {
+  return (app) => {
+    app.get('/policy', ({ query }, response) =>
+      respond(response, source.show(readRequest('show', requests.policy, query).name)),
     )
-  })
+    app.get('/policy/suggestion', ({ query }, response) => {
+      const { network } = readRequest('suggest', requests.observation, query)
+      return respond(response, source.suggest(network))
+    })
+    app.get('/policy/observed', (_, response) => respond(response, source.observed()))
+    app.post('/policy/reset', ...jsonBody, ({ body }, response) => {
+      const { network } = readRequest('reset', requests.observation, body)
+      const done = source.reset(network)
+      return respond(
+        response,
+        done.then(() => ({ network })),
+      )
+    })
+  }
 }

@@ -20,10 +20,7 @@ import {
 import { createServer, Server as HttpServer, type RequestListener } from 'node:http'
 import { connect, type Server } from 'node:net'
 import { dirname, join } from 'node:path'
-import createDebug from 'debug'
-import { errorMessage } from '../text/error.ts'
-
-const log = createDebug('midonet:driver')
+import { errorMessage, hasCode } from '../text/error.ts'
 
 /** The limits of the HTTP server. */
 export const limits = {
@@ -50,6 +47,9 @@ export class SocketError extends Error {
 
 /** A listening socket. */
 export interface SocketServer {
+  readonly path: string
+  /** Recreates the socket if its file has been deleted, and returns whether it did. @throws SocketError */
+  restore(): Promise<boolean>
   close(): Promise<void>
 }
 
@@ -59,51 +59,33 @@ interface Bound {
 }
 
 /** Serves HTTP on `path`, as `serveOnSocket` describes. @throws SocketError */
-export function listenOnSocket(
-  path: string,
-  handler: RequestListener,
-  report: (what: string) => void = log,
-): Promise<SocketServer> {
+export function listenOnSocket(path: string, handler: RequestListener): Promise<SocketServer> {
   const options = {
     maxHeaderSize: limits.headerSizeMax,
     headersTimeout: limits.headersMs,
     requestTimeout: limits.requestMs,
     connectionsCheckingInterval: limits.checkMs,
   }
-  return serveOnSocket(path, () => createServer(options, handler), report)
+  return serveOnSocket(path, () => createServer(options, handler))
 }
 
 /**
- * Listens on `path` until it is closed. A deleted socket file is recreated with a new server, and `report` is
- * called. Closing ends the connections of an HTTP server. For any other server, the caller must end them.
+ * Listens on `path` until it is closed. `create` also provides the server of a recreated socket.
+ * Closing ends the connections of an HTTP server. For any other server, the caller must end them.
  * @throws SocketError
  */
-export async function serveOnSocket(
-  path: string,
-  create: () => Server,
-  report: (what: string) => void,
-): Promise<SocketServer> {
+export async function serveOnSocket(path: string, create: () => Server): Promise<SocketServer> {
   let bound = await bind(path, create())
-  let busy = false
-  const check = async () => {
-    if (busy || inspect(path) !== undefined) return
-    busy = true
-    const old = bound
-    try {
+  return {
+    path,
+    async restore() {
+      if (inspect(path) !== undefined) return false
+      const old = bound
       bound = await bind(path, create())
       void stop(old.server)
-      report(`recreated the socket ${path}, which had been deleted`)
-    } catch (error) {
-      log('cannot recreate %s: %s', path, error)
-    } finally {
-      busy = false
-    }
-  }
-  const timer = setInterval(() => void check(), limits.checkMs)
-  timer.unref()
-  return {
+      return true
+    },
     async close() {
-      clearInterval(timer)
       if (isSame(inspect(path), bound.stats)) unlinkSync(path)
       await stop(bound.server)
     },
@@ -136,7 +118,8 @@ function listen(server: Server, path: string): Promise<void> {
     server.once('error', reject)
     server.listen({ path, backlog: limits.connectionsMax }, () => {
       server.off('error', reject)
-      server.on('error', (error) => log('socket: %s', error))
+      // A failure to accept, such as EMFILE, affects only one client.
+      server.on('error', (error) => console.error(`midonet: warning: ${errorMessage(error)}`))
       resolve()
     })
   })
@@ -149,7 +132,7 @@ async function place(staged: string, path: string): Promise<void> {
     linkSync(staged, path)
     return
   } catch (error) {
-    if (!(error instanceof Error && 'code' in error && error.code === 'EEXIST')) throw error
+    if (!hasCode(error, 'EEXIST')) throw error
   }
   if (inspect(path)?.isSocket() === false)
     throw new SocketError('NOT_A_SOCKET', `${path} is not a socket; remove it and start again`)
@@ -167,7 +150,7 @@ function isAlive(path: string): Promise<boolean> {
     }
     probe.once('connect', () => end(true))
     // A full backlog also indicates a listener.
-    probe.once('error', (error) => end('code' in error && error.code === 'EAGAIN'))
+    probe.once('error', (error) => end(hasCode(error, 'EAGAIN')))
     probe.setTimeout(limits.probeMs, () => end(true))
   })
 }

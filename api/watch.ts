@@ -9,7 +9,9 @@
  * `?applied=true`, each change is sent after this host's datapath has applied it. A client that falls behind
  * is disconnected and may reconnect.
  */
+
 import type { Request, Response } from 'express'
+import { errorMessage } from '../text/error.ts'
 import { listComplete } from '../topology/address-group.ts'
 import { type Kind, kinds, type ObjectOf } from '../topology/model.ts'
 import type { ChangeBatch, Revision, Store } from '../topology/store/store.ts'
@@ -29,11 +31,11 @@ export const limits = {
 
 /** The open streams of one API. */
 export class Watchers {
-  readonly #store: Promise<Store>
+  readonly #store: Store
   readonly #settled: ((revision: Revision) => Promise<void>) | undefined
   #count = 0
 
-  constructor(store: Promise<Store>, settled?: (revision: Revision) => Promise<void>) {
+  constructor(store: Store, settled?: (revision: Revision) => Promise<void>) {
     this.#store = store
     this.#settled = settled
   }
@@ -49,10 +51,9 @@ export class Watchers {
       )
     this.#count++
     try {
-      const store = await this.#store
       start(request, response)
       const settled = applied === 'true' ? this.#settled : undefined
-      await stream(store, response, {
+      await stream(this.#store, response, {
         wanted: wanted && new Set(wanted),
         list: list === 'true',
         settled,
@@ -112,8 +113,14 @@ function stream(
   response.uncork()
   waitingSizeMax = limits.waitingSizeMax + response.writableLength
   const sendBatch = ({ revision, changes }: ChangeBatch) => {
-    for (const { kind, id, value } of expandChanges(store, changes))
-      sendChange(revision, kind, id, value)
+    try {
+      for (const { kind, id, value } of expandChanges(store, changes))
+        sendChange(revision, kind, id, value)
+    } catch (error) {
+      // The client has missed a change, and lists the objects again when it reconnects.
+      response.destroy()
+      console.error(`midonet: warning: a watch stream has failed: ${errorMessage(error)}`)
+    }
   }
   let last = Promise.resolve()
   const stop = store.watch((batch) => {
@@ -137,7 +144,7 @@ function stream(
       clearInterval(keepalive)
       resolve()
     }
-    // The client may have disconnected before the store was open.
+    // The client may have disconnected while the agent was starting.
     if (response.closed) end()
     else response.once('close', end)
   })

@@ -8,8 +8,8 @@ import type { Store } from '../topology/store/store.ts'
 import { exportText } from '../topology/store/transfer.ts'
 import { readAuthority } from './credentials.ts'
 import { refuse } from './error.ts'
-import { type ClusterHost, isEncrypted, withEtcd } from './host.ts'
-import type { Membership } from './membership.ts'
+import { type ClusterDependencies, isEncrypted, withEtcd } from './host.ts'
+import type { ClusterMembership } from './membership.ts'
 import { hostRecordSchema, readRecords, wantedVoters } from './registry.ts'
 import { serialSchema, voterAddresses } from './roster.ts'
 
@@ -36,8 +36,8 @@ export type Backup = z.infer<typeof backupSchema>
 
 /** Returns a backup of the current state. @throws ApiError on a host without a vote; StoreError without a quorum */
 export async function createBackup(
-  host: ClusterHost,
-  membership: Membership,
+  host: ClusterDependencies,
+  membership: ClusterMembership,
   store: Store,
 ): Promise<string> {
   const { roster } = membership

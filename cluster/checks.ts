@@ -1,4 +1,4 @@
-/** The checks of a host before it founds or joins a cluster. They change nothing. */
+/** The checks of a host before it creates or joins a cluster. They change nothing. */
 import { once } from 'node:events'
 import { connect, createServer, isIP, type Server } from 'node:net'
 import { interfacesOf } from '../agent/host/host.ts'
@@ -6,8 +6,8 @@ import { isUnderlay, underlayAddress } from '../agent/host/underlay.ts'
 import { errorMessage } from '../text/error.ts'
 import { addressOf, canonicalAddress, isWithin } from '../topology/cidr.ts'
 import { refuse } from './error.ts'
-import type { ClusterHost } from './host.ts'
-import type { Membership } from './membership.ts'
+import type { ClusterDependencies } from './host.ts'
+import type { ClusterMembership } from './membership.ts'
 import { ports } from './roster.ts'
 import { externalStoreSetting } from './settings.ts'
 
@@ -19,10 +19,10 @@ const limits = {
 } as const
 
 /** A host's address in a cluster. */
-export type Place = Pick<Membership, 'address' | 'subnet'>
+export type Place = Pick<ClusterMembership, 'address' | 'subnet'>
 
 /** Rejects a host that uses an operator's own etcd. */
-export function checkSettings({ settings }: ClusterHost): void {
+export function checkSettings({ settings }: ClusterDependencies): void {
   const name = externalStoreSetting(settings)
   if (name === undefined) return
   refuse(
@@ -44,7 +44,7 @@ export function checkClock(otherMs?: number): void {
 }
 
 /** Returns the host's address that matches an address or a subnet, if it has one. */
-export function findPlace({ links }: ClusterHost, wanted: string): Place | undefined {
+export function findPlace({ links }: ClusterDependencies, wanted: string): Place | undefined {
   const interfaces = interfacesOf(links)
   const address = underlayAddress({ id: '', name: '', interfaces }, wanted)
   const subnet = interfaces
@@ -57,7 +57,11 @@ export function findPlace({ links }: ClusterHost, wanted: string): Place | undef
  * Chooses the host's address: from the option, the setting `underlay`, the source of a connection to the cluster,
  * the default route, or the only address.
  */
-export function choosePlace(host: ClusterHost, given: string | undefined, source?: string): Place {
+export function choosePlace(
+  host: ClusterDependencies,
+  given: string | undefined,
+  source?: string,
+): Place {
   const all = interfacesOf(host.links).flatMap(({ addresses }) => addresses)
   const remedy = `specify --address with one of ${all.slice(0, 8).map(addressOf).join(', ')}`
   if (all.length === 0) refuse('this host has no address; connect it to a network first')
@@ -73,7 +77,7 @@ export function choosePlace(host: ClusterHost, given: string | undefined, source
   return findPlace(host, wanted) ?? refuse(`${wanted} is not an address of this host; ${remedy}`)
 }
 
-function sourceOfDefaultRoute({ links }: ClusterHost): string | undefined {
+function sourceOfDefaultRoute({ links }: ClusterDependencies): string | undefined {
   const route = [...links.routes(), ...links.routes6()].find(({ dst }) => dst.endsWith('/0'))
   if (route === undefined || route.source !== undefined) return route?.source
   const own = interfacesOf(links).find(({ name }) => name === route.interface)?.addresses ?? []

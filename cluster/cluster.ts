@@ -1,22 +1,30 @@
 /**
  * The cluster that MidoNet manages by itself. A single host loads the rest of this folder only for a command.
  *
- *   operations.ts ─ enter.ts, found.ts, move.ts     the commands, which end in a restart of the agent
- *   member.ts ─ etcd-process.ts, service.ts         every member
- *             └ controller.ts ─ voters.ts           the host of etcd's leader
+ *   operations.ts ─ bootstrap.ts, generation.ts, move.ts     the commands, which end in a restart of the agent
+ *   member.ts ─ etcd-process.ts, service.ts                  every member
+ *             └ controller.ts ─ voters.ts                    the host of etcd's leader
  */
 
 import { type Outcome, takeOutcome } from '../agent/restart.ts'
+import type { Settings } from '../agent/settings.ts'
 import type { ClusterRequest, ClusterResult, ClusterSource, ClusterStatus } from '../api/cluster.ts'
 import { ApiError } from '../api/error.ts'
-import type { Problem } from '../text/problem/index.ts'
+import type { Scope } from '../runtime/scope.ts'
 import type { DeletionGuard } from '../topology/deletion-guard.ts'
 import type { Store } from '../topology/store/store.ts'
 import { EtcdProcess } from './etcd-process.ts'
-import type { ClusterHost } from './host.ts'
+import type { ClusterDependencies } from './host.ts'
+import { openHostStore } from './host-store.ts'
+import { HostWriteBack } from './hosts/write-back.ts'
 import type { Member } from './member.ts'
 import { clusterFiles, readMembership } from './membership.ts'
 import { withCluster } from './settings.ts'
+
+const limits = {
+  /** The delay of a restart, which lets the response reach the client. */
+  responseMs: 50,
+} as const
 
 /** The operations that can end in a restart, of which only one may run. */
 const exclusive: ReadonlySet<string> = new Set(['init', 'join', 'restore', 'recover', 'leave'])
@@ -31,25 +39,28 @@ export function stopEtcd({
 
 /** The agent's part in a cluster. */
 export class Cluster implements ClusterSource {
-  readonly #host: ClusterHost
+  readonly #scope: Scope
+  readonly #host: ClusterDependencies
   readonly #outcome: Outcome = takeOutcome()
   #member: Member | undefined
   #store: Store | undefined
   #isChanging = false
   #isRestarting = false
 
-  constructor(parts: Omit<ClusterHost, 'files' | 'etcd'>) {
-    const files = clusterFiles(parts.settings.stateDir)
-    const restart: ClusterHost['restart'] = (handover) => {
+  constructor(scope: Scope, dependencies: Omit<ClusterDependencies, 'files' | 'etcd'>) {
+    const { stateDir, runDir } = dependencies.settings
+    const files = clusterFiles(stateDir)
+    const restart: ClusterDependencies['restart'] = (handover) => {
       this.#isRestarting = true
-      // The delay lets the response reach the client.
-      setTimeout(() => parts.restart(handover), 50)
+      scope.onClose(scope.clock.after(limits.responseMs, () => dependencies.restart(handover)))
     }
-    this.#host = { ...parts, files, etcd: new EtcdProcess(files, parts.settings.runDir), restart }
+    this.#scope = scope
+    this.#host = { ...dependencies, files, etcd: new EtcdProcess(files, runDir), restart }
   }
 
-  get problems(): readonly Problem[] {
-    return this.#member?.problems ?? []
+  /** The running member. It is undefined before `openStore`, and unless MidoNet manages this host's cluster. */
+  get member(): Member | undefined {
+    return this.#member
   }
 
   /** The URL of the store, which changes with the voters. It is undefined unless this host is a member. */
@@ -57,16 +68,27 @@ export class Cluster implements ClusterSource {
     return this.#member && withCluster(this.#host.settings, this.#member.membership).store
   }
 
-  /** Starts the member, and then opens the store. */
-  async open(held: DeletionGuard, openStore: () => Promise<Store>): Promise<Store> {
-    const membership = readMembership(this.#host.files)
+  /** Starts the member, and then opens the store. `settings` must be the result of `withCluster`. @throws StoreError */
+  async openStore(settings: Settings, deletionGuard: DeletionGuard): Promise<Store> {
+    const scope = this.#scope
+    const { files, etcd, hostId, links, timers } = this.#host
+    const membership = readMembership(files)
     // An interrupted `init` may have left its etcd running.
-    if (membership === undefined) await this.#host.etcd.stop()
-    else this.#member = new (await import('./member.js')).Member(this.#host, membership, held)
-    await this.#member?.start()
-    this.#store = await openStore()
-    this.#member?.follow(this.#store)
-    return this.#store
+    if (membership === undefined) await etcd.stop()
+    else {
+      const { Member } = await import('./member.js')
+      this.#member = new Member(scope, this.#host, membership, deletionGuard)
+      await this.#member.start()
+    }
+    const writeBack = new HostWriteBack(hostId, links)
+    const store = scope.own(
+      await openHostStore(settings, hostId, deletionGuard, timers.lease, writeBack),
+    )
+    scope.addProblems('the store', () => [store.problem, ...(store.warnings ?? [])])
+    scope.addProblems('the write-back', () => writeBack.problems)
+    this.#store = store
+    this.#member?.follow(store)
+    return store
   }
 
   async status(): Promise<ClusterStatus> {
@@ -97,9 +119,5 @@ export class Cluster implements ClusterSource {
     } finally {
       if (isExclusive) this.#isChanging = false
     }
-  }
-
-  async close(): Promise<void> {
-    await this.#member?.close()
   }
 }

@@ -1,20 +1,23 @@
 /**
  * The controller, which is active on the host of etcd's leader. It revokes the certificates of removed hosts,
- * changes the members (voters.ts), maintains their databases (upkeep.ts), and sends each new roster to all hosts.
+ * changes the members (voters.ts), maintains their databases (maintenance.ts), and sends each new roster to all hosts.
  */
 import { isDeepStrictEqual } from 'node:util'
 import createDebug from 'debug'
+import type { Findings } from '../runtime/health.ts'
+import type { Scope } from '../runtime/scope.ts'
+import { StoreError } from '../topology/error.ts'
 import type { Store } from '../topology/store/store.ts'
 import { readCredentials } from './credentials.ts'
 import { type EtcdAdmin, EtcdAdmins, type EtcdMember, type EtcdStatus } from './etcd-admin.ts'
 import { minorOf } from './etcd-process.ts'
 import type { MemberView } from './handlers.ts'
 import { removeHost } from './hosts/removal.ts'
+import { maintainMembers } from './maintenance.ts'
 import { tlsFilesOf } from './membership.ts'
 import { callHost } from './protocol.ts'
 import * as registry from './registry.ts'
 import { isNewer, peerUrlOf, type Roster, limits as rosterLimits } from './roster.ts'
-import { keepUp } from './upkeep.ts'
 import { nextStep, type Seat, type Step, targetOf } from './voters.ts'
 
 const log = createDebug('midonet:cluster')
@@ -22,7 +25,10 @@ const log = createDebug('midonet:cluster')
 const limits = {
   busyMs: 300,
   idleMs: 5_000,
-  upkeepMs: 60_000,
+  retryMs: 1_000,
+  /** etcd rejects most changes for a few seconds after the previous one. A longer failure is a problem. */
+  rejectedMs: 60_000,
+  maintenanceMs: 60_000,
   /** The times after which a voter is replaced, and after which a learner that has not caught up is removed. */
   voterMs: 600_000,
   learnerMs: 300_000,
@@ -48,49 +54,59 @@ interface View {
 }
 
 /** The controller of one host. */
-export class Controller {
+export class ClusterController {
   readonly #member: MemberView
   readonly #admins: EtcdAdmins
+  readonly #findings: Findings
   /** By member id, the times since which this leader has known the member and has not reached it. */
   readonly #seen = new Map<string, { readonly firstMs: number; downMs: number | undefined }>()
   /** By host id, the time of its last addition, so that a host that has failed is tried last. */
   readonly #tried = new Map<string, number>()
   /** By host id, the roster that it has, and the time of the last attempt to send one. */
   readonly #delivered = new Map<string, { roster?: Roster; triedMs: number }>()
-  #upkeepMs = 0
+  #maintenanceMs = 0
+  /** The time since which etcd has rejected every pass. */
+  #rejectedSinceMs: number | undefined
 
-  constructor(member: MemberView) {
+  constructor(scope: Scope, member: MemberView) {
     this.#member = member
-    this.#admins = new EtcdAdmins(tlsFilesOf(member.host.files))
+    this.#admins = scope.own(new EtcdAdmins(tlsFilesOf(member.host.files)))
+    this.#findings = scope.findings()
   }
 
-  /** Runs a pass, and returns the delay until the next. Never rejects. */
+  /** Runs a pass, and returns the delay until the next. */
   async pass(): Promise<number> {
     const { host, membership, store } = this.#member
     const hasSeat = membership.roster.members.some((one) => one.host === host.hostId)
     const own = hasSeat ? await this.#admins.statusAt(membership.address) : undefined
     if (own === undefined || own.leader !== own.id || store === undefined) {
       this.#seen.clear()
+      this.#findings.set([])
+      this.#rejectedSinceMs = undefined
       this.#admins.close(hasSeat ? [membership.address] : [])
-      return hasSeat && own?.leader === undefined ? 1_000 : limits.idleMs
+      return hasSeat && own?.leader === undefined ? limits.retryMs : limits.idleMs
     }
     try {
-      return (await this.#lead(await this.#look(own, store))) ? limits.busyMs : limits.idleMs
+      const isBusy = await this.#lead(await this.#look(own, store))
+      this.#rejectedSinceMs = undefined
+      return isBusy ? limits.busyMs : limits.idleMs
     } catch (error) {
-      // etcd rejects most changes for a few seconds after the previous one.
+      if (!(error instanceof StoreError)) throw error
+      this.#rejectedSinceMs ??= performance.now()
+      const isLasting = performance.now() - this.#rejectedSinceMs > limits.rejectedMs
+      if (isLasting && store.problem === undefined) throw error
       log('the controller will try again: %s', error)
-      return 1_000
+      return limits.retryMs
     }
-  }
-
-  close(): void {
-    this.#admins.close()
   }
 
   async #look(own: EtcdStatus, store: Store): Promise<View> {
     const { membership } = this.#member
     const admin = this.#admins.at(membership.address)
     const records = await registry.readRecords(admin.client)
+    this.#findings.set(
+      records.unreadable.map((record) => ({ code: 'cluster-record-invalid', record })),
+    )
     const roster = records.roster[0]?.roster ?? membership.roster
     const members = await admin.members()
     const statuses = new Map([[own.id, own]])
@@ -117,13 +133,13 @@ export class Controller {
   async #lead(view: View): Promise<boolean> {
     const { roster, statuses, records } = view
     // A full database rejects all other work.
-    if (performance.now() > this.#upkeepMs && statuses.size === view.members.length) {
-      this.#upkeepMs = performance.now() + limits.upkeepMs
+    if (performance.now() > this.#maintenanceMs && statuses.size === view.members.length) {
+      this.#maintenanceMs = performance.now() + limits.maintenanceMs
       const voters = roster.members.flatMap(({ id, address, isVoter }) => {
         const status = statuses.get(id)
         return isVoter && status ? { admin: this.#admins.at(address), status } : []
       })
-      await keepUp(voters)
+      await maintainMembers(voters)
     }
     this.#member.adopt(roster)
     if (await this.#publish(view, this.#seatsInRoster(view))) return true
@@ -163,10 +179,10 @@ export class Controller {
       .filter(({ id, state }) => state === 'member' && !members.some(({ host }) => host === id))
       .slice(0, rosterLimits.contacts)
       .map(({ address }) => address)
-    const revoked = records.revoked
-      .toSorted((a, b) => a.sinceMs - b.sinceMs)
-      .slice(-rosterLimits.revoked)
-      .map(({ id }) => id)
+    const revoked = [
+      ...roster.revoked.filter((id) => records.unreadable.includes(`revoked/${id}`)),
+      ...records.revoked.toSorted((a, b) => a.sinceMs - b.sinceMs).map(({ id }) => id),
+    ].slice(-rosterLimits.revoked)
     const next = { ...roster, members, contacts, revoked }
     if (isDeepStrictEqual(next, roster)) return false
     const condition = registry.unchanged(records, 'roster', 'current')
@@ -230,9 +246,9 @@ export class Controller {
 
   async #decide(view: View): Promise<Step | undefined> {
     const { records, roster, members, store, own } = view
-    const staying = records.host.filter(
-      ({ id, state }) => state === 'member' && store.get('removedHost', id) === undefined,
-    )
+    const staying = registry
+      .stayingHosts(records)
+      .filter((id) => store.get('removedHost', id) === undefined)
     const hostOf = (id: string) => roster.members.find((one) => one.id === id)?.host
     const seats = members.map(
       ({ id, isLearner }): Seat => ({
@@ -240,7 +256,7 @@ export class Controller {
         isVoter: !isLearner,
         isLeader: id === own.id,
         downMs: this.#downMs(id),
-        mustGo: !staying.some((one) => one.id === hostOf(id)),
+        mustGo: !staying.some((one) => one === hostOf(id)),
         ageMs: performance.now() - (this.#seen.get(id)?.firstMs ?? 0),
       }),
     )
@@ -252,8 +268,9 @@ export class Controller {
         seats.some((one) => one.mustGo || isDead(one)))
     // A host whose member is dead, for example after it has lost its data, can take a new seat.
     const seated = seats.filter((one) => !isDead(one)).map(({ id }) => hostOf(id))
-    const free = staying.filter(
-      ({ id }) => !seated.includes(id) && store.get('hostAlive', id) !== undefined,
+    const free = records.host.filter(
+      ({ id }) =>
+        staying.includes(id) && !seated.includes(id) && store.get('hostAlive', id) !== undefined,
     )
     const spares = isLooking ? await this.#findSpares(free, view) : []
     const patience = { voterMs: this.#voterMs, learnerMs: limits.learnerMs }

@@ -4,7 +4,8 @@
  * voter can renew certificates while etcd is unreachable.
  */
 import { createHash, createPublicKey, generateKeyPairSync, X509Certificate } from 'node:crypto'
-import { existsSync, readFileSync } from 'node:fs'
+import { readFileSync } from 'node:fs'
+import { readIfExists } from '../text/file.ts'
 import type { ClusterFiles } from './membership.ts'
 
 /** The lifetime of a host's certificate. It is renewed after half of it. */
@@ -57,8 +58,9 @@ export function readCredentials({ ca, certificate, key }: ClusterFiles): Credent
 
 /** Reads the authority, which only the hosts that run etcd have. */
 export function readAuthority({ ca, caKey }: ClusterFiles): Authority | undefined {
-  if (!existsSync(caKey)) return undefined
-  return { certificate: readFileSync(ca, 'utf8'), key: readFileSync(caKey, 'utf8') }
+  const key = readIfExists(caKey)
+  if (key === undefined) return undefined
+  return { certificate: readFileSync(ca, 'utf8'), key }
 }
 
 /** Returns whether a certificate must be replaced, because of its age or because the host has a new address. */

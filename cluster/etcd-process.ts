@@ -8,6 +8,7 @@ import { dirname, join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
 import { closeOnExec } from '../datapath/linux/exec.ts'
+import { hasCode } from '../text/error.ts'
 import { refuse } from './error.ts'
 import { findEtcd } from './etcd-binary.ts'
 import type { ClusterFiles } from './membership.ts'
@@ -34,7 +35,7 @@ export interface EtcdPlan {
   readonly listen: string
   readonly members: readonly Pick<RosterMember, 'host' | 'address'>[]
   /** Without this, a member that has lost its data never starts an empty cluster. */
-  readonly founds?: { readonly generation: number; readonly keepsData: boolean }
+  readonly bootstrap?: { readonly generation: number; readonly keepsData: boolean }
 }
 
 /** Returns the minor number of the installed etcd, or undefined if it is missing or too old. */
@@ -117,7 +118,7 @@ export class EtcdProcess {
     for (const signal of ['SIGTERM', 'SIGKILL'] as const) {
       const running = this.#find()
       if (running === undefined) break
-      process.kill(running.pid, signal)
+      sendSignal(running.pid, signal)
       const endMs = performance.now() + limits.stopMs
       while (this.isRunning && performance.now() < endMs) await sleep(20)
     }
@@ -144,7 +145,7 @@ export class EtcdProcess {
     return { pid, words, isUpgraded: !fs.existsSync(readLink(`/proc/${pid}/exe`)) }
   }
 
-  #argumentsOf({ hostId, data, address, listen, members, founds }: EtcdPlan): string[] {
+  #argumentsOf({ hostId, data, address, listen, members, bootstrap }: EtcdPlan): string[] {
     const { ca, certificate, key, revoked } = this.#files
     const clientUrl = (at: string) => `https://${endpointOf(at, ports.store)}`
     const urlOf = (one: EtcdPlan['members'][number]) =>
@@ -157,9 +158,11 @@ export class EtcdProcess {
       `--initial-advertise-peer-urls=${peerUrlOf(address)}`,
       `--advertise-client-urls=${clientUrl(address)}`,
       `--initial-cluster=${members.map(urlOf).join()}`,
-      `--initial-cluster-state=${founds === undefined ? 'existing' : 'new'}`,
-      ...(founds === undefined ? [] : [`--initial-cluster-token=midonet-${founds.generation}`]),
-      ...(founds?.keepsData === true ? ['--force-new-cluster'] : []),
+      `--initial-cluster-state=${bootstrap === undefined ? 'existing' : 'new'}`,
+      ...(bootstrap === undefined
+        ? []
+        : [`--initial-cluster-token=midonet-${bootstrap.generation}`]),
+      ...(bootstrap?.keepsData === true ? ['--force-new-cluster'] : []),
       ...['', 'peer-'].flatMap((side) => [
         `--${side}cert-file=${certificate}`,
         `--${side}key-file=${key}`,
@@ -178,11 +181,22 @@ export class EtcdProcess {
   }
 }
 
+/** Returns no text only if the file or its process is gone, because a running etcd must never look stopped. */
 function readText(path: string): string {
   try {
     return fs.readFileSync(path, 'utf8')
-  } catch {
-    return ''
+  } catch (error) {
+    if (hasCode(error, 'ENOENT', 'ENOTDIR', 'ESRCH')) return ''
+    throw error
+  }
+}
+
+/** Sends a signal to a process that may just have ended. */
+function sendSignal(pid: number, signal: NodeJS.Signals): void {
+  try {
+    process.kill(pid, signal)
+  } catch (error) {
+    if (!hasCode(error, 'ESRCH')) throw error
   }
 }
 

@@ -14,8 +14,8 @@ import {
 } from './credentials.ts'
 import { refuse, unavailable } from './error.ts'
 import { installedEtcd } from './etcd-process.ts'
-import { type ClusterHost, isEncrypted, issueCertificate, withEtcd } from './host.ts'
-import type { Membership } from './membership.ts'
+import { type ClusterDependencies, isEncrypted, issueCertificate, withEtcd } from './host.ts'
+import type { ClusterMembership } from './membership.ts'
 import { protocolVersion, type RequestOf, type ResponseOf } from './protocol.ts'
 import { put, type Records, readRecords, revoke, unchanged } from './registry.ts'
 import { ports, type Roster } from './roster.ts'
@@ -23,8 +23,8 @@ import type { Caller, Handlers } from './service.ts'
 
 /** The state of the running member. */
 export interface MemberView {
-  readonly host: ClusterHost
-  readonly membership: Membership
+  readonly host: ClusterDependencies
+  readonly membership: ClusterMembership
   /** Undefined while the agent is starting. */
   readonly store: Store | undefined
   /** Keeps a roster if it is newer. */
@@ -75,7 +75,7 @@ export function handlersOf(member: MemberView): Handlers {
 }
 
 /** This is not a refusal, so the caller tries another voter. */
-function authorityOf({ files }: ClusterHost): Authority {
+function authorityOf({ files }: ClusterDependencies): Authority {
   const authority = readAuthority(files)
   if (authority === undefined) unavailable(`${hostname()} is not a voter`)
   return authority

@@ -7,14 +7,19 @@ import { writeSecretFile } from '../text/file.ts'
 import { EtcdClient } from '../topology/store/etcd/client.ts'
 import { type Authority, certificateMs, publicKeyOf } from './credentials.ts'
 import type { EtcdProcess } from './etcd-process.ts'
-import { type ClusterFiles, type Membership, storeEndpoints, tlsFilesOf } from './membership.ts'
+import {
+  type ClusterFiles,
+  type ClusterMembership,
+  storeEndpoints,
+  tlsFilesOf,
+} from './membership.ts'
 import type { Subject } from './x509.ts'
 
 /** Work that runs between the end of this agent and the start of the next. It may return a warning. */
 export type Handover = () => Promise<string | undefined>
 
 /** The dependencies of every cluster operation. */
-export interface ClusterHost {
+export interface ClusterDependencies {
   /** The settings as the operator gave them, without those of the cluster. */
   readonly settings: Settings
   readonly timers: Timers
@@ -27,13 +32,16 @@ export interface ClusterHost {
 }
 
 /** Returns whether this host sends only encrypted traffic. Its setting overrides the choice of `init`. */
-export function isEncrypted({ settings }: ClusterHost, { encrypts }: Membership): boolean {
+export function isEncrypted(
+  { settings }: ClusterDependencies,
+  { encrypts }: ClusterMembership,
+): boolean {
   return settings.encrypt === undefined ? encrypts : settings.encrypt === 'on'
 }
 
 /** Issues a certificate for any host. */
 export async function issueCertificate(
-  { timers }: ClusterHost,
+  { timers }: ClusterDependencies,
   authority: Authority,
   subject: Subject,
 ): Promise<string> {
@@ -43,7 +51,7 @@ export async function issueCertificate(
 
 /** Issues and stores this host's certificate. */
 export async function issueOwn(
-  host: ClusterHost,
+  host: ClusterDependencies,
   authority: Authority,
   { key, address }: { readonly key: string; readonly address: string },
 ): Promise<void> {
@@ -53,7 +61,7 @@ export async function issueOwn(
 
 /** Writes the revocation list, which etcd reads for each new connection. */
 export async function writeRevoked(
-  { files }: ClusterHost,
+  { files }: ClusterDependencies,
   authority: Authority,
   serials: readonly string[],
 ): Promise<void> {
@@ -63,8 +71,8 @@ export async function writeRevoked(
 
 /** Runs `work` with a connection to the cluster's etcd. */
 export async function withEtcd<T>(
-  { files, hostId }: ClusterHost,
-  membership: Membership,
+  { files, hostId }: ClusterDependencies,
+  membership: ClusterMembership,
   work: (client: EtcdClient) => Promise<T>,
 ): Promise<T> {
   const endpoints = storeEndpoints(membership, hostId)
@@ -78,8 +86,8 @@ export async function withEtcd<T>(
 
 /** Starts or stops etcd as the roster says. Returns false if it had to be started. */
 export async function followRoster(
-  { etcd, hostId }: ClusterHost,
-  { roster, address }: Membership,
+  { etcd, hostId }: ClusterDependencies,
+  { roster, address }: ClusterMembership,
 ): Promise<boolean> {
   const { generation, members } = roster
   const own = members.find(({ host }) => host === hostId)

@@ -1,27 +1,34 @@
 /**
- * The running member of a cluster. Three loops keep a slow part from delaying the others:
+ * The running member of a cluster. Separate loops keep a slow part from delaying the others:
  *
- *   local        the service port, etcd's process, and the certificates of a voter
- *   remote       the roster, the certificate of a client, the host's record and the snapshots
- *   controller   controller.ts
+ *   local          the service port, etcd's process, and the certificates of a voter
+ *   remote         the roster, the certificate of a client, and the snapshots
+ *   registration   the host's record
+ *   controller     controller.ts
  */
 import { existsSync, rmSync } from 'node:fs'
 import { hostname } from 'node:os'
-import { Poller } from '../driver/poller.ts'
+import { ApiError } from '../api/error.ts'
+import { Emitter } from '../runtime/emitter.ts'
+import { idle, type Loop } from '../runtime/loop.ts'
+import type { Scope } from '../runtime/scope.ts'
+import { onStore } from '../runtime/trigger.ts'
+import { until } from '../runtime/wait.ts'
 import { errorMessage } from '../text/error.ts'
 import { writeSecretFile } from '../text/file.ts'
 import type { Problem } from '../text/problem/index.ts'
 import { subnetOf } from '../topology/cidr.ts'
 import type { DeletionGuard } from '../topology/deletion-guard.ts'
+import { isStoreOutage } from '../topology/error.ts'
 import type { Store } from '../topology/store/store.ts'
 import { limits as backupLimits, createBackup, listSnapshots, saveSnapshot } from './backup.ts'
 import { findPlace } from './checks.ts'
-import { Controller } from './controller.ts'
+import { ClusterController } from './controller.ts'
 import { isDue, readAuthority, readCredentials, serialOf } from './credentials.ts'
 import { unavailable } from './error.ts'
 import { handlersOf, type MemberView } from './handlers.ts'
-import { type ClusterHost, followRoster, issueOwn, withEtcd, writeRevoked } from './host.ts'
-import { type Membership, saveMembership } from './membership.ts'
+import { type ClusterDependencies, followRoster, issueOwn, withEtcd, writeRevoked } from './host.ts'
+import { type ClusterMembership, saveMembership } from './membership.ts'
 import { callAny, callHost, type Trust } from './protocol.ts'
 import { type HostRecord, put } from './registry.ts'
 import { isNewer, ports, type Roster, voterAddresses } from './roster.ts'
@@ -31,6 +38,7 @@ const limits = {
   /** The intervals of the loops. */
   localMs: 2_000,
   remoteMs: 2_000,
+  retry: { firstMs: 1_000, mostMs: 2_000 },
   /** The interval at which a host asks for the roster while its store works. */
   rosterMs: 60_000,
 } as const
@@ -43,8 +51,8 @@ const hostKinds: ReadonlySet<string> = new Set(['hostAlive', 'removedHost'])
 
 /** Writes this host's record. @throws StoreError */
 export async function register(
-  host: ClusterHost,
-  membership: Membership,
+  host: ClusterDependencies,
+  membership: ClusterMembership,
   state: HostRecord['state'] = 'member',
 ): Promise<void> {
   const record = ownRecord(host, membership.address, state)
@@ -53,7 +61,7 @@ export async function register(
 
 /** Returns this host's record. */
 export function ownRecord(
-  { hostId: id, files }: ClusterHost,
+  { hostId: id, files }: ClusterDependencies,
   address: string,
   state: HostRecord['state'] = 'member',
 ): HostRecord {
@@ -63,16 +71,17 @@ export function ownRecord(
 
 /** A member from the start of its agent to its end. */
 export class Member implements MemberView {
-  readonly host: ClusterHost
-  membership: Membership
+  readonly host: ClusterDependencies
+  membership: ClusterMembership
   store: Store | undefined
-  readonly #held: DeletionGuard
+  /** Emits after the membership or `isRevoked` may have changed. */
+  readonly changes = new Emitter()
+  readonly #scope: Scope
+  readonly #deletionGuard: DeletionGuard
   readonly #service: ClusterService
-  readonly #controller: Controller
   readonly #failures = new Map<Task, string>()
-  readonly #local = new Poller(() => this.#runLocal())
-  readonly #remote = new Poller(() => this.#runRemote())
-  readonly #control = new Poller(() => this.#controller.pass())
+  readonly #local: Loop
+  readonly #remote: Loop
   /** The serial numbers in the revocation list on disk. */
   #revoked: string | undefined
   #serial: string | undefined
@@ -80,15 +89,30 @@ export class Member implements MemberView {
   #rosterMs = 0
   /** The number of consecutive passes that have found etcd stopped. */
   #starts = 0
-  /** Set while another operation has etcd's process, and after the end. */
+  /** Set while another operation has etcd's process. */
   #isPaused = false
 
-  constructor(host: ClusterHost, membership: Membership, held: DeletionGuard) {
+  constructor(
+    scope: Scope,
+    host: ClusterDependencies,
+    membership: ClusterMembership,
+    deletionGuard: DeletionGuard,
+  ) {
     this.host = host
     this.membership = membership
-    this.#held = held
-    this.#service = new ClusterService(handlersOf(this))
-    this.#controller = new Controller(this)
+    this.#scope = scope
+    this.#deletionGuard = deletionGuard
+    this.#service = scope.own(new ClusterService(handlersOf(this)))
+    const settings = { firstMs: idle, retry: limits.retry }
+    this.#local = scope.loop({ ...settings, name: 'cluster-local', pass: () => this.#runLocal() })
+    this.#remote = scope.loop({
+      ...settings,
+      name: 'cluster-remote',
+      pass: () => this.#runRemote(),
+    })
+    // A handover takes over etcd's process, so the last pass must end however long it takes. etcd keeps running.
+    scope.onClose(() => this.#local.stop())
+    scope.addProblems('the cluster', () => this.problems)
   }
 
   /** Whether the cluster has revoked this host's certificate. */
@@ -118,23 +142,31 @@ export class Member implements MemberView {
   /** Starts etcd if this host has a seat. It does not wait for other hosts. */
   async start(): Promise<void> {
     await this.#local.run()
-    this.#local.start(limits.localMs)
-    this.#remote.start()
+    this.#remote.within(0)
   }
 
   /** Takes the store as soon as it is open. */
   follow(store: Store): void {
+    const scope = this.#scope
+    const controller = new ClusterController(scope, this)
     this.store = store
-    store.watch(({ changes }) => {
-      if (changes.some(({ kind }) => hostKinds.has(kind))) this.#control.within(0)
+    scope.loop({
+      name: 'cluster-controller',
+      triggers: [onStore(store, ({ kind }) => hostKinds.has(kind))],
+      retry: limits.retry,
+      pass: () => controller.pass(),
     })
-    this.#control.start()
+    scope.loop({
+      name: 'cluster-registration',
+      retry: limits.retry,
+      pass: () => this.#register(store),
+    })
     this.#remote.within(0)
   }
 
   adopt(roster: Roster): void {
     const before = this.membership.roster
-    if (this.#isPaused || !isNewer(roster, before)) return
+    if (!this.#isActive || !isNewer(roster, before)) return
     this.#save({ roster })
     this.#local.within(0)
     this.#remote.within(0)
@@ -154,21 +186,25 @@ export class Member implements MemberView {
     }
   }
 
-  /** Ends the loops. etcd keeps running. */
-  async close(): Promise<void> {
-    this.#isPaused = true
-    for (const poller of [this.#local, this.#remote, this.#control]) poller.stop()
-    await this.#local.run()
-    this.#service.close()
-    this.#controller.close()
+  /** Resolves with true as soon as this host has no seat, and with false after `withinMs` or when the agent stops. */
+  untilUnseated(withinMs: number): Promise<boolean> {
+    const { signal, clock } = this.#scope
+    return until(this.changes, () => !this.hasSeat, { withinMs, signal, clock })
   }
 
-  #save(change: Partial<Membership>): void {
+  /** Whether this member may change etcd's process and the roster. */
+  get #isActive(): boolean {
+    return !this.#isPaused && !this.#scope.signal.aborted
+  }
+
+  #save(change: Partial<ClusterMembership>): void {
     saveMembership(this.host.files, { ...this.membership, ...change })
     this.membership = { ...this.membership, ...change }
+    this.changes.emit()
   }
 
-  get #hasSeat(): boolean {
+  /** Whether this host runs etcd. */
+  get hasSeat(): boolean {
     return this.membership.roster.members.some(({ host }) => host === this.host.hostId)
   }
 
@@ -186,12 +222,15 @@ export class Member implements MemberView {
   }
 
   async #runLocal(): Promise<number> {
-    if (this.#isPaused) return limits.localMs
+    if (!this.#isActive) return limits.localMs
     const { files } = this.host
     await this.#attempt('etcd', () => this.#superviseEtcd())
     await this.#attempt('service', async () => {
       const credentials = readCredentials(files)
-      this.#serial ??= serialOf(credentials.key)
+      if (this.#serial === undefined) {
+        this.#serial = serialOf(credentials.key)
+        this.changes.emit()
+      }
       this.#followAddress()
       await this.#service.serve(this.membership.address, credentials).catch((error) => {
         unavailable(`TCP port ${ports.service}: ${Object(error).code ?? errorMessage(error)}`)
@@ -212,7 +251,7 @@ export class Member implements MemberView {
   async #superviseEtcd(): Promise<void> {
     const { host, membership } = this
     const { files, etcd } = host
-    if (!this.#hasSeat) {
+    if (!this.hasSeat) {
       await followRoster(host, membership)
       return rmSync(files.caKey, { force: true })
     }
@@ -230,29 +269,58 @@ export class Member implements MemberView {
   }
 
   async #runRemote(): Promise<number> {
-    const { store } = this
-    if (this.#isPaused || this.isRevoked) return limits.remoteMs
-    const isOnline = store !== undefined && store.problem === undefined
-    if (!isOnline || this.#starts > 0 || performance.now() > this.#rosterMs)
-      await this.#exchangeRosters(isOnline).catch(() => {})
-    await this.#attempt('renewal', () => this.#fetchCredentials())
-    if (this.#isPaused) return limits.remoteMs
-    // An operator has restored or recovered the cluster, which confirms the loss of the newer objects.
-    const isRestored = this.membership.replicated !== this.membership.roster.generation
-    if (isRestored && this.#held.problems.some(({ code }) => code === 'etcd-objects-missing'))
-      this.#held.confirm('store')
-    if (isOnline) await this.#attempt('snapshot', () => this.#report(store))
+    if (!this.#isActive || this.isRevoked) return limits.remoteMs
+    const store = this.store?.problem === undefined ? this.store : undefined
+    const isOnline = store !== undefined
+    try {
+      if (!isOnline || this.#starts > 0 || this.#scope.clock.now() > this.#rosterMs)
+        await this.#exchangeRosters(isOnline)
+    } finally {
+      await this.#attempt('renewal', () => this.#fetchCredentials())
+      if (this.#isActive) await this.#followStore(store)
+    }
     return isOnline ? limits.remoteMs : limits.remoteMs / 2
   }
 
-  /** Asks one voter, or every known host if the store is unreachable. */
+  /** `store` is undefined unless it works. */
+  async #followStore(store: Store | undefined): Promise<void> {
+    // An operator has restored or recovered the cluster, which confirms the loss of the newer objects.
+    const isRestored = this.membership.replicated !== this.membership.roster.generation
+    if (
+      isRestored &&
+      this.#deletionGuard.problems.some(({ code }) => code === 'etcd-objects-missing')
+    )
+      this.#deletionGuard.confirm('store')
+    if (store !== undefined) await this.#attempt('snapshot', () => this.#saveState(store))
+  }
+
+  /** Asks one voter, or every known host if the store is unreachable. Rejects if a new roster cannot be saved. */
   async #exchangeRosters(isOnline: boolean): Promise<void> {
     const { roster, address } = this.membership
     const others = [...voterAddresses(roster), ...roster.contacts].filter((one) => one !== address)
+    const trust = this.#trust
     const ask = async (at: string) =>
-      this.adopt((await callHost(at, 'roster', { roster }, this.#trust)).roster)
-    this.#rosterMs = performance.now() + limits.rosterMs
-    await (isOnline ? callAny(others, ask) : Promise.allSettled(others.map(ask)))
+      this.adopt((await callHost(at, 'roster', { roster }, trust)).roster)
+    const results = await Promise.allSettled(isOnline ? [callAny(others, ask)] : others.map(ask))
+    // Any host may be down. The store and the controller report the hosts that matter.
+    for (const result of results)
+      if (result.status === 'rejected' && !(result.reason instanceof ApiError)) throw result.reason
+    this.#rosterMs = this.#scope.clock.now() + limits.rosterMs
+  }
+
+  /** Writes this host's record once. Returns the delay until the next attempt. */
+  async #register(store: Store): Promise<number> {
+    if (this.#isRegistered) return idle
+    const isRemoved = this.isRevoked || store.get('removedHost', this.host.hostId) !== undefined
+    if (!this.#isActive || isRemoved || store.problem !== undefined) return limits.remoteMs / 2
+    try {
+      await register(this.host, this.membership)
+    } catch (error) {
+      if (isStoreOutage(store, error)) return limits.remoteMs / 2
+      throw error
+    }
+    this.#isRegistered = true
+    return idle
   }
 
   /** Gets from a voter what this host cannot create by itself. */
@@ -265,22 +333,17 @@ export class Member implements MemberView {
       const renew = (at: string) => callHost(at, 'certificate', { address }, this.#trust)
       writeSecretFile(files.certificate, (await callAny(voters, renew)).certificate)
     }
-    if (!this.#hasSeat) return
+    if (!this.hasSeat) return
     const { key } = await callAny(voters, (at) => callHost(at, 'authority', {}, this.#trust))
     writeSecretFile(files.caKey, key)
     this.#local.within(0)
   }
 
-  /** Does the work that needs etcd. */
-  async #report(store: Store): Promise<void> {
+  /** Records the generation of the replica, and takes a snapshot if one is due. */
+  async #saveState(store: Store): Promise<void> {
     const { host, membership } = this
     const { generation, members } = membership.roster
     if (membership.replicated !== generation) this.#save({ replicated: generation })
-    if (!this.#isRegistered && store.get('removedHost', host.hostId) === undefined)
-      this.#isRegistered = await register(host, membership).then(
-        () => true,
-        () => false,
-      )
     if (!members.some((one) => one.host === host.hostId && one.isVoter)) return
     const [last] = listSnapshots(host.files.snapshots)
     const ageMs = Math.abs(Date.now() - Date.parse(last?.time ?? '1970-01-01'))

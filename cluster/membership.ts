@@ -5,7 +5,7 @@
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { z } from 'zod'
-import { errorMessage } from '../text/error.ts'
+import { errorMessage, hasCode } from '../text/error.ts'
 import { writeSecretFile } from '../text/file.ts'
 import { refuse } from './error.ts'
 import { addressSchema, endpointOf, ports, rosterSchema, voterAddresses } from './roster.ts'
@@ -23,7 +23,7 @@ const membershipSchema = z.object({
 })
 
 /** What a host knows about its cluster. */
-export type Membership = z.infer<typeof membershipSchema>
+export type ClusterMembership = z.infer<typeof membershipSchema>
 
 /** The paths of a cluster's files. */
 export type ClusterFiles = Readonly<
@@ -49,12 +49,12 @@ export function clusterFiles(stateDir: string): ClusterFiles {
 }
 
 /** Returns the membership, or undefined on a host outside such a cluster. @throws ApiError if the file is damaged */
-export function readMembership({ membership }: ClusterFiles): Membership | undefined {
+export function readMembership({ membership }: ClusterFiles): ClusterMembership | undefined {
   try {
     return membershipSchema.parse(JSON.parse(readFileSync(membership, 'utf8')))
   } catch (error) {
     // Another user cannot open any store either, and gets that error instead.
-    if (['ENOENT', 'ENOTDIR', 'EACCES'].includes(Object(error).code)) return undefined
+    if (hasCode(error, 'ENOENT', 'ENOTDIR', 'EACCES')) return undefined
     const reason =
       error instanceof z.ZodError ? 'it is not valid in this version' : errorMessage(error)
     return refuse(
@@ -65,13 +65,13 @@ export function readMembership({ membership }: ClusterFiles): Membership | undef
 }
 
 /** Writes the membership atomically. */
-export function saveMembership(files: ClusterFiles, membership: Membership): void {
+export function saveMembership(files: ClusterFiles, membership: ClusterMembership): void {
   writeSecretFile(files.membership, `${JSON.stringify(membership)}\n`)
 }
 
 /** Returns etcd's client endpoints. The roster may still have the previous address of this host. */
 export function storeEndpoints(
-  { roster, address }: Membership,
+  { roster, address }: ClusterMembership,
   hostId?: string,
 ): readonly string[] {
   const own = roster.members.some(({ host, isVoter }) => isVoter && host === hostId)

@@ -5,7 +5,6 @@
 import { existsSync, renameSync, rmSync } from 'node:fs'
 import { hostname } from 'node:os'
 import { join } from 'node:path'
-import { openHostStore } from '../agent/host/host.ts'
 import { mergeTopology } from '../driver/recovery/merge.ts'
 import { errorMessage } from '../text/error.ts'
 import { awaitOtherHosts } from '../topology/recovery.ts'
@@ -13,10 +12,11 @@ import { openMemoryStore } from '../topology/store/memory.ts'
 import { openStore } from '../topology/store/open.ts'
 import type { Store } from '../topology/store/store.ts'
 import { exportText, importText } from '../topology/store/transfer.ts'
-import { type ClusterHost, followRoster } from './host.ts'
+import { type ClusterDependencies, followRoster } from './host.ts'
+import { openHostStore } from './host-store.ts'
 import { removeHost } from './hosts/removal.ts'
 import { register } from './member.ts'
-import { type Membership, saveMembership } from './membership.ts'
+import { type ClusterMembership, saveMembership } from './membership.ts'
 import { withCluster } from './settings.ts'
 
 /** Runs `work` on a store, and closes it. */
@@ -34,8 +34,8 @@ export async function using<T>(
 
 /** Merges the embedded store into the cluster, and makes this host a member. */
 export async function moveIn(
-  host: ClusterHost,
-  membership: Membership,
+  host: ClusterDependencies,
+  membership: ClusterMembership,
   isRestored = false,
 ): Promise<undefined> {
   const { settings, hostId, files } = host
@@ -60,8 +60,8 @@ export async function moveIn(
  * warning if the cluster still lists this host.
  */
 export async function moveOut(
-  host: ClusterHost,
-  membership: Membership,
+  host: ClusterDependencies,
+  membership: ClusterMembership,
   isRevoked: boolean,
 ): Promise<string | undefined> {
   const { settings, hostId, files, etcd } = host
@@ -100,7 +100,7 @@ export async function moveOut(
   return warning
 }
 
-function folderOf({ settings }: ClusterHost): string {
+function folderOf({ settings }: ClusterDependencies): string {
   return settings.store.replace(/^leveldb:|\/+$/g, '')
 }
 

@@ -1,6 +1,5 @@
 /** The operations behind `midonet cluster`. Each checks first, and can be interrupted and repeated. */
 import { existsSync } from 'node:fs'
-import { setTimeout as sleep } from 'node:timers/promises'
 import type { ClusterRequest, ClusterResult } from '../api/cluster.ts'
 import { errorMessage } from '../text/error.ts'
 import { writeSecretFile } from '../text/file.ts'
@@ -8,13 +7,13 @@ import { openMemoryStore } from '../topology/store/memory.ts'
 import type { Store } from '../topology/store/store.ts'
 import { importText } from '../topology/store/transfer.ts'
 import { createBackup, parseBackup, saveSnapshot } from './backup.ts'
+import { checkConflicts, createCluster, joinCluster, type Report } from './bootstrap.ts'
 import { checkClock, findPlace } from './checks.ts'
 import { digestOf, fingerprintOf, readAuthority, readCredentials } from './credentials.ts'
-import { checkConflicts, found, joinCluster, type Report } from './enter.ts'
 import { refuse } from './error.ts'
 import { installEtcd, installedEtcd } from './etcd-process.ts'
-import { foundGeneration, type Origin } from './found.ts'
-import { type ClusterHost, issueOwn, withEtcd } from './host.ts'
+import { createGeneration, type Origin } from './generation.ts'
+import { type ClusterDependencies, issueOwn, withEtcd } from './host.ts'
 import { type Member, register } from './member.ts'
 import { saveMembership } from './membership.ts'
 import { moveOut, using } from './move.ts'
@@ -28,8 +27,8 @@ const limits = { tokens: 100, handoverMs: 120_000 } as const
 type RequestOf<K> = Extract<ClusterRequest, { readonly operation: K }>
 
 /** The inputs of an operation. */
-export interface Context {
-  readonly host: ClusterHost
+export interface OperationDependencies {
+  readonly host: ClusterDependencies
   /** Undefined on a single host. */
   readonly member: Member | undefined
   readonly store: Store
@@ -37,11 +36,14 @@ export interface Context {
 }
 
 /** Runs an operation. @throws ApiError; StoreError */
-export async function operate(context: Context, request: ClusterRequest): Promise<ClusterResult> {
-  if (request.operation === 'init') return init(context, request)
-  if (request.operation === 'join') return join(context, request)
-  if (request.operation === 'restore') return restore(context, request)
-  const { host, member, store, report } = context
+export async function operate(
+  dependencies: OperationDependencies,
+  request: ClusterRequest,
+): Promise<ClusterResult> {
+  if (request.operation === 'init') return init(dependencies, request)
+  if (request.operation === 'join') return join(dependencies, request)
+  if (request.operation === 'restore') return restore(dependencies, request)
+  const { host, member, store, report } = dependencies
   if (member === undefined && request.operation === 'leave') {
     report('this host is not in a cluster')
     return {}
@@ -69,16 +71,19 @@ export async function operate(context: Context, request: ClusterRequest): Promis
   }
 }
 
-async function init({ host, member, report }: Context, request: RequestOf<'init'>) {
+async function init({ host, member, report }: OperationDependencies, request: RequestOf<'init'>) {
   const { address, encrypts } = request
-  if (member === undefined) await found(host, { address, encrypts }, report)
+  if (member === undefined) await createCluster(host, { address, encrypts }, report)
   else if (member.membership.encrypts !== encrypts || isElsewhere(member, address))
     refuse('this host is already in a cluster with other options; run midonet cluster leave first')
   else report('this host is already in a cluster')
   return {}
 }
 
-async function join({ host, member, store, report }: Context, request: RequestOf<'join'>) {
+async function join(
+  { host, member, store, report }: OperationDependencies,
+  request: RequestOf<'join'>,
+) {
   const token = parseToken(request.token)
   const { address } = request
   if (member === undefined) await joinCluster(host, { token, address, own: store }, report)
@@ -135,7 +140,10 @@ function manageTokens(
   })
 }
 
-async function restore({ host, member, store, report }: Context, request: RequestOf<'restore'>) {
+async function restore(
+  { host, member, store, report }: OperationDependencies,
+  request: RequestOf<'restore'>,
+) {
   const backup = parseBackup(request.text)
   await using(openMemoryStore(), async (scratch) => {
     await importText(scratch, backup.topology).catch((error) =>
@@ -148,7 +156,7 @@ async function restore({ host, member, store, report }: Context, request: Reques
   report(`checked the backup of ${backup.created}`)
   const { address } = request
   if (member === undefined) {
-    await found(host, { address, encrypts: backup.encrypts, backup }, report)
+    await createCluster(host, { address, encrypts: backup.encrypts, backup }, report)
     return {}
   }
   const { authority } = backup
@@ -207,7 +215,7 @@ function replaceGeneration(
     const { host, membership } = member
     await prepare?.()
     const { address, roster: previous } = membership
-    const roster = await foundGeneration(host, { ...origin, address, previous })
+    const roster = await createGeneration(host, { ...origin, address, previous })
     saveMembership(host.files, { ...membership, roster })
     host.restart()
   })
@@ -215,18 +223,15 @@ function replaceGeneration(
 
 async function leave(member: Member, force: boolean, report: Report): Promise<ClusterResult> {
   const { host } = member
-  const hasSeat = () => member.membership.roster.members.some((one) => one.host === host.hostId)
   if (!force && !member.isRevoked) {
     const { hasQuorum, hosts } = await describeCluster(member)
     const remedy = 'repair the cluster first, or add --force to leave without it'
     if (!hasQuorum) refuse(`the cluster has no quorum; ${remedy}`)
     // A host without a vote must not get one now.
     if (hosts.length > 1) await register(host, member.membership, 'leaving')
-    if (hasSeat() && hosts.length > 1) {
+    if (member.hasSeat && hosts.length > 1) {
       report('handing over the vote of this host')
-      const endMs = performance.now() + limits.handoverMs
-      while (hasSeat() && performance.now() < endMs) await sleep(100)
-      if (hasSeat()) {
+      if (!(await member.untilUnseated(limits.handoverMs))) {
         await register(host, member.membership)
         refuse(`no other host has taken over the vote of this host; ${remedy}`)
       }

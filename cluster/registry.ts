@@ -40,6 +40,8 @@ export type HostRecord = RecordOf<'host'>
 /** All records at one revision. */
 export type Records = { readonly [K in Kind]: readonly RecordOf<K>[] } & {
   readonly revision: number
+  /** The records that this version cannot read, as `KIND/ID`. They must not count as absent. */
+  readonly unreadable: readonly string[]
 }
 
 /** Returns the operation that writes a record. */
@@ -72,20 +74,42 @@ export function wantedVoters({ setting }: Records): 3 | 5 {
   return setting.find(({ id }) => id === 'voters')?.value === 5 ? 5 : 3
 }
 
+/** Returns the ids of the hosts that stay in the cluster. A host whose record is unreadable keeps its vote. */
+export function stayingHosts({ host, unreadable }: Records): readonly string[] {
+  return [
+    ...host.flatMap(({ id, state }) => (state === 'member' ? id : [])),
+    ...unreadable.flatMap((name) => /^host\/(.*)/.exec(name)?.[1] ?? []),
+  ]
+}
+
 /** Reads all records. @throws StoreError */
 export async function readRecords(client: Pick<EtcdCalls, 'range'>): Promise<Records> {
   const { entries, revision } = await client.range({ key: prefix, end: `${prefix.slice(0, -1)}0` })
+  const unreadable: string[] = []
   const list = <T>(kind: Kind, schema: z.ZodType<T>) =>
     entries
       .filter(({ key }) => key.startsWith(`${prefix}${kind}/`))
-      .flatMap(({ value }) => schema.safeParse(JSON.parse(value)).data ?? [])
+      .flatMap(({ key, value }) => {
+        const record = parseRecord(schema, value)
+        if (record === undefined) unreadable.push(key.slice(prefix.length))
+        return record ?? []
+      })
   return {
     revision,
+    unreadable,
     host: list('host', schemas.host),
     token: list('token', schemas.token),
     revoked: list('revoked', schemas.revoked),
     setting: list('setting', schemas.setting),
     roster: list('roster', schemas.roster),
+  }
+}
+
+function parseRecord<T>(schema: z.ZodType<T>, text: string): T | undefined {
+  try {
+    return schema.parse(JSON.parse(text))
+  } catch {
+    return undefined
   }
 }
 

@@ -3,12 +3,17 @@
 import { knownHostId } from '../agent/host/host-id.ts'
 import type { Settings } from '../agent/settings.ts'
 import { refuse } from './error.ts'
-import { clusterFiles, type Membership, readMembership, storeEndpoints } from './membership.ts'
+import {
+  type ClusterMembership,
+  clusterFiles,
+  readMembership,
+  storeEndpoints,
+} from './membership.ts'
 
 /** Returns the settings with the cluster's store, if the host is a member. @throws ApiError */
 export function withCluster(
   settings: Settings,
-  membership: Membership | undefined = readMembership(clusterFiles(settings.stateDir)),
+  membership: ClusterMembership | undefined = readMembership(clusterFiles(settings.stateDir)),
 ): Settings {
   if (membership === undefined) return settings
   const ignored = externalStoreSetting(settings)

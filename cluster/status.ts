@@ -2,6 +2,7 @@
 import { X509Certificate } from 'node:crypto'
 import type { ClusterHostStatus, MemberStatus } from '../api/cluster.ts'
 import { describeProblems } from '../text/problem/index.ts'
+import { StoreError } from '../topology/error.ts'
 import { waitProblem } from '../topology/recovery.ts'
 import { listSnapshots } from './backup.ts'
 import { fingerprintOf, readCredentials } from './credentials.ts'
@@ -9,7 +10,7 @@ import { EtcdAdmins } from './etcd-admin.ts'
 import { isEncrypted } from './host.ts'
 import type { Member } from './member.ts'
 import { tlsFilesOf } from './membership.ts'
-import { type Records, readRecords, wantedVoters } from './registry.ts'
+import { type Records, readRecords, stayingHosts, wantedVoters } from './registry.ts'
 import { targetOf } from './voters.ts'
 
 /** Returns the state of the cluster as this member sees it. */
@@ -24,9 +25,15 @@ export async function describeCluster(member: Member): Promise<MemberStatus> {
   })
   const working = seats.filter(({ isWorking }) => isWorking)
   const asked = working.find(({ status }) => status?.leader === status?.id) ?? working[0]
-  const records: Records | undefined =
-    asked && (await readRecords(admins.at(asked.address).client).catch(() => undefined))
-  admins.close()
+  let records: Records | undefined
+  try {
+    records = asked && (await readRecords(admins.at(asked.address).client))
+  } catch (error) {
+    // A missing quorum permits a recovery, so no other failure may look like it.
+    if (!(error instanceof StoreError)) throw error
+  } finally {
+    admins.close()
+  }
   const ids = new Set([
     ...(store?.list('host') ?? []).map(({ id }) => id),
     ...seats.map(({ host }) => host),
@@ -51,7 +58,7 @@ export async function describeCluster(member: Member): Promise<MemberStatus> {
   })
   const voters = seats.filter(({ isVoter }) => isVoter).length
   const { ca, cert } = readCredentials(own.files)
-  const staying = records?.host.filter(({ state }) => state === 'member').length
+  const staying = records && stayingHosts(records).length
   return {
     id: fingerprintOf(ca).slice(0, 12),
     generation,

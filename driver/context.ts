@@ -1,37 +1,49 @@
 /** The state and helpers that the network and IPAM drivers share. */
 
 import type { Links } from '../datapath/link.ts'
+import type { KeyedMutex } from '../runtime/mutex.ts'
 import type { DockerName, Network } from '../topology/model.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
 import { within } from './error.ts'
 import type { HostPorts } from './host-ports.ts'
 import type { PendingDeletions } from './pending-deletion.ts'
 
-/** The state that every driver call receives. */
-export interface DriverContext {
+/** The state that the driver's calls and its background work share. */
+export interface DriverState {
   readonly store: Store
   readonly links: Links
   readonly host: string
   readonly settled: (revision: Revision) => Promise<void>
-  readonly recent: Recent
+  readonly recent: RecentCalls
   /** The objects that are pending deletion. A new use takes precedence over them. */
   readonly pending: PendingDeletions
   /** Serializes the calls for each network or endpoint. */
   readonly locks: KeyedMutex
   /** The host ports that are reserved for published container ports. */
   readonly ports: HostPorts
-  /** Called before the first process of a container on the network starts. */
-  readonly prepareNames?: (network: Network) => void
-  /** Returns the container names that the policies around a network need and the store lacks. Never rejects. */
-  readonly findNames?: (network: Network) => Promise<readonly DockerName[]>
-  /** Returns whether the container of a new endpoint may have the security group label. Never rejects. */
-  readonly expectsLabel?: () => Promise<boolean>
-  /** Returns whether Docker has yet to answer this agent for the first time, as at boot. */
-  readonly isDockerStarting?: () => boolean
+  /** The exposed ports by endpoint id (plugin/port-info.ts). */
+  readonly exposedPorts: Map<string, readonly object[]>
   /** Records a repair. */
   readonly report: (what: string) => void
   /** Logs a failure that the current call cannot return to Docker. */
   readonly warn: (what: string) => void
+}
+
+/** The queries about containers that are safe in a driver call, although Docker is waiting for its response. */
+export interface ContainerQueries {
+  /** Returns whether the container of a new endpoint may have the security group label. Never rejects. */
+  expectsLabel(): Promise<boolean>
+  /** Returns the container names that the policies around a network need and the store lacks. Never rejects. */
+  findNames(network: Network): Promise<readonly DockerName[]>
+  /** Writes the names of remote containers, before the first process of a container on the network starts. */
+  prepareNames(network: Network): void
+  /** Returns whether Docker has yet to respond to this agent for the first time, as at boot. */
+  isDockerStarting(): boolean
+}
+
+/** The state that every driver call receives. */
+export interface DriverContext extends DriverState {
+  readonly containers: ContainerQueries
 }
 
 /** Timeouts of driver calls. */
@@ -49,7 +61,7 @@ export type Call = (context: DriverContext, body: unknown) => Promise<object> | 
  * The ids that driver calls have touched recently. Docker may still be in the middle of an operation on these
  * objects, so the reconciler skips them.
  */
-export class Recent {
+export class RecentCalls {
   readonly #touched = new Map<string, number>()
   readonly #now: () => number
   readonly #graceMs: number
@@ -73,22 +85,6 @@ export class Recent {
   has(id: string): boolean {
     const at = this.#touched.get(id)
     return at !== undefined && this.#now() - at < this.#graceMs
-  }
-}
-
-/** A mutex for each key. Tasks with the same key run in arrival order. */
-export class KeyedMutex {
-  readonly #last = new Map<string, Promise<unknown>>()
-
-  async take<T>(key: string, work: () => Promise<T>): Promise<T> {
-    const before = this.#last.get(key) ?? Promise.resolve()
-    const current = before.then(work, work)
-    this.#last.set(key, current)
-    try {
-      return await current
-    } finally {
-      if (this.#last.get(key) === current) this.#last.delete(key)
-    }
   }
 }
 

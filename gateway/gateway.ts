@@ -8,14 +8,18 @@
  */
 
 import { setImmediate } from 'node:timers/promises'
-import type { Connections, Links, MonitoredLinks } from '../datapath/link.ts'
+import type { Connections, HostEvent, Links, MonitoredLinks } from '../datapath/link.ts'
+import type { Loop } from '../runtime/loop.ts'
+import { KeyedMutex } from '../runtime/mutex.ts'
+import { Progress } from '../runtime/progress.ts'
+import type { Scope } from '../runtime/scope.ts'
+import { onEvent } from '../runtime/trigger.ts'
 import type { Problem } from '../text/problem/index.ts'
-import type { Repair } from '../text/repair.ts'
-import { DeletionGuard } from '../topology/deletion-guard.ts'
+import type { DeletionGuard } from '../topology/deletion-guard.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
 import { asGatewayError, GatewayError, stopped } from './error.ts'
 import type { DesiredState } from './host/desired.ts'
-import { kernelSettings, type Run, runCommand, type Settings } from './host/exec.ts'
+import { type KernelSettings, kernelSettings, type Run, runCommand } from './host/exec.ts'
 import { kernelRuleset, type MonitorRuleset } from './host/firewall-monitor.ts'
 import { closeFirewalld } from './host/firewalld.ts'
 import { removeInterfaces } from './host/interface.ts'
@@ -23,7 +27,7 @@ import { closeForward } from './host/iptables.ts'
 import type { HostEnvironment } from './host/nftables.ts'
 import { type ProxyTarget, proxyTarget } from './host/proxy-target.ts'
 import { removeTable } from './host/table.ts'
-import { Reconciler } from './reconciler.ts'
+import { GatewayReconciler } from './reconciler.ts'
 
 /** The timeouts and limits of the gateway. */
 export const limits = {
@@ -36,8 +40,8 @@ export const limits = {
   waiting: 4_096,
 } as const
 
-/** The settings and dependencies of the gateway. */
-export interface GatewaySettings {
+/** The dependencies of the gateway. */
+export interface GatewayDependencies {
   readonly store: Store
   readonly links: MonitoredLinks
   readonly hostId: string
@@ -45,54 +49,39 @@ export interface GatewaySettings {
    * The kernel's conntrack table. Without it, a continuously sending UDP client stays with a port's previous
    * target.
    */
-  readonly connections?: Connections
+  readonly connections?: Connections | undefined
   /** The guard that holds back unusually large removals. */
-  readonly held?: DeletionGuard
+  readonly deletionGuard: DeletionGuard
   /** Overrides `limits.checkMs` in tests. */
   readonly checkMs?: number | undefined
   /** Overrides how commands are run in tests. */
   readonly run?: Run
   /** Overrides the kernel settings in tests. */
-  readonly settings?: Settings
+  readonly settings?: KernelSettings
   /** Overrides the events of nftables in tests. */
   readonly monitorRuleset?: MonitorRuleset
-}
-
-/** The uplinks, the number of port mappings and the problems of the gateway. */
-export interface GatewayStatus {
-  readonly uplinks: readonly {
-    readonly router: string
-    readonly interface: string
-    readonly hostAddress: string
-    readonly subnets: readonly string[]
-  }[]
-  readonly publications: number
-  /** The current problems. */
-  readonly problems: readonly Problem[]
 }
 
 /** A running gateway. */
 export interface Gateway {
   /** Resolves when the host reflects every change up to `revision`. @throws GatewayError */
   settled(revision: Revision): Promise<void>
-  /** Compares the host and its other firewalls with the store now, and repairs it. Never rejects. */
-  check(): Promise<void>
-  /** The latest repairs, oldest first. */
-  readonly repairs: readonly Repair[]
   /** The number of completed checks of the host. */
   readonly passes: number
+  /** Whether the last reconciliation has failed, so that the host's rules may be outdated. */
+  readonly hasFailed: boolean
   /** Returns the target for a TCP connection that the socket of a published port has accepted. */
   proxyTarget(address: string, hostPort: number): ProxyTarget | undefined
-  status(): GatewayStatus
   /** Returns the inputs of the host's current nftables rules. */
   ruleInputs(): { readonly state: DesiredState; readonly environment: HostEnvironment }
-  /** Stops watching and repairing. Links and rules stay in place and keep working. */
-  close(): Promise<void>
 }
 
-/** Starts maintaining the uplinks of this host's routers. Returns immediately; `settled` waits for the result. */
-export function startGateway(settings: GatewaySettings): Gateway {
-  return new HostGateway(settings)
+/**
+ * Starts maintaining the uplinks of this host's routers. Returns immediately; `settled` waits for the result. When the
+ * scope ends, links and rules stay in place and keep working.
+ */
+export function startGateway(scope: Scope, dependencies: GatewayDependencies): Gateway {
+  return new HostGateway(scope, dependencies)
 }
 
 /**
@@ -100,109 +89,90 @@ export function startGateway(settings: GatewaySettings): Gateway {
  * each change to the host that stays.
  */
 export async function removeAll(
-  settings: Pick<GatewaySettings, 'run' | 'settings'> & { readonly links: Links },
+  dependencies: Pick<GatewayDependencies, 'run' | 'settings'> & { readonly links: Links },
 ): Promise<readonly string[]> {
-  const run = settings.run ?? runCommand
-  removeInterfaces(settings.links)
-  const left = await closeForward(run, settings.settings ?? kernelSettings)
+  const run = dependencies.run ?? runCommand
+  removeInterfaces(dependencies.links)
+  const left = await closeForward(run, dependencies.settings ?? kernelSettings)
   await closeFirewalld(run)
   await removeTable(run)
   return left
 }
 
-interface Waiter {
-  readonly revision: Revision
-  readonly resolve: () => void
-  readonly reject: (error: GatewayError) => void
-  readonly timer: NodeJS.Timeout
-}
-
-/** A check or full comparison, and the callers that wait for its end. */
-interface Check {
-  isFull: boolean
-  readonly callers: (() => void)[]
-}
-
+/** Two loops share the reconciler. A check releases it after each step, so that a change never waits long. */
 class HostGateway implements Gateway {
-  readonly #reconciler: Reconciler
+  readonly #scope: Scope
   readonly #store: Store
-  readonly #stopWatches: readonly (() => void)[]
-  readonly #waiting = new Set<Waiter>()
+  readonly #reconciler: GatewayReconciler
+  readonly #mutex = new KeyedMutex()
+  readonly #progress: Progress
+  readonly #changes: Loop
+  readonly #checks: Loop
   readonly #checkMs: number
-  #problem: string | undefined
-  /** Whether the store has changes that no attempt has been made to apply. */
-  #hasChanges = true
-  #due: Check | undefined
-  #running: (Check & { readonly steps: AsyncIterator<void> }) | undefined
-  #working: Promise<void> | undefined
-  #timer: NodeJS.Timeout | undefined
-  #comparedAtMs = performance.now()
-  #passes = 0
-  #closed = false
+  /** The time from which a check is a full comparison. */
+  #compareAtMs: number
+  /** The last failure of either loop, until a reconciliation succeeds. */
+  #failure: GatewayError | undefined
 
-  constructor(settings: GatewaySettings) {
-    const reconciler = new Reconciler({
-      ...settings,
-      held: settings.held ?? new DeletionGuard(),
-      run: settings.run ?? runCommand,
-      settings: settings.settings ?? kernelSettings,
-      monitorRuleset: settings.monitorRuleset ?? kernelRuleset,
-    })
+  constructor(scope: Scope, dependencies: GatewayDependencies) {
+    const { store, links, checkMs = limits.checkMs } = dependencies
+    const reconciler = scope.own(openReconciler(scope, dependencies))
+    this.#scope = scope
+    this.#store = store
     this.#reconciler = reconciler
-    this.#store = settings.store
-    this.#checkMs = settings.checkMs ?? limits.checkMs
-    this.#stopWatches = [
-      settings.store.watch((batch) => {
-        if (!reconciler.onChange(batch)) return
-        this.#hasChanges = true
-        this.#wake()
-      }),
-      settings.links.watch((events) => {
-        for (const event of events) reconciler.onEvent(event)
-      }),
-    ]
-    this.#scheduleCheck()
-    this.#wake()
-  }
-
-  get repairs(): readonly Repair[] {
-    return this.#reconciler.repairs
+    this.#checkMs = checkMs
+    this.#compareAtMs = scope.clock.now() + checkMs * limits.checksPerComparison
+    this.#progress = new Progress({
+      clock: scope.clock,
+      withinMs: limits.settledMs,
+      timeoutError: () => timedOut(this.#failure?.message ?? 'it is busy'),
+    })
+    scope.onClose(() => this.#progress.close(stopped()))
+    const retry = { firstMs: checkMs, mostMs: checkMs }
+    const common = { retry, hasCooldown: false, problem: failureProblem }
+    this.#changes = scope.loop({
+      ...common,
+      name: 'gateway-changes',
+      triggers: [onEvent(store, (batch) => this.#record(() => reconciler.onChange(batch)))],
+      pass: () => this.#applyChanges(),
+    })
+    this.#checks = scope.loop({
+      ...common,
+      name: 'gateway-checks',
+      triggers: [onEvent(links, (events) => this.#record(() => this.#onEvents(events)))],
+      firstMs: checkMs,
+      everyMs: checkMs,
+      pass: () => this.#check(),
+    })
+    scope.addProblems('gateway', () => reconciler.problems)
+    scope.onCheck(() => {
+      reconciler.distrustFirewalls()
+      this.#compareAtMs = scope.clock.now()
+      return this.#checks.run()
+    })
   }
 
   get passes(): number {
-    return this.#passes
+    return this.#checks.passes
+  }
+
+  get hasFailed(): boolean {
+    return this.#failure !== undefined
   }
 
   settled(revision: Revision): Promise<void> {
-    // The store is no longer watched after close.
-    const needed = this.#closed ? revision : Math.min(revision, this.#reconciler.relevant)
+    const isStopped = this.#scope.signal.aborted
+    // The store is no longer watched after the stop.
+    const needed = isStopped ? revision : Math.min(revision, this.#reconciler.relevant)
     if (this.#reconciler.applied >= needed) return Promise.resolve()
-    if (this.#closed) return Promise.reject(stopped())
-    if (this.#waiting.size >= limits.waiting)
+    if (isStopped) return Promise.reject(stopped())
+    if (this.#progress.size >= limits.waiting)
       return Promise.reject(
         new GatewayError('TIMEOUT', 'too many changes are waiting for the gateway; try again'),
       )
-    return new Promise((resolve, reject) => {
-      const timer = setTimeout(() => {
-        this.#waiting.delete(waiting)
-        const reason = this.#problem ?? 'it is busy'
-        reject(
-          new GatewayError('TIMEOUT', `the gateway did not apply the change in time: ${reason}`),
-        )
-      }, limits.settledMs)
-      const waiting = { revision: needed, resolve, reject, timer }
-      this.#waiting.add(waiting)
-      // The change is being applied already, unless the last attempt has failed.
-      if (this.#problem === undefined) return
-      this.#hasChanges = true
-      this.#wake()
-    })
-  }
-
-  check(): Promise<void> {
-    if (this.#closed) return Promise.resolve()
-    this.#reconciler.distrustFirewalls()
-    return new Promise((resolve) => this.#requestCheck(true).callers.push(resolve))
+    // The change is being applied already, unless the last attempt has failed.
+    if (this.#failure !== undefined) this.#changes.within(0)
+    return this.#progress.wait(needed)
   }
 
   proxyTarget(address: string, hostPort: number) {
@@ -214,119 +184,71 @@ class HostGateway implements Gateway {
     return { state, environment }
   }
 
-  status(): GatewayStatus {
-    const { state, problems } = this.#reconciler
-    return {
-      uplinks: state.uplinks.map((uplink) => ({
-        router: uplink.router,
-        interface: uplink.interface,
-        hostAddress: uplink.hostAddress,
-        subnets: uplink.subnets.map(({ subnet }) => subnet),
-      })),
-      publications: state.portMappings.length,
-      problems: [
-        ...(this.#problem === undefined
-          ? []
-          : [{ code: 'gateway-failed', reason: this.#problem } as const]),
-        ...problems,
-      ],
+  /** Runs the handler of a commit or of events. If it throws, the pass that follows reconciles everything. */
+  #record(handle: () => boolean): boolean {
+    try {
+      return handle()
+    } catch (error) {
+      this.#reconciler.distrustAll()
+      throw error
     }
   }
 
-  async close(): Promise<void> {
-    const wasClosed = this.#closed
-    this.#closed = true
-    for (const stop of this.#stopWatches) stop()
-    clearTimeout(this.#timer)
-    await this.#working
-    if (!wasClosed) this.#reconciler.close()
-    this.#settleWaiters(Number.POSITIVE_INFINITY, stopped())
-    for (const check of [this.#running, this.#due]) for (const done of check?.callers ?? []) done()
-  }
-
-  #scheduleCheck(): void {
-    clearTimeout(this.#timer)
-    if (this.#closed) return
-    const intervalMs = this.#checkMs * limits.checksPerComparison
-    const request = () => this.#requestCheck(performance.now() - this.#comparedAtMs >= intervalMs)
-    this.#timer = setTimeout(request, this.#checkMs).unref()
-  }
-
-  /** Requests that arrive before a check has begun share it. */
-  #requestCheck(isFull: boolean): Check {
-    this.#due ??= { isFull, callers: [] }
-    this.#due.isFull ||= isFull
-    this.#wake()
-    return this.#due
-  }
-
-  #wake(): void {
-    if (!this.#closed) this.#working ??= this.#work()
-  }
-
-  /** Alternates between the store's changes and the steps of a check, so that neither waits long for the other. */
-  async #work(): Promise<void> {
-    // Yielding first batches the changes of the same tick.
-    await Promise.resolve()
-    while (!this.#closed && (this.#hasChanges || (this.#running ?? this.#due) !== undefined)) {
-      if (this.#hasChanges) await this.#applyChanges()
-      if (!this.#closed && (this.#running ?? this.#due) !== undefined) await this.#continueCheck()
-    }
-    this.#working = undefined
+  /** Events schedule no pass. The next periodic check repairs what they report. */
+  #onEvents(events: readonly HostEvent[]): false {
+    for (const event of events) this.#reconciler.onEvent(event)
+    return false
   }
 
   async #applyChanges(): Promise<void> {
     const reconciler = this.#reconciler
-    this.#hasChanges = false
-    // An earlier reconciliation covers the changes that arrived while it planned, including its own.
-    if (reconciler.applied < reconciler.relevant)
-      await this.#attempt(() => reconciler.applyChanges())
-  }
-
-  async #continueCheck(): Promise<void> {
-    const check = this.#running ?? this.#beginCheck()
-    let isDone = true
     await this.#attempt(async () => {
-      isDone = (await check.steps.next()).done === true
+      // An earlier reconciliation covers the changes that arrived while it planned, including its own.
+      if (reconciler.applied < reconciler.relevant) await reconciler.applyChanges()
     })
-    if (!isDone) return await setImmediate()
-    this.#running = undefined
-    this.#passes++
-    for (const done of check.callers) done()
-    this.#scheduleCheck()
   }
 
-  #beginCheck() {
-    const { isFull = false, callers = [] } = this.#due ?? {}
-    if (isFull) this.#comparedAtMs = performance.now()
-    this.#due = undefined
-    this.#running = { isFull, callers, steps: this.#reconciler.check(isFull) }
-    return this.#running
+  async #check(): Promise<void> {
+    const nowMs = this.#scope.clock.now()
+    const isFull = nowMs >= this.#compareAtMs
+    if (isFull) this.#compareAtMs = nowMs + this.#checkMs * limits.checksPerComparison
+    const steps = this.#reconciler.check(isFull)
+    while ((await this.#attempt(() => steps.next()))?.done === false) await setImmediate()
   }
 
-  /** Runs work of the reconciler, and passes its outcome to the waiting callers. */
-  async #attempt(work: () => Promise<void>): Promise<void> {
-    const { relevant } = this.#reconciler
-    try {
-      await work()
-      if (!this.#reconciler.hasFailed) this.#problem = undefined
-      this.#settleWaiters(this.#reconciler.applied)
-    } catch (error) {
-      const problem = asGatewayError(error)
-      if (this.#problem !== problem.message) console.error(`midonet: gateway: ${problem.message}`)
-      this.#problem = problem.message
-      this.#settleWaiters(relevant, problem)
-    }
+  /** Runs work of the reconciler, and passes its outcome to the waiting callers. Does nothing after the stop. */
+  #attempt<Result>(work: () => Promise<Result>): Promise<Result | undefined> {
+    return this.#mutex.take('host', async () => {
+      if (this.#scope.signal.aborted) return undefined
+      const { relevant } = this.#reconciler
+      try {
+        const result = await work()
+        if (!this.#reconciler.hasFailed) this.#failure = undefined
+        this.#progress.reach(this.#reconciler.applied)
+        return result
+      } catch (error) {
+        this.#failure = asGatewayError(error)
+        this.#progress.fail(relevant, this.#failure)
+        throw this.#failure
+      }
+    })
   }
+}
 
-  /** Resolves or rejects the callers that wait for `revision` or an earlier revision. */
-  #settleWaiters(revision: Revision, error?: GatewayError): void {
-    for (const waiting of this.#waiting) {
-      if (waiting.revision > revision) continue
-      this.#waiting.delete(waiting)
-      clearTimeout(waiting.timer)
-      if (error === undefined) waiting.resolve()
-      else waiting.reject(error)
-    }
-  }
+function openReconciler(scope: Scope, dependencies: GatewayDependencies): GatewayReconciler {
+  return new GatewayReconciler({
+    ...dependencies,
+    run: dependencies.run ?? runCommand,
+    settings: dependencies.settings ?? kernelSettings,
+    monitorRuleset: dependencies.monitorRuleset ?? kernelRuleset,
+    recordRepair: (what) => scope.health.recordRepair(what),
+  })
+}
+
+function failureProblem(_reason: string, error: unknown): Problem {
+  return { code: 'gateway-failed', reason: asGatewayError(error).message }
+}
+
+function timedOut(reason: string): GatewayError {
+  return new GatewayError('TIMEOUT', `the gateway did not apply the change in time: ${reason}`)
 }

@@ -7,13 +7,12 @@ import createDebug from 'debug'
 import type { Connections, HostEvent, MonitoredLinks } from '../datapath/link.ts'
 import { protoTcp, protoUdp } from '../packet/extract.ts'
 import type { Problem } from '../text/problem/index.ts'
-import { type Repair, recordRepair } from '../text/repair.ts'
 import { subnetOf } from '../topology/cidr.ts'
 import type { DeletionGuard } from '../topology/deletion-guard.ts'
 import type { ChangeBatch, Revision, Store } from '../topology/store/store.ts'
 import type { DesiredState } from './host/desired.ts'
 import { DesiredHost } from './host/desired-host.ts'
-import type { Run, Settings } from './host/exec.ts'
+import type { KernelSettings, Run } from './host/exec.ts'
 import { Firewalls } from './host/firewall.ts'
 import { FirewallMonitor, type MonitorRuleset } from './host/firewall-monitor.ts'
 import { UplinkCollector } from './host/gc.ts'
@@ -39,7 +38,6 @@ const log = createDebug('midonet:gateway')
 
 /** The bounds of a reconciliation. */
 export const limits = {
-  repairs: 1_000,
   /** The number of routers that a full comparison handles before it yields. */
   routersPerStep: 16,
   /** A plan changes the store, which may call for another. After this many, the result so far is applied. */
@@ -50,21 +48,21 @@ export const limits = {
 const hostSettings = ['net/ipv4/ip_forward', 'net/ipv4/conf/all/rp_filter']
 
 /** The dependencies of a reconciler. */
-export interface ReconcilerParts {
+export interface GatewayReconcilerDependencies {
   readonly store: Store
   readonly links: MonitoredLinks
   readonly hostId: string
-  readonly connections?: Connections
-  readonly held: DeletionGuard
+  readonly connections?: Connections | undefined
+  readonly deletionGuard: DeletionGuard
   readonly run: Run
-  readonly settings: Settings
+  readonly settings: KernelSettings
   readonly monitorRuleset: MonitorRuleset
+  readonly recordRepair: (what: string) => void
 }
 
 /** Keeps the host equal to the store. Its asynchronous methods must not overlap. */
-export class Reconciler {
-  readonly repairs: Repair[] = []
-  readonly #parts: ReconcilerParts
+export class GatewayReconciler {
+  readonly #dependencies: GatewayReconcilerDependencies
   readonly #desired: DesiredHost
   readonly #collector: UplinkCollector
   readonly #network: HostNetworkCache
@@ -91,14 +89,14 @@ export class Reconciler {
   #relevant: Revision
   #applied: Revision = -1
 
-  constructor(parts: ReconcilerParts) {
-    const { store, links, hostId, run, settings } = parts
-    this.#parts = parts
+  constructor(dependencies: GatewayReconcilerDependencies) {
+    const { store, links, hostId, run, settings } = dependencies
+    this.#dependencies = dependencies
     this.#desired = new DesiredHost(store, hostId)
-    this.#collector = new UplinkCollector(hostId, parts.held)
+    this.#collector = new UplinkCollector(hostId, dependencies.deletionGuard)
     this.#network = new HostNetworkCache(links)
     this.#interfaces = new Interfaces(links, settings)
-    this.#monitor = new FirewallMonitor(parts.monitorRuleset, settings, run)
+    this.#monitor = new FirewallMonitor(dependencies.monitorRuleset, settings, run)
     this.#nftables = new Nftables(run, this.#monitor.countOwnCommits)
     this.#firewalls = new Firewalls(this.#monitor.run, settings, links)
     this.#relevant = store.revision
@@ -128,7 +126,7 @@ export class Reconciler {
   }
 
   get problems(): readonly Problem[] {
-    const { store, hostId } = this.#parts
+    const { store, hostId } = this.#dependencies
     const conflicts = [...this.#conflicts].flatMap(([router, found]) => {
       // A network without egress may repeat a subnet of the host on purpose.
       const optional = hostOnlyNetworks(store, hostId, router).flatMap(subnetsOf).map(subnetOf)
@@ -137,7 +135,7 @@ export class Reconciler {
     const sources = this.state.uplinks.flatMap((uplink) => uplink.sources ?? [])
     return [
       ...this.#firewalls.problems,
-      ...findSourceProblems(sources, this.#parts.links),
+      ...findSourceProblems(sources, this.#dependencies.links),
       ...conflicts.map(
         ([subnet, name]): Problem => ({ code: 'host-route-conflict', subnet, interface: name }),
       ),
@@ -146,7 +144,7 @@ export class Reconciler {
 
   /** Records what a commit affects. Returns whether it concerns this host. */
   onChange(batch: ChangeBatch): boolean {
-    const { store, hostId } = this.#parts
+    const { store, hostId } = this.#dependencies
     this.#collector.onChange(batch)
     const routers = affectedRouters(store, hostId, batch.changes)
     if (!this.#desired.onChange(batch) && routers.size === 0) return false
@@ -164,7 +162,7 @@ export class Reconciler {
     // The kernel does not report all removals of routes, and any of them may end a conflict.
     for (const router of this.#conflicts.keys()) this.#suspect.add(router)
     if (event.kind === 'route' && identifiesNetwork(event.route))
-      for (const router of routersOverlapping(this.#parts.store, [event.route.dst]))
+      for (const router of routersOverlapping(this.#dependencies.store, [event.route.dst]))
         this.#distrust(router)
   }
 
@@ -179,13 +177,13 @@ export class Reconciler {
    */
   async *check(isFull: boolean): AsyncGenerator<void> {
     if (isFull) yield* this.#compare()
-    const { links, settings, held } = this.#parts
+    const { links, settings, deletionGuard } = this.#dependencies
     links.deliver()
     const before = this.#hostSettings
     this.#hostSettings = hostSettings.map((path) => settings.read(path)).join()
     if (before !== '' && before !== this.#hostSettings)
       for (const router of this.#desired.routers) this.#distrust(router)
-    if (this.#retained.size > 0 && held.isConfirmed('uplinks')) this.#needsAll = true
+    if (this.#retained.size > 0 && deletionGuard.isConfirmed('uplinks')) this.#needsAll = true
     const suspect = this.#suspect
     this.#suspect = new Set()
     await this.#reconcile(suspect, true)
@@ -193,7 +191,7 @@ export class Reconciler {
 
   /** Compares all uplinks with the store and the kernel, for the changes that cause no event. */
   async *#compare(): AsyncGenerator<void> {
-    const { store, links, hostId } = this.#parts
+    const { store, links, hostId } = this.#dependencies
     links.readAll()
     this.#network.invalidate()
     yield
@@ -217,19 +215,25 @@ export class Reconciler {
     this.#monitor.invalidate()
   }
 
+  /** Makes the next reconciliation cover everything, because a commit or an event was not recorded. */
+  distrustAll(): void {
+    this.#needsAll = true
+    this.#relevant = this.#dependencies.store.revision
+  }
+
   close(): void {
     this.#monitor.close()
   }
 
   #distrust(router: string | undefined): void {
     if (router === undefined) return
-    this.#interfaces.distrust(interfaceFor(this.#parts.hostId, router))
+    this.#interfaces.distrust(interfaceFor(this.#dependencies.hostId, router))
     this.#suspect.add(router)
   }
 
   /** Reconciles some routers, and those that store changes have affected. `isCheck` includes the other firewalls. */
   async #reconcile(some: Iterable<string>, isCheck: boolean): Promise<void> {
-    const { links } = this.#parts
+    const { links } = this.#dependencies
     links.deliver()
     const isAll = this.#needsAll
     const isFirst = this.#applied < 0
@@ -255,7 +259,7 @@ export class Reconciler {
 
   /** Updates the uplinks in the store. Returns the routers that it has handled, and the revision that they cover. */
   async #plan(some: Iterable<string>, isAll: boolean) {
-    const { store, links, hostId } = this.#parts
+    const { store, links, hostId } = this.#dependencies
     const routers = new Set<string>()
     for (let count = 0; ; count++) {
       const revision = this.#relevant
@@ -281,7 +285,7 @@ export class Reconciler {
 
   /** Returns whether the store had to change. */
   async #planRouters(routers: ReadonlySet<string>): Promise<boolean> {
-    const { store, links, hostId } = this.#parts
+    const { store, links, hostId } = this.#dependencies
     const network = this.#network.read()
     const routes = [...network.routes, ...network.routes6]
     for (const router of routers) {
@@ -306,7 +310,7 @@ export class Reconciler {
   }
 
   #applyInterfaces(routers: ReadonlySet<string>, isAll: boolean, isAdopting: boolean): void {
-    const { links, hostId } = this.#parts
+    const { links, hostId } = this.#dependencies
     // Events may have arrived during the plan's transaction.
     links.deliver()
     const updates = this.#desired.update(routers, this.#retained, isAll)
@@ -324,14 +328,14 @@ export class Reconciler {
 
   /** Removes the uplinks that the kernel has, but that belong to no router. */
   #removeStrays(isRepair: boolean): void {
-    for (const { name } of this.#parts.links.list().filter(isUplinkEnd))
+    for (const { name } of this.#dependencies.links.list().filter(isUplinkEnd))
       if (this.#desired.routerOf(name) === undefined && !this.#retained.has(name))
         this.#report(this.#interfaces.remove(name), isRepair)
   }
 
   async #applyRules(isCheck: boolean, isRepairing: boolean): Promise<void> {
     const { state } = this
-    const { connections } = this.#parts
+    const { connections } = this.#dependencies
     const hasIpv6 = state.uplinks.some(({ link6 }) => link6 !== undefined)
     const families: readonly Family[] = hasIpv6 ? [4, 6] : state.uplinks.length > 0 ? [4] : []
     const version = isCheck ? this.#monitor.readVersion() : undefined
@@ -366,7 +370,7 @@ export class Reconciler {
   #report(changes: readonly string[], isRepair: boolean): void {
     for (const what of changes) {
       log('%s', what)
-      if (isRepair) recordRepair(this.repairs, limits.repairs, what)
+      if (isRepair) this.#dependencies.recordRepair(what)
     }
   }
 }

@@ -1,38 +1,44 @@
 /** The API handlers behind `midonet policy`. */
 import { ApiError } from '../api/error.ts'
 import type { PolicySource } from '../api/policy.ts'
-import { hostNamer } from '../diagnostics/inspect/inventory.ts'
-import type { Names } from '../text/names.ts'
 import { policyOptionNames } from '../text/option-names.ts'
 import { closest } from '../text/typing.ts'
+import { hostNamer } from '../topology/host-name.ts'
 import { dnsProxyAddress } from '../topology/policy/list.ts'
 import type { Observation } from './observe/observation.ts'
 import { observationsMax } from './observe/observations.ts'
 import type { Observer } from './observe/observer.ts'
 import { suggestionOf } from './observe/suggest.ts'
-import { listPolicies, type ShowWorld } from './show.ts'
+import { listPolicies, type ShowDependencies } from './show.ts'
 
-/** The parts of a started agent that the handlers read. */
-export interface PolicyParts extends Omit<ShowWorld, 'names'> {
+/** The dependencies of the handlers. */
+export interface PolicyDependencies extends ShowDependencies {
   readonly observer: Observer
+  /** Updates `names` from Docker. */
+  readonly refreshNames: () => Promise<void>
 }
 
-/** Creates the handlers. Each one waits until the agent has started. */
-export function policyHandlers(
-  started: () => Promise<PolicyParts>,
-  currentNames: () => Promise<Names>,
-): PolicySource {
-  const find = async (network: string): Promise<readonly [PolicyParts, Observation]> => {
-    const parts = await started()
-    await parts.observer.update()
-    const observation = parts.observer.observations.get(network)
-    if (observation !== undefined) return [parts, observation]
-    throw new ApiError('NOT_FOUND', describeMissing(parts, await currentNames(), network))
+/** Creates the handlers. */
+export function policyHandlers(dependencies: PolicyDependencies): PolicySource {
+  const { reader, hostId, observer, refreshNames } = dependencies
+  const { observations } = observer
+  const find = async (network: string): Promise<Observation> => {
+    await observer.update()
+    // A suggestion without the earlier records would deny connections that the services need.
+    if (observations.isUnread(network))
+      throw new ApiError('BUSY', `the observation of ${network} cannot be read; see midonet status`)
+    const observation = observations.get(network)
+    if (observation !== undefined) return observation
+    await refreshNames()
+    throw new ApiError('NOT_FOUND', describeMissing(dependencies, network))
   }
   return {
-    show: async (name) => listPolicies({ ...(await started()), names: await currentNames() }, name),
+    async show(name) {
+      await refreshNames()
+      return listPolicies(dependencies, name)
+    },
     async suggest(network) {
-      const [{ reader, hostId, observer }, observation] = await find(network)
+      const observation = await find(network)
       return suggestionOf(observation, {
         host: hostNamer(reader)(hostId),
         hasOtherHosts: reader.list('host').length > 1,
@@ -40,15 +46,15 @@ export function policyHandlers(
       })
     },
     async reset(network) {
-      const [{ observer }] = await find(network)
+      if (!observations.isUnread(network)) await find(network)
       observer.reset(network)
     },
-    observed: async () => (await started()).observer.observations.list().map((one) => one.network),
+    observed: async () => observations.list().map((one) => one.network),
   }
 }
 
 /** Explains why a network has no observation. */
-function describeMissing({ reader, hostId, observer }: PolicyParts, names: Names, name: string) {
+function describeMissing({ reader, hostId, observer, names }: PolicyDependencies, name: string) {
   const networks = reader.list('network')
   const bridges = networks.flatMap(({ id, bridge }) => (names.get(id) === name ? bridge : []))
   if (bridges.length === 0) {

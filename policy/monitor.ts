@@ -1,51 +1,43 @@
-/** Passes the lookups that the DNS proxy denies to the diagnostics. */
-
+/** The reports of the lookups that the DNS proxy denies. */
+import { Emitter } from '../runtime/emitter.ts'
+import { idle } from '../runtime/loop.ts'
+import type { Scope } from '../runtime/scope.ts'
+import { onEvent, type Source } from '../runtime/trigger.ts'
 import { type DeniedLookup, DeniedLookups, limits } from './denied-lookups.ts'
-import type { Lookups } from './dns/lookups.ts'
-import type { Recent } from './recent.ts'
+import type { JudgedQuery } from './dns/lookups.ts'
 
 /** The monitor of one host. Its timer runs only while denials are pending. */
 export class LookupMonitor {
-  readonly recent: Recent
+  readonly reports = new Emitter<readonly DeniedLookup[]>()
   readonly #denied = new DeniedLookups()
-  readonly #report: (lookups: readonly DeniedLookup[]) => void
-  readonly #stop: () => void
-  #timer: NodeJS.Timeout | undefined
 
-  constructor(
-    recent: Recent,
-    lookups: Lookups,
-    report: (lookups: readonly DeniedLookup[]) => void,
-  ) {
-    this.recent = recent
-    this.#report = report
-    this.#stop = lookups.watch((query) => {
+  constructor(scope: Scope, queries: Source<JudgedQuery>) {
+    const add = (query: JudgedQuery) => {
       this.#denied.add(query, Date.now())
-      this.#schedule()
+      return !this.#denied.isEmpty
+    }
+    scope.loop({
+      name: 'policy-denied-lookups',
+      firstMs: idle,
+      triggers: [onEvent(queries, add, limits.waitMs)],
+      pass: () => {
+        this.#report(this.#denied.take(Date.now()))
+        return this.#denied.isEmpty ? idle : limits.waitMs
+      },
     })
   }
 
   /** Reports the pending denials without waiting for related queries. */
   flush(): void {
-    this.#take(true)
+    this.#report(this.takePending())
   }
 
-  close(): void {
-    this.#stop()
-    clearTimeout(this.#timer)
-    this.flush()
+  /** Returns the pending denials instead of reporting them. Close steps use this, because the watchers have stopped. */
+  takePending(): readonly DeniedLookup[] {
+    return this.#denied.take(Date.now(), true)
   }
 
-  #schedule(): void {
-    this.#timer ??= setTimeout(() => {
-      this.#timer = undefined
-      this.#take(false)
-      if (!this.#denied.isEmpty) this.#schedule()
-    }, limits.waitMs).unref()
-  }
-
-  #take(isAll: boolean): void {
-    const due = this.#denied.take(Date.now(), isAll)
-    if (due.length > 0) this.#report(due)
+  #report(lookups: readonly DeniedLookup[]): void {
+    if (lookups.length > 0) this.reports.emit(lookups)
   }
 }

@@ -2,6 +2,8 @@
  * A view of the containers that includes those that have just been removed. Reports of traffic arrive up to a few
  * seconds after their packets, which is longer than many containers live.
  */
+
+import { LRUCache } from 'lru-cache'
 import type { DockerName, Endpoint, Network } from '../topology/model.ts'
 import type { Change, Reader } from '../topology/store/store.ts'
 import type { Lookups, ResolvedName } from './dns/lookups.ts'
@@ -15,43 +17,19 @@ const limits = {
   addresses: 512,
 } as const
 
-/** The most recently added values, each for a limited time. */
-class Expiring<T> {
-  readonly #values = new Map<string, { readonly value: T; readonly endMs: number }>()
-  readonly #size: number
-
-  constructor(size: number) {
-    this.#size = size
-  }
-
-  get(id: string): T | undefined {
-    const found = this.#values.get(id)
-    return found !== undefined && found.endMs > performance.now() ? found.value : undefined
-  }
-
-  /** Returns the values, the most recent first. */
-  list(): readonly T[] {
-    return [...this.#values.keys()].flatMap((id) => this.get(id) ?? []).reverse()
-  }
-
-  set(id: string, value: T): void {
-    this.#values.delete(id)
-    this.#values.set(id, { value, endMs: performance.now() + limits.keptMs })
-    for (const oldest of this.#values.keys()) {
-      if (this.#values.size <= this.#size && this.get(oldest) !== undefined) break
-      this.#values.delete(oldest)
-    }
-  }
+/** Returns a map of the most recently added values, each of which is kept for a limited time. */
+function expiring<Value extends object>(max: number): LRUCache<string, Value> {
+  return new LRUCache({ max, ttl: limits.keptMs, ttlResolution: 0 })
 }
 
 /** The current and the recently removed endpoints, with their networks, names and lookups. */
-export class Recent {
+export class RecentContainers {
   readonly reader: Reader
   readonly #lookups: Pick<Lookups, 'namesOf' | 'resolvedBy'>
-  readonly #endpoints = new Expiring<Endpoint>(limits.objects)
-  readonly #networks = new Expiring<Network>(limits.objects)
-  readonly #names = new Expiring<DockerName>(limits.objects)
-  readonly #resolved = new Expiring<readonly ResolvedName[]>(limits.containers)
+  readonly #endpoints = expiring<Endpoint>(limits.objects)
+  readonly #networks = expiring<Network>(limits.objects)
+  readonly #names = expiring<DockerName>(limits.objects)
+  readonly #resolved = expiring<readonly ResolvedName[]>(limits.containers)
 
   constructor(reader: Reader, lookups: Pick<Lookups, 'namesOf' | 'resolvedBy'>) {
     this.reader = reader
@@ -72,36 +50,36 @@ export class Recent {
   }
 
   endpoint(id: string): Endpoint | undefined {
-    return this.reader.get('endpoint', id) ?? this.#endpoints.get(id)
+    return this.reader.get('endpoint', id) ?? this.#endpoints.peek(id)
   }
 
   /** Returns the removed endpoints, the most recent first. */
   removedEndpoints(): readonly Endpoint[] {
-    return this.#endpoints.list()
+    return [...this.#endpoints.values()]
   }
 
   network(id: string): Network | undefined {
-    return this.reader.get('network', id) ?? this.#networks.get(id)
+    return this.reader.get('network', id) ?? this.#networks.peek(id)
   }
 
   /** Returns the names by which lists can refer to an endpoint or a network. */
   names(id: string): readonly string[] {
     const cni = this.network(id)?.cni?.name
     if (cni !== undefined) return [cni]
-    return (this.reader.get('dockerName', id) ?? this.#names.get(id))?.names ?? []
+    return (this.reader.get('dockerName', id) ?? this.#names.peek(id))?.names ?? []
   }
 
   /** Returns the DNS names that an endpoint has resolved to an address. */
   dnsNames(endpoint: string, address: string): readonly string[] {
     const current = this.#lookups.namesOf(endpoint, address)
     if (current.length > 0 || this.reader.get('endpoint', endpoint) !== undefined) return current
-    const kept = this.#resolved.get(endpoint) ?? []
+    const kept = this.#resolved.peek(endpoint) ?? []
     return kept.flatMap((one) => (one.address === address ? one.name : []))
   }
 
   /** Returns the lookups of an endpoint that returned an address. */
   resolvedBy(endpoint: string): readonly ResolvedName[] {
     const current = this.#lookups.resolvedBy(endpoint)
-    return current.length > 0 ? current : (this.#resolved.get(endpoint) ?? [])
+    return current.length > 0 ? current : (this.#resolved.peek(endpoint) ?? [])
   }
 }

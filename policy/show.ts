@@ -1,13 +1,13 @@
 /** The policies in force, with the current members of each entry. */
 import { ApiError } from '../api/error.ts'
 import type { EntryInForce, PolicyInForce } from '../api/policy.ts'
-import { hostNamer } from '../diagnostics/inspect/inventory.ts'
-import { addressesOfEndpoint } from '../diagnostics/trace/endpoint.ts'
 import { networksAround } from '../driver/model/policy/peers.ts'
 import { displayName, type Names } from '../text/names.ts'
 import { closest } from '../text/typing.ts'
 import { completeGroup } from '../topology/address-group.ts'
 import { addressOf } from '../topology/cidr.ts'
+import { addressesOfEndpoint } from '../topology/endpoint.ts'
+import { hostNamer } from '../topology/host-name.ts'
 import type { Endpoint, Network } from '../topology/model.ts'
 import { type Direction, formatEntry, matchesName, type Peer } from '../topology/policy/entry.ts'
 import { hostGroupId, peerGroupId } from '../topology/policy/ids.ts'
@@ -21,7 +21,7 @@ import type { Lookups } from './dns/lookups.ts'
 const matchesMax = 64
 
 /** The sources of the listing. */
-export interface ShowWorld {
+export interface ShowDependencies {
   readonly reader: Reader
   readonly hostId: string
   readonly names: Names
@@ -35,7 +35,7 @@ type Matches = NonNullable<EntryInForce['matches']>
 const { compare } = new Intl.Collator('en', { numeric: true })
 
 /** Lists the policies of the cluster, or of a container, service or network. @throws ApiError code `NOT_FOUND` */
-export function listPolicies(world: ShowWorld, name?: string): readonly PolicyInForce[] {
+export function listPolicies(world: ShowDependencies, name?: string): readonly PolicyInForce[] {
   const { reader, names } = world
   const hostName = hostNamer(reader)
   const owners = new Map<string, ReadonlyMap<string, string>>()
@@ -70,7 +70,7 @@ export function listPolicies(world: ShowWorld, name?: string): readonly PolicyIn
 }
 
 /** As in `midonet inspect`, a container takes precedence over a network. */
-function select({ reader, names }: ShowWorld, name: string): readonly Endpoint[] {
+function select({ reader, names }: ShowDependencies, name: string): readonly Endpoint[] {
   const endpoints = reader.list('endpoint')
   const containers = endpoints.filter(({ id }) => displayName(id, names) === name)
   if (containers.length > 0) return containers
@@ -91,7 +91,10 @@ function select({ reader, names }: ShowWorld, name: string): readonly Endpoint[]
 }
 
 /** Returns the names of the containers that the lists on a network can name, by address. */
-function ownersAround({ reader, names }: ShowWorld, network: Network): ReadonlyMap<string, string> {
+function ownersAround(
+  { reader, names }: ShowDependencies,
+  network: Network,
+): ReadonlyMap<string, string> {
   return new Map(
     networksAround(reader, network)
       .flatMap(({ id }) => referrers(reader, 'endpoint', 'network', id))
@@ -106,7 +109,7 @@ interface Place {
 }
 
 /** Reads the groups that the rules use, so that the result is what the datapath enforces. */
-function matchesOf(world: ShowWorld, place: Place, peer: Peer): Matches | undefined {
+function matchesOf(world: ShowDependencies, place: Place, peer: Peer): Matches | undefined {
   const { reader } = world
   const { endpoint, network, owners } = place
   const membersOf = (id: string) => {

@@ -60,8 +60,16 @@ export interface LoopDependencies {
   readonly clock: Clock
   readonly health: Health
   readonly counters: LoopCounters
-  /** Called before each pass and each event. An exception counts as a failure of the loop. */
-  readonly before: () => void
+}
+
+interface Failure {
+  readonly error: unknown
+}
+
+/** The loop was stopped before the pass that a caller was waiting for. */
+export class StoppedError extends Error {
+  override readonly name = 'StoppedError'
+  readonly code = 'STOPPED'
 }
 
 /** A running loop. `Scope.loop` creates it. */
@@ -71,7 +79,7 @@ export class Loop implements Triggered {
   readonly #findings: Findings
   readonly #stops: (() => void)[]
   /** The callers of `run` that wait for the next pass. */
-  #callers: (() => void)[] = []
+  #callers: ((failure: Failure | undefined) => void)[] = []
   #dueMs = idle
   #cancelTimer: (() => void) | undefined
   #cooldownEndMs = 0
@@ -120,17 +128,18 @@ export class Loop implements Triggered {
   }
 
   /** Resolves after a pass that began after this call, or when the loop is stopped. Never rejects. */
-  run(): Promise<void> {
-    if (this.#isStopped) return Promise.resolve()
-    return new Promise((resolve) => {
-      this.#callers.push(resolve)
-      if (this.#running === undefined) this.#start()
-    })
+  async run(): Promise<void> {
+    await this.#request()
+  }
+
+  /** Like `run`, but rejects with the exception of the pass. @throws StoppedError */
+  async runOrThrow(): Promise<void> {
+    const failure = await this.#request()
+    if (failure !== undefined) throw failure.error
   }
 
   guard(handle: () => void): void {
     try {
-      this.#dependencies.before()
       handle()
     } catch (error) {
       this.#missed = { reason: errorMessage(error) }
@@ -144,8 +153,16 @@ export class Loop implements Triggered {
     this.#isStopped = true
     this.#cancelTimer?.()
     for (const stop of this.#stops.splice(0)) stop()
-    for (const resolve of this.#callers.splice(0)) resolve()
+    for (const resolve of this.#callers.splice(0)) resolve(stopped())
     await this.#running?.done
+  }
+
+  #request(): Promise<Failure | undefined> {
+    if (this.#isStopped) return Promise.resolve(stopped())
+    return new Promise((resolve) => {
+      this.#callers.push(resolve)
+      if (this.#running === undefined) this.#start()
+    })
   }
 
   #setTimer(): void {
@@ -170,19 +187,18 @@ export class Loop implements Triggered {
     // The pass starts after `#running` is set, so that it can schedule its successor.
     const done = Promise.resolve()
       .then(() => this.#attempt())
-      .then((delayMs) => {
+      .then(({ delayMs, failure }) => {
         this.#finish(sinceMs, delayMs)
-        for (const resolve of callers) resolve()
+        for (const resolve of callers) resolve(failure)
       })
     this.#running = { sinceMs, done }
   }
 
   /** Runs the pass, and returns the delay until the next one. */
-  async #attempt(): Promise<number> {
+  async #attempt(): Promise<{ readonly delayMs: number; readonly failure?: Failure }> {
     const { name, pass, everyMs = idle, retry = limits.retry } = this.#settings
     const missed = this.#missed
     try {
-      this.#dependencies.before()
       const delayMs = await pass()
       this.#failures = 0
       if (missed !== undefined)
@@ -191,10 +207,11 @@ export class Loop implements Triggered {
         )
       if (this.#missed === missed) this.#missed = undefined
       if (this.#missed === undefined) this.#findings.set([])
-      return typeof delayMs === 'number' ? delayMs : everyMs
+      return { delayMs: typeof delayMs === 'number' ? delayMs : everyMs }
     } catch (error) {
       this.#report(error)
-      return Math.min(retry.mostMs, retry.firstMs * 2 ** this.#failures++)
+      const delayMs = Math.min(retry.mostMs, retry.firstMs * 2 ** this.#failures++)
+      return { delayMs, failure: { error } }
     }
   }
 
@@ -230,4 +247,8 @@ export class Loop implements Triggered {
     if (runningMs < limits.stalledMs) return undefined
     return { code: 'task-stalled', task: this.name, minutes: Math.floor(runningMs / 60_000) }
   }
+}
+
+function stopped(): Failure {
+  return { error: new StoppedError('the agent is stopping') }
 }

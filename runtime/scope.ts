@@ -44,8 +44,6 @@ export interface ScopeSettings {
   readonly clock?: Clock
   /** Writes a line to the agent's log. */
   readonly print?: (line: string) => void
-  /** Called before each pass and event, and after each step of the shutdown. Tests throw from it to make these fail. */
-  readonly intercept?: (subject: Loop | Step) => void
 }
 
 /** One or more steps of the shutdown have failed. All other steps have run. */
@@ -123,11 +121,10 @@ export class Scope {
 
   /** Starts a loop. A loop that ends before its component needs a child scope. */
   loop(settings: LoopSettings): Loop {
-    const { clock, health, intercept } = this.#shared
+    const { clock, health } = this.#shared
     const counters = this.counters.get(settings.name) ?? { passes: 0, failures: 0, seconds: 0 }
     this.#shared.counters.set(settings.name, counters)
-    const before = () => intercept?.(loop)
-    const loop: Loop = new Loop(settings, { clock, health, counters, before })
+    const loop = new Loop(settings, { clock, health, counters })
     if (this.signal.aborted) void loop.stop()
     else this.#loops.add(loop)
     return loop
@@ -238,7 +235,6 @@ export class Scope {
   async #attempt(step: Step, fail: (error: unknown) => void): Promise<void> {
     try {
       await step()
-      this.#shared.intercept?.(step)
     } catch (error) {
       fail(error)
     }

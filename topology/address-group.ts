@@ -10,25 +10,19 @@
  * and so are all lists while an agent is running that reads only lists (host-format.ts).
  */
 import { createHash } from 'node:crypto'
-import { setTimeout as sleep } from 'node:timers/promises'
-import debug from 'debug'
 import { canonicalAddress } from './cidr.ts'
 import { baseFormat, isReadByAll, readersOf } from './host-format.ts'
 import type { AddressGroup, GroupedAddress, Kind, ObjectOf } from './model.ts'
 import { referenceMark } from './references.ts'
 import { referrers } from './referrers.ts'
 import { addressesMax } from './schema/policy.ts'
-import type { Draft, Reader, Store } from './store/store.ts'
-
-const log = debug('midonet:topology')
+import type { Draft, Reader } from './store/store.ts'
 
 const limits = {
   /** Lists up to this length are always rewritten, because a delta would be almost as large. */
   short: 32,
   /** The maximum number of deltas per group, so that one transaction can delete them all. */
   deltas: 1_000,
-  /** The delay between attempts to write complete lists for older agents. */
-  retryMs: 1_000,
 } as const
 
 /** The addresses to add to a group and to remove from it. */
@@ -90,41 +84,18 @@ export function putGroup(draft: Draft, wanted: AddressGroup): void {
   updateMembers(draft, group, { come: added, gone: removed })
 }
 
-/**
- * Keeps the lists complete while an agent is running that reads only lists. The first capable host does the
- * work. Returns a function that stops it.
- */
-export function serveEarlierAgents(store: Store, hostId: () => string): () => void {
-  let isWriting = false
-  let isStopped = false
-  const isNeeded = () =>
-    !isStopped &&
-    !isReadByAll(store, baseFormat) &&
-    readersOf(store, baseFormat)[0] === hostId() &&
+/** Returns whether `host` must complete a list for an agent that reads only lists. The first capable host does that. */
+export function mustCompleteLists(reader: Reader, host: string): boolean {
+  return (
+    !isReadByAll(reader, baseFormat) &&
+    readersOf(reader, baseFormat)[0] === host &&
     // This is checked last, because `list` is rebuilt after each change of a member.
-    store.list('groupedAddress').length > 0
-  const write = async () => {
-    if (isWriting) return
-    isWriting = true
-    while (isNeeded())
-      await store.transact(writeFirstList).catch((error) => {
-        log('cannot write address group lists for older agents: %s', error)
-        return sleep(limits.retryMs, undefined, { ref: false })
-      })
-    isWriting = false
-  }
-  const relevantKinds: ReadonlySet<string> = new Set(['hostAlive', 'hostFormat', 'groupedAddress'])
-  const stop = store.watch(({ changes }) => {
-    if (changes.some(({ kind }) => relevantKinds.has(kind))) void write()
-  })
-  void write()
-  return () => {
-    isStopped = true
-    stop()
-  }
+    reader.list('groupedAddress').length > 0
+  )
 }
 
-function writeFirstList(draft: Draft): void {
+/** Merges the deltas of one group into its list. */
+export function completeFirstList(draft: Draft): void {
   const [first] = draft.list('groupedAddress')
   if (first === undefined) return
   const group = draft.get('addressGroup', first.group)

@@ -38,3 +38,11 @@ export class StoreError extends Error {
       typeof problem === 'string' ? { code: 'store-unavailable', reason: problem } : problem
   }
 }
+
+/** Returns whether an error is a consequence of the problem that the store itself reports. */
+export function isStoreOutage(
+  store: { readonly problem?: Problem | undefined },
+  error: unknown,
+): boolean {
+  return error instanceof StoreError && store.problem !== undefined
+}

@@ -3,7 +3,7 @@ import { cachedByIdentity } from '../text/cache.ts'
 import { formatAddress, parseAddress } from './cidr.ts'
 import { allocationRange } from './ipam.ts'
 import type { Pool } from './model.ts'
-import type { Store } from './store/store.ts'
+import type { Change, Store } from './store/store.ts'
 import { addressId, subnetOf } from './validate/pool.ts'
 
 /** Every address from `low` to before `end` is allocated, except those in `gaps`. */
@@ -17,20 +17,30 @@ interface Scanned {
 const indexOf = cachedByIdentity((store: Store) => {
   const index = new Map<string, Scanned>()
   store.watch(({ changes }) => {
-    for (const change of changes) {
-      if (change.kind === 'pool' && (!change.value || change.value.range !== change.before?.range))
-        index.delete(change.id)
-      if (change.kind !== 'address') continue
-      const { pool = '', address = '' } = change.value ?? change.before ?? {}
-      const scanned = index.get(pool)
-      const value = parseAddress(address)?.value
-      if (scanned === undefined || value === undefined) continue
-      if (change.value !== undefined) scanned.gaps.delete(value)
-      else if (scanned.low <= value && value < scanned.end) scanned.gaps.add(value)
+    try {
+      applyChanges(index, changes)
+    } catch (error) {
+      // An index that has missed a change would hide free addresses. The next search scans the pool again.
+      index.clear()
+      throw error
     }
   })
   return index
 })
+
+function applyChanges(index: Map<string, Scanned>, changes: readonly Change[]): void {
+  for (const change of changes) {
+    if (change.kind === 'pool' && (!change.value || change.value.range !== change.before?.range))
+      index.delete(change.id)
+    if (change.kind !== 'address') continue
+    const { pool = '', address = '' } = change.value ?? change.before ?? {}
+    const scanned = index.get(pool)
+    const value = parseAddress(address)?.value
+    if (scanned === undefined || value === undefined) continue
+    if (change.value !== undefined) scanned.gaps.delete(value)
+    else if (scanned.low <= value && value < scanned.end) scanned.gaps.add(value)
+  }
+}
 
 /** Returns where a first-fit search should start. It ignores uncommitted changes, so the address may be taken. */
 export function lowestFree(store: Store, pool: Pool): bigint {

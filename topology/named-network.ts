@@ -5,7 +5,7 @@ import type { Bridge, DockerName, Network } from './model.ts'
 export const networkNameKey = 'org.midonet.network'
 
 /** The objects in which names are found. */
-export interface NameSources {
+export interface NamedObjects {
   readonly networks: readonly Network[]
   readonly bridges: readonly Bridge[]
   readonly names: readonly DockerName[]
@@ -17,7 +17,7 @@ export interface NameSources {
  * a joining host resolves a conflict of names by renaming its bridge.
  */
 export function networksNamed(
-  { networks, bridges, names }: NameSources,
+  { networks, bridges, names }: NamedObjects,
   name: string,
 ): readonly Network[] {
   const bridge = bridges.find((one) => one.name === name)

@@ -1,5 +1,5 @@
 /**
- * The progress of the write-back after a restore of the store (cluster/hosts/write-back.ts). The first host that notices
+ * The progress of the write-back after a restore of the store (cluster/hosts/write-back.ts). The first host to notice
  * the restore lists all hosts, and each host removes itself when it has written its objects back. No address is
  * allocated in the meantime, because a container that the store does not know yet may have it.
  */

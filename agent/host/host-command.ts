@@ -1,9 +1,7 @@
 /** Installation of the `midonet` command in the state directory, because a managed plugin cannot install it. */
 import { chmodSync, copyFileSync, renameSync } from 'node:fs'
 import { join } from 'node:path'
-import createDebug from 'debug'
-
-const log = createDebug('midonet:main')
+import { errorMessage } from '../../text/error.ts'
 
 /** Copies the command. A failure, such as a full disk, does not stop the agent. */
 export function installHostCommand(stateDir: string): void {
@@ -14,6 +12,6 @@ export function installHostCommand(stateDir: string): void {
     chmodSync(fresh, 0o755)
     renameSync(fresh, file)
   } catch (error) {
-    log('cannot install the midonet command on the host: %s', error)
+    console.error(`midonet: cannot install the command ${file}: ${errorMessage(error)}`)
   }
 }

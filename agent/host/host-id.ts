@@ -1,9 +1,10 @@
 /** The host id, which is generated once and stored in the state directory. */
 
 import { randomUUID } from 'node:crypto'
-import { existsSync, mkdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs'
+import { existsSync, mkdirSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { errorMessage } from '../../text/error.ts'
+import { readIfExists, writeAtomic } from '../../text/file.ts'
 
 /** The host id is invalid or cannot be stored. */
 export class HostIdError extends Error {
@@ -21,7 +22,7 @@ const form = /^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/
 /** Reads the host id, or generates one. @throws HostIdError */
 export function loadHostId(stateDir: string): string {
   const file = fileOf(stateDir)
-  const known = read(file)
+  const known = readIfExists(file)?.trim()
   if (known === undefined) return saveHostId(stateDir, randomUUID())
   if (form.test(known)) return known
   throw new HostIdError(
@@ -36,9 +37,7 @@ export function saveHostId(stateDir: string, id: string): string {
   if (!form.test(id)) throw new HostIdError('INVALID_HOST_ID', `${id} is not a valid host id`)
   try {
     makeFolder(stateDir)
-    // The rename is atomic, so a crash cannot leave a partial id.
-    writeFileSync(`${file}.new`, `${id}\n`, { mode: 0o600, flush: true })
-    renameSync(`${file}.new`, file)
+    writeAtomic(file, `${id}\n`, { mode: 0o600, flush: true })
     return id
   } catch (error) {
     const reason = errorMessage(error)
@@ -63,12 +62,3 @@ export function knownHostId(stateDir: string): string | undefined {
 }
 
 const fileOf = (stateDir: string): string => join(stateDir, 'host-id')
-
-function read(file: string): string | undefined {
-  try {
-    return readFileSync(file, 'utf8').trim()
-  } catch (error) {
-    if (error instanceof Error && 'code' in error && error.code === 'ENOENT') return undefined
-    throw error
-  }
-}

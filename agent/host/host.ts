@@ -1,26 +1,19 @@
+/** The record of this host in the store: its name, its interfaces, its liveness and its place in the default zone. */
 import { hostname } from 'node:os'
 import { isDeepStrictEqual } from 'node:util'
-import createDebug from 'debug'
-import { followEndpoints } from '../../cluster/settings.ts'
 import type { HostEvent, Links, MonitoredLinks } from '../../datapath/link.ts'
-import { Poller } from '../../driver/poller.ts'
-import { errorMessage } from '../../text/error.ts'
-import { serveEarlierAgents } from '../../topology/address-group.ts'
-import type { DeletionGuard } from '../../topology/deletion-guard.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { onLinks, onStore } from '../../runtime/trigger.ts'
+import { isStoreOutage, StoreError } from '../../topology/error.ts'
 import { announceAgent } from '../../topology/host-format.ts'
 import type { Binding, Host } from '../../topology/model.ts'
 import { claimsOf } from '../../topology/references.ts'
-import { marked } from '../../topology/referrers.ts'
+import { marked, referrers } from '../../topology/referrers.ts'
 import { isTunnelKey, tunnelKeysLike, zoneMemberId } from '../../topology/schema/host.ts'
-import type { EtcdAccess } from '../../topology/store/etcd/client.ts'
-import type { WriteBack } from '../../topology/store/etcd/store.ts'
-import { openStore } from '../../topology/store/open.ts'
 import type { Change, Draft, Store } from '../../topology/store/store.ts'
 import { bindPort } from '../../topology/tunnel.ts'
-import type { Settings } from '../settings.ts'
+import { serveEarlierAgents } from './earlier-agents.ts'
 import { defaultZone, joinDefaultZone } from './underlay.ts'
-
-const log = createDebug('midonet:host')
 
 /** The interfaces that the agent or Docker creates. They are transient and never carry tunnels. */
 const managedInterface =
@@ -35,38 +28,6 @@ const delays = { updateMs: 200, retryMs: 2_000 } as const
 const idleMs = 60_000
 
 type HostLinks = Pick<Links, 'list' | 'addresses' | 'addresses6'>
-
-/** Opens the configured store on behalf of `host`. @throws StoreError */
-export function openHostStore(
-  settings: Settings,
-  host: string | undefined,
-  held?: DeletionGuard,
-  leaseMs?: number,
-  writeBack?: WriteBack,
-): Promise<Store> {
-  return openStore(settings.store, {
-    host,
-    held,
-    leaseMs,
-    writeBack,
-    ...etcdAccessOf(settings),
-    ...(host !== undefined && {
-      replicaDir: `${settings.stateDir}/replica`,
-      currentEndpoints: followEndpoints(settings.stateDir, host),
-    }),
-  })
-}
-
-/** Returns the configured TLS files and credentials for etcd. */
-export function etcdAccessOf(settings: Settings): Omit<EtcdAccess, 'endpoints'> {
-  return {
-    caFile: settings.storeCa,
-    certFile: settings.storeCert,
-    keyFile: settings.storeKey,
-    user: settings.storeUser,
-    password: settings.storePassword,
-  }
-}
 
 /** Lists the host's interfaces and their addresses, sorted by name. */
 export function interfacesOf(links: HostLinks): NonNullable<Host['interfaces']> {
@@ -94,18 +55,18 @@ export function interfacesOf(links: HostLinks): NonNullable<Host['interfaces']> 
  * Writes the host record and its liveness, and assigns tunnel keys to the host's ports that need one. Returns false
  * if it must be repeated, because the host was removed or a running host has its underlay address.
  */
-export async function registerHost(store: Store, host: Host, underlay?: string): Promise<boolean> {
+async function registerHost(store: Store, host: Host, underlay?: string): Promise<boolean> {
   let problem: string | undefined
   const { value: isComplete } = await store.transact((draft) => {
     if (draft.get('removedHost', host.id) !== undefined) return false
     draft.put('host', host)
     problem = underlay === undefined ? undefined : joinDefaultZone(draft, host, underlay)
     announceAgent(draft, host.id, since)
-    for (const fact of draft.list('portActive')) {
-      const isHere = draft.get('binding', fact.id)?.host === host.id
-      if (fact.host === host.id && !isHere) draft.delete('portActive', fact.id)
+    for (const active of draft.list('portActive')) {
+      const isHere = draft.get('binding', active.id)?.host === host.id
+      if (active.host === host.id && !isHere) draft.delete('portActive', active.id)
     }
-    const own = draft.list('binding').filter((binding) => binding.host === host.id)
+    const own = referrers(draft, 'binding', 'host', host.id)
     const keys = new Set<number>()
     for (const binding of own)
       if (hasKey(binding, keys)) keys.add(binding.tunnelKey ?? 0)
@@ -133,59 +94,59 @@ function claimZoneAddress(draft: Draft, host: string): boolean {
   return true
 }
 
-/** The inputs of `followHost`. */
-export interface HostWatchSettings {
-  /** Returns the current host record. */
-  readonly describe: () => Host
-  readonly links: Pick<MonitoredLinks, 'watch'>
+/** The dependencies of `followHost`. */
+export interface HostRecordDependencies {
+  readonly store: Store
+  readonly hostId: string
+  readonly links: HostLinks & Pick<MonitoredLinks, 'watch'>
+  /** The setting `underlay`, or undefined if the host must not join the default zone. */
   readonly underlay: string | undefined
-  /** True if the store already has the current host record. */
-  readonly isKnown: boolean
-  /** Overrides the delays in tests. */
-  readonly delayMs?: number
 }
 
 /**
- * Updates the host record whenever the interfaces change, or if the first registration failed. The underlay
- * interface may appear after the agent has started, and an interface that will be bound to a port may have no
- * address. Returns a function that stops the updates.
+ * Registers the host, and updates its record whenever the interfaces change. The underlay interface may appear after
+ * the agent has started, and an interface that will be bound to a port may have no address.
  */
-export function followHost(store: Store, view: HostWatchSettings): () => void {
-  const { describe, links, underlay, delayMs } = view
-  let known = view.isKnown ? store.get('host', describe().id) : undefined
-  const poller = new Poller(async () => {
-    try {
-      const host = describe()
+export async function followHost(
+  scope: Scope,
+  { store, hostId, links, underlay }: HostRecordDependencies,
+): Promise<void> {
+  // If the store is unavailable, the previous record remains until the loop can update it.
+  const isKnown = await registerHost(store, thisHost(hostId, links), underlay).catch((error) => {
+    if (!(error instanceof StoreError)) throw error
+    console.error(`midonet: ${error.message}`)
+    return false
+  })
+  let known = isKnown ? store.get('host', hostId) : undefined
+  // The record returns when a removed host is admitted again. A restored one may list outdated interfaces.
+  const invalidates = ({ kind, id, value }: Change) => {
+    const isOutdated = kind === 'recovery' || (kind === 'host' && id === hostId && !value)
+    if (isOutdated) known = undefined
+    return isOutdated
+  }
+  scope.loop({
+    name: 'host-record',
+    triggers: [
+      onLinks(links, affectsRecord, delays.updateMs),
+      onStore(store, invalidates, delays.updateMs),
+    ],
+    firstMs: delays.updateMs,
+    retry: { firstMs: delays.retryMs, mostMs: delays.retryMs },
+    async pass() {
+      const host = thisHost(hostId, links)
       if (isDeepStrictEqual(host, known)) return idleMs
-      if (store.problem !== undefined) return delayMs ?? delays.retryMs
-      if (!(await registerHost(store, host, underlay))) return delayMs ?? delays.retryMs
+      if (store.problem !== undefined) return delays.retryMs
+      try {
+        if (!(await registerHost(store, host, underlay))) return delays.retryMs
+      } catch (error) {
+        if (isStoreOutage(store, error)) return delays.retryMs
+        throw error
+      }
       known = host
       return idleMs
-    } catch (error) {
-      log('cannot update the host record: %s', errorMessage(error))
-      return delayMs ?? delays.retryMs
-    }
+    },
   })
-  poller.start(delayMs ?? delays.updateMs)
-  const stopWatching = links.watch((events) => {
-    if (events.some(affectsRecord)) poller.within(delayMs ?? delays.updateMs)
-  })
-  const { id } = describe()
-  const stopServing = serveEarlierAgents(store, () => id)
-  // The record returns when a removed host is admitted again. A restored one may list outdated interfaces.
-  const isOutdated = (one: Change) =>
-    one.kind === 'recovery' || (one.kind === 'host' && one.id === id && !one.value)
-  const stopRestoring = store.watch(({ changes }) => {
-    if (!changes.some(isOutdated)) return
-    known = undefined
-    poller.within(delayMs ?? delays.updateMs)
-  })
-  return () => {
-    poller.stop()
-    stopRestoring()
-    stopWatching()
-    stopServing()
-  }
+  serveEarlierAgents(scope, store, hostId)
 }
 
 function affectsRecord(event: HostEvent): boolean {

@@ -11,7 +11,11 @@ export function writePidFile(runDir: string): void {
   try {
     writeFileSync(fileOf(runDir), `${process.pid}\n`, { mode: 0o644 })
   } catch (error) {
-    removePidFile(runDir)
+    try {
+      removePidFile(runDir)
+    } catch {
+      // The removal fails for the same reason as the write, which is logged.
+    }
     const reason = errorMessage(error)
     console.error(
       `midonet: cannot write ${fileOf(runDir)} (${reason}); continuing without a PID file`,

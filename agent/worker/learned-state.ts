@@ -1,13 +1,14 @@
 /** Persistence of the state that the forwarding worker learns, so that other hosts can use it. */
 
-import { setTimeout as sleep } from 'node:timers/promises'
 import createDebug from 'debug'
 import { limits as callLimits } from '../../driver/context.ts'
 import { changeMac } from '../../driver/model/endpoint/endpoint.ts'
+import type { MemberHealth } from '../../forwarder/health.ts'
 import type { SharedFact } from '../../forwarder/sharing.ts'
 import { formatMac } from '../../packet/address.ts'
+import type { Scope } from '../../runtime/scope.ts'
 import type { ChangedMac } from '../../simulator/walk/effect.ts'
-import { StoreError } from '../../topology/error.ts'
+import { errorMessage } from '../../text/error.ts'
 import { type NatRequest, writeNatRequest } from '../../topology/nat-share.ts'
 import { referencesOf } from '../../topology/references.ts'
 import type { Draft, Entry, Store } from '../../topology/store/store.ts'
@@ -20,15 +21,16 @@ const macPauseMs = 250
 
 type LearnedEntry = Exclude<SharedFact, { readonly kind: 'changedMac' | 'natRequest' }>
 
-/** Routes each update to one of four queues, so that SNAT requests, which packets wait for, are not delayed. */
+/** Routes each update to one of several queues, so that SNAT requests, which packets wait for, are not delayed. */
 export class LearnedStateWriter {
   readonly #learned: WriteQueue<LearnedEntry>
   /** The active state of ports. Its writes may wait for a driver call, so they must not delay other entries. */
   readonly #active: WriteQueue<LearnedEntry>
   readonly #nat: WriteQueue<NatRequest>
   readonly #macs: WriteQueue<ChangedMac>
+  readonly #health: WriteQueue<MemberHealth>
 
-  constructor(store: Pick<Store, 'transact' | 'get'>, host: string) {
+  constructor(scope: Scope, store: Pick<Store, 'transact' | 'get'>, host: string) {
     const writeEntries = (updates: readonly LearnedEntry[]) => {
       const canWait = updates.every((update) => precedesJoin(store, update))
       return store.transact(
@@ -38,20 +40,30 @@ export class LearnedStateWriter {
         { deferMs: canWait ? callLimits.nextCallMs : undefined },
       )
     }
-    this.#learned = new WriteQueue(writeEntries, () => true)
-    this.#active = new WriteQueue(writeEntries, () => true)
-    this.#nat = new WriteQueue(
-      (requests) =>
+    const each =
+      <T>(write: (draft: Draft, item: T) => void) =>
+      (items: readonly T[]) =>
         store.transact((draft) => {
-          for (const request of requests) writeNatRequest(draft, host, request)
-        }),
-      // Any other error is permanent, and retrying it would block the remaining requests.
-      (error) => error instanceof StoreError,
-    )
-    this.#macs = new WriteQueue(
-      (changes) => writeMacs(store, changes),
-      () => false,
-    )
+          for (const item of items) write(draft, item)
+        })
+    this.#learned = new WriteQueue(scope, { name: 'learned-addresses', write: writeEntries })
+    this.#active = new WriteQueue(scope, { name: 'port-activity', write: writeEntries })
+    this.#nat = new WriteQueue(scope, {
+      name: 'snat-ports',
+      write: each<NatRequest>((draft, request) => writeNatRequest(draft, host, request)),
+      rejected: (_, error) =>
+        scope.warn(`a request for SNAT ports was rejected: ${errorMessage(error)}`),
+    })
+    this.#macs = new WriteQueue(scope, {
+      name: 'changed-macs',
+      write: each<ChangedMac>((draft, { port, from, to }) =>
+        changeMac(draft, port, formatMac(from), formatMac(to)),
+      ),
+      // The address belongs to another endpoint. `midonet flows` shows the packets that source validation drops.
+      rejected: ({ port }, error) => log('port %s: cannot change the MAC address: %s', port, error),
+      pauseMs: macPauseMs,
+    })
+    this.#health = new WriteQueue(scope, { name: 'member-health', write: each(writeHealth) })
   }
 
   /** Queues updates and starts to write them. */
@@ -61,11 +73,11 @@ export class LearnedStateWriter {
       else if (update.kind === 'natRequest') this.#nat.add(update.id, update.value)
       else if (update.kind === 'portActive') this.#active.add(update.id, update)
       else this.#learned.add(`${update.kind} ${update.id}`, update)
-    for (const queue of [this.#nat, this.#macs, this.#learned, this.#active]) queue.flush()
   }
 
-  close(): void {
-    for (const queue of [this.#nat, this.#macs, this.#learned, this.#active]) queue.close()
+  /** Queues the result of a health check. */
+  addHealth(health: MemberHealth): void {
+    this.#health.add(health.member, health)
   }
 }
 
@@ -76,16 +88,10 @@ function precedesJoin(store: Pick<Store, 'get'>, { kind, id, value }: LearnedEnt
   return endpoint !== undefined && endpoint.sandbox === undefined
 }
 
-/** Writes each change separately, because the store rejects a MAC address that belongs to another endpoint. */
-async function writeMacs(
-  store: Pick<Store, 'transact'>,
-  changes: readonly ChangedMac[],
-): Promise<void> {
-  for (const { port, from, to } of changes)
-    await store
-      .transact((draft) => changeMac(draft, port, formatMac(from), formatMac(to)))
-      .catch((error) => log('port %s: cannot change the MAC address: %s', port, error))
-  await sleep(macPauseMs)
+/** Stores the status of a pool member, unless the member was deleted or already has that status. */
+function writeHealth(draft: Draft, { member, status }: MemberHealth): void {
+  const known = draft.get('poolMember', member)
+  if (known !== undefined && known.status !== status) draft.put('poolMember', { ...known, status })
 }
 
 /** Writes or deletes an entry. Entries of other hosts are not deleted, and dangling entries are not written. */

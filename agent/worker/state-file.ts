@@ -7,11 +7,8 @@
  */
 
 import { closeSync, openSync, readFileSync, renameSync, rmSync, writeSync } from 'node:fs'
-import createDebug from 'debug'
 import type { Remembered } from '../../forwarder/sync/memory.ts'
-import { errorMessage } from '../../text/error.ts'
-
-const log = createDebug('midonet:forwarding')
+import { errorMessage, hasCode } from '../../text/error.ts'
 
 /** The timing of the periodic writes. */
 export const limits = {
@@ -42,7 +39,9 @@ export function readStateFile(path: string): Remembered | undefined {
   try {
     bytes = readFileSync(path)
   } catch (error) {
-    if (!isMissing(error)) log('cannot read %s: %s', path, error)
+    // Tracked connections then have to start again, so no filter opens.
+    if (!hasCode(error, 'ENOENT'))
+      writeSync(2, `midonet: warning: cannot read ${path}: ${errorMessage(error)}\n`)
     return undefined
   }
   if (bytes.length < headSize || !bytes.subarray(0, magic.length).equals(magic)) return undefined
@@ -68,7 +67,7 @@ export class StateFile {
   /** The first write is immediate, because state recovered from adopted flows is lost when those flows expire. */
   #nextMs = Number.NEGATIVE_INFINITY
   #isEmpty = false
-  #problem = ''
+  #failure: string | undefined
 
   constructor(path: string, source: StateSource, intervalMs: number = limits.intervalMs) {
     this.#intervalMs = intervalMs
@@ -81,7 +80,12 @@ export class StateFile {
     return this.#nextMs
   }
 
-  /** Writes the next pages if they are due. Each distinct error is logged once. */
+  /** The reason why the last write has failed, if it has. */
+  get failure(): string | undefined {
+    return this.#failure
+  }
+
+  /** Writes the next pages if they are due. */
   tick(nowMs: number): void {
     if (nowMs < this.#nextMs) return
     const isDone = this.#attempt(() => this.#writePages(limits.pages))
@@ -122,7 +126,7 @@ export class StateFile {
     this.#fd = undefined
     closeSync(fd)
     renameSync(`${this.#path}.new`, this.#path)
-    this.#problem = ''
+    this.#failure = undefined
     return true
   }
 
@@ -130,26 +134,22 @@ export class StateFile {
     try {
       return write()
     } catch (error) {
-      this.#abandon()
+      this.#failure = errorMessage(error)
       this.#isEmpty = false
-      const problem = errorMessage(error)
-      if (problem !== this.#problem)
-        console.error(
-          `midonet: cannot save connection state: ${problem}; free space or fix the permissions in the run directory`,
-        )
-      this.#problem = problem
+      this.#abandon()
       return true
     }
   }
 
   #abandon(): void {
     if (this.#fd === undefined) return
-    closeSync(this.#fd)
+    const fd = this.#fd
     this.#fd = undefined
-    rmSync(`${this.#path}.new`, { force: true })
+    try {
+      closeSync(fd)
+      rmSync(`${this.#path}.new`, { force: true })
+    } catch (error) {
+      this.#failure ??= errorMessage(error)
+    }
   }
-}
-
-function isMissing(error: unknown): boolean {
-  return error instanceof Error && 'code' in error && error.code === 'ENOENT'
 }

@@ -3,22 +3,26 @@
  * worker's methods, and restarts the worker if it fails. The kernel keeps forwarding during a restart.
  */
 
+import type { EventEmitter } from 'node:events'
 import { closeSync, writeSync } from 'node:fs'
 import { Worker } from 'node:worker_threads'
 import createDebug from 'debug'
 import type { ForwarderStatus } from '../../forwarder/forwarder.ts'
 import type { Denial } from '../../forwarder/observe/denials.ts'
 import type { Connection } from '../../forwarder/observe/traffic.ts'
+import { Emitter } from '../../runtime/emitter.ts'
+import { idle, type Loop } from '../../runtime/loop.ts'
+import { Progress } from '../../runtime/progress.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { orAfter } from '../../runtime/wait.ts'
 import type { ResolvedAddress } from '../../simulator/compile/port-policy.ts'
-import { errorMessage } from '../../text/error.ts'
-import { type Repair, recordRepair } from '../../text/repair.ts'
+import { errorMessage, withTimeout } from '../../text/error.ts'
 import type { Kind } from '../../topology/model.ts'
 import { encryptedZone } from '../../topology/schema/host-key.ts'
 import type { Change, ChangeBatch, Revision, Store } from '../../topology/store/store.ts'
 import { AppliedMark } from './applied-mark.ts'
 import { closeLeakedDescriptors } from './leaked-descriptors.ts'
 import { LearnedStateWriter } from './learned-state.ts'
-import { writeMemberHealth } from './member-health.ts'
 import type {
   WorkerData,
   WorkerMessage,
@@ -40,16 +44,14 @@ export const limits = {
   /** The initial and the maximum delay before a restart. The delay doubles after each failure. */
   restartMs: 100,
   restartMsMax: 5_000,
-  /** The number of repairs to record. */
-  repairs: 100,
   /** V8 shrinks a young generation from the event loop, which the worker never runs. The default is 48. */
   youngGenerationMb: 6,
 } as const
 
-/** The forwarding worker timed out, is not running, or rejected a call. */
+/** The forwarding worker timed out, is not running, rejected the input of a call, or failed in a call. */
 export class ForwardingError extends Error {
   override readonly name = 'ForwardingError'
-  readonly code: 'TIMEOUT' | 'STOPPED' | 'REFUSED'
+  readonly code: 'TIMEOUT' | 'STOPPED' | 'REFUSED' | 'INTERNAL'
 
   constructor(code: ForwardingError['code'], message: string, options?: ErrorOptions) {
     super(message, options)
@@ -96,25 +98,26 @@ const kindsForwarded: ReadonlySet<Kind> = new Set([
   'uplink',
 ])
 
-/** The receiver of the worker's notifications. */
-export interface WorkerListener {
-  denied(denials: readonly Denial[]): void
-  forwarded(connections: readonly Connection[]): void
-  /** Receives the sampled durations of upcall rounds. */
-  timed(seconds: readonly number[]): void
+/** The part of a worker thread that the supervisor uses. */
+export type WorkerThread = EventEmitter & Pick<Worker, 'postMessage' | 'terminate'>
+
+/** Starts the forwarding worker. */
+export function startWorkerThread(workerData: WorkerData): WorkerThread {
+  return new Worker(new URL('./worker.js', import.meta.url), {
+    workerData,
+    resourceLimits: { maxYoungGenerationSizeMb: limits.youngGenerationMb },
+  })
+}
+
+/** The dependencies of the supervisor. */
+export interface SupervisorDependencies {
+  readonly store: Store
+  readonly settings: WorkerSettings
+  readonly startThread: typeof startWorkerThread
 }
 
 interface PendingCall {
   readonly resolve: (value: unknown) => void
-  readonly reject: (error: Error) => void
-  readonly timer: NodeJS.Timeout
-}
-
-/** A caller that is waiting for a revision to be applied. */
-interface Settling {
-  readonly revision: Revision
-  readonly deadline: number
-  readonly resolve: () => void
   readonly reject: (error: Error) => void
 }
 
@@ -138,49 +141,77 @@ export interface ForwardingStatus {
 
 /** Owns the worker thread. */
 export class WorkerSupervisor {
-  readonly #store: Store
-  readonly #settings: WorkerSettings
-  readonly #stopWatch: () => void
+  /** The worker's reports. `timings` has the sampled durations of upcall rounds in seconds. */
+  readonly denials = new Emitter<readonly Denial[]>()
+  readonly connections = new Emitter<readonly Connection[]>()
+  readonly timings = new Emitter<readonly number[]>()
+  readonly #scope: Scope
+  readonly #dependencies: SupervisorDependencies
   readonly #writer: LearnedStateWriter
-  readonly #listener: WorkerListener | undefined
-  readonly #resolved: () => readonly ResolvedAddress[]
   readonly #calls = new Map<number, PendingCall>()
-  /** The waiting callers in order of arrival. */
-  #settling: Settling[] = []
-  /** One timer serves all waiting callers, because changes are frequent and take about a millisecond. */
-  #late: NodeJS.Timeout | undefined
-  #worker: Worker | undefined
+  /** The callers survive a restart of the worker. */
+  readonly #progress: Progress
+  readonly #loop: Loop
+  readonly #started: Promise<void>
+  #allowStart = () => {}
+  #resolved: () => readonly ResolvedAddress[] = () => []
+  #worker: WorkerThread | undefined
   #wakeFd: number | undefined
   /** The mark of the current worker. */
   #mark = new AppliedMark()
-  #sent: Revision = -1
+  /** The last revision that has a change for the worker. */
+  #sent: Revision
   #nextRequest = 1
-  readonly #repairs: Repair[] = []
   #restarts = 0
-  #restartMs: number = limits.restartMs
   #lastError: string | undefined
-  #closed = false
+  #state: 'created' | 'running' | 'closed' = 'created'
   #datapath: ForwardingStatus['datapath']
+  #status: Promise<ForwardingStatus> | undefined
 
-  /** `resolved` returns the addresses that containers have resolved, for each new worker. */
-  constructor(
-    store: Store,
-    settings: WorkerSettings,
-    listener?: WorkerListener,
-    resolved: () => readonly ResolvedAddress[] = () => [],
-  ) {
-    this.#resolved = resolved
-    this.#listener = listener
-    this.#store = store
-    this.#settings = settings
-    this.#writer = new LearnedStateWriter(store, settings.hostId)
-    this.#stopWatch = store.watch((batch) => this.#feed(batch))
-    this.#start()
+  /** Prepares the supervision. The worker runs only after `start`. */
+  constructor(scope: Scope, dependencies: SupervisorDependencies) {
+    const { store, settings } = dependencies
+    this.#scope = scope
+    this.#dependencies = dependencies
+    this.#sent = store.revision
+    this.#writer = new LearnedStateWriter(scope, store, settings.hostId)
+    this.#progress = new Progress({
+      clock: scope.clock,
+      withinMs: limits.responseMs,
+      timeoutError: () => this.#timeout('apply the change'),
+    })
+    this.#started = new Promise<void>((resolve) => {
+      this.#allowStart = resolve
+    }).then(() => this.#awaitFirstRevision())
+    this.#loop = scope.loop({
+      name: 'forwarding-worker',
+      firstMs: idle,
+      hasCooldown: false,
+      retry: { firstMs: limits.restartMs, mostMs: limits.restartMsMax },
+      problem: (reason) => ({ code: 'forwarding-stopped', reason }),
+      pass: () => this.#ensureWorker(),
+    })
+    scope.watch({
+      name: 'forwarding-changes',
+      source: store,
+      handle: (batch) => this.#feed(batch),
+      // A new worker receives the whole topology.
+      resync: async () => void (await this.#worker?.terminate()),
+    })
+    scope.onClose(() => this.#close())
   }
 
-  /** The most recent restarts and repairs of the worker, oldest first. */
-  get repairs(): readonly Repair[] {
-    return this.#repairs
+  /** Sets the source of the addresses that containers have resolved, which each new worker receives. */
+  provideResolved(resolved: () => readonly ResolvedAddress[]): void {
+    this.#resolved = resolved
+  }
+
+  /** Starts the worker. It stops after the drain steps so far, while its last reports still have their watchers. */
+  start(): void {
+    this.#state = 'running'
+    this.#scope.onDrain(() => this.#close())
+    this.#loop.within(0)
+    this.#allowStart()
   }
 
   /** Resolves when the datapath reflects every change up to `revision`. @throws ForwardingError */
@@ -188,22 +219,16 @@ export class WorkerSupervisor {
     // Commits without relevant changes are not sent to the worker.
     const needed = Math.min(revision, this.#sent)
     if (this.#mark.applied >= needed) return Promise.resolve()
-    return new Promise((resolve, reject) => {
-      const deadline = performance.now() + limits.responseMs
-      this.#settling.push({ revision: needed, deadline, resolve, reject })
-      // If an earlier revision is awaited, its notification will register this one.
-      if (needed < this.#mark.awaited) this.#settle()
-      this.#late ??= setTimeout(() => this.#rejectOverdue(), limits.responseMs)
-    })
+    if (this.#state === 'closed') return Promise.reject(stopping())
+    const applied = this.#progress.wait(needed)
+    // If an earlier revision is awaited, its notification will register this one.
+    if (needed < this.#mark.awaited) this.#settle()
+    return applied
   }
 
   /** Resolves when the worker has applied the store for the first time, has failed, or has used up its time. */
-  async started(): Promise<void> {
-    const endMs = performance.now() + limits.startMs
-    const isSlow = (error: unknown) =>
-      error instanceof ForwardingError && error.code === 'TIMEOUT' && this.#lastError === undefined
-    while (performance.now() < endMs)
-      if (!(await this.settled(this.#store.revision).then(() => false, isSlow))) return
+  started(): Promise<void> {
+    return this.#started
   }
 
   /** Notifies the worker that the interface of a binding exists. The worker would otherwise take up to a second. */
@@ -211,103 +236,114 @@ export class WorkerSupervisor {
     this.#post({ kind: 'newLink' })
   }
 
-  async status(): Promise<ForwardingStatus> {
-    const base = {
-      restarts: this.#restarts,
-      lastError: this.#lastError,
-      datapath: this.#datapath,
-    }
-    try {
-      return { running: true, ...base, forwarder: await this.call('status') }
-    } catch (error) {
-      const message = errorMessage(error)
-      return {
-        running: false,
-        ...base,
-        lastError: this.#lastError ?? message,
-        forwarder: undefined,
-      }
-    }
+  /** Returns the state of the worker. Concurrent callers share one request. Never rejects. */
+  status(): Promise<ForwardingStatus> {
+    this.#status ??= this.#readStatus().finally(() => {
+      this.#status = undefined
+    })
+    return this.#status
   }
 
   /** Calls a method in the worker thread. @throws ForwardingError */
-  call<M extends keyof WorkerMethods>(
+  async call<M extends keyof WorkerMethods>(
     method: M,
     ...args: Parameters<WorkerMethods[M]>
   ): Promise<ReturnType<WorkerMethods[M]>> {
-    return new Promise((resolve, reject) => {
-      if (this.#worker === undefined) throw this.#stopped()
-      const id = this.#nextRequest++
-      const timer = setTimeout(() => {
-        this.#calls.delete(id)
-        reject(this.#timeout(`handle the ${method} request`))
-      }, limits.responseMs)
+    if (this.#worker === undefined) throw this.#stopped()
+    const id = this.#nextRequest++
+    const result = new Promise<ReturnType<WorkerMethods[M]>>((resolve, reject) => {
       // The result crosses the thread boundary without its type.
-      this.#calls.set(id, { resolve: resolve as (value: unknown) => void, reject, timer })
+      this.#calls.set(id, { resolve: resolve as (value: unknown) => void, reject })
       this.#post({ kind: 'call', id, method, args })
     })
+    const timeoutError = () => this.#timeout(`handle the ${method} request`)
+    return withTimeout(limits.responseMs, result, timeoutError).finally(() =>
+      this.#calls.delete(id),
+    )
+  }
+
+  async #readStatus(): Promise<ForwardingStatus> {
+    const base = { restarts: this.#restarts, lastError: this.#lastError, datapath: this.#datapath }
+    try {
+      return { running: true, ...base, forwarder: await this.call('status') }
+    } catch (error) {
+      const lastError = this.#lastError ?? errorMessage(error)
+      return { running: false, ...base, lastError, forwarder: undefined }
+    }
+  }
+
+  async #awaitFirstRevision(): Promise<void> {
+    const { clock } = this.#scope
+    const endMs = clock.now() + limits.startMs
+    const isSlow = (error: unknown) =>
+      error instanceof ForwardingError && error.code === 'TIMEOUT' && this.#lastError === undefined
+    while (clock.now() < endMs)
+      if (!(await this.settled(this.#sent).then(() => false, isSlow))) return
   }
 
   /** Stops the worker. Its flows and ports remain in the kernel. */
-  async close(): Promise<void> {
-    if (this.#closed) return
-    this.#closed = true
-    this.#stopWatch()
-    this.#writer.close()
+  async #close(): Promise<void> {
+    if (this.#state === 'closed') return
+    this.#state = 'closed'
     const worker = this.#worker
     if (worker !== undefined) {
-      const gone = new Promise<void>((resolve) => worker.once('exit', () => resolve()))
+      const exited = new Promise<boolean>((resolve) => worker.once('exit', () => resolve(true)))
       this.#post({ kind: 'close' })
-      const timer = setTimeout(() => void worker.terminate(), limits.closeMs)
-      await gone
-      clearTimeout(timer)
+      if (!(await orAfter(limits.closeMs, exited, false, this.#scope.clock)))
+        await worker.terminate()
     }
-    this.#failAll(new ForwardingError('STOPPED', 'the agent is stopping'))
+    this.#failCalls(stopping())
+    this.#progress.close(stopping())
   }
 
-  #start(): void {
-    const url = new URL('./worker.js', import.meta.url)
+  /** Starts a worker if there is none, and waits until it has opened the datapath. @throws ForwardingError */
+  async #ensureWorker(): Promise<void> {
+    if (this.#state !== 'running' || this.#worker !== undefined) return
+    const { store, settings, startThread } = this.#dependencies
+    const resolved = this.#resolved()
     this.#mark = new AppliedMark()
-    const workerData: WorkerData = { ...this.#settings, mark: this.#mark.memory }
-    const worker = new Worker(url, {
-      workerData,
-      resourceLimits: { maxYoungGenerationSizeMb: limits.youngGenerationMb },
-    })
+    const worker = startThread({ ...settings, mark: this.#mark.memory })
     this.#worker = worker
     // Callers that were waiting for the previous worker now wait for this one.
     this.#settle()
-    worker.on('message', (message: WorkerMessage) => this.#handleMessage(message))
-    worker.on('error', (error) => {
+    const isReady = new Promise<boolean>((resolve) => {
+      worker.on('message', (message: WorkerMessage) => {
+        this.#handleMessage(message)
+        if (message.kind === 'ready') resolve(true)
+      })
+      worker.on('exit', () => {
+        this.#handleExit()
+        resolve(false)
+      })
+    })
+    worker.on('error', (error: Error) => {
       this.#lastError = error.message
       console.error(`midonet: the forwarding worker failed: ${error.message}`)
     })
-    worker.on('exit', () => this.#restart(worker))
-    this.#sent = this.#store.revision
-    this.#post({
-      kind: 'snapshot',
-      batch: snapshotOf(this.#store, this.#settings),
-      resolved: this.#resolved(),
-    })
+    this.#sent = store.revision
+    this.#post({ kind: 'snapshot', batch: snapshotOf(store, settings), resolved })
+    if (!(await isReady))
+      throw new ForwardingError('STOPPED', this.#lastError ?? 'the worker exited')
   }
 
-  #restart(worker: Worker): void {
-    if (this.#worker !== worker) return
+  #handleExit(): void {
+    const wakeFd = this.#wakeFd
     this.#worker = undefined
-    if (this.#wakeFd !== undefined) closeSync(this.#wakeFd)
     this.#wakeFd = undefined
-    if (this.#closed) return
+    if (wakeFd !== undefined) closeSync(wakeFd)
+    if (this.#state === 'closed') return
     this.#failCalls(this.#stopped())
     closeLeakedDescriptors()
     this.#restarts++
-    setTimeout(() => {
-      if (!this.#closed) this.#start()
-    }, this.#restartMs)
-    this.#restartMs = Math.min(this.#restartMs * 2, limits.restartMsMax)
+    // If the worker never became ready, its pass fails and the loop backs off.
+    if (wakeFd !== undefined) this.#loop.within(limits.restartMs)
   }
 
   #feed(batch: ChangeBatch): void {
-    const changes = batch.changes.filter((change) => isForwarded(change, this.#settings))
-    if (changes.length === 0 || this.#worker === undefined) return
+    const changes = batch.changes.filter((change) =>
+      isForwarded(change, this.#dependencies.settings),
+    )
+    if (changes.length === 0) return
     this.#sent = batch.revision
     this.#post({ kind: 'batch', batch: { revision: batch.revision, changes } })
   }
@@ -321,32 +357,31 @@ export class WorkerSupervisor {
     switch (message.kind) {
       case 'ready':
         this.#wakeFd = message.wakeFd
-        this.#restartMs = limits.restartMs
         this.#datapath = { kind: message.datapath, why: message.why, features: message.features }
         log('the worker uses the %s datapath', message.datapath)
         writeSync(message.wakeFd, wakeToken)
         if (this.#restarts > 0)
-          this.#repaired(
+          this.#scope.health.recordRepair(
             `restarted the forwarding worker after an error: ${this.#lastError ?? 'it exited'}`,
           )
         return
       case 'repair':
-        this.#repaired(message.what)
+        this.#scope.health.recordRepair(message.what)
         return
       case 'health':
-        void writeMemberHealth(this.#store, message.value)
+        this.#writer.addHealth(message.value)
         return
       case 'facts':
         this.#writer.add(message.facts)
         return
       case 'connections':
-        this.#listener?.forwarded(message.connections)
+        this.connections.emit(message.connections)
         return
       case 'refusals':
-        this.#listener?.denied(message.refusals)
+        this.denials.emit(message.refusals)
         return
       case 'timed':
-        this.#listener?.timed(message.seconds)
+        this.timings.emit(message.seconds)
         return
       case 'applied':
         this.#settle()
@@ -354,46 +389,25 @@ export class WorkerSupervisor {
       case 'result':
       case 'error': {
         const call = this.#calls.get(message.id)
-        this.#calls.delete(message.id)
-        clearTimeout(call?.timer)
         if (message.kind === 'result') call?.resolve(message.value)
-        else call?.reject(new ForwardingError('REFUSED', message.message))
+        else
+          call?.reject(
+            new ForwardingError(message.isInvalid ? 'REFUSED' : 'INTERNAL', message.message),
+          )
       }
     }
   }
 
-  #repaired(what: string): void {
-    recordRepair(this.#repairs, limits.repairs, what)
-  }
-
   /** Resolves the callers whose revision is applied, and registers the lowest remaining revision. */
   #settle(): void {
-    const revisions = this.#settling.map(({ revision }) => revision)
-    this.#mark.setAwaited(revisions.length === 0 ? undefined : Math.min(...revisions))
-    const { applied } = this.#mark
-    const done = this.#settling.filter(({ revision }) => revision <= applied)
-    if (done.length === 0) return
-    this.#settling = this.#settling.filter(({ revision }) => revision > applied)
-    for (const { resolve } of done) resolve()
-    this.#settle()
-  }
-
-  #rejectOverdue(): void {
-    const now = performance.now()
-    const late = this.#settling.filter(({ deadline }) => deadline <= now)
-    this.#settling = this.#settling.filter(({ deadline }) => deadline > now)
-    for (const { reject } of late) reject(this.#timeout('apply the change'))
-    const [next] = this.#settling
-    this.#late =
-      next === undefined
-        ? undefined
-        : setTimeout(() => this.#rejectOverdue(), Math.ceil(next.deadline - now))
+    do this.#mark.setAwaited(this.#progress.lowest)
+    while (this.#progress.reach(this.#mark.applied))
   }
 
   #stopped(): ForwardingError {
     return new ForwardingError(
       'STOPPED',
-      `the forwarding worker is not running: ${this.#lastError}`,
+      `the forwarding worker is not running: ${this.#lastError ?? 'it is starting'}`,
     )
   }
 
@@ -406,19 +420,12 @@ export class WorkerSupervisor {
   }
 
   #failCalls(error: ForwardingError): void {
-    for (const call of this.#calls.values()) {
-      clearTimeout(call.timer)
-      call.reject(error)
-    }
-    this.#calls.clear()
+    for (const call of this.#calls.values()) call.reject(error)
   }
+}
 
-  #failAll(error: ForwardingError): void {
-    this.#failCalls(error)
-    clearTimeout(this.#late)
-    this.#late = undefined
-    for (const { reject } of this.#settling.splice(0)) reject(error)
-  }
+function stopping(): ForwardingError {
+  return new ForwardingError('STOPPED', 'the agent is stopping')
 }
 
 const wakeToken = new Uint8Array(new BigUint64Array([1n]).buffer)

@@ -11,24 +11,30 @@ import { type MessagePort, parentPort, receiveMessageOnPort, workerData } from '
 import createDebug from 'debug'
 import type { DpctlCommand } from '../../api/dpctl-command.ts'
 import type { Datapath } from '../../datapath/datapath.ts'
+import { DatapathError } from '../../datapath/datapath.ts'
+import { LinkError } from '../../datapath/link.ts'
 import { NetlinkSocket } from '../../datapath/linux/netlink.ts'
 import { routeProtocol } from '../../datapath/linux/rtnetlink.ts'
+import { SystemCallError } from '../../datapath/linux/syscall.ts'
+import type { ForwarderStatus } from '../../forwarder/forwarder.ts'
 import { Forwarder, type TraceRequestStatus } from '../../forwarder/forwarder.ts'
 import type { MemberHealth } from '../../forwarder/health.ts'
 import type { Denial } from '../../forwarder/observe/denials.ts'
 import type { RoundTripOptions } from '../../forwarder/observe/round-trip.ts'
+import { TraceError } from '../../forwarder/observe/trace.ts'
 import type { Connection } from '../../forwarder/observe/traffic.ts'
 import type { SharedFact } from '../../forwarder/sharing.ts'
 import type { TunnelDevices } from '../../forwarder/tunnels.ts'
-import { membersOf, type Releasable } from '../../policy/dns/addresses.ts'
+import { TextError } from '../../packet/text-value.ts'
 import type { ResolvedAddress } from '../../simulator/compile/port-policy.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { ChangeBatch } from '../../topology/store/store.ts'
 import type { Timers } from '../timers.ts'
 import { AppliedMark } from './applied-mark.ts'
 import { connectedAddresses } from './conntrack.ts'
-import { runDpctl } from './dpctl.ts'
+import { DpctlError, runDpctl } from './dpctl.ts'
 import { type DatapathSettings, type OpenedDatapath, openDatapath } from './open-datapath.ts'
+import { membersOf, type Releasable } from './resolved.ts'
 import { readStateFile, StateFile } from './state-file.ts'
 import { tunnelDevices } from './tunnel.ts'
 import { UpcallTimer } from './upcall-timer.ts'
@@ -96,14 +102,25 @@ export type WorkerMessage =
   | { readonly kind: 'connections'; readonly connections: readonly Connection[] }
   | { readonly kind: 'timed'; readonly seconds: readonly number[] }
   | { readonly kind: 'result'; readonly id: number; readonly value: unknown }
-  | { readonly kind: 'error'; readonly id: number; readonly message: string }
+  /** `isInvalid` is set if the arguments of the call are at fault. */
+  | {
+      readonly kind: 'error'
+      readonly id: number
+      readonly message: string
+      readonly isInvalid: boolean
+    }
 
 /** The methods that the main thread can call. Arguments and results are copied between the threads. */
 export type WorkerMethods = ReturnType<typeof createMethods>
 
-function createMethods(forwarder: Forwarder, datapath: Datapath) {
+function createMethods(forwarder: Forwarder, datapath: Datapath, file: StateFile) {
   return {
-    status: () => forwarder.status(),
+    status(): ForwarderStatus {
+      const status = forwarder.status()
+      const { failure: reason } = file
+      if (reason === undefined) return status
+      return { ...status, problems: [...status.problems, { code: 'flow-state-unsaved', reason }] }
+    },
     /** Reads the sensor without waiting for the next report. Call it again while `hasMore` is set. */
     traffic() {
       const { traffic } = forwarder
@@ -191,7 +208,7 @@ function work(
   const mark = new AppliedMark(settings.mark)
   const file = new StateFile(settings.stateFile, forwarder, settings.timers.stateFile)
   const timer = new UpcallTimer((seconds) => send({ kind: 'timed', seconds }))
-  const methods = createMethods(forwarder, datapath)
+  const methods = createMethods(forwarder, datapath, file)
   const round = () => forwarder.round(limits.upcallsPerRound)
   let hasTopology = false
   for (;;) {
@@ -199,6 +216,8 @@ function work(
       const request: WorkerRequest = next.message
       if (request.kind === 'close') {
         if (hasTopology) file.close()
+        if (file.failure !== undefined)
+          writeSync(2, `midonet: cannot save connection state: ${file.failure}\n`)
         return
       }
       handleRequest({ forwarder, methods, stateFile: settings.stateFile, mark }, request, send)
@@ -277,10 +296,17 @@ function handleRequest(
       try {
         send({ kind: 'result', id, value: Reflect.apply(methods[method], undefined, args) })
       } catch (error) {
-        send({ kind: 'error', id, message: errorMessage(error) })
+        const isInvalid = isInputError(error, method)
+        send({ kind: 'error', id, message: errorMessage(error), isInvalid })
       }
     }
   }
+}
+
+function isInputError(error: unknown, method: keyof WorkerMethods): boolean {
+  // The kernel judges the interfaces and flows that `dpctl` adds or deletes.
+  const rejections = method === 'dpctl' ? [DatapathError, SystemCallError, LinkError] : []
+  return [TraceError, DpctlError, TextError, ...rejections].some((type) => error instanceof type)
 }
 
 if (parentPort !== null) await run(parentPort, workerData as WorkerData)

@@ -1,14 +1,14 @@
 /** The CNI plugin's requests to the local agent. */
 
 import { fstatSync, openSync } from 'node:fs'
-import { request } from 'node:http'
 import { errorMessage } from '../../text/error.ts'
+import { requestJson } from '../json-request.ts'
 import { CniCommandError, codes } from './error.ts'
 import type { Config, Environment } from './input.ts'
 import { isRecord } from './result.ts'
 
-/** The time and size limits of the agent's response. */
-export const limits = { responseMs: 45_000, responseSizeMax: 16 * 1024 * 1024 } as const
+/** The time limit of the agent's response. */
+export const limits = { responseMs: 45_000 } as const
 
 /**
  * Sends a CNI call to the agent and returns its response.
@@ -25,7 +25,8 @@ export async function callAgent(
     typeof given === 'string' ? given : `${env.MIDONET_RUN_DIR || '/run/midonet'}/agent.sock`
   let response: unknown
   try {
-    response = JSON.parse(await post(socketPath, JSON.stringify(body)))
+    const request = { socketPath, path: '/cni', body, timeoutMs: limits.responseMs }
+    response = (await requestJson(request)).value
   } catch (error) {
     const reason = errorMessage(error)
     const what = `cannot connect to the midonet agent at ${socketPath}: ${reason}; start the agent`
@@ -38,28 +39,6 @@ export async function callAgent(
     throw new CniCommandError(error.code, String(error.msg))
   if (typeof message === 'string') throw new CniCommandError(unreachable, message)
   return response
-}
-
-function post(socketPath: string, body: string): Promise<string> {
-  return new Promise((resolve, reject) => {
-    const headers = { 'content-type': 'application/json' }
-    const outgoing = request({ socketPath, method: 'POST', path: '/cni', headers }, (incoming) => {
-      const parts: Buffer[] = []
-      let size = 0
-      incoming.on('data', (part: Buffer) => {
-        size += part.length
-        if (size > limits.responseSizeMax) outgoing.destroy()
-        else parts.push(part)
-      })
-      incoming.on('error', reject)
-      incoming.on('end', () => resolve(Buffer.concat(parts).toString()))
-    })
-    outgoing.setTimeout(limits.responseMs, () =>
-      outgoing.destroy(new CniCommandError(codes.tryAgain, 'the request timed out')),
-    )
-    outgoing.on('error', reject)
-    outgoing.end(body)
-  })
 }
 
 /**

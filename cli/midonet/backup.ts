@@ -1,8 +1,8 @@
 /** `midonet backup` and `midonet restore`. They use the agent if it is running, and otherwise open its store. */
 import { renameSync, statSync } from 'node:fs'
-import { openHostStore } from '../../agent/host/host.ts'
 import { knownHostId, saveHostId } from '../../agent/host/host-id.ts'
 import { readSettings, type Settings } from '../../agent/settings.ts'
+import { openHostStore } from '../../cluster/host-store.ts'
 import { withCluster } from '../../cluster/settings.ts'
 import { openLinks } from '../../datapath/linux/rtnetlink.ts'
 import { hostIdOf, type Restored, readBackup, restoreBackup } from '../../driver/recovery/backup.ts'

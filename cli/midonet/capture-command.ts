@@ -14,7 +14,7 @@ interface CaptureOptions {
 }
 
 /** The containers of all hosts. */
-export interface Containers {
+export interface CaptureTargets {
   readonly endpoints: readonly Endpoint[]
   readonly names: Names
   /** The names of the hosts by id, and the id of this host. */
@@ -57,7 +57,7 @@ function readCount(text: string | undefined): number {
   throw new CommandError(`invalid --count ${JSON.stringify(text)}; use a number above 0`)
 }
 
-async function readContainers(client: Client): Promise<Containers> {
+async function readContainers(client: Client): Promise<CaptureTargets> {
   const [status, endpoints, hosts, names] = await Promise.all([
     readStatus(client),
     client.list('endpoint'),
@@ -80,7 +80,7 @@ async function readContainers(client: Client): Promise<Containers> {
 
 /** Returns the local endpoint that a name or address and a network select. @throws CommandError */
 export function findEndpoint(
-  { endpoints, names, hosts, host }: Containers,
+  { endpoints, names, hosts, host }: CaptureTargets,
   name: string,
   network: string | undefined,
 ): Endpoint {

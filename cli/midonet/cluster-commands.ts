@@ -218,6 +218,11 @@ async function waitForAgent(absentMs: number, before?: ClusterStatus): Promise<C
       if (status.isChanging || status.agentStarted === before?.agentStarted) continue
       if (before === undefined || (await withAgent({}, readStatus)).ready) return status
     } catch (error) {
+      // An agent that takes long to start, for example without a quorum, lets the request time out.
+      if (error instanceof CliError && error.cause === 'TIMEOUT') {
+        seenMs = performance.now()
+        continue
+      }
       const isAbsent = error instanceof CliError && error.code === 'UNREACHABLE'
       const isDenied = Object(Object(error).cause).code === 'EACCES'
       if (!isAbsent || isDenied || performance.now() - seenMs > absentMs) throw error

@@ -1,8 +1,8 @@
 /** The text of `midonet cluster status`. */
 
 import type { ClusterHostStatus, ClusterStatus, MemberStatus } from '../../api/cluster.ts'
-import { table } from '../../diagnostics/status/status.ts'
 import { joinLines } from '../../text/escape.ts'
+import { table } from '../../text/table.ts'
 
 /** Formats the status. */
 export function formatCluster({ mode, cluster }: ClusterStatus): string {

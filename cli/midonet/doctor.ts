@@ -1,14 +1,15 @@
+/** `midonet doctor`, which checks the host, Docker, the agent and the connectivity. */
 import { release } from 'node:os'
 import { readSettings } from '../../agent/settings.ts'
 import { version } from '../../agent/version.ts'
 import { summarizeEncryption } from '../../cluster/encryption/status.ts'
 import type { Status } from '../../diagnostics/status/status.ts'
-import { table } from '../../diagnostics/status/status.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { ProblemCode } from '../../text/problem/index.ts'
+import { table } from '../../text/table.ts'
 import type { Client } from '../client.ts'
+import { requestJson } from '../json-request.ts'
 import { readCheckedStatus } from './agent-command.ts'
-import { callDocker } from './docker-api.ts'
 import { checkConnectivity } from './doctor-stream.ts'
 
 const limits = {
@@ -155,7 +156,7 @@ async function checkDocker(): Promise<CheckResult> {
   let info: DockerInfo
   try {
     const request = { socketPath: dockerSocket, path: '/info', timeoutMs: limits.dockerMs }
-    info = (await callDocker(request)).value as DockerInfo
+    info = (await requestJson(request)).value as DockerInfo
   } catch (error) {
     const code = error instanceof Error && 'code' in error ? error.code : undefined
     if (code === 'EACCES')

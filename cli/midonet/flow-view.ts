@@ -3,9 +3,9 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { decisionText, destinationText } from '../../api/inspect-text.ts'
 import type { FlowLine } from '../../diagnostics/flows/history.ts'
 import { connectionOf } from '../../diagnostics/flows/list.ts'
-import { table } from '../../diagnostics/status/status.ts'
 import { escapeControls } from '../../text/escape.ts'
 import { parseSince } from '../../text/since.ts'
+import { table } from '../../text/table.ts'
 import type { Client } from '../client.ts'
 
 /** The response of `GET /flows`. */

@@ -1,5 +1,5 @@
 /** `midonet host list`: the hosts of the cluster with their state, port count and tunnel zones. */
-import { table } from '../../diagnostics/status/status.ts'
+import { table } from '../../text/table.ts'
 import type { Binding, Host, TunnelZone, ZoneMember } from '../../topology/model.ts'
 import { isOfServicePort } from '../../topology/service-port.ts'
 

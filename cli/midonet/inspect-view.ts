@@ -20,8 +20,9 @@ import type {
   PolicyRule,
   RecentConnections,
 } from '../../api/inspect-view.ts'
-import { duration, table } from '../../diagnostics/status/status.ts'
+import { duration } from '../../diagnostics/status/status.ts'
 import { joinLines } from '../../text/escape.ts'
+import { table } from '../../text/table.ts'
 
 type Lines = readonly string[]
 

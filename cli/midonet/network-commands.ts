@@ -8,13 +8,13 @@ import { errorMessage } from '../../text/error.ts'
 import { addressOf } from '../../topology/cidr.ts'
 import type { Network } from '../../topology/model.ts'
 import {
-  type NameSources,
+  type NamedObjects,
   networkNameKey,
   networksNamed,
   subnetsOf,
 } from '../../topology/named-network.ts'
+import { requestJson } from '../json-request.ts'
 import { printJson, withAgent } from './agent-command.ts'
-import { callDocker } from './docker-api.ts'
 import { CommandError } from './error.ts'
 
 /** Docker waits for the driver, which waits for a slow store. */
@@ -80,12 +80,12 @@ async function ensureNetwork(name: string, options: Options, mayCreate: boolean)
   else console.log(`${verbs[state]} network ${name} (${subnets.join(', ')})`)
 }
 
-function readSources(): Promise<NameSources> {
+function readSources(): Promise<NamedObjects> {
   return withAgent({}, async (client) => {
     const [networks, bridges, names] = await Promise.all(
       ['network', 'bridge', 'dockerName'].map((kind) => client.list(kind)),
     )
-    return { networks, bridges, names } as unknown as NameSources
+    return { networks, bridges, names } as unknown as NamedObjects
   })
 }
 
@@ -144,7 +144,7 @@ function readOptions(words: readonly string[] = []): Readonly<Record<string, str
 }
 
 async function docker(socketPath: string, path: string, body?: object): Promise<unknown> {
-  const { status, value } = await callDocker({
+  const { status, value } = await requestJson({
     socketPath,
     path,
     timeoutMs,

@@ -1,9 +1,10 @@
 /** The output of `midonet policy show` and `midonet policy suggest`. */
 
 import type { EntryInForce, PolicyInForce, Suggestion } from '../../api/policy.ts'
-import { duration, table } from '../../diagnostics/status/status.ts'
+import { duration } from '../../diagnostics/status/status.ts'
 import { joinLines } from '../../text/escape.ts'
 import { policyOptionNames } from '../../text/option-names.ts'
+import { table } from '../../text/table.ts'
 import { directions } from '../../topology/policy/entry.ts'
 
 const limits = {

@@ -13,9 +13,9 @@ import {
   type NetworkStatus,
   networkRows,
   type Status,
-  table,
 } from '../../diagnostics/status/status.ts'
 import { joinLines } from '../../text/escape.ts'
+import { table } from '../../text/table.ts'
 
 const limits = { lines: 22, networks: 5, switches: 3, vips: 3, cell: 24, line: 80 } as const
 

@@ -14,7 +14,7 @@ import { commandsOf, readScript, type ScriptLine } from './paste.ts'
 import { type PlannedChange, PlannedClient } from './planned-client.ts'
 import { Printer } from './printer.ts'
 import { RuleOrder } from './rule-order.ts'
-import { Session } from './session.ts'
+import { ShellSession } from './session.ts'
 import { uselessRuleWarning } from './warning.ts'
 import { quoteWord } from './words.ts'
 
@@ -104,7 +104,13 @@ async function plan(
       warnings.push(`${locationOf(file, client.line)}${message}`)
   }
   if (lines.length === 0) return [`${locationOf(file)}warning: the file has no commands`]
-  const session = new Session({ client, aliases: false, json: false, make: wanted.make, report })
+  const session = new ShellSession({
+    client,
+    aliases: false,
+    json: false,
+    make: wanted.make,
+    report,
+  })
   for (const { number, text, commands } of lines)
     try {
       client.line = number

@@ -4,12 +4,12 @@ import type { Client } from '../client.ts'
 import { CliError } from '../error.ts'
 import { childrenOf } from '../resource/catalog.ts'
 import { type Expected, expectedAfter, verbWords } from './parse.ts'
-import type { Session } from './session.ts'
+import type { ShellSession } from './session.ts'
 import { splitWords } from './words.ts'
 
 /** Returns the candidates for the end of the line, and the partial word that they complete. */
 export async function complete(
-  session: Session,
+  session: ShellSession,
   client: Client,
   line: string,
 ): Promise<readonly [candidates: readonly string[], part: string]> {
@@ -23,7 +23,7 @@ export async function complete(
 }
 
 async function offers(
-  session: Session,
+  session: ShellSession,
   client: Client,
   expected: Expected,
 ): Promise<readonly string[]> {
@@ -64,7 +64,7 @@ async function offers(
 
 /** Returns the qualified aliases of up to 200 objects of a top-level collection. */
 async function objectsOf(
-  session: Session,
+  session: ShellSession,
   client: Client,
   name: string,
 ): Promise<readonly string[]> {

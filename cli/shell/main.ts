@@ -14,7 +14,7 @@ import { CliError } from '../error.ts'
 import { complete } from './complete.ts'
 import { overview } from './help.ts'
 import { readScript } from './paste.ts'
-import { Session } from './session.ts'
+import { ShellSession } from './session.ts'
 
 const usage = `Usage: midonet cli [options] [-e COMMAND]…
        midonet cli [options] apply FILE [--dry-run]
@@ -81,7 +81,7 @@ export async function runCli(args: readonly string[]): Promise<number> {
     const isTerminal = process.stdin.isTTY === true && commands.length === 0
     const isStyleChosen = [values.aliases, values['no-aliases'], values.json].includes(true)
     const client = new Client(settingsOf(values))
-    const session = new Session({
+    const session = new ShellSession({
       client,
       json: values.json === true,
       aliases: values['no-aliases'] !== true && (values.aliases === true || isTerminal),
@@ -129,7 +129,7 @@ function settingsOf(values: AgentOptions): ClientSettings {
   }
 }
 
-async function runAll(session: Session, commands: Iterable<string>): Promise<number> {
+async function runAll(session: ShellSession, commands: Iterable<string>): Promise<number> {
   for (const command of commands) {
     const { lines, ended } = await session.run(command)
     await print(lines)
@@ -138,7 +138,7 @@ async function runAll(session: Session, commands: Iterable<string>): Promise<num
   return 0
 }
 
-async function runScript(session: Session): Promise<number> {
+async function runScript(session: ShellSession): Promise<number> {
   for await (const { number, text } of readScript(process.stdin))
     try {
       const { lines, ended } = await session.run(text)
@@ -164,7 +164,7 @@ function print(lines: readonly string[]): Promise<void> {
 
 const historyMax = 1000
 
-async function runInteractive(session: Session, client: Client): Promise<number> {
+async function runInteractive(session: ShellSession, client: Client): Promise<number> {
   const { loadHistory, saveHistory } = await import('./history.js')
   const file = `${homedir()}/.midonet_history`
   const terminal = createInterface({

@@ -46,7 +46,7 @@ interface Target {
 }
 
 /** A session, whose aliases stay valid across commands. */
-export class Session {
+export class ShellSession {
   readonly #client: Client
   readonly #settings: SessionSettings
   readonly aliases: Aliases

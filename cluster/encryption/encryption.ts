@@ -13,21 +13,24 @@ import type { Settings } from '../../agent/settings.ts'
 import { ApiError } from '../../api/error.ts'
 import type { HostEvent, MonitoredLinks } from '../../datapath/link.ts'
 import { hasWireGuard, wireGuardPort } from '../../datapath/linux/wireguard.ts'
-import { Poller } from '../../driver/poller.ts'
 import type { Gateway } from '../../gateway/gateway.ts'
 import { formatSocketAddress, parseSocketAddress } from '../../packet/socket-address.ts'
-import { errorMessage, withTimeout } from '../../text/error.ts'
+import { idle } from '../../runtime/loop.ts'
+import { KeyedMutex } from '../../runtime/mutex.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { onLinks, onStore } from '../../runtime/trigger.ts'
+import { orAfter } from '../../runtime/wait.ts'
+import { errorMessage, hasCode } from '../../text/error.ts'
 import type { Problem } from '../../text/problem/index.ts'
-import { type Repair, recordRepair } from '../../text/repair.ts'
 import { addressOf, cidrsOverlap, isIpv6, lengthOf, subnetOf } from '../../topology/cidr.ts'
-import { StoreError } from '../../topology/error.ts'
+import { isStoreOutage, StoreError } from '../../topology/error.ts'
 import type { HostKey, Kind } from '../../topology/model.ts'
 import { wireGuardInterface } from '../../topology/schema/host-key.ts'
 import type { Reader, Store } from '../../topology/store/store.ts'
 import { overlayMtu, underlayMtu } from '../../topology/tunnel.ts'
 import { Device, removeDevice } from './device.ts'
 import { EncryptionError } from './error.ts'
-import { generateKey, type KeyPair, loadKey, saveKey } from './key.ts'
+import { generateKey, hasStoredKey, type KeyPair, loadKey, saveKey } from './key.ts'
 import {
   awaitsHandshake,
   describePeers,
@@ -49,19 +52,22 @@ export const limits = {
   handshakeMs: 30_000,
   /** How long the start of the forwarding waits for the firewall rules. */
   guardMs: 5_000,
-  repairs: 100,
 } as const
 
 /** The outer IP and UDP headers, and WireGuard's header and authentication tag. */
 const overheads = { 4: 20 + 8 + 32, 6: 40 + 8 + 32 } as const
 
 const watchedKinds: ReadonlySet<Kind> = new Set<Kind>([
-  ...(['host', 'hostAlive', 'hostKey', 'removedHost'] as const),
-  ...(['tunnelZone', 'zoneMember'] as const),
+  'host',
+  'hostAlive',
+  'hostKey',
+  'removedHost',
+  'tunnelZone',
+  'zoneMember',
 ])
 
 /** The parts of the agent that the encryption uses. */
-export interface EncryptionParts {
+export interface EncryptionDependencies {
   readonly store: Store
   readonly hostId: string
   readonly links: MonitoredLinks
@@ -70,59 +76,60 @@ export interface EncryptionParts {
 
 /** Maintains the host's key, its WireGuard interface and its membership in the encrypted zone. */
 export class Encryption {
-  readonly repairs: Repair[] = []
+  readonly #scope: Scope
   readonly #settings: Settings
-  readonly #parts: EncryptionParts
+  readonly #dependencies: EncryptionDependencies
   readonly #device: Device
-  readonly #poller = new Poller(() => this.#inTurn(() => this.#pass()))
-  readonly #stopWatches: readonly (() => void)[]
-  /** The end of the last pass or rotation. They must not overlap, or a pass would publish the previous key. */
-  #turn: Promise<unknown> = Promise.resolve()
+  /** Passes and rotations must not overlap, or a pass would publish the previous key. */
+  readonly #mutex = new KeyedMutex()
   #key: KeyPair | undefined
   #isSupported = false
   #isRemoved = false
-  #failure: Problem | undefined
+  /** Whether the loop reports `encryption-failed`, of which the other problems are consequences. */
+  #hasFailed = false
+  #unsupported: Problem | undefined
   /** The time since which each running host has had no session. */
   #waitingSince: ReadonlyMap<string, number> = new Map()
 
-  constructor(settings: Settings, parts: EncryptionParts) {
+  /** Starts the passes. When they stop, the interface stays and keeps working. */
+  constructor(scope: Scope, settings: Settings, dependencies: EncryptionDependencies) {
+    const { store, links } = dependencies
+    this.#scope = scope
     this.#settings = settings
-    this.#parts = parts
-    this.#device = new Device(parts.links)
-    const soon = () => this.#poller.within(0)
-    this.#stopWatches = [
-      parts.store.watch(({ changes }) => {
-        if (changes.some(({ kind }) => watchedKinds.has(kind))) soon()
-      }),
-      parts.links.watch((events) => {
-        if (this.#mode !== undefined && events.some(affectsDevice)) soon()
-      }),
-    ]
+    this.#dependencies = dependencies
+    this.#device = new Device(links)
+    scope.addProblems('the encryption', () => this.#problems())
+    scope.loop({
+      name: 'encryption',
+      triggers: [
+        onStore(store, ({ kind }) => watchedKinds.has(kind)),
+        ...(this.#mode === undefined ? [] : [onLinks(links, affectsDevice)]),
+      ],
+      retry: { firstMs: limits.retryMs, mostMs: limits.retryMs },
+      pass: () => this.#mutex.take('key', () => this.#pass()),
+      problem: (_, error) =>
+        error instanceof StoreError
+          ? undefined
+          : { code: 'encryption-failed', reason: reasonOf(error) },
+    })
   }
 
   /**
-   * Starts the passes. After a reboot, the tunnel socket would accept forged inner addresses until the firewall rules
-   * exist, so a member of the zone waits for them. Never rejects.
+   * Resolves when the forwarding may start. After a reboot, the tunnel socket would accept forged inner addresses
+   * until the firewall rules exist, so a member of the zone waits for them. Call this before the first pass.
    */
-  async start(): Promise<void> {
-    const { store, hostId, gateway } = this.#parts
-    const isBoot = !this.#device.exists && encryptedMember(store, hostId) !== undefined
-    this.#poller.start()
-    if (!isBoot) return
-    const late = () => new Error('timed out')
+  async untilGuarded(): Promise<void> {
+    const { store, hostId, gateway } = this.#dependencies
+    if (encryptedMember(store, hostId) === undefined || this.#device.exists) return
     // The gateway reports its own failure.
-    await withTimeout(limits.guardMs, gateway.settled(store.revision), late).catch(() => undefined)
-  }
-
-  /** Stops the passes. The interface stays and keeps working. */
-  close(): void {
-    this.#poller.stop()
-    for (const stop of this.#stopWatches) stop()
+    const settled = Promise.allSettled([gateway.settled(store.revision)])
+    if ((await orAfter(limits.guardMs, settled, undefined, this.#scope.clock)) === undefined)
+      this.#scope.warn('forwarding starts before the firewall rules of the encryption exist')
   }
 
   /** Returns the status, or undefined if the host does not encrypt. */
   status(): EncryptionStatus | undefined {
-    const { store, hostId } = this.#parts
+    const { store, hostId } = this.#dependencies
     const mode = this.#mode
     if (mode === undefined) return undefined
     const own = store.get('hostKey', hostId)
@@ -134,12 +141,13 @@ export class Encryption {
     return { mode, publicKey, address, endpoint, mtu, peers: this.#peers(), warnings }
   }
 
-  get problems(): readonly Problem[] {
-    const { store, hostId } = this.#parts
-    if (this.#failure !== undefined) return [this.#failure]
+  #problems(): readonly Problem[] {
+    const { store, hostId } = this.#dependencies
+    if (this.#hasFailed) return []
+    if (this.#unsupported !== undefined) return [this.#unsupported]
     if (this.#mode === undefined) return findRequiring(store, hostId)
     const isOverdue = (id: string) =>
-      performance.now() - (this.#waitingSince.get(id) ?? Infinity) > limits.handshakeMs
+      this.#scope.clock.now() - (this.#waitingSince.get(id) ?? Infinity) > limits.handshakeMs
     return [
       ...findPeerProblems(this.#peers(), isOverdue),
       ...(this.#mode === 'on' ? findUnusedZones(store, hostId) : []),
@@ -151,8 +159,8 @@ export class Encryption {
    * publishes the previous key again. @throws ApiError, StoreError
    */
   rotateKey(): Promise<{ readonly publicKey: string }> {
-    const { store, hostId } = this.#parts
-    return this.#inTurn(async () => {
+    const { store, hostId } = this.#dependencies
+    return this.#mutex.take('key', async () => {
       if (this.#mode === undefined)
         throw new ApiError('CONFLICT', 'this host does not encrypt; set MIDONET_ENCRYPT first')
       if (store.problem?.code === 'store-unreachable')
@@ -178,50 +186,50 @@ export class Encryption {
     return encrypt === 'off' ? undefined : encrypt
   }
 
-  #inTurn<T>(work: () => Promise<T>): Promise<T> {
-    const result = this.#turn.then(work)
-    this.#turn = result.catch(() => undefined)
-    return result
-  }
-
   #peers(): EncryptionStatus['peers'] {
-    const { store, hostId: id } = this.#parts
+    const { store, hostId: id } = this.#dependencies
     return describePeers(store, { id, mode: this.#mode ?? 'migrate' }, this.#device.peers())
   }
 
   /** Runs a pass, and returns the delay until the next one. */
   async #pass(): Promise<number> {
     try {
-      const mode = this.#mode
-      this.#isSupported ||= mode !== undefined && hasWireGuard()
-      if (mode === undefined || !this.#isSupported) {
-        this.#failure = mode && { code: 'encryption-unsupported', mode }
-        await this.#withdraw()
-        return limits.checkMs
-      }
-      const isDone = await this.#encrypt(mode)
-      this.#failure = undefined
-      return isDone ? limits.checkMs : limits.retryMs
+      const delayMs = await this.#reconcile()
+      this.#hasFailed = false
+      return delayMs
     } catch (error) {
-      // The store reports its own failure.
-      if (error instanceof StoreError) return limits.retryMs
-      this.#failure = { code: 'encryption-failed', reason: reasonOf(error) }
-      return limits.retryMs
+      this.#hasFailed = !(error instanceof StoreError)
+      if (isStoreOutage(this.#dependencies.store, error)) return limits.retryMs
+      throw error
     }
   }
 
-  /** Leaves the zone, and only then removes the interface, which other hosts use until then. */
-  async #withdraw(): Promise<void> {
-    const { store, hostId, links } = this.#parts
-    await this.#write(() => ({ key: undefined, isMember: false, allowsClear: this.#mode !== 'on' }))
-    if (this.#isRemoved || encryptedMember(store, hostId) !== undefined) return
-    removeDevice(links)
+  async #reconcile(): Promise<number> {
+    const mode = this.#mode
+    this.#isSupported ||= mode !== undefined && hasWireGuard()
+    this.#unsupported =
+      mode && !this.#isSupported ? { code: 'encryption-unsupported', mode } : undefined
+    if (mode !== undefined && this.#isSupported)
+      return (await this.#encrypt(mode)) ? limits.checkMs : limits.retryMs
+    const isDone = await this.#withdraw()
+    return isDone && mode === undefined ? idle : limits.checkMs
+  }
+
+  /** Leaves the zone, and only then removes the interface, which other hosts use until then. Returns whether it has. */
+  async #withdraw(): Promise<boolean> {
+    const { store, hostId, links } = this.#dependencies
+    const wanted = { key: undefined, isMember: false, allowsClear: this.#mode !== 'on' }
+    await this.#write(() => wanted)
+    if (encryptedMember(store, hostId) !== undefined) return false
+    if (!this.#isRemoved && (this.#device.exists || hasStoredKey(this.#settings.stateDir)))
+      removeDevice(links)
     this.#isRemoved = true
+    return writesFor(store, hostId, wanted).length === 0
   }
 
   /** Returns whether the host is a member of the zone. */
   async #encrypt(mode: HostKey['mode']): Promise<boolean> {
-    const { store, hostId, gateway } = this.#parts
+    const { store, hostId, gateway } = this.#dependencies
     this.#key ??= loadKey(this.#settings.stateDir)
     const key = this.#key
     const wanted = (reader: Reader, mayJoin: boolean): Wanted => ({
@@ -232,7 +240,7 @@ export class Encryption {
     this.#applyDevice(key)
     if (await this.#write((reader) => wanted(reader, false))) this.#applyDevice(key)
     const waiting = this.#peers().filter(awaitsHandshake)
-    const since = (id: string) => this.#waitingSince.get(id) ?? performance.now()
+    const since = (id: string) => this.#waitingSince.get(id) ?? this.#scope.clock.now()
     this.#waitingSince = new Map(waiting.map(({ id }) => [id, since(id)]))
     if (encryptedMember(store, hostId) !== undefined) return true
     // The MTU of new networks is derived from the host's record, so that must list the interface.
@@ -246,7 +254,7 @@ export class Encryption {
 
   /** Commits the difference between the store and the wanted objects. Returns whether there was one. */
   async #write(wanted: (reader: Reader) => Wanted): Promise<boolean> {
-    const { store, hostId } = this.#parts
+    const { store, hostId } = this.#dependencies
     // A transaction would wait for the store, and so would the repairs of the interface.
     if (store.problem?.code === 'store-unreachable' || !isAdmitted(store, hostId)) return false
     if (writesFor(store, hostId, wanted(store)).length === 0) return false
@@ -258,7 +266,7 @@ export class Encryption {
 
   /** Returns the host's record, or undefined if it has never had an underlay address. @throws EncryptionError */
   #recordOf(reader: Reader, { publicKey }: KeyPair, mode: HostKey['mode']): HostKey | undefined {
-    const { hostId: id, links } = this.#parts
+    const { hostId: id, links } = this.#dependencies
     const { endpoint: given, encryptSubnet: subnet, underlay } = this.#settings
     if (underlay === undefined)
       throw new EncryptionError('the host has no underlay; set MIDONET_UNDERLAY')
@@ -272,13 +280,13 @@ export class Encryption {
   }
 
   #underlay(reader: Reader): string | undefined {
-    const host = reader.get('host', this.#parts.hostId)
+    const host = reader.get('host', this.#dependencies.hostId)
     const { underlay } = this.#settings
     return host && underlay && underlayAddress(host, underlay)
   }
 
   #applyDevice(key: KeyPair): void {
-    const { store, hostId } = this.#parts
+    const { store, hostId } = this.#dependencies
     const own = store.get('hostKey', hostId)
     const current = this.#device.address
     // A restored record may have an earlier address. The pass is about to replace it if the current one is free.
@@ -293,7 +301,7 @@ export class Encryption {
     const mtu = linkMtu && linkMtu - overheads[hasIpv6 ? 6 : 4]
     const keepsPeers = own === undefined && store.get('removedHost', hostId) === undefined
     if (this.#device.apply({ key, address, mtu, peers, keepsPeers }))
-      recordRepair(this.repairs, limits.repairs, `interface ${wireGuardInterface} restored`)
+      this.#scope.health.recordRepair(`interface ${wireGuardInterface} restored`)
   }
 }
 
@@ -318,8 +326,7 @@ function checkRoutes(links: MonitoredLinks, subnet: string): void {
 }
 
 function reasonOf(error: unknown): string {
-  const isPortTaken = error instanceof Error && 'code' in error && error.code === 'EADDRINUSE'
-  return isPortTaken
+  return hasCode(error, 'EADDRINUSE')
     ? `UDP port ${wireGuardPort} is in use; stop the program that uses it`
     : errorMessage(error)
 }

@@ -1,8 +1,8 @@
 /** The host's WireGuard key. The private key is stored only in the state directory and in the kernel. */
 import { createPrivateKey, createPublicKey, randomBytes } from 'node:crypto'
-import { chmodSync, existsSync, readFileSync } from 'node:fs'
+import { chmodSync, statSync } from 'node:fs'
 import { join } from 'node:path'
-import { writeSecretFile } from '../../text/file.ts'
+import { readIfExists, writeSecretFile } from '../../text/file.ts'
 import { EncryptionError } from './error.ts'
 
 /** An X25519 key pair in base64. */
@@ -24,13 +24,18 @@ export function generateKey(): KeyPair {
 /** Reads the host's key, or generates and stores one. @throws EncryptionError */
 export function loadKey(stateDir: string): KeyPair {
   const file = fileOf(stateDir)
-  if (!existsSync(file)) return saveKey(stateDir, generateKey())
-  const text = readFileSync(file, 'utf8').trim()
+  const text = readIfExists(file)?.trim()
+  if (text === undefined) return saveKey(stateDir, generateKey())
   if (!/^[A-Za-z0-9+/]{43}=$/.test(text))
     throw new EncryptionError(`${file} does not contain a key; delete it to generate a new one`)
   // A copy of the state directory may have lost the mode.
   chmodSync(file, 0o600)
   return pairOf(text)
+}
+
+/** Returns whether the host has ever encrypted. It stores its key before it changes the kernel, and keeps it. */
+export function hasStoredKey(stateDir: string): boolean {
+  return statSync(fileOf(stateDir), { throwIfNoEntry: false }) !== undefined
 }
 
 /** Replaces the stored key atomically, and returns the new one. */

@@ -9,14 +9,10 @@ interface Named {
   readonly name: string
 }
 
-/** Returns the handlers of the agent that has `hostId`. */
-export function hostCommands(
-  opened: Promise<{ readonly store: Store; readonly hostId: string }>,
-  isManaged: () => boolean = () => false,
-): HostCommands {
+/** Returns the handlers of the agent that has `hostId`. `isManaged` is true if MidoNet manages its etcd. */
+export function hostCommands(store: Store, hostId: string, isManaged: boolean): HostCommands {
   return {
     async remove(text, force) {
-      const { store, hostId } = await opened
       // A removal that has completed may be repeated.
       const host = findHost(store, 'host', text) ?? findHost(store, 'removedHost', text)
       if (host === undefined)
@@ -29,8 +25,7 @@ export function hostCommands(
       return removeHost(store, host.id, { force })
     },
     async admit(text) {
-      const { store } = await opened
-      if (isManaged())
+      if (isManaged)
         throw new ApiError(
           'CONFLICT',
           'a removed host needs a new certificate; run midonet cluster leave and midonet cluster join TOKEN on it',

@@ -19,6 +19,7 @@ import {
   writeShares,
 } from '../../driver/recovery/write-back.ts'
 import { errorMessage } from '../../text/error.ts'
+import { escapeControls } from '../../text/escape.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { StoreError } from '../../topology/error.ts'
 import {
@@ -39,6 +40,8 @@ const log = createDebug('midonet:host')
 
 /** All hosts write at the same time, so their transactions conflict often. */
 const patience = { waitMs: 30_000 } as const
+
+const failuresShown = 20
 
 interface Failure {
   readonly step: Step
@@ -120,6 +123,10 @@ export class HostWriteBack implements WriteBack {
     })
     const count = `${endpoints.length - this.#lost.length} of ${endpoints.length}`
     console.error(`midonet: the store was restored; it has ${count} endpoints of this host again`)
+    // A lost endpoint is a problem. The other objects have no other report.
+    const others = [...reasons].filter(([name]) => !name.startsWith('endpoint '))
+    for (const [name, reason] of others.slice(0, failuresShown))
+      console.error(`midonet: warning: cannot write ${name} back: ${escapeControls(reason)}`)
   }
 }
 

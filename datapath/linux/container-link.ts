@@ -3,6 +3,7 @@
  * was opened. The thread therefore enters the namespace, opens the socket, and returns before anything else
  * runs. Constants are from linux/rtnetlink.h and linux/if_link.h unless noted.
  */
+
 import { closeSync, fstatSync, openSync, type Stats, statSync, writeFileSync } from 'node:fs'
 import { networkOf, parseCidr, parseIp, parseIpv6 } from '../../packet/address.ts'
 import { networkOf6, parseCidr6 } from '../../packet/address6.ts'
@@ -15,9 +16,20 @@ import {
   type NamespaceFile,
   type VethRequest,
 } from '../link.ts'
-import { ip6Bytes, ip6Text } from './ip6-bytes.ts'
+import { ip6Bytes } from './ip6-bytes.ts'
 import {
-  decodeAttributes,
+  destinationOf,
+  dumpRoutes,
+  protocolStatic,
+  routeAttributes,
+  routeHeader,
+  routeMessages,
+  routeScopes,
+  routeTypes,
+  rta,
+  tableMain,
+} from './kernel-route.ts'
+import {
   findAttribute,
   flag,
   NetlinkError,
@@ -28,21 +40,14 @@ import {
 import { describeEnd, linkHeader, openLinks, routeProtocol } from './rtnetlink.ts'
 import { setNamespace } from './syscall.ts'
 
-const message = { newLink: 16, newRoute: 24, getRoute: 26 } as const
+const newLink = 16
 const ifla = { info: 18, namespaceFd: 28 } as const
 const infoKind = 1
 const infoData = 2
 const vethInfoPeer = 1 // linux/veth.h
 const ifUp = 1 // linux/if.h
-const rta = { dst: 1, outInterface: 4, gateway: 5, priority: 6, metrics: 8, table: 15 } as const
 const rtax = { mtu: 2, advmss: 8 } as const
-const tableMain = 254
-const protocolStatic = 4
-const scopeUniverse = 0
-const scopeLink = 253
-const routeUnicast = 1
 const onLink = 4 // RTNH_F_ONLINK, linux/rtnetlink.h
-const inet6 = 10
 const cloneNewNet = 0x4000_0000 // linux/sched.h
 
 /** Opens the namespace that a file refers to. @throws LinkError `ENOENT` or `EINVAL` */
@@ -117,7 +122,7 @@ class NamespaceLinks implements ContainerLinks {
     const host = new NetlinkSocket(routeProtocol)
     try {
       const flags = flag.create | flag.exclusive
-      guard(() => host.change(`create veth ${name}`, message.newLink, flags, payload.finish()))
+      guard(() => host.change(`create veth ${name}`, newLink, flags, payload.finish()))
     } finally {
       host.close()
     }
@@ -125,7 +130,7 @@ class NamespaceLinks implements ContainerLinks {
 
   setMac(name: string, mac: string): void {
     const request = describeEnd(new PayloadWriter().bytes(linkHeader(0)), name, mac).finish()
-    guard(() => this.#socket.change(`set the MAC address of ${name}`, message.newLink, 0, request))
+    guard(() => this.#socket.change(`set the MAC address of ${name}`, newLink, 0, request))
   }
 
   setUp(name: string): void {
@@ -150,7 +155,7 @@ class NamespaceLinks implements ContainerLinks {
     const flags = flag.create | flag.exclusive
     try {
       guard(() =>
-        this.#socket.change(`add route to ${route.dst}`, message.newRoute, flags, payload),
+        this.#socket.change(`add route to ${route.dst}`, routeMessages.newRoute, flags, payload),
       )
       return true
     } catch (error) {
@@ -162,14 +167,11 @@ class NamespaceLinks implements ContainerLinks {
   routes(name: string): readonly string[] {
     const { index } = this.#require(name)
     const ipv4 = this.#links.routes().filter((route) => route.interface === name)
-    const payload = new PayloadWriter().u8(inet6).bytes(new Uint8Array(11)).finish()
-    const replies = guard(() => this.#socket.dump('list routes', message.getRoute, payload))
-    const ipv6 = replies.flatMap(({ payload: bytes }) => {
-      const attributes = decodeAttributes(bytes.subarray(12))
-      if (payloadU32(findAttribute(attributes, rta.outInterface)) !== index) return []
-      const dst = findAttribute(attributes, rta.dst) ?? new Uint8Array(16)
-      return [`${ip6Text(dst)}/${bytes[1] ?? 0}`]
-    })
+    const isOut = (payload: Uint8Array) =>
+      payloadU32(findAttribute(routeAttributes(payload), rta.outInterface)) === index
+    const ipv6 = guard(() => dumpRoutes(this.#socket, 6))
+      .filter(isOut)
+      .map(destinationOf)
     return [...ipv4.map(({ dst }) => dst), ...ipv6]
   }
 
@@ -220,16 +222,16 @@ function encodeRoute(route: ContainerRoute, index: number, flags: number): Uint8
   const prefixLength = ipv6?.prefixLength ?? ipv4?.prefixLength
   if (prefixLength === undefined)
     throw new LinkError('EINVAL', `${route.dst} is not a valid network`)
-  const scope = route.scope ?? (gw === undefined && ipv6 === undefined ? scopeLink : scopeUniverse)
-  const payload = new PayloadWriter().u8(ipv6 === undefined ? 2 : inet6).u8(prefixLength)
-  payload
-    .u8(0)
-    .u8(0)
-    .u8(table < 256 ? table : 0)
-    .u8(protocolStatic)
-    .u8(scope)
-    .u8(routeUnicast)
-  payload.u32(flags)
+  const scope =
+    route.scope ??
+    (gw === undefined && ipv6 === undefined ? routeScopes.link : routeScopes.universe)
+  const routeClass = {
+    table: table < 256 ? table : 0,
+    protocol: protocolStatic,
+    scope,
+    type: routeTypes.unicast,
+  }
+  const payload = routeHeader(ipv6 === undefined ? 4 : 6, prefixLength, routeClass, flags)
   payload.attribute(
     rta.dst,
     ipv6 === undefined ? bytesOf(ipv4 === undefined ? 0 : networkOf(ipv4)) : bytes6Of(ipv6),

@@ -1,31 +1,34 @@
-/** rtnetlink requests for IPv4 and IPv6 routes of the main table. Constants are from linux/rtnetlink.h. */
+/** rtnetlink requests for IPv4 and IPv6 routes of the main table. */
 import { networkOf, parseCidr, parseIp, parseIpv6 } from '../../packet/address.ts'
 import { networkOf6, parseCidr6 } from '../../packet/address6.ts'
 import { writeU32 } from '../../packet/bytes.ts'
 import { type HostRoute, type KernelRoute, LinkError } from '../link.ts'
 import { ip6Bytes } from './ip6-bytes.ts'
-import { decodeKernelRoute, families } from './kernel-route.ts'
-import { type NetlinkSocket, PayloadWriter } from './netlink.ts'
-
-const getRoute = 26
-const rta = { dst: 1, outInterface: 4, gateway: 5, source: 7 }
-const tableMain = 254
-const protocolStatic = 4
-const scopes = { universe: 0, link: 253, nowhere: 255 } as const
-const routeUnicast = 1
+import {
+  decodeKernelRoute,
+  dumpRoutes,
+  type families,
+  protocolStatic,
+  routeHeader,
+  routeScopes,
+  routeTypes,
+  rta,
+  tableMain,
+} from './kernel-route.ts'
+import type { NetlinkSocket, PayloadWriter } from './netlink.ts'
 
 /** Builds the request that adds or replaces a route through an interface. @throws LinkError `EINVAL` */
 export function routeToSet(route: HostRoute, index: number | undefined): Uint8Array {
   // Link scope applies only to IPv4, because IPv6 routes have no scope.
   const isOnLink = route.gateway === undefined && !route.dst.includes(':')
-  const payload = head(route, protocolStatic, isOnLink ? scopes.link : scopes.universe)
+  const payload = head(route, protocolStatic, isOnLink ? routeScopes.link : routeScopes.universe)
   if (route.source !== undefined) payload.attribute(rta.source, bytesOf(route.source))
   return finish(payload, index)
 }
 
 /** Builds the request that removes a route of any protocol and type. @throws LinkError `EINVAL` */
 export function routeToRemove(route: HostRoute, index: number | undefined): Uint8Array {
-  return finish(head(route, 0, scopes.nowhere), index)
+  return finish(head(route, 0, routeScopes.nowhere), index)
 }
 
 /** Lists routes, one per next hop. `nameOf` returns the name of an interface index. @throws NetlinkError */
@@ -34,9 +37,8 @@ export function listRoutes(
   family: keyof typeof families,
   nameOf: (index: number) => string | undefined,
 ): readonly HostRoute[] {
-  const payload = new PayloadWriter().u8(families[family]).bytes(new Uint8Array(11)).finish()
-  return socket.dump('list routes', getRoute, payload).flatMap((reply) => {
-    const route = decodeKernelRoute(reply.payload, family)
+  return dumpRoutes(socket, family).flatMap((payload) => {
+    const route = decodeKernelRoute(payload, family)
     return route === undefined ? [] : hostRoutes(route, nameOf)
   })
 }
@@ -60,9 +62,9 @@ function head({ dst, gateway }: HostRoute, protocol: number, scope: number): Pay
   const ipv6 = parseCidr6(dst)
   const prefixLength = ipv4?.prefixLength ?? ipv6?.prefixLength
   if (prefixLength === undefined) throw new LinkError('EINVAL', `${dst} is not a valid network`)
-  const payload = new PayloadWriter().u8(families[ipv4 === undefined ? 6 : 4])
-  payload.u8(prefixLength).u8(0).u8(0).u8(tableMain).u8(protocol).u8(scope)
-  payload.u8(protocol === 0 ? 0 : routeUnicast).u32(0)
+  const type = protocol === 0 ? 0 : routeTypes.unicast
+  const routeClass = { table: tableMain, protocol, scope, type }
+  const payload = routeHeader(ipv4 === undefined ? 6 : 4, prefixLength, routeClass)
   const network =
     ipv4 === undefined ? ip6Bytes(ipv6 === undefined ? 0n : networkOf6(ipv6)) : undefined
   payload.attribute(rta.dst, network ?? ipBytes(ipv4 === undefined ? 0 : networkOf(ipv4)))

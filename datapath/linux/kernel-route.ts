@@ -1,26 +1,112 @@
-/** The decoder of rtnetlink route messages: struct rtmsg and its attributes (linux/rtnetlink.h). */
+/** The codec of rtnetlink route messages: struct rtmsg and its attributes (linux/rtnetlink.h). */
 import { formatIp } from '../../packet/address.ts'
 import { readU32 } from '../../packet/bytes.ts'
 import type { KernelRoute } from '../link.ts'
 import { ip6Text } from './ip6-bytes.ts'
-import { decodeAttributes, findAttribute, payloadU32 } from './netlink.ts'
+import {
+  decodeAttributes,
+  findAttribute,
+  type NetlinkSocket,
+  PayloadWriter,
+  payloadU32,
+} from './netlink.ts'
 
 /** AF_INET, AF_INET6 of linux/socket.h. */
 export const families = { 4: 2, 6: 10 } as const
-const tableMain = 254
-const routeUnicast = 1
-const rta = { dst: 1, outInterface: 4, gateway: 5, source: 7, multipath: 9, table: 15 }
+/** RTM_NEWROUTE, RTM_DELROUTE and RTM_GETROUTE. */
+export const routeMessages = { newRoute: 24, delRoute: 25, getRoute: 26 } as const
+/** RT_TABLE_MAIN. */
+export const tableMain = 254
+/** RTPROT_STATIC. */
+export const protocolStatic = 4
+/** RT_SCOPE_*. */
+export const routeScopes = { universe: 0, link: 253, nowhere: 255 } as const
+/** RTN_*. */
+export const routeTypes = { unicast: 1, local: 2, unreachable: 7, throw: 9 } as const
+/** RTA_*. */
+export const rta = {
+  dst: 1,
+  src: 2,
+  inInterface: 3,
+  outInterface: 4,
+  gateway: 5,
+  priority: 6,
+  source: 7,
+  metrics: 8,
+  multipath: 9,
+  table: 15,
+} as const
+const headerSize = 12
 // RTNH_F_DEAD, RTNH_F_LINKDOWN
 const hopDown = 0x01 | 0x10
+
+/** The fields of struct rtmsg that classify a route. An absent field is 0. */
+export interface RouteClass {
+  readonly srcLength?: number
+  readonly tos?: number
+  readonly table?: number
+  readonly protocol?: number
+  readonly scope?: number
+  readonly type?: number
+}
+
+/** Starts a message with struct rtmsg. The caller appends the attributes. */
+export function routeHeader(
+  family: keyof typeof families,
+  dstLength: number,
+  routeClass: RouteClass = {},
+  flags = 0,
+): PayloadWriter {
+  return new PayloadWriter()
+    .u8(families[family])
+    .u8(dstLength)
+    .bytes(encodeClass(routeClass))
+    .u32(flags)
+}
+
+/** Returns whether a route message has exactly these fields. */
+export function hasRouteClass(payload: Uint8Array, routeClass: RouteClass): boolean {
+  return encodeClass(routeClass).every((byte, at) => payload[2 + at] === byte)
+}
+
+function encodeClass(routeClass: RouteClass): Uint8Array {
+  const { srcLength = 0, tos = 0, table = 0, protocol = 0, scope = 0, type = 0 } = routeClass
+  return Uint8Array.of(srcLength, tos, table, protocol, scope, type)
+}
+
+/** Returns the RTN_* type of a route message. */
+export function routeTypeOf(payload: Uint8Array): number | undefined {
+  return payload[7]
+}
+
+/** Decodes the attributes of a route message. */
+export function routeAttributes(payload: Uint8Array): ReturnType<typeof decodeAttributes> {
+  return decodeAttributes(payload.subarray(headerSize))
+}
+
+/** Returns the destination of a route message as a CIDR. */
+export function destinationOf(payload: Uint8Array): string {
+  const any = new Uint8Array(payload[0] === families[6] ? 16 : 4)
+  return `${addressText(findAttribute(routeAttributes(payload), rta.dst) ?? any)}/${payload[1] ?? 0}`
+}
+
+/** Returns the messages for the routes of a family in all tables. @throws NetlinkError */
+export function dumpRoutes(
+  socket: NetlinkSocket,
+  family: keyof typeof families,
+): readonly Uint8Array[] {
+  const request = routeHeader(family, 0).finish()
+  return socket.dump('list routes', routeMessages.getRoute, request).map(({ payload }) => payload)
+}
 
 /** Decodes a unicast route of the main table. Returns undefined for other routes and truncated messages. */
 export function decodeKernelRoute(
   payload: Uint8Array,
   family: keyof typeof families = 4,
 ): KernelRoute | undefined {
-  if (payload.length < 12 || payload[7] !== routeUnicast) return undefined
+  if (payload.length < headerSize || routeTypeOf(payload) !== routeTypes.unicast) return undefined
   if (payload[0] !== families[family]) return undefined
-  const attributes = decodeAttributes(payload.subarray(12))
+  const attributes = routeAttributes(payload)
   const table = payloadU32(findAttribute(attributes, rta.table)) ?? payload[4]
   const prefixLength = payload[1] ?? 0
   const size = family === 4 ? 4 : 16

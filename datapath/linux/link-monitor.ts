@@ -5,7 +5,7 @@
  */
 import type { HostEvent, HostRoute, InterfaceAddress, Link, MonitoredLinks } from '../link.ts'
 import { hostRoutes } from './host-route.ts'
-import { decodeKernelRoute, families } from './kernel-route.ts'
+import { decodeKernelRoute, families, routeAttributes, rta } from './kernel-route.ts'
 import { decodeAttributes, findAttribute, type NetlinkMessage, payloadU32 } from './netlink.ts'
 import { NetlinkMonitor } from './netlink-monitor.ts'
 import { decodeAddress, decodeLink, message, RouteLinks, routeProtocol } from './rtnetlink.ts'
@@ -19,13 +19,12 @@ const groups = {
 } as const
 const newNetconf = 80 // RTM_NEWNETCONF
 const netconfIndex = 1 // NETCONFA_IFINDEX
-const routeLink = 4 // RTA_OIF
 const newIndex = 49 // IFLA_NEW_IFINDEX
 /** More undelivered events than this are replaced by one `lost`. */
 const eventsMax = 16_384
 
-/** The options of a monitor. */
-export interface MonitorOptions {
+/** The settings of a monitor. */
+export interface LinkMonitorSettings {
   /** Subscribes only to links. Addresses and routes are then read from the kernel each time. */
   readonly linksOnly?: boolean
   /** The owner calls `deliver`, because its thread never returns to the event loop. */
@@ -35,8 +34,8 @@ export interface MonitorOptions {
 }
 
 /** Opens and monitors the links of the thread's network namespace. @throws SystemCallError, LinkError */
-export function monitorLinks(options: MonitorOptions = {}): LinkMonitor {
-  return new LinkMonitor(options)
+export function monitorLinks(settings: LinkMonitorSettings = {}): LinkMonitor {
+  return new LinkMonitor(settings)
 }
 
 /** The table of links and its subscription. */
@@ -55,7 +54,7 @@ export class LinkMonitor extends RouteLinks implements MonitoredLinks {
   #delivery: NodeJS.Immediate | undefined
   #isStale = true
 
-  constructor({ linksOnly = false, isPolled = false, waitingSize }: MonitorOptions) {
+  constructor({ linksOnly = false, isPolled = false, waitingSize }: LinkMonitorSettings) {
     super()
     this.#linksOnly = linksOnly
     this.#isPolled = isPolled
@@ -138,7 +137,9 @@ export class LinkMonitor extends RouteLinks implements MonitoredLinks {
     try {
       this.#update()
     } catch {
-      // The table stays stale, so the next read tries again and reports the error.
+      // The listeners then read the table, which repeats the update and gives them the error if it lasts.
+      this.#isStale = true
+      this.#emit({ kind: 'lost' })
     }
     const events = this.#events
     // The update may have scheduled another delivery.
@@ -146,7 +147,18 @@ export class LinkMonitor extends RouteLinks implements MonitoredLinks {
     this.#delivery = undefined
     if (events.length === 0) return
     this.#events = []
-    for (const listener of this.#listeners) listener(events)
+    const errors: unknown[] = []
+    for (const listener of this.#listeners) {
+      try {
+        listener(events)
+      } catch (error) {
+        errors.push(error)
+      }
+    }
+    // The exception is passed on only after all other listeners have received the events.
+    if (errors.length > 1)
+      throw new AggregateError(errors, 'several listeners of the links have failed')
+    if (errors.length > 0) throw errors[0]
   }
 
   readAll(): void {
@@ -203,7 +215,7 @@ export class LinkMonitor extends RouteLinks implements MonitoredLinks {
       delete this.#routes[family]
       if (route === undefined) {
         if (family === 6) return
-        const index = payloadU32(findAttribute(decodeAttributes(payload.subarray(12)), routeLink))
+        const index = payloadU32(findAttribute(routeAttributes(payload), rta.outInterface))
         this.#emit({ kind: 'other-route', interface: this.#byIndex.get(index ?? 0)?.name })
         return
       }

@@ -53,6 +53,8 @@ export class NetlinkMonitor {
   #fd: number
   readonly #subscription: Subscription
   #stopWaking: (() => void) | undefined
+  /** Whether notifications were lost, and the subscriber has not yet handled that. */
+  #isLost = false
 
   /** @throws SystemCallError */
   constructor(subscription: Subscription) {
@@ -77,21 +79,32 @@ export class NetlinkMonitor {
     return this.#fd
   }
 
-  /** Passes on the pending notifications. It never blocks, and takes none of the kernel's locks on interfaces. */
+  /**
+   * Passes on the pending notifications. It never blocks, and takes none of the kernel's locks on interfaces.
+   * @throws what the subscriber throws. The next poll then reports a loss.
+   */
   poll(): void {
     const { bytes, address } = sharedArena()
-    let isLost = false
     for (let count = 0; count < limits.datagrams; count++) {
       const size = receiveInto(this.#fd, address, limits.receiveSize, 0)
       if (size === eInterrupted) continue
       // The kernel reports a loss before the notifications that preceded it. Those would undo a new dump.
-      if (size === eNoBuffers) isLost = true
+      if (size === eNoBuffers) this.#isLost = true
       else if (size < 0) break
-      else if (!isLost)
-        for (const message of decodeMessages(bytes.slice(0, size)))
-          this.#subscription.message(message)
+      else if (!this.#isLost) this.#deliver(bytes.slice(0, size))
     }
-    if (isLost) this.#subscription.lost()
+    if (!this.#isLost) return
+    this.#subscription.lost()
+    this.#isLost = false
+  }
+
+  #deliver(datagram: Uint8Array): void {
+    try {
+      for (const message of decodeMessages(datagram)) this.#subscription.message(message)
+    } catch (error) {
+      this.#isLost = true
+      throw error
+    }
   }
 
   /** Calls `wake`, which must poll, from the event loop whenever notifications are pending. */

@@ -1,5 +1,7 @@
 /** The path MTU according to the kernel's routes. */
+
 import { ip6Bytes } from './ip6-bytes.ts'
+import { families, routeAttributes, routeHeader, routeMessages, rta } from './kernel-route.ts'
 import {
   decodeAttributes,
   findAttribute,
@@ -10,9 +12,7 @@ import {
 } from './netlink.ts'
 
 // linux/rtnetlink.h, linux/if_link.h
-const message = { getLink: 18, getRoute: 26 } as const
-const inet6 = 10
-const rta = { dst: 1, outInterface: 4, metrics: 8 } as const
+const getLink = 18
 const rtaxMtu = 2
 const ifla = { mtu: 4, afSpec: 26 } as const
 // linux/if_link.h: IFLA_INET6_CONF; linux/ipv6.h: DEVCONF_MTU6
@@ -24,12 +24,11 @@ const confMtu = 2
  * link. Returns 0 if there is no route. The socket must use `routeProtocol`.
  */
 export function pathMtu6(socket: NetlinkSocket, address: bigint): number {
-  const header = new PayloadWriter().u8(inet6).u8(128).u8(0).u8(0).u32(0).u32(0)
-  const request = header.attribute(rta.dst, ip6Bytes(address)).finish()
+  const request = routeHeader(6, 128).attribute(rta.dst, ip6Bytes(address)).finish()
   try {
-    const [reply] = socket.query('find the route to a host', message.getRoute, request)
+    const [reply] = socket.query('find the route to a host', routeMessages.getRoute, request)
     if (reply === undefined) return 0
-    const route = decodeAttributes(reply.payload.subarray(12))
+    const route = routeAttributes(reply.payload)
     const metrics = findAttribute(route, rta.metrics)
     const metric = metrics && payloadU32(findAttribute(decodeAttributes(metrics), rtaxMtu))
     if (metric !== undefined) return metric
@@ -44,12 +43,12 @@ export function pathMtu6(socket: NetlinkSocket, address: bigint): number {
 function linkMtu(socket: NetlinkSocket, index: number): number {
   // struct ifinfomsg: the interface's index after four bytes.
   const request = new PayloadWriter().u32(0).u32(index).u32(0).u32(0).finish()
-  const [reply] = socket.query('read link', message.getLink, request)
+  const [reply] = socket.query('read link', getLink, request)
   if (reply === undefined) return 0
   const link = decodeAttributes(reply.payload.subarray(16))
   const nested = (attributes: typeof link, type: number) =>
     decodeAttributes(findAttribute(attributes, type) ?? new Uint8Array(0))
-  const settings = findAttribute(nested(nested(link, ifla.afSpec), inet6), inet6Conf)
+  const settings = findAttribute(nested(nested(link, ifla.afSpec), families[6]), inet6Conf)
   const device = payloadU32(findAttribute(link, ifla.mtu)) ?? 0
   const advertised = payloadU32(settings?.subarray(confMtu * 4)) ?? 0
   return advertised === 0 ? device : Math.min(device, advertised)

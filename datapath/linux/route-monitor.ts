@@ -1,9 +1,9 @@
 /** A monitor of the routes of a namespace. All routes are read again after lost notifications, and periodically. */
 
 import type { KernelRoute, RouteMonitor } from '../link.ts'
-import { decodeKernelRoute, families } from './kernel-route.ts'
+import { decodeKernelRoute, dumpRoutes, families } from './kernel-route.ts'
 import { inNamespace } from './namespace.ts'
-import { NetlinkSocket, PayloadWriter } from './netlink.ts'
+import { NetlinkSocket } from './netlink.ts'
 import { NetlinkMonitor } from './netlink-monitor.ts'
 import { message, routeProtocol } from './rtnetlink.ts'
 
@@ -33,7 +33,13 @@ class Monitor implements RouteMonitor {
       },
       lost: () => this.readAll(),
     })
-    this.readAll()
+    try {
+      this.readAll()
+    } catch (error) {
+      this.close()
+      throw error
+    }
+    this.#hasChanged = false
   }
 
   get routes(): ReadonlyMap<string, KernelRoute> {
@@ -41,19 +47,18 @@ class Monitor implements RouteMonitor {
   }
 
   poll(): boolean {
-    this.#hasChanged = false
+    // If the poll throws, the next one still reports the changes before the failure.
     this.#monitor.poll()
-    return this.#hasChanged
+    const hasChanged = this.#hasChanged
+    this.#hasChanged = false
+    return hasChanged
   }
 
   readAll(): void {
-    const replies = Object.values(families).flatMap((family) => {
-      const payload = new PayloadWriter().u8(family).bytes(new Uint8Array(11)).finish()
-      return this.#socket.dump('list routes', message.getRoute, payload)
-    })
+    const replies = [...dumpRoutes(this.#socket, 4), ...dumpRoutes(this.#socket, 6)]
     this.#routes.clear()
     this.#hasChanged = true
-    for (const { payload: reply } of replies) this.#take(true, reply)
+    for (const reply of replies) this.#take(true, reply)
   }
 
   close(): void {

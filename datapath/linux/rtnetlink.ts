@@ -2,6 +2,7 @@
  * The interfaces, addresses and routes of the thread's network namespace, through rtnetlink. Constants are
  * from linux/rtnetlink.h and linux/if_link.h unless noted.
  */
+
 import { writeFileSync } from 'node:fs'
 import { formatMac, parseCidr, parseMac } from '../../packet/address.ts'
 import { parseCidr6 } from '../../packet/address6.ts'
@@ -16,7 +17,7 @@ import {
 } from '../link.ts'
 import { listRoutes, routeToRemove, routeToSet } from './host-route.ts'
 import { ip6Bytes } from './ip6-bytes.ts'
-import { addressText } from './kernel-route.ts'
+import { addressText, routeMessages } from './kernel-route.ts'
 import {
   decodeAttributes,
   findAttribute,
@@ -42,9 +43,7 @@ export const message = {
   newAddress: 20,
   delAddress: 21,
   getAddress: 22,
-  newRoute: 24,
-  delRoute: 25,
-  getRoute: 26,
+  ...routeMessages,
 } as const
 const ifla = {
   address: 1,
@@ -180,7 +179,8 @@ export class RouteLinks implements Links {
   }
 
   setReserved(subnet: string, isReserved: boolean): void {
-    const [type, flags] = isReserved ? [message.newRoute, flag.create] : [message.delRoute, 0]
+    const type = isReserved ? message.newRoute : message.delRoute
+    const flags = isReserved ? flag.create : 0
     const name = `${isReserved ? 'reserve' : 'release'} subnet ${subnet}`
     this.#change(name, type, flags, reservationOf(subnet), ['EEXIST', 'ESRCH'])
   }

@@ -140,7 +140,8 @@ function listFilters(
       .map((one) => one.payload)
   } catch (error) {
     // Without clsact, or without the interface, there are no filters.
-    if (error instanceof NetlinkError) return []
+    const absent = ['ENOENT', 'ENODEV', 'EINVAL', 'ENOTSUP', 'EOPNOTSUPP']
+    if (error instanceof NetlinkError && absent.includes(error.code)) return []
     throw error
   }
 }

@@ -3,30 +3,31 @@
  * for the subnet cannot take the default route while that interface is missing.
  */
 import { bytesOf } from './host-route.ts'
-import { addressText, families } from './kernel-route.ts'
 import {
-  decodeAttributes,
-  findAttribute,
-  flag,
-  NetlinkError,
-  PayloadWriter,
-  payloadU32,
-  withSocket,
-} from './netlink.ts'
+  destinationOf,
+  dumpRoutes,
+  hasRouteClass,
+  protocolStatic,
+  routeAttributes,
+  routeHeader,
+  routeTypes,
+  rta,
+  tableMain,
+} from './kernel-route.ts'
+import { findAttribute, flag, NetlinkError, payloadU32, withSocket } from './netlink.ts'
 import { message, routeProtocol } from './rtnetlink.ts'
 
-const rta = { dst: 1, priority: 6 } as const
 /** The metric also distinguishes the route from those of other software. */
 const metric = 51_872
-/** Bytes 2 to 7 of struct rtmsg: no source, no TOS, RT_TABLE_MAIN, RTPROT_STATIC, no scope and RTN_UNREACHABLE. */
-const signature = Uint8Array.of(0, 0, 254, 4, 0, 7)
+const unreachable = { table: tableMain, protocol: protocolStatic, type: routeTypes.unreachable }
 
 /** Adds or removes the route of an IPv4 subnet. Returns whether that changed anything. @throws NetlinkError */
 export function setUnreachable(subnet: string, isWanted: boolean): boolean {
   const [address = '', length] = subnet.split('/')
-  const payload = new PayloadWriter().u8(families[4]).u8(Number(length)).bytes(signature).u32(0)
+  const payload = routeHeader(4, Number(length), unreachable)
   payload.attribute(rta.dst, bytesOf(address)).attributeU32(rta.priority, metric)
-  const [type, flags] = isWanted ? [message.newRoute, flag.create] : [message.delRoute, 0]
+  const type = isWanted ? message.newRoute : message.delRoute
+  const flags = isWanted ? flag.create : 0
   try {
     withSocket(routeProtocol, (socket) =>
       socket.change(`change the route to ${subnet}`, type, flags, payload.finish()),
@@ -40,14 +41,10 @@ export function setUnreachable(subnet: string, isWanted: boolean): boolean {
 
 /** Lists the subnets that have such a route. @throws NetlinkError */
 export function listUnreachable(): readonly string[] {
-  const request = new PayloadWriter().u8(families[4]).bytes(new Uint8Array(11)).finish()
-  const routes = withSocket(routeProtocol, (socket) =>
-    socket.dump('list routes', message.getRoute, request),
-  )
-  return routes.flatMap(({ payload }) => {
-    if (!signature.every((byte, at) => payload[2 + at] === byte)) return []
-    const attributes = decodeAttributes(payload.subarray(12))
-    if (payloadU32(findAttribute(attributes, rta.priority)) !== metric) return []
-    return `${addressText(findAttribute(attributes, rta.dst)) ?? '0.0.0.0'}/${payload[1]}`
-  })
+  return withSocket(routeProtocol, (socket) => dumpRoutes(socket, 4))
+    .filter((payload) => hasRouteClass(payload, unreachable))
+    .filter(
+      (payload) => payloadU32(findAttribute(routeAttributes(payload), rta.priority)) === metric,
+    )
+    .map(destinationOf)
 }

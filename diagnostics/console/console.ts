@@ -1,23 +1,26 @@
 /** The backend of the web console. */
 
 import { createHash } from 'node:crypto'
+import type { Core } from '../../agent/core.ts'
 import { version } from '../../agent/version.ts'
-import type { ApiSettings } from '../../api/api.ts'
 import type { ConsoleView, Preview, TopologyView } from '../../api/console-view.ts'
 import type { InspectRequest } from '../../api/inspect.ts'
 import type { Inspected, RecentConnections } from '../../api/inspect-view.ts'
 import type { Operation } from '../../api/operation.ts'
-import type { Names } from '../../text/names.ts'
-import { formatProblem } from '../../text/problem/index.ts'
+import { isWorkerDown } from '../../policy/traffic-reader.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { errorMessage } from '../../text/error.ts'
+import { describeProblems } from '../../text/problem/index.ts'
 import { isOfPolicy } from '../../topology/policy/ids.ts'
 import { isEphemeral } from '../../topology/schema/host.ts'
 import type { HostReport } from '../../topology/schema/report.ts'
+import type { FlowsFeature } from '../flows/feature.ts'
 import { reportedFlow } from '../inspect/connections.ts'
-import { describeObject, type Sources } from '../inspect/details.ts'
-import { currentNames, Inspector, type StartedParts } from '../inspect/inspector.ts'
-import { type Inventory, listInventory, routerRef } from '../inspect/inventory.ts'
+import { type DetailsDependencies, describeObject } from '../inspect/details.ts'
+import { Inspector, type InspectorDependencies } from '../inspect/inspector.ts'
+import { type ClusterInventory, listInventory, routerRef } from '../inspect/inventory.ts'
 import { lookUp, unknownName } from '../inspect/lookup.ts'
-import { problemsOf } from '../status/collect.ts'
+import type { StatusSections } from '../status/status.ts'
 import { Reports } from './reports.ts'
 import { previewedConnections, trafficOf } from './traffic.ts'
 
@@ -37,37 +40,54 @@ interface Stamped<T> {
 /** The cached view. The traffic is combined again only after a report has changed. */
 interface Shown {
   readonly atMs: number
-  readonly names: Names
-  readonly inventory: Inventory
+  readonly inventory: ClusterInventory
   readonly topology: Stamped<TopologyView>
   traffic?: {
     readonly reports: readonly HostReport[]
-    readonly all: Sources['traffic']
+    readonly all: DetailsDependencies['traffic']
     readonly latest: Stamped<RecentConnections>
   }
+}
+
+/** The dependencies of the console. */
+export interface ConsoleDependencies extends InspectorDependencies, Pick<Core, 'settings'> {
+  readonly forwarding: Pick<Core['forwarding'], 'status'>
+  readonly listFlows: FlowsFeature['list']
+  readonly sections: () => StatusSections
 }
 
 /** Serves the console's view and previews. */
 export class Console {
   /** The backend of the commands, which shares the console's host reports. */
   readonly inspector: Inspector
-  readonly #parts: StartedParts
+  readonly #scope: Scope
+  readonly #dependencies: ConsoleDependencies
   readonly #reports: Reports
-  readonly #stopWatching: () => void
   #shown: Shown | undefined
 
-  constructor(parts: StartedParts, flows: ApiSettings['flows']) {
-    this.#parts = parts
-    this.#reports = new Reports(parts.store, parts.hostId, () => collectReport(parts, flows))
-    this.inspector = new Inspector(parts, this.#reports)
-    this.#stopWatching = parts.store.watch(({ changes }) => {
-      if (changes.some(({ kind }) => !isEphemeral(kind))) this.#shown = undefined
+  constructor(scope: Scope, dependencies: ConsoleDependencies) {
+    const { store, hostId } = dependencies
+    this.#scope = scope
+    this.#dependencies = dependencies
+    this.#reports = new Reports(scope, store, hostId, () => collectReport(scope, dependencies))
+    this.inspector = new Inspector(dependencies, this.#reports)
+    const invalidate = () => {
+      this.#shown = undefined
+    }
+    scope.watch({
+      name: 'console-view',
+      source: store,
+      handle: ({ changes }) => {
+        if (changes.some(({ kind }) => !isEphemeral(kind))) invalidate()
+      },
+      resync: invalidate,
     })
   }
 
   /** Returns the data of all pages, without the parts whose stamps are in the list `known`. */
   async view(known: string): Promise<ConsoleView> {
-    const { store, vteps, encryption } = this.#parts
+    const { store, sections } = this.#dependencies
+    const { vteps = [], encryption } = sections()
     const reports = await this.#reports.collect()
     const { topology, traffic } = this.#current(reports)
     const hosts = store.list('host').map(({ id, name }) => {
@@ -88,43 +108,38 @@ export class Console {
       ...(!stamps.includes(traffic.latest.stamp) && { traffic: traffic.latest.value }),
       now: new Date().toISOString(),
       hosts: hosts.sort((a, b) => a.name.localeCompare(b.name)),
-      switches: vteps?.status() ?? [],
-      encryption: encryption?.status(),
+      switches: vteps,
+      encryption,
     }
   }
 
   /** Describes a container as `midonet inspect` does, but from the cached view. @throws ApiError */
   async container(request: InspectRequest): Promise<Inspected> {
-    const { names, inventory, traffic } = this.#current(await this.#reports.collect())
+    const { store: reader, names } = this.#dependencies
+    const { inventory, traffic } = this.#current(await this.#reports.collect())
     const wanted = { ...request, type: 'container' } as const
     const { found } = lookUp(inventory, wanted) ?? {}
     if (found === undefined) throw unknownName(inventory, wanted)
-    const sources = { reader: this.#parts.store, names, inventory, traffic: traffic.all }
+    const sources = { reader, names, inventory, traffic: traffic.all }
     return describeObject(sources, found, [])
   }
 
   /** Lists the connections whose verdict a transaction would change. It throws the transaction's errors. */
   async preview(operations: readonly Operation[]): Promise<Preview> {
-    const { store } = this.#parts
+    const { store, names } = this.#dependencies
     // The main thread loads the simulator only for previews.
     const { previewChange } = await import('./preview.js')
     const reports = await this.#reports.collect()
-    const { names, inventory, traffic } = this.#current(reports)
+    const { inventory, traffic } = this.#current(reports)
     const { talks, isPartial } = previewedConnections(inventory, traffic.all, reports)
     const preview = await previewChange(store, names, talks, operations)
     return { ...preview, isPartial: preview.isPartial || isPartial }
   }
 
-  close(): void {
-    this.#stopWatching()
-    this.#reports.close()
-  }
-
   #current(byHost: ReadonlyMap<string, HostReport>): Required<Shown> {
-    const { store, hostId } = this.#parts
-    const atMs = performance.now()
+    const { store, hostId, names } = this.#dependencies
+    const atMs = this.#scope.clock.now()
     if (this.#shown === undefined || atMs - this.#shown.atMs >= limits.cacheMs) {
-      const names = currentNames(this.#parts)
       const inventory = listInventory(store, names, hostId)
       const topology = stamped({
         ...inventory,
@@ -134,7 +149,7 @@ export class Console {
           .filter(({ id }) => !isOfPolicy(id))
           .map(({ id, name = id }) => ({ id, name })),
       })
-      this.#shown = { atMs, names, inventory, topology }
+      this.#shown = { atMs, inventory, topology }
     }
     const shown = this.#shown
     const reports = [...byHost.values()]
@@ -154,7 +169,10 @@ function stamped<T>(value: T): Stamped<T> {
 }
 
 /** Limits allowed and denied connections separately, so that busy clients cannot hide the denials. */
-function latestOf({ connections: all, incompleteHosts }: Sources['traffic']): RecentConnections {
+function latestOf({
+  connections: all,
+  incompleteHosts,
+}: DetailsDependencies['traffic']): RecentConnections {
   const counts = { allowed: 0, denied: 0 }
   const connections = all.filter(
     ({ verdict }) => ++counts[verdict === 'passed' ? 'allowed' : 'denied'] <= limits.connections,
@@ -162,25 +180,27 @@ function latestOf({ connections: all, incompleteHosts }: Sources['traffic']): Re
   return { connections, moreConnections: all.length - connections.length, incompleteHosts }
 }
 
-async function collectReport(
-  parts: StartedParts,
-  listFlows: ApiSettings['flows'],
-): Promise<HostReport> {
-  const { store, hostId: id, forwarding, speakers, settings, driver } = parts
-  // A stopped worker is reported as a problem below.
-  const [status, listed] = await Promise.all([
-    forwarding?.status(),
-    listFlows?.({}).catch(() => undefined),
+async function collectReport(scope: Scope, dependencies: ConsoleDependencies): Promise<HostReport> {
+  const { store, hostId: id, forwarding, settings, listFlows, sections } = dependencies
+  const [status, problems, listed] = await Promise.all([
+    forwarding.status(),
+    scope.health.problems(),
+    // Without the flows, the report says that its traffic is incomplete.
+    listFlows({}).catch((error) => {
+      if (!isWorkerDown(error))
+        scope.warn(`cannot list the flows for the console: ${errorMessage(error)}`)
+      return undefined
+    }),
   ])
   const flows = listed?.flows ?? []
-  const { paths = [] } = status?.forwarder ?? {}
+  const { paths = [] } = status.forwarder ?? {}
   return {
     id,
     host: id,
     version,
-    datapath: status?.datapath?.kind ?? 'none',
+    datapath: status.datapath?.kind ?? 'none',
     store: `${settings.store.split(':')[0]}${store.problem === undefined ? '' : ' (degraded)'}`,
-    problems: [...new Set(problemsOf(parts, status, driver?.reconciler.known).map(formatProblem))],
+    problems: describeProblems(problems).map(({ message }) => message),
     tunnels: paths
       .map(({ host, isSilent, mtu }) => ({
         to: store.get('host', host)?.name ?? host,
@@ -188,7 +208,7 @@ async function collectReport(
         mtu,
       }))
       .sort((a, b) => Number(a.isUp) - Number(b.isUp) || b.mtu - a.mtu),
-    sessions: (speakers?.sessions() ?? []).map(({ router, peer, state, received, advertised }) => ({
+    sessions: (sections().sessions ?? []).map(({ router, peer, state, received, advertised }) => ({
       router,
       peer,
       state,

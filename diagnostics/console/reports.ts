@@ -3,9 +3,11 @@
  * and every other agent responds with a report. Nothing is written while no console is open, and no host
  * needs a listening port or a certificate.
  */
-import { setTimeout as sleep } from 'node:timers/promises'
 import { isDeepStrictEqual } from 'node:util'
-import createDebug from 'debug'
+import { idle, type Loop } from '../../runtime/loop.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { onStore } from '../../runtime/trigger.ts'
+import { until } from '../../runtime/wait.ts'
 import {
   baseFormat,
   isReadByAll,
@@ -13,10 +15,8 @@ import {
   reportedTrafficFormat,
 } from '../../topology/host-format.ts'
 import { type HostReport, reportLimits } from '../../topology/schema/report.ts'
-import type { Store } from '../../topology/store/store.ts'
+import type { Change, Store } from '../../topology/store/store.ts'
 import { isPreviewed, summaryOf } from './traffic.ts'
-
-const log = createDebug('midonet:console')
 
 const limits = {
   checkMs: 500,
@@ -38,22 +38,29 @@ export class Reports {
   #own: { readonly atMs: number; readonly report: Promise<HostReport> } | undefined
   #requestedMs = Number.NEGATIVE_INFINITY
   #nextWriteMs = 0
-  #timer: NodeJS.Timeout | undefined
+  readonly #scope: Scope
+  readonly #loop: Loop
 
-  constructor(store: Store, host: string, collect: () => Promise<HostReport>) {
+  constructor(scope: Scope, store: Store, host: string, collect: () => Promise<HostReport>) {
+    this.#scope = scope
     this.#store = store
     this.#host = host
     this.#collect = collect
-    this.#timer = setTimeout(() => {
-      this.#exchange()
-        .catch((error) => log('cannot exchange reports: %s', error))
-        .finally(() => this.#timer?.refresh())
-    }, limits.checkMs).unref()
+    const isRelevant = ({ kind }: Change) => kind === 'reportRequest' || kind === 'hostAlive'
+    this.#loop = scope.loop({
+      name: 'console-reports',
+      triggers: [onStore(store, isRelevant)],
+      retry: { firstMs: limits.checkMs, mostMs: limits.checkMs },
+      pass: async () => {
+        await this.#exchange()
+        return store.list('reportRequest').length > 0 ? limits.checkMs : idle
+      },
+    })
   }
 
   /** Returns the available reports by host id, and renews the request. The local report is not truncated. */
   async collect(): Promise<ReadonlyMap<string, HostReport>> {
-    this.#requestedMs = performance.now()
+    this.#request()
     const all = [...this.#store.list('hostReport'), await this.#ownReport()]
     return new Map(all.map((report) => [report.id, report]))
   }
@@ -62,21 +69,21 @@ export class Reports {
   async collectAll(): Promise<ReadonlyMap<string, HostReport>> {
     const store = this.#store
     const isMissing = (id: string) => id !== this.#host && store.get('hostReport', id) === undefined
-    this.#requestedMs = performance.now()
-    const endMs = this.#requestedMs + limits.waitMs
-    while (readersOf(store, baseFormat).some(isMissing) && performance.now() < endMs)
-      await sleep(limits.checkMs / 10)
+    this.#request()
+    const { clock, signal } = this.#scope
+    const isComplete = () => !readersOf(store, baseFormat).some(isMissing)
+    await until(store, isComplete, { withinMs: limits.waitMs, clock, signal })
     this.#own = undefined
     return this.collect()
   }
 
-  close(): void {
-    clearTimeout(this.#timer)
-    this.#timer = undefined
+  #request(): void {
+    this.#requestedMs = this.#scope.clock.now()
+    if (this.#store.get('reportRequest', this.#host) === undefined) this.#loop.within(0)
   }
 
   #ownReport(): Promise<HostReport> {
-    const atMs = performance.now()
+    const atMs = this.#scope.clock.now()
     if (this.#own === undefined || atMs - this.#own.atMs >= limits.freshMs)
       this.#own = { atMs, report: this.#collect() }
     return this.#own.report
@@ -85,7 +92,7 @@ export class Reports {
   async #exchange(): Promise<void> {
     const store = this.#store
     const id = this.#host
-    const nowMs = performance.now()
+    const nowMs = this.#scope.clock.now()
     const hosts = store.list('hostAlive').length
     const isRequesting = hosts > 1 && nowMs - this.#requestedMs < limits.requestMs
     if (isRequesting !== (store.get('reportRequest', id) !== undefined))

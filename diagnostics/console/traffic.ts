@@ -1,9 +1,10 @@
 /** The traffic in the reports of all hosts. */
 import type { Flow, RecentConnections } from '../../api/inspect-view.ts'
+import { hostNamer } from '../../topology/host-name.ts'
 import type { ConnectionSummary, HostReport } from '../../topology/schema/report.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { combineFlows, publishedVips } from '../inspect/connections.ts'
-import { hostNamer, type Inventory, ownerFinder } from '../inspect/inventory.ts'
+import { type ClusterInventory, ownerFinder } from '../inspect/inventory.ts'
 
 /** A preview checks the connections that had a packet within this time. */
 const previewedMs = 24 * 3_600_000
@@ -11,7 +12,7 @@ const previewedMs = 24 * 3_600_000
 /** Combines the reported flows, and names the running hosts whose flows are missing or truncated. */
 export function trafficOf(
   reader: Reader,
-  inventory: Inventory,
+  inventory: ClusterInventory,
   reports: ReadonlyMap<string, HostReport>,
 ): Omit<RecentConnections, 'moreConnections'> {
   const nameOf = hostNamer(reader)
@@ -42,7 +43,7 @@ export function summaryOf({ src, dst, protocol, port }: ConnectionSummary): Conn
 
 /** Returns the connections for a preview, and whether some are unknown or cannot be simulated. */
 export function previewedConnections(
-  { containers, balancers }: Inventory,
+  { containers, balancers }: ClusterInventory,
   { connections, incompleteHosts }: ReturnType<typeof trafficOf>,
   reports: ReadonlyMap<string, HostReport>,
 ): { readonly talks: readonly ConnectionSummary[]; readonly isPartial: boolean } {

@@ -111,7 +111,8 @@ function describe(scene: Scene, change: Change): readonly Occurrence[] {
   if (change.kind === 'hostAlive') return [head]
   if (change.kind === 'groupedAddress') {
     const { group: id, address = '', isMember } = change.value ?? {}
-    const [from, to] = isMember ? ['…', `… ${address}`] : [`… ${address}`, '…']
+    const from = isMember ? '…' : `… ${address}`
+    const to = isMember ? `… ${address}` : '…'
     return [{ ...head, id, changes: [{ field: 'addresses', from, to }] }]
   }
   const before = entryOf(change, change.before)

@@ -2,8 +2,10 @@
  * The bounded history of events. It is in memory and in a file of JSON lines, which is rotated to FILE.1 when it
  * is full. The file is not synchronized, so a crash of the host may lose the last events.
  */
-import { appendFileSync, readFileSync, renameSync } from 'node:fs'
-import { errorMessage } from '../../text/error.ts'
+import { appendFileSync, renameSync } from 'node:fs'
+import { StateFile } from '../../policy/state-file.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { fromJsonLines, readIfExists, toJsonLines } from '../../text/file.ts'
 import type { Names } from '../../text/names.ts'
 import { type EventFilter, type EventsResponse, type HistoryEvent, mentions } from './event.ts'
 
@@ -12,21 +14,26 @@ export const limits = { events: 5_000 } as const
 
 /** The most recent events of this host. */
 export class EventHistory {
-  readonly #file: string
-  readonly #events: HistoryEvent[]
+  readonly #path: string
+  readonly #file: StateFile
+  #events: HistoryEvent[] = []
+  /** The number of the newest events that the file lacks. */
+  #unsaved = 0
   /** The number of lines in the current file. */
-  #lines: number
+  #lines = 0
   /** Whether the file may end in an incomplete line. */
-  #isTorn: boolean
-  #problem = ''
+  #isTorn = false
 
-  /** Loads the events of earlier agents. Damaged lines are skipped. */
-  constructor(file: string) {
-    this.#file = file
-    const lines = linesOf(file)
-    this.#events = [...linesOf(`${file}.1`), ...lines].flatMap(parseEvent).slice(-limits.events)
-    this.#lines = lines.length - 1
-    this.#isTorn = lines.at(-1) !== ''
+  /** Loads the events of earlier agents. Damaged lines, which a crash leaves, are skipped. */
+  constructor(scope: Scope, path: string) {
+    this.#path = path
+    this.#file = new StateFile(scope, {
+      name: 'events-file',
+      what: 'the event history',
+      file: path,
+      load: () => this.#load(),
+      save: () => this.#write(),
+    })
   }
 
   /** The sequence number of the newest event. */
@@ -34,20 +41,14 @@ export class EventHistory {
     return this.#events.at(-1)?.sequence ?? 0
   }
 
-  /** Appends events. If the file cannot be written, they are only kept in memory. */
+  /** Appends events. If the file cannot be written, they are kept in memory until it can. */
   add(events: readonly Omit<HistoryEvent, 'sequence'>[]): void {
     if (events.length === 0) return
     const numbered = events.map((event, at) => ({ sequence: this.last + at + 1, ...event }))
     this.#events.push(...numbered)
     this.#events.splice(0, this.#events.length - limits.events)
-    try {
-      this.#write(numbered)
-      this.#problem = ''
-    } catch (error) {
-      const problem = errorMessage(error)
-      if (problem !== this.#problem) console.error(`midonet: cannot store events: ${problem}`)
-      this.#problem = problem
-    }
+    this.#unsaved = Math.min(this.#unsaved + events.length, limits.events)
+    this.#file.saveNow()
   }
 
   /** `names` completes the events that were recorded before the name of their object was known. */
@@ -68,15 +69,31 @@ export class EventHistory {
     return { events, last: this.last, isCut }
   }
 
-  #write(events: readonly HistoryEvent[]): void {
-    const text = events.map((event) => `${JSON.stringify(event)}\n`).join('')
+  #load(): void {
+    const older = fromJsonLines(readIfExists(`${this.#path}.1`) ?? '', isEvent)
+    const text = readIfExists(this.#path) ?? ''
+    const { values, damaged } = fromJsonLines(text, isEvent)
+    // A write that fails halfway is repeated, so an event may have two lines.
+    const earlier = [
+      ...new Map([...older.values, ...values].map((one) => [one.sequence, one])).values(),
+    ]
+    const last = earlier.at(-1)?.sequence ?? 0
+    const newer = this.#events.map((event) => ({ ...event, sequence: last + event.sequence }))
+    this.#events = [...earlier, ...newer].slice(-limits.events)
+    this.#lines = values.length + damaged
+    this.#isTorn = text !== '' && !text.endsWith('\n')
+  }
+
+  #write(): void {
+    const text = toJsonLines(this.#events.slice(this.#events.length - this.#unsaved))
     const start = this.#isTorn ? '\n' : ''
     this.#isTorn = true
-    appendFileSync(this.#file, `${start}${text}`, { mode: 0o600 })
+    appendFileSync(this.#path, `${start}${text}`, { mode: 0o600 })
     this.#isTorn = false
-    this.#lines += events.length
+    this.#lines += this.#unsaved
+    this.#unsaved = 0
     if (this.#lines < limits.events) return
-    renameSync(this.#file, `${this.#file}.1`)
+    renameSync(this.#path, `${this.#path}.1`)
     this.#lines = 0
   }
 }
@@ -94,22 +111,8 @@ function withLateNames(events: readonly HistoryEvent[], current: Names): readonl
   })
 }
 
-function linesOf(file: string): readonly string[] {
-  try {
-    return readFileSync(file, 'utf8').split('\n')
-  } catch {
-    // The history starts empty. A lasting problem is reported by the first write.
-    return ['']
-  }
-}
-
-function parseEvent(line: string): HistoryEvent | [] {
-  try {
-    const event: HistoryEvent = JSON.parse(line)
-    const { sequence, time, type, action, name } = event
-    const isValid = [time, type, action, name].every((field) => typeof field === 'string')
-    return isValid && Number.isSafeInteger(sequence) ? event : []
-  } catch {
-    return []
-  }
+function isEvent(value: unknown): value is HistoryEvent {
+  const { sequence, time, type, action, name }: Readonly<Record<string, unknown>> = Object(value)
+  const hasTexts = [time, type, action, name].every((field) => typeof field === 'string')
+  return hasTexts && Number.isSafeInteger(sequence)
 }

@@ -6,16 +6,16 @@ import type { ConnectionRoute } from '../../forwarder/observe/traffic.ts'
 import { protoIcmpv6, protoTcp } from '../../packet/extract.ts'
 import { allowingEntries, entriesText, findUnopened } from '../../policy/decision.ts'
 import type { DeniedLookup } from '../../policy/denied-lookups.ts'
-import type { Recent } from '../../policy/recent.ts'
+import type { RecentContainers } from '../../policy/recent.ts'
 import { displayName, type Names } from '../../text/names.ts'
+import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import type { Vip } from '../../topology/model.ts'
 import { siblingsOf } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import { addressesOfEndpoint } from '../trace/endpoint.ts'
 import { continueTrip, follow, hasKnownRoute } from '../trace/follow.ts'
-import type { AtPort, Failure, Path } from '../trace/path.ts'
+import type { AtPort, Path, PathFailure } from '../trace/path.ts'
 import { failureText, findReplyDenial, findRequestDenial } from '../trace/verdict.ts'
-import type { TraceWorld } from '../trace/world.ts'
+import type { TraceDependencies } from '../trace/world.ts'
 import { findDenyReason, protocolName } from './deny-reason.ts'
 import type { FlowLine } from './history.ts'
 import type { PeerNames } from './peer-name.ts'
@@ -28,7 +28,7 @@ export interface Naming {
   readonly reader: Reader
   readonly names: Names
   readonly peers: PeerNames
-  readonly recent?: Recent | undefined
+  readonly recent?: RecentContainers | undefined
 }
 
 /** Describes packets that this host's datapath has denied. */
@@ -88,7 +88,7 @@ export function dnsNamesOf(
  */
 export async function describeConnection(
   naming: Naming,
-  world: TraceWorld,
+  world: TraceDependencies,
   route: ConnectionRoute,
 ): Promise<{ readonly line: Description; readonly laterLegs: readonly AtPort[] }> {
   const { reader, names, peers } = naming
@@ -143,7 +143,7 @@ function findVip(reader: Reader, { there, received }: RoundTrip, dst: string): V
 
 /** Follows a connection beyond what the simulator knows. The result is empty if there is nothing to add. */
 async function followFurther(
-  world: TraceWorld,
+  world: TraceDependencies,
   { from, sent, trip }: ConnectionRoute,
 ): Promise<readonly Path[]> {
   const { reader } = world
@@ -166,14 +166,17 @@ async function followFurther(
 }
 
 /** A connection to a pool counts as denied only if every member denies it. */
-function commonFailure(paths: readonly Path[], protocol: number): Failure | undefined {
+function commonFailure(paths: readonly Path[], protocol: number): PathFailure | undefined {
   const failures = paths.map(({ failure }) =>
     failure?.code === 'reply-denied' && protocol !== protoTcp ? undefined : failure,
   )
   return failures.includes(undefined) ? undefined : failures[0]
 }
 
-function findFailure(reader: Reader, { from, sent, trip }: ConnectionRoute): Failure | undefined {
+function findFailure(
+  reader: Reader,
+  { from, sent, trip }: ConnectionRoute,
+): PathFailure | undefined {
   const cause = findRequestDenial(reader, trip)
   if (cause !== undefined) return { code: 'request-denied', cause }
   if (trip.path?.isSilent === true) return { code: 'tunnel-down', host: trip.path.host }
@@ -187,7 +190,7 @@ function findFailure(reader: Reader, { from, sent, trip }: ConnectionRoute): Fai
   return reply && { code: 'reply-denied', cause: reply }
 }
 
-function causeOf(failure: Failure, names: Names): Pick<FlowLine, 'cause' | 'causeCode'> {
+function causeOf(failure: PathFailure, names: Names): Pick<FlowLine, 'cause' | 'causeCode'> {
   const cause = failureText(failure, names)
   if (failure.code === 'tunnel-down') return { cause, causeCode: failure.code }
   return {

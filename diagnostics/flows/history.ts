@@ -1,10 +1,8 @@
 /** A bounded history of connections with resolved names, which is persisted across restarts. */
-
-import { readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
-import createDebug from 'debug'
-import { errorMessage } from '../../text/error.ts'
-
-const log = createDebug('midonet:flows')
+import { LRUCache } from 'lru-cache'
+import { StateFile } from '../../policy/state-file.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { fromJsonLines, readIfExists, toJsonLines, writeAtomic } from '../../text/file.ts'
 
 /** The limits of a history. */
 export const limits = {
@@ -47,29 +45,55 @@ export interface FlowLine {
 const texts = ['from', 'to', 'src', 'dst', 'protocol', 'verdict', 'cause', 'first', 'last'] as const
 const numbers = ['port', 'packets'] as const
 
+/** The file of a history. */
+export interface FlowHistorySettings {
+  /** The name of the loop that writes the file. */
+  readonly name: string
+  readonly file: string
+  /** The maximum delay before a change is written. */
+  readonly writeMs: number
+}
+
 /** The most recent connections of one kind. */
 export class FlowHistory {
-  readonly #file: string
+  readonly #file: StateFile
   readonly #writeMs: number
-  /** The most recently updated connection comes last. */
-  readonly #flows = new Map<string, FlowLine>()
-  #timer: NodeJS.Timeout | undefined
-  #problem = ''
+  readonly #flows = new LRUCache<string, FlowLine>({ max: limits.kept })
 
-  /** `writeMs` is the maximum delay before a change is written to the file. */
-  constructor(file: string, writeMs: number) {
-    this.#file = file
+  constructor(scope: Scope, { name, file, writeMs }: FlowHistorySettings) {
     this.#writeMs = writeMs
-    for (const flow of readFlows(file)) this.#flows.set(nameOf(flow), flow)
+    this.#file = new StateFile(scope, {
+      name,
+      what: 'the traffic history',
+      file,
+      load: () => {
+        const { values, damaged } = fromJsonLines(readIfExists(file) ?? '', isFlow)
+        if (damaged > 0) scope.warn(`skipped ${damaged} malformed lines of ${file}`)
+        const newer = this.#oldestFirst()
+        this.#flows.clear()
+        for (const flow of [...values, ...newer]) this.#merge(flow)
+      },
+      save: () => writeAtomic(file, toJsonLines(this.#oldestFirst()), { mode: 0o600 }),
+    })
   }
 
+  /** Returns the connections, the most recently updated first. */
   list(): readonly FlowLine[] {
     const oldest = new Date(Date.now() - limits.keptMs).toISOString()
-    return [...this.#flows.values()].filter(({ last }) => last > oldest).reverse()
+    return [...this.#flows.values()].filter(({ last }) => last > oldest)
   }
 
   /** Adds the new packets of a connection, and returns its updated record. */
   add(flow: FlowLine): FlowLine {
+    this.#file.saveWithin(this.#writeMs)
+    return this.#merge(flow)
+  }
+
+  #oldestFirst(): readonly FlowLine[] {
+    return [...this.#flows.values()].reverse()
+  }
+
+  #merge(flow: FlowLine): FlowLine {
     const name = nameOf(flow)
     const before = this.#flows.get(name)
     const updated =
@@ -81,67 +105,15 @@ export class FlowHistory {
             last: before.last > flow.last ? before.last : flow.last,
             packets: before.packets + flow.packets,
           }
-    this.#flows.delete(name)
     this.#flows.set(name, updated)
-    for (const oldest of this.#flows.keys()) {
-      if (this.#flows.size <= limits.kept) break
-      this.#flows.delete(oldest)
-    }
-    this.#timer ??= setTimeout(() => this.#write(), this.#writeMs)
     return updated
   }
-
-  /** Writes pending changes to the file. */
-  close(): void {
-    if (this.#timer === undefined) return
-    clearTimeout(this.#timer)
-    this.#write()
-  }
-
-  #write(): void {
-    this.#timer = undefined
-    const file = this.#file
-    const text = [...this.#flows.values()].map((flow) => `${JSON.stringify(flow)}\n`).join('')
-    try {
-      writeFileSync(`${file}.new`, text, { mode: 0o600 })
-      renameSync(`${file}.new`, file)
-      this.#problem = ''
-    } catch (error) {
-      rmSync(`${file}.new`, { force: true })
-      const problem = errorMessage(error)
-      if (problem !== this.#problem)
-        console.error(`midonet: cannot save the traffic history: ${problem}`)
-      this.#problem = problem
-    }
-  }
 }
 
-/** Reads the file of the previous agent. Malformed lines are skipped. */
-function readFlows(file: string): readonly FlowLine[] {
-  let text: string
-  try {
-    text = readFileSync(file, 'utf8')
-  } catch {
-    return []
-  }
-  return text.split('\n').flatMap((line) => {
-    const flow = line === '' ? undefined : readFlow(line)
-    if (flow === undefined && line !== '') log('%s: skipped a malformed line', file)
-    return flow === undefined ? [] : [flow]
-  })
-}
-
-function readFlow(line: string): FlowLine | undefined {
-  let value: object
-  try {
-    value = Object(JSON.parse(line))
-  } catch {
-    return undefined
-  }
-  const isText = texts.every((name) => typeof Reflect.get(value, name) === 'string')
-  const isWhole = isText && numbers.every((name) => Number.isFinite(Reflect.get(value, name)))
-  // The checks above have verified the type of every required field.
-  return isWhole ? (value as FlowLine) : undefined
+function isFlow(value: unknown): value is FlowLine {
+  const fields: Readonly<Record<string, unknown>> = Object(value)
+  const hasTexts = texts.every((name) => typeof fields[name] === 'string')
+  return hasTexts && numbers.every((name) => Number.isFinite(fields[name]))
 }
 
 /** Returns the key under which repeated connections are combined. */

@@ -1,5 +1,5 @@
 /** The selection of the lines of `midonet flows`. */
-import type { FlowFilter } from '../../api/api.ts'
+import type { FlowFilter } from '../../api/diagnostics.ts'
 import type { Flow } from '../../api/inspect-view.ts'
 import type { FlowLine } from './history.ts'
 

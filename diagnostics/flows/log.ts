@@ -4,7 +4,9 @@
  */
 
 import { appendFileSync, renameSync, statSync } from 'node:fs'
-import { errorMessage } from '../../text/error.ts'
+import { LRUCache } from 'lru-cache'
+import { StateFile } from '../../policy/state-file.ts'
+import type { Scope } from '../../runtime/scope.ts'
 import type { FlowLine } from './history.ts'
 
 /** The limits of the flow log. */
@@ -17,6 +19,8 @@ export const limits = {
   size: 32 * 1024 * 1024,
   /** The maximum number of lines per second. */
   lines: 200,
+  /** The number of lines that are kept while the file cannot be written. */
+  unsaved: 4_000,
 } as const
 
 interface Logged {
@@ -27,35 +31,42 @@ interface Logged {
 
 /** Writes rate-limited records of denied traffic. */
 export class FlowLog {
-  readonly #target: string
-  readonly #now: () => number
-  readonly #logged = new Map<string, Logged>()
+  readonly #scope: Scope
+  /** Undefined for the journal. */
+  readonly #file: StateFile | undefined
+  readonly #logged = new LRUCache<string, Logged>({ max: limits.known })
+  #unsaved: string[] = []
   #second = 0
   #lines = 0
-  #problem = ''
+  #nextWarningMs = 0
 
   /** `target` is a path, or `journal`. */
-  constructor(target: string, now: () => number = Date.now) {
-    this.#target = target
-    this.#now = now
+  constructor(scope: Scope, target: string) {
+    this.#scope = scope
+    if (target === 'journal') return
+    const save = () => this.#append(target)
+    this.#file = new StateFile(scope, {
+      name: 'flows-log',
+      what: 'the flow log',
+      file: target,
+      save,
+    })
   }
 
   /** Records further denied packets of a connection. */
   readonly add = (flow: FlowLine, packets: number): void => {
-    const nowMs = this.#now()
+    const nowMs = this.#scope.clock.now()
     const name = `${flow.from} ${flow.to} ${flow.protocol} ${flow.port} ${flow.cause}`
-    const logged = this.#logged.get(name)
+    const logged = this.#logged.peek(name)
     if (logged !== undefined && nowMs - logged.atMs < limits.againMs) {
       logged.packets += packets
       return
     }
-    if (!this.#mayWrite(nowMs)) return
-    this.#logged.delete(name)
-    this.#logged.set(name, { atMs: nowMs, packets: 0 })
-    for (const oldest of this.#logged.keys()) {
-      if (this.#logged.size <= limits.known) break
-      this.#logged.delete(oldest)
+    if (!this.#mayWrite(nowMs)) {
+      this.#noteOmission(`more than ${limits.lines} were denied in one second`)
+      return
     }
+    this.#logged.set(name, { atMs: nowMs, packets: 0 })
     const { last: time, from, to, src, dst, protocol, port, verdict, cause, causeCode } = flow
     const line = { time, verdict, from, to, src, dst, protocol, port, cause, causeCode }
     const total = packets + (logged?.packets ?? 0)
@@ -70,18 +81,23 @@ export class FlowLog {
   }
 
   #write(line: string): void {
-    if (this.#target === 'journal') {
-      process.stdout.write(line)
-      return
-    }
-    try {
-      appendFileSync(this.#target, line, { mode: 0o640 })
-      if (statSync(this.#target).size >= limits.size) renameSync(this.#target, `${this.#target}.1`)
-      this.#problem = ''
-    } catch (error) {
-      const problem = errorMessage(error)
-      if (problem !== this.#problem) console.error(`midonet: cannot write the flow log: ${problem}`)
-      this.#problem = problem
-    }
+    if (this.#file === undefined) process.stdout.write(line)
+    else if (this.#unsaved.length >= limits.unsaved)
+      this.#noteOmission('its file cannot be written')
+    else this.#unsaved.push(line)
+    this.#file?.saveNow()
+  }
+
+  #append(path: string): void {
+    appendFileSync(path, this.#unsaved.join(''), { mode: 0o640 })
+    this.#unsaved = []
+    if (statSync(path).size >= limits.size) renameSync(path, `${path}.1`)
+  }
+
+  #noteOmission(reason: string): void {
+    const nowMs = this.#scope.clock.now()
+    if (nowMs < this.#nextWarningMs) return
+    this.#nextWarningMs = nowMs + limits.againMs
+    this.#scope.warn(`the flow log omits connections, because ${reason}`)
   }
 }

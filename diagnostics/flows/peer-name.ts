@@ -8,7 +8,7 @@ import type { Reader } from '../../topology/store/store.ts'
 import { vipsAt } from '../trace/packet.ts'
 
 /** One peer of a connection. Unknown fields are empty. */
-export interface Peer {
+export interface FlowPeer {
   /** The id of its port. */
   readonly port: string
   readonly address: string
@@ -30,7 +30,7 @@ export class PeerNames {
   }
 
   /** Returns a peer's name. If several endpoints have its address, the one closest to `other` is chosen. */
-  nameOf({ port, address }: Peer, other: Peer): string {
+  nameOf({ port, address }: FlowPeer, other: FlowPeer): string {
     const uplink = this.#reader.get('uplink', port)
     if (uplink !== undefined) return this.#isHost(uplink, address) ? 'host' : address || 'outside'
     // A short-lived container may have left the store, while its name is still known.
@@ -41,7 +41,7 @@ export class PeerNames {
   }
 
   /** Returns the VIP with an address on the router of the other peer. */
-  #vipFor(address: string, { port }: Peer): Vip | undefined {
+  #vipFor(address: string, { port }: FlowPeer): Vip | undefined {
     const reader = this.#reader
     const router = reader.get('network', reader.get('endpoint', port)?.network ?? '')?.router
     return vipsAt(reader.list('vip'), address).find(
@@ -65,11 +65,11 @@ export class PeerNames {
     return binding?.interface ?? displayName(port, this.#names)
   }
 
-  #find(address: string, { port, address: near }: Peer): Endpoint | undefined {
+  #find(address: string, { port, address: otherAddress }: FlowPeer): Endpoint | undefined {
     const endpoints = this.#reader.list('endpoint')
     const found = endpointsAt(endpoints, address)
     if (found.length < 2) return found[0]
-    const other = this.#reader.get('endpoint', port) ?? endpointsAt(endpoints, near)[0]
+    const other = this.#reader.get('endpoint', port) ?? endpointsAt(endpoints, otherAddress)[0]
     const router = (one: Endpoint | undefined) =>
       this.#reader.get('network', one?.network ?? '')?.router
     return (

@@ -1,16 +1,19 @@
 /** The record of this host's allowed and denied connections, which feeds `midonet flows` and the flow log. */
 
 import { join } from 'node:path'
-import createDebug from 'debug'
-import type { FlowFilter } from '../../api/api.ts'
+import { LRUCache } from 'lru-cache'
+import type { FlowFilter } from '../../api/diagnostics.ts'
 import type { Denial } from '../../forwarder/observe/denials.ts'
 import { type Connection, limits as trafficLimits } from '../../forwarder/observe/traffic.ts'
 import type { DeniedLookup } from '../../policy/denied-lookups.ts'
-import type { Recent } from '../../policy/recent.ts'
+import type { RecentContainers } from '../../policy/recent.ts'
+import { KeyedMutex } from '../../runtime/mutex.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { errorMessage, hasCode } from '../../text/error.ts'
 import type { Names } from '../../text/names.ts'
 import { isOfDnsProxy } from '../../topology/service-port.ts'
 import { withInfrastructure } from '../trace/between.ts'
-import type { TraceWorld } from '../trace/world.ts'
+import type { TraceDependencies } from '../trace/world.ts'
 import {
   type Description,
   describeConnection,
@@ -23,28 +26,28 @@ import { FlowHistory, type FlowLine } from './history.ts'
 import { chooseFlows } from './list.ts'
 import { PeerNames } from './peer-name.ts'
 
-const log = createDebug('midonet:flows')
-
-const limits = {
+/** The limits of the record. */
+export const limits = {
   /** The delays before the histories are written. Allowed traffic changes all the time. */
   deniedWriteMs: 5_000,
   allowedWriteMs: 60_000,
   /** The number of reports that wait to be described. */
   waiting: 64,
+  /** The time for which the record counts as incomplete after a loss, and the interval of the warnings. */
+  lossMs: 60_000,
   /** The time by which a report of a connection's later leg can be newer than that of its first leg. */
   laterLegMs: 6_000,
 } as const
 
 /** The dependencies of the record. */
-export interface TrafficRecordSettings {
+export interface TrafficRecordDependencies {
   readonly stateDir: string
-  /** Returns undefined until the agent has started. */
-  readonly world: () => TraceWorld | undefined
-  readonly names: () => Names
+  readonly trace: TraceDependencies
+  readonly names: Names
   /** Resolves when `names` has the containers that are starting. They send packets before Docker names them. */
-  readonly namesSettled?: () => Promise<void> | undefined
-  /** Returns the source of the DNS names of addresses. */
-  readonly recent?: () => Recent | undefined
+  readonly namesSettled: () => Promise<void>
+  /** The source of the DNS names of addresses. */
+  readonly recent?: RecentContainers
   /** Receives each updated record of a denied connection, and the number of new packets. */
   readonly onDenied: (flow: FlowLine, packets: number) => void
 }
@@ -60,92 +63,108 @@ interface Known {
 
 /** Describes the forwarder's reports in their order, and keeps their history. */
 export class TrafficRecord {
-  readonly #settings: TrafficRecordSettings
+  readonly #scope: Scope
+  readonly #dependencies: TrafficRecordDependencies
   readonly #allowed: FlowHistory
   readonly #denied: FlowHistory
-  /** The connections by the forwarder's id, the most recently active last. */
-  readonly #known = new Map<number, Known>()
+  /** The connections by the forwarder's id. */
+  readonly #known = new LRUCache<number, Known>({ max: trafficLimits.known })
   /** The later legs of recent connections, each with the time of its first leg's last packet. */
-  readonly #laterLegs = new Map<string, number>()
-  #work = Promise.resolve()
+  readonly #laterLegs = new LRUCache<string, number>({ max: trafficLimits.known })
+  readonly #queue = new KeyedMutex()
   #waiting = 0
+  #lostMs = Number.NEGATIVE_INFINITY
 
-  constructor(settings: TrafficRecordSettings) {
-    this.#settings = settings
-    this.#allowed = new FlowHistory(
-      join(settings.stateDir, 'allowed-traffic'),
-      limits.allowedWriteMs,
-    )
-    this.#denied = new FlowHistory(join(settings.stateDir, 'refused-traffic'), limits.deniedWriteMs)
+  constructor(scope: Scope, dependencies: TrafficRecordDependencies) {
+    const { stateDir } = dependencies
+    this.#scope = scope
+    this.#dependencies = dependencies
+    this.#allowed = new FlowHistory(scope, {
+      name: 'flows-allowed-file',
+      file: join(stateDir, 'allowed-traffic'),
+      writeMs: limits.allowedWriteMs,
+    })
+    this.#denied = new FlowHistory(scope, {
+      name: 'flows-denied-file',
+      file: join(stateDir, 'refused-traffic'),
+      writeMs: limits.deniedWriteMs,
+    })
+    // This step precedes the last write of the histories.
+    scope.onClose(() => this.settled())
+  }
+
+  /** Whether a report has recently been lost. */
+  get isIncomplete(): boolean {
+    return this.#scope.clock.now() - this.#lostMs < limits.lossMs
+  }
+
+  /** Resolves when all reports so far are recorded. Never rejects. */
+  settled(): Promise<void> {
+    return this.#queue.take('', async () => {})
   }
 
   /** Returns the lines that match a filter, after all reports so far. */
   async list(filter: FlowFilter): Promise<readonly FlowLine[]> {
-    await this.#work
+    await this.settled()
     return chooseFlows(this.#allowed.list(), this.#denied.list(), filter)
   }
 
   addDenials(denials: readonly Denial[]): void {
-    this.#enqueue(async (_, naming) => {
-      for (const denial of denials) {
-        const { from, src, dst, port } = denial
-        this.#add(describeDenial(naming, denial), legOf(from, src, dst, port), denial)
-      }
+    this.#enqueue(denials, (denial, naming) => {
+      const { from, src, dst, port } = denial
+      this.#add(describeDenial(naming, denial), legOf(from, src, dst, port), denial)
     })
   }
 
   addLookups(lookups: readonly DeniedLookup[]): void {
-    this.#enqueue(async (_, naming) => {
-      for (const lookup of lookups)
-        this.#add(describeLookup(naming, lookup), '', { ...lookup, packets: lookup.queries })
+    this.#enqueue(lookups, (lookup, naming) =>
+      this.#add(describeLookup(naming, lookup), '', { ...lookup, packets: lookup.queries }),
+    )
+  }
+
+  addConnections(connections: readonly Connection[]): void {
+    this.#enqueue(connections, async (connection, naming) => {
+      const known = await this.#describe(connection, naming)
+      if (known === undefined) return
+      for (const leg of known.laterLegs) this.#laterLegs.set(leg, connection.lastMs)
+      this.#add(known.line, known.leg, connection)
     })
   }
 
-  /** The result resolves when the connections are recorded. It never rejects. */
-  addConnections(connections: readonly Connection[]): Promise<void> {
-    this.#enqueue(async (world, naming) => {
-      for (const connection of connections) {
-        // A port that is deleted meanwhile must not cost the other connections their lines.
-        const known = await this.#describe(connection, world, naming).catch(
-          (error) => void log('cannot describe a connection: %s', error),
-        )
-        if (known === undefined) continue
-        for (const leg of known.laterLegs) remember(this.#laterLegs, leg, connection.lastMs)
-        this.#add(known.line, known.leg, connection)
-      }
-    })
-    return this.#work
+  /** Reports that some traffic is missing from the record. */
+  noteLoss(reason: string): void {
+    if (this.isIncomplete) return
+    this.#lostMs = this.#scope.clock.now()
+    this.#scope.warn(`some connections are missing from midonet flows: ${reason}`)
   }
 
-  /** Writes pending changes to the files. */
-  close(): void {
-    this.#allowed.close()
-    this.#denied.close()
-  }
-
-  #enqueue(work: (world: TraceWorld, naming: Naming) => Promise<void>): void {
-    const world = this.#settings.world()
-    if (world === undefined || this.#waiting >= limits.waiting) return
-    const { reader } = world
-    const names = withInfrastructure(reader, this.#settings.names())
-    const naming = {
-      reader,
-      names,
-      peers: new PeerNames(reader, names),
-      recent: this.#settings.recent?.(),
+  #enqueue<Item>(items: readonly Item[], record: (item: Item, naming: Naming) => unknown): void {
+    if (items.length === 0) return
+    if (this.#waiting >= limits.waiting) {
+      this.noteLoss('the reports arrive faster than the agent can describe them')
+      return
     }
+    const { trace, recent, namesSettled } = this.#dependencies
+    const { reader } = trace
+    const names = withInfrastructure(reader, this.#dependencies.names)
+    const naming = { reader, names, peers: new PeerNames(reader, names), recent }
+    // The wait for names overlaps with the earlier reports. Without a name, a line has the address.
+    const named = Promise.allSettled([namesSettled()])
     this.#waiting++
-    this.#work = Promise.all([this.#work, this.#settings.namesSettled?.()])
-      .then(() => work(world, naming))
-      .catch((error) => log('cannot record traffic: %s', error))
-      .finally(() => this.#waiting--)
+    void this.#queue.take('', async () => {
+      await named
+      for (const item of items)
+        try {
+          await record(item, naming)
+        } catch (error) {
+          // The worker refuses to trace from a port that has been deleted meanwhile, which is no fault.
+          if (!hasCode(error, 'REFUSED')) this.noteLoss(errorMessage(error))
+        }
+      this.#waiting--
+    })
   }
 
-  async #describe(
-    { id, route }: Connection,
-    world: TraceWorld,
-    naming: Naming,
-  ): Promise<Known | undefined> {
+  async #describe({ id, route }: Connection, naming: Naming): Promise<Known | undefined> {
     // The denials have the line of a connection that only observe mode lets pass.
     // Every query reaches the DNS proxy, so "allowed" would misrepresent the denied lookups.
     if (route?.isObserved === true || isOfDnsProxy(route?.trip.receiver ?? '')) {
@@ -154,7 +173,7 @@ export class TrafficRecord {
     }
     let known = this.#known.get(id)
     if (route !== undefined) {
-      const { line, laterLegs } = await describeConnection(naming, world, route)
+      const { line, laterLegs } = await describeConnection(naming, this.#dependencies.trace, route)
       const { src, dst, dstPort } = route.sent
       known = {
         line,
@@ -169,13 +188,13 @@ export class TrafficRecord {
     if (known === undefined) return undefined
     // A later connection to the same address can be for another name.
     known = { ...known, line: { ...known.line, ...dnsNamesOf(naming, known.port, known.line.dst) } }
-    remember(this.#known, id, known)
+    this.#known.set(id, known)
     return known
   }
 
   #add(line: Description, leg: string, { packets, firstMs, lastMs }: Omit<Connection, 'id'>): void {
     // A connection to a published port crosses the datapath twice, and its first leg has the line.
-    if (lastMs <= (this.#laterLegs.get(leg) ?? 0) + limits.laterLegMs) return
+    if (lastMs <= (this.#laterLegs.peek(leg) ?? 0) + limits.laterLegMs) return
     const flow = {
       ...line,
       packets,
@@ -183,20 +202,10 @@ export class TrafficRecord {
       last: new Date(lastMs).toISOString(),
     }
     if (flow.verdict === 'passed') this.#allowed.add(flow)
-    else this.#settings.onDenied(this.#denied.add(flow), packets)
+    else this.#dependencies.onDenied(this.#denied.add(flow), packets)
   }
 }
 
 function legOf(port: string, src: string, dst: string, dstPort: number): string {
   return `${port} ${src} ${dst} ${dstPort}`
-}
-
-/** Sets a value in a map that keeps only the most recently set keys. */
-function remember<K, V>(map: Map<K, V>, key: K, value: V): void {
-  map.delete(key)
-  map.set(key, value)
-  for (const oldest of map.keys()) {
-    if (map.size <= trafficLimits.known) break
-    map.delete(oldest)
-  }
 }

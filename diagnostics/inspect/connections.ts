@@ -9,7 +9,7 @@ import type {
 import { blockHas, parseAddress, parseBlock } from '../../topology/cidr.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { connectionOf } from '../flows/list.ts'
-import { type Inventory, ownerFinder } from './inventory.ts'
+import { type ClusterInventory, ownerFinder } from './inventory.ts'
 
 /** The flows that one host has reported. */
 export interface HostFlows {
@@ -44,7 +44,7 @@ export function reportedFlow(flow: Flow): Flow {
 }
 
 /** Combines the flows of several hosts, latest first. */
-export function combineFlows(inventory: Inventory, all: readonly HostFlows[]): Connection[] {
+export function combineFlows(inventory: ClusterInventory, all: readonly HostFlows[]): Connection[] {
   const peerOf = peerFinder(inventory)
   const vipServerOf = vipServerFinder(inventory)
   const lines = new Map<string, Connection>()
@@ -113,7 +113,7 @@ export function publishedVips(
  * Returns a function that finds the server of a connection to the address of a VIP. A container behind another
  * router does not reach the VIP, so the server is then the result of `plain`.
  */
-function vipServerFinder({ containers, networks, balancers }: Inventory) {
+function vipServerFinder({ containers, networks, balancers }: ClusterInventory) {
   const ownersOf = ownerFinder(containers)
   const all = balancers.flatMap((balancer) =>
     balancer.pools.flatMap((pool) => pool.vips.map((vip) => ({ balancer, pool, vip }))),
@@ -140,7 +140,7 @@ function vipServerFinder({ containers, networks, balancers }: Inventory) {
   }
 }
 
-function peerFinder({ containers, networks }: Inventory) {
+function peerFinder({ containers, networks }: ClusterInventory) {
   const named = groupBy(containers, ({ name }) => name)
   const ownersOf = ownerFinder(containers)
   const blocks = networks.flatMap(({ subnets }) => subnets.flatMap((one) => parseBlock(one) ?? []))

@@ -10,24 +10,24 @@ import type {
 import type { Names } from '../../text/names.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { involves, publishedVips } from './connections.ts'
-import type { Inventory } from './inventory.ts'
+import type { ClusterInventory } from './inventory.ts'
 import type { Candidate } from './lookup.ts'
-import { bandwidthOf, Policies } from './policy.ts'
+import { bandwidthOf, PolicyDescriber } from './policy.ts'
 
 /** The number of connections in a description. */
 const connectionsMax = 50
 
 /** The state from which objects are described. */
-export interface Sources {
+export interface DetailsDependencies {
   readonly reader: Reader
   readonly names: Names
-  readonly inventory: Inventory
+  readonly inventory: ClusterInventory
   readonly traffic: Omit<RecentConnections, 'moreConnections'>
 }
 
 /** Describes an object. */
 export function describeObject(
-  sources: Sources,
+  sources: DetailsDependencies,
   found: Candidate,
   notes: readonly string[],
 ): Inspected {
@@ -51,7 +51,7 @@ export function describeObject(
         ...found.value,
         containers,
         bandwidth: bandwidthOf(reader, id),
-        policy: new Policies(reader, names).ofNetwork(id, routers),
+        policy: new PolicyDescriber(reader, names).ofNetwork(id, routers),
         ...recent(sources, isOnNetwork),
         notes,
       }
@@ -72,9 +72,12 @@ export function describeObject(
   }
 }
 
-function describeContainer(sources: Sources, container: ContainerSummary): ContainerDetails {
+function describeContainer(
+  sources: DetailsDependencies,
+  container: ContainerSummary,
+): ContainerDetails {
   const { reader, names, inventory } = sources
-  const policies = new Policies(reader, names)
+  const policies = new PolicyDescriber(reader, names)
   const endpoints = container.endpoints.flatMap((summary): EndpointDetails[] => {
     const { id, bridge } = summary
     const port = reader.get('port', id)
@@ -114,7 +117,10 @@ function describeContainer(sources: Sources, container: ContainerSummary): Conta
   }
 }
 
-function recent({ traffic }: Sources, isRelevant: (one: Connection) => boolean): RecentConnections {
+function recent(
+  { traffic }: DetailsDependencies,
+  isRelevant: (one: Connection) => boolean,
+): RecentConnections {
   const all = traffic.connections.filter(isRelevant)
   return {
     connections: all.slice(0, connectionsMax),

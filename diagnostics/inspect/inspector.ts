@@ -1,37 +1,28 @@
 /** The backend of `midonet ps` and `midonet inspect`. */
+
+import type { Core } from '../../agent/core.ts'
 import { ApiError } from '../../api/error.ts'
 import type { InspectRequest, InspectSource } from '../../api/inspect.ts'
 import type { ContainerSummary, Inspected } from '../../api/inspect-view.ts'
-import type { DockerNetwork } from '../../driver/engine/docker.ts'
-import { collectNames } from '../../driver/engine/names.ts'
-import { withTimeout } from '../../text/error.ts'
-import type { Names } from '../../text/names.ts'
-import type { Store } from '../../topology/store/store.ts'
 import type { Reports } from '../console/reports.ts'
 import { trafficOf } from '../console/traffic.ts'
-import { listDockerNetworks, type Parts } from '../status/collect.ts'
+import { listContainersFor } from '../docker-lookup.ts'
 import { describeObject } from './details.ts'
-import { type Inventory, listInventory } from './inventory.ts'
+import { type ClusterInventory, listInventory } from './inventory.ts'
 import { idPrefixMin, lookUp, namesOf, unknownName } from './lookup.ts'
 
-/** The time to wait for Docker's list of containers. */
-const dockerMs = 1_500
-
-/** The parts of a started agent. */
-export type StartedParts = Parts & { readonly store: Store; readonly hostId: string }
-
-/** Returns the names of containers and networks. `networks` replaces Docker's last listing. */
-export function currentNames({ driver, store }: Parts, networks?: readonly DockerNetwork[]): Names {
-  return driver?.names(networks) ?? collectNames({ store, networks })
+/** The dependencies of the inspector. */
+export interface InspectorDependencies extends Pick<Core, 'store' | 'hostId' | 'names'> {
+  readonly docker: Pick<Core['docker'], 'refresh' | 'listContainers'>
 }
 
 /** Describes the objects of the cluster as they are now. */
 export class Inspector implements InspectSource {
-  readonly #parts: StartedParts
+  readonly #dependencies: InspectorDependencies
   readonly #reports: Reports
 
-  constructor(parts: StartedParts, reports: Reports) {
-    this.#parts = parts
+  constructor(dependencies: InspectorDependencies, reports: Reports) {
+    this.#dependencies = dependencies
     this.#reports = reports
   }
 
@@ -52,24 +43,22 @@ export class Inspector implements InspectSource {
   }
 
   names(): readonly string[] {
-    const { store, hostId } = this.#parts
-    return namesOf(listInventory(store, currentNames(this.#parts), hostId))
+    const { store, names, hostId } = this.#dependencies
+    return namesOf(listInventory(store, names, hostId))
   }
 
   /** Queries Docker, so that a container or network that was just created already has its name. */
   async #current() {
-    const { store: reader, hostId } = this.#parts
-    const names = currentNames(this.#parts, await listDockerNetworks(this.#parts))
+    const { store: reader, hostId, names, docker } = this.#dependencies
+    await docker.refresh()
     return { reader, names, inventory: listInventory(reader, names, hostId) }
   }
 
-  /** Resolves the id of a Docker container, which the topology does not contain. @throws ApiError */
-  async #askDocker(inventory: Inventory, request: InspectRequest) {
+  /** Resolves the id of a Docker container, which the topology does not contain. @throws ApiError, DockerError */
+  async #askDocker(inventory: ClusterInventory, request: InspectRequest) {
     const { name, type = 'container', host = inventory.host } = request
-    const listing =
-      type === 'container' && host === inventory.host && this.#parts.docker.containers?.()
-    const timedOut = () => new ApiError('TIMEOUT', 'Docker did not list its containers')
-    const running = listing ? await withTimeout(dockerMs, listing, timedOut).catch(() => []) : []
+    const isLocal = type === 'container' && host === inventory.host
+    const running = isLocal ? await listContainersFor(this.#dependencies.docker, name) : []
     const [container, ...others] = running.filter(
       (one) => one.name === name || (name.length >= idPrefixMin && one.id.startsWith(name)),
     )

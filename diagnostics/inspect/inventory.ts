@@ -17,6 +17,7 @@ import { networkEgress } from '../../gateway/uplink/egress.ts'
 import { displayName, type Names } from '../../text/names.ts'
 import { addressOf, canonicalAddress, withPort } from '../../topology/cidr.ts'
 import { groupBy } from '../../topology/group-by.ts'
+import { hostNamer } from '../../topology/host-name.ts'
 import type { Chain, HealthMonitor, Network } from '../../topology/model.ts'
 import { isOfServicePort } from '../../topology/service-port.ts'
 import type { Reader } from '../../topology/store/store.ts'
@@ -26,7 +27,7 @@ import { formatPublished } from './published.ts'
 import { describeRule, isCatchAll } from './rule-text.ts'
 
 /** The objects of the cluster. Each list is sorted by name. */
-export interface Inventory {
+export interface ClusterInventory {
   /** The name of this host, as in `ContainerRef`. */
   readonly host: string
   readonly networks: readonly NetworkSummary[]
@@ -40,7 +41,7 @@ const byName = (a: { name: string | undefined }, b: { name: string | undefined }
   compare(a.name ?? '', b.name ?? '')
 
 /** Builds the inventory as the host `hostId` sees it. */
-export function listInventory(reader: Reader, names: Names, hostId: string): Inventory {
+export function listInventory(reader: Reader, names: Names, hostId: string): ClusterInventory {
   const networks = listNetworks(reader, names, hostId)
   const containers = listContainers(reader, names, networks)
   return {
@@ -49,15 +50,6 @@ export function listInventory(reader: Reader, names: Names, hostId: string): Inv
     containers,
     groups: listGroups(reader, names, containers),
     balancers: listBalancers(reader, names, { networks, containers }),
-  }
-}
-
-/** Returns a function that gives a host's name, or its id if several hosts have that name. */
-export function hostNamer(reader: Reader): (id: string) => string {
-  const hostsNamed = finder(reader.list('host'), ({ name }) => name)
-  return (id) => {
-    const name = reader.get('host', id)?.name
-    return name === undefined || hostsNamed(name).length > 1 ? id : name
   }
 }
 
@@ -226,7 +218,7 @@ function listGroups(
 function listBalancers(
   reader: Reader,
   names: Names,
-  { networks, containers }: Pick<Inventory, 'networks' | 'containers'>,
+  { networks, containers }: Pick<ClusterInventory, 'networks' | 'containers'>,
 ): readonly BalancerSummary[] {
   const poolsOf = finder(reader.list('balancerPool'), ({ loadBalancer }) => loadBalancer)
   const membersOf = finder(reader.list('poolMember'), ({ pool }) => pool)

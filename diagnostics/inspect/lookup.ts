@@ -9,7 +9,7 @@ import type {
 } from '../../api/inspect-view.ts'
 import { closest } from '../../text/typing.ts'
 import { formatAddress, parseAddress } from '../../topology/cidr.ts'
-import type { Inventory } from './inventory.ts'
+import type { ClusterInventory } from './inventory.ts'
 
 /** An object with the words that identify it. */
 export type Candidate = {
@@ -36,37 +36,53 @@ export const idPrefixMin = 4
 /** The number of matches that the error for an ambiguous name lists. */
 const listedMax = 10
 
-function candidatesOf({ containers, networks, groups, balancers }: Inventory): Candidate[] {
+function candidatesOf({ containers, networks, groups, balancers }: ClusterInventory): Candidate[] {
   return [
-    ...containers.map((value) => ({
-      ...({ type: 'container', value, name: value.name } as const),
-      aliases: value.endpoints.flatMap(({ addresses }) => addresses),
-      // CNI identifies a container only by its id, which then serves as its name.
-      ids: [...value.endpoints.map(({ id }) => id), ...(/^[0-9a-f]{64}$/.exec(value.name) ?? [])],
-    })),
-    ...networks.map((value) => ({
-      ...({ type: 'network', value, name: value.name } as const),
-      aliases: [...value.subnets, ...value.gateways],
-      ids: [value.id],
-    })),
-    ...groups.map((value) => ({
-      ...({ type: 'group', value, name: value.name } as const),
-      aliases: value.outbound ? [value.outbound.name] : [],
-      ids: [value.inbound.id],
-    })),
-    ...balancers.map((value) => ({
-      ...({ type: 'balancer', value, name: value.name } as const),
-      aliases: value.pools.flatMap(({ name, vips }) => [
-        name,
-        ...vips.flatMap((vip) => [vip.address, vip.name ?? vip.address]),
-      ]),
-      ids: [value.id],
-    })),
+    ...containers.map(
+      (value): Candidate => ({
+        type: 'container',
+        value,
+        name: value.name,
+        aliases: value.endpoints.flatMap(({ addresses }) => addresses),
+        // CNI identifies a container only by its id, which then serves as its name.
+        ids: [...value.endpoints.map(({ id }) => id), ...(/^[0-9a-f]{64}$/.exec(value.name) ?? [])],
+      }),
+    ),
+    ...networks.map(
+      (value): Candidate => ({
+        type: 'network',
+        value,
+        name: value.name,
+        aliases: [...value.subnets, ...value.gateways],
+        ids: [value.id],
+      }),
+    ),
+    ...groups.map(
+      (value): Candidate => ({
+        type: 'group',
+        value,
+        name: value.name,
+        aliases: value.outbound ? [value.outbound.name] : [],
+        ids: [value.inbound.id],
+      }),
+    ),
+    ...balancers.map(
+      (value): Candidate => ({
+        type: 'balancer',
+        value,
+        name: value.name,
+        aliases: value.pools.flatMap(({ name, vips }) => [
+          name,
+          ...vips.flatMap((vip) => [vip.address, vip.name ?? vip.address]),
+        ]),
+        ids: [value.id],
+      }),
+    ),
   ]
 }
 
 /** Returns the names of all objects, and of the pools of load balancers. */
-export function namesOf(inventory: Inventory): readonly string[] {
+export function namesOf(inventory: ClusterInventory): readonly string[] {
   const pools = inventory.balancers.flatMap(({ pools }) => pools.map(({ name }) => name))
   return [...new Set([...candidatesOf(inventory).flatMap(({ name }) => name ?? []), ...pools])]
 }
@@ -77,7 +93,7 @@ export function namesOf(inventory: Inventory): readonly string[] {
  * @returns undefined if nothing matches
  * @throws ApiError code `CONFLICT` if the name is ambiguous
  */
-export function lookUp(inventory: Inventory, request: InspectRequest) {
+export function lookUp(inventory: ClusterInventory, request: InspectRequest) {
   const { name } = request
   const address = parseAddress(name)
   const alias = address === undefined ? name : formatAddress(address)
@@ -111,7 +127,7 @@ export function lookUp(inventory: Inventory, request: InspectRequest) {
 }
 
 /** Returns the error for a name that matches nothing. */
-export function unknownName(inventory: Inventory, request: InspectRequest): ApiError {
+export function unknownName(inventory: ClusterInventory, request: InspectRequest): ApiError {
   const { name, type, host } = request
   const all = candidatesOf(inventory)
   const other = all.find((one) => one.name === name)

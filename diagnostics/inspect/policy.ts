@@ -16,7 +16,7 @@ import { describeRule, isCatchAll, isUnconditional } from './rule-text.ts'
 const nestingMax = 32
 
 /** Lists rules in the order of evaluation, with jumps replaced by the rules of their targets. */
-export class Policies {
+export class PolicyDescriber {
   readonly #reader: Reader
   readonly #names: Names
   readonly #rules: ReadonlyMap<string, readonly Rule[]>

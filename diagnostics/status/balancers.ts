@@ -5,6 +5,7 @@ import type { Problem } from '../../text/problem/index.ts'
 import { addressOf, isIpv6 } from '../../topology/cidr.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import type { PoolMember, Vip } from '../../topology/model.ts'
+import { referrers } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { VipStatus } from './status.ts'
 
@@ -39,16 +40,13 @@ export function findBalancerProblems(
   if (vips.length === 0) return []
   const members = groupBy(store.list('poolMember'), sideOf)
   const containers = new Map(
-    store
-      .list('endpoint')
-      .filter((endpoint) => endpoint.host === host)
-      .flatMap(({ id, network, address, address6 }) =>
-        [address, address6].flatMap((cidr) =>
-          cidr === undefined
-            ? []
-            : [[`${store.get('network', network)?.router} ${addressOf(cidr)}`, id] as const],
-        ),
+    referrers(store, 'endpoint', 'host', host).flatMap(({ id, network, address, address6 }) =>
+      [address, address6].flatMap((cidr) =>
+        cidr === undefined
+          ? []
+          : [[`${store.get('network', network)?.router} ${addressOf(cidr)}`, id] as const],
       ),
+    ),
   )
   const problems: Problem[] = []
   for (const vip of new Map(vips.map((one) => [sideOf(one), one])).values()) {

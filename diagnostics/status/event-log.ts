@@ -3,11 +3,12 @@
  * only if two consecutive checks find it. The same events go to the history of `midonet events`.
  */
 
+import { version } from '../../agent/version.ts'
+import type { Scope } from '../../runtime/scope.ts'
 import { escapeControls } from '../../text/escape.ts'
 import { formatProblem, type Problem } from '../../text/problem/index.ts'
-import type { Repair } from '../../text/repair.ts'
 import type { Occurrence } from '../events/event.ts'
-import type { Status } from './status.ts'
+import type { StatusDependencies } from './collect.ts'
 
 /** The intervals and the output limit of the event log. */
 export const limits = {
@@ -22,58 +23,62 @@ export const limits = {
   lines: 20,
 } as const
 
-/** The sources and the output of the event log. */
-export interface Events {
-  readonly problems: () => Promise<readonly Problem[]>
-  /** Returns the recent repairs, oldest first. */
-  readonly repairs: () => readonly Repair[]
+/** The dependencies of the event log. */
+export interface EventLogDependencies {
+  /** Returns the line that announces readiness, or undefined if the agent is not ready yet. */
+  readonly ready: () => Promise<string | undefined>
   readonly print?: (line: string) => void
   /** Adds an event to the history. */
-  readonly record?: (occurrence: Occurrence) => void
+  readonly record: (occurrence: Occurrence) => void
   /** Overrides the check interval in tests. */
   readonly checkMs?: number | undefined
 }
 
-/** Checks periodically for problems and repairs, and logs the changes. */
+/** Waits until the agent is ready, and then checks periodically for problems and repairs, and logs the changes. */
 export class EventLog {
-  readonly #events: Events
+  readonly #scope: Scope
+  readonly #dependencies: EventLogDependencies
   readonly #print: (line: string) => void
   /** The problems that were logged, by their stable key. `#seen` has the keys of the previous check. */
   readonly #logged = new Map<string, Problem>()
   #seen: ReadonlySet<string> = new Set()
-  #lastRepair = ''
-  #timer: NodeJS.Timeout | undefined
-  #isClosed = false
+  /** The number of the last logged repair. Unlike its time, it does not depend on the system's clock. */
+  #lastRepair = 0
+  #isReady = false
 
-  constructor(events: Events) {
-    this.#events = events
-    this.#print = events.print ?? ((line) => console.error(`midonet: ${escapeControls(line)}`))
+  constructor(scope: Scope, dependencies: EventLogDependencies) {
+    this.#scope = scope
+    this.#dependencies = dependencies
+    this.#print =
+      dependencies.print ?? ((line) => console.error(`midonet: ${escapeControls(line)}`))
+    scope.loop({ name: 'event-log', pass: () => this.#pass() })
   }
 
-  /** Polls `ready` until it returns a line, logs that line, and then starts the periodic checks. */
-  start(ready: () => Promise<string | undefined>): void {
-    if (this.#isClosed) return
-    const next = (line: string | undefined) => {
-      if (line === undefined) this.#timer = setTimeout(() => this.start(ready), limits.readyMs)
-      else this.#print(line)
-      if (line !== undefined) this.#schedule()
+  async #pass(): Promise<number> {
+    const { clock } = this.#scope
+    const { ready, checkMs = limits.checkMs } = this.#dependencies
+    if (!this.#isReady) {
+      const line = await ready()
+      if (line === undefined) return limits.readyMs
+      this.#isReady = true
+      this.#print(line)
+      return checkMs
     }
-    ready().then(next, () => next(undefined))
+    const startMs = clock.now()
+    await this.#check()
+    return Math.max(checkMs, Math.min(limits.pauseMaxMs, (clock.now() - startMs) * limits.pause))
   }
 
-  close(): void {
-    this.#isClosed = true
-    clearTimeout(this.#timer)
-  }
-
-  /** Runs one check and logs what has changed. */
-  async check(): Promise<void> {
-    const found = await this.#events.problems()
+  async #check(): Promise<void> {
+    const { health, signal } = this.#scope
+    const found = await health.problems()
+    // The problems of a stopping agent vanish with their components, without being resolved.
+    if (signal.aborted) return
     const problems = new Map(found.map((problem) => [keyOf(formatProblem(problem)), problem]))
     const lines: string[] = []
     const report = (label: string, event: Omit<Occurrence, 'message'>, message: string) => {
       lines.push(`${label}: ${message}`)
-      this.#events.record?.({ ...event, message })
+      this.#dependencies.record({ ...event, message })
     }
     for (const [key, problem] of problems) {
       if (this.#logged.has(key) || !this.#seen.has(key)) continue
@@ -94,26 +99,14 @@ export class EventLog {
       )
     }
     this.#seen = new Set(problems.keys())
-    const repairs = this.#events.repairs().filter(({ time }) => time > this.#lastRepair)
+    const repairs = health.repairs.filter(({ number }) => number > this.#lastRepair)
     for (const { what } of repairs)
       report('repaired', { type: 'repair', action: 'done', name: '' }, what)
-    this.#lastRepair = repairs.at(-1)?.time ?? this.#lastRepair
+    const forgotten = health.repairCount - this.#lastRepair - repairs.length
+    this.#lastRepair = health.repairCount
     for (const line of lines.slice(0, limits.lines)) this.#print(line)
-    const more = lines.length - limits.lines
+    const more = lines.length + forgotten - limits.lines
     if (more > 0) this.#print(`and ${more} more; see midonet status --verbose`)
-  }
-
-  #schedule(pauseMs = 0): void {
-    if (this.#isClosed) return
-    this.#timer = setTimeout(
-      () => {
-        const startMs = performance.now()
-        const next = () =>
-          this.#schedule(Math.min(limits.pauseMaxMs, (performance.now() - startMs) * limits.pause))
-        this.check().then(next, next)
-      },
-      Math.max(this.#events.checkMs ?? limits.checkMs, pauseMs),
-    )
   }
 }
 
@@ -123,15 +116,14 @@ function keyOf(problem: string): string {
 }
 
 /** Returns the line that announces readiness, or undefined if the agent is not ready yet. */
-export function describeReady({
-  ready,
-  version,
-  datapath,
+export async function describeReady({
+  settings,
   store,
-  networks,
-  endpoints,
-}: Status): string | undefined {
-  if (!ready || datapath.kind === 'none') return undefined
-  const counts = `${networks.length} networks, ${endpoints.length} containers`
-  return `ready: version ${version}, datapath ${datapath.kind}, store ${store.url}, ${counts}`
+  forwarding,
+  storeUrl,
+}: StatusDependencies): Promise<string | undefined> {
+  const { running, datapath } = await forwarding.status()
+  if (!running || datapath === undefined) return undefined
+  const counts = `${store.list('network').length} networks, ${store.list('endpoint').length} containers`
+  return `ready: version ${version}, datapath ${datapath.kind}, store ${storeUrl() ?? settings.store}, ${counts}`
 }

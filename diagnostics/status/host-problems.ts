@@ -38,9 +38,7 @@ export function findOverlapProblems(
   taken: readonly TakenSpace[],
   names: Names,
 ): readonly Problem[] {
-  const used = new Set(
-    reader.list('endpoint').flatMap(({ host, network }) => (host === hostId ? [network] : [])),
-  )
+  const used = new Set(referrers(reader, 'endpoint', 'host', hostId).map(({ network }) => network))
   return reader
     .list('network')
     .filter(({ id }) => used.has(id))

@@ -2,10 +2,15 @@
 
 import { version } from '../../agent/version.ts'
 import type { PortUse } from '../../forwarder/offload/migration.ts'
+import type { LoopCounters } from '../../runtime/loop.ts'
+import type { Scope } from '../../runtime/scope.ts'
 import { displayName, type Names } from '../../text/names.ts'
+import { describeProblems } from '../../text/problem/index.ts'
 import { blockHas, parseAddress, parseBlock } from '../../topology/cidr.ts'
+import { referrers } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import { type Parts, problemsOf } from './collect.ts'
+import type { StatusDependencies } from './collect.ts'
+import type { StatusSections } from './status.ts'
 
 /** One value of a metric, with its labels. */
 export type Sample = readonly [labels: Readonly<Record<string, string>>, value: number]
@@ -20,13 +25,22 @@ export type Measured = readonly [
   value: number | readonly Sample[] | undefined,
 ]
 
+/** The dependencies of the metrics. */
+export type MetricsDependencies = Pick<
+  StatusDependencies,
+  'settings' | 'hostId' | 'store' | 'names' | 'forwarding' | 'sections'
+>
+
 /** Samples all metrics. */
-export async function measure(parts: Parts): Promise<readonly Measured[]> {
-  const { store, settings, driver, hostId = '' } = parts
-  const status = await parts.forwarding?.status()
-  const { forwarder } = status ?? {}
-  const names: Names = driver?.names() ?? new Map()
-  const hostName = (id: string) => store?.get('host', id)?.name ?? id
+export async function measure(
+  scope: Scope,
+  dependencies: MetricsDependencies,
+): Promise<readonly Measured[]> {
+  const { store, settings, names, hostId, forwarding } = dependencies
+  const [status, problems] = await Promise.all([forwarding.status(), scope.health.problems()])
+  const { forwarder } = status
+  const sections = dependencies.sections()
+  const hostName = (id: string) => store.get('host', id)?.name ?? id
   const tunnels = forwarder?.paths.map(
     ({ host, isSilent }): Sample => [
       { from: hostName(hostId), to: hostName(host) },
@@ -42,12 +56,12 @@ export async function measure(parts: Parts): Promise<readonly Measured[]> {
     [
       'ready',
       'Whether the agent is forwarding packets and serving Docker.',
-      Number(status?.running === true),
+      Number(status.running),
     ],
     [
       'problems',
       'Number of problems reported by midonet status.',
-      new Set(problemsOf(parts, status, driver?.reconciler.known)).size,
+      describeProblems(problems).length,
     ],
     ['tunnel_up', 'Whether tunnel probes reach the remote host.', tunnels],
     ['flows', 'Flows in the datapath.', forwarder?.flows],
@@ -70,15 +84,31 @@ export async function measure(parts: Parts): Promise<readonly Measured[]> {
     ],
     ['upcalls_total', 'Packets sent from the datapath to the agent.', forwarder?.upcalls],
     ['upcalls_lost_total', 'Upcalls lost before they reached the agent.', forwarder?.lost],
+    ['store_up', 'Whether the store is healthy.', Number(store.problem === undefined)],
+    ['store_revision', 'Store revision on this host.', store.revision],
+    ...measureEncryption(sections, hostName(hostId)),
+    ...measureGateways(sections),
+    ...measureTopology(store, names, hostId),
+    ...measureRuntime(scope),
+  ]
+}
+
+function measureRuntime({ health, counters }: Scope): readonly Measured[] {
+  const byTask = (field: keyof LoopCounters) =>
+    [...counters].map(([task, counted]): Sample => [{ task }, counted[field]])
+  return [
+    ['repairs_total', 'Repairs made by the agent.', health.repairCount],
     [
-      'store_up',
-      'Whether the store is healthy.',
-      Number(store !== undefined && store.problem === undefined),
+      'task_passes_total',
+      'Completed passes of a background task, including failed ones.',
+      byTask('passes'),
     ],
-    ['store_revision', 'Store revision on this host.', store?.revision],
-    ...measureEncryption(parts, hostName(hostId)),
-    ...measureGateways(parts),
-    ...(store === undefined ? [] : measureTopology(store, names, hostId)),
+    ['task_failures_total', 'Failures of a background task.', byTask('failures')],
+    [
+      'task_duration_seconds_total',
+      'Total duration of the passes of a background task.',
+      byTask('seconds'),
+    ],
   ]
 }
 
@@ -88,8 +118,8 @@ function measureLimited(uses: readonly PortUse[], names: Names): readonly Sample
     .map(({ port, refused }) => [{ container: displayName(port, names) }, refused])
 }
 
-function measureEncryption({ encryption }: Parts, from: string): readonly Measured[] {
-  const peers = encryption?.status()?.peers ?? []
+function measureEncryption({ encryption }: StatusSections, from: string): readonly Measured[] {
+  const peers = encryption?.peers ?? []
   const byPeer = (sampleValue: (peer: (typeof peers)[number]) => number | undefined) =>
     peers.flatMap((peer): Sample[] => {
       const value = sampleValue(peer)
@@ -119,13 +149,12 @@ function measureEncryption({ encryption }: Parts, from: string): readonly Measur
   ]
 }
 
-function measureGateways({ speakers, vteps }: Parts): readonly Measured[] {
-  const sessions = speakers?.sessions() ?? []
+function measureGateways({ sessions = [], vteps }: StatusSections): readonly Measured[] {
   const bySession = (sampleValue: (one: (typeof sessions)[number]) => number) =>
     sessions.map((one): Sample => [{ router: one.router, peer: one.peer }, sampleValue(one)])
-  const switches = vteps
-    ?.status()
-    .map(({ name, controller }): Sample => [{ switch: name }, Number(controller !== undefined)])
+  const switches = vteps?.map(
+    ({ name, controller }): Sample => [{ switch: name }, Number(controller !== undefined)],
+  )
   return [
     [
       'bgp_session_up',
@@ -158,8 +187,8 @@ function measureTopology(reader: Reader, names: Names, host: string): readonly M
     ),
   )
   const localCounts = new Map<string, number>()
-  for (const one of reader.list('endpoint'))
-    if (one.host === host) localCounts.set(one.network, (localCounts.get(one.network) ?? 0) + 1)
+  for (const one of referrers(reader, 'endpoint', 'host', host))
+    localCounts.set(one.network, (localCounts.get(one.network) ?? 0) + 1)
   const containers = [...localCounts].map(
     ([id, count]): Sample => [{ network: networkNameOf(reader, names, id) }, count],
   )

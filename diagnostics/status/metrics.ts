@@ -3,17 +3,23 @@ import { Counter, exponentialBuckets, Gauge, Histogram, Registry } from 'prom-cl
 import type { Denial } from '../../forwarder/observe/denials.ts'
 import { listDirectionOf } from '../../policy/decision.ts'
 import type { DeniedLookup } from '../../policy/denied-lookups.ts'
+import type { Scope } from '../../runtime/scope.ts'
 import { escapeControls } from '../../text/escape.ts'
 import { displayName } from '../../text/names.ts'
 import { policyOptionNames } from '../../text/option-names.ts'
+import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import type { Direction } from '../../topology/policy/entry.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { memberOfChain } from '../flows/deny-reason.ts'
-import { addressesOfEndpoint } from '../trace/endpoint.ts'
-import { type Parts, repairsOf } from './collect.ts'
-import { type Measured, measure, networkNameOf, type Sample } from './metric-samples.ts'
+import {
+  type Measured,
+  type MetricsDependencies,
+  measure,
+  networkNameOf,
+  type Sample,
+} from './metric-samples.ts'
 
 /** The maximum number of series of one metric. Further series are omitted. */
 const seriesMax = 2_000
@@ -30,7 +36,8 @@ interface Tally {
 
 /** The metrics registry of the agent. */
 export class Metrics {
-  readonly #parts: () => Parts
+  readonly #scope: Scope
+  readonly #dependencies: MetricsDependencies
   readonly #byGroup = new Map<string, Tally>()
   readonly #byContainer = new Map<string, Tally>()
   readonly #byLookup = new Map<string, Tally>()
@@ -39,12 +46,6 @@ export class Metrics {
   readonly #registry = new Registry()
   /** The metrics that are reset for each scrape, by name. */
   readonly #measured = new Map<string, Counter | Gauge>()
-  #lastRepair = ''
-  readonly #repairs = new Counter({
-    name: 'midonet_repairs_total',
-    help: 'Repairs made by the agent.',
-    registers: [this.#registry],
-  })
   readonly #upcalls = new Histogram({
     name: 'midonet_upcall_duration_seconds',
     help: 'Time to process one batch of upcalls; at most 100 samples per second.',
@@ -59,8 +60,9 @@ export class Metrics {
     registers: [this.#registry],
   })
 
-  constructor(parts: () => Parts) {
-    this.#parts = parts
+  constructor(scope: Scope, dependencies: MetricsDependencies) {
+    this.#scope = scope
+    this.#dependencies = dependencies
   }
 
   timeUpcalls(seconds: readonly number[]): void {
@@ -72,8 +74,7 @@ export class Metrics {
   }
 
   countDenied(denials: readonly Denial[]): void {
-    const { store } = this.#parts()
-    if (store === undefined) return
+    const { store } = this.#dependencies
     this.#pruneDeleted(store)
     for (const denial of denials) {
       const { by, from, to, isObserved, packets } = denial
@@ -94,8 +95,7 @@ export class Metrics {
   }
 
   countLookups(lookups: readonly DeniedLookup[]): void {
-    const { store } = this.#parts()
-    if (store === undefined) return
+    const { store } = this.#dependencies
     this.#pruneDeleted(store)
     for (const { endpoint, name: asked, isObserved, queries: packets } of lookups) {
       const network = store.get('endpoint', endpoint)?.network
@@ -111,12 +111,8 @@ export class Metrics {
 
   /** Returns all metrics in the Prometheus text format, version 0.0.4. */
   async text(): Promise<string> {
-    const parts = this.#parts()
-    const repairs = repairsOf(parts).filter(({ time }) => time > this.#lastRepair)
-    this.#repairs.inc(repairs.length)
-    this.#lastRepair = repairs.at(-1)?.time ?? this.#lastRepair
     const all: readonly Measured[] = [
-      ...(await measure(parts)),
+      ...(await measure(this.#scope, this.#dependencies)),
       [
         'refused_packets_total',
         'Packets denied on this host, by security group and network.',
@@ -156,10 +152,9 @@ export class Metrics {
   }
 
   #samplesOf(tallies: ReadonlyMap<string, Tally>): readonly Sample[] {
-    const { store, driver } = this.#parts()
-    if (store === undefined || tallies.size === 0) return []
+    const { store, names } = this.#dependencies
+    if (tallies.size === 0) return []
     this.#pruneDeleted(store)
-    const names = driver?.names() ?? new Map()
     return [...tallies.values()].map(({ network, endpoint, labels, packets }) => {
       const container = endpoint === '' ? {} : { container: displayName(endpoint, names) }
       return [{ ...container, network: networkNameOf(store, names, network), ...labels }, packets]
@@ -180,7 +175,8 @@ export class Metrics {
 /** Returns the container whose list has denied packets. Containers share chains, so the rule alone is not enough. */
 function ownerOfList(reader: Reader, denial: Denial, direction: Direction): Endpoint | undefined {
   const isClient = (direction === 'egress') !== (denial.isReply === true)
-  const [port, address] = isClient ? [denial.from, denial.src] : [denial.to, denial.dst]
+  const port = isClient ? denial.from : denial.to
+  const address = isClient ? denial.src : denial.dst
   const chain = reader.get('rule', denial.by)?.chain ?? ''
   const owners = referrers(reader, 'port', 'chain', chain).flatMap(
     ({ id }) => reader.get('endpoint', id) ?? [],

@@ -4,9 +4,10 @@ import type { DatapathStatus, ForwardingStatus } from '../../agent/worker/superv
 import { type EncryptionStatus, summarizeEncryption } from '../../cluster/encryption/status.ts'
 import type { SessionStatus } from '../../gateway/bgp/speakers.ts'
 import type { VtepStatus } from '../../gateway/vtep/controllers.ts'
-import { escapeControls, joinLines } from '../../text/escape.ts'
+import { joinLines } from '../../text/escape.ts'
 import type { ProblemDetail } from '../../text/problem/index.ts'
 import type { Repair } from '../../text/repair.ts'
+import { table } from '../../text/table.ts'
 import { withPort } from '../../topology/cidr.ts'
 import type { EgressMode } from '../../topology/schema/docker.ts'
 import type { FastPathStatus } from './fast-path.ts'
@@ -108,6 +109,9 @@ export interface Status {
   /** Completed periodic checks since the agent started. Agents of earlier versions omit it. */
   readonly passes?: { readonly reconciler: number; readonly gateway: number }
 }
+
+/** The keys that features contribute to the status. Keys that are not listed here are passed through. */
+export type StatusSections = Partial<Pick<Status, 'sessions' | 'vteps' | 'encryption'>>
 
 /** Formats the full status: problems first, then networks, endpoints, counters and recent repairs. */
 export function formatStatus(status: Status): string {
@@ -331,20 +335,6 @@ function formatCounter(value: unknown): string {
 /** Splits a camel-case name into words: `icmpSent` becomes `icmp sent`. */
 function words(name: string): string {
   return name.replace(/[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`)
-}
-
-/** Formats a table in which each column is as wide as its widest cell. Control characters are escaped. */
-export function table(head: readonly string[], rows: readonly (readonly string[])[]): string[] {
-  const all = [head, ...rows].map((row) => row.map(escapeControls))
-  const widths = head.map((_, column) =>
-    all.reduce((most, row) => Math.max(most, row[column]?.length ?? 0), 0),
-  )
-  return all.map((row) =>
-    row
-      .map((cell, column) => cell.padEnd(widths[column] ?? 0))
-      .join('  ')
-      .trimEnd(),
-  )
 }
 
 function short(id: string): string {

@@ -23,7 +23,7 @@ import {
 import { follow } from './follow.ts'
 import { type AtHost, type AtPort, clientPort, denied, type Path, withUnchecked } from './path.ts'
 import { directionsOf, packetText } from './render.ts'
-import { type Directory, requestOf, type TraceRequest } from './request.ts'
+import { type Directory, type PathRequest, requestOf } from './request.ts'
 import {
   decisivePath,
   resultOf,
@@ -32,7 +32,7 @@ import {
   verdictOf,
   verdictText,
 } from './verdict.ts'
-import type { TraceWorld } from './world.ts'
+import type { TraceDependencies } from './world.ts'
 
 /** The response to `POST /path`. The fields of `RoundTrip` describe the last leg through virtual devices. */
 export interface PathResponse extends Partial<RoundTrip>, PathView {
@@ -46,7 +46,7 @@ export interface PathResponse extends Partial<RoundTrip>, PathView {
 
 /** Traces a request and its reply between two ends. @throws TracePacketError if they are not valid */
 export async function traceBetween(
-  world: TraceWorld,
+  world: TraceDependencies,
   directory: Directory,
   ends: { readonly from: string; readonly to: string },
 ): Promise<PathResponse> {
@@ -86,8 +86,8 @@ export async function traceBetween(
 
 /** Returns a sentence if the request, or the lookup of its name, passes only because of observe mode. */
 function observeNotes(
-  world: TraceWorld,
-  { start, dnsName }: TraceRequest,
+  world: TraceDependencies,
+  { start, dnsName }: PathRequest,
   trips: readonly RoundTrip[],
 ): readonly string[] {
   const chains = trips
@@ -112,9 +112,9 @@ function observeNotes(
 
 /** Follows a request, and withdraws the conclusions that depend on lookups which this host does not know. */
 async function followRequest(
-  world: TraceWorld,
+  world: TraceDependencies,
   { lookups }: Directory,
-  { start, before, dnsName }: TraceRequest,
+  { start, before, dnsName }: PathRequest,
 ): Promise<readonly Path[]> {
   if (start === undefined) return [before]
   if (start.kind === 'host') return followAnyPort(world, start, before)
@@ -132,7 +132,7 @@ async function followRequest(
 /** Adds the lookup of a DNS name as the first step of the request. */
 function withLookup(
   reader: Reader,
-  { dnsName, packet, before }: TraceRequest,
+  { dnsName, packet, before }: PathRequest,
   ways: PathView['ways'],
 ): PathView['ways'] {
   if (dnsName === undefined) return ways
@@ -154,7 +154,7 @@ function withLookup(
  * with a real connection whose NAT then applies to the reply.
  */
 async function followAnyPort(
-  world: TraceWorld,
+  world: TraceDependencies,
   start: AtPort | AtHost,
   before: Path,
 ): Promise<readonly Path[]> {
@@ -181,7 +181,7 @@ export function withInfrastructure(reader: Reader, names: Names): Names {
  * Checks that a request for a named container arrives there. Isolated networks may use the same addresses, so it
  * can also reach another container, the host or an external network.
  */
-function checkReceiver(reader: Reader, { clients, servers }: TraceRequest, path: Path): Path {
+function checkReceiver(reader: Reader, { clients, servers }: PathRequest, path: Path): Path {
   const { receiver, failure, unchecked, legs } = path
   if (servers.length === 0 || servers.some(({ id }) => id === receiver)) return path
   const trip = legs.findLast((leg) => leg.kind === 'port')?.trip

@@ -17,7 +17,7 @@ import {
 import { mayOpen, patternsFor, resolvesAnyName } from '../../topology/policy/names.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { type AtPort, denied, emptyPath, type Path, withUnchecked } from './path.ts'
-import type { TraceWorld } from './world.ts'
+import type { TraceDependencies } from './world.ts'
 
 /** Returns the canonical form of a DNS name, or undefined for a wildcard or any other text. */
 export function dnsNameOf(text: string): string | undefined {
@@ -44,12 +44,12 @@ export function denyLookup(endpoint: Endpoint, name: string): Path | undefined {
   return denied(emptyPath, { code: 'policy', direction: 'egress', lookup: name })
 }
 
-/** Returns a world in which the sender has resolved `name` to the destination of its packet. */
+/** Returns the dependencies of a trace in which the sender has resolved `name` to the destination of its packet. */
 export function assumeLookup(
-  world: TraceWorld,
+  world: TraceDependencies,
   { port, packet }: AtPort,
   name: string,
-): TraceWorld {
+): TraceDependencies {
   const egress = entriesOf(world.reader.get('endpoint', port)?.policy, 'egress')
   const resolved = { address: packet.dst, groups: patternsFor(egress, name).map(dnsGroupId) }
   return {
@@ -71,7 +71,7 @@ export function withAssumedAddress(reader: Reader, start: AtPort, name: string, 
 }
 
 /** Withdraws a denial by the egress list of a remote container, because only its host knows its lookups. */
-export function withRemoteLookups(world: TraceWorld, start: AtPort, path: Path): Path {
+export function withRemoteLookups(world: TraceDependencies, start: AtPort, path: Path): Path {
   if (!isDeniedByEgress(path) || !dependsOnRemoteLookups(world, start)) return path
   return withUnchecked(
     { ...path, failure: undefined },
@@ -97,7 +97,10 @@ export function mayMatchByAddress(reader: Reader, start: AtPort): boolean {
 }
 
 /** Returns whether a request may pass because of the DNS proxy of another host. */
-export function dependsOnRemoteLookups({ reader, hostId }: TraceWorld, start: AtPort): boolean {
+export function dependsOnRemoteLookups(
+  { reader, hostId }: TraceDependencies,
+  start: AtPort,
+): boolean {
   const { dst, dstPort } = start.packet
   if ((reader.get('endpoint', start.port)?.host ?? hostId) === hostId) return false
   if (dstPort === dnsPort && [dnsProxyAddress, dnsProxyAddress6].includes(dst)) return true

@@ -1,7 +1,8 @@
 /** Resolution of a name in a trace: a container, a Swarm service, a VIP, a port, an interface or an IP address. */
 
 import { closest } from '../../text/typing.ts'
-import { addressOf, canonicalAddress, formatAddress, parseAddress } from '../../topology/cidr.ts'
+import { canonicalAddress, formatAddress, parseAddress } from '../../topology/cidr.ts'
+import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import type { BridgePort, Endpoint, Port } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
@@ -45,7 +46,10 @@ export function findEnds(
   return endsOfAlias(reader, name, names, role)
 }
 
-/** Resolves an alias such as a Compose service name, also as `ALIAS.NETWORK`. The store has those near a policy. */
+/**
+ * Resolves an alias such as a Compose service name, also as `ALIAS.NETWORK`. The store has only the aliases that a
+ * policy can refer to.
+ */
 function endsOfAlias(
   reader: Reader,
   name: string,
@@ -106,13 +110,6 @@ export function portOfAddress(
     )
   const all = [...listed, ...findLearned(reader, address).map(({ port }) => port)]
   return all.find((id) => id === likely) ?? all[0]
-}
-
-/** Returns an endpoint's addresses without prefix lengths, IPv4 first. */
-export function addressesOfEndpoint({ address, address6 }: Endpoint): readonly string[] {
-  return [address, address6].flatMap((cidr) =>
-    cidr === undefined ? [] : canonicalAddress(addressOf(cidr)),
-  )
 }
 
 function endOf(endpoint: Endpoint): TraceEnd {

@@ -18,16 +18,17 @@ import {
 } from '../../gateway/host/trace.ts'
 import { indexed } from '../../text/cache.ts'
 import { hostCidr, isIpv6, isWithin } from '../../topology/cidr.ts'
+import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import type { Endpoint, ObjectOf } from '../../topology/model.ts'
 import { siblingsOf } from '../../topology/referrers.ts'
 import { isOfDnsProxy } from '../../topology/service-port.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { DenyReason } from '../flows/deny-reason.ts'
-import { addressesOfEndpoint, portOfAddress } from './endpoint.ts'
+import { portOfAddress } from './endpoint.ts'
 import { findMacs, tracePacketOf } from './packet.ts'
 import { type AtHost, type AtPort, denied, emptyPath, type Path, withUnchecked } from './path.ts'
 import { findReplyDenial, findRequestDenial, separateRouters } from './verdict.ts'
-import type { TraceWorld } from './world.ts'
+import type { TraceDependencies } from './world.ts'
 
 /** The limits of a trace. */
 export const limits = {
@@ -39,7 +40,7 @@ export const limits = {
 
 /** Returns the paths of a connection from a place, after the legs of `before`. */
 export function follow(
-  world: TraceWorld,
+  world: TraceDependencies,
   at: AtPort | AtHost,
   before = emptyPath,
 ): Promise<Path[]> {
@@ -48,7 +49,7 @@ export function follow(
   return at.kind === 'port' ? followPort(world, at, before) : followHost(world, at, before)
 }
 
-async function followPort(world: TraceWorld, at: AtPort, before: Path): Promise<Path[]> {
+async function followPort(world: TraceDependencies, at: AtPort, before: Path): Promise<Path[]> {
   const { protocol, src, dst, srcPort, dstPort } = at.packet
   const { dstMac, hasGateway } = findMacs(world.reader, at.port, src, dst)
   if (dstMac === undefined)
@@ -75,7 +76,7 @@ async function followPort(world: TraceWorld, at: AtPort, before: Path): Promise<
 
 /** Returns the paths of a connection whose leg from `at` has been simulated. */
 export async function continueTrip(
-  world: TraceWorld,
+  world: TraceDependencies,
   at: AtPort,
   trip: RoundTrip,
   before = emptyPath,
@@ -114,7 +115,7 @@ export async function continueTrip(
 
 /** Only this host's own tunnels are probed. */
 function withHosts(
-  { reader, hostId }: TraceWorld,
+  { reader, hostId }: TraceDependencies,
   path: Path,
   sender: string,
   receiver: string,
@@ -126,7 +127,7 @@ function withHosts(
 
 /** Ends a path at a port. A local container's kernel shows whether it accepts the packet and can reply. */
 function deliver(
-  world: TraceWorld,
+  world: TraceDependencies,
   before: Path,
   receiver: string,
   { src, dst }: HostPacket,
@@ -192,7 +193,7 @@ export function noRouteFrom(reader: Reader, port: string, address: string): Deny
 
 /** Returns the options for the reply of a container that routes it through another of its endpoints. */
 function findReplyPort(
-  world: TraceWorld,
+  world: TraceDependencies,
   { receiver = '', received }: RoundTrip,
 ): RoundTripOptions['replyFrom'] {
   const endpoint = world.reader.get('endpoint', receiver)
@@ -205,7 +206,12 @@ function findReplyPort(
 }
 
 /** Adds the result of a leg's reply to a path whose request has passed. */
-function checkReply({ reader, hostId }: TraceWorld, path: Path, at: AtPort, trip: RoundTrip): Path {
+function checkReply(
+  { reader, hostId }: TraceDependencies,
+  path: Path,
+  at: AtPort,
+  trip: RoundTrip,
+): Path {
   // The traced reply is not the real one if the container sends it through an unknown interface.
   if (
     path.unchecked.some(
@@ -227,7 +233,7 @@ function checkReply({ reader, hostId }: TraceWorld, path: Path, at: AtPort, trip
   return { ...path, failure: { code: 'reply-denied', cause: misrouted } }
 }
 
-async function followHost(world: TraceWorld, at: AtHost, before: Path): Promise<Path[]> {
+async function followHost(world: TraceDependencies, at: AtHost, before: Path): Promise<Path[]> {
   if (at.host !== world.hostId) return followOtherHost(world, at, before)
   const trace = traceHost(world.host(), at.packet, at.ingress)
   const { outcome } = trace
@@ -254,7 +260,11 @@ async function followHost(world: TraceWorld, at: AtHost, before: Path): Promise<
 }
 
 /** The store has the published ports of another host, but not its routes or its firewall. */
-async function followOtherHost(world: TraceWorld, at: AtHost, before: Path): Promise<Path[]> {
+async function followOtherHost(
+  world: TraceDependencies,
+  at: AtHost,
+  before: Path,
+): Promise<Path[]> {
   const path = withUnchecked(before, { code: 'other-host', host: at.host })
   const state = desiredState(world.reader, at.host)
   const mapping = findPortMapping(state, at.packet)

@@ -38,7 +38,7 @@ export type Unchecked =
   | { readonly code: 'remote-lookups'; readonly port: string }
 
 /** The failure of a connection. */
-export type Failure =
+export type PathFailure =
   | { readonly code: 'request-denied' | 'reply-denied'; readonly cause: DenyReason }
   | { readonly code: 'tunnel-down'; readonly host: string }
 
@@ -46,7 +46,7 @@ export type Failure =
 export interface Path {
   readonly legs: readonly Leg[]
   readonly unchecked: readonly Unchecked[]
-  readonly failure?: Failure | undefined
+  readonly failure?: PathFailure | undefined
   /** The port at which the request is delivered. */
   readonly receiver?: string | undefined
 }

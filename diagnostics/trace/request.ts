@@ -4,24 +4,19 @@
  * by name or a DNS name, and can have a port: `db:5432`, `dns:53/udp`, `m2:8080`, `:8080`.
  */
 
-import type { DockerContainer } from '../../driver/engine/docker.ts'
+import { type DockerContainer, DockerError } from '../../driver/engine/docker.ts'
 import { type DesiredPortMapping, desiredState } from '../../gateway/host/desired.ts'
 import { proxyTarget } from '../../gateway/host/proxy-target.ts'
 import type { HostPacket } from '../../gateway/host/trace.ts'
 import type { Lookups } from '../../policy/dns/lookups.ts'
 import { addressOf, canonicalAddress, isIpv6, isWithin, parseAddress } from '../../topology/cidr.ts'
+import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import type { Endpoint, Host } from '../../topology/model.ts'
 import { everyAddress, loopback6, scopeOf } from '../../topology/published.ts'
 import { siblingsOf } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { denyLookup, dnsNameOf } from './dns-name.ts'
-import {
-  addressesOfEndpoint,
-  type ContainerNames,
-  findEnds,
-  type TraceEnd,
-  unknownName,
-} from './endpoint.ts'
+import { type ContainerNames, findEnds, type TraceEnd, unknownName } from './endpoint.ts'
 import { hasKnownRoute, hostOfAddress, noRouteFrom } from './follow.ts'
 import { TracePacketError } from './packet.ts'
 import {
@@ -33,7 +28,7 @@ import {
   type Path,
   withUnchecked,
 } from './path.ts'
-import type { TraceWorld } from './world.ts'
+import type { TraceDependencies } from './world.ts'
 
 /** An external address of each family. RFC 5737 and RFC 3849 reserve them for documentation. */
 const outsideAddresses = ['203.0.113.1', '2001:db8:ffff::1'] as const
@@ -47,7 +42,7 @@ export interface Directory {
 }
 
 /** A request to be followed. */
-export interface TraceRequest {
+export interface PathRequest {
   readonly packet: HostPacket
   /** Undefined if the packet does not leave its sender. `before` then has the result. */
   readonly start: AtPort | AtHost | undefined
@@ -63,7 +58,7 @@ export interface TraceRequest {
 interface Party {
   readonly kind: 'named' | 'address' | 'outside' | 'host' | 'other-driver'
   readonly ends: readonly TraceEnd[]
-  readonly dnsName?: Omit<NonNullable<TraceRequest['dnsName']>, 'client'>
+  readonly dnsName?: Omit<NonNullable<PathRequest['dnsName']>, 'client'>
 }
 
 interface Service {
@@ -73,10 +68,10 @@ interface Service {
 
 /** Resolves both ends. @throws TracePacketError with a remedy */
 export async function requestOf(
-  world: TraceWorld,
+  world: TraceDependencies,
   directory: Directory,
   ends: { readonly from: string; readonly to: string },
-): Promise<TraceRequest> {
+): Promise<PathRequest> {
   const { reader } = world
   const client = splitService(reader, directory, ends.from)
   const source = await findSource(world, directory, client.name)
@@ -118,7 +113,7 @@ function judgeName(
   { dnsName }: Party,
   { start }: Start,
   port: string,
-): Partial<TraceRequest> {
+): Partial<PathRequest> {
   if (dnsName === undefined) return {}
   const client = start?.kind === 'port' ? start.port : port
   const endpoint = dnsName.isAssumed ? reader.get('endpoint', client) : undefined
@@ -130,7 +125,7 @@ function judgeName(
 
 /** Resolves a DNS name as the source has resolved it. Only the users of the DNS proxy have known lookups. */
 function findDnsName(
-  { reader }: TraceWorld,
+  { reader }: TraceDependencies,
   { lookups, names }: Directory,
   text: string,
   source: Party,
@@ -182,7 +177,11 @@ function partyOf(kind: Party['kind'], addresses: readonly string[], network?: st
   return { kind, ends: [{ port: undefined, network, addresses }] }
 }
 
-async function findSource(world: TraceWorld, directory: Directory, name: string): Promise<Party> {
+async function findSource(
+  world: TraceDependencies,
+  directory: Directory,
+  name: string,
+): Promise<Party> {
   if (name === 'outside') return partyOf('outside', outsideAddresses)
   const ends = findEnds(world.reader, name, directory.names, 'source')
   if (parseAddress(name) === undefined) {
@@ -202,7 +201,7 @@ async function findSource(world: TraceWorld, directory: Directory, name: string)
 }
 
 async function findDestination(
-  world: TraceWorld,
+  world: TraceDependencies,
   directory: Directory,
   name: string,
   service: Service,
@@ -226,16 +225,26 @@ async function findDestination(
   }
   const byDns = findDnsName(world, directory, name, source)
   // The name of a container may have dots too.
-  if (byDns !== undefined && (await directory.findOther(name)) === undefined) return byDns
+  if (byDns !== undefined && !(await isOtherContainer(directory, name))) return byDns
   if (name !== '') return findOther(world, directory, name)
   throw new TracePacketError(
     `no container publishes ${service.protocol} port ${service.port}; midonet ps lists the published ports`,
   )
 }
 
+/** The trace of a DNS name works without Docker. Its output shows that the name was taken for a DNS name. */
+async function isOtherContainer(directory: Directory, name: string): Promise<boolean> {
+  try {
+    return (await directory.findOther(name)) !== undefined
+  } catch (error) {
+    if (error instanceof DockerError) return false
+    throw error
+  }
+}
+
 /** Returns the addresses at which a host serves a port: those of its mappings, or else its external addresses. */
 function addressesOfHost(
-  world: TraceWorld,
+  world: TraceDependencies,
   host: Host,
   mappings: readonly DesiredPortMapping[],
 ): readonly string[] {
@@ -264,7 +273,7 @@ function addressesOfHost(
 }
 
 async function findOther(
-  { reader }: TraceWorld,
+  { reader }: TraceDependencies,
   directory: Directory,
   name: string,
 ): Promise<Party> {
@@ -298,10 +307,15 @@ function choosePair(reader: Reader, source: Party, target: Party) {
   return pairs.toSorted((a, b) => a.distance - b.distance)[0]
 }
 
-type Start = Pick<TraceRequest, 'packet' | 'start' | 'before'>
+type Start = Pick<PathRequest, 'packet' | 'start' | 'before'>
 
 /** A container's routing table selects the endpoint that sends the packet. */
-function startAtPort(world: TraceWorld, port: string, sent: HostPacket, source: Party): Start {
+function startAtPort(
+  world: TraceDependencies,
+  port: string,
+  sent: HostPacket,
+  source: Party,
+): Start {
   const { reader } = world
   const endpoint = reader.get('endpoint', port)
   const stop = (before: Path) => ({ packet: sent, start: undefined, before })
@@ -338,7 +352,12 @@ function startAtPort(world: TraceWorld, port: string, sent: HostPacket, source: 
 }
 
 /** The host's route back to a client shows the interface on which the client's packets arrive. */
-function startAtHost(world: TraceWorld, source: Party, end: TraceEnd, sent: HostPacket): Start {
+function startAtHost(
+  world: TraceDependencies,
+  source: Party,
+  end: TraceEnd,
+  sent: HostPacket,
+): Start {
   const { kind } = source
   const { network = '' } = end
   const { route } = world.host()
@@ -385,7 +404,7 @@ function startAtHost(world: TraceWorld, source: Party, end: TraceEnd, sent: Host
 }
 
 /** Returns the start of the connection that the agent's proxy opens for a client, if it serves that client. */
-function startAtProxy(world: TraceWorld, source: Party, end: TraceEnd, sent: HostPacket) {
+function startAtProxy(world: TraceDependencies, source: Party, end: TraceEnd, sent: HostPacket) {
   const { route, state } = world.host()
   const isFromHost = source.kind === 'host'
   if (sent.protocol !== 'tcp' || (isLoopback(sent.dst) && !isFromHost)) return undefined

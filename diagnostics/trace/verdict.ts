@@ -12,14 +12,14 @@ import { tunnelRemedy } from '../../text/problem/agent.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { type DenyReason, denyReasonText, findDenyReason } from '../flows/deny-reason.ts'
-import type { Failure, Path, Unchecked } from './path.ts'
+import type { Path, PathFailure, Unchecked } from './path.ts'
 
 /** A tunnel that carries smaller packets than the network's MTU. */
 export type ReducedMtu = Pick<PathStatus, 'host' | 'mtu' | 'promised'>
 
 /** The conclusion of a trace. The codes appear in the API and must not change. */
 export type Verdict =
-  | Failure
+  | PathFailure
   | { readonly code: 'reachable'; readonly reducedMtu: ReducedMtu | undefined }
   | { readonly code: 'handled-by-router'; readonly reason: Reason | undefined }
   | { readonly code: 'partly-checked'; readonly unchecked: readonly Unchecked[] }
@@ -29,7 +29,7 @@ export type Verdict =
       /** The other members whose paths were not fully checked. */
       readonly unchecked: number
       readonly members: number
-      readonly failure: Failure
+      readonly failure: PathFailure
     }
 
 const results: Readonly<Record<Verdict['code'], PathResult>> = {
@@ -94,13 +94,15 @@ export function separateRouters(
 ): DenyReason | undefined {
   const networksOf = (all: readonly Endpoint[]) =>
     all.flatMap(({ network }) => reader.get('network', network) ?? [])
-  const near = networksOf(clients)
-  const far = networksOf(servers)
-  const isJoined = near.some((a) =>
-    far.some((b) => a.bridge === b.bridge || (a.router !== undefined && a.router === b.router)),
+  const clientNetworks = networksOf(clients)
+  const serverNetworks = networksOf(servers)
+  const isJoined = clientNetworks.some((a) =>
+    serverNetworks.some(
+      (b) => a.bridge === b.bridge || (a.router !== undefined && a.router === b.router),
+    ),
   )
-  const from = near[0]?.id
-  const to = far[0]?.id
+  const from = clientNetworks[0]?.id
+  const to = serverNetworks[0]?.id
   return isJoined || from === undefined || to === undefined
     ? undefined
     : { code: 'separate-routers', from, to }
@@ -172,7 +174,7 @@ export function verdictText(
 }
 
 /** Returns the reason for which a connection fails. */
-export function failureText(failure: Failure, names: Names): string {
+export function failureText(failure: PathFailure, names: Names): string {
   if (failure.code === 'tunnel-down')
     return `the tunnel to host ${replaceIds(failure.host, names)} delivers no packets`
   const prefix = failure.code === 'reply-denied' ? 'replies are dropped: ' : ''

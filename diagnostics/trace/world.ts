@@ -1,12 +1,11 @@
 /** The sources of a trace: the store, the simulator, and the kernel's routes and firewalls. */
 
+import type { Core } from '../../agent/core.ts'
 import type { RouteDecision, RouteQuery } from '../../datapath/link.ts'
 import { lookUpRoute } from '../../datapath/linux/route-lookup.ts'
 import { openLinks } from '../../datapath/linux/rtnetlink.ts'
 import { interfaceIndex, SystemCallError } from '../../datapath/linux/syscall.ts'
-import type { Sandboxes } from '../../driver/dns/server.ts'
 import type { RoundTrip, RoundTripOptions } from '../../forwarder/observe/round-trip.ts'
-import type { Gateway } from '../../gateway/gateway.ts'
 import { kernelSettings, runCommand } from '../../gateway/host/exec.ts'
 import { findForeignRule, type HostTraffic } from '../../gateway/host/foreign-rules.ts'
 import { decide, type Forwarded } from '../../gateway/host/forward/chain.ts'
@@ -31,7 +30,7 @@ export type FirewallFinding =
   | { readonly kind: 'unknown'; readonly reason: string }
 
 /** Everything that a trace reads. */
-export interface TraceWorld {
+export interface TraceDependencies {
   readonly reader: Reader
   readonly hostId: string
   roundTrip(port: string, packet: string, options?: RoundTripOptions): Promise<RoundTrip>
@@ -45,28 +44,24 @@ export interface TraceWorld {
   ): Promise<FirewallFinding | undefined>
 }
 
-/** The parts of the agent that a trace needs. */
-export interface TraceParts extends Pick<TraceWorld, 'reader' | 'hostId' | 'roundTrip'> {
-  readonly gateway: Gateway
-  readonly sandboxes: Pick<Sandboxes, 'enter'>
-}
+/** The part of the agent's core that a trace needs. */
+export type TraceCore = Pick<Core, 'store' | 'hostId' | 'gateway' | 'sandboxes' | 'forwarding'>
 
 /** The running searches for firewall rules. Concurrent traces share them, because each runs several commands. */
 const searches = new Map<string, Promise<string | undefined>>()
 
-/** Returns the world of this host's kernel. */
-export function kernelWorld(parts: TraceParts): TraceWorld {
-  const { reader, hostId, roundTrip, gateway } = parts
+/** Returns the dependencies of a trace through this host's kernel. */
+export function kernelDependencies(core: TraceCore): TraceDependencies {
+  const { store, hostId, forwarding, gateway } = core
   const host = () => ({ ...gateway.ruleInputs(), route: lookUpRoute })
   return {
-    reader,
+    reader: store,
     hostId,
-    roundTrip,
+    roundTrip: (...args) => forwarding.call('traceRoundTrip', ...args),
     host,
-    containerRoute: (endpoint, query) => routeInContainer(parts, endpoint, query),
+    containerRoute: (endpoint, query) => routeInContainer(core, endpoint, query),
     async firewall(traffic, packet) {
-      const failure = gateway.status().problems.find(({ code }) => code === 'gateway-failed')
-      if (failure !== undefined)
+      if (gateway.hasFailed)
         return { kind: 'unknown', reason: "MidoNet's rules may be outdated; see midonet status" }
       const access = { run: runCommand, settings: kernelSettings, environment: host().environment }
       const name = `${traffic.family} ${traffic.kind}`
@@ -83,15 +78,15 @@ export function kernelWorld(parts: TraceParts): TraceWorld {
 }
 
 /**
- * Returns a cheaper world for judging recorded traffic. It runs no commands, and reads a container's routes only if
- * the container has several networks to choose from.
+ * Returns cheaper dependencies for judging recorded traffic. They run no commands, and read a container's routes
+ * only if the container has several networks to choose from.
  */
-export function quickWorld(parts: TraceParts): TraceWorld {
+export function quickDependencies(core: TraceCore): TraceDependencies {
   return {
-    ...kernelWorld(parts),
+    ...kernelDependencies(core),
     containerRoute: (endpoint, query) =>
-      siblingsOf(parts.reader, endpoint).length > 0
-        ? routeInContainer(parts, endpoint, query)
+      siblingsOf(core.store, endpoint).length > 0
+        ? routeInContainer(core, endpoint, query)
         : undefined,
     firewall: async () => undefined,
   }
@@ -111,7 +106,7 @@ async function findDroppingChain(packet: Forwarded): Promise<FirewallFinding | u
 }
 
 function routeInContainer(
-  { reader, hostId, sandboxes }: TraceParts,
+  { store: reader, hostId, sandboxes }: TraceCore,
   endpoint: Endpoint,
   { isInbound, ...query }: ContainerQuery,
 ): ContainerRoute | undefined {

@@ -1,31 +1,15 @@
 /** The ports in Docker's responses to container inspect and list requests. */
-import { setTimeout as sleep } from 'node:timers/promises'
-import createDebug from 'debug'
 import type { Endpoint } from '../../topology/model.ts'
 import type { Store } from '../../topology/store/store.ts'
-import type { DockerView } from '../engine/docker.ts'
-import { within } from '../error.ts'
+import type { Inspections } from '../engine/inspections.ts'
 import { portBindingsOf, reportsPorts } from '../model/ports/port-binding.ts'
 import { replacePorts } from './json-edit.ts'
 
-const log = createDebug('midonet:proxy')
-
-/** The limits on the work for one response. */
-export const limits = {
-  /** How long a response waits for the store while the agent starts. */
-  storeMs: 10_000,
-  /** How long a list waits for exposed ports. Docker blocks the inspection of a container that is busy. */
-  exposedMs: 5_000,
-  /** The number of concurrent inspections for one list. */
-  inspectionsMax: 8,
-  /** The number of containers whose exposed ports are cached. */
-  cachedMax: 10_000,
-} as const
-
-/** The sources of the ports. */
-export interface PortSources {
-  readonly store: Promise<Store>
-  readonly docker: Pick<DockerView, 'describe'>
+/** The dependencies of the ports. */
+export interface PortDependencies {
+  readonly store: Store
+  /** A list response lacks the exposed ports. A container that is not inspected in time is listed without them. */
+  readonly inspections: Pick<Inspections, 'complete' | 'get'>
 }
 
 /** A port in a list response. */
@@ -50,58 +34,26 @@ interface Container {
   } | null
 }
 
-/** Adds ports to responses. Published ports come from the store, which has them before `start` returns. */
-export class PortFiller {
-  readonly #sources: PortSources
-  /** The exposed ports by container id, oldest first. They never change, and a list response lacks them. */
-  readonly #exposed = new Map<string, readonly ListedPort[]>()
-
-  constructor(sources: PortSources) {
-    this.#sources = sources
-  }
-
-  /** Returns the body of a response with the ports added. @throws if the store does not open */
-  async fill(body: string): Promise<string> {
-    const parsed = parse(body)
-    if (parsed === undefined) return body
-    const starting = 'the agent is still opening its store; see midonet status'
-    const store = await within(limits.storeMs, starting, this.#sources.store)
-    if (!Array.isArray(parsed)) return replacePorts(body, [inspectedPorts(store, parsed)])
-    const attached = new Set(parsed.filter((one) => endpointsOf(store, one).length > 0))
-    await this.#loadExposed([...attached].map(({ Id }) => Id))
-    const listed = (one: Container) =>
-      merge([
-        ...(one.Ports ?? []),
-        ...publishedOf(store, one),
-        ...(this.#exposed.get(one.Id) ?? []),
-      ])
-    return replacePorts(
-      body,
-      parsed.map((one) => (attached.has(one) ? listed(one) : undefined)),
-    )
-  }
-
-  async #loadExposed(ids: readonly string[]): Promise<void> {
-    const missing = ids.filter((id) => !this.#exposed.has(id))
-    if (missing.length === 0) return
-    const work = async () => {
-      for (let id = missing.pop(); id !== undefined; id = missing.pop()) await this.#inspect(id)
-    }
-    const workers = Array.from({ length: limits.inspectionsMax }, work)
-    await Promise.race([Promise.all(workers), sleep(limits.exposedMs, undefined, { ref: false })])
-    // The next list continues with the rest.
-    missing.length = 0
-  }
-
-  async #inspect(id: string): Promise<void> {
-    try {
-      this.#exposed.set(id, exposedOf(Object(await this.#sources.docker.describe?.(id))))
-      const [oldest = id] = this.#exposed.keys()
-      if (this.#exposed.size > limits.cachedMax) this.#exposed.delete(oldest)
-    } catch (error) {
-      log('no exposed ports: %s', error)
-    }
-  }
+/** Returns the body of a response with the ports added. The store has the published ports before `start` returns. */
+export async function addPorts(
+  { store, inspections }: PortDependencies,
+  body: string,
+): Promise<string> {
+  const parsed = parse(body)
+  if (parsed === undefined) return body
+  if (!Array.isArray(parsed)) return replacePorts(body, [inspectedPorts(store, parsed)])
+  const attached = new Set(parsed.filter((one) => endpointsOf(store, one).length > 0))
+  await inspections.complete([...attached].map(({ Id }) => Id))
+  const listed = (one: Container) =>
+    merge([
+      ...(one.Ports ?? []),
+      ...publishedOf(store, one),
+      ...(inspections.get(one.Id)?.config?.exposed ?? []).flatMap(portNamed),
+    ])
+  return replacePorts(
+    body,
+    parsed.map((one) => (attached.has(one) ? listed(one) : undefined)),
+  )
 }
 
 function parse(body: string): Container | Container[] | undefined {

@@ -9,10 +9,13 @@ import { once } from 'node:events'
 import { STATUS_CODES } from 'node:http'
 import { createServer, type Socket } from 'node:net'
 import createDebug from 'debug'
+import type { Core, Feature } from '../../agent/core.ts'
 import type { Settings } from '../../agent/settings.ts'
-import { type SocketServer, serveOnSocket } from '../../api/socket.ts'
+import { keepSocket } from '../../api/kept-socket.ts'
+import { serveOnSocket } from '../../api/socket.ts'
+import type { Scope } from '../../runtime/scope.ts'
 import { errorMessage } from '../../text/error.ts'
-import { PortFiller, type PortSources } from './ports.ts'
+import { addPorts } from './ports.ts'
 import { DockerSocket, readUntil, relayRequest, relayResponse } from './relay.ts'
 
 const log = createDebug('midonet:proxy')
@@ -33,29 +36,38 @@ const containerQuery = /^GET (\/v[\d.]+)?\/containers\/([^?\s]+\/)?json(\?\S*)? 
 
 /** Starts the proxy if the settings enable it. Docker may start later. @throws SocketError */
 export async function startDockerProxy(
-  { dockerProxySocket, dockerSocket }: Pick<Settings, 'dockerProxySocket' | 'dockerSocket'>,
-  parts: PortSources & { readonly report: (what: string) => void },
-): Promise<SocketServer | undefined> {
-  if (dockerProxySocket === undefined) return undefined
-  const filler = new PortFiller(parts)
+  scope: Scope,
+  {
+    settings,
+    store,
+    docker,
+  }: Pick<Core, 'store' | 'docker'> & {
+    readonly settings: Pick<Settings, 'dockerProxySocket' | 'dockerSocket'>
+  },
+): Promise<Feature> {
+  const { dockerProxySocket, dockerSocket } = settings
+  if (dockerProxySocket === undefined) return {}
+  const fill = (body: string) => addPorts({ store, inspections: docker.inspections }, body)
   const clients = new Set<Socket>()
   const accept = (client: Socket) => {
     clients.add(client)
     client.on('error', (error) => log('client: %s', error))
     client.once('close', () => clients.delete(client))
-    serve(client, dockerSocket, filler).catch((error) => reject(client, 503, errorMessage(error)))
+    serve(client, dockerSocket, fill).catch((error) => reject(client, 503, errorMessage(error)))
   }
   const create = () => createServer({ allowHalfOpen: true }, accept)
-  const socket = await serveOnSocket(dockerProxySocket, create, parts.report)
-  return {
-    close() {
-      for (const client of clients) client.destroy()
-      return socket.close()
-    },
-  }
+  keepSocket(scope, 'docker-proxy-socket', await serveOnSocket(dockerProxySocket, create))
+  // The server closes only after its clients.
+  scope.onClose(() => {
+    for (const client of clients) client.destroy()
+  })
+  return {}
 }
 
-async function serve(client: Socket, dockerSocket: string, filler: PortFiller): Promise<void> {
+/** Returns the body of a response with the ports added. */
+type Fill = (body: string) => Promise<string>
+
+async function serve(client: Socket, dockerSocket: string, fill: Fill): Promise<void> {
   const timer = setTimeout(() => client.destroy(), limits.headMs)
   const received = await readUntil(client, limits.headSizeMax, (bytes) => bytes.includes(headEnd))
   clearTimeout(timer)
@@ -79,16 +91,16 @@ async function serve(client: Socket, dockerSocket: string, filler: PortFiller): 
   const headers = closing(request.headers)
   docker.write(isHttp1 ? joinMessage({ line, headers, body: request.body }) : received)
   relayRequest(client, docker)
-  if (isQuery) client.write(await readFilled(docker, filler))
+  if (isQuery) client.write(await readFilled(docker, fill))
   relayResponse(docker, client)
 }
 
 /** Reads the response to an inspect or list request and adds the ports. Any other response is unchanged. */
-async function readFilled(docker: Socket, filler: PortFiller): Promise<Buffer> {
+async function readFilled(docker: Socket, fill: Fill): Promise<Buffer> {
   const received = await readUntil(docker, limits.responseSizeMax)
   const response = received.length > limits.responseSizeMax ? undefined : splitMessage(received)
   if (response === undefined || !/^HTTP\/1\.[01] 200 /.test(response.line)) return received
-  const body = Buffer.from(await filler.fill(response.body.toString()))
+  const body = Buffer.from(await fill(response.body.toString()))
   const kept = response.headers.filter((header) => !/^content-length:/i.test(header))
   const headers = closing([...kept, `Content-Length: ${body.length}`])
   return joinMessage({ line: response.line, headers, body })

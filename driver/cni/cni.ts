@@ -51,15 +51,15 @@ import {
   readRequestedSettings,
 } from './request.ts'
 
-/** Timeouts for a whole call, for the store to open, and for STATUS. */
-export const limits = { callMs: 40_000, readyMs: 5_000, statusMs: 5_000 } as const
+/** Timeouts for a whole call and for STATUS. */
+export const limits = { callMs: 40_000, statusMs: 5_000 } as const
 
 /** The dependencies of the CNI operations. */
-export interface CniSettings {
-  readonly ready: Promise<DriverContext>
+export interface CniDependencies {
+  readonly context: DriverContext
   readonly openContainer: OpenContainer
-  /** Returns network and container names by network or endpoint id, for error messages. */
-  readonly names?: () => ReadonlyMap<string, string>
+  /** Network and container names by network or endpoint id, for error messages. */
+  readonly names?: ReadonlyMap<string, string>
   /** Starts the name resolution in a network namespace. */
   readonly dns?: { serve(netns: string): Promise<void> } | undefined
 }
@@ -90,22 +90,23 @@ export interface Attachment {
 }
 
 /** Handles a CNI call in bounded time. Never rejects. */
-export async function handleCni(settings: CniSettings, body: unknown): Promise<CniResponse> {
+export async function handleCni(
+  dependencies: CniDependencies,
+  body: unknown,
+): Promise<CniResponse> {
   try {
     const timeoutMessage = 'the agent timed out; delete the attachment and add it again'
-    return await within(limits.callMs, timeoutMessage, call(settings, body))
+    return await within(limits.callMs, timeoutMessage, call(dependencies, body))
   } catch (error) {
     const { code, msg } = describeCniError(error)
-    return { error: { code, msg: replaceKnownIds(msg, settings.names?.() ?? new Map()) } }
+    return { error: { code, msg: replaceKnownIds(msg, dependencies.names ?? new Map()) } }
   }
 }
 
-async function call(settings: CniSettings, body: unknown): Promise<CniResponse> {
-  const { ready, openContainer, dns } = settings
+async function call(dependencies: CniDependencies, body: unknown): Promise<CniResponse> {
+  const { context, openContainer, dns } = dependencies
   const request = readCniRequest(body)
-  if (request.command === 'STATUS') return status(request, ready)
-  const starting = 'midonet is starting: its store is not open yet; try again in a moment'
-  const context = await within(limits.readyMs, starting, ready)
+  if (request.command === 'STATUS') return status(request, context)
   const opened = (file: NamespaceFile) => openNamespace(openContainer, file)
   switch (request.command) {
     case 'ADD':
@@ -146,7 +147,7 @@ function add(
   context: DriverContext,
   request: CniRequest,
   open: Opened,
-  dns: CniSettings['dns'],
+  dns: CniDependencies['dns'],
 ): Promise<CniResult> {
   const config = readCniConfig(request.config)
   const requested = readRequestedSettings(config, request)
@@ -170,7 +171,7 @@ interface AddOperation {
   readonly requested: RequestedSettings
   readonly id: string
   readonly container: ContainerLinks
-  readonly dns: CniSettings['dns']
+  readonly dns: CniDependencies['dns']
 }
 
 async function attach(context: DriverContext, work: AddOperation): Promise<CniResult> {
@@ -386,12 +387,14 @@ async function collectGarbage(context: DriverContext, request: CniRequest): Prom
 }
 
 /** Checks whether an ADD would succeed. Traffic continues without an agent, so the error code is 50, never 51. */
-async function status(request: CniRequest, ready: Promise<DriverContext>): Promise<CniResponse> {
+async function status(
+  request: CniRequest,
+  { store, settled }: DriverContext,
+): Promise<CniResponse> {
   const config = readCniConfig(request.config)
   try {
     const timeoutMessage = 'the forwarder did not apply the change in time; see midonet status'
     const works = async () => {
-      const { store, settled } = await ready
       if (store.problem !== undefined)
         throw new CniError('unavailable', formatProblem(store.problem))
       await settled(store.revision)

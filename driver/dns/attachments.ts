@@ -4,16 +4,23 @@
  * servers that Podman configures, or a policy's proxy. Only their queries for container names are redirected to the
  * agent.
  */
+
 import { setImmediate } from 'node:timers/promises'
-import { errorMessage, withTimeout } from '../../text/error.ts'
+import type { Findings } from '../../runtime/health.ts'
+import { idle, type Loop } from '../../runtime/loop.ts'
+import { KeyedMutex } from '../../runtime/mutex.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { onStore } from '../../runtime/trigger.ts'
+import { orAfter } from '../../runtime/wait.ts'
+import { errorMessage } from '../../text/error.ts'
 import { podmanDomain } from '../../text/podman.ts'
 import type { Problem } from '../../text/problem/index.ts'
+import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import type { Revision } from '../../topology/store/store.ts'
-import { type DriverContext, KeyedMutex } from '../context.ts'
+import type { DriverState } from '../context.ts'
 import { DriverError } from '../error.ts'
-import { Poller } from '../poller.ts'
 import { fromAnyServer } from './redirect.ts'
 import { NameServer, type NameTable, type Sandboxes } from './server.ts'
 
@@ -23,8 +30,8 @@ export const limits = {
   changeMs: 50,
   /** The interval of periodic passes, which release the namespaces that were removed without DEL. */
   passMs: 10_000,
-  /** The delay after a failed pass. It doubles up to `passMs`. */
-  retryMs: 250,
+  /** The delay after a pass in which a server has failed. */
+  retryMs: 1_000,
   /** How long a new container waits until the other local containers can resolve it. */
   othersMs: 2_000,
   /** The maximum number of containers with names on a bridge. */
@@ -49,75 +56,65 @@ interface Directory {
 
 /** Runs DNS servers in the namespaces of this host's attachments that have names. */
 export class AttachmentNames {
-  readonly #ready: Promise<DriverContext>
+  readonly #scope: Scope
+  readonly #state: DriverState
   readonly #sandboxes: Sandboxes
   /** The servers by namespace path: one for IPv4, followed by one for IPv6 if the container has used IPv6. */
   readonly #servers = new Map<string, NameServer[]>()
   readonly #locks = new KeyedMutex()
-  readonly #poller = new Poller(() => this.#pass())
+  readonly #findings: Findings
+  readonly #loop: Loop
   #directory: Directory | undefined
-  #stopWatching: (() => void) | undefined
-  #problem: Problem | undefined
-  #failures = 0
 
-  constructor(ready: Promise<DriverContext>, sandboxes: Sandboxes) {
-    this.#ready = ready
+  constructor(scope: Scope, state: DriverState, sandboxes: Sandboxes) {
+    this.#scope = scope
+    this.#state = state
     this.#sandboxes = sandboxes
-  }
-
-  /** The reason why a local container cannot resolve names, if any. */
-  get problem(): Problem | undefined {
-    return this.#problem
-  }
-
-  start(): void {
-    this.#poller.start()
-    this.#ready.then(
-      ({ store }) => {
-        if (!this.#poller.isStarted) return
-        this.#stopWatching ??= store.watch(({ changes }) => {
-          // A pass reads all names, so the starts and stops of Docker's containers must not cause one.
-          if (changes.some(({ kind, id }) => kind === 'dockerName' && this.#matters(store, id)))
-            this.#poller.within(limits.changeMs)
-        })
-      },
-      () => undefined,
-    )
-  }
-
-  stop(): void {
-    this.#poller.stop()
-    this.#stopWatching?.()
-    for (const sandbox of this.#servers.keys()) this.#close(sandbox)
+    this.#findings = scope.findings()
+    this.#loop = scope.loop({
+      name: 'attachment-names',
+      // A pass reads all names, so the starts and stops of Docker's containers must not cause one.
+      triggers: [
+        onStore(
+          state.store,
+          ({ kind, id }) => kind === 'dockerName' && this.#matters(id),
+          limits.changeMs,
+        ),
+      ],
+      pass: () => this.#pass(),
+    })
+    scope.onClose(() => {
+      for (const sandbox of this.#servers.keys()) this.#close(sandbox)
+    })
   }
 
   /** Serves a new attachment, and announces it to the local containers. @throws DriverError code `NOT_READY` */
   async serve(sandbox: string): Promise<void> {
-    const context = await this.#ready
-    await this.#update(context, sandbox).catch((error) => {
+    await this.#update(sandbox).catch((error) => {
       const what = `midonet: cannot serve container names in ${sandbox}: ${errorMessage(error)}`
       const remedy = 'check that the agent can run nft, or create the network with --disable-dns'
       throw new DriverError('NOT_READY', `${what}; ${remedy}`)
     })
     // The pass continues after the timeout.
-    await withTimeout(limits.othersMs, this.#pass(), () => new RangeError()).catch(() => undefined)
+    await orAfter(limits.othersMs, this.#loop.run(), undefined, this.#scope.clock)
   }
 
   /** Returns whether the names of an endpoint, which may have been deleted, are or were those of an attachment. */
-  #matters(store: DriverContext['store'], id: string): boolean {
-    return store.get('endpoint', id)?.cni !== undefined || this.#directory?.ids.has(id) === true
+  #matters(id: string): boolean {
+    return (
+      this.#state.store.get('endpoint', id)?.cni !== undefined ||
+      this.#directory?.ids.has(id) === true
+    )
   }
 
   async #pass(): Promise<number> {
-    const context = await this.#ready.catch(() => undefined)
-    if (context === undefined) return limits.passMs
-    const { bySandbox, byBridge } = this.#read(context)
+    const { bySandbox, byBridge } = this.#read()
     let failure: Problem | undefined
     let entries = 0
     for (const sandbox of new Set([...bySandbox.keys(), ...this.#servers.keys()])) {
       const own = bySandbox.get(sandbox) ?? []
       for (const { bridge } of own) entries = Math.max(entries, byBridge.get(bridge)?.length ?? 0)
-      await this.#update(context, sandbox).catch((error) => {
+      await this.#update(sandbox).catch((error) => {
         const container = own[0]?.names[0]
         if (container !== undefined)
           failure ??= { code: 'dns-server-failed', container, reason: errorMessage(error), sandbox }
@@ -127,17 +124,15 @@ export class AttachmentNames {
     const limit = limits.containers
     const excess =
       entries > limit ? ({ code: 'dns-entry-limit', limit, entries } as const) : undefined
-    // A first failure usually means that the container has just stopped.
-    this.#problem = (this.#failures > 0 ? failure : undefined) ?? excess
-    this.#failures = failure === undefined ? 0 : this.#failures + 1
-    if (failure === undefined) return limits.passMs
-    return Math.min(limits.passMs, limits.retryMs * 2 ** (this.#failures - 1))
+    this.#findings.set([failure, excess])
+    if (failure !== undefined) return limits.retryMs
+    return this.#servers.size === 0 ? idle : limits.passMs
   }
 
   /** Brings the servers of a namespace up to date. Rejects if the namespace is missing or nft fails. */
-  #update(context: DriverContext, sandbox: string): Promise<void> {
+  #update(sandbox: string): Promise<void> {
     return this.#locks.take(sandbox, async () => {
-      const directory = this.#read(context)
+      const directory = this.#read()
       const own = directory.bySandbox.get(sandbox) ?? []
       let isInUse = false
       try {
@@ -147,7 +142,7 @@ export class AttachmentNames {
         const names = tableOf(directory, own)
         for (const server of this.#serversOf(sandbox, own)) await server.serve(names)
       } finally {
-        if (!isInUse || !this.#poller.isStarted) this.#close(sandbox)
+        if (!isInUse || this.#scope.signal.aborted) this.#close(sandbox)
       }
     })
   }
@@ -166,7 +161,8 @@ export class AttachmentNames {
     this.#servers.delete(sandbox)
   }
 
-  #read({ store, host }: DriverContext): Directory {
+  #read(): Directory {
+    const { store, host } = this.#state
     if (this.#directory?.revision === store.revision) return this.#directory
     const members = store.list('dockerName').flatMap(({ id, names, withoutDns }): Member[] => {
       const endpoint = withoutDns ? undefined : store.get('endpoint', id)
@@ -189,8 +185,7 @@ function tableOf({ byBridge }: Directory, own: readonly Member[]): NameTable {
   const table = new Map<string, string[]>()
   for (const bridge of new Set(own.map((one) => one.bridge)))
     for (const { endpoint, names } of byBridge.get(bridge)?.slice(0, limits.containers) ?? []) {
-      const cidrs = [endpoint.address ?? [], endpoint.address6 ?? []].flat()
-      const addresses = cidrs.map((cidr) => cidr.replace(/\/.*/, ''))
+      const addresses = addressesOfEndpoint(endpoint)
       for (const name of new Set(names.map((one) => one.toLowerCase())))
         for (const key of [name, `${name}.${podmanDomain}`])
           table.set(key, [...(table.get(key) ?? []), ...addresses])

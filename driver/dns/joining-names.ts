@@ -3,17 +3,15 @@
  * passes no name to a driver and cannot inspect a starting container. It does list the endpoint with the container's
  * name, and the aliases are in the container's file. Any name that is missed here arrives with the next name sync.
  */
-import createDebug from 'debug'
-import { withTimeout } from '../../text/error.ts'
+import { orAfter } from '../../runtime/wait.ts'
+import { errorMessage } from '../../text/error.ts'
 import type { DockerName, Network } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
-import type { DriverContext } from '../context.ts'
-import type { DockerView } from '../engine/docker.ts'
+import type { DriverState } from '../context.ts'
+import type { DockerClient } from '../engine/docker.ts'
+import { readStoredContainer } from '../engine/named-container.ts'
 import { isNearPolicy, networksAround } from '../model/policy/peers.ts'
-import { readStoredContainer } from './container-names.ts'
 import { namesToStore } from './registry.ts'
-
-const log = createDebug('midonet:driver')
 
 const limits = {
   /** How long Join waits for Docker. */
@@ -22,43 +20,44 @@ const limits = {
 
 /** Looks up the names of the local endpoints that a policy may need. */
 export class JoiningNames {
-  readonly #docker: DockerView | undefined
+  readonly #docker: DockerClient
   /** Returns Docker's container directory. */
   readonly #folder: () => string
   /** The number of lookups that have exceeded `limits.waitMs` and are still pending. */
   #overdue = 0
 
-  constructor(docker: DockerView | undefined, folder: () => string) {
+  constructor(docker: DockerClient, folder: () => string) {
     this.#docker = docker
     this.#folder = folder
   }
 
   /** Returns the names that the store lacks on a network and on its neighbors. Never rejects. */
-  async find(context: DriverContext, network: Network): Promise<readonly DockerName[]> {
+  async find(context: DriverState, network: Network): Promise<readonly DockerName[]> {
     // At boot, Docker starts containers before it serves requests.
     if (this.#overdue > 0 || !isNearPolicy(context.store, network)) return []
     const around = networksAround(context.store, network).filter(({ cni }) => cni === undefined)
-    const lookup = Promise.all(around.map((one) => this.#findOn(context, one))).then(
-      (names) => names.flat(),
-      (error) => {
-        log('cannot look up the names of containers: %s', error)
+    const findOn = (one: Network) =>
+      this.#findOn(context, one).catch((error) => {
+        context.warn(
+          `the names on network ${one.id} are stored only after the start of a container: ${errorMessage(error)}`,
+        )
         return []
-      },
-    )
-    return withTimeout(limits.waitMs, lookup, () => new RangeError()).catch(() => {
-      this.#overdue++
-      void lookup.then(() => this.#overdue--)
-      return []
-    })
+      })
+    const lookup = Promise.all(around.map(findOn))
+    const names = await orAfter(limits.waitMs, lookup, undefined)
+    if (names !== undefined) return names.flat()
+    this.#overdue++
+    void lookup.then(() => this.#overdue--)
+    return []
   }
 
-  async #findOn({ store, host }: DriverContext, { id }: Network): Promise<readonly DockerName[]> {
+  async #findOn({ store, host }: DriverState, { id }: Network): Promise<readonly DockerName[]> {
     const unnamed = referrers(store, 'endpoint', 'network', id)
       .filter(
         (one) => one.host === host && (store.get('dockerName', one.id)?.names.length ?? 0) < 2,
       )
       .map((one) => one.id)
-    const found = unnamed.length > 0 ? await this.#docker?.owners?.(id, unnamed) : undefined
+    const found = unnamed.length > 0 ? await this.#docker.owners(id, unnamed) : undefined
     if (found === undefined) return []
     const names = found.owners.map(({ endpoint, name, container }) => ({
       id: endpoint,
@@ -77,6 +76,7 @@ export class JoiningNames {
       const names = networks.find((one) => one.id === network || one.name === networkName)?.names
       return names?.[0] === name ? names : undefined
     } catch {
+      // Docker is rewriting the file. The aliases then arrive with the next name sync.
       return undefined
     }
   }

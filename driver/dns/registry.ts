@@ -6,9 +6,9 @@ import { isDeepStrictEqual } from 'node:util'
 import type { DockerName, Network } from '../../topology/model.ts'
 import type { Reader, Store } from '../../topology/store/store.ts'
 import type { DockerContainer } from '../engine/docker.ts'
+import type { NamedContainer } from '../engine/named-container.ts'
 import { balancedNetworks } from '../model/network/balancer.ts'
 import { isNearPolicy, putNames } from '../model/policy/peers.ts'
-import type { NamedContainer } from './container-names.ts'
 import type { HostEntry } from './hosts-file.ts'
 
 const limits = {

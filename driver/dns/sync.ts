@@ -10,23 +10,25 @@
 import { existsSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { setImmediate } from 'node:timers/promises'
-import createDebug from 'debug'
-import { errorMessage } from '../../text/error.ts'
+import type { Findings } from '../../runtime/health.ts'
+import type { Loop } from '../../runtime/loop.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { onEvent, onStore } from '../../runtime/trigger.ts'
+import { errorMessage, hasCode } from '../../text/error.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import type { Network } from '../../topology/model.ts'
+import { referrers } from '../../topology/referrers.ts'
 import type { Change } from '../../topology/store/store.ts'
-import type { DriverContext } from '../context.ts'
-import type { DockerContainer, DockerView } from '../engine/docker.ts'
-import { linkNames } from '../model/endpoint/endpoint.ts'
-import { attachBalancers, balancedNetworks, candidateNetworks } from '../model/network/balancer.ts'
-import { Poller } from '../poller.ts'
-import { AttachmentNames } from './attachments.ts'
+import type { DriverState } from '../context.ts'
+import type { DockerContainer } from '../engine/docker.ts'
+import type { DockerMirror } from '../engine/mirror.ts'
 import {
   findStarting,
   type ModificationTimes,
   type NamedContainer,
-  readContainer,
-} from './container-names.ts'
+} from '../engine/named-container.ts'
+import { linkNames } from '../model/endpoint/endpoint.ts'
+import { attachBalancers, balancedNetworks, candidateNetworks } from '../model/network/balancer.ts'
 import { type HostEntry, hasEntries, type LockFile, updateFile, withEntries } from './hosts-file.ts'
 import { JoiningNames } from './joining-names.ts'
 import {
@@ -39,8 +41,6 @@ import {
 } from './registry.ts'
 import { NameServer, type NameTable, type Sandboxes } from './server.ts'
 
-const log = createDebug('midonet:driver')
-
 /** Intervals and size limits of the name synchronization. */
 export const limits = {
   /** The delay between a change and the next pass. */
@@ -51,8 +51,6 @@ export const limits = {
   retryMs: 250,
   /** The maximum number of addresses in a hosts file. */
   entries: 2_000,
-  /** The maximum number of cached network names, including those of deleted networks. */
-  networks: 10_000,
 } as const
 
 /** Access to the hosts files of containers. */
@@ -63,11 +61,9 @@ export interface HostsFiles {
 }
 
 /** The dependencies of the name synchronization. */
-export interface NameSyncSettings {
-  readonly ready: Promise<DriverContext>
-  readonly docker: DockerView | undefined
-  /** The name under which Docker uses this driver. */
-  readonly driver: string
+export interface NameSyncDependencies {
+  readonly state: DriverState
+  readonly docker: DockerMirror
   /** If undefined, local names are still published, but no hosts file is written. */
   readonly files: HostsFiles | undefined
   /** If undefined, names are available only through hosts files. */
@@ -76,24 +72,14 @@ export interface NameSyncSettings {
   readonly passMs?: number | undefined
 }
 
-/** A cached container description. `key` changes with the container's name or endpoints, which invalidates it. */
-interface CachedContainer {
-  readonly key: string
-  readonly container: NamedContainer
-}
-
 /** Makes the containers of other hosts resolvable in the containers of this host. */
 export class NameSync {
-  /** The name resolution of Podman's containers, which does not depend on Docker. */
-  readonly attachments: AttachmentNames | undefined
+  readonly loop: Loop
   readonly joining: JoiningNames
-  readonly #settings: NameSyncSettings
-  readonly #stops: (() => void)[] = []
-  /** The running containers from Docker's last listing. */
-  #listed: readonly DockerContainer[] | undefined
-  #known = new Map<string, CachedContainer>()
-  /** Docker's names of networks by id. */
-  readonly #networkNames = new Map<string, string>()
+  readonly #dependencies: NameSyncDependencies
+  readonly #findings: Findings
+  /** The containers whose names the last pass needed. The value is undefined if Docker has not described one. */
+  #known: ReadonlyMap<string, NamedContainer | undefined> = new Map()
   /** Docker's container directory. Each container has a subdirectory with its hosts file. */
   #folder = '/var/lib/docker/containers'
   /** The containers whose files may have the agent's lines, or undefined before the first pass. */
@@ -104,71 +90,38 @@ export class NameSync {
   /** The containers whose files had lines from a previous agent, and which may still have its redirect. */
   readonly #inherited = new Set<string>()
   #problem: Problem | undefined
-  #failures = 0
-  readonly #passMs: number
-  readonly #poller = new Poller(() => this.#pass())
+  #incompletePasses = 0
 
-  constructor(settings: NameSyncSettings) {
-    this.#settings = settings
-    this.joining = new JoiningNames(
-      settings.docker,
-      () => `${settings.files?.root ?? ''}${this.#folder}`,
-    )
-    this.#passMs = settings.passMs ?? limits.passMs
-    this.attachments = settings.sandboxes && new AttachmentNames(settings.ready, settings.sandboxes)
-  }
-
-  /** The reason why local containers cannot resolve remote names, if any. */
-  get problem(): Problem | undefined {
-    return this.#problem ?? this.attachments?.problem
-  }
-
-  start(): void {
-    this.attachments?.start()
-    if (this.#poller.isStarted || this.#settings.docker?.describe === undefined) return
-    this.#poller.start(limits.changeMs)
-    const watching = this.#settings.ready.then(({ store }) =>
-      store.watch(({ changes }) => {
-        if (changes.some(affectsNames)) this.#poller.within(limits.changeMs)
-      }),
-    )
-    watching.then(
-      (stop) => (this.#poller.isStarted ? this.#stops.push(stop) : stop()),
-      () => undefined,
-    )
-  }
-
-  stop(): void {
-    this.attachments?.stop()
-    this.#poller.stop()
-    for (const server of this.#servers.values()) server.close()
-    for (const stop of this.#stops.splice(0)) stop()
-  }
-
-  /** Replaces the list of running containers and schedules a pass. */
-  setContainers(containers: readonly DockerContainer[]): void {
-    this.#listed = containers
-    if (this.#networkNames.size > limits.networks) this.#networkNames.clear()
-    for (const { endpoints } of containers)
-      for (const { network, networkName } of endpoints) this.#networkNames.set(network, networkName)
-    this.#poller.within(0)
-  }
-
-  /** Runs a pass and resolves when it has finished writing. Never rejects. */
-  pass(): Promise<void> {
-    return this.#poller.run()
+  constructor(scope: Scope, dependencies: NameSyncDependencies) {
+    const { state, docker, files } = dependencies
+    this.#dependencies = dependencies
+    this.#findings = scope.findings()
+    this.joining = new JoiningNames(docker.client, () => `${files?.root ?? ''}${this.#folder}`)
+    this.loop = scope.loop({
+      name: 'container-names',
+      firstMs: limits.changeMs,
+      triggers: [
+        onEvent(docker.updates, (update) => update === 'containers'),
+        onStore(state.store, affectsNames, limits.changeMs),
+      ],
+      retry: { firstMs: limits.retryMs, mostMs: dependencies.passMs ?? limits.passMs },
+      pass: () => this.#pass(),
+    })
+    scope.onClose(() => {
+      for (const server of this.#servers.values()) server.close()
+    })
   }
 
   /**
    * Writes the hosts files of containers that Docker is starting on a network, before their first process can
    * look up a name. Docker is waiting for the driver at this point, so its API cannot be used.
    */
-  prepareNames(context: DriverContext, { id, bridge }: Network): void {
-    const { files } = this.#settings
+  prepareNames({ id, bridge }: Network): void {
+    const { state: context, docker, files } = this.#dependencies
     const remote = files && remoteContainers(context)
-    const name = this.#networkNames.get(id) ?? context.store.get('dockerName', id)?.names[0]
+    const name = docker.names.get(id)
     if (files === undefined || !remote?.get(bridge)?.length || name === undefined) return
-    const ids = new Map([...this.#networkNames].map(([network, called]) => [called, network]))
+    const ids = new Map([...docker.networkNames].map(([network, called]) => [called, network]))
     ids.set(name, id)
     try {
       for (const found of findStarting(`${files.root}${this.#folder}`, this.#started)) {
@@ -177,81 +130,77 @@ export class NameSync {
           this.#updateFile(files, context, { ...found, networks }, remote, true)
       }
     } catch (error) {
-      log('name sync is postponed until after startup: %s', error)
+      context.warn(
+        `containers on network ${id} get the names of other hosts only after their start: ${errorMessage(error)}`,
+      )
     }
   }
 
   async #pass(): Promise<number> {
-    try {
-      const context = await this.#settings.ready
-      const isComplete = await this.#fetchNames(context)
-      const containers = [...this.#known.values()].map(({ container }) => container)
-      await attachBalancers(context.store, context.host, this.#networkNames)
-      await writeNames(context, this.#networkNames, containers, this.#listed ?? [])
-      const isWritten = await this.#updateFiles(context)
-      const isServed = await this.#serveAll(context)
-      if (isComplete && isWritten && isServed) {
-        this.#failures = 0
-        return this.#passMs
-      }
-    } catch (error) {
-      log('cannot sync names of other hosts: %s', error)
-    }
-    return Math.min(this.#passMs, limits.retryMs * 2 ** this.#failures++)
+    const { state: context, docker, passMs = limits.passMs } = this.#dependencies
+    const isNamed = await this.#fetchNames(context)
+    // The names in the store and those in the containers do not depend on each other's success.
+    const [stored] = await Promise.allSettled([this.#storeNames(context)])
+    this.#problem = undefined
+    const isWritten = await this.#updateFiles(context)
+    const isServed = await this.#serveAll(context)
+    this.#findings.set([this.#problem])
+    if (stored.status === 'rejected') throw stored.reason
+    // A busy file or an unlisted network is not a failure, and usually lasts for a moment.
+    const isComplete = (isNamed || !docker.isExpected()) && isWritten && isServed
+    this.#incompletePasses = isComplete ? 0 : this.#incompletePasses + 1
+    return isComplete
+      ? passMs
+      : Math.min(passMs, limits.retryMs * 2 ** (this.#incompletePasses - 1))
+  }
+
+  async #storeNames(context: DriverState): Promise<void> {
+    const { networkNames, containers = [] } = this.#dependencies.docker
+    await writeNames(context, networkNames, this.#described(), containers)
+    await attachBalancers(context.store, context.host, networkNames)
+  }
+
+  #described(): readonly NamedContainer[] {
+    return [...this.#known.values()].filter((container) => container !== undefined)
+  }
+
+  /** Returns whether a container's names are unknown. Its file and its server then stay as they are. */
+  #isUnknown(id: string): boolean {
+    return this.#known.has(id) && this.#known.get(id) === undefined
   }
 
   /** Fetches missing names from Docker. Returns false if a network name that is needed is still unknown. */
-  async #fetchNames({ store, host }: DriverContext): Promise<boolean> {
-    const { docker, driver } = this.#settings
+  async #fetchNames({ store, host }: DriverState): Promise<boolean> {
+    const { docker } = this.#dependencies
     const shared = sharedNetworks({ store, host })
-    const isNamed = ({ id }: Network) => this.#networkNames.has(id)
-    const nearPolicy = policyNetworks({ store, host })
+    const isNamed = ({ id }: Network) => docker.networkNames.has(id)
     const needed = [
       ...shared,
       ...attachableNetworks({ store, host }),
       ...balancedNetworks(store, host),
       ...candidateNetworks(store, host),
     ]
-    if (!needed.every(isNamed))
-      for (const { id, name } of (await docker?.networks(driver)) ?? [])
-        this.#networkNames.set(id, name)
+    if (!needed.every(isNamed)) await docker.refresh()
+    const listed = docker.containers ?? []
     const isOn = (ids: ReadonlySet<string>) => (one: DockerContainer) =>
       one.endpoints.some(({ network }) => ids.has(network))
-    const members = (this.#listed ?? []).filter(isOn(new Set(shared.map(({ id }) => id))))
+    const members = listed.filter(isOn(new Set(shared.map(({ id }) => id))))
     // The local engine also resolves names on the members' other networks, except on the default bridge.
     const networks = new Set(
       members.flatMap(({ endpoints }) =>
         endpoints.filter((one) => one.networkName !== 'bridge').map(({ network }) => network),
       ),
     )
-    for (const { id } of nearPolicy) networks.add(id)
-    const known = new Map<string, CachedContainer>()
-    for (const listed of this.#listed ?? []) {
-      const { id, name, endpoints } = listed
-      const key = keyOf(
-        name,
-        endpoints.map((one) => one.id),
-      )
-      const before = this.#known.get(id)
-      // An endpoint that is missing from a listing may still exist.
-      const isIncomplete = before?.container.networks.some(
-        ({ endpoint }) => !key.includes(endpoint) && store.get('endpoint', endpoint) !== undefined,
-      )
-      if (before !== undefined && (before.key === key || isIncomplete)) known.set(id, before)
-      else if (isOn(networks)(listed) || endpoints.some((one) => hasAliases(store, one.id))) {
-        const description = await docker?.describe?.(id)
-        if (description === undefined) continue
-        const container = readContainer(id, description)
-        // The description may be newer than the list, so the key must come from the description.
-        const described = keyOf(
-          name,
-          container.networks.map(({ endpoint }) => endpoint),
-        )
-        known.set(id, { key: described, container })
-      }
-    }
-    this.#known = known
-    for (const { container } of known.values()) this.#findFolder(container)
+    for (const { id } of policyNetworks({ store, host })) networks.add(id)
+    // An endpoint that is missing from a listing may still exist, so a container stays needed while it runs.
+    const isNeeded = (one: DockerContainer) =>
+      this.#known.has(one.id) ||
+      isOn(networks)(one) ||
+      one.endpoints.some(({ id }) => hasAliases(store, id))
+    const wanted = listed.filter(isNeeded)
+    await docker.inspections.update(wanted)
+    this.#known = new Map(wanted.map(({ id }) => [id, docker.inspections.get(id)]))
+    for (const container of this.#described()) this.#findFolder(container)
     return needed.every(isNamed)
   }
 
@@ -261,27 +210,28 @@ export class NameSync {
   }
 
   /** Updates all hosts files. Returns false if a file was busy. */
-  async #updateFiles(context: DriverContext): Promise<boolean> {
-    const { files } = this.#settings
-    const listed = this.#listed
+  async #updateFiles(context: DriverState): Promise<boolean> {
+    const { files, docker } = this.#dependencies
+    const listed = docker.containers
     if (files === undefined || listed === undefined) return true
     const remote = remoteContainers(context)
     const written = new Set<string>()
     let isComplete = true
-    this.#problem = undefined
-    for (const { id, endpoints } of listed) {
-      const container = this.#known.get(id)?.container ?? { id, hostsPath: undefined, networks: [] }
+    for (const { id, name, endpoints } of listed) {
+      const container = this.#known.get(id) ?? { name, id, hostsPath: undefined, networks: [] }
       const { length } = entriesFor(context, container, remote)
       const isMember = length > 0
       if (length > limits.entries)
         this.#problem = { code: 'dns-entry-limit', limit: limits.entries, entries: length }
       if (!isMember && this.#written?.has(id) === false) continue
       // If the store lacks a container's endpoint, it cannot prove that any of the entries is obsolete.
-      const isUnknown = (endpoint: string) =>
+      const isMissing = (endpoint: string) =>
         context.store.get('endpoint', endpoint) === undefined &&
         context.links.find(linkNames(endpoint).host) !== undefined
       const keepsOthers =
-        context.store.problem !== undefined || endpoints.some((one) => isUnknown(one.id))
+        context.store.problem !== undefined ||
+        this.#isUnknown(id) ||
+        endpoints.some((one) => isMissing(one.id))
       if (isMember || keepsOthers) written.add(id)
       if (!this.#updateFile(files, context, container, remote, keepsOthers)) isComplete = false
       await setImmediate()
@@ -293,7 +243,7 @@ export class NameSync {
   /** Updates a container's hosts file. Returns false if the file was busy. */
   #updateFile(
     { root, hold }: HostsFiles,
-    context: DriverContext,
+    context: DriverState,
     container: NamedContainer,
     remote: ReturnType<typeof remoteContainers>,
     keepsOthers: boolean,
@@ -311,7 +261,7 @@ export class NameSync {
         })
       })
     } catch (error) {
-      const isGone = error instanceof Error && 'code' in error && error.code === 'ENOENT'
+      const isGone = hasCode(error, 'ENOENT')
       if (entries.length === 0 || (isGone && existsSync(folder))) return true
       this.#problem = { code: 'hosts-file-write-failed', reason: errorMessage(error) }
       return true
@@ -319,18 +269,21 @@ export class NameSync {
   }
 
   /** Runs a DNS server in exactly the containers that have remote names to resolve. Returns false on a failure. */
-  async #serveAll(context: DriverContext): Promise<boolean> {
-    const { sandboxes } = this.#settings
+  async #serveAll(context: DriverState): Promise<boolean> {
+    const { sandboxes, docker } = this.#dependencies
     if (sandboxes === undefined) return true
     const remote = remoteContainers(context)
     // A container that is missing from a listing may still exist.
-    const attached = new Set(context.store.list('endpoint').map(({ sandbox }) => sandbox))
+    const attached = new Set(
+      referrers(context.store, 'endpoint', 'host', context.host).map(({ sandbox }) => sandbox),
+    )
     const unused = new Set(
       [...this.#servers].flatMap(([id, { sandbox }]) => (attached.has(sandbox) ? [] : id)),
     )
     let isComplete = true
-    for (const listed of this.#listed ?? []) {
-      const container = this.#known.get(listed.id)?.container
+    for (const listed of docker.containers ?? []) {
+      if (this.#isUnknown(listed.id)) continue
+      const container = this.#known.get(listed.id)
       const names = container
         ? nameTableOf(context, container, remote, this.#resolvedByDocker(container))
         : new Map()
@@ -343,14 +296,12 @@ export class NameSync {
       await server?.serve(names).catch((error) => {
         isComplete = false
         unused.delete(listed.id)
-        // A first failure usually means that the container has just stopped.
-        if (this.#failures > 0)
-          this.#problem ??= {
-            code: 'dns-server-failed',
-            container: listed.name,
-            reason: errorMessage(error),
-            sandbox: server.sandbox,
-          }
+        this.#problem ??= {
+          code: 'dns-server-failed',
+          container: listed.name,
+          reason: errorMessage(error),
+          sandbox: server.sandbox,
+        }
       })
       if (container !== undefined) await setImmediate()
     }
@@ -363,7 +314,7 @@ export class NameSync {
 
   /** Returns a container's server. A restarted container has a new namespace and needs a new server. */
   #serverOf(
-    { store }: DriverContext,
+    { store }: DriverState,
     sandboxes: Sandboxes,
     { id, endpoints }: DockerContainer,
   ): NameServer | undefined {
@@ -381,7 +332,7 @@ export class NameSync {
     const networks = new Set(self.networks.map(({ id }) => id))
     const collect = () => {
       const found = new Set<string>()
-      for (const container of [self, ...[...this.#known.values()].map((one) => one.container)])
+      for (const container of [self, ...this.#described()])
         for (const one of container.networks)
           if (networks.has(one.id))
             for (const name of one.names)
@@ -399,7 +350,7 @@ export class NameSync {
 
 /** Returns the remote containers on the bridges of a container's networks. */
 function entriesFor(
-  { store }: DriverContext,
+  { store }: DriverState,
   { networks }: NamedContainer,
   remote: ReturnType<typeof remoteContainers>,
 ): readonly HostEntry[] {
@@ -414,7 +365,7 @@ function entriesFor(
 
 /** Returns a container's remote entries by `NAME` and by `NAME.NETWORK`. The first network with a name wins. */
 function nameTableOf(
-  context: DriverContext,
+  context: DriverState,
   container: NamedContainer,
   remote: ReturnType<typeof remoteContainers>,
   isTaken: (name: string) => boolean,
@@ -430,10 +381,6 @@ function nameTableOf(
       if (!table.has(name) && !isTaken(name)) table.set(name, addresses)
   }
   return table
-}
-
-function keyOf(name: string, endpoints: readonly string[]): string {
-  return [name, ...endpoints.filter((id) => id !== '').sort()].join(' ')
 }
 
 function affectsNames({ kind, value }: Change): boolean {

@@ -1,13 +1,15 @@
 /**
- * The Docker API client for reconciliation. Docker holds locks during a driver call, so only `hasLabel` and
- * `owners`, which take no lock, may be called from inside such a call.
+ * The Docker API client. Docker holds locks during a driver call, so only `withLabel` and `owners`, which take no lock,
+ * may be called from inside such a call. All other readers use the mirror (mirror.ts).
  */
 
-import createDebug from 'debug'
+import { existsSync } from 'node:fs'
 import Dockerode from 'dockerode'
-import { errorMessage } from '../../text/error.ts'
+import { mapConcurrently } from '../../runtime/wait.ts'
+import { errorMessage, hasCode } from '../../text/error.ts'
 import { canonicalAddress, formatBlock, parseBlock } from '../../topology/cidr.ts'
 import { within } from '../error.ts'
+import { type DockerEvents, subscribe } from './docker-events.ts'
 import {
   type DockerEngine,
   type DockerService,
@@ -18,15 +20,12 @@ import {
   withoutPrefix,
 } from './docker-swarm.ts'
 
-const log = createDebug('midonet:driver')
-
 /** Timeouts of the Docker API client. */
 export const limits = {
   /** The timeout of a request. A hung engine must not block the reconciler. */
   timeoutMs: 10_000,
-  /** The delay before the event stream is reopened. It doubles up to `retryMsMax`. */
-  retryMs: 1_000,
-  retryMsMax: 30_000,
+  /** The number of networks that a listing inspects at a time. */
+  concurrency: 8,
 } as const
 
 /** An endpoint in Docker's listing. */
@@ -54,6 +53,8 @@ export interface DockerNetwork {
   readonly endpoints: readonly DockerEndpoint[]
   /** The labels with MidoNet's prefix. Drivers never receive labels, so the user probably meant options. */
   readonly labels?: readonly string[]
+  /** The reason why the network could not be inspected. Its endpoints are then unknown, and not absent. */
+  readonly failure?: string
 }
 
 /** A running container and its endpoints. */
@@ -61,8 +62,8 @@ export interface DockerContainer {
   readonly id: string
   readonly name: string
   readonly labels: Readonly<Record<string, string>>
-  /** The image's labels, which Docker merges into `labels`. Read only if the container has a MidoNet label. */
-  readonly imageLabels?: Readonly<Record<string, string>> | undefined
+  /** The id of the image, whose labels Docker merges into `labels`. */
+  readonly image: string
   /** The container ports that Docker's built-in drivers publish, such as `80/tcp`. */
   readonly published?: readonly string[]
   readonly endpoints: readonly {
@@ -85,45 +86,45 @@ export interface EndpointOwners {
   }[]
 }
 
-/** The part of the Docker API that the driver uses. Tests provide a fake. */
-export interface DockerView {
+/** The part of the Docker API that the agent uses. A request that fails rejects with a `DockerError`. */
+export interface DockerClient {
+  /** Returns whether Docker's socket exists. */
+  hasSocket(): boolean
+  ping(): Promise<void>
   /**
    * Returns all networks that use `driver` (or `driver:<tag>`) as their network or IPAM driver. Networks in
    * `expected` that are missing from Docker's list are inspected individually, so a network that is absent
    * from the result does not exist on this engine. A listed network that is in `unchanged` is not inspected.
-   * @throws DockerError if Docker is unreachable
    */
   networks(
     driver: string,
     expected?: readonly string[],
     unchanged?: readonly DockerNetwork[],
   ): Promise<readonly DockerNetwork[]>
-  /** Returns the engine's identity. Call it after the request whose result it qualifies. @throws DockerError */
-  engine?(): Promise<DockerEngine>
-  /** Returns the running containers. @throws DockerError if Docker is unreachable */
-  containers?(): Promise<readonly DockerContainer[]>
-  /** Returns whether any container, running or stopped, has a label. @throws DockerError */
-  hasLabel?(key: string): Promise<boolean>
-  /** Returns a network's name and the containers of some endpoints, also while they start. @throws DockerError */
-  owners?(network: string, endpoints: readonly string[]): Promise<EndpointOwners>
-  /** Returns the output of `docker inspect`, or undefined if the container does not exist. @throws DockerError */
-  describe?(id: string): Promise<unknown>
-  /** Returns the Swarm's services, or undefined if this node is not the leader. @throws DockerError */
-  services?(): Promise<readonly DockerService[] | undefined>
-  /** Returns whether a service or task no longer exists, by requesting it directly. @throws DockerError */
-  isGone?(kind: 'service' | 'task', id: string): Promise<boolean>
+  /** Returns the engine's identity. Call it after the request whose result it qualifies. */
+  engine(): Promise<DockerEngine>
+  /** Returns the running containers. */
+  containers(): Promise<readonly DockerContainer[]>
+  /** Returns the containers that have a label, including the stopped ones. */
+  withLabel(key: string): Promise<readonly DockerContainer[]>
+  /** Returns an image's labels, or undefined if Docker does not have the image. */
+  imageLabels(id: string): Promise<DockerContainer['labels'] | undefined>
+  /** Returns a network's name and the containers of some endpoints, also while they start. */
+  owners(network: string, endpoints: readonly string[]): Promise<EndpointOwners>
+  /** Returns the output of `docker inspect`, or undefined if the container does not exist. */
+  describe(id: string): Promise<unknown>
+  /** Returns the Swarm's services, or undefined if this node is not the leader. */
+  services(): Promise<readonly DockerService[] | undefined>
+  /** Returns whether a service or task no longer exists, by requesting it directly. */
+  isGone(kind: 'service' | 'task', id: string): Promise<boolean>
+  /** Opens an event stream. Resolves with a function that closes it. */
+  subscribe(events: DockerEvents): Promise<() => void>
   /**
-   * Calls `changed` whenever Docker may have changed an object of `types`, by default a network. Returns a
-   * function that stops watching.
+   * Makes Docker scan for plugin sockets. Docker normally discovers a driver on demand, but not if a managed
+   * plugin has the same name with the tag `:latest`.
    */
-  watch(changed: ChangeListener, types?: readonly EventType[]): () => void
+  discoverPlugins(): Promise<void>
 }
-
-/** `id` is the object, or undefined if any may have changed. `joined` is a container that has joined that network. */
-export type ChangeListener = (id?: string, joined?: string) => void
-
-/** The object types whose events can be watched. */
-export type EventType = 'network' | 'container' | 'service' | 'node'
 
 /** A failed request to Docker. `cause` is the underlying error. */
 export class DockerError extends Error {
@@ -140,54 +141,73 @@ export function isDriver(name: string | undefined, driver: string): boolean {
   return last === driver || last?.startsWith(`${driver}:`) === true
 }
 
-/** Options of the Docker API client. */
-export interface DockerSettings {
-  readonly timeoutMs?: number
-  /** Whether the agent is a managed plugin. Docker must then be prompted to discover the untagged driver name. */
-  readonly managed?: boolean
-}
-
 /** Returns a client for Docker's Unix socket. It connects on demand, so Docker may start later. */
-export function openDocker(socketPath: string, settings: DockerSettings = {}): DockerView {
-  const { timeoutMs = limits.timeoutMs, managed = false } = settings
+export function openDocker(socketPath: string, timeoutMs: number = limits.timeoutMs): DockerClient {
   const docker = clientOf({ socketPath, timeout: timeoutMs })
   // The event stream can be idle for any length of time, so it has no timeout.
-  const events = clientOf({ socketPath })
+  const streams = clientOf({ socketPath })
   const services = servicesReader(docker)
-  const containers = containersReader(docker)
-  const query = async <T>(what: string, response: Promise<T>): Promise<T> => {
+  const query: Query = async (what, request) => {
     try {
-      return await within(timeoutMs, 'request timed out', response)
+      return await within(timeoutMs, 'request timed out', request())
     } catch (error) {
-      const reason = errorMessage(error)
-      const problem = `cannot query Docker at ${socketPath} for ${what}: ${reason}`
-      throw new DockerError(problem, { cause: error })
+      // Without the subject, all requests to an engine that is down have one message, and are one problem.
+      const subject = isOutage(error) ? '' : ` for ${what}`
+      const reason = errorMessage(error).trim()
+      throw new DockerError(`cannot query Docker at ${socketPath}${subject}: ${reason}`, {
+        cause: error,
+      })
     }
   }
+  const list = async (options?: Dockerode.ContainerListOptions) =>
+    (await docker.listContainers(options)).map(describeContainer)
   return {
+    hasSocket: () => existsSync(socketPath),
+    ping: () => query('its state', async () => void (await docker.ping())),
     networks: (driver, expected = [], unchanged = []) =>
-      query('its networks', readNetworks(docker, driver, expected, unchanged)),
-    engine: () => query('its state', readEngine(docker, timeoutMs / 2)),
-    containers: () => query('its containers', containers()),
-    async hasLabel(key) {
-      const listing = docker.listContainers({ all: true, filters: { label: [key] } })
-      return (await query('its labelled containers', listing)).length > 0
-    },
+      readNetworks(docker, query, { driver, expected, unchanged }),
+    engine: () => query('its state', () => readEngine(docker, timeoutMs / 2)),
+    containers: () => query('its containers', () => list()),
+    withLabel: (key) =>
+      query('its containers', () => list({ all: true, filters: { label: [key] } })),
+    imageLabels: (id) =>
+      query(`image ${id}`, async () => {
+        const image = await unlessGone(docker.getImage(id).inspect())
+        return image && (image.Config?.Labels ?? {})
+      }),
     owners: (network, endpoints) =>
-      query(`network ${network}`, readOwners(docker, network, endpoints)),
-    describe: (id) => query(`container ${id}`, unlessGone(docker.getContainer(id).inspect())),
-    services: () => query('its services', services()),
-    isGone: (kind, id) => query(`its ${kind} ${id}`, isGone(docker, kind, id)),
-    watch(changed, types = ['network']) {
-      if (!managed || !types.includes('network') || types.includes('container'))
-        return watchEvents(events, changed, types)
-      const all: ChangeListener = (...event) => {
-        changed(...event)
-        activate(docker)
-      }
-      return watchEvents(events, all, types)
+      query(`network ${network}`, () => readOwners(docker, network, endpoints)),
+    describe: (id) => query(`container ${id}`, () => unlessGone(docker.getContainer(id).inspect())),
+    services: () => query('its services', services),
+    isGone: (kind, id) => query(`its ${kind} ${id}`, () => isGone(docker, kind, id)),
+    async subscribe(events) {
+      const abort = new AbortController()
+      const close = () => abort.abort()
+      await query('its events', () => subscribe(streams, events, abort.signal)).catch((error) => {
+        close()
+        throw error
+      })
+      return close
     },
+    discoverPlugins: () => query('its volumes', async () => void (await docker.listVolumes())),
   }
+}
+
+/** Runs a request with a time limit. @throws DockerError */
+type Query = <Result>(what: string, request: () => Promise<Result>) => Promise<Result>
+
+/** Returns whether a request has failed without a response. */
+function isOutage(error: unknown): boolean {
+  return hasCode(
+    error,
+    'TIMEOUT',
+    'ENOENT',
+    'EACCES',
+    'EAGAIN',
+    'ECONNREFUSED',
+    'ECONNRESET',
+    'EPIPE',
+  )
 }
 
 /**
@@ -201,24 +221,6 @@ function clientOf(options: Dockerode.DockerOptions): Dockerode {
     return new Dockerode(options)
   } finally {
     if (DOCKER_HOST !== undefined) process.env.DOCKER_HOST = DOCKER_HOST
-  }
-}
-
-type Labels = DockerContainer['labels']
-
-/** Returns a function that lists containers. Images are immutable, so their labels are cached while in use. */
-function containersReader(docker: Dockerode): () => Promise<DockerContainer[]> {
-  let known = new Map<string, Labels>()
-  return async () => {
-    const list = await docker.listContainers()
-    const images = new Map<string, Labels>()
-    for (const { ImageID: id, Labels: labels } of list) {
-      if (images.has(id) || !Object.keys(labels ?? {}).some(isMidonetLabel)) continue
-      const read = async () => (await unlessGone(docker.getImage(id).inspect()))?.Config?.Labels
-      images.set(id, known.get(id) ?? (await read()) ?? {})
-    }
-    known = images
-    return describeContainers(list, images)
   }
 }
 
@@ -250,15 +252,13 @@ function isMidonetLabel(key: string): boolean {
   return key.startsWith('org.midonet.')
 }
 
-function describeContainers(
-  list: readonly Dockerode.ContainerInfo[],
-  images: ReadonlyMap<string, Labels>,
-): DockerContainer[] {
-  return list.map(({ Id, ImageID, Names, Labels, Ports, NetworkSettings }) => ({
+function describeContainer(container: Dockerode.ContainerInfo): DockerContainer {
+  const { Id, ImageID, Names, Labels, Ports, NetworkSettings } = container
+  return {
     id: Id,
     name: nameOf(Names ?? []) ?? Id.slice(0, 12),
     labels: Labels ?? {},
-    ...(images.has(ImageID) && { imageLabels: images.get(ImageID) }),
+    image: ImageID,
     published: (Ports ?? []).flatMap((one) =>
       one.PublicPort ? `${one.PrivatePort}/${one.Type}` : [],
     ),
@@ -267,7 +267,7 @@ function describeContainers(
       const addresses = [one.IPAddress, one.GlobalIPv6Address].filter(Boolean).map(canonicalAddress)
       return id ? [{ id, network, networkName, addresses }] : []
     }),
-  }))
+  }
 }
 
 /** Returns the container's name. The other names belong to links, such as `/web/db`. */
@@ -275,34 +275,50 @@ function nameOf(names: readonly string[]): string | undefined {
   return names.map((name) => name.replace(/^\//, '')).find((name) => !name.includes('/'))
 }
 
-/**
- * Lists volumes, which makes Docker scan for plugin sockets. Docker normally discovers a driver on demand,
- * but not if a managed plugin has the same name with the tag `:latest`.
- */
-function activate(docker: Dockerode): void {
-  docker.listVolumes().catch((error) => log('cannot trigger driver discovery: %s', error))
+interface NetworkRequest {
+  readonly driver: string
+  readonly expected: readonly string[]
+  readonly unchanged: readonly DockerNetwork[]
 }
 
 async function readNetworks(
   docker: Dockerode,
-  driver: string,
-  expected: readonly string[],
-  unchanged: readonly DockerNetwork[],
+  query: Query,
+  { driver, expected, unchanged }: NetworkRequest,
 ): Promise<DockerNetwork[]> {
-  const list = await docker.listNetworks()
-  const listed = new Set(list.map(({ Id }) => Id))
+  const list = await query('its networks', async () => (await docker.listNetworks()).map(describe))
+  const listed = new Map(list.map((one) => [one.id, one]))
+  const known = new Map(unchanged.map((one) => [one.id, one]))
   const matching = list.filter(
-    (network) => isDriver(network.Driver, driver) || isDriver(network.IPAM?.Driver, driver),
+    (one) => isDriver(one.driver, driver) || isDriver(one.ipamDriver, driver),
   )
-  const ids = [...matching.map(({ Id }) => Id), ...expected.filter((id) => !listed.has(id))]
-  const networks: DockerNetwork[] = []
-  const known = new Map(unchanged.flatMap((one) => (listed.has(one.id) ? [[one.id, one]] : [])))
-  for (const id of ids) {
-    const inspected = known.has(id) ? undefined : await unlessGone(docker.getNetwork(id).inspect())
-    const network = inspected === undefined ? known.get(id) : describe(inspected)
-    if (network !== undefined) networks.push(network)
+  let outage: DockerError | undefined
+  const inspect = async (id: string): Promise<DockerNetwork | undefined> => {
+    const summary = listed.get(id)
+    if (summary !== undefined && known.has(id)) return known.get(id)
+    try {
+      // Each further request to an engine that hangs would take the whole timeout.
+      if (outage !== undefined) throw outage
+      return await query(`network ${id}`, async () => {
+        const inspected = await unlessGone(docker.getNetwork(id).inspect())
+        return inspected && describe(inspected)
+      })
+    } catch (error) {
+      if (error instanceof DockerError && isOutage(error.cause)) outage = error
+      const unlisted = {
+        id,
+        name: id.slice(0, 12),
+        driver,
+        ipamDriver: driver,
+        subnets: [],
+        reserved: [],
+      }
+      return { ...(summary ?? unlisted), endpoints: [], failure: errorMessage(error) }
+    }
   }
-  return networks
+  const ids = [...matching.map(({ id }) => id), ...expected.filter((id) => !listed.has(id))]
+  const networks = await mapConcurrently(ids, limits.concurrency, inspect)
+  return networks.filter((network) => network !== undefined)
 }
 
 function describe(network: Dockerode.NetworkInspectInfo): DockerNetwork {
@@ -341,76 +357,4 @@ function describe(network: Dockerode.NetworkInspectInfo): DockerNetwork {
 function canonicalSubnet(text: string): string {
   const block = parseBlock(text)
   return block === undefined ? text : formatBlock(block)
-}
-
-/** The events that change a listing. Health checks cause several others every few seconds for each container. */
-const changingEvents = [
-  ...['create', 'update', 'remove', 'destroy', 'prune', 'connect', 'disconnect'],
-  ...['start', 'restart', 'stop', 'die', 'rename'],
-] as const
-
-interface DockerEvent {
-  readonly Action?: string
-  readonly Actor?: { readonly ID?: string; readonly Attributes?: { readonly container?: string } }
-}
-
-function readEvent(line: string): Parameters<ChangeListener> {
-  try {
-    const { Action, Actor }: DockerEvent = JSON.parse(line)
-    return [Actor?.ID || undefined, Action === 'connect' ? Actor?.Attributes?.container : undefined]
-  } catch {
-    return []
-  }
-}
-
-/** Subscribes to Docker's events and reconnects after Docker restarts. Returns a function that unsubscribes. */
-function watchEvents(
-  docker: Dockerode,
-  changed: ChangeListener,
-  types: readonly EventType[],
-): () => void {
-  let retryMs: number = limits.retryMs
-  let timer: NodeJS.Timeout | undefined
-  let stream: NodeJS.ReadableStream | undefined
-  let stopped = false
-  const reconnect = () => {
-    if (stopped || timer !== undefined) return
-    timer = setTimeout(() => {
-      timer = undefined
-      void follow()
-    }, retryMs)
-    timer.unref()
-    retryMs = Math.min(retryMs * 2, limits.retryMsMax)
-  }
-  const follow = async () => {
-    try {
-      stream = await docker.getEvents({ filters: { type: [...types], event: [...changingEvents] } })
-      if (stopped) return end(stream)
-      retryMs = limits.retryMs
-      // Anything may have changed while the stream was disconnected.
-      changed()
-      let partial = ''
-      stream.on('data', (chunk) => {
-        const lines = `${partial}${chunk}`.split('\n')
-        partial = lines.pop() ?? ''
-        for (const line of lines) changed(...readEvent(line))
-      })
-      stream.once('error', reconnect)
-      stream.once('close', reconnect)
-      stream.once('end', reconnect)
-    } catch (error) {
-      log('no events from Docker: %s', error)
-      reconnect()
-    }
-  }
-  void follow()
-  return () => {
-    stopped = true
-    clearTimeout(timer)
-    if (stream !== undefined) end(stream)
-  }
-}
-
-function end(stream: NodeJS.ReadableStream): void {
-  if ('destroy' in stream && typeof stream.destroy === 'function') stream.destroy()
 }

@@ -3,32 +3,41 @@
  * a reinstallation or a change of socket, lists none of them, which does not prove that they were deleted.
  */
 
-import { readFileSync, renameSync, writeFileSync } from 'node:fs'
-import createDebug from 'debug'
-import type { DriverContext } from '../context.ts'
+import type { Loop } from '../../runtime/loop.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { readIfExists, writeAtomic } from '../../text/file.ts'
+import { referrers } from '../../topology/referrers.ts'
+import type { DriverState } from '../context.ts'
 import type { DockerNetwork } from './docker.ts'
 import type { DockerEngine } from './docker-swarm.ts'
 
-const log = createDebug('midonet:driver')
-
 /** The persisted id of this host's Docker Engine. */
 export class KnownEngine {
-  readonly #path: string | undefined
+  readonly #path: string
+  readonly #loop: Loop
   #id: string | undefined
+  /** Whether the file has been read or is obsolete. Until then, no engine counts as the known one. */
+  #isLoaded = false
+  #isSaved = true
 
-  /** `path` is the file that persists the id. Without it, the id is kept only in memory. */
-  constructor(path?: string) {
+  /** `path` is the file that persists the id. */
+  constructor(scope: Scope, path: string) {
     this.#path = path
-    try {
-      this.#id = path === undefined ? undefined : readFileSync(path, 'utf8').trim() || undefined
-    } catch (error) {
-      log('no engine id is recorded yet: %s', error)
-    }
+    this.#loop = scope.loop({
+      name: 'docker-engine-id',
+      hasCooldown: false,
+      pass: () => this.#synchronize(),
+    })
+  }
+
+  /** Whether an agent with this state directory may have reached an engine. */
+  get mayExist(): boolean {
+    return !this.#isLoaded || this.#id !== undefined
   }
 
   /** Returns whether the id matches, or no id is recorded yet. */
   mayBe(id: string): boolean {
-    return this.#id === undefined || this.#id === id
+    return !this.mayExist || this.#id === id
   }
 
   /** Returns whether the id matches the recorded id. */
@@ -40,18 +49,21 @@ export class KnownEngine {
   remember(id: string): void {
     if (id === this.#id || id === '') return
     this.#id = id
-    if (this.#path === undefined) return
-    try {
-      writeFileSync(`${this.#path}.new`, `${id}\n`, { mode: 0o644 })
-      renameSync(`${this.#path}.new`, this.#path)
-    } catch (error) {
-      log('cannot save the engine id: %s', error)
-    }
+    this.#isLoaded = true
+    this.#isSaved = false
+    this.#loop.within(0)
+  }
+
+  #synchronize(): void {
+    if (!this.#isLoaded) this.#id = readIfExists(this.#path)?.trim() || undefined
+    this.#isLoaded = true
+    if (!this.#isSaved) writeAtomic(this.#path, `${this.#id}\n`, { mode: 0o644 })
+    this.#isSaved = true
   }
 }
 
 /** Returns the objects that this host's Docker created, which reconciliation could delete. */
-export function localObjects({ store, host }: Pick<DriverContext, 'store' | 'host'>) {
+export function localObjects({ store, host }: Pick<DriverState, 'store' | 'host'>) {
   const all = store.list('network')
   const networks = all.filter(({ cni }) => cni === undefined)
   const cniPools = new Set(all.flatMap(({ cni }) => cni?.pools ?? []))
@@ -60,7 +72,7 @@ export function localObjects({ store, host }: Pick<DriverContext, 'store' | 'hos
   return {
     local: networks.filter((one) => one.swarm !== true && (one.host ?? host) === host),
     swarm: networks.filter((one) => one.swarm === true),
-    endpoints: store.list('endpoint').filter((one) => one.host === host && one.cni === undefined),
+    endpoints: referrers(store, 'endpoint', 'host', host).filter(({ cni }) => cni === undefined),
     pools: store.list('pool').filter(({ id }) => used.has(id) && !cniPools.has(id)),
   }
 }

@@ -1,41 +1,75 @@
-/** The table of network and container names, from the store and from Docker. */
-import { cachedByIdentity } from '../../text/cache.ts'
+/** The one table of network and container names, from Docker and from the store. */
+import { LRUCache } from 'lru-cache'
 import { lookUpNames, type Names } from '../../text/names.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import type { DockerNetwork } from './docker.ts'
+import type { DockerContainer, DockerNetwork } from './docker.ts'
 
-/** The sources of names. If two of them disagree, the later one in this list wins. */
-export interface NameSources {
-  /** The store has the names of CNI attachments and of containers on other hosts. */
-  readonly store?: Reader | undefined
-  /** The networks that Docker listed last. */
-  readonly networks?: readonly DockerNetwork[] | undefined
-  /** Container names by endpoint id, which follow Docker's events. */
-  readonly containers?: Names | undefined
+/** The limits of the table. */
+export const limits = {
+  /** The number of names that are kept although the last listings lack them. Reports of traffic arrive late. */
+  unlisted: 4_096,
+} as const
+
+/** Collects names from listings and inspections. */
+export class NameTable {
+  /** The names by network id or endpoint id. Iteration omits removed objects, whose names may be in use again. */
+  readonly names: Names
+  /** The names of the listed networks, including those of other drivers that have a running container. */
+  #networks: Names = new Map()
+  #endpoints: Names = new Map()
+  readonly #unlisted = new LRUCache<string, string>({ max: limits.unlisted })
+
+  constructor(store: Reader) {
+    const stored = storedNames(store)
+    this.names = lookUpNames(
+      (id) =>
+        this.#endpoints.get(id) ??
+        this.#networks.get(id) ??
+        this.#unlisted.peek(id) ??
+        stored.get(id),
+      () => [...stored.keys(), ...this.#networks.keys(), ...this.#endpoints.keys()],
+    )
+  }
+
+  /** The names of this engine's networks. */
+  get networks(): Names {
+    return this.#networks
+  }
+
+  /** Replaces the listings. The containers follow Docker's events more closely, so their names win. */
+  setListings(networks: readonly DockerNetwork[], containers: readonly DockerContainer[]): void {
+    const ofNetworks = new Map<string, string>()
+    const ofEndpoints = new Map<string, string>()
+    for (const { id, name, endpoints } of networks) {
+      ofNetworks.set(id, name)
+      for (const one of endpoints)
+        if (one.container !== one.id) ofEndpoints.set(one.id, one.container)
+    }
+    for (const { name, endpoints } of containers)
+      for (const { id, network, networkName } of endpoints) {
+        ofEndpoints.set(id, name)
+        ofNetworks.set(network, networkName)
+      }
+    for (const [id, name] of [...this.#networks, ...this.#endpoints])
+      if (!ofNetworks.has(id) && !ofEndpoints.has(id)) this.#unlisted.set(id, name)
+    this.#networks = ofNetworks
+    this.#endpoints = ofEndpoints
+  }
+
+  /** Adds the name of an endpoint whose container may end before a listing has it. */
+  add(endpoint: string, name: string): void {
+    this.#unlisted.set(endpoint, name)
+  }
 }
 
-const namesInListing = cachedByIdentity((networks: readonly DockerNetwork[]): Names => {
-  const names = new Map<string, string>()
-  for (const network of networks) {
-    names.set(network.id, network.name)
-    for (const { id, container } of network.endpoints)
-      if (container !== id) names.set(id, container)
-  }
-  return names
-})
-
-/** Returns one table of all sources. It copies nothing, and shows later changes of the store. */
-export function collectNames({ store, networks, containers }: NameSources): Names {
-  const listed = networks && namesInListing(networks)
+/** Returns the names of CNI attachments, and of other hosts' networks and containers. The table shows later changes. */
+export function storedNames(store: Reader): Names {
   return lookUpNames(
-    (id) => containers?.get(id) ?? listed?.get(id) ?? (store && storedName(store, id)),
-    () => [
-      ...(['dockerName', 'network', 'endpoint'] as const).flatMap(
-        (kind) => store?.list(kind).map(({ id }) => id) ?? [],
+    (id) => storedName(store, id),
+    () =>
+      (['dockerName', 'network', 'endpoint'] as const).flatMap((kind) =>
+        store.list(kind).map(({ id }) => id),
       ),
-      ...(listed?.keys() ?? []),
-      ...(containers?.keys() ?? []),
-    ],
   )
 }
 

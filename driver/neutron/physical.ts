@@ -12,7 +12,7 @@ import { objectOf } from './objects/cloud.ts'
 import { cableId } from './translate/network.ts'
 
 /** A host's connections to physical networks. */
-export interface Cabling {
+export interface PhysicalNetworkDependencies {
   readonly store: Store
   readonly hostId: string
   readonly links: Pick<Links, 'find'>
@@ -26,7 +26,7 @@ export async function bindPhysicalNetworks({
   hostId,
   links,
   interfaces,
-}: Cabling): Promise<void> {
+}: PhysicalNetworkDependencies): Promise<void> {
   for (const [network, name] of interfaces) {
     const id = cableId(network)
     const link = links.find(name)

@@ -8,15 +8,15 @@
  * while Neutron assigns the port to the source host. It takes the port at the VM's first frame (QEMU
  * announces the VM immediately), or when Neutron or the source host releases the port.
  */
-import { setTimeout as sleep } from 'node:timers/promises'
-import createDebug from 'debug'
+
 import { ApiError } from '../../api/error.ts'
 import type { Link, Links } from '../../datapath/link.ts'
+import { idle, type Loop } from '../../runtime/loop.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { until } from '../../runtime/wait.ts'
 import type { Reader, Revision, Store } from '../../topology/store/store.ts'
 import { bindPort } from '../../topology/tunnel.ts'
 import { findObject } from './objects/cloud.ts'
-
-const log = createDebug('midonet:neutron')
 
 const limits = {
   /** How long to wait for a port, because Neutron's update may still be in transit. */
@@ -28,7 +28,7 @@ const limits = {
 } as const
 
 /** The dependencies of port binding on this host. */
-export interface PluggingHost {
+export interface PluggingDependencies {
   readonly store: Store
   readonly hostId: string
   readonly links: Pick<Links, 'find' | 'list' | 'remove' | 'setMtu'>
@@ -43,31 +43,47 @@ export interface PluggingHost {
 
 /** Binds and unbinds the VM ports of a host. */
 export class Plugging {
-  readonly #host: PluggingHost
+  readonly #dependencies: PluggingDependencies
   /** The local interface of each standby port, and its frame count when standby began. */
   readonly #standby = new Map<string, { readonly name: string; readonly frames: number }>()
   /** The deadline for the expected TAP device of each port. */
   readonly #expected = new Map<string, number>()
   /** The interface indexes of the TAP devices in the last scan. */
   #seen = new Set<number>()
-  #scanTimer: NodeJS.Timeout | undefined
-  #isWatching = false
+  readonly #scope: Scope
+  readonly #scans: Loop
+  readonly #polls: Loop
+  /** Whether OpenStack uses this host. No scan runs before that. */
+  #isUsed: boolean
 
   /** Resumes the standby state of the previous agent. */
-  constructor(host: PluggingHost) {
-    this.#host = host
-    if (host.store.list('neutron').length > 0) this.#scan()
+  constructor(scope: Scope, dependencies: PluggingDependencies) {
+    this.#scope = scope
+    this.#dependencies = dependencies
+    this.#isUsed = dependencies.store.list('neutron').length > 0
+    this.#scans = scope.loop({
+      name: 'openstack-taps',
+      retry: { firstMs: limits.scanMs, mostMs: limits.scanMs },
+      hasCooldown: false,
+      pass: () => this.#scan(),
+    })
+    this.#polls = scope.loop({
+      name: 'openstack-standby',
+      firstMs: idle,
+      retry: { firstMs: limits.pollMs, mostMs: limits.pollMs },
+      hasCooldown: false,
+      pass: () => this.#poll(),
+    })
   }
 
   /** Binds a port. It is idempotent. @throws ApiError code `NOT_FOUND`, LinkError, TopologyError, StoreError */
   async plug(port: string, name: string): Promise<void> {
-    const { store, links } = this.#host
+    const { store, links } = this.#dependencies
     if (name !== tapOf(port) && links.find(name) === undefined)
       throw new ApiError('NOT_FOUND', `this host has no interface ${name}; create it first`)
-    const deadline = performance.now() + limits.portMs
-    while (store.get('port', port) === undefined && performance.now() < deadline)
-      await sleep(limits.pollMs)
-    if (store.get('port', port) === undefined)
+    const { clock, signal } = this.#scope
+    const exists = () => store.get('port', port) !== undefined
+    if (!(await until(store, exists, { withinMs: limits.portMs, signal, clock })))
       throw new ApiError(
         'NOT_FOUND',
         `port ${port} does not exist; check in Neutron's log that it can reach an agent`,
@@ -75,17 +91,20 @@ export class Plugging {
     const link = links.find(name)
     if (name === tapOf(port) && (link === undefined || isUnopened(link))) {
       links.remove(name)
-      this.#expected.set(port, performance.now() + limits.tapMs)
+      this.#expected.set(port, clock.now() + limits.tapMs)
+      this.#polls.within(0)
     } else this.#fitMtu(port, name)
-    if (this.#scanTimer === undefined) this.#scan()
+    if (!this.#isUsed) {
+      this.#isUsed = true
+      await this.#scans.run()
+    }
     if (this.#runsElsewhere(port)) this.#standBy(port, name)
     else await this.#bind(port, name)
-    void this.#watch()
   }
 
   /** Unbinds a port. Succeeds if the port was deleted or has moved to another host. @throws StoreError */
   async unplug(port: string): Promise<void> {
-    const { store, hostId, forwarding } = this.#host
+    const { store, hostId, forwarding } = this.#dependencies
     this.#standby.delete(port)
     this.#expected.delete(port)
     const { revision } = await store.transact((draft) => {
@@ -94,14 +113,8 @@ export class Plugging {
     await forwarding.settled(revision)
   }
 
-  close(): void {
-    clearInterval(this.#scanTimer)
-    this.#standby.clear()
-    this.#expected.clear()
-  }
-
   async #bind(id: string, name: string): Promise<void> {
-    const { store, hostId: host, forwarding } = this.#host
+    const { store, hostId: host, forwarding } = this.#dependencies
     const { revision } = await store.transact((draft) =>
       bindPort(draft, { id, host, interface: name }),
     )
@@ -110,59 +123,71 @@ export class Plugging {
   }
 
   #runsElsewhere(port: string): boolean {
-    const { store, hostId } = this.#host
+    const { store, hostId } = this.#dependencies
     const host = store.get('binding', port)?.host
     return host !== undefined && host !== hostId && isNamedByNeutron(store, port, host)
   }
 
   #standBy(port: string, name: string): void {
-    this.#standby.set(port, { name, frames: this.#host.received().get(name) ?? 0 })
+    this.#standby.set(port, { name, frames: this.#dependencies.received().get(name) ?? 0 })
+    this.#polls.within(0)
   }
 
   /** Applies the network's MTU to an interface. Nova and libvirt leave it at 1500. */
   #fitMtu(port: string, name: string): void {
-    const { store, links } = this.#host
+    const { store, links } = this.#dependencies
     const value = store.get('port', port)
     const mtu = value?.kind === 'bridge' ? store.get('bridge', value.bridge)?.mtu : undefined
     if (mtu !== undefined) links.setMtu(name, mtu)
   }
 
-  /** Scans for new TAP devices, now and periodically. A soft reboot creates a device without a call from nova. */
-  #scan(): void {
-    this.#scanTimer ??= setInterval(() => this.#scan(), limits.scanMs).unref()
-    try {
-      const taps = this.#host.links.list().filter(({ kind }) => kind === 'tun')
-      const fresh = new Set(
-        taps.filter(({ index }) => !this.#seen.has(index)).map(({ name }) => name),
-      )
-      for (const { id } of fresh.size === 0 ? [] : this.#host.store.list('binding')) {
-        if (!fresh.has(tapOf(id))) continue
-        this.#fitMtu(id, tapOf(id))
+  /** Scans for new TAP devices, because a soft reboot creates one without a call from nova. Returns the next delay. */
+  #scan(): number {
+    if (!this.#isUsed) return idle
+    const { store, links } = this.#dependencies
+    const taps = links.list().filter(({ kind }) => kind === 'tun')
+    const fresh = new Map(
+      taps.filter(({ index }) => !this.#seen.has(index)).map(({ name, index }) => [name, index]),
+    )
+    const errors: unknown[] = []
+    this.#seen = new Set(taps.map(({ index }) => index))
+    for (const { id } of fresh.size === 0 ? [] : store.list('binding')) {
+      const index = fresh.get(tapOf(id))
+      if (index === undefined) continue
+      try {
         if (this.#runsElsewhere(id) && !this.#standby.has(id)) this.#standBy(id, tapOf(id))
+        this.#fitMtu(id, tapOf(id))
+      } catch (error) {
+        // The next scan tries this device again.
+        this.#seen.delete(index)
+        errors.push(error)
       }
-      this.#seen = new Set(taps.map(({ index }) => index))
-    } catch (error) {
-      log('cannot check TAP devices, retrying later: %s', error)
     }
-    void this.#watch()
+    if (errors.length > 0) throw errors[0]
+    return limits.scanMs
   }
 
-  async #watch(): Promise<void> {
-    if (this.#isWatching) return
-    this.#isWatching = true
-    while (this.#standby.size + this.#expected.size > 0) {
-      const received = this.#host.received()
-      for (const [port, untilMs] of this.#expected) {
-        const hasAppeared = received.has(tapOf(port))
-        if (hasAppeared || performance.now() > untilMs) this.#expected.delete(port)
-        if (!hasAppeared) continue
-        this.#scan()
-        this.#host.forwarding.handleNewLink()
-      }
-      for (const port of [...this.#standby.keys()]) await this.#takeOver(port, received)
-      await sleep(limits.pollMs, undefined, { ref: false })
+  /** Looks for the expected devices and for the first frames of standby ports. Returns the next delay. */
+  async #poll(): Promise<number> {
+    const isIdle = () => this.#standby.size + this.#expected.size === 0
+    if (isIdle()) return idle
+    const received = this.#dependencies.received()
+    // A port whose standby begins during this pass has newer counters than `received`.
+    const standby = [...this.#standby]
+    const appeared = [...this.#expected.keys()].filter((port) => received.has(tapOf(port)))
+    for (const [port, untilMs] of this.#expected)
+      if (appeared.includes(port) || this.#scope.clock.now() > untilMs) this.#expected.delete(port)
+    if (appeared.length > 0) {
+      await this.#scans.run()
+      this.#dependencies.forwarding.handleNewLink()
     }
-    this.#isWatching = false
+    const outcomes = await Promise.allSettled(
+      standby
+        .filter(([port, state]) => this.#standby.get(port) === state)
+        .map(([port]) => this.#takeOver(port, received)),
+    )
+    for (const outcome of outcomes) if (outcome.status === 'rejected') throw outcome.reason
+    return isIdle() ? idle : limits.pollMs
   }
 
   /** Binds a standby port if the VM has arrived or the port was released. */
@@ -170,12 +195,10 @@ export class Plugging {
     const standby = this.#standby.get(port)
     if (standby === undefined) return
     const frames = received.get(standby.name) ?? (this.#expected.has(port) ? 0 : undefined)
-    if (frames === undefined || this.#host.store.get('port', port) === undefined)
+    if (frames === undefined || this.#dependencies.store.get('port', port) === undefined)
       this.#standby.delete(port)
     else if (frames !== standby.frames || !this.#runsElsewhere(port))
-      await this.#bind(port, standby.name).catch((error) =>
-        log('cannot bind port %s yet: %s', port, error),
-      )
+      await this.#bind(port, standby.name)
   }
 }
 

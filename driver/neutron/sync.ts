@@ -4,8 +4,9 @@
  */
 
 import { setImmediate } from 'node:timers/promises'
+import { LRUCache } from 'lru-cache'
+import type { Scope } from '../../runtime/scope.ts'
 import type { Problem } from '../../text/problem/index.ts'
-import { type Repair, recordRepair } from '../../text/repair.ts'
 import type { DeletionGuard } from '../../topology/deletion-guard.ts'
 import { StoreError } from '../../topology/error.ts'
 import { fullIpv6Format, isReadByAll } from '../../topology/host-format.ts'
@@ -25,7 +26,6 @@ const limits = {
   /** A rejection that does not recur within this time was resolved through another agent. */
   rejectedMs: 2 * 60_000,
   rejections: 1_000,
-  repairs: 100,
 } as const
 
 /** The revisions of all objects of the included resources, by id. */
@@ -36,32 +36,42 @@ export type Difference = Omit<NeutronChange, 'object'>
 
 /** The synchronization state of an agent. Any number of agents and Neutron servers may run concurrently. */
 export class NeutronSync {
-  /** The recent repairs, oldest first. Times are in ISO 8601 format. */
-  readonly repairs: Repair[] = []
-  readonly close: () => void
+  readonly #scope: Scope
   readonly #store: Store
-  readonly #held: DeletionGuard
+  readonly #deletionGuard: DeletionGuard
   readonly #now: () => number
   /** The recent rejections by record id. */
-  readonly #rejections = new Map<string, { readonly why: string; readonly atMs: number }>()
+  readonly #rejections = new LRUCache<string, { readonly why: string; readonly atMs: number }>({
+    max: limits.rejections,
+  })
   /** Whether the store is unchanged since all translations were last verified. */
   #isVerified = false
 
   /** `now` returns the wall clock time in milliseconds. */
-  constructor(store: Store, held: DeletionGuard, now: () => number = Date.now) {
+  constructor(scope: Scope, store: Store, deletionGuard: DeletionGuard, now = Date.now) {
+    this.#scope = scope
     this.#store = store
-    this.#held = held
+    this.#deletionGuard = deletionGuard
     this.#now = now
-    this.close = store.watch(({ changes }) => {
-      this.#isVerified &&= changes.every(({ kind }) => isEphemeral(kind) && kind !== 'hostAlive')
+    scope.watch({
+      name: 'openstack-changes',
+      source: store,
+      handle: ({ changes }) => {
+        this.#isVerified &&= changes.every(({ kind }) => isEphemeral(kind) && kind !== 'hostAlive')
+      },
+      resync: () => {
+        this.#isVerified = false
+      },
     })
+    scope.addProblems('openstack-objects', () => this.#findProblems())
   }
 
-  /** The Neutron objects that were rejected or only partly translated. */
-  get problems(): readonly Problem[] {
-    for (const [id, { atMs }] of this.#rejections)
-      if (this.#now() - atMs > limits.rejectedMs) this.#rejections.delete(id)
-    const rejected = [...this.#rejections].map(([object, { why }]) => ({ object, reason: why }))
+  /** Returns the Neutron objects that were rejected or only partly translated. */
+  #findProblems(): readonly Problem[] {
+    const rejected = [...this.#rejections.entries()]
+      .reverse()
+      .filter(([, { atMs }]) => this.#now() - atMs <= limits.rejectedMs)
+      .map(([object, { why }]) => ({ object, reason: why }))
     const incomplete = this.#store
       .list('neutron')
       .flatMap(({ id, leftOut = [] }) => leftOut.map((reason) => ({ object: id, reason })))
@@ -91,7 +101,7 @@ export class NeutronSync {
       )
     return Object.fromEntries(
       changes.flatMap((change) => {
-        const why = this.#rejections.get(idOf(change))?.why
+        const why = this.#rejections.peek(idOf(change))?.why
         return why === undefined ? [] : [[change.id, why]]
       }),
     )
@@ -106,7 +116,11 @@ export class NeutronSync {
     const gone = stored.filter((one) => revisions[one.resource]?.[neutronIdOf(one)] === undefined)
     const source = revisions.loadbalancers === undefined ? 'neutron' : 'octavia'
     const cause = { code: 'openstack-objects-missing' } as const
-    const mayDelete = this.#held.allows(source, { gone: gone.length, all: stored.length, cause })
+    const mayDelete = this.#deletionGuard.allows(source, {
+      gone: gone.length,
+      all: stored.length,
+      cause,
+    })
     const rank = ({ resource }: NeutronRecord) => neutronResources.indexOf(resource)
     const removed = (mayDelete ? gone : [])
       .sort((a, b) => rank(b) - rank(a))
@@ -169,7 +183,7 @@ export class NeutronSync {
         )
           throw error
         if (batch.length > 1) batches.unshift(...batchesOf(batch, Math.ceil(batch.length / 2)))
-        else this.#recordRejection(ids[0] ?? '', error.message)
+        else this.#rejections.set(ids[0] ?? '', { why: error.message, atMs: this.#now() })
       }
       // A transaction without changes never yields to the event loop, which would starve other work.
       await setImmediate()
@@ -192,17 +206,10 @@ export class NeutronSync {
     return value
   }
 
-  #recordRejection(id: string, why: string): void {
-    this.#rejections.delete(id)
-    this.#rejections.set(id, { why, atMs: this.#now() })
-    const [oldest = ''] = this.#rejections.keys()
-    if (this.#rejections.size > limits.rejections) this.#rejections.delete(oldest)
-  }
-
   #noteRepair(how: string, ids: readonly string[]): void {
     if (ids.length === 0) return
     const what = `OpenStack object ${firstOf(ids)} was out of sync: ${how}`
-    recordRepair(this.repairs, limits.repairs, what, this.#now())
+    this.#scope.health.recordRepair(what)
   }
 }
 

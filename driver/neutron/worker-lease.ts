@@ -34,7 +34,8 @@ export class WorkerLease {
       const lease = draft.get('workerLease', id)
       const isHolder = lease?.holder === holder
       if (lease !== undefined && !isHolder && !this.#hasExpired(lease)) return null
-      const [term, renewals] = isHolder ? [lease.term, lease.renewals + 1] : [randomUUID(), 0]
+      const term = isHolder ? lease.term : randomUUID()
+      const renewals = isHolder ? lease.renewals + 1 : 0
       draft.put('workerLease', { id, host: this.#host, holder, term, renewals })
       return term
     })

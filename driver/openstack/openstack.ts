@@ -5,70 +5,86 @@
 
 import { createHash } from 'node:crypto'
 import { readFileSync } from 'node:fs'
-import { setTimeout as sleep } from 'node:timers/promises'
-import createDebug from 'debug'
 import type { Settings } from '../../agent/settings.ts'
 import { ApiError } from '../../api/error.ts'
 import { readRequest } from '../../api/request.ts'
 import type { Links } from '../../datapath/link.ts'
-import { errorMessage } from '../../text/error.ts'
-import { formatProblem, type Problem } from '../../text/problem/index.ts'
+import { idle, type Loop } from '../../runtime/loop.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { until } from '../../runtime/wait.ts'
+import { formatProblem } from '../../text/problem/index.ts'
 import type { DeletionGuard } from '../../topology/deletion-guard.ts'
 import type { Store } from '../../topology/store/store.ts'
 import type { Nova } from '../neutron/metadata-proxy.ts'
 import { requests } from '../neutron/objects/resource.ts'
 import { bindPhysicalNetworks, findUnboundNetworks } from '../neutron/physical.ts'
-import { Plugging, type PluggingHost } from '../neutron/plugging.ts'
+import { Plugging, type PluggingDependencies } from '../neutron/plugging.ts'
 import { collectStatusReport, type StatusReport } from '../neutron/status-report.ts'
 import { NeutronSync } from '../neutron/sync.ts'
 import { WorkerLease } from '../neutron/worker-lease.ts'
 import { openMetadataProxy, reconcileMetadataPort } from './metadata.ts'
 
-const log = createDebug('midonet:neutron')
-
 const limits = {
   reconcileMs: 1_000,
-  /** The duration of the plugin's long poll for status changes, and the interval between checks. */
+  /** The duration of the plugin's long poll for status changes. */
   longPollMs: 10_000,
-  checkMs: 25,
-  /** The largest share of time to spend on these checks. */
+  /** The largest share of time to spend on checks for such changes. */
   checkShare: 1 / 20,
 } as const
 
-interface Host {
+/** The dependencies of the integration. */
+export interface OpenStackDependencies {
+  readonly settings: Pick<
+    Settings,
+    'physicalNetworks' | 'metadataServer' | 'metadataSecret' | 'metadataCa'
+  >
   readonly store: Store
   readonly hostId: string
   readonly links: Links
-  readonly held: DeletionGuard
-  readonly forwarding: PluggingHost['forwarding']
+  readonly deletionGuard: DeletionGuard
+  readonly forwarding: PluggingDependencies['forwarding']
 }
 
 /** The integration. It is idle unless OpenStack uses this agent. */
 export class OpenStack {
-  readonly #host: Host
+  readonly #scope: Scope
+  readonly #dependencies: OpenStackDependencies
   readonly #sync: NeutronSync
   readonly #plugging: Plugging
   readonly #lease: WorkerLease
-  #closeProxy: (() => void) | undefined
-  #problem: Problem | undefined
-  #metadataProblem: Problem | undefined
-  #isClosed = false
+  readonly #verifications: Loop
+  #hasProxy = false
+  /** The reason why the last request to nova's metadata service failed. */
+  #metadataFailure: string | undefined
 
-  constructor(settings: Settings, host: Host) {
-    this.#host = host
-    this.#sync = new NeutronSync(host.store, host.held)
-    this.#plugging = new Plugging({ ...host, received: countReceived })
-    this.#lease = new WorkerLease(host.store, host.hostId)
-    void this.#reconcile(settings)
-  }
-
-  get problems(): readonly Problem[] {
-    const own = [this.#problem, this.#metadataProblem].filter((one) => one !== undefined)
-    return [...own, ...this.#sync.problems, ...findUnboundNetworks(this.#host.store)]
-  }
-
-  get repairs(): NeutronSync['repairs'] {
-    return this.#sync.repairs
+  constructor(scope: Scope, dependencies: OpenStackDependencies) {
+    const { settings, store, hostId, deletionGuard } = dependencies
+    this.#scope = scope
+    this.#dependencies = dependencies
+    this.#sync = new NeutronSync(scope, store, deletionGuard)
+    this.#plugging = new Plugging(scope, { ...dependencies, received: countReceived })
+    this.#lease = new WorkerLease(store, hostId, () => scope.clock.now())
+    this.#verifications = scope.loop({
+      name: 'openstack-verification',
+      firstMs: idle,
+      hasCooldown: false,
+      pass: () => this.#sync.verify(),
+    })
+    scope.loop({
+      name: 'openstack-host',
+      retry: { firstMs: limits.reconcileMs, mostMs: limits.reconcileMs },
+      hasCooldown: false,
+      problem: (reason) => ({ code: 'openstack-host-failed', reason }),
+      pass: () => this.#reconcile(),
+    })
+    scope.addProblems('openstack', () => {
+      const reason = this.#metadataFailure
+      const url = settings.metadataServer ?? ''
+      return [
+        reason === undefined ? undefined : { code: 'openstack-metadata-failed', url, reason },
+        ...findUnboundNetworks(store),
+      ]
+    })
   }
 
   /** Handles `POST /neutron/CALL`. @throws ApiError, TopologyError, StoreError */
@@ -81,7 +97,7 @@ export class OpenStack {
       case 'compare': {
         const { revisions } = readRequest(call, requests.compare, body)
         this.#requireStore()
-        this.#sync.verify().catch((error) => log('cannot verify the Neutron objects: %s', error))
+        this.#verifications.within(0)
         return { differences: this.#sync.compare(revisions) }
       }
       case 'lease':
@@ -104,16 +120,9 @@ export class OpenStack {
     }
   }
 
-  close(): void {
-    this.#isClosed = true
-    this.#sync.close()
-    this.#plugging.close()
-    this.#closeProxy?.()
-  }
-
   /** Fails while the store is unreachable, because the replica may be stale. The plugin then tries another agent. */
   #requireStore(): void {
-    const { problem } = this.#host.store
+    const { problem } = this.#dependencies.store
     if (problem !== undefined) throw new ApiError('BUSY', formatProblem(problem))
   }
 
@@ -121,52 +130,47 @@ export class OpenStack {
   async #awaitStatusReport(
     known: string | undefined,
   ): Promise<StatusReport & { readonly digest: string }> {
-    const { store } = this.#host
-    const deadline = performance.now() + limits.longPollMs
-    const isOver = () => this.#isClosed || performance.now() > deadline
+    const { store } = this.#dependencies
+    const { clock, signal } = this.#scope
+    const deadlineMs = clock.now() + limits.longPollMs
+    let isOver = false
     for (;;) {
       this.#requireStore()
       const revision = store.revision
-      const begunMs = performance.now()
+      const begunMs = clock.now()
       const news = collectStatusReport(store)
       const digest = createHash('sha256').update(JSON.stringify(news)).digest('hex')
-      if (digest !== known || isOver()) return { ...news, digest }
-      await sleep(Math.min((performance.now() - begunMs) / limits.checkShare, limits.reconcileMs))
-      while (store.revision === revision && !isOver()) await sleep(limits.checkMs)
+      if (digest !== known || isOver) return { ...news, digest }
+      const pauseMs = Math.min((clock.now() - begunMs) / limits.checkShare, limits.reconcileMs)
+      await clock.sleep(pauseMs, signal)
+      const withinMs = deadlineMs - clock.now()
+      const hasChanged = () => store.revision !== revision
+      isOver = withinMs <= 0 || !(await until(store, hasChanged, { withinMs, signal, clock }))
     }
   }
 
-  #novaOf(url: string, { metadataSecret: secret = '', metadataCa }: Settings): Nova {
+  #novaOf(url: string): Nova {
+    const { metadataSecret: secret = '', metadataCa } = this.#dependencies.settings
     const report = (reason: string | undefined) => {
-      this.#metadataProblem =
-        reason === undefined ? undefined : { code: 'openstack-metadata-failed', url, reason }
+      this.#metadataFailure = reason
     }
-    return {
-      url,
-      secret,
-      report,
-      ...(metadataCa !== undefined && { ca: readFileSync(metadataCa) }),
-    }
+    const ca = metadataCa === undefined ? undefined : readFileSync(metadataCa)
+    return { url, secret, report, ca }
   }
 
-  async #reconcile(settings: Settings): Promise<void> {
+  /** Returns the delay until the next pass. */
+  async #reconcile(): Promise<number> {
+    const { settings, store, links, hostId } = this.#dependencies
     const { physicalNetworks, metadataServer: url } = settings
-    const { store, links, hostId } = this.#host
     const pairs = (physicalNetworks?.split(',') ?? []).map((pair) => pair.trim().split(':'))
     const interfaces = new Map(pairs.map(([network = '', name = '']) => [network, name]))
-    while (!this.#isClosed) {
-      try {
-        await bindPhysicalNetworks({ ...this.#host, interfaces })
-        if (url !== undefined)
-          this.#closeProxy ??= await openMetadataProxy(store, links, this.#novaOf(url, settings))
-        await reconcileMetadataPort(store, hostId, url !== undefined)
-        this.#problem = undefined
-        if (url === undefined && interfaces.size === 0) return
-      } catch (error) {
-        this.#problem = { code: 'openstack-host-failed', reason: errorMessage(error) }
-      }
-      await sleep(limits.reconcileMs, undefined, { ref: false })
+    await bindPhysicalNetworks({ store, hostId, links, interfaces })
+    if (url !== undefined && !this.#hasProxy) {
+      this.#scope.onClose(await openMetadataProxy(store, links, this.#novaOf(url)))
+      this.#hasProxy = true
     }
+    await reconcileMetadataPort(store, hostId, url !== undefined)
+    return url === undefined && interfaces.size === 0 ? idle : limits.reconcileMs
   }
 }
 

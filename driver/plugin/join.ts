@@ -42,7 +42,7 @@ export async function joinCall(context: DriverContext, body: unknown): Promise<o
       network,
     )
     await attach(context, endpoint, network, request.SandboxKey || undefined)
-    context.prepareNames?.(network)
+    context.containers.prepareNames(network)
     return joinResponse(context, endpoint, network)
   })
 }
@@ -63,7 +63,7 @@ async function attach(
   if (isBound && endpoint.sandbox === sandbox) return settle(context, store.revision)
   try {
     if (!isBound) createPair(links, endpoint, network)
-    const names = (await context.findNames?.(network)) ?? []
+    const names = await context.containers.findNames(network)
     const { revision } = await store.transact((draft) => {
       for (const one of names)
         if ((draft.get('endpoint', one.id) ?? draft.get('network', one.id)) !== undefined)

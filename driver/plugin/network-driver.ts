@@ -177,7 +177,7 @@ async function createEndpointCall(context: DriverContext, body: unknown): Promis
   context.recent.touch(plan.id)
   for (const name of Object.values(linkNames(plan.id))) context.recent.touch(name)
   const endpoint = await context.locks.take(plan.id, () => addEndpoint(context, plan))
-  rememberExposedPorts(context.store, endpoint, request.Options)
+  rememberExposedPorts(context, endpoint, request.Options)
   // Docker rejects a response that repeats a value from its request.
   return { Interface: given === undefined ? { MacAddress: endpoint.mac } : {} }
 }
@@ -187,7 +187,7 @@ async function addEndpoint(context: DriverContext, plan: EndpointPlan): Promise<
   const { store } = context
   const isNew = store.get('endpoint', plan.id) === undefined
   const mayBeLabelled =
-    isNew && plan.securityGroups.length === 0 && (await context.expectsLabel?.())
+    isNew && plan.securityGroups.length === 0 && (await context.containers.expectsLabel())
   const network = isNew ? store.get('network', plan.network) : undefined
   const link = linkNames(plan.id).host
   if (network !== undefined)
@@ -290,14 +290,15 @@ async function deleteEndpointCall(context: DriverContext, body: unknown): Promis
   return {}
 }
 
-function operInfoCall({ store }: DriverContext, body: unknown): object {
+function operInfoCall(context: DriverContext, body: unknown): object {
+  const { store } = context
   const { EndpointID } = readRequest('EndpointOperInfo', requests.endpointRef, body)
   const endpoint = store.get('endpoint', EndpointID)
   if (endpoint === undefined) return { Value: {} }
   const network = store.get('network', endpoint.network)
   return {
     Value: {
-      ...describePorts(store, endpoint),
+      ...describePorts(context, endpoint),
       'org.midonet.port': endpoint.id,
       'org.midonet.bridge': network?.bridge ?? '',
       'org.midonet.router': network?.router ?? '',

@@ -1,38 +1,42 @@
 /** The ports in the response to EndpointOperInfo. Docker does not yet read them from a remote driver. */
-import { cachedByIdentity } from '../../text/cache.ts'
+import { idle } from '../../runtime/loop.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { onStore } from '../../runtime/trigger.ts'
 import type { Endpoint } from '../../topology/model.ts'
-import type { Store } from '../../topology/store/store.ts'
+import type { DriverState } from '../context.ts'
 import { portBindingsOf, reportsPorts } from '../model/ports/port-binding.ts'
 import { readExposedPorts } from '../request.ts'
 
 /**
- * The exposed ports by endpoint id. They are not stored, because they do not affect traffic and Docker requests
- * them while it attaches the container. An endpoint that precedes the agent's start reports none.
+ * Discards the exposed ports of deleted endpoints. They are not stored, because they do not affect traffic and Docker
+ * requests them while it attaches the container. An endpoint that precedes the agent's start reports none.
  */
-const exposedPortsOf = cachedByIdentity((store: Store) => {
-  const known = new Map<string, readonly object[]>()
-  store.watch(({ changes }) => {
-    for (const { kind, id, value } of changes)
-      if (kind === 'endpoint' && value === undefined) known.delete(id)
+export function followExposedPorts(scope: Scope, { store, exposedPorts }: DriverState): void {
+  scope.loop({
+    name: 'exposed-ports',
+    firstMs: idle,
+    triggers: [onStore(store, ({ id, value }) => value === undefined && exposedPorts.has(id))],
+    pass() {
+      for (const id of exposedPorts.keys())
+        if (store.get('endpoint', id) === undefined) exposedPorts.delete(id)
+    },
   })
-  return known
-})
+}
 
 /** Records the exposed ports in the options of CreateEndpoint. They are discarded with the endpoint. */
 export function rememberExposedPorts(
-  store: Store,
+  { store, exposedPorts }: DriverState,
   endpoint: Endpoint,
   options: Readonly<Record<string, unknown>>,
 ): void {
   const ports = readExposedPorts(options)
   if (ports.length === 0 || !reportsPorts(store, endpoint)) return
-  if (store.get('endpoint', endpoint.id) !== undefined)
-    exposedPortsOf(store).set(endpoint.id, ports)
+  if (store.get('endpoint', endpoint.id) !== undefined) exposedPorts.set(endpoint.id, ports)
 }
 
 /** Returns the exposed and published ports of an endpoint in the format of the bridge driver. */
-export function describePorts(store: Store, endpoint: Endpoint): object {
-  const exposed = exposedPortsOf(store).get(endpoint.id)
+export function describePorts({ store, exposedPorts }: DriverState, endpoint: Endpoint): object {
+  const exposed = exposedPorts.get(endpoint.id)
   const { address, address6 } = endpoint
   const portMap = portBindingsOf(store, endpoint).map(
     ({ protocol, hostAddress, hostPort, port }) => ({

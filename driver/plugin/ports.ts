@@ -1,10 +1,14 @@
 /** The ProgramExternalConnectivity and RevokeExternalConnectivity calls. Port mappings are stored in the endpoint. */
 
+import { idle } from '../../runtime/loop.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { onStore } from '../../runtime/trigger.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { Endpoint, PortMapping } from '../../topology/model.ts'
 import { publisherMark } from '../../topology/references.ts'
 import { marked } from '../../topology/referrers.ts'
-import type { Revision } from '../../topology/store/store.ts'
+import type { Change, Revision } from '../../topology/store/store.ts'
+import type { DriverState } from '../context.ts'
 import { type DriverContext, settle } from '../context.ts'
 import { DriverError } from '../error.ts'
 import { publish, publishingSiblings, requireEndpoint } from '../model/endpoint/endpoint.ts'
@@ -129,11 +133,11 @@ async function withdraw(context: DriverContext, id: string): Promise<Revision | 
 }
 
 /** Releases the host ports that no local container publishes any longer. */
-export async function releaseUnusedPorts(context: DriverContext): Promise<void> {
+export async function releaseUnusedPorts(context: DriverState): Promise<void> {
   await context.locks.take(portSelectionKey, async () => retainPublishedPorts(context))
 }
 
-function retainPublishedPorts(context: DriverContext): void {
+function retainPublishedPorts(context: DriverState): void {
   context.ports.retainOnly(publishedHere(context))
 }
 
@@ -141,27 +145,20 @@ function retainPublishedPorts(context: DriverContext): void {
  * Returns the mappings whose ports the agent reserves. CNI runtimes reserve their ports: podman binds them
  * after ADD.
  */
-function publishedHere({ store, host }: DriverContext): readonly PortMapping[] {
+function publishedHere({ store, host }: DriverState): readonly PortMapping[] {
   return marked(store, 'endpoint', publisherMark(host))
     .filter((endpoint) => endpoint.cni === undefined)
     .flatMap(({ publications }) => publications)
 }
 
-/**
- * Reserves the ports of existing containers at startup, and releases ports when their endpoint is deleted.
- * Returns a function that stops watching and releases all ports.
- */
-export function followPorts(context: DriverContext): () => void {
+/** Reserves the ports of existing containers at startup, and releases ports when their endpoint is deleted. */
+export function followPorts(scope: Scope, context: DriverState): void {
   const { store, host, ports, locks, warn } = context
   const has = (endpoint: Endpoint | undefined) =>
     endpoint?.host === host && endpoint.publications.length > 0
-  const stop = store.watch(({ changes }) => {
-    const isGone = changes.some(
-      (change) => change.kind === 'endpoint' && has(change.before) && !has(change.value),
-    )
-    if (isGone) void releaseUnusedPorts(context)
-  })
-  void locks.take(portSelectionKey, async () => {
+  const isGone = (change: Change) =>
+    change.kind === 'endpoint' && has(change.before) && !has(change.value)
+  const reserve = async () => {
     for (const one of publishedHere(context)) {
       const reason = await ports.reserve(one)
       if (reason !== undefined)
@@ -169,9 +166,18 @@ export function followPorts(context: DriverContext): () => void {
           `${reason}; a container publishes this port, so that process receives no traffic on it`,
         )
     }
-  })
-  return () => {
-    stop()
-    ports.close()
   }
+  scope.own(ports)
+  scope.loop({
+    name: 'host-port-reservation',
+    hasCooldown: false,
+    pass: () => locks.take(portSelectionKey, reserve),
+  })
+  scope.loop({
+    name: 'host-port-release',
+    firstMs: idle,
+    hasCooldown: false,
+    triggers: [onStore(store, isGone)],
+    pass: () => releaseUnusedPorts(context),
+  })
 }

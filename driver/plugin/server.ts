@@ -9,8 +9,9 @@
 import createDebug from 'debug'
 import type { Express, NextFunction, Request, Response } from 'express'
 import express from 'express'
+import { orAfter } from '../../runtime/wait.ts'
 import { errorMessage } from '../../text/error.ts'
-import { replaceIds } from '../../text/names.ts'
+import { type Names, replaceIds } from '../../text/names.ts'
 import type { Call, DriverContext } from '../context.ts'
 import { DriverError, within } from '../error.ts'
 
@@ -24,10 +25,17 @@ export const limits = {
   startMs: 9_000,
   /** Every call then receives a response within this time. */
   callMs: 20_000,
-  /** How long a call waits for the store to open. */
+  /** How much longer a call waits for the store to open. */
   readyMs: 5_000,
   callsMax: 1024,
 } as const
+
+/** A call that needed the store, with its duration. */
+export interface TimedCall {
+  readonly call: string
+  readonly outcome: 'ok' | 'error'
+  readonly seconds: number
+}
 
 /** The handlers of a plugin socket. */
 export interface PluginCalls {
@@ -37,38 +45,36 @@ export interface PluginCalls {
   readonly calls: Readonly<Record<string, Call>>
   /** Calls that must not fail. They accept a missing body and return `{}` on any error. */
   readonly lenient: Readonly<Record<string, Call>>
-  /** Returns network and container names by network or endpoint id, for error messages. */
-  readonly names?: () => ReadonlyMap<string, string>
+}
+
+/** The started driver, for which the calls wait. */
+export interface StartedDriver {
+  readonly context: DriverContext
+  /** The names of networks and containers, for error messages. */
+  readonly names: Names
   /**
-   * Settles when the agent has started. Docker does not retry a container that fails to start at boot, so each of its
+   * Resolves when the datapath is ready. Docker does not retry a container that fails to start at boot, so each of its
    * calls waits a while, instead of one call timing out on a busy host.
    */
-  readonly starting?: Promise<unknown> | undefined
+  readonly starting: Promise<unknown>
   /** Receives the duration of each call that needed the store. */
-  readonly timed?: ((call: string, outcome: 'ok' | 'error', seconds: number) => void) | undefined
+  readonly timed: (call: TimedCall) => void
 }
 
 /** Overrides of `limits`, for tests. */
 export type PluginLimits = Partial<Record<keyof typeof limits, number>>
 
+const startingMessage = 'midonet is starting: its store is not open yet; try again in a moment'
 const contentType = 'application/vnd.docker.plugins.v1.1+json'
 
 /** Creates the Express application for a plugin socket. */
 export function createPluginApp(
-  { plain, calls, lenient, names = () => new Map(), timed, starting }: PluginCalls,
-  ready: Promise<DriverContext>,
+  { plain, calls, lenient }: PluginCalls,
+  started: Promise<StartedDriver>,
   bounds: PluginLimits = {},
 ): Express {
   const { startMs: delayMs, callMs, readyMs, callsMax, bodySizeMax } = { ...limits, ...bounds }
-  const app = express()
-  app.disable('x-powered-by')
-  app.disable('etag')
-  app.use((_, response, next) => {
-    // After an agent restart, a reused connection would fail and Docker would retry without the body.
-    response.set('Connection', 'close')
-    next()
-  })
-  app.use(express.raw({ type: () => true, limit: bodySizeMax, inflate: false }))
+  const app = createApp(bodySizeMax)
   let running = 0
   app.post('/:call', async (request, response) => {
     const name = request.params.call ?? ''
@@ -82,23 +88,34 @@ export function createPluginApp(
       return sendError(response, 404, `midonet: unknown method ${name.slice(0, 80)}`)
     running++
     const startMs = performance.now()
-    let outcome: 'ok' | 'error' = 'ok'
+    let outcome: TimedCall['outcome'] = 'ok'
+    let driver: StartedDriver | undefined
     try {
       if (running > callsMax)
         throw new DriverError('BUSY', 'midonet: too many concurrent requests; try again')
       const body = isLenient ? tryBody(request.body) : parseBody(name, request.body)
-      if (starting !== undefined) await within(delayMs, '', starting).catch(() => undefined)
-      const started = withContext(ready, readyMs, (context) => work(context, body))
+      await orAfter(
+        delayMs,
+        started.then(({ starting }) => starting),
+        undefined,
+      )
+      const perform = async () => {
+        driver = await within(readyMs, startingMessage, started)
+        return work(driver.context, body)
+      }
       const timeoutMessage = `midonet: ${name} took longer than ${callMs / 1000} s; try again`
-      send(response, 200, await within(callMs, timeoutMessage, started))
+      send(response, 200, await within(callMs, timeoutMessage, perform()))
     } catch (error) {
       log('%s: %s', name, error)
       outcome = 'error'
-      if (isLenient) send(response, 200, {})
-      else sendError(response, statusOf(error), replaceIds(errorMessage(error), names()))
+      const message = errorMessage(error)
+      if (!isLenient)
+        return sendError(response, statusOf(error), replaceIds(message, driver?.names ?? new Map()))
+      driver?.context.warn(`${name} has failed, so its work waits for the next cleanup: ${message}`)
+      send(response, 200, {})
     } finally {
       running--
-      timed?.(name, outcome, (performance.now() - startMs) / 1000)
+      driver?.timed({ call: name, outcome, seconds: (performance.now() - startMs) / 1000 })
     }
   })
   app.use((request, response) => {
@@ -115,21 +132,23 @@ export function createPluginApp(
   return app
 }
 
+function createApp(bodySizeMax: number): Express {
+  const app = express().disable('x-powered-by').disable('etag')
+  app.use((_, response, next) => {
+    // After an agent restart, a reused connection would fail and Docker would retry without the body.
+    response.set('Connection', 'close')
+    next()
+  })
+  app.use(express.raw({ type: () => true, limit: bodySizeMax, inflate: false }))
+  return app
+}
+
 function respondWith(response: Response, work: () => object): void {
   try {
     send(response, 200, work())
   } catch (error) {
     sendError(response, statusOf(error), errorMessage(error))
   }
-}
-
-async function withContext(
-  ready: Promise<DriverContext>,
-  readyMs: number,
-  work: (context: DriverContext) => Promise<object> | object,
-): Promise<object> {
-  const starting = 'midonet is starting: its store is not open yet; try again in a moment'
-  return work(await within(readyMs, starting, ready))
 }
 
 /** Parses a JSON body. @throws DriverError code `INVALID_REQUEST` if the body is empty or invalid */

@@ -7,13 +7,16 @@ import { canonicalAddress } from '../../topology/cidr.ts'
 import type { Endpoint, PortMapping } from '../../topology/model.ts'
 import { isEnforced } from '../../topology/policy/list.ts'
 import { type DockerNetwork, isDriver } from '../engine/docker.ts'
+import type { PortBinding } from '../engine/host-config.ts'
 import type { Snapshot, Symptom } from './finding.ts'
-import type { PortBinding } from './host-config.ts'
 import type { RunningContainer } from './inventory.ts'
 
 /** Returns the problems of Docker's networks and containers. */
 export function findContainerProblems(snapshot: Snapshot): readonly Symptom[] {
-  const managed = snapshot.docker?.filter(({ driver }) => isDriver(driver, snapshot.driver)) ?? []
+  const managed =
+    snapshot.docker?.filter(
+      ({ driver, failure }) => isDriver(driver, snapshot.driver) && failure === undefined,
+    ) ?? []
   const links = new Map(snapshot.links.map((link) => [link.name, link]))
   return [
     ...managed.flatMap((network) => findNetworkProblems(snapshot, network)),
@@ -25,7 +28,10 @@ export function findContainerProblems(snapshot: Snapshot): readonly Symptom[] {
   ]
 }
 
-function findNetworkProblems({ store, stale }: Snapshot, docker: DockerNetwork): Symptom[] {
+function findNetworkProblems(
+  { store, stale, uninspected }: Snapshot,
+  docker: DockerNetwork,
+): Symptom[] {
   const { id, name: network, swarm, endpoints, labels = [] } = docker
   const running = endpoints.filter((endpoint) => stale?.has(endpoint.id) !== true)
   if (store.get('network', id) === undefined) {
@@ -40,6 +46,14 @@ function findNetworkProblems({ store, stale }: Snapshot, docker: DockerNetwork):
       .flatMap(({ container, addresses }) => addresses.map((one) => [one, container] as const)),
   )
   const missing = endpoints.flatMap(({ id, container, addresses }): Symptom[] => {
+    const reason = uninspected?.get(id)
+    if (reason !== undefined)
+      return [
+        {
+          id,
+          problem: { code: 'docker-inspection-failed', object: `container ${container}`, reason },
+        },
+      ]
     if (stale?.has(id))
       return [
         {

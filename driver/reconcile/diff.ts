@@ -1,6 +1,8 @@
 /** Detection of differences between the store, the kernel's links and Docker. These functions are pure. */
+
 import type { Link } from '../../datapath/link.ts'
 import type { Address, Endpoint, Network, Pool } from '../../topology/model.ts'
+import { referrers } from '../../topology/referrers.ts'
 import { type DockerNetwork, isDriver } from '../engine/docker.ts'
 import { linkNames } from '../model/endpoint/endpoint.ts'
 import { globalSpace } from '../plugin/ipam-driver.ts'
@@ -24,8 +26,9 @@ function findEndpoints(snapshot: Snapshot, docker: readonly DockerNetwork[]): Fi
   const managed = docker.filter((network) => isDriver(network.driver, snapshot.driver))
   const links = new Map(snapshot.links.map((link) => [link.name, link]))
   const known = new Set(managed.flatMap((network) => network.endpoints.map(({ id }) => id)))
+  const unknown = new Set(docker.filter(isUninspected).map(({ id }) => id))
   return endpointsHere(snapshot)
-    .filter(({ id, cni }) => cni === undefined && !known.has(id))
+    .filter(({ id, network, cni }) => cni === undefined && !known.has(id) && !unknown.has(network))
     .map(
       (endpoint): Finding => ({
         kind: 'endpoint',
@@ -34,6 +37,11 @@ function findEndpoints(snapshot: Snapshot, docker: readonly DockerNetwork[]): Fi
         ...(isAttached(links.get(endpoint.interface ?? '')) && { inUse: true }),
       }),
     )
+}
+
+/** The endpoints and addresses of such a network are unknown, so none of them may be deleted. */
+function isUninspected({ failure }: DockerNetwork): boolean {
+  return failure !== undefined
 }
 
 /** Returns whether a link's peer is in a container. Deleting the container's namespace would delete both ends. */
@@ -70,6 +78,7 @@ function findRestored(snapshot: Snapshot, managed: readonly DockerNetwork[]): Fi
   if (snapshot.swarm !== 'all') return []
   const used = new Set(endpointsHere(snapshot).map(({ network }) => network))
   return managed
+    .filter((network) => !isUninspected(network))
     .filter(({ id, endpoints }) => {
       const isFreed = snapshot.store.get('network', id)?.freed === true
       return isFreed && endpoints.length === 0 && !used.has(id)
@@ -100,6 +109,8 @@ function subnetsOf({ subnets }: Network): string {
 /** Finds orphaned pools and addresses. Networks of any driver may use MidoNet's IPAM driver. */
 function findPools(snapshot: Snapshot, docker: readonly DockerNetwork[]): Finding[] {
   const managed = docker.filter((network) => isDriver(network.ipamDriver, snapshot.driver))
+  // A network that is neither listed nor inspected may use any pool.
+  if (managed.some((network) => isUninspected(network) && network.subnets.length === 0)) return []
   const addresses = new Map<string, Address[]>()
   for (const address of snapshot.store.list('address')) {
     const others = addresses.get(address.pool)
@@ -112,25 +123,25 @@ function findPools(snapshot: Snapshot, docker: readonly DockerNetwork[]): Findin
   return snapshot.store.list('pool').flatMap((pool): Finding[] => {
     const isOfCni = cni.some(({ pools }) => pools.includes(pool.id))
     const users = managed.filter((network) => network.subnets.includes(pool.subnet))
-    const held = addresses.get(pool.id) ?? []
+    const allocated = addresses.get(pool.id) ?? []
     if (users.length === 0 && isOfCni) return []
     // This engine may currently not list the Swarm network that uses the pool.
     if (users.length === 0 && snapshot.swarm === 'own' && isOfSwarm(pool)) return []
-    if (users.length === 0 && isUsedByOtherHost(snapshot, pool.subnet, held)) return []
+    if (users.length === 0 && isUsedByOtherHost(snapshot, pool.subnet, allocated)) return []
     if (users.length === 0) {
-      const inUse = held.some(({ gateway }) => !gateway)
+      const inUse = allocated.some(({ gateway }) => !gateway)
       const what = `pool ${pool.subnet}: no Docker network uses it`
       return [{ kind: 'pool', id: pool.id, what, ...(inUse && { inUse }) }]
     }
     // An engine lists only the endpoints on its host.
-    if (users.some(({ swarm }) => swarm === true)) return []
+    if (users.some((network) => network.swarm === true || isUninspected(network))) return []
     const used = new Set(
       users.flatMap((network) => [
         ...network.reserved,
         ...network.endpoints.flatMap(({ addresses }) => addresses),
       ]),
     )
-    return held
+    return allocated
       .filter(({ host = snapshot.host }) => host === snapshot.host)
       .filter(({ id, gateway, address }) => !gateway && !used.has(address) && !attached.has(id))
       .map(({ id, address }) => ({
@@ -153,7 +164,7 @@ function isOfSwarm({ space }: Pool): boolean {
  */
 function attachedAddresses(snapshot: Snapshot) {
   const links = new Map(snapshot.links.map((link) => [link.name, link]))
-  const held = new Set(
+  const inUse = new Set(
     endpointsHere(snapshot)
       .filter((endpoint) => isAttached(links.get(endpoint.interface ?? '')))
       .flatMap(({ network, address, address6 }) =>
@@ -162,7 +173,7 @@ function attachedAddresses(snapshot: Snapshot) {
   )
   return (users: readonly DockerNetwork[], address: string): boolean =>
     users.some(
-      ({ id, driver }) => !isDriver(driver, snapshot.driver) || held.has(`${id} ${address}`),
+      ({ id, driver }) => !isDriver(driver, snapshot.driver) || inUse.has(`${id} ${address}`),
     )
 }
 
@@ -170,9 +181,9 @@ function attachedAddresses(snapshot: Snapshot) {
 function isUsedByOtherHost(
   { store, host }: Snapshot,
   subnet: string,
-  held: readonly Address[],
+  allocated: readonly Address[],
 ): boolean {
-  const others = [...held, ...store.list('network').filter((network) => has(network, subnet))]
+  const others = [...allocated, ...store.list('network').filter((network) => has(network, subnet))]
   return others.some((one) => one.host !== undefined && one.host !== host)
 }
 
@@ -200,7 +211,10 @@ function findLinks(snapshot: Snapshot): Finding[] {
     for (const { id } of endpoints) used.add(linkNames(id).host)
   // The gateway removes uplinks, and has its own safeguard against a wrong store.
   for (const { name } of snapshot.links) if (name.startsWith('mu')) used.add(`mn${name.slice(2)}`)
+  // The container of an attached link may be on a network whose endpoints are unknown.
+  const isComplete = !snapshot.docker?.some(isUninspected)
   return snapshot.links
+    .filter((link) => isComplete || !isAttached(link))
     .filter(({ name }) => /^m[np][0-9a-f]{11}$/.test(name) && !used.has(name))
     .map((link) => ({
       kind: 'link',
@@ -211,7 +225,7 @@ function findLinks(snapshot: Snapshot): Finding[] {
 }
 
 function endpointsHere({ store, host }: Snapshot): readonly Endpoint[] {
-  return store.list('endpoint').filter((endpoint) => endpoint.host === host)
+  return referrers(store, 'endpoint', 'host', host)
 }
 
 function addressOf({ address, address6, mac }: Endpoint): string {

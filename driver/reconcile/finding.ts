@@ -17,6 +17,8 @@ export interface Snapshot {
   readonly containers?: readonly RunningContainer[] | undefined
   /** The endpoints that Docker lists although their container is stopped or deleted. */
   readonly stale?: ReadonlySet<string> | undefined
+  /** The reasons why it is unknown whether an endpoint is stale, by endpoint id. */
+  readonly uninspected?: ReadonlyMap<string, string> | undefined
   readonly host: string
   /** The engine's view of the Swarm. An engine with a partial view cannot prove that a Swarm network is gone. */
   readonly swarm?: DockerEngine['swarm'] | undefined
@@ -63,5 +65,5 @@ export interface SandboxState {
   readonly gatewayRoutes: readonly string[]
 }
 
-/** Reads a container's network namespace. Returns undefined if it cannot be read. */
+/** Reads a container's network namespace. Returns undefined if it is gone or not accessible. @throws LinkError */
 export type ReadSandbox = (path: string) => SandboxState | undefined

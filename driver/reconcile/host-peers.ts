@@ -1,51 +1,33 @@
-/** A watcher that keeps the policy peers `host` and `internet` in step with the host's addresses and the networks. */
-import createDebug from 'debug'
+/** The loop that keeps the policy peers `host` and `internet` in step with the host's addresses and the networks. */
 import type { HostEvent } from '../../datapath/link.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { onLinks, onStore, type Source } from '../../runtime/trigger.ts'
 import { isOfPolicy } from '../../topology/policy/ids.ts'
 import type { Change } from '../../topology/store/store.ts'
-import type { DriverContext } from '../context.ts'
+import type { DriverState } from '../context.ts'
 import { hasHostPeers, hostAddressesOf, planHostPeers } from '../model/policy/host-peers.ts'
-import { Poller } from '../poller.ts'
-
-const log = createDebug('midonet:driver')
 
 const limits = {
   /** The interval of periodic passes, which catch missed events. */
   passMs: 60_000,
-  retryMs: 1_000,
+  /** Until a pass succeeds, `internet` also allows a new public address of the host. */
+  retry: { firstMs: 1_000, mostMs: 5_000 },
 } as const
 
 /** Updates the peers of this host while a policy uses them. */
-export class HostPeers {
-  readonly #ready: Promise<DriverContext>
-  readonly #poller = new Poller(() => this.#pass())
-  #stopWatching: (() => void) | undefined
-
-  constructor(ready: Promise<DriverContext>) {
-    this.#ready = ready
-  }
-
-  start(): void {
-    this.#poller.start()
-  }
-
-  stop(): void {
-    this.#poller.stop()
-    this.#stopWatching?.()
-  }
-
-  /** Schedules a pass if the host's addresses may have changed. */
-  followLinks(events: readonly HostEvent[]): void {
-    if (events.some(({ kind }) => kind === 'address' || kind === 'lost')) this.#poller.within(0)
-  }
-
-  async #pass(): Promise<number> {
-    try {
-      const { store, host, links } = await this.#ready
-      if (!this.#poller.isStarted) return limits.passMs
-      this.#stopWatching ??= store.watch(({ changes }) => {
-        if (changes.some(affectsPeers)) this.#poller.within(0)
-      })
+export function followHostPeers(
+  scope: Scope,
+  { store, host, links }: Pick<DriverState, 'store' | 'host' | 'links'>,
+  linkEvents: Source<readonly HostEvent[]>,
+): void {
+  scope.loop({
+    name: 'policy-host-peers',
+    triggers: [
+      onStore(store, affectsPeers),
+      onLinks(linkEvents, ({ kind }) => kind === 'address' || kind === 'lost'),
+    ],
+    retry: limits.retry,
+    async pass() {
       if (!hasHostPeers(store, host)) return limits.passMs
       const cidrs = hostAddressesOf(links)()
       if (planHostPeers(store, host, cidrs).length > 0)
@@ -53,11 +35,8 @@ export class HostPeers {
           for (const write of planHostPeers(draft, host, cidrs)) write(draft)
         })
       return limits.passMs
-    } catch (error) {
-      log('cannot update the policy peers of this host: %s', error)
-      return limits.retryMs
-    }
-  }
+    },
+  })
 }
 
 function affectsPeers({ kind, id }: Change): boolean {

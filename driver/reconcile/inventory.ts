@@ -1,84 +1,53 @@
-/**
- * Docker's networks and running containers. A network's listing can omit running containers, for example after a
- * Docker restart with live restore, and can include endpoints whose container is gone.
- */
-import type { DriverContext } from '../context.ts'
-import type { DockerContainer, DockerNetwork, DockerView } from '../engine/docker.ts'
-import { type HostConfig, isStopped, readHostConfig } from './host-config.ts'
+/** The details of Docker's containers that a pass of the reconciler needs beyond the listings. */
+import { errorMessage } from '../../text/error.ts'
+import type { DriverState } from '../context.ts'
+import type { DockerContainer, DockerEndpoint } from '../engine/docker.ts'
+import { type HostConfig, isStopped } from '../engine/host-config.ts'
+import type { DockerMirror, Listing } from '../engine/mirror.ts'
 
-/** The most containers that one pass inspects. The others follow in later passes. */
+/** The most endpoints without a running container that one pass examines, all at once. */
 const inspectionsMax = 256
 
 /** A running container. `config` is known if it has an endpoint in the store and was inspected. */
 export type RunningContainer = DockerContainer & { readonly config?: HostConfig | undefined }
 
-/** Docker's state, as one pass sees it. */
-export interface DockerState {
-  /** The networks, including the endpoints that appear only in the container list. */
-  readonly networks: readonly DockerNetwork[]
+/** Docker's containers, as one pass sees them. */
+export interface ContainerDetails {
   readonly containers: readonly RunningContainer[]
   /** The endpoints that Docker lists although their container is stopped or deleted. */
   readonly stale: ReadonlySet<string>
+  /** The reasons why it is unknown whether an endpoint is stale, by endpoint id. */
+  readonly uninspected: ReadonlyMap<string, string>
 }
 
-/** Completes Docker's listing of networks with its containers. */
-export class Inventory {
-  readonly #docker: DockerView
-  /** The configurations by container id. They cannot change. */
-  #configs: ReadonlyMap<string, HostConfig> = new Map()
-
-  constructor(docker: DockerView) {
-    this.#docker = docker
-  }
-
-  /** @throws DockerError */
-  async read(
-    networks: readonly DockerNetwork[],
-    { store, recent }: Pick<DriverContext, 'store' | 'recent'>,
-  ): Promise<DockerState> {
-    const containers = networks.length === 0 ? [] : ((await this.#docker.containers?.()) ?? [])
-    const configs = new Map<string, HostConfig>()
-    let left = this.#docker.describe === undefined ? 0 : inspectionsMax
-    // Docker locks a container while it starts or stops. A timeout only postpones the checks that need it.
-    const inspect = (container: string) => {
-      left--
-      return this.#docker.describe?.(container).catch(() => {
-        left = 0
-        return null
-      })
-    }
-    for (const { id, endpoints } of containers) {
-      if (!endpoints.some((one) => store.get('endpoint', one.id) !== undefined)) continue
-      const config = this.#configs.get(id) ?? (left > 0 && readHostConfig(await inspect(id)))
-      if (config) configs.set(id, config)
-    }
-    this.#configs = configs
-    const used = new Set(containers.flatMap(({ endpoints }) => endpoints.map(({ id }) => id)))
-    const stale = new Set<string>()
-    for (const { id, container } of networks.flatMap(({ endpoints }) => endpoints)) {
-      if (left <= 0 || used.has(id) || recent.has(id)) continue
-      const description = await inspect(container)
-      if (description === undefined || isStopped(description)) stale.add(id)
-    }
-    return {
-      networks: networks.map((network) => withContainers(network, containers)),
-      containers: containers.map((one) => ({ ...one, config: configs.get(one.id) })),
-      stale,
-    }
-  }
-}
-
-function withContainers(
-  network: DockerNetwork,
-  containers: readonly DockerContainer[],
-): DockerNetwork {
-  const listed = new Set(network.endpoints.map(({ id }) => id))
-  const others = containers.flatMap(({ name: container, endpoints }) =>
-    endpoints
-      .filter((one) => one.network === network.id && !listed.has(one.id))
-      .map(({ id, addresses }) => ({ id, container, addresses })),
+/** Inspects the containers of a listing. A container that cannot be inspected only lacks its details. */
+export async function readContainers(
+  docker: DockerMirror,
+  { networks, containers }: Listing,
+  { store, recent }: Pick<DriverState, 'store' | 'recent'>,
+): Promise<ContainerDetails> {
+  const attached = containers.filter(({ endpoints }) =>
+    endpoints.some(({ id }) => store.get('endpoint', id) !== undefined),
   )
-  return others.length === 0
-    ? network
-    : { ...network, endpoints: [...network.endpoints, ...others] }
+  await docker.inspections.complete(attached.map(({ id }) => id))
+  const used = new Set(containers.flatMap(({ endpoints }) => endpoints.map(({ id }) => id)))
+  const stale = new Set<string>()
+  const uninspected = new Map<string, string>()
+  const examine = async ({ id, container }: DockerEndpoint) => {
+    try {
+      const description = await docker.client.describe(container)
+      if (description === undefined || isStopped(description)) stale.add(id)
+    } catch (error) {
+      uninspected.set(id, errorMessage(error))
+    }
+  }
+  const unused = networks
+    .flatMap(({ endpoints }) => endpoints)
+    .filter(({ id }) => !used.has(id) && !recent.has(id))
+  await Promise.all(unused.slice(0, inspectionsMax).map(examine))
+  const withConfig = (one: DockerContainer) => ({
+    ...one,
+    config: docker.inspections.get(one.id)?.config,
+  })
+  return { containers: containers.map(withConfig), stale, uninspected }
 }

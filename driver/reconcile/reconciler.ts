@@ -8,35 +8,31 @@
  * conditions. Docker's objects are not checked while Docker is unreachable.
  */
 
-import { setTimeout as sleep } from 'node:timers/promises'
-import createDebug from 'debug'
 import type { HostEvent } from '../../datapath/link.ts'
+import type { Loop } from '../../runtime/loop.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { onEvent, onLinks, type Source } from '../../runtime/trigger.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { Problem } from '../../text/problem/index.ts'
-import { type Repair, recordRepair } from '../../text/repair.ts'
-import { DeletionGuard } from '../../topology/deletion-guard.ts'
-import { referenceMark } from '../../topology/references.ts'
+import type { DeletionGuard } from '../../topology/deletion-guard.ts'
+import { referrers } from '../../topology/referrers.ts'
 import type { Draft } from '../../topology/store/store.ts'
 import { removeAttachment, removeNetwork } from '../cni/network.ts'
-import type { DriverContext } from '../context.ts'
-import type { DockerNetwork, DockerView } from '../engine/docker.ts'
+import type { DriverState } from '../context.ts'
+import type { DockerNetwork } from '../engine/docker.ts'
 import type { DockerEngine } from '../engine/docker-swarm.ts'
-import { isRecognized, KnownEngine, localObjects } from '../engine/known-engine.ts'
+import { isRecognized, type KnownEngine, localObjects } from '../engine/known-engine.ts'
+import { type DockerMirror, dockerProblem } from '../engine/mirror.ts'
 import { freeNetwork, restoreNetwork } from '../model/network/network.ts'
-import type { PendingDeletions } from '../pending-deletion.ts'
-import { Poller } from '../poller.ts'
 import { findAttachmentProblems, findAttachments } from './cni.ts'
 import { findContainerProblems } from './container-problems.ts'
 import { shareOfDocker, shareOfLinks } from './deletion-ratio.ts'
 import { findDifferences } from './diff.ts'
 import type { Finding, HasEnd, ReadSandbox, Snapshot } from './finding.ts'
 import { findFullNetworks } from './full-networks.ts'
-import { Inventory } from './inventory.ts'
-import { followSubnets, syncSubnets } from './reserved-subnets.ts'
+import { readContainers } from './inventory.ts'
 import { findSandboxProblems } from './sandbox-problems.ts'
 import { Symptoms } from './symptoms.ts'
-
-const log = createDebug('midonet:driver')
 
 /** Intervals and size limits of reconciliation. */
 export const limits = {
@@ -52,12 +48,10 @@ export const limits = {
   gracePeriodMs: 180_000,
   /** The maximum number of repairs in a pass. The rest wait for the next pass. */
   repairsPerPass: 1_000,
-  /** The length of the repair history. */
-  repairsKept: 200,
 } as const
 
-/** Docker's part of a snapshot. It is empty if the agent runs without Docker. */
-type DockerState = Partial<Pick<Snapshot, 'docker' | 'containers' | 'stale' | 'swarm'>>
+/** Docker's part of a snapshot. */
+type DockerState = Pick<Snapshot, 'docker' | 'containers' | 'stale' | 'uninspected' | 'swarm'>
 
 /** The state of a finding across passes. */
 interface Seen {
@@ -79,203 +73,159 @@ export interface ReconcilerTimers {
 }
 
 /** The dependencies of the reconciler. */
-export interface ReconcilerSettings {
-  readonly ready: Promise<DriverContext>
-  readonly docker: DockerView | undefined
+export interface ReconcilerDependencies {
+  readonly state: DriverState
+  readonly docker: DockerMirror
+  readonly linkEvents: Source<readonly HostEvent[]>
   /** The name under which Docker uses this driver. */
   readonly driver: string
   /** Checks whether the container of a CNI attachment still has its end of the veth pair. */
   readonly hasEnd?: HasEnd | undefined
   readonly readSandbox?: ReadSandbox | undefined
-  /** The agent's guard against mass deletion. Tests may omit it. */
-  readonly held?: DeletionGuard | undefined
+  readonly deletionGuard: DeletionGuard
   /** The engine that created this host's networks. */
-  readonly engine?: KnownEngine | undefined
-  /** Returns monotonic time in milliseconds. */
-  readonly now?: () => number
+  readonly engine: KnownEngine
   readonly timers?: ReconcilerTimers | undefined
-  /** Called when `known` has been replaced. */
-  readonly onListing?: () => void
 }
 
 /** Finds and repairs differences between Docker, the store and the kernel's links. */
 export class Reconciler {
-  readonly #settings: ReconcilerSettings
-  readonly #now: () => number
-  readonly #repairs: Repair[] = []
+  readonly #scope: Scope
+  readonly #dependencies: ReconcilerDependencies
+  readonly #loop: Loop
+  readonly #timers: Required<ReconcilerTimers>
+  readonly #symptoms: Symptoms
   /** The current findings by kind and id. */
   #seen = new Map<string, Seen>()
-  #problem: Problem | undefined
-  #known: readonly DockerNetwork[] | undefined
-  /** Docker's last listing without the additions of the inventory. It is empty after a failure. */
-  #listed: readonly DockerNetwork[] = []
-  /** The networks that events have named since the last listing began. Undefined if any may have changed. */
-  #changed: Set<string> | undefined
+  /** The networks that the known engine listed last. Those of other drivers may use MidoNet's IPAM driver. */
+  #listed: readonly string[] = []
   #fullDueMs = 0
   #managesSwarm = true
-  #pending: PendingDeletions | undefined
-  readonly #engine: KnownEngine
-  readonly #held: DeletionGuard
-  #stopWatch: (() => void) | undefined
-  #stopFollowing: Promise<(() => void) | undefined> | undefined
-  readonly #poller: Poller
-  readonly #timers: Required<ReconcilerTimers>
-  readonly #inventory: Inventory | undefined
-  readonly #symptoms: Symptoms
   /** The time from which the next pass reads the namespaces of all containers. */
   #sandboxesDueMs = 0
-  #completed = 0
 
-  constructor(settings: ReconcilerSettings) {
-    this.#settings = settings
-    this.#now = settings.now ?? (() => performance.now())
-    this.#engine = settings.engine ?? new KnownEngine()
-    this.#held = settings.held ?? new DeletionGuard(this.#now)
+  constructor(scope: Scope, dependencies: ReconcilerDependencies) {
+    const { docker, linkEvents } = dependencies
+    this.#scope = scope
+    this.#dependencies = dependencies
     this.#timers = {
       reconcile: limits.passMs,
       confirm: limits.confirmMs,
       pendingDeletion: limits.gracePeriodMs,
-      ...settings.timers,
+      ...dependencies.timers,
     }
-    this.#inventory = settings.docker && new Inventory(settings.docker)
-    this.#symptoms = new Symptoms(this.#timers.confirm)
-    this.#poller = new Poller(async () => {
-      await this.#pass()
-      this.#completed++
-      const isNew = [...this.#seen.values()].some(({ isWaiting }) => !isWaiting)
-      const { confirm, reconcile } = this.#timers
-      if (isNew || this.#symptoms.hasUnconfirmed) return confirm
-      // A pass after an event must not postpone the full one.
-      const leftMs = this.#fullDueMs - this.#now()
-      const nextMs = leftMs > 0 ? leftMs + 10 : reconcile
-      return this.problems.length > 0 ? Math.min(nextMs, limits.problemMs) : nextMs
-    }, this.#now)
+    const { confirm, reconcile } = this.#timers
+    this.#symptoms = new Symptoms(confirm)
+    this.#loop = scope.loop({
+      name: 'docker-reconciler',
+      triggers: [
+        onEvent(docker.events, ({ type }) => type === 'network' || type === 'any', limits.eventMs),
+        onLinks(linkEvents, (event) => this.#isBoundLinkLost(event), limits.eventMs),
+      ],
+      retry: { firstMs: confirm, mostMs: Math.min(reconcile, limits.problemMs) },
+      problem: dockerProblem,
+      pass: () => this.#pass(),
+    })
+    scope.addProblems('the reconciler', () => this.#problems())
+    scope.onCheck(() => this.#check())
   }
 
   /** The number of completed passes, including those in which Docker did not respond. */
   get passes(): number {
-    return this.#completed
+    return this.#loop.passes
   }
 
-  /** The most recent repairs, oldest first. */
-  get repairs(): readonly Repair[] {
-    return this.#repairs
+  /** Schedules a full pass as soon as possible. */
+  soon(): void {
+    this.#fullDueMs = 0
+    this.#loop.within(0)
   }
 
-  /** The reason why reconciliation is currently failing, if any. */
-  get problem(): Problem | undefined {
-    return this.#problem
+  /** Runs a full pass and resolves when its repairs are done. Never rejects. */
+  pass(): Promise<void> {
+    this.#fullDueMs = 0
+    return this.#loop.run()
+  }
+
+  #now(): number {
+    return this.#scope.clock.now()
   }
 
   /** The differences that the agent cannot repair, or has not repaired yet. */
-  get problems(): readonly Problem[] {
+  #problems(): readonly Problem[] {
     const failures = [...this.#seen.values()].flatMap(({ failure }) => failure ?? [])
-    return [...this.#symptoms.problems, ...failures, ...(this.#pending?.problems ?? [])]
+    return [...this.#symptoms.problems, ...failures, ...this.#dependencies.state.pending.problems]
   }
 
-  /** The networks from Docker's last listing, or undefined before the first listing. */
-  get known(): readonly DockerNetwork[] | undefined {
-    return this.#known
-  }
-
-  /** Records a repair. */
-  report(what: string): void {
-    log('repair: %s', what)
-    recordRepair(this.#repairs, limits.repairsKept, what)
-  }
-
-  start(): void {
-    if (this.#poller.isStarted) return
-    this.#stopWatch = this.#settings.docker?.watch((id) => {
-      if (id === undefined) this.#changed = undefined
-      else this.#changed?.add(id)
-      this.#poller.within(limits.eventMs)
-    })
-    this.#stopFollowing = this.#settings.ready.then(followSubnets, () => undefined)
-    this.#poller.start()
-  }
-
-  stop(): void {
-    this.#poller.stop()
-    this.#stopWatch?.()
-    void this.#stopFollowing?.then((stop) => stop?.())
-  }
-
-  /** Schedules a pass as soon as possible. */
-  soon(): void {
-    this.#changed = undefined
-    this.#poller.within(0)
-  }
-
-  /** Schedules a pass if a link that still has a binding was removed, renamed or set down. Never rejects. */
-  async followLinks(events: readonly HostEvent[]): Promise<void> {
-    const names = new Set(
-      events.flatMap((event) => {
-        if (event.kind !== 'link' || event.before?.up !== true) return []
-        const { before, link } = event
-        return link?.up === true && link.name === before.name ? [] : [before.name]
-      }),
-    )
-    const context = names.size === 0 ? undefined : await this.#settings.ready.catch(() => undefined)
-    for (const { kind, value } of context?.store.holders(referenceMark('host', context.host)) ?? [])
-      if (kind === 'binding' && names.has(value.interface)) this.#poller.within(limits.eventMs)
-  }
-
-  /** Runs a pass and resolves when its repairs are done. Never rejects. */
-  pass(): Promise<void> {
-    this.#changed = undefined
-    return this.#poller.run()
-  }
-
-  /** Brings `problems` up to date. This takes the confirmation time if there is a new symptom. Never rejects. */
-  async refresh(): Promise<void> {
+  /** Brings the problems up to date. This takes the confirmation time if there is a new symptom. */
+  async #check(): Promise<void> {
     this.#sandboxesDueMs = 0
     await this.pass()
     if (!this.#symptoms.hasUnconfirmed) return
     // A timer may fire slightly early.
-    await sleep(this.#timers.confirm + 10, undefined, { ref: false })
+    await this.#scope.clock.sleep(this.#timers.confirm + 10, this.#scope.signal)
     await this.pass()
   }
 
-  async #pass(): Promise<void> {
-    try {
-      const context = await this.#settings.ready
-      syncSubnets(context)
-      const isCompared = this.#settings.docker !== undefined
-      const state: DockerState | undefined = isCompared ? await this.#queryDocker(context) : {}
-      const snapshot: Snapshot = {
-        store: context.store,
-        links: context.links.list(),
-        docker: undefined,
-        ...state,
-        host: context.host,
-        driver: this.#settings.driver,
-        hasEnd: this.#settings.hasEnd,
-      }
-      // While Docker is unreachable, only CNI attachments are checked. Other findings must be observed twice
-      // again afterwards.
-      const findings = state === undefined ? findAttachments(snapshot) : findDifferences(snapshot)
-      const persistent = this.#persistent(context, findings)
-      const allowed = state === undefined ? persistent : this.#allowed(snapshot, persistent)
-      const due = this.#due(context, allowed)
-      for (const finding of due.slice(0, limits.repairsPerPass))
-        await this.#repair(context, finding)
-      await this.#findSymptoms(context, snapshot)
-    } catch (error) {
-      this.#problem = { code: 'docker-sync-failed', reason: errorMessage(error) }
-      log('reconciliation failed: %s', errorMessage(error))
-      // Findings from before the failure must be observed twice again.
-      this.#seen.clear()
-    }
+  /** Returns whether a link that still has a binding was removed, renamed or set down. */
+  #isBoundLinkLost(event: HostEvent): boolean {
+    if (event.kind !== 'link' || event.before?.up !== true) return false
+    const { before, link } = event
+    if (link?.up === true && link.name === before.name) return false
+    const { store, host } = this.#dependencies.state
+    return referrers(store, 'binding', 'host', host).some((one) => one.interface === before.name)
   }
 
-  async #findSymptoms({ recent }: DriverContext, snapshot: Snapshot): Promise<void> {
+  /** Returns the delay until the next pass. */
+  async #pass(): Promise<number> {
+    const [query] = await Promise.allSettled([this.#queryDocker()])
+    try {
+      await this.#compare(query.status === 'fulfilled' ? query.value : undefined)
+    } catch (error) {
+      // Findings from before the failure must be observed twice again.
+      this.#seen.clear()
+      throw error
+    }
+    if (query.status === 'rejected') throw query.reason
+    const isNew = [...this.#seen.values()].some(({ isWaiting }) => !isWaiting)
+    const { confirm, reconcile } = this.#timers
+    if (isNew || this.#symptoms.hasUnconfirmed) return confirm
+    // A pass after an event must not postpone the full one.
+    const leftMs = this.#fullDueMs - this.#now()
+    const nextMs = leftMs > 0 ? leftMs + 10 : reconcile
+    return this.#problems().length > 0 ? Math.min(nextMs, limits.problemMs) : nextMs
+  }
+
+  /** `docker` is undefined if Docker does not respond or is a different engine. */
+  async #compare(docker: DockerState | undefined): Promise<void> {
+    const { state: context, driver, hasEnd } = this.#dependencies
+    const { store, links, host } = context
+    const snapshot: Snapshot = {
+      store,
+      links: links.list(),
+      ...docker,
+      docker: docker?.docker,
+      host,
+      driver,
+      hasEnd,
+    }
+    // While Docker is unreachable, only CNI attachments are checked. Other findings must be observed twice
+    // again afterwards.
+    const findings = docker === undefined ? findAttachments(snapshot) : findDifferences(snapshot)
+    const persistent = this.#persistent(context, findings)
+    const allowed = docker === undefined ? persistent : this.#allowed(snapshot, persistent)
+    const due = this.#due(context, allowed)
+    for (const finding of due.slice(0, limits.repairsPerPass)) await this.#repair(context, finding)
+    await this.#findSymptoms(context, snapshot)
+  }
+
+  async #findSymptoms({ recent }: DriverState, snapshot: Snapshot): Promise<void> {
     const found = [
       ...findContainerProblems(snapshot),
       ...findAttachmentProblems(snapshot),
       ...findFullNetworks(snapshot),
     ]
-    const { readSandbox } = this.#settings
+    const { readSandbox } = this.#dependencies
     if (readSandbox !== undefined) {
       // Events cause many passes, and most of them read only the namespaces that already have a symptom.
       const isDue = this.#now() >= this.#sandboxesDueMs
@@ -291,46 +241,26 @@ export class Reconciler {
     this.#symptoms.update(settled, this.#now())
   }
 
-  /** Returns Docker's state, or undefined if Docker does not respond or is a different engine. */
-  async #queryDocker(context: DriverContext): Promise<DockerState | undefined> {
-    try {
-      const { docker: view, driver } = this.#settings
-      const made = localObjects(context)
-      const tasks = new Set(made.endpoints.map(({ network }) => network))
-      const ofSwarm = made.swarm.filter(({ id }) => this.#managesSwarm || tasks.has(id))
-      // The last listing is included because networks of other drivers may use MidoNet's IPAM driver.
-      const all = [...made.local, ...ofSwarm, ...(this.#known ?? [])]
-      const expected = [...new Set(all.map(({ id }) => id))]
-      const listed = await view?.networks(driver, expected, this.#takeUnchanged())
-      this.#listed = listed ?? []
-      const inventory = listed && (await this.#inventory?.read(listed, context))
-      const docker = inventory?.networks
-      const engine = await view?.engine?.()
-      this.#problem = undefined
-      if (engine !== undefined && !this.#isKnownEngine(made, engine, docker ?? [])) return undefined
-      this.#managesSwarm = engine === undefined || engine.swarm === 'all'
-      this.#known = docker ?? this.#known
-      this.#settings.onListing?.()
-      const { containers, stale } = inventory ?? {}
-      return { docker, containers, stale, swarm: engine?.swarm }
-    } catch (error) {
-      this.#problem = { code: 'docker-sync-failed', reason: errorMessage(error) }
-      log('cannot reconcile with Docker: %s', errorMessage(error))
-      return undefined
-    }
-  }
-
-  /** Returns the networks that this pass need not inspect again. */
-  #takeUnchanged(): readonly DockerNetwork[] {
-    const listed = this.#listed
-    const changed = this.#changed
-    this.#listed = []
-    this.#changed = new Set()
-    const isSuspicious = this.#seen.size > 0 || this.#symptoms.ids.size > 0
-    if (changed !== undefined && !isSuspicious && this.#now() < this.#fullDueMs)
-      return listed.filter(({ id }) => !changed.has(id))
-    this.#fullDueMs = this.#now() + this.#timers.reconcile
-    return []
+  /** Returns Docker's state, or undefined if it is missing or a different engine. @throws DockerError */
+  async #queryDocker(): Promise<DockerState | undefined> {
+    const { docker, state } = this.#dependencies
+    if (!docker.isExpected()) return undefined
+    const made = localObjects(state)
+    const tasks = new Set(made.endpoints.map(({ network }) => network))
+    const ofSwarm = made.swarm.filter(({ id }) => this.#managesSwarm || tasks.has(id))
+    const stored = [...made.local, ...ofSwarm].map(({ id }) => id)
+    const expected = [...new Set([...stored, ...this.#listed])]
+    // A finding is repaired only in a later pass than its first, and therefore only after a fresh listing.
+    const isFull =
+      this.#seen.size > 0 || this.#symptoms.ids.size > 0 || this.#now() >= this.#fullDueMs
+    if (isFull) this.#fullDueMs = this.#now() + this.#timers.reconcile
+    const listing = await (isFull ? docker.listFresh(expected) : docker.listChanged(expected))
+    const details = await readContainers(docker, listing, state)
+    const engine = await docker.client.engine()
+    if (!this.#isKnownEngine(made, engine, listing.networks)) return undefined
+    this.#managesSwarm = engine.swarm === 'all'
+    this.#listed = listing.networks.map(({ id }) => id)
+    return { ...details, docker: listing.networks, swarm: engine.swarm }
   }
 
   /** Returns whether the engine created this host's networks, or an operator has confirmed it as a replacement. */
@@ -342,21 +272,21 @@ export class Reconciler {
     const { local, swarm, endpoints, pools } = made
     const all = local.length + swarm.length + endpoints.length + pools.length
     if (all === 0) return true
-    if (!this.#engine.mayBe(engine.id) && !isRecognized(made, engine, networks)) {
+    if (!this.#dependencies.engine.mayBe(engine.id) && !isRecognized(made, engine, networks)) {
       const cause = {
         code: 'docker-engine-changed',
         networks: local.length + swarm.length,
         endpoints: endpoints.length,
       } as const
       const removal = { gone: all, all, doubtful: true, cause }
-      if (!this.#held.allows(sources.docker, removal)) return false
+      if (!this.#dependencies.deletionGuard.allows(sources.docker, removal)) return false
     }
-    this.#engine.remember(engine.id)
+    this.#dependencies.engine.remember(engine.id)
     return true
   }
 
   /** Returns the findings that have persisted long enough, and tracks the others. */
-  #persistent(context: DriverContext, findings: readonly Finding[]): readonly Finding[] {
+  #persistent(context: DriverState, findings: readonly Finding[]): readonly Finding[] {
     const now = this.#now()
     const seen = new Map<string, Seen>()
     const persistent: Finding[] = []
@@ -375,20 +305,23 @@ export class Reconciler {
   /** Drops the findings of a source that lacks so many objects that the source is more likely to be wrong. */
   #allowed(snapshot: Snapshot, findings: readonly Finding[]): readonly Finding[] {
     const shares = { docker: shareOfDocker, store: shareOfLinks } as const
-    const isHeld = (by: keyof typeof shares) => {
-      if (by === 'docker' && snapshot.docker === undefined) return false
+    const isPaused = (by: keyof typeof shares) => {
       const lacked = findings.filter(({ lackedBy }) => lackedBy === by)
-      return !this.#held.allows(sources[by], shares[by](snapshot, lacked))
+      return !this.#dependencies.deletionGuard.allows(sources[by], shares[by](snapshot, lacked))
     }
-    const held = { docker: isHeld('docker'), store: isHeld('store') }
-    return findings.filter(({ lackedBy }) => lackedBy === undefined || !held[lackedBy])
+    const paused = { docker: isPaused('docker'), store: isPaused('store') }
+    return findings.filter(({ lackedBy }) => lackedBy === undefined || !paused[lackedBy])
   }
 
   /** Returns the findings that are due for repair. Objects that may carry traffic get a grace period first. */
-  #due(context: DriverContext, findings: readonly Finding[]): readonly Finding[] {
+  #due(context: DriverState, findings: readonly Finding[]): readonly Finding[] {
     const now = this.#now()
     const leftMs = ({ inUse, lackedBy, ...finding }: Finding) => {
-      if (inUse !== true || (lackedBy && this.#held.isConfirmed(sources[lackedBy]))) return 0
+      if (
+        inUse !== true ||
+        (lackedBy && this.#dependencies.deletionGuard.isConfirmed(sources[lackedBy]))
+      )
+        return 0
       return this.#timers.pendingDeletion - (now - (this.#seen.get(keyOf(finding))?.since ?? now))
     }
     const waiting = findings.flatMap((finding) => {
@@ -398,7 +331,6 @@ export class Reconciler {
       return [{ kind, id, what, leftMs: left }]
     })
     context.pending.replace(waiting)
-    this.#pending = context.pending
     const due = findings.filter((finding) => leftMs(finding) <= 0)
     for (const finding of due) {
       const seen = this.#seen.get(keyOf(finding))
@@ -408,12 +340,12 @@ export class Reconciler {
     return due
   }
 
-  async #repair(context: DriverContext, finding: Finding): Promise<void> {
+  async #repair(context: DriverState, finding: Finding): Promise<void> {
     try {
       await context.locks.take(finding.id, () => remove(context, finding))
       this.#seen.delete(keyOf(finding))
       const outcome = finding.kind === 'freed' ? 'no longer marked as freed' : 'removed'
-      this.report(`${finding.what}; ${outcome}`)
+      context.report(`${finding.what}; ${outcome}`)
     } catch (error) {
       const seen = this.#seen.get(keyOf(finding))
       const failure = {
@@ -430,7 +362,7 @@ function keyOf({ kind, id }: Pick<Finding, 'kind' | 'id'>): string {
   return `${kind} ${id}`
 }
 
-async function remove({ store, links }: DriverContext, { kind, id }: Finding): Promise<void> {
+async function remove({ store, links }: DriverState, { kind, id }: Finding): Promise<void> {
   switch (kind) {
     case 'link':
       links.remove(id)

@@ -1,5 +1,7 @@
 /** Detection of wrong addresses and missing routes inside the network namespaces of containers. */
+
 import { setImmediate } from 'node:timers/promises'
+import { errorMessage } from '../../text/error.ts'
 import { addressOf, isIpv6 } from '../../topology/cidr.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
@@ -26,7 +28,16 @@ export async function findSandboxProblems(
     const own = endpoints.flatMap((one) => store.get('endpoint', one.id) ?? [])
     if (own.some(({ allowedAddresses }) => allowedAddresses !== undefined)) continue
     const path = own.find(({ sandbox }) => sandbox !== undefined)?.sandbox
-    const state = path === undefined ? undefined : read(path)
+    let state: SandboxState | undefined
+    try {
+      state = path === undefined ? undefined : read(path)
+    } catch (error) {
+      const component = `container ${container}`
+      symptoms.push({
+        id,
+        problem: { code: 'check-failed', component, reason: errorMessage(error) },
+      })
+    }
     if (state === undefined) continue
     const holderOf = (endpoint: Endpoint, address: string) => {
       const holder = holders.get(keyOf(store, endpoint, address))
@@ -44,7 +55,7 @@ export async function findSandboxProblems(
   return symptoms
 }
 
-interface Inspection {
+interface SandboxEndpoint {
   readonly container: string
   readonly endpoint: Endpoint
   readonly state: SandboxState
@@ -54,7 +65,7 @@ interface Inspection {
 
 function problemOf(
   store: Reader,
-  { container, endpoint, state, holderOf }: Inspection,
+  { container, endpoint, state, holderOf }: SandboxEndpoint,
 ): Symptom['problem'] | undefined {
   const own = state.interfaces.find(({ mac }) => mac === endpoint.mac)
   // A missing or disabled interface is a problem of the link.

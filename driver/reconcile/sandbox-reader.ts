@@ -1,6 +1,8 @@
 /** Access to the addresses and routes inside a container's network namespace. */
+
 import type { Link } from '../../datapath/link.ts'
 import { RouteLinks } from '../../datapath/linux/rtnetlink.ts'
+import { hasCode } from '../../text/error.ts'
 import { addressOf } from '../../topology/cidr.ts'
 import type { Sandboxes } from '../dns/server.ts'
 import type { ReadSandbox } from './finding.ts'
@@ -37,9 +39,10 @@ export function sandboxReader(enter: Sandboxes['enter']): ReadSandbox {
           gateway !== undefined || /\/[01]$/.test(dst) ? dst : [],
         ),
       }
-    } catch {
+    } catch (error) {
       // The container has just stopped, or the agent may not enter namespaces.
-      return undefined
+      if (hasCode(error, 'ENOENT', 'EINVAL', 'EPERM', 'EACCES')) return undefined
+      throw error
     } finally {
       links?.close()
     }

@@ -4,7 +4,6 @@
  */
 import { mkdirSync, readdirSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
-import type { Settings } from '../../agent/settings.ts'
 import { ApiError } from '../../api/error.ts'
 import type { Links } from '../../datapath/link.ts'
 import { writeSecretFile } from '../../text/file.ts'
@@ -38,7 +37,7 @@ export interface Restored {
 
 /** The host that is restored. */
 export interface RestoreTarget {
-  readonly settings: Pick<Settings, 'store' | 'stateDir'>
+  readonly settings: { readonly store: string; readonly stateDir: string }
   readonly store: Store
   /** The id of the host after the restore. */
   readonly hostId: string | undefined
@@ -47,7 +46,7 @@ export interface RestoreTarget {
 
 /** Parses and validates a backup. @throws ApiError code `INVALID_REQUEST` */
 export async function readBackup(
-  { store: url }: Pick<Settings, 'store'>,
+  { store: url }: { readonly store: string },
   text: string,
 ): Promise<Export> {
   if (url.startsWith('etcd:'))

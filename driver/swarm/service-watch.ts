@@ -3,12 +3,16 @@
  * and only while MidoNet networks exist that could have services.
  */
 
-import createDebug from 'debug'
+import type { Findings } from '../../runtime/health.ts'
+import { idle, type Loop } from '../../runtime/loop.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { onEvent, onStore } from '../../runtime/trigger.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { Problem } from '../../text/problem/index.ts'
-import type { DriverContext } from '../context.ts'
-import type { DockerView } from '../engine/docker.ts'
+import type { Change, Store } from '../../topology/store/store.ts'
+import type { DockerEvent } from '../engine/docker-events.ts'
 import type { KnownEngine } from '../engine/known-engine.ts'
+import { type DockerMirror, dockerProblem } from '../engine/mirror.ts'
 import {
   type Absent,
   findAbsent,
@@ -16,9 +20,6 @@ import {
   networksServed,
   planServices,
 } from '../model/swarm/service.ts'
-import { Poller } from '../poller.ts'
-
-const log = createDebug('midonet:driver')
 
 /** Intervals and size limits of the service watcher. */
 export const limits = {
@@ -29,69 +30,64 @@ export const limits = {
   /** After such an event, tasks change. Polling then uses `changeMs` for the duration of `changingMs`. */
   changeMs: 250,
   changingMs: 3_000,
-  /** The polling interval while this host is not the leader or has no Swarm networks. */
+  /** The polling interval while this host is not the leader. */
   idleMs: 5_000,
   /** The maximum number of services and tasks that a pass inspects individually. */
   inspectionsPerPass: 64,
 } as const
 
+/** The dependencies of the service watcher. */
+export interface ServiceWatchDependencies {
+  readonly store: Store
+  readonly docker: DockerMirror
+  /** Only the engine that created the networks can prove that a service is gone. */
+  readonly engine: KnownEngine
+}
+
 /** Keeps the load balancers of Swarm services up to date. */
 export class ServiceWatch {
-  readonly #ready: Promise<DriverContext>
-  readonly #docker: DockerView
-  readonly #engine: KnownEngine | undefined
-  readonly #poller = new Poller(async () => {
-    if (!(await this.pass())) return limits.idleMs
-    return performance.now() < this.#changingUntil ? limits.changeMs : limits.passMs
-  })
-  #changingUntil = 0
-  #stopWatch: (() => void) | undefined
-  #problem: Problem | undefined
+  readonly loop: Loop
+  readonly #scope: Scope
+  readonly #dependencies: ServiceWatchDependencies
+  readonly #findings: Findings
+  #changingUntilMs = 0
 
-  /** `engine` identifies the engine that created the networks. Only that engine can prove that a service is gone. */
-  constructor(ready: Promise<DriverContext>, docker: DockerView, engine?: KnownEngine) {
-    this.#ready = ready
-    this.#docker = docker
-    this.#engine = engine
+  constructor(scope: Scope, dependencies: ServiceWatchDependencies) {
+    const { store, docker } = dependencies
+    this.#scope = scope
+    this.#dependencies = dependencies
+    this.#findings = scope.findings()
+    this.loop = scope.loop({
+      name: 'swarm-services',
+      triggers: [
+        onEvent(docker.events, (event) => this.#follow(event), limits.eventMs),
+        onStore(store, mayNeedServices, limits.eventMs),
+      ],
+      retry: { firstMs: limits.passMs, mostMs: limits.idleMs },
+      problem: dockerProblem,
+      pass: () => this.#pass(),
+    })
   }
 
-  /** The reason why services cannot currently be synchronized, if any. */
-  get problem(): Problem | undefined {
-    return this.#problem
+  /** Returns whether an event may have changed the services. */
+  #follow({ type }: DockerEvent): boolean {
+    if (type === 'network' || type === 'container') return false
+    this.#changingUntilMs = this.#scope.clock.now() + limits.changingMs
+    return true
   }
 
-  start(): void {
-    if (this.#poller.isStarted) return
-    this.#poller.start()
-    if (this.#docker.services === undefined) return
-    this.#stopWatch = this.#docker.watch(() => {
-      this.#changingUntil = performance.now() + limits.changingMs
-      this.#poller.within(limits.eventMs)
-    }, ['service', 'node'])
-  }
-
-  stop(): void {
-    this.#poller.stop()
-    this.#stopWatch?.()
-  }
-
-  /** Runs a pass. Returns whether this host is responsible for services. Never rejects. */
-  async pass(): Promise<boolean> {
-    try {
-      const { store } = await this.#ready
-      if (networksServed(store).length === 0 && !hasServiceObjects(store)) return false
-      const services = await this.#docker.services?.()
-      this.#problem = undefined
-      if (services === undefined) return false
-      const kept = await this.#kept(findAbsent(store, services))
-      if (needsServices(store, services, kept))
-        await store.transact((draft) => planServices(draft, services, kept))
-      return true
-    } catch (error) {
-      this.#problem = { code: 'docker-sync-failed', reason: errorMessage(error) }
-      log('services: %s', errorMessage(error))
-      return false
+  async #pass(): Promise<number> {
+    const { store, docker } = this.#dependencies
+    const isNeeded = networksServed(store).length > 0 || hasServiceObjects(store)
+    const services = isNeeded && docker.isExpected() ? await docker.client.services() : undefined
+    if (services === undefined) {
+      this.#findings.set([])
+      return isNeeded ? limits.idleMs : idle
     }
+    const kept = await this.#kept(findAbsent(store, services))
+    if (needsServices(store, services, kept))
+      await store.transact((draft) => planServices(draft, services, kept))
+    return this.#scope.clock.now() < this.#changingUntilMs ? limits.changeMs : limits.passMs
   }
 
   /**
@@ -99,23 +95,44 @@ export class ServiceWatch {
    * beyond the limit of a pass are kept until the next pass.
    */
   async #kept({ services, tasks }: Absent): Promise<ReadonlySet<string>> {
-    const { isGone, engine } = this.#docker
+    const { docker, engine } = this.#dependencies
     const kept = new Set([...services, ...tasks])
-    if (kept.size === 0) return kept
+    if (kept.size === 0) {
+      this.#findings.set([])
+      return kept
+    }
     const all = [
       ...services.map((id) => ['service', id] as const),
       ...tasks.map((id) => ['task', id] as const),
     ]
-    for (const [kind, id] of all.slice(0, limits.inspectionsPerPass))
-      if ((await isGone?.(kind, id)) !== false) kept.delete(id)
+    // An object that cannot be inspected stays, and must not keep the others from being updated.
+    const inspected = all.slice(0, limits.inspectionsPerPass)
+    const results = await Promise.allSettled(
+      inspected.map(([kind, id]) => docker.client.isGone(kind, id)),
+    )
+    const failures: Problem[] = []
+    for (const [at, [kind, id]] of inspected.entries()) {
+      const result = results[at]
+      if (result?.status === 'rejected')
+        failures.push({
+          code: 'docker-inspection-failed',
+          object: `${kind} ${id}`,
+          reason: errorMessage(result.reason),
+        })
+      else if (result?.value === true) kept.delete(id)
+    }
+    this.#findings.set(failures)
     // The engine is identified last, to verify that the expected engine gave the responses above.
-    const responder = await engine?.()
-    const isSure = responder === undefined || (this.#engine?.is(responder.id) ?? true)
-    return isSure ? kept : new Set(all.map(([, id]) => id))
+    const responder = await docker.client.engine()
+    return engine.is(responder.id) ? kept : new Set(all.map(([, id]) => id))
   }
 }
 
 /** Returns whether the store still has objects of Swarm services. */
-function hasServiceObjects(store: DriverContext['store']): boolean {
+function hasServiceObjects(store: Store): boolean {
   return store.list('balancerPool').some(({ id }) => id.startsWith('swarm:'))
+}
+
+function mayNeedServices({ kind, value }: Change): boolean {
+  return kind === 'network' || (kind === 'balancerPool' && value !== undefined)
 }

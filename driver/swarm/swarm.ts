@@ -8,8 +8,9 @@
  * deleted once Swarm has freed it and its last endpoint is deleted. Each new leader repeats AllocateNetwork,
  * and FreeNetwork arrives some seconds before the last tasks end.
  */
-import createDebug from 'debug'
+
 import type { Links } from '../../datapath/link.ts'
+import { errorMessage } from '../../text/error.ts'
 import type { Network } from '../../topology/model.ts'
 import type { Call, DriverContext } from '../context.ts'
 import { deleteEndpoint } from '../model/endpoint/endpoint.ts'
@@ -17,8 +18,6 @@ import { createNetwork, freeNetwork, restoreNetwork } from '../model/network/net
 import { removeLinks } from '../plugin/join.ts'
 import { checkNew, createNetworkCall, deleteNetworkCall, planOf } from '../plugin/network-driver.ts'
 import { type NetworkRequest, readRequest, requests } from '../request.ts'
-
-const log = createDebug('midonet:driver')
 
 /** The handlers that replace those for local networks. */
 export const swarmCalls: Readonly<Record<string, Call>> = {
@@ -41,22 +40,27 @@ export const lenientSwarmCalls: Readonly<Record<string, Call>> = {
  */
 export function allocateNetwork(
   links: Links,
-  ready: Promise<DriverContext>,
+  started: Promise<{ readonly context: DriverContext }>,
   body: unknown,
 ): object {
   const request = readRequest('AllocateNetwork', requests.createNetwork, body)
   const { id } = planOf({ links }, families(request))
   // Each new leader allocates all existing networks again.
-  ready.then((context) => restore(context, id)).catch((error) => log('%s: %s', id, error))
+  // The agent reports a failure of its start, and `restore` its own.
+  void Promise.allSettled([started.then(({ context }) => restore(context, id))])
   return { Options: request.Options }
 }
 
-async function restore({ recent, store, locks }: DriverContext, id: string): Promise<void> {
+async function restore({ recent, store, locks, warn }: DriverContext, id: string): Promise<void> {
   recent.touch(id)
-  await locks.take(id, async () => {
-    if (store.get('network', id)?.freed === true)
-      await store.transact((draft) => restoreNetwork(draft, id))
-  })
+  try {
+    await locks.take(id, async () => {
+      if (store.get('network', id)?.freed === true)
+        await store.transact((draft) => restoreNetwork(draft, id))
+    })
+  } catch (error) {
+    warn(`network ${id} stays marked as freed until the next cleanup: ${errorMessage(error)}`)
+  }
 }
 
 /** Splits the subnets by address family, because AllocateNetwork lists all of them as IPv4. */

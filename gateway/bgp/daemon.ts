@@ -30,7 +30,7 @@ export interface SpeakerConfig {
 }
 
 /** The state of one BGP session. */
-export interface Session {
+export interface BgpSession {
   readonly peer: string
   readonly asn: number
   /** A state from RFC 4271, section 8.2.2, such as `Established`. */
@@ -54,7 +54,7 @@ export interface RoutingDaemon {
   /** Restarts processes that have exited, and returns a note for each restart. @throws RoutingDaemonError */
   supervise(): Promise<readonly string[]>
   /** Returns the current sessions. @throws RoutingDaemonError */
-  sessions(): Promise<readonly Session[]>
+  sessions(): Promise<readonly BgpSession[]>
   /** Restarts all processes. @throws RoutingDaemonError */
   restart(): Promise<void>
   /** Notifies the peers, stops the daemon and removes its files. */

@@ -6,16 +6,15 @@
  *   gateway     └▶ ask the peer to prefer other paths ▸ close the session ▸ confirm ┘
  */
 import { randomUUID } from 'node:crypto'
-import { setTimeout as sleep } from 'node:timers/promises'
-import createDebug from 'debug'
+import type { Scope } from '../../runtime/scope.ts'
+import { until } from '../../runtime/wait.ts'
+import { errorMessage } from '../../text/error.ts'
 import { isWithin } from '../../topology/cidr.ts'
 import { drainFormat, readersOf } from '../../topology/host-format.ts'
 import type { Kind, ObjectOf } from '../../topology/model.ts'
 import type { Draft, Reader, Store } from '../../topology/store/store.ts'
 import type { DrainStage } from './daemon.ts'
 import { placePorts } from './plan.ts'
-
-const log = createDebug('midonet:bgp')
 
 /** The durations of the steps. */
 export const limits = {
@@ -27,7 +26,8 @@ export const limits = {
   confirmMs: 10_000,
   /** The age at which a gateway ignores a request, in case its writer failed to delete it. */
   requestMs: 60_000,
-  pollMs: 25,
+  /** The interval at which a gateway advances its requests. */
+  advanceMs: 25,
 } as const
 
 /** The kinds of objects that determine which sessions exist. */
@@ -46,6 +46,7 @@ type Request = ObjectOf<'bgpDrain'>
  * @throws what `store.check` throws for `change`, and what `commit` throws
  */
 export async function drainBefore<T>(
+  scope: Scope,
   { store, host }: { readonly store: Store; readonly host: string },
   change: { readonly kinds: readonly Kind[]; readonly apply: (draft: Draft) => unknown },
   commit: () => Promise<T>,
@@ -66,15 +67,21 @@ export async function drainBefore<T>(
     await store.transact((draft) => {
       for (const request of requests) draft.put('bgpDrain', request)
     })
-    const endMs = performance.now() + limits.confirmMs
     const isConfirmed = ({ id }: Request) => store.get('bgpDrain', confirmationId(id)) !== undefined
-    while (!requests.every(isConfirmed) && performance.now() < endMs) await sleep(limits.pollMs)
+    const { signal, clock } = scope
+    await until(store, () => requests.every(isConfirmed), {
+      withinMs: limits.confirmMs,
+      signal,
+      clock,
+    })
     return await commit()
   } finally {
     const removal = store.transact((draft) => {
       for (const { id } of requests) draft.delete('bgpDrain', id)
     })
-    await removal.catch((error) => log('cannot delete the drain requests: %s', error))
+    await removal.catch((error) =>
+      scope.warn(`cannot delete the requests to drain BGP sessions: ${errorMessage(error)}`),
+    )
   }
 }
 
@@ -105,7 +112,7 @@ function confirmationId(request: string): string {
   return `${request}-confirmed`
 }
 
-interface Progress {
+interface DrainProgress {
   readonly peer: string
   readonly seenMs: number
   stage: DrainStage
@@ -117,7 +124,7 @@ interface Progress {
 export class Drains {
   readonly #store: Store
   readonly #host: string
-  readonly #progress = new Map<string, Progress>()
+  readonly #progress = new Map<string, DrainProgress>()
   #stages: ReadonlyMap<string, DrainStage> = new Map()
 
   constructor(store: Store, host: string) {
@@ -141,7 +148,7 @@ export class Drains {
     const stages = new Map<string, DrainStage>()
     for (const { id, peer } of requests) {
       const first = isEstablished(peer) ? 'draining' : 'closed'
-      const one: Progress = this.#progress.get(id) ?? {
+      const one: DrainProgress = this.#progress.get(id) ?? {
         peer,
         seenMs: nowMs,
         stage: first,

@@ -1,19 +1,21 @@
-/** The connection of the BGP speakers to the kernel, and the check for other reachable hosts. */
+/** The BGP feature: the speakers, their connection to the kernel, and the check for other reachable hosts. */
 import { writeFileSync } from 'node:fs'
 import { connect } from 'node:net'
 import { join } from 'node:path'
+import type { Core, Feature } from '../../agent/core.ts'
 import type { Settings } from '../../agent/settings.ts'
-import type { Links } from '../../datapath/link.ts'
 import { inNamespace } from '../../datapath/linux/namespace.ts'
 import { openRouteMonitor } from '../../datapath/linux/route-monitor.ts'
 import { openLinks } from '../../datapath/linux/rtnetlink.ts'
 import { settingFile } from '../../datapath/linux/sysctl.ts'
-import type { DeletionGuard } from '../../topology/deletion-guard.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { errorMessage, hasCode } from '../../text/error.ts'
 import type { Store } from '../../topology/store/store.ts'
+import { drainBefore } from './drain.ts'
 import type { NamespaceView } from './instance.ts'
 import { bgpProtocol } from './learned.ts'
 import { namespaceSettings } from './namespace.ts'
-import { Speakers } from './speakers.ts'
+import { BgpSpeakers, type SessionStatus } from './speakers.ts'
 
 const limits = {
   /** The number of hosts to probe, and the time limit of a probe. */
@@ -26,51 +28,68 @@ export function bgpFolder(settings: Pick<Settings, 'runDir'>): string {
   return join(settings.runDir, 'bgp')
 }
 
-/** Starts a routing daemon for each router that has an AS number and a port on this host. */
-export function startSpeakers(
-  settings: Settings,
-  host: {
-    readonly id: string
-    readonly store: Store
-    readonly links: Links
-    readonly held: DeletionGuard
-  },
-): Speakers {
-  return new Speakers({
-    store: host.store,
-    links: host.links,
-    held: host.held,
-    hostId: host.id,
+/** The part of the agent that BGP needs. */
+export type BgpDependencies = Pick<Core, 'hostId' | 'store' | 'links' | 'deletionGuard'> & {
+  readonly settings: Pick<Settings, 'runDir' | 'frrDir' | 'bgpRoutes'>
+  readonly forwarding: Pick<Core['forwarding'], 'started'>
+}
+
+/**
+ * Runs a routing daemon for each router that has an AS number and a port on this host. Resolves when the learned routes
+ * are restored. The worker must start later, or it would evict the flows that depend on them.
+ */
+export async function startBgp(
+  scope: Scope,
+  { settings, hostId, store, links, deletionGuard, forwarding }: BgpDependencies,
+): Promise<Feature<{ readonly sessions: readonly SessionStatus[] }>> {
+  const speakers = new BgpSpeakers(scope, {
+    store,
+    links,
+    deletionGuard,
+    hostId,
     runDir: bgpFolder(settings),
     frrDir: settings.frrDir,
     routesMax: settings.bgpRoutes,
-    openNamespace: openNamespaceView,
-    reachesOthers: () => reachesOthers(host.store, host.id),
+    openNamespace: (path) => openNamespaceView(scope, path),
+    reachesOthers: () => reachesOthers(store, hostId),
   })
-}
-
-function openNamespaceView(path: string): NamespaceView {
-  const links = inNamespace(path, () => {
-    for (const [setting, value] of namespaceSettings) writeSetting(setting, value)
-    return openLinks()
-  })
-  const monitor = openRouteMonitor(path, bgpProtocol)
+  await speakers.adopt()
+  void forwarding.started().then(() => speakers.start())
   return {
-    links,
-    monitor,
-    configure: (setting, value) => inNamespace(path, () => writeSetting(setting, value)),
-    close() {
-      links.close()
-      monitor.close()
-    },
+    status: () => ({ sessions: speakers.sessions() }),
+    drainBefore: (change, commit) => drainBefore(scope, { store, host: hostId }, change, commit),
   }
 }
 
-function writeSetting(setting: string, value: string): void {
+function openNamespaceView(scope: Scope, path: string): NamespaceView {
+  const links = inNamespace(path, () => {
+    for (const [setting, value] of namespaceSettings) writeSetting(scope, setting, value)
+    return openLinks()
+  })
+  try {
+    const monitor = openRouteMonitor(path, bgpProtocol)
+    return {
+      links,
+      monitor,
+      configure: (setting, value) => inNamespace(path, () => writeSetting(scope, setting, value)),
+      close() {
+        links.close()
+        monitor.close()
+      },
+    }
+  } catch (error) {
+    links.close()
+    throw error
+  }
+}
+
+function writeSetting(scope: Scope, setting: string, value: string): void {
   try {
     writeFileSync(settingFile(setting), value)
-  } catch {
+  } catch (error) {
     // Some settings do not exist on a kernel without IPv6.
+    if (!hasCode(error, 'ENOENT'))
+      scope.warn(`cannot set ${setting} for a BGP speaker: ${errorMessage(error)}`)
   }
 }
 
@@ -96,6 +115,6 @@ function isReachable(address: string): Promise<boolean> {
     }
     const timer = setTimeout(() => end(false), limits.probeMs)
     socket.once('connect', () => end(true))
-    socket.once('error', (error) => end('code' in error && error.code === 'ECONNREFUSED'))
+    socket.once('error', (error) => end(hasCode(error, 'ECONNREFUSED')))
   })
 }

@@ -1,10 +1,10 @@
 /** Parsers for FRR's `show bgp neighbors json` and `show bfd peers json`. */
-import type { Session } from './daemon.ts'
+import type { BgpSession } from './daemon.ts'
 
 type Json = Readonly<Record<string, unknown>>
 
 /** Returns one session per peer. Malformed input is ignored. */
-export function readSessions(neighbors: string, bfd: string): readonly Session[] {
+export function readSessions(neighbors: string, bfd: string): readonly BgpSession[] {
   const bfdStates = new Map(
     list(parse(bfd)).map((one) => [String(one.peer), String(one.status ?? 'unknown')]),
   )

@@ -6,6 +6,7 @@
  *
  * zebra installs the best routes in the namespace's routing table, where the agent reads them.
  */
+
 import {
   chmodSync,
   chownSync,
@@ -19,12 +20,15 @@ import {
 } from 'node:fs'
 import { dirname } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
+import { realClock } from '../../runtime/clock.ts'
+import { hasCode } from '../../text/error.ts'
+import { readIfExists, writeAtomic } from '../../text/file.ts'
 import { isIpv6 } from '../../topology/cidr.ts'
 import { type Run, startDaemon } from '../host/exec.ts'
 import {
+  type BgpSession,
   type RoutingDaemon,
   RoutingDaemonError,
-  type Session,
   type SpeakerConfig,
 } from './daemon.ts'
 import { bfddFile, changesBetween, renderFile } from './frr-config.ts'
@@ -117,7 +121,7 @@ class Frr implements RoutingDaemon {
     return this.#notes.splice(0)
   }
 
-  async sessions(): Promise<readonly Session[]> {
+  async sessions(): Promise<readonly BgpSession[]> {
     const [neighbors, bfd] = await Promise.all([
       this.#query('bgpd', 'show bgp neighbors json'),
       this.#query('bfdd', 'show bfd peers json'),
@@ -250,14 +254,15 @@ class Frr implements RoutingDaemon {
       config.peers.some(({ address, drain }) => drain !== undefined || isIpv6(address)) ||
       config.networks.some(isIpv6)
     const version = isExtended ? versions.extended : versions.plain
-    writeFileSync(`${path}.new`, JSON.stringify({ version, config }), { mode: 0o600 })
-    renameSync(`${path}.new`, path)
+    writeAtomic(path, JSON.stringify({ version, config }), { mode: 0o600 })
   }
 
   /** Returns the last applied configuration, or undefined if the file is missing, invalid or of another format. */
   #readApplied(): SpeakerConfig | undefined {
+    const text = readIfExists(this.#path('applied.json'))
+    if (text === undefined) return undefined
     try {
-      const read = JSON.parse(readFileSync(this.#path('applied.json'), 'utf8'))
+      const read = JSON.parse(text)
       if (!Object.values(versions).includes(read.version)) return undefined
       // No validation is needed, because `#writeApplied` wrote the file atomically in this format.
       const config: SpeakerConfig = {
@@ -281,8 +286,10 @@ class Frr implements RoutingDaemon {
       const pid = Number(readFileSync(file, 'utf8'))
       const args = readFileSync(`/proc/${pid}/cmdline`, 'utf8').split('\0')
       return args.includes(file) ? pid : undefined
-    } catch {
-      return undefined
+    } catch (error) {
+      // After any other failure the daemon may be running, and must not be started a second time.
+      if (hasCode(error, 'ENOENT', 'ESRCH')) return undefined
+      throw error
     }
   }
 
@@ -293,7 +300,7 @@ class Frr implements RoutingDaemon {
     const until = performance.now() + limits.stopMs
     while (this.#pid(name) === pid) {
       if (performance.now() > until) process.kill(pid, 'SIGKILL')
-      await new Promise((resolve) => setTimeout(resolve, 10))
+      await realClock.sleep(10)
     }
   }
 }

@@ -5,7 +5,7 @@ import type { Problem } from '../../text/problem/index.ts'
 import type { BgpPeer, LearnedRoute } from '../../topology/model.ts'
 import type { Store } from '../../topology/store/store.ts'
 import type { Run } from '../host/exec.ts'
-import type { DrainStage, PeerConfig, RoutingDaemon, Session, SpeakerConfig } from './daemon.ts'
+import type { BgpSession, DrainStage, PeerConfig, RoutingDaemon, SpeakerConfig } from './daemon.ts'
 import { learnedRoutes, withoutRedundant, writeLearned } from './learned.ts'
 import {
   attachNamespace,
@@ -45,7 +45,7 @@ export interface NamespaceView {
 }
 
 /** The dependencies of a speaker instance. */
-export interface InstanceSettings {
+export interface InstanceDependencies {
   readonly store: Store
   readonly host: string
   readonly outer: Links
@@ -60,7 +60,7 @@ export interface InstanceSettings {
 
 /** Manages the namespace, links and daemon of one router, and stores the routes that the daemon learns. */
 export class Instance {
-  readonly #settings: InstanceSettings
+  readonly #dependencies: InstanceDependencies
   readonly #path: string
   readonly #daemon: RoutingDaemon
   #view: NamespaceView | undefined
@@ -68,17 +68,17 @@ export class Instance {
   #portByIndex = new Map<number, string>()
   #isDirty = true
   #ignored = 0
-  #sessions: readonly Session[] = []
+  #sessions: readonly BgpSession[] = []
   #isQuerying = false
   /** The queries since the daemon last responded or was restarted. */
   #silence: { readonly sinceMs: number; failures: number } | undefined
 
-  constructor(settings: InstanceSettings, router: BgpRouter) {
-    this.#settings = settings
+  constructor(dependencies: InstanceDependencies, router: BgpRouter) {
+    this.#dependencies = dependencies
     this.#router = router
-    const name = speakerName(settings.host, router.id)
+    const name = speakerName(dependencies.host, router.id)
     this.#path = namespaceOf(name)
-    this.#daemon = settings.openDaemon(name, this.#path)
+    this.#daemon = dependencies.openDaemon(name, this.#path)
   }
 
   get router(): BgpRouter {
@@ -86,14 +86,14 @@ export class Instance {
   }
 
   /** The sessions as of the last refresh, or none if that failed. */
-  get sessions(): readonly Session[] {
+  get sessions(): readonly BgpSession[] {
     return this.#sessions
   }
 
   /** The current problems of this speaker. */
   get problems(): readonly Problem[] {
     const router = this.#router.name
-    const limit = this.#settings.routesMax
+    const limit = this.#dependencies.routesMax
     const silence = this.#silence
     const isSilent =
       silence !== undefined &&
@@ -118,7 +118,7 @@ export class Instance {
 
   /** Reconciles the namespace, links and daemon, and returns the changes. @throws GatewayError, RoutingDaemonError */
   async apply(router: BgpRouter, advertising: Advertising): Promise<readonly string[]> {
-    const { run, outer } = this.#settings
+    const { run, outer } = this.#dependencies
     this.#router = router
     const notes: string[] = []
     if (!(await this.#attach())) {
@@ -132,7 +132,7 @@ export class Instance {
     )
     this.#indexPorts()
     followCarrier(outer, router.ports)
-    await this.#daemon.apply(configOf(router, advertising, this.#settings.routesMax))
+    await this.#daemon.apply(configOf(router, advertising, this.#dependencies.routesMax))
     return notes.map((what) => `BGP of router ${router.name}: ${what}`)
   }
 
@@ -156,7 +156,7 @@ export class Instance {
     this.#isQuerying = true
     this.#silence ??= { sinceMs: performance.now(), failures: 0 }
     const silence = this.#silence
-    const finish = (sessions: readonly Session[] | undefined) => {
+    const finish = (sessions: readonly BgpSession[] | undefined) => {
       this.#isQuerying = false
       this.#sessions = sessions ?? []
       if (sessions === undefined) silence.failures++
@@ -172,7 +172,7 @@ export class Instance {
 
   /** Copies the state of each port's interface to the port's link. */
   followLinks(): void {
-    if (followCarrier(this.#settings.outer, this.#router.ports)) this.readAll()
+    if (followCarrier(this.#dependencies.outer, this.#router.ports)) this.readAll()
   }
 
   /** Rereads all routes instead of relying on notifications. */
@@ -187,7 +187,7 @@ export class Instance {
     this.#isDirty = false
     try {
       const { routes } = this.#learned(this.#view.monitor.routes.values())
-      await writeLearned(this.#settings.store, this.#router.id, this.#settings.host, routes)
+      await writeLearned(this.#dependencies.store, this.#router.id, this.#dependencies.host, routes)
     } catch (error) {
       this.#isDirty = true
       throw error
@@ -196,7 +196,7 @@ export class Instance {
 
   /** Deletes the learned routes that another gateway has too, so that all hosts use that one. @throws StoreError */
   async yieldRoutes(): Promise<void> {
-    const { store, host } = this.#settings
+    const { store, host } = this.#dependencies
     if (this.#view === undefined) return
     const { routes } = this.#learned(this.#view.monitor.routes.values())
     await writeLearned(store, this.#router.id, host, withoutRedundant(store, routes))
@@ -204,7 +204,7 @@ export class Instance {
 
   /** Stops the daemon and removes its namespace, links and learned routes. */
   async remove(): Promise<void> {
-    const { run, outer, store, host } = this.#settings
+    const { run, outer, store, host } = this.#dependencies
     await this.#daemon.stop()
     this.#close()
     for (const { link } of this.#router.ports) outer.remove(link)
@@ -219,19 +219,19 @@ export class Instance {
 
   #learned(kernel: Iterable<KernelRoute>) {
     const portOf = (index: number) => this.#portByIndex.get(index)
-    const { host, routesMax } = this.#settings
+    const { host, routesMax } = this.#dependencies
     const found = learnedRoutes(this.#router, host, kernel, portOf, routesMax)
     this.#ignored = found.ignored
     return found
   }
 
   #attach(): Promise<boolean> {
-    return attachNamespace(this.#settings.run, this.#path, this.#daemon.process)
+    return attachNamespace(this.#dependencies.run, this.#path, this.#daemon.process)
   }
 
   #open(): NamespaceView {
     if (this.#view !== undefined) return this.#view
-    const view = this.#settings.openNamespace(this.#path)
+    const view = this.#dependencies.openNamespace(this.#path)
     this.#view = view
     this.#isDirty = true
     this.#indexPorts()

@@ -3,20 +3,23 @@
  * subnet of a locally bound port. The store determines the daemons and receives their learned routes.
  */
 
-import { setTimeout as sleep } from 'node:timers/promises'
 import createDebug from 'debug'
 import type { Links } from '../../datapath/link.ts'
+import { idle, type Loop } from '../../runtime/loop.ts'
+import { KeyedMutex } from '../../runtime/mutex.ts'
+import { Scope } from '../../runtime/scope.ts'
+import { onStore } from '../../runtime/trigger.ts'
+import { orAfter } from '../../runtime/wait.ts'
 import { errorMessage } from '../../text/error.ts'
-import type { Problem } from '../../text/problem/index.ts'
-import { type Repair, recordRepair } from '../../text/repair.ts'
-import { DeletionGuard } from '../../topology/deletion-guard.ts'
+import type { DeletionGuard } from '../../topology/deletion-guard.ts'
+import { StoreError, TopologyError } from '../../topology/error.ts'
 import type { BgpPeer, Kind } from '../../topology/model.ts'
-import type { ChangeBatch, Store } from '../../topology/store/store.ts'
+import type { Store } from '../../topology/store/store.ts'
 import { type Run, runCommand } from '../host/exec.ts'
-import type { Session } from './daemon.ts'
+import type { BgpSession } from './daemon.ts'
 import { Drains, limits as drainLimits, sessionKinds } from './drain.ts'
 import { findFrr, openFrr } from './frr.ts'
-import { Instance, type InstanceSettings } from './instance.ts'
+import { Instance, type InstanceDependencies } from './instance.ts'
 import {
   existingDaemonNames,
   isSpeakerLink,
@@ -45,14 +48,20 @@ export const limits = {
   isolatedMs: 10_000,
   /** The longest delay of the agent's stop, for the daemons and the store to take the drain. */
   stopMs: 3_000,
-  repairs: 100,
+} as const
+
+/** The loops that run while there are instances, with their delays after a success and after a failure. */
+const polls = {
+  'bgp-links': { everyMs: limits.linksMs, retryMs: limits.linksMs },
+  'bgp-routes': { everyMs: limits.pollMs, retryMs: limits.retryMs },
+  'bgp-supervision': { everyMs: limits.checkMs, retryMs: limits.checkMs },
 } as const
 
 /** The kinds of objects that determine the daemons' configuration. */
 const kindsUsed: ReadonlySet<Kind> = new Set([...sessionKinds, 'bgpNetwork'])
 
-/** The settings and dependencies of the speakers. */
-export interface SpeakersSettings {
+/** The dependencies of the speakers. */
+export interface SpeakersDependencies {
   readonly store: Store
   readonly links: Links
   readonly hostId: string
@@ -62,8 +71,8 @@ export interface SpeakersSettings {
   readonly frrDir?: string | undefined
   readonly routesMax: number
   /** The guard that holds back unusually large removals. */
-  readonly held?: DeletionGuard
-  readonly openNamespace: InstanceSettings['openNamespace']
+  readonly deletionGuard: DeletionGuard
+  readonly openNamespace: InstanceDependencies['openNamespace']
   /** Returns whether any other host is reachable. It is called only while the store is unreachable. */
   readonly reachesOthers?: () => Promise<boolean>
   readonly run?: Run
@@ -85,45 +94,97 @@ export interface SessionStatus {
 }
 
 /** Runs one speaker instance for each router that uses BGP on this host. */
-export class Speakers {
-  readonly #settings: SpeakersSettings
+export class BgpSpeakers {
+  readonly #scope: Scope
+  /** The scope of the loops, which end before the drain. They would undo it. */
+  readonly #loops: Scope
+  readonly #dependencies: SpeakersDependencies
   readonly #store: Store
-  readonly #held: DeletionGuard
   readonly #instances = new Map<string, Instance>()
+  /** Only one loop at a time works on the instances. */
+  readonly #mutex = new KeyedMutex()
   readonly #drains: Drains
   /** The routers that should run here, even if their daemons do not. */
   #planned: readonly BgpRouter[] = []
-  #isStarted = false
-  readonly #stopWatch: () => void
-  readonly repairs: Repair[] = []
-  /** Resolves when the routes that already running daemons have learned are in the store again. */
-  readonly adopted: Promise<void>
-  #failure: string | undefined
+  /** Whether the desired state has changed since the current reconciliation began. */
   #isDirty = false
-  #working: Promise<void> | undefined
-  #timer: NodeJS.Timeout | undefined
-  #closed = false
-  #retryMs: number = limits.retryMs
   /** Whether the daemons that previous agents left behind have been cleaned up. */
   #isCleanedUp = false
-  #due = { links: 0, check: 0, readAll: 0, publish: 0, retry: Number.POSITIVE_INFINITY }
+  #isStarted = false
+  #readAllAtMs = 0
   #lostAt: number | undefined
   #withdrawn = false
 
-  constructor(settings: SpeakersSettings) {
-    this.#settings = settings
-    this.#store = settings.store
-    this.#held = settings.held ?? new DeletionGuard()
-    this.#stopWatch = this.#store.watch((batch) => this.#onChange(batch))
-    this.#drains = new Drains(settings.store, settings.hostId)
-    this.adopted = this.#adopt()
+  /** When the scope ends, traffic moves to the other gateways. The daemons and their sessions remain. */
+  constructor(scope: Scope, dependencies: SpeakersDependencies) {
+    const { store, hostId } = dependencies
+    this.#scope = scope
+    this.#dependencies = dependencies
+    this.#store = store
+    this.#drains = new Drains(store, hostId)
+    scope.onClose(() => {
+      for (const instance of this.#instances.values()) instance.close()
+    })
+    this.#loops = new Scope(scope)
+    scope.onDrain(() => this.#handOver())
+    scope.addProblems('bgp', () => [
+      this.#withdrawn ? { code: 'bgp-isolated' } : undefined,
+      ...[...this.#instances.values()].flatMap(({ problems }) => problems),
+      ...findPeerProblems(store),
+      ...findNetworkProblems(store),
+    ])
+  }
+
+  /** Stores the routes that already running daemons have learned. */
+  async adopt(): Promise<void> {
+    this.#planned = planRouters(this.#store, this.#dependencies.hostId)
+    for (const router of this.#planned) {
+      try {
+        const instance = this.#make(router)
+        if (!(await instance.adopt())) continue
+        this.#instances.set(router.id, instance)
+        await instance.storeRoutes()
+      } catch (error) {
+        // The loops repeat both steps, and report a failure that lasts.
+        this.#scope.warn(
+          `cannot restore the BGP routes of router ${router.name}: ${errorMessage(error)}`,
+        )
+      }
+    }
   }
 
   /** Starts managing the daemons. Call it once the host forwards, because a gateway attracts traffic. */
   start(): void {
-    if (this.#closed) return
     this.#isStarted = true
-    this.#working = this.adopted.then(() => this.#work(true))
+    const isUsed = ({ kind }: { readonly kind: Kind }) => {
+      this.#isDirty ||= kindsUsed.has(kind)
+      return kindsUsed.has(kind)
+    }
+    const daemons = this.#loops.loop({
+      name: 'bgp-daemons',
+      triggers: [onStore(this.#store, isUsed)],
+      retry: { firstMs: limits.retryMs, mostMs: limits.retryMsMax },
+      hasCooldown: false,
+      problem: (reason) => ({ code: 'bgp-failed', reason }),
+      pass: () => this.#exclusively(() => this.#reconcile()).finally(wakePolls),
+    })
+    const pollers = [
+      this.#poll('bgp-links', daemons, () =>
+        this.#forEachInstance((instance) => instance.followLinks()),
+      ),
+      this.#poll('bgp-routes', daemons, () => this.#storeRoutes()),
+      this.#poll('bgp-supervision', daemons, () => this.#supervise(daemons)),
+    ]
+    const wakePolls = () => {
+      if (this.#instances.size > 0) for (const wake of pollers) wake()
+    }
+    this.#loops.loop({
+      name: 'bgp-drains',
+      triggers: [onStore(this.#store, ({ kind }) => kind === 'bgpDrain')],
+      retry: { firstMs: drainLimits.advanceMs, mostMs: drainLimits.advanceMs },
+      hasCooldown: false,
+      pass: () => this.#advanceDrains(daemons),
+    })
   }
 
   /** Returns an entry for each configured peer. Its state is `Unknown` unless the daemon has just reported it. */
@@ -131,7 +192,7 @@ export class Speakers {
     return this.#planned.flatMap((router) =>
       peersOf(router).map(({ address: peer, asn: peerAsn }) => {
         const { state = 'Unknown', forMs = 0, ...found } = this.#sessionOf(router, peer) ?? {}
-        const { received = 0, advertised = 0, bfd, lastReset }: Partial<Session> = found
+        const { received = 0, advertised = 0, bfd, lastReset }: Partial<BgpSession> = found
         const counts = { forS: Math.round(forMs / 1000), received, advertised }
         return {
           router: router.name,
@@ -147,7 +208,7 @@ export class Speakers {
     )
   }
 
-  #sessionOf(router: BgpRouter, address: string): Session | undefined {
+  #sessionOf(router: BgpRouter, address: string): BgpSession | undefined {
     return this.#instances.get(router.id)?.sessions.find(({ peer }) => peer === address)
   }
 
@@ -160,64 +221,39 @@ export class Speakers {
     })
   }
 
-  /** The current BGP problems. */
-  get problems(): readonly Problem[] {
-    const reason = this.#failure
-    return [
-      ...(reason === undefined ? [] : [{ code: 'bgp-failed', reason } as const]),
-      ...(this.#withdrawn ? [{ code: 'bgp-isolated' } as const] : []),
-      ...[...this.#instances.values()].flatMap(({ problems }) => problems),
-      ...findPeerProblems(this.#store),
-      ...findNetworkProblems(this.#store),
-    ]
-  }
-
-  /** Moves traffic to the other gateways, and stops watching the store. The daemons and their sessions remain. */
-  async close(): Promise<void> {
-    this.#closed = true
-    this.#stopWatch()
-    clearTimeout(this.#timer)
-    await this.#working
-    if (this.#isStarted && this.sessions().some(({ state }) => state === 'Established')) {
-      const draining = this.#drainAll().catch((error) => log('cannot drain: %s', error))
-      await Promise.race([draining, sleep(limits.stopMs, undefined, { ref: false })])
-      await sleep(drainLimits.drainingMs)
-    }
-    for (const instance of this.#instances.values()) instance.close()
+  async #handOver(): Promise<void> {
+    const { clock } = this.#scope
+    await this.#loops.close()
+    if (!this.#isStarted || !this.sessions().some(({ state }) => state === 'Established')) return
+    const draining = this.#exclusively(() => this.#drainAll()).catch((error) =>
+      this.#scope.warn(`cannot drain the BGP sessions: ${errorMessage(error)}`),
+    )
+    await orAfter(limits.stopMs, draining, undefined, clock)
+    await clock.sleep(drainLimits.drainingMs)
   }
 
   /** Peers that have no other path continue to use this gateway, whose kernel forwards without the agent. */
   async #drainAll(): Promise<void> {
     const advertising = { isWithdrawn: this.#withdrawn, drainOf: () => 'draining' as const }
-    for (const instance of this.#instances.values())
-      await instance.apply(instance.router, advertising)
-    for (const instance of this.#instances.values()) await instance.yieldRoutes()
-  }
-
-  #onChange({ changes }: ChangeBatch): void {
-    if (changes.some(({ kind }) => kind === 'bgpDrain')) this.#schedule(0)
-    if (!changes.some(({ kind }) => kindsUsed.has(kind))) return
-    this.#isDirty = true
-    this.#schedule(0)
-  }
-
-  async #adopt(): Promise<void> {
-    this.#planned = planRouters(this.#store, this.#settings.hostId)
-    for (const router of this.#planned) {
-      const instance = this.#make(router)
-      try {
-        if (!(await instance.adopt())) continue
-        this.#instances.set(router.id, instance)
-        await instance.storeRoutes()
-      } catch (error) {
-        this.#fail(error)
-      }
+    try {
+      await this.#forEachInstance((instance) => instance.apply(instance.router, advertising))
+    } finally {
+      await this.#forEachInstance((instance) => instance.yieldRoutes())
     }
   }
 
+  #exclusively<Result>(work: () => Promise<Result>): Promise<Result> {
+    return this.#mutex.take('instances', work)
+  }
+
+  /** Stops early when the scope ends, because work on a closed instance would open it again. */
+  #forEachInstance(work: (instance: Instance) => unknown): Promise<void> {
+    return attemptAll(this.#instances.values(), (one) => this.#scope.signal.aborted || work(one))
+  }
+
   #make(router: BgpRouter): Instance {
-    const { store, hostId, links, run = runCommand, openNamespace, routesMax } = this.#settings
-    const { runDir, frrDir } = this.#settings
+    const { store, hostId, links, run = runCommand, openNamespace, routesMax } = this.#dependencies
+    const { runDir, frrDir } = this.#dependencies
     const openDaemon = (name: string, namespace: string) =>
       openFrr({ namespace, folder: `${runDir}/${name}`, binaries: frrDir })
     return new Instance(
@@ -226,90 +262,88 @@ export class Speakers {
     )
   }
 
-  #schedule(afterMs: number): void {
-    if (this.#closed || !this.#isStarted || this.#working !== undefined) return
-    clearTimeout(this.#timer)
-    this.#timer = setTimeout(() => {
-      this.#working = this.#work(false)
-    }, afterMs)
-    this.#timer.unref()
-  }
-
-  async #work(isFirst: boolean): Promise<void> {
-    try {
-      await this.#tick(isFirst)
-    } catch (error) {
-      this.#fail(error)
-    } finally {
-      this.#working = undefined
-      const isIdle = this.#instances.size === 0 && this.#failure === undefined
-      this.#schedule(this.#isDirty ? 0 : isIdle ? limits.checkMs : limits.pollMs)
+  /** Starts a loop that runs `work` periodically while there are instances. Returns a function that resumes it. */
+  #poll(name: keyof typeof polls, daemons: Loop, work: () => Promise<void>): () => void {
+    const { everyMs, retryMs } = polls[name]
+    let isIdle = true
+    const pass = async () => {
+      await this.#exclusively(work).catch((error) => {
+        // A reconciliation restores a missing link or namespace.
+        if (!isStoreFailure(error) && !daemons.isFailing) daemons.within(limits.retryMs)
+        throw error
+      })
+      isIdle = this.#instances.size === 0
+      return isIdle ? idle : everyMs
+    }
+    const loop = this.#loops.loop({
+      name,
+      pass,
+      firstMs: idle,
+      retry: { firstMs: retryMs, mostMs: retryMs },
+      hasCooldown: false,
+      problem: (reason, error) =>
+        isStoreFailure(error) ? undefined : { code: 'bgp-failed', reason },
+    })
+    return () => {
+      if (isIdle) loop.within(0)
+      isIdle = false
     }
   }
 
-  async #tick(isFirst: boolean): Promise<void> {
-    const now = performance.now()
-    const isDraining = this.#drains.advance(now, (peer) => this.#mayBeEstablished(peer))
-    if (this.#isDirty || isFirst || isDraining || now >= this.#due.retry) {
-      this.#isDirty = false
-      this.#due.retry = Number.POSITIVE_INFINITY
+  async #advanceDrains(daemons: Loop): Promise<number> {
+    const { clock } = this.#scope
+    if (this.#drains.advance(clock.now(), (peer) => this.#mayBeEstablished(peer))) {
       // A daemon that fails must not hold back the change that is waiting for the drain.
-      await this.#reconcile().finally(() => this.#drains.applied(performance.now()))
+      await daemons.run()
+      if (this.#loops.signal.aborted) return idle
+      this.#drains.applied(clock.now())
     }
-    await this.#drains.confirm(now).catch((error) => log('%s', error))
-    if (this.#instances.size === 0) return
-    const isDue = (what: 'links' | 'check' | 'readAll', everyMs: number) => {
-      if (now < this.#due[what]) return false
-      this.#due[what] = now + everyMs
-      return true
-    }
-    const links = isDue('links', limits.linksMs)
-    const check = isDue('check', limits.checkMs)
-    const all = isDue('readAll', limits.readAllMs)
-    for (const instance of this.#instances.values()) {
-      if (links) instance.followLinks()
-      if (all) instance.readAll()
+    await this.#drains.confirm(clock.now())
+    return this.#drains.stages.size === 0 ? idle : drainLimits.advanceMs
+  }
+
+  async #storeRoutes(): Promise<void> {
+    const nowMs = this.#scope.clock.now()
+    const readsAll = nowMs >= this.#readAllAtMs
+    if (readsAll) this.#readAllAtMs = nowMs + limits.readAllMs
+    await this.#forEachInstance((instance) => {
+      if (readsAll) instance.readAll()
       instance.poll()
-      if (now >= this.#due.publish) await this.#storeRoutes(instance, now)
-    }
-    if (check) await this.#check(now)
+      return instance.storeRoutes()
+    })
   }
 
-  /** Stores the learned routes, and backs off while the store is unavailable. */
-  async #storeRoutes(instance: Instance, now: number): Promise<void> {
-    try {
-      await instance.storeRoutes()
-    } catch (error) {
-      log('%s', error)
-      this.#due.publish = now + limits.retryMs
-    }
-  }
-
-  async #reconcile(): Promise<void> {
-    const planned = planRouters(this.#store, this.#settings.hostId)
+  /** Returns the delay until the next reconciliation. */
+  async #reconcile(): Promise<number> {
+    const { hostId, frrDir } = this.#dependencies
+    const planned = planRouters(this.#store, hostId)
     this.#planned = planned
+    this.#isDirty = false
     const advertising = {
       isWithdrawn: this.#withdrawn,
       drainOf: (peer: string) => this.#drains.stages.get(peer),
     }
-    await this.#removeObsolete(planned)
-    if (planned.length > 0) findFrr(this.#settings.frrDir)
-    for (const router of planned) {
+    const isRemoved = await this.#removeObsolete(planned)
+    if (planned.length > 0) findFrr(frrDir)
+    await attemptAll(planned, async (router) => {
+      if (this.#loops.signal.aborted) return
       const known = this.#instances.get(router.id)
       const instance = known ?? this.#make(router)
       this.#instances.set(router.id, instance)
       for (const what of await instance.apply(router, advertising)) {
         log('%s', what)
-        if (known !== undefined && !this.#isDirty) this.#repaired(what)
+        if (known !== undefined && !this.#isDirty) this.#scope.health.recordRepair(what)
       }
-    }
-    this.#failure = undefined
-    this.#retryMs = limits.retryMs
+    })
+    return isRemoved ? idle : limits.retryMs
   }
 
-  /** Stops the daemons of routers that no longer run BGP, including those orphaned while no agent was running. */
-  async #removeObsolete(planned: readonly BgpRouter[]): Promise<void> {
-    const { run = runCommand, runDir, hostId, links } = this.#settings
+  /**
+   * Stops the daemons of routers that no longer run BGP, including those orphaned while no agent was running. Returns
+   * false if the deletion guard has paused that.
+   */
+  async #removeObsolete(planned: readonly BgpRouter[]): Promise<boolean> {
+    const { run = runCommand, runDir, hostId, links, deletionGuard } = this.#dependencies
     const wanted = new Set(planned.map(({ id }) => speakerName(hostId, id)))
     const running = new Map([...this.#instances].map(([id, one]) => [speakerName(hostId, id), one]))
     const leftover = this.#isCleanedUp ? [] : existingDaemonNames(hostId, runDir)
@@ -320,10 +354,7 @@ export class Speakers {
     const known = new Set(routers.map(({ id }) => speakerName(hostId, id)))
     const unproven = obsolete.filter((name) => !running.has(name) && !known.has(name))
     const cause = { code: 'store-routers-missing' } as const
-    if (!this.#held.allows('bgp', { gone: unproven.length, all: all.size, cause })) {
-      this.#due.retry = performance.now() + limits.retryMs
-      return
-    }
+    if (!deletionGuard.allows('bgp', { gone: unproven.length, all: all.size, cause })) return false
     for (const name of obsolete) {
       const instance = running.get(name)
       if (instance === undefined) await removeDaemon(name, runDir, run)
@@ -332,44 +363,57 @@ export class Speakers {
         this.#instances.delete(instance.router.id)
       }
     }
-    if (this.#isCleanedUp) return
+    if (this.#isCleanedUp) return true
     const plannedLinks = new Set(planned.flatMap(({ ports }) => ports.map(({ link }) => link)))
     for (const link of links.list())
       if (isSpeakerLink(link) && !plannedLinks.has(link.name)) links.remove(link.name)
     this.#isCleanedUp = true
+    return true
   }
 
-  async #check(now: number): Promise<void> {
-    await this.#followIsolation(now)
-    for (const instance of this.#instances.values()) {
-      for (const what of await instance.supervise()) this.#repaired(what)
+  async #supervise(daemons: Loop): Promise<void> {
+    const isIsolated = await this.#isIsolated()
+    // A stale gateway must not attract traffic, so it withdraws all networks.
+    if (isIsolated !== this.#withdrawn) {
+      this.#withdrawn = isIsolated
+      this.#isDirty = true
+      daemons.within(0)
+    }
+    await this.#forEachInstance(async (instance) => {
+      for (const what of await instance.supervise()) this.#scope.health.recordRepair(what)
       instance.refreshSessions()
+    })
+  }
+
+  async #isIsolated(): Promise<boolean> {
+    const { reachesOthers } = this.#dependencies
+    const nowMs = this.#scope.clock.now()
+    if (this.#store.problem === undefined) this.#lostAt = undefined
+    else this.#lostAt ??= nowMs
+    const isLong = this.#lostAt !== undefined && nowMs - this.#lostAt >= limits.isolatedMs
+    return isLong && reachesOthers !== undefined && !(await reachesOthers())
+  }
+}
+
+/** Applies `work` to each item in turn, even after a failure. @throws the first failure */
+async function attemptAll<Item>(
+  items: Iterable<Item>,
+  work: (item: Item) => unknown,
+): Promise<void> {
+  const errors: unknown[] = []
+  for (const item of items) {
+    try {
+      await work(item)
+    } catch (error) {
+      errors.push(error)
     }
   }
+  if (errors.length > 0) throw errors[0]
+}
 
-  /** Withdraws all networks while this host is isolated, because a stale gateway must not attract traffic. */
-  async #followIsolation(now: number): Promise<void> {
-    const { reachesOthers } = this.#settings
-    if (this.#store.problem === undefined) this.#lostAt = undefined
-    else this.#lostAt ??= now
-    const isLong = this.#lostAt !== undefined && now - this.#lostAt >= limits.isolatedMs
-    const isIsolated = isLong && reachesOthers !== undefined && !(await reachesOthers())
-    if (isIsolated === this.#withdrawn) return
-    this.#withdrawn = isIsolated
-    this.#isDirty = true
-  }
-
-  #repaired(what: string): void {
-    recordRepair(this.repairs, limits.repairs, what)
-  }
-
-  #fail(error: unknown): void {
-    const message = errorMessage(error)
-    if (this.#failure !== message) console.error(`midonet: BGP: ${message}`)
-    this.#failure = message
-    this.#due.retry = performance.now() + this.#retryMs
-    this.#retryMs = Math.min(this.#retryMs * 2, limits.retryMsMax)
-  }
+/** Such a failure shows as `task-failed`, which a problem of the store suppresses. */
+function isStoreFailure(error: unknown): boolean {
+  return error instanceof StoreError || error instanceof TopologyError
 }
 
 function peersOf({ ports }: BgpRouter): readonly BgpPeer[] {

@@ -1,8 +1,11 @@
 /** The gateway's access to host commands and kernel settings. */
+
 import { execFile, spawn } from 'node:child_process'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { settingFile } from '../../datapath/linux/sysctl.ts'
 import { digestTable } from '../../datapath/linux/xtables.ts'
+import { hasCode } from '../../text/error.ts'
+import { GatewayError } from '../error.ts'
 
 /** The time and output limits of commands. */
 export const limits = {
@@ -33,7 +36,7 @@ export type Run = (
 ) => Promise<CommandResult>
 
 /** The kernel settings under /proc/sys. Reading a missing setting returns undefined. */
-export interface Settings {
+export interface KernelSettings {
   read(path: string): string | undefined
   write(path: string, value: string): void
   /** Returns the legacy iptables tables that the kernel lists in a file such as `ip_tables_names`. */
@@ -74,6 +77,27 @@ export const runCommand: Run = (command, args, input) =>
   })
 
 /**
+ * Runs a command whose failure the caller takes for an answer, such as that a table does not exist.
+ * @throws GatewayError if the command could not start, was killed, or did not get the lock of iptables
+ */
+export async function runToResult(
+  run: Run,
+  command: string,
+  args: readonly string[],
+): Promise<CommandResult> {
+  const result = await run(command, args)
+  const { code, signal, stderr } = result
+  const isLocked = code === 4 && /xtables lock|temporarily unavailable/.test(stderr)
+  const isUnstarted = code === 1 && /^spawn \S+ E(AGAIN|NOMEM|MFILE|NFILE)/.test(stderr)
+  const isTruncated = code === 1 && stderr.includes('maxBuffer')
+  if (signal === undefined && !isLocked && !isUnstarted && !isTruncated) return result
+  throw new GatewayError(
+    'COMMAND_FAILED',
+    `${command} ${args.join(' ')} failed: ${stderr.trim().slice(0, 200)}; egress and published ports may not work`,
+  )
+}
+
+/**
  * Starts a program that daemonizes itself. Resolves when the foreground process exits, even if the daemon
  * holds the output open. The output is used only on failure. Never rejects.
  */
@@ -109,13 +133,17 @@ function commandEnvironment(): NodeJS.ProcessEnv {
   return { ...process.env, PATH: `${systemPath}:${process.env.PATH ?? ''}`, LC_ALL: 'C' }
 }
 
+/** The errors for a file that this kernel or this user namespace does not provide. */
+const unavailable = ['ENOENT', 'ENODEV', 'EACCES', 'EPERM']
+
 /** The kernel settings of this process's network namespace. */
-export const kernelSettings: Settings = {
+export const kernelSettings: KernelSettings = {
   read(path) {
     try {
       return readFileSync(settingFile(path), 'utf8').trim()
-    } catch {
-      return undefined
+    } catch (error) {
+      if (hasCode(error, ...unavailable)) return undefined
+      throw error
     }
   },
   write(path, value) {
@@ -124,8 +152,9 @@ export const kernelSettings: Settings = {
   tables(file) {
     try {
       return readFileSync(`/proc/self/net/${file}`, 'utf8').trim().split('\n')
-    } catch {
-      return []
+    } catch (error) {
+      if (hasCode(error, ...unavailable)) return []
+      throw error
     }
   },
   digestLegacyTables() {

@@ -1,7 +1,7 @@
 /** Detection of changes to the host's firewalls, which runs no command. */
 import type { RulesetEvent, RulesetMonitor } from '../../datapath/link.ts'
 import { monitorRuleset } from '../../datapath/linux/nftables-monitor.ts'
-import type { CommandResult, Run, Settings } from './exec.ts'
+import type { CommandResult, KernelSettings, Run } from './exec.ts'
 import { tableName } from './table.ts'
 
 /** Subscribes to the transactions of nftables. */
@@ -13,13 +13,13 @@ export const kernelRuleset: MonitorRuleset = monitorRuleset
 /** Counts the changes of MidoNet's table, and of all other tables of nftables and iptables. */
 export class FirewallMonitor {
   readonly #monitor: RulesetMonitor
-  readonly #settings: Settings
+  readonly #settings: KernelSettings
   readonly #run: Run
   #ownCommits = 0
   #otherChanges = 0
   #legacy = ''
 
-  constructor(monitor: MonitorRuleset, settings: Settings, run: Run) {
+  constructor(monitor: MonitorRuleset, settings: KernelSettings, run: Run) {
     this.#settings = settings
     this.#run = run
     this.#monitor = monitor((event) => {

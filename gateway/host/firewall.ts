@@ -9,7 +9,7 @@ import { broadcastOf, formatIp, parseCidr } from '../../packet/address.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { subnetOf } from '../../topology/cidr.ts'
 import type { DesiredState } from './desired.ts'
-import type { Run, Settings } from './exec.ts'
+import type { KernelSettings, Run } from './exec.ts'
 import { closeFirewalld, openFirewalld } from './firewalld.ts'
 import type { ForwardChain } from './forward/chain.ts'
 import { findDroppingChains, findNonForwarding, readForwardChains } from './forward/foreign.ts'
@@ -31,7 +31,7 @@ import { dockerBridgePrefix } from './nftables.ts'
 /** Inspects the host's other firewalls and opens them for uplinks. */
 export class Firewalls {
   readonly #run: Run
-  readonly #settings: Settings
+  readonly #settings: KernelSettings
   readonly #links: Links
   /** The address families that are open for uplinks, or undefined before the first check. */
   #opened: readonly Family[] | undefined
@@ -57,7 +57,7 @@ export class Firewalls {
       }
     | undefined
 
-  constructor(run: Run, settings: Settings, links: Links) {
+  constructor(run: Run, settings: KernelSettings, links: Links) {
     this.#run = run
     this.#settings = settings
     this.#links = links

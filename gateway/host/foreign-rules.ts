@@ -2,19 +2,18 @@
  * Detection of third-party firewall rules, which a trace cannot evaluate. A rule
  * counts unless it is known not to affect container traffic. Rules that cannot be read count too.
  */
+
 import { cidrsOverlap, lengthOf } from '../../topology/cidr.ts'
-import type { Run, Settings } from './exec.ts'
+import { GatewayError } from '../error.ts'
+import type { KernelSettings, Run } from './exec.ts'
 import type { Family } from './iptables.ts'
+import { families, listTable, tokenize } from './iptables-listing.ts'
 import type { HostEnvironment } from './nftables.ts'
 
 /** The netfilter hooks of a connection that the host forwards, and of one that starts or ends on the host. */
 const hooksOf = {
   forwarded: ['prerouting', 'forward', 'postrouting', 'ingress', 'egress'],
   local: ['prerouting', 'input', 'output', 'postrouting', 'ingress', 'egress'],
-} as const
-const families = {
-  4: { nft: 'ip', command: 'iptables', legacy: 'ip_tables_names' },
-  6: { nft: 'ip6', command: 'ip6tables', legacy: 'ip6_tables_names' },
 } as const
 const knownTable = /^(inet midonet|ip6? docker-bridges)$/
 const iptablesChain =
@@ -27,15 +26,15 @@ export interface HostTraffic {
 }
 
 /** Access to the host's commands and kernel settings, and the list of Docker's networks. */
-export interface Host {
+export interface ForeignRuleDependencies {
   readonly run: Run
-  readonly settings: Settings
+  readonly settings: KernelSettings
   readonly environment: HostEnvironment
 }
 
 /** Returns a description of the first third-party rule, or undefined if there is none. */
 export async function findForeignRule(
-  host: Host,
+  host: ForeignRuleDependencies,
   traffic: HostTraffic = { family: 4, kind: 'forwarded' },
 ): Promise<string | undefined> {
   const { command: iptables, legacy: legacyTables } = families[traffic.family]
@@ -53,11 +52,12 @@ export async function findForeignRule(
     [`${iptables}-legacy`, legacy],
   ] as const)
     for (const table of names) {
-      const listed = await host.run(command, ['-w', '5', '-t', table, '-S'])
-      if (listed.code !== 0) return `${command} cannot list its table ${table}`
-      const rule = listed.stdout
-        .split('\n')
-        .find((line) => affectsUplinks(line, table, host.environment, traffic))
+      const lines = await listTable(host.run, command, table).catch((error) => {
+        if (error instanceof GatewayError) return undefined
+        throw error
+      })
+      if (lines === undefined) return `${command} cannot list its table ${table}`
+      const rule = lines.find((line) => affectsUplinks(line, table, host.environment, traffic))
       if (rule !== undefined) return `${command} has the rule -t ${table} ${rule.slice(0, 200)}`
     }
   return undefined
@@ -89,23 +89,26 @@ function affectsUplinks(
   environment: HostEnvironment,
   { kind }: HostTraffic,
 ): boolean {
-  const [, verb, chain = ''] = /^-([AP]) (\S+) /.exec(line) ?? []
+  const { verb, chain, words, matches, target } = tokenize(line)
+  // A new chain has no further words, and neither has a rule that only counts packets.
+  if (words.length === 0) return false
   if (chain === 'DOCKER-USER') return kind === 'forwarded' && line !== '-A DOCKER-USER -j RETURN'
   if (!hooksOf[kind].some((hook) => hook.toUpperCase() === chain)) return false
   // MidoNet's rules exempt uplinks from the policy of the filter table's FORWARD chain.
-  if (verb === 'P') return line.endsWith(' DROP') && !(table === 'filter' && chain === 'FORWARD')
+  if (verb === '-P') return line.endsWith(' DROP') && !(table === 'filter' && chain === 'FORWARD')
   if (/--comment (midonet -j ACCEPT|"midonet [a-z ]+")$/.test(line)) return false
-  const rule = line.replaceAll(/"(?:[^"\\]|\\.)*"/g, '""')
-  if (/ -j DOCKER(-[A-Z0-9-]+)?$| --match-set docker-/.test(rule)) return false
+  if (target?.kind === 'jump' && /^DOCKER(-[A-Z0-9-]+)?$/.test(target.name)) return false
+  if (matches.some(({ option, value }) => option === '--match-set' && value.startsWith('docker-')))
+    return false
   const { closed, closedSubnets = [] } = environment
   const isExempt = (subnet: string) =>
     [...closedSubnets, '127.0.0.0/8'].some(
       (one) => cidrsOverlap(one, subnet) && lengthOf(one) <= lengthOf(subnet),
     )
   // A rule that matches only Docker's bridge networks does not count.
-  return ![...rule.matchAll(/(?<!!) -([iosd]) (\S+)/g)].some(([, option, value = '']) =>
-    option === 'i' || option === 'o'
-      ? closed.includes(value)
-      : /\/\d+$/.test(value) && isExempt(value),
-  )
+  return !matches.some(({ option, value, isNegated }) => {
+    if (isNegated) return false
+    if (option === '-i' || option === '-o') return closed.includes(value)
+    return (option === '-s' || option === '-d') && /\/\d+$/.test(value) && isExempt(value)
+  })
 }

@@ -14,13 +14,13 @@ import { isContainerLink, isUplinkEnd } from './interface.ts'
 /** Decides which unused uplinks may be removed. */
 export class UplinkCollector {
   readonly #host: string
-  readonly #held: DeletionGuard
+  readonly #deletionGuard: DeletionGuard
   /** The host ends of the uplinks whose networks were observed to be deleted. */
   readonly #removed = new Set<string>()
 
-  constructor(host: string, held: DeletionGuard) {
+  constructor(host: string, deletionGuard: DeletionGuard) {
     this.#host = host
-    this.#held = held
+    this.#deletionGuard = deletionGuard
   }
 
   /** Records the uplinks that a commit may have made obsolete. */
@@ -66,7 +66,7 @@ export class UplinkCollector {
       reader.list('network').length === 0 &&
       links.list().some(isContainerLink)
     const removal = { gone: unproven.length, all: existing.size, cause, doubtful }
-    return new Set(this.#held.allows('uplinks', removal) ? [] : unproven)
+    return new Set(this.#deletionGuard.allows('uplinks', removal) ? [] : unproven)
   }
 
   /** Returns whether a router's uplink is needed, does not exist, or is certainly obsolete. */

@@ -9,7 +9,7 @@ import { cidrsOverlap, hostCidr, isIpv6 } from '../../topology/cidr.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { cidr6Of } from '../uplink/uplink6.ts'
 import type { DesiredUplink } from './desired.ts'
-import type { Settings } from './exec.ts'
+import type { KernelSettings } from './exec.ts'
 
 /** Returns whether a name has the form of an uplink's host end. */
 export function isUplinkName(name: string | undefined): name is string {
@@ -35,11 +35,11 @@ interface Assigned {
 /** Maintains the host ends of the uplinks. */
 export class Interfaces {
   readonly #links: Links
-  readonly #settings: Settings
+  readonly #settings: KernelSettings
   /** The uplinks that the kernel is known to have as described, by interface. `new` has no address or route yet. */
   readonly #trusted = new Map<string, DesiredUplink | 'new'>()
 
-  constructor(links: Links, settings: Settings) {
+  constructor(links: Links, settings: KernelSettings) {
     this.#links = links
     this.#settings = settings
   }
@@ -300,7 +300,7 @@ function ensureRoutes(
 /** Returns the settings of an uplink. The kernel sends events only for the first two. */
 function interfaceSettings(
   { interface: name, link6 }: DesiredUplink,
-  settings: Settings,
+  settings: KernelSettings,
 ): readonly (readonly [string, string])[] {
   const filterOf = (what: string) => `net/ipv4/conf/${what}/rp_filter`
   // The kernel uses the higher of the two values.
@@ -324,7 +324,7 @@ function interfaceSettings(
   ]
 }
 
-function ensureSetting(settings: Settings, path: string, value: string): readonly string[] {
+function ensureSetting(settings: KernelSettings, path: string, value: string): readonly string[] {
   const found = settings.read(path)
   if (found === undefined || found === value) return []
   settings.write(path, value)

@@ -10,20 +10,13 @@
  */
 import createDebug from 'debug'
 import { GatewayError } from '../error.ts'
-import type { Run, Settings } from './exec.ts'
+import { type KernelSettings, type Run, runToResult } from './exec.ts'
+import { families, listTable, tokenize } from './iptables-listing.ts'
 import type { HostNetwork } from './network.ts'
 import { dockerBridgePrefix } from './nftables.ts'
 
 const log = createDebug('midonet:gateway')
 
-const families = {
-  4: { command: 'iptables', legacy: 'ip_tables_names', forwarding: 'net/ipv4/ip_forward' },
-  6: {
-    command: 'ip6tables',
-    legacy: 'ip6_tables_names',
-    forwarding: 'net/ipv6/conf/all/forwarding',
-  },
-} as const
 /** An IP version. */
 export type Family = keyof typeof families
 
@@ -44,10 +37,13 @@ const comment = ['-m', 'comment', '--comment', 'midonet']
 const policyComment = 'midonet turned forwarding on for itself'
 const policyMark = `-A FORWARD -m comment --comment "${policyComment}"`
 
-/** Lists the existing filter tables. If iptables is not installed, Docker has no rules there either. */
+/**
+ * Lists the existing filter tables. If iptables is not installed, Docker has no rules there either.
+ * @throws GatewayError
+ */
 export async function listFilters(
   run: Run,
-  settings: Settings,
+  settings: KernelSettings,
   family: Family,
 ): Promise<readonly FilterTable[]> {
   const { command, legacy } = families[family]
@@ -55,10 +51,9 @@ export async function listFilters(
   const hasLegacy = settings.tables(legacy).includes('filter')
   const tables: FilterTable[] = []
   for (const name of hasLegacy ? [command, `${command}-legacy`] : [command]) {
-    const { code, stdout } = await run(name, ['-w', '5', '-S'])
-    const lines = code === 0 ? stdout.trim().split('\n') : []
+    const lines = await listTable(run, name)
     // `iptables` itself may be the legacy variant.
-    if (code === 0 && !tables.some((table) => table.lines.join() === lines.join()))
+    if (lines !== undefined && !tables.some((table) => table.lines.join() === lines.join()))
       tables.push({ command: name, lines })
   }
   return tables
@@ -69,14 +64,21 @@ export async function listFilters(
  * accept rules precede theirs and would otherwise open these networks.
  */
 export function closedInterfaces(tables: readonly FilterTable[]): readonly string[] {
-  const lines = tables.flatMap((table) => table.lines)
-  const closing =
-    /^-A (?:DOCKER(?!-USER )\S*|LIBVIRT_FWI) (?:! -i \S+ )?-o (\S+) -j (?:DROP|REJECT)/
-  const names = lines.flatMap((line) => closing.exec(line)?.[1] ?? [])
-  // The routed networks of libvirt accept all traffic.
-  const isOpen = (name: string) =>
-    lines.some((line) => /^-A LIBVIRT_FWI -d \S+ -o (\S+) -j ACCEPT$/.exec(line)?.[1] === name)
-  return [...new Set(names)].filter((name) => !isOpen(name)).sort()
+  const rules = tables
+    .flatMap((table) => table.lines)
+    .filter((line) => /^-A (DOCKER(?!-USER )\S*|LIBVIRT_FWI) /.test(line))
+    .map(tokenize)
+  const closed = new Set<string>()
+  const open = new Set<string>()
+  for (const { chain, matches, target } of rules) {
+    const form = matches.map(({ option, isNegated }) => (isNegated ? `!${option}` : option)).join()
+    const name = matches.at(-1)?.value ?? ''
+    const verdict = target?.name ?? ''
+    if (['-o', '!-i,-o'].includes(form) && ['DROP', 'REJECT'].includes(verdict)) closed.add(name)
+    // The routed networks of libvirt accept all traffic.
+    if (chain === 'LIBVIRT_FWI' && form === '-d,-o' && verdict === 'ACCEPT') open.add(name)
+  }
+  return [...closed].filter((name) => !open.has(name)).sort()
 }
 
 /**
@@ -107,8 +109,7 @@ function wantedRules(
   hasUplinks: boolean,
   bridges: readonly string[],
 ): readonly string[] {
-  if (!lines.includes('-P FORWARD DROP') && !lines.some((line) => rejectsRest(line, lines)))
-    return []
+  if (!lines.includes('-P FORWARD DROP') && findFinalReject(lines, lines) < 0) return []
   // Docker adds exceptions only to a table that has its chains. There, it relies on the policy to drop the rest.
   const needsExceptions = lines.includes(policyMark) && !lines.includes('-N DOCKER')
   return [...(hasUplinks ? [anyUplink] : []), ...(needsExceptions ? bridges : [])].flatMap((name) =>
@@ -118,15 +119,21 @@ function wantedRules(
   )
 }
 
-/** Returns whether a FORWARD rule rejects all remaining traffic. ufw does that in a separate chain. */
-function rejectsRest(line: string, lines: readonly string[]): boolean {
-  if (/^-A FORWARD -j (DROP|REJECT)\b/.test(line)) return true
-  const isReached = lines.some((one) => one.startsWith('-A ufw-reject-forward -j '))
-  return isReached && line === '-A FORWARD -j ufw-reject-forward'
+/**
+ * Returns the position in `rules` of the first FORWARD rule that rejects all remaining traffic, or -1. ufw does that in
+ * a separate chain, which is among the table's `lines`.
+ */
+function findFinalReject(rules: readonly string[], lines: readonly string[]): number {
+  const ufwRejects = lines.some((line) => line.startsWith('-A ufw-reject-forward -j '))
+  return rules.findIndex(
+    (rule) =>
+      /^-A FORWARD -j (DROP|REJECT)\b/.test(rule) ||
+      (ufwRejects && rule === '-A FORWARD -j ufw-reject-forward'),
+  )
 }
 
 /** Returns whether the host does not forward the packets of a family. */
-export function isForwardingOff(settings: Settings, family: Family): boolean {
+export function isForwardingOff(settings: KernelSettings, family: Family): boolean {
   return settings.read(families[family].forwarding) === '0'
 }
 
@@ -136,16 +143,16 @@ export function isForwardingOff(settings: Settings, family: Family): boolean {
  */
 export async function enableForwarding(
   run: Run,
-  settings: Settings,
+  settings: KernelSettings,
   family: Family,
   interfaces: readonly string[] = [],
 ): Promise<boolean> {
   const { command, forwarding } = families[family]
   if (!isForwardingOff(settings, family)) return false
   if (family === 6) preserveAcceptRa(settings, interfaces)
-  const { code } = await run(command, ['-w', '5', '-P', 'FORWARD', 'DROP'])
+  const { code } = await runToResult(run, command, ['-w', '5', '-P', 'FORWARD', 'DROP'])
   const mark = ['-A', 'FORWARD', '-m', 'comment', '--comment', policyComment]
-  if (code === 0) await run(command, ['-w', '5', ...mark])
+  if (code === 0) await runToResult(run, command, ['-w', '5', ...mark])
   log('IPv%d forwarding enabled, policy %s', family, code === 0 ? 'DROP' : 'unchanged')
   settings.write(forwarding, '1')
   return true
@@ -155,7 +162,7 @@ export async function enableForwarding(
  * Sets accept_ra to 2 on the interfaces that accepted router advertisements. Otherwise the host would ignore
  * them once forwarding is enabled.
  */
-function preserveAcceptRa(settings: Settings, interfaces: readonly string[]): void {
+function preserveAcceptRa(settings: KernelSettings, interfaces: readonly string[]): void {
   for (const name of ['default', ...interfaces]) {
     const advertised = `net/ipv6/conf/${name}/accept_ra`
     if (settings.read(advertised) === '1') settings.write(advertised, '2')
@@ -200,7 +207,7 @@ async function placeRules(
 ): Promise<boolean> {
   const { lines } = table
   const forward = lines.filter((line) => line.startsWith('-A FORWARD '))
-  const last = forward.findIndex((line) => rejectsRest(line, lines))
+  const last = findFinalReject(forward, lines)
   const end = last < 0 ? forward.length : last
   const found = managedRules(table)
   const placed = forward.slice(Math.max(0, end - wanted.length), end)
@@ -220,7 +227,7 @@ async function placeRules(
  * Removes the rules for uplinks from all tables. Returns a sentence for each family whose forwarding and policy stay
  * as MidoNet set them, because other software may rely on them by now.
  */
-export async function closeForward(run: Run, settings: Settings): Promise<readonly string[]> {
+export async function closeForward(run: Run, settings: KernelSettings): Promise<readonly string[]> {
   const left: string[] = []
   for (const family of [4, 6] as const) {
     const tables = await listFilters(run, settings, family)
@@ -258,8 +265,8 @@ async function bridgesInNftables(
   family: Family,
   hasLookalikes: boolean,
 ): Promise<readonly string[]> {
-  const table = [family === 4 ? 'ip' : 'ip6', 'docker-bridges', 'filter-forward-in-jumps']
-  const { code, stdout } = await run('nft', ['list', 'map', ...table])
+  const table = [families[family].nft, 'docker-bridges', 'filter-forward-in-jumps']
+  const { code, stdout } = await runToResult(run, 'nft', ['list', 'map', ...table])
   if (code !== 0) return []
   const listed = [...stdout.matchAll(/"([^"]+)" : jump/g)].flatMap(([, name]) => name ?? []).sort()
   const defaults = ['docker0', 'docker_gwbridge']
@@ -277,8 +284,8 @@ async function change(
   rule: string,
   position?: number,
 ): Promise<void> {
-  const [, chain = '', ...rest] = rule.split(' ')
-  const args = [verb, chain, ...(position === undefined ? [] : [String(position)]), ...rest]
+  const { chain, words } = tokenize(rule)
+  const args = [verb, chain, ...(position === undefined ? [] : [String(position)]), ...words]
   const { code, stderr } = await run(command, ['-w', '5', ...args])
   if (code === 0) return
   const reason = stderr.trim().slice(0, 200)

@@ -1,17 +1,15 @@
 /** The controllers for the switches in this host's tunnel zones, and the status of all switches. */
 
-import createDebug from 'debug'
-import { errorMessage } from '../../text/error.ts'
+import { idle, type Loop } from '../../runtime/loop.ts'
+import type { Scope } from '../../runtime/scope.ts'
 import { formatProblem, type Problem } from '../../text/problem/index.ts'
 import type { Kind, Vtep } from '../../topology/model.ts'
 import { zoneMemberId } from '../../topology/schema/host.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { isVtepPortId, vtepName } from '../../topology/vtep.ts'
-import { Controller, type ControllerSettings } from './controller.ts'
+import { VtepController, type VtepControllerDependencies } from './controller.ts'
 import { withdrawMacs } from './local-macs.ts'
 import { Transport, type VtepKeys } from './transport.ts'
-
-const log = createDebug('midonet:vtep')
 
 const limits = {
   sweepMs: 1_000,
@@ -39,40 +37,46 @@ export interface VtepStatus {
 
 /** Runs one controller for each switch in this host's tunnel zones. */
 export class VtepControllers {
-  readonly #settings: ControllerSettings
-  readonly #controllers = new Map<string, Controller>()
+  readonly #dependencies: VtepControllerDependencies
+  readonly #controllers = new Map<string, VtepController>()
   /** When this host last owned each switch, or first tried to own it. */
-  readonly #ownedMs = new WeakMap<Controller, number>()
-  readonly #stopWatching: () => void
-  readonly #timer: NodeJS.Timeout
-  #sweeping: Promise<void> | undefined
-  /** Whether the store may contain switch state that this host wrote. */
-  #mayHaveState = true
+  readonly #ownedMs = new WeakMap<VtepController, number>()
+  readonly #scope: Scope
+  readonly #sweeps: Loop
 
-  constructor(store: Store, host: string, keys?: VtepKeys) {
+  /** When the scope ends, the switches keep their tables and continue to forward. */
+  constructor(scope: Scope, store: Store, host: string, keys?: VtepKeys) {
+    this.#scope = scope
     const sessions = () =>
       new Map(
         [...this.#controllers].flatMap(([id, { session }]) =>
           session ? [[id, session] as const] : [],
         ),
       )
-    this.#settings = { store, host, sessions, transport: new Transport(keys) }
-    this.#stopWatching = store.watch(({ changes }) => {
-      if (changes.some(({ kind }) => kindsRead.has(kind))) this.#follow()
+    this.#dependencies = { store, host, sessions, transport: new Transport(keys) }
+    this.#sweeps = scope.loop({
+      name: 'vtep-withdrawal',
+      // A previous agent may have left state. The controllers get the time to take it over.
+      firstMs: store.list('vtep').length === 0 ? 0 : limits.sweepMs,
+      retry: { firstMs: limits.sweepMs, mostMs: limits.sweepMs },
+      hasCooldown: false,
+      pass: () => this.#sweep(),
     })
-    this.#timer = setInterval(() => {
-      this.#sweeping ??= this.#sweep()
-        .catch((error) => log('cannot withdraw learned state yet: %s', errorMessage(error)))
-        .finally(() => {
-          this.#sweeping = undefined
-        })
-    }, limits.sweepMs).unref()
+    scope.watch({
+      name: 'vtep-switches',
+      source: store,
+      handle: ({ changes }) => {
+        if (changes.some(({ kind }) => kindsRead.has(kind))) this.#follow()
+      },
+      resync: () => this.#follow(),
+    })
+    scope.addProblems('vteps', () => store.list('vtep').flatMap((vtep) => this.#problemsOf(vtep)))
     this.#follow()
   }
 
   /** Returns the status of all switches, including those that other hosts control. */
   status(): readonly VtepStatus[] {
-    const { store } = this.#settings
+    const { store } = this.#dependencies
     return store.list('vtep').map((vtep) => {
       const state = store.get('vtepState', vtep.id)
       return {
@@ -87,30 +91,16 @@ export class VtepControllers {
     })
   }
 
-  /** The problems of all switches. */
-  get problems(): readonly Problem[] {
-    return this.#settings.store.list('vtep').flatMap((vtep) => this.#problemsOf(vtep))
-  }
-
   #problemsOf(vtep: Vtep): readonly Problem[] {
     const name = vtepName(vtep)
-    const state = this.#settings.store.get('vtepState', vtep.id)
+    const state = this.#dependencies.store.get('vtepState', vtep.id)
     if (state !== undefined)
       return state.problems.map((reason) => ({ code: 'vtep-degraded', vtep: name, reason }))
     return [this.#controllers.get(vtep.id)?.problem ?? { code: 'vtep-no-controller', vtep: name }]
   }
 
-  /** Stops all controllers. The switches keep their tables and continue to forward. */
-  async close(): Promise<void> {
-    this.#stopWatching()
-    clearInterval(this.#timer)
-    const all = [...this.#controllers.values()]
-    for (const controller of all) controller.stop()
-    await Promise.all([this.#sweeping, ...all.map(({ ended }) => ended)])
-  }
-
   #follow(): void {
-    const { store, host } = this.#settings
+    const { store, host } = this.#dependencies
     const isInLocalZone = ({ zone }: Vtep) =>
       store.get('zoneMember', zoneMemberId(zone, host)) !== undefined
     for (const [id, controller] of this.#controllers) {
@@ -123,24 +113,23 @@ export class VtepControllers {
       )
         continue
       this.#controllers.delete(id)
-      // The owner of a deleted switch clears the switch's tables and then stops by itself.
-      if (vtep !== undefined || !controller.isOwner) controller.stop()
+      if (vtep === undefined) controller.clear()
+      else controller.stop()
     }
     for (const vtep of store.list('vtep')) {
       if (this.#controllers.has(vtep.id) || !isInLocalZone(vtep)) continue
-      this.#controllers.set(vtep.id, new Controller(vtep, this.#settings))
-      this.#mayHaveState = true
+      this.#controllers.set(vtep.id, new VtepController(this.#scope, vtep, this.#dependencies))
+      this.#sweeps.within(limits.sweepMs)
     }
   }
 
-  /** Withdraws this host's state for the switches that it no longer owns. */
-  async #sweep(): Promise<void> {
-    if (!this.#mayHaveState) return
-    const { store, host } = this.#settings
-    const nowMs = performance.now()
+  /** Withdraws this host's state for the switches that it no longer owns. Returns the next delay. */
+  async #sweep(): Promise<number> {
+    const { store, host } = this.#dependencies
+    const nowMs = this.#scope.clock.now()
     const retained = new Set<string>()
     const wasIdle = this.#controllers.size === 0
-    const sessions = [...this.#settings.sessions().values()]
+    const sessions = [...this.#dependencies.sessions().values()]
     const isServed = (id: string) => sessions.some((session) => session.serves(id))
     for (const [id, controller] of this.#controllers) {
       const ownedMs = isServed(id) ? nowMs : (this.#ownedMs.get(controller) ?? nowMs)
@@ -154,7 +143,7 @@ export class VtepControllers {
         })
     const isRetained = (port: string) => retained.has(store.get('vtepPort', port)?.vtep ?? '')
     await withdrawMacs(store, host, ({ port }) => isVtepPortId(port) && !isRetained(port))
-    this.#mayHaveState = !wasIdle || this.#controllers.size > 0
+    return wasIdle && this.#controllers.size === 0 ? idle : limits.sweepMs
   }
 }
 

@@ -29,19 +29,19 @@ const limits = {
 } as const
 
 /** The dependencies of a session. */
-export interface SessionSettings {
+export interface VtepSessionDependencies {
   readonly store: Store
   readonly host: string
   /** Requests a synchronization. */
   readonly wake: () => void
   /** Returns the open sessions of this host, by the id of their switch. */
-  readonly sessions: () => ReadonlyMap<string, Session>
+  readonly sessions: () => ReadonlyMap<string, VtepSession>
 }
 
 /** Synchronizes one switch with the store while this host holds the lock. */
-export class Session {
+export class VtepSession {
   readonly ovsdb: Ovsdb
-  readonly #settings: SessionSettings
+  readonly #dependencies: VtepSessionDependencies
   /** The switches of the last synchronization, by id. */
   #served = new Map<string, { readonly vtep: Vtep; readonly localMacs: LocalMacs }>()
   /** The UUIDs of the database's physical switches, and that of this session's switch if there are several. */
@@ -51,15 +51,15 @@ export class Session {
   #tables: SwitchTables | undefined
   #monitorsMacs = false
 
-  constructor(socket: Duplex, settings: SessionSettings) {
-    this.#settings = settings
+  constructor(socket: Duplex, dependencies: VtepSessionDependencies) {
+    this.#dependencies = dependencies
     this.ovsdb = new Ovsdb(socket, (method, params) => {
       if (method === 'update') this.#tables?.update(params[1])
       if (method === 'locked') this.#lock = 'held'
       if (method === 'stolen') this.ovsdb.close('another controller has taken its lock')
-      settings.wake()
+      dependencies.wake()
     })
-    void this.ovsdb.ended.then(settings.wake)
+    void this.ovsdb.ended.then(dependencies.wake)
   }
 
   get isOwner(): boolean {
@@ -84,7 +84,7 @@ export class Session {
   }
 
   async #identify({ managementIp }: Vtep): Promise<void> {
-    const { store, sessions } = this.#settings
+    const { store, sessions } = this.#dependencies
     const readMs = performance.now()
     const isRecent = this.#rows !== undefined && readMs - this.#rows.readMs < limits.identifyMs
     if (isRecent || store.list('vtep').length < 2) return
@@ -94,12 +94,12 @@ export class Session {
       rows.size < 2 ? undefined : [...rows].find(([, ips]) => ips.includes(managementIp))?.[0]
     const hasChanged = own !== this.#rows?.own
     this.#rows = { all: new Set(rows.keys()), own, readMs }
-    if (hasChanged) for (const session of sessions().values()) session.#settings.wake()
+    if (hasChanged) for (const session of sessions().values()) session.#dependencies.wake()
   }
 
   /** Returns the other switches of the zone that this database describes. */
   #siblingsOf({ id, zone }: Vtep): readonly Vtep[] {
-    const { store, sessions } = this.#settings
+    const { store, sessions } = this.#dependencies
     return [...sessions()].flatMap(([other, session]) => {
       const vtep = store.get('vtep', other)
       const row = session.#rows?.own
@@ -113,7 +113,7 @@ export class Session {
     if (this.#lock === 'unasked') await this.#requestLock()
     if (this.#lock !== 'unsupported') return this.#lock === 'held'
     // If the switch does not support locks, the owner is the host that wrote the switch's state to the store.
-    const { store, host } = this.#settings
+    const { store, host } = this.#dependencies
     const { id } = vtep
     if (this.#siblingsOf(vtep).some((other) => other.id < id)) {
       if (this.isOwner) this.ovsdb.close('the session of another switch controls its database now')
@@ -173,11 +173,11 @@ export class Session {
   async #stopMonitoringMacs(): Promise<void> {
     await this.ovsdb.call('monitor_cancel', ['remoteMacs'])
     this.#monitorsMacs = false
-    this.#settings.wake()
+    this.#dependencies.wake()
   }
 
   async #serve(tables: SwitchTables, vteps: readonly Vtep[]): Promise<void> {
-    const { store, host } = this.#settings
+    const { store, host } = this.#dependencies
     const before = this.#served
     const deleted = [...before.values()].flatMap(({ vtep }) =>
       store.get('vtep', vtep.id) ? [] : [vtep],
@@ -220,7 +220,7 @@ export class Session {
       if (vtep.replication === undefined && faults?.includes('unsupported_source_node_replication'))
         await this.#stopReplicating(vtep.id)
       wanted.push(
-        ...wantedSwitches(this.#settings.store, vtep, { tunnelIp, hasReplicationMode }, wanted),
+        ...wantedSwitches(this.#dependencies.store, vtep, { tunnelIp, hasReplicationMode }, wanted),
       )
     }
     return wanted
@@ -246,7 +246,8 @@ export class Session {
     wanted: readonly SharedSwitch[],
   ): Promise<Pick<Difference, 'existing' | 'problems'>> {
     let hasMacs = false
-    for (let [count, rejections] = [0, 0]; count < limits.differences; count++) {
+    let rejections = 0
+    for (let count = 0; count < limits.differences; count++) {
       if (!hasMacs) await this.#monitorMacs(tables)
       const { transactions, isBulk, existing, problems } = differenceOf(
         tables,
@@ -283,14 +284,14 @@ export class Session {
 
   /** Persists the setting, because the fault clears as soon as replication is no longer requested. */
   async #stopReplicating(id: string): Promise<void> {
-    await this.#settings.store.transact((draft) => {
+    await this.#dependencies.store.transact((draft) => {
       const vtep = draft.get('vtep', id)
       if (vtep !== undefined) draft.put('vtep', { replication: 'service_node', ...vtep })
     })
   }
 
   async #writeTunnel({ id, vni, tunnel }: LogicalSwitch['port']): Promise<void> {
-    const { store } = this.#settings
+    const { store } = this.#dependencies
     if (isDeepStrictEqual(store.get('vtepPort', id)?.tunnel, tunnel)) return
     await store.transact((draft) => {
       const port = draft.get('vtepPort', id)
@@ -299,7 +300,7 @@ export class Session {
   }
 
   async #writeState(state: VtepState): Promise<void> {
-    const { store, host } = this.#settings
+    const { store, host } = this.#dependencies
     if (isDeepStrictEqual(store.get('vtepState', state.id), state)) return
     await store.transact((draft) => {
       const owner = this.#lock === 'held' ? host : (draft.get('vtepState', state.id)?.host ?? host)

@@ -5,14 +5,16 @@
  *
  *   [endpoint, address, [group…], [[name, expiresMs]…]]      [endpoint, address]      [endpoint]
  */
-import { closeSync, openSync, readFileSync, renameSync, writeFileSync } from 'node:fs'
-import { errorMessage } from '../../text/error.ts'
+import { closeSync, openSync, writeFileSync } from 'node:fs'
+import type { Scope } from '../../runtime/scope.ts'
+import { fromJsonLines, readIfExists, toJsonLines, writeAtomic } from '../../text/file.ts'
+import { StateFile } from '../state-file.ts'
 
 /** A name that has resolved to an address, and the Unix time until which the address is kept for it. */
 export type NameExpiry = readonly [name: string, expiresMs: number]
 
 /** A stored address, the deletion of an address, or the deletion of all addresses of an endpoint. */
-export type Line =
+export type AddressLine =
   | readonly [endpoint: string, address: string, readonly string[], readonly NameExpiry[]]
   | readonly [endpoint: string, address: string]
   | readonly [endpoint: string]
@@ -20,29 +22,9 @@ export type Line =
 const limits = {
   /** The file is rewritten when it has doubled and has grown by this many lines. */
   growth: 4_096,
-  /** The pause between attempts after a failure. */
-  retryMs: 5_000,
 } as const
 
-/** Returns the valid lines of a file. A missing file has none. */
-export function readLines(path: string): readonly Line[] {
-  try {
-    return readFileSync(path, 'utf8').split('\n').flatMap(parseLine)
-  } catch {
-    return []
-  }
-}
-
-function parseLine(text: string): readonly Line[] {
-  try {
-    const line: unknown = JSON.parse(text)
-    return isLine(line) ? [line] : []
-  } catch {
-    return []
-  }
-}
-
-function isLine(line: unknown): line is Line {
+function isLine(line: unknown): line is AddressLine {
   const isText = (one: unknown) => typeof one === 'string'
   if (!Array.isArray(line) || line.length === 0 || !line.slice(0, 2).every(isText)) return false
   if (line.length <= 2) return true
@@ -52,62 +34,68 @@ function isLine(line: unknown): line is Line {
   return groups.every(isText) && names.every(isName)
 }
 
-/** The writer of the file. No method throws. */
+/** The owner of the addresses. */
+export interface AddressFileDependencies {
+  /** Returns one line for each stored address. */
+  readonly current: () => readonly AddressLine[]
+  /** Receives the valid lines of the previous agent. That is late if the file cannot be read at first. */
+  readonly restore: (lines: readonly AddressLine[]) => void
+}
+
+/** The reader and writer of the file. No method throws. */
 export class AddressFile {
-  /** The error of the last write, if it has failed. */
-  failure: string | undefined
   readonly #path: string
-  readonly #current: () => readonly Line[]
+  readonly #current: () => readonly AddressLine[]
+  readonly #file: StateFile
+  /** Undefined if the next write must replace the file. */
   #fd: number | undefined
+  #pending: readonly AddressLine[] = []
   /** The number of lines that may be appended before the next rewrite. */
   #room = 0
-  #retryMs = 0
 
-  /** `current` returns one line for each stored address. */
-  constructor(path: string, current: () => readonly Line[]) {
+  constructor(scope: Scope, path: string, { current, restore }: AddressFileDependencies) {
     this.#path = path
     this.#current = current
+    scope.onClose(() => this.#close())
+    this.#file = new StateFile(scope, {
+      name: 'dns-address-file',
+      what: 'the resolved addresses',
+      file: path,
+      load: () => restore(fromJsonLines(readIfExists(path) ?? '', isLine).values),
+      save: () => this.#write(),
+      writeProblem: (reason) => ({ code: 'dns-addresses-unsaved', reason }),
+    })
   }
 
   /** Records changes that `current` already reflects. */
-  append(lines: readonly Line[]): void {
-    if (lines.length === 0 || performance.now() < this.#retryMs) return
+  append(lines: readonly AddressLine[]): void {
+    if (lines.length === 0) return
+    this.#pending = lines
+    this.#room -= lines.length
+    this.#file.saveNow()
+  }
+
+  #write(): void {
     try {
-      this.#room -= lines.length
-      if (this.#fd === undefined || this.#room < 0) this.rewrite()
-      else writeFileSync(this.#fd, textOf(lines))
+      if (this.#fd === undefined || this.#room < 0) this.#rewrite()
+      else writeFileSync(this.#fd, toJsonLines(this.#pending))
     } catch (error) {
-      this.#fail(error)
+      this.#close()
+      throw error
     }
   }
 
-  /** Replaces the file atomically. */
-  rewrite(): void {
-    this.close()
-    try {
-      const lines = this.#current()
-      this.#fd = openSync(`${this.#path}.new`, 'w', 0o600)
-      writeFileSync(this.#fd, textOf(lines))
-      renameSync(`${this.#path}.new`, this.#path)
-      this.#room = lines.length + limits.growth
-      this.failure = undefined
-    } catch (error) {
-      this.#fail(error)
-    }
+  #rewrite(): void {
+    this.#close()
+    const lines = this.#current()
+    writeAtomic(this.#path, toJsonLines(lines), { mode: 0o600 })
+    this.#fd = openSync(this.#path, 'a')
+    this.#room = lines.length + limits.growth
   }
 
-  close(): void {
-    if (this.#fd !== undefined) closeSync(this.#fd)
+  #close(): void {
+    const fd = this.#fd
     this.#fd = undefined
+    if (fd !== undefined) closeSync(fd)
   }
-
-  #fail(error: unknown): void {
-    this.close()
-    this.failure = errorMessage(error)
-    this.#retryMs = performance.now() + limits.retryMs
-  }
-}
-
-function textOf(lines: readonly Line[]): string {
-  return lines.map((line) => `${JSON.stringify(line)}\n`).join('')
 }

@@ -2,9 +2,15 @@
  * The addresses that this host's containers have resolved. The forwarding worker has a copy of those that are in a
  * group. Removing an address cuts its connections, so only the worker removes one, after it has found none.
  */
-import { setTimeout as sleep } from 'node:timers/promises'
+
+import { membersOf, type Releasable } from '../../agent/worker/resolved.ts'
+import { idle, type Loop } from '../../runtime/loop.ts'
+import { KeyedMutex } from '../../runtime/mutex.ts'
+import type { Scope } from '../../runtime/scope.ts'
 import type { ResolvedAddress } from '../../simulator/compile/port-policy.ts'
-import { AddressFile, type Line, type NameExpiry, readLines } from './address-file.ts'
+import { errorMessage } from '../../text/error.ts'
+import { isWorkerDown } from '../traffic-reader.ts'
+import { AddressFile, type AddressLine, type NameExpiry } from './address-file.ts'
 import type { ResolvedName } from './lookups.ts'
 
 /** The limits of stored addresses. */
@@ -32,13 +38,6 @@ export interface AddressWorker {
   release(addresses: readonly Releasable[]): Promise<readonly boolean[]>
 }
 
-/** A stored address with all its groups. */
-export interface Releasable {
-  readonly port: string
-  readonly address: string
-  readonly groups: readonly string[]
-}
-
 /** An address of an answer, with the groups that it is to join. */
 export interface Grant {
   readonly address: string
@@ -58,7 +57,7 @@ interface Stored extends Releasable {
 }
 
 /** The addresses of all endpoints. */
-export class Addresses {
+export class ResolvedAddresses {
   /** By endpoint and address, the least recently resolved first. */
   readonly #tables = new Map<string, Map<string, Stored>>()
   readonly #file: AddressFile
@@ -67,29 +66,26 @@ export class Addresses {
   /** The endpoints whose last lookup found no room. */
   readonly full = new Set<string>()
   readonly #evicting = new Map<string, Promise<void>>()
-  /** Resolves when the connection table may be read again. */
-  #turn: Promise<unknown> = Promise.resolve()
-  #isSweeping = false
+  readonly #scope: Scope
+  readonly #expiry: Loop
+  readonly #removals = new KeyedMutex()
+  /** The time from which the connection table may be read again. */
+  #nextRemovalMs = 0
 
   /** Loads the addresses of the previous agent. */
-  constructor(path: string, worker: AddressWorker, holdMs: number = limits.holdMs) {
+  constructor(scope: Scope, path: string, worker: AddressWorker, holdMs: number = limits.holdMs) {
+    this.#scope = scope
     this.#worker = worker
     this.#holdMs = holdMs
-    this.#file = new AddressFile(path, () => this.#all().map(lineOf))
-    for (const [port, address, groups, names] of readLines(path))
-      if (address === undefined) this.#tables.delete(port)
-      else if (groups === undefined) this.#tables.get(port)?.delete(address)
-      else Object.assign(this.#touch(port, address), { groups, names })
-  }
-
-  /** The interval at which to call `sweep`. */
-  get sweepMs(): number {
-    return this.#holdMs / 12
-  }
-
-  /** The reason why the file is out of date, if it is. */
-  get failure(): string | undefined {
-    return this.#file.failure
+    this.#expiry = scope.loop({
+      name: 'dns-address-expiry',
+      firstMs: idle,
+      pass: () => this.#sweep(),
+    })
+    this.#file = new AddressFile(scope, path, {
+      current: () => this.#all().map(lineOf),
+      restore: (lines) => this.#restore(lines),
+    })
   }
 
   endpoints(): readonly string[] {
@@ -134,20 +130,31 @@ export class Addresses {
     for (const stored of this.#tables.get(endpoint)?.values() ?? []) stored.version++
   }
 
+  get #sweepMs(): number {
+    return this.#holdMs / 12
+  }
+
+  /** Adds the addresses of a file. Those that this agent has resolved meanwhile are newer. */
+  #restore(lines: readonly AddressLine[]): void {
+    const newer = this.#all()
+    this.#tables.clear()
+    for (const [port, address, groups, names] of lines)
+      if (address === undefined) this.#tables.delete(port)
+      else if (groups === undefined) this.#tables.get(port)?.delete(address)
+      else Object.assign(this.#touch(port, address), { groups, names })
+    for (const stored of newer) {
+      this.#touch(stored.port, stored.address)
+      this.#tables.get(stored.port)?.set(stored.address, stored)
+    }
+  }
+
   /** Removes the expired addresses that have no open connection. */
-  async sweep(): Promise<void> {
-    if (this.#file.failure !== undefined) this.#file.rewrite()
-    if (this.#isSweeping) return
-    this.#isSweeping = true
+  async #sweep(): Promise<number> {
     await this.#release(() => {
       const nowMs = Date.now()
       return this.#all().filter(({ names }) => names.every(([, expiresMs]) => expiresMs <= nowMs))
     })
-    this.#isSweeping = false
-  }
-
-  close(): void {
-    this.#file.close()
+    return [...this.#tables.values()].some(({ size }) => size > 0) ? this.#sweepMs : idle
   }
 
   #all(): readonly Stored[] {
@@ -174,7 +181,7 @@ export class Addresses {
 
   #store(endpoint: string, name: string, grants: readonly Grant[]): true | Promise<boolean> {
     const nowMs = Date.now()
-    const lines: Line[] = []
+    const lines: AddressLine[] = []
     const unconfirmed = new Map<Stored, number>()
     for (const { address, ttlS, groups } of grants) {
       const stored = this.#touch(endpoint, address)
@@ -200,7 +207,9 @@ export class Addresses {
   async #open(versions: ReadonlyMap<Stored, number>): Promise<boolean> {
     try {
       await this.#worker.open([...versions.keys()].flatMap(membersOf))
-    } catch {
+    } catch (error) {
+      if (!isWorkerDown(error))
+        this.#scope.warn(`cannot allow resolved addresses: ${errorMessage(error)}`)
       return false
     }
     for (const [stored, version] of versions) stored.confirmed = version
@@ -216,6 +225,7 @@ export class Addresses {
     table.delete(address)
     table.set(address, stored)
     stored.isLeaving = false
+    this.#expiry.within(this.#sweepMs)
     return stored
   }
 
@@ -223,32 +233,41 @@ export class Addresses {
     const oldest = () => [...(this.#tables.get(endpoint)?.values() ?? [])].slice(0, limits.batch)
     const evicting =
       this.#evicting.get(endpoint) ??
-      this.#release(oldest).finally(() => this.#evicting.delete(endpoint))
+      this.#release(oldest)
+        .catch((error) =>
+          this.#scope.warn(`cannot evict resolved addresses: ${errorMessage(error)}`),
+        )
+        .finally(() => this.#evicting.delete(endpoint))
     this.#evicting.set(endpoint, evicting)
     return evicting
   }
 
   /** Waits for its turn, and then has the worker examine the addresses that `choose` returns. */
   #release(choose: () => readonly Stored[]): Promise<void> {
-    const released = this.#turn.then(() => this.#releaseNow(choose()))
-    this.#turn = released.then((pauseMs) => (pauseMs > 0 ? sleep(pauseMs) : undefined))
-    return released.then(() => undefined)
+    const { clock, signal } = this.#scope
+    return this.#removals.take('', async () => {
+      const pauseMs = this.#nextRemovalMs - clock.now()
+      if (pauseMs > 0) await clock.sleep(pauseMs, signal)
+      if (!signal.aborted) await this.#releaseNow(choose())
+    })
   }
 
-  /** Returns the pause that must follow. */
-  async #releaseNow(chosen: readonly Stored[]): Promise<number> {
-    if (chosen.length === 0) return 0
+  async #releaseNow(chosen: readonly Stored[]): Promise<void> {
+    const { clock } = this.#scope
+    if (chosen.length === 0) return
     for (const stored of chosen) {
       stored.isLeaving = true
       // A lookup from now on calls the worker, which handles that call after the removal.
       stored.version++
     }
-    const begunMs = performance.now()
-    const removed = await this.#worker
-      .release(chosen.map(({ port, address, groups }) => ({ port, address, groups })))
-      .catch(() => undefined)
-    const spentMs = performance.now() - begunMs
-    const lines: Line[] = []
+    const begunMs = clock.now()
+    const [result] = await Promise.allSettled([
+      this.#worker.release(chosen.map(({ port, address, groups }) => ({ port, address, groups }))),
+    ])
+    // Without a response, all addresses stay.
+    const removed = result.status === 'fulfilled' ? result.value : undefined
+    const spentMs = clock.now() - begunMs
+    const lines: AddressLine[] = []
     for (const [at, stored] of chosen.entries()) {
       const { port, address } = stored
       const table = this.#tables.get(port)
@@ -261,7 +280,8 @@ export class Addresses {
     }
     this.#file.append(lines)
     const pauseMs = removed === undefined ? 0 : Math.min(spentMs / limits.share, limits.pauseMsMax)
-    return Math.max(limits.pauseMs, pauseMs)
+    this.#nextRemovalMs = clock.now() + Math.max(limits.pauseMs, pauseMs)
+    if (result.status === 'rejected' && !isWorkerDown(result.reason)) throw result.reason
   }
 }
 
@@ -272,11 +292,6 @@ function withName(names: readonly NameExpiry[], added: NameExpiry): readonly Nam
   return [[added[0], Math.max(added[1], ...dropped.map(([, expiresMs]) => expiresMs))], ...others]
 }
 
-function lineOf({ port, address, groups, names }: Stored): Line {
+function lineOf({ port, address, groups, names }: Stored): AddressLine {
   return [port, address, groups, names]
-}
-
-/** Returns the memberships of an address. */
-export function membersOf({ port, address, groups }: Releasable): readonly ResolvedAddress[] {
-  return groups.map((group) => ({ port, group, address }))
 }

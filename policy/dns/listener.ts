@@ -1,10 +1,8 @@
 /** The sockets of one container. No other container shares them, so its floods and its limits affect only itself. */
 import { createSocket, type Socket as Datagrams } from 'node:dgram'
 import { createServer, type Server, type Socket } from 'node:net'
-import createDebug from 'debug'
+import { errorMessage } from '../../text/error.ts'
 import { framed, limits as messageLimits } from './message.ts'
-
-const log = createDebug('midonet:dns')
 
 /** The limits of one container's traffic. */
 export const limits = {
@@ -20,7 +18,7 @@ export const limits = {
 } as const
 
 /** The dependencies of a listener. */
-export interface ListenerWorld {
+export interface ListenerDependencies {
   /** The local addresses, of either family. */
   readonly addresses: readonly string[]
   /** Returns the descriptor of a bound socket. */
@@ -28,11 +26,13 @@ export interface ListenerWorld {
   respond(message: Buffer, transport: 'udp' | 'tcp'): Promise<Buffer | undefined>
   /** Reports that the sockets cannot be used any more. */
   failed(error: unknown): void
+  /** Reports the failure of one query or connection. */
+  warn(reason: string): void
 }
 
 /** Receives the queries of one container over UDP and TCP. */
 export class Listener {
-  readonly #world: ListenerWorld
+  readonly #dependencies: ListenerDependencies
   readonly #datagrams = new Map<string, Datagrams>()
   readonly #servers: Server[] = []
   readonly #connections = new Set<Socket>()
@@ -41,8 +41,8 @@ export class Listener {
   #reopening: NodeJS.Timeout | undefined
 
   /** The sockets receive as soon as this returns. @throws SystemCallError */
-  constructor(world: ListenerWorld) {
-    this.#world = world
+  constructor(dependencies: ListenerDependencies) {
+    this.#dependencies = dependencies
     this.#open()
   }
 
@@ -56,14 +56,14 @@ export class Listener {
 
   #open(): void {
     try {
-      for (const address of this.#world.addresses) {
+      for (const address of this.#dependencies.addresses) {
         this.#openUdp(address)
         const server = createServer({ allowHalfOpen: true, noDelay: true }, (one) =>
           this.#accept(one),
         )
-        server.on('error', (error) => log('TCP on %s: %s', address, error))
+        server.on('error', (error) => this.#dependencies.warn(error.message))
         this.#servers.push(server)
-        server.listen({ fd: this.#world.bind('tcp', address), backlog: limits.connections })
+        server.listen({ fd: this.#dependencies.bind('tcp', address), backlog: limits.connections })
       }
     } catch (error) {
       this.close()
@@ -78,19 +78,19 @@ export class Listener {
       lookup: (text, _, found) => found(null, text, family),
     })
     this.#datagrams.set(address, socket)
-    socket.on('error', (error) => log('UDP on %s: %s', address, error))
+    socket.on('error', (error) => this.#dependencies.warn(error.message))
     socket.on('message', (message, from) => {
       if (!this.#admit() || from.port === 0) return
       void this.#respond(message, 'udp').then((response) => {
         if (response) this.#datagrams.get(address)?.send(response, from.port, from.address)
       })
     })
-    socket.bind({ fd: this.#world.bind('udp', address) })
+    socket.bind({ fd: this.#dependencies.bind('udp', address) })
   }
 
   #respond(message: Buffer, transport: 'udp' | 'tcp'): Promise<Buffer | undefined> {
-    return this.#world.respond(message, transport).catch((error: unknown) => {
-      log('cannot answer a query: %O', error)
+    return this.#dependencies.respond(message, transport).catch((error: unknown) => {
+      this.#dependencies.warn(errorMessage(error))
       return undefined
     })
   }
@@ -138,7 +138,10 @@ export class Listener {
   /** Counts a query or a connection, and returns whether it is within the rate. */
   #admit(): boolean {
     const nowMs = performance.now()
-    if (nowMs >= this.#secondEndMs) [this.#secondEndMs, this.#count] = [nowMs + 1000, 0]
+    if (nowMs >= this.#secondEndMs) {
+      this.#secondEndMs = nowMs + 1000
+      this.#count = 0
+    }
     if (++this.#count === limits.floodRate) {
       this.close()
       this.#reopening = setTimeout(() => this.#reopen(), this.#secondEndMs - nowMs + 1)
@@ -151,7 +154,7 @@ export class Listener {
     try {
       this.#open()
     } catch (error) {
-      this.#world.failed(error)
+      this.#dependencies.failed(error)
     }
   }
 }

@@ -1,4 +1,5 @@
 /** The DNS proxy as the diagnostics see it. */
+import type { Source } from '../../runtime/trigger.ts'
 
 /** A name that a container has resolved, and one address of the answer. */
 export interface ResolvedName {
@@ -28,6 +29,5 @@ export interface Lookups {
   namesOf(endpoint: string, address: string): readonly string[]
   /** Returns the addresses that are stored for an endpoint. */
   resolvedBy(endpoint: string): readonly ResolvedName[]
-  /** Calls `listener` for each judged query. Returns a function that unsubscribes. */
-  watch(listener: (query: JudgedQuery) => void): () => void
+  readonly queries: Source<JudgedQuery>
 }

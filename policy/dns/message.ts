@@ -36,7 +36,7 @@ const optRecord = Buffer.of(0, 0, types.opt, limits.udpSize >> 8, limits.udpSize
 const plainLabel = /^[\w*/-]+$/
 
 /** A container's query. */
-export interface Query {
+export interface DnsQuery {
   readonly id: number
   /** The name in lower case, without a trailing dot. Undefined if a label has an unusual byte, such as a dot. */
   readonly name: string | undefined
@@ -78,7 +78,7 @@ interface ResourceRecord {
 }
 
 /** Parses a query. Returns undefined for a message that must not be answered. */
-export function readQuery(message: Buffer): Query | undefined {
+export function readQuery(message: Buffer): DnsQuery | undefined {
   if (message.length < headerSize || message.length > limits.udpSize) return undefined
   const bits = message.readUInt16BE(2)
   if ((bits & flags.response) !== 0 || message.readUInt16BE(4) !== 1) return undefined
@@ -144,12 +144,12 @@ export function isFinal({ rcode, isTruncated }: Pick<Answer, 'rcode' | 'isTrunca
 }
 
 /** Builds a response without records. */
-export function buildEmptyResponse(query: Query, rcode: number): Buffer {
+export function buildEmptyResponse(query: DnsQuery, rcode: number): Buffer {
   return assemble(query, rcode, Buffer.alloc(0), 0, 0)
 }
 
 /** Builds the response with as many records of an answer as fit in `size` bytes. */
-export function buildResponse(query: Query, answer: Answer, size: number): Buffer {
+export function buildResponse(query: DnsQuery, answer: Answer, size: number): Buffer {
   const room = size - (query.ednsSize === undefined ? 0 : optRecord.length)
   // Compression pointers only point backwards, so the records before any boundary remain valid.
   const count = answer.ends.findLastIndex((end) => end <= room) + 1
@@ -160,7 +160,7 @@ export function buildResponse(query: Query, answer: Answer, size: number): Buffe
 }
 
 function assemble(
-  { head, ednsSize }: Query,
+  { head, ednsSize }: DnsQuery,
   bits: number,
   records: Buffer,
   answers: number,

@@ -10,8 +10,13 @@ import { innerName, ServiceNamespace } from '../../datapath/linux/service-namesp
 import { reconcileServicePort } from '../../driver/service-port.ts'
 import { formatIp, formatMac } from '../../packet/address.ts'
 import { formatWords6 } from '../../packet/address6.ts'
+import { Emitter } from '../../runtime/emitter.ts'
+import { idle, type Loop } from '../../runtime/loop.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { onEvent } from '../../runtime/trigger.ts'
 import { cachedByIdentity } from '../../text/cache.ts'
 import { errorMessage } from '../../text/error.ts'
+import { displayName, type Names } from '../../text/names.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { addressOf, canonicalAddress, hostCidr } from '../../topology/cidr.ts'
 import { aliasOf } from '../../topology/metadata.ts'
@@ -23,12 +28,12 @@ import {
   isDnsClient,
 } from '../../topology/policy/dns-proxy.ts'
 import type { Policy } from '../../topology/policy/list.ts'
-import { siblingsOf } from '../../topology/referrers.ts'
-import type { ChangeBatch, Store } from '../../topology/store/store.ts'
-import { type Addresses, limits as addressLimits } from './addresses.ts'
+import { referrers, siblingsOf } from '../../topology/referrers.ts'
+import type { Change, Store } from '../../topology/store/store.ts'
+import { limits as addressLimits, type ResolvedAddresses } from './addresses.ts'
 import { Listener } from './listener.ts'
 import type { JudgedQuery, Lookups, ResolvedName } from './lookups.ts'
-import { Resolver, type ResolverWorld } from './resolver.ts'
+import { Resolver, type ResolverDependencies } from './resolver.ts'
 import { followResolvConf, Upstream } from './upstream.ts'
 
 const linkName = 'midonet-dns'
@@ -40,11 +45,12 @@ const retryMs = 1_000
 export const lingerMs = 500
 
 /** The dependencies of the proxy. */
-export interface DnsProxyHost {
+export interface DnsProxyDependencies {
   readonly store: Store
   readonly hostId: string
   readonly links: MonitoredLinks
-  readonly addresses: Addresses
+  readonly names: Names
+  readonly addresses: ResolvedAddresses
   /** Makes the forwarding worker look for the proxy's interface. */
   readonly onNewLink: () => void
 }
@@ -56,32 +62,31 @@ interface ClientPlan {
   readonly mtu: number
 }
 
-/** The proxy. */
+/** The proxy. When it stops, its port and the resolved addresses remain for the next agent. */
 export class DnsProxy implements Lookups {
-  readonly #host: DnsProxyHost
-  readonly #world: ResolverWorld
+  readonly queries = new Emitter<JudgedQuery>()
+  readonly #scope: Scope
+  readonly #dependencies: DnsProxyDependencies
+  readonly #shared: ResolverDependencies
   readonly #wanted = new Map<string, ClientPlan>()
   readonly #clients = new Map<string, { readonly plan: ClientPlan; readonly listener: Listener }>()
-  readonly #watchers = new Set<(query: JudgedQuery) => void>()
-  readonly #stops: readonly (() => void)[]
+  readonly #loop: Loop
   #namespace: ServiceNamespace | undefined
-  #failure: string | undefined
-  /** The last reconciliation. They run one after another, and never reject. */
+  /** The pass that applies the last change of a plan. It never rejects. */
   #reconciled: Promise<void> = Promise.resolve()
-  #isQueued = false
   /** The time at which the namespace has lost its last client. */
   #unusedMs: number | undefined
-  #retry: NodeJS.Timeout | undefined
-  #isClosed = false
 
-  constructor(host: DnsProxyHost) {
-    const { store, links, addresses } = host
-    this.#host = host
+  /** The caller passes each commit of the store to `follow`. */
+  constructor(scope: Scope, dependencies: DnsProxyDependencies) {
+    const { links, addresses } = dependencies
+    this.#scope = scope
+    this.#dependencies = dependencies
     const setOf = cachedByIdentity(
       (list: ReturnType<typeof links.addresses>) =>
         new Set(list.map(({ cidr }) => canonicalAddress(addressOf(cidr)))),
     )
-    this.#world = {
+    this.#shared = {
       upstream: new Upstream(followResolvConf(resolvConf)),
       // An answer may arrive after its container has gone.
       addresses: {
@@ -89,38 +94,21 @@ export class DnsProxy implements Lookups {
       },
       isHostAddress: (address) =>
         setOf(address.includes(':') ? links.addresses6() : links.addresses()).has(address),
-      report: (query) => {
-        for (const watcher of this.#watchers) watcher(query)
-      },
+      report: (query) => this.queries.emit(query),
     }
-    for (const id of addresses.endpoints())
-      if (store.get('endpoint', id) === undefined) addresses.forget(id)
-    for (const { id, host: at } of store.list('endpoint')) if (at === host.hostId) this.#plan(id)
-    const sweeping = setInterval(() => void addresses.sweep(), addresses.sweepMs).unref()
-    this.#stops = [
-      () => clearInterval(sweeping),
-      store.watch((batch) => this.#follow(batch)),
-      links.watch(() => {
-        if (this.#namespace !== undefined && links.find(linkName)?.up !== true) this.#queue()
-      }),
-    ]
-    this.#queue()
-  }
-
-  /** `portNames` are the containers' names by endpoint. */
-  problems(portNames: () => ReadonlyMap<string, string> | undefined): readonly Problem[] {
-    const { full, failure } = this.#host.addresses
-    const problems: Problem[] = [...full].map((id) => ({
-      code: 'dns-address-limit',
-      container: portNames()?.get(id) ?? id,
-      limit: addressLimits.perEndpoint,
-    }))
-    if (failure !== undefined) problems.push({ code: 'dns-addresses-unsaved', reason: failure })
-    if (this.#failure !== undefined)
-      problems.push({ code: 'dns-proxy-failed', reason: this.#failure })
-    if (this.#wanted.size > 0 && this.#world.upstream.config().servers.length === 0)
-      problems.push({ code: 'dns-upstream-missing', file: resolvConf })
-    return problems
+    const isLinkLost = () => this.#namespace !== undefined && links.find(linkName)?.up !== true
+    this.#loop = scope.loop({
+      name: 'dns-proxy',
+      firstMs: idle,
+      hasCooldown: false,
+      triggers: [onEvent(links, isLinkLost)],
+      retry: { firstMs: retryMs, mostMs: retryMs },
+      problem: (reason) => ({ code: 'dns-proxy-failed', reason }),
+      pass: () => this.#reconcile(),
+    })
+    scope.onClose(() => this.#closeNamespace())
+    scope.addProblems('the DNS proxy', () => this.#problems())
+    this.resync()
   }
 
   /** Resolves when the proxy listens for every endpoint in the store, or has failed to. */
@@ -129,35 +117,34 @@ export class DnsProxy implements Lookups {
   }
 
   namesOf(endpoint: string, address: string): readonly string[] {
-    return this.#host.addresses.namesOf(endpoint, address)
+    return this.#dependencies.addresses.namesOf(endpoint, address)
   }
 
   resolvedBy(endpoint: string): readonly ResolvedName[] {
-    return this.#host.addresses.resolvedBy(endpoint)
+    return this.#dependencies.addresses.resolvedBy(endpoint)
   }
 
-  watch(listener: (query: JudgedQuery) => void): () => void {
-    this.#watchers.add(listener)
-    return () => this.#watchers.delete(listener)
+  /** Plans all endpoints again, as after a missed commit. */
+  resync(): void {
+    const { store, hostId, addresses } = this.#dependencies
+    for (const id of addresses.endpoints())
+      if (store.get('endpoint', id) === undefined) addresses.forget(id)
+      else addresses.distrust(id)
+    const local = referrers(store, 'endpoint', 'host', hostId).map(({ id }) => id)
+    for (const id of new Set([...this.#wanted.keys(), ...local])) this.#plan(id)
+    this.#reconciled = this.#loop.run()
   }
 
-  /** Stops the proxy. Its port and the resolved addresses remain for the next agent. */
-  close(): void {
-    this.#isClosed = true
-    clearTimeout(this.#retry)
-    for (const stop of this.#stops) stop()
-    this.#closeNamespace()
-    this.#host.addresses.close()
-  }
-
-  #follow({ changes }: ChangeBatch): void {
-    const { store, hostId, addresses } = this.#host
+  /** Applies a commit. The lookups of a deleted endpoint are forgotten. */
+  follow(changes: readonly Change[]): void {
+    const { store, hostId, addresses } = this.#dependencies
     const touched = new Set<string>()
+    let isChanged = false
     for (const { kind, id, value, before } of changes) {
       if (kind !== 'endpoint' && kind !== 'binding') continue
       if (value?.host !== hostId && before?.host !== hostId) continue
       if (id === dnsProxyPortId(hostId) && value === undefined && this.#wanted.size > 0)
-        this.#queue()
+        isChanged = true
       touched.add(id)
       if (kind !== 'endpoint') continue
       if (value === undefined) addresses.forget(id)
@@ -167,12 +154,33 @@ export class DnsProxy implements Lookups {
         for (const sibling of one === undefined ? [] : siblingsOf(store, one))
           touched.add(sibling.id)
     }
-    for (const id of touched) if (this.#plan(id)) this.#queue()
+    for (const id of touched) if (this.#plan(id)) isChanged = true
+    if (isChanged) this.#reconciled = this.#loop.run()
+  }
+
+  #problems(): readonly Problem[] {
+    const { addresses, names } = this.#dependencies
+    const problems: Problem[] = [...addresses.full].map((id) => ({
+      code: 'dns-address-limit',
+      container: names.get(id) ?? id,
+      limit: addressLimits.perEndpoint,
+    }))
+    if (this.#wanted.size === 0) return problems
+    const { servers, failure: reason } = this.#shared.upstream.config()
+    if (reason !== undefined)
+      problems.push({
+        code: 'file-read-failed',
+        what: "the host's DNS servers",
+        file: resolvConf,
+        reason,
+      })
+    else if (servers.length === 0) problems.push({ code: 'dns-upstream-missing', file: resolvConf })
+    return problems
   }
 
   /** Updates the plan of an endpoint, and returns whether it has changed. */
   #plan(id: string): boolean {
-    const { store, hostId } = this.#host
+    const { store, hostId } = this.#dependencies
     const endpoint = store.get('endpoint', id)
     const binding = store.get('binding', id)
     const network = endpoint && store.get('network', endpoint.network)
@@ -190,36 +198,16 @@ export class DnsProxy implements Lookups {
     return true
   }
 
-  #queue(): void {
-    if (this.#isQueued) return
-    this.#isQueued = true
-    this.#reconciled = this.#reconciled.then(async () => {
-      this.#isQueued = false
-      clearTimeout(this.#retry)
-      try {
-        if (!this.#isClosed) await this.#reconcile()
-        this.#failure = undefined
-      } catch (error) {
-        this.#fail(error)
-      }
-    })
-  }
-
-  #fail(error: unknown): void {
-    this.#failure = errorMessage(error)
-    clearTimeout(this.#retry)
-    this.#retry = setTimeout(() => this.#queue(), retryMs).unref()
-  }
-
-  async #reconcile(): Promise<void> {
-    const { store, hostId, links } = this.#host
+  async #reconcile(): Promise<number> {
+    const { store, hostId, links } = this.#dependencies
+    const nowMs = this.#scope.clock.now()
     const isWanted = this.#wanted.size > 0
-    this.#unusedMs = isWanted ? undefined : (this.#unusedMs ?? performance.now())
-    const leftMs = (this.#unusedMs ?? -lingerMs) + lingerMs - performance.now()
+    this.#unusedMs = isWanted ? undefined : (this.#unusedMs ?? nowMs)
+    const leftMs = (this.#unusedMs ?? -lingerMs) + lingerMs - nowMs
     if (this.#namespace !== undefined && leftMs > 0) {
-      this.#serve(this.#namespace)
-      this.#retry = setTimeout(() => this.#queue(), leftMs).unref()
-      return
+      const errors = this.#serve(this.#namespace)
+      if (errors.length > 0) throw errors[0]
+      return leftMs
     }
     const link = this.#namespace && links.find(linkName)
     if (!isWanted || link === undefined) this.#closeNamespace()
@@ -228,13 +216,14 @@ export class DnsProxy implements Lookups {
     const binding = { id: dnsProxyPortId(hostId), host: hostId, interface: linkName }
     await reconcileServicePort(store, binding, isWanted)
     if (errors.length > 0) throw errors[0]
+    return idle
   }
 
   #openNamespace(): ServiceNamespace {
     const link = { name: linkName, mac: formatMac(dnsProxyMac), cidr: ownCidrs.ipv4 }
-    const namespace = new ServiceNamespace(this.#host.links, link)
+    const namespace = new ServiceNamespace(this.#dependencies.links, link)
     this.#namespace = namespace
-    this.#host.onNewLink()
+    this.#dependencies.onNewLink()
     return namespace
   }
 
@@ -248,13 +237,17 @@ export class DnsProxy implements Lookups {
 
   /** Opens and closes the sockets of endpoints. Returns the errors, so that one endpoint does not stop the others. */
   #serve(namespace: ServiceNamespace): readonly unknown[] {
+    const errors: unknown[] = []
     for (const [id, { plan, listener }] of this.#clients) {
       if (this.#wanted.get(id) === plan) continue
       this.#clients.delete(id)
-      listener.close()
-      for (const alias of plan.aliases) namespace.links.removeAddress(innerName, hostCidr(alias))
+      try {
+        listener.close()
+        for (const alias of plan.aliases) namespace.links.removeAddress(innerName, hostCidr(alias))
+      } catch (error) {
+        errors.push(error)
+      }
     }
-    const errors: unknown[] = []
     for (const [id, plan] of this.#wanted)
       try {
         if (!this.#clients.has(id))
@@ -270,14 +263,20 @@ export class DnsProxy implements Lookups {
       if (alias.includes(':')) namespace.links.addAddress(innerName, ownCidrs.ipv6)
       namespace.links.addAddress(innerName, hostCidr(alias))
     }
-    const resolver = new Resolver(this.#world, id, policy, mtu)
+    const resolver = new Resolver(this.#shared, id, policy, mtu)
+    const warn = (reason: string) =>
+      this.#scope.warn(
+        `the DNS proxy cannot serve container ${displayName(id, this.#dependencies.names)}: ${reason}`,
+      )
     return new Listener({
+      warn,
       addresses: aliases,
       bind: (protocol, address) => namespace.bind(protocol, address, dnsPort),
       respond: (message, transport) => resolver.respond(message, transport),
       failed: (error) => {
         this.#clients.delete(id)
-        this.#fail(error)
+        warn(errorMessage(error))
+        this.#loop.within(0)
       },
     })
   }

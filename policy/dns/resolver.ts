@@ -1,17 +1,18 @@
 /** The decisions about one container's queries, from the received message to the response. */
-import { withTimeout } from '../../text/error.ts'
+import { LRUCache } from 'lru-cache'
+import { orAfter } from '../../runtime/wait.ts'
 import type { PolicyEntry } from '../../topology/policy/entry.ts'
 import { dnsGroupId } from '../../topology/policy/ids.ts'
 import { entriesOf, type Policy } from '../../topology/policy/list.ts'
 import { mayOpen, patternsFor, resolvesAnyName } from '../../topology/policy/names.ts'
-import type { Addresses } from './addresses.ts'
+import type { ResolvedAddresses } from './addresses.ts'
 import type { JudgedQuery } from './lookups.ts'
 import {
   type Answer,
   buildEmptyResponse,
   buildResponse,
+  type DnsQuery,
   limits as messageLimits,
-  type Query,
   rcodes,
   readQuery,
   types,
@@ -39,29 +40,38 @@ const listedTypes: ReadonlySet<number> = new Set([
 ])
 
 /** What the resolvers of all containers share. */
-export interface ResolverWorld {
+export interface ResolverDependencies {
   readonly upstream: Pick<Upstream, 'ask' | 'config'>
-  readonly addresses: Pick<Addresses, 'add'>
+  readonly addresses: Pick<ResolvedAddresses, 'add'>
   isHostAddress(address: string): boolean
   report(query: JudgedQuery): void
 }
 
 /** The resolver of one endpoint. */
 export class Resolver {
-  readonly #world: ResolverWorld
+  readonly #dependencies: ResolverDependencies
   readonly #endpoint: string
   readonly #egress: readonly PolicyEntry[]
   readonly #groups: ReadonlyMap<string, string>
   /** The verdict for a name that no DNS entry matches. */
   readonly #otherwise: JudgedQuery['verdict']
   readonly #udpSize: number
-  /** The targets of allowed names, with the DNS entries that they inherit and the end of each. Oldest first. */
-  readonly #aliases = new Map<string, Map<string, number>>()
+  /** The targets of allowed names, with the DNS entries that they inherit and the end of each. */
+  readonly #aliases = new LRUCache<string, Map<string, number>>({
+    // Unlike `max`, this allocates nothing in advance, and each container has a resolver.
+    maxSize: limits.aliases,
+    sizeCalculation: () => 1,
+  })
   #inFlight = 0
 
   /** `mtu` is that of the endpoint's network. */
-  constructor(world: ResolverWorld, endpoint: string, policy: Policy | undefined, mtu: number) {
-    this.#world = world
+  constructor(
+    dependencies: ResolverDependencies,
+    endpoint: string,
+    policy: Policy | undefined,
+    mtu: number,
+  ) {
+    this.#dependencies = dependencies
     this.#endpoint = endpoint
     this.#egress = entriesOf(policy, 'egress')
     const patterns = this.#egress.flatMap(({ peer }) => (peer.kind === 'dns' ? peer.name : []))
@@ -80,7 +90,7 @@ export class Resolver {
     const patterns = this.#patternsOf(name)
     const verdict = patterns.length > 0 ? 'allowed' : this.#otherwise
     const isIncidental = patterns.length === 0 && this.#isIncidental(name, type)
-    this.#world.report({
+    this.#dependencies.report({
       endpoint: this.#endpoint,
       name,
       verdict,
@@ -94,7 +104,7 @@ export class Resolver {
     if (this.#inFlight >= limits.inFlight) return buildEmptyResponse(query, rcodes.servFail)
     this.#inFlight++
     try {
-      const answer = await this.#world.upstream.ask(name, type)
+      const answer = await this.#dependencies.upstream.ask(name, type)
       if (answer === undefined || !(await this.#open(name, patterns, answer)))
         return buildEmptyResponse(query, rcodes.servFail)
       return buildResponse(query, answer, this.#sizeFor(query, transport))
@@ -103,7 +113,7 @@ export class Resolver {
     }
   }
 
-  #sizeFor({ ednsSize = 0 }: Query, transport: 'udp' | 'tcp'): number {
+  #sizeFor({ ednsSize = 0 }: DnsQuery, transport: 'udp' | 'tcp'): number {
     if (transport === 'tcp') return messageLimits.tcpSize
     return Math.min(Math.max(ednsSize, messageLimits.plainSize), this.#udpSize)
   }
@@ -111,7 +121,7 @@ export class Resolver {
   /** Returns the names of the DNS entries that allow a name, directly or through a CNAME record. */
   #patternsOf(name: string): readonly string[] {
     const own = patternsFor(this.#egress, name)
-    const inherited = [...(this.#aliases.get(name) ?? [])]
+    const inherited = [...(this.#aliases.peek(name) ?? [])]
     if (inherited.length === 0) return own
     const nowMs = performance.now()
     const live = inherited.flatMap(([pattern, endMs]) => (endMs > nowMs ? pattern : []))
@@ -121,7 +131,7 @@ export class Resolver {
   #isIncidental(name: string, type: number): boolean {
     if (type === types.ptr && /\.(in-addr|ip6)\.arpa$/.test(name)) return true
     // A short name with a search domain may be a real host. A name that has a dot by itself hardly ever is.
-    return this.#world.upstream
+    return this.#dependencies.upstream
       .config()
       .search.some(
         (one) => name.endsWith(`.${one}`) && name.slice(0, -one.length - 1).includes('.'),
@@ -130,7 +140,7 @@ export class Resolver {
 
   /** Returns whether the container may receive the answer. */
   #open(name: string, patterns: readonly string[], answer: Answer): boolean | Promise<boolean> {
-    const { addresses, isHostAddress } = this.#world
+    const { addresses, isHostAddress } = this.#dependencies
     if (patterns.length > 0) this.#rememberAliases(patterns, answer)
     if (answer.addresses.length === 0) return true
     const grants = answer.addresses.map(({ text: address, ttlS }) => {
@@ -139,9 +149,9 @@ export class Resolver {
     })
     const opened = addresses.add(this.#endpoint, name, grants)
     if (opened === true) return true
-    const confirmed = withTimeout(limits.confirmMs, opened, () => new Error('timed out'))
+    const confirmed = orAfter(limits.confirmMs, opened, false)
     // Observe mode denies nothing.
-    return confirmed.catch(() => false).then((isOpen) => isOpen || this.#otherwise === 'observed')
+    return confirmed.then((isOpen) => isOpen || this.#otherwise === 'observed')
   }
 
   #rememberAliases(patterns: readonly string[], { aliases }: Answer): void {
@@ -149,12 +159,7 @@ export class Resolver {
       const ends = this.#aliases.get(text) ?? new Map<string, number>()
       const endMs = performance.now() + Math.max(ttlS * 1000, limits.aliasMs)
       for (const one of patterns) ends.set(one, Math.max(endMs, ends.get(one) ?? 0))
-      this.#aliases.delete(text)
       this.#aliases.set(text, ends)
-    }
-    for (const oldest of this.#aliases.keys()) {
-      if (this.#aliases.size <= limits.aliases) break
-      this.#aliases.delete(oldest)
     }
   }
 }

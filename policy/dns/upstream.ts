@@ -3,6 +3,7 @@ import { randomInt } from 'node:crypto'
 import { createSocket } from 'node:dgram'
 import { readFileSync } from 'node:fs'
 import { connect, isIP } from 'node:net'
+import { errorMessage, hasCode } from '../../text/error.ts'
 import { dnsPort } from '../../topology/policy/dns-proxy.ts'
 import { dnsProxyAddress, dnsProxyAddress6 } from '../../topology/policy/list.ts'
 import { type Answer, buildQuery, framed, isFinal, rcodes, readAnswer } from './message.ts'
@@ -26,14 +27,16 @@ export interface Server {
 }
 
 /** The parts of resolv.conf(5) that the proxy uses. */
-export interface ResolverConfig {
+export interface ResolverSettings {
   readonly servers: readonly Server[]
   /** The search domains in lower case. Containers inherit them. */
   readonly search: readonly string[]
+  /** The reason why the file cannot be read. The other fields are then those of the last reading. */
+  readonly failure?: string
 }
 
 /** Parses the text of a resolv.conf file. */
-export function parseResolvConf(text: string): ResolverConfig {
+export function parseResolvConf(text: string): ResolverSettings {
   const lines = text.split('\n').map((line) =>
     line
       .replace(/[#;].*/, '')
@@ -54,15 +57,17 @@ export function parseResolvConf(text: string): ResolverConfig {
 }
 
 /** Returns a reader of a resolv.conf file that follows its changes. A missing file names no server. */
-export function followResolvConf(path: string): () => ResolverConfig {
+export function followResolvConf(path: string): () => ResolverSettings {
   let config = parseResolvConf('')
   let nextMs = Number.NEGATIVE_INFINITY
   return () => {
     if (performance.now() < nextMs) return config
     try {
       config = parseResolvConf(readFileSync(path, 'latin1'))
-    } catch {
-      config = parseResolvConf('')
+    } catch (error) {
+      config = hasCode(error, 'ENOENT')
+        ? parseResolvConf('')
+        : { ...config, failure: errorMessage(error) }
     }
     // An empty file may be in the middle of a rewrite.
     nextMs = performance.now() + (config.servers.length === 0 ? 0 : limits.configMs)
@@ -72,11 +77,11 @@ export function followResolvConf(path: string): () => ResolverConfig {
 
 /** The host's resolvers. */
 export class Upstream {
-  readonly config: () => ResolverConfig
+  readonly config: () => ResolverSettings
   /** The server that is asked first, so that a dead one does not delay every query, and the end of that period. */
   #preferred: { readonly server: Server; readonly endMs: number } | undefined
 
-  constructor(config: () => ResolverConfig) {
+  constructor(config: () => ResolverSettings) {
     this.config = config
   }
 

@@ -66,7 +66,7 @@ function isListable(text: string, direction: Direction): boolean {
 /** The observation of the networks that have had one name. Times are Unix times in milliseconds. */
 export class Observation {
   readonly network: string
-  readonly firstMs: number
+  firstMs: number
   lastMs: number
   /** The time for which at least one container has been observed. */
   observedMs = 0
@@ -112,6 +112,22 @@ export class Observation {
     }
     read.isChanged = false
     return read
+  }
+
+  /** Adds an earlier observation of the same network, whose file could not be read at first. */
+  merge(earlier: Observation): void {
+    this.firstMs = Math.min(this.firstMs, earlier.firstMs)
+    this.observedMs += earlier.observedMs
+    this.isChanged = true
+    for (const loss of earlier.losses) this.lose(loss)
+    for (const [name, record] of earlier.services) {
+      const service = this.service(name)
+      if (service === undefined) continue
+      for (const direction of directions)
+        for (const text of record[direction]) this.#insert(service, direction, text)
+      for (const lookup of record.lookups) this.addLookup(service, lookup)
+      for (const mark of record.marks) this.mark(service, mark)
+    }
   }
 
   toJSON(): object {

@@ -1,8 +1,11 @@
 /** The observations of a host by network name, each with a file that outlives the network and the agent. */
 import { createHash } from 'node:crypto'
-import { mkdirSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
-import { join } from 'node:path'
-import { errorMessage } from '../../text/error.ts'
+import { mkdirSync, readdirSync, rmSync } from 'node:fs'
+import { basename, join } from 'node:path'
+import type { Scope } from '../../runtime/scope.ts'
+import { errorMessage, hasCode } from '../../text/error.ts'
+import { readIfExists, writeAtomic } from '../../text/file.ts'
+import { StateFile } from '../state-file.ts'
 import { Observation } from './observation.ts'
 
 /** The number of observations. The one that has ended first makes room for a new one. */
@@ -12,17 +15,28 @@ export const observationsMax = 64
 export class Observations {
   readonly #folder: string
   readonly #all = new Map<string, Observation>()
-  #problem = ''
+  readonly #scope: Scope
+  readonly #file: StateFile
+  /** The names of the files that have not been read yet, or undefined until the directory has been listed. */
+  #unread: Set<string> | undefined
 
   /** Loads the files of the previous agent. Malformed files are skipped. */
-  constructor(folder: string) {
+  constructor(scope: Scope, folder: string) {
+    this.#scope = scope
     this.#folder = folder
-    for (const file of attempt(() => readdirSync(folder)) ?? []) {
-      const path = join(folder, file)
-      const read = Observation.from(attempt(() => JSON.parse(readFileSync(path, 'utf8'))))
-      if (read !== undefined && path === this.#pathOf(read.network))
-        this.#all.set(read.network, read)
-    }
+    this.#file = new StateFile(scope, {
+      name: 'policy-observation-files',
+      what: 'the observations',
+      file: folder,
+      savesPartly: true,
+      load: () => this.#load(),
+      save: () => this.#write(),
+    })
+  }
+
+  /** Returns whether a network may have a file that could not be read. */
+  isUnread(network: string): boolean {
+    return this.#unread?.has(basename(this.#pathOf(network))) ?? true
   }
 
   get(network: string): Observation | undefined {
@@ -41,7 +55,13 @@ export class Observations {
         .filter(({ isRunning }) => !isRunning)
         .sort((a, b) => a.lastMs - b.lastMs)
       if (oldest === undefined) return undefined
-      attempt(() => this.delete(oldest.network))
+      try {
+        this.delete(oldest.network)
+      } catch (error) {
+        this.#scope.warn(
+          `cannot remove the observation of ${oldest.network}: ${errorMessage(error)}`,
+        )
+      }
     }
     this.#all.set(network, new Observation(network, nowMs))
     return this.#all.get(network)
@@ -51,26 +71,36 @@ export class Observations {
   delete(network: string): void {
     this.#all.delete(network)
     rmSync(this.#pathOf(network), { force: true })
+    this.#unread?.delete(basename(this.#pathOf(network)))
   }
 
-  /** Writes the changed observations. One that cannot be written is tried again in the next call. */
+  /** Writes the changed observations. A failure is a problem, and is retried. */
   save(): void {
-    for (const observation of this.list().filter(({ isChanged }) => isChanged)) {
-      const path = this.#pathOf(observation.network)
-      try {
-        mkdirSync(this.#folder, { recursive: true, mode: 0o700 })
-        writeFileSync(`${path}.new`, JSON.stringify(observation), { mode: 0o600 })
-        renameSync(`${path}.new`, path)
-        observation.isChanged = false
-        this.#problem = ''
-      } catch (error) {
-        const problem = errorMessage(error)
-        if (problem !== this.#problem)
-          console.error(`midonet: cannot save the observation of a network: ${problem}`)
-        this.#problem = problem
-        return
-      }
-    }
+    this.#file.saveNow()
+  }
+
+  #load(): void {
+    this.#unread ??= new Set(listFiles(this.#folder))
+    const unread = this.#unread
+    forAll([...unread], (name) => {
+      const path = join(this.#folder, name)
+      const read = parseObservation(readIfExists(path) ?? '')
+      unread.delete(name)
+      if (read === undefined || path !== this.#pathOf(read.network))
+        return this.#scope.warn(`skipped the malformed observation ${path}`)
+      const newer = this.#all.get(read.network)
+      if (newer === undefined) this.#all.set(read.network, read)
+      else newer.merge(read)
+    })
+  }
+
+  #write(): void {
+    const changed = this.list().filter((one) => one.isChanged && !this.isUnread(one.network))
+    forAll(changed, (observation) => {
+      mkdirSync(this.#folder, { recursive: true, mode: 0o700 })
+      writeAtomic(this.#pathOf(observation.network), JSON.stringify(observation), { mode: 0o600 })
+      observation.isChanged = false
+    })
   }
 
   /** A network's name can be longer than a file name. */
@@ -79,10 +109,33 @@ export class Observations {
   }
 }
 
-function attempt<T>(work: () => T): T | undefined {
+/** Lists the files without the drafts of interrupted writes. */
+function listFiles(folder: string): readonly string[] {
   try {
-    return work()
-  } catch {
-    return undefined
+    return readdirSync(folder).filter((name) => !name.endsWith('.new'))
+  } catch (error) {
+    if (hasCode(error, 'ENOENT')) return []
+    throw error
   }
+}
+
+function parseObservation(text: string): Observation | undefined {
+  try {
+    return Observation.from(JSON.parse(text))
+  } catch (error) {
+    if (error instanceof SyntaxError) return undefined
+    throw error
+  }
+}
+
+/** Applies `work` to all items, also after a failure, and then throws the first failure. */
+function forAll<Item>(items: readonly Item[], work: (item: Item) => void): void {
+  const errors: unknown[] = []
+  for (const item of items)
+    try {
+      work(item)
+    } catch (error) {
+      errors.push(error)
+    }
+  if (errors.length > 0) throw errors[0]
 }

@@ -5,13 +5,19 @@
  *   DNS queries ──────────────────────┼─ observation.ts ─ observations.ts (files) ─ suggest.ts
  *   endpoints and their names ────────┘
  */
-import createDebug from 'debug'
+import { LRUCache } from 'lru-cache'
 import { type Connection, limits as trafficLimits } from '../../forwarder/observe/traffic.ts'
-import { withTimeout } from '../../text/error.ts'
+import { idle, type Loop } from '../../runtime/loop.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import type { Source } from '../../runtime/trigger.ts'
+import { orAfter } from '../../runtime/wait.ts'
+import { errorMessage } from '../../text/error.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { dnsProxyAddress, dnsProxyAddress6 } from '../../topology/policy/list.ts'
+import { referrers } from '../../topology/referrers.ts'
 import type { Change, Store } from '../../topology/store/store.ts'
 import type { JudgedQuery, Lookups } from '../dns/lookups.ts'
+import { isWorkerDown } from '../traffic-reader.ts'
 import { isListableName, type Observation, type ServiceRecord } from './observation.ts'
 import { Observations } from './observations.ts'
 import { serviceOf } from './service-name.ts'
@@ -20,11 +26,9 @@ import {
   isInternet,
   observedEndpoint,
   type Sighting,
-  type SightingWorld,
+  type SightingDependencies,
   sightingsOf,
 } from './sighting.ts'
-
-const log = createDebug('midonet:flows')
 
 /** The limits of recording. */
 export const limits = {
@@ -42,11 +46,12 @@ export const limits = {
 } as const
 
 /** The dependencies of the observer. */
-export interface ObserverSettings extends SightingWorld {
+export interface ObserverDependencies extends SightingDependencies {
   readonly folder: string
-  readonly store: Pick<Store, 'list' | 'watch'>
-  readonly lookups: Pick<Lookups, 'watch'>
-  /** Passes the forwarder's pending reports to `addConnections`. Returns its `completeMs`. */
+  readonly store: Store
+  readonly lookups: Pick<Lookups, 'queries'>
+  readonly connections: Source<readonly Connection[]>
+  /** Emits the forwarder's pending reports on `connections`. Returns its `completeMs`. */
   readonly readTraffic: () => Promise<number>
   /** Returns the Unix time in milliseconds. */
   readonly now?: () => number
@@ -62,52 +67,65 @@ interface Event {
 /** The observer of one host. */
 export class Observer {
   readonly observations: Observations
-  readonly #settings: ObserverSettings
+  readonly #dependencies: ObserverDependencies
   readonly #now: () => number
   /** The observed endpoints in the store. */
   readonly #present = new Set<string>()
   /** The sightings by connection id. Later reports have no route, but may have new DNS names or follow a reset. */
-  readonly #connections = new Map<number, readonly Sighting[]>()
+  readonly #connections = new LRUCache<number, readonly Sighting[]>({ max: trafficLimits.known })
   readonly #waiting = new Map<string, { readonly event: Event; readonly endMs: number }>()
   /** The start of each observation's latest period with containers. */
   readonly #startsMs = new WeakMap<Observation, number>()
-  readonly #stops: readonly (() => void)[]
+  readonly #checkLoop: Loop
+  readonly #saveLoop: Loop
   #hasNews = false
-  #timer: NodeJS.Timeout | undefined
 
-  constructor(settings: ObserverSettings) {
-    const { store, lookups } = settings
-    this.#settings = settings
-    this.#now = settings.now ?? Date.now
-    this.observations = new Observations(settings.folder)
-    const checking = setInterval(() => void this.#checkIfActive(), limits.checkMs).unref()
-    this.#stops = [
-      () => clearInterval(checking),
-      store.watch(({ changes }) => this.#follow(changes)),
-      lookups.watch((query) => this.#addLookup(query)),
-    ]
-    for (const { id } of store.list('endpoint'))
-      if (observedEndpoint(settings, id) !== undefined) this.#present.add(id)
-    this.#addPresent()
-  }
-
-  addConnections(connections: readonly Connection[]): void {
-    for (const { id, route } of connections) {
-      const sightings = route ? sightingsOf(this.#settings, route) : this.#connections.get(id)
-      this.#connections.delete(id)
-      if (sightings === undefined || sightings.length === 0) continue
-      this.#connections.set(id, sightings)
-      for (const sighting of sightings) this.#add({ endpoint: sighting.endpoint, sighting })
-    }
-    for (const oldest of this.#connections.keys()) {
-      if (this.#connections.size <= trafficLimits.known) break
-      this.#connections.delete(oldest)
-    }
+  constructor(scope: Scope, dependencies: ObserverDependencies) {
+    const { store, lookups, connections } = dependencies
+    this.#dependencies = dependencies
+    this.#now = dependencies.now ?? Date.now
+    this.observations = new Observations(scope, dependencies.folder)
+    this.#checkLoop = scope.loop({
+      name: 'policy-observe-check',
+      firstMs: idle,
+      pass: () => this.#check(),
+    })
+    this.#saveLoop = scope.loop({
+      name: 'policy-observe-save',
+      firstMs: idle,
+      pass: () => this.#save(),
+    })
+    scope.watch({
+      name: 'policy-observe-endpoints',
+      source: store,
+      handle: ({ changes }) => this.#follow(changes),
+      resync: () => this.#findPresent(),
+    })
+    scope.watch({
+      name: 'policy-observe-lookups',
+      source: lookups.queries,
+      handle: (query) => this.#addLookup(query),
+      resync: () => this.#noteLoss(),
+    })
+    scope.watch({
+      name: 'policy-observe-connections',
+      source: connections,
+      handle: (reported) => this.#addConnections(reported),
+      resync: () => this.#noteLoss(),
+    })
+    // The last read precedes the end of the worker, whose drain step is registered later.
+    scope.onDrain(() =>
+      orAfter(limits.finishMs, this.#check(), idle, scope.clock).catch((error) =>
+        scope.warn(`cannot read the last observed connections: ${errorMessage(error)}`),
+      ),
+    )
+    scope.onClose(() => this.#close())
+    this.#findPresent()
   }
 
   /** Brings the observations up to date with the datapath. Rejects if the forwarding worker is not running. */
   async update(): Promise<void> {
-    const completeMs = await this.#settings.readTraffic()
+    const completeMs = await this.#dependencies.readTraffic()
     this.#retry()
     this.#countTime()
     const skippedMs = this.#now() - completeMs
@@ -135,32 +153,62 @@ export class Observer {
     this.#addPresent()
   }
 
-  /** Reads the forwarder's last reports. Call it before the worker stops. Never rejects. */
-  finish(): Promise<void> {
-    return withTimeout(limits.finishMs, this.#checkIfActive(), () => new RangeError()).catch(
-      () => {},
-    )
-  }
-
-  close(): void {
-    for (const stop of this.#stops) stop()
+  #close(): void {
     for (const { event } of this.#waiting.values()) this.#record(event, true)
     this.#waiting.clear()
     this.#present.clear()
     this.#countTime()
-    clearTimeout(this.#timer)
     this.observations.save()
   }
 
-  async #checkIfActive(): Promise<void> {
-    if (this.#hasNews) await this.update().catch((error) => log('cannot read traffic: %s', error))
+  async #check(): Promise<number> {
+    try {
+      if (this.#hasNews) await this.update()
+    } catch (error) {
+      if (!isWorkerDown(error)) throw error
+    }
+    return this.#hasNews ? limits.checkMs : idle
+  }
+
+  #save(): number {
+    this.#retry()
+    this.observations.save()
+    return this.#waiting.size > 0 ? limits.writeMs : idle
+  }
+
+  #findPresent(): void {
+    const { store, hostId } = this.#dependencies
+    this.#present.clear()
+    for (const { id } of referrers(store, 'endpoint', 'host', hostId))
+      if (observedEndpoint(this.#dependencies, id) !== undefined) this.#present.add(id)
+    this.#countTime()
+    this.#addPresent()
+  }
+
+  /** A report that was not handled cannot be read again, so the running observations are incomplete. */
+  #noteLoss(): void {
+    for (const one of this.observations.list()) if (one.isRunning) one.lose('overload')
+    this.observations.save()
+  }
+
+  #addConnections(connections: readonly Connection[]): void {
+    for (const { id, route } of connections) {
+      const sightings = route ? sightingsOf(this.#dependencies, route) : this.#connections.get(id)
+      if (sightings === undefined || sightings.length === 0) {
+        this.#connections.delete(id)
+        continue
+      }
+      this.#connections.set(id, sightings)
+      for (const sighting of sightings) this.#add({ endpoint: sighting.endpoint, sighting })
+    }
   }
 
   #follow(changes: readonly Change[]): void {
     let isChanged = false
     for (const { kind, id, value } of changes) {
       if (kind !== 'endpoint') continue
-      const isObserved = value !== undefined && observedEndpoint(this.#settings, id) !== undefined
+      const isObserved =
+        value !== undefined && observedEndpoint(this.#dependencies, id) !== undefined
       if (!isObserved) isChanged = this.#present.delete(id) || isChanged
       // Docker deletes an endpoint that could not join, and never names it.
       else if (value.sandbox !== undefined || value.cni !== undefined) {
@@ -171,7 +219,7 @@ export class Observer {
     if (changes.some(({ kind }) => kind === 'dockerName')) this.#retry()
     if (!isChanged) return
     this.#countTime()
-    this.#saveSoon()
+    this.#saveLoop.within(limits.writeMs)
   }
 
   #addPresent(): void {
@@ -184,7 +232,8 @@ export class Observer {
 
   #add(event: Event): void {
     this.#hasNews = true
-    this.#saveSoon()
+    this.#checkLoop.within(limits.checkMs)
+    this.#saveLoop.within(limits.writeMs)
     if (this.#record(event, this.#waiting.size >= limits.waiting)) return
     const key = JSON.stringify(event)
     if (!this.#waiting.has(key))
@@ -197,55 +246,49 @@ export class Observer {
       if (this.#record(event, endMs <= nowMs)) this.#waiting.delete(key)
   }
 
-  #saveSoon(): void {
-    this.#timer ??= setTimeout(() => {
-      this.#timer = undefined
-      this.#retry()
-      this.observations.save()
-      if (this.#waiting.size > 0) this.#saveSoon()
-    }, limits.writeMs).unref()
-  }
-
   /** Returns false if the event must wait for names. With `isLast`, it is recorded as far as possible. */
   #record({ endpoint: id, sighting, lookup }: Event, isLast: boolean): boolean {
-    const world = this.#settings
-    const endpoint = world.recent.endpoint(id)
+    const dependencies = this.#dependencies
+    const endpoint = dependencies.recent.endpoint(id)
     if (endpoint === undefined) return true
     if (!isLast && [id, sighting?.other].some((one) => this.#awaitsNames(one))) return false
     const observation = this.#observationOf(endpoint)
     const service = observation && this.#serviceOf(observation, endpoint)
     if (observation === undefined) return true
     if (service === undefined) {
-      const isUnnamed = world.recent.names(id).length === 0
+      const isUnnamed = dependencies.recent.names(id).length === 0
       if (isUnnamed && (sighting ?? lookup) !== undefined) observation.lose('unnamed')
       return true
     }
     if (lookup !== undefined) observation.addLookup(service, lookup)
     if (sighting === undefined) return true
-    for (const entry of entriesFor(world, sighting))
-      observation.add(service, sighting.direction, entry, (address) => isInternet(world, address))
-    const names = sighting.direction === 'egress' ? world.recent.dnsNames(id, sighting.address) : []
+    for (const entry of entriesFor(dependencies, sighting))
+      observation.add(service, sighting.direction, entry, (address) =>
+        isInternet(dependencies, address),
+      )
+    const names =
+      sighting.direction === 'egress' ? dependencies.recent.dnsNames(id, sighting.address) : []
     if (!names.every(isListableName)) observation.mark(service, 'unlisted-name')
     return true
   }
 
   /** A CNI runtime passes its names at once. A Docker container has its short id as soon as its aliases are known. */
   #awaitsNames(id: string | undefined): boolean {
-    const { recent } = this.#settings
+    const { recent } = this.#dependencies
     const endpoint = recent.endpoint(id ?? '')
     if (endpoint === undefined || endpoint.cni !== undefined) return false
     return recent.names(endpoint.id).length < 2 || this.#networkName(endpoint.id) === undefined
   }
 
   #networkName(endpoint: string): string | undefined {
-    const { recent } = this.#settings
+    const { recent } = this.#dependencies
     return recent.names(recent.endpoint(endpoint)?.network ?? '')[0]
   }
 
   #observationOf(endpoint: Endpoint): Observation | undefined {
     const name = this.#networkName(endpoint.id)
     const nowMs = this.#now()
-    const network = this.#settings.recent.network(endpoint.network)
+    const network = this.#dependencies.recent.network(endpoint.network)
     const observation = name === undefined ? undefined : this.observations.open(name, nowMs)
     if (observation === undefined || network === undefined || observation.isRunning)
       return observation
@@ -257,7 +300,7 @@ export class Observer {
   }
 
   #serviceOf(observation: Observation, { id, cni }: Endpoint): ServiceRecord | undefined {
-    const stored = this.#settings.recent.names(id)
+    const stored = this.#dependencies.recent.names(id)
     const names = stored.length === 0 && cni !== undefined ? [cni.container] : stored
     if (names.length === 0) return undefined
     const { name, networkKey, lacksAlias } = serviceOf(names, observation.network)

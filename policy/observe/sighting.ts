@@ -3,7 +3,6 @@
  * ingress list sees it as it is received, after any NAT.
  */
 
-import { addressesOfEndpoint } from '../../diagnostics/trace/endpoint.ts'
 import { networksAround } from '../../driver/model/policy/peers.ts'
 import { namedVipsOn } from '../../driver/model/swarm/service-ids.ts'
 import type { Tuple } from '../../forwarder/observe/one-way.ts'
@@ -11,6 +10,7 @@ import type { ConnectionRoute } from '../../forwarder/observe/traffic.ts'
 import { protoIcmp, protoIcmpv6, protoSctp, protoTcp, protoUdp } from '../../packet/extract.ts'
 import { indexed } from '../../text/cache.ts'
 import { addressOf, hostCidr, isWithin, subnetOf } from '../../topology/cidr.ts'
+import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
 import { dnsPort } from '../../topology/policy/dns-proxy.ts'
 import type { Direction, Peer, PolicyEntry } from '../../topology/policy/entry.ts'
@@ -18,14 +18,14 @@ import { dnsProxyAddress, dnsProxyAddress6 } from '../../topology/policy/list.ts
 import { mayOpen } from '../../topology/policy/names.ts'
 import { isPublic } from '../../topology/policy/ranges.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import type { Recent } from '../recent.ts'
+import type { RecentContainers } from '../recent.ts'
 import { isExact } from './observation.ts'
 import { serviceOf } from './service-name.ts'
 
 /** The sources of the conversion. */
-export interface SightingWorld {
+export interface SightingDependencies {
   readonly hostId: string
-  readonly recent: Recent
+  readonly recent: RecentContainers
   /** Returns the addresses of the host's interfaces in CIDR notation. */
   readonly hostAddresses: () => readonly string[]
 }
@@ -48,11 +48,11 @@ const protocols: ReadonlyMap<number, PolicyEntry['protocol']> = new Map([
   [protoIcmpv6, 'icmp'],
 ] as const)
 
-const endpointsAt = indexed(addressesOfEndpoint)
+const endpointsAt = indexed((endpoint: Endpoint) => addressesOfEndpoint(endpoint))
 
 /** Returns an endpoint if it is on this host and in observe mode. */
 export function observedEndpoint(
-  { recent, hostId }: SightingWorld,
+  { recent, hostId }: SightingDependencies,
   id: string,
 ): Endpoint | undefined {
   const endpoint = recent.endpoint(id)
@@ -61,12 +61,13 @@ export function observedEndpoint(
 
 /** Returns the sightings of a connection at its client and at its server. */
 export function sightingsOf(
-  world: SightingWorld,
+  world: SightingDependencies,
   { from, sent, trip }: ConnectionRoute,
 ): readonly Sighting[] {
   const { recent } = world
   const { receiver = '', received } = trip
-  const [client, server] = [from, receiver].map((id) => observedEndpoint(world, id))
+  const client = observedEndpoint(world, from)
+  const server = observedEndpoint(world, receiver)
   const isLookup =
     sent.dstPort === dnsPort && [dnsProxyAddress, dnsProxyAddress6].includes(sent.dst)
   const sightings: Sighting[] = []
@@ -96,12 +97,12 @@ export function sightingsOf(
   return sightings
 }
 
-function networkOf(recent: Recent, endpoint: string): Network | undefined {
+function networkOf(recent: RecentContainers, endpoint: string): Network | undefined {
   return recent.network(recent.endpoint(endpoint)?.network ?? '')
 }
 
 /** Finds the endpoint with an address on the bridge or router of `own`. `hint` is the port that the packet passed. */
-function findNeighbor(recent: Recent, own: Endpoint, address: string, hint: string) {
+function findNeighbor(recent: RecentContainers, own: Endpoint, address: string, hint: string) {
   const { bridge, router } = recent.network(own.network) ?? {}
   const fits = (one: Endpoint | undefined) => {
     const network = one && addressesOfEndpoint(one).includes(address) && recent.network(one.network)
@@ -115,7 +116,10 @@ function findNeighbor(recent: Recent, own: Endpoint, address: string, hint: stri
 }
 
 /** Returns the narrowest entries that allow a sighting and that survive a change of addresses. */
-export function entriesFor(world: SightingWorld, sighting: Sighting): readonly PolicyEntry[] {
+export function entriesFor(
+  world: SightingDependencies,
+  sighting: Sighting,
+): readonly PolicyEntry[] {
   const { endpoint, direction, protocol, ports, address } = sighting
   const exact = (peers: readonly Peer[]) =>
     peers.map((peer) => ({ peer, protocol, ports })).filter((one) => isExact(one, direction))
@@ -137,7 +141,7 @@ export function entriesFor(world: SightingWorld, sighting: Sighting): readonly P
 
 /** Returns the ways to name the container or the Swarm service at the other end, the shortest first. */
 function containerPeers(
-  recent: Recent,
+  recent: RecentContainers,
   own: Network,
   { other, address }: Sighting,
 ): readonly Peer[] {
@@ -160,7 +164,10 @@ function containerPeers(
 }
 
 /** Returns whether the peer `internet` includes an address. See driver/model/policy/host-peers.ts. */
-export function isInternet({ recent, hostAddresses }: SightingWorld, address: string): boolean {
+export function isInternet(
+  { recent, hostAddresses }: SightingDependencies,
+  address: string,
+): boolean {
   if (!isPublic(hostCidr(address))) return false
   const local = [...hostAddresses().map(subnetOf), ...virtualSubnets(recent.reader)]
   return !local.some((subnet) => isWithin(address, subnet))

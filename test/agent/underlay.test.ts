@@ -1,13 +1,15 @@
 /** Tests of the underlay address, the default tunnel zone and the host list. */
 
-import test from 'ava'
-import { followHost } from '../../agent/host/host.ts'
+import test, { type ExecutionContext } from 'ava'
+import { followHost, type HostRecordDependencies } from '../../agent/host/host.ts'
 import { isUnderlay, joinDefaultZone, underlayAddress } from '../../agent/host/underlay.ts'
 import { formatHosts } from '../../cli/midonet/host-list.ts'
-import type { HostEvent } from '../../datapath/link.ts'
+import type { HostEvent, Link } from '../../datapath/link.ts'
+import { Emitter } from '../../runtime/emitter.ts'
 import type { Host } from '../../topology/model.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
-import { eventually } from '../wait.ts'
+import { codesOf, scopeOf } from '../runtime/scope.ts'
+import { VirtualClock } from '../runtime/virtual-clock.ts'
 
 const host: Host = {
   id: 'h1',
@@ -54,37 +56,48 @@ test('a host joins the default zone, updates its address, and reports why it can
   t.regex(String((await join('2001:db8::/32')).value), /GRE, which requires IPv4/)
 })
 
-test('an underlay address that appears after the start is registered', async (t) => {
+/** Follows the host h1, whose interface eth0 gets its addresses from `setAddress`. */
+async function follow(t: ExecutionContext) {
   const store = await openMemoryStore()
-  let interfaces: NonNullable<Host['interfaces']> = []
-  let looks = 0
-  let notify = (_: readonly HostEvent[]) => {}
-  const stop = followHost(store, {
-    describe() {
-      looks++
-      return { id: 'h1', name: 'one', interfaces }
-    },
-    links: {
-      watch(listener) {
-        notify = listener
-        return () => {}
-      },
-    },
-    underlay: '192.0.2.0/24',
-    isKnown: false,
-    delayMs: 1,
-  })
-  t.teardown(stop)
-  await eventually(t, () => store.get('host', 'h1')?.name, 'one')
-  const addressOn = (name: string) =>
-    notify([{ kind: 'address', interface: name, cidr: '192.0.2.7/24', isRemoved: false }])
-  interfaces = [{ name: 'eth0', mtu: 1500, up: true, addresses: ['192.0.2.7/24'] }]
-  addressOn('eth0')
-  await eventually(t, () => store.get('zoneMember', 'default_h1')?.address, '192.0.2.7')
-  const [{ revision }, before] = [store, looks]
-  addressOn('eth0')
-  await eventually(t, () => looks - before, 1)
+  const clock = new VirtualClock()
+  const scope = scopeOf(t, { clock })
+  const events = new Emitter<readonly HostEvent[]>()
+  let cidrs: readonly string[] = []
+  const links: HostRecordDependencies['links'] = {
+    list: () => [{ name: 'eth0', mtu: 1500, up: true, mac: '' } as Link],
+    addresses: () => cidrs.map((cidr) => ({ interface: 'eth0', cidr })),
+    addresses6: () => [],
+    watch: (listener) => events.watch(listener),
+  }
+  await followHost(scope, { store, hostId: 'h1', links, underlay: '192.0.2.0/24' })
+  const setAddress = (cidr: string) => {
+    cidrs = [cidr]
+    events.emit([{ kind: 'address', interface: 'eth0', cidr, isRemoved: false }])
+    return clock.advance(5_000)
+  }
+  const zoneAddress = () => store.get('zoneMember', 'default_h1')?.address
+  return { store, scope, setAddress, zoneAddress }
+}
+
+test('an underlay address that appears after the start is registered', async (t) => {
+  const { store, setAddress, zoneAddress } = await follow(t)
+  t.deepEqual([store.get('host', 'h1')?.id, zoneAddress()], ['h1', undefined])
+  await setAddress('192.0.2.7/24')
+  t.is(zoneAddress(), '192.0.2.7')
+  const { revision } = store
+  await setAddress('192.0.2.7/24')
   t.is(store.revision, revision, 'an unchanged record is not written again')
+})
+
+test('a host record that cannot be written is a problem until it is', async (t) => {
+  const { store, scope, setAddress, zoneAddress } = await follow(t)
+  const { transact } = store
+  store.transact = () => Promise.reject(new Error('the write fails'))
+  await setAddress('192.0.2.7/24')
+  t.deepEqual(await codesOf(scope), ['task-failed'])
+  store.transact = transact
+  await scope.health.check()
+  t.deepEqual([await codesOf(scope), zoneAddress()], [[], '192.0.2.7'])
 })
 
 test('hosts are listed with their state, ports and zones', (t) => {

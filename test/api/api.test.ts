@@ -1,10 +1,26 @@
 /** Tests of the API's status, trace and repair routes and its error format. */
+
+import { join } from 'node:path'
 import test from 'ava'
+import { ForwardingError } from '../../agent/worker/supervisor.ts'
+import { createApi, createFrontApi } from '../../api/api.ts'
+import { statusRoutes, traceRoutes } from '../../api/diagnostics.ts'
+import { ApiError } from '../../api/error.ts'
+import { listenOnSocket } from '../../api/socket.ts'
 import { DeletionGuard } from '../../topology/deletion-guard.ts'
 import { dockerId, networkBody, send, startAgent } from '../driver/agent.ts'
 
+function routesOf(trace: (port: string, packet: string) => Promise<unknown>) {
+  return [
+    statusRoutes(async () => ({ ready: true })),
+    traceRoutes({ trace, path: trace, traces: async () => ({}), dpctl: async () => ({}) }),
+  ]
+}
+
 test('status and trace requests reach their handlers', async (t) => {
-  const { apiSocketPath: path } = await startAgent(t)
+  const { apiSocketPath: path } = await startAgent(t, {
+    routes: routesOf(async (port, packet) => ({ text: `${port} ${packet}` })),
+  })
   t.deepEqual(await send(path, 'GET', '/status'), { status: 200, body: { ready: true } })
   const trace = await send(path, 'POST', '/trace', { port: 'p', packet: 'icmp' })
   t.deepEqual(trace, { status: 200, body: { text: 'p icmp' } })
@@ -21,10 +37,11 @@ test('the topology can be read by kind and id', async (t) => {
 })
 
 test('errors are JSON with a code and a message', async (t) => {
-  const trace = async () => {
-    throw new RangeError('port x not found; midonet status lists ports')
+  const trace = async (port: string) => {
+    if (port === 'stopped') throw new ForwardingError('STOPPED', 'the worker is not running')
+    throw new ApiError('INVALID_REQUEST', 'port x not found; midonet status lists ports')
   }
-  const { apiSocketPath: path } = await startAgent(t, { trace })
+  const { apiSocketPath: path } = await startAgent(t, { routes: routesOf(trace) })
   const cases = [
     ['GET', '/v1/router/none', undefined, 404, 'NOT_FOUND'],
     ['GET', '/v1/constructor', undefined, 404, 'NOT_FOUND'],
@@ -34,6 +51,7 @@ test('errors are JSON with a code and a message', async (t) => {
     ['POST', '/trace', '{"port":', 400, undefined],
     ['POST', '/trace', '{"port":1,"packet":""}', 400, 'INVALID_REQUEST'],
     ['POST', '/trace', '{"port":"x","packet":"y"}', 400, 'INVALID_REQUEST'],
+    ['POST', '/trace', '{"port":"stopped","packet":"y"}', 503, 'STOPPED'],
     ['POST', '/trace', `"${'x'.repeat(1024 * 1024)}"`, 413, 'TOO_LARGE'],
   ] as const
   for (const [method, target, body, status, code] of cases) {
@@ -79,7 +97,7 @@ test('a failing status handler yields an error response', async (t) => {
   const status = async () => {
     throw new RangeError('no status')
   }
-  const { apiSocketPath: path } = await startAgent(t, { status })
+  const { apiSocketPath: path } = await startAgent(t, { routes: [statusRoutes(status)] })
   t.deepEqual(await send(path, 'GET', '/status'), {
     status: 500,
     body: { code: 'INTERNAL', message: 'no status' },
@@ -87,16 +105,37 @@ test('a failing status handler yields an error response', async (t) => {
 })
 
 test('POST /repair confirms a paused deletion', async (t) => {
-  const held = new DeletionGuard()
-  const { apiSocketPath: path } = await startAgent(t, { held })
+  const deletionGuard = new DeletionGuard()
+  const { apiSocketPath: path } = await startAgent(t, { deletionGuard })
   const nothing = await send(path, 'POST', '/repair', {})
   t.is(nothing.status, 404)
   t.regex(String(nothing.body?.message), /^no deletion is awaiting confirmation/)
   const most = { gone: 9, all: 10, cause: { code: 'store-endpoints-missing' } } as const
-  t.false(held.allows('docker', most))
+  t.false(deletionGuard.allows('docker', most))
   t.is((await send(path, 'POST', '/repair', { source: 'store' })).status, 404)
   t.is((await send(path, 'POST', '/repair', { source: 7 })).status, 400)
-  t.false(held.allows('docker', most))
+  t.false(deletionGuard.allows('docker', most))
   t.is((await send(path, 'POST', '/repair', { source: 'docker' })).status, 200)
-  t.true(held.allows('docker', most))
+  t.true(deletionGuard.allows('docker', most))
+})
+
+test('a starting agent returns its status at once, and other requests wait for the start', async (t) => {
+  const { dir, store, scope } = await startAgent(t)
+  let finish = () => {}
+  const routes = routesOf(async () => ({}))
+  const started = new Promise<void>((resolve) => {
+    finish = resolve
+  }).then(() => createApi({ store, names: new Map(), routes }))
+  const path = join(dir, 'front.sock')
+  scope.own(
+    await listenOnSocket(
+      path,
+      createFrontApi(started, () => ({ ready: false })),
+    ),
+  )
+  const waiting = send(path, 'POST', '/v1/chain', { id: 'c' })
+  t.deepEqual((await send(path, 'GET', '/status')).body, { ready: false })
+  finish()
+  t.deepEqual(await waiting, { status: 201, body: { id: 'c' } })
+  t.deepEqual((await send(path, 'GET', '/status')).body, { ready: true })
 })

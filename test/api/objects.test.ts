@@ -5,7 +5,7 @@ import test from 'ava'
 import { limits as watchLimits } from '../../api/watch.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Store } from '../../topology/store/store.ts'
-import { startAgent } from '../driver/agent.ts'
+import { hostId, startAgent } from '../driver/agent.ts'
 import { eventually } from '../wait.ts'
 import { events, rest } from './client.ts'
 
@@ -48,6 +48,7 @@ test('a queued change is discarded after its client disconnects', async (t) => {
   const isFree = new Promise<void>((resolve) => {
     free = resolve
   })
+  await store.transact((draft) => draft.put('host', { id: hostId, name: 'h' }))
   let waiting = 0
   const busy: Store = {
     revision: 0,
@@ -62,7 +63,7 @@ test('a queued change is discarded after its client disconnects', async (t) => {
     watch: (listener) => store.watch(listener),
     close: async () => {},
   }
-  const { apiSocketPath: socketPath } = await startAgent(t, { store: Promise.resolve(busy) })
+  const { apiSocketPath: socketPath } = await startAgent(t, { store: busy })
   waiting = 0
   const leaving = request({ socketPath, method: 'PUT', path: '/v1/router/gone', agent: false })
   leaving.on('error', () => {})

@@ -9,6 +9,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import { createApi } from '../../api/api.ts'
+import { statusRoutes } from '../../api/diagnostics.ts'
 import { ApiError } from '../../api/error.ts'
 import { listenOnTls, type TlsServer } from '../../api/tls.ts'
 import { readTokens, scopeOf } from '../../api/token.ts'
@@ -42,9 +43,9 @@ async function serve(t: ExecutionContext): Promise<TlsServer & { tokens: string;
   const tokens = writeTokenFile(dir, `read ${readToken}\n# of the operators\nwrite ${writeToken}\n`)
   const store = await openMemoryStore()
   const api = createApi({
-    store: Promise.resolve(store),
-    status: async () => ({ ready: true }),
-    trace: async () => ({}),
+    store,
+    names: new Map(),
+    routes: [statusRoutes(async () => ({ ready: true }))],
   })
   const server = await listenOnTls({ listen: '127.0.0.1:0', certificate, key, tokens }, api)
   t.teardown(async () => {

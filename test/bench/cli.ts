@@ -16,11 +16,7 @@ const cli = new URL('../../cli.js', import.meta.url).pathname
 export async function benchCli(): Promise<Row[]> {
   const folder = mkdtempSync(join(tmpdir(), 'midonet-bench-'))
   const store = await openMemoryStore()
-  const api = createApi({
-    store: Promise.resolve(store),
-    status: async () => ({}),
-    trace: async () => ({}),
-  })
+  const api = createApi({ store, names: new Map(), routes: [] })
   const server = await listenOnSocket(join(folder, 'agent.sock'), api)
   try {
     const line = (command: string) => [cli, 'cli', '-e', command]

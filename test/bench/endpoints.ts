@@ -6,16 +6,15 @@
  * The row compares the last thousand endpoints with the first thousand after a warm-up. It uses the CPU time
  * of all four hosts, which background load affects less than elapsed time.
  */
+
 import type { Link, Links } from '../../datapath/link.ts'
-import { type DriverContext, KeyedMutex, Recent } from '../../driver/context.ts'
-import { HostPorts } from '../../driver/host-ports.ts'
-import { PendingDeletions } from '../../driver/pending-deletion.ts'
+import type { DriverContext } from '../../driver/context.ts'
 import { ipamCalls } from '../../driver/plugin/ipam-driver.ts'
 import { networkCalls } from '../../driver/plugin/network-driver.ts'
 import { Forwarder } from '../../forwarder/forwarder.ts'
 import { openEtcdStore } from '../../topology/store/etcd/open.ts'
 import { MemoryDatapath } from '../datapath/memory-datapath.ts'
-import { dockerId, endpointBody, joinBody, networkBody } from '../driver/agent.ts'
+import { contextOn, dockerId, endpointBody, joinBody, networkBody } from '../driver/agent.ts'
 import { EtcdCluster } from '../lab/etcd-cluster.ts'
 import type { Row } from './row.ts'
 
@@ -69,18 +68,7 @@ async function openHost(url: string, at: number): Promise<Host> {
   forwarder.adopt()
   const ticks = setInterval(() => forwarder.tick(), 250)
   await store.transact((draft) => draft.put('host', { id, name: id }))
-  const context: DriverContext = {
-    store,
-    links: new NoLinks(),
-    host: id,
-    settled: async () => {},
-    recent: new Recent(now),
-    pending: new PendingDeletions(),
-    locks: new KeyedMutex(),
-    ports: new HostPorts(),
-    report: () => {},
-    warn: () => {},
-  }
+  const context: DriverContext = { ...contextOn(store, id, now), links: new NoLinks() }
   const network = dockerId(1 + at)
   const { PoolID } = await call(context, 'IpamDriver.RequestPool', {
     AddressSpace: 'midonet-global',

@@ -7,6 +7,7 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { createApi } from '../../api/api.ts'
+import { traceRoutes } from '../../api/diagnostics.ts'
 import { listenOnSocket } from '../../api/socket.ts'
 import { traceBetween } from '../../diagnostics/trace/between.ts'
 import { Forwarder } from '../../forwarder/forwarder.ts'
@@ -21,7 +22,8 @@ import { newConnections, pairTo, start } from './connection-pairs.ts'
 import { compare, median, type Pair } from './docker.ts'
 import type { Row } from './row.ts'
 
-const [ports, rounds] = [10_000, 15]
+const ports = 10_000
+const rounds = 15
 export const host = 'host-1'
 const cli = new URL('../../cli.js', import.meta.url).pathname
 
@@ -50,12 +52,14 @@ async function traceByName(): Promise<Row> {
   await fill(store, ports)
   const forwarder = forwarderOf(store)
   const names = new Map(store.list('endpoint').map(({ id }, at) => [id, `c${at}`]))
-  const api = createApi({
-    store: Promise.resolve(store),
-    status: async () => ({}),
-    trace: async () => ({}),
+  const nothing = async () => ({})
+  const routes = traceRoutes({
+    trace: nothing,
+    traces: nothing,
+    dpctl: nothing,
     path: (from, to) => traceBetween(worldOf(store, forwarder), directoryOf(names), { from, to }),
   })
+  const api = createApi({ store, names, routes: [routes] })
   const server = await listenOnSocket(join(folder, 'agent.sock'), api)
   try {
     const times: number[] = []
@@ -98,7 +102,8 @@ export async function fill(store: Store, count: number): Promise<void> {
     for (let net = 0; net < count / 100; net++) {
       const bridge = `n${net}`
       const first = (parseIp('10.0.0.0') ?? 0) + net * 256
-      const [gateway, subnet] = [`${formatIp(first + 1)}/24`, `${formatIp(first)}/24`]
+      const gateway = `${formatIp(first + 1)}/24`
+      const subnet = `${formatIp(first)}/24`
       draft.put('bridge', { id: bridge, adminUp: true })
       draft.put('port', {
         id: `${bridge}-r`,
@@ -108,22 +113,40 @@ export async function fill(store: Store, count: number): Promise<void> {
         peer: `r-${bridge}`,
       })
       draft.put('port', {
-        ...{ id: `r-${bridge}`, kind: 'router', router: 'r', adminUp: true, peer: `${bridge}-r` },
-        ...{ mac: mac(0xff0000 + net), addresses: [gateway] },
+        id: `r-${bridge}`,
+        kind: 'router',
+        router: 'r',
+        adminUp: true,
+        peer: `${bridge}-r`,
+        mac: mac(0xff0000 + net),
+        addresses: [gateway],
       })
       draft.put('network', {
-        ...{ id: bridge, bridge, router: 'r', routerPort: `r-${bridge}`, internal: true },
-        ...{ ownsBridge: true, options: {} },
-        ...{ gatewayMode: 'virtual', mtu: 1500, subnets: [{ subnet, gateway }], subnets6: [] },
+        id: bridge,
+        bridge,
+        router: 'r',
+        routerPort: `r-${bridge}`,
+        internal: true,
+        ownsBridge: true,
+        options: {},
+        gatewayMode: 'virtual',
+        mtu: 1500,
+        subnets: [{ subnet, gateway }],
+        subnets6: [],
       })
       for (let at = 0; at < 100; at++) {
-        const [n, address] = [net * 100 + at, formatIp(first + 2 + at)]
+        const n = net * 100 + at
+        const address = formatIp(first + 2 + at)
         const id = `e${n}`
         const stations = [{ mac: mac(n), addresses: [address] }]
         draft.put('port', { id, kind: 'bridge', bridge, adminUp: true, stations })
         draft.put('binding', { id, host, interface: `i${n}` })
         draft.put('endpoint', {
-          ...{ id, network: bridge, host, mac: mac(n), address: `${address}/24` },
+          id,
+          network: bridge,
+          host,
+          mac: mac(n),
+          address: `${address}/24`,
           publications: [],
         })
       }
@@ -167,7 +190,8 @@ async function watchedConnections(
       61,
     )
     const figure = (one: Pair) => medians.get(one) ?? Number.NaN
-    const [ours, peer] = [figure(watched), figure(pair)]
+    const ours = figure(watched)
+    const peer = figure(pair)
     return { name, unit: '1/s', ours, peer, goal: 0.99, better: 'higher' }
   } finally {
     await engine.close()

@@ -6,7 +6,7 @@ import { VtepControllers } from '../../gateway/vtep/controllers.ts'
 import { operationsMax } from '../../gateway/vtep/diff.ts'
 import { type Operation, Ovsdb } from '../../gateway/vtep/ovsdb.ts'
 import { database } from '../../gateway/vtep/tables.ts'
-import { formatProblem } from '../../text/problem/index.ts'
+import { Scope } from '../../runtime/scope.ts'
 import { freePort } from '../driver/free-port.ts'
 import { addStations, macOf, tunnelIp, vtepWorld } from '../gateway/vtep-world.ts'
 import { Hosts, HostsError, hostName } from '../lab/hosts.ts'
@@ -75,13 +75,14 @@ async function byController(managementPort: number): Promise<number> {
   const store = await vtepWorld({ managementPort })
   await addStations(store, 'h1', 1, macCount)
   const startMs = performance.now()
-  const controllers = new VtepControllers(store, 'h1')
+  const scope = new Scope()
+  const controllers = new VtepControllers(scope, store, 'h1')
   try {
     for (; performance.now() - startMs < 60_000; await sleep(2))
       if (store.get('vtepState', 'sw')?.remoteMacs === macCount) return performance.now() - startMs
-    throw new HostsError(`the switch was not updated: ${controllers.problems.map(formatProblem)}`)
+    throw new HostsError(`the switch was not updated: ${controllers.status()[0]?.problems}`)
   } finally {
-    await controllers.close()
+    await scope.close()
   }
 }
 

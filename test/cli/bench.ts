@@ -3,12 +3,12 @@ import { readFileSync } from 'node:fs'
 import type { ExecutionContext } from 'ava'
 import { Client } from '../../cli/client.ts'
 import { CliError } from '../../cli/error.ts'
-import { Session, type SessionSettings } from '../../cli/shell/session.ts'
+import { type SessionSettings, ShellSession } from '../../cli/shell/session.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { startAgent } from '../driver/agent.ts'
 
 export interface Typist {
-  readonly session: Session
+  readonly session: ShellSession
   /** Returns the output of a line, or `error STATUS: MESSAGE`. */
   run(line: string): Promise<string>
 }
@@ -31,7 +31,7 @@ export function openSession(
   aliases = true,
   settings: Partial<SessionSettings> = {},
 ): Typist {
-  const session = new Session({ client, aliases, json: false, ...settings })
+  const session = new ShellSession({ client, aliases, json: false, ...settings })
   const run = async (line: string) => {
     try {
       return (await session.run(line)).lines.join('\n')

@@ -37,12 +37,16 @@ export function addNetwork(
   third: number,
   inDocker = name,
 ): void {
-  const [subnet, gateway] = [`10.${third}.0.0/24`, `10.${third}.0.1`]
+  const subnet = `10.${third}.0.0/24`
+  const gateway = `10.${third}.0.1`
   const pool = requestPool(draft, { space: 'midonet-local', subnet })
   requestAddress(draft, pool.id, { address: gateway, gateway: true, host })
   const id = idOf(`${host}${inDocker}`)
   createNetwork(draft, {
-    ...{ id, host: [], hostId: host, newId: randomUUID },
+    id,
+    host: [],
+    hostId: host,
+    newId: randomUUID,
     options: readNetworkOptions({ 'org.midonet.bridge': name, 'org.midonet.router': name }),
     subnets: [{ subnet, gateway: `${gateway}/24` }],
     subnets6: [],
@@ -56,15 +60,22 @@ export function addContainer(
   [host, on, name]: readonly [host: string, network: string, name: string],
   plan: Partial<EndpointPlan> = {},
 ): string {
-  const [id, network] = [idOf(name), idOf(`${host}${on}`)]
+  const id = idOf(name)
+  const network = idOf(`${host}${on}`)
   const subnet = draft.get('network', network)?.subnets[0]?.subnet ?? ''
   const address = requestAddress(draft, `midonet-local_${subnet.replace('/', '-')}`, {
     host,
     lowest: 0n,
   })
   const endpoint = createEndpoint(draft, {
-    ...{ id, network, host, address: `${address}/24`, address6: undefined, mac: undefined },
-    ...{ securityGroups: [], ...plan },
+    id,
+    network,
+    host,
+    address: `${address}/24`,
+    address6: undefined,
+    mac: undefined,
+    securityGroups: [],
+    ...plan,
   })
   bindEndpoint(draft, endpoint, linkNames(id).host, `/run/netns/${name}`)
   putNames(draft, { id, host, names: [name] })

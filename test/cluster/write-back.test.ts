@@ -1,11 +1,12 @@
 /** The write-back of several hosts from their replicas into a store that was restored from a backup. */
 import test, { type ExecutionContext } from 'ava'
-import { Membership } from '../../cluster/hosts/membership.ts'
+import { followHostState } from '../../cluster/hosts/host-state.ts'
 import { removeHost } from '../../cluster/hosts/removal.ts'
 import { HostWriteBack } from '../../cluster/hosts/write-back.ts'
 import type { Link } from '../../datapath/link.ts'
 import { linkNames } from '../../driver/model/endpoint/endpoint.ts'
 import { deleteNetwork } from '../../driver/model/network/network.ts'
+import { Emitter } from '../../runtime/emitter.ts'
 import { completeGroup } from '../../topology/address-group.ts'
 import { kinds } from '../../topology/model.ts'
 import { awaitedHosts } from '../../topology/recovery.ts'
@@ -16,7 +17,8 @@ import type { Draft, Reader, Store } from '../../topology/store/store.ts'
 import { exportText, importText } from '../../topology/store/transfer.ts'
 import { seed } from '../effort.ts'
 import { randomOf } from '../lab/random.ts'
-import { eventually } from '../wait.ts'
+import { codesOf, scopeOf } from '../runtime/scope.ts'
+import { VirtualClock } from '../runtime/virtual-clock.ts'
 import { addContainer, addHost, addNetwork, idOf, removeContainer } from './cluster-world.ts'
 
 const hosts = ['h1', 'h2', 'h3'] as const
@@ -81,15 +83,21 @@ function stateOf(reader: Reader) {
 
 function follow(t: ExecutionContext, store: Store, hostId: string, waitMs?: number) {
   const links = { list: () => [], setDown() {} }
-  const membership = new Membership({ store, hostId, links, writeBack: { problems: [] }, waitMs })
-  t.teardown(() => membership.close())
-  return () => membership.problems.map(({ code }) => code)
+  const clock = new VirtualClock()
+  const scope = scopeOf(t, { clock })
+  followHostState(scope, { store, hostId, links, waitMs })
+  /** Returns the problems after `ms`. */
+  return async (ms = 0) => {
+    await clock.advance(ms)
+    return codesOf(scope)
+  }
 }
 
 test.before(() => {
   // Each write-back logs its result.
   const print = console.error
-  console.error = (...words) => /store was restored/.test(String(words[0])) || print(...words)
+  console.error = (...words) =>
+    /store was restored|cannot write .* back/.test(String(words[0])) || print(...words)
 })
 
 test('after any history, the hosts bring a restored store to the state of their containers', async (t) => {
@@ -97,15 +105,18 @@ test('after any history, the hosts bring a restored store to the state of their 
   const plans = [{}, { securityGroups: ['guard'] }, { policy: { ingress: ['c1', 'c7', 'c15'] } }]
   for (let round = 0; round < 25; round++) {
     const { live, change, backUp, restore, writeBack } = await cluster()
-    const [running, networks] = [[] as string[], new Set(hosts.map((host) => `${host} shop`))]
-    const [backupAt, stopAt] = [below(30), below(40)]
+    const running: string[] = []
+    const networks = new Set(hosts.map((host) => `${host} shop`))
+    const backupAt = below(30)
+    const stopAt = below(40)
     // The agent of h3 stops at some time, so its replica may even be older than the backup.
     let stopped: Reader | undefined
     for (let step = 0; step < 40; step++) {
       if (step === backupAt) backUp()
       if (step === stopAt) stopped = copyOf(live)
       const host = hosts[below(stopped === undefined ? 3 : 2)] ?? ''
-      const [third, plan] = [3 + below(3), plans[below(3)]]
+      const third = 3 + below(3)
+      const plan = plans[below(3)]
       const on = third === 3 ? 'shop' : `net${third}`
       const own = running.filter((name) => live.get('endpoint', idOf(name))?.host === host)
       const gone = below(3) === 0 ? own[below(own.length + 1)] : undefined
@@ -140,8 +151,8 @@ test('no address is allocated until the hosts have written back, are removed, or
   await removeHost(store, 'h2')
   await t.throwsAsync(start, { message: /until h3 have/ })
   const codes = follow(t, store, 'h1', 100)
-  t.deepEqual(codes(), ['store-awaits-hosts'])
-  await eventually(t, codes, [])
+  t.deepEqual(await codes(99), ['store-awaits-hosts'])
+  t.deepEqual(await codes(1), [])
   t.not((await start()).value, taken)
   // The late host brings neither the removed host nor the wait back.
   await writeBack(store, 'h3', live)
@@ -154,7 +165,7 @@ test('an address that was given away after the wait is reported, and stays with 
   await change((draft) => addContainer(draft, ['h3', 'shop', 'old']))
   const store = await restore()
   await writeBack(store, 'h1', early)
-  await eventually(t, follow(t, store, 'h1', 50), [])
+  t.deepEqual(await follow(t, store, 'h1', 50)(50), [])
   await store.transact((draft) => addContainer(draft, ['h1', 'shop', 'new']))
   const { problems } = await writeBack(store, 'h3')
   t.like(problems, [{ code: 'write-back-failed', container: 'old' }])
@@ -175,10 +186,10 @@ test('a security group that the backup lacks allows nothing until it is created 
       .slice(3)
       .map(({ action }) => (action.kind === 'jump' ? action.chain : action.kind))
   const codes = follow(t, store, 'h1')
-  await eventually(t, codes, ['security-group-lost'])
+  t.deepEqual(await codes(), ['security-group-lost'])
   t.deepEqual(actions(), ['guard', 'drop'])
   await store.transact((draft) => draft.put('chain', { id: 'again', name: 'late' }))
-  await eventually(t, () => [codes(), actions()], [[], ['guard', 'again', 'drop']])
+  t.deepEqual([await codes(), actions()], [[], ['guard', 'again', 'drop']])
 })
 
 test('a host that was removed after the backup is removed again, and writes nothing', async (t) => {
@@ -233,13 +244,23 @@ test('a network that was created again keeps its new devices, unless the old one
   }
 })
 
-test('a host whose certificate is revoked stops the ports of its containers', async (t) => {
+test('a host whose certificate is revoked stops every port that it can, and reports the others', async (t) => {
   const { live: store } = await cluster()
-  const all = ['mn0123456789a', 'eth0'].map((name) => ({ name, up: true, peerElsewhere: true }))
-  const stopped: string[] = []
-  const links = { list: () => all as Link[], setDown: (name: string) => void stopped.push(name) }
-  const settings = { store, hostId: 'h1', links, writeBack: { problems: [] } }
-  const membership = new Membership({ ...settings, isRevoked: () => true })
-  t.teardown(() => membership.close())
-  await eventually(t, () => [...new Set(stopped)], ['mn0123456789a'])
+  const names = ['mn00000000000', 'mn0123456789a', 'eth0']
+  const all = names.map((name) => ({ name, up: true, peerElsewhere: true }) as Link)
+  const stopped = new Set<string>()
+  const setDown = (name: string) => {
+    if (name === names[0]) throw new Error('the kernel refuses')
+    stopped.add(name)
+  }
+  const clock = new VirtualClock()
+  const scope = scopeOf(t, { clock })
+  const member = { isRevoked: false, changes: new Emitter() }
+  followHostState(scope, { store, hostId: 'h1', links: { list: () => all, setDown }, member })
+  await clock.advance(60_000)
+  t.deepEqual([stopped.size, scope.counters.get('host-state')?.passes], [0, 1])
+  member.isRevoked = true
+  member.changes.emit()
+  await clock.advance(2_000)
+  t.deepEqual([[...stopped], await codesOf(scope)], [['mn0123456789a'], ['task-failed']])
 })

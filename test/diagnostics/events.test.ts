@@ -1,17 +1,38 @@
 /** The event history: what a change of the topology becomes, and what survives a restart. */
-import { appendFileSync, mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs'
+import {
+  appendFileSync,
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  renameSync,
+  rmSync,
+} from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { setImmediate } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import { type EventFilter, formatEvent } from '../../diagnostics/events/event.ts'
 import { EventHistory, limits } from '../../diagnostics/events/history.ts'
 import { EventRecorder } from '../../diagnostics/events/recorder.ts'
 import { publish } from '../../driver/model/endpoint/endpoint.ts'
 import { networkCalls } from '../../driver/plugin/network-driver.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Draft } from '../../topology/store/store.ts'
-import { contextOf, dockerId, endpointBody, hostId, networkBody, refBody } from '../driver/agent.ts'
+import {
+  contextOf,
+  contextOn,
+  dockerId,
+  endpointBody,
+  hostId,
+  networkBody,
+  refBody,
+} from '../driver/agent.ts'
+import { codesOf, scopeOf } from '../runtime/scope.ts'
+import { coreOf } from './core.ts'
 
-const [shop, web] = [dockerId(1), dockerId(11)]
+const shop = dockerId(1)
+const web = dockerId(11)
 
 function historyFile(t: ExecutionContext): string {
   const dir = mkdtempSync(join(tmpdir(), 'midonet-events-'))
@@ -26,11 +47,25 @@ async function start(t: ExecutionContext) {
     draft.put('host', { id: hostId, name: 'h' })
     draft.put('chain', { id: 'c', name: 'front' })
   })
-  const [file, names] = [historyFile(t), new Map<string, string>()]
-  const query = async () => new Map([[shop, 'shop']])
-  const recorder = new EventRecorder(new EventHistory(file), { known: () => names, query })
-  recorder.follow(context.store, hostId)
-  t.teardown(() => recorder.close())
+  const file = historyFile(t)
+  const names = new Map<string, string>()
+  /** The names that Docker reveals when it is asked. */
+  const late = new Map([
+    [shop, 'shop'],
+    [web, 'web'],
+  ])
+  const nameOf = async (id: string) => {
+    await setImmediate()
+    const name = late.get(id)
+    if (name !== undefined) names.set(id, name)
+    return name
+  }
+  const scope = scopeOf(t)
+  const recorder = new EventRecorder(scope, new EventHistory(scope, file), {
+    store: context.store,
+    names,
+    docker: { nameOf },
+  })
   let after = 0
   /** Returns the lines without their times. Without a filter, these are the lines since the last call. */
   const lines = async (filter?: EventFilter) => {
@@ -40,21 +75,19 @@ async function start(t: ExecutionContext) {
   }
   const call = async (name: string, body: object) =>
     networkCalls[`NetworkDriver.${name}`]?.(context, body)
-  return { file, names, edit, lines, call }
+  return { file, edit, lines, call }
 }
 
-test("a container's life is a few events, with names that Docker reveals late and forgets early", async (t) => {
-  const { names, edit, lines, call } = await start(t)
+test("a container's life is a few events, with names that Docker reveals late", async (t) => {
+  const { edit, lines, call } = await start(t)
   await call('CreateNetwork', networkBody({ id: shop, subnet: '10.1.0.0/24' }))
   const options = { 'org.midonet.security-groups': 'front', 'org.midonet.egress-rate': '1m' }
   await call('CreateEndpoint', endpointBody(shop, web, '10.1.0.2/24', { options }))
   const mapping = { protocol: 'tcp', hostAddress: '0.0.0.0', hostPort: 8080, port: 80 } as const
   await edit((draft) => publish(draft, web, [mapping]))
-  const listing = lines()
-  names.set(web, 'web')
   const details =
     'network=shop, host=h, mac=02:6d:0a:01:00:02, address=10.1.0.2/24, securityGroups=front'
-  t.deepEqual(await listing, [
+  t.deepEqual(await lines(), [
     'network create shop (host=h, subnets=10.1.0.0/24, mtu=1500)',
     `container connect web (${details})`,
     'container publish web (ports=0.0.0.0:8080->80/tcp)',
@@ -63,7 +96,6 @@ test("a container's life is a few events, with names that Docker reveals late an
     const port = draft.get('port', web)
     if (port !== undefined) draft.put('port', { ...port, adminUp: false })
   })
-  names.clear()
   await call('DeleteEndpoint', refBody(shop, web))
   await call('DeleteNetwork', { NetworkID: shop })
   t.deepEqual(await lines(), [
@@ -77,13 +109,17 @@ test("a container's life is a few events, with names that Docker reveals late an
   t.deepEqual(await lines({ name: 'we' }), [])
   t.is((await lines({ type: 'Networks' })).length, 2)
   await t.throwsAsync(lines({ type: 'net' }), { message: /^unknown event type "net"; use one of/ })
+  await t.throwsAsync(lines({ sinceMs: -1e18 }), { code: 'INVALID_REQUEST' })
 })
 
 test('rules, members and hosts show their changed fields, and no secret is recorded', async (t) => {
   const { file, edit, lines } = await start(t)
   const rule = (first: number, position = 1) =>
     ({
-      ...{ id: 'r', chain: 'c', position, action: { kind: 'accept' as const } },
+      id: 'r',
+      chain: 'c',
+      position,
+      action: { kind: 'accept' as const },
       condition: { srcGroup: { is: 'g', not: true }, dstPorts: { is: { first, last: 443 } } },
     }) as const
   const member = { id: 'm', pool: 'p', address: '10.1.0.2', port: 80, weight: 1, adminUp: true }
@@ -136,16 +172,18 @@ test('a transaction of 10,000 rules is one event', async (t) => {
 test('the history is bounded, and survives a restart and a torn line', (t) => {
   const file = historyFile(t)
   const event = (n: number) => ({
-    ...{ time: new Date(n * 1000).toISOString(), type: 'chain', action: 'create' },
+    time: new Date(n * 1000).toISOString(),
+    type: 'chain',
+    action: 'create',
     name: `c${n}\n`,
   })
-  const first = new EventHistory(file)
+  const first = new EventHistory(scopeOf(t), file)
   const total = 3 * limits.events + 100
   for (let n = 0; n < total; n += 100)
     first.add(Array.from({ length: 100 }, (_, at) => event(n + at)))
   appendFileSync(file, '{"sequence":')
-  new EventHistory(file).add([event(total)])
-  const history = new EventHistory(file)
+  new EventHistory(scopeOf(t), file).add([event(total)])
+  const history = new EventHistory(scopeOf(t), file)
   const { events, last, isCut } = history.list({})
   t.deepEqual([events.length, last, isCut], [limits.events, total + 1, true])
   t.deepEqual(readdirSync(join(file, '..')), ['events', 'events.1'])
@@ -170,10 +208,70 @@ test('a list of ports is complete, and the rules of an isolated network are omit
 })
 
 test('an event that was recorded without its name is found by that name later', (t) => {
-  const history = new EventHistory(historyFile(t))
+  const history = new EventHistory(scopeOf(t), historyFile(t))
   const event = { time: new Date(0).toISOString(), type: 'container', id: web }
   history.add([{ ...event, action: 'connect', name: web.slice(0, 12) }])
   t.is(history.list({ name: 'web' }, new Map([[web, 'web']])).events.length, 1)
   history.add([{ ...event, action: 'disconnect', name: 'web' }])
   t.is(history.list({ name: 'web' }).events.length, 2)
+})
+
+const eventOf = (name: string) => ({
+  time: new Date(0).toISOString(),
+  type: 'chain',
+  action: 'create',
+  name,
+})
+const summaryOf = (history: EventHistory) =>
+  history.list({}).events.map(({ sequence, name }) => `${sequence} ${name}`)
+
+test('a history that cannot be written is a problem, and loses no event', async (t) => {
+  const file = historyFile(t)
+  const scope = scopeOf(t)
+  const history = new EventHistory(scope, file)
+  mkdirSync(file)
+  for (const name of ['a', 'b']) history.add([eventOf(name)])
+  await setImmediate()
+  t.deepEqual(await codesOf(scope), ['file-write-failed'])
+  rmSync(file, { recursive: true })
+  await scope.health.check()
+  t.deepEqual(await codesOf(scope), [])
+  t.deepEqual(summaryOf(new EventHistory(scope, file)), ['1 a', '2 b'])
+})
+
+test('a history that cannot be read is a problem, and continues once it can', async (t) => {
+  const file = historyFile(t)
+  const scope = scopeOf(t)
+  new EventHistory(scope, `${file}.kept`).add([eventOf('old')])
+  mkdirSync(file)
+  const history = new EventHistory(scope, file)
+  history.add([eventOf('new')])
+  await setImmediate()
+  t.deepEqual(await codesOf(scope), ['file-read-failed'])
+  rmSync(file, { recursive: true })
+  renameSync(`${file}.kept`, file)
+  await scope.health.check()
+  t.deepEqual(await codesOf(scope), [])
+  t.deepEqual(summaryOf(new EventHistory(scope, file)), ['1 old', '2 new'])
+})
+
+test("the deletion of another host's network has the name that the commit deletes", async (t) => {
+  const scope = scopeOf(t)
+  const context = contextOn(await openMemoryStore(), 'h2')
+  const { store } = context
+  await store.transact((draft) => draft.put('host', { id: 'h2', name: 'h2' }))
+  await networkCalls['NetworkDriver.CreateNetwork']?.(
+    context,
+    networkBody({ id: shop, subnet: '10.1.0.0/24' }),
+  )
+  await store.transact((draft) =>
+    draft.put('dockerName', { id: shop, host: 'h2', names: ['shop'] }),
+  )
+  const recorder = new EventRecorder(
+    scope,
+    new EventHistory(scope, historyFile(t)),
+    coreOf(scope, store),
+  )
+  await networkCalls['NetworkDriver.DeleteNetwork']?.(context, { NetworkID: shop })
+  t.like((await recorder.list({})).events, [{ action: 'delete', name: 'shop' }])
 })

@@ -1,5 +1,13 @@
 /** The record of traffic: name resolution, persistence, the flow log, and the filters of `midonet flows`. */
-import { mkdtempSync, readFileSync, writeFileSync } from 'node:fs'
+import {
+  mkdirSync,
+  mkdtempSync,
+  readFileSync,
+  renameSync,
+  rmSync,
+  symlinkSync,
+  writeFileSync,
+} from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setImmediate } from 'node:timers/promises'
@@ -7,10 +15,17 @@ import test from 'ava'
 import { type FlowLine, limits } from '../../diagnostics/flows/history.ts'
 import { chooseFlows } from '../../diagnostics/flows/list.ts'
 import { FlowLog, limits as logLimits } from '../../diagnostics/flows/log.ts'
-import { TrafficRecord } from '../../diagnostics/flows/record.ts'
+import {
+  limits as recordLimits,
+  TrafficRecord,
+  type TrafficRecordDependencies,
+} from '../../diagnostics/flows/record.ts'
 import type { Denial } from '../../forwarder/observe/denials.ts'
+import type { Scope } from '../../runtime/scope.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import { forwarderOf } from '../driver/forwarder-of.ts'
+import { codesOf, scopeOf } from '../runtime/scope.ts'
+import { VirtualClock } from '../runtime/virtual-clock.ts'
 import { worldOf } from './trace-world.ts'
 
 const folder = () => mkdtempSync(join(tmpdir(), 'midonet-flows-'))
@@ -25,30 +40,55 @@ async function storeWithRule() {
 }
 
 const denial = (n: number, more: Partial<Denial> = {}): Denial => ({
-  ...{ from: '', to: '', src: `192.0.2.${n % 250}`, dst: '10.0.0.2', protocol: 6, port: 1000 + n },
-  ...{ reason: 'rule-drop', by: 'r', isObserved: false, packets: 2, srcPort: 40_000 },
-  ...{ firstMs: Date.now() - 1000, lastMs: Date.now() },
+  from: '',
+  to: '',
+  src: `192.0.2.${n % 250}`,
+  dst: '10.0.0.2',
+  protocol: 6,
+  port: 1000 + n,
+  reason: 'rule-drop',
+  by: 'r',
+  isObserved: false,
+  packets: 2,
+  srcPort: 40_000,
+  firstMs: Date.now() - 1000,
+  lastMs: Date.now(),
   ...more,
 })
 
-async function recordIn(stateDir: string, onDenied = (_: FlowLine, _packets: number) => {}) {
+async function recordIn(
+  scope: Scope,
+  stateDir: string,
+  more: Partial<TrafficRecordDependencies> = {},
+) {
   const store = await storeWithRule()
-  const world = worldOf(store, forwarderOf(store))
-  return new TrafficRecord({ stateDir, world: () => world, names: () => new Map(), onDenied })
+  return new TrafficRecord(scope, {
+    stateDir,
+    trace: worldOf(store, forwarderOf(store)),
+    names: new Map(),
+    namesSettled: async () => {},
+    onDenied() {},
+    ...more,
+  })
 }
 
 test('denied traffic is reported with its cause, accumulates, and survives an agent restart', async (t) => {
   const stateDir = folder()
   const updates: number[] = []
-  const before = await recordIn(stateDir, (_, packets) => void updates.push(packets))
+  const scope = scopeOf(t)
+  const before = await recordIn(scope, stateDir, {
+    onDenied: (_, packets) => void updates.push(packets),
+  })
   before.addDenials([denial(1)])
   before.addDenials([denial(1, { packets: 3 }), denial(2, { lastMs: Date.now() + 5 })])
-  await before.list({})
-  before.close()
-  const [latest, first] = await (await recordIn(stateDir)).list({})
+  await scope.close()
+  const [latest, first] = await (await recordIn(scopeOf(t), stateDir)).list({})
   t.like(latest, { port: 1002, packets: 2, protocol: 'tcp' })
   t.like(first, {
-    ...{ from: '192.0.2.1', to: '10.0.0.2', packets: 5, verdict: 'refused' },
+    from: '192.0.2.1',
+    to: '10.0.0.2',
+    packets: 5,
+    verdict: 'refused',
     cause: 'rule 7 of shop drops all remaining traffic',
     causeCode: 'rule',
   })
@@ -56,16 +96,11 @@ test('denied traffic is reported with its cause, accumulates, and survives an ag
 })
 
 test('a line waits for the name of a container that is starting', async (t) => {
-  const store = await storeWithRule()
-  const world = worldOf(store, forwarderOf(store))
   const names = new Map<string, string>()
-  const traffic = new TrafficRecord({
-    ...{ stateDir: folder(), world: () => world, names: () => names, onDenied() {} },
-    namesSettled: () => setImmediate().then(() => void names.set('port', 'job')),
-  })
+  const namesSettled = () => setImmediate().then(() => void names.set('port', 'job'))
+  const traffic = await recordIn(scopeOf(t), folder(), { names, namesSettled })
   traffic.addDenials([denial(1, { from: 'port' })])
   t.like(await traffic.list({}), [{ from: 'job' }])
-  traffic.close()
 })
 
 test('a file without cause codes, as release 472bb45 wrote it, is loaded', async (t) => {
@@ -85,27 +120,34 @@ test('a file without cause codes, as release 472bb45 wrote it, is loaded', async
     last: time,
   }
   writeFileSync(join(stateDir, 'refused-traffic'), `${JSON.stringify(flow)}\n`)
-  t.deepEqual(await (await recordIn(stateDir)).list({}), [flow])
+  t.deepEqual(await (await recordIn(scopeOf(t), stateDir)).list({}), [flow])
 })
 
 test('the number of stored entries is bounded', async (t) => {
-  const traffic = await recordIn(folder())
+  const traffic = await recordIn(scopeOf(t), folder())
   traffic.addDenials(Array.from({ length: limits.kept + 500 }, (_, n) => denial(n)))
   t.is((await traffic.list({})).length, limits.kept)
-  traffic.close()
 })
 
-test('a connection is logged once, and again each minute', (t) => {
+test('a connection is logged once, and again each minute', async (t) => {
   const file = join(folder(), 'flows.log')
-  let nowMs = 0
-  const log = new FlowLog(file, () => nowMs)
+  const clock = new VirtualClock()
+  const log = new FlowLog(scopeOf(t, { clock }), file)
   const flow: FlowLine = {
-    ...{ from: 'we"b\n', to: 'db', src: '10.0.0.1', dst: '10.0.0.2', protocol: 'tcp', port: 22 },
-    ...{ verdict: 'refused', cause: 'security group db accepts nothing', packets: 9 },
-    ...{ first: '2026-01-01T00:00:00.000Z', last: '2026-01-01T00:00:01.000Z' },
+    from: 'we"b\n',
+    to: 'db',
+    src: '10.0.0.1',
+    dst: '10.0.0.2',
+    protocol: 'tcp',
+    port: 22,
+    verdict: 'refused',
+    cause: 'security group db accepts nothing',
+    packets: 9,
+    first: '2026-01-01T00:00:00.000Z',
+    last: '2026-01-01T00:00:01.000Z',
   }
   for (let n = 0; n < 10; n++) log.add(flow, 1)
-  nowMs = logLimits.againMs
+  await clock.advance(logLimits.againMs)
   log.add(flow, 1)
   const lines = readFileSync(file, 'utf8').trim().split('\n')
   t.deepEqual(
@@ -117,8 +159,17 @@ test('a connection is logged once, and again each minute', (t) => {
 
 const at = (second: number) => new Date(1_800_000_000_000 + 1000 * second).toISOString()
 const line = (second: number, more: Partial<FlowLine>): FlowLine => ({
-  ...{ from: 'web', to: 'db', src: '10.0.0.1', dst: '10.0.0.2', protocol: 'tcp', port: 80 },
-  ...{ verdict: 'passed', cause: '', packets: 1, first: at(0), last: at(second) },
+  from: 'web',
+  to: 'db',
+  src: '10.0.0.1',
+  dst: '10.0.0.2',
+  protocol: 'tcp',
+  port: 80,
+  verdict: 'passed',
+  cause: '',
+  packets: 1,
+  first: at(0),
+  last: at(second),
   ...more,
 })
 
@@ -148,4 +199,66 @@ test('a connection has one line, with its latest verdict', (t) => {
   t.deepEqual(verdicts(4, false), ['refused new'])
   t.deepEqual(verdicts(6, false), ['passed '])
   t.deepEqual(verdicts(6, true), ['refused new'])
+})
+
+test('a history that cannot be written is a problem until a write succeeds', async (t) => {
+  const clock = new VirtualClock()
+  const scope = scopeOf(t, { clock })
+  const stateDir = folder()
+  const draft = join(stateDir, 'refused-traffic.new')
+  mkdirSync(draft)
+  const traffic = await recordIn(scope, stateDir)
+  traffic.addDenials([denial(1)])
+  await traffic.settled()
+  await clock.advance(recordLimits.deniedWriteMs)
+  t.deepEqual(await codesOf(scope), ['file-write-failed'])
+  rmSync(draft, { recursive: true })
+  await clock.advance(recordLimits.deniedWriteMs)
+  t.deepEqual(await codesOf(scope), [])
+  t.like(await (await recordIn(scope, stateDir)).list({}), [{ port: 1001 }])
+})
+
+test('a history that cannot be read is not overwritten', async (t) => {
+  const stateDir = folder()
+  const file = join(stateDir, 'refused-traffic')
+  const first = scopeOf(t)
+  const before = await recordIn(first, stateDir)
+  before.addDenials([denial(1)])
+  await first.close()
+  renameSync(file, `${file}.kept`)
+  // A link to a directory cannot be read, but a write would replace it.
+  symlinkSync(stateDir, file)
+  const clock = new VirtualClock()
+  const scope = scopeOf(t, { clock })
+  const traffic = await recordIn(scope, stateDir)
+  traffic.addDenials([denial(1)])
+  await clock.advance(2 * recordLimits.deniedWriteMs)
+  t.deepEqual(await codesOf(scope), ['file-read-failed'])
+  renameSync(`${file}.kept`, file)
+  await scope.health.check()
+  t.deepEqual(await codesOf(scope), [])
+  t.is(JSON.parse(readFileSync(file, 'utf8')).packets, 4)
+})
+
+test('reports beyond the bound of the queue are reported as lost', async (t) => {
+  const scope = scopeOf(t)
+  const traffic = await recordIn(scope, folder())
+  for (let n = 0; n < recordLimits.waiting + 5; n++) traffic.addDenials([denial(n)])
+  t.is((await traffic.list({})).length, recordLimits.waiting)
+  t.true(traffic.isIncomplete)
+  t.regex(scope.warnings.join('\n'), /^[^\n]*some connections are missing[^\n]*$/)
+})
+
+test('a flow log that cannot be written is a problem, and its lines follow later', async (t) => {
+  const scope = scopeOf(t, { clock: new VirtualClock() })
+  const dir = join(folder(), 'missing')
+  const log = new FlowLog(scope, join(dir, 'log'))
+  for (let port = 0; port <= logLimits.lines; port++) log.add(line(1, { port }), 1)
+  await setImmediate()
+  t.deepEqual(await codesOf(scope), ['file-write-failed'])
+  t.regex(scope.warnings.join(), /omits connections, because more than 200/)
+  mkdirSync(dir)
+  await scope.health.check()
+  t.deepEqual(await codesOf(scope), [])
+  t.is(readFileSync(join(dir, 'log'), 'utf8').trim().split('\n').length, logLimits.lines)
 })

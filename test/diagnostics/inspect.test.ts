@@ -18,6 +18,8 @@ import { conditionSchema } from '../../topology/schema/policy.ts'
 import { type HostReport, reportLimits } from '../../topology/schema/report.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Draft } from '../../topology/store/store.ts'
+import { scopeOf } from '../runtime/scope.ts'
+import { VirtualClock } from '../runtime/virtual-clock.ts'
 import { eventually } from '../wait.ts'
 
 const idOf = (n: number) => n.toString(16).padStart(2, '0').repeat(32)
@@ -25,7 +27,8 @@ const tcp = (port: number): Condition => ({
   protocol: { is: 6 },
   dstPorts: { is: { first: port, last: port } },
 })
-const [accept, drop] = [{ kind: 'accept' }, { kind: 'drop' }] as const
+const accept = { kind: 'accept' } as const
+const drop = { kind: 'drop' } as const
 const time = (second: number) => new Date(second * 1000).toISOString()
 
 function putChain(draft: Draft, name: string, ...lines: readonly Line[]): void {
@@ -54,28 +57,47 @@ async function world(t: ExecutionContext, change: (draft: Draft) => void = () =>
     for (const id of ['h1', 'h2', 'h3']) draft.put('host', { id, name: id })
     draft.put('router', { id: 'r', name: 'edge', adminUp: true })
     for (const n of [1, 2]) {
-      const [id, gateway] = [`n${n}`, `10.${n}.0.1/24`]
+      const id = `n${n}`
+      const gateway = `10.${n}.0.1/24`
       draft.put('bridge', { id, adminUp: true })
       draft.put('port', { id: `${id}r`, kind: 'bridge', bridge: id, adminUp: true, peer: `r${id}` })
       draft.put('port', {
-        ...{ id: `r${id}`, kind: 'router', router: 'r', adminUp: true, peer: `${id}r` },
-        ...{ mac: `02:00:00:00:01:0${n}`, addresses: [gateway] },
+        id: `r${id}`,
+        kind: 'router',
+        router: 'r',
+        adminUp: true,
+        peer: `${id}r`,
+        mac: `02:00:00:00:01:0${n}`,
+        addresses: [gateway],
       })
       draft.put('network', {
-        ...{ id, bridge: id, router: 'r', routerPort: `r${id}`, internal: true, ownsBridge: true },
-        ...{ gatewayMode: 'virtual', mtu: 1500, options: {}, subnets6: [] },
+        id,
+        bridge: id,
+        router: 'r',
+        routerPort: `r${id}`,
+        internal: true,
+        ownsBridge: true,
+        gatewayMode: 'virtual',
+        mtu: 1500,
+        options: {},
+        subnets6: [],
         subnets: [{ subnet: `10.${n}.0.0/24`, gateway }],
       })
     }
     putChain(draft, 'db', [tcp(5432), accept])
     for (const [byte, [name, host, n, ...groups]] of Object.entries(containers)) {
-      const [id, address] = [idOf(Number(byte)), `10.${n}.0.${byte}/24`]
+      const id = idOf(Number(byte))
+      const address = `10.${n}.0.${byte}/24`
       const membership = groups.length > 0 && joinGroups(draft, { id, address }, groups)
       names.set(id, name)
       draft.put('port', { id, kind: 'bridge', bridge: `n${n}`, adminUp: true, ...membership })
       draft.put('binding', { id, host, interface: `mn${byte}` })
       draft.put('endpoint', {
-        ...{ id, network: `n${n}`, host, mac: `02:00:00:00:00:0${byte}`, address },
+        id,
+        network: `n${n}`,
+        host,
+        mac: `02:00:00:00:00:0${byte}`,
+        address,
         publications: byte === '2' ? [mapping(8080, 80)] : [],
         ...(groups.length > 0 && { securityGroups: groups }),
       })
@@ -222,28 +244,44 @@ test('the policy shows observe mode, a held endpoint and a chain that is set on 
 test('the text of a rule depends on every field of its condition', async (t) => {
   const store = await openMemoryStore()
   t.teardown(() => store.close())
-  const [ports, mac] = [{ first: 1, last: 2 }, { address: '02:00:00:00:00:01' }]
+  const ports = { first: 1, last: 2 }
+  const mac = { address: '02:00:00:00:00:01' }
   const values: Required<Condition> = {
-    ...{ invert: true, fragments: 'header', dstRewritten: true, flow: { is: 'return' } },
+    invert: true,
+    fragments: 'header',
+    dstRewritten: true,
+    flow: { is: 'return' },
     ...{
       inPorts: { is: ['p'] },
       outPorts: { is: ['p'] },
       traversed: { is: { kind: 'port', id: 'p' } },
     },
-    ...{ inPortGroup: { is: 'g' }, outPortGroup: { is: 'g' }, portGroup: { is: 'g' } },
-    ...{ ethType: { is: 0x806 }, ethSrc: { is: mac }, ethDst: { is: mac }, vlan: { is: 7 } },
-    ...{ tos: { is: 4 }, protocol: { is: 17 }, srcPorts: { is: ports }, dstPorts: { is: ports } },
+    inPortGroup: { is: 'g' },
+    outPortGroup: { is: 'g' },
+    portGroup: { is: 'g' },
+    ethType: { is: 0x806 },
+    ethSrc: { is: mac },
+    ethDst: { is: mac },
+    vlan: { is: 7 },
+    tos: { is: 4 },
+    protocol: { is: 17 },
+    srcPorts: { is: ports },
+    dstPorts: { is: ports },
     ...{
       src: { is: '10.0.0.0/8' },
       dst: { is: '10.0.0.0/8' },
       srcGroup: { is: 'g' },
       dstGroup: { is: 'g' },
     },
-    ...{ icmpDataSrc: { is: '10.0.0.0/8' }, icmpDataDst: { is: '10.0.0.0/8' } },
+    icmpDataSrc: { is: '10.0.0.0/8' },
+    icmpDataDst: { is: '10.0.0.0/8' },
   }
   const text = (condition: object) =>
     describeRule(store, new Map(), {
-      ...{ id: 'r', chain: 'c', position: 1, action: accept },
+      id: 'r',
+      chain: 'c',
+      position: 1,
+      action: accept,
       condition: conditionSchema.parse(condition),
     })
   const texts = Object.entries(values).flatMap(([field, value]) => [
@@ -313,14 +351,25 @@ test('only chains that can be groups are listed, and a group includes its outbou
 
 test('a load balancer is found by its name, its pool and its VIP', async (t) => {
   const { inspect, inventory } = await world(t, (draft) => {
-    const [common, pool] = [{ loadBalancer: 'lb', adminUp: true }, 'pool']
+    const common = { loadBalancer: 'lb', adminUp: true }
+    const pool = 'pool'
     draft.put('loadBalancer', { id: 'lb', name: 'front', router: 'r', adminUp: true })
     draft.put('healthMonitor', {
-      ...{ id: 'm', kind: 'tcp', delaySeconds: 5, timeoutSeconds: 3, maxRetries: 2, adminUp: true },
+      id: 'm',
+      kind: 'tcp',
+      delaySeconds: 5,
+      timeoutSeconds: 3,
+      maxRetries: 2,
+      adminUp: true,
     })
     draft.put('balancerPool', { id: pool, name: 'site', healthMonitor: 'm', ...common })
     draft.put('vip', {
-      ...{ id: 'v', pool, address: '203.0.113.7', protocol: 'tcp', port: 80, persistence: 'none' },
+      id: 'v',
+      pool,
+      address: '203.0.113.7',
+      protocol: 'tcp',
+      port: 80,
+      persistence: 'none',
       ...common,
     })
     const member = { pool, port: 81, weight: 1, adminUp: true }
@@ -391,12 +440,20 @@ test('a report is bounded, and has only released fields while an older agent is 
     flow({ port, last: new Date().toISOString() }),
   )
   const report: HostReport = {
-    ...{ id: 'h1', host: 'h1', version: '', datapath: '', store: '', hasMoreTalks: false },
-    ...{ problems: [], tunnels: [], sessions: [], refused: [], talks: [] },
+    id: 'h1',
+    host: 'h1',
+    version: '',
+    datapath: '',
+    store: '',
+    hasMoreTalks: false,
+    problems: [],
+    tunnels: [],
+    sessions: [],
+    refused: [],
+    talks: [],
     traffic: { allowed, isComplete: true },
   }
-  const reports = new Reports(store, 'h1', async () => report)
-  t.teardown(() => reports.close())
+  new Reports(scopeOf(t), store, 'h1', async () => report)
   const stored = () => store.get('hostReport', 'h1')
   await eventually(t, () => stored()?.traffic?.allowed.length, reportLimits.allowed)
   t.like(stored()?.traffic, { isComplete: false })
@@ -404,4 +461,37 @@ test('a report is bounded, and has only released fields while an older agent is 
   await eventually(t, () => stored()?.traffic === undefined, true)
   t.deepEqual(stored()?.talks[80], { src: '10.1.0.2', dst: '10.1.0.3', protocol: 'tcp', port: 80 })
   t.like(stored(), { hasMoreTalks: true })
+})
+
+test('the exchange of reports runs only while a console is open', async (t) => {
+  const { store } = await world(t, (draft) => {
+    for (const id of ['h1', 'h2']) announceAgent(draft, id, '2026-01-01T00:00:00.000Z')
+  })
+  const clock = new VirtualClock()
+  const scope = scopeOf(t, { clock })
+  const report: HostReport = {
+    id: 'h1',
+    host: 'h1',
+    version: '',
+    datapath: '',
+    store: '',
+    hasMoreTalks: false,
+    problems: [],
+    tunnels: [],
+    sessions: [],
+    refused: [],
+    talks: [],
+  }
+  const reports = new Reports(scope, store, 'h1', async () => report)
+  const passes = () => scope.counters.get('console-reports')?.passes
+  await clock.advance(60_000)
+  t.is(passes(), 1)
+  await reports.collect()
+  await clock.advance(1_000)
+  t.is(store.list('reportRequest').length, 1)
+  await clock.advance(60_000)
+  t.is(store.list('reportRequest').length, 0)
+  const before = passes()
+  await clock.advance(60_000)
+  t.is(passes(), before)
 })

@@ -1,6 +1,5 @@
 /** The diagnostics of network policies: traces, denied lookups, the lines of flows, and their metrics. */
 import test, { type ExecutionContext } from 'ava'
-import { readSettings } from '../../agent/settings.ts'
 import { destinationText } from '../../api/inspect-text.ts'
 import type { Flow } from '../../api/inspect-view.ts'
 import { Client } from '../../cli/client.ts'
@@ -12,7 +11,6 @@ import { combineFlows } from '../../diagnostics/inspect/connections.ts'
 import { listInventory } from '../../diagnostics/inspect/inventory.ts'
 import { Metrics } from '../../diagnostics/status/metrics.ts'
 import { traceBetween } from '../../diagnostics/trace/between.ts'
-import { openDocker } from '../../driver/engine/docker.ts'
 import { putNames } from '../../driver/model/policy/peers.ts'
 import { reconcileServicePort } from '../../driver/service-port.ts'
 import { DeniedLookups, limits } from '../../policy/denied-lookups.ts'
@@ -30,9 +28,13 @@ import {
   startAgent,
 } from '../driver/agent.ts'
 import { forwarderOf } from '../driver/forwarder-of.ts'
+import { scopeOf } from '../runtime/scope.ts'
+import { coreOf } from './core.ts'
 import { directoryOf, worldOf } from './trace-world.ts'
 
-const [shop, app, db] = [dockerId(1), dockerId(11), dockerId(12)]
+const shop = dockerId(1)
+const app = dockerId(11)
+const db = dockerId(12)
 const names = new Map([
   [shop, 'shop'],
   [app, 'app'],
@@ -181,7 +183,9 @@ test('observe mode is noted, with a doubt if lookups are unknown', async (t) => 
 })
 
 const query = (name: string, more: Partial<JudgedQuery> = {}): JudgedQuery => ({
-  ...{ endpoint: app, name, verdict: 'denied' },
+  endpoint: app,
+  name,
+  verdict: 'denied',
   ...more,
 })
 
@@ -225,12 +229,8 @@ const lookupOf = (name: string) => ({
 
 test('a container has ten names in the metrics, until it is removed', async (t) => {
   const { store, call } = await world(t, { egress: 'none' })
-  const settings = readSettings({ MIDONET_DOCKER_SOCKET: '/nonexistent/docker.sock' })
-  const metrics = new Metrics(() => ({
-    settings,
-    docker: openDocker(settings.dockerSocket),
-    store,
-  }))
+  const scope = scopeOf(t)
+  const metrics = new Metrics(scope, { ...coreOf(scope, store), sections: () => ({}) })
   metrics.countLookups(Array.from({ length: 30 }, (_, n) => lookupOf(`n${n}.example.com`)))
   const series = async () => (await metrics.text()).match(/^midonet_container_refused_lookups.*/gm)
   t.is((await series())?.length, 11)
@@ -244,7 +244,9 @@ test('the name of a denied lookup does not pass for a container', async (t) => {
   const naming = { reader: store, names, peers: new PeerNames(store, names) }
   const [short, long] = ['db', 'db.example.com'].map((name) => ({
     ...describeLookup(naming, lookupOf(name)),
-    ...{ packets: 1, first: '2026-01-01T00:00:00Z', last: '2026-01-01T00:00:00Z' },
+    packets: 1,
+    first: '2026-01-01T00:00:00Z',
+    last: '2026-01-01T00:00:00Z',
   }))
   if (short === undefined || long === undefined) return t.fail()
   t.deepEqual(chooseFlows([], [long], { to: 'db' }), [])
@@ -258,8 +260,17 @@ test('the name of a denied lookup does not pass for a container', async (t) => {
 test("a connection between hosts keeps the names and entries of its client's host", async (t) => {
   const inventory = listInventory((await world(t, {})).store, names, hostId)
   const atServer: Flow = {
-    ...{ from: 'app', to: 'db', src: '10.1.0.2', dst: '10.1.0.3', protocol: 'tcp', port: 80 },
-    ...{ verdict: 'passed', cause: '', allowedBy: 'ingress entry "app"', packets: 1, last: '2' },
+    from: 'app',
+    to: 'db',
+    src: '10.1.0.2',
+    dst: '10.1.0.3',
+    protocol: 'tcp',
+    port: 80,
+    verdict: 'passed',
+    cause: '',
+    allowedBy: 'ingress entry "app"',
+    packets: 1,
+    last: '2',
   }
   const allowedBy = `egress entry "a.example.com" and ${atServer.allowedBy}`
   const dnsNames = ['a', 'b', 'c'].map((label) => `${label}.example.com`)
@@ -291,10 +302,8 @@ test('the CLI cannot change the objects of a list, and warns before it replaces 
   const messages: string[] = []
   const { run } = openSession(client, false, { report: (message) => messages.push(message) })
   const chain = store.list('chain').find(({ id }) => isIngressChain(id))?.id
-  const [rule, group] = [
-    store.list('rule').find((one) => one.chain === chain),
-    store.list('addressGroup')[0],
-  ]
+  const rule = store.list('rule').find((one) => one.chain === chain)
+  const group = store.list('addressGroup')[0]
   const { revision } = store
   for (const command of [
     `chain ${chain} add rule type accept`,

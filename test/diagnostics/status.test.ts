@@ -1,35 +1,42 @@
 /** Tests of the collection and formatting of the status. */
-import test from 'ava'
-import { readSettings } from '../../agent/settings.ts'
-import { collectStatus } from '../../diagnostics/status/collect.ts'
+import test, { type ExecutionContext } from 'ava'
+import { collectStatus, startingStatus } from '../../diagnostics/status/collect.ts'
+import { addDerivedProblems } from '../../diagnostics/status/problems.ts'
 import { formatStatus } from '../../diagnostics/status/status.ts'
-import { DeletionGuard } from '../../topology/deletion-guard.ts'
+import { DockerMirror, limits as mirrorLimits } from '../../driver/engine/mirror.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
+import type { Store } from '../../topology/store/store.ts'
+import { FakeDocker } from '../driver/fake-docker.ts'
+import { scopeOf } from '../runtime/scope.ts'
+import { VirtualClock } from '../runtime/virtual-clock.ts'
+import { coreOf } from './core.ts'
 
-test('a paused deletion is a problem that names the confirming command', async (t) => {
-  const held = new DeletionGuard()
-  held.allows('docker', {
-    gone: 4,
-    all: 5,
-    cause: { code: 'docker-objects-missing', counts: [{ type: 'networks', gone: 4, all: 5 }] },
+function start(t: ExecutionContext, store: Store, sections = {}) {
+  const scope = scopeOf(t)
+  const core = coreOf(scope, store)
+  addDerivedProblems(scope, core)
+  const dependencies = { ...core, sections: () => sections, storeUrl: () => undefined }
+  return { scope, core, status: (check = false) => collectStatus(scope, dependencies, { check }) }
+}
+
+test('the status has the problems and repairs of the registry, and the sections of the features', async (t) => {
+  const { scope, core, status } = start(t, await openMemoryStore(), { future: 7 })
+  const findings = scope.findings()
+  scope.onCheck(async () => findings.set([{ code: 'store-unavailable', reason: 'down' }]))
+  scope.health.recordRepair('a link')
+  t.like((await status()).problemDetails, [{ code: 'forwarding-stopped' }])
+  const checked = await status(true)
+  t.like(checked, {
+    ready: false,
+    future: 7,
+    problemDetails: [{ code: 'store-unavailable' }, { code: 'forwarding-stopped' }],
   })
-  const docker = { networks: async () => [], watch: () => () => {} }
-  const settings = readSettings({ MIDONET_DOCKER_SOCKET: '/nonexistent' }, '/nonexistent')
-  const status = await collectStatus({ settings, docker, held })
-  t.regex(
-    formatStatus(status),
-    /^PROBLEM Docker no longer lists 4 of 5 networks, .* midonet repair --confirm docker$/m,
-  )
-  t.deepEqual(
-    status.problemDetails?.map(({ code }) => code),
-    ['agent-starting', 'docker-objects-missing'],
-  )
-  t.deepEqual(
-    status.problemDetails?.map(({ message }) => message),
-    [...status.problems],
-  )
-  held.confirm()
-  t.notRegex(formatStatus(await collectStatus({ settings, docker, held })), /--confirm/)
+  t.regex(formatStatus(checked), /^PROBLEM down$/m)
+  t.deepEqual(Object.keys(checked.repairs[0] ?? {}), ['time', 'what'])
+  t.like(startingStatus(core.settings), {
+    ready: false,
+    problemDetails: [{ code: 'agent-starting' }],
+  })
 })
 
 test('a network on several engines is one row with all its names', async (t) => {
@@ -53,10 +60,38 @@ test('a network on several engines is one row with all its names', async (t) => 
       draft.put('dockerName', { id, host: id, names: [name] })
     }
   })
-  const docker = { networks: async () => [], watch: () => () => {} }
-  const settings = readSettings({ MIDONET_DOCKER_SOCKET: '/nonexistent' }, '/nonexistent')
-  const text = formatStatus(await collectStatus({ settings, docker, store }))
+  const text = formatStatus(await start(t, store).status())
   t.deepEqual(text.match(/^.*10\.3\.0\.0.*$/gm), [
     'shop, store  10.3.0.0/24  -       1450  none    0',
   ])
+})
+
+test('a slow listing of networks does not make a responsive Docker a problem', async (t) => {
+  const clock = new VirtualClock()
+  const scope = scopeOf(t, { clock })
+  const core = coreOf(scope, await openMemoryStore())
+  const engine = new FakeDocker()
+  const docker = new DockerMirror(scope, {
+    client: engine.client,
+    store: core.store,
+    host: core.hostId,
+    driver: 'midonet',
+  })
+  const codes = async () => {
+    const status = collectStatus(scope, {
+      ...core,
+      docker,
+      sections: () => ({}),
+      storeUrl: () => undefined,
+    })
+    await clock.advance(mirrorLimits.commandMs)
+    return (await status).problemDetails?.map(({ code }) => code)
+  }
+  const release = new AbortController()
+  t.teardown(() => release.abort())
+  engine.client.networks = () => clock.sleep(60_000, release.signal).then(() => [])
+  t.deepEqual(await codes(), [])
+  engine.client.ping = () => clock.sleep(60_000, release.signal)
+  engine.client.containers = () => clock.sleep(60_000, release.signal).then(() => [])
+  t.deepEqual(await codes(), ['docker-not-responding'])
 })

@@ -6,7 +6,8 @@ import { dockerId, endpointBody, joinBody, networkBody, startAgent } from '../dr
 import { forwarderOf } from '../driver/forwarder-of.ts'
 import { directoryOf, worldOf } from './trace-world.ts'
 
-const [red, blue] = [dockerId(1), dockerId(2)]
+const red = dockerId(1)
+const blue = dockerId(2)
 const names = new Map([
   [red, 'shop-net'],
   [dockerId(11), 'web'],

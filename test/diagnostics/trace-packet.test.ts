@@ -1,7 +1,6 @@
 /** The short notation for trace packets, and the resolution of port names. */
 import test from 'ava'
 import { expandTracePacket, findTracePort } from '../../diagnostics/trace/packet.ts'
-import { collectNames } from '../../driver/engine/names.ts'
 import { replaceIds } from '../../text/names.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 
@@ -91,12 +90,17 @@ test('a port is found by id, id prefix, interface and container', async (t) => {
 })
 
 test('ids are replaced by their Docker names', (t) => {
-  const [network, endpoint, other] = ['a', 'b', 'c'].map((digit) => digit.repeat(64))
-  const base = { driver: 'midonet', ipamDriver: 'default', subnets: [], reserved: [] }
-  const endpoints = [{ id: endpoint ?? '', container: 'web', addresses: [] }]
-  const known = [{ ...base, id: network ?? '', name: 'red', endpoints }]
+  const network = 'a'.repeat(64)
+  const endpoint = 'b'.repeat(64)
+  const other = 'c'.repeat(64)
   t.is(
-    replaceIds(`${network}:router ${endpoint} ${other}`, collectNames({ networks: known })),
+    replaceIds(
+      `${network}:router ${endpoint} ${other}`,
+      new Map([
+        [network, 'red'],
+        [endpoint, 'web'],
+      ]),
+    ),
     'red:router web cccccccccccc',
   )
 })

@@ -1,11 +1,11 @@
 /** A trace world for tests without a kernel. Its host has no routes, and its containers' routes are not readable. */
 import type { Directory } from '../../diagnostics/trace/request.ts'
-import type { TraceWorld } from '../../diagnostics/trace/world.ts'
+import type { TraceDependencies } from '../../diagnostics/trace/world.ts'
 import type { Forwarder } from '../../forwarder/forwarder.ts'
 import type { Names } from '../../text/names.ts'
 import type { Reader } from '../../topology/store/store.ts'
 
-export function worldOf(reader: Reader, forwarder: Forwarder): TraceWorld {
+export function worldOf(reader: Reader, forwarder: Forwarder): TraceDependencies {
   return {
     reader,
     hostId: reader.list('binding')[0]?.host ?? '',

@@ -1,6 +1,6 @@
 /** The calls of a Docker that starts after a power loss, and does not release what it had before. */
 import test, { type ExecutionContext } from 'ava'
-import { Recent } from '../../driver/context.ts'
+import { RecentCalls } from '../../driver/context.ts'
 import { linkNames } from '../../driver/model/endpoint/endpoint.ts'
 import { ipamCalls } from '../../driver/plugin/ipam-driver.ts'
 import { networkCalls } from '../../driver/plugin/network-driver.ts'
@@ -30,7 +30,11 @@ async function afterPowerLoss(t: ExecutionContext, isStarting: boolean) {
   await call('NetworkDriver.CreateEndpoint', endpointBody(network, running, '10.9.0.4/24'))
   await publish(lost)
   context.links.remove(linkNames(lost).host)
-  context = { ...context, recent: new Recent(() => 0), isDockerStarting: () => isStarting }
+  context = {
+    ...context,
+    recent: new RecentCalls(() => 0),
+    containers: { ...context.containers, isDockerStarting: () => isStarting },
+  }
   return { request, publish }
 }
 

@@ -27,70 +27,70 @@ async function addNetworks(store: Store, numbers: readonly number[]): Promise<vo
 }
 
 test('objects with an attached container are deleted only after the grace period', async (t) => {
-  const { store, links, reconciler, twice, later, reports } = await startReconciler(t, [])
+  const { store, links, twice, later, reports, problems } = await startReconciler(t, [])
   const before = contents(store)
   await twice()
   t.deepEqual(contents(store), before)
-  t.deepEqual(reconciler.problems.map(formatProblem), [
+  t.deepEqual((await problems()).map(formatProblem), [
     'endpoint 000000020000 (10.1.0.2/24): it no longer exists in Docker, but it may still be in use; ' +
       'it will be deleted in 3 min unless it reappears',
     'network 000000010000 (10.1.0.0/24): it no longer exists in Docker, but it may still be in use; ' +
       'it will be deleted in 3 min unless it reappears',
   ])
   await later()
-  t.deepEqual([contents(store), links.list(), reconciler.problems], [[], [], []])
+  t.deepEqual([contents(store), links.list(), await problems()], [[], [], []])
   t.is(reports().length, 2)
 })
 
 test('an object that reappears in Docker is restored, and its grace period restarts', async (t) => {
-  const { store, fake, clock, reconciler, twice } = await startReconciler(t, [])
+  const { store, fake, clock, reconciler, twice, problems } = await startReconciler(t, [])
   await twice()
   clock.ms += limits.gracePeriodMs - 1_000
   fake.networks = [alive]
   await reconciler.pass()
-  t.deepEqual(reconciler.problems, [])
+  t.deepEqual(await problems(), [])
   fake.networks = []
   clock.ms += limits.confirmMs
   await twice()
   t.is(store.list('endpoint').length, 1)
-  t.is(reconciler.problems.length, 2)
+  t.is((await problems()).length, 2)
 })
 
 test('a different engine is not reconciled with until an operator confirms it', async (t) => {
   const world = await startReconciler(t, [alive])
-  const { store, fake, held, twice, later } = world
+  const { store, fake, deletionGuard, twice, later } = world
   const before = contents(store)
   await twice()
   fake.engine = { id: 'engine-2', swarm: 'none' }
   fake.networks = []
   await later()
   t.deepEqual(contents(store), before)
-  t.deepEqual(held.problems, [
+  t.deepEqual(deletionGuard.problems, [
     { code: 'docker-engine-changed', source: 'docker', networks: 1, endpoints: 1, gone: 2, all: 2 },
   ])
-  held.confirm('docker')
+  deletionGuard.confirm('docker')
   await later()
-  t.deepEqual([contents(store), held.problems], [[], []])
+  t.deepEqual([contents(store), deletionGuard.problems], [[], []])
 })
 
 test('an engine with a new id is recognized by its networks', async (t) => {
-  const { store, fake, held, known, twice } = await startReconciler(t, [alive])
+  const { store, fake, deletionGuard, known, twice } = await startReconciler(t, [alive])
   await twice()
   fake.engine = { id: 'engine-2', swarm: 'none' }
   await twice()
-  t.deepEqual([held.problems, known.is('engine-2')], [[], true])
+  t.deepEqual([deletionGuard.problems, known.is('engine-2')], [[], true])
   t.is(store.list('endpoint').length, 1)
 })
 
 test('nothing is deleted without confirmation if Docker lacks most objects', async (t) => {
-  const { store, fake, held, twice, later } = await startReconciler(t, [])
+  const { store, fake, deletionGuard, twice, later } = await startReconciler(t, [])
   await addNetworks(store, [5, 6, 7])
   const before = contents(store)
   fake.networks = [dockerNetwork(dockerId(5), '10.1.0.0/24')]
   await twice()
   await later()
   t.deepEqual(contents(store), before)
-  t.like(held.problems, [
+  t.like(deletionGuard.problems, [
     {
       code: 'docker-objects-missing',
       counts: [
@@ -99,13 +99,13 @@ test('nothing is deleted without confirmation if Docker lacks most objects', asy
       ],
     },
   ])
-  held.confirm()
+  deletionGuard.confirm()
   await twice()
   t.deepEqual(contents(store), [`bridge/${dockerId(5)}`, `network/${dockerId(5)}`])
 })
 
 test('a pool with allocated addresses gets a grace period', async (t) => {
-  const { store, reconciler, twice, later } = await startReconciler(t, [alive])
+  const { store, twice, later, problems } = await startReconciler(t, [alive])
   await store.transact((draft) => {
     draft.put('pool', { id: 'p', space: 's', subnet: '10.6.0.0/24', references: 1 })
     draft.put('address', { id: 'p_10.6.0.2', pool: 'p', address: '10.6.0.2', gateway: false })
@@ -113,7 +113,7 @@ test('a pool with allocated addresses gets a grace period', async (t) => {
   await twice()
   t.is(store.list('address').length, 1)
   t.regex(
-    reconciler.problems.map(formatProblem).join(),
+    (await problems()).map(formatProblem).join(),
     /^pool 10.6.0.0\/24: no Docker network uses it, but/,
   )
   await later()
@@ -135,7 +135,7 @@ test('Swarm pools are reconciled only with an engine that lists all Swarm networ
 
 test('an address pending deletion is reallocated on request or when the pool is full', async (t) => {
   const lacking = { ...dockerNetwork(red, '10.1.0.0/24'), ipamDriver: 'midonet' }
-  const { store, context, reconciler, twice } = await startReconciler(t, [lacking])
+  const { store, context, twice, problems } = await startReconciler(t, [lacking])
   const put = (address: string) =>
     store.transact((draft) => {
       const pool = {
@@ -156,7 +156,7 @@ test('an address pending deletion is reallocated on request or when the pool is 
     ['10.1.0.2'],
     'the unused address is free again',
   )
-  t.is(reconciler.problems.length, 2)
+  t.is((await problems()).length, 2)
   const allocate = async (Address?: string) =>
     ipamCalls['IpamDriver.RequestAddress']?.(context, { PoolID: 'p', Address, Options: {} })
   const given = async () => [await allocate(), await allocate(), await allocate()]
@@ -171,14 +171,14 @@ test('an address pending deletion is reallocated on request or when the pool is 
 
 test('a container that appears only in the container list keeps its endpoint', async (t) => {
   const forgetful = { ...alive, endpoints: [] }
-  const { store, fake, reconciler, twice, later } = await startReconciler(t, [forgetful])
+  const { store, fake, twice, later, problems } = await startReconciler(t, [forgetful])
   const endpoints = [{ id: first, network: red, networkName: 'red', addresses: ['10.1.0.2'] }]
-  fake.containers = [{ id: 'c', name: 'web', labels: {}, endpoints }]
+  fake.containers = [{ id: 'c', name: 'web', labels: {}, image: 'image', endpoints }]
   await later()
-  t.deepEqual([store.list('endpoint').length, reconciler.problems], [1, []])
+  t.deepEqual([store.list('endpoint').length, await problems()], [1, []])
   fake.containers = []
   await twice()
-  t.is(reconciler.problems.length, 1)
+  t.is((await problems()).length, 1)
 })
 
 test('a full pool reallocates a single address that is pending deletion', async (t) => {
@@ -213,7 +213,7 @@ test('running containers keep their links if the store loses its endpoints', asy
 })
 
 test('links unknown to Docker are not deleted if the store lacks most of them', async (t) => {
-  const { links, held, later } = await startReconciler(t, [alive])
+  const { links, deletionGuard, later } = await startReconciler(t, [alive])
   for (const number of [1, 2, 3, 4]) {
     links.createVeth({
       name: `mn0123456789${number}`,
@@ -224,10 +224,10 @@ test('links unknown to Docker are not deleted if the store lacks most of them', 
   }
   await later()
   t.is(links.list().length, 5)
-  t.deepEqual(held.problems, [
+  t.deepEqual(deletionGuard.problems, [
     { code: 'store-endpoints-missing', source: 'links', gone: 4, all: 5 },
   ])
-  held.confirm('links')
+  deletionGuard.confirm('links')
   await later()
   t.is(links.list().length, 1)
 })

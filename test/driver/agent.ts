@@ -5,15 +5,31 @@ import { request } from 'node:http'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import type { ExecutionContext } from 'ava'
-import { type ApiServerSettings, startApi } from '../../agent/api.ts'
-import { type DriverContext, KeyedMutex, Recent } from '../../driver/context.ts'
-import { type Driver, type DriverSettings, startDriver } from '../../driver/driver.ts'
+import { createApi } from '../../api/api.ts'
+import { driverRoutes } from '../../api/driver.ts'
+import { keepSocket } from '../../api/kept-socket.ts'
+import type { Routes } from '../../api/routes.ts'
+import { listenOnSocket } from '../../api/socket.ts'
+import { type DriverContext, RecentCalls } from '../../driver/context.ts'
+import {
+  type ContainerAccess,
+  type Driver,
+  type DriverDependencies,
+  startDriver,
+} from '../../driver/driver.ts'
 import type { DockerNetwork } from '../../driver/engine/docker.ts'
 import { HostPorts } from '../../driver/host-ports.ts'
 import { PendingDeletions } from '../../driver/pending-deletion.ts'
+import { restoreRunningHost } from '../../driver/recovery/backup.ts'
+import { openPluginSockets, type PluginSocketDependencies } from '../../driver/sockets.ts'
+import { KeyedMutex } from '../../runtime/mutex.ts'
+import { Scope } from '../../runtime/scope.ts'
+import { DeletionGuard } from '../../topology/deletion-guard.ts'
 import { kinds } from '../../topology/model.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Store } from '../../topology/store/store.ts'
+import { FakeContainers } from './fake-container.ts'
+import { FakeDocker } from './fake-docker.ts'
 import { FakeLinks } from './fake-links.ts'
 
 /** An HTTP response from the driver. */
@@ -31,6 +47,8 @@ export interface Agent {
   readonly store: Store
   readonly links: FakeLinks
   readonly driver: Driver
+  readonly docker: FakeDocker
+  readonly scope: Scope
   /** The warnings that the driver has logged. */
   readonly warnings: readonly string[]
   /** Sends a call as Docker does. A string or an undefined body is sent without encoding. */
@@ -40,35 +58,99 @@ export interface Agent {
 /** The id of the fixture's host. */
 export const hostId = 'host-1'
 
-/** Starts an agent that stops at the end of the test. */
-export async function startAgent(
-  t: ExecutionContext,
-  settings: Partial<DriverSettings & Pick<ApiServerSettings, 'status' | 'trace'>> = {},
-): Promise<Agent> {
+/** The parts of the fixture that a test may replace. */
+export interface AgentSettings
+  extends Partial<
+      Pick<
+        DriverDependencies,
+        'store' | 'hostId' | 'settled' | 'timers' | 'deletionGuard' | 'resolvePublishedPort'
+      >
+    >,
+    Pick<PluginSocketDependencies, 'earlySocket' | 'limits'> {
+  readonly links?: FakeLinks
+  /** By default, Docker does not list its networks, so that nothing is reconciled. */
+  readonly docker?: FakeDocker
+  readonly access?: Partial<ContainerAccess>
+  readonly socketPath?: string
+  readonly managed?: { readonly socketPath: string; readonly scope: 'local' | 'global' }
+  /** The calls wait for the first promise as for the store, and for the second as for the datapath. */
+  readonly opening?: Promise<unknown>
+  readonly starting?: Promise<unknown>
+  readonly routes?: readonly Routes[]
+}
+
+/** Returns access to containers that exist only in memory. */
+export function fakeAccess(links: FakeLinks, root: string): ContainerAccess {
+  return {
+    openContainer: new FakeContainers(links).open,
+    hostsFiles: { root, hold: () => false },
+    sandboxes: { enter: (_, work) => work(), nft: async () => ({ code: 0, stderr: '' }) },
+    readSandbox: () => undefined,
+  }
+}
+
+function withoutNetworks(): FakeDocker {
+  const docker = new FakeDocker()
+  docker.failing.add('networks')
+  return docker
+}
+
+/** Starts a driver and an API that stop at the end of the test. */
+export async function startAgent(t: ExecutionContext, given: AgentSettings = {}): Promise<Agent> {
   const dir = mkdtempSync(join(tmpdir(), 'midonet-driver-'))
-  const store = await openMemoryStore()
-  const links = new FakeLinks()
-  const socketPath = join(dir, 'plugins', 'midonet.sock')
-  const apiSocketPath = join(dir, 'run', 'agent.sock')
-  const shared = { store: Promise.resolve(store), settled: async () => {} }
   const warnings: string[] = []
-  const warn = (what: string) => void warnings.push(what)
-  const driver = await startDriver({ socketPath, links, hostId, warn, ...shared, ...settings })
-  const api = await startApi({
-    status: async () => ({ ready: true }),
-    trace: async (port, packet) => ({ text: `${port} ${packet}` }),
-    ...shared,
-    ...settings,
-    socketPath: apiSocketPath,
-    driver,
+  const scope = new Scope({
+    print: (line) => warnings.push(line.replace('midonet: warning: ', '')),
   })
+  const store = given.store ?? (await openMemoryStore())
   t.teardown(async () => {
-    await Promise.all([driver.close(), api.close()])
-    await store.close()
+    await scope.close()
+    if (given.store === undefined) await store.close()
     rmSync(dir, { recursive: true, force: true })
   })
+  const {
+    links = new FakeLinks(),
+    docker = withoutNetworks(),
+    socketPath = join(dir, 'plugins', 'midonet.sock'),
+    settled = async () => {},
+    deletionGuard = new DeletionGuard(),
+    managed,
+  } = given
+  const settings = {
+    pluginSocket: socketPath,
+    managedSocket: managed?.socketPath,
+    scope: managed?.scope ?? 'local',
+    stateDir: dir,
+    store: 'leveldb:',
+  }
+  const access = { ...fakeAccess(links, dir), ...given.access }
+  const shared = { hostId, ...given, settings, store, links, settled, deletionGuard }
+  const driver = await startDriver(scope, { ...shared, client: docker.client, access })
+  await driver.docker.listContainers()
+  const started = Promise.resolve(given.opening).then(() => ({
+    ...driver,
+    starting: given.starting ?? Promise.resolve(),
+    timed() {},
+  }))
+  void Promise.allSettled([started])
+  await openPluginSockets(scope, { ...shared, started })
+  const own = driverRoutes({
+    store,
+    settled,
+    cni: driver.cni,
+    restore: (text) => restoreRunningHost(shared, text),
+    confirm: (source) => deletionGuard.confirm(source),
+  })
+  const api = createApi({
+    store,
+    settled,
+    names: driver.names,
+    routes: [own, ...(given.routes ?? [])],
+  })
+  const apiSocketPath = join(dir, 'run', 'agent.sock')
+  keepSocket(scope, 'api-socket', await listenOnSocket(apiSocketPath, api))
   const call = (name: string, body?: object | string) => post(socketPath, `/${name}`, body)
-  return { dir, socketPath, apiSocketPath, store, links, driver, warnings, call }
+  return { dir, socketPath, apiSocketPath, store, links, driver, docker, scope, warnings, call }
 }
 
 /** Creates a driver context without sockets. */
@@ -85,10 +167,17 @@ export function contextOn(store: Store, host: string, now = () => 0): MemoryCont
     links: new FakeLinks(),
     host,
     settled: async () => {},
-    recent: new Recent(now),
+    recent: new RecentCalls(now),
     pending: new PendingDeletions(),
     locks: new KeyedMutex(),
     ports: new HostPorts(),
+    exposedPorts: new Map(),
+    containers: {
+      expectsLabel: async () => false,
+      findNames: async () => [],
+      prepareNames() {},
+      isDockerStarting: () => false,
+    },
     report: () => {},
     warn: () => {},
   }
@@ -237,7 +326,7 @@ export function portsBody(
   }
 }
 
-/** Returns a network in the format of `DockerView`. */
+/** Returns a network in the format of `DockerClient`. */
 export function dockerNetwork(id: string, subnet: string, endpoints: readonly string[] = []) {
   return {
     id,

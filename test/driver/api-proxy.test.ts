@@ -25,9 +25,10 @@ const Config = { ExposedPorts: { '80/tcp': {}, '9': {} } }
 async function startProxy(
   t: ExecutionContext,
   serve: ((socket: Socket) => void) | undefined,
-  describe = async (_: string): Promise<unknown> => ({ Config }),
+  describe = async (_: string): Promise<unknown> => ({ Name: '/web', Config, HostConfig: {} }),
 ) {
-  const { dir, store, call } = await startAgent(t)
+  const { dir, store, call, scope, docker, driver } = await startAgent(t)
+  docker.client.describe = describe
   await call('NetworkDriver.CreateNetwork', networkBody({ id: dockerId(1), subnet: '10.1.0.0/24' }))
   await call('NetworkDriver.CreateEndpoint', endpointBody(dockerId(1), endpoint, '10.1.0.2/24'))
   const mapping = { protocol: 'tcp', hostAddress: '0.0.0.0/0', hostPort: 8080, port: 80 } as const
@@ -38,9 +39,8 @@ async function startProxy(
     await once(server.listen(dockerSocket), 'listening')
     t.teardown(() => void server.close())
   }
-  const parts = { store: Promise.resolve(store), docker: { describe }, report: () => {} }
-  const proxy = await startDockerProxy({ dockerProxySocket: path, dockerSocket }, parts)
-  t.teardown(() => proxy?.close())
+  const settings = { dockerProxySocket: path, dockerSocket }
+  await startDockerProxy(scope, { settings, store, docker: driver.docker })
   const open = () => connect({ path, allowHalfOpen: true })
   return { path, open, exchange: (bytes: string) => text(open().end(bytes)) }
 }

@@ -1,9 +1,11 @@
 /** Name resolution for Podman's containers on two hosts that share a store. */
+
 import { Resolver } from 'node:dns/promises'
 import test, { type ExecutionContext } from 'ava'
 import { handleCni } from '../../driver/cni/cni.ts'
 import { AttachmentNames } from '../../driver/dns/attachments.ts'
 import type { Store } from '../../topology/store/store.ts'
+import { codesOf, scopeOf } from '../runtime/scope.ts'
 import { eventually } from '../wait.ts'
 import { contextOf, contextOn } from './agent.ts'
 import { FakeContainers } from './fake-container.ts'
@@ -12,10 +14,10 @@ import { FakeContainers } from './fake-container.ts'
 async function startHost(t: ExecutionContext, store: Store, host: string) {
   await store.transact((draft) => draft.put('host', { id: host, name: host }))
   const context = contextOn(store, host)
-  const ready = Promise.resolve(context)
+  const scope = scopeOf(t)
   const kernel = { filters: new Map<string, string>(), missing: new Set<string>(), nftError: '' }
   let current = ''
-  const dns = new AttachmentNames(ready, {
+  const dns = new AttachmentNames(scope, context, {
     enter(sandbox, work) {
       current = sandbox.replace('/run/netns/', '')
       if (kernel.missing.has(current)) throw new RangeError('no such namespace')
@@ -26,9 +28,7 @@ async function startHost(t: ExecutionContext, store: Store, host: string) {
       return { code: kernel.nftError === '' ? 0 : 1, stderr: kernel.nftError }
     },
   })
-  dns.start()
-  t.teardown(() => dns.stop())
-  const settings = { ready, openContainer: new FakeContainers(context.links).open, dns }
+  const settings = { context, openContainer: new FakeContainers(context.links).open, dns }
   const call = (command: string, container: string, more: object = {}) => {
     const netns = { path: `/run/netns/${container}`, pid: 1, fd: 3, device: 4, inode: 5 }
     const config = { subnet: '10.9.0.0/24' }
@@ -44,7 +44,7 @@ async function startHost(t: ExecutionContext, store: Store, host: string) {
         (error) => String(error.code),
       )
   }
-  return { dns, kernel, call, resolverOf }
+  return { scope, kernel, call, resolverOf }
 }
 
 test('Podman containers resolve each other across hosts, until DEL', async (t) => {
@@ -83,14 +83,14 @@ test('an ADD whose names cannot be served fails and leaves nothing behind', asyn
 
 test('the DNS server releases a namespace that was removed without DEL', async (t) => {
   const { store } = await contextOf(t)
-  const { call, dns, kernel, resolverOf } = await startHost(t, store, 'one')
+  const { call, scope, kernel, resolverOf } = await startHost(t, store, 'one')
   await call('ADD', 'web')
   kernel.missing.add('web')
   await call('ADD', 'db')
   t.is(await resolverOf('web')('db'), 'ECONNREFUSED')
-  await eventually(t, () => dns.problem?.code, 'dns-server-failed')
+  await eventually(t, () => codesOf(scope), ['dns-server-failed'])
   await call('DEL', 'web')
-  await eventually(t, () => dns.problem, undefined)
+  await eventually(t, () => codesOf(scope), [])
 })
 
 test('STATUS checks the security groups only for a new Podman network', async (t) => {

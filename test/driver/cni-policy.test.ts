@@ -12,7 +12,7 @@ async function start(t: ExecutionContext) {
   const containers = new FakeContainers(context.links)
   const served: string[] = []
   const dns = { serve: async (netns: string) => void served.push(netns) }
-  const settings = { ready: Promise.resolve(context), openContainer: containers.open, dns }
+  const settings = { context, openContainer: containers.open, dns }
   const call = async (command: string, container: string, keys: object, more: object = {}) => {
     const netns = { path: `/run/netns/${container}`, pid: 1, fd: 3, device: 4, inode: 5 }
     const config = { subnet: '10.9.0.0/24', ...keys }

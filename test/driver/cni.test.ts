@@ -1,14 +1,18 @@
 /** The agent's CNI operations, and their coexistence with Docker networks. */
+
 import { readFileSync } from 'node:fs'
 import test, { type ExecutionContext } from 'ava'
 import { handleCni } from '../../driver/cni/cni.ts'
 import { readCniConfig } from '../../driver/cni/request.ts'
 import { endFinder, findAttachments } from '../../driver/reconcile/cni.ts'
 import { findDifferences } from '../../driver/reconcile/diff.ts'
-import { limits, Reconciler } from '../../driver/reconcile/reconciler.ts'
+import { limits } from '../../driver/reconcile/reconciler.ts'
 import { formatProblem } from '../../text/problem/index.ts'
+import { manualClock } from '../runtime/virtual-clock.ts'
 import { contents, contextOf, dockerId, hostId, networkBody, post, startAgent } from './agent.ts'
 import { FakeContainers } from './fake-container.ts'
+import { FakeDocker } from './fake-docker.ts'
+import { reconcilerOn } from './reconcile-world.ts'
 
 const config = {
   name: 'blue',
@@ -17,11 +21,11 @@ const config = {
 }
 
 async function start(t: ExecutionContext) {
-  const clock = { ms: 1_000_000 }
+  const clock = manualClock()
   const context = await contextOf(t, () => clock.ms)
   await context.store.transact((draft) => draft.put('host', { id: hostId, name: 'h' }))
   const containers = new FakeContainers(context.links)
-  const settings = { ready: Promise.resolve(context), openContainer: containers.open }
+  const settings = { context, openContainer: containers.open }
   const call = async (command: string, container: string, more: object = {}) => {
     const netns = { path: `/run/netns/${container}`, pid: 1, fd: 3, device: 4, inode: 5 }
     const body = { command, network: 'blue', container, ifname: 'eth0', netns, config, ...more }
@@ -189,7 +193,7 @@ test('STATUS returns 50 if forwarding is down, and 7 for an invalid configuratio
   t.is((await call('STATUS', 'x')).code, 0)
   t.is((await call('STATUS', 'x', { config: { ...config, mtu: -1 } })).code, 7)
   const settled = () => Promise.reject(new RangeError('no forwarding'))
-  const broken = { ready: Promise.resolve({ ...context, settled }), openContainer: containers.open }
+  const broken = { context: { ...context, settled }, openContainer: containers.open }
   const response = await handleCni(broken, { command: 'STATUS', network: 'blue', config })
   t.like(response, { error: { code: 50 } })
 })
@@ -204,15 +208,14 @@ test('attachments survive reconciliation with Docker, but not the loss of their 
   t.is(finding?.what, 'attachment a/eth0 (10.9.0.2/24): its network namespace no longer exists')
 
   // This also works while Docker is unreachable.
-  const docker = { networks: () => Promise.reject(new RangeError('gone')), watch: () => () => {} }
-  const ready = Promise.resolve(context)
-  const reconciler = new Reconciler({ ready, docker, driver: 'midonet', now: () => clock.ms })
+  const docker = Object.assign(new FakeDocker(), { unreachable: true })
+  const { reconciler, problems } = reconcilerOn(t, context, docker, { clock })
   for (let passes = 0; passes < 3; passes++) {
     clock.ms += 20_000 + limits.confirmMs
     await reconciler.pass()
   }
   t.deepEqual(contents(store), [])
-  t.like(reconciler.problem, { code: 'docker-sync-failed', reason: 'gone' })
+  t.like((await problems())[0], { code: 'docker-sync-failed' })
 })
 
 test('an attachment survives while its link is moved out of the host namespace', async (t) => {
@@ -220,24 +223,22 @@ test('an attachment survives while its link is moved out of the host namespace',
   await call('ADD', 'a')
   const before = contents(store)
   const [link] = links.list()
-  const reconciler = new Reconciler({
-    ready: Promise.resolve(context),
-    docker: undefined,
-    driver: 'midonet',
+  const docker = Object.assign(new FakeDocker(), { isInstalled: false })
+  const { reconciler, problems, reports } = reconcilerOn(t, context, docker, {
+    clock,
     hasEnd: endFinder(containers.open),
-    now: () => clock.ms,
   })
   const pass = async () => {
     for (let passes = 0; passes < 3; passes++) {
       clock.ms += 20_000 + limits.confirmMs
       await reconciler.pass()
     }
-    return reconciler.repairs.at(-1)?.what
+    return reports().at(-1)
   }
   links.take(link?.name ?? '')
   const message = `attachment a/eth0 (10.9.0.2/24): link ${link?.name} was moved out of the host's network namespace`
   t.is(await pass(), undefined)
-  t.deepEqual(reconciler.problems.map(formatProblem), [
+  t.deepEqual((await problems()).map(formatProblem), [
     `${message}; move it back, or restart the container`,
   ])
   t.deepEqual(contents(store), before)
@@ -257,7 +258,7 @@ test('the agent serves /cni alongside Docker networks', async (t) => {
   const { FakeLinks } = await import('./fake-links.ts')
   const links = new FakeLinks()
   const containers = new FakeContainers(links)
-  const agent = await startAgent(t, { links, openContainer: containers.open })
+  const agent = await startAgent(t, { links, access: { openContainer: containers.open } })
   const body = networkBody({ id: dockerId(1), subnet: '10.9.0.0/24' })
   t.is((await agent.call('NetworkDriver.CreateNetwork', body)).status, 200)
   const netns = { path: '/run/netns/a', pid: 1, fd: 3, device: 4, inode: 5 }

@@ -1,4 +1,5 @@
 /** Name resolution between the containers of two engines that share a store without a Swarm. */
+
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -6,6 +7,7 @@ import test, { type ExecutionContext } from 'ava'
 import type { DriverContext } from '../../driver/context.ts'
 import { NameSync } from '../../driver/dns/sync.ts'
 import type { DockerContainer } from '../../driver/engine/docker.ts'
+import type { DockerMirror } from '../../driver/engine/mirror.ts'
 import {
   bindEndpoint,
   createEndpoint,
@@ -13,8 +15,12 @@ import {
 } from '../../driver/model/endpoint/endpoint.ts'
 import { createNetwork } from '../../driver/model/network/network.ts'
 import { readNetworkOptions } from '../../driver/model/options/options.ts'
+import type { Scope } from '../../runtime/scope.ts'
 import type { Store } from '../../topology/store/store.ts'
-import { contextOf, dockerId } from './agent.ts'
+import { codesOf, scopeOf } from '../runtime/scope.ts'
+import { manualClock } from '../runtime/virtual-clock.ts'
+import { contextOf, dockerId, dockerNetwork } from './agent.ts'
+import { FakeDocker } from './fake-docker.ts'
 
 const own = '127.0.0.1\tlocalhost\n'
 const hosts = ['h1', 'h2'] as const
@@ -22,9 +28,9 @@ type HostName = (typeof hosts)[number]
 const networks = { h1: dockerId(1), h2: dockerId(2) }
 
 /** A fake engine with a container directory like Docker's. */
-class FakeEngine {
+class FakeEngine extends FakeDocker {
   readonly root = mkdtempSync(join(tmpdir(), 'midonet-other-'))
-  readonly containers: DockerContainer[] = []
+  override containers: DockerContainer[] = []
   /** The nft scripts that were run in its containers. */
   readonly filters: string[] = []
   readonly #aliases = new Map<string, readonly string[]>()
@@ -35,12 +41,17 @@ class FakeEngine {
     this.#aliases.set(id, aliases)
     writeFileSync(this.file(id, 'hosts'), own)
     const endpoints = [{ id: endpoint, network, networkName: 'shop', addresses: [] }]
-    const container = { id, name, labels: {}, endpoints }
-    writeFileSync(this.file(id, 'config.v2.json'), JSON.stringify(this.describe(container, false)))
+    const container = { id, name, labels: {}, image: 'image', endpoints }
+    writeFileSync(this.file(id, 'config.v2.json'), JSON.stringify(this.#describe(container, false)))
     if (endpoint !== '') this.containers.push(container)
   }
 
-  describe({ id, name, endpoints }: DockerContainer, runs = true) {
+  override describe(id: string) {
+    const found = this.containers.find((one) => one.id === id)
+    return found && this.#describe(found)
+  }
+
+  #describe({ id, name, endpoints }: DockerContainer, runs = true) {
     const Networks = Object.fromEntries(
       endpoints.map((one) => [
         one.networkName,
@@ -67,6 +78,9 @@ interface Host {
   readonly context: DriverContext
   readonly engine: FakeEngine
   readonly names: NameSync
+  readonly scope: Scope
+  readonly clock: { ms: number }
+  readonly docker: DockerMirror
   /** Starts a container. Its id and its endpoint id are derived from the number. */
   run(number: number, name: string, ...aliases: string[]): Promise<string>
   sync(): Promise<void>
@@ -93,9 +107,13 @@ async function start(t: ExecutionContext): Promise<Record<HostName, Host> & { st
     const context = { ...shared, host }
     const engine = new FakeEngine()
     t.teardown(() => rmSync(engine.root, { recursive: true, force: true }))
-    const names = new NameSync({
-      ready: Promise.resolve(context),
-      driver: 'midonet',
+    const clock = manualClock()
+    const scope = scopeOf(t, { clock })
+    engine.networks = [{ ...dockerNetwork(networks[host], '10.7.0.0/24'), name: 'shop' }]
+    const docker = engine.mirror(scope, context)
+    const names = new NameSync(scope, {
+      state: context,
+      docker,
       files: { root: engine.root, hold: () => false },
       sandboxes: {
         enter: (_, work) => work(),
@@ -104,28 +122,13 @@ async function start(t: ExecutionContext): Promise<Record<HostName, Host> & { st
           return { code: 0, stderr: '' }
         },
       },
-      docker: {
-        networks: async () => [
-          {
-            id: networks[host],
-            name: 'shop',
-            driver: 'midonet',
-            ipamDriver: 'default',
-            subnets: [],
-            reserved: [],
-            endpoints: [],
-          },
-        ],
-        describe: async (id) => {
-          const found = engine.containers.find((one) => one.id === id)
-          return found && engine.describe(found)
-        },
-        watch: () => () => {},
-      },
     })
     return {
       context,
       engine,
+      scope,
+      clock,
+      docker,
       names,
       async run(number, name, ...aliases) {
         const [id, endpoint] = [dockerId(number), dockerId(number + 100)]
@@ -144,8 +147,8 @@ async function start(t: ExecutionContext): Promise<Record<HostName, Host> & { st
         return id
       },
       async sync() {
-        names.setContainers(engine.containers)
-        await names.pass()
+        await docker.listContainers()
+        await names.loop.run()
       },
     }
   }
@@ -158,10 +161,10 @@ test('a description that is newer than the list is read again', async (t) => {
   await h2.run(20, 'web1')
   await h2.sync()
   // The container is disconnected when Docker describes it, and connected in both lists.
+  await h1.docker.listContainers()
   const listed = h1.engine.containers.splice(0)
   h1.engine.containers.push(...listed.map((one) => ({ ...one, endpoints: [] })))
-  h1.names.setContainers(listed)
-  await h1.names.pass()
+  await h1.names.loop.run()
   t.is(h1.engine.hosts(id), own)
   h1.engine.containers.splice(0, 1, ...listed)
   await h1.sync()
@@ -231,7 +234,7 @@ test('a container has remote names before it starts, except those that its engin
     h1.engine.file(dockerId(11), 'config.v2.json'),
     JSON.stringify({ Name: '/apart', NetworkSettings: { Networks: { other: {} } } }),
   )
-  if (network !== undefined) h1.names.prepareNames(h1.context, network)
+  if (network !== undefined) h1.names.prepareNames(network)
   const text = h1.engine.hosts(dockerId(10))
   t.regex(text, /10\.7\.0\.21 db /)
   t.regex(text, /10\.7\.0\.20 web-2 [0-9a-f]{12} #/, 'the local engine resolves the name web')
@@ -260,8 +263,8 @@ test('inaccessible hosts files are reported as a problem', async (t) => {
   rmSync(join(h1.engine.root, 'var'), { recursive: true })
   await h1.sync()
   for (const host of [h2, h1]) await host.sync()
-  t.is(h1.names.problem?.code, 'hosts-file-write-failed')
-  t.is(h2.names.problem, undefined)
+  t.deepEqual(await codesOf(h1.scope), ['hosts-file-write-failed'])
+  t.deepEqual(await codesOf(h2.scope), [])
 })
 
 test('a DNS server stops when its endpoint is deleted, not when a listing omits the container', async (t) => {
@@ -281,4 +284,31 @@ test('a DNS server stops when its endpoint is deleted, not when a listing omits 
   await store.transact((draft) => deleteEndpoint(draft, dockerId(110)))
   await h1.sync()
   t.false(listens())
+})
+
+test('a container that cannot be inspected keeps its names, is reported, and affects no other', async (t) => {
+  const { store, h1, h2 } = await start(t)
+  const broken = await h1.run(10, 'broken')
+  const healthy = await h1.run(11, 'healthy')
+  await h2.run(20, 'db')
+  await h2.sync()
+  // The previous agent has written this line.
+  const inherited = `${own}10.7.0.20 db ${dockerId(20).slice(0, 12)} # kept by midonet\n`
+  writeFileSync(h1.engine.file(broken, 'hosts'), inherited)
+  h1.engine.failing.add(`describe ${broken}`)
+  await h1.sync()
+  t.is(store.get('dockerName', dockerId(111))?.names[0], 'healthy')
+  t.deepEqual([h1.engine.hosts(broken), h1.engine.hosts(healthy)], [inherited, inherited])
+  for (const _ of [1, 2]) {
+    h1.clock.ms += 1_000
+    await h1.scope.health.check()
+  }
+  t.like(await h1.scope.health.problems(), [
+    { code: 'docker-inspection-failed', object: 'container broken' },
+  ])
+  h1.engine.failing.clear()
+  await h1.scope.health.check()
+  await h1.sync()
+  t.is(store.get('dockerName', dockerId(110))?.names[0], 'broken')
+  t.deepEqual(await codesOf(h1.scope), [])
 })

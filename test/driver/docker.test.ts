@@ -4,7 +4,8 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import { openDocker } from '../../driver/engine/docker.ts'
-import { Reconciler } from '../../driver/reconcile/reconciler.ts'
+import { DockerMirror } from '../../driver/engine/mirror.ts'
+import { codesOf, scopeOf } from '../runtime/scope.ts'
 import { eventually } from '../wait.ts'
 import { contextOf } from './agent.ts'
 
@@ -89,7 +90,7 @@ test('MidoNet networks are listed with the users of their addresses', async (t) 
   t.deepEqual(requests, ['/networks', `/networks/${red.Id}`, '/networks/p'])
 })
 
-test('a network deleted during the listing is omitted, and other errors are propagated', async (t) => {
+test('a network deleted during the listing is omitted, and another error affects only its network', async (t) => {
   let status = 404
   const path = await startDocker(t, (request, response) => {
     if (request.url?.startsWith('/networks?') || request.url === '/networks')
@@ -99,60 +100,67 @@ test('a network deleted during the listing is omitted, and other errors are prop
   })
   t.deepEqual(await openDocker(path).networks('midonet'), [])
   status = 500
-  await t.throwsAsync(openDocker(path).networks('midonet'), { code: 'DOCKER_UNREACHABLE' })
+  const [network] = await openDocker(path).networks('midonet')
+  t.like(network, { name: 'red', endpoints: [] })
+  t.regex(String(network?.failure), /for network 06f587.*500/)
 })
 
 test('Docker is unreachable if it is absent, hangs or returns an invalid response', async (t) => {
   const unreachable = {
     code: 'DOCKER_UNREACHABLE',
-    message: /cannot query Docker .* for its networks/,
+    message: /^cannot query Docker at /,
   }
   await t.throwsAsync(openDocker('/nonexistent/docker.sock').networks('midonet'), unreachable)
   const hanging = await startDocker(t, () => {})
-  await t.throwsAsync(openDocker(hanging, { timeoutMs: 200 }).networks('midonet'), unreachable)
+  await t.throwsAsync(openDocker(hanging, 200).networks('midonet'), unreachable)
   const nonsense = await startDocker(t, (_, response) => response.end('{"a":1}'))
   await t.throwsAsync(openDocker(nonsense).networks('midonet'), unreachable)
 })
+
+async function mirrorOf(t: ExecutionContext, path: string, isManaged = false) {
+  const { store, host } = await contextOf(t)
+  const scope = scopeOf(t)
+  const client = openDocker(path)
+  return {
+    scope,
+    mirror: new DockerMirror(scope, { client, store, host, driver: 'midonet', isManaged }),
+  }
+}
 
 test('a managed plugin triggers discovery of its untagged name whenever Docker starts', async (t) => {
   const requests: string[] = []
   const path = await startDocker(t, ({ url = '' }, response) => {
     requests.push(url)
     if (url.includes('/events')) response.write('{"Type":"network"}\n')
-    else response.end('{"Volumes":[],"Warnings":[]}')
+    else response.end('[]')
   })
   const isLooking = () => requests.some((url) => url.includes('/volumes'))
-  let changes = 0
-  const stopPlain = openDocker(path).watch(() => changes++)
-  // One change for the connection, and one for the event that follows it.
-  await eventually(
-    t,
-    () => changes,
-    (count) => count >= 2,
-  )
-  stopPlain()
+  const plain = await mirrorOf(t, path)
+  await eventually(t, () => plain.scope.counters.get('docker-containers')?.passes, 2)
+  await plain.scope.close()
   t.false(isLooking())
-  t.teardown(openDocker(path, { managed: true }).watch(() => {}))
+  await mirrorOf(t, path, true)
   await eventually(t, isLooking, true)
 })
 
-test('the event stream is reopened after Docker closes it', async (t) => {
-  let streams = 0
-  const path = await startDocker(t, (_, response) => {
-    streams++
-    response.write('{"Type":"network"}\n')
-    if (streams === 1) setTimeout(() => response.end(), 50)
+test('the one event stream is reopened after Docker closes it, and ends with its scope', async (t) => {
+  const streams = { opened: 0, closed: 0 }
+  let filters = ''
+  const path = await startDocker(t, ({ url = '' }, response) => {
+    if (!url.includes('/events')) return void response.end('[]')
+    filters = decodeURIComponent(url)
+    response.on('close', () => streams.closed++)
+    response.write('{"Type":"network","Actor":{"ID":"n"}}\nnot JSON\n')
+    if (++streams.opened === 1) setTimeout(() => response.end(), 50)
   })
-  let changes = 0
-  const stop = openDocker(path).watch(() => {
-    changes++
-  })
-  t.teardown(stop)
-  await eventually(
-    t,
-    () => ({ streams, changes }),
-    (now) => now.streams === 2 && now.changes >= 3,
-  )
+  const { scope, mirror } = await mirrorOf(t, path)
+  const events: string[] = []
+  mirror.events.watch(({ type, id }) => events.push(id ?? type))
+  await eventually(t, () => events.toSorted().join(), 'any,any,any,any,n,n')
+  await scope.close()
+  await eventually(t, () => ({ ...streams }), { opened: 2, closed: 2 })
+  t.regex(filters, /"connect"/)
+  t.notRegex(filters, /exec|health/)
 })
 
 test('subnets and addresses are returned in canonical form', async (t) => {
@@ -190,8 +198,8 @@ test('only a manager in a responsive Swarm lists all Swarm networks', async (t) 
     const text = nodes === 200 ? '[]' : '{"message":"The swarm does not have a leader."}'
     return nodes === undefined ? undefined : response.end(text)
   })
-  const docker = openDocker(path, { timeoutMs: 400 })
-  const swarmView = async () => (await docker.engine?.())?.swarm
+  const docker = openDocker(path, 400)
+  const swarmView = async () => (await docker.engine()).swarm
   const manager = { LocalNodeState: 'active', ControlAvailable: true, Error: '' }
   t.is(await swarmView(), 'none')
   swarm = { LocalNodeState: 'inactive' }
@@ -217,42 +225,40 @@ test('a service or task is gone only if inspecting it returns 404', async (t) =>
     response.end('{"ID":"x"}')
   })
   const docker = openDocker(path)
-  t.true(await docker.isGone?.('service', 'x'))
+  t.true(await docker.isGone('service', 'x'))
   status = 200
-  t.false(await docker.isGone?.('task', 'x'))
+  t.false(await docker.isGone('task', 'x'))
   status = 503
-  await t.throwsAsync(async () => docker.isGone?.('service', 'x'), { code: 'DOCKER_UNREACHABLE' })
+  await t.throwsAsync(async () => docker.isGone('service', 'x'), { code: 'DOCKER_UNREACHABLE' })
 })
 
-test('a pass after an event inspects only the network of the event', async (t) => {
-  const networks = ['a', 'b', 'c'].map((Id) => ({ ...pooled, Id, Name: Id }))
+test('Docker counts as responding with many networks, and commands share a listing of the changed ones', async (t) => {
+  const networks = Array.from({ length: 400 }, (_, at) => ({
+    ...pooled,
+    Id: `n${at}`,
+    Name: `n${at}`,
+  }))
   const inspected: string[] = []
   let notify: ((id: string) => void) | undefined
-  let filters = ''
   const path = await startDocker(t, (request, response) => {
-    const url = new URL(request.url ?? '', 'http://docker')
-    const [, kind, id] = url.pathname.split('/')
+    const [, kind, id] = new URL(request.url ?? '', 'http://docker').pathname.split('/')
     if (kind === 'events') {
-      filters = url.searchParams.get('filters') ?? ''
       notify = (ID) => response.write(`${JSON.stringify({ Type: 'network', Actor: { ID } })}\n`)
       return response.flushHeaders()
     }
-    if (kind !== 'networks') return response.end(kind === 'info' ? '{"ID":"engine"}' : '[]')
+    if (kind !== 'networks') return response.end('[]')
     if (id !== undefined) inspected.push(id)
     return response.end(JSON.stringify(networks.find(({ Id }) => Id === id) ?? networks))
   })
-  const ready = contextOf(t)
-  const reconciler = new Reconciler({ ready, docker: openDocker(path), driver: 'midonet' })
-  t.teardown(() => reconciler.stop())
-  reconciler.start()
-  await eventually(t, () => notify !== undefined && reconciler.passes > 0, true)
-  await reconciler.pass()
-  t.deepEqual(inspected.slice(-3), ['a', 'b', 'c'])
-  inspected.length = 0
-  notify?.('b')
-  await eventually(t, () => inspected.includes('b'), true)
-  await eventually(t, () => reconciler.known?.length, 3)
-  t.deepEqual(inspected, ['b'])
-  t.regex(filters, /"connect"/)
-  t.notRegex(filters, /exec|health/)
+  const { scope, mirror } = await mirrorOf(t, path)
+  await eventually(t, () => scope.counters.get('docker-events')?.passes, 1)
+  await Promise.all([mirror.refresh(1), mirror.refresh(1), mirror.probe(60_000)])
+  t.deepEqual(await codesOf(scope), [])
+  await mirror.refresh(60_000)
+  t.is(inspected.length, networks.length)
+  const received = new Promise((resolve) => mirror.events.watch(resolve))
+  notify?.('n7')
+  await received
+  await mirror.refresh(60_000)
+  t.deepEqual(inspected.slice(networks.length), ['n7'])
 })

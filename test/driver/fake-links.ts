@@ -1,5 +1,6 @@
 /** An in-memory fake of the kernel's links, with fault injection. */
 
+import type { HostEvent } from '../../datapath/link.ts'
 import {
   type HostRoute,
   type Link,
@@ -7,6 +8,7 @@ import {
   type Links,
   type VethRequest,
 } from '../../datapath/link.ts'
+import { Emitter } from '../../runtime/emitter.ts'
 import { waitFor } from '../wait.ts'
 
 interface FakeLink {
@@ -22,6 +24,9 @@ interface FakeLink {
 
 /** A fake of the host's links. */
 export class FakeLinks implements Links {
+  /** A test emits the kernel's events itself. */
+  readonly events = new Emitter<readonly HostEvent[]>()
+  readonly watch = this.events.watch.bind(this.events)
   readonly #links: FakeLink[] = []
   readonly #addresses: { interface: string; cidr: string }[] = []
   readonly #routes: HostRoute[] = []

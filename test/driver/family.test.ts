@@ -197,7 +197,7 @@ test('an IPv6 address that Docker reassigns moves to the new endpoint', async (t
   ])
   t.not(agent.links.find(linkNames(c).host), undefined, 'the container may still use IPv4')
   t.deepEqual(
-    agent.driver.reconciler.repairs.map(({ what }) => what),
+    agent.scope.health.repairs.map(({ what }) => what),
     [
       'endpoint 0000000b0000, which held fd00:6::2/64, was removed: Docker reassigned the address',
       'endpoint 0000000d0000 no longer has fd00:3::2/64: Docker reassigned the address',
@@ -242,11 +242,11 @@ test('a restarted agent reserves the published ports again', async (t) => {
   const port = await freePort()
   await before.attach(ipv4, a, '10.1.0.2/24', '')
   await must(before, 'ProgramExternalConnectivity', publishBody(ipv4, a, port))
-  await before.driver.close()
+  await before.scope.close()
   const between = await listen(port, '0.0.0.0')
   if (typeof between === 'string') return t.fail(between)
   await new Promise((resolve) => between.close(resolve))
-  const { call } = await startAgent(t, { store: Promise.resolve(before.store) })
+  const { call } = await startAgent(t, { store: before.store })
   // This call waits for the initial reservation.
   await must({ call }, 'RevokeExternalConnectivity', refBody(ipv4, b))
   await must({ call }, 'ProgramExternalConnectivity', publishBody(ipv4, a, port))

@@ -140,7 +140,7 @@ test('a leftover link does not block a Join', async (t) => {
 })
 
 test('a link that cannot be removed is reported, and the call succeeds', async (t) => {
-  const { call, links, driver, store, warnings } = await startAgent(t)
+  const { call, links, scope, store, warnings } = await startAgent(t)
   await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
   await call('NetworkDriver.CreateEndpoint', endpointBody(red, first, '10.1.0.2/24'))
   await call('NetworkDriver.Join', joinBody(red, first))
@@ -154,7 +154,7 @@ test('a link that cannot be removed is reported, and the call succeeds', async (
   )
   t.is(store.get('binding', first), undefined)
   t.regex(warnings.join(), /link mn00000002000 could not be removed/)
-  t.deepEqual(driver.reconciler.repairs, [])
+  t.deepEqual(scope.health.repairs, [])
 })
 
 test('concurrent calls for an endpoint are serialized', async (t) => {

@@ -53,7 +53,7 @@ async function readsBeside(size: number) {
     const ipam = { type: 'midonet', subnet: '10.9.0.0/24' }
     const config = { name: 'blue', type: 'midonet-cni', ipam, securityGroups }
     const body = { command, network: 'blue', container, ifname: 'eth0', netns, config }
-    const response = await handleCni({ ready: Promise.resolve(context), openContainer }, body)
+    const response = await handleCni({ context, openContainer }, body)
     if ('error' in response) throw new RangeError(response.error.msg)
   }
   const network = await docker.createNetwork({ prefix: '10.1.0', ipam: 'midonet' })

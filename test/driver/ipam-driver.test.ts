@@ -193,7 +193,7 @@ test('a subnet is reserved while a local network with this IPAM driver has it', 
   t.deepEqual(links.reservedSubnets(), ['172.18.0.0/16'])
   links.setReserved('172.18.0.0/16', false)
   links.setReserved('172.20.0.0/16', true)
-  await agent.driver.reconciler.pass()
+  await agent.scope.health.check()
   t.deepEqual(links.reservedSubnets(), ['172.18.0.0/16'], 'a pass repairs both differences')
   await remove(3)
   t.deepEqual(links.reservedSubnets(), [])

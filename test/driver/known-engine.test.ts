@@ -1,25 +1,29 @@
-import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { mkdirSync, readFileSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import test from 'ava'
 import { isRecognized, KnownEngine, localObjects } from '../../driver/engine/known-engine.ts'
+import { codesOf, directoryOf, scopeOf } from '../runtime/scope.ts'
+import { VirtualClock } from '../runtime/virtual-clock.ts'
 import { contextOf, dockerId, dockerNetwork, hostId } from './agent.ts'
 
-test('the engine id survives a restart, and stays in memory if it cannot be saved', (t) => {
-  const dir = mkdtempSync(join(tmpdir(), 'midonet-engine-'))
-  t.teardown(() => rmSync(dir, { recursive: true }))
-  const path = join(dir, 'docker-engine')
-  const first = new KnownEngine(path)
-  t.true(first.mayBe('a'))
-  t.false(first.is('a'))
+test('the engine id survives a restart, and a file that fails is a problem', async (t) => {
+  const path = join(directoryOf(t), 'docker-engine')
+  const clock = new VirtualClock()
+  const scope = scopeOf(t, { clock })
+  mkdirSync(path)
+  const first = new KnownEngine(scope, path)
+  await clock.advance(2_000)
+  t.deepEqual([first.mayBe('a'), await codesOf(scope)], [false, ['task-failed']])
+  rmSync(path, { recursive: true })
+  await clock.advance(5_000)
+  t.deepEqual([first.mayBe('a'), first.is('a'), await codesOf(scope)], [true, false, []])
   first.remember('a')
   first.remember('')
+  await clock.advance(0)
   t.is(readFileSync(path, 'utf8'), 'a\n')
-  const next = new KnownEngine(path)
+  const next = new KnownEngine(scope, path)
+  await clock.advance(0)
   t.deepEqual([next.is('a'), next.mayBe('b')], [true, false])
-  const unwritten = new KnownEngine(join(dir, 'none', 'docker-engine'))
-  unwritten.remember('a')
-  t.true(unwritten.is('a'))
 })
 
 test('an engine with a new id is recognized by objects that only this host has', async (t) => {

@@ -1,34 +1,22 @@
 /** Messages use the names that users know. */
+
 import test from 'ava'
 import { replaceIds } from '../../text/names.ts'
-import {
-  dockerId,
-  dockerNetwork,
-  endpointBody,
-  joinBody,
-  networkBody,
-  send,
-  startAgent,
-} from './agent.ts'
+import { dockerId, endpointBody, joinBody, networkBody, send, startAgent } from './agent.ts'
+import { dockerContainer } from './fake-docker.ts'
 
 const [red, blue, web] = [dockerId(1), dockerId(2), dockerId(11)]
 
 test('errors from the driver and the API use network and container names', async (t) => {
-  const endpoints = [{ id: web, network: red, networkName: 'red', addresses: [] }]
-  const agent = await startAgent(t, {
-    docker: {
-      networks: async () => [dockerNetwork(red, '10.1.0.0/24', [web])],
-      containers: async () => [{ id: dockerId(3), name: 'web1', labels: {}, endpoints }],
-      watch: () => () => {},
-    },
-  })
+  const agent = await startAgent(t)
   const options = { 'org.midonet.router': 'shop' }
   const network = (id: string) =>
     agent.call('NetworkDriver.CreateNetwork', networkBody({ id, subnet: '10.1.0.0/24', options }))
   await network(red)
   await agent.call('NetworkDriver.CreateEndpoint', endpointBody(red, web, '10.1.0.2/24'))
   await agent.call('NetworkDriver.Join', joinBody(red, web))
-  await agent.driver.containers.pass()
+  agent.docker.containers = [dockerContainer(dockerId(3), 'web1', { endpoint: web, network: red })]
+  await agent.driver.docker.listContainers()
   t.regex(String((await network(blue)).body?.Err), /overlaps 10\.1\.0\.0\/24 of network red on/)
   const remove = (kind: string, id: string) =>
     send(agent.apiSocketPath, 'DELETE', `/v1/${kind}/${encodeURIComponent(id)}?cascade=true`)

@@ -246,7 +246,7 @@ test('calls for an unknown endpoint or network return a remedy', async (t) => {
 })
 
 test('a new endpoint takes over an address that Docker reassigns', async (t) => {
-  const { call, store, links, driver } = await startAgent(t)
+  const { call, store, links, scope } = await startAgent(t)
   await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
   await call('NetworkDriver.CreateEndpoint', endpointBody(red, second, '10.1.0.2/24'))
   await call('NetworkDriver.Join', joinBody(red, second))
@@ -258,7 +258,7 @@ test('a new endpoint takes over an address that Docker reassigns', async (t) => 
   t.deepEqual(ids(), [first])
   t.is(store.get('binding', second), undefined)
   t.is(links.find('mn4720e90104f'), undefined)
-  t.regex(String(driver.reconciler.repairs[0]?.what), /endpoint 4720e90104f5, which held 10\.1/)
+  t.regex(String(scope.health.repairs[0]?.what), /endpoint 4720e90104f5, which held 10\.1/)
   t.deepEqual((await call('NetworkDriver.DeleteEndpoint', refBody(red, second))).body, {})
   t.deepEqual(ids(), [first])
 })

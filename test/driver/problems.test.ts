@@ -16,30 +16,30 @@ async function start(
 ) {
   const world = await startReconciler(t, networks)
   const endpoints = [{ id: first, network: red, networkName: 'red', addresses: ['10.1.0.2'] }]
-  world.fake.containers = [{ id: 'id1', name: 'c1', labels: {}, endpoints }]
+  world.fake.containers = [{ id: 'id1', name: 'c1', labels: {}, image: 'image', endpoints }]
   const Config = { ExposedPorts: { '80/tcp': {}, '53/udp': {} } }
   world.fake.descriptions.set('id1', { Config, HostConfig: { Runtime: 'runc', ...inspected } })
   const problems = async () => {
     world.clock.ms += 30_000
     await world.twice()
     t.deepEqual(world.reports(), [], 'a problem is not a repair')
-    return world.reconciler.problems.map(formatProblem).join('\n')
+    return (await world.problems()).map(formatProblem).join('\n')
   }
   return { ...world, problems }
 }
 
 test('a lost link is a problem from the second pass until it is back', async (t) => {
-  const { links, reconciler, problems } = await start(t)
+  const { links, reconciler, problems, scope } = await start(t)
   links.setDown(link)
   await reconciler.pass()
-  t.deepEqual(reconciler.problems, [])
+  t.deepEqual(await scope.health.problems(), [])
   t.regex(
     await problems(),
     /^container c1 has no connectivity on network red .* ip link set mn\w+ up$/,
   )
   links.setUp(link)
   await reconciler.pass()
-  t.deepEqual(reconciler.problems, [])
+  t.deepEqual(await scope.health.problems(), [])
   links.remove(link)
   t.regex(await problems(), /was deleted or moved; run: docker restart c1$/)
 })
@@ -58,11 +58,11 @@ test('a container without an endpoint is reported, unless Docker is starting or 
   const listing = (one: typeof second) => [
     { ...alive, endpoints: [{ id: first, container: 'c1', addresses: ['10.1.0.2'] }, one] },
   ]
-  const { fake, context, reconciler, twice, problems } = await start(t, listing(second))
+  const { fake, context, twice, problems, scope } = await start(t, listing(second))
   fake.descriptions.set('c2', { State: { Running: true } })
   context.recent.touch(second.id)
   await twice()
-  t.deepEqual(reconciler.problems, [])
+  t.deepEqual(await scope.health.problems(), [])
   t.regex(await problems(), /^container c2 .* the store has no endpoint for it/)
   fake.networks = listing({ ...second, addresses: ['10.1.0.2'] })
   t.regex(await problems(), /^container c2: its address 10\.1\.0\.2 also belongs to container c1/)
@@ -121,7 +121,7 @@ test('a network is full only if its whole range is in use', async (t) => {
 })
 
 test('a cleanup that fails is a problem, and a repair only once it succeeds', async (t) => {
-  const { links, reconciler, twice, reports, problems } = await start(t)
+  const { links, twice, reports, problems, scope } = await start(t)
   links.createVeth({ name: 'mn0123456789a', peerName: 'eth7', mtu: 1500 })
   links.failing.add('remove')
   t.regex(
@@ -130,5 +130,5 @@ test('a cleanup that fails is a problem, and a repair only once it succeeds', as
   )
   links.failing.clear()
   await twice()
-  t.deepEqual([reconciler.problems, reports().length], [[], 1])
+  t.deepEqual([await scope.health.problems(), reports().length], [[], 1])
 })

@@ -1,17 +1,24 @@
 /** A fixture with one host, network `red`, endpoint `first`, a scripted Docker and a clock. */
 
+import { join } from 'node:path'
 import type { ExecutionContext } from 'ava'
-import {
-  type DockerContainer,
-  DockerError,
-  type DockerNetwork,
-} from '../../driver/engine/docker.ts'
-import type { DockerEngine } from '../../driver/engine/docker-swarm.ts'
+import type { DriverState } from '../../driver/context.ts'
+import type { DockerNetwork } from '../../driver/engine/docker.ts'
 import { KnownEngine } from '../../driver/engine/known-engine.ts'
 import type { SandboxState } from '../../driver/reconcile/finding.ts'
-import { limits, Reconciler, type ReconcilerTimers } from '../../driver/reconcile/reconciler.ts'
+import {
+  limits,
+  Reconciler,
+  type ReconcilerDependencies,
+  type ReconcilerTimers,
+} from '../../driver/reconcile/reconciler.ts'
+import type { Clock } from '../../runtime/clock.ts'
+import { Emitter } from '../../runtime/emitter.ts'
 import { DeletionGuard } from '../../topology/deletion-guard.ts'
+import { directoryOf, repairsOf, scopeOf } from '../runtime/scope.ts'
+import { manualClock } from '../runtime/virtual-clock.ts'
 import { contextOf, dockerId, hostId } from './agent.ts'
+import { FakeDocker } from './fake-docker.ts'
 
 /** The id of the fixture's network. */
 export const red = dockerId(1)
@@ -20,30 +27,49 @@ export const first = dockerId(2)
 /** The name of the endpoint's host link. */
 export const link = 'mn00000002000'
 
-/** Creates the fixture. `attached` specifies whether a container has the peer of the endpoint's link. */
+/** Starts a reconciler and its mirror. */
+export function reconcilerOn(
+  t: ExecutionContext,
+  context: DriverState,
+  fake: FakeDocker,
+  { clock, ...more }: { clock: Clock } & Partial<ReconcilerDependencies>,
+) {
+  const path = join(directoryOf(t), 'docker-engine')
+  const scope = scopeOf(t, { clock })
+  const deletionGuard = new DeletionGuard(() => clock.now())
+  const known = new KnownEngine(scope, path)
+  const reconciler = new Reconciler(scope, {
+    state: { ...context, report: (what) => scope.health.recordRepair(what) },
+    docker: fake.mirror(scope, context),
+    linkEvents: new Emitter(),
+    driver: 'midonet',
+    deletionGuard,
+    engine: known,
+    ...more,
+  })
+  const problems = () => scope.health.problems()
+  return { scope, reconciler, deletionGuard, known, problems, reports: () => repairsOf(scope) }
+}
+
+/**
+ * Creates the fixture. `attached` specifies whether a container has the peer of the endpoint's link.
+ * Passes run by themselves only on a `running` clock.
+ */
 export async function startReconciler(
   t: ExecutionContext,
   docker: readonly DockerNetwork[],
-  { attached = true, timers = {} }: { attached?: boolean; timers?: ReconcilerTimers } = {},
+  {
+    attached = true,
+    timers = {},
+    running,
+  }: { attached?: boolean; timers?: ReconcilerTimers; running?: Clock } = {},
 ) {
-  const clock = { ms: 1_000_000 }
+  const clock = manualClock()
   const context = await contextOf(t, () => clock.ms)
   const { store, links } = context
-  const engine: DockerEngine = { id: 'engine-1', swarm: 'none' }
-  const none: readonly string[] = []
-  const noContainers: readonly DockerContainer[] = []
-  const fake = {
-    networks: docker,
-    containers: noContainers,
-    /** The output of `docker inspect` by container id or name. */
-    descriptions: new Map<string, object>([['c1', { State: { Running: true } }]]),
-    sandbox: undefined as SandboxState | undefined,
-    engine,
-    unreachable: false,
-    requests: 0,
-    expected: none,
-    changed: () => {},
-  }
+  const fake = Object.assign(new FakeDocker(), { sandbox: undefined as SandboxState | undefined })
+  fake.networks = docker
+  fake.descriptions.set('c1', { State: { Running: true } })
   await store.transact((draft) => {
     const mac = '02:6d:0a:01:00:02'
     draft.put('host', { id: hostId, name: 'h' })
@@ -75,33 +101,9 @@ export async function startReconciler(
   })
   links.createVeth({ name: link, peerName: 'mp00000002000', mtu: 1500 })
   if (attached) links.take('mp00000002000')
-  const held = new DeletionGuard(() => clock.ms)
-  const known = new KnownEngine()
-  const reconciler = new Reconciler({
-    ready: Promise.resolve(context),
-    driver: 'midonet',
-    held,
-    engine: known,
-    timers,
-    readSandbox: () => fake.sandbox,
-    now: () => clock.ms,
-    docker: {
-      async networks(_, expected) {
-        fake.expected = expected ?? []
-        fake.requests++
-        if (fake.unreachable) throw new DockerError('Docker does not respond')
-        return fake.networks
-      },
-      engine: async () => fake.engine,
-      containers: async () => fake.containers,
-      describe: async (id) => fake.descriptions.get(id),
-      watch(changed) {
-        fake.changed = changed
-        return () => {}
-      },
-    },
-  })
-  t.teardown(() => reconciler.stop())
+  const readSandbox = () => fake.sandbox
+  const started = reconcilerOn(t, context, fake, { clock: running ?? clock, timers, readSandbox })
+  const { reconciler } = started
   /** Runs two passes that are far enough apart to confirm a finding. */
   const twice = async () => {
     await reconciler.pass()
@@ -115,6 +117,5 @@ export async function startReconciler(
       await reconciler.pass()
     }
   }
-  const reports = () => reconciler.repairs.map(({ what }) => what)
-  return { store, links, clock, fake, context, reconciler, held, known, twice, later, reports }
+  return { ...started, store, links, clock, fake, context, twice, later }
 }

@@ -1,7 +1,8 @@
 import test from 'ava'
 import { findDifferences } from '../../driver/reconcile/diff.ts'
 import { limits } from '../../driver/reconcile/reconciler.ts'
-import { eventually } from '../wait.ts'
+import { describeProblems } from '../../text/problem/index.ts'
+import { VirtualClock } from '../runtime/virtual-clock.ts'
 import { contents, dockerId, dockerNetwork, hostId } from './agent.ts'
 import { first, link, red, startReconciler } from './reconcile-world.ts'
 
@@ -72,7 +73,7 @@ test('an orphaned network is removed with everything on it', async (t) => {
 })
 
 test('nothing is removed while Docker is unreachable', async (t) => {
-  const { store, links, fake, clock, reconciler } = await startReconciler(t, [])
+  const { store, links, fake, clock, reconciler, problems } = await startReconciler(t, [])
   links.createVeth({ name: 'mn0123456789a', peerName: 'mp0123456789a', mtu: 1500 })
   await reconciler.pass()
   fake.unreachable = true
@@ -82,12 +83,14 @@ test('nothing is removed while Docker is unreachable', async (t) => {
   }
   t.is(store.list('endpoint').length, 1)
   t.is(links.list().length, 3)
-  t.deepEqual(reconciler.problem, { code: 'docker-sync-failed', reason: 'Docker does not respond' })
+  t.deepEqual(describeProblems(await problems()), [
+    { code: 'docker-sync-failed', message: 'Docker does not respond' },
+  ])
   // A difference from before the outage must persist again.
   fake.unreachable = false
   await reconciler.pass()
   t.is(store.list('endpoint').length, 1)
-  t.is(reconciler.problem, undefined)
+  t.deepEqual(await problems(), [])
 })
 
 test('only unused links with MidoNet names are removed', async (t) => {
@@ -167,25 +170,41 @@ test('endpoints of other hosts are ignored', async (t) => {
   )
 })
 
-test('a Docker event causes a pass', async (t) => {
-  const timers = { reconcile: 3_600_000 }
-  const { fake, reconciler } = await startReconciler(t, [alive], { timers })
-  t.teardown(() => reconciler.stop())
-  reconciler.start()
-  await eventually(t, () => reconciler.passes, 1)
-  fake.changed()
-  fake.changed()
-  await eventually(t, () => reconciler.passes, 2)
-  t.is(fake.requests, 2)
+test('a pass follows an event and inspects only its network, and a full pass follows without one', async (t) => {
+  const running = new VirtualClock()
+  const other = {
+    ...dockerNetwork(dockerId(5), '10.5.0.0/24'),
+    driver: 'bridge',
+    ipamDriver: 'midonet',
+  }
+  const { fake, reconciler } = await startReconciler(t, [alive, other], { running })
+  await running.advance(10_000)
+  const { passes } = reconciler
+  for (const _ of [1, 2]) fake.emit({ type: 'network', id: red })
+  await running.advance(limits.eventMs)
+  t.deepEqual([reconciler.passes - passes, fake.unchanged], [1, [other.id]])
+  await running.advance(limits.passMs)
+  t.deepEqual([reconciler.passes - passes, fake.unchanged], [2, []])
 })
 
-test('passes repeat without an event', async (t) => {
-  const { fake, reconciler } = await startReconciler(t, [alive], { timers: { reconcile: 5 } })
-  t.teardown(() => reconciler.stop())
-  reconciler.start()
-  await eventually(
-    t,
-    () => fake.requests,
-    (count) => count >= 3,
-  )
+test('a network that cannot be inspected loses nothing, and the others are still repaired', async (t) => {
+  const broken = {
+    ...dockerNetwork(red, '10.1.0.0/24'),
+    ipamDriver: 'midonet',
+    failure: 'error 500',
+  }
+  const { store, links, later, reports, problems } = await startReconciler(t, [broken], ended)
+  await store.transact((draft) => {
+    draft.put('pool', { id: 'p1', space: 's', subnet: '10.1.0.0/24', references: 1 })
+    draft.put('address', { id: 'p1_10.1.0.2', pool: 'p1', address: '10.1.0.2', gateway: false })
+    draft.put('pool', { id: 'p6', space: 's', subnet: '10.6.0.0/24', references: 1 })
+  })
+  // A container of the network has this link, but the store has lost its endpoint.
+  links.createVeth({ name: 'mn0123456789a', peerName: 'mp0123456789a', mtu: 1500 })
+  links.take('mp0123456789a')
+  await later()
+  t.deepEqual(reports(), ['pool 10.6.0.0/24: no Docker network uses it; removed'])
+  t.deepEqual(await problems(), [
+    { code: 'docker-inspection-failed', object: `network ${broken.name}`, reason: 'error 500' },
+  ])
 })

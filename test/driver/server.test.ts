@@ -14,9 +14,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
 import { openEarlySocket } from '../../api/early-socket.ts'
 import { limits, listenOnSocket, SocketError } from '../../api/socket.ts'
-import type { DriverContext } from '../../driver/context.ts'
 import { createPluginApp } from '../../driver/plugin/server.ts'
-import type { Store } from '../../topology/store/store.ts'
 import { eventually } from '../wait.ts'
 import { contextOf, dockerId, networkBody, post, send, startAgent } from './agent.ts'
 
@@ -106,29 +104,30 @@ test('a client that never finishes its headers is disconnected', async (t) => {
 })
 
 test('calls wait for the store', async (t) => {
-  let open: (store: Store) => void = () => {}
-  const store = new Promise<Store>((resolve) => {
+  let open = () => {}
+  const opening = new Promise<void>((resolve) => {
     open = resolve
   })
-  const agent = await startAgent(t, { store })
+  const agent = await startAgent(t, { opening })
   t.is((await agent.call('Plugin.Activate')).status, 200)
   t.is((await agent.call('NetworkDriver.GetCapabilities')).status, 200)
   const waiting = agent.call('NetworkDriver.CreateNetwork', network)
-  open(agent.store)
+  open()
   t.deepEqual((await waiting).body, {})
 })
 
 test('a store that does not open yields an error in bounded time', async (t) => {
-  const store = new Promise<Store>(() => {})
-  const { call } = await startAgent(t, { store, limits: { readyMs: 50 } })
+  const opening = new Promise(() => {})
+  const { call } = await startAgent(t, { opening, limits: { startMs: 10, readyMs: 50 } })
   const { status, body } = await call('NetworkDriver.CreateNetwork', network)
   t.is(status, 200)
   t.regex(String(body?.Err), /midonet is starting/)
 })
 
 test('the error of a store that cannot be opened reaches Docker', async (t) => {
-  const store = Promise.reject(new SocketError('FAILED', 'the store is locked by pid 7'))
-  const { call } = await startAgent(t, { store })
+  const opening = Promise.reject(new SocketError('FAILED', 'the store is locked by pid 7'))
+  opening.catch(() => {})
+  const { call } = await startAgent(t, { opening })
   const { body } = await call('NetworkDriver.CreateNetwork', network)
   t.is(body?.Err, 'the store is locked by pid 7')
 })
@@ -166,7 +165,12 @@ test('calls beyond the concurrency limit are rejected, not queued', async (t) =>
   const released = new Promise<object>((resolve) => {
     release = resolve
   })
-  const ready = Promise.resolve(await contextOf(t))
+  const ready = Promise.resolve({
+    context: await contextOf(t),
+    names: new Map(),
+    starting: Promise.resolve(),
+    timed() {},
+  })
   const calls = { plain: {}, calls: { X: () => released }, lenient: {} }
   const path = join(dir, 's.sock')
   const server = await listenOnSocket(path, createPluginApp(calls, ready, { callsMax: 4 }))
@@ -194,9 +198,8 @@ test('a call that arrives before the agent is loaded waits for its response', as
   waiting.serve(
     createPluginApp(
       { plain: { A: () => ({}) }, calls: {}, lenient: {} },
-      new Promise<DriverContext>(() => {}),
+      new Promise<never>(() => {}),
     ),
-    () => {},
   )
   for (const response of [...early, post(path, '/A')]) t.is((await response).status, 200)
 })
@@ -206,7 +209,7 @@ test('a stale socket is replaced, but a live socket or a regular file is not', a
   t.teardown(() => rmSync(dir, { recursive: true }))
   const handler = createPluginApp(
     { plain: { A: () => ({}) }, calls: {}, lenient: {} },
-    new Promise<DriverContext>(() => {}),
+    new Promise<never>(() => {}),
   )
   const path = join(dir, 'midonet.sock')
   writeFileSync(path, 'x')
@@ -236,10 +239,22 @@ test('a stale socket is replaced, but a live socket or a regular file is not', a
 })
 
 test('a deleted socket file is recreated', async (t) => {
-  const { socketPath, call, driver } = await startAgent(t)
+  const { socketPath, call, scope } = await startAgent(t)
   rmSync(join(socketPath, '..'), { recursive: true })
   await eventually(t, () => existsSync(socketPath), true)
   t.is((await call('Plugin.Activate')).status, 200)
   t.is(statSync(socketPath).mode & 0o777, 0o600)
-  t.regex(driver.reconciler.repairs[0]?.what ?? '', /recreated the socket/)
+  t.regex(scope.health.repairs[0]?.what ?? '', /recreated the socket/)
+})
+
+test('a socket that cannot be recreated is a problem until it can', async (t) => {
+  const { socketPath, scope } = await startAgent(t)
+  const folder = join(socketPath, '..')
+  rmSync(folder, { recursive: true })
+  writeFileSync(folder, '')
+  const failing = async () =>
+    (await scope.health.problems()).flatMap((one) => ('task' in one ? one.task : []))
+  await eventually(t, failing, ['plugin-socket'])
+  rmSync(folder)
+  await eventually(t, failing, [])
 })

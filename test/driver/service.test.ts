@@ -1,5 +1,6 @@
+import { join } from 'node:path'
+import type { ExecutionContext } from 'ava'
 import test from 'ava'
-import type { DockerView } from '../../driver/engine/docker.ts'
 import type { DockerService, DockerTask } from '../../driver/engine/docker-swarm.ts'
 import { KnownEngine } from '../../driver/engine/known-engine.ts'
 import { createEndpoint } from '../../driver/model/endpoint/endpoint.ts'
@@ -9,7 +10,10 @@ import { needsServices, planServices } from '../../driver/model/swarm/service.ts
 import { networkCalls } from '../../driver/plugin/network-driver.ts'
 import { ServiceWatch } from '../../driver/swarm/service-watch.ts'
 import { swarmCalls } from '../../driver/swarm/swarm.ts'
+import { codesOf, directoryOf, scopeOf } from '../runtime/scope.ts'
+import { manualClock } from '../runtime/virtual-clock.ts'
 import { contextOf, type MemoryContext } from './agent.ts'
+import { FakeDocker } from './fake-docker.ts'
 
 const network = 'p7ldgz1at1oycs1qk0sx22gy7'
 
@@ -141,73 +145,78 @@ test('deleting a network deletes the load balancers of its services', async (t) 
     t.deepEqual(store.list(kind), [], kind)
 })
 
-test('only the Swarm leader writes, and Docker is not queried without Swarm networks', async (t) => {
+async function startWatch(t: ExecutionContext) {
   const context = await contextOf(t)
   const { store } = context
-  let requests = 0
-  let response: readonly DockerService[] | undefined
-  const watch = new ServiceWatch(Promise.resolve(context), {
-    networks: async () => [],
-    watch: () => () => {},
-    services: async () => {
-      requests++
-      return response
-    },
-  })
-  t.false(await watch.pass())
-  t.is(requests, 0)
+  const path = join(directoryOf(t), 'docker-engine')
+  const clock = manualClock()
+  const scope = scopeOf(t, { clock })
+  const fake = new FakeDocker()
+  const engine = new KnownEngine(scope, path)
+  engine.remember(fake.engine.id)
+  const { loop } = new ServiceWatch(scope, { store, docker: fake.mirror(scope, context), engine })
+  return { context, store, scope, clock, fake, pass: () => loop.run() }
+}
+
+test('only the Swarm leader writes, and Docker is not queried without Swarm networks', async (t) => {
+  const { context, store, fake, pass } = await startWatch(t)
+  await pass()
+  t.deepEqual(fake.requests, [])
   await create(context)
-  t.false(await watch.pass())
-  t.deepEqual(store.list('vip'), [])
-  response = [service(task('one', 2))]
-  t.true(await watch.pass())
+  await pass()
+  t.deepEqual([fake.requests, store.list('vip')], [['services'], []])
+  fake.services = [service(task('one', 2))]
+  await pass()
   t.is(store.list('vip').length, 2)
   const { revision } = store
-  t.true(await watch.pass())
+  await pass()
   t.is(store.revision, revision, 'nothing is written when nothing changed')
 })
 
-test('an unlisted service or task is served until Docker confirms its deletion', async (t) => {
-  const context = await contextOf(t)
-  const { store } = context
+test('the failure of a pass ends with the last Swarm network', async (t) => {
+  const { context, store, scope, fake, pass } = await startWatch(t)
   await create(context)
-  const both = service(task('one', 2), task('two', 3))
-  let list: readonly DockerService[] = [both]
-  const gone = new Set<string>()
-  const requests: string[] = []
-  let engineId = 'engine-1'
-  const known = new KnownEngine()
-  known.remember('engine-1')
-  const docker: DockerView = {
-    networks: async () => [],
-    watch: () => () => {},
-    services: async () => list,
-    engine: async () => ({ id: engineId, swarm: 'all' }),
-    async isGone(kind, id) {
-      requests.push(`${kind} ${id}`)
-      return gone.has(id)
-    },
-  }
-  const watch = new ServiceWatch(Promise.resolve(context), docker, known)
+  fake.failing.add('services')
+  await pass()
+  t.deepEqual(await codesOf(scope), ['docker-sync-failed'])
+  await store.transact((draft) => {
+    for (const { id } of draft.list('network')) draft.delete('network', id)
+  })
+  await pass()
+  t.deepEqual(await codesOf(scope), [])
+})
+
+test('an unlisted service or task is served until Docker confirms its deletion', async (t) => {
+  const { context, store, scope, clock, fake, pass } = await startWatch(t)
+  await create(context)
   const members = () => store.list('poolMember').map(({ address }) => address)
-  await watch.pass()
-  t.deepEqual([members(), requests], [['10.110.0.2', '10.110.0.3'], []])
-  list = [service(task('two', 3))]
-  await watch.pass()
-  t.deepEqual([members(), requests], [['10.110.0.2', '10.110.0.3'], ['task one']])
+  const inspections = () => fake.requests.filter((one) => one.includes(' '))
+  fake.services = [service(task('one', 2), task('two', 3))]
+  await pass()
+  t.deepEqual([members(), inspections()], [['10.110.0.2', '10.110.0.3'], []])
+  fake.services = [service(task('two', 3))]
+  await pass()
+  t.deepEqual([members(), inspections()], [['10.110.0.2', '10.110.0.3'], ['task one']])
+  // A task that cannot be inspected stays, and does not delay a new task.
+  fake.failing.add('task one')
+  fake.services = [service(task('two', 3), task('three', 4))]
+  await pass()
+  clock.ms += 1_000
+  await pass()
+  t.deepEqual([members().length, await codesOf(scope)], [3, ['docker-inspection-failed']])
   // A task that is listed as ended is not inspected.
-  list = [{ ...service(task('two', 3)), ended: ['one'] }]
-  await watch.pass()
-  t.deepEqual([members(), requests], [['10.110.0.3'], ['task one']])
-  list = []
-  await watch.pass()
-  t.deepEqual([store.list('vip').length, requests.at(-1)], [2, 'service svc'])
-  gone.add('svc')
-  engineId = 'engine-2'
-  await watch.pass()
+  fake.services = [{ ...service(task('two', 3)), ended: ['one', 'three'] }]
+  await pass()
+  t.deepEqual([members(), inspections().length, await codesOf(scope)], [['10.110.0.3'], 3, []])
+  fake.services = []
+  await pass()
+  t.deepEqual([store.list('vip').length, inspections().at(-1)], [2, 'service svc'])
+  fake.gone.add('svc')
+  fake.engine = { id: 'engine-2', swarm: 'all' }
+  await pass()
   t.is(store.list('vip').length, 2, 'a different engine cannot confirm the deletion')
-  engineId = 'engine-1'
-  await watch.pass()
+  fake.engine = { id: 'engine-1', swarm: 'all' }
+  await pass()
   t.is(store.list('vip').length, 0)
 })
 

@@ -32,7 +32,7 @@ const creation = (internal = false) => ({
 
 async function call(context: MemoryContext, name: string, body: object): Promise<object> {
   if (name === 'AllocateNetwork')
-    return allocateNetwork(context.links, Promise.resolve(context), body)
+    return allocateNetwork(context.links, Promise.resolve({ context }), body)
   const calls = { ...networkCalls, ...swarmCalls, ...lenientSwarmCalls }
   const work = calls[`NetworkDriver.${name}`]
   if (work === undefined) return { Err: `no ${name}` }
@@ -170,7 +170,11 @@ test('a leader allocates and frees networks while the store is unavailable', asy
   t.teardown(() => rmSync(dir, { recursive: true, force: true }))
   const socketPath = join(dir, 'managed.sock')
   const managed = { socketPath, scope: 'global' } as const
-  await startAgent(t, { managed, store: new Promise(() => {}), limits: { readyMs: 50 } })
+  await startAgent(t, {
+    managed,
+    opening: new Promise(() => {}),
+    limits: { startMs: 10, readyMs: 50 },
+  })
   const send = (name: string, body: object) =>
     post(socketPath, `/NetworkDriver.${name}`, JSON.stringify(body))
   t.deepEqual((await send('AllocateNetwork', allocation)).body, {

@@ -321,7 +321,7 @@ test('a CNI network regains its load balancer after its last container was delet
   const containers = new FakeContainers(context.links)
   const call = (command: string, container: string) =>
     handleCni(
-      { ready: Promise.resolve(context), openContainer: containers.open },
+      { context, openContainer: containers.open },
       {
         ...{ command, network: 'blue', container, ifname: 'eth0' },
         netns: { path: `/run/netns/${container}`, pid: 1, fd: 3, device: 4, inode: 5 },

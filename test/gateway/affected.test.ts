@@ -220,6 +220,7 @@ async function objectsRead(size: number): Promise<number> {
 }
 
 test('the planning of a new network reads no more objects beside 200 routers than beside 20', async (t) => {
-  const [small, large] = [await objectsRead(20), await objectsRead(200)]
+  const small = await objectsRead(20)
+  const large = await objectsRead(200)
   t.true(small > 0 && large <= small, `${small} objects, then ${large}`)
 })

@@ -212,7 +212,8 @@ const anyConfig: fc.Arbitrary<SpeakerConfig> = fc.record({
 test('incremental commands change any configuration into any other', (t) => {
   fc.assert(
     fc.property(anyConfig, anyConfig, (have, want) => {
-      const [updated, fresh] = [new ModelDaemon(), new ModelDaemon()]
+      const updated = new ModelDaemon()
+      const fresh = new ModelDaemon()
       updated.run(renderFile(have).split('\n'))
       updated.run(changesBetween(have, want) ?? ['impossible'])
       fresh.run(renderFile(want).split('\n'))
@@ -270,7 +271,8 @@ test('sessions are parsed from the output of FRR, and malformed output is ignore
   t.deepEqual(readSessions('% no', '% no'), [])
 })
 
-const [index1, index2] = [7, 8]
+const index1 = 7
+const index2 = 8
 const portOf = (index: number) => ({ [index1]: 'p1', [index2]: 'p2' })[index]
 const hop = (gateway: string, index: number, isDown = false) => ({ gateway, index, isDown })
 

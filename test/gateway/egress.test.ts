@@ -44,7 +44,8 @@ for (const release of releases)
 
     await setOlderAgent(6)
     t.is(await plan(), 0)
-    const [rules, exported] = [store.list('rule'), exportText(store)]
+    const rules = store.list('rule')
+    const exported = exportText(store)
     // 544a776 had no routed mode, so the upgrade adds rules. Since 472bb45, only the source port range differs.
     const withoutSnat = (all: typeof rules) =>
       all.map((rule) => (rule.action.kind === 'snat' ? rule.id : rule))

@@ -8,7 +8,7 @@ import type {
   RulesetEvent,
   VethRequest,
 } from '../../datapath/link.ts'
-import type { CommandResult, Run, Settings } from '../../gateway/host/exec.ts'
+import type { CommandResult, KernelSettings, Run } from '../../gateway/host/exec.ts'
 import type { MonitorRuleset } from '../../gateway/host/firewall-monitor.ts'
 import { formatRuleset, parseListing } from '../../gateway/host/table.ts'
 
@@ -85,7 +85,7 @@ export class FakeHost {
     close: () => undefined,
   }
 
-  readonly settings: Settings = {
+  readonly settings: KernelSettings = {
     read: (path) => {
       if (path.includes('/mu')) this.reads++
       return this.kernel.get(path)

@@ -1,11 +1,14 @@
 /** Tests of the gateway's reconciliation against an in-memory host. */
+
 import test, { type ExecutionContext } from 'ava'
-import { type Gateway, removeAll, startGateway } from '../../gateway/gateway.ts'
+import { type Gateway, removeAll } from '../../gateway/gateway.ts'
 import { formatProblem } from '../../text/problem/index.ts'
 import { DeletionGuard } from '../../topology/deletion-guard.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { removeUplink } from '../../topology/uplink.ts'
+import { eventually } from '../wait.ts'
 import { FakeHost } from './fake.ts'
+import { openGateway } from './start.ts'
 import {
   deleteNetwork,
   host as hostId,
@@ -16,10 +19,8 @@ import {
   putVip,
 } from './topology.ts'
 
-function start(t: ExecutionContext, store: Store, host: FakeHost): Gateway {
-  const gateway = startGateway({ store, hostId, ...host.access })
-  t.teardown(() => gateway.close())
-  return gateway
+function start(t: ExecutionContext, store: Store, host: FakeHost) {
+  return openGateway(t, { store, hostId, ...host.access })
 }
 
 /** Commits, and waits until the host reflects it. */
@@ -43,15 +44,15 @@ test('a network with egress has its link, address, route and rules once the gate
   const store = await openTopology()
   const gateway = start(t, store, host)
   await commit(store, gateway, (draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
-  const [uplink] = gateway.status().uplinks
+  const [uplink] = gateway.ruleInputs().state.uplinks
   const name = uplink?.interface ?? ''
   t.true(host.links.find(name)?.up)
   t.like(host.links.addresses()[0], { interface: name, cidr: `${uplink?.hostAddress}/30` })
   t.like(host.links.routes()[0], { dst: '10.1.0.0/24', interface: name })
   t.regex(host.table, /ip saddr 10\.1\.0\.0\/24 counter masquerade comment "egress"/)
   t.is(host.kernel.get('net/ipv4/ip_forward'), '1')
-  t.deepEqual(gateway.repairs, [])
-  t.deepEqual(gateway.status().problems, [])
+  t.deepEqual(gateway.repairs(), [])
+  t.deepEqual(await gateway.problems(), [])
 })
 
 test('an uplink uses reverse path filtering only if the host does, and never in strict mode', async (t) => {
@@ -65,7 +66,7 @@ test('an uplink uses reverse path filtering only if the host does, and never in 
     const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
     const gateway = start(t, store, host)
     await gateway.settled(store.revision)
-    const setting = `net/ipv4/conf/${gateway.status().uplinks[0]?.interface}/rp_filter`
+    const setting = `net/ipv4/conf/${gateway.ruleInputs().state.uplinks[0]?.interface}/rp_filter`
     host.kernel.set('net/ipv4/conf/all/rp_filter', all).set(setting, found)
     await commit(store, gateway, (draft) => putNetwork(draft, 'blue', 'r1', '10.2.0.0/24'))
     t.is(host.kernel.get(setting), wanted)
@@ -107,7 +108,7 @@ test('published ports follow their endpoint, and an endpoint without any runs no
     putEndpoint(draft, 'b', 'red', '10.1.0.6/24', [publish('tcp 8080 80')]),
   )
   t.true(host.table.includes('tcp dport 8080 counter dnat ip to 10.1.0.6:80'))
-  t.is(gateway.status().publications, 1)
+  t.is(gateway.ruleInputs().state.portMappings.length, 1)
   await commit(store, gateway, (draft) => draft.delete('endpoint', 'b'))
   t.false(host.table.includes('8080'))
 })
@@ -158,7 +159,7 @@ test('a restarted agent adopts the existing links and rules', async (t) => {
   await second.settled(store.revision)
   t.deepEqual(host.links.list(), before)
   t.false(host.commands.some((command) => command.includes(' -f ')))
-  t.deepEqual(second.repairs, [])
+  t.deepEqual(second.repairs(), [])
 })
 
 test('deleted links and routes are restored, and the repair is recorded', async (t) => {
@@ -171,8 +172,8 @@ test('deleted links and routes are restored, and the repair is recorded', async 
   const second = start(t, store, host)
   await second.settled(store.revision)
   t.is(host.links.list().length, 2)
-  t.true(second.repairs.some(({ what }) => what.includes('of router r1: created')))
-  t.true(second.repairs.some(({ what }) => what.includes('route to 10.1.0.0/24 set')))
+  t.true(second.repairs().some((what) => what.includes('of router r1: created')))
+  t.true(second.repairs().some((what) => what.includes('route to 10.1.0.0/24 set')))
 })
 
 test('uplink interfaces that are not in the store are removed', async (t) => {
@@ -207,11 +208,13 @@ test('a missing nft fails waiting callers, and the gateway recovers once it is i
     code: 'COMMAND_MISSING',
     message: /install nftables/,
   })
-  t.like(gateway.status().problems, [{ code: 'gateway-failed' }])
-  t.regex(gateway.status().problems.map(formatProblem).join(), /install nftables/)
+  await eventually(t, async () => (await gateway.problems()).map(({ code }) => code), [
+    'gateway-failed',
+  ])
+  t.regex((await gateway.problems()).map(formatProblem).join(), /install nftables/)
   host.missing.clear()
   await gateway.settled(store.revision)
-  t.deepEqual(gateway.status().problems, [])
+  await eventually(t, () => gateway.problems(), [])
 })
 
 test('waiting callers get an error after close', async (t) => {
@@ -238,8 +241,7 @@ test('conntrack entries of remapped ports are flushed after the rules are applie
       return 0
     },
   }
-  const gateway = startGateway({ store, hostId, ...host.access, connections })
-  t.teardown(() => gateway.close())
+  const gateway = openGateway(t, { store, hostId, ...host.access, connections })
   await gateway.settled(store.revision)
   // The port mappings of the previous agent are unknown.
   t.deepEqual(forgotten, [])
@@ -263,20 +265,17 @@ async function setUpUplinks(t: ExecutionContext) {
       ])
     })
   })
-  const held = new DeletionGuard()
-  const open = (other: Store) => {
-    const gateway = startGateway({ store: other, hostId, ...host.access, held })
-    t.teardown(() => gateway.close())
-    return gateway
-  }
+  const deletionGuard = new DeletionGuard()
+  const open = (other: Store) =>
+    openGateway(t, { store: other, hostId, ...host.access, deletionGuard })
   const gateway = open(store)
   await gateway.settled(store.revision)
   const uplinks = () => host.links.list().filter(({ name }) => name.startsWith('mu')).length
-  return { host, store, held, gateway, open, uplinks }
+  return { host, store, deletionGuard, gateway, open, uplinks }
 }
 
 test('deleting networks removes their uplinks, however many are deleted at once', async (t) => {
-  const { store, held, gateway, uplinks } = await setUpUplinks(t)
+  const { store, deletionGuard, gateway, uplinks } = await setUpUplinks(t)
   await commit(store, gateway, (draft) => {
     for (const router of routers) {
       draft.delete('endpoint', `web-${router}`)
@@ -284,11 +283,11 @@ test('deleting networks removes their uplinks, however many are deleted at once'
     }
   })
   await gateway.settled(store.revision)
-  t.deepEqual([uplinks(), held.problems, store.list('uplink')], [0, [], []])
+  t.deepEqual([uplinks(), deletionGuard.problems, store.list('uplink')], [0, [], []])
 })
 
 test('an emptied store does not cause the removal of uplinks', async (t) => {
-  const { host, store, held, gateway, uplinks } = await setUpUplinks(t)
+  const { host, store, deletionGuard, gateway, uplinks } = await setUpUplinks(t)
   const table = host.table
   await commit(store, gateway, (draft) => {
     for (const router of routers) {
@@ -300,7 +299,9 @@ test('an emptied store does not cause the removal of uplinks', async (t) => {
   })
   t.is(uplinks(), 4)
   t.is(host.table, table)
-  t.like(held.problems, [{ code: 'store-networks-missing', source: 'uplinks', gone: 4, all: 4 }])
+  t.like(deletionGuard.problems, [
+    { code: 'store-networks-missing', source: 'uplinks', gone: 4, all: 4 },
+  ])
   // New uplinks are added next to the retained uplinks.
   await commit(store, gateway, (draft) => {
     draft.put('host', { id: hostId, name: 'one' })
@@ -308,19 +309,19 @@ test('an emptied store does not cause the removal of uplinks', async (t) => {
   })
   t.is(uplinks(), 5)
   for (const port of [8080, 8083]) t.true(host.table.includes(`tcp dport ${port}`))
-  t.deepEqual(held.confirm(), ['uplinks'])
+  t.deepEqual(deletionGuard.confirm(), ['uplinks'])
   await commit(store, gateway, (draft) => putNetwork(draft, 'newer', 'r9', '10.8.0.0/24'))
   t.is(uplinks(), 1)
   t.false(host.table.includes('8080'))
 })
 
 test('an agent that starts with another store leaves uplinks and rules unchanged', async (t) => {
-  const { host, held, gateway, open, uplinks } = await setUpUplinks(t)
+  const { host, deletionGuard, gateway, open, uplinks } = await setUpUplinks(t)
   await gateway.close()
   const { table } = host
   const second = open(await openTopology())
   await second.settled(0)
-  t.deepEqual([uplinks(), host.table, held.problems.length], [4, table, 1])
+  t.deepEqual([uplinks(), host.table, deletionGuard.problems.length], [4, table, 1])
 })
 
 test('a route to containers does not replace the route to a network of the host', async (t) => {
@@ -341,7 +342,7 @@ test('a route to containers does not replace the route to a network of the host'
     routes.slice(2).map(({ dst }) => dst),
     ['10.3.0.0/24'],
   )
-  t.deepEqual(gateway.status().problems, [
+  t.deepEqual(await gateway.problems(), [
     { code: 'host-route-conflict', subnet: '10.0.7.0/24', interface: 'eth0' },
     { code: 'host-route-conflict', subnet: '10.2.0.0/24', interface: 'eth0' },
   ])

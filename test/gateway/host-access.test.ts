@@ -1,8 +1,9 @@
 /** The uplinks of networks that have no egress, but that their host can reach. */
+
 import test from 'ava'
-import { startGateway } from '../../gateway/gateway.ts'
 import { gatewayModeKeys } from '../../topology/host-access.ts'
 import { FakeHost } from './fake.ts'
+import { openGateway } from './start.ts'
 import { deleteNetwork, host, openTopology, putNetwork } from './topology.ts'
 
 const reachable = { host, internal: true, options: { [gatewayModeKeys[4]]: 'nat' } }
@@ -16,8 +17,7 @@ test('an internal subnet is routed only while nothing else uses it, and never fo
     putNetwork(draft, 'released', 'r2', '10.2.0.0/24', { host, internal: true })
     putNetwork(draft, 'lan', 'r3', '10.3.0.0/24', reachable)
   })
-  const gateway = startGateway({ store, hostId: host, ...machine.access })
-  t.teardown(() => gateway.close())
+  const gateway = openGateway(t, { store, hostId: host, ...machine.access })
   const routed = async () => {
     await gateway.settled(store.revision)
     const { uplinks } = gateway.ruleInputs().state
@@ -27,7 +27,7 @@ test('an internal subnet is routed only while nothing else uses it, and never fo
     })
   }
   t.deepEqual(await routed(), ['10.1.0.0/24 r1'])
-  t.deepEqual(gateway.status().problems, [])
+  t.deepEqual(await gateway.problems(), [])
   t.false(store.list('route').some(({ dst }) => dst === '0.0.0.0/0'))
   await store.transact((draft) => putNetwork(draft, 'web', 'r4', '10.1.0.0/24', { host }))
   t.deepEqual(await routed(), ['10.1.0.0/24 r4'])

@@ -1,6 +1,6 @@
 /** Tests that the gateway's work follows the changes of the store and the kernel, and not the size of the host. */
+
 import test, { type ExecutionContext } from 'ava'
-import { startGateway } from '../../gateway/gateway.ts'
 import { desiredState } from '../../gateway/host/desired.ts'
 import { renderRuleset } from '../../gateway/host/nftables.ts'
 import { parseListing } from '../../gateway/host/table.ts'
@@ -8,6 +8,7 @@ import type { Draft } from '../../topology/store/store.ts'
 import fc from '../fast-check.ts'
 import { eventually, waitFor } from '../wait.ts'
 import { FakeHost } from './fake.ts'
+import { openGateway } from './start.ts'
 import {
   deleteNetwork,
   host as hostId,
@@ -27,13 +28,14 @@ async function setUp(t: ExecutionContext, routers: number, checkMs = 3_600_000) 
       putEndpoint(draft, `web${n}`, `net${n}`, `10.1.${n}.5/24`, ports)
     }
   })
-  const gateway = startGateway({ store, hostId, ...host.access, checkMs })
-  t.teardown(() => gateway.close())
+  const gateway = openGateway(t, { store, hostId, ...host.access, checkMs })
   await gateway.settled(store.revision)
   await gateway.check()
   /** Commits, and returns the work that the gateway does for it. */
   const commit = async (work: (draft: Draft) => void) => {
-    const [reads, commands, scripts] = [host.reads, host.commands.length, host.scripts.length]
+    const reads = host.reads
+    const commands = host.commands.length
+    const scripts = host.scripts.length
     await gateway.settled((await store.transact(work)).revision)
     return {
       reads: host.reads - reads,
@@ -59,9 +61,11 @@ test('a network or a published port costs one small nft script, whatever the hos
     (draft) => draft.delete('endpoint', 'more'),
     (draft) => deleteNetwork(draft, 'new'),
   ]
-  const [small, large] = [await setUp(t, 5), await setUp(t, 100)]
+  const small = await setUp(t, 5)
+  const large = await setUp(t, 100)
   for (const change of changes) {
-    const [few, many] = [await small.commit(change), await large.commit(change)]
+    const few = await small.commit(change)
+    const many = await large.commit(change)
     t.deepEqual(many.commands, ['nft -f -'])
     t.is(many.reads, few.reads)
     t.true(many.lines < 100, `${many.lines} lines`)
@@ -86,11 +90,12 @@ test('a port that is published on another host causes no work', async (t) => {
 test('an idle gateway runs no command, even in its full comparisons', async (t) => {
   const { host, gateway, passes } = await setUp(t, 3, 1)
   await passes(2)
-  const [commands, reads] = [host.commands.length, host.reads]
+  const commands = host.commands.length
+  const reads = host.reads
   await eventually(t, () => host.reads > reads, true)
   await passes(40)
   t.deepEqual(host.commands.slice(commands), [])
-  t.deepEqual(gateway.repairs, [])
+  t.deepEqual(gateway.repairs(), [])
 })
 
 test('a change is applied between the steps of a full comparison', async (t) => {
@@ -131,7 +136,7 @@ test('damage that the kernel reports is repaired without a full comparison', asy
   links.setMtu(e.datapathInterface, 600)
   host.table = host.table.replace(/.*dport 20001.*\n/, '')
   // A check that is already running may restore the table, and leave the interfaces to the next one.
-  const repairs = () => gateway.repairs.map(({ what }) => what).join()
+  const repairs = () => gateway.repairs().join()
   await eventually(t, repairs, /nftables: table inet midonet restored/)
   await eventually(t, describe, before)
   t.is(comparisons, 0)
@@ -143,7 +148,7 @@ test('a new route of the host switches an overlapping subnet to NAT until the ro
   const route = { dst: '10.1.1.0/24', gateway: undefined, interface: 'eth0' }
   host.addLink('eth0', undefined)
   host.links.setRoute(route)
-  const problems = () => gateway.status().problems.map(({ code }) => code)
+  const problems = async () => (await gateway.problems()).map(({ code }) => code)
   await eventually(t, problems, ['host-route-conflict'])
   host.links.setDown('eth0')
   await eventually(t, problems, [])
@@ -154,7 +159,8 @@ test('changes one at a time lead to the state and rules of a fresh start', async
   const property = fc.asyncProperty(fc.array(step, { maxLength: 15 }), async (steps) => {
     const { host, store, gateway, commit } = await setUp(t, 0)
     for (const { slot, router, subnet, port } of steps) {
-      const [network, endpoint] = [`net${slot}`, `web${slot}`]
+      const network = `net${slot}`
+      const endpoint = `web${slot}`
       const siblings = store.list('network').filter((one) => one.router === `r${router}`)
       if (siblings.some(({ subnets }) => subnets[0]?.subnet === `10.${subnet}.0.0/24`)) continue
       await commit((draft) => {
@@ -172,7 +178,7 @@ test('changes one at a time lead to the state and rules of a fresh start', async
       else t.deepEqual(sorted(parseListing(host.table)), sorted(renderRuleset(state, environment)))
     }
     await gateway.check()
-    t.deepEqual(gateway.repairs, [])
+    t.deepEqual(gateway.repairs(), [])
     await gateway.close()
   })
   await fc.assert(property, { numRuns: 30 })

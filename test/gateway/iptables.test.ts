@@ -1,17 +1,21 @@
 /** Tests of the coexistence with iptables rules: tables that block uplinks, and networks that must stay isolated. */
+
 import test, { type ExecutionContext } from 'ava'
-import { removeAll, startGateway } from '../../gateway/gateway.ts'
-import { closedInterfaces } from '../../gateway/host/iptables.ts'
+import { removeAll } from '../../gateway/gateway.ts'
+import type { Run } from '../../gateway/host/exec.ts'
+import { closedInterfaces, openForward } from '../../gateway/host/iptables.ts'
+import { tokenize } from '../../gateway/host/iptables-listing.ts'
 import { FakeHost } from './fake.ts'
+import { openGateway } from './start.ts'
 import { host as hostId, openTopology, putNetwork } from './topology.ts'
 
 /** Starts a gateway and lets it check the host once after it has settled. */
 async function serve(t: ExecutionContext, host: FakeHost): Promise<void> {
   const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
   for (let times = 0; times < 2; times++) {
-    const gateway = startGateway({ store, hostId, ...host.access })
+    const gateway = openGateway(t, { store, hostId, ...host.access })
     await gateway.settled(store.revision)
-    t.deepEqual(gateway.status().problems, [])
+    t.deepEqual(await gateway.problems(), [])
     await gateway.close()
   }
 }
@@ -146,8 +150,7 @@ test("the exceptions for Docker's bridges outlive MidoNet's networks, in both fa
     putNetwork(draft, 'red', 'r1', '10.1.0.0/24')
     putNetwork(draft, 'dual', 'r2', '10.2.0.0/24', { subnets6 })
   })
-  const gateway = startGateway({ store, hostId, ...host.access })
-  t.teardown(() => gateway.close())
+  const gateway = openGateway(t, { store, hostId, ...host.access })
   await gateway.settled(store.revision)
   t.deepEqual(accepted(host.filter6), ['mu+', ...dockerDefaults])
   const remove = async (id: string) =>
@@ -159,7 +162,7 @@ test("the exceptions for Docker's bridges outlive MidoNet's networks, in both fa
   await gateway.check()
   for (const rules of [host.rules, host.filter6])
     t.deepEqual(accepted(rules), [...dockerDefaults, 'later'])
-  t.deepEqual(gateway.repairs, [])
+  t.deepEqual(gateway.repairs(), [])
 })
 
 test("the host does not become a router for an interface that is named like Docker's bridges", async (t) => {
@@ -186,4 +189,64 @@ test('a foreign policy applies to everything but uplinks', async (t) => {
   host.dockerBridges = ['docker0']
   await serve(t, host)
   t.deepEqual(host.rules, managed)
+})
+
+test('the work for a long table grows linearly with its rules', async (t) => {
+  const rules = Array.from({ length: 2_000 }, (_, n) => `-A FORWARD -p tcp --dport ${n} -j DROP`)
+  let reads = 0
+  const lines = new Proxy(['-P FORWARD ACCEPT', ...rules], {
+    get(target, key) {
+      reads++
+      return Reflect.get(target, key)
+    },
+  })
+  const users = { hasUplinks: true, closed: [], hasLookalikes: false }
+  t.false(await openForward(new FakeHost().run, 4, [{ command: 'iptables', lines }], users))
+  t.true(reads < 20 * rules.length, `${reads} reads`)
+})
+
+test('the text of a comment is not taken for an option', (t) => {
+  const rule = tokenize(
+    '-A X ! -i a -m comment --comment "b \\" -j DROP" -m comment --comment -j -g Y',
+  )
+  t.deepEqual(rule.target, { kind: 'goto', name: 'Y' })
+  t.deepEqual(rule.matches[0], { option: '-i', value: 'a', isNegated: true })
+  t.deepEqual(
+    rule.matches.map(({ option }) => option),
+    ['-i', '-m', '--comment', '-m', '--comment'],
+  )
+})
+
+/** Starts a gateway whose iptables commands with the argument `lock.blocks` do not get the lock. */
+async function serveWithLock(t: ExecutionContext, host: FakeHost, lock: { blocks: string }) {
+  const stderr = 'Another app is currently holding the xtables lock.'
+  const run: Run = async (command, args, input) =>
+    args.includes(lock.blocks) ? { code: 4, stdout: '', stderr } : host.run(command, args, input)
+  const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
+  const gateway = openGateway(t, { store, hostId, ...host.access, run })
+  return { gateway, settled: () => gateway.settled(store.revision) }
+}
+
+test('an isolated bridge stays closed while iptables cannot list its rules', async (t) => {
+  const host = new FakeHost()
+  host.addLink('custom', 'bridge')
+  host.rules = ['-A DOCKER ! -i custom -o custom -j DROP']
+  const lock = { blocks: 'nothing' }
+  const { gateway, settled } = await serveWithLock(t, host, lock)
+  await settled()
+  lock.blocks = '-S'
+  await gateway.check()
+  t.regex(host.table, /"custom"/)
+  t.true(gateway.hasFailed)
+  t.like(await gateway.problems(), [{ code: 'gateway-failed' }])
+  lock.blocks = 'nothing'
+  await gateway.check()
+  t.deepEqual(await gateway.problems(), [])
+})
+
+test('forwarding stays off while iptables cannot set the DROP policy', async (t) => {
+  const host = new FakeHost()
+  const { settled } = await serveWithLock(t, host, { blocks: '-P' })
+  await t.throwsAsync(settled(), { message: /xtables lock/ })
+  t.is(host.kernel.get('net/ipv4/ip_forward'), '0')
 })

@@ -1,6 +1,6 @@
 /** Tests of IPv6 on uplinks. */
+
 import test from 'ava'
-import { startGateway } from '../../gateway/gateway.ts'
 import { desiredState } from '../../gateway/host/desired.ts'
 import { renderRuleset } from '../../gateway/host/nftables.ts'
 import { proxyTarget } from '../../gateway/host/proxy-target.ts'
@@ -10,6 +10,7 @@ import type { Network } from '../../topology/model.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { withoutEgress } from '../../topology/uplink.ts'
 import { FakeHost } from './fake.ts'
+import { openGateway } from './start.ts'
 import { deleteNetwork, host, openTopology, publish, putEndpoint, putNetwork } from './topology.ts'
 
 const plan = (store: Store) => store.transact((draft) => planUplinks(draft, host, []))
@@ -171,8 +172,7 @@ test('the host forwards IPv6 only for an IPv6 uplink, and still accepts router a
   fake.kernel.set('net/ipv6/conf/eth0/accept_ra', '1')
   const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
   const { links } = fake
-  const gateway = startGateway({ store, hostId: host, ...fake.access })
-  t.teardown(() => gateway.close())
+  const gateway = openGateway(t, { store, hostId: host, ...fake.access })
   await gateway.settled(store.revision)
   t.is(fake.kernel.get('net/ipv6/conf/all/forwarding'), '0')
   t.deepEqual(links.addresses6(), [])

@@ -29,7 +29,8 @@ export async function vtepWorld(vtep: Partial<Vtep> = {}): Promise<Store> {
   await store.transact((draft) => {
     draft.put('tunnelZone', { id: 'z', encapsulation: 'vxlan' })
     for (const n of [1, 2, 3]) {
-      const [id, address] = [`h${n}`, `192.0.2.${n}`]
+      const id = `h${n}`
+      const address = `192.0.2.${n}`
       draft.put('host', {
         id,
         name: id,
@@ -70,7 +71,8 @@ export async function addStations(
 ): Promise<void> {
   await store.transact((draft) => {
     for (let n = first; n < first + count; n++) {
-      const [id, stations] = [`p${n}`, [{ mac: macOf(n), addresses: [] }]]
+      const id = `p${n}`
+      const stations = [{ mac: macOf(n), addresses: [] }]
       draft.put('port', { id, kind: 'bridge', bridge, adminUp: true, stations })
       draft.put('binding', { id, host, interface: id })
     }

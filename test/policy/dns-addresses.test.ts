@@ -1,10 +1,12 @@
 /** The addresses that containers have resolved: their limit, and the file that passes them to the next agent. */
-import { appendFileSync, mkdtempSync, rmSync } from 'node:fs'
+import { appendFileSync, mkdirSync, mkdtempSync, renameSync, rmSync, symlinkSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { setImmediate } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import { formatIp } from '../../packet/address.ts'
-import { Addresses, type AddressWorker, limits } from '../../policy/dns/addresses.ts'
+import { type AddressWorker, limits, ResolvedAddresses } from '../../policy/dns/addresses.ts'
+import { codesOf, scopeOf } from '../runtime/scope.ts'
 
 function start(t: ExecutionContext, isConnected: (address: string) => boolean = () => false) {
   const folder = mkdtempSync(join(tmpdir(), 'midonet-dns-'))
@@ -14,12 +16,8 @@ function start(t: ExecutionContext, isConnected: (address: string) => boolean = 
     release: async (addresses) => addresses.map(({ address }) => !isConnected(address)),
   }
   const file = join(folder, 'addresses')
-  const open = () => {
-    const addresses = new Addresses(file, worker)
-    t.teardown(() => addresses.close())
-    return addresses
-  }
-  return { file, open }
+  const scope = scopeOf(t)
+  return { file, scope, open: () => new ResolvedAddresses(scope, file, worker) }
 }
 
 const grant = (at: number) => [{ address: formatIp(0x2c01_0000 + at), ttlS: 0, groups: ['g'] }]
@@ -53,4 +51,30 @@ test('a lookup fails if all addresses have connections, but only for that contai
   t.deepEqual([...addresses.full], ['a'])
   t.true(await addresses.add('a', 'x.test', grant(0)))
   t.true(await addresses.add('b', 'x.test', grant(0)))
+})
+
+test('a file that cannot be written is a problem until a write succeeds', async (t) => {
+  const { file, scope, open } = start(t)
+  mkdirSync(`${file}.new`)
+  t.true(await open().add('a', 'one.test', grant(1)))
+  await setImmediate()
+  t.deepEqual(await codesOf(scope), ['dns-addresses-unsaved'])
+  rmSync(`${file}.new`, { recursive: true })
+  await scope.health.check()
+  t.deepEqual(await codesOf(scope), [])
+  t.deepEqual(open().namesOf('a', '44.1.0.1'), ['one.test'])
+})
+
+test('a file that cannot be read is not overwritten', async (t) => {
+  const { file, scope, open } = start(t)
+  await open().add('a', 'old.test', grant(1))
+  renameSync(file, `${file}.kept`)
+  symlinkSync(join(file, '..'), file)
+  t.true(await open().add('a', 'new.test', grant(2)))
+  await setImmediate()
+  t.deepEqual(await codesOf(scope), ['file-read-failed'])
+  renameSync(`${file}.kept`, file)
+  await scope.health.check()
+  t.deepEqual(await codesOf(scope), [])
+  t.like(open().resolvedBy('a'), [{ name: 'old.test' }, { name: 'new.test' }])
 })

@@ -1,11 +1,15 @@
 /** The DNS proxy's decisions and its parser, with real sockets to a mock upstream server on loopback. */
+
+import { mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import dns from 'dns-packet'
 import type { Grant } from '../../policy/dns/addresses.ts'
 import type { JudgedQuery } from '../../policy/dns/lookups.ts'
 import { buildQuery, buildResponse, readAnswer, readQuery } from '../../policy/dns/message.ts'
 import { Resolver } from '../../policy/dns/resolver.ts'
-import { parseResolvConf, Upstream } from '../../policy/dns/upstream.ts'
+import { followResolvConf, parseResolvConf, Upstream } from '../../policy/dns/upstream.ts'
 import { parseList } from '../../topology/policy/list.ts'
 import fc from '../fast-check.ts'
 import { MockUpstream, summarize } from '../lab/dns-upstream.ts'
@@ -175,4 +179,11 @@ test('resolv.conf is read as the C library reads it, without the proxy itself', 
     ],
     search: ['b.test', 'c.test'],
   })
+})
+
+test('a resolv.conf that cannot be read is not taken for a missing one', (t) => {
+  const folder = mkdtempSync(join(tmpdir(), 'midonet-resolv-'))
+  t.teardown(() => rmSync(folder, { recursive: true }))
+  t.regex(followResolvConf(folder)().failure ?? '', /EISDIR/)
+  t.deepEqual(followResolvConf(join(folder, 'missing'))(), { servers: [], search: [] })
 })

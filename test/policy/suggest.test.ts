@@ -1,5 +1,14 @@
 /** The record of observe mode, and the output of `midonet policy`. */
-import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import {
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  renameSync,
+  rmSync,
+  symlinkSync,
+  writeFileSync,
+} from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
@@ -8,19 +17,23 @@ import { ensurePeerGroup } from '../../driver/model/policy/peers.ts'
 import { poolId, vipId } from '../../driver/model/swarm/service-ids.ts'
 import type { Tuple } from '../../forwarder/observe/one-way.ts'
 import type { RoundTrip } from '../../forwarder/observe/round-trip.ts'
+import type { Connection } from '../../forwarder/observe/traffic.ts'
 import type { JudgedQuery, ResolvedName } from '../../policy/dns/lookups.ts'
 import { policyHandlers } from '../../policy/handlers.ts'
 import { isListableName, limits } from '../../policy/observe/observation.ts'
 import { Observations, observationsMax } from '../../policy/observe/observations.ts'
 import { Observer, limits as observerLimits } from '../../policy/observe/observer.ts'
 import { serviceOf } from '../../policy/observe/service-name.ts'
-import { Recent } from '../../policy/recent.ts'
+import { RecentContainers } from '../../policy/recent.ts'
+import { Emitter } from '../../runtime/emitter.ts'
+import { Scope } from '../../runtime/scope.ts'
 import { lookUpNames } from '../../text/names.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { parseList } from '../../topology/policy/list.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Draft } from '../../topology/store/store.ts'
 import fc from '../fast-check.ts'
+import { codesOf, scopeOf } from '../runtime/scope.ts'
 
 const shortId = '0123456789ab'
 const task = 'x'.repeat(25)
@@ -55,8 +68,15 @@ function putContainer(draft: Draft, id: string, more: Partial<Endpoint> = {}): v
   draft.put('port', { id, kind: 'bridge', bridge: 'n', adminUp: true })
   draft.put('binding', { id, host, interface: `mn${id}` })
   draft.put('endpoint', {
-    ...{ id, network: 'n', host, mac: `02:00:00:00:00:0${id}`, address: `10.1.0.${id}/24` },
-    ...{ publications: [], sandbox: `/run/${id}`, policy: { observes: true }, ...more },
+    id,
+    network: 'n',
+    host,
+    mac: `02:00:00:00:00:0${id}`,
+    address: `10.1.0.${id}/24`,
+    publications: [],
+    sandbox: `/run/${id}`,
+    policy: { observes: true },
+    ...more,
   })
 }
 
@@ -71,8 +91,14 @@ async function hostOf(t: ExecutionContext) {
     draft.put('host', { id: 'h1', name: 'h1' })
     draft.put('bridge', { id: 'n', adminUp: true })
     draft.put('network', {
-      ...{ id: 'n', bridge: 'n', internal: false, ownsBridge: true, gatewayMode: 'virtual' },
-      ...{ mtu: 1500, options: {}, subnets6: [] },
+      id: 'n',
+      bridge: 'n',
+      internal: false,
+      ownsBridge: true,
+      gatewayMode: 'virtual',
+      mtu: 1500,
+      options: {},
+      subnets6: [],
       subnets: [{ subnet: '10.1.0.0/24', gateway: '10.1.0.1/24' }],
     })
     draft.put('dockerName', { id: 'n', host: 'h1', names: ['shop_default'] })
@@ -83,53 +109,74 @@ async function hostOf(t: ExecutionContext) {
   })
   const state = { nowMs: 0, completeMs: Number.POSITIVE_INFINITY, nextId: 0 }
   const resolved: ResolvedName[] = []
-  let report = (_: JudgedQuery) => {}
   const lookups = {
     resolvedBy: (id: string) => (id === '2' ? resolved : []),
     namesOf: (id: string, at: string) =>
       lookups.resolvedBy(id).flatMap(({ name, address }) => (address === at ? name : [])),
-    watch(listener: typeof report) {
-      report = listener
-      return () => {}
-    },
+    queries: new Emitter<JudgedQuery>(),
   }
-  const recent = new Recent(store, lookups)
+  const recent = new RecentContainers(store, lookups)
   store.watch(({ changes }) => recent.apply(changes))
   const parts = { hostId: 'h1', lookups, hostAddresses: () => ['44.9.0.1/24'] }
   const readTraffic = async () => state.completeMs
-  const settings = { ...parts, store, recent, readTraffic, now: () => state.nowMs }
-  const running: Observer[] = []
-  t.teardown(() => running.forEach((one) => void one.close()))
+  const connections = new Emitter<readonly Connection[]>()
+  const root = scopeOf(t)
   const folder = temporaryFolder(t)
-  let observer = new Observer({ ...settings, folder })
-  running.push(observer)
+  t.teardown(() => root.close())
   const names = lookUpNames(
     (id) => recent.names(id)[0],
     () => [],
   )
-  const api = policyHandlers(
-    async () => ({ ...parts, reader: store, observer }),
-    async () => names,
-  )
-  const suggest = () => api.suggest('shop_default')
+  const now = () => state.nowMs
+  const start = () => {
+    const scope = new Scope(root)
+    const observer = new Observer(scope, {
+      ...parts,
+      store,
+      recent,
+      readTraffic,
+      now,
+      connections,
+      folder,
+    })
+    const api = policyHandlers({
+      ...parts,
+      reader: store,
+      observer,
+      names,
+      refreshNames: async () => {},
+    })
+    return { scope, api }
+  }
+  let running = start()
+  const suggest = () => running.api.suggest('shop_default')
   /** Reports a connection, and returns a function that reports more of its packets. */
   const send = (from: string, sent: Tuple, end: Partial<RoundTrip>, ...steps: string[]) => {
     // The observer reads only the codes of a trace.
     const trip = { there: { typedSteps: steps.map((code) => ({ code })) }, ...end } as RoundTrip
     const packets = { id: state.nextId++, packets: 1, firstMs: 0, lastMs: 0 }
-    observer.addConnections([{ ...packets, route: { from, sent, trip } }])
-    return () => observer.addConnections([packets])
+    connections.emit([{ ...packets, route: { from, sent, trip } }])
+    return () => connections.emit([packets])
   }
   return {
-    ...{ store, state, resolved, folder, api, suggest, send },
+    store,
+    state,
+    resolved,
+    folder,
+    root,
+    suggest,
+    send,
+    get api() {
+      return running.api
+    },
     service: async (name: string) => (await suggest()).services.find((one) => one.name === name),
-    restart() {
-      observer.close()
-      observer = new Observer({ ...settings, folder })
-      running[0] = observer
+    async restart(meanwhile = () => {}) {
+      await running.scope.close()
+      meanwhile()
+      running = start()
     },
     lookUp(name: string, address?: string, more: Partial<JudgedQuery> = {}) {
-      report({ endpoint: '2', name, verdict: 'allowed', ...more })
+      lookups.queries.emit({ endpoint: '2', name, verdict: 'allowed', ...more })
       if (address !== undefined) resolved.push({ name, address, expiresMs: 0 })
     },
     /** Reports a connection between container ids or addresses. `more` applies to the received packet. */
@@ -289,13 +336,20 @@ test('a container on another host is a peer, but gets no lists', async (t) => {
 test('the VIP of a Swarm service has its name, and hairpin NAT does not hide the client', async (t) => {
   const host = await hostOf(t)
   await host.store.transact((draft) => {
-    const [network, pool] = [draft.get('network', 'n'), poolId('service', 'n')]
+    const network = draft.get('network', 'n')
+    const pool = poolId('service', 'n')
     if (network !== undefined) draft.put('network', { ...network, swarm: true })
     draft.put('loadBalancer', { id: 'lb', adminUp: true })
     draft.put('balancerPool', { id: pool, loadBalancer: 'lb', adminUp: true, peerNames: ['db'] })
     draft.put('vip', {
-      ...{ id: vipId(pool, 'tcp'), loadBalancer: 'lb', pool, adminUp: true },
-      ...{ address: '10.1.0.9', protocol: 'tcp', port: 0, persistence: 'none' },
+      id: vipId(pool, 'tcp'),
+      loadBalancer: 'lb',
+      pool,
+      adminUp: true,
+      address: '10.1.0.9',
+      protocol: 'tcp',
+      port: 0,
+      persistence: 'none',
     })
   })
   const sent = { protocol: 6, src: '10.1.0.2', dst: '10.1.0.9', srcPort: 9, dstPort: 5432 }
@@ -330,7 +384,7 @@ test('the record outlives containers and the agent, and counts only their time',
     observedSeconds: 10,
     services: [{ egress: ['db:5432', 'api.example.com:443'] }],
   })
-  host.restart()
+  await host.restart()
   t.deepEqual(await host.suggest(), before)
   await host.api.reset('shop_default')
   t.deepEqual(readdirSync(host.folder), [])
@@ -361,11 +415,11 @@ test('only a loss during the observation makes it incomplete', async (t) => {
   host.state.completeMs = 4_000
   t.deepEqual(await losses(), ['overload'])
   t.deepEqual(
-    [...(new Observations(host.folder).list()[0]?.losses ?? [])],
+    [...(new Observations(scopeOf(t), host.folder).list()[0]?.losses ?? [])],
     ['overload', 'agent-killed'],
   )
   host.state.completeMs = Number.POSITIVE_INFINITY
-  host.restart()
+  await host.restart()
   t.deepEqual(await losses(), ['overload'])
   host.state.completeMs = 0
   t.deepEqual(await losses(), ['overload', 'no-sensor'])
@@ -379,7 +433,7 @@ test('malformed files and entries are skipped', async (t) => {
   writeFileSync(path, readFileSync(path, 'utf8').replace('"db:5432"', '"*.com",7,"a b","db:1"'))
   writeFileSync(join(host.folder, 'cut'), '{"network":')
   writeFileSync(join(host.folder, 'null'), 'null')
-  const read = new Observations(host.folder).list()
+  const read = new Observations(scopeOf(t), host.folder).list()
   t.deepEqual(
     read.map(({ services }) => [...(services.get('app')?.egress ?? [])]),
     [['db:1']],
@@ -388,7 +442,7 @@ test('malformed files and entries are skipped', async (t) => {
 
 test('the numbers of observations, services and entries are bounded', (t) => {
   const folder = temporaryFolder(t)
-  const all = new Observations(folder)
+  const all = new Observations(scopeOf(t), folder)
   for (let n = 0; n < observationsMax; n++)
     Object.assign(all.open(`n${n}`, n) ?? {}, { isRunning: n !== 7 })
   all.save()
@@ -418,11 +472,9 @@ test('show lists what each entry matches', async (t) => {
     'host',
   ]
   await host.store.transact((draft) => {
-    const [app, db, network] = [
-      draft.get('endpoint', '2'),
-      draft.get('endpoint', '3'),
-      draft.get('network', 'n'),
-    ]
+    const app = draft.get('endpoint', '2')
+    const db = draft.get('endpoint', '3')
+    const network = draft.get('network', 'n')
     if (!app || !db || !network) return
     draft.put('endpoint', { ...app, policy: { egress } })
     draft.put('endpoint', { ...db, policy: { ingress: [], observes: true } })
@@ -452,4 +504,37 @@ shop-db-3 on shop_default: observe mode, nothing is denied
       ['shop-db-3'],
     )
   await t.throwsAsync(host.api.show('shop-bd-3'), { code: 'NOT_FOUND', message: /mean shop-db-3/ })
+})
+
+test('an observation that cannot be written is a problem until a write succeeds', async (t) => {
+  const host = await hostOf(t)
+  await host.suggest()
+  const draft = join(host.folder, `${readdirSync(host.folder)[0]}.new`)
+  mkdirSync(draft)
+  host.connect('2', '3', 5432)
+  await host.suggest()
+  await host.root.health.check()
+  t.deepEqual(await codesOf(host.root), ['file-write-failed'])
+  rmSync(draft, { recursive: true })
+  await host.root.health.check()
+  t.deepEqual(await codesOf(host.root), [])
+  t.regex(readFileSync(draft.slice(0, -4), 'utf8'), /db:5432/)
+})
+
+test('an observation that cannot be read is neither overwritten nor suggested in part', async (t) => {
+  const host = await hostOf(t)
+  host.connect('2', '3', 5432)
+  await host.suggest()
+  const path = join(host.folder, readdirSync(host.folder)[0] ?? '')
+  await host.restart(() => {
+    renameSync(path, `${path}-kept.new`)
+    symlinkSync(host.folder, path)
+  })
+  host.connect('2', '3', 6379)
+  await t.throwsAsync(host.suggest(), { message: /cannot be read/ })
+  t.deepEqual(await codesOf(host.root), ['file-read-failed'])
+  renameSync(`${path}-kept.new`, path)
+  await host.root.health.check()
+  t.deepEqual(await codesOf(host.root), [])
+  t.deepEqual((await host.service('app'))?.egress, ['db:5432', 'db:6379'])
 })

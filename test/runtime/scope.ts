@@ -1,4 +1,7 @@
 /** Scopes for the tests of components. */
+import { mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
 import type { ExecutionContext } from 'ava'
 import { Scope, type ScopeSettings } from '../../runtime/scope.ts'
 
@@ -18,4 +21,11 @@ export async function codesOf(scope: Scope): Promise<readonly string[]> {
 /** Returns the texts of the recorded repairs, oldest first. */
 export function repairsOf(scope: Scope): readonly string[] {
   return scope.health.repairs.map(({ what }) => what)
+}
+
+/** Returns a new directory that is removed at the end of the test. */
+export function directoryOf(t: ExecutionContext): string {
+  const path = mkdtempSync(join(tmpdir(), 'midonet-test-'))
+  t.teardown(() => rmSync(path, { recursive: true, force: true }))
+  return path
 }

@@ -113,3 +113,15 @@ export class VirtualClock implements Clock {
 function isBefore(a: Due, b: Due): boolean {
   return a.at < b.at || (a.at === b.at && a.serial < b.serial)
 }
+
+/** A clock that a test sets, and whose timers never fire. Loops then run only when the test calls them. */
+export function manualClock(ms = 1_000_000): Clock & { ms: number } {
+  const clock = {
+    ms,
+    now: () => clock.ms,
+    sleep: async () => {},
+    after: () => () => {},
+    every: () => () => {},
+  }
+  return clock
+}

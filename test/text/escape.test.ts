@@ -1,11 +1,11 @@
 /** Escaping of control characters in names, in each function that formats text for people. */
 import test from 'ava'
 import { quoteWord } from '../../cli/shell/words.ts'
-import { table } from '../../diagnostics/status/status.ts'
 import { escapeControls, escapeLines } from '../../text/escape.ts'
 import { displayName, replaceIds, replaceKnownIds } from '../../text/names.ts'
 import { formatProblem } from '../../text/problem/index.ts'
 import { type Repair, recordRepair } from '../../text/repair.ts'
+import { table } from '../../text/table.ts'
 
 const name = 'x\u001b[31m\u009b\u202e\u2028\u007f\nPROBLEM'
 const escaped = String.raw`x\u001b[31m\u009b\u202e\u2028\u007f\nPROBLEM`

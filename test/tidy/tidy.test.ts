@@ -22,6 +22,7 @@ const driverParts = [
   'driver/cni',
   'driver/reconcile',
   'driver/recovery',
+  'driver/labels',
 ] as const
 const gatewayBase = [...basics, 'datapath/link.ts', 'gateway/error.ts'] as const
 const gatewayHost = [...gatewayBase, 'gateway/uplink', 'gateway/host'] as const
@@ -82,18 +83,40 @@ const layers: readonly (readonly [folder: string, ...below: readonly string[]])[
   ['api', ...basics],
   ['driver', ...basics, 'datapath/link.ts'],
   ['driver/engine/docker-swarm.ts', ...basics, 'driver'],
-  ['driver/engine/docker.ts', ...basics, 'driver', 'driver/engine/docker-swarm.ts'],
+  ['driver/engine/docker-events.ts'],
+  [
+    'driver/engine/docker.ts',
+    ...basics,
+    'driver',
+    'driver/engine/docker-events.ts',
+    'driver/engine/docker-swarm.ts',
+  ],
   ['driver/neutron/objects', ...basics, 'api'],
   ['driver/model', ...driverBase, 'driver/engine/docker-swarm.ts', 'driver/neutron/objects'],
-  ['driver/engine', ...driverModel],
+  ['driver/engine', ...driverModel, 'driver/engine/docker-events.ts'],
   ['driver/plugin', ...driverModel],
-  ['driver/dns', ...driverModel],
-  ['driver/swarm', ...driverModel, 'driver/engine', 'driver/plugin'],
+  ['driver/dns', ...driverModel, 'driver/engine'],
+  [
+    'driver/swarm',
+    ...driverModel,
+    'driver/engine',
+    'driver/engine/docker-events.ts',
+    'driver/plugin',
+  ],
   ['driver/cni', ...driverModel, 'driver/plugin'],
   ['driver/reconcile', ...driverModel, 'driver/engine', 'driver/plugin', 'driver/cni'],
+  ['driver/labels', ...driverModel, 'driver/engine', 'driver/engine/docker-events.ts'],
   ['driver/recovery', ...driverModel, 'api'],
   ['driver/neutron', ...driverModel, 'driver/neutron/objects', 'api'],
-  ['driver/driver.ts', ...driverModel, ...driverParts, 'api/socket.ts', 'api/early-socket.ts'],
+  [
+    'driver/reconcile/sandbox-reader.ts',
+    ...driverModel,
+    'driver/dns',
+    'driver/reconcile',
+    'datapath/linux',
+  ],
+  ['driver/driver.ts', ...driverModel, ...driverParts],
+  ['driver/sockets.ts', ...driverModel, ...driverParts, 'api'],
   ['gateway/error.ts', 'text', 'datapath/link.ts'],
   ['gateway/uplink', ...gatewayBase],
   ['gateway/host', ...gatewayBase, 'gateway/uplink', 'datapath/linux'],
@@ -118,8 +141,24 @@ const layers: readonly (readonly [folder: string, ...below: readonly string[]])[
   ['cluster', ...feature],
   ['policy', ...feature],
   ['diagnostics', ...feature, 'cluster', 'policy'],
-  ['agent/start', ...feature, ...features],
-  ['cli/midonet', ...client, 'topology', 'datapath/linux', 'api', 'driver/recovery', 'agent', 'cluster', 'diagnostics'],
+  [
+    'agent/start',
+    ...feature,
+    ...features,
+    'driver/sockets.ts',
+    'driver/reconcile/sandbox-reader.ts',
+  ],
+  [
+    'cli/midonet',
+    ...client,
+    'topology',
+    'datapath/linux',
+    'api',
+    'driver/recovery',
+    'agent',
+    'cluster',
+    'diagnostics',
+  ],
 ]
 const folders = layers.map(([folder]) => folder)
 
@@ -142,12 +181,17 @@ const packages: Record<string, readonly string[]> = {
     'cluster/',
   ],
   express: ['api/', 'driver/plugin/server.ts'],
-  dockerode: ['driver/engine/docker.ts', 'driver/engine/docker-swarm.ts'],
+  dockerode: [
+    'driver/engine/docker.ts',
+    'driver/engine/docker-events.ts',
+    'driver/engine/docker-swarm.ts',
+  ],
   'dns-packet': ['driver/dns/server.ts', 'policy/dns/message.ts'],
   'prom-client': ['diagnostics/status/metrics.ts'],
   preact: ['console/'],
   'preact/hooks': ['console/'],
   '@dagrejs/dagre': ['console/map/layout.ts'],
+  'lru-cache': ['driver/', 'gateway/', 'cluster/', 'policy/', 'diagnostics/'],
   commander: ['cli/midonet/'],
   debug: [
     'runtime/',
@@ -233,15 +277,15 @@ test('a layering violation is detected', (t) => {
     wrongImports([{ path, text: '', imports: [target] }])
   t.is(bad('packet/arp.ts', '../topology/model.ts').length, 1)
   t.is(bad('driver/plugin/server.ts', '../../simulator/bridge/bridge.ts').length, 1)
-  t.is(bad('simulator/bridge/bridge.ts', '../datapath/datapath.ts').length, 1)
+  t.is(bad('simulator/bridge/bridge.ts', '../../datapath/datapath.ts').length, 1)
   t.is(bad('simulator/bridge/bridge.ts', '../compile/learned.ts').length, 1)
   t.is(bad('simulator/walk/walk.ts', '../chain/chain.ts').length, 1)
   t.is(bad('forwarder/sync/sync.ts', '../forwarder.ts').length, 1)
   t.is(bad('forwarder/forwarder.ts', '../datapath/linux/rtnetlink.ts').length, 1)
-  t.is(bad('driver/model/network/network.ts', '../swarm/swarm.ts').length, 1)
-  t.is(bad('agent/run.ts', '../cli/midonet/main.ts').length, 1)
+  t.is(bad('driver/model/network/network.ts', '../../swarm/swarm.ts').length, 1)
+  t.is(bad('agent/start/run.ts', '../../cli/midonet/main.ts').length, 1)
   t.is(bad('driver/plugin/server.ts', 'koffi').length, 1)
-  t.is(bad('simulator/bridge/bridge.ts', '../packet/address.ts').length, 0)
+  t.is(bad('simulator/bridge/bridge.ts', '../../packet/address.ts').length, 0)
   t.is(bad('forwarder/forwarder.ts', './sync/sync.ts').length, 0)
 })
 
@@ -299,7 +343,37 @@ const banned: readonly (readonly [RegExp, string, (path: string) => boolean])[] 
     'a clock, randomness or asynchrony in pure code',
     isPure,
   ],
+  [
+    /\bsetInterval\(/,
+    'a timer outside of a loop: use Scope.loop',
+    (path) => isMainThread(path) && path !== 'driver/api-proxy/relay.ts',
+  ],
+  [
+    /\b(store|links)\.watch\(/,
+    'a watcher whose failure is not reported: use a trigger or Scope.watch',
+    isMainThread,
+  ],
+  [
+    /\.subscribe\(/,
+    'a second event stream of Docker',
+    (path) => path !== 'driver/engine/mirror.ts',
+  ],
+  [
+    /(?<!function )\bopenDocker\(/,
+    'a second client of Docker: use the mirror',
+    (path) => path !== 'agent/start/platform.ts',
+  ],
+  [
+    /\.\.\.\{ \w+,|\b(const|let) \[[\w, ]+\] = \[[^.]*\]$/,
+    'a packed line',
+    (path) => !path.endsWith('.tsx'),
+  ],
 ]
+
+/** Returns true for the code that receives a scope. The store and single connections have their own timers. */
+function isMainThread(path: string): boolean {
+  return /^(agent|cluster|diagnostics|driver|gateway|policy)\//.test(path)
+}
 
 /** Returns true for code that must be deterministic, and so receives time and randomness as arguments. */
 function isPure(path: string): boolean {
@@ -337,7 +411,7 @@ test('a managed plugin opens its socket before loading the agent', (t) => {
     'main.ts',
     'text/error.ts',
   ])
-  t.deepEqual([...packagesLoaded], ['debug'])
+  t.deepEqual([...packagesLoaded], [])
 })
 
 function isCode(line: string): boolean {
@@ -348,8 +422,6 @@ const limits = { fileLines: 600, functionLines: 70, columns: 120 } as const
 
 /** The long functions that are essentially tables, with one case or step per line. */
 const tables: ReadonlySet<string> = new Set([
-  'agent/run.ts runAgent',
-  'driver/driver.ts startDriver',
   'topology/references.ts referencesOf',
   'topology/references.ts claimsOf',
   'topology/validate/object.ts checkObject',

@@ -2,20 +2,17 @@
 
 import type { ExecutionContext } from 'ava'
 import test from 'ava'
+import { serveEarlierAgents } from '../../agent/host/earlier-agents.ts'
 import { followGroups } from '../../simulator/compile/group.ts'
 import { Memberships } from '../../simulator/table/group-table.ts'
 import type { Tag } from '../../simulator/table/tag.ts'
-import {
-  completeGroup,
-  putGroup,
-  serveEarlierAgents,
-  updateMembers,
-} from '../../topology/address-group.ts'
+import { completeGroup, putGroup, updateMembers } from '../../topology/address-group.ts'
 import { announceAgent } from '../../topology/host-format.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Change, Draft, Reader, Store } from '../../topology/store/store.ts'
 import { exportText, importText } from '../../topology/store/transfer.ts'
 import { scaled } from '../effort.ts'
+import { scopeOf } from '../runtime/scope.ts'
 import { eventually } from '../wait.ts'
 import { ScaleWorld } from './scale.ts'
 
@@ -74,7 +71,7 @@ async function large(t: ExecutionContext, count = 100): Promise<Store> {
 
 test('lists are complete while an older agent runs', async (t) => {
   const store = await large(t)
-  t.teardown(serveEarlierAgents(store, () => 'h1'))
+  serveEarlierAgents(scopeOf(t), store, 'h1')
   await store.transact((draft) => {
     draft.put('host', { id: 'h2', name: 'h2' })
     draft.put('hostAlive', { id: 'h2', since })

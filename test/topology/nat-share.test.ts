@@ -9,6 +9,7 @@ import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { exportText } from '../../topology/store/transfer.ts'
 import fc from '../fast-check.ts'
+import { scopeOf } from '../runtime/scope.ts'
 import { eventually } from '../wait.ts'
 
 const zone = 'router/r'
@@ -97,8 +98,7 @@ test('a request for ports is written when the store recovers', async (t) => {
   let refusals = 1
   const transact: Store['transact'] = (work) =>
     refusals-- > 0 ? Promise.reject(new StoreError('UNREACHABLE', 'away')) : store.transact(work)
-  const writer = new LearnedStateWriter({ transact, get: () => undefined }, 'h0')
-  t.teardown(() => writer.close())
+  const writer = new LearnedStateWriter(scopeOf(t), { transact, get: () => undefined }, 'h0')
   writer.add([{ kind: 'natRequest', id: 'take', value: take(5) }])
   writer.add([{ kind: 'natRequest', id: 'take', value: take(7) }])
   const [share] = await eventually(

@@ -2,6 +2,7 @@
  * The parts of an agent that write to the store, on a simulated host: the driver's calls, the gateway's plan, the
  * active state of ports and the names of containers. The kernel and the forwarder take no time.
  */
+
 import { LearnedStateWriter } from '../../agent/worker/learned-state.ts'
 import type { DriverContext } from '../../driver/context.ts'
 import { writeNames } from '../../driver/dns/registry.ts'
@@ -9,6 +10,7 @@ import { ipamCalls } from '../../driver/plugin/ipam-driver.ts'
 import { networkCalls } from '../../driver/plugin/network-driver.ts'
 import { affectedRouters } from '../../gateway/uplink/affected.ts'
 import { needsPlan, planUplinks } from '../../gateway/uplink/uplink.ts'
+import { Scope } from '../../runtime/scope.ts'
 import type { Change, Store } from '../../topology/store/store.ts'
 import { contextOn } from '../driver/agent.ts'
 import { CallError, type PlayedContainer } from '../driver/docker-calls.ts'
@@ -18,12 +20,13 @@ const calls = { ...networkCalls, ...ipamCalls }
 /** The writers of one host. */
 export class ModelAgent {
   readonly context: DriverContext
+  readonly #scope = new Scope()
   readonly #writer: LearnedStateWriter
   #planned: Promise<void> = Promise.resolve()
 
   constructor(store: Store, host: string) {
     this.context = { ...contextOn(store, host), settled: () => this.#planned }
-    this.#writer = new LearnedStateWriter(store, host)
+    this.#writer = new LearnedStateWriter(this.#scope, store, host)
     store.watch(({ changes }) => {
       for (const change of changes) this.#activate(change)
       const routers = affectedRouters(store, host, changes)
@@ -47,8 +50,8 @@ export class ModelAgent {
     return writeNames(
       this.context,
       names,
-      [{ id, hostsPath: undefined, networks }],
-      [{ id, name, labels: {}, endpoints }],
+      [{ id, name, hostsPath: undefined, networks }],
+      [{ id, name, labels: {}, image: '', endpoints }],
     )
   }
 
@@ -58,7 +61,7 @@ export class ModelAgent {
   }
 
   close(): void {
-    this.#writer.close()
+    void this.#scope.close()
   }
 
   #activate({ kind, id, value, before }: Change): void {

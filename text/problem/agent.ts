@@ -9,6 +9,9 @@ export const tunnelRemedy =
 export const agentProblems = {
   'agent-starting': () => 'the agent is starting',
   'forwarding-stopped': ({ reason }: Failure) => `forwarding is not running: ${reason}`,
+  'flow-state-unsaved': ({ reason }: Failure) =>
+    `the connection state cannot be saved, so a restart of the agent would end some connections: ${reason}; ` +
+    'free space or fix the permissions in the run directory',
   'task-failed': (p: Failure & { task: string }) =>
     `the agent's task ${p.task} keeps failing: ${p.reason}; the agent repeats it until it succeeds`,
   'task-stalled': (p: { task: string; minutes: number }) =>

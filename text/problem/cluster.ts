@@ -15,6 +15,9 @@ export const clusterProblems = {
   'cluster-voter-down': ({ host }: { host: string }) =>
     `the voter ${host} is down; start it, or run midonet host remove ${host} if it will not return. ` +
     'A spare host takes its vote after 10 minutes',
+  'cluster-record-invalid': ({ record }: { record: string }) =>
+    `the cluster's record ${record} is not valid in this version, so this host leaves it alone; upgrade all hosts ` +
+    'to the same version',
   'cluster-revoked': () =>
     'this host was removed from its cluster; run midonet cluster leave, and then join again if you need to',
 } satisfies Catalog

@@ -27,6 +27,9 @@ const enable = (type: string, name: string) => `run: midonet cli -e '${type} ${n
 export const dockerProblems = {
   'docker-not-responding': () => 'Docker is not responding; check that `docker ps` works',
   'docker-sync-failed': ({ reason }: Failure) => reason,
+  'docker-inspection-failed': (p: Failure & { object: string }) =>
+    `${p.object} cannot be inspected, so its names and checks may be outdated: ${p.reason}; ` +
+    'check that `docker inspect` works for it',
 
   'bridge-down': (p: Network & { bridge: string }) =>
     `network ${p.network}: its bridge is down, so its containers have no connectivity; ` +
@@ -53,6 +56,10 @@ export const dockerProblems = {
   'label-from-image': (p: Container) =>
     `container ${p.container}: all traffic is blocked because its image sets the label ${groupsLabel}, ` +
     'which only the user may set; use the driver option instead',
+  'label-origin-unknown': (p: Container & Failure & { isBlocked: boolean }) =>
+    `container ${p.container}: all traffic ${p.isBlocked ? 'is blocked' : 'will be blocked after its next start'} ` +
+    `because the label ${groupsLabel} may come from its image (${p.reason}); create the container again, ` +
+    'or use the driver option instead',
   'label-unavailable': ({ reason }: Failure) =>
     `the label ${groupsLabel} cannot be read from Docker (${reason}); use the driver option instead`,
   'label-pending': ({ endpoint }: { endpoint: string }) =>

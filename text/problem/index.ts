@@ -11,6 +11,7 @@ import type { ProblemOf } from './catalog.ts'
 import { clusterProblems } from './cluster.ts'
 import { containerProblems } from './container.ts'
 import { deletionProblems } from './deletion.ts'
+import { diagnosticsProblems } from './diagnostics.ts'
 import { dnsProblems } from './dns.ts'
 import { dockerProblems } from './docker.ts'
 import { encryptionProblems } from './encryption.ts'
@@ -38,6 +39,7 @@ const catalog = {
   ...dockerProblems,
   ...containerProblems,
   ...balancerProblems,
+  ...diagnosticsProblems,
 }
 
 /** A condition that keeps the agent or containers from working, as a code with parameters. */

@@ -18,8 +18,13 @@ const storeFailures = [
 const visibilities: { readonly [Code in ProblemCode]?: Visibility } = {
   // Most tasks write to the store, and a single failure is often a race with a container that stops.
   'task-failed': { delayMs: 500, suppressedBy: storeFailures },
+  'file-write-failed': { suppressedBy: ['store-write-failed', 'replica-write-failed'] },
   // A first failure usually means that the container has just stopped.
   'dns-server-failed': { delayMs: 200 },
+  'docker-not-responding': { suppressedBy: ['docker-sync-failed'] },
+  // Docker cannot inspect a container while it starts or stops.
+  'docker-inspection-failed': { delayMs: 900, suppressedBy: ['docker-sync-failed'] },
+  'label-pending': { delayMs: 15_000 },
   // The paused removal of uplinks has the same cause, and confirming it would only do more harm.
   'store-networks-missing': { suppressedBy: ['networks-not-in-store'] },
 }

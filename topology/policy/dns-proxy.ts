@@ -1,4 +1,4 @@
-/** The DNS proxy of a host in the topology: its port, its clients and their aliases (simulator/service/dns-proxy.ts). */
+/** A host's DNS proxy in the topology: its port, its clients and their aliases (simulator/service/dns-proxy.ts). */
 import type { Words6 } from '../../packet/address6.ts'
 import type { Endpoint, Network } from '../model.ts'
 

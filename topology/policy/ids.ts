@@ -1,6 +1,6 @@
 /**
- * The ids of the objects that network policies generate (driver/model/policy/policy.ts), and the way back from a rule to
- * its entry. Containers with equal lists share their chains.
+ * The ids of the objects that network policies generate (driver/model/policy/policy.ts), and the way back from a rule
+ * to its entry. Containers with equal lists share their chains.
  */
 import { createHash } from 'node:crypto'
 import type { Endpoint, Network } from '../model.ts'

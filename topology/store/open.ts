@@ -1,12 +1,12 @@
 /** Selection of the store engine from the `store` setting. */
 import { StoreError } from '../error.ts'
-import type { EtcdOptions } from './etcd/open.ts'
+import type { EtcdSettings } from './etcd/open.ts'
 import { openLevelDbStore } from './leveldb.ts'
 import { openMemoryStore } from './memory.ts'
 import type { Store } from './store.ts'
 
 /** Opens the store that `url` names: `leveldb:<folder>`, `etcd://…` or `memory:`. */
-export async function openStore(url: string, options: EtcdOptions = {}): Promise<Store> {
+export async function openStore(url: string, options: EtcdSettings = {}): Promise<Store> {
   const scheme = url.match(/^[a-z]+:/)?.[0]
   switch (scheme) {
     case 'leveldb:': {

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { type Clock, realClock } from '../../runtime/clock.ts'
 import { StoreError } from '../error.ts'
-import type { Draft, Revision, TransactOptions } from './store.ts'
+import type { Draft, Revision, TransactSettings } from './store.ts'
 import type { Job } from './transaction.ts'
 
 /** Bounds of the queue. */
@@ -44,7 +44,7 @@ export class TransactionQueue {
   /** See `Store.transact`. */
   transact<T>(
     work: (draft: Draft) => T,
-    { deferMs, waitMs }: TransactOptions = {},
+    { deferMs, waitMs }: TransactSettings = {},
   ): Promise<{ readonly value: T; readonly revision: Revision }> {
     return new Promise((resolve, reject) => {
       let outcome: { readonly value: T } | undefined

@@ -21,7 +21,7 @@ import type {
   Entry,
   Revision,
   Store,
-  TransactOptions,
+  TransactSettings,
 } from './store.ts'
 import { type Job, type Staged, stageAlone, stageJobs, Watchers } from './transaction.ts'
 
@@ -94,7 +94,7 @@ export class ReplicaStore implements Store {
 
   transact<T>(
     work: (draft: Draft) => T,
-    options?: TransactOptions,
+    options?: TransactSettings,
   ): Promise<{ readonly value: T; readonly revision: Revision }> {
     return this.#queue.transact(work, options)
   }

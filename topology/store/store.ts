@@ -54,7 +54,7 @@ export interface Draft extends Reader {
 }
 
 /** The options of a transaction. */
-export interface TransactOptions {
+export interface TransactSettings {
   /**
    * How long the transaction may wait for a later transaction, to share its commit. Transactions always run in
    * the order in which they were queued.
@@ -85,7 +85,7 @@ export interface Store extends Reader {
    */
   transact<T>(
     work: (draft: Draft) => T,
-    options?: TransactOptions,
+    options?: TransactSettings,
   ): Promise<{ readonly value: T; readonly revision: Revision }>
 
   /** A dry run of `transact`, which fails in the same way but commits nothing. */

@@ -1,11 +1,8 @@
 /** The parts that all engines share: running transactions on drafts, and notifying watchers in order. */
-import debug from 'debug'
 import { checkRules } from '../validate/validate.ts'
 import { Overlay } from './draft.ts'
 import type { Indexed } from './objects.ts'
 import type { Change, ChangeBatch, Draft } from './store.ts'
-
-const log = debug('midonet:topology')
 
 /** A queued transaction. `run` may be called again after a conflict. */
 export interface Job {
@@ -81,7 +78,10 @@ export class Watchers {
       try {
         listener.notify(batch)
       } catch (error) {
-        log('a watcher failed on revision %d: %O', batch.revision, error)
+        console.error(
+          `midonet: a watcher of the store failed on revision ${batch.revision}:`,
+          error,
+        )
       }
     }
   }

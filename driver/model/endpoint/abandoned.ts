@@ -16,7 +16,7 @@ import { linkNames } from './endpoint.ts'
 /** Deletes the Docker endpoints of this host that have no link, with their addresses and published ports. */
 export async function clearAbandonedEndpoints(context: DriverContext): Promise<void> {
   const { store, links, host, recent } = context
-  if (context.isDockerStarting?.() !== true) return
+  if (!context.containers.isDockerStarting()) return
   const abandoned = referrers(store, 'endpoint', 'host', host).filter(
     ({ id, cni, interface: link = linkNames(id).host }) =>
       cni === undefined && !recent.has(id) && links.find(link) === undefined,
@@ -40,12 +40,13 @@ export async function clearAbandonedEndpoints(context: DriverContext): Promise<v
  */
 export function clearAbandonedAddress(
   draft: Draft,
-  { host, recent, isDockerStarting }: DriverContext,
+  { host, recent, containers }: DriverContext,
   pool: string,
   text: string,
 ): void {
-  const found =
-    isDockerStarting?.() === true ? draft.get('address', addressId(pool, text)) : undefined
+  const found = containers.isDockerStarting()
+    ? draft.get('address', addressId(pool, text))
+    : undefined
   if (found?.host !== host || found.gateway || recent.has(found.id)) return
   // The containers of another driver's network have no endpoints in the store.
   const networks = networksOverlapping(draft, hostCidr(found.address)).filter(

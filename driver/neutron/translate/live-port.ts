@@ -11,10 +11,10 @@ type Port = Neutron['ports']
  */
 export function livePort(cloud: Cloud, port: Port | undefined): Port | undefined {
   if (port === undefined || cloud.get('networks', port.network_id) === undefined) return undefined
-  const holds = (address: string) => cloud.holderOf(port.network_id, address) === port.id
-  if (!holds(port.mac_address)) return undefined
-  const held = port.fixed_ips.filter((one) => holds(one.ip_address))
-  return held.length === port.fixed_ips.length ? port : { ...port, fixed_ips: held }
+  const isOwned = (address: string) => cloud.holderOf(port.network_id, address) === port.id
+  if (!isOwned(port.mac_address)) return undefined
+  const owned = port.fixed_ips.filter((one) => isOwned(one.ip_address))
+  return owned.length === port.fixed_ips.length ? port : { ...port, fixed_ips: owned }
 }
 
 /** Returns the port if it belongs to a VM, rather than to a router or a load balancer. */

@@ -18,6 +18,9 @@ import type { Link } from './link.ts'
 import type { Plan } from './plan.ts'
 import { protocolOf } from './security-group.ts'
 
+const accept = { kind: 'accept' } as const
+const drop = { kind: 'drop' } as const
+
 type FloatingIp = Neutron['floatingips']
 
 /** A router's external gateway. */
@@ -99,7 +102,6 @@ export function addNat(plan: Plan, cloud: Cloud, gateway: Gateway, scopes: Scope
     ),
   ])
   const ethType = { is: etherTypes.ipv4 }
-  const [accept, drop] = [{ kind: 'accept' }, { kind: 'drop' }] as const
   const fromOutside = (links: readonly Link[], action: RuleAction) =>
     plan
       .atMost(subnetsMax, 'subnets', ipv4SubnetsOf(links))

@@ -5,7 +5,7 @@
 import type { Problem } from '../../../text/problem/index.ts'
 import { hostCidr, isIpv6 } from '../../../topology/cidr.ts'
 import type { DesiredState } from '../desired.ts'
-import type { Run, Settings } from '../exec.ts'
+import type { KernelSettings, Run } from '../exec.ts'
 import { type Family, listFilters } from '../iptables.ts'
 import type { HostNetwork } from '../network.ts'
 import { decide, type ForwardChain, type Forwarded } from './chain.ts'
@@ -18,7 +18,7 @@ const samplesMax = 64
 /** Returns the forward chains of other software, from nftables and from both variants of iptables. */
 export async function readForwardChains(
   run: Run,
-  settings: Settings,
+  settings: KernelSettings,
   family: Family,
 ): Promise<readonly ForwardChain[]> {
   const tables = await listFilters(run, settings, family)
@@ -52,7 +52,10 @@ export function findDroppingChains(
 }
 
 /** Returns a problem if no external interface forwards IPv4, although forwarding is enabled for the host. */
-export function findNonForwarding(settings: Settings, network: HostNetwork): readonly Problem[] {
+export function findNonForwarding(
+  settings: KernelSettings,
+  network: HostNetwork,
+): readonly Problem[] {
   const names = externalInterfaces(network, 4)
   const isOff = (name: string) => settings.read(`net/ipv4/conf/${name}/forwarding`) === '0'
   return names.every(isOff) ? names.map((name) => ({ code: 'forwarding-disabled', name })) : []

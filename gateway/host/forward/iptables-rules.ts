@@ -1,6 +1,8 @@
 /** Conversion of the listing of an iptables filter table to the model of a forward chain. */
+
 import { parseBlock } from '../../../topology/cidr.ts'
 import type { FilterTable } from '../iptables.ts'
+import { type IptablesMatch, tokenize } from '../iptables-listing.ts'
 import type { Action, Condition, ForwardChain, Rule } from './chain.ts'
 
 const actions: Readonly<Record<string, Action>> = {
@@ -20,27 +22,22 @@ export function parseFilterTable({ command, lines }: FilterTable): ForwardChain 
   const rules = new Map<string, Rule[]>([['FORWARD', []]])
   for (const line of lines) if (line.startsWith('-N ')) rules.set(line.slice(3), [])
   for (const line of lines) {
-    const [verb, chain = '', ...words] = line.replaceAll(/"(?:[^"\\]|\\.)*"/g, '""').split(' ')
-    const at = words.findIndex((word) => word === '-j' || word === '-g')
-    if (verb !== '-A' || at < 0) continue
-    const target = words[at + 1] ?? ''
-    const kind = words[at] === '-j' ? 'jump' : 'goto'
+    const { verb, chain, matches, target } = tokenize(line)
+    if (verb !== '-A' || target === undefined) continue
+    const { kind, name } = target
     // Other targets, such as LOG, continue with the next rule.
-    const action = rules.has(target) ? ({ kind, chain: target } as const) : actions[target]
-    if (action !== undefined)
-      rules.get(chain)?.push({ conditions: parseMatches(words.slice(0, at).join(' ')), action })
+    const action = rules.has(name) ? { kind, chain: name } : actions[name]
+    if (action !== undefined) rules.get(chain)?.push({ conditions: conditionsOf(matches), action })
   }
   const policy = lines.includes('-P FORWARD DROP') ? 'drop' : 'accept'
   return { command, table: 'filter', name: 'FORWARD', policy, rules }
 }
 
-function parseMatches(text: string): readonly Condition[] {
-  return [...text.matchAll(/(?:^| )(! )?(-\S+)(?: ([^-! ]\S*))?/g)].flatMap(
-    ([, not, option = '', value = '']) => {
-      if (option === '--comment' || (option === '-m' && plainModules.includes(value))) return []
-      return [{ ...parseMatch(option, value), isNegated: not !== undefined }]
-    },
-  )
+function conditionsOf(matches: readonly IptablesMatch[]): readonly Condition[] {
+  return matches.flatMap(({ option, value, isNegated }) => {
+    if (option === '--comment' || (option === '-m' && plainModules.includes(value))) return []
+    return [{ ...parseMatch(option, value), isNegated }]
+  })
 }
 
 function parseMatch(option: string, value: string): Condition {

@@ -249,18 +249,20 @@ test("a port that only claims to be a router's gateway is ignored", async (t) =>
 test('a thousand forwarded ports reach a thousand servers, which can reply', async (t) => {
   const server = (n: number) => `10.8.${n >> 7}.${(n & 127) + 1}`
   const port_forwardings = Array.from({ length: 1_000 }, (_, n) => ({
-    ...{ protocol: 'udp', external_port: 1_000 + n },
-    ...{ internal_port: 7, internal_ip_address: server(n) },
+    protocol: 'udp',
+    external_port: 1_000 + n,
+    internal_port: 7,
+    internal_ip_address: server(n),
   }))
   const routes = [{ destination: '10.8.0.0/16', nexthop: '10.1.0.12' }]
-  const { send, sync } = await open(
+  const { send, health } = await open(
     ...edge,
     given('routers', 'edge', { gw_port_id: 'p6', routes }),
     given('floatingips', 'f', { ...floating, port_forwardings }),
     port(2, 'red', '10.1.0.12', { port_security_enabled: false }),
     port(9, 'public', '203.0.113.9'),
   )
-  t.deepEqual(sync.problems, [])
+  t.deepEqual(await health.problems(), [])
   for (const n of [0, 250, 999]) {
     t.deepEqual(send('p9', eth(9, 6)(udp('203.0.113.9', '203.0.113.11', 1_000 + n, 2_000))), [
       `p2 203.0.113.9>${server(n)}`,
@@ -306,7 +308,7 @@ test('rules and forwardings that an earlier version accepted without effect are 
       /203\.0\.113\.11 cannot forward sctp/,
     ],
   ] as const)
-    t.regex(JSON.stringify((await open(...edge, change)).sync.problems), reason)
+    t.regex(JSON.stringify(await (await open(...edge, change)).health.problems()), reason)
 })
 
 test('a public VIP that moves to the router of its first member is announced', async (t) => {

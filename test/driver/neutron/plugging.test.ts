@@ -1,10 +1,10 @@
 /** Nova's `mm-ctl` operations on two hosts. */
 
-import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import type { Link } from '../../../datapath/link.ts'
 import { Plugging } from '../../../driver/neutron/plugging.ts'
-import { eventually, waitFor } from '../../wait.ts'
+import { codesOf, scopeOf } from '../../runtime/scope.ts'
+import { VirtualClock } from '../../runtime/virtual-clock.ts'
 import { gone, network, openSync, port } from './world.ts'
 
 const tap = 'tapp1'
@@ -38,36 +38,19 @@ async function open(t: ExecutionContext) {
     Object.assign(device, { index: device.index + 1, carrier: true, mtu: 1500 })
     frames.set(tap, 0)
   }
-  let looks = 0
-  /** Waits until a standby host has checked its interface several times. */
-  const checked = () => {
-    const before = looks
-    return waitFor(
-      'checks of the interface',
-      () => looks - before,
-      (count) => count >= 3,
-    )
-  }
+  const clock = new VirtualClock()
   const start = (hostId: string) => {
-    const host = new Plugging({
-      store,
-      hostId,
-      links,
-      forwarding,
-      received() {
-        looks++
-        return frames
-      },
-    })
-    t.teardown(() => host.close())
-    return host
+    const scope = scopeOf(t, { clock })
+    const host = new Plugging(scope, { store, hostId, links, forwarding, received: () => frames })
+    return Object.assign(host, { scope })
   }
   return {
     apply,
     frames,
     device,
     startVm,
-    checked,
+    clock,
+    links,
     start,
     h1: start('h1'),
     h2: start('h2'),
@@ -76,8 +59,8 @@ async function open(t: ExecutionContext) {
 }
 
 test('binding waits for the port, is idempotent, and can move to another interface or host', async (t) => {
-  const { apply, h1, h2, binding } = await open(t)
-  await Promise.all([h1.plug('p1', tap), sleep(50).then(() => apply(on('h1')))])
+  const { apply, clock, h1, h2, binding } = await open(t)
+  await Promise.all([h1.plug('p1', tap), clock.advance(9_000).then(() => apply(on('h1')))])
   await h1.plug('p1', tap)
   await h1.plug('p1', 'other')
   t.like(binding(), { host: 'h1', interface: 'other' })
@@ -93,34 +76,35 @@ test('binding waits for the port, is idempotent, and can move to another interfa
 
 for (const sign of ['a frame', "Neutron's update", "the source's unplugging"])
   test(`the target of a migration takes the port upon ${sign}, also after a restart`, async (t) => {
-    const { apply, frames, checked, start, h1, h2, binding } = await open(t)
+    const { apply, frames, clock, start, h1, h2, binding } = await open(t)
     await apply(on('h1'))
     await h1.plug('p1', tap)
     await h2.plug('p1', tap)
-    h2.close()
+    await h2.scope.close()
     start('h2')
-    await checked()
+    await clock.advance(1_000)
     t.is(binding()?.host, 'h1')
     if (sign === 'a frame') frames.set(tap, 1)
     else await (sign === "Neutron's update" ? apply(on('h2')) : h1.unplug('p1'))
-    await eventually(t, () => binding()?.host, 'h2')
+    await clock.advance(20)
+    t.is(binding()?.host, 'h2')
   })
 
 test('an aborted migration leaves the port on the source host', async (t) => {
-  const { apply, frames, h1, h2, binding } = await open(t)
+  const { apply, frames, clock, h1, h2, binding } = await open(t)
   await apply(on('h1'))
   await h1.plug('p1', tap)
   await h2.plug('p1', tap)
+  await clock.advance(100)
   await h2.unplug('p1')
   frames.set(tap, 1)
-  // The host has stopped checking, so no event marks the time. Its timer would fire before this one.
-  await sleep(100)
+  await clock.advance(5_000)
   t.is(binding()?.host, 'h1')
 })
 
 test("nova's TAP device is removed for libvirt's, unless a VM has it open", async (t) => {
-  const { apply, frames, device, startVm, h1, h2, binding } = await open(t)
-  h2.close()
+  const { apply, frames, device, startVm, clock, h1, h2, binding } = await open(t)
+  await h2.scope.close()
   await apply(on('h1'))
   device.carrier = false
   await h1.plug('p1', tap)
@@ -128,25 +112,46 @@ test("nova's TAP device is removed for libvirt's, unless a VM has it open", asyn
   t.false(frames.has(tap))
   t.like(binding(), { host: 'h1', interface: tap })
   startVm()
-  await eventually(t, () => device.isAnnounced, true)
+  await clock.advance(20)
+  t.true(device.isAnnounced)
   t.is(device.mtu, 1450)
   await h1.plug('p1', tap)
   t.true(frames.has(tap))
   // A soft reboot.
   startVm()
-  await eventually(t, () => device.mtu, 1450)
+  await clock.advance(1_000)
+  t.is(device.mtu, 1450)
 })
 
 test("the target of a migration is on standby before libvirt's device exists", async (t) => {
-  const { apply, frames, device, startVm, checked, h1, h2, binding } = await open(t)
+  const { apply, frames, device, startVm, clock, h1, h2, binding } = await open(t)
   await apply(on('h1'))
   await h1.plug('p1', tap)
-  h1.close()
+  await h1.scope.close()
   device.carrier = false
   await h2.plug('p1', tap)
-  await checked()
+  await clock.advance(1_000)
   t.is(binding()?.host, 'h1')
   startVm()
   frames.set(tap, 1)
-  await eventually(t, () => binding()?.host, 'h2')
+  await clock.advance(20)
+  t.is(binding()?.host, 'h2')
+})
+
+test('a device whose MTU cannot be set is reported until that succeeds', async (t) => {
+  const { apply, device, startVm, clock, links, h1, h2 } = await open(t)
+  await h2.scope.close()
+  await apply(on('h1'))
+  await h1.plug('p1', tap)
+  const { setMtu } = links
+  links.setMtu = () => {
+    throw new Error('no memory')
+  }
+  startVm()
+  await clock.advance(2_000)
+  t.deepEqual(await codesOf(h1.scope), ['task-failed'])
+  links.setMtu = setMtu
+  await clock.advance(1_000)
+  t.deepEqual(await codesOf(h1.scope), [])
+  t.is(device.mtu, 1450)
 })

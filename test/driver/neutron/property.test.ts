@@ -13,7 +13,10 @@ const oneOf = fc.constantFrom
 const idOf = (prefix: string, count = 2) => fc.nat(count - 1).map((n) => `${prefix}${n}`)
 const some = <T>(item: fc.Arbitrary<T>) =>
   fc.uniqueArray(item, { maxLength: 3, selector: (one) => JSON.stringify(one) })
-const [networkId, groupId, routerId, portId] = [idOf('n'), idOf('g'), idOf('r'), idOf('p', 8)]
+const networkId = idOf('n')
+const groupId = idOf('g')
+const routerId = idOf('r')
+const portId = idOf('p', 8)
 const updated_at = oneOf('1', '2', '3')
 const prefixes = ['10.0.0.', '10.0.1.', 'fd00::']
 const address = fc
@@ -154,7 +157,8 @@ const parameters = {
 test('incremental changes match a full sync, and deletions in any order leave nothing', async (t) => {
   t.timeout(600_000)
   const holds = fc.asyncProperty(history, async (changes) => {
-    const [single, full] = [await openSync(), await openSync()]
+    const single = await openSync()
+    const full = await openSync()
     const last = new Map<string, NeutronChange>()
     for (const change of changes) {
       await single.apply(change)
@@ -163,7 +167,7 @@ test('incremental changes match a full sync, and deletions in any order leave no
     await full.apply(...[...last.values()].reverse())
     assert.deepEqual(topologyOf(single.store), topologyOf(full.store))
     await single.sync.verify()
-    assert.deepEqual(single.sync.repairs, [])
+    assert.deepEqual(single.health.repairs, [])
     for (const { resource, id } of last.values()) await single.apply(gone(resource, id))
     assert.deepEqual(topologyOf(single.store), [])
   })

@@ -33,14 +33,14 @@ test('a late update does not restore a deleted object, whose record expires late
 })
 
 test('a comparison deletes nothing, and requests no deletions if the list lacks most objects', async (t) => {
-  const { store, held, sync, apply } = await openSync()
+  const { store, deletionGuard, sync, apply } = await openSync()
   await apply(...network('red', '10.1.0'), port(1, 'red', '10.1.0.11'))
   const empty = { networks: {}, subnets: {}, ports: {} }
   t.deepEqual(sync.compare(empty), [])
-  t.deepEqual(held.problems, [
+  t.deepEqual(deletionGuard.problems, [
     { code: 'openstack-objects-missing', source: 'neutron', gone: 3, all: 3 },
   ])
-  held.confirm('neutron')
+  deletionGuard.confirm('neutron')
   t.deepEqual(
     sync.compare(empty).map(({ resource }) => resource),
     ['ports', 'subnets', 'networks'],
@@ -49,7 +49,7 @@ test('a comparison deletes nothing, and requests no deletions if the list lacks 
 })
 
 test('a rejected object is reported and does not block other objects', async (t) => {
-  const { store, sync, apply } = await openSync()
+  const { store, sync, health, apply } = await openSync()
   await apply(red(1, 1400))
   await store.transact((draft) =>
     draft.put('port', { id: 'own', kind: 'bridge', bridge: 'red', adminUp: true }),
@@ -60,28 +60,30 @@ test('a rejected object is reported and does not block other objects', async (t)
     ...network('blue', '10.2.0'),
   ])
   t.regex(rejected.p1 ?? '', /fixed_ips\.0\.ip_address/)
-  t.like(sync.problems, [{ code: 'openstack-object-rejected', object: 'networks:red', more: 1 }])
-  t.regex(sync.problems.map(formatProblem).join(), /in use by port own/)
+  t.like(await health.problems(), [
+    { code: 'openstack-object-rejected', object: 'networks:red', more: 1 },
+  ])
+  t.regex((await health.problems()).map(formatProblem).join(), /in use by port own/)
   t.truthy(store.get('dhcpSubnet', 'blue'))
   await store.transact((draft) => draft.delete('port', 'own'))
   await apply(gone('networks', 'red'), port(1, 'blue', '10.2.0.5'))
-  t.deepEqual(sync.problems, [])
+  t.deepEqual(await health.problems(), [])
 })
 
 test('an invalid DHCP option and an unbound physical network are reported', async (t) => {
-  const { store, sync, apply } = await openSync()
+  const { store, health, apply } = await openSync()
   const extra_dhcp_opts = ['mtu', 'bootfile-name'].map((opt_name) => ({ opt_name, opt_value: 'x' }))
   await apply(
     ...network('red', '10.1.0', { 'provider:physical_network': 'lan' }),
     port(1, 'red', '10.1.0.11', { extra_dhcp_opts }),
   )
   t.deepEqual(store.list('dhcpHost')[0]?.options, [{ option: 'bootfile-name', value: 'x' }])
-  t.regex(sync.problems.map(formatProblem).join(), /ports:p1: DHCP option "mtu"/)
+  t.regex((await health.problems()).map(formatProblem).join(), /ports:p1: DHCP option "mtu"/)
   t.deepEqual(findUnboundNetworks(store), [{ code: 'physical-network-unbound', network: 'lan' }])
 })
 
 test("manual changes are reverted and reported, except a router's AS number", async (t) => {
-  const { store, sync, apply } = await openSync()
+  const { store, sync, health, apply } = await openSync()
   await apply(openGroup, given('routers', 'edge'))
   const rules = store.list('rule')
   await store.transact((draft) => {
@@ -91,7 +93,7 @@ test("manual changes are reverted and reported, except a router's AS number", as
   await sync.verify()
   t.deepEqual(store.list('rule'), rules)
   t.like(store.get('router', 'edge'), { adminUp: true, asn: 64512 })
-  t.regex(sync.repairs[0]?.what ?? '', /security_groups:open \(and 1 more\) was out of sync/)
+  t.regex(health.repairs[0]?.what ?? '', /security_groups:open \(and 1 more\) was out of sync/)
 })
 
 test('a network that arrives after its ports is written within the transaction limit of etcd', async (t) => {

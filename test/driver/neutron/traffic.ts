@@ -22,7 +22,7 @@ export const icmp6 = (src: string, type: number) =>
 
 /** Creates network red with p1 (10.1.0.11) on the first host and p2 (10.1.0.12) on the second, and applies `more`. */
 export async function open(...more: readonly NeutronChange[]) {
-  const { store, sync, apply } = await openSync()
+  const { store, sync, health, apply } = await openSync()
   await apply(
     openGroup,
     ...network('red', '10.1.0'),
@@ -54,7 +54,7 @@ export async function open(...more: readonly NeutronChange[]) {
     await apply(...changes).finally(stop)
     cluster.run(5_000, 250)
   }
-  return { cluster, send, sync, change }
+  return { cluster, send, sync, health, change }
 }
 
 export const edge = [

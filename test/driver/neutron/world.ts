@@ -1,7 +1,9 @@
 /** Builders for Neutron objects, and a fixture that synchronizes them into a store. */
+
 import assert from 'node:assert/strict'
 import type { NeutronChange, Resource } from '../../../driver/neutron/objects/resource.ts'
 import { NeutronSync } from '../../../driver/neutron/sync.ts'
+import { Scope } from '../../../runtime/scope.ts'
 import { DeletionGuard } from '../../../topology/deletion-guard.ts'
 import { openMemoryStore } from '../../../topology/store/memory.ts'
 
@@ -51,9 +53,11 @@ export const openGroup = given('security_groups', 'open', {
 /** Creates a store and its synchronization. `apply` fails if any change is rejected. */
 export async function openSync(now?: () => number) {
   const store = await openMemoryStore()
-  const held = new DeletionGuard()
-  const sync = new NeutronSync(store, held, now)
+  const deletionGuard = new DeletionGuard()
+  // The synchronization sets no timer, so its scope needs no teardown.
+  const scope = new Scope()
+  const sync = new NeutronSync(scope, store, deletionGuard, now)
   const apply = async (...changes: readonly NeutronChange[]) =>
     assert.deepEqual(await sync.apply(changes), {})
-  return { store, held, sync, apply }
+  return { store, deletionGuard, sync, apply, health: scope.health }
 }

@@ -1,15 +1,15 @@
 /** A console for a large application: hundreds of containers with generated flows, on a store in memory. */
 
-import { readSettings } from '../../../agent/settings.ts'
-import { createApi } from '../../../api/api.ts'
 import { LoopbackConsole } from '../../../api/console-loopback.ts'
-import { Console } from '../../../diagnostics/console/console.ts'
-import { openDocker } from '../../../driver/engine/docker.ts'
+import { Scope } from '../../../runtime/scope.ts'
 import { addressOf } from '../../../topology/cidr.ts'
 import { openMemoryStore } from '../../../topology/store/memory.ts'
 import { fill, host } from '../../bench/trace.ts'
+import { consoleApi } from '../../diagnostics/console-api.ts'
 
-const [networks, services, replicas] = [6, 10, 10]
+const networks = 6
+const services = 10
+const replicas = 10
 const words = 'gateway frontend cart checkout payment search catalog postgres redis queue'.split(
   ' ',
 )
@@ -28,29 +28,28 @@ export async function openCrowd(): Promise<{ url: string; close: () => Promise<v
   })
   const address = (n: number) => addressOf(store.get('endpoint', `e${n}`)?.address ?? '')
   const flow = (from: number, to: number, cause = '') => ({
-    ...{ from: nameOf(from), to: nameOf(to), src: address(from), dst: address(to) },
-    ...{ protocol: 'tcp', port: 8000 + (Math.floor(to / 10) % 10), packets: 1000 - from },
-    ...{ verdict: cause === '' ? 'passed' : 'refused', cause, last: new Date().toISOString() },
+    from: nameOf(from),
+    to: nameOf(to),
+    src: address(from),
+    dst: address(to),
+    protocol: 'tcp',
+    port: 8000 + (Math.floor(to / 10) % 10),
+    packets: 1000 - from,
+    verdict: cause === '' ? 'passed' : 'refused',
+    cause,
+    last: new Date().toISOString(),
   })
   const flows = [
     flow(599, 340, 'security group payment accepts only tcp 443'),
     ...all.flatMap((n) => (n % 100 < 70 ? [flow(n, n + 10), flow(n, n + 30)] : [])),
     ...all.flatMap((n) => (n % 100 < 10 && n >= 100 ? flow(n, n % 10) : [])),
   ]
-  const settings = readSettings({ MIDONET_DOCKER_SOCKET: '/nonexistent/docker.sock' })
-  const parts = { settings, docker: openDocker(settings.dockerSocket), store, hostId: host }
-  const source = new Console(parts, async () => ({ flows, isCut: false }))
-  const nothing = async () => ({})
-  const api = createApi({
-    store: Promise.resolve(store),
-    status: nothing,
-    trace: nothing,
-    console: () => source,
-  })
+  const scope = new Scope()
+  const api = consoleApi(scope, store, host, flows)
   return {
     url: await new LoopbackConsole(api).open(0),
     async close() {
-      source.close()
+      await scope.close()
       await store.close()
     },
   }

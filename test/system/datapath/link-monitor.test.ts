@@ -4,7 +4,7 @@ import { basename } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
 import test, { type ExecutionContext } from 'ava'
 import type { HostEvent, Links, RulesetEvent } from '../../../datapath/link.ts'
-import { type MonitorOptions, monitorLinks } from '../../../datapath/linux/link-monitor.ts'
+import { type LinkMonitorSettings, monitorLinks } from '../../../datapath/linux/link-monitor.ts'
 import { NetlinkSocket } from '../../../datapath/linux/netlink.ts'
 import { monitorRuleset } from '../../../datapath/linux/nftables-monitor.ts'
 import { openLinks } from '../../../datapath/linux/rtnetlink.ts'
@@ -15,7 +15,7 @@ function ip(...commands: readonly string[]): void {
   execFileSync('ip', ['-batch', '-'], { input: `${commands.join('\n')}\n` })
 }
 
-function start(t: ExecutionContext, options?: MonitorOptions) {
+function start(t: ExecutionContext, options?: LinkMonitorSettings) {
   enterFreshNetwork()
   const [links, kernel] = [monitorLinks(options), openLinks()]
   const events: HostEvent[] = []
@@ -152,4 +152,17 @@ test.serial('an nftables transaction is one event with its tables', async (t) =>
     ['inet one', 'ip two'],
     ['ip two'],
   ])
+})
+
+test.serial('a listener that throws does not keep the events from the others', (t) => {
+  const { links, kernel } = start(t, { isPolled: true })
+  const received: HostEvent[] = []
+  links.watch(() => {
+    throw new Error('a bug')
+  })
+  links.watch((events) => received.push(...events))
+  kernel.setUp('lo')
+  kernel.setMtu('lo', 2000)
+  t.throws(() => links.deliver(), { message: 'a bug' })
+  t.true(received.some((event) => event.kind === 'link' && event.link?.mtu === 2000))
 })

@@ -49,6 +49,7 @@ export const jobs: readonly Job[] = [
   { files: filesOf('write-back'), shards: ['faults'] },
   { files: filesOf('replace-host'), shards: ['faults'] },
   { files: filesOf('label-at-boot'), shards: ['faults'] },
+  { files: filesOf('label-faults'), shards: ['default'] },
   { files: filesOf('real-timers'), shards: ['default', 'faults'] },
   { files: filesOf('reboot'), shards: ['faults'] },
   {

@@ -23,7 +23,7 @@ class Hosts {
   readonly cluster: EtcdCluster
   readonly #dir = mkdtempSync(join(tmpdir(), 'midonet-restore-'))
   readonly stores = new Map<number, EtcdStore>()
-  readonly held = new DeletionGuard()
+  readonly deletionGuard = new DeletionGuard()
 
   constructor(t: ExecutionContext, cluster: EtcdCluster) {
     this.cluster = cluster
@@ -38,7 +38,7 @@ class Hosts {
     if (standing !== undefined) return standing
     const replicaDir = join(this.#dir, `${host}`)
     const writeBack = new HostWriteBack(`h${host}`, { find: () => undefined })
-    const options = { host: `h${host}`, replicaDir, held: this.held, writeBack }
+    const options = { host: `h${host}`, replicaDir, deletionGuard: this.deletionGuard, writeBack }
     const store = await openEtcdStore(this.cluster.url, options)
     this.stores.set(host, store)
     return store
@@ -163,7 +163,7 @@ test.serial('an old snapshot or an empty etcd deletes nothing without confirmati
   await cluster.restore(snapshot)
   await eventually(t, () => store.problem?.code, 'etcd-objects-missing')
   const loss = { code: 'etcd-objects-missing', source: 'store', gone: 9, all: 10 }
-  t.deepEqual([store.problem, ...hosts.held.problems], [loss, loss])
+  t.deepEqual([store.problem, ...hosts.deletionGuard.problems], [loss, loss])
   t.is(namesOf(store), before)
   await t.throwsAsync(put(store, 'now'), { code: 'HELD' })
   // A restart deletes nothing either.
@@ -171,7 +171,7 @@ test.serial('an old snapshot or an empty etcd deletes nothing without confirmati
   const again = await hosts.come(0)
   t.is(namesOf(again), before)
   await eventually(t, () => again.problem?.code, 'etcd-objects-missing')
-  t.deepEqual(hosts.held.confirm('store'), ['store'])
+  t.deepEqual(hosts.deletionGuard.confirm('store'), ['store'])
   await eventually(t, () => again.problem, undefined)
   t.is(namesOf(again), 'a')
 

@@ -8,7 +8,7 @@ import test, { type ExecutionContext } from 'ava'
 import { EtcdClient } from '../../../topology/store/etcd/client.ts'
 import { importKey } from '../../../topology/store/etcd/follow.ts'
 import { importToEtcd } from '../../../topology/store/etcd/import.ts'
-import { type EtcdOptions, openEtcdStore } from '../../../topology/store/etcd/open.ts'
+import { type EtcdSettings, openEtcdStore } from '../../../topology/store/etcd/open.ts'
 import type { EtcdStore } from '../../../topology/store/etcd/store.ts'
 import { EtcdCluster } from '../../lab/etcd-cluster.ts'
 import { exhaustQuota, hugeGroup, smallQuota } from '../../lab/etcd-load.ts'
@@ -18,7 +18,7 @@ import { eventually } from '../../wait.ts'
 async function begin(
   t: ExecutionContext,
   words: readonly string[] = [],
-  options: EtcdOptions = {},
+  options: EtcdSettings = {},
 ): Promise<{ readonly cluster: EtcdCluster; readonly store: EtcdStore }> {
   const cluster = await EtcdCluster.start(1, '127.0.0.1', false, words)
   t.teardown(() => cluster.stop())

@@ -7,8 +7,8 @@ import { join } from 'node:path'
 import test from 'ava'
 import { EtcdAdmins } from '../../../cluster/etcd-admin.ts'
 import { findEtcd } from '../../../cluster/etcd-binary.ts'
+import { maintainMembers } from '../../../cluster/maintenance.ts'
 import { ports } from '../../../cluster/roster.ts'
-import { keepUp } from '../../../cluster/upkeep.ts'
 import { eventually } from '../../wait.ts'
 
 test('a full database accepts writes again, and a sparse one shrinks', async (t) => {
@@ -41,7 +41,7 @@ test('a full database accepts writes again, and a sparse one shrinks', async (t)
   }
   await t.throwsAsync(fill, { code: 'NO_SPACE' })
   await eventually(t, async () => (await admin.fullMembers()).length, 1)
-  await keepUp(await voters())
+  await maintainMembers(await voters())
   for (let count = 0; count < 15; count++) await write()
   await admin.client.compact((await admin.status()).revision)
   await eventually(
@@ -50,8 +50,8 @@ test('a full database accepts writes again, and a sparse one shrinks', async (t)
     ({ size, used }) => size > 2 * used,
   )
   const { size } = await admin.status()
-  await keepUp(await voters())
+  await maintainMembers(await voters())
   t.true((await admin.status()).size >= size)
-  await keepUp(await voters(), 2 ** 20)
+  await maintainMembers(await voters(), 2 ** 20)
   t.true((await admin.status()).size < size / 2)
 })

@@ -22,10 +22,12 @@ import { eventually } from '../../wait.ts'
 /** The probability that a single gateway gets all of these connections is 2^-23. */
 const connections = 24
 let hosts: Hosts
-const [client, server] = [new Sockets('/run/netns/hs-a'), new Sockets('/run/netns/hs-o')]
+const client = new Sockets('/run/netns/hs-a')
+const server = new Sockets('/run/netns/hs-o')
 
 const [one, two] = gateways
-const [first, second] = [`${world} via 10.0.1.2`, `${world} via 10.0.2.2`]
+const first = `${world} via 10.0.1.2`
+const second = `${world} via 10.0.2.2`
 const both = `${first}, ${second}`
 
 test.before(async () => {

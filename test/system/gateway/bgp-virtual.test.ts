@@ -34,7 +34,8 @@ test.after.always(async (t) => {
 
 /** Returns a tenant: a bridge, a router with an AS number, and the router's port on the transit bridge. */
 function tenant(name: string, n: number, asn: number) {
-  const [inside, across] = [`${name}-inside`, `${name}-up`]
+  const inside = `${name}-inside`
+  const across = `${name}-up`
   const router = { kind: 'router', router: name, adminUp: true } as const
   const bridge = { kind: 'bridge', adminUp: true } as const
   const mac = (last: number) => `02:00:00:00:e${n}:0${last}`

@@ -66,7 +66,8 @@ const sessions = () => sessionsOf(stage)
 const status = () => statusOf(stage)
 const routesOf = (router: string) => stage.sh(`ip -n ${router} route`)
 const outside = '198.51.100.0/24'
-const [first, second] = [`${outside} via 10.0.1.2`, `${outside} via 10.0.2.2`]
+const first = `${outside} via 10.0.1.2`
+const second = `${outside} via 10.0.2.2`
 const both = `${first}, ${second}`
 
 /** Creates the router with its first peer, and returns the output of the commands. */

@@ -8,6 +8,7 @@ import test, { type ExecutionContext } from 'ava'
 import { VtepControllers } from '../../../gateway/vtep/controllers.ts'
 import { wantedSwitches } from '../../../gateway/vtep/desired.ts'
 import type { VtepKeys } from '../../../gateway/vtep/transport.ts'
+import type { Scope } from '../../../runtime/scope.ts'
 import { formatProblem } from '../../../text/problem/index.ts'
 import type { Vtep } from '../../../topology/model.ts'
 import type { Store } from '../../../topology/store/store.ts'
@@ -17,6 +18,7 @@ import { addStations, bind, change, macOf, tunnelIp, vtepWorld } from '../../gat
 import { Secrets } from '../../lab/etcd-secure.ts'
 import { type OvsdbOptions, OvsdbServer } from '../../lab/ovsdb-server.ts'
 import { randomOf } from '../../lab/random.ts'
+import { scopeOf } from '../../runtime/scope.ts'
 import { eventually } from '../../wait.ts'
 
 const timeoutMs = 60_000
@@ -26,7 +28,8 @@ async function open(
   vtep: Partial<Vtep> = {},
   options: Partial<OvsdbOptions> = {},
 ) {
-  const [port, protocol] = [await freePort(), vtep.tls ? 'ssl' : 'tcp']
+  const port = await freePort()
+  const protocol = vtep.tls ? 'ssl' : 'tcp'
   const remote =
     vtep.connect === 'from' ? `${protocol}:127.0.0.1:${port}` : `p${protocol}:${port}:127.0.0.1`
   const server = new OvsdbServer({ remote, tunnelIp, ...options })
@@ -34,9 +37,9 @@ async function open(
   await server.start()
   const store = await vtepWorld({ managementPort: port, ...vtep })
   const control = (host = 'h1', keys?: VtepKeys) => {
-    const controllers = new VtepControllers(store, host, keys)
-    t.teardown(() => controllers.close())
-    return controllers
+    const scope = scopeOf(t)
+    const controllers = new VtepControllers(scope, store, host, keys)
+    return { scope, status: () => controllers.status(), close: () => scope.close() }
   }
   const agrees = async () => {
     const wanted = () => wantedRows(store, options.isOld !== true)
@@ -73,10 +76,15 @@ function wantedRows(store: Store, hasReplicationMode: boolean): string {
 
 async function reports(
   t: ExecutionContext,
-  controllers: VtepControllers,
+  { scope }: { readonly scope: Scope },
   pattern: RegExp,
 ): Promise<void> {
-  await eventually(t, () => controllers.problems.map(formatProblem).join('\n'), pattern, timeoutMs)
+  await eventually(
+    t,
+    async () => (await scope.health.problems()).map(formatProblem).join('\n'),
+    pattern,
+    timeoutMs,
+  )
 }
 
 test.serial(
@@ -274,7 +282,8 @@ test.serial('two switches in one database share their logical switches', async (
       vlan,
       bridge,
     })
-  const [first, other] = [control('h1'), control('h2')]
+  const first = control('h1')
+  const other = control('h2')
   const bindings = () =>
     server.sh(
       'for name in br0 br1; do echo $name $(vtep-ctl list-bindings $name swp1); done; vtep-ctl list-ls',

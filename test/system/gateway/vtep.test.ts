@@ -222,7 +222,8 @@ if (isLong)
     async (t) => {
       await bind(t)
       await engines[1].sleeper('brief1', 'shop')
-      const [mac, address] = [await sh('brief1', 'cat /sys/class/net/eth0/address'), '10.7.0.210']
+      const mac = await sh('brief1', 'cat /sys/class/net/eth0/address')
+      const address = '10.7.0.210'
       await eventually(
         t,
         () => remoteMacs(a),

@@ -1,6 +1,8 @@
 /** Decoding of etcd keys into object changes. Values that are invalid in this version's model are ignored. */
 import { isDeepStrictEqual } from 'node:util'
 import debug from 'debug'
+import { errorMessage } from '../../../text/error.ts'
+import { escapeControls } from '../../../text/escape.ts'
 import { type Kind, kinds, type ObjectOf } from '../../model.ts'
 import { parseObject } from '../../parse.ts'
 import type { Change, Reader } from '../store.ts'
@@ -10,6 +12,7 @@ const log = debug('midonet:etcd')
 
 const objectPrefix = '/midonet/v1/'
 const kindsByName: ReadonlyMap<string, Kind> = new Map(kinds.map((kind) => [kind, kind]))
+const reportedKinds = new Set<Kind>()
 
 /** Returns the changes for a key's new value (undefined if deleted). Keys of other data yield none. */
 export function decodeObject(
@@ -44,11 +47,21 @@ function decode<K extends Kind>(kind: K, id: string, text: string): ObjectOf<K> 
   try {
     const value = parseObject(kind, JSON.parse(text))
     if (value.id === id) return value
-    log('%s %s has the id %s; ignored', kind, id, value.id)
+    reportIgnored(kind, id, `it has the id ${value.id}`)
   } catch (error) {
-    log('%s %s is not valid in this version; ignored: %s', kind, id, error)
+    reportIgnored(kind, id, errorMessage(error))
   }
   return undefined
+}
+
+/** Prints only the first object of each kind, because every snapshot contains the same objects again. */
+function reportIgnored(kind: Kind, id: string, reason: string): void {
+  const what = escapeControls(
+    `${kind} ${id} in etcd is not valid in this version, and is ignored: ${reason}`,
+  )
+  if (reportedKinds.has(kind)) log('%s', what)
+  else console.error(`midonet: warning: ${what}`)
+  reportedKinds.add(kind)
 }
 
 /** TypeScript cannot relate the values' type to the kind. */

@@ -8,13 +8,13 @@ import { openReplicaFile } from './replica.ts'
 import { EtcdStore, type WriteBack } from './store.ts'
 
 /** The settings of an etcd store besides its URL. */
-export interface EtcdOptions extends Omit<EtcdAccess, 'endpoints'> {
+export interface EtcdSettings extends Omit<EtcdAccess, 'endpoints'> {
   /** The host whose lease holds ephemeral objects. The default is a random id for this process. */
   readonly host?: string | undefined
   /** The replica's directory. Without a replica, the store cannot start while etcd is unreachable. */
   readonly replicaDir?: string | undefined
   /** The guard that pauses mass deletions from etcd. */
-  readonly held?: DeletionGuard | undefined
+  readonly deletionGuard?: DeletionGuard | undefined
   /** Adds the host's objects to an etcd that was restored. Without it, they are lost. */
   readonly writeBack?: WriteBack | undefined
   /** The lifetime of the host's lease, a multiple of 1000; for tests. */
@@ -25,18 +25,18 @@ export interface EtcdOptions extends Omit<EtcdAccess, 'endpoints'> {
 const limits = { withReplicaMs: 2_500, withoutMs: 10_000 } as const
 
 /** Opens the store. @throws StoreError UNREACHABLE without etcd and replica, UNSUPPORTED for an invalid URL */
-export async function openEtcdStore(url: string, options: EtcdOptions = {}): Promise<EtcdStore> {
+export async function openEtcdStore(url: string, options: EtcdSettings = {}): Promise<EtcdStore> {
   const client = new EtcdClient({ ...options, endpoints: endpointsOf(url) })
   const { file, snapshot, origin } = await openReplicaFile(options.replicaDir)
   const host = options.host ?? randomUUID()
   const lease = new Lease(client, host, options.leaseMs)
   const { objects, revision } = snapshot
-  const { held, writeBack } = options
+  const { deletionGuard, writeBack } = options
   const store = new EtcdStore({
     client,
     lease,
     host,
-    held,
+    deletionGuard,
     writeBack,
     replica: file,
     objects,

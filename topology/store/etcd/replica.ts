@@ -4,7 +4,6 @@
  */
 
 import { rename, rm } from 'node:fs/promises'
-import debug from 'debug'
 import { errorMessage } from '../../../text/error.ts'
 import { formatProblem, type Problem } from '../../../text/problem/index.ts'
 import { StoreError } from '../../error.ts'
@@ -19,8 +18,6 @@ import { Objects } from '../objects.ts'
 import type { Snapshot } from '../replica.ts'
 import type { Revision } from '../store.ts'
 import type { Origin } from './history.ts'
-
-const log = debug('midonet:etcd')
 
 /** Timing and bounds of the replica's writes. */
 export const limits = {
@@ -85,7 +82,9 @@ export class ReplicaFile {
     this.#isClosed = true
     await this.#writing
     await this.#flush()
-    await this.#level?.close().catch((error) => log('closing the replica: %O', error))
+    await this.#level
+      ?.close()
+      .catch((error) => console.error(`midonet: cannot close the replica: ${errorMessage(error)}`))
   }
 
   #scheduleFlush(): void {

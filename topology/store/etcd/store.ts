@@ -28,13 +28,13 @@ import type {
   Reader,
   Revision,
   Store,
-  TransactOptions,
+  TransactSettings,
 } from '../store.ts'
 import { type Group, Watchers } from '../transaction.ts'
 import type { EtcdCalls } from './client.ts'
 import { decodeObject, differences } from './decode.ts'
+import { EphemeralRestorer } from './ephemeral.ts'
 import { unreachable } from './error.ts'
-import { EphemeralRestorer } from './facts.ts'
 import { type Basis, type Follower, ReplicationLoop } from './follow.ts'
 import { headKey, type Origin } from './history.ts'
 import type { Lease } from './lease.ts'
@@ -67,7 +67,7 @@ export interface WriteBack {
 }
 
 /** The dependencies and initial state of an etcd store. */
-export interface EtcdParts {
+export interface EtcdStoreDependencies {
   readonly client: EtcdCalls
   readonly replica: ReplicaFile
   readonly lease: Lease
@@ -77,7 +77,7 @@ export interface EtcdParts {
   readonly origin: Origin | undefined
   readonly clock?: Clock | undefined
   /** The guard that pauses mass deletions from etcd. */
-  readonly held?: DeletionGuard | undefined
+  readonly deletionGuard?: DeletionGuard | undefined
   readonly writeBack?: WriteBack | undefined
   /** The client and the lease belong to another store, and stay open. */
   readonly isBorrowed?: boolean
@@ -86,7 +86,7 @@ export interface EtcdParts {
 /** A store that is replicated from etcd and commits to etcd. */
 export class EtcdStore implements Store {
   readonly changesMax = operationsMax
-  readonly #parts: EtcdParts
+  readonly #dependencies: EtcdStoreDependencies
   readonly #clock: Clock
   readonly #objects: Objects
   readonly #watchers = new Watchers()
@@ -105,15 +105,18 @@ export class EtcdStore implements Store {
   /** The store through which a write-back is running. */
   #restored: EtcdStore | undefined
 
-  constructor(parts: EtcdParts) {
-    this.#parts = parts
-    this.#clock = parts.clock ?? realClock
+  constructor(dependencies: EtcdStoreDependencies) {
+    this.#dependencies = dependencies
+    this.#clock = dependencies.clock ?? realClock
     this.#offlineSince = this.#clock.now()
-    this.#objects = parts.objects
-    this.#revision = parts.revision
-    this.#origin = parts.origin
-    this.#guard = parts.held ?? new DeletionGuard(() => this.#clock.now())
-    this.#transactions = new EtcdTransactions({ ...parts, clock: this.#clock }, this.#localState())
+    this.#objects = dependencies.objects
+    this.#revision = dependencies.revision
+    this.#origin = dependencies.origin
+    this.#guard = dependencies.deletionGuard ?? new DeletionGuard(() => this.#clock.now())
+    this.#transactions = new EtcdTransactions(
+      { ...dependencies, clock: this.#clock },
+      this.#localState(),
+    )
     const store = this
     const committer: Committer = {
       get revision() {
@@ -122,8 +125,8 @@ export class EtcdStore implements Store {
       commit: (jobs, admit) => this.#transactions.run(jobs, admit),
     }
     this.#queue = new TransactionQueue(committer, this.#clock)
-    this.#restorer = new EphemeralRestorer(this, { ...parts, clock: this.#clock })
-    this.#replication = new ReplicationLoop(parts.client, this.#follower(), this.#clock)
+    this.#restorer = new EphemeralRestorer(this, { ...dependencies, clock: this.#clock })
+    this.#replication = new ReplicationLoop(dependencies.client, this.#follower(), this.#clock)
   }
 
   get revision(): Revision {
@@ -133,11 +136,11 @@ export class EtcdStore implements Store {
   /** The current problem with etcd or the replica, if any. */
   get problem(): Problem | undefined {
     if (!this.#online) return this.#why.problem
-    return this.#transactions.problem ?? this.#parts.replica.problem
+    return this.#transactions.problem ?? this.#dependencies.replica.problem
   }
 
   get warnings(): readonly Problem[] {
-    return this.#parts.client.warnings ?? []
+    return this.#dependencies.client.warnings ?? []
   }
 
   /** The etcd revision that the objects reflect. */
@@ -159,7 +162,7 @@ export class EtcdStore implements Store {
 
   transact<T>(
     work: (draft: Draft) => T,
-    options?: TransactOptions,
+    options?: TransactSettings,
   ): Promise<{ readonly value: T; readonly revision: Revision }> {
     const waitMs = options?.waitMs
     if (waitMs === undefined) return this.#queue.transact(work, options)
@@ -183,14 +186,14 @@ export class EtcdStore implements Store {
       const followed = this.#replication.close()
       const stopped = this.#restored?.close()
       this.#wake()
-      if (this.#parts.isBorrowed !== true) {
-        this.#parts.lease.close()
+      if (this.#dependencies.isBorrowed !== true) {
+        this.#dependencies.lease.close()
         // Closing the client cancels the calls that the replication loop is waiting for.
-        this.#parts.client.close()
+        this.#dependencies.client.close()
       }
       await stopped
       await followed
-      await this.#parts.replica.close()
+      await this.#dependencies.replica.close()
     })()
     return this.#closed
   }
@@ -264,7 +267,7 @@ export class EtcdStore implements Store {
   /** @throws StoreError code `HELD` or `RECOVERING` if a snapshot must not replace the objects yet */
   #checkSnapshot(entries: readonly KeyValue[], changes: readonly Change[], basis: Basis): void {
     if (basis === 'writtenBack' || this.#objects.count === 0) return
-    const { host, writeBack } = this.#parts
+    const { host, writeBack } = this.#dependencies
     // A removed host must stop at once, although its objects may be most of the topology.
     if (changes.some(({ kind, id, value }) => kind === 'removedHost' && id === host && value))
       return
@@ -281,7 +284,7 @@ export class EtcdStore implements Store {
   /** Runs the write-back on a second store, so that the readers of this one keep seeing the replica. */
   async #writeBack(): Promise<void> {
     if (this.#closed !== undefined) return
-    const { client, lease, host, clock, writeBack } = this.#parts
+    const { client, lease, host, clock, writeBack } = this.#dependencies
     const restored = new EtcdStore({
       client,
       lease,
@@ -313,7 +316,7 @@ export class EtcdStore implements Store {
     if (commit !== undefined && entries.some(({ value }) => value === commit.id))
       commit.isApplied = true
     this.#publish(changes)
-    this.#parts.replica.write(this.#revision, changes, this.#origin)
+    this.#dependencies.replica.write(this.#revision, changes, this.#origin)
     this.#wake()
     this.#restorer.handleChanges(changes)
     if (commit?.isApplied) this.#restorer.cancel(deletedBy(commit.group))
@@ -337,7 +340,7 @@ export class EtcdStore implements Store {
       this.#publish(changes)
       this.#restorer.handleChanges(changes)
     }
-    this.#parts.replica.write(this.#revision, changes, this.#origin)
+    this.#dependencies.replica.write(this.#revision, changes, this.#origin)
     this.#wake()
   }
 

@@ -1,0 +1,45 @@
+/** The features of the agent, in the order of their start. The forwarding worker starts after the last. */
+import type { Cluster } from '../../cluster/cluster.ts'
+import { startEncryption } from '../../cluster/encryption/feature.ts'
+import { startCluster } from '../../cluster/feature.ts'
+import { startConsole } from '../../diagnostics/console/feature.ts'
+import { startEvents } from '../../diagnostics/events/feature.ts'
+import { startFlows } from '../../diagnostics/flows/feature.ts'
+import { startStatus } from '../../diagnostics/status/feature.ts'
+import type { StatusSections } from '../../diagnostics/status/status.ts'
+import { startTraces } from '../../diagnostics/trace/feature.ts'
+import { startDockerProxy } from '../../driver/api-proxy/proxy.ts'
+import { startOpenStack } from '../../driver/openstack/feature.ts'
+import { startBgp } from '../../gateway/bgp/feature.ts'
+import { startVteps } from '../../gateway/vtep/feature.ts'
+import { startDnsProxy } from '../../policy/dns/feature.ts'
+import { startPolicy } from '../../policy/feature.ts'
+import type { Core } from '../core.ts'
+import type { FeatureList } from './feature-list.ts'
+
+/** Starts all features. A new feature needs one line here. */
+export async function startFeatures(
+  features: FeatureList<StatusSections>,
+  core: Core,
+  cluster: Cluster,
+): Promise<void> {
+  const { sections } = features
+  await features.start(startCluster, core, cluster)
+  await features.start(startBgp, core)
+  await features.start(startEncryption, core)
+  await features.start(startVteps, core)
+  await features.start(startOpenStack, core)
+  await features.start(startDockerProxy, core)
+  const events = await features.start(startEvents, core)
+  const dns = await features.start(startDnsProxy, core)
+  const policy = await features.start(startPolicy, core, dns)
+  const flows = await features.start(startFlows, core, dns, policy)
+  await features.start(startTraces, core, dns)
+  await features.start(startConsole, core, flows, sections)
+  await features.start(startStatus, core, {
+    events,
+    policy,
+    sections,
+    storeUrl: () => cluster.storeUrl,
+  })
+}

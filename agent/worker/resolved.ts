@@ -1,0 +1,14 @@
+/** The addresses that the DNS proxy passes to the forwarding worker. */
+import type { ResolvedAddress } from '../../simulator/compile/port-policy.ts'
+
+/** A stored address with all its groups. */
+export interface Releasable {
+  readonly port: string
+  readonly address: string
+  readonly groups: readonly string[]
+}
+
+/** Returns the memberships of an address. */
+export function membersOf({ port, address, groups }: Releasable): readonly ResolvedAddress[] {
+  return groups.map((group) => ({ port, group, address }))
+}

@@ -1,0 +1,40 @@
+/** The store of this host, with the replica and the endpoints that a cluster needs. */
+import type { Settings } from '../agent/settings.ts'
+import type { DeletionGuard } from '../topology/deletion-guard.ts'
+import type { EtcdAccess } from '../topology/store/etcd/client.ts'
+import type { WriteBack } from '../topology/store/etcd/store.ts'
+import { openStore } from '../topology/store/open.ts'
+import type { Store } from '../topology/store/store.ts'
+import { followEndpoints } from './settings.ts'
+
+/** Opens the configured store on behalf of `host`. @throws StoreError */
+export function openHostStore(
+  settings: Settings,
+  host: string | undefined,
+  deletionGuard?: DeletionGuard,
+  leaseMs?: number,
+  writeBack?: WriteBack,
+): Promise<Store> {
+  return openStore(settings.store, {
+    host,
+    deletionGuard,
+    leaseMs,
+    writeBack,
+    ...etcdAccessOf(settings),
+    ...(host !== undefined && {
+      replicaDir: `${settings.stateDir}/replica`,
+      currentEndpoints: followEndpoints(settings.stateDir, host),
+    }),
+  })
+}
+
+/** Returns the configured TLS files and credentials for etcd. */
+export function etcdAccessOf(settings: Settings): Omit<EtcdAccess, 'endpoints'> {
+  return {
+    caFile: settings.storeCa,
+    certFile: settings.storeCert,
+    keyFile: settings.storeKey,
+    user: settings.storeUser,
+    password: settings.storePassword,
+  }
+}

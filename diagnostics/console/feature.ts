@@ -1,0 +1,24 @@
+/** The web console, `midonet ps` and `midonet inspect` as a feature of the agent. */
+import type { Feature } from '../../agent/core.ts'
+import { consoleRoutes } from '../../api/console.ts'
+import { inspectRoutes } from '../../api/inspect.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import type { FlowsFeature } from '../flows/feature.ts'
+import type { StatusSections } from '../status/status.ts'
+import { Console, type ConsoleDependencies } from './console.ts'
+
+/** Starts the exchange of reports with other hosts. It sets no timer while no console is open. */
+export function startConsole(
+  scope: Scope,
+  core: Omit<ConsoleDependencies, 'listFlows' | 'sections'>,
+  flows: Pick<FlowsFeature, 'list'>,
+  sections: () => StatusSections,
+): Feature {
+  const source = new Console(scope, { ...core, listFlows: flows.list, sections })
+  return {
+    routes(app) {
+      consoleRoutes(source)(app)
+      inspectRoutes(source.inspector)(app)
+    },
+  }
+}

@@ -1,0 +1,53 @@
+/** `midonet flows` and the flow log as a feature of the agent. */
+import type { Core, Feature } from '../../agent/core.ts'
+import { type FlowFilter, flowRoutes } from '../../api/diagnostics.ts'
+import type { FlowList } from '../../api/inspect-view.ts'
+import type { DnsFeature } from '../../policy/dns/feature.ts'
+import type { PolicyFeature } from '../../policy/feature.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import type { Source } from '../../runtime/trigger.ts'
+import { quickDependencies, type TraceCore } from '../trace/world.ts'
+import { FlowLog } from './log.ts'
+import { TrafficRecord } from './record.ts'
+
+/** The started feature. */
+export interface FlowsFeature extends Feature {
+  /** Lists the connections, including those that the forwarder has not reported yet. @throws ForwardingError */
+  readonly list: (filter: FlowFilter) => Promise<FlowList>
+}
+
+/** Starts the record of this host's traffic. */
+export function startFlows(
+  scope: Scope,
+  core: TraceCore & Pick<Core, 'settings' | 'names' | 'docker'>,
+  { recent }: Pick<DnsFeature, 'recent'>,
+  { deniedLookups, traffic }: Pick<PolicyFeature, 'deniedLookups' | 'traffic'>,
+): FlowsFeature {
+  const { settings, names, docker, forwarding } = core
+  const log = settings.flowLog === undefined ? undefined : new FlowLog(scope, settings.flowLog)
+  const record = new TrafficRecord(scope, {
+    stateDir: settings.stateDir,
+    trace: quickDependencies(core),
+    names,
+    namesSettled: () => docker.namesSettled(),
+    recent,
+    onDenied: (flow, packets) => log?.add(flow, packets),
+  })
+  // A report that was not handled cannot be read again.
+  const resync = () => record.noteLoss('the agent failed to handle a report')
+  const watch = <Report>(name: string, source: Source<Report>, handle: (report: Report) => void) =>
+    scope.watch({ name, source, handle, resync })
+  watch('flows-denials', forwarding.denials, (denials) => record.addDenials(denials))
+  watch('flows-connections', forwarding.connections, (all) => record.addConnections(all))
+  watch('flows-lookups', deniedLookups.reports, (lookups) => record.addLookups(lookups))
+  traffic.waitFor(() => record.settled())
+  scope.onClose(() => record.addLookups(deniedLookups.takePending()))
+  const list: FlowsFeature['list'] = async (filter) => {
+    const { hasMore, isIncomplete } = await traffic.read()
+    deniedLookups.flush()
+    const flows = await record.list(filter)
+    const isCut = (isIncomplete || hasMore || record.isIncomplete) && filter.dropped !== true
+    return { flows, isCut }
+  }
+  return { routes: flowRoutes(list), list }
+}

@@ -1,0 +1,53 @@
+/** `midonet status`, the metrics and the event log as a feature of the agent. */
+import type { Core, Feature } from '../../agent/core.ts'
+import { metricsRoutes, statusRoutes } from '../../api/diagnostics.ts'
+import type { PolicyFeature } from '../../policy/feature.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import type { Source } from '../../runtime/trigger.ts'
+import type { EventsFeature } from '../events/feature.ts'
+import { collectStatus, type StatusDependencies } from './collect.ts'
+import { describeReady, EventLog } from './event-log.ts'
+import { Metrics } from './metrics.ts'
+import { addDerivedProblems } from './problems.ts'
+
+/** The other features that the status reads. */
+export interface StatusFeatureDependencies
+  extends Pick<StatusDependencies, 'sections' | 'storeUrl'> {
+  readonly events: Pick<EventsFeature, 'record'>
+  readonly policy: Pick<PolicyFeature, 'deniedLookups'>
+}
+
+/** Starts the feature. */
+export function startStatus(
+  scope: Scope,
+  core: Omit<Core, 'sandboxes' | 'deletionGuard'>,
+  { events, policy, sections, storeUrl }: StatusFeatureDependencies,
+): Feature {
+  const { timers, forwarding, driverCalls } = core
+  const dependencies = { ...core, sections, storeUrl }
+  addDerivedProblems(scope, core)
+  const metrics = new Metrics(scope, dependencies)
+  const count = <Report>(name: string, source: Source<Report>, handle: (report: Report) => void) =>
+    // A report that was not handled cannot be read again.
+    scope.watch({
+      name,
+      source,
+      handle,
+      resync: () => scope.warn(`task ${name} did not count a report`),
+    })
+  count('metrics-denials', forwarding.denials, (denials) => metrics.countDenied(denials))
+  count('metrics-lookups', policy.deniedLookups.reports, (all) => metrics.countLookups(all))
+  count('metrics-upcalls', forwarding.timings, (seconds) => metrics.timeUpcalls(seconds))
+  count('metrics-calls', driverCalls, (one) => metrics.timeCall(one.call, one.outcome, one.seconds))
+  new EventLog(scope, {
+    ready: () => describeReady(dependencies),
+    record: events.record,
+    checkMs: timers.eventLog,
+  })
+  return {
+    routes(app) {
+      statusRoutes((options) => collectStatus(scope, dependencies, options))(app)
+      metricsRoutes(() => metrics.text())(app)
+    },
+  }
+}

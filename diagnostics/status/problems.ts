@@ -1,0 +1,42 @@
+/** The problems that no component has, because they follow from the worker's status and from the store. */
+import type { Core } from '../../agent/core.ts'
+import { takenByHost } from '../../driver/model/network/subnet.ts'
+import { findDisconnected } from '../../driver/reconcile/diagnostics.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import type { Names } from '../../text/names.ts'
+import type { Problem } from '../../text/problem/index.ts'
+import { findBalancerProblems } from './balancers.ts'
+import { findOverlapProblems, findPathProblems, findUnderlayProblems } from './host-problems.ts'
+
+/** Registers the problems. Each kind has its own source, so that a check that throws hides no other problem. */
+export function addDerivedProblems(
+  scope: Scope,
+  core: Pick<Core, 'settings' | 'hostId' | 'store' | 'links' | 'names' | 'forwarding'>,
+): void {
+  const { settings, hostId, store, links, names, forwarding } = core
+  scope.addProblems('forwarding', async () => {
+    const { running, lastError, forwarder } = await forwarding.status()
+    return [
+      running ? undefined : { code: 'forwarding-stopped', reason: String(lastError) },
+      ...(forwarder?.problems ?? []).map((problem) => withContainerNames(problem, names)),
+      ...findPathProblems(store, forwarder?.paths ?? []),
+    ]
+  })
+  scope.addProblems('the networks', () => findDisconnected(store, hostId, names))
+  scope.addProblems('the load balancers', () => findBalancerProblems(store, hostId, names))
+  scope.addProblems('the underlay', () => findUnderlayProblems(store, hostId, settings.underlay))
+  scope.addProblems("the host's subnets", () =>
+    findOverlapProblems(store, hostId, takenByHost(links), names),
+  )
+}
+
+/** The forwarder knows ports only by their ids. */
+function withContainerNames(problem: Problem, names: Names): Problem {
+  if (problem.code === 'upcalls-lost')
+    return { ...problem, ports: problem.ports.map((port) => names.get(port) ?? port) }
+  if (problem.code !== 'port-connection-limit') return problem
+  return {
+    ...problem,
+    ports: problem.ports.map((one) => ({ ...one, port: names.get(one.port) ?? one.port })),
+  }
+}

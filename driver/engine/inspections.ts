@@ -1,0 +1,186 @@
+/**
+ * The one inspection of each running container that the agent needs to know in detail. Docker locks a container while
+ * it starts or stops, so an inspection can hang. It then delays its readers once, and affects no other container.
+ */
+import type { Findings } from '../../runtime/health.ts'
+import { idle, type Loop } from '../../runtime/loop.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { orAfter } from '../../runtime/wait.ts'
+import { errorMessage } from '../../text/error.ts'
+import type { Reader } from '../../topology/store/store.ts'
+import type { DockerClient, DockerContainer } from './docker.ts'
+import { type HostConfig, readHostConfig } from './host-config.ts'
+import { type NamedContainer, readContainer } from './named-container.ts'
+
+/** The limits of inspections. */
+export const limits = {
+  /** The longest wait of a reader. */
+  waitMs: 2_000,
+  /** The number of requests at a time. Further ones wait. */
+  concurrency: 32,
+  retryMs: 1_000,
+  /** How long the inspection of a container is kept until a listing has the container. */
+  unlistedMs: 10_000,
+} as const
+
+/** The parts of `docker inspect` that the agent uses. */
+export interface Inspection extends NamedContainer {
+  readonly config: HostConfig | undefined
+}
+
+interface Entry {
+  /** The last result, which stays in use while a later inspection fails. */
+  inspection?: Inspection
+  failure?: string | undefined
+  /** Whether the last inspection took longer than its readers wait. They do not wait for the next one. */
+  wasLate?: boolean
+  pending?: { readonly sinceMs: number; readonly done: Promise<void> } | undefined
+  requestedMs: number
+}
+
+/** The dependencies of the inspections. */
+export interface InspectionsDependencies {
+  readonly client: Pick<DockerClient, 'describe'>
+  readonly store: Reader
+  /** Receives each result. `isLate` is set if its readers have continued without it. */
+  readonly onInspected: (inspection: Inspection, isLate: boolean) => void
+}
+
+/** The inspections by container id. */
+export class Inspections {
+  readonly #scope: Scope
+  readonly #dependencies: InspectionsDependencies
+  readonly #entries = new Map<string, Entry>()
+  readonly #findings: Findings
+  readonly #retries: Loop
+  /** The inspections that wait for one of the running ones to end. */
+  readonly #queue: (() => void)[] = []
+  #running = 0
+  #listed: ReadonlyMap<string, DockerContainer> = new Map()
+
+  constructor(scope: Scope, dependencies: InspectionsDependencies) {
+    this.#scope = scope
+    this.#dependencies = dependencies
+    this.#findings = scope.findings()
+    this.#retries = scope.loop({
+      name: 'docker-inspections',
+      firstMs: idle,
+      pass: () => this.#retry(),
+    })
+    scope.onCheck(() => this.#retries.run())
+  }
+
+  /** Forgets the containers that are no longer running. */
+  setListing(containers: readonly DockerContainer[]): void {
+    const oldestMs = this.#scope.clock.now() - limits.unlistedMs
+    this.#listed = new Map(containers.map((one) => [one.id, one]))
+    for (const [id, { pending, requestedMs }] of this.#entries)
+      if (!this.#listed.has(id) && !pending && requestedMs < oldestMs) this.#entries.delete(id)
+  }
+
+  /** Returns the last inspection of a container, if there is one. */
+  get(id: string): Inspection | undefined {
+    return this.#entries.get(id)?.inspection
+  }
+
+  /** Inspects the containers whose name or endpoints have changed. The wait is bounded. Never rejects. */
+  async update(containers: readonly DockerContainer[]): Promise<void> {
+    const ids = containers.filter((one) => this.#isOutdated(one)).map(({ id }) => id)
+    await this.#load(ids)
+  }
+
+  /** Inspects the containers that have no inspection yet. The wait is bounded. Never rejects. */
+  async complete(ids: readonly string[]): Promise<void> {
+    await this.#load(ids.filter((id) => this.get(id) === undefined))
+  }
+
+  /** Starts an inspection, unless one is running. Docker responds after a start, before it handles the exit. */
+  request(id: string): void {
+    const sinceMs = this.#scope.clock.now()
+    const entry = this.#entries.get(id) ?? { requestedMs: sinceMs }
+    this.#entries.set(id, entry)
+    entry.requestedMs = sinceMs
+    entry.pending ??= { sinceMs, done: this.#inspect(id, entry) }
+  }
+
+  /** Resolves when the inspections of `ids`, or all, have ended. Those that are overdue do not count. */
+  async settled(ids: Iterable<string> = this.#entries.keys()): Promise<void> {
+    const { clock } = this.#scope
+    const pending = [...ids].flatMap((id) => {
+      const entry = this.#entries.get(id)
+      return entry?.pending !== undefined && !this.#isLate(entry) ? entry.pending.done : []
+    })
+    if (pending.length > 0) await orAfter(limits.waitMs, Promise.all(pending), undefined, clock)
+  }
+
+  async #load(ids: readonly string[]): Promise<void> {
+    for (const id of ids) this.request(id)
+    await this.settled(ids)
+  }
+
+  #isLate({ pending, wasLate }: Entry): boolean {
+    const nowMs = this.#scope.clock.now()
+    return wasLate === true || nowMs - (pending?.sinceMs ?? nowMs) >= limits.waitMs
+  }
+
+  #isOutdated({ id, name, endpoints }: DockerContainer): boolean {
+    const inspection = this.get(id)
+    if (inspection === undefined) return true
+    const listed = new Set(endpoints.map((one) => one.id))
+    const inspected = inspection.networks.flatMap(({ endpoint }) => endpoint || [])
+    const unlisted = inspected.filter((one) => !listed.has(one))
+    // An endpoint that is missing from a listing may still exist.
+    if (unlisted.some((one) => this.#dependencies.store.get('endpoint', one) !== undefined))
+      return false
+    return inspection.name !== name || unlisted.length > 0 || inspected.length !== listed.size
+  }
+
+  async #inspect(id: string, entry: Entry): Promise<void> {
+    if (this.#running < limits.concurrency) this.#running++
+    else await new Promise<void>((resolve) => this.#queue.push(resolve))
+    try {
+      const description = await this.#describe(id)
+      const isLate = this.#isLate(entry) || entry.failure !== undefined
+      entry.failure = undefined
+      entry.wasLate = false
+      if (description === undefined) return
+      const container = readContainer(id, description)
+      entry.inspection = { ...container, config: readHostConfig(description) }
+      this.#dependencies.onInspected(entry.inspection, isLate)
+    } catch (error) {
+      entry.failure = errorMessage(error)
+      entry.wasLate = this.#isLate(entry)
+      this.#retries.within(limits.retryMs)
+    } finally {
+      entry.pending = undefined
+      const next = this.#queue.shift()
+      if (next === undefined) this.#running--
+      else next()
+    }
+  }
+
+  async #describe(id: string): Promise<unknown> {
+    this.#scope.signal.throwIfAborted()
+    return this.#dependencies.client.describe(id)
+  }
+
+  async #retry(): Promise<number> {
+    const failed = () =>
+      [...this.#listed.values()].flatMap(({ id, name }) => {
+        const entry = this.#entries.get(id)
+        return entry?.failure === undefined ? [] : { id, name, entry, reason: entry.failure }
+      })
+    for (const { id } of failed()) this.request(id)
+    const retries = Promise.all(failed().map(({ entry }) => entry.pending?.done))
+    await orAfter(limits.waitMs, retries, undefined, this.#scope.clock)
+    const remaining = failed()
+    this.#findings.set(
+      remaining.map(({ name, reason }) => ({
+        code: 'docker-inspection-failed',
+        object: `container ${name}`,
+        reason,
+      })),
+    )
+    return remaining.length === 0 ? idle : limits.retryMs
+  }
+}

@@ -1,0 +1,419 @@
+/**
+ * The agent's one view of Docker. It has the only event stream, the last listings of networks and containers, one
+ * inspection for each container, and the table of names.
+ *
+ * A failed request never changes the view, so nothing seems absent because Docker did not respond. Only the result of
+ * `listFresh` may justify a deletion.
+ */
+
+import { Emitter } from '../../runtime/emitter.ts'
+import type { Findings } from '../../runtime/health.ts'
+import { idle, type Loop, type LoopSettings } from '../../runtime/loop.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { onEvent, type Source } from '../../runtime/trigger.ts'
+import { orAfter, until } from '../../runtime/wait.ts'
+import type { Names } from '../../text/names.ts'
+import type { Problem } from '../../text/problem/index.ts'
+import { groupBy } from '../../topology/group-by.ts'
+import { referrers } from '../../topology/referrers.ts'
+import type { ChangeBatch, Store } from '../../topology/store/store.ts'
+import {
+  type DockerClient,
+  type DockerContainer,
+  DockerError,
+  type DockerNetwork,
+} from './docker.ts'
+import type { DockerEvent } from './docker-events.ts'
+import { type Inspection, Inspections } from './inspections.ts'
+import { NameTable } from './names.ts'
+
+/** The intervals of the mirror. */
+export const limits = {
+  /** The delay between an event and the listing of containers. */
+  eventMs: 50,
+  /** Docker updates its lists after it has sent an event. A listing is reliable once this time has passed. */
+  confirmMs: 1_000,
+  /** The interval of periodic listings, which catch missed events. */
+  passMs: 60_000,
+  /** A container with a label waits for the listing, so the retries stay frequent. */
+  retry: { firstMs: 250, mostMs: 1_000 },
+  streamRetry: { firstMs: 1_000, mostMs: 10_000 },
+  /** The interval of the checks for Docker on a host that has none. */
+  absentMs: 10_000,
+  /** How long a command waits for Docker. After it, the last listing is used. */
+  commandMs: 1_500,
+  /** The interval of listings while a caller waits for the name of a new network or container. */
+  nameMs: 300,
+} as const
+
+/** The dependencies of the mirror. */
+export interface MirrorDependencies {
+  readonly client: DockerClient
+  readonly store: Store
+  readonly host: string
+  /** The name under which Docker uses this driver. */
+  readonly driver: string
+  /** Whether the agent is a managed plugin. Docker must then be prompted to discover the untagged driver name. */
+  readonly isManaged?: boolean | undefined
+  /** Replaces `limits.passMs`. */
+  readonly passMs?: number | undefined
+}
+
+/** Docker's networks and running containers. */
+export interface Listing {
+  /** The networks, including the endpoints that appear only in the list of containers. */
+  readonly networks: readonly DockerNetwork[]
+  readonly containers: readonly DockerContainer[]
+}
+
+/** Returns the problem for a loop that has failed because of Docker. */
+export function dockerProblem(reason: string, error: unknown): Problem | undefined {
+  return error instanceof DockerError ? { code: 'docker-sync-failed', reason } : undefined
+}
+
+/** The mirror of one Docker Engine. */
+export class DockerMirror {
+  /** The client, for requests whose result no other component shares. */
+  readonly client: DockerClient
+  readonly inspections: Inspections
+  readonly #scope: Scope
+  readonly #dependencies: MirrorDependencies
+  readonly #events = new Emitter<DockerEvent>()
+  readonly #updates = new Emitter<'containers' | 'networks' | 'name'>()
+  readonly #table: NameTable
+  readonly #streamLoop: Loop
+  readonly #containersLoop: Loop
+  readonly #networksLoop: Loop
+  readonly #namesLoop: Loop
+  readonly #unresponsive: Findings
+  readonly #uninspected: Findings
+  #closeStream: (() => void) | undefined
+  #containers: readonly DockerContainer[] | undefined
+  #networks: readonly DockerNetwork[] | undefined
+  /** The networks that events have named, each with the time from which an inspection is reliable. */
+  readonly #changed = new Map<string, number>()
+  #mayAllHaveChanged = true
+  /** The networks that the next listing must inspect even if Docker's list omits them. */
+  readonly #expected = new Set<string>()
+  /** A listing that begins before this time may still lack the last change of a MidoNet network. */
+  #reliableFromMs = 0
+  /** The callers that wait for the name of a local object, each with the time from which to list networks for it. */
+  readonly #awaited = new Set<{ readonly fromMs: number }>()
+
+  constructor(scope: Scope, dependencies: MirrorDependencies) {
+    const { client, store, isManaged } = dependencies
+    this.client = client
+    this.#scope = scope
+    this.#dependencies = dependencies
+    this.#table = new NameTable(store)
+    this.#unresponsive = scope.findings()
+    this.#uninspected = scope.findings()
+    const onInspected = (one: Inspection, isLate: boolean) => this.#addInspection(one, isLate)
+    this.inspections = new Inspections(scope, { client, store, onInspected })
+    const loop = (settings: LoopSettings) =>
+      scope.loop({ retry: limits.retry, problem: dockerProblem, ...settings })
+    this.#streamLoop = loop({
+      name: 'docker-events',
+      retry: limits.streamRetry,
+      pass: () => this.#subscribe(),
+    })
+    this.#containersLoop = loop({ name: 'docker-containers', pass: () => this.#listContainers() })
+    this.#networksLoop = loop({
+      name: 'docker-networks',
+      firstMs: idle,
+      pass: () => this.#listNetworks(),
+    })
+    this.#namesLoop = loop({ name: 'docker-names', firstMs: idle, pass: () => this.#findNames() })
+    const resync = () => this.#follow({ type: 'any' })
+    scope.watch({
+      name: 'docker-changes',
+      source: this.#events,
+      handle: (event) => this.#follow(event),
+      resync,
+    })
+    scope.watch({
+      name: 'docker-calls',
+      source: store,
+      handle: (batch) => this.#followStore(batch),
+      resync,
+    })
+    if (isManaged)
+      loop({
+        name: 'docker-discovery',
+        firstMs: idle,
+        retry: limits.streamRetry,
+        triggers: [onEvent(this.#events, ({ type }) => type === 'any' || type === 'network')],
+        pass: () => client.discoverPlugins(),
+      })
+    scope.onClose(() => this.#closeStream?.())
+  }
+
+  /** A live table of the names of all hosts' networks and containers, and of recently removed local ones. */
+  get names(): Names {
+    return this.#table.names
+  }
+
+  /** The names of this engine's networks by id. */
+  get networkNames(): Names {
+    return this.#table.networks
+  }
+
+  /** The running containers, or undefined before the first listing. */
+  get containers(): readonly DockerContainer[] | undefined {
+    return this.#containers
+  }
+
+  /** The networks of the last listing with their endpoints. Call `refresh` first. */
+  get networks(): readonly DockerNetwork[] {
+    return withContainers(this.#networks ?? [], this.#containers ?? [])
+  }
+
+  /** Whether Docker has responded to this agent. At boot, it starts containers before it serves requests. */
+  get hasResponded(): boolean {
+    return (this.#containers ?? this.#networks) !== undefined
+  }
+
+  /** Docker's events. */
+  get events(): Source<DockerEvent> {
+    return this.#events
+  }
+
+  /** Emits what has just been updated: `containers` and their inspections, `networks`, or only a `name`. */
+  get updates(): Source<'containers' | 'networks' | 'name'> {
+    return this.#updates
+  }
+
+  /** Returns whether this host has Docker: its socket exists, or the store has objects that it created. */
+  isExpected(): boolean {
+    const { client, store, host } = this.#dependencies
+    if (client.hasSocket()) return true
+    const isFromDocker = (one: { host?: string | undefined; cni?: unknown }) =>
+      one.host === host && one.cni === undefined
+    const endpoints = referrers(store, 'endpoint', 'host', host)
+    return endpoints.some(isFromDocker) || store.list('network').some(isFromDocker)
+  }
+
+  /** Schedules a listing of the containers. */
+  listWithin(ms: number): void {
+    this.#containersLoop.within(ms)
+  }
+
+  /**
+   * Updates the networks and their names. Callers share a listing, which inspects only the networks that events have
+   * named. Resolves after at most `waitMs`, and never rejects.
+   */
+  refresh(waitMs: number = limits.commandMs): Promise<void> {
+    return orAfter(waitMs, this.#networksLoop.run(), undefined, this.#scope.clock)
+  }
+
+  /** Lists the running containers now. @throws DockerError, also if Docker does not respond in time */
+  async listContainers(waitMs: number = limits.commandMs): Promise<readonly DockerContainer[]> {
+    const listed = this.#containersLoop.runOrThrow().then(() => this.#containers ?? [])
+    const containers = await orAfter(waitMs, listed, undefined, this.#scope.clock)
+    if (containers !== undefined) return containers
+    throw new DockerError(
+      'Docker did not list its containers in time; check that `docker ps` works',
+    )
+  }
+
+  /**
+   * Lists the networks that events have named, and the containers. `expected` are networks that are inspected even
+   * if Docker's list omits them. @throws DockerError
+   */
+  async listChanged(expected: readonly string[]): Promise<Listing> {
+    for (const id of expected) this.#expected.add(id)
+    await this.#networksLoop.runOrThrow()
+    const networks = this.#networks ?? []
+    if (networks.length === 0) return { networks, containers: [] }
+    await this.#containersLoop.runOrThrow()
+    const containers = this.#containers ?? []
+    return { networks: withContainers(networks, containers), containers }
+  }
+
+  /** Like `listChanged`, but inspects all networks, and so uses no earlier response. @throws DockerError */
+  listFresh(expected: readonly string[]): Promise<Listing> {
+    this.#mayAllHaveChanged = true
+    return this.listChanged(expected)
+  }
+
+  /**
+   * Returns the name of a network or endpoint. Docker does not pass names to a driver, so that of a new object is
+   * known only shortly after its creation. Resolves with undefined after `waitMs`, or when the object is deleted.
+   */
+  async nameOf(id: string, waitMs: number): Promise<string | undefined> {
+    const { store, host } = this.#dependencies
+    const { clock, signal } = this.#scope
+    const find = () => store.get('endpoint', id) ?? store.get('network', id)
+    const isOver = () => this.names.has(id) || find() === undefined
+    if (isOver()) return this.names.get(id)
+    // The list of containers normally has a name first. A network is listed only after the driver has responded.
+    const delayMs =
+      store.get('network', id) === undefined ? limits.confirmMs / 2 : limits.eventMs / 2
+    const awaited = { fromMs: clock.now() + delayMs }
+    if ((find()?.host ?? host) === host) this.#awaited.add(awaited)
+    this.#namesLoop.within(delayMs)
+    await until(merged(this.#updates, store), isOver, { withinMs: waitMs, clock, signal })
+    this.#awaited.delete(awaited)
+    return this.names.get(id)
+  }
+
+  /** Resolves when `names` has the containers that are starting now. The wait is bounded. */
+  namesSettled(): Promise<void> {
+    return this.inspections.settled()
+  }
+
+  /** Sends one request, and reports a problem if Docker does not respond in time. Never rejects. */
+  async probe(waitMs: number = limits.commandMs): Promise<void> {
+    const ping = async () => !this.isExpected() || (await this.client.ping()) === undefined
+    const [result] = await Promise.allSettled([orAfter(waitMs, ping(), false, this.#scope.clock)])
+    const isUp = result.status === 'fulfilled' && result.value
+    this.#unresponsive.set(isUp ? [] : [{ code: 'docker-not-responding' }])
+    // The next successful listing ends the problem.
+    if (!isUp) this.#containersLoop.within(0)
+  }
+
+  async #subscribe(): Promise<number> {
+    if (this.#closeStream !== undefined) return idle
+    if (!this.isExpected()) return limits.absentMs
+    let hasEnded = false
+    const close = await this.client.subscribe({
+      handle: (event) => this.#events.emit(event),
+      ended: () => {
+        hasEnded = true
+        this.#closeStream = undefined
+        this.#streamLoop.within(limits.streamRetry.firstMs)
+        this.#containersLoop.within(limits.confirmMs)
+      },
+    })
+    if (this.#scope.signal.aborted) close()
+    else if (!hasEnded) this.#closeStream = close
+    // Anything may have changed while the stream was disconnected.
+    this.#events.emit({ type: 'any' })
+    return idle
+  }
+
+  #follow({ type, action, id, attributes }: DockerEvent): void {
+    if (type === 'service' || type === 'node') return
+    this.#containersLoop.within(limits.eventMs)
+    if (type === 'any' || id === undefined) this.#mayAllHaveChanged = true
+    if (type !== 'network' || id === undefined) return
+    const isOurs = this.#dependencies.store.get('network', id) !== undefined
+    if (isOurs || this.#networks?.some((one) => one.id === id)) this.#markChanged(id)
+    if (!isOurs) return
+    this.#reliableFromMs = this.#scope.clock.now() + limits.confirmMs
+    // A container that lives between two listings would otherwise never have a name.
+    if (action === 'connect' && attributes?.container)
+      this.inspections.request(attributes.container)
+  }
+
+  /** Docker's calls to the driver show a change even if the event stream has silently stopped. */
+  #followStore({ changes }: ChangeBatch): void {
+    for (const change of changes) {
+      if (change.kind !== 'endpoint') continue
+      const { value, before } = change
+      const endpoint = value ?? before
+      if (endpoint?.host !== this.#dependencies.host || endpoint.cni !== undefined) continue
+      if (value !== undefined && before !== undefined && value.sandbox === before.sandbox) continue
+      this.#markChanged(endpoint.network)
+      this.#containersLoop.within(limits.confirmMs)
+    }
+  }
+
+  #markChanged(network: string): void {
+    this.#changed.set(network, this.#scope.clock.now() + limits.confirmMs)
+  }
+
+  async #listContainers(): Promise<number> {
+    const isEarly = this.#scope.clock.now() < this.#reliableFromMs
+    const containers = this.isExpected() ? await this.client.containers() : undefined
+    this.#unresponsive.set([])
+    if (containers === undefined) return idle
+    this.#containers = containers
+    this.inspections.setListing(containers)
+    this.#publish('containers')
+    if (this.#closeStream === undefined) this.#streamLoop.within(limits.streamRetry.firstMs)
+    // Without events, only frequent listings show new containers.
+    if (isEarly || this.#streamLoop.isFailing) return limits.confirmMs
+    return this.#dependencies.passMs ?? limits.passMs
+  }
+
+  async #listNetworks(): Promise<number> {
+    if (!this.isExpected()) return idle
+    const unchanged = this.#takeUnchanged()
+    const expected = [...this.#expected]
+    this.#expected.clear()
+    try {
+      this.#networks = await this.client.networks(this.#dependencies.driver, expected, unchanged)
+    } catch (error) {
+      this.#mayAllHaveChanged = true
+      throw error
+    }
+    const failures = this.#networks.flatMap(({ name, failure: reason }): Problem[] =>
+      reason === undefined
+        ? []
+        : [{ code: 'docker-inspection-failed', object: `network ${name}`, reason }],
+    )
+    this.#uninspected.set(failures)
+    this.#publish('networks')
+    return failures.length === 0 ? idle : limits.retry.mostMs
+  }
+
+  /** Returns the networks that this listing need not inspect again. */
+  #takeUnchanged(): readonly DockerNetwork[] {
+    const isSure = !this.#mayAllHaveChanged && this.#closeStream !== undefined
+    const isUnchanged = ({ id, failure }: DockerNetwork) =>
+      isSure && failure === undefined && !this.#changed.has(id)
+    const unchanged = (this.#networks ?? []).filter(isUnchanged)
+    this.#mayAllHaveChanged = this.#closeStream === undefined
+    const nowMs = this.#scope.clock.now()
+    for (const [id, reliableMs] of this.#changed) if (reliableMs <= nowMs) this.#changed.delete(id)
+    return unchanged
+  }
+
+  /** Lists the networks while a caller waits for a name that the containers have not provided. */
+  async #findNames(): Promise<number> {
+    const nowMs = this.#scope.clock.now()
+    const firstMs = Math.min(...[...this.#awaited].map(({ fromMs }) => fromMs))
+    if (firstMs > nowMs) return firstMs - nowMs
+    await this.refresh()
+    return limits.nameMs
+  }
+
+  #addInspection({ name, networks }: Inspection, isLate: boolean): void {
+    for (const { endpoint } of networks) if (endpoint !== '') this.#table.add(endpoint, name)
+    this.#updates.emit(isLate ? 'containers' : 'name')
+  }
+
+  #publish(listing: 'containers' | 'networks'): void {
+    this.#table.setListings(this.#networks ?? [], this.#containers ?? [])
+    this.#updates.emit(listing)
+  }
+}
+
+function merged<A, B>(first: Source<A>, second: Source<B>): Source<A | B> {
+  return {
+    watch(listener) {
+      const stops = [first.watch(listener), second.watch(listener)]
+      return () => {
+        for (const stop of stops) stop()
+      }
+    },
+  }
+}
+
+/** A network's listing can omit running containers, for example after a Docker restart with live restore. */
+function withContainers(
+  networks: readonly DockerNetwork[],
+  containers: readonly DockerContainer[],
+): readonly DockerNetwork[] {
+  const attached = groupBy(
+    containers.flatMap(({ name, endpoints }) => endpoints.map((one) => ({ ...one, name }))),
+    ({ network }) => network,
+  )
+  return networks.map((network) => {
+    const endpoints = new Map(network.endpoints.map((one) => [one.id, one]))
+    for (const { id, name, addresses } of attached.get(network.id) ?? [])
+      endpoints.set(id, { id, addresses, ...endpoints.get(id), container: name })
+    return { ...network, endpoints: [...endpoints.values()] }
+  })
+}

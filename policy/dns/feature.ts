@@ -1,0 +1,50 @@
+/** The DNS proxy as a feature of the agent. */
+import { join } from 'node:path'
+import type { Core, Feature } from '../../agent/core.ts'
+import type { Settings } from '../../agent/settings.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { RecentContainers } from '../recent.ts'
+import { type AddressWorker, ResolvedAddresses } from './addresses.ts'
+import type { Lookups } from './lookups.ts'
+import { DnsProxy } from './proxy.ts'
+
+/** The started proxy. */
+export interface DnsFeature extends Feature {
+  readonly lookups: Lookups
+  /** The watchers of later features find it up to date. */
+  readonly recent: RecentContainers
+  readonly settled: () => Promise<void>
+}
+
+/** Returns the file that passes the resolved addresses to the next agent. */
+export function addressFileOf({ runDir }: Pick<Settings, 'runDir'>): string {
+  return join(runDir, 'dns-addresses')
+}
+
+/** Starts the proxy, and restores the addresses that the worker needs from its start. */
+export function startDnsProxy(
+  scope: Scope,
+  core: Pick<Core, 'settings' | 'timers' | 'hostId' | 'store' | 'links' | 'names' | 'forwarding'>,
+): DnsFeature {
+  const { settings, timers, hostId, store, links, names, forwarding } = core
+  const worker: AddressWorker = {
+    open: (members) => forwarding.call('openResolved', members),
+    release: (members) => forwarding.call('releaseResolved', members),
+  }
+  const addresses = new ResolvedAddresses(scope, addressFileOf(settings), worker, timers.dnsHold)
+  forwarding.provideResolved(() => addresses.members())
+  const recent = new RecentContainers(store, addresses)
+  const onNewLink = () => forwarding.handleNewLink()
+  const proxy = new DnsProxy(scope, { store, hostId, links, names, addresses, onNewLink })
+  scope.watch({
+    name: 'dns-clients',
+    source: store,
+    handle: ({ changes }) => {
+      // The lookups of a deleted endpoint are copied before the proxy forgets them.
+      recent.apply(changes)
+      proxy.follow(changes)
+    },
+    resync: () => proxy.resync(),
+  })
+  return { lookups: proxy, recent, settled: () => proxy.settled() }
+}

@@ -1,0 +1,49 @@
+/** Denied lookups, observe mode and `midonet policy` as a feature of the agent. */
+import { join } from 'node:path'
+import type { Core, Feature } from '../agent/core.ts'
+import { policyRoutes } from '../api/policy.ts'
+import { hostAddressesOf } from '../driver/model/policy/host-peers.ts'
+import type { Scope } from '../runtime/scope.ts'
+import type { DnsFeature } from './dns/feature.ts'
+import { policyHandlers } from './handlers.ts'
+import { LookupMonitor } from './monitor.ts'
+import { Observer } from './observe/observer.ts'
+import { TrafficReader } from './traffic-reader.ts'
+
+/** The started feature. */
+export interface PolicyFeature extends Feature {
+  readonly deniedLookups: LookupMonitor
+  readonly traffic: TrafficReader
+}
+
+/** Starts the feature. */
+export function startPolicy(
+  scope: Scope,
+  core: Pick<Core, 'settings' | 'hostId' | 'store' | 'links' | 'names' | 'docker' | 'forwarding'>,
+  { lookups, recent }: Pick<DnsFeature, 'lookups' | 'recent'>,
+): PolicyFeature {
+  const { settings, hostId, store, links, names, docker, forwarding } = core
+  const deniedLookups = new LookupMonitor(scope, lookups.queries)
+  const traffic = new TrafficReader(forwarding)
+  const hostAddresses = hostAddressesOf(links)
+  const observer = new Observer(scope, {
+    store,
+    hostId,
+    lookups,
+    recent,
+    hostAddresses,
+    connections: forwarding.connections,
+    folder: join(settings.stateDir, 'observations'),
+    readTraffic: async () => (await traffic.read()).completeMs,
+  })
+  const handlers = policyHandlers({
+    reader: store,
+    hostId,
+    names,
+    lookups,
+    hostAddresses,
+    observer,
+    refreshNames: () => docker.refresh(),
+  })
+  return { routes: policyRoutes(handlers), deniedLookups, traffic }
+}

@@ -1,0 +1,155 @@
+/** Labelled containers that start while the agent's connection to a real Docker fails. */
+import { once } from 'node:events'
+import { createInterface } from 'node:readline'
+import test, { type ExecutionContext } from 'ava'
+import { fixture } from '../../fixture.ts'
+import type { Fault } from '../../lab/docker-relay.ts'
+import { image } from '../../lab/engine.ts'
+import { cli, engine, network, startScript } from '../../lab/shared-engine.ts'
+import { eventually } from '../../wait.ts'
+
+const label = 'org.midonet.security-groups=web'
+const serve = ['sh', '-c', 'httpd -p 81 -h /www; exec httpd -f -p 80 -h /www']
+const codes = async () => (await engine.status()).problemDetails?.map(({ code }) => code) ?? []
+
+/** Restarts the agent behind the relay. The group `web` accepts port 80, and so denies port 81. */
+const relay = fixture(async () => {
+  const program = new URL('../../lab/docker-relay.js', import.meta.url).pathname
+  const child = engine.spawn(process.execPath, program, '/run/relay.sock')
+  const lines = createInterface(child.stdout ?? process.stdin)
+  await once(lines, 'line')
+  await engine.stopAgent()
+  await engine.startAgent('022', { MIDONET_DOCKER_SOCKET: '/run/relay.sock' })
+  await network('shop', '--subnet', '10.1.0.0/24')
+  await cli('chain create name web', 'chain web add rule proto tcp dst-port 80 type accept')
+  await engine.sleeper('client', 'shop', '--ip', '10.1.0.2')
+  return async (faults: readonly Fault[]) => {
+    child.stdin?.write(`${JSON.stringify(faults)}\n`)
+    await once(lines, 'line')
+  }
+})
+
+/** Connects to both ports every 20 ms. The result lists the ports that have accepted, and `round` for each attempt. */
+function probe(t: ExecutionContext, address: string) {
+  return startScript(
+    t,
+    'client',
+    `setInterval(() => {
+      for (const port of [80, 81]) {
+        const socket = require('net').connect({ host: '${address}', port, timeout: 500 })
+        socket.on('connect', () => { console.log(port); socket.destroy() })
+        socket.on('timeout', () => socket.destroy()).on('error', () => {})
+      }
+      console.log('round')
+    }, 20)`,
+  )
+}
+
+const start = (name: string, address: string, ...rest: string[]) =>
+  engine.mustDocker(
+    'run',
+    '-d',
+    '--stop-timeout',
+    '0',
+    '--name',
+    name,
+    '--network',
+    'shop',
+    '--ip',
+    address,
+    ...rest,
+    ...serve,
+  )
+
+/** `problem` shows while the faults last. Without one, the container must become reachable despite them. */
+const cases: readonly { title: string; faults: readonly Fault[]; problem?: string }[] = [
+  {
+    title: 'listings fail',
+    faults: [{ path: '^/containers/json', action: 'error' }],
+    problem: 'docker-sync-failed',
+  },
+  {
+    title: 'listings are truncated',
+    faults: [{ path: '^/containers/json', action: 'truncate' }],
+    problem: 'docker-sync-failed',
+  },
+  {
+    title: 'all connections are reset',
+    faults: [{ path: '', action: 'reset' }],
+    problem: 'docker-sync-failed',
+  },
+  {
+    title: 'images cannot be inspected',
+    faults: [{ path: '^/images/', action: 'error' }],
+    problem: 'label-origin-unknown',
+  },
+  {
+    title: 'listings are slow',
+    faults: [{ path: '^/containers/json', action: 'delay', delayMs: 2_000 }],
+  },
+  { title: 'the event stream is broken', faults: [{ path: '^/events', action: 'error' }] },
+  { title: 'the event stream is silent', faults: [{ path: '^/events', action: 'stall' }] },
+]
+
+for (const [at, { title, faults, problem }] of cases.entries())
+  test.serial(`a denied port is never open while ${title}`, async (t) => {
+    const inject = await relay()
+    const address = `10.1.0.${10 + at}`
+    const results = await probe(t, address)
+    const rounds = () => results().filter((line) => line === 'round').length
+    t.teardown(() => engine.mustDocker('rm', '-f', `web${at}`))
+    t.teardown(() => inject([]))
+    await inject(faults)
+    await start(`web${at}`, address, '--label', label, image)
+    if (problem !== undefined) {
+      await eventually(t, codes, (found) => found.some((code) => code === problem))
+      // The servers must be listening, or a closed port would prove nothing.
+      await eventually(
+        t,
+        async () => (await engine.exec(`web${at}`, 'wget', '-qO-', 'http://127.0.0.1:81/')).code,
+        0,
+      )
+      const before = rounds()
+      await eventually(t, rounds, (count) => count > before + 50)
+      await inject([])
+    }
+    await eventually(t, () => results().includes('80'), true)
+    await inject([])
+    await eventually(t, codes, [])
+    t.false(results().includes('81'))
+  })
+
+test.serial(
+  "a label keeps its origin after Docker has dropped the container's image",
+  async (t) => {
+    await relay()
+    const groupsOf = async (name: string) => {
+      const endpoint = (await engine.status()).endpoints.find(({ container }) => container === name)
+      return endpoint?.groupsLabel && endpoint.groups.join()
+    }
+    await engine.mustDocker(
+      'commit',
+      '--pause=false',
+      '--change',
+      `LABEL ${label}`,
+      'client',
+      'guest',
+    )
+    await engine.mustDocker('commit', '--pause=false', 'client', 'own')
+    await start('guest', '10.1.0.30', 'guest')
+    await start('own', '10.1.0.31', '--label', label, 'own')
+    const expectOrigins = async () => {
+      await eventually(t, () => groupsOf('own'), 'web')
+      await eventually(t, () => groupsOf('guest'), '')
+      await eventually(t, codes, ['label-from-image'])
+    }
+    await expectOrigins()
+    await engine.mustDocker('stop', 'guest', 'own')
+    await engine.mustDocker('rmi', '-f', 'guest', 'own')
+    await engine.stopAgent()
+    await engine.startAgent()
+    await engine.mustDocker('start', 'guest', 'own')
+    await expectOrigins()
+    await engine.mustDocker('rm', '-f', 'guest', 'own')
+  },
+)
