@@ -24,12 +24,12 @@ export async function startFeatures(
   cluster: Cluster,
 ): Promise<void> {
   const { sections } = features
+  await features.start(startDockerProxy, core)
   await features.start(startCluster, core, cluster)
   await features.start(startBgp, core)
   await features.start(startEncryption, core)
   await features.start(startVteps, core)
   await features.start(startOpenStack, core)
-  await features.start(startDockerProxy, core)
   const events = await features.start(startEvents, core)
   const dns = await features.start(startDnsProxy, core)
   const policy = await features.start(startPolicy, core, dns)

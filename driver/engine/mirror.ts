@@ -297,9 +297,8 @@ export class DockerMirror {
     this.#containersLoop.within(limits.eventMs)
     if (type === 'any' || id === undefined) this.#mayAllHaveChanged = true
     if (type !== 'network' || id === undefined) return
-    const isOurs = this.#dependencies.store.get('network', id) !== undefined
-    if (isOurs || this.#networks?.some((one) => one.id === id)) this.#markChanged(id)
-    if (!isOurs) return
+    this.#markChanged(id)
+    if (this.#dependencies.store.get('network', id) === undefined) return
     this.#reliableFromMs = this.#scope.clock.now() + limits.confirmMs
     // A container that lives between two listings would otherwise never have a name.
     if (action === 'connect' && attributes?.container)
