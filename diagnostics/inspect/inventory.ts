@@ -16,6 +16,7 @@ import { isOfService } from '../../driver/model/swarm/service.ts'
 import { networkEgress } from '../../gateway/uplink/egress.ts'
 import { displayName, type Names } from '../../text/names.ts'
 import { addressOf, canonicalAddress, withPort } from '../../topology/cidr.ts'
+import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { hostNamer } from '../../topology/host-name.ts'
 import type { Chain, HealthMonitor, Network } from '../../topology/model.ts'
@@ -135,7 +136,7 @@ function listContainers(
     const endpoint = reader.get('endpoint', id)
     if (port?.kind !== 'bridge' || isOfServicePort(id)) return []
     const addresses = endpoint
-      ? [endpoint.address, endpoint.address6].flatMap((cidr) => (cidr ? addressOf(cidr) : []))
+      ? addressesOfEndpoint(endpoint)
       : (port.stations ?? []).flatMap((one) => [...one.addresses, ...(one.addresses6 ?? [])])
     const portMappings = endpoint?.publications ?? []
     const summary: EndpointSummary = {

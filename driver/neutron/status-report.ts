@@ -3,7 +3,8 @@
  * difference between them and the observed state. An entry disappears once the plugin has written and sent
  * the update.
  */
-import { canonicalAddress } from '../../topology/cidr.ts'
+
+import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import type { NeutronRecord } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { findObject, neutronIdOf, objectOf } from './objects/cloud.ts'
@@ -85,7 +86,6 @@ function containersOf(reader: Reader): readonly Reservation[] {
   return reader.list('endpoint').flatMap((endpoint) => {
     const network = reader.get('network', endpoint.network)?.bridge ?? ''
     if (findObject(reader, 'networks', network) === undefined) return []
-    const cidrs = [endpoint.address, endpoint.address6].filter((cidr) => cidr !== undefined)
-    return cidrs.map((cidr) => ({ network, address: canonicalAddress(cidr.replace(/\/.*/, '')) }))
+    return addressesOfEndpoint(endpoint).map((address) => ({ network, address }))
   })
 }

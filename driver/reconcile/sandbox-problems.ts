@@ -2,7 +2,8 @@
 
 import { setImmediate } from 'node:timers/promises'
 import { errorMessage } from '../../text/error.ts'
-import { addressOf, isIpv6 } from '../../topology/cidr.ts'
+import { isIpv6 } from '../../topology/cidr.ts'
+import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { ReadSandbox, SandboxState, Snapshot, Symptom } from './finding.ts'
@@ -19,7 +20,9 @@ export async function findSandboxProblems(
   const holders = new Map(
     store
       .list('endpoint')
-      .flatMap((one) => addressesOf(one).map((address) => [keyOf(store, one, address), one])),
+      .flatMap((one) =>
+        addressesOfEndpoint(one).map((address) => [keyOf(store, one, address), one]),
+      ),
   )
   const symptoms: Symptom[] = []
   for (const { id, name: container, config, endpoints } of containers) {
@@ -71,7 +74,7 @@ function problemOf(
   // A missing or disabled interface is a problem of the link.
   if (own?.isUp !== true) return undefined
   // A container may turn IPv6 off, so only its first address is required.
-  const [address] = addressesOf(endpoint)
+  const [address] = addressesOfEndpoint(endpoint)
   if (address === undefined) return undefined
   if (!state.interfaces.some(({ addresses }) => addresses.includes(address)))
     return { code: 'container-address-missing', container, address }
@@ -86,10 +89,6 @@ function problemOf(
   // A VPN client may replace the default route with two halves, or with a route to its server alone.
   const hasRoute = state.gatewayRoutes.some((dst) => isIpv6(dst) === isIpv6(address))
   return hasRoute ? undefined : { code: 'container-route-missing', container }
-}
-
-function addressesOf({ address, address6 }: Endpoint): readonly string[] {
-  return [address, address6].flatMap((one) => (one === undefined ? [] : addressOf(one)))
 }
 
 function keyOf(store: Reader, { network }: Endpoint, address: string): string {

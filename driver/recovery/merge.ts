@@ -10,8 +10,8 @@
  */
 
 import { listComplete, updateMembers } from '../../topology/address-group.ts'
-import { addressOf } from '../../topology/cidr.ts'
-import type { Endpoint, Kind, Pool } from '../../topology/model.ts'
+import { addressesOfEndpoint } from '../../topology/endpoint.ts'
+import type { Kind, Pool } from '../../topology/model.ts'
 import { directions } from '../../topology/policy/entry.ts'
 import { hostGroupId, internetChainId } from '../../topology/policy/ids.ts'
 import { staticAddressesOf, staticEntryMark, tunnelKeyMark } from '../../topology/references.ts'
@@ -229,7 +229,7 @@ function complete(draft: Draft, plan: Plan, entry: Entry): void {
   } else if (entry.kind === 'endpoint') {
     for (const name of entry.value.securityGroups ?? []) {
       const group = byName(draft, 'addressGroup', name)
-      if (group) updateMembers(draft, group, { come: addressesOf(entry.value), gone: [] })
+      if (group) updateMembers(draft, group, { come: addressesOfEndpoint(entry.value), gone: [] })
     }
   }
 }
@@ -242,8 +242,4 @@ function countReferences(draft: Draft, own: Reader, { id, subnet }: Pool): void 
     .filter((one) => [...one.subnets, ...one.subnets6].some((each) => each.subnet === subnet))
   const references = new Set(users.map((one) => one.id)).size
   if (pool !== undefined && pool.references < references) draft.put('pool', { ...pool, references })
-}
-
-function addressesOf({ address, address6 }: Endpoint): readonly string[] {
-  return [address, address6].flatMap((cidr) => (cidr === undefined ? [] : addressOf(cidr)))
 }

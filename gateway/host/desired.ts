@@ -4,6 +4,7 @@ import { isDeepStrictEqual } from 'node:util'
 import { tunnelPorts } from '../../packet/vxlan.ts'
 import { cachedByIdentity } from '../../text/cache.ts'
 import { addressOf, hostCidr, isIpv6, isWithin, subnetOf } from '../../topology/cidr.ts'
+import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import type { PortMapping, Uplink } from '../../topology/model.ts'
 import { compareScope, everyAddress, scopeOf } from '../../topology/published.ts'
 import type { Reader } from '../../topology/store/store.ts'
@@ -18,13 +19,7 @@ import {
   uplinksOfRouter,
 } from '../uplink/link.ts'
 import { type LinkPortMapping, portMappingsOf } from '../uplink/port-mapping.ts'
-import {
-  addressesOf,
-  endpointsOf,
-  isRouted,
-  type RoutedSubnet,
-  routedRanges,
-} from '../uplink/routed-subnet.ts'
+import { endpointsOf, isRouted, type RoutedSubnet, routedRanges } from '../uplink/routed-subnet.ts'
 import { datapathInterface } from '../uplink/uplink.ts'
 import type { LinkAddresses } from '../uplink/uplink-rule.ts'
 import { link6Of } from '../uplink/uplink6.ts'
@@ -218,7 +213,7 @@ function sharedRoutes(
   subnets: readonly RoutedSubnet[],
 ): DesiredUplink['routes'] {
   const local = endpointsOf(store, uplink)
-    .flatMap(addressesOf)
+    .flatMap(addressesOfEndpoint)
     .flatMap((address) => {
       const found = subnets.find(({ subnet }) => isWithin(address, subnet))
       return found === undefined ? [] : [routeTo({ ...found, subnet: hostCidr(address) })]

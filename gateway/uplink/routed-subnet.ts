@@ -19,6 +19,7 @@ import {
   isWithin,
   subnetOf,
 } from '../../topology/cidr.ts'
+import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import { hostOnlySubnets } from '../../topology/host-access.ts'
 import type { Endpoint, Network, Route, Uplink } from '../../topology/model.ts'
 import { networksOverlapping, routesOverlapping } from '../../topology/referrers.ts'
@@ -141,7 +142,7 @@ export function planRouted(
   const modeIn = (routed: readonly string[], address: string) =>
     routed.some((subnet) => isWithin(address, subnet)) ? 'routed' : 'nat'
   const all = endpointsOf(reader, uplink).flatMap((endpoint) =>
-    addressesOf(endpoint).map((address) => ({ endpoint: endpoint.id, address })),
+    addressesOfEndpoint(endpoint).map((address) => ({ endpoint: endpoint.id, address })),
   )
   const overrides = all.flatMap(({ endpoint, address }): EndpointEgress[] => {
     const known = before.overrides.find(
@@ -199,9 +200,4 @@ export function endpointsOf(reader: Reader, { router, host }: Uplink): readonly 
   const endpoints = endpointsIn(reader, attachedNetworks(reader, router), host)
   // The order determines the positions of stored rules.
   return [...endpoints].sort((a, b) => (a.id < b.id ? -1 : 1))
-}
-
-/** Returns the IPv4 and IPv6 addresses of an endpoint. */
-export function addressesOf({ address, address6 }: Endpoint): readonly string[] {
-  return [address, address6].flatMap((text) => (text === undefined ? [] : [addressOf(text)]))
 }

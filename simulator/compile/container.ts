@@ -3,7 +3,7 @@
  * applies to containers that an earlier release attached.
  */
 import { parseMac } from '../../packet/address.ts'
-import { canonicalAddress } from '../../topology/cidr.ts'
+import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { isEnforced } from '../../topology/policy/list.ts'
 import type { Change } from '../../topology/store/store.ts'
@@ -56,7 +56,7 @@ export class Containers {
   }
 
   #index(endpoint: Endpoint, step: 1 | -1, touched: Set<string>, tags: Tag[]): void {
-    for (const address of isMember(endpoint) ? addressesOf(endpoint) : []) {
+    for (const address of isMember(endpoint) ? addressesOfEndpoint(endpoint) : []) {
       const count = (this.#memberAddresses.get(address) ?? 0) + step
       if (count === 0) this.#memberAddresses.delete(address)
       else this.#memberAddresses.set(address, count)
@@ -116,7 +116,9 @@ class Container implements VirtualContainer {
     const { mac, address, address6, allowedAddresses = [] } = this.#endpoint
     // Linux replies to ARP for all its addresses on any interface, and routes regardless of the source.
     const owners = [this.#endpoint, ...(this.isMember ? [] : this.#siblings())]
-    const own = owners.flatMap(addressesOf).map((one) => `${one}/${one.includes(':') ? 128 : 32}`)
+    const own = owners
+      .flatMap(addressesOfEndpoint)
+      .map((one) => `${one}/${one.includes(':') ? 128 : 32}`)
     const [sources, subnets]: [Sources, Sources] = [
       { ipv4: [], ipv6: [] },
       { ipv4: [], ipv6: [] },
@@ -131,10 +133,6 @@ class Container implements VirtualContainer {
 
 function isMember({ securityGroups, groupsLabel, policy }: Endpoint): boolean {
   return securityGroups !== undefined || groupsLabel !== undefined || isEnforced(policy)
-}
-
-function addressesOf({ address, address6 }: Endpoint): readonly string[] {
-  return [address, address6].flatMap((cidr) => cidr?.split('/')[0] ?? []).map(canonicalAddress)
 }
 
 function sandboxOf({ host, sandbox, cni }: Endpoint): string | undefined {

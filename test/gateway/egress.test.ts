@@ -2,8 +2,9 @@
 import { readFileSync } from 'node:fs'
 import test from 'ava'
 import { currentModes } from '../../gateway/uplink/egress.ts'
-import { addressesOf, endpointsOf, isRouted } from '../../gateway/uplink/routed-subnet.ts'
+import { endpointsOf, isRouted } from '../../gateway/uplink/routed-subnet.ts'
 import { needsPlan, planUplinks } from '../../gateway/uplink/uplink.ts'
+import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import { announceAgent } from '../../topology/host-format.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Store } from '../../topology/store/store.ts'
@@ -17,7 +18,9 @@ function containerModes(store: Store): readonly (readonly [string, boolean])[] {
   return store.list('uplink').flatMap((uplink) => {
     const routed = currentModes(store, uplink) ?? { subnets: [], overrides: [] }
     return endpointsOf(store, uplink).flatMap((endpoint) =>
-      addressesOf(endpoint).map((ip) => [ip, isRouted(store, routed, endpoint.id, ip)] as const),
+      addressesOfEndpoint(endpoint).map(
+        (ip) => [ip, isRouted(store, routed, endpoint.id, ip)] as const,
+      ),
     )
   })
 }

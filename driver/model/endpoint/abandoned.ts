@@ -3,8 +3,8 @@
  * erased its record of them or the agent missed its calls. Docker starts each container with a restart policy only
  * once, and before it answers the reconciler, so these objects must make way immediately.
  */
-import { addressOf, hostCidr } from '../../../topology/cidr.ts'
-import type { Endpoint } from '../../../topology/model.ts'
+import { hostCidr } from '../../../topology/cidr.ts'
+import { addressesOfEndpoint } from '../../../topology/endpoint.ts'
 import { staticEntryMark } from '../../../topology/references.ts'
 import { networksOverlapping, poolsOverlapping, referrers } from '../../../topology/referrers.ts'
 import type { Draft } from '../../../topology/store/store.ts'
@@ -25,7 +25,7 @@ export async function clearAbandonedEndpoints(context: DriverContext): Promise<v
   const { value: removed } = await store.transact((draft) => {
     const existing = abandoned.filter(({ id }) => draft.get('endpoint', id) !== undefined)
     for (const { id } of existing) releaseEndpoint(draft, id)
-    for (const address of existing.flatMap(addressesOf))
+    for (const address of existing.flatMap(addressesOfEndpoint))
       for (const pool of poolsOverlapping(draft, hostCidr(address)))
         clearAbandonedAddress(draft, context, pool.id, address)
     return existing
@@ -56,8 +56,4 @@ export function clearAbandonedAddress(
     draft.isClaimed(staticEntryMark(bridge, found.address)),
   )
   if (networks.length > 0 && !isUsed) draft.delete('address', found.id)
-}
-
-function addressesOf({ address, address6 }: Endpoint): readonly string[] {
-  return [address, address6].flatMap((cidr) => (cidr === undefined ? [] : addressOf(cidr)))
 }

@@ -4,7 +4,7 @@
  * The group of a Swarm service's name also has its VIP, which is what the name resolves to.
  */
 import { updateMembers } from '../../../topology/address-group.ts'
-import { addressOf } from '../../../topology/cidr.ts'
+import { addressesOfEndpoint } from '../../../topology/endpoint.ts'
 import type { DockerName, Endpoint, Network } from '../../../topology/model.ts'
 import { directions, type Peer } from '../../../topology/policy/entry.ts'
 import { peerGroupId } from '../../../topology/policy/ids.ts'
@@ -49,7 +49,7 @@ export function ensurePeerGroup(
   const addresses = around
     .flatMap((one) => referrers(draft, 'endpoint', 'network', one.id))
     .filter((endpoint) => isNamed(endpoint) && groupsOf(draft, endpoint).includes(id))
-    .flatMap(addressesOf)
+    .flatMap(addressesOfEndpoint)
   draft.put('addressGroup', { id, addresses: [...new Set([...addresses, ...vips])] })
 }
 
@@ -61,7 +61,7 @@ export function putNames(draft: Draft, value: DockerName): void {
   draft.put('dockerName', value)
   for (const [at, endpoint] of endpoints.entries()) {
     const now = groupsOf(draft, endpoint)
-    const addresses = addressesOf(endpoint)
+    const addresses = addressesOfEndpoint(endpoint)
     const former = before[at]?.filter((id) => !now.includes(id)) ?? []
     change(draft, former, { come: [], gone: addresses })
     change(draft, now, { come: addresses, gone: [] })
@@ -72,7 +72,7 @@ export function putNames(draft: Draft, value: DockerName): void {
 export function leavePeerGroups(
   draft: Draft,
   endpoint: Endpoint,
-  gone = addressesOf(endpoint),
+  gone = addressesOfEndpoint(endpoint),
 ): void {
   // A backup has the members of the groups, but not the names.
   const isNamed = draft.get('dockerName', endpoint.id) !== undefined
@@ -106,7 +106,8 @@ export function putVipNames(
     const isKept = (id: string) =>
       (before.address === now?.address && groups.includes(id)) ||
       referrers(draft, 'endpoint', 'network', before.network).some(
-        (one) => addressesOf(one).includes(before.address) && groupsOf(draft, one).includes(id),
+        (one) =>
+          addressesOfEndpoint(one).includes(before.address) && groupsOf(draft, one).includes(id),
       )
     const former = groupsOfVip(draft, before).filter((id) => !isKept(id))
     change(draft, former, { come: [], gone: [before.address] })
@@ -141,8 +142,4 @@ function groupsOfNames(reader: Reader, id: string, names: readonly string[]): re
   const networkName = network.cni?.name ?? reader.get('dockerName', network.id)?.names[0]
   const scopes = networkName === undefined ? [undefined] : [undefined, networkName]
   return scopes.flatMap((scope) => names.map((name) => peerGroupId(network, name, scope)))
-}
-
-function addressesOf({ address, address6 }: Endpoint): readonly string[] {
-  return [address, address6].flatMap((cidr) => (cidr === undefined ? [] : addressOf(cidr)))
 }

@@ -45,7 +45,7 @@ export function joinGroups(draft: Draft, member: Member, names: readonly string[
     from: outChain(draft, name),
     ports: portGroup(draft, name),
   }))
-  for (const name of names) changeAddresses(draft, name, addressesOf(member), [])
+  for (const name of names) changeAddresses(draft, name, verbatimAddressesOf(member), [])
   const chains = chainsOf(member.id)
   for (const id of Object.values(chains)) draft.put('chain', { id })
   const rules = (['to', 'from'] as const).flatMap((direction) =>
@@ -74,7 +74,9 @@ export function leaveGroups(draft: Draft, endpoint: Endpoint): void {
     return false
   }
   for (const name of names) {
-    const gone = addressesOf(endpoint).filter((one) => !isHeldByOther(memberMark(name, one)))
+    const gone = verbatimAddressesOf(endpoint).filter(
+      (one) => !isHeldByOther(memberMark(name, one)),
+    )
     changeAddresses(draft, name, [], gone)
     if (!isHeldByOther(memberMark(name))) removeUnused(draft, name)
   }
@@ -218,7 +220,11 @@ function removeUnused(draft: Draft, name: string): void {
   draft.delete('chain', id)
 }
 
-function addressesOf({ address, address6 }: Pick<Endpoint, 'address' | 'address6'>): string[] {
+/** Unlike `addressesOfEndpoint`, this keeps the spelling, which the stored members of a group have. */
+function verbatimAddressesOf({
+  address,
+  address6,
+}: Pick<Endpoint, 'address' | 'address6'>): string[] {
   return [address, address6].flatMap((cidr) => cidr?.split('/')[0] ?? [])
 }
 
