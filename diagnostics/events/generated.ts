@@ -2,6 +2,8 @@
  * Recognition of the changes that the agents make as a consequence of another change. One container start writes a
  * dozen objects, but is one event.
  */
+
+import { holdChains, isOfSecurityGroup, ownerIdOf } from '../../topology/generated.ts'
 import { isolationChain } from '../../topology/icc.ts'
 import type { Kind } from '../../topology/model.ts'
 import { isOfPolicy } from '../../topology/policy/ids.ts'
@@ -47,13 +49,13 @@ export function withoutGenerated(reader: Reader, all: readonly Change[]): readon
     if (kind === 'groupedAddress' && value === undefined) return true
     if (isOfPolicy(id) || (kind === 'groupedAddress' && isOfPolicy(value?.group ?? ''))) return true
     if (isOfServicePort(id)) return true
-    if (id.startsWith('security-group:')) return endpoints.size > 0
+    if (isOfSecurityGroup(id)) return endpoints.size > 0
     if (isolationChains.some((chain) => id.startsWith(chain))) return true
-    // The id of a generated object starts with the id of its owner.
-    const owner = /^[0-9a-z]{25,64}(?=$|[-:])/.exec(id)?.[0]
+    const owner = ownerIdOf(id)
     if (owner === undefined) return false
     if (endpoints.has(owner) || networks.has(owner) || isLink(owner)) return true
-    if (before !== undefined && value !== undefined) return chains.has(`${owner}-hold`)
+    if (before !== undefined && value !== undefined)
+      return chains.has(holdChains(owner).outboundChain)
     return (reader.get('endpoint', owner) ?? reader.get('network', owner)) !== undefined
   }
   return changes.filter((change) => !isGenerated(change))

@@ -1,6 +1,5 @@
 /** Deny reasons: the security group, rule, route or pool that is responsible for dropping a packet. */
 
-import { isHoldChain } from '../../driver/model/policy/label-hold.ts'
 import type { HostDrop } from '../../gateway/host/trace.ts'
 import { internalRuleName } from '../../gateway/uplink/uplink-rule.ts'
 import {
@@ -17,6 +16,7 @@ import { type Ref, ref } from '../../simulator/explain/step.ts'
 import { escapeControls } from '../../text/escape.ts'
 import { type Names, replaceIds } from '../../text/names.ts'
 import { formatPortList } from '../../text/port-list.ts'
+import { isHoldChain, parseMemberChain } from '../../topology/generated.ts'
 import type { Condition, Endpoint, Rule } from '../../topology/model.ts'
 import type { Direction } from '../../topology/policy/entry.ts'
 import type { Reader } from '../../topology/store/store.ts'
@@ -142,7 +142,7 @@ export function findDenyReason(reader: Reader, reason: Reason, deniedBy: string)
 
 /** Returns the endpoint whose security groups a generated chain implements, if there is one. */
 export function memberOfChain(reader: Reader, chain: string): Endpoint | undefined {
-  return reader.get('endpoint', /^(.+)-(?:to|from|source6)$/.exec(chain)?.[1] ?? '')
+  return reader.get('endpoint', parseMemberChain(chain)?.endpoint ?? '')
 }
 
 function denyReasonOfRule(reader: Reader, rule: Rule): DenyReason {
@@ -160,11 +160,12 @@ function denyReasonOfRule(reader: Reader, rule: Rule): DenyReason {
       action: action.kind === 'reject' ? 'reject' : 'drop',
       match: condition && matchOf(reader, condition),
     }
-  const isDefaultDeny = condition === undefined && !chain.endsWith('-source6')
+  const role = parseMemberChain(chain)?.role
+  const isDefaultDeny = condition === undefined && role !== 'source6'
   if (!isDefaultDeny) return { code: 'security-group-source' }
   const groups = endpoint.securityGroups ?? []
   if (groups.length === 0) return { code: 'security-group-missing' }
-  const isInbound = chain.endsWith('-to')
+  const isInbound = role === 'to'
   const allowed = groups.flatMap((name) => allowedBy(reader, isInbound ? name : `${name}-out`))
   return { code: 'security-group', groups, direction: isInbound ? 'inbound' : 'outbound', allowed }
 }

@@ -12,11 +12,11 @@ import type {
   PoolSummary,
 } from '../../api/inspect-view.ts'
 import { portBindingsOf } from '../../driver/model/ports/port-binding.ts'
-import { isOfService } from '../../driver/model/swarm/service.ts'
 import { networkEgress } from '../../gateway/uplink/egress.ts'
 import { displayName, type Names } from '../../text/names.ts'
 import { addressOf, canonicalAddress, withPort } from '../../topology/cidr.ts'
 import { addressesOfEndpoint } from '../../topology/endpoint.ts'
+import { isOfService } from '../../topology/generated.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { hostNamer } from '../../topology/host-name.ts'
 import type { Chain, HealthMonitor, Network } from '../../topology/model.ts'

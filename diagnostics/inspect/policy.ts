@@ -1,8 +1,8 @@
 /** The policy in force on a port or network. It is read from the chains that packets traverse. */
 import type { Bandwidth, EndpointDetails, PolicyRule } from '../../api/inspect-view.ts'
-import { isHoldChain } from '../../driver/model/policy/label-hold.ts'
 import { chainOf, listDirectionOf } from '../../policy/decision.ts'
 import type { Names } from '../../text/names.ts'
+import { isHoldChain, isHoldEgressChain, parseMemberChain } from '../../topology/generated.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { isolationChain } from '../../topology/icc.ts'
 import type { BridgePort, Rule } from '../../topology/model.ts'
@@ -75,7 +75,7 @@ export class PolicyDescriber {
     if (isHoldChain(chain))
       return [replies, builtIn('drop everything else', 'labels are not read yet')]
     // The outbound chain of a held endpoint only makes the datapath track connections.
-    if (isHoldChain(chain.replace(/-egress$/, ''))) return []
+    if (isHoldEgressChain(chain)) return []
     if (memberOfChain(this.#reader, chain) === undefined)
       return this.#expand(chain, (name) => `chain ${name}`)
     const groups = (this.#rules.get(chain) ?? []).flatMap(({ action }) =>
@@ -83,7 +83,7 @@ export class PolicyDescriber {
     )
     const rules = [replies]
     for (const { id, name = id } of groups) {
-      const group = chain.endsWith('-from') ? name.replace(/-out$/, '') : name
+      const group = parseMemberChain(chain)?.role === 'from' ? name.replace(/-out$/, '') : name
       rules.push(...this.#expand(id, (one) => (one === name ? `group ${group}` : `chain ${one}`)))
       if (this.#reachable(id).some(isCatchAll)) return rules
     }

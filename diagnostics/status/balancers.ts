@@ -3,6 +3,7 @@ import { findObject } from '../../driver/neutron/objects/cloud.ts'
 import { displayName, type Names } from '../../text/names.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { addressOf, isIpv6 } from '../../topology/cidr.ts'
+import { isOfService } from '../../topology/generated.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import type { PoolMember, Vip } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
@@ -82,7 +83,7 @@ function isUp(store: Reader, vip: Vip): boolean {
 
 /** Swarm and Octavia empty their pools on purpose, and show the state of the members to their own users. */
 function isOrchestrated(store: Reader, { loadBalancer: id, pool }: Vip): boolean {
-  if (pool.startsWith('swarm:')) return true
+  if (isOfService(pool)) return true
   return (findObject(store, 'routers', id) ?? findObject(store, 'loadbalancers', id)) !== undefined
 }
 

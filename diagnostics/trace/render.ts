@@ -9,6 +9,7 @@ import { stepText } from '../../simulator/explain/step-text.ts'
 import { escapeControls } from '../../text/escape.ts'
 import { type Names, replaceIds } from '../../text/names.ts'
 import { isIpv6, withPort } from '../../topology/cidr.ts'
+import { memberChains } from '../../topology/generated.ts'
 import type { Rule } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { uplinkChains } from '../../topology/uplink.ts'
@@ -141,7 +142,7 @@ function policyText(reader: Reader, step: TraceStep, names: Names): readonly str
     return [
       `chain ${replaceIds(chain.name, names)}: rule ${rule.position}: ${replaceIds(action, names)}`,
     ]
-  const direction = chain.id.endsWith('-to') ? 'ingress' : 'egress'
+  const direction = chain.id === memberChains(member.id).to ? 'ingress' : 'egress'
   return [`${direction} policy of ${replaceIds(member.id, names)}: ${memberRuleText(reader, rule)}`]
 }
 

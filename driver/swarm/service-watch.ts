@@ -9,6 +9,7 @@ import type { Scope } from '../../runtime/scope.ts'
 import { onEvent, onStore } from '../../runtime/trigger.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { Problem } from '../../text/problem/index.ts'
+import { isOfService } from '../../topology/generated.ts'
 import type { Change, Store } from '../../topology/store/store.ts'
 import type { DockerEvent } from '../engine/docker-events.ts'
 import type { KnownEngine } from '../engine/known-engine.ts'
@@ -130,7 +131,7 @@ export class ServiceWatch {
 
 /** Returns whether the store still has objects of Swarm services. */
 function hasServiceObjects(store: Store): boolean {
-  return store.list('balancerPool').some(({ id }) => id.startsWith('swarm:'))
+  return store.list('balancerPool').some(({ id }) => isOfService(id))
 }
 
 function mayNeedServices({ kind, value }: Change): boolean {

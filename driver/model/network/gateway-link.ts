@@ -9,6 +9,12 @@
 
 import { formatCidr6, networkOf6, parseCidr6 } from '../../../packet/address6.ts'
 import { cidrsOverlap } from '../../../topology/cidr.ts'
+import {
+  bridgeEndOf,
+  internalRouteId,
+  isNetworkRouterEnd,
+  routerEndOf,
+} from '../../../topology/generated.ts'
 import type { Network, RouterPort } from '../../../topology/model.ts'
 import { referenceMark } from '../../../topology/references.ts'
 import { referrers } from '../../../topology/referrers.ts'
@@ -19,11 +25,6 @@ import { macOfGateway } from '../endpoint/mac.ts'
 
 type Addressing = Pick<Network, 'id' | 'subnets' | 'subnets6'>
 
-/** Returns the id of the bridge end of the link whose router end is `routerPort`. */
-export function bridgeEndOf(routerPort: string): string {
-  return routerPort.replace(/:router$/, ':bridge')
-}
-
 /** Returns the idle links that a new network must take over or replace: its own, and those on its devices. */
 export function findIdleLinks(
   reader: Reader,
@@ -32,20 +33,16 @@ export function findIdleLinks(
 ): readonly RouterPort[] {
   const subnets = [...network.subnets, ...network.subnets6].map(({ subnet }) => subnet)
   const conflicts = ({ id, addresses, addresses6 = [] }: RouterPort) =>
-    id === `${network.id}:router` ||
+    id === routerEndOf(network.id) ||
     [...addresses, ...addresses6].some((one) => subnets.some((own) => cidrsOverlap(one, own)))
   const candidates = new Set([
-    `${network.id}:router`,
+    routerEndOf(network.id),
     ...referrers(reader, 'port', 'bridge', bridge).flatMap(({ peer }) => peer ?? []),
     ...referrers(reader, 'port', 'router', router).map(({ id }) => id),
   ])
   return [...candidates]
     .sort()
-    .filter(
-      (id) =>
-        /^[0-9a-z]{25,64}:router$/.test(id) &&
-        referrers(reader, 'network', 'port', id).length === 0,
-    )
+    .filter((id) => isNetworkRouterEnd(id) && referrers(reader, 'network', 'port', id).length === 0)
     .flatMap((id) => reader.get('port', id) ?? [])
     .filter((port) => port.kind === 'router')
     .filter(conflicts)
@@ -140,8 +137,8 @@ export function unblockEgress(draft: Draft, network: Network): void {
     draft.delete('route', blockingRoute(network, index))
 }
 
-function blockingRoute({ id, routerPort = `${id}:router` }: Network, index: number): string {
-  return routerPort.replace(/:router$/, `:internal:${index}`)
+function blockingRoute({ id, routerPort = routerEndOf(id) }: Network, index: number): string {
+  return internalRouteId(routerPort, index)
 }
 
 /** Clears the host bits, which Docker may leave in an IPv6 subnet. */

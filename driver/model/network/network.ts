@@ -11,6 +11,7 @@
 
 import { parseCidr } from '../../../packet/address.ts'
 import { contains6, parseCidr6 } from '../../../packet/address6.ts'
+import { routerEndOf } from '../../../topology/generated.ts'
 import { hostOnlySubnets } from '../../../topology/host-access.ts'
 import type { Bridge, Endpoint, Network, Router, RouterPort } from '../../../topology/model.ts'
 import { referenceMark } from '../../../topology/references.ts'
@@ -73,7 +74,7 @@ export function createNetwork(draft: Draft, plan: NetworkPlan): Network {
     ...(router !== undefined && {
       router: router.device.id,
       ownsRouter: router.owned,
-      routerPort: shared?.routerPort ?? inherited?.id ?? `${plan.id}:router`,
+      routerPort: shared?.routerPort ?? inherited?.id ?? routerEndOf(plan.id),
       ...findProvider(draft, plan, router.device),
     }),
     subnets: [...plan.subnets],

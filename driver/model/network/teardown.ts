@@ -7,6 +7,7 @@
  * (topology/release.ts), but its load balancer waits for the next network (balancer.ts).
  */
 
+import { bridgeEndOf } from '../../../topology/generated.ts'
 import type { Kind, Network } from '../../../topology/model.ts'
 import { referenceMark } from '../../../topology/references.ts'
 import { referrers } from '../../../topology/referrers.ts'
@@ -15,7 +16,7 @@ import type { Draft } from '../../../topology/store/store.ts'
 import { isUplinkRoute, removeTenantLink, removeUplink } from '../../../topology/uplink.ts'
 import { removeServices } from '../swarm/service.ts'
 import { awaitNetwork } from './balancer.ts'
-import { bridgeEndOf, deleteLink, unblockEgress } from './gateway-link.ts'
+import { deleteLink, unblockEgress } from './gateway-link.ts'
 import { syncIsolation } from './icc.ts'
 
 /** The kinds that configure the device that they refer to. Mirrors and trace requests only observe it. */

@@ -5,16 +5,14 @@
  * container has started. Until then, the endpoint accepts no new inbound connections. Egress stays open,
  * because most held containers have no label.
  */
+
+import { holdChains } from '../../../topology/generated.ts'
 import { releaseChains } from '../../../topology/release.ts'
 import type { Draft, Reader } from '../../../topology/store/store.ts'
 import { memberRules, numbered } from './security-group.ts'
 
-function chainsOf(id: string) {
-  return { outboundChain: `${id}-hold`, inboundChain: `${id}-hold-egress` } as const
-}
-
 function rulesOf(id: string) {
-  const { outboundChain, inboundChain } = chainsOf(id)
+  const { outboundChain, inboundChain } = holdChains(id)
   // Matching on the direction makes the datapath track the connection, so that its replies pass.
   const egress = numbered(inboundChain, [[{ flow: { is: 'return' } }, { kind: 'accept' }]])
   return [...memberRules(outboundChain, []), ...egress]
@@ -24,7 +22,7 @@ function rulesOf(id: string) {
 export function hold(draft: Draft, id: string): void {
   const port = draft.get('port', id)
   if (port === undefined || (port.inboundChain ?? port.outboundChain) !== undefined) return
-  const chains = chainsOf(id)
+  const chains = holdChains(id)
   for (const chain of Object.values(chains)) draft.put('chain', { id: chain })
   for (const rule of rulesOf(id)) draft.put('rule', rule)
   draft.put('port', { ...port, ...chains })
@@ -34,7 +32,7 @@ export function hold(draft: Draft, id: string): void {
 export function liftHold(draft: Draft, id: string): void {
   if (!isHeld(draft, id)) return
   const port = draft.get('port', id)
-  const chains = chainsOf(id)
+  const chains = holdChains(id)
   if (port !== undefined) {
     const { inboundChain, outboundChain, ...bare } = port
     draft.put('port', {
@@ -48,10 +46,5 @@ export function liftHold(draft: Draft, id: string): void {
 
 /** Returns whether an endpoint is on hold. */
 export function isHeld(reader: Pick<Reader, 'get'>, id: string): boolean {
-  return reader.get('chain', chainsOf(id).outboundChain) !== undefined
-}
-
-/** Returns whether a chain id is the id of a hold's ingress chain. */
-export function isHoldChain(chain: string): boolean {
-  return /^[0-9a-f]{64}-hold$/.test(chain)
+  return reader.get('chain', holdChains(id).outboundChain) !== undefined
 }

@@ -13,6 +13,7 @@
 import { isDeepStrictEqual } from 'node:util'
 import { etherTypeArp, etherTypeIpv4, etherTypeIpv6, protoIcmpv6 } from '../../../packet/extract.ts'
 import { updateMembers } from '../../../topology/address-group.ts'
+import { memberChains, memberSourceChain, securityGroupId } from '../../../topology/generated.ts'
 import type { Chain, Condition, Endpoint, Rule, RuleAction } from '../../../topology/model.ts'
 import { memberMark, referenceMark } from '../../../topology/references.ts'
 import { byName, referrers } from '../../../topology/referrers.ts'
@@ -46,7 +47,7 @@ export function joinGroups(draft: Draft, member: Member, names: readonly string[
     ports: portGroup(draft, name),
   }))
   for (const name of names) changeAddresses(draft, name, verbatimAddressesOf(member), [])
-  const chains = chainsOf(member.id)
+  const chains = memberChains(member.id)
   for (const id of Object.values(chains)) draft.put('chain', { id })
   const rules = (['to', 'from'] as const).flatMap((direction) =>
     memberRules(
@@ -67,7 +68,7 @@ export function leaveGroups(draft: Draft, endpoint: Endpoint): void {
   const names = endpoint.securityGroups ?? []
   if (names.length === 0 && endpoint.groupsLabel === undefined) return
   // Earlier versions validated IPv6 sources in a third chain.
-  const chains = [...Object.values(chainsOf(endpoint.id)), `${endpoint.id}-source6`]
+  const chains = [...Object.values(memberChains(endpoint.id)), memberSourceChain(endpoint.id)]
   releaseChains(draft, chains)
   const isHeldByOther = (mark: string) => {
     for (const { id } of draft.holders(mark)) if (id !== endpoint.id) return true
@@ -105,7 +106,7 @@ export function lostGroups(
   { id, securityGroups = [] }: Endpoint,
 ): readonly string[] {
   if (securityGroups.length === 0) return []
-  const targets = referrers(reader, 'rule', 'chain', chainsOf(id).to).flatMap(({ action }) =>
+  const targets = referrers(reader, 'rule', 'chain', memberChains(id).to).flatMap(({ action }) =>
     action.kind === 'jump' ? action.chain : [],
   )
   // A group that was renamed still applies.
@@ -145,15 +146,6 @@ export function missingGroups(reader: Reader, names: readonly string[]): readonl
   return names.filter((name) => findChain(reader, name) === undefined)
 }
 
-function chainsOf(id: string) {
-  return { to: `${id}-to`, from: `${id}-from` } as const
-}
-
-/** Returns the id of a group's generated objects, which distinguishes them from user-created objects. */
-function generatedId(name: string): string {
-  return `security-group:${name.replaceAll(' ', ':')}`
-}
-
 function outName(name: string): string {
   return `${name}-out`
 }
@@ -173,7 +165,7 @@ function findChain(reader: Reader, name: string): Chain | undefined {
 function outChain(draft: Draft, name: string): string {
   const known = findChain(draft, outName(name))
   if (known !== undefined) return known.id
-  const id = generatedId(name)
+  const id = securityGroupId(name)
   draft.put('chain', { id, name: outName(name) })
   draft.put('rule', defaultRule(id))
   return id
@@ -186,7 +178,7 @@ function defaultRule(chain: string): Rule {
 function portGroup(draft: Draft, name: string): string {
   const known = byName(draft, 'portGroup', name)
   if (known !== undefined) return known.id
-  const id = generatedId(name)
+  const id = securityGroupId(name)
   draft.put('portGroup', { id, name })
   return id
 }
@@ -198,14 +190,14 @@ function changeAddresses(
   gone: readonly string[],
 ): void {
   const known = byName(draft, 'addressGroup', name)
-  const group = known ?? { id: generatedId(name), name, addresses: [] }
+  const group = known ?? { id: securityGroupId(name), name, addresses: [] }
   if (known === undefined) draft.put('addressGroup', group)
   updateMembers(draft, group, { come, gone })
 }
 
 /** Deletes the generated objects of a group without members, unless they are in use or were modified. */
 function removeUnused(draft: Draft, name: string): void {
-  const id = generatedId(name)
+  const id = securityGroupId(name)
   const isFree = (kind: 'portGroup' | 'addressGroup') => !draft.isClaimed(referenceMark(kind, id))
   if (isFree('portGroup')) draft.delete('portGroup', id)
   if (draft.get('addressGroup', id)?.addresses.length === 0 && isFree('addressGroup'))

@@ -1,9 +1,8 @@
 /** The ids of the load balancing objects of Swarm services (service.ts), and the names of their VIPs. */
+
+import { swarmPrefix } from '../../../topology/generated.ts'
 import type { Network } from '../../../topology/model.ts'
 import type { Reader } from '../../../topology/store/store.ts'
-
-/** The id prefix of the objects that are created for services. */
-export const prefix = 'swarm:'
 
 /** The address of a service on a network, with the names that resolve to it. */
 export interface NamedVip {
@@ -14,7 +13,7 @@ export interface NamedVip {
 
 /** Returns the id of a service's pool on a network. */
 export function poolId(service: string, network: string): string {
-  return `${prefix}${service}:${network}`
+  return `${swarmPrefix}${service}:${network}`
 }
 
 /** Returns the id of a pool's VIP for one protocol. */

@@ -11,13 +11,14 @@
  * VIP on all hosts, on the network through which the tasks reply.
  */
 import { deleteCascading, partsOf } from '../../../topology/cascade.ts'
+import { isOfService, swarmPrefix } from '../../../topology/generated.ts'
 import { isReadByAll, policyFormat } from '../../../topology/host-format.ts'
 import type { Kind, Network, ObjectOf } from '../../../topology/model.ts'
 import { hostNameSchema } from '../../../topology/schema/field.ts'
 import type { Draft, Reader } from '../../../topology/store/store.ts'
 import type { DockerService, DockerTask } from '../../engine/docker-swarm.ts'
 import { putVipNames } from '../policy/peers.ts'
-import { namedVipOf, poolId, prefix, vipId } from './service-ids.ts'
+import { namedVipOf, poolId, vipId } from './service-ids.ts'
 
 const protocols = ['tcp', 'udp'] as const
 
@@ -50,7 +51,7 @@ export function findAbsent(reader: Reader, services: readonly DockerService[]): 
   const tasks = new Set(
     services.flatMap((one) => [...one.tasks.map(({ id }) => id), ...(one.ended ?? [])]),
   )
-  const served = reader.list('balancerPool').filter(({ id }) => id.startsWith(prefix))
+  const served = reader.list('balancerPool').filter(({ id }) => isOfService(id))
   const pools = new Set(served.filter(({ id }) => listed.has(idOf(id))).map(({ id }) => id))
   const members = reader.list('poolMember').filter(({ pool }) => pools.has(pool))
   const absent = (ids: readonly string[], known: ReadonlySet<string>) => [
@@ -123,12 +124,12 @@ export function planServices(
       pools.add(putService(draft, network, { ...service, address: vip.address }, kept))
     }
   for (const { id } of draft.list('balancerPool')) {
-    if (!id.startsWith(prefix) || pools.has(id) || kept.has(idOf(id))) continue
+    if (!isOfService(id) || pools.has(id) || kept.has(idOf(id))) continue
     putVipNames(draft, namedVipOf(draft, id), undefined)
     deleteCascading(draft, 'balancerPool', id)
   }
   for (const { id } of draft.list('loadBalancer'))
-    if (id.startsWith(prefix) && partsOf(draft, 'loadBalancer', id).length === 0)
+    if (isOfService(id) && partsOf(draft, 'loadBalancer', id).length === 0)
       draft.delete('loadBalancer', id)
 }
 
@@ -213,7 +214,7 @@ function publishes(reader: Reader, network: Network, { virtualIps }: DockerServi
 function balancerOf(draft: Draft, router: string): string {
   const found = draft.list('loadBalancer').find((balancer) => balancer.router === router)
   if (found !== undefined) return found.id
-  const id = `${prefix}${router}`
+  const id = `${swarmPrefix}${router}`
   draft.put('loadBalancer', { id, router, adminUp: true })
   return id
 }
@@ -223,7 +224,7 @@ function memberOf(task: DockerTask, pool: string, network: string): ObjectOf<'po
   if (address === undefined || address.includes(':')) return []
   return [
     {
-      id: `${prefix}${task.id}:${network}`,
+      id: `${swarmPrefix}${task.id}:${network}`,
       pool,
       address,
       port: 0,
@@ -245,10 +246,5 @@ function sorted(value: object | undefined): readonly unknown[] {
 
 /** Deletes the load balancer that was created for a router's services. An operator's load balancer is left alone. */
 export function removeServices(draft: Draft, router: string): void {
-  deleteCascading(draft, 'loadBalancer', `${prefix}${router}`)
-}
-
-/** Returns whether a load balancing object belongs to a Swarm service. */
-export function isOfService(id: string): boolean {
-  return id.startsWith(prefix)
+  deleteCascading(draft, 'loadBalancer', `${swarmPrefix}${router}`)
 }

@@ -1,5 +1,6 @@
 /** The links of routers. A router's port becomes a link between `<port>` on the bridge and `<port>:router`. */
 import { cidrsOverlap, isWithin } from '../../../topology/cidr.ts'
+import { routerEndOf } from '../../../topology/generated.ts'
 import type { RouterPort } from '../../../topology/model.ts'
 import type { Cloud } from '../objects/cloud.ts'
 import { keys, roleOf } from '../objects/key.ts'
@@ -86,7 +87,7 @@ export function isNeighbor({ addresses }: Link, address: string): boolean {
 
 /** Returns the id of the router's end of a link. */
 export function routerSideOf({ id }: Neutron['ports']): string {
-  return `${id}:router`
+  return routerEndOf(id)
 }
 
 /** Returns whether a subnet of a link overlaps a network. */

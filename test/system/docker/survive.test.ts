@@ -4,7 +4,7 @@
  */
 import type { Socket } from 'node:net'
 import test, { type ExecutionContext } from 'ava'
-import { isHoldChain } from '../../../driver/model/policy/label-hold.ts'
+import { isHoldChain } from '../../../topology/generated.ts'
 import { isLong } from '../../effort.ts'
 import { Engine, image, type Leftovers, outsideAddress } from '../../lab/engine.ts'
 import { Sockets } from '../../lab/sockets.ts'
