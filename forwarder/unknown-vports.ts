@@ -9,6 +9,7 @@ import type { Datapath, InstalledFlow, Vport } from '../datapath/datapath.ts'
 import { type Action, innerActions } from '../packet/action.ts'
 import type { FlowKey } from '../packet/flow-key.ts'
 import { inPort } from '../packet/key-fields.ts'
+import { isVethName } from '../text/interface-name.ts'
 import type { FlowTable } from './flow/table.ts'
 
 /** The container vports without a binding. */
@@ -29,8 +30,7 @@ export class UnknownVports {
 
   /** Selects the container interfaces among unbound vports. Returns whether there are any. */
   find(ports: readonly Vport[]): boolean {
-    for (const { number, name } of ports)
-      if (/^mn[0-9a-f]{11}$/.test(name)) this.#vports.add(number)
+    for (const { number, name } of ports) if (isVethName(name, 'datapath')) this.#vports.add(number)
     return this.#vports.size > 0
   }
 

@@ -2,14 +2,15 @@
  * The configuration that keeps network managers off the agent's interfaces. Their defaults skip Docker's
  * interfaces by the name `veth*`, and would run DHCP on the agent's or remove their addresses.
  */
+import { tunnelPrefix, vethPrefixes } from '../text/interface-name.ts'
 
 /** NetworkManager has no character classes, so only the length distinguishes these names from others. */
 const id = '?'.repeat(11)
 
 /** Shell patterns for the names of all interfaces that the agent creates on the host. */
 export const linkPatterns: readonly string[] = [
-  ...['mn', 'mp', 'mu', 'mb'].map((prefix) => prefix + id),
-  ...['mt-*', 'midonet', 'midonet-*'],
+  ...Object.values(vethPrefixes).map((prefix) => prefix + id),
+  ...[`${tunnelPrefix}*`, 'midonet', 'midonet-*'],
 ]
 
 const comment = '# The MidoNet agent configures these interfaces.'

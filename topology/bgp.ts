@@ -5,6 +5,7 @@
  * to which it is bound without an interface; that binding names the link to the daemon.
  */
 import { createHash } from 'node:crypto'
+import { vethName, vethPrefixes } from '../text/interface-name.ts'
 import { isWithin } from './cidr.ts'
 import type { BgpPeer, Binding, RouterPort } from './model.ts'
 
@@ -13,12 +14,12 @@ export const learnedWeights = { external: 20, internal: 200 } as const
 
 /** Returns the name of the datapath's end of the link between a router port and its BGP daemon. */
 export function speakerInterface(port: string): string {
-  return `mb${shortHash(port)}`
+  return vethName('speaker', shortHash(port))
 }
 
 /** Returns whether a binding selects the BGP host of a linked port instead of naming an interface. */
 export function isSpeakerBinding({ id, interface: name }: Binding): boolean {
-  return name.startsWith('mb') && name === speakerInterface(id)
+  return name.startsWith(vethPrefixes.speaker) && name === speakerInterface(id)
 }
 
 /** Returns 11 hexadecimal digits derived from an id, for use in interface names. */

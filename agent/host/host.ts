@@ -4,6 +4,7 @@ import { isDeepStrictEqual } from 'node:util'
 import type { HostEvent, Links, MonitoredLinks } from '../../datapath/link.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onLinks, onStore } from '../../runtime/trigger.ts'
+import { hasTunnelPrefix, isVethName, wireGuardInterface } from '../../text/interface-name.ts'
 import { isStoreOutage, StoreError } from '../../topology/error.ts'
 import { announceAgent } from '../../topology/host-format.ts'
 import type { Binding, Host } from '../../topology/model.ts'
@@ -15,9 +16,11 @@ import { bindPort } from '../../topology/tunnel.ts'
 import { serveEarlierAgents } from './earlier-agents.ts'
 import { defaultZone, joinDefaultZone } from './underlay.ts'
 
-/** The interfaces that the agent or Docker creates. They are transient and never carry tunnels. */
-const managedInterface =
-  /^(lo|m[npub][0-9a-f]{11}|veth.*|docker0|br-[0-9a-f]{12}|midonet.*|mt-(?!wg$).*)$/
+/** Returns true for the interfaces that the agent or Docker creates. They are transient and never carry tunnels. */
+function isManagedInterface(name: string): boolean {
+  if (hasTunnelPrefix(name)) return name !== wireGuardInterface
+  return isVethName(name) || /^(lo|veth.*|docker0|br-[0-9a-f]{12}|midonet.*)$/.test(name)
+}
 
 const since = new Date(performance.timeOrigin).toISOString()
 
@@ -31,9 +34,9 @@ type HostLinks = Pick<Links, 'list' | 'addresses' | 'addresses6'>
 
 /** Lists the host's interfaces and their addresses, sorted by name. */
 export function interfacesOf(links: HostLinks): NonNullable<Host['interfaces']> {
-  const own = links.list().filter(({ name }) => !managedInterface.test(name))
+  const own = links.list().filter(({ name }) => !isManagedInterface(name))
   const addresses = [...links.addresses(), ...links.addresses6()].filter(
-    ({ interface: name, cidr }) => !managedInterface.test(name) && !cidr.startsWith('fe80:'),
+    ({ interface: name, cidr }) => !isManagedInterface(name) && !cidr.startsWith('fe80:'),
   )
   return own
     .slice(0, 256)
@@ -150,9 +153,9 @@ export async function followHost(
 }
 
 function affectsRecord(event: HostEvent): boolean {
-  if (event.kind === 'address') return !managedInterface.test(event.interface)
+  if (event.kind === 'address') return !isManagedInterface(event.interface)
   if (event.kind !== 'link') return event.kind === 'lost'
-  return [event.before, event.link].some((link) => link && !managedInterface.test(link.name))
+  return [event.before, event.link].some((link) => link && !isManagedInterface(link.name))
 }
 
 /** Returns the current record of this host. */

@@ -2,9 +2,9 @@
 
 import { contains, networkOf, parseCidr, parseIp, parseIpv6 } from '../../packet/address.ts'
 import { contains6, parseCidr6 } from '../../packet/address6.ts'
+import { wireGuardInterface } from '../../text/interface-name.ts'
 import type { Host } from '../../topology/model.ts'
 import { zoneMemberId } from '../../topology/schema/host.ts'
-import { wireGuardInterface } from '../../topology/schema/host-key.ts'
 import type { Draft } from '../../topology/store/store.ts'
 
 /** The id and name of the zone. The first host creates the zone, and no agent changes it afterwards. */

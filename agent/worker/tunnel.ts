@@ -5,10 +5,11 @@ import { pathMtu6 } from '../../datapath/linux/path-mtu.ts'
 import { listLinks, openLinks } from '../../datapath/linux/rtnetlink.ts'
 import { ensureTunnelDevice } from '../../datapath/linux/tunnel-device.ts'
 import type { TunnelDevices } from '../../forwarder/tunnels.ts'
+import { tunnelKindOf } from '../../text/interface-name.ts'
 
 /** Returns true if both the name and the type identify a tunnel interface of the agent. */
 function isManaged({ name, kind }: Link): boolean {
-  const [, tunnel] = /^mt-(vxlan|gre|geneve)\d{0,5}$/.exec(name) ?? []
+  const tunnel = tunnelKindOf(name)
   return tunnel !== undefined && kind?.startsWith(tunnel) === true
 }
 

@@ -13,9 +13,9 @@ import {
   readWireGuard,
   wireGuardPort,
 } from '../../datapath/linux/wireguard.ts'
+import { wireGuardInterface as name } from '../../text/interface-name.ts'
 import { addressOf, hostCidr, subnetOf } from '../../topology/cidr.ts'
 import type { HostKey } from '../../topology/model.ts'
-import { wireGuardInterface as name } from '../../topology/schema/host-key.ts'
 import { EncryptionError } from './error.ts'
 import type { KeyPair } from './key.ts'
 

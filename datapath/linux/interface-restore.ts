@@ -6,6 +6,7 @@
  */
 import { readFileSync, writeFileSync } from 'node:fs'
 import { parseCidr6 } from '../../packet/address6.ts'
+import { isVethName, tunnelKindOf } from '../../text/interface-name.ts'
 import { ip6Bytes, ip6Text } from './ip6-bytes.ts'
 import {
   decodeAttributes,
@@ -25,8 +26,6 @@ import { ensureClsact, removeClsact, removeFilter } from './tc.ts'
 /** The maximum length of an alias: IFALIASZ without the terminator. */
 const aliasMax = 255
 const mark = 'midonet:'
-/** Matches the interfaces that the agent creates and removes itself. */
-const ownName = /^(m[npub][0-9a-f]{11}|mt-(vxlan|gre|geneve)\d{0,5})$/
 
 const message = { newLink: 16, getLink: 18, newAddress: 20, getAddress: 22 } as const
 const ifla = { name: 3, alias: 20 } as const // IFLA_IFNAME, IFLA_IFALIAS
@@ -49,7 +48,7 @@ interface SavedSettings {
 
 /** Returns whether the agent created the interface with this name. */
 export function isOwn(name: string): boolean {
-  return ownName.test(name)
+  return isOwnName(name)
 }
 
 /**
@@ -209,4 +208,9 @@ function writeSetting(name: string, value: string): void {
   } catch {
     // Without IPv6, or with a read-only /proc, the setting was never changed.
   }
+}
+
+/** Returns true for the interfaces that the agent creates and removes itself. */
+function isOwnName(name: string): boolean {
+  return isVethName(name) || tunnelKindOf(name) !== undefined
 }

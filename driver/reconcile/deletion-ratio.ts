@@ -1,4 +1,6 @@
 /** The share of all objects that one reconciliation pass would delete, as input to the deletion guard. */
+
+import { isVethName } from '../../text/interface-name.ts'
 import type { Deletion } from '../../topology/deletion-guard.ts'
 import { isAttached, isReconciledHere } from './diff.ts'
 import type { Finding, Snapshot } from './finding.ts'
@@ -35,7 +37,7 @@ export function shareOfDocker(snapshot: Snapshot, findings: readonly Finding[]):
 export function shareOfLinks({ links }: Snapshot, findings: readonly Finding[]): Deletion {
   const gone = findings.filter(({ kind, inUse }) => kind === 'link' && inUse === true).length
   const attachedLinks = links.filter(
-    (link) => /^mn[0-9a-f]{11}$/.test(link.name) && isAttached(link),
+    (link) => isVethName(link.name, 'datapath') && isAttached(link),
   )
   return { gone, all: attachedLinks.length, cause: { code: 'store-endpoints-missing' } }
 }

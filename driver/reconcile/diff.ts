@@ -1,6 +1,7 @@
 /** Detection of differences between the store, the kernel's links and Docker. These functions are pure. */
 
 import type { Link } from '../../datapath/link.ts'
+import { isVethName, peerVethName } from '../../text/interface-name.ts'
 import type { Address, Endpoint, Network, Pool } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
 import { type DockerNetwork, isDriver } from '../engine/docker.ts'
@@ -210,12 +211,15 @@ function findLinks(snapshot: Snapshot): Finding[] {
   for (const { endpoints } of snapshot.docker ?? [])
     for (const { id } of endpoints) used.add(linkNames(id).host)
   // The gateway removes uplinks, and has its own safeguard against a wrong store.
-  for (const { name } of snapshot.links) if (name.startsWith('mu')) used.add(`mn${name.slice(2)}`)
+  for (const { name } of snapshot.links) {
+    const datapathEnd = peerVethName(name, 'uplink', 'datapath')
+    if (datapathEnd !== undefined) used.add(datapathEnd)
+  }
   // The container of an attached link may be on a network whose endpoints are unknown.
   const isComplete = !snapshot.docker?.some(isUninspected)
   return snapshot.links
     .filter((link) => isComplete || !isAttached(link))
-    .filter(({ name }) => /^m[np][0-9a-f]{11}$/.test(name) && !used.has(name))
+    .filter(({ name }) => isVethName(name, 'datapath', 'container') && !used.has(name))
     .map((link) => ({
       kind: 'link',
       id: link.name,

@@ -7,6 +7,7 @@
  */
 import { existsSync, readdirSync, rmSync, statfsSync } from 'node:fs'
 import type { Link, Links } from '../../datapath/link.ts'
+import { isVethName } from '../../text/interface-name.ts'
 import { shortHash } from '../../topology/bgp.ts'
 import { isIpv6 } from '../../topology/cidr.ts'
 import { GatewayError } from '../error.ts'
@@ -20,7 +21,6 @@ const daemonNamePattern = /^[0-9a-f]{6}-[0-9a-f]{11}$/
 const namespaceFileSystem = 0x6e736673
 /** The link MTU for a port that is linked to another device. Packets of this size fit into any tunnel. */
 const linkedMtu = 1280
-const linkNamePattern = /^mb[0-9a-f]{11}$/
 
 /**
  * Returns the name for the namespace and directory of a router's daemon. The name includes the host, because
@@ -58,7 +58,7 @@ function filesOf(path: string): readonly string[] {
 
 /** Returns whether an interface is the datapath end of a link to a daemon. */
 export function isSpeakerLink({ name, kind }: Pick<Link, 'name' | 'kind'>): boolean {
-  return kind === 'veth' && linkNamePattern.test(name)
+  return kind === 'veth' && isVethName(name, 'speaker')
 }
 
 /**

@@ -6,6 +6,7 @@
 import { isDeepStrictEqual } from 'node:util'
 import type { Links } from '../../datapath/link.ts'
 import { broadcastOf, formatIp, parseCidr } from '../../packet/address.ts'
+import { isVethName } from '../../text/interface-name.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { subnetOf } from '../../topology/cidr.ts'
 import type { DesiredState } from './desired.ts'
@@ -170,7 +171,7 @@ function lanAddresses(
   return addresses.flatMap(({ interface: name, cidr }) => {
     const network = parseCidr(cidr)
     if (network === undefined || network.prefixLength > 30) return []
-    if (/^(lo|m[bnpu][0-9a-f]{11}|veth.*)$/.test(name) || closed.includes(name)) return []
+    if (/^(lo|veth.*)$/.test(name) || isVethName(name) || closed.includes(name)) return []
     const address = formatIp(network.address)
     const broadcast = formatIp(broadcastOf(network))
     return [{ interface: name, address, broadcast }]

@@ -3,12 +3,14 @@
  * explicit zone. Uplinks are added to the zone of Docker's bridges, so that an administrator's policies apply
  * to both. firewalld allows traffic to published ports, and MidoNet's table blocks the rest.
  */
+
+import { uplinkWildcards } from '../../text/interface-name.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { GatewayError } from '../error.ts'
 import type { Run } from './exec.ts'
 
 /** The pattern for the host ends of all uplinks, in firewall-cmd syntax and as it appears in nftables. */
-const uplinks = { named: 'mu+', matched: '"mu*"' } as const
+const uplinks = { named: uplinkWildcards.iptables, matched: uplinkWildcards.nft } as const
 
 /** The result of opening firewalld for uplinks. */
 export interface OpenResult {

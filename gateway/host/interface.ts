@@ -5,6 +5,7 @@
 
 import type { HostEvent, HostRoute, InterfaceAddress, Link, Links } from '../../datapath/link.ts'
 import { cachedByIdentity } from '../../text/cache.ts'
+import { isVethName, peerVethName } from '../../text/interface-name.ts'
 import { cidrsOverlap, hostCidr, isIpv6 } from '../../topology/cidr.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { cidr6Of } from '../uplink/uplink6.ts'
@@ -13,7 +14,7 @@ import type { KernelSettings } from './exec.ts'
 
 /** Returns whether a name has the form of an uplink's host end. */
 export function isUplinkName(name: string | undefined): name is string {
-  return /^mu[0-9a-f]{11}$/.test(name ?? '')
+  return isVethName(name ?? '', 'uplink')
 }
 
 /** Returns whether a link is the host end of an uplink, and not an unrelated link with a similar name. */
@@ -23,7 +24,7 @@ export function isUplinkEnd({ name, kind }: Pick<Link, 'name' | 'kind'>): boolea
 
 /** Returns true for the interface of a running container. It disappears with the container's namespace. */
 export function isContainerLink({ name, peerElsewhere }: Link): boolean {
-  return peerElsewhere && /^mn[0-9a-f]{11}$/.test(name)
+  return peerElsewhere && isVethName(name, 'datapath')
 }
 
 /** The addresses and routes of an uplink's host end. */
@@ -100,7 +101,8 @@ export class Interfaces {
 
   /** Returns the uplink that an event contradicts, if any. The events of the agent's own changes contradict none. */
   damagedBy(event: HostEvent): string | undefined {
-    const name = interfaceOf(event)?.replace(/^mn/, 'mu') ?? ''
+    const changed = interfaceOf(event) ?? ''
+    const name = peerVethName(changed, 'datapath', 'uplink') ?? changed
     const uplink = this.#trusted.get(name)
     if (typeof uplink !== 'object') return undefined
     const isDamaged =
@@ -171,7 +173,7 @@ export function conflictingSubnets(
 
 /** Returns false for MidoNet's routes and for catch-all routes, such as ::/0, 2000::/3 and the 0.0.0.0/1 of a VPN. */
 export function identifiesNetwork(route: HostRoute): boolean {
-  return !/\/[01]$|:\/3$/.test(route.dst) && !/^m[bnpu][0-9a-f]{11}$/.test(route.interface ?? '')
+  return !/\/[01]$|:\/3$/.test(route.dst) && !isVethName(route.interface ?? '')
 }
 
 /** Removes all uplinks from the kernel, with their addresses and routes, and the routes that reserve subnets. */

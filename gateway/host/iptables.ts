@@ -9,6 +9,7 @@
  * different variant than `iptables` does, especially when the agent runs in a container.
  */
 import createDebug from 'debug'
+import { uplinkWildcards } from '../../text/interface-name.ts'
 import { GatewayError } from '../error.ts'
 import { type KernelSettings, type Run, runToResult } from './exec.ts'
 import { families, listTable, tokenize } from './iptables-listing.ts'
@@ -27,7 +28,7 @@ export interface FilterTable {
 }
 
 /** The iptables pattern for the host ends of all uplinks. */
-const anyUplink = 'mu+'
+const anyUplink = uplinkWildcards.iptables
 /** The comment that marks MidoNet's accept rules. */
 const comment = ['-m', 'comment', '--comment', 'midonet']
 /**

@@ -8,16 +8,16 @@
 
 import { formatIp, parseIp, parseIpv6 } from '../../packet/address.ts'
 import { cachedByIdentity } from '../../text/cache.ts'
+import { uplinkWildcards, vethPrefixes, wireGuardInterface } from '../../text/interface-name.ts'
 import { addressOf, hostCidr, isIpv6, lengthOf, subnetOf } from '../../topology/cidr.ts'
 import { everyAddress, loopback6, scopeOf } from '../../topology/published.ts'
-import { wireGuardInterface } from '../../topology/schema/host-key.ts'
 import { addTree, type Chains, linesOf, type TreeEntry } from './chain-tree.ts'
 import type { DesiredPortMapping, DesiredState, DesiredTunnel, DesiredUplink } from './desired.ts'
 import { findEgressSource } from './source-address.ts'
 import type { Ruleset } from './table.ts'
 
 /** The nft pattern for the host ends of all uplinks. */
-const anyUplink = '"mu*"'
+const anyUplink = uplinkWildcards.nft
 /** The maximum number of comparisons of one field in a rule. More values use a set. */
 const comparisonsMax = 4
 
@@ -136,7 +136,12 @@ const partsOf = cachedByIdentity((uplink: DesiredUplink): UplinkParts => {
 
 function addUplinkTree(chains: Chains, tree: UplinkTree, parts: readonly UplinkParts[]): void {
   const entries = parts.map((part) => part[tree])
-  addTree(chains, tree, entries, (prefix) => `${uplinkTrees[tree]} "mu${prefix}*"`)
+  addTree(
+    chains,
+    tree,
+    entries,
+    (prefix) => `${uplinkTrees[tree]} "${vethPrefixes.uplink}${prefix}*"`,
+  )
 }
 
 /** Returns the key of a port: the first letter of its protocol, and four hexadecimal digits. */

@@ -6,6 +6,7 @@
 import { createHash } from 'node:crypto'
 import { isDeepStrictEqual } from 'node:util'
 import { type Cidr, formatIp } from '../../packet/address.ts'
+import { vethName } from '../../text/interface-name.ts'
 import { hostCidr, isIpv6 } from '../../topology/cidr.ts'
 import type { Route, Uplink } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
@@ -182,7 +183,7 @@ function namesFor(host: string, router: string): UplinkNames {
   return {
     id,
     router,
-    interface: `mu${id.slice(0, 11)}`,
+    interface: vethName('uplink', id),
     datapathInterface: datapathInterface({ id }),
     hostMac: macOf(id, 0),
   }
@@ -299,5 +300,5 @@ function needsDefaultRoute(reader: Reader, { router }: Uplink): boolean {
 
 /** Returns the name of the datapath end of the veth pair. */
 export function datapathInterface(uplink: { readonly id: string }): string {
-  return `mn${uplink.id.slice(0, 11)}`
+  return vethName('datapath', uplink.id)
 }

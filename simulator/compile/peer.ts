@@ -8,9 +8,10 @@
 import type { Action } from '../../packet/action.ts'
 import { parseCidr, parseIp, parseIpv6 } from '../../packet/address.ts'
 import { tunnelSourceOf, type UnderlayAddress } from '../../packet/tunnel-source.ts'
+import { tunnelName, wireGuardInterface } from '../../text/interface-name.ts'
 import { probedFormat } from '../../topology/host-format.ts'
 import type { Host, HostFormat, TunnelZone } from '../../topology/model.ts'
-import { encryptedZone, wireGuardInterface } from '../../topology/schema/host-key.ts'
+import { encryptedZone } from '../../topology/schema/host-key.ts'
 import type { Change } from '../../topology/store/store.ts'
 import {
   type Place,
@@ -438,7 +439,7 @@ function put<T>(map: Map<string, T>, id: string, value: T | undefined): void {
 
 /** Returns the name of a tunnel and its interface. */
 export function nameOf({ kind, port }: TunnelNeed): string {
-  return `mt-${kind}${port ?? ''}`
+  return tunnelName(kind, port)
 }
 
 function isSame(a: TunnelPath | undefined, b: TunnelPath | undefined): boolean {

@@ -11,9 +11,6 @@ import { cidrSchema, idSchema } from './field.ts'
 /** The id of the zone. Hosts use their common zone with the lowest id, and this one sorts before any UUID. */
 export const encryptedZone = '0-encrypted'
 
-/** The name of the WireGuard interface. A host lists it, so that the MTU of the zone is derived like any other. */
-export const wireGuardInterface = 'mt-wg'
-
 /** A host's public key. It is not attached to a lease, so that peers outlast an outage of the agent or the store. */
 export const hostKeySchema = z.strictObject({
   /** The host's id. */

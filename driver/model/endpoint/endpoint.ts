@@ -5,6 +5,7 @@
 
 import { createHash } from 'node:crypto'
 import { parseCidr } from '../../../packet/address.ts'
+import { vethName } from '../../../text/interface-name.ts'
 import { groupsBypassed, groupsWithPolicy } from '../../../text/problem/docker.ts'
 import { allowedAddressesFormat, hostsBefore, policyFormat } from '../../../topology/host-format.ts'
 import type { Endpoint, Network, PortMapping } from '../../../topology/model.ts'
@@ -64,7 +65,7 @@ export interface EndpointPlan {
 /** Returns the names of an endpoint's veth pair. Docker moves `peer` into the container. */
 export function linkNames(id: string): { readonly host: string; readonly peer: string } {
   const hex = /^[0-9a-f]{11}/.exec(id)?.[0] ?? createHash('sha256').update(id).digest('hex')
-  return { host: `mn${hex.slice(0, 11)}`, peer: `mp${hex.slice(0, 11)}` }
+  return { host: vethName('datapath', hex), peer: vethName('container', hex) }
 }
 
 /** Returns an existing endpoint. @throws DriverError code `NOT_FOUND` */

@@ -3,6 +3,7 @@
 import type { Links } from '../../../datapath/link.ts'
 import { type Cidr, contains, formatCidr, overlaps, parseCidr } from '../../../packet/address.ts'
 import { overlaps6, parseCidr6 } from '../../../packet/address6.ts'
+import { isVethName } from '../../../text/interface-name.ts'
 import type { Network } from '../../../topology/model.ts'
 import { DriverError } from '../../error.ts'
 
@@ -20,14 +21,14 @@ const egressRemedy =
 
 /** Returns the host's addresses and routes, except MidoNet's and the default route (including its /1 halves). */
 export function takenByHost(links: Links): readonly TakenSpace[] {
-  const midonetLink = /^m[npu][0-9a-f]{11}$/
+  const isMidonetLink = (name: string) => isVethName(name, 'datapath', 'container', 'uplink')
   const addresses = links
     .addresses()
-    .filter((entry) => !midonetLink.test(entry.interface))
+    .filter((entry) => !isMidonetLink(entry.interface))
     .map((entry) => ({ cidr: entry.cidr, owner: `interface ${entry.interface} of this host` }))
   const routes = links
     .routes()
-    .filter((route) => !midonetLink.test(route.interface ?? '') && !/\/[01]$/.test(route.dst))
+    .filter((route) => !isMidonetLink(route.interface ?? '') && !/\/[01]$/.test(route.dst))
     .map((route) => ({
       cidr: route.dst,
       owner: `this host's route ${routeName(route.interface, route.gateway)}`,

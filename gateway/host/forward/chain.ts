@@ -3,6 +3,8 @@
  * interfaces, addresses, protocols, destination ports and connection states. Any other match may be true or
  * false, so a chain counts as dropping only if it drops in both cases.
  */
+
+import { isVethName } from '../../../text/interface-name.ts'
 import { type Block, blockCovers, blocksOverlap, parseBlock } from '../../../topology/cidr.ts'
 
 /** A range of addresses or ports, with both ends included. */
@@ -121,7 +123,7 @@ function endsOf(kind: Action['kind'], chain: string): Ends {
 /** Returns whether a condition names the uplink or the addresses behind it. */
 function selectsUplink({ field, isNegated }: Condition, packets: Forwarded): boolean {
   if (isNegated === true) return false
-  const isOutbound = /^mu[0-9a-f]{11}$/.test(packets.in)
+  const isOutbound = isVethName(packets.in, 'uplink')
   return (isOutbound ? ['in', 'source'] : ['out', 'destination']).includes(field)
 }
 

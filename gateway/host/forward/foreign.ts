@@ -2,6 +2,8 @@
  * Detection of other firewalls that drop the traffic of uplinks. A packet must pass every chain on the forward
  * hook, so the accept rules of MidoNet's table cannot override them.
  */
+
+import { isVethName, uplinkWildcards } from '../../../text/interface-name.ts'
 import type { Problem } from '../../../text/problem/index.ts'
 import { hostCidr, isIpv6 } from '../../../topology/cidr.ts'
 import type { DesiredState } from '../desired.ts'
@@ -114,7 +116,7 @@ function sampleTraffic(state: DesiredState, family: Family, outside: string): re
 /** Returns the interfaces of the default routes. On a host without one, any routed interface may be external. */
 function externalInterfaces(network: HostNetwork, family: Family): readonly string[] {
   const routes = (family === 4 ? network.routes : network.routes6).filter(
-    (route) => !/^(lo|docker.*|br-.*|veth.*|m[bnpu][0-9a-f]{11})$/.test(route.interface ?? 'lo'),
+    ({ interface: name = 'lo' }) => !/^(lo|docker.*|br-.*|veth.*)$/.test(name) && !isVethName(name),
   )
   const defaults = routes.filter(({ dst }) => /\/[01]$/.test(dst))
   const names = (defaults.length > 0 ? defaults : routes).flatMap((route) => route.interface ?? [])
@@ -126,8 +128,10 @@ function acceptCommands({ command, table }: ForwardChain, chain: string): string
   const commands =
     command === 'nft'
       ? ['iifname', 'oifname'].map(
-          (match) => `nft 'insert rule ${table} ${chain} ${match} "mu*" accept'`,
+          (match) => `nft 'insert rule ${table} ${chain} ${match} ${uplinkWildcards.nft} accept'`,
         )
-      : ['-i', '-o'].map((option) => `${command} -I ${chain} ${option} mu+ -j ACCEPT`)
+      : ['-i', '-o'].map(
+          (option) => `${command} -I ${chain} ${option} ${uplinkWildcards.iptables} -j ACCEPT`,
+        )
   return commands.join(' && ')
 }
