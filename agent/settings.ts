@@ -6,6 +6,7 @@ import { readFileSync } from 'node:fs'
 import { z } from 'zod'
 import { parseSocketAddress } from '../packet/socket-address.ts'
 import { damagedLine, decodeText, TextError } from '../text/decode.ts'
+import { hasCode } from '../text/error.ts'
 import { parseJson } from '../text/json.ts'
 import { closest, withoutInvisible } from '../text/typing.ts'
 import { isInnerSubnet, isUnderlay } from './host/underlay.ts'
@@ -320,9 +321,8 @@ function readText(file: string): string | undefined {
   try {
     return decodeText(readFileSync(file))
   } catch (error) {
-    const code = error instanceof Error && 'code' in error ? error.code : undefined
-    if (code === 'ENOENT') return undefined
-    const remedy = code === 'EACCES' ? 'permission denied; try sudo' : String(error)
+    if (hasCode(error, 'ENOENT')) return undefined
+    const remedy = hasCode(error, 'EACCES') ? 'permission denied; try sudo' : String(error)
     throw new SettingsError(`${file} cannot be read: ${remedy}`, { cause: error })
   }
 }

@@ -3,6 +3,7 @@ import { readFileSync } from 'node:fs'
 import { Agent, type ClientRequest, type IncomingMessage, request } from 'node:http'
 import { createInterface } from 'node:readline'
 import { decodeText } from '../text/decode.ts'
+import { hasCode } from '../text/error.ts'
 import { describeNonAscii, unquote } from '../text/typing.ts'
 import { CliError } from './error.ts'
 
@@ -134,8 +135,8 @@ export class Client {
       )
       sent.on('error', (error) => {
         // The agent closed the connection before it had read this request, so a retry is safe.
-        const code = 'code' in error ? error.code : undefined
-        const isUnread = code === 'EPIPE' || (sent.reusedSocket && code === 'ECONNRESET')
+        const isUnread =
+          hasCode(error, 'EPIPE') || (sent.reusedSocket && hasCode(error, 'ECONNRESET'))
         if (isUnread && !isRetry) resolve(this.#request(method, path, body, true, read))
         else reject(unreachable(this.#settings, error))
       })

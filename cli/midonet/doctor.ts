@@ -4,7 +4,7 @@ import { readSettings } from '../../agent/settings.ts'
 import { version } from '../../agent/version.ts'
 import { summarizeEncryption } from '../../cluster/encryption/status.ts'
 import type { Status } from '../../diagnostics/status/status.ts'
-import { errorMessage } from '../../text/error.ts'
+import { errorMessage, hasCode } from '../../text/error.ts'
 import type { ProblemCode } from '../../text/problem/index.ts'
 import { table } from '../../text/table.ts'
 import type { Client } from '../client.ts'
@@ -158,10 +158,9 @@ async function checkDocker(): Promise<CheckResult> {
     const request = { socketPath: dockerSocket, path: '/info', timeoutMs: limits.dockerMs }
     info = (await requestJson(request)).value as DockerInfo
   } catch (error) {
-    const code = error instanceof Error && 'code' in error ? error.code : undefined
-    if (code === 'EACCES')
+    if (hasCode(error, 'EACCES'))
       return { state: 'not tried', detail: `this user may not open ${dockerSocket}` }
-    if (code === 'ENOENT')
+    if (hasCode(error, 'ENOENT'))
       return { state: 'not tried', detail: `the Docker socket ${dockerSocket} does not exist` }
     return {
       state: 'problem',

@@ -5,11 +5,12 @@
  */
 import { LinkError, type OpenContainer } from '../../datapath/link.ts'
 import type { Endpoint } from '../../topology/model.ts'
+import { referrers } from '../../topology/referrers.ts'
 import type { Finding, HasEnd, Snapshot, Symptom } from './finding.ts'
 
 /** Returns the findings for CNI attachments and networks. They do not depend on Docker. */
 export function findAttachments(snapshot: Snapshot): readonly Finding[] {
-  const own = snapshot.store.list('endpoint').filter(({ host }) => host === snapshot.host)
+  const own = referrers(snapshot.store, 'endpoint', 'host', snapshot.host)
   const lost = withoutLink(snapshot)
     .filter((endpoint) => !isMoved(snapshot, endpoint))
     .map((endpoint): Finding => {
@@ -38,9 +39,10 @@ export function findAttachmentProblems(snapshot: Snapshot): readonly Symptom[] {
         problem: { code: 'attachment-link-moved', attachment: describe(endpoint), link },
       }
     })
-  const disabled = snapshot.store.list('endpoint').flatMap((endpoint): Symptom[] => {
-    const { id, cni, host, interface: link = '' } = endpoint
-    if (cni === undefined || host !== snapshot.host || !down.has(link)) return []
+  const local = referrers(snapshot.store, 'endpoint', 'host', snapshot.host)
+  const disabled = local.flatMap((endpoint): Symptom[] => {
+    const { id, cni, interface: link = '' } = endpoint
+    if (cni === undefined || !down.has(link)) return []
     const network = snapshot.store.get('network', endpoint.network)?.cni?.name ?? endpoint.network
     return [
       { id, problem: { code: 'container-link-down', container: cni.container, network, link } },
@@ -51,9 +53,9 @@ export function findAttachmentProblems(snapshot: Snapshot): readonly Symptom[] {
 
 function withoutLink({ store, host, links }: Snapshot): readonly Endpoint[] {
   const names = new Set(links.map((link) => link.name))
-  return store
-    .list('endpoint')
-    .filter((one) => one.host === host && one.cni !== undefined && !names.has(one.interface ?? ''))
+  return referrers(store, 'endpoint', 'host', host).filter(
+    (one) => one.cni !== undefined && !names.has(one.interface ?? ''),
+  )
 }
 
 function isMoved({ hasEnd }: Snapshot, endpoint: Endpoint): boolean {

@@ -2,6 +2,7 @@
 
 import { isVethName } from '../../text/interface-name.ts'
 import type { Deletion } from '../../topology/deletion-guard.ts'
+import { referrers } from '../../topology/referrers.ts'
 import { isAttached, isReconciledHere } from './diff.ts'
 import type { Finding, Snapshot } from './finding.ts'
 
@@ -11,9 +12,8 @@ export function shareOfDocker(snapshot: Snapshot, findings: readonly Finding[]):
   const attached = new Set(links.filter(isAttached).map(({ name }) => name))
   const counts = {
     networks: store.list('network').filter((network) => isReconciledHere(snapshot, network)).length,
-    endpoints: store
-      .list('endpoint')
-      .filter((one) => one.host === host && one.cni === undefined)
+    endpoints: referrers(store, 'endpoint', 'host', host)
+      .filter((one) => one.cni === undefined)
       .filter((one) => attached.has(one.interface ?? '')).length,
     pools: new Set(store.list('address').flatMap((one) => (one.gateway ? [] : one.pool))).size,
   }

@@ -5,11 +5,12 @@
 import { type Names, replaceKnownIds } from '../../text/names.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
+import { referrers } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
 
 /** Returns a problem for each disconnected network and container. An id without a name stays complete. */
 export function findDisconnected(reader: Reader, host: string, names: Names): readonly Problem[] {
-  const endpoints = reader.list('endpoint').filter((endpoint) => endpoint.host === host)
+  const endpoints = referrers(reader, 'endpoint', 'host', host)
   const used = new Set(endpoints.map(({ network }) => network))
   const networks = reader.list('network').filter(({ id }) => used.has(id))
   const nameOf = (id: string) => replaceKnownIds(id, names)

@@ -12,6 +12,7 @@
 import type { Links } from '../../datapath/link.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { Network } from '../../topology/model.ts'
+import { referrers } from '../../topology/referrers.ts'
 import type { Call, DriverContext } from '../context.ts'
 import { deleteEndpoint } from '../model/endpoint/endpoint.ts'
 import { createNetwork, freeNetwork, restoreNetwork } from '../model/network/network.ts'
@@ -102,9 +103,9 @@ async function deleteCall(context: DriverContext, body: unknown): Promise<object
     const network = context.store.get('network', NetworkID)
     if (network === undefined || nothingToDo(context, network)) return
     const { value } = await context.store.transact((draft) => {
-      const local = draft
-        .list('endpoint')
-        .filter(({ network, host }) => network === NetworkID && host === context.host)
+      const local = referrers(draft, 'endpoint', 'host', context.host).filter(
+        ({ network }) => network === NetworkID,
+      )
       const links = local.flatMap(({ id }) => deleteEndpoint(draft, id))
       const freed = draft.get('network', NetworkID)?.freed === true
       return freed ? [...links, ...freeNetwork(draft, NetworkID)] : links
@@ -115,8 +116,10 @@ async function deleteCall(context: DriverContext, body: unknown): Promise<object
 }
 
 function nothingToDo({ store, host }: DriverContext, { id, freed }: Network): boolean {
-  const isHere = (one: { network: string; host: string }) => one.network === id && one.host === host
-  return freed !== true && !store.list('endpoint').some(isHere)
+  return (
+    freed !== true &&
+    !referrers(store, 'endpoint', 'host', host).some(({ network }) => network === id)
+  )
 }
 
 async function freeCall(context: DriverContext, body: unknown): Promise<object> {

@@ -118,7 +118,7 @@ export const startDaemon: Run = (command, args) =>
     }
     child.once('error', (error) => {
       stderr = error.message
-      end('code' in error && error.code === 'ENOENT' ? undefined : 1)
+      end(hasCode(error, 'ENOENT') ? undefined : 1)
     })
     child.once('exit', (code, signal) => {
       if (signal !== null) stderr = `${command} was terminated by ${signal}\n${stderr}`
