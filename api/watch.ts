@@ -74,7 +74,7 @@ function start(request: Request, response: Response): void {
   response.flushHeaders()
 }
 
-interface StreamOptions {
+interface StreamSettings {
   readonly wanted: ReadonlySet<Kind> | undefined
   readonly list: boolean
   /** Each change is sent when this resolves. */
@@ -84,7 +84,7 @@ interface StreamOptions {
 function stream(
   store: Store,
   response: Response,
-  { wanted, list, settled }: StreamOptions,
+  { wanted, list, settled }: StreamSettings,
 ): Promise<void> {
   // The initial listing is exempt from the buffer limit.
   let waitingSizeMax = Number.POSITIVE_INFINITY

@@ -91,10 +91,10 @@ export function Lines({ items }: { items: readonly ComponentChildren[] }) {
 }
 
 /** Renders labels with their values. A label without a value is left out. */
-export function Facts({ facts }: { facts: Readonly<Record<string, ComponentChildren>> }) {
+export function Properties({ values }: { values: Readonly<Record<string, ComponentChildren>> }) {
   return (
     <dl class="facts">
-      {Object.entries(facts).map(
+      {Object.entries(values).map(
         ([label, value]) =>
           value && (
             <div key={label}>

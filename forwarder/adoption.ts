@@ -27,7 +27,7 @@ import { predictAgain } from './prepare/predict.ts'
 import type { Sharing } from './sharing.ts'
 
 /** The dependencies of adoption. */
-export interface AdoptionWorld {
+export interface AdoptionDependencies {
   readonly datapath: Datapath
   readonly topology: VirtualTopology
   readonly flows: FlowInstaller
@@ -66,17 +66,19 @@ export function inheritPublished(
 }
 
 /** Compares each flow in the datapath with its simulation, and keeps or removes it. */
-export function adoptFlows(world: AdoptionWorld): { kept: number; removed: number } {
+export function adoptFlows(dependencies: AdoptionDependencies): { kept: number; removed: number } {
   // The most recently used flow comes last, so it wins if a MAC address appears on two ports.
-  const installed = [...world.datapath.flows()].filter(world.isJudged).sort(byIdleness)
-  for (const flow of installed) inheritMacs(world, flow)
-  const undecided = installed.filter((flow) => !inheritState(world, flow))
+  const installed = [...dependencies.datapath.flows()]
+    .filter(dependencies.isJudged)
+    .sort(byIdleness)
+  for (const flow of installed) inheritMacs(dependencies, flow)
+  const undecided = installed.filter((flow) => !inheritState(dependencies, flow))
   // Flows are newer than the state file, so they come first. Reply flows may need the file.
-  world.recall()
+  dependencies.recall()
   let removed = 0
-  for (const flow of inOrderOfPasses(world, undecided)) {
-    if (judge(world, flow)) continue
-    world.datapath.remove(flow.id)
+  for (const flow of inOrderOfPasses(dependencies, undecided)) {
+    if (judge(dependencies, flow)) continue
+    dependencies.datapath.remove(flow.id)
     removed++
   }
   return { kept: installed.length - removed, removed }
@@ -84,7 +86,7 @@ export function adoptFlows(world: AdoptionWorld): { kept: number; removed: numbe
 
 /** Orders flows by pass, because a waypoint is known only after the preceding flow has been simulated. */
 function* inOrderOfPasses(
-  { topology }: AdoptionWorld,
+  { topology }: AdoptionDependencies,
   flows: readonly InstalledFlow[],
 ): Iterable<InstalledFlow> {
   const { waypoints } = topology.zones
@@ -105,10 +107,10 @@ function byIdleness({ stats: a }: InstalledFlow, { stats: b }: InstalledFlow): n
   return a.idleMs === b.idleMs ? 0 : a.idleMs > b.idleMs ? -1 : 1
 }
 
-function inheritMacs(world: AdoptionWorld, flow: InstalledFlow): void {
+function inheritMacs(dependencies: AdoptionDependencies, flow: InstalledFlow): void {
   if (flow.stats.idleMs >= learningLimits.macIdleMs || isRecirculated(flow.key)) return
   if (flow.guard !== undefined) return
-  const { topology, sim, learning, nowMs } = world
+  const { topology, sim, learning, nowMs } = dependencies
   simulate(topology, flow.key, sim)
   if (sim.looped || !covers(flow.mask, sim.mask)) return
   learning.commit(sim, Math.floor(nowMs - flow.stats.idleMs), '')
@@ -118,19 +120,22 @@ function inheritMacs(world: AdoptionWorld, flow: InstalledFlow): void {
  * Restores the connections whose original direction a flow shows. Returns true if the flow is adopted
  * immediately, which is possible if it crosses no filter and so does not depend on other flows.
  */
-function inheritState(world: AdoptionWorld, flow: InstalledFlow): boolean {
-  const { topology, sim, nowMs } = world
+function inheritState(dependencies: AdoptionDependencies, flow: InstalledFlow): boolean {
+  const { topology, sim, nowMs } = dependencies
   if (isRecirculated(flow.key) || recirculates(flow.actions ?? [])) return false
   if (flow.guard !== undefined) return false
   sim.context.preferred = preferredBy(flow.actions ?? [])
   // An agent without NAT in the datapath installed a flow for each connection.
   sim.simulatesFullPath = true
-  const isRight = agrees(world, flow)
+  const isRight = agrees(dependencies, flow)
   sim.simulatesFullPath = false
   if (isRight && sim.delivered) commitState(topology.state, sim.effects, lastUseOf(flow, nowMs))
   sim.context.preferred = undefined
   return (
-    isRight && sim.context.zone === undefined && !sim.substitutesForDatapath && take(world, flow)
+    isRight &&
+    sim.context.zone === undefined &&
+    !sim.substitutesForDatapath &&
+    take(dependencies, flow)
   )
 }
 
@@ -148,35 +153,38 @@ function preferredBy(actions: readonly Action[]): Preferred {
 }
 
 /** Returns whether a simulation has the flow's actions and stays within its mask. */
-function agrees(world: AdoptionWorld, { key, mask, actions }: InstalledFlow): boolean {
-  const { sim } = world
+function agrees(
+  dependencies: AdoptionDependencies,
+  { key, mask, actions }: InstalledFlow,
+): boolean {
+  const { sim } = dependencies
   if (actions === undefined) return false
-  const outcome = simulateKnowing(world, key, actions)
+  const outcome = simulateKnowing(dependencies, key, actions)
   if ((outcome !== 'forward' && outcome !== 'drop') || sim.context.unkeyed) return false
   const wanted = outcome === 'drop' ? [] : flowActions(sim)
   return covers(mask, sim.mask) && equalLists(actions, wanted)
 }
 
 /** Adopts a flow if it is still correct. Returns whether it was adopted. */
-function judge(world: AdoptionWorld, flow: InstalledFlow): boolean {
-  const { topology, sim, nowMs } = world
+function judge(dependencies: AdoptionDependencies, flow: InstalledFlow): boolean {
+  const { topology, sim, nowMs } = dependencies
   const predicted = predictAgain(topology, flow, flow.actions ?? [], sim)
   if (predicted !== undefined) {
     const { mask, guard, actions, tags } = predicted
     const isWithin = covers(flow.mask, mask) && coversGuard(flow.guard, guard)
     const isRight = isWithin && actions !== undefined && equalLists(flow.actions ?? [], actions)
-    return isRight && take(world, flow, tags)
+    return isRight && take(dependencies, flow, tags)
   }
-  if (!agrees(world, flow)) return false
+  if (!agrees(dependencies, flow)) return false
   // Such a flow reveals the session affinity of a sticky VIP's client.
   const sticks = sim.effects.filter(({ kind }) => kind === 'stick')
   if (isRecirculated(flow.key)) commitState(topology.state, sticks, nowMs)
-  return take(world, flow)
+  return take(dependencies, flow)
 }
 
 /** Adopts the flow that was just simulated, if there is room. */
 function take(
-  { sim, flows, denials, nowMs }: AdoptionWorld,
+  { sim, flows, denials, nowMs }: AdoptionDependencies,
   flow: InstalledFlow,
   tags: readonly Tag[] = sim.tags.slice(0, sim.tagCount),
 ): boolean {
@@ -195,7 +203,7 @@ function lastUseOf({ stats }: InstalledFlow, nowMs: number): number {
 
 /** Simulates a key. If a next hop is unresolved, learns it from the flow's actions and simulates again. */
 function simulateKnowing(
-  { topology, sim, learning, nowMs }: AdoptionWorld,
+  { topology, sim, learning, nowMs }: AdoptionDependencies,
   key: FlowKey,
   actions: readonly Action[],
 ): OutcomeKind {

@@ -29,7 +29,7 @@ import { traceText } from './observe/trace.ts'
 import {
   asReceived,
   type DeliveryCounters,
-  type DeliveryWorld,
+  type DeliveryDependencies,
   generatedPacket,
   type PacketContext,
   parkedOf,
@@ -55,7 +55,7 @@ export class Delivery {
   readonly parking = new Parking()
   readonly waiting = new StateWaiting()
   readonly denials: Denials
-  readonly #world: DeliveryWorld
+  readonly #dependencies: DeliveryDependencies
   readonly #responder = new Responder()
   readonly #queue: (() => void)[] = []
   /** The tags of the most recent flow state change. */
@@ -66,9 +66,9 @@ export class Delivery {
   readonly #executor: Executor
   readonly #replies: ReplyCheck
 
-  constructor(world: DeliveryWorld) {
-    const { datapath, topology, flows, sim } = world
-    this.#world = world
+  constructor(dependencies: DeliveryDependencies) {
+    const { datapath, topology, flows, sim } = dependencies
+    this.#dependencies = dependencies
     this.denials = new Denials(datapath, topology, flows)
     this.#executor = new Executor(datapath)
     this.#replies = new ReplyCheck(datapath, topology)
@@ -93,7 +93,7 @@ export class Delivery {
 
   /** The current shortage of NAT ports or flow state entries, if any. */
   get problem(): Problem | undefined {
-    return this.#drops.problem(this.#world.now(), this.#world.blocks.shortage)
+    return this.#drops.problem(this.#dependencies.now(), this.#dependencies.blocks.shortage)
   }
 
   /** Processes an upcall. */
@@ -103,7 +103,7 @@ export class Delivery {
       this.#drops.count('malformed-frame')
       return
     }
-    const { topology, flows, states } = this.#world
+    const { topology, flows, states } = this.#dependencies
     if (isStateKey(key)) {
       states.receive(key, packet)
       return
@@ -168,10 +168,10 @@ export class Delivery {
 
   /** Sends the router advertisements that are due. */
   announce(nowMs: number): void {
-    for (const port of takeDue(this.#world.topology.ports.values(), nowMs)) {
+    for (const port of takeDue(this.#dependencies.topology.ports.values(), nowMs)) {
       const frame = this.#responder.announce(port)
       const send = () => frame && this.#sendFrom(port.id, frame)
-      this.#enqueue(() => stayHere(this.#world.sim, send))
+      this.#enqueue(() => stayHere(this.#dependencies.sim, send))
     }
     this.#runQueue()
   }
@@ -187,11 +187,11 @@ export class Delivery {
 
   /** Simulates a packet. It is simulated again if the first pass learned something that affects it. */
   #simulate(packet: Uint8Array, key: FlowKey, from: WalkStart): OutcomeKind | 'await' {
-    const { sim, learning, states, now } = this.#world
+    const { sim, learning, states, now } = this.#dependencies
     this.#simulations++
     sim.context.packet = packet
     let outcome = this.#run(key, from)
-    if (sim.effects.length > 0) this.#world.blocks.requestWanted(sim, now())
+    if (sim.effects.length > 0) this.#dependencies.blocks.requestWanted(sim, now())
     if (from.mayWait === true && states.mustWait(sim)) {
       sim.context.packet = undefined
       return 'await'
@@ -202,7 +202,7 @@ export class Delivery {
       outcome = this.#run(key, from)
     }
     if (!sim.looped && (sim.effects.length > 0 || sim.sources.length > 0)) {
-      const entrance = (from.port ?? this.#world.topology.ingressOf(key))?.id ?? ''
+      const entrance = (from.port ?? this.#dependencies.topology.ingressOf(key))?.id ?? ''
       const tags = learning.commit(sim, now(), entrance)
       if (tags.length > 0) {
         this.#follow(tags)
@@ -220,7 +220,7 @@ export class Delivery {
 
   /** Runs one simulation, from the ingress port or from `port`. */
   #run(key: FlowKey, { port, generated, unreachable }: WalkStart): OutcomeKind {
-    const { sim, topology } = this.#world
+    const { sim, topology } = this.#dependencies
     if (isRecirculated(key)) return simulateRecirculated(topology, key, unreachable, sim)
     if (port === undefined) return simulate(topology, key, sim)
     return simulateAgain(port, generated === true, key, unreachable, sim)
@@ -228,7 +228,7 @@ export class Delivery {
 
   /** Commits new flow state if the packet is forwarded or replied to. */
   #commitState(outcome: OutcomeKind): void {
-    const { sim, topology, now } = this.#world
+    const { sim, topology, now } = this.#dependencies
     if (!leavesState(sim, outcome)) return
     empty(this.#changed)
     const tags = commitState(topology.state, sim.effects, now(), this.#changed)
@@ -237,14 +237,14 @@ export class Delivery {
   }
 
   #follow(tags: readonly Tag[]): void {
-    this.#world.flows.invalidate(tags)
+    this.#dependencies.flows.invalidate(tags)
     if (this.parking.count + this.waiting.count === 0) return
     for (const tag of tags) this.#resume(this.parking.release(tag))
     this.#resume(this.waiting.release(tags))
   }
 
   #settle(outcome: OutcomeKind | 'await', current: PacketContext): void {
-    const { sim } = this.#world
+    const { sim } = this.#dependencies
     switch (outcome) {
       case 'park':
         this.#park(sim.missing, current)
@@ -258,7 +258,7 @@ export class Delivery {
       case 'drop':
         if (this.#awaitPorts(current)) return
         this.#drops.countSimulated(sim)
-        this.#drops.noteShortage(sim, this.#world.now())
+        this.#drops.noteShortage(sim, this.#dependencies.now())
         this.#installDenying(current)
         return
       case 'forward': {
@@ -284,14 +284,14 @@ export class Delivery {
 
   /** Returns whether the packet passes its reply checks. */
   #isReply({ packet, key }: PacketContext): boolean {
-    const { sim } = this.#world
+    const { sim } = this.#dependencies
     const rewritten = sim.context.quotes.rewrite(packet)
     return this.#replies.passes(packet, rewritten, inPort(key), actionsOf(sim))
   }
 
   /** Handles a packet that failed a reply check. Other packets with the same key may still be replies. */
   #denyNonReply(current: PacketContext): void {
-    const { sim, now } = this.#world
+    const { sim, now } = this.#dependencies
     sim.isObserved = false
     this.#drops.count(reasonOf(sim))
     // A late reply is not reported as denied traffic.
@@ -312,7 +312,7 @@ export class Delivery {
    * fragmented or causes an ICMP error.
    */
   #settleLong(current: PacketContext): void {
-    const { sim, topology, now } = this.#world
+    const { sim, topology, now } = this.#dependencies
     const port = topology.ports.get(current.start ?? '')
     if (port === undefined && !isRecirculated(current.key)) return
     const { tagCount } = sim
@@ -328,7 +328,7 @@ export class Delivery {
       if (isRateLimited && current.installable && !sim.context.unkeyed) {
         const endsMs = now() + limits.refusedMs
         const { key } = current
-        this.#world.flows.install({ key, ...flow, actions, sources: noSources, endsMs })
+        this.#dependencies.flows.install({ key, ...flow, actions, sources: noSources, endsMs })
       }
     } else if (outcome === 'forward') this.#executor.forward(sim, current)
     else this.#drops.countSimulated(sim)
@@ -339,21 +339,21 @@ export class Delivery {
 
   /** Stores the trace of a packet for the trace requests that match it. */
   #recordTraces(traces: readonly VirtualTrace[]): void {
-    const { sim, topology } = this.#world
+    const { sim, topology } = this.#dependencies
     const text = traceText(sim)
     sim.steps = undefined
     for (const trace of traces)
-      this.#follow(topology.traces.record(trace, text, this.#world.now(), topology))
+      this.#follow(topology.traces.record(trace, text, this.#dependencies.now(), topology))
   }
 
   #install(key: FlowKey, actions: readonly Action[], endsMs: number | undefined): Flow | undefined {
-    const { sim, flows } = this.#world
+    const { sim, flows } = this.#dependencies
     const { mask, tags, tagCount, sources } = sim
     return flows.install({ key, mask, actions, tags, tagCount, sources, endsMs })
   }
 
   #installForwarding(current: PacketContext): void {
-    const { sim } = this.#world
+    const { sim } = this.#dependencies
     if (sim.isObserved) this.#installDenying(current)
     else if (current.installable && !sim.context.unkeyed)
       this.#install(current.key, flowActions(sim), undefined)
@@ -361,7 +361,7 @@ export class Delivery {
 
   /** Records a denied packet and installs a flow that counts the following ones. */
   #installDenying(current: PacketContext): void {
-    const { sim, now } = this.#world
+    const { sim, now } = this.#dependencies
     const noted = current.generated ? undefined : this.denials.note(current.key, sim, now())
     if (!current.installable || sim.context.unkeyed) return
     const actions = sim.outcome === 'drop' ? [] : flowActions(sim)
@@ -371,7 +371,7 @@ export class Delivery {
 
   /** Installs a flow in advance for the unicast ARP request with which the neighbor will refresh its entry. */
   #expectProbe(key: FlowKey): void {
-    const { sim } = this.#world
+    const { sim } = this.#dependencies
     const probe = probeOf(key, sim)
     if (probe === undefined) return
     this.#simulations++
@@ -384,7 +384,7 @@ export class Delivery {
 
   #park(missing: Missing | undefined, current: PacketContext): void {
     if (missing === undefined || current.start === undefined) return
-    const nowMs = this.#world.now()
+    const nowMs = this.#dependencies.now()
     const result = this.parking.park(missing, parkedOf(current, current.start, nowMs), nowMs)
     if (result === 'full') this.#drops.count('neighbor-queue-full')
     else if (result !== 'asked') this.#resolve(result)
@@ -392,7 +392,7 @@ export class Delivery {
 
   /** Queues a packet until flow state arrives. If the queue is full, the packet is processed without it. */
   #await(current: PacketContext): void {
-    const { sim, states, now } = this.#world
+    const { sim, states, now } = this.#dependencies
     const parked = { ...parkedOf(current, current.start ?? '', now()), hasWaited: true }
     const { missed } = sim.context
     if (!this.waiting.add(parked, missed.slice(), states.waitEndMs(now()))) this.#resume([parked])
@@ -400,7 +400,7 @@ export class Delivery {
 
   /** Queues a packet that found no source port, if a port block is about to arrive. */
   #awaitPorts(current: PacketContext): boolean {
-    const { sim, blocks, now } = this.#world
+    const { sim, blocks, now } = this.#dependencies
     const endMs = blocks.waitEndMs(sim, current.endsMs, this.waiting.count, now())
     if (endMs === undefined) return false
     return this.waiting.add(parkedOf(current, current.start ?? '', now()), [natSharesTag], endMs)
@@ -408,7 +408,7 @@ export class Delivery {
 
   /** Sends the generated replies and any other copies of a flood. Returns whether a reply was rate-limited. */
   #sendReplies(current: PacketContext): boolean {
-    const { sim, now } = this.#world
+    const { sim, now } = this.#dependencies
     const actions = sim.actions.slice(0, sim.actionCount)
     let isRateLimited = false
     let noted: Noted | undefined
@@ -439,20 +439,20 @@ export class Delivery {
    * would.
    */
   #untranslated({ packet }: PacketContext, { id }: VirtualPort): Uint8Array {
-    const { sim, datapath } = this.#world
+    const { sim, datapath } = this.#dependencies
     if (sim.balancedAt?.port !== id) return packet
     return untranslate(datapath.connections, packet, sim.balancedAt.zones)
   }
 
   #resolve(resolution: Resolution): void {
-    const port = this.#world.topology.ports.get(resolution.port)
+    const port = this.#dependencies.topology.ports.get(resolution.port)
     if (port?.kind === 'router') this.resolve(port, resolution.address)
   }
 
   /** Sends a DHCP reply that bypasses the port's chains, as the request did. */
   #sendPastChains({ output, vtep, peer }: VirtualPort, frame: Uint8Array): void {
     const back = vtep ? [vtep.tunnel, vtep.output] : output ? [output] : []
-    const linked = peer && generatedPacket(frame, peer.id, this.#world.now())
+    const linked = peer && generatedPacket(frame, peer.id, this.#dependencies.now())
     if (linked === undefined) this.#executor.execute(frame, undefined, 0, back)
     // On an interior port, the peer receives the frame.
     else
@@ -460,7 +460,7 @@ export class Delivery {
   }
 
   #sendFrom(start: string, frame: Uint8Array): void {
-    const parked = generatedPacket(frame, start, this.#world.now())
+    const parked = generatedPacket(frame, start, this.#dependencies.now())
     if (parked !== undefined) this.#walk(parked, undefined)
   }
 
@@ -469,12 +469,12 @@ export class Delivery {
   }
 
   #giveUp({ port: id, address, tag }: Resolution, parked: ParkedPacket): void {
-    const port = this.#world.topology.ports.get(id)
+    const port = this.#dependencies.topology.ports.get(id)
     if (port?.kind === 'router') this.#walk(parked, { port, address, tag })
   }
 
   #walk(parked: ParkedPacket, unreachable: Missing | undefined): void {
-    const { topology } = this.#world
+    const { topology } = this.#dependencies
     const { key, generated } = parked
     const port = topology.ports.get(parked.start)
     if (port === undefined && parked.start !== '') {

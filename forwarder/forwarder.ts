@@ -22,14 +22,14 @@ import { adoptFlows, inheritPublished } from './adoption.ts'
 import { Delivery } from './delivery.ts'
 import { type FlowCounters, FlowInstaller } from './flow/installer.ts'
 import { GratuitousArp } from './gratuitous-arp.ts'
-import { HealthChecks, type HealthWorld, type MemberHealth } from './health.ts'
+import { type HealthCheckDependencies, HealthChecks, type MemberHealth } from './health.ts'
 import { Learning } from './learning.ts'
 import { LostUpcalls } from './lost-upcalls.ts'
 import { Meters } from './meters.ts'
 import type { Denial } from './observe/denials.ts'
 import {
   type RoundTrip,
-  type RoundTripOptions,
+  type RoundTripSettings,
   traceRoundTrip,
   withTemporaryState,
 } from './observe/round-trip.ts'
@@ -41,7 +41,7 @@ import { placementKinds } from './offload/placement.ts'
 import type { DeliveryCounters } from './packet-context.ts'
 import { PathProbes, type PathStatus, promisesOf } from './path-probe.ts'
 import { Preparer } from './prepare/preparer.ts'
-import { type SharedFact, Sharing } from './sharing.ts'
+import { type SharedUpdate, Sharing } from './sharing.ts'
 import { NatBlocks } from './snat/blocks.ts'
 import { isStateKey, messageOf, StateLink } from './sync/link.ts'
 import { type Remembered, recallState, statePages } from './sync/memory.ts'
@@ -61,7 +61,7 @@ export const limits = {
 } as const
 
 /** The dependencies and settings of a forwarder. */
-export interface ForwarderOptions {
+export interface ForwarderDependencies {
   readonly datapath: Datapath
   /** The id of this host. */
   readonly host: string
@@ -158,7 +158,7 @@ export class Forwarder {
   readonly #blocks: NatBlocks
   readonly #gratuitousArp: GratuitousArp
   #wasSharing = false
-  readonly #healthWorld: HealthWorld
+  readonly #healthDependencies: HealthCheckDependencies
   readonly #sim = new Simulation()
   readonly #health = new HealthChecks()
   #foundHealth: MemberHealth[] = []
@@ -172,7 +172,7 @@ export class Forwarder {
   #nextTickMs = 0
   #nextCheckMs = 0
 
-  constructor(options: ForwarderOptions) {
+  constructor(options: ForwarderDependencies) {
     const { datapath, host, flowLimit = limits.flows, tunnels = noDevices, timers } = options
     // Times are whole milliseconds, because V8 would box a fraction in every flow and connection.
     const now = (): number => (this.#roundMs === 0 ? Math.floor(options.now()) : this.#roundMs)
@@ -229,7 +229,7 @@ export class Forwarder {
     })
     this.traffic = this.#createTraffic()
     const { routers } = topology
-    this.#healthWorld = {
+    this.#healthDependencies = {
       routers,
       isFirstHost: () => topology.isFirstHost,
       invalidate: (tags) => this.#flows.invalidate(tags),
@@ -436,7 +436,7 @@ export class Forwarder {
   }
 
   /** Returns and clears the records that are to be written to the store. */
-  takeFacts(): readonly SharedFact[] {
+  takeSharedUpdates(): readonly SharedUpdate[] {
     return this.#sharing.take()
   }
 
@@ -459,7 +459,7 @@ export class Forwarder {
   #checkHealth(nowMs: number): void {
     const { monitored } = this.topology.balancers
     if (monitored.length + this.#health.size === 0) return
-    const found = this.#health.tick(monitored, this.#healthWorld, nowMs)
+    const found = this.#health.tick(monitored, this.#healthDependencies, nowMs)
     this.#foundHealth.push(...found)
     this.#delivery.tick(nowMs)
   }
@@ -490,7 +490,7 @@ export class Forwarder {
   }
 
   /** Traces a packet and its reply. @throws TraceError */
-  traceRoundTrip(port: string, packet: string, options?: RoundTripOptions): RoundTrip {
+  traceRoundTrip(port: string, packet: string, options?: RoundTripSettings): RoundTrip {
     return this.#withTunnel(port, traceRoundTrip(this.topology, port, packet, this.#now(), options))
   }
 
@@ -501,10 +501,10 @@ export class Forwarder {
 
   #withTunnel(from: string, trip: RoundTrip): RoundTrip {
     const hostOf = (id = '') => this.topology.ports.get(id)?.remote?.host
-    const near = hostOf(from)
-    const far = hostOf(trip.receiver)
+    const sender = hostOf(from)
+    const receiver = hostOf(trip.receiver)
     // Probes test both directions of a tunnel, but only of this host's own tunnels.
-    const host = near === undefined ? far : far === undefined ? near : undefined
+    const host = sender === undefined ? receiver : receiver === undefined ? sender : undefined
     return {
       ...trip,
       path: host === undefined ? undefined : this.#probes.status().find((one) => one.host === host),

@@ -37,7 +37,7 @@ export interface MemberHealth {
 }
 
 /** The dependencies of health checks. */
-export interface HealthWorld {
+export interface HealthCheckDependencies {
   readonly routers: ReadonlyMap<string, VirtualRouter>
   readonly isFirstHost: () => boolean
   readonly invalidate: (tags: readonly Tag[]) => void
@@ -59,21 +59,29 @@ export class HealthChecks {
   }
 
   /** Probes the members that are due. Returns those whose status differs from the store. */
-  tick(monitored: readonly Monitored[], world: HealthWorld, nowMs: number): MemberHealth[] {
-    if (monitored !== this.#known) this.#follow(monitored, world, nowMs)
+  tick(
+    monitored: readonly Monitored[],
+    dependencies: HealthCheckDependencies,
+    nowMs: number,
+  ): MemberHealth[] {
+    if (monitored !== this.#known) this.#follow(monitored, dependencies, nowMs)
     const found: MemberHealth[] = []
     let left: number = limits.perTick
     for (const probe of this.#probes.values()) {
       const status = judge(probe, nowMs)
       const { member } = probe.monitored
-      if (status !== undefined && status !== member.status && isJudge(probe, status, world))
+      if (status !== undefined && status !== member.status && isJudge(probe, status, dependencies))
         found.push({ member: member.id, status })
-      if (probe.nextMs <= nowMs && left-- > 0) this.#probe(probe, world, nowMs)
+      if (probe.nextMs <= nowMs && left-- > 0) this.#probe(probe, dependencies, nowMs)
     }
     return found
   }
 
-  #follow(monitored: readonly Monitored[], { routers }: HealthWorld, nowMs: number): void {
+  #follow(
+    monitored: readonly Monitored[],
+    { routers }: HealthCheckDependencies,
+    nowMs: number,
+  ): void {
     this.#known = monitored
     const wanted = new Map(monitored.map((one) => [one.member.id, one]))
     for (const [id, probe] of this.#probes) {
@@ -88,22 +96,22 @@ export class HealthChecks {
     }
   }
 
-  #probe(probe: Probe, world: HealthWorld, nowMs: number): void {
+  #probe(probe: Probe, dependencies: HealthCheckDependencies, nowMs: number): void {
     const { monitored } = probe
     const { monitor, address } = monitored
     const timeoutMs = monitor.timeoutSeconds * 1000
     probe.nextMs = nowMs + Math.max(monitor.delaySeconds * 1000, timeoutMs)
-    const router = world.routers.get(monitored.router)
+    const router = dependencies.routers.get(monitored.router)
     const port = router?.adminUp === true ? this.#egress(router, address) : undefined
     if (router === undefined || port === undefined) return
     probe.port = port
-    if (!isResponsible(port, address, world.isFirstHost())) return
+    if (!isResponsible(port, address, dependencies.isFirstHost())) return
     probe.deadlineMs = nowMs + timeoutMs
     probe.hasReplied = false
     if (router.probes === undefined) {
       router.probes = new Map()
       // An earlier flow to the router's address may ignore the port, and would take the replies to the host.
-      world.invalidate([...router.ports].map(({ tag }) => tag))
+      dependencies.invalidate([...router.ports].map(({ tag }) => tag))
     }
     router.probes.delete(probe.sourcePort)
     const { first, last } = probePorts
@@ -113,13 +121,13 @@ export class HealthChecks {
       typeof address === 'number' ? resolveNextHop(port, address) : resolveNextHop6(port, address)
     const addresses = addressesFor(port, address)
     if (hop === undefined || addresses === undefined) {
-      world.resolve(port, address)
+      dependencies.resolve(port, address)
       return
     }
     const from = { srcMac: port.mac, srcPort: probe.sourcePort }
     const to = { dstMac: hop.action.dst, dstPort: monitored.member.port }
     const sequence = Math.imul(this.#sent, 64_021) >>> 0
-    world.send(port.id, buildSyn({ addresses, ...from, ...to, sequence }))
+    dependencies.send(port.id, buildSyn({ addresses, ...from, ...to, sequence }))
   }
 
   /** Returns the port on a member's link. Members behind another router are not checked. */
@@ -166,10 +174,14 @@ function judge(probe: Probe, nowMs: number): MemberHealth['status'] | undefined 
 }
 
 /** Returns whether to report a status. A timeout is meaningless if the member is now known to be on another host. */
-function isJudge(probe: Probe, status: MemberHealth['status'], world: HealthWorld): boolean {
+function isJudge(
+  probe: Probe,
+  status: MemberHealth['status'],
+  dependencies: HealthCheckDependencies,
+): boolean {
   const { port, monitored } = probe
   if (status === 'active' || port === undefined) return true
-  return isResponsible(port, monitored.address, world.isFirstHost())
+  return isResponsible(port, monitored.address, dependencies.isFirstHost())
 }
 
 /** Returns whether this host is responsible for checking an address on a port's link. */

@@ -50,7 +50,7 @@ interface Neighbor {
 }
 
 /** The dependencies of learning. */
-export interface LearningWorld {
+export interface LearningDependencies {
   readonly flows: FlowTable
   /** Updates a flow's `usedMs`. */
   refresh(flow: Flow): void
@@ -65,14 +65,14 @@ export interface LearningWorld {
 
 /** The learned MAC addresses and neighbors of this host. */
 export class Learning {
-  readonly #world: LearningWorld
+  readonly #dependencies: LearningDependencies
   readonly #macs = new Ring<MacEntry>()
   readonly #neighbors = new Ring<Neighbor>()
   /** The ingress port of the packet that is being learned from. */
   #ingress = ''
 
-  constructor(world: LearningWorld) {
-    this.#world = world
+  constructor(dependencies: LearningDependencies) {
+    this.#dependencies = dependencies
   }
 
   get size(): number {
@@ -107,7 +107,7 @@ export class Learning {
 
   /** Publishes all learned state when the first other host appears. */
   shareAll(): void {
-    const { sharing } = this.#world
+    const { sharing } = this.#dependencies
     for (const entry of this.#macs.items) sharing.putMac(entry)
     for (const { port, entry } of this.#neighbors.items)
       sharing.putNeighbor(port, entry.address, entry.mac)
@@ -130,7 +130,7 @@ export class Learning {
         learnAddress(effect.port.bridge, effect.address, effect.mac, tags)
         return
       case 'changeMac':
-        this.#world.sharing.changeMac(effect.change)
+        this.#dependencies.sharing.changeMac(effect.change)
         return
       case 'learnNeighbor':
         this.#learnNeighbor(effect.port, effect.address, effect.mac, nowMs, tags)
@@ -164,13 +164,13 @@ export class Learning {
     const entry = learnMac(port, place, nowMs, tags)
     if (entry === undefined) return
     this.#macs.add(entry)
-    this.#world.sharing.putMac(entry)
+    this.#dependencies.sharing.putMac(entry)
   }
 
   #keepNeighbor(port: VirtualRouterPort, entry: LearnedNeighbor | undefined, isNew: boolean): void {
     if (entry === undefined) return
     this.#neighbors.add({ port, entry, resolvedMs: Number.NEGATIVE_INFINITY })
-    if (isNew) this.#world.sharing.putNeighbor(port, entry.address, entry.mac)
+    if (isNew) this.#dependencies.sharing.putNeighbor(port, entry.address, entry.mac)
   }
 
   #learnNeighbor(
@@ -201,22 +201,22 @@ export class Learning {
     const { macs } = entry.port.bridge
     const present = macs.find(scopedHigh(entry), macLow(entry.mac))
     if (present !== entry) {
-      if (present === undefined) this.#world.sharing.dropMac(entry)
+      if (present === undefined) this.#dependencies.sharing.dropMac(entry)
       return false
     }
-    const idleMs = this.#world.macIdleMs ?? limits.macIdleMs
+    const idleMs = this.#dependencies.macIdleMs ?? limits.macIdleMs
     if (nowMs - entry.lastSeenMs < idleMs) return true
     let left = limits.flowsPerEntry
-    for (const flow of this.#world.flows.with(entry.tag)) {
+    for (const flow of this.#dependencies.flows.with(entry.tag)) {
       // The flow table's sweep has accounted for the remaining flows.
       if (left-- === 0) break
       if (flow.source !== entry && !flow.otherSources.includes(entry)) continue
-      this.#world.refresh(flow)
+      this.#dependencies.refresh(flow)
       entry.lastSeenMs = Math.max(entry.lastSeenMs, flow.usedMs)
       if (nowMs - entry.lastSeenMs < idleMs) return true
     }
     forgetMac(entry, tags)
-    this.#world.sharing.dropMac(entry)
+    this.#dependencies.sharing.dropMac(entry)
     return false
   }
 
@@ -225,9 +225,9 @@ export class Learning {
     const { address } = entry
     if (learnedOf(port, address) !== entry) {
       // The port may have been replaced, and its replacement may have learned the neighbor again.
-      const current = this.#world.portOf(port.id)
+      const current = this.#dependencies.portOf(port.id)
       if (current?.kind !== 'router' || learnedOf(current, address) === undefined)
-        this.#world.sharing.dropNeighbor(port, address)
+        this.#dependencies.sharing.dropNeighbor(port, address)
       return false
     }
     const ageMs = nowMs - entry.learnedMs
@@ -235,22 +235,23 @@ export class Learning {
     if (ageMs >= limits.neighborIdleMs) {
       if (typeof address === 'number') forgetNeighbor(port, address, tags)
       else forgetNeighbor6(port, address, tags)
-      this.#world.sharing.dropNeighbor(port, address)
+      this.#dependencies.sharing.dropNeighbor(port, address)
       return false
     }
     // Other hosts may be using the neighbor.
-    const isUsed = this.#world.sharing.isOn || this.#isInUse(neighborTag(port.id, address), nowMs)
+    const isUsed =
+      this.#dependencies.sharing.isOn || this.#isInUse(neighborTag(port.id, address), nowMs)
     if (isUsed && nowMs - one.resolvedMs >= limits.neighborRetryMs) {
       one.resolvedMs = nowMs
-      this.#world.resolve(port, address)
+      this.#dependencies.resolve(port, address)
     }
     return true
   }
 
   #isInUse(tag: Tag, nowMs: number): boolean {
     let left = limits.flowsPerEntry
-    for (const flow of this.#world.flows.with(tag)) {
-      this.#world.refresh(flow)
+    for (const flow of this.#dependencies.flows.with(tag)) {
+      this.#dependencies.refresh(flow)
       if (nowMs - flow.usedMs < limits.neighborUsedMs) return true
       if (--left === 0) return true
     }

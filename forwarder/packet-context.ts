@@ -80,7 +80,7 @@ export function generatedPacket(
 }
 
 /** The dependencies of packet processing. */
-export interface DeliveryWorld {
+export interface DeliveryDependencies {
   readonly datapath: Datapath
   readonly topology: VirtualTopology
   readonly flows: FlowInstaller

@@ -50,7 +50,7 @@ export interface PathStatus {
 }
 
 /** The dependencies of probing. */
-export interface PathWorld {
+export interface PathProbeDependencies {
   /** Returns the expected MTU for each host that replies to probes. */
   promises(): ReadonlyMap<string, number>
   send(host: string, message: Uint8Array): void
@@ -77,16 +77,16 @@ interface Path {
 
 /** The probing state machine for all hosts. */
 export class PathProbes {
-  readonly #world: PathWorld
+  readonly #dependencies: PathProbeDependencies
   readonly #paths = new Map<string, Path>()
   readonly #restMs: number
   #number = 0
   #nextMs = 0
   #nextLookMs = 0
 
-  constructor(world: PathWorld) {
-    this.#world = world
-    this.#restMs = world.restMs ?? limits.restMs
+  constructor(dependencies: PathProbeDependencies) {
+    this.#dependencies = dependencies
+    this.#restMs = dependencies.restMs ?? limits.restMs
   }
 
   /** Returns the time of the next timer, or Infinity if there is no other host. */
@@ -98,7 +98,7 @@ export class PathProbes {
   refreshHosts(nowMs: number): void {
     if (nowMs < this.#nextLookMs) return
     this.#nextLookMs = nowMs + limits.lookMs
-    const promises = this.#world.promises()
+    const promises = this.#dependencies.promises()
     for (const host of this.#paths.keys()) if (!promises.has(host)) this.#paths.delete(host)
     for (const [host, promised] of promises) {
       const path = this.#paths.get(host)
@@ -123,7 +123,7 @@ export class PathProbes {
     if (!isProbing(message)) return false
     const number = readU32(message, 2)
     if (readU8(message, 1) === kinds.probe) {
-      this.#world.send(host, encode(kinds.answer, number, headSize, message.length))
+      this.#dependencies.send(host, encode(kinds.answer, number, headSize, message.length))
       return true
     }
     const path = this.#paths.get(host)
@@ -150,7 +150,7 @@ export class PathProbes {
     if (path.tries === 0) path.number = ++this.#number >>> 0
     path.dueMs = nowMs + limits.retryMs * 2 ** path.tries
     path.tries++
-    this.#world.send(host, encode(kinds.probe, path.number, path.size, path.size))
+    this.#dependencies.send(host, encode(kinds.probe, path.number, path.size, path.size))
   }
 
   #arrived(host: string, path: Path, nowMs: number): void {
@@ -209,7 +209,7 @@ export class PathProbes {
   }
 
   #conclude(host: string, path: Path, mtu: number, nowMs: number): void {
-    if (path.mtu !== mtu) this.#world.found(host, mtu)
+    if (path.mtu !== mtu) this.#dependencies.found(host, mtu)
     path.mtu = mtu
     this.#rest(path, nowMs + this.#restMs)
   }

@@ -21,7 +21,7 @@ export const limits = {
 } as const
 
 /** A record to write to the store. An undefined value deletes the record if this host owns it. */
-export type SharedFact =
+export type SharedUpdate =
   | {
       readonly kind: 'learnedMac'
       readonly id: string
@@ -46,7 +46,7 @@ export type SharedFact =
 export class Sharing {
   readonly #host: string
   readonly #isOn: () => boolean
-  readonly #pending = new Map<string, SharedFact>()
+  readonly #pending = new Map<string, SharedUpdate>()
 
   constructor(host: string, isOn: () => boolean) {
     this.#host = host
@@ -58,11 +58,11 @@ export class Sharing {
   }
 
   /** Returns and clears the pending records. */
-  take(): readonly SharedFact[] {
+  take(): readonly SharedUpdate[] {
     if (this.#pending.size === 0) return nothing
-    const facts = [...this.#pending.values()]
+    const updates = [...this.#pending.values()]
     this.#pending.clear()
-    return facts
+    return updates
   }
 
   putMac({ mac, vlan, port }: MacEntry): void {
@@ -111,18 +111,18 @@ export class Sharing {
     this.#keep({ kind: 'natRequest', id: name, value })
   }
 
-  #add(fact: SharedFact): void {
-    if (this.isOn) this.#keep(fact)
+  #add(update: SharedUpdate): void {
+    if (this.isOn) this.#keep(update)
   }
 
-  #keep(fact: SharedFact): void {
-    const name = `${fact.kind} ${fact.id}`
+  #keep(update: SharedUpdate): void {
+    const name = `${update.kind} ${update.id}`
     if (this.#pending.has(name) || this.#pending.size < limits.pending)
-      this.#pending.set(name, fact)
+      this.#pending.set(name, update)
   }
 }
 
-const nothing: readonly SharedFact[] = []
+const nothing: readonly SharedUpdate[] = []
 
 function format(address: AnyAddress): string {
   return typeof address === 'number' ? formatIp(address) : formatWords6(address)

@@ -42,8 +42,8 @@ export class StateWaiting {
   /** Releases the packets that wait for one of the tags. */
   release(tags: readonly Tag[]): readonly ParkedPacket[] {
     if (this.#waiting.length === 0 || tags.length === 0) return none
-    const facts = new Set(tags)
-    return this.#take((one) => one.tags.some((tag) => facts.has(tag)))
+    const changed = new Set(tags)
+    return this.#take((one) => one.tags.some((tag) => changed.has(tag)))
   }
 
   /** Releases all packets. */

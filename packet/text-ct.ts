@@ -71,8 +71,8 @@ function parseRange(scanner: Scanner): NatRange {
   const arePorts = firstPort <= lastPort && lastPort <= 0xffff && (firstPort > 0 || lastPort === 0)
   if (firstAddress === undefined || lastAddress === undefined || !arePorts)
     return scanner.fail('addresses and ports such as 10.0.0.1-10.0.0.9:1024-65535', position)
-  const isNear = BigInt(firstAddress) >> 32n === BigInt(lastAddress) >> 32n
-  if (typeof firstAddress !== typeof lastAddress || firstAddress > lastAddress || !isNear)
+  const hasSamePrefix = BigInt(firstAddress) >> 32n === BigInt(lastAddress) >> 32n
+  if (typeof firstAddress !== typeof lastAddress || firstAddress > lastAddress || !hasSamePrefix)
     return scanner.fail('the lower address first, both within one network of 32 bits', position)
   scanner.expect(')')
   return { side, firstAddress, lastAddress, firstPort, lastPort }

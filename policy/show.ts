@@ -35,23 +35,26 @@ type Matches = NonNullable<EntryInForce['matches']>
 const { compare } = new Intl.Collator('en', { numeric: true })
 
 /** Lists the policies of the cluster, or of a container, service or network. @throws ApiError code `NOT_FOUND` */
-export function listPolicies(world: ShowDependencies, name?: string): readonly PolicyInForce[] {
-  const { reader, names } = world
+export function listPolicies(
+  dependencies: ShowDependencies,
+  name?: string,
+): readonly PolicyInForce[] {
+  const { reader, names } = dependencies
   const hostName = hostNamer(reader)
   const owners = new Map<string, ReadonlyMap<string, string>>()
   const endpoints =
     name === undefined
       ? reader.list('endpoint').filter(({ policy }) => policy !== undefined)
-      : select(world, name)
+      : select(dependencies, name)
   const policies = endpoints.flatMap((endpoint): PolicyInForce[] => {
     const { id, policy } = endpoint
     const network = reader.get('network', endpoint.network)
     if (network === undefined) return []
-    const around = owners.get(network.id) ?? ownersAround(world, network)
+    const around = owners.get(network.id) ?? ownersAround(dependencies, network)
     owners.set(network.id, around)
     const describe = (direction: Direction) =>
       entriesOf(policy, direction).map((entry): EntryInForce => {
-        const all = matchesOf(world, { endpoint, network, owners: around }, entry.peer)
+        const all = matchesOf(dependencies, { endpoint, network, owners: around }, entry.peer)
         const matches = all && { matches: all.slice(0, matchesMax), matchCount: all.length }
         return { entry: formatEntry(entry), kind: entry.peer.kind, ...matches }
       })
@@ -109,8 +112,8 @@ interface Place {
 }
 
 /** Reads the groups that the rules use, so that the result is what the datapath enforces. */
-function matchesOf(world: ShowDependencies, place: Place, peer: Peer): Matches | undefined {
-  const { reader } = world
+function matchesOf(dependencies: ShowDependencies, place: Place, peer: Peer): Matches | undefined {
+  const { reader } = dependencies
   const { endpoint, network, owners } = place
   const membersOf = (id: string) => {
     const group = reader.get('addressGroup', id)
@@ -126,9 +129,9 @@ function matchesOf(world: ShowDependencies, place: Place, peer: Peer): Matches |
     const addresses = [...gateways.map(addressOf), ...membersOf(hostGroupId(endpoint.host))]
     return [...new Set(addresses)].map((address) => ({ address }))
   }
-  if (peer.kind !== 'dns' || endpoint.host !== world.hostId) return undefined
-  const own = new Set(world.hostAddresses().map(addressOf))
-  return world.lookups
+  if (peer.kind !== 'dns' || endpoint.host !== dependencies.hostId) return undefined
+  const own = new Set(dependencies.hostAddresses().map(addressOf))
+  return dependencies.lookups
     .resolvedBy(endpoint.id)
     .filter(({ name }) => matchesName(peer.name, name))
     .filter(({ address }) => mayOpen(peer.name, address, own.has(address)))

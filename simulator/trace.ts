@@ -4,7 +4,7 @@
  * While a request exists, simulations of its device match the fields of its condition, so that no flow for
  * other traffic captures a matching packet. Only the first packet of each flow is recorded.
  */
-import { meets } from './chain/condition.ts'
+import { matchesCondition } from './chain/condition.ts'
 import type { VirtualPort, VirtualTrace } from './device/device.ts'
 import type { Simulation } from './walk/simulation.ts'
 
@@ -17,5 +17,5 @@ export function noteTraces(
   // Conditions on address groups need a zone for their lookup.
   sim.context.begin(port.zone, sim.work)
   for (const trace of traces)
-    if (!sim.traces.includes(trace) && meets(sim, trace)) sim.traces.push(trace)
+    if (!sim.traces.includes(trace) && matchesCondition(sim, trace)) sim.traces.push(trace)
 }

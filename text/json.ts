@@ -9,13 +9,13 @@ import { quotes } from './typing.ts'
 const depthMax = 200
 
 /** Options of `parseJson`. */
-export interface JsonOptions {
+export interface JsonSettings {
   /** Accepts trailing commas and comments (`//`, `#` and block comments). */
   readonly lenient?: boolean
 }
 
 /** Parses JSON. @throws TextError with the line and the cause */
-export function parseJson(text: string, { lenient = false }: JsonOptions = {}): unknown {
+export function parseJson(text: string, { lenient = false }: JsonSettings = {}): unknown {
   try {
     return JSON.parse(text)
   } catch {

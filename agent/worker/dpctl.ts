@@ -17,7 +17,7 @@ export class DpctlError extends Error {
 }
 
 /** The state that dpctl commands operate on. */
-export interface DpctlWorld {
+export interface DpctlDependencies {
   readonly datapath: Datapath
   readonly topology: VirtualTopology
   /** The current time of the forwarder's clock. */
@@ -26,7 +26,7 @@ export interface DpctlWorld {
 
 /** Runs a command and returns its output. @throws DpctlError, DatapathError, TextError */
 export function runDpctl(
-  { datapath, topology, nowMs }: DpctlWorld,
+  { datapath, topology, nowMs }: DpctlDependencies,
   command: DpctlCommand,
   [first, second]: readonly string[],
 ): string {

@@ -4,7 +4,7 @@ import createDebug from 'debug'
 import { limits as callLimits } from '../../driver/context.ts'
 import { changeMac } from '../../driver/model/endpoint/endpoint.ts'
 import type { MemberHealth } from '../../forwarder/health.ts'
-import type { SharedFact } from '../../forwarder/sharing.ts'
+import type { SharedUpdate } from '../../forwarder/sharing.ts'
 import { formatMac } from '../../packet/address.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import type { ChangedMac } from '../../simulator/walk/effect.ts'
@@ -19,7 +19,7 @@ const log = createDebug('midonet:facts')
 /** The pause after writing changed MAC addresses, which limits the load that one container can cause. */
 const macPauseMs = 250
 
-type LearnedEntry = Exclude<SharedFact, { readonly kind: 'changedMac' | 'natRequest' }>
+type LearnedEntry = Exclude<SharedUpdate, { readonly kind: 'changedMac' | 'natRequest' }>
 
 /** Routes each update to one of several queues, so that SNAT requests, which packets wait for, are not delayed. */
 export class LearnedStateWriter {
@@ -67,7 +67,7 @@ export class LearnedStateWriter {
   }
 
   /** Queues updates and starts to write them. */
-  add(updates: readonly SharedFact[]): void {
+  add(updates: readonly SharedUpdate[]): void {
     for (const update of updates)
       if (update.kind === 'changedMac') this.#macs.add(update.value.port, update.value)
       else if (update.kind === 'natRequest') this.#nat.add(update.id, update.value)

@@ -20,10 +20,10 @@ import type { ForwarderStatus } from '../../forwarder/forwarder.ts'
 import { Forwarder, type TraceRequestStatus } from '../../forwarder/forwarder.ts'
 import type { MemberHealth } from '../../forwarder/health.ts'
 import type { Denial } from '../../forwarder/observe/denials.ts'
-import type { RoundTripOptions } from '../../forwarder/observe/round-trip.ts'
+import type { RoundTripSettings } from '../../forwarder/observe/round-trip.ts'
 import { TraceError } from '../../forwarder/observe/trace.ts'
 import type { Connection } from '../../forwarder/observe/traffic.ts'
-import type { SharedFact } from '../../forwarder/sharing.ts'
+import type { SharedUpdate } from '../../forwarder/sharing.ts'
 import type { TunnelDevices } from '../../forwarder/tunnels.ts'
 import { TextError } from '../../packet/text-value.ts'
 import type { ResolvedAddress } from '../../simulator/compile/port-policy.ts'
@@ -97,7 +97,7 @@ export type WorkerMessage =
   /** The awaited revision has been applied. See `AppliedMark`. */
   | { readonly kind: 'applied' }
   | { readonly kind: 'health'; readonly value: MemberHealth }
-  | { readonly kind: 'facts'; readonly facts: readonly SharedFact[] }
+  | { readonly kind: 'facts'; readonly facts: readonly SharedUpdate[] }
   | { readonly kind: 'refusals'; readonly refusals: readonly Denial[] }
   | { readonly kind: 'connections'; readonly connections: readonly Connection[] }
   | { readonly kind: 'timed'; readonly seconds: readonly number[] }
@@ -142,7 +142,7 @@ function createMethods(forwarder: Forwarder, datapath: Datapath, file: StateFile
       return isIdle
     },
     trace: (port: string, packet: string) => forwarder.trace(port, packet),
-    traceRoundTrip: (port: string, packet: string, options?: RoundTripOptions) =>
+    traceRoundTrip: (port: string, packet: string, options?: RoundTripSettings) =>
       forwarder.traceRoundTrip(port, packet, options),
     recordedTraces: (id?: string): RecordedTraces => ({
       requests: forwarder.traceRequests(),
@@ -232,8 +232,8 @@ function work(
       timer.tick(nowMs)
     }
     for (const value of forwarder.takeHealth()) send({ kind: 'health', value })
-    const facts = forwarder.takeFacts()
-    if (facts.length > 0) send({ kind: 'facts', facts })
+    const updates = forwarder.takeSharedUpdates()
+    if (updates.length > 0) send({ kind: 'facts', facts: updates })
     const refusals = forwarder.takeDenials().map(atWallTime)
     // A denial may belong to the later leg of a connection, so the connections are sent first.
     const connections = forwarder.traffic.take(refusals.length > 0).map(atWallTime)
@@ -264,7 +264,7 @@ function waitFor(forwarder: Forwarder, file: StateFile): number {
   )
 }
 
-interface RequestContext {
+interface WorkerRequestDependencies {
   readonly forwarder: Forwarder
   readonly methods: WorkerMethods
   readonly stateFile: string
@@ -272,7 +272,7 @@ interface RequestContext {
 }
 
 function handleRequest(
-  { forwarder, methods, stateFile, mark }: RequestContext,
+  { forwarder, methods, stateFile, mark }: WorkerRequestDependencies,
   request: Exclude<WorkerRequest, { kind: 'close' }>,
   send: (message: WorkerMessage) => void,
 ): void {

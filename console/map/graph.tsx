@@ -55,7 +55,11 @@ export function Graph({ name, graph }: { name: string; graph: GraphData }) {
   const placed = layouts.find(({ width }) => width * scaleMin <= available)
   return (
     <div class="map" ref={frame}>
-      {placed ? <Drawing {...{ name, graph, placed }} /> : available > 0 && <List graph={graph} />}
+      {placed ? (
+        <Drawing name={name} graph={graph} placed={placed} />
+      ) : (
+        available > 0 && <List graph={graph} />
+      )}
     </div>
   )
 }
@@ -112,7 +116,11 @@ function Drawing({ name, graph, placed }: { name: string; graph: GraphData; plac
           key={tone}
           id={`arrow-${tone}`}
           class={tone}
-          {...{ markerWidth: 9, markerHeight: 8, refX: 8, refY: 4, orient: 'auto' }}
+          markerWidth={9}
+          markerHeight={8}
+          refX={8}
+          refY={4}
+          orient="auto"
           markerUnits="userSpaceOnUse"
         >
           <polygon points="0 0 9 4 0 8" />

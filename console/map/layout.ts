@@ -59,7 +59,8 @@ export function layOut(shapes: Shapes, isVertical: boolean): Layout {
     depths.set(layer, Math.max(depths.get(layer) ?? 0, sizeOf(one)[0]))
   }
   const routes = names.map(({ v, w }, at) => {
-    const [from, to]: [Placed, Placed] = [graph.node(v), graph.node(w)]
+    const from: Placed = graph.node(v)
+    const to: Placed = graph.node(w)
     const via = (labels[at]?.points.slice(1, -1) ?? []).map(pointOf)
     const sign = Math.sign(pointOf(to)[0] - pointOf(from)[0])
     const ends = [

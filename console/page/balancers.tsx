@@ -50,7 +50,7 @@ export function Balancers({ view: { topology } }: PageProps) {
         </p>
       )}
       {balancers.map((balancer) => (
-        <Balancer key={balancer.id} {...{ balancer, topology, propose }} />
+        <Balancer key={balancer.id} balancer={balancer} topology={topology} propose={propose} />
       ))}
       {free.length > 0 && (
         <>

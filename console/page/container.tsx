@@ -6,7 +6,7 @@ import { linkTo } from '../address.ts'
 import { AgentError, callApi, type PageProps } from '../agent.ts'
 import { GroupLinks } from '../links.tsx'
 import { TrafficMap } from '../map/traffic-map.tsx'
-import { Badge, Facts, Lines, Table, usePages } from '../parts.tsx'
+import { Badge, Lines, Properties, Table, usePages } from '../parts.tsx'
 import { ConnectionTable, Incomplete } from '../traffic.tsx'
 
 const refreshMs = 2_000
@@ -96,8 +96,8 @@ function Endpoint({ endpoint }: { endpoint: EndpointDetails }) {
         Network <a href={linkTo('map', { network: bridge })}>{network}</a>{' '}
         {!endpoint.isUp && <Badge tone="bad">port down</Badge>}
       </h2>
-      <Facts
-        facts={{
+      <Properties
+        values={{
           Addresses: addresses.length > 0 ? <Lines items={addresses} /> : 'none',
           'Published ports': published.length > 0 ? <Lines items={published} /> : 'none',
           'Security groups': groups.length > 0 ? <GroupLinks groups={groups} /> : 'none',

@@ -52,12 +52,12 @@ export function Groups({ view: { topology }, query }: PageProps) {
       {groups.length === 0 && (
         <p class="empty">{query.filter ? 'No group matches.' : 'No security group is in use.'}</p>
       )}
-      <GroupList {...{ groups, topology, propose }} />
+      <GroupList groups={groups} topology={topology} propose={propose} />
       {chains.length > 0 && (
         <details>
           <summary>{counted(chains.length, 'unused chain')}</summary>
           <p class="hint">A named chain becomes a security group when a container joins it.</p>
-          <GroupList groups={chains} {...{ topology, propose }} />
+          <GroupList groups={chains} topology={topology} propose={propose} />
         </details>
       )}
       <h2>New group</h2>

@@ -56,7 +56,7 @@ export function NetworkMap({ view, query }: PageProps) {
           <a href={linkTo('map', { ...query, container: '' })}>Show all containers</a>
         </p>
       )}
-      {isTopology ? <Topology {...{ view, query }} /> : <Traffic {...{ view, query }} />}
+      {isTopology ? <Topology view={view} query={query} /> : <Traffic view={view} query={query} />}
     </>
   )
 }
@@ -74,7 +74,7 @@ function Traffic({ view, query }: PageProps) {
     return (
       <>
         <p class="notice">{noConnections(query)} The map shows the topology instead.</p>
-        <Topology {...{ view, query }} />
+        <Topology view={view} query={query} />
         <Incomplete traffic={view.traffic} />
       </>
     )
@@ -89,7 +89,7 @@ function Traffic({ view, query }: PageProps) {
   const networkName = topology.networks.find(({ id }) => id === network)?.name
   return (
     <>
-      <TrafficMap {...{ topology, connections, query }} />
+      <TrafficMap topology={topology} connections={connections} query={query} />
       {idle.length > 0 && !(container || filter || verdict) && (
         <p class="hint">
           Without traffic: <ContainerLinks containers={idle} filter={networkName} />

@@ -38,7 +38,8 @@ export function Overview({ view, query }: PageProps) {
           <ul>
             {problems.map(([problem, where]) => (
               <li key={problem}>
-                <strong>{where.join(', ')}:</strong> <Problem {...{ view, problem, where }} />
+                <strong>{where.join(', ')}:</strong>{' '}
+                <Problem view={view} problem={problem} where={where} />
               </li>
             ))}
           </ul>

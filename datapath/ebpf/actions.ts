@@ -58,7 +58,7 @@ const slotIndex = r8
 const entryCount = r9
 
 /** Selects the variant of the action interpreter. */
-export interface ActionOptions {
+export interface ActionSettings {
   /** Whether the program looks up flows, and can therefore have a miss. */
   readonly withMiss: boolean
   /** Whether the key has tunnel fields, which upcalls must then include. */
@@ -75,7 +75,10 @@ export interface ActionOptions {
  *   advance:  if (++slotIndex == slots per entry) goto drop
  *             action += slot size; goto loop
  */
-export function emitActions(a: Assembler, { withMiss, isTunnel, withFloods }: ActionOptions): void {
+export function emitActions(
+  a: Assembler,
+  { withMiss, isTunnel, withFloods }: ActionSettings,
+): void {
   a.mov(slotIndex, 0).mov(entryCount, 0)
   // These bytes are only read after `tunnelSrc6` has written them, but older verifiers cannot prove that.
   clearBlock(a, 24)

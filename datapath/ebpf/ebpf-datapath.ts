@@ -59,7 +59,7 @@ import { UpcallQueue } from './upcall-queue.ts'
 const debug = createDebug('midonet:datapath')
 
 /** Options for `openEbpfDatapath`. */
-export interface EbpfOptions {
+export interface EbpfSettings {
   /** The name of the datapath's kernel objects. It must be unique in the network namespace. */
   readonly name?: string
   /** The age at which a port is promoted from a filter to tcx. */
@@ -82,7 +82,7 @@ export function openEbpfDatapath({
   name = 'midonet',
   promoteAfterMs = 5_000,
   connectionLimit,
-}: EbpfOptions = {}): EbpfDatapath {
+}: EbpfSettings = {}): EbpfDatapath {
   raiseMemoryLimit()
   const links = new NetlinkSocket(routeProtocol)
   const opened: (() => void)[] = [() => links.close()]
@@ -109,15 +109,25 @@ export function openEbpfDatapath({
     } as const
     attach(links, sending, name, programs.execute)
     promote(links, sending, name, programs.execute)
-    const parts = { name, promoteAfterMs, links, monitor, maps, programs, upcalls, execute, left }
-    return new KernelDatapath(parts)
+    const dependencies = {
+      name,
+      promoteAfterMs,
+      links,
+      monitor,
+      maps,
+      programs,
+      upcalls,
+      execute,
+      left,
+    }
+    return new KernelDatapath(dependencies)
   } catch (error) {
     for (const undo of opened.toReversed()) undo()
     throw error
   }
 }
 
-interface Parts {
+interface Dependencies {
   readonly name: string
   readonly promoteAfterMs: number
   readonly links: NetlinkSocket
@@ -141,7 +151,7 @@ class KernelDatapath implements EbpfDatapath {
   readonly sensor: SensorReader
   readonly wakeFd: number
 
-  readonly #parts: Parts
+  readonly #dependencies: Dependencies
   readonly #ports: PortTable
   readonly #flows: FlowStore
   readonly #meters: MeterTable
@@ -158,9 +168,9 @@ class KernelDatapath implements EbpfDatapath {
   readonly #key = createKey()
   readonly #peerOf = (port: number): number | undefined => this.#ports.peerOf(port)
 
-  constructor(parts: Parts) {
-    this.#parts = parts
-    const { maps, monitor, name, programs, left, upcalls, execute } = parts
+  constructor(dependencies: Dependencies) {
+    this.#dependencies = dependencies
+    const { maps, monitor, name, programs, left, upcalls, execute } = dependencies
     const ct = programs.recirculates
     // A clone that contains only outputs is still accepted, because it needs no copy.
     this.capabilities = {
@@ -182,7 +192,7 @@ class KernelDatapath implements EbpfDatapath {
     this.connections = new ConnectionMap(maps, monotonicMs)
     this.sensor = new SensorReader(maps.byName)
     this.#ports = new PortTable({
-      ...parts,
+      ...dependencies,
       ports: maps.byName.ports,
       onPeerChange: (port) => this.#changedPeers.add(port),
     })
@@ -280,7 +290,7 @@ class KernelDatapath implements EbpfDatapath {
   ): void {
     const isHashed = actions.at(-2)?.kind === 'hash'
     this.#flows.prepareExecute(actions, isHashed ? hashOfKey(keyOfFrame(packet)) : 0)
-    this.#parts.maps.table.view.setUint32(table.executePort, inPort, true)
+    this.#dependencies.maps.table.view.setUint32(table.executePort, inPort, true)
     const sent = this.#sender.send(packet, offload, this.#reader.addressOf(packet))
     // On ENOBUFS and similar errors the packet is lost, as anywhere in a network. So is a malformed packet.
     if (sent < 0) debug('packet of %d bytes not sent: %s', packet.length, errnoName(-sent))
@@ -304,7 +314,7 @@ class KernelDatapath implements EbpfDatapath {
   }
 
   wait(timeoutMs: number): void {
-    const { name, monitor } = this.#parts
+    const { name, monitor } = this.#dependencies
     // Opening the datapath again creates both devices.
     if (this.#hasLostTap)
       throw new DatapathError('ENETDOWN', `${name}-up or ${name}-in was deleted or set down`)
@@ -321,7 +331,7 @@ class KernelDatapath implements EbpfDatapath {
   }
 
   counters(): DatapathCounters {
-    const { maps, links, upcalls } = this.#parts
+    const { maps, links, upcalls } = this.#dependencies
     const counter = (at: number): number => Number(maps.table.view.getBigUint64(at, true))
     // Only a full device drops packets.
     if (this.#queue.longestBacklog >= queueLength) {
@@ -342,7 +352,7 @@ class KernelDatapath implements EbpfDatapath {
   }
 
   close(): void {
-    const { maps, links, monitor, programs, upcalls, execute } = this.#parts
+    const { maps, links, monitor, programs, upcalls, execute } = this.#dependencies
     this.#sender.close()
     for (const fd of [upcalls.fd, execute.fd]) close(fd)
     programs.close()

@@ -45,7 +45,7 @@ const verify = { everyMs: 5_000, leastPorts: 64, checks: 9 } as const
 const tunnelKinds: ReadonlySet<string> = new Set(['vxlan', 'geneve', 'gretap'])
 
 /** The dependencies of the table. */
-export interface PortTableParts {
+export interface PortTableDependencies {
   readonly links: NetlinkSocket
   readonly monitor: MonitoredLinks
   readonly name: string
@@ -59,7 +59,7 @@ export interface PortTableParts {
 
 /** Attaches and detaches ports, and tracks their veth peers. */
 export class PortTable {
-  readonly #parts: PortTableParts
+  readonly #dependencies: PortTableDependencies
   readonly #ports = new Map<number, Port>()
   #list: readonly Vport[] | undefined
   /** The ports whose peer may have changed. */
@@ -71,9 +71,9 @@ export class PortTable {
   /** The ports that the current round of checks has not reached yet. */
   #unverified: number[] = []
 
-  constructor(parts: PortTableParts) {
-    this.#parts = parts
-    parts.monitor.watch((events) => {
+  constructor(dependencies: PortTableDependencies) {
+    this.#dependencies = dependencies
+    dependencies.monitor.watch((events) => {
       for (const event of events) this.#follow(event)
     })
   }
@@ -85,7 +85,7 @@ export class PortTable {
 
   /** Attaches an interface. @throws DatapathError `ENODEV` */
   add(interfaceName: string): Vport {
-    const index = this.#parts.monitor.find(interfaceName)?.index
+    const index = this.#dependencies.monitor.find(interfaceName)?.index
     if (index === undefined)
       throw new DatapathError(
         'ENODEV',
@@ -116,7 +116,7 @@ export class PortTable {
 
   remove(number: number): void {
     if (!this.#forget(number)) return
-    const { links, name, ports } = this.#parts
+    const { links, name, ports } = this.#dependencies
     detach(links, number, name)
     restore(links, number)
     ports.keyWords[0] = number
@@ -125,7 +125,7 @@ export class PortTable {
 
   /** Returns the ports that still work, as the same array until they change. */
   list(): readonly Vport[] {
-    this.#parts.monitor.deliver()
+    this.#dependencies.monitor.deliver()
     this.#forgetDetached()
     this.#list ??= [...this.#ports.values()].map(({ vport }) => vport)
     return this.#list
@@ -141,7 +141,7 @@ export class PortTable {
     const [oldest] = this.#unpromoted
     if (oldest === undefined || now < this.#nextPromotionMs) return
     const [index, since] = oldest
-    const { links, name, promoteAfterMs } = this.#parts
+    const { links, name, promoteAfterMs } = this.#dependencies
     if (now - since < promoteAfterMs) return
     this.#unpromoted.delete(index)
     const interfaceName = this.#ports.get(index)?.vport.name ?? ''
@@ -194,7 +194,7 @@ export class PortTable {
   /** Returns the number of lost upcalls of each port that has any. */
   losses(): ReadonlyMap<number, number> {
     const losses = new Map<number, number>()
-    for (const { keys, values, count } of this.#parts.ports.batches())
+    for (const { keys, values, count } of this.#dependencies.ports.batches())
       for (let at = 0; at < count; at++) {
         const number = keys.words[at] ?? 0
         const inKernel = values.view.getUint32(at * portState.size + portState.lost, true)
@@ -212,7 +212,7 @@ export class PortTable {
   /** Compares a port with its link as it is now, which may be newer than the event. */
   #compare(index: number): void {
     if (!this.#ports.has(index)) return
-    const link = this.#parts.monitor.at(index)
+    const link = this.#dependencies.monitor.at(index)
     // The kernel removes a program together with its interface.
     if (link === undefined) this.remove(index)
     // The owner of a tunnel adds it again, which sets it up.
@@ -226,7 +226,7 @@ export class PortTable {
     const port = this.#ports.get(number)
     if (port === undefined || port.peer === peer) return
     port.peer = peer
-    this.#parts.onPeerChange(number)
+    this.#dependencies.onPeerChange(number)
   }
 
   #forget(number: number): boolean {
@@ -254,7 +254,7 @@ export class PortTable {
   }
 
   #take(index: number, interfaceName: string): Vport {
-    const { links, name } = this.#parts
+    const { links, name } = this.#dependencies
     borrow(links, index, interfaceName, true)
     disableIpv6(interfaceName)
     const vport = this.#remember(index, interfaceName)
@@ -270,12 +270,12 @@ export class PortTable {
 
   /** Returns the program for an interface. Tunnels have a separate program. */
   #programOf(index: number): Loaded {
-    const { monitor, programs } = this.#parts
+    const { monitor, programs } = this.#dependencies
     return tunnelKinds.has(monitor.at(index)?.kind ?? '') ? programs.tunnel : programs.port
   }
 
   #remember(index: number, name: string): Vport {
-    const { ports } = this.#parts
+    const { ports } = this.#dependencies
     ports.keyWords[0] = index
     for (let at = 0; at < portState.size; at += 4) ports.valueView.setUint32(at, 0)
     ports.update()
@@ -288,14 +288,14 @@ export class PortTable {
   }
 
   #isAttached(index: number): boolean {
-    const { links, name, programs } = this.#parts
+    const { links, name, programs } = this.#dependencies
     // Most ports run the current program with tcx, which one system call shows.
     if (listTcx(index, 'ingress')?.includes(programs.port.id) === true) return true
     return findAttached(links, index, name) !== undefined
   }
 
   #readPeer(index: number): number | undefined {
-    const { links, monitor } = this.#parts
+    const { links, monitor } = this.#dependencies
     if (monitor.at(index)?.peerElsewhere !== true) return undefined
     try {
       return readPeerMac(links, index)

@@ -65,7 +65,7 @@ const maskId = r9
 const flowEntry = r7
 
 /** Selects the variant of the port program. */
-export interface ProgramOptions {
+export interface ProgramSettings {
   /** Whether the kernel has the cheaper coarse clock (Linux 5.11 or later). */
   readonly coarseClock: boolean
   /** Whether the vport is a tunnel, whose packets carry a tunnel key and a remote address. */
@@ -84,7 +84,7 @@ export interface ProgramOptions {
  *          return r0, or drop if the passes are used up
  *   pass:  parse the key; on the first pass, call the sensor; look up the flow; update its statistics; run its actions
  */
-export function portProgram(options: ProgramOptions): Program {
+export function portProgram(options: ProgramSettings): Program {
   const a = new Assembler()
   a.mov(skb, r1).mov(passCount, 0).mov(r0, 0)
   a.label('again').mov(r1, skb).mov(r2, r0).call('pass').op32('mov', r0, r0)
@@ -209,7 +209,7 @@ function emitTryMask(a: Assembler, otherwise: string): void {
 }
 
 /** Counts the packet and its bytes in `flowEntry`, and records the time. */
-function emitStatistics(a: Assembler, { coarseClock }: ProgramOptions): void {
+function emitStatistics(a: Assembler, { coarseClock }: ProgramSettings): void {
   a.mov(r1, 1).atomicAdd(flowEntry, entry.packets, r1)
   a.load(u32, r1, skb, context.len).atomicAdd(flowEntry, entry.bytes, r1)
   a.helper(coarseClock ? helper.ktimeCoarse : helper.ktime).store(u64, flowEntry, entry.usedAt, r0)

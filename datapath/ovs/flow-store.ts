@@ -69,7 +69,7 @@ const typeError = 2
 const ethernetSize = 14
 
 /** The dependencies of `FlowStore`. */
-export interface FlowStoreParts {
+export interface FlowStoreDependencies {
   readonly module: Module
   readonly sender: Sender
   /** Returns the netlink port id that receives the userspace actions of a vport. */
@@ -85,7 +85,7 @@ export interface FlowStoreParts {
 export class FlowStore {
   readonly records = new FlowRecords()
   readonly tracking: Tracking | undefined
-  readonly #parts: FlowStoreParts
+  readonly #dependencies: FlowStoreDependencies
   readonly #out = new Output(limits.memory)
   readonly #stats: StatsReader
   readonly #process = randomBytes(4).readUInt32LE()
@@ -112,19 +112,19 @@ export class FlowStore {
   #awaited: FlowId | undefined
   #errno = 0
 
-  constructor(parts: FlowStoreParts) {
-    this.#parts = parts
-    const { module, portId } = parts
+  constructor(dependencies: FlowStoreDependencies) {
+    this.#dependencies = dependencies
+    const { module, portId } = dependencies
     const { datapath, families } = module
     this.#requests = new Requests({ module, portId, records: this.records, out: this.#out })
     this.#stats = new StatsReader({
       records: this.records,
-      sender: parts.sender,
+      sender: dependencies.sender,
       out: this.#out,
       family: families.flow,
       datapath,
     })
-    this.tracking = parts.table && new Tracking(module, parts.table, this)
+    this.tracking = dependencies.table && new Tracking(module, dependencies.table, this)
     this.#adopt()
   }
 
@@ -198,7 +198,7 @@ export class FlowStore {
   #lower({ key, mask }: KernelMatch, actions: readonly Action[]): Lowering {
     const known = createKey()
     maskKey(key, mask, known)
-    return this.#needTracking().lower(actions, known, this.#parts.portId(known[0] ?? 0))
+    return this.#needTracking().lower(actions, known, this.#dependencies.portId(known[0] ?? 0))
   }
 
   #needTracking(): Tracking {
@@ -241,7 +241,7 @@ export class FlowStore {
     const found = this.#found
     this.#found = undefined
     const isFresh = found !== undefined && nowMs - found.atMs < limits.foundAgeMs
-    const flows = isFresh ? found.flows : this.#parts.module.flows()
+    const flows = isFresh ? found.flows : this.#dependencies.module.flows()
     // Use one buffer for all flows, because an allocation per flow would dominate the cost.
     const size = isFresh ? keyWords : 2 * keyWords
     const words = new Uint32Array(flows.length * size)
@@ -332,7 +332,7 @@ export class FlowStore {
 
   /** Sends an output-only packet directly, bypassing the module. Returns false if that is not possible. */
   #wire(packet: Uint8Array, actions: readonly Action[]): boolean {
-    const { wire, wireOf } = this.#parts
+    const { wire, wireOf } = this.#dependencies
     for (let index = 0; index < actions.length; index++)
       if (wireFor(actions[index], wireOf) === 0) return false
     const address = packet === this.#held ? this.#heldAt : 0
@@ -347,7 +347,7 @@ export class FlowStore {
   /** Sends the queued packets that are still in the receive buffer. A handshake's flow is installed first. */
   sendReceived(): void {
     if (this.#areFlowsFirst) this.#sendRequests()
-    this.#parts.wire.flush()
+    this.#dependencies.wire.flush()
   }
 
   /** Sends all queued requests. Packets precede other flows, because they affect latency. */
@@ -360,13 +360,13 @@ export class FlowStore {
     const out = this.#out
     this.#areFlowsFirst = false
     if (out.size === 0) return
-    this.#parts.sender.send(out.arena.address, out.size)
+    this.#dependencies.sender.send(out.arena.address, out.size)
     out.clear()
   }
 
   /** Handles the errors that the kernel has returned. */
   handleErrors(): void {
-    this.#parts.sender.drain((bytes) => {
+    this.#dependencies.sender.drain((bytes) => {
       for (const message of decodeMessages(bytes))
         if (message.type === typeError) this.#handleError(message.sequence, decodeAck(message))
     })
@@ -429,7 +429,7 @@ export class FlowStore {
   /** Adopts the flows of a previous agent, and removes those that cannot be decoded. */
   #adopt(): void {
     const match = createMatch()
-    const flows = this.#parts.module.flows()
+    const flows = this.#dependencies.module.flows()
     const found = flows.map((flow) => ({ flow, ufid: nameOf(flow) }))
     const inOrder = found.sort((a, b) => (a.ufid?.id ?? 0) - (b.ufid?.id ?? 0))
     const hidden: HiddenName[] = []
@@ -450,7 +450,7 @@ export class FlowStore {
         continue
       }
       foreign++
-      this.#parts.module.removeFlow(flow)
+      this.#dependencies.module.removeFlow(flow)
     }
     this.tracking?.adopt(hidden)
     // Each flow switches to this agent's forks atomically, so every packet finds a fork.

@@ -56,7 +56,7 @@ import { WireSender } from './wire.ts'
 const debug = createDebug('midonet:datapath')
 
 /** Options for `openOvsDatapath`. */
-export interface OvsOptions {
+export interface OvsSettings {
   /** The name of the datapath and its interface. It must be unique in the network namespace. */
   readonly name?: string
 }
@@ -69,7 +69,7 @@ export type OvsDatapath = Datapath & {
 }
 
 /** Opens the datapath of the thread's network namespace. @throws DatapathError */
-export function openOvsDatapath({ name = 'midonet' }: OvsOptions = {}): OvsDatapath {
+export function openOvsDatapath({ name = 'midonet' }: OvsSettings = {}): OvsDatapath {
   const module = new Module(name)
   const sender = new Sender()
   const receiver = new Receiver(sender.fd)
@@ -92,7 +92,7 @@ const recirculationHead = 8 | (keyAttr.recirculation << 16)
 
 type Handler = (upcall: Upcall) => void
 
-interface Parts {
+interface Dependencies {
   readonly module: Module
   readonly sender: Sender
   readonly receiver: Receiver
@@ -126,7 +126,7 @@ class KernelDatapath implements OvsDatapath {
   #upcalls = 0
   #handled = 0
 
-  constructor({ module, sender, receiver, ports, wire }: Parts) {
+  constructor({ module, sender, receiver, ports, wire }: Dependencies) {
     this.#module = module
     this.#sender = sender
     this.#receiver = receiver

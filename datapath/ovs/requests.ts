@@ -27,7 +27,7 @@ export const limits = {
 const request = 1
 
 /** The dependencies of `Requests`. */
-export interface RequestParts {
+export interface RequestDependencies {
   readonly module: Module
   readonly records: FlowRecords
   /** Returns the netlink port id that receives the userspace actions of a vport. */
@@ -49,11 +49,11 @@ export type ActionMode = 'itself' | 'slowly' | readonly Action[]
 
 /** Appends requests to the output buffer. */
 export class Requests {
-  readonly #parts: RequestParts
+  readonly #dependencies: RequestDependencies
   readonly #key = createKey()
 
-  constructor(parts: RequestParts) {
-    this.#parts = parts
+  constructor(dependencies: RequestDependencies) {
+    this.#dependencies = dependencies
   }
 
   /** Appends a request that creates or replaces a flow. @throws DatapathError */
@@ -65,7 +65,7 @@ export class Requests {
     actions: readonly Action[],
     mode: ActionMode,
   ): void {
-    const { module, records, out } = this.#parts
+    const { module, records, out } = this.#dependencies
     const isSent = areOutputs(actions)
     checkCount(actions, isSent, mode === 'itself' ? limits.actions : limits.notedActions)
     // Without NLM_F_CREATE, the kernel creates the flow or replaces an existing one.
@@ -86,7 +86,7 @@ export class Requests {
   }
 
   remove(sequence: number, id: FlowId): void {
-    const { module, records, out } = this.#parts
+    const { module, records, out } = this.#dependencies
     out.begin(module.families.flow, request, sequence, flowCommand.remove, module.datapath)
     records.writeUfid(id, out)
     out.end()
@@ -101,7 +101,7 @@ export class Requests {
     key: FlowKey,
   ): void {
     checkCount(actions, areOutputs(actions), limits.actions)
-    const { module, out } = this.#parts
+    const { module, out } = this.#dependencies
     out.begin(module.families.packet, request, sequence, packetCommand.execute, module.datapath)
     out.attributeBytes(packetAttr.packet, packet)
     if (fragmentSize !== 0) out.attribute16(packetAttr.mru, fragmentSize)
@@ -121,7 +121,7 @@ export class Requests {
   }
 
   #writeMatch(key: FlowKey, { mask, maskWords, layers }: Shape): void {
-    const { out } = this.#parts
+    const { out } = this.#dependencies
     if (layers !== layersOf.none && inPort(key) < vportsMax)
       out.plainKey(flowAttr.key, key, mask, layers)
     else this.#writeMasked(flowAttr.key, key, mask, false)
@@ -130,7 +130,7 @@ export class Requests {
   }
 
   #writeMasked(type: number, key: FlowKey, mask: FlowKey, asMask: boolean): void {
-    const { out } = this.#parts
+    const { out } = this.#dependencies
     const start = out.nest(type)
     writeKey(out, this.#masked(key, mask), asMask)
     out.close(start)
@@ -143,7 +143,7 @@ export class Requests {
 
   /** Actions may depend only on the fields that the flow matches. */
   #writeActions(key: FlowKey, { mask }: Shape, actions: readonly Action[], mode: ActionMode): void {
-    const { portId, out } = this.#parts
+    const { portId, out } = this.#dependencies
     const known = this.#masked(key, mask).key
     const pid = portId(known[0] ?? 0)
     if (mode === 'slowly') writeSlowActions(out, actions, pid)

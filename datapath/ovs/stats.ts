@@ -27,7 +27,7 @@ const typeDone = 3
 const sequence = 0x7fff_0001
 
 /** The dependencies of `StatsReader`. */
-export interface StatsParts {
+export interface StatsDependencies {
   readonly records: FlowRecords
   readonly sender: Sender
   /** The request buffer. It must be empty when statistics are read. */
@@ -38,7 +38,7 @@ export interface StatsParts {
 
 /** Reads the statistics of flows. */
 export class StatsReader {
-  readonly #parts: StatsParts
+  readonly #dependencies: StatsDependencies
   #reading = 0
   /** The number of the last full dump. */
   #readingOfAll = Number.POSITIVE_INFINITY
@@ -46,13 +46,13 @@ export class StatsReader {
   #singles: number = limits.singles
   #refilledAtMs = 0
 
-  constructor(parts: StatsParts) {
-    this.#parts = parts
+  constructor(dependencies: StatsDependencies) {
+    this.#dependencies = dependencies
   }
 
   /** Returns a flow's statistics. If the kernel no longer has the flow, drops its record and returns undefined. */
   read(id: FlowId): FlowStats | undefined {
-    const { records } = this.#parts
+    const { records } = this.#dependencies
     const nowMs = monotonicMs()
     if (nowMs - this.#refilledAtMs >= limits.ageMs) {
       this.#singles = limits.singles
@@ -70,7 +70,7 @@ export class StatsReader {
 
   /** Returns the statistics of many flows, in order. */
   readMany(ids: readonly FlowId[]): (FlowStats | undefined)[] {
-    const { records, sender, out } = this.#parts
+    const { records, sender, out } = this.#dependencies
     const reading = ++this.#reading
     sender.drain(() => {})
     for (let from = 0; from < ids.length; from += limits.together) {
@@ -96,13 +96,13 @@ export class StatsReader {
   }
 
   readonly #heed = (start: number, end: number): void => {
-    const { bytes } = this.#parts.sender.responses
+    const { bytes } = this.#dependencies.sender.responses
     if ((bytes[start + 4] ?? 0) !== typeError || bytes[start + 5] !== 0)
       this.#note(bytes, start + messageHeader, end)
   }
 
   #ask(id: FlowId): void {
-    const { records, out, family, datapath } = this.#parts
+    const { records, out, family, datapath } = this.#dependencies
     out.begin(family, request, sequence, flowCommand.get, datapath)
     records.writeUfid(id, out)
     out.attribute32(flowAttr.ufidFlags, ufidOnly)
@@ -112,12 +112,12 @@ export class StatsReader {
   #readOne(id: FlowId): boolean {
     this.#ask(id)
     const isThere = this.#exchange() === 'ok'
-    if (!isThere) this.#parts.records.markRejected(id)
+    if (!isThere) this.#dependencies.records.markRejected(id)
     return isThere
   }
 
   #readAll(nowMs: number): void {
-    const { out, family, datapath } = this.#parts
+    const { out, family, datapath } = this.#dependencies
     this.#readingOfAll = ++this.#reading
     this.#readAtMs = nowMs
     out.begin(family, dump, sequence, flowCommand.get, datapath)
@@ -127,7 +127,7 @@ export class StatsReader {
 
   /** Sends the pending request and processes the entire response. */
   #exchange(): 'ok' | 'error' {
-    const { out, sender } = this.#parts
+    const { out, sender } = this.#dependencies
     out.end()
     sender.drain(() => {})
     sender.send(out.arena.address, out.size)
@@ -148,7 +148,7 @@ export class StatsReader {
   }
 
   #note(bytes: Uint8Array, start: number, end: number): void {
-    const { records } = this.#parts
+    const { records } = this.#dependencies
     let packets = 0
     let count = 0
     let usedMs = 0

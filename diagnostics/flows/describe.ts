@@ -12,10 +12,10 @@ import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import type { Vip } from '../../topology/model.ts'
 import { siblingsOf } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import type { TraceDependencies } from '../trace/dependencies.ts'
 import { continueTrip, follow, hasKnownRoute } from '../trace/follow.ts'
 import type { AtPort, Path, PathFailure } from '../trace/path.ts'
 import { failureText, findReplyDenial, findRequestDenial } from '../trace/verdict.ts'
-import type { TraceDependencies } from '../trace/world.ts'
 import { findDenyReason, protocolName } from './deny-reason.ts'
 import type { FlowLine } from './history.ts'
 import type { PeerNames } from './peer-name.ts'
@@ -88,12 +88,12 @@ export function dnsNamesOf(
  */
 export async function describeConnection(
   naming: Naming,
-  world: TraceDependencies,
+  dependencies: TraceDependencies,
   route: ConnectionRoute,
 ): Promise<{ readonly line: Description; readonly laterLegs: readonly AtPort[] }> {
   const { reader, names, peers } = naming
   const { from: port, sent, trip } = route
-  const paths = await followFurther(world, route)
+  const paths = await followFurther(dependencies, route)
   const failure =
     paths.length === 0 ? findFailure(reader, route) : commonFailure(paths, sent.protocol)
   const legs = paths[0]?.legs ?? []
@@ -143,16 +143,20 @@ function findVip(reader: Reader, { there, received }: RoundTrip, dst: string): V
 
 /** Follows a connection beyond what the simulator knows. The result is empty if there is nothing to add. */
 async function followFurther(
-  world: TraceDependencies,
+  dependencies: TraceDependencies,
   { from, sent, trip }: ConnectionRoute,
 ): Promise<readonly Path[]> {
-  const { reader } = world
+  const { reader } = dependencies
   const protocol = sent.protocol === protoIcmpv6 ? 'icmp' : protocolName(sent.protocol)
   const start = { kind: 'port', port: from, packet: { ...sent, protocol } } as const
   const server = reader.get('endpoint', trip.receiver ?? '')
   // A server with several networks may send its reply through another one.
-  if (server?.host === world.hostId && protocol === 'tcp' && reader.get('port', from) !== undefined)
-    return siblingsOf(reader, server).length > 0 ? follow(world, start) : []
+  if (
+    server?.host === dependencies.hostId &&
+    protocol === 'tcp' &&
+    reader.get('port', from) !== undefined
+  )
+    return siblingsOf(reader, server).length > 0 ? follow(dependencies, start) : []
   if (reader.get('uplink', trip.receiver ?? '') === undefined) return []
   // This host's denials record a reply that is dropped on this leg.
   const request = {
@@ -162,7 +166,7 @@ async function followFurther(
     backResolution: undefined,
     returned: undefined,
   }
-  return continueTrip(world, start, request)
+  return continueTrip(dependencies, start, request)
 }
 
 /** A connection to a pool counts as denied only if every member denies it. */

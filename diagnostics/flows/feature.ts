@@ -6,7 +6,7 @@ import type { DnsFeature } from '../../policy/dns/feature.ts'
 import type { PolicyFeature } from '../../policy/feature.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import type { Source } from '../../runtime/trigger.ts'
-import { quickDependencies, type TraceCore } from '../trace/world.ts'
+import { quickDependencies, type TraceCore } from '../trace/dependencies.ts'
 import { FlowLog } from './log.ts'
 import { TrafficRecord } from './record.ts'
 

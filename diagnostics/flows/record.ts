@@ -13,7 +13,7 @@ import { errorMessage, hasCode } from '../../text/error.ts'
 import type { Names } from '../../text/names.ts'
 import { isOfDnsProxy } from '../../topology/service-port.ts'
 import { withInfrastructure } from '../trace/between.ts'
-import type { TraceDependencies } from '../trace/world.ts'
+import type { TraceDependencies } from '../trace/dependencies.ts'
 import {
   type Description,
   describeConnection,

@@ -11,6 +11,7 @@ import {
 } from '../../policy/decision.ts'
 import { lookUpNames, type Names } from '../../text/names.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import type { TraceDependencies } from './dependencies.ts'
 import {
   assumeLookup,
   dependsOnRemoteLookups,
@@ -32,7 +33,6 @@ import {
   verdictOf,
   verdictText,
 } from './verdict.ts'
-import type { TraceDependencies } from './world.ts'
 
 /** The response to `POST /path`. The fields of `RoundTrip` describe the last leg through virtual devices. */
 export interface PathResponse extends Partial<RoundTrip>, PathView {
@@ -46,14 +46,14 @@ export interface PathResponse extends Partial<RoundTrip>, PathView {
 
 /** Traces a request and its reply between two ends. @throws TracePacketError if they are not valid */
 export async function traceBetween(
-  world: TraceDependencies,
+  dependencies: TraceDependencies,
   directory: Directory,
   ends: { readonly from: string; readonly to: string },
 ): Promise<PathResponse> {
-  const { reader } = world
-  const request = await requestOf(world, directory, ends)
+  const { reader } = dependencies
+  const request = await requestOf(dependencies, directory, ends)
   const { before, packet, dnsName } = request
-  const followed = await followRequest(world, directory, request)
+  const followed = await followRequest(dependencies, directory, request)
   const paths = followed.map((path) => checkReceiver(reader, request, path))
   const path = decisivePath(paths) ?? before
   const names = withInfrastructure(reader, directory.names)
@@ -67,7 +67,7 @@ export async function traceBetween(
     dnsName?.isAssumed && path.legs.length === 0 ? { ...packet, dst: dnsName.name } : packet
   const notes = [
     ...(entries.length === 0 ? [] : [`Allowed by ${entriesText(entries)}.`]),
-    ...observeNotes(world, request, trips),
+    ...observeNotes(dependencies, request, trips),
   ].filter(() => path.failure === undefined)
   const text = [
     verdict,
@@ -86,14 +86,14 @@ export async function traceBetween(
 
 /** Returns a sentence if the request, or the lookup of its name, passes only because of observe mode. */
 function observeNotes(
-  world: TraceDependencies,
+  dependencies: TraceDependencies,
   { start, dnsName }: PathRequest,
   trips: readonly RoundTrip[],
 ): readonly string[] {
   const chains = trips
     .flatMap(({ there, arrival }) => [...there.typedSteps, ...(arrival?.typedSteps ?? [])])
     .flatMap((step) => (step.code === 'observe-only' ? step.chain.id : []))
-  const client = world.reader.get('endpoint', dnsName?.client ?? '')
+  const client = dependencies.reader.get('endpoint', dnsName?.client ?? '')
   const isObservedName =
     dnsName !== undefined && client?.policy?.observes === true && isUnlisted(client, dnsName.name)
   // A request that the DNS entries allow can be for the target of a CNAME record, whose lookup passes too.
@@ -105,28 +105,28 @@ function observeNotes(
     start?.kind === 'port' &&
     chains.every((chain) => listDirectionOf(chain) === 'egress') &&
     (dnsName?.isAssumed === true
-      ? !isObservedName && mayMatchByAddress(world.reader, start)
-      : dependsOnRemoteLookups(world, start))
+      ? !isObservedName && mayMatchByAddress(dependencies.reader, start)
+      : dependsOnRemoteLookups(dependencies, start))
   return [`Without observe mode, the connection ${isDoubtful ? 'may' : 'would'} be denied.`]
 }
 
 /** Follows a request, and withdraws the conclusions that depend on lookups which this host does not know. */
 async function followRequest(
-  world: TraceDependencies,
+  dependencies: TraceDependencies,
   { lookups }: Directory,
   { start, before, dnsName }: PathRequest,
 ): Promise<readonly Path[]> {
   if (start === undefined) return [before]
-  if (start.kind === 'host') return followAnyPort(world, start, before)
+  if (start.kind === 'host') return followAnyPort(dependencies, start, before)
   if (dnsName?.isAssumed !== true) {
-    const paths = await followAnyPort(world, start, before)
+    const paths = await followAnyPort(dependencies, start, before)
     const names = dnsName ? [dnsName.name] : (lookups?.namesOf(start.port, start.packet.dst) ?? [])
     return paths.map((path) =>
-      withUnopened(world.reader, start, names, withRemoteLookups(world, start, path)),
+      withUnopened(dependencies.reader, start, names, withRemoteLookups(dependencies, start, path)),
     )
   }
-  const paths = await followAnyPort(assumeLookup(world, start, dnsName.name), start, before)
-  return paths.map((path) => withAssumedAddress(world.reader, start, dnsName.name, path))
+  const paths = await followAnyPort(assumeLookup(dependencies, start, dnsName.name), start, before)
+  return paths.map((path) => withAssumedAddress(dependencies.reader, start, dnsName.name, path))
 }
 
 /** Adds the lookup of a DNS name as the first step of the request. */
@@ -154,16 +154,20 @@ function withLookup(
  * with a real connection whose NAT then applies to the reply.
  */
 async function followAnyPort(
-  world: TraceDependencies,
+  dependencies: TraceDependencies,
   start: AtPort | AtHost,
   before: Path,
 ): Promise<readonly Path[]> {
-  const paths = await follow(world, start, before)
+  const paths = await follow(dependencies, start, before)
   const isMisrouted = ({ failure }: Path) =>
     failure?.code === 'reply-denied' && failure.cause.code === 'reply-misrouted'
   const { packet } = start
   if (packet.srcPort !== clientPort || !paths.some(isMisrouted)) return paths
-  return follow(world, { ...start, packet: { ...packet, srcPort: packet.srcPort + 1 } }, before)
+  return follow(
+    dependencies,
+    { ...start, packet: { ...packet, srcPort: packet.srcPort + 1 } },
+    before,
+  )
 }
 
 /** Adds the names of hosts and uplinks. */

@@ -16,8 +16,8 @@ import {
 } from '../../topology/policy/list.ts'
 import { mayOpen, patternsFor, resolvesAnyName } from '../../topology/policy/names.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import type { TraceDependencies } from './dependencies.ts'
 import { type AtPort, denied, emptyPath, type Path, withUnchecked } from './path.ts'
-import type { TraceDependencies } from './world.ts'
 
 /** Returns the canonical form of a DNS name, or undefined for a wildcard or any other text. */
 export function dnsNameOf(text: string): string | undefined {
@@ -46,16 +46,16 @@ export function denyLookup(endpoint: Endpoint, name: string): Path | undefined {
 
 /** Returns the dependencies of a trace in which the sender has resolved `name` to the destination of its packet. */
 export function assumeLookup(
-  world: TraceDependencies,
+  dependencies: TraceDependencies,
   { port, packet }: AtPort,
   name: string,
 ): TraceDependencies {
-  const egress = entriesOf(world.reader.get('endpoint', port)?.policy, 'egress')
+  const egress = entriesOf(dependencies.reader.get('endpoint', port)?.policy, 'egress')
   const resolved = { address: packet.dst, groups: patternsFor(egress, name).map(dnsGroupId) }
   return {
-    ...world,
+    ...dependencies,
     roundTrip: (from, sent, options) =>
-      world.roundTrip(from, sent, from === port ? { ...options, resolved } : options),
+      dependencies.roundTrip(from, sent, from === port ? { ...options, resolved } : options),
   }
 }
 
@@ -71,8 +71,12 @@ export function withAssumedAddress(reader: Reader, start: AtPort, name: string, 
 }
 
 /** Withdraws a denial by the egress list of a remote container, because only its host knows its lookups. */
-export function withRemoteLookups(world: TraceDependencies, start: AtPort, path: Path): Path {
-  if (!isDeniedByEgress(path) || !dependsOnRemoteLookups(world, start)) return path
+export function withRemoteLookups(
+  dependencies: TraceDependencies,
+  start: AtPort,
+  path: Path,
+): Path {
+  if (!isDeniedByEgress(path) || !dependsOnRemoteLookups(dependencies, start)) return path
   return withUnchecked(
     { ...path, failure: undefined },
     { code: 'remote-lookups', port: start.port },

@@ -9,9 +9,9 @@ import { errorMessage, hasCode } from '../../text/error.ts'
 import { replaceIds } from '../../text/names.ts'
 import { findContainer, listContainersFor } from '../docker-lookup.ts'
 import { traceBetween } from './between.ts'
+import { kernelDependencies, type TraceCore } from './dependencies.ts'
 import { findTraceRequest, formatRecordedTraces, listTraces } from './list.ts'
 import { expandTracePacket, findTracePort, TracePacketError } from './packet.ts'
-import { kernelDependencies, type TraceCore } from './world.ts'
 
 type HandlerCore = TraceCore & Pick<Core, 'names' | 'docker'>
 

@@ -6,7 +6,7 @@
  *                                       └──▶ the host itself, or an external network
  */
 
-import type { RoundTrip, RoundTripOptions } from '../../forwarder/observe/round-trip.ts'
+import type { RoundTrip, RoundTripSettings } from '../../forwarder/observe/round-trip.ts'
 import { desiredState } from '../../gateway/host/desired.ts'
 import type { Forwarded } from '../../gateway/host/forward/chain.ts'
 import {
@@ -24,11 +24,11 @@ import { siblingsOf } from '../../topology/referrers.ts'
 import { isOfDnsProxy } from '../../topology/service-port.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { DenyReason } from '../flows/deny-reason.ts'
+import type { TraceDependencies } from './dependencies.ts'
 import { portOfAddress } from './endpoint.ts'
 import { findMacs, tracePacketOf } from './packet.ts'
 import { type AtHost, type AtPort, denied, emptyPath, type Path, withUnchecked } from './path.ts'
 import { findReplyDenial, findRequestDenial, separateRouters } from './verdict.ts'
-import type { TraceDependencies } from './world.ts'
 
 /** The limits of a trace. */
 export const limits = {
@@ -40,48 +40,54 @@ export const limits = {
 
 /** Returns the paths of a connection from a place, after the legs of `before`. */
 export function follow(
-  world: TraceDependencies,
+  dependencies: TraceDependencies,
   at: AtPort | AtHost,
   before = emptyPath,
 ): Promise<Path[]> {
   if (before.legs.length >= limits.legs)
     return Promise.resolve([denied(before, { code: 'other', reason: 'device-loop' })])
-  return at.kind === 'port' ? followPort(world, at, before) : followHost(world, at, before)
+  return at.kind === 'port'
+    ? followPort(dependencies, at, before)
+    : followHost(dependencies, at, before)
 }
 
-async function followPort(world: TraceDependencies, at: AtPort, before: Path): Promise<Path[]> {
+async function followPort(
+  dependencies: TraceDependencies,
+  at: AtPort,
+  before: Path,
+): Promise<Path[]> {
   const { protocol, src, dst, srcPort, dstPort } = at.packet
-  const { dstMac, hasGateway } = findMacs(world.reader, at.port, src, dst)
+  const { dstMac, hasGateway } = findMacs(dependencies.reader, at.port, src, dst)
   if (dstMac === undefined)
-    return hasGateway || isOnLink(world.reader, at.port, dst)
+    return hasGateway || isOnLink(dependencies.reader, at.port, dst)
       ? [withUnchecked(before, { code: 'unresolved', address: dst })]
-      : [denied(before, noRouteFrom(world.reader, at.port, dst))]
-  const packet = tracePacketOf(world.reader, at.port, {
+      : [denied(before, noRouteFrom(dependencies.reader, at.port, dst))]
+  const packet = tracePacketOf(dependencies.reader, at.port, {
     protocol,
     src: { address: src, port: srcPort },
     dst: { address: dst, port: dstPort },
   })
-  const first = await world.roundTrip(at.port, packet)
+  const first = await dependencies.roundTrip(at.port, packet)
   const paths: Path[] = []
   for (const member of [undefined, ...(first.otherMembers ?? [])].slice(0, limits.members)) {
-    const retrace = (options: RoundTripOptions) =>
-      world.roundTrip(at.port, packet, { member, ...options })
+    const retrace = (options: RoundTripSettings) =>
+      dependencies.roundTrip(at.port, packet, { member, ...options })
     const trip = member === undefined ? first : await retrace({})
-    const replyFrom = findReplyPort(world, trip)
+    const replyFrom = findReplyPort(dependencies, trip)
     const routed = replyFrom === undefined ? trip : await retrace({ replyFrom })
-    paths.push(...(await continueTrip(world, at, routed, before)))
+    paths.push(...(await continueTrip(dependencies, at, routed, before)))
   }
   return paths
 }
 
 /** Returns the paths of a connection whose leg from `at` has been simulated. */
 export async function continueTrip(
-  world: TraceDependencies,
+  dependencies: TraceDependencies,
   at: AtPort,
   trip: RoundTrip,
   before = emptyPath,
 ): Promise<Path[]> {
-  const { reader } = world
+  const { reader } = dependencies
   const { there, receiver, received } = trip
   const path: Path = { ...before, legs: [...before.legs, { ...at, trip }] }
   const cause = findRequestDenial(reader, trip)
@@ -92,25 +98,27 @@ export async function continueTrip(
   if (trip.path?.isSilent === true)
     return [{ ...path, failure: { code: 'tunnel-down', host: trip.path.host } }]
   const packet = { ...received, protocol: at.packet.protocol }
-  const sender = reader.get('binding', at.port)?.host ?? world.hostId
+  const sender = reader.get('binding', at.port)?.host ?? dependencies.hostId
   const uplink = reader.get('uplink', receiver)
   // The simulator routes through this host's uplinks, whereas the sender's host would use its own.
-  if (uplink !== undefined && (sender !== world.hostId || uplink.host !== sender))
+  if (uplink !== undefined && (sender !== dependencies.hostId || uplink.host !== sender))
     return [
       withUnchecked(path, {
         code: 'other-host',
-        host: sender === world.hostId ? uplink.host : sender,
+        host: sender === dependencies.hostId ? uplink.host : sender,
       }),
     ]
   const paths =
     uplink === undefined
-      ? [deliver(world, withHosts(world, path, sender, receiver), receiver, packet)]
+      ? [deliver(dependencies, withHosts(dependencies, path, sender, receiver), receiver, packet)]
       : await follow(
-          world,
+          dependencies,
           { kind: 'host', host: uplink.host, ingress: uplink.interface, packet },
           path,
         )
-  return paths.map((one) => (one.failure === undefined ? checkReply(world, one, at, trip) : one))
+  return paths.map((one) =>
+    one.failure === undefined ? checkReply(dependencies, one, at, trip) : one,
+  )
 }
 
 /** Only this host's own tunnels are probed. */
@@ -127,23 +135,23 @@ function withHosts(
 
 /** Ends a path at a port. A local container's kernel shows whether it accepts the packet and can reply. */
 function deliver(
-  world: TraceDependencies,
+  dependencies: TraceDependencies,
   before: Path,
   receiver: string,
   { src, dst }: HostPacket,
 ): Path {
-  const { reader } = world
+  const { reader } = dependencies
   const path = { ...before, receiver }
   const endpoint = reader.get('endpoint', receiver)
   if (endpoint === undefined)
     return isOfDnsProxy(receiver) || portOfAddress(reader, dst, receiver) === receiver
       ? path
       : withUnchecked(path, { code: 'behind-port', port: receiver })
-  const inbound = world.containerRoute(endpoint, { dst, src, isInbound: true })
+  const inbound = dependencies.containerRoute(endpoint, { dst, src, isInbound: true })
   if (inbound === undefined) return assumeRoutes(reader, path, endpoint, { src, dst })
   if (inbound.kind === 'none') return denied(path, { code: 'container-drops', port: receiver, src })
   if (inbound.kind !== 'local') return withUnchecked(path, { code: 'behind-port', port: receiver })
-  const reply = world.containerRoute(endpoint, { dst: src, src: dst })
+  const reply = dependencies.containerRoute(endpoint, { dst: src, src: dst })
   if (reply?.kind === 'foreign')
     return withUnchecked(path, {
       code: 'container-interface',
@@ -193,15 +201,15 @@ export function noRouteFrom(reader: Reader, port: string, address: string): Deny
 
 /** Returns the options for the reply of a container that routes it through another of its endpoints. */
 function findReplyPort(
-  world: TraceDependencies,
+  dependencies: TraceDependencies,
   { receiver = '', received }: RoundTrip,
-): RoundTripOptions['replyFrom'] {
-  const endpoint = world.reader.get('endpoint', receiver)
+): RoundTripSettings['replyFrom'] {
+  const endpoint = dependencies.reader.get('endpoint', receiver)
   if (endpoint === undefined || received === undefined) return undefined
-  const route = world.containerRoute(endpoint, { dst: received.src, src: received.dst })
+  const route = dependencies.containerRoute(endpoint, { dst: received.src, src: received.dst })
   if (route?.kind !== 'endpoint' || route.endpoint.id === receiver) return undefined
   const { id: port, mac: srcMac } = route.endpoint
-  const { dstMac } = findMacs(world.reader, port, received.dst, received.src)
+  const { dstMac } = findMacs(dependencies.reader, port, received.dst, received.src)
   return dstMac === undefined ? undefined : { port, srcMac, dstMac }
 }
 
@@ -233,16 +241,20 @@ function checkReply(
   return { ...path, failure: { code: 'reply-denied', cause: misrouted } }
 }
 
-async function followHost(world: TraceDependencies, at: AtHost, before: Path): Promise<Path[]> {
-  if (at.host !== world.hostId) return followOtherHost(world, at, before)
-  const trace = traceHost(world.host(), at.packet, at.ingress)
+async function followHost(
+  dependencies: TraceDependencies,
+  at: AtHost,
+  before: Path,
+): Promise<Path[]> {
+  if (at.host !== dependencies.hostId) return followOtherHost(dependencies, at, before)
+  const trace = traceHost(dependencies.host(), at.packet, at.ingress)
   const { outcome } = trace
   let path: Path = { ...before, legs: [...before.legs, { ...at, trace }] }
   if (outcome.kind === 'drop' || outcome.kind === 'no-route')
-    return [denied(path, explainDrop(world.reader, path, at, outcome))]
+    return [denied(path, explainDrop(dependencies.reader, path, at, outcome))]
   const forwarded = forwardedOf(at, trace)
   const family = isIpv6(at.packet.dst) ? 6 : 4
-  const finding = await world.firewall(
+  const finding = await dependencies.firewall(
     { family, kind: forwarded ? 'forwarded' : 'local' },
     forwarded,
   )
@@ -252,28 +264,28 @@ async function followHost(world: TraceDependencies, at: AtHost, before: Path): P
   if (outcome.kind === 'local') return [path]
   const { packet } = outcome
   if (outcome.kind === 'uplink')
-    return follow(world, { kind: 'port', port: outcome.uplink.id, packet }, path)
-  const other = hostOfAddress(world.reader, packet.dst, world.hostId)
+    return follow(dependencies, { kind: 'port', port: outcome.uplink.id, packet }, path)
+  const other = hostOfAddress(dependencies.reader, packet.dst, dependencies.hostId)
   return other === undefined
     ? [withUnchecked(path, { code: 'external', host: at.host, interface: outcome.egress })]
-    : follow(world, { kind: 'host', host: other, ingress: '', packet }, path)
+    : follow(dependencies, { kind: 'host', host: other, ingress: '', packet }, path)
 }
 
 /** The store has the published ports of another host, but not its routes or its firewall. */
 async function followOtherHost(
-  world: TraceDependencies,
+  dependencies: TraceDependencies,
   at: AtHost,
   before: Path,
 ): Promise<Path[]> {
   const path = withUnchecked(before, { code: 'other-host', host: at.host })
-  const state = desiredState(world.reader, at.host)
+  const state = desiredState(dependencies.reader, at.host)
   const mapping = findPortMapping(state, at.packet)
   const uplink = state.uplinks.find((one) => one.interface === mapping?.interface)
   if (mapping === undefined || uplink === undefined) return [path]
   const packet = translate(mapping, at.packet)
   const leg = { ...at, trace: { mapping, outcome: { kind: 'uplink', uplink, packet } } } as const
   return follow(
-    world,
+    dependencies,
     { kind: 'port', port: uplink.id, packet },
     { ...path, legs: [...path.legs, leg] },
   )

@@ -15,6 +15,7 @@ import type { Endpoint, Host } from '../../topology/model.ts'
 import { everyAddress, loopback6, scopeOf } from '../../topology/published.ts'
 import { siblingsOf } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import type { TraceDependencies } from './dependencies.ts'
 import { denyLookup, dnsNameOf } from './dns-name.ts'
 import { type ContainerNames, findEnds, type TraceEnd, unknownName } from './endpoint.ts'
 import { hasKnownRoute, hostOfAddress, noRouteFrom } from './follow.ts'
@@ -28,7 +29,6 @@ import {
   type Path,
   withUnchecked,
 } from './path.ts'
-import type { TraceDependencies } from './world.ts'
 
 /** An external address of each family. RFC 5737 and RFC 3849 reserve them for documentation. */
 const outsideAddresses = ['203.0.113.1', '2001:db8:ffff::1'] as const
@@ -68,15 +68,15 @@ interface Service {
 
 /** Resolves both ends. @throws TracePacketError with a remedy */
 export async function requestOf(
-  world: TraceDependencies,
+  dependencies: TraceDependencies,
   directory: Directory,
   ends: { readonly from: string; readonly to: string },
 ): Promise<PathRequest> {
-  const { reader } = world
+  const { reader } = dependencies
   const client = splitService(reader, directory, ends.from)
-  const source = await findSource(world, directory, client.name)
+  const source = await findSource(dependencies, directory, client.name)
   const { name, service } = splitService(reader, directory, ends.to)
-  const target = await findDestination(world, directory, name, service, source)
+  const target = await findDestination(dependencies, directory, name, service, source)
   const isExternal = (party: Party) => party.kind === 'other-driver' || party.kind === 'outside'
   if (isExternal(source) && isExternal(target))
     throw new TracePacketError(`neither ${ends.from} nor ${name} is on a MidoNet network`)
@@ -99,12 +99,12 @@ export async function requestOf(
     kind === 'named' ? all.flatMap(({ port = '' }) => reader.get('endpoint', port) ?? []) : []
   const parties = { clients: endpointsOf(source), servers: endpointsOf(target) }
   if (end.port !== undefined) {
-    const start = startAtPort(world, end.port, packet, source)
+    const start = startAtPort(dependencies, end.port, packet, source)
     return { ...parties, ...start, ...judgeName(reader, target, start, end.port) }
   }
   if (source.kind === 'outside' && parties.servers.length > 0)
     throw new TracePacketError(adviceFor(name, parties.servers, service))
-  return { ...parties, ...startAtHost(world, source, end, packet) }
+  return { ...parties, ...startAtHost(dependencies, source, end, packet) }
 }
 
 /** Applies the DNS proxy's decision about a name that the container has not resolved. */
@@ -178,36 +178,37 @@ function partyOf(kind: Party['kind'], addresses: readonly string[], network?: st
 }
 
 async function findSource(
-  world: TraceDependencies,
+  dependencies: TraceDependencies,
   directory: Directory,
   name: string,
 ): Promise<Party> {
   if (name === 'outside') return partyOf('outside', outsideAddresses)
-  const ends = findEnds(world.reader, name, directory.names, 'source')
+  const ends = findEnds(dependencies.reader, name, directory.names, 'source')
   if (parseAddress(name) === undefined) {
     if (ends.length > 0) return { kind: 'named', ends }
     // The kernel selects the host's source address later.
     return name === 'host'
       ? partyOf('host', [everyAddress, '::'])
-      : findOther(world, directory, name)
+      : findOther(dependencies, directory, name)
   }
   if (ends.length > 1)
     throw new TracePacketError(`several containers have the address ${name}; specify a name`)
   const address = canonicalAddress(name)
   if (ends[0]?.port !== undefined) return { kind: 'address', ends }
-  return partyOf(world.host().route({ dst: address }).kind === 'local' ? 'host' : 'outside', [
-    address,
-  ])
+  return partyOf(
+    dependencies.host().route({ dst: address }).kind === 'local' ? 'host' : 'outside',
+    [address],
+  )
 }
 
 async function findDestination(
-  world: TraceDependencies,
+  dependencies: TraceDependencies,
   directory: Directory,
   name: string,
   service: Service,
   source: Party,
 ): Promise<Party> {
-  const { reader, hostId } = world
+  const { reader, hostId } = dependencies
   const ends = name === '' ? [] : findEnds(reader, name, directory.names, 'destination')
   if (ends.length > 0) return { kind: parseAddress(name) === undefined ? 'named' : 'address', ends }
   if (name === 'outside') return partyOf('outside', outsideAddresses)
@@ -221,12 +222,12 @@ async function findDestination(
       ({ protocol, hostPort }) => protocol === service.protocol && hostPort === service.port,
     )
     if (mappings.length > 0 || name !== '')
-      return partyOf('host', addressesOfHost(world, host, mappings))
+      return partyOf('host', addressesOfHost(dependencies, host, mappings))
   }
-  const byDns = findDnsName(world, directory, name, source)
+  const byDns = findDnsName(dependencies, directory, name, source)
   // The name of a container may have dots too.
   if (byDns !== undefined && !(await isOtherContainer(directory, name))) return byDns
-  if (name !== '') return findOther(world, directory, name)
+  if (name !== '') return findOther(dependencies, directory, name)
   throw new TracePacketError(
     `no container publishes ${service.protocol} port ${service.port}; midonet ps lists the published ports`,
   )
@@ -244,15 +245,15 @@ async function isOtherContainer(directory: Directory, name: string): Promise<boo
 
 /** Returns the addresses at which a host serves a port: those of its mappings, or else its external addresses. */
 function addressesOfHost(
-  world: TraceDependencies,
+  dependencies: TraceDependencies,
   host: Host,
   mappings: readonly DesiredPortMapping[],
 ): readonly string[] {
   const routed = outsideAddresses.flatMap((dst) => {
-    const route = host.id === world.hostId ? world.host().route({ dst }) : undefined
+    const route = host.id === dependencies.hostId ? dependencies.host().route({ dst }) : undefined
     return (route?.kind === 'unicast' ? route.source : undefined) ?? []
   })
-  const tunnels = world.reader
+  const tunnels = dependencies.reader
     .list('zoneMember')
     .flatMap((one) => (one.host === host.id ? one.address : []))
   const listed = (host.interfaces ?? []).flatMap(({ addresses }) => addresses.map(addressOf))
@@ -311,12 +312,12 @@ type Start = Pick<PathRequest, 'packet' | 'start' | 'before'>
 
 /** A container's routing table selects the endpoint that sends the packet. */
 function startAtPort(
-  world: TraceDependencies,
+  dependencies: TraceDependencies,
   port: string,
   sent: HostPacket,
   source: Party,
 ): Start {
-  const { reader } = world
+  const { reader } = dependencies
   const endpoint = reader.get('endpoint', port)
   const stop = (before: Path) => ({ packet: sent, start: undefined, before })
   const startAt = (id: string, packet: HostPacket) =>
@@ -324,7 +325,7 @@ function startAtPort(
   if (isLoopback(sent.dst)) return stop(denied(emptyPath, { code: 'loopback', address: sent.dst }))
   if (endpoint === undefined) return startAt(port, sent)
   const isBound = source.kind === 'address'
-  const route = world.containerRoute(endpoint, {
+  const route = dependencies.containerRoute(endpoint, {
     dst: sent.dst,
     src: isBound ? sent.src : undefined,
   })
@@ -353,16 +354,16 @@ function startAtPort(
 
 /** The host's route back to a client shows the interface on which the client's packets arrive. */
 function startAtHost(
-  world: TraceDependencies,
+  dependencies: TraceDependencies,
   source: Party,
   end: TraceEnd,
   sent: HostPacket,
 ): Start {
   const { kind } = source
   const { network = '' } = end
-  const { route } = world.host()
-  const here = { kind: 'host', host: world.hostId } as const
-  const proxied = startAtProxy(world, source, end, sent)
+  const { route } = dependencies.host()
+  const here = { kind: 'host', host: dependencies.hostId } as const
+  const proxied = startAtProxy(dependencies, source, end, sent)
   if (proxied !== undefined) return proxied
   if (kind === 'host') {
     const decision = route({ dst: sent.dst })
@@ -380,7 +381,7 @@ function startAtHost(
   const isForThisHost = route({ dst: sent.dst }).kind === 'local'
   const other =
     kind === 'outside' && !isForThisHost
-      ? hostOfAddress(world.reader, sent.dst, world.hostId)
+      ? hostOfAddress(dependencies.reader, sent.dst, dependencies.hostId)
       : undefined
   if (other !== undefined)
     return {
@@ -404,14 +405,19 @@ function startAtHost(
 }
 
 /** Returns the start of the connection that the agent's proxy opens for a client, if it serves that client. */
-function startAtProxy(world: TraceDependencies, source: Party, end: TraceEnd, sent: HostPacket) {
-  const { route, state } = world.host()
+function startAtProxy(
+  dependencies: TraceDependencies,
+  source: Party,
+  end: TraceEnd,
+  sent: HostPacket,
+) {
+  const { route, state } = dependencies.host()
   const isFromHost = source.kind === 'host'
   if (sent.protocol !== 'tcp' || (isLoopback(sent.dst) && !isFromHost)) return undefined
-  const target = proxyTarget(world.reader, state, sent.dst, sent.dstPort)
+  const target = proxyTarget(dependencies.reader, state, sent.dst, sent.dstPort)
   if (target === undefined || route({ dst: sent.dst }).kind !== 'local') return undefined
   const packet = { ...sent, src: everyAddress, dst: target.host, dstPort: target.port }
-  const start = startAtHost(world, { ...source, kind: 'host' }, end, packet)
+  const start = startAtHost(dependencies, { ...source, kind: 'host' }, end, packet)
   if (isFromHost) return start
   const reason = "the client connects to the agent's proxy, through the IPv6 input chain"
   return { ...start, before: withUnchecked(start.before, { code: 'firewall', reason }) }

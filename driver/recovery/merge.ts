@@ -155,8 +155,8 @@ function* batchesOf(units: readonly Unit[], objectsMax: number): Generator<reado
 
 function writeUnit(draft: Draft, plan: Plan, unit: Unit): void {
   // All decisions precede the first write, because a rule follows the decision for its chain.
-  const decided = unit.map((entry) => ({ entry, isWritten: prevails(draft, plan, entry) }))
-  for (const { entry, isWritten } of decided) if (isWritten) makeWay(draft, plan, entry)
+  const decided = unit.map((entry) => ({ entry, isWritten: takesPrecedence(draft, plan, entry) }))
+  for (const { entry, isWritten } of decided) if (isWritten) deleteSuperseded(draft, plan, entry)
   for (const { entry, isWritten } of decided) {
     if (isWritten) write(draft, entry)
     complete(draft, plan, entry)
@@ -164,7 +164,7 @@ function writeUnit(draft: Draft, plan: Plan, unit: Unit): void {
 }
 
 /** Returns whether the host's version of an object is written. */
-function prevails(draft: Draft, plan: Plan, entry: Entry): boolean {
+function takesPrecedence(draft: Draft, plan: Plan, entry: Entry): boolean {
   const { kind, id } = entry
   if (kind === 'rule' || kind === 'chain') {
     const chain = draft.get('chain', kind === 'rule' ? entry.value.chain : id)
@@ -187,7 +187,7 @@ function isPartOfHost({ owners, hostId }: Plan, id: string): boolean {
 }
 
 /** Deletes what an interrupted merge has written and the host has since replaced. */
-function makeWay(draft: Draft, { own, hostId }: Plan, entry: Entry): void {
+function deleteSuperseded(draft: Draft, { own, hostId }: Plan, entry: Entry): void {
   if (entry.kind === 'chain')
     for (const rule of referrers(draft, 'rule', 'chain', entry.id))
       if (rule.chain === entry.id && own.get('rule', rule.id)?.position !== rule.position)

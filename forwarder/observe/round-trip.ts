@@ -45,7 +45,7 @@ export interface RoundTrip {
 }
 
 /** The decisions of a round trip that the caller makes instead of the topology. */
-export interface RoundTripOptions {
+export interface RoundTripSettings {
   /** The id of the member that a load balancer selects. */
   readonly member?: string | undefined
   /** The port and the MAC addresses of the reply, for a receiver that sends it through another interface. */
@@ -62,7 +62,7 @@ export function traceRoundTrip(
   id: string,
   packet: string,
   nowMs: number,
-  options: RoundTripOptions = {},
+  options: RoundTripSettings = {},
 ): RoundTrip {
   const key = packetAt(topology, id, packet)
   const { member } = options
@@ -80,7 +80,7 @@ export function traceRoundTrip(
 function withResolved<T>(
   { ports }: VirtualTopology,
   id: string,
-  resolved: RoundTripOptions['resolved'],
+  resolved: RoundTripSettings['resolved'],
   work: () => T,
 ): T {
   const port = ports.get(id)
@@ -104,7 +104,7 @@ export function completeRoundTrip(
   id: string,
   request: Simulation,
   nowMs: number,
-  { replyFrom }: RoundTripOptions = {},
+  { replyFrom }: RoundTripSettings = {},
 ): RoundTrip {
   const { trace: there, arrival, delivered, walks } = traceOneWay(topology, id, request)
   const received = delivered && tupleOf(delivered.key)

@@ -57,7 +57,7 @@ export function tracePacket(topology: VirtualTopology, id: string, packet: strin
 }
 
 /** The inputs of a traced simulation other than the packet's key. */
-export interface WalkOptions {
+export interface WalkSettings {
   /** The packet's bytes. By default they are composed from the key. */
   readonly frame?: Uint8Array
   /** The id of the pool member that a load balancer selects. */
@@ -71,7 +71,7 @@ export function walkIn(
   topology: VirtualTopology,
   id: string,
   key: FlowKey,
-  { frame = composeFrame(key), member, isTrackedReply }: WalkOptions = {},
+  { frame = composeFrame(key), member, isTrackedReply }: WalkSettings = {},
 ): Simulation {
   const port = portNamed(topology, id)
   key[inPortWord] = port.vport

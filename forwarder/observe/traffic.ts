@@ -63,7 +63,7 @@ export interface ConnectionRoute {
 }
 
 /** The dependencies of recording. */
-export interface TrafficWorld {
+export interface TrafficDependencies {
   readonly sensor: Sensor | undefined
   readonly topology: VirtualTopology
   readonly denials: Pick<Denials, 'noteUncounted'>
@@ -87,7 +87,7 @@ interface Known {
 
 /** The connections that the sensor has seen. */
 export class Traffic {
-  readonly #world: TrafficWorld
+  readonly #dependencies: TrafficDependencies
   /** The entries by sensor id, the most recently active last. */
   readonly #known = new Map<string, Known>()
   /** The entries that opened a connection, by `nameOf`. */
@@ -105,24 +105,24 @@ export class Traffic {
   #nextReportMs = 0
   #simulations = 0
 
-  constructor(world: TrafficWorld) {
-    this.#world = world
+  constructor(dependencies: TrafficDependencies) {
+    this.#dependencies = dependencies
   }
 
   /** Whether connections may be missing from the recent reports. */
   get isIncomplete(): boolean {
-    const { sensor, now } = this.#world
+    const { sensor, now } = this.#dependencies
     return sensor === undefined || now() - this.#skippedMs < limits.incompleteMs
   }
 
   /** The time since an entry was last skipped. It is 0 without a sensor, and infinite if none was skipped. */
   get completeMs(): number {
-    return this.#world.sensor === undefined ? 0 : this.#world.now() - this.#skippedMs
+    return this.#dependencies.sensor === undefined ? 0 : this.#dependencies.now() - this.#skippedMs
   }
 
   /** Takes over the entries of the previous agent, which has reported all but the queued ones. */
   adopt(): void {
-    const { sensor } = this.#world
+    const { sensor } = this.#dependencies
     for (let left = limits.known; left > 0; left--) {
       const id = sensor?.takeChanged()
       if (id === undefined) break
@@ -148,8 +148,8 @@ export class Traffic {
   prepareChange(changes: readonly Change[]): void {
     // A suggestion must have all connections of a short-lived container.
     if (!changes.some(({ kind, id }) => kind === 'endpoint' && this.#observed.has(id))) this.step()
-    else if (this.#catchUp(true)) this.#skippedMs = this.#world.now()
-    this.#changedMs = this.#world.now()
+    else if (this.#catchUp(true)) this.#skippedMs = this.#dependencies.now()
+    this.#changedMs = this.#dependencies.now()
   }
 
   /** Reads new entries while their vports still exist. An interface can disappear before its endpoint does. */
@@ -166,7 +166,7 @@ export class Traffic {
 
   /** Reads a bounded number of changed entries. `isAll` includes those that are not due. Returns whether more wait. */
   step(isAll = false): boolean {
-    const { sensor, now } = this.#world
+    const { sensor, now } = this.#dependencies
     if (sensor === undefined) return false
     const nowMs = now()
     if (nowMs >= this.#periodEndMs) {
@@ -197,7 +197,7 @@ export class Traffic {
   /** Returns the reports since the last call. Unless `isDue` is set, it does so at most once a second. */
   take(isDue = false): readonly Connection[] {
     if (this.#reports.length === 0) return none
-    const nowMs = this.#world.now()
+    const nowMs = this.#dependencies.now()
     if (nowMs < this.#nextReportMs && !isDue) return none
     this.#nextReportMs = nowMs + limits.reportMs
     const reports = this.#reports
@@ -259,7 +259,7 @@ export class Traffic {
   }
 
   #add({ id, ageMs }: SeenTraffic): Known {
-    const firstMs = this.#world.now() - ageMs
+    const firstMs = this.#dependencies.now() - ageMs
     const known = {
       id: this.#nextId++,
       names: [],
@@ -284,7 +284,7 @@ export class Traffic {
     packets: number,
     lastMs: number,
   ): ConnectionRoute | undefined {
-    const { topology, denials, now, withTranslations, withTunnel } = this.#world
+    const { topology, denials, now, withTranslations, withTunnel } = this.#dependencies
     const nowMs = now()
     const isFirst = known.simulatedMs < 0
     this.#simulations++

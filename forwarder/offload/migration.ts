@@ -29,7 +29,7 @@ export const limits = {
 } as const
 
 /** The dependencies of migration. */
-export interface MigrationWorld {
+export interface MigrationDependencies {
   readonly connections: Connections
   /** Whether the datapath supports `ct`. */
   readonly translates: boolean
@@ -57,7 +57,7 @@ export interface PortUse {
 export class Migration {
   /** The remote ports that have a limit on this host. */
   readonly senders: RemoteSenders
-  readonly #world: MigrationWorld
+  readonly #dependencies: MigrationDependencies
   readonly #portLimit: number
   /** The zones of ports that are no longer bound here. */
   readonly #unbound = new Set<Zone>()
@@ -68,16 +68,20 @@ export class Migration {
   readonly #arriving = new Set<string>()
   readonly #placement: PlacementTable
 
-  constructor(world: MigrationWorld) {
-    this.#world = world
-    this.#placement = new PlacementTable(world.topology, world.translates)
-    this.#portLimit = world.portLimit ?? limits.ofPort
-    this.senders = new RemoteSenders(world.connections, world.topology, this.#portLimit)
+  constructor(dependencies: MigrationDependencies) {
+    this.#dependencies = dependencies
+    this.#placement = new PlacementTable(dependencies.topology, dependencies.translates)
+    this.#portLimit = dependencies.portLimit ?? limits.ofPort
+    this.senders = new RemoteSenders(
+      dependencies.connections,
+      dependencies.topology,
+      this.#portLimit,
+    )
   }
 
   /** Updates the placement and migrates the affected connections. */
   follow(changes: readonly Change[]): void {
-    const { connections } = this.#world
+    const { connections } = this.#dependencies
     const { come, gone } = this.#placement.follow(changes)
     this.#retarget(come.translated, true)
     this.#retarget(gone.translated, false)
@@ -96,7 +100,7 @@ export class Migration {
 
   /** Recomputes the local clients and members of load balancers. Call it after `follow`. */
   followLocalEndpoints(changes: readonly Change[] = []): void {
-    const { topology, connections, translates, isShared } = this.#world
+    const { topology, connections, translates, isShared } = this.#dependencies
     for (const { kind, id } of changes) if (kind === 'binding') this.#leaving.delete(id)
     const isHere = (id: string) =>
       topology.bindings.has(id) &&
@@ -113,14 +117,14 @@ export class Migration {
     for (const router of translates ? topology.routers.values() : []) {
       const { zone } = router
       const before = zone.localEndpoints
-      const near = zone.isInDatapath ? undefined : findLocalEndpoints(router, isHere)
-      if (before === undefined && near === undefined) continue
-      const { tags, come, gone } = compareLocalEndpoints(router, before, near)
-      zone.localEndpoints = near
-      this.#world.invalidate(tags)
+      const local = zone.isInDatapath ? undefined : findLocalEndpoints(router, isHere)
+      if (before === undefined && local === undefined) continue
+      const { tags, come, gone } = compareLocalEndpoints(router, before, local)
+      zone.localEndpoints = local
+      this.#dependencies.invalidate(tags)
       // A pending flush of the zone must not delete the new connections.
       if (before === undefined) connections.limit(ctZoneOf(zone, 'balance'), undefined)
-      if (near === undefined) this.#localZones.delete(zone)
+      if (local === undefined) this.#localZones.delete(zone)
       else this.#localZones.add(zone)
       hasGrown ||= come
       if (gone && !zone.isInDatapath) left.add(zone)
@@ -131,7 +135,7 @@ export class Migration {
 
   /** Moves a port's connections to flow state, because another host is requesting them. */
   leave(port: string): void {
-    if (!this.#world.topology.bindings.has(port)) return
+    if (!this.#dependencies.topology.bindings.has(port)) return
     this.#leaving.add(port)
     this.followLocalEndpoints()
   }
@@ -150,7 +154,7 @@ export class Migration {
 
   /** Moves the previous agent's datapath connections to flow state if they now belong there. */
   inherit(): void {
-    const others = [...sharedTranslators(this.#world.topology)].map(({ zone }) => zone)
+    const others = [...sharedTranslators(this.#dependencies.topology)].map(({ zone }) => zone)
     const left = others.filter((zone) => !zone.isInDatapath)
     if (left.length > 0) this.#toFlowState(new Set(left))
   }
@@ -158,7 +162,7 @@ export class Migration {
   /** Returns the ports that have open or dropped connections, with remote ports last. */
   uses(): readonly PortUse[] {
     return [...this.#placement.limited, ...this.senders.zones].flatMap(({ id, tracked }) => {
-      const { live = 0, refused = 0 } = this.#world.connections.use(tracked) ?? {}
+      const { live = 0, refused = 0 } = this.#dependencies.connections.use(tracked) ?? {}
       return live + refused === 0 ? [] : [{ port: id, open: live, limit: this.#portLimit, refused }]
     })
   }
@@ -170,12 +174,12 @@ export class Migration {
       0
     )
       return
-    for (const entry of this.#world.topology.state.snapshot()) this.take(entry)
+    for (const entry of this.#dependencies.topology.state.snapshot()) this.take(entry)
   }
 
   /** Moves one entry to the datapath if it belongs there. Returns whether it has left flow state. */
   take(entry: StateEntry): boolean {
-    const { topology, connections, now } = this.#world
+    const { topology, connections, now } = this.#dependencies
     const zone = topology.zones.at(entry.zoneNumber)
     if (zone === undefined || isIcmpProtocol(entry.protocol)) return false
     const port = zone.kind === 'port' ? topology.ports.get(zone.id) : undefined
@@ -207,16 +211,16 @@ export class Migration {
   entriesFor(frame: Uint8Array): readonly StateEntry[] {
     const found = [...this.#placement.translated, ...this.#localZones].flatMap((zone) =>
       ctZones[zone.kind].flatMap((which): Placed[] => {
-        const connection = this.#world.connections.find(frame, ctZoneOf(zone, which))
+        const connection = this.#dependencies.connections.find(frame, ctZoneOf(zone, which))
         return connection === undefined ? [] : [{ connection, zone, which }]
       }),
     )
-    return entriesOf(found, this.#world.now())
+    return entriesOf(found, this.#dependencies.now())
   }
 
   /** Switches zones between the datapath and flow state, and removes their flows. */
   #retarget(zones: readonly Zone[], isInDatapath: boolean): void {
-    const { topology, invalidate } = this.#world
+    const { topology, invalidate } = this.#dependencies
     const tags: Tag[] = []
     for (const zone of zones) {
       zone.isInDatapath = isInDatapath
@@ -231,7 +235,7 @@ export class Migration {
    * deleted.
    */
   #release(zones: readonly Zone[]): void {
-    const { connections, topology } = this.#world
+    const { connections, topology } = this.#dependencies
     for (const zone of zones) {
       connections.limit(zone.tracked, undefined)
       this.#unbound.add(zone)
@@ -244,14 +248,16 @@ export class Migration {
   }
 
   #isNeeded(zone: Zone): boolean {
-    const { zones, routers } = this.#world.topology
+    const { zones, routers } = this.#dependencies.topology
     if (zones.at(zone.number) !== zone) return false
     return zone.kind === 'port' || routers.get(zone.id)?.balancer !== undefined
   }
 
   #toFlowState(left: ReadonlySet<Zone>): void {
-    const { connections, topology, now } = this.#world
-    const [entries, placed, moved]: [StateEntry[], Placed[], TrackedConnection[]] = [[], [], []]
+    const { connections, topology, now } = this.#dependencies
+    const entries: StateEntry[] = []
+    const placed: Placed[] = []
+    const moved: TrackedConnection[] = []
     const hasZone = (number: number) => {
       const zone = topology.zones.ofDatapath(number)?.zone
       return zone !== undefined && left.has(zone)
@@ -271,18 +277,18 @@ export class Migration {
       topology.state.add(entry, entry.lastSeenMs, tags)
       this.#share(entry)
     }
-    this.#world.invalidate(tags)
+    this.#dependencies.invalidate(tags)
     for (const connection of moved) connections.remove(connection)
   }
 
   /** Replicates a migrated entry, because no other host can derive the member that the datapath selected. */
   #share(entry: StateEntry): void {
-    const { zones, routers } = this.#world.topology
+    const { zones, routers } = this.#dependencies.topology
     const zone = zones.at(entry.zoneNumber)
     const router = zone?.kind === 'router' ? routers.get(zone.id) : undefined
     if (router === undefined || entry.place < 0) return
     const portOf = (address: number) => endpointPortOf(router, address)?.id ?? ''
-    this.#world.share(entry, portOf(entry.forward.src), portOf(entry.backward.src))
+    this.#dependencies.share(entry, portOf(entry.forward.src), portOf(entry.backward.src))
   }
 }
 

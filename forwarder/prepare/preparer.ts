@@ -54,7 +54,7 @@ interface Scope {
 }
 
 /** The dependencies of preparation. */
-export interface PreparerWorld {
+export interface PreparerDependencies {
   readonly topology: VirtualTopology
   readonly flows: FlowInstaller
   /** Gives a remote port a connection limit if there is plenty of room, and returns whether it has one. */
@@ -63,7 +63,7 @@ export interface PreparerWorld {
 
 /** Keeps the prepared flows of this host up to date. */
 export class Preparer {
-  readonly #world: PreparerWorld
+  readonly #dependencies: PreparerDependencies
   readonly #sim = new Simulation()
   readonly #scopes = new Map<VirtualRouter | VirtualBridge, Scope>()
   readonly #tasks: (Task | undefined)[] = []
@@ -76,26 +76,26 @@ export class Preparer {
   #predictions = 0
   #lacksLimit = false
 
-  constructor(world: PreparerWorld) {
-    this.#world = world
+  constructor(dependencies: PreparerDependencies) {
+    this.#dependencies = dependencies
     this.#sim.admits = (sender) => {
-      const hasLimit = world.admits(sender)
+      const hasLimit = dependencies.admits(sender)
       this.#lacksLimit ||= !hasLimit
       return hasLimit
     }
-    world.flows.onInvalidate = (tags) => {
+    dependencies.flows.onInvalidate = (tags) => {
       for (const tag of tags) this.#finished.invalidate(tag, this.#repeat)
     }
   }
 
   /** Whether `step` has something to do. */
   get hasWork(): boolean {
-    return this.#world.topology.pluggedBridges.size > 0 || this.#next() !== undefined
+    return this.#dependencies.topology.pluggedBridges.size > 0 || this.#next() !== undefined
   }
 
   /** Runs the next few tasks. */
   step(): void {
-    const { pluggedBridges } = this.#world.topology
+    const { pluggedBridges } = this.#dependencies.topology
     for (const bridge of pluggedBridges) this.#openScope(bridge)
     pluggedBridges.clear()
     this.#predictions = 0
@@ -108,7 +108,7 @@ export class Preparer {
   }
 
   #next(): Task | undefined {
-    const { table, limit } = this.#world.flows
+    const { table, limit } = this.#dependencies.flows
     for (const [rank, tasks] of this.#waiting.entries())
       if (tasks.size > 0 && table.pinned < limit * (limits.shares[rank] ?? 0))
         for (const task of tasks) return task
@@ -149,7 +149,8 @@ export class Preparer {
     for (const bridge of scope.bridges) if (scopeOf(bridge) !== device) this.#openScope(bridge)
     scope.bridges = bridges
     const tags = [device, ...bridges].map(({ id }) => linksTag(id))
-    const [local, remote]: [VirtualBridgePort[], VirtualBridgePort[]] = [[], []]
+    const local: VirtualBridgePort[] = []
+    const remote: VirtualBridgePort[] = []
     for (const { ports, floodTag } of bridges) {
       tags.push(floodTag)
       for (const port of ports) {
@@ -201,7 +202,7 @@ export class Preparer {
   }
 
   #prepare(collect: (packets: FirstPackets) => void): readonly Tag[] {
-    const packets = new FirstPackets(this.#world.topology, this.#sim)
+    const packets = new FirstPackets(this.#dependencies.topology, this.#sim)
     this.#lacksLimit = false
     collect(packets)
     this.#predictions += packets.predictions.length
@@ -218,7 +219,7 @@ export class Preparer {
     const pin = actions && this.#pinOf(mask.join())
     if (actions === undefined || pin === undefined) return
     const dependencies = { tags, tagCount: tags.length, sources: [], endsMs: undefined }
-    this.#world.flows.installPinned({ key, mask, guard, actions, ...dependencies }, pin)
+    this.#dependencies.flows.installPinned({ key, mask, guard, actions, ...dependencies }, pin)
   }
 
   /** Returns undefined for a new mask if prepared flows have all the masks that they may use. */

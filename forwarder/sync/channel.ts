@@ -67,7 +67,7 @@ export interface MessageName {
 }
 
 /** The dependencies of a channel. */
-export interface ChannelWorld {
+export interface ChannelDependencies {
   /** The identifier of this run of the agent. */
   readonly epoch: number
   /** Sends a message without a delivery guarantee. */
@@ -79,7 +79,7 @@ export interface ChannelWorld {
 
 /** Both directions of the channel to one host. */
 export class StateChannel {
-  readonly #world: ChannelWorld
+  readonly #dependencies: ChannelDependencies
   readonly #queue: StateRecord[] = []
   readonly #sent = new Map<number, Sent>()
   #number = 0
@@ -88,8 +88,8 @@ export class StateChannel {
   readonly #received = new Received()
   #acks: number[] = []
 
-  constructor(world: ChannelWorld) {
-    this.#world = world
+  constructor(dependencies: ChannelDependencies) {
+    this.#dependencies = dependencies
   }
 
   /** Whether the queue has room for bulk transfers. */
@@ -116,7 +116,7 @@ export class StateChannel {
 
   /** Sends queued records as far as the window allows, and pending acknowledgements. */
   flush(nowMs: number): void {
-    const { epoch, counters } = this.#world
+    const { epoch, counters } = this.#dependencies
     while (this.#queue.length > 0 && this.#sent.size < limits.window) {
       const records = takeFitting(this.#queue)
       const number = ++this.#number
@@ -124,20 +124,20 @@ export class StateChannel {
       const waitMs = limits.retryMs
       this.#sent.set(number, { bytes, nextMs: nowMs + waitMs, waitMs, tries: 0 })
       counters.sent++
-      this.#world.send(bytes)
+      this.#dependencies.send(bytes)
     }
     if (this.#acks.length === 0) return
     const numbers = this.#acks
     this.#acks = []
     const ack = { kind: 'ack', epoch: this.#received.epoch, numbers } as const
-    this.#world.send(encode(stateMessage, ack))
+    this.#dependencies.send(encode(stateMessage, ack))
   }
 
   /** Handles bytes from the host. Returns whether they were a valid message. */
   receive(bytes: Uint8Array, nowMs: number): boolean {
     const message = readMessage(bytes)
     if (message === undefined) {
-      this.#world.counters.malformed++
+      this.#dependencies.counters.malformed++
       return false
     }
     if (message.kind === 'ack') this.#handleAck(message)
@@ -147,7 +147,7 @@ export class StateChannel {
 
   /** Retransmits the messages that are due, and abandons those without retries left. */
   tick(nowMs: number): void {
-    const { counters } = this.#world
+    const { counters } = this.#dependencies
     for (const [number, sent] of this.#sent) {
       if (sent.nextMs > nowMs) continue
       if (sent.tries >= limits.retries) {
@@ -160,7 +160,7 @@ export class StateChannel {
       sent.waitMs *= 2
       sent.nextMs = nowMs + sent.waitMs
       counters.again++
-      this.#world.send(sent.bytes)
+      this.#dependencies.send(sent.bytes)
     }
     // An unresponsive host gets a full transfer when it responds again.
     if (this.#isBehind && this.#sent.size === 0) this.#queue.length = 0
@@ -176,15 +176,16 @@ export class StateChannel {
 
   #handleAck({ epoch, numbers }: Extract<StateMessage, { kind: 'ack' }>): void {
     // Acknowledgements for another run of this agent are ignored.
-    if (epoch !== this.#world.epoch) return
-    for (const number of numbers) if (this.#sent.delete(number)) this.#world.counters.acknowledged++
+    if (epoch !== this.#dependencies.epoch) return
+    for (const number of numbers)
+      if (this.#sent.delete(number)) this.#dependencies.counters.acknowledged++
   }
 
   #handleRecords(
     { epoch, number, records }: Extract<StateMessage, { kind: 'records' }>,
     nowMs: number,
   ): void {
-    const { counters, take } = this.#world
+    const { counters, take } = this.#dependencies
     const received = this.#received
     if (!received.begin(epoch)) {
       counters.repeated++

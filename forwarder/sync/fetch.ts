@@ -18,7 +18,7 @@ export const limits = {
 } as const
 
 /** The dependencies of bulk transfers. */
-export interface FetchWorld {
+export interface FetchDependencies {
   readonly topology: VirtualTopology
   readonly peers: StatePeers
   add(host: string, record: StateRecord): void
@@ -35,14 +35,14 @@ interface Transfer {
 
 /** Sends fetch requests and streams the responses to them. */
 export class StateFetch {
-  readonly #world: FetchWorld
+  readonly #dependencies: FetchDependencies
   /** The deadline of each outstanding request. */
   readonly #deadlines = new Map<number, number>()
   #next = 1
   #transfers: Transfer[] = []
 
-  constructor(world: FetchWorld) {
-    this.#world = world
+  constructor(dependencies: FetchDependencies) {
+    this.#dependencies = dependencies
   }
 
   isExpecting(nowMs: number): boolean {
@@ -54,7 +54,7 @@ export class StateFetch {
   request(host: string, port: string, nowMs: number): void {
     const request = this.#next++
     this.#deadlines.set(request, nowMs + limits.waitMs)
-    this.#world.add(host, { kind: 'fetch', request, port })
+    this.#dependencies.add(host, { kind: 'fetch', request, port })
   }
 
   /** Completes a request. Returns whether it was the last one. */
@@ -97,19 +97,19 @@ export class StateFetch {
   #continue(transfer: Transfer): boolean {
     const { host, entries, request } = transfer
     while (transfer.at < entries.length) {
-      if (!this.#world.hasRoom(host)) return false
+      if (!this.#dependencies.hasRoom(host)) return false
       const entry = entries[transfer.at++]
       if (entry === undefined || entry.place < 0) continue
-      const record = this.#world.recordOf(entry)
-      if (record !== undefined) this.#world.add(host, record)
+      const record = this.#dependencies.recordOf(entry)
+      if (record !== undefined) this.#dependencies.add(host, record)
     }
-    if (request !== undefined) this.#world.add(host, { kind: 'done', request })
+    if (request !== undefined) this.#dependencies.add(host, { kind: 'done', request })
     return true
   }
 
   /** Returns the entries that a host has or should have. Their original sender may also have restarted. */
   #sharedWith(host: string): readonly StateEntry[] {
-    const { peers, topology } = this.#world
+    const { peers, topology } = this.#dependencies
     const found: StateEntry[] = []
     for (const entry of topology.state.entries()) {
       const { share } = entry
@@ -126,7 +126,7 @@ export class StateFetch {
 
   /** Returns the entries in a port's zone, and the entries of devices whose packets crossed the port. */
   #ofPort(port: string, host: string): readonly StateEntry[] {
-    const { zones, state } = this.#world.topology
+    const { zones, state } = this.#dependencies.topology
     const found: StateEntry[] = []
     for (const entry of state.entries()) {
       const { share } = entry
@@ -141,9 +141,9 @@ export class StateFetch {
   }
 
   #sendAffinities(host: string): void {
-    for (const vip of this.#world.topology.balancers.vips())
+    for (const vip of this.#dependencies.topology.balancers.vips())
       for (const { client, member } of vip.sticks())
-        this.#world.add(host, {
+        this.#dependencies.add(host, {
           kind: 'stick',
           vip: vip.id,
           member,

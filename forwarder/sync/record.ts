@@ -23,8 +23,8 @@ export function recordOf(entry: StateEntry, zone: Zone, nowMs: number): EntryRec
   const ageMs = Math.min(0xffff_ffff, Math.max(0, Math.round(nowMs - entry.lastSeenMs)))
   const { ingress, egress } = share ?? nowhere
   const name = { zoneKind: zone.kind, zone: zoneName(zone), keyKind: keyKindOf(forward), protocol }
-  const facts = { flags: flagsOf(entry), version, ageMs, ingress, egress }
-  return { kind: 'entry', ...name, ...facts, there, back }
+  const attributes = { flags: flagsOf(entry), version, ageMs, ingress, egress }
+  return { kind: 'entry', ...name, ...attributes, there, back }
 }
 
 const nowhere = { ingress: '', egress: '' }

@@ -40,7 +40,7 @@ export const limits = {
 } as const
 
 /** The dependencies of replication. */
-export interface SyncWorld {
+export interface SyncDependencies {
   readonly topology: VirtualTopology
   readonly link: Pick<StateLink, 'hosts' | 'send' | 'sourceOf'>
   /** Identifies this run of the agent. It must differ from recent runs. */
@@ -66,7 +66,7 @@ export interface SyncCounters extends ChannelCounters {
 
 /** Replicates flow state over one channel per host. */
 export class StateSync {
-  readonly #world: SyncWorld
+  readonly #dependencies: SyncDependencies
   readonly #channels = new Map<string, StateChannel>()
   readonly #counters = createCounters()
   readonly #peers: StatePeers
@@ -79,9 +79,9 @@ export class StateSync {
   #fromUnknownHosts = 0
   #tags: Tag[] = []
 
-  constructor(world: SyncWorld) {
-    this.#world = world
-    const { topology } = world
+  constructor(dependencies: SyncDependencies) {
+    this.#dependencies = dependencies
+    const { topology } = dependencies
     this.#peers = new StatePeers(topology.host)
     this.#fetch = new StateFetch({
       topology,
@@ -98,23 +98,23 @@ export class StateSync {
 
   /** Whether any other host is reachable. */
   get isShared(): boolean {
-    return this.#world.link.hosts.size > 0
+    return this.#dependencies.link.hosts.size > 0
   }
 
   /** Whether a bulk transfer from another host is outstanding. */
   get isExpecting(): boolean {
-    return this.#fetch.isExpecting(this.#world.now())
+    return this.#fetch.isExpecting(this.#dependencies.now())
   }
 
   /** Fetches the shared state from each newly reachable host. Call it after local recovery is complete. */
   fetchFromNewHosts(): void {
-    const { hosts } = this.#world.link
+    const { hosts } = this.#dependencies.link
     for (const host of this.#met) if (!hosts.has(host)) this.#met.delete(host)
     if (hosts.size === this.#met.size) return
     for (const host of hosts.keys()) {
       if (this.#met.has(host)) continue
       this.#met.add(host)
-      this.#fetch.request(host, '', this.#world.now())
+      this.#fetch.request(host, '', this.#dependencies.now())
     }
     this.flush()
   }
@@ -123,9 +123,9 @@ export class StateSync {
   apply(changes: readonly Change[]): void {
     const ports = this.#peers.apply(changes)
     for (const [port, from] of ports) {
-      if (!this.#world.link.hosts.has(from)) continue
-      this.#fetch.request(from, port, this.#world.now())
-      this.#world.arrives?.(port)
+      if (!this.#dependencies.link.hosts.has(from)) continue
+      this.#fetch.request(from, port, this.#dependencies.now())
+      this.#dependencies.arrives?.(port)
     }
     if (ports.length > 0) this.flush()
   }
@@ -138,7 +138,7 @@ export class StateSync {
     let isSent = false
     for (const entry of sim.sources) {
       if (!(entry instanceof StateEntry) || entry.place < 0) continue
-      const zone = this.#world.topology.zones.at(entry.zoneNumber)
+      const zone = this.#dependencies.topology.zones.at(entry.zoneNumber)
       if (zone === undefined || this.isPrivate(zone)) continue
       if (exits === undefined) {
         exits = this.#exitsOf(sim)
@@ -181,7 +181,7 @@ export class StateSync {
   /** Returns whether only this host sees the packets of a zone's connections. */
   isPrivate({ kind, id }: Zone): boolean {
     if (kind !== 'port') return false
-    const { ports, host } = this.#world.topology
+    const { ports, host } = this.#dependencies.topology
     return ports.get(id)?.peer === undefined && this.#peers.hostOf(id) === host
   }
 
@@ -192,11 +192,11 @@ export class StateSync {
   mustWait(sim: Simulation): boolean {
     const { context, check } = sim
     // The connections of a port that has moved here may still be in transit.
-    if (check !== undefined && this.isShared && this.#fetch.isExpecting(this.#world.now()))
+    if (check !== undefined && this.isShared && this.#fetch.isExpecting(this.#dependencies.now()))
       return sim.isTrackedReply?.(check.zone, check.mark) !== true
     if (context.missed.length === 0 || !this.isShared) return false
     if (sim.sources.some((one) => one instanceof StateEntry && one.place >= 0)) return false
-    const isExpecting = this.#fetch.isExpecting(this.#world.now())
+    const isExpecting = this.#fetch.isExpecting(this.#dependencies.now())
     if (!isExpecting && context.missedZones.every((zone) => this.isPrivate(zone))) return false
     // The chosen source port may be in use by a connection that is about to arrive.
     if (isExpecting && sim.effects.some(isTranslation)) return true
@@ -215,25 +215,25 @@ export class StateSync {
 
   /** Handles a message from a tunnel. Only zone members are accepted. */
   receive(frameKey: FlowKey, frame: Uint8Array): void {
-    const host = this.#world.link.sourceOf(frameKey)
+    const host = this.#dependencies.link.sourceOf(frameKey)
     const channel = host === undefined ? undefined : this.#channel(host)
     if (host === undefined || channel === undefined) {
       this.#fromUnknownHosts++
       return
     }
-    const nowMs = this.#world.now()
+    const nowMs = this.#dependencies.now()
     this.#pending.add(channel)
     if (!channel.receive(messageOf(frame), nowMs)) return
     if (channel.takeBehind()) this.#fetch.respond(host, '', undefined)
     const tags = this.#tags
     if (tags.length === 0) return
     this.#tags = []
-    this.#world.follow(tags)
+    this.#dependencies.follow(tags)
   }
 
   /** Sends queued records and acknowledgements. Call it after each round. */
   flush(): void {
-    const nowMs = this.#world.now()
+    const nowMs = this.#dependencies.now()
     this.#fetch.pump()
     if (this.#pending.size === 0) return
     for (const channel of this.#pending) channel.flush(nowMs)
@@ -241,9 +241,9 @@ export class StateSync {
   }
 
   tick(nowMs: number): void {
-    if (this.#fetch.tick(nowMs)) this.#world.settled()
+    if (this.#fetch.tick(nowMs)) this.#dependencies.settled()
     for (const [host, channel] of this.#channels) {
-      if (this.#world.link.hosts.has(host)) channel.tick(nowMs)
+      if (this.#dependencies.link.hosts.has(host)) channel.tick(nowMs)
       else this.#channels.delete(host)
     }
     this.flush()
@@ -258,11 +258,11 @@ export class StateSync {
 
   #channel(host: string): StateChannel | undefined {
     const known = this.#channels.get(host)
-    if (known !== undefined || !this.#world.link.hosts.has(host)) return known
+    if (known !== undefined || !this.#dependencies.link.hosts.has(host)) return known
     const channel = new StateChannel({
-      epoch: this.#world.epoch,
+      epoch: this.#dependencies.epoch,
       counters: this.#counters,
-      send: (bytes) => this.#world.link.send(host, bytes),
+      send: (bytes) => this.#dependencies.link.send(host, bytes),
       take: (record, name, nowMs) => this.#take(record, host, name, nowMs),
     })
     this.#channels.set(host, channel)
@@ -276,8 +276,8 @@ export class StateSync {
   }
 
   #recordOf(entry: StateEntry): StateRecord | undefined {
-    const zone = this.#world.topology.zones.at(entry.zoneNumber)
-    return zone && recordOf(entry, zone, this.#world.now())
+    const zone = this.#dependencies.topology.zones.at(entry.zoneNumber)
+    return zone && recordOf(entry, zone, this.#dependencies.now())
   }
 
   /** Returns whether anything was sent. */
@@ -308,7 +308,7 @@ export class StateSync {
    * disagree on a close case could otherwise exchange entries forever.
    */
   #sendBack(entry: StateEntry, host: string): void {
-    const nowMs = this.#world.now()
+    const nowMs = this.#dependencies.now()
     if (nowMs - (this.#sentBack.get(entry) ?? Number.NEGATIVE_INFINITY) < limits.sendBackMs) return
     this.#sentBack.set(entry, nowMs)
     const record = this.#recordOf(entry)
@@ -331,7 +331,7 @@ export class StateSync {
   #take(record: StateRecord, from: string, name: MessageName, nowMs: number): boolean {
     switch (record.kind) {
       case 'entry': {
-        const zone = this.#world.topology.zones.find(record.zoneKind, record.zone)
+        const zone = this.#dependencies.topology.zones.find(record.zoneKind, record.zone)
         if (zone === undefined) return false
         const merge = mergeEntry(record, zone, { from, ...name }, nowMs, this.#tags)
         if (merge.kind === 'ignored') return true
@@ -339,24 +339,25 @@ export class StateSync {
         if (kind === 'kept' || hasMissedEnd(record, entry)) this.#sendBack(entry, from)
         if (kind === 'kept') return true
         if (this.isPrivate(zone)) entry.share = undefined
-        if (this.isPrivate(zone) || zone.localEndpoints !== undefined) this.#world.taken?.(entry)
+        if (this.isPrivate(zone) || zone.localEndpoints !== undefined)
+          this.#dependencies.taken?.(entry)
         return true
       }
       case 'stick':
-        return mergeStick(record, this.#world.topology.balancers, nowMs, this.#tags)
+        return mergeStick(record, this.#dependencies.topology.balancers, nowMs, this.#tags)
       case 'fetch':
-        this.#world.leaves?.(record.port)
+        this.#dependencies.leaves?.(record.port)
         this.#fetch.respond(from, record.port, record.request)
         return true
       case 'done':
-        if (this.#fetch.end(record.request)) this.#world.settled()
+        if (this.#fetch.end(record.request)) this.#dependencies.settled()
         return true
     }
   }
 
   /** Returns the local and remote exterior ports through which a simulated packet leaves. */
   #exitsOf(sim: Simulation): readonly string[] {
-    const { topology } = this.#world
+    const { topology } = this.#dependencies
     const exits = new Set<string>()
     const look = (action: Action | undefined): void => {
       if (action?.kind === 'checkPacketLength') {

@@ -61,13 +61,13 @@ export function observedEndpoint(
 
 /** Returns the sightings of a connection at its client and at its server. */
 export function sightingsOf(
-  world: SightingDependencies,
+  dependencies: SightingDependencies,
   { from, sent, trip }: ConnectionRoute,
 ): readonly Sighting[] {
-  const { recent } = world
+  const { recent } = dependencies
   const { receiver = '', received } = trip
-  const client = observedEndpoint(world, from)
-  const server = observedEndpoint(world, receiver)
+  const client = observedEndpoint(dependencies, from)
+  const server = observedEndpoint(dependencies, receiver)
   const isLookup =
     sent.dstPort === dnsPort && [dnsProxyAddress, dnsProxyAddress6].includes(sent.dst)
   const sightings: Sighting[] = []
@@ -117,22 +117,22 @@ function findNeighbor(recent: RecentContainers, own: Endpoint, address: string, 
 
 /** Returns the narrowest entries that allow a sighting and that survive a change of addresses. */
 export function entriesFor(
-  world: SightingDependencies,
+  dependencies: SightingDependencies,
   sighting: Sighting,
 ): readonly PolicyEntry[] {
   const { endpoint, direction, protocol, ports, address } = sighting
   const exact = (peers: readonly Peer[]) =>
     peers.map((peer) => ({ peer, protocol, ports })).filter((one) => isExact(one, direction))
-  const network = networkOf(world.recent, endpoint)
+  const network = networkOf(dependencies.recent, endpoint)
   const [named] = exact(
-    network === undefined ? [] : containerPeers(world.recent, network, sighting),
+    network === undefined ? [] : containerPeers(dependencies.recent, network, sighting),
   )
   if (named !== undefined) return [named]
   const gateways = subnetsOf(network).flatMap(({ gateway }) => gateway ?? [])
-  if ([...gateways, ...world.hostAddresses()].some((cidr) => addressOf(cidr) === address))
+  if ([...gateways, ...dependencies.hostAddresses()].some((cidr) => addressOf(cidr) === address))
     return exact([{ kind: 'host' }])
   // The packets do not show which of the names of an address the client has used.
-  const names = direction === 'egress' ? world.recent.dnsNames(endpoint, address) : []
+  const names = direction === 'egress' ? dependencies.recent.dnsNames(endpoint, address) : []
   const resolved = exact(
     names.filter((name) => mayOpen(name, address, false)).map((name) => ({ kind: 'dns', name })),
   )

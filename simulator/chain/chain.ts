@@ -7,7 +7,7 @@
 import type { RuleIndex, VirtualChain, VirtualRule } from '../device/device.ts'
 import { ref } from '../explain/step.ts'
 import type { Simulation } from '../walk/simulation.ts'
-import { meets } from './condition.ts'
+import { matchesCondition } from './condition.ts'
 import { translate } from './nat.ts'
 import { isFollowing } from './nat-fragment.ts'
 import { redirect } from './redirect.ts'
@@ -75,7 +75,7 @@ function runRule(sim: Simulation, chain: VirtualChain, rule: VirtualRule, depth:
     sim.drop('rule-limit')
     return 'drop'
   }
-  if (!meets(sim, rule) && (sim.context.plan !== undefined || !isFollowing(sim, rule)))
+  if (!matchesCondition(sim, rule) && (sim.context.plan !== undefined || !isFollowing(sim, rule)))
     return undefined
   const { action } = rule
   sim.steps?.push({ code: 'rule-match', chain: ref(chain), rule: rule.id, action: action.kind })

@@ -43,12 +43,12 @@ import { isIp, isIpv4 } from '../walk/walk.ts'
 import { noteHiddenByTags, noteHiddenPorts, noteHiddenProtocol } from './hidden.ts'
 
 /** Returns whether the packet matches a rule's condition. */
-export function meets(
+export function matchesCondition(
   sim: Simulation,
   rule: Pick<VirtualRule, 'fragments' | 'checks' | 'invert'>,
 ): boolean {
   if (rule.fragments !== 'any' && !meetsFragments(sim, rule.fragments)) return false
-  for (const one of rule.checks) if (holds(sim, one) === one.not) return rule.invert
+  for (const one of rule.checks) if (matchesCheck(sim, one) === one.not) return rule.invert
   return !rule.invert
 }
 
@@ -61,7 +61,7 @@ function meetsFragments(sim: Simulation, policy: VirtualRule['fragments']): bool
   return policy === 'nonHeader' ? frag === fragLater : frag !== fragLater
 }
 
-function holds(sim: Simulation, one: Check): boolean {
+function matchesCheck(sim: Simulation, one: Check): boolean {
   const { work, context } = sim
   switch (one.kind) {
     case 'inPorts':

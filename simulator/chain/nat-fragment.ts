@@ -23,7 +23,7 @@ import { isTranslatedProtocol, numberAt } from '../state/tuple.ts'
 import type { NatOutcome } from '../walk/outcome.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import type { Walk } from '../walk/walk.ts'
-import { meets } from './condition.ts'
+import { matchesCondition } from './condition.ts'
 import { rewriteDst6, rewriteSrc6 } from './nat6.ts'
 
 /** Returns whether NAT ignores the packet's protocol. Non-first IPv6 fragments do not carry their protocol. */
@@ -66,7 +66,7 @@ export function isFollowing(sim: Simulation, { action, laterChecks }: VirtualRul
   if (laterChecks === undefined || ipFrag(sim.work) !== fragLater) return false
   const isIpv6 = etherType(sim.work) === etherTypeIpv6
   const checks = isIpv6 ? laterChecks.filter(({ kind }) => kind !== 'protocol') : laterChecks
-  if (!meets(sim, { fragments: 'any', checks, invert: false })) return false
+  if (!matchesCondition(sim, { fragments: 'any', checks, invert: false })) return false
   const kind = 'verdict' in action ? fragmentKindOf(action.kind) : undefined
   if (kind === undefined) return false
   return sim.context.zone?.state.fragments.find(...placeOf(sim, kind)) !== undefined

@@ -119,10 +119,8 @@ class Container implements VirtualContainer {
     const own = owners
       .flatMap(addressesOfEndpoint)
       .map((one) => `${one}/${one.includes(':') ? 128 : 32}`)
-    const [sources, subnets]: [Sources, Sources] = [
-      { ipv4: [], ipv6: [] },
-      { ipv4: [], ipv6: [] },
-    ]
+    const sources: Sources = { ipv4: [], ipv6: [] }
+    const subnets: Sources = { ipv4: [], ipv6: [] }
     for (const text of [...own, ...allowedAddresses]) addSource(sources, text)
     for (const text of [address, address6]) addSource(subnets, text ?? '')
     const macs = [mac, ...allowedAddresses].flatMap((text) => parseMac(text) ?? [])

@@ -19,7 +19,7 @@ import { wordsOf } from './compile.ts'
 const prefix = '/bgp/'
 
 /** The parts of the topology that speakers depend on. */
-export interface SpeakerWorld {
+export interface SpeakerDependencies {
   readonly ports: ReadonlyMap<string, VirtualPort>
   /** This host's bindings, including those of daemons. */
   readonly bindings: Map<string, Binding>
@@ -101,7 +101,12 @@ export class Speakers {
   }
 
   /** Applies a batch after ports and bindings. Pushes the ids of added and removed bindings. */
-  apply(changes: readonly Change[], world: SpeakerWorld, tags: Tag[], bindings: string[]): void {
+  apply(
+    changes: readonly Change[],
+    dependencies: SpeakerDependencies,
+    tags: Tag[],
+    bindings: string[],
+  ): void {
     let matters = false
     for (const { kind, id, value } of changes) {
       if (kind === 'router' && value?.asn !== undefined) this.#routers.add(id)
@@ -112,10 +117,10 @@ export class Speakers {
       matters ||= kind === 'router' || kind === 'bgpPeer' || kind === 'port' || kind === 'binding'
     }
     if (!matters || (this.#peers.size === 0 && this.#speaking.size === 0)) return
-    const wanted = this.#wanted(world)
+    const wanted = this.#wanted(dependencies)
     for (const [id, { port, isHere }] of this.#speaking)
-      if (wanted.get(id)?.isHere !== isHere) this.#silence(id, port, world, tags, bindings)
-    for (const [id, one] of wanted) this.#let(id, one, world, tags, bindings)
+      if (wanted.get(id)?.isHere !== isHere) this.#silence(id, port, dependencies, tags, bindings)
+    for (const [id, one] of wanted) this.#let(id, one, dependencies, tags, bindings)
   }
 
   /** Sets the vport of a daemon's binding, or 0 for none. Returns undefined if `id` is not a daemon's binding. */
@@ -143,7 +148,7 @@ export class Speakers {
     else this.#places.set(port, host)
   }
 
-  #wanted({ ports, bindings, host }: SpeakerWorld): ReadonlyMap<string, Wanted> {
+  #wanted({ ports, bindings, host }: SpeakerDependencies): ReadonlyMap<string, Wanted> {
     const wanted = new Map<string, Wanted>()
     const peers = [...this.#peers.values()].filter(({ router }) => this.#routers.has(router))
     if (peers.length === 0) return wanted
@@ -151,8 +156,10 @@ export class Speakers {
       const port = ports.get(id)
       const place = this.#places.get(id)
       if (port?.kind !== 'router' || (port.peer === undefined) !== (place === undefined)) continue
-      const near = peers.filter(({ router }) => router === port.router.id)
-      const on = near.map(({ address }) => address).filter((address) => isInSubnetOf(port, address))
+      const routerPeers = peers.filter(({ router }) => router === port.router.id)
+      const on = routerPeers
+        .map(({ address }) => address)
+        .filter((address) => isInSubnetOf(port, address))
       const isHere = place === undefined || place === host
       if (on.length > 0) wanted.set(id, { port, peers: on, isHere })
     }
@@ -162,7 +169,7 @@ export class Speakers {
   #let(
     id: string,
     { port, peers, isHere }: Wanted,
-    world: SpeakerWorld,
+    dependencies: SpeakerDependencies,
     tags: Tag[],
     changed: string[],
   ): void {
@@ -183,19 +190,23 @@ export class Speakers {
       own: new Distinguisher(port.addresses.map(({ address }) => address)),
       vport: 0,
       output: undefined,
-      remote: isHere ? undefined : world.peers.remoteOf(name),
+      remote: isHere ? undefined : dependencies.peers.remoteOf(name),
     }
     this.#plug(one)
     tags.push(port.tag)
     if (known !== undefined || !isHere) return
-    world.bindings.set(name, { id: name, host: world.host, interface: speakerInterface(id) })
+    dependencies.bindings.set(name, {
+      id: name,
+      host: dependencies.host,
+      interface: speakerInterface(id),
+    })
     changed.push(name)
   }
 
   #silence(
     id: string,
     port: VirtualRouterPort,
-    { bindings }: SpeakerWorld,
+    { bindings }: SpeakerDependencies,
     tags: Tag[],
     changed: string[],
   ): void {

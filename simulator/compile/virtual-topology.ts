@@ -39,7 +39,7 @@ import {
 import { Containers } from './container.ts'
 import { DhcpServices } from './dhcp.ts'
 import { DnsClients } from './dns-client.ts'
-import * as facts from './learned.ts'
+import * as learned from './learned.ts'
 import { addAddress6, removeAddress6 } from './learned.ts'
 import { Mirrors } from './mirror.ts'
 import { Mtus } from './mtu.ts'
@@ -274,7 +274,7 @@ export class VirtualTopology {
         else forgetNeighborsBehind(port, this.#tags)
       port.bound = isBound
       port.remote = this.peers.remoteOf(id)
-      if (!wasHere || port.remote !== undefined) facts.invalidatePort(port, this.#tags)
+      if (!wasHere || port.remote !== undefined) learned.invalidatePort(port, this.#tags)
     }
   }
 
@@ -288,7 +288,7 @@ export class VirtualTopology {
       if (port.kind === 'bridge') this.pluggedBridges.add(port.bridge)
       this.#tags.push(vportTag(vport))
     } else if (port.kind === 'bridge') forgetLearned(port, this.#tags)
-    facts.invalidatePort(port, this.#tags)
+    learned.invalidatePort(port, this.#tags)
   }
 
   #findMetadataProxy(): void {
@@ -324,7 +324,7 @@ export class VirtualTopology {
       bridge.adminUp = value.adminUp
     }
     if (value !== undefined) this.#filter(this.bridges.get(id), value)
-    if (bridge !== undefined) facts.invalidateDevice(bridge, this.#tags)
+    if (bridge !== undefined) learned.invalidateDevice(bridge, this.#tags)
   }
 
   #changeRouter({ id, value }: ChangeOf<'router'>): void {
@@ -339,7 +339,7 @@ export class VirtualTopology {
       router.adminUp = value.adminUp
     }
     if (value !== undefined) this.#filter(this.routers.get(id), value)
-    if (router !== undefined) facts.invalidateDevice(router, this.#tags)
+    if (router !== undefined) learned.invalidateDevice(router, this.#tags)
   }
 
   /** Removes a deleted or replaced port. For a change in place, removes only its static entries. */
@@ -349,7 +349,7 @@ export class VirtualTopology {
     if (port === undefined || config === undefined) return
     if (port.kind === 'bridge' && config.kind === 'bridge') this.#removeStaticEntries(port, config)
     if (value !== undefined && isSameDevice(config, value)) return
-    if (port.peer !== undefined) facts.unlinkPorts(port, port.peer, this.#tags)
+    if (port.peer !== undefined) learned.unlinkPorts(port, port.peer, this.#tags)
     if (port.kind === 'bridge') leaveBridge(port, this.#tags)
     else this.#leaveRouter(port)
     if (port.vport !== 0) {
@@ -382,10 +382,10 @@ export class VirtualTopology {
     port.bound = this.peers.isBound(value.id)
     port.remote = this.peers.remoteOf(value.id)
     this.ports.set(value.id, port)
-    facts.invalidateDevice(port, this.#tags)
+    learned.invalidateDevice(port, this.#tags)
     this.#plug(port)
     // The binding may have arrived before the port or in the same batch.
-    if (port.remote !== undefined) facts.invalidatePort(port, this.#tags)
+    if (port.remote !== undefined) learned.invalidatePort(port, this.#tags)
   }
 
   #makePort(value: Port): VirtualPort | undefined {
@@ -411,7 +411,7 @@ export class VirtualTopology {
     if (port === undefined || port.peer !== undefined || peerId === undefined) return
     const peer = this.ports.get(peerId)
     if (peer === undefined || peer.peer !== undefined) return
-    if (this.#configs.get(peerId)?.peer === id) facts.linkPorts(port, peer, this.#tags)
+    if (this.#configs.get(peerId)?.peer === id) learned.linkPorts(port, peer, this.#tags)
   }
 
   #addStaticEntries(port: VirtualBridgePort, config: BridgePort): void {
@@ -424,12 +424,13 @@ export class VirtualTopology {
     for (const { mac, addresses, addresses6 } of config.stations ?? []) {
       const number = parseMac(mac)
       if (number === undefined) continue
-      facts.addStaticMac(port, number, this.#tags)
+      learned.addStaticMac(port, number, this.#tags)
       // The address table covers only untagged frames, so it must not contain addresses from VLANs.
       if (port.vlan !== 0) continue
       for (const text of addresses) {
         const address = parseIp(text)
-        if (address !== undefined) facts.addAddress(port.bridge, address, number, false, this.#tags)
+        if (address !== undefined)
+          learned.addAddress(port.bridge, address, number, false, this.#tags)
       }
       for (const address of wordsOf(addresses6))
         addAddress6(port.bridge, address, { mac: number, isRouter: false }, this.#tags)
@@ -439,11 +440,11 @@ export class VirtualTopology {
   #removeStaticEntries(port: VirtualBridgePort, config: BridgePort): void {
     for (const { mac, addresses, addresses6 } of config.stations ?? []) {
       const number = parseMac(mac)
-      if (number !== undefined) facts.removeStaticMac(port, number, this.#tags)
+      if (number !== undefined) learned.removeStaticMac(port, number, this.#tags)
       if (port.vlan !== 0) continue
       for (const text of addresses) {
         const address = parseIp(text)
-        if (address !== undefined) facts.removeAddress(port.bridge, address, this.#tags)
+        if (address !== undefined) learned.removeAddress(port.bridge, address, this.#tags)
       }
       for (const address of wordsOf(addresses6)) removeAddress6(port.bridge, address, this.#tags)
     }
@@ -471,7 +472,7 @@ export class VirtualTopology {
     const hasSameGroups = String([...groups].sort()) === String([...port.groups].sort())
     if (!this.#refilter(port, value) && hasSameGroups) return
     port.groups = groups
-    facts.invalidateDevice(port, this.#tags)
+    learned.invalidateDevice(port, this.#tags)
     if (port.kind === 'bridge') this.#tags.push(port.bridge.floodTag)
   }
 

@@ -10,7 +10,7 @@ import { invalidatePort } from './learned.ts'
 import type { Peers } from './peer.ts'
 
 /** The parts of the topology that VTEP tunnels depend on. */
-interface World {
+interface Dependencies {
   readonly host: string
   readonly ports: ReadonlyMap<string, VirtualPort>
   readonly peers: Peers
@@ -33,22 +33,22 @@ export class Vteps {
   }
 
   /** Applies a batch after ports and peers. */
-  apply(changes: readonly Change[], world: World, tags: Tag[]): void {
+  apply(changes: readonly Change[], dependencies: Dependencies, tags: Tag[]): void {
     const own = changes.filter((change) => change.kind === 'vtepPort')
     for (const { id, value } of own)
       if (value === undefined) this.#configs.delete(id)
       else this.#configs.set(id, value)
     if (own.length > 0) this.#index()
     if (changes.some(({ kind }) => kind === 'zoneMember' || kind === 'tunnelZone'))
-      this.renewAll(world, tags)
+      this.renewAll(dependencies, tags)
     for (const { kind, id } of changes)
       if (kind === 'vtepPort' || (kind === 'port' && this.#configs.has(id)))
-        this.#renew(id, world, tags)
+        this.#renew(id, dependencies, tags)
   }
 
   /** Recompiles all VTEP tunnels after this host's tunnel endpoints have changed. */
-  renewAll(world: World, tags: Tag[]): void {
-    for (const id of this.#configs.keys()) this.#renew(id, world, tags)
+  renewAll(dependencies: Dependencies, tags: Tag[]): void {
+    for (const id of this.#configs.keys()) this.#renew(id, dependencies, tags)
   }
 
   #index(): void {
@@ -60,10 +60,10 @@ export class Vteps {
     }
   }
 
-  #renew(id: string, world: World, tags: Tag[]): void {
-    const port = world.ports.get(id)
+  #renew(id: string, dependencies: Dependencies, tags: Tag[]): void {
+    const port = dependencies.ports.get(id)
     const config = this.#configs.get(id)
-    const end = config && compileEnd(config, world)
+    const end = config && compileEnd(config, dependencies)
     if (port === undefined || JSON.stringify(end) === JSON.stringify(port.vtep)) return
     port.vtep = end
     invalidatePort(port, tags)
@@ -71,7 +71,7 @@ export class Vteps {
   }
 }
 
-function compileEnd({ vni, tunnel }: VtepPort, { host, peers }: World): VtepEnd | undefined {
+function compileEnd({ vni, tunnel }: VtepPort, { host, peers }: Dependencies): VtepEnd | undefined {
   if (tunnel === undefined) return undefined
   const own = peers.ownEnd(tunnel.zone)
   const dst = parseIp(tunnel.address)

@@ -10,7 +10,7 @@
 
 import { vlanTci } from '../../packet/key-fields.ts'
 import { enterVlan, isReached, leaveVlan, vlanScope } from '../bridge/vlan.ts'
-import { meets } from '../chain/condition.ts'
+import { matchesCondition } from '../chain/condition.ts'
 import type {
   Filtered,
   Point,
@@ -44,7 +44,7 @@ export function mirrorAt(sim: Simulation, device: Filtered, point: Point): void 
 
 function isWanted(sim: Simulation, { conditions }: VirtualMirror): boolean {
   if (conditions.length === 0) return true
-  for (const condition of conditions) if (meets(sim, condition)) return true
+  for (const condition of conditions) if (matchesCondition(sim, condition)) return true
   return false
 }
 

@@ -25,10 +25,10 @@ export function isAddressedTo(sim: Simulation, address: AnyAddress): boolean {
   const { work, guard } = sim
   const isIpv4 = typeof address === 'number'
   const bits = isIpv4 ? 32 : 128
-  const isNear = ipDst(work) >>> 24 === (isIpv4 ? address : address[0]) >>> 24
+  const hasSamePrefix = ipDst(work) >>> 24 === (isIpv4 ? address : address[0]) >>> 24
   if (guard?.dst !== undefined) guard.dst.excludeSubnet(address, bits)
-  else sim.seeIpDst(isNear ? bits : 8)
-  if (!isNear) return false
+  else sim.seeIpDst(hasSamePrefix ? bits : 8)
+  if (!hasSamePrefix) return false
   return isIpv4 ? ipDst(work) === address : equalWords6(addressAt(work, ipDstWord), address)
 }
 

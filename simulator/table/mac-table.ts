@@ -1,5 +1,3 @@
-import { macHigh } from '../../packet/address.ts'
-
 /**
  * A hash table keyed by MAC address. An address is two words (the high 16 and low 32 bits), as in the flow
  * key, because a Map would box a 48-bit number on every lookup.
@@ -7,6 +5,9 @@ import { macHigh } from '../../packet/address.ts'
  * It uses open addressing with linear probing. Deletion shifts later entries back, so there are no
  * tombstones.
  */
+import { macHigh } from '../../packet/address.ts'
+
+/** A map from MAC addresses to values. */
 export class MacTable<T> {
   #mask = 15
   #size = 0

@@ -17,7 +17,7 @@ export class BenchError extends Error {
   readonly code = 'BENCH'
 }
 
-export interface LearningWorld {
+export interface LearningDependencies {
   /** The namespace of the external router. */
   readonly router: string
   /** The namespace of the agent's FRR. */
@@ -28,7 +28,7 @@ export interface LearningWorld {
 }
 
 /** Measures from the first external route until the last one is in the worker, or in FRR's kernel table. */
-export async function measureLearning({ router, path, sh, count }: LearningWorld) {
+export async function measureLearning({ router, path, sh, count }: LearningDependencies) {
   const monitor = openRouteMonitor(path, bgpProtocol)
   const file = join(tmpdir(), `midonet-routes-${process.pid}`)
   const lines = (verb: string) =>

@@ -1,6 +1,7 @@
 /** A trace world for tests without a kernel. Its host has no routes, and its containers' routes are not readable. */
+
+import type { TraceDependencies } from '../../diagnostics/trace/dependencies.ts'
 import type { Directory } from '../../diagnostics/trace/request.ts'
-import type { TraceDependencies } from '../../diagnostics/trace/world.ts'
 import type { Forwarder } from '../../forwarder/forwarder.ts'
 import type { Names } from '../../text/names.ts'
 import type { Reader } from '../../topology/store/store.ts'

@@ -171,7 +171,7 @@ export class Cluster {
       const known = this.topology.get('poolMember', member)
       if (known !== undefined) this.put(put('poolMember', { ...known, status }))
     }
-    for (const { kind, id, value } of forwarder.takeFacts()) {
+    for (const { kind, id, value } of forwarder.takeSharedUpdates()) {
       if (kind === 'natRequest') this.store.enqueue(name, id, value)
       if (kind === 'changedMac' || kind === 'natRequest') continue
       const known = this.topology.get(kind, id)

@@ -31,7 +31,7 @@ function worldOfTwo(): World {
 function solicit(world: World, from: string, mac: string, sender: string, target: string) {
   const ips = `sip=${sender},tip=${target},op=1,sha=${mac},tha=00:00:00:00:00:00`
   world.send(from, frame(`eth(src=${mac},dst=${broadcast}),eth_type(0x0806),arp(${ips})`))
-  return world.forwarder.takeFacts().flatMap((update) => {
+  return world.forwarder.takeSharedUpdates().flatMap((update) => {
     if (update.kind !== 'changedMac') return []
     const { port, from: old, to } = update.value
     return [`${port} ${formatMac(old)} ${formatMac(to)}`]

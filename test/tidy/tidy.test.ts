@@ -363,11 +363,8 @@ const banned: readonly (readonly [RegExp, string, (path: string) => boolean])[] 
     'a second client of Docker: use the mirror',
     (path) => path !== 'agent/start/platform.ts',
   ],
-  [
-    /\.\.\.\{ \w+,|\b(const|let) \[[\w, ]+\] = \[[^.]*\]$/,
-    'a packed line',
-    (path) => !path.endsWith('.tsx'),
-  ],
+  [/\.\.\.\{ \w+,|\b(const|let) \[[\w, ]+\](: \[.*\])? = \[[^.]*\]$/, 'a packed line', () => true],
+  [/\b(interface|type) \w*World\b/, 'a nonstandard name: use the suffix Dependencies', () => true],
 ]
 
 /** Returns true for the code that receives a scope. The store and single connections have their own timers. */
@@ -396,6 +393,11 @@ test('no file uses a banned construct', (t) => {
       ),
   )
   t.deepEqual(found, [])
+})
+
+test('every source file starts with a header comment', (t) => {
+  const bare = sources.filter(({ text }) => !/^(#!.*\n+)?\/\*\*/.test(text)).map(({ path }) => path)
+  t.deepEqual(bare, [])
 })
 
 test('a managed plugin opens its socket before loading the agent', (t) => {

@@ -37,7 +37,7 @@ export const limits = {
 } as const
 
 /** The dependencies of `KernelConnections`. */
-export interface ConnectionParts {
+export interface ConnectionDependencies {
   readonly table: ConntrackTable
   readonly zones: Zones
   readonly forks: Forks
@@ -49,28 +49,28 @@ export interface ConnectionParts {
 
 /** Implements `Connections`. It only sees entries with MidoNet's label in MidoNet's zones. */
 export class KernelConnections implements Connections {
-  readonly #parts: ConnectionParts
+  readonly #dependencies: ConnectionDependencies
   /** The time at which the first fragment of each datagram passed. */
   readonly #datagrams = new Map<string, number>()
 
-  constructor(parts: ConnectionParts) {
-    this.#parts = parts
+  constructor(dependencies: ConnectionDependencies) {
+    this.#dependencies = dependencies
   }
 
   limit(zone: number, limit: number | undefined): void {
-    const { census, zoneLimits } = this.#parts
+    const { census, zoneLimits } = this.#dependencies
     this.#finishForgetting(zone)
     zoneLimits.set(zone, limit, census.count.open.get(zone) ?? 0)
   }
 
   use(zone: number): ZoneUse | undefined {
-    const { zoneLimits, forks } = this.#parts
+    const { zoneLimits, forks } = this.#dependencies
     const use = zoneLimits.use(zone)
     return use && { live: use.live, refused: use.refused + forks.dropped(zone) }
   }
 
   sweep(): void {
-    const { zones, forks, census, zoneLimits, flush } = this.#parts
+    const { zones, forks, census, zoneLimits, flush } = this.#dependencies
     flush()
     forks.tidy()
     if (zones.size === 0) return
@@ -97,7 +97,7 @@ export class KernelConnections implements Connections {
 
   setMark(frame: Uint8Array, zone: number, mark: number): void {
     const entry = this.#ofFrame(frame, zone)
-    if (entry !== undefined) this.#parts.table.change(writeMark(entry, mark))
+    if (entry !== undefined) this.#dependencies.table.change(writeMark(entry, mark))
   }
 
   /**
@@ -130,7 +130,7 @@ export class KernelConnections implements Connections {
   }
 
   *list(hasZone?: (zone: number) => boolean): Iterable<TrackedConnection> {
-    const { zones, census, flush } = this.#parts
+    const { zones, census, flush } = this.#dependencies
     if (zones.size === 0) return
     flush()
     const scan = new TableScan()
@@ -152,12 +152,12 @@ export class KernelConnections implements Connections {
   }
 
   count(): number {
-    return this.#parts.census.count.total
+    return this.#dependencies.census.count.total
   }
 
   /** Inserts a connection. It is lost if the table is full or its reply tuple is taken. */
   put(connection: TrackedConnection): void {
-    const { table, zones } = this.#parts
+    const { table, zones } = this.#dependencies
     const { zone, owner, mark, flags, leftMs, translated } = connection
     for (const one of [zone, owner]) this.#finishForgetting(one)
     this.remove(connection)
@@ -174,15 +174,15 @@ export class KernelConnections implements Connections {
 
   remove({ zone, key, flags }: TrackedConnection): void {
     const entry = this.#get(zone, { key, isLow: (flags & connectionFlags.lowBegan) !== 0 })
-    if (entry !== undefined) this.#parts.table.remove(entry)
+    if (entry !== undefined) this.#dependencies.table.remove(entry)
   }
 
   flushZone(zone: number): void {
-    this.#parts.census.flushZone(zone)
+    this.#dependencies.census.flushZone(zone)
   }
 
   #finishForgetting(zone: number | undefined): void {
-    const { census, zoneLimits, flush } = this.#parts
+    const { census, zoneLimits, flush } = this.#dependencies
     if (!census.isFlushed(zone)) return
     flush()
     census.readAll()
@@ -195,7 +195,7 @@ export class KernelConnections implements Connections {
     const flags = entry.flags | (isReply ? connectionFlags.replied : 0)
     const leftMs = lifetimeOf(entry.original.protocol, flags)
     const marked = isReply ? entry.mark : (mark ?? entry.mark)
-    this.#parts.table.change(writeLife({ ...entry, flags, leftMs, mark: marked }))
+    this.#dependencies.table.change(writeLife({ ...entry, flags, leftMs, mark: marked }))
   }
 
   #ofFrame(frame: Uint8Array, zone: number): Entry | undefined {
@@ -204,7 +204,7 @@ export class KernelConnections implements Connections {
   }
 
   #get(zone: number, { key, isLow }: Pick<PacketConnection, 'key' | 'isLow'>): Entry | undefined {
-    const { table, zones, census, flush } = this.#parts
+    const { table, zones, census, flush } = this.#dependencies
     const number = zones.find(zone)
     if (number === undefined || census.isFlushed(zone)) return undefined
     // The connection's first packet may still be queued.

@@ -33,7 +33,7 @@ import type { ZoneLimits } from './zone-limits.ts'
 import type { Zones } from './zones.ts'
 
 /** The dependencies of lowering. */
-export interface LoweringParts {
+export interface LoweringDependencies {
   readonly zones: Zones
   readonly forks: Forks
   readonly zoneLimits: Pick<ZoneLimits, 'isFull' | 'isCrowded'>
@@ -69,15 +69,20 @@ export class Lowering {
   readonly actions: readonly Action[]
   /** The actions must be lowered again when one of these zones enters or leaves the crowded or full state. */
   readonly limitedBy = new Set<number>()
-  readonly #parts: LoweringParts
+  readonly #dependencies: LoweringDependencies
   readonly #key: FlowKey
   readonly #upcallPid: number
   readonly #releases: (() => void)[] = []
 
   /** `key` must contain only the bits that the flow matches. @throws DatapathError */
-  constructor(parts: LoweringParts, original: readonly Action[], key: FlowKey, upcallPid: number) {
+  constructor(
+    dependencies: LoweringDependencies,
+    original: readonly Action[],
+    key: FlowKey,
+    upcallPid: number,
+  ) {
     this.original = original
-    this.#parts = parts
+    this.#dependencies = dependencies
     this.#key = key
     this.#upcallPid = upcallPid
     try {
@@ -148,7 +153,7 @@ export class Lowering {
     rest: () => readonly Action[],
     tags: Tags,
   ): Action[] | undefined {
-    const { zoneLimits } = this.#parts
+    const { zoneLimits } = this.#dependencies
     const counted = limitedBy(original)
     if (counted === undefined) return undefined
     const isOwned = original.kind === 'track' && original.owner !== undefined
@@ -181,7 +186,7 @@ export class Lowering {
   }
 
   #fork(number: number, plan: ForkPlan): Action[] {
-    const { id, release } = this.#parts.forks.hold(plan)
+    const { id, release } = this.#dependencies.forks.hold(plan)
     this.#releases.push(release)
     return [
       { kind: 'ct', zone: number, commit: false },
@@ -190,7 +195,7 @@ export class Lowering {
   }
 
   #number(zone: number): number {
-    const { number, release } = this.#parts.zones.hold(zone)
+    const { number, release } = this.#dependencies.zones.hold(zone)
     this.#releases.push(release)
     return number
   }

@@ -17,7 +17,7 @@ import type { ZoneLimits } from './zone-limits.ts'
 import type { Zones } from './zones.ts'
 
 /** The dependencies of `PacketActions`. */
-export interface PacketActionsParts {
+export interface PacketActionsDependencies {
   readonly connections: KernelConnections
   readonly zones: Zones
   readonly zoneLimits: ZoneLimits
@@ -31,7 +31,7 @@ export class PacketActions {
   readonly actions: readonly Action[]
   /** Whether a flow with these actions would have made an upcall. */
   makesUpcall = false
-  readonly #parts: PacketActionsParts
+  readonly #dependencies: PacketActionsDependencies
   readonly #packet: Uint8Array
   readonly #length: number
   readonly #key: FlowKey
@@ -39,12 +39,12 @@ export class PacketActions {
 
   /** `length` is the length that `checkPacketLength` compares. @throws DatapathError */
   constructor(
-    parts: PacketActionsParts,
+    dependencies: PacketActionsDependencies,
     packet: Uint8Array,
     length: number,
     original: readonly Action[],
   ) {
-    this.#parts = parts
+    this.#dependencies = dependencies
     this.#packet = packet
     this.#length = length
     this.#key = keyOfFrame(packet)
@@ -83,7 +83,7 @@ export class PacketActions {
   }
 
   #check({ zone, mark, isRefused }: Check, frame: Uint8Array, done: Action[]): boolean {
-    const { connections, zones } = this.#parts
+    const { connections, zones } = this.#dependencies
     const verdict = connections.verdict(frame, zone, mark)
     if (verdict !== 'reply') {
       this.makesUpcall ||= isRefused || verdict === 'stale'
@@ -96,7 +96,7 @@ export class PacketActions {
   }
 
   #commit(action: Commit, frame: () => Uint8Array, done: Action[]): boolean {
-    const { connections, zones, zoneLimits } = this.#parts
+    const { connections, zones, zoneLimits } = this.#dependencies
     if (!this.#isFragment && isMidStream(action, this.#key)) {
       done.push({ kind: 'ct', zone: zones.use(action.zone), commit: false })
       return true

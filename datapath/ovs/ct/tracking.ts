@@ -11,8 +11,8 @@ import { Census } from './census.ts'
 import { KernelConnections } from './connections.ts'
 import { type ForkPlan, Forks } from './forks.ts'
 import { HiddenFlows, type HiddenName } from './hidden-flows.ts'
-import { Lowering, type LoweringParts } from './lowering.ts'
-import { PacketActions, type PacketActionsParts } from './packet-actions.ts'
+import { Lowering, type LoweringDependencies } from './lowering.ts'
+import { PacketActions, type PacketActionsDependencies } from './packet-actions.ts'
 import { ConntrackTable } from './table.ts'
 import { setPolicies } from './timeouts.ts'
 import { ZoneLimits } from './zone-limits.ts'
@@ -47,7 +47,7 @@ export function openTable(): ConntrackTable | undefined {
 /** Manages the zones, forks and limits of flows. All methods throw DatapathError. */
 export class Tracking {
   readonly connections: KernelConnections
-  readonly #parts: LoweringParts & PacketActionsParts
+  readonly #dependencies: LoweringDependencies & PacketActionsDependencies
   readonly #table: ConntrackTable
   readonly #census: Census
   readonly #lowered = new Map<FlowId, Lowering>()
@@ -67,19 +67,19 @@ export class Tracking {
     this.connections = connections
     this.#table = table
     this.#census = census
-    this.#parts = { zones, forks, zoneLimits, connections }
+    this.#dependencies = { zones, forks, zoneLimits, connections }
   }
 
   /** Adopts the hidden flows of a previous agent. The caller must then renew that agent's other flows. */
   adopt(names: readonly HiddenName[]): void {
-    const { zones, forks, zoneLimits } = this.#parts
+    const { zones, forks, zoneLimits } = this.#dependencies
     for (const name of names) if (!zones.adopt(name)) forks.inherit(name)
     zoneLimits.clearInherited()
   }
 
   /** Lowers a flow's actions. The caller must `keep` or release the result. */
   lower(actions: readonly Action[], key: FlowKey, upcallPid: number): Lowering {
-    return new Lowering(this.#parts, actions, key, upcallPid)
+    return new Lowering(this.#dependencies, actions, key, upcallPid)
   }
 
   /** Records a flow's lowering. Undefined means that the flow is gone or needs none. */
@@ -91,12 +91,12 @@ export class Tracking {
 
   /** Returns the kernel actions for a single packet. */
   forPacket(packet: Uint8Array, length: number, actions: readonly Action[]): PacketActions {
-    return new PacketActions(this.#parts, packet, length, actions)
+    return new PacketActions(this.#dependencies, packet, length, actions)
   }
 
   /** Returns the state that the flow before a fork matched, or undefined if the fork is gone. */
   before(forkId: number): ForkPlan['from'] | undefined {
-    return this.#parts.forks.from(forkId)
+    return this.#dependencies.forks.from(forkId)
   }
 
   close(): void {

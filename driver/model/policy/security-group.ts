@@ -22,7 +22,7 @@ import type { Draft, Reader } from '../../../topology/store/store.ts'
 import { DriverError } from '../../error.ts'
 
 /** The fields that make a port a member of its groups. */
-export interface Membership {
+export interface MemberPortFields {
   readonly inboundChain: string
   readonly outboundChain: string
   readonly portGroups: string[]
@@ -40,7 +40,11 @@ export const etherTypes = {
 const discovery = { first: 133, last: 137 } as const
 
 /** Adds an endpoint to groups and creates its chains. @throws DriverError code `NOT_FOUND` */
-export function joinGroups(draft: Draft, member: Member, names: readonly string[]): Membership {
+export function joinGroups(
+  draft: Draft,
+  member: Member,
+  names: readonly string[],
+): MemberPortFields {
   const groups = names.map((name) => ({
     to: requireChain(draft, name),
     from: outChain(draft, name),
@@ -95,7 +99,7 @@ export function renewGroups(draft: Draft, before: Endpoint, now: Endpoint): void
 }
 
 /** Adds an endpoint to those of its groups that exist. A missing group allows no traffic. */
-export function joinExistingGroups(draft: Draft, endpoint: Endpoint): Membership {
+export function joinExistingGroups(draft: Draft, endpoint: Endpoint): MemberPortFields {
   const names = endpoint.securityGroups?.filter((name) => findChain(draft, name) !== undefined)
   return joinGroups(draft, endpoint, names ?? [])
 }

@@ -63,7 +63,7 @@ export const hostChanges: Readonly<Record<string, (world: World, words: Words) =
 /** The commands that show this host's published state. */
 export const hostQueries: Readonly<Record<string, (world: World) => string[]>> = {
   published: (world) =>
-    world.forwarder.takeFacts().map(({ kind, id, value }) => {
+    world.forwarder.takeSharedUpdates().map(({ kind, id, value }) => {
       if (kind === 'natRequest') return `${kind} ${id}`
       const what = value !== undefined && 'port' in value ? value.port : value?.host
       return `${kind} ${id}: ${what ?? 'withdrawn'}`

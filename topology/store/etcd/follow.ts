@@ -33,7 +33,7 @@ const limits = {
   retryMsMax: 200,
   lastedMs: 1_000,
   /** The retry interval while the deletion guard rejects etcd's snapshot. */
-  heldMs: 2_000,
+  deletionGuardMs: 2_000,
   /**
    * The lag, in revisions of any keys, beyond which a snapshot is read. For a watch that starts far back,
    * etcd scans these revisions repeatedly and sends nothing in the meantime.
@@ -96,7 +96,7 @@ export class ReplicationLoop {
         const why = error instanceof StoreError ? error : unreachable(String(error))
         log('watch failed: %s', why.message)
         this.#follower.online(false, why)
-        if (why.code === 'HELD') pause = limits.heldMs
+        if (why.code === 'HELD') pause = limits.deletionGuardMs
       }
       if (this.#clock.now() - began > limits.lastedMs) pause = limits.retryMs
       this.#client.rotate()

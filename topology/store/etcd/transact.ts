@@ -56,7 +56,7 @@ export interface LocalState {
   cancelRestore(names: readonly string[]): boolean
 }
 
-interface Parts {
+interface Dependencies {
   readonly client: EtcdCalls
   readonly lease: Lease
   readonly host: string
@@ -65,17 +65,17 @@ interface Parts {
 
 /** Commits groups of transactions to etcd, one group at a time. */
 export class EtcdTransactions {
-  readonly #parts: Parts
+  readonly #dependencies: Dependencies
   readonly #local: LocalState
   readonly #clock: Clock
   #commit: Commit | undefined
   /** Set while etcd is out of space. `stop` cancels the periodic check. */
   #full: { readonly why: StoreError; readonly stop: () => void } | undefined
 
-  constructor(parts: Parts, local: LocalState) {
-    this.#parts = parts
+  constructor(dependencies: Dependencies, local: LocalState) {
+    this.#dependencies = dependencies
     this.#local = local
-    this.#clock = parts.clock
+    this.#clock = dependencies.clock
   }
 
   get inProgress(): Commit | undefined {
@@ -144,7 +144,10 @@ export class EtcdTransactions {
     const changes = stageAlone(this.#local.objects, run)
     if (changes.length === 0) return
     try {
-      await this.#parts.client.txn([never], this.#plan(randomUUID(), changes, true).operations)
+      await this.#dependencies.client.txn(
+        [never],
+        this.#plan(randomUUID(), changes, true).operations,
+      )
     } catch (error) {
       throw codeOf(error) === 'TOO_LARGE' ? tooLarge(changes, error) : error
     }
@@ -178,15 +181,15 @@ export class EtcdTransactions {
 
   /** Waits for the watch to deliver the last change of the head key. @throws StoreError */
   async #catchUp(deadline: number): Promise<void> {
-    const { entries } = await this.#parts.client.range({ key: headKey })
+    const { entries } = await this.#dependencies.client.range({ key: headKey })
     await this.#seen(entries[0]?.modRevision ?? 0, deadline)
   }
 
   #plan(id: string, changes: readonly Change[], isSerialized: boolean): CommitPlan {
     return planCommit(id, changes, {
-      writer: writerKey(this.#parts.host),
+      writer: writerKey(this.#dependencies.host),
       modifiedBy: this.#local.etcdRevision,
-      lease: this.#parts.lease.id,
+      lease: this.#dependencies.lease.id,
       reader: this.#local.objects,
       isSerialized,
     })
@@ -201,7 +204,7 @@ export class EtcdTransactions {
       isSerialized(group),
     )
     const commit: Commit = { id, group, written, isApplied: false }
-    if (needsLease) await this.#parts.lease.take()
+    if (needsLease) await this.#dependencies.lease.take()
     this.#commit = commit
     try {
       while (true) {
@@ -224,14 +227,14 @@ export class EtcdTransactions {
   /** Sends a transaction. Returns undefined if it must be sent again. */
   async #send(compare: readonly Comparison[], operations: readonly Operation[], deadline: number) {
     try {
-      return await this.#parts.client.txn(compare, operations)
+      return await this.#dependencies.client.txn(compare, operations)
     } catch (error) {
       if (!(error instanceof StoreError)) throw error
       if (error.code === 'NO_SPACE') this.#noteFull(error)
       if (error.code === 'NOT_FOUND') {
         // etcd rejected the transaction because the lease has expired, so it is safe to send it again.
-        this.#parts.lease.lost()
-        await this.#parts.lease.take()
+        this.#dependencies.lease.lost()
+        await this.#dependencies.lease.take()
         return undefined
       }
       if (error.code !== 'UNREACHABLE') throw error
@@ -247,7 +250,7 @@ export class EtcdTransactions {
     log('%s', why.message)
     const stop = this.#clock.every(limits.spaceMs, async () => {
       try {
-        await this.#parts.client.txn([never], [{ put: headKey, value: '' }])
+        await this.#dependencies.client.txn([never], [{ put: headKey, value: '' }])
         stop()
         this.#full = undefined
       } catch (error) {

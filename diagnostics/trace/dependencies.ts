@@ -5,7 +5,7 @@ import type { RouteDecision, RouteQuery } from '../../datapath/link.ts'
 import { lookUpRoute } from '../../datapath/linux/route-lookup.ts'
 import { openLinks } from '../../datapath/linux/rtnetlink.ts'
 import { interfaceIndex, SystemCallError } from '../../datapath/linux/syscall.ts'
-import type { RoundTrip, RoundTripOptions } from '../../forwarder/observe/round-trip.ts'
+import type { RoundTrip, RoundTripSettings } from '../../forwarder/observe/round-trip.ts'
 import { kernelSettings, runCommand } from '../../gateway/host/exec.ts'
 import { findForeignRule, type HostTraffic } from '../../gateway/host/foreign-rules.ts'
 import { decide, type Forwarded } from '../../gateway/host/forward/chain.ts'
@@ -33,7 +33,7 @@ export type FirewallFinding =
 export interface TraceDependencies {
   readonly reader: Reader
   readonly hostId: string
-  roundTrip(port: string, packet: string, options?: RoundTripOptions): Promise<RoundTrip>
+  roundTrip(port: string, packet: string, options?: RoundTripSettings): Promise<RoundTrip>
   host(): HostRules
   /** Returns undefined if the container's network namespace is on another host or is not accessible. */
   containerRoute(endpoint: Endpoint, query: ContainerQuery): ContainerRoute | undefined
