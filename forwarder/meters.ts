@@ -43,7 +43,7 @@ export class Meters {
   /** The meters by direction and vport number. */
   readonly #meters = new Map<string, Limit & { readonly id: number }>()
   readonly #ids = new Set<number>()
-  /** The last error from creating a meter, until one succeeds. */
+  /** An error from creating a meter in the last `sync`. */
   #problem: string | undefined
 
   constructor(datapath: Datapath, topology: VirtualTopology) {
@@ -66,6 +66,8 @@ export class Meters {
   /** Creates, updates and removes meters. Returns the tags of the ports whose flows change. */
   sync(): Tag[] {
     const tags: Tag[] = []
+    // Each call retries all meters that have failed.
+    this.#problem = undefined
     if (!this.#topology.qos.hasLimits && this.#meters.size === 0) return tags
     const wanted = new Map<string, Limit>()
     for (const direction of directions)
@@ -108,7 +110,6 @@ export class Meters {
       this.#problem = error.message
       return
     }
-    this.#problem = undefined
     this.#meters.set(key, { ...limit, id })
     this.#ids.add(id)
     if (known !== undefined) return
