@@ -136,6 +136,7 @@ export class Forwarder {
   readonly traffic: Traffic
   readonly #datapath: Datapath
   readonly #now: () => number
+  readonly #onRepair: ((what: string) => void) | undefined
   /** The start time of the current round, which all its packets share. 0 between rounds. */
   #roundMs = 0
   readonly #flows: FlowInstaller
@@ -198,6 +199,7 @@ export class Forwarder {
     this.#datapath = datapath
     this.#now = now
     this.#flows = flows
+    this.#onRepair = options.onRepair
     this.#vports = new Vports(datapath, topology, sharing, options.onRepair)
     this.#unknown = new UnknownVports(datapath, flows.table)
     this.#tunnels = new Tunnels(datapath, topology, tunnels, options.onRepair)
@@ -357,7 +359,7 @@ export class Forwarder {
       log('restored %d connections', count)
     } catch (error) {
       if (!(error instanceof MalformedError)) throw error
-      log('the connection state file is truncated or malformed: %s', error.message)
+      this.#onRepair?.(`skipped the damaged rest of the connection state file: ${error.message}`)
     }
   }
 

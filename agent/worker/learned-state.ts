@@ -14,7 +14,7 @@ import { referencesOf } from '../../topology/references.ts'
 import type { Draft, Entry, Store } from '../../topology/store/store.ts'
 import { WriteQueue } from './write-queue.ts'
 
-const log = createDebug('midonet:facts')
+const log = createDebug('midonet:forwarding')
 
 /** The pause after writing changed MAC addresses, which limits the load that one container can cause. */
 const macPauseMs = 250

@@ -371,8 +371,8 @@ export class WorkerSupervisor {
       case 'health':
         this.#writer.addHealth(message.value)
         return
-      case 'facts':
-        this.#writer.add(message.facts)
+      case 'learned':
+        this.#writer.add(message.updates)
         return
       case 'connections':
         this.connections.emit(message.connections)

@@ -97,7 +97,7 @@ export type WorkerMessage =
   /** The awaited revision has been applied. See `AppliedMark`. */
   | { readonly kind: 'applied' }
   | { readonly kind: 'health'; readonly value: MemberHealth }
-  | { readonly kind: 'facts'; readonly facts: readonly SharedUpdate[] }
+  | { readonly kind: 'learned'; readonly updates: readonly SharedUpdate[] }
   | { readonly kind: 'refusals'; readonly refusals: readonly Denial[] }
   | { readonly kind: 'connections'; readonly connections: readonly Connection[] }
   | { readonly kind: 'timed'; readonly seconds: readonly number[] }
@@ -233,7 +233,7 @@ function work(
     }
     for (const value of forwarder.takeHealth()) send({ kind: 'health', value })
     const updates = forwarder.takeSharedUpdates()
-    if (updates.length > 0) send({ kind: 'facts', facts: updates })
+    if (updates.length > 0) send({ kind: 'learned', updates })
     const refusals = forwarder.takeDenials().map(atWallTime)
     // A denial may belong to the later leg of a connection, so the connections are sent first.
     const connections = forwarder.traffic.take(refusals.length > 0).map(atWallTime)

@@ -300,13 +300,14 @@ test.serial('a shutdown whose step fails reports it, and runs all other steps', 
   const dir = directoryOf(t)
   const handles = await activeHandles()
   let failing = 0
-  let finished = 0
+  let begun = 0
   for (const name of ['onClose', 'onDrain'] as const)
     intercept(t, Scope.prototype, name, (original) => {
       return function (this: Scope, step: Step) {
         original.call(this, async () => {
+          const number = ++begun
           await step()
-          if (++finished === failing) throw new RangeError('injected')
+          if (number === failing) throw new RangeError('injected')
         })
       }
     })
@@ -314,16 +315,16 @@ test.serial('a shutdown whose step fails reports it, and runs all other steps', 
     const { scope, started, status, leftovers } = createAgent(dir)
     await started
     await status()
-    finished = 0
+    begun = 0
     const [result] = await Promise.allSettled([scope.close()])
     t.deepEqual([leftovers(), await activeHandles()], [[], handles], `step ${failing}`)
     return result.status === 'rejected' ? result.reason.message : ''
   }
   t.is(await stop(), '')
-  const steps = finished
+  const steps = begun
   for (failing = 1; failing <= steps; failing++) {
     t.regex(await stop(), /^the shutdown is incomplete: .*injected$/, `step ${failing}`)
-    t.is(finished, steps)
+    t.is(begun, steps)
   }
   t.log(`${steps} steps`)
 })

@@ -24,9 +24,9 @@ test('a scope drains, waits for its passes, and closes in reverse order despite 
   child.loop({
     name: 'slow',
     async pass() {
- await clock.sleep(500)
- steps.push('pass')
-},
+      await clock.sleep(500)
+      steps.push('pass')
+    },
   })
   scope.onClose(failing('worker'))
   await clock.advance(1)
