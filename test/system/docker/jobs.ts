@@ -49,7 +49,8 @@ export const jobs: readonly Job[] = [
   { files: filesOf('write-back'), shards: ['faults'] },
   { files: filesOf('replace-host'), shards: ['faults'] },
   { files: filesOf('label-at-boot'), shards: ['faults'] },
-  { files: filesOf('label-faults'), shards: ['default'] },
+  { files: filesOf('label-faults'), match: ['*listings fail', '*origin*'], shards: ['default'] },
+  { files: filesOf('label-faults'), shards: ['faults'] },
   { files: filesOf('real-timers'), shards: ['default', 'faults'] },
   { files: filesOf('reboot'), shards: ['faults'] },
   {

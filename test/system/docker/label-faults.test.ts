@@ -104,11 +104,8 @@ for (const [at, { title, faults, problem }] of cases.entries())
     if (problem !== undefined) {
       await eventually(t, codes, (found) => found.some((code) => code === problem))
       // The servers must be listening, or a closed port would prove nothing.
-      await eventually(
-        t,
-        async () => (await engine.exec(`web${at}`, 'wget', '-qO-', 'http://127.0.0.1:81/')).code,
-        0,
-      )
+      const sockets = () => engine.exec(`web${at}`, 'cat', '/proc/net/tcp', '/proc/net/tcp6')
+      await eventually(t, async () => (await sockets()).stdout, /:0051 0+:0000 0A/)
       const before = rounds()
       await eventually(t, rounds, (count) => count > before + 50)
       await inject([])
