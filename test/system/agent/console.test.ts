@@ -14,10 +14,10 @@ import type { ContainerDetails, ContainerSummary } from '../../../api/inspect-vi
 import { freePort } from '../../driver/free-port.ts'
 import { fixture } from '../../fixture.ts'
 import { forwardPort, openBrowser } from '../../lab/browser.ts'
-import { Engine, hostAddress } from '../../lab/engine.ts'
-import type { EtcdCluster } from '../../lab/etcd-cluster.ts'
+import { DockerCluster } from '../../lab/docker-cluster.ts'
+import { type Engine, hostAddress } from '../../lab/engine.ts'
 import { Secrets } from '../../lab/etcd-secure.ts'
-import { joinUnderlay, startStore, stopStore, storeAddress, underlayOf } from '../../lab/hosts.ts'
+import { storeAddress, underlayOf } from '../../lab/hosts.ts'
 import { OvsdbServer } from '../../lab/ovsdb-server.ts'
 import { eventually, waitFor } from '../../wait.ts'
 import { openCrowd } from './console-crowd.ts'
@@ -30,23 +30,23 @@ const rack = new OvsdbServer({ remote: `ptcp:6640:${storeAddress}`, tunnelIp: un
 /** The origins that the page has requested, and its uncaught errors. */
 const [asked, thrown] = [new Set<string>(), new Set<string>()]
 
-let etcd: EtcdCluster
+let cluster: DockerCluster
 let m1: Engine
 let m2: Engine
 let browser: Browser
 let page: Page
 let url: URL
 
-async function startHost(index: number): Promise<Engine> {
-  const settings = {
-    ...{ MIDONET_STORE: etcd.url, MIDONET_UNDERLAY: '192.168.77.0/24' },
-    ...{ MIDONET_API_LISTEN: `${underlayOf(index)}:8443`, MIDONET_API_TOKENS: `${dir}/tokens` },
-    ...{ MIDONET_API_CERTIFICATE: secrets.cert, MIDONET_API_KEY: secrets.key },
+function settingsOf(index: number): Record<string, string> {
+  return {
+    MIDONET_API_LISTEN: `${underlayOf(index)}:8443`,
+    MIDONET_API_TOKENS: `${dir}/tokens`,
+    MIDONET_API_CERTIFICATE: secrets.cert,
+    MIDONET_API_KEY: secrets.key,
   }
-  const engine = await Engine.start([], settings, async (machine) => {
-    joinUnderlay(String(machine.pid), index)
-    await machine.run('hostname', `m${index + 1}`)
-  })
+}
+
+async function createNetworks(engine: Engine): Promise<void> {
   for (const [name, subnet] of Object.entries({ front: '10.7.0.0/24', back: '10.8.0.0/24' })) {
     const options = ['-o', `org.midonet.bridge=${name}`, '-o', 'org.midonet.router=shop']
     await engine.mustDocker(
@@ -62,7 +62,6 @@ async function startHost(index: number): Promise<Engine> {
       name,
     )
   }
-  return engine
 }
 
 const cli = (...commands: string[]) => m2.midonet('cli', ...commands.flatMap((one) => ['-e', one]))
@@ -132,9 +131,13 @@ function previews(t: ExecutionContext, button: string, pattern: RegExp): Promise
 test.before(async (t) => {
   t.timeout(600_000)
   writeFileSync(`${dir}/tokens`, `read ${readToken}\n`, { mode: 0o600 })
-  etcd = await startStore()
-  m1 = await startHost(0)
-  m2 = await startHost(1)
+  cluster = await DockerCluster.open(2, {
+    settings: settingsOf,
+    nameOf: (index) => `m${index + 1}`,
+  })
+  m1 = cluster.engine(0)
+  m2 = cluster.engine(1)
+  for (const engine of cluster.engines) await createNetworks(engine)
   await cli('chain create name store', 'chain store add rule proto tcp dst-port 80 type accept')
   await m1.sleeper('web', 'front', '--ip', '10.7.0.10', '-p', '8080:80')
   await m2.sleeper(
@@ -165,8 +168,8 @@ test.afterEach.always(async (t) => {
 })
 
 test.after.always(async () => {
-  await Promise.all([browser, rack, m1, m2].map((one) => one?.close()))
-  await stopStore(etcd)
+  await Promise.all([browser, rack].map((one) => one?.close()))
+  await cluster?.close()
   rmSync(dir, { recursive: true })
 })
 

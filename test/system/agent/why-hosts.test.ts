@@ -2,30 +2,20 @@
 
 import { spawnSync } from 'node:child_process'
 import test from 'ava'
-import { Engine } from '../../lab/engine.ts'
-import type { EtcdCluster } from '../../lab/etcd-cluster.ts'
-import { joinUnderlay, startStore, stopStore } from '../../lab/hosts.ts'
+import { DockerCluster } from '../../lab/docker-cluster.ts'
+import type { Engine } from '../../lab/engine.ts'
 import { timers } from '../../lab/timers.ts'
 import { eventually } from '../../wait.ts'
 
-let etcd: EtcdCluster
+let cluster: DockerCluster
 let engines: readonly Engine[] = []
 
 test.before(async () => {
-  etcd = await startStore()
-  const settings = {
-    MIDONET_STORE: etcd.url,
-    MIDONET_UNDERLAY: '192.168.77.0/24',
-    ...timers({ pathProbe: 3_000 }),
-  }
-  engines = await Engine.all(
-    [0, 1].map((index) =>
-      Engine.start([], settings, async (engine) => {
-        joinUnderlay(String(engine.pid), index)
-        await engine.run('hostname', `m${index + 1}`)
-      }),
-    ),
-  )
+  cluster = await DockerCluster.open(2, {
+    settings: timers({ pathProbe: 3_000 }),
+    nameOf: (index) => `m${index + 1}`,
+  })
+  engines = cluster.engines
   for (const [index, engine] of engines.entries()) {
     await engine.mustDocker(
       ...['network', 'create', '--driver', 'midonet', '--ipam-driver', 'midonet'],
@@ -34,13 +24,8 @@ test.before(async () => {
     await engine.sleeper(`c${index + 1}`, 'shop')
   }
 })
-test.after.always(async () => {
-  await Promise.all(engines.map((one) => one.close()))
-  if (etcd !== undefined) await stopStore(etcd)
-})
-test.afterEach.always((t) => {
-  if (!t.passed) for (const one of engines) t.log(one.log('node'))
-})
+test.after.always(() => cluster?.close())
+test.afterEach.always((t) => cluster?.logFailure(t))
 
 function engine(index: number): Engine {
   const found = engines[index]

@@ -1,28 +1,21 @@
 /** Two Docker Engines that attach to a network by name. */
 import test, { type ExecutionContext } from 'ava'
 import { downloaded } from '../../downloads/catalog.ts'
-import { Engine, image, type Result } from '../../lab/engine.ts'
-import type { EtcdCluster } from '../../lab/etcd-cluster.ts'
-import { joinUnderlay, startStore, stopStore } from '../../lab/hosts.ts'
+import { DockerCluster } from '../../lab/docker-cluster.ts'
+import { type Engine, image, type Result } from '../../lab/engine.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
-let etcd: EtcdCluster
+let cluster: DockerCluster
 let engines: readonly Engine[] = []
 let [one, two] = [] as unknown as readonly [Engine, Engine]
 
 test.before(async () => {
-  etcd = await startStore()
-  const settings = { MIDONET_STORE: etcd.url, MIDONET_UNDERLAY: '192.168.77.0/24' }
-  engines = await Engine.all(
-    [0, 1].map((at) => Engine.start([], settings, ({ pid }) => joinUnderlay(String(pid), at))),
-  )
+  cluster = await DockerCluster.open(2)
+  engines = cluster.engines
   ;[one, two] = engines as readonly [Engine, Engine]
 })
 
-test.after.always(async () => {
-  await Promise.all(engines.map((engine) => engine.close()))
-  if (etcd !== undefined) await stopStore(etcd)
-})
+test.after.always(() => cluster?.close())
 
 const words = (line: string) => line.split(' ')
 const midonet = (on: Engine, line: string) => on.midonet('network', ...words(line))

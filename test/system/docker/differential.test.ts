@@ -12,9 +12,9 @@ import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 import { isLong, seed } from '../../effort.ts'
 import { type Container, createSetup, records, type Setup } from '../../lab/differential-setup.ts'
 import { hostNamespaceOf, lookUp, MockUpstream, setResolvers } from '../../lab/dns-upstream.ts'
-import { Engine, hostAddress, outsideAddress } from '../../lab/engine.ts'
-import type { EtcdCluster } from '../../lab/etcd-cluster.ts'
-import { joinUnderlay, startStore, stopStore, underlayOf } from '../../lab/hosts.ts'
+import { DockerCluster } from '../../lab/docker-cluster.ts'
+import { type Engine, hostAddress, outsideAddress } from '../../lab/engine.ts'
+import { underlayOf } from '../../lab/hosts.ts'
 import { type Random, randomOf } from '../../lab/random.ts'
 import { ports, Responder } from '../../lab/responder.ts'
 import { waitFor } from '../../wait.ts'
@@ -28,19 +28,15 @@ const servicesOfContainers = [
 ] as const
 
 const upstream = new MockUpstream(records)
-let etcd: EtcdCluster
+let cluster: DockerCluster
 let engines: readonly Engine[] = []
 
 test.before(async () => {
-  etcd = await startStore()
-  const settings = { MIDONET_STORE: etcd.url, MIDONET_UNDERLAY: '192.168.77.0/24' }
-  const prepare = (index: number) => async (engine: Engine) => {
-    joinUnderlay(String(engine.pid), index)
+  const prepare = async (engine: Engine) => {
     const { stderr } = await engine.run(
       'sh',
       '-ec',
-      `hostname m${index}
-      ip address add ${hostAddress6}/64 dev eth0 nodad; ip route add default via ${outsideAddress6}
+      `ip address add ${hostAddress6}/64 dev eth0 nodad; ip route add default via ${outsideAddress6}
       ip -n outside address add ${outsideAddress6}/64 dev eth0 nodad
       for all in 10.0.0.0/8 172.16.0.0/12 203.0.113.0/24 fd00::/16; do ip -n outside route add local $all dev lo; done`,
     )
@@ -48,12 +44,12 @@ test.before(async () => {
     await setResolvers(engine, '127.0.0.53')
     await upstream.listen('127.0.0.53', 53, hostNamespaceOf(engine))
   }
-  engines = await Engine.all([0, 1].map((index) => Engine.start([], settings, prepare(index))))
+  cluster = await DockerCluster.open(2, { prepare, nameOf: (index) => `m${index}` })
+  engines = cluster.engines
 })
 test.after.always(async () => {
   upstream.close()
-  await Promise.all(engines.map((one) => one.close()))
-  if (etcd !== undefined) await stopStore(etcd)
+  await cluster?.close()
 })
 
 function engine(index: number): Engine {

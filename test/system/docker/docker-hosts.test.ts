@@ -3,12 +3,12 @@ import { readFileSync } from 'node:fs'
 import test, { type ExecutionContext } from 'ava'
 import { EtcdClient } from '../../../topology/store/etcd/client.ts'
 import { describeCommit, logCommits } from '../../lab/commit-log.ts'
-import { Engine, image } from '../../lab/engine.ts'
-import type { EtcdCluster } from '../../lab/etcd-cluster.ts'
-import { joinUnderlay, startStore, stopStore, underlayOf } from '../../lab/hosts.ts'
+import { DockerCluster } from '../../lab/docker-cluster.ts'
+import { type Engine, image } from '../../lab/engine.ts'
+import { underlayOf } from '../../lab/hosts.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
-let etcd: EtcdCluster
+let cluster: DockerCluster
 let engines: readonly Engine[] = []
 
 function engine(index: number): Engine {
@@ -18,13 +18,8 @@ function engine(index: number): Engine {
 }
 
 test.before(async () => {
-  etcd = await startStore()
-  const settings = { MIDONET_STORE: etcd.url, MIDONET_UNDERLAY: '192.168.77.0/24' }
-  engines = await Engine.all(
-    [0, 1].map((index) =>
-      Engine.start([], settings, ({ pid }) => joinUnderlay(String(pid), index)),
-    ),
-  )
+  cluster = await DockerCluster.open(2)
+  engines = cluster.engines
   for (const one of engines) {
     await network(one, 'shop', '10.7.0.0/24')
     await network(one, 'back', '10.8.0.0/24')
@@ -35,14 +30,9 @@ test.before(async () => {
   await converge()
 })
 
-test.after.always(async () => {
-  await Promise.all(engines.map((one) => one.close()))
-  if (etcd !== undefined) await stopStore(etcd)
-})
+test.after.always(() => cluster?.close())
 
-test.afterEach.always('show the logs of the agents', (t) => {
-  if (!t.passed) for (const one of engines) t.log(one.log('node'))
-})
+test.afterEach.always('show the logs of the agents', (t) => cluster?.logFailure(t))
 
 function network(on: Engine, name: string, subnet: string, ...more: string[]): Promise<string> {
   const ipam = ['--ipam-driver', 'midonet', '--subnet', subnet, ...more]
@@ -329,7 +319,7 @@ async function commitsOfContainer(t: ExecutionContext, on: string): Promise<read
     return (await engine(0).objects('endpoint')).filter(({ id }) => !named.has(id)).length
   }
   await waitFor('the names of earlier containers', unnamed, 0)
-  const client = new EtcdClient({ endpoints: etcd.endpoints.split(',') })
+  const client = new EtcdClient({ endpoints: cluster.etcd.endpoints.split(',') })
   t.teardown(() => client.close())
   const commits = await logCommits(client)
   const address = await guest(t, 0, `counted-${on}`, on)

@@ -1,22 +1,16 @@
 /** The rows of the fault table that need two hosts, with the default timers. */
 import test from 'ava'
-import { Engine } from '../../lab/engine.ts'
-import type { EtcdCluster } from '../../lab/etcd-cluster.ts'
+import { DockerCluster } from '../../lab/docker-cluster.ts'
+import type { Engine } from '../../lab/engine.ts'
 import { type Fault, type Probe, runFault } from '../../lab/fault-table.ts'
-import { joinUnderlay, startStore, stopStore } from '../../lab/hosts.ts'
 
-let etcd: EtcdCluster
+let cluster: DockerCluster
 let engines: readonly Engine[] = []
 let near: Engine
 
 test.before(async () => {
-  etcd = await startStore()
-  const settings = { MIDONET_STORE: etcd.url, MIDONET_UNDERLAY: '192.168.77.0/24' }
-  engines = await Engine.all(
-    [0, 1].map((index) =>
-      Engine.start([], settings, ({ pid }) => joinUnderlay(String(pid), index)),
-    ),
-  )
+  cluster = await DockerCluster.open(2)
+  engines = cluster.engines
   const options =
     '--ipam-driver midonet --subnet 10.7.0.0/24 -o org.midonet.bridge=shop -o org.midonet.router=site'
   for (const [index, one] of engines.entries()) {
@@ -26,14 +20,9 @@ test.before(async () => {
   }
 })
 
-test.afterEach.always('show the logs of the agents', (t) => {
-  if (!t.passed) for (const one of engines) t.log(one.log('node'))
-})
+test.afterEach.always('show the logs of the agents', (t) => cluster?.logFailure(t))
 
-test.after.always(async () => {
-  await Promise.all(engines.map((one) => one.close()))
-  if (etcd !== undefined) await stopStore(etcd)
-})
+test.after.always(() => cluster?.close())
 
 const across: Probe = (seconds) => near.reaches('app', '10.7.0.11', seconds)
 const tunnel = "$(ip -o link show type vxlan | cut -d ' ' -f 2 | tr -d :)"

@@ -4,16 +4,15 @@
  */
 import test, { type ExecutionContext } from 'ava'
 import type { Release } from '../../compat/releases.ts'
-import { downloaded } from '../../downloads/catalog.ts'
+import { releasedProgram } from '../../downloads/catalog.ts'
 import { fixture } from '../../fixture.ts'
-import { Engine, hostAddress, outsideAddress } from '../../lab/engine.ts'
-import type { EtcdCluster } from '../../lab/etcd-cluster.ts'
-import { joinUnderlay, startStore, stopStore } from '../../lab/hosts.ts'
+import { DockerCluster } from '../../lab/docker-cluster.ts'
+import { type Engine, hostAddress, outsideAddress } from '../../lab/engine.ts'
 import { assertNoLoss, openConnection, startPings } from '../../lab/plugin-traffic.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 const versions: readonly Release[] = ['472bb45', '544a776', '472bb45']
-let etcd: EtcdCluster | undefined
+let cluster: DockerCluster | undefined
 let engines: readonly Engine[] = []
 
 function engine(index: number): Engine {
@@ -22,14 +21,9 @@ function engine(index: number): Engine {
   return found
 }
 
-test.after.always(async () => {
-  await Promise.all(engines.map((one) => one.close()))
-  if (etcd !== undefined) await stopStore(etcd)
-})
+test.after.always(() => cluster?.close())
 
-test.afterEach.always('show the logs of the agents', (t) => {
-  if (!t.passed) for (const one of engines) t.log(one.log('node'))
-})
+test.afterEach.always('show the logs of the agents', (t) => cluster?.logFailure(t))
 
 /** Creates a network on a router of the same name. */
 function network(index: number, name: string, subnet: string, ...options: string[]) {
@@ -52,14 +46,9 @@ async function uplinksOn(index: number): Promise<readonly string[]> {
 }
 
 const releasedCluster = fixture(async () => {
-  etcd = await startStore()
-  const settings = { MIDONET_STORE: etcd.url, MIDONET_UNDERLAY: '192.168.77.0/24' }
-  engines = await Engine.all(versions.map(() => Engine.startBare()))
-  for (const [index, release] of versions.entries()) {
-    joinUnderlay(String(engine(index).pid), index)
-    const program = `${downloaded(`plugin-${release}`)}/rootfs/opt/midonet/build/main.js`
-    await engine(index).startAgent('022', settings, program)
-  }
+  const programs = versions.map((release) => releasedProgram(release))
+  cluster = await DockerCluster.open(programs.length, { programOf: (index) => programs[index] })
+  engines = cluster.engines
   // The releases translate both of these subnets, although they never meet on a host.
   await network(0, 'red', '10.1.0.0/24')
   await network(1, 'blue', '10.1.0.0/24')

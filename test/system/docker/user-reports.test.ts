@@ -1,14 +1,13 @@
 /** Failures that users commonly report for Docker networks, reproduced on two hosts. */
 import { text } from 'node:stream/consumers'
 import test from 'ava'
-import { Engine, image } from '../../lab/engine.ts'
-import type { EtcdCluster } from '../../lab/etcd-cluster.ts'
-import { joinUnderlay, startStore, stopStore } from '../../lab/hosts.ts'
+import { DockerCluster } from '../../lab/docker-cluster.ts'
+import { type Engine, image } from '../../lab/engine.ts'
 import { eventually } from '../../wait.ts'
 
 const underlayMtu = 1400
 
-let etcd: EtcdCluster
+let cluster: DockerCluster
 let engines: readonly Engine[] = []
 
 function engine(index: number): Engine {
@@ -18,13 +17,8 @@ function engine(index: number): Engine {
 }
 
 test.before(async () => {
-  etcd = await startStore(underlayMtu)
-  const settings = { MIDONET_STORE: etcd.url, MIDONET_UNDERLAY: '192.168.77.0/24' }
-  engines = await Engine.all(
-    [0, 1].map((index) =>
-      Engine.start([], settings, ({ pid }) => joinUnderlay(String(pid), index, underlayMtu)),
-    ),
-  )
+  cluster = await DockerCluster.open(2, { mtu: underlayMtu })
+  engines = cluster.engines
   for (const one of engines) {
     await network(one, 'shop', '10.7.0.0/24')
     await network(one, 'back', '10.8.0.0/24')
@@ -33,14 +27,9 @@ test.before(async () => {
   await engine(1).sleeper('shop1', 'shop')
 })
 
-test.after.always(async () => {
-  await Promise.all(engines.map((one) => one.close()))
-  if (etcd !== undefined) await stopStore(etcd)
-})
+test.after.always(() => cluster?.close())
 
-test.afterEach.always('show the logs of the agents', (t) => {
-  if (!t.passed) for (const one of engines) t.log(one.log('node'))
-})
+test.afterEach.always('show the logs of the agents', (t) => cluster?.logFailure(t))
 
 function network(on: Engine, name: string, subnet: string, ...more: string[]): Promise<string> {
   const ipam = ['--ipam-driver', 'midonet', '--subnet', subnet]

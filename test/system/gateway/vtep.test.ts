@@ -7,9 +7,9 @@
 
 import test, { type ExecutionContext } from 'ava'
 import { isLong } from '../../effort.ts'
-import { Engine, outsideAddress } from '../../lab/engine.ts'
-import type { EtcdCluster } from '../../lab/etcd-cluster.ts'
-import { joinUnderlay, namespace, startStore, stopStore, underlayOf } from '../../lab/hosts.ts'
+import { DockerCluster } from '../../lab/docker-cluster.ts'
+import { type Engine, outsideAddress } from '../../lab/engine.ts'
+import { namespace, underlayOf } from '../../lab/hosts.ts'
 import type { OvsdbServer } from '../../lab/ovsdb-server.ts'
 import { Pings } from '../../lab/pings.ts'
 import { startEmulator } from '../../lab/vtep-switch.ts'
@@ -26,7 +26,7 @@ const behindRouter = { back0: '10.8.0.10', back1: '10.8.0.11' }
 /** The emulator polls its tables once a second and applies changes slowly. */
 const timeoutMs = 90_000
 
-let etcd: EtcdCluster
+let cluster: DockerCluster
 let engines: readonly [Engine, Engine]
 let a: OvsdbServer
 let b: OvsdbServer
@@ -34,11 +34,8 @@ let b: OvsdbServer
 let isBound = false
 
 test.before(async () => {
-  etcd = await startStore()
-  const settings = { MIDONET_STORE: etcd.url, MIDONET_UNDERLAY: '192.168.77.0/24' }
-  const start = (index: number) =>
-    Engine.start([], settings, ({ pid }) => joinUnderlay(String(pid), index))
-  engines = await Promise.all([start(0), start(1)])
+  cluster = await DockerCluster.open(2)
+  engines = [cluster.engine(0), cluster.engine(1)]
   for (const [index, engine] of engines.entries())
     for (const [name, net] of Object.entries({ shop: '10.7.0', back: '10.8.0' })) {
       const ipam = [
@@ -66,8 +63,8 @@ function configure(server: 'a1' | 'a2' | 'b1'): Promise<string> {
 }
 
 test.after.always(async () => {
-  await Promise.all([a, b, ...(engines ?? [])].map((one) => one?.close()))
-  await stopStore(etcd)
+  await Promise.all([a, b].map((one) => one?.close()))
+  await cluster?.close()
 })
 
 /** Runs a script on a server or in a container. A container's name ends in the number of its engine. */

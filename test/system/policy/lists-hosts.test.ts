@@ -1,22 +1,15 @@
 /** Lists whose peers run on another host. */
 import test from 'ava'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
-import { Engine, image } from '../../lab/engine.ts'
-import { joinUnderlay, startStore, stopStore } from '../../lab/hosts.ts'
+import { DockerCluster } from '../../lab/docker-cluster.ts'
+import { image } from '../../lab/engine.ts'
 import { eventually } from '../../wait.ts'
 
 test('container names are peers across hosts, over IPv4 and IPv6', async (t) => {
-  const etcd = await startStore()
-  t.teardown(() => stopStore(etcd))
-  const settings = { MIDONET_STORE: etcd.url, MIDONET_UNDERLAY: '192.168.77.0/24' }
-  const engines = await Engine.all(
-    [0, 1].map((index) =>
-      Engine.start([], settings, ({ pid }) => joinUnderlay(String(pid), index)),
-    ),
-  )
-  t.teardown(() => Promise.all(engines.map((one) => one.close())))
-  const [near, far] = engines
-  if (near === undefined || far === undefined) throw new RangeError('two engines are needed')
+  const cluster = await DockerCluster.start(t, 2)
+  const { engines } = cluster
+  const near = cluster.engine(0)
+  const far = cluster.engine(1)
   const ipam = [
     '--ipam-driver',
     'midonet',
