@@ -9,7 +9,7 @@ import type { ExecutionContext, TestFn } from 'ava'
 import { eventually, waitFor } from '../wait.ts'
 import { type Machine, Stage } from './stage.ts'
 import { furnishWorld, WorldError, type WorldSpec } from './stage-world.ts'
-import { ask, ping, serve } from './station.ts'
+import { ask, ping, serve, stationChild } from './station.ts'
 
 /** Returns address `n` of network `net`, in which the router has address 1. */
 const addressOf = (family: 4 | 6, net: number, n: number) =>
@@ -32,7 +32,6 @@ function worldOf(family: 4 | 6): WorldSpec {
 }
 
 const members = { a: 2, b: 3 } as const
-const child = new URL('./balance-child.js', import.meta.url).pathname
 
 export interface BalanceOptions {
   readonly datapath: string
@@ -74,7 +73,8 @@ class BalanceStage extends Stage {
   }
 
   async serve(name: string): Promise<void> {
-    const args = ['netns', 'exec', name, process.execPath, child, 'serve', '8080', name]
+    const words = ['serve', '8080', '--reply', 'name', '--name', name]
+    const args = ['netns', 'exec', name, process.execPath, stationChild, ...words]
     const server = this.spawn('ip', ...args)
     if (server.stdout === null) return
     const [said] = await once(server.stdout, 'data')
@@ -115,7 +115,10 @@ class BalanceStage extends Stage {
 
   /** Opens `count` connections and returns the server that replied to each. */
   async poll(station: string, count: number): Promise<readonly string[]> {
-    const said = await this.in(station, `${process.execPath} ${child} poll ${this.vip} 80 ${count}`)
+    const said = await this.in(
+      station,
+      `${process.execPath} ${stationChild} poll ${this.vip} 80 ${count}`,
+    )
     return said.trim().split(/ (?!E)/)
   }
 
@@ -123,7 +126,7 @@ class BalanceStage extends Stage {
   async talk(t: ExecutionContext, over: 'tcp' | 'udp'): Promise<Talk> {
     const stopFile = `${this.dir}/stop-${++this.#talks}`
     t.teardown(() => writeFileSync(stopFile, ''))
-    const words = [process.execPath, child, 'talk', over, this.vip, '80', stopFile]
+    const words = [process.execPath, stationChild, 'talk', over, this.vip, '80', stopFile]
     let text = ''
     this.spawn('ip', 'netns', 'exec', 'c', ...words).stdout?.on('data', (chunk) => {
       text += chunk

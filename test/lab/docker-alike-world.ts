@@ -18,7 +18,7 @@ export const sides = [
 ] as const
 export type Side = (typeof sides)[number]
 
-const child = new URL('./docker-alike-child.js', import.meta.url).pathname
+import { stationChild } from './station.ts'
 
 /** Helper programs in the PATH. Each prints the reply or the error. */
 const tools: Readonly<Record<string, string>> = {
@@ -34,7 +34,8 @@ const tools: Readonly<Record<string, string>> = {
   pings: `said=$(busybox ping -c 1 -W $T -s \${2:-56} $1 2>&1) && echo answers && exit
 [[ $said = *'1 packets transmitted'* ]] && echo silence || echo "\${said##*: }"`,
   hops: `busybox traceroute -n -q 1 -w $T -m 4 $1 2>/dev/null | awk 'NR > 1 { print $2 }'`,
-  talk: `exec ${process.execPath} ${child} "$@"`,
+  /** talk tcp|udp ADDRESS PORT [SOURCE]: sends from a source port, also to a broadcast or multicast address. */
+  talk: `exec ${process.execPath} ${stationChild} $1 $2 $3 5 $((T * 1000)) --from \${4:-0}`,
 }
 
 /** `T` is the timeout in seconds. It is generous, so a script that expects silence sets `T=1`. */
@@ -134,15 +135,11 @@ done`,
   }
 
   async #serve(place: readonly string[], name: string, ...ports: number[]): Promise<void> {
-    const [command = '', ...words] = [
-      ...place,
-      process.execPath,
-      child,
-      'serve',
-      name,
-      ...ports.map(String),
-    ]
-    const server = this.engine.spawn(command, ...words)
+    // Only containers receive multicast. Other namespaces may have no multicast route.
+    const group = name === 'web' ? ['--group', '239.1.2.3'] : []
+    const options = ['--reply', 'client', '--name', name, '--address', '0.0.0.0', ...group]
+    const program = [process.execPath, stationChild, 'serve', ...ports.map(String), ...options]
+    const server = this.engine.spawn('env', ...place, ...program)
     const ended = once(server, 'exit').then(() => {
       throw new EngineError(`the server of ${name} has ended`)
     })

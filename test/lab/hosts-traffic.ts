@@ -4,14 +4,13 @@ import { spawn } from 'node:child_process'
 import { waitFor } from '../wait.ts'
 import { env, type Hosts } from './hosts.ts'
 import { slowness } from './slowness.ts'
+import { stationChild } from './station.ts'
 
 /** The output of `ping` when its request was answered. */
 export const answered = / 1 packets received/
 
 /** The interval between two packets of a stream. */
 export const intervalMs = 20
-
-const stationChild = new URL('./station-child.js', import.meta.url).pathname
 
 const limits = {
   /** Only a failing test waits this long for a reply. */
@@ -104,7 +103,7 @@ export class PingStream extends StationProcess {
   }
 }
 
-/** One TCP connection to an echo server of talk-child.ts, with numbered lines at a fixed interval. */
+/** One TCP connection to an echo server of station-child.ts, with numbered lines at a fixed interval. */
 export class EchoStream extends StationProcess {
   readonly #timer: NodeJS.Timeout
   #sent = 0

@@ -1,19 +1,10 @@
 /** Servers in a network namespace that reply with a name, and clients that report which name replied. */
-import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
 import { createServer, Socket } from 'node:net'
-import { ip6Bytes } from '../../datapath/linux/ip6-bytes.ts'
-import { inNamespace } from '../../datapath/linux/namespace.ts'
-import { bind, check, setSocketOption, socket } from '../../datapath/linux/syscall.ts'
-import { parseIp, parseIpv6 } from '../../packet/address.ts'
-import { socketAddress } from '../bench/socket-address.ts'
+import { bindDatagrams, bindSocket } from './sockets.ts'
 
 /** The ports of the servers. */
 export const ports = { tcp: [80, 81], udp: 81 } as const
-
-const [afInet, afInet6, sockStream, sockDgram] = [2, 10, 1, 2]
-/** SO_REUSEADDR, and IP_FREEBIND, which also applies to IPv6 sockets. */
-const [solSocket, soReuseAddress, solIp, ipFreeBind] = [1, 2, 0, 15]
 
 export class Responder {
   readonly #path: string
@@ -31,7 +22,7 @@ export class Responder {
       // A failed test must not be kept alive by its servers.
       server.unref()
       responder.#closers.push(() => server.close())
-      await once(server.listen({ fd: responder.#open(sockStream, '::', port) }), 'listening')
+      await once(server.listen({ fd: bindSocket(path, 'tcp', '::', port) }), 'listening')
     }
     for (const address of new Set(addresses)) {
       const server = (await responder.#datagrams(address, ports.udp)).unref()
@@ -51,7 +42,7 @@ export class Responder {
     const any = address.includes(':') ? '::' : '0.0.0.0'
     const signal = AbortSignal.timeout(withinMs)
     if (protocol === 'tcp') {
-      const options = { fd: this.#open(sockStream, any, 0), manualStart: true }
+      const options = { fd: bindSocket(this.#path, 'tcp', any, 0), manualStart: true }
       const client = new Socket(options).on('error', () => {}).connect({ host: address, port })
       return firstOf(once(client, 'data', { signal })).finally(() => client.destroy())
     }
@@ -76,40 +67,7 @@ export class Responder {
   }
 
   async #datagrams(address: string, port: number) {
-    const made = createSocket(address.includes(':') ? 'udp6' : 'udp4').on('error', () => {})
-    const listening = once(made, 'listening')
-    made.bind({ fd: this.#open(sockDgram, address, port) })
-    await listening
-    return made
-  }
-
-  #open(type: number, address: string, port: number): number {
-    const ipv6 = address.includes(':') ? parseIpv6(address) : undefined
-    const family = ipv6 === undefined ? afInet : afInet6
-    const fd = inNamespace(this.#path, () => check('socket', socket(family, type, 0)))
-    // With SO_REUSEADDR, two UDP clients could get the same port.
-    if (port !== 0) setSocketOption(fd, solSocket, soReuseAddress, 1)
-    setSocketOption(fd, solIp, ipFreeBind, 1)
-    const name =
-      ipv6 === undefined
-        ? socketAddress(parseIp(address) ?? 0, port)
-        : Uint8Array.of(
-            afInet6,
-            0,
-            port >> 8,
-            port & 0xff,
-            0,
-            0,
-            0,
-            0,
-            ...ip6Bytes(ipv6),
-            0,
-            0,
-            0,
-            0,
-          )
-    check(`bind ${address}`, bind(fd, name))
-    return fd
+    return (await bindDatagrams(this.#path, address, port)).on('error', () => {})
   }
 }
 

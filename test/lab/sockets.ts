@@ -4,21 +4,62 @@ import { createSocket, type Socket as Datagrams } from 'node:dgram'
 import { once } from 'node:events'
 import { createServer, type Server, Socket } from 'node:net'
 import type { ExecutionContext } from 'ava'
+import { ip6Bytes } from '../../datapath/linux/ip6-bytes.ts'
 import { inNamespace } from '../../datapath/linux/namespace.ts'
 import { bind, check, setSocketOption, socket } from '../../datapath/linux/syscall.ts'
+import { parseIp, parseIpv6 } from '../../packet/address.ts'
 import { socketAddress } from '../bench/socket-address.ts'
 
-const [afInet, afInet6, sockStream, sockDgram] = [2, 10, 1, 2]
-const [solSocket, soReuseAddress] = [1, 2]
+const afInet = 2
+const afInet6 = 10
+const socketTypes = { tcp: 1, udp: 2 } as const
+/** The level and name of SO_REUSEADDR, and of IP_FREEBIND, which also applies to IPv6 sockets. */
+const reuseAddress = [1, 2] as const
+const freeBind = [0, 15] as const
+
+/** Returns a socket of the network namespace at `path`. The address need not be assigned yet. */
+export function bindSocket(
+  path: string,
+  over: 'tcp' | 'udp',
+  address: string,
+  port: number,
+): number {
+  const isIpv6 = address.includes(':')
+  const family = isIpv6 ? afInet6 : afInet
+  const fd = inNamespace(path, () => check('socket', socket(family, socketTypes[over], 0)))
+  // With SO_REUSEADDR, two UDP clients could get the same port.
+  if (over === 'tcp' || port !== 0) setSocketOption(fd, ...reuseAddress, 1)
+  setSocketOption(fd, ...freeBind, 1)
+  // Both families have the port at the same offset.
+  const name = Buffer.concat([socketAddress(isIpv6 ? 0 : (parseIp(address) ?? 0), port)], 28)
+  name.writeUInt16LE(family)
+  if (isIpv6) name.set(ip6Bytes(parseIpv6(address) ?? 0n), 8)
+  check(`bind ${address}`, bind(fd, name))
+  return fd
+}
+
+/** Returns a listening UDP socket of the network namespace at `path`. */
+export async function bindDatagrams(
+  path: string,
+  address: string,
+  port: number,
+): Promise<Datagrams> {
+  const fd = bindSocket(path, 'udp', address, port)
+  const made = createSocket(address.includes(':') ? 'udp6' : 'udp4')
+  const listening = once(made, 'listening')
+  made.bind({ fd })
+  await listening
+  return made
+}
 
 /** The sockets of one network namespace. `close` closes all of them. */
 export class Sockets {
   readonly #path: string
-  readonly #family: number
+  readonly #anyAddress: string
   readonly #closers: (() => void)[] = []
 
   constructor(path: string, family: 4 | 6 = 4) {
-    this.#family = family === 4 ? afInet : afInet6
+    this.#anyAddress = family === 4 ? '0.0.0.0' : '::'
     this.#path = path
   }
 
@@ -29,14 +70,17 @@ export class Sockets {
       client.pipe(client)
     })
     this.#closers.push(() => server.close())
-    await once(server.listen({ fd: this.#open(sockStream, port) }), 'listening')
+    await once(
+      server.listen({ fd: bindSocket(this.#path, 'tcp', this.#anyAddress, port) }),
+      'listening',
+    )
     return server
   }
 
   /** Connects to such a server. It rejects if the server sends nothing within `withinMs`. */
   async connect(host: string, port: number, from = 0, withinMs = 30_000): Promise<Talk> {
     // Node.js would assume that the socket is connected and start reading.
-    const options = { fd: this.#open(sockStream, from), manualStart: true }
+    const options = { fd: bindSocket(this.#path, 'tcp', this.#anyAddress, from), manualStart: true }
     const client = this.#keep(new Socket(options)).connect({ host, port })
     try {
       const [line] = await once(client, 'data', { signal: AbortSignal.timeout(withinMs) })
@@ -48,11 +92,8 @@ export class Sockets {
   }
 
   async datagrams(port = 0): Promise<Datagrams> {
-    const made = createSocket(this.#family === afInet ? 'udp4' : 'udp6')
+    const made = await bindDatagrams(this.#path, this.#anyAddress, port)
     this.#closers.push(() => made.close())
-    const listening = once(made, 'listening')
-    made.bind({ fd: this.#open(sockDgram, port) })
-    await listening
     return made
   }
 
@@ -71,16 +112,6 @@ export class Sockets {
   #keep(one: Socket): Socket {
     this.#closers.push(() => one.destroy())
     return one.on('error', () => one.destroy())
-  }
-
-  #open(type: number, port: number): number {
-    const fd = inNamespace(this.#path, () => check('socket', socket(this.#family, type, 0)))
-    setSocketOption(fd, solSocket, soReuseAddress, 1)
-    // Both families have the port at the same offset, and the unspecified address is all zeros.
-    const address = Buffer.concat([socketAddress(0, port)], 28)
-    address.writeUInt16LE(this.#family)
-    check('bind', bind(fd, address))
-    return fd
   }
 }
 

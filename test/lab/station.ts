@@ -4,11 +4,12 @@ import { once } from 'node:events'
 import { slowness } from './slowness.ts'
 import type { Stage } from './stage.ts'
 
-const child = new URL('./station-child.js', import.meta.url).pathname
+/** The program with the servers and clients. */
+export const stationChild = new URL('./station-child.js', import.meta.url).pathname
 
 /** Serves TCP and UDP at `port` of a station until the stage ends. */
 export async function serve(stage: Stage, station: string, port: number): Promise<void> {
-  const args = ['netns', 'exec', station, process.execPath, child, 'serve', `${port}`]
+  const args = ['netns', 'exec', station, process.execPath, stationChild, 'serve', `${port}`]
   const server = stage.spawn('ip', ...args)
   if (server.stdout !== null) await once(server.stdout, 'data')
 }
@@ -28,7 +29,7 @@ export function ask(stage: Stage, station: string, how: Request): Promise<string
   const [, address, port] = /^\[?(.*?)\]?:(\d+)$/.exec(how.to) ?? []
   return stage.in(
     station,
-    `${process.execPath} ${child} ${how.over} ${address} ${port} ${how.bytes ?? 5} ${timeoutMs}`,
+    `${process.execPath} ${stationChild} ${how.over} ${address} ${port} ${how.bytes ?? 5} ${timeoutMs}`,
   )
 }
 

@@ -19,7 +19,7 @@ import { addressOf, furnishHosts, stationOf } from '../../lab/hosts-world.ts'
 import { markerOptions, UnderlayCapture } from '../../lab/underlay-capture.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
-const hostsChild = new URL('../../lab/hosts-child.js', import.meta.url).pathname
+const forgeChild = new URL('../../lab/forge-child.js', import.meta.url).pathname
 const stations = ['a', 'b', 'c'].map(stationOf)
 const [a = '', b = '', c = ''] = stations.map(addressOf)
 const streamOptions = ['-i', '0.1', ...markerOptions]
@@ -203,7 +203,7 @@ add rule ip box out ip saddr 172.30.0.2 masquerade'`)
   await waitFor('tcpdump to listen', () => frames.output, /listening on/)
   const forge = (from: string, to: string, n: number) =>
     sh(
-      `ip netns exec ${from} ${process.execPath} ${hostsChild} forge ${to} ${tunnelKey} 02:00:00:00:0f:0${n}`,
+      `ip netns exec ${from} ${process.execPath} ${forgeChild} ${to} ${tunnelKey} 02:00:00:00:0f:0${n}`,
     )
   forge('hs-lan', underlayOf(0), 1)
   forge('hs-lan', victim, 2)

@@ -3,13 +3,14 @@
  *
  *   a (host 1), b (host 3) ─ red ─ router ─ up (host 2) ─ outside
  */
+
 import test, { type ExecutionContext } from 'ava'
 import { EtcdClient } from '../../../topology/store/etcd/client.ts'
 import { isLong } from '../../effort.ts'
 import { Hosts } from '../../lab/hosts.ts'
+import { stationChild } from '../../lab/station.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
-const crowdChild = new URL('../../lab/crowd-child.js', import.meta.url).pathname
 const outside = '203.0.113.2'
 const publicAddress = '192.0.2.1'
 const stations = [
@@ -35,7 +36,7 @@ test.before(async () => {
   ])
   await hosts.put(...topology())
   for (const { id, host } of [...stations, { id: 'up', host: 1 }]) await hosts.bind(id, host)
-  await hosts.serve('up', process.execPath, crowdChild, 'serve', '7000')
+  await hosts.serve('up', process.execPath, stationChild, 'serve', '7000', '--reply', 'echo')
   await hosts.synchronize()
   // A host takes blocks only after it has its reserve.
   for (const { id, host } of stations) {
@@ -85,8 +86,8 @@ function topology() {
 
 /** Opens `count` concurrent connections and returns the source ports that the server saw. */
 async function open(station: string, count: number): Promise<readonly string[]> {
-  const command = `${process.execPath} ${crowdChild} open ${outside} 7000 ${count}`
-  return (await hosts.in(station, command)).split(' ').filter((word) => /^\d+$/.test(word))
+  const command = `${process.execPath} ${stationChild} crowd ${outside} 7000 ${count}`
+  return (await hosts.in(station, command)).split(/\s/).filter((word) => /^\d+$/.test(word))
 }
 
 /** Waits until all resets have come through; a connection whose end no agent saw lives for hours. */

@@ -4,11 +4,12 @@
  *   a (host 1) ─ red ─ router ─┬─ up1 (host 2) ─▶ outside    packets from inside
  *                              └─ up2 (host 3) ◀─ outside    packets from outside
  */
+
 import test, { type ExecutionContext } from 'ava'
 import { Hosts, hostName, sh } from '../../lab/hosts.ts'
 import { EchoStream } from '../../lab/hosts-traffic.ts'
+import { stationChild } from '../../lab/station.ts'
 
-const talkChild = new URL('../../lab/talk-child.js', import.meta.url).pathname
 const outside = '198.18.0.1'
 /** The source address of connections from the outside. */
 const client = '203.0.114.2'
@@ -32,8 +33,9 @@ test.before(async () => {
   ] as const)
     await hosts.bind(port, host)
   await hosts.synchronize()
-  await hosts.serve('out', process.execPath, talkChild, 'echo', '7000', outside)
-  await hosts.serve('a', process.execPath, talkChild, 'echo', '7000', '10.1.0.2')
+  const echo = [stationChild, 'serve', '7000', '--reply', 'echo', '--address']
+  await hosts.serve('out', process.execPath, ...echo, outside)
+  await hosts.serve('a', process.execPath, ...echo, '10.1.0.2')
 })
 
 test.after.always(() => hosts?.close())

@@ -1,4 +1,5 @@
 /** Three hosts that share one etcd, each with an agent, a datapath and endpoints. */
+
 import test from 'ava'
 import { events } from '../../api/client.ts'
 import { Hosts, hostName, namespace, sh, underlayOf } from '../../lab/hosts.ts'
@@ -11,11 +12,12 @@ import {
   serveTcp,
 } from '../../lab/hosts-traffic.ts'
 import { address6Of, addressOf, furnishHosts, stationOf, stations } from '../../lab/hosts-world.ts'
+import { stationChild } from '../../lab/station.ts'
 import { timers } from '../../lab/timers.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 const mtu = 1450
-const child = new URL('../../lab/hosts-child.js', import.meta.url).pathname
+const forgeChild = new URL('../../lab/forge-child.js', import.meta.url).pathname
 const group = '239.7.7.7'
 let hosts: Hosts
 
@@ -93,12 +95,22 @@ test.serial('TCP works in both directions', async (t) => {
 
 test.serial('broadcast and multicast reach exactly the endpoints of the bridge', async (t) => {
   for (const { name } of stations)
-    await hosts.serve(name, process.execPath, child, 'serve', '7777', group)
+    await hosts.serve(
+      name,
+      process.execPath,
+      stationChild,
+      'serve',
+      '7777',
+      '--reply',
+      'echo',
+      '--group',
+      group,
+    )
   // Linux receives its own broadcasts and multicasts.
   const others = ['a', 'b', 'c'].map((name) => addressOf(stationOf(name))).join(' ')
   const witnesses = ['d', 'e', 'f'].map((name) => addressOf(stationOf(name))).join(' ')
   const call = (address: string) =>
-    hosts.in('a', `${process.execPath} ${child} call ${address} 7777 3 ${witnesses}`)
+    hosts.in('a', `${process.execPath} ${stationChild} call ${address} 7777 3 ${witnesses}`)
   t.is(await call('10.1.0.255'), `${others}\n`)
   t.is(await call(group), `${others}\n`)
 })
@@ -174,7 +186,7 @@ test.serial('tunnel packets from a non-member or for an unknown port are dropped
   await waitFor('tcpdump', () => dump.output, /listening on/)
   // The second frame takes the flow that the first one installed.
   const forge = async (from: string, tunnelKey: number, mac: string) => {
-    const script = `${process.execPath} ${child} forge ${underlayOf(1)} ${tunnelKey} ${mac}`
+    const script = `${process.execPath} ${forgeChild} ${underlayOf(1)} ${tunnelKey} ${mac}`
     t.is((await namespace(from).run('sh', '-ec', `${script}; ${script}`)).code, 0)
   }
   const [invalid, valid] = ['02:00:00:00:66:66', '02:00:00:00:77:77']
