@@ -92,6 +92,13 @@ export class StateFile {
     this.#nextMs = nowMs + (isDone ? this.#intervalMs : limits.pauseMs)
   }
 
+  /** Repeats a failed write now, so that a status after the operator's remedy is current. */
+  retry(nowMs: number): void {
+    if (this.#failure === undefined) return
+    this.#nextMs = nowMs
+    this.tick(nowMs)
+  }
+
   /** Writes the complete current state. */
   close(): void {
     this.#abandon()

@@ -117,6 +117,7 @@ function createMethods(forwarder: Forwarder, datapath: Datapath, file: StateFile
   return {
     status(): ForwarderStatus {
       const status = forwarder.status()
+      file.retry(performance.now())
       const { failure: reason } = file
       if (reason === undefined) return status
       return { ...status, problems: [...status.problems, { code: 'flow-state-unsaved', reason }] }

@@ -142,7 +142,7 @@ test('Docker proxy: a list caches exposed ports, and retries a failed inspection
   const inspected: string[] = []
   const { path } = await startProxy(t, respond(JSON.stringify(list)), async (id) => {
     if (inspected.push(id) === 1) throw new RangeError('busy')
-    return { Config }
+    return { Name: '/web', Config, HostConfig: {} }
   })
   const read = async (): Promise<unknown> => (await send(path, 'GET', '/containers/json')).body
   const published = { IP: '0.0.0.0', PrivatePort: 80, PublicPort: 8080, Type: 'tcp' }

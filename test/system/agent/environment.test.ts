@@ -102,6 +102,7 @@ test.serial(
     await engine.mustDocker(...create)
     await engine.sleeper('two', 'more')
     t.true(await engine.reaches('two', outsideAddress))
+    t.like((await engine.status()).problemDetails, [{ code: 'flow-state-unsaved' }])
     await sh(t, 'rm /run/midonet/full')
     t.deepEqual((await engine.status()).problems, [])
   },
