@@ -109,8 +109,11 @@ export class BareMachine {
     }
     const words = ['-t', this.pid, '--all', 'sh', '-ec', `cd; exec </dev/null 2>&1; ${script}`]
     return new Promise((resolve) => {
-      execFile('nsenter', words, { env, timeout: 20 * 60_000, maxBuffer: 1 << 24 }, (error, said) =>
-        resolve(error === null ? said : `${said}(failed)`),
+      execFile(
+        'nsenter',
+        words,
+        { env, timeout: 20 * 60_000, maxBuffer: 1 << 24 },
+        (error, output, stderr) => resolve(error === null ? output : `${output}${stderr}(failed)`),
       )
     })
   }
