@@ -44,7 +44,9 @@ test.before(async (t) => {
 
 test.after.always(async () => {
   upstream.close()
-  await Promise.all([browser?.close(), engine?.close()])
+  // An open page polls through the forwarded port, which needs the machine.
+  await browser?.close()
+  await engine?.close()
 })
 
 const open = (address: string) => page.goto(`${url.origin}/#/${address}`)
