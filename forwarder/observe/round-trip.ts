@@ -8,13 +8,14 @@ import { wordsOf6 } from '../../packet/address6.ts'
 import { readU16, writeU16 } from '../../packet/bytes.ts'
 import { composeFrame } from '../../packet/compose.ts'
 import { etherTypeIpv6, etherTypeVlan, protoIcmp, protoIcmpv6 } from '../../packet/extract.ts'
-import { type FlowKey, reverseKey, writeField } from '../../packet/flow-key.ts'
+import { type FlowKey, readField, reverseKey, writeField } from '../../packet/flow-key.ts'
 import { etherType, ipProto, portsWord, tpSrc } from '../../packet/key-fields.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import type { StateEntry } from '../../simulator/state/entry.ts'
 import { echo4, echo6 } from '../../simulator/state/tuple.ts'
 import { Memberships } from '../../simulator/table/group-table.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
+import { admittedMac } from '../../topology/policy/ids.ts'
 import type { PathStatus } from '../path-probe.ts'
 import { type Tuple, traceOneWay, tupleOf } from './one-way.ts'
 import { findDeniedResolution } from './resolution.ts'
@@ -111,6 +112,9 @@ export function completeRoundTrip(
   const oneWay = { there, receiver: delivered?.receiver, arrival, received, back: undefined }
   const reply = delivered && arrival?.outcome !== 'drop' ? replyTo(delivered.key) : undefined
   if (delivered === undefined || reply === undefined) return oneWay
+  // The source MAC address of an admitted request is only a mark. The server replies through the client's gateway.
+  if (readField(reply, 'ethDst') === parseMac(admittedMac))
+    writeField(reply, 'ethDst', readField(request.key, 'ethDst'))
   if (replyFrom !== undefined) {
     writeField(reply, 'ethSrc', parseMac(replyFrom.srcMac) ?? 0)
     writeField(reply, 'ethDst', parseMac(replyFrom.dstMac) ?? 0)

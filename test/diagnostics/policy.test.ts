@@ -125,12 +125,25 @@ test('a member of a pool is judged at the load balancer', async (t) => {
     const vip = { address: '10.9.0.1', protocol: 'tcp', port: 80, persistence: 'none' } as const
     draft.put('vip', { id: 'v', pool: 'p', ...up, ...vip })
   })
-  const { text, notes } = await trace('10.9.0.1:80')
+  const { text, notes, result } = await trace('10.9.0.1:80')
+  t.is(result, 'reachable', text)
   t.deepEqual(notes, ['Allowed by ingress entry "app:80".'])
   t.regex(
     text,
     /ingress list: allowed by "app:80".*ingress list of db: already allowed at the load balancer/s,
   )
+  await store.transact((draft) => {
+    draft.put('poolMember', {
+      id: 'm',
+      pool: 'p',
+      address: '10.1.0.2',
+      port: 80,
+      weight: 1,
+      adminUp: true,
+    })
+  })
+  const toItself = await trace('10.9.0.1:80')
+  t.is(toItself.result, 'reachable', toItself.text)
 })
 
 test('a name that was not looked up is denied only if its address does not matter', async (t) => {
