@@ -1,5 +1,5 @@
 /**
- * The ids of the objects that network policies generate (driver/model/policy/policy.ts), and the way back from a rule
+ * The ids of the objects that network policies generate (driver/model/policy/policy.ts), and the mapping from a rule
  * to its entry. Containers with equal lists share their chains.
  */
 import { createHash } from 'node:crypto'
