@@ -161,14 +161,15 @@ export class Denials {
   }
 
   /**
-   * Records packets that have failed a reply check in the datapath, unless a flow counts them. Without TCP's flags,
-   * a denied request can match the flow of earlier replies, and then causes no upcall.
+   * Records packets that the datapath has denied or observed, unless a flow counts them, and returns whether it did.
+   * Without TCP's flags, such a request can match the flow of earlier replies, and then causes no upcall.
    */
-  noteUncounted(key: FlowKey, sim: Simulation, packets: number, lastMs: number): void {
+  noteUncounted(key: FlowKey, sim: Simulation, packets: number, lastMs: number): boolean {
     const reason = reasonOf(sim)
     const known = this.#know(key, sim, reason, this.#hasRoom(key, sim, reason), lastMs)
-    for (const counted of this.#counted.values()) if (counted.known === known) return
+    for (const counted of this.#counted.values()) if (counted.known === known) return false
     this.#count(known, packets, lastMs)
+    return true
   }
 
   /** Returns whether a packet's connection can have its own record. */

@@ -83,6 +83,8 @@ interface Known {
   /** The time of the last simulation, and whether it found a connection that this host forwards. */
   simulatedMs: number
   isListed: boolean
+  /** Whether its packets are denials that no flow counts. Each report of them needs a simulation. */
+  isUncounted: boolean
 }
 
 /** The connections that the sensor has seen. */
@@ -240,8 +242,8 @@ export class Traffic {
     const firstMs = known.packets === 0 ? known.firstMs : lastMs
     known.packets = seen.packets
     // Packets from before a change keep the earlier verdict.
-    const isStale =
-      known.simulatedMs < 0 || (known.simulatedMs <= this.#changedMs && this.#changedMs < lastMs)
+    const isChanged = known.simulatedMs <= this.#changedMs && this.#changedMs < lastMs
+    const isStale = known.simulatedMs < 0 || known.isUncounted || isChanged
     const route = isStale
       ? this.#simulate(known, seen.first, packets, Math.floor(lastMs))
       : undefined
@@ -267,6 +269,7 @@ export class Traffic {
       packets: 0,
       simulatedMs: -1,
       isListed: false,
+      isUncounted: false,
     }
     this.#known.set(id, known)
     for (const [oldId, old] of this.#known) {
@@ -290,6 +293,7 @@ export class Traffic {
     this.#simulations++
     known.simulatedMs = nowMs
     known.isListed = false
+    known.isUncounted = false
     const sent = tupleOf(key)
     if (isStateKey(key) || this.#isReply(known, sent)) return undefined
     const from = topology.ingressOf(key)?.id ?? ''
@@ -311,11 +315,10 @@ export class Traffic {
       const request = walk(false)
       const trip = completeRoundTrip(topology, from, request, nowMs)
       this.#setNames(known, [sent, ...receivedBy(topology, sent, trip)])
-      if (trip.there.reasonCode === 'not-a-reply' && sent.protocol !== protoTcp) {
-        denials.noteUncounted(key, request, packets, lastMs)
-        // The next packets need this simulation too.
-        known.simulatedMs = -1
-      }
+      // The agent itself sees and records each packet that no flow can match.
+      const isObserved = request.isObserved && !request.context.unkeyed
+      if ((isObserved || trip.there.reasonCode === 'not-a-reply') && sent.protocol !== protoTcp)
+        known.isUncounted = denials.noteUncounted(key, request, packets, lastMs)
       const isEcho = trip.there.reasonCode === 'echo-request'
       known.isListed = trip.receiver !== undefined || isEcho
       if (!known.isListed) return undefined

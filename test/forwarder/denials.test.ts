@@ -1,15 +1,16 @@
 /** Recording of denied traffic: source, destination, rule and packet count. A scan costs no more than one flow. */
 import test from 'ava'
+import type { SeenTraffic } from '../../datapath/datapath.ts'
 import { type Denial, limits } from '../../forwarder/observe/denials.ts'
 import type { RuleAction } from '../../topology/model.ts'
 import { frame } from '../packet/frame.ts'
-import { put, World } from './world.ts'
+import { keyOf, put, World, type WorldOptions } from './world.ts'
 
 const mac = (n: number): string => `02:00:00:00:00:0${n}`
 
 /** Builds a bridge with ports 1, 2 and 3. Port 2 accepts only TCP port 80. */
-function world(observes = false): World {
-  const world = new World()
+function world(observes = false, options: WorldOptions = {}): World {
+  const world = new World(options)
   const accept: RuleAction = { kind: 'accept' }
   const web = { protocol: { is: 6 }, dstPorts: { is: { first: 80, last: 80 } } }
   world.put(
@@ -46,6 +47,13 @@ function tcp(from: number, to: number, port: number, srcPort = 4000, flags = 0x0
   const ends = `src=10.0.0.${from},dst=10.0.0.${to},proto=6,tos=0,ttl=64,frag=no`
   return frame(
     `eth(src=${mac(from)},dst=${mac(to)}),eth_type(0x0800),ipv4(${ends}),tcp(src=${srcPort},dst=${port}),tcp_flags(${flags})`,
+  )
+}
+
+function udp(from: number, to: number, port: number, srcPort: number): Uint8Array {
+  const ends = `src=10.0.0.${from},dst=10.0.0.${to},proto=17,tos=0,ttl=64,frag=no`
+  return frame(
+    `eth(src=${mac(from)},dst=${mac(to)}),eth_type(0x0800),ipv4(${ends}),udp(src=${srcPort},dst=${port})`,
   )
 }
 
@@ -148,6 +156,31 @@ test('a group in observe mode passes traffic and reports it', (t) => {
   here.put(put('chain', { id: 'group' }))
   t.is(here.send('i1', tcp(1, 2, 22, 4002)).length, 0, 'the group now denies the packet')
 })
+
+for (const hasReplyFlow of [true, false])
+  test(`an observed UDP request is counted once, ${hasReplyFlow ? 'with' : 'without'} a flow for earlier replies`, (t) => {
+    const changed: string[] = []
+    let seen: SeenTraffic | undefined
+    const sensor = {
+      requeueMs: 1_000,
+      takeChanged: () => changed.pop(),
+      read: () => seen,
+      list: () => [],
+    }
+    const here = world(true, { between: (datapath) => Object.assign(datapath, { sensor }) })
+    if (hasReplyFlow) {
+      here.send('i2', udp(2, 1, 53, 7000))
+      t.is(here.send('i1', udp(1, 2, 7000, 53)).length, 1)
+    }
+    const request = udp(1, 2, 81, 4000)
+    const first = keyOf(request, here.datapath.ports().find(({ name }) => name === 'i1')?.number)
+    for (const packets of [1, 2]) {
+      t.is(here.send('i1', request).length, 1)
+      seen = { id: 'request', first, packets, ageMs: 0, idleMs: 0 }
+      changed.push(seen.id)
+      t.like(reported(here), [{ isObserved: true, src: '10.0.0.1', port: 81, packets: 1 }])
+    }
+  })
 
 test('a group in observe mode does not override a drop rule of another group', (t) => {
   const here = world(true)
