@@ -22,6 +22,12 @@ export const storeProblems = {
   'store-write-failed': ({ reason }: Failure) =>
     `the store cannot be written (${reason}); free up space on its disk. Forwarding continues, and ` +
     'changes are accepted again as soon as writes succeed',
+  'store-lease-failed': ({ reason }: Failure) =>
+    `this host cannot renew its lease in etcd (${reason}), so the other hosts consider it down; ` +
+    'check the health of etcd and the network to it',
+  'store-objects-ignored': ({ count, example }: { count: number; example: string }) =>
+    `this version cannot read ${count} of the objects in etcd, and ignores their latest values ` +
+    `(${example}); upgrade this host, or correct or delete those objects`,
   'etcd-quota-exceeded': ({ endpoint, reason }: Failure & { endpoint: string }) =>
     `etcd at ${endpoint} has reached its quota and rejects changes (${reason}); free up space with ` +
     'etcdctl compact, defrag and alarm disarm, or raise --quota-backend-bytes. Forwarding continues',

@@ -19,6 +19,8 @@ const visibilities: { readonly [Code in ProblemCode]?: Visibility } = {
   // Most tasks write to the store, and a single failure is often a race with a container that stops.
   'task-failed': { delayMs: 500, suppressedBy: storeFailures },
   'file-write-failed': { suppressedBy: ['store-write-failed', 'replica-write-failed'] },
+  // The lease outlasts a leader election, during which renewals fail.
+  'store-lease-failed': { delayMs: 10_000, suppressedBy: storeFailures },
   // A first failure usually means that the container has just stopped.
   'dns-server-failed': { delayMs: 200 },
   'docker-not-responding': { suppressedBy: ['docker-sync-failed'] },

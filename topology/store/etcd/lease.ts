@@ -3,6 +3,7 @@
 import { createHash } from 'node:crypto'
 import debug from 'debug'
 import { errorMessage } from '../../../text/error.ts'
+import type { Problem } from '../../../text/problem/index.ts'
 import type { EtcdCalls } from './client.ts'
 
 const log = debug('midonet:etcd')
@@ -10,21 +11,29 @@ const log = debug('midonet:etcd')
 /** The time after which the ephemeral objects of a failed host expire. */
 const defaultLeaseMs = 10_000
 
+type LeaseCalls = Pick<EtcdCalls, 'grantLease' | 'renewLease'>
+
 /** The lease to which a host's ephemeral objects are attached. */
 export class Lease {
   /** The id depends only on the host, so a restarted agent keeps the lease. */
   readonly id: bigint
-  readonly #client: EtcdCalls
+  readonly #client: LeaseCalls
   readonly #seconds: number
   readonly #timer: NodeJS.Timeout
   #granted: Promise<void> | undefined
+  #problem: Problem | undefined
 
-  constructor(client: EtcdCalls, host: string, leaseMs = defaultLeaseMs) {
+  constructor(client: LeaseCalls, host: string, leaseMs = defaultLeaseMs) {
     this.#seconds = leaseMs / 1000
     this.#client = client
     this.id = createHash('sha256').update(host).digest().readBigUInt64BE() >> 1n
     this.#timer = setInterval(() => void this.#renew(), leaseMs / 4)
     this.#timer.unref()
+  }
+
+  /** Set while the last renewal has failed. */
+  get problem(): Problem | undefined {
+    return this.#problem
   }
 
   /** Acquires the lease, unless it is already held. @throws StoreError */
@@ -46,14 +55,17 @@ export class Lease {
   }
 
   async #renew(): Promise<void> {
-    if (this.#granted === undefined) return
+    // After a failed renewal, the lease is needed even if it has been lost.
+    if (this.#granted === undefined && this.#problem === undefined) return
     try {
-      if ((await this.#client.renewLease(this.id)) > 0) return
-      log('the lease was lost; requesting a new lease')
-      this.lost()
-      await this.take()
+      if ((await this.#client.renewLease(this.id)) <= 0) {
+        log('the lease was lost; requesting a new lease')
+        this.lost()
+        await this.take()
+      }
+      this.#problem = undefined
     } catch (error) {
-      log('cannot renew the lease: %s', errorMessage(error))
+      this.#problem = { code: 'store-lease-failed', reason: errorMessage(error) }
     }
   }
 }

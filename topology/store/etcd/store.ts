@@ -32,7 +32,7 @@ import type {
 } from '../store.ts'
 import { type Group, Watchers } from '../transaction.ts'
 import type { EtcdCalls } from './client.ts'
-import { decodeObject, differences } from './decode.ts'
+import { ObjectDecoder } from './decode.ts'
 import { EphemeralRestorer } from './ephemeral.ts'
 import { unreachable } from './error.ts'
 import { type Basis, type Follower, ReplicationLoop } from './follow.ts'
@@ -96,6 +96,7 @@ export class EtcdStore implements Store {
   readonly #restorer: EphemeralRestorer
   readonly #transactions: EtcdTransactions
   readonly #guard: DeletionGuard
+  readonly #decoder: ObjectDecoder
   #origin: Origin | undefined
   #revision: Revision
   #online = false
@@ -110,6 +111,7 @@ export class EtcdStore implements Store {
     this.#clock = dependencies.clock ?? realClock
     this.#offlineSince = this.#clock.now()
     this.#objects = dependencies.objects
+    this.#decoder = new ObjectDecoder(this.#objects)
     this.#revision = dependencies.revision
     this.#origin = dependencies.origin
     this.#guard = dependencies.deletionGuard ?? new DeletionGuard(() => this.#clock.now())
@@ -140,7 +142,9 @@ export class EtcdStore implements Store {
   }
 
   get warnings(): readonly Problem[] {
-    return this.#dependencies.client.warnings ?? []
+    const { client, lease } = this.#dependencies
+    const own = [lease.problem, this.#decoder.problem].filter((one) => one !== undefined)
+    return [...(client.warnings ?? []), ...own]
   }
 
   /** The etcd revision that the objects reflect. */
@@ -308,7 +312,7 @@ export class EtcdStore implements Store {
 
   /** See `Follower.replace`. */
   #replace(entries: readonly KeyValue[], origin: Origin, basis: Basis): void {
-    const changes = differences(this.#objects, entries)
+    const changes = this.#decoder.differences(entries)
     this.#checkSnapshot(entries, changes, basis)
     log('read revision %d: %d keys, %d changes', origin.revision, entries.length, changes.length)
     this.#origin = origin
@@ -329,6 +333,7 @@ export class EtcdStore implements Store {
     if (commit !== undefined && events.some(({ value }) => value === commit.id)) {
       commit.isApplied = true
       changes = commit.written
+      for (const { key } of events) this.#decoder.forget(key)
       // The deleted objects may have expired with the lease, and must not be restored.
       this.#restorer.cancel(deletedBy(commit.group))
       for (const one of commit.group.staged) {
@@ -336,7 +341,7 @@ export class EtcdStore implements Store {
         if (one.failure === undefined) one.job.resolve()
       }
     } else {
-      changes = events.flatMap((event) => decodeObject(this.#objects, event.key, event.value))
+      changes = events.flatMap((event) => this.#decoder.decode(event.key, event.value))
       this.#publish(changes)
       this.#restorer.handleChanges(changes)
     }
