@@ -2,7 +2,6 @@
  * The sensor for Open vSwitch: an eBPF program in a tc filter on each vport. A filter on the datapath's own
  * interface keeps the maps for the next agent.
  */
-import createDebug from 'debug'
 import { DatapathError } from '../datapath.ts'
 import { attachFilter } from '../ebpf/attach.ts'
 import { type BpfMap, createMap, describeProgram, loadProgram, openMap } from '../ebpf/bpf.ts'
@@ -13,8 +12,6 @@ import type { SensorMaps } from '../ebpf/sensor/reader.ts'
 import type { NetlinkSocket } from '../linux/netlink.ts'
 import { close, interfaceIndex } from '../linux/syscall.ts'
 import { findFilter, removeFilter } from '../linux/tc.ts'
-
-const debug = createDebug('midonet:datapath')
 
 const filterName = 'midonet_sensor'
 
@@ -53,7 +50,7 @@ export function openSensorFilter(links: NetlinkSocket, name: string): SensorFilt
   } catch (error) {
     release()
     if (!(error instanceof DatapathError)) throw error
-    debug('allowed traffic is not recorded: %s', error.message)
+    console.error(`midonet: warning: allowed traffic is not recorded: ${error.message}`)
     return undefined
   }
 }
@@ -69,6 +66,10 @@ function tryAttach(links: NetlinkSocket, index: number, program: number): void {
     attachFilter(links, index, 'ingress', filterName, program)
   } catch (error) {
     if (!(error instanceof DatapathError)) throw error
-    debug('the traffic of interface %d is not recorded: %s', index, error.message)
+    // The interface of a short-lived container may have gone already.
+    if (error.code !== 'ENODEV')
+      console.error(
+        `midonet: warning: allowed traffic from interface ${index} is not recorded: ${error.message}`,
+      )
   }
 }

@@ -2,10 +2,11 @@
  * Connection tracking for the Open vSwitch datapath. Netfilter stores the connections, in zones and with
  * MidoNet's label. This file is the interface for flows, and connections.ts is the interface for the agent.
  */
+
 import type { Action } from '../../../packet/action.ts'
 import type { FlowKey } from '../../../packet/flow-key.ts'
-import { DatapathError, type FlowId } from '../../datapath.ts'
-import { SystemCallError } from '../../linux/syscall.ts'
+import { hasCode } from '../../../text/error.ts'
+import type { FlowId } from '../../datapath.ts'
 import type { Module } from '../module.ts'
 import { Census } from './census.ts'
 import { KernelConnections } from './connections.ts'
@@ -26,6 +27,9 @@ export interface TrackedFlows {
   renew(id: FlowId, actions: readonly Action[]): void
 }
 
+/** The errors of a kernel without nfnetlink, without one of its subsystems, or without a protocol's timeouts. */
+const missingModuleCodes = ['EPROTONOSUPPORT', 'EINVAL', 'EOPNOTSUPP', 'ENOENT'] as const
+
 /**
  * Opens the netfilter table and sets the timeout policies. Returns undefined if the kernel lacks
  * nf_conntrack_netlink or nfnetlink_cttimeout.
@@ -39,7 +43,7 @@ export function openTable(): ConntrackTable | undefined {
     return table
   } catch (error) {
     table?.close()
-    if (error instanceof DatapathError || error instanceof SystemCallError) return undefined
+    if (hasCode(error, ...missingModuleCodes)) return undefined
     throw error
   }
 }
