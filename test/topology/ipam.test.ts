@@ -12,6 +12,7 @@ import { lowestFree } from '../../topology/lowest-address.ts'
 import type { Pool } from '../../topology/model.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Store } from '../../topology/store/store.ts'
+import { addHost, addNetwork } from '../cluster/cluster-world.ts'
 import { scaled } from '../effort.ts'
 import fc from '../fast-check.ts'
 
@@ -65,6 +66,24 @@ test('a pool is shared between requests, and deleted with the last release', asy
   await run(store, (draft) => releasePool(draft, pool.id))
   t.deepEqual(store.list('pool'), [])
   t.deepEqual(store.list('address'), [])
+})
+
+test('two hosts that release a shared pool at once delete it, in every order of their calls', async (t) => {
+  const id = 'midonet-local_10.3.0.0-24'
+  // Each host releases the gateway and then the pool, while both networks still exist.
+  for (const order of ['1122', '1212', '1221', '2112', '2121', '2211']) {
+    const store = await openMemoryStore()
+    await run(store, (draft) => {
+      for (const host of ['h1', 'h2']) {
+        addHost(draft, host)
+        addNetwork(draft, host, 'shop', 3)
+      }
+      for (const [at, digit] of [...order].entries())
+        if (order.indexOf(digit) === at) releaseAddress(draft, id, '10.3.0.1', `h${digit}`)
+        else releasePool(draft, id, `h${digit}`)
+    })
+    t.deepEqual([store.list('pool'), store.list('address')], [[], []], order)
+  }
 })
 
 test('subnets may overlap only in different address spaces', async (t) => {
