@@ -15,6 +15,9 @@ import {
 } from './membership.ts'
 import type { Subject } from './x509.ts'
 
+/** Each operation opens its own connection, and a TLS handshake can take over a second on a busy host. */
+const connectMs = 2_000
+
 /** Work that runs between the end of this agent and the start of the next. It may return a warning. */
 export type Handover = () => Promise<string | undefined>
 
@@ -76,7 +79,7 @@ export async function withEtcd<T>(
   work: (client: EtcdClient) => Promise<T>,
 ): Promise<T> {
   const endpoints = storeEndpoints(membership, hostId)
-  const client = new EtcdClient({ ...tlsFilesOf(files), endpoints })
+  const client = new EtcdClient({ ...tlsFilesOf(files), endpoints, connectMs })
   try {
     return await work(client)
   } finally {

@@ -50,6 +50,8 @@ export interface EtcdAccess extends TlsPaths {
   readonly currentEndpoints?: (() => readonly string[]) | undefined
   readonly user?: string | undefined
   readonly password?: string | undefined
+  /** Replaces the first timeout for connecting, for a caller that does not repeat a failed call. */
+  readonly connectMs?: number | undefined
 }
 
 const limits = {
@@ -263,7 +265,7 @@ export class EtcdClient {
       const factor = 2 ** Math.floor(attempt / this.#clients.length)
       let token: string | undefined
       try {
-        await this.#connected(limits.connectMs * factor)
+        await this.#connected((this.#access.connectMs ?? limits.connectMs) * factor)
         const metadata = await this.#metadata()
         token = this.#token
         const ms = limits.attemptMs * factor * slowness + sizeMs

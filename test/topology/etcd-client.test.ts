@@ -1,0 +1,35 @@
+/** The timeouts of the etcd client, against a server that is slow to start the TLS handshake. */
+import { once } from 'node:events'
+import { writeFileSync } from 'node:fs'
+import { createSecureServer } from 'node:http2'
+import { type AddressInfo, createServer } from 'node:net'
+import { join } from 'node:path'
+import test from 'ava'
+import { newKey, publicKeyOf } from '../../cluster/credentials.ts'
+import { createAuthority, issue } from '../../cluster/x509.ts'
+import { EtcdClient } from '../../topology/store/etcd/client.ts'
+import { directoryOf } from '../runtime/scope.ts'
+
+test('a caller can wait longer for a connection than the store does', async (t) => {
+  const authority = await createAuthority()
+  const key = newKey()
+  const subject = { host: 'h1', address: '127.0.0.1', publicKey: publicKeyOf(key) }
+  const cert = await issue(authority, subject, 3_600_000)
+  const caFile = join(directoryOf(t), 'ca.crt')
+  writeFileSync(caFile, authority.certificate)
+  const etcd = createSecureServer({ key, cert }).on('stream', (stream) =>
+    stream.respond({ 'content-type': 'application/grpc', 'grpc-status': 7 }, { endStream: true }),
+  )
+  const server = createServer({ pauseOnConnect: true }, (socket) => {
+    socket.on('error', () => {})
+    setTimeout(() => etcd.emit('connection', socket), 1_000)
+  }).unref()
+  await once(server.listen(0, '127.0.0.1'), 'listening')
+  const endpoints = [`127.0.0.1:${(server.address() as AddressInfo).port}`]
+  const call = (connectMs?: number) => {
+    const client = new EtcdClient({ endpoints, caFile, connectMs })
+    return client.txn([], []).finally(() => client.close())
+  }
+  await t.throwsAsync(call(), { message: /cannot connect/ })
+  await t.throwsAsync(call(10_000), { code: 'PERMISSION_DENIED' })
+})
