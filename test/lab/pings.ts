@@ -1,4 +1,4 @@
-/** The replies that a running `busybox ping` has printed, for tests that must lose no packet. */
+/** The replies that a running `busybox ping` or ping.py has printed, for tests that must lose no packet. */
 import type { ChildProcess } from 'node:child_process'
 import type { ExecutionContext } from 'ava'
 import { waitFor } from '../wait.ts'

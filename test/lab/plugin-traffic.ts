@@ -6,6 +6,8 @@ import { type Engine, hostAddress } from './engine.ts'
 import { Pings } from './pings.ts'
 import { slowness } from './slowness.ts'
 
+const pingProgram = new URL('../../../test/lab/ping.py', import.meta.url).pathname
+
 /** The command prefix that enters the network namespace of a container. */
 export async function inside(engine: Engine, container: string): Promise<readonly string[]> {
   const pid = await engine.mustDocker('inspect', '-f', '{{.State.Pid}}', container)
@@ -33,7 +35,7 @@ export async function startPings(
   address: string,
 ): Promise<Pings> {
   // 200 per second; an emulated machine gets 5.
-  const ping = ['busybox', 'ping', '-i', slowness === 1 ? '0.005' : '0.2', '-w', '1800', address]
+  const ping = ['python3', pingProgram, address, slowness === 1 ? '0.005' : '0.2', '1800']
   const pings = new Pings(engine.spawn('env', ...(await inside(engine, container)), ...ping))
   await pings.waitForReplies(10)
   return pings
