@@ -1,4 +1,5 @@
 /** Decoding of etcd keys into object changes. Values that are invalid in this version's model are ignored. */
+import { TopologyError } from '../../error.ts'
 import { isDeepStrictEqual } from 'node:util'
 import { errorMessage } from '../../../text/error.ts'
 import { escapeControls } from '../../../text/escape.ts'
@@ -67,7 +68,7 @@ export class ObjectDecoder {
 
 function parseValue<K extends Kind>(kind: K, id: string, text: string): ObjectOf<K> {
   const value = parseObject(kind, JSON.parse(text))
-  if (value.id !== id) throw new RangeError(`it has the id ${value.id}`)
+  if (value.id !== id) throw new TopologyError('INVALID', `it has the id ${value.id}`)
   return value
 }
 
