@@ -9,6 +9,7 @@ export const jobs: readonly Job[] = [
   { ...lists, match: ['basics:*'], variant: 'basics', shards: ['default'] },
   { ...lists, shards: ['faults'] },
   { files: ['system/policy/lists-hosts'], shards: ['faults'] },
+  { files: ['system/policy/history'], shards: ['soaks'], needs: ['conda-compose'] },
   { ...dns, shards: ['default', 'faults'] },
   {
     name: 'lists-example',
