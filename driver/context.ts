@@ -2,7 +2,7 @@
 
 import type { Links } from '../datapath/link.ts'
 import type { KeyedMutex } from '../runtime/mutex.ts'
-import type { DockerName, Network } from '../topology/model.ts'
+import type { DockerName, Endpoint, Network } from '../topology/model.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
 import { within } from './error.ts'
 import type { HostPorts } from './host-ports.ts'
@@ -33,6 +33,10 @@ export interface DriverState {
 export interface ContainerQueries {
   /** Returns whether the container of a new endpoint may have the security group label. Never rejects. */
   expectsLabel(): Promise<boolean>
+  /** Notes the options of a new endpoint for `restoreOptions`. */
+  noteOptions(endpoint: string, options: Readonly<Record<string, unknown>>): void
+  /** Restores the lost options of a joining endpoint, or closes it and returns true. @throws DriverError */
+  restoreOptions(endpoint: Endpoint): Promise<boolean>
   /** Returns the container names that the policies around a network need and the store lacks. Never rejects. */
   findNames(network: Network): Promise<readonly DockerName[]>
   /** Writes the names of remote containers, before the first process of a container on the network starts. */

@@ -1,4 +1,5 @@
 /** The driver of a started agent: the state of Docker's calls, and the background work that follows Docker. */
+
 import { hostname } from 'node:os'
 import { basename, join } from 'node:path'
 import type { Links, MonitoredLinks, OpenContainer } from '../datapath/link.ts'
@@ -30,6 +31,7 @@ import type { ReadSandbox } from './reconcile/finding.ts'
 import { followHostPeers } from './reconcile/host-peers.ts'
 import { Reconciler, type ReconcilerTimers } from './reconcile/reconciler.ts'
 import { followSubnets } from './reconcile/reserved-subnets.ts'
+import { OptionRestorer } from './remembered/restorer.ts'
 import { ServiceWatch } from './swarm/service-watch.ts'
 
 /** The agent's access to containers. */
@@ -123,7 +125,15 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   followSubnets(scope, state, passMs)
   followPorts(scope, state)
   followExposedPorts(scope, state)
+  const restorer = new OptionRestorer(scope, {
+    state,
+    docker,
+    file: join(settings.stateDir, 'container-options'),
+    folder: () => nameSync.containerFolder,
+  })
   const containers: ContainerQueries = {
+    noteOptions: (endpoint, options) => restorer.noteOptions(endpoint, options),
+    restoreOptions: (endpoint) => restorer.restore(endpoint),
     expectsLabel: () => labels.expectsLabel(),
     findNames: (network) => nameSync.joining.find(state, network),
     prepareNames: (network) => nameSync.prepareNames(network),

@@ -77,6 +77,7 @@ export const requests = {
                 EndpointID: text.nullish(),
                 Aliases: z.array(z.string()).nullish(),
                 DNSNames: z.array(z.string()).nullish(),
+                DriverOpts: z.record(z.string(), z.string()).nullish(),
               })
               .nullish(),
           )

@@ -93,10 +93,10 @@ export class NameSync {
   #incompletePasses = 0
 
   constructor(scope: Scope, dependencies: NameSyncDependencies) {
-    const { state, docker, files } = dependencies
+    const { state, docker } = dependencies
     this.#dependencies = dependencies
     this.#findings = scope.findings()
-    this.joining = new JoiningNames(docker.client, () => `${files?.root ?? ''}${this.#folder}`)
+    this.joining = new JoiningNames(docker.client, () => this.containerFolder)
     this.loop = scope.loop({
       name: 'container-names',
       firstMs: limits.changeMs,
@@ -110,6 +110,11 @@ export class NameSync {
     scope.onClose(() => {
       for (const server of this.#servers.values()) server.close()
     })
+  }
+
+  /** Docker's container directory, as the agent sees it. */
+  get containerFolder(): string {
+    return `${this.#dependencies.files?.root ?? ''}${this.#folder}`
   }
 
   /**

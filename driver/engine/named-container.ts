@@ -23,6 +23,8 @@ export interface NamedContainer {
     readonly endpoint: string
     /** The container name, followed by its aliases. */
     readonly names: readonly string[]
+    /** The options of the endpoint. */
+    readonly options?: Readonly<Record<string, string>>
   }[]
 }
 
@@ -38,6 +40,7 @@ export function readContainer(id: string, description: unknown): NamedContainer 
     id: one?.NetworkID ?? '',
     name,
     endpoint: one?.EndpointID ?? '',
+    ...(one?.DriverOpts && { options: one.DriverOpts }),
     // Docker 24 and earlier list only aliases.
     names: [
       ...new Set([

@@ -34,11 +34,14 @@ export async function joinCall(context: DriverContext, body: unknown): Promise<o
     // An endpoint may join again. An empty transaction commits the unbinding that its Leave has deferred.
     if (context.store.get('endpoint', id)?.sandbox !== undefined)
       await context.store.transact(() => {})
+    const created = requireEndpoint(context.store, request.NetworkID, id)
+    const isClosed = await context.containers.restoreOptions(created)
     const endpoint = requireEndpoint(context.store, request.NetworkID, id)
     const network = requireNetwork(context.store, request.NetworkID)
+    // The lists of a closed endpoint are not those of its container.
     checkDnsServer(
       context.store,
-      { ...endpoint, sandbox: request.SandboxKey || undefined },
+      { ...(isClosed ? created : endpoint), sandbox: request.SandboxKey || undefined },
       network,
     )
     await attach(context, endpoint, network, request.SandboxKey || undefined)

@@ -177,6 +177,7 @@ async function createEndpointCall(context: DriverContext, body: unknown): Promis
   context.recent.touch(plan.id)
   for (const name of Object.values(linkNames(plan.id))) context.recent.touch(name)
   const endpoint = await context.locks.take(plan.id, () => addEndpoint(context, plan))
+  context.containers.noteOptions(endpoint.id, request.Options)
   rememberExposedPorts(context, endpoint, request.Options)
   // Docker rejects a response that repeats a value from its request.
   return { Interface: given === undefined ? { MacAddress: endpoint.mac } : {} }

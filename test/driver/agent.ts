@@ -174,6 +174,8 @@ export function contextOn(store: Store, host: string, now = () => 0): MemoryCont
     exposedPorts: new Map(),
     containers: {
       expectsLabel: async () => false,
+      noteOptions() {},
+      restoreOptions: async () => false,
       findNames: async () => [],
       prepareNames() {},
       isDockerStarting: () => false,

@@ -23,6 +23,7 @@ const driverParts = [
   'driver/reconcile',
   'driver/recovery',
   'driver/labels',
+  'driver/remembered',
 ] as const
 const gatewayBase = [...basics, 'datapath/link.ts', 'gateway/error.ts'] as const
 const gatewayHost = [...gatewayBase, 'gateway/uplink', 'gateway/host'] as const
@@ -106,6 +107,7 @@ const layers: readonly (readonly [folder: string, ...below: readonly string[]])[
   ['driver/cni', ...driverModel, 'driver/plugin'],
   ['driver/reconcile', ...driverModel, 'driver/engine', 'driver/plugin', 'driver/cni'],
   ['driver/labels', ...driverModel, 'driver/engine', 'driver/engine/docker-events.ts'],
+  ['driver/remembered', ...driverModel, 'driver/engine', 'driver/engine/docker-events.ts'],
   ['driver/recovery', ...driverModel, 'api'],
   ['driver/neutron', ...driverModel, 'driver/neutron/objects', 'api'],
   [

@@ -1,6 +1,8 @@
 /** Problems that a comparison of Docker's networks and containers with the store and the kernel reveals. */
 import type { Catalog, Failure } from './catalog.ts'
 
+const recreate = 'create it again, for example with: docker compose up -d --force-recreate'
+
 interface Container {
   readonly container: string
 }
@@ -67,6 +69,19 @@ export const containerProblems = {
     (p.network === 'ingress'
       ? "publish the service's ports with mode=host"
       : `run: docker network disconnect ${p.network} ${p.container}`),
+  'options-ignored': (p: Attachment & { options: readonly string[] }) =>
+    `container ${p.container}: ${p.options.join(', ')} has no effect, ` +
+    `because network ${p.network} has another driver; ` +
+    'create the network with -d midonet (in Compose, with "driver: midonet")',
+  'options-lost': (p: Attachment & Failure) =>
+    `container ${p.container} has lost its options on network ${p.network}, ` +
+    `and they cannot be restored (${p.reason}); ${recreate}`,
+  'options-pending': ({ endpoint }: { endpoint: string }) =>
+    `endpoint ${endpoint} is closed until Docker lists its container, which may have lost its policy; ` +
+    'check that `docker ps` works',
+  'service-name-lost': (p: Attachment & { service: string }) =>
+    `container ${p.container} was reconnected to network ${p.network} without its alias ${p.service}, ` +
+    `so that name neither resolves nor matches in lists; ${recreate}`,
   'endpoint-stale': (p: Attachment & { networkId: string }) =>
     `network ${p.network}: container ${p.container} is not running, but its endpoint still holds an ` +
     `address; run: docker network disconnect --force ${p.networkId} ${p.container}`,

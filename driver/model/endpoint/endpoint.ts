@@ -161,7 +161,8 @@ export function bypassesGroups({ gatewayMode, internal }: Network): boolean {
   return gatewayMode === 'docker' && !internal
 }
 
-function checkOptions(reader: Reader, network: Network, endpoint: Endpoint): void {
+/** Rejects options that a network or the cluster cannot enforce. @throws DriverError code `INVALID_OPTION` */
+export function checkOptions(reader: Reader, network: Network, endpoint: Endpoint): void {
   const { securityGroups, policy, allowedAddresses, usesDnsProxy } = endpoint
   if (securityGroups !== undefined && bypassesGroups(network))
     throw new DriverError('INVALID_OPTION', `midonet: ${groupsBypassed}`)
