@@ -3,7 +3,6 @@ import type { RoundTrip } from '../forwarder/observe/round-trip.ts'
 import type { TraceResult } from '../forwarder/observe/trace.ts'
 import type { TraceStep } from '../simulator/explain/step.ts'
 import { type Names, replaceIds } from '../text/names.ts'
-import { addressOf, canonicalAddress } from '../topology/cidr.ts'
 import type { Endpoint } from '../topology/model.ts'
 import {
   type Direction,
@@ -13,7 +12,7 @@ import {
 } from '../topology/policy/entry.ts'
 import { isOfPolicy, originOfRule } from '../topology/policy/ids.ts'
 import { entriesOf, formatList } from '../topology/policy/list.ts'
-import { mayOpen } from '../topology/policy/names.ts'
+import { localityOf, mayOpen } from '../topology/policy/names.ts'
 import type { Reader } from '../topology/store/store.ts'
 
 /** The number of entries that a denial quotes. */
@@ -64,17 +63,19 @@ export function findUnopened(
   }: { readonly dst: string; readonly protocol: string; readonly port: number },
 ): Unopened | undefined {
   if (names.length === 0) return undefined
-  const isOfHost = (reader.get('host', host)?.interfaces ?? []).some(({ addresses }) =>
-    addresses.some((cidr) => canonicalAddress(addressOf(cidr)) === dst),
-  )
+  const cidrs = (reader.get('host', host)?.interfaces ?? []).flatMap(({ addresses }) => addresses)
+  const locality = localityOf(reader, cidrs, dst)
   const found = entriesOf(policy, 'egress').flatMap((one): Unopened | [] => {
     const { peer } = one
     if (peer.kind !== 'dns' || !coversService(one, protocol.replace('v6', ''), port)) return []
     const name = names.find((candidate) => matchesName(peer.name, candidate))
     if (name === undefined) return []
     const entry = formatEntry(one)
-    if (mayOpen(peer.name, dst, isOfHost)) return { entry, why: 'early' }
-    return { entry, why: isOfHost ? 'host' : mayOpen(name, dst, false) ? 'private' : 'reserved' }
+    if (mayOpen(peer.name, dst, locality)) return { entry, why: 'early' }
+    return {
+      entry,
+      why: locality === 'host' ? 'host' : mayOpen(name, dst, locality) ? 'private' : 'reserved',
+    }
   })
   return found.find(({ why }) => why === 'early') ?? found[0]
 }

@@ -12,7 +12,7 @@ import type { Endpoint, Network } from '../topology/model.ts'
 import { type Direction, formatEntry, matchesName, type Peer } from '../topology/policy/entry.ts'
 import { hostGroupId, peerGroupId } from '../topology/policy/ids.ts'
 import { entriesOf } from '../topology/policy/list.ts'
-import { mayOpen } from '../topology/policy/names.ts'
+import { localityOf, mayOpen } from '../topology/policy/names.ts'
 import { referrers } from '../topology/referrers.ts'
 import type { Reader } from '../topology/store/store.ts'
 import type { Lookups } from './dns/lookups.ts'
@@ -130,11 +130,11 @@ function matchesOf(dependencies: ShowDependencies, place: Place, peer: Peer): Ma
     return [...new Set(addresses)].map((address) => ({ address }))
   }
   if (peer.kind !== 'dns' || endpoint.host !== dependencies.hostId) return undefined
-  const own = new Set(dependencies.hostAddresses().map(addressOf))
+  const own = dependencies.hostAddresses()
   return dependencies.lookups
     .resolvedBy(endpoint.id)
     .filter(({ name }) => matchesName(peer.name, name))
-    .filter(({ address }) => mayOpen(peer.name, address, own.has(address)))
+    .filter(({ address }) => mayOpen(peer.name, address, localityOf(reader, own, address)))
     .map(({ address, name }) => ({ address, name }))
     .reverse()
 }

@@ -34,7 +34,7 @@ import { AppliedMark } from './applied-mark.ts'
 import { connectedAddresses } from './conntrack.ts'
 import { DpctlError, runDpctl } from './dpctl.ts'
 import { type DatapathSettings, type OpenedDatapath, openDatapath } from './open-datapath.ts'
-import { membersOf, type Releasable } from './resolved.ts'
+import { membersOf, type Releasable, recentDestinations } from './resolved.ts'
 import { readStateFile, StateFile } from './state-file.ts'
 import { tunnelDevices } from './tunnel.ts'
 import { UpcallTimer } from './upcall-timer.ts'
@@ -134,11 +134,15 @@ function createMethods(forwarder: Forwarder, datapath: Datapath, file: StateFile
       }
     },
     openResolved: (addresses: readonly ResolvedAddress[]) => forwarder.setResolved(addresses, true),
-    /** Removes the addresses that have no open connection, and returns for each whether it was removed. */
-    releaseResolved(addresses: readonly Releasable[]): readonly boolean[] {
+    /** Removes the addresses that have no open connection and no packet within `idleMs`, and returns which. */
+    releaseResolved(addresses: readonly Releasable[], idleMs: number): readonly boolean[] {
       const ports = new Set(addresses.map(({ port }) => port))
       const peers = connectedAddresses(datapath, forwarder.topology, ports)
-      const isIdle = addresses.map(({ port, address }) => peers.get(port)?.has(address) !== true)
+      const used = recentDestinations(datapath, forwarder.topology, ports, idleMs)
+      const isIdle = addresses.map(
+        ({ port, address }) =>
+          peers.get(port)?.has(address) !== true && !used.has(`${port} ${address}`),
+      )
       forwarder.setResolved(addresses.filter((_, at) => isIdle[at]).flatMap(membersOf), false)
       return isIdle
     },

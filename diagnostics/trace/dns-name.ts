@@ -108,7 +108,11 @@ export function dependsOnRemoteLookups(
   const { dst, dstPort } = start.packet
   if ((reader.get('endpoint', start.port)?.host ?? hostId) === hostId) return false
   if (dstPort === dnsPort && [dnsProxyAddress, dnsProxyAddress6].includes(dst)) return true
-  return hasEntryFor(reader, start, (peer) => peer.kind === 'dns' && mayOpen(peer.name, dst, false))
+  return hasEntryFor(
+    reader,
+    start,
+    (peer) => peer.kind === 'dns' && mayOpen(peer.name, dst, 'remote'),
+  )
 }
 
 function isDeniedByEgress({ failure }: Path): boolean {

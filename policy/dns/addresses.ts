@@ -1,12 +1,14 @@
 /**
  * The addresses that this host's containers have resolved. The forwarding worker has a copy of those that are in a
- * group. Removing an address cuts its connections, so only the worker removes one, after it has found none.
+ * group. Removing an address cuts its connections, so only the worker removes one, after it has found none. A client
+ * may never look a name up again, so an address also stays while it is used or its name still resolves to it.
  */
 
 import { membersOf, type Releasable } from '../../agent/worker/resolved.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import { KeyedMutex } from '../../runtime/mutex.ts'
 import type { Scope } from '../../runtime/scope.ts'
+import { mapConcurrently } from '../../runtime/wait.ts'
 import type { ResolvedAddress } from '../../simulator/compile/port-policy.ts'
 import { errorMessage } from '../../text/error.ts'
 import { isWorkerDown } from '../traffic-reader.ts'
@@ -21,6 +23,8 @@ export const limits = {
   /** The number of addresses that one eviction examines. */
   batch: 1_024,
   namesPerAddress: 8,
+  /** The number of expired addresses whose names are resolved again at a time. */
+  rechecks: 8,
   /** The shortest time for which an address is kept. Clients cache addresses beyond their TTL. */
   holdMs: 3_600_000,
   /** Each removal reads the whole connection table. These bound how often, and the worker's share of time. */
@@ -30,12 +34,14 @@ export const limits = {
   pauseMsMax: 5_000,
 } as const
 
-/** The calls of the forwarding worker. Both reject if it is not running. */
+/** The calls of the forwarding worker, which reject if it is not running, and of the upstream servers. */
 export interface AddressWorker {
   /** Resolves when the datapath allows the addresses. */
   open(addresses: readonly ResolvedAddress[]): Promise<void>
-  /** Removes the addresses that have no open connection, and returns for each whether it was removed. */
-  release(addresses: readonly Releasable[]): Promise<readonly boolean[]>
+  /** Removes the addresses that have no open connection and no packet within `idleMs`, and returns which. */
+  release(addresses: readonly Releasable[], idleMs: number): Promise<readonly boolean[]>
+  /** Returns the current addresses of a name, or undefined if no server gives an answer. */
+  resolve(name: string, isIpv6: boolean): Promise<readonly string[] | undefined>
 }
 
 /** An address of an answer, with the groups that it is to join. */
@@ -148,13 +154,44 @@ export class ResolvedAddresses {
     }
   }
 
-  /** Removes the expired addresses that have no open connection. */
+  /** Removes the expired addresses that are not in use, unless their names still resolve to them. */
   async #sweep(): Promise<number> {
-    await this.#release(() => {
-      const nowMs = Date.now()
-      return this.#all().filter(({ names }) => names.every(([, expiresMs]) => expiresMs <= nowMs))
-    })
+    const isExpired = ({ names }: Stored) => names.every(([, expiresMs]) => expiresMs <= Date.now())
+    const answers = new Map<string, ReturnType<AddressWorker['resolve']>>()
+    const expired = this.#all().filter(isExpired)
+    const areGone = await mapConcurrently(expired, limits.rechecks, (one) =>
+      this.#recheck(one, answers),
+    )
+    const gone = expired.filter((_, at) => areGone[at])
+    // A lookup may have returned an address meanwhile.
+    await this.#release(() => gone.filter(isExpired), this.#holdMs)
     return [...this.#tables.values()].some(({ size }) => size > 0) ? this.#sweepMs : idle
+  }
+
+  /** Renews an allowed address if one of its names returns it. Returns whether it is certain that none does. */
+  async #recheck(
+    stored: Stored,
+    answers: Map<string, ReturnType<AddressWorker['resolve']>>,
+  ): Promise<boolean> {
+    const { port, address, groups, names } = stored
+    const isIpv6 = address.includes(':')
+    let isCertain = true
+    for (const [name] of groups.length > 0 ? names : []) {
+      if (this.#scope.signal.aborted) return false
+      const key = `${name} ${isIpv6}`
+      const answer = answers.get(key) ?? this.#worker.resolve(name, isIpv6)
+      answers.set(key, answer)
+      const current = await answer
+      isCertain &&= current !== undefined
+      if (current?.includes(address) !== true) continue
+      const renewed: NameExpiry = [name, Date.now() + this.#holdMs]
+      stored.names = stored.names.map((one) =>
+        one[0] === name && one[1] < renewed[1] ? renewed : one,
+      )
+      if (this.#tables.get(port)?.get(address) === stored) this.#file.append([lineOf(stored)])
+      return false
+    }
+    return isCertain
   }
 
   #all(): readonly Stored[] {
@@ -233,7 +270,7 @@ export class ResolvedAddresses {
     const oldest = () => [...(this.#tables.get(endpoint)?.values() ?? [])].slice(0, limits.batch)
     const evicting =
       this.#evicting.get(endpoint) ??
-      this.#release(oldest)
+      this.#release(oldest, 0)
         .catch((error) =>
           this.#scope.warn(`cannot evict resolved addresses: ${errorMessage(error)}`),
         )
@@ -243,16 +280,16 @@ export class ResolvedAddresses {
   }
 
   /** Waits for its turn, and then has the worker examine the addresses that `choose` returns. */
-  #release(choose: () => readonly Stored[]): Promise<void> {
+  #release(choose: () => readonly Stored[], idleMs: number): Promise<void> {
     const { clock, signal } = this.#scope
     return this.#removals.take('', async () => {
       const pauseMs = this.#nextRemovalMs - clock.now()
       if (pauseMs > 0) await clock.sleep(pauseMs, signal)
-      if (!signal.aborted) await this.#releaseNow(choose())
+      if (!signal.aborted) await this.#releaseNow(choose(), idleMs)
     })
   }
 
-  async #releaseNow(chosen: readonly Stored[]): Promise<void> {
+  async #releaseNow(chosen: readonly Stored[], idleMs: number): Promise<void> {
     const { clock } = this.#scope
     if (chosen.length === 0) return
     for (const stored of chosen) {
@@ -262,7 +299,10 @@ export class ResolvedAddresses {
     }
     const begunMs = clock.now()
     const [result] = await Promise.allSettled([
-      this.#worker.release(chosen.map(({ port, address, groups }) => ({ port, address, groups }))),
+      this.#worker.release(
+        chosen.map(({ port, address, groups }) => ({ port, address, groups })),
+        idleMs,
+      ),
     ])
     // Without a response, all addresses stay.
     const removed = result.status === 'fulfilled' ? result.value : undefined

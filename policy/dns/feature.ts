@@ -1,4 +1,5 @@
 /** The DNS proxy as a feature of the agent. */
+
 import { join } from 'node:path'
 import type { Core, Feature } from '../../agent/core.ts'
 import type { Settings } from '../../agent/settings.ts'
@@ -7,6 +8,7 @@ import { RecentContainers } from '../recent.ts'
 import { type AddressWorker, ResolvedAddresses } from './addresses.ts'
 import type { Lookups } from './lookups.ts'
 import { DnsProxy } from './proxy.ts'
+import { followResolvConf, resolvConf, Upstream } from './upstream.ts'
 
 /** The started proxy. */
 export interface DnsFeature extends Feature {
@@ -27,15 +29,17 @@ export function startDnsProxy(
   core: Pick<Core, 'settings' | 'timers' | 'hostId' | 'store' | 'links' | 'names' | 'forwarding'>,
 ): DnsFeature {
   const { settings, timers, hostId, store, links, names, forwarding } = core
+  const upstream = new Upstream(followResolvConf(resolvConf))
   const worker: AddressWorker = {
     open: (members) => forwarding.call('openResolved', members),
-    release: (members) => forwarding.call('releaseResolved', members),
+    release: (members, idleMs) => forwarding.call('releaseResolved', members, idleMs),
+    resolve: (name, isIpv6) => upstream.addressesOf(name, isIpv6),
   }
   const addresses = new ResolvedAddresses(scope, addressFileOf(settings), worker, timers.dnsHold)
   forwarding.provideResolved(() => addresses.members())
   const recent = new RecentContainers(store, addresses)
   const onNewLink = () => forwarding.handleNewLink()
-  const proxy = new DnsProxy(scope, { store, hostId, links, names, addresses, onNewLink })
+  const proxy = new DnsProxy(scope, { store, hostId, links, names, addresses, upstream, onNewLink })
   scope.watch({
     name: 'dns-clients',
     source: store,

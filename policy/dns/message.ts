@@ -14,8 +14,8 @@ export const limits = {
   /** The largest answer over UDP for a client without EDNS. */
   plainSize: 512,
   tcpSize: 65_535,
-  /** The records of an answer that are used. */
-  records: 512,
+  /** The records of an answer that are used. No more addresses fit in a message. */
+  records: 4_096,
   /** The CNAME records that are followed. */
   chain: 16,
   /** Longer TTLs are lowered to this, so that no client remembers an address for longer than the proxy. */
@@ -23,7 +23,14 @@ export const limits = {
 } as const
 
 /** The response codes that the proxy uses. */
-export const rcodes = { ok: 0, formErr: 1, servFail: 2, nxDomain: 3, notImp: 4 } as const
+export const rcodes = {
+  ok: 0,
+  formErr: 1,
+  servFail: 2,
+  nxDomain: 3,
+  notImp: 4,
+  badVers: 16,
+} as const
 /** The record types that the proxy interprets. */
 export const types = { a: 1, cname: 5, ptr: 12, aaaa: 28, opt: 41 } as const
 
@@ -32,19 +39,22 @@ const classIn = 1
 const flags = { response: 0x8000, opcode: 0x7800, rcode: 0x000f } as const
 /** An OPT record without options that offers `udpSize`. */
 const optRecord = Buffer.of(0, 0, types.opt, limits.udpSize >> 8, limits.udpSize, 0, 0, 0, 0, 0, 0)
-/** The labels that are forwarded. Any other byte could make two different names look alike as text. */
-const plainLabel = /^[\w*/-]+$/
+/** The bytes that are written as `\DDD` (RFC 1035, section 5.1), so that different names never look alike as text. */
+const unusualBytes = /[^\w*/+=-]/g
 
 /** A container's query. */
 export interface DnsQuery {
   readonly id: number
-  /** The name in lower case, without a trailing dot. Undefined if a label has an unusual byte, such as a dot. */
-  readonly name: string | undefined
+  /** The name in lower case, without a trailing dot. An unusual byte in a label, such as a dot, is escaped. */
+  readonly name: string
   readonly type: number
   /** Whether it is a standard query of the class IN. */
   readonly isStandard: boolean
   /** The largest answer that the client accepts over UDP. Undefined without EDNS. */
   readonly ednsSize: number | undefined
+  readonly ednsVersion: number
+  /** The DO bit of EDNS, which the response repeats (RFC 3225). */
+  readonly isDnssecOk: boolean
   /** The header and the question as received. The answer repeats them with the client's letter case. */
   readonly head: Buffer
 }
@@ -70,7 +80,7 @@ export interface Answer {
 }
 
 interface ResourceRecord {
-  readonly owner: string | undefined
+  readonly owner: string
   readonly type: number
   readonly ttlS: number
   readonly dataAt: number
@@ -97,15 +107,21 @@ export function readQuery(message: Buffer): DnsQuery | undefined {
     type: message.readUInt16BE(question.end),
     isStandard: (bits & flags.opcode) === 0 && message.readUInt16BE(question.end + 2) === classIn,
     ednsSize: opt?.type === 'OPT' ? opt.udpPayloadSize : undefined,
+    ednsVersion: opt?.type === 'OPT' ? opt.ednsVersion : 0,
+    isDnssecOk: opt?.type === 'OPT' && opt.flag_do,
     head: message.subarray(0, question.end + 4),
   }
 }
 
 /** Builds the query for an upstream server. */
 export function buildQuery(id: number, name: string, type: number, hasEdns: boolean): Buffer {
-  const questions = [{ name: name || '.', type: 'A' } as const]
-  const query = dns.encode({ id, type: 'query', flags: dns.RECURSION_DESIRED, questions })
-  query.writeUInt16BE(type, query.length - 4)
+  const labels = (name === '' ? [] : name.split('.')).flatMap((label) => {
+    const text = label.replaceAll(/\\(\d{3})/g, (_, code) => String.fromCharCode(Number(code)))
+    return [Buffer.of(text.length), Buffer.from(text, 'latin1')]
+  })
+  const header = dns.encode({ id, type: 'query', flags: dns.RECURSION_DESIRED })
+  const query = Buffer.concat([header, ...labels, Buffer.of(0, type >> 8, type, 0, classIn)])
+  query.writeUInt16BE(1, 4)
   if (!hasEdns) return query
   query.writeUInt16BE(1, 10)
   return Buffer.concat([query, optRecord])
@@ -143,9 +159,26 @@ export function isFinal({ rcode, isTruncated }: Pick<Answer, 'rcode' | 'isTrunca
   return !isTruncated && (rcode === rcodes.ok || rcode === rcodes.nxDomain)
 }
 
+/** Builds the response to a query that does not have exactly one question. Other bad messages get none. */
+export function buildFormatError(message: Buffer): Buffer | undefined {
+  if (message.length < headerSize || message.readUInt16BE(4) === 1) return undefined
+  if ((message.readUInt16BE(2) & flags.response) !== 0) return undefined
+  const head = Buffer.concat([message.subarray(0, 4)], headerSize)
+  return assemble(
+    { head, ednsSize: undefined, isDnssecOk: false },
+    rcodes.formErr,
+    Buffer.alloc(0),
+    0,
+    0,
+  )
+}
+
 /** Builds a response without records. */
 export function buildEmptyResponse(query: DnsQuery, rcode: number): Buffer {
-  return assemble(query, rcode, Buffer.alloc(0), 0, 0)
+  const response = assemble(query, rcode & flags.rcode, Buffer.alloc(0), 0, 0)
+  // The OPT record has the high bits of the code.
+  if (rcode > flags.rcode) response.writeUInt8(rcode >> 4, response.length - 6)
+  return response
 }
 
 /** Builds the response with as many records of an answer as fit in `size` bytes. */
@@ -160,15 +193,22 @@ export function buildResponse(query: DnsQuery, answer: Answer, size: number): Bu
 }
 
 function assemble(
-  { head, ednsSize }: DnsQuery,
+  { head, ednsSize, isDnssecOk }: Pick<DnsQuery, 'head' | 'ednsSize' | 'isDnssecOk'>,
   bits: number,
   records: Buffer,
   answers: number,
   authorities: number,
 ): Buffer {
   const response = Buffer.concat([head, records, ...(ednsSize === undefined ? [] : [optRecord])])
-  const repeated = head.readUInt16BE(2) & (flags.opcode | dns.RECURSION_DESIRED)
-  response.writeUInt16BE(flags.response | dns.RECURSION_AVAILABLE | repeated | bits, 2)
+  const repeated =
+    head.readUInt16BE(2) & (flags.opcode | dns.RECURSION_DESIRED | dns.CHECKING_DISABLED)
+  // Docker 20.10 asks the container's next DNS server after an NXDOMAIN that is not authoritative.
+  const authoritative = (bits & flags.rcode) === rcodes.nxDomain ? dns.AUTHORITATIVE_ANSWER : 0
+  if (isDnssecOk) response.writeUInt16BE(dns.DNSSEC_OK, response.length - 4)
+  response.writeUInt16BE(
+    flags.response | dns.RECURSION_AVAILABLE | authoritative | repeated | bits,
+    2,
+  )
   response.writeUInt16BE(answers, 6)
   response.writeUInt16BE(authorities, 8)
   response.writeUInt16BE(ednsSize === undefined ? 0 : 1, 10)
@@ -179,7 +219,7 @@ function assemble(
 function readName(
   bytes: Buffer,
   start: number,
-): { readonly name: string | undefined; readonly end: number } | undefined {
+): { readonly name: string; readonly end: number } | undefined {
   const labels: string[] = []
   let at = start
   let floor = start
@@ -200,8 +240,10 @@ function readName(
     labels.push(bytes.toString('latin1', at + 1, at + 1 + length))
     at += length + 1
   }
-  const isPlain = labels.every((label) => plainLabel.test(label))
-  return { name: isPlain ? labels.join('.').toLowerCase() : undefined, end: end || at + 1 }
+  const escaped = labels.map((label) =>
+    label.replaceAll(unusualBytes, (one) => `\\${String(one.charCodeAt(0)).padStart(3, '0')}`),
+  )
+  return { name: escaped.join('.').toLowerCase(), end: end || at + 1 }
 }
 
 function readRecords(bytes: Buffer, start: number, count: number): ResourceRecord[] | undefined {

@@ -5,6 +5,7 @@
  *   container ─ simulator/service/dns-proxy.ts ─ listener.ts ─ resolver.ts ─ upstream.ts ─ the host's resolvers
  *                                                           └─ addresses.ts ─ forwarding worker
  */
+
 import type { MonitoredLinks } from '../../datapath/link.ts'
 import { innerName, ServiceNamespace } from '../../datapath/linux/service-namespace.ts'
 import { reconcileServicePort } from '../../driver/service-port.ts'
@@ -18,7 +19,7 @@ import { cachedByIdentity } from '../../text/cache.ts'
 import { errorMessage } from '../../text/error.ts'
 import { displayName, type Names } from '../../text/names.ts'
 import type { Problem } from '../../text/problem/index.ts'
-import { addressOf, canonicalAddress, hostCidr } from '../../topology/cidr.ts'
+import { hostCidr } from '../../topology/cidr.ts'
 import { aliasOf } from '../../topology/metadata.ts'
 import {
   alias6Of,
@@ -28,18 +29,18 @@ import {
   isDnsClient,
 } from '../../topology/policy/dns-proxy.ts'
 import type { Policy } from '../../topology/policy/list.ts'
+import { localityOf } from '../../topology/policy/names.ts'
 import { referrers, siblingsOf } from '../../topology/referrers.ts'
 import type { Change, Store } from '../../topology/store/store.ts'
 import { limits as addressLimits, type ResolvedAddresses } from './addresses.ts'
 import { Listener } from './listener.ts'
 import type { JudgedQuery, Lookups, ResolvedName } from './lookups.ts'
 import { Resolver, type ResolverDependencies } from './resolver.ts'
-import { followResolvConf, Upstream } from './upstream.ts'
+import { resolvConf, type Upstream } from './upstream.ts'
 
 const linkName = 'midonet-dns'
 /** The namespace's own addresses. Their subnets contain the proxy's addresses, from which it sees all queries. */
 const ownCidrs = { ipv4: '169.254.0.54/30', ipv6: 'fd6d:6964:6f::54/64' } as const
-const resolvConf = '/etc/resolv.conf'
 const retryMs = 1_000
 /** How long the namespace outlives its last client. Deleting a link is slow, and Docker must not wait for it. */
 export const lingerMs = 500
@@ -51,6 +52,7 @@ export interface DnsProxyDependencies {
   readonly links: MonitoredLinks
   readonly names: Names
   readonly addresses: ResolvedAddresses
+  readonly upstream: Upstream
   /** Makes the forwarding worker look for the proxy's interface. */
   readonly onNewLink: () => void
 }
@@ -82,18 +84,21 @@ export class DnsProxy implements Lookups {
     const { links, addresses } = dependencies
     this.#scope = scope
     this.#dependencies = dependencies
-    const setOf = cachedByIdentity(
-      (list: ReturnType<typeof links.addresses>) =>
-        new Set(list.map(({ cidr }) => canonicalAddress(addressOf(cidr)))),
+    const cidrsOf = cachedByIdentity((list: ReturnType<typeof links.addresses>) =>
+      list.map(({ cidr }) => cidr),
     )
     this.#shared = {
-      upstream: new Upstream(followResolvConf(resolvConf)),
+      upstream: dependencies.upstream,
       // An answer may arrive after its container has gone.
       addresses: {
         add: (id, ...rest) => !this.#clients.has(id) || addresses.add(id, ...rest),
       },
-      isHostAddress: (address) =>
-        setOf(address.includes(':') ? links.addresses6() : links.addresses()).has(address),
+      localityOf: (address) =>
+        localityOf(
+          dependencies.store,
+          cidrsOf(address.includes(':') ? links.addresses6() : links.addresses()),
+          address,
+        ),
       report: (query) => this.queries.emit(query),
     }
     const isLinkLost = () => this.#namespace !== undefined && links.find(linkName)?.up !== true

@@ -4,12 +4,18 @@ import { orAfter } from '../../runtime/wait.ts'
 import type { PolicyEntry } from '../../topology/policy/entry.ts'
 import { dnsGroupId } from '../../topology/policy/ids.ts'
 import { entriesOf, type Policy } from '../../topology/policy/list.ts'
-import { mayOpen, patternsFor, resolvesAnyName } from '../../topology/policy/names.ts'
+import {
+  type Locality,
+  mayOpen,
+  patternsFor,
+  resolvesAnyName,
+} from '../../topology/policy/names.ts'
 import type { ResolvedAddresses } from './addresses.ts'
 import type { JudgedQuery } from './lookups.ts'
 import {
   type Answer,
   buildEmptyResponse,
+  buildFormatError,
   buildResponse,
   type DnsQuery,
   limits as messageLimits,
@@ -43,7 +49,7 @@ const listedTypes: ReadonlySet<number> = new Set([
 export interface ResolverDependencies {
   readonly upstream: Pick<Upstream, 'ask' | 'config'>
   readonly addresses: Pick<ResolvedAddresses, 'add'>
-  isHostAddress(address: string): boolean
+  localityOf(address: string): Locality
   report(query: JudgedQuery): void
 }
 
@@ -84,9 +90,9 @@ export class Resolver {
   /** Returns the response to a message, or undefined if it is not a query. */
   async respond(message: Buffer, transport: 'udp' | 'tcp'): Promise<Buffer | undefined> {
     const query = readQuery(message)
-    if (query === undefined) return undefined
+    if (query === undefined) return buildFormatError(message)
     const { name, type } = query
-    if (name === undefined) return buildEmptyResponse(query, rcodes.nxDomain)
+    if (query.ednsVersion > 0) return buildEmptyResponse(query, rcodes.badVers)
     const patterns = this.#patternsOf(name)
     const verdict = patterns.length > 0 ? 'allowed' : this.#otherwise
     const isIncidental = patterns.length === 0 && this.#isIncidental(name, type)
@@ -140,11 +146,11 @@ export class Resolver {
 
   /** Returns whether the container may receive the answer. */
   #open(name: string, patterns: readonly string[], answer: Answer): boolean | Promise<boolean> {
-    const { addresses, isHostAddress } = this.#dependencies
+    const { addresses, localityOf } = this.#dependencies
     if (patterns.length > 0) this.#rememberAliases(patterns, answer)
     if (answer.addresses.length === 0) return true
     const grants = answer.addresses.map(({ text: address, ttlS }) => {
-      const opening = patterns.filter((one) => mayOpen(one, address, isHostAddress(address)))
+      const opening = patterns.filter((one) => mayOpen(one, address, localityOf(address)))
       return { address, ttlS, groups: opening.flatMap((one) => this.#groups.get(one) ?? []) }
     })
     const opened = addresses.add(this.#endpoint, name, grants)

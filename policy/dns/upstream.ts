@@ -1,12 +1,14 @@
 /** Queries to the host's resolvers. Each has a random id, and its own socket with a random port (RFC 5452). */
+
 import { randomInt } from 'node:crypto'
 import { createSocket } from 'node:dgram'
 import { readFileSync } from 'node:fs'
 import { connect, isIP } from 'node:net'
+import { LRUCache } from 'lru-cache'
 import { errorMessage, hasCode } from '../../text/error.ts'
 import { dnsPort } from '../../topology/policy/dns-proxy.ts'
 import { dnsProxyAddress, dnsProxyAddress6 } from '../../topology/policy/list.ts'
-import { type Answer, buildQuery, framed, isFinal, rcodes, readAnswer } from './message.ts'
+import { type Answer, buildQuery, framed, isFinal, rcodes, readAnswer, types } from './message.ts'
 
 /** The limits of upstream queries. */
 export const limits = {
@@ -14,11 +16,19 @@ export const limits = {
   servers: 3,
   /** The time after which the next server is asked as well, or the only one again. */
   retryMs: 1_000,
+  /** The time for which the answer of a later server waits for an earlier one, and for one that has been silent. */
+  orderMs: 3_000,
+  silentMs: 200,
+  /** The number of questions in a row without any response after which a server counts as silent. */
+  silences: 3,
   /** Docker's resolver waits 4 s for the proxy. */
   totalMs: 3_500,
   /** The age at which the configuration is read again. */
   configMs: 1_000,
 } as const
+
+/** The host's resolver configuration. */
+export const resolvConf = '/etc/resolv.conf'
 
 /** A DNS server. */
 export interface Server {
@@ -75,102 +85,143 @@ export function followResolvConf(path: string): () => ResolverSettings {
   }
 }
 
-/** The host's resolvers. */
+/** The host's resolvers. As in the C library, an earlier server takes precedence in every query. */
 export class Upstream {
   readonly config: () => ResolverSettings
-  /** The server that is asked first, so that a dead one does not delay every query, and the end of that period. */
-  #preferred: { readonly server: Server; readonly endMs: number } | undefined
+  /** By server, the number of questions that it has left without a response since its last one. */
+  readonly #silences = new LRUCache<string, number>({ max: 4 * limits.servers })
 
   constructor(config: () => ResolverSettings) {
     this.config = config
   }
 
-  /** Returns the first final answer, or undefined if no server gives one in time. */
+  /** Returns the final answer of the first server that has one, or undefined if none gives one in time. */
   ask(name: string, type: number): Promise<Answer | undefined> {
-    const servers = this.#ordered()
+    const keyOf = ({ address, port }: Server) => `${address} ${port}`
+    const silencesOf = (server: Server) => this.#silences.get(keyOf(server)) ?? 0
+    const attempts = this.config().servers.map(
+      (server): Attempt => ({
+        server,
+        isSilent: silencesOf(server) >= limits.silences,
+        state: 'unasked',
+      }),
+    )
     return new Promise((resolve) => {
-      const exchange = new Exchange(servers, name, type, (answer, server) => {
-        if (server !== undefined && server !== servers[0])
-          this.#preferred = { server, endMs: performance.now() + preferenceMs }
+      const exchange = new Exchange(attempts, [name, type], (answer) => {
+        for (const { server, state } of attempts)
+          if (state !== 'unasked')
+            this.#silences.set(keyOf(server), state === 'asked' ? silencesOf(server) + 1 : 0)
         resolve(answer)
       })
-      exchange.askNext()
+      exchange.start()
     })
   }
 
-  #ordered(): readonly Server[] {
-    const { servers } = this.config()
-    // The first server may know names that the others do not, so it gets another chance.
-    if (this.#preferred === undefined || performance.now() > this.#preferred.endMs) return servers
-    const { address, port } = this.#preferred.server
-    const rank = (one: Server) => Number(one.address !== address || one.port !== port)
-    return servers.toSorted((a, b) => rank(a) - rank(b))
+  /** Returns the addresses of a name in one family, or undefined if no server gives an answer. */
+  async addressesOf(name: string, isIpv6: boolean): Promise<readonly string[] | undefined> {
+    return (await this.ask(name, isIpv6 ? types.aaaa : types.a))?.addresses.map(({ text }) => text)
   }
 }
-
-const preferenceMs = 30_000
 
 /** Receives the answer of one attempt, or undefined if it has failed. */
 type Receiver = (answer: Answer | undefined) => void
 
-/** The attempts for one question. Earlier attempts stay open, because a slow server may still answer first. */
+/** The part of one server in an exchange. */
+interface Attempt {
+  readonly server: Server
+  /** Whether the server has stopped responding. It is still asked, but hardly waited for. */
+  readonly isSilent: boolean
+  state: 'unasked' | 'asked' | 'failed' | 'answered'
+  answer?: Answer
+}
+
+/** The attempts for one question. Earlier attempts stay open, because a slow server may still answer. */
 class Exchange {
-  /** The servers that have not failed, in the order in which they are asked next. */
-  #servers: readonly Server[]
+  readonly #attempts: readonly Attempt[]
   readonly #question: readonly [name: string, type: number]
-  readonly #done: (answer?: Answer, server?: Server) => void
+  readonly #done: Receiver
   readonly #closers: (() => void)[] = []
-  readonly #endMs = performance.now() + limits.totalMs
-  #timer: NodeJS.Timeout | undefined
+  readonly #startMs = performance.now()
+  #retry: NodeJS.Timeout | undefined
+  #patience: NodeJS.Timeout | undefined
   #isOver = false
 
-  constructor(
-    servers: readonly Server[],
-    name: string,
-    type: number,
-    done: (answer?: Answer, server?: Server) => void,
-  ) {
-    this.#servers = servers
-    this.#question = [name, type]
+  constructor(attempts: readonly Attempt[], question: readonly [string, number], done: Receiver) {
+    this.#attempts = attempts
+    this.#question = question
     this.#done = done
   }
 
-  askNext(): void {
-    const [server, ...others] = this.#servers
-    const leftMs = this.#endMs - performance.now()
-    clearTimeout(this.#timer)
-    if (server === undefined || leftMs <= 0) {
-      this.#finish()
-      return
-    }
-    this.#servers = [...others, server]
-    const next = leftMs > limits.retryMs ? () => this.askNext() : () => this.#finish()
-    this.#timer = setTimeout(next, Math.min(leftMs, limits.retryMs))
-    this.#attempt(server, askOverUdp, true)
+  start(): void {
+    this.#askNext()
+    this.#retryLater()
+    this.#decide()
   }
 
-  #attempt(server: Server, transport: typeof askOverUdp, hasEdns: boolean): void {
+  /** Asks the next server, and after a silent one also the server that follows it. */
+  #askNext(): void {
+    for (const attempt of this.#attempts) {
+      if (attempt.state === 'answered') return
+      if (attempt.state !== 'unasked') continue
+      attempt.state = 'asked'
+      this.#send(attempt, askOverUdp, true)
+      if (!attempt.isSilent) return
+    }
+  }
+
+  #retryLater(): void {
+    const leftMs = this.#startMs + limits.totalMs - performance.now()
+    const retry = () => {
+      for (const one of this.#attempts) if (one.state === 'asked') this.#send(one, askOverUdp, true)
+      this.#askNext()
+      this.#retryLater()
+    }
+    const giveUp = () => this.#finish(this.#attempts.find(({ answer }) => answer)?.answer)
+    this.#retry =
+      leftMs > limits.retryMs ? setTimeout(retry, limits.retryMs) : setTimeout(giveUp, leftMs)
+  }
+
+  #send(attempt: Attempt, transport: typeof askOverUdp, hasEdns: boolean): void {
     const query = buildQuery(randomInt(0x1_0000), ...this.#question, hasEdns)
     let isReceived = false
-    const close = transport(server, query, (answer) => {
-      if (this.#isOver || isReceived) return
+    const close = transport(attempt.server, query, (answer) => {
+      if (this.#isOver || isReceived || attempt.state !== 'asked') return
       isReceived = true
-      if (answer !== undefined && isFinal(answer)) this.#finish(answer, server)
-      else if (answer?.isTruncated === true && transport === askOverUdp)
-        this.#attempt(server, askOverTcp, hasEdns)
-      else if (answer?.rcode === rcodes.formErr && hasEdns) this.#attempt(server, transport, false)
-      else if (this.#servers.includes(server)) {
-        this.#servers = this.#servers.filter((one) => one !== server)
-        this.askNext()
-      }
+      if (answer?.isTruncated === true && transport === askOverUdp)
+        return this.#send(attempt, askOverTcp, hasEdns)
+      if (answer?.rcode === rcodes.formErr && hasEdns) return this.#send(attempt, transport, false)
+      if (answer !== undefined && isFinal(answer))
+        Object.assign(attempt, { state: 'answered', answer })
+      else attempt.state = 'failed'
+      this.#askNext()
+      this.#decide()
     })
     this.#closers.push(close)
   }
 
-  #finish(answer?: Answer, server?: Server): void {
+  /** Ends the exchange with the first answer in the order of the servers, once the earlier ones have had their time. */
+  #decide(): void {
+    const open = this.#attempts.filter(({ state }) => state !== 'failed')
+    const at = open.findIndex(({ state }) => state === 'answered')
+    const answer = open[at]?.answer
+    clearTimeout(this.#patience)
+    if (open.length === 0 || at === 0) this.#finish(answer)
+    else if (at > 0) {
+      const waitMs = open.slice(0, at).every(({ isSilent }) => isSilent)
+        ? limits.silentMs
+        : limits.orderMs
+      this.#patience = setTimeout(
+        () => this.#finish(answer),
+        Math.max(0, this.#startMs + waitMs - performance.now()),
+      )
+    }
+  }
+
+  #finish(answer: Answer | undefined): void {
     this.#isOver = true
-    clearTimeout(this.#timer)
-    this.#done(answer, server)
+    clearTimeout(this.#retry)
+    clearTimeout(this.#patience)
+    this.#done(answer)
     // The container's answer is sent first.
     setImmediate(() => {
       for (const close of this.#closers.splice(0)) close()

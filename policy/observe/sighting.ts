@@ -134,7 +134,7 @@ export function entriesFor(
   // The packets do not show which of the names of an address the client has used.
   const names = direction === 'egress' ? dependencies.recent.dnsNames(endpoint, address) : []
   const resolved = exact(
-    names.filter((name) => mayOpen(name, address, false)).map((name) => ({ kind: 'dns', name })),
+    names.filter((name) => mayOpen(name, address, 'remote')).map((name) => ({ kind: 'dns', name })),
   )
   return resolved.length > 0 ? resolved : exact([{ kind: 'cidr', cidr: hostCidr(address) }])
 }

@@ -22,6 +22,11 @@ export class Memberships {
     this.blocksTag = blocksTag
   }
 
+  /** Returns the tag of an address. It differs between tables, so a lookup removes no flow of another container. */
+  tagOf(address: AnyAddress): Tag {
+    return memberTag(address) ^ this.blocksTag ^ memberBlocksTag
+  }
+
   /** Excludes the subnets that have members. The caller adds `blocksTag`. */
   guard(exclusions: Exclusions, isIpv6: boolean): void {
     for (const range of (isIpv6 ? this.#blocks6 : this.#blocks).ranges) exclusions.exclude(range)
@@ -39,7 +44,7 @@ export class Memberships {
   join(group: string, address: AnyAddress, tags: Tag[]): void {
     let membership = this.#get(address)
     if (membership === undefined) {
-      membership = { tag: memberTag(address), groups: new Set() }
+      membership = { tag: this.tagOf(address), groups: new Set() }
       if (typeof address === 'number') this.#byAddress.set(address | 0, membership)
       else this.#byAddress6.set(address, membership)
       this.#count(address, 1, tags)

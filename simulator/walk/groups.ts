@@ -30,7 +30,7 @@ export class CachedMembership {
     if (address !== this.#address) {
       this.#address = address
       this.#membership = memberships?.find(address)
-      walk.tag(this.#membership?.tag ?? memberTag(address))
+      walk.tag(this.#membership?.tag ?? memberships?.tagOf(address) ?? memberTag(address))
     }
     return this.#membership?.groups
   }
@@ -54,7 +54,7 @@ export class CachedMembership {
     const c = word(work, at + 2)
     const d = word(work, at + 3)
     const membership = memberships?.find6(a, b, c, d)
-    walk.tag(membership?.tag ?? memberTag([a, b, c, d]))
+    walk.tag(membership?.tag ?? memberships?.tagOf([a, b, c, d]) ?? memberTag([a, b, c, d]))
     return membership?.groups
   }
 }

@@ -1,4 +1,5 @@
 /** The addresses that containers have resolved: their limit, and the file that passes them to the next agent. */
+
 import { appendFileSync, mkdirSync, mkdtempSync, renameSync, rmSync, symlinkSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -7,6 +8,7 @@ import test, { type ExecutionContext } from 'ava'
 import { formatIp } from '../../packet/address.ts'
 import { type AddressWorker, limits, ResolvedAddresses } from '../../policy/dns/addresses.ts'
 import { codesOf, scopeOf } from '../runtime/scope.ts'
+import { eventually } from '../wait.ts'
 
 function start(t: ExecutionContext, isConnected: (address: string) => boolean = () => false) {
   const folder = mkdtempSync(join(tmpdir(), 'midonet-dns-'))
@@ -14,6 +16,7 @@ function start(t: ExecutionContext, isConnected: (address: string) => boolean = 
   const worker: AddressWorker = {
     open: async () => {},
     release: async (addresses) => addresses.map(({ address }) => !isConnected(address)),
+    resolve: async () => [],
   }
   const file = join(folder, 'addresses')
   const scope = scopeOf(t)
@@ -33,6 +36,30 @@ test('the next agent reads the addresses, also after an interrupted write', asyn
   t.deepEqual(second.members(), [{ port: 'a', group: 'g', address: '44.1.0.1' }])
   await second.add('a', 'three.test', grant(3))
   t.deepEqual(open().namesOf('a', '44.1.0.3'), ['three.test'])
+})
+
+test('an expired address stays while its name resolves to it or no server answers', async (t) => {
+  const answers: Record<string, string[] | undefined> = {
+    'same.test': ['44.1.0.0'],
+    'moved.test': ['44.1.0.9'],
+  }
+  const worker: AddressWorker = {
+    open: async () => {},
+    release: async (all) => all.map(() => true),
+    resolve: async (name) => answers[name],
+  }
+  const { file, scope } = start(t)
+  const addresses = new ResolvedAddresses(scope, file, worker, 60)
+  for (const [at, name] of ['same.test', 'unknown.test', 'moved.test'].entries())
+    await addresses.add('a', name, grant(at))
+  const left = () =>
+    addresses
+      .resolvedBy('a')
+      .map(({ name }) => name)
+      .sort()
+  await eventually(t, left, ['same.test', 'unknown.test'])
+  answers['unknown.test'] = []
+  await eventually(t, left, ['same.test'])
 })
 
 test('a full table evicts the oldest idle addresses', async (t) => {

@@ -38,7 +38,8 @@ async function start(t: ExecutionContext, list: string, observes = false) {
   const world = {
     upstream: new Upstream(() => ({ servers: [{ address: '127.0.0.1', port }], search: [] })),
     addresses: { add },
-    isHostAddress: (address: string) => address === '44.9.9.9',
+    localityOf: (address: string) =>
+      address === '44.9.9.9' ? ('host' as const) : ('remote' as const),
     report: (query: JudgedQuery) => void judged.push(query),
   }
   const resolver = new Resolver(world, 'e', { egress: parseList(list, 'egress'), observes }, 1500)
@@ -108,6 +109,65 @@ test('a label that contains a dot does not pass as a listed name', async (t) => 
   query.write('.', query.indexOf('X'))
   t.is(summarize((await resolver.respond(query, 'udp')) ?? Buffer.alloc(0)).rcode, 'NXDOMAIN')
   t.deepEqual(upstream.names, [])
+})
+
+test('a name with unusual bytes is reported, and is forwarded unchanged if it is allowed', async (t) => {
+  const { ask, judged, upstream } = await start(t, '*.example.org')
+  await ask('c2VjcmV0+Zm9v= x.example.net')
+  t.like(judged, [{ name: 'c2vjcmv0+zm9v=\\032x.example.net', verdict: 'denied' }])
+  upstream.records.set('my printer.example.org', { cname: 'a+b.example.net' })
+  upstream.records.set('a+b.example.net', ['44.1.0.9'])
+  t.deepEqual((await ask('My Printer.example.org')).addresses, ['44.1.0.9'])
+})
+
+test('the header of a response follows the RFCs, and a denial is authoritative', async (t) => {
+  const { resolver } = await start(t, 'api.example.com')
+  const respond = async (query: dns.Packet) =>
+    dns.decode((await resolver.respond(dns.encode(query), 'udp')) ?? Buffer.alloc(0))
+  const questions = [{ name: 'other.test', type: 'A' } as const]
+  const opt = (more: object) => [
+    { type: 'OPT', name: '.', udpPayloadSize: 1232, ...more } as dns.OptAnswer,
+  ]
+  t.like(
+    await respond({
+      questions,
+      flags: dns.CHECKING_DISABLED,
+      additionals: opt({ flags: dns.DNSSEC_OK }),
+    }),
+    {
+      rcode: 'NXDOMAIN',
+      flag_aa: true,
+      flag_cd: true,
+      additionals: [{ flag_do: true }],
+    },
+  )
+  t.like(await respond({ questions, additionals: opt({ ednsVersion: 1 }) }), {
+    rcode: 'NOERROR',
+    additionals: [{ extendedRcode: 1, ednsVersion: 0 }],
+  })
+  t.like(await respond({ id: 9 }), { id: 9, rcode: 'FORMERR' })
+})
+
+test('the first server keeps its precedence after a failure and after a time of silence', async (t) => {
+  const first = new MockUpstream({ 'git.corp.example': ['10.0.0.5'] })
+  const second = new MockUpstream(records)
+  const servers = []
+  for (const one of [first, second]) {
+    servers.push({ address: '127.0.0.1', port: await one.listen('127.0.0.1', 0) })
+    t.teardown(() => one.close())
+  }
+  const config = { servers, search: [] }
+  const upstream = new Upstream(() => config)
+  const faults: MockUpstream['tamper'][] = [(response) => [{ ...response, flags: 2 }], () => []]
+  for (const fault of faults) {
+    first.tamper = fault
+    const answers = await Promise.all(
+      [1, 2, 3].map(() => upstream.addressesOf('api.example.com', false)),
+    )
+    t.deepEqual(answers.flat(), ['44.1.0.1', '44.1.0.1', '44.1.0.1'])
+    first.tamper = undefined
+    t.deepEqual(await upstream.addressesOf('git.corp.example', false), ['10.0.0.5'])
+  }
 })
 
 /** Messages with a few bytes replaced, cut at any point, and followed by arbitrary bytes. */

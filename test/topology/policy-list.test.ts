@@ -150,8 +150,14 @@ test('an answer opens private addresses only for an exact name, and special addr
       '::1',
       '::ffff:10.0.0.9',
       'fe80::1',
-    ].filter((address) => mayOpen(pattern, address, false))
+    ].filter((address) => mayOpen(pattern, address, 'remote'))
   t.deepEqual(opened('*.example.com'), ['203.0.113.9', '2001:db8::9'])
   t.deepEqual(opened('example.com'), ['203.0.113.9', '2001:db8::9', '10.0.0.9', 'fd00::9'])
-  t.false(mayOpen('example.com', '203.0.113.9', true))
+  t.false(mayOpen('example.com', '203.0.113.9', 'host'))
+  t.true(mayOpen('example.com', '203.0.113.9', 'local'))
+  t.false(mayOpen('*.example.com', '203.0.113.9', 'local'))
+  for (const metadata of ['fd00:ec2::254', 'fd20:ce::254', '100.100.100.200', '64:ff9b::a9fe:a9fe'])
+    t.false(mayOpen('example.com', metadata, 'remote'), metadata)
+  t.true(mayOpen('*.example.com', '64:ff9b::cb00:710e', 'remote'))
+  t.false(mayOpen('*.example.com', '64:ff9b::a00:5', 'remote'))
 })

@@ -1,5 +1,14 @@
 /** The address ranges that the peer `internet` excludes on every host. */
-import { cidrsOverlap, isIpv6 } from '../cidr.ts'
+import {
+  blockOf,
+  cidrsOverlap,
+  formatAddress,
+  formatBlock,
+  isIpv6,
+  isWithin,
+  parseAddress,
+  parseBlock,
+} from '../cidr.ts'
 
 /** The ranges of private networks (RFC 1918, RFC 6598, RFC 2544 and RFC 4193). */
 export const privateRanges: readonly string[] = [
@@ -13,6 +22,29 @@ export const specialRanges: readonly string[] = [
   // Azure's platform services have a public address, and a 6to4 address can embed a private one.
   ...['168.63.129.16/32', '2002::/16'],
 ]
+
+/** The metadata services that have private addresses: Alibaba, AWS, Google, Oracle, Akamai and Scaleway. */
+export const metadataRanges: readonly string[] = [
+  ...['100.100.100.200/32', 'fd00:ec2::/32', 'fd20:ce::254/128', 'fd00:c1::a9fe:0/112'],
+  ...['fd00:a9fe:a9fe::1/128', 'fd00:42::42/128'],
+]
+
+/** The well-known prefix of NAT64 (RFC 6052). An address in it stands for the IPv4 address at its end. */
+export const nat64Range = '64:ff9b::/96'
+
+/** Returns an IPv4 subnet as NAT64 presents it. */
+export function throughNat64(cidr: string): string | undefined {
+  const block = parseBlock(cidr)
+  if (block?.bits !== 32) return undefined
+  return formatBlock(blockOf(128, (0x64_ff9bn << 96n) | block.first, 96 + block.prefixLength))
+}
+
+/** Returns the IPv4 address for which a NAT64 address stands, or else the address itself. */
+export function behindNat64(address: string): string {
+  const parsed =
+    address.startsWith('64:ff9b:') && isWithin(address, nat64Range) && parseAddress(address)
+  return parsed ? formatAddress({ bits: 32, value: parsed.value & 0xffff_ffffn }) : address
+}
 
 /** The only IPv6 range that is allocated for global unicast (RFC 3513). */
 export const globalRange6 = '2000::/3'

@@ -12,8 +12,10 @@ import { hostGroupId, internetChainId } from '../../../topology/policy/ids.ts'
 import {
   globalRange6,
   isPublic,
+  nat64Range,
   privateRanges,
   specialRanges,
+  throughNat64,
 } from '../../../topology/policy/ranges.ts'
 import { referrers } from '../../../topology/referrers.ts'
 import type { Draft, Reader } from '../../../topology/store/store.ts'
@@ -99,10 +101,12 @@ function internetRules(
     .list('network')
     .flatMap(({ subnets, subnets6 }) => [...subnets, ...subnets6].map(({ subnet }) => subnet))
   const local = new Set([...cidrs, ...virtual].map(subnetOf).filter(isPublic))
+  const excluded = [...privateRanges, ...specialRanges, ...[...local].sort()]
+  const translated =
+    direction === 'egress' ? excluded.flatMap((one) => throughNat64(one) ?? []) : []
+  const accepted = ['0.0.0.0/0', globalRange6, ...(direction === 'egress' ? [nat64Range] : [])]
   return numbered(internetChainId(host, direction), [
-    ...[...privateRanges, ...specialRanges, ...[...local].sort()].map(
-      (range): Line => [within(range), { kind: 'return' }],
-    ),
-    ...['0.0.0.0/0', globalRange6].map((range): Line => [within(range), { kind: 'accept' }]),
+    ...[...excluded, ...translated].map((range): Line => [within(range), { kind: 'return' }]),
+    ...accepted.map((range): Line => [within(range), { kind: 'accept' }]),
   ])
 }

@@ -328,6 +328,7 @@ if (isLong) {
       const kept = await late.sockets.connect('44.1.0.4', 443)
       await late.ask('idle.example.org')
       await (await late.sockets.connect('44.1.0.5', 443)).end()
+      for (const name of ['idle.example.org', 'stream.example.org']) upstream.records.delete(name)
       const saved = async () => (await engine.run('cat', '/run/midonet/dns-addresses')).stdout
       await eventually(t, saved, /"44\.1\.0\.5"\]/)
       t.true(await late.isDenied('44.1.0.5'))

@@ -1,7 +1,7 @@
 /** Sequences of ordinary events, after each of which an application must still do what its Compose file says. */
 import test, { type ExecutionContext } from 'ava'
 import { isLong, seed, soakMs } from '../../effort.ts'
-import { drawApplication } from '../../lab/history/application.ts'
+import { type Application, drawApplication } from '../../lab/history/application.ts'
 import { type EventName, events } from '../../lab/history/events.ts'
 import { World } from '../../lab/history/world.ts'
 import { randomOf } from '../../lab/random.ts'
@@ -11,10 +11,11 @@ async function replay(
   t: ExecutionContext,
   from: number,
   names: Iterable<EventName>,
+  application?: Application,
 ): Promise<void> {
   t.timeout(soakMs + 600_000)
   const random = randomOf(from)
-  const world = await World.start(drawApplication(random))
+  const world = await World.start(application ?? drawApplication(random))
   t.teardown(() => world.close())
   const history: string[] = []
   await world.run(() => world.compose('up', '-d'))
@@ -38,8 +39,24 @@ test.serial('fixed: lists outlive the recreation of their network and a restart 
   ]),
 )
 
-test.serial('fixed: names keep working as time passes and while the agent is down', (t) =>
-  replay(t, 1, ['two hours pass', 'restart a service', 'kill the agent']),
+const clients: Application = {
+  networks: [{ name: 'front', mtu: 1500, ingress: undefined }],
+  services: (['idle', 'cached', 'fresh'] as const).map((client) => ({
+    name: client,
+    network: 'front',
+    client,
+    ingress: undefined,
+    egress: ['api.example.com:80'],
+  })),
+}
+
+test.serial('fixed: an address stays allowed as time passes', (t) =>
+  replay(t, 1, ['two hours pass'], clients),
+)
+
+test.serial(
+  "fixed: another container's lookup does not make a connection depend on the agent",
+  (t) => replay(t, 1, ['restart a service', 'kill the agent'], clients),
 )
 
 if (isLong)
