@@ -38,6 +38,9 @@ const limits = {
   waitMs: 1_500,
   /** The interval of listings while an endpoint waits. */
   waitingMs: 250,
+  retryMs: 1_000,
+  /** The interval of passes while there is a problem. Some problems show only when a later pass confirms them. */
+  problemMs: 5_500,
   /** The number of endpoints between CreateEndpoint and Join. */
   joining: 4_096,
   concurrency: 8,
@@ -78,7 +81,7 @@ export class OptionRestorer {
     this.#loop = scope.loop({
       name: 'container-options',
       triggers: [onEvent(docker.updates, (update) => update !== 'networks')],
-      retry: { firstMs: limits.waitingMs, mostMs: 1_000 },
+      retry: { firstMs: limits.waitingMs, mostMs: limits.retryMs },
       pass: () => this.#pass(),
     })
     scope.loop({
@@ -219,7 +222,8 @@ export class OptionRestorer {
       problems.push({ code: 'options-pending', endpoint: displayName(id, docker.names) })
     this.#findings.set(problems)
     if (unlisted.length > 0) docker.listWithin(limits.waitingMs)
-    return this.#memory.waiting.size > 0 ? 1_000 : idle
+    if (this.#memory.waiting.size > 0) return limits.retryMs
+    return problems.length > 0 ? limits.problemMs : idle
   }
 
   /** Records a running container's options, restores those that it lacks, and returns its problems. */

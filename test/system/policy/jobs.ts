@@ -10,6 +10,7 @@ export const jobs: readonly Job[] = [
   { ...lists, shards: ['faults'] },
   { files: ['system/policy/lists-hosts'], shards: ['faults'] },
   { files: ['system/policy/history'], shards: ['soaks'], needs: ['conda-compose'] },
+  { files: ['system/policy/lost-options'], shards: ['faults'] },
   { ...dns, shards: ['default', 'faults'] },
   {
     name: 'lists-example',
