@@ -87,6 +87,8 @@ scenario('a running container joins and leaves groups by reconnecting', async (t
   t.is(await fetchFrom('mover', '10.1.0.31'), 'back sees 10.1.0.11')
   t.true(await engine.isBlocked('front', '10.1.0.11'))
   await reconnect()
+  t.true(await engine.isBlocked('front', '10.1.0.11'), 'dropped options are restored')
+  await reconnect('--driver-opt', 'org.midonet.ingress=any')
   t.is(await tryFrom('mover', '10.1.0.31'), 'timeout')
   t.true(await engine.reaches('front', '10.1.0.11'))
 })
