@@ -166,7 +166,11 @@ export class OptionRestorer {
   /** Returns undefined if Docker does not name the container in time. The endpoint is then closed. */
   async #identify({ id, network }: Endpoint) {
     if (this.#overdue > 0) return undefined
-    const asking = this.#dependencies.docker.client.owners(network, [id]).catch(() => null)
+    const { state, docker } = this.#dependencies
+    const asking = docker.client.owners(network, [id]).catch((error) => {
+      state.warn(`endpoint ${id} is closed until Docker lists its container: ${reasonOf(error)}`)
+      return null
+    })
     const found = await orAfter(limits.waitMs, asking, undefined)
     if (found === undefined) {
       this.#overdue++

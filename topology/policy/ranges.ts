@@ -29,7 +29,7 @@ export const metadataRanges: readonly string[] = [
   ...['fd00:a9fe:a9fe::1/128', 'fd00:42::42/128'],
 ]
 
-/** The well-known prefix of NAT64 (RFC 6052). An address in it stands for the IPv4 address at its end. */
+/** The well-known prefix of NAT64 (RFC 6052). Its addresses embed an IPv4 address in their last 32 bits. */
 export const nat64Range = '64:ff9b::/96'
 
 /** Returns an IPv4 subnet as NAT64 presents it. */
@@ -39,7 +39,7 @@ export function throughNat64(cidr: string): string | undefined {
   return formatBlock(blockOf(128, (0x64_ff9bn << 96n) | block.first, 96 + block.prefixLength))
 }
 
-/** Returns the IPv4 address for which a NAT64 address stands, or else the address itself. */
+/** Returns the IPv4 address that a NAT64 address embeds, or else the address itself. */
 export function behindNat64(address: string): string {
   const parsed =
     address.startsWith('64:ff9b:') && isWithin(address, nat64Range) && parseAddress(address)

@@ -9,7 +9,7 @@ import { Sockets, type Talk } from '../sockets.ts'
 import { timers } from '../timers.ts'
 import { type Application, allows, composeFileOf, resolves, servers } from './application.ts'
 
-/** The time that stands for an hour. */
+/** The shortened duration of one hour, in milliseconds. */
 export const hourMs = 3_000
 const recoveryMs = 30_000
 const dockerResolver = '127.0.0.11'
