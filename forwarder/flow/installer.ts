@@ -68,6 +68,8 @@ export class FlowInstaller implements FlowUse {
   readonly limit: number
   /** Receives the tags of every change, whether or not a flow has them. */
   onInvalidate: ((tags: readonly Tag[]) => void) | undefined
+  /** Receives each flow that forwards and is not prepared, when it is installed or adopted. */
+  onForward: ((flow: Omit<NewFlow, 'mask'>) => void) | undefined
   readonly #datapath: Datapath
   readonly #now: () => number
   readonly #idleMs: number
@@ -122,6 +124,7 @@ export class FlowInstaller implements FlowUse {
     if (id === undefined) return undefined
     this.#installed++
     this.table.add(id, flow, this.#now(), this.#idleLimit(flow))
+    if (flow.actions.length > 0) this.onForward?.(flow)
     copyKey(flow.key, this.#recentKey)
     this.#recentMask = flow.mask
     // Length-dependent actions cannot be reused for other packets.
@@ -151,6 +154,7 @@ export class FlowInstaller implements FlowUse {
   /** Registers a flow that is already in the datapath. */
   take(id: FlowId, flow: Omit<NewFlow, 'mask'>, usedMs: number): Flow | undefined {
     this.table.add(id, flow, usedMs, this.#idleLimit(flow))
+    if (flow.actions.length > 0) this.onForward?.(flow)
     return this.table.get(id)
   }
 

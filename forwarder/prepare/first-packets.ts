@@ -34,6 +34,9 @@ interface Node {
 /** The ingress fields of a key. */
 type Ingress = readonly [vport: number, tunnelId?: number, tunnelSrc?: number]
 
+/** A router's link to its host. */
+type Exit = readonly [vport: number, host: Node, router: Node]
+
 /** Addresses that stand for all external ones. They are not in use anywhere (RFC 7526, RFC 6666). */
 const external = { ipv4: 0xc058_6301, ipv6: (0x100n << 112n) | 1n } as const
 const defaultTtl = 64
@@ -61,22 +64,37 @@ export class FirstPackets {
       this.#resolve([port.vport], own, gateway, true)
       this.#send([port.vport], own, gateway)
       this.#send([port.vport], own, { mac: gateway.mac, address: outside }, 'dst')
-      const { exits } = gateway.port.router
-      this.tags.push(exits.tag)
-      for (const exit of exits.ports.keys()) {
-        if (exit.remote !== undefined) continue
-        this.tags.push(exit.tag)
-        const [host, router] = endsOf(exit, own.address) ?? []
-        if (host === undefined || router === undefined || exit.vport === 0) continue
-        this.#resolve([exit.vport], host, router, true)
+      for (const [vport, host, router] of this.#exitsOf(gateway.port, own.address)) {
+        this.#resolve([vport], host, router, true)
         // The host solicits from the source address of its packet.
         if (typeof gateway.address === 'bigint')
-          this.#resolve([exit.vport], { ...host, address: gateway.address }, router, false)
+          this.#resolve([vport], { ...host, address: gateway.address }, router, false)
         this.#send([port.vport], own, { mac: gateway.mac, address: host.address })
         for (const address of [outside, gateway.address, host.address])
-          this.#send([exit.vport], { ...host, address }, { ...own, mac: router.mac }, 'src')
+          this.#send([vport], { ...host, address }, { ...own, mac: router.mac }, 'src')
       }
     }
+  }
+
+  /** Adds the traffic of a local workload with one external address, in both directions. */
+  addResolved(port: VirtualBridgePort, address: Address): void {
+    const own = this.#nodesOf(port).find((one) => typeof one.address === typeof address)
+    const gateway = own && this.#gatewayOf(port, own)
+    if (own === undefined || gateway === undefined) return
+    this.#send([port.vport], own, { mac: gateway.mac, address })
+    for (const [vport, host, router] of this.#exitsOf(gateway.port, address))
+      this.#send([vport], { ...host, address }, { ...own, mac: router.mac })
+  }
+
+  /** Returns the local exits of a gateway's router, each with the host's and the router's end. */
+  #exitsOf({ router: { exits } }: VirtualRouterPort, family: Address): readonly Exit[] {
+    this.tags.push(exits.tag)
+    return [...exits.ports.keys()].flatMap((exit): Exit[] => {
+      if (exit.remote !== undefined) return []
+      this.tags.push(exit.tag)
+      const ends = endsOf(exit, family)
+      return ends === undefined || exit.vport === 0 ? [] : [[exit.vport, ...ends]]
+    })
   }
 
   /** Adds the traffic from one workload to another. At least one of them is local. */

@@ -2,9 +2,14 @@
  * Installation of flows before their first packet, so that running workloads do not depend on the agent.
  *
  * The work is divided into tasks: one for each scope (a router with its bridges, or a bridge without a router),
- * one for the external traffic of each local workload, and one for each ordered pair in a scope. A task depends on
- * tags as a flow does, so a change repeats only the tasks that it affects.
+ * one for the external traffic of each local workload, one for each ordered pair in a scope, and one for each resolved
+ * address that a workload has used. A task depends on tags as a flow does, so a change repeats only the tasks that it
+ * affects.
  */
+import { addressAt, addressOf6 } from '../../packet/address6.ts'
+import { etherTypeIpv4, etherTypeIpv6 } from '../../packet/extract.ts'
+import { type FlowKey, word } from '../../packet/flow-key.ts'
+import { etherType, ipDstWord } from '../../packet/key-fields.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import type {
   VirtualBridge,
@@ -12,9 +17,10 @@ import type {
   VirtualRouter,
 } from '../../simulator/device/device.ts'
 import type { Zone } from '../../simulator/state/zones.ts'
+import type { Membership } from '../../simulator/table/group-table.ts'
 import { linksTag, type Tag } from '../../simulator/table/tag.ts'
 import { Simulation } from '../../simulator/walk/simulation.ts'
-import type { FlowInstaller } from '../flow/installer.ts'
+import type { FlowInstaller, NewFlow } from '../flow/installer.ts'
 import { FlowTable, type Pin } from '../flow/table.ts'
 import { FirstPackets } from './first-packets.ts'
 import type { Prediction } from './predict.ts'
@@ -24,15 +30,17 @@ export const limits = {
   /** The local and the remote workloads of one scope that are paired. The oldest local ones are chosen. */
   local: 64,
   remote: 128,
-  /** The share of the flow limit up to which each rank of tasks runs: scopes, external, local and remote traffic. */
-  shares: [1, 1 / 2, 7 / 16, 1 / 4],
+  /** The share of the flow limit up to which each rank of tasks runs. See `ranks`. */
+  shares: [1, 1 / 2, 7 / 16, 1 / 4, 1],
+  /** The share up to which resolved addresses get flows. Their tasks always run, because they remove themselves. */
+  resolvedShare: 1 / 4,
   /** The masks of prepared flows. The eBPF datapath has 64. */
   masks: 44,
   /** The number of predictions after which waiting packets are served again. */
   slice: 64,
 } as const
 
-const ranks = { scope: 0, external: 1, local: 2, remote: 3 } as const
+const ranks = { scope: 0, external: 1, local: 2, remote: 3, resolved: 4 } as const
 
 interface Task {
   readonly id: number
@@ -73,6 +81,8 @@ export class Preparer {
   readonly #waiting = limits.shares.map(() => new Set<Task>())
   /** The prepared flows of each mask. */
   readonly #pins = new Map<string, Pin>()
+  /** The resolved addresses that have a task. */
+  readonly #resolved = new WeakSet<Membership>()
   #predictions = 0
   #lacksLimit = false
 
@@ -86,6 +96,7 @@ export class Preparer {
     dependencies.flows.onInvalidate = (tags) => {
       for (const tag of tags) this.#finished.invalidate(tag, this.#repeat)
     }
+    dependencies.flows.onForward = (flow) => this.#followResolved(flow)
   }
 
   /** Whether `step` has something to do. */
@@ -133,6 +144,41 @@ export class Preparer {
     this.#freeIds.push(task.id)
     this.#finished.remove(task.id)
     this.#waiting[task.rank]?.delete(task)
+  }
+
+  /**
+   * Gives the resolved destination of a flow a task, which first runs when a change removes that flow. An idle
+   * connection then has its flows again before its next packet, and neither lookups nor new connections wait.
+   */
+  #followResolved(flow: Omit<NewFlow, 'mask'>): void {
+    const { topology, flows } = this.#dependencies
+    const port = topology.ingressOf(flow.key)
+    if (port?.kind !== 'bridge') return
+    const membership = resolvedDestination(port, flow.key)
+    if (membership === undefined || this.#resolved.has(membership)) return
+    const key = flow.key.slice()
+    const address =
+      etherType(key) === etherTypeIpv4
+        ? word(key, ipDstWord)
+        : addressOf6(addressAt(key, ipDstWord))
+    const task = this.#addTask(ranks.resolved, () => {
+      const now = topology.ports.get(port.id)
+      const hasRoom = flows.table.pinned < flows.limit * limits.resolvedShare
+      if (hasRoom && now?.kind === 'bridge' && resolvedDestination(now, key) === membership)
+        return [membership.tag, ...this.#prepare((packets) => packets.addResolved(now, address))]
+      this.#resolved.delete(membership)
+      this.#removeTask(task)
+      return []
+    })
+    this.#resolved.add(membership)
+    this.#waiting[task.rank]?.delete(task)
+    const tags = [membership.tag, port.tag, ...flow.tags.slice(0, flow.tagCount)]
+    this.#finished.add(
+      task.id,
+      { tags, tagCount: tags.length, sources: [], endsMs: undefined },
+      0,
+      0,
+    )
   }
 
   #openScope(bridge: VirtualBridge): void {
@@ -232,6 +278,15 @@ export class Preparer {
     this.#pins.set(mask, pin)
     return pin
   }
+}
+
+function resolvedDestination(
+  { resolved }: VirtualBridgePort,
+  key: FlowKey,
+): Membership | undefined {
+  if (resolved === undefined) return undefined
+  if (etherType(key) === etherTypeIpv4) return resolved.find(word(key, ipDstWord))
+  return etherType(key) === etherTypeIpv6 ? resolved.find6(...addressAt(key, ipDstWord)) : undefined
 }
 
 /** A bridge with several routers belongs to the first. */
