@@ -1,7 +1,9 @@
 /** The components that every agent runs, and the features that build on them. */
+
 import type { DrainBefore } from '../api/objects.ts'
 import type { Routes } from '../api/routes.ts'
 import type { MonitoredLinks } from '../datapath/link.ts'
+import type { EngineDns } from '../driver/dns/engine-dns.ts'
 import type { Sandboxes } from '../driver/dns/server.ts'
 import type { DockerMirror } from '../driver/engine/mirror.ts'
 import type { TimedCall } from '../driver/plugin/server.ts'
@@ -25,6 +27,7 @@ export interface Core {
   readonly sandboxes: Sandboxes
   readonly deletionGuard: DeletionGuard
   readonly docker: DockerMirror
+  readonly engineDns: Pick<EngineDns, 'given' | 'daemon' | 'leaksQueries'>
   /** The names of all hosts' networks and containers. The table shows later changes. */
   readonly names: Names
   readonly driverCalls: Source<TimedCall>

@@ -2,13 +2,16 @@
  * The agent's settings. The environment overrides /etc/midonet/midonet.json, which overrides the defaults.
  * The descriptions also appear in `--help`, plugin.json and the manual; run `npm run docs` after a change.
  */
+
 import { readFileSync } from 'node:fs'
+import { isIP } from 'node:net'
 import { z } from 'zod'
 import { parseSocketAddress } from '../packet/socket-address.ts'
 import { damagedLine, decodeText, TextError } from '../text/decode.ts'
 import { hasCode } from '../text/error.ts'
 import { parseJson } from '../text/json.ts'
 import { closest, withoutInvisible } from '../text/typing.ts'
+import { isDnsProxyAddress } from '../topology/policy/dns-proxy.ts'
 import { isInnerSubnet, isUnderlay } from './host/underlay.ts'
 
 const path = z.string().regex(/^\//, 'must be an absolute path')
@@ -32,6 +35,18 @@ function choice<const T extends readonly [string, ...string[]]>(words: T) {
   const read = (value: unknown) => (typeof value === 'string' ? value.toLowerCase() : value)
   return z.preprocess(read, z.enum(words, { error }))
 }
+
+/** Up to three DNS servers, as a text or as an array. */
+const dnsServers = z.preprocess(
+  (value) => (Array.isArray(value) ? value : String(value).split(/[\s,]+/)),
+  z
+    .array(z.string({ error: 'must be a list of IP addresses' }))
+    .refine(
+      (all) => all.length <= 3 && all.every((one) => isIP(one) !== 0),
+      'must be up to three IP addresses, such as 10.0.0.2,10.0.0.3',
+    )
+    .refine((all) => !all.some(isDnsProxyAddress), 'must name servers other than the proxy itself'),
+)
 
 const schema = z.strictObject({
   store: z
@@ -170,6 +185,11 @@ const schema = z.strictObject({
     .optional()
     .describe(
       'CA certificate file (PEM) for an `https` metadata service. Default: the public CAs.',
+    ),
+  dnsServers: dnsServers
+    .optional()
+    .describe(
+      'Up to three servers that the DNS proxy asks. If empty, those of dockerd or of `/etc/resolv.conf`.',
     ),
   flowLog: z
     .string()

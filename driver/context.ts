@@ -33,10 +33,12 @@ export interface DriverState {
 export interface ContainerQueries {
   /** Returns whether the container of a new endpoint may have the security group label. Never rejects. */
   expectsLabel(): Promise<boolean>
-  /** Notes the options of a new endpoint for `restoreOptions`. */
+  /** Notes the options of a new endpoint for `restoreOptions` and the DNS proxy. */
   noteOptions(endpoint: string, options: Readonly<Record<string, unknown>>): void
   /** Restores the lost options of a joining endpoint, or closes it and returns true. @throws DriverError */
   restoreOptions(endpoint: Endpoint): Promise<boolean>
+  /** Rejects a joining container whose DNS queries would leave its internal network. @throws DriverError */
+  checkInternalDns(endpoint: Endpoint, network: Network): Promise<void>
   /** Returns the container names that the policies around a network need and the store lacks. Never rejects. */
   findNames(network: Network): Promise<readonly DockerName[]>
   /** Writes the names of remote containers, before the first process of a container on the network starts. */

@@ -16,13 +16,16 @@ import {
   RecentCalls,
 } from './context.ts'
 import { AttachmentNames } from './dns/attachments.ts'
+import { EngineDns } from './dns/engine-dns.ts'
 import type { Sandboxes } from './dns/server.ts'
 import { type HostsFiles, NameSync } from './dns/sync.ts'
+import { answerUnrouted } from './dns/unrouted-proxy.ts'
 import type { DockerClient } from './engine/docker.ts'
 import { KnownEngine } from './engine/known-engine.ts'
 import { DockerMirror } from './engine/mirror.ts'
 import { HostPorts, type PortResolver } from './host-ports.ts'
 import { Labels } from './labels/labels.ts'
+import { readDnsServers } from './model/options/options.ts'
 import { PendingDeletions } from './pending-deletion.ts'
 import { followExposedPorts } from './plugin/port-info.ts'
 import { followPorts } from './plugin/ports.ts'
@@ -52,6 +55,7 @@ export interface DriverDependencies {
     readonly pluginSocket: string
     readonly managedSocket?: string | undefined
     readonly stateDir: string
+    readonly dockerSocket: string
   }
   readonly store: Store
   readonly hostId: string
@@ -74,22 +78,14 @@ export interface Driver {
   /** The names of all hosts' networks and containers. */
   readonly names: Names
   readonly reconciler: Reconciler
+  readonly engineDns: EngineDns
   /** Handles a CNI call. */
   cni(body: unknown): Promise<unknown>
 }
 
 /** Starts the background work. The sockets are separate (sockets.ts), because they open before the store. */
 export async function startDriver(scope: Scope, dependencies: DriverDependencies): Promise<Driver> {
-  const {
-    settings,
-    store,
-    hostId: host,
-    links,
-    client,
-    access,
-    deletionGuard,
-    timers,
-  } = dependencies
+  const { settings, store, hostId: host, links, client, access, timers } = dependencies
   const { openContainer, sandboxes, readSandbox } = access
   await ensureHost(store, host)
   const driver = basename(settings.pluginSocket, '.sock')
@@ -116,7 +112,7 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
     driver,
     hasEnd: endFinder(openContainer),
     readSandbox,
-    deletionGuard,
+    deletionGuard: dependencies.deletionGuard,
     engine,
     timers,
   })
@@ -125,23 +121,52 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   followSubnets(scope, state, passMs)
   followPorts(scope, state)
   followExposedPorts(scope, state)
+  const { containers, engineDns } = startQueries(scope, dependencies, {
+    state,
+    docker,
+    labels,
+    nameSync,
+  })
+  const context = { ...state, containers }
+  const cni = (body: unknown) => handleCni({ context, openContainer, names, dns }, body)
+  return { context, docker, names, reconciler, engineDns, cni }
+}
+
+/** Starts the components behind the queries of driver calls, and returns those queries. */
+function startQueries(
+  scope: Scope,
+  { settings, access }: DriverDependencies,
+  parts: { state: DriverState; docker: DockerMirror; labels: Labels; nameSync: NameSync },
+) {
+  const { state, docker, labels, nameSync } = parts
   const restorer = new OptionRestorer(scope, {
     state,
     docker,
     file: join(settings.stateDir, 'container-options'),
     folder: () => nameSync.containerFolder,
   })
+  const engineDns = new EngineDns(scope, {
+    store: state.store,
+    host: state.host,
+    docker,
+    dockerSocket: settings.dockerSocket,
+    file: join(settings.stateDir, 'docker-release'),
+    root: access.hostsFiles.root,
+  })
+  answerUnrouted(scope, { ...access, store: state.store, docker, engineDns })
   const containers: ContainerQueries = {
-    noteOptions: (endpoint, options) => restorer.noteOptions(endpoint, options),
+    noteOptions(endpoint, options) {
+      restorer.noteOptions(endpoint, options)
+      engineDns.given.emit({ endpoint, servers: readDnsServers(options) })
+    },
+    checkInternalDns: (endpoint, network) => engineDns.checkInternal(endpoint, network),
     restoreOptions: (endpoint) => restorer.restore(endpoint),
     expectsLabel: () => labels.expectsLabel(),
     findNames: (network) => nameSync.joining.find(state, network),
     prepareNames: (network) => nameSync.prepareNames(network),
     isDockerStarting: () => !docker.hasResponded,
   }
-  const context = { ...state, containers }
-  const cni = (body: unknown) => handleCni({ context, openContainer, names, dns }, body)
-  return { context, docker, names, reconciler, cni }
+  return { containers, engineDns }
 }
 
 /** Endpoints and bindings refer to the host object. */

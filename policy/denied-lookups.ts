@@ -1,7 +1,9 @@
 /**
  * The record of denied DNS lookups. A container chooses the names, so each container has a quota of them. The names
- * beyond it are aggregated, and so are those that the C library has probably made up.
+ * beyond it are aggregated, and so are reverse lookups and the names that the C library has made up by appending a
+ * search domain to a name for which the container also asks.
  */
+import { LRUCache } from 'lru-cache'
 import type { JudgedQuery } from './dns/lookups.ts'
 
 /** The limits of the record. */
@@ -11,6 +13,10 @@ export const limits = {
   /** The number of names per container that are listed individually in one period. */
   listed: 32,
   periodMs: 300_000,
+  /** The names per container that wait for a report, and its latest names, among which a stem is looked for. */
+  recent: 256,
+  /** The number of containers whose latest names are kept. */
+  containers: 1_024,
 } as const
 
 /** The denied queries of one container for one name since the last report. */
@@ -28,10 +34,18 @@ export interface DeniedLookup {
 
 /** Combines the judged queries of each container. */
 export class DeniedLookups {
-  /** By endpoint and name. */
-  readonly #waiting = new Map<string, DeniedLookup>()
+  readonly #searchOf: (endpoint: string) => readonly string[]
+  /** By endpoint and name. A name is judged when it is reported, because its stem may follow it. */
+  readonly #waiting = new Map<string, Map<string, DeniedLookup>>()
+  /** The latest names of each endpoint, whatever their verdicts, the oldest first. */
+  readonly #asked = new LRUCache<string, Set<string>>({ max: limits.containers })
   /** The names that each endpoint has listed in its current period. The oldest period comes first. */
   readonly #periods = new Map<string, { readonly names: Set<string>; readonly endMs: number }>()
+
+  /** `searchOf` returns the search domains of an endpoint. */
+  constructor(searchOf: (endpoint: string) => readonly string[]) {
+    this.#searchOf = searchOf
+  }
 
   /** Whether `take` has nothing left to report. */
   get isEmpty(): boolean {
@@ -39,23 +53,48 @@ export class DeniedLookups {
   }
 
   add({ endpoint, name: asked, verdict, isIncidental }: JudgedQuery, nowMs: number): void {
+    this.#noteAsked(endpoint, asked)
     if (verdict === 'allowed') return
-    const name = isIncidental !== true && this.#mayList(endpoint, asked, nowMs) ? asked : ''
-    const key = `${endpoint} ${name}`
-    const { queries = 0, firstMs = nowMs } = this.#waiting.get(key) ?? {}
+    const waiting = this.#waiting.get(endpoint) ?? new Map<string, DeniedLookup>()
+    this.#waiting.set(endpoint, waiting)
+    const hasRoom = waiting.size < limits.recent || waiting.has(asked)
+    const name = isIncidental !== true && hasRoom ? asked : ''
     const isObserved = verdict === 'observed'
-    const times = { firstMs, lastMs: nowMs }
-    this.#waiting.set(key, { endpoint, name, isObserved, queries: queries + 1, ...times })
+    merge(waiting, { endpoint, name, isObserved, queries: 1, firstMs: nowMs, lastMs: nowMs })
   }
 
   /** Returns the denials that have waited long enough, or with `isAll`, all of them. */
   take(nowMs: number, isAll = false): readonly DeniedLookup[] {
-    // The difference is negative after the clock has been set back.
-    const due = [...this.#waiting].filter(
-      ([, { firstMs }]) => isAll || Math.abs(nowMs - firstMs) >= limits.waitMs,
-    )
-    for (const [key] of due) this.#waiting.delete(key)
-    return due.map(([, lookup]) => lookup)
+    return [...this.#waiting].flatMap(([endpoint, waiting]) => {
+      const due = new Map<string, DeniedLookup>()
+      const search = this.#searchOf(endpoint)
+      for (const [name, lookup] of waiting) {
+        // The difference is negative after the clock has been set back.
+        if (!isAll && Math.abs(nowMs - lookup.firstMs) < limits.waitMs) continue
+        waiting.delete(name)
+        const isListed =
+          name !== '' && !this.#isMadeUp(lookup, search) && this.#mayList(endpoint, name, nowMs)
+        merge(due, isListed ? lookup : { ...lookup, name: '' })
+      }
+      if (waiting.size === 0) this.#waiting.delete(endpoint)
+      return [...due.values()]
+    })
+  }
+
+  #noteAsked(endpoint: string, name: string): void {
+    const names = this.#asked.get(endpoint) ?? new Set<string>()
+    this.#asked.set(endpoint, names)
+    names.delete(name)
+    const [oldest = ''] = names.add(name)
+    if (names.size > limits.recent) names.delete(oldest)
+  }
+
+  /** A short name with a search domain may be a real host, so only a stem with a dot counts. */
+  #isMadeUp({ endpoint, name }: DeniedLookup, search: readonly string[]): boolean {
+    return search.some((domain) => {
+      const stem = name.endsWith(`.${domain}`) ? name.slice(0, -domain.length - 1) : ''
+      return stem.includes('.') && this.#asked.peek(endpoint)?.has(stem) === true
+    })
   }
 
   #mayList(endpoint: string, name: string, nowMs: number): boolean {
@@ -71,4 +110,14 @@ export class DeniedLookups {
     if (period.names.size < limits.listed) period.names.add(name)
     return period.names.has(name)
   }
+}
+
+function merge(lookups: Map<string, DeniedLookup>, added: DeniedLookup): void {
+  const { queries = 0, firstMs = added.firstMs, lastMs = 0 } = lookups.get(added.name) ?? {}
+  lookups.set(added.name, {
+    ...added,
+    queries: queries + added.queries,
+    firstMs: Math.min(firstMs, added.firstMs),
+    lastMs: Math.max(lastMs, added.lastMs),
+  })
 }

@@ -19,11 +19,14 @@ export interface PolicyFeature extends Feature {
 /** Starts the feature. */
 export function startPolicy(
   scope: Scope,
-  core: Pick<Core, 'settings' | 'hostId' | 'store' | 'links' | 'names' | 'docker' | 'forwarding'>,
-  { lookups, recent }: Pick<DnsFeature, 'lookups' | 'recent'>,
+  core: Pick<
+    Core,
+    'settings' | 'hostId' | 'store' | 'links' | 'names' | 'docker' | 'forwarding' | 'engineDns'
+  >,
+  { lookups, recent, searchOf }: Pick<DnsFeature, 'lookups' | 'recent' | 'searchOf'>,
 ): PolicyFeature {
   const { settings, hostId, store, links, names, docker, forwarding } = core
-  const deniedLookups = new LookupMonitor(scope, lookups.queries)
+  const deniedLookups = new LookupMonitor(scope, lookups.queries, searchOf)
   const traffic = new TrafficReader(forwarding)
   const hostAddresses = hostAddressesOf(links)
   const observer = new Observer(scope, {
@@ -32,6 +35,7 @@ export function startPolicy(
     lookups,
     recent,
     hostAddresses,
+    leaksQueries: () => core.engineDns.leaksQueries(),
     connections: forwarding.connections,
     folder: join(settings.stateDir, 'observations'),
     readTraffic: async () => (await traffic.read()).completeMs,

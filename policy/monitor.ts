@@ -9,9 +9,14 @@ import type { JudgedQuery } from './dns/lookups.ts'
 /** The monitor of one host. Its timer runs only while denials are pending. */
 export class LookupMonitor {
   readonly reports = new Emitter<readonly DeniedLookup[]>()
-  readonly #denied = new DeniedLookups()
+  readonly #denied: DeniedLookups
 
-  constructor(scope: Scope, queries: Source<JudgedQuery>) {
+  constructor(
+    scope: Scope,
+    queries: Source<JudgedQuery>,
+    searchOf: (endpoint: string) => readonly string[],
+  ) {
+    this.#denied = new DeniedLookups(searchOf)
     const add = (query: JudgedQuery) => {
       this.#denied.add(query, Date.now())
       return !this.#denied.isEmpty

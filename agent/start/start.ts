@@ -160,6 +160,7 @@ async function startSecondPhase(
     ...shared,
     sandboxes,
     docker,
+    engineDns: driver.engineDns,
     names,
     driverCalls,
     reconciler,

@@ -134,6 +134,8 @@ function createMethods(forwarder: Forwarder, datapath: Datapath, file: StateFile
       }
     },
     openResolved: (addresses: readonly ResolvedAddress[]) => forwarder.setResolved(addresses, true),
+    closeResolved: (addresses: readonly ResolvedAddress[]) =>
+      forwarder.setResolved(addresses, false),
     /** Removes the addresses that have no open connection and no packet within `idleMs`, and returns which. */
     releaseResolved(addresses: readonly Releasable[], idleMs: number): readonly boolean[] {
       const ports = new Set(addresses.map(({ port }) => port))

@@ -15,8 +15,9 @@ import {
 import { errorMessage } from '../../text/error.ts'
 import { replaceKnownIds } from '../../text/names.ts'
 import { formatProblem } from '../../text/problem/index.ts'
+import { hostCidr } from '../../topology/cidr.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
-import { dnsProxyAddress } from '../../topology/policy/list.ts'
+import { dnsProxyAddressFor } from '../../topology/policy/dns-proxy.ts'
 import { everyAddress, loopback6 } from '../../topology/published.ts'
 import { siblingsOf } from '../../topology/referrers.ts'
 import type { Revision } from '../../topology/store/store.ts'
@@ -258,11 +259,16 @@ function routeToDnsProxy(
 ): readonly CniRoute[] {
   const endpoint = store.get('endpoint', id)
   if (endpoint?.usesDnsProxy !== true) return []
-  if (routes.some(({ dst, table }) => dst === '0.0.0.0/0' && table === undefined)) return []
+  const proxy = dnsProxyAddressFor(endpoint)
+  const [family, anywhere] = proxy.includes(':')
+    ? (['ipv6', '::/0'] as const)
+    : (['ipv4', '0.0.0.0/0'] as const)
+  if (routes.some(({ dst, table }) => dst === anywhere && table === undefined)) return []
   // The lookups must stay with an earlier attachment, which may have the default route.
-  if (siblingsOf(store, endpoint).some((one) => one.usesDnsProxy === true)) return []
-  const gw = gatewaysOf(network, endpoint).ipv4
-  const route = { dst: `${dnsProxyAddress}/32`, ...(gw !== undefined && { gw }) }
+  const isServed = (one: Endpoint) => one.usesDnsProxy === true && dnsProxyAddressFor(one) === proxy
+  if (siblingsOf(store, endpoint).some(isServed)) return []
+  const gw = gatewaysOf(network, endpoint)[family]
+  const route = { dst: hostCidr(proxy), ...(gw !== undefined && { gw }) }
   return container.addRoute(need('ifname', request.ifname), route) ? [route] : []
 }
 
@@ -323,7 +329,7 @@ function resultOf(
       return { interface: 1, address, ...(gateway !== undefined && { gateway }) }
     }),
     routes,
-    ...(endpoint.usesDnsProxy === true && { dns: { nameservers: [dnsProxyAddress] } }),
+    ...(endpoint.usesDnsProxy === true && { dns: { nameservers: [dnsProxyAddressFor(endpoint)] } }),
   }
 }
 

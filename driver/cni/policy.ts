@@ -7,6 +7,7 @@ import type { Endpoint } from '../../topology/model.ts'
 import { directions } from '../../topology/policy/entry.ts'
 import {
   dnsProxyAddress,
+  dnsProxyAddress6,
   entriesOf,
   formatList,
   hasLists,
@@ -21,15 +22,15 @@ import { type CniConfig, policyOf } from './request.ts'
 /** Returns whether an attachment gets the DNS proxy. @throws CniError code `invalidConfig` if it cannot use it */
 export function usesDnsProxy(config: CniConfig, policy: Policy, hasIpv4: boolean): boolean {
   if (config.internal || !needsDnsProxy(policy)) return false
-  if (!hasIpv4) {
-    const peer = entriesOf(policy, 'egress').find((one) => one.peer.kind === 'dns')?.peer
-    if (peer?.kind !== 'dns') return false
-    const what = `egress: "${peer.name}" requires the DNS proxy, which has only an IPv4 address`
-    throw new CniError('invalidConfig', `${what}; add an IPv4 subnet to the network`)
-  }
+  const proxy = hasIpv4 ? dnsProxyAddress : dnsProxyAddress6
   const { nameservers }: { nameservers?: unknown } = Object(config.dns)
-  if ([nameservers ?? []].flat().every((one) => one === dnsProxyAddress)) return true
-  const what = `dns.nameservers: egress and observe require the DNS proxy at ${dnsProxyAddress}`
+  const servers = [nameservers ?? []].flat()
+  const isOnlyProxy = servers.every((one) => one === proxy)
+  const hasNames = entriesOf(policy, 'egress').some(({ peer }) => peer.kind === 'dns')
+  // An attachment without IPv4 keeps the DNS servers that its list allows by address.
+  if (!hasIpv4 && !hasNames) return isOnlyProxy && (servers.length > 0 || policy.observes === true)
+  if (isOnlyProxy) return true
+  const what = `dns.nameservers: egress and observe require the DNS proxy at ${proxy}`
   throw new CniError('invalidConfig', `${what}; remove the other servers`)
 }
 

@@ -21,6 +21,8 @@ const queryTypes = '{ 1, 15, 28 }'
 export interface Redirect {
   /** The loopback address of the socket. */
   readonly address: string
+  /** Set if the socket receives the queries for all names, so that it is needed even without any. */
+  readonly takesAllNames?: boolean
   /** Returns a script for `nft -f` that replaces the table, or deletes it if there are no names. */
   filter(names: readonly string[], port: number): string
 }

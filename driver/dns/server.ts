@@ -62,7 +62,7 @@ export class NameServer {
 
   /** Replaces the names that the server resolves. An empty table removes the redirect. Rejects on failure. */
   async serve(names: NameTable): Promise<void> {
-    if (names.size > 0) this.#socket ??= await this.#listen()
+    if (names.size > 0 || this.#redirect.takesAllNames) this.#socket ??= await this.#listen()
     this.#names = names
     const filtered = [...names.keys()].join()
     if (filtered === this.#filtered) return

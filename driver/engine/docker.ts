@@ -1,6 +1,7 @@
 /**
- * The Docker API client. Docker holds locks during a driver call, so only `withLabel` and `owners`, which take no lock,
- * may be called from inside such a call. All other readers use the mirror (mirror.ts).
+ * The Docker API client. Docker holds locks during a driver call, so a driver call must not wait for a
+ * request that takes one, such as `describe`. `withLabel`, `owners`, `release` and `networks` take none. All other
+ * readers use the mirror (mirror.ts).
  */
 
 import { existsSync } from 'node:fs'
@@ -86,6 +87,12 @@ export interface EndpointOwners {
   }[]
 }
 
+/** The version of an engine, and the directory of its data. */
+export interface DockerRelease {
+  readonly version: string
+  readonly rootDir: string
+}
+
 /** The part of the Docker API that the agent uses. A request that fails rejects with a `DockerError`. */
 export interface DockerClient {
   /** Returns whether Docker's socket exists. */
@@ -103,6 +110,7 @@ export interface DockerClient {
   ): Promise<readonly DockerNetwork[]>
   /** Returns the engine's identity. Call it after the request whose result it qualifies. */
   engine(): Promise<DockerEngine>
+  release(): Promise<DockerRelease>
   /** Returns the running containers. */
   containers(): Promise<readonly DockerContainer[]>
   /** Returns the containers that have a label, including the stopped ones. */
@@ -167,6 +175,11 @@ export function openDocker(socketPath: string, timeoutMs: number = limits.timeou
     networks: (driver, expected = [], unchanged = []) =>
       readNetworks(docker, query, { driver, expected, unchanged }),
     engine: () => query('its state', () => readEngine(docker, timeoutMs / 2)),
+    release: () =>
+      query('its state', async () => {
+        const info: { ServerVersion?: string; DockerRootDir?: string } = await docker.info()
+        return { version: info.ServerVersion ?? '', rootDir: info.DockerRootDir ?? '' }
+      }),
     containers: () => query('its containers', () => list()),
     withLabel: (key) =>
       query('its containers', () => list({ all: true, filters: { label: [key] } })),

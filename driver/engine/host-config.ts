@@ -17,6 +17,9 @@ export interface HostConfig {
   readonly exposed: readonly string[]
   /** Whether the container uses the host kernel's network stack. gVisor and Kata take the addresses elsewhere. */
   readonly usesKernelStack: boolean
+  /** The values of `--dns` and `--dns-search`. */
+  readonly dnsServers: readonly string[]
+  readonly dnsSearch: readonly string[]
 }
 
 interface Description {
@@ -24,6 +27,8 @@ interface Description {
   readonly Config?: { readonly ExposedPorts?: object | null }
   readonly HostConfig?: {
     readonly Runtime?: string
+    readonly Dns?: readonly string[] | null
+    readonly DnsSearch?: readonly string[] | null
     readonly PublishAllPorts?: boolean
     readonly PortBindings?: Readonly<
       Record<string, readonly { readonly HostIp?: string; readonly HostPort?: string }[] | null>
@@ -52,6 +57,8 @@ export function readHostConfig(description: unknown): HostConfig | undefined {
     bindings,
     exposed,
     usesKernelStack: /runc|crun|nvidia|^$/.test(HostConfig.Runtime ?? ''),
+    dnsServers: HostConfig.Dns ?? [],
+    dnsSearch: HostConfig.DnsSearch ?? [],
   }
 }
 

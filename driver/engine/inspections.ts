@@ -83,6 +83,13 @@ export class Inspections {
     return this.#entries.get(id)?.inspection
   }
 
+  /** Returns the last inspection of an endpoint's container, if there is one. */
+  ofEndpoint(id: string): Inspection | undefined {
+    for (const { inspection } of this.#entries.values())
+      if (inspection?.networks.some(({ endpoint }) => endpoint === id)) return inspection
+    return undefined
+  }
+
   /** Inspects the containers whose name or endpoints have changed. The wait is bounded. Never rejects. */
   async update(containers: readonly DockerContainer[]): Promise<void> {
     const ids = containers.filter((one) => this.#isOutdated(one)).map(({ id }) => id)

@@ -39,11 +39,9 @@ export async function joinCall(context: DriverContext, body: unknown): Promise<o
     const endpoint = requireEndpoint(context.store, request.NetworkID, id)
     const network = requireNetwork(context.store, request.NetworkID)
     // The lists of a closed endpoint are not those of its container.
-    checkDnsServer(
-      context.store,
-      { ...(isClosed ? created : endpoint), sandbox: request.SandboxKey || undefined },
-      network,
-    )
+    const own = isClosed ? created : endpoint
+    checkDnsServer(context.store, { ...own, sandbox: request.SandboxKey || undefined }, network)
+    await context.containers.checkInternalDns(own, network)
     await attach(context, endpoint, network, request.SandboxKey || undefined)
     context.containers.prepareNames(network)
     return joinResponse(context, endpoint, network)

@@ -36,10 +36,12 @@ import { takenByHost } from '../model/network/subnet.ts'
 import { checkEncrypted } from '../model/options/docker-option.ts'
 import {
   checkUserOptions,
+  readDnsServers,
   readEndpointOptions,
   readNetworkOptions,
   userOptionsOf,
 } from '../model/options/options.ts'
+import { startsWithProxy } from '../model/policy/dns.ts'
 import { hostAddressesOf } from '../model/policy/host-peers.ts'
 import { hold } from '../model/policy/label-hold.ts'
 import { type NetworkRequest, readRequest, requests } from '../request.ts'
@@ -164,14 +166,16 @@ async function createEndpointCall(context: DriverContext, body: unknown): Promis
   const request = readRequest('CreateEndpoint', requests.createEndpoint, body)
   const options = readEndpointOptions(request.Options)
   const given = request.Interface?.MacAddress || undefined
+  const address6 = readAddress6(request.Interface?.AddressIPv6)
   const plan = {
     id: request.EndpointID,
     network: request.NetworkID,
     host: context.host,
     address: readAddress(request.Interface?.Address),
-    address6: readAddress6(request.Interface?.AddressIPv6),
+    address6,
     mac: readMac(given),
     ...options,
+    usesDnsProxy: startsWithProxy(readDnsServers(request.Options), address6 !== undefined),
     hostAddresses: hostAddressesOf(context.links),
   }
   context.recent.touch(plan.id)

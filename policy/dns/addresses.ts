@@ -22,9 +22,14 @@ export const limits = {
   reserve: 256,
   /** The number of addresses that one eviction examines. */
   batch: 1_024,
-  namesPerAddress: 8,
-  /** The number of expired addresses whose names are resolved again at a time. */
-  rechecks: 8,
+  namesPerAddress: 16,
+  /** The names that one sweep resolves again for an endpoint, in all and at a time. The others wait for their turn. */
+  rechecks: 256,
+  rechecksAtOnce: 8,
+  /** The endpoints whose names are resolved again at a time. */
+  endpointsAtOnce: 16,
+  /** The removed addresses that are remembered for each endpoint, to explain denials. */
+  expired: 256,
   /** The shortest time for which an address is kept. Clients cache addresses beyond their TTL. */
   holdMs: 3_600_000,
   /** Each removal reads the whole connection table. These bound how often, and the worker's share of time. */
@@ -38,10 +43,12 @@ export const limits = {
 export interface AddressWorker {
   /** Resolves when the datapath allows the addresses. */
   open(addresses: readonly ResolvedAddress[]): Promise<void>
+  /** Removes addresses from groups, whatever their connections. */
+  close(addresses: readonly ResolvedAddress[]): Promise<void>
   /** Removes the addresses that have no open connection and no packet within `idleMs`, and returns which. */
   release(addresses: readonly Releasable[], idleMs: number): Promise<readonly boolean[]>
   /** Returns the current addresses of a name, or undefined if no server gives an answer. */
-  resolve(name: string, isIpv6: boolean): Promise<readonly string[] | undefined>
+  resolve(endpoint: string, name: string, isIpv6: boolean): Promise<readonly string[] | undefined>
 }
 
 /** An address of an answer, with the groups that it is to join. */
@@ -60,12 +67,19 @@ interface Stored extends Releasable {
   confirmed: number
   /** Whether the worker is examining the address, and no lookup has returned it since. */
   isLeaving: boolean
+  /** The number of the last sweep that has resolved its names again. */
+  checkedIn?: number
 }
 
 /** The addresses of all endpoints. */
 export class ResolvedAddresses {
   /** By endpoint and address, the least recently resolved first. */
   readonly #tables = new Map<string, Map<string, Stored>>()
+  /** The names of the removed addresses that were allowed, by endpoint and address, the oldest first. */
+  readonly #expired = new Map<string, Map<string, readonly string[]>>()
+  /** The revoked memberships that the worker may still have. */
+  #closing: readonly ResolvedAddress[] = []
+  #sweeps = 0
   readonly #file: AddressFile
   readonly #worker: AddressWorker
   readonly #holdMs: number
@@ -107,6 +121,10 @@ export class ResolvedAddresses {
     return (this.#tables.get(endpoint)?.get(address)?.names ?? []).map(([name]) => name)
   }
 
+  expiredNamesOf(endpoint: string, address: string): readonly string[] {
+    return this.#expired.get(endpoint)?.get(address) ?? []
+  }
+
   resolvedBy(endpoint: string): readonly ResolvedName[] {
     return [...(this.#tables.get(endpoint)?.values() ?? [])].flatMap(({ address, names }) =>
       names.map(([name, expiresMs]) => ({ name, address, expiresMs })),
@@ -128,12 +146,35 @@ export class ResolvedAddresses {
   /** Deletes the addresses of a deleted endpoint. The worker does that by itself. */
   forget(endpoint: string): void {
     this.full.delete(endpoint)
+    this.#expired.delete(endpoint)
     if (this.#tables.delete(endpoint)) this.#file.append([[endpoint]])
   }
 
   /** Makes the next lookups of an endpoint call the worker, which drops its copy when the egress list changes. */
   distrust(endpoint: string): void {
     for (const stored of this.#tables.get(endpoint)?.values() ?? []) stored.version++
+  }
+
+  /** Removes addresses from the groups that must not have them. Returns false if the worker is not running. */
+  async revoke(isForbidden: (group: string, address: string) => boolean): Promise<boolean> {
+    const isAbsent = ({ port, group, address }: ResolvedAddress) =>
+      this.#tables.get(port)?.get(address)?.groups.includes(group) !== true
+    const revoked = this.#all().flatMap((stored) => {
+      const groups = stored.groups.filter((group) => isForbidden(group, stored.address))
+      if (groups.length === 0) return []
+      stored.groups = stored.groups.filter((group) => !groups.includes(group))
+      this.#file.append([lineOf(stored)])
+      return membersOf({ ...stored, groups })
+    })
+    this.#closing = [...this.#closing.filter(isAbsent), ...revoked]
+    try {
+      if (this.#closing.length > 0) await this.#worker.close(this.#closing)
+    } catch (error) {
+      if (isWorkerDown(error)) return false
+      throw error
+    }
+    this.#closing = []
+    return true
   }
 
   get #sweepMs(): number {
@@ -156,16 +197,36 @@ export class ResolvedAddresses {
 
   /** Removes the expired addresses that are not in use, unless their names still resolve to them. */
   async #sweep(): Promise<number> {
-    const isExpired = ({ names }: Stored) => names.every(([, expiresMs]) => expiresMs <= Date.now())
-    const answers = new Map<string, ReturnType<AddressWorker['resolve']>>()
-    const expired = this.#all().filter(isExpired)
-    const areGone = await mapConcurrently(expired, limits.rechecks, (one) =>
-      this.#recheck(one, answers),
+    this.#sweeps++
+    const found = await mapConcurrently(
+      [...this.#tables.values()],
+      limits.endpointsAtOnce,
+      (table) => this.#findGone([...table.values()].filter(isExpired)),
     )
-    const gone = expired.filter((_, at) => areGone[at])
+    const gone = found.flat()
     // A lookup may have returned an address meanwhile.
     await this.#release(() => gone.filter(isExpired), this.#holdMs)
     return [...this.#tables.values()].some(({ size }) => size > 0) ? this.#sweepMs : idle
+  }
+
+  /** Returns those of one endpoint's expired addresses to which no name resolves. The longest unchecked go first. */
+  async #findGone(expired: readonly Stored[]): Promise<readonly Stored[]> {
+    const questions = new Set<string>()
+    const chosen = expired
+      .toSorted((a, b) => (a.checkedIn ?? 0) - (b.checkedIn ?? 0))
+      .filter(({ address, groups, names }) => {
+        const keys = groups.length > 0 ? names.map(([name]) => questionOf(name, address)) : []
+        const added = keys.filter((key) => !questions.has(key))
+        if (questions.size + added.length > limits.rechecks) return false
+        for (const key of added) questions.add(key)
+        return true
+      })
+    for (const stored of chosen) stored.checkedIn = this.#sweeps
+    const answers = new Map<string, ReturnType<AddressWorker['resolve']>>()
+    const areGone = await mapConcurrently(chosen, limits.rechecksAtOnce, (one) =>
+      this.#recheck(one, answers),
+    )
+    return chosen.filter((_, at) => areGone[at])
   }
 
   /** Renews an allowed address if one of its names returns it. Returns whether it is certain that none does. */
@@ -178,8 +239,8 @@ export class ResolvedAddresses {
     let isCertain = true
     for (const [name] of groups.length > 0 ? names : []) {
       if (this.#scope.signal.aborted) return false
-      const key = `${name} ${isIpv6}`
-      const answer = answers.get(key) ?? this.#worker.resolve(name, isIpv6)
+      const key = questionOf(name, address)
+      const answer = answers.get(key) ?? this.#worker.resolve(port, name, isIpv6)
       answers.set(key, answer)
       const current = await answer
       isCertain &&= current !== undefined
@@ -261,6 +322,7 @@ export class ResolvedAddresses {
     const stored = table.get(address) ?? { ...fresh, isLeaving: false }
     table.delete(address)
     table.set(address, stored)
+    this.#expired.get(port)?.delete(address)
     stored.isLeaving = false
     this.#expiry.within(this.#sweepMs)
     return stored
@@ -315,6 +377,7 @@ export class ResolvedAddresses {
       if (removed?.[at] === true) {
         table.delete(address)
         this.full.delete(port)
+        if (stored.groups.length > 0) this.#noteExpired(stored)
         lines.push([port, address])
       } else this.#touch(port, address)
     }
@@ -323,6 +386,25 @@ export class ResolvedAddresses {
     this.#nextRemovalMs = clock.now() + Math.max(limits.pauseMs, pauseMs)
     if (result.status === 'rejected' && !isWorkerDown(result.reason)) throw result.reason
   }
+
+  #noteExpired({ port, address, names }: Stored): void {
+    const expired = this.#expired.get(port) ?? new Map<string, readonly string[]>()
+    this.#expired.set(port, expired)
+    expired.set(
+      address,
+      names.map(([name]) => name),
+    )
+    const [oldest = ''] = expired.keys()
+    if (expired.size > limits.expired) expired.delete(oldest)
+  }
+}
+
+function isExpired({ names }: Stored): boolean {
+  return names.every(([, expiresMs]) => expiresMs <= Date.now())
+}
+
+function questionOf(name: string, address: string): string {
+  return `${name} ${address.includes(':')}`
 }
 
 /** Puts a name first. A name that is dropped passes its time on, because the address must not expire earlier. */

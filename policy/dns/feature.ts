@@ -4,17 +4,21 @@ import { join } from 'node:path'
 import type { Core, Feature } from '../../agent/core.ts'
 import type { Settings } from '../../agent/settings.ts'
 import type { Scope } from '../../runtime/scope.ts'
+import { resolvConf } from '../../topology/policy/dns-proxy.ts'
 import { RecentContainers } from '../recent.ts'
 import { type AddressWorker, ResolvedAddresses } from './addresses.ts'
 import type { Lookups } from './lookups.ts'
 import { DnsProxy } from './proxy.ts'
-import { followResolvConf, resolvConf, Upstream } from './upstream.ts'
+import { UpstreamServers } from './servers.ts'
+import { domainsOf, followResolvConf } from './upstream.ts'
 
 /** The started proxy. */
 export interface DnsFeature extends Feature {
   readonly lookups: Lookups
   /** The watchers of later features find it up to date. */
   readonly recent: RecentContainers
+  /** Returns the search domains that the C library of an endpoint's container may append to names. */
+  readonly searchOf: (endpoint: string) => readonly string[]
   readonly settled: () => Promise<void>
 }
 
@@ -26,20 +30,39 @@ export function addressFileOf({ runDir }: Pick<Settings, 'runDir'>): string {
 /** Starts the proxy, and restores the addresses that the worker needs from its start. */
 export function startDnsProxy(
   scope: Scope,
-  core: Pick<Core, 'settings' | 'timers' | 'hostId' | 'store' | 'links' | 'names' | 'forwarding'>,
+  core: Pick<
+    Core,
+    | 'settings'
+    | 'timers'
+    | 'hostId'
+    | 'store'
+    | 'links'
+    | 'names'
+    | 'forwarding'
+    | 'docker'
+    | 'engineDns'
+  >,
 ): DnsFeature {
-  const { settings, timers, hostId, store, links, names, forwarding } = core
-  const upstream = new Upstream(followResolvConf(resolvConf))
+  const { settings, timers, hostId, store, links, names, forwarding, docker, engineDns } = core
+  const servers = new UpstreamServers(scope, {
+    store,
+    names,
+    engineDns,
+    setting: settings.dnsServers ?? [],
+    hostSettings: followResolvConf(resolvConf),
+    file: join(settings.runDir, 'dns-servers'),
+  })
   const worker: AddressWorker = {
     open: (members) => forwarding.call('openResolved', members),
+    close: (members) => forwarding.call('closeResolved', members),
     release: (members, idleMs) => forwarding.call('releaseResolved', members, idleMs),
-    resolve: (name, isIpv6) => upstream.addressesOf(name, isIpv6),
+    resolve: (endpoint, name, isIpv6) => servers.of(endpoint).addressesOf(name, isIpv6),
   }
   const addresses = new ResolvedAddresses(scope, addressFileOf(settings), worker, timers.dnsHold)
   forwarding.provideResolved(() => addresses.members())
   const recent = new RecentContainers(store, addresses)
   const onNewLink = () => forwarding.handleNewLink()
-  const proxy = new DnsProxy(scope, { store, hostId, links, names, addresses, upstream, onNewLink })
+  const proxy = new DnsProxy(scope, { store, hostId, links, names, addresses, servers, onNewLink })
   scope.watch({
     name: 'dns-clients',
     source: store,
@@ -50,5 +73,9 @@ export function startDnsProxy(
     },
     resync: () => proxy.resync(),
   })
-  return { lookups: proxy, recent, settled: () => proxy.settled() }
+  const searchOf = (endpoint: string) => [
+    ...domainsOf(docker.inspections.ofEndpoint(endpoint)?.config?.dnsSearch ?? []),
+    ...servers.search(),
+  ]
+  return { lookups: proxy, recent, searchOf, settled: () => proxy.settled() }
 }

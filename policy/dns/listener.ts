@@ -146,6 +146,8 @@ export class Listener {
       this.close()
       this.#reopening = setTimeout(() => this.#reopen(), this.#secondEndMs - nowMs + 1)
     }
+    if (this.#count === limits.rate + 1)
+      this.#dependencies.warn(`its queries beyond ${limits.rate} per second are dropped`)
     return this.#count <= limits.rate
   }
 

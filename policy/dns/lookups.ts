@@ -16,10 +16,7 @@ export interface JudgedQuery {
   readonly name: string
   /** `observed` means that the egress list lacks the name, but is in observe mode. */
   readonly verdict: 'allowed' | 'denied' | 'observed'
-  /**
-   * Set for an unlisted name that the C library has probably made up: a reverse lookup, or a full name with one of
-   * the host's search domains appended. It does not belong in an egress list.
-   */
+  /** Set for an unlisted reverse lookup, which many programs make unasked. It does not belong in an egress list. */
   readonly isIncidental?: boolean
 }
 
@@ -27,6 +24,8 @@ export interface JudgedQuery {
 export interface Lookups {
   /** Returns the names that an endpoint has resolved to an address, the most recent first. */
   namesOf(endpoint: string, address: string): readonly string[]
+  /** Returns the names of an address that was allowed for an endpoint until it expired. */
+  expiredNamesOf(endpoint: string, address: string): readonly string[]
   /** Returns the addresses that are stored for an endpoint. */
   resolvedBy(endpoint: string): readonly ResolvedName[]
   readonly queries: Source<JudgedQuery>

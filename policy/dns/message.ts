@@ -32,7 +32,7 @@ export const rcodes = {
   badVers: 16,
 } as const
 /** The record types that the proxy interprets. */
-export const types = { a: 1, cname: 5, ptr: 12, aaaa: 28, opt: 41 } as const
+export const types = { a: 1, ns: 2, cname: 5, ptr: 12, aaaa: 28, opt: 41 } as const
 
 const headerSize = 12
 const classIn = 1

@@ -14,7 +14,7 @@ import { formatWords6 } from '../../packet/address6.ts'
 import { Emitter } from '../../runtime/emitter.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
-import { onEvent } from '../../runtime/trigger.ts'
+import { onEvent, onStore } from '../../runtime/trigger.ts'
 import { cachedByIdentity } from '../../text/cache.ts'
 import { errorMessage } from '../../text/error.ts'
 import { displayName, type Names } from '../../text/names.ts'
@@ -28,15 +28,16 @@ import {
   dnsProxyPortId,
   isDnsClient,
 } from '../../topology/policy/dns-proxy.ts'
-import type { Policy } from '../../topology/policy/list.ts'
-import { localityOf } from '../../topology/policy/names.ts'
+import { dnsGroupId } from '../../topology/policy/ids.ts'
+import { entriesOf, type Policy } from '../../topology/policy/list.ts'
+import { localityOf, mayOpen } from '../../topology/policy/names.ts'
 import { referrers, siblingsOf } from '../../topology/referrers.ts'
 import type { Change, Store } from '../../topology/store/store.ts'
 import { limits as addressLimits, type ResolvedAddresses } from './addresses.ts'
 import { Listener } from './listener.ts'
 import type { JudgedQuery, Lookups, ResolvedName } from './lookups.ts'
 import { Resolver, type ResolverDependencies } from './resolver.ts'
-import { resolvConf, type Upstream } from './upstream.ts'
+import type { UpstreamServers } from './servers.ts'
 
 const linkName = 'midonet-dns'
 /** The namespace's own addresses. Their subnets contain the proxy's addresses, from which it sees all queries. */
@@ -52,7 +53,7 @@ export interface DnsProxyDependencies {
   readonly links: MonitoredLinks
   readonly names: Names
   readonly addresses: ResolvedAddresses
-  readonly upstream: Upstream
+  readonly servers: UpstreamServers
   /** Makes the forwarding worker look for the proxy's interface. */
   readonly onNewLink: () => void
 }
@@ -88,7 +89,7 @@ export class DnsProxy implements Lookups {
       list.map(({ cidr }) => cidr),
     )
     this.#shared = {
-      upstream: dependencies.upstream,
+      upstreamOf: (id) => dependencies.servers.of(id),
       // An answer may arrive after its container has gone.
       addresses: {
         add: (id, ...rest) => !this.#clients.has(id) || addresses.add(id, ...rest),
@@ -111,6 +112,22 @@ export class DnsProxy implements Lookups {
       problem: (reason) => ({ code: 'dns-proxy-failed', reason }),
       pass: () => this.#reconcile(),
     })
+    const hostCidrs = () =>
+      [...cidrsOf(links.addresses()), ...cidrsOf(links.addresses6())]
+        .filter((cidr) => !cidr.startsWith('fe80:'))
+        .join()
+    let judgedCidrs = ''
+    scope.loop({
+      name: 'dns-local-addresses',
+      triggers: [
+        onStore(dependencies.store, ({ kind, value }: Change) => kind === 'network' && !!value),
+        onEvent(links, () => addresses.endpoints().length > 0 && hostCidrs() !== judgedCidrs),
+      ],
+      pass: async () => {
+        judgedCidrs = hostCidrs()
+        return (await this.#closeLocal()) ? idle : retryMs
+      },
+    })
     scope.onClose(() => this.#closeNamespace())
     scope.addProblems('the DNS proxy', () => this.#problems())
     this.resync()
@@ -123,6 +140,10 @@ export class DnsProxy implements Lookups {
 
   namesOf(endpoint: string, address: string): readonly string[] {
     return this.#dependencies.addresses.namesOf(endpoint, address)
+  }
+
+  expiredNamesOf(endpoint: string, address: string): readonly string[] {
+    return this.#dependencies.addresses.expiredNamesOf(endpoint, address)
   }
 
   resolvedBy(endpoint: string): readonly ResolvedName[] {
@@ -164,23 +185,30 @@ export class DnsProxy implements Lookups {
   }
 
   #problems(): readonly Problem[] {
-    const { addresses, names } = this.#dependencies
+    const { addresses, names, servers } = this.#dependencies
     const problems: Problem[] = [...addresses.full].map((id) => ({
       code: 'dns-address-limit',
       container: names.get(id) ?? id,
       limit: addressLimits.perEndpoint,
     }))
-    if (this.#wanted.size === 0) return problems
-    const { servers, failure: reason } = this.#shared.upstream.config()
-    if (reason !== undefined)
-      problems.push({
-        code: 'file-read-failed',
-        what: "the host's DNS servers",
-        file: resolvConf,
-        reason,
-      })
-    else if (servers.length === 0) problems.push({ code: 'dns-upstream-missing', file: resolvConf })
-    return problems
+    return [...problems, ...servers.problems([...this.#wanted.keys()])]
+  }
+
+  /** Closes the addresses that their entries may no longer open. Returns false if the worker has yet to do so. */
+  #closeLocal(): Promise<boolean> {
+    const { store, addresses } = this.#dependencies
+    const patterns = new Map(
+      addresses
+        .endpoints()
+        .flatMap((id) => store.get('endpoint', id) ?? [])
+        .flatMap((endpoint) => [endpoint, ...siblingsOf(store, endpoint)])
+        .flatMap(({ policy }) => entriesOf(policy, 'egress'))
+        .flatMap(({ peer }) => (peer.kind === 'dns' ? [[dnsGroupId(peer.name), peer.name]] : [])),
+    )
+    return addresses.revoke((group, address) => {
+      const pattern = patterns.get(group)
+      return pattern !== undefined && !mayOpen(pattern, address, this.#shared.localityOf(address))
+    })
   }
 
   /** Updates the plan of an endpoint, and returns whether it has changed. */

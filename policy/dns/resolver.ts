@@ -47,7 +47,7 @@ const listedTypes: ReadonlySet<number> = new Set([
 
 /** What the resolvers of all containers share. */
 export interface ResolverDependencies {
-  readonly upstream: Pick<Upstream, 'ask' | 'config'>
+  upstreamOf(endpoint: string): Pick<Upstream, 'ask'>
   readonly addresses: Pick<ResolvedAddresses, 'add'>
   localityOf(address: string): Locality
   report(query: JudgedQuery): void
@@ -92,16 +92,17 @@ export class Resolver {
     const query = readQuery(message)
     if (query === undefined) return buildFormatError(message)
     const { name, type } = query
-    if (query.ednsVersion > 0) return buildEmptyResponse(query, rcodes.badVers)
     const patterns = this.#patternsOf(name)
     const verdict = patterns.length > 0 ? 'allowed' : this.#otherwise
-    const isIncidental = patterns.length === 0 && this.#isIncidental(name, type)
+    const isIncidental =
+      patterns.length === 0 && type === types.ptr && /\.(in-addr|ip6)\.arpa$/.test(name)
     this.#dependencies.report({
       endpoint: this.#endpoint,
       name,
       verdict,
       ...(isIncidental && { isIncidental }),
     })
+    if (query.ednsVersion > 0) return buildEmptyResponse(query, rcodes.badVers)
     // musl stops searching at REFUSED, and Docker's resolver turns it into SERVFAIL.
     if (verdict === 'denied') return buildEmptyResponse(query, rcodes.nxDomain)
     if (!query.isStandard || isMetaType(type)) return buildEmptyResponse(query, rcodes.notImp)
@@ -110,7 +111,7 @@ export class Resolver {
     if (this.#inFlight >= limits.inFlight) return buildEmptyResponse(query, rcodes.servFail)
     this.#inFlight++
     try {
-      const answer = await this.#dependencies.upstream.ask(name, type)
+      const answer = await this.#dependencies.upstreamOf(this.#endpoint).ask(name, type)
       if (answer === undefined || !(await this.#open(name, patterns, answer)))
         return buildEmptyResponse(query, rcodes.servFail)
       return buildResponse(query, answer, this.#sizeFor(query, transport))
@@ -132,16 +133,6 @@ export class Resolver {
     const nowMs = performance.now()
     const live = inherited.flatMap(([pattern, endMs]) => (endMs > nowMs ? pattern : []))
     return [...new Set([...own, ...live])]
-  }
-
-  #isIncidental(name: string, type: number): boolean {
-    if (type === types.ptr && /\.(in-addr|ip6)\.arpa$/.test(name)) return true
-    // A short name with a search domain may be a real host. A name that has a dot by itself hardly ever is.
-    return this.#dependencies.upstream
-      .config()
-      .search.some(
-        (one) => name.endsWith(`.${one}`) && name.slice(0, -one.length - 1).includes('.'),
-      )
   }
 
   /** Returns whether the container may receive the answer. */

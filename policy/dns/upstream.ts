@@ -6,8 +6,7 @@ import { readFileSync } from 'node:fs'
 import { connect, isIP } from 'node:net'
 import { LRUCache } from 'lru-cache'
 import { errorMessage, hasCode } from '../../text/error.ts'
-import { dnsPort } from '../../topology/policy/dns-proxy.ts'
-import { dnsProxyAddress, dnsProxyAddress6 } from '../../topology/policy/list.ts'
+import { dnsPort, isDnsProxyAddress } from '../../topology/policy/dns-proxy.ts'
 import { type Answer, buildQuery, framed, isFinal, rcodes, readAnswer, types } from './message.ts'
 
 /** The limits of upstream queries. */
@@ -26,9 +25,6 @@ export const limits = {
   /** The age at which the configuration is read again. */
   configMs: 1_000,
 } as const
-
-/** The host's resolver configuration. */
-export const resolvConf = '/etc/resolv.conf'
 
 /** A DNS server. */
 export interface Server {
@@ -55,15 +51,23 @@ export function parseResolvConf(text: string): ResolverSettings {
   )
   const valuesOf = (...keys: string[]) =>
     lines.filter(([key = '']) => keys.includes(key)).map((words) => words.slice(1))
-  const servers = valuesOf('nameserver')
-    .map(([address = '']) => ({ address, port: dnsPort }))
-    .filter(({ address }) => isIP(address) !== 0)
-    .filter(({ address }) => address !== dnsProxyAddress && address !== dnsProxyAddress6)
-  const search = valuesOf('search', 'domain').at(-1) ?? []
   return {
-    servers: servers.slice(0, limits.servers),
-    search: search.map((one) => one.toLowerCase().replace(/\.$/, '')).filter((one) => one !== ''),
+    servers: serversAt(valuesOf('nameserver').map(([address = '']) => address)),
+    search: domainsOf(valuesOf('search', 'domain').at(-1) ?? []),
   }
+}
+
+/** Returns the usable servers at some addresses. The proxy never asks itself. */
+export function serversAt(addresses: readonly string[]): readonly Server[] {
+  return addresses
+    .filter((address) => isIP(address) !== 0 && !isDnsProxyAddress(address))
+    .slice(0, limits.servers)
+    .map((address) => ({ address, port: dnsPort }))
+}
+
+/** Returns search domains in the form of the names in queries. */
+export function domainsOf(texts: readonly string[]): readonly string[] {
+  return texts.map((one) => one.toLowerCase().replace(/\.$/, '')).filter((one) => one !== '')
 }
 
 /** Returns a reader of a resolv.conf file that follows its changes. A missing file names no server. */
@@ -85,42 +89,63 @@ export function followResolvConf(path: string): () => ResolverSettings {
   }
 }
 
-/** The host's resolvers. As in the C library, an earlier server takes precedence in every query. */
+/** A list of servers. As in the C library, an earlier server takes precedence in every query. */
 export class Upstream {
-  readonly config: () => ResolverSettings
+  readonly servers: () => readonly Server[]
+  readonly #onSilence: () => void
   /** By server, the number of questions that it has left without a response since its last one. */
   readonly #silences = new LRUCache<string, number>({ max: 4 * limits.servers })
 
-  constructor(config: () => ResolverSettings) {
-    this.config = config
+  /** `onSilence` is called after each question that leaves all servers silent. */
+  constructor(servers: () => readonly Server[], onSilence = () => {}) {
+    this.servers = servers
+    this.#onSilence = onSilence
+  }
+
+  /** Whether all servers have stopped responding. The cause may also be names that take them too long. */
+  get isSilent(): boolean {
+    const servers = this.servers()
+    return servers.length > 0 && servers.every((one) => this.#silencesOf(one) >= limits.silences)
   }
 
   /** Returns the final answer of the first server that has one, or undefined if none gives one in time. */
   ask(name: string, type: number): Promise<Answer | undefined> {
-    const keyOf = ({ address, port }: Server) => `${address} ${port}`
-    const silencesOf = (server: Server) => this.#silences.get(keyOf(server)) ?? 0
-    const attempts = this.config().servers.map(
+    const attempts = this.servers().map(
       (server): Attempt => ({
         server,
-        isSilent: silencesOf(server) >= limits.silences,
+        isSilent: this.#silencesOf(server) >= limits.silences,
         state: 'unasked',
       }),
     )
     return new Promise((resolve) => {
       const exchange = new Exchange(attempts, [name, type], (answer) => {
-        for (const { server, state } of attempts)
+        for (const { server, state, hasResponded } of attempts)
           if (state !== 'unasked')
-            this.#silences.set(keyOf(server), state === 'asked' ? silencesOf(server) + 1 : 0)
+            this.#silences.set(keyOf(server), hasResponded ? 0 : this.#silencesOf(server) + 1)
         resolve(answer)
+        if (answer === undefined && this.isSilent) this.#onSilence()
       })
       exchange.start()
     })
+  }
+
+  /** Asks for the root's name servers, to which every working server responds at once, if only with a refusal. */
+  async probe(): Promise<void> {
+    await this.ask('', types.ns)
+  }
+
+  #silencesOf(server: Server): number {
+    return this.#silences.get(keyOf(server)) ?? 0
   }
 
   /** Returns the addresses of a name in one family, or undefined if no server gives an answer. */
   async addressesOf(name: string, isIpv6: boolean): Promise<readonly string[] | undefined> {
     return (await this.ask(name, isIpv6 ? types.aaaa : types.a))?.addresses.map(({ text }) => text)
   }
+}
+
+function keyOf({ address, port }: Server): string {
+  return `${address} ${port}`
 }
 
 /** Receives the answer of one attempt, or undefined if it has failed. */
@@ -132,6 +157,7 @@ interface Attempt {
   /** Whether the server has stopped responding. It is still asked, but hardly waited for. */
   readonly isSilent: boolean
   state: 'unasked' | 'asked' | 'failed' | 'answered'
+  hasResponded?: boolean
   answer?: Answer
 }
 
@@ -187,6 +213,7 @@ class Exchange {
     const close = transport(attempt.server, query, (answer) => {
       if (this.#isOver || isReceived || attempt.state !== 'asked') return
       isReceived = true
+      attempt.hasResponded ||= answer !== undefined
       if (answer?.isTruncated === true && transport === askOverUdp)
         return this.#send(attempt, askOverTcp, hasEdns)
       if (answer?.rcode === rcodes.formErr && hasEdns) return this.#send(attempt, transport, false)

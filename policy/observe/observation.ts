@@ -25,7 +25,7 @@ export const limits = {
 } as const
 
 const losses = ['overload', 'no-sensor', 'agent-killed', 'unnamed', 'network-full'] as const
-const marks = ['full', 'lacks-alias', 'unlisted-name'] as const
+const marks = ['full', 'lacks-alias', 'unlisted-name', 'shared-address'] as const
 
 /** A reason for which connections may be missing. */
 export type Loss = (typeof losses)[number]
@@ -74,7 +74,7 @@ export class Observation {
   isRunning = false
   /** The key of the network in the Compose file. */
   networkKey: string
-  /** The DNS server that an egress list requires. An internal network requires none. */
+  /** The DNS server that an egress list requires. An internal network requires one only on an old engine. */
   dns: string | undefined
   readonly losses = new Set<Loss>()
   readonly services = new Map<string, ServiceRecord>()
@@ -190,9 +190,14 @@ export class Observation {
     this.#insert(service, direction, isMany ? merged : text)
   }
 
-  /** Adds a name that a service has looked up, if a list can have it. */
+  /** Adds a name that a service has looked up, unless it is another such name with a search domain appended. */
   addLookup(service: ServiceRecord, name: string): void {
-    if (!service.lookups.has(name) && isListableName(name)) this.#insert(service, 'lookups', name)
+    const { lookups } = service
+    if (lookups.has(name) || !isListableName(name)) return
+    if ([...name.matchAll(/\./g)].some(({ index }) => lookups.has(name.slice(0, index)))) return
+    for (const one of lookups)
+      if (one.startsWith(`${name}.`)) this.#size -= Number(lookups.delete(one))
+    this.#insert(service, 'lookups', name)
   }
 
   mark(service: ServiceRecord, mark: Mark): void {

@@ -5,6 +5,7 @@
  *   DNS queries ──────────────────────┼─ observation.ts ─ observations.ts (files) ─ suggest.ts
  *   endpoints and their names ────────┘
  */
+
 import { LRUCache } from 'lru-cache'
 import { type Connection, limits as trafficLimits } from '../../forwarder/observe/traffic.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
@@ -16,6 +17,7 @@ import type { Endpoint } from '../../topology/model.ts'
 import { dnsProxyAddress, dnsProxyAddress6 } from '../../topology/policy/list.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Change, Store } from '../../topology/store/store.ts'
+import { limits as addressLimits } from '../dns/addresses.ts'
 import type { JudgedQuery, Lookups } from '../dns/lookups.ts'
 import { isWorkerDown } from '../traffic-reader.ts'
 import { isListableName, type Observation, type ServiceRecord } from './observation.ts'
@@ -53,6 +55,8 @@ export interface ObserverDependencies extends SightingDependencies {
   readonly connections: Source<readonly Connection[]>
   /** Emits the forwarder's pending reports on `connections`. Returns its `completeMs`. */
   readonly readTraffic: () => Promise<number>
+  /** Returns whether a container with an egress list needs a DNS server even on an internal network. */
+  readonly leaksQueries: () => boolean
   /** Returns the Unix time in milliseconds. */
   readonly now?: () => number
 }
@@ -269,6 +273,7 @@ export class Observer {
     const names =
       sighting.direction === 'egress' ? dependencies.recent.dnsNames(id, sighting.address) : []
     if (!names.every(isListableName)) observation.mark(service, 'unlisted-name')
+    if (names.length >= addressLimits.namesPerAddress) observation.mark(service, 'shared-address')
     return true
   }
 
@@ -293,7 +298,7 @@ export class Observer {
     if (observation === undefined || network === undefined || observation.isRunning)
       return observation
     const proxy = network.subnets.length > 0 ? dnsProxyAddress : dnsProxyAddress6
-    observation.dns = network.internal ? undefined : proxy
+    observation.dns = network.internal && !this.#dependencies.leaksQueries() ? undefined : proxy
     if (!this.#present.has(endpoint.id)) return observation
     this.#startsMs.set(observation, nowMs)
     return Object.assign(observation, { isRunning: true, isChanged: true, lastMs: nowMs })

@@ -47,6 +47,8 @@ const markTexts: Readonly<Record<Mark, string>> = {
     'A container of "docker compose run" was observed. Lists match it by this name only with --use-aliases.',
   'unlisted-name':
     'It used a DNS name that a list cannot have, such as one without a dot. That lookup will be denied.',
+  'shared-address':
+    'It connected to an address with too many names, so some lack their ports. Check the entries with /icmp.',
 }
 
 const { compare } = new Intl.Collator('en', { numeric: true })
@@ -63,7 +65,8 @@ export function suggestionOf(observation: Observation, around: Circumstances): S
     ...[...observation.losses].map((code) => ({ code, message: lossTexts[code] })),
     ...noteIf(around.isWaiting, 'waiting', 'Docker has not reported some names yet. Try again.'),
   ]
-  const isFull = services.some(({ notes }) => notes.some(({ code }) => code === 'full'))
+  const isGap = ({ code }: PolicyNote) => code === 'full' || code === 'shared-address'
+  const hasGaps = services.some(({ notes }) => notes.some(isGap))
   const scope = `This covers only the containers on ${around.host}. Run the command on each host and combine the lists.`
   return {
     network,
@@ -72,7 +75,7 @@ export function suggestionOf(observation: Observation, around: Circumstances): S
     first: new Date(firstMs).toISOString(),
     last: new Date(lastMs).toISOString(),
     observedSeconds: Math.round(observedMs / 1000),
-    isComplete: losses.length === 0 && !isFull,
+    isComplete: losses.length === 0 && !hasGaps,
     ...(dns !== undefined && { dns }),
     notes: [...losses, ...noteIf(around.hasOtherHosts, 'one-host', scope)],
     services,
@@ -163,11 +166,8 @@ function onlyLookedUp(
   servers: readonly PolicyEntry[],
 ): readonly PolicyEntry[] {
   const connected = new Set(servers.flatMap(({ peer }) => (peer.kind === 'dns' ? peer.name : [])))
-  // A resolver also tries a name with each of the container's search domains appended.
-  const hasSearchDomain = (name: string) =>
-    [...name.matchAll(/\./g)].some(({ index }) => lookups.has(name.slice(0, index)))
   return [...lookups]
-    .filter((name) => !connected.has(name) && !hasSearchDomain(name))
+    .filter((name) => !connected.has(name))
     .sort(compare)
     .map((name) => ({ peer: { kind: 'dns', name }, protocol: 'icmp', ports: undefined }))
 }

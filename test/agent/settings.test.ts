@@ -34,6 +34,17 @@ test('the error for an invalid setting names its variable', (t) => {
   t.throws(wrong({ MIDONET_DATAPATH: 'magic' }), { code: 'INVALID_SETTING' })
 })
 
+test('the DNS servers are a text or an array, without the proxy itself', (t) => {
+  const read = (text: string) => readSettings({ MIDONET_DNS_SERVERS: text }, nowhere).dnsServers
+  t.deepEqual(read('10.0.0.2, fd00::2'), ['10.0.0.2', 'fd00::2'])
+  const file = join(folder(t), 'midonet.json')
+  writeFileSync(file, '{"dnsServers": ["10.0.0.2"]}')
+  t.deepEqual(readSettings({}, file).dnsServers, ['10.0.0.2'])
+  for (const text of ['dns.example', '1.0.0.1 1.0.0.2 1.0.0.3 1.0.0.4'])
+    t.throws(() => read(text), { message: /MIDONET_DNS_SERVERS.*up to three IP addresses/ })
+  t.throws(() => read('FD6D:6964:6F:0::53'), { message: /other than the proxy itself/ })
+})
+
 test('a file that is not a JSON object is rejected', (t) => {
   const file = join(folder(t), 'midonet.json')
   writeFileSync(file, '[1]')

@@ -42,6 +42,11 @@ export function coreOf(scope: Scope, store: Store, hostId = 'h1'): Core {
     store,
     links,
     docker,
+    engineDns: {
+      given: new Emitter(),
+      daemon: () => ({ servers: [], search: [], isInForce: true }),
+      leaksQueries: () => false,
+    },
     names: docker.names,
     forwarding,
     driverCalls: new Emitter(),

@@ -203,11 +203,11 @@ const query = (name: string, more: Partial<JudgedQuery> = {}): JudgedQuery => ({
 })
 
 test('denied lookups are combined by name, and only made-up names are aggregated', (t) => {
-  const denied = new DeniedLookups()
+  const denied = new DeniedLookups(() => ['corp.example'])
   denied.add(query('example.com', { verdict: 'allowed' }), 0)
   t.true(denied.isEmpty)
   for (const nowMs of [0, 5]) denied.add(query('example.com.au'), nowMs)
-  denied.add(query('example.com.au.corp.example', { isIncidental: true }), 0)
+  denied.add(query('example.com.au.corp.example'), 0)
   t.deepEqual(denied.take(limits.waitMs - 1), [])
   t.like(denied.take(limits.waitMs), [
     { name: 'example.com.au', queries: 2, firstMs: 0, lastMs: 5 },
@@ -216,8 +216,20 @@ test('denied lookups are combined by name, and only made-up names are aggregated
   t.true(denied.isEmpty)
 })
 
+test('a name with a search domain is listed unless the container also asks for its stem', (t) => {
+  const denied = new DeniedLookups(() => ['corp.example'])
+  denied.add(query('api.test', { endpoint: db, verdict: 'allowed' }), 0)
+  for (const stem of ['nexus.eu', 'api.test', 'late.test'])
+    denied.add(query(`${stem}.corp.example`), 0)
+  denied.add(query('late.test', { verdict: 'allowed' }), 5)
+  t.deepEqual(
+    denied.take(limits.waitMs).map(({ name }) => name),
+    ['nexus.eu.corp.example', 'api.test.corp.example', ''],
+  )
+})
+
 test('each container has a quota of denied names for each period', (t) => {
-  const denied = new DeniedLookups()
+  const denied = new DeniedLookups(() => ['corp.example'])
   for (let n = 0; n < 1_000; n++) denied.add(query(`n${n}.example.com`), 0)
   denied.add(query('other.example.com', { endpoint: db }), 0)
   const taken = denied.take(0, true)

@@ -119,6 +119,7 @@ export async function startAgent(t: ExecutionContext, given: AgentSettings = {})
   const settings = {
     pluginSocket: socketPath,
     managedSocket: managed?.socketPath,
+    dockerSocket: '/nonexistent/docker.sock',
     scope: managed?.scope ?? 'local',
     stateDir: dir,
     store: 'leveldb:',
@@ -175,6 +176,7 @@ export function contextOn(store: Store, host: string, now = () => 0): MemoryCont
     containers: {
       expectsLabel: async () => false,
       noteOptions() {},
+      checkInternalDns: async () => {},
       restoreOptions: async () => false,
       findNames: async () => [],
       prepareNames() {},

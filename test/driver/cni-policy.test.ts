@@ -66,7 +66,7 @@ test('a CNI policy that cannot be applied fails ADD and leaves nothing', async (
     [labels({ 'org.midonet.egress': 'db:0' }), /org.midonet.egress: invalid entry "db:0"/],
     [{ egress: 'none', securityGroups: 'web' }, /cannot have security groups together/],
     [{ egress: 'a.example', internal: true }, /an internal network cannot reach/],
-    [{ egress: 'a.example', ...six }, /add an IPv4 subnet/],
+    [{ egress: 'a.example', ...six, dns: proxy }, /DNS proxy at fd6d:6964:6f::53;/],
     [{ egress: 'none', dns: { nameservers: ['192.0.2.53'] } }, /remove the other servers/],
   ] as const) {
     const { code, msg } = await call('ADD', 'a', keys)
@@ -96,6 +96,17 @@ test('only a CNI attachment whose lookups are restricted or observed gets the pr
   }
   const { result } = await call('ADD', 'side', { egress: 'none', isDefaultGateway: false })
   t.deepEqual(result?.routes, [{ dst: '169.254.0.53/32', gw: '10.9.0.1' }])
+})
+
+test('a CNI attachment without IPv4 gets the IPv6 address of the proxy for its names', async (t) => {
+  const { call } = await start(t)
+  const six = { subnet: undefined, subnet6: 'fd00:9::/64', isDefaultGateway: false }
+  t.like((await call('ADD', 'a', { ...six, egress: 'a.example' })).result, {
+    dns: { nameservers: ['fd6d:6964:6f::53'] },
+    routes: [{ dst: 'fd6d:6964:6f::53/128', gw: 'fd00:9::1' }],
+  })
+  const own = { ...six, egress: '[fd00::53]:53/udp', dns: { nameservers: ['fd00::53'] } }
+  t.like(await call('ADD', 'b', own), { code: 0, result: { dns: undefined } })
 })
 
 test('the names that CNI runtimes pass are peers, and start no DNS server', async (t) => {

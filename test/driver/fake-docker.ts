@@ -41,6 +41,7 @@ export class FakeDocker {
         return this.networks.map((one) => unchanged.find(({ id }) => id === one.id) ?? one)
       }),
     engine: () => this.#respond('engine', () => this.engine),
+    release: async () => ({ version: '28.0.0', rootDir: '/var/lib/docker' }),
     containers: () => this.#respond('containers', () => [...this.containers]),
     withLabel: (key) =>
       this.#respond('withLabel', () =>

@@ -15,6 +15,7 @@ function start(t: ExecutionContext, isConnected: (address: string) => boolean = 
   t.teardown(() => rmSync(folder, { recursive: true }))
   const worker: AddressWorker = {
     open: async () => {},
+    close: async () => {},
     release: async (addresses) => addresses.map(({ address }) => !isConnected(address)),
     resolve: async () => [],
   }
@@ -45,8 +46,9 @@ test('an expired address stays while its name resolves to it or no server answer
   }
   const worker: AddressWorker = {
     open: async () => {},
+    close: async () => {},
     release: async (all) => all.map(() => true),
-    resolve: async (name) => answers[name],
+    resolve: async (_, name) => answers[name],
   }
   const { file, scope } = start(t)
   const addresses = new ResolvedAddresses(scope, file, worker, 60)
@@ -60,6 +62,44 @@ test('an expired address stays while its name resolves to it or no server answer
   await eventually(t, left, ['same.test', 'unknown.test'])
   answers['unknown.test'] = []
   await eventually(t, left, ['same.test'])
+  t.deepEqual(addresses.expiredNamesOf('a', '44.1.0.2'), ['moved.test'])
+  await addresses.add('a', 'moved.test', grant(2))
+  t.deepEqual(addresses.expiredNamesOf('a', '44.1.0.2'), [])
+})
+
+test('a sweep asks a bounded number of questions for each container, and all names in turn', async (t) => {
+  const asked: string[] = []
+  const sweeps: number[] = []
+  const worker: AddressWorker = {
+    open: async () => {},
+    close: async () => {},
+    release: async (all) => {
+      sweeps.push(asked.length)
+      return all.map(() => false)
+    },
+    // Only the other container gets an answer, so each sweep ends with a call of `release`.
+    resolve: async (endpoint, name) => (endpoint === 'b' ? [] : void asked.push(name)),
+  }
+  const { file, scope } = start(t)
+  const addresses = new ResolvedAddresses(scope, file, worker, 1)
+  const count = 2 * limits.rechecks + 1
+  void addresses.add('b', 'b.test', grant(0))
+  for (let at = 0; at < count; at++) void addresses.add('a', `n${at}.test`, grant(at))
+  await eventually(t, () => new Set(asked).size, count)
+  t.true(sweeps.length >= 2)
+  t.true(sweeps.every((total, at) => total - (sweeps[at - 1] ?? 0) <= limits.rechecks))
+})
+
+test('only the latest removed addresses are remembered, until their endpoint is deleted', async (t) => {
+  const addresses = start(t).open()
+  for (let at = 0; at <= limits.perEndpoint; at++) await addresses.add('a', 'x.test', grant(at))
+  const remembered = () =>
+    Array.from({ length: limits.batch }, (_, at) => formatIp(0x2c01_0000 + at)).filter(
+      (address) => addresses.expiredNamesOf('a', address).length > 0,
+    ).length
+  await eventually(t, remembered, limits.expired)
+  addresses.forget('a')
+  t.is(remembered(), 0)
 })
 
 test('a full table evicts the oldest idle addresses', async (t) => {

@@ -9,7 +9,12 @@ import type { Grant } from '../../policy/dns/addresses.ts'
 import type { JudgedQuery } from '../../policy/dns/lookups.ts'
 import { buildQuery, buildResponse, readAnswer, readQuery } from '../../policy/dns/message.ts'
 import { Resolver } from '../../policy/dns/resolver.ts'
-import { followResolvConf, parseResolvConf, Upstream } from '../../policy/dns/upstream.ts'
+import {
+  followResolvConf,
+  parseResolvConf,
+  type Server,
+  Upstream,
+} from '../../policy/dns/upstream.ts'
 import { parseList } from '../../topology/policy/list.ts'
 import fc from '../fast-check.ts'
 import { MockUpstream, summarize } from '../lab/dns-upstream.ts'
@@ -35,8 +40,9 @@ async function start(t: ExecutionContext, list: string, observes = false) {
     opened.push(...grants.filter(({ groups }) => groups.length > 0).map(({ address }) => address))
     return confirmation.result
   }
+  const servers = new Upstream(() => [{ address: '127.0.0.1', port }])
   const world = {
-    upstream: new Upstream(() => ({ servers: [{ address: '127.0.0.1', port }], search: [] })),
+    upstreamOf: () => servers,
     addresses: { add },
     localityOf: (address: string) =>
       address === '44.9.9.9' ? ('host' as const) : ('remote' as const),
@@ -151,13 +157,12 @@ test('the header of a response follows the RFCs, and a denial is authoritative',
 test('the first server keeps its precedence after a failure and after a time of silence', async (t) => {
   const first = new MockUpstream({ 'git.corp.example': ['10.0.0.5'] })
   const second = new MockUpstream(records)
-  const servers = []
+  const servers: Server[] = []
   for (const one of [first, second]) {
     servers.push({ address: '127.0.0.1', port: await one.listen('127.0.0.1', 0) })
     t.teardown(() => one.close())
   }
-  const config = { servers, search: [] }
-  const upstream = new Upstream(() => config)
+  const upstream = new Upstream(() => servers)
   const faults: MockUpstream['tamper'][] = [(response) => [{ ...response, flags: 2 }], () => []]
   for (const fault of faults) {
     first.tamper = fault
@@ -168,6 +173,43 @@ test('the first server keeps its precedence after a failure and after a time of 
     first.tamper = undefined
     t.deepEqual(await upstream.addressesOf('git.corp.example', false), ['10.0.0.5'])
   }
+})
+
+test('all 600 records of an answer over TCP are returned and opened', async (t) => {
+  const { resolver, upstream, opened } = await start(t, 'big.example.com')
+  const addresses = Array.from({ length: 600 }, (_, at) => `44.1.${at >> 8}.${at & 255}`)
+  upstream.records.set('big.example.com', addresses)
+  const response = await resolver.respond(queryFor('big.example.com'), 'tcp')
+  t.deepEqual(summarize(response ?? Buffer.alloc(0)), {
+    rcode: 'NOERROR',
+    addresses,
+    isTruncated: false,
+  })
+  t.deepEqual(opened, addresses)
+})
+
+test('an answer of DNS64 is judged by the IPv4 address in it', async (t) => {
+  const { ask, upstream, opened } = await start(t, '*.example.org')
+  // A public, a private, a loopback and a metadata address.
+  const embedded = ['2c01:1', 'a00:5', '7f00:1', 'a9fe:a9fe']
+  upstream.records.set(
+    'old.example.org',
+    embedded.map((one) => `64:ff9b::${one}`),
+  )
+  await ask('old.example.org', 'AAAA')
+  t.deepEqual(opened, ['64:ff9b::2c01:1'])
+})
+
+test('a server that is only slow for some names answers the probe', async (t) => {
+  const mock = new MockUpstream()
+  const port = await mock.listen('127.0.0.1', 0)
+  t.teardown(() => mock.close())
+  mock.tamper = (response, { name }) => (name === 'slow.test' ? [] : [response])
+  const upstream = new Upstream(() => [{ address: '127.0.0.1', port }])
+  await Promise.all([1, 2, 3].map(() => upstream.addressesOf('slow.test', false)))
+  t.true(upstream.isSilent)
+  await upstream.probe()
+  t.false(upstream.isSilent)
 })
 
 /** Messages with a few bytes replaced, cut at any point, and followed by arbitrary bytes. */

@@ -1,4 +1,5 @@
 /** The record of observe mode, and the output of `midonet policy`. */
+
 import {
   mkdirSync,
   mkdtempSync,
@@ -18,6 +19,7 @@ import { poolId, vipId } from '../../driver/model/swarm/service-ids.ts'
 import type { Tuple } from '../../forwarder/observe/one-way.ts'
 import type { RoundTrip } from '../../forwarder/observe/round-trip.ts'
 import type { Connection } from '../../forwarder/observe/traffic.ts'
+import { limits as addressLimits } from '../../policy/dns/addresses.ts'
 import type { JudgedQuery, ResolvedName } from '../../policy/dns/lookups.ts'
 import { policyHandlers } from '../../policy/handlers.ts'
 import { isListableName, limits } from '../../policy/observe/observation.ts'
@@ -107,7 +109,7 @@ async function hostOf(t: ExecutionContext) {
       putNames(draft, id, service)
     }
   })
-  const state = { nowMs: 0, completeMs: Number.POSITIVE_INFINITY, nextId: 0 }
+  const state = { nowMs: 0, completeMs: Number.POSITIVE_INFINITY, nextId: 0, leaksQueries: false }
   const resolved: ResolvedName[] = []
   const lookups = {
     resolvedBy: (id: string) => (id === '2' ? resolved : []),
@@ -135,6 +137,7 @@ async function hostOf(t: ExecutionContext) {
       store,
       recent,
       readTraffic,
+      leaksQueries: () => state.leaksQueries,
       now,
       connections,
       folder,
@@ -239,6 +242,19 @@ test('a wildcard is only a comment, and a lookup without a connection opens no p
   )
   t.like(app?.notes, [{ code: 'lookup-only' }, { code: 'wildcard' }])
   t.regex(formatSuggestion(await host.suggest()), /# .*: \*\.cdn\.example:443\n.*>-\n +a\.cdn/s)
+})
+
+test('a suggestion is incomplete if an address has more names than the proxy keeps', async (t) => {
+  const host = await hostOf(t)
+  for (let n = 1; n <= addressLimits.namesPerAddress; n++) {
+    t.true((await host.suggest()).isComplete)
+    host.lookUp(`s${n}.example`, '44.1.0.1')
+    host.connect('2', '44.1.0.1', 443)
+  }
+  t.like(await host.suggest(), {
+    isComplete: false,
+    services: [{ notes: [{ code: 'shared-address' }] }],
+  })
 })
 
 test('a name that a container has chosen cannot widen a list', async (t) => {

@@ -7,7 +7,16 @@ export const dnsProblems = {
     `the DNS proxy cannot run, so containers that use it resolve no external names: ${reason}`,
   'dns-upstream-missing': ({ file }: { file: string }) =>
     `${file} names no DNS server, so containers that use the DNS proxy resolve no external names; ` +
-    'add a nameserver line',
+    'add a nameserver line, or set MIDONET_DNS_SERVERS',
+  'dns-upstream-silent': ({ servers, origin }: { servers: string; origin: string }) =>
+    `no DNS server of ${origin} responds (${servers}), so the DNS proxy cannot resolve external names with them; ` +
+    'check that the host reaches them, or name others',
+  'dns-proxy-unreachable': ({ container, server }: { container: string; server: string }) =>
+    `container ${container} has no IPv4 address, so it cannot reach the DNS proxy's IPv4 address; ` +
+    `create it again with --dns ${server}`,
+  'dns-queries-leak': ({ container, server }: { container: string; server: string }) =>
+    `container ${container} can look up any name despite its egress list, because this version of Docker lets ` +
+    `queries leave an internal network (CVE-2024-29018); create it again with --dns ${server}, or upgrade Docker`,
   'dns-address-limit': ({ container, limit }: { container: string; limit: number }) =>
     `container ${container} has open connections to ${limit} resolved addresses, so its lookups of further ` +
     'addresses fail; allow subnets or internet in its egress list instead of names',

@@ -1,6 +1,9 @@
 /** A host's DNS proxy in the topology: its port, its clients and their aliases (simulator/service/dns-proxy.ts). */
+
 import type { Words6 } from '../../packet/address6.ts'
+import { canonicalAddress } from '../cidr.ts'
 import type { Endpoint, Network } from '../model.ts'
+import { dnsProxyAddress, dnsProxyAddress6 } from './list.ts'
 
 /** `dnsProxyAddress` as a number. */
 export const dnsProxyIp = 0xa9fe_0035
@@ -10,6 +13,21 @@ export const dnsProxyIp6: Words6 = [0xfd6d_6964, 0x006f_0000, 0, 0x53]
 export const dnsPort = 53
 /** The MAC address of the proxy's interface. */
 export const dnsProxyMac = 0x02a8_9cde_3929
+
+/** The host's resolver configuration. */
+export const resolvConf = '/etc/resolv.conf'
+
+/** Returns whether an address is one of the proxy's. */
+export function isDnsProxyAddress(text: string): boolean {
+  return [dnsProxyAddress, dnsProxyAddress6].includes(canonicalAddress(text))
+}
+
+/** Returns the address at which an endpoint reaches the proxy. */
+export function dnsProxyAddressFor(endpoint: Pick<Endpoint, 'address' | 'address6'>): string {
+  return endpoint.address === undefined && endpoint.address6 !== undefined
+    ? dnsProxyAddress6
+    : dnsProxyAddress
+}
 
 /** Returns the id of the port of a host's proxy, which is also the id of that port's bridge. */
 export function dnsProxyPortId(host: string): string {

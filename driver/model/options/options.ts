@@ -1,9 +1,15 @@
 /** The `-o` options of a network and the `--driver-opt` options of an endpoint. */
 
 import { containerOptionNames, policyOptionNames } from '../../../text/option-names.ts'
-import { blockOf, formatBlock, parseAddress, parseBlock } from '../../../topology/cidr.ts'
+import {
+  blockOf,
+  canonicalAddress,
+  formatBlock,
+  parseAddress,
+  parseBlock,
+} from '../../../topology/cidr.ts'
 import { networkNameKey } from '../../../topology/named-network.ts'
-import { dnsProxyAddress, type Policy } from '../../../topology/policy/list.ts'
+import type { Policy } from '../../../topology/policy/list.ts'
 import { allowedAddressesKey } from '../../../topology/schema/docker.ts'
 import { macSchema, nameSchema } from '../../../topology/schema/field.ts'
 import { DriverError } from '../../error.ts'
@@ -113,8 +119,6 @@ export interface EndpointOptions {
   readonly allowedAddresses: readonly string[] | undefined
   readonly rates: Rates
   readonly policy: Policy
-  /** Whether the container's first DNS server is the agent's proxy. */
-  readonly usesDnsProxy: boolean
 }
 
 /** Parses the options of CreateEndpoint. @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION` */
@@ -123,7 +127,6 @@ export function readEndpointOptions(options: Readonly<Record<string, unknown>>):
   checkDockerEndpointOptions(options, endpointKeys)
   const groups = options[groupsKey]
   const allowed = options[allowedAddressesKey]
-  const servers = options[dnsServersKey]
   return {
     securityGroups: groups === undefined ? [] : readGroups(readText(groupsKey, groups)),
     allowedAddresses:
@@ -132,8 +135,14 @@ export function readEndpointOptions(options: Readonly<Record<string, unknown>>):
         : readAllowedAddresses(allowedAddressesKey, readText(allowedAddressesKey, allowed)),
     rates: readRates(options),
     policy: readPolicy(options),
-    usesDnsProxy: Array.isArray(servers) && servers[0] === dnsProxyAddress,
   }
+}
+
+/** Returns the DNS servers in the options of CreateEndpoint: the container's own, or else those of dockerd. */
+export function readDnsServers(options: Readonly<Record<string, unknown>>): readonly string[] {
+  return [options[dnsServersKey]]
+    .flat()
+    .flatMap((one) => (typeof one === 'string' ? canonicalAddress(one) : []))
 }
 
 /** Parses a list of allowed addresses into canonical form. @throws DriverError code `INVALID_OPTION` */

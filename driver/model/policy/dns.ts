@@ -4,7 +4,8 @@
  */
 import { policyOptionNames } from '../../../text/option-names.ts'
 import type { Endpoint, Network } from '../../../topology/model.ts'
-import { dnsProxyAddress, type Policy } from '../../../topology/policy/list.ts'
+import { dnsProxyAddressFor } from '../../../topology/policy/dns-proxy.ts'
+import { dnsProxyAddress, dnsProxyAddress6, type Policy } from '../../../topology/policy/list.ts'
 import { siblingsOf } from '../../../topology/referrers.ts'
 import type { Reader } from '../../../topology/store/store.ts'
 import { DriverError } from '../../error.ts'
@@ -13,6 +14,22 @@ import { bypassesGroups } from '../endpoint/endpoint.ts'
 /** Returns whether a policy restricts or observes the lookups of a container with egress. */
 export function needsDnsProxy(policy: Policy | undefined): boolean {
   return restrictsEgress(policy) || policy?.observes === true
+}
+
+/** Returns whether a policy denies lookups. */
+export function filtersLookups(policy: Policy | undefined): boolean {
+  return restrictsEgress(policy) && policy?.observes !== true
+}
+
+/** Returns whether a container's first DNS server is the proxy. Its IPv4 address may be that of another network. */
+export function startsWithProxy([first]: readonly string[], hasIpv6: boolean): boolean {
+  return first === dnsProxyAddress || (first === dnsProxyAddress6 && hasIpv6)
+}
+
+/** Returns the remedy for a container that lacks the proxy. */
+export function dnsAdvice(endpoint: Endpoint): string {
+  const address = dnsProxyAddressFor(endpoint)
+  return `add "dns: ${address}" to the service, or --dns ${address} to the command`
 }
 
 function restrictsEgress(policy: Policy | undefined): boolean {
@@ -29,7 +46,6 @@ export function checkDnsServer(reader: Reader, endpoint: Endpoint, network: Netw
     : policyOptionNames.observe
   throw new DriverError(
     'INVALID_OPTION',
-    `midonet: ${option} requires MidoNet's DNS proxy as the container's first DNS server; ` +
-      `add "dns: ${dnsProxyAddress}" to the service, or --dns ${dnsProxyAddress} to the command`,
+    `midonet: ${option} requires MidoNet's DNS proxy as the container's first DNS server; ${dnsAdvice(endpoint)}`,
   )
 }

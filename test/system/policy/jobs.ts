@@ -4,6 +4,7 @@ import { against, type Job } from '../../runner/job.ts'
 const lists = { files: ['system/policy/lists'] }
 const swarm = { name: 'lists-swarm', files: ['system/policy/swarm'] }
 const dns = { name: 'dns-proxy', files: ['system/policy/dns'] }
+const names = { name: 'dns-names', files: ['system/policy/names'] }
 
 export const jobs: readonly Job[] = [
   { ...lists, match: ['basics:*'], variant: 'basics', shards: ['default'] },
@@ -12,6 +13,8 @@ export const jobs: readonly Job[] = [
   { files: ['system/policy/history'], shards: ['soaks'], needs: ['conda-compose'] },
   { files: ['system/policy/lost-options'], shards: ['faults'] },
   { ...dns, shards: ['default', 'faults'] },
+  { ...names, shards: ['faults'] },
+  { ...names, shards: ['versions'], ...against('docker', 'sid') },
   {
     name: 'lists-example',
     files: ['system/policy/example'],

@@ -1,0 +1,47 @@
+/** The DNS settings of dockerd. Its API does not show them, so they are read from its command line and its file. */
+import { statSync } from 'node:fs'
+import { basename, dirname, join } from 'node:path'
+import { errorMessage } from '../../text/error.ts'
+import { readIfExists } from '../../text/file.ts'
+import { parseJson } from '../../text/json.ts'
+
+/** The defaults that dockerd gives to containers without their own. */
+export interface DaemonDns {
+  readonly servers: readonly string[]
+  readonly search: readonly string[]
+  /** Whether dockerd has started since the last change of the file. */
+  readonly isInForce: boolean
+  /** Set if the settings are unknown. */
+  readonly failure?: { readonly file: string; readonly reason: string }
+}
+
+/** Reads the settings. The managed plugin sees neither the process nor the file, and finds none. */
+export function readDaemonDns(dockerSocket: string, proc = '/proc'): DaemonDns {
+  const pidFile = join(dirname(dockerSocket), 'docker.pid')
+  let file = pidFile
+  try {
+    const pid = Number(readIfExists(pidFile) ?? 0)
+    const [program = '', ...rest] = (readIfExists(`${proc}/${pid}/cmdline`) ?? '').split('\0')
+    const words = basename(program).startsWith('dockerd') ? rest : []
+    file = valuesOf(words, '--config-file').at(-1) ?? '/etc/docker/daemon.json'
+    const text = readIfExists(file)?.trim()
+    const settings: Readonly<Record<string, unknown>> = Object(text ? parseJson(text) : {})
+    const listOf = (key: string) =>
+      [...valuesOf(words, `--${key}`), settings[key]]
+        .flat()
+        .flatMap((one) => (typeof one === 'string' ? one.split(',') : []))
+    const changedMs = (path: string) => statSync(path, { throwIfNoEntry: false })?.mtimeMs ?? 0
+    const isInForce = settings.dns === undefined || changedMs(file) <= changedMs(pidFile)
+    return { servers: listOf('dns'), search: listOf('dns-search'), isInForce }
+  } catch (error) {
+    const failure = { file, reason: errorMessage(error) }
+    return { servers: [], search: [], isInForce: false, failure }
+  }
+}
+
+function valuesOf(words: readonly string[], flag: string): readonly string[] {
+  return words.flatMap((word, at) => {
+    if (word.startsWith(`${flag}=`)) return word.slice(flag.length + 1)
+    return word === flag ? (words[at + 1] ?? []) : []
+  })
+}
