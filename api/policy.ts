@@ -3,7 +3,7 @@
 import { readRequest, requests } from './request.ts'
 import { jsonBody, type Routes, respond } from './routes.ts'
 
-/** A remark about a suggestion. Programs should read `code`. */
+/** A remark about a suggestion or a policy. Programs should read `code`. */
 export interface PolicyNote {
   readonly code: string
   readonly message: string
@@ -50,6 +50,8 @@ export interface EntryInForce {
   readonly matches?: readonly { readonly address: string; readonly name?: string }[]
   /** The number of all matches. */
   readonly matchCount?: number
+  /** The network in whose list the entry is written, if it is another network of the container. */
+  readonly from?: string
 }
 
 /** The policy of a container on one network. A missing list leaves its direction open. */
@@ -60,6 +62,8 @@ export interface PolicyInForce {
   readonly mode: 'enforce' | 'observe' | 'none'
   readonly ingress?: readonly EntryInForce[]
   readonly egress?: readonly EntryInForce[]
+  /** The reasons for which an option has no effect, with the codes of `midonet status`. */
+  readonly warnings?: readonly PolicyNote[]
 }
 
 /** The handlers of the routes. Each rejects with an ApiError of code `NOT_FOUND` for an unknown name. */

@@ -28,7 +28,7 @@ import { followExposedPorts } from './plugin/port-info.ts'
 import { followPorts } from './plugin/ports.ts'
 import { endFinder } from './reconcile/cni.ts'
 import type { ReadSandbox } from './reconcile/finding.ts'
-import { followHostPeers } from './reconcile/host-peers.ts'
+import { followHostPeers, upgradeLists } from './reconcile/policies.ts'
 import { Reconciler, type ReconcilerTimers } from './reconcile/reconciler.ts'
 import { followSubnets } from './reconcile/reserved-subnets.ts'
 import { OptionRestorer } from './remembered/restorer.ts'
@@ -122,6 +122,7 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   })
   new ServiceWatch(scope, { store, docker, engine })
   followHostPeers(scope, state, links)
+  upgradeLists(scope, state)
   followSubnets(scope, state, passMs)
   followPorts(scope, state)
   followExposedPorts(scope, state)

@@ -1,4 +1,5 @@
 /** The entries of ingress and egress lists that have decided about a traced packet. */
+
 import type { RoundTrip } from '../forwarder/observe/round-trip.ts'
 import type { TraceResult } from '../forwarder/observe/trace.ts'
 import type { TraceStep } from '../simulator/explain/step.ts'
@@ -11,8 +12,9 @@ import {
   type PolicyEntry,
 } from '../topology/policy/entry.ts'
 import { isOfPolicy, originOfRule } from '../topology/policy/ids.ts'
+import { policyInForce } from '../topology/policy/in-force.ts'
 import { entriesOf, formatList } from '../topology/policy/list.ts'
-import { localityOf, mayOpen } from '../topology/policy/names.ts'
+import { hostCidrsOf, localityOf, mayOpen } from '../topology/policy/names.ts'
 import type { Reader } from '../topology/store/store.ts'
 
 /** The number of entries that a denial quotes. */
@@ -54,7 +56,7 @@ export function coversService(entry: PolicyEntry, protocol: string, port: number
  */
 export function findUnopened(
   reader: Reader,
-  { host, policy }: Endpoint,
+  endpoint: Endpoint,
   names: readonly string[],
   {
     dst,
@@ -63,20 +65,22 @@ export function findUnopened(
   }: { readonly dst: string; readonly protocol: string; readonly port: number },
 ): Unopened | undefined {
   if (names.length === 0) return undefined
-  const cidrs = (reader.get('host', host)?.interfaces ?? []).flatMap(({ addresses }) => addresses)
+  const cidrs = hostCidrsOf(reader, endpoint.host)
   const locality = localityOf(reader, cidrs, dst)
-  const found = entriesOf(policy, 'egress').flatMap((one): Unopened | [] => {
-    const { peer } = one
-    if (peer.kind !== 'dns' || !coversService(one, protocol.replace('v6', ''), port)) return []
-    const name = names.find((candidate) => matchesName(peer.name, candidate))
-    if (name === undefined) return []
-    const entry = formatEntry(one)
-    if (mayOpen(peer.name, dst, locality)) return { entry, why: 'early' }
-    return {
-      entry,
-      why: locality === 'host' ? 'host' : mayOpen(name, dst, locality) ? 'private' : 'reserved',
-    }
-  })
+  const found = entriesOf(policyInForce(reader, endpoint), 'egress').flatMap(
+    (one): Unopened | [] => {
+      const { peer } = one
+      if (peer.kind !== 'dns' || !coversService(one, protocol.replace('v6', ''), port)) return []
+      const name = names.find((candidate) => matchesName(peer.name, candidate))
+      if (name === undefined) return []
+      const entry = formatEntry(one)
+      if (mayOpen(peer.name, dst, locality)) return { entry, why: 'early' }
+      return {
+        entry,
+        why: locality === 'host' ? 'host' : mayOpen(name, dst, locality) ? 'private' : 'reserved',
+      }
+    },
+  )
   return found.find(({ why }) => why === 'early') ?? found[0]
 }
 
@@ -85,7 +89,8 @@ export function unopenedText({ entry, why }: Unopened): string {
   const reason = {
     host: 'never opens an address of the host; add an entry for host',
     reserved: 'never opens a reserved address; add an entry for the address',
-    private: 'is a wildcard, which never opens a private address; add the exact name',
+    private:
+      'is a wildcard, which never opens a private address, the LAN or a container; add the exact name',
     early: 'opens an address only after the container has looked it up',
   }[why]
   return `its egress entry "${entry}" ${reason}`
@@ -138,8 +143,7 @@ export function listStepText(
   const rule = reader.get('rule', step.rule)
   const origin = originOfRule(reader, step.rule)
   if (rule === undefined || origin === undefined) return undefined
-  if (rule.action.kind === 'drop')
-    return [`${list}: no entry matches in ${quoteList(origin.endpoint.policy?.[direction] ?? [])}`]
+  if (rule.action.kind === 'drop') return [`${list}: no entry matches in ${quoteList(origin.list)}`]
   if (origin.entry !== undefined)
     return accepts(step, typedSteps[at + 1]) ? [`${list}: allowed by "${origin.entry}"`] : []
   if (rule.condition?.flow !== undefined) return [`${list}: allowed as a reply`]

@@ -1,8 +1,10 @@
 /** Denied lookups, observe mode and `midonet policy` as a feature of the agent. */
+
 import { join } from 'node:path'
 import type { Core, Feature } from '../agent/core.ts'
 import { policyRoutes } from '../api/policy.ts'
 import { hostAddressesOf } from '../driver/model/policy/host-peers.ts'
+import { withInspection } from '../driver/reconcile/inventory.ts'
 import type { Scope } from '../runtime/scope.ts'
 import type { DnsFeature } from './dns/feature.ts'
 import { policyHandlers } from './handlers.ts'
@@ -43,7 +45,11 @@ export function startPolicy(
     lookups,
     hostAddresses,
     observer,
-    refreshNames: () => docker.refresh(),
+    containers: () => (docker.containers ?? []).map((one) => withInspection(docker, one)),
+    async refreshNames() {
+      await docker.refresh()
+      await docker.inspections.update(docker.containers ?? [])
+    },
   })
   return { routes: policyRoutes(handlers), deniedLookups, traffic }
 }

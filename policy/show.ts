@@ -1,17 +1,27 @@
 /** The policies in force, with the current members of each entry. */
+
 import { ApiError } from '../api/error.ts'
 import type { EntryInForce, PolicyInForce } from '../api/policy.ts'
 import { networksAround } from '../driver/model/policy/peers.ts'
+import type { RunningContainer } from '../driver/reconcile/inventory.ts'
+import { findForeignProblems, findListProblems } from '../driver/reconcile/policy-problems.ts'
 import { displayName, type Names } from '../text/names.ts'
+import { formatProblem, type Problem } from '../text/problem/index.ts'
 import { closest } from '../text/typing.ts'
 import { completeGroup } from '../topology/address-group.ts'
 import { addressOf } from '../topology/cidr.ts'
 import { addressesOfEndpoint } from '../topology/endpoint.ts'
 import { hostNamer } from '../topology/host-name.ts'
 import type { Endpoint, Network } from '../topology/model.ts'
-import { type Direction, formatEntry, matchesName, type Peer } from '../topology/policy/entry.ts'
+import {
+  containerPeerOf,
+  type Direction,
+  matchesName,
+  type Peer,
+  parseEntry,
+} from '../topology/policy/entry.ts'
 import { hostGroupId, peerGroupId } from '../topology/policy/ids.ts'
-import { entriesOf } from '../topology/policy/list.ts'
+import { findBypassed, otherEndpointsOf, sharedEntriesOf } from '../topology/policy/in-force.ts'
 import { localityOf, mayOpen } from '../topology/policy/names.ts'
 import { referrers } from '../topology/referrers.ts'
 import type { Reader } from '../topology/store/store.ts'
@@ -28,6 +38,8 @@ export interface ShowDependencies {
   readonly lookups: Pick<Lookups, 'resolvedBy'>
   /** Returns the addresses of the host's interfaces in CIDR notation. */
   readonly hostAddresses: () => readonly string[]
+  /** Returns the running containers of this host, on the networks of all drivers. */
+  readonly containers: () => readonly RunningContainer[]
 }
 
 type Matches = NonNullable<EntryInForce['matches']>
@@ -42,10 +54,15 @@ export function listPolicies(
   const { reader, names } = dependencies
   const hostName = hostNamer(reader)
   const owners = new Map<string, ReadonlyMap<string, string>>()
+  const containers = dependencies.containers()
+  const foreign = listForeign(dependencies, containers, name)
   const endpoints =
     name === undefined
-      ? reader.list('endpoint').filter(({ policy }) => policy !== undefined)
-      : select(dependencies, name)
+      ? reader.list('endpoint').filter((one) => one.policy ?? findBypassed(reader, one))
+      : select(dependencies, name, foreign.length > 0)
+  const configs = new Map(
+    containers.flatMap(({ endpoints: own, config }) => own.map(({ id }) => [id, config])),
+  )
   const policies = endpoints.flatMap((endpoint): PolicyInForce[] => {
     const { id, policy } = endpoint
     const network = reader.get('network', endpoint.network)
@@ -53,27 +70,83 @@ export function listPolicies(
     const around = owners.get(network.id) ?? ownersAround(dependencies, network)
     owners.set(network.id, around)
     const describe = (direction: Direction) =>
-      entriesOf(policy, direction).map((entry): EntryInForce => {
-        const all = matchesOf(dependencies, { endpoint, network, owners: around }, entry.peer)
-        const matches = all && { matches: all.slice(0, matchesMax), matchCount: all.length }
-        return { entry: formatEntry(entry), kind: entry.peer.kind, ...matches }
-      })
+      describeList(dependencies, { endpoint, network, owners: around }, direction)
+    const container = displayName(id, names)
+    const facts = {
+      networkName: (one: string) => names.get(one),
+      extraHosts: configs.get(id)?.extraHosts,
+    }
     return [
       {
-        container: displayName(id, names),
+        container,
         network: displayName(network.id, names),
         host: hostName(endpoint.host),
         mode: policy === undefined ? 'none' : policy.observes === true ? 'observe' : 'enforce',
         ...(policy?.ingress !== undefined && { ingress: describe('ingress') }),
         ...(policy?.egress !== undefined && { egress: describe('egress') }),
+        ...warningsOf(findListProblems(reader, endpoint, container, facts)),
       },
     ]
   })
-  return policies.sort((a, b) => compare(a.network, b.network) || compare(a.container, b.container))
+  return [...policies, ...foreign].sort(
+    (a, b) => compare(a.network, b.network) || compare(a.container, b.container),
+  )
+}
+
+function warningsOf(problems: readonly Problem[]): Pick<PolicyInForce, 'warnings'> {
+  const warnings = problems.map((one) => ({ code: one.code, message: formatProblem(one) }))
+  return warnings.length === 0 ? {} : { warnings }
+}
+
+/** Lists the networks of other drivers on which the options or lists of a local container have no effect. */
+function listForeign(
+  { reader, hostId }: ShowDependencies,
+  containers: readonly RunningContainer[],
+  name: string | undefined,
+): readonly PolicyInForce[] {
+  const host = hostNamer(reader)(hostId)
+  return containers.flatMap((container) =>
+    container.endpoints.flatMap((one): PolicyInForce[] => {
+      const { networkName: network } = one
+      const known = [container.name, network, container.labels['com.docker.compose.service']]
+      if (reader.get('network', one.network) !== undefined) return []
+      const problems = findForeignProblems(reader, container, one)
+      if (problems.length === 0 || (name !== undefined && !known.includes(name))) return []
+      return [{ container: container.name, network, host, mode: 'none', ...warningsOf(problems) }]
+    }),
+  )
+}
+
+function describeList(
+  dependencies: ShowDependencies,
+  place: Place,
+  direction: Direction,
+): readonly EntryInForce[] {
+  const { reader, names } = dependencies
+  const own = place.endpoint.policy?.[direction] ?? []
+  const shared = sharedEntriesOf(reader, place.endpoint, direction)
+  return [...own.map((text) => ({ text, network: undefined })), ...shared].map(
+    ({ text, network }) => {
+      const { peer } = parseEntry(text, direction)
+      const alias = peer.kind === 'dns' && network === undefined ? containerPeerOf(peer) : undefined
+      const aliased = (alias && matchesOf(dependencies, place, alias)) ?? []
+      const all = aliased.length > 0 ? aliased : matchesOf(dependencies, place, peer)
+      return {
+        entry: text,
+        kind: peer.kind,
+        ...(all && { matches: all.slice(0, matchesMax), matchCount: all.length }),
+        ...(network !== undefined && { from: displayName(network, names) }),
+      }
+    },
+  )
 }
 
 /** As in `midonet inspect`, a container takes precedence over a network. */
-function select({ reader, names }: ShowDependencies, name: string): readonly Endpoint[] {
+function select(
+  { reader, names }: ShowDependencies,
+  name: string,
+  isKnown: boolean,
+): readonly Endpoint[] {
   const endpoints = reader.list('endpoint')
   const containers = endpoints.filter(({ id }) => displayName(id, names) === name)
   if (containers.length > 0) return containers
@@ -84,7 +157,7 @@ function select({ reader, names }: ShowDependencies, name: string): readonly End
       bridges.includes(reader.get('network', one.network)?.bridge ?? ''),
     )
   const replicas = endpoints.filter(({ id }) => reader.get('dockerName', id)?.names.includes(name))
-  if (replicas.length > 0) return replicas
+  if (replicas.length > 0 || isKnown) return replicas
   const known = [...endpoints, ...networks].flatMap(({ id }) => names.get(id) ?? [])
   const similar = closest(name, known)
   const hint = similar
@@ -131,8 +204,11 @@ function matchesOf(dependencies: ShowDependencies, place: Place, peer: Peer): Ma
   }
   if (peer.kind !== 'dns' || endpoint.host !== dependencies.hostId) return undefined
   const own = dependencies.hostAddresses()
-  return dependencies.lookups
-    .resolvedBy(endpoint.id)
+  // The lookups arrive through the network that has the default route.
+  const resolved = [endpoint, ...otherEndpointsOf(reader, endpoint)].flatMap(({ id }) =>
+    dependencies.lookups.resolvedBy(id),
+  )
+  return [...new Map(resolved.map((one) => [`${one.name} ${one.address}`, one])).values()]
     .filter(({ name }) => matchesName(peer.name, name))
     .filter(({ address }) => mayOpen(peer.name, address, localityOf(reader, own, address)))
     .map(({ address, name }) => ({ address, name }))

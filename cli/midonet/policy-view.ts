@@ -33,11 +33,16 @@ export function formatPolicies(policies: readonly PolicyInForce[], name?: string
       const list = policy[direction]
       if (list === undefined) return [[direction, '(no list)', 'everything']]
       if (list.length === 0) return [[direction, 'none', 'nothing']]
-      return list.map((one, at) => [at === 0 ? direction : '', one.entry, matchesText(one, host)])
+      return list.map((one, at) => [
+        at === 0 ? direction : '',
+        one.entry,
+        `${matchesText(one, host)}${one.from ? ` (listed on ${one.from})` : ''}`,
+      ])
     })
     const title = `${container} on ${network}${hasHosts ? `, host ${host}` : ''}: ${modeTexts[mode]}`
     const rows = mode === 'none' ? [] : table(first, rest)
-    return joinLines([title, ...rows.map((row) => `  ${row}`)])
+    const warnings = (policy.warnings ?? []).map(({ message }) => `warning: ${message}`)
+    return joinLines([title, ...[...rows, ...warnings].map((row) => `  ${row}`)])
   })
   return sections.join('\n\n')
 }
@@ -77,7 +82,8 @@ export function formatSuggestion(suggestion: Suggestion): string {
     `# between ${time(first)} and ${time(last)} UTC.`,
     isComplete ? '# No records were lost.' : '# WARNING: Some traffic may be missing.',
     ...suggestion.notes.map(({ message }) => `# ${message}`),
-    `# Review the lists. To enforce them, also remove ${policyOptionNames.observe}.`,
+    `# Review the lists. To enforce them, also remove ${policyOptionNames.observe},`,
+    '# and run: docker compose up -d --force-recreate',
     services.length === 0 ? 'services: {}' : 'services:',
     ...services,
   ])

@@ -1,4 +1,5 @@
 /** The policy in force on a port or network. It is read from the chains that packets traverse. */
+
 import type { Bandwidth, EndpointDetails, PolicyRule } from '../../api/inspect-view.ts'
 import { chainOf, listDirectionOf } from '../../policy/decision.ts'
 import type { Names } from '../../text/names.ts'
@@ -8,6 +9,7 @@ import { isolationChain } from '../../topology/icc.ts'
 import type { BridgePort, Rule } from '../../topology/model.ts'
 import type { Direction } from '../../topology/policy/entry.ts'
 import { openChainId } from '../../topology/policy/ids.ts'
+import { policyInForce } from '../../topology/policy/in-force.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { memberOfChain } from '../flows/deny-reason.ts'
 import { describeRule, isCatchAll, isUnconditional } from './rule-text.ts'
@@ -37,7 +39,7 @@ export class PolicyDescriber {
 
   /** Returns the entries of a list as rules, or undefined if the port's chain is not that of its network policy. */
   #ofList({ id }: BridgePort, direction: Direction): readonly PolicyRule[] | undefined {
-    const policy = this.#reader.get('endpoint', id)?.policy
+    const policy = policyInForce(this.#reader, this.#reader.get('endpoint', id))
     const chain = chainOf(this.#reader, id, direction) ?? ''
     if (chain === openChainId) return []
     const list = listDirectionOf(chain) === direction ? policy?.[direction] : undefined

@@ -10,6 +10,7 @@ import {
   quoteList,
 } from '../../policy/decision.ts'
 import { lookUpNames, type Names } from '../../text/names.ts'
+import { policyInForce } from '../../topology/policy/in-force.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { TraceDependencies } from './dependencies.ts'
 import {
@@ -22,6 +23,7 @@ import {
   withUnopened,
 } from './dns-name.ts'
 import { follow } from './follow.ts'
+import { bypassNotes, nameNotes } from './notes.ts'
 import { type AtHost, type AtPort, clientPort, denied, type Path, withUnchecked } from './path.ts'
 import { directionsOf, packetText } from './render.ts'
 import { type Directory, type PathRequest, requestOf } from './request.ts'
@@ -68,6 +70,8 @@ export async function traceBetween(
   const notes = [
     ...(entries.length === 0 ? [] : [`Allowed by ${entriesText(entries)}.`]),
     ...observeNotes(dependencies, request, trips),
+    ...bypassNotes(reader, request, names),
+    ...nameNotes(reader, request, names),
   ].filter(() => path.failure === undefined)
   const text = [
     verdict,
@@ -95,7 +99,9 @@ function observeNotes(
     .flatMap((step) => (step.code === 'observe-only' ? step.chain.id : []))
   const client = dependencies.reader.get('endpoint', dnsName?.client ?? '')
   const isObservedName =
-    dnsName !== undefined && client?.policy?.observes === true && isUnlisted(client, dnsName.name)
+    dnsName !== undefined &&
+    client?.policy?.observes === true &&
+    isUnlisted(dependencies.reader, client, dnsName.name)
   // A request that the DNS entries allow can be for the target of a CNAME record, whose lookup passes too.
   if (chains.length === 0)
     return isObservedName
@@ -137,7 +143,7 @@ function withLookup(
 ): PathView['ways'] {
   if (dnsName === undefined) return ways
   const { name, isAssumed, client } = dnsName
-  const egress = reader.get('endpoint', client)?.policy?.egress ?? []
+  const egress = policyInForce(reader, reader.get('endpoint', client))?.egress ?? []
   const step =
     before.failure?.code === 'request-denied' && before.failure.cause.code === 'policy'
       ? `the lookup of ${name} is denied: no entry matches in ${quoteList(egress)}`

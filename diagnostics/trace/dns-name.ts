@@ -6,8 +6,9 @@
 import { coversService, findUnopened } from '../../policy/decision.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { dnsPort } from '../../topology/policy/dns-proxy.ts'
-import { EntryError, type Peer, parseEntry } from '../../topology/policy/entry.ts'
+import { EntryError, type Peer, type PolicyEntry, parseEntry } from '../../topology/policy/entry.ts'
 import { dnsGroupId } from '../../topology/policy/ids.ts'
+import { policyInForce } from '../../topology/policy/in-force.ts'
 import {
   dnsProxyAddress,
   dnsProxyAddress6,
@@ -32,15 +33,16 @@ export function dnsNameOf(text: string): string | undefined {
 }
 
 /** Returns whether an endpoint has an egress list that does not allow the lookup of a name. */
-export function isUnlisted({ policy }: Endpoint, name: string): boolean {
+export function isUnlisted(reader: Reader, endpoint: Endpoint, name: string): boolean {
+  const policy = policyInForce(reader, endpoint)
   const egress = entriesOf(policy, 'egress')
   if (policy?.egress === undefined || resolvesAnyName(egress)) return false
   return patternsFor(egress, name).length === 0
 }
 
 /** Returns the path of a connection whose lookup the DNS proxy denies, or undefined if it allows the name. */
-export function denyLookup(endpoint: Endpoint, name: string): Path | undefined {
-  if (!isEnforced(endpoint.policy) || !isUnlisted(endpoint, name)) return undefined
+export function denyLookup(reader: Reader, endpoint: Endpoint, name: string): Path | undefined {
+  if (!isEnforced(endpoint.policy) || !isUnlisted(reader, endpoint, name)) return undefined
   return denied(emptyPath, { code: 'policy', direction: 'egress', lookup: name })
 }
 
@@ -50,7 +52,7 @@ export function assumeLookup(
   { port, packet }: AtPort,
   name: string,
 ): TraceDependencies {
-  const egress = entriesOf(dependencies.reader.get('endpoint', port)?.policy, 'egress')
+  const egress = egressOf(dependencies.reader, port)
   const resolved = { address: packet.dst, groups: patternsFor(egress, name).map(dnsGroupId) }
   return {
     ...dependencies,
@@ -121,7 +123,11 @@ function isDeniedByEgress({ failure }: Path): boolean {
 }
 
 function hasEntryFor(reader: Reader, { port, packet }: AtPort, isMeant: (peer: Peer) => boolean) {
-  return entriesOf(reader.get('endpoint', port)?.policy, 'egress').some(
+  return egressOf(reader, port).some(
     (entry) => isMeant(entry.peer) && coversService(entry, packet.protocol, packet.dstPort),
   )
+}
+
+function egressOf(reader: Reader, port: string): readonly PolicyEntry[] {
+  return entriesOf(policyInForce(reader, reader.get('endpoint', port)), 'egress')
 }

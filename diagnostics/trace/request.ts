@@ -119,7 +119,7 @@ function judgeName(
   const endpoint = dnsName.isAssumed ? reader.get('endpoint', client) : undefined
   // If the container's routes are unknown, it may send the query through another network, without this list.
   const isKnown = endpoint && (start?.kind === 'port' || siblingsOf(reader, endpoint).length === 0)
-  const before = isKnown ? denyLookup(endpoint, dnsName.name) : undefined
+  const before = isKnown ? denyLookup(reader, endpoint, dnsName.name) : undefined
   return { dnsName: { ...dnsName, client }, ...(before && { start: undefined, before }) }
 }
 

@@ -20,6 +20,12 @@ import { type CniConfig, policyOf } from './request.ts'
 
 /** Returns whether an attachment gets the DNS proxy. @throws CniError code `invalidConfig` if it cannot use it */
 export function usesDnsProxy(config: CniConfig, policy: Policy, hasIpv4: boolean): boolean {
+  const name = entriesOf(policy, 'egress').find(({ peer }) => peer.kind === 'dns')?.peer
+  if (name?.kind === 'dns' && config.internal)
+    throw new CniError(
+      'invalidConfig',
+      `egress: an internal network cannot reach "${name.name}"; remove the entry, or internal`,
+    )
   if (config.internal || !needsDnsProxy(policy)) return false
   if (!hasIpv4) {
     const peer = entriesOf(policy, 'egress').find((one) => one.peer.kind === 'dns')?.peer

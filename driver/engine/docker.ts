@@ -53,6 +53,8 @@ export interface DockerNetwork {
   readonly endpoints: readonly DockerEndpoint[]
   /** The labels with MidoNet's prefix. Drivers never receive labels, so the user probably meant options. */
   readonly labels?: readonly string[]
+  /** The options with MidoNet's prefix. */
+  readonly options?: readonly string[]
   /** The reason why the network could not be inspected. Its endpoints are then unknown, and not absent. */
   readonly failure?: string
 }
@@ -248,7 +250,7 @@ async function readOwners(
   return { name: Name, owners }
 }
 
-function isMidonetLabel(key: string): boolean {
+function isMidonetKey(key: string): boolean {
   return key.startsWith('org.midonet.')
 }
 
@@ -290,7 +292,11 @@ async function readNetworks(
   const listed = new Map(list.map((one) => [one.id, one]))
   const known = new Map(unchanged.map((one) => [one.id, one]))
   const matching = list.filter(
-    (one) => isDriver(one.driver, driver) || isDriver(one.ipamDriver, driver),
+    (one) =>
+      isDriver(one.driver, driver) ||
+      isDriver(one.ipamDriver, driver) ||
+      // A network that only holds a configuration has no driver.
+      (one.options !== undefined && one.driver !== 'null'),
   )
   let outage: DockerError | undefined
   const inspect = async (id: string): Promise<DockerNetwork | undefined> => {
@@ -323,7 +329,8 @@ async function readNetworks(
 
 function describe(network: Dockerode.NetworkInspectInfo): DockerNetwork {
   const config = network.IPAM?.Config ?? []
-  const labels = Object.keys(network.Labels ?? {}).filter(isMidonetLabel)
+  const labels = Object.keys(network.Labels ?? {}).filter(isMidonetKey)
+  const options = Object.keys(network.Options ?? {}).filter(isMidonetKey)
   return {
     id: network.Id,
     name: network.Name,
@@ -331,6 +338,7 @@ function describe(network: Dockerode.NetworkInspectInfo): DockerNetwork {
     ipamDriver: network.IPAM?.Driver ?? '',
     ...(network.Scope === 'swarm' && { swarm: true }),
     ...(labels.length > 0 && { labels }),
+    ...(options.length > 0 && { options }),
     subnets: config.flatMap(({ Subnet }) => (Subnet ? canonicalSubnet(Subnet) : [])),
     ranges: config
       .map(({ Subnet = '', IPRange }) => IPRange || Subnet)

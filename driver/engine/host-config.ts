@@ -17,6 +17,8 @@ export interface HostConfig {
   readonly exposed: readonly string[]
   /** Whether the container uses the host kernel's network stack. gVisor and Kata take the addresses elsewhere. */
   readonly usesKernelStack: boolean
+  /** The addresses of `--add-host` by lower-case name, if there are any. */
+  readonly extraHosts?: ReadonlyMap<string, string>
 }
 
 interface Description {
@@ -24,6 +26,7 @@ interface Description {
   readonly Config?: { readonly ExposedPorts?: object | null }
   readonly HostConfig?: {
     readonly Runtime?: string
+    readonly ExtraHosts?: readonly string[] | null
     readonly PublishAllPorts?: boolean
     readonly PortBindings?: Readonly<
       Record<string, readonly { readonly HostIp?: string; readonly HostPort?: string }[] | null>
@@ -48,7 +51,12 @@ export function readHostConfig(description: unknown): HostConfig | undefined {
       hostPort: HostPort === '0' ? '' : HostPort,
     }))
   })
+  const hosts = (HostConfig.ExtraHosts ?? []).map((text) => {
+    const [, name = '', address = ''] = /^([^:=]*)[:=](.*)$/.exec(text) ?? []
+    return [name.toLowerCase(), address] as const
+  })
   return {
+    ...(hosts.length > 0 && { extraHosts: new Map(hosts) }),
     bindings,
     exposed,
     usesKernelStack: /runc|crun|nvidia|^$/.test(HostConfig.Runtime ?? ''),

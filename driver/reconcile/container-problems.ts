@@ -2,14 +2,15 @@
  * Detection of the differences between Docker, the store and the kernel that only an operator can correct. These
  * functions are pure.
  */
+
 import type { Link } from '../../datapath/link.ts'
 import { canonicalAddress } from '../../topology/cidr.ts'
 import type { Endpoint, PortMapping } from '../../topology/model.ts'
-import { isEnforced } from '../../topology/policy/list.ts'
 import { type DockerNetwork, isDriver } from '../engine/docker.ts'
 import type { PortBinding } from '../engine/host-config.ts'
 import type { Snapshot, Symptom } from './finding.ts'
 import type { RunningContainer } from './inventory.ts'
+import { findPolicyProblems } from './policy-problems.ts'
 
 /** Returns the problems of Docker's networks and containers. */
 export function findContainerProblems(snapshot: Snapshot): readonly Symptom[] {
@@ -23,8 +24,8 @@ export function findContainerProblems(snapshot: Snapshot): readonly Symptom[] {
     ...(snapshot.containers ?? []).flatMap((container) => [
       ...findLinkProblems(snapshot, container, links),
       ...findUnpublished(snapshot, container),
-      ...findBypasses(snapshot, container),
     ]),
+    ...findPolicyProblems(snapshot),
   ]
 }
 
@@ -116,19 +117,6 @@ function findUnpublished({ store }: Snapshot, running: RunningContainer): Sympto
   const isInternal = networks.every(({ internal }) => internal)
   const problem = { code: 'port-not-published', container, ports, isInternal } as const
   return [{ id: first.id, others: own.map(({ id }) => id), problem }]
-}
-
-function findBypasses(
-  { store }: Snapshot,
-  { name: container, endpoints }: RunningContainer,
-): Symptom[] {
-  const isRestricted = endpoints.some(({ id }) => isEnforced(store.get('endpoint', id)?.policy))
-  return endpoints
-    .filter(({ network }) => isRestricted && store.get('network', network) === undefined)
-    .map(({ id, networkName: network }) => ({
-      id,
-      problem: { code: 'policy-bypassed', container, network },
-    }))
 }
 
 function isServed(endpoints: readonly Endpoint[], binding: PortBinding): boolean {

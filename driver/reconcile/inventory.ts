@@ -1,15 +1,26 @@
 /** The details of Docker's containers that a pass of the reconciler needs beyond the listings. */
+
 import { errorMessage } from '../../text/error.ts'
 import type { DriverState } from '../context.ts'
 import type { DockerContainer, DockerEndpoint } from '../engine/docker.ts'
 import { type HostConfig, isStopped } from '../engine/host-config.ts'
+import type { Inspection } from '../engine/inspections.ts'
 import type { DockerMirror, Listing } from '../engine/mirror.ts'
 
 /** The most endpoints without a running container that one pass examines, all at once. */
 const inspectionsMax = 256
 
-/** A running container. `config` is known if it has an endpoint in the store and was inspected. */
-export type RunningContainer = DockerContainer & { readonly config?: HostConfig | undefined }
+/** A running container, with the results of its inspection if there is one. */
+export interface RunningContainer extends DockerContainer {
+  readonly config?: HostConfig | undefined
+  readonly networks?: Inspection['networks'] | undefined
+}
+
+/** Adds the last inspection to a listed container. */
+export function withInspection(docker: DockerMirror, container: DockerContainer): RunningContainer {
+  const inspection = docker.inspections.get(container.id)
+  return { ...container, config: inspection?.config, networks: inspection?.networks }
+}
 
 /** Docker's containers, as one pass sees them. */
 export interface ContainerDetails {
@@ -24,12 +35,9 @@ export interface ContainerDetails {
 export async function readContainers(
   docker: DockerMirror,
   { networks, containers }: Listing,
-  { store, recent }: Pick<DriverState, 'store' | 'recent'>,
+  { recent }: Pick<DriverState, 'recent'>,
 ): Promise<ContainerDetails> {
-  const attached = containers.filter(({ endpoints }) =>
-    endpoints.some(({ id }) => store.get('endpoint', id) !== undefined),
-  )
-  await docker.inspections.complete(attached.map(({ id }) => id))
+  await docker.inspections.update(containers)
   const used = new Set(containers.flatMap(({ endpoints }) => endpoints.map(({ id }) => id)))
   const stale = new Set<string>()
   const uninspected = new Map<string, string>()
@@ -45,9 +53,5 @@ export async function readContainers(
     .flatMap(({ endpoints }) => endpoints)
     .filter(({ id }) => !used.has(id) && !recent.has(id))
   await Promise.all(unused.slice(0, inspectionsMax).map(examine))
-  const withConfig = (one: DockerContainer) => ({
-    ...one,
-    config: docker.inspections.get(one.id)?.config,
-  })
-  return { containers: containers.map(withConfig), stale, uninspected }
+  return { containers: containers.map((one) => withInspection(docker, one)), stale, uninspected }
 }

@@ -9,10 +9,13 @@
  *
  * The reconciler later removes the restored networks that Docker does not have.
  */
+
 import { randomUUID } from 'node:crypto'
 import { cidrsOverlap } from '../../topology/cidr.ts'
 import type { Endpoint, Kind, Network, ObjectOf } from '../../topology/model.ts'
+import { otherEndpointsOf } from '../../topology/policy/in-force.ts'
 import { hasLists } from '../../topology/policy/list.ts'
+import { hostCidrsOf } from '../../topology/policy/names.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Draft, Entry, Reader } from '../../topology/store/store.ts'
 import { exportedKinds, putEntry } from '../../topology/store/transfer.ts'
@@ -23,7 +26,7 @@ import { copyRatePolicy } from '../model/endpoint/rate.ts'
 import { createNetwork, deleteNetwork } from '../model/network/network.ts'
 import { readNetworkOptions } from '../model/options/options.ts'
 import { hold, isHeld } from '../model/policy/label-hold.ts'
-import { putPolicy, releasePolicy } from '../model/policy/policy.ts'
+import { putPolicy, releasePolicy, renewLists } from '../model/policy/policy.ts'
 import { joinExistingGroups, missingGroups } from '../model/policy/security-group.ts'
 
 /** The inputs of a restore. */
@@ -90,9 +93,9 @@ function removePolicies(draft: Draft): void {
 export function renewPolicy(draft: Draft, endpoint: Endpoint): void {
   const port = draft.get('port', endpoint.id)
   if (!hasLists(endpoint.policy) || port === undefined) return
-  const interfaces = draft.get('host', endpoint.host)?.interfaces ?? []
-  const addresses = () => interfaces.flatMap((one) => one.addresses)
+  const addresses = () => hostCidrsOf(draft, endpoint.host)
   draft.put('port', { ...port, ...putPolicy(draft, endpoint, addresses) })
+  renewLists(draft, otherEndpointsOf(draft, endpoint))
 }
 
 /** Writes the values that exist. */

@@ -21,6 +21,7 @@ interface Waiting {
 
 /** The remembered options. Every method throws while the file cannot be read. */
 export class OptionMemory {
+  readonly #scope: Scope
   readonly #file: string
   readonly #loop: Loop
   /** By container and network. */
@@ -30,6 +31,7 @@ export class OptionMemory {
   #isSaved = true
 
   constructor(scope: Scope, file: string) {
+    this.#scope = scope
     this.#file = file
     this.#loop = scope.loop({
       name: 'container-options-file',
@@ -96,7 +98,13 @@ export class OptionMemory {
 
   #load(): void {
     if (this.#isLoaded) return
-    for (const line of fromJsonLines(readIfExists(this.#file) ?? '', isLine).values)
+    const { values, damaged } = fromJsonLines(readIfExists(this.#file) ?? '', isLine)
+    // Docker still has the options of most containers, and the others are reported for their lost alias.
+    if (damaged > 0)
+      this.#scope.warn(
+        `${damaged} damaged lines of ${this.#file} are replaced by what Docker knows`,
+      )
+    for (const line of values)
       if ('endpoint' in line) this.#waiting.set(line.endpoint, line)
       else this.#remembered.set(`${line.container} ${line.network}`, line)
     this.#isLoaded = true

@@ -33,9 +33,9 @@ export function isEmpty(options: Options): boolean {
   return Object.keys(options).length === 0
 }
 
-/** Returns the options that close every direction which one of `lost` may restrict. */
-export function closing(own: Options, lost: readonly Options[]): Options {
-  const isLost = (key: string) => lost.some((one) => key in one || securityGroups in one)
+/** Returns the options that close every direction which one of `lost` may restrict, or with `isAll`, both. */
+export function closing(own: Options, lost: readonly Options[], isAll = false): Options {
+  const isLost = (key: string) => isAll || lost.some((one) => key in one || securityGroups in one)
   const closed = [ingress, egress].filter(isLost).map((key) => [key, 'none'])
   const isEnforced = closed.length > 0 || isLost(observe)
   return { ...own, ...Object.fromEntries(closed), ...(isEnforced && { [observe]: 'false' }) }

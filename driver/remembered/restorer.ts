@@ -3,6 +3,7 @@
  * restores them if Docker names the endpoint's container. Otherwise, as at boot, an endpoint that may have lost a
  * filter is closed until a listing shows its container.
  */
+
 import { readdirSync } from 'node:fs'
 import { LRUCache } from 'lru-cache'
 import type { Findings } from '../../runtime/health.ts'
@@ -14,6 +15,7 @@ import { errorMessage, hasCode } from '../../text/error.ts'
 import { displayName } from '../../text/names.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import type { Endpoint } from '../../topology/model.ts'
+import { hasLists } from '../../topology/policy/list.ts'
 import type { Draft } from '../../topology/store/store.ts'
 import type { DriverState } from '../context.ts'
 import type { DockerContainer } from '../engine/docker.ts'
@@ -26,10 +28,13 @@ import {
   readStoredContainer,
 } from '../engine/named-container.ts'
 import { DriverError } from '../error.ts'
+import { requireNetwork } from '../model/endpoint/endpoint.ts'
 import { refilter } from '../model/endpoint/refilter.ts'
 import { groupsKey, readEndpointOptions } from '../model/options/options.ts'
 import { checkDnsServer } from '../model/policy/dns.ts'
 import { hostAddressesOf } from '../model/policy/host-peers.ts'
+import { readPolicy } from '../model/policy/options.ts'
+import { checkOwnList, requiresOwnList } from '../model/policy/policy.ts'
 import { OptionMemory, type Remembered } from './memory.ts'
 import { closing, isEmpty, lostOptions, type Options, protectionsOf } from './options.ts'
 
@@ -104,20 +109,23 @@ export class OptionRestorer {
     const own = given ?? {}
     if (!isEmpty(own)) this.#recordStarting()
     const suspects = this.#suspects(docker.names.get(endpoint.network), own)
-    if (suspects.length === 0) return false
-    const owner = given && (await this.#identify(endpoint))
+    const network = requireNetwork(state.store, endpoint.network)
+    const owner = suspects.length > 0 && given ? await this.#identify(endpoint) : undefined
+    const lost = owner ? lostOptions(this.#memory.get(owner.container, owner.network), own) : {}
+    if (suspects.length === 0 || (owner !== undefined && isEmpty(lost))) {
+      // After a restart of the agent, the endpoint's own options are unknown.
+      checkOwnList(given ? readPolicy(given) : endpoint.policy, network)
+      return false
+    }
     try {
       if (owner !== undefined) {
-        const lost = lostOptions(this.#memory.get(owner.container, owner.network), own)
-        if (!isEmpty(lost)) await this.#apply(endpoint, { own, lost, ...owner }, false)
+        await this.#apply(endpoint, { own, lost, ...owner }, false)
         return false
       }
       this.#memory.setWaiting(endpoint.id, own)
       this.#memory.save()
-      const closed = closing(
-        own,
-        suspects.map(({ options }) => lostOptions(options, own)),
-      )
+      const possible = suspects.map(({ options }) => lostOptions(options, own))
+      const closed = closing(own, possible, requiresOwnList(network) && !hasLists(readPolicy(own)))
       await state.store.transact((draft) => this.#refilter(draft, endpoint.id, closed, false))
       this.#loop.within(limits.waitingMs)
       return true
@@ -242,19 +250,17 @@ export class OptionRestorer {
     if (inspection === undefined) return []
     this.#memory.record(inspection)
     const problems: Problem[] = []
-    for (const { id, name: network, endpoint: endpointId, names, options } of inspection.networks) {
+    for (const { name: network, endpoint: endpointId, names, options } of inspection.networks) {
       if (!endpoints.some((one) => one.id === endpointId)) continue
-      const ignored = Object.keys(options ?? {}).filter((key) => key.startsWith('org.midonet.'))
-      if (ignored.length > 0 && state.store.get('network', id) === undefined)
-        problems.push({ code: 'options-ignored', container: name, network, options: ignored })
       const endpoint = state.store.get('endpoint', endpointId)
       const waiting = this.#memory.waiting.get(endpointId)
       const own = { ...waiting?.options, ...protectionsOf(options) }
       const lost = lostOptions(this.#memory.get(container, network), own)
-      if (endpoint === undefined || (isEmpty(lost) && waiting === undefined)) continue
-      const service = labels['com.docker.compose.service']
-      if (!isEmpty(lost) && service !== undefined && !names.includes(service))
+      if (endpoint === undefined) continue
+      const service = serviceOf(labels, isEmpty(lost) ? network : undefined)
+      if (service !== undefined && !names.includes(service))
         problems.push({ code: 'service-name-lost', container: name, network, service })
+      if (isEmpty(lost) && waiting === undefined) continue
       if (this.#restored.has(endpointId) && waiting === undefined) continue
       try {
         await state.locks.take(endpointId, () =>
@@ -312,6 +318,20 @@ export class OptionRestorer {
       throw error
     }
   }
+}
+
+/**
+ * Returns the alias that Compose gives a container. Its lack also reveals options that were dropped before the agent
+ * knew them. With `network`, only the project's own networks count, because the user may have connected others.
+ */
+function serviceOf(
+  labels: DockerContainer['labels'],
+  network: string | undefined,
+): string | undefined {
+  const isOfProject = network?.startsWith(`${labels['com.docker.compose.project']}_`) ?? true
+  // An image that Compose has built carries the project and the service as labels, but not this one.
+  const isService = labels['com.docker.compose.oneoff'] === 'False'
+  return isOfProject && isService ? labels['com.docker.compose.service'] : undefined
 }
 
 function reasonOf(error: unknown): string {

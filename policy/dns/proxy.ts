@@ -28,6 +28,7 @@ import {
   dnsProxyPortId,
   isDnsClient,
 } from '../../topology/policy/dns-proxy.ts'
+import { policyInForce } from '../../topology/policy/in-force.ts'
 import type { Policy } from '../../topology/policy/list.ts'
 import { localityOf } from '../../topology/policy/names.ts'
 import { referrers, siblingsOf } from '../../topology/referrers.ts'
@@ -197,7 +198,7 @@ export class DnsProxy implements Lookups {
       ...(endpoint.address === undefined ? [] : [formatIp(aliasOf(key, 0))]),
       ...(endpoint.address6 === undefined ? [] : [formatWords6(alias6Of(key))]),
     ]
-    const plan = { aliases, policy: endpoint.policy, mtu: network.mtu }
+    const plan = { aliases, policy: policyInForce(store, endpoint), mtu: network.mtu }
     if (JSON.stringify(plan) === JSON.stringify(this.#wanted.get(id))) return false
     this.#wanted.set(id, plan)
     return true

@@ -2,7 +2,7 @@
 import { parseIp, parseIpv6 } from '../../packet/address.ts'
 import { wordsOf6 } from '../../packet/address6.ts'
 import type { Endpoint } from '../../topology/model.ts'
-import { entriesOf, isEnforced } from '../../topology/policy/list.ts'
+import { isEnforced } from '../../topology/policy/list.ts'
 import type { Change } from '../../topology/store/store.ts'
 import type { VirtualBridge } from '../device/device.ts'
 import { Memberships } from '../table/group-table.ts'
@@ -48,7 +48,7 @@ export class PortPolicies {
     }
   }
 
-  /** Adds or removes resolved addresses. It ignores ports whose egress list has no DNS name. */
+  /** Adds or removes resolved addresses. It ignores ports without an egress list. */
   setResolved(addresses: readonly ResolvedAddress[], isMember: boolean): readonly Tag[] {
     const tags: Tag[] = []
     for (const { port, group, address: text } of addresses) {
@@ -62,8 +62,9 @@ export class PortPolicies {
   }
 
   #tableOf(id: string, endpoint: Endpoint | undefined): Memberships | undefined {
-    const entries = endpoint?.host === this.#host ? entriesOf(endpoint.policy, 'egress') : []
-    if (!entries.some(({ peer }) => peer.kind === 'dns')) this.#resolved.delete(id)
+    // The DNS names may be in another list of the container.
+    if (endpoint?.host !== this.#host || endpoint.policy?.egress === undefined)
+      this.#resolved.delete(id)
     else if (!this.#resolved.has(id)) this.#resolved.set(id, new Memberships(learnedBlocksTag(id)))
     return this.#resolved.get(id)
   }

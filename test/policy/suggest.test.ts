@@ -145,6 +145,7 @@ async function hostOf(t: ExecutionContext) {
       observer,
       names,
       refreshNames: async () => {},
+      containers: () => [],
     })
     return { scope, api }
   }
@@ -203,7 +204,8 @@ test('a suggestion is a Compose file with the observed connections', async (t) =
     `# Network shop_default on host h1, observed for 5 min
 # between 1970-01-01 00:00:00 and 1970-01-01 00:05:00 UTC.
 # No records were lost.
-# Review the lists. To enforce them, also remove org.midonet.observe.
+# Review the lists. To enforce them, also remove org.midonet.observe,
+# and run: docker compose up -d --force-recreate
 services:
   app:
     # To allow all clients instead of only the observed ones: any:80

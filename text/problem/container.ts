@@ -3,6 +3,8 @@ import type { Catalog, Failure } from './catalog.ts'
 
 const recreate = 'create it again, for example with: docker compose up -d --force-recreate'
 
+const useDriver = 'create the network with -d midonet (in Compose, with "driver: midonet")'
+
 interface Container {
   readonly container: string
 }
@@ -63,16 +65,24 @@ export const containerProblems = {
     (p.isInternal
       ? 'connect the container to a network that is not internal, or remove the port'
       : `if one of its networks has an address of that IP version, ${restart(p)}`),
-  'policy-bypassed': (p: Attachment) =>
-    `container ${p.container}: its network policy does not apply to network ${p.network}, which has another driver; ` +
-    // Swarm attaches this network for the routing mesh, and it cannot be disconnected.
-    (p.network === 'ingress'
-      ? "publish the service's ports with mode=host"
-      : `run: docker network disconnect ${p.network} ${p.container}`),
+  'policy-bypassed': (p: Attachment & { listNetwork?: string }) =>
+    p.listNetwork === undefined
+      ? `container ${p.container}: its network policy does not apply to network ${p.network}, ` +
+        'which has another driver; ' +
+        // Swarm attaches this network for the routing mesh, and it cannot be disconnected.
+        (p.network === 'ingress'
+          ? "publish the service's ports with mode=host"
+          : `run: docker network disconnect ${p.network} ${p.container}`)
+      : `container ${p.container} can bypass its egress list on ${p.listNetwork}, because it has none on ` +
+        `${p.network}; set org.midonet.egress there too, to a list or to any`,
+  'policy-entry-unused': (p: Attachment & Failure & { direction: string; entry: string }) =>
+    `container ${p.container}: the ${p.direction} entry "${p.entry}" on network ${p.network} ` +
+    `cannot match, because ${p.reason}`,
+  'network-options-ignored': (p: { network: string; options: readonly string[] }) =>
+    `network ${p.network}: ${p.options.join(', ')} has no effect, because it has another driver; ${useDriver}`,
   'options-ignored': (p: Attachment & { options: readonly string[] }) =>
     `container ${p.container}: ${p.options.join(', ')} has no effect, ` +
-    `because network ${p.network} has another driver; ` +
-    'create the network with -d midonet (in Compose, with "driver: midonet")',
+    `because network ${p.network} has another driver; ${useDriver}`,
   'options-lost': (p: Attachment & Failure) =>
     `container ${p.container} has lost its options on network ${p.network}, ` +
     `and they cannot be restored (${p.reason}); ${recreate}`,

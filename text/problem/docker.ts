@@ -50,7 +50,8 @@ export const dockerProblems = {
     enable('port', p.container),
 
   'label-unknown': (p: Container & { label: string }) =>
-    `container ${p.container}: unknown label ${p.label}; the only supported label is ${groupsLabel}`,
+    `container ${p.container}: label ${p.label} has no effect, because the only supported label is ` +
+    `${groupsLabel}; set options in driver_opts under the service's network, or with driver-opt`,
   'label-invalid': (p: Container & Failure) =>
     `container ${p.container}: all traffic is blocked because of an invalid label: ${p.reason}`,
   'label-from-image': (p: Container) =>

@@ -27,8 +27,6 @@ const visibilities: { readonly [Code in ProblemCode]?: Visibility } = {
   // Docker cannot inspect a container while it starts or stops.
   'docker-inspection-failed': { delayMs: 900, suppressedBy: ['docker-sync-failed'] },
   'options-pending': { delayMs: 15_000 },
-  // A network that the store lacks may be a MidoNet network.
-  'options-ignored': { delayMs: 5_000, suppressedBy: ['networks-not-in-store', ...storeFailures] },
   'label-pending': { delayMs: 15_000 },
   // The paused removal of uplinks has the same cause, and confirming it would only do more harm.
   'store-networks-missing': { suppressedBy: ['networks-not-in-store'] },

@@ -118,6 +118,13 @@ export function formatPeer(peer: Peer, hasPort = false): string {
   }
 }
 
+/** Returns the containers that a peer names. Docker answers an alias with dots itself, so a DNS name can be one. */
+export function containerPeerOf(peer: Peer): Extract<Peer, { kind: 'container' }> | undefined {
+  if (peer.kind === 'container') return peer
+  if (peer.kind !== 'dns' || peer.name.startsWith('*.')) return undefined
+  return { kind: 'container', name: peer.name, network: undefined }
+}
+
 /** Returns whether a lower-case name without a trailing dot matches the name of a DNS entry. */
 export function matchesName(pattern: string, name: string): boolean {
   if (!pattern.startsWith('*.')) return name === pattern

@@ -2,11 +2,13 @@
  * The ids of the objects that network policies generate (driver/model/policy/policy.ts), and the mapping from a rule
  * to its entry. Containers with equal lists share their chains.
  */
+
 import { createHash } from 'node:crypto'
-import type { Endpoint, Network } from '../model.ts'
+import type { Network } from '../model.ts'
 import { referenceMark } from '../references.ts'
 import type { Reader } from '../store/store.ts'
 import type { Direction } from './entry.ts'
+import { policyInForce } from './in-force.ts'
 
 const prefix = 'policy:'
 
@@ -74,8 +76,8 @@ export function internetChainId(host: string, direction: Direction): string {
 /** The list behind a rule. */
 export interface RuleOrigin {
   readonly direction: Direction
-  /** One of the endpoints that share the list. */
-  readonly endpoint: Endpoint
+  /** The entries in force. */
+  readonly list: readonly string[]
   /** The entry that the rule implements. It is undefined for the other rules, such as the final deny. */
   readonly entry: string | undefined
 }
@@ -88,8 +90,8 @@ export function originOfRule(reader: Reader, rule: string): RuleOrigin | undefin
   const direction = side === 'ingress' ? 'ingress' : 'egress'
   for (const { kind, id } of reader.holders(referenceMark('chain', chain))) {
     const endpoint = kind === 'port' ? reader.get('endpoint', id) : undefined
-    if (endpoint?.policy?.[direction] !== undefined)
-      return { direction, endpoint, entry: endpoint.policy[direction][Number(entry)] }
+    const list = policyInForce(reader, endpoint)?.[direction]
+    if (list !== undefined) return { direction, list, entry: list[Number(entry)] }
   }
   return undefined
 }

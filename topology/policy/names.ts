@@ -25,6 +25,11 @@ export function resolvesAnyName(egress: readonly PolicyEntry[]): boolean {
 /** Where an address is: on the host, on one of its links or virtual networks, or elsewhere. */
 export type Locality = 'host' | 'local' | 'remote'
 
+/** Returns the addresses that a host has reported for its interfaces, in CIDR notation. */
+export function hostCidrsOf(reader: Reader, host: string): readonly string[] {
+  return (reader.get('host', host)?.interfaces ?? []).flatMap(({ addresses }) => addresses)
+}
+
 /** Returns the locality of an address. `hostCidrs` are the addresses of the host's interfaces. */
 export function localityOf(reader: Reader, hostCidrs: readonly string[], text: string): Locality {
   const address = behindNat64(text)

@@ -9,6 +9,7 @@ import { vethName } from '../../../text/interface-name.ts'
 import { groupsBypassed, groupsWithPolicy } from '../../../text/problem/docker.ts'
 import { allowedAddressesFormat, hostsBefore, policyFormat } from '../../../topology/host-format.ts'
 import type { Endpoint, Network, PortMapping } from '../../../topology/model.ts'
+import { otherEndpointsOf } from '../../../topology/policy/in-force.ts'
 import {
   dnsProxyAddress,
   hasLists,
@@ -29,7 +30,13 @@ import { subnetOf } from '../network/subnet.ts'
 import type { HostAddresses } from '../policy/host-peers.ts'
 import { liftHold } from '../policy/label-hold.ts'
 import { leavePeerGroups } from '../policy/peers.ts'
-import { checkPolicy, effectivePolicy, putPolicy, releasePolicy } from '../policy/policy.ts'
+import {
+  checkPolicy,
+  effectivePolicy,
+  putPolicy,
+  releasePolicy,
+  renewLists,
+} from '../policy/policy.ts'
 import { joinGroups, leaveGroups, renewGroups } from '../policy/security-group.ts'
 import { isDerivedMac, macOfEndpoint } from './mac.ts'
 import {
@@ -58,7 +65,7 @@ export interface EndpointPlan {
   /** The policy options that override those of the network. */
   readonly policy?: Policy | undefined
   readonly usesDnsProxy?: boolean | undefined
-  /** The peers `host` and `internet` start with these addresses, and then follow the host (reconcile/host-peers.ts). */
+  /** The peers `host` and `internet` start with these addresses, and then follow the host (reconcile/policies.ts). */
   readonly hostAddresses?: HostAddresses | undefined
 }
 
@@ -261,11 +268,10 @@ export function bindEndpoint(
   name: string,
   sandbox: string | undefined,
 ): void {
-  draft.put('endpoint', {
-    ...endpoint,
-    interface: name,
-    ...(sandbox !== undefined && { sandbox }),
-  })
+  const bound = { ...endpoint, interface: name, ...(sandbox !== undefined && { sandbox }) }
+  draft.put('endpoint', bound)
+  const others = otherEndpointsOf(draft, bound)
+  if (others.length > 0) renewLists(draft, [bound, ...others])
   bindPort(draft, { id: endpoint.id, host: endpoint.host, interface: name })
 }
 
@@ -276,7 +282,10 @@ export function unbindEndpoint(draft: Draft, id: string): void {
   draft.delete('binding', id)
   const { interface: link, sandbox: _, ...rest } = endpoint
   if (link === undefined && endpoint.publications.length === 0) return
-  draft.put('endpoint', { ...rest, publications: [] })
+  const others = otherEndpointsOf(draft, endpoint)
+  const unbound = { ...rest, publications: [] }
+  draft.put('endpoint', unbound)
+  if (others.length > 0) renewLists(draft, [unbound, ...others])
 }
 
 /** Deletes an endpoint. Returns the links that are now unused. */
@@ -289,6 +298,7 @@ export function deleteEndpoint(draft: Draft, id: string): readonly string[] {
   draft.delete('dockerName', id)
   releaseDevice(draft, { kind: 'port', id })
   releasePolicy(draft, port ?? {})
+  renewLists(draft, otherEndpointsOf(draft, endpoint))
   leaveGroups(draft, endpoint)
   liftHold(draft, id)
   deleteRatePolicy(draft, id)

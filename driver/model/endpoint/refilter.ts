@@ -1,11 +1,19 @@
 /** The replacement of the lists, security groups and bandwidth limits of an existing endpoint. */
+
 import { isDeepStrictEqual } from 'node:util'
 import type { Endpoint } from '../../../topology/model.ts'
+import { otherEndpointsOf } from '../../../topology/policy/in-force.ts'
 import type { Draft } from '../../../topology/store/store.ts'
 import type { EndpointOptions } from '../options/options.ts'
 import type { HostAddresses } from '../policy/host-peers.ts'
 import { hold, isHeld, liftHold } from '../policy/label-hold.ts'
-import { effectivePolicy, putPolicy, releasePolicy } from '../policy/policy.ts'
+import {
+  checkOwnList,
+  effectivePolicy,
+  putPolicy,
+  releasePolicy,
+  renewLists,
+} from '../policy/policy.ts'
 import { joinGroups, leaveGroups } from '../policy/security-group.ts'
 import { bypassesGroups, checkOptions, requireNetwork } from './endpoint.ts'
 import { checkRates, putRatePolicy, readRates, withDefaults } from './rate.ts'
@@ -22,6 +30,7 @@ export function refilter(draft: Draft, endpoint: Endpoint, options: Refiltering)
   const { id } = endpoint
   const network = requireNetwork(draft, endpoint.network)
   const { policy: policyBefore, securityGroups: groupsBefore, groupsLabel, ...rest } = endpoint
+  checkOwnList(options.policy, network)
   const policy = effectivePolicy(options.policy, network)
   const groups = [...options.securityGroups]
   const optionGroups = groupsLabel === undefined ? (groupsBefore ?? []) : []
@@ -62,5 +71,6 @@ function replaceFilters(
     ...putPolicy(draft, next, options.hostAddresses),
   })
   releasePolicy(draft, port)
+  renewLists(draft, otherEndpointsOf(draft, next))
   if (needsHold) hold(draft, id)
 }

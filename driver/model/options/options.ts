@@ -8,7 +8,7 @@ import { allowedAddressesKey } from '../../../topology/schema/docker.ts'
 import { macSchema, nameSchema } from '../../../topology/schema/field.ts'
 import { DriverError } from '../../error.ts'
 import { type Rates, rateKeys, readRates } from '../endpoint/rate.ts'
-import { readPolicy } from '../policy/options.ts'
+import { readFlag, readPolicy, requirePolicyKey } from '../policy/options.ts'
 import {
   checkDockerEndpointOptions,
   checkDockerOptions,
@@ -40,6 +40,7 @@ const internalKey = 'com.docker.network.internal'
 const networkKeys = [
   ...['router', 'bridge', 'mtu', 'gateway', 'provider'].map((key) => prefix + key),
   networkNameKey,
+  requirePolicyKey,
   ...Object.values(rateKeys),
   ...Object.values(policyOptionNames),
 ]
@@ -68,6 +69,7 @@ export function readNetworkOptions(options: Readonly<Record<string, unknown>>): 
   rejectUnknown(values, networkKeys)
   // Swarm stores a network only with its first task, but an invalid list or rate must fail its creation.
   readPolicy(values)
+  readFlag(values, requirePolicyKey)
   const given: Record<string, string> = {}
   for (const key of [...networkKeys, ...Object.values(dockerKeys)]) {
     const value = values[key]

@@ -5,15 +5,23 @@ import { type Policy, parseList } from '../../../topology/policy/list.ts'
 import { DriverError } from '../../error.ts'
 import { readBoolean } from '../options/docker-option.ts'
 
+/** The network option that refuses containers without their own list. */
+export const requirePolicyKey = 'org.midonet.require-policy'
+
+/** Parses an option that is true or false. @throws DriverError code `INVALID_OPTION` */
+export function readFlag(
+  options: Readonly<Record<string, unknown>>,
+  key: string,
+): boolean | undefined {
+  if (options[key] === undefined) return undefined
+  const value = readBoolean(String(options[key]))
+  if (value !== undefined) return value
+  throw new DriverError('INVALID_OPTION', `midonet: ${key} must be true or false`)
+}
+
 /** Parses the policy options. Missing options stay undefined. @throws DriverError code `INVALID_OPTION` */
 export function readPolicy(options: Readonly<Record<string, unknown>>): Policy {
-  const observe = options[policyOptionNames.observe]
-  const observes = observe === undefined ? undefined : readBoolean(String(observe))
-  if (observe !== undefined && observes === undefined)
-    throw new DriverError(
-      'INVALID_OPTION',
-      `midonet: ${policyOptionNames.observe} must be true or false`,
-    )
+  const observes = readFlag(options, policyOptionNames.observe)
   return { ingress: readList(options, 'ingress'), egress: readList(options, 'egress'), observes }
 }
 

@@ -6,7 +6,7 @@
 import { updateMembers } from '../../../topology/address-group.ts'
 import { addressesOfEndpoint } from '../../../topology/endpoint.ts'
 import type { DockerName, Endpoint, Network } from '../../../topology/model.ts'
-import { directions, type Peer } from '../../../topology/policy/entry.ts'
+import { containerPeerOf, directions, type Peer } from '../../../topology/policy/entry.ts'
 import { peerGroupId } from '../../../topology/policy/ids.ts'
 import { entriesOf } from '../../../topology/policy/list.ts'
 import { deviceMark, policyMark } from '../../../topology/references.ts'
@@ -88,8 +88,10 @@ function groupsAround(reader: Reader, endpoint: Endpoint): readonly string[] {
     const policies = marked(reader, 'endpoint', policyMark(network.id)).map((one) => one.policy)
     // Replicas have equal policies.
     for (const policy of new Map(policies.map((one) => [JSON.stringify(one), one])).values())
-      for (const { peer } of directions.flatMap((direction) => entriesOf(policy, direction)))
-        if (peer.kind === 'container') ids.add(peerGroupId(network, peer.name, peer.network))
+      for (const entry of directions.flatMap((direction) => entriesOf(policy, direction))) {
+        const peer = containerPeerOf(entry.peer)
+        if (peer !== undefined) ids.add(peerGroupId(network, peer.name, peer.network))
+      }
   }
   return [...ids]
 }

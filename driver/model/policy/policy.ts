@@ -1,17 +1,24 @@
 /**
  * Network policies in the topology. Each list becomes a chain on the container's port:
  *
- *   accept replies, ARP and neighbor discovery ▸ accept each entry ▸ accept what a load balancer has admitted ▸ drop
+ *   accept replies, ARP and neighbor discovery ▸ accept each entry ▸ accept what a load balancer has admitted
+ *   ▸ accept the external entries of the container's other lists ▸ drop
  *
- * Container names, DNS names and `host` are address groups, and `internet` is a jump (policy-peers.ts and
- * policy-host.ts). A chain's id is the hash of its content, so replicas share it. The last port to leave deletes it.
+ * Container names, DNS names and `host` are address groups, and `internet` is a jump (peers.ts and
+ * host-peers.ts). A chain's id is the hash of its content, so replicas share it. The last port to leave deletes it.
  */
+import { isDeepStrictEqual } from 'node:util'
 import { protoIcmp, protoIcmpv6, protoSctp, protoTcp, protoUdp } from '../../../packet/extract.ts'
 import { policyOptionNames } from '../../../text/option-names.ts'
-import { addressOf, hostCidr } from '../../../topology/cidr.ts'
+import { addressOf, hostCidr, isWithin } from '../../../topology/cidr.ts'
 import { hostsBefore, policyFormat } from '../../../topology/host-format.ts'
 import type { Condition, Endpoint, Network, Port } from '../../../topology/model.ts'
-import type { Direction, Peer, PolicyEntry } from '../../../topology/policy/entry.ts'
+import {
+  containerPeerOf,
+  type Direction,
+  type Peer,
+  type PolicyEntry,
+} from '../../../topology/policy/entry.ts'
 import {
   admittedMac,
   dnsGroupId,
@@ -23,17 +30,22 @@ import {
   openChainId,
   peerGroupId,
 } from '../../../topology/policy/ids.ts'
+import { policyInForce } from '../../../topology/policy/in-force.ts'
 import { entriesOf, hasLists, type Policy } from '../../../topology/policy/list.ts'
+import { hostCidrsOf } from '../../../topology/policy/names.ts'
 import { referenceMark, referencesOf } from '../../../topology/references.ts'
 import { referrers } from '../../../topology/referrers.ts'
 import type { Draft, Reader } from '../../../topology/store/store.ts'
 import { DriverError } from '../../error.ts'
 import { ensureHostGroup, ensureInternetChain, type HostAddresses } from './host-peers.ts'
-import { readPolicy } from './options.ts'
+import { readFlag, readPolicy, requirePolicyKey } from './options.ts'
 import { ensurePeerGroup } from './peers.ts'
 import { etherTypes, type Line, numbered, ofDiscovery } from './security-group.ts'
 
 const accept = { kind: 'accept' } as const
+const drop = { kind: 'drop' } as const
+/** The addresses outside its subnets with which a container can reach its neighbors. */
+const linkRanges = ['224.0.0.0/3', 'fe80::/10', 'ff02::/16'] as const
 const replies: Line = [{ flow: { is: 'return' } }, accept]
 const protocolNumbers = {
   tcp: [protoTcp],
@@ -76,11 +88,20 @@ export function checkPolicy(
       "with org.midonet.gateway=docker, egress and published ports use Docker's gateway bridge and bypass " +
         'the policy; create the network without that option',
     )
-  const name = entriesOf(policy, 'egress').find(({ peer }) => peer.kind === 'dns')?.peer
-  if (name?.kind === 'dns' && network.internal)
+}
+
+/** Returns whether a network refuses containers without their own list. */
+export function requiresOwnList({ options }: Pick<Network, 'options'>): boolean {
+  return readFlag(options, requirePolicyKey) === true
+}
+
+/** Rejects a container's own policy if its network requires a list. @throws DriverError code `INVALID_OPTION` */
+export function checkOwnList(own: Policy | undefined, network: Pick<Network, 'options'>): void {
+  if (requiresOwnList(network) && !hasLists(own))
     reject(
-      `${policyOptionNames.egress}: an internal network cannot reach "${name.name}"; ` +
-        'remove the entry, or create the network without --internal',
+      `the network has ${requirePolicyKey}=true, but the container has no list of its own; ` +
+        `set ${policyOptionNames.ingress} or ${policyOptionNames.egress} in driver_opts under the service's ` +
+        `network, or use --network name=NETWORK,driver-opt=${policyOptionNames.egress}=LIST`,
     )
 }
 
@@ -95,6 +116,19 @@ export function putPolicy(draft: Draft, endpoint: Endpoint, addresses: HostAddre
   return {
     inboundChain: putList(draft, { endpoint, network, addresses, direction: 'egress' }),
     outboundChain: putList(draft, { endpoint, network, addresses, direction: 'ingress' }),
+  }
+}
+
+/** Brings the chains of endpoints up to date after their container has joined or left a network. */
+export function renewLists(draft: Draft, endpoints: readonly Endpoint[]): void {
+  for (const endpoint of endpoints) {
+    const port = draft.get('port', endpoint.id)
+    if (port === undefined || !isOfPolicy(port.inboundChain ?? '')) continue
+    const filters = putPolicy(draft, endpoint, () => hostCidrsOf(draft, endpoint.host))
+    const renewed = { ...port, ...filters }
+    if (isDeepStrictEqual(port, renewed)) continue
+    draft.put('port', renewed)
+    releasePolicy(draft, port)
   }
 }
 
@@ -115,18 +149,25 @@ function putList(draft: Draft, plan: ListPlan): string {
     for (const rule of numbered(openChainId, [replies])) draft.put('rule', rule)
     return openChainId
   }
-  const entries = entriesOf(policy, direction)
-  const lines: readonly { readonly line: Line; readonly entry?: number }[] = [
+  const inForce = policyInForce(draft, endpoint)
+  const all = entriesOf(inForce, direction).map((one, entry) => ({ ...one, entry }))
+  const own = all.slice(0, policy[direction].length)
+  const aliases = own.flatMap((one) => {
+    const peer = containerPeerOf(one.peer)
+    return one.peer.kind === 'dns' && peer !== undefined ? { ...one, peer } : []
+  })
+  const lines: readonly ListLine[] = [
     ...preambleOf(network).map((line) => ({ line })),
-    ...entries.flatMap((one, entry) => linesOf(one, plan).map((line) => ({ line, entry }))),
-    ...(direction === 'ingress' && entries.length > 0 ? admittedBy(network) : []).map((line) => ({
+    ...listLines([...own, ...aliases], plan),
+    ...(direction === 'ingress' && all.length > 0 ? admittedBy(network) : []).map((line) => ({
       line,
     })),
-    { line: [undefined, { kind: 'drop' }] },
+    ...sharedLines(all.slice(own.length), plan),
+    { line: [undefined, drop] },
   ]
-  const chain = listChainId(direction, [policy[direction], policy.observes, lines])
+  const chain = listChainId(direction, [inForce?.[direction], policy.observes, lines])
   if (draft.get('chain', chain) !== undefined) return chain
-  for (const { peer } of entries) ensurePeer(draft, peer, plan)
+  for (const { peer } of [...all, ...aliases]) ensurePeer(draft, peer, plan)
   draft.put('chain', { id: chain, ...(policy.observes === true && { observes: true }) })
   for (const [position, { line, entry }] of lines.entries()) {
     const [condition, action] = line
@@ -134,6 +175,47 @@ function putList(draft: Draft, plan: ListPlan): string {
     draft.put('rule', { id, chain, position, ...(condition && { condition }), action })
   }
   return chain
+}
+
+/** An entry with its index in the list. */
+type IndexedEntry = PolicyEntry & { readonly entry: number }
+
+/** A rule, with the index of the entry that it implements. */
+interface ListLine {
+  readonly line: Line
+  readonly entry?: number
+}
+
+function listLines(entries: readonly IndexedEntry[], plan: ListPlan): readonly ListLine[] {
+  return entries.flatMap((one) => linesOf(one, plan).map((line) => ({ line, entry: one.entry })))
+}
+
+/** An entry of another network's list opens the outside and the host, but not the containers of this network. */
+function sharedLines(entries: readonly IndexedEntry[], plan: ListPlan): readonly ListLine[] {
+  const { network, direction } = plan
+  const isWide = ({ peer }: PolicyEntry) => peer.kind === 'any' || peer.kind === 'cidr'
+  const wide = entries.filter(isWide)
+  const subnets = [...network.subnets, ...network.subnets6]
+  // The host appears with the gateway's address, which is inside the subnet.
+  const viaGateways = wide.flatMap((one) =>
+    gatewaysOf(network)
+      .filter((address) => one.peer.kind !== 'cidr' || isWithin(address, one.peer.cidr))
+      .map((address) => ({ ...one, peer: { kind: 'cidr', cidr: hostCidr(address) } as const })),
+  )
+  const link = wide.length === 0 ? [] : [...subnets.map(({ subnet }) => subnet), ...linkRanges]
+  return [
+    ...listLines([...entries.filter((one) => !isWide(one)), ...viaGateways], plan),
+    ...link.map((is): ListLine => ({ line: [peerWithin(direction, is), drop] })),
+    ...listLines(wide, plan),
+  ]
+}
+
+function gatewaysOf({ subnets, subnets6 }: Network): readonly string[] {
+  return [...subnets, ...subnets6].flatMap(({ gateway }) => (gateway ? addressOf(gateway) : []))
+}
+
+function peerWithin(direction: Direction, is: string): Condition {
+  return direction === 'egress' ? { dst: { is } } : { src: { is } }
 }
 
 function preambleOf({ subnets6 }: Network): readonly Line[] {
@@ -181,7 +263,6 @@ function conditionsOf(
   peer: Peer,
   { endpoint, network, direction }: ListPlan,
 ): readonly Condition[] {
-  const subnet = (is: string) => (direction === 'egress' ? { dst: { is } } : { src: { is } })
   const group = (is: string) =>
     direction === 'egress' ? { dstGroup: { is } } : { srcGroup: { is } }
   switch (peer.kind) {
@@ -189,19 +270,17 @@ function conditionsOf(
     case 'internet':
       return [{}]
     case 'cidr':
-      return [subnet(peer.cidr)]
+      return [peerWithin(direction, peer.cidr)]
     case 'dns':
       return [group(dnsGroupId(peer.name))]
     case 'container':
       return [group(peerGroupId(network, peer.name, peer.network))]
-    case 'host': {
+    case 'host':
       // As on Docker's bridge, the host also has the gateway's address.
-      const gateways = [...network.subnets, ...network.subnets6].flatMap((one) => one.gateway ?? [])
       return [
         group(hostGroupId(endpoint.host)),
-        ...gateways.map((one) => subnet(hostCidr(addressOf(one)))),
+        ...gatewaysOf(network).map((one) => peerWithin(direction, hostCidr(one))),
       ]
-    }
   }
 }
 

@@ -11,6 +11,7 @@ export const jobs: readonly Job[] = [
   { files: ['system/policy/lists-hosts'], shards: ['faults'] },
   { files: ['system/policy/history'], shards: ['soaks'], needs: ['conda-compose'] },
   { files: ['system/policy/lost-options'], shards: ['faults'] },
+  { files: ['system/policy/two-networks'], shards: ['faults'] },
   { ...dns, shards: ['default', 'faults'] },
   {
     name: 'lists-example',

@@ -46,3 +46,16 @@ scenario('a list on a network of another driver is a problem', async (t) => {
   await engine.mustDocker('rm', '-f', 'app')
   await eventually(t, codes, [])
 })
+
+scenario('a service that has lost its alias is a problem', async (t) => {
+  const labels = ['project=shop', 'service=web', 'oneoff=False'].flatMap((one) => [
+    '--label',
+    `com.docker.compose.${one}`,
+  ])
+  await engine.sleeper('app', `${withPolicy('shop', { ingress: 'none' })},alias=web`, ...labels)
+  t.deepEqual(await codes(), [])
+  await reconnect('app')
+  await eventually(t, codes, ['service-name-lost'])
+  await reconnect('app', '--alias', 'web')
+  await eventually(t, codes, [])
+})

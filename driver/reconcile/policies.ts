@@ -1,11 +1,17 @@
-/** The loop that keeps the policy peers `host` and `internet` in step with the host's addresses and the networks. */
+/** The loops that keep this host's compiled policies in step with its addresses, the networks and this version. */
+
 import type { HostEvent } from '../../datapath/link.ts'
+import { idle } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onLinks, onStore, type Source } from '../../runtime/trigger.ts'
+import { directions } from '../../topology/policy/entry.ts'
 import { isOfPolicy } from '../../topology/policy/ids.ts'
-import type { Change } from '../../topology/store/store.ts'
+import { sharedEntriesOf } from '../../topology/policy/in-force.ts'
+import { referrers } from '../../topology/referrers.ts'
+import type { Change, Reader } from '../../topology/store/store.ts'
 import type { DriverState } from '../context.ts'
 import { hasHostPeers, hostAddressesOf, planHostPeers } from '../model/policy/host-peers.ts'
+import { renewLists } from '../model/policy/policy.ts'
 
 const limits = {
   /** The interval of periodic passes, which catch missed events. */
@@ -41,4 +47,24 @@ export function followHostPeers(
 
 function affectsPeers({ kind, id }: Change): boolean {
   return kind === 'network' || (kind === 'chain' && isOfPolicy(id))
+}
+
+/** Compiles the lists of this host's running containers again, because an earlier version may have compiled them. */
+export function upgradeLists(
+  scope: Scope,
+  { store, host }: Pick<DriverState, 'store' | 'host'>,
+): void {
+  const shared = (reader: Reader) =>
+    referrers(reader, 'endpoint', 'host', host).filter((one) =>
+      directions.some((direction) => sharedEntriesOf(reader, one, direction).length > 0),
+    )
+  scope.loop({
+    name: 'policy-list-upgrade',
+    retry: limits.retry,
+    async pass() {
+      if (shared(store).length > 0)
+        await store.transact((draft) => renewLists(draft, shared(draft)))
+      return idle
+    },
+  })
 }

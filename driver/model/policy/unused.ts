@@ -1,0 +1,155 @@
+/** The entries of a container's lists that cannot match any connection, each with its cause and a remedy. */
+import { completeGroup } from '../../../topology/address-group.ts'
+import { cidrsOverlap, isIpv6, isWithin } from '../../../topology/cidr.ts'
+import { addressesOfEndpoint } from '../../../topology/endpoint.ts'
+import type { Endpoint, Network } from '../../../topology/model.ts'
+import {
+  containerPeerOf,
+  type Direction,
+  directions,
+  type Peer,
+  parseEntry,
+} from '../../../topology/policy/entry.ts'
+import { peerGroupId } from '../../../topology/policy/ids.ts'
+import { isExternal, otherEndpointsOf } from '../../../topology/policy/in-force.ts'
+import { isPublic } from '../../../topology/policy/ranges.ts'
+import { referrers } from '../../../topology/referrers.ts'
+import type { Reader } from '../../../topology/store/store.ts'
+import { networksAround } from './peers.ts'
+
+/** The number of entries that are reported for one endpoint. Further ones show when these are corrected. */
+const reportedMax = 8
+
+/** An entry without effect. */
+export interface UnusedEntry {
+  readonly direction: Direction
+  readonly entry: string
+  readonly reason: string
+}
+
+/** What the store does not know. */
+export interface ContainerFacts {
+  readonly networkName: (id: string) => string | undefined
+  /** The addresses of the names that the user has added to the container's hosts file. */
+  readonly extraHosts?: ReadonlyMap<string, string> | undefined
+}
+
+/** One entry in its place. */
+interface Subject extends ContainerFacts {
+  readonly reader: Reader
+  readonly network: Network
+  readonly direction: Direction
+  readonly text: string
+  readonly others: readonly Endpoint[]
+  /** The endpoints on which the entry is in force, or which allow its traffic anyway. */
+  readonly places: readonly Endpoint[]
+}
+
+/** Returns the first entries of an endpoint that cannot match. */
+export function findUnusedEntries(
+  reader: Reader,
+  endpoint: Endpoint,
+  facts: ContainerFacts,
+): readonly UnusedEntry[] {
+  const network = reader.get('network', endpoint.network)
+  if (network === undefined || endpoint.policy === undefined) return []
+  const others = otherEndpointsOf(reader, endpoint)
+  const outward = others.filter((one) => hasEgress(reader, one))
+  const unused = directions.flatMap((direction) =>
+    (endpoint.policy?.[direction] ?? []).flatMap((text) => {
+      const entry = parseEntry(text, direction)
+      const places = isExternal(entry, network) ? [endpoint, ...outward] : [endpoint]
+      const subject = { ...facts, reader, network, direction, text, others, places }
+      const reason = reasonOf(entry.peer, subject)
+      return reason === undefined ? [] : { direction, entry: text, reason }
+    }),
+  )
+  return unused.slice(0, reportedMax)
+}
+
+function hasEgress(reader: Reader, { network }: Endpoint): boolean {
+  return reader.get('network', network)?.internal === false
+}
+
+function reasonOf(peer: Peer, subject: Subject): string | undefined {
+  const { reader, places, extraHosts } = subject
+  const isConfined = !places.some((one) => hasEgress(reader, one))
+  const confined = 'an internal network does not reach the outside; remove the entry'
+  switch (peer.kind) {
+    case 'internet':
+      return isConfined ? confined : undefined
+    case 'dns': {
+      const address = extraHosts?.get(peer.name)
+      if (address !== undefined)
+        return (
+          "the name is in the container's extra_hosts, so it is never looked up; " +
+          `write ${address === 'host-gateway' ? 'host' : address} in place of the name`
+        )
+      if (!isConfined || hasMembers(peer, subject)) return undefined
+      return peer.name.startsWith('*.')
+        ? confined
+        : `no running container has this alias, and ${confined}`
+    }
+    case 'cidr': {
+      const { cidr } = peer
+      const address = cidr.replace(/\/.*/, '')
+      if (isWithin(address, '127.0.0.0/8') || cidr === '::1/128')
+        return 'loopback traffic never leaves the container; for the Docker host, write host'
+      if (cidr === '0.0.0.0/32' || cidr === '::/128')
+        return 'no packet has this address; for all addresses, write any'
+      const own = places.flatMap(addressesOfEndpoint)
+      if (own.length > 0 && !own.some((one) => isIpv6(one) === isIpv6(cidr)))
+        return `the container has no IPv${isIpv6(cidr) ? 6 : 4} address; remove the entry`
+      return isConfined && isPublic(cidr) && !isVirtual(cidr, subject) ? confined : undefined
+    }
+    case 'container':
+      if (hasMembers(peer, subject)) return undefined
+      return peer.network === undefined
+        ? findOnOtherNetwork(peer.name, subject)
+        : findMissingNetwork(peer.network, subject)
+    default:
+      return undefined
+  }
+}
+
+function hasMembers(peer: Peer, { reader, network }: Subject): boolean {
+  const named = containerPeerOf(peer)
+  const group = named && reader.get('addressGroup', peerGroupId(network, named.name, named.network))
+  return group !== undefined && completeGroup(reader, group).addresses.length > 0
+}
+
+/** A bridge or router that the user manages may lead to any address. */
+function isVirtual(cidr: string, { reader, network }: Subject): boolean {
+  if ('org.midonet.router' in network.options || 'org.midonet.bridge' in network.options)
+    return true
+  return networksAround(reader, network)
+    .flatMap(({ subnets, subnets6 }) => [...subnets, ...subnets6])
+    .some(({ subnet }) => cidrsOverlap(cidr, subnet))
+}
+
+/** One list may be used for all networks of a container, so an entry that is also in the right list is no mistake. */
+function findOnOtherNetwork(name: string, subject: Subject): string | undefined {
+  const { reader, others, direction, text, networkName } = subject
+  const hasPeer = ({ id: own, network }: Endpoint) =>
+    referrers(reader, 'endpoint', 'network', network).some(
+      ({ id }) =>
+        id !== own && reader.get('dockerName', id)?.names.some((one) => one.toLowerCase() === name),
+    )
+  if (others.some(({ policy }) => policy?.[direction]?.includes(text))) return undefined
+  const right = others.find(hasPeer)
+  const where = right && (networkName(right.network) ?? right.network.slice(0, 12))
+  return where && `${name} is on network ${where}; move the entry to the list of that network`
+}
+
+function findMissingNetwork(wanted: string, subject: Subject): string | undefined {
+  const { reader, network, networkName } = subject
+  const names = networksAround(reader, network).map(({ id }) => networkName(id)?.toLowerCase())
+  if (names.includes(undefined) || names.includes(wanted)) return undefined
+  const prefixed = names.find((one) => one?.endsWith(`_${wanted}`))
+  return (
+    `no network named ${wanted} is on the same router; ` +
+    (prefixed === undefined
+      ? 'create both networks with the same org.midonet.router'
+      : `write its full name, ${prefixed}`)
+  )
+}

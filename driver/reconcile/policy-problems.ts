@@ -1,0 +1,70 @@
+/** Detection of options without effect, and of lists that a container can avoid. These functions are pure. */
+import type { Problem } from '../../text/problem/index.ts'
+import type { Endpoint } from '../../topology/model.ts'
+import { findBypassed } from '../../topology/policy/in-force.ts'
+import { isEnforced } from '../../topology/policy/list.ts'
+import type { Reader } from '../../topology/store/store.ts'
+import { isDriver } from '../engine/docker.ts'
+import { storedNames } from '../engine/names.ts'
+import { type ContainerFacts, findUnusedEntries } from '../model/policy/unused.ts'
+import type { Snapshot, Symptom } from './finding.ts'
+import type { RunningContainer } from './inventory.ts'
+
+/** Returns the problems of the policies on this host. */
+export function findPolicyProblems(snapshot: Snapshot): readonly Symptom[] {
+  const { store, driver, docker = [], containers = [] } = snapshot
+  const listed = new Map(docker.map((one) => [one.id, one]))
+  const stored = storedNames(store)
+  const networkName = (id: string) => listed.get(id)?.name ?? stored.get(id)
+  const isForeign = (id: string) =>
+    store.get('network', id) === undefined && !isDriver(listed.get(id)?.driver ?? '', driver)
+  const ofNetworks = docker.flatMap(({ id, name: network, options = [] }): Symptom[] =>
+    options.length > 0 && isForeign(id)
+      ? [{ id, problem: { code: 'network-options-ignored', network, options } }]
+      : [],
+  )
+  const ofContainers = containers.flatMap((container) => {
+    const others = container.endpoints.map(({ id }) => id)
+    const facts = { networkName, extraHosts: container.config?.extraHosts }
+    const problems = container.endpoints.flatMap((one) => {
+      const endpoint = store.get('endpoint', one.id)
+      if (endpoint !== undefined) return findListProblems(store, endpoint, container.name, facts)
+      return isForeign(one.network) ? findForeignProblems(store, container, one) : []
+    })
+    return problems.map((problem) => {
+      const entry = 'entry' in problem ? `${problem.direction} ${problem.entry}` : ''
+      return { id: `policy of ${container.id} ${entry}`, others, problem }
+    })
+  })
+  return [...ofNetworks, ...ofContainers]
+}
+
+/** Returns the problems of a container on a MidoNet network. */
+export function findListProblems(
+  reader: Reader,
+  endpoint: Endpoint,
+  container: string,
+  facts: ContainerFacts,
+): readonly Problem[] {
+  const nameOf = ({ network }: Endpoint) => facts.networkName(network) ?? network.slice(0, 12)
+  const attachment = { container, network: nameOf(endpoint) }
+  const bypassed = findBypassed(reader, endpoint)
+  const problems = findUnusedEntries(reader, endpoint, facts).map(
+    (unused): Problem => ({ code: 'policy-entry-unused', ...attachment, ...unused }),
+  )
+  if (bypassed === undefined) return problems
+  return [{ code: 'policy-bypassed', ...attachment, listNetwork: nameOf(bypassed) }, ...problems]
+}
+
+/** Returns the problems of a container on a network of another driver. */
+export function findForeignProblems(
+  reader: Reader,
+  { name: container, endpoints, networks }: RunningContainer,
+  { id, networkName: network }: RunningContainer['endpoints'][number],
+): readonly Problem[] {
+  const given = networks?.find(({ endpoint }) => endpoint === id)?.options ?? {}
+  const options = Object.keys(given).filter((key) => key.startsWith('org.midonet.'))
+  if (options.length > 0) return [{ code: 'options-ignored', container, network, options }]
+  const isRestricted = endpoints.some((one) => isEnforced(reader.get('endpoint', one.id)?.policy))
+  return isRestricted ? [{ code: 'policy-bypassed', container, network }] : []
+}
