@@ -20,6 +20,8 @@ export interface HostConfig {
   /** The values of `--dns` and `--dns-search`. */
   readonly dnsServers: readonly string[]
   readonly dnsSearch: readonly string[]
+  /** The addresses of `--add-host` by lower-case name, if there are any. */
+  readonly extraHosts?: ReadonlyMap<string, string>
 }
 
 interface Description {
@@ -29,6 +31,7 @@ interface Description {
     readonly Runtime?: string
     readonly Dns?: readonly string[] | null
     readonly DnsSearch?: readonly string[] | null
+    readonly ExtraHosts?: readonly string[] | null
     readonly PublishAllPorts?: boolean
     readonly PortBindings?: Readonly<
       Record<string, readonly { readonly HostIp?: string; readonly HostPort?: string }[] | null>
@@ -53,7 +56,12 @@ export function readHostConfig(description: unknown): HostConfig | undefined {
       hostPort: HostPort === '0' ? '' : HostPort,
     }))
   })
+  const hosts = (HostConfig.ExtraHosts ?? []).map((text) => {
+    const [, name = '', address = ''] = /^([^:=]*)[:=](.*)$/.exec(text) ?? []
+    return [name.toLowerCase(), address] as const
+  })
   return {
+    ...(hosts.length > 0 && { extraHosts: new Map(hosts) }),
     bindings,
     exposed,
     usesKernelStack: /runc|crun|nvidia|^$/.test(HostConfig.Runtime ?? ''),
