@@ -31,6 +31,8 @@ export interface Unopened {
   readonly entry: string
   /** With `early`, the entry may open the address, but the packet has preceded the lookup. */
   readonly why: 'host' | 'reserved' | 'private' | 'early'
+  /** The name whose address was allowed until it expired, if `why` is `early`. */
+  readonly expired?: string
 }
 
 /** Returns the direction of the list behind a rule or chain. The list need not exist any more. */
@@ -53,6 +55,7 @@ export function coversService(entry: PolicyEntry, protocol: string, port: number
 /**
  * Explains a denial by an egress list that has one of the destination's `names`. "Not in its egress list" would
  * contradict what the user has written. Returns undefined if no DNS entry has such a name and the port.
+ * `expired` are the names for which the destination was allowed earlier.
  */
 export function findUnopened(
   reader: Reader,
@@ -63,18 +66,20 @@ export function findUnopened(
     protocol,
     port,
   }: { readonly dst: string; readonly protocol: string; readonly port: number },
+  expired: readonly string[] = [],
 ): Unopened | undefined {
-  if (names.length === 0) return undefined
+  if (names.length + expired.length === 0) return undefined
   const cidrs = hostCidrsOf(reader, endpoint.host)
   const locality = localityOf(reader, cidrs, dst)
   const found = entriesOf(policyInForce(reader, endpoint), 'egress').flatMap(
     (one): Unopened | [] => {
       const { peer } = one
       if (peer.kind !== 'dns' || !coversService(one, protocol.replace('v6', ''), port)) return []
-      const name = names.find((candidate) => matchesName(peer.name, candidate))
+      const name = [...names, ...expired].find((candidate) => matchesName(peer.name, candidate))
       if (name === undefined) return []
       const entry = formatEntry(one)
-      if (mayOpen(peer.name, dst, locality)) return { entry, why: 'early' }
+      if (mayOpen(peer.name, dst, locality))
+        return { entry, why: 'early', ...(!names.includes(name) && { expired: name }) }
       return {
         entry,
         why: locality === 'host' ? 'host' : mayOpen(name, dst, locality) ? 'private' : 'reserved',
@@ -85,7 +90,9 @@ export function findUnopened(
 }
 
 /** Returns the reason for which a DNS entry has not applied, with a remedy. */
-export function unopenedText({ entry, why }: Unopened): string {
+export function unopenedText({ entry, why, expired }: Unopened): string {
+  if (expired !== undefined)
+    return `the address of ${expired} expired; the container must look the name up again`
   const reason = {
     host: 'never opens an address of the host; add an entry for host',
     reserved: 'never opens a reserved address; add an entry for the address',

@@ -25,13 +25,13 @@ function expiring<Value extends object>(max: number): LRUCache<string, Value> {
 /** The current and the recently removed endpoints, with their networks, names and lookups. */
 export class RecentContainers {
   readonly reader: Reader
-  readonly #lookups: Pick<Lookups, 'namesOf' | 'resolvedBy'>
+  readonly #lookups: Pick<Lookups, 'namesOf' | 'expiredNamesOf' | 'resolvedBy'>
   readonly #endpoints = expiring<Endpoint>(limits.objects)
   readonly #networks = expiring<Network>(limits.objects)
   readonly #names = expiring<DockerName>(limits.objects)
   readonly #resolved = expiring<readonly ResolvedName[]>(limits.containers)
 
-  constructor(reader: Reader, lookups: Pick<Lookups, 'namesOf' | 'resolvedBy'>) {
+  constructor(reader: Reader, lookups: Pick<Lookups, 'namesOf' | 'expiredNamesOf' | 'resolvedBy'>) {
     this.reader = reader
     this.#lookups = lookups
   }
@@ -75,6 +75,11 @@ export class RecentContainers {
     if (current.length > 0 || this.reader.get('endpoint', endpoint) !== undefined) return current
     const kept = this.#resolved.peek(endpoint) ?? []
     return kept.flatMap((one) => (one.address === address ? one.name : []))
+  }
+
+  /** Returns the DNS names for which an address was allowed until it expired. */
+  expiredNames(endpoint: string, address: string): readonly string[] {
+    return this.#lookups.expiredNamesOf(endpoint, address)
   }
 
   /** Returns the lookups of an endpoint that returned an address. */

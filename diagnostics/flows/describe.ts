@@ -43,7 +43,8 @@ export function describeDenial(naming: Naming, denial: Denial): Description {
   const cause = findDenyReason(reader, reason, by)
   const isEgress = isReply !== true && cause.code === 'policy' && cause.direction === 'egress'
   const client = isEgress ? naming.recent?.endpoint(denial.from) : undefined
-  const unopened = client && findUnopened(reader, client, resolved.dnsNames ?? [], service)
+  const expired = naming.recent?.expiredNames(denial.from, dst)
+  const unopened = client && findUnopened(reader, client, resolved.dnsNames ?? [], service, expired)
   return {
     from: peers.nameOf(from, to),
     to: peers.nameOf(to, from),

@@ -127,8 +127,15 @@ async function followRequest(
   if (dnsName?.isAssumed !== true) {
     const paths = await followAnyPort(dependencies, start, before)
     const names = dnsName ? [dnsName.name] : (lookups?.namesOf(start.port, start.packet.dst) ?? [])
+    const expired = lookups?.expiredNamesOf(start.port, start.packet.dst)
     return paths.map((path) =>
-      withUnopened(dependencies.reader, start, names, withRemoteLookups(dependencies, start, path)),
+      withUnopened(
+        dependencies.reader,
+        start,
+        names,
+        withRemoteLookups(dependencies, start, path),
+        expired,
+      ),
     )
   }
   const paths = await followAnyPort(assumeLookup(dependencies, start, dnsName.name), start, before)

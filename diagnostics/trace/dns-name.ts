@@ -91,9 +91,11 @@ export function withUnopened(
   { port, packet: { dst, protocol, dstPort } }: AtPort,
   names: readonly string[],
   path: Path,
+  expired?: readonly string[],
 ): Path {
   const client = isDeniedByEgress(path) ? reader.get('endpoint', port) : undefined
-  const unopened = client && findUnopened(reader, client, names, { dst, protocol, port: dstPort })
+  const unopened =
+    client && findUnopened(reader, client, names, { dst, protocol, port: dstPort }, expired)
   return unopened ? denied(path, { code: 'policy', direction: 'egress', unopened }) : path
 }
 

@@ -38,7 +38,7 @@ export interface Directory {
   readonly names: ContainerNames
   /** Looks up a local container that has no MidoNet endpoint. */
   findOther(name: string): Promise<DockerContainer | 'stopped' | undefined>
-  readonly lookups?: Pick<Lookups, 'namesOf' | 'resolvedBy'> | undefined
+  readonly lookups?: Pick<Lookups, 'namesOf' | 'expiredNamesOf' | 'resolvedBy'> | undefined
 }
 
 /** A request to be followed. */

@@ -77,6 +77,7 @@ async function world(t: ExecutionContext, ofApp: Options, ofDb: Options = {}) {
   const trace = (to: string, resolved: readonly ResolvedName[] = [], host = hostId) => {
     const lookups = {
       resolvedBy: () => resolved,
+      expiredNamesOf: () => [],
       namesOf: (_: string, at: string) =>
         resolved.flatMap((one) => (one.address === at ? one.name : [])),
     }

@@ -113,6 +113,7 @@ async function hostOf(t: ExecutionContext) {
   const resolved: ResolvedName[] = []
   const lookups = {
     resolvedBy: (id: string) => (id === '2' ? resolved : []),
+    expiredNamesOf: () => [],
     namesOf: (id: string, at: string) =>
       lookups.resolvedBy(id).flatMap(({ name, address }) => (address === at ? name : [])),
     queries: new Emitter<JudgedQuery>(),

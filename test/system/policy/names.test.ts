@@ -43,7 +43,7 @@ const start = fixture(async () => {
   await mocks.host.listen(servers.host, 53, hostNamespaceOf(engine))
   for (const key of ['daemon', 'setting', 'own'] as const)
     await mocks[key].listen(servers[key], 53, await engine.namespaceOf('outside'))
-  await (await socketsOf('outside')).serve(443)
+  await (await socketsOf('outside', 6)).serve(443)
   await network('net')
 })
 
@@ -51,8 +51,8 @@ function network(called: string, ...options: string[]): Promise<string> {
   return engine.mustDocker('network', 'create', '-d', 'midonet', ...options, called)
 }
 
-async function socketsOf(container: string): Promise<Sockets> {
-  const sockets = new Sockets(await engine.namespaceOf(container))
+async function socketsOf(container: string, family: 4 | 6): Promise<Sockets> {
+  const sockets = new Sockets(await engine.namespaceOf(container), family)
   opened.push(sockets)
   return sockets
 }
@@ -60,7 +60,10 @@ async function socketsOf(container: string): Promise<Sockets> {
 /** Starts a container with an egress list. */
 async function container(called: string, on: string, egress: string, ...options: string[]) {
   await engine.sleeper(called, withPolicy(on, { egress }), ...options)
-  const [namespace, sockets] = [await engine.namespaceOf(called), await socketsOf(called)]
+  const [namespace, sockets] = [
+    await engine.namespaceOf(called),
+    await socketsOf(called, on === 'six' ? 6 : 4),
+  ]
   const ask = (host: string, how?: LookUpOptions, server = '127.0.0.11') =>
     lookUp(namespace, server, host, how)
   return {
