@@ -224,7 +224,6 @@ export class DockerMirror {
     for (const id of expected) this.#expected.add(id)
     await this.#networksLoop.runOrThrow()
     const networks = this.#networks ?? []
-    if (networks.length === 0) return { networks, containers: [] }
     await this.#containersLoop.runOrThrow()
     const containers = this.#containers ?? []
     return { networks: withContainers(networks, containers), containers }

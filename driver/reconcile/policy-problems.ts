@@ -24,7 +24,6 @@ export function findPolicyProblems(snapshot: Snapshot): readonly Symptom[] {
       : [],
   )
   const ofContainers = containers.flatMap((container) => {
-    const others = container.endpoints.map(({ id }) => id)
     const facts = { networkName, extraHosts: container.config?.extraHosts }
     const problems = container.endpoints.flatMap((one) => {
       const endpoint = store.get('endpoint', one.id)
@@ -33,7 +32,7 @@ export function findPolicyProblems(snapshot: Snapshot): readonly Symptom[] {
     })
     return problems.map((problem) => {
       const entry = 'entry' in problem ? `${problem.direction} ${problem.entry}` : ''
-      return { id: `policy of ${container.id} ${entry}`, others, problem }
+      return { id: `policy of ${container.id} ${entry}`, problem }
     })
   })
   return [...ofNetworks, ...ofContainers]

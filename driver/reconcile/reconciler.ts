@@ -20,6 +20,7 @@ import type { Draft } from '../../topology/store/store.ts'
 import { removeAttachment, removeNetwork } from '../cni/network.ts'
 import type { DriverState } from '../context.ts'
 import type { DockerNetwork } from '../engine/docker.ts'
+import type { DockerEvent } from '../engine/docker-events.ts'
 import type { DockerEngine } from '../engine/docker-swarm.ts'
 import { isRecognized, type KnownEngine, localObjects } from '../engine/known-engine.ts'
 import { type DockerMirror, dockerProblem } from '../engine/mirror.ts'
@@ -88,6 +89,11 @@ export interface ReconcilerDependencies {
   readonly timers?: ReconcilerTimers | undefined
 }
 
+/** Docker lists a container only after its start, which follows the events of its networks. */
+function isRelevant({ type, action }: DockerEvent): boolean {
+  return type === 'network' || type === 'any' || (type === 'container' && action === 'start')
+}
+
 /** Finds and repairs differences between Docker, the store and the kernel's links. */
 export class Reconciler {
   readonly #scope: Scope
@@ -119,7 +125,7 @@ export class Reconciler {
     this.#loop = scope.loop({
       name: 'docker-reconciler',
       triggers: [
-        onEvent(docker.events, ({ type }) => type === 'network' || type === 'any', limits.eventMs),
+        onEvent(docker.events, isRelevant, limits.eventMs),
         onLinks(linkEvents, (event) => this.#isBoundLinkLost(event), limits.eventMs),
       ],
       retry: { firstMs: confirm, mostMs: Math.min(reconcile, limits.problemMs) },

@@ -76,7 +76,7 @@ scenario('an alias with dots matches its container, also on an internal network'
   await witness('xmpp', 'name=inner,alias=xmpp.meet.example')
   await witness('other', 'inner')
   await engine.sleeper('app', withPolicy('inner', { egress: 'xmpp.meet.example:80' }), ...proxyDns)
-  const { stdout } = await engine.exec('app', 'wget', '-T', '10', '-qO-', 'xmpp.meet.example')
+  const { stdout } = await engine.exec('app', 'wget', '-qO-', 'http://xmpp.meet.example/')
   t.regex(stdout, /^xmpp sees/)
   t.is(await tryFrom('app', await engine.address('other', 'inner')), 'timeout')
   t.deepEqual(await codes(), [])
