@@ -73,7 +73,9 @@ export class DeniedLookups {
         if (!isAll && Math.abs(nowMs - lookup.firstMs) < limits.waitMs) continue
         waiting.delete(name)
         const isListed =
-          name !== '' && !this.#isMadeUp(lookup, search) && this.#mayList(endpoint, name, nowMs)
+          name !== '' &&
+          !this.#isMadeUp(lookup, search) &&
+          this.#mayList(endpoint, name, lookup.firstMs)
         merge(due, isListed ? lookup : { ...lookup, name: '' })
       }
       if (waiting.size === 0) this.#waiting.delete(endpoint)

@@ -46,6 +46,7 @@ export function startDnsProxy(
   const { settings, timers, hostId, store, links, names, forwarding, docker, engineDns } = core
   const servers = new UpstreamServers(scope, {
     store,
+    hostId,
     names,
     engineDns,
     setting: settings.dnsServers ?? [],

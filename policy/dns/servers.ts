@@ -13,7 +13,7 @@ import type { Problem } from '../../text/problem/index.ts'
 import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import { resolvConf } from '../../topology/policy/dns-proxy.ts'
 import { dnsProxyAddress6 } from '../../topology/policy/list.ts'
-import { siblingsOf } from '../../topology/referrers.ts'
+import { referrers, siblingsOf } from '../../topology/referrers.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { StateFile } from '../state-file.ts'
 import {
@@ -33,6 +33,7 @@ const limits = {
 /** The dependencies of the choice. */
 export interface ServersDependencies {
   readonly store: Store
+  readonly hostId: string
   readonly names: Names
   readonly engineDns: Pick<EngineDns, 'given' | 'daemon'>
   /** The value of the setting `dnsServers`. */
@@ -191,9 +192,17 @@ export class UpstreamServers {
 
   /** Reports the lists of servers that do not even answer a probe, which a container's slow names cannot cause. */
   async #probe(): Promise<number> {
-    const origins = new Map([[this.#shared, this.#choose().origin]])
-    for (const [id, { upstream }] of this.#own)
-      if (upstream) origins.set(upstream, `container ${displayName(id, this.#dependencies.names)}`)
+    const { store, hostId, names } = this.#dependencies
+    const origins = new Map<Upstream, string>()
+    for (const { id, usesDnsProxy, policy } of referrers(store, 'endpoint', 'host', hostId)) {
+      if (usesDnsProxy !== true && policy?.egress === undefined) continue
+      const upstream = this.of(id)
+      const isShared = upstream === this.#shared
+      origins.set(
+        upstream,
+        isShared ? this.#choose().origin : `container ${displayName(id, names)}`,
+      )
+    }
     const suspects = [...origins].filter(([upstream]) => upstream.isSilent)
     await Promise.all(suspects.map(([upstream]) => upstream.probe()))
     const silent = suspects.filter(([upstream]) => upstream.isSilent)

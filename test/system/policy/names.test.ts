@@ -277,6 +277,24 @@ test.serial('denials name the true lookups, and the name whose address has expir
   await eventually(t, dropped, expired)
 })
 
+test.serial('a safe container on an internal network returns when Docker boots', async (t) => {
+  await network('booted', '--internal')
+  const always = ['--restart', 'always']
+  await engine.sleeper('job', withPolicy('booted', { egress: 'none' }), ...proxyDns, ...always)
+  await engine.sleeper('open', 'booted', ...always)
+  await engine.stopDocker()
+  await restartAgent()
+  await engine.startDocker()
+  const running = await engine.mustDocker(
+    'ps',
+    '--filter',
+    'status=running',
+    '--format',
+    '{{.Names}}',
+  )
+  t.deepEqual(running.split('\n').sort(), ['job', 'open'])
+})
+
 test.serial("the setting precedes dockerd's servers, which precede the host's", async (t) => {
   await engine.stopDocker()
   await engine.startDocker(['--dns', servers.daemon])
