@@ -25,6 +25,7 @@ import {
   findStarting,
   type ModificationTimes,
   type NamedContainer,
+  readContainer,
   readStoredContainer,
 } from '../engine/named-container.ts'
 import { DriverError } from '../error.ts'
@@ -50,6 +51,8 @@ const limits = {
   joining: 4_096,
   concurrency: 8,
 } as const
+
+const projectLabel = 'com.docker.compose.project'
 
 /** The dependencies of the restorer. */
 export interface RestorerDependencies {
@@ -294,15 +297,11 @@ export class OptionRestorer {
     const remembered = new Set(this.#memory.list().map(({ container }) => container))
     this.#changed = new Set()
     try {
-      const ids = changed ?? new Set([...remembered, ...this.#listStored()])
+      const ids = changed ?? new Set([...remembered, ...(await this.#listStored())])
       await mapConcurrently([...ids], limits.concurrency, async (id) => {
-        const stored = this.#readStored(id)
-        if (stored !== undefined) this.#memory.record(stored)
-        else if (
-          remembered.has(id) &&
-          (await this.#dependencies.docker.client.describe(id)) === undefined
-        )
-          this.#memory.forget(id)
+        const stored = this.#readStored(id) ?? (await this.#describe(id))
+        if (stored === undefined) this.#memory.forget(id)
+        else this.#memory.record(stored)
       })
     } catch (error) {
       this.#changed = undefined
@@ -310,12 +309,20 @@ export class OptionRestorer {
     }
   }
 
-  #listStored(): readonly string[] {
+  async #describe(id: string): Promise<NamedContainer | undefined> {
+    const description = await this.#dependencies.docker.client.describe(id)
+    return description === undefined ? undefined : readContainer(id, description)
+  }
+
+  /** Without Docker's directory, it returns the containers of Compose, which reconnects also stopped ones. */
+  async #listStored(): Promise<readonly string[]> {
+    const { docker, folder } = this.#dependencies
     try {
-      return readdirSync(this.#dependencies.folder())
+      return readdirSync(folder())
     } catch (error) {
-      if (hasCode(error, 'ENOENT')) return []
-      throw error
+      if (!hasCode(error, 'ENOENT')) throw error
+      const listed = docker.isExpected() ? await docker.client.withLabel(projectLabel) : []
+      return listed.map(({ id }) => id)
     }
   }
 }
@@ -328,7 +335,7 @@ function serviceOf(
   labels: DockerContainer['labels'],
   network: string | undefined,
 ): string | undefined {
-  const isOfProject = network?.startsWith(`${labels['com.docker.compose.project']}_`) ?? true
+  const isOfProject = network?.startsWith(`${labels[projectLabel]}_`) ?? true
   // An image that Compose has built carries the project and the service as labels, but not this one.
   const isService = labels['com.docker.compose.oneoff'] === 'False'
   return isOfProject && isService ? labels['com.docker.compose.service'] : undefined

@@ -1,8 +1,11 @@
 /** The objects that the driver generates for network policies, and the policies that it rejects. */
+
 import test, { type ExecutionContext } from 'ava'
 import { putNames } from '../../driver/model/policy/peers.ts'
 import { completeGroup } from '../../topology/address-group.ts'
 import { policyFormat } from '../../topology/host-format.ts'
+import { originOfRule } from '../../topology/policy/ids.ts'
+import { policyInForce } from '../../topology/policy/in-force.ts'
 import { contents, dockerId, endpointBody, networkBody, refBody, startAgent } from './agent.ts'
 
 const red = dockerId(1)
@@ -53,6 +56,33 @@ test("a peer leaves its group with its endpoint, also if a restore has lost the 
   await store.transact((draft) => draft.delete('dockerName', third))
   await remove(third)
   t.deepEqual(members(), [])
+})
+
+test('only external entries are shared, and they end with their network', async (t) => {
+  const { call, store } = await startAgent(t)
+  const blue = dockerId(2)
+  await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
+  await call('NetworkDriver.CreateNetwork', networkBody({ id: blue, subnet: '10.2.0.0/24' }))
+  const empty = contents(store)
+  const join = async (network: string, id: string, address: string, ingress: string) => {
+    const options = { 'org.midonet.ingress': ingress }
+    await call('NetworkDriver.CreateEndpoint', endpointBody(network, id, address, { options }))
+    await call('NetworkDriver.Join', { ...refBody(network, id), SandboxKey: '/run/netns/one' })
+  }
+  const inForce = () => policyInForce(store, store.get('endpoint', first))?.ingress
+  await join(red, first, '10.1.0.2/24', 'app:80')
+  const alone = contents(store)
+  await join(blue, second, '10.2.0.2/24', 'any db 10.2.0.0/25 10.0.0.0/8 host any:80 internet:443')
+  t.deepEqual(inForce(), ['app:80', '10.0.0.0/8', 'host', 'any:80', 'internet:443'])
+  const chain = store.get('port', first)?.outboundChain
+  const entries = store
+    .list('rule')
+    .flatMap((rule) => (rule.chain === chain && originOfRule(store, rule.id)?.entry) || [])
+  t.deepEqual([...new Set(entries)].sort(), inForce()?.toSorted())
+  await call('NetworkDriver.DeleteEndpoint', refBody(blue, second))
+  t.deepEqual(contents(store), alone)
+  await call('NetworkDriver.DeleteEndpoint', refBody(red, first))
+  t.deepEqual(contents(store), empty)
 })
 
 test('a policy is rejected while an older agent is in the cluster', async (t) => {
