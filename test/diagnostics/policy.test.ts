@@ -239,9 +239,11 @@ test('each container has a quota of denied names for each period', (t) => {
     { name: '', queries: 1_000 - limits.listed },
     { name: 'other.example.com' },
   ])
-  for (const nowMs of [limits.periodMs - 1, limits.periodMs])
+  const late = [limits.periodMs - 1, limits.periodMs].flatMap((nowMs) => {
     denied.add(query('late.example.com'), nowMs)
-  t.like(denied.take(0, true), [{ name: '' }, { name: 'late.example.com' }])
+    return denied.take(nowMs, true)
+  })
+  t.like(late, [{ name: '' }, { name: 'late.example.com' }])
 })
 
 const lookupOf = (name: string) => ({
