@@ -182,7 +182,7 @@ export interface Flow {
 
 /** The response to `GET /flows`. */
 export interface FlowList {
-  readonly flows: readonly (Flow & { readonly first?: string })[]
+  readonly flows: readonly (Flow & { readonly first?: string; readonly causeCode?: string })[]
   readonly isCut: boolean
 }
 

@@ -12,7 +12,7 @@ import {
   type PolicyEntry,
 } from '../topology/policy/entry.ts'
 import { isOfPolicy, originOfRule } from '../topology/policy/ids.ts'
-import { policyInForce } from '../topology/policy/in-force.ts'
+import { otherEndpointsOf, policyInForce } from '../topology/policy/in-force.ts'
 import { entriesOf, formatList } from '../topology/policy/list.ts'
 import { hostCidrsOf, localityOf, mayOpen } from '../topology/policy/names.ts'
 import type { Reader } from '../topology/store/store.ts'
@@ -87,6 +87,12 @@ export function findUnopened(
     },
   )
   return found.find(({ why }) => why === 'early') ?? found[0]
+}
+
+/** Returns the network of a list for a denial, if the container has lists on several. */
+export function listNetworkOf(reader: Reader, endpoint: Endpoint): { readonly network?: string } {
+  const hasOthers = otherEndpointsOf(reader, endpoint).some(({ policy }) => policy?.egress)
+  return hasOthers ? { network: endpoint.network } : {}
 }
 
 /** Returns the reason for which a DNS entry has not applied, with a remedy. */

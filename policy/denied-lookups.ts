@@ -3,7 +3,9 @@
  * beyond it are aggregated, and so are reverse lookups and the names that the C library has made up by appending a
  * search domain to a name for which the container also asks.
  */
+
 import { LRUCache } from 'lru-cache'
+import type { ContainerPeer } from '../topology/policy/entry.ts'
 import type { JudgedQuery } from './dns/lookups.ts'
 
 /** The limits of the record. */
@@ -26,15 +28,25 @@ export interface DeniedLookup {
   readonly name: string
   /** Whether the queries passed because the list is in observe mode. */
   readonly isObserved: boolean
+  /** Present if the list has the name as a container. Docker has then not found it, and the list has denied nothing. */
+  readonly peer?: ContainerPeer
   readonly queries: number
   /** Unix time in milliseconds. */
   readonly firstMs: number
   readonly lastMs: number
 }
 
+/** What the record must know about the container of an endpoint. */
+export interface LookupDependencies {
+  /** Returns the search domains. */
+  readonly searchOf: (endpoint: string) => readonly string[]
+  /** Returns the containers that the egress lists name. */
+  readonly peersOf: (endpoint: string) => readonly ContainerPeer[]
+}
+
 /** Combines the judged queries of each container. */
 export class DeniedLookups {
-  readonly #searchOf: (endpoint: string) => readonly string[]
+  readonly #dependencies: LookupDependencies
   /** By endpoint and name. A name is judged when it is reported, because its stem may follow it. */
   readonly #waiting = new Map<string, Map<string, DeniedLookup>>()
   /** The latest names of each endpoint, whatever their verdicts, the oldest first. */
@@ -42,9 +54,8 @@ export class DeniedLookups {
   /** The names that each endpoint has listed in its current period. The oldest period comes first. */
   readonly #periods = new Map<string, { readonly names: Set<string>; readonly endMs: number }>()
 
-  /** `searchOf` returns the search domains of an endpoint. */
-  constructor(searchOf: (endpoint: string) => readonly string[]) {
-    this.#searchOf = searchOf
+  constructor(dependencies: LookupDependencies) {
+    this.#dependencies = dependencies
   }
 
   /** Whether `take` has nothing left to report. */
@@ -67,11 +78,19 @@ export class DeniedLookups {
   take(nowMs: number, isAll = false): readonly DeniedLookup[] {
     return [...this.#waiting].flatMap(([endpoint, waiting]) => {
       const due = new Map<string, DeniedLookup>()
-      const search = this.#searchOf(endpoint)
+      const search = this.#dependencies.searchOf(endpoint)
+      const peers = this.#dependencies.peersOf(endpoint)
       for (const [name, lookup] of waiting) {
         // The difference is negative after the clock has been set back.
         if (!isAll && Math.abs(nowMs - lookup.firstMs) < limits.waitMs) continue
         waiting.delete(name)
+        const peer = peers.find(
+          (one) => name === one.name || search.some((domain) => name === `${one.name}.${domain}`),
+        )
+        if (peer !== undefined) {
+          merge(due, { ...lookup, name: peer.name, peer })
+          continue
+        }
         const isListed =
           name !== '' &&
           !this.#isMadeUp(lookup, search) &&

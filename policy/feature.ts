@@ -6,6 +6,7 @@ import { policyRoutes } from '../api/policy.ts'
 import { hostAddressesOf } from '../driver/model/policy/host-peers.ts'
 import { withInspection } from '../driver/reconcile/inventory.ts'
 import type { Scope } from '../runtime/scope.ts'
+import { egressPeersOf } from '../topology/policy/in-force.ts'
 import type { DnsFeature } from './dns/feature.ts'
 import { policyHandlers } from './handlers.ts'
 import { LookupMonitor } from './monitor.ts'
@@ -28,7 +29,11 @@ export function startPolicy(
   { lookups, recent, searchOf }: Pick<DnsFeature, 'lookups' | 'recent' | 'searchOf'>,
 ): PolicyFeature {
   const { settings, hostId, store, links, names, docker, forwarding } = core
-  const deniedLookups = new LookupMonitor(scope, lookups.queries, searchOf)
+  const peersOf = (id: string) => {
+    const endpoint = recent.endpoint(id)
+    return endpoint === undefined ? [] : egressPeersOf(store, endpoint)
+  }
+  const deniedLookups = new LookupMonitor(scope, lookups.queries, { searchOf, peersOf })
   const traffic = new TrafficReader(forwarding)
   const hostAddresses = hostAddressesOf(links)
   const observer = new Observer(scope, {

@@ -3,7 +3,12 @@ import { Emitter } from '../runtime/emitter.ts'
 import { idle } from '../runtime/loop.ts'
 import type { Scope } from '../runtime/scope.ts'
 import { onEvent, type Source } from '../runtime/trigger.ts'
-import { type DeniedLookup, DeniedLookups, limits } from './denied-lookups.ts'
+import {
+  type DeniedLookup,
+  DeniedLookups,
+  type LookupDependencies,
+  limits,
+} from './denied-lookups.ts'
 import type { JudgedQuery } from './dns/lookups.ts'
 
 /** The monitor of one host. Its timer runs only while denials are pending. */
@@ -11,12 +16,8 @@ export class LookupMonitor {
   readonly reports = new Emitter<readonly DeniedLookup[]>()
   readonly #denied: DeniedLookups
 
-  constructor(
-    scope: Scope,
-    queries: Source<JudgedQuery>,
-    searchOf: (endpoint: string) => readonly string[],
-  ) {
-    this.#denied = new DeniedLookups(searchOf)
+  constructor(scope: Scope, queries: Source<JudgedQuery>, dependencies: LookupDependencies) {
+    this.#denied = new DeniedLookups(dependencies)
     const add = (query: JudgedQuery) => {
       this.#denied.add(query, Date.now())
       return !this.#denied.isEmpty

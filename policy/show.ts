@@ -21,7 +21,7 @@ import {
   parseEntry,
 } from '../topology/policy/entry.ts'
 import { hostGroupId, peerGroupId } from '../topology/policy/ids.ts'
-import { findBypassed, otherEndpointsOf, sharedEntriesOf } from '../topology/policy/in-force.ts'
+import { findBypassed, sharedEntriesOf } from '../topology/policy/in-force.ts'
 import { localityOf, mayOpen } from '../topology/policy/names.ts'
 import { referrers } from '../topology/referrers.ts'
 import type { Reader } from '../topology/store/store.ts'
@@ -204,11 +204,8 @@ function matchesOf(dependencies: ShowDependencies, place: Place, peer: Peer): Ma
   }
   if (peer.kind !== 'dns' || endpoint.host !== dependencies.hostId) return undefined
   const own = dependencies.hostAddresses()
-  // The lookups arrive through the network that has the default route.
-  const resolved = [endpoint, ...otherEndpointsOf(reader, endpoint)].flatMap(({ id }) =>
-    dependencies.lookups.resolvedBy(id),
-  )
-  return [...new Map(resolved.map((one) => [`${one.name} ${one.address}`, one])).values()]
+  return dependencies.lookups
+    .resolvedBy(endpoint.id)
     .filter(({ name }) => matchesName(peer.name, name))
     .filter(({ address }) => mayOpen(peer.name, address, localityOf(reader, own, address)))
     .map(({ address, name }) => ({ address, name }))

@@ -44,7 +44,11 @@ export type DenyReason =
       readonly lookup?: string
       /** Present if a DNS entry has the destination's name and port, but has not opened its address. */
       readonly unopened?: Unopened
+      /** The id of the list's network, if the container has several. */
+      readonly network?: string
     }
+  /** Docker has not resolved the name of a listed container. `network` is that of a `NAME@NETWORK` entry. */
+  | { readonly code: 'peer-not-found'; readonly name: string; readonly network: string | undefined }
   | {
       readonly code: 'rule'
       readonly rule: string
@@ -207,8 +211,12 @@ export function denyReasonText(cause: DenyReason, names?: Names): string {
     case 'policy':
       if (cause.unopened !== undefined) return unopenedText(cause.unopened)
       return cause.direction === 'egress'
-        ? 'not in its egress list'
+        ? `not in its egress list${cause.network === undefined ? '' : ` on ${named(cause.network)}`}`
         : "not in the destination's ingress list"
+    case 'peer-not-found':
+      return cause.network === undefined
+        ? `no running container is named ${cause.name} on its networks`
+        : `the names on network ${cause.network} do not resolve across the router; use the address`
     case 'rule':
       return `rule ${cause.position} of ${nameOf(cause.chain)} ${cause.action}s ${trafficText(cause.match)}`
     case 'route':

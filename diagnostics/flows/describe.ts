@@ -4,7 +4,7 @@ import type { Denial } from '../../forwarder/observe/denials.ts'
 import type { RoundTrip } from '../../forwarder/observe/round-trip.ts'
 import type { ConnectionRoute } from '../../forwarder/observe/traffic.ts'
 import { protoIcmpv6, protoTcp } from '../../packet/extract.ts'
-import { allowingEntries, entriesText, findUnopened } from '../../policy/decision.ts'
+import { allowingEntries, entriesText, findUnopened, listNetworkOf } from '../../policy/decision.ts'
 import type { DeniedLookup } from '../../policy/denied-lookups.ts'
 import type { RecentContainers } from '../../policy/recent.ts'
 import { displayName, type Names } from '../../text/names.ts'
@@ -16,7 +16,7 @@ import type { TraceDependencies } from '../trace/dependencies.ts'
 import { continueTrip, follow, hasKnownRoute } from '../trace/follow.ts'
 import type { AtPort, Path, PathFailure } from '../trace/path.ts'
 import { failureText, findReplyDenial, findRequestDenial } from '../trace/verdict.ts'
-import { findDenyReason, protocolName } from './deny-reason.ts'
+import { type DenyReason, findDenyReason, protocolName } from './deny-reason.ts'
 import type { FlowLine } from './history.ts'
 import type { PeerNames } from './peer-name.ts'
 
@@ -51,7 +51,17 @@ export function describeDenial(naming: Naming, denial: Denial): Description {
     src,
     ...service,
     verdict: isObserved ? 'observed' : 'refused',
-    ...causeOf({ code, cause: { ...cause, ...(unopened && { unopened }) } }, names),
+    ...causeOf(
+      {
+        code,
+        cause: {
+          ...cause,
+          ...(unopened && { unopened }),
+          ...(client && listNetworkOf(reader, client)),
+        },
+      },
+      names,
+    ),
     ...resolved,
   }
 }
@@ -59,7 +69,11 @@ export function describeDenial(naming: Naming, denial: Denial): Description {
 /** Describes queries that the DNS proxy has denied. */
 export function describeLookup({ names, recent }: Naming, lookup: DeniedLookup): Description {
   const endpoint = recent?.endpoint(lookup.endpoint)
-  const cause = { code: 'policy', direction: 'egress' } as const
+  const { peer } = lookup
+  const cause: DenyReason =
+    peer === undefined
+      ? { code: 'policy', direction: 'egress' }
+      : { code: 'peer-not-found', name: peer.name, network: peer.network }
   return {
     from: displayName(lookup.endpoint, names),
     to: lookup.name || 'other names',
@@ -69,7 +83,7 @@ export function describeLookup({ names, recent }: Naming, lookup: DeniedLookup):
     port: 0,
     verdict: lookup.isObserved ? 'observed' : 'refused',
     ...causeOf({ code: 'request-denied', cause }, names),
-    ...(lookup.name !== '' && { dnsNames: [lookup.name] }),
+    ...(lookup.name !== '' && peer === undefined && { dnsNames: [lookup.name] }),
   }
 }
 

@@ -97,9 +97,9 @@ export class Metrics {
   countLookups(lookups: readonly DeniedLookup[]): void {
     const { store } = this.#dependencies
     this.#pruneDeleted(store)
-    for (const { endpoint, name: asked, isObserved, queries: packets } of lookups) {
+    for (const { endpoint, name: asked, isObserved, queries: packets, peer } of lookups) {
       const network = store.get('endpoint', endpoint)?.network
-      if (network === undefined) continue
+      if (network === undefined || peer !== undefined) continue
       const named = this.#lookupNames.get(endpoint) ?? new Set()
       this.#lookupNames.set(endpoint, named)
       if (named.size < namesMax && this.#byLookup.size < seriesMax / 2) named.add(asked)

@@ -3,7 +3,7 @@
  * assumes a public address that the container has just received.
  */
 
-import { coversService, findUnopened } from '../../policy/decision.ts'
+import { coversService, findUnopened, listNetworkOf } from '../../policy/decision.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { dnsPort } from '../../topology/policy/dns-proxy.ts'
 import { EntryError, type Peer, type PolicyEntry, parseEntry } from '../../topology/policy/entry.ts'
@@ -96,7 +96,9 @@ export function withUnopened(
   const client = isDeniedByEgress(path) ? reader.get('endpoint', port) : undefined
   const unopened =
     client && findUnopened(reader, client, names, { dst, protocol, port: dstPort }, expired)
-  return unopened ? denied(path, { code: 'policy', direction: 'egress', unopened }) : path
+  if (client === undefined) return path
+  const details = { ...(unopened && { unopened }), ...listNetworkOf(reader, client) }
+  return denied(path, { code: 'policy', direction: 'egress', ...details })
 }
 
 /** Returns whether an entry without a DNS name may allow a request, if its name has a suitable address. */

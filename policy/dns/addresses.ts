@@ -143,6 +143,20 @@ export class ResolvedAddresses {
     return true
   }
 
+  /** Copies the allowed addresses of an endpoint to a new one of its container, which may get the default route. */
+  inherit(from: string, to: string): void {
+    if (this.#tables.has(to)) return
+    const copies = [...(this.#tables.get(from)?.values() ?? [])]
+      .filter(({ groups }) => groups.length > 0)
+      .map(({ address, groups, names }) =>
+        Object.assign(this.#touch(to, address), { groups, names }),
+      )
+    if (copies.length === 0) return
+    this.#file.append(copies.map(lineOf))
+    // The worker may not know the endpoint's list yet, so the next lookup calls it again.
+    void this.#open(new Map(copies.map((copy) => [copy, copy.confirmed])))
+  }
+
   /** Deletes the addresses of a deleted endpoint. The worker does that by itself. */
   forget(endpoint: string): void {
     this.full.delete(endpoint)

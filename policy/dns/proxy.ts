@@ -29,12 +29,12 @@ import {
   isDnsClient,
 } from '../../topology/policy/dns-proxy.ts'
 import { dnsGroupId } from '../../topology/policy/ids.ts'
-import { policyInForce } from '../../topology/policy/in-force.ts'
+import { otherEndpointsOf, policyInForce } from '../../topology/policy/in-force.ts'
 import { entriesOf, type Policy } from '../../topology/policy/list.ts'
 import { localityOf, mayOpen } from '../../topology/policy/names.ts'
 import { referrers, siblingsOf } from '../../topology/referrers.ts'
 import type { Change, Store } from '../../topology/store/store.ts'
-import { limits as addressLimits, type ResolvedAddresses } from './addresses.ts'
+import { limits as addressLimits, type Grant, type ResolvedAddresses } from './addresses.ts'
 import { Listener } from './listener.ts'
 import type { JudgedQuery, Lookups, ResolvedName } from './lookups.ts'
 import { Resolver, type ResolverDependencies } from './resolver.ts'
@@ -64,6 +64,8 @@ interface ClientPlan {
   readonly aliases: readonly string[]
   readonly policy: Policy | undefined
   readonly mtu: number
+  /** The container's other endpoints that have an egress list. */
+  readonly others: readonly string[]
 }
 
 /** The proxy. When it stops, its port and the resolved addresses remain for the next agent. */
@@ -91,10 +93,7 @@ export class DnsProxy implements Lookups {
     )
     this.#shared = {
       upstreamOf: (id) => dependencies.servers.of(id),
-      // An answer may arrive after its container has gone.
-      addresses: {
-        add: (id, ...rest) => !this.#clients.has(id) || addresses.add(id, ...rest),
-      },
+      addresses: { add: (id, name, grants) => this.#add(id, name, grants) },
       localityOf: (address) =>
         localityOf(
           dependencies.store,
@@ -185,6 +184,19 @@ export class DnsProxy implements Lookups {
     if (isChanged) this.#reconciled = this.#loop.run()
   }
 
+  /** Each network of a container gets the addresses, because IPv4 and IPv6 may leave through different ones. */
+  #add(id: string, name: string, grants: readonly Grant[]): true | Promise<boolean> {
+    // An answer may arrive after its container has gone.
+    const { others } = this.#clients.get(id)?.plan ?? {}
+    if (others === undefined) return true
+    const { addresses } = this.#dependencies
+    const results = [id, ...others.filter((one) => this.#wanted.has(one))].map((one) =>
+      addresses.add(one, name, grants),
+    )
+    if (results.every((one) => one === true)) return true
+    return Promise.all(results).then((all) => !all.includes(false))
+  }
+
   #problems(): readonly Problem[] {
     const { addresses, names, servers } = this.#dependencies
     const problems: Problem[] = [...addresses.full].map((id) => ({
@@ -214,7 +226,7 @@ export class DnsProxy implements Lookups {
 
   /** Updates the plan of an endpoint, and returns whether it has changed. */
   #plan(id: string): boolean {
-    const { store, hostId } = this.#dependencies
+    const { store, hostId, addresses } = this.#dependencies
     const endpoint = store.get('endpoint', id)
     const binding = store.get('binding', id)
     const network = endpoint && store.get('network', endpoint.network)
@@ -226,9 +238,13 @@ export class DnsProxy implements Lookups {
       ...(endpoint.address === undefined ? [] : [formatIp(aliasOf(key, 0))]),
       ...(endpoint.address6 === undefined ? [] : [formatWords6(alias6Of(key))]),
     ]
-    const plan = { aliases, policy: policyInForce(store, endpoint), mtu: network.mtu }
+    const others = otherEndpointsOf(store, endpoint).flatMap((one) =>
+      one.policy?.egress === undefined ? [] : one.id,
+    )
+    const plan = { aliases, policy: policyInForce(store, endpoint), mtu: network.mtu, others }
     if (JSON.stringify(plan) === JSON.stringify(this.#wanted.get(id))) return false
     this.#wanted.set(id, plan)
+    if (endpoint.policy?.egress !== undefined) for (const one of others) addresses.inherit(one, id)
     return true
   }
 

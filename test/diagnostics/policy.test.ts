@@ -204,7 +204,7 @@ const query = (name: string, more: Partial<JudgedQuery> = {}): JudgedQuery => ({
 })
 
 test('denied lookups are combined by name, and only made-up names are aggregated', (t) => {
-  const denied = new DeniedLookups(() => ['corp.example'])
+  const denied = new DeniedLookups({ searchOf: () => ['corp.example'], peersOf: () => [] })
   denied.add(query('example.com', { verdict: 'allowed' }), 0)
   t.true(denied.isEmpty)
   for (const nowMs of [0, 5]) denied.add(query('example.com.au'), nowMs)
@@ -218,7 +218,7 @@ test('denied lookups are combined by name, and only made-up names are aggregated
 })
 
 test('a name with a search domain is listed unless the container also asks for its stem', (t) => {
-  const denied = new DeniedLookups(() => ['corp.example'])
+  const denied = new DeniedLookups({ searchOf: () => ['corp.example'], peersOf: () => [] })
   denied.add(query('api.test', { endpoint: db, verdict: 'allowed' }), 0)
   for (const stem of ['nexus.eu', 'api.test', 'late.test'])
     denied.add(query(`${stem}.corp.example`), 0)
@@ -230,7 +230,7 @@ test('a name with a search domain is listed unless the container also asks for i
 })
 
 test('each container has a quota of denied names for each period', (t) => {
-  const denied = new DeniedLookups(() => ['corp.example'])
+  const denied = new DeniedLookups({ searchOf: () => ['corp.example'], peersOf: () => [] })
   for (let n = 0; n < 1_000; n++) denied.add(query(`n${n}.example.com`), 0)
   denied.add(query('other.example.com', { endpoint: db }), 0)
   const taken = denied.take(0, true)

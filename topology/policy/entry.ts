@@ -23,6 +23,9 @@ export type Peer =
   /** `name` may start with `*.`, which matches any depth but not the domain itself. */
   | { readonly kind: 'dns'; readonly name: string }
 
+/** A peer that names containers. */
+export type ContainerPeer = Extract<Peer, { kind: 'container' }>
+
 const protocols = ['tcp', 'udp', 'sctp', 'icmp'] as const
 
 /** A parsed entry. */
@@ -119,7 +122,7 @@ export function formatPeer(peer: Peer, hasPort = false): string {
 }
 
 /** Returns the containers that a peer names. Docker answers an alias with dots itself, so a DNS name can be one. */
-export function containerPeerOf(peer: Peer): Extract<Peer, { kind: 'container' }> | undefined {
+export function containerPeerOf(peer: Peer): ContainerPeer | undefined {
   if (peer.kind === 'container') return peer
   if (peer.kind !== 'dns' || peer.name.startsWith('*.')) return undefined
   return { kind: 'container', name: peer.name, network: undefined }

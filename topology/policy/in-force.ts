@@ -6,8 +6,8 @@ import { isWithin, parseBlock } from '../cidr.ts'
 import type { Endpoint, Network } from '../model.ts'
 import { siblingsOf } from '../referrers.ts'
 import type { Reader } from '../store/store.ts'
-import { type Direction, type PolicyEntry, parseEntry } from './entry.ts'
-import { isEnforced, type Policy } from './list.ts'
+import { type ContainerPeer, type Direction, type PolicyEntry, parseEntry } from './entry.ts'
+import { entriesOf, isEnforced, type Policy } from './list.ts'
 
 /** An entry that is written in the list of another network. */
 export interface SharedEntry {
@@ -55,6 +55,14 @@ export function policyInForce(reader: Reader, endpoint: Endpoint | undefined): P
       ],
     }
   return { ...policy, ...listOf('ingress'), ...listOf('egress') }
+}
+
+/** Returns the containers that a container's egress lists name, first those on its own networks. */
+export function egressPeersOf(reader: Reader, endpoint: Endpoint): readonly ContainerPeer[] {
+  return [endpoint, ...otherEndpointsOf(reader, endpoint)]
+    .flatMap(({ policy }) => entriesOf(policy, 'egress'))
+    .flatMap(({ peer }) => (peer.kind === 'container' ? peer : []))
+    .sort((a, b) => Number(a.network !== undefined) - Number(b.network !== undefined))
 }
 
 /** Returns whether an entry of a list on a network is about the outside. */

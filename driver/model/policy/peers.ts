@@ -6,7 +6,7 @@
 import { updateMembers } from '../../../topology/address-group.ts'
 import { addressesOfEndpoint } from '../../../topology/endpoint.ts'
 import type { DockerName, Endpoint, Network } from '../../../topology/model.ts'
-import { containerPeerOf, directions, type Peer } from '../../../topology/policy/entry.ts'
+import { type ContainerPeer, containerPeerOf, directions } from '../../../topology/policy/entry.ts'
 import { peerGroupId } from '../../../topology/policy/ids.ts'
 import { entriesOf } from '../../../topology/policy/list.ts'
 import { deviceMark, policyMark } from '../../../topology/references.ts'
@@ -32,11 +32,7 @@ export function isNearPolicy(reader: Reader, network: Network): boolean {
 }
 
 /** Creates the group of a container name with its current members, unless it exists. */
-export function ensurePeerGroup(
-  draft: Draft,
-  network: Network,
-  peer: Extract<Peer, { kind: 'container' }>,
-): void {
+export function ensurePeerGroup(draft: Draft, network: Network, peer: ContainerPeer): void {
   const id = peerGroupId(network, peer.name, peer.network)
   if (draft.get('addressGroup', id) !== undefined) return
   const isNamed = (endpoint: Endpoint) =>

@@ -119,6 +119,22 @@ test.serial('a lookup opens its addresses, for that container only', async (t) =
   await eventually(t, async () => (await engine.status()).problems, [])
 })
 
+if (isLong)
+  test.serial('a resolved address stays open when the default route moves', async (t) => {
+    const app = await container('app')
+    t.deepEqual(await app.ask('api.example.com'), answer('44.1.0.1'))
+    await network('back', '--subnet', '10.2.0.0/24')
+    const join = ['network', 'connect', '--driver-opt', 'org.midonet.egress=none', 'back', 'app']
+    await engine.mustDocker(...join)
+    t.regex((await engine.exec('app', 'ip', 'route')).stdout, /default via 10\.2\.0\.1/)
+    t.true(await app.reaches('44.1.0.1'))
+    t.deepEqual(await app.ask('www.example.org'), answer('44.1.0.3'))
+    t.true(await app.reaches('44.1.0.3'))
+    t.deepEqual(await app.ask('secret.example.com'), noSuchName)
+    await engine.mustDocker('network', 'disconnect', 'back', 'app')
+    t.true(await app.reaches('44.1.0.3'))
+  })
+
 test.serial(
   'the first act of a container can be a lookup, and the last takes the proxy along',
   async (t) => {

@@ -44,9 +44,20 @@ scenario('an external entry applies on the network with the default route', asyn
   t.is(await tryFrom('app', await engine.address('neighbor', 'back')), 'timeout')
   t.regex(await output('policy', 'show', 'app'), /any:80 +all addresses \(listed on front\)/)
   t.regex(await output('trace', 'app', `${remote.public}:80`), /egress entry "any:80"/)
+  t.regex(await output('trace', 'app', `${remote.public}:81`), /not in its egress list on back/)
   t.deepEqual(await codes(), [])
   await engine.mustDocker('network', 'disconnect', 'front', 'app')
   await eventually(t, () => tryFrom('app', remote.public), 'timeout')
+})
+
+scenario('the lookup of a listed container that is not running is no denial', async (t) => {
+  const options = [...proxyDns, '--dns-search', 'corp.example']
+  await engine.sleeper('early', withPolicy('front', { egress: 'cache:6379' }), ...options)
+  await engine.exec('early', 'nc', 'cache', '6379')
+  const flows = await output('flows', '--dropped', '--from', 'early')
+  t.regex(flows, /cache +dns .*no running container is named cache/)
+  t.notRegex(flows, /egress list/)
+  t.notRegex(await engine.metrics(), /lookups_total\{.*container="early"/)
 })
 
 scenario('a published port is open to the clients in either ingress list', async (t) => {
