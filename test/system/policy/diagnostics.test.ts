@@ -114,7 +114,7 @@ test.serial('flows, the flow log and the metrics have DNS names and entries', as
     `${app} | api.example.com (44.1.0.1) | tcp 80 | allowed by egress entry "api.example.com:80"`,
     `${app} | host.example.org (${hostAddress}) | tcp 80 | denied: ${ofHost}`,
     `${app} | intranet.example.org (${remote.private}) | tcp 80 | denied: its ${wildcard} is a wildcard, ` +
-      'which never opens a private address; add the exact name',
+      'which never opens a private address, the LAN or a container; add the exact name',
     `${app} | secret.example.com | dns | denied: ${egress}`,
     `${app} | shop-db-1 | tcp 80 | allowed by egress entry "db:80" and ingress entry "app:80"`,
     `${app} | shop-db-1 | tcp 81 | denied: ${egress}`,
