@@ -15,6 +15,8 @@ export interface NamedContainer {
   readonly name: string
   /** The path of the container's hosts file on the host. */
   readonly hostsPath: string | undefined
+  /** The service and the hash of its configuration, if Compose has created the container or its original. */
+  readonly compose?: { readonly service: string; readonly hash: string }
   readonly networks: readonly {
     /** The network id. It is empty until the container has first joined the network. */
     readonly id: string
@@ -52,7 +54,10 @@ export function readContainer(id: string, description: unknown): NamedContainer 
       ]),
     ].filter((text) => text !== ''),
   }))
-  return { id, name: containerName, hostsPath: HostsPath || undefined, networks }
+  const service = Config?.Labels?.['com.docker.compose.service']
+  const hash = Config?.Labels?.['com.docker.compose.config-hash']
+  const compose = service && hash ? { compose: { service, hash } } : {}
+  return { id, name: containerName, hostsPath: HostsPath || undefined, networks, ...compose }
 }
 
 /**

@@ -1,9 +1,29 @@
-/** The file of the options that each container has had on each network. */
+/**
+ * The file of the options that each container has had on each network. An updater replaces a container with a copy of
+ * what Docker knows, which lacks restored options. The copy of a Compose service is recognized by its name and the hash
+ * of its configuration. The name is needed because an image can set any label.
+ */
 import type { Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { fromJsonLines, readIfExists, toJsonLines, writeAtomic } from '../../text/file.ts'
 import type { NamedContainer } from '../engine/named-container.ts'
 import { isEmpty, lostOptions, type Options, protectionsOf } from './options.ts'
+
+const limits = {
+  /** The time and the number of records for which deleted containers are kept for their copies. */
+  deletedMs: 3_600_000,
+  deleted: 256,
+  /** The number of a container's names that are kept. An updater may rename it before it creates the copy. */
+  names: 4,
+} as const
+
+/** The options of a service in its Compose file. */
+interface Declared {
+  readonly hash: string
+  /** The latest names of the container. */
+  readonly names: readonly string[]
+  readonly options: Options
+}
 
 /** The options of a container on a network. */
 export interface Remembered {
@@ -11,6 +31,9 @@ export interface Remembered {
   /** The name of the network, which unlike its id outlives a recreation. */
   readonly network: string
   readonly options: Options
+  readonly declared?: Declared | undefined
+  /** The Unix time in milliseconds at which the container was deleted. */
+  readonly deletedMs?: number
 }
 
 /** An endpoint whose container is not known yet, with its own options. */
@@ -42,7 +65,13 @@ export class OptionMemory {
 
   list(): readonly Remembered[] {
     this.#load()
-    return [...this.#remembered.values()]
+    return [...this.#remembered.values()].filter(({ deletedMs }) => deletedMs === undefined)
+  }
+
+  /** Whether a container without options may be the copy of one that has had some. */
+  get expectsCopies(): boolean {
+    this.#load()
+    return [...this.#remembered.values()].some(({ declared }) => declared !== undefined)
   }
 
   get(container: string, network: string): Options {
@@ -51,22 +80,53 @@ export class OptionMemory {
   }
 
   /** Adds the options that Docker has for a container. */
-  record({ id: container, networks }: NamedContainer): void {
-    for (const { name: network, options: given } of networks) {
+  record({ id: container, name, compose, networks }: NamedContainer): void {
+    this.#load()
+    for (const { name: network, names, options: given } of networks) {
+      const key = `${container} ${network}`
       const own = protectionsOf(given)
-      const before = this.get(container, network)
-      const options = protectionsOf({ ...lostOptions(before, own), ...own })
-      if (isEmpty(own) || JSON.stringify(options) === JSON.stringify(before)) continue
-      this.#remembered.set(`${container} ${network}`, { container, network, options })
+      const before = this.#remembered.get(key)
+      // A container that the user has connected lacks the service's alias.
+      const isDeclared = compose !== undefined && names.includes(compose.service) && !isEmpty(own)
+      const found = before
+        ? before.declared
+        : (this.#findOriginal(name, compose?.hash, network) ??
+          (isDeclared ? { hash: compose.hash, names: [], options: own } : undefined))
+      const declared = found && {
+        ...found,
+        names: [...found.names.filter((one) => one !== name), name].slice(-limits.names),
+      }
+      const earlier = before?.options ?? declared?.options ?? {}
+      const options = protectionsOf({ ...lostOptions(earlier, own), ...own })
+      const next = { ...before, container, network, options, declared }
+      if (isEmpty(options) || JSON.stringify(next) === JSON.stringify(before)) continue
+      this.#remembered.set(key, next)
       this.#change()
     }
   }
 
   forget(container: string): void {
-    for (const { network } of this.list().filter((one) => one.container === container)) {
-      this.#remembered.delete(`${container} ${network}`)
-      this.#change()
+    const own = this.list().filter((one) => one.container === container)
+    if (own.length === 0) return
+    const nowMs = Date.now()
+    for (const one of own) {
+      const key = `${container} ${one.network}`
+      this.#remembered.delete(key)
+      if (one.declared !== undefined) this.#remembered.set(key, { ...one, deletedMs: nowMs })
     }
+    const deleted = [...this.#remembered].filter(([, one]) => one.deletedMs !== undefined)
+    for (const [at, [key, { deletedMs = 0 }]] of deleted.entries())
+      if (at < deleted.length - limits.deleted || nowMs - deletedMs > limits.deletedMs)
+        this.#remembered.delete(key)
+    this.#change()
+  }
+
+  #findOriginal(name: string, hash: string | undefined, network: string): Declared | undefined {
+    if (hash === undefined) return undefined
+    return [...this.#remembered.values()].findLast(
+      (one) =>
+        one.network === network && one.declared?.hash === hash && one.declared.names.includes(name),
+    )?.declared
   }
 
   /** The endpoints that are closed until their container is known. */
@@ -112,8 +172,11 @@ export class OptionMemory {
 }
 
 function isLine(value: unknown): value is Remembered | Waiting {
-  const { container, network, endpoint, options } = Object(value)
+  const { container, network, endpoint, options, declared } = Object(value)
   const isText = (one: unknown) => typeof one === 'string'
+  const areOptions = (one: unknown) =>
+    one === Object(one) && Object.values(Object(one)).every(isText)
   const hasSubject = isText(endpoint) || (isText(container) && isText(network))
-  return hasSubject && options === Object(options) && Object.values(options).every(isText)
+  const isDeclared = Array.isArray(declared?.names) && areOptions(declared.options)
+  return hasSubject && areOptions(options) && (declared === undefined || isDeclared)
 }

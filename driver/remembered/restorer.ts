@@ -110,7 +110,7 @@ export class OptionRestorer {
     const { state, docker } = this.#dependencies
     const given = this.#given.get(endpoint.id)
     const own = given ?? {}
-    if (!isEmpty(own)) this.#recordStarting()
+    if (!isEmpty(own) || this.#memory.expectsCopies) this.#recordStarting()
     const suspects = this.#suspects(docker.names.get(endpoint.network), own)
     const network = requireNetwork(state.store, endpoint.network)
     const owner = suspects.length > 0 && given ? await this.#identify(endpoint) : undefined

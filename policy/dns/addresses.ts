@@ -58,6 +58,9 @@ export interface Grant {
   readonly groups: readonly string[]
 }
 
+/** An address with its groups and names. */
+export type Allowed = Readonly<Pick<Stored, 'address' | 'groups' | 'names'>>
+
 interface Stored extends Releasable {
   groups: readonly string[]
   /** The most recent first. */
@@ -143,14 +146,19 @@ export class ResolvedAddresses {
     return true
   }
 
-  /** Copies the allowed addresses of an endpoint to a new one of its container, which may get the default route. */
-  inherit(from: string, to: string): void {
-    if (this.#tables.has(to)) return
-    const copies = [...(this.#tables.get(from)?.values() ?? [])]
-      .filter(({ groups }) => groups.length > 0)
-      .map(({ address, groups, names }) =>
-        Object.assign(this.#touch(to, address), { groups, names }),
-      )
+  /** Returns the addresses that an endpoint may connect to. */
+  allowedFor(endpoint: string): readonly Allowed[] {
+    return [...(this.#tables.get(endpoint)?.values() ?? [])].flatMap(
+      ({ address, groups, names }) => (groups.length > 0 ? { address, groups, names } : []),
+    )
+  }
+
+  /** Gives a new endpoint the addresses that its container has resolved earlier. */
+  inherit(endpoint: string, allowed: readonly Allowed[]): void {
+    if (this.#tables.has(endpoint)) return
+    const copies = allowed.map(({ address, groups, names }) =>
+      Object.assign(this.#touch(endpoint, address), { groups, names }),
+    )
     if (copies.length === 0) return
     this.#file.append(copies.map(lineOf))
     // The worker may not know the endpoint's list yet, so the next lookup calls it again.

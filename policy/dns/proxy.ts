@@ -6,6 +6,7 @@
  *                                                           └─ addresses.ts ─ forwarding worker
  */
 
+import { LRUCache } from 'lru-cache'
 import type { MonitoredLinks } from '../../datapath/link.ts'
 import { innerName, ServiceNamespace } from '../../datapath/linux/service-namespace.ts'
 import { reconcileServicePort } from '../../driver/service-port.ts'
@@ -21,6 +22,7 @@ import { displayName, type Names } from '../../text/names.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { hostCidr } from '../../topology/cidr.ts'
 import { aliasOf } from '../../topology/metadata.ts'
+import type { Endpoint } from '../../topology/model.ts'
 import {
   alias6Of,
   dnsPort,
@@ -34,7 +36,12 @@ import { entriesOf, type Policy } from '../../topology/policy/list.ts'
 import { localityOf, mayOpen } from '../../topology/policy/names.ts'
 import { referrers, siblingsOf } from '../../topology/referrers.ts'
 import type { Change, Store } from '../../topology/store/store.ts'
-import { limits as addressLimits, type Grant, type ResolvedAddresses } from './addresses.ts'
+import {
+  type Allowed,
+  limits as addressLimits,
+  type Grant,
+  type ResolvedAddresses,
+} from './addresses.ts'
 import { Listener } from './listener.ts'
 import type { JudgedQuery, Lookups, ResolvedName } from './lookups.ts'
 import { Resolver, type ResolverDependencies } from './resolver.ts'
@@ -76,6 +83,11 @@ export class DnsProxy implements Lookups {
   readonly #shared: ResolverDependencies
   readonly #wanted = new Map<string, ClientPlan>()
   readonly #clients = new Map<string, { readonly plan: ClientPlan; readonly listener: Listener }>()
+  /** The addresses of the containers that have left a network, by sandbox. Each start of a container has a new one. */
+  readonly #departed = new LRUCache<string, readonly Allowed[]>({
+    maxSize: addressLimits.perEndpoint,
+    sizeCalculation: ({ length }) => length,
+  })
   readonly #loop: Loop
   #namespace: ServiceNamespace | undefined
   /** The pass that applies the last change of a plan. It never rejects. */
@@ -173,6 +185,8 @@ export class DnsProxy implements Lookups {
         isChanged = true
       touched.add(id)
       if (kind !== 'endpoint') continue
+      if (before?.sandbox !== undefined && value?.sandbox === undefined && before.cni === undefined)
+        this.#keepForReturn(before.sandbox, addresses.allowedFor(id))
       if (value === undefined) addresses.forget(id)
       else if (JSON.stringify(value.policy) !== JSON.stringify(before?.policy))
         addresses.distrust(id)
@@ -207,26 +221,52 @@ export class DnsProxy implements Lookups {
     return [...problems, ...servers.problems([...this.#wanted.keys()])]
   }
 
+  #keepForReturn(sandbox: string, allowed: readonly Allowed[]): void {
+    if (allowed.length > 0) this.#departed.set(sandbox, allowed)
+  }
+
+  /** A program keeps its addresses when its container joins a network, or leaves one and returns. */
+  #inherit(endpoint: Endpoint, others: readonly string[]): void {
+    const { addresses } = this.#dependencies
+    const earlier = [
+      ...others.map((one) => addresses.allowedFor(one)),
+      this.#departed.get(endpoint.sandbox ?? '') ?? [],
+    ].find(({ length }) => length > 0)
+    if (earlier === undefined) return
+    const isForbidden = this.#forbidding([endpoint])
+    addresses.inherit(
+      endpoint.id,
+      earlier.map((one) => ({
+        ...one,
+        groups: one.groups.filter((group) => !isForbidden(group, one.address)),
+      })),
+    )
+  }
+
   /** Closes the addresses that their entries may no longer open. Returns false if the worker has yet to do so. */
   #closeLocal(): Promise<boolean> {
     const { store, addresses } = this.#dependencies
+    const endpoints = addresses.endpoints().flatMap((id) => store.get('endpoint', id) ?? [])
+    return addresses.revoke(this.#forbidding(endpoints))
+  }
+
+  /** Returns a test of whether the DNS entry of a group, in the lists of some containers, must not open an address. */
+  #forbidding(endpoints: readonly Endpoint[]): (group: string, address: string) => boolean {
     const patterns = new Map(
-      addresses
-        .endpoints()
-        .flatMap((id) => store.get('endpoint', id) ?? [])
-        .flatMap((endpoint) => [endpoint, ...siblingsOf(store, endpoint)])
+      endpoints
+        .flatMap((endpoint) => [endpoint, ...siblingsOf(this.#dependencies.store, endpoint)])
         .flatMap(({ policy }) => entriesOf(policy, 'egress'))
         .flatMap(({ peer }) => (peer.kind === 'dns' ? [[dnsGroupId(peer.name), peer.name]] : [])),
     )
-    return addresses.revoke((group, address) => {
+    return (group, address) => {
       const pattern = patterns.get(group)
       return pattern !== undefined && !mayOpen(pattern, address, this.#shared.localityOf(address))
-    })
+    }
   }
 
   /** Updates the plan of an endpoint, and returns whether it has changed. */
   #plan(id: string): boolean {
-    const { store, hostId, addresses } = this.#dependencies
+    const { store, hostId } = this.#dependencies
     const endpoint = store.get('endpoint', id)
     const binding = store.get('binding', id)
     const network = endpoint && store.get('network', endpoint.network)
@@ -242,9 +282,9 @@ export class DnsProxy implements Lookups {
       one.policy?.egress === undefined ? [] : one.id,
     )
     const plan = { aliases, policy: policyInForce(store, endpoint), mtu: network.mtu, others }
+    if (endpoint.policy?.egress !== undefined) this.#inherit(endpoint, others)
     if (JSON.stringify(plan) === JSON.stringify(this.#wanted.get(id))) return false
     this.#wanted.set(id, plan)
-    if (endpoint.policy?.egress !== undefined) for (const one of others) addresses.inherit(one, id)
     return true
   }
 

@@ -44,3 +44,21 @@ test('the next agent remembers a list until the container is deleted', (t) => {
   memory.save()
   t.deepEqual(new OptionMemory(scopeOf(t), file).list(), [])
 })
+
+test('the copy of a service gets the options of its Compose file, and no other container does', (t) => {
+  const memory = new OptionMemory(scopeOf(t), join(directoryOf(t), 'options'))
+  const record = (id: string, name: string, hash: string, options = {}, names = ['web']) => {
+    const networks = [{ id: '', name: 'shop', endpoint: '', names, options }]
+    memory.record({ id, name, hostsPath: undefined, networks, compose: { service: 'web', hash } })
+    return memory.get(id, 'shop')
+  }
+  record('original', 'shop-web-1', 'a', named({ egress: 'db' }))
+  record('original', 'shop-web-1-old', 'a', named({ ingress: 'none' }), [])
+  memory.forget('original')
+  t.deepEqual(memory.list(), [])
+  t.deepEqual(record('copy', 'shop-web-1', 'a'), named({ egress: 'db' }))
+  t.deepEqual(record('edited', 'shop-web-1', 'b'), {})
+  t.deepEqual(record('impostor', 'job', 'a'), {})
+  record('connected', 'shop-api-1', 'c', named({ egress: 'db' }), [])
+  t.deepEqual(record('recreated', 'shop-api-1', 'c'), {})
+})

@@ -120,7 +120,7 @@ test.serial('a lookup opens its addresses, for that container only', async (t) =
 })
 
 if (isLong)
-  test.serial('a resolved address stays open when the default route moves', async (t) => {
+  test.serial('a resolved address stays open when its container changes networks', async (t) => {
     const app = await container('app')
     t.deepEqual(await app.ask('api.example.com'), answer('44.1.0.1'))
     await network('back', '--subnet', '10.2.0.0/24')
@@ -132,6 +132,9 @@ if (isLong)
     t.true(await app.reaches('44.1.0.3'))
     t.deepEqual(await app.ask('secret.example.com'), noSuchName)
     await engine.mustDocker('network', 'disconnect', 'back', 'app')
+    t.true(await app.reaches('44.1.0.3'))
+    for (const verb of ['disconnect', 'connect'])
+      await engine.mustDocker('network', verb, 'net', 'app')
     t.true(await app.reaches('44.1.0.3'))
   })
 
