@@ -1,96 +1,226 @@
-/** A generated Compose application, and the oracle that says what it allows. It shares no code with the product. */
+/** A generated Compose application, and its Compose file. */
 import type { Random } from '../random.ts'
 
-/** The external servers by name. They listen on port 80. */
-export const servers = {
-  'api.example.com': '44.1.0.1',
-  'www.example.org': '44.1.0.2',
-  'secret.example.net': '44.1.0.3',
-} as const
+export type Direction = 'ingress' | 'egress'
+type List = readonly string[] | undefined
+
+/** The policy options of a network, or of a service on a network. An empty list is `none`. */
+export interface Options {
+  readonly ingress?: List
+  readonly egress?: List
+  readonly isObserved?: boolean
+}
+
+export interface Network extends Options {
+  readonly name: string
+  readonly mtu: number
+  readonly isInternal?: boolean
+  readonly isDualStack?: boolean
+}
 
 export interface Service {
   readonly name: string
-  readonly network: string
-  /** Whether it resolves a name for each connection, resolves it once, or keeps one idle connection. */
+  readonly networks: Readonly<Record<string, Options>>
+  /** Whether it resolves a name for each connection, resolves it once, or keeps idle connections. */
   readonly client: 'fresh' | 'cached' | 'idle'
-  readonly ingress: readonly string[] | undefined
-  readonly egress: readonly string[] | undefined
-}
-
-export interface Network {
-  readonly name: string
-  readonly mtu: number
-  /** The default of its services. */
-  readonly ingress: readonly string[] | undefined
+  readonly replicas: number
+  readonly restart: 'always' | 'unless-stopped' | 'no'
+  /** The host's port for port 80. */
+  readonly published?: number | undefined
 }
 
 export interface Application {
   readonly services: readonly Service[]
   readonly networks: readonly Network[]
+  /** Keeps each service on one network, for a release whose lists apply only to their own network. */
+  readonly isSingleHomed?: boolean
 }
 
-/** Draws the lists of a service. One in four is missing. */
-export function drawLists(random: Random, peers: readonly string[]) {
-  const draw = (entries: readonly string[]) =>
-    random.below(4) === 0 ? undefined : entries.filter(() => random.below(3) > 0)
-  const containers = peers.map((peer) => `${peer}:80`)
-  const external = ['api.example.com:80', random.pick(['*.example.org:80', '44.1.0.2:80']) ?? '']
-  return { ingress: draw(containers), egress: draw([...containers, ...external]) }
+const networkNames = ['front', 'back', 'data']
+
+/** The text with which the IPv4 and the IPv6 addresses of a network begin. */
+function prefixesOf(network: string): readonly [string, string] {
+  const number = networkNames.indexOf(network) + 1
+  return [`10.20.${number}.`, `fd00:20:${number}:`]
 }
 
-export function drawApplication(random: Random): Application {
-  const networks = ['front', 'back']
-    .slice(random.below(2))
-    .map((name) => ({ name, mtu: 1500, ingress: undefined }))
-  const names = Array.from({ length: 4 + random.below(3) }, (_, at) => `s${at}`)
-  const services = names.map((name, at) => ({
+export function subnetsOf(network: string): readonly [string, string] {
+  const [four, six] = prefixesOf(network)
+  return [`${four}0/24`, `${six}:/64`]
+}
+
+export function networkOf(address: string): string | undefined {
+  return networkNames.find((name) => prefixesOf(name).some((one) => address.startsWith(one)))
+}
+
+/** The names that lists use for a service: its alias, its first container, and a renamed container. */
+export function namesOf(service: string): readonly [string, string, string] {
+  return [service, `app-${service}-1`, `${service}-renamed`]
+}
+
+/** @throws RangeError if there is nothing to choose */
+export function choose<const T>(random: Random, from: readonly T[]): T {
+  const chosen = random.pick(from)
+  if (chosen === undefined) throw new RangeError('there is nothing to choose from')
+  return chosen
+}
+
+const suffixes = ['', ':80', ':80', ':80', ':81', ':80-81', ':80/udp', '/udp', '/tcp', '/icmp']
+const externalPeers = {
+  ingress: ['internet', 'host', '44.1.9.0/24', '44.1.9.9', '192.0.2.0/24'],
+  egress: [
+    ...['api.example.com', 'api.example.com', 'API.example.com.', 'www.example.org'],
+    ...['*.example.org', '*.example.com', 'internet', 'host'],
+    ...['44.1.2.1', '44.1.2.0/23', '192.0.2.2', '192.0.2.0/24'],
+  ],
+} as const
+
+/** Draws a list for a network. `peers` are the services on that network. */
+export function drawList(
+  random: Random,
+  direction: Direction,
+  network: Network,
+  peers: readonly string[],
+): readonly string[] {
+  const kind = random.below(12)
+  if (kind < 2) return kind === 0 ? [] : ['any']
+  const [four, six] = subnetsOf(network.name)
+  const named = peers
+    .filter(() => random.below(2) === 0)
+    .map((peer) => choose(random, [peer, peer, `${peer}@app_${network.name}`, ...namesOf(peer)]))
+  const subnets = [four, `[${six}]`, subnetsOf(choose(random, networkNames))[0]]
+  const others = Array.from({ length: 1 + random.below(3) }, () =>
+    choose(random, random.below(5) === 0 ? subnets : externalPeers[direction]),
+  )
+  const entries = [...named, ...others].map((peer) => `${peer}${choose(random, suffixes)}`)
+  return [...new Set(kind === 2 ? [...entries, 'any:81'] : entries)]
+}
+
+/** Returns the names of the services on a network. */
+export function membersOf({ services }: Application, network: string): string[] {
+  return services.filter(({ networks }) => network in networks).map(({ name }) => name)
+}
+
+/** Draws new lists for a service. A quarter of the egress lists and half of the ingress lists are missing. */
+export function withNewLists(random: Random, application: Application, service: Service): Service {
+  const draw = (network: Network): Options => {
+    const peers = membersOf(application, network.name)
+    return {
+      ingress: random.below(2) === 0 ? undefined : drawList(random, 'ingress', network, peers),
+      egress: random.below(4) === 0 ? undefined : drawList(random, 'egress', network, peers),
+      isObserved: random.below(16) === 0,
+    }
+  }
+  const own = application.networks.filter(({ name }) => name in service.networks)
+  return { ...service, networks: Object.fromEntries(own.map((one) => [one.name, draw(one)])) }
+}
+
+/** Draws the service `sNUMBER`, without lists. */
+export function drawService(random: Random, application: Application, number: number): Service {
+  const draws = random.below(2) === 0 && !application.isSingleHomed ? 2 : 1
+  const own = Array.from({ length: draws }, () => choose(random, application.networks))
+  const isPublished = random.below(3) === 0 && own.some(({ isInternal }) => !isInternal)
+  return {
+    name: `s${number}`,
+    networks: Object.fromEntries(own.map(({ name }) => [name, {}])),
+    client: choose(random, ['fresh', 'cached', 'idle']),
+    replicas: !isPublished && random.below(5) === 0 ? 2 : 1,
+    restart: choose(random, ['always', 'always', 'unless-stopped', 'no']),
+    published: isPublished ? 8000 + number : undefined,
+  }
+}
+
+export function drawApplication(random: Random, isSingleHomed: boolean): Application {
+  const networks = networkNames.slice(0, choose(random, [1, 2, 2, 3])).map((name, at) => ({
     name,
-    network: networks[at % networks.length]?.name ?? '',
-    client: (['idle', 'cached', 'fresh'] as const)[at % 3] ?? 'fresh',
-    ...drawLists(random, names),
+    mtu: 1500,
+    isInternal: at > 0 && random.below(3) === 0,
+    isDualStack: random.below(3) === 0,
   }))
-  return { services, networks }
+  const empty = { networks, services: [], isSingleHomed }
+  // Small applications are more likely, because the number of probes grows with the square of the size.
+  const length = 3 + Math.min(random.below(8), random.below(8))
+  const services = Array.from({ length }, (_, at) => drawService(random, empty, at))
+  const open = { ...empty, services }
+  return { ...open, services: services.map((one) => withNewLists(random, open, one)) }
 }
 
-/** Returns whether the reference manual allows a service to connect to port 80 of a server or of another service. */
-export function allows({ services, networks }: Application, from: string, to: string): boolean {
-  const client = services.find(({ name }) => name === from)
-  const server = services.find(({ name }) => name === to)
-  const has = (list: readonly string[] | undefined, ...peers: string[]) =>
-    list === undefined || peers.some((peer) => list.includes(`${peer}:80`))
-  if (server === undefined)
-    return has(client?.egress, to, to.replace(/^[^.]+/, '*'), servers[to as keyof typeof servers])
-  const ingress = server.ingress ?? networks.find(({ name }) => name === server.network)?.ingress
-  return client?.network === server.network && has(client.egress, to) && has(ingress, from)
+function driverOptionsOf({ ingress, egress, isObserved }: Options) {
+  return {
+    'org.midonet.ingress': ingress && (ingress.join(' ') || 'none'),
+    'org.midonet.egress': egress && (egress.join(' ') || 'none'),
+    'org.midonet.observe': isObserved ? 'true' : undefined,
+  }
 }
 
-/** Returns whether a service may look up an external name. */
-export function resolves({ services }: Application, from: string, name: string): boolean {
-  const { egress } = services.find((one) => one.name === from) ?? {}
-  return [name, name.replace(/^[^.]+/, '*')].some((one) => egress?.includes(`${one}:80`) ?? true)
+/** Returns the DNS proxy's address if a service has an egress list or is observed. */
+function dnsOf(networks: readonly Network[], own: Service['networks']): string | undefined {
+  const all = [...Object.values(own), ...networks.filter(({ name }) => name in own)]
+  return all.some(({ egress, isObserved }) => egress ?? isObserved) ? '169.254.0.53' : undefined
 }
 
+/** Returns the file as JSON, which is also YAML. The replicas are arguments of `up`. */
 export function composeFileOf({ services, networks }: Application, image: string): string {
-  const option = (key: string, list: readonly string[] | undefined) =>
-    list && { [`org.midonet.${key}`]: list.join(' ') || 'none' }
-  const service = ({ name, network, ingress, egress }: Service) => ({
+  const service = ({ name, networks: own, restart, published }: Service) => ({
     image,
-    // Compose drops the alias of a container that it reconnects, also on the bridge driver. This name stays.
-    container_name: name,
-    command: ['nc', '-ll', '-p', '80', '-e', 'echo', name],
-    restart: 'always',
-    stop_grace_period: '0s',
-    ...(egress && { dns: '169.254.0.53' }),
-    networks: {
-      [network]: { driver_opts: { ...option('ingress', ingress), ...option('egress', egress) } },
-    },
+    command: ['sleep', '1000000'],
+    environment: { SERVICE: name },
+    restart,
+    stop_signal: 'SIGKILL',
+    dns: dnsOf(networks, own),
+    ports: published && [`${published}:80`],
+    networks: Object.fromEntries(
+      Object.entries(own).map(([key, options]) => [key, { driver_opts: driverOptionsOf(options) }]),
+    ),
   })
-  const network = ({ mtu, ingress }: Network) => ({
+  const network = (one: Network) => ({
     driver: 'midonet',
-    driver_opts: { 'org.midonet.mtu': String(mtu), ...option('ingress', ingress) },
+    driver_opts: { 'org.midonet.mtu': String(one.mtu), ...driverOptionsOf(one) },
+    internal: one.isInternal,
+    enable_ipv6: one.isDualStack,
+    ipam: {
+      config: subnetsOf(one.name)
+        .slice(0, one.isDualStack ? 2 : 1)
+        .map((subnet) => ({ subnet })),
+    },
   })
   return JSON.stringify({
     services: Object.fromEntries(services.map((one) => [one.name, service(one)])),
     networks: Object.fromEntries(networks.map((one) => [one.name, network(one)])),
   })
+}
+
+/** Returns the arguments of the `docker` commands that start one container of each service, as Compose would. */
+export function dockerCommandsOf({ services, networks }: Application, image: string): string[][] {
+  const flag = (name: string, value: unknown) => (value ? [`--${name}=${value}`] : [])
+  const pairsOf = (options: Options) =>
+    Object.entries(driverOptionsOf(options)).flatMap(([key, text]) => (text ? `${key}=${text}` : []))
+  const network = (one: Network) => [
+    ...['network', 'create', '--driver=midonet', `app_${one.name}`],
+    ...pairsOf(one).map((pair) => `--opt=${pair}`),
+    ...flag('internal', one.isInternal),
+    ...flag('ipv6', one.isDualStack),
+    ...flag('subnet', subnetsOf(one.name)[0]),
+    ...flag('subnet', one.isDualStack && subnetsOf(one.name)[1]),
+  ]
+  const service = ({ name, networks: own, restart, published }: Service) => {
+    const [, container] = namesOf(name)
+    // Docker 20.10 creates a container with one network only.
+    const [first, ...others] = Object.entries(own).map(([key, options]) => ({
+      network: `app_${key}`,
+      settings: [`alias=${name}`, ...pairsOf(options).map((pair) => `driver-opt=${pair}`)],
+    }))
+    const create = [
+      ...['create', `--name=${container}`, `--env=SERVICE=${name}`, `--restart=${restart}`],
+      ...['--stop-signal=SIGKILL', `--network=name=${first?.network},${first?.settings.join()}`],
+      ...flag('dns', dnsOf(networks, own)),
+      ...flag('publish', published && `${published}:80`),
+    ]
+    const connects = others.map(({ network: other, settings }) => [
+      ...['network', 'connect', other, container],
+      ...settings.map((one) => `--${one}`),
+    ])
+    return [[...create, image, 'sleep', '1000000'], ...connects, ['start', container]]
+  }
+  return [...networks.map(network), ...services.flatMap(service)]
 }

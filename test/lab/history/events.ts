@@ -1,73 +1,335 @@
-/** The events of the history test, by name. */
+/** The events of the history test, by name. Each draws its details from its own random numbers. */
 import { setTimeout as sleep } from 'node:timers/promises'
+import { releasedProgram } from '../../downloads/catalog.ts'
+import { send } from '../../driver/agent.ts'
+import { EngineError } from '../engine.ts'
 import type { Random } from '../random.ts'
-import { drawLists, type Network } from './application.ts'
-import { hourMs, type World } from './world.ts'
+import {
+  choose,
+  drawList,
+  drawService,
+  membersOf,
+  type Network,
+  namesOf,
+  type Options,
+  type Service,
+  withNewLists,
+} from './application.ts'
+import type { Container, Inspected } from './containers.ts'
+import type { Invariants } from './invariants.ts'
+import { isDomainEntry } from './oracle.ts'
+import { hourMs, servers, type World } from './world.ts'
 
-type Event = (world: World, random: Random) => Promise<void>
+export interface Scene {
+  readonly world: World
+  readonly invariants: Invariants
+  readonly random: Random
+}
 
-const anyService = ({ application: { services } }: World, random: Random) =>
-  random.pick(services) ?? { name: '', network: '' }
+/** A command of the user. It can be repeated after a fault has made it fail. */
+type Command = () => Promise<unknown>
+type Event = (scene: Scene) => Promise<unknown>
 
-const editNetwork =
-  (edit: (network: Network) => Partial<Network>): Event =>
-  (world, random) => {
-    const chosen = random.pick(world.application.networks)
-    const networks = world.application.networks.map((one) =>
-      one === chosen ? { ...one, ...edit(one) } : one,
-    )
-    world.application = { ...world.application, networks }
-    return world.compose('up', '-d')
+const lastRelease = 'ff1e547d'
+const anyService = ({ world, random }: Scene) => choose(random, world.application.services)
+
+function setServices({ world }: Scene, services: readonly Service[]): Command {
+  world.application = { ...world.application, services }
+  return () => world.up()
+}
+
+function editService(scene: Scene, edit: (service: Service) => Service): Command {
+  const chosen = anyService(scene)
+  const { services } = scene.world.application
+  return setServices(
+    scene,
+    services.map((one) => (one === chosen ? edit(one) : one)),
+  )
+}
+
+function editNetwork(scene: Scene, edit: (network: Network) => Partial<Network>): Command {
+  const { world, random } = scene
+  const chosen = choose(random, Object.keys(anyService(scene).networks))
+  const networks = world.application.networks.map((one) =>
+    one.name === chosen ? { ...one, ...edit(one) } : one,
+  )
+  world.application = { ...world.application, networks }
+  return () => world.up()
+}
+
+/** Returns a command for one running container. None may run if no service has a restart policy. */
+function withContainer({ world, random }: Scene, make: (container: Container) => Command): Command {
+  const container = random.pick(world.containers.all)
+  return container === undefined ? () => world.up() : make(container)
+}
+
+function reconnect(scene: Scene, container: Container): Command {
+  const { world, invariants, random } = scene
+  const service = world.application.services.find(({ name }) => name === container.service)
+  const network = `app_${choose(random, Object.keys(service?.networks ?? {}))}`
+  const alias = random.below(2) === 0 ? [] : ['--alias', container.service]
+  return async () => {
+    invariants.forget(container)
+    // A repetition may find the container disconnected.
+    await world.engine.docker('network', 'disconnect', network, container.id)
+    await world.engine.mustDocker('network', 'connect', ...alias, network, container.id)
   }
+}
 
-const endAgent =
-  (signal: 'TERM' | 'KILL'): Event =>
-  async (world) => {
-    await world.engine.stopAgent(signal)
-    await world.checkIndependence()
-    await world.engine.startAgent()
+/** Replaces a container with a copy of what `docker inspect` shows, as Watchtower does. */
+async function update({ world: { engine } }: Scene, { id }: Container): Promise<void> {
+  const post = async (path: string, body: object) => {
+    const answer = await send(`/proc/${engine.pid}/root/run/docker.sock`, 'POST', path, body)
+    if (answer.status >= 300) throw new EngineError(`${path}: ${JSON.stringify(answer.body)}`)
   }
+  const old = await engine.askDocker<Inspected>(`/containers/${id}/json`)
+  const name = old.Name.slice(1)
+  const { NetworkMode: first } = old.HostConfig
+  const settingsOn = (network: string) => {
+    const { Aliases, DriverOpts } = old.NetworkSettings.Networks[network] ?? {}
+    return { Aliases, DriverOpts }
+  }
+  await engine.mustDocker('rm', '--force', id)
+  await post(`/containers/create?name=${name}`, {
+    ...old.Config,
+    MacAddress: undefined,
+    HostConfig: old.HostConfig,
+    NetworkingConfig: { EndpointsConfig: { [first]: settingsOn(first) } },
+  })
+  for (const network of Object.keys(old.NetworkSettings.Networks).filter((one) => one !== first))
+    await post(`/networks/${network}/connect`, {
+      Container: name,
+      EndpointConfig: settingsOn(network),
+    })
+  await engine.mustDocker('start', name)
+}
 
-export const events = {
-  'edit a list'(world, random) {
-    const { services } = world.application
-    const chosen = anyService(world, random)
-    const lists = drawLists(
-      random,
-      services.map(({ name }) => name),
+/** What a user does. Each function edits the application if necessary, and returns the command to run. */
+const commands = {
+  'edit-lists': (scene) =>
+    editService(scene, (one) => withNewLists(scene.random, scene.world.application, one)),
+  'move-service': (scene) =>
+    editService(scene, ({ name }) => {
+      const { random, world } = scene
+      const moved = drawService(random, world.application, Number(name.slice(1)))
+      return withNewLists(random, world.application, moved)
+    }),
+  'add-service'(scene) {
+    const { application } = scene.world
+    const numbers = application.services.map(({ name }) => Number(name.slice(1)))
+    const free = Array.from({ length: 10 }, (_, at) => at).find((one) => !numbers.includes(one))
+    if (free === undefined) return () => scene.world.up()
+    const added = drawService(scene.random, application, free)
+    return setServices(scene, [
+      ...application.services,
+      withNewLists(scene.random, application, added),
+    ])
+  },
+  'remove-service'(scene) {
+    const { services } = scene.world.application
+    const chosen = anyService(scene)
+    return setServices(
+      scene,
+      services.filter((one) => one !== chosen || services.length <= 3),
     )
-    const edited = services.map((one) => (one === chosen ? { ...one, ...lists } : one))
-    world.application = { ...world.application, services: edited }
-    return world.compose('up', '-d')
   },
-  'change an MTU': editNetwork(({ mtu }) => ({ mtu: mtu === 1500 ? 1400 : 1500 })),
-  'change a default list': editNetwork(({ ingress }) => ({ ingress: ingress ? undefined : [] })),
-  'restart a service': (world, random) => world.compose('restart', anyService(world, random).name),
-  async 'stop and start'(world) {
-    await world.compose('stop')
-    await world.compose('start')
+  scale: (scene) =>
+    editService(scene, (one) => ({ ...one, replicas: one.published ? 1 : (one.replicas % 3) + 1 })),
+  'change-mtu': (scene) => editNetwork(scene, ({ mtu }) => ({ mtu: mtu === 1500 ? 1400 : 1500 })),
+  'toggle-observe': (scene) =>
+    editNetwork(scene, ({ isObserved }) => ({ isObserved: !isObserved })),
+  'change-default-list': (scene) =>
+    editNetwork(scene, (network) => {
+      const direction = choose(scene.random, ['ingress', 'egress'])
+      const peers = membersOf(scene.world.application, network.name)
+      const list = network[direction]
+        ? undefined
+        : drawList(scene.random, direction, network, peers)
+      return { [direction]: list }
+    }),
+  'compose-restart'(scene) {
+    const { name } = anyService(scene)
+    return () => scene.world.compose('restart', name)
   },
-  async 'down and up'(world) {
-    await world.compose('down')
-    await world.compose('up', '-d')
+  'stop-and-start':
+    ({ world }) =>
+    async () => {
+      await world.compose('stop')
+      await world.compose('start')
+    },
+  'down-and-up':
+    ({ world }) =>
+    async () => {
+      await world.compose('down')
+      await world.up()
+    },
+  'docker-restart': (scene) =>
+    withContainer(scene, (one) => () => scene.world.engine.mustDocker('restart', one.id)),
+  reconnect: (scene) => withContainer(scene, (one) => reconnect(scene, one)),
+  rename: (scene) =>
+    withContainer(scene, (one) => async () => {
+      const [, , renamed] = namesOf(one.service)
+      const number = one.inspected?.Config.Labels['com.docker.compose.container-number']
+      scene.invariants.expectRenaming(one)
+      const name = one.name === renamed ? `app-${one.service}-${number}` : renamed
+      const { code, stderr } = await scene.world.engine.docker('rename', one.id, name)
+      // Another replica may have the name.
+      if (code !== 0 && !stderr.includes('already in use')) throw new EngineError(stderr)
+    }),
+} satisfies Record<string, (scene: Scene) => Command>
+
+/** Runs a random command during a fault, which `end` ends. The user repeats a command that the fault has made fail. */
+async function overlap(scene: Scene, end: () => Promise<unknown>): Promise<void> {
+  const command = choose(scene.random, Object.values(commands))(scene)
+  const outcome = command().then(
+    () => true,
+    () => false,
+  )
+  await sleep(500 + scene.random.below(3_000))
+  await end()
+  if (!(await outcome)) await command()
+}
+
+/** Stops or pauses the agent, and returns the function that brings it back. */
+async function interruptAgent(world: World, signal: 'TERM' | 'KILL' | 'STOP'): Promise<Command> {
+  await (signal === 'STOP' ? world.engine.signalAgent(signal) : world.engine.stopAgent(signal))
+  return () => (signal === 'STOP' ? world.engine.signalAgent('CONT') : world.startAgent())
+}
+
+const signals = ['TERM', 'KILL', 'STOP'] as const
+
+async function outage({ world, invariants }: Scene, signal: (typeof signals)[number], ms = 0) {
+  const resume = await interruptAgent(world, signal)
+  await sleep(ms)
+  await Promise.all([invariants.checkIndependence(), invariants.checkSafety()])
+  await resume()
+}
+
+async function restartDocker({ world, random }: Scene, hasLiveRestore: boolean): Promise<void> {
+  // The setting of the running daemon decides whether it stops the containers.
+  for (const _ of world.hasLiveRestore === hasLiveRestore ? [1] : [1, 2]) {
+    await world.engine.stopDocker()
+    world.hasLostContainers ||= !world.hasLiveRestore || !hasLiveRestore
+    world.hasLiveRestore = hasLiveRestore
+    await sleep(random.below(2_000))
+    await world.startDocker()
+  }
+}
+
+async function failDns({ invariants }: Scene, fault: Invariants['dnsFault']): Promise<void> {
+  invariants.dnsFault = fault
+  await sleep(2 * hourMs)
+  await invariants.checkRecovery()
+  invariants.dnsFault = undefined
+}
+
+const others = {
+  async run({ world, invariants, random }) {
+    const { name } = choose(random, world.application.services)
+    await world.compose('run', '-d', '--name', 'one-off', '-e', 'ONE_OFF=1', name)
+    await invariants.checkRecovery()
+    await invariants.checkSafety()
+    await world.engine.mustDocker('rm', '--force', 'one-off')
   },
-  async 'disconnect and connect'(world, random) {
-    const { name, network } = anyService(world, random)
-    for (const verb of ['disconnect', 'connect'])
-      await world.engine.mustDocker('network', verb, `app_${network}`, name)
+  update: (scene) => withContainer(scene, (one) => () => update(scene, one))(),
+  'restart-dockerd': (scene) => restartDocker(scene, false),
+  'live-restore': (scene) => restartDocker(scene, true),
+  async 'api-fault'(scene) {
+    const setFaults = await scene.world.relay()
+    const action = choose(scene.random, ['error', 'reset', 'truncate', 'delay'])
+    const path = choose(scene.random, ['.', '/containers', '/events', '/networks'])
+    await setFaults([{ path, action, delayMs: 2_000 }])
+    await overlap(scene, () => setFaults([]))
   },
-  async 'restart Docker'({ engine }) {
-    await engine.stopDocker()
-    await engine.startDocker()
+  'stop-agent': (scene) => outage(scene, 'TERM'),
+  'kill-agent': (scene) => outage(scene, 'KILL'),
+  'pause-agent': (scene) => outage(scene, 'STOP'),
+  // The outage outlasts the 30 seconds after which unused flows expire.
+  'long-outage': (scene) => outage(scene, choose(scene.random, signals), 35_000),
+  'command-in-outage': async (scene) =>
+    overlap(scene, await interruptAgent(scene.world, choose(scene.random, signals))),
+  'kill-in-command': (scene) =>
+    overlap(scene, async () => (await interruptAgent(scene.world, 'KILL'))()),
+  async 'boot-agent-first'({ world }) {
+    await world.reboot()
+    await world.startAgent()
+    await world.startDocker()
   },
-  'stop the agent': endAgent('TERM'),
-  'kill the agent': endAgent('KILL'),
-  async 'pause the agent'(world) {
-    await world.engine.signalAgent('STOP')
-    await world.checkIndependence()
-    await world.engine.signalAgent('CONT')
+  async 'boot-docker-first'({ world, random }) {
+    await world.reboot()
+    // Docker does not start a container again after it has waited 15 seconds for the agent.
+    const agent = sleep(random.below(4_000)).then(() => world.startAgent())
+    await Promise.all([world.startDocker(), agent])
   },
-  'two hours pass': () => sleep(2 * hourMs),
+  async 'step-clock'({ world, random }) {
+    ;(await world.clock()).set(choose(random, [-86_400, -3_600, 0, 3_600, 86_400]))
+    await sleep(hourMs)
+  },
+  'two-hours': () => sleep(2 * hourMs),
+  'one-day': () => sleep(24 * hourMs),
+  async 'change-answer'({ world, random }) {
+    const [name, addresses] = choose(random, Object.entries(servers))
+    world.answers.set(name, addresses.find((one) => one !== world.answers.get(name)) ?? '')
+    for (const { cache } of world.containers.all) cache.delete(name)
+  },
+  'dns-fails': (scene) => failDns(scene, 'fails'),
+  'dns-silent': (scene) => failDns(scene, 'silent'),
 } satisfies Record<string, Event>
 
-export type EventName = keyof typeof events
+/** The program with which a machine must start if its first event is `upgrade`. */
+export const programBeforeUpgrade = () => releasedProgram(lastRelease)
+
+/** The events that start the application. One of them is the first event of every history. */
+const starts = {
+  up: ({ world }) => world.up(),
+  // `npm test` has no Compose that passes the driver options of a service's network.
+  create: ({ world }) => world.create(),
+  async upgrade({ world, invariants }) {
+    const { services, networks } = world.application
+    // The last release rejects a DNS name on an internal network.
+    const accepted = ([network, options]: [string, Options]) =>
+      networks.some(({ name, isInternal }) => name === network && isInternal)
+        ? [network, { ...options, egress: options.egress?.filter((one) => !isDomainEntry(one)) }]
+        : [network, options]
+    const edit = (one: Service) => ({
+      ...one,
+      networks: Object.fromEntries(Object.entries(one.networks).map(accepted)),
+    })
+    world.application = { ...world.application, services: services.map(edit) }
+    await world.up()
+    // The clients resolve names and open connections. The last release need not allow all of them.
+    await invariants.tryAllowed()
+    await world.engine.stopAgent()
+    world.program = undefined
+    await world.startAgent()
+  },
+} satisfies Record<string, Event>
+
+export type EventName = keyof typeof commands | keyof typeof others | keyof typeof starts
+
+const commandEvents = Object.fromEntries(
+  Object.entries(commands).map(([name, make]) => [name, (scene: Scene) => make(scene)()]),
+) as Record<keyof typeof commands, Event>
+
+export const events: Readonly<Record<EventName, Event>> = { ...commandEvents, ...others, ...starts }
+
+/** The weights that differ from 4. Events that mostly wait are rare, so that a run covers more of the others. */
+const weights: Partial<Record<EventName, number>> = {
+  up: 0,
+  create: 0,
+  upgrade: 0,
+  'edit-lists': 8,
+  'one-day': 1,
+  'long-outage': 1,
+  'dns-silent': 2,
+  'api-fault': 8,
+  'command-in-outage': 6,
+}
+
+export function drawEvent(random: Random): EventName {
+  const names = Object.keys(events) as EventName[]
+  return choose(
+    random,
+    names.flatMap((name) => Array.from({ length: weights[name] ?? 4 }, () => name)),
+  )
+}

@@ -4,12 +4,16 @@ import { against, type Job } from '../../runner/job.ts'
 const lists = { files: ['system/policy/lists'] }
 const swarm = { name: 'lists-swarm', files: ['system/policy/swarm'] }
 const dns = { name: 'dns-proxy', files: ['system/policy/dns'] }
+const history = { files: ['system/policy/history'] }
+const historyNeeds = ['conda-compose', 'plugin-ff1e547d'] as const
 
 export const jobs: readonly Job[] = [
   { ...lists, match: ['basics:*'], variant: 'basics', shards: ['default'] },
   { ...lists, shards: ['faults'] },
   { files: ['system/policy/lists-hosts'], shards: ['faults'] },
-  { files: ['system/policy/history'], shards: ['soaks'], needs: ['conda-compose'] },
+  { ...history, variant: 'fixed', shards: ['default'] },
+  { ...history, shards: ['soaks'], needs: historyNeeds },
+  { ...history, shards: ['soaks'], ...against('docker', 'sid', historyNeeds) },
   { files: ['system/policy/lost-options'], shards: ['faults'] },
   { ...dns, shards: ['default', 'faults'] },
   {

@@ -1,0 +1,127 @@
+/**
+ * The running containers of a machine. They are read from the kernel, which is cheaper than Docker's API and also
+ * works while Docker is down or still starting containers.
+ */
+import { existsSync, readdirSync, readFileSync } from 'node:fs'
+import type { Engine } from '../engine.ts'
+import { namesOf, networkOf } from './application.ts'
+import { Station } from './station.ts'
+
+/** The fields of `docker inspect` that the history test reads. */
+export interface Inspected {
+  readonly Name: string
+  readonly Config: { readonly Labels: Readonly<Record<string, string>> }
+  readonly HostConfig: { readonly NetworkMode: string }
+  readonly NetworkSettings: {
+    readonly Networks: Readonly<
+      Record<string, { readonly Aliases: string[] | null; readonly DriverOpts: object | null }>
+    >
+  }
+}
+
+/** One run of a container. */
+export class Container extends Station {
+  readonly service: string
+  /** Whether `compose run` has started it, so that it has neither the service's alias nor its published port. */
+  readonly isOneOff: boolean
+  readonly #pid: string
+  addresses: readonly string[] = []
+  /** The network with the default route, which Docker chooses. */
+  gateway: string | undefined
+  inspected: Inspected | undefined
+  /** The names that the agent may know it by. They include the names before and after a change. */
+  possibleNames: readonly string[]
+  /** The DNS names that it has asked for, and the answers that it keeps. */
+  readonly asked = new Set<string>()
+  readonly cache = new Map<string, string>()
+
+  constructor(id: string, pid: string, environment: string) {
+    super(id, `/proc/${pid}/ns/net`)
+    this.#pid = pid
+    this.service = /SERVICE=(\w+)/.exec(environment)?.[1] ?? ''
+    this.isOneOff = environment.includes('ONE_OFF=')
+    this.possibleNames = this.isOneOff ? [] : namesOf(this.service)
+    this.serve('::')
+  }
+
+  get name(): string {
+    return this.inspected?.Name.slice(1) ?? this.service
+  }
+
+  /** Returns the names that Docker has for it on a network. */
+  namesOn(network: string): readonly string[] {
+    const { Aliases } = this.inspected?.NetworkSettings.Networks[`app_${network}`] ?? {}
+    return this.inspected === undefined ? [] : [this.name, ...(Aliases ?? [])]
+  }
+
+  /** Reads the addresses and the default route. @throws if the container has ended */
+  refresh(): void {
+    const routes = readFileSync(`/proc/${this.#pid}/net/route`, 'utf8')
+    const [, hex] = /^\S+\t0{8}\t(\w{8})/m.exec(routes) ?? []
+    this.gateway = hex && networkOf(Buffer.from(hex, 'hex').reverse().join('.'))
+    this.addresses = this.readAddresses().filter(networkOf)
+  }
+}
+
+export class Containers {
+  readonly #engine: Engine
+  /** The keys are the IDs of the container and of its process. */
+  readonly #running = new Map<string, Container>()
+
+  constructor(engine: Engine) {
+    this.#engine = engine
+  }
+
+  /** The containers in an order that a replay reproduces. */
+  get all(): readonly Container[] {
+    const keyOf = ({ service, name }: Container) => `${service} ${name}`
+    return [...this.#running.values()].sort((a, b) => keyOf(a).localeCompare(keyOf(b)))
+  }
+
+  scan(): void {
+    const hierarchy = existsSync('/sys/fs/cgroup/pids') ? '/sys/fs/cgroup/pids' : '/sys/fs/cgroup'
+    const root = `${hierarchy}${this.#engine.cgroup}`
+    const ids = existsSync(root) ? readdirSync(root).filter((name) => name.length === 64) : []
+    const found = new Set(ids.map((id) => this.#read(root, id)))
+    for (const [key, container] of this.#running)
+      if (!found.has(container)) {
+        container.close()
+        this.#running.delete(key)
+      }
+  }
+
+  /** Reads the names from Docker. A container that has just ended has none. */
+  async inspect(): Promise<void> {
+    this.scan()
+    for (const one of this.all)
+      one.inspected = await this.#engine
+        .askDocker<Inspected>(`/containers/${one.id}/json`)
+        .catch(() => undefined)
+  }
+
+  close(): void {
+    for (const container of this.#running.values()) container.close()
+    this.#running.clear()
+  }
+
+  #read(root: string, id: string): Container | undefined {
+    try {
+      const [pid = ''] = readFileSync(`${root}/${id}/cgroup.procs`, 'utf8').split('\n')
+      let container = this.#running.get(`${id} ${pid}`)
+      if (container === undefined) {
+        // The runtime's own process lacks this variable, so no probe precedes the container's program.
+        const environment = readFileSync(`/proc/${pid}/environ`, 'utf8')
+        if (!/(^|\0)SERVICE=/.test(environment)) return undefined
+        container = new Container(id, pid, environment)
+        this.#running.set(`${id} ${pid}`, container)
+      }
+      container.refresh()
+      return container
+    } catch (error) {
+      // The container can end between any two reads.
+      const { code = '' } = error as NodeJS.ErrnoException
+      if (['ENOENT', 'ESRCH', 'ENODEV', 'EINVAL', 'EACCES'].includes(code)) return undefined
+      throw error
+    }
+  }
+}

@@ -1,0 +1,116 @@
+/** A history, which is an application with a sequence of events: its text form, its run and its shrinking. */
+import { EngineError } from '../engine.ts'
+import { type Random, randomOf } from '../random.ts'
+import { type Application, drawApplication } from './application.ts'
+import { drawEvent, type EventName, events, programBeforeUpgrade } from './events.ts'
+import { Invariants } from './invariants.ts'
+import { World } from './world.ts'
+
+/** An event with the seed of its details, so that it does the same when other events are removed. */
+export type Step = readonly [event: EventName, seed: number]
+
+export interface History {
+  /** The seed of the application. */
+  readonly seed: number
+  readonly steps: readonly Step[]
+}
+
+export interface Outcome {
+  /** The steps that have run. The last one has caused the violations. */
+  readonly history: History
+  readonly violations: readonly string[]
+  readonly probes: Invariants['counts']
+  /** The application and the end of the logs, after a violation. */
+  readonly details: string
+}
+
+export interface Settings {
+  /** The agent of a release, to test instead of this tree's. */
+  readonly program?: string | undefined
+  /** Replaces the application of the seed. */
+  readonly application?: Application
+  /** The value of `performance.now()` after which no event begins. */
+  readonly endMs?: number
+}
+
+/** A machine lives for this many events, which bounds the shrinking and varies the application. */
+const eventsPerHistory = 20
+
+export function drawHistory(random: Random, mayUpgrade: boolean): History {
+  const seed = random.below(1_000_000)
+  const first = random.below(4) === 0 && mayUpgrade ? 'upgrade' : 'up'
+  const draw = (): Step => [drawEvent(random), random.below(1_000)]
+  return { seed, steps: [[first, 0], ...Array.from({ length: eventsPerHistory }, draw)] }
+}
+
+export function formatHistory({ seed, steps }: History): string {
+  return [seed, ...steps.map((step) => step.join(':'))].join(',')
+}
+
+/** Parses the result of `formatHistory`. @throws RangeError */
+export function parseHistory(text: string): History {
+  const [seed, ...words] = text.split(',')
+  const steps = words.map((word): Step => {
+    const [name = '', own = 0] = word.split(':')
+    if (!(name in events)) throw new RangeError(`${name} is not an event of the history test`)
+    return [name as EventName, Number(own)]
+  })
+  return { seed: Number(seed), steps }
+}
+
+/** Runs the events on a new machine until one violates an invariant. */
+export async function runHistory(history: History, settings: Settings = {}): Promise<Outcome> {
+  const { program, endMs = Infinity } = settings
+  const application =
+    settings.application ?? drawApplication(randomOf(history.seed), program !== undefined)
+  const isUpgraded = history.steps[0]?.[0] === 'upgrade'
+  const world = await World.start(application, isUpgraded ? programBeforeUpgrade() : program)
+  try {
+    const invariants = new Invariants(world)
+    const { violations, counts: probes } = invariants
+    const steps: Step[] = []
+    for (const [name, seed] of history.steps) {
+      if (violations.size > 0 || performance.now() > endMs) break
+      steps.push([name, seed])
+      const startMs = performance.now()
+      const scene = { world, invariants, random: randomOf(seed) }
+      await invariants
+        .during(async () => void (await events[name](scene)))
+        .catch((error) => {
+          if (!(error instanceof EngineError)) throw error
+          violations.add(`command: ${error.message}`)
+        })
+      console.log(`${history.seed} ${name}:${seed} ${Math.round(performance.now() - startMs)} ms`)
+    }
+    const details =
+      violations.size === 0
+        ? ''
+        : `${JSON.stringify(world.application)}\n${world.engine.log('dockerd', 'node')}`
+    return { history: { ...history, steps }, violations: [...violations], probes, details }
+  } finally {
+    await world.close()
+  }
+}
+
+/**
+ * Returns the shortest history found by `endMs` that violates the same invariant. It keeps the first and the last
+ * event, and removes ever smaller parts of those between them.
+ */
+export async function shrink(
+  failure: Outcome,
+  run: (history: History) => Promise<Outcome>,
+  endMs: number,
+): Promise<Outcome> {
+  const invariantOf = ({ violations }: Outcome) => violations[0]?.split(':')[0]
+  let best = failure
+  const between = () => best.history.steps.length - 2
+  for (let size = between(); size > 0; size = size === 1 ? 0 : Math.ceil(size / 2))
+    for (let at = 1; at <= between() && performance.now() < endMs; ) {
+      const { steps } = best.history
+      const rest = steps.slice(Math.min(at + size, steps.length - 1))
+      const outcome = await run({ ...best.history, steps: [...steps.slice(0, at), ...rest] })
+      if (invariantOf(outcome) === invariantOf(failure)) best = outcome
+      else at += size
+    }
+  return best
+}

@@ -1,0 +1,333 @@
+/**
+ * The four invariants of the history test.
+ *
+ * - Safety: no connection and no DNS query succeeds that both the previous and the current file deny.
+ * - Recovery: 30 seconds after an event, the containers run and every allowed connection works.
+ * - Honesty: the status names a cause for a failure, and has only the expected problems otherwise.
+ * - Independence: while the agent is down, everything continues except what the manual lists.
+ */
+import { setTimeout as sleep } from 'node:timers/promises'
+import { hostAddress } from '../engine.ts'
+import type { Talk } from '../sockets.ts'
+import { type Application, namesOf, networkOf } from './application.ts'
+import type { Container } from './containers.ts'
+import { exceptions } from './exceptions.ts'
+import { isPartial, resolves } from './oracle.ts'
+import { describe, mayWork, mustWork, type Path, pathsOf, pathTaken } from './paths.ts'
+import { type Reached, web } from './station.ts'
+import type { World } from './world.ts'
+
+const limits = {
+  recoveryMs: 30_000,
+  honestyMs: 60_000,
+  /** A verdict also needs this many attempts, so that a stalled machine cannot cause one. */
+  leastAttempts: 4,
+  /** A denied attempt ends before its first retransmission. On a busy machine, it can only miss a violation. */
+  deniedMs: 800,
+  allowedMs: 2_500,
+  /** Docker's resolver waits 4 seconds for a silent server. */
+  lookupMs: 6_000,
+  /** The pace of the probes during an event. */
+  roundMs: 250,
+  probesPerRound: 10,
+  /** The pace of a sweep over all paths. */
+  batch: 25,
+  batchMs: 40,
+} as const
+
+/** Runs the attempts in batches, so that they neither overflow a queue of the agent nor occupy a processor. */
+async function paced<T, R>(items: readonly T[], attempt: (item: T) => Promise<R>): Promise<R[]> {
+  const results: Promise<R>[] = []
+  for (const [at, item] of items.entries()) {
+    if (at > 0 && at % limits.batch === 0) await sleep(limits.batchMs)
+    results.push(attempt(item))
+  }
+  return Promise.all(results)
+}
+
+/** Repeats a check until it finds nothing or the time is over, and returns its last findings. */
+async function lasting(withinMs: number, check: () => Promise<string[]>): Promise<string[]> {
+  const endMs = performance.now() + withinMs
+  for (let attempts = 1; ; attempts++) {
+    const isLast = performance.now() > endMs && attempts >= limits.leastAttempts
+    const findings = await check()
+    if (findings.length === 0 || isLast) return findings
+    await sleep(Math.min(200 * attempts, 1_000))
+  }
+}
+
+/** Identifies a path among those of the running containers. */
+function keyOf({ client, server, port, domain }: Path): string {
+  const ends = [client, server].map(({ container }) => container?.id)
+  const addresses = [client.address, domain ?? server.address]
+  return [...ends, ...addresses, port.number, port.protocol].join()
+}
+
+export class Invariants {
+  /** Each begins with the name of its invariant. */
+  readonly violations = new Set<string>()
+  readonly counts = { allowed: 0, denied: 0 }
+  /** Makes the first DNS server fail. */
+  dnsFault: 'fails' | 'silent' | undefined
+  readonly #world: World
+  /** The application before the running event. */
+  #previous: Application | undefined
+  /** The open connections of the idle clients. */
+  readonly #talks = new Map<string, { readonly path: Path; readonly talk: Talk }>()
+  #cursor = 0
+
+  constructor(world: World) {
+    this.#world = world
+    for (const [at, upstream] of world.upstreams.entries())
+      upstream.tamper = (response, { name }) => {
+        upstream.seen.length = 0
+        this.#checkQuery(name)
+        if (at > 0 || this.dnsFault === undefined) return [response]
+        const serverFailure = { ...response, flags: ((response.flags ?? 0) & ~15) | 2, answers: [] }
+        return this.dnsFault === 'silent' ? [] : [serverFailure]
+      }
+  }
+
+  /** Runs an event while denied connections are tried, and then checks the recovery and the status. */
+  async during(event: () => Promise<void>): Promise<void> {
+    this.#previous = this.#world.application
+    const over = new AbortController()
+    const probing = this.#probeUntil(over.signal)
+    try {
+      await event()
+      if (this.violations.size === 0) await this.checkRecovery()
+    } finally {
+      over.abort()
+      await probing
+    }
+    this.#previous = undefined
+    await this.checkSafety()
+    if (this.violations.size === 0) await this.#checkStatus()
+    // A name that has ended is denied from the next event on, because the agent learns of it asynchronously.
+    for (const one of this.#world.containers.all)
+      one.possibleNames = one.possibleNames.filter(
+        (name) =>
+          name === one.service ||
+          one.addresses.some((address) => one.namesOn(networkOf(address) ?? '').includes(name)),
+      )
+  }
+
+  /** Tries every denied connection and lookup once. */
+  async checkSafety(): Promise<void> {
+    this.#world.containers.scan()
+    await paced(this.#deniedProbes(), (probe) => probe())
+  }
+
+  async checkRecovery(): Promise<void> {
+    await this.#world.containers.inspect()
+    // The lookups of other containers follow, so that a connection is idle when they take effect.
+    await this.#checkTalks('recovery', limits.recoveryMs, () => true)
+    const working = new Set<string>()
+    const failures = await lasting(limits.recoveryMs, () => this.tryAllowed(working))
+    for (const failure of failures) this.violations.add(`recovery: ${failure}`)
+    if (failures.length > 0 && (await this.#problems()).length === 0)
+      this.violations.add('honesty: something fails, but the status has no problem')
+  }
+
+  /** Checks the open connections, and new ones that need no lookup. Call it while the agent is down. */
+  async checkIndependence(): Promise<void> {
+    const { application } = this.#world
+    const isIndependent = (path: Path) => !exceptions.isObserved(application, path)
+    await this.#checkTalks('independence', 10_000, isIndependent)
+    let paths = pathsOf(this.#world)
+      .filter((path) => mustWork(application, path) && isIndependent(path))
+      .filter((path) => !exceptions.isNewAndExternal(application, path))
+    const failures = await lasting(0, async () => {
+      const results = await paced(paths, (path) => this.#try(path, limits.allowedMs))
+      for (const reached of results) reached?.talk?.socket.resetAndDestroy()
+      paths = paths.filter((_, at) => results[at] === undefined)
+      return paths.map(describe)
+    })
+    for (const one of failures) this.violations.add(`independence: no new connection from ${one}`)
+  }
+
+  /** Tries the allowed connections that are not known to work, and returns what fails. */
+  async tryAllowed(working = new Set<string>()): Promise<string[]> {
+    const { containers, application, hasLostContainers } = this.#world
+    await containers.inspect()
+    const missing = application.services
+      .filter(({ restart }) => restart !== 'no' || !hasLostContainers)
+      .filter(({ name, replicas, networks }) => {
+        const isAttached = ({ service, addresses }: Container) =>
+          service === name &&
+          Object.keys(networks).every((one) => addresses.map(networkOf).includes(one))
+        return containers.all.filter(isAttached).length < replicas
+      })
+    const paths = pathsOf(this.#world).filter(
+      (path) => mustWork(application, path) && !working.has(keyOf(path)),
+    )
+    const lookups = new Map<string, Promise<string | undefined>>()
+    const failures = await paced(paths, async (path) => {
+      const failure = await this.#use(path, lookups)
+      if (failure === undefined) working.add(keyOf(path))
+      return failure ?? []
+    })
+    return [
+      ...missing.map(({ name }) => `${name} does not run on its networks`),
+      ...failures.flat(),
+    ]
+  }
+
+  /** Ends the open connections of a container whose interface is removed, as on any driver. */
+  forget(container: Container): void {
+    for (const [key, { path, talk }] of this.#talks)
+      if (path.client.container === container || path.server.container === container) {
+        talk.socket.destroy()
+        this.#talks.delete(key)
+      }
+  }
+
+  /** Call it before a container gets another name. */
+  expectRenaming(container: Container): void {
+    container.possibleNames = namesOf(container.service)
+  }
+
+  get #files(): readonly Application[] {
+    return [this.#world.application, ...(this.#previous ? [this.#previous] : [])]
+  }
+
+  async #probeUntil(signal: AbortSignal): Promise<void> {
+    const running = new Set<Promise<void>>()
+    let [probes, state]: [(() => Promise<void>)[], string] = [[], '']
+    while (!signal.aborted) {
+      this.#world.containers.scan()
+      const now = this.#world.containers.all.map(({ id, addresses }) => id + addresses).join()
+      if (now !== state) [probes, state] = [this.#deniedProbes(), now]
+      for (let count = 0; count < Math.min(limits.probesPerRound, probes.length); count++) {
+        // A prime stride spreads each round over all containers.
+        this.#cursor += 7_919
+        const probe = probes[this.#cursor % probes.length]?.()
+        if (probe) running.add(probe.finally(() => running.delete(probe)))
+      }
+      await sleep(limits.roundMs)
+    }
+    await Promise.all(running)
+  }
+
+  #deniedProbes(): (() => Promise<void>)[] {
+    const connect = async (path: Path) => {
+      if (path.client.container?.isClosed) return
+      this.counts.denied++
+      const files = this.#files
+      const reached = await this.#try(path, limits.deniedMs)
+      if (reached === undefined) return
+      reached.talk?.socket.resetAndDestroy()
+      const taken = pathTaken(path, reached, this.#world.containers.all)
+      // The names and the service of a container that has ended meanwhile are unknown.
+      if (path.server.container && taken.server.container === undefined) return
+      if (!mayWork([...files, ...this.#files], taken))
+        this.violations.add(`safety: a connection from ${describe(taken)}`)
+    }
+    const lookups = this.#world.containers.all.flatMap((container) =>
+      ['unlisted.test', 'example.org']
+        .map((domain) => `${container.id.slice(0, 12)}.${domain}`)
+        .filter((name) => !this.#mayResolve(container, name))
+        .map((name) => async () => void (await container.lookUp(name, limits.deniedMs))),
+    )
+    const denied = pathsOf(this.#world).filter((path) => !mayWork(this.#files, path))
+    return [...denied.map((path) => () => connect(path)), ...lookups]
+  }
+
+  #mayResolve({ service, gateway = '' }: Container, name: string): boolean {
+    return this.#files.some((file) => {
+      // A query does not show its way, and the default route can move during an event.
+      const networks = this.#previous ? file.networks.map((one) => one.name) : [gateway]
+      return networks.some((network) => resolves(file, { service, network }, name))
+    })
+  }
+
+  /** Judges a query that has left the host. A probe begins with the ID of its container. */
+  #checkQuery(name: string): void {
+    const sender = this.#world.containers.all.find(({ id }) => name.startsWith(id.slice(0, 12)))
+    if (sender !== undefined && !this.#mayResolve(sender, name))
+      this.violations.add(
+        `safety: a query of ${sender.name} for *${name.slice(12)} has left the host`,
+      )
+  }
+
+  async #try(path: Path, withinMs: number): Promise<Reached | undefined> {
+    const { client, server, port, published } = path
+    if (published === undefined) return client.container?.reach(server.address, port, withinMs)
+    const hostPort = { ...port, number: published }
+    return this.#world.outside?.reach(hostAddress, hostPort, withinMs, client.address)
+  }
+
+  /** Connects as the client's program would, and returns the failure. */
+  async #use(
+    path: Path,
+    lookups: Map<string, Promise<string | undefined>>,
+  ): Promise<string | undefined> {
+    const { application } = this.#world
+    const { domain, client, port } = path
+    const { container: from, network = '' } = client
+    const style = application.services.find(({ name }) => name === from?.service)?.client
+    if (this.#talks.has(keyOf(path))) return undefined
+    this.counts.allowed++
+    let how = 'no connection'
+    if (from && domain && resolves(application, { service: from.service, network }, domain)) {
+      const { address } = path.server
+      // An address to which the name no longer resolves may expire, so every client asks again then.
+      if (style !== 'fresh' && from.cache.get(domain) === address) how += ' to a cached address'
+      else {
+        from.asked.add(domain)
+        const answer = lookups.get(from.id + domain) ?? from.lookUp(domain, limits.lookupMs)
+        lookups.set(from.id + domain, answer)
+        if ((await answer) !== address) return `${from.name} cannot resolve ${domain}`
+        from.cache.set(domain, address)
+      }
+    }
+    const reached = await this.#try(path, limits.allowedMs)
+    const { talk } = reached ?? {}
+    if (talk && style === 'idle' && port === web) this.#talks.set(keyOf(path), { path, talk })
+    else talk?.socket.resetAndDestroy()
+    const isMeant = reached && reached.server === (path.server.container?.id ?? reached.server)
+    return isMeant ? undefined : `${how} from ${describe(path)}`
+  }
+
+  async #checkTalks(invariant: string, withinMs: number, isDue: (path: Path) => boolean) {
+    const { application, containers } = this.#world
+    containers.scan()
+    const checks = [...this.#talks].map(async ([key, { path, talk }]) => {
+      const hasEnded = [path.client, path.server].some(({ container }) => container?.isClosed)
+      if (hasEnded || !mustWork(application, path)) {
+        talk.socket.destroy()
+        this.#talks.delete(key)
+      } else if (
+        isDue(path) &&
+        (talk.socket.destroyed || !(await talk.echoes(undefined, withinMs)))
+      )
+        this.violations.add(`${invariant}: the open connection from ${describe(path)} has stalled`)
+    })
+    await Promise.all(checks)
+  }
+
+  async #problems() {
+    const { problemDetails = [] } = await this.#world.engine.status()
+    const mayLackAlias = this.#world.containers.all.some(exceptions.hasLostAlias)
+    return problemDetails.filter(({ code }) => code !== 'service-name-lost' || !mayLackAlias)
+  }
+
+  async #checkStatus(): Promise<void> {
+    const { application, containers } = this.#world
+    const partial = containers.all.filter(({ service }) => isPartial(application, service))
+    const findings = await lasting(limits.honestyMs, async () => {
+      const problems = await this.#problems()
+      const reports = ({ code, message }: { code: string; message: string }, one: Container) =>
+        code === 'policy-partial' && message.includes(one.name)
+      return [
+        ...problems
+          .filter((problem) => !partial.some((one) => reports(problem, one)))
+          .map(({ code, message }) => `everything works, but the status has ${code}: ${message}`),
+        ...partial
+          .filter((one) => !problems.some((problem) => reports(problem, one)))
+          .map(({ name }) => `the status lacks policy-partial for ${name}`),
+      ]
+    })
+    for (const finding of findings) this.violations.add(`honesty: ${finding}`)
+  }
+}

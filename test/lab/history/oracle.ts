@@ -1,0 +1,165 @@
+/** The oracle: what the reference manual says about an application. It shares no code with the product. */
+import { BlockList } from 'node:net'
+import { hostAddress } from '../engine.ts'
+import { type Application, type Direction, networkOf } from './application.ts'
+
+export interface Port {
+  readonly number: number
+  readonly protocol: 'tcp' | 'udp'
+}
+
+/** A service on one of its networks. */
+export interface Side {
+  readonly service: string
+  readonly network: string
+}
+
+/** The other end of a connection. */
+export interface Peer {
+  readonly address: string
+  /** The names of a container on the same network. Other peers have none. */
+  readonly names?: readonly string[] | undefined
+  /** The DNS name by which the client has found the address. */
+  readonly domain?: string | undefined
+}
+
+interface Entry {
+  readonly peer: string
+  readonly kind: 'any' | 'host' | 'internet' | 'subnet' | 'domain' | 'container'
+  readonly isPlainAny: boolean
+  readonly hasPort: (port: Port) => boolean
+  readonly hasAddress: (address: string) => boolean
+}
+
+const grammar = /^(?:\[(.+)\]|([^:/]+(?:\/\d+)?))(?::(\d+)(?:-(\d+))?)?(?:\/([a-z]+))?$/
+const familyOf = (address: string) => (address.includes(':') ? 'ipv6' : 'ipv4')
+const parsed = new Map<string, Entry>()
+
+function kindOf(peer: string): Entry['kind'] {
+  if (peer === 'any' || peer === 'host' || peer === 'internet') return peer
+  if (/^[\d./]+$|:/.test(peer)) return 'subnet'
+  return peer.includes('.') ? 'domain' : 'container'
+}
+
+function parse(text: string): Entry {
+  const known = parsed.get(text)
+  if (known !== undefined) return known
+  const [, six, other = '', first, last = first, given] = grammar.exec(text.toLowerCase()) ?? []
+  const peer = six ?? other.replace(/\.$|@.*/, '')
+  const protocol = given ?? (first && 'tcp')
+  const subnet = new BlockList()
+  const [base = '', length = 32] = peer.split('/')
+  if (kindOf(peer) === 'subnet') subnet.addSubnet(base, Number(length), familyOf(base))
+  const entry: Entry = {
+    peer,
+    kind: kindOf(peer),
+    isPlainAny: text === 'any',
+    hasPort: (port) =>
+      (protocol ?? port.protocol) === port.protocol &&
+      (first === undefined || (port.number >= Number(first) && port.number <= Number(last))),
+    hasAddress: (address) => subnet.check(address, familyOf(address)),
+  }
+  parsed.set(text, entry)
+  return entry
+}
+
+export const isDomainEntry = (text: string) => parse(text).kind === 'domain'
+
+function hasDomain({ kind, peer }: Entry, domain: string | undefined): boolean {
+  if (kind !== 'domain' || domain === undefined) return false
+  return peer.startsWith('*.') ? domain.endsWith(peer.slice(1)) : domain === peer
+}
+
+function hasPeer(entry: Entry, { address, names, domain }: Peer): boolean {
+  switch (entry.kind) {
+    case 'any':
+      return true
+    case 'host':
+      return address === hostAddress
+    case 'internet':
+      // These are the lab's only public addresses.
+      return address.startsWith('44.')
+    case 'subnet':
+      return entry.hasAddress(address)
+    case 'domain':
+      return hasDomain(entry, domain)
+    case 'container':
+      return names?.includes(entry.peer) ?? false
+  }
+}
+
+/** Returns the options of a service on each of its networks, with the defaults of the network. */
+function attachmentsOf({ services, networks }: Application, service: string) {
+  const own = services.find(({ name }) => name === service)?.networks ?? {}
+  return networks
+    .filter(({ name }) => name in own)
+    .map((network) => ({
+      ...network,
+      ingress: own[network.name]?.ingress ?? network.ingress,
+      egress: own[network.name]?.egress ?? network.egress,
+      isObserved: own[network.name]?.isObserved || network.isObserved,
+    }))
+}
+
+function isCarried(
+  { kind, peer, isPlainAny }: Entry,
+  from: { name: string; isInternal?: boolean },
+) {
+  if (kind === 'domain' || kind === 'internet') return true
+  if (from.isInternal || isPlainAny || kind === 'container') return false
+  return kind !== 'subnet' || networkOf(peer) !== from.name
+}
+
+/** Returns the entries that decide about a container on the same network, or about any other peer. */
+function entriesOf(
+  application: Application,
+  { service, network }: Side,
+  direction: Direction,
+  isExternal: boolean,
+): readonly Entry[] {
+  const all = attachmentsOf(application, service)
+  const here = all.find(({ name }) => name === network)
+  if (here === undefined || (isExternal && here.isInternal)) return []
+  const list = here.isObserved ? undefined : here[direction]
+  const carried = all
+    .filter((other) => isExternal && other !== here)
+    .flatMap((other) => (other[direction] ?? []).map(parse).filter((one) => isCarried(one, other)))
+  return [...(list ?? ['any']).map(parse), ...carried]
+}
+
+/** Returns whether one side lets a connection pass. */
+export function passes(
+  application: Application,
+  side: Side,
+  direction: Direction,
+  peer: Peer,
+  port: Port,
+): boolean {
+  return entriesOf(application, side, direction, peer.names === undefined).some(
+    (entry) => entry.hasPort(port) && hasPeer(entry, peer),
+  )
+}
+
+/** Returns whether a service may look up an external name, if this side has its default route. */
+export function resolves(application: Application, side: Side, domain: string): boolean {
+  return entriesOf(application, side, 'egress', true).some(
+    (entry) => entry.kind === 'any' || entry.kind === 'internet' || hasDomain(entry, domain),
+  )
+}
+
+/** Returns whether a network without an egress list lets a service bypass its list on another network. */
+export function isPartial(application: Application, service: string): boolean {
+  const all = attachmentsOf(application, service)
+  return (
+    all.some(({ egress, isObserved }) => egress && !egress.includes('any') && !isObserved) &&
+    all.some(({ egress, isInternal }) => egress === undefined && !isInternal)
+  )
+}
+
+export function isObserved(application: Application, service: string): boolean {
+  return attachmentsOf(application, service).some((one) => one.isObserved)
+}
+
+export function hasList(application: Application, service: string): boolean {
+  return attachmentsOf(application, service).some(({ ingress, egress }) => ingress ?? egress)
+}

@@ -1,0 +1,114 @@
+/** The connections that the history test tries, and the oracle's verdict on each. */
+import { hostAddress, outsideAddress } from '../engine.ts'
+import { type Application, type Direction, networkOf } from './application.ts'
+import type { Container } from './containers.ts'
+import { type Peer, type Port, passes } from './oracle.ts'
+import { ports, type Reached, web } from './station.ts'
+import type { World } from './world.ts'
+
+/** One end of a path. Its network is undefined if it is not a container, or has no route. */
+interface End {
+  readonly container?: Container | undefined
+  readonly network?: string | undefined
+  readonly address: string
+}
+
+export interface Path {
+  readonly client: End
+  readonly server: End
+  readonly port: Port
+  /** The name of an external server. */
+  readonly domain?: string | undefined
+  /** The port of the host to which a client outside connects. */
+  readonly published?: number
+}
+
+/** A public client and a neighbor of the host. */
+const outsiders = ['44.1.9.9', outsideAddress]
+
+function pathsBetween(from: Container, to: Container): Path[] {
+  return to.addresses.flatMap((address) => {
+    const server = { container: to, network: networkOf(address), address }
+    const own = from.addresses.find(
+      (one) => networkOf(one) === server.network && one.includes(':') === address.includes(':'),
+    )
+    const client = { container: from, network: own && server.network, address: own ?? '' }
+    // Networks are isolated whatever the lists say, so one port is enough there.
+    return (own ? ports : [web]).map((port) => ({ client, server, port }))
+  })
+}
+
+export function pathsOf({ containers: { all }, answers, application }: World): Path[] {
+  const external = [...answers, [undefined, outsideAddress], [undefined, hostAddress]] as const
+  return all.flatMap((container) => {
+    const end = { container, network: container.gateway, address: '' }
+    const { published } = application.services.find(({ name }) => name === container.service) ?? {}
+    const inbound = (address: string) =>
+      published && !container.isOneOff
+        ? [{ client: { address }, server: end, port: web, published }]
+        : []
+    return [
+      ...all.flatMap((other) => (other === container ? [] : pathsBetween(container, other))),
+      ...external.flatMap(([domain, address]) =>
+        ports.map((port) => ({ client: end, server: { address }, port, domain })),
+      ),
+      ...outsiders.flatMap(inbound),
+    ]
+  })
+}
+
+/** Returns the path that a connection has really taken. Routes and addresses can change during an attempt. */
+export function pathTaken(path: Path, reached: Reached, all: readonly Container[]): Path {
+  const endOf = (container: Container | undefined, address: string) => ({
+    container,
+    network: networkOf(address),
+    address,
+  })
+  const { container: meant } = path.server
+  const server = meant?.id === reached.server ? meant : all.find(({ id }) => id === reached.server)
+  return {
+    ...path,
+    client: endOf(path.client.container, reached.clientAddress),
+    server: endOf(server, reached.serverAddress),
+  }
+}
+
+function isAllowedBy(
+  files: readonly Application[],
+  { client, server, port }: Path,
+  peerOf: (end: End) => Peer,
+): boolean {
+  if (client.container && server.container && client.network !== server.network) return false
+  // Compose updates one container after the other, so each end may follow a different file.
+  const allows = ({ container, network = '' }: End, direction: Direction, peer: Peer) =>
+    container === undefined ||
+    files.some((one) => passes(one, { service: container.service, network }, direction, peer, port))
+  return allows(client, 'egress', peerOf(server)) && allows(server, 'ingress', peerOf(client))
+}
+
+/** Returns whether the connection must work once the application has recovered. */
+export function mustWork(application: Application, path: Path): boolean {
+  return isAllowedBy([application], path, ({ container, network = '', address }) => ({
+    address,
+    names: container?.namesOn(network),
+    domain: path.domain,
+  }))
+}
+
+/** Returns whether the connection may work while Compose goes from one of the files to another. */
+export function mayWork(files: readonly Application[], path: Path): boolean {
+  const { domain = '', client } = path
+  return isAllowedBy(files, path, ({ container, address }) => ({
+    address,
+    names: container?.possibleNames,
+    domain: client.container?.asked.has(domain) ? domain : undefined,
+  }))
+}
+
+export function describe({ client, server, port, domain, published }: Path): string {
+  const from = client.container?.name ?? client.address
+  const to = server.container?.name ?? domain
+  const where = published ? `published port ${published}` : server.address
+  const through = client.network ?? server.network ?? 'no network'
+  return `${from} to ${to ? `${to} (${where})` : where} ${port.number}/${port.protocol} on ${through}`
+}
