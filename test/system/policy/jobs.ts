@@ -15,6 +15,7 @@ export const jobs: readonly Job[] = [
   { ...history, shards: ['soaks'], needs: historyNeeds },
   { ...history, shards: ['soaks'], ...against('docker', 'sid', historyNeeds) },
   { files: ['system/policy/lost-options'], shards: ['faults'] },
+  { files: ['system/policy/two-networks'], shards: ['faults'] },
   { ...dns, shards: ['default', 'faults'] },
   {
     name: 'lists-example',
