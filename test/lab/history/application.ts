@@ -32,8 +32,8 @@ export interface Service {
 export interface Application {
   readonly services: readonly Service[]
   readonly networks: readonly Network[]
-  /** Keeps each service on one network, for a release whose lists apply only to their own network. */
-  readonly isSingleHomed?: boolean
+  /** Whether the last release supports it: a service has one network, and an internal network has no DNS names. */
+  readonly isForRelease?: boolean
 }
 
 const networkNames = ['front', 'back', 'data']
@@ -75,49 +75,46 @@ const externalPeers = {
   ],
 } as const
 
-/** Draws a list for a network. `peers` are the services on that network. */
+/** Draws a list for a network. */
 export function drawList(
   random: Random,
+  application: Application,
   direction: Direction,
   network: Network,
-  peers: readonly string[],
 ): readonly string[] {
   const kind = random.below(12)
   if (kind < 2) return kind === 0 ? [] : ['any']
   const [four, six] = subnetsOf(network.name)
-  const named = peers
+  const named = application.services
+    .flatMap(({ name, networks }) => (network.name in networks ? name : []))
     .filter(() => random.below(2) === 0)
     .map((peer) => choose(random, [peer, peer, `${peer}@app_${network.name}`, ...namesOf(peer)]))
   const subnets = [four, `[${six}]`, subnetsOf(choose(random, networkNames))[0]]
   const others = Array.from({ length: 1 + random.below(3) }, () =>
     choose(random, random.below(5) === 0 ? subnets : externalPeers[direction]),
   )
-  const entries = [...named, ...others].map((peer) => `${peer}${choose(random, suffixes)}`)
+  const isAccepted = (peer: string) =>
+    !(application.isForRelease && network.isInternal && peer.includes('example'))
+  const entries = [...named, ...others.filter(isAccepted)].map(
+    (peer) => `${peer}${choose(random, suffixes)}`,
+  )
   return [...new Set(kind === 2 ? [...entries, 'any:81'] : entries)]
-}
-
-/** Returns the names of the services on a network. */
-export function membersOf({ services }: Application, network: string): string[] {
-  return services.filter(({ networks }) => network in networks).map(({ name }) => name)
 }
 
 /** Draws new lists for a service. A quarter of the egress lists and half of the ingress lists are missing. */
 export function withNewLists(random: Random, application: Application, service: Service): Service {
-  const draw = (network: Network): Options => {
-    const peers = membersOf(application, network.name)
-    return {
-      ingress: random.below(2) === 0 ? undefined : drawList(random, 'ingress', network, peers),
-      egress: random.below(4) === 0 ? undefined : drawList(random, 'egress', network, peers),
-      isObserved: random.below(16) === 0,
-    }
-  }
+  const draw = (network: Network): Options => ({
+    ingress: random.below(2) === 0 ? undefined : drawList(random, application, 'ingress', network),
+    egress: random.below(4) === 0 ? undefined : drawList(random, application, 'egress', network),
+    isObserved: random.below(16) === 0,
+  })
   const own = application.networks.filter(({ name }) => name in service.networks)
   return { ...service, networks: Object.fromEntries(own.map((one) => [one.name, draw(one)])) }
 }
 
 /** Draws the service `sNUMBER`, without lists. */
 export function drawService(random: Random, application: Application, number: number): Service {
-  const draws = random.below(2) === 0 && !application.isSingleHomed ? 2 : 1
+  const draws = random.below(2) === 0 && !application.isForRelease ? 2 : 1
   const own = Array.from({ length: draws }, () => choose(random, application.networks))
   const isPublished = random.below(3) === 0 && own.some(({ isInternal }) => !isInternal)
   return {
@@ -130,14 +127,14 @@ export function drawService(random: Random, application: Application, number: nu
   }
 }
 
-export function drawApplication(random: Random, isSingleHomed: boolean): Application {
+export function drawApplication(random: Random, isForRelease: boolean): Application {
   const networks = networkNames.slice(0, choose(random, [1, 2, 2, 3])).map((name, at) => ({
     name,
     mtu: 1500,
     isInternal: at > 0 && random.below(3) === 0,
     isDualStack: random.below(3) === 0,
   }))
-  const empty = { networks, services: [], isSingleHomed }
+  const empty = { networks, services: [], isForRelease }
   // Small applications are more likely, because the number of probes grows with the square of the size.
   const length = 3 + Math.min(random.below(8), random.below(8))
   const services = Array.from({ length }, (_, at) => drawService(random, empty, at))
@@ -194,7 +191,9 @@ export function composeFileOf({ services, networks }: Application, image: string
 export function dockerCommandsOf({ services, networks }: Application, image: string): string[][] {
   const flag = (name: string, value: unknown) => (value ? [`--${name}=${value}`] : [])
   const pairsOf = (options: Options) =>
-    Object.entries(driverOptionsOf(options)).flatMap(([key, text]) => (text ? `${key}=${text}` : []))
+    Object.entries(driverOptionsOf(options)).flatMap(([key, text]) =>
+      text ? `${key}=${text}` : [],
+    )
   const network = (one: Network) => [
     ...['network', 'create', '--driver=midonet', `app_${one.name}`],
     ...pairsOf(one).map((pair) => `--opt=${pair}`),

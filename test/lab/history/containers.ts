@@ -14,7 +14,10 @@ export interface Inspected {
   readonly HostConfig: { readonly NetworkMode: string }
   readonly NetworkSettings: {
     readonly Networks: Readonly<
-      Record<string, { readonly Aliases: string[] | null; readonly DriverOpts: object | null }>
+      Record<
+        string,
+        { readonly Aliases: string[] | null; readonly DriverOpts: Record<string, string> | null }
+      >
     >
   }
 }
@@ -50,8 +53,8 @@ export class Container extends Station {
 
   /** Returns the names that Docker has for it on a network. */
   namesOn(network: string): readonly string[] {
-    const { Aliases } = this.inspected?.NetworkSettings.Networks[`app_${network}`] ?? {}
-    return this.inspected === undefined ? [] : [this.name, ...(Aliases ?? [])]
+    const attachment = this.inspected?.NetworkSettings.Networks[`app_${network}`]
+    return attachment === undefined ? [] : [this.name, ...(attachment.Aliases ?? [])]
   }
 
   /** Reads the addresses and the default route. @throws if the container has ended */

@@ -1,14 +1,13 @@
 /** The events of the history test, by name. Each draws its details from its own random numbers. */
 import { setTimeout as sleep } from 'node:timers/promises'
+import Docker from 'dockerode'
 import { releasedProgram } from '../../downloads/catalog.ts'
-import { send } from '../../driver/agent.ts'
 import { EngineError } from '../engine.ts'
 import type { Random } from '../random.ts'
 import {
   choose,
   drawList,
   drawService,
-  membersOf,
   type Network,
   namesOf,
   type Options,
@@ -31,6 +30,7 @@ type Command = () => Promise<unknown>
 type Event = (scene: Scene) => Promise<unknown>
 
 const lastRelease = 'ff1e547d'
+const data = '/var/lib/midonet'
 const anyService = ({ world, random }: Scene) => choose(random, world.application.services)
 
 function setServices({ world }: Scene, services: readonly Service[]): Command {
@@ -78,29 +78,26 @@ function reconnect(scene: Scene, container: Container): Command {
 
 /** Replaces a container with a copy of what `docker inspect` shows, as Watchtower does. */
 async function update({ world: { engine } }: Scene, { id }: Container): Promise<void> {
-  const post = async (path: string, body: object) => {
-    const answer = await send(`/proc/${engine.pid}/root/run/docker.sock`, 'POST', path, body)
-    if (answer.status >= 300) throw new EngineError(`${path}: ${JSON.stringify(answer.body)}`)
-  }
+  const client = new Docker({ socketPath: `/proc/${engine.pid}/root/run/docker.sock` })
   const old = await engine.askDocker<Inspected>(`/containers/${id}/json`)
   const name = old.Name.slice(1)
   const { NetworkMode: first } = old.HostConfig
   const settingsOn = (network: string) => {
     const { Aliases, DriverOpts } = old.NetworkSettings.Networks[network] ?? {}
-    return { Aliases, DriverOpts }
+    return { Aliases: Aliases ?? [], DriverOpts: DriverOpts ?? {} }
   }
   await engine.mustDocker('rm', '--force', id)
-  await post(`/containers/create?name=${name}`, {
+  await client.createContainer({
     ...old.Config,
+    name,
     MacAddress: undefined,
     HostConfig: old.HostConfig,
     NetworkingConfig: { EndpointsConfig: { [first]: settingsOn(first) } },
   })
   for (const network of Object.keys(old.NetworkSettings.Networks).filter((one) => one !== first))
-    await post(`/networks/${network}/connect`, {
-      Container: name,
-      EndpointConfig: settingsOn(network),
-    })
+    await client
+      .getNetwork(network)
+      .connect({ Container: name, EndpointConfig: settingsOn(network) })
   await engine.mustDocker('start', name)
 }
 
@@ -141,11 +138,8 @@ const commands = {
   'change-default-list': (scene) =>
     editNetwork(scene, (network) => {
       const direction = choose(scene.random, ['ingress', 'egress'])
-      const peers = membersOf(scene.world.application, network.name)
-      const list = network[direction]
-        ? undefined
-        : drawList(scene.random, direction, network, peers)
-      return { [direction]: list }
+      const list = drawList(scene.random, scene.world.application, direction, network)
+      return { [direction]: network[direction] ? undefined : list }
     }),
   'compose-restart'(scene) {
     const { name } = anyService(scene)
@@ -265,6 +259,25 @@ const others = {
     ;(await world.clock()).set(choose(random, [-86_400, -3_600, 0, 3_600, 86_400]))
     await sleep(hourMs)
   },
+  async 'full-disk'(scene) {
+    const { world } = scene
+    const shell = async (script: string) => {
+      const { code, stderr } = await world.engine.run('sh', '-ec', script)
+      if (code !== 0) throw new EngineError(`${script}: ${stderr}`)
+    }
+    // The agent's data moves to a small file system of the machine, and back so that it outlives a reboot.
+    const move = async (mount: string) => {
+      await world.engine.stopAgent()
+      await shell(`cp -a ${data} /run/data; ${mount} ${data}; find ${data} -mindepth 1 -delete
+        cp -a /run/data/. ${data}; rm -r /run/data`)
+      await world.startAgent()
+    }
+    await move('mount -t tmpfs -o size=16m tmpfs')
+    await shell(`! head -c 16M /dev/zero >${data}/filler`)
+    await overlap(scene, () => shell(`rm ${data}/filler`))
+    await scene.invariants.checkRecovery()
+    await move('umount')
+  },
   'two-hours': () => sleep(2 * hourMs),
   'one-day': () => sleep(24 * hourMs),
   async 'change-answer'({ world, random }) {
@@ -322,6 +335,7 @@ const weights: Partial<Record<EventName, number>> = {
   'one-day': 1,
   'long-outage': 1,
   'dns-silent': 2,
+  'full-disk': 2,
   'api-fault': 8,
   'command-in-outage': 6,
 }

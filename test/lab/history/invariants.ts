@@ -12,7 +12,7 @@ import type { Talk } from '../sockets.ts'
 import { type Application, namesOf, networkOf } from './application.ts'
 import type { Container } from './containers.ts'
 import { exceptions } from './exceptions.ts'
-import { isPartial, resolves } from './oracle.ts'
+import { canMatch, isPartial, resolves } from './oracle.ts'
 import { describe, mayWork, mustWork, type Path, pathsOf, pathTaken } from './paths.ts'
 import { type Reached, web } from './station.ts'
 import type { World } from './world.ts'
@@ -61,6 +61,10 @@ function keyOf({ client, server, port, domain }: Path): string {
   const ends = [client, server].map(({ container }) => container?.id)
   const addresses = [client.address, domain ?? server.address]
   return [...ends, ...addresses, port.number, port.protocol].join()
+}
+
+function isAbout(message: string, { name }: Container): boolean {
+  return message.split(/[ :]/)[1] === name
 }
 
 export class Invariants {
@@ -125,7 +129,8 @@ export class Invariants {
     const working = new Set<string>()
     const failures = await lasting(limits.recoveryMs, () => this.tryAllowed(working))
     for (const failure of failures) this.violations.add(`recovery: ${failure}`)
-    if (failures.length > 0 && (await this.#problems()).length === 0)
+    const isCause = ({ code }: { code: string }) => code !== 'policy-bypassed'
+    if (failures.length > 0 && !(await this.#problems()).some(isCause))
       this.violations.add('honesty: something fails, but the status has no problem')
   }
 
@@ -141,6 +146,7 @@ export class Invariants {
       const results = await paced(paths, (path) => this.#try(path, limits.allowedMs))
       for (const reached of results) reached?.talk?.socket.resetAndDestroy()
       paths = paths.filter((_, at) => results[at] === undefined)
+      if (paths.length > 0) console.log('DEBUG', paths.length, paths.slice(0, 3).map(describe))
       return paths.map(describe)
     })
     for (const one of failures) this.violations.add(`independence: no new connection from ${one}`)
@@ -306,10 +312,20 @@ export class Invariants {
     await Promise.all(checks)
   }
 
+  /** Returns the problems, without those that are true although everything works as the file says. */
   async #problems() {
-    const { problemDetails = [] } = await this.#world.engine.status()
-    const mayLackAlias = this.#world.containers.all.some(exceptions.hasLostAlias)
-    return problemDetails.filter(({ code }) => code !== 'service-name-lost' || !mayLackAlias)
+    const { application, containers, engine } = this.#world
+    const { problemDetails = [] } = await engine.status()
+    const isTrue = (code: string, message: string) => {
+      const subject = containers.all.find((one) => isAbout(message, one))
+      if (subject === undefined) return false
+      if (code === 'service-name-lost') return exceptions.hasLostAlias(subject)
+      const [, entry, network = ''] = /entry "(.+?)" on network app_(\w+)/.exec(message) ?? []
+      if (code !== 'policy-entry-unused' || entry === undefined) return false
+      const names = containers.all.flatMap((one) => (one === subject ? [] : one.namesOn(network)))
+      return !canMatch(application, { service: subject.service, network }, entry, names)
+    }
+    return problemDetails.filter(({ code, message }) => !isTrue(code, message))
   }
 
   async #checkStatus(): Promise<void> {
@@ -318,14 +334,14 @@ export class Invariants {
     const findings = await lasting(limits.honestyMs, async () => {
       const problems = await this.#problems()
       const reports = ({ code, message }: { code: string; message: string }, one: Container) =>
-        code === 'policy-partial' && message.includes(one.name)
+        code === 'policy-bypassed' && isAbout(message, one)
       return [
         ...problems
           .filter((problem) => !partial.some((one) => reports(problem, one)))
           .map(({ code, message }) => `everything works, but the status has ${code}: ${message}`),
         ...partial
           .filter((one) => !problems.some((problem) => reports(problem, one)))
-          .map(({ name }) => `the status lacks policy-partial for ${name}`),
+          .map(({ name }) => `the status lacks policy-bypassed for ${name}`),
       ]
     })
     for (const finding of findings) this.violations.add(`honesty: ${finding}`)

@@ -156,6 +156,23 @@ export function isPartial(application: Application, service: string): boolean {
   )
 }
 
+/** Returns whether an entry can match at all. `names` are those of the other containers on the network. */
+export function canMatch(
+  application: Application,
+  { service, network }: Side,
+  text: string,
+  names: readonly string[],
+): boolean {
+  const entry = parse(text)
+  const all = attachmentsOf(application, service)
+  const here = all.find(({ name }) => name === network)
+  if (here === undefined) return false
+  if (entry.kind === 'container') return names.includes(entry.peer)
+  if (entry.kind === 'subnet' && entry.peer.includes(':')) return here.isDualStack === true
+  if (entry.kind === 'any' || networkOf(entry.peer) === network) return true
+  return !here.isInternal || (isCarried(entry, here) && all.some((one) => !one.isInternal))
+}
+
 export function isObserved(application: Application, service: string): boolean {
   return attachmentsOf(application, service).some((one) => one.isObserved)
 }
