@@ -15,7 +15,7 @@ import {
   withNewLists,
 } from './application.ts'
 import type { Container, Inspected } from './containers.ts'
-import type { Invariants } from './invariants.ts'
+import { type Invariants, lasting, recoveryMs } from './invariants.ts'
 import { isDomainEntry } from './oracle.ts'
 import { hourMs, servers, type World } from './world.ts'
 
@@ -172,16 +172,23 @@ const commands = {
     }),
 } satisfies Record<string, (scene: Scene) => Command>
 
-/** Runs a random command during a fault, which `end` ends. The user repeats a command that the fault has made fail. */
+/**
+ * Runs a random command during a fault, which `end` ends. The user repeats a command that the fault has made fail.
+ * The agent has the usual time to recover, because it notices free disk space, for example, only periodically.
+ */
 async function overlap(scene: Scene, end: () => Promise<unknown>): Promise<void> {
   const command = choose(scene.random, Object.values(commands))(scene)
-  const outcome = command().then(
-    () => true,
-    () => false,
-  )
+  const attempt = () =>
+    command().then(
+      (): string[] => [],
+      (error) => [String(error)],
+    )
+  const first = attempt()
   await sleep(500 + scene.random.below(3_000))
   await end()
-  if (!(await outcome)) await command()
+  if ((await first).length === 0) return
+  const [failure] = await lasting(recoveryMs, attempt)
+  if (failure !== undefined) throw new EngineError(failure)
 }
 
 /** Stops or pauses the agent, and returns the function that brings it back. */
@@ -193,9 +200,10 @@ async function interruptAgent(world: World, signal: 'TERM' | 'KILL' | 'STOP'): P
 const signals = ['TERM', 'KILL', 'STOP'] as const
 
 async function outage({ world, invariants }: Scene, signal: (typeof signals)[number], ms = 0) {
+  const masks = Number(/masks: (\d+)/.exec(await world.engine.dpctl('show'))?.[1])
   const resume = await interruptAgent(world, signal)
   await sleep(ms)
-  await Promise.all([invariants.checkIndependence(), invariants.checkSafety()])
+  await Promise.all([invariants.checkIndependence(masks), invariants.checkSafety()])
   await resume()
 }
 

@@ -17,8 +17,9 @@ import { describe, mayWork, mustWork, type Path, pathsOf, pathTaken } from './pa
 import { type Reached, web } from './station.ts'
 import type { World } from './world.ts'
 
+export const recoveryMs = 30_000
+
 const limits = {
-  recoveryMs: 30_000,
   honestyMs: 60_000,
   /** A verdict also needs this many attempts, so that a stalled machine cannot cause one. */
   leastAttempts: 4,
@@ -46,7 +47,7 @@ async function paced<T, R>(items: readonly T[], attempt: (item: T) => Promise<R>
 }
 
 /** Repeats a check until it finds nothing or the time is over, and returns its last findings. */
-async function lasting(withinMs: number, check: () => Promise<string[]>): Promise<string[]> {
+export async function lasting(withinMs: number, check: () => Promise<string[]>): Promise<string[]> {
   const endMs = performance.now() + withinMs
   for (let attempts = 1; ; attempts++) {
     const isLast = performance.now() > endMs && attempts >= limits.leastAttempts
@@ -70,7 +71,7 @@ function isAbout(message: string, { name }: Container): boolean {
 export class Invariants {
   /** Each begins with the name of its invariant. */
   readonly violations = new Set<string>()
-  readonly counts = { allowed: 0, denied: 0 }
+  readonly counts = { allowed: 0, denied: 0, outages: 0, outagesWithinBounds: 0 }
   /** Makes the first DNS server fail. */
   dnsFault: 'fails' | 'silent' | undefined
   readonly #world: World
@@ -125,20 +126,26 @@ export class Invariants {
   async checkRecovery(): Promise<void> {
     await this.#world.containers.inspect()
     // The lookups of other containers follow, so that a connection is idle when they take effect.
-    await this.#checkTalks('recovery', limits.recoveryMs, () => true)
+    await this.#checkTalks('recovery', recoveryMs, () => true)
     const working = new Set<string>()
-    const failures = await lasting(limits.recoveryMs, () => this.tryAllowed(working))
+    const failures = await lasting(recoveryMs, () => this.tryAllowed(working))
     for (const failure of failures) this.violations.add(`recovery: ${failure}`)
     const isCause = ({ code }: { code: string }) => code !== 'policy-bypassed'
     if (failures.length > 0 && !(await this.#problems()).some(isCause))
       this.violations.add('honesty: something fails, but the status has no problem')
   }
 
-  /** Checks the open connections, and new ones that need no lookup. Call it while the agent is down. */
-  async checkIndependence(): Promise<void> {
+  /**
+   * Checks the open connections, and new ones that need no lookup. Call it while the agent is down, with the number of
+   * flow masks that the datapath had before.
+   */
+  async checkIndependence(masks: number): Promise<void> {
     const { application } = this.#world
     const isIndependent = (path: Path) => !exceptions.isObserved(application, path)
-    await this.#checkTalks('independence', 10_000, isIndependent)
+    if (!exceptions.hasNoFreeMask(masks)) await this.#checkTalks('independence', 10_000, isIndependent)
+    this.counts.outages++
+    if (exceptions.isBeyondBounds(masks)) return
+    this.counts.outagesWithinBounds++
     let paths = pathsOf(this.#world)
       .filter((path) => mustWork(application, path) && isIndependent(path))
       .filter((path) => !exceptions.isNewAndExternal(application, path))
@@ -146,7 +153,6 @@ export class Invariants {
       const results = await paced(paths, (path) => this.#try(path, limits.allowedMs))
       for (const reached of results) reached?.talk?.socket.resetAndDestroy()
       paths = paths.filter((_, at) => results[at] === undefined)
-      if (paths.length > 0) console.log('DEBUG', paths.length, paths.slice(0, 3).map(describe))
       return paths.map(describe)
     })
     for (const one of failures) this.violations.add(`independence: no new connection from ${one}`)
