@@ -95,10 +95,12 @@ export function drawList(
   )
   const isAccepted = (peer: string) =>
     !(application.isForRelease && network.isInternal && peer.includes('example'))
+  // The services of a real application share dependencies, so that their lookups and connections interact.
+  const shared = direction === 'egress' && kind > 5 ? ['api.example.com:80'].filter(isAccepted) : []
   const entries = [...named, ...others.filter(isAccepted)].map(
     (peer) => `${peer}${choose(random, suffixes)}`,
   )
-  return [...new Set(kind === 2 ? [...entries, 'any:81'] : entries)]
+  return [...new Set([...entries, ...(kind === 2 ? ['any:81'] : shared)])]
 }
 
 /** Draws new lists for a service. A quarter of the egress lists and half of the ingress lists are missing. */

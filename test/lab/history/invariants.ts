@@ -142,7 +142,8 @@ export class Invariants {
   async checkIndependence(masks: number): Promise<void> {
     const { application } = this.#world
     const isIndependent = (path: Path) => !exceptions.isObserved(application, path)
-    if (!exceptions.hasNoFreeMask(masks)) await this.#checkTalks('independence', 10_000, isIndependent)
+    if (!exceptions.hasNoFreeMask(masks))
+      await this.#checkTalks('independence', 10_000, isIndependent)
     this.counts.outages++
     if (exceptions.isBeyondBounds(masks)) return
     this.counts.outagesWithinBounds++
