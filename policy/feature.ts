@@ -6,6 +6,7 @@ import { policyRoutes } from '../api/policy.ts'
 import { hostAddressesOf } from '../driver/model/policy/host-peers.ts'
 import { withInspection } from '../driver/reconcile/inventory.ts'
 import type { Scope } from '../runtime/scope.ts'
+import { egressPeersOf } from '../topology/policy/in-force.ts'
 import type { DnsFeature } from './dns/feature.ts'
 import { policyHandlers } from './handlers.ts'
 import { LookupMonitor } from './monitor.ts'
@@ -21,11 +22,18 @@ export interface PolicyFeature extends Feature {
 /** Starts the feature. */
 export function startPolicy(
   scope: Scope,
-  core: Pick<Core, 'settings' | 'hostId' | 'store' | 'links' | 'names' | 'docker' | 'forwarding'>,
-  { lookups, recent }: Pick<DnsFeature, 'lookups' | 'recent'>,
+  core: Pick<
+    Core,
+    'settings' | 'hostId' | 'store' | 'links' | 'names' | 'docker' | 'forwarding' | 'engineDns'
+  >,
+  { lookups, recent, searchOf }: Pick<DnsFeature, 'lookups' | 'recent' | 'searchOf'>,
 ): PolicyFeature {
   const { settings, hostId, store, links, names, docker, forwarding } = core
-  const deniedLookups = new LookupMonitor(scope, lookups.queries)
+  const peersOf = (id: string) => {
+    const endpoint = recent.endpoint(id)
+    return endpoint === undefined ? [] : egressPeersOf(store, endpoint)
+  }
+  const deniedLookups = new LookupMonitor(scope, lookups.queries, { searchOf, peersOf })
   const traffic = new TrafficReader(forwarding)
   const hostAddresses = hostAddressesOf(links)
   const observer = new Observer(scope, {
@@ -34,6 +42,7 @@ export function startPolicy(
     lookups,
     recent,
     hostAddresses,
+    leaksQueries: () => core.engineDns.leaksQueries(),
     connections: forwarding.connections,
     folder: join(settings.stateDir, 'observations'),
     readTraffic: async () => (await traffic.read()).completeMs,

@@ -17,6 +17,9 @@ export interface HostConfig {
   readonly exposed: readonly string[]
   /** Whether the container uses the host kernel's network stack. gVisor and Kata take the addresses elsewhere. */
   readonly usesKernelStack: boolean
+  /** The values of `--dns` and `--dns-search`. */
+  readonly dnsServers: readonly string[]
+  readonly dnsSearch: readonly string[]
   /** The addresses of `--add-host` by lower-case name, if there are any. */
   readonly extraHosts?: ReadonlyMap<string, string>
 }
@@ -26,6 +29,8 @@ interface Description {
   readonly Config?: { readonly ExposedPorts?: object | null }
   readonly HostConfig?: {
     readonly Runtime?: string
+    readonly Dns?: readonly string[] | null
+    readonly DnsSearch?: readonly string[] | null
     readonly ExtraHosts?: readonly string[] | null
     readonly PublishAllPorts?: boolean
     readonly PortBindings?: Readonly<
@@ -60,6 +65,8 @@ export function readHostConfig(description: unknown): HostConfig | undefined {
     bindings,
     exposed,
     usesKernelStack: /runc|crun|nvidia|^$/.test(HostConfig.Runtime ?? ''),
+    dnsServers: HostConfig.Dns ?? [],
+    dnsSearch: HostConfig.DnsSearch ?? [],
   }
 }
 

@@ -14,7 +14,7 @@ import { formatWords6 } from '../../packet/address6.ts'
 import { Emitter } from '../../runtime/emitter.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
-import { onEvent } from '../../runtime/trigger.ts'
+import { onEvent, onStore } from '../../runtime/trigger.ts'
 import { cachedByIdentity } from '../../text/cache.ts'
 import { errorMessage } from '../../text/error.ts'
 import { displayName, type Names } from '../../text/names.ts'
@@ -28,16 +28,17 @@ import {
   dnsProxyPortId,
   isDnsClient,
 } from '../../topology/policy/dns-proxy.ts'
-import { policyInForce } from '../../topology/policy/in-force.ts'
-import type { Policy } from '../../topology/policy/list.ts'
-import { localityOf } from '../../topology/policy/names.ts'
+import { dnsGroupId } from '../../topology/policy/ids.ts'
+import { otherEndpointsOf, policyInForce } from '../../topology/policy/in-force.ts'
+import { entriesOf, type Policy } from '../../topology/policy/list.ts'
+import { localityOf, mayOpen } from '../../topology/policy/names.ts'
 import { referrers, siblingsOf } from '../../topology/referrers.ts'
 import type { Change, Store } from '../../topology/store/store.ts'
-import { limits as addressLimits, type ResolvedAddresses } from './addresses.ts'
+import { limits as addressLimits, type Grant, type ResolvedAddresses } from './addresses.ts'
 import { Listener } from './listener.ts'
 import type { JudgedQuery, Lookups, ResolvedName } from './lookups.ts'
 import { Resolver, type ResolverDependencies } from './resolver.ts'
-import { resolvConf, type Upstream } from './upstream.ts'
+import type { UpstreamServers } from './servers.ts'
 
 const linkName = 'midonet-dns'
 /** The namespace's own addresses. Their subnets contain the proxy's addresses, from which it sees all queries. */
@@ -53,7 +54,7 @@ export interface DnsProxyDependencies {
   readonly links: MonitoredLinks
   readonly names: Names
   readonly addresses: ResolvedAddresses
-  readonly upstream: Upstream
+  readonly servers: UpstreamServers
   /** Makes the forwarding worker look for the proxy's interface. */
   readonly onNewLink: () => void
 }
@@ -63,6 +64,8 @@ interface ClientPlan {
   readonly aliases: readonly string[]
   readonly policy: Policy | undefined
   readonly mtu: number
+  /** The container's other endpoints that have an egress list. */
+  readonly others: readonly string[]
 }
 
 /** The proxy. When it stops, its port and the resolved addresses remain for the next agent. */
@@ -89,11 +92,8 @@ export class DnsProxy implements Lookups {
       list.map(({ cidr }) => cidr),
     )
     this.#shared = {
-      upstream: dependencies.upstream,
-      // An answer may arrive after its container has gone.
-      addresses: {
-        add: (id, ...rest) => !this.#clients.has(id) || addresses.add(id, ...rest),
-      },
+      upstreamOf: (id) => dependencies.servers.of(id),
+      addresses: { add: (id, name, grants) => this.#add(id, name, grants) },
       localityOf: (address) =>
         localityOf(
           dependencies.store,
@@ -112,6 +112,22 @@ export class DnsProxy implements Lookups {
       problem: (reason) => ({ code: 'dns-proxy-failed', reason }),
       pass: () => this.#reconcile(),
     })
+    const hostCidrs = () =>
+      [...cidrsOf(links.addresses()), ...cidrsOf(links.addresses6())]
+        .filter((cidr) => !cidr.startsWith('fe80:'))
+        .join()
+    let judgedCidrs = ''
+    scope.loop({
+      name: 'dns-local-addresses',
+      triggers: [
+        onStore(dependencies.store, ({ kind, value }: Change) => kind === 'network' && !!value),
+        onEvent(links, () => addresses.endpoints().length > 0 && hostCidrs() !== judgedCidrs),
+      ],
+      pass: async () => {
+        judgedCidrs = hostCidrs()
+        return (await this.#closeLocal()) ? idle : retryMs
+      },
+    })
     scope.onClose(() => this.#closeNamespace())
     scope.addProblems('the DNS proxy', () => this.#problems())
     this.resync()
@@ -124,6 +140,10 @@ export class DnsProxy implements Lookups {
 
   namesOf(endpoint: string, address: string): readonly string[] {
     return this.#dependencies.addresses.namesOf(endpoint, address)
+  }
+
+  expiredNamesOf(endpoint: string, address: string): readonly string[] {
+    return this.#dependencies.addresses.expiredNamesOf(endpoint, address)
   }
 
   resolvedBy(endpoint: string): readonly ResolvedName[] {
@@ -164,29 +184,49 @@ export class DnsProxy implements Lookups {
     if (isChanged) this.#reconciled = this.#loop.run()
   }
 
+  /** Each network of a container gets the addresses, because IPv4 and IPv6 may leave through different ones. */
+  #add(id: string, name: string, grants: readonly Grant[]): true | Promise<boolean> {
+    // An answer may arrive after its container has gone.
+    const { others } = this.#clients.get(id)?.plan ?? {}
+    if (others === undefined) return true
+    const { addresses } = this.#dependencies
+    const results = [id, ...others.filter((one) => this.#wanted.has(one))].map((one) =>
+      addresses.add(one, name, grants),
+    )
+    if (results.every((one) => one === true)) return true
+    return Promise.all(results).then((all) => !all.includes(false))
+  }
+
   #problems(): readonly Problem[] {
-    const { addresses, names } = this.#dependencies
+    const { addresses, names, servers } = this.#dependencies
     const problems: Problem[] = [...addresses.full].map((id) => ({
       code: 'dns-address-limit',
       container: names.get(id) ?? id,
       limit: addressLimits.perEndpoint,
     }))
-    if (this.#wanted.size === 0) return problems
-    const { servers, failure: reason } = this.#shared.upstream.config()
-    if (reason !== undefined)
-      problems.push({
-        code: 'file-read-failed',
-        what: "the host's DNS servers",
-        file: resolvConf,
-        reason,
-      })
-    else if (servers.length === 0) problems.push({ code: 'dns-upstream-missing', file: resolvConf })
-    return problems
+    return [...problems, ...servers.problems([...this.#wanted.keys()])]
+  }
+
+  /** Closes the addresses that their entries may no longer open. Returns false if the worker has yet to do so. */
+  #closeLocal(): Promise<boolean> {
+    const { store, addresses } = this.#dependencies
+    const patterns = new Map(
+      addresses
+        .endpoints()
+        .flatMap((id) => store.get('endpoint', id) ?? [])
+        .flatMap((endpoint) => [endpoint, ...siblingsOf(store, endpoint)])
+        .flatMap(({ policy }) => entriesOf(policy, 'egress'))
+        .flatMap(({ peer }) => (peer.kind === 'dns' ? [[dnsGroupId(peer.name), peer.name]] : [])),
+    )
+    return addresses.revoke((group, address) => {
+      const pattern = patterns.get(group)
+      return pattern !== undefined && !mayOpen(pattern, address, this.#shared.localityOf(address))
+    })
   }
 
   /** Updates the plan of an endpoint, and returns whether it has changed. */
   #plan(id: string): boolean {
-    const { store, hostId } = this.#dependencies
+    const { store, hostId, addresses } = this.#dependencies
     const endpoint = store.get('endpoint', id)
     const binding = store.get('binding', id)
     const network = endpoint && store.get('network', endpoint.network)
@@ -198,9 +238,13 @@ export class DnsProxy implements Lookups {
       ...(endpoint.address === undefined ? [] : [formatIp(aliasOf(key, 0))]),
       ...(endpoint.address6 === undefined ? [] : [formatWords6(alias6Of(key))]),
     ]
-    const plan = { aliases, policy: policyInForce(store, endpoint), mtu: network.mtu }
+    const others = otherEndpointsOf(store, endpoint).flatMap((one) =>
+      one.policy?.egress === undefined ? [] : one.id,
+    )
+    const plan = { aliases, policy: policyInForce(store, endpoint), mtu: network.mtu, others }
     if (JSON.stringify(plan) === JSON.stringify(this.#wanted.get(id))) return false
     this.#wanted.set(id, plan)
+    if (endpoint.policy?.egress !== undefined) for (const one of others) addresses.inherit(one, id)
     return true
   }
 

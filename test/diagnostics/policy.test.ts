@@ -77,6 +77,7 @@ async function world(t: ExecutionContext, ofApp: Options, ofDb: Options = {}) {
   const trace = (to: string, resolved: readonly ResolvedName[] = [], host = hostId) => {
     const lookups = {
       resolvedBy: () => resolved,
+      expiredNamesOf: () => [],
       namesOf: (_: string, at: string) =>
         resolved.flatMap((one) => (one.address === at ? one.name : [])),
     }
@@ -203,11 +204,11 @@ const query = (name: string, more: Partial<JudgedQuery> = {}): JudgedQuery => ({
 })
 
 test('denied lookups are combined by name, and only made-up names are aggregated', (t) => {
-  const denied = new DeniedLookups()
+  const denied = new DeniedLookups({ searchOf: () => ['corp.example'], peersOf: () => [] })
   denied.add(query('example.com', { verdict: 'allowed' }), 0)
   t.true(denied.isEmpty)
   for (const nowMs of [0, 5]) denied.add(query('example.com.au'), nowMs)
-  denied.add(query('example.com.au.corp.example', { isIncidental: true }), 0)
+  denied.add(query('example.com.au.corp.example'), 0)
   t.deepEqual(denied.take(limits.waitMs - 1), [])
   t.like(denied.take(limits.waitMs), [
     { name: 'example.com.au', queries: 2, firstMs: 0, lastMs: 5 },
@@ -216,8 +217,20 @@ test('denied lookups are combined by name, and only made-up names are aggregated
   t.true(denied.isEmpty)
 })
 
+test('a name with a search domain is listed unless the container also asks for its stem', (t) => {
+  const denied = new DeniedLookups({ searchOf: () => ['corp.example'], peersOf: () => [] })
+  denied.add(query('api.test', { endpoint: db, verdict: 'allowed' }), 0)
+  for (const stem of ['nexus.eu', 'api.test', 'late.test'])
+    denied.add(query(`${stem}.corp.example`), 0)
+  denied.add(query('late.test', { verdict: 'allowed' }), 5)
+  t.deepEqual(
+    denied.take(limits.waitMs).map(({ name }) => name),
+    ['nexus.eu.corp.example', 'api.test.corp.example', ''],
+  )
+})
+
 test('each container has a quota of denied names for each period', (t) => {
-  const denied = new DeniedLookups()
+  const denied = new DeniedLookups({ searchOf: () => ['corp.example'], peersOf: () => [] })
   for (let n = 0; n < 1_000; n++) denied.add(query(`n${n}.example.com`), 0)
   denied.add(query('other.example.com', { endpoint: db }), 0)
   const taken = denied.take(0, true)
@@ -226,9 +239,11 @@ test('each container has a quota of denied names for each period', (t) => {
     { name: '', queries: 1_000 - limits.listed },
     { name: 'other.example.com' },
   ])
-  for (const nowMs of [limits.periodMs - 1, limits.periodMs])
+  const late = [limits.periodMs - 1, limits.periodMs].flatMap((nowMs) => {
     denied.add(query('late.example.com'), nowMs)
-  t.like(denied.take(0, true), [{ name: '' }, { name: 'late.example.com' }])
+    return denied.take(nowMs, true)
+  })
+  t.like(late, [{ name: '' }, { name: 'late.example.com' }])
 })
 
 const lookupOf = (name: string) => ({

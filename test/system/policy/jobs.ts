@@ -6,6 +6,7 @@ const swarm = { name: 'lists-swarm', files: ['system/policy/swarm'] }
 const dns = { name: 'dns-proxy', files: ['system/policy/dns'] }
 const history = { files: ['system/policy/history'] }
 const historyNeeds = ['conda-compose', 'plugin-ff1e547d'] as const
+const names = { name: 'dns-names', files: ['system/policy/names'] }
 
 export const jobs: readonly Job[] = [
   { ...lists, match: ['basics:*'], variant: 'basics', shards: ['default'] },
@@ -17,6 +18,8 @@ export const jobs: readonly Job[] = [
   { files: ['system/policy/lost-options'], shards: ['faults'] },
   { files: ['system/policy/two-networks'], shards: ['faults'] },
   { ...dns, shards: ['default', 'faults'] },
+  { ...names, shards: ['faults'] },
+  { ...names, shards: ['versions'], ...against('docker', 'sid') },
   {
     name: 'lists-example',
     files: ['system/policy/example'],
