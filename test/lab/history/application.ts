@@ -141,7 +141,10 @@ export function drawApplication(random: Random, isForRelease: boolean): Applicat
   const length = 3 + Math.min(random.below(8), random.below(8))
   const services = Array.from({ length }, (_, at) => drawService(random, empty, at))
   const open = { ...empty, services }
-  return { ...open, services: services.map((one) => withNewLists(random, open, one)) }
+  const listed = services.map((one) => withNewLists(random, open, one))
+  // Half of the applications have only idle clients, so that a fault of the other kinds cannot always come first.
+  const isIdle = random.below(2) === 0
+  return { ...open, services: isIdle ? listed.map((one) => ({ ...one, client: 'idle' })) : listed }
 }
 
 function driverOptionsOf({ ingress, egress, isObserved }: Options) {

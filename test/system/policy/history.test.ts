@@ -90,6 +90,17 @@ async function soak(t: ExecutionContext): Promise<void> {
   t.true(sum('allowed') > 0 && sum('denied') > 0)
 }
 
+test('a failing sequence shrinks to the events that cause its violation', async (t) => {
+  const probes = { allowed: 0, denied: 0, outages: 0, outagesWithinBounds: 0 }
+  const pretend = async (history: History): Promise<Outcome> => {
+    const isFailing = /change-mtu.*update/.test(formatHistory(history))
+    return { history, violations: isFailing ? ['safety: open'] : [], probes, details: '' }
+  }
+  const long = parseHistory('7,up:0,run:1,scale:2,change-mtu:3,rename:4,run:5,two-hours:6,update:7')
+  const { history } = await shrink(await pretend(long), pretend, Infinity)
+  t.is(formatHistory(history), '7,up:0,change-mtu:3,update:7')
+})
+
 if (HISTORY) test('the given sequences violate no invariant', replayAll, HISTORY.split(' '))
 else if (isLong) test('random events violate no invariant', soak)
 else
