@@ -342,7 +342,8 @@ const weights: Partial<Record<EventName, number>> = {
   'edit-lists': 8,
   'stop-agent': 6,
   'kill-agent': 6,
-  'pause-agent': 8,
+  // Only an outage shows what depends on the agent, and the traffic of the next event would hide it.
+  'pause-agent': 40,
   'one-day': 1,
   'long-outage': 1,
   'dns-silent': 2,
