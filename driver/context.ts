@@ -43,7 +43,7 @@ export interface ContainerQueries {
   findNames(network: Network): Promise<readonly DockerName[]>
   /** Writes the names of remote containers, before the first process of a container on the network starts. */
   prepareNames(network: Network): void
-  /** Returns whether Docker has yet to respond to this agent for the first time, as at boot. */
+  /** Returns whether Docker has yet to respond after its own start or that of this agent. */
   isDockerStarting(): boolean
 }
 

@@ -165,7 +165,7 @@ function startQueries(
     expectsLabel: () => labels.expectsLabel(),
     findNames: (network) => nameSync.joining.find(state, network),
     prepareNames: (network) => nameSync.prepareNames(network),
-    isDockerStarting: () => !docker.hasResponded,
+    isDockerStarting: () => docker.mayBeStarting,
   }
   return { containers, engineDns }
 }

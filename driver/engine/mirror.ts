@@ -88,6 +88,8 @@ export class DockerMirror {
   readonly #unresponsive: Findings
   readonly #uninspected: Findings
   #closeStream: (() => void) | undefined
+  /** Whether the event stream has ended since the last listing of containers. */
+  #hasStreamEnded = false
   #containers: readonly DockerContainer[] | undefined
   #networks: readonly DockerNetwork[] | undefined
   /** The networks that events have named, each with the time from which an inspection is reliable. */
@@ -171,6 +173,11 @@ export class DockerMirror {
   /** Whether Docker has responded to this agent. At boot, it starts containers before it serves requests. */
   get hasResponded(): boolean {
     return (this.#containers ?? this.#networks) !== undefined
+  }
+
+  /** Whether Docker may be starting, because it has not responded since this agent's start or its own end. */
+  get mayBeStarting(): boolean {
+    return !this.hasResponded || this.#hasStreamEnded
   }
 
   /** Docker's events. */
@@ -279,6 +286,7 @@ export class DockerMirror {
       handle: (event) => this.#events.emit(event),
       ended: () => {
         hasEnded = true
+        this.#hasStreamEnded = true
         this.#closeStream = undefined
         this.#streamLoop.within(limits.streamRetry.firstMs)
         this.#containersLoop.within(limits.confirmMs)
@@ -327,6 +335,7 @@ export class DockerMirror {
     this.#unresponsive.set([])
     if (containers === undefined) return idle
     this.#containers = containers
+    this.#hasStreamEnded = false
     this.inspections.setListing(containers)
     this.#publish('containers')
     if (this.#closeStream === undefined) this.#streamLoop.within(limits.streamRetry.firstMs)

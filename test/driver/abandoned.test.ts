@@ -55,8 +55,8 @@ test('at boot, a container gets the published port of an endpoint that has no li
   t.deepEqual(await publish(running), {})
 })
 
-test('once Docker answers, only the reconciler removes abandoned objects', async (t) => {
+test('once Docker answers, only the reconciler releases addresses, but a port is still free', async (t) => {
   const { request, publish } = await afterPowerLoss(t, false)
   for (const last of [2, 3]) await t.throwsAsync(request(`10.9.0.${last}`), { code: 'CONFLICT' })
-  await t.throwsAsync(publish(running), { code: 'PORT_IN_USE' })
+  t.deepEqual(await publish(running), {})
 })

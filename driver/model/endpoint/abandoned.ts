@@ -1,6 +1,7 @@
 /**
- * Removal of the endpoints and addresses of the previous boot that Docker has not released, because a power loss
- * erased its record of them or the agent missed its calls. Docker starts each container with a restart policy only
+ * Removal of the endpoints and addresses that Docker has not released, because a power loss erased its record of
+ * them, the agent missed its calls, or it has killed their containers at its own start.
+ * Docker starts each container with a restart policy only
  * once, and before it answers the reconciler, so these objects must make way immediately.
  */
 import { hostCidr } from '../../../topology/cidr.ts'
@@ -31,7 +32,9 @@ export async function clearAbandonedEndpoints(context: DriverContext): Promise<v
     return existing
   })
   for (const { id } of removed)
-    context.report(`endpoint ${id.slice(0, 12)}: its container did not survive the reboot; removed`)
+    context.report(
+      `endpoint ${id.slice(0, 12)}: its container did not survive the restart of Docker or the host; removed`,
+    )
 }
 
 /**

@@ -20,7 +20,7 @@ import type { PendingDeletions, PendingKind } from '../../pending-deletion.ts'
 import type { PortRequest } from '../../request.ts'
 import { deleteNetwork } from '../network/network.ts'
 import { clearAbandonedEndpoints } from './abandoned.ts'
-import { publish } from './endpoint.ts'
+import { linkNames, publish } from './endpoint.ts'
 
 /** Deletes networks that are pending deletion and overlap the new subnets. Returns the links that are now unused. */
 export function clearSubnets(
@@ -92,14 +92,21 @@ function isPending({ pending, recent }: ReclaimContext, kind: PendingKind, id: s
 
 type ReclaimContext = Pick<DriverContext, 'pending' | 'recent'>
 
-/** Removes the port mappings of abandoned endpoints, and of those pending deletion that have a requested port. */
+/**
+ * Removes the port mappings of abandoned endpoints, and of those with a requested port that are pending deletion or
+ * have no container. Docker does not release the endpoints of the containers that it kills when it starts.
+ */
 export async function clearPorts(
   context: DriverContext,
   wanted: readonly PortRequest[],
 ): Promise<void> {
-  const { store, pending, host } = context
+  const { store, pending, host, links, recent } = context
   await clearAbandonedEndpoints(context)
-  if (pending.size === 0) return
+  const hasNoContainer = ({ id, cni, interface: name = linkNames(id).host }: Endpoint) => {
+    const link = links.find(name)
+    // Docker publishes the ports of a starting container before it moves the peer.
+    return cni === undefined && (link === undefined || (!link.peerElsewhere && !recent.has(id)))
+  }
   const isWanted = ({ publications }: Endpoint) =>
     publications.some(({ protocol, hostPort }) =>
       wanted.some(
@@ -108,7 +115,7 @@ export async function clearPorts(
       ),
     )
   const conflicting = marked(store, 'endpoint', publisherMark(host)).filter(
-    (one) => pending.has('endpoint', one.id) && isWanted(one),
+    (one) => isWanted(one) && (pending.has('endpoint', one.id) || hasNoContainer(one)),
   )
   if (conflicting.length === 0) return
   await store.transact((draft) => {

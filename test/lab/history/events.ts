@@ -212,9 +212,11 @@ async function restartDocker({ world, random }: Scene, hasLiveRestore: boolean):
   for (const _ of world.hasLiveRestore === hasLiveRestore ? [1] : [1, 2]) {
     await world.engine.stopDocker()
     world.hasLostContainers ||= !world.hasLiveRestore || !hasLiveRestore
+    const isKilling = world.hasLiveRestore && !hasLiveRestore
     world.hasLiveRestore = hasLiveRestore
     await sleep(random.below(2_000))
     await world.startDocker()
+    world.hasStoppedContainers ||= isKilling
   }
 }
 

@@ -1,8 +1,10 @@
 /** The cases in which the history test does not demand an allowed connection. Safety has no exceptions. */
-import type { Application } from './application.ts'
+
+import type { Application, Service } from './application.ts'
 import type { Container } from './containers.ts'
 import { hasList, isObserved } from './oracle.ts'
 import type { Path } from './paths.ts'
+import type { World } from './world.ts'
 
 export const exceptions = {
   /**
@@ -14,6 +16,10 @@ export const exceptions = {
     Object.keys(container.inspected?.NetworkSettings.Networks ?? {}).some(
       (network) => !container.namesOn(network.replace('app_', '')).includes(container.service),
     ),
+
+  /** When live restore is switched off, Docker stops the running containers as a user would, also on the bridge driver. */
+  staysStopped: ({ hasStoppedContainers }: World, { restart }: Service) =>
+    hasStoppedContainers && restart === 'unless-stopped',
 
   /** The manual says that the flows of observed traffic expire, so that this traffic needs the agent. */
   isObserved: (application: Application, { client, server }: Path) =>

@@ -165,6 +165,7 @@ export class Invariants {
     await containers.inspect()
     const missing = application.services
       .filter(({ restart }) => restart !== 'no' || !hasLostContainers)
+      .filter((service) => !exceptions.staysStopped(this.#world, service))
       .filter(({ name, replicas, networks }) => {
         const isAttached = ({ service, addresses }: Container) =>
           service === name &&

@@ -45,6 +45,8 @@ export class World {
   hasLiveRestore = false
   /** Whether the services without a restart policy may be stopped. */
   hasLostContainers = false
+  /** Whether Docker has started without live restore, and has stopped the containers that were still running. */
+  hasStoppedContainers = false
   #settings = timers({ dnsHold: hourMs })
   #clock: WallClock | undefined
   #relay: ((faults: readonly Fault[]) => Promise<void>) | undefined
@@ -136,6 +138,7 @@ export class World {
       .map(({ name, replicas }) => `--scale=${name}=${replicas}`)
     await this.compose('up', '-d', '--remove-orphans', ...scales)
     this.hasLostContainers = false
+    this.hasStoppedContainers = false
   }
 
   /** Starts the application with Docker's own commands. The events that run Compose cannot follow. */
