@@ -45,6 +45,8 @@ export interface ContainerQueries {
   prepareNames(network: Network): void
   /** Returns whether Docker has yet to respond after its own start or that of this agent. */
   isDockerStarting(): boolean
+  /** Returns whether an endpoint's link is still attached, although Docker has removed its container's sandbox. */
+  hasRemovedSandbox(endpoint: Endpoint): boolean
 }
 
 /** The state that every driver call receives. */

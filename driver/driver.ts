@@ -33,6 +33,7 @@ import { endFinder } from './reconcile/cni.ts'
 import type { ReadSandbox } from './reconcile/finding.ts'
 import { followHostPeers, upgradeLists } from './reconcile/policies.ts'
 import { Reconciler, type ReconcilerTimers } from './reconcile/reconciler.ts'
+import { findRemovedSandboxes } from './reconcile/removed-sandboxes.ts'
 import { followSubnets } from './reconcile/reserved-subnets.ts'
 import { OptionRestorer } from './remembered/restorer.ts'
 import { ServiceWatch } from './swarm/service-watch.ts'
@@ -105,6 +106,12 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
     passMs,
   })
   const dns = new AttachmentNames(scope, state, sandboxes)
+  const { containers, engineDns } = startQueries(scope, dependencies, {
+    state,
+    docker,
+    labels,
+    nameSync,
+  })
   const reconciler = new Reconciler(scope, {
     state,
     docker,
@@ -112,6 +119,7 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
     driver,
     hasEnd: endFinder(openContainer),
     readSandbox,
+    hasRemovedSandbox: containers.hasRemovedSandbox,
     deletionGuard: dependencies.deletionGuard,
     engine,
     timers,
@@ -122,12 +130,6 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   followSubnets(scope, state, passMs)
   followPorts(scope, state)
   followExposedPorts(scope, state)
-  const { containers, engineDns } = startQueries(scope, dependencies, {
-    state,
-    docker,
-    labels,
-    nameSync,
-  })
   const context = { ...state, containers }
   const cni = (body: unknown) => handleCni({ context, openContainer, names, dns }, body)
   return { context, docker, names, reconciler, engineDns, cni }
@@ -166,6 +168,7 @@ function startQueries(
     findNames: (network) => nameSync.joining.find(state, network),
     prepareNames: (network) => nameSync.prepareNames(network),
     isDockerStarting: () => docker.mayBeStarting,
+    hasRemovedSandbox: findRemovedSandboxes(scope, state, docker, access.readSandbox),
   }
   return { containers, engineDns }
 }

@@ -35,7 +35,8 @@ function findEndpoints(snapshot: Snapshot, docker: readonly DockerNetwork[]): Fi
         kind: 'endpoint',
         id: endpoint.id,
         what: `endpoint ${short(endpoint.id)} (${addressOf(endpoint)}): it no longer exists in Docker`,
-        ...(isAttached(links.get(endpoint.interface ?? '')) && { inUse: true }),
+        ...(isAttached(links.get(endpoint.interface ?? '')) &&
+          !snapshot.hasRemovedSandbox?.(endpoint) && { inUse: true }),
       }),
     )
 }

@@ -26,6 +26,8 @@ export interface Snapshot {
   readonly driver: string
   /** Checks the container end of a missing link. If undefined, only the host's links are considered. */
   readonly hasEnd?: HasEnd | undefined
+  /** Returns whether an attached link leads to the namespace of a container that has ended. */
+  readonly hasRemovedSandbox?: ((endpoint: Endpoint) => boolean) | undefined
 }
 
 /**

@@ -83,6 +83,7 @@ export interface ReconcilerDependencies {
   /** Checks whether the container of a CNI attachment still has its end of the veth pair. */
   readonly hasEnd?: HasEnd | undefined
   readonly readSandbox?: ReadSandbox | undefined
+  readonly hasRemovedSandbox?: Snapshot['hasRemovedSandbox']
   readonly deletionGuard: DeletionGuard
   /** The engine that created this host's networks. */
   readonly engine: KnownEngine
@@ -204,7 +205,7 @@ export class Reconciler {
 
   /** `docker` is undefined if Docker does not respond or is a different engine. */
   async #compare(docker: DockerState | undefined): Promise<void> {
-    const { state: context, driver, hasEnd } = this.#dependencies
+    const { state: context, driver, hasEnd, hasRemovedSandbox } = this.#dependencies
     const { store, links, host } = context
     const snapshot: Snapshot = {
       store,
@@ -214,6 +215,7 @@ export class Reconciler {
       host,
       driver,
       hasEnd,
+      hasRemovedSandbox,
     }
     // While Docker is unreachable, only CNI attachments are checked. Other findings must be observed twice
     // again afterwards.

@@ -178,6 +178,7 @@ export function contextOn(store: Store, host: string, now = () => 0): MemoryCont
       noteOptions() {},
       checkInternalDns: async () => {},
       restoreOptions: async () => false,
+      hasRemovedSandbox: () => false,
       findNames: async () => [],
       prepareNames() {},
       isDockerStarting: () => false,

@@ -1,11 +1,12 @@
 /**
- * Removal of the endpoints and addresses that Docker has not released, because a power loss erased its record of
- * them, the agent missed its calls, or it has killed their containers at its own start.
- * Docker starts each container with a restart policy only
- * once, and before it answers the reconciler, so these objects must make way immediately.
+ * Removal of the endpoints and addresses that Docker has not released, because a power loss erased its record of them,
+ * the agent missed its calls, or it has killed their containers at its own start. Docker starts each container with a
+ * restart policy only once, and before it answers the reconciler, so these objects must make way immediately.
  */
+
 import { hostCidr } from '../../../topology/cidr.ts'
 import { addressesOfEndpoint } from '../../../topology/endpoint.ts'
+import type { Endpoint } from '../../../topology/model.ts'
 import { staticEntryMark } from '../../../topology/references.ts'
 import { networksOverlapping, poolsOverlapping, referrers } from '../../../topology/referrers.ts'
 import type { Draft } from '../../../topology/store/store.ts'
@@ -14,15 +15,19 @@ import type { DriverContext } from '../../context.ts'
 import { releaseEndpoint } from '../network/network.ts'
 import { linkNames } from './endpoint.ts'
 
-/** Deletes the Docker endpoints of this host that have no link, with their addresses and published ports. */
+/** Deletes the Docker endpoints of this host that have no container, with their addresses and published ports. */
 export async function clearAbandonedEndpoints(context: DriverContext): Promise<void> {
   const { store, links, host, recent } = context
   if (!context.containers.isDockerStarting()) return
+  const linkOf = ({ id, interface: link = linkNames(id).host }: Endpoint) => link
   const abandoned = referrers(store, 'endpoint', 'host', host).filter(
-    ({ id, cni, interface: link = linkNames(id).host }) =>
-      cni === undefined && !recent.has(id) && links.find(link) === undefined,
+    (one) =>
+      one.cni === undefined &&
+      !recent.has(one.id) &&
+      (links.find(linkOf(one)) === undefined || context.containers.hasRemovedSandbox(one)),
   )
   if (abandoned.length === 0) return
+  for (const link of abandoned.map(linkOf)) if (links.find(link) !== undefined) links.remove(link)
   const { value: removed } = await store.transact((draft) => {
     const existing = abandoned.filter(({ id }) => draft.get('endpoint', id) !== undefined)
     for (const { id } of existing) releaseEndpoint(draft, id)

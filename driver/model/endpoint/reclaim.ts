@@ -102,7 +102,9 @@ export async function clearPorts(
 ): Promise<void> {
   const { store, pending, host, links, recent } = context
   await clearAbandonedEndpoints(context)
-  const hasNoContainer = ({ id, cni, interface: name = linkNames(id).host }: Endpoint) => {
+  const hasNoContainer = (endpoint: Endpoint) => {
+    const { id, cni, interface: name = linkNames(id).host } = endpoint
+    if (context.containers.hasRemovedSandbox(endpoint)) return true
     const link = links.find(name)
     // Docker publishes the ports of a starting container before it moves the peer.
     return cni === undefined && (link === undefined || (!link.peerElsewhere && !recent.has(id)))

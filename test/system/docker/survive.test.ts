@@ -2,6 +2,7 @@
  * Crashes and restarts of the agent, Docker and containers: traffic must continue or recover, and nothing may
  * leak.
  */
+import { closeSync, openSync } from 'node:fs'
 import type { Socket } from 'node:net'
 import test, { type ExecutionContext } from 'ava'
 import { isHoldChain } from '../../../topology/generated.ts'
@@ -358,3 +359,39 @@ test.serial('with live-restore, traffic continues while Docker restarts', async 
   await engine.mustDocker('restart', '-t', '0', 'red2')
   await allReach(t)
 })
+
+if (isLong)
+  test.serial(
+    'a container that Docker kills at its start gets its published port again',
+    async (t) => {
+      await engine.stopDocker()
+      await engine.startDocker(['--live-restore'])
+      await network('green', '10.3.0.0/24')
+      // Its address is the one that the server gets next, so the server's old endpoint is not replaced.
+      await engine.sleeper('first', 'green')
+      await engine.sleeper(
+        'server',
+        'green',
+        '--restart',
+        'always',
+        '--stop-timeout',
+        '0',
+        '-p',
+        '8080:80',
+      )
+      // An open connection keeps the namespace of a killed container in the same way.
+      const namespace = openSync(await engine.namespaceOf('server'), 'r')
+      t.teardown(() => closeSync(namespace))
+      const onGreen = async () =>
+        (await engine.objects('endpoint')).filter(({ address }) =>
+          String(address).startsWith('10.3.'),
+        )
+      await engine.mustDocker('rm', '-f', 'first')
+      await engine.stopDocker()
+      await engine.startDocker()
+      t.is(await engine.mustDocker('inspect', '-f', '{{.State.Running}}', 'server'), 'true')
+      await eventually(t, async () => (await onGreen()).length, 1, 60_000)
+      t.like(await onGreen(), [{ address: '10.3.0.2/24', publications: [{ hostPort: 8080 }] }])
+      t.deepEqual((await engine.status()).problems, [])
+    },
+  )
