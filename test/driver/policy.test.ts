@@ -2,6 +2,7 @@
 
 import test, { type ExecutionContext } from 'ava'
 import { putNames } from '../../driver/model/policy/peers.ts'
+import { findUnusedEntries } from '../../driver/model/policy/unused.ts'
 import { completeGroup } from '../../topology/address-group.ts'
 import { policyFormat } from '../../topology/host-format.ts'
 import { originOfRule } from '../../topology/policy/ids.ts'
@@ -83,6 +84,19 @@ test('only external entries are shared, and they end with their network', async 
   t.deepEqual(contents(store), alone)
   await call('NetworkDriver.DeleteEndpoint', refBody(red, first))
   t.deepEqual(contents(store), empty)
+})
+
+test('every entry that cannot match is found', async (t) => {
+  const { store, create } = await prepared(t)
+  const loopback = Array.from({ length: 12 }, (_, at) => `127.0.0.1:${at + 1}`)
+  await create(first, 2, { 'org.midonet.ingress': [...loopback, 'app:80'].join(' ') })
+  const found = store
+    .list('endpoint')
+    .flatMap((one) => findUnusedEntries(store, one, { networkName: () => undefined }))
+  t.deepEqual(
+    found.map(({ entry }) => entry),
+    loopback,
+  )
 })
 
 test('a policy is rejected while an older agent is in the cluster', async (t) => {

@@ -17,9 +17,6 @@ import { referrers } from '../../../topology/referrers.ts'
 import type { Reader } from '../../../topology/store/store.ts'
 import { networksAround } from './peers.ts'
 
-/** The number of entries that are reported for one endpoint. Further ones show when these are corrected. */
-const reportedMax = 8
-
 /** An entry without effect. */
 export interface UnusedEntry {
   readonly direction: Direction
@@ -45,7 +42,7 @@ interface Subject extends ContainerFacts {
   readonly places: readonly Endpoint[]
 }
 
-/** Returns the first entries of an endpoint that cannot match. */
+/** Returns the entries of an endpoint that cannot match. */
 export function findUnusedEntries(
   reader: Reader,
   endpoint: Endpoint,
@@ -55,7 +52,7 @@ export function findUnusedEntries(
   if (network === undefined || endpoint.policy === undefined) return []
   const others = otherEndpointsOf(reader, endpoint)
   const outward = others.filter((one) => hasEgress(reader, one))
-  const unused = directions.flatMap((direction) =>
+  return directions.flatMap((direction) =>
     (endpoint.policy?.[direction] ?? []).flatMap((text) => {
       const entry = parseEntry(text, direction)
       const places = isExternal(entry, network) ? [endpoint, ...outward] : [endpoint]
@@ -64,7 +61,6 @@ export function findUnusedEntries(
       return reason === undefined ? [] : { direction, entry: text, reason }
     }),
   )
-  return unused.slice(0, reportedMax)
 }
 
 function hasEgress(reader: Reader, { network }: Endpoint): boolean {
