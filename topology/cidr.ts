@@ -89,7 +89,8 @@ function cachedBlock(text: string): Block | undefined {
   return block
 }
 
-function requireBlock(text: string): Block {
+/** Returns the block of a CIDR. @throws TopologyError code `INVALID` */
+export function requireBlock(text: string): Block {
   const block = cachedBlock(text)
   if (block === undefined) throw new TopologyError('INVALID', `${text} is not a valid subnet`)
   return block

@@ -1,6 +1,7 @@
 /** The decisions of an egress list about DNS names, which the proxy and the diagnostics share. */
-import { addressOf, canonicalAddress, hostCidr, isWithin, subnetOf } from '../cidr.ts'
-import { networksOverlapping } from '../referrers.ts'
+import { cachedByIdentity } from '../../text/cache.ts'
+import { type Block, blockHas, parseAddress, requireBlock } from '../cidr.ts'
+import type { Network } from '../model.ts'
 import type { Reader } from '../store/store.ts'
 import { matchesName, type PolicyEntry } from './entry.ts'
 import {
@@ -30,29 +31,41 @@ export function hostCidrsOf(reader: Reader, host: string): readonly string[] {
   return (reader.get('host', host)?.interfaces ?? []).flatMap(({ addresses }) => addresses)
 }
 
+// Each address of each answer is judged, so the blocks are parsed only when a network or an interface changes.
+const hostBlocksOf = cachedByIdentity((cidrs: readonly string[]) => cidrs.map(requireBlock))
+const networkBlocksOf = cachedByIdentity((networks: readonly Network[]) => {
+  const all = networks.flatMap(({ subnets, subnets6 }) => [...subnets, ...subnets6])
+  return {
+    subnets: all.map(({ subnet }) => requireBlock(subnet)),
+    gateways: all.flatMap(({ gateway }) => (gateway === undefined ? [] : requireBlock(gateway))),
+  }
+})
+
 /** Returns the locality of an address. `hostCidrs` are the addresses of the host's interfaces. */
 export function localityOf(reader: Reader, hostCidrs: readonly string[], text: string): Locality {
-  const address = behindNat64(text)
-  const subnets = networksOverlapping(reader, hostCidr(address)).flatMap((one) => [
-    ...one.subnets,
-    ...one.subnets6,
-  ])
+  const address = parseAddress(behindNat64(text))
+  if (address === undefined) return 'remote'
+  const own = hostBlocksOf(hostCidrs)
+  const { subnets, gateways } = networkBlocksOf(reader.list('network'))
+  const isAt = ({ bits, value }: Block) => bits === address.bits && value === address.value
+  const isIn = (block: Block) => blockHas(block, address)
   // As on Docker's bridge, the gateway's address counts as the host's.
-  const own = [...hostCidrs, ...subnets.flatMap(({ gateway }) => gateway ?? [])]
-  if (own.some((cidr) => canonicalAddress(addressOf(cidr)) === address)) return 'host'
-  return subnets.length > 0 || hostCidrs.some((cidr) => isWithin(address, subnetOf(cidr)))
-    ? 'local'
-    : 'remote'
+  if (own.some(isAt) || gateways.some(isAt)) return 'host'
+  return own.some(isIn) || subnets.some(isIn) ? 'local' : 'remote'
 }
+
+const forbiddenBlocks = [...specialRanges, ...metadataRanges].map(requireBlock)
+const privateBlocks = privateRanges.map(requireBlock)
 
 /**
  * Returns whether an answer for a DNS entry may open an address. Whoever controls a name could otherwise point it
  * at internal services.
  */
 export function mayOpen(pattern: string, text: string, locality: Locality): boolean {
-  const address = behindNat64(text)
-  const isIn = (ranges: readonly string[]) => ranges.some((range) => isWithin(address, range))
-  if (locality === 'host' || isIn(specialRanges) || isIn(metadataRanges)) return false
-  if (locality === 'local' || isIn(privateRanges)) return !pattern.startsWith('*.')
-  return !address.includes(':') || isWithin(address, globalRange6)
+  const address = parseAddress(behindNat64(text))
+  if (address === undefined || locality === 'host') return false
+  const isIn = (block: Block) => blockHas(block, address)
+  if (forbiddenBlocks.some(isIn)) return false
+  if (locality === 'local' || privateBlocks.some(isIn)) return !pattern.startsWith('*.')
+  return address.bits === 32 || isIn(requireBlock(globalRange6))
 }
