@@ -55,6 +55,7 @@ export function startPolicy(
     hostAddresses,
     observer,
     containers: () => (docker.containers ?? []).map((one) => withInspection(docker, one)),
+    isOwnNetwork: (id) => docker.isOwnNetwork(id),
     async refreshNames() {
       await docker.refresh()
       await docker.inspections.update(docker.containers ?? [])

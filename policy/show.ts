@@ -40,6 +40,8 @@ export interface ShowDependencies {
   readonly hostAddresses: () => readonly string[]
   /** Returns the running containers of this host, on the networks of all drivers. */
   readonly containers: () => readonly RunningContainer[]
+  /** Returns whether Docker lists a network with this driver, even if the store lacks it. */
+  readonly isOwnNetwork: (id: string) => boolean
 }
 
 type Matches = NonNullable<EntryInForce['matches']>
@@ -100,7 +102,7 @@ function warningsOf(problems: readonly Problem[]): Pick<PolicyInForce, 'warnings
 
 /** Lists the networks of other drivers on which the options or lists of a local container have no effect. */
 function listForeign(
-  { reader, hostId }: ShowDependencies,
+  { reader, hostId, isOwnNetwork }: ShowDependencies,
   containers: readonly RunningContainer[],
   name: string | undefined,
 ): readonly PolicyInForce[] {
@@ -109,7 +111,7 @@ function listForeign(
     container.endpoints.flatMap((one): PolicyInForce[] => {
       const { networkName: network } = one
       const known = [container.name, network, container.labels['com.docker.compose.service']]
-      if (reader.get('network', one.network) !== undefined) return []
+      if (reader.get('network', one.network) !== undefined || isOwnNetwork(one.network)) return []
       const problems = findForeignProblems(reader, container, one)
       if (problems.length === 0 || (name !== undefined && !known.includes(name))) return []
       return [{ container: container.name, network, host, mode: 'none', ...warningsOf(problems) }]

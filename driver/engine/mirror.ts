@@ -22,6 +22,7 @@ import {
   type DockerContainer,
   DockerError,
   type DockerNetwork,
+  isDriver,
 } from './docker.ts'
 import type { DockerEvent } from './docker-events.ts'
 import { type Inspection, Inspections } from './inspections.ts'
@@ -168,6 +169,12 @@ export class DockerMirror {
   /** The networks of the last listing with their endpoints. Call `refresh` first. */
   get networks(): readonly DockerNetwork[] {
     return withContainers(this.#networks ?? [], this.#containers ?? [])
+  }
+
+  /** Returns whether Docker lists a network with this driver. */
+  isOwnNetwork(id: string): boolean {
+    const { driver } = this.#dependencies
+    return this.networks.some((one) => one.id === id && isDriver(one.driver, driver))
   }
 
   /** Whether Docker has responded to this agent. At boot, it starts containers before it serves requests. */

@@ -67,5 +67,5 @@ export interface SandboxState {
   readonly gatewayRoutes: readonly string[]
 }
 
-/** Reads a container's network namespace. Returns undefined if it is gone or not accessible. @throws LinkError */
-export type ReadSandbox = (path: string) => SandboxState | undefined
+/** Reads a container's network namespace. @throws LinkError */
+export type ReadSandbox = (path: string) => SandboxState | 'gone' | 'inaccessible'

@@ -21,8 +21,9 @@ export function findRemovedSandboxes(
   docker: DockerMirror,
   read: ReadSandbox | undefined,
 ): (endpoint: Endpoint) => boolean {
-  const isReadable = ({ sandbox, cni }: Endpoint) =>
-    sandbox !== undefined && cni === undefined && read?.(sandbox) !== undefined
+  const stateOf = ({ sandbox, cni }: Endpoint) =>
+    sandbox === undefined || cni !== undefined ? undefined : read?.(sandbox)
+  const isReadable = (endpoint: Endpoint) => typeof stateOf(endpoint) === 'object'
   // An agent that does not see Docker's mounts would take every container for removed.
   let seesMounts = false
   scope.loop({
@@ -33,9 +34,5 @@ export function findRemovedSandboxes(
     },
   })
   return (endpoint) =>
-    seesMounts &&
-    endpoint.sandbox !== undefined &&
-    endpoint.cni === undefined &&
-    isAttached(links.find(endpoint.interface ?? '')) &&
-    !isReadable(endpoint)
+    seesMounts && isAttached(links.find(endpoint.interface ?? '')) && stateOf(endpoint) === 'gone'
 }

@@ -31,7 +31,7 @@ export async function findSandboxProblems(
     const own = endpoints.flatMap((one) => store.get('endpoint', one.id) ?? [])
     if (own.some(({ allowedAddresses }) => allowedAddresses !== undefined)) continue
     const path = own.find(({ sandbox }) => sandbox !== undefined)?.sandbox
-    let state: SandboxState | undefined
+    let state: ReturnType<ReadSandbox> | undefined
     try {
       state = path === undefined ? undefined : read(path)
     } catch (error) {
@@ -41,7 +41,7 @@ export async function findSandboxProblems(
         problem: { code: 'check-failed', component, reason: errorMessage(error) },
       })
     }
-    if (state === undefined) continue
+    if (typeof state !== 'object') continue
     const holderOf = (endpoint: Endpoint, address: string) => {
       const holder = holders.get(keyOf(store, endpoint, address))
       if (holder === undefined || own.some((one) => one.id === holder.id)) return undefined

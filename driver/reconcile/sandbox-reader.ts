@@ -40,8 +40,9 @@ export function sandboxReader(enter: Sandboxes['enter']): ReadSandbox {
         ),
       }
     } catch (error) {
-      // The container has just stopped, or the agent may not enter namespaces.
-      if (hasCode(error, 'ENOENT', 'EINVAL', 'EPERM', 'EACCES')) return undefined
+      // Docker unmounts the namespace before it deletes the file.
+      if (hasCode(error, 'ENOENT', 'EINVAL')) return 'gone'
+      if (hasCode(error, 'EPERM', 'EACCES')) return 'inaccessible'
       throw error
     } finally {
       links?.close()

@@ -161,8 +161,8 @@ export class OptionMemory {
     const { values, damaged } = fromJsonLines(readIfExists(this.#file) ?? '', isLine)
     // Docker still has the options of most containers, and the others are reported for their lost alias.
     if (damaged > 0)
-      this.#scope.warn(
-        `${damaged} damaged lines of ${this.#file} are replaced by what Docker knows`,
+      this.#scope.health.recordRepair(
+        `replaced ${damaged} damaged lines of ${this.#file} with the options that Docker knows`,
       )
     for (const line of values)
       if ('endpoint' in line) this.#waiting.set(line.endpoint, line)

@@ -85,7 +85,7 @@ export function fakeAccess(links: FakeLinks, root: string): ContainerAccess {
     openContainer: new FakeContainers(links).open,
     hostsFiles: { root, hold: () => false },
     sandboxes: { enter: (_, work) => work(), nft: async () => ({ code: 0, stderr: '' }) },
-    readSandbox: () => undefined,
+    readSandbox: () => 'gone',
   }
 }
 

@@ -101,7 +101,7 @@ export async function startReconciler(
   })
   links.createVeth({ name: link, peerName: 'mp00000002000', mtu: 1500 })
   if (attached) links.take('mp00000002000')
-  const readSandbox = () => fake.sandbox
+  const readSandbox = () => fake.sandbox ?? 'gone'
   const started = reconcilerOn(t, context, fake, { clock: running ?? clock, timers, readSandbox })
   const { reconciler } = started
   /** Runs two passes that are far enough apart to confirm a finding. */

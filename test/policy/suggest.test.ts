@@ -150,6 +150,7 @@ async function hostOf(t: ExecutionContext) {
       names,
       refreshNames: async () => {},
       containers: () => [],
+      isOwnNetwork: () => false,
     })
     return { scope, api }
   }
