@@ -12,6 +12,8 @@ import { hasCode } from '../text/error.ts'
 import { parseJson } from '../text/json.ts'
 import { closest, withoutInvisible } from '../text/typing.ts'
 import { isDnsProxyAddress } from '../topology/policy/dns-proxy.ts'
+import { EntryError } from '../topology/policy/entry.ts'
+import { parseList } from '../topology/policy/list.ts'
 import { isInnerSubnet, isUnderlay } from './host/underlay.ts'
 
 const path = z.string().regex(/^\//, 'must be an absolute path')
@@ -47,6 +49,17 @@ const dnsServers = z.preprocess(
     )
     .refine((all) => !all.some(isDnsProxyAddress), 'must name servers other than the proxy itself'),
 )
+
+/** An egress list, as a text or as an array. The result has canonical entries. */
+const egressList = z.unknown().transform((value, context): readonly string[] => {
+  try {
+    return parseList([value].flat().join(' '), 'egress')
+  } catch (error) {
+    if (!(error instanceof EntryError)) throw error
+    context.addIssue({ code: 'custom', message: `must be an egress list: ${error.message}` })
+    return z.NEVER
+  }
+})
 
 const schema = z.strictObject({
   store: z
@@ -190,6 +203,11 @@ const schema = z.strictObject({
     .optional()
     .describe(
       'Up to three servers that the DNS proxy asks. If empty, those of dockerd or of `/etc/resolv.conf`.',
+    ),
+  defaultEgress: egressList
+    .optional()
+    .describe(
+      'Egress list of the containers that have none of their own or of their network, such as `@NAME`.',
     ),
   flowLog: z
     .string()

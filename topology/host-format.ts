@@ -5,7 +5,7 @@
 import type { Draft, Reader } from './store/store.ts'
 
 /** The format of this version. The constants below name the fields that it adds. */
-export const formatRead = 7
+export const formatRead = 8
 
 /**
  * The first released format. It covers `groupedAddress`, observing chains, path probes, VTEP and OpenStack
@@ -40,6 +40,10 @@ export const drainFormat = 7
  * `port.onLink`, the lists of an advertisement and `healthMonitor.minSuccesses`.
  */
 export const fullIpv6Format = 7
+/** The format that can read entries with `/tls`, and the condition `serverName`. */
+export const serverNameFormat = 8
+/** The format that can read stored lists, and references to them. */
+export const storedListFormat = 8
 
 /** Records that a host's agent is running, its start time, and the format that it can read. */
 export function announceAgent(draft: Draft, id: string, since: string): void {

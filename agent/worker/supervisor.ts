@@ -10,6 +10,7 @@ import createDebug from 'debug'
 import type { ForwarderStatus } from '../../forwarder/forwarder.ts'
 import type { Denial } from '../../forwarder/observe/denials.ts'
 import type { Connection } from '../../forwarder/observe/traffic.ts'
+import type { SeenServerName } from '../../forwarder/tls/seen-names.ts'
 import { Emitter } from '../../runtime/emitter.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import { Progress } from '../../runtime/progress.ts'
@@ -144,6 +145,7 @@ export class WorkerSupervisor {
   /** The worker's reports. `timings` has the sampled durations of upcall rounds in seconds. */
   readonly denials = new Emitter<readonly Denial[]>()
   readonly connections = new Emitter<readonly Connection[]>()
+  readonly serverNames = new Emitter<readonly SeenServerName[]>()
   readonly timings = new Emitter<readonly number[]>()
   readonly #scope: Scope
   readonly #dependencies: SupervisorDependencies

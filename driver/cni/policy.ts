@@ -15,7 +15,7 @@ import {
 } from '../../topology/policy/list.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { needsDnsProxy } from '../model/policy/dns.ts'
-import { checkPolicy } from '../model/policy/policy.ts'
+import { checkPolicy } from '../model/policy/effective.ts'
 import { CniError } from './error.ts'
 import { type CniConfig, policyOf } from './request.ts'
 

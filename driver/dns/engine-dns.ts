@@ -29,8 +29,8 @@ import {
 } from '../engine/named-container.ts'
 import { DriverError } from '../error.ts'
 import { dnsAdvice, filtersLookups } from '../model/policy/dns.ts'
+import { effectivePolicy } from '../model/policy/effective.ts'
 import { readPolicy } from '../model/policy/options.ts'
-import { effectivePolicy } from '../model/policy/policy.ts'
 
 const limits = {
   /** How long Join waits for each request. At boot, Docker starts containers before it responds. */

@@ -90,6 +90,8 @@ export interface Denial {
   readonly isObserved: boolean
   /** Whether the packets were the server's replies. The other fields then describe the request. */
   readonly isReply?: boolean
+  /** Present if the check of the TLS server name has denied the packets. Empty if there was no name. */
+  readonly serverName?: string
   readonly packets: number
   /** The times on the forwarder's clock. */
   readonly firstMs: number

@@ -60,6 +60,8 @@ export interface ConnectionRoute {
   readonly trip: RoundTrip
   /** Set if only observe mode lets the packets pass. denials.ts then reports them too. */
   readonly isObserved?: true
+  /** Set if the agent reads the server name of each connection, and reports it as a `SeenServerName`. */
+  readonly isInspected?: true
 }
 
 /** The dependencies of recording. */

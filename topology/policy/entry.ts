@@ -2,6 +2,7 @@
  * The entries of a container's ingress and egress lists:
  *
  *   PEER[:PORT[-PORT]][/PROTOCOL]
+ *   DNS-NAME:PORT[-PORT]/tls
  *
  * Endpoints store each entry in its canonical text, which is also the text that diagnostics quote.
  */
@@ -35,6 +36,8 @@ export interface PolicyEntry {
   readonly protocol: (typeof protocols)[number] | undefined
   /** The server's ports, or undefined for all ports. */
   readonly ports: { readonly first: number; readonly last: number } | undefined
+  /** Set if the TLS server name must match the peer, which is a DNS name. The protocol is then TCP. */
+  readonly isTls?: true
 }
 
 /** An entry that cannot be parsed. The message says what to write instead. */
@@ -83,9 +86,10 @@ export function parseEntry(typed: string, direction: Direction): PolicyEntry {
   const [, address = text, suffix] = /^(.*)\/([a-z].*|)$/.exec(text) ?? []
   const [peerText, portText] = splitPort(address)
   const protocol = protocols.find((one) => one === suffix)
+  if (suffix === 'tls') return parseTlsEntry(peerText, portText, direction)
   if (suffix !== undefined && protocol === undefined)
     throw new EntryError(
-      'an entry has no path, and the protocol must be tcp, udp, sctp or icmp; ' +
+      'an entry has no path, and the protocol must be tcp, tls, udp, sctp or icmp; ' +
         `write ${address.replace(/\/[a-z].*/, '')}`,
     )
   if (protocols.some((one) => one === peerText) && portText === undefined)
@@ -97,11 +101,32 @@ export function parseEntry(typed: string, direction: Direction): PolicyEntry {
   return { peer, protocol: protocol ?? 'tcp', ports: parsePorts(portText, formatPeer(peer, true)) }
 }
 
+function parseTlsEntry(
+  peerText: string,
+  portText: string | undefined,
+  direction: Direction,
+): PolicyEntry {
+  const port = portText ?? '443'
+  const plain = formatEntry(parseEntry(`${bracketed(peerText)}:${port}`, 'egress'))
+  if (direction === 'ingress')
+    throw new EntryError(`/tls checks only the servers in an egress list; write ${plain}`)
+  const entry = parseEntry(plain, direction)
+  if (entry.peer.kind !== 'dns')
+    throw new EntryError(`/tls compares the server name with a DNS name; write ${plain}`)
+  if (portText === undefined) throw new EntryError(`/tls needs a port; write ${plain}/tls`)
+  return { ...entry, isTls: true }
+}
+
+function bracketed(peerText: string): string {
+  return /:.*:/.test(peerText) ? `[${peerText}]` : peerText
+}
+
 /** Returns the canonical text of an entry. */
-export function formatEntry({ peer, protocol, ports }: PolicyEntry): string {
+export function formatEntry({ peer, protocol, ports, isTls }: PolicyEntry): string {
   if (ports === undefined) return `${formatPeer(peer)}${protocol ? `/${protocol}` : ''}`
   const range = ports.first === ports.last ? ports.first : `${ports.first}-${ports.last}`
-  return `${formatPeer(peer, true)}:${range}${protocol === 'tcp' ? '' : `/${protocol}`}`
+  const suffix = isTls ? '/tls' : protocol === 'tcp' ? '' : `/${protocol}`
+  return `${formatPeer(peer, true)}:${range}${suffix}`
 }
 
 /** Returns the canonical text of a peer. An IPv6 peer needs brackets if a port follows. */
@@ -143,8 +168,8 @@ function describeUrl(text: string): string {
 }
 
 function splitPort(text: string): readonly [peer: string, port: string | undefined] {
-  const bracketed = /^\[([^\]]*)\](\/\d+)?(?::(.*))?$/.exec(text)
-  if (bracketed !== null) return [`${bracketed[1]}${bracketed[2] ?? ''}`, bracketed[3]]
+  const parts = /^\[([^\]]*)\](\/\d+)?(?::(.*))?$/.exec(text)
+  if (parts !== null) return [`${parts[1]}${parts[2] ?? ''}`, parts[3]]
   if (parseAddress(text) !== undefined || parseBlock(text) !== undefined) return [text, undefined]
   const at = text.lastIndexOf(':')
   return at < 0 ? [text, undefined] : [text.slice(0, at), text.slice(at + 1)]

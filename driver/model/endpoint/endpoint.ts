@@ -27,16 +27,11 @@ import { addressId } from '../../../topology/validate/pool.ts'
 import { DriverError } from '../../error.ts'
 import { checkNeutronAddress } from '../network/neutron-network.ts'
 import { subnetOf } from '../network/subnet.ts'
+import { checkPolicy, effectivePolicy } from '../policy/effective.ts'
 import type { HostAddresses } from '../policy/host-peers.ts'
 import { liftHold } from '../policy/label-hold.ts'
 import { leavePeerGroups } from '../policy/peers.ts'
-import {
-  checkPolicy,
-  effectivePolicy,
-  putPolicy,
-  releasePolicy,
-  renewLists,
-} from '../policy/policy.ts'
+import { putPolicy, releasePolicy, renewLists } from '../policy/policy.ts'
 import { joinGroups, leaveGroups, renewGroups } from '../policy/security-group.ts'
 import { isDerivedMac, macOfEndpoint } from './mac.ts'
 import {

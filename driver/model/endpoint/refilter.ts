@@ -5,15 +5,10 @@ import type { Endpoint } from '../../../topology/model.ts'
 import { otherEndpointsOf } from '../../../topology/policy/in-force.ts'
 import type { Draft } from '../../../topology/store/store.ts'
 import type { EndpointOptions } from '../options/options.ts'
+import { checkOwnList, effectivePolicy } from '../policy/effective.ts'
 import type { HostAddresses } from '../policy/host-peers.ts'
 import { hold, isHeld, liftHold } from '../policy/label-hold.ts'
-import {
-  checkOwnList,
-  effectivePolicy,
-  putPolicy,
-  releasePolicy,
-  renewLists,
-} from '../policy/policy.ts'
+import { putPolicy, releasePolicy, renewLists } from '../policy/policy.ts'
 import { joinGroups, leaveGroups } from '../policy/security-group.ts'
 import { bypassesGroups, checkOptions, requireNetwork } from './endpoint.ts'
 import { checkRates, putRatePolicy, readRates, withDefaults } from './rate.ts'

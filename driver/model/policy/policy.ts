@@ -9,9 +9,7 @@
  */
 import { isDeepStrictEqual } from 'node:util'
 import { protoIcmp, protoIcmpv6, protoSctp, protoTcp, protoUdp } from '../../../packet/extract.ts'
-import { policyOptionNames } from '../../../text/option-names.ts'
 import { addressOf, hostCidr, isWithin } from '../../../topology/cidr.ts'
-import { hostsBefore, policyFormat } from '../../../topology/host-format.ts'
 import type { Condition, Endpoint, Network, Port } from '../../../topology/model.ts'
 import {
   containerPeerOf,
@@ -31,14 +29,12 @@ import {
   peerGroupId,
 } from '../../../topology/policy/ids.ts'
 import { policyInForce } from '../../../topology/policy/in-force.ts'
-import { entriesOf, hasLists, type Policy } from '../../../topology/policy/list.ts'
+import { entriesOf, hasLists } from '../../../topology/policy/list.ts'
 import { hostCidrsOf } from '../../../topology/policy/names.ts'
 import { referenceMark, referencesOf } from '../../../topology/references.ts'
 import { referrers } from '../../../topology/referrers.ts'
-import type { Draft, Reader } from '../../../topology/store/store.ts'
-import { DriverError } from '../../error.ts'
+import type { Draft } from '../../../topology/store/store.ts'
 import { ensureHostGroup, ensureInternetChain, type HostAddresses } from './host-peers.ts'
-import { readFlag, readPolicy, requirePolicyKey } from './options.ts'
 import { ensurePeerGroup } from './peers.ts'
 import { etherTypes, type Line, numbered, ofDiscovery } from './security-group.ts'
 
@@ -56,58 +52,6 @@ const protocolNumbers = {
 
 /** The chains of a port. */
 type Filters = Pick<Port, 'inboundChain' | 'outboundChain'>
-
-/** Applies a network's defaults to the options of an endpoint. Returns undefined if there is no policy. */
-export function effectivePolicy(
-  own: Policy | undefined,
-  network: Pick<Network, 'options'>,
-): Endpoint['policy'] {
-  const defaults = readPolicy(network.options)
-  const ingress = own?.ingress ?? defaults.ingress
-  const egress = own?.egress ?? defaults.egress
-  const observes = own?.observes ?? defaults.observes
-  if (ingress === undefined && egress === undefined && observes !== true) return undefined
-  return {
-    ...(ingress !== undefined && { ingress: [...ingress] }),
-    ...(egress !== undefined && { egress: [...egress] }),
-    ...(observes === true && { observes }),
-  }
-}
-
-/** Rejects a policy that a network cannot enforce. @throws DriverError code `INVALID_OPTION` */
-export function checkPolicy(
-  reader: Reader,
-  policy: Policy,
-  network: Pick<Network, 'gatewayMode' | 'internal'>,
-): void {
-  const hosts = hostsBefore(reader, policyFormat).join(', ')
-  if (hosts !== '')
-    reject(`network policies require this version of MidoNet on all hosts; upgrade ${hosts} first`)
-  if (hasLists(policy) && network.gatewayMode === 'docker' && !network.internal)
-    reject(
-      "with org.midonet.gateway=docker, egress and published ports use Docker's gateway bridge and bypass " +
-        'the policy; create the network without that option',
-    )
-}
-
-/** Returns whether a network refuses containers without their own list. */
-export function requiresOwnList({ options }: Pick<Network, 'options'>): boolean {
-  return readFlag(options, requirePolicyKey) === true
-}
-
-/** Rejects a container's own policy if its network requires a list. @throws DriverError code `INVALID_OPTION` */
-export function checkOwnList(own: Policy | undefined, network: Pick<Network, 'options'>): void {
-  if (requiresOwnList(network) && !hasLists(own))
-    reject(
-      `the network has ${requirePolicyKey}=true, but the container has no list of its own; ` +
-        `set ${policyOptionNames.ingress} or ${policyOptionNames.egress} in driver_opts under the service's ` +
-        `network, or use --network name=NETWORK,driver-opt=${policyOptionNames.egress}=LIST`,
-    )
-}
-
-function reject(problem: string): never {
-  throw new DriverError('INVALID_OPTION', `midonet: ${problem}`)
-}
 
 /** Creates the chains of an endpoint's policy, unless they exist, and returns them as fields of its port. */
 export function putPolicy(draft: Draft, endpoint: Endpoint, addresses: HostAddresses): Filters {
