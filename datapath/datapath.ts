@@ -4,7 +4,7 @@
  * thread.
  */
 import { type Action, innerActions } from '../packet/action.ts'
-import type { ConnectionTuple } from '../packet/connection.ts'
+import type { ConnectionTuple, PacketConnection } from '../packet/connection.ts'
 import type { FlowKey } from '../packet/flow-key.ts'
 import type { Guard } from '../packet/guard.ts'
 
@@ -218,6 +218,8 @@ export interface Connections {
   put(connection: TrackedConnection): void
   /** Returns the connection that `ct` would find for a packet, without changing any state. */
   find(frame: Uint8Array, zone: number): TrackedConnection | undefined
+  /** Returns the `connectionFlags` of a connection of `track`, or undefined if there is none. */
+  flagsOf(zone: number, connection: Pick<PacketConnection, 'key' | 'isLow'>): number | undefined
   /** Removes a connection. A missing connection is not an error. */
   remove(connection: TrackedConnection): void
   /**

@@ -36,10 +36,12 @@ import {
   type WalkStart,
 } from './packet-context.ts'
 import { type ParkedPacket, Parking, type Resolution } from './parking.ts'
+import { RefusalFloods } from './refusal-floods.ts'
 import { ReplyCheck } from './reply-check.ts'
 import { isReplyEffect, Responder } from './responder.ts'
 import { StateWaiting } from './state-wait.ts'
 import { isStateKey } from './sync/link.ts'
+import { Inspector } from './tls/inspector.ts'
 import { untranslate } from './untranslate.ts'
 
 /** The limits of packet processing. */
@@ -50,11 +52,16 @@ export const limits = {
   refusedMs: 1_000,
 } as const
 
+/** The result of a simulation. With `await`, the packet must wait for flow state. */
+type Outcome = OutcomeKind | 'await'
+
 /** Processes upcalls and the packets that the agent generates. */
 export class Delivery {
   readonly parking = new Parking()
   readonly waiting = new StateWaiting()
   readonly denials: Denials
+  readonly tls: Inspector
+  readonly floods = new RefusalFloods()
   readonly #dependencies: DeliveryDependencies
   readonly #responder = new Responder()
   readonly #queue: (() => void)[] = []
@@ -70,6 +77,8 @@ export class Delivery {
     const { datapath, topology, flows, sim } = dependencies
     this.#dependencies = dependencies
     this.denials = new Denials(datapath, topology, flows)
+    const invalidate = (tags: readonly Tag[]) => flows.invalidate(tags)
+    this.tls = new Inspector({ datapath, topology, now: dependencies.now, invalidate })
     this.#executor = new Executor(datapath)
     this.#replies = new ReplyCheck(datapath, topology)
     sim.isTrackedReply = (zone, mark) => {
@@ -120,7 +129,8 @@ export class Delivery {
     const generated = false
     const installable = keyComplete
     const endsMs = undefined
-    this.#settle(outcome, { packet, offload, key, start, generated, installable, endsMs })
+    const current = { packet, offload, key, start, generated, installable, endsMs }
+    this.#settle(this.#inspect(outcome, current, asReceived), current)
     if (this.#queue.length > 0) this.#runQueue()
   }
 
@@ -186,7 +196,7 @@ export class Delivery {
   }
 
   /** Simulates a packet. It is simulated again if the first pass learned something that affects it. */
-  #simulate(packet: Uint8Array, key: FlowKey, from: WalkStart): OutcomeKind | 'await' {
+  #simulate(packet: Uint8Array, key: FlowKey, from: WalkStart): Outcome {
     const { sim, learning, states, now } = this.#dependencies
     this.#simulations++
     sim.context.packet = packet
@@ -243,7 +253,27 @@ export class Delivery {
     this.#resume(this.waiting.release(tags))
   }
 
-  #settle(outcome: OutcomeKind | 'await', current: PacketContext): void {
+  /** Lets the inspector read a packet that is about to leave. Returns undefined if it has dealt with the packet. */
+  #inspect(outcome: Outcome, current: PacketContext, from: WalkStart): Outcome | undefined {
+    const { sim } = this.#dependencies
+    const { inspection } = sim
+    if (inspection === undefined || (outcome !== 'forward' && outcome !== 'consumed'))
+      return outcome
+    const decision = this.tls.inspect(inspection, current, sim.isObserved)
+    if (decision.kind === 'pass') return outcome
+    if (decision.kind === 'verified') {
+      if (decision.clientKey !== undefined) this.#installAhead(decision.clientKey)
+      return this.#simulate(current.packet, current.key, from)
+    }
+    const { reason, toServer, toClient } = decision
+    this.#drops.count(reason)
+    if (toServer !== undefined)
+      this.#executor.forward(sim, { ...current, packet: toServer, offload: undefined })
+    if (toClient !== undefined) this.send(inspection.port.id, toClient)
+    return undefined
+  }
+
+  #settle(outcome: Outcome | undefined, current: PacketContext): void {
     const { sim } = this.#dependencies
     switch (outcome) {
       case 'park':
@@ -294,10 +324,12 @@ export class Delivery {
     const { sim, now } = this.#dependencies
     sim.isObserved = false
     this.#drops.count(reasonOf(sim))
-    // A late reply is not reported as denied traffic.
-    if (mayOpen(current.key)) this.#installDenying(current)
-    else if (current.installable && !sim.context.unkeyed)
-      this.#install(current.key, flowActions(sim), undefined)
+    // A late reply is not reported as denied traffic, and the agent itself counts the packets that it rejects.
+    if (!mayOpen(current.key)) {
+      if (current.installable && !sim.context.unkeyed)
+        this.#install(current.key, flowActions(sim), undefined)
+    } else if (sim.rejection === undefined) this.#installDenying(current)
+    else if (!current.generated) this.denials.note(current.key, sim, now())
     if (sim.rejection === undefined) return
     const reply = this.#responder.reply(
       sim.rejection,
@@ -305,6 +337,7 @@ export class Delivery {
       now(),
     )
     if (reply.kind === 'frame') this.send(sim.rejection.port.id, reply.frame)
+    else this.#follow(this.floods.count(sim.rejection.port.zone, now()))
   }
 
   /**
@@ -371,15 +404,19 @@ export class Delivery {
 
   /** Installs a flow in advance for the unicast ARP request with which the neighbor will refresh its entry. */
   #expectProbe(key: FlowKey): void {
+    const probe = probeOf(key, this.#dependencies.sim)
+    if (probe !== undefined) this.#installAhead(probe)
+  }
+
+  /** Installs the flow of a packet that is expected soon. */
+  #installAhead(key: FlowKey): void {
     const { sim } = this.#dependencies
-    const probe = probeOf(key, sim)
-    if (probe === undefined) return
     this.#simulations++
-    const outcome = this.#run(probe, asReceived)
+    const outcome = this.#run(key, asReceived)
     // Nothing may be learned from a packet that has not arrived yet.
     const isPlain = sim.effects.every(({ kind }) => kind === 'learnNeighbor')
     if (outcome !== 'forward' || !isPlain || sim.context.unkeyed) return
-    this.#install(probe, flowActions(sim), undefined)
+    this.#install(key, flowActions(sim), undefined)
   }
 
   #park(missing: Missing | undefined, current: PacketContext): void {
@@ -487,7 +524,8 @@ export class Delivery {
     // The port may have lost its vport in the meantime, in which case the key no longer identifies it.
     const isCurrent = isRecirculated(key) ? inPort(key) !== 0 : topology.ingressOf(key) === port
     const installable = !generated && unreachable === undefined && isCurrent
-    this.#settle(outcome, { ...parked, installable })
+    const current = { ...parked, installable }
+    this.#settle(this.#inspect(outcome, current, from), current)
   }
 }
 

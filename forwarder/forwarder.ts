@@ -134,6 +134,7 @@ export interface TraceRequestStatus {
 export class Forwarder {
   readonly topology: VirtualTopology
   readonly traffic: Traffic
+  readonly tls: Delivery['tls']
   readonly #datapath: Datapath
   readonly #now: () => number
   readonly #onRepair: ((what: string) => void) | undefined
@@ -230,6 +231,7 @@ export class Forwarder {
       now,
     })
     this.traffic = this.#createTraffic()
+    this.tls = this.#delivery.tls
     const { routers } = topology
     this.#healthDependencies = {
       routers,
@@ -411,6 +413,8 @@ export class Forwarder {
     if (nowMs < this.#nextCheckMs) return
     this.#nextCheckMs = nowMs + limits.checkMs
     this.#delivery.denials.tick(nowMs)
+    this.tls.tables.tick()
+    this.#follow(this.#delivery.floods.tick(nowMs))
     this.#probes.refreshHosts(nowMs)
     this.handleNewLink()
     const regained = this.#unknown.release((vport) => this.topology.portOf(vport) !== undefined)
@@ -445,9 +449,10 @@ export class Forwarder {
   /** Returns the traffic that was denied since the last call. A denied reply is reported as its connection. */
   takeDenials(): readonly Denial[] {
     const denials = this.#delivery.denials.take(this.#now())
-    if (denials.length === 0) return denials
+    const byName = this.tls.names.takeDenials()
+    if (denials.length === 0) return byName
     this.traffic.step()
-    return denials.map((one) => this.traffic.asRequest(one))
+    return [...denials.map((one) => this.traffic.asRequest(one)), ...byName]
   }
 
   /** Returns and clears the member health results that differ from the store. */
@@ -552,6 +557,7 @@ export class Forwarder {
       problems: [
         ...this.#tunnels.problems(),
         ...this.#meters.problems(),
+        ...this.tls.tables.problems(),
         ...this.#lost.problems(counters, this.topology, this.#now()),
         ...(connectionProblem ? [connectionProblem] : []),
       ],

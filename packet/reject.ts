@@ -1,7 +1,7 @@
 /** The rejections that are sent on behalf of a packet's destination: TCP resets and ICMP errors. */
 import { attempt, buildFrame, buildIcmpError } from './build.ts'
 import { buildIcmpv6Error } from './build6.ts'
-import { encode, Reader } from './bytes.ts'
+import { encode, Reader, readU16 } from './bytes.ts'
 import type { Addresses } from './checksum.ts'
 import { type Ethernet, ethernet } from './ethernet.ts'
 import { walkExtensions } from './extension.ts'
@@ -10,7 +10,7 @@ import { fragLater } from './flow-key.ts'
 import { icmpUnreachable, unreachableProhibited } from './icmp.ts'
 import { ipv4, ipv4Header } from './ipv4.ts'
 import { ipv6 } from './ipv6.ts'
-import { tcp, tcpAck, tcpFin, tcpRst, tcpSyn } from './tcp.ts'
+import { type Tcp, tcp, tcpAck, tcpFin, tcpRst, tcpSyn } from './tcp.ts'
 
 const ttl = 64
 /** ICMPv6 types and codes, RFC 4443 sections 3.1 and 3.2. */
@@ -30,6 +30,14 @@ export function buildRejection(frame: Uint8Array): Uint8Array | undefined {
   const found = attempt(() => readPacket(frame))
   if (found === undefined) return undefined
   return found.isTcp ? buildReset(found) : buildError(frame, found, prohibited, prohibited6)
+}
+
+/** Builds the TCP reset with which the sender of a segment would end its connection at `sequence`. */
+export function buildAbort(frame: Uint8Array, sequence: number): Uint8Array | undefined {
+  const { header, addresses, segment } = attempt(() => readPacket(frame)) ?? {}
+  if (header === undefined || addresses === undefined || segment === undefined) return undefined
+  const ports = { srcPort: readU16(segment, 0), dstPort: readU16(segment, 2) }
+  return buildSegment(header, addresses, { ...ports, sequence, acknowledgment: 0, flags: tcpRst })
 }
 
 /** Builds an ICMP error for a packet that exceeds `mtu`. Returns undefined if the packet must not get a reply. */
@@ -117,21 +125,29 @@ function buildReset({ header, addresses, segment, segmentSize }: Packet): Uint8A
     sequence: isAck ? acknowledgment : 0,
     acknowledgment: isAck ? 0 : (sequence + counted) >>> 0,
     flags: isAck ? tcpRst : tcpRst | tcpAck,
-    window: 0,
-    urgent: 0,
-    options: new Uint8Array(0),
-    payload: new Uint8Array(0),
   }
   const link = { ...header, dst: header.src, src: header.dst }
-  const { src, dst } = addresses
+  return buildSegment(link, { src: addresses.dst, dst: addresses.src }, reset)
+}
+
+function buildSegment(
+  link: Ethernet,
+  { src, dst }: { readonly src: number | bigint; readonly dst: number | bigint },
+  fields: Pick<Tcp, 'srcPort' | 'dstPort' | 'sequence' | 'acknowledgment' | 'flags'>,
+): Uint8Array | undefined {
+  const none = new Uint8Array(0)
+  const segment = { ...fields, window: 0, urgent: 0, options: none, payload: none }
   if (typeof src === 'bigint' && typeof dst === 'bigint') {
-    const back = { src: dst, dst: src }
-    const payload = encode(tcp(back), reset)
-    return buildFrame(link, ipv6, { ...fixed6, ...back, payload })
+    const payload = encode(tcp({ src, dst }), segment)
+    return buildFrame(link, ipv6, { ...fixed6, src, dst, payload })
   }
   if (typeof src === 'bigint' || typeof dst === 'bigint') return undefined
-  const back = { src: dst, dst: src }
-  return buildFrame(link, ipv4, { ...fixed4, ...back, payload: encode(tcp(back), reset) })
+  return buildFrame(link, ipv4, {
+    ...fixed4,
+    src,
+    dst,
+    payload: encode(tcp({ src, dst }), segment),
+  })
 }
 
 const fixed6 = { trafficClass: 0, flowLabel: 0, nextHeader: protoTcp, hopLimit: ttl } as const

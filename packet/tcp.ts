@@ -43,6 +43,8 @@ export const tcpSyn = 0x02
 export const tcpRst = 0x04
 /** The ACK flag. */
 export const tcpAck = 0x10
+/** The URG flag. */
+export const tcpUrg = 0x20
 
 /** Returns the TCP codec for these addresses. The input must be exactly the segment. */
 export function tcp(addresses: Addresses): Codec<Tcp> {

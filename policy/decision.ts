@@ -156,9 +156,13 @@ export function listStepText(
   const rule = reader.get('rule', step.rule)
   const origin = originOfRule(reader, step.rule)
   if (rule === undefined || origin === undefined) return undefined
-  if (rule.action.kind === 'drop') return [`${list}: no entry matches in ${quoteList(origin.list)}`]
+  if (rule.action.kind === 'drop' || rule.action.kind === 'reject')
+    return [`${list}: no entry matches in ${quoteList(origin.list)}`]
+  const proviso = rule.condition?.serverName === undefined ? '' : ', if the TLS server name matches'
   if (origin.entry !== undefined)
-    return accepts(step, typedSteps[at + 1]) ? [`${list}: allowed by "${origin.entry}"`] : []
+    return accepts(step, typedSteps[at + 1])
+      ? [`${list}: allowed by "${origin.entry}"${proviso}`]
+      : []
   if (rule.condition?.flow !== undefined) return [`${list}: allowed as a reply`]
   if (rule.condition?.ethSrc !== undefined) return [`${list}: already allowed at the load balancer`]
   return [`${list}: allows address resolution`]

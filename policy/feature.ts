@@ -44,6 +44,7 @@ export function startPolicy(
     hostAddresses,
     leaksQueries: () => core.engineDns.leaksQueries(),
     connections: forwarding.connections,
+    serverNames: forwarding.serverNames,
     folder: join(settings.stateDir, 'observations'),
     readTraffic: async () => (await traffic.read()).completeMs,
   })

@@ -25,6 +25,7 @@ import { type MetadataFinder, takesMetadata } from './service/metadata.ts'
 import type { Waypoint } from './state/waypoints.ts'
 import type { Zones } from './state/zones.ts'
 import { vportTag } from './table/tag.ts'
+import { observeServerName } from './tls/server-name.ts'
 import { noteTraces } from './trace.ts'
 import { floodPeers, receiveFromTunnel, type TunnelFinder } from './tunnel/tunnel.ts'
 import { isForLocalEndpointsOnly, isServedHere, receiveFromVtep } from './tunnel/vtep.ts'
@@ -213,7 +214,9 @@ function filterIn(sim: Simulation, port: VirtualPort): boolean {
       return false
     }
   }
-  return port.inbound === undefined || passIn(sim, port, port.inbound)
+  if (port.inbound !== undefined && !passIn(sim, port, port.inbound)) return false
+  if (port.kind === 'bridge' && port.tls?.isPassive === true) observeServerName(sim, port, port.tls)
+  return true
 }
 
 /**

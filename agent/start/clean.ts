@@ -1,4 +1,5 @@
 /** `midonet agent --clean`, which removes everything that agents have created in the kernel. */
+
 import { rmSync } from 'node:fs'
 import { connect } from 'node:net'
 import { stopEtcd } from '../../cluster/cluster.ts'
@@ -17,6 +18,7 @@ import { isNamespaceMarked, markName } from '../host/namespace-mark.ts'
 import { runningAgent } from '../host/pid-file.ts'
 import { readSettings } from '../settings.ts'
 import { removeTunnels } from '../worker/tunnel.ts'
+import { verifiedFileOf } from '../worker/verified-file.ts'
 import { apiSocketOf, stateFileOf } from './paths.ts'
 
 /** The requested operation conflicts with the state of the agent. */
@@ -63,7 +65,9 @@ export async function clean(): Promise<void> {
   removeDevice(openLinks())
   removeFastPathFilters()
   for (const left of await removeAll({ links: openLinks() })) console.error(`midonet: ${left}`)
-  for (const file of [stateFileOf(settings), addressFileOf(settings)]) rmSync(file, { force: true })
+  const stateFile = stateFileOf(settings)
+  for (const file of [stateFile, verifiedFileOf(stateFile), addressFileOf(settings)])
+    rmSync(file, { force: true })
   const attached = openLinks().list().filter(isContainerLink).length
   if (attached > 0)
     console.error(

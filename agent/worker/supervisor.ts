@@ -379,6 +379,9 @@ export class WorkerSupervisor {
       case 'connections':
         this.connections.emit(message.connections)
         return
+      case 'serverNames':
+        this.serverNames.emit(message.names)
+        return
       case 'refusals':
         this.denials.emit(message.refusals)
         return

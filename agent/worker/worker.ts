@@ -24,6 +24,7 @@ import type { RoundTripSettings } from '../../forwarder/observe/round-trip.ts'
 import { TraceError } from '../../forwarder/observe/trace.ts'
 import type { Connection } from '../../forwarder/observe/traffic.ts'
 import type { SharedUpdate } from '../../forwarder/sharing.ts'
+import type { SeenServerName } from '../../forwarder/tls/seen-names.ts'
 import type { TunnelDevices } from '../../forwarder/tunnels.ts'
 import { TextError } from '../../packet/text-value.ts'
 import type { ResolvedAddress } from '../../simulator/compile/port-policy.ts'
@@ -38,6 +39,7 @@ import { membersOf, type Releasable, recentDestinations } from './resolved.ts'
 import { readStateFile, StateFile } from './state-file.ts'
 import { tunnelDevices } from './tunnel.ts'
 import { UpcallTimer } from './upcall-timer.ts'
+import { VerifiedFile, verifiedFileOf } from './verified-file.ts'
 
 /** The settings of the worker. */
 export interface WorkerSettings extends DatapathSettings {
@@ -100,6 +102,7 @@ export type WorkerMessage =
   | { readonly kind: 'learned'; readonly updates: readonly SharedUpdate[] }
   | { readonly kind: 'refusals'; readonly refusals: readonly Denial[] }
   | { readonly kind: 'connections'; readonly connections: readonly Connection[] }
+  | { readonly kind: 'serverNames'; readonly names: readonly SeenServerName[] }
   | { readonly kind: 'timed'; readonly seconds: readonly number[] }
   | { readonly kind: 'result'; readonly id: number; readonly value: unknown }
   /** `isInvalid` is set if the arguments of the call are at fault. */
@@ -113,12 +116,18 @@ export type WorkerMessage =
 /** The methods that the main thread can call. Arguments and results are copied between the threads. */
 export type WorkerMethods = ReturnType<typeof createMethods>
 
-function createMethods(forwarder: Forwarder, datapath: Datapath, file: StateFile) {
+/** The files that pass connections to the next worker. */
+interface Files {
+  readonly state: StateFile
+  readonly verified: VerifiedFile
+}
+
+function createMethods(forwarder: Forwarder, datapath: Datapath, files: Files) {
   return {
     status(): ForwarderStatus {
       const status = forwarder.status()
-      file.retry(performance.now())
-      const { failure: reason } = file
+      files.state.retry(performance.now())
+      const reason = files.state.failure ?? files.verified.failure
       if (reason === undefined) return status
       return { ...status, problems: [...status.problems, { code: 'flow-state-unsaved', reason }] }
     },
@@ -215,7 +224,8 @@ function work(
   const mark = new AppliedMark(settings.mark)
   const file = new StateFile(settings.stateFile, forwarder, settings.timers.stateFile)
   const timer = new UpcallTimer((seconds) => send({ kind: 'timed', seconds }))
-  const methods = createMethods(forwarder, datapath, file)
+  const verified = new VerifiedFile(verifiedFileOf(settings.stateFile), forwarder.tls.tables)
+  const methods = createMethods(forwarder, datapath, { state: file, verified })
   const round = () => forwarder.round(limits.upcallsPerRound)
   let hasTopology = false
   for (;;) {
@@ -223,11 +233,13 @@ function work(
       const request: WorkerRequest = next.message
       if (request.kind === 'close') {
         if (hasTopology) file.close()
+        verified.close()
         if (file.failure !== undefined)
           writeSync(2, `midonet: cannot save connection state: ${file.failure}\n`)
         return
       }
-      handleRequest({ forwarder, methods, stateFile: settings.stateFile, mark }, request, send)
+      const { stateFile } = settings
+      handleRequest({ forwarder, methods, stateFile, verified, mark }, request, send)
       hasTopology ||= request.kind === 'snapshot'
     }
     // Without the topology, every packet would be dropped as coming from an unknown port.
@@ -235,17 +247,11 @@ function work(
     if (hasTopology) {
       forwarder.tick()
       const nowMs = performance.now()
+      verified.save(nowMs)
       file.tick(nowMs)
       timer.tick(nowMs)
     }
-    for (const value of forwarder.takeHealth()) send({ kind: 'health', value })
-    const updates = forwarder.takeSharedUpdates()
-    if (updates.length > 0) send({ kind: 'learned', updates })
-    const refusals = forwarder.takeDenials().map(atWallTime)
-    // A denial may belong to the later leg of a connection, so the connections are sent first.
-    const connections = forwarder.traffic.take(refusals.length > 0).map(atWallTime)
-    if (connections.length > 0) send({ kind: 'connections', connections })
-    if (refusals.length > 0) send({ kind: 'refusals', refusals })
+    sendReports(forwarder, send)
     const isPreparing = hasTopology && forwarder.prepare()
     // A short round means that the queue is empty.
     if (handled < limits.upcallsPerRound)
@@ -253,8 +259,30 @@ function work(
   }
 }
 
+function sendReports(forwarder: Forwarder, send: (message: WorkerMessage) => void): void {
+  for (const value of forwarder.takeHealth()) send({ kind: 'health', value })
+  const updates = forwarder.takeSharedUpdates()
+  if (updates.length > 0) send({ kind: 'learned', updates })
+  const refusals = forwarder.takeDenials().map(atWallTime)
+  // A denial may belong to the later leg of a connection, so the connections are sent first.
+  const connections = forwarder.traffic.take(refusals.length > 0).map(atWallTime)
+  if (connections.length > 0) send({ kind: 'connections', connections })
+  if (refusals.length > 0) send({ kind: 'refusals', refusals })
+  sendServerNames(forwarder, send, false)
+}
+
+function sendServerNames(
+  forwarder: Forwarder,
+  send: (message: WorkerMessage) => void,
+  isDue: boolean,
+): void {
+  if (isDue) forwarder.tls.tables.tick(true)
+  const names = forwarder.tls.names.take(isDue)
+  if (names.length > 0) send({ kind: 'serverNames', names: names.map(atWallTime) })
+}
+
 /** Converts the timestamps from the monotonic clock to Unix time. */
-function atWallTime<T extends Denial | Connection>(report: T): T {
+function atWallTime<T extends Denial | Connection | SeenServerName>(report: T): T {
   return { ...report, firstMs: wallTimeOf(report.firstMs), lastMs: wallTimeOf(report.lastMs) }
 }
 
@@ -275,11 +303,12 @@ interface WorkerRequestDependencies {
   readonly forwarder: Forwarder
   readonly methods: WorkerMethods
   readonly stateFile: string
+  readonly verified: VerifiedFile
   readonly mark: AppliedMark
 }
 
 function handleRequest(
-  { forwarder, methods, stateFile, mark }: WorkerRequestDependencies,
+  { forwarder, methods, stateFile, verified, mark }: WorkerRequestDependencies,
   request: Exclude<WorkerRequest, { kind: 'close' }>,
   send: (message: WorkerMessage) => void,
 ): void {
@@ -288,6 +317,7 @@ function handleRequest(
       forwarder.apply(request.batch)
       // Adoption would otherwise remove the flows of open connections to these addresses.
       forwarder.setResolved(request.resolved, true)
+      verified.load()
       forwarder.adopt(readStateFile(stateFile))
       if (mark.reach(request.batch.revision)) send({ kind: 'applied' })
       return
@@ -300,6 +330,7 @@ function handleRequest(
       return
     case 'call': {
       const { id, method, args } = request
+      if (method === 'traffic') sendServerNames(forwarder, send, true)
       try {
         send({ kind: 'result', id, value: Reflect.apply(methods[method], undefined, args) })
       } catch (error) {

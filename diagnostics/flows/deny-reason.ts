@@ -47,6 +47,8 @@ export type DenyReason =
       /** The id of the list's network, if the container has several. */
       readonly network?: string
     }
+  /** The address and port are those of an entry with `/tls`. `name` is empty if the client has sent none. */
+  | { readonly code: 'server-name'; readonly name: string }
   /** Docker has not resolved the name of a listed container. `network` is that of a `NAME@NETWORK` entry. */
   | { readonly code: 'peer-not-found'; readonly name: string; readonly network: string | undefined }
   | {
@@ -213,6 +215,10 @@ export function denyReasonText(cause: DenyReason, names?: Names): string {
       return cause.direction === 'egress'
         ? `not in its egress list${cause.network === undefined ? '' : ` on ${named(cause.network)}`}`
         : "not in the destination's ingress list"
+    case 'server-name':
+      return cause.name === ''
+        ? 'its egress entry has /tls, but the connection has no TLS server name'
+        : `the TLS server name ${cause.name} is not in its egress list for this address`
     case 'peer-not-found':
       return cause.network === undefined
         ? `no running container is named ${cause.name} on its networks`

@@ -34,13 +34,16 @@ export interface Naming {
 /** Describes packets that this host's datapath has denied. */
 export function describeDenial(naming: Naming, denial: Denial): Description {
   const { reader, names, peers } = naming
-  const { src, dst, protocol, port, reason, by, isObserved, isReply } = denial
+  const { src, dst, protocol, port, reason, by, isObserved, isReply, serverName } = denial
   const from = { port: denial.from, address: src }
   const to = { port: denial.to, address: dst }
   const code = isReply === true ? 'reply-denied' : 'request-denied'
   const service = { dst, protocol: protocol === 0 ? '' : protocolName(protocol), port }
-  const resolved = dnsNamesOf(naming, denial.from, dst)
-  const cause = findDenyReason(reader, reason, by)
+  const resolved = serverName ? { dnsNames: [serverName] } : dnsNamesOf(naming, denial.from, dst)
+  const cause: DenyReason =
+    serverName === undefined || dst === ''
+      ? findDenyReason(reader, reason, by)
+      : { code: 'server-name', name: serverName }
   const isEgress = isReply !== true && cause.code === 'policy' && cause.direction === 'egress'
   const client = isEgress ? naming.recent?.endpoint(denial.from) : undefined
   const expired = naming.recent?.expiredNames(denial.from, dst)

@@ -119,6 +119,7 @@ function rarePhrases(reader: Reader, names: Names, condition: Condition): readon
     phrase(condition.icmpDataSrc, (is) => `quoting a packet from ${is}`),
     phrase(condition.icmpDataDst, (is) => `quoting a packet to ${is}`),
     dstRewritten === undefined ? '' : `${dstRewritten ? 'after' : 'without'} DNAT`,
+    condition.serverName === undefined ? '' : `with TLS server name ${condition.serverName}`,
   ]
 }
 

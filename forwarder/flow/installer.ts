@@ -127,8 +127,9 @@ export class FlowInstaller implements FlowUse {
     if (flow.actions.length > 0) this.onForward?.(flow)
     copyKey(flow.key, this.#recentKey)
     this.#recentMask = flow.mask
-    // Length-dependent actions cannot be reused for other packets.
-    this.#recentActions = hasLengthLimit(flow.actions) ? undefined : flow.actions
+    // Actions that can return a packet to the agent cannot be reused for other packets.
+    const mayReturn = hasLengthLimit(flow.actions) || flow.actions.some(isRefusing)
+    this.#recentActions = mayReturn ? undefined : flow.actions
     return this.table.get(id)
   }
 
@@ -278,6 +279,10 @@ function noteUses({ source, otherSources, usedMs }: Flow): void {
 
 function noteUse(entry: Aging, usedMs: number): void {
   if (usedMs > entry.lastSeenMs) entry.lastSeenMs = usedMs
+}
+
+function isRefusing(action: Action): boolean {
+  return action.kind === 'checkReply' && action.isRefused
 }
 
 function numberOnly(result: FlowId | string): FlowId | undefined {

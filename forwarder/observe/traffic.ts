@@ -324,7 +324,13 @@ export class Traffic {
       const isEcho = trip.there.reasonCode === 'echo-request'
       known.isListed = trip.receiver !== undefined || isEcho
       if (!known.isListed) return undefined
-      const route = { from, sent, trip: withTunnel(from, trip) }
+      const isInspected = request.inspection?.sender === 'client'
+      const route = {
+        from,
+        sent,
+        trip: withTunnel(from, trip),
+        ...(isInspected && { isInspected }),
+      }
       return request.isObserved ? { ...route, isObserved: true } : route
     })
   }

@@ -1,4 +1,18 @@
-/** The record of the TLS server names that containers have sent. */
+/** The record of the TLS server names that containers have sent. A container chooses them, so it is bounded. */
+import { protoTcp } from '../../packet/extract.ts'
+import type { FlowKey } from '../../packet/flow-key.ts'
+import type { Denial } from '../observe/denials.ts'
+import { tupleOf } from '../observe/one-way.ts'
+
+/** The limits of the record for one container. */
+export const limits = {
+  /** The records in one report. */
+  records: 512,
+  reportMs: 1_000,
+  /** The different denials in one period. The list of flows has room for few. */
+  denials: 32,
+  periodMs: 300_000,
+} as const
 
 /** The connections of one container to one server with one name, since the last report. */
 export interface SeenServerName {
@@ -9,6 +23,8 @@ export interface SeenServerName {
   readonly port: number
   /** In lower case. Empty if the connection has not started with a hello that names a valid server. */
   readonly name: string
+  /** Set if the client has sent nothing that shows its protocol, as when a connection fails. */
+  readonly isSilent?: true
   /** `observed` means that only observe mode has let the connections pass. */
   readonly verdict: 'allowed' | 'denied' | 'observed'
   readonly connections: number
@@ -16,3 +32,104 @@ export interface SeenServerName {
   readonly firstMs: number
   readonly lastMs: number
 }
+
+/** The decision of a list about a connection with a name. */
+export interface NameVerdict {
+  readonly kind: SeenServerName['verdict']
+  /** The id of the denying rule. */
+  readonly by?: string
+  /** Whether another name would have been allowed. Otherwise the SYN has been recorded as a denial. */
+  readonly isByName?: boolean
+}
+
+type Counted<Report> = { -readonly [Key in keyof Report]: Report[Key] }
+
+/** Combines the connections of each report. */
+export class SeenNames {
+  readonly #now: () => number
+  /** By port and connection. */
+  #records = new Map<string, Map<string, Counted<SeenServerName>>>()
+  #denials = new Map<string, Counted<Denial>>()
+  /** The denials that each port has reported individually in the current period. */
+  readonly #listed = new Map<string, Set<string>>()
+  #periodEndMs = 0
+  #nextMs = 0
+  #nextDenialsMs = 0
+
+  constructor(now: () => number) {
+    this.#now = now
+  }
+
+  /** Records one connection. `key` is that of its SYN, and `sent` is undefined for a silent connection. */
+  note(from: string, key: FlowKey, sent: string | undefined, verdict: NameVerdict): void {
+    const name = sent ?? ''
+    const nowMs = this.#now()
+    const { dst, dstPort: port } = tupleOf(key)
+    const records = this.#records.get(from) ?? new Map<string, Counted<SeenServerName>>()
+    this.#records.set(from, records)
+    const own = `${verdict.kind} ${dst} ${port} ${sent ?? '?'}`
+    const id = records.has(own) || records.size < limits.records ? own : verdict.kind
+    const record = records.get(id) ?? {
+      from,
+      ...(id === own ? { dst, port, name } : { dst: '', port: 0, name: '' }),
+      ...(id === own && sent === undefined && { isSilent: true as const }),
+      verdict: verdict.kind,
+      connections: 0,
+      firstMs: nowMs,
+      lastMs: nowMs,
+    }
+    records.set(id, record)
+    record.connections++
+    record.lastMs = nowMs
+    if (verdict.isByName === true) this.#noteDenial(from, key, name, verdict, own)
+  }
+
+  /** Returns the records since the last call. Unless `isDue` is set, it does so at most once a second. */
+  take(isDue = false): readonly SeenServerName[] {
+    if (this.#records.size === 0 || (!isDue && this.#now() < this.#nextMs)) return none
+    this.#nextMs = this.#now() + limits.reportMs
+    const records = [...this.#records.values()].flatMap((own) => [...own.values()])
+    this.#records = new Map()
+    return records
+  }
+
+  /** Returns the connections that were denied for their names, at most once a second. */
+  takeDenials(): readonly Denial[] {
+    if (this.#denials.size === 0 || this.#now() < this.#nextDenialsMs) return none
+    this.#nextDenialsMs = this.#now() + limits.reportMs
+    const denials = [...this.#denials.values()]
+    this.#denials = new Map()
+    return denials
+  }
+
+  #noteDenial(from: string, key: FlowKey, name: string, verdict: NameVerdict, own: string): void {
+    const nowMs = this.#now()
+    if (nowMs >= this.#periodEndMs) {
+      this.#listed.clear()
+      this.#periodEndMs = nowMs + limits.periodMs
+    }
+    const listed = this.#listed.get(from) ?? new Set<string>()
+    this.#listed.set(from, listed)
+    if (listed.size < limits.denials) listed.add(own)
+    const { src, dst, srcPort, dstPort: port } = tupleOf(key)
+    const id = listed.has(own) ? `${from} ${own}` : from
+    const denial = this.#denials.get(id) ?? {
+      from,
+      to: '',
+      ...(listed.has(own)
+        ? { src, dst, protocol: protoTcp, port, srcPort, serverName: name }
+        : { src: '', dst: '', protocol: 0, port: 0, srcPort: 0, serverName: '' }),
+      reason: 'server-name',
+      by: verdict.by ?? '',
+      isObserved: verdict.kind === 'observed',
+      packets: 0,
+      firstMs: nowMs,
+      lastMs: nowMs,
+    }
+    this.#denials.set(id, denial)
+    denial.packets++
+    denial.lastMs = nowMs
+  }
+}
+
+const none: readonly never[] = []

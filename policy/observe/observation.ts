@@ -81,6 +81,8 @@ export class Observation {
   /** Whether the file is out of date. */
   isChanged = true
   #size = 0
+  /** The egress entries of each service that only silent connections have needed. */
+  readonly #silent = new WeakMap<ServiceRecord, Set<string>>()
 
   constructor(network: string, nowMs: number) {
     this.network = network
@@ -162,16 +164,33 @@ export class Observation {
     return this.services.get(name)
   }
 
-  /** Adds an entry for which `isExact` holds. `isInternet` returns whether the peer `internet` includes an address. */
-  add(
+  /**
+   * Adds an egress entry for which `isExact` holds. A failed or unused connection is silent, and must not put an entry
+   * without `/tls` beside one with it.
+   */
+  addServer(service: ServiceRecord, entry: PolicyEntry, isSilent = false): void {
+    const { egress } = service
+    const { isTls, ...withoutTls } = entry
+    const text = formatEntry(entry)
+    const plain = formatEntry(withoutTls)
+    const silent = this.#silent.get(service) ?? new Set<string>()
+    this.#silent.set(service, silent)
+    if (isSilent && (egress.has(plain) || egress.has(`${plain}/tls`))) return
+    if (silent.delete(plain) && isTls) this.#size -= Number(egress.delete(plain))
+    if (!egress.has(text)) this.#insert(service, 'egress', text)
+    if (isSilent && egress.has(text)) silent.add(text)
+  }
+
+  /** Adds an ingress entry for which `isExact` holds. `isInternet` returns whether `internet` includes an address. */
+  addClient(
     service: ServiceRecord,
-    direction: Direction,
     entry: PolicyEntry,
     isInternet: (address: string) => boolean,
   ): void {
+    const direction = 'ingress'
     const text = formatEntry(entry)
-    if (service[direction].has(text)) return
-    if (direction === 'egress' || entry.peer.kind !== 'cidr') {
+    if (service.ingress.has(text)) return
+    if (entry.peer.kind !== 'cidr') {
       this.#insert(service, direction, text)
       return
     }

@@ -8,6 +8,7 @@
 
 import { LRUCache } from 'lru-cache'
 import { type Connection, limits as trafficLimits } from '../../forwarder/observe/traffic.ts'
+import type { SeenServerName } from '../../forwarder/tls/seen-names.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import type { Source } from '../../runtime/trigger.ts'
@@ -29,6 +30,7 @@ import {
   observedEndpoint,
   type Sighting,
   type SightingDependencies,
+  sightingOfName,
   sightingsOf,
 } from './sighting.ts'
 
@@ -53,7 +55,8 @@ export interface ObserverDependencies extends SightingDependencies {
   readonly store: Store
   readonly lookups: Pick<Lookups, 'queries'>
   readonly connections: Source<readonly Connection[]>
-  /** Emits the forwarder's pending reports on `connections`. Returns its `completeMs`. */
+  readonly serverNames: Source<readonly SeenServerName[]>
+  /** Emits the forwarder's pending reports on both sources. Returns its `completeMs`. */
   readonly readTraffic: () => Promise<number>
   /** Returns whether a container with an egress list needs a DNS server even on an internal network. */
   readonly leaksQueries: () => boolean
@@ -115,6 +118,12 @@ export class Observer {
       name: 'policy-observe-connections',
       source: connections,
       handle: (reported) => this.#addConnections(reported),
+      resync: () => this.#noteLoss(),
+    })
+    scope.watch({
+      name: 'policy-observe-server-names',
+      source: dependencies.serverNames,
+      handle: (names) => this.#addServerNames(names),
       resync: () => this.#noteLoss(),
     })
     // The last read precedes the end of the worker, whose drain step is registered later.
@@ -190,8 +199,9 @@ export class Observer {
   }
 
   /** A report that was not handled cannot be read again, so the running observations are incomplete. */
-  #noteLoss(): void {
-    for (const one of this.observations.list()) if (one.isRunning) one.lose('overload')
+  #noteLoss(network?: string): void {
+    for (const one of this.observations.list())
+      if (network === undefined ? one.isRunning : one.network === network) one.lose('overload')
     this.observations.save()
   }
 
@@ -204,6 +214,15 @@ export class Observer {
       }
       this.#connections.set(id, sightings)
       for (const sighting of sightings) this.#add({ endpoint: sighting.endpoint, sighting })
+    }
+  }
+
+  #addServerNames(names: readonly SeenServerName[]): void {
+    for (const seen of names) {
+      const sighting = sightingOfName(this.#dependencies, seen)
+      if (sighting === undefined) continue
+      if (seen.dst !== '') this.#add({ endpoint: seen.from, sighting })
+      else this.#noteLoss(this.#networkName(seen.from))
     }
   }
 
@@ -267,9 +286,9 @@ export class Observer {
     if (lookup !== undefined) observation.addLookup(service, lookup)
     if (sighting === undefined) return true
     for (const entry of entriesFor(dependencies, sighting))
-      observation.add(service, sighting.direction, entry, (address) =>
-        isInternet(dependencies, address),
-      )
+      if (sighting.direction === 'egress') observation.addServer(service, entry, sighting.isSilent)
+      else observation.addClient(service, entry, (address) => isInternet(dependencies, address))
+    if (sighting.serverName !== undefined) return true
     const names =
       sighting.direction === 'egress' ? dependencies.recent.dnsNames(id, sighting.address) : []
     if (!names.every(isListableName)) observation.mark(service, 'unlisted-name')

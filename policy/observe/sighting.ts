@@ -7,6 +7,7 @@ import { networksAround } from '../../driver/model/policy/peers.ts'
 import { namedVipsOn } from '../../driver/model/swarm/service-ids.ts'
 import type { Tuple } from '../../forwarder/observe/one-way.ts'
 import type { ConnectionRoute } from '../../forwarder/observe/traffic.ts'
+import type { SeenServerName } from '../../forwarder/tls/seen-names.ts'
 import { protoIcmp, protoIcmpv6, protoSctp, protoTcp, protoUdp } from '../../packet/extract.ts'
 import { indexed } from '../../text/cache.ts'
 import { addressOf, hostCidr, isWithin, subnetOf } from '../../topology/cidr.ts'
@@ -38,6 +39,10 @@ export interface Sighting extends Omit<PolicyEntry, 'peer'> {
   readonly address: string
   /** The endpoint at the other end, if a list can name it. Its names may arrive later than the connection. */
   readonly other: string | undefined
+  /** The TLS server name that the client has sent. */
+  readonly serverName?: string
+  /** Set if the client has sent nothing, so that an entry with `/tls` would do as well. */
+  readonly isSilent?: true
 }
 
 const protocols: ReadonlyMap<number, PolicyEntry['protocol']> = new Map([
@@ -62,7 +67,7 @@ export function observedEndpoint(
 /** Returns the sightings of a connection at its client and at its server. */
 export function sightingsOf(
   dependencies: SightingDependencies,
-  { from, sent, trip }: ConnectionRoute,
+  { from, sent, trip, isInspected }: ConnectionRoute,
 ): readonly Sighting[] {
   const { recent } = dependencies
   const { receiver = '', received } = trip
@@ -86,7 +91,9 @@ export function sightingsOf(
     const other = findNeighbor(recent, own, address, hint)?.id
     sightings.push({ endpoint: own.id, direction, protocol, ports, address, other })
   }
-  if (client !== undefined && !isLookup) add(client, 'egress', sent, sent.dst, receiver)
+  // The client's sighting of an inspected connection follows with its server name.
+  if (client !== undefined && !isLookup && !isInspected)
+    add(client, 'egress', sent, sent.dst, receiver)
   if (server === undefined || received === undefined) return sightings
   // A load balancer evaluates the list before it hides a client on the server's own network.
   const isHairpin =
@@ -95,6 +102,25 @@ export function sightingsOf(
     ) && networkOf(recent, from)?.bridge === networkOf(recent, receiver)?.bridge
   add(server, 'ingress', received, isHairpin ? sent.src : received.src, from)
   return sightings
+}
+
+/** Returns the client's sighting of connections whose first bytes the agent has read. */
+export function sightingOfName(
+  dependencies: SightingDependencies,
+  { from, dst: address, port, name, isSilent }: SeenServerName,
+): Sighting | undefined {
+  const client = observedEndpoint(dependencies, from)
+  if (client === undefined) return undefined
+  return {
+    endpoint: from,
+    direction: 'egress',
+    protocol: 'tcp',
+    ports: { first: port, last: port },
+    address,
+    other: findNeighbor(dependencies.recent, client, address, '')?.id,
+    ...(name !== '' && { serverName: name }),
+    ...(isSilent && { isSilent }),
+  }
 }
 
 function networkOf(recent: RecentContainers, endpoint: string): Network | undefined {
@@ -131,8 +157,14 @@ export function entriesFor(
   const gateways = subnetsOf(network).flatMap(({ gateway }) => gateway ?? [])
   if ([...gateways, ...dependencies.hostAddresses()].some((cidr) => addressOf(cidr) === address))
     return exact([{ kind: 'host' }])
-  // The packets do not show which of the names of an address the client has used.
   const names = direction === 'egress' ? dependencies.recent.dnsNames(endpoint, address) : []
+  // An entry with `/tls` would not open an address that the client has from elsewhere.
+  const sent = names.filter(
+    (name) => name === sighting.serverName && mayOpen(name, address, 'remote'),
+  )
+  const [withTls] = exact(sent.map((name) => ({ kind: 'dns', name })))
+  if (withTls !== undefined) return [{ ...withTls, isTls: true }]
+  // Other packets do not show which of the names of an address the client has used.
   const resolved = exact(
     names.filter((name) => mayOpen(name, address, 'remote')).map((name) => ({ kind: 'dns', name })),
   )

@@ -84,7 +84,10 @@ export function suggestionOf(observation: Observation, around: Circumstances): S
 
 function suggestService(name: string, record: ServiceRecord): SuggestedService {
   const clients = sorted(record.ingress, 'ingress')
-  const servers = sorted(record.egress, 'egress')
+  // An entry without `/tls` covers the same one with it.
+  const servers = sorted(record.egress, 'egress').filter(
+    ({ isTls, ...plain }) => !isTls || !record.egress.has(formatEntry(plain)),
+  )
   const lookups = onlyLookedUp(record.lookups, servers)
   const wanted = { ingress: withoutCovered(clients), egress: [...servers, ...lookups] }
   const ingress = fitting(wanted.ingress)

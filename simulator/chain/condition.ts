@@ -35,12 +35,12 @@ import {
 } from '../../packet/key-fields.ts'
 import type { VirtualPort, VirtualRule } from '../device/device.ts'
 import { type Check, noVlan } from '../device/rule.ts'
-import type { Exclusions } from '../table/guard.ts'
-import { bitsForRange } from '../table/port-bits.ts'
 import type { AnyAddress } from '../table/tag.ts'
+import { matchesServerName } from '../tls/server-name.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { isIp, isIpv4 } from '../walk/walk.ts'
 import { noteHiddenByTags, noteHiddenPorts, noteHiddenProtocol } from './hidden.ts'
+import { seeDstPortRange } from './port-range.ts'
 
 /** Returns whether the packet matches a rule's condition. */
 export function matchesCondition(
@@ -130,14 +130,13 @@ function holdsAboveEthernet(sim: Simulation, one: Check): boolean {
     }
     case 'dstPorts': {
       if (!seePorts(sim)) return false
-      const port = tpDst(work)
-      for (const { first, last } of one.ranges)
-        if (sim.guard?.ports === undefined) sim.seeTpDstWithin(bitsForRange(port, first, last))
-        else guardPortRange(sim, sim.guard.ports, first, last)
-      return isInRanges(port, one)
+      for (const { first, last } of one.ranges) seeDstPortRange(sim, first, last)
+      return isInRanges(tpDst(work), one)
     }
     case 'flow':
       return (context.direction(sim) === 'return') === (one.a === 1)
+    case 'serverName':
+      return matchesServerName(sim, one.id)
     case 'icmpDataSrc':
       return inQuote(sim, context.errorQuoteOf(sim)?.src, one)
     case 'icmpDataDst':
@@ -181,20 +180,6 @@ function seeSubnet(
   } else if (isSource) sim.seeIpSrc(length)
   else sim.seeIpDst(length)
   return isInside
-}
-
-/** Records in a guard that the result depends on whether the destination port is in a range. */
-function guardPortRange(sim: Simulation, ports: Exclusions, first: number, last: number): void {
-  const port = tpDst(sim.work)
-  ports.namedPorts.push({ first, last })
-  if (port < first || port > last) {
-    ports.excludePorts(first, last)
-    return
-  }
-  // The bits keep this flow apart from the flow for the ports outside the range.
-  sim.seeTpDstWithin(first === last ? 16 : last - first < 0x1000 ? 8 : 1)
-  ports.excludePorts(0, first - 1)
-  ports.excludePorts(last + 1, 0xffff)
 }
 
 function includes({ ids }: Check, port: VirtualPort | undefined): boolean {

@@ -119,6 +119,7 @@ export function compileBridgePort(
     hasStaticEntries: false,
     container: undefined,
     resolved: undefined,
+    tls: undefined,
     dnsClient: undefined,
     ...portState(port, zone),
   }

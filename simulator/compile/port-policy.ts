@@ -1,4 +1,5 @@
-/** The parts of network policies that are not chains: resolved addresses, and strict source validation. */
+/** The parts of network policies that are not chains: resolved addresses, TLS connections and counts. */
+
 import { parseIp, parseIpv6 } from '../../packet/address.ts'
 import { wordsOf6 } from '../../packet/address6.ts'
 import type { Endpoint } from '../../topology/model.ts'
@@ -7,6 +8,7 @@ import type { Change } from '../../topology/store/store.ts'
 import type { VirtualBridge } from '../device/device.ts'
 import { Memberships } from '../table/group-table.ts'
 import { learnedBlocksTag, linksTag, type Tag } from '../table/tag.ts'
+import { TlsConnections } from '../tls/connections.ts'
 import type { Devices } from './compile.ts'
 
 /** An address that a container has resolved, in the group of the DNS entry that allows the name. */
@@ -16,13 +18,15 @@ export interface ResolvedAddress {
   readonly address: string
 }
 
-/** Maintains `resolved` of each bridge port and `ingressLists` of each bridge. */
+/** Maintains `resolved` and `tls` of each bridge port and `ingressLists` of each bridge. */
 export class PortPolicies {
   readonly #host: string
   /** The endpoints that have a policy. */
   readonly #endpoints = new Map<string, Endpoint>()
   /** The resolved addresses of this host's endpoints. They outlive a change of the port, but not the endpoint. */
   readonly #resolved = new Map<string, Memberships>()
+  /** The same for the connections whose server name is read. */
+  readonly #tls = new Map<string, TlsConnections>()
   /** The bridge on which each ingress list is counted. */
   readonly #counted = new Map<string, VirtualBridge>()
 
@@ -42,8 +46,10 @@ export class PortPolicies {
       const isCounted = policy?.ingress !== undefined && isEnforced(policy)
       this.#count(id, isCounted ? port?.bridge : undefined, tags)
       const resolved = this.#tableOf(id, endpoint)
-      if (port === undefined || port.resolved === resolved) continue
+      const tls = this.#connectionsOf(id, endpoint)
+      if (port === undefined || (port.resolved === resolved && port.tls === tls)) continue
       port.resolved = resolved
+      port.tls = tls
       tags.push(port.tag)
     }
   }
@@ -67,6 +73,14 @@ export class PortPolicies {
       this.#resolved.delete(id)
     else if (!this.#resolved.has(id)) this.#resolved.set(id, new Memberships(learnedBlocksTag(id)))
     return this.#resolved.get(id)
+  }
+
+  #connectionsOf(id: string, endpoint: Endpoint | undefined): TlsConnections | undefined {
+    const { egress, observes = false } = endpoint?.policy ?? {}
+    if (endpoint?.host !== this.#host || (egress === undefined && !observes)) this.#tls.delete(id)
+    else if (this.#tls.get(id)?.isPassive !== observes)
+      this.#tls.set(id, new TlsConnections(id, observes))
+    return this.#tls.get(id)
   }
 
   #count(id: string, bridge: VirtualBridge | undefined, tags: Tag[]): void {

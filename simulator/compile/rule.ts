@@ -131,6 +131,7 @@ const order: readonly CheckKind[] = [
   'flow',
   'icmpDataSrc',
   'icmpDataDst',
+  'serverName',
 ]
 
 /** Compiles a condition into its checks. */
@@ -143,6 +144,10 @@ function compileCheck(kind: CheckKind, condition: Condition): Check | undefined 
     if (condition.dstRewritten === undefined) return undefined
     return check(kind, !condition.dstRewritten)
   }
+  if (kind === 'serverName')
+    return condition.serverName === undefined
+      ? undefined
+      : { ...check(kind, false), id: condition.serverName }
   const field = condition[kind]
   if (field === undefined) return undefined
   return { ...check(kind, field.not === true), ...compileValue(kind, field.is) }
@@ -152,7 +157,7 @@ function check(kind: CheckKind, not: boolean): Check {
   return { kind, not, a: 0, b: 0, c: 0, d: 0, words: undefined, id: '', ids: [], ranges: [] }
 }
 
-type Values = NonNullable<Exclude<Condition[CheckKind], boolean | undefined>>['is']
+type Values = NonNullable<Exclude<Condition[CheckKind], boolean | string | undefined>>['is']
 
 function compileValue(kind: CheckKind, is: Values): Partial<Check> {
   if (typeof is === 'number') return { a: is }

@@ -24,6 +24,7 @@ import type { NamedPorts } from '../table/port-bits.ts'
 import type { RouteEntry, RouteTable } from '../table/route-table.ts'
 import type { RouteEntry6, RouteTable6 } from '../table/route-table6.ts'
 import type { AnyAddress, Tag } from '../table/tag.ts'
+import type { TlsConnections } from '../tls/connections.ts'
 import type { VirtualBalancer } from './balancer.ts'
 import type { RemotePort, VtepEnd } from './remote.ts'
 import type { Check, NatAction } from './rule.ts'
@@ -81,6 +82,8 @@ export interface VirtualBridgePort extends PortState {
   container: VirtualContainer | undefined
   /** The addresses that the container has resolved, by DNS entry. Undefined if its egress list has no such entry. */
   resolved: Memberships | undefined
+  /** Defined for a local container with an egress list or in observe mode. */
+  tls: TlsConnections | undefined
   /** Defined for a local container whose queries go to the DNS proxy. */
   dnsClient: DnsClient | undefined
 }

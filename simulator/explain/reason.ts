@@ -106,6 +106,11 @@ const dropReasons = {
     text: 'VLAN tags, fragments or extension headers hide fields that rules match',
     label: 'extension headers hide what rules ask for',
   },
+  'server-name': { text: 'no entry of the egress list allows the TLS server name' },
+  'tls-segment': {
+    text: 'the segment does not fit a connection whose TLS server name is being checked',
+  },
+  'tls-limit': { text: 'the container has too many connections whose TLS server name is checked' },
   'jump-depth': { text: 'chain jumps are nested too deeply', label: 'chains jump too deep' },
   'rule-limit': {
     text: 'the limit on rules evaluated per packet was exceeded',

@@ -15,6 +15,7 @@ import type { Filtered, VirtualBridge, VirtualChain, VirtualPort } from '../devi
 import { isInDatapath } from '../recirculate.ts'
 import { passUplink } from '../router/uplink.ts'
 import type { Zone } from '../state/zones.ts'
+import { followServer } from '../tls/server-name.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { mirrorAt } from './mirror.ts'
 import { ownerOfAddress, sourceOf } from './owner.ts'
@@ -31,6 +32,7 @@ export function passIn(sim: Simulation, port: VirtualPort, chain: VirtualChain):
 /** Applies a port's outbound chain. */
 export function passOut(sim: Simulation, port: VirtualPort, chain: VirtualChain): boolean {
   if (isInDatapath(sim, port.zone)) return passUplink(sim, port, 'out')
+  if (port.kind === 'bridge' && port.tls !== undefined) followServer(sim, port, port.tls)
   return passPort(sim, port, chain, 'peer')
 }
 

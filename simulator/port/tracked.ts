@@ -17,6 +17,7 @@ import { isVlanAware } from '../bridge/vlan.ts'
 import { type ChainVerdict, runChain } from '../chain/chain.ts'
 import type { ChainSummary, VirtualChain, VirtualPort } from '../device/device.ts'
 import { echo4, echo6 } from '../state/tuple.ts'
+import { refusalsTag } from '../table/tag.ts'
 import { hashText } from '../table/text-hash.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { mayConnect } from '../walk/walk.ts'
@@ -109,7 +110,9 @@ export function judgeTracked(
   }
   seeOpening(sim)
   const { inPort } = context.frame
-  const isRefused = forward === 'reject' && inPort !== undefined && mayReject(sim)
+  const isRejected = forward === 'reject' && inPort !== undefined && mayReject(sim)
+  if (isRejected) sim.tag(refusalsTag(inPort.zone.number))
+  const isRefused = isRejected && !inPort.zone.isMuted
   if (isRefused) sim.prepareRejection(inPort, 'rule-reject')
   sim.steps?.push({ code: 'replies-only' })
   sim.connect({ kind: 'checkReply', zone, mark, isRefused })

@@ -25,6 +25,8 @@ export interface Zone {
   readonly tracked: number
   /** Whether the datapath performs the NAT of this uplink or load balancer. */
   isInDatapath: boolean
+  /** Whether this port's rejected packets are dropped without an error, because it sends a flood of them. */
+  isMuted: boolean
   /** For a load balancer that uses flow state: the local endpoints whose connections the datapath tracks anyway. */
   localEndpoints: LocalEndpoints | undefined
   readonly state: FlowState
@@ -119,6 +121,7 @@ export class Zones {
       vlan,
       tracked,
       isInDatapath: false,
+      isMuted: false,
       localEndpoints: undefined,
       ...shared,
       vlans: new Map<number, Zone>(),

@@ -118,6 +118,7 @@ export function stateTag(zone: number, src: number, dst: number, ports: number):
 
 const memberSeed = 0x5851_f42d
 const macSeed = 0x7a3c_91e5
+const refusalSeed = 0x2b99_2ddf
 const nameSeed = 0x14d1_b2c9
 
 function named(name: string): Tag {
@@ -147,6 +148,11 @@ export const waypointsTag: Tag = named('waypoints')
 /** Returns the tag of a zone's supply of NAT ports. Zone 0 represents the capacity of the whole table. */
 export function fullTag(zone: number): Tag {
   return named(`full:${zone}`)
+}
+
+/** Returns the tag of whether the port of a zone gets errors for its rejected packets. */
+export function refusalsTag(zone: number): Tag {
+  return hashOf(seed ^ refusalSeed, zone, 0, 0)
 }
 
 /** The tag of the set of subnets in which address groups have members. */

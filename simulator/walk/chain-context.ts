@@ -33,7 +33,7 @@ import {
   tpSrc,
 } from '../../packet/key-fields.ts'
 import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../../packet/tcp.ts'
-import type { VirtualPort } from '../device/device.ts'
+import type { VirtualBridgePort, VirtualPort } from '../device/device.ts'
 import type { NatAction } from '../device/rule.ts'
 import { noNumber } from '../state/address-book.ts'
 import {
@@ -77,6 +77,8 @@ export class ChainContext {
   preferred: Preferred | undefined
   /** Set by a trace. The id of the pool member that a load balancer selects for a new connection. */
   tracedMember: string | undefined
+  /** Set by the caller to evaluate a chain for a connection with this TLS server name. */
+  serverName: string | undefined
   /** Whether a device generated the packet. */
   generated = false
   /** Whether the result depends on data outside the flow key. No flow is installed in that case. */
@@ -118,6 +120,7 @@ export class ChainContext {
   readonly quotes = new Quotes()
   readonly #srcMembers = new CachedMembership(ipSrcWord)
   readonly #dstMembers = new CachedMembership(ipDstWord)
+  readonly #srcResolved = new CachedMembership(ipSrcWord)
   readonly #dstResolved = new CachedMembership(ipDstWord)
 
   start(): void {
@@ -442,6 +445,12 @@ export class ChainContext {
 
   srcGroups(walk: Walk): ReadonlySet<string> | undefined {
     return this.#srcMembers.find(walk, this.zone?.memberships)
+  }
+
+  /** Returns whether a DNS entry of a port's container allows the packet's source address. */
+  isResolvedSource(walk: Walk, { resolved }: VirtualBridgePort): boolean {
+    this.#srcResolved.clear()
+    return this.#srcResolved.find(walk, resolved) !== undefined
   }
 
   /** Includes the groups of the DNS names that the ingress port's container has resolved to the address. */

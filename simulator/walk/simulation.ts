@@ -37,6 +37,7 @@ import type { VirtualPort, VirtualTrace } from '../device/device.ts'
 import { type Errand, errands, withErrand } from '../device/tunnel-key.ts'
 import type { DropReason, LocalReason } from '../explain/reason.ts'
 import type { Zone } from '../state/zones.ts'
+import type { Inspection } from '../tls/server-name.ts'
 import { ActionLists, empty } from './action-lists.ts'
 import { ChainContext } from './chain-context.ts'
 import { Choices } from './choices.ts'
@@ -109,6 +110,8 @@ export class Simulation extends Walk {
   rejection: Rejection | undefined
   /** Whether the packet passed only because the group that would deny it is in observe mode. */
   isObserved = false
+  /** Set if the forwarder must read the packet to learn or to protect the TLS server name. */
+  inspection: Inspection | undefined
   /** Whether a container sent the packet from an unassigned address that is not listed for its port. */
   isSourceUnlisted = false
   /** Whether the packet is flooded. */
@@ -178,6 +181,7 @@ export class Simulation extends Walk {
     this.reason = ''
     this.deniedBy = undefined
     this.isObserved = false
+    this.inspection = undefined
     this.missing = undefined
     this.unreachable = undefined
     this.consumed = false

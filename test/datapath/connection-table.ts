@@ -252,6 +252,11 @@ export class ConnectionTable implements Connections {
     return this.#snapshot(this.#connections.get(name ?? ''))
   }
 
+  flagsOf(zone: number, { key }: Pick<PacketConnection, 'key'>): number | undefined {
+    const known = this.#connections.get(nameOf(zone, key))
+    return known === undefined || known.expiresMs < this.#now() ? undefined : known.flags
+  }
+
   remove(connection: TrackedConnection): void {
     for (const name of namesOf(connection)) this.#remove(name)
   }

@@ -250,6 +250,7 @@ test('the text of a rule depends on every field of its condition', async (t) => 
     invert: true,
     fragments: 'header',
     dstRewritten: true,
+    serverName: 'a.example',
     flow: { is: 'return' },
     ...{
       inPorts: { is: ['p'] },

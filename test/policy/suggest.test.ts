@@ -19,6 +19,7 @@ import { poolId, vipId } from '../../driver/model/swarm/service-ids.ts'
 import type { Tuple } from '../../forwarder/observe/one-way.ts'
 import type { RoundTrip } from '../../forwarder/observe/round-trip.ts'
 import type { Connection } from '../../forwarder/observe/traffic.ts'
+import type { SeenServerName } from '../../forwarder/tls/seen-names.ts'
 import { limits as addressLimits } from '../../policy/dns/addresses.ts'
 import type { JudgedQuery, ResolvedName } from '../../policy/dns/lookups.ts'
 import { policyHandlers } from '../../policy/handlers.ts'
@@ -123,6 +124,7 @@ async function hostOf(t: ExecutionContext) {
   const parts = { hostId: 'h1', lookups, hostAddresses: () => ['44.9.0.1/24'] }
   const readTraffic = async () => state.completeMs
   const connections = new Emitter<readonly Connection[]>()
+  const serverNames = new Emitter<readonly SeenServerName[]>()
   const root = scopeOf(t)
   const folder = temporaryFolder(t)
   t.teardown(() => root.close())
@@ -141,6 +143,7 @@ async function hostOf(t: ExecutionContext) {
       leaksQueries: () => state.leaksQueries,
       now,
       connections,
+      serverNames,
       folder,
     })
     const api = policyHandlers({
@@ -172,6 +175,7 @@ async function hostOf(t: ExecutionContext) {
     root,
     suggest,
     send,
+    serverNames,
     get api() {
       return running.api
     },

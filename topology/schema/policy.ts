@@ -105,6 +105,14 @@ export const conditionSchema = z.strictObject({
   /** The addresses of the packet that is quoted in an ICMP error. */
   icmpDataSrc: match(eitherCidrSchema),
   icmpDataDst: match(eitherCidrSchema),
+  serverName: z
+    .string()
+    .min(1)
+    .max(255)
+    .optional()
+    .describe(
+      'The TLS server name of an egress entry with /tls. Only the rules of egress lists have it.',
+    ),
 })
 
 const natTargetSchema = z.strictObject({

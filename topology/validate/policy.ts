@@ -19,7 +19,8 @@ export function checkChain({ id, name, observes }: Chain, outcome: Reader): void
 
 /** Checks a rule's condition and action. @throws TopologyError */
 export function checkRule({ id, condition = {}, action }: Rule, outcome: Reader): void {
-  checkCondition(`rule ${id}`, condition, outcome)
+  const { serverName: _, ...others } = condition
+  checkCondition(`rule ${id}`, id.startsWith('policy:egress:') ? others : condition, outcome)
   checkFragments(id, condition, action)
   checkTargets(id, action)
   checkRedirection(id, action)
@@ -27,6 +28,11 @@ export function checkRule({ id, condition = {}, action }: Rule, outcome: Reader)
 
 /** Checks a condition. `owner` names its object in messages. @throws TopologyError */
 export function checkCondition(owner: string, condition: Condition, outcome: Reader): void {
+  if (condition.serverName !== undefined)
+    throw invalidField(
+      owner,
+      'condition.serverName: only egress lists can match the server name; use an entry such as NAME:443/tls',
+    )
   for (const field of ['srcPorts', 'dstPorts'] as const) {
     const list = condition[field]?.is
     if (list === undefined) continue

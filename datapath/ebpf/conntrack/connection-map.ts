@@ -6,6 +6,7 @@ import {
   directedKeyOf,
   isEchoKey,
   keyOf,
+  type PacketConnection,
   reverseTuple,
   tupleOfKey,
 } from '../../../packet/connection.ts'
@@ -90,6 +91,12 @@ export class ConnectionMap implements Connections {
     if (key === undefined || !this.#lookUp(zone, key)) return undefined
     const found = readConnection(zone, key, this.#connections.valueView, 0, this.#now())
     return found.leftMs < 0 ? undefined : found
+  }
+
+  flagsOf(zone: number, { key }: Pick<PacketConnection, 'key'>): number | undefined {
+    if (!this.#lookUp(zone, key)) return undefined
+    const { expiresMs, flags } = readValue(this.#connections.valueView, 0)
+    return expiresMs < this.#now() ? undefined : flags
   }
 
   *list(hasZone?: (zone: number) => boolean): Iterable<TrackedConnection> {

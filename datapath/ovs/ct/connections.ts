@@ -172,6 +172,10 @@ export class KernelConnections implements Connections {
     return entry && describe(zone, entry)
   }
 
+  flagsOf(zone: number, connection: Pick<PacketConnection, 'key' | 'isLow'>): number | undefined {
+    return this.#get(zone, connection)?.flags
+  }
+
   remove({ zone, key, flags }: TrackedConnection): void {
     const entry = this.#get(zone, { key, isLow: (flags & connectionFlags.lowBegan) !== 0 })
     if (entry !== undefined) this.#dependencies.table.remove(entry)

@@ -2,7 +2,7 @@
  * Network policies in the topology. Each list becomes a chain on the container's port:
  *
  *   accept replies, ARP and neighbor discovery ▸ accept each entry ▸ accept what a load balancer has admitted
- *   ▸ accept the external entries of the container's other lists ▸ drop
+ *   ▸ accept the external entries of the container's other lists ▸ reject egress, or drop ingress
  *
  * Container names, DNS names and `host` are address groups, and `internet` is a jump (peers.ts and
  * host-peers.ts). A chain's id is the hash of its content, so replicas share it. The last port to leave deletes it.
@@ -39,7 +39,8 @@ import { ensurePeerGroup } from './peers.ts'
 import { etherTypes, type Line, numbered, ofDiscovery } from './security-group.ts'
 
 const accept = { kind: 'accept' } as const
-const drop = { kind: 'drop' } as const
+/** A client learns at once that its connection is denied, but the outside learns nothing about a container. */
+const denials = { egress: { kind: 'reject' }, ingress: { kind: 'drop' } } as const
 /** The addresses outside its subnets with which a container can reach its neighbors. */
 const linkRanges = ['224.0.0.0/3', 'fe80::/10', 'ff02::/16'] as const
 const replies: Line = [{ flow: { is: 'return' } }, accept]
@@ -98,16 +99,21 @@ function putList(draft: Draft, plan: ListPlan): string {
   const own = all.slice(0, policy[direction].length)
   const aliases = own.flatMap((one) => {
     const peer = containerPeerOf(one.peer)
-    return one.peer.kind === 'dns' && peer !== undefined ? { ...one, peer } : []
+    // Docker resolves an alias without the proxy, and such a container would be open under any server name.
+    return one.peer.kind === 'dns' && peer !== undefined && !one.isTls ? { ...one, peer } : []
   })
   const lines: readonly ListLine[] = [
     ...preambleOf(network).map((line) => ({ line })),
-    ...listLines([...own, ...aliases], plan),
+    ...listLines([...own.filter(({ isTls }) => !isTls), ...aliases], plan),
     ...(direction === 'ingress' && all.length > 0 ? admittedBy(network) : []).map((line) => ({
       line,
     })),
-    ...sharedLines(all.slice(own.length), plan),
-    { line: [undefined, drop] },
+    ...sharedLines(
+      all.slice(own.length),
+      all.filter(({ isTls }) => isTls),
+      plan,
+    ),
+    { line: [undefined, denials[direction]] },
   ]
   const chain = listChainId(direction, [inForce?.[direction], policy.observes, lines])
   if (draft.get('chain', chain) !== undefined) return chain
@@ -134,8 +140,15 @@ function listLines(entries: readonly IndexedEntry[], plan: ListPlan): readonly L
   return entries.flatMap((one) => linesOf(one, plan).map((line) => ({ line, entry: one.entry })))
 }
 
-/** An entry of another network's list opens the outside and the host, but not the containers of this network. */
-function sharedLines(entries: readonly IndexedEntry[], plan: ListPlan): readonly ListLine[] {
+/**
+ * An entry of another network's list opens the outside and the host, but not the containers of this network. The
+ * entries with `/tls` come late, so that a connection that another entry allows is not read.
+ */
+function sharedLines(
+  entries: readonly IndexedEntry[],
+  withTls: readonly IndexedEntry[],
+  plan: ListPlan,
+): readonly ListLine[] {
   const { network, direction } = plan
   const isWide = ({ peer }: PolicyEntry) => peer.kind === 'any' || peer.kind === 'cidr'
   const wide = entries.filter(isWide)
@@ -148,8 +161,11 @@ function sharedLines(entries: readonly IndexedEntry[], plan: ListPlan): readonly
   )
   const link = wide.length === 0 ? [] : [...subnets.map(({ subnet }) => subnet), ...linkRanges]
   return [
-    ...listLines([...entries.filter((one) => !isWide(one)), ...viaGateways], plan),
-    ...link.map((is): ListLine => ({ line: [peerWithin(direction, is), drop] })),
+    ...listLines(
+      [...entries.filter((one) => !isWide(one) && !one.isTls), ...viaGateways, ...withTls],
+      plan,
+    ),
+    ...link.map((is): ListLine => ({ line: [peerWithin(direction, is), denials[direction]] })),
     ...listLines(wide, plan),
   ]
 }
@@ -183,13 +199,14 @@ function admittedBy({ router, subnets }: Network): readonly Line[] {
   )
 }
 
-function linesOf({ peer, protocol, ports }: PolicyEntry, plan: ListPlan): readonly Line[] {
+function linesOf({ peer, protocol, ports, isTls }: PolicyEntry, plan: ListPlan): readonly Line[] {
   const services: Condition[] =
     protocol === undefined
       ? [{}]
       : protocolNumbers[protocol].map((is) => ({
           protocol: { is },
           ...(ports && { dstPorts: { is: ports } }),
+          ...(isTls && peer.kind === 'dns' && { serverName: peer.name }),
         }))
   // The later fragments of a datagram have no ports. The receiver cannot use them without the first one.
   if (protocol === 'udp') services.push({ fragments: 'nonHeader' })

@@ -1,4 +1,5 @@
 /** Isolation on the eBPF programs of the kernel that runs. */
+
 import test from 'ava'
 import { openEbpfDatapath } from '../../../datapath/ebpf/ebpf-datapath.ts'
 import type { World } from '../../datapath/net.ts'
@@ -6,6 +7,7 @@ import { isLong, scaled, soakMs } from '../../effort.ts'
 import { testHostilePort } from '../../isolation/hostile.ts'
 import { testHostileEgress } from '../../isolation/policy-egress.ts'
 import { testHostileIngress } from '../../isolation/policy-ingress.ts'
+import { testHostileTls } from '../../isolation/policy-tls.ts'
 import { testPrepared } from '../../isolation/prepared.ts'
 import { interfaces, testIsolation } from '../../isolation/suite.ts'
 import { enterFreshNetwork, TapPort } from '../../lab/tap-port.ts'
@@ -34,7 +36,7 @@ testHostilePort(test, restore, {
   numRuns: scaled(isLong ? 5_000 : 100),
   interruptAfterTimeLimit: isLong ? soakMs / 10 : 60_000,
 })
-for (const testPolicy of [testHostileEgress, testHostileIngress])
+for (const testPolicy of [testHostileEgress, testHostileIngress, testHostileTls])
   testPolicy(test, restore, {
     numRuns: scaled(isLong ? 5_000 : 30),
     interruptAfterTimeLimit: isLong ? soakMs / 10 : 60_000,

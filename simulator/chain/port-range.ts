@@ -1,0 +1,24 @@
+/** The part of a flow's mask or guard that a match on a range of destination ports needs. */
+import { tpDst } from '../../packet/key-fields.ts'
+import type { Exclusions } from '../table/guard.ts'
+import { bitsForRange } from '../table/port-bits.ts'
+import type { Simulation } from '../walk/simulation.ts'
+
+/** Records that the result depends on whether the destination port is in a range. */
+export function seeDstPortRange(sim: Simulation, first: number, last: number): void {
+  if (sim.guard?.ports === undefined) sim.seeTpDstWithin(bitsForRange(tpDst(sim.work), first, last))
+  else guardPortRange(sim, sim.guard.ports, first, last)
+}
+
+function guardPortRange(sim: Simulation, ports: Exclusions, first: number, last: number): void {
+  const port = tpDst(sim.work)
+  ports.namedPorts.push({ first, last })
+  if (port < first || port > last) {
+    ports.excludePorts(first, last)
+    return
+  }
+  // The bits keep this flow apart from the flow for the ports outside the range.
+  sim.seeTpDstWithin(first === last ? 16 : last - first < 0x1000 ? 8 : 1)
+  ports.excludePorts(0, first - 1)
+  ports.excludePorts(last + 1, 0xffff)
+}

@@ -1,0 +1,134 @@
+/**
+ * The TLS server name in a simulation. The name is not in a flow key, so the packets of a new connection get no flow,
+ * and the forwarder reads them (forwarder/tls/inspector.ts). A verified connection has one flow in each direction. Those
+ * never match a SYN, so another connection with the same ports is checked again.
+ */
+
+import { etherTypeIpv6, protoTcp } from '../../packet/extract.ts'
+import { fragNone } from '../../packet/flow-key.ts'
+import { etherType, flagsWord, ipFrag, ipProto, tcpFlags, tpDst } from '../../packet/key-fields.ts'
+import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
+import { matchesName } from '../../topology/policy/entry.ts'
+import { seeDstPortRange } from '../chain/port-range.ts'
+import type { VirtualBridgePort } from '../device/device.ts'
+import type { Simulation } from '../walk/simulation.ts'
+import { isIp } from '../walk/walk.ts'
+import type { TlsConnection, TlsConnections, TlsSide } from './connections.ts'
+
+/** A packet that the forwarder must read before it may pass. */
+export interface Inspection {
+  readonly port: VirtualBridgePort
+  readonly sender: TlsSide
+  /** Undefined for a SYN. */
+  readonly connection: TlsConnection | undefined
+}
+
+/** Matches the condition `serverName`. A connection whose name is still to come matches for the time being. */
+export function matchesServerName(sim: Simulation, pattern: string): boolean {
+  const { context, work } = sim
+  if (context.serverName !== undefined) return matchesName(pattern, context.serverName)
+  const port = context.frame.inPort
+  if (port?.kind !== 'bridge' || !isWholeSegment(sim)) return false
+  const table = port.tls
+  // A trace also evaluates the lists of other hosts' containers.
+  if (table === undefined) return isOpening(sim)
+  if (table.isPassive) {
+    readPassively(sim, port, table)
+    return true
+  }
+  const connection = isOpening(sim) ? undefined : table.find(work, 'client')
+  if (isOpening(sim) || connection?.phase === 'opening') {
+    inspect(sim, { port, sender: 'client', connection })
+    return true
+  }
+  if (connection?.phase === 'verified' && !hasSyn(sim)) {
+    seeConnection(sim, table, 'client')
+    return matchesName(pattern, connection.name ?? '')
+  }
+  // A flow for each stray segment would let a container fill the flow table.
+  context.unkeyed = true
+  return false
+}
+
+/** Passes the server's packets of an opening connection to the forwarder, which waits for its acknowledgment. */
+export function followServer(
+  sim: Simulation,
+  port: VirtualBridgePort,
+  table: TlsConnections,
+): void {
+  const { context, work } = sim
+  if (table.isPassive || context.generated) return
+  sim.tag(table.tag)
+  if (!table.isUsed || !isWholeSegment(sim) || !context.isResolvedSource(sim, port)) return
+  const serverTag = table.serverTagOf(work, 'server')
+  sim.seeIpSrc(addressBits(sim))
+  sim.seeTpSrc()
+  if (!table.hasServer(serverTag)) {
+    sim.tag(serverTag)
+    return
+  }
+  const connection = table.find(work, 'server')
+  if (connection?.phase === 'verified') seeConnection(sim, table, 'server')
+  else if (connection?.phase === 'opening') inspect(sim, { port, sender: 'server', connection })
+  else context.unkeyed = true
+}
+
+/** The ports on which observe mode reads the server name without an entry. Other connections cost no upcalls. */
+const observedPorts = [443, 8443] as const
+
+/** Has the forwarder read the server name if the packet of an observed container is for a port of HTTPS. */
+export function observeServerName(
+  sim: Simulation,
+  port: VirtualBridgePort,
+  table: TlsConnections,
+): void {
+  if (!isWholeSegment(sim)) return
+  const dstPort = tpDst(sim.work)
+  for (const one of observedPorts) seeDstPortRange(sim, one, one)
+  if (observedPorts.some((one) => one === dstPort)) readPassively(sim, port, table)
+}
+
+/** Passes the first packets of an observed container's connection to the forwarder, which only reads them. */
+function readPassively(sim: Simulation, port: VirtualBridgePort, table: TlsConnections): void {
+  const connection = hasSyn(sim) ? undefined : table.find(sim.work, 'client')
+  sim.tag(table.tag)
+  if (isOpening(sim) || connection !== undefined)
+    inspect(sim, { port, sender: 'client', connection })
+  else if (table.size > 0) seeConnection(sim, table, 'client')
+}
+
+/** Returns whether the packet is a TCP segment, and no fragment of one. */
+function isWholeSegment(sim: Simulation): boolean {
+  if (!isIp(sim)) return false
+  sim.seeProtocol()
+  sim.seeFragment()
+  return ipProto(sim.work) === protoTcp && ipFrag(sim.work) === fragNone
+}
+
+function hasSyn(sim: Simulation): boolean {
+  sim.seeBits(flagsWord, tcpSyn)
+  return (tcpFlags(sim.work) & tcpSyn) !== 0
+}
+
+function isOpening(sim: Simulation): boolean {
+  if (!hasSyn(sim)) return false
+  sim.seeBits(flagsWord, tcpAck)
+  return (tcpFlags(sim.work) & tcpAck) === 0
+}
+
+function inspect(sim: Simulation, inspection: Inspection): void {
+  sim.context.unkeyed = true
+  sim.inspection ??= inspection
+}
+
+function seeConnection(sim: Simulation, table: TlsConnections, sender: TlsSide): void {
+  sim.seeIpSrc(addressBits(sim))
+  sim.seeIpDst(addressBits(sim))
+  sim.seeTpSrc()
+  sim.seeTpDst()
+  sim.tag(table.tagOf(sim.work, sender))
+}
+
+function addressBits({ work }: Simulation): number {
+  return etherType(work) === etherTypeIpv6 ? 128 : 32
+}
