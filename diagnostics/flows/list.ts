@@ -39,7 +39,10 @@ export function chooseFlows(
 }
 
 /** Identifies a connection. The client's name separates tenants, and an aggregated record has only its cause. */
-export function connectionOf({ from, to, src, dst, protocol, port, cause }: Flow): string {
+export function connectionOf(flow: Flow & Pick<FlowLine, 'causeCode'>): string {
+  const { from, to, src, dst, protocol, port, cause, causeCode } = flow
+  // One address can have allowed and denied server names at the same time.
+  if (causeCode === 'server-name') return [from, src, dst, port, cause].join('\n')
   // A denied lookup has a name instead of an address.
   return (src === '' ? [from, to, cause] : [from, src, dst || to, protocol, port]).join('\n')
 }

@@ -11,7 +11,7 @@ import { type FlowKey, writeField } from '../../packet/flow-key.ts'
 import { etherType } from '../../packet/key-fields.ts'
 import { buildAbort, buildRejection } from '../../packet/reject.ts'
 import { isMultipath, readSegment, type Segment } from '../../packet/segment.ts'
-import { tcpAck, tcpFin, tcpRst, tcpUrg } from '../../packet/tcp.ts'
+import { tcpAck, tcpFin, tcpRst, tcpSyn, tcpUrg } from '../../packet/tcp.ts'
 import { runChain } from '../../simulator/chain/chain.ts'
 import type { VirtualBridgePort } from '../../simulator/device/device.ts'
 import type { DropReason } from '../../simulator/explain/reason.ts'
@@ -82,7 +82,11 @@ export class Inspector {
   #open({ port, context, segment }: Packet): Decision {
     const { sequence, flags, payload } = segment
     // After a timeout, a client repeats the SYN without Fast Open and without Multipath TCP.
-    if (payload.length > 0 || (flags & (tcpFin | tcpRst | tcpUrg)) !== 0 || isMultipath(segment))
+    if (
+      payload.length > 0 ||
+      (flags & (tcpSyn | tcpFin | tcpRst | tcpUrg)) !== tcpSyn ||
+      isMultipath(segment)
+    )
       return unfit
     const earlier = port.tls?.find(context.key, 'client')
     if (earlier?.phase === 'opening' && earlier.handshake?.initial === sequence) return pass

@@ -19,7 +19,7 @@ import type { TlsConnection, TlsConnections, TlsSide } from './connections.ts'
 export interface Inspection {
   readonly port: VirtualBridgePort
   readonly sender: TlsSide
-  /** Undefined for a SYN. */
+  /** Undefined for a SYN, and for another segment without ACK that belongs to no connection. */
   readonly connection: TlsConnection | undefined
 }
 
@@ -31,19 +31,19 @@ export function matchesServerName(sim: Simulation, pattern: string): boolean {
   if (port?.kind !== 'bridge' || !isWholeSegment(sim)) return false
   const table = port.tls
   // A trace also evaluates the lists of other hosts' containers.
-  if (table === undefined) return isOpening(sim)
+  if (table === undefined) return mayOpen(sim)
   if (table.isPassive) {
     readPassively(sim, port, table)
     return true
   }
-  const connection = isOpening(sim) ? undefined : table.find(work, 'client')
-  if (isOpening(sim) || connection?.phase === 'opening') {
-    inspect(sim, { port, sender: 'client', connection })
-    return true
-  }
-  if (connection?.phase === 'verified' && !hasSyn(sim)) {
+  const connection = hasSyn(sim) ? undefined : table.find(work, 'client')
+  if (connection?.phase === 'verified') {
     seeConnection(sim, table, 'client')
     return matchesName(pattern, connection.name ?? '')
+  }
+  if (connection === undefined ? mayOpen(sim) : connection.phase === 'opening') {
+    inspect(sim, { port, sender: 'client', connection })
+    return true
   }
   // A flow for each stray segment would let a container fill the flow table.
   context.unkeyed = true
@@ -92,7 +92,7 @@ export function observeServerName(
 function readPassively(sim: Simulation, port: VirtualBridgePort, table: TlsConnections): void {
   const connection = hasSyn(sim) ? undefined : table.find(sim.work, 'client')
   sim.tag(table.tag)
-  if (isOpening(sim) || connection !== undefined)
+  if ((hasSyn(sim) && mayOpen(sim)) || connection !== undefined)
     inspect(sim, { port, sender: 'client', connection })
   else if (table.size > 0) seeConnection(sim, table, 'client')
 }
@@ -110,8 +110,8 @@ function hasSyn(sim: Simulation): boolean {
   return (tcpFlags(sim.work) & tcpSyn) !== 0
 }
 
-function isOpening(sim: Simulation): boolean {
-  if (!hasSyn(sim)) return false
+/** The packet of a trace has no flags. The forwarder lets only a SYN open a connection. */
+function mayOpen(sim: Simulation): boolean {
   sim.seeBits(flagsWord, tcpAck)
   return (tcpFlags(sim.work) & tcpAck) === 0
 }

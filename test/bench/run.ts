@@ -37,6 +37,7 @@ import { benchSim } from './sim.ts'
 import { benchStatePush } from './state-push.ts'
 import { benchStore } from './store.ts'
 import { benchNodeLoss, benchPlugin, benchSwarm } from './swarm.ts'
+import { benchTls } from './tls.ts'
 import { benchTrace } from './trace.ts'
 import { benchVtep } from './vtep.ts'
 
@@ -79,6 +80,7 @@ const benches: readonly Bench[] = [
   { names: ['conn', 'flood'], needs: ['packages'], run: benchFlood },
   { names: ['conn', 'first'], needs: ['packages'], run: benchFirstConnection },
   { names: ['policy'], needs: ['packages'], run: benchPolicy },
+  { names: ['tls'], needs: ['packages', 'proxy-packages'], run: benchTls },
   { names: ['cluster'], needs: ['packages'], run: benchCluster },
   { names: ['trace'], needs: ['packages'], run: benchTrace },
   { names: ['hosts'], needs: ['packages'], run: benchHosts },

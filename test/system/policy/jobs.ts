@@ -6,6 +6,7 @@ const swarm = { name: 'lists-swarm', files: ['system/policy/swarm'] }
 const dns = { name: 'dns-proxy', files: ['system/policy/dns'] }
 const history = { files: ['system/policy/history'] }
 const historyNeeds = ['conda-compose', 'plugin-ff1e547d'] as const
+const tls = { name: 'lists-tls', files: ['system/policy/tls'] }
 const names = { name: 'dns-names', files: ['system/policy/names'] }
 
 export const jobs: readonly Job[] = [
@@ -18,6 +19,7 @@ export const jobs: readonly Job[] = [
   { files: ['system/policy/lost-options'], shards: ['faults'] },
   { files: ['system/policy/two-networks'], shards: ['faults'] },
   { ...dns, shards: ['default', 'faults'] },
+  { ...tls, shards: ['default', 'faults'] },
   { ...names, shards: ['faults'] },
   { ...names, shards: ['versions'], ...against('docker', 'sid') },
   {
@@ -43,6 +45,13 @@ export const jobs: readonly Job[] = [
       'a large answer*',
       'a stream outlives*',
     ],
+    shards: ['ovs'],
+    guest: { kernel: '6.1', processors: 2, memoryMb: 3_072 },
+    env: { MIDONET_DATAPATH: 'ovs' },
+  },
+  {
+    ...tls,
+    name: 'lists-tls-ovs',
     shards: ['ovs'],
     guest: { kernel: '6.1', processors: 2, memoryMb: 3_072 },
     env: { MIDONET_DATAPATH: 'ovs' },
