@@ -96,6 +96,7 @@ const kindsForwarded: ReadonlySet<Kind> = new Set([
   'natShare',
   'network',
   'endpoint',
+  'dockerName',
   'uplink',
 ])
 

@@ -8,7 +8,7 @@ import { errorMessage } from '../../text/error.ts'
 import { fromJsonLines, readIfExists, toJsonLines, writeAtomic } from '../../text/file.ts'
 
 const limits = {
-  /** The file is written anew after this many appended lines, plus as many as it had. */
+  /** The file is rewritten after this many appended lines, plus as many as it had. */
   appended: 4_096,
   retryMs: 1_000,
 } as const
@@ -39,17 +39,17 @@ export class VerifiedFile {
 
   /** Gives the previous agent's connections to the tables. Those that cannot be read are reset. */
   load(): void {
+    const warn = (reason: string) => {
+      const effect = 'the open connections of entries with /tls are reset'
+      writeSync(2, `midonet: warning: cannot read ${this.#path}, so ${effect}: ${reason}\n`)
+    }
     try {
       const { values, damaged } = fromJsonLines(readIfExists(this.#path) ?? '', isLine)
-      // The damaged line may be the end of a connection whose ports are in use again.
-      if (damaged > 0) throw new Error(`${damaged} lines are damaged`)
-      this.#tables.restore(values)
+      // A damaged line may be the end of a connection whose ports are in use again.
+      if (damaged > 0) warn(`${damaged} lines are damaged`)
+      else this.#tables.restore(values)
     } catch (error) {
-      const effect = 'the open connections of /tls entries are reset'
-      writeSync(
-        2,
-        `midonet: warning: cannot read ${this.#path}, so ${effect}: ${errorMessage(error)}\n`,
-      )
+      warn(errorMessage(error))
     }
   }
 

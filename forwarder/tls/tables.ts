@@ -24,8 +24,8 @@ import {
   keyOfId,
   type TlsConnection,
   type TlsConnections,
-} from '../../simulator/tls/connections.ts'
-import { Handshake, type Progress } from '../../simulator/tls/handshake.ts'
+} from '../../simulator/state/tls-connections.ts'
+import { Handshake, type Progress } from '../../simulator/state/tls-handshake.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import type { PacketContext } from '../packet-context.ts'
 

@@ -36,7 +36,7 @@ import {
 import type { VirtualPort, VirtualRule } from '../device/device.ts'
 import { type Check, noVlan } from '../device/rule.ts'
 import type { AnyAddress } from '../table/tag.ts'
-import { matchesServerName } from '../tls/server-name.ts'
+import { matchesServerName } from './server-name.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { isIp, isIpv4 } from '../walk/walk.ts'
 import { noteHiddenByTags, noteHiddenPorts, noteHiddenProtocol } from './hidden.ts'

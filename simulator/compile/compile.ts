@@ -120,6 +120,7 @@ export function compileBridgePort(
     container: undefined,
     resolved: undefined,
     tls: undefined,
+    awaitsNames: false,
     dnsClient: undefined,
     ...portState(port, zone),
   }

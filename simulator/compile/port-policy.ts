@@ -7,8 +7,8 @@ import { isEnforced } from '../../topology/policy/list.ts'
 import type { Change } from '../../topology/store/store.ts'
 import type { VirtualBridge } from '../device/device.ts'
 import { Memberships } from '../table/group-table.ts'
-import { learnedBlocksTag, linksTag, type Tag } from '../table/tag.ts'
-import { TlsConnections } from '../tls/connections.ts'
+import { learnedBlocksTag, linksTag, refusalsTag, type Tag } from '../table/tag.ts'
+import { TlsConnections } from '../state/tls-connections.ts'
 import type { Devices } from './compile.ts'
 
 /** An address that a container has resolved, in the group of the DNS entry that allows the name. */
@@ -18,7 +18,7 @@ export interface ResolvedAddress {
   readonly address: string
 }
 
-/** Maintains `resolved` and `tls` of each bridge port and `ingressLists` of each bridge. */
+/** Maintains `resolved`, `tls` and `awaitsNames` of each bridge port and `ingressLists` of each bridge. */
 export class PortPolicies {
   readonly #host: string
   /** The endpoints that have a policy. */
@@ -27,6 +27,8 @@ export class PortPolicies {
   readonly #resolved = new Map<string, Memberships>()
   /** The same for the connections whose server name is read. */
   readonly #tls = new Map<string, TlsConnections>()
+  /** The ids of the objects whose Docker names are stored. */
+  readonly #named = new Set<string>()
   /** The bridge on which each ingress list is counted. */
   readonly #counted = new Map<string, VirtualBridge>()
 
@@ -37,7 +39,9 @@ export class PortPolicies {
   /** Applies a batch after the ports, and pushes the tags of the flows that depend on the result. */
   apply(changes: readonly Change[], { ports }: Devices, tags: Tag[]): void {
     for (const { kind, id, value } of changes) {
-      if (kind === 'endpoint' && value?.policy !== undefined) this.#endpoints.set(id, value)
+      if (kind === 'dockerName' && value !== undefined) this.#named.add(id)
+      else if (kind === 'dockerName') this.#named.delete(id)
+      else if (kind === 'endpoint' && value?.policy !== undefined) this.#endpoints.set(id, value)
       else if (kind === 'endpoint' ? !this.#endpoints.delete(id) : kind !== 'port') continue
       const endpoint = this.#endpoints.get(id)
       const found = ports.get(id)
@@ -47,6 +51,12 @@ export class PortPolicies {
       this.#count(id, isCounted ? port?.bridge : undefined, tags)
       const resolved = this.#tableOf(id, endpoint)
       const tls = this.#connectionsOf(id, endpoint)
+      const isOfDocker = endpoint?.sandbox !== undefined && endpoint.cni === undefined
+      const awaitsNames = resolved !== undefined && isOfDocker && !this.#named.has(id)
+      if (port !== undefined && port.awaitsNames !== awaitsNames) {
+        port.awaitsNames = awaitsNames
+        tags.push(refusalsTag(port.zone.number))
+      }
       if (port === undefined || (port.resolved === resolved && port.tls === tls)) continue
       port.resolved = resolved
       port.tls = tls

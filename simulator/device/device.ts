@@ -24,7 +24,7 @@ import type { NamedPorts } from '../table/port-bits.ts'
 import type { RouteEntry, RouteTable } from '../table/route-table.ts'
 import type { RouteEntry6, RouteTable6 } from '../table/route-table6.ts'
 import type { AnyAddress, Tag } from '../table/tag.ts'
-import type { TlsConnections } from '../tls/connections.ts'
+import type { TlsConnections } from '../state/tls-connections.ts'
 import type { VirtualBalancer } from './balancer.ts'
 import type { RemotePort, VtepEnd } from './remote.ts'
 import type { Check, NatAction } from './rule.ts'
@@ -82,6 +82,8 @@ export interface VirtualBridgePort extends PortState {
   container: VirtualContainer | undefined
   /** The addresses that the container has resolved, by DNS entry. Undefined if its egress list has no such entry. */
   resolved: Memberships | undefined
+  /** Whether the container has an egress list, and Docker has not reported its names yet, as at boot. */
+  awaitsNames: boolean
   /** Defined for a local container with an egress list or in observe mode. */
   tls: TlsConnections | undefined
   /** Defined for a local container whose queries go to the DNS proxy. */

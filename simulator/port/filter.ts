@@ -15,11 +15,11 @@ import type { Filtered, VirtualBridge, VirtualChain, VirtualPort } from '../devi
 import { isInDatapath } from '../recirculate.ts'
 import { passUplink } from '../router/uplink.ts'
 import type { Zone } from '../state/zones.ts'
-import { followServer } from '../tls/server-name.ts'
+import { followServer } from '../chain/server-name.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { mirrorAt } from './mirror.ts'
 import { ownerOfAddress, sourceOf } from './owner.ts'
-import { mayReject } from './reject.ts'
+import { getsErrors, mayReject } from './reject.ts'
 import { isTracked, judgeTracked, type PortSide } from './tracked.ts'
 
 /** Applies a port's inbound chain. Like the other filter functions, returns false if the packet stops there. */
@@ -132,6 +132,6 @@ function isClear(sim: Simulation): boolean {
 /** Drops the packet and, where allowed, returns an error to its sender. */
 function reject(sim: Simulation): void {
   const { inPort } = sim.context.frame
-  if (inPort === undefined || !mayReject(sim)) sim.drop('rule-reject')
+  if (inPort === undefined || !mayReject(sim) || !getsErrors(sim, inPort)) sim.drop('rule-reject')
   else sim.reject(inPort, 'rule-reject')
 }

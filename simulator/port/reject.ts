@@ -1,5 +1,7 @@
 /** The conditions under which a reject rule returns an error to the sender. */
 
+import type { VirtualPort } from '../device/device.ts'
+import { refusalsTag } from '../table/tag.ts'
 import { etherTypeIpv6, protoIcmp, protoIcmpv6, protoTcp } from '../../packet/extract.ts'
 import { fragLater } from '../../packet/flow-key.ts'
 import { isIcmpErrorType } from '../../packet/icmp.ts'
@@ -36,4 +38,13 @@ export function mayReject(sim: Simulation): boolean {
   const type = icmpType(work)
   // Neighbor discovery messages (types 133 to 137) get no error either.
   return isIpv6 ? type >= 128 && (type < 133 || type > 137) : !isIcmpErrorType(type)
+}
+
+/**
+ * Returns false for a port that sends a flood of rejected packets. A container whose names are still unknown gets no
+ * errors either: so are those of its peers, and its retransmissions will pass.
+ */
+export function getsErrors(sim: Simulation, port: VirtualPort): boolean {
+  sim.tag(refusalsTag(port.zone.number))
+  return !port.zone.isMuted && (port.kind !== 'bridge' || !port.awaitsNames)
 }

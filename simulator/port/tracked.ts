@@ -17,11 +17,10 @@ import { isVlanAware } from '../bridge/vlan.ts'
 import { type ChainVerdict, runChain } from '../chain/chain.ts'
 import type { ChainSummary, VirtualChain, VirtualPort } from '../device/device.ts'
 import { echo4, echo6 } from '../state/tuple.ts'
-import { refusalsTag } from '../table/tag.ts'
 import { hashText } from '../table/text-hash.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { mayConnect } from '../walk/walk.ts'
-import { mayReject } from './reject.ts'
+import { getsErrors, mayReject } from './reject.ts'
 import { senderOf } from './sender.ts'
 
 /** Returns whether the datapath tracks the connections of a port's chains. */
@@ -110,9 +109,7 @@ export function judgeTracked(
   }
   seeOpening(sim)
   const { inPort } = context.frame
-  const isRejected = forward === 'reject' && inPort !== undefined && mayReject(sim)
-  if (isRejected) sim.tag(refusalsTag(inPort.zone.number))
-  const isRefused = isRejected && !inPort.zone.isMuted
+  const isRefused = forward === 'reject' && inPort !== undefined && mayReject(sim) && getsErrors(sim, inPort)
   if (isRefused) sim.prepareRejection(inPort, 'rule-reject')
   sim.steps?.push({ code: 'replies-only' })
   sim.connect({ kind: 'checkReply', zone, mark, isRefused })

@@ -1,5 +1,6 @@
 /** The result types of a simulation. */
-import type { VirtualPort, VirtualRouterPort } from '../device/device.ts'
+import type { TlsConnection, TlsSide } from '../state/tls-connections.ts'
+import type { VirtualBridgePort, VirtualPort, VirtualRouterPort } from '../device/device.ts'
 import type { AnyAddress, Tag } from '../table/tag.ts'
 
 /** An entry that expires without traffic. */
@@ -35,3 +36,11 @@ export type NatOutcome = 'done' | 'skip' | 'drop'
 
 /** The source of a packet's tuple. `error` means that it comes from the packet that an ICMP error quotes. */
 export type TupleKind = 'none' | 'plain' | 'error'
+
+/** A packet that the forwarder must read before it may pass. */
+export interface Inspection {
+  readonly port: VirtualBridgePort
+  readonly sender: TlsSide
+  /** Undefined for a SYN, and for another segment without ACK that belongs to no connection. */
+  readonly connection: TlsConnection | undefined
+}

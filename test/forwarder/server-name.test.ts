@@ -1,4 +1,5 @@
 /** The check of the TLS server name over time: edits, restarts, limits and observe mode. Also the errors of egress. */
+import { putNames } from '../../driver/model/policy/peers.ts'
 import test from 'ava'
 import { putPolicy } from '../../driver/model/policy/policy.ts'
 import { limits as floodLimits } from '../../forwarder/refusal-floods.ts'
@@ -240,4 +241,22 @@ test('the datapath absorbs a flood of denied packets', async (t) => {
     rounds++
   );
   t.is(upcallsFor(100), 0)
+})
+
+test('a container gets no errors until Docker has named it, because its peers have no names either', async (t) => {
+  const site = await Site.open((plan) => {
+    plan.network(1)
+    plan.container(hostile, { policy: { egress: ['web:80'] }, sandbox: '/netns/1' })
+    plan.container(web)
+  })
+  const receivers = (port: number) =>
+    site
+      .inject(hostile, build.ethernet(hostile.mac, web.mac, build.ip(hostile.ip, web.ip, 6, build.tcp(5, port, tcpSyn))))
+      .map(({ name }) => name)
+  t.deepEqual([receivers(80), receivers(81)], [[], []])
+  await site.change(({ draft }) => {
+    putNames(draft, { id: hostile.id, host: 'h', names: ['app'] })
+    putNames(draft, { id: web.id, host: 'h', names: ['web'] })
+  })
+  t.deepEqual([receivers(80), receivers(81)], [[web.id], [hostile.id]])
 })

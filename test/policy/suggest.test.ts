@@ -562,3 +562,22 @@ test('an observation that cannot be read is neither overwritten nor suggested in
   t.deepEqual(await codesOf(host.root), [])
   t.deepEqual((await host.service('app'))?.egress, ['db:5432', 'db:6379'])
 })
+
+test('a server name gives an entry with /tls, which a silent connection does not undo', async (t) => {
+  const host = await hostOf(t)
+  const see = (dst: string, more: Partial<SeenServerName>) =>
+    host.serverNames.emit([
+      { from: '2', dst, port: 443, name: '', verdict: 'allowed', connections: 1, firstMs: 0, lastMs: 0, ...more },
+    ])
+  for (const [at, name] of ['a', 'b', 'c', 'd'].entries()) host.lookUp(`${name}.example`, `44.1.0.${at}`)
+  see('44.1.0.0', { isSilent: true })
+  see('44.1.0.0', { name: 'a.example' })
+  see('44.1.0.0', { isSilent: true })
+  see('44.1.0.1', { name: 'b.example' })
+  see('44.1.0.1', {})
+  see('44.1.0.2', { name: 'never-resolved.example' })
+  see('44.1.0.3', { isSilent: true })
+  t.deepEqual((await host.service('app'))?.egress, ['a.example:443/tls', 'b.example:443', 'c.example:443', 'd.example:443'])
+  see('', {})
+  t.false((await host.suggest()).isComplete)
+})

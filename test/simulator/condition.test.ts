@@ -169,6 +169,7 @@ for (const one of cases) {
 }
 
 test('every field is covered', (t) => {
-  const fields = Object.keys(conditionSchema.shape).filter((name) => name !== 'invert')
+  // The server name needs a connection, which test/forwarder/server-name.test.ts has.
+  const fields = Object.keys(conditionSchema.shape).filter((name) => name !== 'invert' && name !== 'serverName')
   t.deepEqual(fields.sort(), [...new Set(cases.map(({ field }): string => field))].sort())
 })

@@ -75,7 +75,7 @@ const layers: readonly (readonly [folder: string, ...below: readonly string[]])[
   ['simulator/device', 'packet', 'topology', 'simulator/table', 'simulator/state'],
   ['simulator/explain', 'text', 'topology'],
   ['simulator/walk', 'packet', ...devices, 'simulator/explain'],
-  ['simulator/chain', 'packet', ...devices, 'simulator/explain', 'simulator/walk'],
+  ['simulator/chain', 'packet', 'topology/policy/entry.ts', ...devices, 'simulator/explain', 'simulator/walk'],
   ['simulator', 'packet', 'text', 'topology', ...walks],
   ['simulator/compile', 'packet', 'text', 'topology', ...devices],
   ['forwarder/flow', ...forwarding],

@@ -38,6 +38,7 @@ test('each kind of peer has a canonical form', (t) => {
     ['[2001:db8::]/32:443/sctp', '[2001:db8::/32]:443/sctp'],
     ['2001:db8::/32/udp', '2001:db8::/32/udp'],
     ['bücher.example:443', 'xn--bcher-kva.example:443'],
+    ['*.Example.com.:443-444/TLS', '*.example.com:443-444/tls'],
     ['1password.com:443', '1password.com:443'],
     ['db:8000\u20138080', 'db:8000-8080'],
   ] as const)
@@ -50,6 +51,9 @@ test('a bad entry is quoted with its correction', (t) => {
     ['http://example.com:8080', 'write example.com:8080'],
     ['api.stripe.com/v1', 'write api.stripe.com'],
     ['api.stripe.com:443/v1/charges', 'write api.stripe.com:443'],
+    ['api.stripe.com/tls', 'write api.stripe.com:443/tls'],
+    ['db:443/tls', 'write db:443'],
+    ['[fd00::1]:443/tls', 'write [fd00::1]:443'],
     ['db:https', 'as in db:443'],
     ['db:70000', 'from 1 to 65535'],
     ['db:0', 'from 1 to 65535'],

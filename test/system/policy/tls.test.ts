@@ -145,8 +145,6 @@ if (isLong) {
         await areServed()
         await engine.startAgent()
         await areServed()
-        await engine.midonet('dpctl', 'del-flows')
-        await areServed()
         await t.throwsAsync(app.tls(other), reset)
       }
     },

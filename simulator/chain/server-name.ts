@@ -1,27 +1,20 @@
 /**
  * The TLS server name in a simulation. The name is not in a flow key, so the packets of a new connection get no flow,
- * and the forwarder reads them (forwarder/tls/inspector.ts). A verified connection has one flow in each direction. Those
- * never match a SYN, so another connection with the same ports is checked again.
+ * and the forwarder reads them (forwarder/tls/inspector.ts). A verified connection has one flow in each direction.
+ * Those never match a SYN, so another connection with the same ports is checked again.
  */
 
+import type { Inspection } from '../walk/outcome.ts'
 import { etherTypeIpv6, protoTcp } from '../../packet/extract.ts'
 import { fragNone } from '../../packet/flow-key.ts'
 import { etherType, flagsWord, ipFrag, ipProto, tcpFlags, tpDst } from '../../packet/key-fields.ts'
 import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
 import { matchesName } from '../../topology/policy/entry.ts'
-import { seeDstPortRange } from '../chain/port-range.ts'
+import { seeDstPortRange } from './port-range.ts'
 import type { VirtualBridgePort } from '../device/device.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { isIp } from '../walk/walk.ts'
-import type { TlsConnection, TlsConnections, TlsSide } from './connections.ts'
-
-/** A packet that the forwarder must read before it may pass. */
-export interface Inspection {
-  readonly port: VirtualBridgePort
-  readonly sender: TlsSide
-  /** Undefined for a SYN, and for another segment without ACK that belongs to no connection. */
-  readonly connection: TlsConnection | undefined
-}
+import type { TlsConnections, TlsSide } from '../state/tls-connections.ts'
 
 /** Matches the condition `serverName`. A connection whose name is still to come matches for the time being. */
 export function matchesServerName(sim: Simulation, pattern: string): boolean {

@@ -11,7 +11,7 @@ import {
 } from '../../packet/key-fields.ts'
 import { stateTag, type Tag } from '../table/tag.ts'
 import { hashText } from '../table/text-hash.ts'
-import type { Handshake } from './handshake.ts'
+import type { Handshake } from './tls-handshake.ts'
 
 /** The side of a connection that has sent a packet. */
 export type TlsSide = 'client' | 'server'
