@@ -204,6 +204,11 @@ const schema = z.strictObject({
     .describe(
       'Up to three servers that the DNS proxy asks. If empty, those of dockerd or of `/etc/resolv.conf`.',
     ),
+  dnsForwarder: choice(['auto', 'on', 'off'])
+    .default('auto')
+    .describe(
+      'DNS forwarder for bridge containers: `on`, `off` or `auto` (follows dockerd; off in the plugin).',
+    ),
   defaultEgress: egressList
     .optional()
     .describe(

@@ -72,6 +72,8 @@ export interface Gateway {
   readonly hasFailed: boolean
   /** Returns the target for a TCP connection that the socket of a published port has accepted. */
   proxyTarget(address: string, hostPort: number): ProxyTarget | undefined
+  /** Adds or removes the rules of the DNS forwarder, with Docker's current bridges. A failure becomes a problem. */
+  forwardDns(isOn: boolean): Promise<void>
   /** Returns the inputs of the host's current nftables rules. */
   ruleInputs(): { readonly state: DesiredState; readonly environment: HostEnvironment }
 }
@@ -177,6 +179,12 @@ class HostGateway implements Gateway {
 
   proxyTarget(address: string, hostPort: number) {
     return proxyTarget(this.#store, this.#reconciler.state, address, hostPort)
+  }
+
+  forwardDns(isOn: boolean): Promise<void> {
+    this.#reconciler.setForwardsDns(isOn)
+    this.#reconciler.distrustFirewalls()
+    return this.#checks.run()
   }
 
   ruleInputs() {

@@ -215,6 +215,11 @@ export class GatewayReconciler {
     this.#monitor.invalidate()
   }
 
+  /** Sets whether the next reconciliation writes the rules of the DNS forwarder. */
+  setForwardsDns(isOn: boolean): void {
+    this.#firewalls.setForwardsDns(isOn)
+  }
+
   /** Makes the next reconciliation cover everything, because a commit or an event was not recorded. */
   distrustAll(): void {
     this.#needsAll = true
@@ -361,7 +366,8 @@ export class GatewayReconciler {
     // Containers on Docker's own bridges must not reach the tunnels either.
     const guardsTunnels = (state.tunnels?.length ?? 0) > 0 && environment.closed.length > 0
     const isEncrypted = state.tunnels?.some(({ innerSubnet }) => innerSubnet) === true
-    const isNeeded = state.uplinks.length > 0 || guardsTunnels || isEncrypted
+    const isNeeded =
+      state.uplinks.length > 0 || guardsTunnels || isEncrypted || environment.forwardsDns
     this.#rendered = { state, ruleset: isNeeded ? renderRuleset(state, environment) : new Map() }
     this.#environment = environment
     return this.#rendered.ruleset

@@ -6,12 +6,15 @@ import { removeDevice } from '../../cluster/encryption/device.ts'
 import { restoreAll } from '../../datapath/linux/interface-restore.ts'
 import { removeFastPathFilters } from '../../datapath/linux/legacy-filters.ts'
 import { openLinks } from '../../datapath/linux/rtnetlink.ts'
+import { readDaemonDns } from '../../driver/engine/daemon-dns.ts'
 import { bgpFolder } from '../../gateway/bgp/feature.ts'
 import { removeSpeakers } from '../../gateway/bgp/speakers.ts'
 import { removeAll } from '../../gateway/gateway.ts'
 import { isContainerLink } from '../../gateway/host/interface.ts'
 import { addressFileOf } from '../../policy/dns/feature.ts'
+import { forwarderFileOf } from '../../policy/dns/forwarder/choice.ts'
 import { hasCode } from '../../text/error.ts'
+import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import { knownHostId } from '../host/host-id.ts'
 import { isNamespaceMarked, markName } from '../host/namespace-mark.ts'
 import { runningAgent } from '../host/pid-file.ts'
@@ -63,7 +66,13 @@ export async function clean(): Promise<void> {
   removeDevice(openLinks())
   removeFastPathFilters()
   for (const left of await removeAll({ links: openLinks() })) console.error(`midonet: ${left}`)
-  for (const file of [stateFileOf(settings), addressFileOf(settings)]) rmSync(file, { force: true })
+  for (const file of [stateFileOf(settings), addressFileOf(settings), forwarderFileOf(settings)])
+    rmSync(file, { force: true })
+  if (readDaemonDns(settings.dockerSocket).servers.includes(dnsProxyAddress))
+    console.error(
+      `midonet: dockerd has the DNS server ${dnsProxyAddress}, so containers resolve no external names without the ` +
+        'agent; start the agent, or remove the address from the settings of dockerd and restart it',
+    )
   const attached = openLinks().list().filter(isContainerLink).length
   if (attached > 0)
     console.error(

@@ -7,6 +7,7 @@ import type { Status } from '../../diagnostics/status/status.ts'
 import { errorMessage, hasCode } from '../../text/error.ts'
 import type { ProblemCode } from '../../text/problem/index.ts'
 import { table } from '../../text/table.ts'
+import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import type { Client } from '../client.ts'
 import { requestJson } from '../json-request.ts'
 import { readCheckedStatus } from './agent-command.ts'
@@ -35,6 +36,7 @@ type CheckResult = Omit<Finding, 'what'>
 /** The agent's problems that belong to a check. They replace the check, so that each cause is listed once. */
 const codesOf: Readonly<Record<string, RegExp>> = {
   agent: /^(agent-starting|forwarding-stopped)$/,
+  dns: /^dns-(forwarder|upstream)-/,
   docker: /^docker-(not-responding|sync-failed)$/,
   encryption: /^encryption-/,
   firewall: /^(firewall|gateway-failed|forwarding-disabled)/,
@@ -85,6 +87,7 @@ export async function runChecks(
   await check('kernel', () => checkKernel(status))
   await check('docker', () => (isHere ? checkDocker() : remote))
   await check('firewall', withAgent(checkFirewall))
+  await check('dns', withAgent(checkDns))
   await check(
     'store',
     withAgent(() => checkStore(client)),
@@ -185,6 +188,37 @@ function checkFirewall({ uplinks }: Status): CheckResult {
   return {
     state: 'ok',
     detail: 'the rules are in place, and no other forward chain drops all traffic',
+  }
+}
+
+/** Reports on the agent's own check, which has just sent a query to the forwarder. */
+function checkDns({ dnsForwarder, managedPlugin }: Status): CheckResult {
+  const setting = `"dns": ["${dnsProxyAddress}"]`
+  switch (dnsForwarder?.state) {
+    case 'default':
+      return {
+        state: 'ok',
+        detail: `all containers use ${dnsProxyAddress}, so egress lists need no dns line`,
+      }
+    case 'pending':
+      return {
+        state: 'warning',
+        detail: `the settings of dockerd have changed; restart Docker to apply ${setting}`,
+      }
+    case 'not-first':
+      return {
+        state: 'warning',
+        detail: `egress lists still need a dns line; make ${dnsProxyAddress} the first DNS server of dockerd`,
+      }
+    case 'on':
+      return { state: 'ok', detail: `the forwarder answers at ${dnsProxyAddress}` }
+    default: {
+      const also = managedPlugin === true ? 'MIDONET_DNS_FORWARDER=on, and ' : ''
+      return {
+        state: 'not tried',
+        detail: `optional: with ${also}${setting} in daemon.json, egress lists need no dns line`,
+      }
+    }
   }
 }
 

@@ -11,6 +11,8 @@ export interface DaemonDns {
   readonly search: readonly string[]
   /** Whether dockerd has started since the last change of the file. */
   readonly isInForce: boolean
+  /** Identifies one run of dockerd. Absent while it does not run. */
+  readonly instance?: string
   /** Set if the settings are unknown. */
   readonly failure?: { readonly file: string; readonly reason: string }
 }
@@ -22,7 +24,8 @@ export function readDaemonDns(dockerSocket: string, proc = '/proc'): DaemonDns {
   try {
     const pid = Number(readIfExists(pidFile) ?? 0)
     const [program = '', ...rest] = (readIfExists(`${proc}/${pid}/cmdline`) ?? '').split('\0')
-    const words = basename(program).startsWith('dockerd') ? rest : []
+    const isRunning = basename(program).startsWith('dockerd')
+    const words = isRunning ? rest : []
     file = valuesOf(words, '--config-file').at(-1) ?? '/etc/docker/daemon.json'
     const text = readIfExists(file)?.trim()
     const settings: Readonly<Record<string, unknown>> = Object(text ? parseJson(text) : {})
@@ -32,7 +35,8 @@ export function readDaemonDns(dockerSocket: string, proc = '/proc'): DaemonDns {
         .flatMap((one) => (typeof one === 'string' ? one.split(',') : []))
     const changedMs = (path: string) => statSync(path, { throwIfNoEntry: false })?.mtimeMs ?? 0
     const isInForce = settings.dns === undefined || changedMs(file) <= changedMs(pidFile)
-    return { servers: listOf('dns'), search: listOf('dns-search'), isInForce }
+    const instance = isRunning && { instance: `${pid} ${changedMs(pidFile)}` }
+    return { servers: listOf('dns'), search: listOf('dns-search'), isInForce, ...instance }
   } catch (error) {
     const failure = { file, reason: errorMessage(error) }
     return { servers: [], search: [], isInForce: false, failure }

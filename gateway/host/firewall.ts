@@ -13,8 +13,14 @@ import type { DesiredState } from './desired.ts'
 import type { KernelSettings, Run } from './exec.ts'
 import { closeFirewalld, openFirewalld } from './firewalld.ts'
 import type { ForwardChain } from './forward/chain.ts'
-import { findDroppingChains, findNonForwarding, readForwardChains } from './forward/foreign.ts'
 import {
+  findDnsDrops,
+  findDroppingChains,
+  findNonForwarding,
+  readForwardChains,
+} from './forward/foreign.ts'
+import {
+  bridgesInNftables,
   closedInterfaces,
   closedLinks,
   enableForwarding,
@@ -41,6 +47,7 @@ export class Firewalls {
   #tables: ReadonlyMap<Family, readonly FilterTable[]> = new Map()
   /** The interfaces of the networks that other software isolates from external traffic. */
   #closed: readonly string[] = []
+  #forwardsDns = false
   #problem: Problem | undefined
   /** The versions of the other firewalls (firewall-monitor.ts) that were inspected and that `#chains` are from. */
   #inspectedAt: number | undefined
@@ -64,6 +71,13 @@ export class Firewalls {
     this.#links = links
   }
 
+  /** Sets whether the host has the DNS forwarder, which depends on the IPv4 firewalls even without uplinks. */
+  setForwardsDns(isOn: boolean): void {
+    this.#forwardsDns = isOn
+    this.#environment = undefined
+    this.#evaluated = undefined
+  }
+
   /** Returns the properties of this host that MidoNet's rules depend on. It is the same object until they change. */
   environment(network: HostNetwork): HostEnvironment {
     const known = this.#environment
@@ -75,7 +89,13 @@ export class Firewalls {
       .map(({ name }) => name)
       .filter((name) => name.startsWith(dockerBridgePrefix) && !closed.includes(name))
       .sort()
-    const found = { closed, lookalikes, closedSubnets, lan: lanAddresses(network, closed) }
+    const found = {
+      closed,
+      lookalikes,
+      closedSubnets,
+      lan: lanAddresses(network, closed),
+      ...(this.#forwardsDns && { forwardsDns: true }),
+    }
     const value = known !== undefined && isDeepStrictEqual(known.value, found) ? known.value : found
     this.#environment = { of: network, named: this.#closed, value }
     return value
@@ -106,7 +126,11 @@ export class Firewalls {
     const names = this.#links.list().map(({ name }) => name)
     const notes: string[] = []
     const found = new Map<Family, readonly FilterTable[]>()
-    for (const family of new Set([...families, ...(this.#opened ?? []), ...this.#owned])) {
+    for (const family of new Set([
+      ...this.#withDns(families),
+      ...(this.#opened ?? []),
+      ...this.#owned,
+    ])) {
       const isUsed = families.includes(family)
       if (isUsed && (await enableForwarding(this.#run, this.#settings, family, names)))
         notes.push(`IPv${family} forwarding enabled`)
@@ -114,7 +138,9 @@ export class Firewalls {
     }
     this.#tables = found
     this.#owned = [...found].flatMap(([family, tables]) => (ownsPolicy(tables) ? family : []))
-    this.#closed = closedInterfaces([...found.values()].flat())
+    // With Docker's nftables backend, only its map shows a bridge with a custom name.
+    const mapped = this.#forwardsDns ? await bridgesInNftables(this.#run, 4, true) : []
+    this.#closed = [...new Set([...closedInterfaces([...found.values()].flat()), ...mapped])]
     return notes
   }
 
@@ -149,17 +175,25 @@ export class Firewalls {
   ): Promise<void> {
     if (version !== this.#chainsAt) this.#chains.clear()
     this.#chainsAt = version
-    for (const family of families) {
+    for (const family of this.#withDns(families)) {
       if (this.#chains.has(family)) continue
       this.#chains.set(family, await readForwardChains(this.#run, this.#settings, family))
       this.#evaluated = undefined
     }
     this.#nonForwarding = families.length === 0 ? [] : findNonForwarding(this.#settings, network)
     if (this.#evaluated?.[0] === state && this.#evaluated[1] === network) return
-    this.#dropping = families.flatMap((family) =>
-      findDroppingChains(this.#chains.get(family) ?? [], family, state, network),
-    )
+    const bridges = this.#forwardsDns ? this.environment(network).closed : []
+    this.#dropping = [
+      ...families.flatMap((family) =>
+        findDroppingChains(this.#chains.get(family) ?? [], family, state, network),
+      ),
+      ...findDnsDrops(this.#chains.get(4) ?? [], bridges, network),
+    ]
     this.#evaluated = [state, network]
+  }
+
+  #withDns(families: readonly Family[]): readonly Family[] {
+    return this.#forwardsDns && families.length === 0 ? [4] : families
   }
 }
 

@@ -95,8 +95,14 @@ export function closedLinks(
   const out = new Set(
     routes.flatMap((route) => (route.gateway === undefined ? [] : [route.interface])),
   )
-  const isDocker = (name: string) => /^(docker0|docker_gwbridge|br-[0-9a-f]{12})$/.test(name)
-  return bridges.filter((name) => isDocker(name) || (named.includes(name) && !out.has(name))).sort()
+  return bridges
+    .filter((name) => isDockerBridgeName(name) || (named.includes(name) && !out.has(name)))
+    .sort()
+}
+
+/** Returns whether a name is one of Docker's default names for bridges. */
+export function isDockerBridgeName(name: string): boolean {
+  return /^(docker0|docker_gwbridge|br-[0-9a-f]{12})$/.test(name)
 }
 
 /** Returns whether MidoNet set the DROP policy of one of a family's tables. */
@@ -261,7 +267,7 @@ function managedRules({ lines }: FilterTable): readonly string[] {
  * Returns the bridges in the map that Docker 29 creates with `firewall-backend: nftables`. Docker's default names
  * are included in advance, so that a new network does not wait for the next check.
  */
-async function bridgesInNftables(
+export async function bridgesInNftables(
   run: Run,
   family: Family,
   hasLookalikes: boolean,

@@ -10,6 +10,7 @@ import { formatIp, parseIp, parseIpv6 } from '../../packet/address.ts'
 import { cachedByIdentity } from '../../text/cache.ts'
 import { uplinkWildcards, vethPrefixes, wireGuardInterface } from '../../text/interface-name.ts'
 import { addressOf, hostCidr, isIpv6, lengthOf, subnetOf } from '../../topology/cidr.ts'
+import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import { everyAddress, loopback6, scopeOf } from '../../topology/published.ts'
 import { addTree, type Chains, linesOf, type TreeEntry } from './chain-tree.ts'
 import type { DesiredPortMapping, DesiredState, DesiredTunnel, DesiredUplink } from './desired.ts'
@@ -20,6 +21,15 @@ import type { Ruleset } from './table.ts'
 const anyUplink = uplinkWildcards.nft
 /** The maximum number of comparisons of one field in a rule. More values use a set. */
 const comparisonsMax = 4
+
+/** The host's end of the link to the DNS forwarder. */
+export const dnsForwarderLink = 'midonet-hostdns'
+
+/**
+ * The source NAT of the forwarder's clients, as `address & mask ^ flip`. Masquerading would hide the client, and
+ * Docker 28 drops a reply that arrives with a container's own address. The result is in the unused 240.0.0.0/4.
+ */
+export const dnsSourceNat = { mask: 0x0fff_ffff, flip: 0xf800_0000 } as const
 
 /** An address of the host on a broadcast network. */
 export interface LanAddress {
@@ -37,12 +47,14 @@ export interface HostEnvironment {
   /** The subnets of the interfaces in `closed`. */
   readonly closedSubnets?: readonly string[]
   readonly lan: readonly LanAddress[]
+  /** Whether the host has the DNS forwarder. */
+  readonly forwardsDns?: boolean
 }
 
 /** Returns the chains of the table. */
 export function renderRuleset(
   { tunnels = [], uplinks, portMappings }: DesiredState,
-  { closed, lookalikes = [], closedSubnets = [], lan }: HostEnvironment,
+  { closed, lookalikes = [], closedSubnets = [], lan, forwardsDns }: HostEnvironment,
 ): Ruleset {
   const chains: Chains = new Map()
   const parts = uplinks.map(partsOf)
@@ -74,6 +86,7 @@ export function renderRuleset(
   addTree(chains, 'publish', portMappings.map(publishEntry), portMatch)
   const forward = forwardRules(closed, lookalikes)
   addChain(chains, 'forward', 'type filter hook forward priority filter', forward)
+  if (forwardsDns) addDnsChains(chains, closed, lookalikes)
   if (closedSubnets.length > 0) {
     // Containers on Docker's other networks connect to published ports. This runs before the masquerading of
     // those networks, which would use the link address.
@@ -332,6 +345,30 @@ function addInnerChains(chains: Chains, subnet: string): void {
   )
   const last = 'type filter hook postrouting priority srcnat + 10'
   addChain(chains, 'inner_egress', last, confine('oifname'))
+}
+
+/**
+ * Adds the chains that confine the DNS forwarder to Docker's bridges and the host. They outlast the agent, so that
+ * queries do not follow the default route while it is down.
+ */
+function addDnsChains(
+  chains: Chains,
+  closed: readonly string[],
+  lookalikes: readonly string[],
+): void {
+  const toLink = `oifname "${dnsForwarderLink}"`
+  const confine = `ip daddr ${dnsProxyAddress} oifname != "${dnsForwarderLink}" counter drop ${comment('DNS forwarder is down')}`
+  addChain(chains, 'dns_forward', 'type filter hook forward priority filter', [
+    confine,
+    ...(closed.length === 0 ? [] : [`${toLink} iifname ${setOf(closed)} accept`]),
+    `${toLink} ${newBridges('iifname', lookalikes)} accept`,
+    `${toLink} counter drop ${comment('not a client of the DNS forwarder')}`,
+  ])
+  addChain(chains, 'dns_output', 'type filter hook output priority filter', [confine])
+  // The first NAT rule wins, so this precedes Docker's masquerading.
+  addChain(chains, 'dns_source', 'type nat hook postrouting priority srcnat - 5', [
+    `${toLink} snat ip to ip saddr & ${formatIp(dnsSourceNat.mask)} ^ ${formatIp(dnsSourceNat.flip)}`,
+  ])
 }
 
 function forwardRules(closed: readonly string[], lookalikes: readonly string[]): readonly string[] {

@@ -15,6 +15,7 @@ import { domainsOf, followResolvConf } from './upstream.ts'
 /** The started proxy. */
 export interface DnsFeature extends Feature {
   readonly lookups: Lookups
+  readonly servers: Pick<UpstreamServers, 'shared' | 'hasForwarder'>
   /** The watchers of later features find it up to date. */
   readonly recent: RecentContainers
   /** Returns the search domains that the C library of an endpoint's container may append to names. */
@@ -78,5 +79,5 @@ export function startDnsProxy(
     ...domainsOf(docker.inspections.ofEndpoint(endpoint)?.config?.dnsSearch ?? []),
     ...servers.search(),
   ]
-  return { lookups: proxy, recent, searchOf, settled: () => proxy.settled() }
+  return { lookups: proxy, servers, recent, searchOf, settled: () => proxy.settled() }
 }

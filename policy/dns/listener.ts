@@ -1,4 +1,7 @@
-/** The sockets of one container. No other container shares them, so its floods and its limits affect only itself. */
+/**
+ * The sockets of a DNS server. The proxy has separate ones for each container, so that its floods and its limits affect
+ * only itself. The clients of the forwarder share theirs, and each has its own quota.
+ */
 import { createSocket, type Socket as Datagrams } from 'node:dgram'
 import { createServer, type Server, type Socket } from 'node:net'
 import { errorMessage } from '../../text/error.ts'
@@ -11,11 +14,46 @@ export const limits = {
   /** At this rate, the sockets are closed for the rest of the second, so that the kernel does the dropping. */
   floodRate: 2_000,
   connections: 32,
+  /** The connections of all clients that share the sockets. */
+  sharedConnections: 1_024,
   /** The time within which a connection must complete its next query. */
   idleMs: 10_000,
   /** The answers that a connection may leave unread. */
   unsentBytes: 256 * 1024,
 } as const
+
+/** The part of its limits that one client has used. */
+export class Quota {
+  connections = 0
+  readonly #warn: (reason: string) => void
+  readonly #onFlood: ((leftMs: number) => void) | undefined
+  #secondEndMs = 0
+  #count = 0
+
+  /** `onFlood` receives the rest of the second in which the client has reached the flood rate. */
+  constructor(warn: (reason: string) => void, onFlood?: (leftMs: number) => void) {
+    this.#warn = warn
+    this.#onFlood = onFlood
+  }
+
+  /** Counts a query or a connection, and returns whether it is within the rate. */
+  admit(): boolean {
+    const nowMs = performance.now()
+    if (nowMs >= this.#secondEndMs) {
+      this.#secondEndMs = nowMs + 1000
+      this.#count = 0
+    }
+    if (++this.#count === limits.floodRate) this.#onFlood?.(this.#secondEndMs - nowMs)
+    if (this.#count === limits.rate + 1)
+      this.#warn(`its queries beyond ${limits.rate} per second are dropped`)
+    return this.#count <= limits.rate
+  }
+
+  /** Starts a new second. */
+  renew(): void {
+    this.#secondEndMs = 0
+  }
+}
 
 /** The dependencies of a listener. */
 export interface ListenerDependencies {
@@ -23,26 +61,35 @@ export interface ListenerDependencies {
   readonly addresses: readonly string[]
   /** Returns the descriptor of a bound socket. */
   bind(protocol: 'udp' | 'tcp', address: string): number
-  respond(message: Buffer, transport: 'udp' | 'tcp'): Promise<Buffer | undefined>
+  respond(message: Buffer, transport: 'udp' | 'tcp', source: string): Promise<Buffer | undefined>
+  /** Set if several clients share the sockets. A source without a quota is ignored. */
+  readonly quotaOf?: (source: string) => Quota | undefined
   /** Reports that the sockets cannot be used any more. */
   failed(error: unknown): void
   /** Reports the failure of one query or connection. */
   warn(reason: string): void
 }
 
-/** Receives the queries of one container over UDP and TCP. */
+/** Receives queries over UDP and TCP. */
 export class Listener {
   readonly #dependencies: ListenerDependencies
   readonly #datagrams = new Map<string, Datagrams>()
   readonly #servers: Server[] = []
   readonly #connections = new Set<Socket>()
-  #secondEndMs = 0
-  #count = 0
+  readonly #quotaOf: (source: string) => Quota | undefined
   #reopening: NodeJS.Timeout | undefined
 
   /** The sockets receive as soon as this returns. @throws SystemCallError */
   constructor(dependencies: ListenerDependencies) {
+    const own: Quota = new Quota(
+      (reason) => dependencies.warn(reason),
+      (leftMs) => {
+        this.close()
+        this.#reopening = setTimeout(() => this.#reopen(own), leftMs + 1)
+      },
+    )
     this.#dependencies = dependencies
+    this.#quotaOf = dependencies.quotaOf ?? (() => own)
     this.#open()
   }
 
@@ -80,16 +127,16 @@ export class Listener {
     this.#datagrams.set(address, socket)
     socket.on('error', (error) => this.#dependencies.warn(error.message))
     socket.on('message', (message, from) => {
-      if (!this.#admit() || from.port === 0) return
-      void this.#respond(message, 'udp').then((response) => {
+      if (!this.#quotaOf(from.address)?.admit() || from.port === 0) return
+      void this.#respond(message, 'udp', from.address).then((response) => {
         if (response) this.#datagrams.get(address)?.send(response, from.port, from.address)
       })
     })
     socket.bind({ fd: this.#dependencies.bind('udp', address) })
   }
 
-  #respond(message: Buffer, transport: 'udp' | 'tcp'): Promise<Buffer | undefined> {
-    return this.#dependencies.respond(message, transport).catch((error: unknown) => {
+  #respond(message: Buffer, transport: 'udp' | 'tcp', source: string): Promise<Buffer | undefined> {
+    return this.#dependencies.respond(message, transport, source).catch((error: unknown) => {
       this.#dependencies.warn(errorMessage(error))
       return undefined
     })
@@ -97,10 +144,15 @@ export class Listener {
 
   #accept(socket: Socket): void {
     socket.on('error', () => socket.destroy())
-    if (!this.#admit() || this.#connections.size >= limits.connections) {
+    const { remoteAddress: source = '' } = socket
+    const quota = this.#quotaOf(source)
+    const isFull = this.#connections.size >= limits.sharedConnections
+    if (isFull) this.#dependencies.warn(`${limits.sharedConnections} TCP connections are open`)
+    if (!quota?.admit() || quota.connections >= limits.connections || isFull) {
       socket.destroy()
       return
     }
+    quota.connections++
     this.#connections.add(socket)
     const idle = setTimeout(() => socket.destroy(), limits.idleMs)
     let received: Buffer = Buffer.alloc(0)
@@ -109,7 +161,7 @@ export class Listener {
     const take = async (message: Buffer) => {
       idle.refresh()
       unanswered++
-      const response = await this.#respond(message, 'tcp')
+      const response = await this.#respond(message, 'tcp', source)
       unanswered--
       if (response === undefined || socket.writableLength > limits.unsentBytes) socket.destroy()
       else if (socket.writable) socket.write(framed(response))
@@ -118,12 +170,12 @@ export class Listener {
     socket.on('data', (part) => {
       received = Buffer.concat([received, part])
       // A part without a whole query counts too, or a client could send byte by byte at any rate.
-      if (!hasMessage(received) && !this.#admit()) socket.destroy()
+      if (!hasMessage(received) && !quota.admit()) socket.destroy()
       while (received.length >= 2 && !socket.destroyed) {
         const end = 2 + received.readUInt16BE(0)
         if (end > 2 + messageLimits.udpSize) socket.destroy()
         else if (received.length < end) return
-        else if (this.#admit()) void take(received.subarray(2, end))
+        else if (quota.admit()) void take(received.subarray(2, end))
         else socket.destroy()
         received = received.subarray(end)
       }
@@ -131,28 +183,13 @@ export class Listener {
     socket.on('end', endIfDone)
     socket.on('close', () => {
       clearTimeout(idle)
+      quota.connections--
       this.#connections.delete(socket)
     })
   }
 
-  /** Counts a query or a connection, and returns whether it is within the rate. */
-  #admit(): boolean {
-    const nowMs = performance.now()
-    if (nowMs >= this.#secondEndMs) {
-      this.#secondEndMs = nowMs + 1000
-      this.#count = 0
-    }
-    if (++this.#count === limits.floodRate) {
-      this.close()
-      this.#reopening = setTimeout(() => this.#reopen(), this.#secondEndMs - nowMs + 1)
-    }
-    if (this.#count === limits.rate + 1)
-      this.#dependencies.warn(`its queries beyond ${limits.rate} per second are dropped`)
-    return this.#count <= limits.rate
-  }
-
-  #reopen(): void {
-    this.#secondEndMs = 0
+  #reopen(quota: Quota): void {
+    quota.renew()
     try {
       this.#open()
     } catch (error) {

@@ -1,5 +1,5 @@
 /**
- * DNS messages (RFC 1035, RFC 6891). Nothing of a container's query is forwarded except its name and type. An
+ * DNS messages (RFC 1035, RFC 6891). The proxy forwards nothing of a query except its name and type. An
  * upstream answer is returned as it is, up to a record boundary, because encoding it again would lose its name
  * compression and damage records of unknown types.
  */
@@ -29,10 +29,20 @@ export const rcodes = {
   servFail: 2,
   nxDomain: 3,
   notImp: 4,
+  refused: 5,
   badVers: 16,
 } as const
 /** The record types that the proxy interprets. */
-export const types = { a: 1, ns: 2, cname: 5, ptr: 12, aaaa: 28, opt: 41 } as const
+export const types = {
+  a: 1,
+  ns: 2,
+  cname: 5,
+  ptr: 12,
+  aaaa: 28,
+  opt: 41,
+  ixfr: 251,
+  axfr: 252,
+} as const
 
 const headerSize = 12
 const classIn = 1
@@ -50,6 +60,8 @@ export interface DnsQuery {
   readonly type: number
   /** Whether it is a standard query of the class IN. */
   readonly isStandard: boolean
+  /** Whether it has another opcode than QUERY, such as UPDATE. */
+  readonly isCommand: boolean
   /** The largest answer that the client accepts over UDP. Undefined without EDNS. */
   readonly ednsSize: number | undefined
   readonly ednsVersion: number
@@ -106,6 +118,7 @@ export function readQuery(message: Buffer): DnsQuery | undefined {
     name: question.name,
     type: message.readUInt16BE(question.end),
     isStandard: (bits & flags.opcode) === 0 && message.readUInt16BE(question.end + 2) === classIn,
+    isCommand: (bits & flags.opcode) !== 0,
     ednsSize: opt?.type === 'OPT' ? opt.udpPayloadSize : undefined,
     ednsVersion: opt?.type === 'OPT' ? opt.ednsVersion : 0,
     isDnssecOk: opt?.type === 'OPT' && opt.flag_do,
@@ -127,7 +140,14 @@ export function buildQuery(id: number, name: string, type: number, hasEdns: bool
   return Buffer.concat([query, optRecord])
 }
 
-/** Parses the answer to a query of `buildQuery`, and lowers its TTLs in place. Returns undefined if it is none. */
+/** Returns a copy of a message with another id. */
+export function withId(message: Buffer, id: number): Buffer {
+  const copy = Buffer.from(message)
+  copy.writeUInt16BE(id, 0)
+  return copy
+}
+
+/** Parses the answer to a query, and lowers its TTLs in place. Returns undefined if it is none. */
 export function readAnswer(bytes: Buffer, query: Buffer): Answer | undefined {
   const asked = readName(query, headerSize)
   if (bytes.length < headerSize || asked?.name === undefined) return undefined

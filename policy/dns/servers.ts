@@ -54,7 +54,10 @@ interface Own {
 export class UpstreamServers {
   readonly #scope: Scope
   readonly #dependencies: ServersDependencies
-  readonly #shared: Upstream
+  /** The servers of the containers without their own, and of the forwarder. */
+  readonly shared: Upstream
+  /** Set while the forwarder runs. The shared servers then matter even if the proxy has no client. */
+  hasForwarder = false
   readonly #own = new Map<string, Own>()
   readonly #file: StateFile
   readonly #probes: Loop
@@ -71,7 +74,7 @@ export class UpstreamServers {
       firstMs: idle,
       pass: () => this.#probe(),
     })
-    this.#shared = this.#upstreamOf(() => this.#choose().servers)
+    this.shared = this.#upstreamOf(() => this.#choose().servers)
     this.#file = new StateFile(scope, {
       name: 'dns-server-file',
       what: "the containers' DNS servers",
@@ -105,7 +108,7 @@ export class UpstreamServers {
 
   /** Returns the servers of an endpoint. */
   of(endpoint: string): Upstream {
-    return this.#own.get(endpoint)?.upstream ?? this.#shared
+    return this.#own.get(endpoint)?.upstream ?? this.shared
   }
 
   /** Returns the search domains that a container may have without its own. */
@@ -123,7 +126,8 @@ export class UpstreamServers {
       const container = displayName(id, names)
       return [{ code: 'dns-proxy-unreachable', container, server: dnsProxyAddress6 }]
     })
-    if (setting.length > 0 || clients.every((id) => this.of(id) !== this.#shared)) return problems
+    const isUsed = this.hasForwarder || clients.some((id) => this.of(id) === this.shared)
+    if (setting.length > 0 || !isUsed) return problems
     const { failure } = this.#readDaemon()
     if (failure)
       problems.push({ code: 'file-read-failed', what: "Docker's DNS servers", ...failure })
@@ -194,10 +198,11 @@ export class UpstreamServers {
   async #probe(): Promise<number> {
     const { store, hostId, names } = this.#dependencies
     const origins = new Map<Upstream, string>()
+    if (this.hasForwarder) origins.set(this.shared, this.#choose().origin)
     for (const { id, usesDnsProxy, policy } of referrers(store, 'endpoint', 'host', hostId)) {
       if (usesDnsProxy !== true && policy?.egress === undefined) continue
       const upstream = this.of(id)
-      const isShared = upstream === this.#shared
+      const isShared = upstream === this.shared
       origins.set(
         upstream,
         isShared ? this.#choose().origin : `container ${displayName(id, names)}`,

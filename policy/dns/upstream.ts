@@ -7,7 +7,16 @@ import { connect, isIP } from 'node:net'
 import { LRUCache } from 'lru-cache'
 import { errorMessage, hasCode } from '../../text/error.ts'
 import { dnsPort, isDnsProxyAddress } from '../../topology/policy/dns-proxy.ts'
-import { type Answer, buildQuery, framed, isFinal, rcodes, readAnswer, types } from './message.ts'
+import {
+  type Answer,
+  buildQuery,
+  framed,
+  isFinal,
+  rcodes,
+  readAnswer,
+  types,
+  withId,
+} from './message.ts'
 
 /** The limits of upstream queries. */
 export const limits = {
@@ -110,6 +119,15 @@ export class Upstream {
 
   /** Returns the final answer of the first server that has one, or undefined if none gives one in time. */
   ask(name: string, type: number): Promise<Answer | undefined> {
+    return this.#exchange((id, hasEdns) => buildQuery(id, name, type, hasEdns))
+  }
+
+  /** Like `ask`, but sends a client's query with all its flags and options. Only the id changes. */
+  relay(query: Buffer): Promise<Answer | undefined> {
+    return this.#exchange((id) => withId(query, id))
+  }
+
+  #exchange(build: QueryBuilder): Promise<Answer | undefined> {
     const attempts = this.servers().map(
       (server): Attempt => ({
         server,
@@ -118,7 +136,7 @@ export class Upstream {
       }),
     )
     return new Promise((resolve) => {
-      const exchange = new Exchange(attempts, [name, type], (answer) => {
+      const exchange = new Exchange(attempts, build, (answer) => {
         for (const { server, state, hasResponded } of attempts)
           if (state !== 'unasked')
             this.#silences.set(keyOf(server), hasResponded ? 0 : this.#silencesOf(server) + 1)
@@ -151,6 +169,9 @@ function keyOf({ address, port }: Server): string {
 /** Receives the answer of one attempt, or undefined if it has failed. */
 type Receiver = (answer: Answer | undefined) => void
 
+/** Returns the message of one attempt. */
+type QueryBuilder = (id: number, hasEdns: boolean) => Buffer
+
 /** The part of one server in an exchange. */
 interface Attempt {
   readonly server: Server
@@ -164,7 +185,7 @@ interface Attempt {
 /** The attempts for one question. Earlier attempts stay open, because a slow server may still answer. */
 class Exchange {
   readonly #attempts: readonly Attempt[]
-  readonly #question: readonly [name: string, type: number]
+  readonly #build: QueryBuilder
   readonly #done: Receiver
   readonly #closers: (() => void)[] = []
   readonly #startMs = performance.now()
@@ -172,9 +193,9 @@ class Exchange {
   #patience: NodeJS.Timeout | undefined
   #isOver = false
 
-  constructor(attempts: readonly Attempt[], question: readonly [string, number], done: Receiver) {
+  constructor(attempts: readonly Attempt[], build: QueryBuilder, done: Receiver) {
     this.#attempts = attempts
-    this.#question = question
+    this.#build = build
     this.#done = done
   }
 
@@ -208,7 +229,7 @@ class Exchange {
   }
 
   #send(attempt: Attempt, transport: typeof askOverUdp, hasEdns: boolean): void {
-    const query = buildQuery(randomInt(0x1_0000), ...this.#question, hasEdns)
+    const query = this.#build(randomInt(0x1_0000), hasEdns)
     let isReceived = false
     const close = transport(attempt.server, query, (answer) => {
       if (this.#isOver || isReceived || attempt.state !== 'asked') return

@@ -5,8 +5,17 @@ import type { Catalog, Failure } from './catalog.ts'
 export const dnsProblems = {
   'dns-proxy-failed': ({ reason }: Failure) =>
     `the DNS proxy cannot run, so containers that use it resolve no external names: ${reason}`,
+  'dns-forwarder-failed': ({ reason }: Failure) =>
+    `the DNS forwarder does not work, so containers on Docker's bridges and on the host's network resolve no external names: ${reason}`,
+  'dns-forwarder-off': ({ server, setting }: { server: string; setting: string }) =>
+    `dockerd gives containers the DNS server ${server}, but the DNS forwarder is off (MIDONET_DNS_FORWARDER=${setting}), ` +
+    "so containers on Docker's bridges and on the host's network resolve no external names; " +
+    'set MIDONET_DNS_FORWARDER=on, or remove the address from the settings of dockerd',
+  'dns-forwarder-unreachable': (p: { container: string; network: string; server: string }) =>
+    `container ${p.container} cannot reach its DNS server ${p.server} from network ${p.network}, which has no IPv4 ` +
+    'route through this host; create it again with --dns and a server that it can reach',
   'dns-upstream-missing': ({ file }: { file: string }) =>
-    `${file} names no DNS server, so containers that use the DNS proxy resolve no external names; ` +
+    `${file} names no DNS server, so containers that use the DNS proxy or forwarder resolve no external names; ` +
     'add a nameserver line, or set MIDONET_DNS_SERVERS',
   'dns-upstream-silent': ({ servers, origin }: { servers: string; origin: string }) =>
     `no DNS server of ${origin} responds (${servers}), so the DNS proxy cannot resolve external names with them; ` +

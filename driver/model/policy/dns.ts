@@ -44,8 +44,13 @@ export function checkDnsServer(reader: Reader, endpoint: Endpoint, network: Netw
   const option = restrictsEgress(endpoint.policy)
     ? policyOptionNames.egress
     : policyOptionNames.observe
+  // `docker build` has no option for DNS servers.
+  const forAll =
+    endpoint.address === undefined
+      ? ''
+      : `; for builds or for all containers, set "dns": ["${dnsProxyAddress}"] in daemon.json and restart Docker`
   throw new DriverError(
     'INVALID_OPTION',
-    `midonet: ${option} requires MidoNet's DNS proxy as the container's first DNS server; ${dnsAdvice(endpoint)}`,
+    `midonet: ${option} requires MidoNet's DNS proxy as the container's first DNS server; ${dnsAdvice(endpoint)}${forAll}`,
   )
 }

@@ -5,11 +5,14 @@
 
 import { isVethName, uplinkWildcards } from '../../../text/interface-name.ts'
 import type { Problem } from '../../../text/problem/index.ts'
-import { hostCidr, isIpv6 } from '../../../topology/cidr.ts'
+import { hostCidr, isIpv6, subnetOf } from '../../../topology/cidr.ts'
+import { dnsPort } from '../../../topology/policy/dns-proxy.ts'
+import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 import type { DesiredState } from '../desired.ts'
 import type { KernelSettings, Run } from '../exec.ts'
 import { type Family, listFilters } from '../iptables.ts'
 import type { HostNetwork } from '../network.ts'
+import { dnsForwarderLink } from '../nftables.ts'
 import { decide, type ForwardChain, type Forwarded } from './chain.ts'
 import { parseFilterTable } from './iptables-rules.ts'
 import { readNftChains } from './nft-rules.ts'
@@ -51,6 +54,42 @@ export function findDroppingChains(
     const commands = acceptCommands(chain, by)
     return [{ code: 'firewall-drops-traffic', chain: describeChain(chain, by), traffic, commands }]
   })
+}
+
+/** Returns a problem for each chain that drops the queries from one of Docker's bridges to the DNS forwarder. */
+export function findDnsDrops(
+  chains: readonly ForwardChain[],
+  bridges: readonly string[],
+  { addresses }: HostNetwork,
+): readonly Problem[] {
+  const clients = addresses.filter((one) => bridges.includes(one.interface)).slice(0, samplesMax)
+  return chains.flatMap((chain) =>
+    clients.flatMap(({ interface: bridge, cidr }): Problem[] => {
+      const traffic = `the DNS queries of the containers on ${bridge} to ${dnsProxyAddress}`
+      const request: Forwarded = {
+        family: 4,
+        in: bridge,
+        out: dnsForwarderLink,
+        source: subnetOf(cidr),
+        destination: hostCidr(dnsProxyAddress),
+        protocol: 'udp',
+        port: dnsPort,
+        states: ['new'],
+      }
+      const { by } = dropOf(chain, { traffic, request }) ?? {}
+      // An internal network resolves no external names on purpose.
+      if (by === undefined || /^(DOCKER-ISOLATION|DOCKER-INTERNAL|LIBVIRT_)/.test(by)) return []
+      const { command, table } = chain
+      const accept = (from: string, to: string) =>
+        command === 'nft'
+          ? `nft 'insert rule ${table} ${by} iifname "${from}" oifname "${to}" accept'`
+          : `${command} -I ${by} -i ${from} -o ${to} -j ACCEPT`
+      const commands = `${accept(bridge, dnsForwarderLink)} && ${accept(dnsForwarderLink, bridge)}`
+      return [
+        { code: 'firewall-drops-traffic', chain: describeChain(chain, by), traffic, commands },
+      ]
+    }),
+  )
 }
 
 /** Returns a problem if no external interface forwards IPv4, although forwarding is enabled for the host. */

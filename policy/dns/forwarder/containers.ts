@@ -1,0 +1,78 @@
+/** The checks of `midonet status` that find containers whose DNS server is the forwarder, but does not respond. */
+import { join } from 'node:path'
+import type { Core } from '../../../agent/core.ts'
+import type { DockerContainer } from '../../../driver/engine/docker.ts'
+import { limits as mirrorLimits } from '../../../driver/engine/mirror.ts'
+import { orAfter } from '../../../runtime/wait.ts'
+import { readIfExists } from '../../../text/file.ts'
+import type { Problem } from '../../../text/problem/index.ts'
+import { isWithin } from '../../../topology/cidr.ts'
+import { dnsProxyAddress } from '../../../topology/policy/list.ts'
+
+type Dependencies = Pick<Core, 'store' | 'docker'>
+
+/** Returns a problem for each container with the default servers of dockerd whose networks bypass the host's routing. */
+export async function findUnreachable(
+  core: Dependencies & Pick<Core, 'links'>,
+): Promise<readonly Problem[]> {
+  const { store, docker, links } = core
+  const bridged = links.addresses().filter((one) => links.find(one.interface)?.kind === 'bridge')
+  // An endpoint without addresses is on the host's network, or on none.
+  const isRouted = ({ network, addresses }: DockerContainer['endpoints'][number]) =>
+    store.get('network', network) !== undefined ||
+    addresses.length === 0 ||
+    addresses.some((one) => bridged.some(({ cidr }) => isWithin(one, cidr)))
+  const others = (docker.containers ?? []).filter(
+    ({ endpoints }) => endpoints.length > 0 && !endpoints.some(isRouted),
+  )
+  if (others.length === 0) return []
+  // Containers of other drivers, such as overlay, have a gateway bridge that Docker does not list.
+  const drivers = ['macvlan', 'ipvlan', 'bridge']
+  const lists = await Promise.all(drivers.map((driver) => docker.client.networks(driver)))
+  const unrouted = new Set(
+    lists.flat().flatMap((one) => (drivers.includes(one.driver) ? one.id : [])),
+  )
+  const suspects = others.filter(({ endpoints }) =>
+    endpoints.every((one) => unrouted.has(one.network)),
+  )
+  return (await withDefaultServers(docker, suspects)).map(({ name, endpoints }) => ({
+    code: 'dns-forwarder-unreachable',
+    container: name,
+    network: endpoints[0]?.networkName ?? '',
+    server: dnsProxyAddress,
+  }))
+}
+
+/**
+ * Returns whether dockerd has given the proxy's address to a running container. The managed plugin has no other sign
+ * of the setting. `root` is the directory under which it sees the host's files.
+ */
+export async function hasInherited(
+  { store, docker }: Dependencies,
+  root: string,
+): Promise<boolean> {
+  const containers = docker.containers ?? []
+  if (containers.length === 0) return false
+  const release = await orAfter(mirrorLimits.commandMs, docker.client.release(), undefined)
+  // From version 26, a comment names the servers behind Docker's own resolver.
+  const namesProxy = (id: string) =>
+    release !== undefined &&
+    readIfExists(join(root, release.rootDir, 'containers', id, 'resolv.conf'))
+      ?.split(/[\s[\]]/)
+      .includes(dnsProxyAddress)
+  const users = containers.filter(
+    ({ id, endpoints }) =>
+      endpoints.some((one) => store.get('endpoint', one.id)?.usesDnsProxy) || namesProxy(id),
+  )
+  // A container in the namespace of another has no endpoint, and has the servers of that container.
+  const owners = users.filter(({ endpoints }) => endpoints.length > 0)
+  return (await withDefaultServers(docker, owners)).length > 0
+}
+
+async function withDefaultServers(
+  { inspections }: Core['docker'],
+  containers: readonly DockerContainer[],
+): Promise<readonly DockerContainer[]> {
+  await inspections.complete(containers.map(({ id }) => id))
+  return containers.filter(({ id }) => inspections.get(id)?.config?.dnsServers.length === 0)
+}

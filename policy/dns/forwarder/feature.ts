@@ -1,0 +1,178 @@
+/**
+ * The DNS forwarder as a feature of the agent. If dockerd gives the proxy's address to all containers, the forwarder
+ * answers there for those that are not on a MidoNet network. It applies no policy.
+ *
+ *   container on a bridge, or on the host's network ─ the host's routing ─ link.ts ─ relay.ts ─ the upstream servers
+ *
+ * MidoNet's own containers never reach it: their queries go to the proxy, and the host drops the rest.
+ */
+import type { Core, Feature } from '../../../agent/core.ts'
+import type { HostEvent } from '../../../datapath/link.ts'
+import type { DaemonDns } from '../../../driver/engine/daemon-dns.ts'
+import { dockerProblem } from '../../../driver/engine/mirror.ts'
+import { dnsForwarderLink } from '../../../gateway/host/nftables.ts'
+import type { Findings } from '../../../runtime/health.ts'
+import { idle, type Loop } from '../../../runtime/loop.ts'
+import { Scope } from '../../../runtime/scope.ts'
+import { onEvent, onLinks } from '../../../runtime/trigger.ts'
+import type { Problem } from '../../../text/problem/index.ts'
+import { dnsProxyAddress } from '../../../topology/policy/list.ts'
+import type { DnsFeature } from '../feature.ts'
+import { Choice, forwarderFileOf } from './choice.ts'
+import { findUnreachable, hasInherited } from './containers.ts'
+import { type ForwarderCore, openForwarder } from './forwarder.ts'
+import { findObstacle } from './link.ts'
+import { followOmitted } from './omitted.ts'
+
+const retryMs = 1_000
+
+/** The forwarder's key of the status. */
+export interface DnsForwarderStatus {
+  /**
+   * `default` if the forwarder is the first DNS server of dockerd, `pending` if dockerd must restart for that, and
+   * `not-first` if another server precedes it. `on` means that dockerd lacks the address, or its settings are unknown.
+   */
+  readonly state: 'default' | 'pending' | 'not-first' | 'on'
+}
+
+type Dependencies = ForwarderCore & Pick<Core, 'settings' | 'engineDns'>
+
+/** Starts the feature. The forwarder answers before this resolves, because Docker starts containers next. */
+export async function startDnsForwarder(
+  scope: Scope,
+  core: Dependencies,
+  { servers }: Pick<DnsFeature, 'servers'>,
+): Promise<Feature<{ readonly dnsForwarder?: DnsForwarderStatus }>> {
+  const control = new Control(scope, core, servers)
+  await control.loop.run()
+  return { status: () => (control.state ? { dnsForwarder: { state: control.state } } : {}) }
+}
+
+/** Starts, repairs and stops the forwarder. */
+class Control {
+  readonly loop: Loop
+  readonly #scope: Scope
+  readonly #core: Dependencies
+  readonly #servers: DnsFeature['servers']
+  readonly #choice: Choice
+  readonly #findings: Findings
+  readonly #checks: Loop
+  #daemon: DaemonDns = { servers: [], search: [], isInForce: false }
+  #running: { readonly scope: Scope; readonly link: { readonly isIntact: boolean } } | undefined
+  #hasNewNetwork = false
+
+  constructor(scope: Scope, core: Dependencies, servers: DnsFeature['servers']) {
+    const { docker, links, settings } = core
+    this.#scope = scope
+    this.#core = core
+    this.#servers = servers
+    this.#choice = new Choice(forwarderFileOf(settings), (what) => scope.warn(what))
+    this.#findings = scope.findings()
+    this.loop = scope.loop({
+      name: 'dns-forwarder',
+      firstMs: idle,
+      triggers: [
+        onEvent(docker.events, ({ type, action }) => {
+          // The rules need the name of a new bridge, unless it is one of Docker's default names.
+          if (type === 'network' && action === 'create') this.#hasNewNetwork = servers.hasForwarder
+          return type === 'any' || this.#hasNewNetwork
+        }),
+        onEvent(docker.updates, (update) => update === 'containers' && servers.hasForwarder),
+        onLinks(links, (event) => this.#concerns(event)),
+      ],
+      retry: { firstMs: retryMs, mostMs: retryMs },
+      problem: (reason) => ({ code: 'dns-forwarder-failed', reason }),
+      pass: () => this.#reconcile(),
+    })
+    this.#checks = scope.loop({
+      name: 'dns-forwarder-checks',
+      firstMs: idle,
+      problem: dockerProblem,
+      pass: () => this.#check(),
+    })
+    scope.onCheck(() => this.loop.run().then(() => this.#checks.run()))
+  }
+
+  get state(): DnsForwarderStatus['state'] | undefined {
+    const { servers, isInForce } = this.#daemon
+    if (this.#running === undefined) return undefined
+    if (!servers.includes(dnsProxyAddress)) return 'on'
+    if (servers[0] !== dnsProxyAddress) return 'not-first'
+    return isInForce ? 'default' : 'pending'
+  }
+
+  #concerns(event: HostEvent): boolean {
+    // A starting dockerd creates the links of its containers before it responds.
+    if (!this.#servers.hasForwarder) return event.kind === 'link' && this.#core.docker.mayBeStarting
+    if (event.kind === 'link') return event.before?.name === dnsForwarderLink
+    if (event.kind === 'route') return event.route.interface === dnsForwarderLink
+    return event.kind === 'lost' || (event.interface ?? dnsForwarderLink) === dnsForwarderLink
+  }
+
+  #isWanted(): boolean {
+    const { settings, docker, engineDns } = this.#core
+    if (settings.managedSocket === undefined) this.#daemon = engineDns.daemon()
+    if (settings.dnsForwarder !== 'auto') return settings.dnsForwarder === 'on'
+    const containers = docker.mayBeStarting ? undefined : docker.containers
+    const endpoints = containers?.flatMap((one) => one.endpoints.map(({ id }) => id))
+    return this.#choice.isNeeded(this.#daemon, endpoints)
+  }
+
+  async #reconcile(): Promise<void> {
+    const isWanted = this.#isWanted()
+    const needsRules = isWanted !== this.#servers.hasForwarder || this.#hasNewNetwork
+    this.#servers.hasForwarder = isWanted
+    this.#hasNewNetwork = false
+    const running = this.#running
+    const isDamaged = isWanted && running?.link.isIntact === false
+    if (running !== undefined && (!isWanted || isDamaged)) {
+      this.#running = undefined
+      await running.scope.close()
+    }
+    if (needsRules) await this.#core.gateway.forwardDns(isWanted)
+    if (!isWanted || this.#running !== undefined) return
+    const scope = new Scope(this.#scope)
+    try {
+      this.#running = { scope, link: await openForwarder(scope, this.#core, this.#servers.shared) }
+    } catch (error) {
+      await scope.close()
+      throw error
+    }
+    // The managed plugin must rely on its own setting.
+    const isManaged = this.#core.settings.managedSocket !== undefined
+    followOmitted(scope, this.#core, () => isManaged || this.state === 'default')
+    if (isDamaged) this.#scope.health.recordRepair(`${dnsForwarderLink}: created again`)
+  }
+
+  async #check(): Promise<number> {
+    const problems = this.#servers.hasForwarder ? await this.#checkOn() : await this.#checkOff()
+    this.#findings.set(problems)
+    return problems.length > 0 ? 5 * retryMs : idle
+  }
+
+  async #checkOn(): Promise<readonly Problem[]> {
+    if (this.#running === undefined) return []
+    const reason = await findObstacle()
+    if (reason !== undefined) return [{ code: 'dns-forwarder-failed', reason }]
+    const { servers, isInForce } = this.#daemon
+    // Containers fall back to the other servers of dockerd.
+    const isOnlyServer =
+      this.#core.settings.managedSocket === undefined
+        ? isInForce && servers.join() === dnsProxyAddress
+        : await hasInherited(this.#core, '/host')
+    return isOnlyServer ? findUnreachable(this.#core) : []
+  }
+
+  async #checkOff(): Promise<readonly Problem[]> {
+    const { settings, links } = this.#core
+    const { servers, failure } = this.#daemon
+    // The host may run another server at the address.
+    if (links.addresses().some(({ cidr }) => cidr.startsWith(`${dnsProxyAddress}/`))) return []
+    const isNamed =
+      settings.managedSocket === undefined && failure === undefined
+        ? servers.includes(dnsProxyAddress)
+        : await hasInherited(this.#core, settings.managedSocket === undefined ? '/' : '/host')
+    const setting = settings.dnsForwarder
+    return isNamed ? [{ code: 'dns-forwarder-off', server: dnsProxyAddress, setting }] : []
+  }
+}

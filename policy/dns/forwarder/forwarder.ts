@@ -1,0 +1,115 @@
+/** A running DNS forwarder. It ends with its scope. */
+import type { Core } from '../../../agent/core.ts'
+import { isDockerBridgeName } from '../../../gateway/host/iptables.ts'
+import { dnsForwarderLink, dnsSourceNat } from '../../../gateway/host/nftables.ts'
+import { formatIp, parseIp } from '../../../packet/address.ts'
+import type { Scope } from '../../../runtime/scope.ts'
+import { cachedByIdentity } from '../../../text/cache.ts'
+import { errorMessage } from '../../../text/error.ts'
+import { isVethName } from '../../../text/interface-name.ts'
+import { displayName } from '../../../text/names.ts'
+import { requireBlock } from '../../../topology/cidr.ts'
+import { dnsProxyAddress } from '../../../topology/policy/list.ts'
+import { Listener } from '../listener.ts'
+import type { Upstream } from '../upstream.ts'
+import { ForwarderLink, hostSource } from './link.ts'
+import { ListedAddresses, type ListedDependencies } from './listed.ts'
+import { Relay, type Verdict } from './relay.ts'
+
+/** The parts of the core that the forwarder needs. */
+export type ForwarderCore = ListedDependencies & Pick<Core, 'links' | 'names' | 'gateway'>
+
+/** Starts the forwarder. Returns its link. @throws ForwarderError, LinkError, SystemCallError */
+export async function openForwarder(
+  scope: Scope,
+  core: ForwarderCore,
+  upstream: Pick<Upstream, 'relay'>,
+): Promise<Pick<ForwarderLink, 'isIntact'>> {
+  const { store, hostId, links, names, docker } = core
+  const warn = (reason: string, source?: string) => {
+    const container = docker.containers?.find(({ endpoints }) =>
+      endpoints.some(({ addresses }) => addresses.includes(source ?? '')),
+    )
+    const client = container ? `container ${container.name}` : (source ?? 'all its clients')
+    scope.warn(
+      `the DNS forwarder cannot serve ${source === hostSource ? 'the host' : client}: ${reason}`,
+    )
+  }
+  const listed = new ListedAddresses(scope, core)
+  const judge = async (source: string): Promise<Verdict> => {
+    if (source === hostSource) return 'allowed'
+    const found = await listed.read()
+    const endpoint = found?.get(source)
+    if (endpoint === undefined) return found === undefined ? 'unknown' : 'allowed'
+    scope.warn(
+      `the DNS forwarder refuses container ${displayName(endpoint, names)}, which has an egress list but sends ` +
+        "its queries through another driver's network; disconnect it from that network",
+    )
+    return 'refused'
+  }
+  const relay = new Relay({ upstream, identify: identifier(core), judge, warn })
+  const resync = () => relay.distrust()
+  scope.watch({
+    name: 'dns-forwarder-links',
+    source: links,
+    handle: (events) => {
+      // Each address on a bridge comes and goes with a veth pair.
+      const isForeign = (one: (typeof events)[number]) =>
+        one.kind === 'link' && !isVethName((one.link ?? one.before)?.name ?? '')
+      if (events.some((one) => one.kind === 'lost' || isForeign(one))) resync()
+    },
+    resync,
+  })
+  scope.watch({
+    name: 'dns-forwarder-lists',
+    source: store,
+    handle: ({ changes }) => {
+      const isListed = (one: (typeof changes)[number]) =>
+        one.kind === 'endpoint' &&
+        [one.before, one.value].some((it) => it?.host === hostId && it.policy?.egress !== undefined)
+      if (changes.some(isListed)) resync()
+    },
+    resync,
+  })
+  const link = scope.own(new ForwarderLink(links))
+  scope.own(
+    new Listener({
+      addresses: [dnsProxyAddress],
+      bind: (protocol) => link.bind(protocol),
+      quotaOf: (source) => relay.quotaOf(source),
+      respond: (message, transport, source) => relay.respond(message, transport, source),
+      failed: (error) => warn(errorMessage(error)),
+      warn,
+    }),
+  )
+  await link.connect()
+  return link
+}
+
+/** Returns the reversal of the source NAT. It keeps the forwarder closed even if the firewall's rules are lost. */
+function identifier({ links, gateway }: ForwarderCore): (source: string) => string | undefined {
+  const { mask, flip } = dnsSourceNat
+  const subnetsOf = cachedByIdentity((all: ReturnType<typeof links.addresses>) =>
+    all
+      .filter(
+        (one) => one.cidr === `${hostSource}/32` || links.find(one.interface)?.kind === 'bridge',
+      )
+      .map(({ interface: name, cidr }) => {
+        const { first, last } = requireBlock(cidr)
+        return { name, first: Number(first), last: Number(last) }
+      }),
+  )
+  return (source) => {
+    if (source === hostSource) return source
+    const low = ((parseIp(source) ?? 0) ^ flip) >>> 0
+    if (low > mask) return undefined
+    const { closed } = gateway.ruleInputs().environment
+    for (const { name, first, last } of subnetsOf(links.addresses())) {
+      const address = ((first & ~mask) | low) >>> 0
+      if (address < first || address > last) continue
+      if (name === dnsForwarderLink || isDockerBridgeName(name) || closed.includes(name))
+        return formatIp(address)
+    }
+    return undefined
+  }
+}

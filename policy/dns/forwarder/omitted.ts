@@ -1,0 +1,50 @@
+/**
+ * The MidoNet endpoints for which Docker has omitted the DNS servers. It does so if another network of the container
+ * has already published its ports. If that network has another driver, no endpoint shows that the container uses the
+ * proxy, although its default route may now lead through MidoNet, where the forwarder is unreachable.
+ */
+import type { Core } from '../../../agent/core.ts'
+import type { Scope } from '../../../runtime/scope.ts'
+import { onEvent } from '../../../runtime/trigger.ts'
+import { hostsBefore, policyFormat } from '../../../topology/host-format.ts'
+import { isDnsClient } from '../../../topology/policy/dns-proxy.ts'
+import { dnsProxyAddress } from '../../../topology/policy/list.ts'
+import { siblingsOf } from '../../../topology/referrers.ts'
+
+/** Makes such endpoints clients of the proxy. `isDefault` returns whether the proxy is dockerd's first server. */
+export function followOmitted(
+  scope: Scope,
+  { store, docker }: Pick<Core, 'store' | 'docker'>,
+  isDefault: () => boolean,
+): void {
+  const isUnserved = (id: string) => {
+    const endpoint = store.get('endpoint', id)
+    const network = endpoint && store.get('network', endpoint.network)
+    if (endpoint?.address === undefined || network?.internal !== false) return false
+    return !isDnsClient(endpoint, siblingsOf(store, endpoint), network)
+  }
+  const pass = async () => {
+    const suspects = (docker.containers ?? []).filter(
+      ({ endpoints }) =>
+        endpoints.some(({ network }) => store.get('network', network) === undefined) &&
+        endpoints.some(({ id }) => isUnserved(id)),
+    )
+    if (suspects.length === 0 || hostsBefore(store, policyFormat).length > 0) return
+    await docker.inspections.complete(suspects.map(({ id }) => id))
+    const ids = suspects.flatMap(({ id, endpoints }) => {
+      const servers = docker.inspections.get(id)?.config?.dnsServers
+      const usesProxy = servers?.length === 0 ? isDefault() : servers?.[0] === dnsProxyAddress
+      return usesProxy ? endpoints.map((one) => one.id).filter(isUnserved) : []
+    })
+    if (ids.length === 0) return
+    await store.transact((draft) => {
+      for (const endpoint of ids.flatMap((id) => draft.get('endpoint', id) ?? []))
+        draft.put('endpoint', { ...endpoint, usesDnsProxy: true })
+    })
+  }
+  scope.loop({
+    name: 'dns-forwarder-endpoints',
+    triggers: [onEvent(docker.updates, (update) => update === 'containers')],
+    pass,
+  })
+}

@@ -1,0 +1,115 @@
+/** The relay of the DNS forwarder, with a mock upstream server on loopback, and the choice to run the forwarder. */
+import { existsSync } from 'node:fs'
+import { join } from 'node:path'
+import test, { type ExecutionContext } from 'ava'
+import dns from 'dns-packet'
+import { Choice } from '../../policy/dns/forwarder/choice.ts'
+import { Relay, type Verdict } from '../../policy/dns/forwarder/relay.ts'
+import { limits } from '../../policy/dns/resolver.ts'
+import { Upstream } from '../../policy/dns/upstream.ts'
+import fc from '../fast-check.ts'
+import { MockUpstream, summarize } from '../lab/dns-upstream.ts'
+import { directoryOf } from '../runtime/scope.ts'
+
+const queryFor = (name: string, type: dns.RecordType = 'A', more: Partial<dns.Packet> = {}) =>
+  dns.encode({ id: 7, flags: dns.RECURSION_DESIRED, questions: [{ name, type }], ...more })
+
+async function start(
+  t: ExecutionContext,
+  judge = async (_: string): Promise<Verdict> => 'allowed',
+) {
+  const big = Array.from({ length: 200 }, (_, at) => `44.1.1.${at}`)
+  const mock = new MockUpstream({ 'a.test': ['44.1.0.1'], 'big.test': big })
+  const port = await mock.listen('127.0.0.1', 0)
+  t.teardown(() => mock.close())
+  const warnings: string[] = []
+  const relay = new Relay({
+    upstream: new Upstream(() => [{ address: '127.0.0.1', port }]),
+    identify: (source) => (source === 'lan' ? undefined : source),
+    judge,
+    warn: (reason, source) => warnings.push(`${source}: ${reason}`),
+  })
+  const send = async (query: Buffer, source = 'one', transport: 'udp' | 'tcp' = 'udp') =>
+    (await relay.respond(query, transport, source)) ?? Buffer.alloc(0)
+  return { mock, relay, send, warnings }
+}
+
+test('the forwarder passes any type with its DNSSEC flags and additional records', async (t) => {
+  const { mock, send } = await start(t)
+  const opt = { type: 'OPT', name: '.', udpPayloadSize: 4096, flags: dns.DNSSEC_OK } as dns.Answer
+  const glue = { type: 'A', name: 'mail.test', ttl: 5, data: '44.1.0.9' } as const
+  mock.tamper = (response) => [
+    { ...response, flags: (response.flags ?? 0) | dns.AUTHENTIC_DATA, additionals: [glue] },
+  ]
+  for (const type of ['MX', 'RRSIG', 'UNKNOWN_65', 'ANY'] as dns.RecordType[]) {
+    const query = queryFor('A.tesT', type, { additionals: [opt] })
+    t.like(dns.decode(await send(query)), { id: 7, flag_ad: true, additionals: [glue] })
+    t.deepEqual(mock.seen.at(-1)?.bytes.subarray(2), query.subarray(2))
+  }
+  t.is(summarize(await send(queryFor('a.test', 'AXFR'))).rcode, 'NOTIMP')
+})
+
+test('the forwarder truncates a large answer for UDP, and sends all of it over TCP', async (t) => {
+  const { send } = await start(t)
+  const short = await send(queryFor('big.test'))
+  t.true(short.length <= 512 && summarize(short).isTruncated)
+  t.is(summarize(await send(queryFor('big.test'), 'one', 'tcp')).addresses.length, 200)
+})
+
+test('the forwarder sends no query of a foreign, refused or unknown client', async (t) => {
+  let verdict: Verdict = 'unknown'
+  const { mock, relay, send } = await start(t, async () => verdict)
+  const codeOf = async () => (await send(queryFor('a.test'))).readUInt16BE(2) & 15
+  t.is((await send(queryFor('a.test'), 'lan')).length, 0)
+  t.is(await codeOf(), 2)
+  verdict = 'refused'
+  t.is(await codeOf(), 5)
+  t.deepEqual(mock.seen, [])
+  verdict = 'allowed'
+  relay.distrust()
+  t.is(await codeOf(), 0)
+})
+
+test('the slow queries of one client of the forwarder leave room for another', async (t) => {
+  let release = (_: Verdict) => {}
+  const slow = new Promise<Verdict>((resolve) => {
+    release = resolve
+  })
+  const { send, warnings } = await start(t, async (source) => (source === 'one' ? slow : 'allowed'))
+  const waiting = Array.from({ length: limits.inFlight }, () => send(queryFor('a.test')))
+  t.is(summarize(await send(queryFor('a.test'))).rcode, 'SERVFAIL')
+  t.is(summarize(await send(queryFor('a.test'), 'two')).rcode, 'NOERROR')
+  t.deepEqual(warnings, ['one: its queries beyond 256 at a time fail'])
+  release('refused')
+  await Promise.all(waiting)
+})
+
+test('no damaged query makes the forwarder throw', async (t) => {
+  const { send } = await start(t, async () => 'refused')
+  const damage = fc.array(fc.tuple(fc.nat(23), fc.nat(255)), { maxLength: 4 })
+  const property = fc.asyncProperty(damage, fc.nat(24), async (changes, length) => {
+    const query = queryFor('a.test')
+    for (const [at, value] of changes) query[at] = value
+    return (await send(query.subarray(0, length))).length <= length
+  })
+  await t.notThrowsAsync(fc.assert(property))
+})
+
+test('the forwarder is needed until dockerd and its containers have lost the setting', (t) => {
+  const file = join(directoryOf(t), 'dns-forwarder')
+  const daemon = (instance: string | undefined, ...servers: string[]) => ({
+    servers,
+    search: [],
+    isInForce: true,
+    ...(instance !== undefined && { instance }),
+  })
+  t.false(new Choice(file, t.fail).isNeeded(daemon('1', '10.0.0.2'), ['a']))
+  t.true(new Choice(file, t.fail).isNeeded(daemon('1', '169.254.0.53'), []))
+  const next = new Choice(file, t.fail)
+  t.true(next.isNeeded(daemon('1'), []))
+  t.true(next.isNeeded(daemon('1'), ['a']))
+  t.true(next.isNeeded(daemon(undefined), undefined))
+  t.true(next.isNeeded(daemon('2'), ['a', 'b']))
+  t.false(next.isNeeded(daemon('2'), ['b']))
+  t.false(existsSync(file))
+})

@@ -1,0 +1,41 @@
+/** The DNS forwarder in the managed plugin, which cannot read the settings of dockerd. */
+import test from 'ava'
+import { dnsProxyAddress } from '../../../topology/policy/list.ts'
+import { builtPlugin } from '../../lab/built-plugin.ts'
+import { createUpstream, problemCodes, resolves, useUpstream } from '../../lab/daemon-dns.ts'
+import { Engine } from '../../lab/engine.ts'
+import { enablePlugin, pluginName, startPlugin } from '../../lab/plugin-machine.ts'
+import { eventually } from '../../wait.ts'
+
+test('the plugin reports that it needs its setting, and then forwards', async (t) => {
+  const upstream = createUpstream()
+  const engine = await Engine.startBare(['--dns', dnsProxyAddress])
+  t.teardown(async () => {
+    if (!t.passed) t.log(engine.log('dockerd'))
+    upstream.close()
+    await engine.close()
+  })
+  await useUpstream(engine, upstream)
+  await startPlugin(engine, builtPlugin())
+  await engine.sleeper('app', 'bridge')
+  await eventually(t, () => problemCodes(engine), ['dns-forwarder-off'])
+  await engine.mustDocker('plugin', 'disable', '--force', pluginName)
+  await engine.mustDocker('plugin', 'set', pluginName, 'MIDONET_DNS_FORWARDER=on')
+  await enablePlugin(engine)
+  t.true(await resolves(engine, 'app'))
+  await eventually(t, () => problemCodes(engine), [])
+  const list = 'org.midonet.egress=listed.example.test:80'
+  await engine.mustDocker('network', 'create', '-d', 'midonet', '-o', list, 'net')
+  await engine.sleeper('job', 'net')
+  t.true(await resolves(engine, 'job', 'listed.example.test'))
+  t.false(await resolves(engine, 'job'))
+  await engine.mustDocker('network', 'connect', 'bridge', 'job')
+  const { stdout } = await engine.exec(
+    'job',
+    'nslookup',
+    '-type=a',
+    'other.example.test',
+    dnsProxyAddress,
+  )
+  t.regex(stdout, /REFUSED/)
+})
