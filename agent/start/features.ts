@@ -13,6 +13,7 @@ import { startOpenStack } from '../../driver/openstack/feature.ts'
 import { startBgp } from '../../gateway/bgp/feature.ts'
 import { startVteps } from '../../gateway/vtep/feature.ts'
 import { startDnsProxy } from '../../policy/dns/feature.ts'
+import { startDnsForwarder } from '../../policy/dns/forwarder/feature.ts'
 import { startPolicy } from '../../policy/feature.ts'
 import type { Core } from '../core.ts'
 import type { FeatureList } from './feature-list.ts'
@@ -32,6 +33,7 @@ export async function startFeatures(
   await features.start(startOpenStack, core)
   const events = await features.start(startEvents, core)
   const dns = await features.start(startDnsProxy, core)
+  await features.start(startDnsForwarder, core, dns)
   const policy = await features.start(startPolicy, core, dns)
   const flows = await features.start(startFlows, core, dns, policy)
   await features.start(startTraces, core, dns)

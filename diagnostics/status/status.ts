@@ -4,6 +4,7 @@ import type { DatapathStatus, ForwardingStatus } from '../../agent/worker/superv
 import { type EncryptionStatus, summarizeEncryption } from '../../cluster/encryption/status.ts'
 import type { SessionStatus } from '../../gateway/bgp/speakers.ts'
 import type { VtepStatus } from '../../gateway/vtep/controllers.ts'
+import type { DnsForwarderStatus } from '../../policy/dns/forwarder/feature.ts'
 import { joinLines } from '../../text/escape.ts'
 import type { ProblemDetail } from '../../text/problem/index.ts'
 import type { Repair } from '../../text/repair.ts'
@@ -104,6 +105,8 @@ export interface Status {
   readonly vteps?: readonly VtepStatus[]
   /** Present unless the setting `encrypt` is off. */
   readonly encryption?: EncryptionStatus | undefined
+  /** Present while the DNS forwarder runs. */
+  readonly dnsForwarder?: DnsForwarderStatus | undefined
   readonly forwarding: ForwardingStatus | undefined
   readonly repairs: readonly Repair[]
   /** Completed periodic checks since the agent started. Agents of earlier versions omit it. */
@@ -111,7 +114,9 @@ export interface Status {
 }
 
 /** The keys that features contribute to the status. Keys that are not listed here are passed through. */
-export type StatusSections = Partial<Pick<Status, 'sessions' | 'vteps' | 'encryption'>>
+export type StatusSections = Partial<
+  Pick<Status, 'sessions' | 'vteps' | 'encryption' | 'dnsForwarder'>
+>
 
 /** Formats the full status: problems first, then networks, endpoints, counters and recent repairs. */
 export function formatStatus(status: Status): string {

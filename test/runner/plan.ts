@@ -4,8 +4,10 @@ import { dirname, join } from 'node:path'
 import { project } from '../../packaging/project.ts'
 import { jobs as guest } from '../guest/jobs.ts'
 import { jobs as agent } from '../system/agent/jobs.ts'
+import { jobs as clients } from '../system/clients/jobs.ts'
 import { jobs as cluster } from '../system/cluster/jobs.ts'
 import { jobs as datapath } from '../system/datapath/jobs.ts'
+import { jobs as dns } from '../system/dns/jobs.ts'
 import { jobs as docker } from '../system/docker/jobs.ts'
 import { jobs as etcd } from '../system/etcd/jobs.ts'
 import { jobs as gateway } from '../system/gateway/jobs.ts'
@@ -74,8 +76,10 @@ function unitJobs(): readonly Job[] {
 export const plan: readonly Job[] = [
   unitJobs(),
   agent,
+  clients,
   cluster,
   datapath,
+  dns,
   docker,
   etcd,
   gateway,
