@@ -357,10 +357,12 @@ function addDnsChains(
   lookalikes: readonly string[],
 ): void {
   const toLink = `oifname "${dnsForwarderLink}"`
-  const confine = `ip daddr ${dnsProxyAddress} oifname != "${dnsForwarderLink}" counter drop ${comment('DNS forwarder is down')}`
+  const elsewhere = `ip daddr ${dnsProxyAddress} oifname != "${dnsForwarderLink}"`
+  const confine = `${elsewhere} counter drop ${comment('DNS forwarder is down')}`
   addChain(chains, 'dns_forward', 'type filter hook forward priority filter', [
     confine,
-    ...(closed.length === 0 ? [] : [`${toLink} iifname ${setOf(closed)} accept`]),
+    // At boot, the rules precede Docker's bridges.
+    `${toLink} iifname ${setOf([...new Set(['docker0', 'docker_gwbridge', ...closed])])} accept`,
     `${toLink} ${newBridges('iifname', lookalikes)} accept`,
     `${toLink} counter drop ${comment('not a client of the DNS forwarder')}`,
   ])

@@ -6,9 +6,10 @@ export const dnsProblems = {
   'dns-proxy-failed': ({ reason }: Failure) =>
     `the DNS proxy cannot run, so containers that use it resolve no external names: ${reason}`,
   'dns-forwarder-failed': ({ reason }: Failure) =>
-    `the DNS forwarder does not work, so containers on Docker's bridges and on the host's network resolve no external names: ${reason}`,
-  'dns-forwarder-off': ({ server, setting }: { server: string; setting: string }) =>
-    `dockerd gives containers the DNS server ${server}, but the DNS forwarder is off (MIDONET_DNS_FORWARDER=${setting}), ` +
+    "the DNS forwarder does not work, so containers on Docker's bridges and on the host's network resolve no " +
+    `external names: ${reason}`,
+  'dns-forwarder-off': ({ server }: { server: string }) =>
+    `dockerd gives containers the DNS server ${server}, but the DNS forwarder is off, ` +
     "so containers on Docker's bridges and on the host's network resolve no external names; " +
     'set MIDONET_DNS_FORWARDER=on, or remove the address from the settings of dockerd',
   'dns-forwarder-unreachable': (p: { container: string; network: string; server: string }) =>

@@ -51,6 +51,7 @@ export function checkDnsServer(reader: Reader, endpoint: Endpoint, network: Netw
       : `; for builds or for all containers, set "dns": ["${dnsProxyAddress}"] in daemon.json and restart Docker`
   throw new DriverError(
     'INVALID_OPTION',
-    `midonet: ${option} requires MidoNet's DNS proxy as the container's first DNS server; ${dnsAdvice(endpoint)}${forAll}`,
+    `midonet: ${option} requires MidoNet's DNS proxy as the container's first DNS server; ` +
+      `${dnsAdvice(endpoint)}${forAll}`,
   )
 }

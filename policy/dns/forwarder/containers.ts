@@ -11,7 +11,7 @@ import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 
 type Dependencies = Pick<Core, 'store' | 'docker'>
 
-/** Returns a problem for each container with the default servers of dockerd whose networks bypass the host's routing. */
+/** Returns a problem for each container with dockerd's servers whose networks bypass the host's routing. */
 export async function findUnreachable(
   core: Dependencies & Pick<Core, 'links'>,
 ): Promise<readonly Problem[]> {

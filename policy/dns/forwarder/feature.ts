@@ -102,8 +102,11 @@ class Control {
   }
 
   #concerns(event: HostEvent): boolean {
-    // A starting dockerd creates the links of its containers before it responds.
-    if (!this.#servers.hasForwarder) return event.kind === 'link' && this.#core.docker.mayBeStarting
+    // A restart of dockerd shows in its links first. It starts containers before it sends events.
+    if (!this.#servers.hasForwarder)
+      return (
+        event.kind === 'link' && /^(docker0$|veth)/.test((event.link ?? event.before)?.name ?? '')
+      )
     if (event.kind === 'link') return event.before?.name === dnsForwarderLink
     if (event.kind === 'route') return event.route.interface === dnsForwarderLink
     return event.kind === 'lost' || (event.interface ?? dnsForwarderLink) === dnsForwarderLink
@@ -111,7 +114,12 @@ class Control {
 
   #isWanted(): boolean {
     const { settings, docker, engineDns } = this.#core
-    if (settings.managedSocket === undefined) this.#daemon = engineDns.daemon()
+    if (settings.managedSocket === undefined) {
+      const [before, read] = [this.#daemon, engineDns.daemon()]
+      // An edit of another key leaves the servers in force.
+      const isSame = read.instance === before.instance && `${read.servers}` === `${before.servers}`
+      this.#daemon = { ...read, isInForce: read.isInForce || (isSame && before.isInForce) }
+    }
     if (settings.dnsForwarder !== 'auto') return settings.dnsForwarder === 'on'
     const containers = docker.mayBeStarting ? undefined : docker.containers
     const endpoints = containers?.flatMap((one) => one.endpoints.map(({ id }) => id))
@@ -172,7 +180,6 @@ class Control {
       settings.managedSocket === undefined && failure === undefined
         ? servers.includes(dnsProxyAddress)
         : await hasInherited(this.#core, settings.managedSocket === undefined ? '/' : '/host')
-    const setting = settings.dnsForwarder
-    return isNamed ? [{ code: 'dns-forwarder-off', server: dnsProxyAddress, setting }] : []
+    return isNamed ? [{ code: 'dns-forwarder-off', server: dnsProxyAddress }] : []
   }
 }

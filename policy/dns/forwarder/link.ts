@@ -10,6 +10,7 @@ import { ServiceNamespace } from '../../../datapath/linux/service-namespace.ts'
 import { setSocketOption } from '../../../datapath/linux/syscall.ts'
 import { kernelSettings, runCommand } from '../../../gateway/host/exec.ts'
 import { dnsForwarderLink } from '../../../gateway/host/nftables.ts'
+import { orAfter } from '../../../runtime/wait.ts'
 import { hostCidr } from '../../../topology/cidr.ts'
 import { dnsPort } from '../../../topology/policy/dns-proxy.ts'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
@@ -39,11 +40,17 @@ const route = {
   source: hostSource,
 }
 /** SOL_SOCKET and SO_RCVBUFFORCE of asm-generic/socket.h. */
-const [socketLevel, forcedQueue] = [1, 33]
+const socketLevel = 1
+const forcedQueue = 33
 
 /** The kernel drops a flood, which would otherwise fill the queue that all clients share. */
 const floodRules = `table ip midonet {
-  set sources { type ipv4_addr; size ${limits.sources}; flags dynamic, timeout; timeout 5s; }
+  set sources {
+    type ipv4_addr
+    size ${limits.sources}
+    flags dynamic, timeout
+    timeout 5s
+  }
   chain input {
     type filter hook input priority filter;
     update @sources { ip saddr limit rate over ${listenerLimits.floodRate}/second burst 1000 packets } drop
@@ -116,26 +123,26 @@ export async function findObstacle(): Promise<string | undefined> {
   if (decision.kind === 'local')
     return `the host itself has the address ${dnsProxyAddress}; remove it, or set MIDONET_DNS_FORWARDER=off`
   if (decision.kind === 'none' || decision.link.name !== dnsForwarderLink)
-    return `a routing rule, such as that of a VPN, diverts ${dnsProxyAddress}; run: ip rule add to ${dnsProxyAddress} lookup main priority 100`
+    return (
+      `a routing rule, such as that of a VPN, diverts ${dnsProxyAddress}; ` +
+      `run: ip rule add to ${dnsProxyAddress} lookup main priority 100`
+    )
   if (await responds()) return undefined
-  return `the host's own queries get no response; allow input and output on the interface ${dnsForwarderLink} in the host's firewall`
+  return `the host's own queries get no response; allow input and output on ${dnsForwarderLink} in its firewall`
 }
 
 /** Sends a header without a question, to which the forwarder responds without asking a server. */
-function responds(): Promise<boolean> {
-  return new Promise((resolve) => {
-    const socket = createSocket('udp4')
-    let sent = 0
-    const end = (hasResponse: boolean) => {
-      clearInterval(timer)
-      socket.close()
-      resolve(hasResponse)
+async function responds(): Promise<boolean> {
+  // A firewall's drop fails the send, which counts as no response.
+  const socket = createSocket('udp4').on('error', () => undefined)
+  const response = new Promise<boolean>((resolve) => socket.once('message', () => resolve(true)))
+  try {
+    for (let sent = 0; sent < limits.probes; sent++) {
+      socket.send(Buffer.alloc(12), dnsPort, dnsProxyAddress)
+      if (await orAfter(limits.probeMs, response, false)) return true
     }
-    const send = () =>
-      sent++ < limits.probes ? socket.send(Buffer.alloc(12), dnsPort, dnsProxyAddress) : end(false)
-    const timer = setInterval(send, limits.probeMs)
-    // A firewall's drop fails the send, which counts as no response.
-    socket.on('error', () => undefined).once('message', () => end(true))
-    send()
-  })
+    return false
+  } finally {
+    socket.close()
+  }
 }

@@ -27,7 +27,7 @@ export type Verdict = 'allowed' | 'refused' | 'unknown'
 /** The dependencies of the relay. */
 export interface RelayDependencies {
   readonly upstream: Pick<Upstream, 'relay'>
-  /** Returns the address from before NAT of the host or of a client on one of Docker's bridges. Others get no response. */
+  /** Returns a client's address from before NAT. A source that is no client gets no response. */
   identify(source: string): string | undefined
   judge(address: string): Promise<Verdict>
   /** `address` is absent if the cause is the sum of all clients. */

@@ -60,6 +60,8 @@ test.serial('the forwarder comes with the setting, and goes after its last user'
   t.regex(await doctorsLine(engine), /^warning +dns .*restart Docker/)
   await restartDocker(engine)
   t.is((await job()).code, 0)
+  await writeSettings(engine, { ...live, ...withProxy, debug: false })
+  t.regex(await doctorsLine(engine), /^ok +dns +all containers use/)
   await writeSettings(engine, live)
   await engine.stopAgent()
   await engine.startAgent()
