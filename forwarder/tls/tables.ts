@@ -18,14 +18,14 @@ import type { VirtualTopology } from '../../simulator/compile/virtual-topology.t
 import type { VirtualBridgePort } from '../../simulator/device/device.ts'
 import { isTracked } from '../../simulator/port/tracked.ts'
 import { isClosing, keyKinds, zoneOf } from '../../simulator/state/entry.ts'
-import { numberAt } from '../../simulator/state/tuple.ts'
-import type { Tag } from '../../simulator/table/tag.ts'
 import {
   keyOfId,
   type TlsConnection,
   type TlsConnections,
 } from '../../simulator/state/tls-connections.ts'
 import { Handshake, type Progress } from '../../simulator/state/tls-handshake.ts'
+import { numberAt } from '../../simulator/state/tuple.ts'
+import type { Tag } from '../../simulator/table/tag.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import type { PacketContext } from '../packet-context.ts'
 

@@ -36,11 +36,11 @@ import {
 import type { VirtualPort, VirtualRule } from '../device/device.ts'
 import { type Check, noVlan } from '../device/rule.ts'
 import type { AnyAddress } from '../table/tag.ts'
-import { matchesServerName } from './server-name.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { isIp, isIpv4 } from '../walk/walk.ts'
 import { noteHiddenByTags, noteHiddenPorts, noteHiddenProtocol } from './hidden.ts'
 import { seeDstPortRange } from './port-range.ts'
+import { matchesServerName } from './server-name.ts'
 
 /** Returns whether the packet matches a rule's condition. */
 export function matchesCondition(

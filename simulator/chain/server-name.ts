@@ -4,17 +4,17 @@
  * Those never match a SYN, so another connection with the same ports is checked again.
  */
 
-import type { Inspection } from '../walk/outcome.ts'
 import { etherTypeIpv6, protoTcp } from '../../packet/extract.ts'
 import { fragNone } from '../../packet/flow-key.ts'
 import { etherType, flagsWord, ipFrag, ipProto, tcpFlags, tpDst } from '../../packet/key-fields.ts'
 import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
 import { matchesName } from '../../topology/policy/entry.ts'
-import { seeDstPortRange } from './port-range.ts'
 import type { VirtualBridgePort } from '../device/device.ts'
+import type { TlsConnections, TlsSide } from '../state/tls-connections.ts'
+import type { Inspection } from '../walk/outcome.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { isIp } from '../walk/walk.ts'
-import type { TlsConnections, TlsSide } from '../state/tls-connections.ts'
+import { seeDstPortRange } from './port-range.ts'
 
 /** Matches the condition `serverName`. A connection whose name is still to come matches for the time being. */
 export function matchesServerName(sim: Simulation, pattern: string): boolean {

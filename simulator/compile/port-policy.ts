@@ -6,9 +6,9 @@ import type { Endpoint } from '../../topology/model.ts'
 import { isEnforced } from '../../topology/policy/list.ts'
 import type { Change } from '../../topology/store/store.ts'
 import type { VirtualBridge } from '../device/device.ts'
+import { TlsConnections } from '../state/tls-connections.ts'
 import { Memberships } from '../table/group-table.ts'
 import { learnedBlocksTag, linksTag, refusalsTag, type Tag } from '../table/tag.ts'
-import { TlsConnections } from '../state/tls-connections.ts'
 import type { Devices } from './compile.ts'
 
 /** An address that a container has resolved, in the group of the DNS entry that allows the name. */

@@ -15,6 +15,7 @@ import type {
   QosPolicy,
   TraceRequest,
 } from '../../topology/model.ts'
+import type { TlsConnections } from '../state/tls-connections.ts'
 import type { Zone } from '../state/zones.ts'
 import type { AddressTable } from '../table/address-table.ts'
 import type { Distinguisher, Distinguisher6 } from '../table/distinguisher.ts'
@@ -24,7 +25,6 @@ import type { NamedPorts } from '../table/port-bits.ts'
 import type { RouteEntry, RouteTable } from '../table/route-table.ts'
 import type { RouteEntry6, RouteTable6 } from '../table/route-table6.ts'
 import type { AnyAddress, Tag } from '../table/tag.ts'
-import type { TlsConnections } from '../state/tls-connections.ts'
 import type { VirtualBalancer } from './balancer.ts'
 import type { RemotePort, VtepEnd } from './remote.ts'
 import type { Check, NatAction } from './rule.ts'

@@ -1,7 +1,5 @@
 /** The conditions under which a reject rule returns an error to the sender. */
 
-import type { VirtualPort } from '../device/device.ts'
-import { refusalsTag } from '../table/tag.ts'
 import { etherTypeIpv6, protoIcmp, protoIcmpv6, protoTcp } from '../../packet/extract.ts'
 import { fragLater } from '../../packet/flow-key.ts'
 import { isIcmpErrorType } from '../../packet/icmp.ts'
@@ -15,6 +13,8 @@ import {
   tcpFlags,
 } from '../../packet/key-fields.ts'
 import { tcpRst } from '../../packet/tcp.ts'
+import type { VirtualPort } from '../device/device.ts'
+import { refusalsTag } from '../table/tag.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { isIp } from '../walk/walk.ts'
 

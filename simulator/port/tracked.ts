@@ -109,7 +109,8 @@ export function judgeTracked(
   }
   seeOpening(sim)
   const { inPort } = context.frame
-  const isRefused = forward === 'reject' && inPort !== undefined && mayReject(sim) && getsErrors(sim, inPort)
+  const isRefused =
+    forward === 'reject' && inPort !== undefined && mayReject(sim) && getsErrors(sim, inPort)
   if (isRefused) sim.prepareRejection(inPort, 'rule-reject')
   sim.steps?.push({ code: 'replies-only' })
   sim.connect({ kind: 'checkReply', zone, mark, isRefused })

@@ -1,6 +1,7 @@
 /** The result types of a simulation. */
-import type { TlsConnection, TlsSide } from '../state/tls-connections.ts'
+
 import type { VirtualBridgePort, VirtualPort, VirtualRouterPort } from '../device/device.ts'
+import type { TlsConnection, TlsSide } from '../state/tls-connections.ts'
 import type { AnyAddress, Tag } from '../table/tag.ts'
 
 /** An entry that expires without traffic. */

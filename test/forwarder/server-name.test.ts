@@ -1,6 +1,7 @@
 /** The check of the TLS server name over time: edits, restarts, limits and observe mode. Also the errors of egress. */
-import { putNames } from '../../driver/model/policy/peers.ts'
+
 import test from 'ava'
+import { putNames } from '../../driver/model/policy/peers.ts'
 import { putPolicy } from '../../driver/model/policy/policy.ts'
 import { limits as floodLimits } from '../../forwarder/refusal-floods.ts'
 import { limits } from '../../forwarder/tls/tables.ts'
@@ -251,7 +252,14 @@ test('a container gets no errors until Docker has named it, because its peers ha
   })
   const receivers = (port: number) =>
     site
-      .inject(hostile, build.ethernet(hostile.mac, web.mac, build.ip(hostile.ip, web.ip, 6, build.tcp(5, port, tcpSyn))))
+      .inject(
+        hostile,
+        build.ethernet(
+          hostile.mac,
+          web.mac,
+          build.ip(hostile.ip, web.ip, 6, build.tcp(5, port, tcpSyn)),
+        ),
+      )
       .map(({ name }) => name)
   t.deepEqual([receivers(80), receivers(81)], [[], []])
   await site.change(({ draft }) => {

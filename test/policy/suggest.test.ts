@@ -567,9 +567,20 @@ test('a server name gives an entry with /tls, which a silent connection does not
   const host = await hostOf(t)
   const see = (dst: string, more: Partial<SeenServerName>) =>
     host.serverNames.emit([
-      { from: '2', dst, port: 443, name: '', verdict: 'allowed', connections: 1, firstMs: 0, lastMs: 0, ...more },
+      {
+        from: '2',
+        dst,
+        port: 443,
+        name: '',
+        verdict: 'allowed',
+        connections: 1,
+        firstMs: 0,
+        lastMs: 0,
+        ...more,
+      },
     ])
-  for (const [at, name] of ['a', 'b', 'c', 'd'].entries()) host.lookUp(`${name}.example`, `44.1.0.${at}`)
+  for (const [at, name] of ['a', 'b', 'c', 'd'].entries())
+    host.lookUp(`${name}.example`, `44.1.0.${at}`)
   see('44.1.0.0', { isSilent: true })
   see('44.1.0.0', { name: 'a.example' })
   see('44.1.0.0', { isSilent: true })
@@ -577,7 +588,12 @@ test('a server name gives an entry with /tls, which a silent connection does not
   see('44.1.0.1', {})
   see('44.1.0.2', { name: 'never-resolved.example' })
   see('44.1.0.3', { isSilent: true })
-  t.deepEqual((await host.service('app'))?.egress, ['a.example:443/tls', 'b.example:443', 'c.example:443', 'd.example:443'])
+  t.deepEqual((await host.service('app'))?.egress, [
+    'a.example:443/tls',
+    'b.example:443',
+    'c.example:443',
+    'd.example:443',
+  ])
   see('', {})
   t.false((await host.suggest()).isComplete)
 })

@@ -170,6 +170,8 @@ for (const one of cases) {
 
 test('every field is covered', (t) => {
   // The server name needs a connection, which test/forwarder/server-name.test.ts has.
-  const fields = Object.keys(conditionSchema.shape).filter((name) => name !== 'invert' && name !== 'serverName')
+  const fields = Object.keys(conditionSchema.shape).filter(
+    (name) => name !== 'invert' && name !== 'serverName',
+  )
   t.deepEqual(fields.sort(), [...new Set(cases.map(({ field }): string => field))].sort())
 })
