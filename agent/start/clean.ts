@@ -69,7 +69,12 @@ export async function clean(): Promise<void> {
   removeFastPathFilters()
   for (const left of await removeAll({ links: openLinks() })) console.error(`midonet: ${left}`)
   const stateFile = stateFileOf(settings)
-  const files = [stateFile, verifiedFileOf(stateFile), addressFileOf(settings), forwarderFileOf(settings)]
+  const files = [
+    stateFile,
+    verifiedFileOf(stateFile),
+    addressFileOf(settings),
+    forwarderFileOf(settings),
+  ]
   for (const file of files) rmSync(file, { force: true })
   if (readDaemonDns(settings.dockerSocket).servers.includes(dnsProxyAddress))
     console.error(
