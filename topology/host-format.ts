@@ -42,7 +42,7 @@ export const drainFormat = 7
 export const fullIpv6Format = 7
 /** The format that can read entries with `/tls`, and the condition `serverName`. */
 export const serverNameFormat = 8
-/** The format that can read stored lists, and references to them. */
+/** The format that can read `policyList` and `endpoint.writtenPolicy`. */
 export const storedListFormat = 8
 
 /** Records that a host's agent is running, its start time, and the format that it can read. */

@@ -30,6 +30,7 @@ import {
   dockerNameSchema,
   endpointSchema,
   networkSchema,
+  policyListSchema,
   poolClaimSchema,
   poolSchema,
   type portMappingSchema,
@@ -260,6 +261,7 @@ export const schemas = {
   hostKey: hostKeySchema,
   bgpDrain: bgpDrainSchema,
   workerLease: workerLeaseSchema,
+  policyList: policyListSchema,
 } as const
 
 /** The name of an object type. */
@@ -303,6 +305,8 @@ export type Network = ObjectOf<'network'>
 export type Endpoint = ObjectOf<'endpoint'>
 /** The Docker names of a network or container. */
 export type DockerName = ObjectOf<'dockerName'>
+/** A stored list of policy entries. */
+export type PolicyList = ObjectOf<'policyList'>
 /** A router's connection to a host. */
 export type Uplink = ObjectOf<'uplink'>
 /** An ordered list of rules. */

@@ -56,6 +56,7 @@ const parsers: Parsers = {
   removedHost: parser('removedHost', schemas.removedHost),
   bgpDrain: parser('bgpDrain', schemas.bgpDrain),
   workerLease: parser('workerLease', schemas.workerLease),
+  policyList: parser('policyList', schemas.policyList),
   natShare: parser('natShare', schemas.natShare),
 }
 

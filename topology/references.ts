@@ -14,6 +14,8 @@ import type {
   Vtep,
   VtepBinding,
 } from './model.ts'
+import { directions } from './policy/entry.ts'
+import { referencesIn } from './policy/list.ts'
 import type { Entry } from './store/store.ts'
 import { subnetMarks } from './subnet-marks.ts'
 
@@ -108,6 +110,7 @@ export function referencesOf({ kind, id, value }: Entry): readonly Reference[] {
     case 'qosPolicy':
     case 'tunnelZone':
     case 'healthMonitor':
+    case 'policyList':
     // An earlier version ignores the following kinds, so it may delete the objects that they refer to.
     case 'dockerName':
     case 'poolClaim':
@@ -212,6 +215,7 @@ export function referencesOf({ kind, id, value }: Entry): readonly Reference[] {
       return [
         { field: 'network', kind: 'network', id: value.network },
         { field: 'host', kind: 'host', id: value.host },
+        ...listReferences(value),
       ]
     case 'uplink':
       return [
@@ -305,6 +309,7 @@ export function claimsOf({ kind, value }: Entry): readonly Claim[] {
     case 'vtepState':
     case 'reportRequest':
     case 'hostReport':
+    case 'policyList':
     case 'natShare':
     case 'neutron':
     case 'bgpDrain':
@@ -400,6 +405,15 @@ function staticEntryClaims(port: BridgePort): readonly Claim[] {
     mark: staticEntryMark(port.bridge, name),
     problem: `${name} is already in use on bridge ${port.bridge}; choose another value`,
   }))
+}
+
+function listReferences({ writtenPolicy }: Endpoint): readonly Reference[] {
+  if (writtenPolicy === undefined) return []
+  return directions.flatMap((direction) =>
+    referencesIn(writtenPolicy[direction]).map((id) =>
+      named(`writtenPolicy.${direction}`, 'policyList', id),
+    ),
+  )
 }
 
 function learnedReferences(learned: { port: string; host: string }): readonly Reference[] {

@@ -9,6 +9,7 @@ import { referenceMark } from '../references.ts'
 import type { Reader } from '../store/store.ts'
 import type { Direction } from './entry.ts'
 import { policyInForce } from './in-force.ts'
+import { storedListOf } from './stored.ts'
 
 const prefix = 'policy:'
 
@@ -80,6 +81,8 @@ export interface RuleOrigin {
   readonly list: readonly string[]
   /** The entry that the rule implements. It is undefined for the other rules, such as the final deny. */
   readonly entry: string | undefined
+  /** The name of the stored list from which the entry comes. */
+  readonly storedList?: string
 }
 
 /** Returns the origin of a rule in the chain of a list, or undefined for any other rule. */
@@ -91,7 +94,10 @@ export function originOfRule(reader: Reader, rule: string): RuleOrigin | undefin
   for (const { kind, id } of reader.holders(referenceMark('chain', chain))) {
     const endpoint = kind === 'port' ? reader.get('endpoint', id) : undefined
     const list = policyInForce(reader, endpoint)?.[direction]
-    if (list !== undefined) return { direction, list, entry: list[Number(entry)] }
+    if (endpoint === undefined || list === undefined) continue
+    const text = list[Number(entry)]
+    const storedList = text && storedListOf(reader, endpoint, direction)(text)
+    return { direction, list, entry: text, ...(storedList && { storedList }) }
   }
   return undefined
 }

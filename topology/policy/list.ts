@@ -18,6 +18,40 @@ export interface Policy {
   readonly observes?: boolean | undefined
 }
 
+/** The lists of an endpoint before their references to stored lists are expanded (stored.ts). */
+export interface WrittenPolicy extends Pick<Policy, Direction> {
+  /** The egress list is the default of the endpoint's host. */
+  readonly isHostDefault?: true | undefined
+}
+
+/** The name of a stored list. */
+export const listNamePattern = /^[0-9a-z][0-9a-z_.-]{0,62}$/
+
+/** Returns whether a word of a list is a reference to a stored list. */
+export function isReference(word: string): boolean {
+  return word.startsWith('@')
+}
+
+/** Returns the names of the stored lists to which a list refers. */
+export function referencesIn(list: readonly string[] = []): readonly string[] {
+  return list.filter(isReference).map((word) => word.slice(1))
+}
+
+/** Returns a policy as it is while its stored lists are empty, which is the most that they can restrict. */
+export function withoutReferences(policy: Policy): Policy {
+  const own = (list: Policy[Direction]) => list?.filter((word) => !isReference(word))
+  return { ...policy, ingress: own(policy.ingress), egress: own(policy.egress) }
+}
+
+/** Returns the canonical name of a stored list, which may be typed with its `@`. @throws EntryError */
+export function parseListName(typed: string): string {
+  const name = typed.replace(/^@/, '').toLowerCase()
+  if (listNamePattern.test(name)) return name
+  throw new EntryError(
+    'the name of a stored list has 1 to 63 letters, digits and _ . - and starts with a letter or digit',
+  )
+}
+
 /** Returns whether a policy has a list, and therefore chains. */
 export function hasLists(policy: Policy | undefined): policy is Policy {
   return policy?.ingress !== undefined || policy?.egress !== undefined
@@ -28,7 +62,7 @@ export function isEnforced(policy: Policy | undefined): boolean {
   return hasLists(policy) && policy.observes !== true
 }
 
-/** Returns the entries of a stored list, which the schema has validated. */
+/** Returns the entries of an endpoint's list, which the schema has validated. */
 export function entriesOf(
   policy: Policy | undefined,
   direction: Direction,
@@ -41,13 +75,20 @@ export function formatList(list: readonly string[]): string {
   return list.length === 0 ? 'none' : list.join(' ')
 }
 
-/** Converts a typed list to canonical entries without duplicates. @throws EntryError that quotes the entry */
+/**
+ * Converts a typed list to canonical entries and `@NAME` references, without duplicates.
+ * @throws EntryError that quotes the entry
+ */
 export function parseList(text: string, direction: Direction): string[] {
   if (text.length > limits.characters)
     throw new EntryError(
       `a list can have at most ${limits.characters} characters; use wildcards or subnets`,
     )
-  const words = wordsOf(text)
+  return parseWords(wordsOf(text), direction)
+}
+
+/** Converts the words of a list as `parseList` does. @throws EntryError */
+export function parseWords(words: readonly string[], direction: Direction): string[] {
   if (words.length === 0)
     throw new EntryError(
       'the list is empty; write none to deny everything, or any to allow everything',
@@ -77,6 +118,7 @@ function canonical(word: string, previous: string | undefined, direction: Direct
   try {
     if (word.startsWith('#'))
       throw new EntryError('a comment needs a list with several lines; use a | block in YAML')
+    if (isReference(word)) return canonicalReference(word)
     const peer = /^(.+):\d[^:]*$/.exec(previous ?? '')?.[1]
     if (peer !== undefined && /^\d+(-\d+)?(\/[a-z]+)?$/i.test(word))
       throw new EntryError(`each port needs its own peer; write ${peer}:${word}`)
@@ -87,6 +129,13 @@ function canonical(word: string, previous: string | undefined, direction: Direct
     const shown = JSON.stringify(word.replace(/\/\/[^/]*@/, '//').slice(0, 120))
     throw new EntryError(`invalid entry ${shown}: ${error.message}`)
   }
+}
+
+function canonicalReference(word: string): string {
+  const name = /^(@[^:/]+)[:/]/.exec(word)?.[1]
+  if (name !== undefined)
+    throw new EntryError(`the entries of a stored list have their own ports; write ${name}`)
+  return `@${parseListName(word)}`
 }
 
 /** Returns whether a text is the canonical form of an entry. */

@@ -2,7 +2,12 @@
 import { z } from 'zod'
 import { containerOptionNames } from '../../text/option-names.ts'
 import type { Direction } from '../policy/entry.ts'
-import { isCanonicalEntry, limits as listLimits } from '../policy/list.ts'
+import {
+  isCanonicalEntry,
+  isReference,
+  limits as listLimits,
+  listNamePattern,
+} from '../policy/list.ts'
 import {
   cidr6Schema,
   cidrSchema,
@@ -104,12 +109,25 @@ export const networkSchema = z.strictObject({
 /** The endpoint option that sets `allowedAddresses`; drop reasons name it. */
 export const allowedAddressesKey = containerOptionNames.allowedAddresses
 
-function listSchema(direction: Direction) {
-  const entry = z.string().refine((text) => isCanonicalEntry(text, direction), {
+function listSchema(direction: Direction, hasReferences = false) {
+  const isValid = (text: string) =>
+    hasReferences && isReference(text)
+      ? listNamePattern.test(text.slice(1))
+      : isCanonicalEntry(text, direction)
+  const entry = z.string().refine(isValid, {
     message: `must be an ${direction} entry in canonical form, such as db:5432`,
   })
-  return z.array(entry).max(listLimits.entries).optional()
+  return z.array(entry).max(listLimits.entries)
 }
+
+/** A stored list, to which ingress and egress lists refer as `@NAME`. */
+export const policyListSchema = z.strictObject({
+  /** The name. */
+  id: z.string().regex(listNamePattern, 'must be 1 to 63 lower-case letters, digits or _ . -'),
+  entries: listSchema('egress'),
+  /** The hosts whose default egress list refers to this list. Each agent records its own host. */
+  defaultOf: z.array(idSchema).min(1).optional(),
+})
 
 /** A Docker endpoint on host `host`; its port and binding have the same id. */
 export const endpointSchema = z.strictObject({
@@ -136,9 +154,17 @@ export const endpointSchema = z.strictObject({
   /** The network policy, with the network's defaults applied. A missing list leaves its direction open. */
   policy: z
     .strictObject({
-      ingress: listSchema('ingress'),
-      egress: listSchema('egress'),
+      ingress: listSchema('ingress').optional(),
+      egress: listSchema('egress').optional(),
       observes: z.boolean().optional(),
+    })
+    .optional(),
+  /** The lists from which `policy` is expanded, if one refers to a stored list or is the host's default. */
+  writtenPolicy: z
+    .strictObject({
+      ingress: listSchema('ingress', true).optional(),
+      egress: listSchema('egress', true).optional(),
+      isHostDefault: z.literal(true).optional(),
     })
     .optional(),
   /** The container sends its DNS queries to the agent's proxy. */

@@ -49,6 +49,7 @@ export function checkObject({ kind, value }: Entry, outcome: Indexed): void {
     case 'neutron':
     case 'bgpDrain':
     case 'workerLease':
+    case 'policyList':
       return
     case 'vtep':
       checkVtep(value, outcome)
