@@ -13,6 +13,8 @@ export interface DriverState {
   readonly store: Store
   readonly links: Links
   readonly host: string
+  /** The host's default egress list, as written. */
+  readonly defaultEgress?: readonly string[] | undefined
   readonly settled: (revision: Revision) => Promise<void>
   readonly recent: RecentCalls
   /** The objects that are pending deletion. A new use takes precedence over them. */

@@ -35,6 +35,7 @@ import { followHostPeers, upgradeLists } from './reconcile/policies.ts'
 import { Reconciler, type ReconcilerTimers } from './reconcile/reconciler.ts'
 import { findRemovedSandboxes } from './reconcile/removed-sandboxes.ts'
 import { followSubnets } from './reconcile/reserved-subnets.ts'
+import { followStoredLists } from './reconcile/stored-lists.ts'
 import { OptionRestorer } from './remembered/restorer.ts'
 import { ServiceWatch } from './swarm/service-watch.ts'
 
@@ -57,6 +58,7 @@ export interface DriverDependencies {
     readonly managedSocket?: string | undefined
     readonly stateDir: string
     readonly dockerSocket: string
+    readonly defaultEgress?: readonly string[] | undefined
   }
   readonly store: Store
   readonly hostId: string
@@ -127,6 +129,7 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   new ServiceWatch(scope, { store, docker, engine })
   followHostPeers(scope, state, links)
   upgradeLists(scope, state)
+  followStoredLists(scope, state, names)
   followSubnets(scope, state, passMs)
   followPorts(scope, state)
   followExposedPorts(scope, state)
@@ -188,6 +191,7 @@ function createState(scope: Scope, dependencies: DriverDependencies, names: Name
   return {
     store,
     host,
+    defaultEgress: dependencies.settings.defaultEgress,
     links,
     settled,
     recent: new RecentCalls(() => scope.clock.now(), timers?.grace),

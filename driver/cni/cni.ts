@@ -192,6 +192,7 @@ async function attach(context: DriverContext, work: AddOperation): Promise<CniRe
     netns: need('netns', request.netns).path,
     hostSpace: () => takenByHost(context.links),
     hostAddresses: hostAddressesOf(context.links),
+    defaultEgress: context.defaultEgress,
   }
   try {
     const { endpoint, revision } = await storeAndBind(context, container, plan)

@@ -37,6 +37,7 @@ export interface AttachmentPlan {
   /** Reads the host's address ranges. That lists all links, so only a new network calls it. */
   readonly hostSpace: () => readonly TakenSpace[]
   readonly hostAddresses: HostAddresses
+  readonly defaultEgress: readonly string[] | undefined
 }
 
 /** Returns the network id for a configuration name on a host. */
@@ -65,18 +66,19 @@ export function createAttachment(draft: Draft, plan: AttachmentPlan): Endpoint {
   const taken = allocateAddresses(draft, network, plan)
   const id = attachmentId(plan.host, plan.request.network, plan.container, plan.ifname)
   const address = taken.ips.find((ip) => !ip.includes(':'))
+  const { policy, securityGroups } = plan.requested
+  const sources = { policy, securityGroups, defaultEgress: plan.defaultEgress }
   const endpoint = createEndpoint(draft, {
+    ...sources,
     id,
     network: network.id,
     host: plan.host,
     address,
     address6: taken.ips.find((ip) => ip.includes(':')),
     mac: plan.requested.mac,
-    securityGroups: plan.requested.securityGroups,
     allowedAddresses: plan.requested.allowedAddresses,
     rates: plan.requested.rates,
-    policy: plan.requested.policy,
-    usesDnsProxy: usesDnsProxy(plan.config, plan.requested.policy, address !== undefined),
+    usesDnsProxy: usesDnsProxy(plan.config, sources, address !== undefined),
     hostAddresses: plan.hostAddresses,
   })
   const { container, ifname, netns } = plan

@@ -11,16 +11,22 @@ import {
   entriesOf,
   formatList,
   hasLists,
+  isReference,
   type Policy,
+  withoutReferences,
 } from '../../topology/policy/list.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { needsDnsProxy } from '../model/policy/dns.ts'
-import { checkPolicy } from '../model/policy/effective.ts'
+import { checkPolicy, type PolicySources, resolvePolicy } from '../model/policy/effective.ts'
 import { CniError } from './error.ts'
 import { type CniConfig, policyOf } from './request.ts'
 
 /** Returns whether an attachment gets the DNS proxy. @throws CniError code `invalidConfig` if it cannot use it */
-export function usesDnsProxy(config: CniConfig, policy: Policy, hasIpv4: boolean): boolean {
+export function usesDnsProxy(config: CniConfig, sources: PolicySources, hasIpv4: boolean): boolean {
+  const { securityGroups, defaultEgress } = sources
+  const hasDefault = !config.internal && securityGroups.length === 0
+  const egress = sources.policy?.egress ?? (hasDefault ? defaultEgress : undefined)
+  const policy = withoutReferences({ ...sources.policy, egress })
   const name = entriesOf(policy, 'egress').find(({ peer }) => peer.kind === 'dns')?.peer
   if (name?.kind === 'dns' && config.internal)
     throw new CniError(
@@ -32,11 +38,16 @@ export function usesDnsProxy(config: CniConfig, policy: Policy, hasIpv4: boolean
   const { nameservers }: { nameservers?: unknown } = Object(config.dns)
   const servers = [nameservers ?? []].flat()
   const isOnlyProxy = servers.every((one) => one === proxy)
-  const hasNames = entriesOf(policy, 'egress').some(({ peer }) => peer.kind === 'dns')
+  // A stored list can get a name at any time.
+  const hasNames = name !== undefined || egress?.some(isReference) === true
   // An attachment without IPv4 keeps the DNS servers that its list allows by address.
   if (!hasIpv4 && !hasNames) return isOnlyProxy && (servers.length > 0 || policy.observes === true)
   if (isOnlyProxy) return true
-  const what = `dns.nameservers: egress and observe require the DNS proxy at ${proxy}`
+  const subject =
+    egress === sources.policy?.egress
+      ? 'egress and observe require'
+      : "the host's default egress list requires"
+  const what = `dns.nameservers: ${subject} the DNS proxy at ${proxy}`
   throw new CniError('invalidConfig', `${what}; remove the other servers`)
 }
 
@@ -46,15 +57,23 @@ export function checkDefaultPolicy(reader: Reader, config: CniConfig): void {
   if (policy.observes !== true && !hasLists(policy)) return
   if (hasLists(policy) && config.securityGroups.length > 0)
     throw new CniError('invalidConfig', groupsWithPolicy)
-  checkPolicy(reader, policy, { gatewayMode: 'virtual', internal: config.internal })
-  usesDnsProxy(config, policy, config.subnet !== undefined)
+  const network = { gatewayMode: 'virtual', internal: config.internal, options: {} } as const
+  const sources = { policy, securityGroups: config.securityGroups }
+  checkPolicy(reader, resolvePolicy(reader, sources, network).policy ?? {}, network)
+  usesDnsProxy(config, sources, config.subnet !== undefined)
 }
 
 /** Describes the first key in which an endpoint's policy differs from the requested one, if any. */
-export function findPolicyDifference({ policy }: Endpoint, wanted: Policy): string | undefined {
+export function findPolicyDifference(
+  { policy, writtenPolicy }: Endpoint,
+  wanted: Policy,
+): string | undefined {
+  const written = writtenPolicy?.isHostDefault
+    ? { ingress: writtenPolicy.ingress, egress: undefined }
+    : (writtenPolicy ?? policy)
   const show = (list: Policy['ingress']) => (list ? `"${formatList(list.toSorted())}"` : 'not set')
   for (const direction of directions) {
-    const applied = show(policy?.[direction])
+    const applied = show(written?.[direction])
     const configured = show(wanted[direction])
     if (applied !== configured)
       return `${direction} is ${applied} on the attachment, but ${configured} in the configuration`

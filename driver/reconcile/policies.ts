@@ -1,5 +1,6 @@
 /** The loops that keep this host's compiled policies in step with its addresses, the networks and this version. */
 
+import { isDeepStrictEqual } from 'node:util'
 import type { HostEvent } from '../../datapath/link.ts'
 import { idle } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
@@ -7,7 +8,7 @@ import { onLinks, onStore, type Source } from '../../runtime/trigger.ts'
 import { directions } from '../../topology/policy/entry.ts'
 import { isOfPolicy } from '../../topology/policy/ids.ts'
 import { sharedEntriesOf } from '../../topology/policy/in-force.ts'
-import { referrers } from '../../topology/referrers.ts'
+import { referrers, siblingsOf } from '../../topology/referrers.ts'
 import type { Change, Reader } from '../../topology/store/store.ts'
 import type { DriverState } from '../context.ts'
 import { hasHostPeers, hostAddressesOf, planHostPeers } from '../model/policy/host-peers.ts'
@@ -49,7 +50,10 @@ function affectsPeers({ kind, id }: Change): boolean {
   return kind === 'network' || (kind === 'chain' && isOfPolicy(id))
 }
 
-/** Compiles the lists of this host's running containers again, because an earlier version may have compiled them. */
+/**
+ * Compiles the lists of this host's containers with several networks again. An earlier version may have compiled them,
+ * or another host, which has changed a stored list before it has seen the container join its second network.
+ */
 export function upgradeLists(
   scope: Scope,
   { store, host }: Pick<DriverState, 'store' | 'host'>,
@@ -58,8 +62,16 @@ export function upgradeLists(
     referrers(reader, 'endpoint', 'host', host).filter((one) =>
       directions.some((direction) => sharedEntriesOf(reader, one, direction).length > 0),
     )
+  const isExpanded = ({ kind, value, before }: Change) =>
+    kind === 'endpoint' &&
+    value?.host === host &&
+    value.writtenPolicy !== undefined &&
+    before !== undefined &&
+    !isDeepStrictEqual(value.policy, before.policy) &&
+    siblingsOf(store, value).length > 0
   scope.loop({
     name: 'policy-list-upgrade',
+    triggers: [onStore(store, isExpanded)],
     retry: limits.retry,
     async pass() {
       if (shared(store).length > 0)

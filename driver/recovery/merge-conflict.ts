@@ -1,5 +1,6 @@
 /** The conflicts between a joining host's topology and a cluster's, described with the names that users know. */
 import { TopologyError } from '../../topology/error.ts'
+import { hostsBefore, storedListFormat } from '../../topology/host-format.ts'
 import { type Kind, kinds, type Network, type Pool } from '../../topology/model.ts'
 import { claimsOf, nameMark, staticEntryMark } from '../../topology/references.ts'
 import { networksOverlapping, poolsOverlapping, referrers } from '../../topology/referrers.ts'
@@ -26,6 +27,25 @@ export function poolConflicts(sides: Sides): readonly string[] {
     const here = describePool(own, pool)
     const there = describePool(cluster, other)
     return `${here} on this host overlaps ${there} in the cluster; ${recreate}`
+  })
+}
+
+/** Returns the conflicts of the host's stored lists. A join must not change what a running container may reach. */
+export function listConflicts({ cluster, own }: Sides): readonly string[] {
+  const isUsed =
+    own.list('policyList').length > 0 || own.list('endpoint').some((one) => one.writtenPolicy)
+  const older = isUsed ? hostsBefore(cluster, storedListFormat).join(', ') : ''
+  if (older !== '')
+    return [
+      `this host's stored lists or default egress list require this version on all hosts; upgrade ${older} first`,
+    ]
+  return own.list('policyList').flatMap(({ id, entries }) => {
+    const other = cluster.get('policyList', id)?.entries
+    if (other === undefined || `${other.toSorted()}` === `${entries.toSorted()}`) return []
+    return (
+      `this host and the cluster each have a different stored list named ${id}; give both the same entries ` +
+      `with midonet policy set, or delete this host's with: midonet policy rm ${id}`
+    )
   })
 }
 

@@ -25,7 +25,7 @@ import { freeTunnelKey } from '../../topology/tunnel.ts'
 import { DriverError } from '../error.ts'
 import { deleteEndpoint } from '../model/endpoint/endpoint.ts'
 import { networksAround, putNames } from '../model/policy/peers.ts'
-import { conflictOf, poolConflicts, type Sides } from './merge-conflict.ts'
+import { conflictOf, listConflicts, poolConflicts, type Sides } from './merge-conflict.ts'
 import { isPlaceholder, orderUnits, type Unit } from './merge-order.ts'
 
 /** The bounds of one transaction, well below the request size that etcd accepts. Only a single unit may exceed them. */
@@ -121,7 +121,7 @@ function draftOn(base: Reader): Overlay {
 }
 
 function conflictsOf(plan: Plan): readonly string[] {
-  const conflicts = new Set(poolConflicts(plan))
+  const conflicts = new Set([...poolConflicts(plan), ...listConflicts(plan)])
   const outcome = draftOn(plan.cluster)
   for (const unit of plan.units) {
     const draft = new Overlay(outcome)

@@ -6,6 +6,7 @@
  *   networks and endpoints in the store  stay, and are added to the restored topology if they are newer
  *   endpoints only in the backup       restored if their container still has its interface
  *   networks only in the backup        restored unless a newer network has their addresses
+ *   stored lists only in the store     stay if they are in use
  *
  * The reconciler later removes the restored networks that Docker does not have.
  */
@@ -16,6 +17,7 @@ import type { Endpoint, Kind, Network, ObjectOf } from '../../topology/model.ts'
 import { otherEndpointsOf } from '../../topology/policy/in-force.ts'
 import { hasLists } from '../../topology/policy/list.ts'
 import { hostCidrsOf } from '../../topology/policy/names.ts'
+import { withCurrentLists } from '../../topology/policy/stored.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Draft, Entry, Reader } from '../../topology/store/store.ts'
 import { exportedKinds, putEntry } from '../../topology/store/transfer.ts'
@@ -28,6 +30,7 @@ import { readNetworkOptions } from '../model/options/options.ts'
 import { hold, isHeld } from '../model/policy/label-hold.ts'
 import { putPolicy, releasePolicy, renewLists } from '../model/policy/policy.ts'
 import { joinExistingGroups, missingGroups } from '../model/policy/security-group.ts'
+import { usesOf } from '../model/policy/stored-lists.ts'
 
 /** The inputs of a restore. */
 export interface RestorePlan {
@@ -69,9 +72,13 @@ export function restoreTopology(
     )
       deleteNetwork(draft, network.id)
   for (const network of added) addNetwork(draft, network)
+  for (const list of current.list('policyList')) {
+    const isUsed = list.defaultOf !== undefined || usesOf(current, list.id).length > 0
+    if (isUsed && draft.get('policyList', list.id) === undefined) draft.put('policyList', list)
+  }
   for (const endpoint of current.list('endpoint')) {
     requireGroups(draft, current, endpoint)
-    keepEndpoint(draft, current, endpoint)
+    keepEndpoint(draft, current, withCurrentLists(draft, endpoint))
   }
   keepAllocations(draft, current, dropped)
   copy(draft, 'dockerName', current.list('dockerName'))

@@ -10,7 +10,16 @@ import { isDeepStrictEqual } from 'node:util'
 import { addressOf } from '../../topology/cidr.ts'
 import { TopologyError } from '../../topology/error.ts'
 import { deletePool } from '../../topology/ipam.ts'
-import type { Address, Endpoint, Kind, Network, Pool, Uplink } from '../../topology/model.ts'
+import type {
+  Address,
+  Endpoint,
+  Kind,
+  Network,
+  PolicyList,
+  Pool,
+  Uplink,
+} from '../../topology/model.ts'
+import { withCurrentLists } from '../../topology/policy/stored.ts'
 import {
   claimsOf,
   referenceMark,
@@ -36,6 +45,7 @@ import { clearIdleLinks, findIdleLinks, putLink } from '../model/network/gateway
 import { syncIsolation } from '../model/network/icc.ts'
 import { deleteNetwork } from '../model/network/network.ts'
 import { putNames } from '../model/policy/peers.ts'
+import { type ListUse, usesOf } from '../model/policy/stored-lists.ts'
 import {
   addNetwork,
   copy,
@@ -77,11 +87,16 @@ export function writeBackSteps(plan: WriteBackPlan): readonly Step[] {
   const proxies = referrers(replica, 'binding', 'host', host).filter(({ id }) =>
     isOfServicePort(id),
   )
+  const isOwn = ({ id, host: owner }: ListUse) => owner === host || used.has(id)
+  const lists = replica
+    .list('policyList')
+    .filter(({ id, defaultOf }) => defaultOf?.includes(host) || usesOf(replica, id).some(isOwn))
   return [
     ...steps('host', [{ id: host }], (draft) => copy(draft, 'host', [replica.get('host', host)])),
     ...records.flatMap((entry) => steps(entry.kind, [entry], writeRecord)),
     ...steps('pool', pools, writePool),
     ...steps('address', addresses, writeAddress),
+    ...steps('policyList', lists, writeList),
     ...steps('network', networks, writeNetwork),
     ...steps('endpoint', endpoints, writeEndpoint),
     ...steps('binding', proxies, writeServicePort),
@@ -195,6 +210,11 @@ function writeAddress(draft: Draft, { host, isOutdated }: WriteBackPlan, address
   draft.put('address', isOrphan ? { ...address, host } : address)
 }
 
+/** Adds a stored list that the backup lacks. The others stay as in the backup. */
+function writeList(draft: Draft, _: WriteBackPlan, list: PolicyList): void {
+  if (draft.get('policyList', list.id) === undefined) draft.put('policyList', list)
+}
+
 function writeNetwork(draft: Draft, plan: WriteBackPlan, network: Network): void {
   const { replica, isOutdated } = plan
   if (draft.get('network', network.id) === undefined) {
@@ -267,8 +287,9 @@ function writeNames(draft: Draft, { replica }: WriteBackPlan, id: string): void 
     putNames(draft, names)
 }
 
-function writeEndpoint(draft: Draft, plan: WriteBackPlan, endpoint: Endpoint): void {
+function writeEndpoint(draft: Draft, plan: WriteBackPlan, given: Endpoint): void {
   const { replica, isOutdated } = plan
+  const endpoint = withCurrentLists(draft, given)
   const { id } = endpoint
   const stored = draft.get('endpoint', id)
   const port = replica.get('port', id)

@@ -32,10 +32,10 @@ import { DriverError } from '../error.ts'
 import { requireNetwork } from '../model/endpoint/endpoint.ts'
 import { refilter } from '../model/endpoint/refilter.ts'
 import { groupsKey, readEndpointOptions } from '../model/options/options.ts'
-import { checkDnsServer } from '../model/policy/dns.ts'
 import { checkOwnList, requiresOwnList } from '../model/policy/effective.ts'
 import { hostAddressesOf } from '../model/policy/host-peers.ts'
 import { readPolicy } from '../model/policy/options.ts'
+import { checkProxyUse } from '../model/policy/proxy-use.ts'
 import { OptionMemory, type Remembered } from './memory.ts'
 import { closing, isEmpty, lostOptions, type Options, protectionsOf } from './options.ts'
 
@@ -203,7 +203,7 @@ export class OptionRestorer {
       const endpoint = draft.get('endpoint', id)
       const on = endpoint && draft.get('network', endpoint.network)
       // Join checks this itself, because the endpoint has no sandbox yet.
-      if (endpoint?.sandbox !== undefined && on !== undefined) checkDnsServer(draft, endpoint, on)
+      if (endpoint?.sandbox !== undefined && on !== undefined) checkProxyUse(draft, endpoint, on)
       return before !== JSON.stringify([endpoint, draft.get('port', id)])
     })
     this.#restored.add(id)
@@ -216,9 +216,10 @@ export class OptionRestorer {
 
   #refilter(draft: Draft, id: string, options: Options, isLabelled: boolean): void {
     const endpoint = draft.get('endpoint', id)
-    const hostAddresses = hostAddressesOf(this.#dependencies.state.links)
+    const { links, defaultEgress } = this.#dependencies.state
+    const more = { hostAddresses: hostAddressesOf(links), defaultEgress, isLabelled }
     if (endpoint !== undefined)
-      refilter(draft, endpoint, { ...readEndpointOptions(options), hostAddresses, isLabelled })
+      refilter(draft, endpoint, { ...readEndpointOptions(options), ...more })
   }
 
   async #pass(): Promise<number> {

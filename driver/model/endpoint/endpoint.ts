@@ -10,12 +10,7 @@ import { groupsBypassed, groupsWithPolicy } from '../../../text/problem/docker.t
 import { allowedAddressesFormat, hostsBefore, policyFormat } from '../../../topology/host-format.ts'
 import type { Endpoint, Network, PortMapping } from '../../../topology/model.ts'
 import { otherEndpointsOf } from '../../../topology/policy/in-force.ts'
-import {
-  dnsProxyAddress,
-  hasLists,
-  isEnforced,
-  type Policy,
-} from '../../../topology/policy/list.ts'
+import { dnsProxyAddress, hasLists, isEnforced } from '../../../topology/policy/list.ts'
 import { hostAddressesOverlap, withoutScope } from '../../../topology/published.ts'
 import { publisherMark, staticEntryMark } from '../../../topology/references.ts'
 import { marked, poolsOverlapping, siblingsOf } from '../../../topology/referrers.ts'
@@ -27,7 +22,12 @@ import { addressId } from '../../../topology/validate/pool.ts'
 import { DriverError } from '../../error.ts'
 import { checkNeutronAddress } from '../network/neutron-network.ts'
 import { subnetOf } from '../network/subnet.ts'
-import { checkPolicy, effectivePolicy } from '../policy/effective.ts'
+import {
+  checkPolicy,
+  checkWrittenPolicy,
+  type PolicySources,
+  resolvePolicy,
+} from '../policy/effective.ts'
 import type { HostAddresses } from '../policy/host-peers.ts'
 import { liftHold } from '../policy/label-hold.ts'
 import { leavePeerGroups } from '../policy/peers.ts'
@@ -44,7 +44,7 @@ import {
 } from './rate.ts'
 
 /** The parameters of a new endpoint. */
-export interface EndpointPlan {
+export interface EndpointPlan extends PolicySources {
   readonly id: string
   readonly network: string
   readonly host: string
@@ -53,12 +53,9 @@ export interface EndpointPlan {
   readonly address6: string | undefined
   /** If undefined, the MAC address is derived from the IP address. */
   readonly mac: string | undefined
-  readonly securityGroups: readonly string[]
   readonly allowedAddresses?: readonly string[] | undefined
   /** The bandwidth limits that override those of the network. */
   readonly rates?: Rates | undefined
-  /** The policy options that override those of the network. */
-  readonly policy?: Policy | undefined
   readonly usesDnsProxy?: boolean | undefined
   /** The peers `host` and `internet` start with these addresses, and then follow the host (reconcile/policies.ts). */
   readonly hostAddresses?: HostAddresses | undefined
@@ -95,7 +92,6 @@ export function macOfPlan(plan: EndpointPlan): string {
 export function createEndpoint(draft: Draft, plan: EndpointPlan): Endpoint {
   const network = requireNetwork(draft, plan.network)
   const mac = macOfPlan(plan)
-  const policy = effectivePolicy(plan.policy, network)
   const endpoint: Endpoint = {
     id: plan.id,
     network: network.id,
@@ -106,7 +102,7 @@ export function createEndpoint(draft: Draft, plan: EndpointPlan): Endpoint {
     publications: [],
     ...(plan.securityGroups.length > 0 && { securityGroups: [...plan.securityGroups] }),
     ...(plan.allowedAddresses !== undefined && { allowedAddresses: [...plan.allowedAddresses] }),
-    ...(policy !== undefined && { policy }),
+    ...resolvePolicy(draft, plan, network),
     ...(plan.usesDnsProxy === true && { usesDnsProxy: true }),
   }
   const existing = draft.get('endpoint', plan.id)
@@ -148,7 +144,7 @@ function isSame(a: Endpoint, b: Endpoint): boolean {
     e.address,
     e.address6,
     e.allowedAddresses,
-    e.policy,
+    e.writtenPolicy === undefined ? e.policy : [e.writtenPolicy, e.policy?.observes],
     // Groups that come from a label are not part of the driver call.
     e.groupsLabel === undefined ? e.securityGroups : undefined,
   ]
@@ -165,11 +161,12 @@ export function bypassesGroups({ gatewayMode, internal }: Network): boolean {
 
 /** Rejects options that a network or the cluster cannot enforce. @throws DriverError code `INVALID_OPTION` */
 export function checkOptions(reader: Reader, network: Network, endpoint: Endpoint): void {
-  const { securityGroups, policy, allowedAddresses, usesDnsProxy } = endpoint
+  const { securityGroups, policy, writtenPolicy, allowedAddresses, usesDnsProxy } = endpoint
   if (securityGroups !== undefined && bypassesGroups(network))
     throw new DriverError('INVALID_OPTION', `midonet: ${groupsBypassed}`)
   if (securityGroups !== undefined && hasLists(policy))
     throw new DriverError('INVALID_OPTION', `midonet: ${groupsWithPolicy}`)
+  if (writtenPolicy !== undefined) checkWrittenPolicy(reader, writtenPolicy)
   if (policy !== undefined) checkPolicy(reader, policy, network)
   if (allowedAddresses !== undefined)
     checkFormat(reader, allowedAddressesFormat, allowedAddressesKey)

@@ -5,7 +5,7 @@ import type { Endpoint } from '../../../topology/model.ts'
 import { otherEndpointsOf } from '../../../topology/policy/in-force.ts'
 import type { Draft } from '../../../topology/store/store.ts'
 import type { EndpointOptions } from '../options/options.ts'
-import { checkOwnList, effectivePolicy } from '../policy/effective.ts'
+import { checkOwnList, resolvePolicy } from '../policy/effective.ts'
 import type { HostAddresses } from '../policy/host-peers.ts'
 import { hold, isHeld, liftHold } from '../policy/label-hold.ts'
 import { putPolicy, releasePolicy, renewLists } from '../policy/policy.ts'
@@ -16,6 +16,7 @@ import { checkRates, putRatePolicy, readRates, withDefaults } from './rate.ts'
 /** The new options of an endpoint. */
 export interface Refiltering extends Pick<EndpointOptions, 'policy' | 'securityGroups' | 'rates'> {
   readonly hostAddresses: HostAddresses
+  readonly defaultEgress?: readonly string[] | undefined
   /** Whether the container has the security group label, so that an endpoint without filters must be held. */
   readonly isLabelled: boolean
 }
@@ -24,15 +25,17 @@ export interface Refiltering extends Pick<EndpointOptions, 'policy' | 'securityG
 export function refilter(draft: Draft, endpoint: Endpoint, options: Refiltering): void {
   const { id } = endpoint
   const network = requireNetwork(draft, endpoint.network)
-  const { policy: policyBefore, securityGroups: groupsBefore, groupsLabel, ...rest } = endpoint
+  const { policy, writtenPolicy, securityGroups: groupsBefore, groupsLabel, ...rest } = endpoint
   checkOwnList(options.policy, network)
-  const policy = effectivePolicy(options.policy, network)
+  const defaultEgress = defaultEgressOf(endpoint, options)
+  const lists = resolvePolicy(draft, { ...options, defaultEgress }, network)
   const groups = [...options.securityGroups]
   const optionGroups = groupsLabel === undefined ? (groupsBefore ?? []) : []
-  if (!isDeepStrictEqual([policy, groups], [policyBefore, optionGroups])) {
+  const before = [policy, writtenPolicy, optionGroups]
+  if (!isDeepStrictEqual([lists.policy, lists.writtenPolicy, groups], before)) {
     const next = {
       ...rest,
-      ...(policy && { policy }),
+      ...lists,
       ...(groups.length > 0 && { securityGroups: groups }),
     }
     checkOptions(draft, network, next)
@@ -43,6 +46,12 @@ export function refilter(draft: Draft, endpoint: Endpoint, options: Refiltering)
   const limit = putRatePolicy(draft, id, rates)
   const port = draft.get('port', id)
   if (port !== undefined && limit.qosPolicy !== undefined) draft.put('port', { ...port, ...limit })
+}
+
+/** A running container keeps the host's default with which it has started, because it may lack the DNS proxy. */
+function defaultEgressOf({ policy, writtenPolicy, sandbox }: Endpoint, options: Refiltering) {
+  if (writtenPolicy?.isHostDefault) return writtenPolicy.egress
+  return sandbox !== undefined && policy?.egress === undefined ? undefined : options.defaultEgress
 }
 
 function replaceFilters(

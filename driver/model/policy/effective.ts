@@ -1,13 +1,88 @@
 /** The policy that an endpoint gets from its own options and the defaults, and the checks that it must pass. */
 import { policyOptionNames } from '../../../text/option-names.ts'
-import { hostsBefore, policyFormat, serverNameFormat } from '../../../topology/host-format.ts'
+import {
+  hostsBefore,
+  policyFormat,
+  serverNameFormat,
+  storedListFormat,
+} from '../../../topology/host-format.ts'
 import type { Endpoint, Network } from '../../../topology/model.ts'
-import { entriesOf, hasLists, type Policy } from '../../../topology/policy/list.ts'
+import { type Direction, directions, EntryError } from '../../../topology/policy/entry.ts'
+import {
+  entriesOf,
+  hasLists,
+  isReference,
+  type Policy,
+  type WrittenPolicy,
+} from '../../../topology/policy/list.ts'
+import { expandList, type ListReader } from '../../../topology/policy/stored.ts'
 import type { Reader } from '../../../topology/store/store.ts'
 import { DriverError } from '../../error.ts'
 import { readFlag, readPolicy, requirePolicyKey } from './options.ts'
 
-/** Applies a network's defaults to the options of an endpoint. Returns undefined if there is no policy. */
+/** The setting that gives a host a default egress list. */
+export const defaultEgressSetting = 'MIDONET_DEFAULT_EGRESS'
+
+/** The options and the host's default from which an endpoint gets its policy. */
+export interface PolicySources {
+  /** The policy options that override those of the network. */
+  readonly policy?: Policy | undefined
+  readonly securityGroups: readonly string[]
+  /** The host's default egress list. */
+  readonly defaultEgress?: readonly string[] | undefined
+}
+
+/** Returns the policy fields of an endpoint, with all defaults applied. @throws DriverError code `INVALID_OPTION` */
+export function resolvePolicy(
+  reader: ListReader,
+  { policy: own, securityGroups, defaultEgress }: PolicySources,
+  network: Pick<Network, 'options' | 'gatewayMode' | 'internal'>,
+): Pick<Endpoint, 'policy' | 'writtenPolicy'> {
+  const given = effectivePolicy(own, network)
+  // An internal network has no egress, and in the other two cases a list would keep the container from starting.
+  const canHaveDefault =
+    !network.internal && network.gatewayMode === 'virtual' && securityGroups.length === 0
+  const hostDefault = canHaveDefault && given?.egress === undefined ? defaultEgress : undefined
+  const { observes: _, ...lists } = given ?? {}
+  const writtenPolicy = {
+    ...lists,
+    ...(hostDefault && { egress: [...hostDefault], isHostDefault: true as const }),
+  }
+  if (!hostDefault && !directions.some((direction) => given?.[direction]?.some(isReference)))
+    return given === undefined ? {} : { policy: given }
+  const policy = {
+    ...given,
+    ...expanded(reader, writtenPolicy, 'ingress'),
+    ...expanded(reader, writtenPolicy, 'egress'),
+  }
+  return { policy, writtenPolicy }
+}
+
+function expanded(reader: ListReader, written: WrittenPolicy, direction: Direction) {
+  const list = written[direction]
+  try {
+    return list && { [direction]: expandList(reader, list, direction) }
+  } catch (error) {
+    if (!(error instanceof EntryError)) throw error
+    const isDefault = direction === 'egress' && written.isHostDefault
+    reject(`${isDefault ? defaultEgressSetting : policyOptionNames[direction]}: ${error.message}`)
+  }
+}
+
+/** Rejects an endpoint with `writtenPolicy` while an agent cannot read it. @throws DriverError code `INVALID_OPTION` */
+export function checkWrittenPolicy(reader: Reader, { isHostDefault }: WrittenPolicy): void {
+  const hosts = hostsBefore(reader, storedListFormat).join(', ')
+  const subject = isHostDefault ? defaultEgressSetting : 'a stored list'
+  if (hosts !== '')
+    reject(`${subject} requires this version of MidoNet on all hosts; upgrade ${hosts} first`)
+}
+
+/** Returns whether an endpoint's only list is the default of its host. */
+export function hasOnlyHostDefault({ writtenPolicy }: Endpoint): boolean {
+  return writtenPolicy?.isHostDefault === true && writtenPolicy.ingress === undefined
+}
+
+/** Applies a network's defaults to the options of an endpoint, as written. Returns undefined if there is no policy. */
 export function effectivePolicy(
   own: Policy | undefined,
   network: Pick<Network, 'options'>,

@@ -40,6 +40,8 @@ interface Subject extends ContainerFacts {
   readonly others: readonly Endpoint[]
   /** The endpoints on which the entry is in force, or which allow its traffic anyway. */
   readonly places: readonly Endpoint[]
+  /** The entry is from a stored list or the host's default, which also serve containers of the other IP version. */
+  readonly isCommon: boolean
 }
 
 /** Returns the entries of an endpoint that cannot match. */
@@ -56,7 +58,11 @@ export function findUnusedEntries(
     (endpoint.policy?.[direction] ?? []).flatMap((text) => {
       const entry = parseEntry(text, direction)
       const places = isExternal(entry, network) ? [endpoint, ...outward] : [endpoint]
-      const subject = { ...facts, reader, network, direction, text, others, places }
+      const { writtenPolicy: written } = endpoint
+      const isCommon =
+        written?.[direction]?.includes(text) === false ||
+        (direction === 'egress' && written?.isHostDefault === true)
+      const subject = { ...facts, reader, network, direction, text, others, places, isCommon }
       const reason = reasonOf(entry.peer, subject)
       return reason === undefined ? [] : { direction, entry: text, reason }
     }),
@@ -95,7 +101,9 @@ function reasonOf(peer: Peer, subject: Subject): string | undefined {
         return 'no packet has this address; for all addresses, write any'
       const own = places.flatMap(addressesOfEndpoint)
       if (own.length > 0 && !own.some((one) => isIpv6(one) === isIpv6(cidr)))
-        return `the container has no IPv${isIpv6(cidr) ? 6 : 4} address; remove the entry`
+        return subject.isCommon
+          ? undefined
+          : `the container has no IPv${isIpv6(cidr) ? 6 : 4} address; remove the entry`
       return isConfined && isPublic(cidr) && !isVirtual(cidr, subject) ? confined : undefined
     }
     case 'container':

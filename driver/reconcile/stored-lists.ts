@@ -1,0 +1,140 @@
+/**
+ * The loop that keeps this host's endpoints in step with the stored lists, and the problems of its default egress list.
+ * The agent that changes a list updates the endpoints of all hosts. This loop covers an agent that ends in between,
+ * and restores and merges.
+ */
+import { idle } from '../../runtime/loop.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { onStore } from '../../runtime/trigger.ts'
+import { displayName, type Names } from '../../text/names.ts'
+import type { Problem } from '../../text/problem/index.ts'
+import type { DefaultGap } from '../../text/problem/stored-list.ts'
+import { isReadByAll, storedListFormat } from '../../topology/host-format.ts'
+import type { Endpoint, PolicyList } from '../../topology/model.ts'
+import { EntryError } from '../../topology/policy/entry.ts'
+import { referencesIn } from '../../topology/policy/list.ts'
+import { expandList, expansionOf } from '../../topology/policy/stored.ts'
+import { byName, referrers } from '../../topology/referrers.ts'
+import type { Change, Reader } from '../../topology/store/store.ts'
+import type { DriverState } from '../context.ts'
+import { applyStoredLists, isOutdated } from '../model/policy/stored-lists.ts'
+
+const limits = {
+  /** A pass waits for this pause in the commits of the agent that has changed a list, so that the two do not compete. */
+  delayMs: 750,
+  /** The longest wait for such a pause. */
+  delayMsMax: 5_000,
+  /** Until a pass succeeds, a removed entry stays allowed. */
+  retry: { firstMs: 250, mostMs: 2_000 },
+} as const
+
+type State = Pick<DriverState, 'store' | 'host' | 'defaultEgress'>
+
+/** Starts the loop, and registers the problems. */
+export function followStoredLists(scope: Scope, state: State, names: Names): void {
+  const { store, host } = state
+  const isRelevant = ({ kind, value }: Change) =>
+    kind === 'policyList' ||
+    (kind === 'endpoint' && value?.host === host && isOutdated(store, value)) ||
+    (kind === 'hostFormat' && changedDefaults(store, state).length > 0)
+  let progressMs = -Infinity
+  let waitingSinceMs: number | undefined
+  const noteProgress = ({ kind, value, before }: Change) => {
+    if (kind === 'endpoint' && value?.writtenPolicy !== undefined && before !== undefined)
+      progressMs = scope.clock.now()
+    return false
+  }
+  scope.loop({
+    name: 'policy-stored-lists',
+    triggers: [onStore(store, isRelevant, limits.delayMs), onStore(store, noteProgress)],
+    retry: limits.retry,
+    problem: (reason) => ({ code: 'stored-list-unapplied', reason }),
+    async pass() {
+      const nowMs = scope.clock.now()
+      waitingSinceMs ??= nowMs
+      const dueMs = Math.min(progressMs + limits.delayMs, waitingSinceMs + limits.delayMsMax)
+      if (nowMs < dueMs) return dueMs - nowMs
+      waitingSinceMs = undefined
+      await applyStoredLists(store, referrers(store, 'endpoint', 'host', host))
+      if (changedDefaults(store, state).length > 0)
+        await store.transact((draft) => {
+          for (const list of changedDefaults(draft, state)) draft.put('policyList', list)
+        })
+      return idle
+    },
+  })
+  scope.addProblems('the stored lists', () => findProblems(state, names))
+}
+
+/** Returns the lists whose record of this host is wrong, corrected. It keeps other hosts from deleting a default. */
+function changedDefaults(reader: Reader, { host, defaultEgress }: State): readonly PolicyList[] {
+  const used = referencesIn(defaultEgress)
+  const changed = reader.list('policyList').flatMap(({ defaultOf = [], ...list }) => {
+    const isUsed = used.includes(list.id)
+    if (isUsed === defaultOf.includes(host)) return []
+    const hosts = isUsed ? [...defaultOf, host] : defaultOf.filter((id) => id !== host)
+    return { ...list, ...(hosts.length > 0 && { defaultOf: hosts }) }
+  })
+  return changed.length > 0 && isReadByAll(reader, storedListFormat) ? changed : []
+}
+
+function findProblems({ store, host, defaultEgress }: State, names: Names): readonly Problem[] {
+  if (defaultEgress === undefined && store.list('policyList').length === 0) return []
+  const endpoints = referrers(store, 'endpoint', 'host', host)
+  const unusable = endpoints.flatMap((one) =>
+    expansionOf(store, one).failures.map(
+      (failure): Problem => ({
+        code: 'stored-list-unusable',
+        container: displayName(one.id, names),
+        ...failure,
+      }),
+    ),
+  )
+  if (defaultEgress === undefined) return unusable
+  const found = endpoints.flatMap((one) => {
+    const gap = gapOf(store, one, defaultEgress)
+    return gap === undefined ? [] : { gap, container: displayName(one.id, names) }
+  })
+  const unenforced = [...new Set(found.map(({ gap }) => gap))].map((gap): Problem => {
+    const all = found.filter((one) => one.gap === gap)
+    const containers = [...new Set(all.map(({ container }) => container))].sort()
+    return { code: 'default-egress-unenforced', containers, gap }
+  })
+  return [...unusable, ...findUnusableDefault(store, defaultEgress), ...unenforced]
+}
+
+function findUnusableDefault(reader: Reader, defaultEgress: readonly string[]): readonly Problem[] {
+  try {
+    expandList(reader, defaultEgress, 'egress')
+    return []
+  } catch (error) {
+    if (!(error instanceof EntryError)) throw error
+    return [{ code: 'default-egress-unusable', reason: error.message }]
+  }
+}
+
+/** Returns why an endpoint has external connectivity with neither the host's default nor a filter of its own. */
+function gapOf(
+  reader: Reader,
+  { network: id, policy, writtenPolicy, securityGroups, groupsLabel }: Endpoint,
+  defaultEgress: readonly string[],
+): DefaultGap | undefined {
+  const network = reader.get('network', id)
+  if (network === undefined || network.internal) return undefined
+  if (writtenPolicy?.isHostDefault)
+    return `${writtenPolicy.egress}` === `${defaultEgress}` ? undefined : 'started'
+  // Observe mode denies nothing with the default either.
+  if (policy?.egress !== undefined || policy?.observes === true) return undefined
+  if (network.gatewayMode === 'docker') return 'gateway'
+  if ((securityGroups ?? groupsLabel) === undefined) return 'started'
+  return securityGroups?.some((name) => allowsAllEgress(reader, name)) ? 'groups' : undefined
+}
+
+/** The generated egress chain of a security group starts with a rule that accepts everything. */
+function allowsAllEgress(reader: Reader, group: string): boolean {
+  const id = byName(reader, 'chain', `${group}-out`)?.id ?? ''
+  const [first] = referrers(reader, 'rule', 'chain', id)
+    .filter(({ chain }) => chain === id)
+    .sort((a, b) => a.position - b.position)
+  return first?.action.kind === 'accept' && first.condition === undefined
+}
