@@ -52,6 +52,8 @@ export interface EntryInForce {
   readonly matchCount?: number
   /** The network in whose list the entry is written, if it is another network of the container. */
   readonly from?: string
+  /** The name of the stored list from which the entry comes. */
+  readonly storedList?: string
 }
 
 /** The policy of a container on one network. A missing list leaves its direction open. */
@@ -62,6 +64,10 @@ export interface PolicyInForce {
   readonly mode: 'enforce' | 'observe' | 'none'
   readonly ingress?: readonly EntryInForce[]
   readonly egress?: readonly EntryInForce[]
+  /** The names of the stored lists to which each list refers, including the empty ones. */
+  readonly storedLists?: { readonly ingress: readonly string[]; readonly egress: readonly string[] }
+  /** The egress list is the default of the container's host. */
+  readonly isHostDefault?: true
   /** The reasons for which an option has no effect, with the codes of `midonet status`. */
   readonly warnings?: readonly PolicyNote[]
 }

@@ -1,8 +1,10 @@
-/** Denied lookups, observe mode and `midonet policy` as a feature of the agent. */
+/** Denied lookups, observe mode, stored lists and `midonet policy` as a feature of the agent. */
 
 import { join } from 'node:path'
 import type { Core, Feature } from '../agent/core.ts'
 import { policyRoutes } from '../api/policy.ts'
+import type { Routes } from '../api/routes.ts'
+import { storedListRoutes } from '../api/stored-lists.ts'
 import { hostAddressesOf } from '../driver/model/policy/host-peers.ts'
 import { withInspection } from '../driver/reconcile/inventory.ts'
 import type { Scope } from '../runtime/scope.ts'
@@ -11,6 +13,7 @@ import type { DnsFeature } from './dns/feature.ts'
 import { policyHandlers } from './handlers.ts'
 import { LookupMonitor } from './monitor.ts'
 import { Observer } from './observe/observer.ts'
+import { storedListHandlers } from './stored-lists.ts'
 import { TrafficReader } from './traffic-reader.ts'
 
 /** The started feature. */
@@ -61,5 +64,16 @@ export function startPolicy(
       await docker.inspections.update(docker.containers ?? [])
     },
   })
-  return { routes: policyRoutes(handlers), deniedLookups, traffic }
+  const lists = storedListHandlers({
+    store,
+    hostId,
+    names,
+    defaultEgress: settings.defaultEgress,
+    settled: (revision) => forwarding.settled(revision),
+  })
+  const routes: Routes = (app) => {
+    policyRoutes(handlers)(app)
+    storedListRoutes(lists)(app)
+  }
+  return { routes, deniedLookups, traffic }
 }

@@ -22,7 +22,9 @@ import {
 } from '../topology/policy/entry.ts'
 import { hostGroupId, peerGroupId } from '../topology/policy/ids.ts'
 import { findBypassed, sharedEntriesOf } from '../topology/policy/in-force.ts'
+import { referencesIn } from '../topology/policy/list.ts'
 import { localityOf, mayOpen } from '../topology/policy/names.ts'
+import { storedListOf } from '../topology/policy/stored.ts'
 import { referrers } from '../topology/referrers.ts'
 import type { Reader } from '../topology/store/store.ts'
 import type { Lookups } from './dns/lookups.ts'
@@ -86,6 +88,7 @@ export function listPolicies(
         mode: policy === undefined ? 'none' : policy.observes === true ? 'observe' : 'enforce',
         ...(policy?.ingress !== undefined && { ingress: describe('ingress') }),
         ...(policy?.egress !== undefined && { egress: describe('egress') }),
+        ...sourcesOf(endpoint),
         ...warningsOf(findListProblems(reader, endpoint, container, facts)),
       },
     ]
@@ -93,6 +96,17 @@ export function listPolicies(
   return [...policies, ...foreign].sort(
     (a, b) => compare(a.network, b.network) || compare(a.container, b.container),
   )
+}
+
+function sourcesOf({
+  writtenPolicy: written,
+}: Endpoint): Pick<PolicyInForce, 'storedLists' | 'isHostDefault'> {
+  const ingress = referencesIn(written?.ingress)
+  const egress = referencesIn(written?.egress)
+  return {
+    ...(ingress.length + egress.length > 0 && { storedLists: { ingress, egress } }),
+    ...(written?.isHostDefault && { isHostDefault: true }),
+  }
 }
 
 function warningsOf(problems: readonly Problem[]): Pick<PolicyInForce, 'warnings'> {
@@ -127,17 +141,20 @@ function describeList(
   const { reader, names } = dependencies
   const own = place.endpoint.policy?.[direction] ?? []
   const shared = sharedEntriesOf(reader, place.endpoint, direction)
+  const sourceOf = storedListOf(reader, place.endpoint, direction)
   return [...own.map((text) => ({ text, network: undefined })), ...shared].map(
     ({ text, network }) => {
       const { peer } = parseEntry(text, direction)
       const alias = peer.kind === 'dns' && network === undefined ? containerPeerOf(peer) : undefined
       const aliased = (alias && matchesOf(dependencies, place, alias)) ?? []
       const all = aliased.length > 0 ? aliased : matchesOf(dependencies, place, peer)
+      const storedList = sourceOf(text)
       return {
         entry: text,
         kind: peer.kind,
         ...(all && { matches: all.slice(0, matchesMax), matchCount: all.length }),
         ...(network !== undefined && { from: displayName(network, names) }),
+        ...(storedList !== undefined && { storedList }),
       }
     },
   )

@@ -2,6 +2,7 @@
 import type { Command } from 'commander'
 import type { PolicyInForce, Suggestion } from '../../api/policy.ts'
 import { type AgentOptions, agentCommand, printJson, withAgent } from './agent-command.ts'
+import { addStoredListCommands } from './policy-lists.ts'
 import { formatPolicies, formatSuggestion } from './policy-view.ts'
 
 interface PolicyOptions extends AgentOptions {
@@ -12,7 +13,9 @@ interface PolicyOptions extends AgentOptions {
 export function addPolicyCommands(program: Command): void {
   const policy = program
     .command('policy')
-    .description('Show network policies, or suggest them from observed traffic')
+    .description(
+      'Show network policies, suggest them from observed traffic, and manage stored lists',
+    )
 
   agentCommand('show', policy)
     .description('Show the ingress and egress lists in force, and what each entry matches')
@@ -25,6 +28,8 @@ export function addPolicyCommands(program: Command): void {
       if (options.json === true) printJson(policies)
       else console.log(formatPolicies(policies, name))
     })
+
+  addStoredListCommands(policy)
 
   agentCommand('suggest', policy)
     .description('Print the Compose options that allow the observed traffic of a network')

@@ -32,19 +32,26 @@ export function formatPolicies(policies: readonly PolicyInForce[], name?: string
     const [first = [], ...rest] = directions.flatMap((direction) => {
       const list = policy[direction]
       if (list === undefined) return [[direction, '(no list)', 'everything']]
-      if (list.length === 0) return [[direction, 'none', 'nothing']]
+      const stored = (policy.storedLists?.[direction] ?? []).map((one) => `@${one}`).join(' ')
+      if (list.length === 0) return [[direction, 'none', `nothing${stored && ` (from ${stored})`}`]]
       return list.map((one, at) => [
         at === 0 ? direction : '',
         one.entry,
-        `${matchesText(one, host)}${one.from ? ` (listed on ${one.from})` : ''}`,
+        `${matchesText(one, host)}${sourceText(one)}`,
       ])
     })
     const title = `${container} on ${network}${hasHosts ? `, host ${host}` : ''}: ${modeTexts[mode]}`
     const rows = mode === 'none' ? [] : table(first, rest)
     const warnings = (policy.warnings ?? []).map(({ message }) => `warning: ${message}`)
-    return joinLines([title, ...[...rows, ...warnings].map((row) => `  ${row}`)])
+    const notes = policy.isHostDefault ? ["the egress list is the host's default"] : []
+    return joinLines([title, ...[...rows, ...notes, ...warnings].map((row) => `  ${row}`)])
   })
   return sections.join('\n\n')
+}
+
+function sourceText({ storedList, from }: EntryInForce): string {
+  const parts = [storedList && `from @${storedList}`, from && `listed on ${from}`].filter(Boolean)
+  return parts.length === 0 ? '' : ` (${parts.join(', ')})`
 }
 
 function matchesText({ entry, kind, matches, matchCount = 0 }: EntryInForce, host: string): string {

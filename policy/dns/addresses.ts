@@ -177,12 +177,34 @@ export class ResolvedAddresses {
     for (const stored of this.#tables.get(endpoint)?.values() ?? []) stored.version++
   }
 
+  /** Adds an endpoint's addresses to the groups of new entries, which `groupsOf` returns for a name of an address. */
+  regroup(endpoint: string, groupsOf: (name: string, address: string) => readonly string[]): void {
+    const versions = new Map<Stored, number>()
+    for (const stored of this.#tables.get(endpoint)?.values() ?? []) {
+      const { address, groups, names } = stored
+      const added = names
+        .flatMap(([name]) => groupsOf(name, address))
+        .filter((group) => !groups.includes(group))
+      if (added.length === 0) continue
+      stored.groups = [...new Set([...groups, ...added])]
+      stored.isLeaving = false
+      versions.set(stored, ++stored.version)
+    }
+    if (versions.size === 0) return
+    this.#file.append([...versions.keys()].map(lineOf))
+    void this.#open(versions)
+  }
+
   /** Removes addresses from the groups that must not have them. Returns false if the worker is not running. */
-  async revoke(isForbidden: (group: string, address: string) => boolean): Promise<boolean> {
+  async revoke(
+    isForbidden: (group: string, address: string, endpoint: string) => boolean,
+  ): Promise<boolean> {
     const isAbsent = ({ port, group, address }: ResolvedAddress) =>
       this.#tables.get(port)?.get(address)?.groups.includes(group) !== true
     const revoked = this.#all().flatMap((stored) => {
-      const groups = stored.groups.filter((group) => isForbidden(group, stored.address))
+      const groups = stored.groups.filter((group) =>
+        isForbidden(group, stored.address, stored.port),
+      )
       if (groups.length === 0) return []
       stored.groups = stored.groups.filter((group) => !groups.includes(group))
       this.#file.append([lineOf(stored)])

@@ -30,9 +30,10 @@ import {
   dnsProxyPortId,
   isDnsClient,
 } from '../../topology/policy/dns-proxy.ts'
+import { matchesName } from '../../topology/policy/entry.ts'
 import { dnsGroupId } from '../../topology/policy/ids.ts'
 import { otherEndpointsOf, policyInForce } from '../../topology/policy/in-force.ts'
-import { entriesOf, type Policy } from '../../topology/policy/list.ts'
+import { entriesOf, type Policy, referencesIn } from '../../topology/policy/list.ts'
 import { localityOf, mayOpen } from '../../topology/policy/names.ts'
 import { referrers, siblingsOf } from '../../topology/referrers.ts'
 import type { Change, Store } from '../../topology/store/store.ts'
@@ -75,6 +76,13 @@ interface ClientPlan {
   readonly others: readonly string[]
 }
 
+/** An endpoint that the proxy serves. Its resolver is replaced when its policy changes. */
+interface Client {
+  plan: ClientPlan
+  resolver: Resolver
+  readonly listener: Listener
+}
+
 /** The proxy. When it stops, its port and the resolved addresses remain for the next agent. */
 export class DnsProxy implements Lookups {
   readonly queries = new Emitter<JudgedQuery>()
@@ -82,13 +90,14 @@ export class DnsProxy implements Lookups {
   readonly #dependencies: DnsProxyDependencies
   readonly #shared: ResolverDependencies
   readonly #wanted = new Map<string, ClientPlan>()
-  readonly #clients = new Map<string, { readonly plan: ClientPlan; readonly listener: Listener }>()
+  readonly #clients = new Map<string, Client>()
   /** The addresses of the containers that have left a network, by sandbox. Each start of a container has a new one. */
   readonly #departed = new LRUCache<string, readonly Allowed[]>({
     maxSize: addressLimits.perEndpoint,
     sizeCalculation: ({ length }) => length,
   })
   readonly #loop: Loop
+  readonly #closing: Loop
   #namespace: ServiceNamespace | undefined
   /** The pass that applies the last change of a plan. It never rejects. */
   #reconciled: Promise<void> = Promise.resolve()
@@ -129,7 +138,7 @@ export class DnsProxy implements Lookups {
         .filter((cidr) => !cidr.startsWith('fe80:'))
         .join()
     let judgedCidrs = ''
-    scope.loop({
+    this.#closing = scope.loop({
       name: 'dns-local-addresses',
       triggers: [
         onStore(dependencies.store, ({ kind, value }: Change) => kind === 'network' && !!value),
@@ -137,7 +146,7 @@ export class DnsProxy implements Lookups {
       ],
       pass: async () => {
         judgedCidrs = hostCidrs()
-        return (await this.#closeLocal()) ? idle : retryMs
+        return (await this.#closeForbidden()) ? idle : retryMs
       },
     })
     scope.onClose(() => this.#closeNamespace())
@@ -170,6 +179,7 @@ export class DnsProxy implements Lookups {
       else addresses.distrust(id)
     const local = referrers(store, 'endpoint', 'host', hostId).map(({ id }) => id)
     for (const id of new Set([...this.#wanted.keys(), ...local])) this.#plan(id)
+    this.#regroup(addresses.endpoints().flatMap((id) => store.get('endpoint', id) ?? []))
     this.#reconciled = this.#loop.run()
   }
 
@@ -177,8 +187,11 @@ export class DnsProxy implements Lookups {
   follow(changes: readonly Change[]): void {
     const { store, hostId, addresses } = this.#dependencies
     const touched = new Set<string>()
+    const relisted: Endpoint[] = []
     let isChanged = false
     for (const { kind, id, value, before } of changes) {
+      // A list is committed before its endpoints, so the groups of its new names are filled before a rule needs them.
+      if (kind === 'policyList') relisted.push(...referrers(store, 'endpoint', kind, id))
       if (kind !== 'endpoint' && kind !== 'binding') continue
       if (value?.host !== hostId && before?.host !== hostId) continue
       if (id === dnsProxyPortId(hostId) && value === undefined && this.#wanted.size > 0)
@@ -188,14 +201,50 @@ export class DnsProxy implements Lookups {
       if (before?.sandbox !== undefined && value?.sandbox === undefined && before.cni === undefined)
         this.#keepForReturn(before.sandbox, addresses.allowedFor(id))
       if (value === undefined) addresses.forget(id)
-      else if (JSON.stringify(value.policy) !== JSON.stringify(before?.policy))
+      else if (JSON.stringify(value.policy) !== JSON.stringify(before?.policy)) {
         addresses.distrust(id)
+        if (before !== undefined) relisted.push(value)
+      }
       for (const one of [before, value])
         for (const sibling of one === undefined ? [] : siblingsOf(store, one))
           touched.add(sibling.id)
     }
     for (const id of touched) if (this.#plan(id)) isChanged = true
     if (isChanged) this.#reconciled = this.#loop.run()
+    this.#regroup(relisted.filter(({ host }) => host === hostId))
+  }
+
+  /**
+   * Applies the stored lists of containers to the addresses that they have resolved. A program that has cached an
+   * address can use a new entry at once, and its connections survive if an exact name replaces a wildcard.
+   */
+  #regroup(endpoints: readonly Endpoint[]): void {
+    const { store, addresses } = this.#dependencies
+    for (const endpoint of endpoints) {
+      const patterns = this.#changingPatternsOf(endpoint)
+      if (patterns === undefined) continue
+      const groupsOf = (name: string, address: string) =>
+        patterns
+          .filter((one) => matchesName(one, name))
+          .filter((one) => mayOpen(one, address, this.#shared.localityOf(address)))
+          .map(dnsGroupId)
+      for (const { id, policy } of [endpoint, ...otherEndpointsOf(store, endpoint)])
+        if (policy?.egress !== undefined) addresses.regroup(id, groupsOf)
+      this.#closing.within(0)
+    }
+  }
+
+  /** Returns the DNS names in a container's egress lists and in their stored lists, or undefined if it has none. */
+  #changingPatternsOf(endpoint: Endpoint): readonly string[] | undefined {
+    const { store } = this.#dependencies
+    const all = [endpoint, ...otherEndpointsOf(store, endpoint)]
+    const lists = all.flatMap(({ writtenPolicy }) => referencesIn(writtenPolicy?.egress))
+    if (lists.length === 0) return undefined
+    const egress = new Set([
+      ...all.flatMap(({ policy }) => policy?.egress ?? []),
+      ...lists.flatMap((name) => store.get('policyList', name)?.entries ?? []),
+    ])
+    return patternsOf({ egress: [...egress] })
   }
 
   /** Each network of a container gets the addresses, because IPv4 and IPv6 may leave through different ones. */
@@ -243,11 +292,25 @@ export class DnsProxy implements Lookups {
     )
   }
 
-  /** Closes the addresses that their entries may no longer open. Returns false if the worker has yet to do so. */
-  #closeLocal(): Promise<boolean> {
+  /**
+   * Closes the addresses that their entries may no longer open, and those of names that a stored list has lost.
+   * Returns false if the worker has yet to do so.
+   */
+  #closeForbidden(): Promise<boolean> {
     const { store, addresses } = this.#dependencies
     const endpoints = addresses.endpoints().flatMap((id) => store.get('endpoint', id) ?? [])
-    return addresses.revoke(this.#forbidding(endpoints))
+    const isForbidden = this.#forbidding(endpoints)
+    const groupOf = new Map<string, string>()
+    const listed = new Map(
+      endpoints.map((endpoint) => {
+        const patterns = this.#changingPatternsOf(endpoint)
+        for (const one of patterns ?? []) if (!groupOf.has(one)) groupOf.set(one, dnsGroupId(one))
+        return [endpoint.id, patterns && new Set(patterns.map((one) => groupOf.get(one)))]
+      }),
+    )
+    return addresses.revoke(
+      (group, address, id) => listed.get(id)?.has(group) === false || isForbidden(group, address),
+    )
   }
 
   /** Returns a test of whether the DNS entry of a group, in the lists of some containers, must not open an address. */
@@ -255,8 +318,8 @@ export class DnsProxy implements Lookups {
     const patterns = new Map(
       endpoints
         .flatMap((endpoint) => [endpoint, ...siblingsOf(this.#dependencies.store, endpoint)])
-        .flatMap(({ policy }) => entriesOf(policy, 'egress'))
-        .flatMap(({ peer }) => (peer.kind === 'dns' ? [[dnsGroupId(peer.name), peer.name]] : [])),
+        .flatMap(({ policy }) => patternsOf(policy))
+        .map((pattern) => [dnsGroupId(pattern), pattern]),
     )
     return (group, address) => {
       const pattern = patterns.get(group)
@@ -285,6 +348,14 @@ export class DnsProxy implements Lookups {
     if (endpoint.policy?.egress !== undefined) this.#inherit(endpoint, others)
     if (JSON.stringify(plan) === JSON.stringify(this.#wanted.get(id))) return false
     this.#wanted.set(id, plan)
+    const client = this.#clients.get(id)
+    // The sockets stay open, so that a changed list loses no query.
+    if (client !== undefined && `${client.plan.aliases}` === `${aliases}`) {
+      client.resolver = new Resolver(this.#shared, id, plan.policy, plan.mtu).inherit(
+        client.resolver,
+      )
+      client.plan = plan
+    }
     return true
   }
 
@@ -340,15 +411,15 @@ export class DnsProxy implements Lookups {
     }
     for (const [id, plan] of this.#wanted)
       try {
-        if (!this.#clients.has(id))
-          this.#clients.set(id, { plan, listener: this.#listen(namespace, id, plan) })
+        if (!this.#clients.has(id)) this.#clients.set(id, this.#listen(namespace, id, plan))
       } catch (error) {
         errors.push(error)
       }
     return errors
   }
 
-  #listen(namespace: ServiceNamespace, id: string, { aliases, policy, mtu }: ClientPlan): Listener {
+  #listen(namespace: ServiceNamespace, id: string, plan: ClientPlan): Client {
+    const { aliases, policy, mtu } = plan
     for (const alias of aliases) {
       if (alias.includes(':')) namespace.links.addAddress(innerName, ownCidrs.ipv6)
       namespace.links.addAddress(innerName, hostCidr(alias))
@@ -358,16 +429,23 @@ export class DnsProxy implements Lookups {
       this.#scope.warn(
         `the DNS proxy cannot serve container ${displayName(id, this.#dependencies.names)}: ${reason}`,
       )
-    return new Listener({
+    const listener = new Listener({
       warn,
       addresses: aliases,
       bind: (protocol, address) => namespace.bind(protocol, address, dnsPort),
-      respond: (message, transport) => resolver.respond(message, transport),
+      respond: (message, transport) => client.resolver.respond(message, transport),
       failed: (error) => {
         this.#clients.delete(id)
         warn(errorMessage(error))
         this.#loop.within(0)
       },
     })
+    const client: Client = { plan, resolver, listener }
+    return client
   }
+}
+
+/** Returns the names of the DNS entries in a policy. */
+function patternsOf(policy: Policy | undefined): readonly string[] {
+  return entriesOf(policy, 'egress').flatMap(({ peer }) => (peer.kind === 'dns' ? peer.name : []))
 }
