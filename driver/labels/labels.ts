@@ -20,7 +20,8 @@ import type { KnownEngine } from '../engine/known-engine.ts'
 import type { DockerMirror } from '../engine/mirror.ts'
 import { bypassesGroups } from '../model/endpoint/endpoint.ts'
 import { groupsKey, readGroupsLabel, unknownLabels } from '../model/options/options.ts'
-import { isHeld, liftHold } from '../model/policy/label-hold.ts'
+import { hasOnlyHostDefault } from '../model/policy/effective.ts'
+import { isHeld, liftHold, openForLabel } from '../model/policy/label-hold.ts'
 import { type GroupsLabel, labelGroups, missingGroups } from '../model/policy/security-group.ts'
 import { LabelOrigins } from './origins.ts'
 
@@ -149,7 +150,7 @@ export class Labels {
       if (labels[groupsKey] === undefined) {
         if (isHeld(store, id))
           await locks.take(id, () => store.transact((draft) => liftHold(draft, id)))
-      } else if (hasLists(endpoint.policy))
+      } else if (hasLists(endpoint.policy) && !hasOnlyHostDefault(endpoint))
         problems.push({ code: 'label-with-policy', container: name })
       else {
         const label = await this.#readLabel(container, endpoint)
@@ -199,7 +200,7 @@ function problemsOf({ store }: DriverState, name: string, label: LabelRead): rea
   }))
 }
 
-async function applyLabel({ store }: DriverState, id: string, label: GroupsLabel): Promise<void> {
+async function applyLabel({ store }: DriverState, id: string, label: LabelRead): Promise<void> {
   const isCurrent = (endpoint: Endpoint) => {
     const missing = missingGroups(store, label.names)
     const wanted = label.names.filter((name) => !missing.includes(name))
@@ -209,8 +210,7 @@ async function applyLabel({ store }: DriverState, id: string, label: GroupsLabel
   const current = store.get('endpoint', id)
   if (current === undefined || isCurrent(current)) return
   await store.transact((draft) => {
-    const endpoint = draft.get('endpoint', id)
-    liftHold(draft, id)
+    const endpoint = openForLabel(draft, id, label.problem === undefined)
     if (endpoint !== undefined) labelGroups(draft, endpoint, label)
   })
 }

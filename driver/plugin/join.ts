@@ -9,6 +9,7 @@ import { setImmediate } from 'node:timers/promises'
 import { LinkError, type Links } from '../../datapath/link.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
+import { atStrictest } from '../../topology/policy/stored.ts'
 import { type DriverContext, limits, settle } from '../context.ts'
 import {
   bindEndpoint,
@@ -19,8 +20,8 @@ import {
 } from '../model/endpoint/endpoint.ts'
 import { gatewaysFor, siblingRoutes } from '../model/network/network.ts'
 import { interfacePrefixOf } from '../model/options/docker-option.ts'
-import { checkDnsServer } from '../model/policy/dns.ts'
 import { putNames } from '../model/policy/peers.ts'
+import { checkProxyUse } from '../model/policy/proxy-use.ts'
 import { leaveEndpoint } from '../model/ports/port-handover.ts'
 import { readRequest, requests } from '../request.ts'
 
@@ -40,8 +41,8 @@ export async function joinCall(context: DriverContext, body: unknown): Promise<o
     const network = requireNetwork(context.store, request.NetworkID)
     // The lists of a closed endpoint are not those of its container.
     const own = isClosed ? created : endpoint
-    checkDnsServer(context.store, { ...own, sandbox: request.SandboxKey || undefined }, network)
-    await context.containers.checkInternalDns(own, network)
+    checkProxyUse(context.store, { ...own, sandbox: request.SandboxKey || undefined }, network)
+    await context.containers.checkInternalDns(atStrictest(own), network)
     await attach(context, endpoint, network, request.SandboxKey || undefined)
     context.containers.prepareNames(network)
     return joinResponse(context, endpoint, network)

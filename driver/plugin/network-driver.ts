@@ -175,6 +175,7 @@ async function createEndpointCall(context: DriverContext, body: unknown): Promis
     address6,
     mac: readMac(given),
     ...options,
+    defaultEgress: context.defaultEgress,
     usesDnsProxy: startsWithProxy(readDnsServers(request.Options), address6 !== undefined),
     hostAddresses: hostAddressesOf(context.links),
   }
