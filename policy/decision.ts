@@ -11,7 +11,7 @@ import {
   matchesName,
   type PolicyEntry,
 } from '../topology/policy/entry.ts'
-import { isOfPolicy, originOfRule } from '../topology/policy/ids.ts'
+import { isOfPolicy, originOfRule, type RuleOrigin } from '../topology/policy/ids.ts'
 import { otherEndpointsOf, policyInForce } from '../topology/policy/in-force.ts'
 import { entriesOf, formatList } from '../topology/policy/list.ts'
 import { hostCidrsOf, localityOf, mayOpen } from '../topology/policy/names.ts'
@@ -24,6 +24,8 @@ const quotedMax = 8
 export interface AllowingEntry {
   readonly direction: Direction
   readonly entry: string
+  /** The name of the stored list from which the entry comes. */
+  readonly storedList?: string
 }
 
 /** A DNS entry that has not opened an address of its name. */
@@ -119,8 +121,9 @@ export function allowingEntries(
     .flatMap((steps) =>
       steps.flatMap((step, at) => {
         if (step.code !== 'rule-match' || !accepts(step, steps[at + 1])) return []
-        const { direction, entry } = originOfRule(reader, step.rule) ?? {}
-        return direction === undefined || entry === undefined ? [] : { direction, entry }
+        const { direction, entry, storedList } = originOfRule(reader, step.rule) ?? {}
+        if (direction === undefined || entry === undefined) return []
+        return { direction, entry, ...(storedList && { storedList }) }
       }),
     )
 }
@@ -134,7 +137,11 @@ function accepts(step: TraceStep, next: TraceStep | undefined): boolean {
 
 /** Quotes entries, as in `egress entry "db:5432" and ingress entry "app:5432"`. */
 export function entriesText(entries: readonly AllowingEntry[]): string {
-  return entries.map(({ direction, entry }) => `${direction} entry "${entry}"`).join(' and ')
+  return entries.map((one) => `${one.direction} entry ${quoteEntry(one)}`).join(' and ')
+}
+
+function quoteEntry({ entry, storedList }: Pick<RuleOrigin, 'entry' | 'storedList'>): string {
+  return `"${entry}"${storedList === undefined ? '' : ` of @${storedList}`}`
 }
 
 /** Describes the step `at` of a trace in the words of its list. Returns undefined for a step of any other chain. */
@@ -158,7 +165,7 @@ export function listStepText(
   if (rule === undefined || origin === undefined) return undefined
   if (rule.action.kind === 'drop') return [`${list}: no entry matches in ${quoteList(origin.list)}`]
   if (origin.entry !== undefined)
-    return accepts(step, typedSteps[at + 1]) ? [`${list}: allowed by "${origin.entry}"`] : []
+    return accepts(step, typedSteps[at + 1]) ? [`${list}: allowed by ${quoteEntry(origin)}`] : []
   if (rule.condition?.flow !== undefined) return [`${list}: allowed as a reply`]
   if (rule.condition?.ethSrc !== undefined) return [`${list}: already allowed at the load balancer`]
   return [`${list}: allows address resolution`]

@@ -3,6 +3,7 @@
  * dozen objects, but is one event.
  */
 
+import { isDeepStrictEqual } from 'node:util'
 import { holdChains, isOfSecurityGroup, ownerIdOf } from '../../topology/generated.ts'
 import { isolationChain } from '../../topology/icc.ts'
 import type { Kind } from '../../topology/model.ts'
@@ -44,6 +45,9 @@ export function withoutGenerated(reader: Reader, all: readonly Change[]): readon
     return tenantLinks.has(id)
   }
   const isGenerated = ({ kind, id, before, value }: Change): boolean => {
+    // The change of a stored list is one event, whatever the number of its containers.
+    if (kind === 'endpoint' && value?.writtenPolicy !== undefined)
+      return isDeepStrictEqual({ ...before, policy: 0 }, { ...value, policy: 0 })
     if (kind === 'endpoint' || kind === 'network') return false
     // Deltas are deleted when they are merged into their group.
     if (kind === 'groupedAddress' && value === undefined) return true

@@ -10,6 +10,7 @@ import type { BridgePort, Rule } from '../../topology/model.ts'
 import type { Direction } from '../../topology/policy/entry.ts'
 import { openChainId } from '../../topology/policy/ids.ts'
 import { policyInForce } from '../../topology/policy/in-force.ts'
+import { storedListOf } from '../../topology/policy/stored.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { memberOfChain } from '../flows/deny-reason.ts'
 import { describeRule, isCatchAll, isUnconditional } from './rule-text.ts'
@@ -39,15 +40,18 @@ export class PolicyDescriber {
 
   /** Returns the entries of a list as rules, or undefined if the port's chain is not that of its network policy. */
   #ofList({ id }: BridgePort, direction: Direction): readonly PolicyRule[] | undefined {
-    const policy = policyInForce(this.#reader, this.#reader.get('endpoint', id))
+    const endpoint = this.#reader.get('endpoint', id)
+    const policy = policyInForce(this.#reader, endpoint)
     const chain = chainOf(this.#reader, id, direction) ?? ''
     if (chain === openChainId) return []
     const list = listDirectionOf(chain) === direction ? policy?.[direction] : undefined
-    if (list === undefined) return undefined
+    if (endpoint === undefined || list === undefined) return undefined
+    const storedList = storedListOf(this.#reader, endpoint, direction)
+    const sourceOf = (name?: string) => `${direction} list${name ? `, from @${name}` : ''}`
     const side = direction === 'ingress' ? 'from' : 'to'
     return [
       builtIn('accept replies', 'default'),
-      ...list.map((entry) => builtIn(`accept ${side} ${entry}`, `${direction} list`)),
+      ...list.map((entry) => builtIn(`accept ${side} ${entry}`, sourceOf(storedList(entry)))),
       { ...builtIn('drop everything else', 'default'), isEnforced: policy?.observes !== true },
     ]
   }

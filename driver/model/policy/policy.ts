@@ -31,6 +31,7 @@ import {
 import { policyInForce } from '../../../topology/policy/in-force.ts'
 import { entriesOf, hasLists } from '../../../topology/policy/list.ts'
 import { hostCidrsOf } from '../../../topology/policy/names.ts'
+import { writtenListsOf } from '../../../topology/policy/stored.ts'
 import { referenceMark, referencesOf } from '../../../topology/references.ts'
 import { referrers } from '../../../topology/referrers.ts'
 import type { Draft } from '../../../topology/store/store.ts'
@@ -109,7 +110,9 @@ function putList(draft: Draft, plan: ListPlan): string {
     ...sharedLines(all.slice(own.length), plan),
     { line: [undefined, drop] },
   ]
-  const chain = listChainId(direction, [inForce?.[direction], policy.observes, lines])
+  // Containers that get equal entries from different stored lists do not share a chain, so that a rule has one origin.
+  const written = writtenListsOf(draft, endpoint, direction)
+  const chain = listChainId(direction, [inForce?.[direction], policy.observes, lines, ...written])
   if (draft.get('chain', chain) !== undefined) return chain
   for (const { peer } of [...all, ...aliases]) ensurePeer(draft, peer, plan)
   draft.put('chain', { id: chain, ...(policy.observes === true && { observes: true }) })
