@@ -87,6 +87,13 @@ export class Resolver {
     this.#udpSize = Math.min(messageLimits.udpSize, mtu - headersSize)
   }
 
+  /** Takes over the CNAME targets of the entries that a changed policy has kept. */
+  inherit(previous: Resolver): this {
+    for (const [name, ends] of [...previous.#aliases.entries()].reverse())
+      this.#aliases.set(name, new Map([...ends].filter(([pattern]) => this.#groups.has(pattern))))
+    return this
+  }
+
   /** Returns the response to a message, or undefined if it is not a query. */
   async respond(message: Buffer, transport: 'udp' | 'tcp'): Promise<Buffer | undefined> {
     const query = readQuery(message)
