@@ -32,6 +32,8 @@ export interface Service {
 export interface Application {
   readonly services: readonly Service[]
   readonly networks: readonly Network[]
+  /** The entries of the stored lists, to which the lists refer as `@NAME`. */
+  readonly storedLists?: Readonly<Record<string, readonly string[]>>
   /** Whether the last release supports it: a service has one network, and an internal network has no DNS names. */
   readonly isForRelease?: boolean
 }

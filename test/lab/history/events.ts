@@ -17,6 +17,7 @@ import {
 import type { Container, Inspected } from './containers.ts'
 import { type Invariants, lasting, recoveryMs } from './invariants.ts'
 import { isDomainEntry } from './oracle.ts'
+import { listCommands, referToLists } from './stored-lists.ts'
 import { hourMs, servers, type World } from './world.ts'
 
 export interface Scene {
@@ -26,7 +27,7 @@ export interface Scene {
 }
 
 /** A command of the user. It can be repeated after a fault has made it fail. */
-type Command = () => Promise<unknown>
+export type Command = () => Promise<unknown>
 type Event = (scene: Scene) => Promise<unknown>
 
 const lastRelease = 'ff1e547d'
@@ -103,6 +104,7 @@ async function update({ world: { engine } }: Scene, { id }: Container): Promise<
 
 /** What a user does. Each function edits the application if necessary, and returns the command to run. */
 const commands = {
+  ...listCommands,
   'edit-lists': (scene) =>
     editService(scene, (one) => withNewLists(scene.random, scene.world.application, one)),
   'move-service': (scene) =>
@@ -305,6 +307,7 @@ export const programBeforeUpgrade = () => releasedProgram(lastRelease)
 /** The events that start the application. One of them is the first event of every history. */
 const starts = {
   up: ({ world }) => world.up(),
+  'up-with-lists': (scene) => referToLists(scene, true)(),
   // `npm test` has no Compose that passes the driver options of a service's network.
   create: ({ world }) => world.create(),
   async upgrade({ world, invariants }) {
@@ -339,9 +342,13 @@ export const events: Readonly<Record<EventName, Event>> = { ...commandEvents, ..
 /** The weights that differ from 4. Events that mostly wait are rare, so that a run covers more of the others. */
 const weights: Partial<Record<EventName, number>> = {
   up: 0,
+  'up-with-lists': 0,
   create: 0,
   upgrade: 0,
   'edit-lists': 8,
+  'list-set': 10,
+  'list-add': 8,
+  'list-remove': 10,
   'stop-agent': 6,
   'kill-agent': 6,
   // Only an outage shows what depends on the agent, and the traffic of the next event would hide it.

@@ -1,7 +1,7 @@
 /** A history, which is an application with a sequence of events: its text form, its run and its shrinking. */
 import { EngineError } from '../engine.ts'
 import { type Random, randomOf } from '../random.ts'
-import { type Application, drawApplication } from './application.ts'
+import { type Application, choose, drawApplication } from './application.ts'
 import { drawEvent, type EventName, events, programBeforeUpgrade } from './events.ts'
 import { Invariants } from './invariants.ts'
 import { World } from './world.ts'
@@ -36,9 +36,12 @@ export interface Settings {
 /** A machine lives for this many events, which bounds the shrinking and varies the application. */
 const eventsPerHistory = 20
 
-export function drawHistory(random: Random, mayUpgrade: boolean): History {
+/** A release can neither be upgraded to this version nor store lists, so `isCurrent` allows more first events. */
+export function drawHistory(random: Random, isCurrent: boolean): History {
   const seed = random.below(1_000_000)
-  const first = random.below(4) === 0 && mayUpgrade ? 'upgrade' : 'up'
+  const first = isCurrent
+    ? choose(random, ['upgrade', 'up', 'up-with-lists', 'up-with-lists'])
+    : 'up'
   const draw = (): Step => [drawEvent(random), random.below(1_000)]
   return { seed, steps: [[first, 0], ...Array.from({ length: eventsPerHistory }, draw)] }
 }

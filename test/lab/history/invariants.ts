@@ -1,7 +1,8 @@
 /**
  * The four invariants of the history test.
  *
- * - Safety: no connection and no DNS query succeeds that both the previous and the current file deny.
+ * - Safety: no connection and no DNS query succeeds that both the previous and the current file deny. An entry that
+ *   leaves a stored list ends its open connections.
  * - Recovery: 30 seconds after an event, the containers run and every allowed connection works.
  * - Honesty: the status names a cause for a failure, and has only the expected problems otherwise.
  * - Independence: while the agent is down, everything continues except what the manual lists.
@@ -12,7 +13,7 @@ import type { Talk } from '../sockets.ts'
 import { type Application, namesOf, networkOf } from './application.ts'
 import type { Container } from './containers.ts'
 import { exceptions } from './exceptions.ts'
-import { canMatch, isPartial, resolves } from './oracle.ts'
+import { allowsByName, canMatch, isPartial, resolves } from './oracle.ts'
 import { describe, mayWork, mustWork, type Path, pathsOf, pathTaken } from './paths.ts'
 import { type Reached, web } from './station.ts'
 import type { World } from './world.ts'
@@ -194,6 +195,38 @@ export class Invariants {
         talk.socket.destroy()
         this.#talks.delete(key)
       }
+  }
+
+  /**
+   * Call it after the stored lists of `before` have changed. The entries that stay must keep their connections and
+   * their resolved addresses. Only a lookup is certain to open the addresses of a new name.
+   */
+  async checkChangedLists(before: Application): Promise<void> {
+    const { application, containers } = this.#world
+    const kept = Object.entries(application.storedLists ?? {}).map(([name, entries]) => [
+      name,
+      entries.filter((one) => before.storedLists?.[name]?.includes(one)),
+    ])
+    const common = { ...application, storedLists: Object.fromEntries(kept) }
+    for (const { service, gateway: network = '', cache } of containers.all)
+      for (const domain of cache.keys())
+        if (!allowsByName(common, { service, network }, domain)) cache.delete(domain)
+    const checks = [...this.#talks].map(async ([key, { path, talk }]) => {
+      const { client, domain = '', port } = path
+      const side = { service: client.container?.service ?? '', network: client.network ?? '' }
+      const isNamed = (file: Application) => allowsByName(file, side, domain, port)
+      if (mustWork(common, path) && isNamed(common) === isNamed(application)) return
+      this.#talks.delete(key)
+      if (!mayWork([application], path)) {
+        this.counts.denied++
+        if (!talk.socket.destroyed && (await talk.echoes(undefined, limits.deniedMs)))
+          this.violations.add(
+            `safety: the connection from ${describe(path)} has outlived its entry`,
+          )
+      }
+      talk.socket.destroy()
+    })
+    await Promise.all(checks)
   }
 
   /** Call it before a container gets another name. */

@@ -89,14 +89,16 @@ function hasPeer(entry: Entry, { address, names, domain }: Peer): boolean {
 }
 
 /** Returns the options of a service on each of its networks, with the defaults of the network. */
-function attachmentsOf({ services, networks }: Application, service: string) {
+function attachmentsOf({ services, networks, storedLists }: Application, service: string) {
+  const expand = (list: readonly string[] | undefined) =>
+    list?.flatMap((word) => (word.startsWith('@') ? (storedLists?.[word.slice(1)] ?? []) : word))
   const own = services.find(({ name }) => name === service)?.networks ?? {}
   return networks
     .filter(({ name }) => name in own)
     .map((network) => ({
       ...network,
-      ingress: own[network.name]?.ingress ?? network.ingress,
-      egress: own[network.name]?.egress ?? network.egress,
+      ingress: expand(own[network.name]?.ingress ?? network.ingress),
+      egress: expand(own[network.name]?.egress ?? network.egress),
       isObserved: own[network.name]?.isObserved || network.isObserved,
     }))
 }
@@ -144,6 +146,18 @@ export function passes(
 export function resolves(application: Application, side: Side, domain: string): boolean {
   return entriesOf(application, side, 'egress', true).some(
     (entry) => entry.kind === 'any' || entry.kind === 'internet' || hasDomain(entry, domain),
+  )
+}
+
+/** Returns whether a DNS entry allows a service to connect to a name, by default on any port. */
+export function allowsByName(
+  application: Application,
+  side: Side,
+  domain: string,
+  port?: Port,
+): boolean {
+  return entriesOf(application, side, 'egress', true).some(
+    (entry) => hasDomain(entry, domain) && (port === undefined || entry.hasPort(port)),
   )
 }
 
