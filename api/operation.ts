@@ -81,6 +81,7 @@ const managedKinds: ReadonlySet<string> = new Set<Kind>([
   'vtepPort',
   'neutron',
   'natShare',
+  'policyList',
   ...ephemeralKinds,
 ])
 
@@ -148,6 +149,8 @@ export function applyOperations(
 
 function applyOperation(draft: Draft, operation: Operation): OperationResult {
   const { op, kind, id: name, value, precondition, cascade } = operation
+  if (kind === 'policyList')
+    throw new ApiError('FORBIDDEN', 'change a stored list with midonet policy, or at /policy/lists')
   if (!isWritable(kind))
     throw new ApiError('FORBIDDEN', `${kind} objects are read-only, because the agents manage them`)
   // Containers share these objects, and a later container with the same list would inherit a change.

@@ -37,6 +37,7 @@ export const requests = {
   }),
   policy: z.object({ name: z.string().min(1, 'must not be empty').max(255).optional() }),
   observation: z.object({ network: z.string().min(1, 'must not be empty').max(255) }),
+  storedList: z.strictObject({ entries: z.array(z.string().max(4096)).max(4096) }),
   dpctl: z.object({
     command: z.enum(dpctlCommands),
     words: z.array(z.string().max(8192)).max(2),

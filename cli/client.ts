@@ -89,7 +89,11 @@ export class Client {
   }
 
   /** Calls an API route other than the object collections, such as `/trace`. */
-  async call(method: 'GET' | 'POST', path: string, body?: unknown): Promise<unknown> {
+  async call(
+    method: 'GET' | 'POST' | 'PUT' | 'DELETE',
+    path: string,
+    body?: unknown,
+  ): Promise<unknown> {
     return (await this.#request(method, path, body)).value
   }
 

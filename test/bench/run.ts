@@ -36,6 +36,7 @@ import { benchChurn, benchScale } from './scale.ts'
 import { benchSim } from './sim.ts'
 import { benchStatePush } from './state-push.ts'
 import { benchStore } from './store.ts'
+import { benchStoredLists } from './stored-lists.ts'
 import { benchNodeLoss, benchPlugin, benchSwarm } from './swarm.ts'
 import { benchTrace } from './trace.ts'
 import { benchVtep } from './vtep.ts'
@@ -79,6 +80,7 @@ const benches: readonly Bench[] = [
   { names: ['conn', 'flood'], needs: ['packages'], run: benchFlood },
   { names: ['conn', 'first'], needs: ['packages'], run: benchFirstConnection },
   { names: ['policy'], needs: ['packages'], run: benchPolicy },
+  { names: ['stored-lists'], needs: ['packages'], run: benchStoredLists },
   { names: ['cluster'], needs: ['packages'], run: benchCluster },
   { names: ['trace'], needs: ['packages'], run: benchTrace },
   { names: ['hosts'], needs: ['packages'], run: benchHosts },

@@ -20,6 +20,7 @@ import { gatewayProblems } from './gateway.ts'
 import { hostProblems } from './host.ts'
 import { openStackProblems } from './openstack.ts'
 import { storeProblems } from './store.ts'
+import { storedListProblems } from './stored-list.ts'
 import { vtepProblems } from './vtep.ts'
 
 /** The areas are in the order of the status, in which a cause precedes its consequences. */
@@ -38,6 +39,7 @@ const catalog = {
   ...dnsProblems,
   ...dockerProblems,
   ...containerProblems,
+  ...storedListProblems,
   ...balancerProblems,
   ...diagnosticsProblems,
 }
