@@ -20,7 +20,7 @@ import type { DriverState } from '../context.ts'
 import { applyStoredLists, isOutdated } from '../model/policy/stored-lists.ts'
 
 const limits = {
-  /** A pass waits for this pause in the commits of the agent that has changed a list, so that the two do not compete. */
+  /** A pass waits for this pause in the commits of the agent that has changed a list, so as not to compete. */
   delayMs: 750,
   /** The longest wait for such a pause. */
   delayMsMax: 5_000,

@@ -84,6 +84,24 @@ test('references expand in place, follow their lists, and leave nothing behind',
   t.deepEqual(added, ['address/midonet-local_10.1.0.0-24_10.1.0.2'], 'Docker releases it later')
 })
 
+test("a network's default refers to a stored list, and precedes the host's default", async (t) => {
+  const { store, lists, names, change, run, policyOf } = await start(t)
+  await change('set', 'base', 'db')
+  await store.transact((draft) => {
+    for (const one of draft.list('network')) {
+      names.set(one.id, 'shop')
+      draft.put('network', { ...one, options: { 'org.midonet.egress': '@base' } })
+    }
+  })
+  await t.throwsAsync(
+    lists.delete('base', () => false),
+    { message: /in use by network shop;/ },
+  )
+  await run('app', { defaultEgress: ['any'] })
+  await change('add', 'base', 'web')
+  t.deepEqual(policyOf('app'), { egress: ['db', 'web'] })
+})
+
 test('a rejected change or start leaves everything as it was', async (t) => {
   const { store, change, run } = await start(t)
   await change('set', 'in', 'web:80')

@@ -1,6 +1,6 @@
 import test from 'ava'
 import { EntryError, matchesName, parseEntry } from '../../topology/policy/entry.ts'
-import { formatList, isCanonicalEntry, parseList } from '../../topology/policy/list.ts'
+import { formatList, isCanonicalEntry, isReference, parseList } from '../../topology/policy/list.ts'
 import { mayOpen } from '../../topology/policy/names.ts'
 import fc from '../fast-check.ts'
 
@@ -118,7 +118,7 @@ test('any text is either rejected or has a canonical form that parses to itself'
       return error instanceof EntryError
     }
     return (
-      list.every((one) => isCanonicalEntry(one, 'egress')) &&
+      list.every((one) => isReference(one) || isCanonicalEntry(one, 'egress')) &&
       `${egress(formatList(list))}` === `${list}`
     )
   }
