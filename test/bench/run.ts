@@ -36,6 +36,7 @@ import { benchChurn, benchScale } from './scale.ts'
 import { benchSim } from './sim.ts'
 import { benchStatePush } from './state-push.ts'
 import { benchStore } from './store.ts'
+import { benchStoredLists } from './stored-lists.ts'
 import { benchNodeLoss, benchPlugin, benchSwarm } from './swarm.ts'
 import { benchTls } from './tls.ts'
 import { benchTrace } from './trace.ts'
@@ -81,6 +82,7 @@ const benches: readonly Bench[] = [
   { names: ['conn', 'first'], needs: ['packages'], run: benchFirstConnection },
   { names: ['policy'], needs: ['packages'], run: benchPolicy },
   { names: ['tls'], needs: ['packages', 'proxy-packages'], run: benchTls },
+  { names: ['stored-lists'], needs: ['packages'], run: benchStoredLists },
   { names: ['cluster'], needs: ['packages'], run: benchCluster },
   { names: ['trace'], needs: ['packages'], run: benchTrace },
   { names: ['hosts'], needs: ['packages'], run: benchHosts },
