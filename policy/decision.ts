@@ -167,7 +167,9 @@ export function listStepText(
     return [`${list}: no entry matches in ${quoteList(origin.list)}`]
   const proviso = rule.condition?.serverName === undefined ? '' : ', if the TLS server name matches'
   if (origin.entry !== undefined)
-    return accepts(step, typedSteps[at + 1]) ? [`${list}: allowed by ${quoteEntry(origin)}${proviso}`] : []
+    return accepts(step, typedSteps[at + 1])
+      ? [`${list}: allowed by ${quoteEntry(origin)}${proviso}`]
+      : []
   if (rule.condition?.flow !== undefined) return [`${list}: allowed as a reply`]
   if (rule.condition?.ethSrc !== undefined) return [`${list}: already allowed at the load balancer`]
   return [`${list}: allows address resolution`]

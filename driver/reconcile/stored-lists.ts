@@ -3,6 +3,7 @@
  * The agent that changes a list updates the endpoints of all hosts. This loop covers an agent that ends in between,
  * and restores and merges.
  */
+import { allowsAllEgress } from '../../topology/policy/in-force.ts'
 import { idle } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onStore } from '../../runtime/trigger.ts'
@@ -14,7 +15,7 @@ import type { Endpoint, PolicyList } from '../../topology/model.ts'
 import { EntryError } from '../../topology/policy/entry.ts'
 import { referencesIn } from '../../topology/policy/list.ts'
 import { expandList, expansionOf } from '../../topology/policy/stored.ts'
-import { byName, referrers } from '../../topology/referrers.ts'
+import { referrers } from '../../topology/referrers.ts'
 import type { Change, Reader } from '../../topology/store/store.ts'
 import type { DriverState } from '../context.ts'
 import { applyStoredLists, isOutdated } from '../model/policy/stored-lists.ts'
@@ -130,11 +131,3 @@ function gapOf(
   return securityGroups?.some((name) => allowsAllEgress(reader, name)) ? 'groups' : undefined
 }
 
-/** The generated egress chain of a security group starts with a rule that accepts everything. */
-function allowsAllEgress(reader: Reader, group: string): boolean {
-  const id = byName(reader, 'chain', `${group}-out`)?.id ?? ''
-  const [first] = referrers(reader, 'rule', 'chain', id)
-    .filter(({ chain }) => chain === id)
-    .sort((a, b) => a.position - b.position)
-  return first?.action.kind === 'accept' && first.condition === undefined
-}

@@ -4,7 +4,7 @@
  */
 import { isWithin, parseBlock } from '../cidr.ts'
 import type { Endpoint, Network } from '../model.ts'
-import { siblingsOf } from '../referrers.ts'
+import { byName, referrers, siblingsOf } from '../referrers.ts'
 import type { Reader } from '../store/store.ts'
 import { type ContainerPeer, type Direction, type PolicyEntry, parseEntry } from './entry.ts'
 import { entriesOf, isEnforced, type Policy } from './list.ts'
@@ -88,9 +88,16 @@ export function findBypassed(reader: Reader, open: Endpoint): Endpoint | undefin
   )
   if (restricted === undefined || reader.get('network', open.network)?.internal !== false)
     return undefined
-  const egressChains = (open.securityGroups ?? []).map((group) => `${group}-out`)
-  const isFiltered =
-    egressChains.length > 0 &&
-    reader.list('chain').some(({ name = '' }) => egressChains.includes(name))
+  const groups = open.securityGroups ?? []
+  const isFiltered = groups.length > 0 && !groups.some((name) => allowsAllEgress(reader, name))
   return isFiltered ? undefined : restricted
+}
+
+/** Returns whether a security group's egress chain starts by accepting everything, as the generated one does. */
+export function allowsAllEgress(reader: Reader, group: string): boolean {
+  const id = byName(reader, 'chain', `${group}-out`)?.id ?? ''
+  const [first] = referrers(reader, 'rule', 'chain', id)
+    .filter(({ chain }) => chain === id)
+    .sort((a, b) => a.position - b.position)
+  return first?.action.kind === 'accept' && first.condition === undefined
 }
