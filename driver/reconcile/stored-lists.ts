@@ -3,7 +3,7 @@
  * The agent that changes a list updates the endpoints of all hosts. This loop covers an agent that ends in between,
  * and restores and merges.
  */
-import { allowsAllEgress } from '../../topology/policy/in-force.ts'
+
 import { idle } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onStore } from '../../runtime/trigger.ts'
@@ -13,6 +13,7 @@ import type { DefaultGap } from '../../text/problem/stored-list.ts'
 import { isReadByAll, storedListFormat } from '../../topology/host-format.ts'
 import type { Endpoint, PolicyList } from '../../topology/model.ts'
 import { EntryError } from '../../topology/policy/entry.ts'
+import { allowsAllEgress } from '../../topology/policy/in-force.ts'
 import { referencesIn } from '../../topology/policy/list.ts'
 import { expandList, expansionOf } from '../../topology/policy/stored.ts'
 import { referrers } from '../../topology/referrers.ts'
@@ -130,4 +131,3 @@ function gapOf(
   if ((securityGroups ?? groupsLabel) === undefined) return 'started'
   return securityGroups?.some((name) => allowsAllEgress(reader, name)) ? 'groups' : undefined
 }
-

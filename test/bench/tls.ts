@@ -2,7 +2,7 @@
  * The cost of entries with `/tls`. curl makes full TLS 1.3 handshakes with nginx outside the machine, with one small
  * request each. Squid runs on the host with an allow list, and its client is on Docker's bridge.
  */
-import { mkdtempSync, rmSync, truncateSync, writeFileSync } from 'node:fs'
+import { mkdirSync, rmSync, truncateSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
@@ -17,20 +17,22 @@ const address = '44.1.0.1'
 const squid = '10.3.0.1:3128'
 const connections = 600
 const atOnce = 8
-const largeBytes = 1 << 30
+const largeBytes = 1 << 29
+const dir = join(tmpdir(), `midonet-bench-tls-${process.pid}`)
+const certificate = join(dir, 'certificate')
 
 /** Measures the rows of `tls`. */
 export async function benchTls(): Promise<Row[]> {
   const engine = await Engine.start([], {}, (one) => setResolvers(one, outsideAddress))
   const upstream = new MockUpstream({ [site]: [address] })
-  const dir = mkdtempSync(join(tmpdir(), 'midonet-bench-'))
+  mkdirSync(dir)
   try {
     await upstream.listen(outsideAddress, 53, await engine.namespaceOf('outside'))
     await engine.outside('ip', 'address', 'add', `${address}/32`, 'dev', 'lo')
     const create = ['network', 'create', '--driver']
     await engine.mustDocker(...create, 'midonet', '--subnet', '10.1.0.0/24', 'net')
     await engine.mustDocker(...create, 'bridge', '--subnet', '10.3.0.0/24', 'plain')
-    await startServers(engine, dir)
+    await startServers(engine)
     const checked = await start(engine, 'checked', 'net', `${site}:443/tls`)
     const unchecked = await start(engine, 'unchecked', 'net', `${site}:443`)
     const open = await start(engine, 'open', 'net')
@@ -60,14 +62,15 @@ async function start(engine: Engine, name: string, network: string, egress = '')
   return { name, client: Number(await engine.pidOf(name)), server: 0, address }
 }
 
-async function startServers(engine: Engine, dir: string): Promise<void> {
-  const [key, certificate, large] = ['key', 'certificate', 'large'].map((one) => join(dir, one))
+async function startServers(engine: Engine): Promise<void> {
+  const key = join(dir, 'key')
+  const large = join(dir, 'large')
   await engine.run(
     ...['openssl', 'req', '-x509', '-subj', `/CN=${site}`, '-nodes', '-newkey', 'ec'],
-    ...['-pkeyopt', 'ec_paramgen_curve:P-256', '-keyout', `${key}`, '-out', `${certificate}`],
+    ...['-pkeyopt', 'ec_paramgen_curve:P-256', '-keyout', key, '-out', certificate],
   )
-  writeFileSync(`${large}`, '')
-  truncateSync(`${large}`, largeBytes)
+  writeFileSync(large, '')
+  truncateSync(large, largeBytes)
   const nginx = `daemon off; master_process off; pid ${dir}/nginx.pid; events {}
 http {
   access_log off;
@@ -101,7 +104,9 @@ function curl(engine: Engine, pair: Pair, path: string, ...options: string[]): P
   return client(
     engine,
     pair,
-    ...['curl', '--silent', '--show-error', '--fail', '--insecure', '--noproxy', '', ...route],
+    ...['curl', '--silent', '--show-error', '--fail', '--noproxy', '', ...route],
+    // With the system's CA certificates, which it reads for each connection, curl would be the only cost.
+    ...['--cacert', certificate, '--capath', dir],
     ...(pair.name === 'squid' ? [] : ['--proxy', '']),
     ...['--output', '/dev/null', '--write-out', '%{http_code} %{speed_download}\n', ...options],
     `https://${site}${path}`,
