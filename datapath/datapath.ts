@@ -234,6 +234,12 @@ export interface SeenTraffic {
   /** The key of the first packet. For TCP, that is a SYN. */
   readonly first: FlowKey
   readonly packets: number
+  /** The number of TCP SYNs among the packets. */
+  readonly connections: number
+  /** Differs after the entry has been evicted and created again. */
+  readonly generation: number
+  /** Set if the entry counts the packets that got no entry, because their vport has exceeded its quota. */
+  readonly isOverflow: boolean
   /** Milliseconds since the first and since the last packet. */
   readonly ageMs: number
   readonly idleMs: number
@@ -243,6 +249,8 @@ export interface SeenTraffic {
 export interface Sensor {
   /** The time after `takeChanged` has returned an id during which further packets do not queue it again. */
   readonly requeueMs: number
+  /** The number of entries, and of ids that can wait for `takeChanged`. Further ids are not queued. */
+  readonly capacity: { readonly entries: number; readonly changed: number }
   /** Returns the id of the next entry that is new or has new packets. */
   takeChanged(): string | undefined
   /** Returns undefined if the entry has been evicted. */

@@ -122,12 +122,14 @@ function createMethods(forwarder: Forwarder, datapath: Datapath, file: StateFile
       if (reason === undefined) return status
       return { ...status, problems: [...status.problems, { code: 'flow-state-unsaved', reason }] }
     },
-    /** Reads the sensor without waiting for the next report. Call it again while `hasMore` is set. */
-    traffic() {
+    /** Reads the sensor now, or the sensor and the denials of `ports`. Call it again while `hasMore` is set. */
+    traffic(ports?: readonly string[]) {
       const { traffic } = forwarder
-      const hasMore = traffic.step(true)
+      const hasMore = ports === undefined ? traffic.step(true) : traffic.catchUpWith(new Set(ports))
       return {
+        denials: forwarder.takeDenials().map(atWallTime),
         connections: traffic.take(true).map(atWallTime),
+        coverage: traffic.takeCoverage(),
         hasMore,
         isIncomplete: traffic.isIncomplete,
         completeMs: traffic.completeMs,

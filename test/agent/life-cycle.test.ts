@@ -56,6 +56,8 @@ class FakeWorker extends EventEmitter {
     else if (request.kind === 'call') {
       const traffic = {
         connections: [],
+        denials: [],
+        coverage: { losses: [], recordingMs: Date.now() },
         hasMore: false,
         isIncomplete: false,
         completeMs: Date.now(),

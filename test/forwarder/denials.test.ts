@@ -163,6 +163,7 @@ for (const hasReplyFlow of [true, false])
     let seen: SeenTraffic | undefined
     const sensor = {
       requeueMs: 1_000,
+      capacity: { entries: 16, changed: 16 },
       takeChanged: () => changed.pop(),
       read: () => seen,
       list: () => [],
@@ -176,7 +177,8 @@ for (const hasReplyFlow of [true, false])
     const first = keyOf(request, here.datapath.ports().find(({ name }) => name === 'i1')?.number)
     for (const packets of [1, 2]) {
       t.is(here.send('i1', request).length, 1)
-      seen = { id: 'request', first, packets, ageMs: 0, idleMs: 0 }
+      const state = { connections: 0, generation: 0, isOverflow: false, ageMs: 0, idleMs: 0 }
+      seen = { id: 'request', first, packets, ...state }
       changed.push(seen.id)
       t.like(reported(here), [{ isObserved: true, src: '10.0.0.1', port: 81, packets: 1 }])
     }
