@@ -1,5 +1,7 @@
 /** The reading of the connections that the forwarder has not reported by itself yet. */
 import type { WorkerSupervisor } from '../agent/worker/supervisor.ts'
+import type { Coverage } from '../forwarder/observe/traffic.ts'
+import { Emitter } from '../runtime/emitter.ts'
 import { hasCode } from '../text/error.ts'
 
 /** The number of times that one query reads the datapath's backlog of new connections. */
@@ -10,12 +12,16 @@ export function isWorkerDown(error: unknown): boolean {
   return hasCode(error, 'STOPPED', 'TIMEOUT')
 }
 
-/** Emits the connections that it reads as the worker's own reports, so that all watchers receive them. */
+type Forwarding = Pick<WorkerSupervisor, 'call' | 'connections' | 'denials'>
+
+/** Emits the traffic that it reads as the worker's own reports, so that all watchers receive them. */
 export class TrafficReader {
-  readonly #forwarding: Pick<WorkerSupervisor, 'call' | 'connections'>
+  /** Emits after each read. */
+  readonly coverage = new Emitter<Coverage>()
+  readonly #forwarding: Forwarding
   readonly #queues: (() => Promise<void>)[] = []
 
-  constructor(forwarding: Pick<WorkerSupervisor, 'call' | 'connections'>) {
+  constructor(forwarding: Forwarding) {
     this.#forwarding = forwarding
   }
 
@@ -27,10 +33,26 @@ export class TrafficReader {
   /** Reads the backlog. `hasMore` is set if it was too long. @throws ForwardingError */
   async read() {
     for (let reads = 1; ; reads++) {
-      const { connections, ...state } = await this.#forwarding.call('traffic')
-      this.#forwarding.connections.emit(connections)
+      const state = await this.#readOnce(undefined)
       await Promise.all(this.#queues.map((settled) => settled()))
       if (!state.hasMore || reads === readsMax) return state
     }
+  }
+
+  /** Reads the traffic of some ports, without waiting for the backlog of others. @throws ForwardingError */
+  async readPorts(ports: readonly string[]): Promise<void> {
+    for (let reads = 0; reads < readsMax; reads++)
+      if (!(await this.#readOnce(ports)).hasMore) return
+  }
+
+  async #readOnce(ports: readonly string[] | undefined) {
+    const { connections, denials, coverage, ...state } = await this.#forwarding.call(
+      'traffic',
+      ports,
+    )
+    this.#forwarding.connections.emit(connections)
+    if (denials.length > 0) this.#forwarding.denials.emit(denials)
+    this.coverage.emit(coverage)
+    return state
   }
 }

@@ -27,7 +27,6 @@ import {
   etherType,
   flagsWord,
   inPort,
-  inPortWord,
   ipDst,
   ipDstWord,
   ipFrag,
@@ -41,7 +40,6 @@ import {
   tpDst,
   tpSrc,
   tunnelId,
-  tunnelIdWord,
 } from '../../packet/key-fields.ts'
 import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
@@ -53,12 +51,13 @@ import type { Flow } from '../flow/table.ts'
 
 /** The limits of recording. */
 export const limits = {
-  /** The number of recorded connections. The longest-idle one is evicted first. */
+  /** The number of recorded connections. The port that has the most loses its longest-idle one first. */
   known: 1024,
   /** The number of connections per port that are reported individually. The rest are aggregated. */
   perPort: 32,
-  /** The number of flows whose statistics are read. */
+  /** The number of flows whose statistics are read. Each port may have `flowsPerPort` even beyond it. */
   flows: 2048,
+  flowsPerPort: 96,
   /** The lifetime of a wide flow. */
   wideMs: 10_000,
   /** The interval at which statistics are read and reported. */
@@ -98,7 +97,7 @@ export interface Denial {
   readonly lastMs: number
 }
 
-type Known = { -readonly [K in keyof Denial]: Denial[K] } & { readonly place: number }
+type Known = { -readonly [K in keyof Denial]: Denial[K] } & { readonly place: string }
 
 interface Counted {
   readonly known: Known
@@ -135,8 +134,13 @@ export class Denials {
   readonly #flows: FlowInstaller
   /** The records by name, in insertion order. */
   readonly #known = new Map<string, Known>()
-  readonly #perPort = new Map<number, number>()
+  readonly #perPort = new Map<string, number>()
   readonly #counted = new Map<number, Counted>()
+  readonly #countedPerPort = new Map<string, number>()
+  /** The ids of the ports that have had denied packets that nothing counted. */
+  readonly #uncounted = new Set<string>()
+  /** The datapath's last counts of lost upcalls. */
+  #lost: ReadonlyMap<number, number> = new Map()
   readonly #changed = new Set<Known>()
   #nextMs = 0
   #nextTakeMs = 0
@@ -176,15 +180,58 @@ export class Denials {
 
   /** Returns whether a packet's connection can have its own record. */
   #hasRoom(key: FlowKey, sim: Simulation, reason: Reason): boolean {
-    const isFull = (this.#perPort.get(placeOf(key)) ?? 0) >= limits.perPort
-    return !isFull || this.#known.has(nameOf(key, sim, reason))
+    const place = this.#placeOf(key)
+    const isFull = (this.#perPort.get(place) ?? 0) >= limits.perPort
+    return !isFull || this.#known.has(nameOf(place, key, sim, reason))
+  }
+
+  /** Identifies the ingress port, or the target port of a tunneled packet. A vport's number may be used again. */
+  #placeOf(key: FlowKey): string {
+    if (tunnelId(key) !== 0) return `tunnel ${tunnelId(key)}`
+    return this.#topology.ingressOf(key)?.id ?? `vport ${inPort(key)}`
   }
 
   /** Starts counting the packets of a flow. It expires when it is idle, which makes room for counting others. */
   follow({ known, isCounted }: Noted, flow: Flow | undefined): void {
-    if (flow !== undefined) this.#flows.expireWhenIdle(flow)
-    if (flow !== undefined && isCounted && this.#counted.size < limits.flows)
-      this.#counted.set(flow.id, { known, flow, packets: 0 })
+    if (flow === undefined) return
+    this.#flows.expireWhenIdle(flow)
+    if (!isCounted) return
+    // A flood from tunnels could otherwise claim the share of any number of ports.
+    const share = known.from === '' ? 0 : limits.flowsPerPort
+    const hasShare = (this.#countedPerPort.get(known.place) ?? 0) < share
+    if (hasShare || this.#counted.size < limits.flows) this.#startCounting(known, flow, 0)
+    else if (known.from !== '') this.#uncounted.add(known.from)
+  }
+
+  #startCounting(known: Known, flow: Flow, packets: number): void {
+    this.#stopCounting(flow.id)
+    this.#counted.set(flow.id, { known, flow, packets })
+    addTo(this.#countedPerPort, known.place, 1)
+  }
+
+  #stopCounting(id: number): void {
+    const counted = this.#counted.get(id)
+    if (counted !== undefined) addTo(this.#countedPerPort, counted.known.place, -1)
+    this.#counted.delete(id)
+  }
+
+  /** Reads the statistics of some ports' flows now, and makes the next report due. */
+  catchUp(ports: ReadonlySet<string>, nowMs: number): void {
+    const own = [...this.#counted.values()].filter(({ known }) => ports.has(known.from))
+    if (own.length > 0) this.#readFlows(nowMs, own)
+    this.#nextTakeMs = 0
+  }
+
+  /** Returns the ports whose denials may have been missed since the last call, such as those that lost upcalls. */
+  takeLosses(): readonly string[] {
+    const { lostByPort = new Map<number, number>() } = this.#datapath.counters()
+    const ports = [...lostByPort]
+      .filter(([vport, lost]) => lost > (this.#lost.get(vport) ?? 0))
+      .flatMap(([vport]) => this.#topology.portOf(vport)?.id ?? [])
+    this.#lost = new Map(lostByPort)
+    ports.push(...this.#uncounted)
+    this.#uncounted.clear()
+    return ports
   }
 
   /** Resumes counting with a single-connection flow of the previous agent. */
@@ -198,26 +245,26 @@ export class Denials {
     if (!isRemembered(key, reason)) return
     const known = this.#know(key, sim, reason, true, flow.usedMs)
     this.#flows.expireWhenIdle(flow)
-    this.#counted.set(flow.id, { known, flow, packets: stats.packets })
+    this.#startCounting(known, flow, stats.packets)
   }
 
   /** Reads the flow statistics if that is due. */
   tick(nowMs: number): void {
     if (this.#known.size === 0 || nowMs < this.#nextMs) return
     this.#nextMs = nowMs + limits.countMs
-    this.#readFlows(nowMs)
+    this.#readFlows(nowMs, [...this.#counted.values()])
+    for (const id of this.#uncounted) if (!this.#topology.ports.has(id)) this.#uncounted.delete(id)
     for (const [name, known] of this.#known)
       if (nowMs - known.lastMs >= limits.silentMs) this.#forget(name, known)
   }
 
-  #readFlows(nowMs: number): void {
-    const all = [...this.#counted.values()]
+  #readFlows(nowMs: number, all: readonly Counted[]): void {
     const stats = this.#datapath.statsOf(all.map(({ flow }) => flow.id))
     for (const [at, counted] of all.entries()) {
       const { flow, known } = counted
       const found = this.#flows.table.get(flow.id) === flow ? stats[at] : undefined
       if (found === undefined) {
-        this.#counted.delete(flow.id)
+        this.#stopCounting(flow.id)
         continue
       }
       const more = found.packets - counted.packets
@@ -247,8 +294,8 @@ export class Denials {
   /** Returns the record of the packet's connection, or the port's aggregate record if `isAlone` is false. */
   #know(key: FlowKey, sim: Simulation, reason: Reason, isAlone: boolean, nowMs: number): Known {
     const by = sim.deniedBy?.id ?? ''
-    const place = placeOf(key)
-    const name = isAlone ? nameOf(key, sim, reason) : `${place} ${by} ${reason}`
+    const place = this.#placeOf(key)
+    const name = isAlone ? nameOf(place, key, sim, reason) : `${place} ${by} ${reason}`
     const existing = this.#known.get(name)
     if (existing !== undefined) return existing
     if (this.#known.size >= limits.known) this.#forgetOldest()
@@ -273,7 +320,7 @@ export class Denials {
       lastMs: nowMs,
     }
     this.#known.set(name, known)
-    if (isAlone) this.#perPort.set(place, (this.#perPort.get(place) ?? 0) + 1)
+    if (isAlone) addTo(this.#perPort, place, 1)
     return known
   }
 
@@ -283,20 +330,25 @@ export class Denials {
   }
 
   #forgetOldest(): void {
+    const sizeOf = ({ place }: Known) => this.#perPort.get(place) ?? 0
+    const precedes = (a: Known, b: Known) => (sizeOf(b) - sizeOf(a) || a.lastMs - b.lastMs) < 0
     let oldest: readonly [string, Known] | undefined
     for (const one of this.#known)
-      if (oldest === undefined || one[1].lastMs < oldest[1].lastMs) oldest = one
+      if (oldest === undefined || precedes(one[1], oldest[1])) oldest = one
     if (oldest !== undefined) this.#forget(...oldest)
   }
 
   /** Removes a record. Its unreported packets are still reported. */
   #forget(name: string, { place, src }: Known): void {
     this.#known.delete(name)
-    if (src === '') return
-    const left = (this.#perPort.get(place) ?? 1) - 1
-    if (left > 0) this.#perPort.set(place, left)
-    else this.#perPort.delete(place)
+    if (src !== '') addTo(this.#perPort, place, -1)
   }
+}
+
+function addTo(counts: Map<string, number>, key: string, change: number): void {
+  const count = (counts.get(key) ?? 0) + change
+  if (count > 0) counts.set(key, count)
+  else counts.delete(key)
 }
 
 /** Returns the reason for which a packet is denied, or would be outside observe mode. */
@@ -327,16 +379,11 @@ function isRemembered(key: FlowKey, reason: Reason): boolean {
   return isIp && !isEthDstMulticast(key) && !silent.has(reason) && !isProbeReply
 }
 
-/** Returns a number for the ingress vport, or for the target port of a tunneled packet. */
-function placeOf(key: FlowKey): number {
-  return tunnelId(key) === 0 ? inPort(key) : -tunnelId(key)
-}
-
 /** Returns the key of a record: the connection and its cause. */
-function nameOf(key: FlowKey, { deniedBy }: Simulation, reason: Reason): string {
+function nameOf(place: string, key: FlowKey, { deniedBy }: Simulation, reason: Reason): string {
   const ends = key.subarray(ipSrcWord, portsWord).join('.')
   const by = deniedBy?.id ?? ''
-  return `${key[inPortWord]} ${key[tunnelIdWord]} ${ipProto(key)} ${ends} ${portOf(key)} ${by} ${reason}`
+  return `${place} ${inPort(key)} ${ipProto(key)} ${ends} ${portOf(key)} ${by} ${reason}`
 }
 
 /** Returns the destination port, or 0 if there is none. */

@@ -2,13 +2,16 @@
  * Recording of the connections that this host's datapath forwards. The datapath's sensor shows who sends to whom.
  * The first packet of each entry is simulated once more, to find its receiver and to recognize replies. Packets
  * that this host denies are left to denials.ts, which counts the real drops.
+ *
+ * A scan must not hide the connections of other ports. The sensor therefore has a quota for each port, the ports take
+ * turns in the simulations, and a loss is noted for the port that has it.
  */
 
 import type { SeenTraffic, Sensor } from '../../datapath/datapath.ts'
 import { composeFrame } from '../../packet/compose.ts'
 import { protoIcmp, protoIcmpv6, protoTcp } from '../../packet/extract.ts'
 import type { FlowKey } from '../../packet/flow-key.ts'
-import { inPort, tunnelId } from '../../packet/key-fields.ts'
+import { tunnelId } from '../../packet/key-fields.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { simulate } from '../../simulator/simulate.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
@@ -26,15 +29,12 @@ export const limits = {
   /** The number of entries that are simulated, and that are read, in one step. New packets wait meanwhile. */
   simulations: 32,
   reads: 1_024,
-  /** The number of new entries per port and period. A scan must not hide the connections of other ports. */
-  perPort: 512,
-  periodMs: 10_000,
   /** The time for which the record counts as incomplete after an entry was skipped. */
   incompleteMs: 300_000,
   reportMs: 1_000,
   /** The number of pool members whose replies are recognized without the state of their connection. */
   members: 64,
-  /** The number of steps before an observed container changes. They suffice for `perPort` entries. */
+  /** The number of steps before a container with a policy changes. They suffice for the sensor's quota. */
   finalSteps: 16,
   /** The precision of the times of denials. */
   clockSkewMs: 50,
@@ -46,6 +46,8 @@ export interface Connection {
   readonly id: number
   /** Present in the first report, and after a change of the topology. */
   readonly route?: ConnectionRoute | undefined
+  /** Present in every report if the client is a container with a policy. */
+  readonly egress?: Egress | undefined
   readonly packets: number
   /** The times on the forwarder's clock. */
   readonly firstMs: number
@@ -64,11 +66,27 @@ export interface ConnectionRoute {
   readonly isInspected?: true
 }
 
+/** The part of a route that the report of its client needs. */
+export interface Egress extends Omit<ConnectionRoute, 'trip'> {
+  /** The id of the port that receives the packets, or empty. */
+  readonly receiver: string
+  /** The number of TCP SYNs since the last report. */
+  readonly connections: number
+}
+
+/** The state of the records of containers with a policy. */
+export interface Coverage {
+  /** The ids of the ports whose traffic may have been missed since the last call. */
+  readonly losses: readonly string[]
+  /** The time for which this forwarder has been recording, or undefined without a sensor. */
+  readonly recordingMs: number | undefined
+}
+
 /** The dependencies of recording. */
 export interface TrafficDependencies {
   readonly sensor: Sensor | undefined
   readonly topology: VirtualTopology
-  readonly denials: Pick<Denials, 'noteUncounted'>
+  readonly denials: Pick<Denials, 'noteUncounted' | 'catchUp' | 'takeLosses'>
   readonly now: () => number
   /** Runs `work` with flow state for the connection that the datapath has translated for a frame. */
   readonly withTranslations: <T>(frame: Uint8Array, work: () => T) => T
@@ -80,13 +98,24 @@ interface Known {
   readonly id: number
   /** The `nameOf` of its requests, as sent and as each possible server receives them. */
   names: readonly string[]
+  /** The ingress port at the first reading, or empty. */
+  readonly from: string
+  readonly first: FlowKey
+  readonly generation: number
   readonly firstMs: number
+  /** The sensor's counters at the last reading. */
   packets: number
+  connections: number
+  unreported: { packets: number; connections: number; firstMs: number; lastMs: number } | undefined
+  egress: Omit<Egress, 'connections'> | undefined
   /** The time of the last simulation, and whether it found a connection that this host forwards. */
   simulatedMs: number
   isListed: boolean
-  /** Whether its packets are denials that no flow counts. Each report of them needs a simulation. */
-  isUncounted: boolean
+  /**
+   * Whether each report needs a simulation. That applies to denials that no flow counts, and to those that a lookup
+   * can end without a change of the topology.
+   */
+  isUnsettled: boolean
 }
 
 /** The connections that the sensor has seen. */
@@ -98,19 +127,25 @@ export class Traffic {
   readonly #openers = new Map<string, Known>()
   /** The ids whose later packets the sensor will not announce, each with the time at which that ends. */
   readonly #muted = new Map<string, number>()
-  readonly #perPort = new Map<string, number>()
-  /** The ids of the endpoints in observe mode. */
+  /** The entries that wait for a simulation, by `from`. The port whose turn is next comes first. */
+  readonly #waiting = new Map<string, Set<Known>>()
+  /** The ids of the endpoints that have a policy, and of those in observe mode. */
+  readonly #recorded = new Set<string>()
   readonly #observed = new Set<string>()
+  readonly #losses = new Set<string>()
+  readonly #startMs: number
   #reports: Connection[] = []
   #nextId = 0
   #changedMs = 0
-  #periodEndMs = 0
   #skippedMs = Number.NEGATIVE_INFINITY
   #nextReportMs = 0
-  #simulations = 0
+  /** The number of ids taken since the sensor's queue was last empty, and the time of that. */
+  #taken = 0
+  #emptyMs = 0
 
   constructor(dependencies: TrafficDependencies) {
     this.#dependencies = dependencies
+    this.#startMs = dependencies.now()
   }
 
   /** Whether connections may be missing from the recent reports. */
@@ -137,20 +172,29 @@ export class Traffic {
       const known = this.#add(seen)
       // The number of unreported packets is unknown, but a queued entry has at least one.
       known.packets = seen.packets - Number(this.#muted.has(seen.id))
-      if (!this.#isReply(known, tupleOf(seen.first))) this.#setNames(known, [tupleOf(seen.first)])
+      known.connections = seen.connections
     }
+    this.#emptyMs = this.#dependencies.now()
   }
 
-  /** Follows the containers that are in observe mode. Call it for every batch, after `prepareChange`. */
+  /** Follows the containers that have a policy. Call it for every batch, after `prepareChange`. */
   follow(changes: readonly Change[]): void {
-    for (const { kind, id, value } of changes)
-      if (kind === 'endpoint' && value?.policy?.observes === true) this.#observed.add(id)
-      else if (kind === 'endpoint') this.#observed.delete(id)
+    for (const { kind, id, value } of changes) {
+      if (kind !== 'endpoint') continue
+      if (value?.policy !== undefined) this.#recorded.add(id)
+      else this.#recorded.delete(id)
+      if (value?.policy?.observes === true) this.#observed.add(id)
+      else this.#observed.delete(id)
+    }
   }
 
   /** Reads new entries while their ports and rules still exist. Call it before the topology changes. */
   prepareChange(changes: readonly Change[]): void {
-    // A suggestion must have all connections of a short-lived container.
+    // An endpoint, its port and its binding have the same id.
+    const ports = new Set(changes.map(({ id }) => id).filter((id) => this.#recorded.has(id)))
+    if (ports.size > 0 && this.catchUpWith(ports))
+      for (const port of ports) if (this.#waiting.has(port)) this.#lose(port)
+    // A suggestion must also have all connections to a short-lived container.
     if (!changes.some(({ kind, id }) => kind === 'endpoint' && this.#observed.has(id))) this.step()
     else if (this.#catchUp(true)) this.#skippedMs = this.#dependencies.now()
     this.#changedMs = this.#dependencies.now()
@@ -168,34 +212,97 @@ export class Traffic {
     return true
   }
 
+  /** Brings the connections and denials of some ports up to date, ahead of all others. Returns whether more wait. */
+  catchUpWith(ports: ReadonlySet<string>): boolean {
+    const { sensor, denials, now } = this.#dependencies
+    if (sensor !== undefined) {
+      this.#readChanged(sensor, sensor.capacity.changed + 1)
+      for (const id of this.#muted.keys())
+        if (ports.has(this.#known.get(id)?.from ?? '')) this.#read(sensor.read(id))
+      this.#simulateWaiting(limits.finalSteps * limits.simulations, ports)
+    }
+    denials.catchUp(ports, now())
+    this.#noteDenialLosses()
+    return [...ports].some((port) => this.#waiting.has(port))
+  }
+
+  /** Returns what is known about the completeness of the records, and clears the losses. */
+  takeCoverage(): Coverage {
+    const { sensor, now } = this.#dependencies
+    const losses = [...this.#losses]
+    this.#losses.clear()
+    return { losses, recordingMs: sensor && now() - this.#startMs }
+  }
+
+  #noteDenialLosses(): void {
+    for (const port of this.#dependencies.denials.takeLosses())
+      if (this.#recorded.has(port)) this.#losses.add(port)
+  }
+
+  #lose(port: string): void {
+    this.#skippedMs = this.#dependencies.now()
+    if (this.#recorded.has(port)) this.#losses.add(port)
+  }
+
   /** Reads a bounded number of changed entries. `isAll` includes those that are not due. Returns whether more wait. */
   step(isAll = false): boolean {
     const { sensor, now } = this.#dependencies
     if (sensor === undefined) return false
     const nowMs = now()
-    if (nowMs >= this.#periodEndMs) {
-      this.#perPort.clear()
-      this.#periodEndMs = nowMs + limits.periodMs
+    let reads = this.#readChanged(sensor, limits.reads)
+    for (const [id, endMs] of this.#muted) {
+      if (reads >= limits.reads || (endMs > nowMs && !isAll)) break
+      if (endMs <= nowMs) this.#muted.delete(id)
+      // A query reads every entry.
+      if (!isAll) reads++
+      this.#read(sensor.read(id))
     }
-    this.#simulations = 0
-    const hasRoom = (reads: number) =>
-      reads < limits.reads && this.#simulations < limits.simulations
+    this.#simulateWaiting(limits.simulations)
+    return reads >= limits.reads || this.#waiting.size > 0
+  }
+
+  /** Reads up to `most` entries of the sensor's queue, and returns their number. */
+  #readChanged(sensor: Sensor, most: number): number {
+    const nowMs = this.#dependencies.now()
     let reads = 0
-    for (; hasRoom(reads); reads++) {
+    for (; reads < most; reads++) {
       const id = sensor.takeChanged()
       if (id === undefined) break
-      this.#muted.delete(id)
-      if (this.#read(sensor.read(id), nowMs)) this.#muted.set(id, nowMs + sensor.requeueMs)
+      const seen = sensor.read(id)
+      if (seen === undefined) this.#loseAll()
+      else this.#readQueued(seen, nowMs + sensor.requeueMs)
     }
-    for (const [id, endMs] of this.#muted) {
-      if (!hasRoom(reads)) return true
-      if (endMs > nowMs && !isAll) break
-      if (endMs <= nowMs) this.#muted.delete(id)
-      // A query reads every entry, so only simulations can make it stop early.
-      if (!isAll) reads++
-      this.#read(sensor.read(id), nowMs)
-    }
-    return !hasRoom(reads)
+    this.#taken += reads
+    if (this.#taken >= sensor.capacity.changed) this.#readUnqueued(sensor, nowMs)
+    else if (reads === most) return reads
+    this.#taken = 0
+    this.#emptyMs = nowMs
+    return reads
+  }
+
+  /** Finds the changed entries after the sensor's queue may have been full. */
+  #readUnqueued(sensor: Sensor, nowMs: number): void {
+    const changed = [...sensor.list()].filter(
+      ({ id, packets, generation }) =>
+        this.#known.get(id)?.packets !== packets || this.#known.get(id)?.generation !== generation,
+    )
+    // The kernel's LRU map starts to evict before it is full.
+    const created = changed.filter(({ ageMs }) => ageMs <= nowMs - this.#emptyMs).length
+    if (created >= sensor.capacity.entries / 2) this.#loseAll()
+    for (const seen of changed.sort((a, b) => b.ageMs - a.ageMs))
+      this.#readQueued(seen, nowMs + sensor.requeueMs)
+  }
+
+  /** An entry was evicted before it was read, and its port is unknown. It takes the quotas of many ports at once. */
+  #loseAll(): void {
+    this.#skippedMs = this.#dependencies.now()
+    for (const port of this.#recorded) this.#losses.add(port)
+  }
+
+  #readQueued(seen: SeenTraffic, mutedUntilMs: number): void {
+    this.#read(seen)
+    this.#muted.delete(seen.id)
+    this.#muted.set(seen.id, mutedUntilMs)
   }
 
   /** Returns the reports since the last call. Unless `isDue` is set, it does so at most once a second. */
@@ -228,81 +335,120 @@ export class Traffic {
     }
   }
 
-  /** Reports the new packets of an entry. Returns false if the entry is gone or is skipped. */
-  #read(seen: SeenTraffic | undefined, nowMs: number): boolean {
-    if (seen === undefined) return false
+  /** Reports the new packets of an entry, or queues them for a simulation. */
+  #read(seen: SeenTraffic | undefined): void {
+    if (seen === undefined) return
     const before = this.#known.get(seen.id)
-    // The kernel may have evicted the entry and created it again.
-    const isSame = before !== undefined && before.packets <= seen.packets
-    if (!isSame && !this.#admits(seen, nowMs)) return false
-    const known = isSame ? before : this.#add(seen)
-    const packets = seen.packets - known.packets
-    if (packets === 0) return true
+    const known = before?.generation === seen.generation ? before : this.#add(seen)
+    if (seen.packets === known.packets) return
     this.#known.delete(seen.id)
     this.#known.set(seen.id, known)
-    const lastMs = nowMs - seen.idleMs
+    const lastMs = this.#dependencies.now() - seen.idleMs
     const firstMs = known.packets === 0 ? known.firstMs : lastMs
+    const unreported = known.unreported ?? { packets: 0, connections: 0, firstMs, lastMs }
+    unreported.packets += seen.packets - known.packets
+    unreported.connections += seen.connections - known.connections
+    unreported.lastMs = lastMs
     known.packets = seen.packets
+    known.connections = seen.connections
+    if (seen.isOverflow) {
+      this.#lose(known.from)
+      return
+    }
+    if (known.unreported !== undefined) return
+    known.unreported = unreported
     // Packets from before a change keep the earlier verdict.
     const isChanged = known.simulatedMs <= this.#changedMs && this.#changedMs < lastMs
-    const isStale = known.simulatedMs < 0 || known.isUncounted || isChanged
-    const route = isStale
-      ? this.#simulate(known, seen.first, packets, Math.floor(lastMs))
-      : undefined
-    if (known.isListed) this.#reports.push({ id: known.id, route, packets, firstMs, lastMs })
-    return true
+    if (known.simulatedMs < 0 || known.isUnsettled || isChanged)
+      this.#waiting.set(known.from, (this.#waiting.get(known.from) ?? new Set()).add(known))
+    else this.#report(known, undefined)
   }
 
-  #admits({ first, idleMs }: SeenTraffic, nowMs: number): boolean {
-    const place = `${inPort(first)} ${tunnelId(first)}`
-    const count = (this.#perPort.get(place) ?? 0) + 1
-    this.#perPort.set(place, count)
-    // After such a delay, the kernel's queue may have overflowed.
-    if (count > limits.perPort || idleMs > limits.periodMs) this.#skippedMs = nowMs
-    return count <= limits.perPort
+  #report(known: Known, route: ConnectionRoute | undefined): void {
+    const { id, unreported } = known
+    known.unreported = undefined
+    if (!known.isListed || unreported === undefined) return
+    const { connections, ...counts } = unreported
+    const egress = known.egress && { egress: { ...known.egress, connections } }
+    this.#reports.push({ id, route, ...counts, ...egress })
   }
 
-  #add({ id, ageMs }: SeenTraffic): Known {
-    const firstMs = this.#dependencies.now() - ageMs
-    const known = {
+  /** Simulates up to `most` entries, one of each port in turn. */
+  #simulateWaiting(most: number, ports?: ReadonlySet<string>): void {
+    let left = most
+    // The iteration also visits the ports that are added again.
+    for (const [port, queue] of this.#waiting) {
+      const [known] = queue
+      if (ports?.has(port) === false || known === undefined) continue
+      if (left-- === 0) return
+      this.#waiting.delete(port)
+      queue.delete(known)
+      if (queue.size > 0) this.#waiting.set(port, queue)
+      const route = this.#simulate(known)
+      known.egress = route && this.#recorded.has(route.from) ? egressOf(route) : undefined
+      this.#report(known, route)
+    }
+  }
+
+  #add({ id, first, generation, ageMs, isOverflow }: SeenTraffic): Known {
+    const { topology, now } = this.#dependencies
+    const replaced = this.#known.get(id)
+    if (replaced !== undefined) this.#forget(id, replaced)
+    const known: Known = {
       id: this.#nextId++,
       names: [],
-      firstMs,
+      from: topology.ingressOf(first)?.id ?? '',
+      first,
+      generation,
+      firstMs: now() - ageMs,
       packets: 0,
+      connections: 0,
+      unreported: undefined,
+      egress: undefined,
       simulatedMs: -1,
       isListed: false,
-      isUncounted: false,
+      isUnsettled: false,
     }
+    // The turn of a reply may come before that of its request.
+    const sent = tupleOf(first)
+    if (!isOverflow && !this.#isReply(known, sent)) this.#setNames(known, [sent])
     this.#known.set(id, known)
     for (const [oldId, old] of this.#known) {
       if (this.#known.size <= limits.known) break
-      this.#known.delete(oldId)
-      this.#muted.delete(oldId)
-      this.#setNames(old, [])
+      this.#forget(oldId, old)
     }
     return known
   }
 
-  #simulate(
-    known: Known,
-    key: FlowKey,
-    packets: number,
-    lastMs: number,
-  ): ConnectionRoute | undefined {
+  #forget(id: string, known: Known): void {
+    this.#known.delete(id)
+    this.#muted.delete(id)
+    this.#setNames(known, [])
+    const queue = this.#waiting.get(known.from)
+    if (queue?.delete(known) === true) this.#lose(known.from)
+    if (queue?.size === 0) this.#waiting.delete(known.from)
+  }
+
+  #simulate(known: Known): ConnectionRoute | undefined {
+    const { first: key, unreported: { packets = 0, lastMs = 0 } = {} } = known
     const { topology, denials, now, withTranslations, withTunnel } = this.#dependencies
     const nowMs = now()
     const isFirst = known.simulatedMs < 0
-    this.#simulations++
     known.simulatedMs = nowMs
     known.isListed = false
-    known.isUncounted = false
+    known.isUnsettled = false
     const sent = tupleOf(key)
-    if (isStateKey(key) || this.#isReply(known, sent)) return undefined
+    if (isStateKey(key) || this.#isReply(known, sent)) {
+      this.#setNames(known, [])
+      return undefined
+    }
     const from = topology.ingressOf(key)?.id ?? ''
     const frame = composeFrame(key)
     // The vport of the sender has gone, so the connection cannot be simulated any more.
-    if (isFirst && from === '' && tunnelId(key) === 0 && this.#observed.size > 0)
-      this.#skippedMs = nowMs
+    const isMissed = this.#observed.size > 0 || this.#recorded.has(known.from)
+    if (isFirst && from === '' && tunnelId(key) === 0 && isMissed) this.#lose(known.from)
+    // The number of the vport may belong to another port by now.
+    if (known.from !== '' && from !== known.from) return undefined
     const walk = (isReply: boolean): Simulation => {
       const sim = tracingSimulation(frame)
       sim.isTrackedReply = () => isReply
@@ -313,16 +459,20 @@ export class Traffic {
       // NAT changes a reply, so only the delivered packet is the reverse of its request.
       const delivered =
         sent.protocol === protoTcp ? undefined : traceOneWay(topology, from, walk(true)).delivered
-      if (delivered !== undefined && this.#isReply(known, tupleOf(delivered.key))) return undefined
+      if (delivered !== undefined && this.#isReply(known, tupleOf(delivered.key))) {
+        this.#setNames(known, [])
+        return undefined
+      }
       const request = walk(false)
       const trip = completeRoundTrip(topology, from, request, nowMs)
       this.#setNames(known, [sent, ...receivedBy(topology, sent, trip)])
       // The agent itself sees and records each packet that no flow can match.
       const isObserved = request.isObserved && !request.context.unkeyed
       if ((isObserved || trip.there.reasonCode === 'not-a-reply') && sent.protocol !== protoTcp)
-        known.isUncounted = denials.noteUncounted(key, request, packets, lastMs)
+        known.isUnsettled = denials.noteUncounted(key, request, packets, Math.floor(lastMs))
       const isEcho = trip.there.reasonCode === 'echo-request'
       known.isListed = trip.receiver !== undefined || isEcho
+      known.isUnsettled ||= !known.isListed && this.#recorded.has(from)
       if (!known.isListed) return undefined
       const route = { from, sent, trip: withTunnel(from, trip) }
       return request.isObserved ? { ...route, isObserved: true } : route
@@ -343,6 +493,10 @@ export class Traffic {
     const opener = this.#openers.get(nameOf(reversed(tuple)))
     return opener !== undefined && opener.id < known.id
   }
+}
+
+function egressOf({ trip, ...route }: ConnectionRoute): Omit<Egress, 'connections'> {
+  return { ...route, receiver: trip.receiver ?? '' }
 }
 
 /** Returns a request as its server receives it. A balanced request can reach any member of the pool. */

@@ -4,6 +4,9 @@
  *
  *   seen     LRU hash: ingress, addresses, protocol and port -> counter, times, and the first packet's flow key
  *   changed  queue: keys of `seen` that are new, or that had packets since they were last queued
+ *
+ * All vports share the maps, so each has a quota of new entries. Its overflow entry in `seen` has the state of the
+ * quota, and counts the packets beyond it.
  */
 import { keyWords } from '../../../packet/flow-key.ts'
 import type { MapShape } from '../bpf.ts'
@@ -12,7 +15,7 @@ import type { MapShape } from '../bpf.ts'
 export const seenKey = { inPort: 0, tunnelId: 4, service: 8, addresses: 12, size: 44 } as const
 
 /** The flags in `seenKey.service`. */
-export const serviceFlags = { ipv6: 0x100, isSourcePort: 0x200 } as const
+export const serviceFlags = { ipv6: 0x100, isSourcePort: 0x200, isOverflow: 0x400 } as const
 
 /** Field offsets in a value of `seen`. The times are nanoseconds of the monotonic clock. */
 export const seen = {
@@ -20,9 +23,15 @@ export const seen = {
   firstAt: 8,
   lastAt: 16,
   queuedAt: 24,
-  sample: 32,
-  size: 32 + 4 * keyWords,
+  connections: 32,
+  /** In an overflow entry, the time at which the quota is full again. */
+  refilledAt: 32,
+  sample: 40,
+  size: 40 + 4 * keyWords,
 } as const
+
+/** The number of entries that a vport may create at once, and the time in which that quota is refilled. */
+export const quota = { entries: 512, refillMs: 10_000 } as const
 
 /** The minimum interval at which a key is queued again. It is shifted right by 10 bits to fit an instruction. */
 export const requeueTime = { ms: 5_000, shift: 10 } as const

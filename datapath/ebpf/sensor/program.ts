@@ -49,7 +49,7 @@ import { emitExtract } from '../extract.ts'
 import { helper, skb, stack } from '../kernel.ts'
 import { emitTunnelKey } from '../tunnel-key.ts'
 import { emitWalk } from '../walk.ts'
-import { requeueTime, seen, seenKey, serviceFlags } from './layout.ts'
+import { quota, requeueTime, seen, seenKey, serviceFlags } from './layout.ts'
 
 /** Points to the packet's flow key, in the caller's frame. */
 const flowKey = r6
@@ -64,6 +64,8 @@ const now = r9
 const keyAt = -48
 const valueAt = keyAt - seen.size
 
+/** The size of the source and the destination address. */
+const addressWords = 8
 const echoRequest6 = 128
 /** BPF_NOEXIST (linux/bpf.h). */
 const noExist = 1
@@ -93,20 +95,29 @@ export function sensorProgram(): Program {
  *
  *   if (the packet is not unicast IP, or is a later fragment or ICMP other than an echo request) return
  *   entry = seen[key]
+ *   if (!entry && the packet continues a TCP connection) return
+ *   if (!entry && the vport has exceeded its quota) entry = its overflow entry
  *   if (entry) { count the packet; if (it was queued recently) return }
- *   else if (the packet continues a TCP connection) return
  *   else create the entry
  *   push the key to `changed`
  */
 export function emitSensor(a: Assembler, clock: number): void {
   a.begin('sensor').mov(flowKey, r1)
   emitService(a)
-  a.store(u32, fp, keyAt + seenKey.service, service)
   copyWords(a, inPortWord, keyAt + seenKey.inPort, 1)
   copyWords(a, tunnelIdWord, keyAt + seenKey.tunnelId, 1)
-  copyWords(a, ipSrcWord, keyAt + seenKey.addresses, 8)
-  a.map(r1, 'seen').pointAt(r2, keyAt).helper(helper.mapLookup).when(r0, 'eq', 0, '.create')
-  a.mov(entry, r0).mov(r1, 1).atomicAdd(entry, seen.packets, r1)
+  emitKey(a)
+  emitFind(a).when(r0, 'ne', 0, '.found')
+  a.when(isContinuation, 'ne', 0, '.done')
+  emitQuota(a)
+  emitKey(a)
+  a.store(u64, fp, valueAt + seen.queuedAt, now).store(u64, fp, valueAt + seen.packets, 1)
+  a.store(u64, fp, valueAt + seen.connections, 0)
+  emitUnlessSyn(a, '.create').store(u64, fp, valueAt + seen.connections, 1)
+  emitCreate(a.label('.create')).jump('.queue')
+
+  emitUnlessSyn(a.label('.found'), '.count').mov(r1, 1).atomicAdd(r0, seen.connections, r1)
+  a.label('.count').mov(entry, r0).mov(r1, 1).atomicAdd(entry, seen.packets, r1)
   a.helper(clock).mov(now, r0).store(u64, entry, seen.lastAt, now)
   // A coarse clock can be behind the precise time of the entry's creation.
   a.load(u64, r1, entry, seen.queuedAt).op('sub', r0, r1).when(r0, 'slt', 0, '.done')
@@ -116,21 +127,55 @@ export function emitSensor(a: Assembler, clock: number): void {
     Math.floor((requeueTime.ms * 1e6) / 2 ** requeueTime.shift),
     '.done',
   )
-  a.store(u64, entry, seen.queuedAt, now).jump('.queue')
-
-  // The precise clock orders a request before its reply.
-  a.label('.create').when(isContinuation, 'ne', 0, '.done').helper(helper.ktime)
-  for (const field of [seen.firstAt, seen.lastAt, seen.queuedAt])
-    a.store(u64, fp, valueAt + field, r0)
-  a.store(u64, fp, valueAt + seen.packets, 1)
-  copyWords(a, 0, valueAt + seen.sample, keyWords)
-  a.map(r1, 'seen')
-    .pointAt(r2, keyAt)
-    .pointAt(r3, valueAt)
-    .mov(r4, noExist)
-    .helper(helper.mapUpdate)
+  a.store(u64, entry, seen.queuedAt, now)
   a.label('.queue').map(r1, 'changed').pointAt(r2, keyAt).mov(r3, 0).helper(helper.mapPush)
   a.label('.done').mov(r0, 0).exit()
+}
+
+/** Writes the parts of the key in which the entries of a vport differ. */
+function emitKey(a: Assembler): void {
+  a.store(u32, fp, keyAt + seenKey.service, service)
+  copyWords(a, ipSrcWord, keyAt + seenKey.addresses, addressWords)
+}
+
+/** Looks up the key on the stack. */
+function emitFind(a: Assembler): Assembler {
+  return a.map(r1, 'seen').pointAt(r2, keyAt).helper(helper.mapLookup)
+}
+
+/** Creates the entry of the key on the stack. The caller has set its counters and `queuedAt`. */
+function emitCreate(a: Assembler): Assembler {
+  for (const field of [seen.firstAt, seen.lastAt]) a.store(u64, fp, valueAt + field, now)
+  copyWords(a, 0, valueAt + seen.sample, keyWords)
+  a.map(r1, 'seen').pointAt(r2, keyAt).pointAt(r3, valueAt).mov(r4, noExist)
+  return a.helper(helper.mapUpdate)
+}
+
+/** Jumps unless the packet opens a TCP connection. Clobbers r1. */
+function emitUnlessSyn(a: Assembler, label: string): Assembler {
+  a.when(isContinuation, 'ne', 0, label)
+  return a.mov(r1, service).op('and', r1, 0xff).when(r1, 'ne', protoTcp, label)
+}
+
+/**
+ * Sets `now`, and takes one entry from the vport's quota. If there is none, it jumps to `.count` with the overflow entry.
+ * Processors that do this at once can exceed the quota slightly.
+ */
+function emitQuota(a: Assembler): void {
+  const refillNs = quota.refillMs * 1e6
+  // The precise clock orders a request before its reply.
+  a.helper(helper.ktime).mov(now, r0)
+  a.store(u32, fp, keyAt + seenKey.service, serviceFlags.isOverflow)
+  for (let at = 0; at < addressWords; at++) a.store(u32, fp, keyAt + seenKey.addresses + 4 * at, 0)
+  emitFind(a).when(r0, 'ne', 0, '.quota')
+  for (const field of [seen.packets, seen.queuedAt, seen.refilledAt])
+    a.store(u64, fp, valueAt + field, 0)
+  emitFind(emitCreate(a)).when(r0, 'eq', 0, '.admitted')
+  a.label('.quota').load(u64, r1, r0, seen.refilledAt).when(r1, 'ge', now, '.used').mov(r1, now)
+  a.label('.used').mov(r2, r1).op('sub', r2, now).op('shr', r2, requeueTime.shift)
+  a.when(r2, 'ge', Math.floor(refillNs / 2 ** requeueTime.shift), '.count')
+  a.op('add', r1, Math.ceil(refillNs / quota.entries)).store(u64, r0, seen.refilledAt, r1)
+  a.label('.admitted')
 }
 
 /** Sets `service` and `isContinuation`, or jumps to `.done`. */

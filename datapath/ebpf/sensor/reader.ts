@@ -3,7 +3,7 @@ import { keyWords } from '../../../packet/flow-key.ts'
 import { inPortWord } from '../../../packet/key-fields.ts'
 import type { SeenTraffic, Sensor } from '../../datapath.ts'
 import type { BpfMap } from '../bpf.ts'
-import { requeueTime, seen, seenKey } from './layout.ts'
+import { requeueTime, seen, seenKey, sensorShapes, serviceFlags } from './layout.ts'
 
 /** The open maps of a sensor. */
 export interface SensorMaps {
@@ -14,6 +14,7 @@ export interface SensorMaps {
 /** Reads a sensor. */
 export class SensorReader implements Sensor {
   readonly requeueMs = requeueTime.ms
+  readonly capacity = { entries: sensorShapes.seen.count, changed: sensorShapes.changed.count }
   readonly #maps: SensorMaps
   readonly #vportOf: (index: number) => number
 
@@ -37,8 +38,11 @@ export class SensorReader implements Sensor {
 
   *list(): Iterable<SeenTraffic> {
     for (const { keys, values, count } of this.#maps.seen.batches())
-      for (let at = 0; at < count; at++)
-        yield this.#decode(idOf(keys.view, at * seenKey.size), values.view, at * seen.size)
+      for (let at = 0; at < count; at++) {
+        const entry = this.#decode(idOf(keys.view, at * seenKey.size), values.view, at * seen.size)
+        // A vport within its quota has an empty overflow entry.
+        if (entry.packets > 0) yield entry
+      }
   }
 
   #decode(id: string, view: DataView, at: number): SeenTraffic {
@@ -48,9 +52,19 @@ export class SensorReader implements Sensor {
       view.getUint32(at + seen.sample + 4 * word, true),
     )
     first[inPortWord] = this.#vportOf(first[inPortWord] ?? 0)
-    const packets = Number(view.getBigUint64(at + seen.packets, true))
+    const numberAt = (field: number) => Number(view.getBigUint64(at + field, true))
+    const isOverflow = ((id.charCodeAt(seenKey.service + 1) << 8) & serviceFlags.isOverflow) !== 0
     const ageMs = ageOf(seen.firstAt)
-    return { id, first, packets, ageMs, idleMs: Math.min(ageMs, ageOf(seen.lastAt)) }
+    return {
+      id,
+      first,
+      packets: numberAt(seen.packets),
+      connections: isOverflow ? 0 : numberAt(seen.connections),
+      generation: numberAt(seen.firstAt),
+      isOverflow,
+      ageMs,
+      idleMs: Math.min(ageMs, ageOf(seen.lastAt)),
+    }
   }
 }
 
