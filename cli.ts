@@ -1,8 +1,10 @@
 #!/usr/bin/env node
-/** The `midonet` executable. Subcommands are loaded on demand, because `midonet cli` must start quickly. */
+/** The `midonet` executable. Subcommands are loaded on demand, because `cli` and `run` must start quickly. */
 
 const [word, ...rest] = process.argv.slice(2)
 process.exitCode =
   word === 'cli'
     ? await (await import('./cli/shell/main.js')).runCli(rest)
-    : await (await import('./cli/midonet/main.js')).runCommand(() => import('./main.js'))
+    : word === 'run'
+      ? await (await import('./cli/midonet/run/command.js')).runAlone()
+      : await (await import('./cli/midonet/main.js')).runCommand(() => import('./main.js'))

@@ -2,12 +2,14 @@
 
 import { z } from 'zod'
 import { describeInvalidField, errorMessage } from '../text/error.ts'
+import { jobIdPattern } from '../text/job.ts'
 import { parseSince } from '../text/since.ts'
 import { dpctlCommands } from './dpctl-command.ts'
 import { ApiError } from './error.ts'
 import { inspectedTypes } from './inspect-view.ts'
 
 const address = z.string().max(64).optional()
+const jobId = z.string().regex(jobIdPattern)
 
 /** The schema of each request. */
 export const requests = {
@@ -37,6 +39,9 @@ export const requests = {
   }),
   policy: z.object({ name: z.string().min(1, 'must not be empty').max(255).optional() }),
   observation: z.object({ network: z.string().min(1, 'must not be empty').max(255) }),
+  report: z.object({ container: z.string().min(1, 'must not be empty').max(255) }),
+  startJob: z.object({ id: jobId, allow: z.array(z.string()).max(1024), observes: z.boolean() }),
+  endJob: z.object({ id: jobId, network: z.string().min(1).max(64) }),
   dpctl: z.object({
     command: z.enum(dpctlCommands),
     words: z.array(z.string().max(8192)).max(2),

@@ -13,6 +13,7 @@ import type { Scope } from '../../runtime/scope.ts'
 import type { Source } from '../../runtime/trigger.ts'
 import { orAfter } from '../../runtime/wait.ts'
 import { errorMessage } from '../../text/error.ts'
+import { jobOfNetwork } from '../../text/job.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { dnsProxyAddress, dnsProxyAddress6 } from '../../topology/policy/list.ts'
 import { referrers } from '../../topology/referrers.ts'
@@ -292,6 +293,8 @@ export class Observer {
 
   #observationOf(endpoint: Endpoint): Observation | undefined {
     const name = this.#networkName(endpoint.id)
+    // A job has its report, and its network would displace the observations of lasting ones.
+    if (jobOfNetwork(name ?? '') !== undefined) return undefined
     const nowMs = this.#now()
     const network = this.#dependencies.recent.network(endpoint.network)
     const observation = name === undefined ? undefined : this.observations.open(name, nowMs)

@@ -57,6 +57,8 @@ export class FakeDocker {
         this.streams.add(events)
         return () => void this.streams.delete(events)
       }),
+    createJobNetwork: ({ id }) => this.#respond(`create job ${id}`, () => `network-${id}`),
+    removeJob: (id) => this.#respond(`remove job ${id}`, () => true),
     discoverPlugins: () => this.#respond('discoverPlugins', () => {}),
   }
 

@@ -16,6 +16,7 @@ import { jobs as policyDiagnostics } from '../system/policy/diagnostics-jobs.ts'
 import { jobs as policy } from '../system/policy/jobs.ts'
 import { jobs as suggestions } from '../system/policy/suggest-jobs.ts'
 import { jobs as recipes } from '../system/recipes/jobs.ts'
+import { jobs as sandbox } from '../system/sandbox/jobs.ts'
 import { jobs as swarm } from '../system/swarm/jobs.ts'
 import { jobs as tools } from '../system/tools/jobs.ts'
 import type { Job } from './job.ts'
@@ -85,6 +86,7 @@ export const plan: readonly Job[] = [
   plugin,
   policy,
   recipes,
+  sandbox,
   suggestions,
   swarm,
   tools,

@@ -18,6 +18,7 @@ import { encryptionProblems } from './encryption.ts'
 import { forwardingProblems } from './forwarding.ts'
 import { gatewayProblems } from './gateway.ts'
 import { hostProblems } from './host.ts'
+import { jobProblems } from './job.ts'
 import { openStackProblems } from './openstack.ts'
 import { storeProblems } from './store.ts'
 import { vtepProblems } from './vtep.ts'
@@ -38,6 +39,7 @@ const catalog = {
   ...dnsProblems,
   ...dockerProblems,
   ...containerProblems,
+  ...jobProblems,
   ...balancerProblems,
   ...diagnosticsProblems,
 }
