@@ -42,6 +42,11 @@ export interface LookupDependencies {
   readonly searchOf: (endpoint: string) => readonly string[]
   /** Returns the containers that the egress lists name. */
   readonly peersOf: (endpoint: string) => readonly ContainerPeer[]
+  /**
+   * Receives the denials of the names that a container has really asked for, regardless of `limits.listed`. The name
+   * is empty beyond `limits.recent`.
+   */
+  readonly onDenied?: (lookup: DeniedLookup) => void
 }
 
 /** Combines the judged queries of each container. */
@@ -71,12 +76,15 @@ export class DeniedLookups {
     const hasRoom = waiting.size < limits.recent || waiting.has(asked)
     const name = isIncidental !== true && hasRoom ? asked : ''
     const isObserved = verdict === 'observed'
-    merge(waiting, { endpoint, name, isObserved, queries: 1, firstMs: nowMs, lastMs: nowMs })
+    const lookup = { endpoint, name, isObserved, queries: 1, firstMs: nowMs, lastMs: nowMs }
+    merge(waiting, lookup)
+    if (isIncidental !== true && !hasRoom) this.#dependencies.onDenied?.(lookup)
   }
 
-  /** Returns the denials that have waited long enough, or with `isAll`, all of them. */
-  take(nowMs: number, isAll = false): readonly DeniedLookup[] {
+  /** Returns the denials that have waited long enough, and those of the `hurried` endpoints or of all. */
+  take(nowMs: number, hurried: boolean | readonly string[] = false): readonly DeniedLookup[] {
     return [...this.#waiting].flatMap(([endpoint, waiting]) => {
+      const isAll = typeof hurried === 'boolean' ? hurried : hurried.includes(endpoint)
       const due = new Map<string, DeniedLookup>()
       const search = this.#dependencies.searchOf(endpoint)
       const peers = this.#dependencies.peersOf(endpoint)
@@ -91,10 +99,9 @@ export class DeniedLookups {
           merge(due, { ...lookup, name: peer.name, peer })
           continue
         }
-        const isListed =
-          name !== '' &&
-          !this.#isMadeUp(lookup, search) &&
-          this.#mayList(endpoint, name, lookup.firstMs)
+        const isReal = name !== '' && !this.#isMadeUp(lookup, search)
+        if (isReal) this.#dependencies.onDenied?.(lookup)
+        const isListed = isReal && this.#mayList(endpoint, name, lookup.firstMs)
         merge(due, isListed ? lookup : { ...lookup, name: '' })
       }
       if (waiting.size === 0) this.#waiting.delete(endpoint)

@@ -14,10 +14,15 @@ import type { JudgedQuery } from './dns/lookups.ts'
 /** The monitor of one host. Its timer runs only while denials are pending. */
 export class LookupMonitor {
   readonly reports = new Emitter<readonly DeniedLookup[]>()
+  /** Emits the denials before the quota of names applies. See `LookupDependencies.onDenied`. */
+  readonly unabridged = new Emitter<DeniedLookup>()
   readonly #denied: DeniedLookups
 
   constructor(scope: Scope, queries: Source<JudgedQuery>, dependencies: LookupDependencies) {
-    this.#denied = new DeniedLookups(dependencies)
+    this.#denied = new DeniedLookups({
+      ...dependencies,
+      onDenied: (one) => this.unabridged.emit(one),
+    })
     const add = (query: JudgedQuery) => {
       this.#denied.add(query, Date.now())
       return !this.#denied.isEmpty
@@ -33,9 +38,9 @@ export class LookupMonitor {
     })
   }
 
-  /** Reports the pending denials without waiting for related queries. */
-  flush(): void {
-    this.#report(this.takePending())
+  /** Reports the pending denials of some endpoints, or of all, without waiting for related queries. */
+  flush(endpoints?: readonly string[]): void {
+    this.#report(this.#denied.take(Date.now(), endpoints ?? true))
   }
 
   /** Returns the pending denials instead of reporting them. Close steps use this, because the watchers have stopped. */

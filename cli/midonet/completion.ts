@@ -65,6 +65,7 @@ export async function complete(
     command.options.find(({ long }) => long === before)?.argChoices ??
     (command.name() === 'inspect' && !isOption ? await inspectable(client, before) : undefined) ??
     (observedArguments.has(command.name()) && !isOption ? await observed(client) : undefined) ??
+    (command.name() === 'report' && !isOption ? await reported(client) : undefined) ??
     (isNamed ? await namesOf(client) : undefined)
   const candidates = values ?? [
     ...command.commands.map((one) => one.name()),
@@ -94,6 +95,12 @@ async function inspectable(client: Source, before: string): Promise<readonly str
 /** Returns the networks that have an observation, including those that have been removed. */
 function observed(client: Source): Promise<readonly string[]> {
   return (client.call('GET', '/policy/observed') as Promise<readonly string[]>).catch(() => [])
+}
+
+/** Returns the containers that have a report, including those that have been removed. */
+async function reported(client: Source): Promise<readonly string[]> {
+  const names = client.call('GET', '/policy/reported') as Promise<readonly string[]>
+  return (await names.catch(() => [])).filter((name) => escapeControls(name) === name)
 }
 
 /** Returns the container and network names, or nothing if the agent is not running. */

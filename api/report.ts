@@ -1,0 +1,54 @@
+/** The routes behind `midonet policy report`, and their response. */
+
+import { readRequest, requests } from './request.ts'
+import { type Routes, respond } from './routes.ts'
+
+/** The traffic of one run to one destination, or its lookups of one name. */
+export interface ReportLine {
+  /** `observed` means that only observe mode has let the traffic pass. */
+  readonly verdict: 'allowed' | 'observed' | 'denied'
+  /** The peer and port in the form of an entry, or the name of a lookup. Empty for the sum of those that did not fit. */
+  readonly destination: string
+  readonly count: number
+  /** TCP has connections, and the other protocols have packets. */
+  readonly unit: 'connections' | 'packets' | 'lookups'
+  /** Present if the agent has read the start of the connections. With `seen`, the destination has the server name. */
+  readonly serverName?: 'seen' | 'missing'
+  /** The entries that allow the traffic. There are several if the container has resolved several names to one address. */
+  readonly entries: readonly string[]
+}
+
+/** The response of `GET /policy/report`. */
+export interface RunReport {
+  /** The name and the id of the container, or empty if its runtime has never reported them. */
+  readonly container: string
+  readonly id: string
+  /** The times in ISO 8601. `ended` is absent while the container runs. */
+  readonly started: string
+  readonly ended?: string
+  readonly hasDenials: boolean
+  /** False if traffic may be missing. The notes give the reasons. */
+  readonly isComplete: boolean
+  readonly notes: readonly { readonly code: string; readonly message: string }[]
+  readonly lines: readonly ReportLine[]
+}
+
+/** The handlers of the routes. */
+export interface ReportSource {
+  /** Returns the report of a container's latest run. @throws ApiError code `NOT_FOUND` */
+  report(container: string): Promise<RunReport>
+  /** Lists the containers that have a report, for shell completion. */
+  reported(): readonly string[]
+}
+
+/** Adds the routes. */
+export function reportRoutes(source: ReportSource): Routes {
+  return (app) => {
+    app.get('/policy/report', ({ query }, response) =>
+      respond(response, source.report(readRequest('report', requests.report, query).container)),
+    )
+    app.get('/policy/reported', (_, response) => {
+      response.json(source.reported())
+    })
+  }
+}

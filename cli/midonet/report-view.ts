@@ -1,0 +1,102 @@
+/** The text forms of the report of a run. */
+import type { ReportLine, RunReport } from '../../api/report.ts'
+import { escapeControls } from '../../text/escape.ts'
+import { table } from '../../text/table.ts'
+
+/** The exit statuses that describe a report. */
+export const reportStatus = { clean: 0, denied: 1, incomplete: 3 } as const
+
+/** Returns the exit status for a report. An incomplete record may lack a denial. */
+export function statusOf({ hasDenials, isComplete }: RunReport): number {
+  if (hasDenials) return reportStatus.denied
+  return isComplete ? reportStatus.clean : reportStatus.incomplete
+}
+
+/** Returns a line for each destination, and the reasons for which the record is incomplete. */
+export function formatTraffic(report: RunReport): readonly string[] {
+  const rows = shownLines(report).map((line) => [
+    line.verdict,
+    line.destination || (line.unit === 'lookups' ? 'other names' : 'other destinations'),
+    `${countOf(line)}${remarkOf(line)}`,
+  ])
+  return [
+    ...(rows.length === 0 ? ['no connections or lookups'] : table(['', '', ''], rows).slice(1)),
+    ...report.notes.map(({ message }) => `the record is incomplete: ${message}`),
+  ]
+}
+
+/** Returns the output of `midonet policy report`. */
+export function formatReport(report: RunReport): string {
+  const { container, id, started, ended, isComplete } = report
+  const name = escapeControls(container || id.slice(0, 12))
+  const time = (text: string) => text.replace(/\.\d+Z$/, 'Z')
+  const period =
+    ended === undefined
+      ? `has run since ${time(started)}`
+      : `ran from ${time(started)} to ${time(ended)}`
+  const lines = [`${name} ${period}`, ...formatTraffic(report)]
+  return [...lines, ...(isComplete ? ['the record is complete'] : [])].join('\n')
+}
+
+/** Returns the `--allow` options for the traffic that has passed. */
+export function formatAllowOptions(report: RunReport): readonly string[] {
+  // The brackets of an IPv6 address are special in a shell.
+  const quoted = (entry: string) => (/^[\w.:@/-]+$/.test(entry) ? entry : `'${entry}'`)
+  const options = usedEntries(report).map((entry) => `  --allow ${quoted(entry)}`)
+  if (options.length === 0) return ['the job needs no --allow option']
+  const last = options.length - 1
+  return [
+    'to allow what the job used:',
+    ...options.map((one, at) => (at < last ? `${one} \\` : one)),
+  ]
+}
+
+/** Returns the entries for the traffic that has passed, one on each line, as a list file. */
+export function formatListFile(report: RunReport): string {
+  const entries = usedEntries(report)
+  const comments = [
+    `Used by ${report.container || 'a container'} in its run of ${report.started.slice(0, 10)}. Review the entries.`,
+    ...report.notes.map(({ message }) => `Incomplete: ${message}.`),
+  ]
+  const lines = [
+    ...comments.map((text) => `# ${text}`),
+    ...(entries.length > 0 ? entries : ['none']),
+  ]
+  return `${lines.map(escapeControls).join('\n')}\n`
+}
+
+function usedEntries({ lines }: RunReport): readonly string[] {
+  const all = new Set(
+    lines.flatMap(({ verdict, entries }) => (verdict === 'denied' ? [] : entries)),
+  )
+  // An entry without /tls also allows the connections that have a server name.
+  return [...all].filter((one) => !(one.endsWith('/tls') && all.has(one.slice(0, -4)))).sort()
+}
+
+/** A lookup that has passed is implied by the traffic to its name. */
+function shownLines({ lines }: RunReport): readonly ReportLine[] {
+  const traffic = lines.filter(({ unit }) => unit !== 'lookups')
+  const peers = new Set(
+    traffic.flatMap(({ destination, entries }) => [destination, ...entries]).map(peerOf),
+  )
+  const isImplied = ({ unit, verdict, destination }: ReportLine) =>
+    unit === 'lookups' && verdict !== 'denied' && destination !== '' && peers.has(destination)
+  return lines.filter((line) => !isImplied(line))
+}
+
+function peerOf(entry: string): string {
+  return entry.replace(/[:/].*/, '')
+}
+
+function countOf({ count, unit }: ReportLine): string {
+  return `${count} ${count === 1 ? unit.slice(0, -1) : unit}`
+}
+
+function remarkOf({ verdict, destination, serverName, entries }: ReportLine): string {
+  if (verdict === 'denied' && serverName !== undefined)
+    return serverName === 'seen' ? ' (TLS server name)' : ' (no TLS server name)'
+  const others =
+    serverName === 'seen' ? [] : entries.filter((one) => peerOf(one) !== peerOf(destination))
+  const isNamed = others.length > 0 && entries.includes(destination)
+  return isNamed ? ` (same address as ${others.map(peerOf).join(', ')})` : ''
+}

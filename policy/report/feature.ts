@@ -1,0 +1,97 @@
+/** `midonet policy report` as a feature of the agent. */
+
+import { join } from 'node:path'
+import type { Core, Feature } from '../../agent/core.ts'
+import { ApiError } from '../../api/error.ts'
+import { type RunReport, reportRoutes } from '../../api/report.ts'
+import { hostAddressesOf } from '../../driver/model/policy/host-peers.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { closest } from '../../text/typing.ts'
+import type { DnsFeature } from '../dns/feature.ts'
+import type { PolicyFeature } from '../feature.ts'
+import { Recorder } from './recorder.ts'
+import type { Run } from './run.ts'
+import { endedMax, type Runs } from './runs.ts'
+
+/** The started feature. */
+export interface ReportsFeature extends Feature {
+  /** Returns the report of the first container on a network, if one has joined it. @throws ForwardingError */
+  readonly reportOfNetwork: (id: string) => Promise<RunReport | undefined>
+}
+
+/** Starts the feature. */
+export function startReports(
+  scope: Scope,
+  core: Pick<Core, 'settings' | 'hostId' | 'store' | 'links' | 'names' | 'docker' | 'forwarding'>,
+  { lookups, recent }: Pick<DnsFeature, 'lookups' | 'recent'>,
+  { deniedLookups, traffic }: Pick<PolicyFeature, 'deniedLookups' | 'traffic'>,
+): ReportsFeature {
+  const { settings, hostId, store, links, names, docker, forwarding } = core
+  const recorder = new Recorder(scope, {
+    store,
+    hostId,
+    recent,
+    hostAddresses: hostAddressesOf(links),
+    folder: join(settings.stateDir, 'reports'),
+    connections: forwarding.connections,
+    denials: forwarding.denials,
+    serverNames: forwarding.serverNames,
+    coverage: traffic.coverage,
+    queries: lookups.queries,
+    deniedLookups: deniedLookups.unabridged,
+    async read(endpoints) {
+      await traffic.readPorts(endpoints)
+      deniedLookups.flush(endpoints)
+    },
+    nameOf: (endpoint) => names.get(endpoint),
+    containerOf: (endpoint) => docker.inspections.ofEndpoint(endpoint)?.id,
+    nameUpdates: docker.updates,
+  })
+  const { runs } = recorder
+  const routes = reportRoutes({
+    async report(container) {
+      // The latest run may be that of a container that Docker has not named yet.
+      await docker.namesSettled()
+      if (runs.list().some(({ name, endedMs }) => name === '' && endedMs === undefined))
+        await docker.refresh()
+      return recorder.report(findRun(runs, container))
+    },
+    reported: () => namesOf(runs),
+  })
+  const reportOfNetwork = async (id: string) => {
+    const [run] = runs
+      .list()
+      .filter(({ network }) => network === id)
+      .sort((a, b) => a.startedMs - b.startedMs)
+    return run && recorder.report(run)
+  }
+  return { routes, reportOfNetwork }
+}
+
+function namesOf(runs: Runs): readonly string[] {
+  return [...new Set(runs.list().flatMap(({ name }) => name || []))]
+}
+
+/** Returns the latest run of the container with a name, or with an id that starts with it. @throws ApiError */
+export function findRun(runs: Runs, typed: string): Run {
+  const all = runs.list().toSorted((a, b) => b.startedMs - a.startedMs)
+  const named = all.filter(({ name }) => name === typed)
+  // A running container has its name now, and an ended one had it earlier.
+  const latest = named.find(({ endedMs }) => endedMs === undefined) ?? named[0]
+  if (latest !== undefined) return latest
+  // A short prefix could be the name of a container without a report, such as db.
+  const matches = typed.length < 4 ? [] : all.filter(({ container }) => container.startsWith(typed))
+  if (matches.some(({ container }) => container !== matches[0]?.container))
+    throw new ApiError(
+      'CONFLICT',
+      `the ids of several containers start with ${typed}; give more of the id`,
+    )
+  if (matches[0] !== undefined) return matches[0]
+  if (!runs.isLoaded)
+    throw new ApiError('BUSY', 'the stored reports cannot be read; see midonet status')
+  const similar = closest(typed, namesOf(runs))
+  const hint = similar
+    ? `did you mean ${similar}?`
+    : `a host has reports of its running containers with a policy, and of the last ${endedMax} that have ended`
+  throw new ApiError('NOT_FOUND', `container ${typed} has no report on this host; ${hint}`)
+}

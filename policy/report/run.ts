@@ -1,0 +1,126 @@
+/** The record of one run of a container, from its first network to the loss of its last. */
+import type { ReportLine, RunReport } from '../../api/report.ts'
+
+/** The number of lines of a run for each verdict, counted separately for lookups and for traffic. */
+export const linesMax = 256
+
+const lossTexts = {
+  'agent-down': 'the agent was not running during a part of the run',
+  overload: 'the container sent to new destinations faster than the agent could record them',
+  'too-many': 'the container used more destinations or names than the record lists individually',
+  'no-sensor': "this host's kernel cannot record allowed connections",
+  'agent-failed': 'the agent failed to handle a part of the traffic; see its log',
+} as const
+
+/** A reason for which traffic may be missing. */
+export type Loss = keyof typeof lossTexts
+
+const verdicts: readonly ReportLine['verdict'][] = ['allowed', 'observed', 'denied']
+const units: readonly ReportLine['unit'][] = ['connections', 'packets', 'lookups']
+
+/** A run. Times are Unix times in milliseconds. */
+export class Run {
+  /** Identifies the container's network namespace, which is new at each start. */
+  readonly key: string
+  readonly startedMs: number
+  endedMs: number | undefined
+  /** Whether the traffic up to the end has been read. */
+  isFinal = false
+  name = ''
+  container = ''
+  /** The id of the first network. */
+  readonly network: string
+  readonly losses = new Set<Loss>()
+  readonly #lines = new Map<string, ReportLine>()
+  readonly #sizes = new Map<string, number>()
+
+  constructor(key: string, network: string, startedMs: number) {
+    this.key = key
+    this.network = network
+    this.startedMs = startedMs
+  }
+
+  /** Restores the result of `toJSON`. Returns undefined if it is malformed. */
+  static from(value: unknown): Run | undefined {
+    const { key, network, name, container, startedMs, endedMs, isFinal, losses, lines } =
+      Object(value)
+    const isValid =
+      [key, network, name, container].every(isText) &&
+      [startedMs, endedMs ?? 0].every(
+        (ms) => typeof ms === 'number' && new Date(ms).getTime() >= 0,
+      ) &&
+      isListOf(losses, isText) &&
+      isListOf(lines, isLine)
+    if (!isValid) return undefined
+    const run = new Run(key, network, startedMs)
+    Object.assign(run, {
+      name,
+      container,
+      endedMs: endedMs ?? undefined,
+      isFinal: isFinal === true,
+    })
+    // A later version may know further reasons.
+    for (const loss of losses)
+      run.losses.add(Object.hasOwn(lossTexts, loss) ? loss : 'agent-failed')
+    for (const line of lines) run.add(line)
+    return run
+  }
+
+  toJSON(): object {
+    return { ...this, losses: [...this.losses], lines: [...this.#lines.values()] }
+  }
+
+  /** Adds to the count of a line. Returns whether the line is new. */
+  add(line: ReportLine): boolean {
+    const { verdict, unit, destination, serverName = '', entries } = line
+    const key = JSON.stringify([verdict, unit, destination, serverName])
+    const before = this.#lines.get(key)
+    const group = `${verdict} ${unit === 'lookups'}`
+    const size = this.#sizes.get(group) ?? 0
+    if (destination === '') this.losses.add('too-many')
+    else if (before === undefined && size >= linesMax)
+      return this.add({ verdict, unit, destination: '', count: line.count, entries: [] })
+    else if (before === undefined) this.#sizes.set(group, size + 1)
+    const merged = [...new Set([...(before?.entries ?? []), ...entries])]
+    if (merged.length > entriesMax) this.losses.add('too-many')
+    const count = (before?.count ?? 0) + line.count
+    this.#lines.set(key, { ...line, count, entries: merged.slice(0, entriesMax) })
+    return before === undefined
+  }
+
+  report(): RunReport {
+    const rank = ({ verdict, destination }: ReportLine) =>
+      2 * verdicts.indexOf(verdict) + Number(destination === '')
+    const lines = [...this.#lines.values()].sort(
+      (a, b) =>
+        rank(a) - rank(b) || a.destination.localeCompare(b.destination, 'en', { numeric: true }),
+    )
+    return {
+      container: this.name,
+      id: this.container,
+      started: new Date(this.startedMs).toISOString(),
+      ...(this.endedMs !== undefined && { ended: new Date(this.endedMs).toISOString() }),
+      hasDenials: lines.some(({ verdict }) => verdict === 'denied'),
+      isComplete: this.losses.size === 0,
+      notes: [...this.losses].map((code) => ({ code, message: lossTexts[code] })),
+      lines,
+    }
+  }
+}
+
+/** The number of entries of a line. The DNS proxy remembers as many names of an address. */
+const entriesMax = 16
+
+function isText(value: unknown): boolean {
+  return typeof value === 'string'
+}
+
+function isListOf(value: unknown, isItem: (item: unknown) => boolean): boolean {
+  return Array.isArray(value) && value.every(isItem)
+}
+
+function isLine(value: unknown): boolean {
+  const { verdict, unit, destination, count, entries } = Object(value)
+  const isCounted = verdicts.includes(verdict) && units.includes(unit) && Number.isFinite(count)
+  return isCounted && isText(destination) && isListOf(entries, isText)
+}
