@@ -14,6 +14,8 @@ import { startBgp } from '../../gateway/bgp/feature.ts'
 import { startVteps } from '../../gateway/vtep/feature.ts'
 import { startDnsProxy } from '../../policy/dns/feature.ts'
 import { startPolicy } from '../../policy/feature.ts'
+import { startJobs } from '../../policy/job/feature.ts'
+import { startReports } from '../../policy/report/feature.ts'
 import type { Core } from '../core.ts'
 import type { FeatureList } from './feature-list.ts'
 
@@ -33,6 +35,8 @@ export async function startFeatures(
   const events = await features.start(startEvents, core)
   const dns = await features.start(startDnsProxy, core)
   const policy = await features.start(startPolicy, core, dns)
+  const reports = await features.start(startReports, core, dns, policy)
+  await features.start(startJobs, core, reports)
   const flows = await features.start(startFlows, core, dns, policy)
   await features.start(startTraces, core, dns)
   await features.start(startConsole, core, flows, sections)

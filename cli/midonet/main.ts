@@ -25,6 +25,8 @@ import { addHostCommands } from './host-commands.ts'
 import { addInspectCommands } from './inspect-commands.ts'
 import { addNetworkCommands } from './network-commands.ts'
 import { addPolicyCommands } from './policy-commands.ts'
+import { addReportCommand } from './report-command.ts'
+import { addRunCommand } from './run/command.ts'
 import { addStatusCommands } from './status-commands.ts'
 import { addStoreCommands } from './store-commands.ts'
 import { addTrafficCommands } from './traffic-commands.ts'
@@ -70,6 +72,8 @@ addInspectCommands(program)
 addTrafficCommands(program)
 addNetworkCommands(program)
 addPolicyCommands(program)
+addReportCommand(program)
+addRunCommand(program)
 addEventsCommand(program)
 addCaptureCommand(program)
 

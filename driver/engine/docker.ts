@@ -8,6 +8,7 @@ import { existsSync } from 'node:fs'
 import Dockerode from 'dockerode'
 import { mapConcurrently } from '../../runtime/wait.ts'
 import { errorMessage, hasCode } from '../../text/error.ts'
+import { jobLabel, jobNetworkName, jobOfNetwork } from '../../text/job.ts'
 import { canonicalAddress, formatBlock, parseBlock } from '../../topology/cidr.ts'
 import { within } from '../error.ts'
 import { type DockerEvents, subscribe } from './docker-events.ts'
@@ -25,6 +26,8 @@ import {
 export const limits = {
   /** The timeout of a request. A hung engine must not block the reconciler. */
   timeoutMs: 10_000,
+  /** The timeout of a change. Docker is slow while many jobs start. */
+  changeMs: 60_000,
   /** The number of networks that a listing inspects at a time. */
   concurrency: 8,
 } as const
@@ -56,6 +59,8 @@ export interface DockerNetwork {
   readonly labels?: readonly string[]
   /** The options with MidoNet's prefix. */
   readonly options?: readonly string[]
+  /** The id of the job for which `midonet run` has created the network. */
+  readonly job?: string
   /** The reason why the network could not be inspected. Its endpoints are then unknown, and not absent. */
   readonly failure?: string
 }
@@ -95,6 +100,15 @@ export interface DockerRelease {
   readonly rootDir: string
 }
 
+/** The network of a job. */
+export interface JobNetwork {
+  /** The id of the job. */
+  readonly id: string
+  readonly driver: string
+  readonly subnet: string
+  readonly options: Readonly<Record<string, string>>
+}
+
 /** The part of the Docker API that the agent uses. A request that fails rejects with a `DockerError`. */
 export interface DockerClient {
   /** Returns whether Docker's socket exists. */
@@ -127,6 +141,10 @@ export interface DockerClient {
   services(): Promise<readonly DockerService[] | undefined>
   /** Returns whether a service or task no longer exists, by requesting it directly. */
   isGone(kind: 'service' | 'task', id: string): Promise<boolean>
+  /** Creates the network of a job, and returns the network's id. */
+  createJobNetwork(network: JobNetwork): Promise<string>
+  /** Removes the container and then the network of a job. Returns whether either existed. */
+  removeJob(id: string): Promise<boolean>
   /** Opens an event stream. Resolves with a function that closes it. */
   subscribe(events: DockerEvents): Promise<() => void>
   /**
@@ -154,12 +172,12 @@ export function isDriver(name: string | undefined, driver: string): boolean {
 /** Returns a client for Docker's Unix socket. It connects on demand, so Docker may start later. */
 export function openDocker(socketPath: string, timeoutMs: number = limits.timeoutMs): DockerClient {
   const docker = clientOf({ socketPath, timeout: timeoutMs })
-  // The event stream can be idle for any length of time, so it has no timeout.
+  // The event stream can be idle for any length of time, so this client has no timeout.
   const streams = clientOf({ socketPath })
   const services = servicesReader(docker)
-  const query: Query = async (what, request) => {
+  const query: Query = async (what, request, withinMs = timeoutMs) => {
     try {
-      return await within(timeoutMs, 'request timed out', request())
+      return await within(withinMs, 'request timed out', request())
     } catch (error) {
       // Without the subject, all requests to an engine that is down have one message, and are one problem.
       const subject = isOutage(error) ? '' : ` for ${what}`
@@ -195,6 +213,9 @@ export function openDocker(socketPath: string, timeoutMs: number = limits.timeou
     describe: (id) => query(`container ${id}`, () => unlessGone(docker.getContainer(id).inspect())),
     services: () => query('its services', services),
     isGone: (kind, id) => query(`its ${kind} ${id}`, () => isGone(docker, kind, id)),
+    createJobNetwork: (network) =>
+      query('a new network', () => createJobNetwork(streams, network), limits.changeMs),
+    removeJob: (id) => query(`job ${id}`, () => removeJob(streams, id), limits.changeMs),
     async subscribe(events) {
       const abort = new AbortController()
       const close = () => abort.abort()
@@ -209,7 +230,11 @@ export function openDocker(socketPath: string, timeoutMs: number = limits.timeou
 }
 
 /** Runs a request with a time limit. @throws DockerError */
-type Query = <Result>(what: string, request: () => Promise<Result>) => Promise<Result>
+type Query = <Result>(
+  what: string,
+  request: () => Promise<Result>,
+  withinMs?: number,
+) => Promise<Result>
 
 /** Returns whether a request has failed without a response. */
 function isOutage(error: unknown): boolean {
@@ -261,6 +286,44 @@ async function readOwners(
     container: key.startsWith('ep-') ? found.find(({ Names }) => nameOf(Names) === name)?.Id : key,
   }))
   return { name: Name, owners }
+}
+
+async function createJobNetwork(
+  docker: Dockerode,
+  { id, driver, subnet, options }: JobNetwork,
+): Promise<string> {
+  const created = await docker.createNetwork({
+    Name: jobNetworkName(id),
+    CheckDuplicate: true,
+    Driver: driver,
+    EnableIPv6: false,
+    IPAM: { Driver: 'default', Config: [{ Subnet: subnet }] },
+    Options: options,
+    Labels: { [jobLabel]: id },
+  })
+  return created.id
+}
+
+/** The network is removed last, because it is the only record of the job. */
+async function removeJob(docker: Dockerode, id: string): Promise<boolean> {
+  const name = jobNetworkName(id)
+  const [labelled, network] = await Promise.all([
+    docker.listContainers({ all: true, filters: { label: [`${jobLabel}=${id}`] } }),
+    unlessGone<Dockerode.NetworkInspectInfo>(docker.getNetwork(name).inspect()),
+  ])
+  // An image that was committed from the job passes the label on to other containers.
+  const containers = labelled.filter(({ HostConfig }) => HostConfig.NetworkMode === name)
+  for (const { Id } of containers)
+    await unlessGone(docker.getContainer(Id).remove({ force: true, v: true }))
+  if (network === undefined || jobOf(network) !== id) return containers.length > 0
+  await unlessGone(docker.getNetwork(network.Id).remove())
+  return true
+}
+
+/** Returns the job whose name and label a network has. */
+function jobOf({ Name, Labels }: Dockerode.NetworkInspectInfo): string | undefined {
+  const id = jobOfNetwork(Name)
+  return Labels?.[jobLabel] === id ? id : undefined
 }
 
 function isMidonetKey(key: string): boolean {
@@ -344,7 +407,9 @@ function describe(network: Dockerode.NetworkInspectInfo): DockerNetwork {
   const config = network.IPAM?.Config ?? []
   const labels = Object.keys(network.Labels ?? {}).filter(isMidonetKey)
   const options = Object.keys(network.Options ?? {}).filter(isMidonetKey)
+  const job = jobOf(network)
   return {
+    ...(job !== undefined && { job }),
     id: network.Id,
     name: network.Name,
     driver: network.Driver,

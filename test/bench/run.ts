@@ -1,8 +1,8 @@
 /**
  * `npm run bench [sim|guest|ovs|ct|flows|state|endpoints|cli|bgp|bgp-hosts|bgp-gateways|docker|conn|trace|hosts|commit|
- * plugin|swarm|masks|qos|vtep|console|openstack|growth|idle|policy|encryption|scale]`, or several of them: a table,
- * and build/bench.json. `scale` takes minutes and is measured only when it is named. `inside`, `outside`,
- * `flood` and `first` are the parts of `conn`.
+ * plugin|swarm|masks|qos|vtep|console|openstack|growth|idle|policy|sandbox|encryption|scale]`, or several of them:
+ * a table, and build/bench.json. `scale` takes minutes and is measured only when it is named. `inside`,
+ * `outside`, `flood` and `first` are the parts of `conn`.
  */
 
 import { mkdirSync, writeFileSync } from 'node:fs'
@@ -32,6 +32,7 @@ import { benchOpenStack } from './openstack.ts'
 import { benchPolicy } from './policy.ts'
 import { benchQos } from './qos.ts'
 import type { Row } from './row.ts'
+import { benchSandbox } from './sandbox.ts'
 import { benchChurn, benchScale } from './scale.ts'
 import { benchSim } from './sim.ts'
 import { benchStatePush } from './state-push.ts'
@@ -79,6 +80,7 @@ const benches: readonly Bench[] = [
   { names: ['conn', 'flood'], needs: ['packages'], run: benchFlood },
   { names: ['conn', 'first'], needs: ['packages'], run: benchFirstConnection },
   { names: ['policy'], needs: ['packages'], run: benchPolicy },
+  { names: ['sandbox'], needs: ['packages'], run: benchSandbox },
   { names: ['cluster'], needs: ['packages'], run: benchCluster },
   { names: ['trace'], needs: ['packages'], run: benchTrace },
   { names: ['hosts'], needs: ['packages'], run: benchHosts },

@@ -1,0 +1,91 @@
+/** The command's side of a job. The agent removes the job as soon as the command's socket closes. */
+import { once } from 'node:events'
+import { closeSync, mkdirSync, openSync, readSync } from 'node:fs'
+import { createServer, type Server } from 'node:net'
+import { dirname, join } from 'node:path'
+import type { EndedJob, JobRequest, StartedJob } from '../../../api/job.ts'
+import { errorMessage, hasCode } from '../../../text/error.ts'
+import { jobSocketFolder } from '../../../text/job.ts'
+import { agentSocket } from '../../agent-socket.ts'
+import { requestJson } from '../../json-request.ts'
+import { CommandError } from '../error.ts'
+
+/** A request waits for those of the other jobs that start or end at the same time. */
+const timeoutMs = 300_000
+
+/** A job, from before its network to after its removal. */
+export class Job {
+  readonly id = randomId()
+  readonly #socketPath = agentSocket()
+  #server: Server | undefined
+
+  /** Makes the agent create the network. Call `close` also if this fails. @throws CommandError */
+  async start(request: Omit<JobRequest, 'id'>): Promise<StartedJob> {
+    const folder = jobSocketFolder(dirname(this.#socketPath))
+    try {
+      makeFolder(folder)
+      this.#server = createServer((agent) =>
+        agent
+          .on('error', () => agent.destroy())
+          .resume()
+          .unref(),
+      )
+      await once(this.#server.listen(join(folder, this.id)).unref(), 'listening')
+    } catch (error) {
+      throw this.#explain(error)
+    }
+    return (await this.#post('/jobs/start', { ...request, id: this.id })) as StartedJob
+  }
+
+  /** Makes the agent remove the container and the network, and returns the report. @throws CommandError */
+  async end({ network }: StartedJob): Promise<EndedJob> {
+    return (await this.#post('/jobs/end', { id: this.id, network })) as EndedJob
+  }
+
+  close(): void {
+    this.#server?.close()
+  }
+
+  async #post(path: string, body: object): Promise<unknown> {
+    const request = { socketPath: this.#socketPath, path, body, timeoutMs }
+    const { status, value } = await requestJson(request).catch((error) => {
+      throw this.#explain(error)
+    })
+    if (status === 200) return value
+    if (status === 404)
+      throw new CommandError('the running agent is too old for midonet run; upgrade and restart it')
+    throw new CommandError(String(Object(value).message))
+  }
+
+  #explain(error: unknown): CommandError {
+    const path = this.#socketPath
+    if (hasCode(error, 'ENOENT', 'ECONNREFUSED'))
+      return new CommandError(
+        `the agent is not running (cannot connect to ${path}); start it with: midonet agent`,
+      )
+    if (hasCode(error, 'EACCES', 'EPERM'))
+      return new CommandError(
+        `permission denied for ${path}, and access to Docker does not suffice; run the command with sudo`,
+      )
+    return new CommandError(
+      `the connection to the agent failed (${errorMessage(error)}); check its log`,
+    )
+  }
+}
+
+function makeFolder(path: string): void {
+  try {
+    mkdirSync(path, { mode: 0o700 })
+  } catch (error) {
+    if (!hasCode(error, 'EEXIST')) throw error
+  }
+}
+
+/** The crypto module loads slowly. */
+function randomId(): string {
+  const bytes = Buffer.alloc(6)
+  const fd = openSync('/dev/urandom', 'r')
+  readSync(fd, bytes)
+  closeSync(fd)
+  return bytes.toString('hex')
+}

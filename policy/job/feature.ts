@@ -1,0 +1,90 @@
+/** The agent's part of `midonet run`: it creates the network of each job, and removes the job when its command ends. */
+
+import { basename } from 'node:path'
+import type { Core, Feature } from '../../agent/core.ts'
+import type { Settings } from '../../agent/settings.ts'
+import { ApiError } from '../../api/error.ts'
+import { jobRoutes } from '../../api/job.ts'
+import { takenByHost } from '../../driver/model/network/subnet.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { errorMessage } from '../../text/error.ts'
+import { jobSocketFolder } from '../../text/job.ts'
+import { policyOptionNames } from '../../text/option-names.ts'
+import { EntryError, parseEntry } from '../../topology/policy/entry.ts'
+import { dnsProxyAddress, formatList, parseList } from '../../topology/policy/list.ts'
+import type { ReportsFeature } from '../report/feature.ts'
+import { Jobs } from './jobs.ts'
+
+/** Starts the feature. */
+export function startJobs(
+  scope: Scope,
+  core: Pick<Core, 'settings' | 'hostId' | 'store' | 'links' | 'docker'>,
+  { reportOfNetwork }: Pick<ReportsFeature, 'reportOfNetwork'>,
+): Feature {
+  const { settings, hostId, store, links, docker } = core
+  const jobs = new Jobs(scope, {
+    docker,
+    driver: basename(settings.pluginSocket, '.sock'),
+    folder: jobSocketFolder(settings.runDir),
+    takenBlocks: () => [
+      ...takenByHost(links).map(({ cidr }) => cidr),
+      ...store
+        .list('network')
+        .filter(({ host = hostId }) => host === hostId)
+        .flatMap(({ subnets }) => subnets.map(({ subnet }) => subnet)),
+    ],
+  })
+  const routes = jobRoutes({
+    async start({ id, allow, observes }) {
+      const egress = readAllowed(allow)
+      // As the network's defaults, the lists need no quoting, and also apply to a container that is attached by hand.
+      const options = {
+        [policyOptionNames.ingress]: 'none',
+        [policyOptionNames.egress]: formatList(egress),
+        ...(observes && { [policyOptionNames.observe]: 'true' }),
+      }
+      const network = await jobs.start(id, options, blocksOf(egress)).catch(rethrowRefusal)
+      return { network, dns: dnsProxyAddress, controlPaths: controlPathsOf(settings) }
+    },
+    async end(id, network) {
+      const cleanupFailure = await jobs.end(id).then(() => undefined, errorMessage)
+      return { report: await reportOfNetwork(network), cleanupFailure }
+    },
+  })
+  return { routes }
+}
+
+/** Parses the values of `--allow`, each of which is a list. @throws ApiError */
+function readAllowed(lists: readonly string[]): readonly string[] {
+  try {
+    const entries = lists.flatMap((text) => parseList(text, 'egress'))
+    // The limits of a list also apply to the sum.
+    return parseList(formatList([...new Set(entries)]), 'egress')
+  } catch (error) {
+    if (!(error instanceof EntryError)) throw error
+    throw new ApiError('INVALID_REQUEST', `--allow: ${error.message}`)
+  }
+}
+
+/** Returns the address blocks that a list names itself. */
+function blocksOf(egress: readonly string[]): readonly string[] {
+  return egress
+    .filter((text) => !text.startsWith('@'))
+    .map((text) => parseEntry(text, 'egress').peer)
+    .flatMap((peer) => (peer.kind === 'cidr' ? peer.cidr : []))
+}
+
+/** Docker wraps the message with which the driver has refused a network. */
+function rethrowRefusal(error: unknown): never {
+  const reason = /NetworkDriver\.CreateNetwork: midonet: (.*)/s.exec(errorMessage(error))?.[1]
+  throw reason === undefined ? error : new ApiError('INVALID_REQUEST', reason)
+}
+
+/** The managed plugin sees the host's directories below /host. */
+function controlPathsOf(settings: Settings): readonly string[] {
+  const { runDir, stateDir, dockerSocket, pluginSocket, dockerProxySocket, managedSocket } =
+    settings
+  return [runDir, stateDir, dockerSocket, pluginSocket, dockerProxySocket]
+    .flatMap((path) => path || [])
+    .map((path) => (managedSocket === undefined ? path : path.replace(/^\/host(?=\/)/, '')))
+}

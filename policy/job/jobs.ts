@@ -1,0 +1,210 @@
+/**
+ * The life of the jobs of `midonet run`. A job lasts as long as its command listens on the job's socket. The kernel
+ * closes that socket however the command ends, and it stays open while the agent restarts. The label of the job's
+ * network is its only record, so the next agent finds it also after a reboot.
+ */
+
+import { once } from 'node:events'
+import { readdirSync, rmSync, statSync } from 'node:fs'
+import { connect, type Socket } from 'node:net'
+import { join } from 'node:path'
+import { ApiError } from '../../api/error.ts'
+import type { DockerMirror } from '../../driver/engine/mirror.ts'
+import type { Findings } from '../../runtime/health.ts'
+import { idle, type Loop } from '../../runtime/loop.ts'
+import { KeyedMutex } from '../../runtime/mutex.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { onEvent } from '../../runtime/trigger.ts'
+import { mapConcurrently } from '../../runtime/wait.ts'
+import { errorMessage, hasCode } from '../../text/error.ts'
+import { jobIdPattern, jobNetworkName } from '../../text/job.ts'
+import type { Problem } from '../../text/problem/index.ts'
+import { chooseSubnet, jobRanges } from './subnet.ts'
+
+/** The limits of jobs. */
+export const limits = {
+  /** The number of networks that are created at a time, and of abandoned jobs that are removed at a time. */
+  concurrency: 4,
+  retryMs: 1_000,
+  /** The age from which a socket without a job is checked. Its command was killed before it started the job. */
+  strayMs: 60_000,
+} as const
+
+/** The dependencies of the jobs. */
+export interface JobsDependencies {
+  readonly docker: Pick<DockerMirror, 'client' | 'networks' | 'updates' | 'isOwnNetwork'>
+  readonly driver: string
+  /** The directory of the commands' sockets. */
+  readonly folder: string
+  /** Returns the address blocks that the host and its networks use. */
+  readonly takenBlocks: () => readonly string[]
+}
+
+/** The jobs of one host. */
+export class Jobs {
+  readonly #scope: Scope
+  readonly #dependencies: JobsDependencies
+  /** The connections to the commands that are known to run. */
+  readonly #held = new Map<string, Socket>()
+  /** The jobs whose commands may have ended. */
+  readonly #unchecked = new Set<string>()
+  /** The subnets of the networks that are being created. */
+  readonly #reserved = new Set<string>()
+  readonly #locks = new KeyedMutex()
+  readonly #lanes = new KeyedMutex()
+  readonly #findings: Findings
+  readonly #loop: Loop
+  #turn = 0
+
+  constructor(scope: Scope, dependencies: JobsDependencies) {
+    this.#scope = scope
+    this.#dependencies = dependencies
+    this.#findings = scope.findings()
+    this.#loop = scope.loop({
+      name: 'job-cleanup',
+      firstMs: idle,
+      triggers: [
+        onEvent(
+          dependencies.docker.updates,
+          (update) => update === 'networks' && this.#findListed(),
+        ),
+      ],
+      pass: () => this.#pass(),
+    })
+    scope.onClose(() => {
+      for (const socket of this.#held.values()) socket.destroy()
+    })
+    if (this.#findListed()) this.#loop.within(0)
+  }
+
+  /** Creates a job's network, and returns its id. The subnet avoids the `needed` blocks. @throws ApiError, DockerError */
+  start(
+    id: string,
+    options: Readonly<Record<string, string>>,
+    needed: readonly string[],
+  ): Promise<string> {
+    return this.#locks.take(id, async () => {
+      if (this.#held.has(id))
+        throw new ApiError('CONFLICT', `job ${id} exists; run the command again`)
+      if (!(await this.#hold(id)))
+        throw new ApiError(
+          'PRECONDITION_FAILED',
+          `the agent cannot see the command's socket in ${this.#dependencies.folder}; ` +
+            "run the command on the agent's host, or share that whole directory with it",
+        )
+      const turn = this.#turn++
+      return this.#lanes.take(String(turn % limits.concurrency), () =>
+        this.#create(id, options, needed, turn),
+      )
+    })
+  }
+
+  /** Removes a job's container and network. After a failure, the end of its command causes further attempts. */
+  end(id: string): Promise<void> {
+    return this.#locks.take(id, async () => {
+      await this.#remove(id)
+    })
+  }
+
+  async #create(
+    id: string,
+    options: Readonly<Record<string, string>>,
+    needed: readonly string[],
+    turn: number,
+  ): Promise<string> {
+    const { docker, driver, takenBlocks } = this.#dependencies
+    const refused: string[] = []
+    for (;;) {
+      const subnet = chooseSubnet(
+        [...takenBlocks(), ...this.#reserved, ...needed, ...refused],
+        turn,
+      )
+      if (subnet === undefined)
+        throw new ApiError(
+          'BUSY',
+          `no subnet for the job is free in ${jobRanges.join(', ')}; end other jobs, or allow narrower subnets`,
+        )
+      this.#reserved.add(subnet)
+      try {
+        return await docker.client.createJobNetwork({ id, driver, subnet, options })
+      } catch (error) {
+        // A network of another driver can use the range without a route on the host.
+        if (!/pool overlaps/i.test(errorMessage(error))) throw error
+        refused.push(subnet.replace(/\/\d+$/, '/24'))
+      } finally {
+        this.#reserved.delete(subnet)
+      }
+    }
+  }
+
+  /** Notes the listed networks of jobs whose commands are unknown. Returns whether there are any. */
+  #findListed(): boolean {
+    const { docker } = this.#dependencies
+    for (const { id, job } of docker.networks)
+      if (job !== undefined && !this.#held.has(job) && docker.isOwnNetwork(id))
+        this.#unchecked.add(job)
+    return this.#unchecked.size > 0
+  }
+
+  /** Connects to a job's command. Returns false only if the command has certainly ended. */
+  async #hold(id: string): Promise<boolean> {
+    const socket = connect(join(this.#dependencies.folder, id))
+    try {
+      await once(socket, 'connect')
+    } catch (error) {
+      if (hasCode(error, 'ENOENT', 'ECONNREFUSED')) return false
+      throw error
+    }
+    socket.on('error', () => socket.destroy()).resume()
+    if (this.#scope.signal.aborted) socket.destroy()
+    this.#held.set(id, socket)
+    socket.on('close', () => {
+      if (this.#held.get(id) !== socket) return
+      this.#held.delete(id)
+      this.#unchecked.add(id)
+      this.#loop.within(0)
+    })
+    return true
+  }
+
+  async #remove(id: string): Promise<boolean> {
+    const { docker, folder } = this.#dependencies
+    const hasExisted = await docker.client.removeJob(id)
+    this.#held.get(id)?.destroy()
+    this.#held.delete(id)
+    rmSync(join(folder, id), { force: true })
+    return hasExisted
+  }
+
+  async #pass(): Promise<number> {
+    const ids = new Set([...this.#unchecked, ...this.#straySockets()])
+    this.#unchecked.clear()
+    const problems: Problem[] = []
+    await mapConcurrently([...ids], limits.concurrency, async (id) => {
+      const network = jobNetworkName(id)
+      try {
+        await this.#locks.take(id, async () => {
+          if (this.#held.has(id) || (await this.#hold(id))) return
+          if (await this.#remove(id))
+            this.#scope.health.recordRepair(
+              `the job ${network} was removed, because its command has ended`,
+            )
+        })
+      } catch (error) {
+        this.#unchecked.add(id)
+        problems.push({ code: 'job-cleanup-failed', network, reason: errorMessage(error) })
+      }
+    })
+    this.#findings.set(problems)
+    return problems.length > 0 ? limits.retryMs : idle
+  }
+
+  #straySockets(): readonly string[] {
+    const { folder } = this.#dependencies
+    const timeOf = (path: string) => statSync(path, { throwIfNoEntry: false })?.mtimeMs
+    const isOld = (id: string) =>
+      (timeOf(join(folder, id)) ?? Date.now()) < Date.now() - limits.strayMs
+    const names = timeOf(folder) === undefined ? [] : readdirSync(folder)
+    return names.filter((id) => jobIdPattern.test(id) && !this.#held.has(id) && isOld(id))
+  }
+}

@@ -1,0 +1,10 @@
+/** The jobs that test `midonet run` and `midonet policy report`. */
+import { against, type Job } from '../../runner/job.ts'
+
+const run = { name: 'sandbox', files: ['system/sandbox/run'] }
+
+export const jobs: readonly Job[] = [
+  { ...run, shards: ['default', 'faults'] },
+  { ...run, shards: ['versions'], ...against('docker', 'sid') },
+  { name: 'sandbox-faults', files: ['system/sandbox/faults'], shards: ['faults'] },
+]
