@@ -234,7 +234,7 @@ export interface SeenTraffic {
   /** The key of the first packet. For TCP, that is a SYN. */
   readonly first: FlowKey
   readonly packets: number
-  /** The number of TCP SYNs among the packets. */
+  /** The number of TCP SYNs among the packets, without consecutive ones from the same port. */
   readonly connections: number
   /** Differs after the entry has been evicted and created again. */
   readonly generation: number

@@ -1,6 +1,7 @@
 /** The tests of the sensor, which the kernel datapaths share. */
 import type { TestFn } from 'ava'
 import type { Datapath } from '../../datapath/datapath.ts'
+import { quota } from '../../datapath/ebpf/sensor/layout.ts'
 import { tupleOf } from '../../forwarder/observe/one-way.ts'
 import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
 import { frame } from '../packet/frame.ts'
@@ -68,5 +69,26 @@ export function testSensor(test: TestFn, open: () => World): void {
     t.deepEqual(takeChanged(net.world.reopen().datapath), [
       `vport ${vport}: 6 10.77.0.3 40000 > 10.77.0.4 22 x1`,
     ])
+  })
+
+  test.serial('the sensor counts SYNs, and a port beyond its quota leaves room for others', (t) => {
+    const net = new Net(open())
+    const entries = () => [...(net.world.datapath.sensor?.list() ?? [])]
+    const entriesFrom = (src: string) =>
+      entries().filter(({ first, isOverflow }) => !isOverflow && tupleOf(first).src === src)
+    const overflows = () => entries().filter(({ isOverflow }) => isOverflow)
+    // The quota is refilled meanwhile, so a slow machine needs more packets.
+    let sent = 0
+    while (sent < 8 * quota.entries && overflows().length === 0)
+      for (const end = sent + quota.entries / 2; sent < end; sent++) {
+        net.send(0, tcp(5, 6, `src=40000,dst=${sent + 1}`, tcpSyn))
+        net.receive()
+      }
+    for (const src of [1, 1, 2, 2]) net.send(1, tcp(6, 5, `src=4000${src},dst=80`, tcpSyn))
+    net.send(1, tcp(6, 5, 'src=40003,dst=80', tcpAck))
+    const admitted = entriesFrom('10.77.0.5').length
+    t.true(admitted >= quota.entries / 2 && admitted < sent, `${admitted} of ${sent}`)
+    t.like(overflows(), [{ packets: sent - admitted }])
+    t.like(entriesFrom('10.77.0.6'), [{ packets: 5, connections: 2 }])
   })
 }

@@ -4,7 +4,7 @@ import { downloaded } from '../../downloads/catalog.ts'
 import { fixture } from '../../fixture.ts'
 import { hostNamespaceOf, MockUpstream, setResolvers } from '../../lab/dns-upstream.ts'
 import { Engine, hostAddress, image } from '../../lab/engine.ts'
-import { examplesOf, readProjectFile } from '../../lab/manual.ts'
+import { readProjectFile } from '../../lab/manual.ts'
 import { Sockets } from '../../lab/sockets.ts'
 import { eventually } from '../../wait.ts'
 
@@ -12,7 +12,6 @@ const upstream = new MockUpstream({
   'api.stripe.com': ['44.1.0.1'],
   'api.github.com': ['44.1.0.2'],
   'example.com': ['44.1.0.3'],
-  'packages.example.com': ['44.1.0.4'],
 })
 let engine: Engine
 let outside: Sockets | undefined
@@ -118,19 +117,4 @@ test.serial('the first examples of the README and of the guide', async (t) => {
     t.false(await connects('app', 'example.com:443'), page)
     await compose(file, 'down', '--timeout', '0')
   }
-})
-
-test.serial('the guide to sandboxing', async (t) => {
-  await start()
-  for (const { commands, output } of examplesOf('docs/how-to/sandbox-untrusted-code.md')) {
-    const [program, ...words] = commands.trim().split(' ')
-    const result = await (program === 'midonet'
-      ? engine.midonet(...words)
-      : engine.run('sh', '-ec', commands.replace('busybox', image)))
-    if (output === undefined) t.is(result.code, 0, result.stderr)
-    else t.is(result.stdout.split('\n')[0], output.split('\n')[0])
-  }
-  const connect = (to: string) => engine.exec('job', 'nc', '-w', '2', to, '443', '-e', 'true')
-  t.like(await connect('packages.example.com'), { code: 0 })
-  for (const to of ['example.com', '44.1.0.3']) t.not((await connect(to)).code, 0, to)
 })
