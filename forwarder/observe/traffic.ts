@@ -70,7 +70,7 @@ export interface ConnectionRoute {
 export interface Egress extends Omit<ConnectionRoute, 'trip'> {
   /** The id of the port that receives the packets, or empty. */
   readonly receiver: string
-  /** The number of TCP SYNs since the last report. */
+  /** The number of new TCP connections since the last report. */
   readonly connections: number
 }
 
@@ -192,7 +192,7 @@ export class Traffic {
   prepareChange(changes: readonly Change[]): void {
     // An endpoint, its port and its binding have the same id.
     const ports = new Set(changes.map(({ id }) => id).filter((id) => this.#recorded.has(id)))
-    if (ports.size > 0 && this.catchUpWith(ports))
+    if (ports.size > 0 && this.catchUpWith(ports, limits.finalSteps))
       for (const port of ports) if (this.#waiting.has(port)) this.#lose(port)
     // A suggestion must also have all connections to a short-lived container.
     if (!changes.some(({ kind, id }) => kind === 'endpoint' && this.#observed.has(id))) this.step()
@@ -213,13 +213,13 @@ export class Traffic {
   }
 
   /** Brings the connections and denials of some ports up to date, ahead of all others. Returns whether more wait. */
-  catchUpWith(ports: ReadonlySet<string>): boolean {
+  catchUpWith(ports: ReadonlySet<string>, steps = 1): boolean {
     const { sensor, denials, now } = this.#dependencies
     if (sensor !== undefined) {
       this.#readChanged(sensor, sensor.capacity.changed + 1)
       for (const id of this.#muted.keys())
         if (ports.has(this.#known.get(id)?.from ?? '')) this.#read(sensor.read(id))
-      this.#simulateWaiting(limits.finalSteps * limits.simulations, ports)
+      this.#simulateWaiting(steps * limits.simulations, ports)
     }
     denials.catchUp(ports, now())
     this.#noteDenialLosses()
@@ -384,7 +384,10 @@ export class Traffic {
       this.#waiting.delete(port)
       queue.delete(known)
       if (queue.size > 0) this.#waiting.set(port, queue)
+      const { isUnsettled, isListed, unreported } = known
       const route = this.#simulate(known)
+      // The sensor takes a connection from the port of a denied attempt for a retransmission.
+      if (isUnsettled && !isListed && unreported) unreported.connections ||= 1
       known.egress = route && this.#recorded.has(route.from) ? egressOf(route) : undefined
       this.#report(known, route)
     }

@@ -23,7 +23,9 @@ export const seen = {
   firstAt: 8,
   lastAt: 16,
   queuedAt: 24,
+  /** The 32-bit number of SYNs, and the ports of the last one. A SYN with those ports is a retransmission. */
   connections: 32,
+  lastPorts: 36,
   /** In an overflow entry, the time at which the quota is full again. */
   refilledAt: 32,
   sample: 40,

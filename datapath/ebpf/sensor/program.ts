@@ -113,10 +113,13 @@ export function emitSensor(a: Assembler, clock: number): void {
   emitKey(a)
   a.store(u64, fp, valueAt + seen.queuedAt, now).store(u64, fp, valueAt + seen.packets, 1)
   a.store(u64, fp, valueAt + seen.connections, 0)
-  emitUnlessSyn(a, '.create').store(u64, fp, valueAt + seen.connections, 1)
+  emitUnlessSyn(a, '.create').store(u32, fp, valueAt + seen.connections, 1)
+  copyWords(a, portsWord, valueAt + seen.lastPorts, 1)
   emitCreate(a.label('.create')).jump('.queue')
 
-  emitUnlessSyn(a.label('.found'), '.count').mov(r1, 1).atomicAdd(r0, seen.connections, r1)
+  emitUnlessSyn(a.label('.found'), '.count').load(u32, r1, flowKey, 4 * portsWord)
+  a.load(u32, r2, r0, seen.lastPorts).when(r1, 'eq', r2, '.count')
+  a.store(u32, r0, seen.lastPorts, r1).mov(r1, 1).atomicAdd(r0, seen.connections, r1)
   a.label('.count').mov(entry, r0).mov(r1, 1).atomicAdd(entry, seen.packets, r1)
   a.helper(clock).mov(now, r0).store(u64, entry, seen.lastAt, now)
   // A coarse clock can be behind the precise time of the entry's creation.
@@ -158,8 +161,8 @@ function emitUnlessSyn(a: Assembler, label: string): Assembler {
 }
 
 /**
- * Sets `now`, and takes one entry from the vport's quota. If there is none, it jumps to `.count` with the overflow entry.
- * Processors that do this at once can exceed the quota slightly.
+ * Sets `now`, and takes one entry from the vport's quota. If there is none, it jumps to `.count` with the overflow
+ * entry. Processors that do this at once can exceed the quota slightly.
  */
 function emitQuota(a: Assembler): void {
   const refillNs = quota.refillMs * 1e6

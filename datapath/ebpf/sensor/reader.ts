@@ -59,7 +59,7 @@ export class SensorReader implements Sensor {
       id,
       first,
       packets: numberAt(seen.packets),
-      connections: isOverflow ? 0 : numberAt(seen.connections),
+      connections: isOverflow ? 0 : view.getUint32(at + seen.connections, true),
       generation: numberAt(seen.firstAt),
       isOverflow,
       ageMs,

@@ -1,0 +1,149 @@
+/** The bounds of the record of traffic that ports share. */
+import test from 'ava'
+import type { SeenTraffic, Sensor } from '../../datapath/datapath.ts'
+import { limits as denialLimits } from '../../forwarder/observe/denials.ts'
+import { limits } from '../../forwarder/observe/traffic.ts'
+import { frame } from '../packet/frame.ts'
+import { keyOf, put, World } from './world.ts'
+
+/** A sensor with the kernel's bounded queue, whose entries a test creates. */
+class FakeSensor implements Sensor {
+  readonly requeueMs = 5_000
+  readonly capacity = { entries: 16_384, changed: 256 }
+  readonly entries = new Map<string, SeenTraffic>()
+  readonly #changed: string[] = []
+
+  see(id: string, first: Uint32Array, isOverflow = false): void {
+    const count = (this.entries.get(id)?.packets ?? 0) + 1
+    const times = { generation: 0, ageMs: 0, idleMs: 0 }
+    this.entries.set(id, { id, first, packets: count, connections: count, isOverflow, ...times })
+    if (count === 1 && this.#changed.length < this.capacity.changed) this.#changed.push(id)
+  }
+
+  takeChanged = () => this.#changed.shift()
+  read = (id: string) => this.entries.get(id)
+  list = () => this.entries.values()
+}
+
+const mac = (n: number) => `02:00:00:00:00:${n.toString(16).padStart(2, '0')}`
+
+function syn(from: number, port: number): Uint8Array {
+  const ends = `src=10.0.0.${from},dst=10.0.0.1,proto=6,tos=0,ttl=64,frag=no`
+  return frame(
+    `eth(src=${mac(from)},dst=${mac(1)}),eth_type(0x0800),ipv4(${ends}),tcp(src=4000,dst=${port}),tcp_flags(2)`,
+  )
+}
+
+function container(n: number, id = `p${n}`) {
+  const stations = [{ mac: mac(n), addresses: [`10.0.0.${n}`] }]
+  const endpoint = {
+    id,
+    network: 'n',
+    host: 'host-1',
+    mac: mac(n),
+    publications: [],
+    policy: { egress: [] },
+  }
+  return [
+    put('port', { id, kind: 'bridge', bridge: 'b', adminUp: true, stations, inboundChain: 'list' }),
+    put('binding', { id, host: 'host-1', interface: `i${n}` }),
+    put('endpoint', endpoint),
+  ]
+}
+
+/** Builds a bridge whose containers may connect to the ports below 10,000. */
+function hostOf(containers = 3) {
+  const sensor = new FakeSensor()
+  const world = new World({ between: (datapath) => Object.assign(datapath, { sensor }) })
+  const condition = { protocol: { is: 6 }, dstPorts: { is: { first: 10_000, last: 65_535 } } }
+  world.put(
+    put('bridge', { id: 'b', adminUp: true }),
+    put('chain', { id: 'list' }),
+    put('rule', { id: 'high', chain: 'list', position: 1, condition, action: { kind: 'drop' } }),
+    ...Array.from({ length: containers }, (_, at) => container(at + 1)).flat(),
+  )
+  world.restart()
+  const { traffic } = world.forwarder
+  const see = (from: number, port: number, isOverflow = false) => {
+    const vport = world.datapath.ports().find(({ name }) => name === `i${from}`)?.number
+    sensor.see(`${from} ${port}`, keyOf(syn(from, port), vport), isOverflow)
+  }
+  const egressOf = (port: string) =>
+    traffic
+      .take(true)
+      .flatMap(({ egress }) =>
+        egress?.from === port ? `${egress.sent.dstPort} x${egress.connections}` : [],
+      )
+  return { world, sensor, traffic, see, egressOf }
+}
+
+test('a scan does not delay the simulations of another port', (t) => {
+  const { traffic, see, egressOf } = hostOf()
+  for (let port = 1; port <= 6 * limits.simulations; port++) see(2, port)
+  see(3, 443)
+  t.true(traffic.step())
+  t.deepEqual(egressOf('p3'), ['443 x1'])
+})
+
+test("a connection that did not fit into the sensor's queue is found", (t) => {
+  const { sensor, traffic, see, egressOf } = hostOf()
+  for (let port = 1; port <= sensor.capacity.changed; port++) see(2, port)
+  see(3, 443)
+  t.false(traffic.catchUpWith(new Set(['p3'])))
+  t.deepEqual(egressOf('p3'), ['443 x1'])
+  t.deepEqual(traffic.takeCoverage().losses, [])
+})
+
+test('an exceeded quota is a loss of its port alone, and an evicted entry is a loss of all', (t) => {
+  const { sensor, traffic, see } = hostOf()
+  see(2, 0, true)
+  traffic.step()
+  t.deepEqual(traffic.takeCoverage().losses, ['p2'])
+  t.true(traffic.isIncomplete)
+  see(3, 443)
+  sensor.entries.delete('3 443')
+  traffic.step()
+  t.deepEqual(traffic.takeCoverage().losses, ['p1', 'p2', 'p3'])
+})
+
+test('the last connections and denials of a port are read before it is removed', (t) => {
+  const { world, see, egressOf } = hostOf()
+  see(3, 443)
+  world.send('i3', syn(3, 20_000))
+  world.wait(1_000)
+  t.deepEqual(egressOf('p3'), ['443 x1'])
+  t.like(world.forwarder.takeDenials(), [{ packets: 1 }])
+  for (const _ of [1, 2]) {
+    see(3, 443)
+    world.send('i3', syn(3, 20_000))
+  }
+  world.remove('binding', 'p3')
+  t.deepEqual(egressOf('p3'), ['443 x2'])
+  t.like(world.forwarder.takeDenials(), [{ from: 'p3', packets: 2 }])
+})
+
+test("a port's denials are counted while other ports fill the shared tables", (t) => {
+  const count = denialLimits.flows / denialLimits.perPort + 4
+  const { world, traffic } = hostOf(count)
+  for (let n = 3; n <= count; n++)
+    for (let at = 0; at < denialLimits.perPort; at++) world.send(`i${n}`, syn(n, 20_000 + at))
+  for (const _ of [1, 2, 3]) world.send('i2', syn(2, 20_000))
+  traffic.catchUpWith(new Set(['p2']))
+  t.like(
+    world.forwarder.takeDenials().filter(({ from }) => from === 'p2'),
+    [{ port: 20_000, packets: 3 }],
+  )
+  t.deepEqual(traffic.takeCoverage().losses, [])
+})
+
+test('a port that gets the vport and the address of an earlier one has its own denials', (t) => {
+  const { world } = hostOf()
+  world.send('i3', syn(3, 20_000))
+  world.forwarder.takeDenials()
+  const batches = ['binding', 'endpoint', 'port'] as const
+  const removals = batches.flatMap((kind) => world.topology.remove(kind, 'p3').changes)
+  const batch = world.topology.put(...container(3, 'next'))
+  world.forwarder.apply({ ...batch, changes: [...removals, ...batch.changes] })
+  world.send('i3', syn(3, 20_000))
+  t.like(world.forwarder.takeDenials(), [{ from: 'next', packets: 1 }])
+})
