@@ -76,7 +76,10 @@ test('the README shows the two commands that are tested here', (t) => {
 test.serial('up twice makes the same containers, and down removes everything', async (t) => {
   t.regex(await quickstart(t), /across the router: midonet-red1 -> 10\.2\./)
   const before = await names('ps', '--no-trunc', '-q')
-  t.regex(await quickstart(t), /across the router/)
+  t.regex(
+    await quickstart(t),
+    /--allow (host:\d+) .*\n +allowed +\1 +1 connection\n +denied +host:/,
+  )
   t.deepEqual(await names('ps', '--no-trunc', '-q'), before)
   t.is(before.length, 3)
   await removeAll(t)
