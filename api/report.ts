@@ -7,14 +7,14 @@ import { type Routes, respond } from './routes.ts'
 export interface ReportLine {
   /** `observed` means that only observe mode has let the traffic pass. */
   readonly verdict: 'allowed' | 'observed' | 'denied'
-  /** The peer and port in the form of an entry, or the name of a lookup. Empty for the sum of those that did not fit. */
+  /** The peer and port in the form of an entry, or the name of a lookup. Empty for all that did not fit. */
   readonly destination: string
   readonly count: number
   /** TCP has connections, and the other protocols have packets. */
   readonly unit: 'connections' | 'packets' | 'lookups'
   /** Present if the agent has read the start of the connections. With `seen`, the destination has the server name. */
   readonly serverName?: 'seen' | 'missing'
-  /** The entries that allow the traffic. There are several if the container has resolved several names to one address. */
+  /** The entries that allow the traffic. An address can have several names, and then has an entry for each. */
   readonly entries: readonly string[]
 }
 

@@ -23,9 +23,9 @@ import { chooseSubnet, jobRanges } from './subnet.ts'
 
 /** The limits of jobs. */
 export const limits = {
-  /** The number of networks that are created at a time, and of abandoned jobs that are removed at a time. */
+  /** The number of networks that are created or removed at a time. Docker would time out on a long queue. */
   concurrency: 4,
-  retryMs: 1_000,
+  retryMs: 2_000,
   /** The age from which a socket without a job is checked. Its command was killed before it started the job. */
   strayMs: 60_000,
 } as const
@@ -54,7 +54,8 @@ export class Jobs {
   readonly #lanes = new KeyedMutex()
   readonly #findings: Findings
   readonly #loop: Loop
-  #turn = 0
+  #requests = 0
+  #created = 0
 
   constructor(scope: Scope, dependencies: JobsDependencies) {
     this.#scope = scope
@@ -62,7 +63,6 @@ export class Jobs {
     this.#findings = scope.findings()
     this.#loop = scope.loop({
       name: 'job-cleanup',
-      firstMs: idle,
       triggers: [
         onEvent(
           dependencies.docker.updates,
@@ -74,10 +74,10 @@ export class Jobs {
     scope.onClose(() => {
       for (const socket of this.#held.values()) socket.destroy()
     })
-    if (this.#findListed()) this.#loop.within(0)
+    this.#findListed()
   }
 
-  /** Creates a job's network, and returns its id. The subnet avoids the `needed` blocks. @throws ApiError, DockerError */
+  /** Creates a job's network outside of the `needed` blocks, and returns its id. @throws ApiError, DockerError */
   start(
     id: string,
     options: Readonly<Record<string, string>>,
@@ -86,16 +86,16 @@ export class Jobs {
     return this.#locks.take(id, async () => {
       if (this.#held.has(id))
         throw new ApiError('CONFLICT', `job ${id} exists; run the command again`)
-      if (!(await this.#hold(id)))
+      if (!(await this.#hold(id))) {
+        // The command may have been killed, and have left its socket.
+        this.#check(id)
         throw new ApiError(
           'PRECONDITION_FAILED',
           `the agent cannot see the command's socket in ${this.#dependencies.folder}; ` +
             "run the command on the agent's host, or share that whole directory with it",
         )
-      const turn = this.#turn++
-      return this.#lanes.take(String(turn % limits.concurrency), () =>
-        this.#create(id, options, needed, turn),
-      )
+      }
+      return this.#inTurn(() => this.#create(id, options, needed))
     })
   }
 
@@ -103,17 +103,22 @@ export class Jobs {
   end(id: string): Promise<void> {
     return this.#locks.take(id, async () => {
       await this.#remove(id)
+      this.#loop.within(limits.strayMs)
     })
+  }
+
+  #inTurn<Result>(request: () => Promise<Result>): Promise<Result> {
+    return this.#lanes.take(String(this.#requests++ % limits.concurrency), request)
   }
 
   async #create(
     id: string,
     options: Readonly<Record<string, string>>,
     needed: readonly string[],
-    turn: number,
   ): Promise<string> {
     const { docker, driver, takenBlocks } = this.#dependencies
     const refused: string[] = []
+    const turn = this.#created++
     for (;;) {
       const subnet = chooseSubnet(
         [...takenBlocks(), ...this.#reserved, ...needed, ...refused],
@@ -161,18 +166,23 @@ export class Jobs {
     socket.on('close', () => {
       if (this.#held.get(id) !== socket) return
       this.#held.delete(id)
-      this.#unchecked.add(id)
-      this.#loop.within(0)
+      this.#check(id)
     })
     return true
   }
 
+  #check(id: string): void {
+    this.#unchecked.add(id)
+    this.#loop.within(0)
+  }
+
   async #remove(id: string): Promise<boolean> {
     const { docker, folder } = this.#dependencies
-    const hasExisted = await docker.client.removeJob(id)
+    // Only the network would lead the next agent to the socket.
+    rmSync(join(folder, id), { force: true })
+    const hasExisted = await this.#inTurn(() => docker.client.removeJob(id))
     this.#held.get(id)?.destroy()
     this.#held.delete(id)
-    rmSync(join(folder, id), { force: true })
     return hasExisted
   }
 

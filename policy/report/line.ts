@@ -1,4 +1,4 @@
-/** The conversion of the forwarder's reports to the lines of a run. Each returns undefined for traffic that is not listed. */
+/** The conversion of the forwarder's reports to the lines of a run. Traffic that is not listed has no line. */
 import type { ReportLine } from '../../api/report.ts'
 import type { Denial } from '../../forwarder/observe/denials.ts'
 import type { Egress } from '../../forwarder/observe/traffic.ts'
@@ -20,7 +20,18 @@ const protocols: ReadonlyMap<number, PolicyEntry['protocol']> = new Map([
 ] as const)
 
 /** The reasons that are decisions of a filter. A destination that is merely unreachable is not denied. */
-const filterReasons: ReadonlySet<Reason> = new Set(['rule-drop', 'rule-reject', 'not-a-reply'])
+const filterReasons: ReadonlySet<Reason> = new Set([
+  'rule-drop',
+  'rule-reject',
+  'not-a-reply',
+  'icc-disabled',
+  'internal-network',
+  'container-spoofed-mac',
+  'container-spoofed-address',
+  'container-no-return-route',
+])
+
+const proxyAddresses: readonly string[] = [dnsProxyAddress, dnsProxyAddress6]
 
 interface Target {
   readonly from: string
@@ -37,7 +48,7 @@ export function lineOfEgress(
   packets: number,
 ): ReportLine | undefined {
   const { dst, protocol, dstPort: port } = sent
-  const isLookup = port === dnsPort && [dnsProxyAddress, dnsProxyAddress6].includes(dst)
+  const isLookup = port === dnsPort && proxyAddresses.includes(dst)
   const count = protocol === protoTcp ? connections : packets
   // The server names count the inspected connections.
   if (isLookup || isInspected || count === 0) return undefined
@@ -54,6 +65,8 @@ export function lineOfDenial(
   // Observed packets are forwarded, and the server names count the connections that their check has denied.
   if (isObserved || isReply || serverName !== undefined) return undefined
   if (!filterReasons.has(reason) || packets === 0) return undefined
+  // The container's kernel sends an error for an answer that arrives after its program has stopped waiting.
+  if (protocols.get(protocol) === 'icmp' && proxyAddresses.includes(dst)) return undefined
   const target = dst === '' ? others : describe(dependencies, denial)
   return { verdict: 'denied', ...target, count: packets, unit: unitOf(protocol) }
 }

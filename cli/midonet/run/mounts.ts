@@ -9,7 +9,7 @@ import { CommandError } from '../error.ts'
 import type { DockerOption } from './arguments.ts'
 import { refusal } from './refusals.ts'
 
-/** The usual paths that control containers or the host. Neither they, their contents nor their parents may be mounted. */
+/** The usual paths that control containers or the host. Their contents and parents are refused too. */
 export const usualControlPaths: readonly string[] = [
   '/run/docker.sock',
   '/var/run/docker.sock',

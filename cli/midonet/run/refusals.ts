@@ -1,4 +1,4 @@
-/** The options of `docker run` that would defeat the sandbox, or that cannot work in it. mounts.ts judges the mounts. */
+/** The options of `docker run` that would defeat the sandbox, or that cannot work in it. See also mounts.ts. */
 import { readFileSync, statSync } from 'node:fs'
 import { errorMessage } from '../../../text/error.ts'
 import { jobLabel } from '../../../text/job.ts'

@@ -10,8 +10,11 @@ const start = fixture(async () => {
 })
 
 test.after.always(() => world?.close())
-test.afterEach.always((t) => {
-  if (!t.passed) t.log(world?.engine.log('node'))
+test.afterEach.always(async (t) => {
+  if (t.passed) return
+  t.log(world?.engine.log('node'))
+  // The jobs of a failed test must not fail the next one.
+  await world?.sh('touch stop; docker ps -aq | xargs -r docker rm -f')
 })
 
 const get = 'wget -qO- http://packages.example.com/'
@@ -38,18 +41,20 @@ test.serial("another container's flood leaves a report complete and exact", asyn
   const flooding = world.engine.run('nsenter', '-t', pid, '-n', 'python3', '-c', flood)
   await eventually(t, () => world.must('ls'), /flooding/)
   const job = `for n in 1 2 3 4 5; do ${get}; wget -qO- http://44.1.0.1$n/; done
-    ${attempt('44.1.0.3 443')}; nslookup -type=a telemetry.example.net; true`
+    ${attempt('44.1.0.3 443')}; wget -qO- http://telemetry.example.net/; true`
   await world.must(
     `midonet run --allow packages.example.com:80 --allow 44.1.0.8/29:80 -- --name quiet busybox sh -c '${job}'`,
   )
   const [quiet, loud] = [await world.report('quiet'), await world.report('noisy')]
   await world.must('touch stop')
   t.log(`the flood had ${(await flooding).stdout.trim()} datagrams`)
-  t.deepEqual(linesOf(quiet), [
+  // A resolver repeats its query if the flood delays the answer.
+  const lines = linesOf(quiet).map((line) => line.replace(/\d+ lookups/, 'lookups'))
+  t.deepEqual(lines, [
     ...[1, 2, 3, 4, 5].map((n) => `allowed 44.1.0.1${n}:80 1 connections`),
     'allowed packages.example.com:80 5 connections',
     'denied 44.1.0.3:443 1 connections',
-    'denied telemetry.example.net 1 lookups',
+    'denied telemetry.example.net lookups',
   ])
   t.deepEqual(quiet.notes, [])
   t.deepEqual(loud.notes.map(({ code }) => code).sort(), ['overload', 'too-many'])
@@ -147,6 +152,10 @@ test.serial('50 jobs run at once, each with its own report', async (t) => {
       `outside\nallowed  44.1.1.${n}:80  1 connection\nstatus 0`,
     )
   t.deepEqual(await world.leftovers(), [])
+  const counts = async () =>
+    Object.entries(await world.engine.leftovers()).filter(([, count]) => count > 0)
+  t.log(await counts(), (await world.engine.status()).repairs)
+  await eventually(t, counts, [], 120_000)
 })
 
 test.serial('a restart of Docker and a reboot leave nothing behind', async (t) => {

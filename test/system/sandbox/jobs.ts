@@ -6,5 +6,12 @@ const run = { name: 'sandbox', files: ['system/sandbox/run'] }
 export const jobs: readonly Job[] = [
   { ...run, shards: ['default', 'faults'] },
   { ...run, shards: ['versions'], ...against('docker', 'sid') },
+  { name: 'sandbox-guide', files: ['system/sandbox/guide'], shards: ['faults'] },
+  {
+    name: 'sandbox-plugin',
+    files: ['system/sandbox/plugin'],
+    shards: ['install'],
+    needs: ['plugin'],
+  },
   { name: 'sandbox-faults', files: ['system/sandbox/faults'], shards: ['faults'] },
 ]

@@ -4,6 +4,7 @@ import type { RunReport } from '../../../api/report.ts'
 import { parseList } from '../../../topology/policy/list.ts'
 import { isLong } from '../../effort.ts'
 import { fixture } from '../../fixture.ts'
+import { hostAddress } from '../../lab/engine.ts'
 import { eventually } from '../../wait.ts'
 import { attempt, linesOf, SandboxWorld } from './world.ts'
 
@@ -146,6 +147,21 @@ if (isLong) {
     })
     for (const words of ['absent', '', 'first --jsn'])
       t.is((await world.sh(`midonet policy report ${words}`)).code, 2)
+  })
+
+  test.serial('a job reaches a published port as the host', async (t) => {
+    await start()
+    await world.must(`docker network create -d midonet services
+      docker run -d --name web --network services -p 8080:80 busybox sh -c 'echo served >/www/index.html; httpd -fh /www'`)
+    await eventually(t, async () => (await world.engine.fetch(hostAddress, 8080)).stdout, /served/)
+    t.like(
+      await world.sh(`midonet run --allow host:8080 -- busybox ${get(`${hostAddress}:8080`)}`),
+      {
+        stdout: 'served\n',
+        stderr: 'allowed  host:8080  1 connection\n',
+      },
+    )
+    await world.must('docker rm -f web; docker network rm services')
   })
 
   test.serial('a report has the latest run of any container with a policy', async (t) => {

@@ -5,6 +5,7 @@ import type { RunReport } from '../../../api/report.ts'
 import { built } from '../../../packaging/project.ts'
 import { hostNamespaceOf, MockUpstream, setResolvers } from '../../lab/dns-upstream.ts'
 import { Engine, EngineError, image, type Result } from '../../lab/engine.ts'
+import { startPlugin } from '../../lab/plugin-machine.ts'
 import { waitFor } from '../../wait.ts'
 
 export class SandboxWorld {
@@ -19,12 +20,15 @@ export class SandboxWorld {
     this.engine = engine
   }
 
-  static async start(): Promise<SandboxWorld> {
-    const world = new SandboxWorld(
-      await Engine.start([], {}, (one) => setResolvers(one, '127.0.0.53')),
-    )
+  /** With `plugin`, the agent is the managed plugin of that folder, and `midonet` is its command. */
+  static async start(plugin?: string): Promise<SandboxWorld> {
+    const prepare = (engine: Engine) => setResolvers(engine, '127.0.0.53')
+    const engine = await (plugin === undefined ? Engine.start([], {}, prepare) : Engine.startBare())
+    const world = new SandboxWorld(engine)
+    if (plugin !== undefined) await startPlugin(engine, plugin, 'MIDONET_DNS_SERVERS=127.0.0.53')
     await world.upstream.listen('127.0.0.53', 53, hostNamespaceOf(world.engine))
     await world.install()
+    if (plugin !== undefined) await world.must('ln -sf /var/lib/midonet/midonet /run/bin/midonet')
     await world.must(`docker tag ${image} busybox; ip -n outside address add 44.1.0.0/16 dev lo`)
     const script = `require('http').createServer((_, reply) => reply.end('outside\\n')).listen(80, () => console.log('up'))`
     const server = world.engine.spawn(

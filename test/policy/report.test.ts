@@ -1,0 +1,295 @@
+/** The report of a run, from the forwarder's reports to its files and its text. */
+import { readdirSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import test, { type ExecutionContext } from 'ava'
+import {
+  formatAllowOptions,
+  formatListFile,
+  formatTraffic,
+  statusOf,
+} from '../../cli/midonet/report-view.ts'
+import type { Denial } from '../../forwarder/observe/denials.ts'
+import type { Connection, Coverage, Egress } from '../../forwarder/observe/traffic.ts'
+import type { SeenServerName } from '../../forwarder/tls/seen-names.ts'
+import type { JudgedQuery } from '../../policy/dns/lookups.ts'
+import { chooseSubnet } from '../../policy/job/subnet.ts'
+import { LookupMonitor } from '../../policy/monitor.ts'
+import { RecentContainers } from '../../policy/recent.ts'
+import { findRun } from '../../policy/report/feature.ts'
+import { limits, Recorder } from '../../policy/report/recorder.ts'
+import { linesMax } from '../../policy/report/run.ts'
+import { endedMax } from '../../policy/report/runs.ts'
+import { Emitter } from '../../runtime/emitter.ts'
+import { Scope } from '../../runtime/scope.ts'
+import { parseList } from '../../topology/policy/list.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
+import { directoryOf, scopeOf } from '../runtime/scope.ts'
+import { VirtualClock } from '../runtime/virtual-clock.ts'
+
+const resolved = [
+  { name: 'a.example.com', address: '44.1.0.1', expiresMs: 0 },
+  { name: 'b.example.com', address: '44.1.0.1', expiresMs: 0 },
+  { name: 'c.example.com', address: '44.1.0.3', expiresMs: 0 },
+]
+const times = { firstMs: 0, lastMs: 0 }
+
+/** A host whose containers have resolved the names above. The endpoint `NAME.N` belongs to the container `NAME`. */
+async function hostOf(t: ExecutionContext) {
+  const store = await openMemoryStore()
+  await store.transact((draft) => {
+    draft.put('host', { id: 'h1', name: 'h1' })
+    draft.put('bridge', { id: 'n', adminUp: true })
+    const subnets = [{ subnet: '10.1.0.0/24', gateway: '10.1.0.1/24' }]
+    const settings = {
+      internal: false,
+      ownsBridge: true,
+      gatewayMode: 'virtual',
+      mtu: 1500,
+    } as const
+    draft.put('network', { id: 'n', bridge: 'n', ...settings, options: {}, subnets, subnets6: [] })
+  })
+  const recent = new RecentContainers(store, {
+    resolvedBy: () => resolved,
+    expiredNamesOf: () => [],
+    namesOf: (_, at) => resolved.flatMap(({ name, address }) => (address === at ? name : [])),
+  })
+  store.watch(({ changes }) => recent.apply(changes))
+  const sources = {
+    connections: new Emitter<readonly Connection[]>(),
+    denials: new Emitter<readonly Denial[]>(),
+    serverNames: new Emitter<readonly SeenServerName[]>(),
+    coverage: new Emitter<Coverage>(),
+    queries: new Emitter<JudgedQuery>(),
+  }
+  const clock = new VirtualClock()
+  const folder = directoryOf(t)
+  const root = scopeOf(t, { clock })
+  const nameOf = (endpoint: string) => endpoint.split('.')[0] ?? ''
+  const startAgent = () => {
+    const scope = new Scope(root)
+    const monitor = new LookupMonitor(scope, sources.queries, {
+      searchOf: () => ['corp.test'],
+      peersOf: () => [],
+    })
+    const recorder = new Recorder(scope, {
+      ...sources,
+      store,
+      recent,
+      folder,
+      hostId: 'h1',
+      hostAddresses: () => [],
+      deniedLookups: monitor.unabridged,
+      read: async (endpoints) => monitor.flush(endpoints),
+      nameOf,
+      containerOf: (endpoint) => `f00d${nameOf(endpoint)}`,
+      nameUpdates: new Emitter(),
+    })
+    return { scope, report: (name: string) => recorder.report(findRun(recorder.runs, name)) }
+  }
+  let count = 0
+  const join = (id: string, sandbox = id) =>
+    store.transact((draft) => {
+      const mac = `02:00:00:00:${(++count).toString(16).padStart(4, '0').replace(/../, '$&:')}`
+      draft.put('port', { id, kind: 'bridge', bridge: 'n', adminUp: true })
+      draft.put('endpoint', {
+        id,
+        network: 'n',
+        host: 'h1',
+        mac,
+        publications: [],
+        sandbox,
+        policy: { egress: [] },
+      })
+    })
+  const leave = (id: string) =>
+    store.transact((draft) => {
+      draft.delete('endpoint', id)
+      draft.delete('port', id)
+    })
+  const connect = (from: string, dst: string, dstPort: number, more: Partial<Egress> = {}) => {
+    const sent = { protocol: 6, src: '10.1.0.2', dst, srcPort: 4000, dstPort }
+    const egress = { from, sent, receiver: '', connections: 2, ...more }
+    sources.connections.emit([{ id: 0, egress, packets: 50, ...times }])
+  }
+  const deny = (from: string, dst: string, port: number, more: Partial<Denial> = {}) => {
+    const ends = { from, to: '', src: '10.1.0.2', dst, protocol: 6, port, srcPort: 4000 }
+    sources.denials.emit([
+      { ...ends, reason: 'rule-reject', by: '', isObserved: false, packets: 1, ...times, ...more },
+    ])
+  }
+  const hello = (dst: string, name: string, verdict: SeenServerName['verdict'], port = 443) =>
+    sources.serverNames.emit([{ from: 'job', dst, port, name, verdict, connections: 3, ...times }])
+  const agent = startAgent()
+  await join('job')
+  return { ...sources, clock, folder, root, agent, startAgent, join, leave, connect, deny, hello }
+}
+
+test('a report counts each rejected SYN as a connection, and omits what no filter has denied', async (t) => {
+  const { agent, connect, deny } = await hostOf(t)
+  connect('job', '44.1.0.3', 443)
+  connect('job', '44.1.0.1', 80)
+  connect('job', '169.254.0.53', 53)
+  deny('job', '44.1.0.3', 22)
+  deny('job', '44.1.0.3', 22, { packets: 4 })
+  deny('job', '10.1.0.1', 53, { protocol: 17 })
+  deny('job', '44.1.0.9', 0, { protocol: 47 })
+  deny('job', '10.1.0.9', 80, { reason: 'arp-timeout' })
+  deny('job', '44.1.0.9', 80, { reason: 'rule-observed', isObserved: true })
+  deny('job', '169.254.0.53', 0, { protocol: 1 })
+  deny('other', '44.1.0.9', 80)
+  const report = await agent.report('job')
+  t.deepEqual(formatTraffic(report), [
+    'allowed  a.example.com:80        2 connections (same address as b.example.com)',
+    'allowed  c.example.com:443       2 connections',
+    'denied   44.1.0.9 (protocol 47)  1 packet',
+    'denied   c.example.com:22        5 connections',
+    'denied   host:53/udp             1 packet',
+  ])
+  t.is(statusOf(report), 1)
+})
+
+test('a report counts inspected connections only by their server names', async (t) => {
+  const { agent, connect, deny, hello } = await hostOf(t)
+  connect('job', '44.1.0.1', 443, { isInspected: true })
+  hello('44.1.0.1', 'b.example.com', 'allowed')
+  hello('44.1.0.1', 'evil.example.net', 'denied')
+  deny('job', '44.1.0.1', 443, { serverName: 'evil.example.net' })
+  hello('44.1.0.3', '', 'denied')
+  deny('job', '44.1.0.3', 443, { serverName: '' })
+  t.deepEqual(formatTraffic(await agent.report('job')), [
+    'allowed  b.example.com:443     3 connections',
+    'denied   c.example.com:443     3 connections (no TLS server name)',
+    'denied   evil.example.net:443  3 connections (TLS server name)',
+  ])
+})
+
+test('a report suggests /tls only where it would allow the connections', async (t) => {
+  const { agent, connect, hello } = await hostOf(t)
+  hello('44.1.0.1', 'b.example.com', 'observed')
+  hello('44.1.0.3', '', 'observed', 22)
+  hello('44.1.0.3', 'c.example.com', 'observed', 8443)
+  hello('44.1.0.3', '', 'observed', 8443)
+  hello('44.1.0.9', 'unresolved.example.com', 'observed')
+  connect('job', 'fd00::1', 80, { isObserved: true })
+  const report = await agent.report('job')
+  const entries = [
+    '44.1.0.9:443',
+    '[fd00::1]:80',
+    'b.example.com:443/tls',
+    'c.example.com:22',
+    'c.example.com:8443',
+  ]
+  t.deepEqual(parseList(formatListFile(report), 'egress'), entries)
+  t.deepEqual(formatAllowOptions(report).slice(2, 4), [
+    "  --allow '[fd00::1]:80' \\",
+    '  --allow b.example.com:443/tls \\',
+  ])
+  t.is(statusOf(report), 0)
+})
+
+test('the list of a run without traffic denies everything', async (t) => {
+  const { agent } = await hostOf(t)
+  t.deepEqual(parseList(formatListFile(await agent.report('job')), 'egress'), [])
+})
+
+test('a report has all pending lookups, except those that the C library has made up', async (t) => {
+  const { agent, queries } = await hostOf(t)
+  const ask = (name: string, verdict: JudgedQuery['verdict'], isIncidental = false) =>
+    queries.emit({ endpoint: 'job', name, verdict, isIncidental })
+  ask('a.example.com.corp.test', 'denied')
+  ask('a.example.com', 'allowed')
+  ask('1.0.1.44.in-addr.arpa', 'denied', true)
+  t.like(await agent.report('job'), { hasDenials: false })
+  for (let n = 0; n < 40; n++) ask(`${n}\u001b.example.net`, 'denied')
+  const report = await agent.report('job')
+  t.true(report.isComplete)
+  t.is(report.lines.length, 41)
+  t.regex(formatTraffic(report)[0] ?? '', /^allowed +a.example.com +1 lookup$/)
+  t.false(formatTraffic(report).join().includes('\u001b'))
+})
+
+test('the limits and losses of one run leave the others complete', async (t) => {
+  const { agent, join, connect, deny, coverage } = await hostOf(t)
+  await join('noisy')
+  for (let port = 1; port <= linesMax + 10; port++) connect('noisy', '44.1.0.3', port)
+  deny('noisy', '44.1.0.9', 22)
+  coverage.emit({ losses: ['noisy'], recordingMs: 0 })
+  const noisy = await agent.report('noisy')
+  t.like(noisy.notes, [{ code: 'too-many' }, { code: 'overload' }])
+  t.like(noisy.lines.slice(linesMax), [
+    { destination: '', count: 20 },
+    { destination: '44.1.0.9:22' },
+  ])
+  t.is(statusOf(await agent.report('job')), 0)
+})
+
+test('a report is incomplete after a restart of the worker, and without a sensor', async (t) => {
+  const { agent, clock, coverage } = await hostOf(t)
+  await clock.advance(10_000)
+  coverage.emit({ losses: [], recordingMs: 10_000 })
+  t.deepEqual((await agent.report('job')).notes, [])
+  coverage.emit({ losses: [], recordingMs: 2_000 })
+  coverage.emit({ losses: [], recordingMs: undefined })
+  const report = await agent.report('job')
+  t.like(report.notes, [{ code: 'agent-down' }, { code: 'no-sensor' }])
+  t.is(statusOf(report), 3)
+})
+
+test('a run spans the networks of its container, and the next start begins another', async (t) => {
+  const { agent, clock, join, leave, connect } = await hostOf(t)
+  connect('job', '44.1.0.3', 80)
+  await leave('job')
+  connect('job', '44.1.0.3', 80)
+  await clock.advance(limits.lineMs)
+  await join('job.2', 'job')
+  connect('job.2', '44.1.0.3', 80)
+  t.like(await agent.report('job'), { ended: undefined, lines: [{ count: 6 }] })
+  await leave('job.2')
+  await join('job.3')
+  t.deepEqual((await agent.report('job')).lines, [])
+  t.throws(() => agent.report('jbo'), {
+    message: /jbo has no report on this host; did you mean job/,
+  })
+})
+
+test('reports survive a restart of the agent, which the running ones have missed', async (t) => {
+  const { agent, startAgent, root, folder, join: enter, leave, connect } = await hostOf(t)
+  await enter('done')
+  for (const id of ['job', 'done']) connect(id, '44.1.0.3', 80)
+  await leave('done')
+  const before = await agent.report('done')
+  await agent.scope.close()
+  writeFileSync(join(folder, 'damaged'), '{"key":')
+  const next = startAgent()
+  t.deepEqual(await next.report('f00ddone'), before)
+  t.like(await next.report('job'), {
+    ended: undefined,
+    notes: [{ code: 'agent-down' }],
+    lines: [{ count: 2 }],
+  })
+  t.regex(root.warnings.join(), /malformed report/)
+  t.throws(() => next.report('f00d'), { code: 'CONFLICT' })
+  await next.scope.close()
+})
+
+test('a host keeps a bounded number of ended runs, and one of each container', async (t) => {
+  const { agent, clock, folder, join, leave } = await hostOf(t)
+  const run = async (ids: readonly string[]) => {
+    for (const id of ids) await join(id).then(() => leave(id))
+    await clock.advance(3 * limits.lineMs)
+  }
+  await run(['first', ...Array.from({ length: 20 }, (_, n) => `loop.${n}`)])
+  t.is(readdirSync(folder).length, 3)
+  await run(Array.from({ length: endedMax }, (_, n) => `c${n}`))
+  t.is(readdirSync(folder).length, endedMax + 1)
+  t.throws(() => agent.report('first'), { code: 'NOT_FOUND' })
+  t.like(await agent.report('job'), { container: 'job' })
+  await agent.scope.close()
+})
+
+test("a job's subnet avoids the blocks in use, but not the default route", (t) => {
+  t.is(chooseSubnet(['0.0.0.0/0', '128.0.0.0/1', 'fd00::/64'], 1), '198.19.192.8/29')
+  t.is(chooseSubnet(['198.19.207.249/29', '198.19.192.3/32'], 511), '198.19.192.8/29')
+  t.is(chooseSubnet(['198.18.0.0/15'], 0), '100.127.192.0/29')
+  t.is(chooseSubnet(['198.18.0.0/15', '100.64.0.0/10', '10.0.0.0/8'], 0), undefined)
+})
