@@ -59,6 +59,7 @@ export class FakeDocker {
       }),
     createJobNetwork: ({ id }) => this.#respond(`create job ${id}`, () => `network-${id}`),
     removeJob: (id) => this.#respond(`remove job ${id}`, () => true),
+    removeJobNetwork: (id) => this.#respond(`remove job network ${id}`, () => true),
     discoverPlugins: () => this.#respond('discoverPlugins', () => {}),
   }
 
