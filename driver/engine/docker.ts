@@ -145,6 +145,8 @@ export interface DockerClient {
   createJobNetwork(network: JobNetwork): Promise<string>
   /** Removes the container and then the network of a job. Returns whether either existed. */
   removeJob(id: string): Promise<boolean>
+  /** Removes the network of a job, which fails while a container uses it. Returns whether it existed. */
+  removeJobNetwork(id: string): Promise<boolean>
   /** Opens an event stream. Resolves with a function that closes it. */
   subscribe(events: DockerEvents): Promise<() => void>
   /**
@@ -216,6 +218,8 @@ export function openDocker(socketPath: string, timeoutMs: number = limits.timeou
     createJobNetwork: (network) =>
       query('a new network', () => createJobNetwork(streams, network), limits.changeMs),
     removeJob: (id) => query(`job ${id}`, () => removeJob(streams, id), limits.changeMs),
+    removeJobNetwork: (id) =>
+      query(`job ${id}`, () => removeJobNetwork(streams, id), limits.changeMs),
     async subscribe(events) {
       const abort = new AbortController()
       const close = () => abort.abort()
@@ -307,15 +311,20 @@ async function createJobNetwork(
 /** The network is removed last, because it is the only record of the job. */
 async function removeJob(docker: Dockerode, id: string): Promise<boolean> {
   const name = jobNetworkName(id)
-  const [labelled, network] = await Promise.all([
-    docker.listContainers({ all: true, filters: { label: [`${jobLabel}=${id}`] } }),
-    unlessGone<Dockerode.NetworkInspectInfo>(docker.getNetwork(name).inspect()),
-  ])
+  const labelled = await docker.listContainers({
+    all: true,
+    filters: { label: [`${jobLabel}=${id}`] },
+  })
   // An image that was committed from the job passes the label on to other containers.
   const containers = labelled.filter(({ HostConfig }) => HostConfig.NetworkMode === name)
   for (const { Id } of containers)
     await unlessGone(docker.getContainer(Id).remove({ force: true, v: true }))
-  if (network === undefined || jobOf(network) !== id) return containers.length > 0
+  return (await removeJobNetwork(docker, id)) || containers.length > 0
+}
+
+async function removeJobNetwork(docker: Dockerode, id: string): Promise<boolean> {
+  const network = await unlessGone(docker.getNetwork(jobNetworkName(id)).inspect())
+  if (network === undefined || jobOf(network) !== id) return false
   await unlessGone(docker.getNetwork(network.Id).remove())
   return true
 }

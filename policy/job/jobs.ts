@@ -17,7 +17,7 @@ import type { Scope } from '../../runtime/scope.ts'
 import { onEvent } from '../../runtime/trigger.ts'
 import { mapConcurrently } from '../../runtime/wait.ts'
 import { errorMessage, hasCode } from '../../text/error.ts'
-import { jobIdPattern, jobNetworkName } from '../../text/job.ts'
+import { jobIdPattern, jobLabel, jobNetworkName } from '../../text/job.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { chooseSubnet, jobRanges } from './subnet.ts'
 
@@ -32,7 +32,7 @@ export const limits = {
 
 /** The dependencies of the jobs. */
 export interface JobsDependencies {
-  readonly docker: Pick<DockerMirror, 'client' | 'networks' | 'updates' | 'isOwnNetwork'>
+  readonly docker: Pick<DockerMirror, 'client' | 'networks' | 'updates' | 'events' | 'isOwnNetwork'>
   readonly driver: string
   /** The directory of the commands' sockets. */
   readonly folder: string
@@ -71,6 +71,14 @@ export class Jobs {
       ],
       pass: () => this.#pass(),
     })
+    scope.watch({
+      name: 'job-exits',
+      source: dependencies.docker.events,
+      handle: ({ action, attributes }) => {
+        if (action === 'die') this.#removeEarly(attributes?.[jobLabel] ?? '')
+      },
+      resync: () => this.#loop.within(0),
+    })
     scope.onClose(() => {
       for (const socket of this.#held.values()) socket.destroy()
     })
@@ -105,6 +113,15 @@ export class Jobs {
       await this.#remove(id)
       this.#loop.within(limits.strayMs)
     })
+  }
+
+  /** Removes a job's network while Docker removes its container. `end` repeats that, and reports a failure. */
+  #removeEarly(id: string): void {
+    if (!this.#held.has(id)) return
+    const { client } = this.#dependencies.docker
+    void Promise.allSettled([
+      this.#locks.take(id, () => this.#inTurn(() => client.removeJobNetwork(id))),
+    ])
   }
 
   #inTurn<Result>(request: () => Promise<Result>): Promise<Result> {

@@ -1,34 +1,11 @@
 /** The command `midonet run`, which runs a container on a network of its own that denies what is not allowed. */
 import { Command } from 'commander'
-import type { EndedJob, StartedJob } from '../../../api/job.ts'
-import { errorMessage } from '../../../text/error.ts'
-import { escapeLines } from '../../../text/escape.ts'
-import { jobLabel, jobNetworkName } from '../../../text/job.ts'
 import { CommandError } from '../error.ts'
-import { formatAllowOptions, formatListFile, formatTraffic, statusOf } from '../report-view.ts'
-import { type DockerOption, parseDockerOptions } from './arguments.ts'
-import { runDocker } from './client.ts'
-import { defaultSocket, inspect, localEngineAdvice, selectedSocket } from './engine.ts'
+import { parseDockerOptions } from './arguments.ts'
+import { selectedSocket } from './engine.ts'
 import { Job } from './job.ts'
-import { checkMounts, usualControlPaths } from './mounts.ts'
-import { OutputFile } from './output-file.ts'
+import { failureStatus, type RunOptions, warn } from './options.ts'
 import { checkOptions } from './refusals.ts'
-
-/** Docker's exit status for a failure that is not the container's. */
-const failureStatus = 125
-
-interface RunOptions {
-  readonly allow?: readonly string[]
-  readonly observe?: boolean
-  readonly report?: string
-  readonly saveList?: string
-  readonly failOnDenied?: boolean
-}
-
-interface Outputs {
-  readonly report: OutputFile | undefined
-  readonly list: OutputFile | undefined
-}
 
 const helpText = `
 Examples:
@@ -97,87 +74,13 @@ async function run(words: readonly string[], options: RunOptions): Promise<numbe
   const socket = selectedSocket()
   const job = new Job()
   try {
-    const started = await job.start({ allow, observes })
-    let outputs: Outputs
-    let status: number
-    try {
-      await checkHost(dockerOptions, socket, started)
-      outputs = openOutputs(options)
-      const sandbox = [
-        '--rm',
-        '--network',
-        jobNetworkName(job.id),
-        '--dns',
-        started.dns,
-        '--cap-drop',
-        'NET_RAW',
-      ]
-      status = await runDocker(['run', ...sandbox, '--label', `${jobLabel}=${job.id}`, ...words])
-    } catch (error) {
-      await job.end(started).catch(warn)
-      throw error
-    }
-    return await finish(job.end(started), status, options, outputs)
+    // The rest of the command loads while the agent creates the network.
+    const [started, { runContainer }] = await Promise.all([
+      job.start({ allow, observes }),
+      import('./container.js'),
+    ])
+    return await runContainer(job, started, { options, words, dockerOptions, socket })
   } finally {
     job.close()
   }
-}
-
-async function checkHost(
-  options: readonly DockerOption[],
-  socket: string,
-  started: StartedJob,
-): Promise<void> {
-  // The agent may have been set to another engine than the default one.
-  const isSame =
-    socket === defaultSocket &&
-    started.controlPaths.some((path) => /^(\/var)?\/run\/docker\.sock$/.test(path))
-  if (!isSame && (await inspect(socket, 'networks', started.network)) === undefined)
-    throw new CommandError(
-      `docker uses the engine at ${socket}, which is not the agent's; ${localEngineAdvice}`,
-    )
-  await checkMounts(options, {
-    controlPaths: [socket, ...started.controlPaths, ...usualControlPaths],
-    volumeOptions: async (name) =>
-      Object(await inspect(socket, 'volumes', name)).Options ?? undefined,
-  })
-}
-
-function openOutputs({ report, saveList }: RunOptions): Outputs {
-  if (report !== undefined && report === saveList)
-    throw new CommandError('--report and --save-list name the same file; choose two paths')
-  return {
-    report: report === undefined ? undefined : new OutputFile('--report', report),
-    list: saveList === undefined ? undefined : new OutputFile('--save-list', saveList),
-  }
-}
-
-/** Prints and stores the report, and returns the exit status. The failure of the job itself takes precedence. */
-async function finish(
-  ending: Promise<EndedJob>,
-  status: number,
-  options: RunOptions,
-  outputs: Outputs,
-): Promise<number> {
-  try {
-    const { report, cleanupFailure } = await ending
-    if (cleanupFailure !== undefined) warn(`the agent will remove the job later: ${cleanupFailure}`)
-    // Docker has already explained why the container did not start.
-    if (report === undefined && status !== 0) return status
-    if (report === undefined)
-      throw new CommandError('the agent has no record of the job; check its log')
-    const suggestion = options.observe === true ? formatAllowOptions(report) : []
-    console.error([...formatTraffic(report), ...suggestion].join('\n'))
-    outputs.report?.write(`${JSON.stringify(report, null, 2)}\n`)
-    outputs.list?.write(formatListFile(report))
-    return status || (options.failOnDenied === true ? statusOf(report) : 0)
-  } catch (error) {
-    warn(`the report of the job is lost: ${errorMessage(error)}`)
-    const isNeeded = options.failOnDenied ?? options.observe ?? outputs.report ?? outputs.list
-    return status || (isNeeded === undefined ? 0 : failureStatus)
-  }
-}
-
-function warn(error: unknown): void {
-  console.error(`midonet: ${escapeLines(errorMessage(error))}`)
 }

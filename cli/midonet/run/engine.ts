@@ -1,9 +1,9 @@
 /** The engine that the user's `docker` command selects. A job can run only on the engine of the local agent. */
 import { execFileSync } from 'node:child_process'
+import { readFileSync } from 'node:fs'
 import { homedir } from 'node:os'
 import { join } from 'node:path'
-import { errorMessage } from '../../../text/error.ts'
-import { readIfExists } from '../../../text/file.ts'
+import { errorMessage, hasCode } from '../../../text/error.ts'
 import { requestJson } from '../../json-request.ts'
 import { CommandError } from '../error.ts'
 
@@ -28,8 +28,16 @@ export function selectedSocket(env: NodeJS.ProcessEnv = process.env): string {
 /** Starting Docker's client is slow, so it is asked only if a context may be selected. */
 function hasContext(env: NodeJS.ProcessEnv): boolean {
   if (env.DOCKER_CONTEXT) return env.DOCKER_CONTEXT !== 'default'
-  const config = readIfExists(join(env.DOCKER_CONFIG || join(homedir(), '.docker'), 'config.json'))
-  return /"currentContext"\s*:\s*"(?!(default)?")/i.test(config ?? '')
+  try {
+    const config = readFileSync(
+      join(env.DOCKER_CONFIG || join(homedir(), '.docker'), 'config.json'),
+      'utf8',
+    )
+    return /"currentContext"\s*:\s*"(?!(default)?")/i.test(config)
+  } catch (error) {
+    // Only the client knows what it does with a file that cannot be read.
+    return !hasCode(error, 'ENOENT')
+  }
 }
 
 function hostOfContext(): string {
