@@ -14,26 +14,32 @@ import {
 import { errorMessage, hasCode } from '../../../text/error.ts'
 import { CommandError } from '../error.ts'
 
+const standardStreams: ReadonlyMap<string, number> = new Map([
+  ['/dev/stdout', 1],
+  ['/dev/stderr', 2],
+])
+
 /** An open file. */
 export class OutputFile {
   readonly #option: string
   readonly #path: string
-  /** Whether the path names an open descriptor or a device, such as /dev/stdout. */
+  /** Whether the path names an open descriptor, such as /dev/stdout. Opening it again would lose its position. */
   readonly #isStream: boolean
   readonly #fd: number
 
   /** @throws CommandError */
   constructor(option: string, path: string) {
-    const { O_WRONLY, O_CREAT, O_TRUNC, O_APPEND, O_NOFOLLOW } = constants
+    const { O_WRONLY, O_CREAT, O_TRUNC, O_NOFOLLOW } = constants
     this.#option = option
     this.#path = path
-    this.#isStream = /^\/(dev\/(std|fd\/)|proc\/self\/fd\/)/.test(path)
+    const inherited =
+      standardStreams.get(path) ?? /^\/(?:dev|proc\/self)\/fd\/(\d+)$/.exec(path)?.[1]
+    this.#isStream = inherited !== undefined
     try {
-      this.#fd = openSync(
-        path,
-        O_WRONLY | (this.#isStream ? O_APPEND : O_CREAT | O_TRUNC | O_NOFOLLOW),
-        0o644,
+      this.#fd = Number(
+        inherited ?? openSync(path, O_WRONLY | O_CREAT | O_TRUNC | O_NOFOLLOW, 0o644),
       )
+      fstatSync(this.#fd)
     } catch (error) {
       throw this.#failure(
         hasCode(error, 'ELOOP')
@@ -54,7 +60,7 @@ export class OutputFile {
     } catch (error) {
       throw this.#failure(errorMessage(error))
     } finally {
-      closeSync(this.#fd)
+      if (!this.#isStream) closeSync(this.#fd)
     }
     throw this.#failure(
       "it was removed or replaced while the job ran; choose a path outside of the job's mounts",

@@ -75,6 +75,9 @@ if (isLong) {
     )
     t.is(code, 1, stderr)
     t.regex(stderr, /^denied +44\.1\.0\.7:53\/udp +1 packet$/m)
+    t.like(JSON.parse(await world.must('midonet run --report /dev/stdout -- busybox true')), {
+      lines: [],
+    })
     t.like(await world.sh('midonet run --fail-on-denied -- busybox true'), {
       code: 0,
       stderr: 'no connections or lookups\n',
