@@ -15,6 +15,8 @@ import { startVteps } from '../../gateway/vtep/feature.ts'
 import { startDnsProxy } from '../../policy/dns/feature.ts'
 import { startDnsForwarder } from '../../policy/dns/forwarder/feature.ts'
 import { startPolicy } from '../../policy/feature.ts'
+import { startJobs } from '../../policy/job/feature.ts'
+import { startReports } from '../../policy/report/feature.ts'
 import type { Core } from '../core.ts'
 import type { FeatureList } from './feature-list.ts'
 
@@ -35,6 +37,8 @@ export async function startFeatures(
   const dns = await features.start(startDnsProxy, core)
   await features.start(startDnsForwarder, core, dns)
   const policy = await features.start(startPolicy, core, dns)
+  const reports = await features.start(startReports, core, dns, policy)
+  await features.start(startJobs, core, reports)
   const flows = await features.start(startFlows, core, dns, policy)
   await features.start(startTraces, core, dns)
   await features.start(startConsole, core, flows, sections)

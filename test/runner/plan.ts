@@ -19,6 +19,7 @@ import { jobs as policy } from '../system/policy/jobs.ts'
 import { jobs as suggestions } from '../system/policy/suggest-jobs.ts'
 import { jobs as recipes } from '../system/recipes/jobs.ts'
 import { jobs as storedLists } from '../system/stored-lists/jobs.ts'
+import { jobs as sandbox } from '../system/sandbox/jobs.ts'
 import { jobs as swarm } from '../system/swarm/jobs.ts'
 import { jobs as tools } from '../system/tools/jobs.ts'
 import type { Job } from './job.ts'
@@ -91,6 +92,7 @@ export const plan: readonly Job[] = [
   policy,
   recipes,
   storedLists,
+  sandbox,
   suggestions,
   swarm,
   tools,

@@ -18,6 +18,7 @@ import { encryptionProblems } from './encryption.ts'
 import { forwardingProblems } from './forwarding.ts'
 import { gatewayProblems } from './gateway.ts'
 import { hostProblems } from './host.ts'
+import { jobProblems } from './job.ts'
 import { openStackProblems } from './openstack.ts'
 import { storeProblems } from './store.ts'
 import { storedListProblems } from './stored-list.ts'
@@ -40,6 +41,7 @@ const catalog = {
   ...dockerProblems,
   ...containerProblems,
   ...storedListProblems,
+  ...jobProblems,
   ...balancerProblems,
   ...diagnosticsProblems,
 }
