@@ -12,8 +12,11 @@ export interface ReportLine {
   readonly count: number
   /** TCP has connections, and the other protocols have packets. */
   readonly unit: 'connections' | 'packets' | 'lookups'
-  /** Present if the agent has read the start of the connections. With `seen`, the destination has the server name. */
-  readonly serverName?: 'seen' | 'missing'
+  /**
+   * Present if the agent has read the start of the connections. With `seen`, the destination has the server name.
+   * With `silent`, the client has sent nothing, as when a connection fails.
+   */
+  readonly serverName?: 'seen' | 'missing' | 'silent'
   /** The entries that allow the traffic. An address can have several names, and then has an entry for each. */
   readonly entries: readonly string[]
 }

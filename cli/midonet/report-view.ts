@@ -66,11 +66,14 @@ export function formatListFile(report: RunReport): string {
 }
 
 function usedEntries({ lines }: RunReport): readonly string[] {
-  const all = new Set(
-    lines.flatMap(({ verdict, entries }) => (verdict === 'denied' ? [] : entries)),
-  )
-  // An entry without /tls also allows the connections that have a server name.
-  return [...all].filter((one) => !(one.endsWith('/tls') && all.has(one.slice(0, -4)))).sort()
+  const passed = lines.filter(({ verdict }) => verdict !== 'denied')
+  const entriesOf = (some: readonly ReportLine[]) => new Set(some.flatMap(({ entries }) => entries))
+  const all = entriesOf(passed)
+  const needed = entriesOf(passed.filter(({ serverName }) => serverName !== 'silent'))
+  // An entry with /tls allows silent connections, and one without it also allows those with a server name.
+  const isCovered = (one: string) =>
+    one.endsWith('/tls') ? needed.has(one.slice(0, -4)) : !needed.has(one) && all.has(`${one}/tls`)
+  return [...all].filter((one) => !isCovered(one)).sort()
 }
 
 /** A lookup that has passed is implied by the traffic to its name. */
@@ -93,6 +96,8 @@ function countOf({ count, unit }: ReportLine): string {
 }
 
 function remarkOf({ verdict, destination, serverName, entries }: ReportLine): string {
+  if (serverName === 'silent')
+    return verdict === 'denied' ? ' (too many connections)' : ' (no data)'
   if (verdict === 'denied' && serverName !== undefined)
     return serverName === 'seen' ? ' (TLS server name)' : ' (no TLS server name)'
   const others =

@@ -93,6 +93,7 @@ export class Inspector {
     // The server may still have a part of the earlier hello, which other bytes must not continue.
     if (earlier !== undefined && this.tables.isLingering(earlier)) return unfit
     if (this.tables.open(port, context, sequence) !== undefined) return pass
+    this.names.note(port.id, context.key, undefined, { kind: 'denied' })
     return { kind: 'stop', reason: 'tls-limit', toClient: buildRejection(context.packet) }
   }
 

@@ -12,6 +12,8 @@ import { jobSocketFolder } from '../../text/job.ts'
 import { policyOptionNames } from '../../text/option-names.ts'
 import { EntryError, parseEntry } from '../../topology/policy/entry.ts'
 import { dnsProxyAddress, formatList, parseList } from '../../topology/policy/list.ts'
+import { expandList } from '../../topology/policy/stored.ts'
+import type { Reader } from '../../topology/store/store.ts'
 import type { ReportsFeature } from '../report/feature.ts'
 import { Jobs } from './jobs.ts'
 
@@ -36,14 +38,14 @@ export function startJobs(
   })
   const routes = jobRoutes({
     async start({ id, allow, observes }) {
-      const egress = readAllowed(allow)
+      const { egress, blocks } = readAllowed(store, allow)
       // As the network's defaults, the lists need no quoting, and also apply to a container that is attached by hand.
       const options = {
         [policyOptionNames.ingress]: 'none',
         [policyOptionNames.egress]: formatList(egress),
         ...(observes && { [policyOptionNames.observe]: 'true' }),
       }
-      const network = await jobs.start(id, options, blocksOf(egress)).catch(rethrowRefusal)
+      const network = await jobs.start(id, options, blocks).catch(rethrowRefusal)
       return { network, dns: dnsProxyAddress, controlPaths: controlPathsOf(settings) }
     },
     async end(id, network) {
@@ -54,24 +56,23 @@ export function startJobs(
   return { routes }
 }
 
-/** Parses the values of `--allow`, each of which is a list. @throws ApiError */
-function readAllowed(lists: readonly string[]): readonly string[] {
+/** Parses the values of `--allow`, each of which is a list, and returns the address blocks in it. @throws ApiError */
+function readAllowed(
+  reader: Reader,
+  lists: readonly string[],
+): Record<'egress' | 'blocks', readonly string[]> {
   try {
     const entries = lists.flatMap((text) => parseList(text, 'egress'))
     // The limits of a list also apply to the sum.
-    return parseList(formatList([...new Set(entries)]), 'egress')
+    const egress = parseList(formatList([...new Set(entries)]), 'egress')
+    const peers = expandList(reader, egress, 'egress').map(
+      (text) => parseEntry(text, 'egress').peer,
+    )
+    return { egress, blocks: peers.flatMap((peer) => (peer.kind === 'cidr' ? peer.cidr : [])) }
   } catch (error) {
     if (!(error instanceof EntryError)) throw error
     throw new ApiError('INVALID_REQUEST', `--allow: ${error.message}`)
   }
-}
-
-/** Returns the address blocks that a list names itself. */
-function blocksOf(egress: readonly string[]): readonly string[] {
-  return egress
-    .filter((text) => !text.startsWith('@'))
-    .map((text) => parseEntry(text, 'egress').peer)
-    .flatMap((peer) => (peer.kind === 'cidr' ? peer.cidr : []))
 }
 
 /** Docker wraps the message with which the driver has refused a network. */

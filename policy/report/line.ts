@@ -74,12 +74,12 @@ export function lineOfDenial(
 /** Returns the line of connections whose start the agent has read. */
 export function lineOfServerName(
   dependencies: SightingDependencies,
-  { from, dst, port, name, verdict, connections: count }: SeenServerName,
+  { from, dst, port, name, isSilent, verdict, connections: count }: SeenServerName,
 ): ReportLine {
   const counted = { verdict, count, unit: 'connections' } as const
   if (dst === '') return { ...counted, ...others }
   const target = describe(dependencies, { from, dst, protocol: protoTcp, port })
-  if (name === '') return { ...counted, ...target, serverName: 'missing' }
+  if (name === '') return { ...counted, ...target, serverName: isSilent ? 'silent' : 'missing' }
   const destination = `${name}:${port}`
   // An entry with /tls applies only to an address that the container has resolved for the server name.
   const entries = target.entries.includes(destination) ? [`${destination}/tls`] : target.entries

@@ -1,13 +1,13 @@
 /**
- * The cost of entries with `/tls`. curl makes full TLS 1.3 handshakes with nginx outside the machine, with one small
- * request each. Squid runs on the host with an allow list, and its client is on Docker's bridge.
+ * The cost of entries with `/tls`. The clients make full TLS 1.3 handshakes with nginx outside the machine. Squid runs on
+ * the host with an allow list, and its client is on Docker's bridge.
  */
 import { mkdirSync, rmSync, truncateSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import { lookUp, MockUpstream, setResolvers } from '../lab/dns-upstream.ts'
-import { Engine, EngineError, outsideAddress } from '../lab/engine.ts'
+import { Engine, outsideAddress } from '../lab/engine.ts'
 import { waitFor } from '../wait.ts'
 import { client, compare, type Measure, type Pair, row } from './docker.ts'
 import type { Row } from './row.ts'
@@ -15,8 +15,6 @@ import type { Row } from './row.ts'
 const site = 'api.example.com'
 const address = '44.1.0.1'
 const squid = '10.3.0.1:3128'
-const connections = 600
-const atOnce = 8
 const largeBytes = 1 << 29
 const dir = join(tmpdir(), `midonet-bench-tls-${process.pid}`)
 const certificate = join(dir, 'certificate')
@@ -98,30 +96,25 @@ dns_nameservers ${outsideAddress}
   engine.spawn('squid', '-N', '-f', join(dir, 'squid.conf'))
 }
 
-/** Returns one line for each response. curl's own resolver is not part of the measurement. */
-function curl(engine: Engine, pair: Pair, path: string, ...options: string[]): Promise<string> {
+/** Returns the status of the response, and its speed in bytes per second. */
+function curl(engine: Engine, pair: Pair, path: string): Promise<string> {
   const route = pair.name === 'squid' ? ['--proxy', squid] : ['--resolve', `${site}:443:${address}`]
   return client(
     engine,
     pair,
     ...['curl', '--silent', '--show-error', '--fail', '--noproxy', '', ...route],
-    // With the system's CA certificates, which it reads for each connection, curl would be the only cost.
     ...['--cacert', certificate, '--capath', dir],
     ...(pair.name === 'squid' ? [] : ['--proxy', '']),
-    ...['--output', '/dev/null', '--write-out', '%{http_code} %{speed_download}\n', ...options],
+    ...['--output', '/dev/null', '--write-out', '%{http_code} %{speed_download}\n'],
     `https://${site}${path}`,
   )
 }
 
 function newConnections(engine: Engine): Measure {
+  const program = new URL('tls-load.js', import.meta.url).pathname
   return async (pair) => {
-    const parallel = ['--parallel', '--parallel-immediate', '--parallel-max', `${atOnce}`]
-    const begunMs = performance.now()
-    const text = await curl(engine, pair, `/?[1-${connections}]`, ...parallel)
-    const seconds = (performance.now() - begunMs) / 1000
-    if (text.match(/^200 /gm)?.length !== connections)
-      throw new EngineError(`${pair.name}: some connections have failed`)
-    return connections / seconds
+    const words = [program, certificate, site, address, ...(pair.name === 'squid' ? [squid] : [])]
+    return Number(await client(engine, pair, process.execPath, ...words))
   }
 }
 
