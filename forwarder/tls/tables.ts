@@ -39,6 +39,8 @@ export const limits = {
   /** The time for which observe mode waits for a hello, and that time if a command asks for the record. */
   observedMs: 10_000,
   observedDueMs: 2_000,
+  /** The time within which the datapath tracks a connection after the agent has sent its SYN. */
+  untrackedMs: 1_000,
   /** The size from which each new connection has others examined, and their number then and at the limit. */
   sweepFrom: 128,
   sweptEarly: 2,
@@ -148,7 +150,10 @@ export class TlsTables {
 
   /** Removes some of the connections that have ended. With `isDue`, observe mode hardly waits for a hello. */
   tick(isDue = false): void {
-    const earliestMs = this.#dependencies.now() - (isDue ? limits.observedDueMs : limits.observedMs)
+    const nowMs = this.#dependencies.now()
+    for (const [port, { lastMs }] of this.#refused)
+      if (nowMs - lastMs >= limits.reportMs) this.#refused.delete(port)
+    const earliestMs = nowMs - (isDue ? limits.observedDueMs : limits.observedMs)
     for (const [id, table] of this.#tables) {
       const port = this.#portOf(id)
       if (port?.tls !== table) {
@@ -193,9 +198,6 @@ export class TlsTables {
   }
 
   problems(): readonly Problem[] {
-    const nowMs = this.#dependencies.now()
-    for (const [port, { lastMs }] of this.#refused)
-      if (nowMs - lastMs >= limits.reportMs) this.#refused.delete(port)
     const { connections, heldBytes } = limits
     return [...this.#refused].map(([port, { count }]) => ({
       code: 'tls-limit',
@@ -213,7 +215,6 @@ export class TlsTables {
 
   #refuse({ id }: VirtualBridgePort): false {
     const count = (this.#refused.get(id)?.count ?? 0) + 1
-    this.problems()
     this.#refused.set(id, { count, lastMs: this.#dependencies.now() })
     return false
   }
@@ -238,8 +239,8 @@ export class TlsTables {
 
   /** The flows of a verified connection also match its FIN, so that it can end without the agent. */
   #hasEnded(port: VirtualBridgePort, connection: TlsConnection): boolean {
-    const { datapath } = this.#dependencies
-    const { key, phase } = connection
+    const { datapath, now } = this.#dependencies
+    const { key, phase, lastMs } = connection
     if (this.isLingering(connection)) return false
     if (phase === 'denied') return true
     if (!isTracked(port)) return !isInFlowState(port, key)
@@ -248,7 +249,7 @@ export class TlsTables {
     const isIpv6 = etherType(key) === etherTypeIpv6
     const tracked = keyOf(protoTcp, isIpv6, { src, dst, ports: tpPorts(key) }, undefined)
     const flags = datapath.connections?.flagsOf(port.zone.tracked, tracked)
-    return flags === undefined || isClosed(flags)
+    return flags === undefined ? now() - lastMs >= limits.untrackedMs : isClosed(flags)
   }
 }
 

@@ -296,12 +296,31 @@ test("a job's subnet avoids the blocks in use, but not the default route", (t) =
 
 test('a silent connection needs no entry without /tls beside one with it', (t) => {
   const line = (serverName: 'seen' | 'missing' | 'silent', entry: string) =>
-    ({ verdict: 'allowed', destination: entry, count: 1, unit: 'connections', serverName, entries: [entry] }) as const
+    ({
+      verdict: 'allowed',
+      destination: entry,
+      count: 1,
+      unit: 'connections',
+      serverName,
+      entries: [entry],
+    }) as const
   const lines = [
     ...[line('silent', 'a.example:443'), line('seen', 'a.example:443/tls')],
     ...[line('missing', 'b.example:443'), line('seen', 'b.example:443/tls')],
     line('silent', 'c.example:443'),
   ]
-  const report = { container: 'job', id: '', started: '', hasDenials: false, isComplete: true, notes: [], lines }
-  t.deepEqual(parseList(formatListFile(report), 'egress'), ['a.example:443/tls', 'b.example:443', 'c.example:443'])
+  const report = {
+    container: 'job',
+    id: '',
+    started: '',
+    hasDenials: false,
+    isComplete: true,
+    notes: [],
+    lines,
+  }
+  t.deepEqual(parseList(formatListFile(report), 'egress'), [
+    'a.example:443/tls',
+    'b.example:443',
+    'c.example:443',
+  ])
 })
