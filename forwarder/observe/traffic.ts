@@ -469,9 +469,10 @@ export class Traffic {
       const request = walk(false)
       const trip = completeRoundTrip(topology, from, request, nowMs)
       this.#setNames(known, [sent, ...receivedBy(topology, sent, trip)])
-      // The agent itself sees and records each packet that no flow can match.
+      // The agent itself sees and records each packet that no flow can match, and each that it rejects.
       const isObserved = request.isObserved && !request.context.unkeyed
-      if ((isObserved || trip.there.reasonCode === 'not-a-reply') && sent.protocol !== protoTcp)
+      const isDropped = trip.there.reasonCode === 'not-a-reply' && request.rejection === undefined
+      if ((isObserved || isDropped) && sent.protocol !== protoTcp)
         known.isUnsettled = denials.noteUncounted(key, request, packets, Math.floor(lastMs))
       const isEcho = trip.there.reasonCode === 'echo-request'
       known.isListed = trip.receiver !== undefined || isEcho

@@ -55,13 +55,13 @@ test('container names are peers across hosts, over IPv4 and IPv6', async (t) => 
   const get = async (from: string, address: string) => {
     const prefix = ['nsenter', '-t', await near.pidOf(from), '-n', '--']
     const { code, stdout } = await near.fetchWithin(2, address, 80, ...prefix)
-    return code === 124 ? 'timeout' : stdout.trim()
+    return code === 124 ? 'timeout' : stdout.trim() || 'refused'
   }
   for (const address of ['address', 'address6'] as const) {
     const [db, open] = [await far[address]('db1', 'shop'), await far[address]('open', 'shop')]
     await eventually(t, () => get('app1', db), 'db1')
     await eventually(t, () => get('other', open), 'open')
-    t.deepEqual(await Promise.all([get('app1', open), get('other', db)]), ['timeout', 'timeout'])
+    t.deepEqual(await Promise.all([get('app1', open), get('other', db)]), ['refused', 'timeout'])
   }
   await eventually(
     t,

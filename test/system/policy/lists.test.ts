@@ -35,6 +35,7 @@ const scenario = withSetup(async () => {
 const on = (options: Record<string, string>) => withPolicy('red', options)
 const start = (name: string, options: Record<string, string>, ...more: string[]) =>
   engine.sleeper(name, on(options), ...proxyDns, ...more)
+const refusals = async () => (await engine.status()).forwarding?.forwarder?.refusals ?? 0
 const generated = async () =>
   (await Promise.all(['chain', 'rule', 'addressGroup'].map((kind) => engine.objects(kind))))
     .flat()
@@ -57,7 +58,7 @@ scenario('basics: only the listed connections pass, over IPv4 and IPv6', async (
       tryFrom('other', db),
       tryFrom('db1', other),
     ]
-    t.deepEqual(await Promise.all(denied), Array(4).fill('timeout'))
+    t.deepEqual(await Promise.all(denied), ['refused', 'refused', 'timeout', 'refused'])
     t.true(await engine.reaches('other', app), 'a missing list leaves its direction open')
   }
   await engine.mustDocker('rm', '-f', 'app')
@@ -157,17 +158,23 @@ scenario(
     const excluded = [remote.private, outsideAddress, outsideAddress6, hostAddress, '10.1.0.1']
     excluded.push(await engine.address('neighbor', 'public'), await engine.address('other', 'red'))
     for (const address of excluded) t.not(await tryFrom('open', address), 'timeout', address)
+    const before = await refusals()
     const results = [
       ...excluded.map((one) => tryFrom('app', one)),
       tryFrom('app', remote.public, 81),
     ]
-    t.deepEqual(await Promise.all(results), Array(results.length).fill('timeout'))
+    t.deepEqual(await Promise.all(results), Array(results.length).fill('refused'))
+    t.is(
+      (await refusals()) - before,
+      results.length,
+      'the agent has refused them, and no closed port',
+    )
 
     t.teardown(() => shell('ip address del 198.51.100.1/24 dev eth0'))
     await shell(`ip -n outside route replace 198.51.100.1 dev eth0
       ip address add 198.51.100.1/24 dev eth0`)
     t.is(await fetchFrom('open', remote.public), 'outside')
-    await eventually(t, () => tryFrom('app', remote.public), 'timeout')
+    await eventually(t, () => tryFrom('app', remote.public), 'refused')
   },
 )
 
@@ -190,7 +197,7 @@ scenario('host is every address of the host, in both directions', async (t) => {
     ...[tryFrom('app', hostAddress, 81), tryFrom('app', outsideAddress)],
     ...[tryFrom('other', app), tryFrom('outside', hostAddress, 8080)],
   ]
-  t.deepEqual(await Promise.all(denied), Array(denied.length).fill('timeout'))
+  t.deepEqual(await Promise.all(denied), ['refused', 'refused', 'timeout', 'timeout'])
 })
 
 scenario('a published port admits only the clients in the ingress list', async (t) => {
@@ -220,7 +227,7 @@ scenario("a network's lists are defaults, which a container overrides by directi
   t.is(await fetchFrom('web', store), `store sees ${web}`)
   t.true(await engine.reaches('web', outsideAddress))
   t.true(await engine.isBlocked('store', outsideAddress))
-  t.is(await tryFrom('idle', store), 'timeout')
+  t.is(await tryFrom('idle', store), 'refused')
   const { stderr } = await engine.docker(
     'network',
     'create',
@@ -258,7 +265,7 @@ scenario('status names a restricted container with a second driver or a group la
   const problems = async () => (await engine.midonet('status')).stdout
   await eventually(t, async () => /app: its network policy applies/.test(await problems()), true)
   await eventually(t, async () => /does not apply to network bridge/.test(await problems()), true)
-  t.is(await tryFrom('app', await engine.address('other', 'red')), 'timeout')
+  t.is(await tryFrom('app', await engine.address('other', 'red')), 'refused')
 })
 
 scenario('a container with published ports has lists on two networks', async (t) => {
