@@ -144,8 +144,9 @@ function describeList(
   const sourceOf = storedListOf(reader, place.endpoint, direction)
   return [...own.map((text) => ({ text, network: undefined })), ...shared].map(
     ({ text, network }) => {
-      const { peer } = parseEntry(text, direction)
-      const alias = peer.kind === 'dns' && network === undefined ? containerPeerOf(peer) : undefined
+      const { peer, isTls } = parseEntry(text, direction)
+      const alias =
+        peer.kind === 'dns' && network === undefined && !isTls ? containerPeerOf(peer) : undefined
       const aliased = (alias && matchesOf(dependencies, place, alias)) ?? []
       const all = aliased.length > 0 ? aliased : matchesOf(dependencies, place, peer)
       const storedList = sourceOf(text)

@@ -37,7 +37,7 @@ export function formatPolicies(policies: readonly PolicyInForce[], name?: string
       return list.map((one, at) => [
         at === 0 ? direction : '',
         one.entry,
-        `${matchesText(one, host)}${sourceText(one)}`,
+        `${matchesText(one, host)}${one.entry.endsWith('/tls') ? ', by TLS server name' : ''}${sourceText(one)}`,
       ])
     })
     const title = `${container} on ${network}${hasHosts ? `, host ${host}` : ''}: ${modeTexts[mode]}`

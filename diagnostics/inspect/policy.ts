@@ -52,7 +52,10 @@ export class PolicyDescriber {
     return [
       builtIn('accept replies', 'default'),
       ...list.map((entry) => builtIn(`accept ${side} ${entry}`, sourceOf(storedList(entry)))),
-      { ...builtIn('drop everything else', 'default'), isEnforced: policy?.observes !== true },
+      {
+        ...builtIn(`${direction === 'egress' ? 'reject' : 'drop'} everything else`, 'default'),
+        isEnforced: policy?.observes !== true,
+      },
     ]
   }
 

@@ -1,5 +1,7 @@
-/** Which second networks let a container avoid its egress list. */
+/** The networks and entries that let a container avoid a part of its egress list. */
+
 import test from 'ava'
+import { findUnusedEntries } from '../../driver/model/policy/unused.ts'
 import { findBypassed } from '../../topology/policy/in-force.ts'
 import { Site } from '../isolation/site.ts'
 import { hostile, routed } from '../isolation/suite.ts'
@@ -15,5 +17,27 @@ test('a security group hides the bypass of a list only if it filters egress', as
     })
     const member = store.get('endpoint', routed.id)
     t.is(member && findBypassed(store, member)?.id, hasEgressRules ? undefined : hostile.id)
+  }
+})
+
+test('an entry with /tls is reported if another one allows any server name in its place', async (t) => {
+  for (const [other, isUnused] of Object.entries({
+    'a.example:443': true,
+    '*.example': true,
+    'a.example:80': false,
+    'a.example:443/udp': false,
+    '*.example:443/tls': false,
+  })) {
+    const { store } = await Site.open((plan) => {
+      plan.network(1)
+      plan.container(hostile, { policy: { egress: ['a.example:443/tls', other] } })
+    })
+    const endpoint = store.get('endpoint', hostile.id)
+    const unused = endpoint && findUnusedEntries(store, endpoint, { networkName: () => undefined })
+    t.deepEqual(
+      unused?.map(({ entry }) => entry),
+      isUnused ? ['a.example:443/tls'] : [],
+      other,
+    )
   }
 })

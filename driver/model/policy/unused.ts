@@ -1,4 +1,5 @@
 /** The entries of a container's lists that cannot match any connection, each with its cause and a remedy. */
+
 import { completeGroup } from '../../../topology/address-group.ts'
 import { cidrsOverlap, isIpv6, isWithin } from '../../../topology/cidr.ts'
 import { addressesOfEndpoint } from '../../../topology/endpoint.ts'
@@ -7,11 +8,15 @@ import {
   containerPeerOf,
   type Direction,
   directions,
+  formatEntry,
+  matchesName,
   type Peer,
+  type PolicyEntry,
   parseEntry,
 } from '../../../topology/policy/entry.ts'
 import { peerGroupId } from '../../../topology/policy/ids.ts'
-import { isExternal, otherEndpointsOf } from '../../../topology/policy/in-force.ts'
+import { isExternal, otherEndpointsOf, policyInForce } from '../../../topology/policy/in-force.ts'
+import { entriesOf } from '../../../topology/policy/list.ts'
 import { isPublic } from '../../../topology/policy/ranges.ts'
 import { referrers } from '../../../topology/referrers.ts'
 import type { Reader } from '../../../topology/store/store.ts'
@@ -63,9 +68,33 @@ export function findUnusedEntries(
         written?.[direction]?.includes(text) === false ||
         (direction === 'egress' && written?.isHostDefault === true)
       const subject = { ...facts, reader, network, direction, text, others, places, isCommon }
-      const reason = reasonOf(entry.peer, subject)
+      const reason = reasonOf(entry.peer, subject) ?? findUnchecked(entry, endpoint, subject)
       return reason === undefined ? [] : { direction, entry: text, reason }
     }),
+  )
+}
+
+/** Returns the reason if an entry with `/tls` never checks a name. */
+function findUnchecked(
+  { peer, ports, isTls }: PolicyEntry,
+  endpoint: Endpoint,
+  subject: Subject,
+): string | undefined {
+  if (!isTls || peer.kind !== 'dns' || ports === undefined) return undefined
+  if (hasMembers(peer, subject))
+    return 'the name is the alias of a container, which /tls does not allow; remove /tls'
+  const wider = entriesOf(policyInForce(subject.reader, endpoint), 'egress').find(
+    (one) =>
+      !one.isTls &&
+      one.peer.kind === 'dns' &&
+      matchesName(one.peer.name, peer.name) &&
+      (one.protocol ?? 'tcp') === 'tcp' &&
+      (one.ports?.first ?? 0) <= ports.first &&
+      (one.ports?.last ?? ports.last) >= ports.last,
+  )
+  return (
+    wider &&
+    `the entry ${formatEntry(wider)} allows the same connections with any server name; remove one of them`
   )
 }
 

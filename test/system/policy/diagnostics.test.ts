@@ -169,7 +169,7 @@ test.serial('ps, inspect and events show the lists, and no generated object', as
   const inspected = await midonet('inspect', 'shop-app-1')
   t.regex(inspected, /Inbound +not filtered\n.*\n +accept to db:80 +\(egress list\)\n/)
   t.regex(inspected, /api\.example\.com \(44\.1\.0\.1\) +tcp 80 +\d+ +allowed by egress entry/)
-  t.regex(await midonet('inspect', 'trial'), /drop everything else.*not enforced/)
+  t.regex(await midonet('inspect', 'trial'), /reject everything else.*not enforced/)
   const events = await midonet('events')
   t.regex(events, /container connect shop-db-1 .*ingress=app:80 egress=none/)
   const others = [midonet('status'), midonet('completion', 'words', '--', 'inspect', '')]
