@@ -45,7 +45,8 @@ export interface Sighting extends Omit<PolicyEntry, 'peer'> {
   readonly isSilent?: true
 }
 
-const protocols: ReadonlyMap<number, PolicyEntry['protocol']> = new Map([
+/** The protocols that an entry can name, by IP protocol number. */
+export const entryProtocols: ReadonlyMap<number, PolicyEntry['protocol']> = new Map([
   [protoTcp, 'tcp'],
   [protoUdp, 'udp'],
   [protoSctp, 'sctp'],
@@ -83,7 +84,7 @@ export function sightingsOf(
     address: string,
     hint: string,
   ) => {
-    const protocol = protocols.get(packet.protocol)
+    const protocol = entryProtocols.get(packet.protocol)
     const hasPorts = protocol !== undefined && protocol !== 'icmp'
     // The later fragments of a datagram have no port.
     if (hasPorts && packet.dstPort === 0) return

@@ -3,21 +3,18 @@ import type { ReportLine } from '../../api/report.ts'
 import type { Denial } from '../../forwarder/observe/denials.ts'
 import type { Egress } from '../../forwarder/observe/traffic.ts'
 import type { SeenServerName } from '../../forwarder/tls/seen-names.ts'
-import { protoIcmp, protoIcmpv6, protoSctp, protoTcp, protoUdp } from '../../packet/extract.ts'
+import { protoTcp } from '../../packet/extract.ts'
 import type { Reason } from '../../simulator/explain/reason.ts'
 import { hostCidr } from '../../topology/cidr.ts'
 import { dnsPort } from '../../topology/policy/dns-proxy.ts'
-import { formatEntry, type PolicyEntry } from '../../topology/policy/entry.ts'
+import { formatEntry } from '../../topology/policy/entry.ts'
 import { dnsProxyAddress, dnsProxyAddress6 } from '../../topology/policy/list.ts'
-import { entriesFor, findNeighbor, type SightingDependencies } from '../observe/sighting.ts'
-
-const protocols: ReadonlyMap<number, PolicyEntry['protocol']> = new Map([
-  [protoTcp, 'tcp'],
-  [protoUdp, 'udp'],
-  [protoSctp, 'sctp'],
-  [protoIcmp, 'icmp'],
-  [protoIcmpv6, 'icmp'],
-] as const)
+import {
+  entriesFor,
+  entryProtocols,
+  findNeighbor,
+  type SightingDependencies,
+} from '../observe/sighting.ts'
 
 /** The reasons that are decisions of a filter. A destination that is merely unreachable is not denied. */
 const filterReasons: ReadonlySet<Reason> = new Set([
@@ -66,7 +63,7 @@ export function lineOfDenial(
   if (isObserved || isReply || serverName !== undefined) return undefined
   if (!filterReasons.has(reason) || packets === 0) return undefined
   // The container's kernel sends an error for an answer that arrives after its program has stopped waiting.
-  if (protocols.get(protocol) === 'icmp' && proxyAddresses.includes(dst)) return undefined
+  if (entryProtocols.get(protocol) === 'icmp' && proxyAddresses.includes(dst)) return undefined
   const target = dst === '' ? others : describe(dependencies, denial)
   return { verdict: 'denied', ...target, count: packets, unit: unitOf(protocol) }
 }
@@ -98,7 +95,7 @@ function describe(
 ): Pick<ReportLine, 'destination' | 'entries'> {
   const { recent } = dependencies
   const own = recent.endpoint(from)
-  const protocol = protocols.get(number)
+  const protocol = entryProtocols.get(number)
   const ports = port === 0 ? undefined : { first: port, last: port }
   const other = own && findNeighbor(recent, own, dst, receiver)?.id
   const sighting = {

@@ -115,7 +115,8 @@ class Control {
   #isWanted(): boolean {
     const { settings, docker, engineDns } = this.#core
     if (settings.managedSocket === undefined) {
-      const [before, read] = [this.#daemon, engineDns.daemon()]
+      const before = this.#daemon
+      const read = engineDns.daemon()
       // An edit of another key leaves the servers in force.
       const isSame = read.instance === before.instance && `${read.servers}` === `${before.servers}`
       this.#daemon = { ...read, isInForce: read.isInForce || (isSame && before.isInForce) }
