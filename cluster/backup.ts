@@ -1,9 +1,6 @@
 /** Backups of a cluster: one file with the topology at one revision, the hosts and the certificate authority. */
 import { createPrivateKey, X509Certificate } from 'node:crypto'
-import { existsSync, mkdirSync, readdirSync, rmSync } from 'node:fs'
-import { join } from 'node:path'
 import { z } from 'zod'
-import { writeSecretFile } from '../text/file.ts'
 import type { Store } from '../topology/store/store.ts'
 import { exportText } from '../topology/store/transfer.ts'
 import { readAuthority } from './credentials.ts'
@@ -12,9 +9,6 @@ import { type ClusterDependencies, isEncrypted, withEtcd } from './host.ts'
 import type { ClusterMembership } from './membership.ts'
 import { hostRecordSchema, readRecords, wantedVoters } from './registry.ts'
 import { serialSchema, voterAddresses } from './roster.ts'
-
-/** The interval of automatic snapshots, and the numbers that are kept. */
-export const limits = { intervalMs: 3_600_000, recent: 24, daily: 7 } as const
 
 /** Tokens are omitted, so that a restore does not revive a revoked one. */
 const backupSchema = z.object({
@@ -83,29 +77,4 @@ export function parseBackup(text: string): Backup {
       ? 'the backup is incomplete or was modified; use another copy'
       : 'the backup is from a later version; upgrade this host first',
   )
-}
-
-const snapshotName = /^(\d{4}-\d\d-\d\dT\d\d)(\d\d)(\d\d\.\d{3}Z)\.json$/
-
-/** Returns the snapshots of a folder, the newest first. */
-export function listSnapshots(folder: string): readonly { path: string; time: string }[] {
-  return (existsSync(folder) ? readdirSync(folder) : [])
-    .filter((name) => snapshotName.test(name))
-    .sort()
-    .reverse()
-    .map((name) => ({ path: join(folder, name), time: name.replace(snapshotName, '$1:$2:$3') }))
-}
-
-/** Writes a snapshot, deletes the expired ones, and returns its path. */
-export function saveSnapshot(folder: string, text: string, now = new Date()): string {
-  mkdirSync(folder, { recursive: true, mode: 0o700 })
-  const path = join(folder, `${now.toISOString().replaceAll(':', '')}.json`)
-  writeSecretFile(path, text)
-  const days = new Set<string>()
-  for (const older of listSnapshots(folder).slice(limits.recent)) {
-    const day = older.time.slice(0, 10)
-    if (!days.has(day) && days.size < limits.daily) days.add(day)
-    else if (older.path !== path) rmSync(older.path)
-  }
-  return path
 }

@@ -3,7 +3,6 @@ import { timingSafeEqual } from 'node:crypto'
 import { hostname } from 'node:os'
 import { version } from '../agent/version.ts'
 import { canonicalAddress } from '../topology/cidr.ts'
-import type { Store } from '../topology/store/store.ts'
 import { closedPorts } from './checks.ts'
 import {
   type Authority,
@@ -13,23 +12,18 @@ import {
   serialOf,
 } from './credentials.ts'
 import { refuse, unavailable } from './error.ts'
-import { installedEtcd } from './etcd-process.ts'
-import { type ClusterDependencies, isEncrypted, issueCertificate, withEtcd } from './host.ts'
-import type { ClusterMembership } from './membership.ts'
+import { installedEtcd } from './etcd/process.ts'
+import {
+  type ClusterDependencies,
+  isEncrypted,
+  issueCertificate,
+  type MemberView,
+  withEtcd,
+} from './host.ts'
 import { protocolVersion, type RequestOf, type ResponseOf } from './protocol.ts'
 import { put, type Records, readRecords, revoke, unchanged } from './registry.ts'
-import { ports, type Roster } from './roster.ts'
+import { ports } from './roster.ts'
 import type { Caller, Handlers } from './service.ts'
-
-/** The state of the running member. */
-export interface MemberView {
-  readonly host: ClusterDependencies
-  readonly membership: ClusterMembership
-  /** Undefined while the agent is starting. */
-  readonly store: Store | undefined
-  /** Keeps a roster if it is newer. */
-  adopt(roster: Roster): void
-}
 
 /** Returns the handlers of a member. */
 export function handlersOf(member: MemberView): Handlers {

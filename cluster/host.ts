@@ -5,14 +5,16 @@ import type { Timers } from '../agent/timers.ts'
 import type { Links } from '../datapath/link.ts'
 import { writeSecretFile } from '../text/file.ts'
 import { EtcdClient } from '../topology/store/etcd/client.ts'
+import type { Store } from '../topology/store/store.ts'
 import { type Authority, certificateMs, publicKeyOf } from './credentials.ts'
-import type { EtcdProcess } from './etcd-process.ts'
+import type { EtcdProcess } from './etcd/process.ts'
 import {
   type ClusterFiles,
   type ClusterMembership,
   storeEndpoints,
   tlsFilesOf,
 } from './membership.ts'
+import type { Roster } from './roster.ts'
 import type { Subject } from './x509.ts'
 
 /** Each operation opens its own connection, and a TLS handshake can take over a second on a busy host. */
@@ -32,6 +34,16 @@ export interface ClusterDependencies {
   readonly links: Links
   /** Replaces the agent with a new one, which reads its settings again. The kernel keeps forwarding. */
   restart(handover?: Handover): void
+}
+
+/** The state of the running member. */
+export interface MemberView {
+  readonly host: ClusterDependencies
+  readonly membership: ClusterMembership
+  /** Undefined while the agent is starting. */
+  readonly store: Store | undefined
+  /** Keeps a roster if it is newer. */
+  adopt(roster: Roster): void
 }
 
 /** Returns whether this host sends only encrypted traffic. Its setting overrides the choice of `init`. */
@@ -62,16 +74,6 @@ export async function issueOwn(
   writeSecretFile(host.files.certificate, await issueCertificate(host, authority, subject))
 }
 
-/** Writes the revocation list, which etcd reads for each new connection. */
-export async function writeRevoked(
-  { files }: ClusterDependencies,
-  authority: Authority,
-  serials: readonly string[],
-): Promise<void> {
-  const { revocationList } = await import('./x509.js')
-  writeSecretFile(files.revoked, await revocationList(authority, serials))
-}
-
 /** Runs `work` with a connection to the cluster's etcd. */
 export async function withEtcd<T>(
   { files, hostId }: ClusterDependencies,
@@ -85,19 +87,4 @@ export async function withEtcd<T>(
   } finally {
     client.close()
   }
-}
-
-/** Starts or stops etcd as the roster says. Returns false if it had to be started. */
-export async function followRoster(
-  { etcd, hostId }: ClusterDependencies,
-  { roster, address }: ClusterMembership,
-): Promise<boolean> {
-  const { generation, members } = roster
-  const own = members.find(({ host }) => host === hostId)
-  const data = own && etcd.dataOf(generation, own.id)
-  if (data === undefined) await etcd.stop()
-  const wasRunning =
-    data === undefined || (await etcd.ensure({ hostId, data, address, listen: address, members }))
-  etcd.retireData(data)
-  return wasRunning
 }

@@ -21,18 +21,19 @@ import { subnetOf } from '../topology/cidr.ts'
 import type { DeletionGuard } from '../topology/deletion-guard.ts'
 import { isStoreOutage } from '../topology/error.ts'
 import type { Store } from '../topology/store/store.ts'
-import { limits as backupLimits, createBackup, listSnapshots, saveSnapshot } from './backup.ts'
 import { findPlace } from './checks.ts'
 import { ClusterController } from './controller.ts'
 import { isDue, readAuthority, readCredentials, serialOf } from './credentials.ts'
 import { unavailable } from './error.ts'
-import { handlersOf, type MemberView } from './handlers.ts'
-import { type ClusterDependencies, followRoster, issueOwn, withEtcd, writeRevoked } from './host.ts'
+import { EtcdSupervisor } from './etcd/supervisor.ts'
+import { handlersOf } from './handlers.ts'
+import { type ClusterDependencies, issueOwn, type MemberView, withEtcd } from './host.ts'
 import { type ClusterMembership, saveMembership } from './membership.ts'
 import { callAny, callHost, type Trust } from './protocol.ts'
 import { type HostRecord, put } from './registry.ts'
 import { isNewer, ports, type Roster, voterAddresses } from './roster.ts'
 import { ClusterService } from './service.ts'
+import { Snapshots } from './snapshots.ts'
 
 const limits = {
   /** The intervals of the loops. */
@@ -76,19 +77,17 @@ export class Member implements MemberView {
   store: Store | undefined
   /** Emits after the membership or `isRevoked` may have changed. */
   readonly changes = new Emitter()
+  readonly etcd: EtcdSupervisor
+  readonly snapshots: Snapshots
   readonly #scope: Scope
   readonly #deletionGuard: DeletionGuard
   readonly #service: ClusterService
   readonly #failures = new Map<Task, string>()
   readonly #local: Loop
   readonly #remote: Loop
-  /** The serial numbers in the revocation list on disk. */
-  #revoked: string | undefined
   #serial: string | undefined
   #isRegistered = false
   #rosterMs = 0
-  /** The number of consecutive passes that have found etcd stopped. */
-  #starts = 0
   /** Set while another operation has etcd's process. */
   #isPaused = false
 
@@ -102,6 +101,8 @@ export class Member implements MemberView {
     this.membership = membership
     this.#scope = scope
     this.#deletionGuard = deletionGuard
+    this.etcd = new EtcdSupervisor(this)
+    this.snapshots = new Snapshots(this)
     this.#service = scope.own(new ClusterService(handlersOf(this)))
     const settings = { firstMs: idle, retry: limits.retry }
     this.#local = scope.loop({ ...settings, name: 'cluster-local', pass: () => this.#runLocal() })
@@ -224,7 +225,10 @@ export class Member implements MemberView {
   async #runLocal(): Promise<number> {
     if (!this.#isActive) return limits.localMs
     const { files } = this.host
-    await this.#attempt('etcd', () => this.#superviseEtcd())
+    await this.#attempt('etcd', async () => {
+      await this.#renewOwn()
+      await this.etcd.pass()
+    })
     await this.#attempt('service', async () => {
       const credentials = readCredentials(files)
       if (this.#serial === undefined) {
@@ -248,24 +252,15 @@ export class Member implements MemberView {
     this.host.restart()
   }
 
-  async #superviseEtcd(): Promise<void> {
+  /** A host with the key of the authority issues its own certificate. It gives up the key with its seat. */
+  async #renewOwn(): Promise<void> {
     const { host, membership } = this
-    const { files, etcd } = host
-    if (!this.hasSeat) {
-      await followRoster(host, membership)
-      return rmSync(files.caKey, { force: true })
-    }
-    const authority = readAuthority(files)
-    // The remote loop fetches the key. Until then, etcd may only be running for an earlier seat.
-    if (authority === undefined) return etcd.stop()
-    const { cert, key } = readCredentials(files)
-    const { address, roster } = membership
-    if (isDue(cert, address)) await issueOwn(host, authority, { key, address })
-    if (this.#revoked !== roster.revoked.join() || !existsSync(files.revoked))
-      await writeRevoked(host, authority, roster.revoked)
-    this.#revoked = roster.revoked.join()
-    this.#starts = (await followRoster(host, membership)) ? 0 : this.#starts + 1
-    if (this.#starts > 2) unavailable(etcd.failure)
+    if (!this.hasSeat) return rmSync(host.files.caKey, { force: true })
+    const authority = readAuthority(host.files)
+    const { cert, key } = readCredentials(host.files)
+    const { address } = membership
+    if (authority !== undefined && isDue(cert, address))
+      await issueOwn(host, authority, { key, address })
   }
 
   async #runRemote(): Promise<number> {
@@ -273,7 +268,7 @@ export class Member implements MemberView {
     const store = this.store?.problem === undefined ? this.store : undefined
     const isOnline = store !== undefined
     try {
-      if (!isOnline || this.#starts > 0 || this.#scope.clock.now() > this.#rosterMs)
+      if (!isOnline || this.etcd.isFailing || this.#scope.clock.now() > this.#rosterMs)
         await this.#exchangeRosters(isOnline)
     } finally {
       await this.#attempt('renewal', () => this.#fetchCredentials())
@@ -341,13 +336,8 @@ export class Member implements MemberView {
 
   /** Records the generation of the replica, and takes a snapshot if one is due. */
   async #saveState(store: Store): Promise<void> {
-    const { host, membership } = this
-    const { generation, members } = membership.roster
-    if (membership.replicated !== generation) this.#save({ replicated: generation })
-    if (!members.some((one) => one.host === host.hostId && one.isVoter)) return
-    const [last] = listSnapshots(host.files.snapshots)
-    const ageMs = Math.abs(Date.now() - Date.parse(last?.time ?? '1970-01-01'))
-    if (ageMs >= (host.timers.snapshot ?? backupLimits.intervalMs))
-      saveSnapshot(host.files.snapshots, await createBackup(host, membership, store))
+    const { replicated, roster } = this.membership
+    if (replicated !== roster.generation) this.#save({ replicated: roster.generation })
+    await this.snapshots.saveIfDue(store)
   }
 }

@@ -8,12 +8,21 @@ import { z } from 'zod'
 import { errorMessage, hasCode } from '../text/error.ts'
 import { writeSecretFile } from '../text/file.ts'
 import { refuse } from './error.ts'
-import { addressSchema, endpointOf, ports, rosterSchema, voterAddresses } from './roster.ts'
+import {
+  addressSchema,
+  endpointOf,
+  ports,
+  type RosterMember,
+  rosterSchema,
+  voterAddresses,
+} from './roster.ts'
 
 const membershipSchema = z.object({
   format: z.literal(1),
-  /** The address at which the other hosts reach this host. */
+  /** The address of an interface, on which this host listens. */
   address: addressSchema,
+  /** The address at which the other hosts reach this host, if 1:1 NAT translates it to `address`. */
+  advertised: addressSchema.optional(),
   /** The host takes another address of this subnet if it loses `address`. */
   subnet: z.string(),
   encrypts: z.boolean(),
@@ -79,6 +88,19 @@ export function storeEndpoints(
   return [...(own ? [address] : []), ...voterAddresses(others)].map((one) =>
     endpointOf(one, ports.store),
   )
+}
+
+/** Returns etcd's members, each with the address at which this host connects to it. */
+export function reachableMembers(
+  { roster, address }: ClusterMembership,
+  hostId: string,
+): readonly RosterMember[] {
+  return roster.members.map((one) => (one.host === hostId ? { ...one, address } : one))
+}
+
+/** Returns the address at which the other hosts reach this host. */
+export function publicAddressOf({ address, advertised }: ClusterMembership): string {
+  return advertised ?? address
 }
 
 /** Returns the TLS files with which this host connects to etcd. */

@@ -6,12 +6,12 @@ import { writeSecretFile } from '../text/file.ts'
 import { openMemoryStore } from '../topology/store/memory.ts'
 import type { Store } from '../topology/store/store.ts'
 import { importText } from '../topology/store/transfer.ts'
-import { createBackup, parseBackup, saveSnapshot } from './backup.ts'
+import { createBackup, parseBackup } from './backup.ts'
 import { checkConflicts, createCluster, joinCluster, type Report } from './bootstrap.ts'
 import { checkClock, findPlace } from './checks.ts'
 import { digestOf, fingerprintOf, readAuthority, readCredentials } from './credentials.ts'
 import { refuse } from './error.ts'
-import { installEtcd, installedEtcd } from './etcd-process.ts'
+import { installEtcd, installedEtcd } from './etcd/process.ts'
 import { createGeneration, type Origin } from './generation.ts'
 import { type ClusterDependencies, issueOwn, withEtcd } from './host.ts'
 import { type Member, register } from './member.ts'
@@ -172,8 +172,7 @@ async function restore(
       refuse(
         'the cluster is working, and a restore undoes its changes since the backup; add --force',
       )
-    const text = await createBackup(host, member.membership, store)
-    report(`to undo this, restore ${saveSnapshot(host.files.snapshots, text)}`)
+    report(`to undo this, restore ${await member.snapshots.save(store)}`)
   }
   await replaceGeneration(member, { authority, backup }, async () => {
     writeSecretFile(host.files.caKey, authority.key)

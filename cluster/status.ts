@@ -4,19 +4,19 @@ import type { ClusterHostStatus, MemberStatus } from '../api/cluster.ts'
 import { describeProblems } from '../text/problem/index.ts'
 import { StoreError } from '../topology/error.ts'
 import { waitProblem } from '../topology/recovery.ts'
-import { listSnapshots } from './backup.ts'
 import { fingerprintOf, readCredentials } from './credentials.ts'
-import { EtcdAdmins } from './etcd-admin.ts'
+import { EtcdAdmins } from './etcd/admin.ts'
+import { targetOf } from './etcd/voters.ts'
 import { isEncrypted } from './host.ts'
 import type { Member } from './member.ts'
-import { tlsFilesOf } from './membership.ts'
+import { reachableMembers, tlsFilesOf } from './membership.ts'
 import { type Records, readRecords, stayingHosts, wantedVoters } from './registry.ts'
-import { targetOf } from './voters.ts'
 
 /** Returns the state of the cluster as this member sees it. */
 export async function describeCluster(member: Member): Promise<MemberStatus> {
   const { host: own, membership, store } = member
-  const { members, generation } = membership.roster
+  const { generation } = membership.roster
+  const members = reachableMembers(membership, own.hostId)
   const admins = new EtcdAdmins(tlsFilesOf(own.files))
   const statuses = await Promise.all(members.map(({ address }) => admins.statusAt(address)))
   const seats = members.map((one, at) => {
@@ -68,7 +68,7 @@ export async function describeCluster(member: Member): Promise<MemberStatus> {
     mayStop: working.filter(({ host }) => host !== own.hostId).length * 2 > voters,
     encrypts: isEncrypted(own, membership),
     certificateExpires: new Date(new X509Certificate(cert).validTo).toISOString(),
-    lastSnapshot: listSnapshots(own.files.snapshots)[0],
+    lastSnapshot: member.snapshots.last,
     hosts: hosts.toSorted((a, b) => a.name.localeCompare(b.name)),
     problems: describeProblems([
       ...member.problems,

@@ -96,7 +96,7 @@ export function putAgent(
   copyTree(modules, join(agent, 'node_modules'), (path) => isUsed(path, target))
 }
 
-/** Copies the etcd server from the folder of `fetchEtcd` to where cluster/etcd-binary.ts looks for it. */
+/** Copies the etcd server from the folder of `fetchEtcd` to where cluster/etcd/binary.ts looks for it. */
 export function putEtcd(agent: string, copyright: string, etcd: string, { node }: Target): void {
   const root = join(etcd, 'root')
   copyFile(require(root, 'usr/bin/etcd'), join(agent, 'libexec', node, 'etcd'))

@@ -182,7 +182,7 @@ const folders = layers.map(([folder]) => folder)
 const packages: Record<string, readonly string[]> = {
   koffi: ['datapath/linux/syscall.ts'],
   '@grpc/grpc-js': ['topology/store/etcd/client.ts'],
-  protobufjs: ['topology/store/etcd/protobuf.ts', 'cluster/etcd-admin.ts'],
+  protobufjs: ['topology/store/etcd/protobuf.ts', 'cluster/etcd/admin.ts'],
   '@peculiar/x509': ['cluster/x509.ts'],
   'reflect-metadata': ['cluster/x509.ts'],
   'classic-level': ['topology/store/leveldb.ts'],

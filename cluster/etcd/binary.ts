@@ -3,7 +3,7 @@ import { accessSync, constants, statSync } from 'node:fs'
 import { delimiter, isAbsolute, join } from 'node:path'
 
 /** The folder into which packaging/rootfs.ts puts etcd. One plugin contains the programs of both architectures. */
-const shipped = join(import.meta.dirname, '../../libexec', process.arch)
+const shipped = join(import.meta.dirname, '../../../libexec', process.arch)
 
 /** Returns the etcd of the Debian package or the managed plugin, or else the first one on the PATH. */
 export function findEtcd(): string | undefined {

@@ -1,5 +1,5 @@
 /** Defragmentation of etcd's members, and recovery from a full database. etcd compacts its history by itself. */
-import type { EtcdAdmin, EtcdStatus } from './etcd-admin.ts'
+import type { EtcdAdmin, EtcdStatus } from './admin.ts'
 
 /** A file is defragmented when half of it and this many bytes are free. */
 const freeBytes = 100 * 2 ** 20

@@ -1,7 +1,7 @@
 /** etcd's membership and maintenance calls. Field numbers come from its rpc.proto. */
 import protobuf from 'protobufjs'
-import { type EtcdAccess, EtcdClient } from '../topology/store/etcd/client.ts'
-import { endpointOf, ports } from './roster.ts'
+import { type EtcdAccess, EtcdClient } from '../../topology/store/etcd/client.ts'
+import { endpointOf, ports } from '../roster.ts'
 
 const { root } = protobuf.parse(`
   syntax = "proto3";

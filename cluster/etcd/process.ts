@@ -7,12 +7,12 @@ import * as fs from 'node:fs'
 import { dirname, join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
-import { closeOnExec } from '../datapath/linux/exec.ts'
-import { hasCode } from '../text/error.ts'
-import { refuse } from './error.ts'
-import { findEtcd } from './etcd-binary.ts'
-import type { ClusterFiles } from './membership.ts'
-import { endpointOf, peerUrlOf, ports, type RosterMember } from './roster.ts'
+import { closeOnExec } from '../../datapath/linux/exec.ts'
+import { hasCode } from '../../text/error.ts'
+import { refuse } from '../error.ts'
+import type { ClusterFiles } from '../membership.ts'
+import { endpointOf, peerUrlOf, ports, type RosterMember } from '../roster.ts'
+import { findEtcd } from './binary.ts'
 
 const limits = {
   quotaBytes: 8 * 2 ** 30,
