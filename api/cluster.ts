@@ -63,9 +63,22 @@ export type ClusterRequest = ReturnType<typeof requests.cluster.parse>
 export interface ClusterResult {
   /** The agent restarts to finish the operation. `GET /cluster` then has the outcome. */
   readonly restarts?: boolean
+  /** The operation has only prepared the host, and must be repeated after the restart. */
+  readonly repeats?: boolean
   /** A new token or a backup. */
   readonly text?: string
-  readonly tokens?: readonly { readonly id: string; readonly expires: string }[]
+  readonly tokens?: readonly TokenStatus[]
+}
+
+/** A join token, without its secret. */
+export interface TokenStatus {
+  readonly id: string
+  readonly expires: string
+  readonly mayVote: boolean
+  /** Absent if the token admits any number of hosts. */
+  readonly usesLeft?: number
+  /** The names of the hosts that have joined with it. */
+  readonly hosts: readonly string[]
 }
 
 /** A line of the response of `POST /cluster`. The last one has the result or the error. */

@@ -9,6 +9,7 @@ import { ApiError } from './error.ts'
 import { inspectedTypes } from './inspect-view.ts'
 
 const address = z.string().max(64).optional()
+const place = { address, advertise: address }
 const jobId = z.string().regex(jobIdPattern)
 
 /** The schema of each request. */
@@ -50,11 +51,19 @@ export const requests = {
   console: z.object({ port: z.coerce.number().int().min(0).max(65_535).default(0) }),
   restore: z.object({ text: z.string() }),
   cluster: z.discriminatedUnion('operation', [
-    z.object({ operation: z.literal('init'), address, encrypts: z.boolean() }),
-    z.object({ operation: z.literal('join'), address, token: z.string().max(4096) }),
-    z.object({ operation: z.literal('restore'), address, text: z.string(), force: z.boolean() }),
+    z.object({ operation: z.literal('init'), ...place, encrypts: z.boolean() }),
+    z.object({ operation: z.literal('join'), ...place, token: z.string().max(4096) }),
+    z.object({ operation: z.literal('restore'), ...place, text: z.string(), force: z.boolean() }),
     z.object({ operation: z.literal('leave'), force: z.boolean() }),
     z.object({ operation: z.literal('recover') }),
+    z.object({ operation: z.literal('rotate') }),
+    z.object({ operation: z.literal('follow') }),
+    z.object({
+      operation: z.literal('address'),
+      ...place,
+      peers: z.array(z.string().max(64)).max(16),
+    }),
+    z.object({ operation: z.literal('reconnect') }),
     z.object({ operation: z.literal('backup') }),
     z.object({ operation: z.literal('voters'), count: z.literal([3, 5]) }),
     z.object({
@@ -63,6 +72,8 @@ export const requests = {
         .int()
         .min(1)
         .max(365 * 86_400_000),
+      noVote: z.boolean().optional(),
+      uses: z.int().min(1).optional(),
     }),
     z.object({ operation: z.literal('tokens') }),
     z.object({ operation: z.literal('revoke'), id: z.string().max(4096) }),

@@ -8,7 +8,7 @@ import { refuse } from './error.ts'
 import { type ClusterDependencies, isEncrypted, withEtcd } from './host.ts'
 import type { ClusterMembership } from './membership.ts'
 import { hostRecordSchema, readRecords, wantedVoters } from './registry.ts'
-import { serialSchema, voterAddresses } from './roster.ts'
+import { ledgerSchema, serialSchema, voterAddresses } from './roster.ts'
 
 /** Tokens are omitted, so that a restore does not revive a revoked one. */
 const backupSchema = z.object({
@@ -21,6 +21,7 @@ const backupSchema = z.object({
   authority: z.object({ certificate: z.string(), key: z.string() }),
   hosts: z.array(hostRecordSchema),
   revoked: z.array(serialSchema),
+  ledger: ledgerSchema.optional(),
   /** In the format of `midonet store export`. */
   topology: z.string(),
 })
@@ -53,7 +54,8 @@ export async function createBackup(
     voters: wantedVoters(records),
     authority,
     hosts: [...records.host],
-    revoked: records.revoked.map(({ id }) => id),
+    revoked: [...new Set([...roster.revoked, ...records.revoked.map(({ id }) => id)])],
+    ledger: roster.ledger && { ...roster.ledger, tokens: [] },
     topology: exportText(store),
   }
   return `${JSON.stringify(backup)}\n`

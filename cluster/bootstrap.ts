@@ -1,35 +1,43 @@
 /** `init`, `join`, and `restore` on a new host: the ways in which a single host becomes a member. */
+
 import { mkdirSync, rmSync } from 'node:fs'
 import { hostname } from 'node:os'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { version } from '../agent/version.ts'
 import { ApiError } from '../api/error.ts'
 import { hasWireGuard } from '../datapath/linux/wireguard.ts'
 import { findMergeConflicts } from '../driver/recovery/merge.ts'
+import { hasCode } from '../text/error.ts'
 import { writeSecretFile } from '../text/file.ts'
 import type { Store } from '../topology/store/store.ts'
 import type { Backup } from './backup.ts'
-import { checkClock, checkSettings, choosePlace, sourceFor, withPorts } from './checks.ts'
-import { fingerprintOf, newKey, publicKeyOf } from './credentials.ts'
+import {
+  checkClock,
+  checkSettings,
+  choosePlace,
+  findPlace,
+  type PlaceOptions,
+  sourceFor,
+  withAdvertised,
+  withPorts,
+} from './checks.ts'
+import { fingerprintOf, newKey, ownIdentity, publicKeyOf } from './credentials.ts'
 import { refuse } from './error.ts'
 import { installEtcd, installedEtcd } from './etcd/process.ts'
-import { createGeneration } from './generation.ts'
-import { type ClusterDependencies, issueOwn } from './host.ts'
+import { type ClusterDependencies, issueOwn, type Report } from './host.ts'
 import { openHostStore } from './host-store.ts'
-import type { ClusterMembership } from './membership.ts'
+import type { ClusterMembership, Place } from './membership.ts'
 import { moveIn, using } from './move.ts'
-import { callAny, callHost, protocolVersion } from './protocol.ts'
+import { callAny, callHost, orNothing, protocolVersion, requestedPlace } from './protocol.ts'
+import { createGeneration } from './recovery/generation.ts'
 import { ports, voterAddresses } from './roster.ts'
 import { withCluster } from './settings.ts'
 import type { Token } from './token.ts'
 
-const conflictsShown = 50
-
-/** Receives a line of progress. */
-export type Report = (line: string) => void
+const limits = { conflictsShown: 50, admissionMs: 20_000, retryMs: 500 } as const
 
 /** The options of a new cluster. */
-export interface NewClusterSettings {
-  readonly address: string | undefined
+export interface NewClusterSettings extends PlaceOptions {
   readonly encrypts: boolean
   readonly backup?: Backup
 }
@@ -51,17 +59,17 @@ export async function createCluster(
     )
   if ((await installedEtcd()) === undefined)
     refuse(`this host has no suitable etcd; ${installEtcd}`)
-  const place = choosePlace(host, options.address)
+  const place = withAdvertised(choosePlace(host, options.address), options.advertise)
   await host.etcd.stop()
   await withPorts(place.address, async () => {})
-  report(`checked the ports, the clock and etcd; this host has the address ${place.address}`)
+  report(`checked the ports, the clock and etcd; ${describePlace(place)}`)
   const authority = backup?.authority ?? (await (await import('./x509.js')).createAuthority())
   const key = newKey()
   saveCredentials(host, authority.certificate, key)
   writeSecretFile(host.files.caKey, authority.key)
-  await issueOwn(host, authority, { key, address: place.address })
+  await issueOwn(host, authority, place)
   report('created the certificates')
-  const roster = await createGeneration(host, { address: place.address, authority, backup })
+  const roster = await createGeneration(host, { place, authority, backup })
   report(backup ? `restored the backup of ${backup.created}` : 'created the store')
   const replicated = roster.generation
   host.restart(() =>
@@ -72,39 +80,30 @@ export async function createCluster(
 /** Joins the cluster of a token, and restarts the agent as its member. @throws ApiError */
 export async function joinCluster(
   host: ClusterDependencies,
-  { token, address, own }: { token: Token; address: string | undefined; own: Store },
+  { token, own, ...options }: PlaceOptions & { readonly token: Token; readonly own: Store },
   report: Report,
 ): Promise<void> {
   checkSettings(host)
-  const { ca, voter } = await greet(token, report)
-  const place = choosePlace(host, address, await sourceFor(voter, ports.service))
+  const { ca, voter, hasLedger } = await greet(host, token, report)
+  const chosen = choosePlace(host, options.address, await sourceFor(voter, ports.service))
+  const place = withAdvertised(chosen, options.advertise)
+  if (place.advertised !== undefined && !hasLedger)
+    refuse('upgrade the hosts of the cluster first; they must support --advertise')
   const key = newKey()
   const request = {
     token: { id: token.id, secret: token.secret },
     host: host.hostId,
     name: hostname(),
-    address: place.address,
+    ...requestedPlace(place),
     publicKey: publicKeyOf(key),
     hasWireGuard: hasWireGuard(),
   }
   await host.etcd.stop()
   const voters = [voter, ...token.addresses.filter((one) => one !== voter)]
-  const { certificate, roster, encrypts, closed } = await withPorts(place.address, () =>
-    callAny(voters, (at) => callHost(at, 'join', request, { ca })),
+  const admission = await withPorts(place.address, () =>
+    persist(() => callAny(voters, (at) => callHost(at, 'join', request, { ca }))),
   ).catch(explain('no voter can admit this host', 'check the cluster with midonet cluster status'))
-  checkEncryption(host, encrypts)
-  const sources = await Promise.all(voterAddresses(roster).map((at) => sourceFor(at, ports.store)))
-  if (sources.every((one) => one === undefined))
-    refuse(`cannot connect to TCP port ${ports.store} of ${voter}; open it in the firewall`)
-  report(`received a certificate; this host has the address ${place.address}`)
-  if (closed.length > 0)
-    report(
-      `warning: the cluster cannot reach TCP port ${closed.join(', ')} of this host, so it cannot become a voter`,
-    )
-  else if ((await installedEtcd()) === undefined)
-    report(`warning: this host cannot become a voter; ${installEtcd}`)
-  saveCredentials(host, ca, key)
-  writeSecretFile(host.files.certificate, certificate)
+  const { certificate, roster, encrypts } = admission
   const membership: ClusterMembership = {
     format: 1,
     ...place,
@@ -112,35 +111,101 @@ export async function joinCluster(
     roster,
     replicated: roster.generation,
   }
-  await using(openHostStore(withCluster(host.settings, membership), undefined), (cluster) =>
-    checkConflicts(cluster, own, host.hostId),
-  )
+  try {
+    saveCredentials(host, ca, key)
+    writeSecretFile(host.files.certificate, certificate)
+    report(`received a certificate; ${describePlace(place)}`)
+    await checkAdmission(host, membership, admission.closed, report)
+    await using(openHostStore(withCluster(host.settings, membership), undefined), (cluster) =>
+      checkConflicts(cluster, own, host.hostId),
+    )
+  } catch (error) {
+    // If no voter takes the certificate back, the cluster revokes it after a few minutes.
+    const trust = { ca, cert: certificate, key }
+    await orNothing(callAny(voters, (at) => callHost(at, 'withdraw', {}, trust)))
+    for (const name of ['ca', 'certificate', 'key'] as const)
+      rmSync(host.files[name], { force: true })
+    throw error
+  }
   report('found no conflict with the networks of the cluster')
   host.restart(() => moveIn(host, membership))
+}
+
+/** Repeats a call while no voter can answer it, because a revocation restarts the members of etcd. */
+async function persist<T>(call: () => Promise<T>): Promise<T> {
+  for (const endMs = performance.now() + limits.admissionMs; ; await sleep(limits.retryMs))
+    try {
+      return await call()
+    } catch (error) {
+      if (!hasCode(error, 'TIMEOUT') || performance.now() > endMs) throw error
+    }
+}
+
+async function checkAdmission(
+  host: ClusterDependencies,
+  { roster, encrypts, advertised }: ClusterMembership,
+  closed: readonly number[],
+  report: Report,
+): Promise<void> {
+  checkEncryption(host, encrypts)
+  const voters = voterAddresses(roster)
+  const sources = await Promise.all(voters.map((at) => sourceFor(at, ports.store)))
+  if (sources.every((one) => one === undefined))
+    refuse(
+      `cannot connect to TCP port ${ports.store} of ${voters.join(' or ')}; open it in the firewall`,
+    )
+  const ofNat = advertised === undefined ? '. Behind 1:1 NAT, it needs --advertise' : ''
+  if (ownIdentity(host.files).noVote) report('the token gives this host no right to vote')
+  else if (closed.length > 0)
+    report(
+      `warning: the cluster cannot reach TCP port ${closed.join(', ')} of this host, so it cannot become a voter${ofNat}`,
+    )
+  else if ((await installedEtcd()) === undefined)
+    report(`warning: this host cannot become a voter; ${installEtcd}`)
+}
+
+function describePlace({ address, advertised }: Place): string {
+  return `this host has the address ${address}${advertised ? `, and advertises ${advertised}` : ''}`
 }
 
 /** Lists what prevents a merge. @throws ApiError */
 export async function checkConflicts(cluster: Store, own: Store, hostId: string): Promise<void> {
   const conflicts = await findMergeConflicts(cluster, own, hostId)
   if (conflicts.length === 0) return
-  const more = conflicts.length - conflictsShown
-  const lines = [...conflicts.slice(0, conflictsShown), ...(more > 0 ? [`and ${more} more`] : [])]
+  const more = conflicts.length - limits.conflictsShown
+  const lines = [
+    ...conflicts.slice(0, limits.conflictsShown),
+    ...(more > 0 ? [`and ${more} more`] : []),
+  ]
   refuse(`this host conflicts with the cluster, so nothing was changed:\n  ${lines.join('\n  ')}`)
 }
 
-/** Finds a voter, and checks it before the secret is sent. */
-function greet(token: Token, report: Report): Promise<{ ca: string; voter: string }> {
-  return callAny(token.addresses, async (voter) => {
+/** Finds a voter, and checks it before the secret is sent. @throws ApiError */
+export function greet(
+  host: ClusterDependencies,
+  token: Token,
+  report: Report,
+): Promise<{ ca: string; voter: string; hasLedger: boolean }> {
+  const others = token.addresses.filter((one) => findPlace(host, one) === undefined)
+  if (others.length === 0)
+    refuse(
+      `the token names ${token.addresses.join(' and ')}, which is an address of this host too; on the first host, run ` +
+        'midonet cluster address ADDRESS with an address that this host can reach, and then midonet cluster token',
+    )
+  return callAny(others, async (voter) => {
     const hello = await callHost(voter, 'hello', {}, {})
     if (fingerprintOf(hello.ca) !== token.fingerprint)
-      throw new ApiError('TIMEOUT', `${voter} belongs to another cluster than the token`)
+      throw new ApiError(
+        'TIMEOUT',
+        `${voter} belongs to another cluster than the token, or has rotated its authority`,
+      )
     if (hello.protocol !== protocolVersion)
       refuse(
         `version ${version} cannot join a cluster of version ${hello.version}; upgrade the older one`,
       )
     checkClock(hello.nowMs)
     report(`checked the identity, the version and the clock of the cluster at ${voter}`)
-    return { ca: hello.ca, voter }
+    return { ca: hello.ca, voter, hasLedger: hello.hasLedger === true }
   }).catch(
     explain(
       'cannot reach the cluster',

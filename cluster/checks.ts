@@ -4,10 +4,10 @@ import { connect, createServer, isIP, type Server } from 'node:net'
 import { interfacesOf } from '../agent/host/host.ts'
 import { isUnderlay, underlayAddress } from '../agent/host/underlay.ts'
 import { errorMessage } from '../text/error.ts'
-import { addressOf, canonicalAddress, isWithin } from '../topology/cidr.ts'
+import { addressOf, canonicalAddress, isRoutableUnicast, isWithin } from '../topology/cidr.ts'
 import { refuse } from './error.ts'
 import type { ClusterDependencies } from './host.ts'
-import type { ClusterMembership } from './membership.ts'
+import type { Place } from './membership.ts'
 import { ports } from './roster.ts'
 import { externalStoreSetting } from './settings.ts'
 
@@ -18,8 +18,11 @@ const limits = {
   earliestMs: Date.parse('2025-01-01'),
 } as const
 
-/** A host's address in a cluster. */
-export type Place = Pick<ClusterMembership, 'address' | 'subnet'>
+/** The options that select a host's addresses. */
+export interface PlaceOptions {
+  readonly address?: string | undefined
+  readonly advertise?: string | undefined
+}
 
 /** Rejects a host that uses an operator's own etcd. */
 export function checkSettings({ settings }: ClusterDependencies): void {
@@ -47,10 +50,26 @@ export function checkClock(otherMs?: number): void {
 export function findPlace({ links }: ClusterDependencies, wanted: string): Place | undefined {
   const interfaces = interfacesOf(links)
   const address = underlayAddress({ id: '', name: '', interfaces }, wanted)
-  const subnet = interfaces
-    .flatMap(({ addresses }) => addresses)
-    .find((cidr) => addressOf(cidr) === address)
-  return address === undefined || subnet === undefined ? undefined : { address, subnet }
+  for (const { addresses, mac } of interfaces) {
+    const subnet = addresses.find((cidr) => addressOf(cidr) === address)
+    if (address !== undefined && subnet !== undefined) return { address, subnet, mac }
+  }
+  return undefined
+}
+
+/** Adds the option `--advertise` to a place. @throws ApiError */
+export function withAdvertised(place: Place, given: string | undefined): Place {
+  if (given === undefined) return place
+  if (isIP(given) === 0 || !isRoutableUnicast(given))
+    refuse(
+      `--advertise ${given} is invalid; specify the IP address at which the other hosts reach this host`,
+    )
+  if (isIP(given) !== isIP(place.address))
+    refuse(
+      `--advertise ${given} and the address ${place.address} are of different families; specify --address too`,
+    )
+  const advertised = canonicalAddress(given)
+  return { ...place, advertised: advertised === place.address ? undefined : advertised }
 }
 
 /**
@@ -74,10 +93,14 @@ export function choosePlace(
     sourceOfDefaultRoute(host) ??
     (all.length === 1 ? addressOf(all.join()) : undefined)
   if (wanted === undefined) refuse(`this host has no default route; ${remedy}`)
-  return findPlace(host, wanted) ?? refuse(`${wanted} is not an address of this host; ${remedy}`)
+  const ofNat = isIP(given ?? '') === 0 ? '' : `. If NAT translates it, use --advertise ${given}`
+  return (
+    findPlace(host, wanted) ?? refuse(`${wanted} is not an address of this host; ${remedy}${ofNat}`)
+  )
 }
 
-function sourceOfDefaultRoute({ links }: ClusterDependencies): string | undefined {
+/** Returns the address from which the host sends through its default route. */
+export function sourceOfDefaultRoute({ links }: ClusterDependencies): string | undefined {
   const route = [...links.routes(), ...links.routes6()].find(({ dst }) => dst.endsWith('/0'))
   if (route === undefined || route.source !== undefined) return route?.source
   const own = interfacesOf(links).find(({ name }) => name === route.interface)?.addresses ?? []

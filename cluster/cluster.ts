@@ -1,9 +1,9 @@
 /**
  * The cluster that MidoNet manages by itself. A single host loads the rest of this folder only for a command.
  *
- *   operations.ts ─ bootstrap.ts, generation.ts, move.ts     the commands, which end in a restart of the agent
- *   member.ts ─ etcd-process.ts, service.ts                  every member
- *             └ controller.ts ─ voters.ts                    the host of etcd's leader
+ *   operations.ts ─ bootstrap.ts, recovery/, move.ts     the commands, which end in a restart of the agent
+ *   member.ts ─ identity/, etcd/, service.ts             every member
+ *             └ controller.ts ─ access/                  the host of etcd's leader, and the other voters
  */
 
 import { type Outcome, takeOutcome } from '../agent/restart.ts'
@@ -27,7 +27,17 @@ const limits = {
 } as const
 
 /** The operations that can end in a restart, of which only one may run. */
-const exclusive: ReadonlySet<string> = new Set(['init', 'join', 'restore', 'recover', 'leave'])
+const exclusive: ReadonlySet<string> = new Set([
+  'init',
+  'join',
+  'restore',
+  'recover',
+  'rotate',
+  'follow',
+  'address',
+  'reconnect',
+  'leave',
+])
 
 /** Stops the etcd of a state directory, if it is running. Its data stays. */
 export function stopEtcd({
@@ -68,21 +78,34 @@ export class Cluster implements ClusterSource {
     return this.#member && withCluster(this.#host.settings, this.#member.membership).store
   }
 
-  /** Starts the member, and then opens the store. `settings` must be the result of `withCluster`. @throws StoreError */
-  async openStore(settings: Settings, deletionGuard: DeletionGuard): Promise<Store> {
-    const scope = this.#scope
-    const { files, etcd, hostId, links, timers } = this.#host
+  /** Starts the member. Returns the settings with those of the cluster, which may just have got a new address. */
+  async start(deletionGuard: DeletionGuard): Promise<Settings> {
+    const { settings, files, etcd } = this.#host
     const membership = readMembership(files)
     // An interrupted `init` may have left its etcd running.
     if (membership === undefined) await etcd.stop()
     else {
       const { Member } = await import('./member.js')
-      this.#member = new Member(scope, this.#host, membership, deletionGuard)
+      this.#member = new Member(this.#scope, this.#host, membership, deletionGuard)
       await this.#member.start()
     }
+    return withCluster(settings, this.#member?.membership)
+  }
+
+  /** Opens the store. `settings` must be the result of `start`. @throws StoreError */
+  async openStore(settings: Settings, deletionGuard: DeletionGuard): Promise<Store> {
+    const scope = this.#scope
+    const member = this.#member
+    const { hostId, links, timers } = this.#host
     const writeBack = new HostWriteBack(hostId, links)
+    const url = member === undefined ? settings.store : `etcd://${member.endpoints.join()}`
     const store = scope.own(
-      await openHostStore(settings, hostId, deletionGuard, timers.lease, writeBack),
+      await openHostStore({ ...settings, store: url }, hostId, {
+        deletionGuard,
+        leaseMs: timers.lease,
+        writeBack,
+        currentEndpoints: member && (() => member.endpoints),
+      }),
     )
     scope.addProblems('the store', () => [store.problem, ...(store.warnings ?? [])])
     scope.addProblems('the write-back', () => writeBack.problems)

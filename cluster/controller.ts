@@ -2,23 +2,24 @@
  * The controller, which is active on the host of etcd's leader. It revokes the certificates of removed hosts,
  * changes the members (voters.ts), maintains their databases (maintenance.ts), and sends each new roster to all hosts.
  */
-import { isDeepStrictEqual } from 'node:util'
 import createDebug from 'debug'
 import type { Findings } from '../runtime/health.ts'
 import type { Scope } from '../runtime/scope.ts'
 import { StoreError } from '../topology/error.ts'
 import type { Store } from '../topology/store/store.ts'
-import { readCredentials } from './credentials.ts'
+import { amendRoster, RosterDraft } from './access/draft.ts'
+import { exchangeWith } from './access/exchange.ts'
+import { pruneHost, refreshRoster } from './access/upkeep.ts'
+import { readAuthority } from './credentials.ts'
 import { type EtcdAdmin, EtcdAdmins, type EtcdMember, type EtcdStatus } from './etcd/admin.ts'
 import { maintainMembers } from './etcd/maintenance.ts'
 import { minorOf } from './etcd/process.ts'
 import { nextStep, type Seat, type Step, targetOf } from './etcd/voters.ts'
-import type { MemberView } from './host.ts'
-import { removeHost } from './hosts/removal.ts'
-import { tlsFilesOf } from './membership.ts'
-import { callHost } from './protocol.ts'
+import { type MemberView, trustOf } from './host.ts'
+import { reachableMembers, tlsFilesOf } from './membership.ts'
+import { callHost, orNothing } from './protocol.ts'
 import * as registry from './registry.ts'
-import { isNewer, peerUrlOf, type Roster, limits as rosterLimits } from './roster.ts'
+import { isNewer, peerUrlOf, type Roster } from './roster.ts'
 
 const log = createDebug('midonet:cluster')
 
@@ -34,8 +35,6 @@ const limits = {
   learnerMs: 300_000,
   /** A voter counts as down in the roster after this part of `voterMs`. */
   downShare: 1 / 30,
-  /** The time after which the certificate of an unfinished join is revoked. */
-  joiningMs: 3_600_000,
   /** The number of hosts that one pass asks for a vote, and to which it sends the roster. */
   candidates: 8,
   deliveries: 64,
@@ -46,6 +45,7 @@ interface View {
   readonly admin: EtcdAdmin
   readonly own: EtcdStatus
   readonly store: Store
+  readonly draft: RosterDraft
   readonly records: registry.Records
   readonly roster: Roster
   readonly members: readonly EtcdMember[]
@@ -86,6 +86,8 @@ export class ClusterController {
       this.#admins.close(hasSeat ? [membership.address] : [])
       return hasSeat && own?.leader === undefined ? limits.retryMs : limits.idleMs
     }
+    // A new voter fetches the key within moments.
+    if (readAuthority(host.files) === undefined) return limits.busyMs
     try {
       const isBusy = await this.#lead(await this.#look(own, store))
       this.#rejectedSinceMs = undefined
@@ -107,7 +109,8 @@ export class ClusterController {
     this.#findings.set(
       records.unreadable.map((record) => ({ code: 'cluster-record-invalid', record })),
     )
-    const roster = records.roster[0]?.roster ?? membership.roster
+    const draft = new RosterDraft(this.#member, records)
+    const roster = draft.base
     const members = await admin.members()
     const statuses = new Map([[own.id, own]])
     const others = roster.members.filter(({ id }) => id !== own.id)
@@ -126,7 +129,7 @@ export class ClusterController {
       seen.downMs = statuses.has(id) ? undefined : (seen.downMs ?? nowMs)
       this.#seen.set(id, seen)
     }
-    return { admin, own, store, records, roster, members, statuses }
+    return { admin, own, store, draft, records, roster, members, statuses }
   }
 
   /** Makes at most one change. Returns whether more may follow. */
@@ -135,16 +138,22 @@ export class ClusterController {
     // A full database rejects all other work.
     if (performance.now() > this.#maintenanceMs && statuses.size === view.members.length) {
       this.#maintenanceMs = performance.now() + limits.maintenanceMs
-      const voters = roster.members.flatMap(({ id, address, isVoter }) => {
-        const status = statuses.get(id)
-        return isVoter && status ? { admin: this.#admins.at(address), status } : []
-      })
+      const { membership, host } = this.#member
+      const voters = reachableMembers({ ...membership, roster }, host.hostId).flatMap(
+        ({ id, address, isVoter }) => {
+          const status = statuses.get(id)
+          return isVoter && status ? { admin: this.#admins.at(address), status } : []
+        },
+      )
       await maintainMembers(voters)
     }
     this.#member.adopt(roster)
     if (await this.#publish(view, this.#seatsInRoster(view))) return true
     void this.#deliver(roster, records.host)
-    if (await this.#prune(view)) return true
+    if (await pruneHost(view.draft, view.store)) {
+      await view.draft.commit(view.admin.client)
+      return true
+    }
     const step = await this.#decide(view)
     if (step !== undefined) await this.#take(step, view)
     for (const { id, address } of roster.members)
@@ -174,23 +183,9 @@ export class ClusterController {
   }
 
   /** Writes the roster if it has changed, and returns whether it has. */
-  async #publish({ admin, records, roster }: View, members: Roster['members']): Promise<boolean> {
-    const contacts = records.host
-      .filter(({ id, state }) => state === 'member' && !members.some(({ host }) => host === id))
-      .slice(0, rosterLimits.contacts)
-      .map(({ address }) => address)
-    const revoked = [
-      ...roster.revoked.filter((id) => records.unreadable.includes(`revoked/${id}`)),
-      ...records.revoked.toSorted((a, b) => a.sinceMs - b.sinceMs).map(({ id }) => id),
-    ].slice(-rosterLimits.revoked)
-    const next = { ...roster, members, contacts, revoked }
-    if (isDeepStrictEqual(next, roster)) return false
-    const condition = registry.unchanged(records, 'roster', 'current')
-    await admin.client.txn(
-      [condition],
-      [registry.putRoster({ ...next, version: next.version + 1 })],
-    )
-    return true
+  async #publish({ admin, draft }: View, members: Roster['members']): Promise<boolean> {
+    refreshRoster(draft, members)
+    return (await draft.commit(admin.client)) !== 'unchanged'
   }
 
   /** Sends the roster to the hosts that lack it. A host behind NAT asks for it instead. */
@@ -210,38 +205,10 @@ export class ClusterController {
     await Promise.allSettled(
       chosen.map(async ({ id, address }) => {
         this.#delivered.set(id, { triedMs: nowMs })
-        const trust = { ...readCredentials(host.files), revoked: roster.revoked }
-        const response = await callHost(address, 'roster', { roster }, trust)
-        if (response.host === id) this.#delivered.set(id, { roster, triedMs: nowMs })
-        this.#member.adopt(response.roster)
+        const answering = await exchangeWith(this.#member, address)
+        if (answering === id) this.#delivered.set(id, { roster, triedMs: nowMs })
       }),
     )
-  }
-
-  /** Deletes expired tokens, and revokes the hosts that are gone once they have no vote. */
-  async #prune({ admin, records, roster, store }: View): Promise<boolean> {
-    const expired = records.token.filter(({ expiresMs }) => expiresMs < Date.now())
-    await registry.writeRecords(
-      admin.client,
-      expired.map(({ id }) => registry.remove('token', id)),
-    )
-    const revoked = new Set(roster.revoked)
-    const isGone = ({ id, state, sinceMs, serial }: registry.HostRecord) =>
-      !roster.members.some(({ host }) => host === id) &&
-      (store.get('removedHost', id) !== undefined ||
-        revoked.has(serial) ||
-        (state === 'joining' && Date.now() - sinceMs > limits.joiningMs))
-    const gone = records.host.find(isGone)
-    if (gone === undefined) return false
-    // The host may have joined again, which the replica shows only after it has caught up.
-    await store.check(() => {})
-    if (!isGone(gone)) return true
-    // A host that leaves can lose its access before it has deleted all its objects.
-    if (store.get('removedHost', gone.id) !== undefined && store.get('host', gone.id) !== undefined)
-      await removeHost(store, gone.id, { force: true })
-    const operations = [registry.remove('host', gone.id), registry.revoke(gone.serial)]
-    await admin.client.txn([registry.unchanged(records, 'host', gone.id)], operations)
-    return true
   }
 
   async #decide(view: View): Promise<Step | undefined> {
@@ -279,24 +246,24 @@ export class ClusterController {
 
   /** Returns the hosts that this host reaches, and whose etcd can join: that of the same or the next release. */
   async #findSpares(free: readonly registry.HostRecord[], { statuses, roster }: View) {
-    const trust = { ...readCredentials(this.#member.host.files), revoked: roster.revoked }
+    const trust = trustOf(this.#member)
     const oldest = Math.min(...[...statuses.values()].map(({ version }) => minorOf(version)))
     const start = Math.floor(Math.random() * free.length)
     const asked = [...free.slice(start), ...free.slice(0, start)].slice(0, limits.candidates)
     const found = await Promise.all(
       asked.map(async ({ id, address }) => {
-        const { host, etcd } = await callHost(address, 'candidate', {}, trust).catch(() => ({
-          host: undefined,
-          etcd: undefined,
-        }))
-        return host === id && (etcd === oldest || etcd === oldest + 1) ? [id] : []
+        const { from, etcd, format } =
+          (await orNothing(callHost(address, 'candidate', {}, trust))) ?? {}
+        // The record is the host's own word, but its certificate is not. Release 0.1.0 would drop the ledger.
+        const mayVote = from?.id === id && !from.noVote && (format !== undefined || !roster.ledger)
+        return mayVote && (etcd === oldest || etcd === oldest + 1) ? [id] : []
       }),
     )
     return found.flat().toSorted((a, b) => (this.#tried.get(a) ?? 0) - (this.#tried.get(b) ?? 0))
   }
 
   async #take(step: Step, view: View): Promise<void> {
-    const { admin, records, roster } = view
+    const { admin, records } = view
     log('%o', step)
     if (step.kind === 'lead') return admin.moveLeader(step.id)
     if (step.kind !== 'add') return admin[step.kind](step.id)
@@ -305,9 +272,9 @@ export class ClusterController {
     const id = await admin.addLearner(peerUrlOf(address))
     this.#tried.set(host, performance.now())
     // If this fails, the next pass finds a member without a host and removes it.
-    await this.#publish(view, [
-      ...roster.members,
-      { id, host, address, isVoter: false, isDown: false },
-    ])
+    await amendRoster(this.#member, (draft) => {
+      const others = draft.members.filter((one) => one.id !== id)
+      draft.members = [...others, { id, host, address, isVoter: false, isDown: false }]
+    })
   }
 }

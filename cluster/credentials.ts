@@ -24,6 +24,31 @@ export interface Credentials {
   readonly key: string
 }
 
+/** The unit in the subject of a certificate whose host never votes. */
+export const noVoteUnit = 'no-vote'
+
+/** What a certificate says about its host. */
+export interface Identity {
+  readonly id: string
+  readonly serial: string
+  readonly noVote: boolean
+}
+
+/** Returns the identity in a certificate. It does not verify the certificate. */
+export function identityOf(certificate: X509Certificate): Identity {
+  const fields = certificate.subject.split('\n')
+  return {
+    id: fields.find((one) => one.startsWith('CN='))?.slice('CN='.length) ?? '',
+    serial: certificate.serialNumber.toLowerCase(),
+    noVote: fields.includes(`OU=${noVoteUnit}`),
+  }
+}
+
+/** Returns the identity of this host. */
+export function ownIdentity(files: ClusterFiles): Identity {
+  return identityOf(new X509Certificate(readCredentials(files).cert))
+}
+
 /** Generates a private key. */
 export function newKey(): string {
   const { privateKey } = generateKeyPairSync('ec', { namedCurve: 'P-256' })
@@ -64,9 +89,10 @@ export function readAuthority({ ca, caKey }: ClusterFiles): Authority | undefine
 }
 
 /** Returns whether a certificate must be replaced, because of its age or because the host has a new address. */
-export function isDue(pem: string, address: string, nowMs = Date.now()): boolean {
+export function isDue(pem: string, addresses: readonly string[], nowMs = Date.now()): boolean {
   const certificate = new X509Certificate(pem)
   const fromMs = Date.parse(certificate.validFrom)
   const toMs = Date.parse(certificate.validTo)
-  return certificate.checkIP(address) === undefined || nowMs < fromMs || nowMs > (fromMs + toMs) / 2
+  const isMoved = addresses.some((one) => certificate.checkIP(one) === undefined)
+  return isMoved || nowMs < fromMs || nowMs > (fromMs + toMs) / 2
 }

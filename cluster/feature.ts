@@ -18,7 +18,7 @@ export function startCluster(
   return {
     routes(app) {
       clusterRoutes(cluster)(app)
-      hostRoutes(hostCommands(store, hostId, member !== undefined))(app)
+      hostRoutes(hostCommands(store, hostId, member))(app)
     },
   }
 }

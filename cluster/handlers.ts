@@ -1,135 +1,142 @@
 /** The answers of a member to the calls of other agents. */
-import { timingSafeEqual } from 'node:crypto'
-import { hostname } from 'node:os'
+
 import { version } from '../agent/version.ts'
-import { canonicalAddress } from '../topology/cidr.ts'
-import { closedPorts } from './checks.ts'
+import { errorMessage } from '../text/error.ts'
+import { formatRead } from '../topology/host-format.ts'
+import { Admissions, entitledAddresses } from './access/admission.ts'
+import { amend } from './access/amendment.ts'
+import { authorityOf } from './access/draft.ts'
+import { offerRoster } from './access/exchange.ts'
 import {
-  type Authority,
-  digestOf,
+  type Identity,
+  identityOf,
   readAuthority,
   readCredentials,
   serialOf,
 } from './credentials.ts'
 import { refuse, unavailable } from './error.ts'
+import { EtcdAdmins } from './etcd/admin.ts'
 import { installedEtcd } from './etcd/process.ts'
-import {
-  type ClusterDependencies,
-  isEncrypted,
-  issueCertificate,
-  type MemberView,
-  withEtcd,
-} from './host.ts'
-import { protocolVersion, type RequestOf, type ResponseOf } from './protocol.ts'
-import { put, type Records, readRecords, revoke, unchanged } from './registry.ts'
-import { ports } from './roster.ts'
+import { issueCertificate, type MemberView } from './host.ts'
+import { tlsFilesOf } from './membership.ts'
+import { protocolVersion } from './protocol.ts'
+import { ownStanding } from './recovery/standing.ts'
+import type { Succession } from './roster.ts'
 import type { Caller, Handlers } from './service.ts'
 
+/** What the handlers tell their member. */
+export interface HandlerEvents {
+  onSuccession(succession: Succession | undefined, via: string): void
+  warn(text: string): void
+}
+
 /** Returns the handlers of a member. */
-export function handlersOf(member: MemberView): Handlers {
+export function handlersOf(member: MemberView, events: HandlerEvents): Handlers {
   const { host } = member
-  const isRevoked = ({ certificate }: Caller) =>
-    member.membership.roster.revoked.includes(certificate?.serialNumber.toLowerCase() ?? '')
-  const identify = (caller: Caller, mayBeRevoked = false) => {
-    const { certificate } = caller
-    if (certificate === undefined) refuse('this call requires a certificate of the cluster')
-    if (!mayBeRevoked && isRevoked(caller)) refuse('this host was removed from the cluster')
-    return { id: certificate.subject.replace(/^CN=/, ''), certificate }
-  }
+  const admissions = new Admissions(member)
   return {
     async hello() {
       const { ca } = readCredentials(host.files)
-      return { protocol: protocolVersion, version, nowMs: Date.now(), ca }
+      const hasLedger = member.membership.roster.ledger !== undefined
+      return { protocol: protocolVersion, version, nowMs: Date.now(), ca, hasLedger }
     },
-    join: (request, caller) => admit(member, request, caller),
-    async certificate({ address }, caller) {
-      const { id, certificate } = identify(caller)
-      const publicKey = String(certificate.publicKey.export({ type: 'spki', format: 'pem' }))
-      const subject = { host: id, address, publicKey }
-      return { certificate: await issueCertificate(host, authorityOf(host), subject) }
+    join: (request, caller) => admissions.admit(request, caller),
+    async withdraw(_, caller) {
+      await admissions.withdraw(identify(member, caller))
+      return {}
+    },
+    async certificate(place, caller) {
+      const authority = authorityOf(host)
+      const { roster } = member.membership
+      const { id, noVote } = caller.certificate
+        ? identify(member, caller)
+        : holderOf(member, caller)
+      const addresses = entitledAddresses(roster, id, place, caller)
+      const subject = { host: id, addresses, noVote, publicKey: caller.publicKey ?? '' }
+      return { certificate: await issueCertificate(host, authority, subject), roster }
     },
     async authority(_, caller) {
-      const { id, certificate } = identify(caller)
-      const isMember = member.membership.roster.members.some((one) => one.host === id)
-      if (!isMember || Date.parse(certificate.validTo) < Date.now())
-        unavailable('only the hosts that run etcd get the key of the authority')
-      return { key: authorityOf(host).key }
+      const { key } = authorityOf(host)
+      const identity = identify(member, caller)
+      await requireVoter(member, identity, caller)
+      console.error(
+        `midonet: gave the key of the authority to the voter ${identity.id} at ${caller.address}`,
+      )
+      return { key }
     },
     async roster({ roster }, caller) {
-      identify(caller, true)
-      if (!isRevoked(caller)) member.adopt(roster)
+      const from = identify(member, caller, true)
+      const { revoked, ledger } = member.membership.roster
+      if (!revoked.includes(from.serial)) {
+        if (!offerRoster(member, roster, from) && ledger !== undefined)
+          events.warn(`ignored a roster from ${caller.address} that the authority has not signed`)
+        const isUnlisted = ledger?.hosts.every(({ serial }) => serial !== from.serial) === true
+        // The caller repeats its call every minute.
+        if (isUnlisted && readAuthority(host.files) !== undefined)
+          admissions
+            .enroll(from)
+            .catch((error) => events.warn(`cannot list host ${from.id}: ${errorMessage(error)}`))
+      }
       return { host: host.hostId, roster: member.membership.roster }
     },
+    async succession({ succession }, caller) {
+      events.onSuccession(succession, caller.address)
+      return { succession: member.membership.roster.ledger?.succession }
+    },
     async candidate(_, caller) {
-      identify(caller)
+      identify(member, caller)
       const etcd = await installedEtcd()
-      return { host: host.hostId, ...(etcd !== undefined && { etcd }) }
+      return { host: host.hostId, format: formatRead, ...(etcd !== undefined && { etcd }) }
+    },
+    standing(_, caller) {
+      identify(member, caller)
+      return ownStanding(member)
+    },
+    async amend(amendment, caller) {
+      const identity = identify(member, caller)
+      authorityOf(host)
+      return { tokens: [...(await amend(member, amendment, identity))] }
     },
   }
 }
 
-/** This is not a refusal, so the caller tries another voter. */
-function authorityOf({ files }: ClusterDependencies): Authority {
-  const authority = readAuthority(files)
-  if (authority === undefined) unavailable(`${hostname()} is not a voter`)
-  return authority
+function identify(
+  { membership }: MemberView,
+  { certificate }: Caller,
+  mayBeRevoked = false,
+): Identity {
+  if (certificate === undefined) refuse('this call requires a certificate of the cluster')
+  const identity = identityOf(certificate)
+  if (!mayBeRevoked && membership.roster.revoked.includes(identity.serial))
+    refuse('this host was removed from the cluster')
+  return identity
 }
 
-/** Checks a joining host, and issues its certificate. The controller decides later whether it votes. */
-async function admit(
-  { host, membership, store }: MemberView,
-  request: RequestOf<'join'>,
-  caller: Caller,
-): Promise<ResponseOf<'join'>> {
-  const { host: id, name, address, publicKey } = request
-  if (store === undefined) unavailable('the agent is starting')
-  const authority = authorityOf(host)
-  const { roster } = membership
-  const encrypts = isEncrypted(host, membership)
-  await withEtcd(host, membership, async (client) => {
-    const records = await readRecords(client)
-    checkToken(records, request.token)
-    if (encrypts && !request.hasWireGuard)
-      refuse(
-        'the cluster encrypts its traffic, but the kernel of this host has no WireGuard; ' +
-          'install a kernel with the module wireguard',
-      )
-    const known = records.host.find((one) => one.id === id)
-    // The previous agent of a host that has just left is still alive until its lease expires.
-    const isAlive = store.get('hostAlive', id) !== undefined
-    const isElsewhere = known?.address !== address
-    if (
-      known?.state === 'member' &&
-      store.get('removedHost', id) === undefined &&
-      (isAlive || isElsewhere)
+/** Identifies a caller by its key alone. A removed voter can forge certificates of an earlier authority. */
+function holderOf({ membership }: MemberView, { publicKey }: Caller) {
+  const serial = publicKey && serialOf(publicKey)
+  return (
+    membership.roster.ledger?.hosts.find((one) => one.serial === serial) ??
+    refuse(
+      'the cluster does not know the key of this host; run midonet cluster leave --force, and join again',
     )
-      refuse(
-        `host ${known.name} at ${known.address} has the same host id. If this host is a copy of it, ` +
-          'delete host-id in its state directory and restart the agent; ' +
-          `otherwise run midonet host remove ${known.name} first`,
-      )
-    await store.transact((draft) => draft.delete('removedHost', id))
-    const serial = serialOf(publicKey)
-    const record = { id, name, address, serial, state: 'joining', sinceMs: Date.now() } as const
-    const replaced = known === undefined || known.serial === serial ? [] : [revoke(known.serial)]
-    const operations = [put('host', record), ...replaced]
-    if (!(await client.txn([unchanged(records, 'host', id)], operations)).succeeded)
-      refuse('another host with the same host id is joining; repeat the command')
-  })
-  // A token must not make this host probe the ports of a third party.
-  const isDirect = canonicalAddress(caller.address) === canonicalAddress(address)
-  const [certificate, closed] = await Promise.all([
-    issueCertificate(host, authority, { host: id, address, publicKey }),
-    isDirect ? closedPorts(address) : Object.values(ports),
-  ])
-  return { certificate, roster, encrypts, closed: [...closed] }
+  )
 }
 
-function checkToken({ token }: Records, { id, secret }: RequestOf<'join'>['token']): void {
-  const known = token.find((one) => one.id === id)
-  const isValid =
-    known !== undefined && timingSafeEqual(Buffer.from(known.digest), Buffer.from(digestOf(secret)))
-  if (isValid && known.expiresMs > Date.now()) return
-  const problem = isValid ? 'has expired' : 'is unknown, has expired or was revoked'
-  refuse(`the token ${problem}; get a new one with midonet cluster token on a host of the cluster`)
+/** Checks a seat against the certificate, the signed roster and etcd's own list. */
+async function requireVoter(member: MemberView, identity: Identity, caller: Caller): Promise<void> {
+  const { host, membership } = member
+  const { members, ledger } = membership.roster
+  const reason = 'only voters get the key of the authority'
+  const seat = members.find((one) => one.host === identity.id)
+  if (seat === undefined || identity.noVote) refuse(reason)
+  if (Date.parse(caller.certificate?.validTo ?? '') < Date.now()) unavailable(reason)
+  const admins = new EtcdAdmins(tlsFilesOf(host.files))
+  try {
+    const known = (await admins.at(membership.address).members()).find(({ id }) => id === seat.id)
+    // A learner of release 0.1.0 cannot start its etcd without the key.
+    if (known === undefined || (known.isLearner && ledger !== undefined)) unavailable(reason)
+  } finally {
+    admins.close()
+  }
 }

@@ -1,8 +1,7 @@
 /** The store of this host, with the replica and the endpoints that a cluster needs. */
 import type { Settings } from '../agent/settings.ts'
-import type { DeletionGuard } from '../topology/deletion-guard.ts'
 import type { EtcdAccess } from '../topology/store/etcd/client.ts'
-import type { WriteBack } from '../topology/store/etcd/store.ts'
+import type { EtcdSettings } from '../topology/store/etcd/open.ts'
 import { openStore } from '../topology/store/open.ts'
 import type { Store } from '../topology/store/store.ts'
 import { followEndpoints } from './settings.ts'
@@ -11,20 +10,16 @@ import { followEndpoints } from './settings.ts'
 export function openHostStore(
   settings: Settings,
   host: string | undefined,
-  deletionGuard?: DeletionGuard,
-  leaseMs?: number,
-  writeBack?: WriteBack,
+  options: Pick<EtcdSettings, 'deletionGuard' | 'leaseMs' | 'writeBack' | 'currentEndpoints'> = {},
 ): Promise<Store> {
   return openStore(settings.store, {
     host,
-    deletionGuard,
-    leaseMs,
-    writeBack,
     ...etcdAccessOf(settings),
     ...(host !== undefined && {
       replicaDir: `${settings.stateDir}/replica`,
       currentEndpoints: followEndpoints(settings.stateDir, host),
     }),
+    ...options,
   })
 }
 

@@ -1,19 +1,23 @@
 /** The local host, as the parts of the cluster see it. */
 
+import { readFileSync } from 'node:fs'
 import type { Settings } from '../agent/settings.ts'
 import type { Timers } from '../agent/timers.ts'
 import type { Links } from '../datapath/link.ts'
 import { writeSecretFile } from '../text/file.ts'
 import { EtcdClient } from '../topology/store/etcd/client.ts'
 import type { Store } from '../topology/store/store.ts'
-import { type Authority, certificateMs, publicKeyOf } from './credentials.ts'
+import { type Authority, certificateMs, publicKeyOf, readCredentials } from './credentials.ts'
 import type { EtcdProcess } from './etcd/process.ts'
 import {
+  addressesOf,
   type ClusterFiles,
   type ClusterMembership,
+  type Place,
   storeEndpoints,
   tlsFilesOf,
 } from './membership.ts'
+import type { Trust } from './protocol.ts'
 import type { Roster } from './roster.ts'
 import type { Subject } from './x509.ts'
 
@@ -22,6 +26,9 @@ const connectMs = 2_000
 
 /** Work that runs between the end of this agent and the start of the next. It may return a warning. */
 export type Handover = () => Promise<string | undefined>
+
+/** Receives a line of progress. */
+export type Report = (line: string) => void
 
 /** The dependencies of every cluster operation. */
 export interface ClusterDependencies {
@@ -42,8 +49,16 @@ export interface MemberView {
   readonly membership: ClusterMembership
   /** Undefined while the agent is starting. */
   readonly store: Store | undefined
-  /** Keeps a roster if it is newer. */
+  /** Keeps a roster if it is newer. The caller has checked its origin. */
   adopt(roster: Roster): void
+}
+
+/** The running member, for the parts that change it. */
+export interface ActiveMember extends MemberView {
+  /** Saves a change of the membership. */
+  save(change: Partial<ClusterMembership>): void
+  /** Runs `work` while this member leaves etcd's process and the roster alone. A success ends in a restart. */
+  pauseFor<T>(work: () => Promise<T>): Promise<T>
 }
 
 /** Returns whether this host sends only encrypted traffic. Its setting overrides the choice of `init`. */
@@ -64,14 +79,20 @@ export async function issueCertificate(
   return issue(authority, subject, timers.certificate ?? certificateMs)
 }
 
-/** Issues and stores this host's certificate. */
+/** Issues and stores the certificate of this host, which is a voter. */
 export async function issueOwn(
   host: ClusterDependencies,
   authority: Authority,
-  { key, address }: { readonly key: string; readonly address: string },
+  place: Place,
 ): Promise<void> {
-  const subject = { host: host.hostId, address, publicKey: publicKeyOf(key) }
+  const publicKey = publicKeyOf(readFileSync(host.files.key, 'utf8'))
+  const subject = { host: host.hostId, addresses: addressesOf(place), publicKey }
   writeSecretFile(host.files.certificate, await issueCertificate(host, authority, subject))
+}
+
+/** Returns what a member presents to other agents, and whom it trusts. */
+export function trustOf({ host, membership }: MemberView): Trust {
+  return { ...readCredentials(host.files), revoked: membership.roster.revoked }
 }
 
 /** Runs `work` with a connection to the cluster's etcd. */

@@ -1,37 +1,54 @@
 /**
  * The running member of a cluster. Separate loops keep a slow part from delaying the others:
  *
- *   local          the service port, etcd's process, and the certificates of a voter
- *   remote         the roster, the certificate of a client, and the snapshots
+ *   local          the host's address, the service port, etcd's process, and the certificates of a voter
+ *   remote         the roster, a new authority, the certificate of a client, and the snapshots
  *   registration   the host's record
  *   controller     controller.ts
  */
 import { existsSync, rmSync } from 'node:fs'
-import { hostname } from 'node:os'
-import { ApiError } from '../api/error.ts'
 import { Emitter } from '../runtime/emitter.ts'
 import { idle, type Loop } from '../runtime/loop.ts'
 import type { Scope } from '../runtime/scope.ts'
-import { onStore } from '../runtime/trigger.ts'
+import { onEvent, onStore } from '../runtime/trigger.ts'
 import { until } from '../runtime/wait.ts'
 import { errorMessage } from '../text/error.ts'
 import { writeSecretFile } from '../text/file.ts'
 import type { Problem } from '../text/problem/index.ts'
-import { subnetOf } from '../topology/cidr.ts'
+import { canonicalAddress } from '../topology/cidr.ts'
 import type { DeletionGuard } from '../topology/deletion-guard.ts'
 import { isStoreOutage } from '../topology/error.ts'
 import type { Store } from '../topology/store/store.ts'
-import { findPlace } from './checks.ts'
+import { settleCredentials } from './access/credential-change.ts'
+import { RosterSearch } from './access/exchange.ts'
+import { Successor } from './access/successor.ts'
+import { findPlace, type PlaceOptions } from './checks.ts'
 import { ClusterController } from './controller.ts'
 import { isDue, readAuthority, readCredentials, serialOf } from './credentials.ts'
 import { unavailable } from './error.ts'
 import { EtcdSupervisor } from './etcd/supervisor.ts'
 import { handlersOf } from './handlers.ts'
-import { type ClusterDependencies, issueOwn, type MemberView, withEtcd } from './host.ts'
-import { type ClusterMembership, saveMembership } from './membership.ts'
-import { callAny, callHost, type Trust } from './protocol.ts'
-import { type HostRecord, put } from './registry.ts'
-import { isNewer, ports, type Roster, voterAddresses } from './roster.ts'
+import { type ActiveMember, type ClusterDependencies, issueOwn, trustOf } from './host.ts'
+import { Presence } from './identity/presence.ts'
+import { keepRecord, register } from './identity/registration.ts'
+import {
+  addressesOf,
+  type ClusterMembership,
+  noEndpoints,
+  publicAddressOf,
+  saveMembership,
+  storeEndpoints,
+} from './membership.ts'
+import { callAny, callHost, requestedPlace } from './protocol.ts'
+import {
+  isNewer,
+  isVoterIn,
+  ports,
+  type Roster,
+  limits as rosterLimits,
+  type Succession,
+  voterAddresses,
+} from './roster.ts'
 import { ClusterService } from './service.ts'
 import { Snapshots } from './snapshots.ts'
 
@@ -42,6 +59,9 @@ const limits = {
   retry: { firstMs: 1_000, mostMs: 2_000 },
   /** The interval at which a host asks for the roster while its store works. */
   rosterMs: 60_000,
+  /** The delay of a check of the host's record, and the interval of checks without a cause. */
+  repairMs: 1_000,
+  recordMs: 600_000,
 } as const
 
 /** The tasks whose failure is a problem. */
@@ -50,28 +70,8 @@ type Task = 'service' | 'etcd' | 'renewal' | 'snapshot'
 /** The kinds whose changes concern the controller. */
 const hostKinds: ReadonlySet<string> = new Set(['hostAlive', 'removedHost'])
 
-/** Writes this host's record. @throws StoreError */
-export async function register(
-  host: ClusterDependencies,
-  membership: ClusterMembership,
-  state: HostRecord['state'] = 'member',
-): Promise<void> {
-  const record = ownRecord(host, membership.address, state)
-  await withEtcd(host, membership, (client) => client.txn([], [put('host', record)]))
-}
-
-/** Returns this host's record. */
-export function ownRecord(
-  { hostId: id, files }: ClusterDependencies,
-  address: string,
-  state: HostRecord['state'] = 'member',
-): HostRecord {
-  const serial = serialOf(readCredentials(files).key)
-  return { id, name: hostname(), address, serial, state, sinceMs: Date.now() }
-}
-
 /** A member from the start of its agent to its end. */
-export class Member implements MemberView {
+export class Member implements ActiveMember {
   readonly host: ClusterDependencies
   membership: ClusterMembership
   store: Store | undefined
@@ -79,6 +79,9 @@ export class Member implements MemberView {
   readonly changes = new Emitter()
   readonly etcd: EtcdSupervisor
   readonly snapshots: Snapshots
+  readonly presence = new Presence(this)
+  readonly successor = new Successor(this)
+  readonly #search = new RosterSearch(this, this.successor)
   readonly #scope: Scope
   readonly #deletionGuard: DeletionGuard
   readonly #service: ClusterService
@@ -86,7 +89,8 @@ export class Member implements MemberView {
   readonly #local: Loop
   readonly #remote: Loop
   #serial: string | undefined
-  #isRegistered = false
+  /** Whether the host has asked to leave. Its record then stays as it is. */
+  #isLeaving = false
   #rosterMs = 0
   /** Set while another operation has etcd's process. */
   #isPaused = false
@@ -101,9 +105,13 @@ export class Member implements MemberView {
     this.membership = membership
     this.#scope = scope
     this.#deletionGuard = deletionGuard
+    const warn = (text: string) => scope.warn(text)
+    const onSuccession = (succession: Succession | undefined, via: string) => {
+      if (this.successor.offer(succession, via)) this.#remote.within(0)
+    }
     this.etcd = new EtcdSupervisor(this)
     this.snapshots = new Snapshots(this)
-    this.#service = scope.own(new ClusterService(handlersOf(this)))
+    this.#service = scope.own(new ClusterService(handlersOf(this, { warn, onSuccession }), warn))
     const settings = { firstMs: idle, retry: limits.retry }
     this.#local = scope.loop({ ...settings, name: 'cluster-local', pass: () => this.#runLocal() })
     this.#remote = scope.loop({
@@ -121,10 +129,27 @@ export class Member implements MemberView {
     return this.membership.roster.revoked.includes(this.#serial ?? '')
   }
 
+  /** Whether an operator has removed this host. */
+  get isRemoved(): boolean {
+    return this.isRevoked || this.store?.get('removedHost', this.host.hostId) !== undefined
+  }
+
+  /** The endpoints of the store for this machine. */
+  get endpoints(): readonly string[] {
+    return this.presence.isConfirmed
+      ? storeEndpoints(this.membership, this.host.hostId)
+      : noEndpoints
+  }
+
   get problems(): readonly Problem[] {
+    const absent = this.presence.problems
+    if (!this.presence.isConfirmed) return absent
     if (this.isRevoked) return [{ code: 'cluster-revoked' }]
     const down = this.membership.roster.members.filter(({ isDown }) => isDown)
     return [
+      ...absent,
+      ...this.successor.problems,
+      ...this.#search.problems,
       ...[...this.#failures].map(
         ([task, reason]): Problem => ({
           code: `cluster-${task}-failed`,
@@ -142,6 +167,7 @@ export class Member implements MemberView {
 
   /** Starts etcd if this host has a seat. It does not wait for other hosts. */
   async start(): Promise<void> {
+    settleCredentials(this.host.files)
     await this.#local.run()
     this.#remote.within(0)
   }
@@ -153,12 +179,21 @@ export class Member implements MemberView {
     this.store = store
     scope.loop({
       name: 'cluster-controller',
-      triggers: [onStore(store, ({ kind }) => hostKinds.has(kind))],
+      triggers: [onStore(store, ({ kind }) => hostKinds.has(kind)), onEvent(this.changes)],
       retry: limits.retry,
-      pass: () => controller.pass(),
+      pass: async () => (this.#isPresent ? controller.pass() : limits.remoteMs),
     })
     scope.loop({
       name: 'cluster-registration',
+      // Whoever changes the record of this host changes the roster, or the host in the topology.
+      triggers: [
+        onEvent(this.changes, () => this.#isListedWrongly, limits.repairMs),
+        onStore(
+          store,
+          ({ kind, id }) => kind === 'host' && id === this.host.hostId,
+          limits.repairMs,
+        ),
+      ],
       retry: limits.retry,
       pass: () => this.#register(store),
     })
@@ -167,15 +202,34 @@ export class Member implements MemberView {
 
   adopt(roster: Roster): void {
     const before = this.membership.roster
-    if (!this.#isActive || !isNewer(roster, before)) return
-    this.#save({ roster })
+    if (!this.#isPresent || !isNewer(roster, before)) return
+    this.save({ roster })
     this.#local.within(0)
     this.#remote.within(0)
     // The store may still be connected to a member of the previous generation.
     if (roster.generation !== before.generation) this.host.restart()
   }
 
-  /** Runs `work` while this member leaves etcd's process and the roster alone. A success ends in a restart. */
+  /** Returns whether the options of a command name other addresses than those of this host. */
+  isElsewhere({ address, advertise }: PlaceOptions): boolean {
+    const { host, membership } = this
+    return (
+      (address !== undefined && findPlace(host, address)?.address !== membership.address) ||
+      (advertise !== undefined && canonicalAddress(advertise) !== publicAddressOf(membership))
+    )
+  }
+
+  /** Tells the cluster whether this host stays. @throws StoreError */
+  async announce(state: 'member' | 'leaving'): Promise<void> {
+    this.#isLeaving = state === 'leaving'
+    try {
+      await register(this.host, this.membership, state)
+    } catch (error) {
+      this.#isLeaving = false
+      throw error
+    }
+  }
+
   async pauseFor<T>(work: () => Promise<T>): Promise<T> {
     this.#isPaused = true
     await this.#local.run()
@@ -198,7 +252,20 @@ export class Member implements MemberView {
     return !this.#isPaused && !this.#scope.signal.aborted
   }
 
-  #save(change: Partial<ClusterMembership>): void {
+  get #isPresent(): boolean {
+    return this.#isActive && this.presence.isConfirmed
+  }
+
+  /** Whether the roster may have another address for this host. It lists only some hosts without a seat. */
+  get #isListedWrongly(): boolean {
+    const { members, contacts } = this.membership.roster
+    const own = publicAddressOf(this.membership)
+    const seat = members.find(({ host }) => host === this.host.hostId)
+    if (seat !== undefined) return seat.address !== own
+    return contacts.length < rosterLimits.contacts && !contacts.includes(own)
+  }
+
+  save(change: Partial<ClusterMembership>): void {
     saveMembership(this.host.files, { ...this.membership, ...change })
     this.membership = { ...this.membership, ...change }
     this.changes.emit()
@@ -207,10 +274,6 @@ export class Member implements MemberView {
   /** Whether this host runs etcd. */
   get hasSeat(): boolean {
     return this.membership.roster.members.some(({ host }) => host === this.host.hostId)
-  }
-
-  get #trust(): Trust {
-    return { ...readCredentials(this.host.files), revoked: this.membership.roster.revoked }
   }
 
   async #attempt(task: Task, work: () => Promise<void>): Promise<void> {
@@ -224,54 +287,54 @@ export class Member implements MemberView {
 
   async #runLocal(): Promise<number> {
     if (!this.#isActive) return limits.localMs
-    const { files } = this.host
+    const { files, etcd } = this.host
+    await this.presence.check()
+    if (!this.#isPresent) {
+      if (this.membership.isCopy === true) await etcd.stop()
+      return limits.localMs
+    }
+    if (this.#serial === undefined) {
+      this.#serial = serialOf(readCredentials(files).key)
+      this.changes.emit()
+    }
+    if (!this.presence.hasAddress) return limits.localMs
     await this.#attempt('etcd', async () => {
       await this.#renewOwn()
       await this.etcd.pass()
     })
     await this.#attempt('service', async () => {
-      const credentials = readCredentials(files)
-      if (this.#serial === undefined) {
-        this.#serial = serialOf(credentials.key)
-        this.changes.emit()
-      }
-      this.#followAddress()
-      await this.#service.serve(this.membership.address, credentials).catch((error) => {
+      await this.#service.serve(this.membership.address, readCredentials(files)).catch((error) => {
         unavailable(`TCP port ${ports.service}: ${Object(error).code ?? errorMessage(error)}`)
       })
     })
     return limits.localMs
   }
 
-  #followAddress(): void {
-    const { address, subnet } = this.membership
-    if (findPlace(this.host, address) !== undefined) return
-    const place = findPlace(this.host, subnetOf(subnet))
-    if (place === undefined) return
-    this.#save(place)
-    this.host.restart()
-  }
-
   /** A host with the key of the authority issues its own certificate. It gives up the key with its seat. */
   async #renewOwn(): Promise<void> {
     const { host, membership } = this
-    if (!this.hasSeat) return rmSync(host.files.caKey, { force: true })
+    if (!isVoterIn(membership.roster, host.hostId)) return rmSync(host.files.caKey, { force: true })
     const authority = readAuthority(host.files)
-    const { cert, key } = readCredentials(host.files)
-    const { address } = membership
-    if (authority !== undefined && isDue(cert, address))
-      await issueOwn(host, authority, { key, address })
+    if (authority !== undefined && isDue(readCredentials(host.files).cert, addressesOf(membership)))
+      await issueOwn(host, authority, membership)
   }
 
   async #runRemote(): Promise<number> {
-    if (!this.#isActive || this.isRevoked) return limits.remoteMs
+    if (!this.#isPresent || this.isRevoked) return limits.remoteMs
     const store = this.store?.problem === undefined ? this.store : undefined
     const isOnline = store !== undefined
+    const { clock } = this.#scope
+    const isUnsettled = this.etcd.isFailing || this.membership.peers !== undefined
     try {
-      if (!isOnline || this.etcd.isFailing || this.#scope.clock.now() > this.#rosterMs)
-        await this.#exchangeRosters(isOnline)
+      if (!isOnline || isUnsettled || clock.now() > this.#rosterMs) {
+        await this.#search.run(isOnline)
+        this.#rosterMs = clock.now() + limits.rosterMs
+      }
     } finally {
-      await this.#attempt('renewal', () => this.#fetchCredentials())
+      await this.#attempt('renewal', async () => {
+        if (this.#isActive) await this.successor.pass()
+        if (this.#isActive) await this.#fetchCredentials()
+      })
       if (this.#isActive) await this.#followStore(store)
     }
     return isOnline ? limits.remoteMs : limits.remoteMs / 2
@@ -289,55 +352,48 @@ export class Member implements MemberView {
     if (store !== undefined) await this.#attempt('snapshot', () => this.#saveState(store))
   }
 
-  /** Asks one voter, or every known host if the store is unreachable. Rejects if a new roster cannot be saved. */
-  async #exchangeRosters(isOnline: boolean): Promise<void> {
-    const { roster, address } = this.membership
-    const others = [...voterAddresses(roster), ...roster.contacts].filter((one) => one !== address)
-    const trust = this.#trust
-    const ask = async (at: string) =>
-      this.adopt((await callHost(at, 'roster', { roster }, trust)).roster)
-    const results = await Promise.allSettled(isOnline ? [callAny(others, ask)] : others.map(ask))
-    // Any host may be down. The store and the controller report the hosts that matter.
-    for (const result of results)
-      if (result.status === 'rejected' && !(result.reason instanceof ApiError)) throw result.reason
-    this.#rosterMs = this.#scope.clock.now() + limits.rosterMs
-  }
-
-  /** Writes this host's record once. Returns the delay until the next attempt. */
+  /** Keeps this host's record right. Returns the delay until the next check. */
   async #register(store: Store): Promise<number> {
-    if (this.#isRegistered) return idle
-    const isRemoved = this.isRevoked || store.get('removedHost', this.host.hostId) !== undefined
-    if (!this.#isActive || isRemoved || store.problem !== undefined) return limits.remoteMs / 2
+    if (!this.#isPresent || this.isRemoved || this.#isLeaving || store.problem !== undefined)
+      return limits.remoteMs / 2
     try {
-      await register(this.host, this.membership)
+      const outcome = await keepRecord(this)
+      if (outcome === 'superseded') this.presence.markCopy()
+      return outcome === 'conflict' ? limits.repairMs : limits.recordMs
     } catch (error) {
       if (isStoreOutage(store, error)) return limits.remoteMs / 2
       throw error
     }
-    this.#isRegistered = true
-    return idle
   }
 
   /** Gets from a voter what this host cannot create by itself. */
   async #fetchCredentials(): Promise<void> {
-    const { files } = this.host
-    const { roster, address } = this.membership
+    const { host, membership } = this
+    const { files, hostId } = host
     if (existsSync(files.caKey)) return
-    const voters = voterAddresses(roster).filter((one) => one !== address)
-    if (isDue(readCredentials(files).cert, address)) {
-      const renew = (at: string) => callHost(at, 'certificate', { address }, this.#trust)
-      writeSecretFile(files.certificate, (await callAny(voters, renew)).certificate)
+    const { roster } = membership
+    const members = roster.members.filter((one) => one.host !== hostId)
+    const voters = voterAddresses({ ...roster, members })
+    // The authority may change while a call is under way.
+    const keep = (file: string, text: string) => this.#isActive && writeSecretFile(file, text)
+    if (isDue(readCredentials(files).cert, addressesOf(membership))) {
+      const renew = (at: string) =>
+        callHost(at, 'certificate', requestedPlace(membership), trustOf(this))
+      keep(files.certificate, (await callAny(voters, renew)).certificate)
+      this.#local.within(0)
     }
-    if (!this.hasSeat) return
-    const { key } = await callAny(voters, (at) => callHost(at, 'authority', {}, this.#trust))
-    writeSecretFile(files.caKey, key)
-    this.#local.within(0)
+    if (!isVoterIn(roster, hostId)) return
+    keep(
+      files.caKey,
+      (await callAny(voters, (at) => callHost(at, 'authority', {}, trustOf(this)))).key,
+    )
+    this.changes.emit()
   }
 
   /** Records the generation of the replica, and takes a snapshot if one is due. */
   async #saveState(store: Store): Promise<void> {
     const { replicated, roster } = this.membership
-    if (replicated !== roster.generation) this.#save({ replicated: roster.generation })
+    if (replicated !== roster.generation) this.save({ replicated: roster.generation })
     await this.snapshots.saveIfDue(store)
   }
 }

@@ -25,6 +25,14 @@ const membershipSchema = z.object({
   advertised: addressSchema.optional(),
   /** The host takes another address of this subnet if it loses `address`. */
   subnet: z.string(),
+  /** The MAC address of the interface with `address`. A copy of a virtual machine has another. */
+  mac: z.string().optional(),
+  /** The number of changes of the address. Of two machines with one identity, that with more changes is the member. */
+  moves: z.int().optional(),
+  /** The machine seems to be a copy of the member, and stays out of the cluster. */
+  isCopy: z.boolean().optional(),
+  /** Addresses at which an operator has said that other hosts are, until the roster has caught up. */
+  peers: z.array(addressSchema).optional(),
   encrypts: z.boolean(),
   roster: rosterSchema,
   /** The generation of the etcd cluster from which the replica comes. */
@@ -33,6 +41,12 @@ const membershipSchema = z.object({
 
 /** What a host knows about its cluster. */
 export type ClusterMembership = z.infer<typeof membershipSchema>
+
+/** A host's addresses in a cluster. */
+export type Place = Pick<ClusterMembership, 'address' | 'subnet' | 'advertised' | 'mac'>
+
+/** The endpoints of a host that must not use the store. Nothing can listen on port 0. */
+export const noEndpoints: readonly string[] = ['127.0.0.1:0']
 
 /** The paths of a cluster's files. */
 export type ClusterFiles = Readonly<
@@ -80,9 +94,10 @@ export function saveMembership(files: ClusterFiles, membership: ClusterMembershi
 
 /** Returns etcd's client endpoints. The roster may still have the previous address of this host. */
 export function storeEndpoints(
-  { roster, address }: ClusterMembership,
+  { roster, address, isCopy }: ClusterMembership,
   hostId?: string,
 ): readonly string[] {
+  if (isCopy === true) return noEndpoints
   const own = roster.members.some(({ host, isVoter }) => isVoter && host === hostId)
   const others = { ...roster, members: roster.members.filter(({ host }) => host !== hostId) }
   return [...(own ? [address] : []), ...voterAddresses(others)].map((one) =>
@@ -99,8 +114,21 @@ export function reachableMembers(
 }
 
 /** Returns the address at which the other hosts reach this host. */
-export function publicAddressOf({ address, advertised }: ClusterMembership): string {
+export function publicAddressOf({ address, advertised }: Place): string {
   return advertised ?? address
+}
+
+/** Returns the addresses for this host's certificate, the public one first. */
+export function addressesOf({ address, advertised }: Place): readonly string[] {
+  return advertised === undefined ? [address] : [advertised, address]
+}
+
+/** Returns the addresses at which this host looks for other hosts, the voters first. */
+export function knownAddresses(membership: ClusterMembership, hostId: string): readonly string[] {
+  const { roster, peers = [] } = membership
+  const members = roster.members.filter(({ host }) => host !== hostId)
+  const all = [...voterAddresses({ ...roster, members }), ...peers, ...roster.contacts]
+  return [...new Set(all)].filter((one) => !addressesOf(membership).includes(one))
 }
 
 /** Returns the TLS files with which this host connects to etcd. */

@@ -2,9 +2,12 @@
  * The move of a host's topology between its embedded store and a cluster. These functions run between two agents,
  * so no write can get lost. Until they commit (membership.ts), an interruption leaves the host as it was.
  */
+
+import { randomUUID } from 'node:crypto'
 import { existsSync, renameSync, rmSync } from 'node:fs'
 import { hostname } from 'node:os'
 import { join } from 'node:path'
+import { saveHostId } from '../agent/host/host-id.ts'
 import { mergeTopology } from '../driver/recovery/merge.ts'
 import { errorMessage } from '../text/error.ts'
 import { awaitOtherHosts } from '../topology/recovery.ts'
@@ -12,11 +15,12 @@ import { openMemoryStore } from '../topology/store/memory.ts'
 import { openStore } from '../topology/store/open.ts'
 import type { Store } from '../topology/store/store.ts'
 import { exportText, importText } from '../topology/store/transfer.ts'
+import { discardKey } from './encryption/key.ts'
 import { followRoster } from './etcd/supervisor.ts'
 import type { ClusterDependencies } from './host.ts'
 import { openHostStore } from './host-store.ts'
 import { removeHost } from './hosts/removal.ts'
-import { register } from './member.ts'
+import { register } from './identity/registration.ts'
 import { type ClusterMembership, saveMembership } from './membership.ts'
 import { withCluster } from './settings.ts'
 
@@ -43,6 +47,7 @@ export async function moveIn(
   const replica = join(settings.stateDir, 'replica')
   // A replica of another cluster would look like the state before a restore.
   rmSync(replica, { recursive: true, force: true })
+  discardKey(settings.stateDir)
   await followRoster(host, membership)
   await using(openStore(settings.store), (own) =>
     using(openHostStore(withCluster(settings, membership), hostId), async (cluster) => {
@@ -65,7 +70,7 @@ export async function moveOut(
   membership: ClusterMembership,
   isRevoked: boolean,
 ): Promise<string | undefined> {
-  const { settings, hostId, files, etcd } = host
+  const { settings, hostId, files } = host
   const warning = await using(
     openHostStore(withCluster(settings, membership), hostId),
     async (cluster) => {
@@ -93,12 +98,29 @@ export async function moveOut(
       }
     },
   )
+  await deleteAccess(host)
+  return warning
+}
+
+/** Makes the copy of a member a new single host. The topology belongs to the original, so it takes none along. */
+export async function disown(host: ClusterDependencies): Promise<string> {
+  moveAside(folderOf(host), 'before-cluster')
+  saveHostId(host.settings.stateDir, randomUUID())
+  rmSync(host.files.membership)
+  await deleteAccess(host)
+  return (
+    'this host has a new id and no networks; remove the containers and the MidoNet networks that came with the copy, ' +
+    'with docker rm and docker network rm'
+  )
+}
+
+async function deleteAccess({ settings, files, etcd }: ClusterDependencies): Promise<void> {
+  discardKey(settings.stateDir)
   await etcd.stop()
   etcd.retireData()
   const { ca, caKey, certificate, key, revoked } = files
   for (const path of [ca, caKey, certificate, key, revoked, join(settings.stateDir, 'replica')])
     rmSync(path, { recursive: true, force: true })
-  return warning
 }
 
 function folderOf({ settings }: ClusterDependencies): string {

@@ -3,14 +3,24 @@
  * the cluster's authority and must not be revoked. It may have expired, except for `authority`, so that a host
  * that was off for a year can still renew it.
  */
+
 import { request } from 'node:https'
 import { text } from 'node:stream/consumers'
-import { checkServerIdentity, type PeerCertificate } from 'node:tls'
+import { checkServerIdentity, type PeerCertificate, type TLSSocket } from 'node:tls'
 import { z } from 'zod'
 import { ApiError } from '../api/error.ts'
 import { errorMessage } from '../text/error.ts'
-import type { Credentials } from './credentials.ts'
-import { addressSchema, endpointOf, hostIdSchema, ports, rosterSchema } from './roster.ts'
+import { type Credentials, type Identity, identityOf } from './credentials.ts'
+import type { Place } from './membership.ts'
+import {
+  addressSchema,
+  endpointOf,
+  hostIdSchema,
+  ports,
+  rosterSchema,
+  successionSchema,
+  tokenSchema,
+} from './roster.ts'
 
 /** Hosts with different numbers cannot form a cluster. */
 export const protocolVersion = 1
@@ -19,13 +29,28 @@ export const protocolVersion = 1
 export const limits = { bodyBytes: 2 ** 20, callMs: 3_000, joinMs: 15_000 } as const
 
 const pem = z.string().max(8_192)
+/** `local` is the address of the host's interface, if NAT translates `address` to it. */
+const place = { address: addressSchema, local: addressSchema.optional() }
+const succession = z.object({ succession: successionSchema.optional() })
+
+const amendmentSchema = z.discriminatedUnion('kind', [
+  z.object({ kind: z.literal('add-token'), token: tokenSchema }),
+  z.object({ kind: z.literal('revoke-token'), id: z.string().max(64) }),
+  z.object({ kind: z.literal('expel'), host: hostIdSchema }),
+])
 
 /** The request and the response of each call. */
 export const calls = {
   /** Requires no authentication. */
   hello: [
     z.object({}),
-    z.object({ protocol: z.int(), version: z.string().max(64), nowMs: z.number(), ca: pem }),
+    z.object({
+      protocol: z.int(),
+      version: z.string().max(64),
+      nowMs: z.number(),
+      ca: pem,
+      hasLedger: z.boolean().optional(),
+    }),
   ],
   /** Requires a token instead of a certificate. */
   join: [
@@ -33,7 +58,7 @@ export const calls = {
       token: z.object({ id: z.string().max(64), secret: z.string().max(64) }),
       host: hostIdSchema,
       name: z.string().min(1).max(253),
-      address: addressSchema,
+      ...place,
       publicKey: pem,
       hasWireGuard: z.boolean(),
     }),
@@ -45,16 +70,28 @@ export const calls = {
       closed: z.array(z.int()),
     }),
   ],
-  certificate: [z.object({ address: addressSchema }), z.object({ certificate: pem })],
-  /** Only for the hosts that run etcd. */
+  /** Undoes the `join` of the caller. */
+  withdraw: [z.object({}), z.object({})],
+  /** Renews a certificate. The caller's may be from an earlier authority, if the ledger has its key. */
+  certificate: [z.object(place), z.object({ certificate: pem, roster: rosterSchema.optional() })],
+  /** Only for voters. */
   authority: [z.object({}), z.object({ key: pem })],
-  /** Both sides keep the newer roster. A revoked client only receives one. */
+  /** Both sides keep the newer roster, if it is signed or from a voter. A revoked client only receives one. */
   roster: [
     z.object({ roster: rosterSchema }),
     z.object({ host: hostIdSchema, roster: rosterSchema }),
   ],
-  /** Returns the minor version of the host's etcd, if it has one. */
-  candidate: [z.object({}), z.object({ host: hostIdSchema, etcd: z.int().optional() })],
+  /** Both sides learn of a new authority. It requires no authentication, because the announcement is signed. */
+  succession: [succession, succession],
+  /** Returns the minor version of the host's etcd, if it has one, and its host format. */
+  candidate: [
+    z.object({}),
+    z.object({ host: hostIdSchema, etcd: z.int().optional(), format: z.int().optional() }),
+  ],
+  /** Returns whether the host's store works, and the revision of its etcd if it is a voter whose etcd responds. */
+  standing: [z.object({}), z.object({ hasStore: z.boolean(), revision: z.number().optional() })],
+  /** Lets a voter change the ledger on behalf of the caller. */
+  amend: [amendmentSchema, z.object({ tokens: z.array(tokenSchema) })],
 } as const
 
 /** The name of a call. */
@@ -64,19 +101,34 @@ export type RequestOf<C extends Call> = z.infer<(typeof calls)[C][0]>
 /** The response of a call. */
 export type ResponseOf<C extends Call> = z.infer<(typeof calls)[C][1]>
 
-/** What a client presents and trusts. Without `ca`, the server is not verified, which only `hello` permits. */
+/** What a client presents and trusts. Without `ca`, the server is not verified, which only some calls permit. */
 export type Trust = Partial<Credentials> & { readonly revoked?: readonly string[] }
 
-/** Calls another agent. @throws ApiError code `CONFLICT` if it refuses, and `TIMEOUT` if it cannot answer */
+/** Returns the addresses that a host asks for in its certificate. */
+export function requestedPlace({ address, advertised }: Place): RequestOf<'certificate'> {
+  return advertised === undefined ? { address } : { address: advertised, local: address }
+}
+
+/** The calls whose responses are verified by other means than the server's certificate. */
+const openCalls: ReadonlySet<Call> = new Set(['hello', 'succession'])
+/** The calls that any member may answer. One that has just moved has a certificate for its previous address. */
+const memberCalls: ReadonlySet<Call> = new Set(['roster', 'standing'])
+/** The calls that write to etcd. */
+const slowCalls: ReadonlySet<Call> = new Set(['join', 'withdraw', 'amend'])
+
+/**
+ * Calls another agent. `from` is the identity in its certificate.
+ * @throws ApiError code `CONFLICT` if it refuses, and `TIMEOUT` if it cannot answer
+ */
 export async function callHost<C extends Call>(
   address: string,
   call: C,
   body: RequestOf<C>,
   trust: Trust,
-): Promise<ResponseOf<C>> {
+): Promise<ResponseOf<C> & { readonly from: Identity | undefined }> {
   try {
-    const { status, value } = await post(address, call, body, trust)
-    if (status === 200) return calls[call][1].parse(value) as ResponseOf<C>
+    const { status, value, from } = await post(address, call, body, trust)
+    if (status === 200) return { ...(calls[call][1].parse(value) as ResponseOf<C>), from }
     const message = String(Object(value).message).slice(0, 1_000)
     throw status === 409 ? new ApiError('CONFLICT', message) : new Error(message)
   } catch (error) {
@@ -104,6 +156,17 @@ export async function callAny<T>(
   throw new ApiError('TIMEOUT', reasons.join('; ') || 'the cluster has no other voter')
 }
 
+/** Returns the result of a call to a host that may be down or of another version, or undefined. */
+export function orNothing<T>(call: Promise<T>): Promise<T | undefined> {
+  return call.catch((error) => (error instanceof ApiError ? undefined : Promise.reject(error)))
+}
+
+interface Reply {
+  readonly status: number | undefined
+  readonly value: unknown
+  readonly from: Identity | undefined
+}
+
 function post(host: string, call: Call, body: object, { revoked = [], ...credentials }: Trust) {
   const options = {
     host,
@@ -112,19 +175,23 @@ function post(host: string, call: Call, body: object, { revoked = [], ...credent
     path: `/${call}`,
     agent: false,
     ...credentials,
-    rejectUnauthorized: credentials.ca !== undefined || call !== 'hello',
-    checkServerIdentity: (name: string, certificate: PeerCertificate) =>
-      revoked.includes(certificate.serialNumber.toLowerCase())
-        ? new Error('its certificate is revoked')
-        : checkServerIdentity(name, certificate),
-    signal: AbortSignal.timeout(call === 'join' ? limits.joinMs : limits.callMs),
+    rejectUnauthorized: credentials.ca !== undefined || !openCalls.has(call),
+    checkServerIdentity(name: string, certificate: PeerCertificate) {
+      if (revoked.includes(certificate.serialNumber.toLowerCase()))
+        return new Error('its certificate is revoked')
+      return memberCalls.has(call) ? undefined : checkServerIdentity(name, certificate)
+    },
+    signal: AbortSignal.timeout(slowCalls.has(call) ? limits.joinMs : limits.callMs),
   }
-  return new Promise<{ status: number | undefined; value: unknown }>((resolve, reject) => {
+  return new Promise<Reply>((resolve, reject) => {
     const sent = request(options, (response) => {
+      const socket = response.socket as TLSSocket
+      const presented = socket.authorized ? socket.getPeerX509Certificate() : undefined
+      const from = presented && identityOf(presented)
       if (!(Number(response.headers['content-length']) <= limits.bodyBytes))
         return void sent.destroy(new Error('invalid response'))
       text(response)
-        .then((content) => ({ status: response.statusCode, value: JSON.parse(content) }))
+        .then((content) => ({ status: response.statusCode, value: JSON.parse(content), from }))
         .then(resolve, reject)
     })
     sent.on('error', reject).end(JSON.stringify(body))

@@ -5,7 +5,14 @@
 import { z } from 'zod'
 import type { EtcdCalls } from '../topology/store/etcd/client.ts'
 import type { Comparison, Operation } from '../topology/store/etcd/message.ts'
-import { addressSchema, hostIdSchema, type Roster, rosterSchema, serialSchema } from './roster.ts'
+import {
+  addressSchema,
+  hostIdSchema,
+  type Roster,
+  rosterSchema,
+  serialSchema,
+  tokenSchema,
+} from './roster.ts'
 
 const prefix = '/midonet-cluster/'
 const batchSize = 50
@@ -19,11 +26,16 @@ export const hostRecordSchema = z.object({
   /** A joining host has a certificate, but has not yet started as a member. */
   state: z.enum(['joining', 'member', 'leaving']),
   sinceMs: z.number(),
+  /** The host format of the agent. Release 0.1.0 writes none of the following fields. */
+  format: z.int().optional(),
+  noVote: z.boolean().optional(),
+  /** As in the host's membership. */
+  moves: z.int().optional(),
 })
 
 const schemas = {
   host: hostRecordSchema,
-  token: z.object({ id: z.string(), digest: z.string(), expiresMs: z.number() }),
+  token: tokenSchema,
   revoked: z.object({ id: serialSchema, sinceMs: z.number() }),
   /** The only record has the id `voters`. */
   setting: z.object({ id: z.string(), value: z.number() }),
@@ -74,10 +86,10 @@ export function wantedVoters({ setting }: Records): 3 | 5 {
   return setting.find(({ id }) => id === 'voters')?.value === 5 ? 5 : 3
 }
 
-/** Returns the ids of the hosts that stay in the cluster. A host whose record is unreadable keeps its vote. */
+/** Returns the ids of the hosts that stay in the cluster and may vote. A host whose record is unreadable keeps its vote. */
 export function stayingHosts({ host, unreadable }: Records): readonly string[] {
   return [
-    ...host.flatMap(({ id, state }) => (state === 'member' ? id : [])),
+    ...host.flatMap(({ id, state, noVote }) => (state === 'member' && noVote !== true ? id : [])),
     ...unreadable.flatMap((name) => /^host\/(.*)/.exec(name)?.[1] ?? []),
   ]
 }

@@ -29,6 +29,7 @@ export function withCluster(
     storeCert: files.certificate,
     storeKey: files.key,
     underlay: settings.underlay ?? membership.address,
+    endpoint: settings.endpoint ?? membership.advertised,
     ...(membership.encrypts && { encrypt: settings.encrypt ?? 'on' }),
   }
 }

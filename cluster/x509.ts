@@ -2,7 +2,7 @@
 import 'reflect-metadata'
 import { createPrivateKey, createPublicKey, webcrypto } from 'node:crypto'
 import * as x509 from '@peculiar/x509'
-import { type Authority, newKey, publicKeyOf, serialOf } from './credentials.ts'
+import { type Authority, newKey, noVoteUnit, publicKeyOf, serialOf } from './credentials.ts'
 
 const dayMs = 86_400_000
 const authorityMs = 20 * 365 * dayMs
@@ -11,7 +11,8 @@ const algorithm = { name: 'ECDSA', namedCurve: 'P-256', hash: 'SHA-256' } as con
 /** The content of a host's certificate. */
 export interface Subject {
   readonly host: string
-  readonly address: string
+  readonly addresses: readonly string[]
+  readonly noVote?: boolean | undefined
   /** In PEM format. */
   readonly publicKey: string
 }
@@ -37,15 +38,15 @@ export async function createAuthority(): Promise<Authority> {
 /** Issues a certificate that a host uses as a client and as a server. */
 export async function issue(
   authority: Authority,
-  { host, address, publicKey }: Subject,
+  { host, addresses, noVote, publicKey }: Subject,
   lifetimeMs: number,
 ): Promise<string> {
   const { serverAuth, clientAuth } = x509.ExtendedKeyUsage
   // A new etcd listens only on the loopback address until it is complete.
-  const names = [address, '127.0.0.1'].map((value) => ({ type: 'ip', value }) as const)
+  const names = [...addresses, '127.0.0.1'].map((value) => ({ type: 'ip', value }) as const)
   const certificate = await x509.X509CertificateGenerator.create({
     ...(await signedPartsOf(publicKey, authority.key, lifetimeMs)),
-    subject: `CN=${host}`,
+    subject: noVote === true ? `CN=${host}, OU=${noVoteUnit}` : `CN=${host}`,
     issuer: new x509.X509Certificate(authority.certificate).subjectName,
     extensions: [
       new x509.BasicConstraintsExtension(false, undefined, true),

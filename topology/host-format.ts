@@ -44,6 +44,8 @@ export const fullIpv6Format = 7
 export const serverNameFormat = 8
 /** The format that can read `policyList` and `endpoint.writtenPolicy`. */
 export const storedListFormat = 8
+/** The format whose agents keep the ledger of a cluster, and can read `zoneMember.local`. */
+export const ledgerFormat = 8
 
 /** Records that a host's agent is running, its start time, and the format that it can read. */
 export function announceAgent(draft: Draft, id: string, since: string): void {

@@ -65,9 +65,9 @@ export function clusterMtu(reader: Reader): number | undefined {
 }
 
 function smallestMtu(reader: Reader, members: readonly ZoneMember[]): number | undefined {
-  const mtus = members.flatMap(({ zone: zoneId, host, address }) => {
+  const mtus = members.flatMap(({ zone: zoneId, host, address, local }) => {
     const zone = reader.get('tunnelZone', zoneId)
-    const underlay = underlayMtu(reader.get('host', host), address)
+    const underlay = underlayMtu(reader.get('host', host), local ?? address)
     return zone === undefined || underlay === undefined
       ? []
       : [underlay - overheadOf(zone, address)]

@@ -14,7 +14,7 @@ import { isTunnelKey, tunnelKeysLike, zoneMemberId } from '../../topology/schema
 import type { Change, Draft, Store } from '../../topology/store/store.ts'
 import { bindPort } from '../../topology/tunnel.ts'
 import { serveEarlierAgents } from './earlier-agents.ts'
-import { defaultZone, joinDefaultZone } from './underlay.ts'
+import { defaultZone, joinDefaultZone, type Translation } from './underlay.ts'
 
 /** Returns true for the interfaces that the agent or Docker creates. They are transient and never carry tunnels. */
 function isManagedInterface(name: string): boolean {
@@ -26,6 +26,9 @@ const since = new Date(performance.timeOrigin).toISOString()
 
 /** The delay of an update, which combines a burst of events, and the delay after a failure. */
 const delays = { updateMs: 200, retryMs: 2_000 } as const
+
+/** A record that is overwritten this often shows that two running machines have one id. */
+const contest = { times: 3, withinMs: 60_000 } as const
 
 /** The interval of checks without an event. A new host name causes none. */
 const idleMs = 60_000
@@ -58,12 +61,15 @@ export function interfacesOf(links: HostLinks): NonNullable<Host['interfaces']> 
  * Writes the host record and its liveness, and assigns tunnel keys to the host's ports that need one. Returns false
  * if it must be repeated, because the host was removed or a running host has its underlay address.
  */
-async function registerHost(store: Store, host: Host, underlay?: string): Promise<boolean> {
+async function registerHost(
+  { store, underlay, nat }: HostRecordDependencies,
+  host: Host,
+): Promise<boolean> {
   let problem: string | undefined
   const { value: isComplete } = await store.transact((draft) => {
     if (draft.get('removedHost', host.id) !== undefined) return false
     draft.put('host', host)
-    problem = underlay === undefined ? undefined : joinDefaultZone(draft, host, underlay)
+    problem = underlay === undefined ? undefined : joinDefaultZone(draft, host, underlay, nat)
     announceAgent(draft, host.id, since)
     for (const active of draft.list('portActive')) {
       const isHere = draft.get('binding', active.id)?.host === host.id
@@ -104,6 +110,7 @@ export interface HostRecordDependencies {
   readonly links: HostLinks & Pick<MonitoredLinks, 'watch'>
   /** The setting `underlay`, or undefined if the host must not join the default zone. */
   readonly underlay: string | undefined
+  readonly nat?: Translation | undefined
 }
 
 /**
@@ -112,10 +119,11 @@ export interface HostRecordDependencies {
  */
 export async function followHost(
   scope: Scope,
-  { store, hostId, links, underlay }: HostRecordDependencies,
+  dependencies: HostRecordDependencies,
 ): Promise<void> {
+  const { store, hostId, links } = dependencies
   // If the store is unavailable, the previous record remains until the loop can update it.
-  const isKnown = await registerHost(store, thisHost(hostId, links), underlay).catch((error) => {
+  const isKnown = await registerHost(dependencies, thisHost(hostId, links)).catch((error) => {
     if (!(error instanceof StoreError)) throw error
     console.error(`midonet: ${error.message}`)
     return false
@@ -127,11 +135,26 @@ export async function followHost(
     if (isOutdated) known = undefined
     return isOutdated
   }
+  // Another machine with this host's id writes its own interfaces and start time.
+  let overwritten: readonly number[] = []
+  const recent = () => overwritten.filter((ms) => scope.clock.now() - ms < contest.withinMs)
+  const isOverwritten = (change: Change) => {
+    if (change.kind !== 'hostAlive' || change.id !== hostId) return false
+    if (known === undefined || (change.value?.since ?? since) === since) return false
+    known = undefined
+    overwritten = [...recent(), scope.clock.now()].slice(-contest.times)
+    scope.health.recordRepair("this host's record was written by another machine, and is restored")
+    return true
+  }
+  scope.addProblems("the host's record", () =>
+    recent().length < contest.times ? [] : [{ code: 'host-id-shared' }],
+  )
   scope.loop({
     name: 'host-record',
     triggers: [
       onLinks(links, affectsRecord, delays.updateMs),
       onStore(store, invalidates, delays.updateMs),
+      onStore(store, isOverwritten, delays.retryMs),
     ],
     firstMs: delays.updateMs,
     retry: { firstMs: delays.retryMs, mostMs: delays.retryMs },
@@ -140,7 +163,7 @@ export async function followHost(
       if (isDeepStrictEqual(host, known)) return idleMs
       if (store.problem !== undefined) return delays.retryMs
       try {
-        if (!(await registerHost(store, host, underlay))) return delays.retryMs
+        if (!(await registerHost(dependencies, host))) return delays.retryMs
       } catch (error) {
         if (isStoreOutage(store, error)) return delays.retryMs
         throw error

@@ -1,5 +1,6 @@
 /** Automatic membership in the default tunnel zone, which connects all hosts. */
 
+import { isDeepStrictEqual } from 'node:util'
 import { contains, networkOf, parseCidr, parseIp, parseIpv6 } from '../../packet/address.ts'
 import { contains6, parseCidr6 } from '../../packet/address6.ts'
 import { wireGuardInterface } from '../../text/interface-name.ts'
@@ -43,8 +44,19 @@ function isIn(address: string, underlay: string): boolean {
   return network6 === undefined ? parseIpv6(underlay) === ipv6 : contains6(network6, ipv6)
 }
 
+/** An address of the host, and the one at which the other hosts reach it through 1:1 NAT. */
+export interface Translation {
+  readonly address: string
+  readonly advertised?: string | undefined
+}
+
 /** Adds the host to the default zone. Returns a description of the problem if that is not possible. */
-export function joinDefaultZone(draft: Draft, host: Host, underlay: string): string | undefined {
+export function joinDefaultZone(
+  draft: Draft,
+  host: Host,
+  underlay: string,
+  nat?: Translation,
+): string | undefined {
   const address = underlayAddress(host, underlay)
   if (address === undefined)
     return `no interface has an address in ${underlay}; assign one or change MIDONET_UNDERLAY`
@@ -54,7 +66,9 @@ export function joinDefaultZone(draft: Draft, host: Host, underlay: string): str
   if (zone?.encapsulation === 'gre' && address.includes(':'))
     return `tunnel zone ${defaultZone} uses GRE, which requires IPv4, not ${address}; change MIDONET_UNDERLAY`
   const id = zoneMemberId(defaultZone, host.id)
-  if (draft.get('zoneMember', id)?.address !== address)
-    draft.put('zoneMember', { id, zone: defaultZone, host: host.id, address })
+  const advertised = nat?.address === address ? nat.advertised : undefined
+  const place = advertised === undefined ? { address } : { address: advertised, local: address }
+  const wanted = { id, zone: defaultZone, host: host.id, ...place }
+  if (!isDeepStrictEqual(draft.get('zoneMember', id), wanted)) draft.put('zoneMember', wanted)
   return undefined
 }

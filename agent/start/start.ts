@@ -118,16 +118,17 @@ async function startSecondPhase(
   dependencies: AgentDependencies,
   sockets: Scope,
 ): Promise<Started> {
-  const { given, settings, timers, platform, restart } = dependencies
+  const { given, timers, platform, restart } = dependencies
   const { links, client, access } = platform
-  const hostId = loadHostId(settings.stateDir)
-  if (settings.managedSocket !== undefined) installHostCommand(settings.stateDir)
+  const hostId = loadHostId(given.stateDir)
+  if (given.managedSocket !== undefined) installHostCommand(given.stateDir)
   const deletionGuard = new DeletionGuard()
   scope.addProblems('the deletion guard', () => deletionGuard.problems)
   const cluster = new Cluster(scope, { settings: given, timers, links, hostId, restart })
+  const settings = await cluster.start(deletionGuard)
   const store = await cluster.openStore(settings, deletionGuard)
   const underlay = settings.encrypt === 'on' ? undefined : settings.underlay
-  await followHost(scope, { store, hostId, links, underlay })
+  await followHost(scope, { store, hostId, links, underlay, nat: cluster.member?.membership })
   const shared = { settings, timers, hostId, store, links, deletionGuard }
   const gateway = startGateway(scope, {
     store,

@@ -21,21 +21,37 @@ const limits = {
   pollMs: 100,
 } as const
 
-/** Runs an operation that may restart the agent, and prints the resulting state. */
-export async function change(request: ClusterRequest): Promise<void> {
-  const before = await waitForAgent(limits.absentMs)
-  const { restarts } = await operate(request)
-  if (restarts === true) progress('restarting the agent; containers keep running')
-  const after = restarts === true ? await waitForAgent(limits.changeMs, before) : before
-  if (restarts === true && after.failure !== undefined)
-    throw new CommandError(`${after.failure}; repeat the command`)
-  if (restarts === true && after.mode !== (request.operation === 'leave' ? 'single' : 'member'))
-    throw new CommandError('the agent was stopped before it had finished; repeat the command')
-  if (restarts === true && after.warning !== undefined) progress(`warning: ${after.warning}`)
-  if (restarts === true && ['restore', 'recover'].includes(request.operation)) await waitForHosts()
+/** The operations that start a new generation, to which the hosts write their containers back. */
+const renewing: ReadonlySet<string> = new Set([
+  'restore',
+  'recover',
+  'rotate',
+  'follow',
+  'reconnect',
+])
+
+/** Runs operations that may restart the agent, and prints the resulting state. */
+export async function change(...requests: readonly ClusterRequest[]): Promise<void> {
+  let status = await waitForAgent(limits.absentMs)
+  for (const request of requests) status = await changeOnce(request, status)
   console.log(
-    after.cluster === undefined ? 'This host is a single host.' : summaryOf(after.cluster),
+    status.cluster === undefined ? 'This host is a single host.' : summaryOf(status.cluster),
   )
+}
+
+async function changeOnce(request: ClusterRequest, before: ClusterStatus): Promise<ClusterStatus> {
+  const { restarts, repeats } = await operate(request)
+  if (restarts !== true)
+    return request.operation === 'reconnect' ? waitForAgent(limits.changeMs) : before
+  progress('restarting the agent; containers keep running')
+  const after = await waitForAgent(limits.changeMs, before)
+  if (after.failure !== undefined) throw new CommandError(`${after.failure}; repeat the command`)
+  if (after.mode !== (request.operation === 'leave' || repeats === true ? 'single' : 'member'))
+    throw new CommandError('the agent was stopped before it had finished; repeat the command')
+  if (after.warning !== undefined) progress(`warning: ${after.warning}`)
+  if (repeats === true) return changeOnce(request, after)
+  if (renewing.has(request.operation)) await waitForHosts()
+  return after
 }
 
 /** Waits until the other hosts have written their containers back, so that new containers can start. */

@@ -1,10 +1,14 @@
 /** The commands of `midonet cluster`. */
+
 import { statSync } from 'node:fs'
 import { text as readText } from 'node:stream/consumers'
 import { pipeline } from 'node:stream/promises'
 import type { Command } from 'commander'
+import type { TokenStatus } from '../../api/cluster.ts'
 import { errorMessage } from '../../text/error.ts'
+import { joinLines } from '../../text/escape.ts'
 import { writeSecretFile } from '../../text/file.ts'
+import { table } from '../../text/table.ts'
 import { printJson } from './agent-command.ts'
 import { change, operate } from './cluster-client.ts'
 import { addStatusCommand } from './cluster-status.ts'
@@ -13,7 +17,18 @@ import { CommandError } from './error.ts'
 const unitsMs: Readonly<Record<string, number>> = { s: 1e3, m: 6e4, h: 36e5, d: 864e5 }
 const addressHelp = 'Use this address of the host, or its address in this subnet'
 
+const advertiseHelp =
+  'Let the other hosts reach this host at this address, which 1:1 NAT translates'
+
+interface TokenOptions {
+  readonly ttl: string
+  readonly vote?: boolean
+  readonly uses?: string
+  readonly quiet?: boolean
+}
+
 interface Options {
+  readonly advertise?: string
   readonly address?: string
   readonly force?: boolean
   readonly json?: boolean
@@ -28,9 +43,10 @@ export function addClusterCommands(program: Command): void {
     .command('init')
     .description('Create a cluster on this host, and print the command that joins it')
     .option('--address <address>', `${addressHelp} (default: that of the default route)`)
+    .option('--advertise <address>', advertiseHelp)
     .option('--no-encrypt', 'Do not encrypt the traffic between hosts')
-    .action(async ({ address, encrypt }: Options & { encrypt: boolean }) => {
-      await change({ operation: 'init', address, encrypts: encrypt })
+    .action(async ({ address, advertise, encrypt }: Options & { encrypt: boolean }) => {
+      await change({ operation: 'init', address, advertise, encrypts: encrypt })
       await printToken({ ttl: '24h' })
     })
   cluster
@@ -38,9 +54,10 @@ export function addClusterCommands(program: Command): void {
     .description('Join a cluster, and bring the networks of this host along')
     .argument('<token>', 'Token from midonet cluster init or token, or - for standard input')
     .option('--address <address>', `${addressHelp} (default: the one that reaches the cluster)`)
-    .action(async (word: string, { address }: Options) => {
+    .option('--advertise <address>', advertiseHelp)
+    .action(async (word: string, { address, advertise }: Options) => {
       const token = word === '-' ? await readText(process.stdin) : word
-      await change({ operation: 'join', token, address })
+      await change({ operation: 'join', token, address, advertise })
     })
   addStatusCommand(cluster)
   addTokenCommands(cluster)
@@ -58,7 +75,35 @@ export function addClusterCommands(program: Command): void {
     .description('Leave the cluster; the containers and networks of this host stay')
     .option('-f, --force', 'Leave even if the cluster is unreachable or loses its only voter')
     .action(({ force = false }: Options) => change({ operation: 'leave', force }))
+  addAddressCommand(cluster)
   addRecoveryCommands(cluster)
+}
+
+function addAddressCommand(cluster: Command): void {
+  cluster
+    .command('address')
+    .description('Set the address of this host, or tell it the new addresses of other hosts')
+    .argument(
+      '[address]',
+      'Address of the host, or its subnet (default: the current one, or that of the default route)',
+    )
+    .option('--advertise <address>', advertiseHelp)
+    .option(
+      '--peer <address>',
+      'Look for another host at this address; can be repeated',
+      (one: string, all: string[] = []) => [...all, one],
+    )
+    .action(
+      async (
+        address: string | undefined,
+        { advertise, peer = [] }: Options & { peer?: string[] },
+      ) => {
+        await change(
+          { operation: 'address', address, advertise, peers: peer },
+          { operation: 'reconnect' },
+        )
+      },
+    )
 }
 
 function addTokenCommands(cluster: Command): void {
@@ -67,6 +112,8 @@ function addTokenCommands(cluster: Command): void {
     .command('create', { isDefault: true })
     .description('Print a command that joins this cluster (the default)')
     .option('--ttl <duration>', 'Let the token expire after this time, at most 365d', '24h')
+    .option('--uses <count>', 'Admit at most this many hosts')
+    .option('--no-vote', "Admit hosts that never vote, and never get the authority's key")
     .option('-q, --quiet', 'Print only the token')
     .action(printToken)
   token
@@ -76,10 +123,7 @@ function addTokenCommands(cluster: Command): void {
     .action(async ({ json }: Options) => {
       const { tokens = [] } = await operate({ operation: 'tokens' })
       if (json === true) printJson(tokens)
-      else
-        console.log(
-          ['ID      EXPIRES', ...tokens.map((one) => `${one.id}  ${one.expires}`)].join('\n'),
-        )
+      else console.log(formatTokens(tokens))
     })
   token
     .command('revoke')
@@ -106,15 +150,26 @@ function addRecoveryCommands(cluster: Command): void {
     .description('Return the whole cluster to a backup; containers keep running')
     .argument('<file>', 'File from midonet cluster backup, a snapshot, or - for standard input')
     .option('--address <address>', `${addressHelp}, if it is not a member yet`)
+    .option('--advertise <address>', advertiseHelp)
     .option('-f, --force', 'Restore even though the cluster is working')
-    .action(async (file: string, { address, force = false }: Options) => {
+    .action(async (file: string, { address, advertise, force = false }: Options) => {
       const text = await (await import('./store.js')).readTopology(file)
-      await change({ operation: 'restore', text, address, force })
+      await change({ operation: 'restore', text, address, advertise, force })
     })
   cluster
     .command('recover')
-    .description('Continue with the data of this voter after the others were lost')
+    .description('Continue with the data of this host after the voters were lost')
     .action(() => change({ operation: 'recover' }))
+  cluster
+    .command('follow')
+    .description('Follow the host that has recovered the cluster while this one was away')
+    .action(() => change({ operation: 'follow' }))
+  cluster
+    .command('rotate')
+    .description(
+      'Replace the certificate authority, which locks out removed voters; run it on a voter',
+    )
+    .action(() => change({ operation: 'rotate' }))
 }
 
 async function backUp(file: string, { force }: Options): Promise<void> {
@@ -136,12 +191,35 @@ async function backUp(file: string, { force }: Options): Promise<void> {
   console.error(`wrote ${file}; keep it secret, because it contains the key of the cluster`)
 }
 
-async function printToken({ ttl, quiet }: { ttl: string; quiet?: boolean }): Promise<void> {
+function formatTokens(tokens: readonly TokenStatus[]): string {
+  const rows = tokens.map(({ id, expires, mayVote, usesLeft, hosts = [] }) => [
+    id,
+    expires,
+    mayVote === false ? 'no' : 'yes',
+    String(usesLeft ?? '-'),
+    hosts.join(', ') || '-',
+  ])
+  return joinLines(table(['ID', 'EXPIRES', 'VOTE', 'USES LEFT', 'USED BY'], rows))
+}
+
+async function printToken({ ttl, vote, uses, quiet }: TokenOptions): Promise<void> {
   const [, count, unit = ''] = /^(\d+) *([smhd])$/i.exec(ttl.trim()) ?? []
   const ttlMs = Number(count) * (unitsMs[unit.toLowerCase()] ?? 0)
   if (!(ttlMs > 0 && ttlMs <= 365 * 864e5))
     throw new CommandError(`--ttl ${ttl} is invalid; use a time from 1s to 365d, such as 30m or 7d`)
-  const { text, tokens = [] } = await operate({ operation: 'token', ttlMs })
+  if (uses !== undefined && !/^[1-9]\d{0,5}$/.test(uses))
+    throw new CommandError(`--uses ${uses} is invalid; specify a number of hosts, such as 1`)
+  const limits = {
+    ...(vote === false && { noVote: true }),
+    ...(uses !== undefined && { uses: Number(uses) }),
+  }
+  const { text, tokens = [] } = await operate({ operation: 'token', ttlMs, ...limits })
+  const [made] = tokens
+  // An agent of an earlier release ignores the options.
+  if (made !== undefined && made.mayVote === undefined && Object.keys(limits).length > 0) {
+    await operate({ operation: 'revoke', id: made.id })
+    throw new CommandError('the agent is of an earlier version; restart it, and repeat the command')
+  }
   if (quiet === true) return console.log(text)
   const until = `${tokens[0]?.expires.slice(0, 16).replace('T', ' ')} UTC`
   console.log(`Run this command on each host that joins. It is valid until ${until}.\n`)

@@ -1,5 +1,7 @@
 /** `midonet host`: the listing, removal and readmission of the hosts of a cluster. */
+
 import type { Command } from 'commander'
+import type { Eviction } from '../../cluster/hosts/commands.ts'
 import type { HostRemoval } from '../../cluster/hosts/removal.ts'
 import { escapeControls } from '../../text/escape.ts'
 import type { Client } from '../client.ts'
@@ -38,6 +40,14 @@ export function addHostCommands(program: Command): void {
       const { id, name, endpoints, networks } = result as HostRemoval
       const parts = `${counted(endpoints, 'endpoint')} and ${counted(networks, 'network')}`
       console.log(`removed host ${escapeControls(name)} (${id}) with ${parts}`)
+      const { revokedTokens = [], needsRotation } = result as Partial<Eviction>
+      for (const token of revokedTokens)
+        console.log(`revoked the token ${token}, which that host knew`)
+      if (needsRotation === true)
+        console.log(
+          "That host may have the key of the cluster's certificate authority. To lock out its disk and all copies " +
+            'of it, run midonet cluster rotate on a voter.',
+        )
     })
 
   agentCommand('admit', host)

@@ -38,6 +38,11 @@ export function hasStoredKey(stateDir: string): boolean {
   return statSync(fileOf(stateDir), { throwIfNoEntry: false }) !== undefined
 }
 
+/** Replaces a stored key that the host must not use again. Call this while no agent has loaded it, or before a restart. */
+export function discardKey(stateDir: string): void {
+  if (hasStoredKey(stateDir)) saveKey(stateDir, generateKey())
+}
+
 /** Replaces the stored key atomically, and returns the new one. */
 export function saveKey(stateDir: string, key: KeyPair): KeyPair {
   writeSecretFile(fileOf(stateDir), `${key.privateKey}\n`)

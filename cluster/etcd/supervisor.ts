@@ -1,7 +1,7 @@
 /** Keeps the etcd of this host as the roster says. */
 import { existsSync } from 'node:fs'
 import { writeSecretFile } from '../../text/file.ts'
-import { type Authority, readAuthority } from '../credentials.ts'
+import { type Authority, readCredentials } from '../credentials.ts'
 import { unavailable } from '../error.ts'
 import type { ClusterDependencies, MemberView } from '../host.ts'
 import { type ClusterMembership, publicAddressOf } from '../membership.ts'
@@ -30,9 +30,8 @@ export class EtcdSupervisor {
     const { roster } = membership
     if (!roster.members.some((one) => one.host === host.hostId))
       return void (await followRoster(host, membership))
-    const authority = readAuthority(files)
-    // The remote loop fetches the key. Until then, etcd may only be running for an earlier seat.
-    if (authority === undefined) return etcd.stop()
+    const { ca, key } = readCredentials(files)
+    const authority = { certificate: ca, key }
     if (this.#revoked !== roster.revoked.join() || !existsSync(files.revoked))
       await writeRevoked(host, authority, roster.revoked)
     this.#revoked = roster.revoked.join()

@@ -2,15 +2,24 @@
 import { ApiError } from '../../api/error.ts'
 import type { HostCommands } from '../../api/hosts.ts'
 import type { Reader, Store } from '../../topology/store/store.ts'
-import { removeHost } from './removal.ts'
+import type { MemberView } from '../host.ts'
+import { type HostRemoval, removeHost } from './removal.ts'
+
+/** The outcome of a removal from a cluster that MidoNet manages. */
+export interface Eviction extends HostRemoval {
+  /** The ids of the tokens that the host knew. */
+  readonly revokedTokens: readonly string[]
+  /** The host may have the key of the authority. */
+  readonly needsRotation: boolean
+}
 
 interface Named {
   readonly id: string
   readonly name: string
 }
 
-/** Returns the handlers of the agent that has `hostId`. `isManaged` is true if MidoNet manages its etcd. */
-export function hostCommands(store: Store, hostId: string, isManaged: boolean): HostCommands {
+/** Returns the handlers of the agent that has `hostId`. `member` is present if MidoNet manages its etcd. */
+export function hostCommands(store: Store, hostId: string, member?: MemberView): HostCommands {
   return {
     async remove(text, force) {
       // A removal that has completed may be repeated.
@@ -22,10 +31,22 @@ export function hostCommands(store: Store, hostId: string, isManaged: boolean): 
           'CONFLICT',
           `${text} is this host; run the command on another host, or use midonet cluster leave`,
         )
-      return removeHost(store, host.id, { force })
+      if (member === undefined) return removeHost(store, host.id, { force })
+      const { members, ledger } = member.membership.roster
+      const isSeated = members.some((one) => one.host === host.id)
+      const hadKey =
+        isSeated || (ledger?.hosts.some((one) => one.id === host.id && one.hadKey) ?? true)
+      const { requestAmendment } = await import('../access/amendment.js')
+      let tokens: readonly string[] = []
+      const expel = async () => {
+        const ended = await requestAmendment(member, { kind: 'expel', host: host.id })
+        tokens = ended.map(({ id }) => id)
+      }
+      const removal = await removeHost(store, host.id, { force, onMarked: expel })
+      return { ...removal, revokedTokens: tokens, needsRotation: hadKey } satisfies Eviction
     },
     async admit(text) {
-      if (isManaged)
+      if (member !== undefined)
         throw new ApiError(
           'CONFLICT',
           'a removed host needs a new certificate; run midonet cluster leave and midonet cluster join TOKEN on it',

@@ -32,6 +32,12 @@ export interface HostRemoval {
   readonly networks: number
 }
 
+interface RemovalOptions {
+  readonly force?: boolean
+  /** Runs when the removal is certain, before the host's objects are deleted. */
+  readonly onMarked?: () => Promise<void>
+}
+
 /** The deletion of one object. */
 interface Step {
   readonly kind: Kind
@@ -45,9 +51,10 @@ interface Step {
 export async function removeHost(
   store: Store,
   hostId: string,
-  { force = false }: { readonly force?: boolean } = {},
+  { force = false, onMarked }: RemovalOptions = {},
 ): Promise<HostRemoval> {
   const { value: name } = await store.transact((draft) => markRemoved(draft, hostId, force))
+  await onMarked?.()
   const removal = { id: hostId, name, endpoints: 0, networks: 0 }
   for (let size = batchMax; ; ) {
     try {

@@ -149,12 +149,12 @@ export function tunnelsOf(store: Reader, host: string): readonly DesiredTunnel[]
 }
 
 function zoneEndsOf(store: Reader, host: string): readonly DesiredTunnel[] {
-  return store.list('zoneMember').flatMap(({ host: member, zone, address }) => {
+  return store.list('zoneMember').flatMap(({ host: member, zone, address, local }) => {
     const found = member === host ? store.get('tunnelZone', zone) : undefined
     if (found === undefined) return []
     const { encapsulation, udpPort } = found
     return {
-      address,
+      address: local ?? address,
       udpPort: encapsulation === 'gre' ? undefined : (udpPort ?? tunnelPorts[encapsulation]),
     }
   })

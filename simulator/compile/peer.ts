@@ -329,7 +329,8 @@ export class Peers {
       members: new Map(),
     }
     this.#zones.set(member.zone, zone)
-    const address = value && (parseIp(value.address) ?? parseIpv6(value.address))
+    const text = (member.host === this.#host ? value?.local : undefined) ?? value?.address
+    const address = text === undefined ? undefined : (parseIp(text) ?? parseIpv6(text))
     if (address === undefined) zone.members.delete(member.host)
     else zone.members.set(member.host, address)
     if (member.zone !== encryptedZone) return

@@ -103,15 +103,15 @@ test('a token survives copy and paste, and an error does not quote it', (t) => {
 
 test('a certificate is due after half of its lifetime and for a new address, and keeps its serial number', async (t) => {
   const [authority, key] = [await createAuthority(), newKey()]
-  const subject = { host: 'h', address: 'fd00::1', publicKey: publicKeyOf(key) }
+  const subject = { host: 'h', addresses: ['fd00::1'], publicKey: publicKeyOf(key) }
   const pem = await issue(authority, subject, 100_000)
   const certificate = new X509Certificate(pem)
   t.true(certificate.verify(new X509Certificate(authority.certificate).publicKey))
   t.false(certificate.ca)
   t.is(certificate.serialNumber.toLowerCase(), serialOf(key))
-  t.false(isDue(pem, 'fd00::1'))
-  t.true(isDue(pem, 'fd00::2'))
-  t.true(isDue(pem, 'fd00::1', Date.now() + 50_000))
+  t.false(isDue(pem, ['fd00::1']))
+  t.true(isDue(pem, ['fd00::2']))
+  t.true(isDue(pem, ['fd00::1'], Date.now() + 50_000))
 })
 
 test('a clock that differs from that of the cluster is rejected', (t) => {

@@ -13,7 +13,7 @@ import { directoryOf } from '../runtime/scope.ts'
 test('a caller can wait longer for a connection than the store does', async (t) => {
   const authority = await createAuthority()
   const key = newKey()
-  const subject = { host: 'h1', address: '127.0.0.1', publicKey: publicKeyOf(key) }
+  const subject = { host: 'h1', addresses: ['127.0.0.1'], publicKey: publicKeyOf(key) }
   const cert = await issue(authority, subject, 3_600_000)
   const caFile = join(directoryOf(t), 'ca.crt')
   writeFileSync(caFile, authority.certificate)

@@ -1,6 +1,12 @@
 /** Problems of a cluster that MidoNet manages. */
 import type { Catalog, Failure } from './catalog.ts'
 
+interface Move {
+  /** The address in the cluster, and the most likely one of the machine. */
+  readonly address: string
+  readonly current: string
+}
+
 /** The catalog of cluster problems. */
 export const clusterProblems = {
   'cluster-etcd-failed': ({ reason }: Failure) =>
@@ -18,6 +24,18 @@ export const clusterProblems = {
   'cluster-record-invalid': ({ record }: { record: string }) =>
     `the cluster's record ${record} is not valid in this version, so this host leaves it alone; upgrade all hosts ` +
     'to the same version',
+  'cluster-copy': ({ address, current }: Move) =>
+    `this machine is a copy of the cluster's host at ${address}, so it stays out of the cluster. To make it a new ` +
+    `host, run midonet cluster leave. If it replaces that machine, run midonet cluster address ${current}`,
+  'cluster-address-lost': ({ address, current }: Move) =>
+    `this host does not have its address in the cluster, ${address}; restore that address, or run ` +
+    `midonet cluster address ${current}`,
+  'cluster-hosts-silent': () =>
+    'no other host of the cluster answers; start them, or check the network. If they have new addresses, run ' +
+    'midonet cluster address --peer ADDRESS with the address of each voter',
+  'cluster-superseded': ({ host }: { host: string }) =>
+    `host ${host} has recovered the cluster without this one, so there are two; to follow it, run ` +
+    `midonet cluster follow. To keep this one, run midonet host remove ${host}`,
   'cluster-revoked': () =>
     'this host was removed from its cluster; run midonet cluster leave, and then join again if you need to',
 } satisfies Catalog

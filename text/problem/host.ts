@@ -26,6 +26,9 @@ export const hostProblems = {
   'underlay-address-taken': ({ host, id, address }: OtherHost) =>
     `the running host ${host} has the underlay address ${address}, so this host has no tunnels; change ` +
     `MIDONET_UNDERLAY or the address, or run: midonet host remove --force ${id}`,
+  'host-id-shared': () =>
+    'another running machine has the id of this host, and the two overwrite each other in the store; switch off the ' +
+    'one that is a copy, and prepare it as the manual describes for machine images',
   'store-writing-back': () =>
     'the store was restored, and this host is writing its containers back; forwarding continues',
   'store-awaits-hosts': ({ hosts }: { hosts: readonly string[] }) =>

@@ -15,6 +15,9 @@ const storeFailures = [
   'etcd-quota-exceeded',
 ] as const
 
+/** Beside one of these, all other problems are consequences, and their remedies do not work. */
+const soleCauses: readonly ProblemCode[] = ['cluster-copy', 'cluster-address-lost', 'host-removed']
+
 const visibilities: { readonly [Code in ProblemCode]?: Visibility } = {
   // Most tasks write to the store, and a single failure is often a race with a container that stops.
   'task-failed': { delayMs: 500, suppressedBy: storeFailures },
@@ -39,7 +42,7 @@ export function delayMsOf(code: ProblemCode): number {
 
 /** Returns whether a problem is a consequence of one of the present problems. */
 export function isSuppressed(code: ProblemCode, present: ReadonlySet<ProblemCode>): boolean {
-  // The other problems of a removed host are consequences, and their remedies do not work.
-  if (present.has('host-removed')) return code !== 'host-removed'
-  return visibilities[code]?.suppressedBy?.some((cause) => present.has(cause)) ?? false
+  const cause = soleCauses.find((one) => present.has(one))
+  if (cause !== undefined) return code !== cause
+  return visibilities[code]?.suppressedBy?.some((one) => present.has(one)) ?? false
 }

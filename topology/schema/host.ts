@@ -82,6 +82,8 @@ export const zoneMemberSchema = z.strictObject({
   host: idSchema,
   /** The host's tunnel endpoint address, which is unique in the zone. */
   address: underlayAddressSchema,
+  /** The address of the host's interface, if 1:1 NAT translates `address` to it. */
+  local: underlayAddressSchema.optional(),
 })
 
 /**

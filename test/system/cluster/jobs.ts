@@ -2,6 +2,13 @@
 import type { Job } from '../../runner/job.ts'
 
 export const jobs: readonly Job[] = [
+  ...['access', 'identity', 'recovery'].map(
+    (file): Job => ({
+      files: [`system/cluster/${file}`],
+      name: `cluster-${file}`,
+      shards: ['faults'],
+    }),
+  ),
   { files: ['system/cluster/balance-hosts'], shards: ['default'] },
   { files: ['system/cluster/balance6-hosts'], shards: ['default'] },
   { files: ['system/cluster/hosts'], shards: ['default'] },

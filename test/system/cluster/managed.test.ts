@@ -291,7 +291,7 @@ test.serial('the cluster starts again after every certificate has expired', asyn
   for (const [index, one] of engines.entries()) {
     const subject = {
       host: ids[index] ?? '',
-      address: underlayOf(index),
+      addresses: [underlayOf(index)],
       publicKey: await read(one, 'host.key'),
     }
     await one.run(

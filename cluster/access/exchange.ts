@@ -1,0 +1,87 @@
+/** The exchange of rosters between agents, which needs no store. */
+import type { Problem } from '../../text/problem/index.ts'
+import { type Identity, readCredentials } from '../credentials.ts'
+import { type ActiveMember, type MemberView, trustOf } from '../host.ts'
+import { knownAddresses, publicAddressOf } from '../membership.ts'
+import { callHost, orNothing } from '../protocol.ts'
+import { isNewer, isVoterIn, type Roster, type Succession } from '../roster.ts'
+import { isSigned } from './signature.ts'
+import type { Successor } from './successor.ts'
+
+/** Keeps a newer roster if the authority has signed it, or a voter has sent it. Returns false if it is refused. */
+export function offerRoster(
+  member: MemberView,
+  roster: Roster,
+  from: Identity | undefined,
+): boolean {
+  const own = member.membership.roster
+  if (!isNewer(roster, own)) return true
+  // The voters of release 0.1.0 sign nothing.
+  const isOfVoter =
+    from !== undefined &&
+    !from.noVote &&
+    !own.revoked.includes(from.serial) &&
+    isVoterIn(own, from.id)
+  const isTrusted = isOfVoter || isSigned(roster, readCredentials(member.host.files).ca)
+  if (isTrusted) member.adopt(roster)
+  return isTrusted
+}
+
+/**
+ * Exchanges rosters with a host, and returns its id if it is a member. A host that does not answer may have another
+ * authority, so the two then exchange their announcements, and `onSuccession` receives that of the other.
+ */
+export async function exchangeWith(
+  member: MemberView,
+  address: string,
+  onSuccession?: (succession: Succession | undefined) => void,
+): Promise<string | undefined> {
+  const { roster } = member.membership
+  const response = await orNothing(callHost(address, 'roster', { roster }, trustOf(member)))
+  if (response !== undefined) {
+    offerRoster(member, response.roster, response.from)
+    return response.from?.id
+  }
+  const succession = roster.ledger?.succession
+  if (succession === undefined && onSuccession === undefined) return undefined
+  const announced = await orNothing(callHost(address, 'succession', { succession }, {}))
+  onSuccession?.(announced?.succession)
+  return undefined
+}
+
+/** The search of one member for newer rosters. */
+export class RosterSearch {
+  readonly #member: ActiveMember
+  readonly #successor: Successor
+  #isAlone = false
+
+  constructor(member: ActiveMember, successor: Successor) {
+    this.#member = member
+    this.#successor = successor
+  }
+
+  get problems(): readonly Problem[] {
+    const isOffline = this.#member.store?.problem?.code === 'store-unreachable'
+    return this.#isAlone && isOffline ? [{ code: 'cluster-hosts-silent' }] : []
+  }
+
+  /** Asks until one host answers, or asks all if the store is unreachable. Rejects if a roster cannot be saved. */
+  async run(isOnline: boolean): Promise<void> {
+    const member = this.#member
+    const { peers } = member.membership
+    const addresses = knownAddresses(member.membership, member.host.hostId)
+    const ask = (at: string) => exchangeWith(member, at, (one) => this.#successor.offer(one, at))
+    let isAnswered = false
+    if (!isOnline || peers !== undefined)
+      isAnswered = (await Promise.all(addresses.map(ask))).some((id) => id !== undefined)
+    else for (const at of addresses) isAnswered ||= (await ask(at)) !== undefined
+    this.#isAlone = addresses.length > 0 && !isAnswered
+    const { roster } = member.membership
+    const listed = [...roster.members.map(({ address }) => address), ...roster.contacts]
+    const own = roster.members.find(({ host }) => host === member.host.hostId)?.address
+    const isCurrent = own === undefined || own === publicAddressOf(member.membership)
+    const isFound = peers?.every((one) => listed.includes(one)) === true
+    if (isOnline && peers !== undefined && isCurrent && (isFound || own === undefined))
+      member.save({ peers: undefined })
+  }
+}

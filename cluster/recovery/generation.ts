@@ -1,0 +1,165 @@
+/**
+ * The start of a generation: a new etcd with this host as its only member. `init` starts an empty one, `restore` fills
+ * it from a backup, and `recover` and `rotate` copy this host's data. The new etcd listens on the loopback address
+ * until it is complete, and nothing refers to it before the caller saves the returned roster.
+ */
+import { renameSync, rmSync } from 'node:fs'
+import { cp } from 'node:fs/promises'
+import { join } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { importToEtcd } from '../../topology/store/etcd/import.ts'
+import { earlierHosts, ledgerFrom } from '../access/draft.ts'
+import { signRoster, signSuccession } from '../access/signature.ts'
+import type { Backup } from '../backup.ts'
+import { type Authority, ownIdentity, readCredentials } from '../credentials.ts'
+import { refuse } from '../error.ts'
+import { EtcdAdmins, type EtcdStatus } from '../etcd/admin.ts'
+import { writeRevoked } from '../etcd/supervisor.ts'
+import type { ClusterDependencies } from '../host.ts'
+import { ownRecord } from '../identity/registration.ts'
+import { addressesOf, type Place, publicAddressOf, tlsFilesOf } from '../membership.ts'
+import {
+  type HostRecord,
+  put,
+  putRoster,
+  readRecords,
+  remove,
+  revoke,
+  writeRecords,
+} from '../registry.ts'
+import { type Ledger, type Roster, limits as rosterLimits } from '../roster.ts'
+
+const loopback = '127.0.0.1'
+const startMs = 20_000
+
+/** The origin of a generation. */
+export interface Origin {
+  readonly place: Place & { readonly peers?: readonly string[] | undefined }
+  readonly authority: Authority
+  /** The fingerprint of the authority that `authority` replaces. */
+  readonly replaced?: string | undefined
+  /** The roster that this host had until now. */
+  readonly previous?: Roster | undefined
+  readonly backup?: Content | undefined
+  /** The data directory to copy. */
+  readonly data?: string | undefined
+}
+
+/** The part of a backup that becomes the content of etcd. */
+export type Content = Pick<
+  Backup,
+  'generation' | 'voters' | 'hosts' | 'revoked' | 'ledger' | 'topology'
+>
+
+/** Creates the data directory of a new generation, and returns its roster. etcd is stopped afterwards. */
+export async function createGeneration(host: ClusterDependencies, origin: Origin): Promise<Roster> {
+  const { etcd, files, hostId } = host
+  const { place, authority, previous, backup } = origin
+  const address = publicAddressOf(place)
+  const earlier = Math.max(previous?.generation ?? 0, backup?.generation ?? 0)
+  // The time exceeds even those generations that neither this host nor the backup knows.
+  const generation = Math.max(Math.floor(Date.now() / 1000), earlier + 1)
+  const revoked = [...new Set([...(backup?.revoked ?? []), ...(previous?.revoked ?? [])])]
+  const data = join(files.folder, 'etcd.new')
+  const admins = new EtcdAdmins(tlsFilesOf(files))
+  await etcd.stop()
+  rmSync(data, { recursive: true, force: true })
+  try {
+    if (origin.data !== undefined) await cp(origin.data, data, { recursive: true })
+    await writeRevoked(host, authority, revoked)
+    const bootstrap = { generation, keepsData: origin.data !== undefined }
+    const members = [{ host: hostId, address }]
+    await etcd.ensure({ hostId, data, address, listen: loopback, members, bootstrap })
+    const { id } = await waitForLeader(host, admins, loopback)
+    const { client } = admins.at(loopback)
+    if (backup !== undefined) await importToEtcd(client, backup.topology)
+    const records = await readRecords(client)
+    const others = (backup?.hosts ?? records.host).filter((one) => one.id !== hostId)
+    const known = [...(previous?.members ?? []), ...others].map((one) => one.address)
+    const contacts = [...new Set([...(place.peers ?? []), ...known, ...(previous?.contacts ?? [])])]
+    const ledger = nextLedger(host, origin, { generation, others, revoked })
+    const unsigned: Roster = {
+      generation,
+      version: 0,
+      members: [{ id, host: hostId, address, isVoter: true, isDown: false }],
+      contacts: contacts
+        .filter((one) => !addressesOf(place).includes(one))
+        .slice(0, rosterLimits.contacts),
+      revoked: revoked.slice(-rosterLimits.revoked),
+      ledger,
+    }
+    const roster = signRoster(unsigned, authority.key)
+    const ended = origin.replaced === undefined ? [] : records.token
+    await writeRecords(client, [
+      ...[...others, ownRecord(host, place)].map((one) => put('host', one)),
+      ...revoked.map(revoke),
+      ...ended.map((one) => remove('token', one.id)),
+      ...(backup === undefined ? [] : [put('setting', { id: 'voters', value: backup.voters })]),
+      putRoster(roster),
+    ])
+    admins.close()
+    await etcd.stop()
+    rmSync(etcd.dataOf(generation, id), { recursive: true, force: true })
+    renameSync(data, etcd.dataOf(generation, id))
+    return roster
+  } finally {
+    admins.close()
+    await etcd.stop()
+    rmSync(data, { recursive: true, force: true })
+  }
+}
+
+interface Beginning {
+  readonly generation: number
+  readonly others: readonly HostRecord[]
+  readonly revoked: readonly string[]
+}
+
+/** Returns the ledger of a new generation, or undefined if hosts of release 0.1.0 may remain. */
+function nextLedger(
+  { files }: ClusterDependencies,
+  { place, authority, replaced, previous, backup }: Origin,
+  { generation, others, revoked }: Beginning,
+): Ledger | undefined {
+  const known = previous?.ledger ?? backup?.ledger
+  if (known === undefined && (previous !== undefined || earlierHosts({ host: others }).length > 0))
+    return undefined
+  const base = known ?? ledgerFrom({ host: others, token: [] })
+  const { id, serial } = ownIdentity(files)
+  // The founder has used no token.
+  const own = {
+    token: '',
+    ...base.hosts.find((one) => one.serial === serial),
+    id,
+    serial,
+    noVote: false,
+    hadKey: true,
+  }
+  const hosts = base.hosts
+    .filter((one) => one.serial !== serial && !revoked.includes(one.serial))
+    .map((one) => (replaced === undefined ? one : { ...one, hadKey: false }))
+  // A restore must not revive a revoked token, and a token names its authority.
+  const tokens = backup === undefined && replaced === undefined ? base.tokens : []
+  const ledger = { ...base, hosts: [...hosts, own], tokens }
+  if (replaced === undefined) return ledger
+  const announced = { ca: authority.certificate, generation, address: publicAddressOf(place) }
+  return {
+    ...ledger,
+    formerAuthorities: [...base.formerAuthorities, replaced].slice(-rosterLimits.authorities),
+    succession: signSuccession(announced, readCredentials(files).key),
+  }
+}
+
+/** Waits until the local etcd has a leader. @throws ApiError with etcd's last message */
+export async function waitForLeader(
+  { etcd }: ClusterDependencies,
+  admins: EtcdAdmins,
+  address: string,
+): Promise<EtcdStatus> {
+  for (const endMs = performance.now() + startMs; performance.now() < endMs; await sleep(50)) {
+    const status = await admins.statusAt(address)
+    if (status?.leader !== undefined) return status
+    if (!etcd.isRunning) break
+  }
+  return refuse(`etcd did not start: ${etcd.failure}`)
+}

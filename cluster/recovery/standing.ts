@@ -1,0 +1,85 @@
+/** The evidence for a lost quorum. One failed probe proves nothing, so it comes from a period and from all agents. */
+
+import { setTimeout as sleep } from 'node:timers/promises'
+import { StoreError } from '../../topology/error.ts'
+import { EtcdAdmins } from '../etcd/admin.ts'
+import { type MemberView, trustOf, withEtcd } from '../host.ts'
+import { knownAddresses, publicAddressOf, reachableMembers, tlsFilesOf } from '../membership.ts'
+import { callHost, orNothing, type ResponseOf } from '../protocol.ts'
+import { readRecords } from '../registry.ts'
+import { isVoterIn } from '../roster.ts'
+
+const limits = {
+  /** A loss must last for this many leases, which is far longer than an election or the restart of a member. */
+  leases: 2,
+  leaseMs: 10_000,
+  pauseMs: 500,
+} as const
+
+/** What a host says about itself. */
+export type Standing = ResponseOf<'standing'> & { readonly id: string; readonly address: string }
+
+/** Returns what this host says about itself. */
+export async function ownStanding({
+  host,
+  membership,
+  store,
+}: MemberView): Promise<ResponseOf<'standing'>> {
+  const hasStore = store !== undefined && store.problem?.code !== 'store-unreachable'
+  if (!isVoterIn(membership.roster, host.hostId)) return { hasStore }
+  const admins = new EtcdAdmins(tlsFilesOf(host.files))
+  const status = await admins.statusAt(membership.address)
+  admins.close()
+  return { hasStore, revision: status?.revision }
+}
+
+/** Returns the standing of each host that answers, that of this host first. */
+export async function readStandings(member: MemberView): Promise<readonly Standing[]> {
+  const { host, membership } = member
+  const ask = async (address: string) => {
+    const standing = await orNothing(callHost(address, 'standing', {}, trustOf(member)))
+    if (standing?.from === undefined) return []
+    const { id } = standing.from
+    const revision = isVoterIn(membership.roster, id) ? standing.revision : undefined
+    return [{ hasStore: standing.hasStore, revision, id, address }]
+  }
+  const [own, ...others] = await Promise.all([
+    ownStanding(member),
+    ...knownAddresses(membership, host.hostId).map(ask),
+  ])
+  const first = { ...own, id: host.hostId, address: publicAddressOf(membership) }
+  const all = [first, ...others.flat()]
+  return all.filter(({ id }, at) => all.findIndex((one) => one.id === id) === at)
+}
+
+/** Returns true if no agent has had a store, and no voter a leader, for a whole period. */
+export async function hasLostQuorum(member: MemberView): Promise<boolean> {
+  const periodMs = limits.leases * (member.host.timers.lease ?? limits.leaseMs)
+  for (const endMs = performance.now() + periodMs; ; await sleep(limits.pauseMs)) {
+    const isLast = performance.now() > endMs
+    const [standings, isLed] = await Promise.all([readStandings(member), hasLeader(member)])
+    // Right after a loss, an agent and a follower have not noticed it yet.
+    const isWorking = isLed || standings.some(({ hasStore }) => hasStore)
+    if (isWorking && (isLast || (await canRead(member)))) return false
+    if (isLast) return true
+  }
+}
+
+async function hasLeader({ host, membership }: MemberView): Promise<boolean> {
+  const admins = new EtcdAdmins(tlsFilesOf(host.files))
+  const voters = reachableMembers(membership, host.hostId).filter(({ isVoter }) => isVoter)
+  const statuses = await Promise.all(voters.map(({ address }) => admins.statusAt(address)))
+  admins.close()
+  return voters.some(({ id }, at) => statuses[at]?.id === id && statuses[at].leader !== undefined)
+}
+
+/** Returns whether a linearizable read succeeds, which proves a quorum. */
+async function canRead({ host, membership }: MemberView): Promise<boolean> {
+  try {
+    await withEtcd(host, membership, readRecords)
+    return true
+  } catch (error) {
+    if (error instanceof StoreError) return false
+    throw error
+  }
+}

@@ -1,0 +1,224 @@
+/**
+ * Agents without Docker that form a cluster with `midonet cluster`, on this machine or in a guest. Each has one
+ * station on a shared bridge. With `MIDONET_TEST_ENCRYPT`, the cluster uses WireGuard.
+ */
+import { cpSync, existsSync, readFileSync } from 'node:fs'
+import type { ExecutionContext } from 'ava'
+import type { MemberStatus } from '../../api/cluster.ts'
+import type { Credentials } from '../../cluster/credentials.ts'
+import type { ClusterMembership } from '../../cluster/membership.ts'
+import type { ProblemDetail } from '../../text/problem/index.ts'
+import { waitFor } from '../wait.ts'
+import {
+  hostName,
+  joinUnderlay,
+  makeCore,
+  namespace,
+  removeNamespaces,
+  sh,
+  underlayOf,
+} from './hosts.ts'
+import { answered } from './hosts-traffic.ts'
+import { onUnderlay, tokenIn } from './managed-cluster.ts'
+import { slowness } from './slowness.ts'
+import { Stage, StageError } from './stage.ts'
+import { timers } from './timers.ts'
+
+/** The options of `init`. */
+export const encryption = process.env.MIDONET_TEST_ENCRYPT ? [] : ['--no-encrypt']
+const slowMs = 120_000
+/** An agent without Docker says so. */
+const isOfDocker = ({ code }: ProblemDetail) => code.startsWith('docker-')
+
+/** One machine. */
+export class Machine {
+  readonly name: string
+  readonly address: string
+  readonly stage: Stage
+  readonly #index: number
+
+  constructor(index: number) {
+    const plain = namespace(hostName(index))
+    this.#index = index
+    this.name = `h${index + 1}`
+    this.address = underlayOf(index)
+    const named = ['-u', 'sh', '-c', `hostname ${this.name}; exec "$@"`, 'sh']
+    this.stage = new Stage(
+      { ...plain, spawn: (...words) => plain.spawn('unshare', ...named, ...words) },
+      process.env.MIDONET_TEST_DATAPATH ?? 'ebpf',
+      {
+        MIDONET_DOCKER_SOCKET: '/nonexistent/docker.sock',
+        ...timers({
+          lease: Math.min(5_000 * slowness, 30_000),
+          writeBack: 15_000,
+          pathProbe: 3_000 * slowness,
+        }),
+      },
+    )
+    sh(`ip netns add ${hostName(index)}; ip -n ${hostName(index)} link set lo up`)
+    joinUnderlay(hostName(index), index)
+  }
+
+  get folder(): string {
+    return `${this.stage.dir}/state/cluster`
+  }
+
+  get credentials(): Credentials {
+    return { ca: this.read('ca.crt'), cert: this.read('host.crt'), key: this.read('host.key') }
+  }
+
+  get membership(): ClusterMembership {
+    return JSON.parse(this.read('cluster.json'))
+  }
+
+  get hasKey(): boolean {
+    return existsSync(`${this.folder}/ca.key`)
+  }
+
+  read(name: string): string {
+    return readFileSync(`${this.folder}/${name}`, 'utf8')
+  }
+
+  /** Runs `midonet`. The output of a failure ends in `(status N)`. */
+  run(...words: readonly string[]): Promise<string> {
+    return this.stage.cli(...words, '2>&1')
+  }
+
+  async must(...words: readonly string[]): Promise<string> {
+    const output = await this.run(...words)
+    if (/\(status -?\d+\)$/.test(output))
+      throw new StageError(`${this.name}: ${words.join(' ')}: ${output}`)
+    return output.trim()
+  }
+
+  /** Returns the problems, or undefined while the agent restarts. */
+  async problems(): Promise<readonly ProblemDetail[] | undefined> {
+    const status = Object(await this.stage.ask('GET', '/status').catch(() => undefined))
+    return status.ready === true
+      ? (status.problemDetails ?? []).filter((one: ProblemDetail) => !isOfDocker(one))
+      : undefined
+  }
+
+  /** Waits for a problem, and returns its message. */
+  async problem(code: string): Promise<string> {
+    const find = (all: readonly ProblemDetail[] | undefined) =>
+      all?.find((one) => one.code === code)
+    const all = await waitFor(
+      `${code} on ${this.name}`,
+      () => this.problems(),
+      (one) => find(one) !== undefined,
+      slowMs,
+    )
+    return find(all)?.message ?? ''
+  }
+
+  /** Runs the command that a text names, and returns its output. */
+  obey(text: string, pattern: RegExp): Promise<string> {
+    const [command] = pattern.exec(text) ?? []
+    if (command === undefined) throw new StageError(`no ${pattern} in: ${text}`)
+    return this.must(command.replace(/^midonet /, ''))
+  }
+
+  async cluster(): Promise<MemberStatus | undefined> {
+    return Object(await this.stage.ask('GET', '/cluster').catch(() => undefined)).cluster
+  }
+
+  /** Creates the station, with the address 10.1.0.N. */
+  async addStation(): Promise<void> {
+    const { stage } = this
+    const n = this.#index + 1
+    sh(`ip netns add hs-s${n}
+ip link add v-s netns ${stage.machine.name} mtu 1300 type veth peer name eth0 netns hs-s${n} mtu 1300
+ip -n ${stage.machine.name} link set v-s up
+ip -n hs-s${n} link set eth0 up; ip -n hs-s${n} addr add 10.1.0.${n}/24 dev eth0`)
+    await stage.put('bridge', { id: 'red', adminUp: true, mtu: 1300 })
+    await stage.put('port', { id: `s${n}`, kind: 'bridge', bridge: 'red', adminUp: true })
+    await stage.put('binding', { id: `s${n}`, host: await stage.id(), interface: 'v-s' })
+  }
+
+  async reaches(other: Machine): Promise<boolean> {
+    const ping = `busybox ping -c 1 -W ${slowness} 10.1.0.${other.#index + 1}`
+    return answered.test(await this.stage.in(`hs-s${this.#index + 1}`, ping))
+  }
+
+  /** Replaces the address of the underlay interface, and the default route. */
+  async renumber(cidr: string, gateway?: string): Promise<void> {
+    const route = gateway === undefined ? '' : `; ip route replace default via ${gateway}`
+    await this.stage.sh(`ip -4 address flush dev under0; ip address add ${cidr} dev under0${route}`)
+  }
+
+  /** Kills the agent and etcd. */
+  async kill(): Promise<void> {
+    await this.stage.stopAgent('KILL')
+    const pid = `${this.stage.dir}/run/etcd.pid`
+    await this.stage.sh(`[ ! -e ${pid} ] || { kill -KILL $(cat ${pid}); rm ${pid}; }`)
+  }
+
+  /** Gives this machine a copy of another's disk. */
+  copyDisk(original: Machine): void {
+    const state = (one: Machine) => `${one.stage.dir}/state`
+    cpSync(state(original), state(this), { recursive: true })
+  }
+
+  /** Connects or disconnects the machine at the switch. It keeps its carrier. */
+  plug(isPlugged: boolean): void {
+    sh(`ip -n hs-net link set ${hostName(this.#index)} ${isPlugged ? 'master br0' : 'nomaster'}`)
+  }
+}
+
+/** Creates machines that end with the test. No agent runs yet. */
+export function makeMachines(
+  t: ExecutionContext,
+  count: number,
+): readonly [Machine, Machine, Machine, Machine] {
+  t.timeout(600_000 * slowness)
+  removeNamespaces()
+  makeCore(1500)
+  const all = Array.from({ length: count }, (_, index) => new Machine(index))
+  t.teardown(async () => {
+    for (const one of all) {
+      if (!t.passed) t.log(one.name, await one.stage.sh(`tail -n 5 ${one.folder}/etcd.log`))
+      await one.kill()
+      await one.stage.clean()
+      await one.stage.close()
+    }
+    removeNamespaces()
+  })
+  return all as [Machine, Machine, Machine, Machine]
+}
+
+/** Starts the agents, each with its station. */
+export async function start(...machines: readonly Machine[]): Promise<void> {
+  await Promise.all(machines.map((one) => one.stage.startAgent()))
+  for (const one of machines) await one.addStation()
+}
+
+/** Starts the agents and forms a cluster. Returns the token. */
+export async function form(first: Machine, ...others: readonly Machine[]): Promise<string> {
+  await start(first, ...others)
+  const token = tokenIn(await first.must('cluster', 'init', ...encryption, ...onUnderlay))
+  for (const one of others) await one.must('cluster', 'join', token)
+  await settle([first, ...others])
+  return token
+}
+
+/** Waits until the hosts have their voters, no problem, and connectivity, and until only the voters have the key. */
+export async function settle(
+  machines: readonly Machine[],
+  voters = machines.length < 3 ? 1 : 3,
+): Promise<void> {
+  for (const one of machines) {
+    const seats = async () =>
+      (await one.cluster())?.hosts.flatMap(({ role, etcd }) =>
+        role === 'client' ? [] : `${role} ${etcd}`,
+      )
+    await waitFor(`the voters on ${one.name}`, seats, Array(voters).fill('voter up'), slowMs)
+  }
+  await waitFor('the keys', () => machines.filter(({ hasKey }) => hasKey).length, voters, slowMs)
+  for (const one of machines) {
+    for (const other of machines)
+      if (other !== one)
+        await waitFor(`${one.name} to reach ${other.name}`, () => one.reaches(other), true, slowMs)
+    await waitFor(`no problem on ${one.name}`, () => one.problems(), [], slowMs)
+  }
+}
