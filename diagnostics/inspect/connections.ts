@@ -76,9 +76,16 @@ function withDetails(line: Connection, other: Connection | undefined): Connectio
   const { dnsNames, allowedBy } = other ?? {}
   const isFuller = line.allowedBy !== undefined && allowedBy?.endsWith(line.allowedBy) === true
   const isAllowed = line.verdict === 'passed' && (line.allowedBy === undefined || isFuller)
+  // The client's host predicts the denial that the server's host makes, and either may have the later time.
+  const isPredicted =
+    line.verdict !== 'passed' &&
+    other?.cause === line.cause &&
+    other.server.type === 'container' &&
+    other.server.host === other.host
   return {
     ...(dnsNames !== undefined && { dnsNames }),
     ...line,
+    ...(isPredicted && { host: other.host }),
     ...(isAllowed && allowedBy !== undefined && { allowedBy }),
   }
 }

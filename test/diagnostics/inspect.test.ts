@@ -496,3 +496,25 @@ test('the exchange of reports runs only while a console is open', async (t) => {
   await clock.advance(60_000)
   t.is(passes(), before)
 })
+
+test('a denial that both hosts report is on the host of the server, whichever has counted it last', async (t) => {
+  const { inventory } = await world(t)
+  const denial = (host: string, second: number) => {
+    const ends = {
+      from: 'web',
+      to: 'db',
+      src: '10.1.0.2',
+      dst: '10.1.0.3',
+      protocol: 'tcp',
+      port: 80,
+    }
+    const flow: Flow = { ...ends, verdict: 'refused', cause: 'db', packets: 1, last: time(second) }
+    return { host, flows: [flow] }
+  }
+  for (const reports of [
+    [denial('h1', 2), denial('h2', 1)],
+    [denial('h1', 1), denial('h2', 2)],
+  ])
+    for (const ordered of [reports, reports.toReversed()])
+      t.like(combineFlows(inventory, ordered), [{ host: 'h2', last: time(2) }])
+})
