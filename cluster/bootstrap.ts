@@ -158,7 +158,8 @@ async function checkAdmission(
   if (ownIdentity(host.files).noVote) report('the token gives this host no right to vote')
   else if (closed.length > 0)
     report(
-      `warning: the cluster cannot reach TCP port ${closed.join(', ')} of this host, so it cannot become a voter${ofNat}`,
+      `warning: the cluster cannot reach TCP port ${closed.join(', ')} of this host, ` +
+        `so it cannot become a voter${ofNat}`,
     )
   else if ((await installedEtcd()) === undefined)
     report(`warning: this host cannot become a voter; ${installEtcd}`)
@@ -189,8 +190,9 @@ export function greet(
   const others = token.addresses.filter((one) => findPlace(host, one) === undefined)
   if (others.length === 0)
     refuse(
-      `the token names ${token.addresses.join(' and ')}, which is an address of this host too; on the first host, run ` +
-        'midonet cluster address ADDRESS with an address that this host can reach, and then midonet cluster token',
+      `the token names ${token.addresses.join(' and ')}, which is an address of this host too; ` +
+        'on the first host, run midonet cluster address ADDRESS with an address that this host can reach, ' +
+        'and then midonet cluster token',
     )
   return callAny(others, async (voter) => {
     const hello = await callHost(voter, 'hello', {}, {})

@@ -24,7 +24,7 @@ import { ownStanding } from './recovery/standing.ts'
 import type { Succession } from './roster.ts'
 import type { Caller, Handlers } from './service.ts'
 
-/** What the handlers tell their member. */
+/** What the handlers report to their member. */
 export interface HandlerEvents {
   onSuccession(succession: Succession | undefined, via: string): void
   warn(text: string): void

@@ -219,7 +219,7 @@ export class Member implements ActiveMember {
     )
   }
 
-  /** Tells the cluster whether this host stays. @throws StoreError */
+  /** Notifies the cluster whether this host stays. @throws StoreError */
   async announce(state: 'member' | 'leaving'): Promise<void> {
     this.#isLeaving = state === 'leaving'
     try {

@@ -86,7 +86,7 @@ export function wantedVoters({ setting }: Records): 3 | 5 {
   return setting.find(({ id }) => id === 'voters')?.value === 5 ? 5 : 3
 }
 
-/** Returns the ids of the hosts that stay in the cluster and may vote. A host whose record is unreadable keeps its vote. */
+/** Returns the ids of the hosts that stay and may vote. A host whose record is unreadable keeps its vote. */
 export function stayingHosts({ host, unreadable }: Records): readonly string[] {
   return [
     ...host.flatMap(({ id, state, noVote }) => (state === 'member' && noVote !== true ? id : [])),

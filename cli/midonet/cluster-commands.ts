@@ -82,7 +82,7 @@ export function addClusterCommands(program: Command): void {
 function addAddressCommand(cluster: Command): void {
   cluster
     .command('address')
-    .description('Set the address of this host, or tell it the new addresses of other hosts')
+    .description('Set the address of this host, or look for other hosts at new addresses')
     .argument(
       '[address]',
       'Address of the host, or its subnet (default: the current one, or that of the default route)',

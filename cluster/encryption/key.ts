@@ -38,7 +38,7 @@ export function hasStoredKey(stateDir: string): boolean {
   return statSync(fileOf(stateDir), { throwIfNoEntry: false }) !== undefined
 }
 
-/** Replaces a stored key that the host must not use again. Call this while no agent has loaded it, or before a restart. */
+/** Replaces a stored key that the host must not use again. A running agent needs a restart afterwards. */
 export function discardKey(stateDir: string): void {
   if (hasStoredKey(stateDir)) saveKey(stateDir, generateKey())
 }

@@ -109,7 +109,7 @@ export async function reconnect(member: Member, report: Report): Promise<void> {
     )
   }
   report(
-    'the voters cannot reach each other at their previous addresses, so this host starts the store anew',
+    'the voters cannot reach each other at their previous addresses, so this host starts the store again',
   )
   await continueAlone(member)
 }

@@ -65,7 +65,7 @@ export class Presence {
   /** Takes this machine out of the cluster until an operator decides. */
   markCopy(): void {
     const { host } = this.#member
-    // WireGuard would make the other hosts send the original's packets here.
+    // WireGuard would make the other hosts send the packets of the member here.
     discardKey(host.settings.stateDir)
     this.#member.save({ isCopy: true })
     if (!this.#isStarting) host.restart()

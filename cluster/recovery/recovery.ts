@@ -168,7 +168,7 @@ function fromReplica({ host, membership: { roster }, store }: Member): Content {
       'this host has no copy of the topology; use another host, or midonet cluster restore FILE',
     )
   const { generation, members, revoked, ledger } = roster
-  // The records make the controller tell the former voters, which may return with a quorum of their own.
+  // The records make the controller notify the former voters, which may return with a quorum of their own.
   const hosts = members.flatMap(({ host: id, address }): HostRecord | [] => {
     const serial = ledger?.hosts.find((one) => one.id === id)?.serial
     const name = store.get('host', id)?.name ?? id

@@ -76,7 +76,7 @@ async function follow(t: ExecutionContext) {
     return clock.advance(5_000)
   }
   const zoneAddress = () => store.get('zoneMember', 'default_h1')?.address
-  return { store, scope, setAddress, zoneAddress }
+  return { store, scope, clock, setAddress, zoneAddress }
 }
 
 test('an underlay address that appears after the start is registered', async (t) => {
@@ -116,4 +116,29 @@ test('hosts are listed with their state, ports and zones', (t) => {
       'h1    one      alive  1      default 192.0.2.7',
     ].join('\n'),
   )
+})
+
+test('a host restores the records that a copy has written, and reports a lasting contest', async (t) => {
+  const { store, scope, clock, setAddress, zoneAddress } = await follow(t)
+  await setAddress('192.0.2.7/24')
+  const own = store.get('host', 'h1')
+  for (const codes of [[], [], ['host-id-shared']]) {
+    await store.transact((draft) => {
+      draft.put('host', { id: 'h1', name: 'copy' })
+      draft.put('zoneMember', {
+        id: 'default_h1',
+        zone: 'default',
+        host: 'h1',
+        address: '192.0.2.8',
+      })
+      draft.put('hostAlive', { id: 'h1', since: new Date(0).toISOString() })
+    })
+    await clock.advance(5_000)
+    t.deepEqual(
+      [store.get('host', 'h1'), zoneAddress(), await codesOf(scope)],
+      [own, '192.0.2.7', codes],
+    )
+  }
+  await clock.advance(60_000)
+  t.deepEqual(await codesOf(scope), [])
 })
