@@ -11,7 +11,7 @@ import { errorMessage } from '../../text/error.ts'
 import { jobSocketFolder } from '../../text/job.ts'
 import { policyOptionNames } from '../../text/option-names.ts'
 import { EntryError, parseEntry } from '../../topology/policy/entry.ts'
-import { dnsProxyAddress, formatList, parseList } from '../../topology/policy/list.ts'
+import { dnsProxyAddress, formatList, isReference, parseList } from '../../topology/policy/list.ts'
 import { expandList } from '../../topology/policy/stored.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { ReportsFeature } from '../report/feature.ts'
@@ -65,6 +65,15 @@ function readAllowed(
     const entries = lists.flatMap((text) => parseList(text, 'egress'))
     // The limits of a list also apply to the sum.
     const egress = parseList(formatList([...new Set(entries)]), 'egress')
+    // A stored list may serve other containers too, so only the job's own entries count.
+    const named = egress.find(
+      (text) => !isReference(text) && parseEntry(text, 'egress').peer.kind === 'container',
+    )
+    if (named !== undefined)
+      throw new EntryError(
+        `${named} names a container, but a job is alone on its network; publish the port and allow host:PORT, ` +
+          'or write a full DNS name',
+      )
     const peers = expandList(reader, egress, 'egress').map(
       (text) => parseEntry(text, 'egress').peer,
     )

@@ -128,6 +128,7 @@ if (isLong) {
         'midonet run --allow https://a.example.com -- busybox true',
         /--allow: .*write a.example.com:443/,
       ],
+      ['midonet run --allow db:5432 -- busybox true', /--allow: db:5432 names a container/],
       ['midonet run --report /missing/r -- busybox true', /--report: cannot write \/missing\/r/],
       ['midonet run -it busybox', /unknown option '-it'\n.*after --/],
       ['midonet run busybox true', /put -- before/],
