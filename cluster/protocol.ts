@@ -88,7 +88,7 @@ export const calls = {
     z.object({}),
     z.object({ host: hostIdSchema, etcd: z.int().optional(), format: z.int().optional() }),
   ],
-  /** Returns whether the host's store works, and the revision of its etcd if it is a voter whose etcd responds. */
+  /** Returns whether the host's store works, and the revision of its data if it is a voter. */
   standing: [z.object({}), z.object({ hasStore: z.boolean(), revision: z.number().optional() })],
   /** Lets a voter change the ledger on behalf of the caller. */
   amend: [amendmentSchema, z.object({ tokens: z.array(tokenSchema) })],

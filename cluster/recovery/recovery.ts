@@ -1,6 +1,5 @@
 /** `recover`, `restore` and `rotate`: the ways in which a member becomes the only voter of a new generation. */
 
-import { existsSync } from 'node:fs'
 import type { ClusterRequest } from '../../api/cluster.ts'
 import { errorMessage } from '../../text/error.ts'
 import { writeSecretFile } from '../../text/file.ts'
@@ -28,9 +27,9 @@ import type { Member } from '../member.ts'
 import { saveMembership } from '../membership.ts'
 import { using } from '../move.ts'
 import type { HostRecord } from '../registry.ts'
-import { isVoterIn, voterAddresses } from '../roster.ts'
+import { voterAddresses } from '../roster.ts'
 import { type Content, createGeneration } from './generation.ts'
-import { hasLostQuorum, readStandings } from './standing.ts'
+import { hasLostQuorum, ownData, readStandings } from './standing.ts'
 
 /** Restores a backup, on a member or on a single host. @throws ApiError; StoreError */
 export async function restore(
@@ -87,12 +86,12 @@ export async function recover(member: Member, report: Report): Promise<void> {
         : 'the cluster has a quorum, so there is nothing to recover',
     )
   const [own, ...others] = await readStandings(member)
-  // A voter whose etcd does not run still has its data.
-  const revision = own?.revision ?? (ownData(member) === undefined ? -1 : Infinity)
-  const better = others.find((one) => (one.revision ?? -1) > revision)
+  const better = others.find(({ revision = -1 }) => revision > (own?.revision ?? -1))
   if (better !== undefined) {
     const name = member.store?.get('host', better.id)?.name ?? better.address
-    refuse(`the voter ${name} is running and has newer data; run midonet cluster recover there`)
+    refuse(
+      `the voter ${name} is running and has newer data; run midonet cluster recover there, or stop its agent`,
+    )
   }
   report('checked that the cluster has no quorum')
   const { files } = member.host
@@ -152,13 +151,6 @@ export async function rotate(member: Member, store: Store, report: Report): Prom
 async function requireEtcd(): Promise<void> {
   if ((await installedEtcd()) === undefined)
     refuse(`this host has no suitable etcd; ${installEtcd}`)
-}
-
-/** Returns the data directory of this host's etcd, if it is a voter that has one. */
-function ownData({ host, membership: { roster } }: Member): string | undefined {
-  const own = roster.members.find((one) => one.host === host.hostId)
-  const data = own && host.etcd.dataOf(roster.generation, own.id)
-  return isVoterIn(roster, host.hostId) && existsSync(`${data}/member/wal`) ? data : undefined
 }
 
 /** Every host has the whole topology. The other hosts write their records again when they follow. */

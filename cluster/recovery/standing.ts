@@ -1,7 +1,9 @@
 /** The evidence for a lost quorum. One failed probe proves nothing, so it comes from a period and from all agents. */
 
+import { existsSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { StoreError } from '../../topology/error.ts'
+import { EtcdStore } from '../../topology/store/etcd/store.ts'
 import { EtcdAdmins } from '../etcd/admin.ts'
 import { type MemberView, trustOf, withEtcd } from '../host.ts'
 import { knownAddresses, publicAddressOf, reachableMembers, tlsFilesOf } from '../membership.ts'
@@ -19,18 +21,24 @@ const limits = {
 /** What a host says about itself. */
 export type Standing = ResponseOf<'standing'> & { readonly id: string; readonly address: string }
 
+/** Returns the data directory of this host's etcd, if it is a voter that has one. */
+export function ownData({ host, membership: { roster } }: MemberView): string | undefined {
+  const own = roster.members.find((one) => one.host === host.hostId)
+  const data = own && host.etcd.dataOf(roster.generation, own.id)
+  return isVoterIn(roster, host.hostId) && existsSync(`${data}/member/wal`) ? data : undefined
+}
+
 /** Returns what this host says about itself. */
-export async function ownStanding({
-  host,
-  membership,
-  store,
-}: MemberView): Promise<ResponseOf<'standing'>> {
+export async function ownStanding(member: MemberView): Promise<ResponseOf<'standing'>> {
+  const { host, membership, store } = member
   const hasStore = store !== undefined && store.problem?.code !== 'store-unreachable'
-  if (!isVoterIn(membership.roster, host.hostId)) return { hasStore }
+  if (ownData(member) === undefined) return { hasStore }
   const admins = new EtcdAdmins(tlsFilesOf(host.files))
   const status = await admins.statusAt(membership.address)
   admins.close()
-  return { hasStore, revision: status?.revision }
+  // An etcd that has started without a quorum serves no client. The replica has followed it closely.
+  const replicated = store instanceof EtcdStore ? store.etcdRevision : 0
+  return { hasStore, revision: status?.revision ?? replicated }
 }
 
 /** Returns the standing of each host that answers, that of this host first. */
@@ -55,13 +63,15 @@ export async function readStandings(member: MemberView): Promise<readonly Standi
 /** Returns true if no agent has had a store, and no voter a leader, for a whole period. */
 export async function hasLostQuorum(member: MemberView): Promise<boolean> {
   const periodMs = limits.leases * (member.host.timers.lease ?? limits.leaseMs)
-  for (const endMs = performance.now() + periodMs; ; await sleep(limits.pauseMs)) {
-    const isLast = performance.now() > endMs
+  const beganMs = performance.now()
+  for (let sinceMs = beganMs; ; await sleep(limits.pauseMs)) {
+    const askedMs = performance.now()
     const [standings, isLed] = await Promise.all([readStandings(member), hasLeader(member)])
-    // Right after a loss, an agent and a follower have not noticed it yet.
-    const isWorking = isLed || standings.some(({ hasStore }) => hasStore)
-    if (isWorking && (isLast || (await canRead(member)))) return false
-    if (isLast) return true
+    if (isLed || standings.some(({ hasStore }) => hasStore)) {
+      // Right after a loss, an agent and a follower have not noticed it yet.
+      if (askedMs - beganMs > periodMs || (await canRead(member))) return false
+      sinceMs = performance.now()
+    } else if (askedMs - sinceMs > periodMs) return true
   }
 }
 

@@ -98,8 +98,8 @@ test.serial('one voter moves to another subnet, and then all hosts move at once'
     '192.168.78.13',
   )
   const [, better] = /the voter at \S+(\d) has the newest data/.exec(output) ?? []
-  if (better !== undefined)
-    await all[Number(better) - 1]?.obey(output, /midonet cluster address .*\d/)
+  if (better === undefined) t.regex(output, /starts the store again/)
+  else await all[Number(better) - 1]?.obey(output, /midonet cluster address .*\d/)
   await settle(all)
   t.deepEqual(await addressesOf(h2), ['h1 192.168.77.11', 'h2 192.168.77.12', 'h3 192.168.78.13'])
 })
