@@ -528,6 +528,11 @@ export class Forwarder {
     return this.topology.traces.recorded.of(request)
   }
 
+  /** Probes the tunnels now. The status has the results. */
+  probePaths(): void {
+    this.#probes.probeNow(this.#now())
+  }
+
   status(): ForwarderStatus {
     const counters = this.#datapath.counters()
     const { masks, upcalls, lost, overruns, misses, portless = 0 } = counters

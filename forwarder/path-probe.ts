@@ -47,6 +47,8 @@ export interface PathStatus {
   readonly mtu: number
   /** Whether no probe got a reply. */
   readonly isSilent: boolean
+  /** Whether the first probe of the path, or one that `probeNow` has started, still lacks a result. */
+  readonly isPending: boolean
 }
 
 /** The dependencies of probing. */
@@ -73,6 +75,7 @@ interface Path {
   dueMs: number
   mtu: number
   isSilent: boolean
+  isPending: boolean
 }
 
 /** The probing state machine for all hosts. */
@@ -108,6 +111,18 @@ export class PathProbes {
     }
   }
 
+  /** Probes all hosts without waiting for their intervals. */
+  probeNow(nowMs: number): void {
+    this.#nextLookMs = 0
+    this.refreshHosts(nowMs)
+    for (const path of this.#paths.values()) {
+      path.isPending = true
+      if (path.tries === 0) path.dueMs = nowMs
+    }
+    this.#nextMs = nowMs
+    this.tick(nowMs)
+  }
+
   /** Sends the probes that are due. */
   tick(nowMs: number): void {
     if (nowMs < this.#nextMs) return
@@ -133,11 +148,12 @@ export class PathProbes {
   }
 
   status(): readonly PathStatus[] {
-    return [...this.#paths].map(([host, { promised, mtu, isSilent }]) => ({
+    return [...this.#paths].map(([host, { promised, mtu, isSilent, isPending }]) => ({
       host,
       promised,
       mtu,
       isSilent,
+      isPending,
     }))
   }
 
@@ -155,6 +171,7 @@ export class PathProbes {
 
   #arrived(host: string, path: Path, nowMs: number): void {
     path.isSilent = false
+    path.isPending = false
     switch (path.phase) {
       case 'full':
       case 'again':
@@ -218,6 +235,7 @@ export class PathProbes {
     Object.assign(path, begun(path.promised, untilMs), {
       mtu: path.mtu,
       isSilent: path.isSilent,
+      isPending: false,
     })
   }
 }
@@ -259,6 +277,7 @@ function begun(promised: number, dueMs: number): Path {
     dueMs,
     mtu: 0,
     isSilent: false,
+    isPending: true,
   }
 }
 

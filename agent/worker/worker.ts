@@ -159,6 +159,7 @@ function createMethods(forwarder: Forwarder, datapath: Datapath, files: Files) {
       forwarder.setResolved(addresses.filter((_, at) => isIdle[at]).flatMap(membersOf), false)
       return isIdle
     },
+    probePaths: () => forwarder.probePaths(),
     trace: (port: string, packet: string) => forwarder.trace(port, packet),
     traceRoundTrip: (port: string, packet: string, options?: RoundTripSettings) =>
       forwarder.traceRoundTrip(port, packet, options),

@@ -33,6 +33,7 @@ function pair(underlay: PathOptions) {
     found,
     status: () => a.status()[0],
     sent: () => sent,
+    probeNow: () => a.probeNow(nowMs),
     run(ms: number) {
       for (const endMs = nowMs + ms; nowMs < endMs; nowMs += 50) {
         for (const one of [a, b]) {
@@ -91,4 +92,19 @@ test('packet loss alone does not lower the path MTU', (t) => {
   const hosts = pair({ promised: 1450, carries: 1450, lossTenths: 3 })
   hosts.run(600_000)
   t.deepEqual(hosts.found, [])
+})
+
+test('a probe on request finds a new host and a new failure without waiting for the interval', (t) => {
+  const underlay = { promised: 1450, carries: 1450 }
+  const hosts = pair(underlay)
+  hosts.probeNow()
+  t.like(hosts.status(), { isPending: true })
+  hosts.run(100)
+  t.like(hosts.status(), { isPending: false, isSilent: false })
+  underlay.carries = 0
+  hosts.probeNow()
+  hosts.run(3_000)
+  t.like(hosts.status(), { isPending: true, isSilent: false })
+  hosts.run(1_000)
+  t.like(hosts.status(), { isPending: false, isSilent: true })
 })
