@@ -42,6 +42,7 @@ export function formatBrief(
   const head = [
     `${host.name}: ${summaryOf(status.ready, problems.length)}`,
     ...problems.map((problem) => `PROBLEM ${problem}`),
+    ...(status.notes ?? []).map((note) => `NOTE ${note}`),
     `midonet ${status.version}, up ${duration(status.upS)}, datapath ${datapath.kind}, store ${kept}`,
     ...formatEncryption(status),
     ...formatFastPath(status),

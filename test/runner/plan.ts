@@ -22,6 +22,7 @@ import { jobs as sandbox } from '../system/sandbox/jobs.ts'
 import { jobs as storedLists } from '../system/stored-lists/jobs.ts'
 import { jobs as swarm } from '../system/swarm/jobs.ts'
 import { jobs as tools } from '../system/tools/jobs.ts'
+import { jobs as verdict } from '../system/verdict/jobs.ts'
 import type { Job } from './job.ts'
 
 /** Every test file, as jobs name it. */
@@ -96,5 +97,6 @@ export const plan: readonly Job[] = [
   suggestions,
   swarm,
   tools,
+  verdict,
   policyDiagnostics,
 ].flat()

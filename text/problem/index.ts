@@ -22,12 +22,14 @@ import { jobProblems } from './job.ts'
 import { openStackProblems } from './openstack.ts'
 import { storeProblems } from './store.ts'
 import { storedListProblems } from './stored-list.ts'
+import { verdictProblems } from './verdict.ts'
 import { vtepProblems } from './vtep.ts'
 
 /** The areas are in the order of the status, in which a cause precedes its consequences. */
 const catalog = {
   ...storeProblems,
   ...clusterProblems,
+  ...verdictProblems,
   ...hostProblems,
   ...deletionProblems,
   ...agentProblems,

@@ -21,6 +21,20 @@ const visibilities: { readonly [Code in ProblemCode]?: Visibility } = {
   'file-write-failed': { suppressedBy: ['store-write-failed', 'replica-write-failed'] },
   // The lease outlasts a leader election, during which renewals fail.
   'store-lease-failed': { delayMs: 10_000, suppressedBy: storeFailures },
+  // The remedies of these need a quorum, and a host that is off cannot answer a probe.
+  'cluster-voter-down': { suppressedBy: ['cluster-no-quorum'] },
+  'host-unreachable': { suppressedBy: ['cluster-no-quorum'] },
+  'cluster-own-etcd-down': { suppressedBy: ['cluster-etcd-failed'] },
+  'cluster-no-tunnel': {
+    suppressedBy: [
+      'underlay-address-missing',
+      'underlay-address-taken',
+      'encryption-failed',
+      'encryption-unsupported',
+      'encryption-required',
+      'encryption-peer-without-key',
+    ],
+  },
   // A first failure usually means that the container has just stopped.
   'dns-server-failed': { delayMs: 200 },
   'docker-not-responding': { suppressedBy: ['docker-sync-failed'] },
