@@ -47,7 +47,7 @@ function isIn(address: string, underlay: string): boolean {
 export function joinDefaultZone(draft: Draft, host: Host, underlay: string): string | undefined {
   const address = underlayAddress(host, underlay)
   if (address === undefined)
-    return `no interface has an address in ${underlay}; assign one or change MIDONET_UNDERLAY`
+    return `no interface has an address in ${underlay}; midonet status has the remedy`
   const zone = draft.get('tunnelZone', defaultZone)
   if (zone === undefined)
     draft.put('tunnelZone', { id: defaultZone, name: defaultZone, encapsulation: 'vxlan' })

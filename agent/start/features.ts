@@ -47,5 +47,6 @@ export async function startFeatures(
     policy,
     sections,
     storeUrl: () => cluster.storeUrl,
+    isUnderlaySetting: (cluster.member?.host ?? core).settings.underlay !== undefined,
   })
 }
