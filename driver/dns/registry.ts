@@ -45,7 +45,8 @@ export function sharedNetworks({ store, host }: HostContext): readonly Network[]
 
 /** Returns this host's networks to which another host could attach by name (driver/model/network/attach.ts). */
 export function attachableNetworks({ store, host }: HostContext): readonly Network[] {
-  if (store.list('host').length < 2) return []
+  // The first host of a cluster is in a tunnel zone. A joining host needs its names to describe a conflict.
+  if (store.list('host').length < 2 && store.list('zoneMember').length === 0) return []
   return store.list('network').filter((one) => isEngineNetwork(one) && one.host === host)
 }
 

@@ -73,6 +73,7 @@ async function requestPoolCall(context: DriverContext, body: unknown): Promise<o
       range: request.SubPool || undefined,
       v6: request.V6 ?? false,
       avoid: [...avoid, ...networks],
+      host,
     }
     clearClaims(draft)
     const pool =

@@ -64,25 +64,26 @@ test('the recorded IPAM calls of a network leave nothing behind', async (t) => {
   t.deepEqual(contents(agent.store), [])
 })
 
+// The id of the fixture's host makes the search start at 172.30.152.0/24.
 test('an automatically chosen subnet is free on the host', async (t) => {
   const agent = await startAgent(t)
-  agent.links.addAddress('eth0', '172.30.0.9/24')
-  agent.links.setRoute({ dst: '172.30.1.0/24', gateway: undefined, interface: 'eth1' })
-  const body = networkBody({ id: dockerId(1), subnet: '172.30.2.0/24' })
+  agent.links.addAddress('eth0', '172.30.152.9/24')
+  agent.links.setRoute({ dst: '172.30.153.0/24', gateway: undefined, interface: 'eth1' })
+  const body = networkBody({ id: dockerId(1), subnet: '172.30.154.0/24' })
   await agent.call('NetworkDriver.CreateNetwork', body)
-  t.is((await pool(agent, '')).Pool, '172.30.3.0/24')
-  t.is((await pool(agent, '')).Pool, '172.30.4.0/24')
+  t.is((await pool(agent, '')).Pool, '172.30.155.0/24')
+  t.is((await pool(agent, '')).Pool, '172.30.156.0/24')
 })
 
 test('a subnet of a requested size (Docker 29) is free on the host', async (t) => {
   const agent = await startAgent(t)
-  agent.links.addAddress('eth0', '172.30.0.9/24')
+  agent.links.addAddress('eth0', '172.30.152.9/24')
   const ipv4 = await pool(agent, '0.0.0.0/24')
-  t.is(ipv4.Pool, '172.30.1.0/24')
-  t.is((await pool(agent, '::/64', { V6: true })).Pool, 'fd6d:6964:6f00::/64')
+  t.is(ipv4.Pool, '172.30.153.0/24')
+  t.is((await pool(agent, '::/64', { V6: true })).Pool, 'fd6d:6964:6f00:ef67::/64')
   // Docker creates the network from the response.
   const { Address } = await address(agent, ipv4.PoolID, '', gateway)
-  t.is(Address, '172.30.1.1/24')
+  t.is(Address, '172.30.153.1/24')
   const data = { AddressSpace: 'midonet-local', Pool: ipv4.Pool, Gateway: Address }
   const body = { NetworkID: dockerId(1), Options: {}, IPv4Data: [data], IPv6Data: [] }
   t.deepEqual((await agent.call('NetworkDriver.CreateNetwork', body)).body, {})
