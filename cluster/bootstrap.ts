@@ -10,6 +10,7 @@ import type { Store } from '../topology/store/store.ts'
 import type { Backup } from './backup.ts'
 import { checkClock, checkSettings, choosePlace, sourceFor, withPorts } from './checks.ts'
 import { fingerprintOf, newKey, publicKeyOf } from './credentials.ts'
+import { checkWireGuard } from './encryption/readiness.ts'
 import { refuse } from './error.ts'
 import { installEtcd, installedEtcd } from './etcd/process.ts'
 import { createGeneration } from './generation.ts'
@@ -49,6 +50,7 @@ export async function createCluster(
       'the kernel of this host has no WireGuard, which encrypts the traffic between hosts; ' +
         `install a kernel with the module wireguard${backup ? '' : ', or add --no-encrypt'}`,
     )
+  if (encrypts) await checkWireGuard(host)
   if ((await installedEtcd()) === undefined)
     refuse(`this host has no suitable etcd; ${installEtcd}`)
   const place = choosePlace(host, options.address)
@@ -112,9 +114,10 @@ export async function joinCluster(
     roster,
     replicated: roster.generation,
   }
-  await using(openHostStore(withCluster(host.settings, membership), undefined), (cluster) =>
-    checkConflicts(cluster, own, host.hostId),
-  )
+  await using(openHostStore(withCluster(host.settings, membership), undefined), async (cluster) => {
+    await checkConflicts(cluster, own, host.hostId)
+    if (encrypts) await checkWireGuard(host, cluster)
+  })
   report('found no conflict with the networks of the cluster')
   host.restart(() => moveIn(host, membership))
 }

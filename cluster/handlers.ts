@@ -11,6 +11,7 @@ import {
   readCredentials,
   serialOf,
 } from './credentials.ts'
+import { readinessOf } from './encryption/readiness.ts'
 import { refuse, unavailable } from './error.ts'
 import { installedEtcd } from './etcd/process.ts'
 import {
@@ -59,6 +60,10 @@ export function handlersOf(member: MemberView): Handlers {
       identify(caller, true)
       if (!isRevoked(caller)) member.adopt(roster)
       return { host: host.hostId, roster: member.membership.roster }
+    },
+    async encryption(_, caller) {
+      identify(caller)
+      return { host: host.hostId, ...(await readinessOf(host, member.store)) }
     },
     async candidate(_, caller) {
       identify(caller)

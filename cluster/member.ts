@@ -175,6 +175,14 @@ export class Member implements MemberView {
     if (roster.generation !== before.generation) this.host.restart()
   }
 
+  /** Stores a step of the encryption's rollout, and restarts the agent. Returns false during another operation. */
+  restartWith(change: Partial<Pick<ClusterMembership, 'encrypts' | 'migrates'>>): boolean {
+    if (!this.#isActive) return false
+    this.#save(change)
+    this.host.restart()
+    return true
+  }
+
   /** Runs `work` while this member leaves etcd's process and the roster alone. A success ends in a restart. */
   async pauseFor<T>(work: () => Promise<T>): Promise<T> {
     this.#isPaused = true

@@ -26,6 +26,8 @@ const membershipSchema = z.object({
   /** The host takes another address of this subnet if it loses `address`. */
   subnet: z.string(),
   encrypts: z.boolean(),
+  /** Set while `midonet cluster encrypt on` has this host in the mode `migrate`. */
+  migrates: z.boolean().optional(),
   roster: rosterSchema,
   /** The generation of the etcd cluster from which the replica comes. */
   replicated: z.int(),

@@ -55,6 +55,15 @@ export const calls = {
   ],
   /** Returns the minor version of the host's etcd, if it has one. */
   candidate: [z.object({}), z.object({ host: hostIdSchema, etcd: z.int().optional() })],
+  /** Returns why the host cannot encrypt, and the inner subnet that it would use. */
+  encryption: [
+    z.object({}),
+    z.object({
+      host: hostIdSchema,
+      obstacles: z.array(z.string().max(1_000)).max(16),
+      subnet: z.string().max(64),
+    }),
+  ],
 } as const
 
 /** The name of a call. */

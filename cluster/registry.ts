@@ -25,7 +25,7 @@ const schemas = {
   host: hostRecordSchema,
   token: z.object({ id: z.string(), digest: z.string(), expiresMs: z.number() }),
   revoked: z.object({ id: serialSchema, sinceMs: z.number() }),
-  /** The only record has the id `voters`. */
+  /** The records have the ids `voters` and `encrypt`. */
   setting: z.object({ id: z.string(), value: z.number() }),
   /** The only record has the id `current`. */
   roster: z.object({ id: z.string(), roster: rosterSchema }),

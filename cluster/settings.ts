@@ -29,6 +29,7 @@ export function withCluster(
     storeCert: files.certificate,
     storeKey: files.key,
     underlay: settings.underlay ?? membership.address,
+    ...(membership.migrates === true && { encrypt: settings.encrypt ?? 'migrate' }),
     ...(membership.encrypts && { encrypt: settings.encrypt ?? 'on' }),
   }
 }

@@ -7,7 +7,8 @@ import { errorMessage } from '../../text/error.ts'
 import { writeSecretFile } from '../../text/file.ts'
 import { printJson } from './agent-command.ts'
 import { change, operate } from './cluster-client.ts'
-import { addStatusCommand } from './cluster-status.ts'
+import { addEncryptCommand } from './cluster-encrypt.ts'
+import { addStatusCommand, probeTunnels } from './cluster-status.ts'
 import { CommandError } from './error.ts'
 
 const unitsMs: Readonly<Record<string, number>> = { s: 1e3, m: 6e4, h: 36e5, d: 864e5 }
@@ -41,8 +42,10 @@ export function addClusterCommands(program: Command): void {
     .action(async (word: string, { address }: Options) => {
       const token = word === '-' ? await readText(process.stdin) : word
       await change({ operation: 'join', token, address })
+      await probeTunnels()
     })
   addStatusCommand(cluster)
+  addEncryptCommand(cluster)
   addTokenCommands(cluster)
   cluster
     .command('voters')
