@@ -5,6 +5,7 @@
  * default, the search continues after the last allocation (next fit), so a released address is not reused until
  * the pool wraps around. A request can instead ask for the lowest free address (first fit).
  */
+import { createHash } from 'node:crypto'
 import {
   type Block,
   type BlockAddress,
@@ -34,6 +35,8 @@ export interface PoolRequest {
   readonly v6?: boolean | undefined
   /** Networks that a chosen subnet must not overlap, such as the host's networks. */
   readonly avoid?: readonly string[] | undefined
+  /** The id of the requesting host, which decides where the search for a free subnet starts. */
+  readonly host?: string | undefined
 }
 
 /** The parameters of an address request. */
@@ -51,6 +54,15 @@ export interface AddressRequest {
 const defaults = [
   { within: '172.30.0.0/15', prefixLength: 24, v6: false },
   { within: '10.64.0.0/10', prefixLength: 24, v6: false },
+  { within: 'fd6d:6964:6f00::/48', prefixLength: 64, v6: true },
+] as const
+
+/**
+ * The ranges in which each host starts at a place of its own, so that single hosts can later form a cluster without
+ * a conflict. 172.31.0.0/16 is left out, because it is the default network of AWS.
+ */
+const spread = [
+  { within: '172.30.0.0/16', prefixLength: 24, v6: false },
   { within: 'fd6d:6964:6f00::/48', prefixLength: 64, v6: true },
 ] as const
 
@@ -221,25 +233,37 @@ function checkFree(block: Block, id: string, overlapping: readonly Pool[]): void
 }
 
 function chooseSubnet(
-  { v6 = false, avoid = [] }: PoolRequest,
+  { v6 = false, avoid = [], host }: PoolRequest,
   others: readonly Pool[],
   size: number | undefined,
 ): Block {
   const taken = [...others.map(subnetOf), ...avoid.flatMap((text) => parseBlock(text) ?? [])]
   taken.sort((a, b) => (a.first < b.first ? -1 : 1))
-  for (const choice of defaults) {
+  const choices = [
+    ...(host === undefined ? [] : spread.map((one) => ({ ...one, host }))),
+    ...defaults.map((one) => ({ ...one, host: undefined })),
+  ]
+  for (const choice of choices) {
     const within = parseBlock(choice.within)
     if (within === undefined || choice.v6 !== v6) continue
-    const free = firstGap(within, size ?? choice.prefixLength, taken)
+    const start = blockOf(within.bits, startOf(within, choice.host), size ?? choice.prefixLength)
+    const free = firstGap(within, start, taken)
     if (free !== undefined) return free
   }
   const what = size === undefined ? 'no default subnet' : `no default subnet of size /${size}`
   throw invalid(`${what} is free; specify one with --subnet`)
 }
 
-/** Returns the first block of `prefixLength` in `within` that does not overlap the sorted blocks `taken`. */
-function firstGap(within: Block, prefixLength: number, taken: readonly Block[]): Block | undefined {
-  let free = blockOf(within.bits, within.first, prefixLength)
+/** Returns the address in a range at which a host starts to search. */
+function startOf({ first, last }: Block, host: string | undefined): bigint {
+  if (host === undefined) return first
+  const hash = BigInt(`0x${createHash('sha256').update(host).digest('hex')}`)
+  return first + (hash % (last - first + 1n))
+}
+
+/** Returns the first block in `within`, from `start` on, that does not overlap the sorted blocks `taken`. */
+function firstGap(within: Block, start: Block, taken: readonly Block[]): Block | undefined {
+  let free = start
   for (const block of taken) {
     if (blocksOverlap(free, block)) free = blockAfter(free, block.last)
   }

@@ -5,6 +5,7 @@
 import { basename } from 'node:path'
 import type { Command } from 'commander'
 import { errorMessage } from '../../text/error.ts'
+import { escapeControls } from '../../text/escape.ts'
 import { addressOf } from '../../topology/cidr.ts'
 import type { Network } from '../../topology/model.ts'
 import {
@@ -65,10 +66,12 @@ async function ensureNetwork(name: string, options: Options, mayCreate: boolean)
     throw new CommandError(
       `the cluster has no network named ${name}; create it with: midonet network create ${name}`,
     )
-  const filters = encodeURIComponent(JSON.stringify({ name: [name] }))
-  const listed = (await docker(dockerSocket, `/networks?filters=${filters}`)) as DockerNetwork[]
-  const existing = listed.find(({ Name }) => Name === name)
-  if (existing !== undefined) checkExisting(existing, members, options, driver)
+  const listed = (await docker(dockerSocket, '/networks')) as DockerNetwork[]
+  // Compose gives the Docker network another name, and a host can be attached only once.
+  const isMember = ({ Id, IPAM }: DockerNetwork) =>
+    IPAM.Driver.includes(driver) && members.some(({ id, swarm }) => id === Id && swarm !== true)
+  const existing = listed.find(({ Name }) => Name === name) ?? listed.find(isMember)
+  if (existing !== undefined) checkExisting(name, existing, members, options, driver)
   const body = requestOf(name, options, driver, members[0])
   const { Id: id } =
     existing ?? ((await docker(dockerSocket, '/networks/create', body)) as DockerNetwork)
@@ -76,8 +79,12 @@ async function ensureNetwork(name: string, options: Options, mayCreate: boolean)
   const subnets = stored ? subnetsOf(stored as unknown as Network).map(({ subnet }) => subnet) : []
   const state = existing ? 'unchanged' : members.length === 0 ? 'created' : 'attached'
   const verbs = { unchanged: 'Already attached to', created: 'Created', attached: 'Attached to' }
-  if (options.json === true) printJson({ name, id, subnets, state })
-  else console.log(`${verbs[state]} network ${name} (${subnets.join(', ')})`)
+  const dockerName = existing?.Name ?? name
+  const alias =
+    dockerName === name ? '' : ` as Docker network ${dockerName}; use --network ${dockerName}`
+  if (options.json === true) printJson({ name, dockerName, id, subnets, state })
+  else
+    console.log(escapeControls(`${verbs[state]} network ${name} (${subnets.join(', ')})${alias}`))
 }
 
 function readSources(): Promise<NamedObjects> {
@@ -91,6 +98,7 @@ function readSources(): Promise<NamedObjects> {
 
 /** A repeated command succeeds only if the network has what it asks for. */
 function checkExisting(
+  name: string,
   { Id, Name, IPAM }: DockerNetwork,
   members: readonly Network[],
   { subnet = [], ipv6, internal, opt }: Options,
@@ -105,6 +113,11 @@ function checkExisting(
     (internal !== true || own.internal) &&
     Object.entries(readOptions(opt)).every(([key, value]) => own.options[key] === value)
   if (isSame) return
+  if (Name !== name)
+    throw new CommandError(
+      `this host is already attached to network ${name} as Docker network ${Name}, with other settings; ` +
+        `omit the options, or remove it with: docker network rm ${Name}`,
+    )
   throw new CommandError(
     `Docker on this host already has a different network named ${Name}; ` +
       `choose another name, or remove it with: docker network rm ${Name}`,

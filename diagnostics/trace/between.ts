@@ -23,7 +23,7 @@ import {
   withUnopened,
 } from './dns-name.ts'
 import { follow } from './follow.ts'
-import { bypassNotes, nameNotes } from './notes.ts'
+import { bypassNotes, choiceNotes, nameNotes } from './notes.ts'
 import { type AtHost, type AtPort, clientPort, denied, type Path, withUnchecked } from './path.ts'
 import { directionsOf, packetText } from './render.ts'
 import { type Directory, type PathRequest, requestOf } from './request.ts'
@@ -67,12 +67,13 @@ export async function traceBetween(
   const entries = allowingEntries(reader, trips)
   const shown =
     dnsName?.isAssumed && path.legs.length === 0 ? { ...packet, dst: dnsName.name } : packet
-  const notes = [
+  const remarks = [
     ...(entries.length === 0 ? [] : [`Allowed by ${entriesText(entries)}.`]),
     ...observeNotes(dependencies, request, trips),
     ...bypassNotes(reader, request, names),
     ...nameNotes(reader, request, names),
   ].filter(() => path.failure === undefined)
+  const notes = [...choiceNotes(reader, request, names), ...remarks]
   const text = [
     verdict,
     ...notes,

@@ -82,7 +82,7 @@ export async function requestOf(
     throw new TracePacketError(`neither ${ends.from} nor ${name} is on a MidoNet network`)
   if (source.ends.every(({ port }) => port === undefined) && source.kind === 'named')
     throw new TracePacketError(`${ends.from} is a VIP; specify a client as the source`)
-  const pair = choosePair(reader, source, target)
+  const pair = choosePair(dependencies, source, target)
   if (pair === undefined)
     throw new TracePacketError(
       `${ends.from} and ${name || 'the host'} are the same endpoint, or have no addresses of the same family`,
@@ -291,7 +291,10 @@ async function findOther(
 }
 
 /** Selects the closest pair of addresses of the same family, preferring one network and then one router. */
-function choosePair(reader: Reader, source: Party, target: Party) {
+function choosePair({ reader, hostId }: TraceDependencies, source: Party, target: Party) {
+  // Among containers of one name, the user most likely means the local one.
+  const remoteness = ({ port = '' }: TraceEnd) =>
+    Number((reader.get('endpoint', port)?.host ?? hostId) !== hostId)
   const routerOf = ({ network = '' }: TraceEnd) => reader.get('network', network)?.router
   const pairs = source.ends.flatMap((end) =>
     target.ends.flatMap((other) =>
@@ -301,11 +304,12 @@ function choosePair(reader: Reader, source: Party, target: Party) {
         if (src === undefined || isSame) return []
         const isSameNetwork = end.network !== undefined && end.network === other.network
         const isJoined = routerOf(end) !== undefined && routerOf(end) === routerOf(other)
-        return [{ end, src, dst, distance: isSameNetwork ? 0 : isJoined ? 1 : 2 }]
+        const distance = isSameNetwork ? 0 : isJoined ? 1 : 2
+        return [{ end, src, dst, distance, remote: remoteness(end) }]
       }),
     ),
   )
-  return pairs.toSorted((a, b) => a.distance - b.distance)[0]
+  return pairs.toSorted((a, b) => a.distance - b.distance || a.remote - b.remote)[0]
 }
 
 type Start = Pick<PathRequest, 'packet' | 'start' | 'before'>

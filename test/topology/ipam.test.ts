@@ -325,3 +325,27 @@ test('first fit finds the lowest free address after any requests and releases', 
   })
   await t.notThrowsAsync(fc.assert(play, { numRuns: scaled(50) }))
 })
+
+test('each host starts at a default subnet of its own, and can still use all others', async (t) => {
+  const { store } = await storeWithPool({ subnet: '10.1.0.0/24' })
+  const peek = async (request: Omit<PoolRequest, 'space'>) =>
+    run(store, (draft) => {
+      const { id, subnet } = requestPool(draft, { space, ...request })
+      draft.delete('pool', id)
+      return subnet
+    })
+  const hosts = Array.from({ length: 20 }, (_, at) => `host-${at}`)
+  for (const [v6, form] of [
+    [false, /^172\.30\.\d+\.0\/24$/],
+    [true, /^fd6d:6964:6f00:.*\/64$/],
+  ] as const) {
+    const subnets = await Promise.all(hosts.map((host) => peek({ host, v6 })))
+    for (const subnet of subnets) t.regex(subnet, form)
+    t.true(new Set(subnets).size >= 18, subnets.join())
+    t.is(await peek({ host: hosts[0], v6 }), subnets[0] ?? '')
+  }
+  const allButFirst = Array.from({ length: 255 }, (_, at) => `172.30.${at + 1}.0/24`)
+  t.is(await peek({ host: 'host-1', avoid: allButFirst }), '172.30.0.0/24')
+  t.is(await peek({ host: 'host-1', avoid: ['172.30.0.0/16'] }), '172.31.0.0/24')
+  t.is(await peek({ host: 'host-1', subnet: '0.0.0.0/15' }), '172.30.0.0/15')
+})

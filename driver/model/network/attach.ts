@@ -10,7 +10,12 @@ import { addressOf, cidrsOverlap, isIpv6 } from '../../../topology/cidr.ts'
 import { hostOnlySubnets } from '../../../topology/host-access.ts'
 import { type PoolRequest, requestPool } from '../../../topology/ipam.ts'
 import type { Network, Pool } from '../../../topology/model.ts'
-import { networkNameKey, networksNamed, subnetsOf } from '../../../topology/named-network.ts'
+import {
+  composeFormOf,
+  networkNameKey,
+  networksNamed,
+  subnetsOf,
+} from '../../../topology/named-network.ts'
 import { poolsOverlapping, referrers } from '../../../topology/referrers.ts'
 import type { Draft, Reader } from '../../../topology/store/store.ts'
 import { addressId } from '../../../topology/validate/pool.ts'
@@ -102,7 +107,8 @@ export function resolveName(
     throw new DriverError(
       'INVALID_OPTION',
       `midonet: ${networkNameKey} needs MidoNet's IPAM driver, so that no two hosts allocate the same address; ` +
-        `run "midonet network create ${name}", or add --ipam-driver midonet (in Compose, "ipam: {driver: midonet}")`,
+        `run "midonet network create ${name}", or add --ipam-driver midonet --ipam-opt ${networkNameKey}=${name}, ` +
+        `or declare the network in Compose as: ${composeFormOf(name)}`,
     )
   const given = { ...plan.options.given, [networkNameKey]: name }
   // Docker may repeat the call.
@@ -230,7 +236,15 @@ function checkSettings(name: string, plan: NetworkPlan, member: Network): void {
           `--subnet ${subnet}${gateway === undefined ? '' : ` --gateway ${addressOf(gateway)}`}`,
       ),
     ]
-    const remedy = `specify ${flags.join(' ')} (in Compose, under ipam.config), ${attach}`
+    // The name must be an IPAM option, because Docker chooses the subnets before it passes the driver's options.
+    const more = [
+      ...(member.subnets.length === 0 ? ['enable_ipv4: false'] : []),
+      ...(member.subnets6.length > 0 ? ['enable_ipv6: true'] : []),
+      ...(member.internal ? ['internal: true'] : []),
+    ]
+    const remedy =
+      `specify ${flags.join(' ')}, ${attach}. In Compose, declare the network without a subnet` +
+      `${more.map((one) => `, with "${one}"`).join('')}, as: ${composeFormOf(name)}`
     throw differs(name, `has other addresses (${subnetList(member)})`, remedy)
   }
   // Docker forwards the DNS queries of a network that it does not know to be internal.

@@ -37,6 +37,8 @@ async function follow(t: ExecutionContext, examples: readonly Example[]): Promis
     for (const host of hostsOf(commands)) {
       const script = commands
         .replace('TOKEN', token)
+        // Debian 12 has Compose only as a separate program.
+        .replaceAll('docker compose', 'docker-compose')
         .replace('cluster init', hasWireGuard() ? '$&' : '$& --no-encrypt')
       const run = () =>
         host.run(
