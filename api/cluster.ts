@@ -10,6 +10,23 @@ import { limits, type Routes } from './routes.ts'
 /** The interval of empty lines during an operation, which keep the client waiting. */
 const heartbeatMs = 5_000
 
+/** The tunnel from this host to another one. */
+export interface TunnelStatus {
+  /** With `none`, the hosts share no tunnel zone. With `unknown`, no probe has a result, or no agent could reply. */
+  readonly state: 'up' | 'down' | 'none' | 'unknown'
+  readonly isEncrypted: boolean
+  /** What firewalls must allow, such as `UDP 4789`. */
+  readonly transport: string | undefined
+}
+
+/** A host that has a certificate, but has not finished `join`. */
+export interface JoiningHost {
+  readonly id: string
+  readonly name: string
+  readonly address: string
+  readonly since: string
+}
+
 /** A host in `GET /cluster`. */
 export interface ClusterHostStatus {
   readonly id: string
@@ -20,9 +37,14 @@ export interface ClusterHostStatus {
   readonly role: 'voter' | 'learner' | 'client'
   readonly isLeader: boolean
   readonly agent: 'alive' | 'down' | 'unknown'
-  readonly etcd: 'up' | 'no-leader' | 'down' | undefined
+  /** `unknown` means that no member has answered a new connection in time, although the store works. */
+  readonly etcd: 'up' | 'no-leader' | 'down' | 'unknown' | undefined
   readonly etcdVersion: string | undefined
   readonly etcdBytes: number | undefined
+  /** The mode that the host has published. Earlier agents omit this field. */
+  readonly encryption?: 'off' | 'migrate' | 'on'
+  /** Absent for this host. Earlier agents omit this field. */
+  readonly tunnel?: TunnelStatus
 }
 
 /** The state of a cluster, as one member sees it. */
@@ -35,10 +57,16 @@ export interface MemberStatus {
   readonly votersWanted: number | undefined
   /** Whether the other hosts keep their quorum if this host stops. */
   readonly mayStop: boolean
+  /** Whether all traffic between the hosts is encrypted. */
   readonly encrypts: boolean
+  /** The names of the hosts that do not encrypt, if others do. Earlier agents omit this field. */
+  readonly unencrypted?: readonly string[]
   readonly certificateExpires: string
   readonly lastSnapshot: { readonly path: string; readonly time: string } | undefined
   readonly hosts: readonly ClusterHostStatus[]
+  /** Earlier agents omit this field. */
+  readonly joining?: readonly JoiningHost[]
+  /** The problems of `midonet status` that concern the cluster. */
   readonly problems: readonly ProblemDetail[]
 }
 
@@ -75,21 +103,34 @@ export interface ClusterEvent {
   readonly error?: string
 }
 
+/** The response of `POST /cluster/encrypt`. */
+export interface EncryptionStart {
+  /** The hosts that could not be checked, each as a sentence. */
+  readonly warnings: readonly string[]
+}
+
 /** The handlers of the routes. */
 export interface ClusterSource {
-  status(): Promise<ClusterStatus>
+  /** With `check`, the tunnels are probed first. */
+  status(options: { readonly check: boolean }): Promise<ClusterStatus>
   operate(request: ClusterRequest, report: (line: string) => void): Promise<ClusterResult>
 }
 
 /** Adds the routes. Operations handle keys and tokens, so they are local. */
-export function clusterRoutes(cluster: ClusterSource): Routes {
+export function clusterRoutes(
+  cluster: ClusterSource,
+  encrypt: () => Promise<EncryptionStart>,
+): Routes {
   return (app) => {
-    app.get('/cluster', async (_, response) => {
-      response.json(await cluster.status())
+    app.get('/cluster', async ({ query }, response) => {
+      response.json(await cluster.status({ check: query.check === 'true' }))
     })
-    app.post('/cluster', (request, _, next) => {
+    app.post(['/cluster', '/cluster/encrypt'], (request, _, next) => {
       if (request.secure) throw new ApiError('FORBIDDEN', "run this command on the agent's host")
       next()
+    })
+    app.post('/cluster/encrypt', async (_, response) => {
+      response.json(await encrypt())
     })
     app.post('/cluster', ...readJsonBodies(limits.backupSizeMax), async ({ body }, response) => {
       const request = readRequest('cluster', requests.cluster, body)

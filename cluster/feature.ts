@@ -1,24 +1,78 @@
-/** The cluster as a feature of the agent: its commands, and the reaction to a removal or a restore. */
+/** The cluster as a feature of the agent: its commands, its verdict, and the reaction to a removal or a restore. */
 import type { Core, Feature } from '../agent/core.ts'
-import { clusterRoutes } from '../api/cluster.ts'
+import { type ClusterSource, clusterRoutes } from '../api/cluster.ts'
+import { ApiError } from '../api/error.ts'
 import { hostRoutes } from '../api/hosts.ts'
 import type { Scope } from '../runtime/scope.ts'
+import { replaceKnownIds } from '../text/names.ts'
 import type { Cluster } from './cluster.ts'
+import { refuse } from './error.ts'
 import { hostCommands } from './hosts/commands.ts'
 import { followHostState } from './hosts/host-state.ts'
+import type { Member } from './member.ts'
+import type { ClusterSummary, Verdict } from './verdict.ts'
+
+/** The parts of the agent that the feature uses. */
+export interface ClusterCore
+  extends Pick<Core, 'store' | 'hostId' | 'links' | 'timers' | 'forwarding' | 'names'> {
+  readonly docker: Pick<Core['docker'], 'refresh'>
+}
 
 /** Starts the feature. `cluster` has opened the store. */
-export function startCluster(
+export async function startCluster(
   scope: Scope,
-  { store, hostId, links, timers }: Pick<Core, 'store' | 'hostId' | 'links' | 'timers'>,
+  core: ClusterCore,
   cluster: Cluster,
-): Feature {
+): Promise<Feature<{ readonly cluster: ClusterSummary | undefined }>> {
+  const { store, hostId, links, timers } = core
   const { member } = cluster
   followHostState(scope, { store, hostId, links, member, waitMs: timers.writeBack })
+  const { verdict, rollout } = member === undefined ? {} : await startMember(scope, core, member)
+  const encrypt = async () =>
+    rollout?.begin() ??
+    refuse(
+      'this host is not in a cluster that MidoNet manages; midonet cluster init creates an encrypted one. ' +
+        'With your own etcd, use the setting MIDONET_ENCRYPT',
+    )
   return {
     routes(app) {
-      clusterRoutes(cluster)(app)
+      clusterRoutes(sourceOf(core, cluster, verdict), encrypt)(app)
       hostRoutes(hostCommands(store, hostId, member !== undefined))(app)
+    },
+    status: () => ({ cluster: verdict?.summary }),
+  }
+}
+
+/** A single host does not load these parts. */
+async function startMember(scope: Scope, core: ClusterCore, member: Member) {
+  const { Verdict } = await import('./verdict.js')
+  const { Rollout } = await import('./encryption/rollout.js')
+  return {
+    verdict: new Verdict(scope, member, core),
+    rollout: new Rollout(scope, member, core.store),
+  }
+}
+
+function sourceOf(
+  { docker, names }: ClusterCore,
+  cluster: Cluster,
+  verdict: Verdict | undefined,
+): ClusterSource {
+  return {
+    async status({ check }) {
+      const [status] = await Promise.all([cluster.status(), check && verdict?.probeTunnels()])
+      if (verdict === undefined || status.cluster === undefined) return status
+      return { ...status, cluster: await verdict.complete(status.cluster) }
+    },
+    async operate(request, report) {
+      try {
+        return await cluster.operate(request, report)
+      } catch (error) {
+        if (!(error instanceof ApiError) || verdict !== undefined) throw error
+        // The store of a single host lacks Docker's names, so its conflicts with a cluster contain ids.
+        await docker.refresh()
+        throw new ApiError(error.code, replaceKnownIds(error.message, names), { cause: error })
+      }
     },
   }
 }

@@ -23,7 +23,7 @@ import { orAfter } from '../../runtime/wait.ts'
 import { errorMessage, hasCode } from '../../text/error.ts'
 import { wireGuardInterface } from '../../text/interface-name.ts'
 import type { Problem } from '../../text/problem/index.ts'
-import { addressOf, cidrsOverlap, isIpv6, lengthOf, subnetOf } from '../../topology/cidr.ts'
+import { addressOf, isIpv6, subnetOf } from '../../topology/cidr.ts'
 import { isStoreOutage, StoreError } from '../../topology/error.ts'
 import type { HostKey, Kind } from '../../topology/model.ts'
 import type { Reader, Store } from '../../topology/store/store.ts'
@@ -39,6 +39,7 @@ import {
   findUnusedZones,
   peerKeys,
 } from './peers.ts'
+import { findOverlappingRoute } from './readiness.ts'
 import { chooseAddress, encryptedMember, isAdmitted, type Wanted, writesFor } from './record.ts'
 import type { EncryptionStatus } from './status.ts'
 
@@ -313,15 +314,12 @@ function affectsDevice(event: HostEvent): boolean {
   )
 }
 
-/** Checks that the host routes no part of the inner subnet. Very short prefixes are default routes of VPNs. */
+/** Checks that the host routes no part of the inner subnet. */
 function checkRoutes(links: MonitoredLinks, subnet: string): void {
-  const route = links
-    .routes()
-    .filter(({ dst, interface: name }) => name !== wireGuardInterface && lengthOf(dst) >= 8)
-    .find(({ dst }) => cidrsOverlap(dst, subnet))
+  const route = findOverlappingRoute(links, subnet)
   if (route !== undefined)
     throw new EncryptionError(
-      `the inner subnet ${subnet} overlaps the route to ${route.dst}; set MIDONET_ENCRYPT_SUBNET on all hosts`,
+      `the inner subnet ${subnet} overlaps the route to ${route}; set MIDONET_ENCRYPT_SUBNET on all hosts`,
     )
 }
 

@@ -14,6 +14,7 @@ import { withoutScope } from '../../topology/published.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { describeVips } from './balancers.ts'
 import { describeFastPath } from './fast-path.ts'
+import { describeNamesakes } from './namesakes.ts'
 import type { EndpointStatus, NetworkStatus, Status, StatusSections } from './status.ts'
 
 /** The dependencies of the status. */
@@ -76,12 +77,14 @@ export async function collectStatus(
     health.problems(),
   ])
   const initial = startingStatus(settings)
+  const note = describeNamesakes(store, hostId, names)
   return {
     ...initial,
     ...dependencies.sections(),
     host: { ...initial.host, id: hostId },
     ready: forwarding.running,
     ...problemFields(problems),
+    ...(note !== undefined && { notes: [note] }),
     datapath: forwarding.datapath ?? initial.datapath,
     store: {
       url: dependencies.storeUrl() ?? settings.store,

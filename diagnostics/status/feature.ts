@@ -15,17 +15,19 @@ export interface StatusFeatureDependencies
   extends Pick<StatusDependencies, 'sections' | 'storeUrl'> {
   readonly events: Pick<EventsFeature, 'record'>
   readonly policy: Pick<PolicyFeature, 'deniedLookups'>
+  /** False if the underlay is the host's address in a managed cluster, which the operator has not set. */
+  readonly isUnderlaySetting: boolean
 }
 
 /** Starts the feature. */
 export function startStatus(
   scope: Scope,
   core: Omit<Core, 'sandboxes' | 'deletionGuard'>,
-  { events, policy, sections, storeUrl }: StatusFeatureDependencies,
+  { events, policy, sections, storeUrl, isUnderlaySetting }: StatusFeatureDependencies,
 ): Feature {
   const { timers, forwarding, driverCalls } = core
   const dependencies = { ...core, sections, storeUrl }
-  addDerivedProblems(scope, core)
+  addDerivedProblems(scope, core, isUnderlaySetting)
   const metrics = new Metrics(scope, dependencies)
   const count = <Report>(name: string, source: Source<Report>, handle: (report: Report) => void) =>
     // A report that was not handled cannot be read again.

@@ -1,33 +1,37 @@
 /** Detection of problems in the host's own interfaces and routes, and in the paths to other hosts. */
 
 import { underlayAddress } from '../../agent/host/underlay.ts'
+import { transportOf, zoneBetween } from '../../cluster/tunnels.ts'
 import { findOverlaps, type TakenSpace } from '../../driver/model/network/subnet.ts'
 import type { PathStatus } from '../../forwarder/path-probe.ts'
 import { displayName, type Names } from '../../text/names.ts'
 import type { Problem } from '../../text/problem/index.ts'
+import type { Host } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
 
-/** Returns a problem if the host has no address in the underlay subnet, or another host has the same. */
+/**
+ * Returns a problem if the host has no address in the underlay subnet, or another host has the same. `host` has the
+ * kernel's interfaces, because the stored ones may be outdated. `isSetting` is false for a cluster's address.
+ */
 export function findUnderlayProblems(
   reader: Reader,
-  hostId: string,
-  underlay: string | undefined,
+  host: Host,
+  underlay: string,
+  isSetting: boolean,
 ): readonly Problem[] {
-  const host = reader.get('host', hostId)
-  if (underlay === undefined || host === undefined) return []
   const address = underlayAddress(host, underlay)
-  if (address === undefined) return [{ code: 'underlay-address-missing', underlay }]
+  if (address === undefined) return [{ code: 'underlay-address-missing', underlay, isSetting }]
   return reader
     .list('host')
-    .filter((other) => other.id !== hostId && underlayAddress(other, address) !== undefined)
+    .filter((other) => other.id !== host.id && underlayAddress(other, address) !== undefined)
     .flatMap(({ id, name }): readonly Problem[] => {
       const other = { host: name, id, address }
       if (reader.get('hostAlive', id) === undefined) return [{ code: 'host-replaced', ...other }]
       const hasAddress = referrers(reader, 'zoneMember', 'host', id).some(
         (member) => member.address === address,
       )
-      return hasAddress ? [{ code: 'underlay-address-taken', ...other }] : []
+      return hasAddress ? [{ code: 'underlay-address-taken', ...other, isSetting }] : []
     })
 }
 
@@ -54,10 +58,19 @@ export function findOverlapProblems(
 }
 
 /** Returns a problem for each host that tunnel probes do not reach, or reach only with a reduced MTU. */
-export function findPathProblems(reader: Reader, paths: readonly PathStatus[]): readonly Problem[] {
+export function findPathProblems(
+  reader: Reader,
+  hostId: string,
+  paths: readonly PathStatus[],
+): readonly Problem[] {
   return paths.flatMap(({ host: id, promised, mtu, isSilent }): readonly Problem[] => {
     const host = reader.get('host', id)?.name ?? id
-    if (isSilent) return [{ code: 'host-unreachable', host }]
+    if (isSilent) {
+      const zone = zoneBetween(reader, hostId, id)
+      return [
+        { code: 'host-unreachable', host, transport: zone ? transportOf(zone) : 'the tunnel' },
+      ]
+    }
     return mtu === 0 ? [] : [{ code: 'path-mtu-too-small', host, mtu, expected: promised }]
   })
 }

@@ -86,6 +86,7 @@ export async function measure(
     ['upcalls_lost_total', 'Upcalls lost before they reached the agent.', forwarder?.lost],
     ['store_up', 'Whether the store is healthy.', Number(store.problem === undefined)],
     ['store_revision', 'Store revision on this host.', store.revision],
+    ...measureCluster(sections),
     ...measureEncryption(sections, hostName(hostId)),
     ...measureGateways(sections),
     ...measureTopology(store, names, hostId),
@@ -116,6 +117,24 @@ function measureLimited(uses: readonly PortUse[], names: Names): readonly Sample
   return uses
     .filter(({ refused }) => refused > 0)
     .map(({ port, refused }) => [{ container: displayName(port, names) }, refused])
+}
+
+function measureCluster({ cluster }: StatusSections): readonly Measured[] {
+  const time = cluster?.snapshotTime
+  return [
+    [
+      'cluster_quorum',
+      'Whether this host reaches a quorum of its cluster.',
+      cluster && Number(cluster.hasQuorum),
+    ],
+    ['cluster_voters', 'Voters of the cluster.', cluster?.voters],
+    ['cluster_voters_working', 'Voters whose etcd works.', cluster?.workingVoters],
+    [
+      'cluster_snapshot_age_seconds',
+      'Time since this voter took its last snapshot.',
+      time === undefined ? undefined : Math.max(0, (Date.now() - Date.parse(time)) / 1000),
+    ],
+  ]
 }
 
 function measureEncryption({ encryption }: StatusSections, from: string): readonly Measured[] {

@@ -1,5 +1,6 @@
 /** The problems that no component has, because they follow from the worker's status and from the store. */
 import type { Core } from '../../agent/core.ts'
+import { thisHost } from '../../agent/host/host.ts'
 import { takenByHost } from '../../driver/model/network/subnet.ts'
 import { findDisconnected } from '../../driver/reconcile/diagnostics.ts'
 import type { Scope } from '../../runtime/scope.ts'
@@ -12,6 +13,7 @@ import { findOverlapProblems, findPathProblems, findUnderlayProblems } from './h
 export function addDerivedProblems(
   scope: Scope,
   core: Pick<Core, 'settings' | 'hostId' | 'store' | 'links' | 'names' | 'forwarding'>,
+  isUnderlaySetting: boolean,
 ): void {
   const { settings, hostId, store, links, names, forwarding } = core
   scope.addProblems('forwarding', async () => {
@@ -19,12 +21,16 @@ export function addDerivedProblems(
     return [
       running ? undefined : { code: 'forwarding-stopped', reason: String(lastError) },
       ...(forwarder?.problems ?? []).map((problem) => withContainerNames(problem, names)),
-      ...findPathProblems(store, forwarder?.paths ?? []),
+      ...findPathProblems(store, hostId, forwarder?.paths ?? []),
     ]
   })
   scope.addProblems('the networks', () => findDisconnected(store, hostId, names))
   scope.addProblems('the load balancers', () => findBalancerProblems(store, hostId, names))
-  scope.addProblems('the underlay', () => findUnderlayProblems(store, hostId, settings.underlay))
+  const { underlay } = settings
+  if (underlay !== undefined)
+    scope.addProblems('the underlay', () =>
+      findUnderlayProblems(store, thisHost(hostId, links), underlay, isUnderlaySetting),
+    )
   scope.addProblems("the host's subnets", () =>
     findOverlapProblems(store, hostId, takenByHost(links), names),
   )

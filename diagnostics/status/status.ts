@@ -2,6 +2,7 @@
 
 import type { DatapathStatus, ForwardingStatus } from '../../agent/worker/supervisor.ts'
 import { type EncryptionStatus, summarizeEncryption } from '../../cluster/encryption/status.ts'
+import type { ClusterSummary } from '../../cluster/verdict.ts'
 import type { SessionStatus } from '../../gateway/bgp/speakers.ts'
 import type { VtepStatus } from '../../gateway/vtep/controllers.ts'
 import type { DnsForwarderStatus } from '../../policy/dns/forwarder/feature.ts'
@@ -82,6 +83,8 @@ export interface Status {
   readonly problems: readonly string[]
   /** Each problem with its stable code. Agents of earlier versions omit this field. */
   readonly problemDetails?: readonly ProblemDetail[]
+  /** Remarks about states that may be intended, and are therefore not problems. Absent if there are none. */
+  readonly notes?: readonly string[]
   readonly datapath: DatapathStatus
   readonly store: {
     readonly url: string
@@ -105,6 +108,8 @@ export interface Status {
   readonly vteps?: readonly VtepStatus[]
   /** Present unless the setting `encrypt` is off. */
   readonly encryption?: EncryptionStatus | undefined
+  /** Present on a member of a cluster that MidoNet manages. */
+  readonly cluster?: ClusterSummary | undefined
   /** Present while the DNS forwarder runs. */
   readonly dnsForwarder?: DnsForwarderStatus | undefined
   readonly forwarding: ForwardingStatus | undefined
@@ -115,7 +120,7 @@ export interface Status {
 
 /** The keys that features contribute to the status. Keys that are not listed here are passed through. */
 export type StatusSections = Partial<
-  Pick<Status, 'sessions' | 'vteps' | 'encryption' | 'dnsForwarder'>
+  Pick<Status, 'sessions' | 'vteps' | 'encryption' | 'cluster' | 'dnsForwarder'>
 >
 
 /** Formats the full status: problems first, then networks, endpoints, counters and recent repairs. */
@@ -129,6 +134,7 @@ export function formatStatus(status: Status): string {
     ...(datapath.features.length === 0 ? [] : [`  has ${datapath.features.join(', ')}`]),
     `store ${store.url}, revision ${store.revision}`,
     ...status.problems.map((problem) => `PROBLEM ${problem}`),
+    ...(status.notes ?? []).map((note) => `NOTE ${note}`),
     '',
     ...table(
       ['NETWORK', 'SUBNET', 'ROUTER', 'MTU', 'EGRESS', 'ENDPOINTS'],

@@ -20,6 +20,24 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: '{{ $labels.instance }} cannot use its store; run midonet status there.'
+      - alert: MidonetNoQuorum
+        expr: midonet_cluster_quorum == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ $labels.instance }} reaches no quorum, so no container can start there; run midonet cluster status.'
+      - alert: MidonetVoterDown
+        expr: midonet_cluster_voters - midonet_cluster_voters_working > 0 and midonet_cluster_quorum == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.instance }} misses {{ $value }} of the voters; run midonet cluster status there.'
+      - alert: MidonetSnapshotOld
+        expr: midonet_cluster_snapshot_age_seconds > 3 * 3600
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: 'The voter {{ $labels.instance }} has taken no snapshot for three hours; run midonet status there.'
       - alert: MidonetTunnelDown
         expr: midonet_tunnel_up == 0
         for: 2m

@@ -7,7 +7,7 @@ import { writePidFile } from '../../agent/host/pid-file.ts'
 import { readSettings } from '../../agent/settings.ts'
 import { Cluster, stopEtcd } from '../../cluster/cluster.ts'
 import { startEncryption } from '../../cluster/encryption/feature.ts'
-import { startCluster } from '../../cluster/feature.ts'
+import { type ClusterCore, startCluster } from '../../cluster/feature.ts'
 import { readRecords, stayingHosts } from '../../cluster/registry.ts'
 import type { MonitoredLinks } from '../../datapath/link.ts'
 import { DeletionGuard } from '../../topology/deletion-guard.ts'
@@ -36,7 +36,8 @@ test('a single host sets no timer, reports a failed pass, and closes its store l
   const cluster = new Cluster(scope, { ...host, restart() {} })
   const store = await cluster.openStore(settings, new DeletionGuard())
   const core = { ...host, store, gateway: { async settled() {} } }
-  startCluster(scope, core, cluster)
+  // A single host uses no other part of the core.
+  await startCluster(scope, core as unknown as ClusterCore, cluster)
   const { status } = await startEncryption(scope, core)
   await clock.advance(0)
   t.deepEqual(await codesOf(scope), ['encryption-failed'])

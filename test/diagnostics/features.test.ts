@@ -42,7 +42,13 @@ async function start(t: ExecutionContext) {
     flows,
     startTraces(scope, core, dns),
     startConsole(scope, core, flows, sections),
-    startStatus(scope, core, { events, policy, sections, storeUrl: () => undefined }),
+    startStatus(scope, core, {
+      events,
+      policy,
+      sections,
+      storeUrl: () => undefined,
+      isUnderlaySetting: false,
+    }),
   ]
   const socket = join(core.settings.runDir, 'agent.sock')
   const routes = features.flatMap((one) => one.routes ?? [])

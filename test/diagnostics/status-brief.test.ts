@@ -134,8 +134,11 @@ test('a missing underlay address and overlapping subnets are reported', async (t
   t.deepEqual(findOverlapProblems(store, 'h', [lan, vpn], names), [
     { code: 'subnet-overlap', network: 'shop', subnets: ['10.1.0.0/24'], ...vpn },
   ])
-  t.deepEqual(findUnderlayProblems(store, 'h', undefined), [])
-  t.deepEqual(findUnderlayProblems(store, 'h', '10.9.0.0/16'), [
-    { code: 'underlay-address-missing', underlay: '10.9.0.0/16' },
+  // The stored record of the host has no interfaces.
+  const interfaces = [{ name: 'eth0', mtu: 1500, up: true, addresses: ['10.8.0.1/16'] }]
+  const host = { id: 'h', name: 'h', interfaces }
+  t.deepEqual(findUnderlayProblems(store, host, '10.8.0.0/16', true), [])
+  t.deepEqual(findUnderlayProblems(store, host, '10.9.0.0/16', true), [
+    { code: 'underlay-address-missing', underlay: '10.9.0.0/16', isSetting: true },
   ])
 })

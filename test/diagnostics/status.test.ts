@@ -14,7 +14,7 @@ import { coreOf } from './core.ts'
 function start(t: ExecutionContext, store: Store, sections = {}) {
   const scope = scopeOf(t)
   const core = coreOf(scope, store)
-  addDerivedProblems(scope, core)
+  addDerivedProblems(scope, core, true)
   const dependencies = { ...core, sections: () => sections, storeUrl: () => undefined }
   return { scope, core, status: (check = false) => collectStatus(scope, dependencies, { check }) }
 }

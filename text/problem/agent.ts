@@ -3,7 +3,7 @@ import type { Catalog, Failure } from './catalog.ts'
 
 /** The usual remedy for a tunnel that delivers nothing. */
 export const tunnelRemedy =
-  'allow the tunnel through all firewalls (UDP 4789 for VXLAN), or check the underlay network'
+  'allow the tunnel through all firewalls (UDP 4789 for VXLAN, 51872 for WireGuard), or check the underlay network'
 
 /** The catalog of agent and host problems. */
 export const agentProblems = {
@@ -18,9 +18,18 @@ export const agentProblems = {
     `the agent's task ${p.task} has not finished for ${p.minutes} min; restart the agent`,
   'check-failed': (p: Failure & { component: string }) =>
     `the state of ${p.component} is unknown: ${p.reason}; restart the agent if this persists`,
-  'underlay-address-missing': ({ underlay }: { underlay: string }) =>
-    `no interface of this host has an address in ${underlay} (MIDONET_UNDERLAY), so other hosts are ` +
-    'unreachable; add such an address, or change the setting',
+  'underlay-address-missing': ({
+    underlay,
+    isSetting,
+  }: {
+    underlay: string
+    isSetting: boolean
+  }) =>
+    isSetting
+      ? `no interface of this host has an address in ${underlay} (MIDONET_UNDERLAY), so other hosts are ` +
+        'unreachable; add such an address, or change the setting'
+      : `no interface of this host has ${underlay}, its address in the cluster, so other hosts are ` +
+        'unreachable; add the address again, or run: midonet cluster address ADDRESS',
   'subnet-overlap': (p: {
     network: string
     subnets: readonly string[]
@@ -29,8 +38,9 @@ export const agentProblems = {
   }) =>
     `network ${p.network} (${p.subnets.join(' ')}) overlaps ${p.owner} (${p.cidr}), so some addresses ` +
     'are unreachable; change one of the two subnets',
-  'host-unreachable': ({ host }: { host: string }) =>
-    `host ${host} is unreachable through the tunnel; ${tunnelRemedy}`,
+  'host-unreachable': ({ host, transport }: { host: string; transport: string }) =>
+    `host ${host} is unreachable through the tunnel; allow ${transport} through all firewalls between the ` +
+    'hosts, or check its agent and the underlay network',
   'path-mtu-too-small': (p: { host: string; mtu: number; expected: number }) =>
     `the path MTU to host ${p.host} is ${p.mtu} bytes instead of ${p.expected}, so larger packets get ` +
     'ICMP errors; raise the MTU of the underlay, or lower the MTU of the networks',

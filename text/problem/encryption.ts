@@ -5,6 +5,9 @@ interface Peer {
   readonly host: string
 }
 
+/** A setting on a member of a managed cluster would override the command. */
+const encryptAll = 'run midonet cluster encrypt on, or with your own etcd'
+
 /** The catalog of encryption problems. */
 export const encryptionProblems = {
   'encryption-unsupported': ({ mode }: { mode: 'migrate' | 'on' }) =>
@@ -15,13 +18,14 @@ export const encryptionProblems = {
     `host ${p.host}: no WireGuard handshake with ${p.endpoint}; allow that UDP port between the hosts. If both ` +
     'are behind NAT, forward the port to one and set MIDONET_ENDPOINT there, or use a mesh VPN as the underlay',
   'encryption-peer-without-key': (p: Peer) =>
-    `host ${p.host}: it has no WireGuard key, so no packets are exchanged with it; set MIDONET_ENCRYPT=on ` +
-    'there, and check its status',
+    `host ${p.host}: it has no WireGuard key, so no packets are exchanged with it; ${encryptAll} ` +
+    'set MIDONET_ENCRYPT=on there, and check its status',
   'encryption-peer-clear': (p: Peer) =>
-    `host ${p.host}: traffic with it is not encrypted yet; set MIDONET_ENCRYPT=migrate there, and check its status`,
+    `host ${p.host}: traffic with it is not encrypted yet; ${encryptAll} set MIDONET_ENCRYPT=migrate ` +
+    'there, and check its status',
   'encryption-required': ({ hosts }: { hosts: readonly string[] }) =>
     `host ${hosts[0]}${andMore(hosts.length - 1)} accepts only encrypted traffic, so this host cannot reach ` +
-    'it; set MIDONET_ENCRYPT=on here',
+    `it; ${encryptAll} set MIDONET_ENCRYPT=on here`,
   'encryption-zone-unused': ({ zone }: { zone: string }) =>
     `tunnel zone ${zone}: it is not encrypted, so this host does not use it; remove the host from the zone, or ` +
     'set MIDONET_ENCRYPT=migrate',

@@ -7,12 +7,17 @@ interface OtherHost {
   readonly address: string
 }
 
+/** Quotes a name for the topology CLI, if it needs that. */
+function wordOf(name: string): string {
+  return name.includes(' ') ? `"${name}"` : name
+}
+
 /** Returns the message for a change that a removed host attempts. */
 export function hostRemoved(host: string, id: string, time: string): string {
   return (
     `host ${host} was removed from the cluster at ${time}, and its containers are disconnected; to add it again, run ` +
-    `midonet cluster join TOKEN, or with your own etcd midonet host admit ${id.slice(0, 8)}, and then create its ` +
-    'networks and containers again'
+    `midonet cluster leave and midonet cluster join TOKEN on it, or with your own etcd ` +
+    `midonet host admit ${id.slice(0, 8)} on another host, and then create its networks and containers again`
   )
 }
 
@@ -23,9 +28,14 @@ export const hostProblems = {
   'host-replaced': ({ host, id, address }: OtherHost) =>
     `host ${host} is down, and this host now has its address ${address}; to release the addresses and names of ` +
     `its containers, run: midonet host remove ${id}`,
-  'underlay-address-taken': ({ host, id, address }: OtherHost) =>
+  'underlay-address-taken': ({
+    host,
+    id,
+    address,
+    isSetting,
+  }: OtherHost & { isSetting: boolean }) =>
     `the running host ${host} has the underlay address ${address}, so this host has no tunnels; change ` +
-    `MIDONET_UNDERLAY or the address, or run: midonet host remove --force ${id}`,
+    `${isSetting ? 'MIDONET_UNDERLAY or ' : ''}the address, or run: midonet host remove --force ${id}`,
   'store-writing-back': () =>
     'the store was restored, and this host is writing its containers back; forwarding continues',
   'store-awaits-hosts': ({ hosts }: { hosts: readonly string[] }) =>
@@ -37,5 +47,5 @@ export const hostProblems = {
     'create the container again',
   'security-group-lost': ({ container, group }: { container: string; group: string }) =>
     `container ${container} is in the security group ${group}, which the restored store lacks, so that group ` +
-    `allows nothing; create it with: midonet cli -e 'chain create name ${group}', and add its rules`,
+    `allows nothing; create it with: midonet cli -e 'chain create name ${wordOf(group)}', and add its rules`,
 } satisfies Catalog

@@ -29,8 +29,9 @@ export const storeProblems = {
     `this version cannot read ${count} of the objects in etcd, and ignores their latest values ` +
     `(${example}); upgrade this host, or correct or delete those objects`,
   'etcd-quota-exceeded': ({ endpoint, reason }: Failure & { endpoint: string }) =>
-    `etcd at ${endpoint} has reached its quota and rejects changes (${reason}); free up space with ` +
-    'etcdctl compact, defrag and alarm disarm, or raise --quota-backend-bytes. Forwarding continues',
+    `etcd at ${endpoint} has reached its quota and rejects changes (${reason}); with your own etcd, free up ` +
+    'space with etcdctl compact, defrag and alarm disarm, or raise --quota-backend-bytes. The agents of a managed ' +
+    'cluster free the space by themselves while all voters run. Forwarding continues',
   'replica-write-failed': ({ reason }: Failure) =>
     `the replica on disk cannot be written (${reason}); free up disk space. The agent continues from ` +
     'memory, but cannot restart without etcd',

@@ -1,0 +1,44 @@
+/**
+ * The note about networks that have the name of a separate network on another host. That is the result of one Compose
+ * file without a multi-host network. It is also correct for independent copies of a project, so it is not a problem.
+ */
+import { escapeControls } from '../../text/escape.ts'
+import type { Names } from '../../text/names.ts'
+import { andMore } from '../../text/problem/catalog.ts'
+import { groupBy } from '../../topology/group-by.ts'
+import type { Network } from '../../topology/model.ts'
+import { composeFormOf, networkNameKey } from '../../topology/named-network.ts'
+import type { Reader } from '../../topology/store/store.ts'
+
+/** Returns one sentence for all such networks of a host, or undefined if it has none. */
+export function describeNamesakes(
+  reader: Reader,
+  hostId: string,
+  names: Names,
+): string | undefined {
+  const networks = reader
+    .list('network')
+    .filter(({ id, host, cni }) => host !== undefined && cni === undefined && names.has(id))
+  const pairs = [...groupBy(networks, ({ id }) => names.get(id) ?? '')].flatMap(([name, all]) => {
+    const own = all.find(({ host }) => host === hostId)
+    const other = own && all.find((one) => one.host !== hostId && isSeparate(own, one))
+    return other === undefined ? [] : [{ name, host: other.host ?? '' }]
+  })
+  const [first] = pairs.sort((a, b) => a.name.localeCompare(b.name))
+  if (first === undefined) return undefined
+  const { name } = first
+  const host = reader.get('host', first.host)?.name ?? first.host
+  return escapeControls(
+    `network ${name}${andMore(pairs.length - 1)} is separate from the network of that name on host ${host}. ` +
+      `If they should be one, remove both, and run midonet network create ${name} on each host, ` +
+      `or declare the network in Compose as: ${composeFormOf(name)}`,
+  )
+}
+
+/** Networks that share a router are connected, and those whose bridges the user has named are separate on purpose. */
+function isSeparate(one: Network, other: Network): boolean {
+  const isNamed = ({ options }: Network) =>
+    networkNameKey in options || 'org.midonet.bridge' in options
+  const isRouted = one.router !== undefined && one.router === other.router
+  return one.bridge !== other.bridge && !isRouted && !(isNamed(one) && isNamed(other))
+}

@@ -1,0 +1,245 @@
+/**
+ * The verdict on a cluster of up to three hosts through a series of faults. `midonet cluster status` and `midonet status`
+ * must agree on each, and the command that they print must end it.
+ */
+import { readFileSync } from 'node:fs'
+import test, { type ExecutionContext } from 'ava'
+import type { MemberStatus } from '../../../api/cluster.ts'
+import { hasWireGuard } from '../../../datapath/linux/wireguard.ts'
+import type { Status } from '../../../diagnostics/status/status.ts'
+import { formatProblem } from '../../../text/problem/index.ts'
+import { hostName, underlayOf } from '../../lab/hosts.ts'
+import {
+  block,
+  closeNamedHosts,
+  mustType,
+  remedyIn,
+  startNamedHosts,
+  type,
+} from '../../lab/named-hosts.ts'
+import { Sockets } from '../../lab/sockets.ts'
+import type { Stage } from '../../lab/stage.ts'
+import { timers } from '../../lab/timers.ts'
+import { eventually, waitFor } from '../../wait.ts'
+
+const slowMs = 120_000
+let stages: readonly Stage[] = []
+let [h1, h2, h3] = stages as [Stage, Stage, Stage]
+let hasFailed = false
+
+test.before(async (t) => {
+  t.timeout(300_000)
+  stages = await startNamedHosts(3, timers({ lease: 5_000 }))
+  ;[h1, h2, h3] = stages as [Stage, Stage, Stage]
+})
+
+test.beforeEach((t) => {
+  t.timeout(600_000)
+  if (hasFailed) throw new Error('each test continues from the previous one, which has failed')
+})
+
+test.afterEach.always((t) => {
+  hasFailed ||= !t.passed
+})
+
+test.after.always(() => closeNamedHosts(stages))
+
+async function clusterOf(stage: Stage): Promise<MemberStatus | undefined> {
+  return Object(await stage.ask('GET', '/cluster?check=true').catch(() => undefined)).cluster
+}
+
+/** Waits until a host has exactly these problems, checks that both commands say so, and returns the text. */
+async function verdict(t: ExecutionContext, stage: Stage, ...codes: string[]): Promise<string> {
+  const read = async () => (await clusterOf(stage))?.problems.map(({ code }): string => code)
+  await eventually(t, read, codes, slowMs)
+  const { code, text } = await type(stage, 'midonet cluster status')
+  t.is(code, Number(codes.length > 0), text)
+  const { problemDetails = [] } = (await stage.ask('GET', '/status?check=true')) as Status
+  t.deepEqual(
+    problemDetails.map((one) => one.code),
+    codes,
+  )
+  return text
+}
+
+async function metric(stage: Stage, name: string): Promise<number> {
+  const url = `--unix-socket ${stage.dir}/run/agent.sock http://agent/metrics`
+  const text = await mustType(stage, `curl -s ${url}`)
+  return Number(new RegExp(`^midonet_cluster_${name} (.*)`, 'm').exec(text)?.[1])
+}
+
+async function joinLine(): Promise<string> {
+  return remedyIn(await mustType(h1, 'midonet cluster token'), /midonet cluster join \S+/)
+}
+
+function signalEtcd(stage: Stage, signal: string): Promise<string> {
+  return mustType(stage, `kill -${signal} ${readFileSync(`${stage.dir}/run/etcd.pid`, 'utf8')}`)
+}
+
+async function powerOff(stage: Stage): Promise<void> {
+  await stage.stopAgent('KILL')
+  await signalEtcd(stage, 'KILL')
+}
+
+async function untilThreeVoters(): Promise<void> {
+  const voters = async (stage: Stage) =>
+    (await clusterOf(stage))?.hosts.filter(({ role, etcd }) => role === 'voter' && etcd === 'up')
+  for (const stage of stages)
+    await waitFor('three voters', async () => (await voters(stage))?.length, 3, slowMs)
+}
+
+test.serial('a single host says how to create a cluster, and then how to back it up', async (t) => {
+  const single = await mustType(h1, 'midonet cluster status')
+  t.is(await metric(h1, 'quorum'), Number.NaN)
+  t.regex((await type(h1, 'midonet cluster encrypt on')).text, /not in a cluster/)
+  await mustType(h1, `${remedyIn(single, /midonet cluster init/)} --no-encrypt`)
+  const text = await verdict(t, h1)
+  t.regex(text, /1 host and 1 voter\. Traffic between hosts is not encrypted/)
+  await mustType(h1, remedyIn(text, /midonet cluster backup FILE/).replace('FILE', `${h1.dir}/b`))
+  const age = () => metric(h1, 'snapshot_age_seconds')
+  await eventually(t, age, (seconds) => seconds >= 0 && seconds < 600)
+})
+
+test.serial('the only voter restores its snapshot when its data is damaged', async (t) => {
+  await signalEtcd(h1, 'STOP')
+  const files = `find ${h1.dir}/state/cluster -name '*.wal' -o -name db`
+  await mustType(h1, `for file in $(${files}); do yes | head -c 65536 >$file; done`)
+  await signalEtcd(h1, 'KILL')
+  const read = async () => (await type(h1, 'midonet cluster status')).text
+  const text = await eventually(t, read, /no quorum.*which is the only voter/, slowMs)
+  await mustType(h1, remedyIn(text, /midonet cluster restore \S+/))
+  await verdict(t, h1)
+})
+
+test.serial('join succeeds with a closed UDP port, and names it', async (t) => {
+  const open = await block(h2, 'udp dport 4789')
+  const warning = await mustType(h2, await joinLine())
+  t.regex(warning, /warning: this host has joined, but .* tunnel to h1.* allow UDP 4789/)
+  t.is((await type(h2, remedyIn(warning, /check with: (.*)/))).code, 1)
+  t.regex(await verdict(t, h1, 'host-unreachable'), /^h2 .* alive +down .*allow UDP 4789/ms)
+  await open()
+  t.regex(await mustType(h1, 'midonet cluster status'), /^h2 .* alive +up /m)
+  t.regex(await verdict(t, h2), /h1 is the only voter.* midonet cluster recover on h2/)
+  t.is(await metric(h2, 'snapshot_age_seconds'), Number.NaN)
+})
+
+test.serial('a tunnel that has just failed fails the next command', async (t) => {
+  const open = await block(h2, 'udp dport 4789')
+  t.like(await type(h1, 'midonet cluster status'), { code: 1 })
+  t.regex(await mustType(h2, 'midonet status'), /PROBLEM host h1 is unreachable/)
+  await open()
+  for (const stage of [h1, h2]) await verdict(t, stage)
+})
+
+test.serial('failed new connections do not count as a lost quorum', async (t) => {
+  const open = await block(h1, `ip saddr ${underlayOf(1)} tcp dport 7379 tcp flags syn`)
+  const text = await mustType(h2, 'midonet cluster status')
+  await open()
+  t.regex(text, /^h1 .* voter +alive +up +unknown$/m)
+})
+
+test.serial('a lost address is not blamed on a setting', async (t) => {
+  const address = `${underlayOf(1)}/24 dev under0`
+  await mustType(h2, `ip address delete ${address}`)
+  const read = async () => (await clusterOf(h2))?.problems.map(({ message }) => message).join('\n')
+  const text = await eventually(t, read, (all) => /midonet cluster address/.test(all ?? ''))
+  t.notRegex(text ?? '', /MIDONET_UNDERLAY/)
+  await mustType(h2, `ip address add ${address}`)
+  for (const stage of [h2, h1]) await verdict(t, stage)
+})
+
+test.serial('encrypt checks all hosts, and changes nothing if one is unfit', async (t) => {
+  const sockets = new Sockets(`/run/netns/${hostName(1)}`)
+  t.teardown(() => sockets.close())
+  await sockets.serveDatagrams(51872)
+  await mustType(h1, 'ip route add 198.18.0.0/15 dev under0')
+  const { code, text } = await type(h1, 'midonet cluster encrypt on')
+  await mustType(h1, 'ip route delete 198.18.0.0/15')
+  t.is(code, 1)
+  t.regex(text, /nothing was changed.*host h1: the inner subnet.*host h2: WireGuard needs UDP/s)
+  t.is(/host h2: its kernel has no WireGuard/.test(text), !hasWireGuard())
+  t.regex(await mustType(h2, remedyIn(text, /ss -lunp '.*'/)), new RegExp(`pid=${process.pid}`))
+  t.regex((await type(h1, 'midonet cluster encrypt off')).text, /choices are on/)
+  t.regex(await verdict(t, h1), /is not encrypted/)
+})
+
+test.serial('a host that is down can be removed, and can leave and join again', async (t) => {
+  await h2.stopAgent('TERM')
+  const text = await verdict(t, h1, 'cluster-agent-down')
+  await mustType(h1, remedyIn(text, /midonet host remove \S+/))
+  await verdict(t, h1)
+  await h2.startAgent()
+  const read = () => type(h2, 'midonet cluster status')
+  const removed = await eventually(t, read, (one) => /was removed/.test(one.text), slowMs)
+  t.is(removed.code, 1)
+  await mustType(h2, remedyIn(removed.text, /midonet cluster leave/))
+  t.regex(await mustType(h2, await joinLine()), /checked the tunnels/)
+  for (const stage of [h1, h2]) await verdict(t, stage)
+})
+
+test.serial('a host whose join has failed is listed until it has joined', async (t) => {
+  for (const stage of [h1, h3]) await mustType(stage, "midonet cli -e 'bridge create name lan'")
+  const join = await joinLine()
+  const { text } = await type(h3, join)
+  t.regex(await verdict(t, h1), /has 2 hosts.*^h3 +\S+ +joining/ms)
+  await mustType(h3, remedyIn(text, /midonet cli -e '.*'/))
+  await mustType(h3, join)
+  await untilThreeVoters()
+  t.notRegex(await verdict(t, h1), /joining/)
+  t.deepEqual(await Promise.all(['voters', 'voters_working'].map((one) => metric(h1, one))), [3, 3])
+})
+
+test.serial(
+  'an etcd that hangs fails the next command on its host and on the others',
+  async (t) => {
+    const follower = (await clusterOf(h1))?.hosts.find((one) => !one.isLeader && !one.isLocal)
+    const stage = follower?.name === 'h2' ? h2 : h3
+    await signalEtcd(stage, 'STOP')
+    const [here, there] = await Promise.all(
+      [h1, stage].map((on) => type(on, 'midonet cluster status')),
+    )
+    await signalEtcd(stage, 'CONT')
+    t.deepEqual([here?.code, there?.code], [1, 1])
+    t.regex(here?.text ?? '', new RegExp(`voter ${follower?.name} `))
+    t.regex(there?.text ?? '', /the etcd of this host does not take part/)
+    for (const one of stages) await verdict(t, one)
+  },
+)
+
+test.serial('without a quorum, the advice works on the host that prints it', async (t) => {
+  await Promise.all([h2, h3].map(powerOff))
+  // Nothing but the agent itself looks at the cluster until the metric changes.
+  await eventually(t, () => metric(h1, 'quorum'), 0, slowMs)
+  const text = await verdict(t, h1, 'store-unreachable', 'cluster-no-quorum')
+  t.regex(text, /cannot reach the voters h2, h3/)
+  await mustType(h1, remedyIn(text, /midonet cluster recover/))
+  await Promise.all([h2, h3].map((stage) => stage.startAgent()))
+  await untilThreeVoters()
+  await verdict(t, h1)
+  t.is(await metric(h1, 'quorum'), 1)
+})
+
+test.serial('a voter that is down shows in the metrics, and can be removed', async (t) => {
+  await powerOff(h3)
+  await eventually(t, () => metric(h1, 'voters_working'), 2, slowMs)
+  const text = await verdict(t, h1, 'cluster-voter-down')
+  await mustType(h1, remedyIn(text, /midonet host remove \S+/))
+  await waitFor('one voter', async () => (await clusterOf(h1))?.voters, 1, slowMs)
+  await verdict(t, h1)
+})
+
+test.serial(
+  'the commands of the messages about a restore and an address in use work',
+  async (t) => {
+    const lost = formatProblem({ code: 'security-group-lost', container: 'db', group: 'back end' })
+    await mustType(h1, remedyIn(lost, /midonet cli -e '.*'/))
+    t.like(await h1.ask('GET', '/v1/chain'), [{ name: 'back end' }])
+    const other = { host: 'h2', id: await h2.id(), address: underlayOf(0), isSetting: false }
+    const taken = formatProblem({ code: 'underlay-address-taken', ...other })
+    t.notRegex(taken, /MIDONET_UNDERLAY/)
+    const replaced = remedyIn(formatProblem({ code: 'host-replaced', ...other }), /run: (.*)/)
+    t.regex((await type(h1, replaced)).text, /the agent of host h2 is running/)
+    t.regex(await mustType(h1, remedyIn(taken, /run: (.*)/)), /removed host h2/)
+    t.regex(await mustType(h1, replaced), /removed host h2/)
+  },
+)
