@@ -292,6 +292,9 @@ async function findOther(
 
 /** Selects the closest pair of addresses of the same family, preferring one network and then one router. */
 function choosePair({ reader, hostId }: TraceDependencies, source: Party, target: Party) {
+  // Each host has its own object for a multi-host network.
+  const bridgeOf = ({ network }: TraceEnd) =>
+    reader.get('network', network ?? '')?.bridge ?? network
   // Among containers of one name, the user most likely means the local one.
   const remoteness = ({ port = '' }: TraceEnd) =>
     Number((reader.get('endpoint', port)?.host ?? hostId) !== hostId)
@@ -302,10 +305,10 @@ function choosePair({ reader, hostId }: TraceDependencies, source: Party, target
         const src = end.addresses.find((one) => isIpv6(one) === isIpv6(dst))
         const isSame = end.port !== undefined && end.port === other.port
         if (src === undefined || isSame) return []
-        const isSameNetwork = end.network !== undefined && end.network === other.network
+        const isSameNetwork = end.network !== undefined && bridgeOf(end) === bridgeOf(other)
         const isJoined = routerOf(end) !== undefined && routerOf(end) === routerOf(other)
         const distance = isSameNetwork ? 0 : isJoined ? 1 : 2
-        return [{ end, src, dst, distance, remote: remoteness(end) }]
+        return [{ end, src, dst, distance, remote: 2 * remoteness(end) + remoteness(other) }]
       }),
     ),
   )

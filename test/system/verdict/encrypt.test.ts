@@ -1,6 +1,6 @@
 /** `midonet cluster encrypt on` under traffic, in a guest whose kernel has WireGuard. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import test from 'ava'
+import test, { type ExecutionContext } from 'ava'
 import { statusOf } from '../../lab/encryption.ts'
 import { hostName, sh } from '../../lab/hosts.ts'
 import { answered } from '../../lab/hosts-traffic.ts'
@@ -13,6 +13,7 @@ import {
 } from '../../lab/named-hosts.ts'
 import { Sockets } from '../../lab/sockets.ts'
 import type { Stage } from '../../lab/stage.ts'
+import { timers } from '../../lab/timers.ts'
 import { markerOptions, UnderlayCapture } from '../../lab/underlay-capture.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
@@ -29,68 +30,75 @@ ip -n hs-s${n} link set eth0 up; ip -n hs-s${n} addr add 10.1.0.${n}/24 dev eth0
 
 const modeOf = (stage: Stage) => statusOf(stage).then(({ encryption }) => encryption?.mode, String)
 
-test('one command encrypts a running cluster, and a host that was down catches up', async (t) => {
-  t.timeout(1_800_000)
-  const stages = await startNamedHosts(3)
-  const [h1, h2, h3] = stages as [Stage, Stage, Stage]
+const ping = (from: Stage) =>
+  from.in('hs-s1', `busybox ping -c 1 -W 2 ${markerOptions.join(' ')} 10.1.0.2`)
+
+/** Starts two hosts with a station on each. An emulated agent can take longer to restart than the default lease. */
+async function startHosts(t: ExecutionContext): Promise<readonly [Stage, Stage]> {
+  t.timeout(1_500_000)
+  const stages = await startNamedHosts(2, timers({ lease: 30_000 }))
   t.teardown(() => closeNamedHosts(stages))
   for (const [at, stage] of stages.entries()) await addStation(stage, at + 1)
-  const taken = new Sockets(`/run/netns/${hostName(0)}`)
-  await taken.serveDatagrams(51872)
-  t.regex((await type(h1, 'midonet cluster init')).text, /cannot encrypt: WireGuard needs UDP port/)
-  taken.close()
-  const join = remedyIn(
-    await mustType(h1, 'midonet cluster init --no-encrypt'),
-    /midonet cluster join \S+/,
-  )
-  // The first host stays the only voter, which leaves the emulated processors to the agents.
-  await mustType(
-    h3,
-    `nft 'table inet blocked { chain in { type filter hook input priority 0; tcp dport 7381 reject; }; }'`,
-  )
-  for (const stage of [h2, h3]) t.log(await mustType(stage, join))
-  const ping = (n: number) =>
-    h1.in('hs-s1', `busybox ping -c 1 -W 2 ${markerOptions.join(' ')} 10.1.0.${n}`)
-  for (const n of [2, 3]) await eventually(t, () => ping(n), answered)
-  await h3.stopAgent('TERM')
-  await waitFor(
-    'h3 to be down',
-    async () => (await statusOf(h1)).problems.join(),
-    /host h3 is down/,
-  )
+  return stages as [Stage, Stage]
+}
 
+async function formCluster(t: ExecutionContext, h1: Stage, h2: Stage): Promise<void> {
+  const output = await mustType(h1, 'midonet cluster init --no-encrypt')
+  await mustType(h2, remedyIn(output, /midonet cluster join \S+/))
+  await eventually(t, () => ping(h1), answered)
+}
+
+async function checkEncrypted(t: ExecutionContext, h1: Stage): Promise<void> {
+  const seen = await UnderlayCapture.during(async () => {
+    await eventually(t, () => ping(h1), answered)
+  })
+  t.like(seen, { withMarker: 0, vxlan: 0 })
+  t.true(seen.wireGuard > 0)
+  const status = () => type(h1, 'midonet cluster status')
+  const { text } = await eventually(t, status, ({ code }) => code === 0)
+  t.regex(text, /Traffic between hosts is encrypted.*^h2 .* encrypted /ms)
+}
+
+test.serial('an interrupted and repeated command encrypts a cluster under traffic', async (t) => {
+  const [h1, h2] = await startHosts(t)
+  await formCluster(t, h1, h2)
   const [client, server] = [new Sockets('/run/netns/hs-s1'), new Sockets('/run/netns/hs-s2')]
-  t.teardown(() => [client, server].forEach((one) => void one.close()))
+  t.teardown(() => {
+    for (const one of [client, server]) one.close()
+  })
   await server.serve(7000)
   const talk = await client.connect('10.1.0.2', 7000)
   const echoes = { passed: 0, failed: 0, isRunning: true }
   const sending = (async () => {
-    for (; echoes.isRunning; await sleep(250)) echoes[(await talk.echoes()) ? 'passed' : 'failed']++
+    for (; echoes.isRunning; await sleep(500)) echoes[(await talk.echoes()) ? 'passed' : 'failed']++
   })()
   try {
-    // The command is interrupted as soon as its request has been answered.
-    const { warnings } = Object(await h2.ask('POST', '/cluster/encrypt', {}))
-    t.regex(String(warnings), /host h3 is down/)
-    for (const stage of [h2, h1]) await waitFor('migrate', () => modeOf(stage), 'migrate', 120_000)
-    const text = await mustType(h1, 'midonet cluster encrypt on')
-    t.log(text)
-    t.regex(text, /only partly encrypted, because encryption is not active on h3/)
+    // This is the command's request, without the wait that follows it.
+    t.deepEqual(await h2.ask('POST', '/cluster/encrypt', {}), { warnings: [] })
+    for (const stage of [h2, h1]) await waitFor('the mode on', () => modeOf(stage), 'on', 120_000)
+    t.regex(await mustType(h1, 'midonet cluster encrypt on'), /Traffic between hosts is encrypted/)
   } finally {
     echoes.isRunning = false
     await sending
   }
   t.log(echoes)
   t.is(echoes.failed, 0)
+  await checkEncrypted(t, h1)
+})
 
-  await h3.startAgent()
-  await waitFor('h3 to catch up', () => modeOf(h3), 'on', 300_000)
-  t.regex(await mustType(h1, 'midonet cluster encrypt on'), /Traffic between hosts is encrypted/)
-  const seen = await UnderlayCapture.during(async () => {
-    for (const n of [2, 3]) await eventually(t, () => ping(n), answered)
-  })
-  t.like(seen, { withMarker: 0, vxlan: 0 })
-  t.true(seen.wireGuard > 0)
-  const status = () => type(h2, 'midonet cluster status')
-  const { text } = await eventually(t, status, ({ code }) => code === 0)
-  t.regex(text, /^h1 .* encrypted .*^h3 .* encrypted /ms)
+test.serial('a host that is down during the command catches up', async (t) => {
+  const [h1, h2] = await startHosts(t)
+  const taken = new Sockets(`/run/netns/${hostName(0)}`)
+  await taken.serveDatagrams(51872)
+  t.regex((await type(h1, 'midonet cluster init')).text, /cannot encrypt: WireGuard needs UDP port/)
+  taken.close()
+  await formCluster(t, h1, h2)
+  await h2.stopAgent('TERM')
+  const problems = async () => (await statusOf(h1)).problems.join()
+  await waitFor('h2 to be down', problems, /host h2 is down/)
+  const text = await mustType(h1, 'midonet cluster encrypt on')
+  t.regex(text, /warning: host h2 is down.*only partly encrypted.* not active on h2/s)
+  await h2.startAgent()
+  await waitFor('h2 to catch up', () => modeOf(h2), 'on', 120_000)
+  await checkEncrypted(t, h1)
 })
