@@ -114,7 +114,7 @@ export class Rollout {
     const member = this.#member
     const { host, membership } = member
     const store = this.#store
-    if (this.#isSettled || member.isRevoked) return idle
+    if (this.#isSettled || member.isRevoked || !isAdmitted(store, host.hostId)) return idle
     if (membership.migrates !== true && store.list('hostKey').length === 0) return idle
     if (store.problem !== undefined) return limits.checkMs
     try {

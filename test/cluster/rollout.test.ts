@@ -5,11 +5,14 @@ import { stepOf } from '../../cli/midonet/cluster-encrypt.ts'
 import { generateKey } from '../../cluster/encryption/key.ts'
 import { type CheckedHost, readinessOf } from '../../cluster/encryption/readiness.ts'
 import { writesFor } from '../../cluster/encryption/record.ts'
-import { type Answer, judge, mayFinish } from '../../cluster/encryption/rollout.ts'
+import { type Answer, judge, limits, mayFinish, Rollout } from '../../cluster/encryption/rollout.ts'
+import type { Member } from '../../cluster/member.ts'
 import { describeTraffic } from '../../cluster/tunnels.ts'
 import { describeTunnel } from '../../cluster/verdict.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Store } from '../../topology/store/store.ts'
+import { scopeOf } from '../runtime/scope.ts'
+import { VirtualClock } from '../runtime/virtual-clock.ts'
 import { addHost } from './cluster-world.ts'
 
 async function threeHosts(): Promise<Store> {
@@ -122,4 +125,26 @@ test('the command ends when every host has the mode on and a working tunnel', (t
   t.is(step('migrate', 'up', true), 'waiting for the end of unencrypted traffic on h2')
   t.is(step('on', 'down', true), 'waiting for a reply through the tunnel from h2')
   t.is(step('on', 'up', true), undefined)
+})
+
+test('a migrating host waits a minute for a host that is down, and for any time for one that runs', async (t) => {
+  const store = await threeHosts()
+  const clock = new VirtualClock()
+  const steps: object[] = []
+  const member = {
+    host: { hostId: 'h1', settings: {} },
+    membership: { encrypts: false, migrates: true },
+    restartWith(change: object) {
+      Object.assign(this.membership, change)
+      return steps.push(change) > 0
+    },
+  }
+  new Rollout(scopeOf(t, { clock }), member as unknown as Member, store)
+  for (const id of ['h1', 'h2']) await encrypt(store, id, 'migrate')
+  await clock.advance(10 * limits.absentMs)
+  await store.transact((draft) => draft.delete('hostAlive', 'h3'))
+  await clock.advance(limits.absentMs - limits.checkMs)
+  t.deepEqual(steps, [])
+  await clock.advance(10 * limits.absentMs)
+  t.deepEqual(steps, [{ encrypts: true, migrates: undefined }])
 })

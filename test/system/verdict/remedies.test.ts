@@ -4,10 +4,17 @@
  */
 import { readFileSync } from 'node:fs'
 import test, { type ExecutionContext } from 'ava'
+import { readSettings } from '../../../agent/settings.ts'
 import type { MemberStatus } from '../../../api/cluster.ts'
+import { generateKey } from '../../../cluster/encryption/key.ts'
+import { openHostStore } from '../../../cluster/host-store.ts'
+import { clusterFiles, tlsFilesOf } from '../../../cluster/membership.ts'
+import { put } from '../../../cluster/registry.ts'
+import { withCluster } from '../../../cluster/settings.ts'
 import { hasWireGuard } from '../../../datapath/linux/wireguard.ts'
 import type { Status } from '../../../diagnostics/status/status.ts'
 import { formatProblem } from '../../../text/problem/index.ts'
+import { EtcdClient } from '../../../topology/store/etcd/client.ts'
 import { hostName, underlayOf } from '../../lab/hosts.ts'
 import {
   block,
@@ -241,5 +248,31 @@ test.serial(
     t.regex((await type(h1, replaced)).text, /the agent of host h2 is running/)
     t.regex(await mustType(h1, remedyIn(taken, /run: (.*)/)), /removed host h2/)
     t.regex(await mustType(h1, replaced), /removed host h2/)
+  },
+)
+
+test.serial(
+  'a host follows the rollout of the encryption that another one has begun',
+  async (t) => {
+    // The test writes what that host would write, so that this step needs no WireGuard.
+    const stateDir = `${h1.dir}/state`
+    const endpoints = [`${underlayOf(0)}:7379`]
+    const client = new EtcdClient({ ...tlsFilesOf(clusterFiles(stateDir)), endpoints })
+    t.teardown(() => client.close())
+    await client.txn([], [put('setting', { id: 'encrypt', value: 1 })])
+    const store = await openHostStore(withCluster({ ...readSettings({}), stateDir }), undefined)
+    t.teardown(() => store.close())
+    const key = { address: '198.19.128.9/20', endpoint: `${underlayOf(8)}:51872` }
+    await store.transact((draft) => {
+      draft.put('host', { id: 'other', name: 'other' })
+      draft.put('hostKey', {
+        id: 'other',
+        publicKey: generateKey().publicKey,
+        mode: 'migrate',
+        ...key,
+      })
+    })
+    const mode = async () => Object(await h1.ask('GET', '/status').catch(String)).encryption?.mode
+    await eventually(t, mode, 'migrate', slowMs)
   },
 )
