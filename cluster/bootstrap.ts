@@ -22,6 +22,7 @@ import {
   withPorts,
 } from './checks.ts'
 import { fingerprintOf, newKey, ownIdentity, publicKeyOf } from './credentials.ts'
+import { checkWireGuard } from './encryption/readiness.ts'
 import { refuse } from './error.ts'
 import { installEtcd, installedEtcd } from './etcd/process.ts'
 import { type ClusterDependencies, issueOwn, type Report } from './host.ts'
@@ -57,6 +58,7 @@ export async function createCluster(
       'the kernel of this host has no WireGuard, which encrypts the traffic between hosts; ' +
         `install a kernel with the module wireguard${backup ? '' : ', or add --no-encrypt'}`,
     )
+  if (encrypts) await checkWireGuard(host)
   if ((await installedEtcd()) === undefined)
     refuse(`this host has no suitable etcd; ${installEtcd}`)
   const place = withAdvertised(choosePlace(host, options.address), options.advertise)
@@ -116,8 +118,12 @@ export async function joinCluster(
     writeSecretFile(host.files.certificate, certificate)
     report(`received a certificate; ${describePlace(place)}`)
     await checkAdmission(host, membership, admission.closed, report)
-    await using(openHostStore(withCluster(host.settings, membership), undefined), (cluster) =>
-      checkConflicts(cluster, own, host.hostId),
+    await using(
+      openHostStore(withCluster(host.settings, membership), undefined),
+      async (cluster) => {
+        await checkConflicts(cluster, own, host.hostId)
+        if (encrypts) await checkWireGuard(host, cluster)
+      },
     )
   } catch (error) {
     // If no voter takes the certificate back, the cluster revokes it after a few minutes.

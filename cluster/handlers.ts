@@ -14,6 +14,7 @@ import {
   readCredentials,
   serialOf,
 } from './credentials.ts'
+import { readinessOf } from './encryption/readiness.ts'
 import { refuse, unavailable } from './error.ts'
 import { EtcdAdmins } from './etcd/admin.ts'
 import { installedEtcd } from './etcd/process.ts'
@@ -82,6 +83,10 @@ export function handlersOf(member: MemberView, events: HandlerEvents): Handlers 
     async succession({ succession }, caller) {
       events.onSuccession(succession, caller.address)
       return { succession: member.membership.roster.ledger?.succession }
+    },
+    async encryption(_, caller) {
+      identify(member, caller)
+      return { host: host.hostId, ...(await readinessOf(host, member.store)) }
     },
     async candidate(_, caller) {
       identify(member, caller)

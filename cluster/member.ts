@@ -145,7 +145,6 @@ export class Member implements ActiveMember {
     const absent = this.presence.problems
     if (!this.presence.isConfirmed) return absent
     if (this.isRevoked) return [{ code: 'cluster-revoked' }]
-    const down = this.membership.roster.members.filter(({ isDown }) => isDown)
     return [
       ...absent,
       ...this.successor.problems,
@@ -154,12 +153,6 @@ export class Member implements ActiveMember {
         ([task, reason]): Problem => ({
           code: `cluster-${task}-failed`,
           reason,
-        }),
-      ),
-      ...down.map(
-        ({ host, address }): Problem => ({
-          code: 'cluster-voter-down',
-          host: this.store?.get('host', host)?.name ?? address,
         }),
       ),
     ]
@@ -228,6 +221,14 @@ export class Member implements ActiveMember {
       this.#isLeaving = false
       throw error
     }
+  }
+
+  /** Stores a step of the encryption's rollout, and restarts the agent. Returns false during another operation. */
+  restartWith(change: Partial<Pick<ClusterMembership, 'encrypts' | 'migrates'>>): boolean {
+    if (!this.#isPresent) return false
+    this.save(change)
+    this.host.restart()
+    return true
   }
 
   async pauseFor<T>(work: () => Promise<T>): Promise<T> {

@@ -34,6 +34,8 @@ const membershipSchema = z.object({
   /** Addresses at which an operator has said that other hosts are, until the roster has caught up. */
   peers: z.array(addressSchema).optional(),
   encrypts: z.boolean(),
+  /** Set while `midonet cluster encrypt on` has this host in the mode `migrate`. */
+  migrates: z.boolean().optional(),
   roster: rosterSchema,
   /** The generation of the etcd cluster from which the replica comes. */
   replicated: z.int(),

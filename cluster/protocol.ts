@@ -92,6 +92,15 @@ export const calls = {
   standing: [z.object({}), z.object({ hasStore: z.boolean(), revision: z.number().optional() })],
   /** Lets a voter change the ledger on behalf of the caller. */
   amend: [amendmentSchema, z.object({ tokens: z.array(tokenSchema) })],
+  /** Returns why the host cannot encrypt, and the inner subnet that it would use. */
+  encryption: [
+    z.object({}),
+    z.object({
+      host: hostIdSchema,
+      obstacles: z.array(z.string().max(1_000)).max(16),
+      subnet: z.string().max(64),
+    }),
+  ],
 } as const
 
 /** The name of a call. */

@@ -37,7 +37,7 @@ const schemas = {
   host: hostRecordSchema,
   token: tokenSchema,
   revoked: z.object({ id: serialSchema, sinceMs: z.number() }),
-  /** The only record has the id `voters`. */
+  /** The records have the ids `voters` and `encrypt`. */
   setting: z.object({ id: z.string(), value: z.number() }),
   /** The only record has the id `current`. */
   roster: z.object({ id: z.string(), roster: rosterSchema }),

@@ -30,6 +30,7 @@ export function withCluster(
     storeKey: files.key,
     underlay: settings.underlay ?? membership.address,
     endpoint: settings.endpoint ?? membership.advertised,
+    ...(membership.migrates === true && { encrypt: settings.encrypt ?? 'migrate' }),
     ...(membership.encrypts && { encrypt: settings.encrypt ?? 'on' }),
   }
 }
