@@ -90,7 +90,7 @@ Version: ${about().version}
 Architecture: ${name}
 Maintainer: ${maintainer}
 Installed-Size: ${Math.ceil(size / 1024)}
-Depends: libc6 (>= ${glibcMin}), libstdc++6, init-system-helpers (>= 1.54), nftables, iptables
+Depends: libc6 (>= ${glibcMin}), libstdc++6, init-system-helpers (>= 1.54), nftables, iptables, passwd
 Suggests: docker.io | docker-ce, frr, iproute2
 Section: net
 Priority: optional

@@ -25,6 +25,11 @@ export interface Source {
  * named sets and maps of later versions.
  */
 const suite = 'trixie'
+/**
+ * Debian 13 has etcd 3.5.16, which stores promoted learners wrongly and so blocks the upgrade to 3.6. etcd's guide
+ * requires 3.5.26 first. The minor version is fixed, because a cluster can neither skip one nor return from one.
+ */
+const etcdRelease = { suite: 'forky', minor: 5, leastPatch: 26 } as const
 /** The programs that the agent runs and the libraries of Node.js. apt adds their dependencies. */
 const debianPackages = ['nftables', 'iptables', 'libstdc++6']
 
@@ -82,13 +87,14 @@ export function openSource(target: Target, isRelease: boolean): Source {
 /** Returns a folder that has the files of Debian's etcd server below `root`. @throws PackagingError */
 export function fetchEtcd(target: Target, isRelease: boolean): string {
   const folder = isRelease
-    ? join(workOf(target), `etcd-${suite}`)
-    : join(cache, `etcd-server-${suite}-${target.name}`)
+    ? join(workOf(target), `etcd-${etcdRelease.suite}`)
+    : join(cache, `etcd-server-${etcdRelease.suite}-${target.name}`)
   fillOnce(folder, (work) => {
-    for (const file of download(work, target, ['etcd-server'])) {
+    for (const file of download(work, target, ['etcd-server'], etcdRelease.suite)) {
       // The other packages serve only the installation scripts, or are the C library of the host.
       if (!basename(file).startsWith('etcd-server_')) rmSync(file)
       else {
+        checkEtcdVersion(fieldOf(file, 'Version').trim())
         checkGlibc(file)
         run('dpkg-deb', ['-x', file, join(work, 'root')])
       }
@@ -97,7 +103,19 @@ export function fetchEtcd(target: Target, isRelease: boolean): string {
   return folder
 }
 
-/** The Debian package runs etcd with the host's C library, which can be older than that of `suite`. */
+/** Rejects a Debian version of etcd that the clusters of earlier releases cannot upgrade to. @throws PackagingError */
+export function checkEtcdVersion(version: string): void {
+  const { minor, leastPatch } = etcdRelease
+  const [, found, patch] = /^(?:\d+:)?3\.(\d+)\.(\d+)/.exec(version) ?? []
+  if (Number(found) === minor && Number(patch) >= leastPatch) return
+  throw new PackagingError(
+    'INVALID',
+    `Debian ${etcdRelease.suite} has etcd ${version}, but the package needs 3.${minor}.${leastPatch} or a later ` +
+      `release of 3.${minor}; change etcdRelease in packaging/source.ts`,
+  )
+}
+
+/** The Debian package runs etcd with the host's C library, which can be older than that of its suite. */
 function checkGlibc(file: string): void {
   const [, needed] = /libc6 \(>= ([\d.]+)/.exec(fieldOf(file, 'Depends')) ?? []
   if (needed === undefined || needed.localeCompare(glibcMin, 'en', { numeric: true }) <= 0) return
@@ -107,8 +125,14 @@ function checkGlibc(file: string): void {
   )
 }
 
-function download(work: string, target: Target, packages: readonly string[]): readonly string[] {
-  const source = { suite, architecture: target.name, withSecurity: true }
+function download(
+  work: string,
+  target: Target,
+  packages: readonly string[],
+  from: string = suite,
+): readonly string[] {
+  // Only a stable release has a separate archive of security updates.
+  const source = { suite: from, architecture: target.name, withSecurity: from === suite }
   const files = downloadPackages(join(work, 'apt'), source, packages)
   for (const name of ['lists', 'cache/pkgcache.bin', 'cache/srcpkgcache.bin'])
     rmSync(join(work, 'apt', name), { recursive: true, force: true })

@@ -9,8 +9,8 @@ import type { Release } from '../compat/releases.ts'
 import type { Series } from './kernel.ts'
 import type { packageSets } from './packages.ts'
 
-/** Debian 12, Debian 13 and unstable. Only the long run follows unstable. */
-export type Suite = 'bookworm' | 'trixie' | 'sid'
+/** Debian 12, 13, 14 and unstable. The packages bundle the etcd of Debian 14. Only the long run follows unstable. */
+export type Suite = 'bookworm' | 'trixie' | 'forky' | 'sid'
 
 /** Roots whose packages are only unpacked. */
 export const unpackedRoots = {

@@ -90,7 +90,7 @@ zpty -n -w z "$(printf "midonet doc\t")"; zpty -r z said "*tor*"; print -r -- $s
   )
 })
 
-test.serial("it has Debian 13's etcd, which runs on Debian 12", async (t) => {
+test.serial("it has Debian 14's etcd, which runs on Debian 12", async (t) => {
   const find =
     "import('/usr/lib/midonet/build/cluster/etcd/binary.js').then((m) => console.log(m.findEtcd()))"
   t.regex(await sh(`$(/usr/lib/midonet/node -e "${find}") --version`), /^etcd Version: 3\.5/)
@@ -110,6 +110,8 @@ docker network create -d midonet --subnet 10.2.0.0/24 blue
 docker run -d --name one --network blue --ip 10.2.0.9 box /busybox sleep 999
 docker run --rm --network blue box /busybox ping -c 2 10.2.0.9; docker rm -f one; docker network rm blue`)
   t.regex(said, /2 packets received/)
+  // The command fails above an exposure of 7.0.
+  t.notRegex(await sh('systemd-analyze security --threshold=70 midonet'), /\(failed\)$/)
   await startBgp()
 })
 
@@ -134,6 +136,7 @@ test.serial('etcd outlives the agent, stops with the package, and keeps its data
   const etcd = () => sh('pgrep -xa etcd || true')
   const before = await etcd()
   t.regex(before, /^\d+ \/usr\/lib\/midonet\/libexec\//)
+  t.is(await sh('ps -o user:20= -C etcd'), 'midonet-etcd\n')
   await sh('systemctl restart midonet; midonet cli -e "chain create name kept"')
   t.is(await etcd(), before)
   await sh('apt-get remove -y midonet')
