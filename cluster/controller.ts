@@ -10,7 +10,7 @@ import { StoreError } from '../topology/error.ts'
 import type { Store } from '../topology/store/store.ts'
 import { readCredentials } from './credentials.ts'
 import { type EtcdAdmin, EtcdAdmins, type EtcdMember, type EtcdStatus } from './etcd/admin.ts'
-import { maintainMembers } from './etcd/maintenance.ts'
+import { maintainMembers, promoteSoon } from './etcd/maintenance.ts'
 import { minorOf } from './etcd/process.ts'
 import { nextStep, type Seat, type Step, targetOf } from './etcd/voters.ts'
 import type { MemberView } from './host.ts'
@@ -299,7 +299,13 @@ export class ClusterController {
     const { admin, records, roster } = view
     log('%o', step)
     if (step.kind === 'lead') return admin.moveLeader(step.id)
-    if (step.kind !== 'add') return admin[step.kind](step.id)
+    if (step.kind === 'promote')
+      return promoteSoon(
+        admin,
+        step.id,
+        performance.now() - (this.#seen.get(step.id)?.firstMs ?? 0),
+      )
+    if (step.kind !== 'add') return admin.remove(step.id)
     const { host } = step
     const address = records.host.find(({ id }) => id === host)?.address ?? ''
     const id = await admin.addLearner(peerUrlOf(address))

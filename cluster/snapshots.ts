@@ -1,62 +1,199 @@
-/** The automatic backups on the disk of a voter. */
-import { existsSync, mkdirSync, readdirSync, rmSync } from 'node:fs'
-import { join } from 'node:path'
+/**
+ * The automatic backups on the disk of a voter, in a folder for each cluster. A sequence number orders them, and the
+ * monotonic clock spaces them, so that a step of the system's clock neither adds nor deletes one.
+ */
+import * as fs from 'node:fs'
+import { basename, dirname, join } from 'node:path'
 import { writeSecretFile } from '../text/file.ts'
 import type { Store } from '../topology/store/store.ts'
 import { createBackup } from './backup.ts'
+import { fingerprintOf } from './credentials.ts'
 import type { MemberView } from './host.ts'
 
 /** The interval of automatic snapshots, and the numbers that are kept. */
-export const limits = { intervalMs: 3_600_000, recent: 24, daily: 7 } as const
+export const limits = {
+  intervalMs: 3_600_000,
+  recent: 24,
+  daily: 7,
+  formerClusters: 3,
+  /** A smaller difference between the two clocks is not a step. */
+  stepMs: 60_000,
+  /** The certificate of the authority is in this first part of a file. */
+  headBytes: 4_096,
+} as const
+
+/** A snapshot, with its time in ISO format. */
+export interface Snapshot {
+  readonly path: string
+  readonly time: string
+}
+
+/** The two clocks, in milliseconds. */
+export interface Clocks {
+  wall(): number
+  monotonic(): number
+}
+
+interface Entry extends Snapshot {
+  /** Counts the snapshots of all clusters. It is 0 for those of version 0.1.0. */
+  readonly sequence: number
+  readonly cluster: string
+}
+
+const systemClocks: Clocks = { wall: () => Date.now(), monotonic: () => performance.now() }
+const fileName = /^(?:(\d{6,})-)?(\d{4}-\d\d-\d\dT\d\d)(\d\d)(\d\d\.\d{3}Z)\.json$/
+const folderName = /^[0-9a-f]{12}$/
 
 /** The snapshots of one member. */
 export class Snapshots {
   readonly #member: MemberView
+  readonly #history: SnapshotHistory
+  #id = { certificate: '', cluster: '' }
 
   constructor(member: MemberView) {
     this.#member = member
+    this.#history = new SnapshotHistory(member.host.files.snapshots)
   }
 
   /** The newest snapshot of this cluster on this host. */
-  get last(): { readonly path: string; readonly time: string } | undefined {
-    return listSnapshots(this.#member.host.files.snapshots)[0]
+  get last(): Snapshot | undefined {
+    return this.#history.last(this.#cluster)
   }
 
   /** Takes a snapshot, and returns its path. */
   async save(store: Store): Promise<string> {
     const { host, membership } = this.#member
-    return saveSnapshot(host.files.snapshots, await createBackup(host, membership, store))
+    return this.#history.add(this.#cluster, await createBackup(host, membership, store))
   }
 
   async saveIfDue(store: Store): Promise<void> {
     const { host, membership } = this.#member
     if (!membership.roster.members.some((one) => one.host === host.hostId && one.isVoter)) return
-    const ageMs = Math.abs(Date.now() - Date.parse(this.last?.time ?? '1970-01-01'))
-    if (ageMs >= (host.timers.snapshot ?? limits.intervalMs)) await this.save(store)
+    if (this.#history.isDue(this.#cluster, host.timers.snapshot ?? limits.intervalMs))
+      await this.save(store)
+  }
+
+  get #cluster(): string {
+    const certificate = fs.readFileSync(this.#member.host.files.ca, 'utf8')
+    if (certificate !== this.#id.certificate)
+      this.#id = { certificate, cluster: clusterIdOf(certificate) }
+    return this.#id.cluster
   }
 }
 
-const snapshotName = /^(\d{4}-\d\d-\d\dT\d\d)(\d\d)(\d\d\.\d{3}Z)\.json$/
+/** The files of all clusters to which this host has belonged. */
+export class SnapshotHistory {
+  readonly #root: string
+  readonly #clocks: Clocks
+  /** By path, the cluster of each file of version 0.1.0, which wrote those of all clusters into the root. */
+  readonly #owners = new Map<string, string | undefined>()
+  /** The newest snapshot, and its time on the monotonic clock. */
+  #newest: { readonly path: string; readonly takenMs: number } | undefined
 
-/** Returns the snapshots of a folder, the newest first. */
-export function listSnapshots(folder: string): readonly { path: string; time: string }[] {
-  return (existsSync(folder) ? readdirSync(folder) : [])
-    .filter((name) => snapshotName.test(name))
-    .sort()
-    .reverse()
-    .map((name) => ({ path: join(folder, name), time: name.replace(snapshotName, '$1:$2:$3') }))
+  constructor(root: string, clocks = systemClocks) {
+    this.#root = root
+    this.#clocks = clocks
+  }
+
+  /** Returns the snapshots of a cluster, the newest first. */
+  list(cluster: string): readonly Snapshot[] {
+    return this.#entries().filter((one) => one.cluster === cluster)
+  }
+
+  /** Returns the newest snapshot. Its time follows a step of the clock, so that its age stays true. */
+  last(cluster: string): Snapshot | undefined {
+    const [last] = this.list(cluster)
+    if (last === undefined) return undefined
+    const takenMs = this.#clocks.wall() - (this.#ageOf(last) ?? Number.NaN)
+    const hasStepped = Math.abs(takenMs - Date.parse(last.time)) > limits.stepMs
+    return { path: last.path, time: hasStepped ? new Date(takenMs).toISOString() : last.time }
+  }
+
+  isDue(cluster: string, intervalMs: number): boolean {
+    const [last] = this.list(cluster)
+    return ((last && this.#ageOf(last)) ?? intervalMs) >= intervalMs
+  }
+
+  /** Writes a snapshot, deletes the expired ones, and returns its path. */
+  add(cluster: string, text: string): string {
+    const sequence = String((this.#entries()[0]?.sequence ?? 0) + 1).padStart(6, '0')
+    const time = new Date(this.#clocks.wall()).toISOString().replaceAll(':', '')
+    const path = join(this.#root, cluster, `${sequence}-${time}.json`)
+    fs.mkdirSync(dirname(path), { recursive: true, mode: 0o700 })
+    writeSecretFile(path, text)
+    this.#newest = { path, takenMs: this.#clocks.monotonic() }
+    const entries = this.#entries()
+    const days = new Set<string>()
+    for (const older of entries.filter((one) => one.cluster === cluster).slice(limits.recent)) {
+      const day = older.time.slice(0, 10)
+      if (!days.has(day) && days.size < limits.daily) days.add(day)
+      else fs.rmSync(older.path)
+    }
+    const clusters = [...new Set(entries.map((one) => one.cluster))]
+    for (const former of clusters.slice(1 + limits.formerClusters)) {
+      for (const one of entries) if (one.cluster === former) fs.rmSync(one.path)
+      const folder = join(this.#root, former)
+      if (fs.existsSync(folder) && namesIn(folder).length === 0) fs.rmdirSync(folder)
+    }
+    return path
+  }
+
+  /** Returns undefined for a snapshot of an earlier agent that is dated in the future. */
+  #ageOf({ path, time }: Snapshot): number | undefined {
+    const nowMs = this.#clocks.monotonic()
+    if (this.#newest?.path !== path) {
+      const ageMs = this.#clocks.wall() - Date.parse(time)
+      if (!(ageMs >= 0)) return undefined
+      this.#newest = { path, takenMs: nowMs - ageMs }
+    }
+    return nowMs - this.#newest.takenMs
+  }
+
+  /** Returns the snapshots of all clusters, the newest first. */
+  #entries(): readonly Entry[] {
+    const paths = namesIn(this.#root).flatMap((name) => {
+      const path = join(this.#root, name)
+      return folderName.test(name) ? namesIn(path).map((one) => join(path, one)) : path
+    })
+    for (const path of this.#owners.keys()) if (!paths.includes(path)) this.#owners.delete(path)
+    return paths
+      .flatMap((path) => {
+        const [, sequence = 0, hour, minute, second] = fileName.exec(basename(path)) ?? []
+        const cluster = hour && this.#clusterOf(path)
+        const time = `${hour}:${minute}:${second}`
+        return cluster ? { path, time, cluster, sequence: Number(sequence) } : []
+      })
+      .sort((a, b) => b.sequence - a.sequence || b.time.localeCompare(a.time))
+  }
+
+  #clusterOf(path: string): string | undefined {
+    if (path !== join(this.#root, basename(path))) return basename(dirname(path))
+    if (!this.#owners.has(path)) this.#owners.set(path, readOwner(path))
+    return this.#owners.get(path)
+  }
 }
 
-/** Writes a snapshot, deletes the expired ones, and returns its path. */
-export function saveSnapshot(folder: string, text: string, now = new Date()): string {
-  mkdirSync(folder, { recursive: true, mode: 0o700 })
-  const path = join(folder, `${now.toISOString().replaceAll(':', '')}.json`)
-  writeSecretFile(path, text)
-  const days = new Set<string>()
-  for (const older of listSnapshots(folder).slice(limits.recent)) {
-    const day = older.time.slice(0, 10)
-    if (!days.has(day) && days.size < limits.daily) days.add(day)
-    else if (older.path !== path) rmSync(older.path)
+/** Returns the id that `midonet cluster status` shows for the certificate of an authority. */
+export function clusterIdOf(certificate: string): string {
+  return fingerprintOf(certificate).slice(0, 12)
+}
+
+function namesIn(folder: string): readonly string[] {
+  return fs.existsSync(folder) ? fs.readdirSync(folder) : []
+}
+
+/** Returns the cluster of a backup. A file without a valid certificate belongs to none, and is never deleted. */
+function readOwner(path: string): string | undefined {
+  const head = Buffer.alloc(limits.headBytes)
+  const fd = fs.openSync(path, 'r')
+  try {
+    fs.readSync(fd, head)
+  } finally {
+    fs.closeSync(fd)
   }
-  return path
+  try {
+    return clusterIdOf(JSON.parse(/"certificate":("[^"]*")/.exec(head.toString())?.[1] ?? ''))
+  } catch {
+    return undefined
+  }
 }

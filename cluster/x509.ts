@@ -1,4 +1,4 @@
-/** Signing of certificates and revocation lists. The library is large, so callers import this file on demand. */
+/** Signing of certificates. The library is large, so callers import this file on demand. */
 import 'reflect-metadata'
 import { createPrivateKey, createPublicKey, webcrypto } from 'node:crypto'
 import * as x509 from '@peculiar/x509'
@@ -55,21 +55,6 @@ export async function issue(
     ],
   })
   return `${certificate.toString('pem')}\n`
-}
-
-/** Returns a revocation list in PEM format. */
-export async function revocationList(
-  authority: Authority,
-  serials: readonly string[],
-): Promise<string> {
-  const list = await x509.X509CrlGenerator.create({
-    issuer: new x509.X509Certificate(authority.certificate).subjectName,
-    nextUpdate: new Date(Date.now() + authorityMs),
-    entries: serials.map((serialNumber) => ({ serialNumber })),
-    signingAlgorithm: algorithm,
-    signingKey: await importKey(authority.key),
-  })
-  return `${x509.PemConverter.encode(list.rawData, 'X509 CRL')}\n`
 }
 
 async function signedPartsOf(publicKey: string, signingKey: string, lifetimeMs: number) {

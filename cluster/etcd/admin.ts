@@ -13,7 +13,12 @@ const { root } = protobuf.parse(`
   message Added { Member member = 2; }
   message Update { uint64 id = 1; repeated string urls = 2; }
   message Members { repeated Member members = 2; }
-  message Status { Header header = 1; string version = 2; int64 size = 3; uint64 leader = 4; int64 used = 9; }
+  message Status {
+    Header header = 1; string version = 2; int64 size = 3; uint64 leader = 4;
+    repeated string errors = 8; int64 used = 9;
+  }
+  message HashRequest { int64 revision = 1; }
+  message Hash { Header header = 1; uint32 hash = 2; int64 compacted = 3; }
   message AlarmRequest { int32 action = 1; uint64 member = 2; int32 alarm = 3; }
   message Alarm { uint64 member = 1; int32 alarm = 2; }
   message Alarms { repeated Alarm alarms = 2; }
@@ -21,7 +26,10 @@ const { root } = protobuf.parse(`
 
 const limits = { statusMs: 2_000, changeMs: 8_000, defragmentMs: 300_000 } as const
 const disarmAction = 2
-const noSpaceAlarm = 1
+const alarmTypes = { full: 1, corrupt: 2 } as const
+
+/** The reason of an alarm. etcd accepts no writes while it has one. */
+export type Alarm = keyof typeof alarmTypes
 
 /** A member as etcd lists it. */
 export interface EtcdMember {
@@ -40,6 +48,16 @@ export interface EtcdStatus {
   /** The size of the database file and of its used part, in bytes. */
   readonly size: number
   readonly used: number
+  /** Whether the cluster has the alarm `corrupt`, for any member. */
+  readonly hasCorruption: boolean
+}
+
+/** The checksum of a member's data from its last compaction on. */
+export interface EtcdHash {
+  readonly hash: number
+  readonly compacted: number
+  /** The member's current revision. */
+  readonly revision: number
 }
 
 /** The decoded responses. 64-bit integers are decimal strings. */
@@ -49,7 +67,9 @@ interface Responses {
   Members: { members: EtcdMember[] }
   Status: Record<'version' | 'size' | 'used' | 'leader', string> & {
     header: { member: string; revision: string }
+    errors: string[]
   }
+  Hash: { header: { revision: string }; hash: number; compacted: string }
   Alarms: { alarms: { member: string; alarm: number }[] }
 }
 
@@ -62,7 +82,7 @@ export class EtcdAdmin {
   }
 
   async status(): Promise<EtcdStatus> {
-    const { header, version, leader, size, used } = await this.#call(
+    const { header, version, leader, size, used, errors } = await this.#call(
       'Maintenance/Status',
       ['Empty', {}],
       'Status',
@@ -75,7 +95,15 @@ export class EtcdAdmin {
       leader: leader === '0' ? undefined : leader,
       size: Number(size),
       used: Number(used),
+      hasCorruption: errors.some((one) => one.includes('CORRUPT')),
     }
+  }
+
+  /** Returns the checksum up to a revision. The revision 0 means the current one. */
+  async hash(revision: number): Promise<EtcdHash> {
+    const request = ['HashRequest', { revision }] as const
+    const { header, hash, compacted } = await this.#call('Maintenance/HashKV', request, 'Hash')
+    return { hash, compacted: Number(compacted), revision: Number(header.revision) }
   }
 
   async members(): Promise<readonly EtcdMember[]> {
@@ -111,16 +139,18 @@ export class EtcdAdmin {
     await this.#call('Maintenance/Defragment', ['Empty', {}], 'Empty', limits.defragmentMs)
   }
 
-  /** Returns the ids of the members that have exceeded the quota. */
-  async fullMembers(): Promise<readonly string[]> {
+  /** Returns the ids of the members that have an alarm. */
+  async alarmed(type: Alarm): Promise<readonly string[]> {
     const { alarms } = await this.#call('Maintenance/Alarm', ['AlarmRequest', {}], 'Alarms')
-    return alarms.filter(({ alarm }) => alarm === noSpaceAlarm).map(({ member }) => member)
+    return alarms.filter(({ alarm }) => alarm === alarmTypes[type]).map(({ member }) => member)
   }
 
-  /** Ends the alarm of a member that was full. */
-  async disarm(member: string): Promise<void> {
-    const request = { action: disarmAction, member, alarm: noSpaceAlarm }
-    await this.#call('Maintenance/Alarm', ['AlarmRequest', request], 'Empty')
+  /** Ends an alarm for all members. */
+  async disarm(type: Alarm): Promise<void> {
+    for (const member of await this.alarmed(type)) {
+      const request = { action: disarmAction, member, alarm: alarmTypes[type] }
+      await this.#call('Maintenance/Alarm', ['AlarmRequest', request], 'Empty')
+    }
   }
 
   async #call<N extends keyof Responses>(

@@ -2,69 +2,87 @@
  * The etcd process of this host. It runs in its own session and outlives the agent, so that a restart of the agent
  * costs no vote. Each seat in a cluster has its own data directory, and the previous one is kept as `etcd.replaced`.
  */
-import { execFile, spawn } from 'node:child_process'
+import { spawn } from 'node:child_process'
 import * as fs from 'node:fs'
-import { dirname, join } from 'node:path'
+import { basename, dirname, join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { promisify } from 'node:util'
+import { z } from 'zod'
 import { closeOnExec } from '../../datapath/linux/exec.ts'
 import { hasCode } from '../../text/error.ts'
+import { fromJsonLines, toJsonLines, writeAtomic } from '../../text/file.ts'
+import { describeConflict, type VersionConflict } from '../../text/problem/voter.ts'
+import { digestOf } from '../credentials.ts'
 import { refuse } from '../error.ts'
 import type { ClusterFiles } from '../membership.ts'
-import { endpointOf, peerUrlOf, ports, type RosterMember } from '../roster.ts'
-import { findEtcd } from './binary.ts'
+import { findAccount, handOver, shareFiles } from './account.ts'
+import { addressArguments, argumentsOf, type EtcdPlan, inherited } from './arguments.ts'
+import { type EtcdProgram, etcdEnvironment, installedProgram, minorOf } from './binary.ts'
+import { readStoredCluster } from './database.ts'
+import { versionConflict } from './version.ts'
+
+export type { EtcdPlan } from './arguments.ts'
+export { minorOf } from './binary.ts'
 
 const limits = {
-  quotaBytes: 8 * 2 ** 30,
   logBytes: 2 ** 20,
-  /** The time that etcd has to stop before it is killed. */
-  stopMs: 3_000,
-  /** The oldest release with learners. */
-  oldestMinor: 4,
+  /** The time that etcd has to stop. It serves no new request then, but waits for watches, which never end. */
+  stopMs: { SIGTERM: 1_000, SIGKILL: 3_000 },
 } as const
 
-/** etcd also reads its options from the environment. Release 3.4 starts on arm64 only with this variable. */
-const env = process.arch === 'arm64' ? { ETCD_UNSUPPORTED_ARCH: 'arm64' } : {}
+/** The inputs that etcd reads only when it starts: the id of its program, and digests of two files. */
+const startSchema = z.object({
+  pid: z.int(),
+  uid: z.int(),
+  gid: z.int(),
+  program: z.string(),
+  ca: z.string(),
+  revoked: z.string(),
+})
 
-/** The parameters of a member. */
-export interface EtcdPlan {
-  readonly hostId: string
-  readonly data: string
-  /** The address at which the other hosts reach the member, and the one on which it listens. */
-  readonly address: string
-  readonly listen: string
-  readonly members: readonly Pick<RosterMember, 'host' | 'address'>[]
-  /** Without this, a member that has lost its data never starts an empty cluster. */
-  readonly bootstrap?: { readonly generation: number; readonly keepsData: boolean }
+type Start = z.infer<typeof startSchema>
+
+/** The reasons for a restart that can wait for its turn. */
+export interface Outdated {
+  /** The program was replaced, or version 0.1.0 has started it as root. */
+  readonly program: boolean
+  /** The process may have connections with a certificate that was revoked later. */
+  readonly revocations: boolean
 }
 
 /** Returns the minor number of the installed etcd, or undefined if it is missing or too old. */
 export async function installedEtcd(): Promise<number | undefined> {
-  const path = findEtcd()
-  if (path === undefined) return undefined
-  const run = promisify(execFile)(path, ['--version'], { env, timeout: 10_000 })
-  const minor = minorOf((await run.catch(() => undefined))?.stdout ?? '')
-  return minor >= limits.oldestMinor ? minor : undefined
-}
-
-/** Returns the minor number in a version text of etcd 3. */
-export function minorOf(version: string): number {
-  return Number(/\b3\.(\d+)\.\d/.exec(version)?.[1] ?? 0)
+  const program = await installedProgram()
+  return program && minorOf(program.version)
 }
 
 /** The remedy for a host without etcd. */
 export const installEtcd =
   'install etcd 3.4 or later on the PATH of the agent, for example with apt install etcd-server'
 
+/** Returns why a program must not start on the data of a plan, or undefined if it may. */
+export function conflictOf(
+  { version }: EtcdProgram,
+  { data, members }: Pick<EtcdPlan, 'data' | 'members'>,
+): VersionConflict | undefined {
+  const voters = members.flatMap(({ id, isVoter }) => (isVoter === true && id) || [])
+  return versionConflict(version, readStoredCluster(data), voters)
+}
+
 /** Starts, finds and stops the process. */
 export class EtcdProcess {
   readonly #files: ClusterFiles
   readonly #pidFile: string
+  readonly #startFile: string
+  readonly #tlsFolder: string
   readonly #logFile: string
+  /** The size of the log at the last start. */
+  #logStart = 0
 
   constructor(files: ClusterFiles, runDir: string) {
     this.#files = files
     this.#pidFile = join(runDir, 'etcd.pid')
+    this.#startFile = join(runDir, 'etcd.json')
+    this.#tlsFolder = join(runDir, 'etcd-tls')
     this.#logFile = join(files.folder, 'etcd.log')
   }
 
@@ -72,9 +90,13 @@ export class EtcdProcess {
     return this.#find() !== undefined
   }
 
-  /** The last message of etcd, and the place of its log. */
+  /** The message with which etcd has ended, and the place of its log. */
   get failure(): string {
-    const line = readText(this.#logFile).trim().split('\n').at(-1) ?? ''
+    const log = fs.existsSync(this.#logFile) ? fs.readFileSync(this.#logFile) : Buffer.alloc(0)
+    const lines = log.subarray(this.#logStart).toString().trim().split('\n')
+    // A stack trace follows the message of a panic.
+    const isFatal = (line: string) => /^(panic|fatal error):|"level":"(fatal|panic)"/.test(line)
+    const line = lines.findLast(isFatal) ?? lines.at(-1) ?? ''
     const fields = [...line.matchAll(/"(?:msg|error)":"((?:[^"\\]|\\.)*)"/g)].map(([, one]) => one)
     return `${(fields.join(': ') || line).slice(0, 300) || 'no message'}; see ${this.#logFile}`
   }
@@ -84,34 +106,88 @@ export class EtcdProcess {
     return join(this.#files.folder, `etcd-${generation}-${member}`)
   }
 
-  /** Makes etcd run as planned. Returns false if it had to be started. @throws ApiError without etcd */
+  /** Returns whether etcd is running on a data directory. */
+  runsOn(data: string): boolean {
+    const { words = [] } = this.#find() ?? {}
+    return words.includes(`--data-dir=${data}`) || words.includes(`--data-dir=${data}/`)
+  }
+
+  /** Compares the running process with the installed program and the revocation list on disk. */
+  outdated(program: EtcdProgram | undefined): Outdated {
+    const start = this.#readStart()
+    return {
+      program: start === undefined || start.program !== program?.id,
+      revocations: start?.revoked !== digestOfFile(this.#files.revoked),
+    }
+  }
+
+  /**
+   * Makes etcd run as planned, and passes the current TLS files to it. A process that is only outdated keeps running.
+   * Returns false if etcd had to be started. @throws ApiError without an etcd that can use the data
+   */
   async ensure(plan: EtcdPlan): Promise<boolean> {
     if ((fs.statSync(this.#logFile, { throwIfNoEntry: false })?.size ?? 0) > limits.logBytes) {
       fs.copyFileSync(this.#logFile, `${this.#logFile}.1`)
       fs.truncateSync(this.#logFile)
+      this.#logStart = 0
     }
-    const words = this.#argumentsOf(plan)
-    const running = this.#find()
-    // The other arguments matter only for the first start.
-    const isSame = words.slice(0, 2).every((word) => running?.words.includes(word))
-    if (running !== undefined && isSame && !running.isUpgraded) return true
+    const { words = [] } = this.#find() ?? {}
+    const start = this.#readStart()
+    if (
+      this.runsOn(plan.data) &&
+      addressArguments(plan).every((word) => words.includes(word)) &&
+      (start === undefined || start.ca === digestOfFile(this.#files.ca))
+    ) {
+      if (start !== undefined) shareFiles(this.#tlsFiles, this.#tlsFolder, start)
+      return true
+    }
+    // The process of another seat must end even if none can follow.
+    if (!this.runsOn(plan.data)) await this.stop()
+    await this.restart(plan)
+    return false
+  }
+
+  /** Replaces the process, after it has checked that the next one can start. @throws ApiError otherwise */
+  async restart(plan: EtcdPlan): Promise<void> {
+    const program = (await installedProgram()) ?? refuse(`etcd is not installed; ${installEtcd}`)
+    const conflict = conflictOf(program, plan)
+    if (conflict !== undefined) refuse(describeConflict(conflict))
+    const account = findAccount()
     await this.stop()
-    const path = findEtcd() ?? refuse(`etcd is not installed; ${installEtcd}`)
-    const log = fs.openSync(this.#logFile, 'a', 0o600)
+    if (this.isRunning) refuse('the previous etcd process does not end; check the disk')
+    fs.mkdirSync(plan.data, { recursive: true, mode: 0o700 })
+    handOver(plan.data, account)
+    shareFiles(this.#tlsFiles, this.#tlsFolder, account)
+    const opened: number[] = []
+    const open = (path: string, flags: string) =>
+      opened[opened.push(fs.openSync(path, flags, 0o600)) - 1]
     try {
+      const log = open(this.#logFile, 'a')
+      const folders = [plan.data, this.#tlsFolder, dirname(program.path)].map((at) => open(at, 'r'))
+      const words = argumentsOf(plan, this.#files, minorOf(program.version))
+      this.#logStart = fs.statSync(this.#logFile).size
       closeOnExec()
-      const child = spawn(path, words, {
-        env,
+      const child = spawn(join(inherited.program, basename(program.path)), words, {
+        ...account,
+        argv0: program.path,
+        env: etcdEnvironment,
         cwd: '/',
         detached: true,
-        stdio: ['ignore', log, log],
+        stdio: ['ignore', log, log, ...folders],
       })
-      child.on('error', (error) => fs.appendFileSync(this.#logFile, `${error.message}\n`)).unref()
-      fs.writeFileSync(this.#pidFile, `${child.pid}\n`)
+      child.on('error', () => {}).unref()
+      const { pid } = child
+      if (pid === undefined)
+        refuse(
+          `the user ${account.uid} cannot run ${program.path}; let all users execute the file and enter its folder`,
+        )
+      fs.writeFileSync(this.#pidFile, `${pid}\n`)
+      const [ca, revoked] = [this.#files.ca, this.#files.revoked].map(digestOfFile)
+      const start = { pid, ...account, program: program.id, ca, revoked }
+      writeAtomic(this.#startFile, toJsonLines([start]), { mode: 0o600 })
     } finally {
-      fs.closeSync(log)
+      for (const fd of opened) fs.closeSync(fd)
     }
-    return false
   }
 
   async stop(): Promise<void> {
@@ -119,10 +195,12 @@ export class EtcdProcess {
       const running = this.#find()
       if (running === undefined) break
       sendSignal(running.pid, signal)
-      const endMs = performance.now() + limits.stopMs
-      while (this.isRunning && performance.now() < endMs) await sleep(20)
+      const endMs = performance.now() + limits.stopMs[signal]
+      while (hasThreads(running.pid) && performance.now() < endMs) await sleep(10)
     }
-    if (!this.isRunning) fs.rmSync(this.#pidFile, { force: true })
+    if (this.isRunning) return
+    for (const path of [this.#pidFile, this.#startFile, this.#tlsFolder])
+      fs.rmSync(path, { recursive: true, force: true })
   }
 
   /** Moves aside the data of all seats except one. etcd must not be running on them. */
@@ -137,48 +215,36 @@ export class EtcdProcess {
     }
   }
 
+  get #tlsFiles(): readonly string[] {
+    const { ca, certificate, key, revoked } = this.#files
+    return [ca, certificate, key, revoked]
+  }
+
   #find() {
     const pid = Number(readText(this.#pidFile))
     const words = readText(`/proc/${pid}/cmdline`).split('\0')
-    if (!words.some((word) => word.startsWith(`--data-dir=${this.#files.folder}/`)))
-      return undefined
-    return { pid, words, isUpgraded: !fs.existsSync(readLink(`/proc/${pid}/exe`)) }
+    const isEtcd = words.some((word) => word.startsWith(`--data-dir=${this.#files.folder}/`))
+    return isEtcd ? { pid, words } : undefined
   }
 
-  #argumentsOf({ hostId, data, address, listen, members, bootstrap }: EtcdPlan): string[] {
-    const { ca, certificate, key, revoked } = this.#files
-    const clientUrl = (at: string) => `https://${endpointOf(at, ports.store)}`
-    const urlOf = (one: EtcdPlan['members'][number]) =>
-      `${one.host}=${peerUrlOf(one.host === hostId ? address : one.address)}`
-    return [
-      `--data-dir=${data}`,
-      `--listen-peer-urls=${peerUrlOf(listen)}`,
-      `--listen-client-urls=${clientUrl(listen)}`,
-      `--name=${hostId}`,
-      `--initial-advertise-peer-urls=${peerUrlOf(address)}`,
-      `--advertise-client-urls=${clientUrl(address)}`,
-      `--initial-cluster=${members.map(urlOf).join()}`,
-      `--initial-cluster-state=${bootstrap === undefined ? 'existing' : 'new'}`,
-      ...(bootstrap === undefined
-        ? []
-        : [`--initial-cluster-token=midonet-${bootstrap.generation}`]),
-      ...(bootstrap?.keepsData === true ? ['--force-new-cluster'] : []),
-      ...['', 'peer-'].flatMap((side) => [
-        `--${side}cert-file=${certificate}`,
-        `--${side}key-file=${key}`,
-        `--${side}trusted-ca-file=${ca}`,
-        `--${side}client-cert-auth`,
-        `--${side || 'client-'}crl-file=${revoked}`,
-      ]),
-      '--auto-compaction-retention=5m',
-      `--quota-backend-bytes=${limits.quotaBytes}`,
-      // The default keeps 100,000 entries of the log in memory.
-      '--snapshot-count=10000',
-      '--enable-grpc-gateway=false',
-      '--logger=zap',
-      '--log-level=warn',
-    ]
+  /** Returns undefined for a process that version 0.1.0 has started. */
+  #readStart(): Start | undefined {
+    const isStart = (value: unknown): value is Start => startSchema.safeParse(value).success
+    const [start] = fromJsonLines(readText(this.#startFile), isStart).values
+    const running = this.#find()
+    const isOwn = running?.words.includes(`--data-dir=${inherited.data}`) === true
+    return isOwn && start?.pid === running?.pid ? start : undefined
   }
+}
+
+function digestOfFile(path: string): string {
+  return digestOf(fs.readFileSync(path))
+}
+
+/** The ports and the locks of a process are free only after its last thread has ended. */
+function hasThreads(pid: number): boolean {
+  const status = readText(`/proc/${pid}/status`)
+  return status !== '' && !(/^State:\s+Z/m.test(status) && /^Threads:\s+1$/m.test(status))
 }
 
 /** Returns no text only if the file or its process is gone, because a running etcd must never look stopped. */
@@ -197,14 +263,5 @@ function sendSignal(pid: number, signal: NodeJS.Signals): void {
     process.kill(pid, signal)
   } catch (error) {
     if (!hasCode(error, 'ESRCH')) throw error
-  }
-}
-
-/** The link of a program that a package upgrade has replaced ends in ` (deleted)`. */
-function readLink(path: string): string {
-  try {
-    return fs.readlinkSync(path)
-  } catch {
-    return '/'
   }
 }

@@ -1,14 +1,10 @@
 /** The choice of voters, and the other parts of a cluster that need no etcd. */
 import { X509Certificate } from 'node:crypto'
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
 import test from 'ava'
 import { parseBackup } from '../../cluster/backup.ts'
 import { checkClock } from '../../cluster/checks.ts'
 import { isDue, newKey, publicKeyOf, serialOf } from '../../cluster/credentials.ts'
 import { nextStep, type Seat, targetOf } from '../../cluster/etcd/voters.ts'
-import { listSnapshots, saveSnapshot } from '../../cluster/snapshots.ts'
 import { formatToken, newToken, parseToken } from '../../cluster/token.ts'
 import { createAuthority, issue } from '../../cluster/x509.ts'
 import fc from '../fast-check.ts'
@@ -117,19 +113,6 @@ test('a certificate is due after half of its lifetime and for a new address, and
 test('a clock that differs from that of the cluster is rejected', (t) => {
   t.notThrows(() => checkClock(Date.now() + 30_000))
   t.throws(() => checkClock(Date.now() + 300_000), { message: /300 seconds behind.*set the time/ })
-})
-
-test('snapshots are thinned to the last 24 and one for each of 7 days', (t) => {
-  const folder = mkdtempSync(join(tmpdir(), 'midonet-snapshots-'))
-  t.teardown(() => rmSync(folder, { recursive: true }))
-  for (let hour = 0; hour < 10 * 24; hour++)
-    saveSnapshot(folder, '{}', new Date(Date.UTC(2026, 0, 1, hour)))
-  const times = listSnapshots(folder).map(({ time }) => time)
-  t.is(times[0], '2026-01-10T23:00:00.000Z')
-  t.deepEqual(
-    times.slice(23).map((one) => one.slice(8, 13)),
-    ['10T00', ...[9, 8, 7, 6, 5, 4, 3].map((day) => `0${day}T23`)],
-  )
 })
 
 test('a file that is not a backup of a cluster gets a remedy', (t) => {

@@ -40,7 +40,7 @@ test('a full database accepts writes again, and a sparse one shrinks', async (t)
     for (let count = 0; count < 1_000; count++) await write()
   }
   await t.throwsAsync(fill, { code: 'NO_SPACE' })
-  await eventually(t, async () => (await admin.fullMembers()).length, 1)
+  await eventually(t, async () => (await admin.alarmed('full')).length, 1)
   await maintainMembers(await voters())
   for (let count = 0; count < 15; count++) await write()
   await admin.client.compact((await admin.status()).revision)

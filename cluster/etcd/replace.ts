@@ -1,0 +1,91 @@
+/**
+ * `midonet cluster replace-voter`. It only removes the member, which needs no write to the store and so also works
+ * during an alarm. The controller then gives the free seat to a host, which copies the data from the leader.
+ */
+import { setTimeout as sleep } from 'node:timers/promises'
+import { StoreError } from '../../topology/error.ts'
+import { refuse } from '../error.ts'
+import { findHost } from '../hosts/commands.ts'
+import { tlsFilesOf } from '../membership.ts'
+import type { RosterMember } from '../roster.ts'
+import { EtcdAdmins } from './admin.ts'
+import type { SupervisedMember } from './restarts.ts'
+import { groupByData, handOverLeadership, keepsQuorum, nameOf, surveyVoters } from './survey.ts'
+
+const limits = {
+  /** etcd rejects a removal for 5 seconds after a member has connected. */
+  removalMs: 15_000,
+  successorMs: 90_000,
+  pollMs: 500,
+} as const
+
+/** Replaces the member of a host, and waits until the cluster has as many voters as before. @throws ApiError */
+export async function replaceVoter(
+  member: SupervisedMember,
+  text: string,
+  report: (line: string) => void,
+): Promise<void> {
+  const { host, store } = member
+  const { members } = member.membership.roster
+  const found = store && findHost(store, 'host', text)
+  if (found === undefined) refuse(`no host is named ${text}; see midonet cluster status`)
+  const name = nameOf(member, found.id)
+  const seat = members.find((one) => one.host === found.id)
+  if (seat === undefined)
+    refuse(`${name} is not a voter, so it has no data to replace; see midonet cluster status`)
+  const admins = new EtcdAdmins(tlsFilesOf(host.files))
+  try {
+    for (const endMs = performance.now() + limits.removalMs; ; await sleep(limits.pollMs))
+      try {
+        await removeSeat(member, admins, seat)
+        break
+      } catch (error) {
+        if (!(error instanceof StoreError) || performance.now() > endMs) throw error
+      }
+  } finally {
+    admins.close()
+  }
+  report(`removed the etcd of ${name} from the cluster; waiting for its successor`)
+  const kept = members.filter((one) => one !== seat && one.isVoter).map(({ id }) => id)
+  for (const endMs = performance.now() + limits.successorMs; performance.now() < endMs; ) {
+    const successor = member.membership.roster.members.find(
+      ({ id, isVoter }) => isVoter && id !== seat.id && !kept.includes(id),
+    )
+    if (successor !== undefined)
+      return report(`${nameOf(member, successor.host)} has copied the data, and is a voter`)
+    await sleep(limits.pollMs)
+  }
+  refuse(
+    `no host has taken the vote of ${name} yet; check with midonet status on ${name} that its agent runs ` +
+      'and has a suitable etcd. The cluster keeps trying',
+  )
+}
+
+/** It can be repeated after each step. */
+async function removeSeat(
+  member: SupervisedMember,
+  admins: EtcdAdmins,
+  { id, host }: RosterMember,
+): Promise<void> {
+  const name = nameOf(member, host)
+  const survey = await surveyVoters(member, admins)
+  const others = survey.working.filter((one) => one.id !== id)
+  const down = survey.down.filter((one) => one.id !== id).map((one) => one.name)
+  const restore = `midonet cluster restore --force ${member.snapshots.last?.path ?? 'FILE'}`
+  const [first] = others
+  if (first === undefined || !keepsQuorum(survey, id))
+    refuse(
+      down.length > 0
+        ? `the cluster has no quorum without ${name}; start ${down.join(' and ')} first`
+        : `the cluster has no quorum without ${name}; if its data is damaged, return to a backup with ${restore}`,
+    )
+  const [, differing] = await groupByData(others)
+  if (differing !== undefined)
+    refuse(
+      `the other voters differ in their data, so ${name} could get a damaged copy; replace the voter that ` +
+        `midonet cluster status names, or return to a backup with ${restore}`,
+    )
+  await handOverLeadership(survey, id)
+  if ((await first.admin.members()).some((one) => one.id === id)) await first.admin.remove(id)
+  await first.admin.disarm('corrupt')
+}

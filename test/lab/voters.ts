@@ -1,0 +1,186 @@
+/** Hosts of a managed cluster without Docker, and the means to replace, observe and damage their etcd. */
+import * as fs from 'node:fs'
+import { setTimeout as sleep } from 'node:timers/promises'
+import type { ExecutionContext } from 'ava'
+import type { Timers } from '../../agent/timers.ts'
+import { EtcdAdmins } from '../../cluster/etcd/admin.ts'
+import { clusterFiles, tlsFilesOf } from '../../cluster/membership.ts'
+import { EtcdClient } from '../../topology/store/etcd/client.ts'
+import { downloaded } from '../downloads/catalog.ts'
+import { waitFor } from '../wait.ts'
+import { Engine, EngineError } from './engine.ts'
+import { joinUnderlay, makeCore, removeNamespaces, underlayOf } from './hosts.ts'
+import { must, onUnderlay, settle, tokenIn } from './managed-cluster.ts'
+import { timers } from './timers.ts'
+
+const cli = new URL('../../cli.js', import.meta.url).pathname
+
+export const stateDir = '/var/lib/midonet'
+export const clusterDir = `${stateDir}/cluster`
+/** This folder is first on the PATH of the agents. Like a folder in root's home, it is closed to other users. */
+const programDir = `${stateDir}/bin`
+
+/** The programs and periods of the hosts. */
+export interface VoterOptions {
+  readonly periods?: Timers
+  /** The agent of a release. */
+  readonly program?: string
+  /** The default is the etcd of this machine. */
+  readonly etcd?: string
+}
+
+/** Returns the etcd of the Debian release from which the packages take theirs. */
+export function bundledEtcd(): string {
+  return `${downloaded('etcd-forky')}/usr/bin/etcd`
+}
+
+/** Starts hosts named h1, h2 and so on, which form a cluster and end with the test. */
+export async function formCluster(
+  t: ExecutionContext,
+  count: number,
+  { periods = {}, program, etcd }: VoterOptions = {},
+): Promise<(number: number) => Engine> {
+  t.timeout(600_000)
+  makeCore(1500)
+  const hosts = await Engine.all(Array.from({ length: count }, () => Engine.open()))
+  t.teardown(async () => {
+    for (const one of t.passed ? [] : hosts)
+      t.log(one.log('node'), (await one.run('tail', '-n', '8', `${clusterDir}/etcd.log`)).stdout)
+    await Promise.all(hosts.map((one) => one.close()))
+    removeNamespaces()
+  })
+  const settings = { ...timers(periods), PATH: `${programDir}:/usr/sbin:/usr/bin:/sbin:/bin` }
+  const start = async (host: Engine, index: number) => {
+    await sh(host, `hostname h${index + 1}; chmod 700 ${stateDir}; mkdir -m 755 ${programDir}`)
+    joinUnderlay(String(host.pid), index)
+    if (etcd !== undefined) installProgram(host, etcd)
+    await host.startAgent('077', settings, program)
+  }
+  await Promise.all(hosts.map(start))
+  const at = (number: number) => hosts[number - 1] as Engine
+  const token = tokenIn(await must(at(1), 'cluster', 'init', '--no-encrypt', ...onUnderlay))
+  for (const host of hosts.slice(1, 3)) await must(host, 'cluster', 'join', token)
+  await settle(at(1), count < 3 ? 1 : 3, Math.min(count, 3))
+  for (const host of hosts.slice(3)) await must(host, 'cluster', 'join', token)
+  return at
+}
+
+/** Runs a script, in which `midonet` is the command of this tree. @throws EngineError when it fails */
+export async function sh(host: Engine, script: string): Promise<string> {
+  const command = `midonet() { ${process.execPath} ${cli} "$@"; }`
+  const { code, stdout, stderr } = await host.run('sh', '-ec', `${command}\n${script}`)
+  if (code !== 0) throw new EngineError(`${script}: ${stdout}${stderr}`)
+  return stdout.trim()
+}
+
+/** Returns the path by which the test reaches a file of a host. */
+export function outer(host: Engine, path: string): string {
+  return `/proc/${host.pid}/root${path}`
+}
+
+/** Returns the PID of a host's etcd, or no text if it is not running. */
+export async function etcdPid(host: Engine): Promise<string> {
+  return (await host.run('pgrep', '-f', '^[^ ]*/etcd --data-dir')).stdout.trim()
+}
+
+/** Returns the data directory of a host's etcd. */
+export function dataOf(host: Engine): string {
+  const name = fs.readdirSync(outer(host, clusterDir)).find((one) => one.startsWith('etcd-'))
+  return `${clusterDir}/${name}`
+}
+
+/** Replaces the program as a package manager does. */
+export function installProgram(host: Engine, source: string): void {
+  const path = outer(host, `${programDir}/etcd`)
+  fs.copyFileSync(source, `${path}.new`)
+  fs.renameSync(`${path}.new`, path)
+}
+
+/** Installs a program that only prints a version, for a release that no Debian suite has and that must not start. */
+export function installVersionOnly(host: Engine, version: string): void {
+  const path = outer(host, `${programDir}/etcd`)
+  fs.writeFileSync(`${path}.new`, `#!/bin/sh\necho etcd Version: ${version}\n`, { mode: 0o755 })
+  fs.renameSync(`${path}.new`, path)
+}
+
+/** Returns the messages of a host's problems with the cluster and the store, by their codes. */
+export async function problemsOf(host: Engine): Promise<Record<string, string>> {
+  const restarting = { problemDetails: [{ code: 'cluster-agent-restarting', message: '' }] }
+  const { problemDetails = [] } = await host.status().catch(() => restarting)
+  const own = problemDetails.filter(({ code }) => /^(cluster|store|etcd|task)-/.test(code))
+  return Object.fromEntries(own.map(({ code, message }) => [code, message]))
+}
+
+/** Waits for a problem, and returns its message. */
+export async function waitForProblem(host: Engine, code: string): Promise<string> {
+  const found = await waitFor(
+    code,
+    () => problemsOf(host),
+    (all) => code in all,
+    60_000,
+  )
+  return found[code] ?? ''
+}
+
+/** Runs the commands at the end of a message. */
+export function runRemedy(host: Engine, message: string): Promise<string> {
+  return sh(host, /run (midonet .*)$/.exec(message)?.[1] ?? 'false')
+}
+
+/** Connects to the etcd of host `number` with a host's certificate, until the test ends. */
+export function connectAs(t: ExecutionContext, host: Engine, number: number): EtcdClient {
+  const files = tlsFilesOf(clusterFiles(outer(host, stateDir)))
+  const endpoints = [`${underlayOf(number - 1)}:7379`]
+  const client = new EtcdClient({ ...files, endpoints, connectMs: 2_000 })
+  t.teardown(() => client.close())
+  return client
+}
+
+/** Returns whether a client can write. */
+export function canWrite(client: EtcdClient): Promise<boolean> {
+  return client.txn([], [{ put: '/check', value: '' }]).then(
+    () => true,
+    () => false,
+  )
+}
+
+/** Asks the three voters while `work` runs. Returns whether a majority of them has answered each time. */
+export async function keepsMajority(host: Engine, work: () => Promise<unknown>): Promise<boolean> {
+  const admins = new EtcdAdmins(tlsFilesOf(clusterFiles(outer(host, stateDir))))
+  let isDone = false
+  const probe = async () => {
+    for (; !isDone; await sleep(50)) {
+      const statuses = await Promise.all([0, 1, 2].map((at) => admins.statusAt(underlayOf(at))))
+      if (statuses.filter(Boolean).length < 2) return false
+    }
+    return true
+  }
+  const probing = probe().finally(() => admins.close())
+  try {
+    await work()
+  } finally {
+    isDone = true
+  }
+  return probing
+}
+
+/** Changes a stored text in place, as a failing disk could. It waits until etcd has written the text. */
+export async function damage(host: Engine, text: string): Promise<void> {
+  const path = outer(host, `${dataOf(host)}/member/snap/db`)
+  await waitFor(`${text} on disk`, () => fs.readFileSync(path).includes(text), true)
+  const content = fs.readFileSync(path)
+  const fd = fs.openSync(path, 'r+')
+  for (let at = content.indexOf(text); at >= 0; at = content.indexOf(text, at + 1))
+    fs.writeSync(fd, '#', at)
+  fs.closeSync(fd)
+}
+
+/** Asserts that a host's etcd has one user other than root, no further group and no capability. */
+export async function assertUnprivileged(t: ExecutionContext, host: Engine): Promise<void> {
+  const status = await sh(host, `cat /proc/${await etcdPid(host)}/status`)
+  t.regex(status, /^Name:\tetcd$/m)
+  for (const field of ['Uid', 'Gid'])
+    t.regex(status, new RegExp(`^${field}:\t([1-9]\\d*)(\t\\1){3}$`, 'm'))
+  t.regex(status, /^Groups:\s*$/m)
+  for (const set of ['Prm', 'Eff', 'Amb']) t.regex(status, new RegExp(`^Cap${set}:\t0+$`, 'm'))
+}

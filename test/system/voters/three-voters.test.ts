@@ -1,0 +1,108 @@
+/** The etcd members of a cluster with three voters: restarts in turn, and the replacement of damaged data. */
+import test from 'ava'
+import type { Engine } from '../../lab/engine.ts'
+import { clusterOf, killServices, must, settle } from '../../lab/managed-cluster.ts'
+import {
+  bundledEtcd,
+  canWrite,
+  connectAs,
+  damage,
+  dataOf,
+  etcdPid,
+  formCluster,
+  installProgram,
+  keepsMajority,
+  problemsOf,
+  runRemedy,
+  sh,
+  waitForProblem,
+} from '../../lab/voters.ts'
+import { eventually, waitFor } from '../../wait.ts'
+
+const pidsOf = (hosts: readonly Engine[]) => Promise.all(hosts.map(etcdPid))
+
+/** Waits until each host runs another etcd process. */
+function waitForRound(hosts: readonly Engine[], before: readonly string[]): Promise<string[]> {
+  const areNew = (pids: string[]) => pids.every((pid, at) => pid !== '' && pid !== before[at])
+  return waitFor('a round of restarts', () => pidsOf(hosts), areNew, 90_000)
+}
+
+test.serial('the voters restart in turn, and only while the others have a quorum', async (t) => {
+  const at = await formCluster(t, 4, { etcd: bundledEtcd() })
+  const voters = [1, 2, 3].map(at)
+  const removed = [1, 2].map((number) => connectAs(t, at(4), number))
+  for (const client of removed) t.true(await canWrite(client))
+  const first = await pidsOf(voters)
+  await killServices(at(3))
+  await must(at(1), 'host', 'remove', '--force', 'h4')
+  for (const host of [at(1), at(2)])
+    t.regex(
+      await waitForProblem(host, 'cluster-removal-pending'),
+      /may still have access .* the voter h3 is down.*; start it/,
+    )
+  t.deepEqual(await pidsOf([at(1), at(2)]), first.slice(0, 2))
+  for (const client of removed) t.true(await canWrite(client))
+
+  const round = () => Promise.all([at(3).startAgent(), waitForRound(voters, first)])
+  t.true(await keepsMajority(at(1), round))
+  await settle(at(1), 3, 3)
+  for (const client of removed) t.false(await canWrite(client))
+
+  const second = await pidsOf(voters)
+  for (const host of voters) installProgram(host, bundledEtcd())
+  t.true(await keepsMajority(at(1), () => waitForRound(voters, second)))
+  for (const host of voters) await eventually(t, () => problemsOf(host), {})
+})
+
+test.serial(
+  'replace-voter repairs a damaged leader, a failed initial check and lost data',
+  async (t) => {
+    const at = await formCluster(t, 3, { etcd: bundledEtcd(), periods: { corruptionCheck: 3_000 } })
+    const clients = [1, 2, 3].map((number) => connectAs(t, at(1), number))
+    const store = async (value: string) => {
+      await clients[0]?.txn([], [{ put: '/text', value }])
+      return value
+    }
+    const assertRepaired = async (value: string) => {
+      t.deepEqual((await settle(at(1), 3, 3)).sort(), ['h1', 'h2', 'h3'])
+      for (const client of clients)
+        t.is((await client.range({ key: '/text' })).entries[0]?.value, value)
+      for (const number of [1, 2, 3]) await eventually(t, () => problemsOf(at(number)), {})
+    }
+    t.regex((await at(1).midonet('cluster', 'replace-voter', 'h7')).stderr, /no host is named h7/)
+
+    // etcd blames a follower for this.
+    const leader = (await clusterOf(at(1)))?.hosts.find(({ isLeader }) => isLeader)?.name ?? ''
+    const follower = leader === 'h2' ? 3 : 2
+    await damage(at(Number(leader.slice(1))), await store('the first text'))
+    const alarm = await waitForProblem(at(follower), 'cluster-voter-damaged')
+    t.regex(alarm, new RegExp(`CORRUPT.* replace-voter ${leader}$`))
+    const wrong = await at(1).midonet('cluster', 'replace-voter', `h${follower}`)
+    t.regex(wrong.stderr, /the other voters differ/)
+    await runRemedy(at(follower), alarm)
+    await assertRepaired('the first text')
+
+    await store('the second text')
+    await waitFor(
+      'the text',
+      () => sh(at(3), `grep -c 'second text' ${dataOf(at(3))}/member/snap/db || true`),
+      /^[1-9]/,
+    )
+    await killServices(at(3))
+    await damage(at(3), 'the second text')
+    await at(3).startAgent()
+    const check = await waitForProblem(at(3), 'cluster-voter-damaged')
+    t.regex(check, /data inconsistency/)
+    await runRemedy(at(3), check)
+    await assertRepaired('the second text')
+
+    await killServices(at(2))
+    await sh(at(2), `rm -r ${dataOf(at(2))}`)
+    await at(2).startAgent()
+    const loss = await waitForProblem(at(2), 'cluster-voter-damaged')
+    t.is(await etcdPid(at(2)), '')
+    t.regex((await at(1).midonet('cluster', 'replace-voter', 'h3')).stderr, /start h2 first/)
+    await runRemedy(at(2), loss)
+    await assertRepaired('the second text')
+  },
+)
