@@ -39,6 +39,8 @@ const names = [
   'voterDown',
   /** Between two snapshots of a cluster. Default 1 h. */
   'snapshot',
+  /** Between two comparisons of the voters' data by etcd. Default 5 min. */
+  'corruptionCheck',
   /** How long the allocation of addresses waits for other hosts after a restore. Default 60 s. */
   'writeBack',
 ] as const

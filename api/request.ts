@@ -56,6 +56,7 @@ export const requests = {
     z.object({ operation: z.literal('leave'), force: z.boolean() }),
     z.object({ operation: z.literal('recover') }),
     z.object({ operation: z.literal('backup') }),
+    z.object({ operation: z.literal('replace-voter'), host: z.string().min(1).max(253) }),
     z.object({ operation: z.literal('voters'), count: z.literal([3, 5]) }),
     z.object({
       operation: z.literal('token'),

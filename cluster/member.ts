@@ -101,7 +101,7 @@ export class Member implements MemberView {
     this.membership = membership
     this.#scope = scope
     this.#deletionGuard = deletionGuard
-    this.etcd = new EtcdSupervisor(this)
+    this.etcd = scope.own(new EtcdSupervisor(this))
     this.snapshots = new Snapshots(this)
     this.#service = scope.own(new ClusterService(handlersOf(this)))
     const settings = { firstMs: idle, retry: limits.retry }
@@ -125,6 +125,7 @@ export class Member implements MemberView {
     if (this.isRevoked) return [{ code: 'cluster-revoked' }]
     const down = this.membership.roster.members.filter(({ isDown }) => isDown)
     return [
+      ...this.etcd.problems,
       ...[...this.#failures].map(
         ([task, reason]): Problem => ({
           code: `cluster-${task}-failed`,

@@ -12,6 +12,7 @@ import { checkClock, findPlace } from './checks.ts'
 import { digestOf, fingerprintOf, readAuthority, readCredentials } from './credentials.ts'
 import { refuse } from './error.ts'
 import { installEtcd, installedEtcd } from './etcd/process.ts'
+import { replaceVoter } from './etcd/replace.ts'
 import { createGeneration, type Origin } from './generation.ts'
 import { type ClusterDependencies, issueOwn, withEtcd } from './host.ts'
 import { type Member, register } from './member.ts'
@@ -61,6 +62,9 @@ export async function operate(
       return recover(member, report)
     case 'leave':
       return leave(member, request.force, report)
+    case 'replace-voter':
+      await replaceVoter(member, request.host, report)
+      return {}
     case 'voters':
       await withEtcd(host, member.membership, (client) =>
         client.txn([], [put('setting', { id: 'voters', value: request.count })]),

@@ -54,6 +54,14 @@ export function addClusterCommands(program: Command): void {
       console.log(`The cluster will have ${word} voters when it has ${word} hosts.`)
     })
   cluster
+    .command('replace-voter')
+    .description("Replace a voter's damaged or lost data with a copy from the other voters")
+    .argument('<host>', 'Name or id of the voter')
+    .action(async (host: string) => {
+      await operate({ operation: 'replace-voter', host })
+      console.log('The voter is replaced.')
+    })
+  cluster
     .command('leave')
     .description('Leave the cluster; the containers and networks of this host stay')
     .option('-f, --force', 'Leave even if the cluster is unreachable or loses its only voter')

@@ -45,7 +45,11 @@ export function hostCommands(store: Store, hostId: string, isManaged: boolean): 
 }
 
 /** Finds a host by id, by name, or by at least four characters of its id. @throws ApiError code `CONFLICT` */
-function findHost(reader: Reader, kind: 'host' | 'removedHost', text: string): Named | undefined {
+export function findHost(
+  reader: Reader,
+  kind: 'host' | 'removedHost',
+  text: string,
+): Named | undefined {
   const all: readonly Named[] = reader.list(kind)
   const found = [
     all.filter(({ id }) => id === text),

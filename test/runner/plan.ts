@@ -22,6 +22,7 @@ import { jobs as sandbox } from '../system/sandbox/jobs.ts'
 import { jobs as storedLists } from '../system/stored-lists/jobs.ts'
 import { jobs as swarm } from '../system/swarm/jobs.ts'
 import { jobs as tools } from '../system/tools/jobs.ts'
+import { jobs as voters } from '../system/voters/jobs.ts'
 import type { Job } from './job.ts'
 
 /** Every test file, as jobs name it. */
@@ -80,6 +81,7 @@ export const plan: readonly Job[] = [
   agent,
   clients,
   cluster,
+  voters,
   datapath,
   dns,
   docker,

@@ -22,11 +22,13 @@ import { jobProblems } from './job.ts'
 import { openStackProblems } from './openstack.ts'
 import { storeProblems } from './store.ts'
 import { storedListProblems } from './stored-list.ts'
+import { voterProblems } from './voter.ts'
 import { vtepProblems } from './vtep.ts'
 
 /** The areas are in the order of the status, in which a cause precedes its consequences. */
 const catalog = {
   ...storeProblems,
+  ...voterProblems,
   ...clusterProblems,
   ...hostProblems,
   ...deletionProblems,
