@@ -1,5 +1,7 @@
 /** The etcd members of a cluster with three voters: restarts in turn, and the replacement of damaged data. */
+import { readdirSync } from 'node:fs'
 import test from 'ava'
+import type { EtcdClient } from '../../../topology/store/etcd/client.ts'
 import type { Engine } from '../../lab/engine.ts'
 import { clusterOf, killServices, must, settle } from '../../lab/managed-cluster.ts'
 import {
@@ -12,6 +14,7 @@ import {
   formCluster,
   installProgram,
   keepsMajority,
+  outer,
   problemsOf,
   runRemedy,
   sh,
@@ -25,6 +28,14 @@ const pidsOf = (hosts: readonly Engine[]) => Promise.all(hosts.map(etcdPid))
 function waitForRound(hosts: readonly Engine[], before: readonly string[]): Promise<string[]> {
   const areNew = (pids: string[]) => pids.every((pid, at) => pid !== '' && pid !== before[at])
   return waitFor('a round of restarts', () => pidsOf(hosts), areNew, 90_000)
+}
+
+/** etcd's initial check finds its peers only in a snapshot of the log, which it takes after 10,000 changes. */
+async function writeUntilLogSnapshot(host: Engine, client: EtcdClient): Promise<void> {
+  const folder = outer(host, `${dataOf(host)}/member/snap`)
+  const hasSnapshot = () => readdirSync(folder).some((name) => name.endsWith('.snap'))
+  for (let round = 0; round < 120 && !hasSnapshot(); round++)
+    await Promise.all(Array.from({ length: 100 }, () => canWrite(client)))
 }
 
 test.serial('the voters restart in turn, and only while the others have a quorum', async (t) => {
@@ -83,11 +94,7 @@ test.serial(
     await assertRepaired('the first text')
 
     await store('the second text')
-    await waitFor(
-      'the text',
-      () => sh(at(3), `grep -c 'second text' ${dataOf(at(3))}/member/snap/db || true`),
-      /^[1-9]/,
-    )
+    await writeUntilLogSnapshot(at(3), connectAs(t, at(1), 1))
     await killServices(at(3))
     await damage(at(3), 'the second text')
     await at(3).startAgent()
