@@ -65,6 +65,7 @@ export const requests = {
     }),
     z.object({ operation: z.literal('reconnect') }),
     z.object({ operation: z.literal('backup') }),
+    z.object({ operation: z.literal('replace-voter'), host: z.string().min(1).max(253) }),
     z.object({ operation: z.literal('voters'), count: z.literal([3, 5]) }),
     z.object({
       operation: z.literal('token'),

@@ -109,7 +109,7 @@ export class Member implements ActiveMember {
     const onSuccession = (succession: Succession | undefined, via: string) => {
       if (this.successor.offer(succession, via)) this.#remote.within(0)
     }
-    this.etcd = new EtcdSupervisor(this)
+    this.etcd = scope.own(new EtcdSupervisor(this))
     this.snapshots = new Snapshots(this)
     this.#service = scope.own(new ClusterService(handlersOf(this, { warn, onSuccession }), warn))
     const settings = { firstMs: idle, retry: limits.retry }
@@ -149,6 +149,7 @@ export class Member implements ActiveMember {
       ...absent,
       ...this.successor.problems,
       ...this.#search.problems,
+      ...this.etcd.problems,
       ...[...this.#failures].map(
         ([task, reason]): Problem => ({
           code: `cluster-${task}-failed`,

@@ -8,6 +8,7 @@ import { createBackup } from './backup.ts'
 import { createCluster, greet, joinCluster } from './bootstrap.ts'
 import { fingerprintOf, readCredentials } from './credentials.ts'
 import { refuse } from './error.ts'
+import { replaceVoter } from './etcd/replace.ts'
 import { type ClusterDependencies, type Report, withEtcd } from './host.ts'
 import { reconnect, setAddress } from './identity/address.ts'
 import { hasTwinAt } from './identity/twin.ts'
@@ -68,6 +69,8 @@ export async function operate(
       return reconnect(member, report).then(done)
     case 'leave':
       return leave(member, request.force, report).then(done)
+    case 'replace-voter':
+      return replaceVoter(member, request.host, report).then(done)
     case 'voters':
       await withEtcd(host, member.membership, (client) =>
         client.txn([], [put('setting', { id: 'voters', value: request.count })]),

@@ -14,7 +14,7 @@ import type { Backup } from '../backup.ts'
 import { type Authority, ownIdentity, readCredentials } from '../credentials.ts'
 import { refuse } from '../error.ts'
 import { EtcdAdmins, type EtcdStatus } from '../etcd/admin.ts'
-import { writeRevoked } from '../etcd/supervisor.ts'
+import { saveRevocationList } from '../etcd/revocation.ts'
 import type { ClusterDependencies } from '../host.ts'
 import { ownRecord } from '../identity/registration.ts'
 import { addressesOf, type Place, publicAddressOf, tlsFilesOf } from '../membership.ts'
@@ -66,7 +66,7 @@ export async function createGeneration(host: ClusterDependencies, origin: Origin
   rmSync(data, { recursive: true, force: true })
   try {
     if (origin.data !== undefined) await cp(origin.data, data, { recursive: true })
-    await writeRevoked(host, authority, revoked)
+    saveRevocationList(files, revoked)
     const bootstrap = { generation, keepsData: origin.data !== undefined }
     const members = [{ host: hostId, address }]
     await etcd.ensure({ hostId, data, address, listen: loopback, members, bootstrap })

@@ -23,11 +23,13 @@ import { openStackProblems } from './openstack.ts'
 import { storeProblems } from './store.ts'
 import { storedListProblems } from './stored-list.ts'
 import { verdictProblems } from './verdict.ts'
+import { voterProblems } from './voter.ts'
 import { vtepProblems } from './vtep.ts'
 
 /** The areas are in the order of the status, in which a cause precedes its consequences. */
 const catalog = {
   ...storeProblems,
+  ...voterProblems,
   ...clusterProblems,
   ...verdictProblems,
   ...hostProblems,
