@@ -74,6 +74,8 @@ export function argumentsOf(plan: EtcdPlan, files: ClusterFiles, minor: number):
     ]),
     // A copy of a member's data must not be compared with its former peers.
     ...(bootstrap === undefined ? corruptionChecks(minor, checkMs) : []),
+    // Without it, which is the default of release 3.4, a member that returns from a partition deposes the leader.
+    '--pre-vote=true',
     '--auto-compaction-retention=5m',
     `--quota-backend-bytes=${limits.quotaBytes}`,
     // The default keeps 100,000 entries of the log in memory.
