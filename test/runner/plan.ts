@@ -4,6 +4,7 @@ import { dirname, join } from 'node:path'
 import { project } from '../../packaging/project.ts'
 import { jobs as guest } from '../guest/jobs.ts'
 import { jobs as agent } from '../system/agent/jobs.ts'
+import { jobs as boot } from '../system/boot/jobs.ts'
 import { jobs as clients } from '../system/clients/jobs.ts'
 import { jobs as cluster } from '../system/cluster/jobs.ts'
 import { jobs as datapath } from '../system/datapath/jobs.ts'
@@ -78,6 +79,7 @@ function unitJobs(): readonly Job[] {
 export const plan: readonly Job[] = [
   unitJobs(),
   agent,
+  boot,
   clients,
   cluster,
   datapath,

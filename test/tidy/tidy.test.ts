@@ -47,6 +47,7 @@ const features = [
   'diagnostics',
   'driver/api-proxy',
   'driver/openstack',
+  'driver/restart',
   'gateway/bgp/feature.ts',
   'gateway/vtep/feature.ts',
   'policy',
@@ -156,6 +157,7 @@ const layers: readonly (readonly [folder: string, ...below: readonly string[]])[
   ['gateway/vtep/feature.ts', ...feature],
   ['cluster', ...feature],
   ['policy', ...feature],
+  ['driver/restart', ...feature, 'driver/engine/docker-events.ts', 'policy'],
   ['diagnostics', ...feature, 'cluster', 'policy'],
   [
     'agent/start',

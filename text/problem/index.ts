@@ -20,6 +20,7 @@ import { gatewayProblems } from './gateway.ts'
 import { hostProblems } from './host.ts'
 import { jobProblems } from './job.ts'
 import { openStackProblems } from './openstack.ts'
+import { startProblems } from './start.ts'
 import { storeProblems } from './store.ts'
 import { storedListProblems } from './stored-list.ts'
 import { vtepProblems } from './vtep.ts'
@@ -40,6 +41,7 @@ const catalog = {
   ...dnsProblems,
   ...dockerProblems,
   ...containerProblems,
+  ...startProblems,
   ...storedListProblems,
   ...jobProblems,
   ...balancerProblems,
