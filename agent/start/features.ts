@@ -10,6 +10,7 @@ import type { StatusSections } from '../../diagnostics/status/status.ts'
 import { startTraces } from '../../diagnostics/trace/feature.ts'
 import { startDockerProxy } from '../../driver/api-proxy/proxy.ts'
 import { startOpenStack } from '../../driver/openstack/feature.ts'
+import { startRestarts } from '../../driver/restart/feature.ts'
 import { startBgp } from '../../gateway/bgp/feature.ts'
 import { startVteps } from '../../gateway/vtep/feature.ts'
 import { startDnsProxy } from '../../policy/dns/feature.ts'
@@ -33,6 +34,7 @@ export async function startFeatures(
   await features.start(startEncryption, core)
   await features.start(startVteps, core)
   await features.start(startOpenStack, core)
+  await features.start(startRestarts, core)
   const events = await features.start(startEvents, core)
   const dns = await features.start(startDnsProxy, core)
   await features.start(startDnsForwarder, core, dns)

@@ -83,6 +83,15 @@ export interface DockerContainer {
   }[]
 }
 
+/** A container that is not running. */
+export interface StoppedContainer {
+  readonly id: string
+  /** Whether it uses the network namespace of another container. */
+  readonly sharesNamespace: boolean
+  /** The id of a network is empty until the container has first joined it. */
+  readonly networks: readonly { readonly id: string; readonly name: string }[]
+}
+
 /** The containers of a network's endpoints. */
 export interface EndpointOwners {
   readonly name: string
@@ -129,6 +138,10 @@ export interface DockerClient {
   release(): Promise<DockerRelease>
   /** Returns the running containers. */
   containers(): Promise<readonly DockerContainer[]>
+  /** Returns the containers that are not running, including those that Docker is about to restart. */
+  stopped(): Promise<readonly StoppedContainer[]>
+  /** Starts a container, and succeeds if it is running already. */
+  start(id: string): Promise<void>
   /** Returns the containers that have a label, including the stopped ones. */
   withLabel(key: string): Promise<readonly DockerContainer[]>
   /** Returns an image's labels, or undefined if Docker does not have the image. */
@@ -203,6 +216,8 @@ export function openDocker(socketPath: string, timeoutMs: number = limits.timeou
         return { version: info.ServerVersion ?? '', rootDir: info.DockerRootDir ?? '' }
       }),
     containers: () => query('its containers', () => list()),
+    stopped: () => query('its containers', () => listStopped(docker)),
+    start: (id) => query(`container ${id}`, () => startContainer(streams, id), limits.changeMs),
     withLabel: (key) =>
       query('its containers', () => list({ all: true, filters: { label: [key] } })),
     imageLabels: (id) =>
@@ -265,6 +280,28 @@ function clientOf(options: Dockerode.DockerOptions): Dockerode {
     return new Dockerode(options)
   } finally {
     if (DOCKER_HOST !== undefined) process.env.DOCKER_HOST = DOCKER_HOST
+  }
+}
+
+async function listStopped(docker: Dockerode): Promise<StoppedContainer[]> {
+  const filters = { status: ['created', 'exited', 'restarting'] }
+  const listed = await docker.listContainers({ all: true, filters })
+  return listed.map(({ Id: id, HostConfig, NetworkSettings }) => ({
+    id,
+    sharesNamespace: HostConfig?.NetworkMode?.startsWith('container:') === true,
+    networks: Object.entries(NetworkSettings?.Networks ?? {}).map(([name, one]) => ({
+      id: one.NetworkID ?? '',
+      name,
+    })),
+  }))
+}
+
+async function startContainer(docker: Dockerode, id: string): Promise<void> {
+  try {
+    await docker.getContainer(id).start()
+  } catch (error) {
+    const notModified = 304
+    if (Object(error).statusCode !== notModified) throw error
   }
 }
 

@@ -13,7 +13,7 @@ import { orAfter } from '../../runtime/wait.ts'
 import { errorMessage } from '../../text/error.ts'
 import { type Names, replaceIds } from '../../text/names.ts'
 import type { Call, DriverContext } from '../context.ts'
-import { DriverError, within } from '../error.ts'
+import { DriverError, refusalOf, within } from '../error.ts'
 
 const log = createDebug('midonet:driver')
 
@@ -104,11 +104,14 @@ export function createPluginApp(
         return work(driver.context, body)
       }
       const timeoutMessage = `midonet: ${name} took longer than ${callMs / 1000} s; try again`
-      send(response, 200, await within(callMs, timeoutMessage, perform()))
+      const result = await within(callMs, timeoutMessage, perform())
+      // Docker has given up on the call, for example while the agent was paused.
+      if (!request.socket.writable) outcome = 'error'
+      send(response, 200, result)
     } catch (error) {
       log('%s: %s', name, error)
       outcome = 'error'
-      const message = errorMessage(error)
+      const message = isLenient ? errorMessage(error) : refusalOf(error)
       if (!isLenient)
         return sendError(response, statusOf(error), replaceIds(message, driver?.names ?? new Map()))
       driver?.context.warn(`${name} has failed, so its work waits for the next cleanup: ${message}`)

@@ -30,6 +30,7 @@ export class FakeDocker {
   expected: readonly string[] = []
   unchanged: readonly string[] = []
   readonly streams = new Set<DockerEvents>()
+  onStart: (id: string) => void = () => {}
 
   readonly client: DockerClient = {
     hasSocket: () => this.isInstalled,
@@ -43,6 +44,15 @@ export class FakeDocker {
     engine: () => this.#respond('engine', () => this.engine),
     release: async () => ({ version: '28.0.0', rootDir: '/var/lib/docker' }),
     containers: () => this.#respond('containers', () => [...this.containers]),
+    stopped: () =>
+      this.#respond('stopped', () =>
+        this.stopped.map(({ id, endpoints }) => ({
+          id,
+          sharesNamespace: endpoints.length === 0,
+          networks: endpoints.map((one) => ({ id: one.network, name: one.networkName })),
+        })),
+      ),
+    start: (id) => this.#respond(`start ${id}`, () => this.onStart(id)),
     withLabel: (key) =>
       this.#respond('withLabel', () =>
         [...this.containers, ...this.stopped].filter(({ labels }) => key in labels),

@@ -203,12 +203,11 @@ export class Engine {
     return child
   }
 
-  async startDocker(flags: readonly string[] = []): Promise<void> {
+  /** Docker responds only after it has tried to start its containers, which is slow without their driver. */
+  async startDocker(flags: readonly string[] = [], withinMs?: number): Promise<void> {
     this.#dockerd = this.#daemon('dockerd', ['--cgroup-parent', `/${this.#name()}`, ...flags])
-    await this.#waitForStart('Docker', this.#dockerd, async () => {
-      await this.askDocker('/version')
-      return true
-    })
+    const responds = async () => Boolean(await this.askDocker('/version'))
+    await this.#waitForStart('Docker', this.#dockerd, responds, withinMs)
   }
 
   /** Ends dockerd and waits until it is gone. */
@@ -451,17 +450,16 @@ export class Engine {
     what: string,
     daemon: ChildProcess,
     isReady: () => Promise<boolean>,
+    withinMs = limits.startMs / slowness,
   ): Promise<void> {
     const read = () => {
       if (daemon.exitCode !== null) throw new EngineError(`${what} ended`)
       // Requests fail until the daemon listens.
       return isReady().catch(String)
     }
-    await waitFor(`${what} to start`, read, true, limits.startMs / slowness).catch(
-      (error: Error) => {
-        throw new EngineError(`${error.message}:\n${this.log()}`)
-      },
-    )
+    await waitFor(`${what} to start`, read, true, withinMs).catch((error: Error) => {
+      throw new EngineError(`${error.message}:\n${this.log()}`)
+    })
   }
 
   /** Imports the image from a generated tar file, so that no registry is needed. */

@@ -1,0 +1,64 @@
+/**
+ * The file of the decisions about failed starts. Docker stops showing that a container has failed because of another
+ * as soon as that one runs, and a report that has ended must not return with the next agent.
+ */
+import { rmSync } from 'node:fs'
+import { StateFile } from '../../policy/state-file.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { fromJsonLines, readIfExists, toJsonLines, writeAtomic } from '../../text/file.ts'
+
+const actions = ['start', 'report', 'ignore'] as const
+
+/** The decision about a container, which applies until the container next runs. */
+export interface Verdict {
+  readonly id: string
+  readonly startedAt: string
+  readonly action: (typeof actions)[number]
+}
+
+/** The decisions by container id. The file exists only while there is one. */
+export class Verdicts {
+  readonly #all = new Map<string, Verdict>()
+  readonly #file: StateFile
+
+  constructor(scope: Scope, file: string) {
+    this.#file = new StateFile(scope, {
+      name: 'failed-starts-file',
+      what: 'the list of containers that could not start',
+      file,
+      load: () => {
+        // A damaged line is decided again from Docker's state.
+        for (const one of fromJsonLines(readIfExists(file) ?? '', isVerdict).values)
+          if (!this.#all.has(one.id)) this.#all.set(one.id, one)
+      },
+      save: () => {
+        if (this.#all.size === 0) rmSync(file, { force: true })
+        else writeAtomic(file, toJsonLines(this.#all.values()), { mode: 0o600, flush: true })
+      },
+    })
+  }
+
+  get ids(): readonly string[] {
+    return [...this.#all.keys()]
+  }
+
+  get(id: string): Verdict | undefined {
+    return this.#all.get(id)
+  }
+
+  set({ id, startedAt }: Omit<Verdict, 'action'>, action: Verdict['action']): void {
+    const before = this.#all.get(id)
+    if (before?.startedAt === startedAt && before.action === action) return
+    this.#all.set(id, { id, startedAt, action })
+    this.#file.saveWithin(0)
+  }
+
+  delete(id: string): void {
+    if (this.#all.delete(id)) this.#file.saveWithin(0)
+  }
+}
+
+function isVerdict(value: unknown): value is Verdict {
+  const { id, startedAt, action } = Object(value)
+  return typeof id === 'string' && typeof startedAt === 'string' && actions.includes(action)
+}
