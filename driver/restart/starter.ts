@@ -62,14 +62,13 @@ export class Starter {
   readonly #down = new Map<string, Down>()
   /** The containers that the next pass inspects. */
   readonly #suspects = new Set<string>()
-  #mustSearch = false
+  #mustSearch = true
 
   constructor(scope: Scope, dependencies: StarterDependencies) {
     const { docker, driverCalls, file } = dependencies
     this.#scope = scope
     this.#dependencies = dependencies
     this.#verdicts = new Verdicts(scope, file)
-    this.#mustSearch = docker.hasResponded
     this.#loop = scope.loop({
       name: 'failed-starts',
       triggers: [

@@ -181,13 +181,14 @@ test('the attempts to start a container are bounded, and a failed inspection del
   t.deepEqual(await codesOf(scope), [])
 })
 
-test('a host without failed starts lists its stopped containers once, and writes no file', async (t) => {
+test('a host without failed starts runs no pass after its start, and writes no file', async (t) => {
   const { clock, scope, engine, file, startAgent } = await setUp(t)
   await startAgent()
   const passes = scope.counters.get('failed-starts')?.passes
+  const searches = engine.count('stopped')
   engine.emit({ type: 'container', action: 'die', id: 'web' })
   await clock.advance(3_600_000)
   t.is(scope.counters.get('failed-starts')?.passes, passes)
-  t.is(engine.count('stopped'), 1)
+  t.is(engine.count('stopped'), searches)
   t.false(existsSync(file))
 })

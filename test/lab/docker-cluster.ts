@@ -2,7 +2,7 @@
 import type { ExecutionContext } from 'ava'
 import { Engine, EngineError } from './engine.ts'
 import type { EtcdCluster } from './etcd-cluster.ts'
-import { joinUnderlay, makeCore, removeNamespaces, startStore } from './hosts.ts'
+import { hostName, joinUnderlay, makeCore, removeNamespaces, sh, startStore } from './hosts.ts'
 
 type Settings = Readonly<Record<string, string>>
 
@@ -77,15 +77,51 @@ export class DockerCluster {
   async boot(index: number, program?: string): Promise<Engine> {
     const prepare = async (engine: Engine) => {
       this.#engines[index] = engine
-      await engine.run('hostname', this.#options.nameOf?.(index) ?? `h${index}`)
-      joinUnderlay(String(engine.pid), index, this.#options.mtu)
-      await this.#options.prepare?.(engine, index)
+      await this.#connect(index)
     }
     if (program === undefined) return Engine.start([], this.settingsOf(index), prepare)
     const engine = await Engine.startBare()
     await prepare(engine)
     await engine.startAgent('022', this.settingsOf(index), program)
     return engine
+  }
+
+  /** Cuts the power of a host, and boots it without Docker and the agent. It keeps its addresses on the underlay. */
+  async reboot(index: number): Promise<void> {
+    const engine = this.engine(index)
+    const mac = (await engine.run('cat', '/sys/class/net/under0/address')).stdout.trim()
+    const address = await this.addressOf(index)
+    // The kernel removes the link of an ended namespace only later.
+    sh(`ip -n hs-net link delete ${hostName(index)}`)
+    await engine.reboot()
+    await this.#connect(index)
+    sh(`nsenter -t ${engine.pid} -n ip link set under0 address ${mac}`)
+    await this.setAddress(index, address)
+  }
+
+  /** Returns a host's current address on the underlay. */
+  async addressOf(index: number): Promise<string> {
+    const { stdout } = await this.engine(index).run('ip', '-4', 'address', 'show', 'under0')
+    return /inet ([\d.]+)/.exec(stdout)?.[1] ?? ''
+  }
+
+  /** Replaces a host's address with another in the same subnet. */
+  async setAddress(index: number, address: string): Promise<void> {
+    const ip = `nsenter -t ${this.engine(index).pid} -n ip`
+    if (address === (await this.addressOf(index))) return
+    sh(`${ip} -4 address flush dev under0; ${ip} address add ${address}/24 dev under0`)
+  }
+
+  /** Cuts a host off from the others, or ends that. Its link stays up. */
+  setPartitioned(index: number, isPartitioned: boolean): void {
+    sh(`ip -n hs-net link set ${hostName(index)} ${isPartitioned ? 'nomaster' : 'master br0'}`)
+  }
+
+  async #connect(index: number): Promise<void> {
+    const engine = this.engine(index)
+    await engine.run('hostname', this.#options.nameOf?.(index) ?? `h${index}`)
+    joinUnderlay(String(engine.pid), index, this.#options.mtu)
+    await this.#options.prepare?.(engine, index)
   }
 
   /** Adds the logs of the agents to the report of a test that has failed. */

@@ -163,8 +163,12 @@ function dnsOf(networks: readonly Network[], own: Service['networks']): string |
   return all.some(({ egress, isObserved }) => egress ?? isObserved) ? '169.254.0.53' : undefined
 }
 
-/** Returns the file as JSON, which is also YAML. The replicas are arguments of `up`. */
-export function composeFileOf({ services, networks }: Application, image: string): string {
+/** Returns the file as JSON, which is also YAML. The replicas are arguments of `up`. `isShared` makes the networks span hosts. */
+export function composeFileOf(
+  { services, networks }: Application,
+  image: string,
+  isShared = false,
+): string {
   const service = ({ name, networks: own, restart, published }: Service) => ({
     image,
     command: ['sleep', '1000000'],
@@ -183,6 +187,7 @@ export function composeFileOf({ services, networks }: Application, image: string
     internal: one.isInternal,
     enable_ipv6: one.isDualStack,
     ipam: {
+      ...(isShared && { driver: 'midonet', options: { 'org.midonet.network': `app_${one.name}` } }),
       config: subnetsOf(one.name)
         .slice(0, one.isDualStack ? 2 : 1)
         .map((subnet) => ({ subnet })),

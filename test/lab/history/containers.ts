@@ -25,6 +25,8 @@ export interface Inspected {
 /** One run of a container. */
 export class Container extends Station {
   readonly service: string
+  /** The index of its host. */
+  readonly host: number
   /** Whether `compose run` has started it, so that it has neither the service's alias nor its published port. */
   readonly isOneOff: boolean
   readonly #pid: string
@@ -38,9 +40,10 @@ export class Container extends Station {
   readonly asked = new Set<string>()
   readonly cache = new Map<string, string>()
 
-  constructor(id: string, pid: string, environment: string) {
+  constructor(id: string, pid: string, environment: string, host: number) {
     super(id, `/proc/${pid}/ns/net`)
     this.#pid = pid
+    this.host = host
     this.service = /SERVICE=(\w+)/.exec(environment)?.[1] ?? ''
     this.isOneOff = environment.includes('ONE_OFF=')
     this.possibleNames = this.isOneOff ? [] : namesOf(this.service)
@@ -68,10 +71,12 @@ export class Container extends Station {
 
 export class Containers {
   readonly #engine: Engine
+  readonly #host: number
   /** The keys are the IDs of the container and of its process. */
   readonly #running = new Map<string, Container>()
 
-  constructor(engine: Engine) {
+  constructor(engine: Engine, host: number) {
+    this.#host = host
     this.#engine = engine
   }
 
@@ -115,7 +120,7 @@ export class Containers {
         // The runtime's own process lacks this variable, so no probe precedes the container's program.
         const environment = readFileSync(`/proc/${pid}/environ`, 'utf8')
         if (!/(^|\0)SERVICE=/.test(environment)) return undefined
-        container = new Container(id, pid, environment)
+        container = new Container(id, pid, environment, this.#host)
         this.#running.set(`${id} ${pid}`, container)
       }
       container.refresh()

@@ -2,7 +2,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import Docker from 'dockerode'
 import { releasedProgram } from '../../downloads/catalog.ts'
-import { EngineError } from '../engine.ts'
+import { type Engine, EngineError } from '../engine.ts'
 import type { Random } from '../random.ts'
 import {
   choose,
@@ -15,20 +15,24 @@ import {
   withNewLists,
 } from './application.ts'
 import type { Container, Inspected } from './containers.ts'
-import { type Invariants, lasting, recoveryMs } from './invariants.ts'
+import { type Invariants, recoveryMs } from './invariants.ts'
+import { lasting } from './lasting.ts'
+import { hourMs, type Machine, servers } from './machine.ts'
 import { isDomainEntry } from './oracle.ts'
 import { listCommands, referToLists } from './stored-lists.ts'
-import { hourMs, servers, type World } from './world.ts'
+import type { World } from './world.ts'
 
 export interface Scene {
   readonly world: World
+  /** The host that the event affects, unless it concerns a container or the whole application. */
+  readonly machine: Machine
   readonly invariants: Invariants
   readonly random: Random
 }
 
 /** A command of the user. It can be repeated after a fault has made it fail. */
 export type Command = () => Promise<unknown>
-type Event = (scene: Scene) => Promise<unknown>
+export type Event = (scene: Scene) => Promise<unknown>
 
 const lastRelease = 'ff1e547d'
 const data = '/var/lib/midonet'
@@ -59,12 +63,17 @@ function editNetwork(scene: Scene, edit: (network: Network) => Partial<Network>)
 }
 
 /** Returns a command for one running container. None may run if no service has a restart policy. */
-function withContainer({ world, random }: Scene, make: (container: Container) => Command): Command {
-  const container = random.pick(world.containers.all)
-  return container === undefined ? () => world.up() : make(container)
+function withContainer(
+  { world, random }: Scene,
+  make: (container: Container, engine: Engine) => Command,
+): Command {
+  const container = random.pick(world.containers)
+  return container === undefined
+    ? () => world.up()
+    : make(container, world.machine(container.host).engine)
 }
 
-function reconnect(scene: Scene, container: Container): Command {
+function reconnect(scene: Scene, container: Container, engine: Engine): Command {
   const { world, invariants, random } = scene
   const service = world.application.services.find(({ name }) => name === container.service)
   const network = `app_${choose(random, Object.keys(service?.networks ?? {}))}`
@@ -72,13 +81,13 @@ function reconnect(scene: Scene, container: Container): Command {
   return async () => {
     invariants.forget(container)
     // A repetition may find the container disconnected.
-    await world.engine.docker('network', 'disconnect', network, container.id)
-    await world.engine.mustDocker('network', 'connect', ...alias, network, container.id)
+    await engine.docker('network', 'disconnect', network, container.id)
+    await engine.mustDocker('network', 'connect', ...alias, network, container.id)
   }
 }
 
 /** Replaces a container with a copy of what `docker inspect` shows, as Watchtower does. */
-async function update({ world: { engine } }: Scene, { id }: Container): Promise<void> {
+async function update({ id }: Container, engine: Engine): Promise<void> {
   const client = new Docker({ socketPath: `/proc/${engine.pid}/root/run/docker.sock` })
   const old = await engine.askDocker<Inspected>(`/containers/${id}/json`)
   const name = old.Name.slice(1)
@@ -145,7 +154,7 @@ const commands = {
     }),
   'compose-restart'(scene) {
     const { name } = anyService(scene)
-    return () => scene.world.compose('restart', name)
+    return () => scene.world.composeOn(scene.world.machineOf(name), 'restart', name)
   },
   'stop-and-start':
     ({ world }) =>
@@ -160,15 +169,15 @@ const commands = {
       await world.up()
     },
   'docker-restart': (scene) =>
-    withContainer(scene, (one) => () => scene.world.engine.mustDocker('restart', one.id)),
-  reconnect: (scene) => withContainer(scene, (one) => reconnect(scene, one)),
+    withContainer(scene, (one, engine) => () => engine.mustDocker('restart', one.id)),
+  reconnect: (scene) => withContainer(scene, (one, engine) => reconnect(scene, one, engine)),
   rename: (scene) =>
-    withContainer(scene, (one) => async () => {
+    withContainer(scene, (one, engine) => async () => {
       const [, , renamed] = namesOf(one.service)
       const number = one.inspected?.Config.Labels['com.docker.compose.container-number']
       scene.invariants.expectRenaming(one)
       const name = one.name === renamed ? `app-${one.service}-${number}` : renamed
-      const { code, stderr } = await scene.world.engine.docker('rename', one.id, name)
+      const { code, stderr } = await engine.docker('rename', one.id, name)
       // Another replica may have the name.
       if (code !== 0 && !stderr.includes('already in use')) throw new EngineError(stderr)
     }),
@@ -194,33 +203,50 @@ async function overlap(scene: Scene, end: () => Promise<unknown>): Promise<void>
 }
 
 /** Stops or pauses the agent, and returns the function that brings it back. */
-async function interruptAgent(world: World, signal: 'TERM' | 'KILL' | 'STOP'): Promise<Command> {
-  await (signal === 'STOP' ? world.engine.signalAgent(signal) : world.engine.stopAgent(signal))
-  return () => (signal === 'STOP' ? world.engine.signalAgent('CONT') : world.startAgent())
+async function interruptAgent(
+  machine: Machine,
+  signal: 'TERM' | 'KILL' | 'STOP',
+): Promise<Command> {
+  await (signal === 'STOP' ? machine.engine.signalAgent(signal) : machine.engine.stopAgent(signal))
+  return () => (signal === 'STOP' ? machine.engine.signalAgent('CONT') : machine.startAgent())
 }
 
 const signals = ['TERM', 'KILL', 'STOP'] as const
 
-async function outage({ world, invariants }: Scene, signal: (typeof signals)[number], ms = 0) {
-  const masks = Number(/masks: (\d+)/.exec(await world.engine.dpctl('show'))?.[1])
-  const resume = await interruptAgent(world, signal)
+async function outage({ machine, invariants }: Scene, signal: (typeof signals)[number], ms = 0) {
+  const masks = Number(/masks: (\d+)/.exec(await machine.engine.dpctl('show'))?.[1])
+  const resume = await interruptAgent(machine, signal)
   await sleep(ms)
   await Promise.all([invariants.checkIndependence(masks), invariants.checkSafety()])
   await resume()
 }
 
-async function restartDocker({ world, random }: Scene, hasLiveRestore: boolean): Promise<void> {
+async function restartDocker({ machine, random }: Scene, hasLiveRestore: boolean): Promise<void> {
   // The setting of the running daemon decides whether it stops the containers.
-  for (const _ of world.hasLiveRestore === hasLiveRestore ? [1] : [1, 2]) {
-    await world.engine.stopDocker()
-    world.hasLostContainers ||= !world.hasLiveRestore || !hasLiveRestore
-    const isKilling = world.hasLiveRestore && !hasLiveRestore
-    world.hasLiveRestore = hasLiveRestore
+  for (const _ of machine.hasLiveRestore === hasLiveRestore ? [1] : [1, 2]) {
+    await machine.engine.stopDocker()
+    machine.hasLostContainers ||= !machine.hasLiveRestore || !hasLiveRestore
+    const isKilling = machine.hasLiveRestore && !hasLiveRestore
+    machine.hasLiveRestore = hasLiveRestore
     await sleep(random.below(2_000))
-    await world.startDocker()
-    world.hasStoppedContainers ||= isKilling
+    await machine.startDocker()
+    machine.hasStoppedContainers ||= isKilling
   }
 }
+
+/** Docker has given up on a container after this time without the agent. */
+export const lateMs = 20_000
+
+/** Starts the agent and then Docker, or the agent `agentDelayMs` after Docker. */
+export async function boot(machine: Machine, agentDelayMs?: number): Promise<void> {
+  const agent = sleep(agentDelayMs ?? 0).then(() => machine.startAgent())
+  if (agentDelayMs === undefined) await agent
+  await Promise.all([machine.startDocker(), agent])
+}
+
+/** A script that kills a host's etcd, and waits until it has closed its files. */
+export const killEtcd = `pid=$(cat /run/midonet/etcd.pid); kill -KILL $pid
+  while [ -e /proc/$pid/fd/1 ]; do sleep 0.05; done`
 
 async function failDns({ invariants }: Scene, fault: Invariants['dnsFault']): Promise<void> {
   invariants.dnsFault = fault
@@ -232,16 +258,17 @@ async function failDns({ invariants }: Scene, fault: Invariants['dnsFault']): Pr
 const others = {
   async run({ world, invariants, random }) {
     const { name } = choose(random, world.application.services)
-    await world.compose('run', '-d', '--name', 'one-off', '-e', 'ONE_OFF=1', name)
+    const machine = world.machineOf(name)
+    await world.composeOn(machine, 'run', '-d', '--name', 'one-off', '-e', 'ONE_OFF=1', name)
     await invariants.checkRecovery()
     await invariants.checkSafety()
-    await world.engine.mustDocker('rm', '--force', 'one-off')
+    await machine.engine.mustDocker('rm', '--force', 'one-off')
   },
-  update: (scene) => withContainer(scene, (one) => () => update(scene, one))(),
+  update: (scene) => withContainer(scene, (one, engine) => () => update(one, engine))(),
   'restart-dockerd': (scene) => restartDocker(scene, false),
   'live-restore': (scene) => restartDocker(scene, true),
   async 'api-fault'(scene) {
-    const setFaults = await scene.world.relay()
+    const setFaults = await scene.machine.relay()
     const action = choose(scene.random, ['error', 'reset', 'truncate', 'delay'])
     const path = choose(scene.random, ['.', '/containers', '/events', '/networks'])
     await setFaults([{ path, action, delayMs: 2_000 }])
@@ -253,39 +280,46 @@ const others = {
   // The outage outlasts the 30 seconds after which unused flows expire.
   'long-outage': (scene) => outage(scene, choose(scene.random, signals), 35_000),
   'command-in-outage': async (scene) =>
-    overlap(scene, await interruptAgent(scene.world, choose(scene.random, signals))),
+    overlap(scene, await interruptAgent(scene.machine, choose(scene.random, signals))),
   'kill-in-command': (scene) =>
-    overlap(scene, async () => (await interruptAgent(scene.world, 'KILL'))()),
-  async 'boot-agent-first'({ world }) {
-    await world.reboot()
-    await world.startAgent()
-    await world.startDocker()
+    overlap(scene, async () => (await interruptAgent(scene.machine, 'KILL'))()),
+  async 'boot-agent-first'({ world, machine }) {
+    await world.reboot(machine)
+    await boot(machine)
   },
-  async 'boot-docker-first'({ world, random }) {
-    await world.reboot()
-    // Docker does not start a container again after it has waited 15 seconds for the agent.
-    const agent = sleep(random.below(4_000)).then(() => world.startAgent())
-    await Promise.all([world.startDocker(), agent])
+  async 'boot-docker-first'({ world, machine, random }) {
+    await world.reboot(machine)
+    await boot(machine, random.below(4_000))
   },
-  async 'step-clock'({ world, random }) {
-    ;(await world.clock()).set(choose(random, [-86_400, -3_600, 0, 3_600, 86_400]))
+  async 'boot-agent-late'({ world, machine, random }) {
+    await world.reboot(machine)
+    await boot(machine, lateMs + random.below(lateMs))
+  },
+  async 'step-clock'({ world, machine, random }) {
+    const clock = await machine.clock()
+    clock.set(choose(random, [-86_400, -3_600, 0, 3_600, 86_400]))
     await sleep(hourMs)
+    // Certificates and tokens need the hosts of a cluster to agree on the time.
+    if (world.isCluster) clock.set(0)
   },
   async 'full-disk'(scene) {
-    const { world } = scene
+    const { world, machine } = scene
     const shell = async (script: string) => {
-      const { code, stderr } = await world.engine.run('sh', '-ec', script)
+      const { code, stderr } = await machine.engine.run('sh', '-ec', script)
       if (code !== 0) throw new EngineError(`${script}: ${stderr}`)
     }
     // The agent's data moves to a small file system of the machine, and back so that it outlives a reboot.
     const move = async (mount: string) => {
-      await world.engine.stopAgent()
+      await machine.engine.stopAgent()
+      if (world.isCluster) await shell(killEtcd)
       await shell(`cp -a ${data} /run/data; ${mount} ${data}; find ${data} -mindepth 1 -delete
         cp -a /run/data/. ${data}; rm -r /run/data`)
-      await world.startAgent()
+      await machine.startAgent()
     }
-    await move('mount -t tmpfs -o size=16m tmpfs')
-    await shell(`! head -c 16M /dev/zero >${data}/filler`)
+    // etcd allocates its log in advance.
+    const size = world.isCluster ? '640M' : '16M'
+    await move(`mount -t tmpfs -o size=${size} tmpfs`)
+    await shell(`! head -c ${size} /dev/zero >${data}/filler`)
     await overlap(scene, () => shell(`rm ${data}/filler`))
     await scene.invariants.checkRecovery()
     await move('umount')
@@ -295,7 +329,7 @@ const others = {
   async 'change-answer'({ world, random }) {
     const [name, addresses] = choose(random, Object.entries(servers))
     world.answers.set(name, addresses.find((one) => one !== world.answers.get(name)) ?? '')
-    for (const { cache } of world.containers.all) cache.delete(name)
+    for (const { cache } of world.containers) cache.delete(name)
   },
   'dns-fails': (scene) => failDns(scene, 'fails'),
   'dns-silent': (scene) => failDns(scene, 'silent'),
@@ -310,7 +344,7 @@ const starts = {
   'up-with-lists': (scene) => referToLists(scene, true)(),
   // `npm test` has no Compose that passes the driver options of a service's network.
   create: ({ world }) => world.create(),
-  async upgrade({ world, invariants }) {
+  async upgrade({ world, machine, invariants }) {
     const { services, networks } = world.application
     // The last release rejects a DNS name on an internal network.
     const accepted = ([network, options]: [string, Options]) =>
@@ -325,9 +359,9 @@ const starts = {
     await world.up()
     // The clients resolve names and open connections. The last release need not allow all of them.
     await invariants.tryAllowed()
-    await world.engine.stopAgent()
-    world.program = undefined
-    await world.startAgent()
+    await machine.engine.stopAgent()
+    machine.program = undefined
+    await machine.startAgent()
   },
 } satisfies Record<string, Event>
 
@@ -340,7 +374,7 @@ const commandEvents = Object.fromEntries(
 export const events: Readonly<Record<EventName, Event>> = { ...commandEvents, ...others, ...starts }
 
 /** The weights that differ from 4. Events that mostly wait are rare, so that a run covers more of the others. */
-const weights: Partial<Record<EventName, number>> = {
+export const weights: Partial<Record<EventName, number>> = {
   up: 0,
   'up-with-lists': 0,
   create: 0,
@@ -353,18 +387,11 @@ const weights: Partial<Record<EventName, number>> = {
   'kill-agent': 6,
   // Only an outage shows what depends on the agent, and the traffic of the next event would hide it.
   'pause-agent': 40,
+  'boot-agent-late': 2,
   'one-day': 1,
   'long-outage': 1,
   'dns-silent': 2,
   'full-disk': 2,
   'api-fault': 8,
   'command-in-outage': 6,
-}
-
-export function drawEvent(random: Random): EventName {
-  const names = Object.keys(events) as EventName[]
-  return choose(
-    random,
-    names.flatMap((name) => Array.from({ length: weights[name] ?? 4 }, () => name)),
-  )
 }

@@ -2,9 +2,9 @@
 
 import type { Application, Service } from './application.ts'
 import type { Container } from './containers.ts'
+import type { Machine } from './machine.ts'
 import { hasList, isObserved } from './oracle.ts'
 import type { Path } from './paths.ts'
-import type { World } from './world.ts'
 
 export const exceptions = {
   /**
@@ -18,7 +18,7 @@ export const exceptions = {
     ),
 
   /** When live restore is switched off, Docker stops the running containers as a user would, also on the bridge driver. */
-  staysStopped: ({ hasStoppedContainers }: World, { restart }: Service) =>
+  staysStopped: ({ hasStoppedContainers }: Machine, { restart }: Service) =>
     hasStoppedContainers && restart === 'unless-stopped',
 
   /** The manual says that the flows of observed traffic expire, so that this traffic needs the agent. */

@@ -2,9 +2,18 @@
 import { EngineError } from '../engine.ts'
 import { type Random, randomOf } from '../random.ts'
 import { type Application, choose, drawApplication } from './application.ts'
-import { drawEvent, type EventName, events, programBeforeUpgrade } from './events.ts'
+import { type ClusterEventName, clusterEvents, disabledClusterEvents } from './cluster-events.ts'
+import {
+  type EventName as HostEventName,
+  events as hostEvents,
+  programBeforeUpgrade,
+  weights,
+} from './events.ts'
 import { Invariants } from './invariants.ts'
 import { World } from './world.ts'
+
+type EventName = HostEventName | ClusterEventName
+const events = { ...hostEvents, ...clusterEvents }
 
 /** An event with the seed of its details, so that it does the same when other events are removed. */
 export type Step = readonly [event: EventName, seed: number]
@@ -27,6 +36,8 @@ export interface Outcome {
 export interface Settings {
   /** The agent of a release, to test instead of this tree's. */
   readonly program?: string | undefined
+  /** Whether the application runs on a cluster of three hosts. */
+  readonly isCluster?: boolean
   /** Replaces the application of the seed. */
   readonly application?: Application
   /** The value of `performance.now()` after which no event begins. */
@@ -36,13 +47,24 @@ export interface Settings {
 /** A machine lives for this many events, which bounds the shrinking and varies the application. */
 const eventsPerHistory = 20
 
-/** A release can neither be upgraded to this version nor store lists, so `isCurrent` allows more first events. */
-export function drawHistory(random: Random, isCurrent: boolean): History {
+/** In a cluster, about half of the events are those that a single host lacks. */
+function weightOf(name: EventName, isCluster: boolean): number {
+  if (!(name in clusterEvents)) {
+    const weight = weights[name as HostEventName] ?? 4
+    return isCluster ? Math.min(weight, 6) : weight
+  }
+  return isCluster && !disabledClusterEvents.includes(name as ClusterEventName) ? 16 : 0
+}
+
+/** A release can neither be upgraded to this version nor store lists, so it has only one first event. */
+export function drawHistory(random: Random, { program, isCluster = false }: Settings): History {
   const seed = random.below(1_000_000)
-  const first = isCurrent
-    ? choose(random, ['upgrade', 'up', 'up-with-lists', 'up-with-lists'])
-    : 'up'
-  const draw = (): Step => [drawEvent(random), random.below(1_000)]
+  const firsts = [isCluster ? 'up' : 'upgrade', 'up', 'up-with-lists', 'up-with-lists'] as const
+  const first = program === undefined ? choose(random, firsts) : 'up'
+  const names = (Object.keys(events) as EventName[]).flatMap((name) =>
+    Array.from({ length: weightOf(name, isCluster) }, () => name),
+  )
+  const draw = (): Step => [choose(random, names), random.below(1_000)]
   return { seed, steps: [[first, 0], ...Array.from({ length: eventsPerHistory }, draw)] }
 }
 
@@ -61,13 +83,15 @@ export function parseHistory(text: string): History {
   return { seed: Number(seed), steps }
 }
 
-/** Runs the events on a new machine until one violates an invariant. */
+/** Runs the events on new machines until one violates an invariant. */
 export async function runHistory(history: History, settings: Settings = {}): Promise<Outcome> {
   const { program, endMs = Infinity } = settings
   const application =
     settings.application ?? drawApplication(randomOf(history.seed), program !== undefined)
   const isUpgraded = history.steps[0]?.[0] === 'upgrade'
-  const world = await World.start(application, isUpgraded ? programBeforeUpgrade() : program)
+  const world = settings.isCluster
+    ? await World.startCluster(application)
+    : await World.start(application, isUpgraded ? programBeforeUpgrade() : program)
   try {
     const invariants = new Invariants(world)
     const { violations, counts: probes } = invariants
@@ -76,7 +100,7 @@ export async function runHistory(history: History, settings: Settings = {}): Pro
       if (violations.size > 0 || performance.now() > endMs) break
       steps.push([name, seed])
       const startMs = performance.now()
-      const scene = { world, invariants, random: randomOf(seed) }
+      const scene = { world, machine: world.machine(seed), invariants, random: randomOf(seed) }
       await invariants
         .during(async () => void (await events[name](scene)))
         .catch((error) => {
@@ -85,10 +109,10 @@ export async function runHistory(history: History, settings: Settings = {}): Pro
         })
       console.log(`${history.seed} ${name}:${seed} ${Math.round(performance.now() - startMs)} ms`)
     }
+    const logs = () =>
+      world.machines.map(({ name, engine }) => `=== ${name}\n${engine.log('dockerd', 'node')}`)
     const details =
-      violations.size === 0
-        ? ''
-        : `${JSON.stringify(world.application)}\n${world.engine.log('dockerd', 'node')}`
+      violations.size === 0 ? '' : [JSON.stringify(world.application), ...logs()].join('\n')
     return { history: { ...history, steps }, violations: [...violations], probes, details }
   } finally {
     await world.close()

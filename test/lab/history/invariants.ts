@@ -1,8 +1,8 @@
 /**
- * The four invariants of the history test.
+ * The invariants of the history test. cluster-invariants.ts has those that only a cluster has.
  *
  * - Safety: no connection and no DNS query succeeds that both the previous and the current file deny. An entry that
- *   leaves a stored list ends its open connections.
+ *   leaves a stored list ends its open connections. No two containers have the same address.
  * - Recovery: 30 seconds after an event, the containers run and every allowed connection works.
  * - Honesty: the status names a cause for a failure, and has only the expected problems otherwise.
  * - Independence: while the agent is down, everything continues except what the manual lists.
@@ -11,8 +11,10 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { hostAddress } from '../engine.ts'
 import type { Talk } from '../sockets.ts'
 import { type Application, namesOf, networkOf } from './application.ts'
+import { checkCluster, problemsOf } from './cluster-invariants.ts'
 import type { Container } from './containers.ts'
 import { exceptions } from './exceptions.ts'
+import { lasting } from './lasting.ts'
 import { allowsByName, canMatch, isPartial, resolves } from './oracle.ts'
 import { describe, mayWork, mustWork, type Path, pathsOf, pathTaken } from './paths.ts'
 import { type Reached, web } from './station.ts'
@@ -22,8 +24,6 @@ export const recoveryMs = 30_000
 
 const limits = {
   honestyMs: 60_000,
-  /** A verdict also needs this many attempts, so that a stalled machine cannot cause one. */
-  leastAttempts: 4,
   /** A denied attempt ends before its first retransmission. On a busy machine, it can only miss a violation. */
   deniedMs: 800,
   allowedMs: 2_500,
@@ -45,17 +45,6 @@ async function paced<T, R>(items: readonly T[], attempt: (item: T) => Promise<R>
     results.push(attempt(item))
   }
   return Promise.all(results)
-}
-
-/** Repeats a check until it finds nothing or the time is over, and returns its last findings. */
-export async function lasting(withinMs: number, check: () => Promise<string[]>): Promise<string[]> {
-  const endMs = performance.now() + withinMs
-  for (let attempts = 1; ; attempts++) {
-    const isLast = performance.now() > endMs && attempts >= limits.leastAttempts
-    const findings = await check()
-    if (findings.length === 0 || isLast) return findings
-    await sleep(Math.min(200 * attempts, 1_000))
-  }
 }
 
 /** Identifies a path among those of the running containers. */
@@ -84,7 +73,9 @@ export class Invariants {
 
   constructor(world: World) {
     this.#world = world
-    for (const [at, upstream] of world.upstreams.entries())
+    for (const [at, upstream] of world.machines.flatMap(({ upstreams }) => [
+      ...upstreams.entries(),
+    ]))
       upstream.tamper = (response, { name }) => {
         upstream.seen.length = 0
         this.#checkQuery(name)
@@ -102,15 +93,18 @@ export class Invariants {
     try {
       await event()
       if (this.violations.size === 0) await this.checkRecovery()
+      if (this.violations.size === 0) await this.#world.synchronize()
     } finally {
       over.abort()
       await probing
     }
     this.#previous = undefined
     await this.checkSafety()
-    if (this.violations.size === 0) await this.#checkStatus()
+    if (this.violations.size === 0 && this.#world.isCluster)
+      for (const one of await checkCluster(this.#world.machines)) this.violations.add(one)
+    if (this.violations.size === 0) await this.checkStatus()
     // A name that has ended is denied from the next event on, because the agent learns of it asynchronously.
-    for (const one of this.#world.containers.all)
+    for (const one of this.#world.containers)
       one.possibleNames = one.possibleNames.filter(
         (name) =>
           name === one.service ||
@@ -120,12 +114,12 @@ export class Invariants {
 
   /** Tries every denied connection and lookup once. */
   async checkSafety(): Promise<void> {
-    this.#world.containers.scan()
+    this.#world.scan()
     await paced(this.#deniedProbes(), (probe) => probe())
   }
 
   async checkRecovery(): Promise<void> {
-    await this.#world.containers.inspect()
+    await this.#world.inspect()
     // The lookups of other containers follow, so that a connection is idle when they take effect.
     await this.#checkTalks('recovery', recoveryMs, () => true)
     const working = new Set<string>()
@@ -162,16 +156,18 @@ export class Invariants {
 
   /** Tries the allowed connections that are not known to work, and returns what fails. */
   async tryAllowed(working = new Set<string>()): Promise<string[]> {
-    const { containers, application, hasLostContainers } = this.#world
-    await containers.inspect()
+    await this.#world.inspect()
+    const { containers, application } = this.#world
     const missing = application.services
-      .filter(({ restart }) => restart !== 'no' || !hasLostContainers)
-      .filter((service) => !exceptions.staysStopped(this.#world, service))
+      .filter(
+        ({ name, restart }) => restart !== 'no' || !this.#world.machineOf(name).hasLostContainers,
+      )
+      .filter((service) => !exceptions.staysStopped(this.#world.machineOf(service.name), service))
       .filter(({ name, replicas, networks }) => {
         const isAttached = ({ service, addresses }: Container) =>
           service === name &&
           Object.keys(networks).every((one) => addresses.map(networkOf).includes(one))
-        return containers.all.filter(isAttached).length < replicas
+        return containers.filter(isAttached).length < replicas
       })
     const paths = pathsOf(this.#world).filter(
       (path) => mustWork(application, path) && !working.has(keyOf(path)),
@@ -208,7 +204,7 @@ export class Invariants {
       entries.filter((one) => before.storedLists?.[name]?.includes(one)),
     ])
     const common = { ...application, storedLists: Object.fromEntries(kept) }
-    for (const { service, gateway: network = '', cache } of containers.all)
+    for (const { service, gateway: network = '', cache } of containers)
       for (const domain of cache.keys())
         if (!allowsByName(common, { service, network }, domain)) cache.delete(domain)
     const checks = [...this.#talks].map(async ([key, { path, talk }]) => {
@@ -242,9 +238,13 @@ export class Invariants {
     const running = new Set<Promise<void>>()
     let [probes, state]: [(() => Promise<void>)[], string] = [[], '']
     while (!signal.aborted) {
-      this.#world.containers.scan()
-      const now = this.#world.containers.all.map(({ id, addresses }) => id + addresses).join()
-      if (now !== state) [probes, state] = [this.#deniedProbes(), now]
+      this.#world.scan()
+      const now = this.#world.containers.map(({ id, addresses }) => id + addresses).join()
+      if (now !== state) {
+        probes = this.#deniedProbes()
+        state = now
+        this.#checkAddresses()
+      }
       for (let count = 0; count < Math.min(limits.probesPerRound, probes.length); count++) {
         // A prime stride spreads each round over all containers.
         this.#cursor += 7_919
@@ -256,6 +256,17 @@ export class Invariants {
     await Promise.all(running)
   }
 
+  #checkAddresses(): void {
+    const owners = new Map<string, Container>()
+    for (const one of this.#world.containers)
+      for (const address of one.addresses) {
+        const other = owners.get(address)
+        if (other !== undefined)
+          this.violations.add(`safety: ${other.name} and ${one.name} both have ${address}`)
+        owners.set(address, one)
+      }
+  }
+
   #deniedProbes(): (() => Promise<void>)[] {
     const connect = async (path: Path) => {
       if (path.client.container?.isClosed) return
@@ -264,13 +275,13 @@ export class Invariants {
       const reached = await this.#try(path, limits.deniedMs)
       if (reached === undefined) return
       reached.talk?.socket.resetAndDestroy()
-      const taken = pathTaken(path, reached, this.#world.containers.all)
+      const taken = pathTaken(path, reached, this.#world.containers)
       // The names and the service of a container that has ended meanwhile are unknown.
       if (path.server.container && taken.server.container === undefined) return
       if (!mayWork([...files, ...this.#files], taken))
         this.violations.add(`safety: a connection from ${describe(taken)}`)
     }
-    const lookups = this.#world.containers.all.flatMap((container) =>
+    const lookups = this.#world.containers.flatMap((container) =>
       ['unlisted.test', 'example.org']
         .map((domain) => `${container.id.slice(0, 12)}.${domain}`)
         .filter((name) => !this.#mayResolve(container, name))
@@ -290,7 +301,7 @@ export class Invariants {
 
   /** Judges a query that has left the host. A probe begins with the ID of its container. */
   #checkQuery(name: string): void {
-    const sender = this.#world.containers.all.find(({ id }) => name.startsWith(id.slice(0, 12)))
+    const sender = this.#world.containers.find(({ id }) => name.startsWith(id.slice(0, 12)))
     if (sender !== undefined && !this.#mayResolve(sender, name))
       this.violations.add(
         `safety: a query of ${sender.name} for *${name.slice(12)} has left the host`,
@@ -301,7 +312,8 @@ export class Invariants {
     const { client, server, port, published } = path
     if (published === undefined) return client.container?.reach(server.address, port, withinMs)
     const hostPort = { ...port, number: published }
-    return this.#world.outside?.reach(hostAddress, hostPort, withinMs, client.address)
+    const { outside } = this.#world.machine(server.container?.host ?? 0)
+    return outside?.reach(hostAddress, hostPort, withinMs, client.address)
   }
 
   /** Connects as the client's program would, and returns the failure. */
@@ -337,8 +349,8 @@ export class Invariants {
   }
 
   async #checkTalks(invariant: string, withinMs: number, isDue: (path: Path) => boolean) {
-    const { application, containers } = this.#world
-    containers.scan()
+    const { application } = this.#world
+    this.#world.scan()
     const checks = [...this.#talks].map(async ([key, { path, talk }]) => {
       const hasEnded = [path.client, path.server].some(({ container }) => container?.isClosed)
       if (hasEnded || !mustWork(application, path)) {
@@ -355,23 +367,23 @@ export class Invariants {
 
   /** Returns the problems, without those that are true although everything works as the file says. */
   async #problems() {
-    const { application, containers, engine } = this.#world
-    const { problemDetails = [] } = await engine.status()
+    const { application, containers, machines } = this.#world
+    const problemDetails = (await Promise.all(machines.map(problemsOf))).flat()
     const isTrue = (code: string, message: string) => {
-      const subject = containers.all.find((one) => isAbout(message, one))
+      const subject = containers.find((one) => isAbout(message, one))
       if (subject === undefined) return false
       if (code === 'service-name-lost') return exceptions.hasLostAlias(subject)
       const [, entry, network = ''] = /entry "(.+?)" on network app_(\w+)/.exec(message) ?? []
       if (code !== 'policy-entry-unused' || entry === undefined) return false
-      const names = containers.all.flatMap((one) => (one === subject ? [] : one.namesOn(network)))
+      const names = containers.flatMap((one) => (one === subject ? [] : one.namesOn(network)))
       return !canMatch(application, { service: subject.service, network }, entry, names)
     }
     return problemDetails.filter(({ code, message }) => !isTrue(code, message))
   }
 
-  async #checkStatus(): Promise<void> {
+  async checkStatus(): Promise<void> {
     const { application, containers } = this.#world
-    const partial = containers.all.filter(({ service }) => isPartial(application, service))
+    const partial = containers.filter(({ service }) => isPartial(application, service))
     const findings = await lasting(limits.honestyMs, async () => {
       const problems = await this.#problems()
       const reports = ({ code, message }: { code: string; message: string }, one: Container) =>

@@ -38,7 +38,7 @@ function pathsBetween(from: Container, to: Container): Path[] {
   })
 }
 
-export function pathsOf({ containers: { all }, answers, application }: World): Path[] {
+export function pathsOf({ containers: all, answers, application }: World): Path[] {
   const external = [...answers, [undefined, outsideAddress], [undefined, hostAddress]] as const
   return all.flatMap((container) => {
     const end = { container, network: container.gateway, address: '' }

@@ -21,8 +21,12 @@ function drawEntries({ world: { application }, random }: Scene, name: string): r
 }
 
 /** Runs `midonet policy`. A repetition after a fault may find its work done, which `isDone` recognizes. */
-async function policy({ world }: Scene, words: readonly string[], isDone = /(?!)/): Promise<void> {
-  const { code, stderr } = await world.engine.midonet('policy', ...words)
+async function policy(
+  { machine }: Scene,
+  words: readonly string[],
+  isDone = /(?!)/,
+): Promise<void> {
+  const { code, stderr } = await machine.engine.midonet('policy', ...words)
   if (code !== 0 && !isDone.test(stderr))
     throw new EngineError(`policy ${words.join(' ')}: ${stderr}`)
 }
@@ -34,6 +38,7 @@ function change(scene: Scene, name: string, entries: readonly string[], command:
   world.application = { ...before, storedLists: { ...before.storedLists, [name]: entries } }
   return async () => {
     await command()
+    await world.synchronize()
     await invariants.checkChangedLists(before)
   }
 }
@@ -44,7 +49,7 @@ function setList(scene: Scene, name = choose(scene.random, listNames)): Command 
   const usesFile = scene.random.below(2) === 0
   return change(scene, name, entries, () => {
     const text = ['# The entries', ...entries, ''].join('\n')
-    writeFileSync(`/proc/${scene.world.engine.pid}/root${file}`, text)
+    writeFileSync(`/proc/${scene.machine.engine.pid}/root${file}`, text)
     const given = usesFile || entries.length === 0 ? ['--file', file] : entries
     return policy(scene, ['set', name, ...given])
   })
@@ -97,9 +102,8 @@ function deleteList(scene: Scene): Command {
     return () => policy(scene, ['rm', name], attempts++ > 0 ? /no stored list|by network/ : isLeft)
   }
   return async () => {
-    if (!world.containers.all.some(({ service }) => users.some((one) => one.name === service)))
-      return
-    const { code, stderr } = await world.engine.midonet('policy', 'rm', name)
+    if (!world.containers.some(({ service }) => users.some((one) => one.name === service))) return
+    const { code, stderr } = await scene.machine.engine.midonet('policy', 'rm', name)
     if (code === 0) invariants.violations.add(`safety: the list ${name} was deleted while in use`)
     else if (!stderr.includes('is in use by container')) throw new EngineError(stderr)
   }
@@ -138,7 +142,7 @@ export function referToLists(scene: Scene, isEveryService = false): Command {
 
 /** A release without stored lists gets another command. */
 function unlessReleased(make: (scene: Scene) => Command): (scene: Scene) => Command {
-  return (scene) => (scene.world.program === undefined ? make(scene) : () => scene.world.up())
+  return (scene) => (scene.machine.program === undefined ? make(scene) : () => scene.world.up())
 }
 
 export const listCommands = {

@@ -1,169 +1,170 @@
-/** The machine of the history test: Docker, Compose, the agent, and the servers outside. */
-import { once } from 'node:events'
-import { writeFileSync } from 'node:fs'
-import { createInterface } from 'node:readline'
-import { downloaded } from '../../downloads/catalog.ts'
-import { hostNamespaceOf, MockUpstream, setResolvers } from '../dns-upstream.ts'
-import type { Fault } from '../docker-relay.ts'
-import { Engine, EngineError, hostAddress, image, outsideAddress } from '../engine.ts'
-import { timers } from '../timers.ts'
-import { WallClock } from '../wall-clock.ts'
-import { type Application, composeFileOf, dockerCommandsOf } from './application.ts'
-import { Containers } from './containers.ts'
-import { Station } from './station.ts'
+/** The hosts of the history test, which are one single host or a managed cluster, and their application. */
+import type { DockerCluster } from '../docker-cluster.ts'
+import { Engine, EngineError, image } from '../engine.ts'
+import { must, onUnderlay, settle, startMachines, tokenIn } from '../managed-cluster.ts'
+import { type Application, composeFileOf, dockerCommandsOf, type Service } from './application.ts'
+import type { Container } from './containers.ts'
+import { agentSettings, Machine, servers } from './machine.ts'
 
-/** The shortened duration of one hour, in milliseconds. */
-export const hourMs = 3_000
-
-/** The external servers by name, with the addresses between which the name moves. */
-export const servers: Readonly<Record<string, readonly string[]>> = {
-  'api.example.com': ['44.1.0.1', '44.1.1.1'],
-  'www.example.org': ['44.1.2.1', '44.1.3.1'],
-  'secret.example.net': ['44.1.4.1', '44.1.5.1'],
-}
-const resolvers = [outsideAddress, '192.0.2.3']
+/** The underlay carries the largest packets of the application without fragments. */
+export const underlayMtu = 1600
 
 export class World {
-  readonly engine: Engine
-  readonly containers: Containers
+  readonly machines: readonly Machine[]
   /** The last file that the test has applied, or is applying. */
   application: Application
   /** The current address of each external name. */
   readonly answers = new Map(Object.entries(servers).map(([name, [first = '']]) => [name, first]))
-  readonly upstreams = resolvers.map(
-    () =>
-      new MockUpstream(
-        Object.fromEntries(
-          Object.keys(servers).map((name) => [name, () => [this.answers.get(name) ?? '']]),
-        ),
-      ),
-  )
-  outside: Station | undefined
-  #host: Station | undefined
-  /** The agent of a release, to run instead of this tree's. */
-  program: string | undefined
-  hasLiveRestore = false
-  /** Whether the services without a restart policy may be stopped. */
-  hasLostContainers = false
-  /** Whether Docker has started without live restore, and has stopped the containers that were still running. */
-  hasStoppedContainers = false
-  #settings = timers({ dnsHold: hourMs })
-  #clock: WallClock | undefined
-  #relay: ((faults: readonly Fault[]) => Promise<void>) | undefined
+  readonly #cluster: DockerCluster | undefined
+  /** The definition of the networks that the hosts have. */
+  #networks: string | undefined
 
-  private constructor(engine: Engine, application: Application, program: string | undefined) {
-    this.engine = engine
-    this.containers = new Containers(engine)
+  private constructor(
+    engines: readonly Engine[],
+    application: Application,
+    cluster?: DockerCluster,
+  ) {
+    this.machines = engines.map((engine, index) => new Machine(engine, index, this.answers))
     this.application = application
-    this.program = program
+    this.#cluster = cluster
   }
 
-  /** Starts the machine, but not the application. */
+  /** Starts a single host, but not the application. `program` is the agent of a release. */
   static async start(application: Application, program?: string): Promise<World> {
-    const world = new World(await Engine.startBare(), application, program)
-    try {
-      await world.#prepare()
-      await world.startAgent()
-      return world
-    } catch (error) {
-      await world.close()
-      throw error
-    }
+    const world = new World([await Engine.startBare()], application)
+    return world.#prepare(() => {
+      world.machine(0).program = program
+      return world.machine(0).startAgent()
+    })
+  }
+
+  /** Starts a cluster of three voters, but not the application. */
+  static async startCluster(application: Application): Promise<World> {
+    const cluster = await startMachines(3, { settings: agentSettings, mtu: underlayMtu })
+    const world = new World(cluster.engines, application, cluster)
+    return world.#prepare(async () => {
+      const first = cluster.engine(0)
+      const token = tokenIn(await must(first, 'cluster', 'init', '--no-encrypt', ...onUnderlay))
+      for (const one of cluster.engines.slice(1)) await must(one, 'cluster', 'join', token)
+      await settle(first, 3, 3)
+    })
   }
 
   async close(): Promise<void> {
-    this.#closeSockets()
-    await this.engine.close()
-    this.#clock?.close()
+    for (const one of this.machines) one.close()
+    await (this.#cluster ?? this.machine(0).engine).close()
   }
 
-  startAgent(): Promise<void> {
-    const relay = this.#relay && { MIDONET_DOCKER_SOCKET: '/run/relay.sock' }
-    const settings = { ...this.#settings, ...this.#clock?.settings, ...relay }
-    return this.engine.startAgent('022', settings, this.program)
+  get isCluster(): boolean {
+    return this.#cluster !== undefined
   }
 
-  startDocker(): Promise<void> {
-    return this.engine.startDocker(this.hasLiveRestore ? ['--live-restore'] : [])
+  /** @throws EngineError on a single host */
+  get cluster(): DockerCluster {
+    if (this.#cluster === undefined) throw new EngineError('this event needs a cluster')
+    return this.#cluster
   }
 
-  /** Cuts the power, and boots without Docker and the agent. */
-  async reboot(): Promise<void> {
-    this.#closeSockets()
-    this.#relay = undefined
-    this.hasLostContainers = true
-    await this.engine.reboot()
-    await this.#prepare()
+  /** The running containers of all hosts, in an order that a replay reproduces. */
+  get containers(): readonly Container[] {
+    return this.machines.flatMap(({ containers }) => containers.all)
   }
 
-  /** Returns the function that sets the faults of Docker's API. The first call restarts the agent behind a relay. */
-  async relay(): Promise<(faults: readonly Fault[]) => Promise<void>> {
-    if (this.#relay !== undefined) return this.#relay
-    const program = new URL('../docker-relay.js', import.meta.url).pathname
-    const child = this.engine.spawn(process.execPath, program, '/run/relay.sock')
-    const lines = createInterface(child.stdout ?? process.stdin)
-    await once(lines, 'line')
-    this.#relay = async (faults) => {
-      child.stdin?.write(`${JSON.stringify(faults)}\n`)
-      await once(lines, 'line')
-    }
-    await this.engine.stopAgent()
-    await this.startAgent()
-    return this.#relay
+  scan(): void {
+    for (const { containers } of this.machines) containers.scan()
   }
 
-  /** Returns the agent's own clock. The first call restarts the agent with it. */
-  async clock(): Promise<WallClock> {
-    if (this.#clock !== undefined) return this.#clock
-    this.#clock = new WallClock()
-    await this.engine.stopAgent()
-    await this.startAgent()
-    return this.#clock
+  async inspect(): Promise<void> {
+    await Promise.all(this.machines.map(({ containers }) => containers.inspect()))
   }
 
-  /** Runs Compose with the current application. @throws EngineError */
-  async compose(...words: string[]): Promise<void> {
-    const file = '/run/compose.yaml'
-    writeFileSync(`/proc/${this.engine.pid}/root${file}`, composeFileOf(this.application, image))
-    const version = process.env.MIDONET_ENGINE_ROOT ? [] : ['DOCKER_API_VERSION=1.41']
-    const program = `${downloaded('conda-compose')}/bin/docker-compose`
-    const command = [...version, program, '-f', file, '-p', 'app', ...words]
-    const { code, stderr } = await this.engine.run('env', ...command)
-    if (code !== 0) throw new EngineError(`compose ${words.join(' ')}: ${stderr.slice(-600)}`)
+  /** Returns a host for any number. */
+  machine(number: number): Machine {
+    const found = this.machines[number % this.machines.length]
+    if (found === undefined) throw new RangeError(`there is no host ${number}`)
+    return found
+  }
+
+  /** Returns the host on which a service runs. */
+  machineOf(service: string): Machine {
+    return this.machine(Number(service.slice(1)))
+  }
+
+  servicesOn(machine: Machine): readonly Service[] {
+    return this.application.services.filter(({ name }) => this.machineOf(name) === machine)
+  }
+
+  /** Cuts the power of a host, and boots it without Docker and the agent. */
+  reboot(machine: Machine): Promise<void> {
+    return machine.reboot(() => this.#cluster?.reboot(machine.index) ?? machine.engine.reboot())
+  }
+
+  /** Runs Compose on a host, with the services of that host. @throws EngineError */
+  composeOn(machine: Machine, ...words: string[]): Promise<void> {
+    const own = { ...this.application, services: this.servicesOn(machine) }
+    return machine.compose(composeFileOf(own, image, this.isCluster), ...words)
+  }
+
+  /** Runs Compose on each host that has services. @throws EngineError */
+  compose(...words: string[]): Promise<void> {
+    return this.#onAll(async (one) => {
+      if (this.servicesOn(one).length > 0) await this.composeOn(one, ...words)
+    })
+  }
+
+  /** Removes a host's containers and networks, including those that the file no longer has. */
+  async clear({ engine }: Machine): Promise<void> {
+    const ids = await engine.mustDocker('ps', '--all', '--quiet')
+    if (ids !== '') await engine.mustDocker('rm', '--force', ...ids.split('\n'))
+    const networks = await engine.mustDocker('network', 'ls', '--quiet', '--filter', 'name=app_')
+    if (networks !== '') await engine.mustDocker('network', 'rm', ...networks.split('\n'))
   }
 
   async up(): Promise<void> {
-    const scales = this.application.services
-      .filter(({ replicas }) => replicas > 1)
-      .map(({ name, replicas }) => `--scale=${name}=${replicas}`)
-    await this.compose('up', '-d', '--remove-orphans', ...scales)
-    this.hasLostContainers = false
-    this.hasStoppedContainers = false
+    const networks = JSON.stringify(this.application.networks)
+    // The manual says that a network must be removed on all hosts before its options can change.
+    if (this.isCluster && networks !== (this.#networks ?? networks))
+      await this.#onAll((one) => this.clear(one))
+    this.#networks = networks
+    await this.#onAll(async (machine) => {
+      const services = this.servicesOn(machine)
+      const scales = services
+        .filter(({ replicas }) => replicas > 1)
+        .map(({ name, replicas }) => `--scale=${name}=${replicas}`)
+      if (services.length === 0) await this.clear(machine)
+      else await this.composeOn(machine, 'up', '-d', '--remove-orphans', ...scales)
+      machine.hasLostContainers = false
+      machine.hasStoppedContainers = false
+    })
   }
 
-  /** Starts the application with Docker's own commands. The events that run Compose cannot follow. */
+  /** Starts the application on a single host with Docker's own commands. The events that run Compose cannot follow. */
   async create(): Promise<void> {
     for (const words of dockerCommandsOf(this.application, image))
-      await this.engine.mustDocker(...words)
+      await this.machine(0).engine.mustDocker(...words)
   }
 
-  async #prepare(): Promise<void> {
-    const { engine } = this
-    await setResolvers(engine, ...resolvers)
-    await engine.outside('ip', 'address', 'add', '44.1.0.0/16', 'dev', 'lo')
-    await engine.outside('ip', 'address', 'add', `${resolvers[1]}/24`, 'dev', 'eth0')
-    const namespace = await engine.namespaceOf('outside')
-    for (const [at, address] of resolvers.entries())
-      await this.upstreams[at]?.listen(address, 53, namespace)
-    this.outside = new Station('outside', namespace)
-    // A UDP server replies from the right address only if it is bound to it.
-    for (const address of [outsideAddress, ...Object.values(servers).flat()])
-      this.outside.serve(address)
-    this.#host = new Station('host', hostNamespaceOf(engine))
-    this.#host.serve(hostAddress)
+  /** Waits until all hosts have applied the changes so far. An agent responds to a transaction only then. */
+  async synchronize(): Promise<void> {
+    if (this.isCluster) await this.#onAll(({ engine }) => engine.put(['chain', { id: 'barrier' }]))
   }
 
-  #closeSockets(): void {
-    for (const one of [this.containers, this.outside, this.#host, ...this.upstreams]) one?.close()
+  /** Works on all hosts at once. A failure is thrown when all have finished, so that a repetition overlaps nothing. */
+  async #onAll(work: (machine: Machine) => Promise<void>): Promise<void> {
+    const results = await Promise.allSettled(this.machines.map(work))
+    for (const [at, result] of results.entries())
+      if (result.status === 'rejected')
+        throw new EngineError(`${this.machine(at).name}: ${result.reason}`)
+  }
+
+  async #prepare(start: () => Promise<void>): Promise<World> {
+    try {
+      for (const one of this.machines) await one.prepare()
+      await start()
+      return this
+    } catch (error) {
+      await this.close()
+      throw error
+    }
   }
 }

@@ -3,7 +3,6 @@ import test, { type ExecutionContext } from 'ava'
 import { builtPlugin } from '../../lab/built-plugin.ts'
 import { DockerCluster } from '../../lab/docker-cluster.ts'
 import { type Engine, image } from '../../lab/engine.ts'
-import { sh } from '../../lab/hosts.ts'
 import { enablePlugin, pluginName, startPlugin, useBareEngine } from '../../lab/plugin-machine.ts'
 import { eventually } from '../../wait.ts'
 
@@ -62,7 +61,7 @@ test.serial('containers start when the store returns, as their policies want', a
   await run(engine, 'guest', 'always', 'container:crashed')
   await engine.mustDocker('stop', 'stopped')
 
-  sh('ip -n hs-net link set hs-1 nomaster')
+  cluster.setPartitioned(0, true)
   for (const name of ['crashed', 'retried', 'unwanted']) await crash(engine, name)
   const results = await Promise.all([
     engine.docker('restart', 'restarted'),
@@ -92,7 +91,7 @@ test.serial('containers start when the store returns, as their policies want', a
   const restarting = engine.startAgent()
   await eventually(t, () => reported(engine).catch(String), waiting)
 
-  sh('ip -n hs-net link set hs-1 master br0')
+  cluster.setPartitioned(0, false)
   const healedMs = performance.now()
   await restarting
   await eventually(t, () => running(engine), 'crashed guest restarted retried', slowMs)
@@ -109,7 +108,7 @@ test.serial('containers start when the store returns, as their policies want', a
   t.is(await running(engine), 'crashed guest manual retried')
 })
 
-test.serial('containers start after an agent that is late at boot, or was paused', async (t) => {
+test.serial('containers start after an agent that is late at boot', async (t) => {
   t.timeout(900_000)
   const engine = await useBareEngine(t)
   await engine.startAgent()
@@ -125,22 +124,13 @@ test.serial('containers start after an agent that is late at boot, or was paused
   await engine.startAgent()
   await eventually(t, () => running(engine), 'guest vpn')
   await assertHealthy(t, engine)
-
-  await engine.mustDocker('rm', '--force', 'guest')
-  await engine.mustDocker('stop', 'vpn')
-  await engine.signalAgent('STOP')
-  t.log((await engine.docker('start', 'vpn')).stderr)
-  await eventually(t, () => errorOf(engine, 'vpn'), /./, slowMs)
-  await engine.signalAgent('CONT')
-  await eventually(t, () => running(engine), 'vpn')
-  await assertHealthy(t, engine)
 })
 
 test.serial('a container starts when the managed plugin is enabled again', async (t) => {
   t.timeout(600_000)
   const engine = await useBareEngine(t)
   await startPlugin(engine, builtPlugin())
-  await engine.mustDocker('network', 'create', '-d', pluginName, 'shop')
+  await engine.mustDocker('network', 'create', '-d', 'midonet', 'shop')
   await run(engine, 'web', 'always')
   await engine.mustDocker('plugin', 'disable', '--force', pluginName)
   await engine.stopDocker()

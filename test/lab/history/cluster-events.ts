@@ -1,0 +1,237 @@
+/** The events of the history test that only a cluster of three hosts has. */
+import { setTimeout as sleep } from 'node:timers/promises'
+import { Engine, EngineError } from '../engine.ts'
+import { joinUnderlay, sh } from '../hosts.ts'
+import { clusterOf, must } from '../managed-cluster.ts'
+import type { Random } from '../random.ts'
+import { choose } from './application.ts'
+import {
+  checkCluster,
+  checkDownIsReported,
+  checkLossIsReported,
+  problemsOf,
+} from './cluster-invariants.ts'
+import { boot, type Event, events, killEtcd, lateMs, type Scene } from './events.ts'
+import { lasting } from './lasting.ts'
+import type { Machine } from './machine.ts'
+import { underlayMtu } from './world.ts'
+
+const data = '/var/lib/midonet'
+const waitMs = 120_000
+
+const othersOf = ({ world, machine }: Scene) => world.machines.filter((one) => one !== machine)
+
+/** Records violations, and ends the event if there are any. */
+async function demand({ invariants }: Scene, check: Promise<string[]>): Promise<void> {
+  const violations = await check
+  for (const one of violations) invariants.violations.add(one)
+  if (violations.length > 0) throw new EngineError('the event was not completed')
+}
+
+/** Waits until each host has a quorum, or has none. The time for the recovery of the containers begins with it. */
+function awaitQuorum(scene: Scene, machines: readonly Machine[], hasQuorum = true): Promise<void> {
+  const find = async ({ engine, name }: Machine) =>
+    (await clusterOf(engine))?.hasQuorum === hasQuorum
+      ? []
+      : [`settling: ${name} ${hasQuorum ? 'has no quorum' : 'still reports a quorum'}`]
+  const check = async () => (await Promise.all(machines.map(find))).flat()
+  return demand(scene, lasting(waitMs, check))
+}
+
+/** Boots a host with the agent first, with Docker first, or with a late agent. */
+function bootSomehow(machine: Machine, random: Random): Promise<void> {
+  return boot(machine, choose(random, [undefined, undefined, 0, 2_000, lateMs]))
+}
+
+async function join(scene: Scene): Promise<void> {
+  const { world, machine, random } = scene
+  const others = othersOf(scene)
+  await demand(scene, checkCluster(others, [machine]))
+  const token = await must(choose(random, others).engine, 'cluster', 'token', '--quiet')
+  await must(machine.engine, 'cluster', 'join', token)
+  await demand(scene, checkCluster(world.machines))
+}
+
+/** Gives a host the next of its five addresses in the underlay's subnet, and returns that address. */
+async function renumber({ world: { cluster } }: Scene, { index }: Machine): Promise<string> {
+  const last = Number((await cluster.addressOf(index)).split('.')[3])
+  const address = `192.168.77.${(last + 10) % 50}`
+  await cluster.setAddress(index, address)
+  return address
+}
+
+/** Waits until the hosts know each other by their current addresses, and have settled. */
+async function awaitAddresses(scene: Scene): Promise<void> {
+  const { cluster, machines } = scene.world
+  const expected = await Promise.all(machines.map(({ index }) => cluster.addressOf(index)))
+  const find = async ({ engine, name }: Machine) => {
+    const known = (await clusterOf(engine))?.hosts.map(({ address }) => address) ?? []
+    return expected.every((one) => known.includes(one)) ? [] : [`settling: ${name} knows ${known}`]
+  }
+  await demand(
+    scene,
+    lasting(waitMs, async () => (await Promise.all(machines.map(find))).flat()),
+  )
+  await demand(scene, checkCluster(machines))
+}
+
+export const clusterEvents = {
+  async 'power-cut'(scene) {
+    const { world, machine, random } = scene
+    await Promise.all(world.machines.map((one) => world.reboot(one)))
+    const starting = [bootSomehow(machine, random)]
+    // In most cases, Docker on the first host has given up before a quorum exists.
+    if (random.below(4) > 0) {
+      await starting[0]
+      await demand(scene, checkDownIsReported(world, machine))
+      await demand(scene, checkLossIsReported([machine]))
+    }
+    const others = othersOf(scene)
+    for (const one of random.below(2) === 0 ? others : others.reverse()) {
+      const booting = bootSomehow(one, random)
+      starting.push(booting)
+      await Promise.race([Promise.allSettled([booting]), sleep(random.below(10_000))])
+    }
+    await Promise.all(starting)
+    await awaitQuorum(scene, world.machines)
+  },
+  async 'reboot-host'(scene) {
+    const { world, machine, random } = scene
+    await world.reboot(machine)
+    await demand(scene, checkLossIsReported(othersOf(scene)))
+    await bootSomehow(machine, random)
+    await awaitQuorum(scene, world.machines)
+  },
+  async partition(scene) {
+    const { world, machine, random } = scene
+    const { engine } = machine
+    const restarted = world.servicesOn(machine).filter(({ restart }) => restart !== 'no')
+    const victim = random.pick(
+      machine.containers.all.filter(({ service }) =>
+        restarted.some(({ name }) => name === service),
+      ),
+    )
+    world.cluster.setPartitioned(machine.index, true)
+    if (victim !== undefined) {
+      if (random.below(2) === 0) await engine.docker('restart', victim.id)
+      else await engine.run('kill', '-KILL', await engine.pidOf(victim.id))
+    }
+    await demand(scene, checkLossIsReported(world.machines))
+    await demand(scene, checkDownIsReported(world, machine))
+    world.cluster.setPartitioned(machine.index, false)
+    await awaitQuorum(scene, world.machines)
+  },
+  async 'kill-etcd'(scene) {
+    const { code, stderr } = await scene.machine.engine.run('sh', '-ec', killEtcd)
+    if (code !== 0) throw new EngineError(stderr)
+    if (scene.random.below(2) === 0) await events['docker-restart'](scene)
+    await awaitQuorum(scene, scene.world.machines)
+  },
+  // The steps are those of "Add a removed host again" in the manual.
+  async 'remove-and-join'(scene) {
+    const { world, machine, random } = scene
+    await must(choose(random, othersOf(scene)).engine, 'host', 'remove', '--force', machine.name)
+    const isRemoved = ({ code }: { code: string }) => /^(host-removed|cluster-revoked)$/.test(code)
+    const check = async () =>
+      (await problemsOf(machine)).some(isRemoved)
+        ? []
+        : [`honesty: ${machine.name} does not report its removal`]
+    await demand(scene, lasting(waitMs, check))
+    await world.clear(machine)
+    await must(machine.engine, 'cluster', 'leave')
+    await join(scene)
+    await world.up()
+  },
+  async 'leave-and-join'(scene) {
+    await must(scene.machine.engine, 'cluster', 'leave')
+    await join(scene)
+  },
+  async 'backup-and-restore'(scene) {
+    const { world, machine, random } = scene
+    await must(machine.engine, 'cluster', 'backup', '/run/backup.json')
+    // Containers do not return to the time of the backup.
+    await events[choose(random, ['docker-restart', 'scale', 'down-and-up', 'edit-lists'])](scene)
+    await must(machine.engine, 'cluster', 'restore', '--force', '/run/backup.json')
+    await demand(scene, checkCluster(world.machines))
+  },
+  async recover(scene) {
+    const { world, machine, random } = scene
+    const others = othersOf(scene)
+    await Promise.all(others.map((one) => world.reboot(one)))
+    await awaitQuorum(scene, [machine], false)
+    await demand(scene, checkLossIsReported([machine]))
+    await must(machine.engine, 'cluster', 'recover')
+    await awaitQuorum(scene, [machine])
+    // Together, the old voters have a quorum of their own.
+    await Promise.all(others.map((one) => bootSomehow(one, random)))
+    await demand(scene, checkCluster(world.machines))
+  },
+  async clone(scene) {
+    const { world, machine, invariants } = scene
+    const copy = await Engine.open()
+    const index = world.machines.length
+    joinUnderlay(String(copy.pid), index, underlayMtu)
+    try {
+      const [from, to] = [machine.engine, copy].map(({ pid }) => `/proc/${pid}/root${data}`)
+      // Like a snapshot of a running machine, the copy may lack a file that is being replaced.
+      sh(`cp -a ${from}/. ${to} || test -e ${to}/cluster/host.key`)
+      await copy.run('hostname', machine.name)
+      // A copy need not become ready.
+      void Promise.allSettled([copy.startAgent()])
+      const check = async () => {
+        const status = await copy.status().then(JSON.stringify, String)
+        return status.includes('"cluster-copy"') ? [] : [`honesty: the copy reports ${status}`]
+      }
+      await demand(scene, lasting(waitMs, check))
+      await awaitAddresses(scene)
+      await invariants.checkRecovery()
+      await invariants.checkStatus()
+    } finally {
+      sh(`ip -n hs-net link delete hs-${index + 1}`)
+      await copy.close()
+    }
+  },
+  async 'new-address'(scene) {
+    await renumber(scene, scene.machine)
+    await awaitAddresses(scene)
+  },
+  async 'new-addresses'(scene) {
+    const [, ...peers] = await Promise.all(
+      [scene.machine, ...othersOf(scene)].map((one) => renumber(scene, one)),
+    )
+    await must(
+      scene.machine.engine,
+      'cluster',
+      'address',
+      ...peers.flatMap((one) => ['--peer', one]),
+    )
+    await awaitAddresses(scene)
+  },
+  async rotate(scene) {
+    const { world, machine, invariants } = scene
+    const authorityOf = async ({ engine }: Machine) =>
+      (await engine.run('cat', `${data}/cluster/ca.crt`)).stdout
+    const before = await authorityOf(machine)
+    const token = await must(machine.engine, 'cluster', 'token', '--quiet')
+    await must(machine.engine, 'cluster', 'rotate')
+    const check = async () =>
+      (await Promise.all(world.machines.map(authorityOf))).includes(before)
+        ? ['authority: a host still has the previous certificate authority']
+        : []
+    await demand(scene, lasting(waitMs, check))
+    await demand(scene, checkCluster(world.machines))
+    const listed = await must(machine.engine, 'cluster', 'token', 'list')
+    if (listed.includes(token.split('_')[3] ?? ''))
+      invariants.violations.add('authority: a token has outlived the rotation')
+  },
+} satisfies Record<string, Event>
+
+export type ClusterEventName = keyof typeof clusterEvents
+
+/** The events that a random history does not draw. `HISTORY` can still name them. */
+export const disabledClusterEvents: readonly ClusterEventName[] = [
+  'clone',
+  'new-address',
+  'new-addresses',
+  'rotate',
+]

@@ -1,0 +1,143 @@
+/** One host of the history test: Docker, Compose, the agent, and the servers outside. */
+import { once } from 'node:events'
+import { writeFileSync } from 'node:fs'
+import { createInterface } from 'node:readline'
+import { downloaded } from '../../downloads/catalog.ts'
+import { hostNamespaceOf, MockUpstream, setResolvers } from '../dns-upstream.ts'
+import type { Fault } from '../docker-relay.ts'
+import { type Engine, EngineError, hostAddress, outsideAddress } from '../engine.ts'
+import { timers } from '../timers.ts'
+import { WallClock } from '../wall-clock.ts'
+import { Containers } from './containers.ts'
+import { Station } from './station.ts'
+
+/** The shortened duration of one hour, in milliseconds. */
+export const hourMs = 3_000
+
+/** The external servers by name, with the addresses between which the name moves. */
+export const servers: Readonly<Record<string, readonly string[]>> = {
+  'api.example.com': ['44.1.0.1', '44.1.1.1'],
+  'www.example.org': ['44.1.2.1', '44.1.3.1'],
+  'secret.example.net': ['44.1.4.1', '44.1.5.1'],
+}
+const resolvers = [outsideAddress, '192.0.2.3']
+
+/** The settings of every agent. */
+export const agentSettings = timers({ dnsHold: hourMs })
+
+/** Docker waits 15 seconds for a missing agent, for one container after the other. */
+const dockerStartMs = 300_000
+
+export class Machine {
+  readonly engine: Engine
+  readonly index: number
+  readonly containers: Containers
+  readonly upstreams: readonly MockUpstream[]
+  outside: Station | undefined
+  #host: Station | undefined
+  /** The agent of a release, to run instead of this tree's. */
+  program: string | undefined
+  hasLiveRestore = false
+  /** Whether the services without a restart policy may be stopped. */
+  hasLostContainers = false
+  /** Whether Docker has started without live restore, and has stopped the containers that were still running. */
+  hasStoppedContainers = false
+  #clock: WallClock | undefined
+  #relay: ((faults: readonly Fault[]) => Promise<void>) | undefined
+
+  /** `answers` has the current address of each external name. */
+  constructor(engine: Engine, index: number, answers: ReadonlyMap<string, string>) {
+    this.engine = engine
+    this.index = index
+    this.containers = new Containers(engine, index)
+    const zone = Object.keys(servers).map((name) => [name, () => [answers.get(name) ?? '']])
+    this.upstreams = resolvers.map(() => new MockUpstream(Object.fromEntries(zone)))
+  }
+
+  /** The host's name in a cluster. */
+  get name(): string {
+    return `h${this.index + 1}`
+  }
+
+  /** Releases everything except the engine. */
+  close(): void {
+    this.#closeSockets()
+    this.#clock?.close()
+  }
+
+  startAgent(): Promise<void> {
+    const relay = this.#relay && { MIDONET_DOCKER_SOCKET: '/run/relay.sock' }
+    const settings = { ...agentSettings, ...this.#clock?.settings, ...relay }
+    return this.engine.startAgent('022', settings, this.program)
+  }
+
+  startDocker(): Promise<void> {
+    return this.engine.startDocker(this.hasLiveRestore ? ['--live-restore'] : [], dockerStartMs)
+  }
+
+  /** Cuts the power with `cut`, and boots without Docker and the agent. */
+  async reboot(cut: () => Promise<void>): Promise<void> {
+    this.#closeSockets()
+    this.#relay = undefined
+    this.hasLostContainers = true
+    await cut()
+    await this.prepare()
+  }
+
+  /** Returns the function that sets the faults of Docker's API. The first call restarts the agent behind a relay. */
+  async relay(): Promise<(faults: readonly Fault[]) => Promise<void>> {
+    if (this.#relay !== undefined) return this.#relay
+    const program = new URL('../docker-relay.js', import.meta.url).pathname
+    const child = this.engine.spawn(process.execPath, program, '/run/relay.sock')
+    const lines = createInterface(child.stdout ?? process.stdin)
+    await once(lines, 'line')
+    this.#relay = async (faults) => {
+      child.stdin?.write(`${JSON.stringify(faults)}\n`)
+      await once(lines, 'line')
+    }
+    await this.engine.stopAgent()
+    await this.startAgent()
+    return this.#relay
+  }
+
+  /** Returns the agent's own clock. The first call restarts the agent with it. */
+  async clock(): Promise<WallClock> {
+    if (this.#clock !== undefined) return this.#clock
+    this.#clock = new WallClock()
+    await this.engine.stopAgent()
+    await this.startAgent()
+    return this.#clock
+  }
+
+  /** Runs Compose with the text of a file. @throws EngineError */
+  async compose(text: string, ...words: string[]): Promise<void> {
+    const file = '/run/compose.yaml'
+    writeFileSync(`/proc/${this.engine.pid}/root${file}`, text)
+    const version = process.env.MIDONET_ENGINE_ROOT ? [] : ['DOCKER_API_VERSION=1.41']
+    const program = `${downloaded('conda-compose')}/bin/docker-compose`
+    const command = [...version, program, '-f', file, '-p', 'app', ...words]
+    const { code, stderr } = await this.engine.run('env', ...command)
+    if (code !== 0) throw new EngineError(`compose ${words.join(' ')}: ${stderr.slice(-600)}`)
+  }
+
+  /** Starts the servers. */
+  async prepare(): Promise<void> {
+    const { engine } = this
+    await setResolvers(engine, ...resolvers)
+    await engine.outside('ip', 'address', 'add', '44.1.0.0/16', 'dev', 'lo')
+    await engine.outside('ip', 'address', 'add', `${resolvers[1]}/24`, 'dev', 'eth0')
+    const namespace = await engine.namespaceOf('outside')
+    for (const [at, address] of resolvers.entries())
+      await this.upstreams[at]?.listen(address, 53, namespace)
+    this.outside = new Station('outside', namespace)
+    // A UDP server replies from the right address only if it is bound to it.
+    for (const address of [outsideAddress, ...Object.values(servers).flat()])
+      this.outside.serve(address)
+    this.#host = new Station('host', hostNamespaceOf(engine))
+    this.#host.serve(hostAddress)
+  }
+
+  #closeSockets(): void {
+    for (const one of [this.containers, this.outside, this.#host, ...this.upstreams]) one?.close()
+  }
+}
