@@ -23,9 +23,12 @@ import { type Verdict, Verdicts } from './verdicts.ts'
 /** The limits of the starter. */
 export const limits = {
   /** The attempts for one container. One that fails during an outage of the store does not count. */
-  attempts: 20,
-  /** The pause after a failed attempt, which doubles up to `mostMs`. */
-  pause: { firstMs: 2_000, mostMs: 20_000 },
+  attempts: 30,
+  /**
+   * The pause after a failed attempt. The first ones are short, because the endpoint that Docker could not delete
+   * during the outage keeps the container's fixed address and ports until the reconciler has removed it.
+   */
+  pause: { shortMs: 3_000, shortAttempts: 12, longMs: 20_000 },
   /** The interval of passes while a container waits. Such a pass sends no request. */
   waitingMs: 1_000,
   /** Docker undoes a failed start before it records the failure. */
@@ -105,7 +108,7 @@ export class Starter {
     const failures = await this.#inspect([...this.#suspects])
     const nowMs = this.#scope.clock.now()
     for (const { failed, sinceMs } of this.#down.values())
-      if (this.#actionOf(failed) === 'report' && nowMs - sinceMs >= limits.reportMs)
+      if (this.#actionOf(failed) === 'report-briefly' && nowMs - sinceMs >= limits.reportMs)
         this.#decide(failed, 'ignore')
     const due = [...this.#down.values()].filter((one) => this.#isDue(one))
     await mapConcurrently(due, limits.concurrency, (one) => this.#start(one))
@@ -116,7 +119,7 @@ export class Starter {
   #nextPassMs(): number {
     const all = [...this.#down.values()]
     if (this.#suspects.size > 0 || all.some((one) => this.#isPending(one))) return limits.waitingMs
-    const reported = all.filter(({ failed }) => this.#actionOf(failed) === 'report')
+    const reported = all.filter(({ failed }) => this.#actionOf(failed) === 'report-briefly')
     const firstMs = reported.reduce((least, { sinceMs }) => Math.min(least, sinceMs), idle)
     return firstMs + limits.reportMs - this.#scope.clock.now()
   }
@@ -188,9 +191,9 @@ export class Starter {
   #firstAction(failed: FailedStart): Verdict['action'] | undefined {
     const { cause, owner = '' } = failed
     if (cause === 'foreign' || (cause === 'owner' && !this.#down.has(owner))) return undefined
-    if (isWanted(failed)) return 'start'
-    // Otherwise a user has received the refusal of a mistake, with its remedy.
-    return cause === 'permanent' ? undefined : 'report'
+    if (cause !== 'permanent') return isWanted(failed) ? 'start' : 'report-briefly'
+    // Without a policy that wants the container, a user has received the refusal of a mistake, with its remedy.
+    return isWanted(failed) ? 'report' : undefined
   }
 
   #decide(failed: FailedStart, action: Verdict['action']): void {
@@ -213,8 +216,7 @@ export class Starter {
   }
 
   #isPending({ failed, attempts }: Down): boolean {
-    const mayPass = failed.cause === 'temporary' || failed.cause === 'owner'
-    return this.#actionOf(failed) === 'start' && mayPass && attempts < limits.attempts
+    return this.#actionOf(failed) === 'start' && attempts < limits.attempts
   }
 
   #isDue(down: Down): boolean {
@@ -246,8 +248,8 @@ export class Starter {
     } catch (error) {
       this.#scope.warn(`container ${name} did not start: ${errorMessage(error)}`)
       if (!this.#isOutage()) down.attempts++
-      const { firstMs, mostMs } = limits.pause
-      down.nextMs = this.#scope.clock.now() + Math.min(mostMs, firstMs * 2 ** (down.attempts - 1))
+      const { shortMs, shortAttempts, longMs } = limits.pause
+      down.nextMs = this.#scope.clock.now() + (down.attempts < shortAttempts ? shortMs : longMs)
       this.#suspects.add(id)
       this.#loop.within(0)
     }
@@ -265,7 +267,7 @@ export class Starter {
 
 /** Docker does not record `docker stop` for a container that is down, so a user removes the policy instead. */
 function nextAction({ policy }: FailedStart, before: Verdict['action']): Verdict['action'] {
-  return before === 'start' && policy === 'no' ? 'ignore' : before
+  return before !== 'report-briefly' && policy === 'no' ? 'ignore' : before
 }
 
 /** Orders containers so that each follows the container whose network namespace it uses. */

@@ -7,7 +7,7 @@ import { StateFile } from '../../policy/state-file.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { fromJsonLines, readIfExists, toJsonLines, writeAtomic } from '../../text/file.ts'
 
-const actions = ['start', 'report', 'ignore'] as const
+const actions = ['start', 'report', 'report-briefly', 'ignore'] as const
 
 /** The decision about a container, which applies until the container next runs. */
 export interface Verdict {

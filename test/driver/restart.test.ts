@@ -164,8 +164,10 @@ test('a waiting container stays down if it loses its policy, or has run and was 
 test('the attempts to start a container are bounded, and a failed inspection delays no other', async (t) => {
   const { clock, scope, engine, started, run, fail, startAgent } = await setUp(t)
   engine.onStart = (id) => {
-    if (id === 'web') throw new DockerError(unreachable)
-    run(id)
+    if (id !== 'web') return run(id)
+    // The endpoint from before the outage still has the port.
+    fail(id, { error: mistake })
+    throw new DockerError(mistake)
   }
   for (const id of ['locked', 'web', 'db']) fail(id)
   engine.failing.add('describe locked')

@@ -9,8 +9,14 @@ import { eventually } from '../../wait.ts'
 /** Docker waits 15 seconds for a missing driver in each call. */
 const slowMs = 240_000
 
-function run(engine: Engine, name: string, policy: string, network = 'shop'): Promise<string> {
-  return engine.sleeper(name, network, '--restart', policy, '--stop-signal', 'KILL')
+function run(
+  engine: Engine,
+  name: string,
+  policy: string,
+  network = 'shop',
+  ...flags: string[]
+): Promise<string> {
+  return engine.sleeper(name, network, '--restart', policy, '--stop-signal', 'KILL', ...flags)
 }
 
 async function running(engine: Engine): Promise<string> {
@@ -54,7 +60,8 @@ test.serial('containers start when the store returns, as their policies want', a
   await cluster.network(0, 'shop', '10.7.0.0/24')
   await Promise.all([
     ...['crashed', 'stopped', 'unwanted'].map((name) => run(engine, name, 'always')),
-    run(engine, 'restarted', 'unless-stopped'),
+    // The endpoint that Docker cannot delete without the store has this address and this port.
+    run(engine, 'restarted', 'unless-stopped', 'shop', '--ip=10.7.0.200', '--publish=8080:80'),
     run(engine, 'retried', 'on-failure:3'),
     run(engine, 'manual', 'no'),
   ])
@@ -83,17 +90,14 @@ test.serial('containers start when the store returns, as their policies want', a
   const waiting =
     'crashed:pending guest:pending manual:failed new:failed restarted:pending retried:pending'
   await eventually(t, () => reported(engine), `${waiting} unwanted:pending`, slowMs)
-  t.log((await engine.midonet('status')).stdout)
   await runRemedy(engine, 'unwanted')
   await eventually(t, () => reported(engine), waiting)
   await engine.stopAgent('KILL')
-  // The agent is not ready without its store.
-  const restarting = engine.startAgent()
-  await eventually(t, () => reported(engine).catch(String), waiting)
+  await engine.startAgent()
+  await eventually(t, () => reported(engine), waiting)
 
   cluster.setPartitioned(0, false)
   const healedMs = performance.now()
-  await restarting
   await eventually(t, () => running(engine), 'crashed guest restarted retried', slowMs)
   t.log(`the containers ran after ${Math.round(performance.now() - healedMs)} ms`)
   t.true(await engine.reaches('guest', await engine.address('retried', 'shop')))
@@ -107,6 +111,30 @@ test.serial('containers start when the store returns, as their policies want', a
   await assertHealthy(t, engine)
   t.is(await running(engine), 'crashed guest manual retried')
 })
+
+test.serial(
+  'a host that boots before its store starts containers with their fixed addresses',
+  async (t) => {
+    t.timeout(600_000)
+    const cluster = await DockerCluster.start(t, 1)
+    const engine = cluster.engine(0)
+    await cluster.network(0, 'shop', '10.7.0.0/24')
+    await run(engine, 'web', 'always', 'shop', '--ip=10.7.0.200', '--publish=8080:80')
+    await run(engine, 'db', 'on-failure')
+    await run(engine, 'job', 'no')
+    await cluster.reboot(0)
+    cluster.setPartitioned(0, true)
+    await engine.startAgent()
+    await engine.startDocker([], slowMs)
+    await eventually(t, () => reported(engine), 'db:pending web:pending')
+    cluster.setPartitioned(0, false)
+    const healedMs = performance.now()
+    await eventually(t, () => running(engine), 'db web', slowMs)
+    t.log(`the containers ran after ${Math.round(performance.now() - healedMs)} ms`)
+    t.true(await engine.reaches('db', '10.7.0.200'))
+    await assertHealthy(t, engine)
+  },
+)
 
 test.serial('containers start after an agent that is late at boot', async (t) => {
   t.timeout(900_000)
