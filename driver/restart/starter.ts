@@ -265,9 +265,11 @@ export class Starter {
   }
 }
 
-/** Docker does not record `docker stop` for a container that is down, so a user removes the policy instead. */
-function nextAction({ policy }: FailedStart, before: Verdict['action']): Verdict['action'] {
-  return before !== 'report-briefly' && policy === 'no' ? 'ignore' : before
+/** Returns the action for a container that has not run since the last decision. Its policy may have changed. */
+function nextAction(failed: FailedStart, before: Verdict['action']): Verdict['action'] {
+  if (failed.cause === 'temporary' && isWanted(failed)) return 'start'
+  // Docker does not record `docker stop` for a container that is down, so a user removes the policy instead.
+  return before !== 'report-briefly' && failed.policy === 'no' ? 'ignore' : before
 }
 
 /** Orders containers so that each follows the container whose network namespace it uses. */

@@ -7,6 +7,7 @@ import { StateFile } from '../../policy/state-file.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { fromJsonLines, readIfExists, toJsonLines, writeAtomic } from '../../text/file.ts'
 
+/** `report` lasts until the container runs or is removed. `report-briefly` turns into `ignore` by itself. */
 const actions = ['start', 'report', 'report-briefly', 'ignore'] as const
 
 /** The decision about a container, which applies until the container next runs. */

@@ -77,7 +77,7 @@ test('a Join is rolled back if the forwarder does not apply it', async (t) => {
   await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
   await call('NetworkDriver.CreateEndpoint', endpointBody(red, first, '10.1.0.2/24'))
   const { body } = await call('NetworkDriver.Join', joinBody(red, first))
-  t.is(body?.Err, 'forwarding is stalled')
+  t.is(body?.Err, 'midonet: forwarding is stalled; try again later')
   t.deepEqual(store.list('binding'), [])
   t.deepEqual(links.list(), [])
   shouldFail = false
@@ -96,7 +96,7 @@ test('published ports are rolled back if the gateway does not apply them', async
   shouldFail = true
   const body = portsBody(red, first, [[0, 80]])
   const response = await call('NetworkDriver.ProgramExternalConnectivity', body)
-  t.is(response.body?.Err, 'install nftables')
+  t.is(response.body?.Err, 'midonet: install nftables; try again later')
   t.deepEqual(store.get('endpoint', first)?.publications, [])
 })
 

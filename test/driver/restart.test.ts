@@ -120,6 +120,10 @@ test('only containers whose policy wants it are started, and the other reports e
   await startAgent()
   t.deepEqual(await reported(), ['conflicting'])
   t.is(started.length, 3)
+  // The next boot has another cause.
+  fail('conflicting')
+  await startAgent()
+  t.deepEqual([started.at(-1), await reported()], ['conflicting', []])
 })
 
 test('a container waits for the store without attempts, and starts after the owner of its namespace', async (t) => {

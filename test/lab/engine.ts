@@ -222,7 +222,10 @@ export class Engine {
     const name = process.execPath.split('/').at(-1) ?? ''
     const words = ['-c', script, process.execPath, program]
     this.#agent = this.#daemon('sh', words, this.#settings, name)
-    await this.#waitForStart('the agent', this.#agent, async () => (await this.status()).ready)
+    await this.#waitForStart('the agent', this.#agent, async () => {
+      const { ready, problems } = await this.status()
+      return ready || problems.join('; ')
+    })
   }
 
   async stopAgent(signal: 'TERM' | 'KILL' = 'TERM'): Promise<void> {
@@ -449,7 +452,7 @@ export class Engine {
   async #waitForStart(
     what: string,
     daemon: ChildProcess,
-    isReady: () => Promise<boolean>,
+    isReady: () => Promise<boolean | string>,
     withinMs = limits.startMs / slowness,
   ): Promise<void> {
     const read = () => {

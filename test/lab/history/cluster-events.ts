@@ -40,7 +40,7 @@ function awaitQuorum(scene: Scene, machines: readonly Machine[], hasQuorum = tru
 
 /** Boots a host with the agent first, with Docker first, or with a late agent. */
 function bootSomehow(machine: Machine, random: Random): Promise<void> {
-  return boot(machine, choose(random, [undefined, undefined, 0, 2_000, lateMs]))
+  return boot(machine, random.pick([undefined, undefined, 0, 2_000, lateMs]))
 }
 
 async function join(scene: Scene): Promise<void> {
