@@ -11,7 +11,8 @@ import { addressId } from '../../topology/validate/pool.ts'
 import type { Call, DriverContext } from '../context.ts'
 import { DriverError } from '../error.ts'
 import { clearAbandonedAddress, clearAbandonedEndpoints } from '../model/endpoint/abandoned.ts'
-import { clearPools, takeAddress } from '../model/endpoint/reclaim.ts'
+import { clearPools } from '../model/endpoint/reclaim.ts'
+import { takeUnusedAddress } from '../model/endpoint/released.ts'
 import { claimId, clearClaims, dropClaim, requestNamedPool } from '../model/network/attach.ts'
 import { takenByHost } from '../model/network/subnet.ts'
 import { readPoolName, readSpace } from '../model/options/options.ts'
@@ -110,7 +111,7 @@ async function requestAddressCall(context: DriverContext, body: unknown): Promis
         `midonet: pool ${request.PoolID} is unknown; remove the network and create it again`,
       )
     if (request.Address) clearAbandonedAddress(draft, context, pool.id, request.Address)
-    const address = takeAddress(draft, context, pool.id, {
+    const address = takeUnusedAddress(draft, context, pool, {
       address: request.Address || undefined,
       gateway: request.Options[addressType] === gatewayType,
       host: context.host,

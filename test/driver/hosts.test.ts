@@ -2,10 +2,13 @@
 import test from 'ava'
 import { createNetwork, deleteNetwork } from '../../driver/model/network/network.ts'
 import { readNetworkOptions } from '../../driver/model/options/options.ts'
+import { ipamCalls } from '../../driver/plugin/ipam-driver.ts'
+import { networkCalls } from '../../driver/plugin/network-driver.ts'
 import { findDifferences } from '../../driver/reconcile/diff.ts'
 import { releaseAddress, requestAddress, requestPool } from '../../topology/ipam.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Store } from '../../topology/store/store.ts'
+import { contextOn, dockerId, endpointBody, networkBody } from './agent.ts'
 
 const subnet = '10.7.0.0/24'
 
@@ -146,4 +149,34 @@ test('a gateway shared by two networks on a host stays allocated until both are 
     releaseAddress(draft, 'local_10.7.0.0-24', '10.7.0.1', 'h1')
   })
   t.is(gateway(), undefined)
+})
+
+test('an address is not allocated while another host has missed the deletion of its endpoint', async (t) => {
+  const store = await openMemoryStore()
+  const calls = { ...ipamCalls, ...networkCalls }
+  const contexts = ['h1', 'h2'].map((host) => contextOn(store, host))
+  const call = async (at: number, name: string, body: object) =>
+    Object(await calls[name]?.(contexts[at] ?? t.fail(), body))
+  const PoolID = 'midonet-local_10.7.0.0-24'
+  const request = async (at: number, Address = '') =>
+    (await call(at, 'IpamDriver.RequestAddress', { PoolID, Address, Options: null })).Address
+  const options = { 'org.midonet.bridge': 'red' }
+  for (const [at, { host }] of contexts.entries()) {
+    await store.transact((draft) => {
+      draft.put('host', { id: host, name: host })
+      const { id } = requestPool(draft, { space: 'midonet-local', subnet })
+      requestAddress(draft, id, { address: '10.7.0.1', gateway: true, host })
+    })
+    const network = { id: dockerId(at), subnet, gateway: '10.7.0.1/24', options }
+    await call(at, 'NetworkDriver.CreateNetwork', networkBody(network))
+  }
+  const create = (at: number, address: string) =>
+    call(at, 'NetworkDriver.CreateEndpoint', endpointBody(dockerId(at), dockerId(10 + at), address))
+  await create(0, await request(0, '10.7.0.2'))
+  // The agent was late for DeleteEndpoint, but not for this call.
+  await call(0, 'IpamDriver.ReleaseAddress', { PoolID, Address: '10.7.0.2' })
+  const address = await request(1)
+  t.is(address, '10.7.0.3/24')
+  await create(1, address)
+  t.is(await request(0, '10.7.0.2'), '10.7.0.2/24')
 })

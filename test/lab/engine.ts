@@ -456,7 +456,7 @@ export class Engine {
     withinMs = limits.startMs / slowness,
   ): Promise<void> {
     const read = () => {
-      if (daemon.exitCode !== null) throw new EngineError(`${what} ended`)
+      if ((daemon.exitCode ?? daemon.signalCode) !== null) throw new EngineError(`${what} ended`)
       // Requests fail until the daemon listens.
       return isReady().catch(String)
     }
