@@ -12,6 +12,7 @@ import {
   problemsOf,
 } from './cluster-invariants.ts'
 import { boot, type Event, events, killEtcd, lateMs, type Scene } from './events.ts'
+import { exceptions } from './exceptions.ts'
 import { lasting } from './lasting.ts'
 import type { Machine } from './machine.ts'
 import { underlayMtu } from './world.ts'
@@ -143,6 +144,7 @@ export const clusterEvents = {
     await world.up()
   },
   async 'leave-and-join'(scene) {
+    scene.invariants.forget((path) => exceptions.endsWithMembership(scene.machine, path))
     await must(scene.machine.engine, 'cluster', 'leave')
     await join(scene)
   },

@@ -79,7 +79,10 @@ function reconnect(scene: Scene, container: Container, engine: Engine): Command 
   const network = `app_${choose(random, Object.keys(service?.networks ?? {}))}`
   const alias = random.below(2) === 0 ? [] : ['--alias', container.service]
   return async () => {
-    invariants.forget(container)
+    // The connections of a container end with its interface, as on any driver.
+    invariants.forget(({ client, server }) =>
+      [client.container, server.container].includes(container),
+    )
     // A repetition may find the container disconnected.
     await engine.docker('network', 'disconnect', network, container.id)
     await engine.mustDocker('network', 'connect', ...alias, network, container.id)

@@ -21,6 +21,12 @@ export const exceptions = {
   staysStopped: ({ hasStoppedContainers }: Machine, { restart }: Service) =>
     hasStoppedContainers && restart === 'unless-stopped',
 
+  /** The manual says that the containers of a host that leaves its cluster cannot reach those on other hosts. */
+  endsWithMembership: ({ index }: Machine, { client, server }: Path) =>
+    client.container !== undefined &&
+    server.container !== undefined &&
+    (client.container.host === index) !== (server.container.host === index),
+
   /** The manual says that the flows of observed traffic expire, so that this traffic needs the agent. */
   isObserved: (application: Application, { client, server }: Path) =>
     [client, server].some(

@@ -184,10 +184,10 @@ export class Invariants {
     ]
   }
 
-  /** Ends the open connections of a container whose interface is removed, as on any driver. */
-  forget(container: Container): void {
+  /** Ends the open connections that an event may break. */
+  forget(mayBreak: (path: Path) => boolean): void {
     for (const [key, { path, talk }] of this.#talks)
-      if (path.client.container === container || path.server.container === container) {
+      if (mayBreak(path)) {
         talk.socket.destroy()
         this.#talks.delete(key)
       }
