@@ -94,6 +94,8 @@ async function releasePoolCall({ store, host }: DriverContext, body: unknown): P
   if (store.get('pool', PoolID) !== undefined)
     await store.transact((draft) => {
       dropClaim(draft, host, PoolID)
+      // The removal has released this host's reference. The other hosts would lose one, and could not share the pool.
+      if (draft.get('removedHost', host) !== undefined && !PoolID.startsWith(globalSpace)) return
       // A Swarm's addresses belong to whichever host was its leader.
       releasePool(draft, PoolID, PoolID.startsWith(globalSpace) ? undefined : host)
     })

@@ -1,5 +1,6 @@
 /** Docker engines on several hosts that share a store, a network and its address pool. */
 import test from 'ava'
+import { removeHost } from '../../cluster/hosts/removal.ts'
 import { createNetwork, deleteNetwork } from '../../driver/model/network/network.ts'
 import { readNetworkOptions } from '../../driver/model/options/options.ts'
 import { ipamCalls } from '../../driver/plugin/ipam-driver.ts'
@@ -179,4 +180,17 @@ test('an address is not allocated while another host has missed the deletion of 
   t.is(address, '10.7.0.3/24')
   await create(1, address)
   t.is(await request(0, '10.7.0.2'), '10.7.0.2/24')
+})
+
+test('a removed host does not release its reference to a pool a second time', async (t) => {
+  const store = await shared()
+  const PoolID = 'local_10.7.0.0-24'
+  await store.transact((draft) => {
+    draft.put('host', { id: 'h3', name: 'h3' })
+    requestPool(draft, { space: 'local', subnet })
+  })
+  await removeHost(store, 'h2', { force: true })
+  t.is(store.get('pool', PoolID)?.references, 2)
+  await ipamCalls['IpamDriver.ReleasePool']?.(contextOn(store, 'h2'), { PoolID })
+  t.is(store.get('pool', PoolID)?.references, 2)
 })
