@@ -1,3 +1,4 @@
+import { once } from 'node:events'
 import {
   existsSync,
   lstatSync,
@@ -14,7 +15,8 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
 import { openEarlySocket } from '../../api/early-socket.ts'
 import { limits, listenOnSocket, SocketError } from '../../api/socket.ts'
-import { createPluginApp } from '../../driver/plugin/server.ts'
+import { createPluginApp, type TimedCall } from '../../driver/plugin/server.ts'
+import { directoryOf } from '../runtime/scope.ts'
 import { eventually } from '../wait.ts'
 import { contextOf, dockerId, networkBody, post, send, startAgent } from './agent.ts'
 
@@ -156,6 +158,28 @@ test('a call that hangs times out, and the next call works', async (t) => {
   const { body } = await call('NetworkDriver.Join', ids)
   t.regex(String(body?.Err), /NetworkDriver\.Join took longer than 0\.1 s/)
   t.is((await call('NetworkDriver.EndpointOperInfo', ids)).status, 200)
+})
+
+test('a call that Docker has given up on counts as failed, even if its work succeeds', async (t) => {
+  const outcomes: string[] = []
+  const ready = Promise.resolve({
+    context: await contextOf(t),
+    names: new Map(),
+    starting: Promise.resolve(),
+    timed: ({ outcome }: TimedCall) => void outcomes.push(outcome),
+  })
+  const Slow = async () => {
+    client.end()
+    await once(client, 'close')
+    return {}
+  }
+  const path = join(directoryOf(t), 'midonet.sock')
+  const app = createPluginApp({ plain: {}, calls: { Slow }, lenient: {} }, ready)
+  const server = await listenOnSocket(path, app)
+  t.teardown(() => server.close())
+  const client = connect(path).resume()
+  client.write('POST /Slow HTTP/1.1\r\nHost: plugin\r\nContent-Length: 2\r\n\r\n{}')
+  await eventually(t, () => outcomes, ['error'])
 })
 
 test('calls beyond the concurrency limit are rejected, not queued', async (t) => {
