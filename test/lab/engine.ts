@@ -203,12 +203,11 @@ export class Engine {
     return child
   }
 
-  async startDocker(flags: readonly string[] = []): Promise<void> {
+  /** Docker responds only after it has tried to start its containers, which is slow without their driver. */
+  async startDocker(flags: readonly string[] = [], withinMs?: number): Promise<void> {
     this.#dockerd = this.#daemon('dockerd', ['--cgroup-parent', `/${this.#name()}`, ...flags])
-    await this.#waitForStart('Docker', this.#dockerd, async () => {
-      await this.askDocker('/version')
-      return true
-    })
+    const responds = async () => Boolean(await this.askDocker('/version'))
+    await this.#waitForStart('Docker', this.#dockerd, responds, withinMs)
   }
 
   /** Ends dockerd and waits until it is gone. */
@@ -223,7 +222,10 @@ export class Engine {
     const name = process.execPath.split('/').at(-1) ?? ''
     const words = ['-c', script, process.execPath, program]
     this.#agent = this.#daemon('sh', words, this.#settings, name)
-    await this.#waitForStart('the agent', this.#agent, async () => (await this.status()).ready)
+    await this.#waitForStart('the agent', this.#agent, async () => {
+      const { ready, problems } = await this.status()
+      return ready || problems.join('; ')
+    })
   }
 
   async stopAgent(signal: 'TERM' | 'KILL' = 'TERM'): Promise<void> {
@@ -450,18 +452,17 @@ export class Engine {
   async #waitForStart(
     what: string,
     daemon: ChildProcess,
-    isReady: () => Promise<boolean>,
+    isReady: () => Promise<boolean | string>,
+    withinMs = limits.startMs / slowness,
   ): Promise<void> {
     const read = () => {
-      if (daemon.exitCode !== null) throw new EngineError(`${what} ended`)
+      if ((daemon.exitCode ?? daemon.signalCode) !== null) throw new EngineError(`${what} ended`)
       // Requests fail until the daemon listens.
       return isReady().catch(String)
     }
-    await waitFor(`${what} to start`, read, true, limits.startMs / slowness).catch(
-      (error: Error) => {
-        throw new EngineError(`${error.message}:\n${this.log()}`)
-      },
-    )
+    await waitFor(`${what} to start`, read, true, withinMs).catch((error: Error) => {
+      throw new EngineError(`${error.message}:\n${this.log()}`)
+    })
   }
 
   /** Imports the image from a generated tar file, so that no registry is needed. */
