@@ -20,7 +20,7 @@ import type { DeletionGuard } from '../topology/deletion-guard.ts'
 import { isStoreOutage } from '../topology/error.ts'
 import type { Store } from '../topology/store/store.ts'
 import { settleCredentials } from './access/credential-change.ts'
-import { RosterSearch } from './access/exchange.ts'
+import { searchRoster } from './access/exchange.ts'
 import { Successor } from './access/successor.ts'
 import { findPlace, type PlaceOptions } from './checks.ts'
 import { ClusterController } from './controller.ts'
@@ -81,7 +81,6 @@ export class Member implements ActiveMember {
   readonly snapshots: Snapshots
   readonly presence = new Presence(this)
   readonly successor = new Successor(this)
-  readonly #search = new RosterSearch(this, this.successor)
   readonly #scope: Scope
   readonly #deletionGuard: DeletionGuard
   readonly #service: ClusterService
@@ -148,7 +147,6 @@ export class Member implements ActiveMember {
     return [
       ...absent,
       ...this.successor.problems,
-      ...this.#search.problems,
       ...this.etcd.problems,
       ...[...this.#failures].map(
         ([task, reason]): Problem => ({
@@ -329,7 +327,7 @@ export class Member implements ActiveMember {
     const isUnsettled = this.etcd.isFailing || this.membership.peers !== undefined
     try {
       if (!isOnline || isUnsettled || clock.now() > this.#rosterMs) {
-        await this.#search.run(isOnline)
+        await searchRoster(this, this.successor, isOnline)
         this.#rosterMs = clock.now() + limits.rosterMs
       }
     } finally {

@@ -1,5 +1,4 @@
 /** The exchange of rosters between agents, which needs no store. */
-import type { Problem } from '../../text/problem/index.ts'
 import { type Identity, readCredentials } from '../credentials.ts'
 import { type ActiveMember, type MemberView, trustOf } from '../host.ts'
 import { knownAddresses, publicAddressOf } from '../membership.ts'
@@ -49,39 +48,22 @@ export async function exchangeWith(
   return undefined
 }
 
-/** The search of one member for newer rosters. */
-export class RosterSearch {
-  readonly #member: ActiveMember
-  readonly #successor: Successor
-  #isAlone = false
-
-  constructor(member: ActiveMember, successor: Successor) {
-    this.#member = member
-    this.#successor = successor
-  }
-
-  get problems(): readonly Problem[] {
-    const isOffline = this.#member.store?.problem?.code === 'store-unreachable'
-    return this.#isAlone && isOffline ? [{ code: 'cluster-hosts-silent' }] : []
-  }
-
-  /** Asks until one host answers, or asks all if the store is unreachable. Rejects if a roster cannot be saved. */
-  async run(isOnline: boolean): Promise<void> {
-    const member = this.#member
-    const { peers } = member.membership
-    const addresses = knownAddresses(member.membership, member.host.hostId)
-    const ask = (at: string) => exchangeWith(member, at, (one) => this.#successor.offer(one, at))
-    let isAnswered = false
-    if (!isOnline || peers !== undefined)
-      isAnswered = (await Promise.all(addresses.map(ask))).some((id) => id !== undefined)
-    else for (const at of addresses) isAnswered ||= (await ask(at)) !== undefined
-    this.#isAlone = addresses.length > 0 && !isAnswered
-    const { roster } = member.membership
-    const listed = [...roster.members.map(({ address }) => address), ...roster.contacts]
-    const own = roster.members.find(({ host }) => host === member.host.hostId)?.address
-    const isCurrent = own === undefined || own === publicAddressOf(member.membership)
-    const isFound = peers?.every((one) => listed.includes(one)) === true
-    if (isOnline && peers !== undefined && isCurrent && (isFound || own === undefined))
-      member.save({ peers: undefined })
-  }
+/**
+ * Asks until one host answers, or asks all if the store is unreachable or an operator has named some.
+ * Rejects if a roster cannot be saved.
+ */
+export async function searchRoster(
+  member: ActiveMember,
+  successor: Successor,
+  isOnline: boolean,
+): Promise<void> {
+  const { peers } = member.membership
+  const addresses = knownAddresses(member.membership, member.host.hostId)
+  const ask = (at: string) => exchangeWith(member, at, (one) => successor.offer(one, at))
+  const own = member.membership.roster.members.find(({ host }) => host === member.host.hostId)
+  const isCurrent = own === undefined || own.address === publicAddressOf(member.membership)
+  if (!isOnline || peers !== undefined) await Promise.all(addresses.map(ask))
+  else for (const at of addresses) if ((await ask(at)) !== undefined) break
+  // The peers have just received a roster with the current address of this host.
+  if (isOnline && peers !== undefined && isCurrent) member.save({ peers: undefined })
 }

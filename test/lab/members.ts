@@ -147,6 +147,17 @@ ip -n hs-s${n} link set eth0 up; ip -n hs-s${n} addr add 10.1.0.${n}/24 dev eth0
     await this.stage.sh(`ip -4 address flush dev under0; ip address add ${cidr} dev under0${route}`)
   }
 
+  /** Waits until the agent serves the other hosts at an address that ends in `suffix`. */
+  async untilAt(suffix: string): Promise<void> {
+    const listening = () => this.stage.sh('ss -Hltn sport = 7381')
+    await waitFor(
+      `${this.name} to listen`,
+      listening,
+      (text) => text.includes(`${suffix}:7381`),
+      slowMs,
+    )
+  }
+
   /** Kills the agent and etcd. */
   async kill(): Promise<void> {
     await this.stage.stopAgent('KILL')

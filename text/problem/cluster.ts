@@ -30,9 +30,6 @@ export const clusterProblems = {
   'cluster-address-lost': ({ address, current }: Move) =>
     `this host does not have its address in the cluster, ${address}; restore that address, or run ` +
     `midonet cluster address ${current}`,
-  'cluster-hosts-silent': () =>
-    'no other host of the cluster answers; start them, or check the network. If they have new addresses, run ' +
-    'midonet cluster address --peer ADDRESS with the address of each voter',
   'cluster-superseded': ({ host }: { host: string }) =>
     `host ${host} has recovered the cluster without this one, so there are two; to follow it, run ` +
     `midonet cluster follow. To keep this one, run midonet host remove ${host}`,

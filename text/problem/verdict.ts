@@ -31,7 +31,7 @@ function remedyOf({ voters, down, isOwnDown, snapshot }: LostQuorum): string {
       : `this host cannot reach ${who}; start the hosts that are down, and allow their ${ports}`
   return (
     `${cause}. If the other hosts have new addresses, run midonet cluster address --peer ADDRESS with one ` +
-    'of them. If they will not return, run: midonet cluster recover'
+    '--peer for each. If they will not return, run: midonet cluster recover'
   )
 }
 

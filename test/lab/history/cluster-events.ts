@@ -202,11 +202,11 @@ export const clusterEvents = {
     const [, ...peers] = await Promise.all(
       [scene.machine, ...othersOf(scene)].map((one) => renumber(scene, one)),
     )
-    // The status names the command when a host has taken its new address.
-    const find = async (one: Machine) =>
-      (await problemsOf(one).catch(() => [])).some(({ code }) => code === 'cluster-hosts-silent')
-        ? []
-        : [`honesty: ${one.name} does not report that it has lost the other hosts`]
+    const find = async ({ engine, index, name }: Machine) => {
+      const { stdout } = await engine.run('ss', '-Hltn', 'sport = 7381')
+      const isMoved = stdout.includes(`${await scene.world.cluster.addressOf(index)}:`)
+      return isMoved ? [] : [`settling: ${name} has not taken its new address`]
+    }
     await demand(
       scene,
       lasting(waitMs, async () => (await Promise.all(machines.map(find))).flat()),

@@ -83,8 +83,8 @@ test.serial('one voter moves to another subnet, and then all hosts move at once'
   await h1.renumber('192.168.77.11/24', '192.168.77.253')
   await h2.renumber('192.168.77.12/24', '192.168.77.253')
   await h3.renumber('192.168.78.13/24', '192.168.78.253')
-  for (const one of all)
-    t.regex(await one.problem('cluster-hosts-silent'), /cluster address --peer/)
+  for (const [at, one] of all.entries()) await one.untilAt(`.1${at + 1}`)
+  for (const one of all) t.regex(await one.problem('cluster-no-quorum'), /cluster address --peer/)
   t.regex(
     await h1.run('cluster', 'address', '--peer', '192.168.77.2'),
     /no host of this cluster answers/,
@@ -109,7 +109,9 @@ test.serial('two hosts find each other after both have moved', async (t) => {
   await form(h1, h2)
   await h1.renumber('192.168.77.11/24')
   await h2.renumber('192.168.77.12/24')
-  await h2.problem('cluster-hosts-silent')
+  await h1.untilAt('.11')
+  await h2.untilAt('.12')
+  t.regex(await h2.problem('cluster-no-quorum'), /cluster address --peer/)
   await eventually(t, async () => (await h1.cluster())?.hasQuorum, true, 120_000)
   await h2.must('cluster', 'address', '--peer', '192.168.77.11')
   await settle([h1, h2])

@@ -12,7 +12,7 @@ test.serial(
     await h2.stage.put('bridge', { id: 'later', adminUp: true, mtu: 1300 })
     t.false(h2.hasKey)
     await h1.kill()
-    await h2.problem('cluster-hosts-silent')
+    await h2.problem('cluster-no-quorum')
     t.regex(
       await h2.obey(await h2.run('cluster', 'status'), /midonet cluster recover/),
       /only voter/,
@@ -50,7 +50,7 @@ test.serial(
     await settle(all)
 
     h1.plug(false)
-    await h1.problem('cluster-hosts-silent')
+    await h1.problem('cluster-no-quorum')
     const recovering = h1.must('cluster', 'recover')
     await h1.cluster()
     h1.plug(true)
