@@ -133,7 +133,17 @@ ip -n ${stage.machine.name} link set v-s up
 ip -n hs-s${n} link set eth0 up; ip -n hs-s${n} addr add 10.1.0.${n}/24 dev eth0`)
     await stage.put('bridge', { id: 'red', adminUp: true, mtu: 1300 })
     await stage.put('port', { id: `s${n}`, kind: 'bridge', bridge: 'red', adminUp: true })
-    await stage.put('binding', { id: `s${n}`, host: await stage.id(), interface: 'v-s' })
+    await this.bindStation()
+  }
+
+  /** The removal of a host deletes its bindings. */
+  async bindStation(): Promise<void> {
+    const { stage } = this
+    await stage.put('binding', {
+      id: `s${this.#index + 1}`,
+      host: await stage.id(),
+      interface: 'v-s',
+    })
   }
 
   async reaches(other: Machine): Promise<boolean> {

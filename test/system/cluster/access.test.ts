@@ -175,6 +175,7 @@ test.serial(
 
     await h3.must('cluster', 'leave')
     await h3.must('cluster', 'join', await h1.must('cluster', 'token', '-q'))
+    await h3.bindStation()
     t.not(h3.credentials.key, credentials.key)
     await settle([h1, h2, h3], 1)
   },
