@@ -22,7 +22,7 @@ import { issueCertificate, type MemberView } from './host.ts'
 import { tlsFilesOf } from './membership.ts'
 import { protocolVersion } from './protocol.ts'
 import { ownStanding } from './recovery/standing.ts'
-import type { Succession } from './roster.ts'
+import type { Roster, Succession } from './roster.ts'
 import type { Caller, Handlers } from './service.ts'
 
 /** What the handlers report to their member. */
@@ -66,18 +66,7 @@ export function handlersOf(member: MemberView, events: HandlerEvents): Handlers 
       return { key }
     },
     async roster({ roster }, caller) {
-      const from = identify(member, caller, true)
-      const { revoked, ledger } = member.membership.roster
-      if (!revoked.includes(from.serial)) {
-        if (!offerRoster(member, roster, from) && ledger !== undefined)
-          events.warn(`ignored a roster from ${caller.address} that the authority has not signed`)
-        const isUnlisted = ledger?.hosts.every(({ serial }) => serial !== from.serial) === true
-        // The caller repeats its call every minute.
-        if (isUnlisted && readAuthority(host.files) !== undefined)
-          admissions
-            .enroll(from)
-            .catch((error) => events.warn(`cannot list host ${from.id}: ${errorMessage(error)}`))
-      }
+      receiveRoster(member, admissions, events, roster, caller)
       return { host: host.hostId, roster: member.membership.roster }
     },
     async succession({ succession }, caller) {
@@ -103,6 +92,26 @@ export function handlersOf(member: MemberView, events: HandlerEvents): Handlers 
       return { tokens: [...(await amend(member, amendment, identity))] }
     },
   }
+}
+
+function receiveRoster(
+  member: MemberView,
+  admissions: Admissions,
+  { warn }: HandlerEvents,
+  roster: Roster,
+  caller: Caller,
+): void {
+  const from = identify(member, caller, true)
+  const { revoked, ledger } = member.membership.roster
+  if (revoked.includes(from.serial)) return
+  if (!offerRoster(member, roster, from) && ledger !== undefined)
+    warn(`ignored a roster from ${caller.address} that the authority has not signed`)
+  const isUnlisted = ledger?.hosts.every(({ serial }) => serial !== from.serial) === true
+  // The caller repeats its call every minute.
+  if (isUnlisted && readAuthority(member.host.files) !== undefined)
+    admissions
+      .enroll(from)
+      .catch((error) => warn(`cannot list host ${from.id}: ${errorMessage(error)}`))
 }
 
 function identify(
