@@ -14,7 +14,7 @@ import type { Report } from '../host.ts'
 import type { Member } from '../member.ts'
 import { type Place, publicAddressOf } from '../membership.ts'
 import { continueAlone } from '../recovery/recovery.ts'
-import { hasLostQuorum, readStandings } from '../recovery/standing.ts'
+import { hasLostQuorum, readStandings, type Standing } from '../recovery/standing.ts'
 import { ports } from '../roster.ts'
 import { hasTwinAt } from './twin.ts'
 
@@ -98,6 +98,13 @@ export async function reconnect(member: Member, report: Report): Promise<void> {
     return report(
       'warning: the cluster has no quorum yet; if the other hosts have new addresses too, ' +
         `run midonet cluster address --peer ${own} on each of them`,
+    )
+  const isMoved = ({ id, address }: Standing) =>
+    roster.members.some((one) => one.host === id && one.address !== address)
+  if (!voters.some(isMoved))
+    refuse(
+      'the voters answer at their known addresses, but have no quorum; run midonet status on each, ' +
+        `and allow TCP ports ${ports.store} to ${ports.service} between them`,
     )
   const [best] = voters.toSorted((a, b) => (b.revision ?? 0) - (a.revision ?? 0))
   if (best !== undefined && best.id !== member.host.hostId) {

@@ -17,6 +17,8 @@ export async function hasTwinAt(files: ClusterFiles, address: string): Promise<b
     const socket = connect({ host: address, port, cert, key, rejectUnauthorized: false })
     try {
       await once(socket, 'secureConnect', { signal: AbortSignal.timeout(answerMs) })
+      // An interface without a carrier keeps its address, and this machine then answers itself.
+      if (socket.localAddress === socket.remoteAddress) return false
       return serialOf(String(socket.getPeerX509Certificate())) === serialOf(key)
     } catch {
       // Nothing answers there, or something else than an agent.

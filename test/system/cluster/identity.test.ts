@@ -167,3 +167,17 @@ test.serial(
     await settle([h1, h2])
   },
 )
+
+test.serial(
+  'a host whose link fails takes its address on another link, and is no copy',
+  async (t) => {
+    const [h1] = makeMachines(t, 1)
+    await form(h1)
+    await h1.stage.sh(
+      'ip link add spare type veth peer name far; ip link set spare up; ip link set far up; ip address add 192.168.77.9/24 dev spare',
+    )
+    sh('ip -n hs-net link set hs-1 down')
+    await h1.untilAt('.9')
+    await settle([h1])
+  },
+)
