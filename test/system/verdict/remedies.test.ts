@@ -2,15 +2,19 @@
  * The verdict on a cluster of up to three hosts through a series of faults. `midonet cluster status` and `midonet status`
  * must agree on each, and the command that they print must end it.
  */
+
 import { readFileSync } from 'node:fs'
 import test, { type ExecutionContext } from 'ava'
 import { readSettings } from '../../../agent/settings.ts'
 import type { MemberStatus } from '../../../api/cluster.ts'
+import { newKey, publicKeyOf, readCredentials } from '../../../cluster/credentials.ts'
 import { generateKey } from '../../../cluster/encryption/key.ts'
 import { openHostStore } from '../../../cluster/host-store.ts'
 import { clusterFiles, tlsFilesOf } from '../../../cluster/membership.ts'
+import { callHost } from '../../../cluster/protocol.ts'
 import { put } from '../../../cluster/registry.ts'
 import { withCluster } from '../../../cluster/settings.ts'
+import { parseToken } from '../../../cluster/token.ts'
 import { hasWireGuard } from '../../../datapath/linux/wireguard.ts'
 import type { Status } from '../../../diagnostics/status/status.ts'
 import { formatProblem } from '../../../text/problem/index.ts'
@@ -184,17 +188,35 @@ test.serial('a host that is down can be removed, and can leave and join again', 
   for (const stage of [h1, h2]) await verdict(t, stage)
 })
 
-test.serial('a host whose join has failed is listed until it has joined', async (t) => {
-  for (const stage of [h1, h3]) await mustType(stage, "midonet cli -e 'bridge create name lan'")
-  const join = await joinLine()
-  const { text } = await type(h3, join)
-  t.regex(await verdict(t, h1), /has 2 hosts.*^h3 +\S+ +joining/ms)
-  await mustType(h3, remedyIn(text, /midonet cli -e '.*'/))
-  await mustType(h3, join)
-  await untilThreeVoters()
-  t.notRegex(await verdict(t, h1), /joining/)
-  t.deepEqual(await Promise.all(['voters', 'voters_working'].map((one) => metric(h1, one))), [3, 3])
-})
+test.serial(
+  'a host whose join is unfinished is listed, and one whose join has failed is not',
+  async (t) => {
+    for (const stage of [h1, h3]) await mustType(stage, "midonet cli -e 'bridge create name lan'")
+    const join = await joinLine()
+    // This is all that the cluster sees of a host that loses power after its admission.
+    const { id, secret } = parseToken(join.split(' ').at(-1) ?? '')
+    const place = { host: await h3.id(), name: 'h3', address: underlayOf(2) }
+    const request = {
+      token: { id, secret },
+      ...place,
+      publicKey: publicKeyOf(newKey()),
+      hasWireGuard: false,
+    }
+    const { ca } = readCredentials(clusterFiles(`${h1.dir}/state`))
+    await callHost(underlayOf(0), 'join', request, { ca })
+    t.regex(await verdict(t, h1), /has 2 hosts.*^h3 +\S+ +joining/ms)
+    const { text } = await type(h3, join)
+    t.notRegex((await type(h1, 'midonet cluster status')).text, /joining/)
+    await mustType(h3, remedyIn(text, /midonet cli -e '.*'/))
+    await mustType(h3, join)
+    await untilThreeVoters()
+    t.notRegex(await verdict(t, h1), /joining/)
+    t.deepEqual(
+      await Promise.all(['voters', 'voters_working'].map((one) => metric(h1, one))),
+      [3, 3],
+    )
+  },
+)
 
 test.serial(
   'an etcd that hangs fails the next command on its host and on the others',
