@@ -13,6 +13,8 @@ import { socketAddress } from '../bench/socket-address.ts'
 const afInet = 2
 const afInet6 = 10
 const socketTypes = { tcp: 1, udp: 2 } as const
+/** Without it, a child process would keep the port of a socket that the test has closed. */
+const closeOnExec = 0x8_0000
 /** The level and name of SO_REUSEADDR, and of IP_FREEBIND, which also applies to IPv6 sockets. */
 const reuseAddress = [1, 2] as const
 const freeBind = [0, 15] as const
@@ -26,7 +28,9 @@ export function bindSocket(
 ): number {
   const isIpv6 = address.includes(':')
   const family = isIpv6 ? afInet6 : afInet
-  const fd = inNamespace(path, () => check('socket', socket(family, socketTypes[over], 0)))
+  const fd = inNamespace(path, () =>
+    check('socket', socket(family, socketTypes[over] | closeOnExec, 0)),
+  )
   // With SO_REUSEADDR, two UDP clients could get the same port.
   if (over === 'tcp' || port !== 0) setSocketOption(fd, ...reuseAddress, 1)
   setSocketOption(fd, ...freeBind, 1)
