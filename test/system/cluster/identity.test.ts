@@ -179,5 +179,6 @@ test.serial(
     sh('ip -n hs-net link set hs-1 down')
     await h1.untilAt('.9')
     await settle([h1])
+    t.deepEqual(await addressesOf(h1), ['h1 192.168.77.9'])
   },
 )
