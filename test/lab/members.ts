@@ -208,6 +208,24 @@ export function makeMachines(
   return all as [Machine, Machine, Machine, Machine]
 }
 
+/** Makes the switch a router with some addresses. */
+export function route(...cidrs: readonly string[]): void {
+  const addresses = cidrs.map((one) => `ip address add ${one} dev br0`).join('; ')
+  sh(`ip netns exec hs-net sh -ec '${addresses}; echo 1 >/proc/sys/net/ipv4/ip_forward
+for one in /proc/sys/net/ipv4/conf/*/send_redirects; do echo 0 >$one; done'`)
+}
+
+/** Routes 198.51.100.0/24, and translates 203.0.113.N to 10.9.N.1 for N of 1 and 2. Each gateway ends in 254. */
+export function makeClouds(): void {
+  route('10.9.1.254/24', '10.9.2.254/24', '198.51.100.254/24')
+  // As in a cloud, the private addresses are not routed, and a host cannot reach its own public one.
+  sh(`ip netns exec hs-net nft 'table ip cloud {
+  chain raw { type filter hook prerouting priority -300; ip daddr { 10.9.1.1, 10.9.2.1 } drop; ip saddr 10.9.1.1 ip daddr 203.0.113.1 drop; ip saddr 10.9.2.1 ip daddr 203.0.113.2 drop; }
+  chain in { type nat hook prerouting priority -100; dnat to ip daddr map { 203.0.113.1 : 10.9.1.1, 203.0.113.2 : 10.9.2.1 }; }
+  chain out { type nat hook postrouting priority 100; snat to ip saddr map { 10.9.1.1 : 203.0.113.1, 10.9.2.1 : 203.0.113.2 }; }
+}'`)
+}
+
 /** Starts the agents, each with its station. */
 export async function start(...machines: readonly Machine[]): Promise<void> {
   await Promise.all(machines.map((one) => one.stage.startAgent()))

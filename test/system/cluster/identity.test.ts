@@ -2,17 +2,19 @@
 import test from 'ava'
 import { sh } from '../../lab/hosts.ts'
 import { onUnderlay, tokenIn } from '../../lab/managed-cluster.ts'
-import { encryption, form, type Machine, makeMachines, settle, start } from '../../lab/members.ts'
+import {
+  encryption,
+  form,
+  type Machine,
+  makeClouds,
+  makeMachines,
+  route,
+  settle,
+  start,
+} from '../../lab/members.ts'
 import { eventually } from '../../wait.ts'
 
 const setAddress = /midonet cluster address [\d.]+\d/
-
-/** Makes the switch a router with some addresses. */
-function route(...cidrs: readonly string[]): void {
-  const addresses = cidrs.map((one) => `ip address add ${one} dev br0`).join('; ')
-  sh(`ip netns exec hs-net sh -ec '${addresses}; echo 1 >/proc/sys/net/ipv4/ip_forward
-for one in /proc/sys/net/ipv4/conf/*/send_redirects; do echo 0 >$one; done'`)
-}
 
 async function addressesOf(machine: Machine) {
   return (await machine.cluster())?.hosts.map(({ name, address }) => `${name} ${address}`)
@@ -121,13 +123,7 @@ test.serial('two hosts find each other after both have moved', async (t) => {
 test.serial('hosts behind 1:1 NAT found a cluster and vote', async (t) => {
   const all = makeMachines(t, 3)
   const [h1, h2, h3] = all
-  route('10.9.1.254/24', '10.9.2.254/24', '198.51.100.254/24')
-  // As in a cloud, the private addresses are not routed, and a host cannot reach its own public one.
-  sh(`ip netns exec hs-net nft 'table ip cloud {
-  chain raw { type filter hook prerouting priority -300; ip daddr { 10.9.1.1, 10.9.2.1 } drop; ip saddr 10.9.1.1 ip daddr 203.0.113.1 drop; ip saddr 10.9.2.1 ip daddr 203.0.113.2 drop; }
-  chain in { type nat hook prerouting priority -100; dnat to ip daddr map { 203.0.113.1 : 10.9.1.1, 203.0.113.2 : 10.9.2.1 }; }
-  chain out { type nat hook postrouting priority 100; snat to ip saddr map { 10.9.1.1 : 203.0.113.1, 10.9.2.1 : 203.0.113.2 }; }
-}'`)
+  makeClouds()
   await h1.renumber('10.9.1.1/24', '10.9.1.254')
   await h2.renumber('10.9.2.1/24', '10.9.2.254')
   await h3.renumber('198.51.100.3/24', '198.51.100.254')

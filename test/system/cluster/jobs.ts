@@ -10,10 +10,9 @@ export const jobs: readonly Job[] = [
     }),
   ),
   {
-    files: ['system/cluster/identity', 'system/cluster/access'],
+    files: ['system/cluster/sequences'],
     name: 'cluster-sequences',
     shards: ['ovs-cluster'],
-    match: ['a copy stays out*', 'two hosts find*', '*behind 1:1 NAT*', '*its removal is real'],
     guest: { kernel: '6.1', processors: 2, memoryMb: 4_096 },
     env: { MIDONET_TEST_ENCRYPT: 'on' },
   },
