@@ -27,7 +27,7 @@ const limits = {
 /** The codes of the problems that concern the cluster. The others concern only this host's containers. */
 const clusterCodes = [
   /^(cluster|store|etcd|replica|write-back|underlay|encryption|tunnel|path-mtu)-/,
-  /^(host-(removed|replaced|unreachable)|forwarding-stopped)$/,
+  /^(host-(id-shared|removed|replaced|unreachable)|forwarding-stopped)$/,
 ] as const
 
 /** The cluster's section of the status. It needs no request to another host. */

@@ -123,7 +123,8 @@ export class Admissions {
 
 function findToken(tokens: readonly KnownToken[], { token: { id, secret } }: Request): KnownToken {
   const known = tokens.find((one) => one.id === id)
-  const [expected, given] = [Buffer.from(known?.digest ?? ''), Buffer.from(digestOf(secret))]
+  const expected = Buffer.from(known?.digest ?? '')
+  const given = Buffer.from(digestOf(secret))
   const isValid = expected.length === given.length && timingSafeEqual(expected, given)
   if (known !== undefined && isValid && known.expiresMs > Date.now()) return known
   const problem = isValid ? 'has expired' : 'is unknown, has expired or was revoked'

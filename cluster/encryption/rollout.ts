@@ -16,9 +16,8 @@ import { isStoreOutage } from '../../topology/error.ts'
 import { formatRead, readersOf } from '../../topology/host-format.ts'
 import type { Host, Kind } from '../../topology/model.ts'
 import type { Reader, Store } from '../../topology/store/store.ts'
-import { readCredentials } from '../credentials.ts'
 import { refuse } from '../error.ts'
-import { withEtcd } from '../host.ts'
+import { trustOf, withEtcd } from '../host.ts'
 import type { Member } from '../member.ts'
 import { callHost } from '../protocol.ts'
 import { put, readRecords } from '../registry.ts'
@@ -88,7 +87,7 @@ export class Rollout {
     const { host, membership } = this.#member
     const store = this.#store
     const { host: records } = await withEtcd(host, membership, readRecords)
-    const trust = { ...readCredentials(host.files), revoked: membership.roster.revoked }
+    const trust = trustOf(this.#member)
     const current = new Set(readersOf(store, formatRead))
     const ask = async ({ id }: Host): Promise<Answer> => {
       if (id === host.hostId) return readinessOf(host, store)

@@ -182,7 +182,8 @@ export class EtcdProcess {
           `the user ${account.uid} cannot run ${program.path}; let all users execute the file and enter its folder`,
         )
       fs.writeFileSync(this.#pidFile, `${pid}\n`)
-      const [ca, revoked] = [this.#files.ca, this.#files.revoked].map(digestOfFile)
+      const ca = digestOfFile(this.#files.ca)
+      const revoked = digestOfFile(this.#files.revoked)
       const start = { pid, ...account, program: program.id, ca, revoked }
       writeAtomic(this.#startFile, toJsonLines([start]), { mode: 0o600 })
     } finally {
