@@ -24,7 +24,7 @@ import {
 import { fingerprintOf, newKey, ownIdentity, publicKeyOf } from './credentials.ts'
 import { checkWireGuard } from './encryption/readiness.ts'
 import { refuse } from './error.ts'
-import { installEtcd, installedEtcd } from './etcd/process.ts'
+import { lookUpEtcd, requireEtcd } from './etcd/binary.ts'
 import { type ClusterDependencies, issueOwn, type Report } from './host.ts'
 import { openHostStore } from './host-store.ts'
 import type { ClusterMembership, Place } from './membership.ts'
@@ -59,8 +59,7 @@ export async function createCluster(
         `install a kernel with the module wireguard${backup ? '' : ', or add --no-encrypt'}`,
     )
   if (encrypts) await checkWireGuard(host)
-  if ((await installedEtcd()) === undefined)
-    refuse(`this host has no suitable etcd; ${installEtcd}`)
+  await requireEtcd()
   const place = withAdvertised(choosePlace(host, options.address), options.advertise)
   await host.etcd.stop()
   await withPorts(place.address, async () => {})
@@ -167,8 +166,10 @@ async function checkAdmission(
       `warning: the cluster cannot reach TCP port ${closed.join(', ')} of this host, ` +
         `so it cannot become a voter${ofNat}`,
     )
-  else if ((await installedEtcd()) === undefined)
-    report(`warning: this host cannot become a voter; ${installEtcd}`)
+  else {
+    const { obstacle } = await lookUpEtcd()
+    if (obstacle !== undefined) report(`warning: this host cannot become a voter: ${obstacle}`)
+  }
 }
 
 function describePlace({ address, advertised }: Place): string {

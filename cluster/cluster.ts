@@ -11,6 +11,7 @@ import type { Settings } from '../agent/settings.ts'
 import type { ClusterRequest, ClusterResult, ClusterSource, ClusterStatus } from '../api/cluster.ts'
 import { ApiError } from '../api/error.ts'
 import type { Scope } from '../runtime/scope.ts'
+import { withTimeout } from '../text/error.ts'
 import type { DeletionGuard } from '../topology/deletion-guard.ts'
 import type { Store } from '../topology/store/store.ts'
 import { EtcdProcess } from './etcd/process.ts'
@@ -24,6 +25,8 @@ import { withCluster } from './settings.ts'
 const limits = {
   /** The delay of a restart, which lets the response reach the client. */
   responseMs: 50,
+  /** The part of the time for a shutdown that a snapshot may take. */
+  snapshotMs: 2_000,
 } as const
 
 /** The operations that can end in a restart, of which only one may run. */
@@ -110,8 +113,17 @@ export class Cluster implements ClusterSource {
     scope.addProblems('the store', () => [store.problem, ...(store.warnings ?? [])])
     scope.addProblems('the write-back', () => writeBack.problems)
     this.#store = store
-    this.#member?.follow(store)
+    member?.follow(store)
+    if (member !== undefined && settings.managedSocket !== undefined)
+      scope.onDrain(() => this.#saveLastSnapshot(member, store))
     return store
+  }
+
+  /** etcd stops with the managed plugin, and the next start may be that of another version. */
+  async #saveLastSnapshot({ snapshots }: Member, store: Store): Promise<void> {
+    if (this.#isRestarting || store.problem !== undefined) return
+    const isLate = () => new Error('the snapshot before the stop of the plugin took too long')
+    await withTimeout(limits.snapshotMs, snapshots.saveIfDue(store, 0), isLate)
   }
 
   async status(): Promise<ClusterStatus> {

@@ -17,7 +17,7 @@ import {
 import { readinessOf } from './encryption/readiness.ts'
 import { refuse, unavailable } from './error.ts'
 import { EtcdAdmins } from './etcd/admin.ts'
-import { installedEtcd } from './etcd/process.ts'
+import { lookUpEtcd, minorOf } from './etcd/binary.ts'
 import { issueCertificate, type MemberView } from './host.ts'
 import { tlsFilesOf } from './membership.ts'
 import { protocolVersion } from './protocol.ts'
@@ -79,8 +79,8 @@ export function handlersOf(member: MemberView, events: HandlerEvents): Handlers 
     },
     async candidate(_, caller) {
       identify(member, caller)
-      const etcd = await installedEtcd()
-      return { host: host.hostId, format: formatRead, ...(etcd !== undefined && { etcd }) }
+      const { program } = await lookUpEtcd()
+      return { host: host.hostId, format: formatRead, etcd: program && minorOf(program.version) }
     },
     standing(_, caller) {
       identify(member, caller)

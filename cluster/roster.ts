@@ -12,6 +12,8 @@ export const ports = { store: 7379, peers: 7380, service: 7381 } as const
 export const limits = {
   contacts: 16,
   revoked: 10_000,
+  /** The revocations that outlast a new authority, so that the latest removals stay recognizable. */
+  revokedOfFormer: 1_000,
   hosts: 4_000,
   tokens: 100,
   authorities: 32,

@@ -66,11 +66,14 @@ export class Snapshots {
     return this.#history.add(this.#cluster, await createBackup(host, membership, store))
   }
 
-  async saveIfDue(store: Store): Promise<void> {
+  /** Takes a snapshot on a voter whose last one has a certain age. */
+  async saveIfDue(
+    store: Store,
+    ageMs: number = this.#member.host.timers.snapshot ?? limits.intervalMs,
+  ): Promise<void> {
     const { host, membership } = this.#member
     if (!membership.roster.members.some((one) => one.host === host.hostId && one.isVoter)) return
-    if (this.#history.isDue(this.#cluster, host.timers.snapshot ?? limits.intervalMs))
-      await this.save(store)
+    if (this.#history.isDue(this.#cluster, ageMs)) await this.save(store)
   }
 
   get #cluster(): string {

@@ -2,8 +2,8 @@
 import { wireGuardPort } from '../datapath/linux/wireguard.ts'
 import type { TunnelZone } from '../topology/model.ts'
 import { referrers } from '../topology/referrers.ts'
-import { encryptedZone } from '../topology/schema/host-key.ts'
 import type { Reader } from '../topology/store/store.ts'
+import { encryptedZone } from '../topology/tunnel.ts'
 
 const defaultPorts = { vxlan: 4789, geneve: 6081 } as const
 

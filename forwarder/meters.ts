@@ -9,7 +9,8 @@ import type { VirtualPort } from '../simulator/device/device.ts'
 import { policyOf } from '../simulator/port/qos.ts'
 import type { Tag } from '../simulator/table/tag.ts'
 import type { Problem } from '../text/problem/index.ts'
-import { type Bandwidth, burstKbMin } from '../topology/schema/qos.ts'
+import { burstKbMin } from '../topology/limits.ts'
+import type { Bandwidth } from '../topology/schema/qos.ts'
 
 /** The default burst size. */
 export const limits = {

@@ -10,9 +10,9 @@ import { formatWords6 } from '../packet/address6.ts'
 import type { MacEntry, VirtualRouterPort } from '../simulator/device/device.ts'
 import type { AnyAddress } from '../simulator/table/tag.ts'
 import type { ChangedMac } from '../simulator/walk/effect.ts'
+import { learnedMacId, learnedNeighborId } from '../topology/learned.ts'
 import type { ObjectOf } from '../topology/model.ts'
 import type { NatRequest } from '../topology/nat-share.ts'
-import { learnedMacId, learnedNeighborId } from '../topology/schema/host.ts'
 
 /** The size of the write queue. */
 export const limits = {

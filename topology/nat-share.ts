@@ -12,10 +12,10 @@
  * fall entirely within the reserves of hosts that do not need it.
  */
 import { createHash } from 'node:crypto'
+import { natShareLimits } from './limits.ts'
 import type { NatShare } from './model.ts'
 import { countPorts, covering, piecesOf, type Span, within, without } from './port-span.ts'
 import { natZoneMark } from './references.ts'
-import { natShareLimits } from './schema/nat-share.ts'
 import type { Draft } from './store/store.ts'
 
 /** The sizes of blocks and reserves. */

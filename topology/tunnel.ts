@@ -3,8 +3,11 @@ import { createHash } from 'node:crypto'
 import { TopologyError } from './error.ts'
 import type { Binding, Host, TunnelZone, ZoneMember } from './model.ts'
 import { tunnelKeyMark } from './references.ts'
-import { isTunnelKey, tunnelKeyMax, tunnelKeysLike } from './schema/host.ts'
 import type { Draft, Reader } from './store/store.ts'
+import { isTunnelKey, tunnelKeyMax, tunnelKeysLike } from './tunnel-key.ts'
+
+/** The id of the encrypted zone. Hosts use their common zone with the lowest id, and this one sorts before any UUID. */
+export const encryptedZone = '0-encrypted'
 
 /** The number of keys to try. With half of all keys in use, one search in 2^64 fails. */
 const triesMax = 64

@@ -165,6 +165,11 @@ function enter(draft: RosterDraft, request: Request, token: KnownToken): void {
     refuse('the token has admitted all its hosts; get a new one with midonet cluster token')
   if (draft.ledger.hosts.length >= limits.hosts)
     refuse(`the cluster has ${limits.hosts} hosts; remove one with midonet host remove NAME`)
+  if (!draft.canRevokeAnother)
+    refuse(
+      `the certificate authority has certified ${limits.revoked} keys, which is all that it can revoke; ` +
+        'run midonet cluster rotate on a voter, and get a new token',
+    )
   if (!isRepeated) countUse(draft, token.id, 1)
   for (const one of earlier) if (one.serial !== serial) draft.revoke(one.serial)
   const others = draft.ledger.hosts.filter((one) => one.id !== id)

@@ -83,6 +83,11 @@ export class RosterDraft {
     this.ledger = { ...this.ledger, tokens: [...tokens] }
   }
 
+  /** Whether the list of revocations has room for all keys and one more. A full list would forget the oldest. */
+  get canRevokeAnother(): boolean {
+    return this.#revoked.size + this.ledger.hosts.length < limits.revoked
+  }
+
   isRevoked(serial: string): boolean {
     return this.#revoked.has(serial)
   }

@@ -6,8 +6,8 @@ import { formatIp, parseIp } from '../../packet/address.ts'
 import { addressOf, lengthOf, subnetOf } from '../../topology/cidr.ts'
 import type { HostKey, ZoneMember } from '../../topology/model.ts'
 import { zoneMemberId } from '../../topology/schema/host.ts'
-import { encryptedZone } from '../../topology/schema/host-key.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
+import { encryptedZone } from '../../topology/tunnel.ts'
 import { EncryptionError } from './error.ts'
 
 /** A part of the benchmarking range (RFC 2544), which no network routes. It has room for 4,094 hosts. */

@@ -3,12 +3,16 @@ import { execFile } from 'node:child_process'
 import { accessSync, constants, realpathSync, statSync } from 'node:fs'
 import { delimiter, isAbsolute, join } from 'node:path'
 import { promisify } from 'node:util'
+import { refuse } from '../error.ts'
 
 /** The folder into which packaging/rootfs.ts puts etcd. One plugin contains the programs of both architectures. */
 const shipped = join(import.meta.dirname, '../../../libexec', process.arch)
 
 /** The oldest release with learners. */
 const oldestMinor = 4
+const versionMs = 10_000
+const installEtcd =
+  'install etcd 3.4 or later on the PATH of the agent, for example with apt install etcd-server'
 
 /** etcd also reads its options from the environment. Release 3.4 starts on arm64 only with this variable. */
 export const etcdEnvironment = process.arch === 'arm64' ? { ETCD_UNSUPPORTED_ARCH: 'arm64' } : {}
@@ -23,6 +27,11 @@ export interface EtcdProgram {
   readonly version: string
 }
 
+/** The result of the lookup. */
+export type EtcdLookup =
+  | { readonly program: EtcdProgram; readonly obstacle?: undefined }
+  | { readonly program?: undefined; readonly obstacle: string }
+
 let known: EtcdProgram | undefined
 
 /** Returns the etcd of the Debian package or the managed plugin, or else the first one on the PATH. */
@@ -33,19 +42,36 @@ export function findEtcd(): string | undefined {
     .find(isProgram)
 }
 
-/** Returns the installed etcd, or undefined if it is missing, does not run or is too old. */
-export async function installedProgram(): Promise<EtcdProgram | undefined> {
+/** Returns the installed etcd, or else why there is none that can be used, with the remedy. */
+export async function lookUpEtcd(): Promise<EtcdLookup> {
   const found = findEtcd()
-  if (found === undefined) return undefined
+  if (found === undefined) return { obstacle: `etcd is not installed; ${installEtcd}` }
   const path = realpathSync(found)
   const { ino, size, mtimeMs } = statSync(path)
   const id = `${ino}/${size}/${mtimeMs}`
-  if (known?.id === id && known.path === path) return known
-  const run = promisify(execFile)(path, ['--version'], { env: etcdEnvironment, timeout: 10_000 })
-  const [version = ''] =
-    /\b3\.\d+\.\d+/.exec((await run.catch(() => undefined))?.stdout ?? '') ?? []
-  known = minorOf(version) >= oldestMinor ? { path, id, version } : undefined
-  return known
+  if (known?.id === id && known.path === path) return { program: known }
+  let output: string
+  try {
+    const options = { env: etcdEnvironment, timeout: versionMs }
+    output = (await promisify(execFile)(path, ['--version'], options)).stdout
+  } catch (error) {
+    const { killed, stderr = '', signal, code } = Object(error)
+    if (killed === true)
+      return { obstacle: `${path} --version did not end in time; check the load of this host` }
+    const reason = String(stderr).trim().split('\n')[0] || `it ended with ${signal ?? code}`
+    return { obstacle: `${path} does not run (${reason.slice(0, 200)}); ${installEtcd}` }
+  }
+  const [version = 'no version of etcd 3'] = /\b3\.\d+\.\d+/.exec(output) ?? []
+  if (minorOf(version) < oldestMinor)
+    return { obstacle: `${path} is not suitable, because it reports ${version}; ${installEtcd}` }
+  known = { path, id, version }
+  return { program: known }
+}
+
+/** Returns the installed etcd. @throws ApiError if there is none that can be used */
+export async function requireEtcd(): Promise<EtcdProgram> {
+  const { program, obstacle } = await lookUpEtcd()
+  return program ?? refuse(obstacle)
 }
 
 /** Returns the minor number in a version text of etcd 3. */

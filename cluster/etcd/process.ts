@@ -16,7 +16,7 @@ import { refuse } from '../error.ts'
 import type { ClusterFiles } from '../membership.ts'
 import { findAccount, handOver, shareFiles } from './account.ts'
 import { addressArguments, argumentsOf, type EtcdPlan, inherited } from './arguments.ts'
-import { type EtcdProgram, etcdEnvironment, installedProgram, minorOf } from './binary.ts'
+import { type EtcdProgram, etcdEnvironment, minorOf, requireEtcd } from './binary.ts'
 import { readStoredCluster } from './database.ts'
 import { versionConflict } from './version.ts'
 
@@ -48,16 +48,6 @@ export interface Outdated {
   /** The process may have connections with a certificate that was revoked later. */
   readonly revocations: boolean
 }
-
-/** Returns the minor number of the installed etcd, or undefined if it is missing or too old. */
-export async function installedEtcd(): Promise<number | undefined> {
-  const program = await installedProgram()
-  return program && minorOf(program.version)
-}
-
-/** The remedy for a host without etcd. */
-export const installEtcd =
-  'install etcd 3.4 or later on the PATH of the agent, for example with apt install etcd-server'
 
 /** Returns why a program must not start on the data of a plan, or undefined if it may. */
 export function conflictOf(
@@ -149,7 +139,7 @@ export class EtcdProcess {
 
   /** Replaces the process, after it has checked that the next one can start. @throws ApiError otherwise */
   async restart(plan: EtcdPlan): Promise<void> {
-    const program = (await installedProgram()) ?? refuse(`etcd is not installed; ${installEtcd}`)
+    const program = await requireEtcd()
     const conflict = conflictOf(program, plan)
     if (conflict !== undefined) refuse(describeConflict(conflict))
     const account = findAccount()

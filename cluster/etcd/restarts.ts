@@ -12,8 +12,8 @@ import { readRecords } from '../registry.ts'
 import type { RosterMember } from '../roster.ts'
 import type { Snapshots } from '../snapshots.ts'
 import type { EtcdAdmin, EtcdAdmins } from './admin.ts'
-import { type EtcdProgram, installedProgram } from './binary.ts'
-import { conflictOf, type EtcdPlan, installEtcd, type Outdated } from './process.ts'
+import { type EtcdProgram, lookUpEtcd } from './binary.ts'
+import { conflictOf, type EtcdPlan, type Outdated } from './process.ts'
 import {
   groupByData,
   handOverLeadership,
@@ -76,7 +76,7 @@ export class EtcdRestarts {
   /** Restarts the running process if it is outdated and has its turn. */
   async pass(own: RosterMember, plan: EtcdPlan): Promise<void> {
     const { host, membership } = this.#member
-    const program = await installedProgram()
+    const { program, obstacle } = await lookUpEtcd()
     const outdated = host.etcd.outdated(program)
     if (!outdated.program && !outdated.revocations) {
       this.reset()
@@ -86,7 +86,7 @@ export class EtcdRestarts {
     const conflict = program && conflictOf(program, plan)
     const delay =
       program === undefined
-        ? { reason: `no suitable etcd is installed; ${installEtcd}` }
+        ? { reason: obstacle }
         : conflict !== undefined
           ? { reason: `the installed etcd ${program.version} cannot use its data` }
           : await this.#restart(own, plan, program, outdated).catch(
@@ -211,9 +211,10 @@ export class EtcdRestarts {
   }
 
   /** Takes a snapshot if the version changes. */
-  async #saveBefore({ id, version }: EtcdProgram): Promise<void> {
+  async #saveBefore(program: EtcdProgram): Promise<void> {
+    const { id, version } = program
     const { host, membership, store, snapshots } = this.#member
-    if (this.#savedFor === id || !host.etcd.outdated(await installedProgram()).program) return
+    if (this.#savedFor === id || !host.etcd.outdated(program).program) return
     if ((await this.#admins.statusAt(membership.address))?.version === version) return
     if (store === undefined) unavailable('the agent is starting')
     await snapshots

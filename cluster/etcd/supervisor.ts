@@ -8,7 +8,7 @@ import type { ClusterDependencies } from '../host.ts'
 import { type ClusterMembership, publicAddressOf, tlsFilesOf } from '../membership.ts'
 import type { RosterMember } from '../roster.ts'
 import { EtcdAdmins } from './admin.ts'
-import { installedProgram } from './binary.ts'
+import { lookUpEtcd } from './binary.ts'
 import { blamesData, damagedMember, diagnoseAlarm } from './corruption.ts'
 import { repairLearners } from './maintenance.ts'
 import { conflictOf, type EtcdPlan } from './process.ts'
@@ -60,7 +60,7 @@ export class EtcdSupervisor {
 
   /** Rejects if etcd does not run although it should. */
   async pass(): Promise<void> {
-    const program = this.#seat && (await installedProgram())
+    const program = this.#seat && (await lookUpEtcd()).program
     const { host, membership } = this.#member
     const { files, etcd } = host
     const { revoked } = membership.roster

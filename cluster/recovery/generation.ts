@@ -60,13 +60,16 @@ export async function createGeneration(host: ClusterDependencies, origin: Origin
   // The time exceeds even those generations that neither this host nor the backup knows.
   const generation = Math.max(Math.floor(Date.now() / 1000), earlier + 1)
   const revoked = [...new Set([...(backup?.revoked ?? []), ...(previous?.revoked ?? [])])]
+  // No certificate of a replaced authority is valid.
+  const room = origin.replaced === undefined ? rosterLimits.revoked : rosterLimits.revokedOfFormer
+  const listed = new Set(revoked.slice(-room))
   const data = join(files.folder, 'etcd.new')
   const admins = new EtcdAdmins(tlsFilesOf(files))
   await etcd.stop()
   rmSync(data, { recursive: true, force: true })
   try {
     if (origin.data !== undefined) await cp(origin.data, data, { recursive: true })
-    saveRevocationList(files, revoked)
+    saveRevocationList(files, [...listed])
     const bootstrap = { generation, keepsData: origin.data !== undefined }
     const members = [{ host: hostId, address }]
     await etcd.ensure({ hostId, data, address, listen: loopback, members, bootstrap })
@@ -85,14 +88,15 @@ export async function createGeneration(host: ClusterDependencies, origin: Origin
       contacts: contacts
         .filter((one) => !addressesOf(place).includes(one))
         .slice(0, rosterLimits.contacts),
-      revoked: revoked.slice(-rosterLimits.revoked),
+      revoked: [...listed],
       ledger,
     }
     const roster = signRoster(unsigned, authority.key)
     const ended = origin.replaced === undefined ? [] : records.token
     await writeRecords(client, [
       ...[...others, ownRecord(host, place)].map((one) => put('host', one)),
-      ...revoked.map(revoke),
+      ...[...listed].map(revoke),
+      ...records.revoked.flatMap(({ id }) => (listed.has(id) ? [] : remove('revoked', id))),
       ...ended.map((one) => remove('token', one.id)),
       ...(backup === undefined ? [] : [put('setting', { id: 'voters', value: backup.voters })]),
       putRoster(roster),

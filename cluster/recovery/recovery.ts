@@ -21,7 +21,7 @@ import {
   readCredentials,
 } from '../credentials.ts'
 import { refuse } from '../error.ts'
-import { installEtcd, installedEtcd } from '../etcd/process.ts'
+import { requireEtcd } from '../etcd/binary.ts'
 import { type ClusterDependencies, issueOwn, type Report } from '../host.ts'
 import type { Member } from '../member.ts'
 import { saveMembership } from '../membership.ts'
@@ -146,11 +146,6 @@ export async function rotate(member: Member, store: Store, report: Report): Prom
   report(
     'created a new certificate authority; the other hosts follow by themselves, and all tokens have ended',
   )
-}
-
-async function requireEtcd(): Promise<void> {
-  if ((await installedEtcd()) === undefined)
-    refuse(`this host has no suitable etcd; ${installEtcd}`)
 }
 
 /** Every host has the whole topology. The other hosts write their records again when they follow. */

@@ -8,10 +8,10 @@ import { parseIp, parseIpv6 } from '../../packet/address.ts'
 import { protoIcmp, protoIcmpv6, protoSctp, protoTcp, protoUdp } from '../../packet/extract.ts'
 import { indexed } from '../../text/cache.ts'
 import { canonicalAddress, parseAddress, parseBlock } from '../../topology/cidr.ts'
+import { learnedMacId } from '../../topology/learned.ts'
 import type { BridgePort, ObjectOf, Port, RouterPort } from '../../topology/model.ts'
 import { referenceMark, staticEntryMark } from '../../topology/references.ts'
 import { marked } from '../../topology/referrers.ts'
-import { learnedMacId } from '../../topology/schema/host.ts'
 import type { Reader } from '../../topology/store/store.ts'
 
 /** An invalid packet or port in a trace command. The message includes a remedy. */

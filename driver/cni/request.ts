@@ -2,6 +2,7 @@
 
 import { z } from 'zod'
 import { parseMac } from '../../packet/address.ts'
+import { burstKbMin } from '../../topology/limits.ts'
 import { type Direction, EntryError } from '../../topology/policy/entry.ts'
 import { type Policy, parseList } from '../../topology/policy/list.ts'
 import {
@@ -13,7 +14,6 @@ import {
   interfaceSchema,
   nameSchema,
 } from '../../topology/schema/field.ts'
-import { burstKbMin } from '../../topology/schema/qos.ts'
 import { DriverError } from '../error.ts'
 import { type Rate, type Rates, readRate } from '../model/endpoint/rate.ts'
 import { readBoolean } from '../model/options/docker-option.ts'

@@ -3,9 +3,9 @@
  * connections that have outlived their block or its host, and removes the shares of departed hosts.
  */
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
+import { natShareLimits } from '../../topology/limits.ts'
 import type { NatRequest } from '../../topology/nat-share.ts'
 import { covering, joined, type Span, without } from '../../topology/port-span.ts'
-import { natShareLimits } from '../../topology/schema/nat-share.ts'
 import { PortsInUse, takeCensus } from './port-usage.ts'
 
 /** The grace periods before ports are released. */

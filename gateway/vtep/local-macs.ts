@@ -1,7 +1,8 @@
 /** Storage of the MAC addresses that a switch has learned, as entries on the switch's port. */
+
+import { learnedMacId } from '../../topology/learned.ts'
 import type { ObjectOf } from '../../topology/model.ts'
 import { macSchema } from '../../topology/schema/field.ts'
-import { learnedMacId } from '../../topology/schema/host.ts'
 import type { Draft, Store } from '../../topology/store/store.ts'
 import type { LogicalSwitch } from './desired.ts'
 import type { SwitchTables } from './tables.ts'

@@ -11,8 +11,8 @@ import { tunnelSourceOf, type UnderlayAddress } from '../../packet/tunnel-source
 import { tunnelName, wireGuardInterface } from '../../text/interface-name.ts'
 import { probedFormat } from '../../topology/host-format.ts'
 import type { Host, HostFormat, TunnelZone } from '../../topology/model.ts'
-import { encryptedZone } from '../../topology/schema/host-key.ts'
 import type { Change } from '../../topology/store/store.ts'
+import { encryptedZone } from '../../topology/tunnel.ts'
 import {
   type Place,
   placeOf,

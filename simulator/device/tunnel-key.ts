@@ -10,7 +10,7 @@
  * packet between hosts.
  */
 import type { Action } from '../../packet/action.ts'
-import { tunnelActions } from '../../topology/schema/host.ts'
+import { tunnelActions } from '../../topology/tunnel-key.ts'
 
 /** The key bit that requests a flood on the bridge of the identified port. */
 export const floodBit = 0x80_0000

@@ -4,7 +4,7 @@
  * The packet path passes only a reason's code, which is a constant string and needs no allocation. Codes
  * appear in the API and must not change.
  */
-import { allowedAddressesKey } from '../../topology/schema/docker.ts'
+import { containerOptionNames } from '../../text/option-names.ts'
 
 interface ReasonEntry {
   /** The description for people. */
@@ -16,7 +16,7 @@ interface ReasonEntry {
   readonly label?: string
 }
 
-const toAllow = `to allow it, set ${allowedAddressesKey}`
+const toAllow = `to allow it, set ${containerOptionNames.allowedAddresses}`
 
 const dropReasons = {
   // Ports and bridges

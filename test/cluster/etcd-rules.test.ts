@@ -1,4 +1,5 @@
 /** The rules for starting etcd that need no process: its revocation list, its user and its versions. */
+
 import { execFileSync } from 'node:child_process'
 import * as fs from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -6,6 +7,7 @@ import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import { newKey } from '../../cluster/credentials.ts'
 import { findAccount } from '../../cluster/etcd/account.ts'
+import { lookUpEtcd } from '../../cluster/etcd/binary.ts'
 import { blamesData } from '../../cluster/etcd/corruption.ts'
 import { readStoredCluster } from '../../cluster/etcd/database.ts'
 import { saveRevocationList } from '../../cluster/etcd/revocation.ts'
@@ -91,4 +93,20 @@ test('the packages bundle only a release of 3.5 that repairs the learners', (t) 
   t.notThrows(() => checkEtcdVersion('3.5.30-2'))
   for (const version of ['3.5.16-4', '3.6.30-1'])
     t.throws(() => checkEtcdVersion(version), { message: /needs 3\.5\.26/ })
+})
+
+test.serial('an etcd that is missing, broken or too old is named as such', async (t) => {
+  const root = folder(t)
+  const { PATH } = process.env
+  t.teardown(() => Object.assign(process.env, { PATH }))
+  process.env.PATH = root
+  const lookUp = (script: string) => {
+    fs.writeFileSync(join(root, 'etcd'), `#!/bin/sh\n${script}\n`, { mode: 0o755 })
+    return lookUpEtcd()
+  }
+  t.regex((await lookUpEtcd()).obstacle ?? '', /^etcd is not installed; install/)
+  t.regex((await lookUp('echo no libc >&2; exit 1')).obstacle ?? '', /does not run \(no libc\)/)
+  t.regex((await lookUp('exit 7')).obstacle ?? '', /does not run \(it ended with 7\)/)
+  t.regex((await lookUp('echo etcd Version: 3.3.25')).obstacle ?? '', /reports 3\.3\.25/)
+  t.like(await lookUp('echo etcd Version: 3.5.300'), { program: { version: '3.5.300' } })
 })

@@ -95,6 +95,7 @@ const layers: readonly (readonly [folder: string, ...below: readonly string[]])[
   ['driver/engine/docker-events.ts'],
   [
     'driver/engine/docker.ts',
+    'driver/engine/dockerode.ts',
     ...basics,
     'driver',
     'driver/engine/docker-events.ts',
@@ -201,6 +202,7 @@ const packages: Record<string, readonly string[]> = {
   express: ['api/', 'driver/plugin/server.ts'],
   dockerode: [
     'driver/engine/docker.ts',
+    'driver/engine/dockerode.ts',
     'driver/engine/docker-events.ts',
     'driver/engine/docker-swarm.ts',
   ],

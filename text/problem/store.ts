@@ -30,7 +30,8 @@ export const storeProblems = {
     `(${example}); upgrade this host, or correct or delete those objects`,
   'etcd-quota-exceeded': ({ endpoint, reason }: Failure & { endpoint: string }) =>
     `etcd at ${endpoint} has reached its quota and rejects changes (${reason}); with your own etcd, free up ` +
-    'space with etcdctl compact, defrag and alarm disarm, or raise --quota-backend-bytes. The agents of a managed ' +
+    'space with etcdctl compact REVISION, etcdctl defrag and etcdctl alarm disarm, or raise --quota-backend-bytes. ' +
+    'etcdctl endpoint status -w fields shows the revision. The agents of a managed ' +
     'cluster free the space by themselves while all voters run. Forwarding continues',
   'replica-write-failed': ({ reason }: Failure) =>
     `the replica on disk cannot be written (${reason}); free up disk space. The agent continues from ` +

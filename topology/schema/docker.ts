@@ -1,6 +1,5 @@
 /** Schemas of the Docker driver's state: pools, addresses, networks, endpoints and uplinks. */
 import { z } from 'zod'
-import { containerOptionNames } from '../../text/option-names.ts'
 import type { Direction } from '../policy/entry.ts'
 import {
   isCanonicalEntry,
@@ -105,9 +104,6 @@ export const networkSchema = z.strictObject({
     })
     .optional(),
 })
-
-/** The endpoint option that sets `allowedAddresses`; drop reasons name it. */
-export const allowedAddressesKey = containerOptionNames.allowedAddresses
 
 function listSchema(direction: Direction, hasReferences = false) {
   const isValid = (text: string) =>

@@ -8,9 +8,6 @@ import { z } from 'zod'
 import { parseSocketAddress } from '../../packet/socket-address.ts'
 import { cidrSchema, idSchema } from './field.ts'
 
-/** The id of the zone. Hosts use their common zone with the lowest id, and this one sorts before any UUID. */
-export const encryptedZone = '0-encrypted'
-
 /** A host's public key. It is not attached to a lease, so that peers outlast an outage of the agent or the store. */
 export const hostKeySchema = z.strictObject({
   /** The host's id. */

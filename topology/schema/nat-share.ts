@@ -1,9 +1,8 @@
 /** The schema of a host's share of SNAT source ports (topology/nat-share.ts). */
-import { z } from 'zod'
-import { idSchema } from './field.ts'
 
-/** The maximum number of ranges in a share. */
-export const natShareLimits = { blocks: 1024, kept: 256 } as const
+import { z } from 'zod'
+import { natShareLimits } from '../limits.ts'
+import { idSchema } from './field.ts'
 
 const portSchema = z.int().min(1).max(65_535)
 const spanSchema = z.strictObject({ first: portSchema, last: portSchema })

@@ -1,10 +1,8 @@
 /** Schemas of QoS policies, which mark and limit a port's traffic, and of trace requests. */
+
 import { z } from 'zod'
 import { idSchema, nameSchema } from './field.ts'
 import { conditionSchema } from './policy.ts'
-
-/** The smallest useful burst. The kernel module meters a GSO packet as a whole, so the largest one must fit. */
-export const burstKbMin = 528
 
 const bandwidthSchema = z.strictObject({
   kbps: z.int().min(1).max(400_000_000),

@@ -2,8 +2,8 @@
 
 import { TopologyError } from '../error.ts'
 import type { Vtep, VtepPort } from '../model.ts'
-import { encryptedZone } from '../schema/host-key.ts'
 import type { Reader } from '../store/store.ts'
+import { encryptedZone } from '../tunnel.ts'
 import { vtepName } from '../vtep.ts'
 
 const vxlanPort = 4789

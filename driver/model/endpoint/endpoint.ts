@@ -6,6 +6,7 @@
 import { createHash } from 'node:crypto'
 import { parseCidr } from '../../../packet/address.ts'
 import { vethName } from '../../../text/interface-name.ts'
+import { containerOptionNames } from '../../../text/option-names.ts'
 import { groupsBypassed, groupsWithPolicy } from '../../../text/problem/docker.ts'
 import { allowedAddressesFormat, hostsBefore, policyFormat } from '../../../topology/host-format.ts'
 import type { Endpoint, Network, PortMapping } from '../../../topology/model.ts'
@@ -15,7 +16,6 @@ import { hostAddressesOverlap, withoutScope } from '../../../topology/published.
 import { publisherMark, staticEntryMark } from '../../../topology/references.ts'
 import { marked, poolsOverlapping, siblingsOf } from '../../../topology/referrers.ts'
 import { releaseDevice } from '../../../topology/release.ts'
-import { allowedAddressesKey } from '../../../topology/schema/docker.ts'
 import type { Draft, Reader } from '../../../topology/store/store.ts'
 import { bindPort } from '../../../topology/tunnel.ts'
 import { addressId } from '../../../topology/validate/pool.ts'
@@ -169,7 +169,7 @@ export function checkOptions(reader: Reader, network: Network, endpoint: Endpoin
   if (writtenPolicy !== undefined) checkWrittenPolicy(reader, writtenPolicy)
   if (policy !== undefined) checkPolicy(reader, policy, network)
   if (allowedAddresses !== undefined)
-    checkFormat(reader, allowedAddressesFormat, allowedAddressesKey)
+    checkFormat(reader, allowedAddressesFormat, containerOptionNames.allowedAddresses)
   if (usesDnsProxy === true) checkFormat(reader, policyFormat, `the DNS server ${dnsProxyAddress}`)
 }
 

@@ -10,7 +10,6 @@ import {
 } from '../../../topology/cidr.ts'
 import { networkNameKey } from '../../../topology/named-network.ts'
 import type { Policy } from '../../../topology/policy/list.ts'
-import { allowedAddressesKey } from '../../../topology/schema/docker.ts'
 import { macSchema, nameSchema } from '../../../topology/schema/field.ts'
 import { DriverError } from '../../error.ts'
 import { type Rates, rateKeys, readRates } from '../endpoint/rate.ts'
@@ -54,7 +53,7 @@ const networkKeys = [
 export const groupsKey = containerOptionNames.securityGroups
 const endpointKeys: readonly string[] = [
   groupsKey,
-  allowedAddressesKey,
+  containerOptionNames.allowedAddresses,
   ...Object.values(rateKeys),
   ...Object.values(policyOptionNames),
 ]
@@ -128,13 +127,16 @@ export function readEndpointOptions(options: Readonly<Record<string, unknown>>):
   rejectUnknown(options, endpointKeys)
   checkDockerEndpointOptions(options, endpointKeys)
   const groups = options[groupsKey]
-  const allowed = options[allowedAddressesKey]
+  const allowed = options[containerOptionNames.allowedAddresses]
   return {
     securityGroups: groups === undefined ? [] : readGroups(readText(groupsKey, groups)),
     allowedAddresses:
       allowed === undefined
         ? undefined
-        : readAllowedAddresses(allowedAddressesKey, readText(allowedAddressesKey, allowed)),
+        : readAllowedAddresses(
+            containerOptionNames.allowedAddresses,
+            readText(containerOptionNames.allowedAddresses, allowed),
+          ),
     rates: readRates(options),
     policy: readPolicy(options),
   }

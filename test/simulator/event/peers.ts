@@ -1,7 +1,8 @@
 /** Random events of other hosts: port moves, tunnel zones, learned addresses and tunneled packets. */
 
 import { formatIp, formatMac } from '../../../packet/address.ts'
-import { learnedMacId, learnedNeighborId, zoneMemberId } from '../../../topology/schema/host.ts'
+import { learnedMacId, learnedNeighborId } from '../../../topology/learned.ts'
+import { zoneMemberId } from '../../../topology/schema/host.ts'
 import fc from '../../fast-check.ts'
 import { host, put, type World } from '../../forwarder/world.ts'
 import { frameOf } from '../../packet/frame.ts'

@@ -11,8 +11,9 @@
 import { formatIp, parseIp, parseIpv6 } from '../../../packet/address.ts'
 import type { Tunnel } from '../../../packet/apply.ts'
 import { tunnelSourceOf } from '../../../packet/tunnel-source.ts'
+import { learnedMacId, learnedNeighborId } from '../../../topology/learned.ts'
 import { schemas } from '../../../topology/model.ts'
-import { learnedMacId, learnedNeighborId, zoneMemberId } from '../../../topology/schema/host.ts'
+import { zoneMemberId } from '../../../topology/schema/host.ts'
 import { put, type Sent, type World } from '../../forwarder/world.ts'
 import type { Words } from './policy.ts'
 

@@ -1,7 +1,8 @@
 /** What the holder of a token, a host without a vote and a removed host cannot do. The test plays each of them. */
+
 import { randomUUID } from 'node:crypto'
 import { once } from 'node:events'
-import { existsSync, writeFileSync } from 'node:fs'
+import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { connect } from 'node:net'
 import test, { type ExecutionContext } from 'ava'
 import { signRoster, signSuccession } from '../../../cluster/access/signature.ts'
@@ -19,6 +20,7 @@ import { createAuthority, issue } from '../../../cluster/x509.ts'
 import { EtcdClient } from '../../../topology/store/etcd/client.ts'
 import { storeAddress } from '../../lab/hosts.ts'
 import { form, type Machine, makeMachines, settle, start } from '../../lab/members.ts'
+import { remedyIn } from '../../lab/named-hosts.ts'
 import { eventually } from '../../wait.ts'
 
 const slowMs = 120_000
@@ -233,3 +235,19 @@ test.serial(
     t.is(h1.credentials.ca, forged.ca)
   },
 )
+
+test.serial('a full list of revocations refuses a join until the printed rotation', async (t) => {
+  const [h1] = makeMachines(t, 1)
+  const token = await form(h1)
+  await h1.stage.stopAgent('TERM')
+  const { membership } = h1
+  const revoked = Array.from({ length: 9_999 }, (_, at) => `4${at.toString(16).padStart(31, '0')}`)
+  const full = { ...membership.roster, version: membership.roster.version + 1, revoked }
+  const roster = signRoster(full, readFileSync(`${h1.folder}/ca.key`, 'utf8'))
+  writeFileSync(`${h1.folder}/cluster.json`, JSON.stringify({ ...membership, roster }))
+  await start(h1)
+  const refusal = await joinWith(token, h1).then(() => 'admitted', String)
+  await h1.must(...remedyIn(refusal, /run midonet (cluster rotate)/).split(' '))
+  t.deepEqual(h1.membership.roster.revoked, revoked.slice(-1_000))
+  await t.notThrowsAsync(joinWith(await h1.must('cluster', 'token', '-q'), h1))
+})

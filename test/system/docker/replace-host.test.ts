@@ -1,7 +1,9 @@
 /** The removal, return and replacement of a host, with the commands of docs/how-to/replace-a-host.md. */
+
 import { execFileSync } from 'node:child_process'
 import test from 'ava'
 import { DockerCluster } from '../../lab/docker-cluster.ts'
+import { remedyIn } from '../../lab/named-hosts.ts'
 import { timers } from '../../lab/timers.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
@@ -59,7 +61,8 @@ test.serial('a removed host that returns stops its ports until it is admitted', 
   await t.throwsAsync(cluster.network(1, 'new', '10.9.0.0/24'), { message: /h1 was removed/ })
   t.deepEqual([(await h0.objects('host')).length, (await h0.objects('endpoint')).length], [1, 1])
 
-  t.is((await h1.midonet('host', 'admit', 'h1')).code, 0)
+  const admit = remedyIn((await h1.status()).problems.join(), /midonet (host admit \S+)/)
+  t.is((await h0.midonet(...admit.split(' '))).code, 0)
   await eventually(t, async () => (await h0.objects('zoneMember')).length, 2)
   await h1.mustDocker('rm', '-f', 'db', 'job')
   await h1.mustDocker('network', 'rm', 'shop')

@@ -1,4 +1,5 @@
 /** Running containers and their connections while etcd is restored from an older backup, or stalls. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import { EtcdClient } from '../../../topology/store/etcd/client.ts'
@@ -8,6 +9,7 @@ import { exportText } from '../../../topology/store/transfer.ts'
 import { DockerCluster } from '../../lab/docker-cluster.ts'
 import { outsideAddress } from '../../lab/engine.ts'
 import { EtcdCluster } from '../../lab/etcd-cluster.ts'
+import { remedyIn } from '../../lab/named-hosts.ts'
 import { assertNoLoss, openConnection, startPings } from '../../lab/plugin-traffic.ts'
 import { timers } from '../../lab/timers.ts'
 import { eventually, waitFor } from '../../wait.ts'
@@ -97,6 +99,24 @@ test.serial('containers keep their traffic when a new etcd is filled from an exp
   await cluster.etcd.restore(fresh.save(), 'another-cluster')
   await confirmLoss(cluster)
   await assertRecovered()
+})
+
+test.serial('the removal of a host that will not return ends the wait for it', async (t) => {
+  const cluster = await DockerCluster.start(t, 2)
+  const h0 = cluster.engine(0)
+  for (const index of [0, 1]) await cluster.network(index, 'shop', '10.7.0.0/24')
+  const backup = cluster.etcd.save()
+  await cluster.container(0, 'web', 'shop')
+  await cluster.engine(1).stopAgent()
+  await cluster.etcd.restore(backup)
+  const problems = async () => (await h0.status()).problems.join()
+  const text = await eventually(t, problems, /until h1 have written/)
+  const words = remedyIn(text, /midonet (host remove NAME)/)
+    .replace('NAME', 'h1')
+    .split(' ')
+  t.like(await h0.midonet(...words), { code: 0 })
+  await eventually(t, problems, '', 10_000)
+  await cluster.container(0, 'later', 'shop')
 })
 
 /** Confirms the loss on h0, whose write-back then makes it small for the other hosts. */

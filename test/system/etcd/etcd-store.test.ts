@@ -1,6 +1,6 @@
 /** The common store suite on a real single-member etcd. */
 import test from 'ava'
-import { learnedMacId } from '../../../topology/schema/host.ts'
+import { learnedMacId } from '../../../topology/learned.ts'
 import { openEtcdStore } from '../../../topology/store/etcd/open.ts'
 import { EtcdCluster } from '../../lab/etcd-cluster.ts'
 import { bridgePort } from '../../topology/fixture.ts'

@@ -1,10 +1,12 @@
 /** etcd's request size limit and quota, changes to its users, and proxy settings. */
+
 import { spawnSync } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { createServer, type Socket } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
+import { formatProblem } from '../../../text/problem/index.ts'
 import { EtcdClient } from '../../../topology/store/etcd/client.ts'
 import { importKey } from '../../../topology/store/etcd/follow.ts'
 import { importToEtcd } from '../../../topology/store/etcd/import.ts'
@@ -12,6 +14,7 @@ import { type EtcdSettings, openEtcdStore } from '../../../topology/store/etcd/o
 import type { EtcdStore } from '../../../topology/store/etcd/store.ts'
 import { EtcdCluster } from '../../lab/etcd-cluster.ts'
 import { exhaustQuota, hugeGroup, smallQuota } from '../../lab/etcd-load.ts'
+import { remedyIn } from '../../lab/named-hosts.ts'
 import { eventually } from '../../wait.ts'
 
 /** Starts a single-member etcd and opens a store on it. */
@@ -108,12 +111,17 @@ test.serial('large objects are imported, and an oversized object blocks no agent
 test.serial('a full etcd is reported, and accepts changes again when space is freed', async (t) => {
   const { cluster, store } = await begin(t, smallQuota)
   await bridge(store, 'a')
-  const revision = await exhaustQuota(cluster)
+  await exhaustQuota(cluster)
   await t.throwsAsync(bridge(store, 'b'), { code: 'NO_SPACE', message: /quota.*alarm disarm/ })
   t.is(store.problem?.code, 'etcd-quota-exceeded')
-  cluster.ctl('compact', String(revision))
-  cluster.ctl('defrag')
-  cluster.ctl('alarm', 'disarm')
+  const text = store.problem === undefined ? '' : formatProblem(store.problem)
+  const run = (words: string) => cluster.ctl(...words.split(' '))
+  const revision = remedyIn(
+    run(remedyIn(text, /etcdctl (endpoint .*) shows/)),
+    /"Revision" : (\d+)/,
+  )
+  for (const pattern of [/etcdctl (compact \w+)/, /etcdctl (defrag)/, /etcdctl (alarm \w+)/])
+    run(remedyIn(text, pattern).replace('REVISION', revision))
   await eventually(t, () => store.problem, undefined)
   await bridge(store, 'b')
 })

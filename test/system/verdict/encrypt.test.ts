@@ -1,6 +1,8 @@
 /** `midonet cluster encrypt on` under traffic, in a guest whose kernel has WireGuard. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
+import { formatProblem } from '../../../text/problem/index.ts'
 import { statusOf } from '../../lab/encryption.ts'
 import { hostName, sh } from '../../lab/hosts.ts'
 import { answered } from '../../lab/hosts-traffic.ts'
@@ -96,7 +98,8 @@ test.serial('a host that is down during the command catches up', async (t) => {
   await h2.stopAgent('TERM')
   const problems = async () => (await statusOf(h1)).problems.join()
   await waitFor('h2 to be down', problems, /host h2 is down/)
-  const text = await mustType(h1, 'midonet cluster encrypt on')
+  const clear = formatProblem({ code: 'encryption-peer-clear', host: 'h2' })
+  const text = await mustType(h1, remedyIn(clear, /run (midonet [^,]+)/))
   t.regex(text, /warning: host h2 is down.*only partly encrypted.* not active on h2/s)
   await h2.startAgent()
   await waitFor('h2 to catch up', () => modeOf(h2), 'on', 120_000)

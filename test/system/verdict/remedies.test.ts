@@ -266,6 +266,8 @@ test.serial(
     const other = { host: 'h2', id: await h2.id(), address: underlayOf(0), isSetting: false }
     const taken = formatProblem({ code: 'underlay-address-taken', ...other })
     t.notRegex(taken, /MIDONET_UNDERLAY/)
+    const apart = formatProblem({ code: 'cluster-no-tunnel', host: 'h2' })
+    t.regex(await mustType(h1, remedyIn(apart, /midonet host list/)), /ZONES.*^.*h2 .* default/ms)
     const replaced = remedyIn(formatProblem({ code: 'host-replaced', ...other }), /run: (.*)/)
     t.regex((await type(h1, replaced)).text, /the agent of host h2 is running/)
     t.regex(await mustType(h1, remedyIn(taken, /run: (.*)/)), /removed host h2/)

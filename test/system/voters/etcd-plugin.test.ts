@@ -23,6 +23,8 @@ test.serial('the plugin runs etcd without privileges, on the data of 0.1.0 and b
   await assertUnprivileged(t, engine)
   t.regex((await clusterOf(engine))?.hosts[0]?.etcdVersion ?? '', /^3\.5\.(2[6-9]|[3-9]\d)/)
   await replaceWith(downloaded('plugin-ff1e547d'), 'rolled-back')
+  // The last hourly snapshot is older than this chain.
+  t.not(await sh(engine, 'grep -rl upgraded /var/lib/midonet/cluster/snapshots'), '')
   t.is(await sh(engine, `ps -o uid= ${await etcdPid(engine)}`), '0')
   await replaceWith(builtPlugin(), 'again')
   t.regex(await must(engine, 'cli', '-e', 'chain list'), /^(?=.*upgraded)(?=.*rolled-back)/s)
