@@ -245,7 +245,7 @@ test.serial('a full list of revocations refuses a join until the printed rotatio
   const full = { ...membership.roster, version: membership.roster.version + 1, revoked }
   const roster = signRoster(full, readFileSync(`${h1.folder}/ca.key`, 'utf8'))
   writeFileSync(`${h1.folder}/cluster.json`, JSON.stringify({ ...membership, roster }))
-  await start(h1)
+  await h1.stage.startAgent()
   const refusal = await joinWith(token, h1).then(() => 'admitted', String)
   await h1.must(...remedyIn(refusal, /run midonet (cluster rotate)/).split(' '))
   t.deepEqual(h1.membership.roster.revoked, revoked.slice(-1_000))

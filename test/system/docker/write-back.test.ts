@@ -114,7 +114,9 @@ test.serial('the removal of a host that will not return ends the wait for it', a
   const words = remedyIn(text, /midonet (host remove NAME)/)
     .replace('NAME', 'h1')
     .split(' ')
-  t.like(await h0.midonet(...words), { code: 0 })
+  // The snapshot contains the lease of h1, which looks like a running agent until it expires.
+  await eventually(t, async () => (await h0.objects('hostAlive')).length, 1)
+  t.like(await h0.midonet(...words), { code: 0, stderr: '' })
   await eventually(t, problems, '', 10_000)
   await cluster.container(0, 'later', 'shop')
 })
