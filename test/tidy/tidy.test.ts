@@ -93,6 +93,7 @@ const layers: readonly (readonly [folder: string, ...below: readonly string[]])[
   ['driver', ...basics, 'datapath/link.ts'],
   ['driver/engine/docker-swarm.ts', ...basics, 'driver'],
   ['driver/engine/docker-events.ts'],
+  ['driver/engine/dockerode.ts'],
   [
     'driver/engine/docker.ts',
     'driver/engine/dockerode.ts',
