@@ -4,6 +4,7 @@
  */
 
 import { readFileSync } from 'node:fs'
+import { readFile } from 'node:fs/promises'
 import test, { type ExecutionContext } from 'ava'
 import { readSettings } from '../../../agent/settings.ts'
 import type { MemberStatus } from '../../../api/cluster.ts'
@@ -83,8 +84,10 @@ async function joinLine(): Promise<string> {
   return remedyIn(await mustType(h1, 'midonet cluster token'), /midonet cluster join \S+/)
 }
 
+const etcdOf = (stage: Stage) => readFileSync(`${stage.dir}/run/etcd.pid`, 'utf8')
+
 function signalEtcd(stage: Stage, signal: string): Promise<string> {
-  return mustType(stage, `kill -${signal} ${readFileSync(`${stage.dir}/run/etcd.pid`, 'utf8')}`)
+  return mustType(stage, `kill -${signal} ${etcdOf(stage)}`)
 }
 
 async function powerOff(stage: Stage): Promise<void> {
@@ -252,8 +255,13 @@ test.serial('a voter that is down shows in the metrics, and can be removed', asy
   await powerOff(h3)
   await eventually(t, () => metric(h1, 'voters_working'), 2, slowMs)
   const text = await verdict(t, h1, 'cluster-voter-down')
+  const before = etcdOf(h1)
   await mustType(h1, remedyIn(text, /midonet host remove \S+/))
   await waitFor('one voter', async () => (await clusterOf(h1))?.voters, 1, slowMs)
+  // The restart that ends the connections of the removed host briefly leaves a single voter without a store.
+  const isRestarted = async () =>
+    ![before, ''].includes(await readFile(`${h1.dir}/run/etcd.pid`, 'utf8').catch(() => ''))
+  await waitFor('the restart of etcd', isRestarted, true, slowMs)
   await verdict(t, h1)
 })
 
