@@ -8,7 +8,7 @@ import type { Reader, Store } from '../../topology/store/store.ts'
 import type { DockerContainer } from '../engine/docker.ts'
 import type { NamedContainer } from '../engine/named-container.ts'
 import { balancedNetworks } from '../model/network/balancer.ts'
-import { isNearPolicy, putNames } from '../model/policy/peers.ts'
+import { correctMembers, findWrongMembers, isNearPolicy, putNames } from '../model/policy/peers.ts'
 import type { HostEntry } from './hosts-file.ts'
 
 const limits = {
@@ -132,6 +132,8 @@ export async function writeNames(
       for (const id of ids) if (!isNamed(draft, id)) draft.delete('dockerName', id)
     })
   }
+  if (store.list('host').length > 1 && findWrongMembers(store, host).length > 0)
+    await store.transact((draft) => correctMembers(draft, host))
 }
 
 function isNamed(reader: Reader, id: string): boolean {

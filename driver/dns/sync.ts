@@ -388,7 +388,8 @@ function nameTableOf(
   return table
 }
 
-function affectsNames({ kind, value }: Change): boolean {
+function affectsNames({ kind, value, before }: Change): boolean {
+  if (kind === 'addressGroup') return before === undefined
   if (kind === 'endpoint') return value === undefined || value.policy !== undefined
   return kind === 'dockerName' || kind === 'network' || kind === 'loadBalancer'
 }

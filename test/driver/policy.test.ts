@@ -1,6 +1,7 @@
 /** The objects that the driver generates for network policies, and the policies that it rejects. */
 
 import test, { type ExecutionContext } from 'ava'
+import { writeNames } from '../../driver/dns/registry.ts'
 import { putNames } from '../../driver/model/policy/peers.ts'
 import { findUnusedEntries } from '../../driver/model/policy/unused.ts'
 import { completeGroup } from '../../topology/address-group.ts'
@@ -57,6 +58,22 @@ test("a peer leaves its group with its endpoint, also if a restore has lost the 
   await store.transact((draft) => draft.delete('dockerName', third))
   await remove(third)
   t.deepEqual(members(), [])
+})
+
+test('a group follows names that were committed at the same moment as the group', async (t) => {
+  const { store, create, members } = await prepared(t)
+  await create(first, 2, { 'org.midonet.ingress': 'app' })
+  for (const [at, id] of [second, third].entries()) await create(id, 3 + at)
+  const { host = '' } = store.get('endpoint', second) ?? {}
+  await store.transact((draft) => {
+    draft.put('host', { id: 'other', name: 'other' })
+    putNames(draft, { id: third, host, names: ['app'] })
+    // A transaction that has not seen the group writes only the names.
+    draft.put('dockerName', { id: second, host, names: ['app'] })
+    draft.put('dockerName', { id: third, host, names: ['renamed'] })
+  })
+  await writeNames({ store, host }, new Map(), [], [])
+  t.deepEqual(members(), ['10.1.0.3'])
 })
 
 test('only external entries are shared, and they end with their network', async (t) => {

@@ -3,8 +3,10 @@
  * in the transaction that stores a container's names or deletes its endpoint, so a reused address inherits nothing.
  * The group of a Swarm service's name also has its VIP, which is what the name resolves to.
  */
-import { updateMembers } from '../../../topology/address-group.ts'
+
+import { completeGroup, updateMembers } from '../../../topology/address-group.ts'
 import { addressesOfEndpoint } from '../../../topology/endpoint.ts'
+import { groupBy } from '../../../topology/group-by.ts'
 import type { DockerName, Endpoint, Network } from '../../../topology/model.ts'
 import { type ContainerPeer, containerPeerOf, directions } from '../../../topology/policy/entry.ts'
 import { peerGroupId } from '../../../topology/policy/ids.ts'
@@ -74,6 +76,48 @@ export function leavePeerGroups(
   const isNamed = draft.get('dockerName', endpoint.id) !== undefined
   const groups = isNamed ? groupsOf(draft, endpoint) : groupsAround(draft, endpoint)
   change(draft, groups, { come: [], gone })
+}
+
+/** A correction of one endpoint's membership in a group. */
+interface Correction {
+  readonly group: string
+  readonly come: readonly string[]
+  readonly gone: readonly string[]
+}
+
+/**
+ * Returns the differences between the groups and the names of a host's endpoints. The commit of a name does not
+ * conflict with that of another host which creates its group at the same time, so each can miss the other.
+ */
+export function findWrongMembers(reader: Reader, host: string): readonly Correction[] {
+  const networks = reader.list('network').filter((one) => (one.host ?? host) === host)
+  return networks.flatMap((network) => {
+    if (!isNearPolicy(reader, network)) return []
+    const own = referrers(reader, 'endpoint', 'network', network.id).filter(
+      (one) => one.host === host && reader.get('dockerName', one.id) !== undefined,
+    )
+    const [first] = own
+    if (first === undefined) return []
+    const addresses = new Set(own.flatMap(addressesOfEndpoint))
+    const wanted = groupBy(
+      own.flatMap((one) => groupsOf(reader, one).map((id) => [id, one] as const)),
+      ([id]) => id,
+    )
+    return groupsAround(reader, first).flatMap((id) => {
+      const group = reader.get('addressGroup', id)
+      if (group === undefined) return []
+      const members = new Set(completeGroup(reader, group).addresses)
+      const named = new Set(wanted.get(id)?.flatMap(([, one]) => addressesOfEndpoint(one)))
+      const come = [...named].filter((one) => !members.has(one))
+      const gone = [...members].filter((one) => addresses.has(one) && !named.has(one))
+      return come.length + gone.length === 0 ? [] : { group: id, come, gone }
+    })
+  })
+}
+
+/** Makes the groups agree with the names of a host's endpoints. */
+export function correctMembers(draft: Draft, host: string): void {
+  for (const { group, ...changes } of findWrongMembers(draft, host)) change(draft, [group], changes)
 }
 
 /** Returns the ids of all groups that the lists around an endpoint name. */
