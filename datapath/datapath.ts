@@ -279,10 +279,10 @@ export interface Datapath {
   ports(): readonly Vport[]
 
   /**
-   * Installs a flow. A flow with the same masked key and mask is replaced, whatever its guard, and keeps its id.
+   * Installs a flow. A flow with the same masked key, mask and guard is replaced, and keeps its id.
    * The caller must not change `actions` afterwards. If flows with different actions overlap, it is undefined
    * which one a packet takes.
-   * @throws DatapathError `ENOSPC` (the flow table is full), `E2BIG` (too many actions or masks; use
+   * @throws DatapathError `ENOSPC` (the flow table is full), `E2BIG` (too many actions, masks or guards; use
    * `execute` instead) or `EOPNOTSUPP` (an action is not in `capabilities`)
    */
   install(match: FlowMatch, actions: readonly Action[]): FlowId
@@ -292,6 +292,8 @@ export interface Datapath {
   stats(id: FlowId): FlowStats | undefined
   /** Returns the counters of many flows in order, without a system call for each. */
   statsOf(ids: readonly FlowId[]): readonly (FlowStats | undefined)[]
+  /** Returns one flow, or undefined for an unknown id. A datapath with the capability `guard` has this method. */
+  read?(id: FlowId): InstalledFlow | undefined
   /** Lists all flows in the kernel, including those of a previous agent. */
   flows(): Iterable<InstalledFlow>
 

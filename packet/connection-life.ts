@@ -37,6 +37,8 @@ export const idleMs = {
   tcpNew: 120_000,
   tcpHalfOpen: 60_000,
   tcp: 432_000_000,
+  /** An established connection in which one side has not acknowledged all data. */
+  tcpUnacknowledged: 300_000,
   tcpHalfClosed: 120_000,
   tcpClosed: 30_000,
   tcpReset: 10_000,

@@ -207,7 +207,9 @@ function emitOutputs(a: Assembler): void {
     .load(u16, r2, action, slotPayload + 8)
     .when(r1, 'ne', r2, 'last')
   a.mov(r1, skb).mov(r2, packetHost).helper(helper.changeType).when(r0, 'ne', 0, 'last')
-  a.load(u32, r1, action, slotPayload).mov(r2, 0).helper(helper.redirectPeer).exit()
+  // A veth pair would clear the mark, which has a meaning only in the namespace that has set it.
+  a.mov(r2, 0).store(u32, skb, context.mark, r2)
+  a.load(u32, r1, action, slotPayload).helper(helper.redirectPeer).exit()
 
   // A failed copy must not prevent the remaining copies.
   a.label('outputs')

@@ -66,6 +66,8 @@ export interface EbpfSettings {
   readonly promoteAfterMs?: number
   /** The capacity of the connection table. The least recently used connections are evicted first. */
   readonly connectionLimit?: number | undefined
+  /** The monotonic clock by which the agent ages connections, in milliseconds. */
+  readonly now?: () => number
 }
 
 /**
@@ -82,6 +84,7 @@ export function openEbpfDatapath({
   name = 'midonet',
   promoteAfterMs = 5_000,
   connectionLimit,
+  now = monotonicMs,
 }: EbpfSettings = {}): EbpfDatapath {
   raiseMemoryLimit()
   const links = new NetlinkSocket(routeProtocol)
@@ -119,6 +122,7 @@ export function openEbpfDatapath({
       upcalls,
       execute,
       left,
+      now,
     }
     return new KernelDatapath(dependencies)
   } catch (error) {
@@ -137,6 +141,7 @@ interface Dependencies {
   readonly upcalls: Tap
   readonly execute: Tap
   readonly left: ExistingState
+  readonly now: () => number
 }
 
 // sys/eventfd.h: EFD_NONBLOCK, EFD_CLOEXEC; poll.h: POLLIN
@@ -189,8 +194,8 @@ class KernelDatapath implements EbpfDatapath {
       'tracked connections',
     ]
     this.#flows = new FlowStore(maps, monotonicMs, programs.floods)
-    this.connections = new ConnectionMap(maps, monotonicMs)
-    this.sensor = new SensorReader(maps.byName)
+    this.connections = new ConnectionMap(maps, dependencies.now)
+    this.sensor = new SensorReader(maps.byName, undefined, maps.cpus)
     this.#ports = new PortTable({
       ...dependencies,
       ports: maps.byName.ports,
@@ -198,6 +203,7 @@ class KernelDatapath implements EbpfDatapath {
     })
     for (const port of left.ports) this.#ports.adopt(port)
     finishMigration(maps)
+    this.#flows.convertGuards()
     for (const flow of this.#flows.withOtherPeers(this.#peerOf)) this.#rewrite(flow)
     monitor.watch(() => {
       this.#hasLostTap = [upcalls, execute].some(({ index }) => monitor.at(index)?.up !== true)
@@ -260,6 +266,10 @@ class KernelDatapath implements EbpfDatapath {
 
   statsOf(ids: readonly FlowId[]): readonly (FlowStats | undefined)[] {
     return ids.map((id) => this.stats(id))
+  }
+
+  read(id: FlowId): InstalledFlow | undefined {
+    return this.#flows.read(id)
   }
 
   flows(): Iterable<InstalledFlow> {
@@ -353,6 +363,7 @@ class KernelDatapath implements EbpfDatapath {
 
   close(): void {
     const { maps, links, monitor, programs, upcalls, execute } = this.#dependencies
+    this.connections.close()
     this.#sender.close()
     for (const fd of [upcalls.fd, execute.fd]) close(fd)
     programs.close()

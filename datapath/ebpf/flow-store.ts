@@ -2,12 +2,19 @@
 
 import type { Action } from '../../packet/action.ts'
 import { type FlowKey, keyWords, maskKey, recirculationBits, word } from '../../packet/flow-key.ts'
+import { alternativesMax } from '../../packet/guard.ts'
 import { ethDstHighWord } from '../../packet/key-fields.ts'
-import type { FlowId, FlowMatch, FlowStats, InstalledFlow } from '../datapath.ts'
+import {
+  DatapathError,
+  type FlowId,
+  type FlowMatch,
+  type FlowStats,
+  type InstalledFlow,
+} from '../datapath.ts'
+import { FlowCounters } from './cpu/counters.ts'
 import { decodePeer, decodeSlots, itemsOfSlot, type PeerOf, SlotList } from './encode.ts'
 import { EntryPool } from './entry-pool.ts'
 import { FloodTable } from './flood-table.ts'
-import { GuardTable } from './guard.ts'
 import {
   chainMax,
   entriesMax,
@@ -17,24 +24,29 @@ import {
   masksMax,
   slot,
   slotPayload,
+  table,
 } from './layout.ts'
+import { earlierGuardedFlow, readEarlierGuard } from './lookup/earlier-guard.ts'
+import { GuardTable } from './lookup/guard-table.ts'
 import { type Maps, maskIdWord } from './maps.ts'
 import { MaskTable } from './mask-table.ts'
 
 interface Flow {
+  readonly id: FlowId
   /** The kernel's key: the masked words, then the mask id. */
   readonly key: Uint32Array
   /** Indexes of the entries, in the order of the chain. */
   entries: readonly number[]
-  /** The entry of the guard, or 0 for none. */
-  guard: number
+  /** The root of the guard, or 0 for none. */
+  readonly guard: number
+  /** The flows with this key, in the order in which a packet tries them. One without a guard comes last. */
+  readonly alternatives: Flow[]
   /** The port to which the packet itself is redirected, or 0 for none. */
   lastPort: number
 }
 
 /** The size of the slots of one entry. */
 const slotsEnd = entry.slotCount * entry.slotSize
-const statWords = entry.guard / 4
 const nanosecondsPerMillisecond = 1_000_000
 
 /** Installs, removes and reads flows. */
@@ -44,10 +56,13 @@ export class FlowStore {
   readonly #pool: EntryPool
   readonly #flows = new Map<FlowId, Flow>()
   /** Maps the first entry of a chain to its flow, to find a flow that is installed again. */
-  readonly #owners = new Map<number, FlowId>()
+  readonly #owners = new Map<number, Flow>()
   /** The flows by `lastPort`. A container's start must not scan the flows of all others. */
   readonly #byLastPort = new Map<number, Set<FlowId>>()
   readonly #guards: GuardTable
+  readonly #counters: FlowCounters
+  /** The flows whose guard has the format of version 0.1.0, with the entry of that guard. */
+  #earlier: (readonly [key: Uint32Array, chain: readonly number[], guard: number])[] = []
   readonly #freeIds: FlowId[] = []
   #idEnd = 1
   readonly #slots: SlotList
@@ -59,19 +74,36 @@ export class FlowStore {
     this.#maps = maps
     this.#now = now
     this.#masks = new MaskTable(maps.table)
-    const used = new Set<number>()
     this.#guards = new GuardTable(maps.entries)
-    for (const [key, head, guard] of this.#stored()) {
-      const chain = this.#readChain(head)
-      for (const index of [...chain, guard]) used.add(index)
-      if (guard !== 0) this.#guards.adopt(guard)
-      this.#masks.use(key[maskIdWord] ?? 0)
-      this.#remember(key, chain, guard)
-    }
+    this.#counters = new FlowCounters(maps)
+    for (const [key, value] of this.#stored()) this.#adopt(key, value)
+    const used = new Set([
+      ...this.#guards.nodes,
+      ...[...this.#flows.values()].flatMap(({ entries }) => entries),
+      ...this.#earlier.flatMap(([, chain, guard]) => [...chain, guard]),
+    ])
     this.#masks.prune()
     this.#pool = new EntryPool(executeEntries, entriesMax, now, (index) => used.has(index))
     this.#floods = new FloodTable(maps.floods, now, () => this.#floodLists())
     this.#slots = new SlotList(withFloods ? this.#floods : undefined)
+  }
+
+  /** Converts the guards of version 0.1.0. Call it when no port runs a program of that version. */
+  convertGuards(): void {
+    const earlier = this.#earlier
+    this.#earlier = []
+    for (const [key, chain, index] of earlier) {
+      try {
+        const guard = this.#guards.add(readEarlierGuard(this.#maps.entries.view, index), this.#pool)
+        this.#link(key, this.#remember(key, chain, guard, []).alternatives)
+      } catch (error) {
+        if (!(error instanceof DatapathError)) throw error
+        this.#link(key, [])
+        this.#pool.release(chain)
+        this.#masks.release(key[maskIdWord] ?? 0)
+      }
+    }
+    this.#pool.release([...new Set(earlier.map(([, , index]) => index))])
   }
 
   get flowCount(): number {
@@ -157,7 +189,7 @@ export class FlowStore {
     this.#slots.encode(actions, peerOf)
     const chain = this.#pool.take(chainLength(this.#slots.count))
     this.#writeChain(chain)
-    this.#switch(id, flow, chain, flow.guard)
+    this.#switch(flow, chain)
   }
 
   /** Writes actions to the entries that are reserved for `execute`. @throws DatapathError `E2BIG` */
@@ -173,10 +205,10 @@ export class FlowStore {
     if (flow === undefined) return
     this.#flows.delete(id)
     this.#freeIds.push(id)
-    const { flows } = this.#maps.byName
-    flows.keyWords.set(flow.key)
-    flows.remove()
-    this.#unindex(id, flow)
+    flow.alternatives.splice(flow.alternatives.indexOf(flow), 1)
+    this.#link(flow.key, flow.alternatives)
+    this.#voidResults()
+    this.#unindex(flow)
     this.#pool.release(flow.entries)
     this.#guards.release(flow.guard, this.#pool)
     this.#masks.release(flow.key[maskIdWord] ?? 0)
@@ -185,11 +217,11 @@ export class FlowStore {
   stats(id: FlowId): FlowStats | undefined {
     const head = this.#flows.get(id)?.entries[0]
     if (head === undefined) return undefined
-    const usedAtMs = this.#u64(head, entry.usedAt) / nanosecondsPerMillisecond
+    const { packets, bytes, usedAt } = this.#counters.read(head)
+    const usedAtMs = usedAt / nanosecondsPerMillisecond
     return {
-      packets: this.#u64(head, entry.packets),
-      bytes: this.#u64(head, entry.bytes),
-      // The kernel's coarse clock is off by up to a tick, so the idle time of a busy flow can be negative.
+      packets,
+      bytes,
       idleMs: usedAtMs === 0 ? Number.POSITIVE_INFINITY : Math.max(0, this.#now() - usedAtMs),
     }
   }
@@ -199,95 +231,132 @@ export class FlowStore {
     return flow === undefined ? undefined : this.#readActions(flow.entries)
   }
 
+  read(id: FlowId): InstalledFlow | undefined {
+    const flow = this.#flows.get(id)
+    const mask = this.#masks.at(flow?.key[maskIdWord] ?? masksMax)
+    const stats = this.stats(id)
+    if (flow === undefined || mask === undefined || stats === undefined) return undefined
+    const key = flow.key.subarray(0, keyWords)
+    const guard = this.#guards.at(flow.guard)
+    const actions = this.#readActions(flow.entries)
+    return { id, key, mask: mask.slice(), ...(guard && { guard }), actions, stats }
+  }
+
   *all(): Iterable<InstalledFlow> {
-    for (const [id, flow] of [...this.#flows]) {
-      const mask = this.#masks.at(flow.key[maskIdWord] ?? masksMax)
-      const stats = this.stats(id)
-      if (mask === undefined || stats === undefined) continue
-      const key = flow.key.subarray(0, keyWords)
-      const guard = this.#guards.at(flow.guard)
-      const actions = this.#readActions(flow.entries)
-      yield { id, key, mask: mask.slice(), ...(guard && { guard }), actions, stats }
+    for (const id of [...this.#flows.keys()]) {
+      const flow = this.read(id)
+      if (flow !== undefined) yield flow
     }
   }
 
-  /** Returns the kernel flows that can be adopted, and removes the others. */
-  #stored(): readonly (readonly [key: Uint32Array, head: number, guard: number])[] {
+  /** Returns the keys and values of the kernel flows that can be adopted, and removes the others. */
+  #stored(): readonly (readonly [key: Uint32Array, value: number])[] {
     const { flows } = this.#maps.byName
-    const found: [Uint32Array, number, number][] = []
+    const found: [Uint32Array, number][] = []
     for (const key of [...flows.keys()]) {
       flows.keyWords.set(key)
       if (!flows.lookup()) continue
       const value = flows.valueView.getUint32(0, true)
-      const head = value % guardedFlow
-      const known = head < entriesMax && this.#masks.isSet(key[maskIdWord] ?? masksMax)
-      const guardAt = head * entry.size + entry.guard
-      if (!known) flows.remove()
-      else
-        found.push([
-          key,
-          head,
-          value === head ? 0 : this.#maps.entries.view.getUint32(guardAt, true),
-        ])
+      const isKnown = value % guardedFlow < entriesMax && value < earlierGuardedFlow + guardedFlow
+      if (isKnown && this.#masks.isSet(key[maskIdWord] ?? masksMax)) found.push([key, value])
+      else flows.remove()
     }
+    this.#voidResults()
     return found
   }
 
-  /** Points the key at a new chain, as a new flow or as a replacement. */
+  /** Adopts a value of `flows` and its alternatives. */
+  #adopt(key: Uint32Array, first: number): void {
+    const alternatives: Flow[] = []
+    for (let value = first; value !== 0 && alternatives.length <= alternativesMax; ) {
+      const head = value % guardedFlow
+      const wordAt = (offset: number) =>
+        value === head ? 0 : this.#maps.entries.view.getUint32(head * entry.size + offset, true)
+      this.#masks.use(key[maskIdWord] ?? 0)
+      if (value >= earlierGuardedFlow) {
+        this.#earlier.push([key, this.#readChain(head), wordAt(entry.guard)])
+        return
+      }
+      this.#guards.adopt(wordAt(entry.guard))
+      this.#remember(key, this.#readChain(head), wordAt(entry.guard), alternatives)
+      value = wordAt(entry.alternative)
+    }
+  }
+
+  /** Adds a flow for a new chain, or switches the flow with the same key and guard over to it. */
   #store(key: FlowKey, chain: readonly number[], guard: number): FlowId {
     const { flows } = this.#maps.byName
-    this.#stage(key, chain, guard)
-    if (!flows.update(true)) {
-      const head = flows.lookup() ? flows.valueView.getUint32(0, true) % guardedFlow : 0
-      const before = this.#owners.get(head)
-      const flow = before === undefined ? undefined : this.#flows.get(before)
-      if (before !== undefined && flow !== undefined) {
-        const replaced = flow.guard
-        this.#switch(before, flow, chain, guard)
-        this.#guards.release(replaced, this.#pool)
-        return before
-      }
-      // The flow is in the kernel but unknown here, so another process must have installed it.
-      this.#stage(key, chain, guard)
-      flows.update()
-    }
-    this.#masks.use(key[maskIdWord] ?? 0)
-    return this.#remember(key, chain, guard)
-  }
-
-  /** Sets the key and the value for the next update of `flows`. */
-  #stage(key: FlowKey, [head = 0]: readonly number[], guard: number): void {
-    const { flows } = this.#maps.byName
+    const [head = 0] = chain
     this.#maps.entries.view.setUint32(head * entry.size + entry.guard, guard, true)
     flows.keyWords.set(key)
-    flows.valueView.setUint32(0, guard === 0 ? head : head + guardedFlow, true)
-  }
-
-  #switch(id: FlowId, flow: Flow, chain: readonly number[], guard: number): void {
-    const before = flow.entries[0] ?? 0
-    const head = chain[0] ?? 0
-    const { words } = this.#maps.entries
-    const from = (before * entry.size) / 4
-    words.copyWithin((head * entry.size) / 4, from, from + statWords)
-    this.#stage(flow.key, chain, guard)
-    this.#maps.byName.flows.update()
-    this.#unindex(id, flow)
-    this.#pool.release(flow.entries)
-    flow.entries = chain
-    flow.guard = guard
-    this.#index(id, flow)
-  }
-
-  #remember(key: Uint32Array, entries: readonly number[], guard: number): FlowId {
-    const id = this.#freeIds.pop() ?? this.#idEnd++
-    const flow = { key, entries, guard, lastPort: 0 }
-    this.#flows.set(id, flow)
-    this.#index(id, flow)
+    flows.valueView.setUint32(0, referenceTo({ entries: chain, guard }), true)
+    const isNew = flows.update(true)
+    const first = !isNew && flows.lookup() ? flows.valueView.getUint32(0, true) % guardedFlow : 0
+    // A flow that is in the kernel but unknown here comes from another process, and is overwritten.
+    const alternatives = this.#owners.get(first)?.alternatives ?? []
+    const same = alternatives.find((one) => one.guard === guard)
+    if (same !== undefined) {
+      this.#switch(same, chain)
+      this.#guards.release(guard, this.#pool)
+      return same.id
+    }
+    if (guard !== 0 && alternatives.filter((one) => one.guard !== 0).length >= alternativesMax)
+      throw new DatapathError('E2BIG', `${alternativesMax} flows with guards have this key`)
+    this.#masks.use(key[maskIdWord] ?? 0)
+    const { id } = this.#remember(key, chain, guard, alternatives)
+    if (!isNew) this.#link(key, alternatives)
     return id
   }
 
-  #index(id: FlowId, flow: Flow): void {
-    this.#owners.set(flow.entries[0] ?? 0, id)
+  /** Writes the order of a key's flows. It begins at the end, so a packet never follows an unfinished link. */
+  #link(key: FlowKey, alternatives: readonly Flow[]): void {
+    const { byName, entries } = this.#maps
+    let value = 0
+    for (const flow of alternatives.toReversed()) {
+      const at = (flow.entries[0] ?? 0) * entry.size
+      entries.words[(at + entry.guard) / 4] = flow.guard
+      entries.words[(at + entry.alternative) / 4] = value
+      value = referenceTo(flow)
+    }
+    byName.flows.keyWords.set(key)
+    byName.flows.valueView.setUint32(0, value, true)
+    if (value === 0) byName.flows.remove()
+    else byName.flows.update()
+  }
+
+  /** Makes the CPUs look their packets up again. */
+  #voidResults(): void {
+    Atomics.add(this.#maps.table.words, table.generation / 4, 1)
+  }
+
+  #switch(flow: Flow, chain: readonly number[]): void {
+    const before = flow.entries
+    this.#counters.write(chain[0] ?? 0, this.#counters.read(before[0] ?? 0))
+    this.#unindex(flow)
+    flow.entries = chain
+    this.#index(flow)
+    this.#link(flow.key, flow.alternatives)
+    this.#voidResults()
+    this.#pool.release(before)
+  }
+
+  #remember(
+    key: Uint32Array,
+    entries: readonly number[],
+    guard: number,
+    alternatives: Flow[],
+  ): Flow {
+    const id = this.#freeIds.pop() ?? this.#idEnd++
+    const flow = { id, key, entries, guard, alternatives, lastPort: 0 }
+    alternatives.splice(alternatives.at(-1)?.guard === 0 ? -1 : alternatives.length, 0, flow)
+    this.#flows.set(id, flow)
+    this.#index(flow)
+    return flow
+  }
+
+  #index(flow: Flow): void {
+    const { id } = flow
+    this.#owners.set(flow.entries[0] ?? 0, flow)
     flow.lastPort = 0
     this.#visitChain(flow.entries, (kind, at) => {
       if (kind === slot.last || kind === slot.lastPeer)
@@ -299,7 +368,7 @@ export class FlowStore {
     else ids.add(id)
   }
 
-  #unindex(id: FlowId, { entries, lastPort }: Flow): void {
+  #unindex({ id, entries, lastPort }: Flow): void {
     this.#owners.delete(entries[0] ?? 0)
     const ids = this.#byLastPort.get(lastPort)
     if (ids?.delete(id) === true && ids.size === 0) this.#byLastPort.delete(lastPort)
@@ -309,6 +378,7 @@ export class FlowStore {
   #writeChain(chain: readonly number[]): void {
     const { bytes, view } = this.#maps.entries
     let from = 0
+    this.#counters.write(chain[0] ?? 0)
     for (const [position, index] of chain.entries()) {
       const at = index * entry.size
       bytes.fill(0, at, at + entry.size)
@@ -352,12 +422,11 @@ export class FlowStore {
     }
     return decodeSlots(slots.subarray(0, size), this.#floods)
   }
+}
 
-  #u64(index: number, offset: number): number {
-    const { view } = this.#maps.entries
-    const at = index * entry.size + offset
-    return view.getUint32(at, true) + view.getUint32(at + 4, true) * 0x1_0000_0000
-  }
+/** Returns the value by which `flows` refers to a flow. */
+function referenceTo({ entries: [head = 0], guard }: Pick<Flow, 'entries' | 'guard'>): number {
+  return guard === 0 ? head : head + guardedFlow
 }
 
 const executeChain = Array.from({ length: executeEntries }, (_, index) => index)

@@ -30,6 +30,7 @@ export const helper = {
   mapUpdate: 2,
   mapDelete: 3,
   ktime: 5,
+  cpu: 8,
   storeBytes: 9,
   l3CsumReplace: 10,
   l4CsumReplace: 11,
@@ -46,9 +47,9 @@ export const helper = {
   pullData: 39,
   changeHead: 43,
   mapPush: 87,
+  jiffies: 118,
   redirectNeighbor: 152,
   redirectPeer: 155,
-  ktimeCoarse: 160,
 } as const
 
 /** BPF_F_RECOMPUTE_CSUM, BPF_F_PSEUDO_HDR and BPF_F_MARK_MANGLED_0 (linux/bpf.h). */
@@ -99,6 +100,8 @@ export const stack = {
   headers: { at: -208, kind: -204, l3: -196, l4: -188, proto: -180 },
   /** 1 after the headers have been pulled into the linear part of the packet. */
   pulled: -216,
+  /** After the parser, the same slot has the time in nanoseconds, which is at most one tick old. */
+  now: -216,
   /** Holds a struct bpf_tunnel_key, or the 32-byte upcall header. */
   block: -264,
   /** The second half of `block`. It keeps its value from one action to the next. */

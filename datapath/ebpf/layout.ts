@@ -2,7 +2,7 @@
  * The layout of the maps that the eBPF programs share with the agent. Any change needs a new `format`, so
  * that an agent never adopts maps that it would misread.
  *
- *   table        array with one value: settings, counters, mask hints, masks (memory-mapped)
+ *   table        array with one value: settings, counters, masks (memory-mapped)
  *   flows        hash: masked key and mask id -> entry index, with `guardedFlow` if the flow has a guard
  *   entries      array: statistics, actions and guards of the flows (memory-mapped)
  *   floods       array: the lists and blocks of outputs that `flood` slots refer to (memory-mapped)
@@ -14,7 +14,7 @@
  *   zones        hash: zone -> connection count, limit, number of connections dropped at the limit
  *   datagrams    LRU hash: zone, IP Identification, addresses -> state of the first fragment
  *
- * sensor/layout.ts describes two more maps.
+ * sensor/layout.ts and cpu/layout.ts describe three more maps.
  *
  * An entry has three action slots. A longer action list is a chain of entries, each linked to the next by its
  * last slot. To replace the actions of a flow, the agent writes new entries and then switches over with one
@@ -48,13 +48,15 @@ export const table = {
   upcallPort: 8,
   /** The ingress vport of the packet that `execute` is sending. */
   executePort: 12,
+  /** Changes after a flow is removed or replaced, which voids the results that the CPUs have cached. */
+  generation: 16,
   /** The number of `upcalls` that the agent has read. The others wait in the TAP device. */
   upcallsRead: 56,
   misses: 64,
   upcalls: 72,
   lost: 80,
   failures: 88,
-  /** The time of the agent's last connection count, in nanoseconds. */
+  /** The last time at which an agent kept the connection counts, in nanoseconds. */
   countedAt: 96,
   /** The number of new connections for which NAT found no free port. */
   noFreePort: 104,
@@ -64,8 +66,7 @@ export const table = {
   hasNewConnections: 116,
   /** The number of keys written to `provisional`, modulo 2^32. */
   provisionalCount: 120,
-  hints: 128,
-  hintBits: 10,
+  /** The programs of earlier versions write to the bytes from 128 up to here. */
   masks: 1152,
   maskSize: 88,
   /** The offset of the words within a mask. The first field of a mask is 1 while it is in use. */
@@ -82,8 +83,10 @@ export const entry = {
   bytes: 8,
   /** The time of the last packet, in nanoseconds of the monotonic clock. */
   usedAt: 16,
-  /** The index of the entry that holds the flow's guard. */
+  /** The index of the first node of the flow's guard. */
   guard: 24,
+  /** The flow to try if the guard fails, as a value of `flows`, or 0. */
+  alternative: 28,
   slots: 32,
   slotSize: 32,
   slotCount: 3,
@@ -91,21 +94,31 @@ export const entry = {
 } as const
 
 /** The flag of a flow with a guard. Earlier versions take such a value for an invalid index, and remove the flow. */
-export const guardedFlow = 0x4000_0000
+export const guardedFlow = 0x2000_0000
 
 /**
- * Field offsets in an entry that holds a guard. A range is its first and its last value: 16 bits each for a
- * port, 32 for IPv4 and 64 for IPv6.
+ * Field offsets in an entry that is a node of a guard. A node compares one field of the packet with up to five
+ * ascending bounds, each of two 64-bit halves, and takes the child before the first bound that is greater. The
+ * statistics of an entry stay unused, because a CPU may still add to them.
  */
-export const guardEntry = {
-  isSource: 0,
-  isIpv6: 1,
-  minTtl: 2,
-  portCount: 3,
-  addressCount: 4,
-  ports: 8,
-  addresses: 32,
+export const guardNode = {
+  bounds: 24,
+  boundSize: 16,
+  children: 104,
+  childCount: 6,
+  /** A child has 24 bits. The top bytes of the first two hold `guardFields` and `guardKinds`. */
+  field: 107,
+  kind: 111,
 } as const
+
+/** The children of a node that are not nodes. */
+export const guardResult = { fails: 0, passes: 1 } as const
+
+/** The fields that a node compares. An IPv4 address is in the top 32 bits, and the others in the high half. */
+export const guardFields = { ttl: 0, sourcePorts: 1, ports: 2, src: 3, dst: 4 } as const
+
+/** The flags that describe the whole guard. Only the agent reads them. */
+export const guardKinds = { isSource: 1, isIpv6: 2 } as const
 
 /** The kinds of action slots. A slot has its kind in byte 0, a count in byte 1 and a payload from byte 4. */
 export const slot = {
@@ -303,8 +316,8 @@ export const createdShift = 20
 export const closedMark = 0x8000
 /** The number of closed connections that stay in the table. Must be a power of two, at most 2^15. */
 export const closedMax = 32_768
-/** The age at which a connection count is too old to enforce limits with. */
-export const countStaleMs = 120_000
+/** The time without an agent after which the connection counts are too old to enforce limits with. */
+export const countStaleMs = 5_000
 /** The default capacity of the connection table. */
 export const connectionsMax = 262_144
 /** Field offsets in a value of `zones`. */
@@ -333,3 +346,4 @@ export type MapName =
   | 'zones'
   | 'seen'
   | 'changed'
+  | 'cpus'

@@ -100,15 +100,7 @@ export class Programs {
   }
 
   #loadPort(isTunnel: boolean, passes: number): Loaded {
-    const options = { isTunnel, passes, withFloods: this.floods }
-    try {
-      return this.#load(portProgram({ coarseClock: true, ...options }))
-    } catch (error) {
-      // Kernels before 5.11 do not have the coarse clock.
-      if (!(error instanceof DatapathError) || !/(unknown|invalid) func/.test(error.message))
-        throw error
-      return this.#load(portProgram({ coarseClock: false, ...options }))
-    }
+    return this.#load(portProgram({ isTunnel, passes, withFloods: this.floods }))
   }
 
   #load(program: Program): Loaded {

@@ -1,9 +1,11 @@
 /** The maps of one datapath. They are either created, or adopted through the programs of a previous agent. */
+
 import { provisionalMax } from '../../packet/connection-life.ts'
 import { keyWords } from '../../packet/flow-key.ts'
 import type { Arena } from '../linux/syscall.ts'
 import { type BpfMap, createMap, describeProgram, type MapShape, openMap } from './bpf.ts'
 import { copyConnections, earlierValueSizes } from './conntrack/migrate.ts'
+import { cpusShape } from './cpu/layout.ts'
 import {
   closedMax,
   connection,
@@ -34,13 +36,14 @@ export interface Maps {
   readonly byName: Readonly<Record<MapName, BpfMap>>
   /** The connection table of a previous agent, if it had another size or format. */
   readonly oldConnections: BpfMap | undefined
-  /** The memory of `table`, `entries` and `floods`. */
+  /** The memory of `table`, `entries`, `floods` and `cpus`. */
   readonly table: Arena
   readonly entries: Arena
   readonly floods: Arena
+  readonly cpus: Arena
 }
 
-const shapes: Readonly<Record<MapName, MapShape>> = {
+const shapes: Readonly<Record<Exclude<MapName, 'cpus'>, MapShape>> = {
   table: { name: 'table', type: 'array', keySize: 4, valueSize: table.size, count: 1 },
   flows: { name: 'flows', type: 'hash', keySize: flowKeySize, valueSize: 4, count: flowsMax },
   entries: { name: 'entries', type: 'array', keySize: 4, valueSize: entry.size, count: entriesMax },
@@ -109,6 +112,7 @@ export function createMaps(connectionLimit: number = connectionsMax): Maps {
     zones: createMap(shapes.zones),
     seen: createMap(shapes.seen),
     changed: createMap(shapes.changed),
+    cpus: createMap(cpusShape()),
   })
   maps.table.view.setUint32(table.format, format, true)
   return maps
@@ -124,7 +128,7 @@ function shapeFor(connectionLimit: number): MapShape {
  */
 export function adoptMaps(programId: number, connectionLimit?: number): Maps | undefined {
   const opened = (describeProgram(programId)?.mapIds ?? [])
-    .map((id) => openMap(id, [...Object.values(shapes), ...earlierConnections]))
+    .map((id) => openMap(id, [...Object.values(shapes), cpusShape(), ...earlierConnections]))
     .filter((map) => map !== undefined)
   const find = (name: MapName): BpfMap | undefined =>
     opened.find(({ shape }) => shape.name === name)
@@ -149,10 +153,14 @@ export function adoptMaps(programId: number, connectionLimit?: number): Maps | u
     const provisional = find('provisional') ?? createMap(shapes.provisional)
     const seen = find('seen') ?? createMap(shapes.seen)
     const changed = find('changed') ?? createMap(shapes.changed)
+    const cpus = find('cpus') ?? createMap(cpusShape())
     const known = { table: tableMap, flows, entries, ports, meters, zones, closed, provisional }
     const outgrown = before === connections ? undefined : before
     if (outgrown !== undefined) copyConnections(outgrown, connections)
-    const maps = withMemory({ ...known, connections, datagrams, floods, seen, changed }, outgrown)
+    const maps = withMemory(
+      { ...known, connections, datagrams, floods, seen, changed, cpus },
+      outgrown,
+    )
     if (maps.table.view.getUint32(table.format, true) === format) return maps
   }
   for (const map of opened) map.close()
@@ -166,6 +174,7 @@ function withMemory(byName: Maps['byName'], oldConnections?: BpfMap): Maps {
     table: byName.table.share(),
     entries: byName.entries.share(),
     floods: byName.floods.share(),
+    cpus: byName.cpus.share(),
   }
 }
 

@@ -6,11 +6,15 @@
  * cost. The addition is atomic, so every packet that passes is counted. Two CPUs that check at the same
  * moment may each pass a packet where there was room for one.
  */
+import { protoTcp } from '../../packet/extract.ts'
 import type { MeterRate, MeterState } from '../datapath.ts'
-import { type Assembler, fp, r0, r1, r2, r3, r5, u32, u64 } from './assembler.ts'
+import { type Assembler, fp, r0, r1, r2, r3, r4, r5, u8, u32, u64 } from './assembler.ts'
 import type { BpfMap } from './bpf.ts'
 import { action, context, helper, skb, stack } from './kernel.ts'
 import { meter, meterShift, slotPayload } from './layout.ts'
+
+/** The stack offset of the number of bytes to charge. */
+const sizeAt = stack.block + 12
 
 /**
  * Emits the `meter` action. Uses r5 for the meter and r1 for the time. Clobbers r0 to r5.
@@ -18,10 +22,11 @@ import { meter, meterShift, slotPayload } from './layout.ts'
  *   meter = meters[action.id]; if (!meter) goto advance
  *   meter.emptyAt = max(meter.emptyAt, now)
  *   if (meter.emptyAt > now + meter.depth) goto drop
- *   meter.emptyAt += skb.len * meter.byteCost
+ *   meter.emptyAt += the size of the packet's frames * meter.byteCost
  */
 export function emitMeter(a: Assembler): void {
-  a.label('meter').load(u32, r1, action, slotPayload).store(u32, fp, stack.scratch, r1)
+  emitFrameBytes(a.label('meter'))
+  a.load(u32, r1, action, slotPayload).store(u32, fp, stack.scratch, r1)
   a.map(r1, 'meters').mov(r2, fp).op('add', r2, stack.scratch).helper(helper.mapLookup)
   a.when(r0, 'eq', 0, 'advance').store(u64, fp, stack.block, r0)
   a.helper(helper.ktime).mov(r1, r0).load(u64, r5, fp, stack.block)
@@ -29,8 +34,25 @@ export function emitMeter(a: Assembler): void {
   // An idle meter accumulates at most its depth in credit.
   a.when(r2, 'ge', r1, 'meterRuns').store(u64, r5, meter.emptyAt, r1).mov(r2, r1)
   a.label('meterRuns').load(u64, r3, r5, meter.depth).op('add', r3, r1).when(r2, 'gt', r3, 'drop')
-  a.load(u32, r1, skb, context.len).load(u64, r2, r5, meter.byteCost).op('mul', r1, r2)
+  a.load(u32, r1, fp, sizeAt).load(u64, r2, r5, meter.byteCost).op('mul', r1, r2)
   a.op('shr', r1, meterShift).atomicAdd(r5, meter.emptyAt, r1).jump('advance')
+}
+
+/** Sets `sizeAt`. A GSO packet contains its headers once, but each of its segments gets a copy. */
+function emitFrameBytes(a: Assembler): void {
+  const { l4, proto } = stack.headers
+  a.load(u32, r1, skb, context.len).store(u32, fp, sizeAt, r1)
+  a.load(u32, r1, skb, context.gsoSize).when(r1, 'eq', 0, 'meterSized')
+  a.mov(r2, 8).load(u32, r1, fp, proto).when(r1, 'ne', protoTcp, 'meterHeaders')
+  a.mov(r1, skb).load(u32, r2, fp, l4).op('add', r2, 12).pointAt(r3, stack.scratch).mov(r4, 1)
+  a.helper(helper.loadBytes).when(r0, 'ne', 0, 'meterSized')
+  a.load(u8, r2, fp, stack.scratch).op('shr', r2, 4).op('shl', r2, 2)
+  a.label('meterHeaders').load(u32, r1, fp, l4).op('add', r2, r1)
+  a.load(u32, r3, fp, sizeAt).when(r3, 'le', r2, 'meterSized')
+  // The number of segments after the first is (payload - 1) / gso_size.
+  a.mov(r1, r3).op('sub', r1, r2).op('sub', r1, 1).load(u32, r4, skb, context.gsoSize)
+  a.op('div', r1, r4).op('mul', r1, r2).op('add', r1, r3).store(u32, fp, sizeAt, r1)
+  a.label('meterSized')
 }
 
 /** Creates, reads and removes the meters in the `meters` map. */

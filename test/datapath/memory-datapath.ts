@@ -33,7 +33,7 @@ import {
   readField,
   writeField,
 } from '../../packet/flow-key.ts'
-import { type Guard, passesGuard } from '../../packet/guard.ts'
+import { alternativesMax, equalGuards, type Guard, passesGuard } from '../../packet/guard.ts'
 import { ConnectionTable } from './connection-table.ts'
 
 export interface MemoryDatapathOptions {
@@ -85,6 +85,11 @@ export class MemoryDatapath implements Datapath {
   /** By id: actions, and packets, bytes, time of the last packet. */
   readonly #actions: (readonly Action[] | undefined)[] = []
   readonly #guards: (Guard | undefined)[] = []
+  /** By flow id, the id of its match. Flows that differ only in their guards share one. */
+  readonly #matchIds = new Map<FlowId, number>()
+  readonly #alternatives = new Map<number, FlowId[]>()
+  #nextMatch = 1
+  readonly #freeMatches: number[] = []
   readonly #stats: number[] = []
   readonly #freeIds: FlowId[] = []
   /** The installation order of each flow, by id. */
@@ -182,16 +187,22 @@ export class MemoryDatapath implements Datapath {
     if (actions.length > actionsMax)
       throw new DatapathError('E2BIG', `${actions.length} actions: execute instead of installing`)
     if (!arePlain(actions)) this.#checkActions(actions)
-    const isFull = matches.size >= flowsMax || matches.masks.size >= masksMax
-    if (isFull && matches.find(match) === undefined) this.#checkRoom(match)
-    const free = this.#freeIds.pop() ?? this.#nextFlow++
-    const id = matches.findOrAdd(match, free)
-    this.#guards[id] = given.guard
-    if (id !== free) {
-      this.#actions[id] = actions
-      this.#freeIds.push(free)
-      return id
+    const alternatives = this.#alternatives.get(matches.find(match) ?? 0) ?? []
+    const same = alternatives.find((one) => equalGuards(this.#guards[one], given.guard))
+    if (same !== undefined) {
+      this.#actions[same] = actions
+      return same
     }
+    if (this.#matchIds.size >= flowsMax || matches.masks.size >= masksMax) this.#checkRoom(match)
+    if (given.guard && alternatives.filter((one) => this.#guards[one]).length >= alternativesMax)
+      throw new DatapathError('E2BIG', 'too many guards')
+    const id = this.#freeIds.pop() ?? this.#nextFlow++
+    const matchId =
+      this.#matchIds.get(alternatives[0] ?? 0) ??
+      matches.findOrAdd(match, this.#freeMatches.pop() ?? this.#nextMatch++)
+    this.#matchIds.set(id, matchId)
+    this.#alternatives.set(matchId, [...alternatives, id])
+    this.#guards[id] = given.guard
     this.#actions[id] = actions
     this.#serials[id] = this.#serial++
     const at = id * 3
@@ -211,21 +222,28 @@ export class MemoryDatapath implements Datapath {
   }
 
   #checkRoom({ mask }: FlowMatch): void {
-    const { size, masks } = this.#matches
+    const [{ size }, { masks }] = [this.#matchIds, this.#matches]
     if (size >= this.#options.flowsMax)
       throw new DatapathError('ENOSPC', `${size} flows: remove some first`)
     if (masks.find(mask) === undefined) throw new MaskLimitError(masks.size)
   }
 
   remove(id: FlowId): void {
-    if (!this.#matches.has(id)) return
-    this.#matches.remove(id)
+    const matchId = this.#matchIds.get(id)
+    if (matchId === undefined) return
+    const others = this.#alternatives.get(matchId)?.filter((one) => one !== id) ?? []
+    this.#matchIds.delete(id)
+    this.#alternatives.set(matchId, others)
+    if (others.length === 0) {
+      this.#matches.remove(matchId)
+      this.#freeMatches.push(matchId)
+    }
     this.#actions[id] = undefined
     this.#freeIds.push(id)
   }
 
   stats(id: FlowId): FlowStats | undefined {
-    if (!this.#matches.has(id)) return undefined
+    if (!this.#matchIds.has(id)) return undefined
     const [packets = 0, bytes = 0, usedAt = 0] = this.#stats.slice(id * 3, id * 3 + 3)
     return { packets, bytes, idleMs: this.#options.now() - usedAt }
   }
@@ -237,15 +255,19 @@ export class MemoryDatapath implements Datapath {
   /** Oldest first. */
   *flows(): Iterable<InstalledFlow> {
     const serials = this.#serials
-    const ids = [...this.#actions.keys()].filter((id) => this.#matches.has(id))
+    const ids = [...this.#matchIds.keys()]
     for (const id of ids.sort((a, b) => (serials[a] ?? 0) - (serials[b] ?? 0))) {
-      const [actions, stats] = [this.#actions[id], this.stats(id)]
-      if (actions === undefined || stats === undefined) continue
-      const match = { key: createKey(), mask: createKey() }
-      this.#matches.read(id, match)
-      const guard = this.#guards[id]
-      yield { id, ...match, ...(guard && { guard }), actions, stats }
+      const flow = this.read(id)
+      if (flow !== undefined) yield flow
     }
+  }
+
+  read(id: FlowId): InstalledFlow | undefined {
+    const [actions, stats, guard] = [this.#actions[id], this.stats(id), this.#guards[id]]
+    if (actions === undefined || stats === undefined) return undefined
+    const match = { key: createKey(), mask: createKey() }
+    this.#matches.read(this.#matchIds.get(id) ?? 0, match)
+    return { id, ...match, ...(guard && { guard }), actions, stats }
   }
 
   setMeter(id: number, rate: MeterRate): void {
@@ -306,7 +328,7 @@ export class MemoryDatapath implements Datapath {
 
   counters(): DatapathCounters {
     return {
-      flows: this.#matches.size,
+      flows: this.#matchIds.size,
       masks: this.#matches.masks.size,
       upcalls: this.#upcalls,
       lost: this.#lost,
@@ -321,9 +343,10 @@ export class MemoryDatapath implements Datapath {
     const isAgain = isRecirculated(key)
     for (const mask of this.#matches.masks.all) {
       if (isAgain && readField(mask.mask, 'recirculation') === 0) continue
-      const id = this.#matches.findUnder(mask, key)
-      const guard = id === undefined ? undefined : this.#guards[id]
-      if (id !== undefined && (guard === undefined || passesGuard(key, guard))) return id
+      for (const id of this.#alternatives.get(this.#matches.findUnder(mask, key) ?? 0) ?? []) {
+        const guard = this.#guards[id]
+        if (guard === undefined || passesGuard(key, guard)) return id
+      }
     }
     return undefined
   }

@@ -1,7 +1,9 @@
 /** Guards and the actions that come with them. */
 import type { TestFn } from 'ava'
 import type { FlowMatch } from '../../datapath/datapath.ts'
-import { type Guard, guardLimits } from '../../packet/guard.ts'
+import { formatIp, formatIpv6 } from '../../packet/address.ts'
+import { alternativesMax, type Guard, guardLimits } from '../../packet/guard.ts'
+import { complementOf } from '../../simulator/table/guard.ts'
 import * as build from '../isolation/frames.ts'
 import { hexOf } from '../packet/captures.ts'
 import { change, Net, some, type World } from './net.ts'
@@ -17,26 +19,34 @@ const ranges = (length: number, start: bigint) =>
   }))
 
 const families = [
+  { isIpv6: false, start: 0xf000_0001n, at: (n: number) => formatIp(0xf000_0000 + n) },
+  // The ranges lie on both sides of the border between the halves of an address.
   {
-    isIpv6: false,
-    start: 0xf000_0001n,
-    count: guardLimits.addresses,
-    at: (n: number) => `240.0.0.${n}`,
-  },
-  {
-    ...{ isIpv6: true, start: 0xfd00_0000_0000_0001n, count: guardLimits.addresses6 },
-    at: (n: number) => `fd00:0:0:${n.toString(16)}::9`,
+    ...{ isIpv6: true, start: (0xfd01n << 112n) - 1_023n },
+    at: (n: number) => formatIpv6((0xfd01n << 112n) - 1_024n + BigInt(n)),
   },
 ]
+const anything: Guard = {
+  ...{ side: 'dst', isIpv6: false, minTtl: 0 },
+  ...{ addresses: [], ports: [], sourcePorts: [] },
+}
 
 /** Declares the tests for a datapath that has the capability `guard`. */
 export function testGuards(test: TestFn, open: () => World): void {
-  for (const { isIpv6, start, count, at } of families)
+  for (const { isIpv6, start, at } of families)
     for (const side of ['src', 'dst'] as const)
       test.serial(`a guard excludes exactly its ranges (${side}, IPv${isIpv6 ? 6 : 4})`, (t) => {
         const net = new Net(open())
-        const [addresses, ports] = [ranges(count, start), ranges(guardLimits.ports, 65_501n)]
-        const guard: Guard = { side, isIpv6, addresses, ports, minTtl: 3 }
+        const count = guardLimits.addresses
+        const [addresses, ports] = [ranges(count, start), ranges(guardLimits.ports, 65_001n)]
+        const guard: Guard = {
+          side,
+          isIpv6,
+          addresses,
+          ports,
+          sourcePorts: ranges(1, 6n),
+          minTtl: 3,
+        }
         net.install({ ...some(packet(at(0), at(0)), net.port(a), ['inPort']), guard }, net.to(b))
         const passes = (n: number, port = 9, ttl = 64) => {
           net.send(a, packet(at(side === 'src' ? n : 1), at(side === 'dst' ? n : 1), port, ttl))
@@ -47,8 +57,8 @@ export function testGuards(test: TestFn, open: () => World): void {
           t.is(passes(n), isKept(n, count), at(n))
           net.receive()
         }
-        for (let n = 0; n < 36; n++) {
-          t.is(passes(0, 65_500 + n), isKept(n, guardLimits.ports), `port ${65_500 + n}`)
+        for (let n = 0; n < 536; n++) {
+          t.is(passes(0, 65_000 + n), isKept(n, guardLimits.ports), `port ${65_000 + n}`)
           net.receive()
         }
         t.deepEqual(
@@ -57,6 +67,7 @@ export function testGuards(test: TestFn, open: () => World): void {
         )
       })
   testOverlap(test, open)
+  testAlternatives(test, open)
   testGuardedActions(test, open)
 }
 
@@ -65,13 +76,7 @@ function testOverlap(test: TestFn, open: () => World): void {
     'a packet that fails a guard finds its own flow, and a new agent finds the guard',
     (t) => {
       let net = new Net(open())
-      const guard: Guard = {
-        side: 'dst',
-        isIpv6: false,
-        addresses: [],
-        ports: ranges(1, 80n),
-        minTtl: 0,
-      }
+      const guard: Guard = { ...anything, ports: ranges(1, 80n) }
       const [web, rest] = [packet('10.0.0.1', '10.0.0.2', 80), packet('10.0.0.1', '10.0.0.2')]
       const wide: FlowMatch = { ...some(rest, net.port(a), ['inPort']), guard }
       net.install(wide, net.to(b))
@@ -90,10 +95,54 @@ function testOverlap(test: TestFn, open: () => World): void {
         [...net.world.datapath.flows()].flatMap((flow) => flow.guard ?? []),
         [guard],
       )
-      net.install({ ...wide, guard: { ...guard, ports: [{ first: 9n, last: 80n }] } }, net.to(b))
-      t.deepEqual(receivers(), [c, c])
+      net.install(wide, net.to(c))
+      t.deepEqual(receivers(), [c, c, c, c])
     },
   )
+}
+
+function testAlternatives(test: TestFn, open: () => World): void {
+  test.serial('flows with one key and different guards exist side by side', (t) => {
+    let net = new Net(open())
+    const numbers = Array.from({ length: alternativesMax }, (_, at) => 100 + at)
+    const install = (port: number) => {
+      const ports = complementOf([{ first: BigInt(port), last: BigInt(port) }], 0xffffn)
+      const match = some(packet('10.0.0.1', '10.0.0.2'), net.port(a), ['inPort'])
+      return net.install({ ...match, guard: { ...anything, ports } }, net.to(port % 2 ? b : c))
+    }
+    const receivers = () =>
+      numbers.map((port) => {
+        net.send(a, packet('10.0.0.1', '10.0.0.2', port))
+        net.receive()
+        return net.take()[0]?.[0]
+      })
+    const expected = numbers.map((port): number | undefined => (port % 2 ? b : c))
+    const ids = numbers.map(install)
+    t.deepEqual(receivers(), expected)
+    t.throws(() => install(99), { code: 'E2BIG' })
+    for (const at of [0, 7, alternativesMax - 1]) {
+      net.world.datapath.remove(ids[at] ?? 0)
+      expected[at] = undefined
+      t.deepEqual(receivers(), expected)
+    }
+    net.world.datapath.close()
+    net = new Net(net.world.reopen())
+    t.is([...net.world.datapath.flows()].length, alternativesMax - 3)
+    install(107)
+    t.deepEqual(receivers(), expected.with(7, b))
+  })
+
+  test.serial('a guard excludes source ports', (t) => {
+    const net = new Net(open())
+    const frame = packet('10.0.0.1', '10.0.0.2')
+    for (const first of [3n, 4n, 5n, 6n]) {
+      const guard = { ...anything, sourcePorts: ranges(1, first) }
+      const id = net.install({ ...some(frame, net.port(a), ['inPort']), guard }, net.to(b))
+      net.send(a, frame)
+      t.is(net.take().length, first === 3n || first === 6n ? 1 : 0)
+      net.world.datapath.remove(id)
+    }
+  })
 }
 
 function testGuardedActions(test: TestFn, open: () => World): void {

@@ -1,7 +1,7 @@
 /**
  * The reference model of the TCP state machine that datapath/ebpf/conntrack/tcp.ts describes and emits as eBPF.
  */
-import { readU8, readU32 } from '../../packet/bytes.ts'
+import { readU8, readU16, readU32 } from '../../packet/bytes.ts'
 import { isIpv6Connection, type PacketConnection, transportStart } from '../../packet/connection.ts'
 import {
   connectionFlags,
@@ -16,7 +16,7 @@ import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../../packet/tcp.ts'
 export interface Segment {
   readonly sequence: number
   readonly acknowledgment: number
-  /** The sequence number that follows it. Ethernet padding counts as data. */
+  /** The sequence number that follows it. */
   readonly end: number
 }
 
@@ -25,10 +25,15 @@ export function segmentOf(frame: Uint8Array, { key, tcpFlags }: PacketConnection
   const start = transportStart(frame, isIpv6Connection(key))
   if (start === 0 || frame.length < start + 14) return { sequence: 0, acknowledgment: 0, end: 0 }
   const sequence = readU32(frame, start + 4)
-  const data = frame.length - start - 4 * (readU8(frame, start + 12) >>> 4)
+  const length = isIpv6Connection(key) ? 0 : readU16(frame, network(frame) + 2)
+  const size = length === 0 ? frame.length : Math.min(frame.length, network(frame) + length)
+  const data = size - start - 4 * (readU8(frame, start + 12) >>> 4)
   const end = (sequence + data + ((tcpFlags & (tcpSyn | tcpFin)) === 0 ? 0 : 1)) >>> 0
   return { sequence, acknowledgment: readU32(frame, start + 8), end }
 }
+
+/** Returns the offset of the IP header. */
+const network = (frame: Uint8Array) => ([0x8100, 0x88a8].includes(readU16(frame, 12)) ? 18 : 14)
 
 /** The sequence state of one direction. */
 export interface SequenceState {
@@ -123,7 +128,8 @@ function applyData({ tcpFlags, segment, isReply, flags, own, isSynced }: Step): 
     if (!isWithin(segment.acknowledgment, own.acknowledged, radius)) return 0
   }
   if (!isSynced || ((segment.end - own.next) | 0) > 0) own.next = segment.end
-  own.acknowledged = segment.acknowledgment
+  if (!isSynced || ((segment.acknowledgment - own.acknowledged) | 0) > 0)
+    own.acknowledged = segment.acknowledgment
   const fin = (tcpFlags & tcpFin) === 0 ? 0 : directionFlags.fin
   return directionFlags.synced | fin | (isReply ? repliedBit : directionFlags.assured)
 }

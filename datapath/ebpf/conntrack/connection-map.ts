@@ -60,6 +60,10 @@ export class ConnectionMap implements Connections {
     this.#sweep.step()
   }
 
+  close(): void {
+    this.#sweep.close()
+  }
+
   count(): number {
     return this.#sweep.count
   }

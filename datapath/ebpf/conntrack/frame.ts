@@ -51,6 +51,7 @@ export const headerField = {
   l4: stack.headers.l4 - stack.headers.at,
   proto: stack.headers.proto - stack.headers.at,
   range: stack.natRange - stack.headers.at,
+  now: stack.now - stack.headers.at,
 } as const
 
 /** Offsets of the local variables from the frame pointer. With the callers' frames, they use all 512 bytes. */
@@ -67,8 +68,10 @@ export const local = {
   protocol: -60,
   /** The TCP sequence number. */
   sequence: -64,
-  /** The TCP flags, with the data offset in bits 12 to 15. */
+  /** The TCP flags, with the data offset in bits 12 to 15. The upper half of this word is `padding`. */
   tcpFlags: -68,
+  /** The bytes that follow an IPv4 packet, with which a short Ethernet frame is filled. */
+  padding: -66,
   acknowledgment: -72,
   state: -76,
   /** A second key: the undirected key for `track`, or the key of the opposite direction for `ct`. */
@@ -86,7 +89,10 @@ export function callForSlot(a: Assembler, name: 'trackConnection' | 'lookUpConne
 /** Emits the function prologue. Leaves an opaque zero (see ebpf/extract.ts) in r5. */
 export function emitPrologue(a: Assembler, name: Parameters<typeof callForSlot>[1]): void {
   a.begin(name).mov(skb, r1).mov(headers, r2).mov(ctAction, r3)
-  a.helper(helper.ktime).store(u64, fp, local.now, r0).mov(r5, r0).op('xor', r5, r5)
+  a.load(u64, r0, headers, headerField.now)
+    .store(u64, fp, local.now, r0)
+    .mov(r5, r0)
+    .op('xor', r5, r5)
   const { ports, tcpFlags, sequence, acknowledgment, state, protocol } = local
   for (const at of [ports, tcpFlags, sequence, acknowledgment, local.flags, state, protocol])
     a.store(u32, fp, at, r5)

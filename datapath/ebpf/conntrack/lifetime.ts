@@ -166,6 +166,8 @@ export function emitUpdate(a: Assembler, tracker: Tracker): void {
     .store(u8, conn, connection.flags, r1)
   a.load(u16, r5, conn, connection.flags)
   emitExpiry(a.label('.refresh'))
+  // The time changes once in a tick, and a write takes the cache line from the CPU of the other direction.
+  a.load(u64, r1, conn, connection.expiresAt).when(r1, 'eq', r2, '.updated')
   a.store(u64, conn, connection.expiresAt, r2).label('.updated')
 }
 
@@ -214,6 +216,13 @@ function emitExpiry(a: Assembler): void {
   set(idleMs.udpNew).label(end).load(u64, r1, fp, local.now).op('add', r2, r1)
 }
 
+/** Jumps if no agent removes the expired connections. Clobbers r2 and r3. */
+function whenUnattended(a: Assembler, label: string): Assembler {
+  a.mapValue(r2, 'table', table.countedAt).load(u64, r2, r2, 0)
+  a.load(u64, r3, fp, local.now).op('sub', r3, r2)
+  return nanoseconds(a, r2, countStaleMs).when(r3, 'sgt', r2, label)
+}
+
 /**
  * Counts a connection against the limit of `local.limitZone`.
  *
@@ -225,16 +234,14 @@ function emitExpiry(a: Assembler): void {
  * limit is not enforced then.
  */
 export function emitCount(a: Assembler): void {
+  const noted = a.unique('noted')
   const admitted = a.unique('admitted')
   const done = a.unique('counted')
-  a.mapValue(r1, 'table', table.hasNewConnections).store(u32, r1, 0, 1)
+  a.mapValue(r1, 'table', table.hasNewConnections).load(u32, r2, r1, 0).when(r2, 'ne', 0, noted)
+  a.store(u32, r1, 0, 1).label(noted)
   lookUp(a, 'zones', local.limitZone).when(r0, 'eq', 0, done)
   a.load(u32, r1, r0, zone.live).load(u32, r2, r0, zone.limit).when(r1, 'lt', r2, admitted)
-  a.mapValue(r2, 'table', table.countedAt)
-    .load(u64, r2, r2, 0)
-    .load(u64, r3, fp, local.now)
-    .op('sub', r3, r2)
-  nanoseconds(a, r2, countStaleMs).when(r3, 'gt', r2, admitted)
+  whenUnattended(a, admitted)
   a.mov(r1, 1).atomicAdd(r0, zone.dropped, r1).jump('.drop')
   loadPacketFlags(a.label(admitted), r2, packetFlags.isProvisional).when(r2, 'ne', 0, done)
   // Two CPUs may race and lose an increment. The agent's next sweep corrects the count.
@@ -262,9 +269,13 @@ export function emitClose(a: Assembler, keys: readonly number[]): void {
   a.label('.closed')
 }
 
-/** Adds the keys of a new connection to the `provisional` ring if the connection is provisional. */
+/**
+ * Adds the keys of a new connection to the `provisional` ring if it is provisional. Without an agent, that applies to
+ * every connection, because the expired ones would otherwise push idle established ones out of the table.
+ */
 export function emitEnqueueProvisional(a: Assembler, keys: readonly number[]): void {
-  loadPacketFlags(a, r1, packetFlags.isProvisional).when(r1, 'eq', 0, '.enqueued')
+  whenUnattended(a, '.enqueue')
+  loadPacketFlags(a, r1, packetFlags.isProvisional).when(r1, 'eq', 0, '.enqueued').label('.enqueue')
   for (const key of keys) emitEnqueue(a, key, 'provisional')
   a.label('.enqueued')
 }
@@ -281,7 +292,7 @@ const rings = {
  *
  *   index = counter++ % size; ringSlot = &ring[index]
  *   old = connections[*ringSlot]
- *   if (old has this index and is still closed, or still provisional) delete old
+ *   if (old has this index and is still closed, or has expired or is not yet established) delete old
  *   *ringSlot = key; connections[key].ringIndex = index
  */
 function emitEnqueue(a: Assembler, key: number, ring: keyof typeof rings): void {
@@ -298,7 +309,7 @@ function emitEnqueue(a: Assembler, key: number, ring: keyof typeof rings): void 
   loadRingIndex().load(u16, r1, r0, connection.ringIndex).when(r1, 'ne', r2, keep)
   a.load(u16, r5, r0, connection.flags)
   if (ring === 'closed') whenClosed(a, r5, evict)
-  else a.when(r5, 'set', provisional, evict)
+  else whenExpired(unlessSet(a.when(r5, 'set', provisional, evict), r5, assured, evict), r0, evict)
   a.jump(keep)
     .label(evict)
     .map(r1, 'connections')

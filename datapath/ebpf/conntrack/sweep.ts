@@ -1,12 +1,14 @@
 /**
- * The incremental sweep of the connection table. It counts connections, and removes expired connections and
- * those of flushed zones. The kernel evicts only by age, so dead entries would otherwise push out idle
+ * The incremental sweep of the connection table. It counts connections, and removes expired and abandoned
+ * connections and those of flushed zones. The kernel evicts only by age, so dead entries would otherwise push out idle
  * established connections. No connection depends on the sweep to stay alive.
  */
+
 import { connectionFlags, isCounted } from '../../../packet/connection-life.ts'
 import type { Arena } from '../../linux/syscall.ts'
 import type { Batch, BpfMap } from '../bpf.ts'
 import { connection, connectionKey, table } from '../layout.ts'
+import { isLongIdle, isUnacknowledged } from './abandoned.ts'
 import type { ZoneLimits } from './zone-limits.ts'
 
 /** The conversion factor from the kernel's clock. */
@@ -78,6 +80,17 @@ export class Sweep {
     const isEmpty = this.#count === 0 && view.getUint32(table.hasNewConnections, true) === 0
     if (this.#round === undefined && isEmpty) this.#end(this.#begin())
     else if (this.#round !== undefined || this.#isDue()) this.#step()
+    if (this.#count !== undefined) this.#setCounted(this.#now())
+  }
+
+  /** Suspends the limits at once, because nothing subtracts the expired connections from now on. */
+  close(): void {
+    this.#setCounted(0)
+  }
+
+  #setCounted(ms: number): void {
+    const ns = BigInt(Math.round(ms * nanosecondsPerMillisecond))
+    this.#table.view.setBigUint64(table.countedAt, ns, true)
   }
 
   #isDue(): boolean {
@@ -120,9 +133,13 @@ export class Sweep {
       const counted = values.view.getUint32(value + connection.owner, true) || zone
       const isGone = this.flushed.has(zone) || this.flushed.has(counted)
       const expiryMs = expiryOf(values.view, value)
-      if (isGone || expiryMs < nowMs) {
-        this.#remove(keys.words.subarray(key / 4, (key + connectionKey.size) / 4), isGone, nowMs)
-        continue
+      if (isGone || expiryMs < nowMs || isLongIdle(expiryMs - nowMs)) {
+        const words = keys.words.subarray(key / 4, (key + connectionKey.size) / 4)
+        const one = { key: words, values: values.view, at: value }
+        if (isGone || expiryMs < nowMs || isUnacknowledged(this.#connections, one)) {
+          this.#remove(words, isGone, expiryMs)
+          continue
+        }
       }
       if (expiryMs < this.#dueMs) this.#dueMs = expiryMs
       const flags = values.view.getUint16(value + connection.flags, true)
@@ -132,18 +149,17 @@ export class Sweep {
     }
   }
 
-  /** Removes an entry. Another connection may have reused the key of an expired one since it was read. */
-  #remove(key: Uint32Array, isGone: boolean, nowMs: number): void {
+  /** Removes an entry. A packet may have used it, or another connection its key, since it was read. */
+  #remove(key: Uint32Array, isGone: boolean, expiryMs: number): void {
     const map = this.#connections
     map.keyWords.set(key)
-    if (isGone || (map.lookup() && expiryOf(map.valueView, 0) < nowMs)) map.remove()
+    if (isGone || (map.lookup() && expiryOf(map.valueView, 0) === expiryMs)) map.remove()
   }
 
   #end({ flushed, open, connections }: Round): void {
     if (connections > 0 || this.#count !== 0) this.#limits.correct(open)
     for (const zone of flushed) this.flushed.delete(zone)
-    const now = BigInt(Math.round(this.#now() * nanosecondsPerMillisecond))
-    this.#table.view.setBigUint64(table.countedAt, now, true)
+    this.#setCounted(this.#now())
     this.#count = connections
     this.#round = undefined
   }

@@ -20,7 +20,19 @@ import {
   tolerance,
 } from '../../../packet/connection-life.ts'
 import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../../../packet/tcp.ts'
-import { type Assembler, fp, type Register, r0, r1, r2, r3, r4, r5, u32 } from '../assembler.ts'
+import {
+  type Assembler,
+  fp,
+  type Register,
+  r0,
+  r1,
+  r2,
+  r3,
+  r4,
+  r5,
+  u16,
+  u32,
+} from '../assembler.ts'
 import { context, skb } from '../kernel.ts'
 import { numbers } from '../layout.ts'
 import { conn, headerField, headers, local } from './frame.ts'
@@ -40,7 +52,8 @@ const { assured, replied } = connectionFlags
 export function emitSegmentEnd(a: Assembler): void {
   a.load(u32, r0, fp, local.sequence).load(u32, r1, skb, context.len).op32('add', r0, r1)
   a.load(u32, r1, headers, headerField.l4).op32('sub', r0, r1)
-  a.load(u32, r1, fp, local.tcpFlags).op('shr', r1, 12).op('shl', r1, 2).op32('sub', r0, r1)
+  a.load(u16, r1, fp, local.padding).op32('sub', r0, r1)
+  a.load(u16, r1, fp, local.tcpFlags).op('shr', r1, 12).op('shl', r1, 2).op32('sub', r0, r1)
   // Add 1 if SYN or FIN is set. This is branch-free to save the verifier work.
   a.load(u32, r1, fp, local.tcpFlags).op('and', r1, tcpSyn | tcpFin)
   a.op('add', r1, 3).op('shr', r1, 2).op32('add', r0, r1)
@@ -77,6 +90,8 @@ function emitData(a: Assembler, direction: Direction, ignored: string): void {
   const { isReply, numbersAt } = direction
   const synced = a.unique('synced')
   const advance = a.unique('advance')
+  const repeated = a.unique('repeated')
+  const acknowledge = a.unique('acknowledge')
   const recorded = a.unique('noted')
   unlessSet(a, r4, tcpAck, ignored).when(r5, 'set', syncedBit(direction), synced)
   if (!isReply) unlessSet(a, r5, replied, ignored)
@@ -88,12 +103,15 @@ function emitData(a: Assembler, direction: Direction, ignored: string): void {
     unlessInWindow(a, numbersAt, tolerance.close, ignored).label(established)
   }
   unlessInWindow(a, numbersAt, tolerance.window, ignored)
-  // A retransmission does not move `next` back.
+  // A retransmitted or reordered segment moves neither number back.
   a.mov(r1, r0).load(u32, r2, conn, numbersAt + numbers.next)
-  a.op32('sub', r1, r2).op('shr', r1, 31).when(r1, 'ne', 0, recorded)
+  a.op32('sub', r1, r2).op('shr', r1, 31).when(r1, 'ne', 0, repeated)
+  a.store(u32, conn, numbersAt + numbers.next, r0).label(repeated)
+  a.load(u32, r1, fp, local.acknowledgment).load(u32, r2, conn, numbersAt + numbers.acknowledged)
+  a.op32('sub', r1, r2).op('shr', r1, 31).when(r1, 'ne', 0, recorded).jump(acknowledge)
   a.label(advance).store(u32, conn, numbersAt + numbers.next, r0)
-  a.label(recorded).load(u32, r1, fp, local.acknowledgment)
-  a.store(u32, conn, numbersAt + numbers.acknowledged, r1)
+  a.label(acknowledge).load(u32, r1, fp, local.acknowledgment)
+  a.store(u32, conn, numbersAt + numbers.acknowledged, r1).label(recorded)
   a.mov(r3, r4).op('and', r3, tcpFin).op('mul', r3, directionFlags.fin)
   a.op('or', r3, directionFlags.synced | (isReply ? repliedBit : directionFlags.assured))
 }

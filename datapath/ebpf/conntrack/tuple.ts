@@ -4,6 +4,7 @@
  *
  * Registers: see frame.ts.
  */
+
 import { protoFragment, protoNone, protoUnreadable } from '../../../packet/extension.ts'
 import {
   etherTypeIpv4,
@@ -15,6 +16,7 @@ import {
   protoUdp,
 } from '../../../packet/extract.ts'
 import { type Assembler, fp, r1, r2, r3, u8, u16, u32 } from '../assembler.ts'
+import { context, skb } from '../kernel.ts'
 import { headerField, headers, loadBytes, local, packetFlags, setBits, swapPorts } from './frame.ts'
 
 /**
@@ -59,7 +61,15 @@ function emitIpv4(a: Assembler): void {
   copyAddressWord(a, 16, 16)
   a.op('xor', r1, r1)
   for (const at of [4, 8, 12, 20, 24, 28]) a.store(u32, fp, local.addresses + at, r1)
-  a.load(u16, r1, fp, local.buffer + 6).swap(r1, u16)
+  // The total length of a packet of over 64 kB is 0.
+  a.load(u16, r2, fp, local.buffer + 2)
+    .swap(r2, u16)
+    .when(r2, 'eq', 0, '.padded')
+  a.load(u32, r1, headers, headerField.l3).op('add', r2, r1).load(u32, r1, skb, context.len)
+  a.when(r1, 'le', r2, '.padded').op('sub', r1, r2).store(u16, fp, local.padding, r1)
+  a.label('.padded')
+    .load(u16, r1, fp, local.buffer + 6)
+    .swap(r1, u16)
   a.when(r1, 'set', 0x1fff, '.later').op('and', r1, 0x2000).when(r1, 'eq', 0, '.ports')
   setBits(a, local.flags, packetFlags.isFirst).jump('.ports')
 }
@@ -89,7 +99,7 @@ function emitPorts(a: Assembler): void {
   loadBytes(a, 14, '.tupleRead')
   a.load(u16, r1, fp, local.buffer + 12)
     .swap(r1, u16)
-    .store(u32, fp, local.tcpFlags, r1)
+    .store(u16, fp, local.tcpFlags, r1)
   a.load(u32, r1, fp, local.buffer + 4)
     .swap(r1, u32)
     .store(u32, fp, local.sequence, r1)

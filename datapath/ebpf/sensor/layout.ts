@@ -38,6 +38,16 @@ export const quota = { entries: 512, refillMs: 10_000 } as const
 /** The minimum interval at which a key is queued again. It is shifted right by 10 bits to fit an instruction. */
 export const requeueTime = { ms: 5_000, shift: 10 } as const
 
+/** The offsets of the words of a key that select its slot among a CPU's sightings (cpu/layout.ts). */
+export const hashedWords = [
+  seenKey.inPort,
+  seenKey.service,
+  ...[0, 12, 16, 28].map((at) => seenKey.addresses + at),
+] as const
+
+/** The time for which a CPU counts the packets of a key by itself. The entry must stay recently used. */
+export const sightingMs = 64
+
 /** The shapes of the maps. */
 export const sensorShapes = {
   seen: {

@@ -6,6 +6,7 @@
  * not show that. Their key has the lower of the two ports, which gives all replies of a server one entry, and the
  * agent recognizes that entry as replies.
  */
+
 import {
   etherTypeIpv4,
   etherTypeIpv6,
@@ -45,11 +46,21 @@ import {
   u32,
   u64,
 } from '../assembler.ts'
+import { clock, sightings } from '../cpu/layout.ts'
+import { cpu, emitHash, emitSlot } from '../cpu/program.ts'
 import { emitExtract } from '../extract.ts'
 import { helper, skb, stack } from '../kernel.ts'
 import { emitTunnelKey } from '../tunnel-key.ts'
 import { emitWalk } from '../walk.ts'
-import { quota, requeueTime, seen, seenKey, serviceFlags } from './layout.ts'
+import {
+  hashedWords,
+  quota,
+  requeueTime,
+  seen,
+  seenKey,
+  serviceFlags,
+  sightingMs,
+} from './layout.ts'
 
 /** Points to the packet's flow key, in the caller's frame. */
 const flowKey = r6
@@ -63,6 +74,8 @@ const now = r9
 /** Offsets from the frame pointer. */
 const keyAt = -48
 const valueAt = keyAt - seen.size
+/** The pointer to the CPU's memory, and then to the key's slot of `sightings`. */
+const sightingAt = valueAt - 8
 
 /** The size of the source and the destination address. */
 const addressWords = 8
@@ -72,9 +85,9 @@ const noExist = 1
 /** TC_ACT_UNSPEC (linux/pkt_cls.h): the packet continues to the next filter, and then to Open vSwitch. */
 const unspecified = -1
 
-/** Calls the sensor for the flow key on the stack. Clobbers r0 to r5. */
+/** Calls the sensor for the flow key on the stack, with the memory of the CPU. Clobbers r0 to r5. */
 export function callSensor(a: Assembler): void {
-  a.pointAt(r1, stack.key).call('sensor')
+  a.pointAt(r1, stack.key).mov(r2, cpu).call('sensor')
 }
 
 /** Returns the program for the vports of Open vSwitch. */
@@ -83,17 +96,18 @@ export function sensorProgram(): Program {
   a.mov(skb, r1)
   emitExtract(a)
   emitTunnelKey(a)
-  callSensor(a)
+  a.pointAt(r1, stack.key).call('sensor')
   a.label('failed').label('drop').mov(r0, unspecified).exit()
   emitWalk(a)
-  emitSensor(a, helper.ktime)
+  emitSensor(a, false)
   return a.finish()
 }
 
 /**
- * Emits the function `sensor`. `clock` is the helper that reads the time of every packet.
+ * Emits the function `sensor`. With `hasCpu`, most packets are counted in the memory of their CPU.
  *
  *   if (the packet is not unicast IP, or is a later fragment or ICMP other than an echo request) return
+ *   if (the CPU has just seen the key && the packet is no SYN) { count it there; return }
  *   entry = seen[key]
  *   if (!entry && the packet continues a TCP connection) return
  *   if (!entry && the vport has exceeded its quota) entry = its overflow entry
@@ -101,14 +115,16 @@ export function sensorProgram(): Program {
  *   else create the entry
  *   push the key to `changed`
  */
-export function emitSensor(a: Assembler, clock: number): void {
+export function emitSensor(a: Assembler, hasCpu: boolean): void {
   a.begin('sensor').mov(flowKey, r1)
+  if (hasCpu) a.store(u64, fp, sightingAt, r2).load(u64, now, r2, clock.now)
   emitService(a)
   copyWords(a, inPortWord, keyAt + seenKey.inPort, 1)
   copyWords(a, tunnelIdWord, keyAt + seenKey.tunnelId, 1)
   emitKey(a)
+  if (hasCpu) emitSighting(a)
   emitFind(a).when(r0, 'ne', 0, '.found')
-  a.when(isContinuation, 'ne', 0, '.done')
+  a.when(isContinuation, 'ne', 0, '.sighted')
   emitQuota(a)
   emitKey(a)
   a.store(u64, fp, valueAt + seen.queuedAt, now).store(u64, fp, valueAt + seen.packets, 1)
@@ -121,18 +137,47 @@ export function emitSensor(a: Assembler, clock: number): void {
   a.load(u32, r2, r0, seen.lastPorts).when(r1, 'eq', r2, '.count')
   a.store(u32, r0, seen.lastPorts, r1).mov(r1, 1).atomicAdd(r0, seen.connections, r1)
   a.label('.count').mov(entry, r0).mov(r1, 1).atomicAdd(entry, seen.packets, r1)
-  a.helper(clock).mov(now, r0).store(u64, entry, seen.lastAt, now)
-  // A coarse clock can be behind the precise time of the entry's creation.
-  a.load(u64, r1, entry, seen.queuedAt).op('sub', r0, r1).when(r0, 'slt', 0, '.done')
-  a.op('shr', r0, requeueTime.shift).when(
-    r0,
-    'lt',
-    Math.floor((requeueTime.ms * 1e6) / 2 ** requeueTime.shift),
-    '.done',
-  )
-  a.store(u64, entry, seen.queuedAt, now)
+  if (!hasCpu) a.helper(helper.ktime).mov(now, r0)
+  a.store(u64, entry, seen.lastAt, now)
+  // The CPU's clock can be behind the precise time of the entry's creation.
+  a.load(u64, r1, entry, seen.queuedAt).mov(r0, now).op('sub', r0, r1)
+  a.when(r0, 'slt', 0, '.sighted').op('shr', r0, requeueTime.shift)
+  const shifted = (ms: number) => Math.floor((ms * 1e6) / 2 ** requeueTime.shift)
+  // A sighting must end before the key is due again, or the agent would not learn of its packets.
+  a.when(r0, 'lt', shifted(requeueTime.ms - sightingMs), '.sighted')
+  a.when(r0, 'lt', shifted(requeueTime.ms), '.done').store(u64, entry, seen.queuedAt, now)
   a.label('.queue').map(r1, 'changed').pointAt(r2, keyAt).mov(r3, 0).helper(helper.mapPush)
+  a.jump('.done').label('.sighted')
+  if (hasCpu) {
+    a.load(u64, r3, fp, sightingAt).op('add', now, sightingMs * 1e6)
+    a.store(u64, r3, sightings.until, now)
+    for (let at = 0; at < seenKey.size; at += 4)
+      a.load(u32, r1, fp, keyAt + at).store(u32, r3, sightings.key + at, r1)
+  }
   a.label('.done').mov(r0, 0).exit()
+}
+
+/** Counts the packet in the CPU's slot and returns, or else moves the packets of that slot to their entry. */
+function emitSighting(a: Assembler): void {
+  const offsets = hashedWords.map((at) => keyAt + at)
+  emitHash(a, offsets)
+  emitSlot(a.load(u64, r4, fp, sightingAt), r4, sightings)
+  a.store(u64, fp, sightingAt, r4)
+  emitUnlessSyn(a, '.repeated').jump('.vacate').label('.repeated')
+  a.load(u64, r1, r4, sightings.until).when(now, 'ge', r1, '.vacate').mov(r3, 0)
+  for (let at = 0; at < seenKey.size; at += 4) {
+    a.load(u32, r1, fp, keyAt + at).load(u32, r2, r4, sightings.key + at)
+    a.op('xor', r1, r2).op('or', r3, r1)
+  }
+  a.when(r3, 'ne', 0, '.vacate').load(u32, r1, r4, sightings.packets).op('add', r1, 1)
+  a.store(u32, r4, sightings.packets, r1).store(u64, r4, sightings.lastAt, now).jump('.done')
+  a.label('.vacate').load(u32, r1, r4, sightings.packets).when(r1, 'eq', 0, '.vacated')
+  a.map(r1, 'seen').mov(r2, r4).op('add', r2, sightings.key).helper(helper.mapLookup)
+  a.load(u64, r4, fp, sightingAt).load(u32, r1, r4, sightings.packets)
+  a.store(u32, r4, sightings.packets, 0).when(r0, 'eq', 0, '.vacated')
+  a.atomicAdd(r0, seen.packets, r1).load(u64, r1, r4, sightings.lastAt)
+  a.load(u64, r2, r0, seen.lastAt).when(r1, 'le', r2, '.vacated').store(u64, r0, seen.lastAt, r1)
+  a.label('.vacated')
 }
 
 /** Writes the parts of the key in which the entries of a vport differ. */

@@ -1,9 +1,12 @@
 /** The agent's access to the sensor's maps. */
+
 import { keyWords } from '../../../packet/flow-key.ts'
 import { inPortWord } from '../../../packet/key-fields.ts'
 import type { SeenTraffic, Sensor } from '../../datapath.ts'
+import type { Arena } from '../../linux/syscall.ts'
 import type { BpfMap } from '../bpf.ts'
-import { requeueTime, seen, seenKey, sensorShapes, serviceFlags } from './layout.ts'
+import { cpuSize, sightings, slotOf } from '../cpu/layout.ts'
+import { hashedWords, requeueTime, seen, seenKey, sensorShapes, serviceFlags } from './layout.ts'
 
 /** The open maps of a sensor. */
 export interface SensorMaps {
@@ -17,9 +20,11 @@ export class SensorReader implements Sensor {
   readonly capacity = { entries: sensorShapes.seen.count, changed: sensorShapes.changed.count }
   readonly #maps: SensorMaps
   readonly #vportOf: (index: number) => number
+  readonly #cpus: Arena | undefined
 
-  /** `vportOf` returns the vport number of an interface index, or 0. */
-  constructor(maps: SensorMaps, vportOf = (index: number) => index) {
+  /** `vportOf` returns the vport number of an interface index, or 0. `cpus` is the memory of cpu/layout.ts. */
+  constructor(maps: SensorMaps, vportOf = (index: number) => index, cpus?: Arena) {
+    this.#cpus = cpus
     this.#maps = maps
     this.#vportOf = vportOf
   }
@@ -46,6 +51,7 @@ export class SensorReader implements Sensor {
   }
 
   #decode(id: string, view: DataView, at: number): SeenTraffic {
+    const sighted = this.#sighted(id)
     const nowNs = process.hrtime.bigint()
     const ageOf = (field: number) => Number(nowNs - view.getBigUint64(at + field, true)) / 1e6
     const first = Uint32Array.from({ length: keyWords }, (_, word) =>
@@ -58,13 +64,30 @@ export class SensorReader implements Sensor {
     return {
       id,
       first,
-      packets: numberAt(seen.packets),
+      packets: numberAt(seen.packets) + sighted.packets,
       connections: isOverflow ? 0 : view.getUint32(at + seen.connections, true),
       generation: numberAt(seen.firstAt),
       isOverflow,
       ageMs,
-      idleMs: Math.min(ageMs, ageOf(seen.lastAt)),
+      idleMs: Math.min(ageMs, ageOf(seen.lastAt), Number(nowNs - sighted.lastAt) / 1e6),
     }
+  }
+
+  /** Returns the packets of a key that the CPUs have not yet moved to its entry. */
+  #sighted(id: string): { readonly packets: number; readonly lastAt: bigint } {
+    const sighted = { packets: 0, lastAt: 0n }
+    if (this.#cpus === undefined) return sighted
+    const { view, size } = this.#cpus
+    const key = Buffer.from(id, 'latin1')
+    const words = hashedWords.map((at) => key.readUInt32LE(at))
+    for (let at = slotOf(sightings, words); at + sightings.size <= size; at += cpuSize) {
+      const packets = view.getUint32(at + sightings.packets, true)
+      if (packets === 0 || idOf(view, at + sightings.key) !== id) continue
+      const lastAt = view.getBigUint64(at + sightings.lastAt, true)
+      sighted.packets += packets
+      if (lastAt > sighted.lastAt) sighted.lastAt = lastAt
+    }
+    return sighted
   }
 }
 

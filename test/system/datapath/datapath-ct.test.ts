@@ -118,6 +118,7 @@ test.serial('a silent connection outlasts any number of short ones, without the 
   const ct = withTable(2 * closedMax)
   const { net, zone } = ct
   const snat = 'commit,nat(src=10.0.9.9:1024-65535)'
+  current.connections.sweep()
   ct.through(snat, udp(there))
   for (const { id } of [...current.flows()]) current.remove(id)
   install(net, 1, '', `ct(${snat},zone=${zone}),recirc(1)`)
@@ -183,6 +184,8 @@ test.serial('a table that is filled to its limit loses no connection', (t) => {
   const packets = [tcp(there, tcpSyn), tcp(turned({ ...there, dst: '10.0.9.9' }), tcpSyn | tcpAck)]
   for (const [port, packet] of packets.entries())
     for (let index = 0; index < count; index++) {
+      // Without this sign of an agent, half-open connections would evict each other too.
+      if (index % 1_000 === 0) current.connections.sweep()
       writeU32(packet, port === 0 ? 26 : 30, 0x0b00_0000 + index)
       net.send(port, packet)
     }

@@ -70,8 +70,9 @@ function restore(): World {
 }
 
 testDatapath(test, restore)
-testGuards(test, restore)
+// The tests of guards use up the quota of a port in the sensor.
 testSensor(test, restore)
+testGuards(test, restore)
 testTracking(test, restore)
 testOwners(test, restore)
 
@@ -287,6 +288,30 @@ test.serial('a GSO packet is never segmented', (t) => {
   current.install(everything(a), actions)
   tapA.send(frame, header)
   check(big.take())
+  big.close()
+})
+
+test.serial('a meter charges the headers of every segment of a GSO packet', (t) => {
+  const { a } = connect()
+  const big = new TapPort('mdbig', tunOffloads)
+  const actions = parseActions(`meter(9),${current.addPort('mdbig').number}`)
+  const data = new Uint8Array(54 + 1_000)
+  data.set(fromHex(captures.tcpSyn).subarray(0, 54))
+  data[46] = 0x50
+  new DataView(data.buffer).setUint16(16, data.length - 14)
+  const passed = [1_000, 100, 10].map((segmentSize) => {
+    const { frame, header } = unfinished(data, 1, segmentSize)
+    // The bucket has 25,000 bytes, and barely refills.
+    current.setMeter(9, { kbps: 1, burstKb: 200 })
+    current.install(everything(a), actions)
+    for (let count = 0; count < 30; count++) tapA.send(frame, header)
+    current.removeMeter(9)
+    return big.take().length
+  })
+  t.deepEqual(
+    passed,
+    [1_054, 1_540, 6_400].map((bytes) => Math.floor(25_000 / bytes) + 1),
+  )
   big.close()
 })
 

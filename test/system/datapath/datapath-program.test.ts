@@ -3,7 +3,7 @@ import { DatapathError } from '../../../datapath/datapath.ts'
 import { Assembler, r0, r3 } from '../../../datapath/ebpf/assembler.ts'
 import { loadProgram, testRun } from '../../../datapath/ebpf/bpf.ts'
 import { FlowStore } from '../../../datapath/ebpf/flow-store.ts'
-import { masksMax, table } from '../../../datapath/ebpf/layout.ts'
+import { masksMax } from '../../../datapath/ebpf/layout.ts'
 import { Programs, raiseMemoryLimit } from '../../../datapath/ebpf/load.ts'
 import { createMaps } from '../../../datapath/ebpf/maps.ts'
 import { createKey } from '../../../packet/flow-key.ts'
@@ -40,7 +40,7 @@ test('the mask that matched a packet is tried first for the next one', (t) => {
   // An overlapping flow under the first mask shows in which order the masks are tried.
   flows.install({ key: match.key, mask: maskOf(1) }, [], () => undefined)
   t.is(testRun(program, hello).result, redirected)
-  maps.table.bytes.fill(0xff, table.hints, table.masks)
+  maps.cpus.bytes.fill(0)
   t.is(testRun(program, hello).result, dropped, 'without hints the first mask wins')
 })
 

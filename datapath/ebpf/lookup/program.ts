@@ -1,0 +1,205 @@
+/**
+ * The emitter of the flow lookup. Most packets have the same key as an earlier one, whose result the CPU has kept.
+ * The others search the masks, beginning with two hints.
+ *
+ * The search is one loop, each step of which tries a mask or visits a node of a guard. With nested loops, the
+ * verifier would check every node for every mask.
+ */
+import { keyWords } from '../../../packet/flow-key.ts'
+import {
+  ethDstHighWord,
+  ethDstLowWord,
+  flagsWord,
+  inPortWord,
+  ipDstWord,
+  ipHeaderWord,
+  ipSrcWord,
+  portsWord,
+} from '../../../packet/key-fields.ts'
+import {
+  type Assembler,
+  fp,
+  type Register,
+  r0,
+  r1,
+  r2,
+  r3,
+  r4,
+  r5,
+  r7,
+  r8,
+  u8,
+  u16,
+  u32,
+  u64,
+} from '../assembler.ts'
+import { hints, results } from '../cpu/layout.ts'
+import { cpu, emitHash, emitSlot } from '../cpu/program.ts'
+import { context, helper, keyWordAt, skb, stack } from '../kernel.ts'
+import {
+  entry,
+  guardedFlow,
+  guardFields,
+  guardNode,
+  guardResult,
+  masksMax,
+  table,
+} from '../layout.ts'
+
+const stepCount = r7
+/** Points to the CPU's slot of `results` for the packet. */
+const result = r8
+
+/** The two hints, all masks, and the guards of all alternatives of a flow. A longer search is a miss. */
+const stepsMax = 2 + masksMax + 96
+
+/** The variables of the search. None is 8-byte aligned, so the verifier does not distinguish their values. */
+const local = {
+  /** The number of masks tried so far, including the two hints. */
+  attempts: stack.block + 4,
+  maskId: stack.block + 12,
+  /** The next node of a guard, or 0. */
+  node: stack.block + 20,
+  /** The value of `flows` whose guard is being checked, and its alternative. */
+  value: stack.block + 28,
+  alternative: stack.block + 36,
+  /** The indexes of the connection's hint and of the pair's hint, with 16 bits each. */
+  hints: stack.block + 44,
+  /** It is stored with the result, so that a flow that is removed during the search does not stay cached. */
+  generation: stack.maskedKey + 84,
+} as const
+
+const addresses = [ipSrcWord, ipSrcWord + 3, ipDstWord, ipDstWord + 3]
+
+/** Jumps to `miss`, or falls through with the index of the flow's entry in `stack.scratch`. */
+export function emitLookup(a: Assembler): void {
+  emitHash(a, [inPortWord, ethDstHighWord, ...addresses, portsWord, flagsWord].map(keyWordAt))
+  emitSlot(a.mov(result, cpu), result, results)
+  a.mapValue(r1, 'table', table.generation).load(u32, r4, r1, 0)
+  a.load(u32, r3, result, results.generation).op('xor', r3, r4)
+  for (let index = 0; index < keyWords; index++) {
+    a.load(u32, r1, fp, keyWordAt(index)).load(u32, r2, result, results.key + 4 * index)
+    a.op('xor', r1, r2).op('or', r3, r1)
+  }
+  a.when(r3, 'eq', 0, 'known').store(u32, fp, local.generation, r4)
+  emitSearch(a)
+  a.label('matched').load(u32, r3, fp, local.maskId)
+  for (const at of [0, 2]) pointAtHint(a.load(u16, r1, fp, local.hints + at)).store(u8, r2, 0, r3)
+  for (let index = 0; index < keyWords; index++)
+    a.load(u32, r1, fp, keyWordAt(index)).store(u32, result, results.key + 4 * index, r1)
+  a.load(u32, r1, fp, local.generation).store(u32, result, results.generation, r1)
+  a.load(u32, r1, fp, local.value).op('and', r1, guardedFlow - 1)
+  a.store(u32, result, results.entry, r1)
+  a.label('known').load(u32, r1, result, results.entry).store(u32, fp, stack.scratch, r1)
+}
+
+/** Points r2 at the hint whose index is in r1. */
+function pointAtHint(a: Assembler): Assembler {
+  a.op('and', r1, (1 << hints.bits) - 1).mov(r2, cpu)
+  return a.op('add', r2, r1).op('add', r2, hints.at)
+}
+
+/**
+ * Jumps to `matched` or `miss`. The hint of the pair serves new connections between the same two workloads.
+ *
+ *   step:       if (node != 0) goto visit
+ *               value = flows[key & next mask]; if (!value) goto step
+ *   candidate:  if (value has no guard) goto matched
+ *               node = entries[value].guard; goto step
+ *   visit:      node = the child for the packet; if (node == passes) goto matched
+ *               if (node == fails && the flow has an alternative) { value = it; goto candidate }
+ *               goto step
+ */
+function emitSearch(a: Assembler): void {
+  const pair = [inPortWord, ethDstHighWord, ethDstLowWord, ipHeaderWord, ...addresses]
+  emitHash(a, pair.map(keyWordAt))
+  a.mov(r3, r1).load(u32, r2, fp, keyWordAt(portsWord)).op32('add', r1, r2)
+  a.load(u32, r2, fp, keyWordAt(flagsWord))
+    .op32('add', r1, r2)
+    .op32('mul', r1, 0x9e37_79b1 | 0)
+  for (const hash of [r1, r3]) a.op32('shr', hash, 32 - hints.bits)
+  a.op('shl', r3, 16).op('or', r1, r3).store(u32, fp, local.hints, r1)
+  // This is an opaque zero, as in extract.ts.
+  a.load(u32, r1, skb, context.len).op('xor', r1, r1)
+  for (const at of [local.attempts, local.maskId, local.node, local.value, local.alternative])
+    a.store(u32, fp, at, r1)
+  a.mov(stepCount, 0)
+
+  a.label('step').op('add', stepCount, 1).when(stepCount, 'gt', stepsMax, 'miss')
+  a.load(u32, r1, fp, local.node).when(r1, 'ne', 0, 'visit')
+  emitNextMask(a)
+  emitTryMask(a)
+  a.label('candidate').store(u32, fp, local.value, r1).when(r1, 'lt', guardedFlow, 'matched')
+  a.op('sub', r1, guardedFlow).store(u32, fp, local.node, r1)
+  // The lookup fails for a guard of an earlier version, until the agent has converted it.
+  findNode(a).store(u32, fp, local.node, 0).when(r0, 'eq', 0, 'step')
+  a.load(u32, r1, r0, entry.guard).store(u32, fp, local.node, r1)
+  a.load(u32, r1, r0, entry.alternative).store(u32, fp, local.alternative, r1).jump('step')
+
+  findNode(a.label('visit')).when(r0, 'eq', 0, 'miss')
+  emitChild(a)
+  a.when(r1, 'eq', guardResult.passes, 'matched').store(u32, fp, local.node, r1)
+  a.when(r1, 'ne', guardResult.fails, 'step').load(u32, r1, fp, local.alternative)
+  a.when(r1, 'eq', 0, 'step').jump('candidate')
+}
+
+function findNode(a: Assembler): Assembler {
+  return a.map(r1, 'entries').pointAt(r2, local.node).helper(helper.mapLookup)
+}
+
+/** Sets `local.maskId` to the connection's hint, then to the pair's hint, and then to each mask in turn. */
+function emitNextMask(a: Assembler): void {
+  a.load(u32, r3, fp, local.attempts).mov(r1, r3).op('add', r1, 1)
+  a.store(u32, fp, local.attempts, r1).when(r3, 'ge', 2, 'inTurn')
+  a.load(u32, r1, fp, local.hints).op('shl', r3, 4).op('shr', r1, r3)
+  pointAtHint(a).load(u8, r3, r2, 0).jump('chosen')
+  a.label('inTurn').op('sub', r3, 2)
+  a.mapValue(r1, 'table', table.maskCount).load(u32, r1, r1, 0).when(r3, 'ge', r1, 'miss')
+  a.label('chosen').store(u32, fp, local.maskId, r3)
+}
+
+/** Looks up the key under `local.maskId`. Falls through with the flow's value in r1, or jumps to `step`. */
+function emitTryMask(a: Assembler): void {
+  a.load(u32, r1, fp, local.maskId).op('and', r1, masksMax - 1)
+  a.store(u32, fp, stack.maskedKey + 80, r1).op('mul', r1, table.maskSize)
+  a.mapValue(r2, 'table', table.masks).op('add', r2, r1)
+  a.load(u32, r3, r2, 0).when(r3, 'eq', 0, 'step')
+  for (let at = 0; at < 80; at += 8) {
+    a.load(u64, r3, fp, stack.key + at).load(u64, r4, r2, table.maskWords + at)
+    // Every mask includes the recirculation id, which is in the top 16 of these 64 bits.
+    if (at === 8) a.mov(r5, -1).op('shl', r5, 48).op('or', r4, r5)
+    a.op('and', r3, r4).store(u64, fp, stack.maskedKey + at, r3)
+  }
+  a.map(r1, 'flows').pointAt(r2, stack.maskedKey).helper(helper.mapLookup)
+  a.when(r0, 'eq', 0, 'step').load(u32, r1, r0, 0)
+}
+
+/** Sets r1 to the child for the packet of the node that r0 points to. The field is in r4 and r5. */
+function emitChild(a: Assembler): void {
+  const loadHalf = (to: Register, index: number) => {
+    a.load(u32, to, fp, keyWordAt(index)).op('shl', to, 32)
+    a.load(u32, r2, fp, keyWordAt(index + 1)).op('or', to, r2)
+  }
+  a.load(u8, r1, r0, guardNode.field).when(r1, 'ge', guardFields.src, 'ofAddress').mov(r5, 0)
+  a.load(u8, r4, fp, keyWordAt(ipHeaderWord) + 2).when(r1, 'eq', guardFields.ttl, 'compare')
+  a.load(u16, r4, fp, keyWordAt(portsWord)).when(r1, 'eq', guardFields.sourcePorts, 'compare')
+  a.load(u16, r4, fp, keyWordAt(portsWord) + 2).jump('compare')
+  a.label('ofAddress')
+  loadHalf(r4, ipSrcWord)
+  loadHalf(r5, ipSrcWord + 2)
+  a.when(r1, 'eq', guardFields.src, 'compare')
+  loadHalf(r4, ipDstWord)
+  loadHalf(r5, ipDstWord + 2)
+  a.label('compare')
+  for (let child = 0; child < guardNode.childCount - 1; child++) {
+    const bound = guardNode.bounds + child * guardNode.boundSize
+    const further = a.unique('further')
+    a.load(u32, r1, r0, guardNode.children + 4 * child).load(u64, r2, r0, bound)
+    a.when(r4, 'lt', r2, 'child').when(r4, 'gt', r2, further)
+    a.load(u64, r2, r0, bound + 8)
+      .when(r5, 'lt', r2, 'child')
+      .label(further)
+  }
+  a.load(u32, r1, r0, guardNode.children + 4 * (guardNode.childCount - 1))
+  a.label('child').op('and', r1, 0xff_ffff)
+}
