@@ -31,6 +31,7 @@ import { addressTag } from '../table/tag.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { isIcmpError } from '../walk/walk.ts'
 import { type BalanceOutcome, chooseSticky, limits, mayKeep, rejectFor } from './balancer.ts'
+import { excludeSubnetsOf } from './own-traffic.ts'
 
 /** Returns whether the datapath, rather than flow state, tracks the packet's connection. */
 export function isBalancedInDatapath(
@@ -50,7 +51,9 @@ export function isBalancedInDatapath(
   if (!local.services.has(service | 0)) return false
   // There are many remote clients, so the flow matches only enough bits to exclude the router's subnets.
   const bits = bitsOutside(router, client)
-  if (isRequest) sim.seeIpSrc(bits ?? 32)
+  const exclusions = bits === undefined ? undefined : sim.guard?.[isRequest ? 'src' : 'dst']
+  if (exclusions !== undefined) for (const port of router.ports) excludeSubnetsOf(port, exclusions)
+  else if (isRequest) sim.seeIpSrc(bits ?? 32)
   else sim.seeIpDst(bits ?? 32)
   if (bits !== undefined) return false
   sim.tag(addressTag(router.id, client))
@@ -147,8 +150,10 @@ function lookUpReply(sim: Simulation, ingress: VirtualRouterPort): 'ended' {
   const { zone } = ingress.router
   const dst = ipDst(sim.work)
   // There are many remote clients, so the flow matches only their subnet.
-  for (const { address, prefixLength } of ingress.addresses)
-    sim.seeIpDst(Math.clz32(address ^ dst) < prefixLength ? prefixLength : 32)
+  if (sim.guard?.dst !== undefined) excludeSubnetsOf(ingress, sim.guard.dst)
+  else
+    for (const { address, prefixLength } of ingress.addresses)
+      sim.seeIpDst(Math.clz32(address ^ dst) < prefixLength ? prefixLength : 32)
   if (hasAddress(ingress, dst)) recirculate(sim, zone, 'toRouter', lookUp(ingress, 'source'))
   else recirculate(sim, zone, 'fromMember', lookUp(ingress, 'balance'))
   return 'ended'

@@ -50,6 +50,7 @@ import type { TupleKind } from '../walk/outcome.ts'
 import { heldPortAt, sharedPorts } from '../walk/shared-ports.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { isIcmpError } from '../walk/walk.ts'
+import { isOwnTraffic } from './own-traffic.ts'
 
 /** The limits of source port selection. */
 export const limits = {
@@ -226,6 +227,7 @@ function balanceFromMember(sim: Simulation, balancer: VirtualBalancer, zone: Zon
     if (protocol !== protoTcp && protocol !== protoUdp) return 'none'
     sim.seeFragment()
     if (ipFrag(work) === fragLater) return 'none'
+    if (isOwnTraffic(sim, balancer, zone, src)) return 'none'
     sim.seeTpSrc()
     if (!balancer.isServer(protocol, src, tpSrc(work))) return 'none'
   }

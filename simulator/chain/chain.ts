@@ -8,6 +8,7 @@ import type { RuleIndex, VirtualChain, VirtualRule } from '../device/device.ts'
 import { ref } from '../explain/step.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { matchesCondition } from './condition.ts'
+import { mergedRules } from './merged-rules.ts'
 import { translate } from './nat.ts'
 import { isFollowing } from './nat-fragment.ts'
 import { redirect } from './redirect.ts'
@@ -43,15 +44,20 @@ function runRules(sim: Simulation, chain: VirtualChain, depth: number): Result {
     return 'drop'
   }
   chain.isRunning = true
-  const { index } = chain
+  const { rules, index } = sim.guard === undefined ? chain : mergedRules(chain)
   const result =
-    index === undefined ? runAll(sim, chain, depth) : runIndexed(sim, chain, index, depth)
+    index === undefined ? runAll(sim, chain, rules, depth) : runIndexed(sim, chain, index, depth)
   chain.isRunning = false
   return result
 }
 
-function runAll(sim: Simulation, chain: VirtualChain, depth: number): Result {
-  for (const rule of chain.rules) {
+function runAll(
+  sim: Simulation,
+  chain: VirtualChain,
+  rules: readonly VirtualRule[],
+  depth: number,
+): Result {
+  for (const rule of rules) {
     const result = runRule(sim, chain, rule, depth)
     if (result !== undefined) return result
   }

@@ -35,12 +35,14 @@ import {
 } from '../../packet/key-fields.ts'
 import type { VirtualPort, VirtualRule } from '../device/device.ts'
 import { type Check, noVlan } from '../device/rule.ts'
+import { rangeOfSubnet } from '../table/guard.ts'
 import type { AnyAddress } from '../table/tag.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { isIp, isIpv4 } from '../walk/walk.ts'
 import { noteHiddenByTags, noteHiddenPorts, noteHiddenProtocol } from './hidden.ts'
 import { seeDstPortRange } from './port-range.ts'
 import { matchesServerName } from './server-name.ts'
+import { matchesSubnets } from './subnet-sets.ts'
 
 /** Returns whether the packet matches a rule's condition. */
 export function matchesCondition(
@@ -112,17 +114,19 @@ function holdsAboveEthernet(sim: Simulation, one: Check): boolean {
       sim.seeTos()
       return ipTos(work) === one.a
     case 'src':
+      if (one.subnets !== undefined) return matchesSubnets(sim, 'src', one.subnets)
       if (one.words !== undefined) return isInNetwork6(sim, ipSrcWord, one.words, one.b)
       if (!isIpv4(sim)) return false
       return seeSubnet(sim, true, one.a, one.b, ((ipSrc(work) ^ one.a) & prefixMask(one.b)) === 0)
     case 'dst':
+      if (one.subnets !== undefined) return matchesSubnets(sim, 'dst', one.subnets)
       if (one.words !== undefined) return isInNetwork6(sim, ipDstWord, one.words, one.b)
       if (!isIpv4(sim)) return false
       return seeSubnet(sim, false, one.a, one.b, ((ipDst(work) ^ one.a) & prefixMask(one.b)) === 0)
     case 'srcGroup':
-      return isIp(sim) && context.srcGroups(sim)?.has(one.id) === true
+      return isIp(sim) && context.srcGroups(sim, one.id)?.has(one.id) === true
     case 'dstGroup':
-      return isIp(sim) && context.dstGroups(sim)?.has(one.id) === true
+      return isIp(sim) && context.dstGroups(sim, one.id)?.has(one.id) === true
     case 'srcPorts': {
       if (!seePorts(sim)) return false
       sim.seeTpSrc()
@@ -175,8 +179,9 @@ function seeSubnet(
 ): boolean {
   const exclusions = isSource ? sim.guard?.src : sim.guard?.dst
   if (exclusions !== undefined && !isInside) {
-    exclusions.excludeSubnet(address, length)
-    exclusions.namedSubnets.push({ address, length })
+    const range = rangeOfSubnet(address, length)
+    exclusions.exclude(range)
+    exclusions.named.add([range])
   } else if (isSource) sim.seeIpSrc(length)
   else sim.seeIpDst(length)
   return isInside

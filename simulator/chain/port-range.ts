@@ -12,13 +12,13 @@ export function seeDstPortRange(sim: Simulation, first: number, last: number): v
 
 function guardPortRange(sim: Simulation, ports: Exclusions, first: number, last: number): void {
   const port = tpDst(sim.work)
-  ports.namedPorts.push({ first, last })
+  ports.named.add([{ first: BigInt(first), last: BigInt(last) }])
   if (port < first || port > last) {
     ports.excludePorts(first, last)
     return
   }
-  // The bits keep this flow apart from the flow for the ports outside the range.
-  sim.seeTpDstWithin(first === last ? 16 : last - first < 0x1000 ? 8 : 1)
+  // A packet finds the flow of a single port by its hash, and need not try those of all other ports.
+  if (first === last) sim.seeTpDst()
   ports.excludePorts(0, first - 1)
   ports.excludePorts(last + 1, 0xffff)
 }

@@ -91,6 +91,11 @@ export class RuleSearch {
     else if (etherType(sim.work) === etherTypeIpv6) this.#listNetworks6(sim, index, isSource)
     else this.#listNetworks(sim, index, isSource)
     if (index.groups.size === 0) return
+    // A guard must exclude the members of each group, which the rules do when they are evaluated.
+    if (isGuarded) {
+      for (const rules of index.groups.values()) this.#push(rules)
+      return
+    }
     const groups = isSource ? sim.context.srcGroups(sim) : sim.context.dstGroups(sim)
     for (const group of groups ?? []) this.#push(index.groups.get(group))
   }

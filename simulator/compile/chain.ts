@@ -5,11 +5,11 @@
 import type { Chain, Rule } from '../../topology/model.ts'
 import type { Change } from '../../topology/store/store.ts'
 import type { VirtualChain, VirtualPort } from '../device/device.ts'
+import { indexRules } from '../device/rule-index.ts'
 import { Memberships } from '../table/group-table.ts'
 import { chainTag, type Tag } from '../table/tag.ts'
 import { followGroups } from './group.ts'
 import { compileRule } from './rule.ts'
-import { indexRules } from './rule-index.ts'
 
 /** All compiled chains and address groups. */
 export class Policies {

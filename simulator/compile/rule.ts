@@ -154,7 +154,19 @@ function compileCheck(kind: CheckKind, condition: Condition): Check | undefined 
 }
 
 function check(kind: CheckKind, not: boolean): Check {
-  return { kind, not, a: 0, b: 0, c: 0, d: 0, words: undefined, id: '', ids: [], ranges: [] }
+  return {
+    kind,
+    not,
+    a: 0,
+    b: 0,
+    c: 0,
+    d: 0,
+    words: undefined,
+    id: '',
+    ids: [],
+    ranges: [],
+    subnets: undefined,
+  }
 }
 
 type Values = NonNullable<Exclude<Condition[CheckKind], boolean | string | undefined>>['is']

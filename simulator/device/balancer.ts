@@ -262,6 +262,12 @@ export class VirtualBalancer {
     return this.#servers.has(address)
   }
 
+  /** Returns the ports on which a member serves a protocol. 0 stands for all. */
+  portsOf(protocol: number, address: number): readonly number[] {
+    const all = [...(this.#servers.get(address) ?? [])]
+    return all.flatMap((one) => (one >>> 16 === protocol ? one & 0xffff : []))
+  }
+
   /** Returns whether packets from this source may be replies of a member. */
   isServer(protocol: number, address: number, port: number): boolean {
     const ports = this.#servers.get(address)

@@ -1,5 +1,7 @@
 /** The checks and NAT actions of compiled rules. */
+
 import type { Words6 } from '../../packet/address6.ts'
+import type { Range } from '../../packet/guard.ts'
 import type { PrefixTranslation } from '../../packet/prefix-translation.ts'
 import type { Condition, RuleAction } from '../../topology/model.ts'
 import type { AnyAddress } from '../table/tag.ts'
@@ -20,7 +22,15 @@ export interface Check {
   readonly ids: readonly string[]
   /** The ranges of a check on ports. */
   readonly ranges: readonly { readonly first: number; readonly last: number }[]
+  /** The subnets of a check that stands for those of several rules (chain/subnet-sets.ts). */
+  readonly subnets: SubnetSet | undefined
 }
+
+/** The subnets of one family, their union and the other addresses. */
+export type FamilySubnets = Readonly<Record<'named' | 'inside' | 'outside', readonly Range[]>>
+
+/** A set of subnets. */
+export type SubnetSet = Readonly<Record<'ipv4' | 'ipv6', FamilySubnets>>
 
 /** The field that a check matches. */
 export type CheckKind = Exclude<keyof Condition, 'invert' | 'fragments'>

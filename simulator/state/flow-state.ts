@@ -10,6 +10,7 @@
  *
  * Entries expire when idle. The flows that depend on an entry provide the time of its last packet.
  */
+
 import { tcpFin, tcpRst, tcpSyn } from '../../packet/tcp.ts'
 import { fullTag, type Tag } from '../table/tag.ts'
 import { TupleTable } from '../table/tuple-table.ts'
@@ -27,6 +28,7 @@ import {
   zoneWord,
 } from './entry.ts'
 import { FragmentTable } from './fragment-table.ts'
+import { ServedPorts } from './served-ports.ts'
 import type { PortSource } from './snat-ports.ts'
 
 /** The limits of flow state. */
@@ -55,6 +57,7 @@ export class FlowState {
   /** The numbers of IPv6 addresses. */
   readonly book = new AddressBook()
   readonly fragments = new FragmentTable()
+  readonly served = new ServedPorts()
   readonly #keys = new TupleTable<StateKey>()
   readonly #entries: StateEntry[] = []
   /** Oldest first. Another host may have completed some of them. */
@@ -117,6 +120,7 @@ export class FlowState {
     const tags: Tag[] = []
     this.fragments.sweep(nowMs)
     this.book.sweep()
+    this.served.sweep(nowMs, tags)
     const count = Math.max(limits.entriesPerSweep, Math.ceil(this.#entries.length / 20))
     for (let left = Math.min(count, this.#entries.length); left > 0; left--) {
       if (this.#hand >= this.#entries.length) this.#hand = 0
@@ -156,6 +160,7 @@ export class FlowState {
     this.#entries.push(entry)
     if ((entry.zoneNumber & zoneIpv6) !== 0) for (const one of numbersOf(entry)) this.book.hold(one)
     tags.push(forward.tag, backward.tag)
+    this.served.count(entry, 1, tags)
   }
 
   /** Removes an entry that another one replaces. */
@@ -203,6 +208,7 @@ export class FlowState {
       last.place = at
     }
     entry.place = -1
+    this.served.count(entry, -1, tags)
     this.#halfOpen.delete(entry)
     this.#keys.delete(entry.forward)
     this.#keys.delete(entry.backward)

@@ -2,7 +2,7 @@
 import type { Range } from '../../packet/guard.ts'
 import { AddressTable } from './address-table.ts'
 import { coarsen, type Exclusions, rangeOfSubnet } from './guard.ts'
-import { type AnyAddress, memberBlocksTag, memberTag, type Tag } from './tag.ts'
+import { type AnyAddress, blocksTagOf, memberBlocksTag, memberTag, type Tag } from './tag.ts'
 
 /** The number of ranges that stand for the members of one family in a guard. */
 const rangesMax = 64
@@ -12,8 +12,9 @@ export class Memberships {
   readonly #byAddress = new Map<number, Membership>()
   readonly #byAddress6 = new AddressTable<Membership>()
 
-  readonly #blocks = new Blocks(24)
-  readonly #blocks6 = new Blocks(64)
+  /** By group. `undefined` stands for all groups. */
+  readonly #blocks = new Map<string | undefined, Blocks>()
+  readonly #blocks6 = new Map<string | undefined, Blocks>()
 
   /** The tag of the set of subnets that have members. */
   readonly blocksTag: Tag
@@ -27,9 +28,10 @@ export class Memberships {
     return memberTag(address) ^ this.blocksTag ^ memberBlocksTag
   }
 
-  /** Excludes the subnets that have members. The caller adds `blocksTag`. */
-  guard(exclusions: Exclusions, isIpv6: boolean): void {
-    for (const range of (isIpv6 ? this.#blocks6 : this.#blocks).ranges) exclusions.exclude(range)
+  /** Excludes the subnets in which a group, or else any group, has members. The caller adds their tag. */
+  guard(exclusions: Exclusions, isIpv6: boolean, group: string | undefined): void {
+    const blocks = (isIpv6 ? this.#blocks6 : this.#blocks).get(group)
+    if (blocks !== undefined) exclusions.excludeAll(blocks.ranges)
   }
 
   find(address: number): Membership | undefined {
@@ -47,10 +49,11 @@ export class Memberships {
       membership = { tag: this.tagOf(address), groups: new Set() }
       if (typeof address === 'number') this.#byAddress.set(address | 0, membership)
       else this.#byAddress6.set(address, membership)
-      this.#count(address, 1, tags)
+      this.#count(undefined, address, 1, tags)
     }
     if (membership.groups.has(group)) return
     membership.groups.add(group)
+    this.#count(group, address, 1, tags)
     tags.push(membership.tag)
   }
 
@@ -59,15 +62,20 @@ export class Memberships {
     const membership = this.#get(address)
     if (membership?.groups.delete(group) !== true) return
     tags.push(membership.tag)
+    this.#count(group, address, -1, tags)
     if (membership.groups.size > 0) return
     if (typeof address === 'number') this.#byAddress.delete(address | 0)
     else this.#byAddress6.delete(address)
-    this.#count(address, -1, tags)
+    this.#count(undefined, address, -1, tags)
   }
 
-  #count(address: AnyAddress, change: 1 | -1, tags: Tag[]): void {
-    const blocks = typeof address === 'number' ? this.#blocks : this.#blocks6
-    if (blocks.count(address, change)) tags.push(this.blocksTag)
+  #count(group: string | undefined, address: AnyAddress, change: 1 | -1, tags: Tag[]): void {
+    const [all, length] = typeof address === 'number' ? [this.#blocks, 24] : [this.#blocks6, 64]
+    const blocks = all.get(group) ?? new Blocks(length)
+    if (!blocks.count(address, change)) return
+    tags.push(blocksTagOf(this.blocksTag, group))
+    if (blocks.isEmpty) all.delete(group)
+    else all.set(group, blocks)
   }
 
   #get(address: AnyAddress): Membership | undefined {
@@ -90,6 +98,10 @@ class Blocks {
 
   constructor(length: number) {
     this.#length = length
+  }
+
+  get isEmpty(): boolean {
+    return this.#blocks.size === 0
   }
 
   get ranges(): readonly Range[] {

@@ -3,54 +3,77 @@
  * only to rule some values out, it may exclude those values instead. A decision that does not know about guards
  * still adds its bits, which makes the flow narrower but never wrong.
  */
-import { prefixMask } from '../../packet/address.ts'
-import { type FlowKey, word } from '../../packet/flow-key.ts'
-import { type Guard, guardedAddress, guardLimits, type Range } from '../../packet/guard.ts'
-import { ipDstWord, ipSrcWord, portsWord, tpDst, tpDstBits } from '../../packet/key-fields.ts'
+import { addressOf6 } from '../../packet/address6.ts'
+import type { FlowKey } from '../../packet/flow-key.ts'
+import {
+  type Guard,
+  guardedAddress,
+  guardLimits,
+  type Range,
+  rangeAt,
+  writeGuardedAddress,
+} from '../../packet/guard.ts'
+import { portsWord, tpDst, tpDstBits, tpSrc } from '../../packet/key-fields.ts'
 import type { AnyAddress } from './tag.ts'
+
+/** The highest value of each field. */
+export const highest = { port: 0xffffn, ipv4: 2n ** 32n - 1n, ipv6: 2n ** 128n - 1n } as const
 
 /** The values of one field for which a simulation's result may differ. */
 export class Exclusions {
   readonly #excluded: Range[] = []
-  /** The ports that rules match on. They may need flows of their own. */
-  readonly namedPorts: { readonly first: number; readonly last: number }[] = []
-  /** The same for subnets. */
-  readonly namedSubnets: { readonly address: AnyAddress; readonly length: number }[] = []
+  /** The lists that `excludeAll` has received. A chain is evaluated for both directions. */
+  readonly #lists = new Set<readonly Range[]>()
+  /** The ports or subnets that rules match on. They may need flows of their own. */
+  readonly named = new Set<readonly Range[]>()
 
   exclude(range: Range): void {
     if (range.first <= range.last) this.#excluded.push(range)
+  }
+
+  excludeAll(ranges: readonly Range[]): void {
+    this.#lists.add(ranges)
   }
 
   excludePorts(first: number, last: number): void {
     this.exclude({ first: BigInt(first), last: BigInt(last) })
   }
 
+  /** A subnet of the other family only makes the guard narrower. */
   excludeSubnet(address: AnyAddress, length: number): void {
     this.exclude(rangeOfSubnet(address, length))
   }
 
   /**
-   * Returns at most `most` ranges that cover the excluded values with the masked bits of `value`. Returns undefined
-   * if `value` itself is excluded, so that only an exact match is correct.
+   * Returns the excluded values, and those that differ from `value` in the bits of `mask`, which is a prefix. Returns
+   * undefined if `value` itself is excluded, so that only an exact match is correct.
    */
-  rangesFor(value: bigint, mask: bigint, all: bigint, most: number): readonly Range[] | undefined {
-    const first = value & mask
-    const last = value | (all & ~mask)
-    const ranges = this.#excluded.filter((one) => one.last >= first && one.first <= last)
-    if (ranges.some((one) => one.first <= value && value <= one.last)) return undefined
-    return coarsen(ranges, most, value)
+  rangesFor(value: bigint, mask: bigint, all: bigint): readonly Range[] | undefined {
+    const outside = complementOf([{ first: value & mask, last: value | (all & ~mask) }], all)
+    const ranges = [...this.#excluded, ...[...this.#lists].flat(), ...outside]
+      .filter(({ first }) => first <= all)
+      .map((one) => (one.last > all ? { first: one.first, last: all } : one))
+    const joined = coarsen(ranges, Number.POSITIVE_INFINITY)
+    return rangeAt(value, joined) === undefined ? joined : undefined
   }
 }
 
-/** Returns the range of a subnet as guards compare it. An IPv6 subnet is widened to a /64. */
+/** Returns the addresses of a subnet. */
 export function rangeOfSubnet(address: AnyAddress, length: number): Range {
-  if (typeof address === 'number') {
-    const mask = prefixMask(length)
-    return { first: BigInt((address & mask) >>> 0), last: BigInt((address | ~mask) >>> 0) }
-  }
-  const rest = (1n << BigInt(64 - Math.min(length, 64))) - 1n
-  const value = (BigInt(address[0] >>> 0) << 32n) | BigInt(address[1] >>> 0)
+  const [value, bits] =
+    typeof address === 'number' ? [BigInt(address >>> 0), 32] : [addressOf6(address), 128]
+  const rest = (1n << BigInt(bits - length)) - 1n
   return { first: value & ~rest, last: value | rest }
+}
+
+/** Returns the values up to `all` that are in none of some sorted and disjoint ranges. */
+export function complementOf(ranges: readonly Range[], all: bigint): readonly Range[] {
+  return [undefined, ...ranges]
+    .map((before, at) => ({
+      first: (before?.last ?? -1n) + 1n,
+      last: (ranges[at]?.first ?? all + 1n) - 1n,
+    }))
+    .filter(({ first, last }) => first <= last)
 }
 
 /** Sorts and joins ranges, and closes the smallest gaps until at most `most` remain. `kept` stays in its gap. */
@@ -65,11 +88,14 @@ export function coarsen(ranges: readonly Range[], most: number, kept = -1n): rea
   }
   if (first === undefined) return []
   const sizeOf = (gap: Range) =>
-    gap.first <= kept && kept <= gap.last ? 1n << 64n : gap.last - gap.first
-  const open = gaps
-    .sort((a, b) => compare(sizeOf(b), sizeOf(a)))
-    .slice(0, most - 1)
-    .sort((a, b) => compare(a.first, b.first))
+    gap.first <= kept && kept <= gap.last ? 1n << 128n : gap.last - gap.first
+  const open =
+    gaps.length < most
+      ? gaps
+      : gaps
+          .sort((a, b) => compare(sizeOf(b), sizeOf(a)))
+          .slice(0, most - 1)
+          .sort((a, b) => compare(a.first, b.first))
   return [undefined, ...open].map((before, at) => ({
     first: before === undefined ? first : before.last + 1n,
     last: (open[at]?.first ?? last + 1n) - 1n,
@@ -93,6 +119,9 @@ export class GuardBuilder {
   readonly src: Exclusions | undefined
   readonly dst: Exclusions | undefined
   readonly ports: Exclusions | undefined
+  readonly sourcePorts: Exclusions | undefined
+  /** Set if the guard excludes more than it needs to, because it would have too many ranges. */
+  isCoarse = false
   /** Whether routers leave the TTL out of the mask. */
   readonly opensTtl: boolean
   /** The lowest TTL with which the packet passes the routers so far. */
@@ -103,11 +132,15 @@ export class GuardBuilder {
     this.src = side === 'src' ? new Exclusions() : undefined
     this.dst = side === 'dst' ? new Exclusions() : undefined
     this.ports = hasPorts ? new Exclusions() : undefined
+    this.sourcePorts = hasPorts ? new Exclusions() : undefined
     this.opensTtl = side !== undefined
     this.#isIpv6 = isIpv6
   }
 
-  /** Returns the match for a simulation of `key` that has read `read`. The guard is undefined if none is needed. */
+  /**
+   * Returns the match for a simulation of `key` that has read `read`. The guard is undefined if none is needed. The
+   * mask has all or no bits of a guarded field, because each prefix length would need masks of its own.
+   */
   build(
     key: FlowKey,
     read: FlowKey,
@@ -115,41 +148,43 @@ export class GuardBuilder {
     const mask = read.slice()
     const field = { side: this.src === undefined ? 'dst' : 'src', isIpv6: this.#isIpv6 } as const
     const addresses = this.#addresses(key, mask, field)
-    const ports = this.#ports(key, mask)
-    const isNeeded = addresses.length + ports.length + this.minTtl > 0
-    return {
-      mask,
-      guard: isNeeded ? { ...field, addresses, ports, minTtl: this.minTtl } : undefined,
+    const ports = this.#ports(this.ports, tpDst(key), tpDst(mask))
+    const sourcePorts = this.#ports(this.sourcePorts, tpSrc(key), tpSrc(mask))
+    if (this.ports !== undefined)
+      mask[portsWord] = (ports ? 0 : tpDstBits) | (sourcePorts ? 0 : ~tpDstBits)
+    const guard = {
+      ...field,
+      addresses,
+      ports: ports ?? [],
+      sourcePorts: sourcePorts ?? [],
+      minTtl: this.minTtl,
     }
+    const conditions = addresses.length + guard.ports.length + guard.sourcePorts.length
+    return { mask, guard: conditions + this.minTtl > 0 ? guard : undefined }
   }
 
   /** A rewritten field is matched exactly, so exclusions that apply to its new value are dropped here. */
   #addresses(key: FlowKey, mask: FlowKey, field: Pick<Guard, 'side' | 'isIpv6'>): readonly Range[] {
-    const at = field.side === 'src' ? ipSrcWord : ipDstWord
-    const [end, all, most] = field.isIpv6
-      ? [at + 4, 2n ** 64n - 1n, guardLimits.addresses6]
-      : [at + 1, 2n ** 32n - 1n, guardLimits.addresses]
+    const all = field.isIpv6 ? highest.ipv6 : highest.ipv4
     const exclusions = this.src ?? this.dst
-    if (exclusions === undefined || word(mask, end - 1) === 0xffff_ffff) return []
-    const ranges = exclusions.rangesFor(
-      guardedAddress(key, field),
-      guardedAddress(mask, field),
-      all,
-      most,
-    )
-    if (ranges === undefined) mask.fill(0xffff_ffff, at, end)
-    return ranges ?? []
+    const bits = guardedAddress(mask, field)
+    if (exclusions === undefined || bits === all) return []
+    const value = guardedAddress(key, field)
+    const ranges = exclusions.rangesFor(value, bits, all)
+    writeGuardedAddress(mask, field, ranges === undefined ? all : 0n)
+    return this.#fit(ranges ?? [], guardLimits.addresses, value)
   }
 
-  #ports(key: FlowKey, mask: FlowKey): readonly Range[] {
-    if (this.ports === undefined || tpDst(mask) === 0xffff) return []
-    const ranges = this.ports.rangesFor(
-      BigInt(tpDst(key)),
-      BigInt(tpDst(mask)),
-      0xffffn,
-      guardLimits.ports,
-    )
-    if (ranges === undefined) mask[portsWord] = word(mask, portsWord) | tpDstBits
-    return ranges ?? []
+  /** Returns undefined if the port must be matched exactly. */
+  #ports(of: Exclusions | undefined, port: number, bits: number): readonly Range[] | undefined {
+    if (bits === 0xffff) return undefined
+    const ranges = of?.rangesFor(BigInt(port), BigInt(bits), highest.port)
+    return ranges && this.#fit(ranges, guardLimits.ports, BigInt(port))
+  }
+
+  #fit(ranges: readonly Range[], most: number, kept: bigint): readonly Range[] {
+    if (ranges.length <= most) return ranges
+    this.isCoarse = true
+    return coarsen(ranges, most, kept)
   }
 }

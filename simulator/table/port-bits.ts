@@ -4,16 +4,13 @@
  * three lengths are used, because each one adds masks.
  */
 
-import { guardLimits, type Range } from '../../packet/guard.ts'
-import { coarsen, type Exclusions } from './guard.ts'
+import type { Range } from '../../packet/guard.ts'
+import type { Exclusions } from './guard.ts'
 
 export type PortBits = 1 | 8 | 16
 
 /** Lower ports are matched exactly. They may be ICMP codes, which a datapath cannot match by prefix. */
 const firstWidened = 0x100
-/** The number of named ports that a guard reports. It exceeds the number that get prepared flows. */
-const namedMax = 128
-
 /** Returns a prefix length such that the ports with that prefix are all inside the range or all outside it. */
 export function bitsForRange(port: number, first: number, last: number): PortBits {
   if (port < firstWidened) return 16
@@ -46,16 +43,10 @@ export class NamedPorts {
     return this.#halves.has(port >>> 15) ? 8 : 1
   }
 
-  /** Excludes the ports, and names the first of them. */
+  /** Excludes and names the ports. */
   guard(exclusions: Exclusions): void {
-    this.#ranges ??= coarsen(
-      [...this.#ports].map((port) => ({ first: BigInt(port), last: BigInt(port) })),
-      guardLimits.ports,
-    )
-    for (const range of this.#ranges) exclusions.exclude(range)
-    for (const port of this.#ports) {
-      if (exclusions.namedPorts.length >= namedMax) return
-      exclusions.namedPorts.push({ first: port, last: port })
-    }
+    this.#ranges ??= [...this.#ports].map((port) => ({ first: BigInt(port), last: BigInt(port) }))
+    exclusions.excludeAll(this.#ranges)
+    exclusions.named.add(this.#ranges)
   }
 }

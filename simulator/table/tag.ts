@@ -22,6 +22,11 @@ export function portTag(id: string): Tag {
   return named(`port:${id}`)
 }
 
+/** Returns the tag of the ports that the container behind a port publishes. */
+export function publishedTag(port: string): Tag {
+  return named(`published:${port}`)
+}
+
 /** Returns the tag of the mapping from a vport to its port. */
 export function vportTag(vport: number): Tag {
   return named(`vport:${vport}`)
@@ -157,6 +162,11 @@ export function refusalsTag(zone: number): Tag {
 
 /** The tag of the set of subnets in which address groups have members. */
 export const memberBlocksTag: Tag = named('member-blocks')
+
+/** Returns the tag of the subnets in which one group has members. `all` is the tag for all groups of its table. */
+export function blocksTagOf(all: Tag, group: string | undefined): Tag {
+  return group === undefined ? all : hashOf(all, hashText(group), 0, 0)
+}
 
 /** Returns the tag of the set of subnets in which a port has learned addresses from DNS. */
 export function learnedBlocksTag(port: string): Tag {

@@ -443,8 +443,8 @@ export class ChainContext {
     return isIcmpError(walk) ? this.quoteOf(walk) : undefined
   }
 
-  srcGroups(walk: Walk): ReadonlySet<string> | undefined {
-    return this.#srcMembers.find(walk, this.zone?.memberships)
+  srcGroups(walk: Walk, asked?: string): ReadonlySet<string> | undefined {
+    return this.#srcMembers.find(walk, this.zone?.memberships, asked)
   }
 
   /** Returns whether a DNS entry of a port's container allows the packet's source address. */
@@ -454,12 +454,12 @@ export class ChainContext {
   }
 
   /** Includes the groups of the DNS names that the ingress port's container has resolved to the address. */
-  dstGroups(walk: Walk): ReadonlySet<string> | undefined {
-    const stored = this.#dstMembers.find(walk, this.zone?.memberships)
+  dstGroups(walk: Walk, asked?: string): ReadonlySet<string> | undefined {
+    const stored = this.#dstMembers.find(walk, this.zone?.memberships, asked)
     const { inPort } = this.frame
     if (inPort?.kind !== 'bridge' || inPort.resolved === undefined) return stored
     this.#dstResolved.clear()
-    const own = this.#dstResolved.find(walk, inPort.resolved)
+    const own = this.#dstResolved.find(walk, inPort.resolved, asked)
     return stored && own ? new Set([...stored, ...own]) : (stored ?? own)
   }
 }

@@ -4,7 +4,7 @@ import { etherTypeIpv6 } from '../../packet/extract.ts'
 import { word } from '../../packet/flow-key.ts'
 import { etherType, ipSrcWord } from '../../packet/key-fields.ts'
 import type { Membership, Memberships } from '../table/group-table.ts'
-import { memberBlocksTag, memberTag } from '../table/tag.ts'
+import { blocksTagOf, memberBlocksTag, memberTag } from '../table/tag.ts'
 import type { Walk } from './walk.ts'
 
 /** The address groups of one address field. */
@@ -22,10 +22,15 @@ export class CachedMembership {
     this.#address = -1
   }
 
-  find(walk: Walk, memberships: Memberships | undefined): ReadonlySet<string> | undefined {
+  /** With a guard, the result holds for other addresses only as far as the group `asked` is concerned, if given. */
+  find(
+    walk: Walk,
+    memberships: Memberships | undefined,
+    asked?: string,
+  ): ReadonlySet<string> | undefined {
+    this.#see(walk, memberships, asked)
     if (etherType(walk.work) === etherTypeIpv6) return this.#find6(walk, memberships)
     const at = this.#at
-    this.#see(walk, memberships, 32)
     const address = word(walk.work, at)
     if (address !== this.#address) {
       this.#address = address
@@ -35,19 +40,19 @@ export class CachedMembership {
     return this.#membership?.groups
   }
 
-  #see(walk: Walk, memberships: Memberships | undefined, bits: 32 | 128): void {
+  #see(walk: Walk, memberships: Memberships | undefined, asked: string | undefined): void {
+    const bits = etherType(walk.work) === etherTypeIpv6 ? 128 : 32
     const isSource = this.#at === ipSrcWord
     const exclusions = isSource ? walk.guard?.src : walk.guard?.dst
     if (exclusions !== undefined) {
-      memberships?.guard(exclusions, bits === 128)
-      walk.tag(memberships?.blocksTag ?? memberBlocksTag)
+      memberships?.guard(exclusions, bits === 128, asked)
+      walk.tag(blocksTagOf(memberships?.blocksTag ?? memberBlocksTag, asked))
     } else if (isSource) walk.seeIpSrc(bits)
     else walk.seeIpDst(bits)
   }
 
   #find6(walk: Walk, memberships: Memberships | undefined): ReadonlySet<string> | undefined {
     const at = this.#at
-    this.#see(walk, memberships, 128)
     const { work } = walk
     const a = word(work, at)
     const b = word(work, at + 1)

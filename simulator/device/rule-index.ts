@@ -5,10 +5,10 @@
  */
 import { networkOf } from '../../packet/address.ts'
 import { maskPrefix6, type Words6 } from '../../packet/address6.ts'
-import { type IndexField, indexFields, type RuleIndex, type VirtualRule } from '../device/device.ts'
-import type { Check } from '../device/rule.ts'
 import { AddressTable } from '../table/address-table.ts'
 import { NamedPorts } from '../table/port-bits.ts'
+import { type IndexField, indexFields, type RuleIndex, type VirtualRule } from './device.ts'
+import type { Check } from './rule.ts'
 
 /** The thresholds of indexing. */
 export const limits = {
@@ -53,6 +53,7 @@ function placeOne(rule: VirtualRule, field: IndexField, index: RuleIndex): boole
   if (rule.invert) return false
   const checks = rule.checks.filter(({ not }) => !not)
   const own = checks.find(({ kind }) => kind === field)
+  if (own?.subnets !== undefined) return false
   if (own !== undefined) return placeUnder(rule, field, own, index)
   const group = checks.find(({ kind }) => kind === `${field}Group`)
   if (group === undefined) return false
