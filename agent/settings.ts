@@ -224,7 +224,7 @@ const schema = z.strictObject({
   flowLimit: integer(1000, 65_000)
     .default(65_000)
     .describe(
-      'Maximum number of kernel flows (1000 to 65000). The longest-idle flows are evicted first.',
+      'Maximum number of kernel flows (1000 to 65000). The port with the most flows loses its idle ones first.',
     ),
   connectionLimit: integer(1024, 4_194_304)
     .default(262_144)

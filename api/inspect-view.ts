@@ -134,8 +134,16 @@ export interface PolicyRule {
   readonly isEnforced: boolean
 }
 
+/** Traffic of a container that stops while the agent does not run. */
+export interface AgentDependence {
+  readonly code: string
+  readonly traffic: string
+}
+
 /** A container's attachment to one network, with the policy in force. */
 export interface EndpointDetails extends EndpointSummary {
+  /** Only the agent of the container's own host knows this. */
+  readonly needsAgent?: readonly AgentDependence[] | undefined
   readonly mac: string | undefined
   /** The interface on the host. */
   readonly interface: string | undefined

@@ -5,11 +5,12 @@
  * The flows also restore learned state. A source MAC address reveals its port, a MAC rewrite reveals a next
  * hop, and an address or port rewrite reveals a NAT translation.
  */
+
 import { type Datapath, type InstalledFlow, passesMax } from '../datapath/datapath.ts'
 import type { Action } from '../packet/action.ts'
 import { parseIp, parseIpv6, parseMac } from '../packet/address.ts'
 import { wordsOf6 } from '../packet/address6.ts'
-import { type FlowKey, isRecirculated, keyWords, readField, word } from '../packet/flow-key.ts'
+import { type FlowKey, isRecirculated, readField } from '../packet/flow-key.ts'
 import { coversGuard } from '../packet/guard.ts'
 import { formatCt } from '../packet/text-ct.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
@@ -21,6 +22,7 @@ import type { Simulation } from '../simulator/walk/simulation.ts'
 import { commitState } from './commit.ts'
 import { flowActions, recirculates } from './flow/actions.ts'
 import type { FlowInstaller } from './flow/installer.ts'
+import { covers } from './flow/masks.ts'
 import { type Learning, limits as learningLimits } from './learning.ts'
 import type { Denials } from './observe/denials.ts'
 import { predictAgain } from './prepare/predict.ts'
@@ -189,9 +191,9 @@ function take(
   tags: readonly Tag[] = sim.tags.slice(0, sim.tagCount),
 ): boolean {
   if (flows.table.size >= flows.limit) return false
-  const { key, actions = [] } = flow
+  const { key, mask, guard, actions = [] } = flow
   const basis = { tags, tagCount: tags.length, sources: sim.sources, endsMs: undefined }
-  const taken = flows.take(flow.id, { key, actions, ...basis }, lastUseOf(flow, nowMs))
+  const taken = flows.take(flow.id, { key, mask, guard, actions, ...basis }, lastUseOf(flow, nowMs))
   denials.inherit(taken, flow, sim)
   return true
 }
@@ -220,12 +222,6 @@ function macToward({ port }: Missing, actions: readonly Action[]): number | unde
   for (const action of actions)
     if (action.kind === 'setEth' && action.src === port.mac) return action.dst
   return undefined
-}
-
-/** Returns whether a mask includes all bits of another. */
-function covers(mask: FlowKey, needed: FlowKey): boolean {
-  for (let at = 0; at < keyWords; at++) if ((word(needed, at) & ~word(mask, at)) !== 0) return false
-  return true
 }
 
 function equalLists(a: readonly Action[], b: readonly Action[]): boolean {

@@ -13,14 +13,13 @@ import { composeFrame } from '../packet/compose.ts'
 import type { ResolvedAddress } from '../simulator/compile/port-policy.ts'
 import type { RecordedTrace } from '../simulator/compile/trace.ts'
 import { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
-import type { Zone } from '../simulator/state/zones.ts'
 import { natSharesTag, type Tag } from '../simulator/table/tag.ts'
 import { Simulation } from '../simulator/walk/simulation.ts'
-import { formatProblem, type Problem } from '../text/problem/index.ts'
+import { formatProblem } from '../text/problem/index.ts'
 import type { Change, ChangeBatch } from '../topology/store/store.ts'
 import { adoptFlows, inheritPublished } from './adoption.ts'
 import { Delivery } from './delivery.ts'
-import { type FlowCounters, FlowInstaller } from './flow/installer.ts'
+import { FlowInstaller } from './flow/installer.ts'
 import { GratuitousArp } from './gratuitous-arp.ts'
 import { type HealthCheckDependencies, HealthChecks, type MemberHealth } from './health.ts'
 import { Learning } from './learning.ts'
@@ -36,19 +35,19 @@ import {
 import { packetAt, type TraceResult, tracePacket } from './observe/trace.ts'
 import { Traffic } from './observe/traffic.ts'
 import { Shortage } from './offload/exhaustion.ts'
-import { Migration, type PortUse } from './offload/migration.ts'
+import { Migration } from './offload/migration.ts'
 import { placementKinds } from './offload/placement.ts'
-import type { DeliveryCounters } from './packet-context.ts'
-import { PathProbes, type PathStatus, promisesOf } from './path-probe.ts'
-import { Preparer } from './prepare/preparer.ts'
+import { PathProbes, promisesOf } from './path-probe.ts'
+import { Independence } from './prepare/independence.ts'
 import { type SharedUpdate, Sharing } from './sharing.ts'
 import { NatBlocks } from './snat/blocks.ts'
+import type { ForwarderStatus } from './status.ts'
 import { isStateKey, messageOf, StateLink } from './sync/link.ts'
 import { type Remembered, recallState, statePages } from './sync/memory.ts'
-import { StateSync, type SyncCounters } from './sync/sync.ts'
-import { noDevices, type TunnelDevices, type TunnelStatus, Tunnels } from './tunnels.ts'
+import { StateSync } from './sync/sync.ts'
+import { noDevices, type TunnelDevices, Tunnels } from './tunnels.ts'
 import { UnknownVports } from './unknown-vports.ts'
-import { type PortStatus, Vports } from './vports.ts'
+import { Vports } from './vports.ts'
 
 const log = createDebug('midonet:simulator')
 
@@ -84,45 +83,6 @@ export interface ForwarderDependencies {
   }
 }
 
-/** The forwarding section of `midonet status`. */
-export interface ForwarderStatus extends DeliveryCounters, FlowCounters {
-  readonly datapath: Datapath['kind']
-  readonly flows: number
-  /** The number of those flows that were installed before their first packet. */
-  readonly preparedFlows: number
-  readonly flowLimit: number
-  readonly masks: number
-  readonly upcalls: number
-  /** The upcalls that were lost between the kernel and the agent. */
-  readonly lost: number
-  /** The number of overflows of the kernel module's upcall sockets. */
-  readonly overruns: number | undefined
-  readonly misses: number
-  /** The bindings of this host. */
-  readonly ports: readonly PortStatus[]
-  /** The number of bindings whose interface does not exist. */
-  readonly pendingPorts: number
-  readonly tunnels: readonly TunnelStatus[]
-  /** The results of probing the tunnels to other hosts. */
-  readonly paths: readonly PathStatus[]
-  /** The number of learned MAC addresses and neighbors. */
-  readonly learned: number
-  /** The number of connections in flow state and in the datapath. */
-  readonly connections: number
-  /** The datapath connections of each port. */
-  readonly portConnections: readonly PortUse[]
-  /** The counters of flow state replication. */
-  readonly stateMessages: SyncCounters
-  /** The number of meters for bandwidth limits. */
-  readonly meters: number
-  /** The error that prevents meters from being created. */
-  readonly meterProblem: string | undefined
-  /** The reason for which new connections are dropped, with a remedy. */
-  readonly connectionProblem: string | undefined
-  /** `connectionProblem`, `meterProblem` and the problems of `tunnels` as typed values. */
-  readonly problems: readonly Problem[]
-}
-
 /** The state of a trace request on this host. */
 export interface TraceRequestStatus {
   readonly id: string
@@ -135,6 +95,7 @@ export class Forwarder {
   readonly topology: VirtualTopology
   readonly traffic: Traffic
   readonly tls: Delivery['tls']
+  readonly independence: Independence
   readonly #datapath: Datapath
   readonly #now: () => number
   readonly #onRepair: ((what: string) => void) | undefined
@@ -151,8 +112,6 @@ export class Forwarder {
   readonly #states: StateSync
   /** Undefined if the datapath has no connection tracking. */
   readonly #migration: Migration | undefined
-  /** Undefined if the datapath has no guards. */
-  readonly #preparer: Preparer | undefined
   readonly #shortage = new Shortage()
   readonly #lost = new LostUpcalls()
   readonly #delivery: Delivery
@@ -209,8 +168,7 @@ export class Forwarder {
     this.#gratuitousArp = new GratuitousArp(topology)
     this.#migration = this.#createMigration(options.portConnectionLimit)
     this.#sim.admits = (sender) => this.#migration?.senders.admit(sender) ?? false
-    const admits = (sender: Zone) => this.#migration?.senders.admitEarly(sender) ?? true
-    if (datapath.capabilities.guard) this.#preparer = new Preparer({ topology, flows, admits })
+    this.independence = this.#createIndependence()
     this.#link = new StateLink(datapath, topology.peers)
     this.#probes = new PathProbes({
       promises: () => promisesOf(topology),
@@ -259,6 +217,17 @@ export class Forwarder {
     })
   }
 
+  #createIndependence(): Independence {
+    return new Independence({
+      datapath: this.#datapath,
+      topology: this.topology,
+      flows: this.#flows,
+      sim: this.#sim,
+      senders: this.#migration?.senders,
+      localPorts: () => this.#vports.status().map(({ port }) => port),
+    })
+  }
+
   #createTraffic(): Traffic {
     return new Traffic({
       sensor: this.#datapath.sensor,
@@ -290,14 +259,16 @@ export class Forwarder {
     if (this.#isSettled) this.traffic.prepareChange(batch.changes)
     this.traffic.follow(batch.changes)
     const { tags, bindings, changes } = this.topology.apply(batch)
-    this.#flows.invalidate(tags)
-    this.#flows.invalidate(this.#vports.change(bindings))
-    this.#flows.invalidate(this.#tunnels.sync())
-    this.#flows.invalidate(this.#meters.sync())
-    if (changes.some(({ kind }) => placementKinds.has(kind))) this.#migration?.follow(changes)
-    this.#states.apply(changes)
-    if (changes.some(({ kind }) => localEndpointKinds.has(kind)))
-      this.#migration?.followLocalEndpoints(changes)
+    this.independence.during(() => {
+      this.#flows.invalidate(tags)
+      this.#flows.invalidate(this.#vports.change(bindings))
+      this.#flows.invalidate(this.#tunnels.sync())
+      this.#flows.invalidate(this.#meters.sync())
+      if (changes.some(({ kind }) => placementKinds.has(kind))) this.#migration?.follow(changes)
+      this.#states.apply(changes)
+      if (changes.some(({ kind }) => localEndpointKinds.has(kind)))
+        this.#migration?.followLocalEndpoints(changes)
+    })
     this.#states.flush()
     if (this.#isSettled) this.#gratuitousArp.apply(changes)
     if (this.#isSettled) this.#states.fetchFromNewHosts()
@@ -393,9 +364,7 @@ export class Forwarder {
 
   /** Installs some of the flows whose packets have not arrived yet. Returns whether there are more. */
   prepare(): boolean {
-    if (this.#preparer === undefined) this.topology.pluggedBridges.clear()
-    else if (this.#preparer.hasWork) this.#preparer.step()
-    return this.#preparer?.hasWork === true
+    return this.independence.step()
   }
 
   /** Runs the timers. It is cheap if none is due, so call it after every round. */
@@ -414,6 +383,7 @@ export class Forwarder {
     this.#nextCheckMs = nowMs + limits.checkMs
     this.#delivery.denials.tick(nowMs)
     this.tls.tables.tick()
+    this.independence.check()
     this.#follow(this.#delivery.floods.tick(nowMs))
     this.#probes.refreshHosts(nowMs)
     this.handleNewLink()
@@ -563,6 +533,8 @@ export class Forwarder {
         ...this.#tunnels.problems(),
         ...this.#meters.problems(),
         ...this.tls.tables.problems(),
+        ...this.independence.problems(this.#now()),
+        ...this.traffic.problems,
         ...this.#lost.problems(counters, this.topology, this.#now()),
         ...(connectionProblem ? [connectionProblem] : []),
       ],

@@ -16,7 +16,6 @@ import { LinkError } from '../../datapath/link.ts'
 import { NetlinkSocket } from '../../datapath/linux/netlink.ts'
 import { routeProtocol } from '../../datapath/linux/rtnetlink.ts'
 import { SystemCallError } from '../../datapath/linux/syscall.ts'
-import type { ForwarderStatus } from '../../forwarder/forwarder.ts'
 import { Forwarder, type TraceRequestStatus } from '../../forwarder/forwarder.ts'
 import type { MemberHealth } from '../../forwarder/health.ts'
 import type { Denial } from '../../forwarder/observe/denials.ts'
@@ -24,6 +23,7 @@ import type { RoundTripSettings } from '../../forwarder/observe/round-trip.ts'
 import { TraceError } from '../../forwarder/observe/trace.ts'
 import type { Connection } from '../../forwarder/observe/traffic.ts'
 import type { SharedUpdate } from '../../forwarder/sharing.ts'
+import type { ForwarderStatus } from '../../forwarder/status.ts'
 import type { SeenServerName } from '../../forwarder/tls/seen-names.ts'
 import type { TunnelDevices } from '../../forwarder/tunnels.ts'
 import { TextError } from '../../packet/text-value.ts'
@@ -124,6 +124,7 @@ interface Files {
 
 function createMethods(forwarder: Forwarder, datapath: Datapath, files: Files) {
   return {
+    dependence: (port: string) => forwarder.independence.dependenceOf(port),
     status(): ForwarderStatus {
       const status = forwarder.status()
       files.state.retry(performance.now())

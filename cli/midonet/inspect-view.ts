@@ -121,6 +121,10 @@ function containerSections(container: ContainerDetails): readonly Lines[] {
           Inbound: rules(one.policy.inbound),
           Outbound: rules(one.policy.outbound),
           'Network rules': policyLines(one.policy.network),
+          'Needs the agent':
+            one.needsAgent?.length === 0
+              ? 'for no ordinary traffic'
+              : one.needsAgent?.map(({ traffic }) => `for ${traffic}`),
         }),
       ),
     ),

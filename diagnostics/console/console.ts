@@ -51,7 +51,7 @@ interface Shown {
 
 /** The dependencies of the console. */
 export interface ConsoleDependencies extends InspectorDependencies, Pick<Core, 'settings'> {
-  readonly forwarding: Pick<Core['forwarding'], 'status'>
+  readonly forwarding: Pick<Core['forwarding'], 'status' | 'call'>
   readonly listFlows: FlowsFeature['list']
   readonly sections: () => StatusSections
 }

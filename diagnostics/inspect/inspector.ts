@@ -3,7 +3,9 @@
 import type { Core } from '../../agent/core.ts'
 import { ApiError } from '../../api/error.ts'
 import type { InspectRequest, InspectSource } from '../../api/inspect.ts'
-import type { ContainerSummary, Inspected } from '../../api/inspect-view.ts'
+import type { AgentDependence, ContainerSummary, Inspected } from '../../api/inspect-view.ts'
+import { errorMessage } from '../../text/error.ts'
+import { describeDependence } from '../../text/problem/shares.ts'
 import type { Reports } from '../console/reports.ts'
 import { trafficOf } from '../console/traffic.ts'
 import { listContainersFor } from '../docker-lookup.ts'
@@ -14,6 +16,7 @@ import { idPrefixMin, lookUp, namesOf, unknownName } from './lookup.ts'
 /** The dependencies of the inspector. */
 export interface InspectorDependencies extends Pick<Core, 'store' | 'hostId' | 'names'> {
   readonly docker: Pick<Core['docker'], 'refresh' | 'listContainers'>
+  readonly forwarding: Pick<Core['forwarding'], 'call'>
 }
 
 /** Describes the objects of the cluster as they are now. */
@@ -39,7 +42,22 @@ export class Inspector implements InspectSource {
     const { found, notes } =
       lookUp(inventory, request) ?? (await this.#askDocker(inventory, request))
     const traffic = trafficOf(reader, inventory, await this.#reports.collectAll())
-    return describeObject({ ...current, traffic }, found, notes)
+    const described = describeObject({ ...current, traffic }, found, notes)
+    if (described.type !== 'container' || described.host !== inventory.host) return described
+    const endpoints = described.endpoints.map(async (one) => ({
+      ...one,
+      needsAgent: await this.#dependenceOf(one.id),
+    }))
+    return { ...described, endpoints: await Promise.all(endpoints) }
+  }
+
+  async #dependenceOf(port: string): Promise<readonly AgentDependence[] | undefined> {
+    try {
+      const reasons = await this.#dependencies.forwarding.call('dependence', port)
+      return reasons?.map((code) => ({ code, traffic: describeDependence(code) }))
+    } catch (error) {
+      return [{ code: 'unknown', traffic: `unknown traffic, because ${errorMessage(error)}` }]
+    }
   }
 
   names(): readonly string[] {

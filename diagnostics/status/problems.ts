@@ -38,8 +38,16 @@ export function addDerivedProblems(
 
 /** The forwarder knows ports only by their ids. */
 function withContainerNames(problem: Problem, names: Names): Problem {
-  if (problem.code === 'upcalls-lost')
-    return { ...problem, ports: problem.ports.map((port) => names.get(port) ?? port) }
+  if (
+    problem.code === 'upcalls-lost' ||
+    problem.code === 'flows-unprepared' ||
+    problem.code === 'flow-limit' ||
+    problem.code === 'mask-limit' ||
+    problem.code === 'sensor-limit'
+  )
+    return { ...problem, ports: [...new Set(problem.ports.map((port) => names.get(port) ?? port))] }
+  if (problem.code === 'tls-limit')
+    return { ...problem, port: names.get(problem.port) ?? problem.port }
   if (problem.code !== 'port-connection-limit') return problem
   return {
     ...problem,

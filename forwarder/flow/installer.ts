@@ -1,6 +1,7 @@
 /**
  * Installation and removal of datapath flows. A flow is removed when a dependency changes, or when the table
  * needs room. Only the flows of denied traffic expire, because quiet connections must not depend on the agent.
+ * The port with the most flows loses them first, so that a scan displaces only its own.
  * Installation errors are counted instead of thrown, because a packet without a flow is only slower.
  */
 
@@ -10,7 +11,6 @@ import {
   type FlowId,
   type FlowMatch,
   type FlowStats,
-  MaskLimitError,
 } from '../../datapath/datapath.ts'
 import type { Action } from '../../packet/action.ts'
 import {
@@ -22,24 +22,27 @@ import {
   recirculationBits,
   word,
 } from '../../packet/flow-key.ts'
-import { ethDstHighWord } from '../../packet/key-fields.ts'
+import { ethDstHighWord, inPort, tunnelSrc } from '../../packet/key-fields.ts'
+import { Offenders } from '../../runtime/offenders.ts'
 import type { StateEntry } from '../../simulator/state/entry.ts'
 import type { FlowUse } from '../../simulator/state/flow-state.ts'
 import type { Tag } from '../../simulator/table/tag.ts'
 import type { Aging } from '../../simulator/walk/outcome.ts'
+import type { Bound } from '../../text/problem/shares.ts'
 import { hasLengthLimit } from './actions.ts'
-import { type Flow, type FlowDependencies, FlowTable, type Pin } from './table.ts'
+import { exactMask, MaskShares } from './masks.ts'
+import { type Flow, type FlowDependencies, FlowTable, type Tally } from './table.ts'
 
 /** The timeouts and batch sizes of flow management. */
 export const limits = {
-  /** The idle timeout of the flows of denied traffic, and of all flows while the datapath has no free mask. */
+  /** The idle timeout of the flows of denied traffic. */
   idleMs: 30_000,
-  /** The time for which flows expire after a mask was refused. A sweep of the whole table takes 13 seconds. */
-  maskShortageMs: 15_000,
   /** The time after a known use during which a flow's statistics are not read, to limit kernel queries. */
   freshMs: 5_000,
   /** The number of flows to evict when the datapath is full. */
   evictions: 16,
+  /** The share of the table from which the flows of an ingress are evicted before all others. */
+  largeShare: 1 / 16,
   /** The minimum number of flows per sweep. Larger tables are swept by a fiftieth. */
   flowsPerSweep: 64,
   /** The flows per sweep that are queried although nothing depends on their use, to find deleted ones. */
@@ -60,7 +63,10 @@ export interface FlowCounters {
   /** The failed installations by error code. */
   readonly refused: Readonly<Record<string, number>>
 }
-const exact = createKey().fill(0xffff_ffff)
+/** The flows of a vport, or of one remote host of a tunnel port. */
+interface Ingress extends Tally {
+  readonly vport: number
+}
 
 /** Keeps the flow table and the datapath consistent. */
 export class FlowInstaller implements FlowUse {
@@ -70,6 +76,18 @@ export class FlowInstaller implements FlowUse {
   onInvalidate: ((tags: readonly Tag[]) => void) | undefined
   /** Receives each flow that forwards and is not prepared, when it is installed or adopted. */
   onForward: ((flow: Omit<NewFlow, 'mask'>) => void) | undefined
+  /** Receives each flow that is not prepared, before a change removes it from the datapath. */
+  onRemove: ((id: FlowId) => void) | undefined
+  /** The vports that have lost flows to the limit, and those that have got no mask of their own. */
+  readonly evicted = new Offenders<number>()
+  readonly maskless = new Offenders<number>()
+  /** Undefined for Open vSwitch, whose masks have no limit, and must fit the kind of packet. */
+  readonly #masks: MaskShares | undefined
+  readonly #ingresses = new Map<number, Ingress>()
+  /** The ingress that had the most flows when it last got one. */
+  #largest: Ingress = { vport: 0, flows: 0 }
+  /** The adopted flows that a previous agent has prepared for external addresses. */
+  #inherited: Flow[] = []
   readonly #datapath: Datapath
   readonly #now: () => number
   readonly #idleMs: number
@@ -78,7 +96,6 @@ export class FlowInstaller implements FlowUse {
   #invalidated = 0
   #expired = 0
   #evicted = 0
-  #maskShortageEndMs = 0
   /** The most recently installed flow, while it exists. */
   readonly #recentKey = createKey()
   #recentMask = createKey()
@@ -92,6 +109,7 @@ export class FlowInstaller implements FlowUse {
   ) {
     this.#idleMs = idleMs
     this.#datapath = datapath
+    this.#masks = datapath.capabilities.guard ? new MaskShares() : undefined
     this.#now = now
     this.limit = limit
   }
@@ -118,12 +136,16 @@ export class FlowInstaller implements FlowUse {
   }
 
   /** Installs a flow. Returns undefined if the datapath rejects it. */
-  install(flow: NewFlow): Flow | undefined {
+  install(wanted: NewFlow): Flow | undefined {
     while (this.table.size >= this.limit) if (!this.#evict()) return undefined
+    const mask = this.#masks?.choose(wanted.mask, inPort(wanted.key)) ?? wanted.mask
+    const flow = mask === wanted.mask ? wanted : { ...wanted, mask }
+    if (flow !== wanted && this.#inherited.length === 0)
+      this.maskless.note(inPort(flow.key), this.#now())
     const id = this.#tryInstall(flow)
     if (id === undefined) return undefined
     this.#installed++
-    this.table.add(id, flow, this.#now(), this.#idleLimit(flow))
+    this.#add(id, flow, this.#now())
     if (flow.actions.length > 0) this.onForward?.(flow)
     copyKey(flow.key, this.#recentKey)
     this.#recentMask = flow.mask
@@ -133,14 +155,42 @@ export class FlowInstaller implements FlowUse {
     return this.table.get(id)
   }
 
-  /** Installs a flow that is never evicted. Returns false if the datapath rejects it. */
-  installPinned(flow: NewFlow, pin: Pin): boolean {
-    while (this.table.size >= this.limit) if (!this.#evict()) return false
+  /** Installs a flow that is never evicted. Returns the bound that prevents it, if any. */
+  installPinned(flow: NewFlow, pin: Tally): Bound | undefined {
+    while (this.table.size >= this.limit) if (!this.#evict()) return 'flows'
+    while (this.#masks?.hasRoomFor(flow.mask) === false) if (!this.#freeMask()) return 'masks'
     const id = this.#attempt(flow, flow.actions)
-    if (typeof id !== 'number') return false
+    // A key has too many guards if the rules have too many port ranges.
+    if (typeof id !== 'number') return id === 'E2BIG' ? 'ports' : 'flows'
     this.#installed++
-    this.table.add(id, flow, this.#now(), Number.POSITIVE_INFINITY, pin)
+    const mask = this.#masks?.take(flow.mask, 0)
+    this.table.add(id, flow, this.#now(), Number.POSITIVE_INFINITY, { pin, mask })
+    return undefined
+  }
+
+  /** Removes the flows of one mask that no prepared flow has. */
+  #freeMask(): boolean {
+    const displaced = this.#masks?.displaced
+    if (displaced === undefined) return false
+    const flows = [...this.table.next(this.table.size)].filter(({ mask }) => mask === displaced)
+    for (const flow of flows) this.#remove(flow)
+    this.#evicted += flows.length
+    // A flow that has replaced a prepared one is pinned too.
+    if (displaced.flows > 0) displaced.owner = 0
     return true
+  }
+
+  #add(id: FlowId, flow: NewFlow, usedMs: number): void {
+    const vport = inPort(flow.key)
+    const source = tunnelSrc(flow.key) === 0 ? vport : -tunnelSrc(flow.key)
+    let ingress = this.#ingresses.get(source)
+    if (ingress === undefined) {
+      ingress = { vport, flows: 0 }
+      this.#ingresses.set(source, ingress)
+    }
+    const mask = this.#masks?.take(flow.mask, vport)
+    this.table.add(id, flow, usedMs, this.#idleLimit(flow), { mask, ingress })
+    if (ingress.flows > this.#largest.flows) this.#largest = ingress
   }
 
   /** Gives a flow the idle timeout of denied traffic. */
@@ -153,10 +203,19 @@ export class FlowInstaller implements FlowUse {
   }
 
   /** Registers a flow that is already in the datapath. */
-  take(id: FlowId, flow: Omit<NewFlow, 'mask'>, usedMs: number): Flow | undefined {
-    this.table.add(id, flow, usedMs, this.#idleLimit(flow))
+  take(id: FlowId, flow: NewFlow, usedMs: number): Flow | undefined {
+    this.#add(id, flow, usedMs)
     if (flow.actions.length > 0) this.onForward?.(flow)
-    return this.table.get(id)
+    const taken = this.table.get(id)
+    if (taken !== undefined && (flow.guard?.minTtl ?? 0) > 0) this.#inherited.push(taken)
+    return taken
+  }
+
+  /** Removes the inherited flows that preparation has not taken over. Those of version 0.1.0 hold many masks. */
+  removeInherited(): void {
+    for (const flow of this.#inherited)
+      if (this.table.get(flow.id) === flow && flow.pin === undefined) this.#remove(flow)
+    this.#inherited = []
   }
 
   isUsed(tag: Tag): boolean {
@@ -193,10 +252,11 @@ export class FlowInstaller implements FlowUse {
     const nowMs = this.#now()
     for (const flow of this.table.ended(nowMs)) this.#expire(flow)
     const count = Math.max(limits.flowsPerSweep, Math.ceil(this.table.size / 50))
-    const longestMs = nowMs < this.#maskShortageEndMs ? this.#idleMs : Number.POSITIVE_INFINITY
+    for (const [source, { flows }] of this.#ingresses)
+      if (flows === 0) this.#ingresses.delete(source)
     const queried: Flow[] = []
     for (const flow of this.table.next(count)) {
-      const idleMs = Math.min(flow.idleMs, longestMs)
+      const { idleMs } = flow
       const matters = Number.isFinite(idleMs) || flow.source !== undefined
       if (nowMs - flow.usedMs < Math.min(limits.freshMs, idleMs)) noteUses(flow)
       else if (matters || queried.length < limits.spotChecks) queried.push(flow)
@@ -205,12 +265,13 @@ export class FlowInstaller implements FlowUse {
     for (const [index, flow] of queried.entries()) {
       const isThere = noteStats(flow, stats[index], nowMs)
       noteUses(flow)
-      if (!isThere || nowMs - flow.usedMs >= Math.min(flow.idleMs, longestMs)) this.#expire(flow)
+      if (!isThere || nowMs - flow.usedMs >= flow.idleMs) this.#expire(flow)
     }
   }
 
-  readonly #removeInvalid = (id: FlowId): void => {
+  readonly #removeInvalid = (id: FlowId, isPinned: boolean): void => {
     this.#invalidated++
+    if (!isPinned) this.onRemove?.(id)
     this.#datapath.remove(id)
   }
 
@@ -234,8 +295,8 @@ export class FlowInstaller implements FlowUse {
       return numberOnly(this.#attempt(flow, actions))
     }
     // There may be too many masks. All exact-match flows share one mask.
-    if (code === 'E2BIG' && !equalKeys(mask, exact))
-      return numberOnly(this.#attempt({ key, mask: exact }, actions))
+    if (code === 'E2BIG' && !equalKeys(mask, exactMask))
+      return numberOnly(this.#attempt({ key, mask: exactMask }, actions))
     return undefined
   }
 
@@ -245,8 +306,6 @@ export class FlowInstaller implements FlowUse {
       return this.#datapath.install(match, actions)
     } catch (error) {
       if (!(error instanceof DatapathError)) throw error
-      if (error instanceof MaskLimitError)
-        this.#maskShortageEndMs = this.#now() + limits.maskShortageMs
       this.#refused[error.code] = (this.#refused[error.code] ?? 0) + 1
       return error.code
     }
@@ -254,11 +313,17 @@ export class FlowInstaller implements FlowUse {
 
   #evict(): boolean {
     const nowMs = this.#now()
-    const flow = this.table.longestIdle((candidate) => {
+    const { flows: most, vport } = this.#largest
+    const idleMs = (candidate: Flow) => {
       this.refresh(candidate)
       return nowMs - candidate.usedMs
-    })
+    }
+    const flow = this.table.longestIdle(
+      idleMs,
+      most > this.limit * limits.largeShare ? most / 2 : 0,
+    )
     if (flow === undefined) return false
+    this.evicted.note(vport, nowMs)
     this.#evicted++
     this.#remove(flow)
     return true

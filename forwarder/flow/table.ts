@@ -13,7 +13,7 @@ import type { Aging } from '../../simulator/walk/outcome.ts'
 import { TagTable } from './tag-table.ts'
 
 /** An installed flow. */
-export interface Flow {
+export interface Flow extends FlowShares {
   readonly id: FlowId
   /** The entries that its packets keep alive. There is rarely more than one, so the first needs no array. */
   readonly source: Aging | undefined
@@ -25,9 +25,18 @@ export interface Flow {
   readonly endsMs: number | undefined
 }
 
-/** A group of flows that are neither swept nor evicted. The table keeps its count. */
-export interface Pin {
+/** A group of flows. The table keeps its count. */
+export interface Tally {
   flows: number
+}
+
+/** The groups in which a flow counts. */
+export interface FlowShares {
+  /** A flow with a pin is neither swept nor evicted. */
+  readonly pin?: Tally | undefined
+  readonly mask?: Tally | undefined
+  /** The flows without a pin that have the same ingress. */
+  readonly ingress?: Tally | undefined
 }
 
 /** The dependencies of a flow. */
@@ -47,8 +56,6 @@ interface TableFlow extends Flow {
   links: number
   /** The index in the ring, or -1 for a pinned flow. */
   place: number
-  /** The group in which a pinned flow counts. */
-  pin: Pin | undefined
 }
 
 /** The limits of eviction. */
@@ -65,6 +72,7 @@ const flowAt = 3
 const linkWords = 5
 
 const noSources: readonly never[] = []
+const noShares: FlowShares = {}
 
 /** The flows by id and by tag. */
 export class FlowTable {
@@ -109,8 +117,12 @@ export class FlowTable {
     { tags, tagCount, sources, endsMs }: FlowDependencies,
     usedMs: number,
     idleMs: number,
-    pin = idleMs === Number.POSITIVE_INFINITY ? this.#flows[id]?.pin : undefined,
+    shares: FlowShares = noShares,
   ): void {
+    const pin =
+      shares.pin ?? (idleMs === Number.POSITIVE_INFINITY ? this.#flows[id]?.pin : undefined)
+    const { mask } = shares
+    const ingress = pin === undefined ? shares.ingress : undefined
     if (this.#flows[id] !== undefined) this.remove(id)
     const place = pin === undefined ? this.#ring.length : -1
     const source = sources[0]
@@ -125,7 +137,11 @@ export class FlowTable {
       links: 0,
       place,
       pin,
+      mask,
+      ingress,
     }
+    if (mask !== undefined) mask.flows++
+    if (ingress !== undefined) ingress.flows++
     this.#flows[id] = flow
     if (pin === undefined) this.#ring.push(id)
     else this.#countPinned(pin, 1)
@@ -140,6 +156,8 @@ export class FlowTable {
     if (flow === undefined) return false
     this.#flows[id] = undefined
     if (flow.endsMs !== undefined) this.#ending.delete(flow)
+    if (flow.mask !== undefined) flow.mask.flows--
+    if (flow.ingress !== undefined) flow.ingress.flows--
     if (flow.pin !== undefined) this.#countPinned(flow.pin, -1)
     const last = flow.pin === undefined ? this.#ring.pop() : undefined
     const moved = last === undefined || last === id ? undefined : this.#flows[last]
@@ -155,17 +173,18 @@ export class FlowTable {
     return true
   }
 
-  #countPinned(pin: Pin, change: 1 | -1): void {
+  #countPinned(pin: Tally, change: 1 | -1): void {
     pin.flows += change
     this.#pinned += change
   }
 
   /** Removes the flows that have a tag, and reports each to `removed`. */
-  invalidate(tag: Tag, removed: (id: FlowId) => void): void {
+  invalidate(tag: Tag, removed: (id: FlowId, isPinned: boolean) => void): void {
     for (let first = this.#firsts.get(tag); first !== 0; first = this.#firsts.get(tag)) {
       const id = this.#links[first + flowAt] ?? 0
+      const isPinned = this.#flows[id]?.pin !== undefined
       this.remove(id)
-      removed(id)
+      removed(id, isPinned)
     }
   }
 
@@ -203,11 +222,15 @@ export class FlowTable {
     }
   }
 
-  /** Returns the longest-idle flow among the next few. */
-  longestIdle(idleMs: (flow: Flow) => number): Flow | undefined {
+  /** Returns the longest-idle flow among the next few whose ingress has at least `least` flows. */
+  longestIdle(idleMs: (flow: Flow) => number, least = 0): Flow | undefined {
+    let left: number = limits.evictionCandidates
     let found: Flow | undefined
     let longest = -1
-    for (const flow of this.next(limits.evictionCandidates)) {
+    for (const flow of this.next(this.#ring.length)) {
+      if (left === 0) break
+      if ((flow.ingress?.flows ?? 0) < least) continue
+      left--
       const idle = idleMs(flow)
       if (idle <= longest) continue
       longest = idle

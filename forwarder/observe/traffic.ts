@@ -12,9 +12,11 @@ import { composeFrame } from '../../packet/compose.ts'
 import { protoIcmp, protoIcmpv6, protoTcp } from '../../packet/extract.ts'
 import type { FlowKey } from '../../packet/flow-key.ts'
 import { tunnelId } from '../../packet/key-fields.ts'
+import { Offenders } from '../../runtime/offenders.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { simulate } from '../../simulator/simulate.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
+import type { Problem } from '../../text/problem/index.ts'
 import type { Change } from '../../topology/store/store.ts'
 import { isStateKey } from '../sync/link.ts'
 import type { Denial, Denials } from './denials.ts'
@@ -133,6 +135,7 @@ export class Traffic {
   readonly #recorded = new Set<string>()
   readonly #observed = new Set<string>()
   readonly #losses = new Set<string>()
+  readonly #overQuota = new Offenders<string>()
   readonly #startMs: number
   #reports: Connection[] = []
   #nextId = 0
@@ -152,6 +155,12 @@ export class Traffic {
   get isIncomplete(): boolean {
     const { sensor, now } = this.#dependencies
     return sensor === undefined || now() - this.#skippedMs < limits.incompleteMs
+  }
+
+  /** The ports that have recently exceeded their quota in the sensor. */
+  get problems(): readonly Problem[] {
+    const ports = this.#overQuota.list(this.#dependencies.now())
+    return ports.length === 0 ? [] : [{ code: 'sensor-limit', ports }]
   }
 
   /** The time since an entry was last skipped. It is 0 without a sensor, and infinite if none was skipped. */
@@ -340,10 +349,12 @@ export class Traffic {
     if (seen === undefined) return
     const before = this.#known.get(seen.id)
     const known = before?.generation === seen.generation ? before : this.#add(seen)
-    if (seen.packets === known.packets) return
+    // The count can be too low for a moment.
+    if (seen.packets <= known.packets) return
     this.#known.delete(seen.id)
     this.#known.set(seen.id, known)
-    const lastMs = this.#dependencies.now() - seen.idleMs
+    const { topology, now } = this.#dependencies
+    const lastMs = now() - seen.idleMs
     const firstMs = known.packets === 0 ? known.firstMs : lastMs
     const unreported = known.unreported ?? { packets: 0, connections: 0, firstMs, lastMs }
     unreported.packets += seen.packets - known.packets
@@ -352,6 +363,9 @@ export class Traffic {
     known.packets = seen.packets
     known.connections = seen.connections
     if (seen.isOverflow) {
+      // Packets from outside have no sender that the operator could stop.
+      if (topology.ports.get(known.from)?.kind === 'bridge')
+        this.#overQuota.note(known.from, lastMs)
       this.#lose(known.from)
       return
     }

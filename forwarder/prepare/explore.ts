@@ -3,33 +3,33 @@
  * and then the ports and subnets that rules have named on the way. A packet that an earlier result covers is skipped,
  * so a path without rules costs one simulation.
  */
-import { addressOf6, wordsOf6 } from '../../packet/address6.ts'
 import { ctStates } from '../../packet/ct.ts'
 import { etherTypeIpv6, protoIcmp, protoIcmpv6, protoTcp, protoUdp } from '../../packet/extract.ts'
 import { type FlowKey, matches, writeField } from '../../packet/flow-key.ts'
-import { type Guard, passesGuard } from '../../packet/guard.ts'
 import {
-  etherType,
-  ipDstWord,
-  ipSrcWord,
-  portsWord,
-  tpDst,
-  tpSrc,
-  writeTpDst,
-} from '../../packet/key-fields.ts'
-import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
+  type Guard,
+  guardedAddress,
+  passesGuard,
+  type Range,
+  rangeAt,
+  writeGuardedAddress,
+} from '../../packet/guard.ts'
+import { etherType, portsWord, tpDst, tpSrc, writeTpDst } from '../../packet/key-fields.ts'
+import { tcpAck, tcpRst, tcpSyn } from '../../packet/tcp.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { echo4, echo6 } from '../../simulator/state/tuple.ts'
-import { type AnyAddress, formatAny } from '../../simulator/table/tag.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
+import type { Bound } from '../../text/problem/shares.ts'
 import { type GuardedPrediction, type Prediction, predict } from './predict.ts'
 
 /** The bounds of one search. */
 export const limits = {
-  /** The ports, or blocks of a port range, for each protocol. */
+  /** The ports and port ranges, for each protocol. */
   ports: 32,
-  /** The external subnets that rules name. */
+  /** The sets of external subnets that rules treat differently. */
   subnets: 16,
+  /** The number of predictions from which no further subnet is searched. */
+  predictions: 512,
   /** The flow lookups of one packet. */
   passes: 3,
 } as const
@@ -53,87 +53,129 @@ function kindsOf(isIpv6: boolean, isExternal: boolean): readonly Kind[] {
   return [
     { protocol: protoTcp, detail: tcpAck, opens: false },
     { protocol: protoTcp, detail: tcpSyn, opens: true },
+    { protocol: protoTcp, detail: tcpRst, opens: false },
+    { protocol: protoTcp, detail: tcpRst | tcpAck, opens: false },
     { protocol: protoUdp, detail: 0, opens: false },
     { protocol, detail: request, opens: true },
     ...[reply, ...errors].map((detail) => ({ protocol, detail, opens: false })),
   ]
 }
 
+/** The address of a search that stands for many. */
+export interface OpenAddress {
+  readonly side: Guard['side']
+  /** The addresses that are not external, although rules name them. Without this, no named subnet is searched. */
+  readonly internal?: readonly Range[]
+}
+
 /** One search. */
 export class Exploration {
   readonly predictions: Prediction[] = []
+  /** The bounds that have ended the search early. */
+  readonly bounds = new Set<Bound>()
   readonly #topology: VirtualTopology
   readonly #sim: Simulation
-  readonly #side: Guard['side'] | undefined
+  readonly #open: OpenAddress | undefined
   /** The first key of each packet, with the predictions of its passes. */
   readonly #covered: { readonly key: FlowKey; readonly passes: readonly GuardedPrediction[] }[] = []
-  readonly #subnets = new Map<string, AnyAddress>()
+  readonly #subnets = new Set<readonly Range[]>()
+  /** The predictions that apply to the current address. */
+  #current = new Set<GuardedPrediction>()
 
-  /** Searches from a key without protocol and ports. The address at `side` stands for any external address. */
-  constructor(
-    topology: VirtualTopology,
-    start: FlowKey,
-    side: Guard['side'] | undefined,
-    sim: Simulation,
-  ) {
+  constructor(topology: VirtualTopology, open: OpenAddress | undefined, sim: Simulation) {
     this.#topology = topology
     this.#sim = sim
-    this.#side = side
-    this.#exploreKinds(start)
-    for (const address of this.#subnets.values()) {
-      const key = start.slice()
-      key.set(
-        typeof address === 'number' ? [address] : address,
-        side === 'src' ? ipSrcWord : ipDstWord,
-      )
-      this.#exploreKinds(key)
-    }
+    this.#open = open
   }
 
-  #exploreKinds(start: FlowKey): void {
-    for (const kind of kindsOf(etherType(start) === etherTypeIpv6, this.#side !== undefined)) {
+  /** Searches from a key without protocol and ports. It yields after each kind of packet. */
+  *run(start: FlowKey): Generator<void> {
+    const explored = [yield* this.#exploreKinds(start)]
+    const { side, internal } = this.#open ?? {}
+    if (side === undefined || internal === undefined) return
+    const field = { side, isIpv6: etherType(start) === etherTypeIpv6 }
+    const decides = (address: bigint) => (one: GuardedPrediction) =>
+      guardedAddress(one.mask, field) === 0n
+        ? rangeAt(address, one.guard?.addresses ?? []) === undefined
+        : guardedAddress(one.key, field) === address
+    const tried = new Set<bigint>()
+    for (const subnets of this.#subnets)
+      for (const address of subnets.flatMap(samplesOf)) {
+        if (tried.has(address) || rangeAt(address, internal) !== undefined) continue
+        tried.add(address)
+        if (explored.some((all) => all.every(decides(address)))) continue
+        if (this.bounds.has('ports') && this.predictions.length >= limits.predictions) return
+        if (explored.length > limits.subnets || this.predictions.length >= limits.predictions)
+          return void this.bounds.add('subnets')
+        const key = start.slice()
+        writeGuardedAddress(key, field, address)
+        explored.push(yield* this.#exploreKinds(key))
+      }
+  }
+
+  /** Returns the predictions that apply to the key's address. */
+  *#exploreKinds(start: FlowKey): Generator<void, readonly GuardedPrediction[]> {
+    this.#current = new Set()
+    for (const kind of kindsOf(etherType(start) === etherTypeIpv6, this.#open !== undefined)) {
       const key = start.slice()
       const hasPorts = kind.protocol === protoTcp || kind.protocol === protoUdp
+      const before = this.predictions.length
       writeField(key, 'ipProto', kind.protocol)
       key[portsWord] = hasPorts ? ephemeral : kind.detail
       if (kind.protocol === protoTcp) writeField(key, 'tcpFlags', kind.detail)
       if (hasPorts) this.#explorePorts(key, kind)
       else this.#visit(key, kind)
+      if (this.predictions.length > before) yield
     }
+    return [...this.#current]
   }
 
   #explorePorts(start: FlowKey, kind: Kind): void {
     // The second port is for the case that a rule names a range with the first.
-    const queue = new Map([ephemeral, 1].map((port) => [port, port]))
-    let left = limits.ports + queue.size
-    for (const [first, last] of queue)
-      for (let port = first; port <= last && left > 0; left--) {
+    const queue = new Map([ephemeral, 1].map((port) => [`${port}`, [port, port] as const]))
+    const end = this.#covered.length + limits.ports + queue.size
+    const listed = new Set<readonly Range[]>()
+    for (const [first, last] of queue.values())
+      for (let port = first; port <= last; ) {
         const key = start.slice()
         writeTpDst(key, port)
-        let bits = 0
-        for (const { mask, builder } of this.#visit(key, kind)) {
-          bits |= tpDst(mask)
-          for (const named of builder.ports?.namedPorts ?? [])
-            if (!queue.has(named.first)) queue.set(named.first, named.last)
+        if (this.#covered.length >= end && this.#find(key) === undefined)
+          return void this.bounds.add('ports')
+        const passes = this.#visit(key, kind)
+        for (const ranges of passes.flatMap(({ builder }) => [...(builder.ports?.named ?? [])])) {
+          if (listed.has(ranges)) continue
+          listed.add(ranges)
+          for (const one of ranges)
+            queue.set(`${one.first}-${one.last}`, [Number(one.first), Number(one.last)])
         }
-        port = (port | (0xffff & ~bits)) + 1
+        port = Math.min(...passes.map((one) => nextPortAfter(port, one)))
       }
+  }
+
+  #find(key: FlowKey): readonly GuardedPrediction[] | undefined {
+    return this.#covered.find((one) =>
+      one.passes.every(
+        ({ mask, guard }) => matches(key, one.key, mask) && (!guard || passesGuard(key, guard)),
+      ),
+    )?.passes
   }
 
   /** Returns the predictions for the passes of a packet. */
   #visit(key: FlowKey, kind: Kind): readonly GuardedPrediction[] {
-    const known = this.#covered.find((one) =>
-      one.passes.every(
-        ({ mask, guard }) => matches(key, one.key, mask) && (!guard || passesGuard(key, guard)),
-      ),
-    )
-    if (known !== undefined) return known.passes
+    const passes = this.#find(key) ?? this.#predictPasses(key, kind)
+    for (const pass of passes) this.#current.add(pass)
+    return passes
+  }
+
+  #predictPasses(key: FlowKey, kind: Kind): readonly GuardedPrediction[] {
     const passes: GuardedPrediction[] = []
     let isUseful = true
     for (let next: FlowKey | undefined = key; next !== undefined && isUseful; ) {
-      const pass = predict(this.#topology, next, this.#side, this.#sim)
+      const pass = predict(this.#topology, next, this.#open?.side, this.#sim)
       passes.push(pass)
-      this.#noteSubnets(pass)
+      const { src, dst, isCoarse } = pass.builder
+      for (const subnets of (src ?? dst)?.named ?? []) this.#subnets.add(subnets)
+      if (isCoarse) this.bounds.add('subnets')
       const isOfOneConnection = pass.builder.ports !== undefined && tpSrc(pass.mask) !== 0
       // A packet to a port that a rule names is hardly ever a reply.
       const isRequest =
@@ -159,17 +201,16 @@ export class Exploration {
     writeField(key, 'ctState', ctStates.tracked | ctStates.new)
     return key
   }
+}
 
-  #noteSubnets({ builder }: GuardedPrediction): void {
-    for (const { address, length } of (builder.src ?? builder.dst)?.namedSubnets ?? []) {
-      if (this.#subnets.size >= limits.subnets) return
-      // The first address of a subnet may be reserved, and the second may be a gateway's.
-      const offset = length > (typeof address === 'number' ? 30 : 126) ? 0 : 2
-      const host =
-        typeof address === 'number'
-          ? (address | offset) >>> 0
-          : wordsOf6(addressOf6(address) | BigInt(offset))
-      this.#subnets.set(formatAny(host), host)
-    }
-  }
+/** Returns the first port above one that a prediction has covered, for which it may not hold. */
+function nextPortAfter(port: number, { mask, guard }: Prediction): number {
+  if (tpDst(mask) !== 0) return port + 1
+  return Number(guard?.ports.find(({ first }) => first > BigInt(port))?.first ?? 0x1_0000)
+}
+
+/** Returns an address at each end of a subnet, because a smaller subnet with other rules may contain one of them. */
+function samplesOf({ first, last }: Range): readonly bigint[] {
+  // The first address of a subnet may be reserved, and the second may be a gateway's.
+  return last - first < 3n ? [first, last] : [first + 2n, last - 1n]
 }

@@ -10,16 +10,18 @@ import {
 import { arpRequest } from '../../packet/arp.ts'
 import { etherTypeArp, etherTypeIpv4, etherTypeIpv6, protoIcmpv6 } from '../../packet/extract.ts'
 import { createKey, type FlowKey, writeField } from '../../packet/flow-key.ts'
-import type { Guard } from '../../packet/guard.ts'
+import type { Range } from '../../packet/guard.ts'
 import { ipDstWord, ipSrcWord } from '../../packet/key-fields.ts'
 import { tunnelSourceOf } from '../../packet/tunnel-source.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { sourceFor6 } from '../../simulator/device/address.ts'
 import type { VirtualBridgePort, VirtualRouterPort } from '../../simulator/device/device.ts'
 import { resolveNextHop, resolveNextHop6 } from '../../simulator/device/neighbor.ts'
+import { coarsen, rangeOfSubnet } from '../../simulator/table/guard.ts'
 import { linksTag, type Tag } from '../../simulator/table/tag.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
-import { Exploration } from './explore.ts'
+import type { Bound } from '../../text/problem/shares.ts'
+import { Exploration, type OpenAddress } from './explore.ts'
 import { type Prediction, predict, predictAdvertisement } from './predict.ts'
 
 /** An IPv4 address as a number, or an IPv6 address as a bigint. */
@@ -42,17 +44,30 @@ const external = { ipv4: 0xc058_6301, ipv6: (0x100n << 112n) | 1n } as const
 const defaultTtl = 64
 const neighborSolicitation = 135
 
-/** Collects the predictions for one workload or one pair. */
+/** Collects the predictions for one workload or one pair. The searches take long, so `run` does them in steps. */
 export class FirstPackets {
   readonly predictions: Prediction[] = []
   /** The dependencies of the choice of packets. Those of their flows are in `predictions`. */
   readonly tags: Tag[] = []
+  /** The bounds that have left some packets without a prediction. */
+  readonly bounds = new Set<Bound>()
   readonly #topology: VirtualTopology
   readonly #sim: Simulation
+  readonly #searches: (readonly [FlowKey, OpenAddress | undefined])[] = []
 
   constructor(topology: VirtualTopology, sim: Simulation) {
     this.#topology = topology
     this.#sim = sim
+  }
+
+  /** Searches the traffic that was added. The topology must not change until it ends. */
+  *run(): Generator<void> {
+    for (const [key, open] of this.#searches) {
+      const search = new Exploration(this.#topology, open, this.#sim)
+      yield* search.run(key)
+      this.predictions.push(...search.predictions)
+      for (const bound of search.bounds) this.bounds.add(bound)
+    }
   }
 
   /** Adds the traffic of a local workload with its gateway, its host and external addresses. */
@@ -61,17 +76,25 @@ export class FirstPackets {
       const gateway = this.#gatewayOf(port, own)
       if (gateway === undefined) continue
       const outside = typeof own.address === 'number' ? external.ipv4 : external.ipv6
+      const internal = subnetsOf(gateway.port.router, own.address)
       this.#resolve([port.vport], own, gateway, true)
       this.#send([port.vport], own, gateway)
-      this.#send([port.vport], own, { mac: gateway.mac, address: outside }, 'dst')
+      this.#send(
+        [port.vport],
+        own,
+        { mac: gateway.mac, address: outside },
+        { side: 'dst', internal },
+      )
       for (const [vport, host, router] of this.#exitsOf(gateway.port, own.address)) {
         this.#resolve([vport], host, router, true)
         // The host solicits from the source address of its packet.
         if (typeof gateway.address === 'bigint')
           this.#resolve([vport], { ...host, address: gateway.address }, router, false)
         this.#send([port.vport], own, { mac: gateway.mac, address: host.address })
-        for (const address of [outside, gateway.address, host.address])
-          this.#send([vport], { ...host, address }, { ...own, mac: router.mac }, 'src')
+        for (const address of [outside, gateway.address, host.address]) {
+          const open = { side: 'src', ...(address === outside && { internal }) } as const
+          this.#send([vport], { ...host, address }, { ...own, mac: router.mac }, open)
+        }
       }
     }
   }
@@ -152,10 +175,10 @@ export class FirstPackets {
     return undefined
   }
 
-  #send(ingress: Ingress, from: Node, to: Node, side?: Guard['side']): void {
+  #send(ingress: Ingress, from: Node, to: Node, open?: OpenAddress): void {
     const key = keyOf(ingress, from, to)
     writeField(key, 'ipTtl', defaultTtl)
-    this.predictions.push(...new Exploration(this.#topology, key, side, this.#sim).predictions)
+    this.#searches.push([key, open])
   }
 
   /** Adds address resolution. `isRouter` adds the probes that confirm an entry, which the agent would answer. */
@@ -182,6 +205,18 @@ export class FirstPackets {
   #predict(key: FlowKey): void {
     this.predictions.push(predict(this.#topology, key, undefined, this.#sim))
   }
+}
+
+/** Returns the subnets of a router's ports, in the family of an address. */
+function subnetsOf({ ports }: VirtualRouterPort['router'], family: Address): readonly Range[] {
+  const subnets = [...ports].flatMap(({ addresses, ipv6 }) =>
+    typeof family === 'number'
+      ? addresses.map(({ address, prefixLength }) => rangeOfSubnet(address, prefixLength))
+      : (ipv6?.addresses ?? []).map(({ words, prefixLength }) =>
+          rangeOfSubnet(words, prefixLength),
+        ),
+  )
+  return coarsen(subnets, Number.POSITIVE_INFINITY)
 }
 
 /** Returns the address of a router port in the subnet of `other`. */

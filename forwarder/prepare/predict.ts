@@ -11,6 +11,7 @@ import {
   buildNeighborSolicitation,
   readNeighborMessage,
 } from '../../packet/build6.ts'
+import { ctStates } from '../../packet/ct.ts'
 import {
   etherTypeIpv4,
   etherTypeIpv6,
@@ -18,7 +19,7 @@ import {
   protoTcp,
   protoUdp,
 } from '../../packet/extract.ts'
-import { createKey, type FlowKey } from '../../packet/flow-key.ts'
+import { createKey, type FlowKey, readField, word, writeField } from '../../packet/flow-key.ts'
 import { type Guard, sampleOf } from '../../packet/guard.ts'
 import {
   addressWords,
@@ -28,11 +29,15 @@ import {
   ethSrc,
   inPort,
   ipDstWord,
+  ipFragBits,
+  ipHeaderWord,
   ipProto,
   ipSrcWord,
   ipTtl,
   portsWord,
   tpSrc,
+  tunnelIdWord,
+  tunnelSrcWord,
 } from '../../packet/key-fields.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { simulate, simulateGenerated } from '../../simulator/simulate.ts'
@@ -80,13 +85,24 @@ export function predict(
   }
 }
 
-/** Adds bits to a mask that lose no common packet, so that flows share fewer masks. */
+/** The connection states that distinguish a member's replies from its own traffic. */
+const commonStates = ctStates.reply | ctStates.related
+
+/**
+ * Adds bits to a mask that lose no common packet. With whole addresses and ports (table/guard.ts), all policies
+ * together then need at most 30 masks, whatever their entries are.
+ */
 function commonMask(key: FlowKey, needed: FlowKey): FlowKey {
   const mask = needed.slice()
+  if (etherType(key) !== etherTypeIpv4 && etherType(key) !== etherTypeIpv6) return mask
+  // These fields are 0 in a packet that is not tunneled or recirculated.
+  mask.fill(allBits, tunnelIdWord, tunnelSrcWord + 1)
+  writeField(mask, 'ctState', readField(mask, 'ctState') | commonStates)
+  for (const name of ['ethSrc', 'ethDst'] as const) writeField(mask, name, 2 ** 48 - 1)
   // The other words of an IPv4 address are zero, so both families can use the same masks.
-  if (etherType(key) === etherTypeIpv4)
-    for (const at of [ipSrcWord, ipDstWord])
-      if (mask[at] === allBits) mask.fill(allBits, at, at + addressWords)
+  for (const at of [ipSrcWord, ipDstWord])
+    if (mask[at] !== 0) mask.fill(allBits, at, at + addressWords)
+  if (ipProto(mask) !== 0) mask[ipHeaderWord] = word(mask, ipHeaderWord) | ipFragBits
   if (tpSrc(mask) !== 0) mask[portsWord] = allBits
   return mask
 }

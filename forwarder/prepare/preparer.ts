@@ -3,8 +3,7 @@
  *
  * The work is divided into tasks: one for each scope (a router with its bridges, or a bridge without a router),
  * one for the external traffic of each local workload, one for each ordered pair in a scope, and one for each resolved
- * address that a workload has used. A task depends on tags as a flow does, so a change repeats only the tasks that it
- * affects.
+ * address that a workload has used. tasks.ts runs them.
  */
 import { addressAt, addressOf6 } from '../../packet/address6.ts'
 import { etherTypeIpv4, etherTypeIpv6 } from '../../packet/extract.ts'
@@ -14,40 +13,31 @@ import type { VirtualTopology } from '../../simulator/compile/virtual-topology.t
 import type {
   VirtualBridge,
   VirtualBridgePort,
+  VirtualChain,
   VirtualRouter,
 } from '../../simulator/device/device.ts'
 import type { Zone } from '../../simulator/state/zones.ts'
 import type { Membership } from '../../simulator/table/group-table.ts'
 import { linksTag, type Tag } from '../../simulator/table/tag.ts'
 import { Simulation } from '../../simulator/walk/simulation.ts'
+import type { Bound } from '../../text/problem/shares.ts'
 import type { FlowInstaller, NewFlow } from '../flow/installer.ts'
-import { FlowTable, type Pin } from '../flow/table.ts'
 import { FirstPackets } from './first-packets.ts'
-import type { Prediction } from './predict.ts'
+import { Account, ranks, type Task, Tasks } from './tasks.ts'
 
 /** The bounds of preparation. */
 export const limits = {
   /** The local and the remote workloads of one scope that are paired. The oldest local ones are chosen. */
   local: 64,
   remote: 128,
-  /** The share of the flow limit up to which each rank of tasks runs. See `ranks`. */
-  shares: [1, 1 / 2, 7 / 16, 1 / 4, 1],
   /** The share up to which resolved addresses get flows. Their tasks always run, because they remove themselves. */
   resolvedShare: 1 / 4,
-  /** The masks of prepared flows. The eBPF datapath has 64. */
-  masks: 44,
-  /** The number of predictions after which waiting packets are served again. */
-  slice: 64,
+  /** The number of steps after which waiting packets are served again. A step has a few predictions. */
+  slice: 24,
 } as const
 
-const ranks = { scope: 0, external: 1, local: 2, remote: 3, resolved: 4 } as const
-
-interface Task {
-  readonly id: number
-  readonly rank: number
-  /** Returns the tags on which the result depends. */
-  run(): readonly Tag[]
-}
+/** The bounds that depend on the use of others. */
+const sharedBounds: readonly Bound[] = ['flows', 'masks', 'senders']
 
 interface Member {
   readonly isLocal: boolean
@@ -59,6 +49,8 @@ interface Scope {
   readonly task: Task
   readonly members: Map<VirtualBridgePort, Member>
   bridges: readonly VirtualBridge[]
+  /** Whether some workloads of other hosts are not paired. */
+  hasMoreRemotes: boolean
 }
 
 /** The dependencies of preparation. */
@@ -74,34 +66,42 @@ export class Preparer {
   readonly #dependencies: PreparerDependencies
   readonly #sim = new Simulation()
   readonly #scopes = new Map<VirtualRouter | VirtualBridge, Scope>()
-  readonly #tasks: (Task | undefined)[] = []
-  readonly #freeIds: number[] = []
-  /** The tags of the finished tasks, by task id. */
-  readonly #finished = new FlowTable()
-  readonly #waiting = limits.shares.map(() => new Set<Task>())
-  /** The prepared flows of each mask. */
-  readonly #pins = new Map<string, Pin>()
+  readonly #tasks: Tasks
+  readonly #ofResolved = new Account()
   /** The resolved addresses that have a task. */
   readonly #resolved = new WeakSet<Membership>()
-  #predictions = 0
   #lacksLimit = false
 
   constructor(dependencies: PreparerDependencies) {
     this.#dependencies = dependencies
+    this.#tasks = new Tasks(dependencies.flows)
     this.#sim.admits = (sender) => {
       const hasLimit = dependencies.admits(sender)
       this.#lacksLimit ||= !hasLimit
       return hasLimit
     }
-    dependencies.flows.onInvalidate = (tags) => {
-      for (const tag of tags) this.#finished.invalidate(tag, this.#repeat)
-    }
+    dependencies.flows.onInvalidate = (tags) => this.#tasks.invalidate(tags)
     dependencies.flows.onForward = (flow) => this.#followResolved(flow)
   }
 
   /** Whether `step` has something to do. */
   get hasWork(): boolean {
-    return this.#dependencies.topology.pluggedBridges.size > 0 || this.#next() !== undefined
+    return this.#dependencies.topology.pluggedBridges.size > 0 || this.#tasks.hasWork
+  }
+
+  /** The ids of the ports that each bound leaves without some of their flows. */
+  get unprepared(): ReadonlyMap<Bound, ReadonlySet<string>> {
+    const found = new Map<Bound, Set<string>>()
+    const add = (bound: Bound, ports: readonly string[]) => {
+      for (const port of ports) found.set(bound, (found.get(bound) ?? new Set()).add(port))
+    }
+    for (const [{ ports, owner }, bounds] of this.#tasks.limited)
+      for (const one of bounds) add(one, sharedBounds.includes(one) ? ports : (owner?.() ?? ports))
+    for (const { ports } of this.#tasks.blocked) add('flows', ports)
+    for (const { members, hasMoreRemotes } of this.#scopes.values())
+      for (const [{ id }, { isLocal, isPaired }] of members)
+        if (isLocal && (hasMoreRemotes || !isPaired)) add('pairs', [id])
+    return found
   }
 
   /** Runs the next few tasks. */
@@ -109,41 +109,13 @@ export class Preparer {
     const { pluggedBridges } = this.#dependencies.topology
     for (const bridge of pluggedBridges) this.#openScope(bridge)
     pluggedBridges.clear()
-    this.#predictions = 0
-    for (let task = this.#next(); task && this.#predictions++ < limits.slice; task = this.#next()) {
-      this.#waiting[task.rank]?.delete(task)
-      const tags = task.run()
-      const dependencies = { tags, tagCount: tags.length, sources: [], endsMs: undefined }
-      if (this.#tasks[task.id] === task) this.#finished.add(task.id, dependencies, 0, 0)
-    }
+    for (let left = limits.slice; left > 0 && this.#tasks.step(); ) left--
   }
 
-  #next(): Task | undefined {
-    const { table, limit } = this.#dependencies.flows
-    for (const [rank, tasks] of this.#waiting.entries())
-      if (tasks.size > 0 && table.pinned < limit * (limits.shares[rank] ?? 0))
-        for (const task of tasks) return task
-    return undefined
-  }
-
-  readonly #repeat = (id: number): void => {
-    const task = this.#tasks[id]
-    if (task !== undefined) this.#waiting[task.rank]?.add(task)
-  }
-
-  #addTask(rank: number, run: Task['run']): Task {
-    const task = { id: this.#freeIds.pop() ?? this.#tasks.length, rank, run }
-    this.#tasks[task.id] = task
-    this.#repeat(task.id)
-    return task
-  }
-
-  #removeTask(task: Task): void {
-    if (this.#tasks[task.id] !== task) return
-    this.#tasks[task.id] = undefined
-    this.#freeIds.push(task.id)
-    this.#finished.remove(task.id)
-    this.#waiting[task.rank]?.delete(task)
+  /** Repeats the tasks that the flows of others have left without room. Call it when there is more room. */
+  retry(): void {
+    for (const [task, bounds] of this.#tasks.limited)
+      if (sharedBounds.some((one) => bounds.has(one))) this.#tasks.repeat(task)
   }
 
   /**
@@ -161,31 +133,32 @@ export class Preparer {
       etherType(key) === etherTypeIpv4
         ? word(key, ipDstWord)
         : addressOf6(addressAt(key, ipDstWord))
-    const task = this.#addTask(ranks.resolved, () => {
+    const plan = { rank: ranks.resolved, account: this.#ofResolved, ports: [port.id] }
+    const run: Task['run'] = (isCurrent) => {
       const now = topology.ports.get(port.id)
       const hasRoom = flows.table.pinned < flows.limit * limits.resolvedShare
       if (hasRoom && now?.kind === 'bridge' && resolvedDestination(now, key) === membership)
-        return [membership.tag, ...this.#prepare((packets) => packets.addResolved(now, address))]
-      this.#resolved.delete(membership)
-      this.#removeTask(task)
-      return []
-    })
-    this.#resolved.add(membership)
-    this.#waiting[task.rank]?.delete(task)
+        return this.#prepare(task, isCurrent, (packets) => {
+          packets.tags.push(membership.tag)
+          packets.addResolved(now, address)
+        })
+      return atOnce(() => {
+        this.#resolved.delete(membership)
+        this.#tasks.remove(task)
+        return []
+      })
+    }
     const tags = [membership.tag, port.tag, ...flow.tags.slice(0, flow.tagCount)]
-    this.#finished.add(
-      task.id,
-      { tags, tagCount: tags.length, sources: [], endsMs: undefined },
-      0,
-      0,
-    )
+    const task = this.#tasks.add({ ...plan, run }, tags)
+    this.#resolved.add(membership)
   }
 
   #openScope(bridge: VirtualBridge): void {
     const device = scopeOf(bridge)
     if (this.#scopes.has(device)) return
-    const task = this.#addTask(ranks.scope, () => this.#survey(device, scope))
-    const scope: Scope = { task, members: new Map(), bridges: [bridge] }
+    const run = () => atOnce(() => this.#survey(device, scope))
+    const task = this.#tasks.add({ rank: ranks.scope, account: new Account(), ports: [], run })
+    const scope: Scope = { task, members: new Map(), bridges: [bridge], hasMoreRemotes: false }
     this.#scopes.set(device, scope)
   }
 
@@ -202,10 +175,11 @@ export class Preparer {
       for (const port of ports) {
         if (port.vport !== 0 && port.hasStaticEntries) local.push(port)
         else if (port.vport !== 0) tags.push(port.tag)
-        else if (port.remote && port.hasStaticEntries && remote.length < limits.remote)
+        else if (port.remote && port.hasStaticEntries && remote.length <= limits.remote)
           remote.push(port)
       }
     }
+    scope.hasMoreRemotes = remote.splice(limits.remote).length > 0
     local.sort((a, b) => a.vport - b.vport)
     const paired = new Set(local.length === 0 ? [] : [...local.slice(0, limits.local), ...remote])
     const chosen = new Set([...local, ...paired])
@@ -216,24 +190,35 @@ export class Preparer {
       if (!scope.members.has(port)) this.#addMember(scope, port, paired.has(port))
     if (!bridges.some(({ ports }) => ports.some(({ vport }) => vport !== 0))) {
       this.#scopes.delete(device)
-      this.#removeTask(scope.task)
+      this.#tasks.remove(scope.task)
     }
     return tags
   }
 
-  #addMember({ members }: Scope, port: VirtualBridgePort, isPaired: boolean): void {
+  #addMember(
+    { members, task: { account } }: Scope,
+    port: VirtualBridgePort,
+    isPaired: boolean,
+  ): void {
     const member = { isLocal: port.vport !== 0, isPaired, tasks: new Set<Task>() }
-    const add = (rank: number, collect: (packets: FirstPackets) => void) => {
-      const task = this.#addTask(rank, () => this.#prepare(collect))
+    const add = (
+      rank: number,
+      other: VirtualBridgePort,
+      collect: (packets: FirstPackets) => void,
+    ) => {
+      const ports = [port, other].flatMap(({ id, vport }) => (vport === 0 ? [] : id))
+      const run: Task['run'] = (isCurrent) => this.#prepare(task, isCurrent, collect)
+      const owner = () => [(rulesOf(port) >= rulesOf(other) ? port : other).id]
+      const task = this.#tasks.add({ rank, account, ports, run, owner })
       member.tasks.add(task)
       return task
     }
-    if (member.isLocal) add(ranks.external, (packets) => packets.addExternal(port))
+    if (member.isLocal) add(ranks.external, port, (packets) => packets.addExternal(port))
     for (const [otherPort, other] of isPaired ? members : []) {
       if (!other.isPaired || !(member.isLocal || other.isLocal)) continue
       const rank = member.isLocal && other.isLocal ? ranks.local : ranks.remote
-      other.tasks.add(add(rank, (packets) => packets.addPair(port, otherPort)))
-      other.tasks.add(add(rank, (packets) => packets.addPair(otherPort, port)))
+      other.tasks.add(add(rank, otherPort, (packets) => packets.addPair(port, otherPort)))
+      other.tasks.add(add(rank, otherPort, (packets) => packets.addPair(otherPort, port)))
     }
     members.set(port, member)
   }
@@ -241,43 +226,55 @@ export class Preparer {
   #removeMember({ members }: Scope, port: VirtualBridgePort): void {
     const tasks = members.get(port)?.tasks ?? new Set()
     members.delete(port)
-    for (const task of tasks) this.#removeTask(task)
+    for (const task of tasks) this.#tasks.remove(task)
     if (tasks.size <= 1) return
     for (const { isPaired, tasks: others } of members.values())
       if (isPaired) for (const task of others) if (tasks.has(task)) others.delete(task)
   }
 
-  #prepare(collect: (packets: FirstPackets) => void): readonly Tag[] {
-    const packets = new FirstPackets(this.#dependencies.topology, this.#sim)
+  *#prepare(
+    task: Task,
+    isCurrent: Parameters<Task['run']>[0],
+    collect: (packets: FirstPackets) => void,
+  ): Generator<void, readonly Tag[]> {
+    const { topology, flows } = this.#dependencies
+    const packets = new FirstPackets(topology, this.#sim)
     this.#lacksLimit = false
     collect(packets)
-    this.#predictions += packets.predictions.length
-    const tags = new Set(packets.tags)
-    for (const prediction of packets.predictions) {
-      for (const tag of prediction.tags) tags.add(tag)
-      // The sender's connections would count against their receiver.
-      if (!this.#lacksLimit) this.#install(prediction)
+    yield* packets.run()
+    const { predictions, bounds } = packets
+    const all = new Set([...packets.tags, ...predictions.flatMap(({ tags }) => tags)])
+    if (!isCurrent(all)) return []
+    // The sender's connections would count against their receiver.
+    if (this.#lacksLimit) bounds.add('senders')
+    for (const { key, mask, guard, actions, tags } of this.#lacksLimit ? [] : predictions) {
+      if (actions === undefined) continue
+      const dependencies = { tags, tagCount: tags.length, sources: [], endsMs: undefined }
+      const bound = flows.installPinned(
+        { key, mask, guard, actions, ...dependencies },
+        task.account,
+      )
+      if (bound !== undefined) bounds.add(bound)
     }
-    return [...tags]
+    if (bounds.size === 0) this.#tasks.limited.delete(task)
+    else this.#tasks.limited.set(task, bounds)
+    return [...all]
   }
+}
 
-  #install({ key, mask, guard, actions, tags }: Prediction): void {
-    const pin = actions && this.#pinOf(mask.join())
-    if (actions === undefined || pin === undefined) return
-    const dependencies = { tags, tagCount: tags.length, sources: [], endsMs: undefined }
-    this.#dependencies.flows.installPinned({ key, mask, guard, actions, ...dependencies }, pin)
-  }
+/** Returns the chains that filter a port's traffic. */
+export function chainsOf({ inbound, outbound }: VirtualBridgePort): readonly VirtualChain[] {
+  return [inbound, outbound].flatMap((one) => one?.summary?.chains ?? one ?? [])
+}
 
-  /** Returns undefined for a new mask if prepared flows have all the masks that they may use. */
-  #pinOf(mask: string): Pin | undefined {
-    const known = this.#pins.get(mask)
-    if (known !== undefined) return known
-    for (const [other, { flows }] of this.#pins) if (flows === 0) this.#pins.delete(other)
-    if (this.#pins.size >= limits.masks) return undefined
-    const pin = { flows: 0 }
-    this.#pins.set(mask, pin)
-    return pin
-  }
+function rulesOf(port: VirtualBridgePort): number {
+  return chainsOf(port).reduce((sum, { rules }) => sum + rules.length, 0)
+}
+
+/** Returns the steps of a task that needs no pause. */
+function* atOnce(work: () => readonly Tag[]): Generator<void, readonly Tag[]> {
+  yield* []
+  return work()
 }
 
 function resolvedDestination(

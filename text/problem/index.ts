@@ -20,6 +20,7 @@ import { gatewayProblems } from './gateway.ts'
 import { hostProblems } from './host.ts'
 import { jobProblems } from './job.ts'
 import { openStackProblems } from './openstack.ts'
+import { shareProblems } from './shares.ts'
 import { startProblems } from './start.ts'
 import { storeProblems } from './store.ts'
 import { storedListProblems } from './stored-list.ts'
@@ -37,6 +38,7 @@ const catalog = {
   ...deletionProblems,
   ...agentProblems,
   ...forwardingProblems,
+  ...shareProblems,
   ...gatewayProblems,
   ...encryptionProblems,
   ...bgpProblems,

@@ -1,0 +1,115 @@
+/** Keeps the traffic of this host independent of the agent, and reports what still depends on it. */
+
+import { parseIp } from '../../packet/address.ts'
+import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
+import type { VirtualBridgePort } from '../../simulator/device/device.ts'
+import type { Problem } from '../../text/problem/index.ts'
+import type { Dependence } from '../../text/problem/shares.ts'
+import type { RemoteSenders } from '../offload/remote-senders.ts'
+import { MarkRenewal } from './marks.ts'
+import { chainsOf, Preparer } from './preparer.ts'
+import { FlowRenewal, type RenewalDependencies } from './renewal.ts'
+
+/** The dependencies of the independence. */
+export interface IndependenceDependencies extends RenewalDependencies {
+  /** Undefined if the datapath has no connection tracking. */
+  readonly senders: RemoteSenders | undefined
+  /** Returns the ids of the local ports. */
+  readonly localPorts: () => readonly string[]
+}
+
+/** The work that is done ahead of packets. */
+export class Independence {
+  readonly #dependencies: IndependenceDependencies
+  /** These are undefined if the datapath has no guards. */
+  readonly #preparer: Preparer | undefined
+  readonly #flows: FlowRenewal | undefined
+  readonly #marks: MarkRenewal | undefined
+  /** The use of the resources that prepared flows share, at the last check. */
+  #used: readonly number[] = []
+  #change: 'first' | 'later' | undefined = 'first'
+
+  constructor(dependencies: IndependenceDependencies) {
+    const { datapath, topology, flows, senders } = dependencies
+    this.#dependencies = dependencies
+    if (!datapath.capabilities.guard) return
+    this.#preparer = new Preparer({
+      topology,
+      flows,
+      admits: (one) => senders?.admitEarly(one) ?? true,
+    })
+    this.#flows = new FlowRenewal(dependencies)
+    this.#marks = datapath.connections && new MarkRenewal(datapath.connections, topology)
+  }
+
+  /** Runs a change of the topology. */
+  during(change: () => void): void {
+    this.#change ??= 'later'
+    if (this.#flows === undefined) change()
+    else this.#flows.during(change)
+  }
+
+  /** Does a little of the work. Returns whether there is more. */
+  step(): boolean {
+    if (this.#preparer === undefined) this.#dependencies.topology.pluggedBridges.clear()
+    const parts = [this.#preparer, this.#flows, this.#marks]
+    parts.find((one) => one?.hasWork === true)?.step()
+    return parts.some((one) => one?.hasWork === true)
+  }
+
+  /** Looks for work that changes have left. Call it about once a second. */
+  check(): void {
+    const { datapath, flows, senders, localPorts } = this.#dependencies
+    if (this.#preparer === undefined) return
+    if (this.#change !== undefined) this.#marks?.survey(localPorts(), this.#change === 'first')
+    this.#change = undefined
+    if (!this.#preparer.hasWork) flows.removeInherited()
+    const used = [flows.table.pinned, datapath.counters().masks, senders?.zones.size ?? 0]
+    if (used.some((count, at) => count < (this.#used[at] ?? 0))) this.#preparer.retry()
+    this.#used = used
+  }
+
+  /** Returns the ports that have reached a bound of the flow table. */
+  problems(nowMs: number): readonly Problem[] {
+    const { topology, flows } = this.#dependencies
+    const namesOf = (vports: readonly number[]) =>
+      vports.flatMap((one) => topology.portOf(one)?.id ?? topology.tunnelOf(one)?.name ?? [])
+    const problems: readonly (Problem & { readonly ports: readonly string[] })[] = [
+      ...[...(this.#preparer?.unprepared ?? [])].map(
+        ([bound, ports]) => ({ code: 'flows-unprepared', bound, ports: [...ports] }) as const,
+      ),
+      { code: 'flow-limit', limit: flows.limit, ports: namesOf(flows.evicted.list(nowMs)) },
+      { code: 'mask-limit', ports: namesOf(flows.maskless.list(nowMs)) },
+    ]
+    return problems.filter(({ ports }) => ports.length > 0)
+  }
+
+  /** Returns why some traffic of a port needs the agent, or undefined if it is not a local workload. */
+  dependenceOf(id: string): readonly Dependence[] | undefined {
+    const { topology } = this.#dependencies
+    const port = topology.ports.get(id)
+    if (port?.kind !== 'bridge' || port.vport === 0) return undefined
+    const bounds = [...(this.#preparer?.unprepared ?? [])].filter(([, ports]) => ports.has(id))
+    return [
+      ...(this.#preparer === undefined ? (['datapath'] as const) : []),
+      ...usesOf(topology, port),
+      ...bounds.map(([bound]) => bound),
+    ]
+  }
+}
+
+function usesOf(topology: VirtualTopology, port: VirtualBridgePort): readonly Dependence[] {
+  const routers = [...port.bridge.routerPorts].map(({ router }) => router)
+  const address = parseIp(topology.stationOf(port.id)?.addresses[0] ?? '') ?? 0
+  const uses = {
+    names: port.resolved !== undefined,
+    tls: port.tls?.isPassive === false,
+    observe: chainsOf(port).some(({ observes }) => observes),
+    vips: routers.some(({ balancer }) => (balancer?.vips.length ?? 0) > 0),
+    nat: routers.some(({ exits }) =>
+      [...exits.ports.keys()].some((exit) => !exit.remote && exit.outbound !== undefined),
+    ),
+    server: routers.some(({ balancer, zone }) => balancer?.serves(address) && !zone.isInDatapath),
+  }
+  return (Object.keys(uses) as (keyof typeof uses)[]).filter((name) => uses[name])
+}
