@@ -17,6 +17,8 @@ export interface DriverState {
   readonly defaultEgress?: readonly string[] | undefined
   readonly settled: (revision: Revision) => Promise<void>
   readonly recent: RecentCalls
+  /** The ids of the addresses whose release another host may not have applied yet. */
+  readonly released: RecentCalls
   /** The objects that are pending deletion. A new use takes precedence over them. */
   readonly pending: PendingDeletions
   /** Serializes the calls for each network or endpoint. */

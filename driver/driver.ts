@@ -25,6 +25,7 @@ import { KnownEngine } from './engine/known-engine.ts'
 import { DockerMirror } from './engine/mirror.ts'
 import { HostPorts, type PortResolver } from './host-ports.ts'
 import { Labels } from './labels/labels.ts'
+import { followReleases, quarantineMs } from './model/endpoint/released.ts'
 import { readDnsServers } from './model/options/options.ts'
 import { PendingDeletions } from './pending-deletion.ts'
 import { followExposedPorts } from './plugin/port-info.ts'
@@ -131,7 +132,8 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   upgradeLists(scope, state)
   followStoredLists(scope, state, names)
   followSubnets(scope, state, passMs)
-  followPorts(scope, state)
+  followPorts(scope, state, names)
+  followReleases(scope, state)
   followExposedPorts(scope, state)
   const context = { ...state, containers }
   const cni = (body: unknown) => handleCni({ context, openContainer, names, dns }, body)
@@ -195,6 +197,7 @@ function createState(scope: Scope, dependencies: DriverDependencies, names: Name
     links,
     settled,
     recent: new RecentCalls(() => scope.clock.now(), timers?.grace),
+    released: new RecentCalls(() => scope.clock.now(), quarantineMs),
     pending: new PendingDeletions(),
     locks: new KeyedMutex(),
     ports: new HostPorts(resolvePublishedPort),

@@ -7,6 +7,7 @@
  * The kernel cannot redirect connections to [::1], or IPv6 connections to a container without IPv6, so these sockets
  * accept and proxy them.
  */
+
 import { createSocket } from 'node:dgram'
 import { readFileSync } from 'node:fs'
 import { connect, createServer, type Socket } from 'node:net'
@@ -14,6 +15,7 @@ import { pipeline } from 'node:stream'
 import createDebug from 'debug'
 import type { PortMapping } from '../topology/model.ts'
 import { everyAddress, everyIpv6, scopeOf } from '../topology/published.ts'
+import { ProxySlots, sourceOf } from './proxy-slots.ts'
 
 const log = createDebug('midonet:driver')
 
@@ -21,11 +23,10 @@ const log = createDebug('midonet:driver')
 export const limits = {
   /** The fraction of the agent's file descriptor limit that reservations may use. */
   share: 0.25,
-  /** The maximum number of concurrent proxied connections of one socket, and of all sockets. */
-  connectionsMax: 1_024,
-  proxiedMax: 4_096,
   /** The idle time after which TCP keepalive probes check that the client of a proxied connection still exists. */
   keepAliveMs: 15_000,
+  /** The idle time after which a connection ends whose container has finished sending. */
+  halfClosedMs: 30_000,
 } as const
 
 /** Resolves the target for a TCP connection to a published port on an address of the host. */
@@ -50,7 +51,8 @@ export class HostPorts {
   readonly #resolvePort: PortResolver
   readonly #held = new Map<string, Reservation>()
   readonly #max = Math.floor(openFilesMax() * limits.share)
-  #proxied = 0
+  /** Each connection has two descriptors, and remote clients must not be able to use up those of the agent. */
+  readonly #slots = new ProxySlots(this.#max / 2)
 
   constructor(resolvePort: PortResolver = async () => undefined) {
     this.#resolvePort = resolvePort
@@ -58,6 +60,11 @@ export class HostPorts {
 
   get size(): number {
     return this.#held.size
+  }
+
+  /** The host ports whose proxy has recently had no room for a connection. */
+  get crowded(): readonly number[] {
+    return this.#slots.full.list(performance.now())
   }
 
   /** Reserves the ports of a mapping. On failure, reserves nothing and returns the reason in Docker's wording. */
@@ -96,13 +103,11 @@ export class HostPorts {
 
   #accept(client: Socket): void {
     client.on('error', () => undefined)
-    // Each connection has two descriptors, and remote clients must not be able to use up those of the agent.
-    if (this.#proxied >= Math.min(limits.proxiedMax, this.#max / 2)) {
+    const { localPort = 0, remoteAddress = '' } = client
+    if (!this.#slots.take(client, localPort, sourceOf(remoteAddress), performance.now())) {
       client.resetAndDestroy()
       return
     }
-    this.#proxied++
-    client.once('close', () => this.#proxied--)
     proxy(client, this.#resolvePort).catch((error) => {
       log('cannot proxy a connection: %s', error)
       client.destroy()
@@ -162,7 +167,6 @@ function bindSocket(
       return
     }
     const server = createServer({ allowHalfOpen: true, noDelay: true }, accept)
-    server.maxConnections = limits.connectionsMax
     server.once('error', fail)
     server.listen({ host: address, port, ipv6Only, exclusive: true }, () => {
       server.unref()
@@ -183,6 +187,7 @@ async function proxy(client: Socket, resolvePort: PortResolver): Promise<void> {
   client.setKeepAlive(true, limits.keepAliveMs)
   const container = connect({ ...target, allowHalfOpen: true, noDelay: true })
   container.once('error', () => client.resetAndDestroy())
+  container.once('end', () => client.setTimeout(limits.halfClosedMs, () => client.destroy()))
   const done = () => undefined
   pipeline(client, container, done)
   pipeline(container, client, done)

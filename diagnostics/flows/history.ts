@@ -1,6 +1,7 @@
 /** A bounded history of connections with resolved names, which is persisted across restarts. */
-import { LRUCache } from 'lru-cache'
+
 import { StateFile } from '../../policy/state-file.ts'
+import { largest } from '../../runtime/offenders.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { fromJsonLines, readIfExists, toJsonLines, writeAtomic } from '../../text/file.ts'
 
@@ -8,6 +9,8 @@ import { fromJsonLines, readIfExists, toJsonLines, writeAtomic } from '../../tex
 export const limits = {
   /** The number of connections. The longest-idle one is evicted first. */
   kept: 2_000,
+  /** Beyond this number, the container with the most connections loses its own instead. */
+  share: 250,
   keptMs: 7 * 24 * 3_600_000,
 } as const
 
@@ -58,7 +61,9 @@ export interface FlowHistorySettings {
 export class FlowHistory {
   readonly #file: StateFile
   readonly #writeMs: number
-  readonly #flows = new LRUCache<string, FlowLine>({ max: limits.kept })
+  /** The longest-idle connection comes first, here and in each set of `#byOwner`. */
+  readonly #flows = new Map<string, FlowLine>()
+  readonly #byOwner = new Map<string, Set<string>>()
 
   constructor(scope: Scope, { name, file, writeMs }: FlowHistorySettings) {
     this.#writeMs = writeMs
@@ -71,6 +76,7 @@ export class FlowHistory {
         if (damaged > 0) scope.warn(`skipped ${damaged} malformed lines of ${file}`)
         const newer = this.#oldestFirst()
         this.#flows.clear()
+        this.#byOwner.clear()
         for (const flow of [...values, ...newer]) this.#merge(flow)
       },
       save: () => writeAtomic(file, toJsonLines(this.#oldestFirst()), { mode: 0o600 }),
@@ -80,7 +86,7 @@ export class FlowHistory {
   /** Returns the connections, the most recently updated first. */
   list(): readonly FlowLine[] {
     const oldest = new Date(Date.now() - limits.keptMs).toISOString()
-    return [...this.#flows.values()].filter(({ last }) => last > oldest)
+    return [...this.#flows.values()].reverse().filter(({ last }) => last > oldest)
   }
 
   /** Adds the new packets of a connection, and returns its updated record. */
@@ -90,7 +96,7 @@ export class FlowHistory {
   }
 
   #oldestFirst(): readonly FlowLine[] {
-    return [...this.#flows.values()].reverse()
+    return [...this.#flows.values()]
   }
 
   #merge(flow: FlowLine): FlowLine {
@@ -105,9 +111,31 @@ export class FlowHistory {
             last: before.last > flow.last ? before.last : flow.last,
             packets: before.packets + flow.packets,
           }
+    this.#remove(name)
+    if (this.#flows.size >= limits.kept) this.#evict()
     this.#flows.set(name, updated)
+    const owner = ownerOf(flow)
+    this.#byOwner.set(owner, (this.#byOwner.get(owner) ?? new Set()).add(name))
     return updated
   }
+
+  #evict(): void {
+    const [oldest = ''] = largest(this.#byOwner, limits.share)?.[1] ?? this.#flows.keys()
+    this.#remove(oldest)
+  }
+
+  #remove(name: string): void {
+    const flow = this.#flows.get(name)
+    if (flow === undefined) return
+    this.#flows.delete(name)
+    const names = this.#byOwner.get(ownerOf(flow))
+    if (names?.delete(name) === true && names.size === 0) this.#byOwner.delete(ownerOf(flow))
+  }
+}
+
+/** Returns the container whose share a connection uses. Clients without a name share that of their server. */
+function ownerOf({ from, src, to }: FlowLine): string {
+  return from === src ? `to ${to}` : `from ${from}`
 }
 
 function isFlow(value: unknown): value is FlowLine {

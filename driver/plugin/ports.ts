@@ -4,6 +4,7 @@ import { idle } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onStore } from '../../runtime/trigger.ts'
 import { errorMessage } from '../../text/error.ts'
+import { displayName, type Names } from '../../text/names.ts'
 import type { Endpoint, PortMapping } from '../../topology/model.ts'
 import { publisherMark } from '../../topology/references.ts'
 import { marked } from '../../topology/referrers.ts'
@@ -152,7 +153,7 @@ function publishedHere({ store, host }: DriverState): readonly PortMapping[] {
 }
 
 /** Reserves the ports of existing containers at startup, and releases ports when their endpoint is deleted. */
-export function followPorts(scope: Scope, context: DriverState): void {
+export function followPorts(scope: Scope, context: DriverState, names: Names): void {
   const { store, host, ports, locks, warn } = context
   const has = (endpoint: Endpoint | undefined) =>
     endpoint?.host === host && endpoint.publications.length > 0
@@ -168,6 +169,13 @@ export function followPorts(scope: Scope, context: DriverState): void {
     }
   }
   scope.own(ports)
+  scope.addProblems('the port proxy', () => {
+    const { crowded } = ports
+    const publishers = marked(store, 'endpoint', publisherMark(host))
+      .filter(({ publications }) => publications.some(({ hostPort }) => crowded.includes(hostPort)))
+      .map(({ id }) => displayName(id, names))
+    return publishers.length === 0 ? [] : [{ code: 'proxy-limit', ports: publishers }]
+  })
   scope.loop({
     name: 'host-port-reservation',
     hasCooldown: false,

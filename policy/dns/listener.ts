@@ -49,6 +49,12 @@ export class Quota {
     return this.#count <= limits.rate
   }
 
+  hasFreeConnection(): boolean {
+    if (this.connections < limits.connections) return true
+    this.#warn(`its TCP connections beyond ${limits.connections} are closed`)
+    return false
+  }
+
   /** Starts a new second. */
   renew(): void {
     this.#secondEndMs = 0
@@ -68,6 +74,8 @@ export interface ListenerDependencies {
   failed(error: unknown): void
   /** Reports the failure of one query or connection. */
   warn(reason: string): void
+  /** Replaces `warn` for a limit of the only client. */
+  limited?(reason: string): void
 }
 
 /** Receives queries over UDP and TCP. */
@@ -82,7 +90,7 @@ export class Listener {
   /** The sockets receive as soon as this returns. @throws SystemCallError */
   constructor(dependencies: ListenerDependencies) {
     const own: Quota = new Quota(
-      (reason) => dependencies.warn(reason),
+      (reason) => (dependencies.limited ?? dependencies.warn)(reason),
       (leftMs) => {
         this.close()
         this.#reopening = setTimeout(() => this.#reopen(own), leftMs + 1)
@@ -148,7 +156,7 @@ export class Listener {
     const quota = this.#quotaOf(source)
     const isFull = this.#connections.size >= limits.sharedConnections
     if (isFull) this.#dependencies.warn(`${limits.sharedConnections} TCP connections are open`)
-    if (!quota?.admit() || quota.connections >= limits.connections || isFull) {
+    if (!quota?.admit() || !quota.hasFreeConnection() || isFull) {
       socket.destroy()
       return
     }

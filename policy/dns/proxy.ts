@@ -14,6 +14,7 @@ import { formatIp, formatMac } from '../../packet/address.ts'
 import { formatWords6 } from '../../packet/address6.ts'
 import { Emitter } from '../../runtime/emitter.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
+import { Offenders } from '../../runtime/offenders.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onEvent, onStore } from '../../runtime/trigger.ts'
 import { cachedByIdentity } from '../../text/cache.ts'
@@ -90,6 +91,7 @@ export class DnsProxy implements Lookups {
   readonly #dependencies: DnsProxyDependencies
   readonly #shared: ResolverDependencies
   readonly #wanted = new Map<string, ClientPlan>()
+  readonly #limited = new Offenders<string>()
   readonly #clients = new Map<string, Client>()
   /** The addresses of the containers that have left a network, by sandbox. Each start of a container has a new one. */
   readonly #departed = new LRUCache<string, readonly Allowed[]>({
@@ -267,6 +269,8 @@ export class DnsProxy implements Lookups {
       container: names.get(id) ?? id,
       limit: addressLimits.perEndpoint,
     }))
+    const ports = this.#limited.list(this.#scope.clock.now()).map((id) => displayName(id, names))
+    if (ports.length > 0) problems.push({ code: 'dns-limit', ports })
     return [...problems, ...servers.problems([...this.#wanted.keys()])]
   }
 
@@ -429,11 +433,19 @@ export class DnsProxy implements Lookups {
       this.#scope.warn(
         `the DNS proxy cannot serve container ${displayName(id, this.#dependencies.names)}: ${reason}`,
       )
+    const limited = (reason: string) => {
+      this.#limited.note(id, this.#scope.clock.now())
+      warn(reason)
+    }
     const listener = new Listener({
       warn,
+      limited,
       addresses: aliases,
       bind: (protocol, address) => namespace.bind(protocol, address, dnsPort),
-      respond: (message, transport) => client.resolver.respond(message, transport),
+      respond(message, transport) {
+        if (client.resolver.isBusy) limited('it has too many unanswered queries')
+        return client.resolver.respond(message, transport)
+      },
       failed: (error) => {
         this.#clients.delete(id)
         warn(errorMessage(error))

@@ -94,6 +94,11 @@ export class Resolver {
     return this
   }
 
+  /** Whether a further query to the upstream servers fails. */
+  get isBusy(): boolean {
+    return this.#inFlight >= limits.inFlight
+  }
+
   /** Returns the response to a message, or undefined if it is not a query. */
   async respond(message: Buffer, transport: 'udp' | 'tcp'): Promise<Buffer | undefined> {
     const query = readQuery(message)
@@ -115,7 +120,7 @@ export class Resolver {
     if (!query.isStandard || isMetaType(type)) return buildEmptyResponse(query, rcodes.notImp)
     if (this.#otherwise !== 'allowed' && !listedTypes.has(type))
       return buildEmptyResponse(query, rcodes.ok)
-    if (this.#inFlight >= limits.inFlight) return buildEmptyResponse(query, rcodes.servFail)
+    if (this.isBusy) return buildEmptyResponse(query, rcodes.servFail)
     this.#inFlight++
     try {
       const answer = await this.#dependencies.upstreamOf(this.#endpoint).ask(name, type)

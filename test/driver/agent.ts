@@ -169,6 +169,7 @@ export function contextOn(store: Store, host: string, now = () => 0): MemoryCont
     host,
     settled: async () => {},
     recent: new RecentCalls(now),
+    released: new RecentCalls(now),
     pending: new PendingDeletions(),
     locks: new KeyedMutex(),
     ports: new HostPorts(),

@@ -1,9 +1,11 @@
 /** Published ports of containers with IPv6, or with a separate egress network for each address family. */
+
 import { once } from 'node:events'
 import { connect, createServer } from 'node:net'
 import { text } from 'node:stream/consumers'
 import test, { type ExecutionContext } from 'ava'
 import { linkNames } from '../../driver/model/endpoint/endpoint.ts'
+import { limits as proxyLimits } from '../../driver/proxy-slots.ts'
 import { desiredState } from '../../gateway/host/desired.ts'
 import { renderRuleset } from '../../gateway/host/nftables.ts'
 import { planUplinks } from '../../gateway/uplink/uplink.ts'
@@ -275,4 +277,27 @@ test('connections to [::1] are proxied to the container', async (t) => {
   const client = connect({ port, host: '::1', allowHalfOpen: true })
   client.end('hello')
   t.is(await text(client), 'hello from the container')
+})
+
+test('a full proxy is reported with the name of its container', async (t) => {
+  const container = createServer((socket) => socket.on('error', () => {}).end('hello'))
+  await once(container.listen(0, '127.0.0.1'), 'listening')
+  t.teardown(() => container.close())
+  const target = { host: '127.0.0.1', port: (container.address() as { port: number }).port }
+  const port = await freePort()
+  const agent = await start(t, { resolvePublishedPort: async () => target })
+  await agent.attach(ipv6, b, '', 'fd00:6::2/64')
+  await must(agent, 'ProgramExternalConnectivity', publishBody(ipv6, b, port))
+  const isServed = () =>
+    new Promise((resolve) => {
+      const client = connect({ port, host: '::1', allowHalfOpen: true })
+      t.teardown(() => client.destroy())
+      client.on('data', () => resolve(true)).on('error', () => resolve(false))
+    })
+  for (let n = 0; n < proxyLimits.perPort; n++) await isServed()
+  t.false(await isServed())
+  t.deepEqual(
+    (await agent.scope.health.problems()).filter(({ code }) => code === 'proxy-limit'),
+    [{ code: 'proxy-limit', ports: [b.slice(0, 12)] }],
+  )
 })

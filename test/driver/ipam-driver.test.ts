@@ -157,7 +157,7 @@ async function borrow(agent: Agent, PoolID: unknown): Promise<string> {
   return Address
 }
 
-test('a released address is reused at once, unless another host is down', async (t) => {
+test('a released address is reused at once, unless another host may have missed its release', async (t) => {
   const agent = await startAgent(t)
   const { PoolID } = await pool(agent, '10.9.0.0/24')
   const twice = async () => [await borrow(agent, PoolID), await borrow(agent, PoolID)]
@@ -167,7 +167,21 @@ test('a released address is reused at once, unless another host is down', async 
   await agent.store.transact((draft) =>
     draft.put('hostAlive', { id: 'other', since: new Date().toISOString() }),
   )
-  t.deepEqual(await twice(), ['10.9.0.1', '10.9.0.1'])
+  // The other host may have died, and its lease may not have expired yet.
+  t.deepEqual(await twice(), ['10.9.0.1', '10.9.0.4'])
+})
+
+test('a pool without another address reuses one that was just released', async (t) => {
+  const agent = await startAgent(t)
+  await agent.store.transact((draft) => draft.put('host', { id: 'other', name: 'other' }))
+  const { PoolID } = await pool(agent, '10.9.0.0/24', { SubPool: '10.9.0.4/31' })
+  const three = [
+    await borrow(agent, PoolID),
+    await borrow(agent, PoolID),
+    await borrow(agent, PoolID),
+  ]
+  t.deepEqual(three, ['10.9.0.4', '10.9.0.5', '10.9.0.4'])
+  t.deepEqual(agent.store.list('address'), [])
 })
 
 test("the addresses of a Swarm's pool rotate, as with Docker's IPAM", async (t) => {
