@@ -44,9 +44,9 @@ export async function benchDocker(): Promise<Row[]> {
     const rr = await compare(roundTrips(engine), [ours, routed, peer, bare, line])
     const attach = await compareAttach('attach', engine, 'bench1', 'plain')
     return [
-      row('tcp-stream', 'Gbit/s', tcp, ours, peer, 1),
-      row('udp-small', 'packet/s', udp, ours, peer, 1.2),
-      row('rr', '1/s', rr, ours, peer, 1),
+      row('tcp-stream', 'Gbit/s', tcp, ours, peer, 1.15),
+      row('udp-small', 'packet/s', udp, ours, peer, 1.6),
+      row('rr', '1/s', rr, ours, peer, 1.25),
       row('tcp-stream-routed', 'Gbit/s', tcp, routed, peer, 0.95),
       row('rr-routed', '1/s', rr, routed, peer, 0.95),
       attach,

@@ -30,11 +30,13 @@ import { benchHosts } from './hosts.ts'
 import { benchMasks } from './masks.ts'
 import { benchOpenStack } from './openstack.ts'
 import { benchPolicy } from './policy.ts'
+import { benchPreparation } from './preparation.ts'
 import { benchQos } from './qos.ts'
 import type { Row } from './row.ts'
 import { benchSandbox } from './sandbox.ts'
 import { benchChurn, benchScale } from './scale.ts'
 import { benchSim } from './sim.ts'
+import { benchStages } from './stages.ts'
 import { benchStatePush } from './state-push.ts'
 import { benchStore } from './store.ts'
 import { benchStoredLists } from './stored-lists.ts'
@@ -55,6 +57,8 @@ const benches: readonly Bench[] = [
   { names: ['sim', 'flows'], run: benchFlows },
   { names: ['state'], needs: ['packages'], run: benchStatePush },
   { names: ['masks'], run: benchMasks },
+  { names: ['stages'], run: benchStages },
+  { names: ['growth', 'preparation'], run: benchPreparation },
   { names: ['qos'], needs: ['packages'], run: benchQos },
   { names: ['guest'], run: benchSimCost },
   { names: ['encryption'], run: benchEncryption },

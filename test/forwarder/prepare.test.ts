@@ -86,16 +86,6 @@ test('a flow that forwards does not expire', (t) => {
   t.true(isInKernel(world, 1, 2))
 })
 
-test('idle flows give up their mask when the datapath needs it', (t) => {
-  const world = bridgeOf(2, { guard: false, masksMax: 1 })
-  const request = `arp(sip=${ipOf(2)},tip=${ipOf(1)},op=1,sha=${macOf(2)})`
-  world.send('if2', frame(`eth(src=${macOf(2)},dst=ff:ff:ff:ff:ff:ff),eth_type(0x0806),${request}`))
-  world.wait(60_000)
-  t.deepEqual([isInKernel(world, 1, 2), isInKernel(world, 1, 2)], [false, false])
-  world.wait(1_000)
-  t.deepEqual([isInKernel(world, 1, 2), isInKernel(world, 1, 2)], [false, true])
-})
-
 test('a new agent keeps the prepared flows that are still correct', (t) => {
   const world = new World({ guard: true })
   const station = { mac: macOf(2), addresses: [ipOf(2)], addresses6: ['fd00::2'] }

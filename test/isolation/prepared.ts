@@ -2,6 +2,7 @@
  * Prepared flows against the agent. The same frames enter a host whose agent discards all upcalls, and a host that
  * prepares nothing. Ordinary traffic must come out the same, and no frame may come out that the agent would not send.
  */
+
 import type { ExecutionContext, TestFn } from 'ava'
 import { formatIpv6, parseMac } from '../../packet/address.ts'
 import { linkLocalOf } from '../../packet/address6.ts'
@@ -14,10 +15,10 @@ import * as build from './frames.ts'
 import { ethernet, ip, tcp, udp } from './frames.ts'
 import { endpointAt, outside, type Plan, Site, type SiteEndpoint } from './site.ts'
 import { cable, db, hostile, routed, web } from './suite.ts'
+import { frameOf, uplinkPort } from './talk.ts'
 
 const families = ['ip', 'ip6'] as const
 const containers = [web, db, hostile, routed]
-const uplinkPort = { ...outside, mac: '02:00:00:00:00:02', ip: '169.254.1.2', ip6: 'fd99::2' }
 const ports = (first: number, last = first) => ({ dstPorts: { is: { first, last } } })
 const external = {
   ip: ['1.1.1.1', '10.0.255.255', '10.3.0.9', '126.255.0.1', '192.168.7.9', '223.255.255.1'],
@@ -38,11 +39,6 @@ function populate(plan: Plan): void {
   )
   plan.container(db, { groups: ['db'] })
   for (const one of [hostile, routed]) plan.container(one)
-}
-
-function frameOf(from: SiteEndpoint, to: SiteEndpoint, payload: build.Payload): Uint8Array {
-  const gateway = from.id === outside.id ? uplinkPort : endpointAt(from.network, 1)
-  return ethernet(from.mac, from.network === to.network ? to.mac : gateway.mac, payload)
 }
 
 const textOf = (frames: readonly Delivered[]) =>

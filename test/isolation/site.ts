@@ -8,7 +8,7 @@ import { macOfEndpoint, macOfGateway } from '../../driver/model/endpoint/mac.ts'
 import { createNetwork } from '../../driver/model/network/network.ts'
 import { readNetworkOptions } from '../../driver/model/options/options.ts'
 import { putNames } from '../../driver/model/policy/peers.ts'
-import { Forwarder } from '../../forwarder/forwarder.ts'
+import { Forwarder, type ForwarderDependencies } from '../../forwarder/forwarder.ts'
 import { noDevices } from '../../forwarder/tunnels.ts'
 import { type Condition, kinds } from '../../topology/model.ts'
 import { dnsGroupId } from '../../topology/policy/ids.ts'
@@ -84,8 +84,8 @@ export class Plan {
     putNames(this.draft, { id: `n${number}`, host, names: [`n${number}`] })
   }
 
-  /** Adds a VIP for all TCP and UDP ports of one member. */
-  vip(address: string, member: SiteEndpoint): void {
+  /** Adds a VIP for a TCP and UDP port of one member. Port 0 stands for all. */
+  vip(address: string, member: SiteEndpoint, port = 0): void {
     const [loadBalancer, pool, adminUp] = ['balancer', 'pool', true]
     this.draft.put('loadBalancer', { id: loadBalancer, router: 'shared', adminUp })
     this.draft.put('balancerPool', { id: pool, loadBalancer, adminUp })
@@ -93,14 +93,14 @@ export class Plan {
       id: 'member',
       pool,
       address: member.ip,
-      port: 0,
+      port,
       weight: 1,
       adminUp,
     })
     for (const protocol of ['tcp', 'udp'] as const)
       this.draft.put('vip', {
         ...{ id: protocol, loadBalancer, pool, address, protocol },
-        ...{ port: 0, persistence: 'none', adminUp },
+        ...{ port, persistence: 'none', adminUp },
       })
   }
 
@@ -183,7 +183,7 @@ export class Site {
   deliveries = 0
   readonly #world: World
 
-  private constructor(store: Store, world: World) {
+  private constructor(store: Store, world: World, settings: Partial<ForwarderDependencies>) {
     this.store = store
     this.#world = world
     const now = () => performance.now()
@@ -193,6 +193,7 @@ export class Site {
       now,
       epoch: 1,
       tunnels: noDevices,
+      ...settings,
     })
     const changes = kinds.flatMap((kind) =>
       store.list(kind).map((value) => ({ kind, id: value.id, value, before: undefined }) as Change),
@@ -204,10 +205,11 @@ export class Site {
   static async open(
     write: (plan: Plan) => void,
     world = memoryWorld(new MemoryDatapath()),
+    settings: Partial<ForwarderDependencies> = {},
   ): Promise<Site> {
     const store = await openMemoryStore()
     await store.transact((draft) => write(new Plan(draft)))
-    return new Site(store, world)
+    return new Site(store, world, settings)
   }
 
   async change(write: (plan: Plan) => void): Promise<void> {

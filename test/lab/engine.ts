@@ -239,6 +239,13 @@ export class Engine {
     if (signal === 'CONT') this.#agent?.kill('SIGCONT')
   }
 
+  /** Pauses or resumes the agent of the managed plugin, whose pid file has a number of another PID namespace. */
+  async signalPlugin(signal: 'STOP' | 'CONT'): Promise<void> {
+    const script = `kill -${signal} $(grep -l '/opt/midonet/build/mai[n].js' /proc/[0-9]*/cmdline | cut -d/ -f3)`
+    const { code, stderr } = await this.run('sh', '-c', script)
+    if (code !== 0) throw new EngineError(stderr)
+  }
+
   midonet(...args: string[]): Promise<Result> {
     return this.run(process.execPath, main.replace(/main\.js$/, 'cli.js'), ...args)
   }

@@ -1,4 +1,5 @@
 /** A generated Compose application, and its Compose file. */
+import { manySubnets } from '../../isolation/talk.ts'
 import type { Random } from '../random.ts'
 
 export type Direction = 'ingress' | 'egress'
@@ -102,6 +103,9 @@ export function drawList(
   const entries = [...named, ...others.filter(isAccepted)].map(
     (peer) => `${peer}${choose(random, suffixes)}`,
   )
+  // A provider's published ranges make a long list with many prefix lengths.
+  if (kind === 3 && !application.isForRelease)
+    entries.push(...manySubnets(20 + random.below(170)).map((one) => `${one}:80`))
   return [...new Set([...entries, ...(kind === 2 ? ['any:81'] : shared)])]
 }
 

@@ -1,4 +1,5 @@
 /** The events of the history test, by name. Each draws its details from its own random numbers. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import Docker from 'dockerode'
 import { releasedProgram } from '../../downloads/catalog.ts'
@@ -10,8 +11,10 @@ import {
   drawService,
   type Network,
   namesOf,
+  networkOf,
   type Options,
   type Service,
+  subnetsOf,
   withNewLists,
 } from './application.ts'
 import type { Container, Inspected } from './containers.ts'
@@ -217,10 +220,9 @@ async function interruptAgent(
 const signals = ['TERM', 'KILL', 'STOP'] as const
 
 async function outage({ machine, invariants }: Scene, signal: (typeof signals)[number], ms = 0) {
-  const masks = Number(/masks: (\d+)/.exec(await machine.engine.dpctl('show'))?.[1])
   const resume = await interruptAgent(machine, signal)
   await sleep(ms)
-  await Promise.all([invariants.checkIndependence(masks), invariants.checkSafety()])
+  await Promise.all([invariants.checkIndependence(), invariants.checkSafety()])
   await resume()
 }
 
@@ -258,7 +260,44 @@ async function failDns({ invariants }: Scene, fault: Invariants['dnsFault']): Pr
   invariants.dnsFault = undefined
 }
 
+/** Puts a container behind a VIP for the duration of an outage. No probe uses the VIP or the pool's own port. */
+async function balance(scene: Scene): Promise<void> {
+  const { world, random, invariants } = scene
+  const container = random.pick(world.containers.filter(({ gateway }) => gateway !== undefined))
+  if (container === undefined) return
+  const machine = world.machine(container.host)
+  const [subnet] = subnetsOf(container.gateway ?? '')
+  const networks = await machine.engine.objects('network')
+  const router = networks.find((one) => JSON.stringify(one).includes(subnet))?.router
+  const address = container.addresses.find((one) => one.startsWith(subnet.slice(0, -4)))
+  const [id, port, adminUp] = ['history', choose(random, [0, 8080]), true]
+  const objects = [
+    ['loadBalancer', { id, router, adminUp }],
+    ['balancerPool', { id, loadBalancer: id, adminUp }],
+    ['poolMember', { id, pool: id, address, port, weight: 1, adminUp }],
+    [
+      'vip',
+      {
+        id,
+        loadBalancer: id,
+        pool: id,
+        address: '10.99.0.1',
+        protocol: 'tcp',
+        persistence: 'none',
+        port,
+        adminUp,
+      },
+    ],
+  ] as const
+  await machine.engine.put(...objects)
+  await invariants.checkRecovery()
+  await outage({ ...scene, machine }, 'STOP')
+  const operations = objects.toReversed().map(([kind]) => ({ op: 'delete', kind, id }))
+  await machine.engine.post('/v1/transaction', { operations })
+}
+
 const others = {
+  'pool-in-outage': balance,
   async run({ world, invariants, random }) {
     const { name } = choose(random, world.application.services)
     const machine = world.machineOf(name)
@@ -362,6 +401,9 @@ const starts = {
     await world.up()
     // The clients resolve names and open connections. The last release need not allow all of them.
     await invariants.tryAllowed()
+    // It allows a name only on the network whose list has it, so it has opened no address for the other lists.
+    for (const { addresses, cache } of world.containers)
+      if (new Set(addresses.map(networkOf)).size > 1) cache.clear()
     await machine.engine.stopAgent()
     machine.program = undefined
     await machine.startAgent()
@@ -386,6 +428,7 @@ export const weights: Partial<Record<EventName, number>> = {
   'list-set': 10,
   'list-add': 8,
   'list-remove': 10,
+  'pool-in-outage': 10,
   'stop-agent': 6,
   'kill-agent': 6,
   // Only an outage shows what depends on the agent, and the traffic of the next event would hide it.

@@ -40,10 +40,4 @@ export const exceptions = {
   isNewAndExternal: (application: Application, { client, server }: Path) =>
     (client.container === undefined || server.container === undefined) &&
     hasList(application, (client.container ?? server.container)?.service ?? ''),
-
-  /** The manual says that flows are prepared with at most 44 masks, and that other new connections need the agent. */
-  isBeyondBounds: (masks: number) => masks >= 44,
-
-  /** The datapath has 64 masks. When all are in use, an open connection may have no flow either. */
-  hasNoFreeMask: (masks: number) => masks >= 64,
 } as const

@@ -61,7 +61,7 @@ function isAbout(message: string, { name }: Container): boolean {
 export class Invariants {
   /** Each begins with the name of its invariant. */
   readonly violations = new Set<string>()
-  readonly counts = { allowed: 0, denied: 0, outages: 0, outagesWithinBounds: 0 }
+  readonly counts = { allowed: 0, denied: 0, outages: 0 }
   /** Makes the first DNS server fail. */
   dnsFault: 'fails' | 'silent' | undefined
   readonly #world: World
@@ -130,18 +130,12 @@ export class Invariants {
       this.violations.add('honesty: something fails, but the status has no problem')
   }
 
-  /**
-   * Checks the open connections, and new ones that need no lookup. Call it while the agent is down, with the number of
-   * flow masks that the datapath had before.
-   */
-  async checkIndependence(masks: number): Promise<void> {
+  /** Checks the open connections, and new ones that need no lookup. Call it while the agent is down. */
+  async checkIndependence(): Promise<void> {
     const { application } = this.#world
     const isIndependent = (path: Path) => !exceptions.isObserved(application, path)
-    if (!exceptions.hasNoFreeMask(masks))
-      await this.#checkTalks('independence', 10_000, isIndependent)
+    await this.#checkTalks('independence', 10_000, isIndependent)
     this.counts.outages++
-    if (exceptions.isBeyondBounds(masks)) return
-    this.counts.outagesWithinBounds++
     let paths = pathsOf(this.#world)
       .filter((path) => mustWork(application, path) && isIndependent(path))
       .filter((path) => !exceptions.isNewAndExternal(application, path))

@@ -62,9 +62,7 @@ export async function soak(t: ExecutionContext, settings: Settings): Promise<voi
   const count = (name: string) => `${name} ${names.filter((one) => one === name).length}`
   t.log(`SEED=${seed}: ${names.length} events in ${outcomes.length} applications`)
   t.log(`${sum('allowed')} allowed and ${sum('denied')} denied connections were tried`)
-  t.log(
-    `${sum('outagesWithinBounds')} of ${sum('outages')} outages were checked for new connections`,
-  )
+  t.log(`${sum('outages')} outages were checked for open and new connections`)
   t.log([...new Set(names)].map(count).join(', '))
   t.deepEqual(failures, [])
   t.true(sum('allowed') > 0 && sum('denied') > 0)

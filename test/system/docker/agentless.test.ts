@@ -1,6 +1,7 @@
 /**
  * Containers that have never sent a packet, after the agent is killed. Networks 1 to 3 share a router, and network 4
- * has its own. A third of the containers are in the group `web`, and a third in the group `db`.
+ * has its own. A third of the containers are in the group `web`, and a third in the group `db`. The first two are
+ * behind a load balancer.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
@@ -14,6 +15,7 @@ const [web, db, published] = [80, 5432, 18_000]
 const [hostAddress6, outsideAddress6] = ['2001:db8::1', '2001:db8::2']
 /** An address of the outside that is on no link of the host. */
 const farAddress = '93.184.0.9'
+const vip = '10.9.0.1'
 
 interface Container {
   readonly name: string
@@ -29,6 +31,7 @@ let outside: Sockets
 let host: Sockets
 const containers: Container[] = []
 let idle: readonly Talk[] = []
+let inspected = ''
 
 async function start(number: number): Promise<Container> {
   const [name, network] = [`c${number}`, 1 + (number % 4)]
@@ -86,12 +89,29 @@ test.before(async (t) => {
   await outside.serveDatagrams(53)
   await host.serve(8000)
   const [plain, member, database] = containers as [Container, Container, Container]
+  const networks = await engine.objects('network')
+  const router = networks.find((one) => JSON.stringify(one).includes('10.1.0.0/24'))?.router
+  const balanced = { loadBalancer: 'balancer', pool: 'pool', persistence: 'none', adminUp: true }
+  await engine.put(
+    ['loadBalancer', { id: 'balancer', router, adminUp: true } as never],
+    ['balancerPool', { id: 'pool', loadBalancer: 'balancer', adminUp: true } as never],
+    ...[plain, member].map(
+      ({ name: id, address }) =>
+        ['poolMember', { id, pool: 'pool', address, port: web, weight: 1, adminUp: true }] as const,
+    ),
+    ['vip', { id: 'vip', ...balanced, address: vip, protocol: 'tcp', port: web } as never],
+  )
   idle = [
+    await plain.sockets.connect(vip, web),
+    await database.sockets.connect(vip, web),
     await plain.sockets.connect(member.address, web),
     await member.sockets.connect(database.address, db),
     await database.sockets.connect(outsideAddress, web),
     await outside.connect(hostAddress, published + member.number),
   ]
+  inspected = (await engine.midonet('inspect', plain.name)).stdout
+  // The start of a container changes the flows of the idle connections.
+  await engine.sleeper('late', 'name=n1,driver-opt=org.midonet.security-groups=web')
   await sleep(sizes.silenceMs)
   await engine.stopAgent('KILL')
 })
@@ -175,4 +195,18 @@ test.serial('containers reach each other over IPv6', async (t) => {
     for (const client of containers.filter((one) => one !== server && allows(one, server, 0)))
       t.true(await engine.reaches(client.name, address), `${client.name} to ${server.name}`)
   }
+})
+
+test.serial('inspect has named the traffic that needs the agent', (t) => {
+  t.regex(inspected, /Needs the agent +for new connections to load balancers\n/)
+})
+
+test.serial("the host's packet mark does not enter a container", async (t) => {
+  const [{ name, number }] = containers as [Container]
+  const inside = ['nsenter', '-t', await engine.pidOf(name), '-n', 'nft'] as const
+  const table = (hook: string, rule: string) =>
+    `add table ip marks; add chain ip marks c { type filter hook ${hook} priority 0; }; add rule ip marks c ${rule}`
+  t.is((await engine.run('nft', table('forward', 'meta mark set 0x40000'))).code, 0)
+  t.is((await engine.run(...inside, table('input', 'meta mark != 0 drop'))).code, 0)
+  t.true(await connects(outside, hostAddress, published + number, true))
 })

@@ -1,9 +1,11 @@
 /** Networks, services and published ports of a Swarm with the managed plugin: two nodes, and three in the long run. */
+import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import { command } from '../../bench/connection-pairs.ts'
 import { isLong } from '../../effort.ts'
 import { builtPlugin } from '../../lab/built-plugin.ts'
-import { outsideAddress } from '../../lab/engine.ts'
+import { type Engine, hostAddress, outsideAddress } from '../../lab/engine.ts'
+import { assertEchoes, Sockets } from '../../lab/sockets.ts'
 import { SwarmMachines, swarmMs } from '../../lab/swarm-machines.ts'
 import {
   activeMembers,
@@ -245,4 +247,57 @@ if (isLong) {
       await eventually(t, answer, /10\.111\.0\.11/)
     },
   )
+}
+
+test.serial('tasks and their open connections to a VIP do not need the agents', async (t) => {
+  await createClient()
+  const publish = ['--publish', 'mode=host,target=81,published=8081']
+  await createWeb(swarm, 'web', '--mode', 'global', ...publish)
+  await assertBalanced(t, 'web', nodes.length)
+  const socketsOf = async (engine: Engine, name: string) => {
+    const sockets = new Sockets(await engine.namespaceOf(name))
+    t.teardown(() => sockets.close())
+    await sockets.serve(81)
+    return sockets
+  }
+  const client = await socketsOf(swarm.leader, 'client')
+  const machines = await Promise.all(
+    swarm.engines.map(async (engine) => {
+      const id = await engine.mustDocker('ps', '-q', '-f', 'name=web')
+      const [task, outside] = [await socketsOf(engine, id), await socketsOf(engine, 'outside')]
+      return { task, outside, address: await engine.address(id, 'net') }
+    }),
+  )
+  const vip = await vipOf(swarm.leader, 'web')
+  const clients = [client, ...machines.map(({ task }) => task)].flatMap((one) => [one, one, one])
+  const idle = await Promise.all(clients.map((one) => one.connect(vip, 81)))
+  await assertEchoes(t, idle)
+  // A new pool member changes the flows of those connections.
+  await createWeb(swarm, 'later', '--replicas', '1')
+  await eventually(t, () => activeMembers(swarm.leader), nodes.length + 1, swarmMs)
+  for (const engine of swarm.engines) await waitForPreparation(engine)
+
+  await Promise.all(swarm.engines.map((engine) => engine.signalPlugin('STOP')))
+  try {
+    const echoed = await Promise.all(idle.map((one) => one.echoes(undefined, 10_000)))
+    t.deepEqual(
+      echoed,
+      idle.map(() => true),
+    )
+    for (const { task, outside } of machines) {
+      await t.notThrowsAsync(task.connect(outsideAddress, 81, 0, 10_000), 'egress')
+      await t.notThrowsAsync(outside.connect(hostAddress, 8081, 0, 10_000), 'a published port')
+      for (const { address } of machines)
+        await t.notThrowsAsync(task.connect(address, 81, 0, 10_000), address)
+    }
+  } finally {
+    await Promise.all(swarm.engines.map((engine) => engine.signalPlugin('CONT')))
+  }
+})
+
+/** Waits until an agent has had the same number of flows for a second. */
+async function waitForPreparation(engine: Engine): Promise<void> {
+  const flows = async () => (await engine.status()).forwarding?.forwarder?.flows
+  const isQuiet = async () => (await flows()) === (await sleep(1_000).then(flows))
+  await waitFor('the end of preparation', isQuiet, true)
 }
