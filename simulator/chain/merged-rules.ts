@@ -1,7 +1,7 @@
 /**
  * The form of a chain for prepared flows. Rules that differ only in a subnet become one rule, so that a list of subnets
  * costs as many simulations and flows as a single entry. The order of consecutive rules with the same verdict does not
- * matter, because no trace or denial asks which of them has matched.
+ * matter, because no trace asks which of them has matched.
  */
 import type { VirtualChain, VirtualRule } from '../device/device.ts'
 import type { Check, CheckKind, FamilySubnets } from '../device/rule.ts'
@@ -22,7 +22,8 @@ const plainKinds: ReadonlySet<CheckKind> = new Set<CheckKind>([
   'dstGroup',
 ])
 
-const verdicts: ReadonlySet<string> = new Set(['accept', 'return', 'drop', 'reject'])
+/** A rule that denies keeps its identity, because it is reported. */
+const verdicts: ReadonlySet<string> = new Set(['accept', 'return'])
 
 /** A change of a chain replaces its array of rules. */
 const known = new WeakMap<readonly VirtualRule[], Rules>()
