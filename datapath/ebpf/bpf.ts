@@ -323,8 +323,8 @@ export function loadProgram(
   if (typed >= 0) return typed
   const first = load(name, program.code.length / 8, codeArena, 0)
   if (first >= 0) return first
-  // The log of a million verifier steps would add nothing useful.
-  if (errnoName(-first) === 'E2BIG')
+  // The log of a million verifier steps would add nothing useful. EFAULT means too many pending branches.
+  if (['E2BIG', 'EFAULT'].includes(errnoName(-first)))
     throw new DatapathError(
       'E2BIG',
       `program ${name} is too complex for this kernel: use a newer kernel, or enable CONFIG_DEBUG_INFO_BTF`,
