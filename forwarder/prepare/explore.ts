@@ -61,7 +61,7 @@ function kindsOf(isIpv6: boolean, isExternal: boolean): readonly Kind[] {
   ]
 }
 
-/** The address of a search that stands for many. */
+/** The address field of a search that can have any external value. */
 export interface OpenAddress {
   readonly side: Guard['side']
   /** The addresses that are not external, although rules name them. Without this, no named subnet is searched. */

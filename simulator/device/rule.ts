@@ -22,7 +22,7 @@ export interface Check {
   readonly ids: readonly string[]
   /** The ranges of a check on ports. */
   readonly ranges: readonly { readonly first: number; readonly last: number }[]
-  /** The subnets of a check that stands for those of several rules (chain/subnet-sets.ts). */
+  /** The subnets of a check that was merged from several rules (chain/subnet-sets.ts). */
   readonly subnets: SubnetSet | undefined
 }
 
