@@ -26,8 +26,11 @@ export async function startRouter(
   },
 ): Promise<string> {
   const { asn, routerId, peers, networks } = settings
+  const dir = `/run/router-${name}`
   const bgpd = [
+    `log file ${dir}/bgpd.log`,
     `router bgp ${asn}`,
+    ' bgp log-neighbor-changes',
     ` bgp router-id ${routerId}`,
     ' no bgp ebgp-requires-policy',
     ' no bgp network import-check',
@@ -48,7 +51,6 @@ export async function startRouter(
     ...['bfd', ` profile ${profile}`, `  receive-interval ${ms}`, `  transmit-interval ${ms}`],
     ...[' exit', 'exit'],
   ])
-  const dir = `/run/router-${name}`
   const start = (daemon: string, ...more: string[]) =>
     `ip netns exec ${name} /usr/lib/frr/${daemon} -d -u frr -g frr -P 0 -f ${dir}/${daemon}.conf ` +
     `-i ${dir}/${daemon}.pid -z ${dir}/zserv.api --vty_socket ${dir} ${more.join(' ')}`
@@ -174,6 +176,20 @@ export async function neighborOf(
   address: string,
 ): Promise<Readonly<Record<string, unknown>>> {
   return JSON.parse(await vtysh(stage, router, `show bgp neighbors ${address} json`))[address]
+}
+
+/**
+ * Returns the reason in the NOTIFICATION with which a peer has ended its last session with an external router.
+ * It comes from the log, because FRR replaces the neighbor's last reset when BFD times out a few seconds later.
+ */
+export async function closingNotification(
+  stage: Pick<Stage, 'sh'>,
+  router: string,
+  address: string,
+): Promise<string | undefined> {
+  const log = await stage.sh(`grep -F 'neighbor ${address}' /run/router-${router}/bgpd.log`)
+  const sinceLastStart = log.split(/%ADJCHANGE: .* Up\n/).at(-1) ?? ''
+  return /%NOTIFICATION.*: received from neighbor \S+ \S+ \((.*?)\)/.exec(sinceLastStart)?.[1]
 }
 
 /** Returns how often each session of an external router has ended. */

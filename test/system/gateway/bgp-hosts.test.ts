@@ -14,7 +14,7 @@ import {
   waitForGateways,
   world,
 } from '../../lab/bgp-gateways.ts'
-import { droppedSessions, learnedBy, neighborOf, statusOf } from '../../lab/bgp-world.ts'
+import { closingNotification, droppedSessions, learnedBy, statusOf } from '../../lab/bgp-world.ts'
 import { type Hosts, hostName } from '../../lab/hosts.ts'
 import { assertEchoes, Sockets, type Talk } from '../../lab/sockets.ts'
 import { eventually } from '../../wait.ts'
@@ -82,9 +82,7 @@ test.serial('unbinding a gateway notifies its peer and loses no packet', async (
   const unbind = () => hosts.stage(2).ask('DELETE', `/v1/binding/${one.port}`)
   const pings = await pingDuring(hosts, unbind)
   pings.assertNoLoss(t)
-  t.like(await neighborOf(shared, 'hs-r1', '10.0.1.1'), {
-    lastNotificationReason: 'Cease/Administrative Shutdown',
-  })
+  t.is(await closingNotification(shared, 'hs-r1', '10.0.1.1'), 'Cease/Administrative Shutdown')
   t.false(await isUsedByPeer(one))
   t.is(await learned(), second)
   await assertEchoes(t, sockets)

@@ -11,6 +11,7 @@ import test, { type ExecutionContext } from 'ava'
 import { isLong } from '../../effort.ts'
 import { fixture } from '../../fixture.ts'
 import {
+  closingNotification,
   droppedSessions,
   layCables,
   learnedBy,
@@ -365,9 +366,7 @@ test.serial('deleting all peers removes the daemons, namespaces and links', asyn
   await deletePeers()
   t.is(await stage.sh('pgrep -f "[r]un/bgp"'), ' (status 1)')
   // This peer has no BFD, so only a NOTIFICATION ends its session before the hold time.
-  t.like(await neighborOf(stage, 'r2', '10.0.2.1'), {
-    lastNotificationReason: 'Cease/Administrative Shutdown',
-  })
+  t.is(await closingNotification(stage, 'r2', '10.0.2.1'), 'Cease/Administrative Shutdown')
   await eventually(t, learned, '')
 })
 
