@@ -75,7 +75,7 @@ export function renderRuleset(
   // balancer.
   addChain(chains, 'prerouting', 'type nat hook prerouting priority dstnat - 10', [
     // DNAT runs before the kernel drops martians. WSL2 delivers Windows' loopback traffic by that link.
-    'iifname != "loopback0" ip daddr 127.0.0.0/8 return',
+    'ip daddr 127.0.0.0/8 iifname != "loopback0" return',
     'fib daddr type local jump publish',
   ])
   addChain(chains, 'output', 'type nat hook output priority -110', [
@@ -100,8 +100,8 @@ export function renderRuleset(
   if (direct.length > 0) addTree(chains, 'direct', direct, sourceMatch)
   addChain(chains, 'postrouting', 'type nat hook postrouting priority srcnat', [
     ...(direct.length === 0 ? [] : [`oifname ${anyUplink} ct status dnat jump direct`]),
-    `oifname ${anyUplink} jump to`,
-    `oifname != ${anyUplink} jump egress`,
+    `oifname ${anyUplink} goto to`,
+    'goto egress',
   ])
   addUplinkTree(chains, 'to', parts)
   const sources = parts.flatMap(({ egress }) => egress)
@@ -208,14 +208,13 @@ function guardRules({ router, subnets, routerAddress, link6 }: DesiredUplink): r
   const [ipv4, ipv6] = byFamily(subnets.map(({ subnet }) => subnet))
   const sources = [...ipv4, routerAddress]
   // This runs for every packet, and a few comparisons are cheaper than a lookup in an interval set.
-  const isForeign =
-    sources.length <= comparisonsMax
-      ? sources.map((one) => `ip saddr != ${anyOf([one])}`).join(' ')
-      : `ip saddr != ${anyOf(sources)}`
+  const allowed =
+    sources.length <= comparisonsMax ? sources.map((one) => anyOf([one])) : [anyOf(sources)]
   const foreign = `counter drop ${comment(`not a source of ${router}`)}`
   return [
-    `${isForeign} ${foreign}`,
+    ...allowed.map((one) => `ip saddr ${one} ip daddr != 127.0.0.0/8 accept`),
     `ip daddr 127.0.0.0/8 counter drop ${comment('container to loopback')}`,
+    `meta nfproto ipv4 ${foreign}`,
     link6 === undefined
       ? `meta nfproto ipv6 counter drop ${comment('no network has IPv6')}`
       : `ip6 saddr != ${anyOf([...ipv6, link6.inside, 'fe80::/10'])} ${foreign}`,
@@ -379,8 +378,8 @@ function forwardRules(closed: readonly string[], lookalikes: readonly string[]):
     `iifname ${anyUplink} ${match} counter drop ${comment(name)}`,
   ]
   return [
-    `iifname ${anyUplink} ct state established,related accept`,
-    `oifname ${anyUplink} ct state established,related accept`,
+    // This ends only this chain, which drops no other traffic. Nearly all packets then need no comparison of names.
+    'ct state established,related accept',
     `oifname ${anyUplink} ct status dnat counter accept ${comment('published ports')}`,
     `oifname ${anyUplink} counter drop ${comment('unpublished port')}`,
     ...(closed.length === 0 ? [] : close(`oifname ${setOf(closed)}`, 'networks of Docker')),

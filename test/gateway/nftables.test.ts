@@ -65,7 +65,11 @@ test('a nested subnet is omitted from a set', (t) => {
     gateway: undefined,
   }))
   const text = render({ uplinks: [{ ...uplink, subnets }], portMappings: [] }, alone)
-  t.true(text.includes('ip saddr != 10.8.0.0/16 ip saddr != 10.9.0.0/24 ip saddr != 169.254.1.2 '))
+  t.deepEqual(text.match(/(?<=ip saddr )\S+(?= ip daddr != 127)/g), [
+    '10.8.0.0/16',
+    '10.9.0.0/24',
+    '169.254.1.2',
+  ])
   t.notRegex(text, /10\.8\.5\.0/)
 })
 
@@ -73,7 +77,7 @@ test('many subnets are guarded by a set', (t) => {
   const subnets = [1, 2, 3, 4].map((n) => ({ subnet: `10.${n}.0.0/24`, gateway: undefined }))
   const text = render({ uplinks: [{ ...uplink, subnets }], portMappings: [] }, alone)
   const all = '10.1.0.0/24, 10.2.0.0/24, 10.3.0.0/24, 10.4.0.0/24, 169.254.1.2'
-  t.true(text.includes(`ip saddr != { ${all} } counter drop`))
+  t.true(text.includes(`ip saddr { ${all} } ip daddr != 127.0.0.0/8 accept`))
 })
 
 /** Returns the most rules that a packet can pass from a chain on, and the most chains that it can nest. */
@@ -129,7 +133,7 @@ test('the table guards, publishes, isolates and masquerades', (t) => {
 	}
 	chain prerouting {
 		type nat hook prerouting priority dstnat - 10; policy accept;
-		iifname != "loopback0" ip daddr 127.0.0.0/8 return
+		ip daddr 127.0.0.0/8 iifname != "loopback0" return
 		fib daddr type local jump publish
 	}
 	chain output {
@@ -143,8 +147,7 @@ test('the table guards, publishes, isolates and masquerades', (t) => {
 	}
 	chain forward {
 		type filter hook forward priority filter; policy accept;
-		iifname "mu*" ct state established,related accept
-		oifname "mu*" ct state established,related accept
+		ct state established,related accept
 		oifname "mu*" ct status dnat counter accept comment "published ports"
 		oifname "mu*" counter drop comment "unpublished port"
 		iifname "mu*" oifname "docker0" ct status dnat accept
@@ -154,8 +157,8 @@ test('the table guards, publishes, isolates and masquerades', (t) => {
 	}
 	chain postrouting {
 		type nat hook postrouting priority srcnat; policy accept;
-		oifname "mu*" jump to
-		oifname != "mu*" jump egress
+		oifname "mu*" goto to
+		goto egress
 	}
 	chain to {
 		oifname "mu00000000001" goto to_mu00000000001
@@ -166,8 +169,11 @@ test('the table guards, publishes, isolates and masquerades', (t) => {
 		ip saddr 169.254.1.2 counter masquerade comment "egress"
 	}
 	chain from_mu00000000001 {
-		ip saddr != 10.1.0.0/24 ip saddr != 10.2.0.0/24 ip saddr != 169.254.1.2 counter drop comment "not a source of quickstart"
+		ip saddr 10.1.0.0/24 ip daddr != 127.0.0.0/8 accept
+		ip saddr 10.2.0.0/24 ip daddr != 127.0.0.0/8 accept
+		ip saddr 169.254.1.2 ip daddr != 127.0.0.0/8 accept
 		ip daddr 127.0.0.0/8 counter drop comment "container to loopback"
+		meta nfproto ipv4 counter drop comment "not a source of quickstart"
 		meta nfproto ipv6 counter drop comment "no network has IPv6"
 	}
 	chain to_mu00000000001 {
