@@ -3,22 +3,39 @@
 const limits = {
   /** The time for which a port is reported. */
   reportMs: 60_000,
-  ports: 256,
+  /** As many as a host can have. */
+  ports: 4_096,
 } as const
 
 /** Remembers ports by their vport, id or number. */
 export class Offenders<Port> {
-  readonly #lastMs = new Map<Port, number>()
+  readonly #tolerated: number
+  /** The events of each port since `sinceMs`, which is the time of the last one once they are too many. */
+  readonly #events = new Map<Port, { sinceMs: number; count: number }>()
+
+  /** `tolerated` is the number of events in a minute that does no harm. */
+  constructor(tolerated = 0) {
+    this.#tolerated = tolerated
+  }
 
   note(port: Port, nowMs: number): void {
-    if (this.#lastMs.size >= limits.ports) this.list(nowMs)
-    if (this.#lastMs.size < limits.ports || this.#lastMs.has(port)) this.#lastMs.set(port, nowMs)
+    const known = this.#events.get(port)
+    if (known !== undefined && nowMs - known.sinceMs < limits.reportMs) {
+      if (++known.count > this.#tolerated) known.sinceMs = nowMs
+      return
+    }
+    this.#events.delete(port)
+    this.#events.set(port, { sinceMs: nowMs, count: 1 })
+    if (this.#events.size > limits.ports)
+      this.#events.delete(this.#events.keys().next().value ?? port)
   }
 
   list(nowMs: number): readonly Port[] {
-    for (const [port, lastMs] of this.#lastMs)
-      if (nowMs - lastMs >= limits.reportMs) this.#lastMs.delete(port)
-    return [...this.#lastMs.keys()]
+    for (const [port, { sinceMs }] of this.#events)
+      if (nowMs - sinceMs >= limits.reportMs) this.#events.delete(port)
+    return [...this.#events]
+      .filter(([, { count }]) => count > this.#tolerated)
+      .map(([port]) => port)
   }
 }
 

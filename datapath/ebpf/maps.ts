@@ -77,7 +77,8 @@ const shapes: Readonly<Record<Exclude<MapName, 'cpus'>, MapShape>> = {
     valueSize: connectionKey.size,
     count: provisionalMax,
   },
-  zones: { name: 'zones', type: 'hash', keySize: 4, valueSize: zone.size, count: portsMax },
+  // The senders on other hosts have limits too.
+  zones: { name: 'zones', type: 'hash', keySize: 4, valueSize: zone.size, count: 2 * portsMax },
   datagrams: {
     name: 'datagrams',
     type: 'recent',

@@ -47,6 +47,8 @@ export const limits = {
   flowsPerSweep: 64,
   /** The flows per sweep that are queried although nothing depends on their use, to find deleted ones. */
   spotChecks: 16,
+  /** The flows per minute that a port may get with a narrower mask before that is reported. A few cost nothing. */
+  narrowed: 600,
 } as const
 
 /** A flow to be installed, with its dependencies. */
@@ -78,9 +80,9 @@ export class FlowInstaller implements FlowUse {
   onForward: ((flow: Omit<NewFlow, 'mask'>) => void) | undefined
   /** Receives each flow that is not prepared, before a change removes it from the datapath. */
   onRemove: ((id: FlowId) => void) | undefined
-  /** The vports that have lost flows to the limit, and those that have got no mask of their own. */
+  /** The vports that have lost flows to the limit, and those that need many for lack of masks. */
   readonly evicted = new Offenders<number>()
-  readonly maskless = new Offenders<number>()
+  readonly maskless = new Offenders<number>(limits.narrowed)
   /** Undefined for Open vSwitch, whose masks have no limit, and must fit the kind of packet. */
   readonly #masks: MaskShares | undefined
   readonly #ingresses = new Map<number, Ingress>()
@@ -140,8 +142,7 @@ export class FlowInstaller implements FlowUse {
     while (this.table.size >= this.limit) if (!this.#evict()) return undefined
     const mask = this.#masks?.choose(wanted.mask, inPort(wanted.key)) ?? wanted.mask
     const flow = mask === wanted.mask ? wanted : { ...wanted, mask }
-    if (flow !== wanted && this.#inherited.length === 0)
-      this.maskless.note(inPort(flow.key), this.#now())
+    if (flow !== wanted) this.maskless.note(inPort(flow.key), this.#now())
     const id = this.#tryInstall(flow)
     if (id === undefined) return undefined
     this.#installed++

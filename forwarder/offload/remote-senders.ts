@@ -9,7 +9,7 @@ import { sendersTag, type Tag } from '../../simulator/table/tag.ts'
 
 /** The capacity for remote senders. */
 export const limits = {
-  /** A quarter of the eBPF datapath's limit slots. Further senders count against their targets. */
+  /** Further senders count against their targets. */
   senders: 1024,
   /** The interval at which idle senders are evicted for new ones. Readmitting a sender costs an upcall. */
   releaseMs: 60_000,

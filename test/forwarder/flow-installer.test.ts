@@ -2,7 +2,7 @@
 import test from 'ava'
 import type { Datapath } from '../../datapath/datapath.ts'
 import { FlowInstaller } from '../../forwarder/flow/installer.ts'
-import { createKey } from '../../packet/flow-key.ts'
+import { createKey, writeField } from '../../packet/flow-key.ts'
 import { MemoryDatapath } from '../datapath/memory-datapath.ts'
 
 const [everyone, selected, unused] = [1, 2, 3]
@@ -42,4 +42,39 @@ test('invalidating one tag among 10 000 flows touches its flows and no others', 
   calls.length = 0
   flows.invalidate([selected, unused])
   t.deepEqual(calls, [])
+})
+
+test('a port without masks is reported only while that costs it many upcalls', (t) => {
+  let nowMs = 0
+  const datapath = new MemoryDatapath({ guard: true, masksMax: 64 })
+  const flows = new FlowInstaller(datapath, () => nowMs, 65_000)
+  let installed = 0
+  const install = (count: number, maskOf: (at: number) => number) => {
+    for (let at = 0; at < count; at++) {
+      const [key, mask] = [createKey(), createKey()]
+      writeField(key, 'inPort', 7)
+      writeField(key, 'ipSrc', ++installed)
+      writeField(mask, 'inPort', 0xffff_ffff)
+      writeField(mask, 'ipSrc', 0xffff_ffff)
+      writeField(mask, 'ipDst', maskOf(at))
+      const basis = { tags: [], tagCount: 0, sources: [], endsMs: undefined }
+      t.truthy(flows.install({ key, mask, actions: [{ kind: 'output', port: 1 }], ...basis }))
+    }
+    return flows.maskless.list(nowMs)
+  }
+  t.deepEqual(
+    install(100, (at) => at),
+    [],
+  )
+  t.true(datapath.counters().masks <= 45)
+  for (; nowMs < 300_000; nowMs += 60_000)
+    t.deepEqual(
+      install(500, () => 1000),
+      [],
+    )
+  t.deepEqual(
+    install(1_000, () => 1000),
+    [7],
+  )
+  t.deepEqual(flows.maskless.list(nowMs + 60_000), [])
 })

@@ -16,7 +16,7 @@ export class ZoneLimits {
     this.#zones = zones
   }
 
-  /** Sets a limit, or removes it if undefined. Zones beyond the maximum number of vports get no limit. */
+  /** Sets a limit, or removes it if undefined. The map has room for all vports and remote senders. */
   set(number: number, limit: number | undefined): void {
     const { keyWords, valueView: view } = this.#zones
     keyWords[0] = number

@@ -281,6 +281,8 @@ if (isLong) {
       for (let left = 500; left > 0; left--) flood.send(query, 53, dnsProxyAddress)
       t.deepEqual(await app.ask('api.example.com'), answer('44.1.0.1'))
     }
+    const { stdout } = await engine.midonet('status')
+    t.regex(stdout, /the DNS proxy drops queries of noisy,/)
     await eventually(t, () => noisy.askProxy('flood.example.com', { withinMs: 300 }), noSuchName)
   })
 
