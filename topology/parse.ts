@@ -1,7 +1,9 @@
 /** Parsing of an arbitrary value into a validated, frozen copy of a model object. */
+
 import { z } from 'zod'
 import { InvalidObjectError } from './error.ts'
 import { type Kind, type ObjectOf, schemas } from './model.ts'
+import { shared } from './shared-text.ts'
 
 type Parsers = { readonly [K in Kind]: (value: unknown) => ObjectOf<K> }
 
@@ -81,9 +83,13 @@ function parser<T>(kind: Kind, schema: z.ZodType<T>): (value: unknown) => T {
   }
 }
 
+/** Freezes the copy that a schema has made, and shares its strings. */
 function freezeDeep<T>(value: T): T {
-  if (typeof value !== 'object' || value === null) return value
-  if (Array.isArray(value)) for (const part of value) freezeDeep(part)
-  else for (const name in value) freezeDeep(value[name])
+  if (typeof value !== 'object' || value === null || Object.isFrozen(value)) return value
+  for (const name in value) {
+    const part = value[name]
+    if (typeof part === 'string') Reflect.set(value, name, shared(part))
+    else freezeDeep(part)
+  }
   return Object.freeze(value)
 }

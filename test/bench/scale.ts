@@ -40,7 +40,7 @@ export async function benchChurn(): Promise<Row[]> {
     const figures = await measureChurn(churnHosts, churn)
     console.log(name, figures)
     const unit = `containers/s, ${churnHosts} hosts (model)`
-    rows.push({ name, unit, ours: figures.rate, peer: null, goal: 100, better: 'higher' })
+    rows.push({ name, unit, ours: figures.rate, peer: null, goal: 400, better: 'higher' })
   }
   return rows
 }

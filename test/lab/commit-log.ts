@@ -1,11 +1,11 @@
 /** A record of the commits that agents make in an etcd. */
 import type { EtcdCalls } from '../../topology/store/etcd/client.ts'
-import { prefix, prefixEnd } from '../../topology/store/etcd/follow.ts'
+import { followedEnd, followedStart } from '../../topology/store/etcd/follow.ts'
 import { headKey } from '../../topology/store/etcd/history.ts'
 
 /** One etcd revision. */
 export interface LoggedCommit {
-  /** Whether it wrote the head key, for which all hosts contend. */
+  /** Whether it wrote the head key, and so can conflict with the commits of other hosts. */
   readonly isSerialized: boolean
   /** The changed objects as `kind/id`, with a leading minus for a deletion. */
   readonly objects: readonly string[]
@@ -15,7 +15,7 @@ export interface LoggedCommit {
 export async function logCommits(client: EtcdCalls): Promise<readonly LoggedCommit[]> {
   const commits: LoggedCommit[] = []
   const { revision: start } = await client.range({ key: headKey })
-  await client.watch(prefix, prefixEnd, start + 1, {
+  await client.watch(followedStart, followedEnd, start + 1, {
     response({ events }) {
       for (const revision of new Set(events.map((event) => event.revision))) {
         const own = events.filter((event) => event.revision === revision)

@@ -41,9 +41,9 @@ class SlowEtcd {
   }
 
   #range({ key, end }: RangeQuery) {
-    if (key === '/midonet/') this.reads++
+    if (key === headKey && end !== undefined) this.reads++
     const head: KeyValue = { key: headKey, value: this.head, modRevision: this.revision - 1 }
-    const entries = key === headKey || (key === '/midonet/' && end !== undefined) ? [head] : []
+    const entries = key === headKey ? [head] : []
     return { cluster: 'a1', revision: this.revision, entries, more: false }
   }
 

@@ -89,12 +89,12 @@ test('a failure on stale data is not reported from a combined commit', async (t)
 test('a retry takes along the transactions that were queued in the meantime', async (t) => {
   const { world, one, two, commits, outcomes } = await openPair(t)
   const results = await outcomes(
-    two.transact((draft) => draft.put('chain', { id: 'winner' })),
+    two.transact((draft) => draft.put('router', { id: 'winner', adminUp: true })),
     one.transact(putBridge('a', 'red')),
     world.clock.sleep(1).then(() => one.transact(putBridge('b', 'blue'))),
   )
   t.deepEqual(results, ['ok', 'ok', 'ok'])
-  t.deepEqual(await commits(), ['serialized: chain', 'serialized: bridge'])
+  t.deepEqual(await commits(), ['serialized: router', 'serialized: bridge'])
 })
 
 test('a deferred transaction commits with the next one, after its delay, or on close', async (t) => {
@@ -177,4 +177,23 @@ test('a transaction that may wait outlasts a short outage, but not a long one', 
   t.is(await outcomeDuring(8_000), 'UNREACHABLE')
   t.is(await outcomeDuring(8_000, 17_000), 'ok')
   t.is(await outcomeDuring(30_000, 17_000), 'UNREACHABLE')
+})
+
+test('a first read of the topology may take any time while its pages arrive', async (t) => {
+  const world = new ScaleWorld({ hosts: 2, ports: 500, networkPorts: 100, networkHosts: 1 })
+  t.teardown(() => world.close())
+  await world.fill(await world.openWhole(0))
+  const openWith = (pageMs: number) => {
+    const client = world.etcd.client()
+    const range = client.range.bind(client)
+    client.range = async (query) => {
+      if (query.limit !== undefined) await world.clock.sleep(pageMs)
+      return range(query)
+    }
+    return world.settle(() => world.startWhole(1, client).store.reached(10_000))
+  }
+  const beganMs = world.clock.now()
+  t.true(await openWith(8_000))
+  t.true(world.clock.now() - beganMs > 20_000)
+  t.false(await openWith(12_000))
 })

@@ -7,6 +7,7 @@
 
 import type { Clock } from '../../runtime/clock.ts'
 import type { EtcdCalls, WatchListener } from '../../topology/store/etcd/client.ts'
+import { followedStart } from '../../topology/store/etcd/follow.ts'
 import {
   type Comparison,
   decodeWatch,
@@ -105,18 +106,21 @@ export class FakeEtcd {
   commit(compare: readonly Comparison[], operations: readonly Operation[]): TxnResponse {
     const last = (key: string) => this.#keys.get(key)?.at(-1)
     const seen = Math.max(0, ...compare.map(({ key }) => last(key)?.revision ?? 0))
-    const holds = compare.every((one) =>
-      'exists' in one
-        ? last(one.key)?.value !== undefined
-        : (last(one.key)?.revision ?? 0) <= one.modifiedBy,
-    )
+    const holds = compare.every((one) => {
+      const { value, revision = 0 } = last(one.key) ?? {}
+      if ('modifiedBy' in one) return revision <= one.modifiedBy
+      if (value === undefined) return false
+      return 'above' in one ? value > one.above : 'below' in one ? value < one.below : true
+    })
     if (!holds) {
       this.refusals++
       return { revision: this.revision, succeeded: false, seen }
     }
     this.commits++
     this.revision++
-    const events = operations.map((operation) => this.#write(operation))
+    const events = operations
+      .map((one) => this.#write(one))
+      .filter(({ kv }) => kv.key >= followedStart)
     this.#broadcast(encode('WatchResponse', { header: { revision: this.revision }, events }))
     return { revision: this.revision, succeeded: true, seen }
   }
@@ -126,7 +130,7 @@ export class FakeEtcd {
     return () => this.#watches.delete(watch)
   }
 
-  #write(operation: Operation): object {
+  #write(operation: Operation) {
     const [key, value] =
       'delete' in operation ? [operation.delete, undefined] : [operation.put, operation.value]
     const versions = this.#keys.get(key) ?? []

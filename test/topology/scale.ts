@@ -87,8 +87,14 @@ export class ScaleWorld {
 
   /** Opens a host's store, which is empty until it has read etcd. */
   async openWhole(at: number): Promise<Whole> {
+    const whole = this.startWhole(at, this.etcd.client())
+    await this.clock.until(() => whole.store.problem === undefined)
+    return whole
+  }
+
+  /** Like `openWhole`, but does not wait. */
+  startWhole(at: number, client: FakeClient): Whole {
     const host = hostId(at)
-    const client = this.etcd.client()
     const store = new EtcdStore({
       client,
       host,
@@ -99,7 +105,6 @@ export class ScaleWorld {
       replica: new ReplicaFile(undefined),
       clock: this.clock,
     })
-    await this.clock.until(() => store.problem === undefined)
     const whole = { client, store, topology: new VirtualTopology(host) }
     this.wholes.push(whole)
     return whole

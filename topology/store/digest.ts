@@ -3,23 +3,15 @@ import { hash } from 'node:crypto'
 
 /** Detects changes to a set of keys and values. */
 export class Digest {
-  readonly #hashes = new Map<string, bigint>()
   #sum = 0n
 
   get text(): string {
     return this.#sum.toString(16).padStart(32, '0')
   }
 
-  /** Sets a key, or removes it if `value` is undefined. */
-  set(key: string, value: string | undefined): void {
-    this.#sum ^= this.#hashes.get(key) ?? 0n
-    if (value === undefined) {
-      this.#hashes.delete(key)
-      return
-    }
-    const pairHash = hashOf(key, value)
-    this.#hashes.set(key, pairHash)
-    this.#sum ^= pairHash
+  /** Replaces the value of a key. Undefined means that the key does not exist. */
+  change(key: string, before: string | undefined, value: string | undefined): void {
+    for (const one of [before, value]) if (one !== undefined) this.#sum ^= hashOf(key, one)
   }
 }
 

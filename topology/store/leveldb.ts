@@ -38,6 +38,9 @@ const originKey = '/midonet/meta/origin'
 const markName = 'midonet.data'
 const metaKeys: readonly string[] = [formatKey, revisionKey, digestKey, originKey]
 
+/** All objects are in memory, so LevelDB needs little. Its defaults take up to 16 MB. */
+const buffers = { cacheSize: 1 << 18, writeBufferSize: 1 << 20 } as const
+
 type Level = ClassicLevel<string, string>
 type Batch = ReturnType<Level['batch']>
 
@@ -136,11 +139,15 @@ class LevelJournal implements Journal {
   async write(revision: Revision, changes: readonly Written[], origin?: string): Promise<void> {
     const { level, digest } = this.#requireOpen()
     const batch = level.batch()
-    for (const { kind, id, value, text: known } of changes) {
+    // Only the last change of a key counts, because the digest needs the value on the disk.
+    const seen = new Set<string>()
+    for (const { kind, id, value, text: known } of changes.toReversed()) {
       if (isEphemeral(kind) && origin === undefined) continue
       const key = objectKey(kind, id)
+      if (seen.has(key)) continue
+      seen.add(key)
       const text = value === undefined ? undefined : (known ?? JSON.stringify(value))
-      digest.set(key, text)
+      digest.change(key, level.getSync(key), text)
       if (text === undefined) batch.del(key)
       else batch.put(key, text)
     }
@@ -165,7 +172,7 @@ class LevelJournal implements Journal {
       for (const value of objects.list(kind)) {
         const key = objectKey(kind, value.id)
         const text = JSON.stringify(value)
-        digest.set(key, text)
+        digest.change(key, undefined, text)
         if (onDisk.get(key) !== text) batch.put(key, text)
         onDisk.delete(key)
       }
@@ -205,7 +212,7 @@ async function openLevel(dir: string): Promise<Level> {
   try {
     // On a read-only disk, a recursive mkdir fails with ENOENT. A plain mkdir reports the real cause.
     await mkdir(dir, { recursive: true, mode: 0o700 }).catch(() => mkdir(dir, { mode: 0o700 }))
-    const level: Level = new ClassicLevel(dir)
+    const level: Level = new ClassicLevel(dir, buffers)
     await level.open()
     return level
   } catch (error) {
@@ -266,7 +273,7 @@ async function load(
       migrate(stored, format, steps),
     ))
       objects.set(kind, object)
-    digest.set(key, value)
+    digest.change(key, undefined, value)
   }
   if (meta.size === 0 && objects.count === 0) {
     if (existsSync(join(dir, markName))) throw corrupt(dir, 'none of its contents can be read')

@@ -8,12 +8,20 @@
 import type { Kind, ObjectOf } from '../model.ts'
 import { marksOf } from '../references.ts'
 import { WordIndex, type WordList } from '../word-index.ts'
+import { MarkIndex } from './mark-index.ts'
 import type { Change, Entry, Reader } from './store.ts'
 
 /** A reader that also finds Neutron records by key, in the store or in a transaction's result. */
 export interface Indexed extends Reader {
   /** Returns the ids of the Neutron records that have a key in a list. */
   recordsWith(list: WordList, word: string): Iterable<string>
+}
+
+/** The receiver of the reads of a transaction. */
+export interface ReadLog {
+  object(kind: Kind, id: string): void
+  mark(mark: string): void
+  list(kind: Kind): void
 }
 
 /** The objects of one kind. Only `list` maintains their order, so a write takes constant time. */
@@ -70,9 +78,10 @@ const none: readonly never[] = Object.freeze([])
 export class Objects implements Indexed {
   /** Tables are created on first use, because a draft touches few kinds. */
   readonly #tables = new Map<Kind, Table<Kind>>()
-  /** Entries by mark. Most marks have one holder, which is stored without a set to save memory. */
-  readonly #index = new Map<string, Entry | Set<Entry>>()
+  readonly #index = new MarkIndex()
   readonly #words = new Map<WordList, WordIndex>()
+
+  #log: ReadLog | undefined
 
   get count(): number {
     let sum = 0
@@ -80,20 +89,33 @@ export class Objects implements Indexed {
     return sum
   }
 
+  /** Runs synchronous work, and reports its reads. That includes those through the store instead of a draft. */
+  record<T>(log: ReadLog, work: () => T): T {
+    this.#log = log
+    try {
+      return work()
+    } finally {
+      this.#log = undefined
+    }
+  }
+
   get<K extends Kind>(kind: K, id: string): ObjectOf<K> | undefined {
+    this.#log?.object(kind, id)
     return this.#table(kind)?.entry(id)?.value
   }
 
   list<K extends Kind>(kind: K): readonly ObjectOf<K>[] {
+    this.#log?.list(kind)
     return this.#table(kind)?.list() ?? none
   }
 
   holders(mark: string): Iterable<Entry> {
-    const found = this.#index.get(mark)
-    return found instanceof Set ? found : found === undefined ? none : [found]
+    this.#log?.mark(mark)
+    return this.#index.holders(mark)
   }
 
   recordsWith(list: WordList, word: string): Iterable<string> {
+    this.#log?.list('neutron')
     let index = this.#words.get(list)
     if (index === undefined) {
       index = new WordIndex(list, this.list('neutron'))
@@ -114,7 +136,7 @@ export class Objects implements Indexed {
   delete(kind: Kind, id: string): void {
     const entry = this.#entry(kind, id)
     if (entry === undefined) return
-    for (const mark of marksOf(entry)) this.#unmark(entry, mark)
+    for (const mark of marksOf(entry)) this.#index.delete(mark, entry)
     if (entry.kind === 'neutron')
       for (const index of this.#words.values()) index.change(entry.value, undefined)
     this.#table(kind)?.delete(id)
@@ -142,7 +164,7 @@ export class Objects implements Indexed {
     // TypeScript cannot relate the value's type to the kind.
     const entry = { kind, id: value.id, value } as Entry
     table.add(entry)
-    for (const mark of marksOf(entry)) this.#mark(entry, mark)
+    for (const mark of marksOf(entry)) this.#index.add(mark, entry)
     return entry
   }
 
@@ -151,22 +173,8 @@ export class Objects implements Indexed {
     const before = new Set(marksOf(entry))
     this.#tables.get(entry.kind)?.replace(entry, value)
     const after = new Set(marksOf(entry))
-    for (const mark of before) if (!after.has(mark)) this.#unmark(entry, mark)
-    for (const mark of after) if (!before.has(mark)) this.#mark(entry, mark)
-  }
-
-  #mark(entry: Entry, mark: string): void {
-    const found = this.#index.get(mark)
-    if (found === undefined) this.#index.set(mark, entry)
-    else if (found instanceof Set) found.add(entry)
-    else if (found !== entry) this.#index.set(mark, new Set([found, entry]))
-  }
-
-  #unmark(entry: Entry, mark: string): void {
-    const found = this.#index.get(mark)
-    if (found === entry) this.#index.delete(mark)
-    else if (found instanceof Set && found.delete(entry) && found.size === 0)
-      this.#index.delete(mark)
+    for (const mark of before) if (!after.has(mark)) this.#index.delete(mark, entry)
+    for (const mark of after) if (!before.has(mark)) this.#index.add(mark, entry)
   }
 }
 

@@ -1,10 +1,11 @@
 /**
  * The etcd transaction for a commit: the keys to compare and the keys to write.
  *
- * A serialized commit compares and writes the head key, so only one host at a time can make one. An independent
+ * Serialized commits have the effect of running one at a time (conflict.ts). An independent
  * commit has only changes that no validation depends on. It compares their keys, the keys that they reference,
  * and a per-host key. The per-host key makes a delayed request fail if it has been retried in the meantime.
  */
+import { randomUUID } from 'node:crypto'
 import { isDeepStrictEqual } from 'node:util'
 import { StoreError } from '../../error.ts'
 import type { Kind } from '../../model.ts'
@@ -12,6 +13,7 @@ import { referencesOf } from '../../references.ts'
 import { isEphemeral } from '../../schema/host.ts'
 import { objectKey, type Written } from '../leveldb.ts'
 import type { Change, Draft, Entry, Reader } from '../store.ts'
+import { type Basis, orderingOf } from './conflict.ts'
 import { headKey } from './history.ts'
 import { type Comparison, comparisonsMax, type Operation, operationsMax } from './message.ts'
 
@@ -23,6 +25,10 @@ export const never: Comparison = { key: headKey, modifiedBy: -1 }
 
 /** The comparisons and operations of a commit. */
 export interface CommitPlan {
+  /** The value that identifies the commit in the watch. */
+  readonly id: string
+  /** Whether any other serialized commit makes this one fail. */
+  readonly comparesHead: boolean
   readonly compare: readonly Comparison[]
   readonly operations: readonly Operation[]
   readonly needsLease: boolean
@@ -30,15 +36,13 @@ export interface CommitPlan {
   readonly written: readonly Written[]
 }
 
-interface CommitContext {
+interface CommitContext extends Basis {
   /** The per-host guard key. */
   readonly writer: string
-  /** The revision on which the changes are based. */
-  readonly modifiedBy: number
   readonly lease: bigint
   /** The objects before the changes. */
   readonly reader: Reader
-  /** Whether the commit must compare the head, whatever its changes are. */
+  /** Whether the commit must be serialized, whatever its changes are. */
   readonly isSerialized: boolean
 }
 
@@ -53,37 +57,42 @@ export function isIndependent(change: Change): boolean {
   return isDeepStrictEqual({ ...change.before, sandbox: '' }, { ...change.value, sandbox: '' })
 }
 
-/** Builds a commit. `id` identifies it in the watch. @throws StoreError code `TOO_LARGE` */
-export function planCommit(
-  id: string,
-  changes: readonly Change[],
-  context: CommitContext,
-): CommitPlan {
+/** Builds a commit. @throws StoreError code `TOO_LARGE` */
+export function planCommit(changes: readonly Change[], context: CommitContext): CommitPlan {
   if (changes.length > operationsMax) {
     const message = `a transaction may change at most ${operationsMax} objects`
     throw new StoreError('TOO_LARGE', message)
   }
   const { writer, lease } = context
-  const own = context.isSerialized ? undefined : independentComparisons(changes, context)
-  const guard: Operation = own ? { put: writer, value: id, lease } : { put: headKey, value: id }
   const written = changes.map(withText)
+  const writes = written.map((change) => operationOf(change, lease))
+  const own = context.isSerialized ? undefined : independentComparisons(changes, context)
+  if (own !== undefined) {
+    const id = randomUUID()
+    const operations = [{ put: writer, value: id, lease }, ...writes]
+    return { id, compare: own, operations, needsLease: true, comparesHead: false, written }
+  }
+  const rewritten = rewrittenEndpoints(changes, context)
+  const ordering = orderingOf(changes, context, comparisonsMax - rewritten.length)
+  const id = `${ordering.mark}${randomUUID()}`
   return {
-    compare: own ?? serializedComparisons(changes, context),
-    operations: [guard, ...written.map((change) => operationOf(change, lease))],
-    needsLease: own !== undefined || changes.some(({ kind }) => isEphemeral(kind)),
+    id,
+    compare: [...ordering.compare, ...rewritten].slice(0, comparisonsMax),
+    operations: [{ put: headKey, value: id }, ...ordering.operations, ...writes],
+    needsLease: changes.some(({ kind }) => isEphemeral(kind)),
+    comparesHead: ordering.comparesHead,
     written,
   }
 }
 
-/** Rewritten endpoints are compared too, because the head does not show that a sandbox has been recorded. */
-function serializedComparisons(
+/** Rewritten endpoints are compared too, because the commit that records a sandbox is not serialized. */
+function rewrittenEndpoints(
   changes: readonly Change[],
   { modifiedBy }: CommitContext,
 ): readonly Comparison[] {
-  const rewritten = changes
+  return changes
     .filter(({ kind, value, before }) => kind === 'endpoint' && value && before)
-    .map(({ kind, id }) => objectKey(kind, id))
-  return [headKey, ...rewritten].slice(0, comparisonsMax).map((key) => ({ key, modifiedBy }))
+    .map(({ kind, id }) => ({ key: objectKey(kind, id), modifiedBy }))
 }
 
 /** Returns undefined if etcd does not accept as many comparisons as the changes need. */

@@ -13,10 +13,10 @@ import type { KeyValue, Operation, WatchEvent, WatchResponse } from './message.t
 
 const log = debug('midonet:etcd')
 
-/** The start of MidoNet's key range. */
-export const prefix = '/midonet/'
+/** The start of the keys that agents follow. The conflict keys before it matter only to etcd. */
+export const followedStart = headKey
 /** The exclusive end of MidoNet's key range. */
-export const prefixEnd = '/midonet0'
+export const followedEnd = '/midonet0'
 /** The import marker. While it exists, the topology in etcd is incomplete (import.ts). */
 export const importKey = '/midonet/import'
 
@@ -50,6 +50,8 @@ export type Basis = 'later' | 'otherHistory' | 'writtenBack'
 export interface Follower {
   /** The last applied revision, or undefined before the first snapshot. */
   readonly origin: Origin | undefined
+  /** Notes that a part of a snapshot has arrived, which no earlier attempt has got. */
+  progress?(): void
   /**
    * Applies a snapshot.
    * @throws StoreError code `HELD` if it would delete too many objects, or `RECOVERING` if `writeBack` must run first
@@ -72,6 +74,8 @@ export class ReplicationLoop {
   #mustRead = false
   /** etcd was restored, emptied or filled by an import since the follower's revision. */
   #hasChanged = false
+  /** The most keys that one attempt to read a snapshot has got. */
+  #mostRead = 0
   readonly #done: Promise<void>
 
   constructor(client: EtcdCalls, follower: Follower, clock: Clock = realClock) {
@@ -154,14 +158,16 @@ export class ReplicationLoop {
 
   async #readAll(revision: number, cluster: string, basis: Basis): Promise<void> {
     const entries: KeyValue[] = []
-    for (let key = prefix; ; ) {
+    for (let key = followedStart; ; ) {
       const page = await this.#client.range({
         key,
-        end: prefixEnd,
+        end: followedEnd,
         limit: limits.pageSize,
         revision,
       })
       entries.push(...page.entries)
+      if (entries.length > this.#mostRead) this.#follower.progress?.()
+      this.#mostRead = Math.max(this.#mostRead, entries.length)
       const last = page.entries.at(-1)
       if (!page.more || last === undefined) break
       key = `${last.key}\0`
@@ -207,7 +213,7 @@ export class ReplicationLoop {
     const abort = () => ended.resolve()
     this.#stop.signal.addEventListener('abort', abort)
     try {
-      handle = await this.#client.watch(prefix, prefixEnd, start, listener)
+      handle = await this.#client.watch(followedStart, followedEnd, start, listener)
       await ended.promise
     } catch (error) {
       if (!(error instanceof StoreError) || error.code !== 'COMPACTED') throw error

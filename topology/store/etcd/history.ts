@@ -50,17 +50,23 @@ interface Pair {
 /** The digest of the guard keys at the last applied revision. */
 export class Guards {
   #digest = new Digest()
+  readonly #values = new Map<string, string>()
 
   /** Resets the guards from a snapshot. */
   replace(entries: readonly Pair[]): string {
     this.#digest = new Digest()
+    this.#values.clear()
     return this.follow(entries)
   }
 
   /** Applies the changes of a revision, and returns the new digest. */
   follow(changes: readonly Pair[]): string {
-    for (const { key, value } of changes)
-      if (key === headKey || key.startsWith(writersStart)) this.#digest.set(key, value)
+    for (const { key, value } of changes) {
+      if (key !== headKey && !key.startsWith(writersStart)) continue
+      this.#digest.change(key, this.#values.get(key), value)
+      if (value === undefined) this.#values.delete(key)
+      else this.#values.set(key, value)
+    }
     return `${this.#digest.text}${modelMark}`
   }
 

@@ -24,10 +24,12 @@ export interface RangeResponse {
   readonly more: boolean
 }
 
-/** A precondition of a transaction: a key is unchanged since revision `modifiedBy`, or it exists. */
+/** A precondition of a transaction: a key is unchanged since `modifiedBy`, exists, or has a value beyond a bound. */
 export type Comparison =
   | { readonly key: string; readonly modifiedBy: number }
   | { readonly key: string; readonly exists: true }
+  | { readonly key: string; readonly above: string }
+  | { readonly key: string; readonly below: string }
 
 /** A write of a transaction. */
 export type Operation =
@@ -71,7 +73,7 @@ export const comparisonsMax = serverMax - levelMax
 
 /** Values of the enums Compare.CompareResult, Compare.CompareTarget and Event.EventType. */
 const results = { greater: 1, less: 2 } as const
-const targets = { create: 1, mod: 2 } as const
+const targets = { create: 1, mod: 2, value: 3 } as const
 const deleteEvent = 1
 
 /** Encodes a RangeRequest. */
@@ -173,14 +175,18 @@ function toCompare(comparison: Comparison): object {
   const { key } = comparison
   if ('exists' in comparison)
     return { key, target: targets.create, result: results.greater, createRevision: 0 }
+  if ('above' in comparison)
+    return { key, target: targets.value, result: results.greater, value: comparison.above }
+  if ('below' in comparison)
+    return { key, target: targets.value, result: results.less, value: comparison.below }
   return { key, target: targets.mod, result: results.less, modRevision: comparison.modifiedBy + 1 }
 }
 
-/** If the operations do not fit on one level, all but the first go into nested transactions. */
+/** If the operations do not fit on one level, all but the first two go into nested transactions. */
 function toRequestOps(operations: readonly Operation[]): object[] {
   if (operations.length <= levelMax) return operations.map(toRequestOp)
-  const requests = operations.slice(0, 1).map(toRequestOp)
-  for (let at = 1; at < operations.length; at += levelMax)
+  const requests = operations.slice(0, 2).map(toRequestOp)
+  for (let at = 2; at < operations.length; at += levelMax)
     requests.push({ requestTxn: { success: operations.slice(at, at + levelMax).map(toRequestOp) } })
   return requests
 }

@@ -21,7 +21,7 @@ export interface EtcdSettings extends Omit<EtcdAccess, 'endpoints'> {
   readonly leaseMs?: number | undefined
 }
 
-/** How long opening waits for etcd, with and without a replica. */
+/** How long opening waits for etcd if there is a replica, and otherwise for each part of the topology. */
 const limits = { withReplicaMs: 2_500, withoutMs: 10_000 } as const
 
 /** Opens the store. @throws StoreError UNREACHABLE without etcd and replica, UNSUPPORTED for an invalid URL */

@@ -24,7 +24,7 @@ const schema = `
     int32 result = 1;
     int32 target = 2;
     string key = 3;
-    oneof target_union { int64 create_revision = 5; int64 mod_revision = 6; }
+    oneof target_union { int64 create_revision = 5; int64 mod_revision = 6; string value = 7; }
   }
   message RequestOp {
     RangeRequest request_range = 1;

@@ -2,13 +2,12 @@
  * The multi-host store engine. etcd is authoritative, and each host has a full copy in memory and in a
  * LevelDB replica.
  *
- *   transact ──> draft ──> validate ──> etcd: "if the head is unchanged" ──> watch ──> objects
+ *   transact ──> draft ──> validate ──> etcd: "if its reads are current" ──> watch ──> objects
  *                  ^                        └─ no: catch up, then retry ─┐              ├──> watchers
  *                  └─────────────────────────────────────────────────────┘              └──> replica
  *
- * A commit that can affect another host's validation compares and writes one key, the head, so these commits
- * are serializable. Other commits compare only their keys and the keys that they reference, so hosts do not
- * contend (commit.ts).
+ * Commits that can affect another host's validation are serializable (conflict.ts). Other commits compare only their
+ * keys and the keys that they reference (commit.ts).
  */
 
 import debug from 'debug'
@@ -42,6 +41,7 @@ import { checkLoss, endLoss, isRewound } from './loss.ts'
 import { type KeyValue, operationsMax, type WatchEvent } from './message.ts'
 import { ReplicaFile } from './replica.ts'
 import { EtcdTransactions } from './transact.ts'
+import { Head } from './turn.ts'
 
 const log = debug('midonet:etcd')
 
@@ -97,11 +97,14 @@ export class EtcdStore implements Store {
   readonly #transactions: EtcdTransactions
   readonly #guard: DeletionGuard
   readonly #decoder: ObjectDecoder
+  readonly #head: Head
   #origin: Origin | undefined
   #revision: Revision
   #online = false
   #offlineSince: number
   #why: StoreError = unreachable('not connected yet')
+  /** The time at which the last page of a snapshot arrived. */
+  #progressMs = Number.NEGATIVE_INFINITY
   #closed: Promise<void> | undefined
   /** The store through which a write-back is running. */
   #restored: EtcdStore | undefined
@@ -110,6 +113,7 @@ export class EtcdStore implements Store {
     this.#dependencies = dependencies
     this.#clock = dependencies.clock ?? realClock
     this.#offlineSince = this.#clock.now()
+    this.#head = new Head(this.#clock)
     this.#objects = dependencies.objects
     this.#decoder = new ObjectDecoder(this.#objects)
     this.#revision = dependencies.revision
@@ -202,11 +206,17 @@ export class EtcdStore implements Store {
     return this.#closed
   }
 
-  /** Waits until the store is online, authentication fails, or `ms` have passed. Returns whether it is online. */
+  /**
+   * Waits until the store is online, authentication fails, or `ms` have passed. Returns whether it is online. A store
+   * without a replica has nothing else to offer, so for that one the time counts from the last page that it has read.
+   */
   async reached(ms: number): Promise<boolean> {
-    const isRejected = () => authErrors.has(this.#why.code) || this.#closed !== undefined
-    await this.#until(() => this.#online || isRejected(), this.#clock.now() + ms)
-    return this.#online
+    const isOver = () =>
+      this.#online || authErrors.has(this.#why.code) || this.#closed !== undefined
+    for (let sinceMs = this.#clock.now(); ; sinceMs = this.#progressMs) {
+      await this.#until(isOver, sinceMs + ms)
+      if (isOver() || this.#progressMs <= sinceMs) return this.#online
+    }
   }
 
   /** The reason why the store was last offline. */
@@ -234,6 +244,7 @@ export class EtcdStore implements Store {
     const store = this
     return {
       objects: this.#objects,
+      head: this.#head,
       get etcdRevision() {
         return store.etcdRevision
       },
@@ -251,6 +262,9 @@ export class EtcdStore implements Store {
     return {
       get origin() {
         return store.#origin
+      },
+      progress: () => {
+        if (this.#origin === undefined) this.#progressMs = this.#clock.now()
       },
       replace: (entries, origin, basis) => this.#replace(entries, origin, basis),
       writeBack: () => this.#writeBack(),
@@ -312,14 +326,17 @@ export class EtcdStore implements Store {
 
   /** See `Follower.replace`. */
   #replace(entries: readonly KeyValue[], origin: Origin, basis: Basis): void {
+    const isFirst = this.#origin === undefined
     const changes = this.#decoder.differences(entries)
     this.#checkSnapshot(entries, changes, basis)
     log('read revision %d: %d keys, %d changes', origin.revision, entries.length, changes.length)
     this.#origin = origin
+    this.#head.set(entries.find(({ key }) => key === headKey)?.value)
     const commit = this.#transactions.inProgress
     if (commit !== undefined && entries.some(({ value }) => value === commit.id))
       commit.isApplied = true
     this.#publish(changes)
+    if (isFirst) this.#progressMs = this.#clock.now()
     this.#dependencies.replica.write(this.#revision, changes, this.#origin)
     this.#wake()
     this.#restorer.handleChanges(changes)
@@ -328,6 +345,7 @@ export class EtcdStore implements Store {
 
   #apply(events: readonly WatchEvent[], origin: Origin): void {
     this.#origin = origin
+    for (const { key, value } of events) if (key === headKey) this.#head.set(value)
     const commit = this.#transactions.inProgress
     let changes: readonly Change[]
     if (commit !== undefined && events.some(({ value }) => value === commit.id)) {

@@ -4,7 +4,6 @@
  * also takes along the transactions that were queued in the meantime, so groups grow when hosts contend.
  */
 
-import { randomUUID } from 'node:crypto'
 import debug from 'debug'
 import type { Clock } from '../../../runtime/clock.ts'
 import { errorMessage } from '../../../text/error.ts'
@@ -17,9 +16,11 @@ import type { Change } from '../store.ts'
 import { type Group, type Job, type Staged, stageAlone, stageJobs } from '../transaction.ts'
 import type { EtcdCalls } from './client.ts'
 import { type CommitPlan, describeLargest, isIndependent, never, planCommit } from './commit.ts'
+import { Reads } from './conflict.ts'
 import { headKey, writerKey } from './history.ts'
 import type { Lease } from './lease.ts'
 import type { Comparison, Operation } from './message.ts'
+import type { Head } from './turn.ts'
 
 const log = debug('midonet:etcd')
 
@@ -28,6 +29,8 @@ const limits = {
   outcomeMs: 10_000,
   backoffMs: 4,
   backoffMsMax: 200,
+  /** The conflicts after which a commit that compares the head claims a turn. */
+  conflictsBeforeTurn: 2,
   /** The interval between checks whether a full etcd accepts writes again. */
   spaceMs: 5_000,
 } as const
@@ -48,6 +51,7 @@ export interface Commit {
 export interface LocalState {
   readonly objects: Objects
   readonly etcdRevision: number
+  readonly head: Head
   /** The reason why etcd is unreachable. */
   readonly failure: StoreError
   waitOnline(): Promise<boolean>
@@ -69,6 +73,8 @@ export class EtcdTransactions {
   readonly #local: LocalState
   readonly #clock: Clock
   #commit: Commit | undefined
+  /** The consecutive conflicts of commits that have compared the head. */
+  #overtaken = 0
   /** Set while etcd is out of space. `stop` cancels the periodic check. */
   #full: { readonly why: StoreError; readonly stop: () => void } | undefined
 
@@ -97,15 +103,29 @@ export class EtcdTransactions {
     for (let attempt = 0, added = first; ; attempt++) {
       for (const job of added)
         deadlines.set(job, this.#clock.now() + (job.waitMs ?? limits.outcomeMs))
-      if (await this.#attempt([...deadlines.keys()], Math.max(...deadlines.values()))) return
-      await this.#clock.sleep(
-        Math.random() * Math.min(limits.backoffMs * 1.5 ** attempt, limits.backoffMsMax),
-      )
+      const last = Math.max(...deadlines.values())
+      if (await this.#attempt([...deadlines.keys()], last)) return
+      if (!(await this.#claimTurn(last)))
+        await this.#clock.sleep(
+          Math.random() * Math.min(limits.backoffMs * 1.5 ** attempt, limits.backoffMsMax),
+        )
       for (const [job, deadline] of deadlines)
         if (this.#clock.now() > deadline && deadlines.delete(job)) job.reject(busy())
       if (deadlines.size === 0) return
       added = admit(deadlines.size)
     }
+  }
+
+  /** Claims a turn if the other hosts keep overtaking this one. Returns whether it has tried to. */
+  async #claimTurn(deadline: number): Promise<boolean> {
+    if (this.#overtaken < limits.conflictsBeforeTurn) return false
+    const revision = await this.#local.head.claim(this.#dependencies.client).catch((error) => {
+      // The next attempt meets the same failure, and reports it.
+      if (error instanceof StoreError) return 0
+      throw error
+    })
+    await this.#local.until(() => this.#local.etcdRevision >= revision, deadline)
+    return revision > 0
   }
 
   /** Runs the jobs and tries to commit them. Returns false, with no job settled, after a conflict. */
@@ -115,18 +135,25 @@ export class EtcdTransactions {
         this.#settleOffline(jobs)
         return true
       }
-      const group = stageJobs(this.#local.objects, jobs)
+      const { objects, head } = this.#local
+      const reads = new Reads()
+      const group = objects.record(reads, () => stageJobs(objects, jobs))
+      const turnEndMs = isSerialized(group) ? head.takenUntilMs : undefined
+      if (turnEndMs !== undefined && turnEndMs < deadline) {
+        await this.#local.until(() => head.takenUntilMs !== turnEndMs, turnEndMs)
+        continue
+      }
       // A group may both restore and delete an object. The deletion must win, so the group runs again.
       if (this.#local.cancelRestore(group.staged.flatMap(({ missed }) => [...missed]))) continue
       const writes = group.staged.filter(({ changes }) => changes.length > 0).length
-      // A job that fails or changes nothing must have read current data. Only a comparison of the head proves that.
+      // A job that fails or changes nothing must have read current data. Only a serialized commit proves that.
       if (writes < jobs.length && !isCurrent && !isSerialized(group)) {
         await this.#catchUp(deadline)
         isCurrent = true
         continue
       }
       try {
-        if (writes > 0 && !(await this.#try(group, deadline))) return false
+        if (writes > 0 && !(await this.#try(group, reads, deadline))) return false
         settle(group)
       } catch (error) {
         if (codeOf(error) !== 'TOO_LARGE') throw error
@@ -146,7 +173,7 @@ export class EtcdTransactions {
     try {
       await this.#dependencies.client.txn(
         [never],
-        this.#plan(randomUUID(), changes, true).operations,
+        this.#plan(changes, new Reads(), true).operations,
       )
     } catch (error) {
       throw codeOf(error) === 'TOO_LARGE' ? tooLarge(changes, error) : error
@@ -185,8 +212,10 @@ export class EtcdTransactions {
     await this.#seen(entries[0]?.modRevision ?? 0, deadline)
   }
 
-  #plan(id: string, changes: readonly Change[], isSerialized: boolean): CommitPlan {
-    return planCommit(id, changes, {
+  #plan(changes: readonly Change[], reads: Reads, isSerialized: boolean): CommitPlan {
+    return planCommit(changes, {
+      reads,
+      head: this.#local.head.value,
       writer: writerKey(this.#dependencies.host),
       modifiedBy: this.#local.etcdRevision,
       lease: this.#dependencies.lease.id,
@@ -196,13 +225,9 @@ export class EtcdTransactions {
   }
 
   /** Attempts a commit. Returns false after a conflict. @throws StoreError */
-  async #try(group: Group, deadline: number): Promise<boolean> {
-    const id = randomUUID()
-    const { compare, operations, needsLease, written } = this.#plan(
-      id,
-      group.changes,
-      isSerialized(group),
-    )
+  async #try(group: Group, reads: Reads, deadline: number): Promise<boolean> {
+    const plan = this.#plan(group.changes, reads, isSerialized(group))
+    const { id, compare, operations, needsLease, written } = plan
     const commit: Commit = { id, group, written, isApplied: false }
     if (needsLease) await this.#dependencies.lease.take()
     this.#commit = commit
@@ -211,6 +236,7 @@ export class EtcdTransactions {
         const response = await this.#send(compare, operations, deadline)
         if (response !== undefined) {
           await this.#seen(response.succeeded ? response.revision : response.seen, deadline)
+          this.#overtaken = commit.isApplied || !plan.comparesHead ? 0 : this.#overtaken + 1
           if (commit.isApplied || !response.succeeded) return commit.isApplied
         }
         if (this.#clock.now() > deadline) throw outcomeUnknown()
