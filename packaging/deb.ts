@@ -1,6 +1,6 @@
 /** `npm run deb [amd64] [arm64]`: the reproducible Debian package, which bundles Node.js and etcd. */
 import { chmodSync, rmSync, statSync, writeFileSync } from 'node:fs'
-import { join } from 'node:path'
+import { basename, join } from 'node:path'
 import { run, runAsProgram } from './command.ts'
 import { compress, documentsOf, maintainer, packDeb, writeFiles } from './dpkg.ts'
 import { manualPage } from './manual.ts'
@@ -29,7 +29,8 @@ const copied = {
 
 const bundled = `
 The package includes Node.js (see copyright.node), etcd (see copyright.etcd) and
-npm packages, whose licenses are in their folders in /${home}/node_modules.
+npm packages, whose licenses are in /${home}/build/LICENSES.txt and
+in their folders in /${home}/node_modules.
 `
 
 /** Builds the package in the folder `to` and returns its path. @throws PackagingError */
@@ -62,9 +63,9 @@ export function buildDeb(target: Target, to: string = built, isRelease = false):
 
 function madeFiles(): Readonly<Record<string, string | Buffer>> {
   const midonet = (...words: readonly string[]) =>
-    run(process.execPath, [join(built, 'cli.js'), ...words])
+    run(process.execPath, [join(built, 'bundle/cli.js'), ...words])
   const starter = (name: string) =>
-    `#!/bin/sh\nexec /${home}/node /${home}/${about().bin[name]} "$@"\n`
+    `#!/bin/sh\nexec /${home}/node /${home}/build/${basename(about().bin[name] ?? '')} "$@"\n`
   return {
     ...Object.fromEntries(
       Object.keys(about().bin).map((name) => [`usr/bin/${name}`, starter(name)]),

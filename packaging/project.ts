@@ -9,6 +9,10 @@ export const project = fileURLToPath(new URL('../..', import.meta.url))
 /** The folder with the compiled code. */
 export const built = fileURLToPath(new URL('..', import.meta.url))
 
+/** The folder with the programs that the packages run. */
+export const bundled = join(built, 'bundle')
+/** The packages with native code, which are installed beside the bundle. */
+export const nativePackages = ['classic-level', 'koffi'] as const
 /** Downloads that all checkouts of a user share. Removing the folder is always safe. */
 export const cache = join(process.env.XDG_CACHE_HOME || join(homedir(), '.cache'), 'midonet')
 

@@ -2,11 +2,13 @@
  * The plugin's root filesystem: Node, the agent with its packages, the commands that the agent runs
  * (nft, iptables, etcd), and the libraries of all these. No shell, no package manager, no setuid program.
  */
+
 import { mkdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { basename, dirname, join } from 'node:path'
 import { run } from './command.ts'
 import { isElf, readElf } from './elf.ts'
 import { PackagingError } from './error.ts'
+import { nativePackages } from './project.ts'
 import type { Source } from './source.ts'
 import type { Target } from './target.ts'
 import { copyFile, copyTree, filesBelow, findIn, normalize } from './tree.ts'
@@ -87,13 +89,13 @@ export function putAgent(
   mkdirSync(agent, { recursive: true })
   writeFileSync(join(agent, 'package.json'), `${JSON.stringify(about, undefined, 2)}\n`)
   copyFile(join(project, 'LICENSE'), join(agent, 'LICENSE'))
-  for (const folder of sourceFolders(project))
-    copyTree(join(built, folder), join(agent, 'build', folder), (path) => path.endsWith('.js'))
+  copyTree(join(built, 'bundle'), join(agent, 'build'), () => true)
   copyTree(join(built, 'console'), join(agent, 'build/console'), () => true)
-  copyFile(join(built, 'main.js'), join(agent, 'build/main.js'))
-  const cli = readFileSync(join(built, 'cli.js'), 'utf8')
+  const cli = readFileSync(join(built, 'bundle/cli.js'), 'utf8')
   writeFileSync(join(agent, 'build/cli.js'), cli.replace(/^#!.*/, '#!/usr/bin/node'))
-  copyTree(modules, join(agent, 'node_modules'), (path) => isUsed(path, target))
+  const needed = withDependencies(modules, nativePackages)
+  const isNeeded = (path: string) => needed.some((name) => path.startsWith(`${name}/`))
+  copyTree(modules, join(agent, 'node_modules'), (path) => isNeeded(path) && isUsed(path, target))
 }
 
 /** Copies the etcd server from the folder of `fetchEtcd` to where cluster/etcd/binary.ts looks for it. */
@@ -103,21 +105,23 @@ export function putEtcd(agent: string, copyright: string, etcd: string, { node }
   copyFile(require(root, 'usr/share/doc/etcd-server/copyright'), copyright)
 }
 
-/** Returns the compiled folders that belong to the agent. */
-function sourceFolders(project: string): readonly string[] {
-  const { include } = JSON.parse(readFileSync(join(project, 'tsconfig.json'), 'utf8'))
-  const others = ['*.ts', 'test', 'packaging']
-  return include.filter((folder: string) => !others.includes(folder))
+/** Returns the names of packages and of all installed packages that they need. */
+function withDependencies(modules: string, names: readonly string[]): readonly string[] {
+  const all = new Set(names)
+  for (const name of all) {
+    const about = JSON.parse(readIfThere(join(modules, name, 'package.json')) ?? '{}')
+    for (const one of Object.keys({ ...about.dependencies, ...about.optionalDependencies }))
+      all.add(one)
+  }
+  return [...all]
 }
 
 /** Returns false for the sources, types, documents and foreign binaries in npm packages. */
 function isUsed(path: string, { node }: Target): boolean {
-  if (/(^|\/)\.|^(@types|undici-types)\//.test(path) || /^koffi\/(vendor|doc)\//.test(path))
-    return false
+  if (/(^|\/)\./.test(path) || /^koffi\/(vendor|doc)\//.test(path)) return false
   if (/(^|\/)(test|tests|docs?|examples?|benchmarks?)\//.test(path)) return false
-  if (/^zod\/src\//.test(path)) return false
   if (path.endsWith('.node')) return isPrebuiltFor(path, node)
-  return /\.(js|cjs|mjs|json|proto)$/.test(path) || /(^|\/)(LICEN[CS]E|NOTICE|COPYING)/i.test(path)
+  return /\.(js|cjs|mjs|json)$/.test(path) || /(^|\/)(LICEN[CS]E|NOTICE|COPYING)/i.test(path)
 }
 
 function isPrebuiltFor(path: string, node: Target['node']): boolean {

@@ -1,0 +1,90 @@
+/**
+ * The bundle in build/bundle, which all packages run. Node.js needs longer to find and link a thousand modules than to
+ * run them. Each `import()` stays a separate file, so the code of an unused feature is not loaded.
+ */
+import { chmodSync, existsSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { join, relative } from 'node:path'
+import { build, type Plugin } from 'rolldown'
+import { runAsProgram } from './command.ts'
+import { about, bundled, nativePackages, project } from './project.ts'
+
+/** The programs by the name of their file. Each is bundled separately, so that it contains only what it uses. */
+const entries = {
+  main: 'main.ts',
+  worker: 'agent/worker/worker.ts',
+  cli: 'cli.ts',
+  command: 'cli/command.ts',
+  cni: 'cli/cni.ts',
+  netavark: 'cli/netavark.ts',
+  'mm-ctl': 'cli/mm-ctl.ts',
+  'doctor-endpoint': 'cli/midonet/doctor-endpoint.ts',
+} as const
+
+/**
+ * The parts of dockerode for SSH and for image builds, and the character sets of express. The agent uses a Unix socket,
+ * builds nothing, and decodes the bodies of requests itself.
+ */
+const unused = [
+  /\/(dockerode\/lib\/(session|buildkit)|docker-modem\/lib\/ssh|tar-fs\/index)\.js$/,
+  /\/iconv-lite\/encodings\/(dbcs-data|sbcs-data-generated)\.js$/,
+]
+
+const adapt: Plugin = {
+  name: 'adapt',
+  resolveId: {
+    filter: { id: /^\.\/main\.js$/ },
+    handler: (id, importer) =>
+      importer === join(project, entries.cli) ? { id, external: true } : undefined,
+  },
+  load: { filter: { id: unused }, handler: () => 'module.exports = {}' },
+  // V8 keeps the text of a file in memory, with two bytes for each character if any character needs them.
+  generateBundle(_, files) {
+    const escaped = (one: string) => `\\u${one.charCodeAt(0).toString(16).padStart(4, '0')}`
+    for (const file of Object.values(files))
+      if (file.type === 'chunk') file.code = file.code.replace(/[^\n -~\t]/g, escaped)
+  },
+}
+
+/** Returns the ids of the bundled modules. */
+async function bundle(name: string, entry: string): Promise<readonly string[]> {
+  const { output } = await build({
+    cwd: project,
+    input: { [name]: entry },
+    platform: 'node',
+    external: [...nativePackages],
+    resolve: { extensionAlias: { '.js': ['.js', '.ts'] } },
+    plugins: [adapt],
+    // protobufjs and depd use it.
+    checks: { eval: false },
+    output: {
+      dir: bundled,
+      chunkFileNames: `${name}-[name].js`,
+      comments: false,
+      sourcemap: true,
+      sourcemapExcludeSources: true,
+      sourcemapPathTransform: (source) => relative(project, join(bundled, source)),
+    },
+  })
+  return output.flatMap((file) => (file.type === 'chunk' ? file.moduleIds : []))
+}
+
+/** Returns the licenses of the packages that the modules belong to. */
+function licensesOf(modules: readonly string[]): string {
+  const folders = modules.flatMap(
+    (id) => /^\/.*\/node_modules\/(@[^/]+\/)?[^/]+/.exec(id)?.[0] ?? [],
+  )
+  const sections = [...new Set(folders)].filter(existsSync).map((folder) => {
+    const read = (name: string) => readFileSync(join(folder, name), 'utf8').trim()
+    const { name, version, license } = JSON.parse(read('package.json'))
+    const texts = readdirSync(folder).filter((one) => /^(LICEN[CS]E|NOTICE|COPYING)/i.test(one))
+    return [`${name} ${version} (${license})`, ...texts.map(read)].join('\n\n')
+  })
+  return `${[...new Set(sections)].sort().join(`\n\n${'-'.repeat(72)}\n\n`)}\n`
+}
+
+await runAsProgram(import.meta.url, async () => {
+  rmSync(bundled, { recursive: true, force: true })
+  const modules = await Promise.all(Object.entries(entries).map((entry) => bundle(...entry)))
+  writeFileSync(join(bundled, 'LICENSES.txt'), licensesOf(modules.flat()))
+  for (const path of Object.values(about().bin)) chmodSync(join(project, path), 0o755)
+})
