@@ -222,21 +222,23 @@ const schema = z.strictObject({
       'File that receives a JSON line for each denied connection, or `journal` for the agent log.',
     ),
   flowLimit: integer(1000, 65_000)
-    .default(65_000)
+    .optional()
     .describe(
-      'Maximum number of kernel flows (1000 to 65000). The port with the most flows loses its idle ones first.',
+      'Maximum number of kernel flows (1000 to 65000). If empty, 32500 for each GiB of memory.',
     ),
   connectionLimit: integer(1024, 4_194_304)
-    .default(262_144)
+    .optional()
     .describe(
-      'Size of the eBPF connection table (1024 to 4194304). A connection with NAT uses two entries.',
+      'Size of the eBPF connection table (1024 to 4194304). If empty, 32768 for each GiB, up to 262144.',
     ),
   portConnectionLimit: integer(64, 4_194_304)
-    .default(65_536)
-    .describe('Maximum number of open connections per container port (64 to 4194304).'),
+    .optional()
+    .describe(
+      'Maximum open connections per container port (64 to 4194304). If empty, 8192 per GiB, up to 65536.',
+    ),
 })
 
-/** The validated settings, with defaults filled in. */
+/** The validated settings, with defaults filled in. Those of the limits depend on the host (host/capacity.ts). */
 export type Settings = z.infer<typeof schema>
 
 /** An invalid setting. The message names the variable and the expected value. */

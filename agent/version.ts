@@ -1,7 +1,5 @@
 /** The product version. */
-import { readFileSync } from 'node:fs'
+import { readVersion } from '../text/installation.ts'
 
-/** The version in package.json, which is two folders above the built file. */
-export const version: string = JSON.parse(
-  readFileSync(new URL('../../package.json', import.meta.url), 'utf8'),
-).version
+/** The version in package.json. */
+export const version: string = readVersion()

@@ -21,11 +21,18 @@ export interface TraceSource {
   dpctl(command: DpctlCommand, words: readonly string[]): Promise<unknown>
 }
 
-/** With `check`, the agent first compares Docker and the host with the store again. */
-export function statusRoutes(status: (options: { check: boolean }) => Promise<unknown>): Routes {
+/** The query of `GET /status`. */
+export interface StatusQuery {
+  /** The agent first compares Docker and the host with the store again. */
+  readonly check?: boolean
+  /** The networks, endpoints and uplinks of other hosts are left out. */
+  readonly local?: boolean
+}
+
+export function statusRoutes(status: (query: StatusQuery) => Promise<unknown>): Routes {
   return (app) =>
     app.get('/status', ({ query }, response) =>
-      respond(response, status({ check: query.check === 'true' })),
+      respond(response, status({ check: query.check === 'true', local: query.local === 'true' })),
     )
 }
 

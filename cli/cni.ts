@@ -1,8 +1,8 @@
 #!/usr/bin/env node
+import { readVersion } from '../text/installation.ts'
 /** The `midonet-cni` executable, which container runtimes run as a CNI plugin. */
 import { runCni } from './cni/command.ts'
 import { versions } from './cni/result.ts'
-import { readVersion } from './cni/version.ts'
 
 // Nomad runs each plugin without a command, and reads the version from the text that the reference plugins print.
 if (process.env.CNI_COMMAND === undefined && process.env.CNI_CONTAINERID === undefined)

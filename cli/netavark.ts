@@ -1,7 +1,7 @@
 #!/usr/bin/env node
+import { readVersion } from '../text/installation.ts'
 /** The `midonet-netavark` executable, which Podman runs as a netavark plugin. */
 import { runNetavark } from './cni/netavark.ts'
-import { readVersion } from './cni/version.ts'
 
 const { status, reply } = await runNetavark(
   process.argv.slice(2),

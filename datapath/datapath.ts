@@ -328,6 +328,8 @@ export interface Datapath {
   wait(timeoutMs: number): void
 
   counters(): DatapathCounters
+  /** Returns the kernel's memory for the maps, if the datapath has any. */
+  mapBytes?(): number
   /** Releases the datapath. Flows and ports stay in the kernel and keep forwarding. */
   close(): void
 }

@@ -515,6 +515,7 @@ export class Forwarder {
       preparedFlows: this.#flows.table.pinned,
       flowLimit: this.#flows.limit,
       masks,
+      mapBytes: this.#datapath.mapBytes?.(),
       upcalls,
       lost,
       overruns,

@@ -17,6 +17,8 @@ export interface ForwarderStatus extends DeliveryCounters, FlowCounters {
   readonly preparedFlows: number
   readonly flowLimit: number
   readonly masks: number
+  /** The kernel's memory for the eBPF maps. */
+  readonly mapBytes: number | undefined
   readonly upcalls: number
   /** The upcalls that were lost between the kernel and the agent. */
   readonly lost: number

@@ -17,7 +17,7 @@ try {
     'sh',
     '-c',
     'mkdir /run/bin; ln -s "$0" /run/bin/midonet; ln -s "$1" /run/bin/node',
-    `${built}cli.js`,
+    `${built}bundle/cli.js`,
     process.execPath,
   )
   const given = process.argv.slice(2)

@@ -1,6 +1,16 @@
 /** Reading and writing of state files. The commands and the forwarding worker use these functions too. */
+
 import { randomUUID } from 'node:crypto'
-import { readFileSync, realpathSync, renameSync, rmSync, statSync, writeFileSync } from 'node:fs'
+import {
+  appendFileSync,
+  existsSync,
+  readFileSync,
+  realpathSync,
+  renameSync,
+  rmSync,
+  statSync,
+  writeFileSync,
+} from 'node:fs'
 import { hasCode } from './error.ts'
 
 /** The options of `writeAtomic`. */
@@ -58,6 +68,34 @@ export function readIfExists(path: string): string | undefined {
   } catch (error) {
     if (hasCode(error, 'ENOENT')) return undefined
     throw error
+  }
+}
+
+/** A file of JSON lines to which changes are appended. It is rewritten when it has doubled, and after a failure. */
+export class LineFile {
+  readonly #path: string
+  readonly #growth: number
+  /** The number of lines that may be appended. The first write replaces the file, whose last line may be torn. */
+  #room = -1
+
+  /** `growth` is the number of lines by which even a short file may grow. */
+  constructor(path: string, growth: number) {
+    this.#path = path
+    this.#growth = growth
+  }
+
+  /** Appends `changes`, or replaces the file with `all`, which must contain them. */
+  write(changes: readonly unknown[], all: () => readonly unknown[]): void {
+    const room = this.#room - changes.length
+    this.#room = -1
+    if (room >= 0 && existsSync(this.#path)) {
+      appendFileSync(this.#path, toJsonLines(changes))
+      this.#room = room
+      return
+    }
+    const lines = all()
+    writeAtomic(this.#path, toJsonLines(lines), { mode: 0o600 })
+    this.#room = lines.length + this.#growth
   }
 }
 

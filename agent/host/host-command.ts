@@ -1,14 +1,16 @@
 /** Installation of the `midonet` command in the state directory, because a managed plugin cannot install it. */
+
 import { chmodSync, copyFileSync, renameSync } from 'node:fs'
 import { join } from 'node:path'
 import { errorMessage } from '../../text/error.ts'
+import { installedPath } from '../../text/installation.ts'
 
 /** Copies the command. A failure, such as a full disk, does not stop the agent. */
 export function installHostCommand(stateDir: string): void {
   const file = join(stateDir, 'midonet')
   const fresh = join(stateDir, 'midonet.new')
   try {
-    copyFileSync(new URL('../../../host-command', import.meta.url), fresh)
+    copyFileSync(installedPath('host-command'), fresh)
     chmodSync(fresh, 0o755)
     renameSync(fresh, file)
   } catch (error) {

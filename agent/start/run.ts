@@ -1,4 +1,5 @@
 /** The agent's process: its environment, its signals and its end. */
+
 import type { EarlySocket } from '../../api/early-socket.ts'
 import { withCluster } from '../../cluster/settings.ts'
 import { fastPathRemoved } from '../../diagnostics/status/fast-path.ts'
@@ -6,6 +7,7 @@ import { checkProxySocket } from '../../driver/api-proxy/socket-path.ts'
 import { Emitter } from '../../runtime/emitter.ts'
 import { Scope } from '../../runtime/scope.ts'
 import { errorMessage } from '../../text/error.ts'
+import { stackOf } from '../../text/stack.ts'
 import { markNamespace } from '../host/namespace-mark.ts'
 import { createStopper } from '../restart.ts'
 import { doubtfulVariables, readSettings } from '../settings.ts'
@@ -15,6 +17,10 @@ import { startAgent } from './start.ts'
 
 /** Runs the agent until SIGTERM or SIGINT. `earlySocket` is the managed plugin's socket, which is already open. */
 export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
+  process.on('uncaughtException', (error) => {
+    console.error(`midonet: the agent failed: ${stackOf(error)}`)
+    process.exit(1)
+  })
   const given = readSettings(process.env)
   const settings = withCluster(given)
   checkProxySocket(settings)

@@ -5,6 +5,7 @@
  * The scope undoes this. Its drain steps are those of the features, then the closing of the sockets, and then the end
  * of the forwarding worker. The store is opened before all its users, and therefore closes after them.
  */
+
 import { mkdirSync } from 'node:fs'
 import { createApi, createFrontApi } from '../../api/api.ts'
 import { driverRoutes } from '../../api/driver.ts'
@@ -28,6 +29,7 @@ import { errorMessage } from '../../text/error.ts'
 import { DeletionGuard } from '../../topology/deletion-guard.ts'
 import type { Revision, Store } from '../../topology/store/store.ts'
 import type { Core } from '../core.ts'
+import { capacityOf } from '../host/capacity.ts'
 import { followHost } from '../host/host.ts'
 import { installHostCommand } from '../host/host-command.ts'
 import { loadHostId } from '../host/host-id.ts'
@@ -189,13 +191,21 @@ function superviseWorker(
   store: Store,
   hostId: string,
 ): WorkerSupervisor {
-  const { flowLimit, connectionLimit, portConnectionLimit, datapath, stateDir } = settings
+  const { connectionLimit, datapath, stateDir } = settings
+  const capacity = capacityOf()
+  const { flowLimit = capacity.flowLimit, portConnectionLimit = capacity.connectionLimit / 4 } =
+    settings
   return new WorkerSupervisor(scope, {
     store,
     startThread: platform.startThread,
     settings: {
       flowLimit,
-      connectionLimit,
+      sizes: {
+        flows: flowLimit,
+        floodNodes: capacity.floodNodes,
+        connections: connectionLimit ?? capacity.connectionLimit,
+        keepsConnections: connectionLimit === undefined,
+      },
       portConnectionLimit,
       hostId,
       datapath,

@@ -9,7 +9,7 @@ import { DatapathError } from '../../datapath/datapath.ts'
 import { findExisting } from '../../datapath/ebpf/adopt.ts'
 import { detach } from '../../datapath/ebpf/attach.ts'
 import { openEbpfDatapath } from '../../datapath/ebpf/ebpf-datapath.ts'
-import { closeMaps } from '../../datapath/ebpf/maps.ts'
+import { closeMaps, type MapSizes } from '../../datapath/ebpf/maps.ts'
 import { NetlinkSocket } from '../../datapath/linux/netlink.ts'
 import { listLinks, routeProtocol } from '../../datapath/linux/rtnetlink.ts'
 import type { OvsDatapath } from '../../datapath/ovs/ovs-datapath.ts'
@@ -23,7 +23,9 @@ export interface OpenedDatapath {
 }
 
 /** The settings that determine the datapath. */
-export type DatapathSettings = Pick<Settings, 'datapath' | 'connectionLimit' | 'stateDir'>
+export type DatapathSettings = Pick<Settings, 'datapath' | 'stateDir'> & {
+  readonly sizes: MapSizes
+}
 
 const name = 'midonet'
 
@@ -53,10 +55,10 @@ export async function cleanDatapath(stateDir: string): Promise<void> {
 
 async function choose({
   datapath: choice,
-  connectionLimit,
+  sizes,
   stateDir,
 }: DatapathSettings): Promise<OpenedDatapath> {
-  const ebpf = (why: string) => ({ datapath: openEbpfDatapath({ name, connectionLimit }), why })
+  const ebpf = (why: string) => ({ datapath: openEbpfDatapath({ name, sizes }), why })
   const ovs = async (why: string) => {
     const { openOvsDatapath } = await import('../../datapath/ovs/ovs-datapath.js')
     return { datapath: openOvsDatapath({ name }), why }

@@ -18,12 +18,13 @@ import type { Scope } from '../../runtime/scope.ts'
 import { orAfter } from '../../runtime/wait.ts'
 import type { ResolvedAddress } from '../../simulator/compile/port-policy.ts'
 import { errorMessage, withTimeout } from '../../text/error.ts'
-import type { Kind } from '../../topology/model.ts'
-import type { Change, ChangeBatch, Revision, Store } from '../../topology/store/store.ts'
+import { stackOf } from '../../text/stack.ts'
+import type { Change, Revision, Store } from '../../topology/store/store.ts'
 import { encryptedZone } from '../../topology/tunnel.ts'
 import { AppliedMark } from './applied-mark.ts'
 import { closeLeakedDescriptors } from './leaked-descriptors.ts'
 import { LearnedStateWriter } from './learned-state.ts'
+import { Reach } from './reach.ts'
 import type {
   WorkerData,
   WorkerMessage,
@@ -47,6 +48,8 @@ export const limits = {
   restartMsMax: 5_000,
   /** V8 shrinks a young generation from the event loop, which the worker never runs. The default is 48. */
   youngGenerationMb: 6,
+  /** The time for which the worker keeps devices that are out of reach. A network is often used again soon. */
+  shrinkMs: 60_000,
 } as const
 
 /** The forwarding worker timed out, is not running, rejected the input of a call, or failed in a call. */
@@ -59,46 +62,6 @@ export class ForwardingError extends Error {
     this.code = code
   }
 }
-
-/** The object kinds that the worker needs. */
-const kindsForwarded: ReadonlySet<Kind> = new Set([
-  'host',
-  'bridge',
-  'router',
-  'port',
-  'route',
-  'binding',
-  'chain',
-  'rule',
-  'addressGroup',
-  'groupedAddress',
-  'portGroup',
-  'dhcpSubnet',
-  'dhcpHost',
-  'qosPolicy',
-  'traceRequest',
-  'loadBalancer',
-  'balancerPool',
-  'poolMember',
-  'vip',
-  'healthMonitor',
-  'mirror',
-  'bgpPeer',
-  'learnedRoute',
-  'tunnelZone',
-  'zoneMember',
-  'hostAlive',
-  'hostFormat',
-  'portActive',
-  'learnedMac',
-  'learnedNeighbor',
-  'vtepPort',
-  'natShare',
-  'network',
-  'endpoint',
-  'dockerName',
-  'uplink',
-])
 
 /** The part of a worker thread that the supervisor uses. */
 export type WorkerThread = EventEmitter & Pick<Worker, 'postMessage' | 'terminate'>
@@ -155,6 +118,8 @@ export class WorkerSupervisor {
   /** The callers survive a restart of the worker. */
   readonly #progress: Progress
   readonly #loop: Loop
+  readonly #reach: Reach
+  readonly #shrinking: Loop
   readonly #started: Promise<void>
   #allowStart = () => {}
   #resolved: () => readonly ResolvedAddress[] = () => []
@@ -194,10 +159,16 @@ export class WorkerSupervisor {
       problem: (reason) => ({ code: 'forwarding-stopped', reason }),
       pass: () => this.#ensureWorker(),
     })
+    this.#reach = new Reach(store, settings.hostId)
+    this.#shrinking = scope.loop({
+      name: 'forwarding-reach',
+      firstMs: idle,
+      pass: () => this.#send(this.#reach.shrink()),
+    })
     scope.watch({
       name: 'forwarding-changes',
       source: store,
-      handle: (batch) => this.#feed(batch),
+      handle: ({ changes, revision }) => this.#send(this.#reach.follow(changes), revision),
       // A new worker receives the whole topology.
       resync: async () => void (await this.#worker?.terminate()),
     })
@@ -253,6 +224,9 @@ export class WorkerSupervisor {
     ...args: Parameters<WorkerMethods[M]>
   ): Promise<ReturnType<WorkerMethods[M]>> {
     if (this.#worker === undefined) throw this.#stopped()
+    const [port] = args
+    if ((method === 'trace' || method === 'traceRoundTrip') && typeof port === 'string')
+      this.#send(this.#reach.include(port))
     const id = this.#nextRequest++
     const result = new Promise<ReturnType<WorkerMethods[M]>>((resolve, reject) => {
       // The result crosses the thread boundary without its type.
@@ -321,10 +295,13 @@ export class WorkerSupervisor {
     })
     worker.on('error', (error: Error) => {
       this.#lastError = error.message
-      console.error(`midonet: the forwarding worker failed: ${error.message}`)
+      console.error(
+        `midonet: the forwarding worker failed: ${'code' in error ? error.message : stackOf(error)}`,
+      )
     })
     this.#sent = store.revision
-    this.#post({ kind: 'snapshot', batch: snapshotOf(store, settings), resolved })
+    const changes = this.#reach.restart().filter((one) => isAllowed(one, settings))
+    this.#post({ kind: 'snapshot', batch: { revision: store.revision, changes }, resolved })
     if (!(await isReady))
       throw new ForwardingError('STOPPED', this.#lastError ?? 'the worker exited')
   }
@@ -342,13 +319,12 @@ export class WorkerSupervisor {
     if (wakeFd !== undefined) this.#loop.within(limits.restartMs)
   }
 
-  #feed(batch: ChangeBatch): void {
-    const changes = batch.changes.filter((change) =>
-      isForwarded(change, this.#dependencies.settings),
-    )
+  #send(reached: readonly Change[], revision = this.#sent): void {
+    if (this.#reach.mayShrink) this.#shrinking.within(limits.shrinkMs)
+    const changes = reached.filter((change) => isAllowed(change, this.#dependencies.settings))
     if (changes.length === 0) return
-    this.#sent = batch.revision
-    this.#post({ kind: 'batch', batch: { revision: batch.revision, changes } })
+    this.#sent = revision
+    this.#post({ kind: 'batch', batch: { revision, changes } })
   }
 
   #post(request: WorkerRequest): void {
@@ -436,18 +412,9 @@ function stopping(): ForwardingError {
 
 const wakeToken = new Uint8Array(new BigUint64Array([1n]).buffer)
 
-function snapshotOf(store: Store, settings: WorkerSettings): ChangeBatch {
-  const changes: Change[] = []
-  // The type checker cannot see that the kind and the value match.
-  for (const kind of kindsForwarded)
-    for (const value of store.list(kind))
-      changes.push({ kind, id: value.id, value, before: undefined } as Change)
-  return { revision: store.revision, changes: changes.filter((one) => isForwarded(one, settings)) }
-}
-
 /** An outdated replica or a restored backup may list an encrypting host in a zone that is not encrypted. */
-function isForwarded(change: Change, { hostId, isEncryptedOnly }: WorkerSettings): boolean {
-  if (change.kind !== 'zoneMember' || !isEncryptedOnly) return kindsForwarded.has(change.kind)
+function isAllowed(change: Change, { hostId, isEncryptedOnly }: WorkerSettings): boolean {
+  if (change.kind !== 'zoneMember' || !isEncryptedOnly) return true
   const member = change.value ?? change.before
   return member?.host !== hostId || member.zone === encryptedZone
 }

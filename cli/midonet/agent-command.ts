@@ -1,5 +1,7 @@
 /** The options and the connection that all commands which query an agent share. */
+
 import type { Command } from 'commander'
+import type { StatusQuery } from '../../api/diagnostics.ts'
 import type { Status } from '../../diagnostics/status/status.ts'
 import { agentSocket } from '../agent-socket.ts'
 import { Client } from '../client.ts'
@@ -44,12 +46,13 @@ export function printJson(value: unknown): void {
   console.log(JSON.stringify(value, null, 2))
 }
 
-/** Requests the agent's status. */
-export async function readStatus(client: Client): Promise<Status> {
-  return (await client.call('GET', '/status')) as Status
+/** Requests the agent's status. A check can take a few seconds. */
+export async function readStatus(client: Client, query: StatusQuery = {}): Promise<Status> {
+  const { check = false, local = false } = query
+  return (await client.call('GET', `/status?check=${check}&local=${local}`)) as Status
 }
 
-/** Requests the status after the agent has checked Docker and the host again, which can take a few seconds. */
-export async function readCheckedStatus(client: Client): Promise<Status> {
-  return (await client.call('GET', '/status?check=true')) as Status
+/** Requests the status without the lists of other hosts, which are long in a large cluster. */
+export function readLocalStatus(client: Client): Promise<Status> {
+  return readStatus(client, { local: true })
 }

@@ -8,7 +8,7 @@ import type {
 } from '../../api/cluster.ts'
 import { escapeLines } from '../../text/escape.ts'
 import { CliError } from '../error.ts'
-import { type AgentOptions, readStatus, withAgent } from './agent-command.ts'
+import { type AgentOptions, readLocalStatus, withAgent } from './agent-command.ts'
 import { summaryOf } from './cluster-view.ts'
 import { CommandError } from './error.ts'
 
@@ -58,7 +58,7 @@ async function changeOnce(request: ClusterRequest, before: ClusterStatus): Promi
 async function waitForHosts(): Promise<void> {
   progress('waiting for the other hosts to write their containers back')
   for (const endMs = performance.now() + limits.writeBackMs; ; await sleep(5 * limits.pollMs)) {
-    const { problemDetails = [] } = await withAgent({}, readStatus)
+    const { problemDetails = [] } = await withAgent({}, readLocalStatus)
     const problem = problemDetails.find(({ code }) => /^(store|etcd)-/.test(code))
     if (problem === undefined) return
     if (performance.now() > endMs) return progress(`warning: ${problem.message}`)
@@ -74,7 +74,7 @@ async function waitForAgent(absentMs: number, before?: ClusterStatus): Promise<C
       const status = await readCluster({})
       seenMs = performance.now()
       if (status.isChanging || status.agentStarted === before?.agentStarted) continue
-      if (before === undefined || (await withAgent({}, readStatus)).ready) return status
+      if (before === undefined || (await withAgent({}, readLocalStatus)).ready) return status
     } catch (error) {
       // An agent that takes long to start, for example without a quorum, lets the request time out.
       if (error instanceof CliError && error.cause === 'TIMEOUT') {

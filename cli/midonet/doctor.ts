@@ -10,7 +10,7 @@ import { table } from '../../text/table.ts'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import type { Client } from '../client.ts'
 import { requestJson } from '../json-request.ts'
-import { readCheckedStatus } from './agent-command.ts'
+import { readStatus } from './agent-command.ts'
 import { checkConnectivity } from './doctor-stream.ts'
 
 const limits = {
@@ -71,7 +71,7 @@ export async function runChecks(
   }
   let failure: unknown
   try {
-    status = await readCheckedStatus(client)
+    status = await readStatus(client, { check: true })
     unlisted = problemsOf(status)
   } catch (error) {
     failure = error

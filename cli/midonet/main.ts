@@ -12,7 +12,7 @@ import {
   type AgentOptions,
   agentCommand,
   printJson,
-  readStatus,
+  readLocalStatus,
   type TextResponse,
   withAgent,
 } from './agent-command.ts'
@@ -147,7 +147,7 @@ addStoreCommands(program)
 agentCommand('version', program)
   .description('Show the client and agent versions')
   .action(async (options: AgentOptions & { readonly json?: boolean }) => {
-    const running = await withAgent(options, readStatus).then(
+    const running = await withAgent(options, readLocalStatus).then(
       (status) => status.version,
       () => undefined,
     )
@@ -170,7 +170,7 @@ async function binding(client: Client, words: readonly string[] = []) {
   const [port, name, ...rest] = words
   if (port === undefined || name === undefined || rest.length > 0)
     throw new CommandError('--bind-port requires two arguments: PORT INTERFACE')
-  const { host } = await readStatus(client)
+  const { host } = await readLocalStatus(client)
   const value = { id: port, host: host.id, interface: name }
   return { op: 'create', kind: 'binding', id: port, value } as const
 }

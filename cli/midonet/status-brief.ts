@@ -7,6 +7,7 @@ import {
   type EndpointStatus,
   formatEncryption,
   formatFastPath,
+  formatMemory,
   formatSessions,
   formatVips,
   formatVteps,
@@ -44,6 +45,7 @@ export function formatBrief(
     ...problems.map((problem) => `PROBLEM ${problem}`),
     ...(status.notes ?? []).map((note) => `NOTE ${note}`),
     `midonet ${status.version}, up ${duration(status.upS)}, datapath ${datapath.kind}, store ${kept}`,
+    ...formatMemory(status),
     ...formatEncryption(status),
     ...formatFastPath(status),
   ]

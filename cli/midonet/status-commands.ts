@@ -5,7 +5,6 @@ import {
   type AgentOptions,
   agentCommand,
   printJson,
-  readCheckedStatus,
   readStatus,
   type TextResponse,
   withAgent,
@@ -33,10 +32,9 @@ export function addStatusCommands(program: Command): void {
         throw new CommandError(
           `status takes no name; to see one container or network, run: midonet inspect ${name}`,
         )
-      const status = await withAgent(
-        options,
-        options.ready === true ? readStatus : readCheckedStatus,
-      )
+      const local = !(options.all || options.verbose || options.json)
+      const check = options.ready !== true
+      const status = await withAgent(options, (client) => readStatus(client, { check, local }))
       if (options.ready === true) {
         if (!status.ready)
           throw new CommandError(`the agent is not ready: ${status.problems.join('; ')}`)

@@ -1,12 +1,14 @@
 /** The lookup of the etcd server that a managed cluster runs. */
+
 import { execFile } from 'node:child_process'
 import { accessSync, constants, realpathSync, statSync } from 'node:fs'
 import { delimiter, isAbsolute, join } from 'node:path'
 import { promisify } from 'node:util'
+import { installedPath } from '../../text/installation.ts'
 import { refuse } from '../error.ts'
 
 /** The folder into which packaging/rootfs.ts puts etcd. One plugin contains the programs of both architectures. */
-const shipped = join(import.meta.dirname, '../../../libexec', process.arch)
+const shipped = installedPath('libexec', process.arch)
 
 /** The oldest release with learners. */
 const oldestMinor = 4

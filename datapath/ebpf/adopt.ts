@@ -4,7 +4,7 @@ import type { NetlinkSocket } from '../linux/netlink.ts'
 import { listLinks } from '../linux/rtnetlink.ts'
 import { findAttached } from './attach.ts'
 import { describeProgram } from './bpf.ts'
-import { adoptMaps, type Maps } from './maps.ts'
+import { adoptMaps, type MapSizes, type Maps } from './maps.ts'
 
 const debug = createDebug('midonet:datapath')
 
@@ -29,7 +29,7 @@ export interface ExistingState {
 export function findExisting(
   links: NetlinkSocket,
   name: string,
-  connectionLimit?: number,
+  sizes: MapSizes = {},
 ): ExistingState {
   const found = listLinks(links).flatMap((link) => {
     const attached = findAttached(links, link.index, name)
@@ -47,7 +47,7 @@ export function findExisting(
       programs.set(programId, { maps: details.mapIds.join(), count: 1 })
   }
   const [best] = [...programs].sort(([, a], [, b]) => b.count - a.count)
-  const maps = best === undefined ? undefined : adoptMaps(best[0], connectionLimit)
+  const maps = best === undefined ? undefined : adoptMaps(best[0], sizes)
   if (maps === undefined)
     debug('the existing flows are from an incompatible version; starting without flows')
   const ports = found.map(({ link, programId }) => ({

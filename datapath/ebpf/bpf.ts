@@ -289,7 +289,6 @@ export function openMap(id: number, shapes: readonly MapShape[]): BpfMap | undef
       view.getUint32(buffer, true) === mapTypes[candidate.type] &&
       view.getUint32(buffer + 8, true) === candidate.keySize &&
       view.getUint32(buffer + 12, true) === candidate.valueSize &&
-      (view.getUint32(buffer + 16, true) === candidate.count || candidate.type === 'recent') &&
       view.getUint32(buffer + 20, true) === mapFlags[candidate.type],
   )
   const count = view.getUint32(buffer + 16, true)

@@ -48,7 +48,14 @@ import { ConnectionMap } from './conntrack/connection-map.ts'
 import { FlowStore } from './flow-store.ts'
 import { table } from './layout.ts'
 import { Programs, raiseMemoryLimit } from './load.ts'
-import { closeMaps, createMaps, finishMigration, type Maps } from './maps.ts'
+import {
+  closeMaps,
+  createMaps,
+  finishMigration,
+  type MapSizes,
+  type Maps,
+  memoryOf,
+} from './maps.ts'
 import { MeterTable } from './meter.ts'
 import { PortTable } from './port-table.ts'
 import { mergeRecircState } from './recirculate.ts'
@@ -64,8 +71,8 @@ export interface EbpfSettings {
   readonly name?: string
   /** The age at which a port is promoted from a filter to tcx. */
   readonly promoteAfterMs?: number
-  /** The capacity of the connection table. The least recently used connections are evicted first. */
-  readonly connectionLimit?: number | undefined
+  /** The capacities of the maps. A missing one is that of the existing map, or else the largest default. */
+  readonly sizes?: MapSizes
   /** The monotonic clock by which the agent ages connections, in milliseconds. */
   readonly now?: () => number
 }
@@ -83,7 +90,7 @@ export type EbpfDatapath = Datapath & {
 export function openEbpfDatapath({
   name = 'midonet',
   promoteAfterMs = 5_000,
-  connectionLimit,
+  sizes = {},
   now = monotonicMs,
 }: EbpfSettings = {}): EbpfDatapath {
   raiseMemoryLimit()
@@ -97,10 +104,10 @@ export function openEbpfDatapath({
     opened.push(() => close(execute.fd))
     const monitor = monitorLinks({ linksOnly: true, isPolled: true })
     opened.push(() => monitor.close())
-    const left = findExisting(links, name, connectionLimit)
-    const maps = left.maps ?? createMaps(connectionLimit)
+    const left = findExisting(links, name, sizes)
+    const maps = left.maps ?? createMaps(sizes)
     opened.push(() => closeMaps(maps))
-    const programs = new Programs(name, maps, maps.oldConnections === undefined ? left.ports : [])
+    const programs = new Programs(name, maps, maps.hasNewMaps ? [] : left.ports)
     opened.push(() => programs.close())
     // Load the program now, so that the first port does not wait for the verifier.
     debug('%s: ports run program %d', name, programs.port.id)
@@ -359,6 +366,10 @@ class KernelDatapath implements EbpfDatapath {
       misses: counter(table.misses),
       portless: counter(table.noFreePort),
     }
+  }
+
+  mapBytes(): number {
+    return memoryOf(this.#dependencies.maps)
   }
 
   close(): void {

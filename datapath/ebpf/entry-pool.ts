@@ -11,6 +11,9 @@ const graceMs = 100
 export class EntryPool {
   readonly #now: () => number
   readonly #free: number[] = []
+  /** The entries from here to `#end` have never been used. */
+  #next: number
+  readonly #end: number
   /** The entries in their grace period, in order of release. */
   #released: { readonly index: number; readonly since: number }[] = []
   #releasedFrom = 0
@@ -23,12 +26,17 @@ export class EntryPool {
     inUse: (index: number) => boolean = () => false,
   ) {
     this.#now = now
-    for (let index = end - 1; index >= first; index--) if (!inUse(index)) this.#free.push(index)
+    this.#end = end
+    this.#next = end
+    while (this.#next > first && !inUse(this.#next - 1)) this.#next--
+    for (let index = this.#next - 1; index >= first; index--)
+      if (!inUse(index)) this.#free.push(index)
   }
 
   /** Allocates entries. @throws DatapathError `ENOSPC` */
   take(count: number): readonly number[] {
     if (this.#free.length < count) this.#wake()
+    while (this.#free.length < count && this.#next < this.#end) this.#free.push(this.#next++)
     if (this.#free.length < count)
       throw new DatapathError('ENOSPC', 'no flow entries left: remove flows first')
     return this.#free.splice(this.#free.length - count, count)

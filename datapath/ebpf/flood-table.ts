@@ -12,7 +12,7 @@ import { DatapathError } from '../datapath.ts'
 import type { Arena } from '../linux/syscall.ts'
 import { EntryPool } from './entry-pool.ts'
 import { tunnelFlags, tunnelKey } from './kernel.ts'
-import { floodNode, floodNodesMax } from './layout.ts'
+import { floodNode } from './layout.ts'
 
 /** An action that a flood may contain. */
 export type FloodAction = Extract<Action, { kind: 'output' | 'setTunnel' }>
@@ -37,6 +37,7 @@ export function isFloodAction(action: Action | undefined): action is FloodAction
 /** Stores and reads floods. */
 export class FloodTable {
   readonly #memory: Arena
+  readonly #capacity: number
   readonly #now: () => number
   readonly #usedLists: () => Iterable<number>
   readonly #pool: EntryPool
@@ -48,6 +49,7 @@ export class FloodTable {
   /** Adopts the nodes in `memory`. `usedLists` returns the lists that flows refer to. */
   constructor(memory: Arena, now: () => number, usedLists: () => Iterable<number>) {
     this.#memory = memory
+    this.#capacity = Math.floor(memory.bytes.length / floodNode.size)
     this.#now = now
     this.#usedLists = usedLists
     const lists = new Set(usedLists())
@@ -56,7 +58,7 @@ export class FloodTable {
       const tunnel = lists.has(index) ? undefined : this.#tunnelOf(index)
       this.#nodes.set(keyOf(lists.has(index), tunnel, this.#items(index)), index)
     }
-    this.#pool = new EntryPool(0, floodNodesMax, now, (index) => used.has(index))
+    this.#pool = new EntryPool(0, this.#capacity, now, (index) => used.has(index))
   }
 
   /** The number of nodes, including those that are not collected yet. */
@@ -76,7 +78,7 @@ export class FloodTable {
       }
     this.#collectedMs = this.#now()
     // Freed nodes have a grace period, so the next collection must come before the table is full.
-    const halfway = (used.size + floodNodesMax) / 2
+    const halfway = (used.size + this.#capacity) / 2
     this.#collectAt = Math.max(limits.collectFrom, Math.min(2 * used.size, halfway))
   }
 
@@ -150,7 +152,7 @@ export class FloodTable {
   }
 
   #items(index: number): readonly number[] {
-    if (index >= floodNodesMax) return []
+    if (index >= this.#capacity) return []
     const { view, words } = this.#memory
     const at = index * floodNode.size
     const count = Math.min(view.getUint32(at + floodNode.count, true), floodNode.itemsMax)
@@ -178,7 +180,7 @@ export class FloodTable {
   }
 
   #tunnelOf(index: number): SetTunnel | undefined {
-    if (index >= floodNodesMax) return undefined
+    if (index >= this.#capacity) return undefined
     const { view } = this.#memory
     const flags = view.getUint32(index * floodNode.size + floodNode.tunnelFlags, true)
     if (flags === 0) return undefined

@@ -17,7 +17,6 @@ import { EntryPool } from './entry-pool.ts'
 import { FloodTable } from './flood-table.ts'
 import {
   chainMax,
-  entriesMax,
   entry,
   executeEntries,
   guardedFlow,
@@ -67,12 +66,14 @@ export class FlowStore {
   #idEnd = 1
   readonly #slots: SlotList
   readonly #floods: FloodTable
+  readonly #entryCount: number
   readonly #now: () => number
 
   /** Adopts the flows in the maps. `now` is the monotonic clock in milliseconds. See `Programs.floods`. */
   constructor(maps: Maps, now: () => number, withFloods = false) {
     this.#maps = maps
     this.#now = now
+    this.#entryCount = maps.byName.entries.shape.count
     this.#masks = new MaskTable(maps.table)
     this.#guards = new GuardTable(maps.entries)
     this.#counters = new FlowCounters(maps)
@@ -83,7 +84,7 @@ export class FlowStore {
       ...this.#earlier.flatMap(([, chain, guard]) => [...chain, guard]),
     ])
     this.#masks.prune()
-    this.#pool = new EntryPool(executeEntries, entriesMax, now, (index) => used.has(index))
+    this.#pool = new EntryPool(executeEntries, this.#entryCount, now, (index) => used.has(index))
     this.#floods = new FloodTable(maps.floods, now, () => this.#floodLists())
     this.#slots = new SlotList(withFloods ? this.#floods : undefined)
   }
@@ -257,7 +258,8 @@ export class FlowStore {
       flows.keyWords.set(key)
       if (!flows.lookup()) continue
       const value = flows.valueView.getUint32(0, true)
-      const isKnown = value % guardedFlow < entriesMax && value < earlierGuardedFlow + guardedFlow
+      const isKnown =
+        value % guardedFlow < this.#entryCount && value < earlierGuardedFlow + guardedFlow
       if (isKnown && this.#masks.isSet(key[maskIdWord] ?? masksMax)) found.push([key, value])
       else flows.remove()
     }
@@ -401,7 +403,7 @@ export class FlowStore {
     const { bytes, view } = this.#maps.entries
     const chain: number[] = []
     let index = head
-    while (chain.length < chainMax && index < entriesMax) {
+    while (chain.length < chainMax && index < this.#entryCount) {
       chain.push(index)
       const way = index * entry.size + entry.slots + (entry.slotCount - 1) * entry.slotSize
       if (bytes[way] !== slot.next) break

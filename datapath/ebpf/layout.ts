@@ -33,7 +33,12 @@ export const flowsMax = 65_536
 /** The number of entries reserved for `execute`. They precede the entries of flows. */
 export const executeEntries = 8
 /** The size of `entries`. The extra 50% is for long action lists and for entries awaiting reuse. */
-export const entriesMax = executeEntries + flowsMax + flowsMax / 2
+export const entriesMax = entriesFor(flowsMax)
+
+/** Returns the size of `entries` for a number of flows. */
+export function entriesFor(flows: number): number {
+  return executeEntries + Math.max(16_384, Math.ceil(1.5 * flows))
+}
 /** The maximum number of vports. */
 export const portsMax = 4096
 /** The maximum number of entries in the chain of one flow. */
@@ -66,6 +71,8 @@ export const table = {
   hasNewConnections: 116,
   /** The number of keys written to `provisional`, modulo 2^32. */
   provisionalCount: 120,
+  /** One less than the used size of `closed` and `provisional`. */
+  ringMask: 124,
   /** The programs of earlier versions write to the bytes from 128 up to here. */
   masks: 1152,
   maskSize: 88,
@@ -314,11 +321,11 @@ export const numbers = { next: 0, acknowledged: 4, createdAt: 0 } as const
 export const createdShift = 20
 /** Distinguishes an index in `closed` from an index in `provisional`. */
 export const closedMark = 0x8000
-/** The number of closed connections that stay in the table. Must be a power of two, at most 2^15. */
+/** The most closed connections that stay in the table. Must be a power of two, at most 2^15. */
 export const closedMax = 32_768
 /** The time without an agent after which the connection counts are too old to enforce limits with. */
 export const countStaleMs = 5_000
-/** The default capacity of the connection table. */
+/** The largest default capacity of the connection table. */
 export const connectionsMax = 262_144
 /** Field offsets in a value of `zones`. */
 export const zone = { live: 0, limit: 4, dropped: 8, size: 16 } as const
@@ -329,7 +336,7 @@ export const datagram = { passedAt: 0, state: 8, other: 12, size: 48 } as const
 /** The capacity of `datagrams`. */
 export const datagramsMax = 4_096
 /** Extra capacity in `connections`, because an LRU map reserves free entries for each CPU. */
-export const spareConnections = 16_384
+export const spareConnections = { perCpu: 256, most: 16_384 } as const
 
 /** The names by which the programs refer to their maps. */
 export type MapName =

@@ -1,5 +1,6 @@
 /** The maps of one datapath. They are either created, or adopted through the programs of a previous agent. */
 
+import { readFileSync } from 'node:fs'
 import { provisionalMax } from '../../packet/connection-life.ts'
 import { keyWords } from '../../packet/flow-key.ts'
 import type { Arena } from '../linux/syscall.ts'
@@ -14,6 +15,7 @@ import {
   datagram,
   datagramKeySize,
   datagramsMax,
+  entriesFor,
   entriesMax,
   entry,
   floodNode,
@@ -36,6 +38,8 @@ export interface Maps {
   readonly byName: Readonly<Record<MapName, BpfMap>>
   /** The connection table of a previous agent, if it had another size or format. */
   readonly oldConnections: BpfMap | undefined
+  /** Whether any map is not one that the running programs use. */
+  readonly hasNewMaps: boolean
   /** The memory of `table`, `entries`, `floods` and `cpus`. */
   readonly table: Arena
   readonly entries: Arena
@@ -61,7 +65,7 @@ const shapes: Readonly<Record<Exclude<MapName, 'cpus'>, MapShape>> = {
     type: 'recent',
     keySize: connectionKey.size,
     valueSize: connection.size,
-    count: connectionsMax + spareConnections,
+    count: connectionsMax,
   },
   closed: {
     name: 'closed',
@@ -97,86 +101,144 @@ const earlierConnections: readonly MapShape[] = earlierValueSizes.map((valueSize
 /** The index of the mask id among the words of a `flows` key. */
 export const maskIdWord = keyWords
 
+/** The capacities that depend on the host. */
+export interface MapSizes {
+  readonly flows?: number
+  readonly floodNodes?: number
+  /** The least recently used connections are evicted first. */
+  readonly connections?: number | undefined
+  /** Whether an existing table keeps its size while its connections would fill much of the new one. */
+  readonly keepsConnections?: boolean
+}
+
+type Shapes = Readonly<Record<MapName, MapShape>>
+
+function shapesOf(sizes: MapSizes): Shapes {
+  const { flows = flowsMax, floodNodes = floodNodesMax, connections = connectionsMax } = sizes
+  const cpus = cpusShape()
+  const ring = { count: ringSizeOf(connections) }
+  const spare = Math.min(spareConnections.most, spareConnections.perCpu * cpus.count)
+  return {
+    ...shapes,
+    cpus,
+    entries: { ...shapes.entries, count: entriesFor(flows) },
+    floods: { ...shapes.floods, count: floodNodes },
+    connections: { ...shapes.connections, count: connections + spare },
+    closed: { ...shapes.closed, ...ring },
+    provisional: { ...shapes.provisional, ...ring },
+  }
+}
+
+/** The two rings together may take half of the table. Their size is a power of two. */
+function ringSizeOf(connections: number): number {
+  return Math.min(closedMax, provisionalMax, 2 ** Math.floor(Math.log2(connections / 4)))
+}
+
+function mapsOf(all: Shapes, open: (shape: MapShape) => BpfMap): Maps['byName'] {
+  // The keys are those of `all`.
+  return Object.fromEntries(
+    Object.entries(all).map(([name, shape]) => [name, open(shape)]),
+  ) as Maps['byName']
+}
+
 /** Creates empty maps. @throws DatapathError */
-export function createMaps(connectionLimit: number = connectionsMax): Maps {
-  const maps = withMemory({
-    table: createMap(shapes.table),
-    flows: createMap(shapes.flows),
-    entries: createMap(shapes.entries),
-    floods: createMap(shapes.floods),
-    ports: createMap(shapes.ports),
-    meters: createMap(shapes.meters),
-    connections: createMap(shapeFor(connectionLimit)),
-    closed: createMap(shapes.closed),
-    provisional: createMap(shapes.provisional),
-    datagrams: createMap(shapes.datagrams),
-    zones: createMap(shapes.zones),
-    seen: createMap(shapes.seen),
-    changed: createMap(shapes.changed),
-    cpus: createMap(cpusShape()),
-  })
+export function createMaps(sizes: MapSizes = {}): Maps {
+  const all = shapesOf(sizes)
+  const maps = withMemory(mapsOf(all, createMap), true)
   maps.table.view.setUint32(table.format, format, true)
+  maps.table.view.setUint32(table.ringMask, all.closed.count - 1, true)
   return maps
 }
 
-function shapeFor(connectionLimit: number): MapShape {
-  return { ...shapes.connections, count: connectionLimit + spareConnections }
-}
-
 /**
- * Opens the maps that a program uses. Returns undefined if their format is incompatible. Without a limit, the
- * connection table keeps its size.
+ * Opens the maps that a program uses. Returns undefined if their format is incompatible. A map that is missing or too
+ * small is replaced. Only the connection table shrinks, because the flows refer to positions in the other maps.
  */
-export function adoptMaps(programId: number, connectionLimit?: number): Maps | undefined {
+export function adoptMaps(programId: number, sizes: MapSizes = {}): Maps | undefined {
   const opened = (describeProgram(programId)?.mapIds ?? [])
-    .map((id) => openMap(id, [...Object.values(shapes), cpusShape(), ...earlierConnections]))
+    .map((id) => openMap(id, [...Object.values(shapesOf({})), ...earlierConnections]))
     .filter((map) => map !== undefined)
-  const find = (name: MapName): BpfMap | undefined =>
-    opened.find(({ shape }) => shape.name === name)
-  const tableMap = find('table')
-  const flows = find('flows')
-  const entries = find('entries')
-  const meters = find('meters')
-  if (tableMap && flows && entries && meters) {
-    // Earlier versions had no connection table in the kernel.
-    const before = find('connections')
-    const kept = before && before.shape.count - spareConnections
-    const shape = shapeFor(connectionLimit ?? kept ?? connectionsMax)
-    const isRight =
-      before?.shape.count === shape.count && before.shape.valueSize === shape.valueSize
-    const connections = before !== undefined && isRight ? before : createMap(shape)
-    // Earlier versions had smaller values. The agent writes them again for each port that it adopts.
-    const ports = find('ports') ?? createMap(shapes.ports)
-    const floods = find('floods') ?? createMap(shapes.floods)
-    const datagrams = find('datagrams') ?? createMap(shapes.datagrams)
-    const zones = find('zones') ?? createMap(shapes.zones)
-    const closed = find('closed') ?? createMap(shapes.closed)
-    const provisional = find('provisional') ?? createMap(shapes.provisional)
-    const seen = find('seen') ?? createMap(shapes.seen)
-    const changed = find('changed') ?? createMap(shapes.changed)
-    const cpus = find('cpus') ?? createMap(cpusShape())
-    const known = { table: tableMap, flows, entries, ports, meters, zones, closed, provisional }
-    const outgrown = before === connections ? undefined : before
-    if (outgrown !== undefined) copyConnections(outgrown, connections)
-    const maps = withMemory(
-      { ...known, connections, datagrams, floods, seen, changed, cpus },
-      outgrown,
-    )
-    if (maps.table.view.getUint32(table.format, true) === format) return maps
+  const find = (name: string) => opened.find(({ shape }) => shape.name === name)
+  const isUsable =
+    ['flows', 'entries', 'meters'].every(find) &&
+    find('table')?.share().view.getUint32(table.format, true) === format
+  if (!isUsable) {
+    for (const map of opened) map.close()
+    return undefined
   }
-  for (const map of opened) map.close()
-  return undefined
+  const before = find('connections')
+  const all = shapesOf({ ...sizes, connections: connectionLimitOf(before, sizes) })
+  const isAsked: Partial<Record<string, boolean>> = {
+    entries: sizes.flows !== undefined,
+    floods: sizes.floodNodes !== undefined,
+    closed: sizes.connections !== undefined,
+    provisional: sizes.connections !== undefined,
+  }
+  const byName = mapsOf(all, (shape) => {
+    const old = find(shape.name)
+    if (old === undefined) return createMap(shape)
+    if (old === before) return adoptConnections(old, shape, sizes)
+    return isAsked[shape.name] === true && old.shape.count < shape.count ? grow(old, shape) : old
+  })
+  const hasNewMaps = Object.values(byName).some((map) => !opened.includes(map))
+  const maps = withMemory(byName, hasNewMaps, before === byName.connections ? undefined : before)
+  const ringSize = Math.min(
+    all.closed.count,
+    byName.closed.shape.count,
+    byName.provisional.shape.count,
+  )
+  maps.table.view.setUint32(table.ringMask, ringSize - 1, true)
+  return maps
 }
 
-function withMemory(byName: Maps['byName'], oldConnections?: BpfMap): Maps {
+function connectionLimitOf(
+  before: BpfMap | undefined,
+  { connections, keepsConnections }: MapSizes,
+): number {
+  if (before === undefined) return connections ?? connectionsMax
+  if (connections === undefined) return before.shape.count
+  if (keepsConnections !== true || before.shape.count <= connections + spareConnections.most)
+    return connections
+  let count = 0
+  for (const batch of before.batches()) count += batch.count
+  return count > connections / 2 ? before.shape.count - spareConnections.most : connections
+}
+
+/** A table with more spare entries is kept, which saves the copy after an upgrade. */
+function adoptConnections(old: BpfMap, shape: MapShape, { connections }: MapSizes): BpfMap {
+  const surplus = old.shape.count - shape.count
+  const fits = connections === undefined || (surplus >= 0 && surplus <= shape.count / 16)
+  if (fits && old.shape.valueSize === shape.valueSize) return old
+  const map = createMap(shape)
+  copyConnections(old, map)
+  return map
+}
+
+/** Replaces an array with a longer one. */
+function grow(old: BpfMap, shape: MapShape): BpfMap {
+  const map = createMap(shape)
+  map.share().bytes.set(old.share().bytes.subarray(0, old.shape.count * shape.valueSize))
+  old.close()
+  return map
+}
+
+function withMemory(byName: Maps['byName'], hasNewMaps: boolean, oldConnections?: BpfMap): Maps {
   return {
     byName,
+    hasNewMaps,
     oldConnections,
     table: byName.table.share(),
     entries: byName.entries.share(),
     floods: byName.floods.share(),
     cpus: byName.cpus.share(),
   }
+}
+
+/** Returns the kernel's memory for the maps in bytes. Before Linux 6.4, that is the kernel's estimate. */
+export function memoryOf({ byName }: Maps): number {
+  return Object.values(byName)
+    .map(({ fd }) => /memlock:\s+(\d+)/.exec(readFileSync(`/proc/self/fdinfo/${fd}`, 'utf8'))?.[1])
+    .reduce((sum, bytes) => sum + Number(bytes ?? 0), 0)
 }
 
 /** Migrates the latest entries of the old connection table. Call it when no program uses that table. */

@@ -3,7 +3,7 @@
 import { StateFile } from '../../policy/state-file.ts'
 import { largest } from '../../runtime/offenders.ts'
 import type { Scope } from '../../runtime/scope.ts'
-import { fromJsonLines, readIfExists, toJsonLines, writeAtomic } from '../../text/file.ts'
+import { fromJsonLines, LineFile, readIfExists } from '../../text/file.ts'
 
 /** The limits of a history. */
 export const limits = {
@@ -12,6 +12,8 @@ export const limits = {
   /** Beyond this number, the container with the most connections loses its own instead. */
   share: 250,
   keptMs: 7 * 24 * 3_600_000,
+  /** The delay before further packets of a known connection are written. A crash loses only their count. */
+  repeatMs: 600_000,
 } as const
 
 /** The connections from one client to one port of a server that had the same verdict. */
@@ -53,7 +55,7 @@ export interface FlowHistorySettings {
   /** The name of the loop that writes the file. */
   readonly name: string
   readonly file: string
-  /** The maximum delay before a change is written. */
+  /** The maximum delay before a new connection is written. */
   readonly writeMs: number
 }
 
@@ -64,8 +66,11 @@ export class FlowHistory {
   /** The longest-idle connection comes first, here and in each set of `#byOwner`. */
   readonly #flows = new Map<string, FlowLine>()
   readonly #byOwner = new Map<string, Set<string>>()
+  /** The packets that the file lacks. Loading adds up the lines of a connection, so they are appended. */
+  readonly #unsaved = new Map<string, FlowLine>()
 
   constructor(scope: Scope, { name, file, writeMs }: FlowHistorySettings) {
+    const lines = new LineFile(file, limits.kept)
     this.#writeMs = writeMs
     this.#file = new StateFile(scope, {
       name,
@@ -79,7 +84,10 @@ export class FlowHistory {
         this.#byOwner.clear()
         for (const flow of [...values, ...newer]) this.#merge(flow)
       },
-      save: () => writeAtomic(file, toJsonLines(this.#oldestFirst()), { mode: 0o600 }),
+      save: () => {
+        lines.write([...this.#unsaved.values()], () => this.#oldestFirst())
+        this.#unsaved.clear()
+      },
     })
   }
 
@@ -91,7 +99,11 @@ export class FlowHistory {
 
   /** Adds the new packets of a connection, and returns its updated record. */
   add(flow: FlowLine): FlowLine {
-    this.#file.saveWithin(this.#writeMs)
+    const name = nameOf(flow)
+    const unsaved = sumOf(this.#unsaved.get(name), flow)
+    this.#unsaved.delete(name)
+    this.#unsaved.set(name, unsaved)
+    this.#file.saveWithin(this.#flows.has(name) ? limits.repeatMs : this.#writeMs)
     return this.#merge(flow)
   }
 
@@ -101,16 +113,7 @@ export class FlowHistory {
 
   #merge(flow: FlowLine): FlowLine {
     const name = nameOf(flow)
-    const before = this.#flows.get(name)
-    const updated =
-      before === undefined
-        ? flow
-        : {
-            ...flow,
-            first: before.first,
-            last: before.last > flow.last ? before.last : flow.last,
-            packets: before.packets + flow.packets,
-          }
+    const updated = sumOf(this.#flows.get(name), flow)
     this.#remove(name)
     if (this.#flows.size >= limits.kept) this.#evict()
     this.#flows.set(name, updated)
@@ -122,6 +125,7 @@ export class FlowHistory {
   #evict(): void {
     const [oldest = ''] = largest(this.#byOwner, limits.share)?.[1] ?? this.#flows.keys()
     this.#remove(oldest)
+    this.#unsaved.delete(oldest)
   }
 
   #remove(name: string): void {
@@ -131,6 +135,12 @@ export class FlowHistory {
     const names = this.#byOwner.get(ownerOf(flow))
     if (names?.delete(name) === true && names.size === 0) this.#byOwner.delete(ownerOf(flow))
   }
+}
+
+function sumOf(before: FlowLine | undefined, flow: FlowLine): FlowLine {
+  if (before === undefined) return flow
+  const last = before.last > flow.last ? before.last : flow.last
+  return { ...flow, first: before.first, last, packets: before.packets + flow.packets }
 }
 
 /** Returns the container whose share a connection uses. Clients without a name share that of their server. */

@@ -28,7 +28,7 @@ import { PeerNames } from './peer-name.ts'
 
 /** The limits of the record. */
 export const limits = {
-  /** The delays before the histories are written. Allowed traffic changes all the time. */
+  /** The delays before new connections are written. Allowed ones are more frequent, and matter less. */
   deniedWriteMs: 5_000,
   allowedWriteMs: 60_000,
   /** The number of reports that wait to be described. */

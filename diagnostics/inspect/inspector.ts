@@ -10,7 +10,7 @@ import type { Reports } from '../console/reports.ts'
 import { trafficOf } from '../console/traffic.ts'
 import { listContainersFor } from '../docker-lookup.ts'
 import { describeObject } from './details.ts'
-import { type ClusterInventory, listInventory } from './inventory.ts'
+import { type ClusterInventory, listContainersOf, listInventory } from './inventory.ts'
 import { idPrefixMin, lookUp, namesOf, unknownName } from './lookup.ts'
 
 /** The dependencies of the inspector. */
@@ -30,8 +30,9 @@ export class Inspector implements InspectSource {
   }
 
   async containers(isAll: boolean): Promise<readonly ContainerSummary[]> {
-    const { containers, host } = (await this.#current()).inventory
-    return containers.filter((one) => !one.isInterface && (isAll || one.host === host))
+    const { store, hostId, names, docker } = this.#dependencies
+    await docker.refresh()
+    return listContainersOf(store, names, hostId, isAll).filter((one) => !one.isInterface)
   }
 
   async inspect(request: InspectRequest): Promise<Inspected> {

@@ -19,7 +19,9 @@ import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import { isOfService } from '../../topology/generated.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { hostNamer } from '../../topology/host-name.ts'
-import type { Chain, HealthMonitor, Network } from '../../topology/model.ts'
+import type { Binding, Chain, HealthMonitor, Network } from '../../topology/model.ts'
+import { deviceMark } from '../../topology/references.ts'
+import { marked, referrers } from '../../topology/referrers.ts'
 import { isOfServicePort } from '../../topology/service-port.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { vtepName } from '../../topology/vtep.ts'
@@ -37,14 +39,24 @@ export interface ClusterInventory {
   readonly balancers: readonly BalancerSummary[]
 }
 
-const { compare } = new Intl.Collator('en', { numeric: true })
+let collator: Intl.Collator | undefined
+
+/** The collator is created on first use, because it loads the tables of ICU. */
+function compare(a: string, b: string): number {
+  collator ??= new Intl.Collator('en', { numeric: true })
+  return collator.compare(a, b)
+}
+
 const byName = (a: { name: string | undefined }, b: { name: string | undefined }) =>
   compare(a.name ?? '', b.name ?? '')
 
 /** Builds the inventory as the host `hostId` sees it. */
 export function listInventory(reader: Reader, names: Names, hostId: string): ClusterInventory {
   const networks = listNetworks(reader, names, hostId)
-  const containers = listContainers(reader, names, networks)
+  const networkNames = new Map(networks.map(({ id, name }) => [id, name]))
+  const containers = listContainers(reader, names, reader.list('binding'), (id) =>
+    networkNames.get(id),
+  )
   return {
     host: hostNamer(reader)(hostId),
     networks,
@@ -52,6 +64,38 @@ export function listInventory(reader: Reader, names: Names, hostId: string): Clu
     groups: listGroups(reader, names, containers),
     balancers: listBalancers(reader, names, { networks, containers }),
   }
+}
+
+/** Lists the containers of all hosts or of one. It reads nothing else of the cluster. */
+export function listContainersOf(
+  reader: Reader,
+  names: Names,
+  hostId: string,
+  isAll: boolean,
+): readonly ContainerSummary[] {
+  const bindings = isAll ? reader.list('binding') : referrers(reader, 'binding', 'host', hostId)
+  const known = new Map<string, string>()
+  return listContainers(reader, names, bindings, (id) => {
+    const networks = () => localFirst(marked(reader, 'network', deviceMark('bridge', id)), hostId)
+    const name = known.get(id) ?? bridgeName(reader, names, id, networks())
+    known.set(id, name)
+    return name
+  })
+}
+
+function localFirst(networks: readonly Network[], hostId: string): readonly Network[] {
+  const isLocal = ({ host = hostId }: Network) => Number(host === hostId)
+  return networks.toSorted((a, b) => isLocal(b) - isLocal(a))
+}
+
+function bridgeName(
+  reader: Reader,
+  names: Names,
+  id: string,
+  networks: readonly Network[],
+): string {
+  const [name] = networks.flatMap((one) => names.get(one.id) ?? [])
+  return name ?? reader.get('bridge', id)?.name ?? displayName(id, names)
 }
 
 /** Returns a function that lists the containers with an address. Isolated networks may use the same address. */
@@ -84,9 +128,7 @@ export function routerRef(reader: Reader, names: Names, id: string) {
 
 /** Returns one network for each bridge, because the engines of several hosts may share a bridge. */
 function listNetworks(reader: Reader, names: Names, hostId: string): readonly NetworkSummary[] {
-  const isLocal = ({ host = hostId }: Network) => Number(host === hostId)
-  const localFirst = reader.list('network').toSorted((a, b) => isLocal(b) - isLocal(a))
-  const networksOn = finder(localFirst, ({ bridge }) => bridge)
+  const networksOn = finder(localFirst(reader.list('network'), hostId), ({ bridge }) => bridge)
   const switchesOn = finder(reader.list('vtepPort'), ({ bridge }) => bridge)
   const gatewaysOn = finder(
     reader.list('port').filter((port) => port.kind === 'router'),
@@ -102,12 +144,12 @@ function listNetworks(reader: Reader, names: Names, hostId: string): readonly Ne
     return (modesOn.get(network.host ?? hostId)?.(network) ?? []).map(({ mode }) => mode)
   }
   const bridges = reader.list('bridge').filter(({ id }) => !isOfServicePort(id))
-  const summaries = bridges.map(({ id, name, mtu }) => {
+  const summaries = bridges.map(({ id, mtu }) => {
     const networks = networksOn(id)
     const subnets = networks.flatMap((one) => [...one.subnets, ...one.subnets6])
     return {
       id,
-      name: networks.flatMap((one) => names.get(one.id) ?? [])[0] ?? name ?? displayName(id, names),
+      name: bridgeName(reader, names, id, networks),
       subnets: distinct(subnets.map(({ subnet }) => subnet)),
       gateways: distinct(subnets.flatMap(({ gateway }) => (gateway ? addressOf(gateway) : []))),
       routers: distinct(gatewaysOn(id).map(({ router }) => router)).map((router) =>
@@ -127,11 +169,11 @@ function listNetworks(reader: Reader, names: Names, hostId: string): readonly Ne
 function listContainers(
   reader: Reader,
   names: Names,
-  networks: readonly NetworkSummary[],
+  bindings: readonly Binding[],
+  networkNameOf: (bridge: string) => string | undefined,
 ): readonly ContainerSummary[] {
-  const networkNames = new Map(networks.map(({ id, name }) => [id, name]))
   const hostName = hostNamer(reader)
-  const attached = reader.list('binding').flatMap(({ id, host, interface: link }) => {
+  const attached = bindings.flatMap(({ id, host, interface: link }) => {
     const port = reader.get('port', id)
     const endpoint = reader.get('endpoint', id)
     if (port?.kind !== 'bridge' || isOfServicePort(id)) return []
@@ -141,7 +183,7 @@ function listContainers(
     const portMappings = endpoint?.publications ?? []
     const summary: EndpointSummary = {
       id,
-      network: networkNames.get(port.bridge) ?? port.bridge,
+      network: networkNameOf(port.bridge) ?? port.bridge,
       bridge: port.bridge,
       addresses: addresses.map((one) => (one.includes(':') ? canonicalAddress(one) : one)),
       published: formatPublished(endpoint ? portBindingsOf(reader, endpoint) : []),

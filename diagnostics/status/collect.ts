@@ -4,13 +4,16 @@ import { hostname, release } from 'node:os'
 import type { Core } from '../../agent/core.ts'
 import type { Settings } from '../../agent/settings.ts'
 import { version } from '../../agent/version.ts'
+import type { StatusQuery } from '../../api/diagnostics.ts'
 import { networkEgress } from '../../gateway/uplink/egress.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { orAfter } from '../../runtime/wait.ts'
 import { displayName, type Names } from '../../text/names.ts'
 import { describeProblems, type Problem } from '../../text/problem/index.ts'
+import type { Endpoint, Network, Uplink } from '../../topology/model.ts'
 import { kinds } from '../../topology/model.ts'
 import { withoutScope } from '../../topology/published.ts'
+import { referrers } from '../../topology/referrers.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { describeVips } from './balancers.ts'
 import { describeFastPath } from './fast-path.ts'
@@ -62,11 +65,11 @@ export function startingStatus(settings: Settings): Status {
   }
 }
 
-/** Returns the current status. With `check`, the components first bring their problems up to date. */
+/** Returns the current status. */
 export async function collectStatus(
   { health, clock }: Scope,
   dependencies: StatusDependencies,
-  { check = false } = {},
+  { check = false, local = false }: StatusQuery = {},
 ): Promise<Status> {
   const { settings, hostId, store, names, docker, reconciler, gateway } = dependencies
   if (check) await orAfter(checkTimeoutMs, health.check(), undefined, clock)
@@ -77,6 +80,9 @@ export async function collectStatus(
     health.problems(),
   ])
   const initial = startingStatus(settings)
+  const own = <K extends 'endpoint' | 'uplink'>(kind: K) =>
+    local ? referrers(store, kind, 'host', hostId) : store.list(kind)
+  const networks = store.list('network').filter(({ host = hostId }) => !local || host === hostId)
   const note = describeNamesakes(store, hostId, names)
   return {
     ...initial,
@@ -91,11 +97,12 @@ export async function collectStatus(
       revision: store.revision,
       objects: Object.fromEntries(kinds.map((kind) => [kind, store.list(kind).length])),
     },
-    networks: networksOf(store, names, hostId),
-    endpoints: endpointsOf(store, names),
+    networks: networksOf(store, networks, names, hostId),
+    endpoints: endpointsOf(store, own('endpoint'), names),
     vips: describeVips(store, names),
-    uplinks: uplinksOf(store),
+    uplinks: uplinksOf(store, own('uplink')),
     forwarding,
+    memory: { agentBytes: process.memoryUsage.rss(), mapBytes: forwarding.forwarder?.mapBytes },
     repairs: health.repairs.map(({ time, what }) => ({ time, what })),
     passes: { reconciler: reconciler.passes, gateway: gateway.passes },
   }
@@ -110,12 +117,14 @@ function routerName(store: Store, id: string | undefined): string | undefined {
   return id === undefined ? undefined : (store.get('router', id)?.name ?? id.slice(0, 12))
 }
 
-function networksOf(store: Store, names: Names, hostId: string): NetworkStatus[] {
+function networksOf(
+  store: Store,
+  networks: readonly Network[],
+  names: Names,
+  hostId: string,
+): NetworkStatus[] {
   const egressOf = networkEgress(store, hostId)
-  const counts = new Map<string, number>()
-  for (const { network } of store.list('endpoint'))
-    counts.set(network, (counts.get(network) ?? 0) + 1)
-  return store.list('network').map((network) => ({
+  return networks.map((network) => ({
     id: network.id,
     name: names.get(network.id),
     bridge: network.bridge,
@@ -125,13 +134,13 @@ function networksOf(store: Store, names: Names, hostId: string): NetworkStatus[]
     gateway: network.gatewayMode,
     egress: egressOf(network),
     mtu: network.mtu,
-    endpoints: counts.get(network.id) ?? 0,
+    endpoints: referrers(store, 'endpoint', 'network', network.id).length,
     host: network.host,
   }))
 }
 
-function endpointsOf(store: Store, names: Names): EndpointStatus[] {
-  return store.list('endpoint').map((endpoint) => ({
+function endpointsOf(store: Store, endpoints: readonly Endpoint[], names: Names): EndpointStatus[] {
+  return endpoints.map((endpoint) => ({
     id: endpoint.id,
     network: displayName(endpoint.network, names),
     host: store.get('host', endpoint.host)?.name ?? endpoint.host,
@@ -149,8 +158,8 @@ function endpointsOf(store: Store, names: Names): EndpointStatus[] {
   }))
 }
 
-function uplinksOf(store: Store): Status['uplinks'] {
-  return store.list('uplink').map((uplink) => ({
+function uplinksOf(store: Store, uplinks: readonly Uplink[]): Status['uplinks'] {
+  return uplinks.map((uplink) => ({
     router: routerName(store, uplink.router) ?? uplink.router,
     interface: uplink.interface,
     address: uplink.hostAddress,

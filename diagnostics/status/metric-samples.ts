@@ -1,5 +1,6 @@
 /** The metrics that are sampled from the current state at each scrape. */
 
+import { capacityOf } from '../../agent/host/capacity.ts'
 import { version } from '../../agent/version.ts'
 import type { PortUse } from '../../forwarder/offload/migration.ts'
 import type { LoopCounters } from '../../runtime/loop.ts'
@@ -75,7 +76,7 @@ export async function measure(
     [
       'connections_limit',
       'Maximum number of connections in the datapath.',
-      settings.connectionLimit,
+      settings.connectionLimit ?? capacityOf().connectionLimit,
     ],
     [
       'container_limited_connections_total',
@@ -84,6 +85,8 @@ export async function measure(
     ],
     ['upcalls_total', 'Packets sent from the datapath to the agent.', forwarder?.upcalls],
     ['upcalls_lost_total', 'Upcalls lost before they reached the agent.', forwarder?.lost],
+    ['agent_memory_bytes', 'Resident memory of the agent.', process.memoryUsage.rss()],
+    ['map_memory_bytes', 'Kernel memory of the eBPF maps.', forwarder?.mapBytes],
     ['store_up', 'Whether the store is healthy.', Number(store.problem === undefined)],
     ['store_revision', 'Store revision on this host.', store.revision],
     ...measureCluster(sections),

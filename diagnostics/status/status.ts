@@ -113,6 +113,8 @@ export interface Status {
   /** Present while the DNS forwarder runs. */
   readonly dnsForwarder?: DnsForwarderStatus | undefined
   readonly forwarding: ForwardingStatus | undefined
+  /** The agent's resident memory, and the kernel's memory for the eBPF maps. Earlier agents omit this field. */
+  readonly memory?: { readonly agentBytes: number; readonly mapBytes: number | undefined }
   readonly repairs: readonly Repair[]
   /** Completed periodic checks since the agent started. Agents of earlier versions omit it. */
   readonly passes?: { readonly reconciler: number; readonly gateway: number }
@@ -133,6 +135,7 @@ export function formatStatus(status: Status): string {
     `datapath ${datapath.kind}: ${datapath.why}`,
     ...(datapath.features.length === 0 ? [] : [`  has ${datapath.features.join(', ')}`]),
     `store ${store.url}, revision ${store.revision}`,
+    ...formatMemory(status),
     ...status.problems.map((problem) => `PROBLEM ${problem}`),
     ...(status.notes ?? []).map((note) => `NOTE ${note}`),
     '',
@@ -172,7 +175,12 @@ export function formatStatus(status: Status): string {
       ? []
       : [
           '',
-          ...Object.entries({ ...forwarder, drops: forwarder.dropsByCode, dropsByCode: undefined })
+          ...Object.entries({
+            ...forwarder,
+            drops: forwarder.dropsByCode,
+            dropsByCode: undefined,
+            mapBytes: undefined,
+          })
             .filter(isCounter)
             .map(([name, value]) => `${words(name)}: ${formatCounter(value)}`),
         ]),
@@ -180,6 +188,14 @@ export function formatStatus(status: Status): string {
     status.repairs.length === 0 ? 'no repairs' : 'recent repairs:',
     ...status.repairs.slice(-10).map(({ time, what }) => `  ${time} ${what}`),
   ])
+}
+
+/** Formats the use of memory as one line, or as no line for an earlier agent. */
+export function formatMemory({ memory }: Status): readonly string[] {
+  if (memory === undefined) return []
+  const inMb = (bytes: number) => `${Math.round(bytes / 1e6)} MB`
+  const maps = memory.mapBytes === undefined ? '' : `, eBPF maps ${inMb(memory.mapBytes)}`
+  return [`memory: agent ${inMb(memory.agentBytes)}${maps}`]
 }
 
 /** Returns one table row per network. Networks that several Docker engines share get one row with all their names. */

@@ -2,13 +2,23 @@
  * The registry through which hosts share container names. Without a Swarm, each engine has a separate network
  * on the shared virtual bridge and resolves only its local containers. Network policies find their peers here too.
  */
+
 import { isDeepStrictEqual } from 'node:util'
-import type { DockerName, Network } from '../../topology/model.ts'
-import type { Reader, Store } from '../../topology/store/store.ts'
+import { addressOf } from '../../topology/cidr.ts'
+import type { DockerName, Endpoint, Network } from '../../topology/model.ts'
+import { deviceMark } from '../../topology/references.ts'
+import { marked, referrers } from '../../topology/referrers.ts'
+import type { Change, Reader, Store } from '../../topology/store/store.ts'
 import type { DockerContainer } from '../engine/docker.ts'
 import type { NamedContainer } from '../engine/named-container.ts'
 import { balancedNetworks } from '../model/network/balancer.ts'
-import { correctMembers, findWrongMembers, isNearPolicy, putNames } from '../model/policy/peers.ts'
+import {
+  correctMembers,
+  findWrongMembers,
+  isNearPolicy,
+  networksAround,
+  putNames,
+} from '../model/policy/peers.ts'
 import type { HostEntry } from './hosts-file.ts'
 
 const limits = {
@@ -36,11 +46,13 @@ function isEngineNetwork(network: Network | undefined): network is Network {
 
 /** Returns this host's networks whose bridge is also used by another host. */
 export function sharedNetworks({ store, host }: HostContext): readonly Network[] {
-  const networks = store.list('network').filter(isEngineNetwork)
-  const elsewhere = new Set(
-    networks.filter((one) => (one.host ?? host) !== host).map(({ bridge }) => bridge),
-  )
-  return networks.filter((one) => one.host === host && elsewhere.has(one.bridge))
+  const isElsewhere = (one: Network) => isEngineNetwork(one) && (one.host ?? host) !== host
+  return store
+    .list('network')
+    .filter((one) => one.host === host && isEngineNetwork(one))
+    .filter(({ bridge }) =>
+      marked(store, 'network', deviceMark('bridge', bridge)).some(isElsewhere),
+    )
 }
 
 /** Returns this host's networks to which another host could attach by name (driver/model/network/attach.ts). */
@@ -53,19 +65,42 @@ export function attachableNetworks({ store, host }: HostContext): readonly Netwo
 /** Returns the remote containers on each bridge that this host shares, by bridge id. */
 export function remoteContainers(context: HostContext): ReadonlyMap<string, readonly HostEntry[]> {
   const { store, host } = context
-  const found = new Map<string, HostEntry[]>(
-    sharedNetworks(context).map(({ bridge }) => [bridge, []]),
-  )
-  if (found.size === 0) return found
-  for (const { id, host: endpointHost, network: on, address, address6 } of store.list('endpoint')) {
-    const network = endpointHost === host ? undefined : store.get('network', on)
-    if (!isEngineNetwork(network)) continue
-    const names = store.get('dockerName', id)?.names ?? []
-    for (const cidr of [address, address6])
-      if (cidr !== undefined)
-        found.get(network.bridge)?.push({ address: cidr.replace(/\/.*/, ''), names })
+  const entriesOn = (bridge: string): readonly HostEntry[] =>
+    marked(store, 'network', deviceMark('bridge', bridge))
+      .filter(isEngineNetwork)
+      .flatMap(({ id }) => referrers(store, 'endpoint', 'network', id))
+      .filter((one) => one.host !== host)
+      .sort((a, b) => (a.id < b.id ? -1 : 1))
+      .flatMap(({ id, address, address6 }) => {
+        const names = store.get('dockerName', id)?.names ?? []
+        return [address, address6].flatMap((cidr) =>
+          cidr ? { address: addressOf(cidr), names } : [],
+        )
+      })
+  return new Map(sharedNetworks(context).map(({ bridge }) => [bridge, entriesOn(bridge)]))
+}
+
+/** Returns whether a change can affect the names that this host resolves or publishes. */
+export function affectsNames({ store, host }: HostContext, change: Change): boolean {
+  const { kind, id, value, before } = change
+  const isNear = ({ network, host: owner }: Endpoint) => {
+    const found = store.get('network', network)
+    if (owner === host || found === undefined) return true
+    const neighbors = marked(store, 'network', deviceMark('bridge', found.bridge))
+    return [...neighbors, ...networksAround(store, found)].some(
+      (one) => (one.host ?? host) === host,
+    )
   }
-  return found
+  if (kind === 'addressGroup') return before === undefined
+  if (kind === 'endpoint')
+    return value === undefined
+      ? before !== undefined && isNear(before)
+      : !!value.policy && isNear(value)
+  if (kind !== 'dockerName') return kind === 'network' || kind === 'loadBalancer'
+  // The deletion of an endpoint or a network is a change of its own.
+  const endpoint = store.get('endpoint', id)
+  if (endpoint !== undefined) return isNear(endpoint)
+  return value !== undefined || before?.host === host || store.get('network', id) !== undefined
 }
 
 /** Returns the networks of this host's engine whose containers a policy may name. */

@@ -18,7 +18,6 @@ import { errorMessage, hasCode } from '../../text/error.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import type { Network } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
-import type { Change } from '../../topology/store/store.ts'
 import type { DriverState } from '../context.ts'
 import type { DockerContainer } from '../engine/docker.ts'
 import type { DockerMirror } from '../engine/mirror.ts'
@@ -32,6 +31,7 @@ import { attachBalancers, balancedNetworks, candidateNetworks } from '../model/n
 import { type HostEntry, hasEntries, type LockFile, updateFile, withEntries } from './hosts-file.ts'
 import { JoiningNames } from './joining-names.ts'
 import {
+  affectsNames,
   attachableNetworks,
   hasAliases,
   policyNetworks,
@@ -102,7 +102,7 @@ export class NameSync {
       firstMs: limits.changeMs,
       triggers: [
         onEvent(docker.updates, (update) => update === 'containers'),
-        onStore(state.store, affectsNames, limits.changeMs),
+        onStore(state.store, (change) => affectsNames(state, change), limits.changeMs),
       ],
       retry: { firstMs: limits.retryMs, mostMs: dependencies.passMs ?? limits.passMs },
       pass: () => this.#pass(),
@@ -386,10 +386,4 @@ function nameTableOf(
       if (!table.has(name) && !isTaken(name)) table.set(name, addresses)
   }
   return table
-}
-
-function affectsNames({ kind, value, before }: Change): boolean {
-  if (kind === 'addressGroup') return before === undefined
-  if (kind === 'endpoint') return value === undefined || value.policy !== undefined
-  return kind === 'dockerName' || kind === 'network' || kind === 'loadBalancer'
 }

@@ -5,7 +5,7 @@
  */
 
 import { existsSync } from 'node:fs'
-import type Dockerode from 'dockerode'
+import Dockerode from 'dockerode'
 import { mapConcurrently } from '../../runtime/wait.ts'
 import { errorMessage, hasCode } from '../../text/error.ts'
 import { jobLabel, jobNetworkName, jobOfNetwork } from '../../text/job.ts'
@@ -21,7 +21,6 @@ import {
   unlessGone,
   withoutPrefix,
 } from './docker-swarm.ts'
-import { newDockerode } from './dockerode.ts'
 
 /** Timeouts of the Docker API client. */
 export const limits = {
@@ -278,7 +277,7 @@ function clientOf(options: Dockerode.DockerOptions): Dockerode {
   const { DOCKER_HOST } = process.env
   delete process.env.DOCKER_HOST
   try {
-    return newDockerode(options)
+    return new Dockerode(options)
   } finally {
     if (DOCKER_HOST !== undefined) process.env.DOCKER_HOST = DOCKER_HOST
   }

@@ -5,9 +5,8 @@
  *
  *   [endpoint, address, [group…], [[name, expiresMs]…]]      [endpoint, address]      [endpoint]
  */
-import { closeSync, openSync, writeFileSync } from 'node:fs'
 import type { Scope } from '../../runtime/scope.ts'
-import { fromJsonLines, readIfExists, toJsonLines, writeAtomic } from '../../text/file.ts'
+import { fromJsonLines, LineFile, readIfExists } from '../../text/file.ts'
 import { StateFile } from '../state-file.ts'
 
 /** A name that has resolved to an address, and the Unix time until which the address is kept for it. */
@@ -44,25 +43,17 @@ export interface AddressFileDependencies {
 
 /** The reader and writer of the file. No method throws. */
 export class AddressFile {
-  readonly #path: string
-  readonly #current: () => readonly AddressLine[]
   readonly #file: StateFile
-  /** Undefined if the next write must replace the file. */
-  #fd: number | undefined
   #pending: readonly AddressLine[] = []
-  /** The number of lines that may be appended before the next rewrite. */
-  #room = 0
 
   constructor(scope: Scope, path: string, { current, restore }: AddressFileDependencies) {
-    this.#path = path
-    this.#current = current
-    scope.onClose(() => this.#close())
+    const lines = new LineFile(path, limits.growth)
     this.#file = new StateFile(scope, {
       name: 'dns-address-file',
       what: 'the resolved addresses',
       file: path,
       load: () => restore(fromJsonLines(readIfExists(path) ?? '', isLine).values),
-      save: () => this.#write(),
+      save: () => lines.write(this.#pending, current),
       writeProblem: (reason) => ({ code: 'dns-addresses-unsaved', reason }),
     })
   }
@@ -71,31 +62,6 @@ export class AddressFile {
   append(lines: readonly AddressLine[]): void {
     if (lines.length === 0) return
     this.#pending = lines
-    this.#room -= lines.length
     this.#file.saveNow()
-  }
-
-  #write(): void {
-    try {
-      if (this.#fd === undefined || this.#room < 0) this.#rewrite()
-      else writeFileSync(this.#fd, toJsonLines(this.#pending))
-    } catch (error) {
-      this.#close()
-      throw error
-    }
-  }
-
-  #rewrite(): void {
-    this.#close()
-    const lines = this.#current()
-    writeAtomic(this.#path, toJsonLines(lines), { mode: 0o600 })
-    this.#fd = openSync(this.#path, 'a')
-    this.#room = lines.length + limits.growth
-  }
-
-  #close(): void {
-    const fd = this.#fd
-    this.#fd = undefined
-    if (fd !== undefined) closeSync(fd)
   }
 }

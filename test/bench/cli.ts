@@ -11,7 +11,7 @@ import type { Row } from './row.ts'
 
 const rounds = 15
 const ports = 10_000
-const cli = new URL('../../cli.js', import.meta.url).pathname
+const cli = new URL('../../bundle/cli.js', import.meta.url).pathname
 
 export async function benchCli(): Promise<Row[]> {
   const folder = mkdtempSync(join(tmpdir(), 'midonet-bench-'))

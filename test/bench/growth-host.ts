@@ -1,19 +1,18 @@
 /** An agent without a Docker Engine for the growth benchmarks, with Docker's and CNI's calls and its CPU time. */
+
 import { createHash } from 'node:crypto'
-import { readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs'
+import { statSync, writeFileSync } from 'node:fs'
 import { inNamespace } from '../../datapath/linux/namespace.ts'
 import { send } from '../driver/agent.ts'
 import { Engine, EngineError } from '../lab/engine.ts'
-
-/** USER_HZ, the unit of the times in /proc/PID/stat. */
-const tickMs = 10
+import { Usage } from '../lab/usage.ts'
 
 const idOf = (name: string) => createHash('sha256').update(name).digest('hex')
 
 export class GrowthHost {
   readonly #engine: Engine
 
-  private constructor(engine: Engine) {
+  constructor(engine: Engine) {
     this.#engine = engine
   }
 
@@ -31,22 +30,8 @@ export class GrowthHost {
     }
   }
 
-  /** Returns the CPU time of the agent's threads and of the commands that it has run, in milliseconds. */
-  cpuMs(): number {
-    const folder = this.#agentFolder()
-    const threadNs = readdirSync(`${folder}/task`)
-      .map((thread) =>
-        Number.parseInt(readFileSync(`${folder}/task/${thread}/schedstat`, 'utf8'), 10),
-      )
-      .reduce((sum, ns) => sum + ns, 0)
-    // The fields after the name start with the third. cutime and cstime are the 16th and 17th.
-    const fields = readFileSync(`${folder}/stat`, 'utf8').split(') ')[1]?.split(' ') ?? []
-    return threadNs / 1e6 + (Number(fields[13]) + Number(fields[14])) * tickMs
-  }
-
-  residentMb(): number {
-    const status = readFileSync(`${this.#agentFolder()}/status`, 'utf8')
-    return (Number(/VmRSS:\s+(\d+)/.exec(status)?.[1]) * 1024) / 1e6
+  get agent(): Usage {
+    return Usage.ofAgent(this.#engine)
   }
 
   /** Waits until the gateway and the datapath reflect the store. */
@@ -67,9 +52,14 @@ export class GrowthHost {
       this.inside(name, () => writeFileSync('/proc/sys/net/ipv6/conf/default/disable_ipv6', '1'))
   }
 
+  /** Returns the path of a namespace for this process. */
+  namespaceOf(name: string): string {
+    return this.#outer(`/run/netns/${name}`)
+  }
+
   /** Runs synchronous work in a network namespace of the machine. */
   inside<T>(name: string, work: () => T): T {
-    return inNamespace(this.#outer(`/run/netns/${name}`), work)
+    return inNamespace(this.namespaceOf(name), work)
   }
 
   /** Creates a security group whose members may connect to each other. */
@@ -87,9 +77,14 @@ export class GrowthHost {
     )
   }
 
-  /** CNI ADD for the namespace of that name. */
-  async attach(container: string, network: string, config: object): Promise<void> {
-    const path = `/run/netns/${container}`
+  /** CNI ADD, by default for the namespace with the container's name. */
+  async attach(
+    container: string,
+    network: string,
+    config: object,
+    space = container,
+  ): Promise<void> {
+    const path = `/run/netns/${space}`
     const { dev: device, ino: inode } = statSync(this.#outer(path))
     const netns = { path, pid: 0, fd: 0, device, inode }
     await this.#cni({ command: 'ADD', network, container, ifname: 'eth0', netns, config })
@@ -163,12 +158,6 @@ export class GrowthHost {
     if (status >= 300 || 'error' in body || 'Err' in body)
       throw new EngineError(`${path}: ${JSON.stringify(body)}`)
     return body
-  }
-
-  #agentFolder(): string {
-    return this.#outer(
-      `/proc/${readFileSync(this.#outer('/run/midonet/agent.pid'), 'utf8').trim()}`,
-    )
   }
 
   #outer(path: string): string {

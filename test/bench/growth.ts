@@ -38,9 +38,9 @@ async function costOf(host: GrowthHost, cycle: () => Promise<void>): Promise<num
   for (let left = limits.warmUp; left > 0; left--) await cycle()
   const samples: number[] = []
   while (samples.length < limits.batches) {
-    const before = host.cpuMs()
+    const before = host.agent.cpuMs
     for (let left = limits.batchSize; left > 0; left--) await cycle()
-    samples.push((host.cpuMs() - before) / limits.batchSize)
+    samples.push((host.agent.cpuMs - before) / limits.batchSize)
   }
   return median(samples)
 }
@@ -196,9 +196,9 @@ export function benchIdle(): Promise<readonly Row[]> {
       await sleep(limits.restMs)
       const minutes: number[] = []
       while (minutes.length < limits.idleMinutes) {
-        const before = host.cpuMs()
+        const before = host.agent.cpuMs
         await sleep(60_000)
-        minutes.push((host.cpuMs() - before) / 1000)
+        minutes.push((host.agent.cpuMs - before) / 1000)
       }
       console.log(
         'idle CPU seconds in each minute:',
@@ -208,7 +208,7 @@ export function benchIdle(): Promise<readonly Row[]> {
       const common = { peer: null, better: 'lower' } as const
       return [
         { ...common, name: 'idle-cpu', unit: 's a minute', ours: perMinute, goal: 1 },
-        { ...common, name: 'idle-memory', unit: 'MB', ours: empty.residentMb(), goal: 136 },
+        { ...common, name: 'idle-memory', unit: 'MB', ours: empty.agent.memoryMb(), goal: 136 },
       ]
     }),
   )

@@ -6,7 +6,7 @@ import { median } from './docker.ts'
 import type { Row } from './row.ts'
 
 const [portCount, rounds] = [10_000, 15]
-const mmCtl = new URL('../../cli/mm-ctl.js', import.meta.url).pathname
+const mmCtl = new URL('../../bundle/mm-ctl.js', import.meta.url).pathname
 
 export async function benchOpenStack(): Promise<Row[]> {
   const cloud = await Cloud.open(1)

@@ -1,8 +1,8 @@
 /**
  * `npm run bench [sim|guest|ovs|ct|flows|state|endpoints|cli|bgp|bgp-hosts|bgp-gateways|docker|conn|trace|hosts|commit|
- * plugin|swarm|masks|qos|vtep|console|openstack|growth|idle|policy|sandbox|encryption|scale]`, or several of them:
- * a table, and build/bench.json. `scale` takes minutes and is measured only when it is named. `inside`,
- * `outside`, `flood` and `first` are the parts of `conn`.
+ * plugin|swarm|masks|qos|vtep|console|openstack|growth|idle|policy|sandbox|encryption|footprint|writes|
+ * endurance|scale|huge]`, or several of them: a table, and build/bench.json. `huge` takes minutes and is measured only
+ * when it is named. `inside`, `outside`, `flood` and `first` are the parts of `conn`.
  */
 
 import { mkdirSync, writeFileSync } from 'node:fs'
@@ -24,6 +24,7 @@ import { benchFaults, benchPortMove } from './faults.ts'
 import { benchFirstConnection } from './first-connection.ts'
 import { benchFlood } from './flood.ts'
 import { benchFlows } from './flows.ts'
+import { benchEndurance, benchFootprint, benchWrites } from './footprint.ts'
 import { benchAttachmentGrowth, benchIdle, benchNetworkGrowth, benchPortGrowth } from './growth.ts'
 import { benchEncryption, benchGroupOnModule, benchOvs, benchSimCost } from './guest.ts'
 import { benchHosts } from './hosts.ts'
@@ -34,7 +35,8 @@ import { benchPreparation } from './preparation.ts'
 import { benchQos } from './qos.ts'
 import type { Row } from './row.ts'
 import { benchSandbox } from './sandbox.ts'
-import { benchChurn, benchScale } from './scale.ts'
+import { benchChurn } from './scale.ts'
+import { benchHugeScale, benchScale } from './scale-real.ts'
 import { benchSim } from './sim.ts'
 import { benchStages } from './stages.ts'
 import { benchStatePush } from './state-push.ts'
@@ -74,6 +76,10 @@ const benches: readonly Bench[] = [
   },
   { names: ['growth', 'growth-cni'], needs: ['packages'], run: () => benchAttachmentGrowth() },
   { names: ['idle'], needs: ['packages'], run: benchIdle },
+  { names: ['footprint'], needs: ['packages', 'plugin-ff1e547d'], run: benchFootprint },
+  { names: ['writes'], needs: ['packages'], run: benchWrites },
+  { names: ['endurance'], needs: ['packages'], run: benchEndurance },
+  { names: ['scale'], needs: ['packages'], run: benchScale },
   { names: ['store'], run: benchStore },
   { names: ['churn'], run: benchChurn },
   { names: ['cli'], run: benchCli },
@@ -110,7 +116,7 @@ const benches: readonly Bench[] = [
 ]
 
 const asked = process.argv.slice(2)
-const known = [...benches, { names: ['scale'], run: benchScale }]
+const known = [...benches, { names: ['huge'], run: benchHugeScale }]
 for (const name of asked)
   if (!known.some(({ names }) => names.includes(name)))
     throw new RangeError(

@@ -14,7 +14,7 @@ const environment = ['-u', 'NODE_EXTRA_CA_CERTS', 'PATH=/usr/bin:/bin']
 const commands = [
   [
     process.execPath,
-    join(built, 'cli.js'),
+    join(built, 'bundle/cli.js'),
     'run',
     '--allow',
     'packages.example.com:443/tls',

@@ -42,7 +42,7 @@ function loadFirst(count: number, maps: Maps): number {
 
 export function benchStages(): Row[] {
   raiseMemoryLimit()
-  const maps = createMaps(1024)
+  const maps = createMaps({ connections: 1024 })
   const whole = new Programs('bench', maps).port.fd
   const flows = new FlowStore(maps, () => performance.now())
   const output: Action = { kind: 'output', port: loopback }

@@ -25,7 +25,7 @@ import type { Row } from './row.ts'
 const ports = 10_000
 const rounds = 15
 export const host = 'host-1'
-const cli = new URL('../../cli.js', import.meta.url).pathname
+const cli = new URL('../../bundle/cli.js', import.meta.url).pathname
 
 export async function benchTrace(): Promise<Row[]> {
   return [await traceByName(), await flowViewCost()]

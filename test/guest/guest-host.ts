@@ -9,8 +9,8 @@ import { mkdirSync, openSync, readFileSync } from 'node:fs'
 import { dockerId, endpointBody, joinBody, networkBody, post, send } from '../driver/agent.ts'
 import { waitFor } from '../wait.ts'
 
-const main = new URL('../../main.js', import.meta.url).pathname
-const cli = new URL('../../cli.js', import.meta.url).pathname
+const main = new URL('../../bundle/main.js', import.meta.url).pathname
+const cli = new URL('../../bundle/cli.js', import.meta.url).pathname
 const limits = { startMs: 90_000, joinTries: 4 } as const
 
 /** The agent does not start; the message carries its log. */

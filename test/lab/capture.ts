@@ -5,7 +5,7 @@ import { waitFor } from '../wait.ts'
 import type { Engine } from './engine.ts'
 
 /** The `midonet` command of this build, for a shell. */
-export const midonetCommand = `${process.execPath} ${new URL('../../cli.js', import.meta.url).pathname}`
+export const midonetCommand = `${process.execPath} ${new URL('../../bundle/cli.js', import.meta.url).pathname}`
 
 /**
  * Runs `traffic` during a capture, and returns the lines of tcpdump and the messages of the capture once it has

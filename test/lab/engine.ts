@@ -58,7 +58,7 @@ const env = {
   // A top-level bash whose input is a socket reads ~/.bashrc, which can take seconds.
   SHLVL: '2',
 }
-const main = new URL('../../main.js', import.meta.url).pathname
+const main = new URL('../../bundle/main.js', import.meta.url).pathname
 type Settings = Readonly<Record<string, string>>
 
 /** The fields of `docker inspect` that the lab reads. */
@@ -79,6 +79,8 @@ export class Engine {
   #dockerd: ChildProcess | undefined
   #agent: ChildProcess | undefined
   #settings: Settings = {}
+  /** The folder of the control group that the agent and dockerd join when they start. */
+  daemonGroup: string | undefined
 
   private constructor(dir: string, first: ChildProcess, pid: number) {
     this.#dir = dir
@@ -434,7 +436,10 @@ export class Engine {
     const log = openSync(`${this.#dir}/${name}.log`, 'a')
     const stdio = ['ignore', log, log] as const
     const options = { env: { ...env, ...settings }, stdio: [...stdio] }
-    return spawn('nsenter', this.enter(command, args), options)
+    const words = this.enter(command, args)
+    if (this.daemonGroup === undefined) return spawn('nsenter', words, options)
+    const join = `echo $$ >${this.daemonGroup}/cgroup.procs && exec nsenter "$@"`
+    return spawn('sh', ['-c', join, 'sh', ...words], options)
   }
 
   async #end(pidFile: string, signal: string, child: ChildProcess | undefined): Promise<void> {

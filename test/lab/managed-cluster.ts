@@ -6,7 +6,7 @@ import { waitFor } from '../wait.ts'
 import { DockerCluster, type DockerClusterOptions } from './docker-cluster.ts'
 import { type Engine, EngineError } from './engine.ts'
 
-const cli = new URL('../../cli.js', import.meta.url).pathname
+const cli = new URL('../../bundle/cli.js', import.meta.url).pathname
 
 /** The option that selects the underlay, because a machine's default route leads elsewhere. */
 export const onUnderlay = ['--address', '192.168.77.0/24'] as const

@@ -2,7 +2,7 @@
 import { hostName, makeCore, makeHosts, namespace, removeNamespaces } from './hosts.ts'
 import { Stage } from './stage.ts'
 
-const cli = new URL('../../cli.js', import.meta.url).pathname
+const cli = new URL('../../bundle/cli.js', import.meta.url).pathname
 
 /** The result of a command. `text` has both of its outputs. */
 export interface Output {

@@ -41,8 +41,8 @@ export const guest: Machine = {
   async close() {},
 }
 
-const main = new URL('../../main.js', import.meta.url).pathname
-const cli = new URL('../../cli.js', import.meta.url).pathname
+const main = new URL('../../bundle/main.js', import.meta.url).pathname
+const cli = new URL('../../bundle/cli.js', import.meta.url).pathname
 
 const saidMax = 1 << 16
 /** Several agents often start at once on a busy machine. */
@@ -129,9 +129,9 @@ ip netns add ${name} && touch ${mark}`)
   }
 
   /** Starts an agent and waits until it forwards. @throws StageError, WaitError */
-  async startAgent(): Promise<void> {
+  async startAgent(withinMs = startMs): Promise<void> {
     this.#spawnAgent()
-    await waitFor('the agent to forward', () => this.#startState(), 'forwarding', startMs)
+    await waitFor('the agent to forward', () => this.#startState(), 'forwarding', withinMs)
   }
 
   /** Stops the agent, and starts one with changed settings. */
@@ -149,7 +149,7 @@ ip netns add ${name} && touch ${mark}`)
         throw new StageError(`the agent exited:\n${this.said}`)
       this.#spawnAgent()
     }
-    const status = Object(await this.ask('GET', '/status').catch(() => undefined))
+    const status = Object(await this.ask('GET', '/status?local=true').catch(() => undefined))
     return status.forwarding?.forwarder === undefined
       ? `starting: ${JSON.stringify(status.problems ?? status)}\n${this.said}`
       : 'forwarding'

@@ -13,7 +13,7 @@ import { joinUnderlay, makeCore, removeNamespaces, underlayOf } from './hosts.ts
 import { must, onUnderlay, settle, tokenIn } from './managed-cluster.ts'
 import { timers } from './timers.ts'
 
-const cli = new URL('../../cli.js', import.meta.url).pathname
+const cli = new URL('../../bundle/cli.js', import.meta.url).pathname
 
 export const stateDir = '/var/lib/midonet'
 export const clusterDir = `${stateDir}/cluster`

@@ -93,10 +93,8 @@ const layers: readonly (readonly [folder: string, ...below: readonly string[]])[
   ['driver', ...basics, 'datapath/link.ts'],
   ['driver/engine/docker-swarm.ts', ...basics, 'driver'],
   ['driver/engine/docker-events.ts'],
-  ['driver/engine/dockerode.ts'],
   [
     'driver/engine/docker.ts',
-    'driver/engine/dockerode.ts',
     ...basics,
     'driver',
     'driver/engine/docker-events.ts',
@@ -203,7 +201,6 @@ const packages: Record<string, readonly string[]> = {
   express: ['api/', 'driver/plugin/server.ts'],
   dockerode: [
     'driver/engine/docker.ts',
-    'driver/engine/dockerode.ts',
     'driver/engine/docker-events.ts',
     'driver/engine/docker-swarm.ts',
   ],

@@ -4,6 +4,7 @@
  * into memory. The driver, the gateway's plan, validation, messages and watches are real. etcd and the network are a model
  * (fake-etcd.ts).
  */
+
 import { bindEndpoint, createEndpoint, linkNames } from '../../driver/model/endpoint/endpoint.ts'
 import { createNetwork } from '../../driver/model/network/network.ts'
 import { readNetworkOptions } from '../../driver/model/options/options.ts'
@@ -18,7 +19,7 @@ import { Lease } from '../../topology/store/etcd/lease.ts'
 import { ReplicaFile } from '../../topology/store/etcd/replica.ts'
 import { EtcdStore } from '../../topology/store/etcd/store.ts'
 import { Objects } from '../../topology/store/objects.ts'
-import type { Change, Draft } from '../../topology/store/store.ts'
+import type { Change, Draft, Store } from '../../topology/store/store.ts'
 import { dockerId } from '../driver/agent.ts'
 import type { PlayedNetwork } from '../driver/docker-calls.ts'
 import { VirtualClock } from '../runtime/virtual-clock.ts'
@@ -154,7 +155,7 @@ export class ScaleWorld {
   }
 
   /** Writes all hosts, networks, uplinks and ports through one store. */
-  async fill({ store }: Whole): Promise<void> {
+  async fill({ store }: { readonly store: Store }): Promise<void> {
     const { hosts, ports, networkPorts, networkHosts } = this.size
     const write = async (count: number, step: number, put: (draft: Draft, at: number) => void) => {
       for (let first = 0; first < count; first += step)

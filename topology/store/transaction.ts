@@ -1,4 +1,5 @@
 /** The parts that all engines share: running transactions on drafts, and notifying watchers in order. */
+import { stackOf } from '../../text/stack.ts'
 import { checkRules } from '../validate/validate.ts'
 import { Overlay } from './draft.ts'
 import type { Indexed } from './objects.ts'
@@ -79,8 +80,7 @@ export class Watchers {
         listener.notify(batch)
       } catch (error) {
         console.error(
-          `midonet: a watcher of the store failed on revision ${batch.revision}:`,
-          error,
+          `midonet: a watcher of the store failed on revision ${batch.revision}: ${stackOf(error)}`,
         )
       }
     }

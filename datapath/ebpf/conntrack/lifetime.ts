@@ -10,7 +10,6 @@ import {
   directionFlags,
   fragmentMs,
   idleMs,
-  provisionalMax,
   repliedBit,
   streamAfterMs,
 } from '../../../packet/connection-life.ts'
@@ -35,7 +34,6 @@ import {
 import { helper } from '../kernel.ts'
 import {
   closedMark,
-  closedMax,
   connection,
   connectionKey,
   countStaleMs,
@@ -282,8 +280,8 @@ export function emitEnqueueProvisional(a: Assembler, keys: readonly number[]): v
 
 /** `mark` is added to a ring index, because 0 means that the connection is in no ring. */
 const rings = {
-  closed: { counter: table.closedCount, size: closedMax, mark: closedMark },
-  provisional: { counter: table.provisionalCount, size: provisionalMax, mark: 1 },
+  closed: { counter: table.closedCount, mark: closedMark },
+  provisional: { counter: table.provisionalCount, mark: 1 },
 } as const
 
 /**
@@ -299,10 +297,11 @@ function emitEnqueue(a: Assembler, key: number, ring: keyof typeof rings): void 
   const evict = a.unique('evict')
   const keep = a.unique('keep')
   const done = a.unique('enqueued')
-  const { counter, size, mark } = rings[ring]
+  const { counter, mark } = rings[ring]
   const loadRingIndex = (): Assembler => a.load(u32, r2, fp, local.buffer).op('add', r2, mark)
   a.mapValue(r2, 'table', counter).load(u32, r1, r2, 0).op('add', r1, 1).store(u32, r2, 0, r1)
-  a.op('and', r1, size - 1).store(u32, fp, local.buffer, r1)
+  a.mapValue(r2, 'table', table.ringMask).load(u32, r2, r2, 0)
+  a.op('and', r1, r2).store(u32, fp, local.buffer, r1)
   lookUp(a, ring, local.buffer).when(r0, 'eq', 0, done).mov(ringSlot, r0)
   a.map(r1, 'connections').mov(r2, ringSlot).helper(helper.mapLookup).when(r0, 'eq', 0, keep)
   // The key may belong to a newer connection by now, even to one that awaits its last ACK.

@@ -11,7 +11,7 @@ import { Engine, hostAddress, type Leftovers, outsideAddress } from '../../lab/e
 import { timers } from '../../lab/timers.ts'
 import { eventually } from '../../wait.ts'
 
-const plugin = new URL('../../../cli/cni.js', import.meta.url).pathname
+const plugin = new URL('../../../bundle/cni.js', import.meta.url).pathname
 const net = {
   cniVersion: '1.1.0',
   name: 'blue',

@@ -60,8 +60,8 @@ mkdir -p /run/bin /var/lib/cni
 wrap() { printf '#!/bin/sh\nexec %s "$@"\n' "$2" >/run/bin/$1; chmod 755 /run/bin/$1; }
 wrap nomad "env CHECKPOINT_DISABLE=1 $1/bin/nomad"
 cp "$2" /run/node
-wrap midonet "/run/node $3/cli.js"
-wrap midonet-cni "/run/node $3/cli/cni.js"
+wrap midonet "/run/node $3/bundle/cli.js"
+wrap midonet-cni "/run/node $3/bundle/cni.js"
 printf %s "$4" >/run/nomad.hcl
 mount -t tmpfs none /var/lib/cni
 mkdir /run/opt /run/opt-work

@@ -20,8 +20,8 @@ wrap netavark "$load $1/usr/lib/podman/netavark"
 wrap aardvark-dns "$load $1/usr/lib/podman/aardvark-dns"
 echo "<html>" >/run/image/index.html
 cp "$2" /run/node
-wrap midonet "/run/node $3/cli.js"
-wrap midonet-netavark "/run/node $3/cli/netavark.js"
+wrap midonet "/run/node $3/bundle/cli.js"
+wrap midonet-netavark "/run/node $3/bundle/netavark.js"
 mount --bind /run/local /usr/local
 printf '%s\n' '[containers]' 'default_ulimits=[]' '[network]' 'network_backend="netavark"' \
   'network_config_dir="/run/networks"' '[engine]' 'cgroup_manager="cgroupfs"' 'runtime="runc"' \

@@ -175,7 +175,7 @@ test.serial(
   "--clean with another run directory, as in a chroot, leaves the agent's state",
   async (t) => {
     const elsewhere = ['MIDONET_RUN_DIR=/run/chroot', 'MIDONET_STATE_DIR=/run/chroot/state']
-    const main = new URL('../../../main.js', import.meta.url).pathname
+    const main = new URL('../../../bundle/main.js', import.meta.url).pathname
     const { code, stderr } = await engine.run(
       'env',
       ...elsewhere,

@@ -11,7 +11,7 @@ import { hostFaults, outages } from '../../lab/host-faults.ts'
 import { randomOf } from '../../lab/random.ts'
 import { eventually } from '../../wait.ts'
 
-const main = new URL('../../../main.js', import.meta.url).pathname
+const main = new URL('../../../bundle/main.js', import.meta.url).pathname
 let world: FaultWorld
 let writers: Writers
 

@@ -11,7 +11,7 @@ import { killServices, settle, startMachines, tokenIn } from '../../lab/managed-
 import { type Example, examplesOf, outputPattern } from '../../lab/manual.ts'
 import { eventually } from '../../wait.ts'
 
-const cli = new URL('../../../cli.js', import.meta.url).pathname
+const cli = new URL('../../../bundle/cli.js', import.meta.url).pathname
 let machines: DockerCluster | undefined
 let engines: readonly Engine[] = []
 let token = ''

@@ -48,7 +48,7 @@ function restore(): World {
 function withTable(connectionLimit: number): CtNet {
   for (const { number } of current.ports()) current.removePort(number)
   current.close()
-  current = openEbpfDatapath({ connectionLimit })
+  current = openEbpfDatapath({ sizes: { connections: connectionLimit } })
   return new CtNet(worldOf(current))
 }
 
@@ -115,7 +115,7 @@ test.serial('limits of ports that went while no agent ran make room for new ones
 
 test.serial('a silent connection outlasts any number of short ones, without the agent', (t) => {
   t.timeout(600_000)
-  const ct = withTable(2 * closedMax)
+  const ct = withTable(4 * closedMax)
   const { net, zone } = ct
   const snat = 'commit,nat(src=10.0.9.9:1024-65535)'
   current.connections.sweep()
@@ -139,7 +139,7 @@ test.serial('a silent connection outlasts any number of short ones, without the 
 
 test.serial('a closing connection is not evicted by the ring slot of its predecessor', (t) => {
   t.timeout(120_000)
-  const ct = withTable(2 * closedMax)
+  const ct = withTable(4 * closedMax)
   const { net, zone } = ct
   const snat = 'commit,nat(src=10.0.9.9:1024-65535)'
   const back = turned({ ...there, src: '10.0.9.9' })

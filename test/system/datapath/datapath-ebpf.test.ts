@@ -423,7 +423,7 @@ test.serial('connections outlive the datapath’s owner, also in a table of anot
   const { zone } = new TrackedNet(restore())
   const reopen = (connectionLimit?: number) => {
     current.close()
-    current = openEbpfDatapath({ promoteAfterMs: 0, connectionLimit })
+    current = openEbpfDatapath({ promoteAfterMs: 0, sizes: { connections: connectionLimit } })
     return new TrackedNet(worldOf(current), zone)
   }
   t.true(reopen(2_000).passes('there', udp(ends)))

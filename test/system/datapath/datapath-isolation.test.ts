@@ -14,7 +14,7 @@ import { enterFreshNetwork, TapPort } from '../../lab/tap-port.ts'
 
 enterFreshNetwork()
 const taps = interfaces.map((name) => new TapPort(name))
-const datapath = openEbpfDatapath({ connectionLimit: 1024 })
+const datapath = openEbpfDatapath({ sizes: { connections: 1024 } })
 const world: World = {
   datapath,
   interfaces,

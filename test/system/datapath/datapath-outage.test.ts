@@ -18,7 +18,7 @@ const taps = names.map((name) => new TapPort(name))
 /** The time by which the agent's clock is ahead of the kernel's. */
 let aheadMs = 0
 const now = () => Number(process.hrtime.bigint()) / 1e6 + aheadMs
-const open = () => openEbpfDatapath({ connectionLimit: 2 * provisionalMax, now })
+const open = () => openEbpfDatapath({ sizes: { connections: 4 * provisionalMax }, now })
 let current: EbpfDatapath = open()
 
 function worldOf(): World {

@@ -56,7 +56,7 @@ test('a rejected program is reported with the verifier log', (t) => {
 
 test('all programs load and forward, also without BTF', (t) => {
   t.timeout(600_000)
-  const maps = createMaps(1024)
+  const maps = createMaps({ connections: 1024 })
   const [typed, untyped] = [new Programs('test', maps), new Programs('test', maps, [], false)]
   for (const { port, tunnel, execute } of [typed, untyped])
     for (const { fd } of [port, tunnel, execute]) t.true(fd > 0)

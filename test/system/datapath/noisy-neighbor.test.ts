@@ -25,7 +25,7 @@ enterFreshNetwork()
 const taps = new Map([noisy, app, db, plain, other, outside].map(({ id }) => [id, new TapPort(id)]))
 
 function openWorld() {
-  const datapath = openEbpfDatapath({ connectionLimit: 4_096 })
+  const datapath = openEbpfDatapath({ sizes: { connections: 4_096 } })
   const world: World = {
     datapath,
     interfaces: [...taps.keys()],

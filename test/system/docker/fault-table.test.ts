@@ -442,7 +442,7 @@ test.serial(
       ...vips.map((one) => ['vip', one] as const),
     )
     t.teardown(() => cli('delete load-balancer many'))
-    const midonet = `${process.execPath} ${new URL('../../../cli.js', import.meta.url).pathname}`
+    const midonet = `${process.execPath} ${new URL('../../../bundle/cli.js', import.meta.url).pathname}`
     for (const command of [
       'status',
       'status --json',

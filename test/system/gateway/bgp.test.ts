@@ -28,7 +28,7 @@ import { Stage } from '../../lab/stage.ts'
 import { ping } from '../../lab/station.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
-const cli = new URL('../../../cli.js', import.meta.url).pathname
+const cli = new URL('../../../bundle/cli.js', import.meta.url).pathname
 let stage: Stage
 let inside: Sockets
 let world: Sockets

@@ -18,7 +18,7 @@ const install = `mkdir -p /run/bin /run/work /run/etc/upper /run/etc/work
 mount -t overlay -o lowerdir=/etc,upperdir=/run/etc/upper,workdir=/run/etc/work overlay /etc
 mount -t tmpfs tmpfs /var/lib/etcd
 mkdir -p /etc/midonet
-printf '#!/bin/sh\\nexec ${process.execPath} ${join(built, 'cli.js')} "$@"\\n' >/run/bin/midonet
+printf '#!/bin/sh\\nexec ${process.execPath} ${join(built, 'bundle/cli.js')} "$@"\\n' >/run/bin/midonet
 cp ${join(project, 'test/system/install/systemctl')} /run/bin/
 chmod 755 /run/bin/*
 systemctl start midonet

@@ -8,8 +8,8 @@ import { suite } from '../../lab/openstack/controller.ts'
 import { Machine, nova, Station } from '../../lab/openstack/machine.ts'
 import { eventually } from '../../wait.ts'
 
-const mmCtl = new URL('../../../cli/mm-ctl.js', import.meta.url).pathname
-const cli = new URL('../../../cli.js', import.meta.url).pathname
+const mmCtl = new URL('../../../bundle/mm-ctl.js', import.meta.url).pathname
+const cli = new URL('../../../bundle/cli.js', import.meta.url).pathname
 const wan = new Station('wan')
 let cloud: Cloud
 let one: Machine

@@ -26,7 +26,11 @@ function useHost(t: ExecutionContext) {
     rmSync(stateDir, { recursive: true, force: true })
   })
   const start = async (choice: Settings['datapath']) => {
-    const { datapath } = await openDatapath({ datapath: choice, connectionLimit: 1024, stateDir })
+    const { datapath } = await openDatapath({
+      datapath: choice,
+      sizes: { connections: 1024 },
+      stateDir,
+    })
     datapath.close()
     return datapath.kind
   }

@@ -40,7 +40,7 @@ const start = fixture(async () => {
   const compose = `${downloaded('docker-sid')}/usr/libexec/docker/cli-plugins/docker-compose`
   // The engine of another release has its own mounts, but shares /run.
   const { code, stdout } = await run(`mkdir -p /run/bin /run/work
-    printf '#!/bin/sh\\nexec ${process.execPath} ${join(built, 'cli.js')} "$@"\\n' >/run/bin/midonet
+    printf '#!/bin/sh\\nexec ${process.execPath} ${join(built, 'bundle/cli.js')} "$@"\\n' >/run/bin/midonet
     printf '#!/bin/sh\\n[ $1 = compose ] || exec /usr/bin/docker "$@"\\nshift; exec ${compose} "$@"\\n' >/run/bin/docker
     chmod 755 /run/bin/*
     /usr/bin/docker tag ${image} busybox

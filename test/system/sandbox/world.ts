@@ -47,7 +47,7 @@ export class SandboxWorld {
   /** Puts `midonet` and the engine's own client on the PATH of scripts. A reboot removes them. */
   async install(): Promise<void> {
     await this.must(`mkdir -p /run/bin /run/work
-      printf '#!/bin/sh\\nexec ${process.execPath} ${join(built, 'cli.js')} "$@"\\n' >/run/bin/midonet
+      printf '#!/bin/sh\\nexec ${process.execPath} ${join(built, 'bundle/cli.js')} "$@"\\n' >/run/bin/midonet
       chmod 755 /run/bin/midonet
       ln -s /usr/bin/docker /run/bin/docker`)
   }
