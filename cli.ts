@@ -2,9 +2,13 @@
 /** The `midonet` executable. Subcommands are loaded on demand, because `cli` and `run` must start quickly. */
 
 const [word, ...rest] = process.argv.slice(2)
-process.exitCode =
-  word === 'cli'
-    ? await (await import('./cli/shell/main.js')).runCli(rest)
-    : word === 'run'
-      ? await (await import('./cli/midonet/run/command.js')).runAlone()
-      : await (await import('./cli/midonet/main.js')).runCommand(() => import('./main.js'))
+const runAgent = () => import('./main.js')
+// The agent would keep the code of the other commands in memory.
+if (word === 'agent' && rest.length === 0) await runAgent()
+else
+  process.exitCode =
+    word === 'cli'
+      ? await (await import('./cli/shell/main.js')).runCli(rest)
+      : word === 'run'
+        ? await (await import('./cli/midonet/run/command.js')).runAlone()
+        : await (await import('./cli/midonet/main.js')).runCommand(runAgent)

@@ -29,6 +29,33 @@ const unused = [
   /\/iconv-lite\/encodings\/(dbcs-data|sbcs-data-generated)\.js$/,
 ]
 
+/**
+ * Turns the imports of Node.js's modules and of the native packages into `require`. An import would read all their
+ * exports, and so load the parts that Node.js defers, such as its second HTTP client. The lines stay where they are.
+ */
+function requireExternals(code: string): string {
+  const external =
+    /^import (?:(?:\* as )?([\w$]+))?(?:, )?(\{[^}]*\})?(?: from )?("[^."][^"]*");$/gm
+  return code.replace(
+    external,
+    (_, whole: string | undefined, names: string | undefined, id: string) => {
+      const module = id.startsWith('"node:')
+        ? `process.getBuiltinModule(${id})`
+        : `process.getBuiltinModule("node:module").createRequire(import.meta.url)(${id})`
+      const patterns = [whole, names?.replaceAll(' as ', ': ')].filter((one) => one !== undefined)
+      return patterns.map((pattern) => `const ${pattern} = ${module};`).join(' ')
+    },
+  )
+}
+
+/** V8 keeps the text of a file in memory, with two bytes for each character if any character needs them. */
+function toAscii(code: string): string {
+  return code.replace(
+    /[^\n -~\t]/g,
+    (one) => `\\u${one.charCodeAt(0).toString(16).padStart(4, '0')}`,
+  )
+}
+
 const adapt: Plugin = {
   name: 'adapt',
   resolveId: {
@@ -37,11 +64,9 @@ const adapt: Plugin = {
       importer === join(project, entries.cli) ? { id, external: true } : undefined,
   },
   load: { filter: { id: unused }, handler: () => 'module.exports = {}' },
-  // V8 keeps the text of a file in memory, with two bytes for each character if any character needs them.
   generateBundle(_, files) {
-    const escaped = (one: string) => `\\u${one.charCodeAt(0).toString(16).padStart(4, '0')}`
     for (const file of Object.values(files))
-      if (file.type === 'chunk') file.code = file.code.replace(/[^\n -~\t]/g, escaped)
+      if (file.type === 'chunk') file.code = toAscii(requireExternals(file.code))
   },
 }
 
@@ -51,8 +76,8 @@ async function bundle(name: string, entry: string): Promise<readonly string[]> {
     cwd: project,
     input: { [name]: entry },
     platform: 'node',
-    external: [...nativePackages],
     resolve: { extensionAlias: { '.js': ['.js', '.ts'] } },
+    external: [...nativePackages],
     plugins: [adapt],
     // protobufjs and depd use it.
     checks: { eval: false },

@@ -40,6 +40,7 @@ import type { Timers } from '../timers.ts'
 import { WorkerSupervisor } from '../worker/supervisor.ts'
 import { FeatureList } from './feature-list.ts'
 import { startFeatures } from './features.ts'
+import { releaseMemory } from './memory.ts'
 import { apiSocketOf, stateFileOf } from './paths.ts'
 import type { Platform } from './platform.ts'
 
@@ -173,6 +174,7 @@ async function startSecondPhase(
   await startFeatures(features, core, cluster)
   scope.onDrain(() => sockets.close())
   forwarding.start()
+  releaseMemory(scope, forwarding)
   const routes = [routesOf(core, driver, settled), ...features.routes]
   return {
     driver: {

@@ -7,6 +7,8 @@ import { randomBytes } from 'node:crypto'
 import { writeSync } from 'node:fs'
 import { performance } from 'node:perf_hooks'
 import { format } from 'node:util'
+import { setFlagsFromString } from 'node:v8'
+import { runInNewContext } from 'node:vm'
 import { type MessagePort, parentPort, receiveMessageOnPort, workerData } from 'node:worker_threads'
 import createDebug from 'debug'
 import type { DpctlCommand } from '../../api/dpctl-command.ts'
@@ -116,6 +118,15 @@ export type WorkerMessage =
 /** The methods that the main thread can call. Arguments and results are copied between the threads. */
 export type WorkerMethods = ReturnType<typeof createMethods>
 
+let collect: ((options: object) => void) | undefined
+
+/** Collects all garbage, and gives the empty pages back. */
+function collectGarbage(): void {
+  setFlagsFromString('--expose-gc')
+  collect ??= runInNewContext('gc')
+  collect?.({ type: 'major', execution: 'sync', flavor: 'last-resort' })
+}
+
 /** The files that pass connections to the next worker. */
 interface Files {
   readonly state: StateFile
@@ -160,6 +171,7 @@ function createMethods(forwarder: Forwarder, datapath: Datapath, files: Files) {
       forwarder.setResolved(addresses.filter((_, at) => isIdle[at]).flatMap(membersOf), false)
       return isIdle
     },
+    collectGarbage,
     probePaths: () => forwarder.probePaths(),
     trace: (port: string, packet: string) => forwarder.trace(port, packet),
     traceRoundTrip: (port: string, packet: string, options?: RoundTripSettings) =>

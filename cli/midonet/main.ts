@@ -31,11 +31,8 @@ import { addStatusCommands } from './status-commands.ts'
 import { addStoreCommands } from './store-commands.ts'
 import { addTrafficCommands } from './traffic-commands.ts'
 
-/** Loads the agent, which is large and only needed by `midonet agent`. */
-export type LoadAgent = () => Promise<{
-  readonly clean: () => Promise<void>
-  readonly runAgent: () => Promise<void>
-}>
+/** Starts the agent's program, which is large and reads `--clean` itself. */
+export type LoadAgent = () => Promise<unknown>
 
 let loadAgent: LoadAgent | undefined
 /** The settings module loads slowly, so only the commands that need it load it. */
@@ -60,11 +57,10 @@ program
     const title = 'Settings (environment or /etc/midonet/midonet.json), with their defaults:'
     return `\n${title}\n${rows.join('\n')}`
   })
-  .action(async (options: { clean?: boolean; datapath?: string }) => {
+  .action(async (options: { datapath?: string }) => {
     if (options.datapath !== undefined) process.env.MIDONET_DATAPATH = options.datapath
     assert(loadAgent, 'runCommand was called')
-    const { clean, runAgent } = await loadAgent()
-    await (options.clean === true ? clean() : runAgent())
+    await loadAgent()
   })
 
 addStatusCommands(program)

@@ -34,6 +34,17 @@ export interface Arena {
 
 const libc = koffi.load(null)
 
+/** Returns a function that only some C libraries have. */
+export function optionalFunction(
+  declaration: string,
+): ((...values: number[]) => number) | undefined {
+  try {
+    return libc.func(declaration)
+  } catch {
+    return undefined
+  }
+}
+
 // These functions return -1 and set errno on failure. Addresses fit a number, because user-space addresses
 // are below 2^47.
 type Call = (...values: readonly (number | string | Uint8Array)[]) => number

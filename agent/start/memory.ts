@@ -1,0 +1,36 @@
+/** Keeps the agent's memory close to what it uses. The defaults of V8 and of the C library suit a larger host. */
+import { trimAllocator } from '../../datapath/linux/allocator.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import type { Core } from '../core.ts'
+
+const limits = {
+  checkMs: 10_000,
+  /** The growth after which garbage is collected. */
+  growthBytes: 4e6,
+  /** The share of a CPU below which the agent counts as idle, so that a pause of the worker delays few packets. */
+  idleShare: 0.05,
+} as const
+
+/** Gives memory back after a busy time. V8 does that for the main thread, but it needs an event loop for it. */
+export function releaseMemory(scope: Scope, forwarding: Pick<Core['forwarding'], 'call'>): void {
+  let leastBytes = 0
+  let usage = process.cpuUsage()
+  scope.loop({
+    name: 'memory',
+    firstMs: limits.checkMs,
+    pass: async () => {
+      const { user, system } = process.cpuUsage(usage)
+      const bytes = process.memoryUsage.rss()
+      leastBytes = Math.min(leastBytes, bytes)
+      if (bytes - leastBytes > limits.growthBytes) {
+        const isIdle = (user + system) / 1000 < limits.idleShare * limits.checkMs
+        // A worker that is not running has no garbage, and is reported elsewhere.
+        if (isIdle) await Promise.allSettled([forwarding.call('collectGarbage')])
+        trimAllocator()
+        if (isIdle) leastBytes = process.memoryUsage.rss()
+      }
+      usage = process.cpuUsage()
+      return limits.checkMs
+    },
+  })
+}
