@@ -15,11 +15,7 @@ async function runAgent(): Promise<void> {
   // The agent's file modes must not depend on the umask of the caller.
   process.umask(0o022)
   // V8 would grow the young generation to 32 MB, and the old one to four times its content.
-  for (const flag of [
-    '--semi-space-growth-factor=1',
-    '--heap-growing-percent=30',
-    ...(process.env.XF?.split(' ') ?? []),
-  ])
+  for (const flag of ['--semi-space-growth-factor=1', '--heap-growing-percent=30'])
     setFlagsFromString(flag)
   const path = process.env.MIDONET_MANAGED_SOCKET
   const earlySocket = path ? await openEarlySocket(path) : undefined

@@ -21,12 +21,13 @@ const entries = {
 } as const
 
 /**
- * The parts of dockerode for SSH and for image builds, and the character sets of express. The agent uses a Unix socket,
- * builds nothing, and decodes the bodies of requests itself.
+ * The parts of libraries that the agent never calls: SSH and image builds in dockerode, the character sets of express,
+ * and the collectors and transports of prom-client.
  */
 const unused = [
   /\/(dockerode\/lib\/(session|buildkit)|docker-modem\/lib\/ssh|tar-fs\/index)\.js$/,
   /\/iconv-lite\/encodings\/(dbcs-data|sbcs-data-generated)\.js$/,
+  /\/prom-client\/lib\/(defaultMetrics|cluster|pushgateway|summary)\.js$/,
 ]
 
 /**

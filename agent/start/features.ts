@@ -8,7 +8,6 @@ import { startFlows } from '../../diagnostics/flows/feature.ts'
 import { startStatus } from '../../diagnostics/status/feature.ts'
 import type { StatusSections } from '../../diagnostics/status/status.ts'
 import { startTraces } from '../../diagnostics/trace/feature.ts'
-import { startDockerProxy } from '../../driver/api-proxy/proxy.ts'
 import { startOpenStack } from '../../driver/openstack/feature.ts'
 import { startRestarts } from '../../driver/restart/feature.ts'
 import { startBgp } from '../../gateway/bgp/feature.ts'
@@ -28,7 +27,8 @@ export async function startFeatures(
   cluster: Cluster,
 ): Promise<void> {
   const { sections } = features
-  await features.start(startDockerProxy, core)
+  if (core.settings.dockerProxySocket !== undefined)
+    await features.start((await import('../../driver/api-proxy/proxy.js')).startDockerProxy, core)
   await features.start(startCluster, core, cluster)
   await features.start(startBgp, core)
   await features.start(startEncryption, core)

@@ -11,7 +11,7 @@ import { detach } from '../../datapath/ebpf/attach.ts'
 import { openEbpfDatapath } from '../../datapath/ebpf/ebpf-datapath.ts'
 import { closeMaps, type MapSizes } from '../../datapath/ebpf/maps.ts'
 import { NetlinkSocket } from '../../datapath/linux/netlink.ts'
-import { listLinks, routeProtocol } from '../../datapath/linux/rtnetlink.ts'
+import { listLinks, openLinks, routeProtocol } from '../../datapath/linux/rtnetlink.ts'
 import type { OvsDatapath } from '../../datapath/ovs/ovs-datapath.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { Settings } from '../settings.ts'
@@ -47,9 +47,10 @@ export async function openDatapath(settings: DatapathSettings): Promise<OpenedDa
   return opened
 }
 
-/** Removes the Open vSwitch datapath and the record of it, so that `keep` chooses eBPF again. */
+/** Removes what the datapaths have left, and the record of the choice, so that `keep` chooses eBPF again. */
 export async function cleanDatapath(stateDir: string): Promise<void> {
   if (hasOvsDatapath()) await removeOvsDatapath()
+  removeKeptTap()
   recordChoice(stateDir, false)
 }
 
@@ -134,6 +135,17 @@ function detachPrograms(): void {
     if (maps !== undefined) closeMaps(maps)
     for (const { index } of ports) detach(links, index, name)
   })
+  removeKeptTap()
+}
+
+/** Removes the device that an agent with the eBPF datapath has left for its successor. */
+function removeKeptTap(): void {
+  const links = openLinks()
+  try {
+    if (links.find(`${name}-in`)?.kind === 'tun') links.remove(`${name}-in`)
+  } finally {
+    links.close()
+  }
 }
 
 function withLinks<T>(run: (links: NetlinkSocket) => T): T {

@@ -209,6 +209,7 @@ async function run(port: MessagePort, settings: WorkerData): Promise<void> {
   const links = new NetlinkSocket(routeProtocol)
   try {
     work(port, { ...settings, tunnels: tunnelDevices(links) }, datapath, why)
+    if ('handOver' in datapath) datapath.handOver()
   } finally {
     // File descriptors outlive their thread, and the next worker needs the devices that they hold open.
     links.close()

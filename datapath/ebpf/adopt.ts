@@ -58,3 +58,20 @@ export function findExisting(
   }))
   return { ports, maps }
 }
+
+/** Returns the program that a previous agent has left on the device for sent packets, if it uses the adopted maps. */
+export function findExecuteProgram(
+  links: NetlinkSocket,
+  index: number,
+  name: string,
+  { ports }: ExistingState,
+): readonly Pick<ExistingPort, 'programId' | 'usesAdoptedMaps'>[] {
+  const port = ports.find(({ usesAdoptedMaps }) => usesAdoptedMaps)
+  const found = findAttached(links, index, name, 'egress')
+  if (port === undefined || found === undefined) return []
+  const [adopted = [], used] = [port, found].map(
+    ({ programId }) => describeProgram(programId)?.mapIds,
+  )
+  const usesAdoptedMaps = used?.every((id) => adopted.includes(id)) === true
+  return [{ programId: found.programId, usesAdoptedMaps }]
+}

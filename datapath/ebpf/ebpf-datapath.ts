@@ -42,7 +42,7 @@ import {
   read,
 } from '../linux/syscall.ts'
 import { hashOfKey } from '../nat-choice.ts'
-import { type ExistingState, findExisting } from './adopt.ts'
+import { type ExistingState, findExecuteProgram, findExisting } from './adopt.ts'
 import { attach, promote } from './attach.ts'
 import { ConnectionMap } from './conntrack/connection-map.ts'
 import { FlowStore } from './flow-store.ts'
@@ -60,7 +60,7 @@ import { MeterTable } from './meter.ts'
 import { PortTable } from './port-table.ts'
 import { mergeRecircState } from './recirculate.ts'
 import { SensorReader } from './sensor/reader.ts'
-import { openTap, PacketSender, queueLength, type Tap, UpcallReader } from './tap.ts'
+import { keepTap, openTap, PacketSender, queueLength, type Tap, UpcallReader } from './tap.ts'
 import { UpcallQueue } from './upcall-queue.ts'
 
 const debug = createDebug('midonet:datapath')
@@ -84,6 +84,8 @@ export interface EbpfSettings {
 export type EbpfDatapath = Datapath & {
   readonly wakeFd: number
   readonly connections: Connections
+  /** Leaves the program for sent packets to the next process, which would need most of a second to verify it. */
+  handOver(): void
 }
 
 /** Opens the datapath of the thread's network namespace. @throws DatapathError */
@@ -107,7 +109,8 @@ export function openEbpfDatapath({
     const left = findExisting(links, name, sizes)
     const maps = left.maps ?? createMaps(sizes)
     opened.push(() => closeMaps(maps))
-    const programs = new Programs(name, maps, maps.hasNewMaps ? [] : left.ports)
+    const running = [...left.ports, ...findExecuteProgram(links, execute.index, name, left)]
+    const programs = new Programs(name, maps, maps.hasNewMaps ? [] : running)
     opened.push(() => programs.close())
     // Load the program now, so that the first port does not wait for the verifier.
     debug('%s: ports run program %d', name, programs.port.id)
@@ -366,6 +369,11 @@ class KernelDatapath implements EbpfDatapath {
       misses: counter(table.misses),
       portless: counter(table.noFreePort),
     }
+  }
+
+  handOver(): void {
+    // Without ports, the maps are freed, and the program would keep them.
+    if (this.#ports.list().length > 0) keepTap(this.#dependencies.execute)
   }
 
   mapBytes(): number {

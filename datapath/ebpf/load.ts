@@ -7,7 +7,7 @@ import { createHash } from 'node:crypto'
 import { existsSync } from 'node:fs'
 import { DatapathError, passesMax } from '../datapath.ts'
 import { close, setLimit } from '../linux/syscall.ts'
-import type { ExistingState } from './adopt.ts'
+import type { ExistingPort } from './adopt.ts'
 import type { Program } from './assembler.ts'
 import { type Loaded, programName } from './attach.ts'
 import { describeProgramFd, loadProgram, openProgram } from './bpf.ts'
@@ -35,7 +35,7 @@ export class Programs {
   constructor(
     name: string,
     { byName }: Maps,
-    existing: ExistingState['ports'] = [],
+    existing: readonly Pick<ExistingPort, 'programId' | 'usesAdoptedMaps'>[] = [],
     hasTypes = existsSync('/sys/kernel/btf/vmlinux'),
   ) {
     this.#hasTypes = hasTypes

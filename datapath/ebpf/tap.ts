@@ -35,9 +35,10 @@ import {
 
 // fcntl.h: O_RDWR, O_NONBLOCK, O_CLOEXEC
 const openFlags = 2 | 0x800 | 0x80000
-// linux/if_tun.h: TUNSETIFF, TUNSETOFFLOAD; IFF_TAP, IFF_NO_PI, IFF_VNET_HDR;
+// linux/if_tun.h: TUNSETIFF, TUNSETPERSIST, TUNSETOFFLOAD; IFF_TAP, IFF_NO_PI, IFF_VNET_HDR;
 // TUN_F_CSUM, TUN_F_TSO4, TUN_F_TSO6, TUN_F_TSO_ECN; TUN_F_USO4 and TUN_F_USO6 since 6.2
 const setInterface = 0x400454ca
+const setPersistent = 0x400454cb
 const setOffload = 0x400454d0
 const tapFlags = 0x0002 | 0x1000 | 0x4000
 const offloads = 0x0f
@@ -58,7 +59,7 @@ export interface Tap {
   readonly index: number
 }
 
-/** Creates a TAP device. @throws DatapathError */
+/** Creates a TAP device, or takes over one that `keepTap` has left. @throws DatapathError */
 export function openTap(links: NetlinkSocket, name: string): Tap {
   const fd = open('/dev/net/tun', openFlags)
   if (fd < 0) throw tunRefusal(fd)
@@ -69,6 +70,7 @@ export function openTap(links: NetlinkSocket, name: string): Tap {
     request.view.setUint16(16, tapFlags, true)
     const made = ioctl(fd, setInterface, request.address)
     if (made < 0) throw refusal(name, made)
+    check(`TUNSETPERSIST ${name}`, ioctl(fd, setPersistent, 0))
     if (ioctl(fd, setOffload, offloads | offloadsUdp) < 0)
       check(`TUNSETOFFLOAD ${name}`, ioctl(fd, setOffload, offloads))
     disableIpv6(name)
@@ -79,6 +81,11 @@ export function openTap(links: NetlinkSocket, name: string): Tap {
     close(fd)
     throw error
   }
+}
+
+/** Lets a device outlive its descriptor. That fails only if the device has been deleted. */
+export function keepTap({ fd }: Tap): void {
+  ioctl(fd, setPersistent, 1)
 }
 
 function tunRefusal(result: number): DatapathError {

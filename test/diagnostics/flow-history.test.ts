@@ -1,9 +1,10 @@
-import { mkdtempSync, rmSync } from 'node:fs'
+import { appendFileSync, mkdtempSync, readFileSync, rmSync, statSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import { FlowHistory, type FlowLine, limits } from '../../diagnostics/flows/history.ts'
 import { Scope } from '../../runtime/scope.ts'
+import { VirtualClock } from '../runtime/virtual-clock.ts'
 
 function open(t: ExecutionContext): FlowHistory {
   const folder = mkdtempSync(join(tmpdir(), 'midonet-history-'))
@@ -38,4 +39,37 @@ test('without a large share, the longest-idle line goes first', (t) => {
   for (const n of [0, 1, 0, ...Array.from({ length: limits.kept - 1 }, (_, at) => at + 2)])
     history.add(line(`c${n}`, 'db', 80))
   t.like(history.list().at(-1), { from: 'c0', packets: 2 })
+})
+
+test('the file grows only by what is new, and gives the next agent the same lines', async (t) => {
+  const folder = mkdtempSync(join(tmpdir(), 'midonet-history-'))
+  t.teardown(() => rmSync(folder, { recursive: true }))
+  const [file, clock] = [join(folder, 'flows'), new VirtualClock()]
+  const start = () => {
+    const scope = new Scope({ clock, print: () => {} })
+    return new FlowHistory(scope, { name: 'history', file, writeMs: 5_000 })
+  }
+  const countLines = () => readFileSync(file, 'utf8').split('\n').length - 1
+  const history = start()
+  for (let port = 0; port < 100; port++) history.add(line('app', 'db', port))
+  await clock.advance(5_000)
+  const { ino } = statSync(file)
+  for (let ms = 0; ms < 3_600_000; ms += 2_000) {
+    history.add(line('app', 'db', 7))
+    await clock.advance(2_000)
+  }
+  t.true(countLines() <= 100 + 3_600_000 / limits.repeatMs)
+  history.add(line('app', 'db', 443))
+  await clock.advance(5_000)
+  t.is(statSync(file).ino, ino)
+  // A crash may leave half a line, which must not swallow the next one.
+  appendFileSync(file, '{"from":')
+  const next = start()
+  t.deepEqual(next.list(), history.list())
+  for (let round = 0; round < 10; round++) {
+    for (let port = 0; port < limits.kept; port++) next.add(line(`c${round}`, 'db', port))
+    await clock.advance(5_000)
+    t.true(countLines() <= 3 * limits.kept)
+  }
+  t.deepEqual(start().list(), next.list())
 })

@@ -4,6 +4,7 @@ import type { Job } from '../../runner/job.ts'
 export const jobs: readonly Job[] = [
   { files: ['system/install/quickstart'], shards: ['default', 'install'] },
   { files: ['system/install/manual'], shards: ['default', 'install'] },
+  { files: ['system/install/small-host'], shards: ['install'], needs: ['conda-compose'] },
   { files: ['system/install/plugin-build'], shards: ['default'], needs: ['plugin'] },
   { files: ['system/install/package'], shards: ['default', 'install'], isOnline: true },
   {

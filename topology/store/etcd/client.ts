@@ -81,6 +81,7 @@ const channelOptions = {
   'grpc.min_reconnect_backoff_ms': limits.reconnectMs,
   'grpc.max_reconnect_backoff_ms': limits.reconnectMsMax,
   'grpc.enable_retries': 0,
+  'grpc.enable_channelz': 0,
   // Topology data and credentials must not pass through the web proxy in `http_proxy`.
   'grpc.enable_http_proxy': 0,
   // Two clients of the same endpoint must not share a connection that one of them closes.

@@ -90,16 +90,19 @@ interface Responses {
 
 const { root } = protobuf.parse(schema)
 
+const types = new Map(root.nestedArray.map(({ name }) => [name, root.lookupType(name)]))
+const typeOf = (name: string) => types.get(name) ?? root.lookupType(name)
+
 /** Encodes a message. Field names are in camel case, and an integer above 2^53 must be a decimal string. */
 export function encode(name: string, fields: object): Buffer {
-  const bytes = root.lookupType(name).encode(fields).finish()
+  const bytes = typeOf(name).encode(fields).finish()
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length)
 }
 
 /** Decodes a response. @throws StoreError code `PROTOCOL` if it is malformed */
 export function decode<N extends keyof Responses>(name: N, bytes: Buffer): Responses[N] {
   try {
-    const message: object = root.lookupType(name).decode(bytes)
+    const message: object = typeOf(name).decode(bytes)
     return message as Responses[N]
   } catch (cause) {
     const message = 'etcd sent an invalid response; check that the server is etcd 3.4 or later'

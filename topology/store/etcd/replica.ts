@@ -23,6 +23,8 @@ import type { Origin } from './history.ts'
 export const limits = {
   /** Changes are batched for this long, which keeps disk writes off the commit path. */
   batchMs: 50,
+  /** The same for the containers of other hosts, which are most of the commits in a large cluster. */
+  foreignMs: 2_000,
   /** The maximum number of queued changes. Beyond it, they are dropped and the replica is rewritten later. */
   waiting: 1_000_000,
   /** The interval between attempts to rewrite the replica after a failure. */
@@ -44,6 +46,8 @@ export class ReplicaFile {
   /** The changes that have not been written yet. */
   #waiting: Written[] = []
   #isDue = false
+  /** Whether the queued changes include one that must not wait for `foreignMs`. */
+  #isUrgent = false
   /** A write has failed, so the replica needs a full rewrite. */
   #isBehind = false
   #writing: Promise<void> | undefined
@@ -58,12 +62,22 @@ export class ReplicaFile {
   }
 
   /** Queues changes, which are written in order shortly afterwards. Callers do not wait. */
-  write(revision: Revision, changes: readonly Written[], origin: Origin | undefined): void {
+  write(
+    revision: Revision,
+    changes: readonly Written[],
+    origin: Origin | undefined,
+    isForeign = false,
+  ): void {
     if (this.#level === undefined) return
     this.#last = { revision: Math.max(revision, 1), origin }
     this.#isDue = true
     if (!this.#isBehind) for (const change of changes) this.#waiting.push(change)
     if (this.#waiting.length > limits.waiting) this.fail('the disk is too slow')
+    if (!isForeign && !this.#isUrgent && !this.#isBehind) {
+      this.#isUrgent = true
+      clearTimeout(this.#timer)
+      this.#timer = undefined
+    }
     this.#scheduleFlush()
   }
 
@@ -89,7 +103,11 @@ export class ReplicaFile {
 
   #scheduleFlush(): void {
     if (this.#isClosed || this.#writing !== undefined || this.#timer !== undefined) return
-    const ms = this.#isBehind ? limits.recoverMs : limits.batchMs
+    const ms = this.#isBehind
+      ? limits.recoverMs
+      : this.#isUrgent
+        ? limits.batchMs
+        : limits.foreignMs
     this.#timer = setTimeout(() => {
       this.#writing = this.#flush().then(() => {
         this.#writing = undefined
@@ -105,6 +123,7 @@ export class ReplicaFile {
     const last = this.#last
     if (!this.#isDue || level === undefined || last === undefined) return
     this.#isDue = false
+    this.#isUrgent = false
     try {
       if (this.#isBehind) await level.rewrite(() => this.#fullState(last))
       else await level.write(last.revision, this.#take(), JSON.stringify(last.origin))

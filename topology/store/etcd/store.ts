@@ -58,6 +58,17 @@ const authErrors: ReadonlySet<string> = new Set(['PERMISSION_DENIED', 'UNAUTHENT
 /** How long a write-back waits for its copy of etcd's content. */
 const openMs = 30_000
 
+/** The kinds that the start of a container writes, without those of its rules. */
+const attachmentKinds: ReadonlySet<Kind> = new Set([
+  'pool',
+  'address',
+  'port',
+  'binding',
+  'endpoint',
+  'dockerName',
+  'portActive',
+])
+
 /** The repair of etcd's content from the replica, after etcd has lost changes. */
 export interface WriteBack {
   /** Decides before `snapshot` replaces the replica. `hasChanged` is true if it is certainly of another history. */
@@ -363,7 +374,9 @@ export class EtcdStore implements Store {
       this.#publish(changes)
       this.#restorer.handleChanges(changes)
     }
-    this.#dependencies.replica.write(this.#revision, changes, this.#origin)
+    const isForeign =
+      commit?.isApplied !== true && changes.every(({ kind }) => attachmentKinds.has(kind))
+    this.#dependencies.replica.write(this.#revision, changes, this.#origin, isForeign)
     this.#wake()
   }
 
