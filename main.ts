@@ -1,13 +1,14 @@
 #!/usr/bin/env node
-import { setFlagsFromString } from 'node:v8'
-import { openEarlySocket } from './api/early-socket.ts'
-import { errorMessage } from './text/error.ts'
 /**
  * The agent's entry point. agent/start/ contains the agent itself.
  *
  * Docker permanently disables a managed plugin that has no socket 12 s after it starts or restarts. This file
  * therefore opens the socket before it loads the rest of the agent.
  */
+
+import { setFlagsFromString } from 'node:v8'
+import { openEarlySocket } from './api/early-socket.ts'
+import { errorMessage } from './text/error.ts'
 import { escapeLines } from './text/escape.ts'
 
 /** Runs the agent until SIGTERM or SIGINT. */

@@ -1,6 +1,7 @@
 #!/usr/bin/env node
-import { readVersion } from '../text/installation.ts'
 /** The `midonet-cni` executable, which container runtimes run as a CNI plugin. */
+
+import { readVersion } from '../text/installation.ts'
 import { runCni } from './cni/command.ts'
 import { versions } from './cni/result.ts'
 

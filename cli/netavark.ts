@@ -1,6 +1,7 @@
 #!/usr/bin/env node
-import { readVersion } from '../text/installation.ts'
 /** The `midonet-netavark` executable, which Podman runs as a netavark plugin. */
+
+import { readVersion } from '../text/installation.ts'
 import { runNetavark } from './cni/netavark.ts'
 
 const { status, reply } = await runNetavark(

@@ -15,6 +15,7 @@ export const jobs: readonly Job[] = [
   { files: ['system/datapath/datapath-outage'], shards: ['default'] },
   { files: ['system/datapath/datapath-program'], shards: ['default'] },
   { files: ['system/datapath/datapath-race'], shards: ['default'] },
+  { files: ['system/datapath/datapath-sizes'], shards: ['default'] },
   { files: ['system/datapath/datapath-scale'], shards: ['default', 'soaks'] },
   { files: ['system/datapath/l2'], shards: ['default'] },
   { files: ['system/datapath/noisy-neighbor'], shards: ['default', 'soaks'] },
