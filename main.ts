@@ -9,7 +9,6 @@
 import { setFlagsFromString } from 'node:v8'
 import { openEarlySocket } from './api/early-socket.ts'
 import { errorMessage } from './text/error.ts'
-import { escapeLines } from './text/escape.ts'
 
 /** Runs the agent until SIGTERM or SIGINT. */
 async function runAgent(): Promise<void> {
@@ -33,6 +32,6 @@ async function clean(): Promise<void> {
 
 const running = process.argv.includes('--clean') ? clean() : runAgent()
 running.catch((error) => {
-  console.error(`midonet: ${escapeLines(errorMessage(error))}`)
+  console.error(`midonet: ${errorMessage(error)}`)
   process.exit(1)
 })

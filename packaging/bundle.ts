@@ -2,11 +2,13 @@
  * The bundle in build/bundle, which all packages run. Node.js needs longer to find and link a thousand modules than to
  * run them. Each `import()` stays a separate file, so the code of an unused feature is not loaded.
  */
-import { chmodSync, existsSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+
+import { chmodSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join, relative } from 'node:path'
 import { build, type Plugin } from 'rolldown'
 import { runAsProgram } from './command.ts'
-import { about, bundled, nativePackages, project } from './project.ts'
+import { about, bundled, project } from './project.ts'
+import type { Package } from './sbom.ts'
 
 /** The programs by the name of their file. Each is bundled separately, so that it contains only what it uses. */
 const entries = {
@@ -78,7 +80,7 @@ async function bundle(name: string, entry: string): Promise<readonly string[]> {
     input: { [name]: entry },
     platform: 'node',
     resolve: { extensionAlias: { '.js': ['.js', '.ts'] } },
-    external: [...nativePackages],
+    external: Object.keys(about().dependencies),
     plugins: [adapt],
     // protobufjs and depd use it.
     checks: { eval: false },
@@ -94,23 +96,28 @@ async function bundle(name: string, entry: string): Promise<readonly string[]> {
   return output.flatMap((file) => (file.type === 'chunk' ? file.moduleIds : []))
 }
 
-/** Returns the licenses of the packages that the modules belong to. */
-function licensesOf(modules: readonly string[]): string {
+/** Writes the list of the packages that the modules belong to, and their licenses. */
+function describePackages(modules: readonly string[]): void {
   const folders = modules.flatMap(
     (id) => /^\/.*\/node_modules\/(@[^/]+\/)?[^/]+/.exec(id)?.[0] ?? [],
   )
-  const sections = [...new Set(folders)].filter(existsSync).map((folder) => {
+  const packages = [...new Set(folders)].sort().map((folder) => {
     const read = (name: string) => readFileSync(join(folder, name), 'utf8').trim()
-    const { name, version, license } = JSON.parse(read('package.json'))
+    const { name, version, license }: Package = JSON.parse(read('package.json'))
     const texts = readdirSync(folder).filter((one) => /^(LICEN[CS]E|NOTICE|COPYING)/i.test(one))
-    return [`${name} ${version} (${license})`, ...texts.map(read)].join('\n\n')
+    return {
+      about: { name, version, license },
+      text: [`${name} ${version} (${license})`, ...texts.map(read)].join('\n\n'),
+    }
   })
-  return `${[...new Set(sections)].sort().join(`\n\n${'-'.repeat(72)}\n\n`)}\n`
+  const licenses = [...new Set(packages.map(({ text }) => text))].join(`\n\n${'-'.repeat(72)}\n\n`)
+  writeFileSync(join(bundled, 'LICENSES.txt'), `${licenses}\n`)
+  writeFileSync(join(bundled, 'packages.json'), JSON.stringify(packages.map((one) => one.about)))
 }
 
 await runAsProgram(import.meta.url, async () => {
   rmSync(bundled, { recursive: true, force: true })
   const modules = await Promise.all(Object.entries(entries).map((entry) => bundle(...entry)))
-  writeFileSync(join(bundled, 'LICENSES.txt'), licensesOf(modules.flat()))
+  describePackages(modules.flat())
   for (const path of Object.values(about().bin)) chmodSync(join(project, path), 0o755)
 })

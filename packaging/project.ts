@@ -11,8 +11,6 @@ export const built = fileURLToPath(new URL('..', import.meta.url))
 
 /** The folder with the programs that the packages run. */
 export const bundled = join(built, 'bundle')
-/** The packages with native code, which are installed beside the bundle. */
-export const nativePackages = ['classic-level', 'koffi'] as const
 /** Downloads that all checkouts of a user share. Removing the folder is always safe. */
 export const cache = join(process.env.XDG_CACHE_HOME || join(homedir(), '.cache'), 'midonet')
 
@@ -21,6 +19,8 @@ interface About {
   readonly version: string
   /** The entry point of each command. */
   readonly bin: Readonly<Record<string, string>>
+  /** The packages with native code, which are installed beside the bundle. */
+  readonly dependencies: Readonly<Record<string, string>>
 }
 
 /** Reads the current package.json. */

@@ -8,7 +8,6 @@ import { basename, dirname, join } from 'node:path'
 import { run } from './command.ts'
 import { isElf, readElf } from './elf.ts'
 import { PackagingError } from './error.ts'
-import { nativePackages } from './project.ts'
 import type { Source } from './source.ts'
 import type { Target } from './target.ts'
 import { copyFile, copyTree, filesBelow, findIn, normalize } from './tree.ts'
@@ -93,9 +92,7 @@ export function putAgent(
   copyTree(join(built, 'console'), join(agent, 'build/console'), () => true)
   const cli = readFileSync(join(built, 'bundle/cli.js'), 'utf8')
   writeFileSync(join(agent, 'build/cli.js'), cli.replace(/^#!.*/, '#!/usr/bin/node'))
-  const needed = withDependencies(modules, nativePackages)
-  const isNeeded = (path: string) => needed.some((name) => path.startsWith(`${name}/`))
-  copyTree(modules, join(agent, 'node_modules'), (path) => isNeeded(path) && isUsed(path, target))
+  copyTree(modules, join(agent, 'node_modules'), (path) => isUsed(path, target))
 }
 
 /** Copies the etcd server from the folder of `fetchEtcd` to where cluster/etcd/binary.ts looks for it. */
@@ -103,17 +100,6 @@ export function putEtcd(agent: string, copyright: string, etcd: string, { node }
   const root = join(etcd, 'root')
   copyFile(require(root, 'usr/bin/etcd'), join(agent, 'libexec', node, 'etcd'))
   copyFile(require(root, 'usr/share/doc/etcd-server/copyright'), copyright)
-}
-
-/** Returns the names of packages and of all installed packages that they need. */
-function withDependencies(modules: string, names: readonly string[]): readonly string[] {
-  const all = new Set(names)
-  for (const name of all) {
-    const about = JSON.parse(readIfThere(join(modules, name, 'package.json')) ?? '{}')
-    for (const one of Object.keys({ ...about.dependencies, ...about.optionalDependencies }))
-      all.add(one)
-  }
-  return [...all]
 }
 
 /** Returns false for the sources, types, documents and foreign binaries in npm packages. */

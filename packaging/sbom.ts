@@ -1,21 +1,27 @@
 /** The CycloneDX bill of materials of a release: npm packages, Node.js, etcd and the plugin's Debian packages. */
+import { readFileSync } from 'node:fs'
+import { join } from 'node:path'
 import { run } from './command.ts'
-import { about, project, sourceDate } from './project.ts'
+import { about, bundled, project, sourceDate } from './project.ts'
 import { nodeRelease } from './source.ts'
 
 /** Vite bundles these into the console, so they are not among the production packages. */
-const bundled = '#preact, [name^="@dagrejs/"]'
+const ofConsole = '#preact, [name^="@dagrejs/"]'
 
-interface Package {
+/** An npm package. */
+export interface Package {
   readonly name: string
   readonly version: string
-  readonly license?: string
+  readonly license?: string | undefined
 }
 
 /** Returns the reproducible document. `debian` contains package URLs. @throws PackagingError */
 export function describeParts(debian: readonly string[]): string {
-  const query = ['query', '--package-lock-only', `.prod:not(:root), ${bundled}`]
-  const packages: readonly Package[] = JSON.parse(run('npm', query, { cwd: project }))
+  const query = ['query', '--package-lock-only', `.prod:not(:root), ${ofConsole}`]
+  const packages: readonly Package[] = [
+    ...JSON.parse(run('npm', query, { cwd: project })),
+    ...JSON.parse(readFileSync(join(bundled, 'packages.json'), 'utf8')),
+  ]
   const licenses = new Map<string, string | undefined>([
     ...packages.map(
       ({ name, version, license }) =>

@@ -5,6 +5,7 @@ import { totalmem } from 'node:os'
 export interface Capacity {
   readonly flowLimit: number
   readonly connectionLimit: number
+  readonly portConnectionLimit: number
   /** The shared blocks of broadcast outputs. */
   readonly floodNodes: number
 }
@@ -21,6 +22,7 @@ export function capacityOf(bytes = usableMemory()): Capacity {
   return {
     flowLimit: Math.min(65_000, 32_500 * gibibytes),
     connectionLimit: 32_768 * gibibytes,
+    portConnectionLimit: 8_192 * gibibytes,
     floodNodes: 4_096 * gibibytes,
   }
 }

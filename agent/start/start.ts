@@ -195,7 +195,7 @@ function superviseWorker(
 ): WorkerSupervisor {
   const { connectionLimit, datapath, stateDir } = settings
   const capacity = capacityOf()
-  const { flowLimit = capacity.flowLimit, portConnectionLimit = capacity.connectionLimit / 4 } =
+  const { flowLimit = capacity.flowLimit, portConnectionLimit = capacity.portConnectionLimit } =
     settings
   return new WorkerSupervisor(scope, {
     store,

@@ -112,7 +112,7 @@ export class Reach {
     return added
   }
 
-  /** Removes the objects that are out of reach now. */
+  /** Removes the objects that have become unreachable. */
   shrink(): readonly Change[] {
     const before = this.#known
     const changes = this.restart().filter(({ kind, id }) => before.get(kind)?.has(id) !== true)

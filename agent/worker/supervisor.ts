@@ -48,7 +48,7 @@ export const limits = {
   restartMsMax: 5_000,
   /** V8 shrinks a young generation from the event loop, which the worker never runs. The default is 48. */
   youngGenerationMb: 6,
-  /** The time for which the worker keeps devices that are out of reach. A network is often used again soon. */
+  /** The time for which the worker keeps devices that have become unreachable. A network is often used again soon. */
   shrinkMs: 60_000,
 } as const
 

@@ -1,7 +1,9 @@
 /** The commands, options and settings that a released version's help listed are still accepted. */
+
 import { existsSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import test from 'ava'
+import { capacityOf } from '../../agent/host/capacity.ts'
 import { describeSettings } from '../../agent/settings.ts'
 import { project } from '../../packaging/project.ts'
 import { fixtureOf, releases } from './releases.ts'
@@ -56,7 +58,15 @@ for (const release of releases.filter((one) => existsSync(fixtureOf(one, 'help.t
   test(`the settings of ${release} still exist and have the same defaults`, (t) => {
     t.is(Object.keys(defaultsOf(before)).length, before.match(/^ {2}MIDONET_/gm)?.length ?? -1)
     const now = describeSettings().map(([name, , value]) => [name, value])
-    t.like(Object.fromEntries(now), defaultsOf(before))
+    // These defaults follow the memory now, and are the same as before on a large host.
+    const { flowLimit, connectionLimit, portConnectionLimit } = capacityOf(2 ** 33)
+    const limits = {
+      MIDONET_FLOW_LIMIT: String(flowLimit),
+      MIDONET_CONNECTION_LIMIT: String(connectionLimit),
+      MIDONET_PORT_CONNECTION_LIMIT: String(portConnectionLimit),
+    }
+    for (const name of Object.keys(limits)) t.true(now.some(([one]) => one === name))
+    t.like({ ...Object.fromEntries(now), ...limits }, defaultsOf(before))
   })
 }
 

@@ -49,6 +49,7 @@ const features = [
   'driver/openstack',
   'driver/restart',
   'gateway/bgp/feature.ts',
+  'gateway/bgp/host.ts',
   'gateway/vtep/feature.ts',
   'policy',
 ] as const
@@ -153,7 +154,8 @@ const layers: readonly (readonly [folder: string, ...below: readonly string[]])[
   ['agent', ...core],
   ['driver/api-proxy', ...feature],
   ['driver/openstack', ...feature, 'driver/neutron'],
-  ['gateway/bgp/feature.ts', ...feature],
+  ['gateway/bgp/host.ts', ...feature],
+  ['gateway/bgp/feature.ts', ...feature, 'gateway/bgp/host.ts'],
   ['gateway/vtep/feature.ts', ...feature],
   ['cluster', ...feature],
   ['policy', ...feature],
@@ -182,6 +184,7 @@ const folders = layers.map(([folder]) => folder)
 
 /** The third-party packages, each with the files or folders that may import it. */
 const packages: Record<string, readonly string[]> = {
+  rolldown: ['packaging/bundle.ts'],
   koffi: ['datapath/linux/syscall.ts'],
   '@grpc/grpc-js': ['topology/store/etcd/client.ts'],
   protobufjs: ['topology/store/etcd/protobuf.ts', 'cluster/etcd/admin.ts'],

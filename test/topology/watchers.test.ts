@@ -32,6 +32,6 @@ test('a failed watcher is logged, and the index of free addresses recovers from 
     },
   }
   watchers.notify({ revision: 3, changes: [broken as unknown as Change] })
-  t.deepEqual(printed, [['midonet: a watcher of the store failed on revision 3:', failure]])
+  t.deepEqual(printed, [[`midonet: a watcher of the store failed on revision 3: ${failure.stack}`]])
   t.is(lowestFree(store, pool), first)
 })

@@ -36,17 +36,8 @@ async function runsWhenInstalled(
 ): Promise<void> {
   const home = join(folder, name)
   mkdirSync(home)
-  run(
-    home,
-    'npm',
-    'install',
-    '--no-audit',
-    '--no-fund',
-    '--prefer-offline',
-    '--prefix',
-    home,
-    ...words,
-  )
+  const install = 'npm install --no-audit --no-fund --prefer-offline --prefix "$@" 2>&1'
+  t.notRegex(run(home, 'sh', '-c', install, 'sh', home, ...words), /warn/i)
   const programs = join(home, words.includes('--global') ? 'bin' : 'node_modules/.bin')
   t.regex(
     run(home, 'sh', '-c', `echo {} | CNI_COMMAND=VERSION ${programs}/midonet-cni`),
