@@ -134,7 +134,12 @@ export async function benchWrites(): Promise<readonly Row[]> {
   const engine = await Engine.startBare()
   return onSmallHost(engine, 'ours', async () => {
     await engine.mustDocker('network', 'create', '-d', 'midonet', 'app')
-    await engine.sleeper('client', 'name=app,driver-opt=org.midonet.egress=none')
+    await engine.sleeper(
+      'client',
+      'name=app,driver-opt=org.midonet.egress=none',
+      '--dns',
+      dnsProxyAddress,
+    )
     const socket = await bindDatagrams(await engine.namespaceOf('client'), '0.0.0.0', 0)
     const send = async (port: number, pauseMs: number) => {
       socket.send('x', port, outsideAddress)
