@@ -4,11 +4,12 @@
 import { readVersion } from '../text/installation.ts'
 import { runNetavark } from './cni/netavark.ts'
 
-const { status, reply } = await runNetavark(
+const { status, reply, warning } = await runNetavark(
   process.argv.slice(2),
   process.env,
   process.stdin,
   readVersion(),
 )
 if (reply !== undefined) console.log(JSON.stringify(reply))
+if (warning !== undefined) console.error(warning)
 process.exitCode = status

@@ -90,6 +90,8 @@ export interface DatapathCounters {
   readonly lost: number
   /** A count that grows with the lost upcalls of a vport, for the vports that have any. */
   readonly lostByPort?: ReadonlyMap<number, number>
+  /** The ports on which a foreign program gets the packets before the datapath. */
+  readonly preempted?: readonly number[]
   /** The number of queue overruns, if the datapath reports them. The agent caught up after each. */
   readonly overruns?: number
   /** Packets no flow matched; includes those that became upcalls. */

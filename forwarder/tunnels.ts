@@ -132,7 +132,9 @@ export class Tunnels {
       made.vport = this.#datapath.addPort(name).number
     } catch (error) {
       if (!(error instanceof DatapathError) && !isCoded(error)) throw error
-      made.problem = `${error.code}: ${error.message}`
+      const isPortTaken =
+        error.code === 'EADDRINUSE' || /address already in use|EADDRINUSE/i.test(error.message)
+      made.problem = `${error.code}: ${error.message}${isPortTaken ? portRemedy : ''}`
       return
     }
     if (made.problem !== undefined) this.#onRepair?.(`tunnel interface ${name} restored`)
@@ -146,6 +148,10 @@ export class Tunnels {
     this.#devices.remove(name)
   }
 }
+
+const portRemedy =
+  '; another overlay, such as Flannel, Calico or Cilium, uses its UDP port; give the tunnel zone a free port with ' +
+  'midonet cli'
 
 function isCoded(error: unknown): error is Error & { readonly code: string } {
   return error instanceof Error && typeof Reflect.get(error, 'code') === 'string'

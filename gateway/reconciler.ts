@@ -22,6 +22,7 @@ import { HostNetworkCache } from './host/network.ts'
 import { type HostEnvironment, renderRuleset } from './host/nftables.ts'
 import { findSourceProblems } from './host/source-address.ts'
 import { Nftables, type Ruleset } from './host/table.ts'
+import { isLinkLocalUse } from './uplink/addressing.ts'
 import { affectedRouters } from './uplink/affected.ts'
 import { hostOnlyNetworks, subnetsOf, toCidr } from './uplink/link.ts'
 import { routersOverlapping } from './uplink/routed-subnet.ts'
@@ -161,6 +162,8 @@ export class GatewayReconciler {
     if (!this.#network.onEvent(event)) return
     // The kernel does not report all removals of routes, and any of them may end a conflict.
     for (const router of this.#conflicts.keys()) this.#suspect.add(router)
+    if (event.kind === 'route' && isLinkLocalUse(event.route.dst))
+      for (const router of this.#desired.routers) this.#suspect.add(router)
     if (event.kind === 'route' && identifiesNetwork(event.route))
       for (const router of routersOverlapping(this.#dependencies.store, [event.route.dst]))
         this.#distrust(router)
@@ -299,17 +302,19 @@ export class GatewayReconciler {
       else this.#conflicts.set(router, found)
     }
     const foreign = new Set([...this.#conflicts.values()].flatMap((found) => [...found.keys()]))
-    const hostState = { retained: this.#retained, foreign }
+    const linkLocal = [
+      ...network.addresses.map(({ cidr }) => cidr),
+      ...routes.map(({ dst }) => dst),
+    ]
+      .filter(isLinkLocalUse)
+      .map(toCidr)
+    const hostState = { retained: this.#retained, foreign, linkLocal }
     if (!needsPlan(store, hostId, hostState, routers)) return false
     // The links are created first, because the datapath attaches them as soon as it sees their bindings.
     for (const pair of missingUplinks(store, hostId, routers)) this.#interfaces.prepare(pair)
     // The store has the addresses of all uplinks except the retained ones.
-    const addresses = this.#retained.size > 0 ? links.addresses() : network.addresses
-    // Only prefixes of /20 and longer count, so that a Zeroconf route to 169.254.0.0/16 does not exhaust the
-    // pool.
-    const taken = [...addresses.map(({ cidr }) => cidr), ...network.routes.map(({ dst }) => dst)]
-      .filter((cidr) => /^169\.254\..*\/(2\d|3\d)$/.test(cidr))
-      .map(toCidr)
+    const retained = this.#retained.size > 0 ? links.addresses().map(({ cidr }) => cidr) : []
+    const taken = [...linkLocal, ...retained.filter(isLinkLocalUse).map(toCidr)]
     await store.transact((draft) => planUplinks(draft, hostId, taken, hostState, routers))
     return true
   }

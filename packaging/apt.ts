@@ -26,6 +26,8 @@ export function downloadPackages(
   const security = withSecurity ? findArchive('debian-security') : undefined
   const sources = [
     `${debianArchive()} ${suite}`,
+    // Experimental has only additions to unstable.
+    ...(suite === 'experimental' ? [`${debianArchive()} sid`] : []),
     ...(security === undefined ? [] : [`${security} ${suite}-security`]),
   ]
   const key = '/usr/share/keyrings/debian-archive-keyring.gpg'

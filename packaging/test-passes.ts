@@ -11,6 +11,7 @@ export const shards = [
   'ovs',
   'ovs-cluster',
   'kernels',
+  'hardware',
   'versions',
   'faults',
   'soaks',

@@ -1,4 +1,7 @@
 /** The netavark plugin API 1.0. Each command is translated to a CNI call, which the agent validates and performs. */
+
+import { formatIp, networkOf, parseCidr } from '../../packet/address.ts'
+import { formatCidr6, networkOf6, parseCidr6 } from '../../packet/address6.ts'
 import { errorMessage } from '../../text/error.ts'
 import {
   containerOptionNames,
@@ -24,21 +27,37 @@ const fieldNames = new Map([
   ['names', 'container name or alias'],
 ])
 
-/** Runs one command, and returns the exit status and the object to print. */
+/** The exit status of a command, the object to print, and a line for the user. */
+export interface NetavarkOutcome {
+  readonly status: number
+  readonly reply: object | undefined
+  readonly warning?: string
+}
+
+const oldNetavark =
+  "midonet: netavark before 1.14 does not pass a container's own options, so only the lists and groups of its " +
+  'network apply; upgrade netavark'
+
+/** Runs one command. */
 export async function runNetavark(
   [command, netns = '']: readonly string[],
   env: Environment,
   input: AsyncIterable<Buffer | string>,
   version: string,
-): Promise<{ readonly status: number; readonly reply: object | undefined }> {
+): Promise<NetavarkOutcome> {
   try {
     if (command === 'info') return { status: 0, reply: { version, api_version: '1.0.0' } }
     if (command !== 'create' && command !== 'setup' && command !== 'teardown')
       throw invalid('the command must be info, create, setup or teardown')
     const given = parseInput(await readInput(input))
     if (command === 'create') return { status: 0, reply: await create(given, env) }
-    if (command === 'setup') return { status: 0, reply: await setup(given, netns, env) }
-    await send({ command: 'DEL', ...attachmentOf(given), config: {} }, env)
+    if (command === 'setup') {
+      // Later versions always send the key.
+      const isOld = !('options' in recordOf(given.network_options))
+      const reply = await setup(given, netns, env)
+      return { status: 0, reply, ...(isOld && { warning: oldNetavark }) }
+    }
+    await send({ command: 'DEL', ...attachmentOf(given), config: {}, holdsPorts: true }, env)
     return { status: 0, reply: undefined }
   } catch (error) {
     return { status: 1, reply: { error: inPodmanTerms(errorMessage(error)) } }
@@ -59,7 +78,21 @@ async function create(network: Values, env: Environment): Promise<object> {
     { command: 'STATUS', network: network.name, config: configOf(network), checksGroups: true },
     env,
   )
-  return network
+  return { ...network, subnets: listOf(network.subnets).map(withGateway) }
+}
+
+/** The router has the first address. Podman would allocate it on an internal network without DNS, which has no gateway. */
+function withGateway(one: Values): Values {
+  if (one.gateway) return one
+  const ipv4 = parseCidr(String(one.subnet))
+  const ipv6 = parseCidr6(String(one.subnet))
+  if (ipv6 !== undefined)
+    return {
+      ...one,
+      gateway: formatCidr6({ ...ipv6, address: networkOf6(ipv6) + 1n }).split('/')[0],
+    }
+  if (ipv4 === undefined || ipv4.prefixLength > 30) return one
+  return { ...one, gateway: formatIp(networkOf(ipv4) + 1) }
 }
 
 async function setup(given: Values, netns: string, env: Environment): Promise<object> {

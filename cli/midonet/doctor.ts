@@ -1,22 +1,21 @@
 /** `midonet doctor`, which checks the host, Docker, the agent and the connectivity. */
+
 import { release } from 'node:os'
-import { readSettings } from '../../agent/settings.ts'
 import { version } from '../../agent/version.ts'
 import { summarizeEncryption } from '../../cluster/encryption/status.ts'
 import type { Status } from '../../diagnostics/status/status.ts'
-import { errorMessage, hasCode } from '../../text/error.ts'
+import { errorMessage } from '../../text/error.ts'
 import type { ProblemCode } from '../../text/problem/index.ts'
 import { table } from '../../text/table.ts'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import type { Client } from '../client.ts'
-import { requestJson } from '../json-request.ts'
 import { readStatus } from './agent-command.ts'
+import { checkDocker } from './doctor-engine.ts'
 import { checkConnectivity } from './doctor-stream.ts'
 
 const limits = {
   /** The oldest Linux version that supports the eBPF datapath. */
   kernel: [5, 10],
-  dockerMs: 5_000,
   /** A slower store write noticeably delays container starts. */
   storeMs: 500,
 } as const
@@ -31,7 +30,8 @@ export interface Finding {
   readonly code?: ProblemCode
 }
 
-type CheckResult = Omit<Finding, 'what'>
+/** A finding without the name of its check. */
+export type CheckResult = Omit<Finding, 'what'>
 
 /** The agent's problems that belong to a check. They replace the check, so that each cause is listed once. */
 const codesOf: Readonly<Record<string, RegExp>> = {
@@ -147,39 +147,6 @@ function checkKernel(status: Status | undefined): CheckResult {
   if (status?.ready !== true) return { state: 'ok', detail: `Linux ${kernel}` }
   const { kind } = status.datapath
   return { state: 'ok', detail: `Linux ${kernel}, datapath ${kind}` }
-}
-
-interface DockerInfo {
-  readonly ServerVersion?: string
-  readonly Plugins?: { readonly Network?: readonly string[] | null }
-}
-
-async function checkDocker(): Promise<CheckResult> {
-  const { dockerSocket, pluginSocket } = readSettings(process.env)
-  let info: DockerInfo
-  try {
-    const request = { socketPath: dockerSocket, path: '/info', timeoutMs: limits.dockerMs }
-    info = (await requestJson(request)).value as DockerInfo
-  } catch (error) {
-    if (hasCode(error, 'EACCES'))
-      return { state: 'not tried', detail: `this user may not open ${dockerSocket}` }
-    if (hasCode(error, 'ENOENT'))
-      return { state: 'not tried', detail: `the Docker socket ${dockerSocket} does not exist` }
-    return {
-      state: 'problem',
-      detail: `Docker is not responding at ${dockerSocket}: ${errorMessage(error)}; check Docker's log`,
-    }
-  }
-  if (/^29\.0\.[012](?!\d)/.test(info.ServerVersion ?? ''))
-    return {
-      state: 'warning',
-      detail: `Docker ${info.ServerVersion} can crash when a MidoNet container exits; upgrade to 29.0.3 or later`,
-    }
-  const name = pluginSocket
-    .split('/')
-    .at(-1)
-    ?.replace(/\.sock$/, '')
-  return { state: 'ok', detail: `Docker ${info.ServerVersion}, driver ${name}` }
 }
 
 /** Reports on the agent's own check, which has just restored its rules and evaluated the other firewalls. */

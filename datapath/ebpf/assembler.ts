@@ -112,6 +112,13 @@ export type Operand = Register | number
 
 /** Collects the instructions of one program. Methods that emit return `this` for chaining. */
 export class Assembler {
+  /** Whether the kernel has atomic operations that return the old value: from Linux 5.12, and 5.18 on arm64. */
+  readonly fetches: boolean
+
+  constructor(fetches = false) {
+    this.fetches = fetches
+  }
+
   readonly #instructions: { op: number; registers: number; offset: number; value: number }[] = []
   readonly #labels = new Map<string, number>()
   readonly #jumps: { readonly at: number; readonly label: string; readonly call: boolean }[] = []
@@ -178,6 +185,13 @@ export class Assembler {
   /** `*(u64 *)(base + offset) += src`, atomically. */
   atomicAdd(base: Register, offset: number, src: Register): this {
     return this.#emit(0xdb, base.index, src.index, offset, 0)
+  }
+
+  /** `dst = ++*(u32 *)base`. It is atomic with `fetches`. Otherwise two CPUs can get the same number. */
+  increment(dst: Register, base: Register): this {
+    if (!this.fetches)
+      return this.load(u32, dst, base, 0).op('add', dst, 1).store(u32, base, 0, dst)
+    return this.mov(dst, 1).#emit(0xc3, base.index, dst.index, 0, 1).op('add', dst, 1) // BPF_ADD | BPF_FETCH
   }
 
   /** Loads a reference to a map, for use as a helper argument. */

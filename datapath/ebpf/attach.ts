@@ -12,7 +12,14 @@ import { DatapathError } from '../datapath.ts'
 import { isOwn } from '../linux/interface-restore.ts'
 import { NetlinkError, type NetlinkSocket } from '../linux/netlink.ts'
 import { close } from '../linux/syscall.ts'
-import { type Direction, ensureClsact, findFilter, removeFilter, setFilter } from '../linux/tc.ts'
+import {
+  type Direction,
+  ensureClsact,
+  findFilter,
+  hasEarlierFilter,
+  removeFilter,
+  setFilter,
+} from '../linux/tc.ts'
 import { describeProgramFd, openProgram } from './bpf.ts'
 import { attachTcx, detachTcx, listTcx } from './tcx.ts'
 
@@ -48,6 +55,12 @@ export function findAttached(
     if (isOfDatapath(programId, name)) return { programId, by: 'tcx' }
   const filter = findFilter(links, index, direction)
   return filter?.name === name ? { programId: filter.programId, by: 'filter' } : undefined
+}
+
+/** Returns whether a foreign program gets an interface's packets first, and so could pass them to the host. */
+export function isPreempted(links: NetlinkSocket, index: number, name: string): boolean {
+  const [first] = listTcx(index, 'ingress') ?? []
+  return first === undefined ? hasEarlierFilter(links, index) : !isOfDatapath(first, name)
 }
 
 function isOfDatapath(programId: number, name: string): boolean {

@@ -368,6 +368,7 @@ class KernelDatapath implements EbpfDatapath {
       ...this.#losses,
       misses: counter(table.misses),
       portless: counter(table.noFreePort),
+      ...(this.#ports.preempted.size > 0 && { preempted: [...this.#ports.preempted] }),
     }
   }
 

@@ -335,7 +335,7 @@ export const datagramKeySize = 40
 export const datagram = { passedAt: 0, state: 8, other: 12, size: 48 } as const
 /** The capacity of `datagrams`. */
 export const datagramsMax = 4_096
-/** Extra capacity in `connections`, because an LRU map reserves free entries for each CPU. */
+/** Extra capacity in each LRU map, because it reserves free entries for each CPU. */
 export const spareConnections = { perCpu: 256, most: 16_384 } as const
 
 /** The names by which the programs refer to their maps. */

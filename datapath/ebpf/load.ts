@@ -8,7 +8,7 @@ import { existsSync } from 'node:fs'
 import { DatapathError, passesMax } from '../datapath.ts'
 import { close, setLimit } from '../linux/syscall.ts'
 import type { ExistingPort } from './adopt.ts'
-import type { Program } from './assembler.ts'
+import { Assembler, fp, type Program, r0, r1, u32 } from './assembler.ts'
 import { type Loaded, programName } from './attach.ts'
 import { describeProgramFd, loadProgram, openProgram } from './bpf.ts'
 import type { Maps } from './maps.ts'
@@ -100,7 +100,9 @@ export class Programs {
   }
 
   #loadPort(isTunnel: boolean, passes: number): Loaded {
-    return this.#load(portProgram({ isTunnel, passes, withFloods: this.floods }))
+    return this.#load(
+      portProgram({ isTunnel, passes, withFloods: this.floods, fetches: canFetch() }),
+    )
   }
 
   #load(program: Program): Loaded {
@@ -120,4 +122,16 @@ export class Programs {
 /** Returns a hash that identifies the program's code and the maps that it uses. */
 function hashOf({ code, relocations }: Program): string {
   return createHash('sha256').update(code).update(JSON.stringify(relocations)).digest('hex')
+}
+
+/** Asks the kernel, because distributions backport the feature and each architecture's compiler got it separately. */
+function canFetch(): boolean {
+  const a = new Assembler(true).store(u32, fp, -4, 0).pointAt(r1, -4).increment(r0, r1).exit()
+  try {
+    close(loadProgram('midonet_probe', { ...a.finish(), functions: [] }, {}))
+    return true
+  } catch (error) {
+    if (error instanceof DatapathError) return false
+    throw error
+  }
 }

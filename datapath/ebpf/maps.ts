@@ -118,9 +118,12 @@ function shapesOf(sizes: MapSizes): Shapes {
   const cpus = cpusShape()
   const ring = { count: ringSizeOf(connections) }
   const spare = Math.min(spareConnections.most, spareConnections.perCpu * cpus.count)
+  const withSpare = (shape: MapShape) => ({ ...shape, count: shape.count + spare })
   return {
     ...shapes,
     cpus,
+    datagrams: withSpare(shapes.datagrams),
+    seen: withSpare(shapes.seen),
     entries: { ...shapes.entries, count: entriesFor(flows) },
     floods: { ...shapes.floods, count: floodNodes },
     connections: { ...shapes.connections, count: connections + spare },

@@ -8,11 +8,11 @@ import createDebug from 'debug'
 import { isGroupMac } from '../../packet/address.ts'
 import { DatapathError, type Vport } from '../datapath.ts'
 import type { HostEvent, MonitoredLinks } from '../link.ts'
-import { borrow, restore } from '../linux/interface-restore.ts'
+import { borrow, isOwn, restore } from '../linux/interface-restore.ts'
 import { NetlinkError, type NetlinkSocket } from '../linux/netlink.ts'
-import { disableIpv6, raiseLink, readPeerMac } from '../linux/rtnetlink.ts'
+import { disableIpv6, disableLro, raiseLink, readPeerMac } from '../linux/rtnetlink.ts'
 import type { ExistingPort } from './adopt.ts'
-import { attach, detach, findAttached, type Loaded, promote } from './attach.ts'
+import { attach, detach, findAttached, isPreempted, type Loaded, promote } from './attach.ts'
 import type { BpfMap } from './bpf.ts'
 import { portState } from './layout.ts'
 import type { Programs } from './load.ts'
@@ -66,6 +66,8 @@ export class PortTable {
   readonly #stalePeers = new Set<number>()
   /** The ports that may still use a filter, oldest first, with the time at which each was added. */
   readonly #unpromoted = new Map<number, number>()
+  /** The agent's own interfaces on which a foreign program runs first. Those of the host keep their filters. */
+  readonly preempted = new Set<number>()
   #nextPromotionMs = 0
   #nextVerifyMs = 0
   /** The ports that the current round of checks has not reached yet. */
@@ -232,6 +234,7 @@ export class PortTable {
   #forget(number: number): boolean {
     if (!this.#ports.delete(number)) return false
     this.#list = undefined
+    this.preempted.delete(number)
     this.#stalePeers.delete(number)
     this.#unpromoted.delete(number)
     return true
@@ -246,11 +249,21 @@ export class PortTable {
     const count = Math.max(verify.leastPorts, Math.ceil(this.#ports.size / verify.checks))
     for (const index of this.#unverified.splice(0, count))
       try {
-        if (this.#ports.has(index) && !this.#isAttached(index)) this.#forget(index)
+        this.#verify(index)
       } catch (error) {
         // The interface is gone, and its event follows.
         if (!(error instanceof NetlinkError)) throw error
       }
+  }
+
+  #verify(index: number): void {
+    const { links, name, programs } = this.#dependencies
+    const vport = this.#ports.get(index)?.vport
+    this.preempted.delete(index)
+    // Most ports run the current program first with tcx, which one system call shows.
+    if (vport === undefined || listTcx(index, 'ingress')?.[0] === programs.port.id) return
+    if (findAttached(links, index, name) === undefined) this.#forget(index)
+    else if (isOwn(vport.name) && isPreempted(links, index, name)) this.preempted.add(index)
   }
 
   #take(index: number, interfaceName: string): Vport {
@@ -260,6 +273,7 @@ export class PortTable {
     const vport = this.#remember(index, interfaceName)
     try {
       attach(links, { index, interfaceName, direction: 'ingress' }, name, this.#programOf(index))
+      if (!isOwn(interfaceName)) disableLro(interfaceName)
       raiseLink(links, index)
     } catch (error) {
       this.remove(index)

@@ -39,6 +39,8 @@ export interface ProgramSettings {
   readonly passes?: number
   /** Whether the program runs `flood` slots, which need BTF. */
   readonly withFloods: boolean
+  /** See `Assembler.fetches`. */
+  readonly fetches?: boolean
 }
 
 /**
@@ -50,7 +52,7 @@ export interface ProgramSettings {
  *   pass:  parse the key; on the first pass, call the sensor; look up the flow; update its statistics; run its actions
  */
 export function portProgram(options: ProgramSettings): Program {
-  const a = new Assembler()
+  const a = new Assembler(options.fetches)
   a.mov(skb, r1).mov(passCount, 0).mov(r0, 0)
   a.label('again').mov(r1, skb).mov(r2, r0).call('pass').op32('mov', r0, r0)
   a.when(r0, 'lt', recircStateMin, 'done')

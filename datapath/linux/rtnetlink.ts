@@ -3,7 +3,7 @@
  * from linux/rtnetlink.h and linux/if_link.h unless noted.
  */
 
-import { writeFileSync } from 'node:fs'
+import { readFileSync, writeFileSync } from 'node:fs'
 import { formatMac, parseCidr, parseMac } from '../../packet/address.ts'
 import { parseCidr6 } from '../../packet/address6.ts'
 import { writeU32, writeU48 } from '../../packet/bytes.ts'
@@ -256,6 +256,20 @@ export function disableIpv6(name: string): void {
     writeFileSync(settingFile(`net/ipv6/conf/${name}/disable_ipv6`), '1')
   } catch {
     // The kernel has no IPv6 or /proc is read-only. At worst the interface sends harmless IPv6 packets.
+  }
+}
+
+/**
+ * Turns off large receive offload, whose merged packets cannot be forwarded. The kernel does that when forwarding is
+ * turned on, and leaves it off, as it does for the port of a Linux bridge.
+ */
+export function disableLro(name: string): void {
+  const file = settingFile(`net/ipv4/conf/${name}/forwarding`)
+  try {
+    if (readFileSync(file, 'utf8').trim() !== '0') return
+    for (const value of ['1', '0']) writeFileSync(file, value)
+  } catch {
+    // The interface has no IPv4, or /proc is read-only. Few cards have this offload on.
   }
 }
 

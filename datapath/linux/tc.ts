@@ -128,6 +128,13 @@ export function hasOtherFilters(socket: NetlinkSocket, index: number, name: stri
   return disciplines.some(isIngress) || hasOthers('ingress') || hasOthers('egress')
 }
 
+/** Returns whether another ingress filter runs before MidoNet's. @throws NetlinkError */
+export function hasEarlierFilter(socket: NetlinkSocket, index: number): boolean {
+  return listFilters(socket, index, 'ingress').some(
+    (reply) => (readWord(reply, 16) ?? info) >>> 16 < info >>> 16,
+  )
+}
+
 function listFilters(
   socket: NetlinkSocket,
   index: number,

@@ -43,6 +43,7 @@ function withContainerNames(problem: Problem, names: Names): Problem {
     problem.code === 'flows-unprepared' ||
     problem.code === 'flow-limit' ||
     problem.code === 'mask-limit' ||
+    problem.code === 'foreign-filter' ||
     problem.code === 'sensor-limit'
   )
     return { ...problem, ports: [...new Set(problem.ports.map((port) => names.get(port) ?? port))] }

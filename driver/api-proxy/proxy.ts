@@ -31,7 +31,8 @@ export const limits = {
   lingerMs: 2_000,
 } as const
 
-const headEnd = '\r\n\r\n'
+/** Docker accepts a bare LF as the end of a line, as RFC 9112 allows. */
+const headEnd = /\r?\n\r?\n/
 const containerQuery = /^GET (\/v[\d.]+)?\/containers\/([^?\s]+\/)?json(\?\S*)? HTTP\/1\.[01]$/
 
 /** Starts the proxy if the settings enable it. Docker may start later. @throws SocketError */
@@ -69,7 +70,9 @@ type Fill = (body: string) => Promise<string>
 
 async function serve(client: Socket, dockerSocket: string, fill: Fill): Promise<void> {
   const timer = setTimeout(() => client.destroy(), limits.headMs)
-  const received = await readUntil(client, limits.headSizeMax, (bytes) => bytes.includes(headEnd))
+  const received = await readUntil(client, limits.headSizeMax, (bytes) =>
+    headEnd.test(bytes.toString('latin1')),
+  )
   clearTimeout(timer)
   const request = splitMessage(received)
   if (received.length === 0) return void client.destroy()
@@ -125,14 +128,15 @@ interface Message {
 }
 
 function splitMessage(bytes: Buffer): Message | undefined {
-  const end = bytes.indexOf(headEnd)
-  if (end < 0) return undefined
-  const [line = '', ...headers] = bytes.toString('latin1', 0, end).split('\r\n')
-  return { line, headers, body: bytes.subarray(end + headEnd.length) }
+  const text = bytes.toString('latin1', 0, 2 * limits.headSizeMax)
+  const end = headEnd.exec(text)
+  if (end === null) return undefined
+  const [line = '', ...headers] = text.slice(0, end.index).split(/\r?\n/)
+  return { line, headers, body: bytes.subarray(end.index + end[0].length) }
 }
 
 function joinMessage({ line, headers, body }: Message): Buffer {
-  return Buffer.concat([Buffer.from([line, ...headers].join('\r\n') + headEnd, 'latin1'), body])
+  return Buffer.concat([Buffer.from([line, ...headers, '', ''].join('\r\n'), 'latin1'), body])
 }
 
 /** Marks a message as the last on its connection. `Connection: Upgrade` stays, and a successful upgrade prevails. */

@@ -51,6 +51,7 @@ import {
   readCniRequest,
   readRequestedSettings,
 } from './request.ts'
+import { claimPorts, handOverPorts, metricOf, routedSiblings } from './siblings.ts'
 
 /** Timeouts for a whole call and for STATUS. */
 export const limits = { callMs: 40_000, statusMs: 5_000 } as const
@@ -113,7 +114,7 @@ async function call(dependencies: CniDependencies, body: unknown): Promise<CniRe
     case 'ADD':
       return { result: await add(context, request, opened, dns) }
     case 'DEL':
-      await remove(context, idOf(context, request))
+      await remove(context, idOf(context, request), request.holdsPorts === true)
       return {}
     case 'CHECK':
       check(context, request, opened)
@@ -197,11 +198,11 @@ async function attach(context: DriverContext, work: AddOperation): Promise<CniRe
   try {
     const { endpoint, revision } = await storeAndBind(context, container, plan)
     const network = requireNetwork(context.store, endpoint.network)
-    const configured = configure(work, endpoint, network)
+    const configured = configure(context, work, endpoint, network)
     const routes = [...configured, ...routeToDnsProxy(context, work, network, configured)]
     await settle(context, revision)
     const bound = context.store.get('endpoint', id) ?? endpoint
-    const wanted = requested.portMappings.map(portRequest)
+    const wanted = await claimPorts(context, bound, requested.portMappings.map(portRequest))
     await publishPorts(context, bound, wanted, { isBoundByRuntime: request.holdsPorts === true })
     if (request.names !== undefined) await work.dns?.serve(plan.netns)
     return resultOf(context, work, endpoint, network, routes)
@@ -241,14 +242,31 @@ async function storeAndBind(
   return { endpoint, revision }
 }
 
-/** Configures the container's end of the veth pair. Returns the routes that were added. */
-function configure(work: AddOperation, endpoint: Endpoint, network: Network): readonly CniRoute[] {
+/** Configures the container's end of the veth pair. Returns the added routes that are in effect. */
+function configure(
+  { store, links }: DriverContext,
+  work: AddOperation,
+  endpoint: Endpoint,
+  network: Network,
+): readonly CniRoute[] {
   const { container, request } = work
   const ifname = need('ifname', request.ifname)
   container.setMac(ifname, endpoint.mac)
   for (const address of addressesOf(endpoint, request)) container.addAddress(ifname, address)
   container.setUp(ifname)
-  return routesOf(work, endpoint, network).filter((route) => container.addRoute(ifname, route))
+  const routes = routesOf(work, endpoint, network)
+  if (request.holdsPorts !== true)
+    return routes.filter((route) => container.addRoute(ifname, route))
+  // Podman can disconnect any network, and expects each to have a default route.
+  const isReserve = ({ dst }: CniRoute) =>
+    routedSiblings(store, endpoint).some(
+      (one) => (dst.includes(':') ? one.address6 : one.address) !== undefined,
+    )
+  return routes.filter((route) => {
+    if (!isReserve(route) && container.addRoute(ifname, route)) return true
+    container.addRoute(ifname, { ...route, priority: metricOf(links, endpoint) })
+    return false
+  })
 }
 
 /** Adds a route to the DNS proxy if the default route leads elsewhere. Returns the routes that were added. */
@@ -343,16 +361,20 @@ function portRequest(mapping: RequestedSettings['portMappings'][number]): PortRe
   return { protocol, hostAddress, hostPort, hostPortEnd: hostPort, port }
 }
 
-async function remove(context: DriverContext, id: string): Promise<void> {
+/** With `keepsPorts`, the container's other attachments continue to publish its ports. */
+async function remove(context: DriverContext, id: string, keepsPorts = false): Promise<void> {
   context.recent.touch(id)
-  await context.locks.take(id, () => detach(context, id))
+  await context.locks.take(id, () => detach(context, id, keepsPorts))
 }
 
-async function detach(context: DriverContext, id: string): Promise<void> {
+async function detach(context: DriverContext, id: string, keepsPorts = false): Promise<void> {
   const { value } =
     context.store.get('endpoint', id) === undefined
       ? { value: [] }
-      : await context.store.transact((draft) => removeAttachment(draft, id))
+      : await context.store.transact((draft) => {
+          if (keepsPorts) handOverPorts(draft, context.links, id)
+          return removeAttachment(draft, id)
+        })
   removeLinks(context, [...new Set([...value, linkNames(id).host])])
 }
 

@@ -239,7 +239,13 @@ function allocateAddresses(draft: Draft, network: Network, plan: AttachmentPlan)
   const isIpv6 = (text: string) => text.includes(':')
   const addresses: string[] = []
   const ips = pools.map(({ id, subnet }) => {
-    const requestedIp = requested.ips.find((ip) => isIpv6(ip) === isIpv6(subnet))?.split('/')[0]
+    const wanted = requested.ips.filter((ip) => isIpv6(ip) === isIpv6(subnet))
+    if (wanted.length > 1)
+      throw new CniError(
+        'invalidConfig',
+        `ips: a container can have only one address in ${subnet}; request one, and add the others to the allowed addresses`,
+      )
+    const requestedIp = wanted[0]?.split('/')[0]
     const address = requestAddress(draft, id, { address: requestedIp, host })
     addresses.push(addressId(id, address))
     return `${address}/${subnet.split('/')[1]}`

@@ -69,9 +69,9 @@ export class Independence {
     this.#used = used
   }
 
-  /** Returns the ports that have reached a bound of the flow table. */
+  /** Returns the ports that have reached a bound of the flow table, or whose packets can bypass it. */
   problems(nowMs: number): readonly Problem[] {
-    const { topology, flows } = this.#dependencies
+    const { topology, flows, datapath } = this.#dependencies
     const namesOf = (vports: readonly number[]) =>
       vports.flatMap((one) => topology.portOf(one)?.id ?? topology.tunnelOf(one)?.name ?? [])
     const problems: readonly (Problem & { readonly ports: readonly string[] })[] = [
@@ -80,6 +80,7 @@ export class Independence {
       ),
       { code: 'flow-limit', limit: flows.limit, ports: namesOf(flows.evicted.list(nowMs)) },
       { code: 'mask-limit', ports: namesOf(flows.maskless.list(nowMs)) },
+      { code: 'foreign-filter', ports: namesOf(datapath.counters().preempted ?? []) },
     ]
     return problems.filter(({ ports }) => ports.length > 0)
   }

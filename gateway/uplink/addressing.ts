@@ -20,8 +20,32 @@ export const limits = {
 export const defaultWeight = 1000
 /** The IPv4 default prefix. */
 export const anywhere = '0.0.0.0/0'
-/** RFC 3927 reserves the first and last 256 addresses. Clouds serve instance metadata at 169.254.169.254. */
-const reserved = ['169.254.0.0/24', '169.254.169.0/24', '169.254.255.0/24'].map(toCidr)
+/**
+ * Well-known services, which a host reaches by its default route: instance metadata, credentials and time in clouds,
+ * Oracle Cloud's iSCSI storage, the gateways of Calico and pasta, node-local DNS caches, and baseboard controllers.
+ */
+const services = [
+  '169.254.0.0/22',
+  '169.254.20.10/32',
+  '169.254.25.10/32',
+  '169.254.42.42/32',
+  '169.254.95.118/31',
+  '169.254.169.0/24',
+  '169.254.170.0/23',
+].map(toCidr)
+/** RFC 3927 reserves the first and last 256 addresses. Amazon ECS gives 169.254.172.0/22 to its tasks. */
+const reserved = [...services, ...['169.254.172.0/22', '169.254.255.0/24'].map(toCidr)]
+
+/** Returns whether the subnet of an uplink hides a well-known service, or one of the subnets in `taken`. */
+export function hidesService({ hostAddress }: Uplink, taken: readonly Cidr[]): boolean {
+  const own = toCidr(hostAddress)
+  return [...services, ...taken].some((cidr) => overlaps(cidr, own))
+}
+
+/** Only prefixes of /20 and longer count, so that a Zeroconf route to 169.254.0.0/16 does not exhaust the pool. */
+export function isLinkLocalUse(cidr: string): boolean {
+  return /^169\.254\..*\/(2\d|3\d)$/.test(cidr)
+}
 
 /** A link that needs addresses: an uplink of a host, or a tenant link. */
 export interface NewLink {

@@ -18,6 +18,7 @@ import {
   chooseNetwork,
   defaultWeight,
   hasOperatorDefault,
+  hidesService,
   macOf,
   smallestMtu,
 } from './addressing.ts'
@@ -46,6 +47,8 @@ export interface HostState {
   readonly retained: ReadonlySet<string>
   /** The router subnets that conflict with a route of the host. */
   readonly foreign: ReadonlySet<string>
+  /** The link-local addresses and routes of the host's own interfaces. An uplink moves out of them. */
+  readonly linkLocal?: readonly Cidr[]
 }
 
 const emptyHostState: HostState = { retained: new Set(), foreign: new Set() }
@@ -61,7 +64,7 @@ export function routersToPlan(reader: Reader, host: string): ReadonlySet<string>
 export function needsPlan(
   reader: Reader,
   host: string,
-  { retained, foreign } = emptyHostState,
+  { retained, foreign, linkLocal = [] } = emptyHostState,
   routers: Iterable<string> = routersToPlan(reader, host),
 ): boolean {
   return [...routers].some((router) => {
@@ -70,6 +73,7 @@ export function needsPlan(
     const uplink = uplinkOn(reader, host, router)
     const isUsed = isUsedOn(reader, host, router)
     if (uplink === undefined) return isUsed
+    if (isUsed && hidesService(uplink, linkLocal)) return true
     return !retained.has(uplink.interface) && !(isUsed && isComplete(reader, uplink, foreign))
   })
 }
@@ -129,15 +133,18 @@ export function planUplinks(
   draft: Draft,
   host: string,
   taken: readonly Cidr[],
-  { retained, foreign } = emptyHostState,
+  { retained, foreign, linkLocal = [] } = emptyHostState,
   routers: Iterable<string> = routersToPlan(draft, host),
 ): void {
   const plans = [...routers].map((router) => ({ router, isUsed: isUsedOn(draft, host, router) }))
   // The routes of a tenant link depend on whether the tenant has uplinks, and the port mappings of an uplink on
   // the addresses of tenant links.
-  for (const { router, isUsed } of plans)
-    if (isUsed && uplinkOn(draft, host, router) === undefined)
-      createUplink(draft, host, router, taken)
+  for (const { router } of plans.filter(({ isUsed }) => isUsed)) {
+    const uplink = uplinkOn(draft, host, router)
+    if (uplink !== undefined && !hidesService(uplink, linkLocal)) continue
+    if (uplink !== undefined) removeUplink(draft, uplink.id)
+    createUplink(draft, host, router, [...taken, ...linkLocal])
+  }
   for (const { router } of plans) planTenant(draft, host, router, taken)
   for (const { router, isUsed } of plans) {
     for (const uplink of unreadableUplinks(draft, router))

@@ -56,6 +56,7 @@ import { neighborTag } from '../table/tag.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { noteNeighbor } from './arp.ts'
 import { findConfinement, hasReturnRoute } from './confinement.ts'
+import { isHop } from './hop.ts'
 import { fitsLink, linkMtu } from './link-mtu.ts'
 import { routeWithReturnPath } from './return-path.ts'
 import { leaveRouter } from './router-exit.ts'
@@ -208,9 +209,10 @@ function forwardIpv4(
   if (egress === undefined) return unreachable(sim, ingress, icmp.network, 'route-without-port')
   const confinement = findConfinement(sim, ingress, egress, route.dstLength === 0, isToGateway)
   if (confinement !== undefined) return sim.drop(confinement)
-  sim.seeTtlExpiry()
+  const decrements = isHop(ingress, egress)
+  if (decrements) sim.seeTtlExpiry()
   const ttl = ipTtl(work)
-  if (ttl <= 1) return icmpError(sim, ingress, icmp.timeExceeded, 0, 'ttl-exceeded')
+  if (decrements && ttl <= 1) return icmpError(sim, ingress, icmp.timeExceeded, 0, 'ttl-exceeded')
 
   if (egress === ingress && sim.context.frame.balance === undefined && isOrphan(sim, ingress))
     return reject(sim, ingress, 'unknown-connection')
@@ -227,7 +229,7 @@ function forwardIpv4(
   if (hop === undefined) return waitForNeighbor(sim, ingress, egress, address, route)
   sim.tag(hop.tag)
   sim.steps?.push(routeStep(router, route, egress))
-  sim.rewriteTtl(ttl - 1)
+  if (decrements) sim.rewriteTtl(ttl - 1)
   const { action, words } = exit === 'passed' ? hop : asAdmitted(hop)
   sim.rewriteEth(action, words)
   return egress

@@ -38,6 +38,7 @@ import { neighborTag } from '../table/tag.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { findConfinement, hasReturnRoute } from './confinement.ts'
 import { isDiscovery, simulateDiscovery } from './discovery6.ts'
+import { isHop } from './hop.ts'
 import { fitsLink, linkMtu } from './link-mtu.ts'
 import { leaveRouter } from './router-exit.ts'
 
@@ -148,9 +149,11 @@ function forward(
   if (!hasReturnRoute(sim, ingress)) return sim.drop('container-no-return-route')
   const confinement = findConfinement(sim, ingress, egress, route.dstLength === 0, isToGateway)
   if (confinement !== undefined) return sim.drop(confinement)
-  sim.seeTtlExpiry()
+  const decrements = isHop(ingress, egress)
+  if (decrements) sim.seeTtlExpiry()
   const hopLimit = ipTtl(work)
-  if (hopLimit <= 1) return error(sim, ingress, icmp.timeExceeded, 0, 'hop-limit-exceeded')
+  if (decrements && hopLimit <= 1)
+    return error(sim, ingress, icmp.timeExceeded, 0, 'hop-limit-exceeded')
   if (route.gateway === undefined) sim.seeIpv6Dst(128)
   const address = route.gateway ?? addressAt(sim.work, ipDstWord)
   if (!fitsLink(sim, ingress, egress, false)) {
@@ -163,7 +166,7 @@ function forward(
   if (hop === undefined) return waitForNeighbor(sim, ingress, egress, address)
   sim.tag(hop.tag)
   sim.steps?.push(routeStep(router, route, egress))
-  sim.rewriteTtl(hopLimit - 1)
+  if (decrements) sim.rewriteTtl(hopLimit - 1)
   const { action, words } = exit === 'passed' ? hop : asAdmitted(hop)
   sim.rewriteEth(action, words)
   return egress

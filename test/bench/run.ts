@@ -11,6 +11,7 @@ import { fetchDownloads } from '../downloads/fetch.ts'
 import { benchBgp } from './bgp.ts'
 import { benchBgpGateways } from './bgp-gateways.ts'
 import { benchBgpHosts } from './bgp-hosts.ts'
+import { benchChecksum } from './checksum.ts'
 import { benchRealChurn } from './churn-real.ts'
 import { benchCli } from './cli.ts'
 import { benchCluster } from './cluster.ts'
@@ -64,6 +65,7 @@ const benches: readonly Bench[] = [
   { names: ['qos'], needs: ['packages'], run: benchQos },
   { names: ['guest'], run: benchSimCost },
   { names: ['encryption'], run: benchEncryption },
+  { names: ['checksum'], run: benchChecksum },
   { names: ['ovs'], run: benchOvs },
   { names: ['ovs', 'ct'], needs: ['packages', 'ovn'], run: benchGroupOnModule },
   { names: ['endpoints'], needs: ['packages'], run: benchEndpoints },

@@ -9,11 +9,15 @@ import test, { type ExecutionContext } from 'ava'
 
 const cli = new URL('../../cli.js', import.meta.url).pathname
 
-async function midonet(t: ExecutionContext, version: string, ...words: string[]): Promise<string> {
+async function midonet(
+  t: ExecutionContext,
+  info: string | object,
+  ...words: string[]
+): Promise<string> {
   const dir = mkdtempSync(join(tmpdir(), 'midonet-doctor-'))
   const socket = join(dir, 'docker.sock')
   const docker = createServer((_, response) =>
-    response.end(JSON.stringify({ ServerVersion: version })),
+    response.end(JSON.stringify(typeof info === 'string' ? { ServerVersion: info } : info)),
   )
   t.teardown(() => {
     docker.close()
@@ -37,4 +41,16 @@ test('doctor counts a missing agent as one problem, and warns about a faulty Doc
 
 test('status with a name points to inspect', async (t) => {
   t.regex(await midonet(t, '', 'status', 'web'), /run: midonet inspect web\n$/)
+})
+
+test('doctor recognizes Docker Desktop, rootless Docker and gVisor', async (t) => {
+  for (const [info, line] of [
+    [{ OperatingSystem: 'Docker Desktop' }, /^PROBLEM +docker +Docker Desktop is not supported/m],
+    [{ SecurityOptions: ['name=rootless'] }, /^PROBLEM +docker +rootless Docker is not supported/m],
+    [
+      { DefaultRuntime: 'safe', Runtimes: { safe: { path: '/bin/runsc' } } },
+      /^warning +docker .*gVisor/m,
+    ],
+  ] as const)
+    t.regex(await midonet(t, info, 'doctor'), line)
 })

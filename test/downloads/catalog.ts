@@ -14,6 +14,28 @@ export type Suite = 'bookworm' | 'trixie' | 'forky' | 'sid'
 
 /** Roots whose packages are only unpacked. */
 export const unpackedRoots = {
+  arm64: [
+    'docker.io',
+    'linux-image-arm64',
+    'base-files',
+    'base-passwd',
+    'dash',
+    'dpkg',
+    'findutils',
+    'grep',
+    'hostname',
+    'init-system-helpers',
+    'iproute2',
+    'iptables',
+    'libc-bin',
+    'libstdc++6',
+    'mount',
+    'netbase',
+    'nftables',
+    'passwd',
+    'sed',
+    'util-linux',
+  ],
   docker: ['docker.io', 'docker-cli', 'docker-compose', 'iptables', 'ca-certificates'],
   etcd: ['etcd-server', 'etcd-client'],
   frr: ['frr'],
@@ -60,6 +82,8 @@ type RootKind = keyof typeof unpackedRoots | keyof typeof installedRoots
 export type Cached =
   | keyof typeof condaPackages
   | `${RootKind}-${Suite}`
+  | 'podman-experimental'
+  | 'arm64-bookworm'
   | `linux-${Series}`
   | `plugin-${Release}`
 
@@ -71,6 +95,10 @@ export function packagesOf(name: Cached): readonly string[] {
   if (name in condaPackages) return condaPackages[name as keyof typeof condaPackages]
   const roots: Readonly<Record<string, readonly string[]>> = { ...unpackedRoots, ...installedRoots }
   const packages = roots[name.slice(0, name.indexOf('-'))] ?? []
+  if (name === 'podman-experimental')
+    return packages.map((one) =>
+      ['podman', 'netavark'].includes(one) ? `${one}/experimental` : one,
+    )
   return name === 'openstack-bookworm' ? [...packages, ...tempestPackages] : packages
 }
 

@@ -14,7 +14,7 @@ import { nativeTarget } from '../../packaging/target.ts'
 import { fitPlugin, testPluginFolder } from '../lab/built-plugin.ts'
 import { type Cached, cachePathOf, type Download, installedRoots, packagesOf } from './catalog.ts'
 import { installConda } from './conda.ts'
-import { fetchKernel, type Series } from './kernel.ts'
+import { fetchArm64Root, fetchKernel, type Series } from './kernel.ts'
 import { installRoot, unpackRoot } from './package-root.ts'
 import { installPackages, missingPackages, packageSets } from './packages.ts'
 
@@ -40,7 +40,7 @@ function isPresent(name: Download): boolean {
   if (name === 'plugin') return false
   const found = statSync(cachePathOf(name), { throwIfNoEntry: false })
   if (found === undefined) return false
-  return !name.endsWith('-sid') || Date.now() - found.mtimeMs < unstableAgeMaxMs
+  return !/-(sid|experimental)$/.test(name) || Date.now() - found.mtimeMs < unstableAgeMaxMs
 }
 
 function fetchAll(names: readonly Download[]): void {
@@ -71,6 +71,7 @@ function fetchIntoCache(name: Cached): void {
   remove(partial)
   const [kind = '', version = ''] = name.split('-')
   if (kind === 'linux') fetchKernel(partial, version as Series)
+  else if (kind === 'arm64') fetchArm64Root(partial, version, packagesOf(name))
   else if (kind === 'conda') installConda(partial, packagesOf(name))
   else if (kind === 'plugin') buildReleasedPlugin(partial, version)
   else if (kind in installedRoots) installRoot(partial, version, packagesOf(name))

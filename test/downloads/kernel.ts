@@ -41,6 +41,14 @@ export function fetchKernel(folder: string, series: Series): void {
   run('busybox', ['depmod', '-b', folder, release])
 }
 
+/** Unpacks an arm64 system, whose kernel `kernelIn` finds. @throws PackagingError */
+export function fetchArm64Root(root: string, suite: string, packages: readonly string[]): void {
+  unpackRoot(root, suite, packages, 'arm64')
+  const { release, image } = kernelIn(root)
+  renameSync(join(root, `boot/vmlinuz-${release}`), image)
+  run('busybox', ['depmod', '-b', root, release])
+}
+
 function unpackNewest(root: string, series: Series): void {
   mkdirSync(root, { recursive: true })
   run('apt-get', ['update'])

@@ -10,9 +10,17 @@ import { installPackages } from './packages.ts'
 const tools = ['bash', 'busybox-static', 'coreutils', 'kmod', 'procps']
 
 /** Unpacks packages of a suite, a shell and basic tools into `root`. @throws PackagingError */
-export function unpackRoot(root: string, suite: string, packages: readonly string[]): void {
+export function unpackRoot(
+  root: string,
+  suite: string,
+  packages: readonly string[],
+  architecture?: string,
+): void {
   const work = `${root}/.apt`
-  const files = downloadPackages(work, { suite }, [...packages, ...tools])
+  const files = downloadPackages(work, { suite, ...(architecture && { architecture }) }, [
+    ...packages,
+    ...tools,
+  ])
   for (const folder of ['bin', 'sbin', 'lib', 'lib64']) {
     mkdirSync(`${root}/usr/${folder}`, { recursive: true })
     symlinkSync(`usr/${folder}`, `${root}/${folder}`)

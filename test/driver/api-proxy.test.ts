@@ -216,3 +216,14 @@ test('Docker proxy: it is off by default, and an unusable path is rejected with 
     message: /not visible outside the plugin.*such as \/host\/run\//,
   })
 })
+
+test('Docker proxy: the lines of a request head may end in a bare LF', async (t) => {
+  const { exchange } = await startProxy(t, echo)
+  for (const head of ['GET /info HTTP/1.0\r\nA: b\r\n\n', 'GET /info HTTP/1.0\nA: b\n\n'])
+    t.is(await exchange(head), 'GET /info HTTP/1.0\r\nA: b\r\nConnection: close\r\n\r\n')
+})
+
+test('Docker proxy: a label may have millions of escapes', (t) => {
+  const list = (Ports: object) => JSON.stringify([{ Labels: { a: '\n'.repeat(4e6) }, Ports }])
+  t.true(replacePorts(list([]), [[{ PublicPort: 1 }]]) === list([{ PublicPort: 1 }]))
+})

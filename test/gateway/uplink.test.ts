@@ -1,6 +1,8 @@
 /** Tests of the planning of uplinks in the store. */
+
 import test from 'ava'
 import { desiredState } from '../../gateway/host/desired.ts'
+import { chooseNetwork } from '../../gateway/uplink/addressing.ts'
 import { needsPlan, planUplinks } from '../../gateway/uplink/uplink.ts'
 import { contains, formatCidr, overlaps, parseCidr } from '../../packet/address.ts'
 import type { Draft, Store } from '../../topology/store/store.ts'
@@ -401,4 +403,25 @@ test('rules that were modified or added externally are repaired', async (t) => {
   await plan(store)
   t.deepEqual(store.list('rule'), rules)
   t.false(needsPlan(store, host))
+})
+
+test('an uplink moves out of a link-local service that the host uses', async (t) => {
+  const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
+  await store.transact((draft) => planUplinks(draft, host, []))
+  const subnet = () => parseCidr(store.list('uplink')[0]?.hostAddress ?? '') ?? t.fail()
+  const used = subnet()
+  const state = { retained: new Set<string>(), foreign: new Set<string>(), linkLocal: [used] }
+  t.true(needsPlan(store, host, state))
+  await store.transact((draft) => planUplinks(draft, host, [], state))
+  t.false(overlaps(subnet(), used))
+  t.false(needsPlan(store, host, state))
+})
+
+test('no uplink hides the credentials of Amazon ECS, or the storage of Oracle Cloud', async (t) => {
+  const store = await openTopology(() => undefined)
+  for (const service of ['169.254.170.2', '169.254.170.23', '169.254.2.2', '169.254.20.10']) {
+    const { address } = parseCidr(`${service}/32`) ?? t.fail()
+    const id = ((address & 0xffff) >> 2).toString(16).padStart(8, '0')
+    t.not(chooseNetwork(store, { id, host, routers: [] }, []), address - (address % 4))
+  }
 })

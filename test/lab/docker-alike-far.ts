@@ -16,15 +16,32 @@ export const out: Cases = {
     'at box talk udp 192.0.2.2 7000 5$N',
     'outside saw 192.0.2.1:5N',
   ],
+  'a link-local service is reachable, also at the address of an uplink': [
+    `d network create -d $DRIVER --subnet 10.$N.26.0/24 $SIDE-ll >/dev/null; NET=$SIDE-ll run ll
+link=$(ip -o route get 10.$N.26.2 | awk '{ print $5 }')
+service=$(ip -o -4 address show $link 2>/dev/null | grep -o '169[.]254[.][0-9.]*' | head -n 1 | grep . || echo 169.254.170.2)
+outside ip address add $service/32 dev lo; ip route add $service via 192.0.2.2
+timeout $T sh -c "until ip route get $service | grep -q 'via 192.0.2.2'; do sleep 0.1; done"
+tcp $service 7000; timeout $T sh -c "until nsenter -t $(pid ll) -n tcp $service 7000 | grep saw; do sleep 0.1; done"
+ip route del $service; gone ll; d network rm $SIDE-ll >/dev/null`,
+    'outside saw 192.0.2.1\noutside saw 192.0.2.1',
+  ],
   'host_ipv4 sets the source address': [
     `d network create -d $DRIVER --subnet 10.$N.21.0/24 -o com.docker.network.host_ipv4=192.0.2.7 $SIDE-mail >/dev/null
 NET=$SIDE-mail run mail; at mail tcp 192.0.2.2 7000; at mail udp 192.0.2.2 7000; at box tcp 192.0.2.2 7000
 gone mail; d network rm $SIDE-mail >/dev/null`,
     'outside saw 192.0.2.7\noutside saw 192.0.2.7\noutside saw 192.0.2.1',
   ],
-  'hop count to an external host': [
-    'at box hops 192.0.2.2',
-    { theirs: '10.N.0.1\n192.0.2.2', ours: '10.N.0.1\n10.N.0.1\n192.0.2.2' },
+  'hop count to an external host': ['at box hops 192.0.2.2', '10.N.0.1\n192.0.2.2'],
+  'a reply with a TTL of 2 arrives, and one with a TTL of 1 does not': [
+    `outside ip address add 198.51.100.$N/32 dev lo; ip route add 198.51.100.$N via 192.0.2.2
+for ttl in 2 1; do
+  outside nft "add table ip ttl$N; add chain ip ttl$N out { type filter hook output priority 0; }"
+  outside nft add rule ip ttl$N out ip saddr 198.51.100.$N ip ttl set $ttl
+  T=$((ttl == 1 ? 1 : T)) at box tcp 198.51.100.$N 7000
+  outside nft delete table ip ttl$N
+done`,
+    'outside saw 192.0.2.1\nsilence',
   ],
   'the host reaches a container of an internal network': [
     `d network create -d $DRIVER --internal --subnet 10.$N.23.0/24 $SIDE-db >/dev/null
@@ -234,6 +251,13 @@ export const wishes: Cases = {
     `run mac --mac-address 02:42:00:00:$N:01
 at mac ip link show eth0 | grep -o "02:42:00:00:$N:01" | sed "s/:$N:/:N:/"; gone mac`,
     '02:42:00:00:N:01',
+  ],
+  'containers start after an updater has recreated one with its former MAC address': [
+    `d network create -d $DRIVER --subnet 10.$N.25.0/24 $SIDE-update >/dev/null; NET=$SIDE-update
+run one; run two; mac=$(at two ip -br link show eth0 | awk '{ print $3 }'); gone one two
+run two --mac-address $mac; run three; run four
+page 10.$N.25.3 80; page 10.$N.25.4 80; gone two three four; d network rm $SIDE-update >/dev/null`,
+    'three\nfour',
   ],
   'a container shares the network of another': [
     "d run --rm --network container:$SIDE-web $image ip -o -4 addr show eth0 | awk '{ print $4 }'",

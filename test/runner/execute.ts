@@ -55,6 +55,7 @@ function commandOf(job: Job, variables: Environment): Command {
     `--kernel ${kernel} --cpus ${processors} --memory ${memoryMb} --timeout ${limits.guestS}`.split(
       ' ',
     ),
+    job.guest.options ?? [],
     ['env', ...settings, process.execPath, ...ava].map(quote),
   ].flat()
   // A whole guest is one or two threads among the hundreds of the other jobs.

@@ -9,6 +9,8 @@ export interface Guest {
   /** Default 1: on a busy host, two emulated processors mostly wait for each other. */
   readonly processors?: number
   readonly memoryMb?: number
+  /** More options of `npm run vm`. */
+  readonly options?: readonly string[]
 }
 
 export interface Job {

@@ -1,4 +1,5 @@
 /** All jobs. The folders of system tests list theirs in `jobs.ts`; unit tests are found by their names. */
+
 import { readdirSync, readFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { project } from '../../packaging/project.ts'
@@ -12,6 +13,7 @@ import { jobs as dns } from '../system/dns/jobs.ts'
 import { jobs as docker } from '../system/docker/jobs.ts'
 import { jobs as etcd } from '../system/etcd/jobs.ts'
 import { jobs as gateway } from '../system/gateway/jobs.ts'
+import { jobs as hardware } from '../system/hardware/jobs.ts'
 import { jobs as install } from '../system/install/jobs.ts'
 import { jobs as openstack } from '../system/openstack/jobs.ts'
 import { jobs as plugin } from '../system/plugin/jobs.ts'
@@ -91,6 +93,7 @@ export const plan: readonly Job[] = [
   etcd,
   gateway,
   guest,
+  hardware,
   install,
   openstack,
   plugin,

@@ -30,11 +30,11 @@ exec $b switch_root /root /bin/sh /run/vm/boot.sh
 `
 
 /** Writes the compressed archive to `file`. */
-export function writeInitrd(kernel: Kernel, file: string): void {
+export function writeInitrd(kernel: Kernel, file: string, shell: string): void {
   const archive = new Archive()
   for (const folder of ['bin', 'modules', 'proc', 'sys', 'dev', 'lower', 'upper', 'root'])
     archive.folder(folder)
-  archive.file('bin/busybox', readFileSync(busybox()))
+  archive.file('bin/busybox', readFileSync(shell))
   const paths = inOrder(kernel)
   for (const path of paths) archive.file(`modules/${basename(path)}`, readFileSync(path))
   archive.file('modules/order', Buffer.from(paths.map((path) => basename(path)).join('\n')))

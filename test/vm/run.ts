@@ -8,7 +8,7 @@ import { GuestError } from './error.ts'
 import { runInVm, type VmOptions } from './vm.ts'
 
 const usage =
-  'usage: npm run vm -- [--kernel 5.10|6.1|6.12] [--icount] [--cpus N] [--memory MB] [--timeout S] COMMAND…'
+  'usage: npm run vm -- [--kernel 5.10|6.1|6.12] [--arm64] [--cards] [--parameter P] [--icount] [--cpus N] [--memory MB] [--timeout S] COMMAND…'
 
 interface Request {
   readonly command: string
@@ -22,6 +22,9 @@ function readArguments(args: readonly string[]): Request {
   while (words[0]?.startsWith('--')) {
     const name = words.shift()
     if (name === '--icount') options = { ...options, icount: true }
+    else if (name === '--arm64') options = { ...options, isArm64: true }
+    else if (name === '--cards') options = { ...options, hasCards: true }
+    else if (name === '--parameter') options = { ...options, parameter: words.shift() ?? '' }
     else if (name === '--kernel') options = { ...options, kernel: readSeries(words.shift()) }
     else if (name === '--timeout') options = { ...options, timeoutS: readNumber(words.shift()) }
     else if (name === '--cpus') options = { ...options, processors: readNumber(words.shift()) }

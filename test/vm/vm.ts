@@ -7,14 +7,24 @@
  *   memory ─────────────────────┴─ overlay: root of the guest      serial port 2: the command's output
  *   build/vm/run-<pid> ──9p────── /run/vm                          serial port 1: the kernel console
  */
+
 import { spawn } from 'node:child_process'
-import { existsSync, mkdirSync, readFileSync, realpathSync, rmSync, writeFileSync } from 'node:fs'
+import {
+  copyFileSync,
+  existsSync,
+  mkdirSync,
+  readFileSync,
+  realpathSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs'
 import { dirname, join } from 'node:path'
 import { built, cache, project } from '../../packaging/project.ts'
 import { downloaded } from '../downloads/catalog.ts'
 import { fetchDownloads } from '../downloads/fetch.ts'
-import { kernelIn, type Series } from '../downloads/kernel.ts'
+import { type Kernel, kernelIn, type Series } from '../downloads/kernel.ts'
 import { withoutPackageCommands } from '../system-path.ts'
+import { withCards } from './cards.ts'
 import { GuestError } from './error.ts'
 import { busybox, writeInitrd } from './initrd.ts'
 
@@ -25,6 +35,14 @@ export interface VmOptions {
   readonly processors?: number
   readonly memoryMb?: number
   readonly timeoutS?: number
+  /** Runs Debian 12 for arm64 with its own kernel. The guest then sees none of the host's files. */
+  readonly isArm64?: boolean
+  /** Adds the network cards of cards.ts. */
+  readonly hasCards?: boolean
+  /** One more parameter of the kernel. */
+  readonly parameter?: string
+  /** Files of the host that the command finds in /run/vm, by their names there. */
+  readonly inputs?: Readonly<Record<string, string>>
   /** For the command; besides, the host's PATH is the guest's, but for npm's programs. */
   readonly env?: Readonly<Record<string, string>>
   /** Gets the command's output, both streams together, as it comes. */
@@ -45,17 +63,21 @@ const folder = join(built, 'vm')
 
 /** Runs a command (as a shell reads it) as root in a fresh guest, in this working tree. */
 export async function runInVm(command: string, options: VmOptions = {}): Promise<VmResult> {
-  const { kernel: series = '6.1', timeoutS = 600 } = options
-  fetchDownloads(['packages', `linux-${series}`])
-  const kernel = kernelIn(downloaded(`linux-${series}`))
+  const { timeoutS = 600, isArm64 = false } = options
+  const system = isArm64 ? 'arm64-bookworm' : (`linux-${options.kernel ?? '6.1'}` as const)
+  fetchDownloads(['packages', system, ...(isArm64 ? (['arm64-machine'] as const) : [])])
+  const kernel = kernelIn(downloaded(system))
+  const root = isArm64 ? downloaded(system) : '/'
   const share = join(folder, `run-${process.pid}-${counter++}`)
   mkdirSync(share, { recursive: true })
   try {
     const initrd = join(share, 'initrd.gz')
-    writeInitrd(kernel, initrd)
-    writeFileSync(join(share, 'boot.sh'), bootScript(kernel.modules, kernel.release))
+    writeInitrd(kernel, initrd, isArm64 ? join(root, 'bin/busybox') : busybox())
+    for (const [name, path] of Object.entries(options.inputs ?? {}))
+      copyFileSync(path, join(share, name))
+    writeFileSync(join(share, 'boot.sh'), bootScript(isArm64 ? undefined : kernel))
     writeFileSync(join(share, 'command.sh'), commandScript(command, options.env ?? {}))
-    const args = machine(options, kernel.image, initrd, share)
+    const args = machine(options, { image: kernel.image, initrd, root, share })
     const files = (name: string) => readIfThere(join(share, name))
     let output = await emulate(args, timeoutS, options.output)
     // QEMU's processors can run into kernel code that is being patched at boot, and the kernel panics.
@@ -83,25 +105,27 @@ function readIfThere(file: string): string | undefined {
   return existsSync(file) ? readFileSync(file, 'utf8') : undefined
 }
 
-/** The guest's first process once it has its root. */
-function bootScript(modules: string, release: string): string {
+/** The guest's first process once it has its root. `kernel` is undefined if that root is a system of its own. */
+function bootScript(kernel: Kernel | undefined): string {
+  const shell = kernel === undefined ? '/bin/busybox' : busybox()
+  const port = kernel === undefined ? '/dev/ttyS0' : '/dev/ttyS1'
   return `export PATH=${quote(withoutPackageCommands(process.env.PATH))} HOME=/root LC_ALL=C.UTF-8
 mkdir -p /lib/modules /dev/pts /dev/shm /run/netns
-ln -sfn ${quote(modules)} /lib/modules/${release}
-printf '#!/bin/sh\\nexec ${busybox()} modprobe "$@"\\n' > /run/modprobe
+${kernel === undefined ? '' : `ln -sfn ${quote(kernel.modules)} /lib/modules/${kernel.release}`}
+printf '#!/bin/sh\\nexec ${shell} modprobe "$@"\\n' > /run/modprobe
 chmod 755 /run/modprobe
 echo /run/modprobe > /proc/sys/kernel/modprobe
 mount -t devpts devpts /dev/pts
 mount -t tmpfs shm /dev/shm
-${emptyTmp()}
+${kernel === undefined ? '' : emptyTmp()}
 mount -t cgroup2 cgroup /sys/fs/cgroup
 mount -t bpf bpf /sys/fs/bpf
-${busybox()} modprobe tun
+${shell} modprobe tun
 ip link set lo up
-stty -F /dev/ttyS1 raw -echo 115200
-cd ${quote(project)}
+stty -F ${port} raw -echo 115200
+cd ${kernel === undefined ? '/' : quote(project)}
 : > /run/vm/begun
-setsid sh /run/vm/command.sh > /dev/ttyS1 2>&1 < /dev/null
+setsid sh /run/vm/command.sh > ${port} 2>&1 < /dev/null
 echo $? > /run/vm/status
 sync
 echo o > /proc/sysrq-trigger
@@ -133,11 +157,10 @@ export function quote(text: string): string {
   return `'${text.replaceAll("'", "'\\''")}'`
 }
 
+/** Returns the command line of the emulator. */
 function machine(
-  { icount = false, processors, memoryMb = 2048 }: VmOptions,
-  image: string,
-  initrd: string,
-  share: string,
+  { icount = false, processors, memoryMb = 2048, isArm64, hasCards, parameter = '' }: VmOptions,
+  { image, initrd, root, share }: Readonly<Record<'image' | 'initrd' | 'root' | 'share', string>>,
 ): readonly string[] {
   const mount = (id: string, path: string, options: string) => [
     '-fsdev',
@@ -145,34 +168,39 @@ function machine(
     '-device',
     `virtio-9p-pci,fsdev=${id},mount_tag=${id}`,
   ]
-  return [
+  const words = [
+    isArm64 ? 'qemu-system-aarch64' : 'qemu-system-x86_64',
     ...(icount
       ? ['-accel', 'tcg,thread=single', '-icount', 'shift=0,sleep=off', '-smp', '1']
       : ['-accel', 'tcg,thread=multi', '-smp', String(processors ?? 2)]),
     // Offered more, a guest copies by string and vector instructions, which are the slowest to emulate.
-    ...['-cpu', 'qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+cx16'],
+    ...['-cpu', isArm64 ? 'cortex-a72' : 'qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+cx16'],
     ...['-m', String(memoryMb), '-display', 'none', '-no-reboot', '-net', 'none'],
     ...['-kernel', image, '-initrd', initrd, '-monitor', 'none'],
     // The emulator translates a program again for each address that it is loaded at.
     ...[
       '-append',
-      'console=ttyS0 panic=-1 quiet mitigations=off init_on_alloc=0 nokaslr norandmaps',
+      `console=${isArm64 ? 'ttyAMA0' : 'ttyS0'} panic=-1 quiet mitigations=off init_on_alloc=0 nokaslr norandmaps ${parameter}`,
     ],
-    ...['-serial', `file:${join(share, 'console.log')}`, '-serial', 'stdio'],
-    ...mount('root', '/', ',readonly=on'),
+    ...['-serial', `file:${join(share, 'console.log')}`],
+    ...(isArm64
+      ? ['-machine', 'virt', '-chardev', 'stdio,id=out', '-device', 'pci-serial,chardev=out']
+      : ['-serial', 'stdio']),
+    ...mount('root', root, ',readonly=on'),
     ...mount('share', share, ''),
     ...['-device', 'virtio-rng-pci'],
   ]
+  return hasCards ? withCards(words) : words
 }
 
 /** Runs the emulator to its end, or to the limit, and gives back what came out of the port. */
 function emulate(
-  args: readonly string[],
+  [program = '', ...args]: readonly string[],
   timeoutS: number,
   show: ((chunk: Buffer) => void) | undefined,
 ): Promise<string> {
   return new Promise((resolve, reject) => {
-    const child = spawn('qemu-system-x86_64', args, { stdio: ['ignore', 'pipe', 'pipe'] })
+    const child = spawn(program, args, { stdio: ['ignore', 'pipe', 'pipe'] })
     let late = false
     const timer = setTimeout(() => {
       late = true
@@ -185,12 +213,12 @@ function emulate(
       show?.(chunk)
     })
     child.stderr.on('data', (chunk: Buffer) => errors.push(chunk))
-    child.on('error', (error) => reject(new GuestError(`qemu-system-x86_64: ${error.message}`)))
+    child.on('error', (error) => reject(new GuestError(`${program}: ${error.message}`)))
     child.on('close', (status) => {
       clearTimeout(timer)
       const output = Buffer.concat(parts).toString()
       if (status === 0 || late) resolve(output)
-      else reject(new GuestError(`qemu-system-x86_64: ${Buffer.concat(errors).toString().trim()}`))
+      else reject(new GuestError(`${program}: ${Buffer.concat(errors).toString().trim()}`))
     })
   })
 }

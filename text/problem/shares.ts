@@ -69,6 +69,9 @@ export const shareProblems = {
   'mask-limit': (one: Ports) =>
     `${listOf(one)} cannot get more flow masks, so more packets need the agent; use fewer different prefix ` +
     'lengths in the rules and routes',
+  'foreign-filter': (one: Ports) =>
+    `another program's tc filter or eBPF program gets the packets of ${listOf(one)} first, so they can bypass all ` +
+    'policies; find it with bpftool net and tc filter show, and make that program skip the interfaces mn*',
   'sensor-limit': (one: Ports) =>
     `midonet flows omits some connections of ${listOf(one)}, which went to too many different addresses and ports; ` +
     'find the scan with midonet flows and stop it',

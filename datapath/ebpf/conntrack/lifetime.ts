@@ -299,7 +299,7 @@ function emitEnqueue(a: Assembler, key: number, ring: keyof typeof rings): void 
   const done = a.unique('enqueued')
   const { counter, mark } = rings[ring]
   const loadRingIndex = (): Assembler => a.load(u32, r2, fp, local.buffer).op('add', r2, mark)
-  a.mapValue(r2, 'table', counter).load(u32, r1, r2, 0).op('add', r1, 1).store(u32, r2, 0, r1)
+  a.mapValue(r2, 'table', counter).increment(r1, r2)
   a.mapValue(r2, 'table', table.ringMask).load(u32, r2, r2, 0)
   a.op('and', r1, r2).store(u32, fp, local.buffer, r1)
   lookUp(a, ring, local.buffer).when(r0, 'eq', 0, done).mov(ringSlot, r0)

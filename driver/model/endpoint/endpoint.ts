@@ -83,15 +83,27 @@ export function requireNetwork(reader: Reader, id: string): Network {
   throw new DriverError('NOT_FOUND', `${what}; remove it (docker network rm) and create it again`)
 }
 
-/** Returns the MAC address that a new endpoint gets. */
+/** Returns the MAC address that a new endpoint gets, unless it is derived and in use. */
 export function macOfPlan(plan: EndpointPlan): string {
   return plan.mac ?? macOfEndpoint(plan.address, plan.address6 ?? plan.id)
+}
+
+/** A user can give the derived address to another container, as updaters do when they recreate one. */
+function chooseMac(draft: Draft, { bridge }: Network, plan: EndpointPlan): string {
+  if (plan.mac !== undefined) return plan.mac
+  const fallback = (attempt: number) => macOfEndpoint(undefined, `${plan.id}/${attempt}`)
+  let mac = macOfPlan(plan)
+  const stored = draft.get('endpoint', plan.id)?.mac
+  if (stored !== undefined) return stored
+  for (let attempt = 0; draft.isClaimed(staticEntryMark(bridge, mac)); attempt++)
+    mac = fallback(attempt)
+  return mac
 }
 
 /** Stores an endpoint and its port. It is idempotent. @throws DriverError code `CONFLICT` */
 export function createEndpoint(draft: Draft, plan: EndpointPlan): Endpoint {
   const network = requireNetwork(draft, plan.network)
-  const mac = macOfPlan(plan)
+  const mac = chooseMac(draft, network, plan)
   const endpoint: Endpoint = {
     id: plan.id,
     network: network.id,

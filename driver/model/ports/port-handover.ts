@@ -41,7 +41,11 @@ export function leaveEndpoint(draft: Draft, id: string): void {
   unbindEndpoint(draft, id)
   if (endpoint === undefined || endpoint.publications.length === 0) return
   const heir = findNextGateway(draft, endpoint)
-  if (heir === undefined) return
+  if (heir !== undefined) inheritPorts(draft, endpoint, heir)
+}
+
+/** Adds the mappings that an endpoint had to those of `heir`, as far as it can serve them. */
+export function inheritPorts(draft: Draft, endpoint: Endpoint, heir: Endpoint): void {
   const requests = endpoint.publications.map((one) => ({ ...one, hostPortEnd: one.hostPort }))
   const hasOtherGateway6 = publishingSiblings(draft, heir).length > 0
   const inherited = placeRequests(draft, heir, requests, hasOtherGateway6)

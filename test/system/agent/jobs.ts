@@ -9,6 +9,13 @@ export const jobs: readonly Job[] = [
   { files: ['system/agent/environment'], shards: ['default'] },
   { files: ['system/agent/nomad'], shards: ['versions'], needs: ['conda-nomad'] },
   { files: ['system/agent/podman'], shards: ['versions'], needs: ['podman-trixie'] },
+  {
+    files: ['system/agent/podman'],
+    variant: 'podman-6',
+    shards: ['versions'],
+    needs: ['podman-experimental'],
+    env: { PODMAN_VERSION: '6' },
+  },
   { files: ['system/agent/released-output'], shards: ['install'] },
   { files: ['system/agent/released-state'], shards: ['default'] },
   { files: ['system/agent/vanilla'], shards: ['default'] },

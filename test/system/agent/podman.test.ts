@@ -1,4 +1,4 @@
-/** The commands of the Podman guide, with Podman 5 and netavark of Debian 13. */
+/** The commands of the Podman guide, with Podman 5 of Debian 13, or Podman 6 and netavark 2 of Debian experimental. */
 import test from 'ava'
 import { downloaded } from '../../downloads/catalog.ts'
 import { fixture } from '../../fixture.ts'
@@ -6,6 +6,7 @@ import { Engine, hostAddress, type Leftovers, outsideAddress } from '../../lab/e
 import { examplesOf } from '../../lab/manual.ts'
 import { eventually } from '../../wait.ts'
 
+const version = process.env.PODMAN_VERSION ?? '5'
 const [hostAddress6, outsideAddress6] = ['2001:db8::1', '2001:db8::2']
 
 /** Podman's programs run with the libraries of their release. The runtime and conmon are this machine's. */
@@ -23,7 +24,9 @@ cp "$2" /run/node
 wrap midonet "/run/node $3/bundle/cli.js"
 wrap midonet-netavark "/run/node $3/bundle/netavark.js"
 mount --bind /run/local /usr/local
-printf '%s\n' '[containers]' 'default_ulimits=[]' '[network]' 'network_backend="netavark"' \
+# Podman 6 requires cgroup v2.
+[ ${version} = 5 ] || [ -e /sys/fs/cgroup/cgroup.controllers ] || mount -t cgroup2 none /sys/fs/cgroup
+printf '%s\n' '[containers]' 'default_ulimits=[]' 'pids_limit=0' '[network]' 'network_backend="netavark"' \
   'network_config_dir="/run/networks"' '[engine]' 'cgroup_manager="cgroupfs"' 'runtime="runc"' \
   'events_logger="file"' 'lock_type="file"' 'helper_binaries_dir=["/run/bin"]' >/run/containers.conf
 ip address add ${hostAddress6}/64 dev eth0 nodad
@@ -83,7 +86,11 @@ const guide = fixture(async () => {
   await engine.startAgent()
   before = await engine.leftovers()
   const built = new URL('../../../', import.meta.url).pathname
-  const words = [downloaded('podman-trixie'), process.execPath, built]
+  const words = [
+    downloaded(version === '5' ? 'podman-trixie' : 'podman-experimental'),
+    process.execPath,
+    built,
+  ]
   const { code, stderr } = await engine.run('sh', '-ec', prepare, 'sh', ...words)
   if (code !== 0) throw new Error(stderr)
   engine.spawn('ip', 'netns', 'exec', 'outside', '/run/node', '--input-type=module', '-e', upstream)
@@ -91,9 +98,9 @@ const guide = fixture(async () => {
     await sh(commands.replace('IMAGE', server()).replace('BUSYBOX', busybox()))
 })
 
-test.serial('Podman 5 publishes ports in both families, behind a security group', async (t) => {
+test.serial('Podman publishes ports in both families, behind a security group', async (t) => {
   await guide()
-  t.regex(await sh('podman --version'), /version 5\./)
+  t.regex(await sh('podman --version'), new RegExp(`version ${version}\\.`))
   for (const address of [hostAddress, hostAddress6]) {
     await eventually(t, async () => (await fetch(address, 8080)).stdout, /html/i)
     t.is((await fetch(address, 8081)).code, 124, 'the group denies port 81')
@@ -198,6 +205,47 @@ test.serial(
     t.deepEqual(await lookUp('free', '-type=a example.test'), ['192.0.2.80'])
   },
 )
+
+test.serial(
+  'the ports and the default route follow a container from network to network',
+  async (t) => {
+    await guide()
+    await sh(
+      'podman network create -d midonet --internal --disable-dns --subnet 10.5.0.0/24 closed',
+    )
+    for (const at of [1, 2])
+      await sh(`podman network create -d midonet --subnet 10.1${at}.1.0/24 back${at}`)
+    t.teardown(() => sh('podman network rm -f -t 0 closed back1 back2'))
+    const started = await run(
+      `podman run -d --name front --network closed --network shop --network back1 -p 8088:80 ${server()}`,
+    )
+    t.like(started, { code: 0 }, started.stderr)
+    t.notRegex(started.stderr, /netavark before/)
+    for (const change of [
+      '',
+      'connect back2',
+      'disconnect shop',
+      'connect shop',
+      'disconnect back1',
+      'disconnect back2',
+    ]) {
+      if (change !== '') await sh(`podman network ${change} front`)
+      t.regex((await fetch(hostAddress, 8088)).stdout, /html/i, change)
+      await sh(`podman exec front /bin/busybox ping -c 1 -W 5 ${outsideAddress}`)
+    }
+    t.deepEqual((await engine.status()).problems, [])
+  },
+)
+
+test.serial('a second address on one network is rejected', async (t) => {
+  await guide()
+  const { code, stderr } = await run(
+    `podman run --rm --network shop:ip=10.3.0.50,ip=10.3.0.51 ${busybox()} true`,
+  )
+  // Podman 5 keeps only the last address of a subnet.
+  if (version === '5' && code === 0) t.is(stderr, '')
+  else t.regex(stderr, /only one address in 10.3.0.0.24/)
+})
 
 test.serial('invalid options are rejected when the network is created', async (t) => {
   await guide()

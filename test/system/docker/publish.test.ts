@@ -85,7 +85,7 @@ scenario('a container on two networks answers its published port from both', asy
   await eventually(
     t,
     () => shell('nft list table inet midonet'),
-    (rules) => !/saddr 10\.5\S+ ip daddr/.test(rules),
+    (rules) => !/saddr 10\.5\S+ ip daddr (?!!=)/.test(rules),
   )
   await seesOwn('third')
 })

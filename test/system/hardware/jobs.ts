@@ -1,0 +1,24 @@
+/** The jobs that test other machines than the one that runs the tests. */
+import type { Job } from '../../runner/job.ts'
+
+const shards = ['hardware'] as const
+
+export const jobs: readonly Job[] = [
+  {
+    files: ['system/hardware/arm64'],
+    shards,
+    needs: ['arm64-bookworm', 'arm64-machine'],
+    isOnline: true,
+  },
+  { files: ['system/hardware/cards'], shards, guest: { kernel: '6.1', options: ['--cards'] } },
+  { files: ['system/hardware/gvisor'], shards, needs: ['gvisor'] },
+  { files: ['system/hardware/host'], shards, guest: { kernel: '5.10' } },
+  {
+    files: ['system/hardware/host'],
+    variant: 'lockdown',
+    shards,
+    env: { LOCKDOWN: 'confidentiality' },
+    guest: { kernel: '6.1', options: ['--parameter', 'lockdown=confidentiality'] },
+  },
+  { files: ['system/hardware/many-cpus'], shards, guest: { kernel: '6.1', processors: 64 } },
+]
