@@ -16,6 +16,12 @@ export interface ContainerRef {
   readonly host: string
 }
 
+/** The response of `GET /resolve`: the kind of a name, and the running containers that it stands for. */
+export interface Selected {
+  readonly kind: 'container' | 'network' | 'service' | 'project'
+  readonly containers: readonly string[]
+}
+
 /** A container with all its networks. */
 export interface ContainerSummary extends ContainerRef {
   /** Set for a host interface or VM that is bound to a network without Docker or CNI. */

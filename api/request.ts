@@ -19,7 +19,9 @@ export const requests = {
   flows: z.object({
     from: z.string().min(1).max(192).optional(),
     to: z.string().min(1).max(192).optional(),
-    port: z.coerce.number().int().min(1).max(65_535).optional(),
+    name: z.string().min(1).max(192).optional(),
+    port: z.coerce.number('must be a number').int().min(1).max(65_535).optional(),
+    protocol: z.enum(['tcp', 'udp', 'sctp']).optional(),
     since: z.string().max(64).transform(sinceMs).optional(),
     dropped: z
       .enum(['true', 'false'])
@@ -33,6 +35,7 @@ export const requests = {
     type: z.string().min(1).max(64).optional(),
   }),
   containers: z.object({ all: z.enum(['true', 'false']).optional() }),
+  resolve: z.object({ name: z.string().min(1, 'must not be empty').max(255) }),
   inspect: z.object({
     name: z.string().min(1, 'must not be empty').max(1024),
     type: z.enum(inspectedTypes).optional(),
@@ -48,7 +51,9 @@ export const requests = {
     command: z.enum(dpctlCommands),
     words: z.array(z.string().max(8192)).max(2),
   }),
-  console: z.object({ port: z.coerce.number().int().min(0).max(65_535).default(0) }),
+  console: z.object({
+    port: z.coerce.number('must be a number from 1 to 65535').int().min(0).max(65_535).default(0),
+  }),
   restore: z.object({ text: z.string() }),
   cluster: z.discriminatedUnion('operation', [
     z.object({ operation: z.literal('init'), ...place, encrypts: z.boolean() }),

@@ -3,7 +3,7 @@ import { readFileSync } from 'node:fs'
 import { Agent, type ClientRequest, type IncomingMessage, request } from 'node:http'
 import { createInterface } from 'node:readline'
 import { decodeText } from '../text/decode.ts'
-import { hasCode } from '../text/error.ts'
+import { errorMessage, hasCode } from '../text/error.ts'
 import { describeNonAscii, unquote } from '../text/typing.ts'
 import { CliError } from './error.ts'
 
@@ -160,7 +160,7 @@ export class Client {
     // The https module loads slowly, and few commands need it.
     const https = await import('node:https')
     const token = tokenFile === undefined ? '' : readSecret(tokenFile)
-    const ca = caFile === undefined ? {} : { ca: readFileSync(caFile) }
+    const ca = caFile === undefined ? {} : { ca: readOption('--ca-file', caFile) }
     return https.request(url, {
       ...ca,
       ...(isRetry && { agent: false }),
@@ -181,9 +181,18 @@ function urlOf(server: string, path: string): URL | undefined {
   return URL.canParse(path, base) ? new URL(path, base) : undefined
 }
 
+function readOption(option: string, path: string): Buffer {
+  try {
+    return readFileSync(path)
+  } catch (error) {
+    const reason = hasCode(error, 'ENOENT') ? 'it does not exist' : errorMessage(error)
+    throw new CliError('REFUSED', `cannot read ${option} ${path}: ${reason}`)
+  }
+}
+
 /** Reads the last word of the first entry, so that a line from the agent's token file also works. */
 function readSecret(path: string): string {
-  const lines = decodeText(readFileSync(path)).split(/\r\n?|\n/)
+  const lines = decodeText(readOption('--token-file', path)).split(/\r\n?|\n/)
   const first = lines.find((line) => line.trim() !== '' && !line.trim().startsWith('#')) ?? ''
   const token = unquote(first.split(/\s#/)[0]?.trim().split(/\s+/).at(-1) ?? '')
   const foreign = describeNonAscii(token)
@@ -215,7 +224,10 @@ async function receive(incoming: IncomingMessage): Promise<ApiResponse> {
   }
   throw new CliError(
     'REFUSED',
-    message ?? `the agent returned HTTP status ${incoming.statusCode}`,
+    message?.replace(
+      /send the header Authorization.*/,
+      'pass a file with a valid token to --token-file',
+    ) ?? `the agent returned HTTP status ${incoming.statusCode}`,
     {
       cause: code,
       operation,

@@ -8,6 +8,7 @@ export interface JsonRequest {
   readonly socketPath: string
   readonly path: string
   readonly body?: object
+  readonly method?: 'DELETE'
   readonly timeoutMs: number
 }
 
@@ -17,9 +18,10 @@ export function requestJson({
   path,
   body,
   timeoutMs,
+  method: given,
 }: JsonRequest): Promise<{ readonly status: number; readonly value: unknown }> {
   return new Promise((resolve, reject) => {
-    const method = body === undefined ? 'GET' : 'POST'
+    const method = given ?? (body === undefined ? 'GET' : 'POST')
     const headers = { 'content-type': 'application/json' }
     const sent = request({ socketPath, path, method, headers }, (response) => {
       const parts: Buffer[] = []
@@ -31,7 +33,8 @@ export function requestJson({
       })
       response.on('end', () => {
         try {
-          const value = JSON.parse(Buffer.concat(parts).toString())
+          const value =
+            response.statusCode === 204 ? undefined : JSON.parse(Buffer.concat(parts).toString())
           resolve({ status: response.statusCode ?? 0, value })
         } catch (error) {
           reject(error)

@@ -11,6 +11,7 @@ import { Hosts } from './page/hosts.tsx'
 import { NetworkMap } from './page/map.tsx'
 import { Networks } from './page/networks.tsx'
 import { Overview } from './page/overview.tsx'
+import { Policies } from './page/policies.tsx'
 import { Why } from './page/why.tsx'
 import { Form } from './parts.tsx'
 
@@ -19,6 +20,7 @@ const pages = [
   ['overview', 'Overview', Overview],
   ['map', 'Map', NetworkMap],
   ['flows', 'Flows', Flows],
+  ['policies', 'Policies', Policies],
   ['why', 'Trace', Why],
   ['networks', 'Networks', Networks],
   ['hosts', 'Hosts', Hosts],
@@ -55,7 +57,7 @@ function App() {
           Sign out
         </button>
       </header>
-      <main>
+      <main class={Page === NetworkMap ? 'full' : ''}>
         {error && (
           <p class="notice bad" role="alert">
             {error.message}

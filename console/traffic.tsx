@@ -64,13 +64,20 @@ export function TrafficFields({ query }: { query: Query }) {
           ['denied', 'Denied'],
         ]}
       />
-      <Select
-        label="In the last"
-        name="range"
-        value={rangeOf(query).id}
-        options={ranges.map(({ id, name }) => [id, name])}
-      />
+      <RangeField query={query} />
     </>
+  )
+}
+
+/** Renders the field that selects the time range. */
+export function RangeField({ query }: { query: Query }) {
+  return (
+    <Select
+      label="In the last"
+      name="range"
+      value={rangeOf(query).id}
+      options={ranges.map(({ id, name }) => [id, name])}
+    />
   )
 }
 

@@ -40,6 +40,7 @@ export function downloadPackages(
     'Dir::State::status': `${work}/status`,
     'Dir::Cache': `${work}/cache`,
     'APT::Sandbox::User': 'root',
+    ...(suite === 'experimental' && { 'APT::Default-Release': suite }),
     ...(architecture && {
       'APT::Architecture': architecture,
       'APT::Architectures::': architecture,

@@ -77,9 +77,7 @@ function madeFiles(): Readonly<Record<string, string | Buffer>> {
     // zsh loads the file at the first Tab, which must already complete.
     'usr/share/zsh/vendor-completions/_midonet': `${midonet('completion', 'zsh')}_midonet "$@"\n`,
     'usr/share/fish/vendor_completions.d/midonet.fish': midonet('completion', 'fish'),
-    'usr/share/man/man1/midonet.1.gz': compress(
-      manualPage(about().version, (...words) => midonet(...words, '--help')),
-    ),
+    'usr/share/man/man1/midonet.1.gz': compress(manualPage(about().version)),
     'DEBIAN/conffiles': `/${settings}\n`,
   }
 }

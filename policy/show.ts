@@ -1,13 +1,11 @@
 /** The policies in force, with the current members of each entry. */
 
-import { ApiError } from '../api/error.ts'
 import type { EntryInForce, PolicyInForce } from '../api/policy.ts'
 import { networksAround } from '../driver/model/policy/peers.ts'
 import type { RunningContainer } from '../driver/reconcile/inventory.ts'
 import { findForeignProblems, findListProblems } from '../driver/reconcile/policy-problems.ts'
 import { displayName, type Names } from '../text/names.ts'
 import { formatProblem, type Problem } from '../text/problem/index.ts'
-import { closest } from '../text/typing.ts'
 import { completeGroup } from '../topology/address-group.ts'
 import { addressOf } from '../topology/cidr.ts'
 import { addressesOfEndpoint } from '../topology/endpoint.ts'
@@ -28,6 +26,7 @@ import { storedListOf } from '../topology/policy/stored.ts'
 import { referrers } from '../topology/referrers.ts'
 import type { Reader } from '../topology/store/store.ts'
 import type { Lookups } from './dns/lookups.ts'
+import { findSelection, requireSelection } from './selection.ts'
 
 /** The number of matches that are listed for one entry. */
 const matchesMax = 64
@@ -167,23 +166,8 @@ function select(
   name: string,
   isKnown: boolean,
 ): readonly Endpoint[] {
-  const endpoints = reader.list('endpoint')
-  const containers = endpoints.filter(({ id }) => displayName(id, names) === name)
-  if (containers.length > 0) return containers
-  const networks = reader.list('network')
-  const bridges = networks.flatMap(({ id, bridge }) => (names.get(id) === name ? bridge : []))
-  if (bridges.length > 0)
-    return endpoints.filter((one) =>
-      bridges.includes(reader.get('network', one.network)?.bridge ?? ''),
-    )
-  const replicas = endpoints.filter(({ id }) => reader.get('dockerName', id)?.names.includes(name))
-  if (replicas.length > 0 || isKnown) return replicas
-  const known = [...endpoints, ...networks].flatMap(({ id }) => names.get(id) ?? [])
-  const similar = closest(name, known)
-  const hint = similar
-    ? `did you mean ${similar}?`
-    : 'midonet ps --all lists the running containers'
-  throw new ApiError('NOT_FOUND', `no container, service or network is named ${name}; ${hint}`)
+  if (isKnown) return findSelection(reader, names, name)?.endpoints ?? []
+  return requireSelection(reader, names, name).endpoints
 }
 
 /** Returns the names of the containers that the lists on a network can name, by address. */

@@ -12,7 +12,7 @@ import { countExported } from '../../topology/store/transfer.ts'
 import { CliError } from '../error.ts'
 import { type TextResponse, withAgent } from './agent-command.ts'
 import { CommandError } from './error.ts'
-import { exportTopology, folderOf, readTopology, writeTopology } from './store.ts'
+import { exportTopology, folderOf, writeTopology } from './store.ts'
 
 /** Writes a backup. An existing file is replaced only with `force`. */
 export async function backUp(file: string, force: boolean): Promise<void> {
@@ -32,8 +32,7 @@ export async function backUp(file: string, force: boolean): Promise<void> {
 }
 
 /** Restores a backup, and returns the lines to print. */
-export async function restore(file: string): Promise<readonly string[]> {
-  const text = await readTopology(file)
+export async function restore(text: string): Promise<readonly string[]> {
   try {
     return describe((await callAgent('POST', { text })) as Restored)
   } catch (error) {

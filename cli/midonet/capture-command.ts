@@ -1,4 +1,5 @@
 /** The command `midonet capture`: its options, and the choice of the container's endpoint. */
+
 import type { Command } from 'commander'
 import { escapeControls } from '../../text/escape.ts'
 import { displayName, type Names } from '../../text/names.ts'
@@ -7,6 +8,7 @@ import type { Endpoint } from '../../topology/model.ts'
 import type { Client } from '../client.ts'
 import { readStatus, withAgent } from './agent-command.ts'
 import { CommandError } from './error.ts'
+import { resolveName } from './resolve.ts'
 
 interface CaptureOptions {
   readonly network?: string
@@ -26,8 +28,8 @@ export interface CaptureTargets {
 export function addCaptureCommand(program: Command): void {
   program
     .command('capture')
-    .description("Write a container's packets in both directions to standard output, as pcap")
-    .argument('<container>', 'Name or IP address of a container on this host')
+    .description("Write a container's packets to standard output, as pcap")
+    .argument('<container>', 'Name, service or IP address of a container on this host')
     .option('--network <network>', 'Capture on this network, if the container has several')
     .option('-c, --count <packets>', 'Stop after this number of packets')
     .addHelpText(
@@ -41,7 +43,12 @@ export function addCaptureCommand(program: Command): void {
           `the output is binary; pipe it or redirect it: midonet capture ${escapeControls(name)} | tcpdump -nr -`,
         )
       const containers = await withAgent({}, readContainers)
-      const endpoint = findEndpoint(containers, name, options.network)
+      const selected = (await withAgent({}, (client) => resolveName(client, name))).containers
+      if (selected.length > 1)
+        throw new CommandError(
+          `${name} has several containers; choose one of ${selected.slice(0, 10).join(', ')}`,
+        )
+      const endpoint = findEndpoint(containers, selected[0] ?? name, options.network)
       const [container, network] = [endpoint.id, endpoint.network].map((id) =>
         escapeControls(displayName(id, containers.names)),
       )

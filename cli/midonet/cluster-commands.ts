@@ -128,7 +128,8 @@ function addTokenCommands(cluster: Command): void {
     .option('-q, --quiet', 'Print only the token')
     .action(printToken)
   token
-    .command('list')
+    .command('ls')
+    .alias('list')
     .description('List the valid tokens, without their secrets')
     .option('--json', 'Print JSON')
     .action(async ({ json }: Options) => {
@@ -137,7 +138,8 @@ function addTokenCommands(cluster: Command): void {
       else console.log(formatTokens(tokens))
     })
   token
-    .command('revoke')
+    .command('rm')
+    .alias('revoke')
     .description('Revoke a token; the hosts that have joined with it stay')
     .argument('<id>', 'ID from midonet cluster token list, or the token')
     .action(async (id: string) => {
@@ -155,7 +157,7 @@ function addRecoveryCommands(cluster: Command): void {
       'Output file (mode 0600, because it contains keys), or - for standard output',
     )
     .option('-f, --force', 'Replace the file if it exists')
-    .action(backUp)
+    .action(backUpCluster)
   cluster
     .command('restore')
     .description('Return the whole cluster to a backup; containers keep running')
@@ -183,7 +185,11 @@ function addRecoveryCommands(cluster: Command): void {
     .action(() => change({ operation: 'rotate' }))
 }
 
-async function backUp(file: string, { force }: Options): Promise<void> {
+/** Writes the backup of a managed cluster. */
+export async function backUpCluster(
+  file: string,
+  { force }: Pick<Options, 'force'>,
+): Promise<void> {
   if (
     force !== true &&
     file !== '-' &&

@@ -1,4 +1,5 @@
 /** Shell completion for `midonet`. Each shell's script calls `midonet completion words` for the candidates. */
+import type { InspectedObjects } from '../../api/inspect.ts'
 import { escapeControls } from '../../text/escape.ts'
 import type { Client } from '../client.ts'
 import { CommandError } from './error.ts'
@@ -32,21 +33,33 @@ export function completionScript(shell: string): string {
 /** The parts of a commander `Command` that completion reads. */
 export interface CommandTree {
   name(): string
+  aliases?(): readonly string[]
   readonly commands: readonly CommandTree[]
   readonly options: readonly {
     readonly long?: string | null | undefined
+    readonly hidden?: boolean
+    /** Whether it takes a value. */
+    readonly required?: boolean
     readonly argChoices?: readonly string[] | undefined
   }[]
   readonly registeredArguments: readonly { readonly description: string }[]
 }
 
-/** The options and commands whose values are container names. */
-const namedOptions: ReadonlySet<string> = new Set(['--from', '--to', '--in', '--network'])
-const namedArguments: ReadonlySet<string> = new Set(['events', 'capture', 'trace', 'show'])
+/** The options and commands whose values are containers, services, projects or networks. */
+const namedOptions: ReadonlySet<string> = new Set(['--from', '--to', '--in'])
+const namedArguments: ReadonlySet<string> = new Set([
+  'ps',
+  'flows',
+  'events',
+  'capture',
+  'trace',
+  'show',
+  'inspect',
+])
 /** The commands whose argument is a network with an observation. */
 const observedArguments: ReadonlySet<string> = new Set(['suggest', 'reset'])
 
-type Source = Pick<Client, 'names' | 'call' | 'list'>
+type Source = Pick<Client, 'call' | 'list'>
 
 /** Returns the completions of the last word. */
 export async function complete(
@@ -56,24 +69,29 @@ export async function complete(
 ): Promise<readonly string[]> {
   const last = words.at(-1) ?? ''
   let command = program
-  for (const word of words.slice(0, -1))
-    command = command.commands.find((one) => one.name() === word) ?? command
+  let parent = ''
+  for (const word of words.slice(0, -1)) {
+    const next = command.commands.find(
+      (one) => one.name() === word || one.aliases?.().includes(word),
+    )
+    if (next !== undefined) [parent, command] = [command.name(), next]
+  }
   const before = words.at(-2) ?? ''
   const isOption = last.startsWith('-')
-  const isNamed = namedOptions.has(before) || (namedArguments.has(command.name()) && !isOption)
-  const values =
-    command.options.find(({ long }) => long === before)?.argChoices ??
-    (command.name() === 'inspect' && !isOption ? await inspectable(client, before) : undefined) ??
-    (observedArguments.has(command.name()) && !isOption ? await observed(client) : undefined) ??
-    (command.name() === 'report' && !isOption ? await reported(client) : undefined) ??
-    (isNamed ? await namesOf(client) : undefined)
+  const option = command.options.find(({ long }) => long === before)
+  const values = isOption
+    ? undefined
+    : (option?.argChoices ??
+      (await valuesOfOption(client, before)) ??
+      (option?.required === true ? [] : await valuesOfArgument(client, parent, command.name())))
   const candidates = values ?? [
     ...command.commands.map((one) => one.name()),
     // `dpctl` and `completion` list the values of their first argument in its description.
     ...(before === command.name() ? choicesOf(command) : []),
-    ...command.options.flatMap(({ long }) => long ?? []),
+    ...command.options.flatMap(({ long, hidden }) => (hidden ? [] : (long ?? []))),
   ]
   return candidates
+    .filter((one) => escapeControls(one) === one)
     .filter((one) => one.startsWith(last) && (isOption || !one.startsWith('-')))
     .sort()
 }
@@ -83,27 +101,37 @@ function choicesOf({ registeredArguments }: CommandTree): readonly string[] {
   return words.every((word) => /^[a-z-]+$/.test(word)) ? words : []
 }
 
-/** Returns the hosts after `--host`, and else the names that `midonet inspect` accepts. */
-async function inspectable(client: Source, before: string): Promise<readonly string[]> {
-  const names =
-    before === '--host'
-      ? client.list('host').then((hosts) => hosts.map(({ name }) => String(name)))
-      : (client.call('GET', '/inspect/names') as Promise<readonly string[]>)
-  return (await names.catch(() => [])).filter((name) => escapeControls(name) === name)
+type Values = Promise<readonly string[]> | undefined
+
+function valuesOfOption(client: Source, option: string): Values {
+  if (option === '--host') return hostsOf(client)
+  if (option === '--network') return objectsOf(client, 'networks')
+  return namedOptions.has(option) ? listed(client, '/inspect/names') : undefined
 }
 
-/** Returns the networks that have an observation, including those that have been removed. */
-function observed(client: Source): Promise<readonly string[]> {
-  return (client.call('GET', '/policy/observed') as Promise<readonly string[]>).catch(() => [])
+function valuesOfArgument(client: Source, parent: string, command: string): Values {
+  if (['inspect', 'rm'].includes(command) && (parent === 'network' || parent === 'group'))
+    return objectsOf(client, `${parent}s`)
+  if ((parent === 'host' && command === 'rm') || command === 'replace-voter') return hostsOf(client)
+  // Observations and reports outlive their networks and containers.
+  if (observedArguments.has(command)) return listed(client, '/policy/observed')
+  if (command === 'report') return listed(client, '/policy/reported')
+  return namedArguments.has(command) ? listed(client, '/inspect/names') : undefined
 }
 
-/** Returns the containers that have a report, including those that have been removed. */
-async function reported(client: Source): Promise<readonly string[]> {
-  const names = client.call('GET', '/policy/reported') as Promise<readonly string[]>
-  return (await names.catch(() => [])).filter((name) => escapeControls(name) === name)
+/** The result is empty if the agent is not running, because a shell has no place for the error. */
+function listed(client: Source, path: string): Promise<readonly string[]> {
+  return (client.call('GET', path) as Promise<readonly string[]>).catch(() => [])
 }
 
-/** Returns the container and network names, or nothing if the agent is not running. */
-async function namesOf(client: Pick<Client, 'names'>): Promise<readonly string[]> {
-  return [...new Set(Object.values(await client.names().catch(() => ({}))))]
+async function hostsOf(client: Source): Promise<readonly string[]> {
+  return (await client.list('host').catch(() => [])).map(({ name }) => String(name))
+}
+
+async function objectsOf(client: Source, kind: keyof InspectedObjects): Promise<readonly string[]> {
+  const objects = client.call('GET', '/inspect/objects') as Promise<InspectedObjects>
+  return objects.then(
+    (all) => all[kind].map(({ name }) => name),
+    () => [],
+  )
 }

@@ -1,12 +1,16 @@
 /** The command `midonet events`. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Command } from 'commander'
 import { type EventsResponse, formatEvent } from '../../diagnostics/events/event.ts'
+import { escapeLines } from '../../text/escape.ts'
 import { parseSince } from '../../text/since.ts'
 import type { Client } from '../client.ts'
 import { type AgentOptions, agentCommand, withAgent } from './agent-command.ts'
+import { resolveName } from './resolve.ts'
+import { compactWidth, printText, type WideOption, withWide } from './terminal.ts'
 
-interface EventsOptions extends AgentOptions {
+interface EventsOptions extends AgentOptions, WideOption {
   readonly since?: string
   readonly type?: string
   readonly follow?: boolean
@@ -17,9 +21,12 @@ const followMs = 250
 
 /** Adds the command to `program`. */
 export function addEventsCommand(program: Command): void {
-  agentCommand('events', program)
+  withWide(agentCommand('events', program))
     .description('List recent changes, problems and repairs, oldest first')
-    .argument('[name]', 'Show only events that mention this container, network, chain or address')
+    .argument(
+      '[name]',
+      'Show only the events of this container, service, project, network, chain or address',
+    )
     .option('--since <time>', 'Show events since a duration (10m, 1h30m) or a time (ISO 8601)')
     .option('--type <type>', 'Filter by type, such as container, network, rule, host or problem')
     .option('-f, --follow', 'Keep printing new events; without --since, print only those')
@@ -46,10 +53,25 @@ async function printEvents(client: Client, name: string | undefined, options: Ev
     const { events, last, isCut } = await read()
     if (isCut) console.error('midonet: earlier events have been discarded from the history')
     const lines = events.map((event) => (json ? JSON.stringify(event) : formatEvent(event)))
-    if (lines.length > 0) console.log(lines.join('\n'))
-    else if (!follow) console.error(query.size > 0 ? 'no events match the filter' : 'no events yet')
+    const isBrief = !json && compactWidth(options) !== undefined
+    if (isBrief && lines.length > 0) printText(lines.map(withShortTime).join('\n'))
+    else if (lines.length > 0) console.log(lines.join('\n'))
+    else if (!follow) {
+      const isName = name !== undefined && !/[.:]/.test(name)
+      const unknown = isName ? (await resolveName(client, name)).unknown : undefined
+      const none = query.size > 0 ? 'no events match the filter' : 'no events yet'
+      console.error(
+        unknown === undefined || process.stderr.isTTY !== true
+          ? none
+          : escapeLines(`${none}: ${unknown}`),
+      )
+    }
     if (!follow) return
     query.set('after', String(last))
     await sleep(followMs)
   }
+}
+
+function withShortTime(line: string): string {
+  return line.replace(/^\d{4}-(\d\d-\d\d)T(\d\d:\d\d:\d\d)\S* /, '$1 $2  ')
 }

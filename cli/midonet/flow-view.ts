@@ -1,4 +1,5 @@
 /** The output of `midonet flows`: a table, or a stream of lines with `--follow`. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import { decisionText, destinationText } from '../../api/inspect-text.ts'
 import type { FlowLine } from '../../diagnostics/flows/history.ts'
@@ -7,6 +8,8 @@ import { escapeControls } from '../../text/escape.ts'
 import { parseSince } from '../../text/since.ts'
 import { table } from '../../text/table.ts'
 import type { Client } from '../client.ts'
+import { CommandError } from './error.ts'
+import { abbreviate, printText } from './terminal.ts'
 
 /** The response of `GET /flows`. */
 export interface FlowsResponse {
@@ -25,7 +28,9 @@ const incompleteNote =
 
 /** The filter options of the command. */
 export interface FlowFilterOptions {
+  readonly denied?: boolean
   readonly dropped?: boolean
+  readonly name?: string | undefined
   readonly from?: string
   readonly to?: string
   readonly port?: string
@@ -33,15 +38,35 @@ export interface FlowFilterOptions {
 }
 
 /** Returns the API path for a filter. @throws SinceError */
-export function pathOf({ dropped, from, to, port, since }: FlowFilterOptions): string {
+export function pathOf({
+  denied,
+  dropped,
+  name,
+  from,
+  to,
+  port,
+  since,
+}: FlowFilterOptions): string {
   const query = new URLSearchParams({
-    ...(dropped === true && { dropped: 'true' }),
+    ...((denied ?? dropped) === true && { dropped: 'true' }),
+    ...(name !== undefined && { name }),
     ...(from !== undefined && { from }),
     ...(to !== undefined && { to }),
-    ...(port !== undefined && { port }),
+    ...(port !== undefined && readPort(port)),
     ...(since !== undefined && { since: new Date(parseSince(since, Date.now())).toISOString() }),
   })
   return `/flows?${query}`
+}
+
+function readPort(text: string): Readonly<Record<string, string>> {
+  const [port = '', protocol, ...rest] = text.toLowerCase().split('/')
+  if (
+    Number.isNaN(Number(port)) ||
+    rest.length > 0 ||
+    !['tcp', 'udp', 'sctp'].includes(protocol ?? 'tcp')
+  )
+    throw new CommandError(`invalid --port ${text}; use a number, such as 5432 or 53/udp`)
+  return { port, ...(protocol !== undefined && { protocol }) }
 }
 
 /** Requests the flows from the agent. */
@@ -49,11 +74,25 @@ export async function readFlows(client: Client, path: string): Promise<FlowsResp
   return (await client.call('GET', path)) as FlowsResponse
 }
 
-/** Formats the flows as a table. `isFiltered` selects the message for an empty list. */
-export function formatFlows({ flows, isCut }: FlowsResponse, isFiltered: boolean): string {
+/**
+ * Formats the flows as a table. `isFiltered` selects the message for an empty list. With the `width` of a terminal, the
+ * newest line is the last, so that it stays in view.
+ */
+export function formatFlows(
+  { flows, isCut }: FlowsResponse,
+  isFiltered: boolean,
+  width?: number,
+): string {
   const none = isFiltered ? 'no traffic matches the filter' : 'no traffic yet'
-  const header = ['LAST (UTC)', 'FROM', 'TO', 'PORT', 'PACKETS', 'VERDICT']
-  const lines = flows.length === 0 ? [none] : table(header, flows.map(cellsOf))
+  const lines =
+    flows.length === 0
+      ? [none]
+      : width === undefined
+        ? table(['LAST (UTC)', 'FROM', 'TO', 'PORT', 'PACKETS', 'VERDICT'], flows.map(cellsOf))
+        : table(
+            ['UTC', 'FROM', 'TO', 'PORT', 'VERDICT'],
+            flows.toReversed().map((one) => briefCellsOf(one, width)),
+          )
   return [...lines, ...(isCut ? [incompleteNote] : [])].join('\n')
 }
 
@@ -64,7 +103,15 @@ export function formatFlows({ flows, isCut }: FlowsResponse, isFiltered: boolean
 export async function followFlows(
   client: Client,
   path: string,
-  { isJson, hasBacklog }: { readonly isJson: boolean; readonly hasBacklog: boolean },
+  {
+    isJson,
+    hasBacklog,
+    width,
+  }: {
+    readonly isJson: boolean
+    readonly hasBacklog: boolean
+    readonly width?: number | undefined
+  },
 ): Promise<void> {
   let seen = new Map<string, number>()
   for (let isQuiet = !hasBacklog; ; isQuiet = false) {
@@ -80,7 +127,9 @@ export async function followFlows(
         ...flow,
         packets: flow.packets > before ? flow.packets - before : flow.packets,
       }
-      console.log(isJson ? JSON.stringify(line) : cellsOf(line).map(escapeControls).join('  '))
+      const cells = width === undefined ? cellsOf(line) : briefCellsOf(line, width)
+      if (isJson) console.log(JSON.stringify(line))
+      else printText(cells.map(escapeControls).join('  '), { wide: width === undefined })
     }
     seen = current
     await sleep(followMs)
@@ -98,5 +147,18 @@ function cellsOf(flow: FlowLine): readonly string[] {
     port === 0 ? protocol || '-' : `${protocol} ${port}${src.includes(':') ? ' (IPv6)' : ''}`,
     String(packets),
     decisionText(flow),
+  ]
+}
+
+/** Omits the counter, the address behind a DNS name, and the entries that have allowed a connection. */
+function briefCellsOf(flow: FlowLine, width: number): readonly string[] {
+  const [time = '', from = '', , port = ''] = cellsOf(flow)
+  const most = Math.max(12, Math.floor((width - 46) / 2))
+  return [
+    time.length > 8 ? time.slice(5) : time,
+    abbreviate(from, most),
+    abbreviate(flow.dnsNames?.[0] ?? flow.to, most + 4),
+    port.replace(' (IPv6)', ' v6'),
+    decisionText({ verdict: flow.verdict, cause: flow.cause }),
   ]
 }

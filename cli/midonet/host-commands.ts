@@ -7,8 +7,9 @@ import { escapeControls } from '../../text/escape.ts'
 import type { Client } from '../client.ts'
 import { type AgentOptions, agentCommand, printJson, withAgent } from './agent-command.ts'
 import { formatHosts, type HostObjects, hostRows } from './host-list.ts'
+import { printText, type WideOption, withWide } from './terminal.ts'
 
-type Options = AgentOptions & { readonly json?: boolean; readonly force?: boolean }
+type Options = AgentOptions & WideOption & { readonly json?: boolean; readonly force?: boolean }
 
 const hostArgument = 'Name or id of the host'
 
@@ -16,15 +17,17 @@ const hostArgument = 'Name or id of the host'
 export function addHostCommands(program: Command): void {
   const host = program.command('host').description('Manage the hosts of the cluster')
 
-  agentCommand('list', host)
+  withWide(agentCommand('ls', host))
+    .alias('list')
     .description('List hosts with their agent state, port count and tunnel zones')
     .action(async (options: Options) => {
       const hosts = await withAgent(options, readHosts)
       if (options.json === true) printJson(hostRows(hosts))
-      else console.log(formatHosts(hosts))
+      else printText(formatHosts(hosts), options)
     })
 
-  agentCommand('remove', host)
+  agentCommand('rm', host)
+    .alias('remove')
     .description('Remove a host that will not return, and release its addresses and names')
     .argument('<host>', hostArgument)
     .option(

@@ -26,8 +26,12 @@ import { table } from '../../text/table.ts'
 
 type Lines = readonly string[]
 
-/** Formats containers as a table with one row for each of their networks. */
-export function formatContainers(containers: readonly ContainerSummary[], hasHost: boolean): Lines {
+/** Formats containers as a table with one row for each of their networks. `isBrief` omits empty columns. */
+export function formatContainers(
+  containers: readonly ContainerSummary[],
+  hasHost: boolean,
+  isBrief = false,
+): Lines {
   const hasPolicy = containers.some(({ endpoints }) => endpoints.some(({ lists }) => lists))
   const rows = containers.flatMap(({ name, host, endpoints }) =>
     endpoints.map(({ network, addresses, published, groups, lists }) => [
@@ -39,14 +43,20 @@ export function formatContainers(containers: readonly ContainerSummary[], hasHos
     ]),
   )
   const head = ['NETWORK', 'ADDRESSES', 'PORTS', 'GROUPS', ...(hasPolicy ? ['POLICY'] : [])]
-  return table(['CONTAINER', ...(hasHost ? ['HOST'] : []), ...head], rows)
+  const titles = ['CONTAINER', ...(hasHost ? ['HOST'] : []), ...head]
+  const isShown = (_: string, at: number) =>
+    !isBrief || rows.length === 0 || rows.some((row) => row[at] !== '-')
+  return table(
+    titles.filter(isShown),
+    rows.map((row) => row.filter(isShown)),
+  )
 }
 
 /** Formats a description as sections that are separated by empty lines. */
-export function formatInspected(inspected: Inspected, nowMs = Date.now()): string {
+export function formatInspected(inspected: Inspected, nowMs = Date.now(), isBrief = false): string {
   const sections = [
     ...sectionsOf(inspected),
-    connectionSection(inspected, nowMs),
+    connectionSection(inspected, nowMs, isBrief),
     inspected.notes.length === 0 ? [] : section('Other objects with this name', inspected.notes),
   ]
   return sections
@@ -220,7 +230,7 @@ function balancerSections({ id, name, router, isUp, pools }: BalancerSummary): r
   ]
 }
 
-function connectionSection(recent: RecentConnections, nowMs: number): Lines {
+function connectionSection(recent: RecentConnections, nowMs: number, isBrief: boolean): Lines {
   const { connections, moreConnections, incompleteHosts } = recent
   const nameOf = ({ type, name }: Peer, address: string) =>
     type === 'balancer' ? `${name} (${address})` : type === 'host' ? `host ${name}` : name
@@ -230,7 +240,7 @@ function connectionSection(recent: RecentConnections, nowMs: number): Lines {
     destinationText({ ...one, to: nameOf(one.server, one.dst) }),
     `${serviceText(one)}${one.port > 0 && one.dst.includes(':') ? ' (IPv6)' : ''}`,
     String(one.packets),
-    decisionText(one),
+    decisionText(isBrief ? { verdict: one.verdict, cause: one.cause } : one),
   ])
   const head = ['LAST', 'FROM', 'TO', 'PORT', 'PACKETS', 'VERDICT']
   return section('Recent connections', [

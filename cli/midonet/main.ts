@@ -8,6 +8,7 @@ import { dpctlCommands } from '../../api/dpctl-command.ts'
 import { errorMessage } from '../../text/error.ts'
 import { escapeLines } from '../../text/escape.ts'
 import type { Client } from '../client.ts'
+import { CliError } from '../error.ts'
 import {
   type AgentOptions,
   agentCommand,
@@ -21,9 +22,11 @@ import { addClusterCommands } from './cluster-commands.ts'
 import { complete, completionScript, shells } from './completion.ts'
 import { CommandError } from './error.ts'
 import { addEventsCommand } from './events-command.ts'
+import { arrangeHelp } from './help.ts'
 import { addHostCommands } from './host-commands.ts'
 import { addInspectCommands } from './inspect-commands.ts'
 import { addNetworkCommands } from './network-commands.ts'
+import { addGroupCommands } from './object-commands.ts'
 import { addPolicyCommands } from './policy-commands.ts'
 import { addReportCommand } from './report-command.ts'
 import { addRunCommand } from './run/command.ts'
@@ -40,10 +43,12 @@ const agentSettings = process.argv.slice(2, 4).includes('agent')
   ? await import('../../agent/settings.js')
   : undefined
 
-const program = new Command('midonet')
-  .description('Run and inspect MidoNet, a virtual network driver for Docker.')
+/** All commands. */
+export const program = new Command('midonet')
+  .description('See and control what your containers can reach.')
   .version(version, '-V, --version', 'Show the client version')
   .helpOption('-h, --help', 'Show help')
+  .commandsGroup('Advanced:')
   .helpCommand('help [command]', 'Show help for a command')
 program
   .command('agent')
@@ -67,6 +72,7 @@ addStatusCommands(program)
 addInspectCommands(program)
 addTrafficCommands(program)
 addNetworkCommands(program)
+addGroupCommands(program)
 addPolicyCommands(program)
 addReportCommand(program)
 addRunCommand(program)
@@ -94,7 +100,7 @@ agentCommand('console', program)
   })
 
 agentCommand('dpctl', program)
-  .description('Inspect or change datapath flows and ports in Open vSwitch notation')
+  .description('Inspect or change the flows and ports of the datapath')
   .argument('<command>', dpctlCommands.join(', '))
   .argument(
     '[words...]',
@@ -145,10 +151,19 @@ agentCommand('version', program)
   .action(async (options: AgentOptions & { readonly json?: boolean }) => {
     const running = await withAgent(options, readLocalStatus).then(
       (status) => status.version,
-      () => undefined,
+      (error) => {
+        // The exit status stays 0, because scripts ask for the client's version.
+        const isStopped =
+          error instanceof CliError && ['ENOENT', 'ECONNREFUSED'].includes(Object(error.cause).code)
+        if (!isStopped) console.error(`midonet: ${escapeLines(errorMessage(error))}`)
+        return undefined
+      },
     )
     if (options.json === true) printJson({ version, agent: running ?? null })
-    else console.log(`midonet ${version}, agent ${running ?? 'not running'}`)
+    else
+      console.log(
+        `midonet ${version}, agent ${running ?? (options.server === undefined ? 'not running' : 'not reached')}`,
+      )
   })
 
 program
@@ -161,6 +176,8 @@ program
     if (shell !== 'words') console.log(completionScript(shell))
     else console.log((await withAgent({}, (client) => complete(program, words, client))).join('\n'))
   })
+
+arrangeHelp(program)
 
 async function binding(client: Client, words: readonly string[] = []) {
   const [port, name, ...rest] = words

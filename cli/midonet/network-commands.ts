@@ -2,6 +2,7 @@
  * `midonet network create` and `attach`. They create the Docker network of a multi-host network on this host, with
  * the flags that Docker must know. The driver validates the result (driver/model/network/attach.ts).
  */
+
 import { basename } from 'node:path'
 import type { Command } from 'commander'
 import { errorMessage } from '../../text/error.ts'
@@ -17,6 +18,7 @@ import {
 import { requestJson } from '../json-request.ts'
 import { printJson, withAgent } from './agent-command.ts'
 import { CommandError } from './error.ts'
+import { addListCommands } from './object-commands.ts'
 
 /** Docker waits for the driver, which waits for a slow store. */
 const timeoutMs = 120_000
@@ -38,7 +40,10 @@ interface DockerNetwork {
 
 /** Adds the commands to `midonet`. */
 export function addNetworkCommands(program: Command): void {
-  const network = program.command('network').description('Create networks that span hosts')
+  const network = program
+    .command('network')
+    .description('List networks, and create those that span hosts')
+  addListCommands(network, 'network')
   const collect = (value: string, before: readonly string[] = []) => [...before, value]
   const define = (name: string, description: string) =>
     network
@@ -55,6 +60,26 @@ export function addNetworkCommands(program: Command): void {
   define('attach', 'Attach this host to an existing multi-host network').action(
     (name: string, options: Options) => ensureNetwork(name, options, false),
   )
+  network
+    .command('rm')
+    .description('Remove a network from this host; other hosts stay attached')
+    .argument('<name>', 'The name of the Docker network')
+    .action(removeNetwork)
+}
+
+async function removeNetwork(name: string): Promise<void> {
+  const { dockerSocket } = (await import('../../agent/settings.js')).readSettings(process.env)
+  const listed = (await docker(dockerSocket, '/networks')) as DockerNetwork[]
+  const id = listed.find(({ Name }) => Name === name)?.Id
+  if (
+    id === undefined ||
+    (await withAgent({}, (client) => client.find('network', id))) === undefined
+  )
+    throw new CommandError(
+      `this host has no MidoNet network named ${name}; midonet network ls lists them`,
+    )
+  await docker(dockerSocket, `/networks/${id}`, 'DELETE')
+  console.log(escapeControls(`Removed network ${name} from this host`))
 }
 
 async function ensureNetwork(name: string, options: Options, mayCreate: boolean): Promise<void> {
@@ -156,12 +181,16 @@ function readOptions(words: readonly string[] = []): Readonly<Record<string, str
   )
 }
 
-async function docker(socketPath: string, path: string, body?: object): Promise<unknown> {
+async function docker(
+  socketPath: string,
+  path: string,
+  body?: object | 'DELETE',
+): Promise<unknown> {
   const { status, value } = await requestJson({
     socketPath,
     path,
     timeoutMs,
-    ...(body && { body }),
+    ...(body === 'DELETE' ? { method: body } : body && { body }),
   }).catch((error) => {
     const what = `Docker is not responding at ${socketPath}: ${errorMessage(error)}`
     throw new CommandError(`${what}; start Docker, or set MIDONET_DOCKER_SOCKET`)

@@ -2,9 +2,11 @@
 
 import type { EntryInForce, PolicyInForce, Suggestion } from '../../api/policy.ts'
 import { duration } from '../../diagnostics/status/status.ts'
+import { splitReplica } from '../../text/compose-name.ts'
 import { joinLines } from '../../text/escape.ts'
 import { policyOptionNames } from '../../text/option-names.ts'
 import { table } from '../../text/table.ts'
+import { groupBy } from '../../topology/group-by.ts'
 import { directions } from '../../topology/policy/entry.ts'
 
 const limits = {
@@ -69,26 +71,51 @@ function matchesText({ entry, kind, matches, matchCount = 0 }: EntryInForce, hos
   return `${shown.join(', ')}${more}`
 }
 
-/** Formats a suggestion as a Compose file, which can be pasted or used as an override file. */
-export function formatSuggestion(suggestion: Suggestion): string {
-  const { network, networkKey, host, first, last, observedSeconds, isComplete, dns } = suggestion
+/** Combines the replicas of a service that have the same lists. */
+export function withoutReplicas(policies: readonly PolicyInForce[]): readonly PolicyInForce[] {
+  const groups = groupBy(policies, ({ container, ...rest }) =>
+    JSON.stringify([splitReplica(container)[0] || container, rest]),
+  )
+  return [...groups.values()].flatMap(([first, ...others]) => {
+    if (first === undefined || others.length === 0) return first ?? []
+    return {
+      ...first,
+      container: `${splitReplica(first.container)[0]} (${others.length + 1} replicas)`,
+    }
+  })
+}
+
+/** Formats the suggestions for a project's networks as a Compose file, which can be pasted or used as an override. */
+export function formatSuggestion(...suggestions: readonly Suggestion[]): string {
   const time = (iso: string) => iso.slice(0, 19).replace('T', ' ')
-  const services = suggestion.services.flatMap(({ name, driverOpts, notes }) => [
-    `  ${scalar(name)}:`,
-    ...notes.map(({ message }) => `    # ${message}`),
-    ...(dns === undefined ? [] : [`    dns: ${dns.includes(':') ? scalar(dns) : dns}`]),
-    ...['    networks:', `      ${scalar(networkKey)}:`, '        driver_opts:'],
-    ...Object.entries(driverOpts).flatMap(([key, list]) =>
-      list.length <= limits.listLength
-        ? `          ${key}: ${scalar(list)}`
-        : [`          ${key}: >-`, ...list.split(' ').map((entry) => `            ${entry}`)],
-    ),
-  ])
+  const attached = suggestions.flatMap(({ services, networkKey, dns }) =>
+    services.map((service) => ({ ...service, networkKey, dns })),
+  )
+  const services = [...groupBy(attached, ({ name }) => name)].flatMap(([name, parts]) => {
+    const dns = parts.find((part) => part.dns !== undefined)?.dns
+    return [
+      `  ${scalar(name)}:`,
+      ...parts.flatMap(({ notes }) => notes.map(({ message }) => `    # ${message}`)),
+      ...(dns === undefined ? [] : [`    dns: ${dns.includes(':') ? scalar(dns) : dns}`]),
+      '    networks:',
+      ...parts.flatMap(({ networkKey, driverOpts }) => [
+        `      ${scalar(networkKey)}:`,
+        '        driver_opts:',
+        ...Object.entries(driverOpts).flatMap(([key, list]) =>
+          list.length <= limits.listLength
+            ? `          ${key}: ${scalar(list)}`
+            : [`          ${key}: >-`, ...list.split(' ').map((entry) => `            ${entry}`)],
+        ),
+      ]),
+    ]
+  })
   return joinLines([
-    `# Network ${network} on host ${host}, observed for ${duration(observedSeconds)}`,
-    `# between ${time(first)} and ${time(last)} UTC.`,
-    isComplete ? '# No records were lost.' : '# WARNING: Some traffic may be missing.',
-    ...suggestion.notes.map(({ message }) => `# ${message}`),
+    ...suggestions.flatMap(({ network, host, first, last, observedSeconds, isComplete, notes }) => [
+      `# Network ${network} on host ${host}, observed for ${duration(observedSeconds)}`,
+      `# between ${time(first)} and ${time(last)} UTC.`,
+      isComplete ? '# No records were lost.' : '# WARNING: Some traffic may be missing.',
+      ...notes.map(({ message }) => `# ${message}`),
+    ]),
     `# Review the lists. To enforce them, also remove ${policyOptionNames.observe},`,
     '# and run: docker compose up -d --force-recreate',
     services.length === 0 ? 'services: {}' : 'services:',

@@ -38,6 +38,10 @@ export function formatBrief(
     isShort ? shorten(lines, most, what) : lines
   const { host, datapath, store, repairs, problems } = status
   const endpoints = status.endpoints.filter((one) => isAll || one.host === host.name)
+  if (isShort)
+    endpoints.sort((a, b) =>
+      (a.container ?? '').localeCompare(b.container ?? '', 'en', { numeric: true }),
+    )
   const networks = isAll ? status.networks : networksHere(status, endpoints)
   const [kept] = store.url.split(':')
   const head = [

@@ -1,4 +1,5 @@
 /** The commands `midonet status`, `midonet doctor` and `midonet repair`. */
+
 import type { Command } from 'commander'
 import { formatStatus } from '../../diagnostics/status/status.ts'
 import {
@@ -11,6 +12,7 @@ import {
 } from './agent-command.ts'
 import { CommandError } from './error.ts'
 import { formatBrief } from './status-brief.ts'
+import { printText } from './terminal.ts'
 
 interface StatusOptions extends AgentOptions {
   readonly all?: boolean
@@ -23,7 +25,7 @@ interface StatusOptions extends AgentOptions {
 export function addStatusCommands(program: Command): void {
   agentCommand('status', program)
     .description('Show problems, networks, containers and load balancers')
-    .option('--all', 'Show the containers of all hosts, and do not shorten lists on a terminal')
+    .option('-a, --all', 'Show the containers of all hosts, and do not shorten lists on a terminal')
     .option('--verbose', 'Also show ids, interfaces, uplinks, versions and counters')
     .option('--ready', 'Print nothing, and exit with status 0 if the agent is ready for Docker')
     .allowExcessArguments()
@@ -44,7 +46,9 @@ export function addStatusCommands(program: Command): void {
       else if (options.verbose === true) console.log(formatStatus(status))
       else {
         const isAll = options.all === true
-        console.log(formatBrief(status, { isAll, isShort: !isAll && process.stdout.isTTY }))
+        printText(formatBrief(status, { isAll, isShort: !isAll && process.stdout.isTTY }), {
+          wide: isAll,
+        })
       }
     })
 
@@ -56,7 +60,7 @@ export function addStatusCommands(program: Command): void {
         runChecks(client, { isHere: options.server === undefined }),
       )
       if (options.json === true) printJson(findings)
-      else console.log(formatFindings(findings))
+      else printText(formatFindings(findings))
       if (findings.some(({ state }) => state === 'problem')) process.exitCode = 1
     })
 

@@ -1,6 +1,9 @@
 /** The commands `midonet backup`, `midonet restore`, `midonet store export` and `midonet store import`. */
+
 import type { Command } from 'commander'
 import { readStatus, type TextResponse, withAgent } from './agent-command.ts'
+import { change } from './cluster-client.ts'
+import { backUpCluster } from './cluster-commands.ts'
 import { CommandError } from './error.ts'
 
 /** The settings module loads slowly, so only the commands that need it load it. */
@@ -13,24 +16,36 @@ async function loadSettings() {
 export function addStoreCommands(program: Command): void {
   program
     .command('backup')
-    .description("Write this host's topology to a file")
+    .description('Write the topology to a file')
     .argument(
       '<file>',
       'Output file (mode 0600, because it contains secrets), or - for standard output',
     )
     .option('-f, --force', 'Replace the file if it exists')
-    .action(async (file: string, { force }: { force?: boolean }) =>
-      (await import('./backup.js')).backUp(file, force === true),
+    .option('--cluster', "Include the cluster's hosts and keys, which restoring a cluster needs")
+    .action(
+      async (file: string, { force = false, cluster }: { force?: boolean; cluster?: boolean }) => {
+        if (cluster === true) return backUpCluster(file, { force })
+        await (await import('./backup.js')).backUp(file, force)
+        if (process.stderr.isTTY === true && (await loadSettings()).store.startsWith('etcd'))
+          console.error(
+            'midonet: this file has only the topology; to restore a managed cluster from it, add --cluster',
+          )
+      },
     )
-
   program
     .command('restore')
-    .description("Replace this host's topology with a backup; containers keep running")
-    .argument('<file>', 'File from midonet backup or midonet store export, or - for standard input')
-    .action(async (file: string) => {
-      console.log((await (await import('./backup.js')).restore(file)).join('\n'))
+    .description('Return this host or its cluster to a backup')
+    .argument('<file>', 'A backup, a snapshot or an export, or - for standard input')
+    .option('-f, --force', 'Restore a cluster even though it is working')
+    .action(async (file: string, { force }: { force?: boolean }) => {
+      const text = await (await import('./store.js')).readTopology(file)
+      if (/^\s*\{\s*"midonet":\s*"cluster"/.test(text))
+        return change({ operation: 'restore', text, force: force === true })
+      if (force === true)
+        throw new CommandError('--force applies only to the backup of a cluster; omit it')
+      console.log((await (await import('./backup.js')).restore(text)).join('\n'))
     })
-
   const store = program.command('store').description('Export or import the topology')
 
   store

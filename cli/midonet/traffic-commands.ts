@@ -1,6 +1,8 @@
 /** The commands `midonet trace` and `midonet flows`. */
-import type { Command } from 'commander'
+
+import { type Command, Option } from 'commander'
 import type { PathResult, PathView } from '../../api/console-view.ts'
+import { escapeLines } from '../../text/escape.ts'
 import type { Client } from '../client.ts'
 import {
   type AgentOptions,
@@ -10,7 +12,9 @@ import {
   withAgent,
 } from './agent-command.ts'
 import { CommandError } from './error.ts'
-import { followFlows, formatFlows, pathOf, readFlows } from './flow-view.ts'
+import { type FlowFilterOptions, followFlows, formatFlows, pathOf, readFlows } from './flow-view.ts'
+import { resolveName } from './resolve.ts'
+import { compactWidth, printText, type WideOption, withWide } from './terminal.ts'
 
 interface TraceOptions extends AgentOptions {
   readonly in?: string
@@ -18,15 +22,11 @@ interface TraceOptions extends AgentOptions {
   readonly list?: boolean
   readonly show?: string
   readonly exitCode?: boolean
+  readonly verbose?: boolean
   readonly json?: boolean
 }
 
-interface FlowsOptions extends AgentOptions {
-  readonly dropped?: boolean
-  readonly from?: string
-  readonly to?: string
-  readonly port?: string
-  readonly since?: string
+interface FlowsOptions extends AgentOptions, FlowFilterOptions, WideOption {
   readonly follow?: boolean
   readonly json?: boolean
 }
@@ -75,7 +75,7 @@ function exitCodeOf({ result }: TextResponse & Partial<Pick<PathView, 'result'>>
 /** Adds the commands to `program`. */
 export function addTrafficCommands(program: Command): void {
   agentCommand('trace', program)
-    .description('Check whether a source can reach a destination, and show the path')
+    .description('Check whether a source can reach a destination')
     .argument('[from]', 'Source: a container, IP address, port id, interface, host or outside')
     .argument(
       '[to]',
@@ -93,6 +93,7 @@ export function addTrafficCommands(program: Command): void {
       '--exit-code',
       'Exit with status 2 if the connection fails, and 3 if a part of its path was not checked',
     )
+    .option('-v, --verbose', 'Show each step of the path, as in a pipe')
     .option('--list', 'List trace requests and the number of packets that each still captures')
     .option('--show <request>', 'Show the packets captured by a trace request (id or name)')
     .addHelpText(
@@ -103,34 +104,56 @@ export function addTrafficCommands(program: Command): void {
     .action(async (from: string | undefined, to: string | undefined, options: TraceOptions) => {
       const response = await withAgent(options, (client) => requestTrace(client, options, from, to))
       if (options.json === true) printJson(response)
-      else console.log(response.text)
+      else {
+        const isBrief =
+          from !== undefined && options.verbose !== true && compactWidth() !== undefined
+        printText(isBrief ? verdictOf(response.text) : response.text, { wide: true })
+      }
       if (options.exitCode === true) process.exitCode = exitCodeOf(response)
     })
 
-  agentCommand('flows', program)
+  addFlowsCommand(program)
+}
+
+/** The steps follow the verdict and its notes after an empty line. */
+function verdictOf(text: string): string {
+  const [verdict = '', ...steps] = text.split('\n\n')
+  return steps.length === 0 ? verdict : `${verdict}\nAdd --verbose to see each step.`
+}
+
+function addFlowsCommand(program: Command): void {
+  withWide(agentCommand('flows', program))
     .description('List the allowed and denied connections of this host')
-    .option('--dropped', 'Show only denied traffic')
-    .option('--from <source>', 'Filter by source container, service or address')
-    .option('--to <destination>', 'Filter by destination container, service or address')
-    .option('--port <port>', 'Filter by destination port')
+    .argument('[name]', 'Show only the traffic of this container, service, project or network')
+    .option('--denied', 'Show only denied traffic')
+    .addOption(new Option('--dropped').hideHelp())
+    .option('--from <source>', 'Filter by source: a name, an address or a subnet')
+    .option('--to <destination>', 'Filter by destination, which can also be a DNS name')
+    .option('--port <port>', 'Filter by destination port, such as 5432 or 53/udp')
     .option(
       '--since <time>',
       'Show only connections that were active since a time (10m, 2026-01-31T08:00:00Z)',
     )
     .option('-f, --follow', 'Keep printing new flows')
-    .action(async (options: FlowsOptions) => {
-      const path = pathOf(options)
-      await withAgent(options, async (client) => {
-        if (options.follow === true)
-          await followFlows(client, path, {
-            isJson: options.json === true,
-            hasBacklog: options.since !== undefined,
-          })
-        else {
-          const response = await readFlows(client, path)
-          if (options.json === true) printJson(response)
-          else console.log(formatFlows(response, path !== pathOf({})))
-        }
-      })
-    })
+    .action((name: string | undefined, options: FlowsOptions) =>
+      withAgent(options, (client) => listFlows(client, { ...options, name })),
+    )
+}
+
+async function listFlows(client: Client, options: FlowsOptions): Promise<void> {
+  const path = pathOf(options)
+  const width = compactWidth(options)
+  const response = await readFlows(client, path)
+  // The history also has removed containers, so a name is unknown only if nothing matches.
+  if (response.flows.length === 0)
+    for (const name of [options.name, options.from, options.to]) {
+      if (name === undefined || /[.:]|^(host|outside)$/.test(name)) continue
+      const { unknown } = await resolveName(client, name)
+      if (unknown !== undefined) console.error(`midonet: ${escapeLines(unknown)}`)
+    }
+  const isJson = options.json === true
+  if (options.follow === true)
+    await followFlows(client, path, { isJson, hasBacklog: options.since !== undefined, width })
+  else if (isJson) printJson(response)
+  else printText(formatFlows(response, path !== pathOf({}), width), options)
 }

@@ -22,8 +22,8 @@ const usage = `Usage: midonet cli [options] [-e COMMAND]…
 Create, list and change routers, bridges, ports and rules.
 
 Without -e, commands are read from standard input, one per line. On a terminal,
-the shell offers history and Tab completion. "apply" changes the topology to
-match FILE in one transaction, and is safe to repeat.
+the shell offers history and Tab completion. "apply" creates or updates the
+objects of FILE in one transaction, keeps all others, and is safe to repeat.
 
 Options:
   -e, --eval COMMAND     Run a command and exit (repeatable)
@@ -64,7 +64,11 @@ export async function runCli(args: readonly string[]): Promise<number> {
     if (error.code !== 'EPIPE') throw error
   })
   try {
-    const { values, positionals } = parseArgs({ args: [...args], options, allowPositionals: true })
+    // As in kubectl, -f may precede the file.
+    const words = args.filter(
+      (word, at) => word !== '-f' || args[at - 1] !== 'apply' || args.includes('-e'),
+    )
+    const { values, positionals } = parseArgs({ args: words, options, allowPositionals: true })
     if (values.help === true) {
       process.stdout.write(usage)
       return 0

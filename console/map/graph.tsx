@@ -1,7 +1,8 @@
-/** A graph that fits the available width: in layers from left to right, else from top to bottom, else as a list. */
+/** A graph in layers, in the direction that fills its window better. On a phone, a large graph is a list. */
 import type { ComponentChildren } from 'preact'
 import { useLayoutEffect, useMemo, useRef, useState } from 'preact/hooks'
-import { type Layout, layOut, type Placed, type Shapes } from './layout.ts'
+import { type Layout, layOut, type Placed, type Shapes, type Size } from './layout.ts'
+import { fitScale, Viewport } from './viewport.tsx'
 
 /** A box of the graph. */
 export interface Node {
@@ -37,28 +38,57 @@ const text = { name: 8.6, note: 6.9, letters: 28 } as const
 const scaleMin = 0.8
 const lineHeight = 22
 
-/** Renders the graph. */
-export function Graph({ name, graph }: { name: string; graph: GraphData }) {
-  const frame = useRef<HTMLDivElement>(null)
-  const [available, setAvailable] = useState(0)
+/** The width up to which a window is a phone's, and the bounds of the drawing's height. */
+const frames = { phone: 600, heightMin: 360, inline: 480, margin: 40 } as const
+
+/** Renders the graph. With `fillsWindow`, it takes the rest of the window's height. */
+export function Graph({
+  name,
+  graph,
+  fillsWindow = false,
+}: {
+  name: string
+  graph: GraphData
+  fillsWindow?: boolean
+}) {
+  const element = useRef<HTMLDivElement>(null)
+  const [room, setRoom] = useState<Size>({ width: 0, height: 0 })
   useLayoutEffect(() => {
-    const observer = new ResizeObserver(([one]) => setAvailable(one?.contentRect.width ?? 0))
-    if (frame.current) observer.observe(frame.current)
-    return () => observer.disconnect()
-  }, [])
+    const measure = () => {
+      const { width = 0, top = 0 } = element.current?.getBoundingClientRect() ?? {}
+      const rest = innerHeight - top - scrollY - frames.margin
+      setRoom({
+        width: Math.floor(width),
+        height: fillsWindow ? Math.max(frames.heightMin, Math.floor(rest)) : frames.inline,
+      })
+    }
+    const observer = new ResizeObserver(measure)
+    if (element.current) observer.observe(element.current)
+    addEventListener('resize', measure)
+    return () => {
+      observer.disconnect()
+      removeEventListener('resize', measure)
+    }
+  }, [fillsWindow])
   // The traffic changes every few seconds, but the layout changes only with the shapes.
   const shapes = JSON.stringify(shapesOf(graph))
   const layouts = useMemo(
     () => [false, true].map((isVertical) => layOut(JSON.parse(shapes), isVertical)),
     [shapes],
   )
-  const placed = layouts.find(({ width }) => width * scaleMin <= available)
+  const readable = layouts.find((one) => fitScale(one, room) >= scaleMin)
+  const [largest] = [...layouts].sort((a, b) => fitScale(b, room) - fitScale(a, room))
+  const placed = readable ?? (room.width > frames.phone ? largest : undefined)
+  const height =
+    fillsWindow || !placed ? room.height : Math.ceil(placed.height * fitScale(placed, room))
   return (
-    <div class="map" ref={frame}>
+    <div class="map" ref={element}>
       {placed ? (
-        <Drawing name={name} graph={graph} placed={placed} />
+        <Viewport name={name} content={placed} frame={{ width: room.width, height }}>
+          <Drawing graph={graph} placed={placed} />
+        </Viewport>
       ) : (
-        available > 0 && <List graph={graph} />
+        room.width > 0 && <List graph={graph} />
       )}
     </div>
   )
@@ -102,15 +132,14 @@ function shapesOf(graph: GraphData): Shapes {
   }
 }
 
-function Drawing({ name, graph, placed }: { name: string; graph: GraphData; placed: Layout }) {
-  const { width, height } = placed
+function Drawing({ graph, placed }: { graph: GraphData; placed: Layout }) {
   const [active, setActive] = useState<string>()
   const lines = linesOf(graph).map((edge, at) => {
     const isFaded = active !== undefined && edge.from !== active && edge.to !== active
     return { edge, route: placed.edges[at], faded: isFaded ? 'faded' : '' }
   })
   return (
-    <svg viewBox={`0 0 ${width} ${height}`} width={width} aria-label={name}>
+    <>
       {['good', 'warning', 'bad'].map((tone) => (
         <marker
           key={tone}
@@ -151,7 +180,7 @@ function Drawing({ name, graph, placed }: { name: string; graph: GraphData; plac
           </g>
         )
       })}
-    </svg>
+    </>
   )
 }
 

@@ -12,7 +12,15 @@ import { counted } from '../parts.tsx'
 import { styleOf } from '../traffic.tsx'
 import type { Edge, GraphData, Node } from './graph.tsx'
 
-const limits = { nodes: 20, edges: 32, ports: 3 } as const
+const limits = {
+  nodes: 120,
+  edges: 240,
+  ports: 3,
+  /** Up to this number of arrows, each container has its own box. */
+  detailedEdges: 16,
+  /** A container chooses the names that it looks up, so further names share one box. */
+  dnsNames: 40,
+} as const
 
 /** Takes the place of the verdict on the line from a load balancer to a member. */
 const membership = 'member'
@@ -70,9 +78,10 @@ export function trafficGraph(
       peer.type === 'container'
         ? containerEnd(peer, endpointOf(peer, address), unit, query)
         : otherEnd(peer, address, unit, role)
+    const named = new Set<string>()
     const ends = [...connections, ...memberships].map((flow) => ({
       from: endOf(flow.client, flow.src, 'client'),
-      to: dnsEnd(flow, unit) ?? endOf(flow.server, flow.dst, 'server'),
+      to: dnsEnd(flow, named) ?? endOf(flow.server, flow.dst, 'server'),
       flow,
     }))
     const bundles = groupBy(ends, ({ from, to, flow }) => [from.id, to.id, flow.verdict].join('\n'))
@@ -81,7 +90,11 @@ export function trafficGraph(
   const wanted = units.find((unit) => unit === query.by)
   let best = bundle(wanted ?? 'container')
   for (const unit of wanted ? [] : units.slice(1)) {
-    if (best.kept.length === best.all) break
+    if (
+      best.kept.length === best.all &&
+      (best.unit === 'service' || best.all <= limits.detailedEdges)
+    )
+      break
     const next = bundle(unit)
     // One or two boxes for whole networks would show less than the busiest services do.
     if (unit === 'service' || nodesOf(next.kept).length > 2) best = next
@@ -191,21 +204,32 @@ function containerEnd(
   return { id: `service ${service}`, member, filter: service, describe }
 }
 
-/** An outside server with a DNS name has its own box, until the containers are combined. */
-function dnsEnd(flow: Connection, unit: Unit): End | undefined {
+/** An outside server with a DNS name has its own box. `named` collects the names that have one. */
+function dnsEnd(flow: Connection, named: Set<string>): End | undefined {
   const isLookup = flow.protocol === 'dns'
   const name = isLookup ? flow.to : dnsNamesText({ dnsNames: flow.dnsNames?.toSorted() })
   if (flow.server.type !== 'outside' || name === '') return undefined
-  const filter = flow.dnsNames?.[0] ?? 'dns'
-  if (unit === 'container') {
+  if (named.size < limits.dnsNames) named.add(name)
+  if (named.has(name)) {
     const box = { name, note: 'DNS name', kind: 'outside' }
-    return { id: `dns ${name}`, member: name, filter, describe: () => box }
+    return {
+      id: `dns ${name}`,
+      member: name,
+      filter: flow.dnsNames?.[0] ?? 'dns',
+      describe: () => box,
+    }
   }
-  const describe = (count: number) =>
-    count === 1
-      ? { name, note: 'DNS name', kind: 'outside' }
-      : { name: 'Outside', note: counted(count, 'DNS name'), kind: 'outside' }
+  const describe = (count: number) => ({
+    name: 'Other names',
+    note: counted(count, 'DNS name'),
+    kind: 'outside',
+  })
   return { id: 'dns', member: name, filter: 'outside', describe }
+}
+
+/** Returns whether a peer is a container that no longer runs. */
+export function isRemoved(peer: Peer, address: string): boolean {
+  return peer.type === 'other' && address !== '' && peer.name !== address
 }
 
 function otherEnd(peer: Peer, address: string, unit: Unit, role: string): End {
@@ -222,7 +246,7 @@ function otherEnd(peer: Peer, address: string, unit: Unit, role: string): End {
   // Separate boxes for outside clients and servers keep the arrows in one direction.
   if (peer.type === 'outside') {
     const describe = (count: number) => ({
-      name: 'Outside',
+      name: role === 'client' ? 'Outside clients' : 'Outside',
       note: addresses(count),
       kind: 'outside',
     })
@@ -240,7 +264,7 @@ function otherEnd(peer: Peer, address: string, unit: Unit, role: string): End {
   const describe = (count: number) =>
     count === 1
       ? { name, note, kind: 'outside' }
-      : { name: 'Other', note: addresses(count), kind: 'outside' }
+      : { name: 'Not running', note: addresses(count), kind: 'outside' }
   if (unit === 'container') return { id: `other ${name}`, member: name, filter: name, describe }
   return { id: `other ${role}`, member: name, filter: '', describe }
 }

@@ -13,10 +13,12 @@ export function TrafficMap({
   topology,
   connections,
   query,
+  fillsWindow = false,
 }: {
   topology: TopologyView
   connections: readonly Connection[]
   query: Query
+  fillsWindow?: boolean
 }) {
   const graph = trafficGraph(topology, connections, query)
   const verdicts = ['passed', 'refused', 'observed'].filter(
@@ -31,12 +33,15 @@ export function TrafficMap({
             {verdictText({ verdict })}
           </Badge>
         ))}
-        {graph.unit !== 'container' && <span>Containers are combined by {graph.unit}.</span>}
+        {graph.edges.some(({ from, to }) => from === to) && <span>↻ within one box</span>}
+        {graph.unit !== 'container' && (
+          <span>Containers are combined by {query.network ? 'service' : graph.unit}.</span>
+        )}
         {graph.omitted > 0 && (
           <span>Not drawn: {counted(graph.omitted, 'flow')}. Use a filter to see more.</span>
         )}
       </p>
-      <Graph name="Traffic map" graph={graph} />
+      <Graph name="Traffic map" graph={graph} fillsWindow={fillsWindow} />
     </div>
   )
 }

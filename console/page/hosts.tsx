@@ -31,7 +31,7 @@ export function Hosts({ view }: PageProps) {
       <Table
         name="Tunnels"
         rows={tunnels.sort((a, b) => Number(a.isUp) - Number(b.isUp) || b.mtu - a.mtu)}
-        empty="No tunnels exist. Set MIDONET_UNDERLAY on each host to connect the hosts."
+        empty="No tunnels exist. To connect other hosts, run: midonet cluster init"
         columns={{
           From: ({ from }) => from,
           To: ({ to }) => to,

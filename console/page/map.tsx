@@ -6,7 +6,7 @@ import type { PageProps } from '../agent.ts'
 import { ContainerLinks } from '../links.tsx'
 import { Graph } from '../map/graph.tsx'
 import { topologyGraph } from '../map/topology-graph.ts'
-import { endpointFinder, keyOf, membershipsOf, units } from '../map/traffic-graph.ts'
+import { endpointFinder, isRemoved, keyOf, membershipsOf, units } from '../map/traffic-graph.ts'
 import { TrafficMap } from '../map/traffic-map.tsx'
 import { Filter, Select } from '../parts.tsx'
 import { chooseConnections, Incomplete, noConnections, TrafficFields } from '../traffic.tsx'
@@ -17,8 +17,8 @@ export function NetworkMap({ view, query }: PageProps) {
   const { network, container } = query
   return (
     <>
-      <h1>Map</h1>
-      <div class="fields">
+      <div class="fields toolbar">
+        <h1>Map</h1>
         <Select
           label="Show"
           name="view"
@@ -47,6 +47,15 @@ export function NetworkMap({ view, query }: PageProps) {
               value={query.by}
               options={[['', 'auto'], ...units.map((unit) => [unit, unit] as const)]}
             />
+            <Select
+              label="Removed containers"
+              name="removed"
+              value={query.removed}
+              options={[
+                ['', 'Hide'],
+                ['show', 'Show'],
+              ]}
+            />
           </>
         )}
       </div>
@@ -66,6 +75,7 @@ function Traffic({ view, query }: PageProps) {
   const { network, container, filter, verdict } = query
   const endpointOf = useMemo(() => endpointFinder(topology), [topology])
   const isSelected = ({ client, src, server, dst }: Connection) =>
+    (query.removed === 'show' || !(isRemoved(client, src) || isRemoved(server, dst))) &&
     (!container || client.name === container || server.name === container) &&
     (!network ||
       [endpointOf(client, src), endpointOf(server, dst)].some((one) => one?.bridge === network))
@@ -89,7 +99,7 @@ function Traffic({ view, query }: PageProps) {
   const networkName = topology.networks.find(({ id }) => id === network)?.name
   return (
     <>
-      <TrafficMap topology={topology} connections={connections} query={query} />
+      <TrafficMap topology={topology} connections={connections} query={query} fillsWindow />
       {idle.length > 0 && !(container || filter || verdict) && (
         <p class="hint">
           Without traffic: <ContainerLinks containers={idle} filter={networkName} />
@@ -108,7 +118,7 @@ function Topology({ view: { topology }, query: { network, container } }: PagePro
   if (graph.nodes.length > 0)
     return (
       <div class="card">
-        <Graph name="Topology map" graph={graph} />
+        <Graph name="Topology map" graph={graph} fillsWindow />
       </div>
     )
   return network || container ? (

@@ -35,6 +35,8 @@ export interface EventFilter {
   /** The sequence number of the last event that the client has. */
   readonly after?: number | undefined
   readonly name?: string | undefined
+  /** The containers that `name` stands for, whose events match too. */
+  readonly containers?: readonly string[]
   readonly type?: string | undefined
 }
 

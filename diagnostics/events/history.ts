@@ -52,11 +52,16 @@ export class EventHistory {
   }
 
   /** `names` completes the events that were recorded before the name of their object was known. */
-  list({ sinceMs, after, name, type }: EventFilter, names: Names = new Map()): EventsResponse {
+  list(
+    { sinceMs, after, name, containers = [], type }: EventFilter,
+    names: Names = new Map(),
+  ): EventsResponse {
     const since = new Date(sinceMs ?? 0).toISOString()
     // A larger number is from a history that has been deleted.
     const known = after === undefined || after > this.last ? 0 : after
-    const isMentioned = name === undefined ? () => true : mentions(name)
+    const mentionsName = name === undefined ? () => true : mentions(name)
+    const isMentioned = (event: HistoryEvent) =>
+      mentionsName(event) || containers.includes(event.name)
     const events = withLateNames(
       this.#events.filter(({ sequence }) => sequence > known),
       names,

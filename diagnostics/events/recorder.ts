@@ -2,8 +2,10 @@
  * Recording of events. Docker does not pass names to a driver, so the name of a new container or network becomes
  * known shortly after its creation. Events therefore wait, in order, for their names.
  */
+
 import { ApiError } from '../../api/error.ts'
 import type { DockerMirror } from '../../driver/engine/mirror.ts'
+import { findSelection } from '../../policy/selection.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { errorMessage } from '../../text/error.ts'
@@ -99,7 +101,11 @@ export class EventRecorder {
       throw new ApiError('INVALID_REQUEST', 'since is out of range; use a shorter duration')
     await Promise.all(this.#waiting.map(({ named }) => named))
     this.#flush(false)
-    return this.#history.list({ ...filter, type }, this.#names)
+    const { store, names } = this.#dependencies
+    const found = filter.name && findSelection(store, names, filter.name)
+    // The events of a network already include those of its containers on it.
+    const containers = found && found.kind !== 'network' ? found.containers : []
+    return this.#history.list({ ...filter, type, containers }, this.#names)
   }
 
   #follow(changes: readonly Change[]): void {

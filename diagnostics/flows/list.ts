@@ -1,6 +1,8 @@
 /** The selection of the lines of `midonet flows`. */
+
 import type { FlowFilter } from '../../api/diagnostics.ts'
 import type { Flow } from '../../api/inspect-view.ts'
+import { blockHas, parseAddress, parseBlock } from '../../topology/cidr.ts'
 import type { FlowLine } from './history.ts'
 
 /** The kernel's counters for allowed and denied packets use different clocks, which can be this far apart. */
@@ -13,7 +15,8 @@ const clockSkewMs = 50
 export function chooseFlows(
   allowed: readonly FlowLine[],
   denied: readonly FlowLine[],
-  { from, to, port, dropped, since = 0 }: FlowFilter,
+  { from, to, name, port, protocol, dropped, since = 0 }: FlowFilter,
+  containersOf: (name: string) => readonly string[] = () => [],
 ): readonly FlowLine[] {
   const rankOf = ({ last, verdict }: FlowLine) =>
     Date.parse(last) + (verdict === 'passed' ? 0 : clockSkewMs)
@@ -22,20 +25,34 @@ export function chooseFlows(
     const known = latest.get(connectionOf(flow))
     if (known === undefined || rankOf(known) < rankOf(flow)) latest.set(connectionOf(flow), flow)
   }
-  const isMeant = (wanted: string | undefined, name: string, address: string) =>
-    wanted === undefined ||
-    wanted === name ||
-    wanted === address ||
-    (name !== address && name.startsWith(`${wanted}.`))
-  const dnsName = to?.toLowerCase().replace(/\.$/, '') ?? ''
-  // A container chooses the name of a denied lookup, which must not pass for the name of a service.
-  const isToMeant = (flow: FlowLine) =>
-    flow.dnsNames?.includes(dnsName) === true ||
-    (flow.protocol === 'dns' ? to === undefined : isMeant(to, flow.to, flow.dst))
+  const [isFrom, isTo, isNamed] = [from, to, name].map((one) =>
+    one === undefined ? undefined : matcherOf(one, containersOf(one)),
+  )
   return [...latest.values()]
     .filter((flow) => (port ?? flow.port) === flow.port && Date.parse(flow.last) >= since)
-    .filter((flow) => isMeant(from, flow.from, flow.src) && isToMeant(flow))
+    .filter((flow) => (protocol ?? flow.protocol) === flow.protocol)
+    .filter((flow) => (isFrom?.source(flow) ?? true) && (isTo?.destination(flow) ?? true))
+    .filter((flow) => isNamed === undefined || isNamed.source(flow) || isNamed.destination(flow))
     .sort((a, b) => (a.last > b.last ? -1 : a.last < b.last ? 1 : 0))
+}
+
+/** `wanted` is an address, a subnet, a DNS name, or a name that stands for `containers`. Removed ones match by name. */
+function matcherOf(wanted: string, containers: readonly string[]) {
+  const selected = new Set([wanted, ...containers])
+  const block = wanted.includes('/') ? parseBlock(wanted) : undefined
+  const dnsName = wanted.toLowerCase().replace(/\.$/, '')
+  const isMeant = (name: string, address: string) => {
+    if (selected.has(name) || wanted === address) return true
+    if (block === undefined) return name !== address && name.startsWith(`${wanted}.`)
+    const parsed = parseAddress(address)
+    return parsed !== undefined && blockHas(block, parsed)
+  }
+  return {
+    source: ({ from, src }: FlowLine) => isMeant(from, src),
+    // A container chooses the name of a denied lookup, which must not pass for the name of a service.
+    destination: ({ to, dst, protocol, dnsNames }: FlowLine) =>
+      dnsNames?.includes(dnsName) === true || (protocol !== 'dns' && isMeant(to, dst)),
+  }
 }
 
 /** Identifies a connection. The client's name separates tenants, and an aggregated record has only its cause. */

@@ -7,6 +7,7 @@ import type { Denial } from '../../forwarder/observe/denials.ts'
 import { type Connection, limits as trafficLimits } from '../../forwarder/observe/traffic.ts'
 import type { DeniedLookup } from '../../policy/denied-lookups.ts'
 import type { RecentContainers } from '../../policy/recent.ts'
+import { findSelection } from '../../policy/selection.ts'
 import { KeyedMutex } from '../../runtime/mutex.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { errorMessage, hasCode } from '../../text/error.ts'
@@ -106,7 +107,10 @@ export class TrafficRecord {
   /** Returns the lines that match a filter, after all reports so far. */
   async list(filter: FlowFilter): Promise<readonly FlowLine[]> {
     await this.settled()
-    return chooseFlows(this.#allowed.list(), this.#denied.list(), filter)
+    const { trace, names } = this.#dependencies
+    const containersOf = (name: string) =>
+      findSelection(trace.reader, names, name)?.containers ?? []
+    return chooseFlows(this.#allowed.list(), this.#denied.list(), filter, containersOf)
   }
 
   addDenials(denials: readonly Denial[]): void {

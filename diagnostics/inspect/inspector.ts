@@ -2,10 +2,17 @@
 
 import type { Core } from '../../agent/core.ts'
 import { ApiError } from '../../api/error.ts'
-import type { InspectRequest, InspectSource } from '../../api/inspect.ts'
-import type { AgentDependence, ContainerSummary, Inspected } from '../../api/inspect-view.ts'
+import type { InspectedObjects, InspectRequest, InspectSource } from '../../api/inspect.ts'
+import type {
+  AgentDependence,
+  ContainerSummary,
+  Inspected,
+  Selected,
+} from '../../api/inspect-view.ts'
+import { findSelection, requireSelection, selectableNames } from '../../policy/selection.ts'
 import { errorMessage } from '../../text/error.ts'
 import { describeDependence } from '../../text/problem/shares.ts'
+import { groupBy } from '../../topology/group-by.ts'
 import type { Reports } from '../console/reports.ts'
 import { trafficOf } from '../console/traffic.ts'
 import { listContainersFor } from '../docker-lookup.ts'
@@ -41,7 +48,9 @@ export class Inspector implements InspectSource {
     const current = await this.#current()
     const { reader, inventory } = current
     const { found, notes } =
-      lookUp(inventory, request) ?? (await this.#askDocker(inventory, request))
+      lookUp(inventory, request) ??
+      this.#findReplica(inventory, request) ??
+      (await this.#askDocker(inventory, request))
     const traffic = trafficOf(reader, inventory, await this.#reports.collectAll())
     const described = describeObject({ ...current, traffic }, found, notes)
     if (described.type !== 'container' || described.host !== inventory.host) return described
@@ -63,7 +72,43 @@ export class Inspector implements InspectSource {
 
   names(): readonly string[] {
     const { store, names, hostId } = this.#dependencies
-    return namesOf(listInventory(store, names, hostId))
+    return [
+      ...new Set([
+        ...namesOf(listInventory(store, names, hostId)),
+        ...selectableNames(store, names),
+      ]),
+    ]
+  }
+
+  async resolve(name: string): Promise<Selected> {
+    const { store, names, docker } = this.#dependencies
+    await docker.refresh()
+    const { kind, containers } = requireSelection(store, names, name)
+    return { kind, containers }
+  }
+
+  async objects(): Promise<InspectedObjects> {
+    const { networks, groups, containers } = (await this.#current()).inventory
+    const bridges = containers.flatMap(({ endpoints }) => endpoints.map(({ bridge }) => bridge))
+    const members = groupBy(bridges, (bridge) => bridge)
+    return {
+      networks: networks.map((one) => ({ ...one, containers: members.get(one.id)?.length ?? 0 })),
+      groups,
+    }
+  }
+
+  /** Finds the container of a service. @throws ApiError code `CONFLICT` if there are several */
+  #findReplica(inventory: ClusterInventory, request: InspectRequest) {
+    const { store, names } = this.#dependencies
+    const found = findSelection(store, names, request.name, ['service', 'project'])
+    const [name, ...others] = found?.containers ?? []
+    if (name === undefined || (request.type ?? 'container') !== 'container') return undefined
+    if (others.length === 0) return lookUp(inventory, { ...request, name })
+    const listed = [name, ...others].slice(0, 10).join(', ')
+    throw new ApiError(
+      'CONFLICT',
+      `${found?.kind} ${request.name} has several containers; choose one of ${listed}`,
+    )
   }
 
   /** Queries Docker, so that a container or network that was just created already has its name. */

@@ -1,5 +1,6 @@
 /** Resolution of a name in a trace: a container, a Swarm service, a VIP, a port, an interface or an IP address. */
 
+import { findSelection, selectableNames } from '../../policy/selection.ts'
 import { closest } from '../../text/typing.ts'
 import { canonicalAddress, formatAddress, parseAddress } from '../../topology/cidr.ts'
 import { addressesOfEndpoint } from '../../topology/endpoint.ts'
@@ -47,8 +48,7 @@ export function findEnds(
 }
 
 /**
- * Resolves an alias such as a Compose service name, also as `ALIAS.NETWORK`. The store has only the aliases that a
- * policy can refer to.
+ * Resolves an alias such as a Compose service name, also as `ALIAS.NETWORK`.
  */
 function endsOfAlias(
   reader: Reader,
@@ -57,10 +57,7 @@ function endsOfAlias(
   role: 'source' | 'destination',
 ): readonly TraceEnd[] {
   if (['host', 'localhost', 'outside'].includes(name)) return []
-  const found = reader.list('endpoint').filter(({ id, network }) => {
-    const aliases = reader.get('dockerName', id)?.names ?? []
-    return aliases.some((one) => name === one || name === `${one}.${names.get(network)}`)
-  })
+  const found = findSelection(reader, names, name, ['service'])?.endpoints ?? []
   const containers = [...new Set(found.map(({ id }) => names.get(id) ?? id))]
   // The source decides which of several destinations is meant, but nothing decides between sources.
   const bridgeOf = ({ network }: Endpoint) => reader.get('network', network)?.bridge
@@ -133,10 +130,12 @@ function addressesBehind({ stations = [] }: BridgePort): readonly string[] {
 
 /** Returns the error for a name that `findEnds` does not know. */
 export function unknownName(reader: Reader, name: string, names: ContainerNames): TracePacketError {
-  const containers = reader.list('endpoint').flatMap(({ id }) => names.get(id) ?? [])
-  const all = [...containers, ...reader.list('vip').flatMap((vip) => vip.name ?? [])]
-  const isNetwork = reader.list('network').some(({ id }) => names.get(id) === name)
-  if (isNetwork) return new TracePacketError(`${name} is a network; specify one of its containers`)
+  const all = [
+    ...selectableNames(reader, names),
+    ...reader.list('vip').flatMap((vip) => vip.name ?? []),
+  ]
+  const kind = findSelection(reader, names, name, ['network', 'project'])?.kind
+  if (kind) return new TracePacketError(`${name} is a ${kind}; specify one of its containers`)
   const suggestion = closest(name, [...all.filter((one) => one !== name), 'outside', 'host'])
   const remedy =
     dnsNameOf(name) === undefined

@@ -1,5 +1,7 @@
 /** The service to which a container belongs. A driver sees no labels, so the names on its network must show it. */
 
+import { composeNamesOf, splitReplica } from '../../text/compose-name.ts'
+
 /** The service of a container. */
 export interface Service {
   /** The name that all replicas share, or else the container's own name. */
@@ -17,16 +19,11 @@ export function serviceOf(
   [container = '', ...others]: readonly string[],
   network: string,
 ): Service {
-  // PROJECT-SERVICE-1, PROJECT-SERVICE-run-ID and STACK_SERVICE.SLOT.ID. Compose 1 joins the parts with `_`.
-  const [, stem = '', suffix = ''] =
-    /^(.+?)([-_]\d+|[-_]run[-_][0-9a-f]{12}|\.[0-9a-z]+\.[0-9a-z]{25})$/.exec(container) ?? []
-  const projects = [...network.matchAll(/_/g)].map(({ index }) => network.slice(0, index)).reverse()
-  const candidates = projects
-    .filter((project) => [`${project}-`, `${project}_`].some((one) => stem.startsWith(one)))
-    .map((project) => ({
-      name: stem.slice(project.length + 1),
-      networkKey: network.slice(project.length + 1),
-    }))
+  const [stem, suffix] = splitReplica(container)
+  const candidates = composeNamesOf(container, network).map(({ project, service }) => ({
+    name: service,
+    networkKey: network.slice(project.length + 1),
+  }))
   const confirmed = candidates.find(({ name }) => others.includes(name))
   if (confirmed !== undefined) return confirmed
   const end = others.findIndex(isShortId)

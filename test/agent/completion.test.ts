@@ -22,8 +22,7 @@ const program = command('midonet', {
   ],
 })
 const client = {
-  names: async () => ({ a: 'web', b: 'db', c: 'web' }),
-  call: async () => ['web', 'front', 'fr\u001b[2J'],
+  call: async () => ['web', 'db', 'front', 'fr\u001b[2J'],
   list: async () => [{ id: 'a', name: 'h1' }],
 }
 
@@ -32,7 +31,7 @@ for (const [typed, expected] of [
   ['', ['dpctl', 'inspect', 'status', 'store', 'trace']],
   ['status --', ['--all', '--json']],
   ['store e', ['export']],
-  ['trace ', ['db', 'web']],
+  ['trace ', ['db', 'front', 'web']],
   ['trace web d', ['db']],
   ['trace --i', ['--in']],
   ['inspect f', ['front']],

@@ -5,7 +5,9 @@ import { join } from 'node:path'
 import test from 'ava'
 import { capacityOf } from '../../agent/host/capacity.ts'
 import { describeSettings } from '../../agent/settings.ts'
-import { project } from '../../packaging/project.ts'
+import { program } from '../../cli/midonet/main.ts'
+import { run } from '../../packaging/command.ts'
+import { built } from '../../packaging/project.ts'
 import { fixtureOf, releases } from './releases.ts'
 
 /** Returns the pages of a help text, each with the words that select it, such as `policy show`. */
@@ -26,10 +28,20 @@ function wordsOf(page: string): readonly string[] {
   )
 }
 
-/** Today's help. Each page would cost a process, and test/docs/ already checks that this reference equals it. */
-const currentPages = new Map(
-  pagesOf(readFileSync(join(project, 'docs/reference/commands.md'), 'utf8')),
-)
+/** Returns the options, subcommands and aliases that a command accepts today, including the hidden ones. */
+function acceptedBy(words: string): readonly string[] {
+  if (words === 'cli')
+    return wordsOf(run(process.execPath, [join(built, 'cli.js'), 'cli', '--help']))
+  let command: typeof program | undefined = program
+  for (const word of words.split(' ').filter(Boolean))
+    command = command?.commands.find((one) => [one.name(), ...one.aliases()].includes(word))
+  if (command === undefined) return []
+  return [
+    ...['-h', '--help', ...(command.commands.length > 0 ? ['help'] : [])],
+    ...command.options.flatMap(({ short, long }) => [short ?? [], long ?? []].flat()),
+    ...command.commands.flatMap((one) => [one.name(), ...one.aliases()]),
+  ]
+}
 
 /** Each setting of a help text with its default, which closes its description in parentheses. */
 function defaultsOf(help: string): Record<string, string | undefined> {
@@ -46,7 +58,7 @@ for (const release of releases.filter((one) => existsSync(fixtureOf(one, 'help.t
     for (const [command, page] of pagesOf(before)) {
       const qualify = (word: string) => `${command} ${word}`.trim()
       released.push(...wordsOf(page).map(qualify))
-      now.push(...wordsOf(currentPages.get(command) ?? '').map(qualify))
+      now.push(...acceptedBy(command).map(qualify))
     }
     for (const word of ['status', '-V', 'agent --clean']) t.true(released.includes(word), word)
     t.deepEqual(

@@ -1,12 +1,6 @@
-/**
- * The generated parts of the manual and of plugin.json. Their sources are the settings schema, the help texts and
- * the OpenStack support list.
- */
-import { join } from 'node:path'
 import { describeSettings } from '../../agent/settings.ts'
-import { run } from '../../packaging/command.ts'
-import { collectHelp } from '../../packaging/manual.ts'
-import { built } from '../../packaging/project.ts'
+import { describeCommands, type Term } from '../../cli/midonet/help.ts'
+import { program } from '../../cli/midonet/main.ts'
 import { readProjectFile } from '../lab/manual.ts'
 import { type Service, support } from '../lab/openstack/support.ts'
 
@@ -79,16 +73,13 @@ function supportTable(service: Service): string {
 }
 
 function commandSections(): string {
-  const helpOf = (file: string, words: readonly string[]) =>
-    run(process.execPath, [join(built, file), ...words, '--help'])
-  const section = (name: string, text: string) =>
-    `## ${name}\n\n\`\`\`text\n${text.trimEnd()}\n\`\`\``
-  // `midonet agent --help` ends with the settings, which have their own page.
-  const withoutSettings = (text: string) => text.replace(/\n.*\n {2}MIDONET_\w+\n[\s\S]*/, '')
-  return [
-    ...collectHelp((...words) => helpOf('cli.js', words)).map(({ words, text }) =>
-      section(['midonet', ...words].join(' '), withoutSettings(text)),
-    ),
-    section('mm-ctl', helpOf('cli/mm-ctl.js', [])),
-  ].join('\n\n')
+  const { commands, shared } = describeCommands(program)
+  const escaped = (text: string) => text.replaceAll(/[<*]/g, '\\$&')
+  const item = ([term, text]: Term) => `- \`${term}\`: ${escaped(text)}`
+  const entries = commands.flatMap(({ group, usage, description, terms }, at) => [
+    ...(group === commands[at - 1]?.group ? [] : [`\n## ${group}\n`]),
+    item([`midonet ${usage}`, description]),
+    ...terms.map((term) => `  ${item(term)}`),
+  ])
+  return ['## Common options\n', ...shared.map(item), ...entries].join('\n')
 }

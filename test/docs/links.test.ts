@@ -6,7 +6,9 @@ import { project } from '../../packaging/project.ts'
 import { filesBelow } from '../../packaging/tree.ts'
 import { readProjectFile, sectionsOf } from '../lab/manual.ts'
 
-const manual = filesBelow(join(project, 'docs')).map((path) => `docs/${path}`)
+const manual = filesBelow(join(project, 'docs'))
+  .filter((path) => path.endsWith('.md'))
+  .map((path) => `docs/${path}`)
 const pages = ['README.md', 'CHANGELOG.md', 'CONTRIBUTING.md', 'SECURITY.md', ...manual]
 
 const exists = (path: string) => existsSync(join(project, path))

@@ -95,10 +95,6 @@ export function packagesOf(name: Cached): readonly string[] {
   if (name in condaPackages) return condaPackages[name as keyof typeof condaPackages]
   const roots: Readonly<Record<string, readonly string[]>> = { ...unpackedRoots, ...installedRoots }
   const packages = roots[name.slice(0, name.indexOf('-'))] ?? []
-  if (name === 'podman-experimental')
-    return packages.map((one) =>
-      ['podman', 'netavark'].includes(one) ? `${one}/experimental` : one,
-    )
   return name === 'openstack-bookworm' ? [...packages, ...tempestPackages] : packages
 }
 

@@ -148,6 +148,7 @@ const layers: readonly (readonly [folder: string, ...below: readonly string[]])[
     'api/console-view.ts',
     'api/inspect-view.ts',
     'api/inspect-text.ts',
+    'text/compose-name.ts',
     'topology/group-by.ts',
   ],
   ['packaging', 'text'],
@@ -179,6 +180,8 @@ const layers: readonly (readonly [folder: string, ...below: readonly string[]])[
     'cluster',
     'diagnostics',
   ],
+  ['packaging/manual.ts', 'cli/midonet'],
+  ['packaging/deb.ts', 'text', 'packaging', 'packaging/manual.ts'],
 ]
 const folders = layers.map(([folder]) => folder)
 

@@ -19,7 +19,7 @@ The exit status is that of the container, or 125 if the job cannot be run or its
 export function addRunCommand(program: Command): void {
   program
     .command('run')
-    .description('Run a container that can reach only what you allow, and report its traffic')
+    .description('Run a container that reaches only what you allow')
     .usage('[options] -- <docker-run-arguments...>')
     .argument(
       '[arguments...]',

@@ -289,11 +289,25 @@ test.serial('the map of 600 containers is bounded, and keeps the denied connecti
   const show = async (address: string, expected: RegExp) => {
     await tab.goto(new URL(`#/${address}`, crowd.url).href)
     await eventually(t, async () => String(await boxes(tab)), expected)
-    t.true((await boxes(tab)).length <= 40, address)
+    t.true((await boxes(tab)).length <= 120, address)
     const name = `crowd-${address.replace(/\W/g, '-')}`
     await picture(name, tab)
   }
-  await show('map', /^teama,teamb,teamc,teamd,teame,teamf$/)
+  await show('map', /^teama-cart,.*teamf-search$/)
+  t.is((await boxes(tab)).length, 60)
+  const transform = () => tab.locator('.map svg > g').getAttribute('transform')
+  const fitted = await transform()
+  await tab.mouse.move(700, 500)
+  await tab.mouse.wheel(0, -400)
+  await eventually(t, transform, (now) => now !== fitted)
+  const zoomed = await transform()
+  await tab.mouse.down()
+  await tab.mouse.move(600, 450)
+  await tab.mouse.up()
+  await eventually(t, transform, (now) => now !== zoomed)
+  await tab.getByRole('button', { name: 'Fit' }).click()
+  await eventually(t, transform, fitted)
+  await show('map?by=network', /^teama,teamb,teamc,teamd,teame,teamf$/)
   await show('map?network=n3', /teamd-catalog,.*teamd-payment,/)
   await show('map?by=container', /teamd-payment-1,/)
   t.regex(await tab.locator('main').innerText(), /Not drawn: \d+ flows.*✕ tcp 8004/s)
@@ -456,6 +470,7 @@ test.serial(
       'overview',
       'why?from=web&to=db:5432',
       'flows',
+      'policies',
       'networks',
       'map',
       'map?view=topology',
@@ -468,7 +483,7 @@ test.serial(
     for (const address of pages) {
       await page.goto(`${url.origin}/#/${address}`)
       if (address.startsWith('why')) await page.getByRole('status').waitFor()
-      if (/^(map|container)/.test(address)) await page.locator('.map > *').waitFor()
+      if (/^(map|container)/.test(address)) await page.locator('.map > :first-child').waitFor()
       for (const width of [390, 820, 1440])
         for (const colorScheme of ['light', 'dark'] as const) {
           const name = `${width}-${colorScheme}-${address.replace(/\W/g, '-')}`

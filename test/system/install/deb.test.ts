@@ -86,7 +86,7 @@ zpty -n -w z "$(printf "midonet doc\t")"; zpty -r z said "*tor*"; print -r -- $s
   t.regex(await sh(`TERM=xterm timeout 60 zsh -c '${typed}'`), /midonet doctor/)
   t.regex(
     await sh('zcat /usr/share/man/man1/midonet.1.gz'),
-    /MIDONET_UNDERLAY.*MIDONET STORE EXPORT/s,
+    /DESCRIPTION.*midonet store export.*EXIT STATUS/s,
   )
 })
 

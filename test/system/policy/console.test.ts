@@ -90,12 +90,25 @@ test.serial('the map has a box for each DNS name', async (t) => {
   await eventually(t, boxes, ['api.example.com', 'app', 'secret.example.com'])
 })
 
+test.serial(
+  'the policy page counts the use of each entry, and writes the line that allows a denial',
+  async (t) => {
+    await open('policies?filter=example.com')
+    await shows(
+      t,
+      /api.example.com:80\s+\d+ packets?, api.example.com.*api.example.com:81\s+✕ denied/s,
+    )
+    await page.getByRole('button', { name: 'Allow api.example.com:81' }).click()
+    await shows(t, /^org.midonet.egress: "db api.example.com:80 api.example.com:81"$/, 'pre')
+  },
+)
+
 test.serial('no page shows a generated object, and a long name fits a narrow window', async (t) => {
   await page.evaluate(axe.source)
-  const pages = ['overview', 'flows', 'networks', 'map', 'map?view=topology', 'groups']
+  const pages = ['overview', 'flows', 'policies', 'networks', 'map', 'map?view=topology', 'groups']
   for (const address of [...pages, 'container?name=app']) {
     await open(address)
-    if (/^(map|container)/.test(address)) await page.locator('.map > *').waitFor()
+    if (/^(map|container)/.test(address)) await page.locator('.map > :first-child').waitFor()
     t.notRegex(await page.locator('main').innerHTML(), /policy:|dns-proxy|midonet-dns/, address)
     for (const width of [390, 820, 1440]) {
       await page.setViewportSize({ width, height: 900 })

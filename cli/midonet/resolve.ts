@@ -1,0 +1,20 @@
+/** The agent's resolution of a name, for the commands that select containers themselves. */
+import type { Selected } from '../../api/inspect-view.ts'
+import type { Client } from '../client.ts'
+import { CliError } from '../error.ts'
+
+/** Returns the containers that a name stands for, or the agent's message if it is unknown. @throws CliError */
+export async function resolveName(
+  client: Pick<Client, 'call'>,
+  name: string,
+): Promise<{ readonly containers: readonly string[]; readonly unknown?: string }> {
+  try {
+    return (await client.call('GET', `/resolve?${new URLSearchParams({ name })}`)) as Selected
+  } catch (error) {
+    if (!(error instanceof CliError) || error.cause !== 'NOT_FOUND') throw error
+    // An agent of an earlier release lacks the route.
+    return error.message.startsWith('no such resource')
+      ? { containers: [] }
+      : { containers: [], unknown: error.message }
+  }
+}
