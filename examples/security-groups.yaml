@@ -10,7 +10,7 @@
 #               -e 'chain db add rule ip-address-group-src web proto tcp dst-port 5432 type accept'
 #
 # This file assigns the groups with labels, which work with every Compose version including 1.29. With a label, egress is
-# unfiltered for a moment after the container starts. With Compose 2.27 or later, use the driver option instead, which
+# unfiltered for a moment after the container starts. With Compose 2.27.1 or later, use the driver option instead, which
 # applies from the first packet:
 #
 #     networks:

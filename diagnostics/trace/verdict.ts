@@ -32,7 +32,8 @@ export type Verdict =
       readonly failure: PathFailure
     }
 
-const results: Readonly<Record<Verdict['code'], PathResult>> = {
+/** The class of each verdict. */
+export const results: Readonly<Record<Verdict['code'], PathResult>> = {
   reachable: 'reachable',
   'handled-by-router': 'reachable',
   'partly-checked': 'unknown',

@@ -425,7 +425,8 @@ export type LocalReason = keyof typeof localReasons
 /** The reason for which a packet is not forwarded. */
 export type Reason = DropReason | LocalReason
 
-const reasons: Readonly<Record<Reason, ReasonEntry>> = { ...dropReasons, ...localReasons }
+/** All reasons by their code. */
+export const reasons: Readonly<Record<Reason, ReasonEntry>> = { ...dropReasons, ...localReasons }
 
 /** Returns the description of a reason. */
 export function reasonText(reason: Reason): string {

@@ -10,8 +10,8 @@ for (const [file, generate] of Object.entries(generators))
     t.is(text, generate(text), 'run: npm run docs')
   })
 
-test('the troubleshooting guide explains exactly the problem codes that exist', (t) => {
-  const table = sectionOf('docs/how-to/troubleshooting.md', 'Problem codes')
+test('the reference explains exactly the problem codes that exist', (t) => {
+  const table = sectionOf('docs/reference/codes.md', 'Problem codes')
   const firstColumn = table.match(/^\| `.*? \|/gm)?.join() ?? ''
   t.deepEqual(firstColumn.match(/[a-z-]+/g)?.sort(), [...problemCodes])
 })

@@ -1,6 +1,8 @@
 import { describeSettings } from '../../agent/settings.ts'
 import { describeCommands, type Term } from '../../cli/midonet/help.ts'
 import { program } from '../../cli/midonet/main.ts'
+import { results } from '../../diagnostics/trace/verdict.ts'
+import { reasons } from '../../simulator/explain/reason.ts'
 import { readProjectFile } from '../lab/manual.ts'
 import { type Service, support } from '../lab/openstack/support.ts'
 
@@ -10,6 +12,12 @@ export const generators: Readonly<Record<string, (text: string) => string>> = {
   'docs/reference/configuration.md': (text) =>
     fill(fill(text, 'settings', settingsTable()), 'plugin defaults', pluginDefaultsTable()),
   'docs/reference/commands.md': (text) => fill(text, 'commands', commandSections()),
+  'docs/reference/codes.md': (text) =>
+    fill(
+      fill(text, 'codes', codesTable()),
+      'reasons',
+      Object.keys(reasons).sort().map(code).join(', '),
+    ),
   'docs/reference/openstack-support.md': (text) =>
     fill(fill(text, 'neutron', supportTable('neutron')), 'octavia', supportTable('octavia')),
 }
@@ -69,6 +77,28 @@ function supportTable(service: Service): string {
       ...[implemented, server, rejected].map((names = []) => names.map(code).join(', ')),
       note,
     ]),
+  )
+}
+
+/** These codes exist only in types, so they are read from the source. */
+function codesTable(): string {
+  const codesIn = (file: string, pattern: RegExp) => {
+    const found = readProjectFile(file)
+      .match(pattern)
+      ?.join()
+      .match(/(?<=')[a-z][a-z\d-]*(?=')/g)
+    return [...new Set(found)].sort().map(code).join(', ')
+  }
+  return table(
+    ['Kind', 'Codes'],
+    [
+      ['Verdicts', Object.keys(results).sort().map(code).join(', ')],
+      [
+        'Causes',
+        codesIn('diagnostics/flows/deny-reason.ts', /readonly code:[\s|]*('[a-z\d-]+'[\s|]*)+/g),
+      ],
+      ['Steps', codesIn('simulator/explain/step.ts', /Step<[\s|]*('[a-z\d-]+'[\s|]*)+/g)],
+    ],
   )
 }
 
