@@ -81,7 +81,7 @@ async function create(network: Values, env: Environment): Promise<object> {
   return { ...network, subnets: listOf(network.subnets).map(withGateway) }
 }
 
-/** The router has the first address. Podman would allocate it on an internal network without DNS, which has no gateway. */
+/** The router has the first address. Podman would allocate it on an internal network without DNS. */
 function withGateway(one: Values): Values {
   if (one.gateway) return one
   const ipv4 = parseCidr(String(one.subnet))

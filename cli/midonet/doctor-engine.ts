@@ -5,7 +5,7 @@ import { readSettings } from '../../agent/settings.ts'
 import { errorMessage, hasCode } from '../../text/error.ts'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import { requestJson } from '../json-request.ts'
-import type { CheckResult } from './doctor.ts'
+import type { CheckResult } from './doctor-finding.ts'
 
 const timeoutMs = 5_000
 

@@ -5,12 +5,12 @@ import { version } from '../../agent/version.ts'
 import { summarizeEncryption } from '../../cluster/encryption/status.ts'
 import type { Status } from '../../diagnostics/status/status.ts'
 import { errorMessage } from '../../text/error.ts'
-import type { ProblemCode } from '../../text/problem/index.ts'
 import { table } from '../../text/table.ts'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import type { Client } from '../client.ts'
 import { readStatus } from './agent-command.ts'
 import { checkDocker } from './doctor-engine.ts'
+import type { CheckResult, Finding } from './doctor-finding.ts'
 import { checkConnectivity } from './doctor-stream.ts'
 
 const limits = {
@@ -19,19 +19,6 @@ const limits = {
   /** A slower store write noticeably delays container starts. */
   storeMs: 500,
 } as const
-
-/** The result of one check. `--json` prints these fields. */
-export interface Finding {
-  readonly what: string
-  readonly state: 'ok' | 'warning' | 'problem' | 'not tried'
-  /** The observation, followed by a remedy if it is a problem. */
-  readonly detail: string
-  /** The stable code, if the agent has reported the problem. */
-  readonly code?: ProblemCode
-}
-
-/** A finding without the name of its check. */
-export type CheckResult = Omit<Finding, 'what'>
 
 /** The agent's problems that belong to a check. They replace the check, so that each cause is listed once. */
 const codesOf: Readonly<Record<string, RegExp>> = {

@@ -35,6 +35,12 @@ export function wrapLine(line: string, width: number): readonly string[] {
   const margin = column > 0 && column <= width - limits.lastColumn ? column : line.search(/\S/) + 4
   const lines: string[] = []
   let rest = line
+  // A cause reads better in one piece below its verdict.
+  const colon = column > 0 && margin !== column ? line.indexOf(': ', column) : -1
+  if (colon > 0 && colon < width) {
+    lines.push(line.slice(0, colon + 1))
+    rest = ' '.repeat(margin) + line.slice(colon + 2)
+  }
   while (rest.length > width) {
     const space = rest.lastIndexOf(' ', width)
     const end =

@@ -77,6 +77,7 @@ function List({ list, service, observes }: { list: ListUse; service: string; obs
   const [chosen, setChosen] = useState<readonly string[]>([])
   const [shown, more] = usePages(missing, 'denial', 8)
   const added = missing.map(({ entry }) => entry).filter((entry) => chosen.includes(entry))
+  const all = [...entries.map(({ entry }) => entry), ...added]
   const toggle = (entry: string) =>
     setChosen(chosen.includes(entry) ? chosen.filter((one) => one !== entry) : [...chosen, entry])
   return (
@@ -119,7 +120,7 @@ function List({ list, service, observes }: { list: ListUse; service: string; obs
             Paste this into the <code>driver_opts</code> of {service}, and check the ports. If the
             list comes from a stored list, use <code>midonet policy add</code> instead.
           </p>
-          <pre class="paste">{`org.midonet.${direction}: "${[...entries.map(({ entry }) => entry), ...added].join(' ')}"`}</pre>
+          <pre class="paste">{`org.midonet.${direction}: "${all.join(' ')}"`}</pre>
         </>
       )}
     </>

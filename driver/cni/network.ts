@@ -243,7 +243,7 @@ function allocateAddresses(draft: Draft, network: Network, plan: AttachmentPlan)
     if (wanted.length > 1)
       throw new CniError(
         'invalidConfig',
-        `ips: a container can have only one address in ${subnet}; request one, and add the others to the allowed addresses`,
+        `ips: a container can have only one address in ${subnet}; make the others allowed addresses`,
       )
     const requestedIp = wanted[0]?.split('/')[0]
     const address = requestAddress(draft, id, { address: requestedIp, host })

@@ -18,8 +18,8 @@ const trafficMs = folder === undefined ? 20_000 : 75_000
 const server = '44.1.0.1'
 
 const manual = [
-  { name: 'map', address: 'map?by=service', width: 1100, height: 620, colorScheme: 'light' },
-  { name: 'policies', address: 'policies', width: 1200, height: 760, colorScheme: 'light' },
+  { name: 'map', address: 'map?by=service', width: 1200, height: 570, colorScheme: 'light' },
+  { name: 'policies', address: 'policies', width: 1000, height: 760, colorScheme: 'light' },
 ] as const
 const review = ['map', 'policies', 'overview', 'flows'].flatMap((address) =>
   (

@@ -93,9 +93,9 @@ test("a port that is bound to a host gives it an uplink, and a user's route keep
   t.deepEqual(await routersAfter(store, (draft) => draft.delete('route', 'pinned')), [])
 })
 
-/** The prefixes that leave only 169.254.1.0/29 of the pool, which is two link subnets. */
-const taken = ['128.0/17', '64.0/18', '32.0/19', '16.0/20', '8.0/21', '4.0/22', '2.0/23']
-  .concat(['1.128/25', '1.64/26', '1.32/27', '1.16/28', '1.8/29'])
+/** The prefixes that leave only 169.254.4.0/29 of the pool, which is two link subnets. */
+const taken = ['128.0/17', '64.0/18', '32.0/19', '16.0/20', '8.0/21', '6.0/23', '5.0/24']
+  .concat(['4.128/25', '4.64/26', '4.32/27', '4.16/28', '4.8/29'])
   .map((rest) => toCidr(`169.254.${rest}`))
 
 /** Two hosts with a shared router and a private router each. */

@@ -139,7 +139,7 @@ const layers: readonly (readonly [folder: string, ...below: readonly string[]])[
   ['gateway/uplink', ...gatewayBase],
   ['gateway/host', ...gatewayBase, 'gateway/uplink', 'datapath/linux'],
   ['gateway', ...gatewayHost],
-  ['cli', 'text'],
+  ['cli', 'text', 'packet'],
   ['cli/resource', ...client],
   ['cli/shell', ...client, 'packet', 'cli/resource'],
   ['cli/command.ts', 'cli/shell'],
@@ -151,7 +151,6 @@ const layers: readonly (readonly [folder: string, ...below: readonly string[]])[
     'text/compose-name.ts',
     'topology/group-by.ts',
   ],
-  ['packaging', 'text'],
   ['agent', ...core],
   ['driver/api-proxy', ...feature],
   ['driver/openstack', ...feature, 'driver/neutron'],
@@ -180,8 +179,7 @@ const layers: readonly (readonly [folder: string, ...below: readonly string[]])[
     'cluster',
     'diagnostics',
   ],
-  ['packaging/manual.ts', 'cli/midonet'],
-  ['packaging/deb.ts', 'text', 'packaging', 'packaging/manual.ts'],
+  ['packaging', 'text', 'cli/midonet'],
 ]
 const folders = layers.map(([folder]) => folder)
 

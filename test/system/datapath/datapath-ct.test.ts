@@ -105,12 +105,12 @@ test.serial('a translation whose reply entry was evicted is created again', (t) 
 })
 
 test.serial('limits of ports that went while no agent ran make room for new ones', (t) => {
-  for (let zone = 1; zone <= portsMax + 1; zone++) current.connections.limit(zone, 5)
-  t.is(current.connections.use(portsMax + 1), undefined)
+  for (let zone = 1; zone <= 2 * portsMax + 1; zone++) current.connections.limit(zone, 5)
+  t.is(current.connections.use(2 * portsMax + 1), undefined)
   current.close()
   worldOf(current).reopen()
-  current.connections.limit(portsMax + 1, 5)
-  t.deepEqual(current.connections.use(portsMax + 1), { live: 0, refused: 0 })
+  current.connections.limit(2 * portsMax + 1, 5)
+  t.deepEqual(current.connections.use(2 * portsMax + 1), { live: 0, refused: 0 })
 })
 
 test.serial('a silent connection outlasts any number of short ones, without the agent', (t) => {
