@@ -20,6 +20,7 @@ export const unpackedRoots = {
     'base-files',
     'base-passwd',
     'dash',
+    'diffutils',
     'dpkg',
     'findutils',
     'grep',
