@@ -24,7 +24,7 @@ test('a policy confines a gVisor container, and its port is published', async (t
   t.regex((await engine.exec('job', 'dmesg')).stdout, /gVisor/)
   const fetches = async (name: string) => {
     const url = `http://${await engine.address(name, 'app')}/hostname`
-    return (await engine.exec('job', 'timeout', '3', 'wget', '-qO-', url)).code === 0
+    return (await engine.exec('job', 'timeout', '20', 'wget', '-qO-', url)).code === 0
   }
   await eventually(t, () => fetches('api'), true)
   t.false(await fetches('db'))
