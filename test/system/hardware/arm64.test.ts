@@ -17,7 +17,7 @@ mkdir -p /var/lib/dpkg /var/lib/docker /run/image/bin; : >/var/lib/dpkg/status
 mount -t tmpfs docker /var/lib/docker
 for module in overlay veth nf_tables; do busybox modprobe $module; done
 set -e
-trap 'tail -n 30 /run/*.log' EXIT
+trap 'tail -n 5 /run/dpkg.log /run/docker.log; cat /run/agent.log; midonet status' EXIT
 say() { echo "result $1: $2"; }
 await() { for _ in $(seq 300); do "$@" >/dev/null 2>&1 && return; sleep 1; done; "$@"; }
 say machine "$(uname -m)"
@@ -38,6 +38,10 @@ tar -C /run/image -c . | docker import - box
 await midonet status
 
 for at in 1 2; do docker network create -d midonet --subnet 10.$at.0.0/24 -o org.midonet.router=shop net$at; done
+# The first port loads the program, whose verification takes an emulator longer than Docker waits.
+start=$(date +%s)
+await sh -c 'midonet dpctl show | grep " mn"'
+echo "the first port took $(($(date +%s) - start)) s"
 serve() { name=$1; shift; docker run -d --name $name "$@" box httpd -f -h /; }
 serve web --network net1 -p 8080:80
 serve db --network name=net1,driver-opt=org.midonet.ingress=web:80
@@ -72,6 +76,7 @@ test('the arm64 package routes, filters, publishes a port and founds a cluster',
     memoryMb: 3_072,
     timeoutS: 1_500,
   })
+  t.log(output.match(/^the first port.*/m)?.[0])
   t.is(status, 0, output)
   const traffic = (mode: string) => [
     `${mode} routed: 1 packets received`,
