@@ -74,7 +74,7 @@ function judge(info: DockerInfo, driver: string): CheckResult {
   return {
     state: sandboxes.includes(runtime) ? 'warning' : 'ok',
     detail:
-      `${found}; gVisor containers cannot reach Docker's DNS server, so mount an /etc/resolv.conf with ` +
-      `"nameserver ${dnsProxyAddress}" into them`,
+      `${found}; gVisor containers cannot reach Docker's DNS server, so for the DNS names of an ` +
+      `egress list, mount an /etc/resolv.conf with "nameserver ${dnsProxyAddress}"`,
   }
 }

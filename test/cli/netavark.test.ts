@@ -1,4 +1,8 @@
 /** Tests of `midonet-netavark`: the requests that it rejects without an agent. */
+import { once } from 'node:events'
+import { mkdtempSync, rmSync } from 'node:fs'
+import { createServer } from 'node:http'
+import { tmpdir } from 'node:os'
 import { Readable } from 'node:stream'
 import test from 'ava'
 import { runNetavark } from '../../cli/cni/netavark.ts'
@@ -82,4 +86,24 @@ test('netavark reports invalid JSON and random requests as errors', async (t) =>
     ),
     { numRuns: scaled(300) },
   )
+})
+
+test("a netavark that cannot pass a container's options causes a warning", async (t) => {
+  const dir = mkdtempSync(`${tmpdir()}/midonet-netavark-`)
+  const result = { interfaces: [], ips: [], routes: [] }
+  const agent = createServer((_, response) => response.end(JSON.stringify({ result })))
+  t.teardown(() => {
+    agent.close()
+    rmSync(dir, { recursive: true })
+  })
+  await once(agent.listen(`${dir}/agent.sock`), 'listening')
+  const setUp = (own: object) =>
+    runNetavark(
+      ['setup', '/proc/self/ns/net'],
+      { MIDONET_RUN_DIR: dir },
+      Readable.from([JSON.stringify(withOwn(own))]),
+      '1',
+    )
+  t.regex((await setUp({})).warning ?? '', /netavark before 1\.14/)
+  t.like(await setUp({ options: null }), { status: 0, warning: undefined })
 })

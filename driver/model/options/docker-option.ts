@@ -5,6 +5,7 @@
  */
 
 import { parseIp, parseIpv6 } from '../../../packet/address.ts'
+import { containerOptionNames } from '../../../text/option-names.ts'
 import { closest } from '../../../text/typing.ts'
 import { gatewayModeKeys } from '../../../topology/host-access.ts'
 import type { Network } from '../../../topology/model.ts'
@@ -148,6 +149,11 @@ export function checkDockerEndpointOptions(
 
 /** Returns the error for an unknown option. It suggests a known option whose last part is similar. */
 export function unknownOption(key: string, known: readonly string[]): DriverError {
+  if (Object.values<string>(containerOptionNames).includes(key))
+    return new DriverError(
+      'UNKNOWN_OPTION',
+      `midonet: unknown option ${key}; it is an option of a container's endpoint, so pass it with driver-opt`,
+    )
   const lastLabel = (name: string) => name.toLowerCase().replace(/^.*\./, '')
   const label = closest(lastLabel(key), known.map(lastLabel))
   const suggestion = known.find((one) => lastLabel(one) === label)

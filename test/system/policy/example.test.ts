@@ -82,6 +82,56 @@ test.serial('the example allows exactly its listed connections', async (t) => {
   t.deepEqual([await engine.objects('chain'), await engine.objects('addressGroup')], [[], []])
 })
 
+test.serial('every command takes a service, a project and a network', async (t) => {
+  await start()
+  const file = readProjectFile('examples/compose.yaml')
+  t.like(await compose(file, 'up', '-d'), { code: 0 })
+  t.teardown(() => compose(file, 'down', '--timeout', '0'))
+  t.deepEqual([await connects('app', 'db:5432'), await connects('proxy', 'db:5432')], [true, false])
+  const output = async (words: string) => {
+    const { stdout, stderr } = await engine.midonet(...words.split(' '))
+    return stdout + stderr
+  }
+  for (const name of ['shop-app-1', 'app', 'shop', 'shop_default'])
+    for (const command of ['ps', 'flows', 'flows --from', 'policy show', 'events'])
+      await eventually(t, () => output(`${command} ${name}`), /shop-app-1/)
+  for (const [words, expected] of [
+    ['flows --to db --port 5432/tcp --denied', /^LAST.*\n.*shop-proxy-1 +shop-db-1.*denied.*\n$/],
+    ['flows --from 0.0.0.0/0 --dropped', /shop-proxy-1/],
+    ['flows --port http', /use a number, such as 5432/],
+    ['inspect db', /^Container shop-db-1/],
+    ['inspect shop', /project shop has several containers/],
+    ['trace shop db:5432', /shop is a project/],
+    ['capture shop', /shop has several containers/],
+    ['network ls', /shop_default .* 3\n/],
+    ['network inspect shop_default', /^Network shop_default/],
+    ['network rm shop_default', /active endpoints/],
+    ['completion words -- ps pro', /^proxy\n$/],
+    ...['ps', 'flows --from', 'policy show'].map(
+      (one) => [`${one} proxi`, /did you mean proxy/] as const,
+    ),
+  ] as const)
+    t.regex(await output(words), expected, words)
+})
+
+test.serial('networks and security groups have ls and rm', async (t) => {
+  await start()
+  const output = async (...words: string[]) => {
+    const { stdout, stderr } = await engine.midonet(...words)
+    return stdout + stderr
+  }
+  await output('cli', '-e', 'chain create name web', '-e', 'chain web add rule type accept')
+  await engine.mustDocker('network', 'create', '-d', 'midonet', 'spare')
+  await engine.sleeper('member', 'name=spare,driver-opt=org.midonet.security-groups=web')
+  t.regex(await output('group', 'ls'), /^web +1 +member$/m)
+  t.regex(await output('group', 'rm', 'web'), /first stop member/)
+  await engine.mustDocker('rm', '-f', 'member')
+  t.regex(await output('group', 'rm', 'web'), /^deleted/)
+  t.regex(await output('network', 'rm', 'spare'), /^Removed/)
+  t.regex(await output('network', 'rm', 'bridge'), /no MidoNet network named bridge/)
+  t.deepEqual([await engine.objects('chain'), await engine.objects('network')], [[], []])
+})
+
 test.serial('a list can be a block scalar, and a bad entry stops compose up', async (t) => {
   await start()
   const withList = (list: string) => `services:
