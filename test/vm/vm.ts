@@ -18,6 +18,7 @@ import {
   rmSync,
   writeFileSync,
 } from 'node:fs'
+import { availableParallelism } from 'node:os'
 import { dirname, join } from 'node:path'
 import { built, cache, project } from '../../packaging/project.ts'
 import { downloaded } from '../downloads/catalog.ts'
@@ -168,11 +169,13 @@ function machine(
     '-device',
     `virtio-9p-pci,fsdev=${id},mount_tag=${id}`,
   ]
+  // With a thread for each, the processors would spin while they wait for one that the host is not running.
+  const threads = (processors ?? 2) > availableParallelism() ? 'single' : 'multi'
   const words = [
     isArm64 ? 'qemu-system-aarch64' : 'qemu-system-x86_64',
     ...(icount
       ? ['-accel', 'tcg,thread=single', '-icount', 'shift=0,sleep=off', '-smp', '1']
-      : ['-accel', 'tcg,thread=multi', '-smp', String(processors ?? 2)]),
+      : ['-accel', `tcg,thread=${threads}`, '-smp', String(processors ?? 2)]),
     // Offered more, a guest copies by string and vector instructions, which are the slowest to emulate.
     ...['-cpu', isArm64 ? 'cortex-a72' : 'qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+cx16'],
     ...['-m', String(memoryMb), '-display', 'none', '-no-reboot', '-net', 'none'],

@@ -38,10 +38,8 @@ tar -C /run/image -c . | docker import - box
 await midonet status
 
 for at in 1 2; do docker network create -d midonet --subnet 10.$at.0.0/24 -o org.midonet.router=shop net$at; done
-# The first port loads the program, whose verification takes an emulator longer than Docker waits.
-start=$(date +%s)
+# The driver waits only for seconds, so a busy emulator must have loaded the programs before a container starts.
 await sh -c 'midonet dpctl show | grep " mn"'
-echo "the first port took $(($(date +%s) - start)) s"
 serve() { name=$1; shift; docker run -d --name $name "$@" box httpd -f -h /; }
 serve web --network net1 -p 8080:80
 serve db --network name=net1,driver-opt=org.midonet.ingress=web:80
@@ -76,7 +74,6 @@ test('the arm64 package routes, filters, publishes a port and founds a cluster',
     memoryMb: 3_072,
     timeoutS: 1_500,
   })
-  t.log(output.match(/^the first port.*/m)?.[0])
   t.is(status, 0, output)
   const traffic = (mode: string) => [
     `${mode} routed: 1 packets received`,

@@ -1,5 +1,3 @@
-/** Docker on an old or locked-down kernel, where the datapath is attached with tc filters. */
-import { readFileSync } from 'node:fs'
 import test from 'ava'
 import { Engine, hostAddress, image } from '../../lab/engine.ts'
 import { eventually } from '../../wait.ts'
@@ -33,15 +31,8 @@ test.before(async () => {
 test.after.always(() => engine?.close())
 
 test.serial('a policy and a published port work', async (t) => {
-  const mode = process.env.LOCKDOWN
-  if (mode !== undefined) {
-    await engine.run('mount', '-t', 'securityfs', 'none', '/sys/kernel/security')
-    t.true(
-      readFileSync(`/proc/${engine.pid}/root/sys/kernel/security/lockdown`, 'utf8').includes(
-        `[${mode}]`,
-      ),
-    )
-  }
+  await engine.run('mount', '-t', 'securityfs', 'none', '/sys/kernel/security')
+  t.regex((await engine.run('cat', '/sys/kernel/security/lockdown')).stdout, /\[confidentiality\]/)
   t.like(await download('client'), { code: 0 })
   t.true(await engine.isBlocked('other', await engine.address('web', 'app')))
   t.like(await engine.fetchWithin(30, hostAddress, 8080, 'ip', 'netns', 'exec', 'outside'), {

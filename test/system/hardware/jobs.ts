@@ -13,12 +13,11 @@ export const jobs: readonly Job[] = [
   { files: ['system/hardware/cards'], shards, guest: { kernel: '6.1', options: ['--cards'] } },
   // On newer kernels, this runsc takes every network namespace for the host's.
   { files: ['system/hardware/gvisor'], shards, needs: ['gvisor'], guest: { kernel: '6.1' } },
-  { files: ['system/hardware/host'], shards, guest: { kernel: '5.10' } },
+  { files: ['system/hardware/counters'], shards, guest: { kernel: '5.10' } },
   {
     files: ['system/hardware/host'],
     variant: 'lockdown',
     shards,
-    env: { LOCKDOWN: 'confidentiality' },
     guest: { kernel: '6.1', options: ['--parameter', 'lockdown=confidentiality'] },
   },
   { files: ['system/hardware/many-cpus'], shards, guest: { kernel: '6.1', processors: 64 } },
