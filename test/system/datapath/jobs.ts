@@ -35,6 +35,8 @@ export const jobs: readonly Job[] = [
         '!*1000 ports*',
         '!*any number of short ones*',
         '!*short connections never evict*',
+        // The datapath does not use redirect_peer there.
+        ...(kernel === '5.10' ? ['!*follow the peer of a veth*'] : []),
       ],
     }),
   ),
