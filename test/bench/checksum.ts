@@ -10,11 +10,11 @@ const pairs = [0, 1]
 
 /** Linux's own VXLAN interfaces send the traffic, because the datapath uses the same code and has no such setting. */
 const scriptOf = (pair: number) => `
-for n in a b; do ip netns add $n${pair}; done
+ip netns add a${pair}; ip netns add b${pair}
 ${plugIn(pair, 'card', [`a${pair}`, `b${pair}`])}
 for round in 1 2 3; do for option in noudpcsum udpcsum; do
   for end in 'a 1 2' 'b 2 1'; do set -- $end
-    ip netns exec $1${pair} sh -c "ip link del tunnel 2>/dev/null; ip link set card up
+    ip netns exec "$1"${pair} sh -c "ip link del tunnel 2>/dev/null; ip link set card up
       ip address replace 192.0.2.$2/24 dev card
       ip link add tunnel up mtu 1450 type vxlan id 1 remote 192.0.2.$3 dstport 4789 $option
       ip address add 10.0.0.$2/24 dev tunnel"

@@ -1,10 +1,15 @@
 /** Containers in gVisor, whose own network stack takes over the container's interface. */
+
 import test from 'ava'
+import { downloaded } from '../../downloads/catalog.ts'
 import { Engine, hostAddress, image } from '../../lab/engine.ts'
 import { eventually } from '../../wait.ts'
 
 test('a policy confines a gVisor container, and its port is published', async (t) => {
-  const engine = await Engine.start(['--add-runtime', 'runsc=/usr/bin/runsc'])
+  const engine = await Engine.start([
+    '--add-runtime',
+    `runsc=${downloaded('gvisor-trixie')}/usr/bin/runsc`,
+  ])
   t.teardown(() => engine.close())
   await engine.mustDocker('network', 'create', '-d', 'midonet', 'app')
   const serve = (name: string, ...flags: string[]) =>
@@ -21,10 +26,11 @@ test('a policy confines a gVisor container, and its port is published', async (t
       'name=app,driver-opt=org.midonet.egress=api:80 allowed.test:80',
     ],
   )
-  t.regex((await engine.exec('job', 'dmesg')).stdout, /gVisor/)
+  const { stdout, stderr } = await engine.exec('job', 'busybox', 'dmesg')
+  t.regex(stdout, /gVisor/, stderr)
   const fetches = async (name: string) => {
     const url = `http://${await engine.address(name, 'app')}/hostname`
-    return (await engine.exec('job', 'timeout', '20', 'wget', '-qO-', url)).code === 0
+    return (await engine.exec('job', 'timeout', '3', 'wget', '-qO-', url)).code === 0
   }
   await eventually(t, () => fetches('api'), true)
   t.false(await fetches('db'))
