@@ -40,7 +40,6 @@ export const unpackedRoots = {
   docker: ['docker.io', 'docker-cli', 'docker-compose', 'iptables', 'ca-certificates'],
   etcd: ['etcd-server', 'etcd-client'],
   frr: ['frr'],
-  gvisor: ['runsc'],
   firewall: ['nftables', 'iptables'],
   firewalld: ['firewalld', 'dbus', 'python3', 'nftables', 'iptables'],
   podman: ['podman', 'netavark', 'aardvark-dns', 'runc', 'nftables', 'iproute2'],

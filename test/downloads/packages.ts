@@ -40,6 +40,7 @@ export const packageSets = {
   'container-packages': ['slirp4netns', 'systemd-container'],
   'arm64-emulator': ['qemu-user-static'],
   'arm64-machine': ['qemu-system-arm'],
+  gvisor: ['runsc'],
   'proxy-packages': ['curl', 'nginx-light', 'openssl', 'squid'],
   ovn: ['ovn-central', 'ovn-host'],
 } as const

@@ -1,15 +1,10 @@
 /** Containers in gVisor, whose own network stack takes over the container's interface. */
-
 import test from 'ava'
-import { downloaded } from '../../downloads/catalog.ts'
 import { Engine, hostAddress, image } from '../../lab/engine.ts'
 import { eventually } from '../../wait.ts'
 
 test('a policy confines a gVisor container, and its port is published', async (t) => {
-  const engine = await Engine.start([
-    '--add-runtime',
-    `runsc=${downloaded('gvisor-trixie')}/usr/bin/runsc`,
-  ])
+  const engine = await Engine.start(['--add-runtime', 'runsc=/usr/bin/runsc'])
   t.teardown(() => engine.close())
   await engine.mustDocker('network', 'create', '-d', 'midonet', 'app')
   const serve = (name: string, ...flags: string[]) =>
@@ -26,16 +21,21 @@ test('a policy confines a gVisor container, and its port is published', async (t
       'name=app,driver-opt=org.midonet.egress=api:80 allowed.test:80',
     ],
   )
-  const { stdout, stderr } = await engine.exec('job', 'busybox', 'dmesg')
-  t.regex(stdout, /gVisor/, stderr)
+  t.regex((await engine.docker('exec', 'job', 'busybox', 'dmesg')).stdout, /gVisor/)
   const fetches = async (name: string) => {
     const url = `http://${await engine.address(name, 'app')}/hostname`
-    return (await engine.exec('job', 'timeout', '3', 'wget', '-qO-', url)).code === 0
+    return (
+      (await engine.docker('exec', 'job', 'busybox', 'timeout', '20', 'wget', '-qO-', url)).code ===
+      0
+    )
   }
   await eventually(t, () => fetches('api'), true)
   t.false(await fetches('db'))
-  t.regex((await engine.fetch(hostAddress, 8080, 'ip', 'netns', 'exec', 'outside')).stdout, /html/i)
-  await engine.exec('job', 'nslookup', 'denied.test')
+  t.regex(
+    (await engine.fetchWithin(60, hostAddress, 8080, 'ip', 'netns', 'exec', 'outside')).stdout,
+    /html/i,
+  )
+  await engine.docker('exec', 'job', 'busybox', 'nslookup', 'denied.test')
   await eventually(
     t,
     async () => (await engine.midonet('flows', '--dropped')).stdout,

@@ -11,7 +11,8 @@ export const jobs: readonly Job[] = [
     isOnline: true,
   },
   { files: ['system/hardware/cards'], shards, guest: { kernel: '6.1', options: ['--cards'] } },
-  { files: ['system/hardware/gvisor'], shards, needs: ['gvisor-trixie'] },
+  // On newer kernels, this runsc takes every network namespace for the host's.
+  { files: ['system/hardware/gvisor'], shards, needs: ['gvisor'], guest: { kernel: '6.1' } },
   { files: ['system/hardware/counters'], shards, guest: { kernel: '5.10' } },
   {
     files: ['system/hardware/host'],
