@@ -7,6 +7,8 @@ const limits = {
   checkMs: 10_000,
   /** The growth after which garbage is collected. */
   growthBytes: 4e6,
+  /** The growth after which that happens although the agent is busy. */
+  busyGrowthBytes: 16e6,
   /** The share of a CPU below which the agent counts as idle, so that a pause of the worker delays few packets. */
   idleShare: 0.05,
 } as const
@@ -24,10 +26,11 @@ export function releaseMemory(scope: Scope, forwarding: Pick<Core['forwarding'],
       leastBytes = Math.min(leastBytes, bytes)
       if (bytes - leastBytes > limits.growthBytes) {
         const isIdle = (user + system) / 1000 < limits.idleShare * limits.checkMs
+        const collects = isIdle || bytes - leastBytes > limits.busyGrowthBytes
         // A worker that is not running has no garbage, and is reported elsewhere.
-        if (isIdle) await Promise.allSettled([forwarding.call('collectGarbage')])
+        if (collects) await Promise.allSettled([forwarding.call('collectGarbage')])
         trimAllocator()
-        if (isIdle) leastBytes = process.memoryUsage.rss()
+        if (collects) leastBytes = process.memoryUsage.rss()
       }
       usage = process.cpuUsage()
       return limits.checkMs

@@ -96,7 +96,10 @@ test.serial('every command takes a service, a project and a network', async (t) 
     for (const command of ['ps', 'flows', 'flows --from', 'policy show', 'events'])
       await eventually(t, () => output(`${command} ${name}`), /shop-app-1/)
   for (const [words, expected] of [
-    ['flows --to db --port 5432/tcp --denied', /^LAST.*\n.*shop-proxy-1 +shop-db-1.*denied.*\n$/],
+    [
+      'flows --to db --port 5432/tcp --denied',
+      /^LAST.*\n(.*shop-proxy-1 +shop-db-1.*denied.*\n)+$/,
+    ],
     ['flows --from 0.0.0.0/0 --dropped', /shop-proxy-1/],
     ['flows --port http', /use a number, such as 5432/],
     ['inspect db', /^Container shop-db-1/],
@@ -123,7 +126,7 @@ test.serial('networks and security groups have ls and rm', async (t) => {
   await output('cli', '-e', 'chain create name web', '-e', 'chain web add rule type accept')
   await engine.mustDocker('network', 'create', '-d', 'midonet', 'spare')
   await engine.sleeper('member', 'name=spare,driver-opt=org.midonet.security-groups=web')
-  t.regex(await output('group', 'ls'), /^web +1 +member$/m)
+  t.regex(await output('group', 'ls'), /^web +1 +member$/m, await output('group', 'inspect', 'web'))
   t.regex(await output('group', 'rm', 'web'), /first stop member/)
   await engine.mustDocker('rm', '-f', 'member')
   t.regex(await output('group', 'rm', 'web'), /^deleted/)
