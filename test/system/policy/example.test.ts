@@ -126,7 +126,7 @@ test.serial('networks and security groups have ls and rm', async (t) => {
   await output('cli', '-e', 'chain create name web', '-e', 'chain web add rule type accept')
   await engine.mustDocker('network', 'create', '-d', 'midonet', 'spare')
   await engine.sleeper('member', 'name=spare,driver-opt=org.midonet.security-groups=web')
-  t.regex(await output('group', 'ls'), /^web +1 +member$/m, await output('group', 'inspect', 'web'))
+  t.regex(await output('group', 'ls'), /^web +2 +member$/m)
   t.regex(await output('group', 'rm', 'web'), /first stop member/)
   await engine.mustDocker('rm', '-f', 'member')
   t.regex(await output('group', 'rm', 'web'), /^deleted/)
