@@ -85,7 +85,8 @@ async function select(
     if (containers.some((one) => known.includes(one))) continue
     const where = isAll ? '' : ' on this host'
     throw new CommandError(
-      unknown ?? `no container${where} belongs to ${name}; midonet ps --all lists all containers`,
+      unknown ??
+        `no container${where} is named ${name} or belongs to it; midonet ps --all lists all containers`,
     )
   }
   return all.filter(({ name }) => selected.has(name))

@@ -29,7 +29,7 @@ export function addStoreCommands(program: Command): void {
         await (await import('./backup.js')).backUp(file, force)
         if (process.stderr.isTTY === true && (await loadSettings()).store.startsWith('etcd'))
           console.error(
-            'midonet: this file has only the topology; to restore a managed cluster from it, add --cluster',
+            'midonet: this file has only the topology; restoring a managed cluster needs midonet backup --cluster',
           )
       },
     )

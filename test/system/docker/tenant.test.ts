@@ -139,6 +139,12 @@ scenario('tenants behind a provider’s router share its uplink', async (t) => {
   const uplinks = (await engine.objects('uplink')).map(({ router }) => router)
   t.is(uplinks.length, 3, 'of red, blue and edge')
   t.true(uplinks.includes(edge))
+  // This comes first, because the host limits the rate of its ICMP messages to the provider.
+  const hops = await engine.exec(
+    'gold-web',
+    ...['traceroute', '-n', '-q', '1', '-w', '10', '-m', '4', outsideAddress],
+  )
+  t.regex(hops.stdout, /1 +169\.254\.\S+ .*\n 2 +192\.0\.2\.2 /)
 
   for (const name of ['gold-web', 'silver-web'])
     t.true(await engine.reaches(name, outsideAddress), name)
@@ -148,11 +154,6 @@ scenario('tenants behind a provider’s router share its uplink', async (t) => {
     t.regex(await fetchFrom(from, hostAddress, 8086), /^gold-web sees /, from)
   t.regex(await fetchFrom('host', '127.0.0.1', 8087), /^silver-web sees /)
   await echoLongDatagram(t, 'gold-web')
-  const hops = await engine.exec(
-    'gold-web',
-    ...['traceroute', '-n', '-q', '1', '-w', '10', '-m', '4', outsideAddress],
-  )
-  t.regex(hops.stdout, /1 +10\.1\.0\.1 [\s\S]* 2 +169\.254\.[\s\S]* 4 +192\.0\.2\.2 /)
 })
 
 for (const provider of ['', 'edge'])
