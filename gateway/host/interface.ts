@@ -261,7 +261,7 @@ function ensureAddresses(
     note(`address ${cidr} added`)
   }
   for (const cidr of existing) {
-    if (wanted.has(cidr) || !isHostCidr(cidr)) continue
+    if (wanted.has(cidr) || !(isHostCidr(cidr) || isLinkCidr(cidr))) continue
     links.removeAddress(uplink.interface, cidr)
     note(`address ${cidr} removed`)
   }
@@ -331,4 +331,9 @@ function ensureSetting(settings: KernelSettings, path: string, value: string): r
   if (found === undefined || found === value) return []
   settings.write(path, value)
   return [`${path} set to ${value}`]
+}
+
+/** Returns whether an address is from the pools of link addresses. An uplink that has moved still has its old ones. */
+function isLinkCidr(cidr: string): boolean {
+  return /^169\.254\..*\/30$|^fd6d:6964:6fff:/.test(cidr)
 }

@@ -30,7 +30,7 @@ import { egressesViaProvider } from './select.ts'
 import { linkedTenants, needsTenantPlan, planTenant } from './tenant.ts'
 import { completeRules, hasDesiredRules, type NatLink } from './uplink-chain.ts'
 import { completeRoute6, gateway6Of, hasDesiredRoute6, link6Of, withLink6 } from './uplink6.ts'
-import { isUsedOn, nearbyRouters, routersServed } from './usage.ts'
+import { hasUserObjects, isUsedOn, nearbyRouters, routersServed } from './usage.ts'
 
 /** The properties of an uplink that are derived from its host and router. */
 interface UplinkNames {
@@ -73,7 +73,7 @@ export function needsPlan(
     const uplink = uplinkOn(reader, host, router)
     const isUsed = isUsedOn(reader, host, router)
     if (uplink === undefined) return isUsed
-    if (isUsed && hidesService(uplink, linkLocal)) return true
+    if (isUsed && mustMove(reader, uplink, linkLocal)) return true
     return !retained.has(uplink.interface) && !(isUsed && isComplete(reader, uplink, foreign))
   })
 }
@@ -141,7 +141,7 @@ export function planUplinks(
   // the addresses of tenant links.
   for (const { router } of plans.filter(({ isUsed }) => isUsed)) {
     const uplink = uplinkOn(draft, host, router)
-    if (uplink !== undefined && !hidesService(uplink, linkLocal)) continue
+    if (uplink !== undefined && !mustMove(draft, uplink, linkLocal)) continue
     if (uplink !== undefined) removeUplink(draft, uplink.id)
     createUplink(draft, host, router, [...taken, ...linkLocal])
   }
@@ -154,6 +154,11 @@ export function planUplinks(
     if (isUsed) completeUplink(draft, uplink, foreign)
     else if (!retained.has(uplink.interface)) removeUplink(draft, uplink.id)
   }
+}
+
+/** Moving an uplink replaces its port, which would delete the user's objects that refer to it. */
+function mustMove(reader: Reader, uplink: Uplink, linkLocal: readonly Cidr[]): boolean {
+  return hidesService(uplink, linkLocal) && !hasUserObjects(reader, uplink.id)
 }
 
 function createUplink(draft: Draft, host: string, router: string, taken: readonly Cidr[]): void {

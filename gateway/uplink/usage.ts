@@ -67,7 +67,12 @@ function isKept(reader: Reader, host: string, router: string): boolean {
   // The last uplink of a tenant is the only record that its containers do not start behind the provider.
   const isTenant = attachedNetworks(reader, router).some(({ provider }) => provider !== undefined)
   if (isTenant && uplinks.length === 1) return true
-  return [...reader.holders(referenceMark('port', own.id))].some(({ kind, value }) =>
+  return hasUserObjects(reader, own.id)
+}
+
+/** Returns whether a user's route, rule, mirror or trace request refers to an uplink's port. */
+export function hasUserObjects(reader: Reader, port: string): boolean {
+  return [...reader.holders(referenceMark('port', port))].some(({ kind, value }) =>
     kind === 'route' ? !isUplinkRoute(value) : userKinds.has(kind),
   )
 }
