@@ -40,12 +40,12 @@ function namesOf(
   }
 }
 
-/** Resolves a name among the endpoints of all hosts. `wanted` limits the kinds. */
+/** Resolves a name among the endpoints of all hosts. `accepted` limits the kinds. */
 export function findSelection(
   reader: Reader,
   names: Names,
   name: string,
-  wanted: readonly Selected['kind'][] = kinds,
+  accepted: readonly Selected['kind'][] = kinds,
 ): Selection | undefined {
   const all = reader.list('endpoint').map((one) => ({ one, known: namesOf(reader, names, one) }))
   // The Docker networks of several hosts share a bridge, and may have different names.
@@ -54,7 +54,7 @@ export function findSelection(
     .flatMap(({ id, bridge }) => (names.get(id) === name ? bridge : []))
   const isOnBridge = ({ network }: Endpoint) =>
     bridges.includes(reader.get('network', network)?.bridge ?? '')
-  for (const kind of wanted) {
+  for (const kind of accepted) {
     const endpoints = all.flatMap(({ one, known }) =>
       (kind === 'network' ? isOnBridge(one) : known[kind].includes(name)) ? one : [],
     )

@@ -25,9 +25,11 @@ export function chooseFlows(
     const known = latest.get(connectionOf(flow))
     if (known === undefined || rankOf(known) < rankOf(flow)) latest.set(connectionOf(flow), flow)
   }
-  const [isFrom, isTo, isNamed] = [from, to, name].map((one) =>
-    one === undefined ? undefined : matcherOf(one, containersOf(one)),
-  )
+  const matcherFor = (text: string | undefined) =>
+    text === undefined ? undefined : matcherOf(text, containersOf(text))
+  const isFrom = matcherFor(from)
+  const isTo = matcherFor(to)
+  const isNamed = matcherFor(name)
   return [...latest.values()]
     .filter((flow) => (port ?? flow.port) === flow.port && Date.parse(flow.last) >= since)
     .filter((flow) => (protocol ?? flow.protocol) === flow.protocol)
@@ -36,14 +38,17 @@ export function chooseFlows(
     .sort((a, b) => (a.last > b.last ? -1 : a.last < b.last ? 1 : 0))
 }
 
-/** `wanted` is an address, a subnet, a DNS name, or a name that stands for `containers`. Removed ones match by name. */
-function matcherOf(wanted: string, containers: readonly string[]) {
-  const selected = new Set([wanted, ...containers])
-  const block = wanted.includes('/') ? parseBlock(wanted) : undefined
-  const dnsName = wanted.toLowerCase().replace(/\.$/, '')
+/**
+ * Returns the tests for a filter, which is an address, a subnet, a DNS name, or a name that resolves to `containers`.
+ * A removed container matches only by its own name.
+ */
+function matcherOf(filter: string, containers: readonly string[]) {
+  const selected = new Set([filter, ...containers])
+  const block = filter.includes('/') ? parseBlock(filter) : undefined
+  const dnsName = filter.toLowerCase().replace(/\.$/, '')
   const isMeant = (name: string, address: string) => {
-    if (selected.has(name) || wanted === address) return true
-    if (block === undefined) return name !== address && name.startsWith(`${wanted}.`)
+    if (selected.has(name) || filter === address) return true
+    if (block === undefined) return name !== address && name.startsWith(`${filter}.`)
     const parsed = parseAddress(address)
     return parsed !== undefined && blockHas(block, parsed)
   }
