@@ -109,7 +109,7 @@ function commandSections(): string {
   const entries = commands.flatMap(({ group, usage, description, terms }, at) => [
     ...(group === commands[at - 1]?.group ? [] : [`\n## ${group}\n`]),
     item([`midonet ${usage}`, description]),
-    ...terms.map((term) => `  ${item(term)}`),
+    ...terms.filter(([term]) => term.startsWith('-')).map((term) => `  ${item(term)}`),
   ])
   return ['## Common options\n', ...shared.map(item), ...entries].join('\n')
 }
