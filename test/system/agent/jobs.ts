@@ -20,5 +20,5 @@ export const jobs: readonly Job[] = [
   { files: ['system/agent/released-state'], shards: ['default'] },
   { files: ['system/agent/vanilla'], shards: ['default'] },
   { files: ['system/agent/why'], shards: ['default'] },
-  { files: ['system/agent/why-hosts'], shards: ['default'] },
+  { files: ['system/agent/why-hosts'], shards: ['soaks'] },
 ]

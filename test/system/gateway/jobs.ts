@@ -4,8 +4,8 @@ import { against, type Job } from '../../runner/job.ts'
 /** The jobs of this folder. */
 export const jobs: readonly Job[] = [
   { files: ['system/gateway/bgp'], shards: ['default', 'faults'] },
-  { files: ['system/gateway/bgp-hosts'], shards: ['default', 'faults'] },
-  { files: ['system/gateway/bgp-virtual'], shards: ['default', 'faults'] },
+  { files: ['system/gateway/bgp-hosts'], shards: ['faults'] },
+  { files: ['system/gateway/bgp-virtual'], shards: ['faults'] },
   { files: ['system/gateway/forward-policy'], shards: ['default'] },
   { files: ['system/gateway/gateway'], shards: ['default'] },
   {
