@@ -37,7 +37,10 @@ async function runsWhenInstalled(
   const home = join(folder, name)
   mkdirSync(home)
   const install = 'npm install --no-audit --no-fund --prefer-offline --prefix "$@" 2>&1'
-  t.notRegex(run(home, 'sh', '-c', install, 'sh', home, ...words), /warn/i)
+  const output = run(home, 'sh', '-c', install, 'sh', home, ...words)
+  // Newer versions of npm ask the user to review every build from Git. Only the user can approve that.
+  const isFromGit = words.some((word) => word.startsWith('git+'))
+  t.notRegex(output, isFromGit ? /warn(?! install-scripts)/i : /warn/i)
   const programs = join(home, words.includes('--global') ? 'bin' : 'node_modules/.bin')
   t.regex(
     run(home, 'sh', '-c', `echo {} | CNI_COMMAND=VERSION ${programs}/midonet-cni`),
@@ -75,6 +78,6 @@ if (isLong)
 if (isLong)
   test.serial('npm installs both forms globally', async (t) => {
     t.timeout(900_000)
-    await runsWhenInstalled(t, 'global', '--global', await pack())
+    await runsWhenInstalled(t, 'global', '--global', '--ignore-scripts', await pack())
     await runsWhenInstalled(t, 'global-git', '--global', `git+file://${clone}`)
   })
