@@ -12,7 +12,7 @@ export function listContainersFor(
 
 /** Looks up a local container by name. @throws DockerError */
 export async function findContainer(
-  docker: DockerMirror,
+  docker: Pick<DockerMirror, 'listContainers' | 'isExpected' | 'client'>,
   name: string,
 ): Promise<DockerContainer | 'stopped' | undefined> {
   // The name becomes part of a URL.

@@ -152,6 +152,10 @@ export function listStepText(
   names: Names,
 ): readonly string[] | undefined {
   const step = typedSteps[at]
+  const before = typedSteps[at - 1]
+  const isByRule = step?.code === 'drop' && ['rule-drop', 'rule-reject'].includes(step.reason)
+  if (isByRule && before?.code === 'rule-match' && listDirectionOf(before.chain.id) !== undefined)
+    return ['dropped: denied by the list']
   if (step === undefined || !('chain' in step) || !isOfPolicy(step.chain.id)) return undefined
   const direction = listDirectionOf(step.chain.id)
   if (direction === undefined) return []

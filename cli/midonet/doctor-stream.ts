@@ -2,9 +2,11 @@
  * The doctor's connectivity test: a TCP stream between two temporary containers. Each container is a process
  * in its own network namespace, which the agent attaches through CNI.
  */
+
 import { type ChildProcess, fork } from 'node:child_process'
 import { once } from 'node:events'
 import { statSync } from 'node:fs'
+import { doctorNetwork as network, doctorSubnets as subnets } from '../../text/doctor-names.ts'
 import type { Client } from '../client.ts'
 import type { EndpointRequest, EndpointResponse } from './doctor-endpoint.ts'
 import { CommandError } from './error.ts'
@@ -14,10 +16,6 @@ const limits = {
   /** The time limit for each request to an endpoint. */
   responseMs: 15_000,
 } as const
-
-/** Candidate subnets that are unlikely to be in use. The test network is internal. */
-const subnets = ['198.18.77.0/24', '198.19.77.0/24', '10.255.77.0/24'] as const
-const network = 'midonet-doctor'
 
 interface CheckResult {
   readonly state: 'ok' | 'problem' | 'not tried'

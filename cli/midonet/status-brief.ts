@@ -79,7 +79,7 @@ export function formatBrief(
   ]
   const others = shown.length + foot.length + gateways.length
   const left = limits.lines - head.length - others - 2
-  const endpointTable = tableOf(endpoints, isAll, cut)
+  const endpointTable = tableOf(endpoints, { isAll, isShort }, cut)
   return joinLines([
     ...head,
     ...(networks.length === 0 ? [] : ['', ...shown]),
@@ -112,7 +112,7 @@ function summaryOf(isReady: boolean, problems: number): string {
 /** Formats the containers as a table without empty columns. */
 function tableOf(
   endpoints: readonly EndpointStatus[],
-  isAll: boolean,
+  { isAll, isShort }: BriefOptions,
   cut: (text: string) => string,
 ): readonly string[] {
   const columns: readonly (readonly [string, (endpoint: EndpointStatus) => string])[] = [
@@ -122,6 +122,8 @@ function tableOf(
     ['ADDRESS', ({ address, address6, mac }) => (address ?? address6)?.split('/')[0] ?? mac],
     ['PUBLISHED', ({ published }) => published.map(shortPort).join(' ')],
     ['GROUPS', ({ groups }) => groups.join(',')],
+    // Scripts read the columns of a pipe.
+    ['POLICY', ({ policy = '' }) => (isShort ? policy : '')],
   ]
   const filled = columns.filter(([, cell]) => endpoints.some((one) => cell(one) !== ''))
   return table(

@@ -8,6 +8,7 @@ import type { DockerMirror } from '../../driver/engine/mirror.ts'
 import { findSelection } from '../../policy/selection.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
+import { isOfDoctor } from '../../text/doctor-names.ts'
 import { errorMessage } from '../../text/error.ts'
 import { lookUpNames, type Names, replaceIds } from '../../text/names.ts'
 import type { Change, Store } from '../../topology/store/store.ts'
@@ -102,7 +103,9 @@ export class EventRecorder {
     await Promise.all(this.#waiting.map(({ named }) => named))
     this.#flush(false)
     const { store, names } = this.#dependencies
-    const found = filter.name && findSelection(store, names, filter.name)
+    // A follower asks several times a second, mostly in vain.
+    const hasNews = filter.after !== this.#history.last
+    const found = hasNews && filter.name && findSelection(store, names, filter.name)
     // The events of a network already include those of its containers on it.
     const containers = found && found.kind !== 'network' ? found.containers : []
     return this.#history.list({ ...filter, type, containers }, this.#names)
@@ -123,7 +126,8 @@ export class EventRecorder {
   #flush(isForced: boolean): void {
     const first = isForced ? -1 : this.#waiting.findIndex(({ isReady }) => !isReady)
     const ready = this.#waiting.splice(0, first < 0 ? this.#waiting.length : first)
-    this.#history.add(ready.map((one) => this.#withNames(one)))
+    const events = ready.map((one) => this.#withNames(one))
+    this.#history.add(events.filter((one) => one.message !== undefined || !isOfDoctor(one.name)))
     if (first < 0) this.#deleted.clear()
   }
 

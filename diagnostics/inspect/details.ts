@@ -1,4 +1,5 @@
 /** The full description of a container, network, security group or load balancer. */
+
 import type {
   Connection,
   ContainerDetails,
@@ -8,6 +9,7 @@ import type {
   RecentConnections,
 } from '../../api/inspect-view.ts'
 import type { Names } from '../../text/names.ts'
+import { blockHas, parseAddress, parseBlock } from '../../topology/cidr.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { involves, publishedVips } from './connections.ts'
 import type { ClusterInventory } from './inventory.ts'
@@ -105,7 +107,9 @@ function describeContainer(
         .map(({ state }) => ({ id, balancer, name, vips: vips.map(({ text }) => text), state })),
     ),
   )
-  const isOwn = involves([container])
+  const isOfName = involves([container])
+  const isOnItsNetworks = isOnNetworksOf(inventory, container)
+  const isOwn = (one: Connection) => isOfName(one) && isOnItsNetworks(one)
   const isToPool = ({ server }: Connection) =>
     server.type === 'balancer' && memberships.some(({ id }) => id === server.pool)
   return {
@@ -115,6 +119,20 @@ function describeContainer(
     pools: memberships,
     ...recent(sources, (one) => isOwn(one) || isToPool(one)),
   }
+}
+
+/** Excludes the connections that an earlier container of the same name has had on other networks. */
+function isOnNetworksOf(
+  { networks }: ClusterInventory,
+  { endpoints }: ContainerSummary,
+): (one: Connection) => boolean {
+  const own = networks.filter(({ id }) => endpoints.some(({ bridge }) => bridge === id))
+  if (own.length === 0 || own.some(({ subnets }) => subnets.length === 0)) return () => true
+  const blocks = own.flatMap(({ subnets }) => subnets.flatMap((one) => parseBlock(one) ?? []))
+  return ({ src, dst }) =>
+    [src, dst]
+      .flatMap((text) => parseAddress(text) ?? [])
+      .some((address) => blocks.some((block) => blockHas(block, address)))
 }
 
 function recent(

@@ -15,14 +15,14 @@ import { describeDependence } from '../../text/problem/shares.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import type { Reports } from '../console/reports.ts'
 import { trafficOf } from '../console/traffic.ts'
-import { listContainersFor } from '../docker-lookup.ts'
+import { findContainer, listContainersFor } from '../docker-lookup.ts'
 import { describeObject } from './details.ts'
 import { type ClusterInventory, listContainersOf, listInventory } from './inventory.ts'
 import { idPrefixMin, lookUp, namesOf, unknownName } from './lookup.ts'
 
 /** The dependencies of the inspector. */
 export interface InspectorDependencies extends Pick<Core, 'store' | 'hostId' | 'names'> {
-  readonly docker: Pick<Core['docker'], 'refresh' | 'listContainers'>
+  readonly docker: Pick<Core['docker'], 'refresh' | 'listContainers' | 'isExpected' | 'client'>
   readonly forwarding: Pick<Core['forwarding'], 'call'>
 }
 
@@ -126,7 +126,12 @@ export class Inspector implements InspectSource {
     const [container, ...others] = running.filter(
       (one) => one.name === name || (name.length >= idPrefixMin && one.id.startsWith(name)),
     )
-    if (container === undefined) throw unknownName(inventory, request)
+    if (container === undefined) {
+      const isStopped =
+        isLocal && (await findContainer(this.#dependencies.docker, name)) === 'stopped'
+      if (!isStopped) throw unknownName(inventory, request)
+      throw new ApiError('NOT_FOUND', `container ${name} is not running; start it first`)
+    }
     if (others.length > 0)
       throw new ApiError('CONFLICT', `several container ids start with ${name}; give more digits`)
     const result = lookUp(inventory, { name: container.name, host })

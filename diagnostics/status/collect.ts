@@ -5,6 +5,7 @@ import type { Core } from '../../agent/core.ts'
 import type { Settings } from '../../agent/settings.ts'
 import { version } from '../../agent/version.ts'
 import type { StatusQuery } from '../../api/diagnostics.ts'
+import { listsText } from '../../api/inspect-text.ts'
 import { networkEgress } from '../../gateway/uplink/egress.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { orAfter } from '../../runtime/wait.ts'
@@ -155,6 +156,7 @@ function endpointsOf(store: Store, endpoints: readonly Endpoint[], names: Names)
     ),
     groups: endpoint.securityGroups ?? [],
     groupsLabel: endpoint.groupsLabel,
+    ...(endpoint.policy !== undefined && { policy: listsText(endpoint.policy) }),
   }))
 }
 

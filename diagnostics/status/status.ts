@@ -48,6 +48,8 @@ export interface EndpointStatus {
   readonly groups: readonly string[]
   /** The verbatim value of the container label that assigns the security groups. */
   readonly groupsLabel: string | undefined
+  /** The lists that it has, such as `ingress, egress`. Absent without a network policy. */
+  readonly policy?: string
 }
 
 /** The entry of a load balancer's virtual address in the status. */

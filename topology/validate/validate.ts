@@ -4,8 +4,10 @@
  * Only the changed objects and their dependents are checked, so the cost of a commit does not grow with the
  * topology.
  */
+
 import { hostRemoved } from '../../text/problem/host.ts'
 import { TopologyError } from '../error.ts'
+import { parseMemberChain } from '../generated.ts'
 import type { Kind } from '../model.ts'
 import { claimsOf, referenceMark, referencesOf } from '../references.ts'
 import { isEphemeral } from '../schema/host.ts'
@@ -87,13 +89,21 @@ const remedies: Partial<Record<Kind, string>> = {
 }
 
 function checkUnused(kind: Kind, id: string, outcome: Indexed): void {
-  for (const { kind: user, id: userId } of outcome.holders(referenceMark(kind, id))) {
+  for (const holder of outcome.holders(referenceMark(kind, id))) {
+    const { kind: user, id: userId } = userOf(holder, outcome)
     // Ephemeral objects expire, or their host deletes them when it notices the deletion.
     if (isEphemeral(user)) continue
     const remedy = remedies[user] ?? 'delete or change that object first'
     const message = `${kind} ${id} is in use by ${user} ${userId}; ${remedy}`
     throw new TopologyError('IN_USE', message)
   }
+}
+
+/** A container's generated rules mean nothing to the user, so a message names the container instead. */
+function userOf(holder: Entry, outcome: Indexed): Pick<Entry, 'kind' | 'id'> {
+  const chain = holder.kind === 'rule' ? outcome.get('rule', holder.id)?.chain : undefined
+  const member = outcome.get('endpoint', parseMemberChain(chain ?? '')?.endpoint ?? '')
+  return member === undefined ? holder : { kind: 'endpoint', id: member.id }
 }
 
 function entryOf<K extends Kind>({ kind, id, value }: Change<K>): Entry<K> | undefined {
