@@ -41,6 +41,8 @@ export interface ContainerQueries {
   noteOptions(endpoint: string, options: Readonly<Record<string, unknown>>): void
   /** Restores the lost options of a joining endpoint, or closes it and returns true. @throws DriverError */
   restoreOptions(endpoint: Endpoint): Promise<boolean>
+  /** Returns the derived MAC addresses that containers have as a fixed setting, also while they are stopped. */
+  fixedMacs(): ReadonlySet<string>
   /** Rejects a joining container whose DNS queries would leave its internal network. @throws DriverError */
   checkInternalDns(endpoint: Endpoint, network: Network): Promise<void>
   /** Returns the container names that the policies around a network need and the store lacks. Never rejects. */

@@ -31,6 +31,7 @@ import { PendingDeletions } from './pending-deletion.ts'
 import { followExposedPorts } from './plugin/port-info.ts'
 import { followPorts } from './plugin/ports.ts'
 import { endFinder } from './reconcile/cni.ts'
+import { followDeferredIpv6 } from './reconcile/deferred-ipv6.ts'
 import type { ReadSandbox } from './reconcile/finding.ts'
 import { followHostPeers, upgradeLists } from './reconcile/policies.ts'
 import { Reconciler, type ReconcilerTimers } from './reconcile/reconciler.ts'
@@ -133,6 +134,7 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   followStoredLists(scope, state, names)
   followSubnets(scope, state, passMs)
   followPorts(scope, state, names)
+  followDeferredIpv6(scope, state, docker)
   followReleases(scope, state)
   followExposedPorts(scope, state)
   const context = { ...state, containers }
@@ -169,6 +171,7 @@ function startQueries(
     },
     checkInternalDns: (endpoint, network) => engineDns.checkInternal(endpoint, network),
     restoreOptions: (endpoint) => restorer.restore(endpoint),
+    fixedMacs: () => restorer.fixedMacs,
     expectsLabel: () => labels.expectsLabel(),
     findNames: (network) => nameSync.joining.find(state, network),
     prepareNames: (network) => nameSync.prepareNames(network),

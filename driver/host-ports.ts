@@ -50,6 +50,7 @@ interface Reservation {
 export class HostPorts {
   readonly #resolvePort: PortResolver
   readonly #held = new Map<string, Reservation>()
+  readonly #deferred = new Map<string, readonly PortMapping[]>()
   readonly #max = Math.floor(openFilesMax() * limits.share)
   /** Each connection has two descriptors, and remote clients must not be able to use up those of the agent. */
   readonly #slots = new ProxySlots(this.#max / 2)
@@ -65,6 +66,17 @@ export class HostPorts {
   /** The host ports whose proxy has recently had no room for a connection. */
   get crowded(): readonly number[] {
     return this.#slots.full.list(performance.now())
+  }
+
+  /** By endpoint, the mappings that get the IPv6 wildcard once their container runs (reconcile/deferred-ipv6.ts). */
+  get deferred(): ReadonlyMap<string, readonly PortMapping[]> {
+    return this.#deferred
+  }
+
+  /** Replaces the deferred mappings of an endpoint. */
+  deferIpv6(endpoint: string, mappings: readonly PortMapping[]): void {
+    if (mappings.length === 0) this.#deferred.delete(endpoint)
+    else this.#deferred.set(endpoint, mappings)
   }
 
   /** Reserves the ports of a mapping. On failure, reserves nothing and returns the reason in Docker's wording. */

@@ -65,7 +65,9 @@ export const requests = {
   container: z.object({
     Name: text,
     HostsPath: text.nullish(),
-    Config: z.object({ Labels: z.record(z.string(), z.string()).nullish() }).nullish(),
+    Config: z
+      .object({ Labels: z.record(z.string(), z.string()).nullish(), MacAddress: text.nullish() })
+      .nullish(),
     NetworkSettings: z
       .object({
         Networks: z
@@ -75,6 +77,7 @@ export const requests = {
               .object({
                 NetworkID: text.nullish(),
                 EndpointID: text.nullish(),
+                DesiredMacAddress: text.nullish(),
                 Aliases: z.array(z.string()).nullish(),
                 DNSNames: z.array(z.string()).nullish(),
                 DriverOpts: z.record(z.string(), z.string()).nullish(),

@@ -27,6 +27,7 @@ import { affectedRouters } from './uplink/affected.ts'
 import { hostOnlyNetworks, subnetsOf, toCidr } from './uplink/link.ts'
 import { routersOverlapping } from './uplink/routed-subnet.ts'
 import {
+  findHidingSubnet,
   interfaceFor,
   missingUplinks,
   needsPlan,
@@ -80,6 +81,8 @@ export class GatewayReconciler {
   #retained: ReadonlySet<string> = new Set()
   /** By router, the subnets that conflict with a network of the host, each with that network's interface. */
   readonly #conflicts = new Map<string, ReadonlyMap<string, string>>()
+  /** By router, the subnet of an uplink that hides a link-local service. */
+  readonly #hiding = new Map<string, string>()
   /** The UDP ports whose conntrack entries must be flushed once the new rules are applied. */
   readonly #remappedPorts = new Set<number>()
   /** The same for TCP. An unanswered SYN would otherwise reach the next container with the old target's address. */
@@ -137,6 +140,9 @@ export class GatewayReconciler {
     return [
       ...this.#firewalls.problems,
       ...findSourceProblems(sources, this.#dependencies.links),
+      ...[...this.#hiding].map(
+        ([router, subnet]): Problem => ({ code: 'uplink-hides-service', router, subnet }),
+      ),
       ...conflicts.map(
         ([subnet, name]): Problem => ({ code: 'host-route-conflict', subnet, interface: name }),
       ),
@@ -308,6 +314,11 @@ export class GatewayReconciler {
     ]
       .filter(isLinkLocalUse)
       .map(toCidr)
+    for (const router of routers) {
+      const subnet = findHidingSubnet(store, hostId, router, linkLocal)
+      if (subnet === undefined) this.#hiding.delete(router)
+      else this.#hiding.set(router, subnet)
+    }
     const hostState = { retained: this.#retained, foreign, linkLocal }
     if (!needsPlan(store, hostId, hostState, routers)) return false
     // The links are created first, because the datapath attaches them as soon as it sees their bindings.

@@ -47,6 +47,11 @@ export function routerPortMark(macOrAddress: string): string {
   return `router port ${macOrAddress}`
 }
 
+/** Returns the mark of the object that uses an interface of a host. */
+export function interfaceMark(host: string, name: string): string {
+  return `interface ${host} ${name}`
+}
+
 /** Returns the mark of the port that has a tunnel key. */
 export function tunnelKeyMark(key: number): string {
   return `tunnel key ${key}`
@@ -325,7 +330,7 @@ function nameClaims(kind: Kind, name: string | undefined): readonly Claim[] {
 }
 
 function interfaceClaims(bound: { host: string; interface: string }): readonly Claim[] {
-  const mark = `interface ${bound.host} ${bound.interface}`
+  const mark = interfaceMark(bound.host, bound.interface)
   const problem = `interface ${bound.interface} of host ${bound.host} is in use; remove its binding first`
   return [{ mark, problem }]
 }

@@ -131,7 +131,8 @@ function canFetch(): boolean {
     close(loadProgram('midonet_probe', { ...a.finish(), functions: [] }, {}))
     return true
   } catch (error) {
-    if (error instanceof DatapathError) return false
+    // The verifier rejects an unknown instruction with EINVAL, and a compiler with ENOTSUPP.
+    if (error instanceof DatapathError && ['EINVAL', 'ENOTSUPP'].includes(error.code)) return false
     throw error
   }
 }

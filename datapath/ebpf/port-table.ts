@@ -11,7 +11,13 @@ import { DatapathError, type Vport } from '../datapath.ts'
 import type { HostEvent, MonitoredLinks } from '../link.ts'
 import { borrow, isOwn, restore } from '../linux/interface-restore.ts'
 import { NetlinkError, type NetlinkSocket } from '../linux/netlink.ts'
-import { disableIpv6, disableLro, raiseLink, readPeerMac } from '../linux/rtnetlink.ts'
+import {
+  disableIpv6,
+  disableLro,
+  hasXdpProgram,
+  raiseLink,
+  readPeerMac,
+} from '../linux/rtnetlink.ts'
 import type { ExistingPort } from './adopt.ts'
 import { attach, detach, findAttached, isPreempted, type Loaded, promote } from './attach.ts'
 import type { BpfMap } from './bpf.ts'
@@ -266,10 +272,13 @@ export class PortTable {
     const { links, name, programs } = this.#dependencies
     const vport = this.#ports.get(index)?.vport
     this.preempted.delete(index)
+    if (vport === undefined) return
     // Most ports run the current program first with tcx, which one system call shows.
-    if (vport === undefined || listTcx(index, 'ingress')?.[0] === programs.port.id) return
-    if (findAttached(links, index, name) === undefined) this.#forget(index)
-    else if (isOwn(vport.name) && isPreempted(links, index, name)) this.preempted.add(index)
+    const isFirst = listTcx(index, 'ingress')?.[0] === programs.port.id
+    if (!isFirst && findAttached(links, index, name) === undefined) this.#forget(index)
+    else if (!isOwn(vport.name)) return
+    else if (hasXdpProgram(links, index) || (!isFirst && isPreempted(links, index, name)))
+      this.preempted.add(index)
   }
 
   #take(index: number, interfaceName: string): Vport {

@@ -3,10 +3,11 @@
  * from linux/rtnetlink.h and linux/if_link.h unless noted.
  */
 
-import { readFileSync, writeFileSync } from 'node:fs'
+import { readFileSync, writeFileSync, writeSync } from 'node:fs'
 import { formatMac, parseCidr, parseMac } from '../../packet/address.ts'
 import { parseCidr6 } from '../../packet/address6.ts'
 import { writeU32, writeU48 } from '../../packet/bytes.ts'
+import { errorMessage } from '../../text/error.ts'
 import {
   type HostRoute,
   type InterfaceAddress,
@@ -54,9 +55,11 @@ const ifla = {
   info: 18,
   stats64: 23,
   peerNamespace: 37,
+  xdp: 43,
   /** IFLA_TARGET_NETNSID: the namespace that a request is about. */
   namespace: 46,
 }
+const xdpAttached = 2
 const infoKind = 1
 const infoData = 2
 const vethInfoPeer = 1 // linux/veth.h
@@ -268,8 +271,10 @@ export function disableLro(name: string): void {
   try {
     if (readFileSync(file, 'utf8').trim() !== '0') return
     for (const value of ['1', '0']) writeFileSync(file, value)
-  } catch {
-    // The interface has no IPv4, or /proc is read-only. Few cards have this offload on.
+  } catch (error) {
+    // The port works without this, and few cards have the offload on. The worker cannot use console.error.
+    const remedy = `run ethtool -K ${name} lro off`
+    writeSync(2, `midonet: warning: cannot turn off LRO (${errorMessage(error)}); ${remedy}\n`)
   }
 }
 
@@ -288,6 +293,13 @@ export function listLinks(socket: NetlinkSocket): readonly Link[] {
 /** Returns the raw link message, for `decodeTransmitDrops`. */
 export function queryLink(socket: NetlinkSocket, index: number): NetlinkMessage | undefined {
   return socket.query('read link', message.getLink, linkHeader(index))[0]
+}
+
+/** Returns whether a link runs an XDP program. @throws NetlinkError */
+export function hasXdpProgram(socket: NetlinkSocket, index: number): boolean {
+  const payload = queryLink(socket, index)?.payload
+  const xdp = payload && findAttribute(decodeAttributes(payload.subarray(16)), ifla.xdp)
+  return xdp !== undefined && (findAttribute(decodeAttributes(xdp), xdpAttached)?.[0] ?? 0) !== 0
 }
 
 /** Sets a link up with an MTU and a transmit queue of `queueLength` packets. @throws NetlinkError */

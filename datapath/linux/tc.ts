@@ -101,7 +101,7 @@ export function findFilter(
   direction: Direction,
 ): Filter | undefined {
   for (const reply of listFilters(socket, index, direction)) {
-    if (readWord(reply, 16) !== info) continue
+    if (readWord(reply, 16) !== info || readWord(reply, 8) !== handle) continue
     const attributes = decodeAttributes(reply.subarray(20))
     const options = findAttribute(attributes, tca.options)
     if (payloadText(findAttribute(attributes, tca.kind)) !== 'bpf' || !options) continue
@@ -130,9 +130,10 @@ export function hasOtherFilters(socket: NetlinkSocket, index: number, name: stri
 
 /** Returns whether another ingress filter runs before MidoNet's. @throws NetlinkError */
 export function hasEarlierFilter(socket: NetlinkSocket, index: number): boolean {
-  return listFilters(socket, index, 'ingress').some(
-    (reply) => (readWord(reply, 16) ?? info) >>> 16 < info >>> 16,
-  )
+  const filters = listFilters(socket, index, 'ingress')
+  // The kernel lists filters in the order in which they run. The entry without a handle only opens a priority.
+  const own = filters.findIndex((one) => readWord(one, 16) === info && readWord(one, 8) === handle)
+  return filters.slice(0, Math.max(own, 0)).some((one) => readWord(one, 8) !== 0)
 }
 
 function listFilters(

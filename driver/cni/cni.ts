@@ -23,12 +23,13 @@ import { siblingsOf } from '../../topology/referrers.ts'
 import type { Revision } from '../../topology/store/store.ts'
 import { type DriverContext, settle } from '../context.ts'
 import { within } from '../error.ts'
-import { bindEndpoint, linkNames, requireNetwork } from '../model/endpoint/endpoint.ts'
+import { bindEndpoint, requireNetwork } from '../model/endpoint/endpoint.ts'
+import { linkOf } from '../model/endpoint/link-names.ts'
 import { gatewaysFor } from '../model/network/network.ts'
 import { takenByHost } from '../model/network/subnet.ts'
 import { hostAddressesOf } from '../model/policy/host-peers.ts'
 import { requireChain } from '../model/policy/security-group.ts'
-import { removeLinks } from '../plugin/join.ts'
+import { removeLinks, touchEndpoint } from '../plugin/join.ts'
 import { publishPorts } from '../plugin/ports.ts'
 import { type PortRequest, readHostAddress } from '../request.ts'
 import { checkAttachment } from './check.ts'
@@ -154,8 +155,7 @@ function add(
   const config = readCniConfig(request.config)
   const requested = readRequestedSettings(config, request)
   const id = idOf(context, request)
-  context.recent.touch(id)
-  context.recent.touch(linkNames(id).host)
+  touchEndpoint(context, id)
   context.recent.touch(networkId(context.host, request.network))
   return context.locks.take(id, async () => {
     const container = open(need('netns', request.netns))
@@ -222,7 +222,8 @@ async function storeAndBind(
   plan: AttachmentPlan,
 ): Promise<{ readonly endpoint: Endpoint; readonly revision: Revision }> {
   const { host, request, ifname, netns } = plan
-  const link = linkNames(attachmentId(host, request.network, plan.container, ifname)).host
+  const id = attachmentId(host, request.network, plan.container, ifname)
+  const link = linkOf(store, { id, host })
   const createPair = (mtu: number) => {
     links.remove(link)
     container.createVeth({ name: link, peerName: ifname, mtu })
@@ -235,7 +236,8 @@ async function storeAndBind(
     if (mtu === knownMtu) bindEndpoint(draft, endpoint, link, netns)
     return { endpoint, mtu }
   })
-  const { endpoint, mtu } = stored.value
+  const { mtu } = stored.value
+  const endpoint = { ...stored.value.endpoint, interface: link }
   if (mtu === knownMtu) return { endpoint, revision: stored.revision }
   createPair(mtu)
   const { revision } = await store.transact((draft) => bindEndpoint(draft, endpoint, link, netns))
@@ -322,13 +324,13 @@ function gatewaysOf(network: Network, endpoint: Endpoint) {
 }
 
 function resultOf(
-  { links }: DriverContext,
+  { store, links }: DriverContext,
   { request, config }: AddOperation,
   endpoint: Endpoint,
   network: Network,
   routes: readonly CniRoute[],
 ): CniResult {
-  const name = linkNames(endpoint.id).host
+  const name = linkOf(store, endpoint)
   const { mtu } = network
   const gateways = config.isDefaultGateway || request.ipam ? gatewaysOf(network, endpoint) : {}
   return {
@@ -375,7 +377,9 @@ async function detach(context: DriverContext, id: string, keepsPorts = false): P
           if (keepsPorts) handOverPorts(draft, context.links, id)
           return removeAttachment(draft, id)
         })
-  removeLinks(context, [...new Set([...value, linkNames(id).host])])
+  // A failed ADD may have created the pair without storing the endpoint.
+  const unstored = linkOf(context.store, { id, host: context.host })
+  removeLinks(context, [...new Set([...value, unstored])])
 }
 
 function check(context: DriverContext, request: CniRequest, open: Opened): void {

@@ -3,11 +3,13 @@
  * The attachment with the default route publishes them, because the replies leave through it. Later attachments get
  * default routes with higher metrics, so the oldest remaining one takes over.
  */
+
 import type { Endpoint, PortMapping } from '../../topology/model.ts'
 import { siblingsOf } from '../../topology/referrers.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import type { DriverContext } from '../context.ts'
-import { collides, linkNames, publish } from '../model/endpoint/endpoint.ts'
+import { collides, publish } from '../model/endpoint/endpoint.ts'
+import { linkNames } from '../model/endpoint/link-names.ts'
 import { inheritPorts } from '../model/ports/port-handover.ts'
 
 /** Above the metrics of netavark's bridges and of IPv6's default. */
@@ -16,8 +18,8 @@ const firstMetric = 2_000
 type Links = DriverContext['links']
 
 /** Returns the metric of an attachment's reserve routes. The kernel numbers its links in ascending order. */
-export function metricOf(links: Links, { id }: Pick<Endpoint, 'id'>): number {
-  return firstMetric + (links.find(linkNames(id).host)?.index ?? 0)
+export function metricOf(links: Links, { id, interface: link }: Endpoint): number {
+  return firstMetric + (links.find(link ?? linkNames(id).host)?.index ?? 0)
 }
 
 function attachmentsBeside(reader: Reader, endpoint: Endpoint): readonly Endpoint[] {

@@ -26,7 +26,7 @@ import {
   type ModificationTimes,
   type NamedContainer,
 } from '../engine/named-container.ts'
-import { linkNames } from '../model/endpoint/endpoint.ts'
+import { linkNames } from '../model/endpoint/link-names.ts'
 import { attachBalancers, balancedNetworks, candidateNetworks } from '../model/network/balancer.ts'
 import { type HostEntry, hasEntries, type LockFile, updateFile, withEntries } from './hosts-file.ts'
 import { JoiningNames } from './joining-names.ts'

@@ -27,6 +27,8 @@ export interface NamedContainer {
     readonly names: readonly string[]
     /** The options of the endpoint. */
     readonly options?: Readonly<Record<string, string>>
+    /** The MAC address that the container's settings request. */
+    readonly fixedMac?: string
   }[]
 }
 
@@ -43,6 +45,7 @@ export function readContainer(id: string, description: unknown): NamedContainer 
     name,
     endpoint: one?.EndpointID ?? '',
     ...(one?.DriverOpts && { options: one.DriverOpts }),
+    ...withFixedMac(one?.DesiredMacAddress || Config?.MacAddress),
     // Docker 24 and earlier list only aliases.
     names: [
       ...new Set([
@@ -58,6 +61,10 @@ export function readContainer(id: string, description: unknown): NamedContainer 
   const hash = Config?.Labels?.['com.docker.compose.config-hash']
   const compose = service && hash ? { compose: { service, hash } } : {}
   return { id, name: containerName, hostsPath: HostsPath || undefined, networks, ...compose }
+}
+
+function withFixedMac(mac: string | null | undefined): { fixedMac?: string } {
+  return mac ? { fixedMac: mac.toLowerCase() } : {}
 }
 
 /**

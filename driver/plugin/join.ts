@@ -13,11 +13,11 @@ import { atStrictest } from '../../topology/policy/stored.ts'
 import { type DriverContext, limits, settle } from '../context.ts'
 import {
   bindEndpoint,
-  linkNames,
   requireEndpoint,
   requireNetwork,
   unbindEndpoint,
 } from '../model/endpoint/endpoint.ts'
+import { linkOf, peerOf } from '../model/endpoint/link-names.ts'
 import { gatewaysFor, siblingRoutes } from '../model/network/network.ts'
 import { interfacePrefixOf } from '../model/options/docker-option.ts'
 import { putNames } from '../model/policy/peers.ts'
@@ -29,8 +29,7 @@ import { readRequest, requests } from '../request.ts'
 export async function joinCall(context: DriverContext, body: unknown): Promise<object> {
   const request = readRequest('Join', requests.join, body)
   const id = request.EndpointID
-  context.recent.touch(id)
-  context.recent.touch(linkNames(id).host)
+  touchEndpoint(context, id)
   return context.locks.take(id, async () => {
     // An endpoint may join again. An empty transaction commits the unbinding that its Leave has deferred.
     if (context.store.get('endpoint', id)?.sandbox !== undefined)
@@ -43,10 +42,17 @@ export async function joinCall(context: DriverContext, body: unknown): Promise<o
     const own = isClosed ? created : endpoint
     checkProxyUse(context.store, { ...own, sandbox: request.SandboxKey || undefined }, network)
     await context.containers.checkInternalDns(atStrictest(own), network)
-    await attach(context, endpoint, network, request.SandboxKey || undefined)
+    const link = linkOf(context.store, endpoint)
+    await attach(context, endpoint, network, link, request.SandboxKey || undefined)
     context.containers.prepareNames(network)
-    return joinResponse(context, endpoint, network)
+    return joinResponse(context, endpoint, network, link)
   })
+}
+
+/** Keeps the reconciler away from an endpoint and its link while a call is in progress. */
+export function touchEndpoint({ store, host, recent }: DriverContext, id: string): void {
+  recent.touch(id)
+  recent.touch(linkOf(store, store.get('endpoint', id) ?? { id, host }))
 }
 
 /** Records the sandbox, and creates and binds the veth pair if it is missing. Rolls back if a step fails. */
@@ -54,17 +60,17 @@ async function attach(
   context: DriverContext,
   endpoint: Endpoint,
   network: Network,
+  link: string,
   sandbox: string | undefined,
 ): Promise<void> {
   const { store, links } = context
-  const link = linkNames(endpoint.id).host
   const isBound =
     endpoint.interface !== undefined &&
     links.find(endpoint.interface) !== undefined &&
     store.get('binding', endpoint.id) !== undefined
   if (isBound && endpoint.sandbox === sandbox) return settle(context, store.revision)
   try {
-    if (!isBound) createPair(links, endpoint, network)
+    if (!isBound) createPair(links, link, endpoint.mac, network)
     const names = await context.containers.findNames(network)
     const { revision } = await store.transact((draft) => {
       for (const one of names)
@@ -87,13 +93,8 @@ async function attach(
  * Creates an endpoint's veth pair, which must exist before the datapath sees its binding. It does not first check
  * for an old pair, because netlink requests are slow on a busy host.
  */
-export function createPair(
-  links: Links,
-  { id, mac }: Pick<Endpoint, 'id' | 'mac'>,
-  { mtu }: Network,
-): void {
-  const names = linkNames(id)
-  const request = { name: names.host, peerName: names.peer, peerMac: mac, mtu }
+export function createPair(links: Links, name: string, mac: string, { mtu }: Network): void {
+  const request = { name, peerName: peerOf(name), peerMac: mac, mtu }
   try {
     links.createVeth(request)
   } catch (error) {
@@ -105,10 +106,15 @@ export function createPair(
   }
 }
 
-function joinResponse({ store }: DriverContext, endpoint: Endpoint, network: Network): object {
+function joinResponse(
+  { store }: DriverContext,
+  endpoint: Endpoint,
+  network: Network,
+  link: string,
+): object {
   const response = {
     InterfaceName: {
-      SrcName: linkNames(endpoint.id).peer,
+      SrcName: peerOf(link),
       DstPrefix: interfacePrefixOf(network),
     },
   }
@@ -138,8 +144,7 @@ function joinResponse({ store }: DriverContext, endpoint: Endpoint, network: Net
  */
 export function leaveCall(context: DriverContext, body: unknown): object {
   const { EndpointID } = readRequest('Leave', requests.endpointRef, body)
-  context.recent.touch(EndpointID)
-  context.recent.touch(linkNames(EndpointID).host)
+  touchEndpoint(context, EndpointID)
   const { store, warn } = context
   // The lock orders the transaction, but is released at once, so that DeleteEndpoint can share the commit.
   void context.locks.take(EndpointID, async () => {

@@ -19,9 +19,9 @@ import {
   type EndpointPlan,
   holderOf,
   isAllocatedHere,
-  linkNames,
   macOfPlan,
 } from '../model/endpoint/endpoint.ts'
+import { linkOf, peerOf } from '../model/endpoint/link-names.ts'
 import { clearSubnets } from '../model/endpoint/reclaim.ts'
 import { resolveName } from '../model/network/attach.ts'
 import { withHostAccess } from '../model/network/host-access.ts'
@@ -174,13 +174,13 @@ async function createEndpointCall(context: DriverContext, body: unknown): Promis
     address: readAddress(request.Interface?.Address),
     address6,
     mac: readMac(given),
+    fixedMacs: context.containers.fixedMacs(),
     ...options,
     defaultEgress: context.defaultEgress,
     usesDnsProxy: startsWithProxy(readDnsServers(request.Options), address6 !== undefined),
     hostAddresses: hostAddressesOf(context.links),
   }
   context.recent.touch(plan.id)
-  for (const name of Object.values(linkNames(plan.id))) context.recent.touch(name)
   const endpoint = await context.locks.take(plan.id, () => addEndpoint(context, plan))
   context.containers.noteOptions(endpoint.id, request.Options)
   rememberExposedPorts(context, endpoint, request.Options)
@@ -195,9 +195,9 @@ async function addEndpoint(context: DriverContext, plan: EndpointPlan): Promise<
   const mayBeLabelled =
     isNew && plan.securityGroups.length === 0 && (await context.containers.expectsLabel())
   const network = isNew ? store.get('network', plan.network) : undefined
-  const link = linkNames(plan.id).host
-  if (network !== undefined)
-    createPair(context.links, { id: plan.id, mac: macOfPlan(plan) }, network)
+  const link = linkOf(store, plan)
+  for (const name of [link, peerOf(link)]) context.recent.touch(name)
+  if (network !== undefined) createPair(context.links, link, macOfPlan(plan), network)
   try {
     const { value } = await store.transact((draft) => {
       const stale = clearHolders(draft, context.host, plan)

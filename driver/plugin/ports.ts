@@ -1,11 +1,13 @@
 /** The ProgramExternalConnectivity and RevokeExternalConnectivity calls. Port mappings are stored in the endpoint. */
 
+import type { Links } from '../../datapath/link.ts'
 import { idle } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onStore } from '../../runtime/trigger.ts'
 import { errorMessage } from '../../text/error.ts'
 import { displayName, type Names } from '../../text/names.ts'
 import type { Endpoint, PortMapping } from '../../topology/model.ts'
+import { everyAddress, everyIpv4 } from '../../topology/published.ts'
 import { publisherMark } from '../../topology/references.ts'
 import { marked } from '../../topology/referrers.ts'
 import type { Change, Revision } from '../../topology/store/store.ts'
@@ -27,7 +29,7 @@ import {
 } from '../request.ts'
 
 /** The lock key that serializes host port selection. It cannot collide with a Docker id. */
-const portSelectionKey = '/port-selection'
+export const portSelectionKey = '/port-selection'
 
 /** The timeout for revoking ports. A container must be able to stop even if the host's rules cannot be changed. */
 const revokeMs = 2_000
@@ -69,7 +71,15 @@ export async function publishPorts(
       for (const request of placed.unserved) handleUnserved(context, endpoint, request)
       const reserve = async (one: PortMapping) =>
         isBoundByRuntime ? undefined : ports.reserve(one)
-      const chosen = await chooseMappings(store, endpoint, placed.requests, reserve)
+      const defers = placed.requests.map((one) => mustDeferIpv6(context.links, endpoint, one))
+      const requests = placed.requests.map((one, at) =>
+        defers[at] ? { ...one, hostAddress: everyIpv4 } : one,
+      )
+      const chosen = await chooseMappings(store, endpoint, requests, reserve)
+      ports.deferIpv6(
+        endpoint.id,
+        chosen.filter((_, at) => defers[at]),
+      )
       return await store.transact((draft) => {
         publish(draft, endpoint.id, chosen)
         if (hasOtherGateway6) takeOverIpv4(draft, endpoint.id)
@@ -88,6 +98,22 @@ export async function publishPorts(
     await releaseUnusedPorts(context)
     throw error
   }
+}
+
+/**
+ * Returns whether a request must leave the IPv6 wildcard free until its container runs. Docker joins networks in any
+ * order, and binds that wildcard for an IPv6-only bridge without asking this driver to release it.
+ */
+function mustDeferIpv6(links: Links, endpoint: Endpoint, request: PortRequest): boolean {
+  if (endpoint.cni !== undefined || endpoint.address6 !== undefined) return false
+  if (request.protocol !== 'tcp' || request.hostAddress !== everyAddress) return false
+  return links
+    .addresses6()
+    .filter(
+      ({ interface: name, cidr }) =>
+        !cidr.startsWith('fe80:') && links.find(name)?.kind === 'bridge',
+    )
+    .some(({ interface: name }) => !links.addresses().some((one) => one.interface === name))
 }
 
 /**
@@ -138,7 +164,8 @@ export async function releaseUnusedPorts(context: DriverState): Promise<void> {
   await context.locks.take(portSelectionKey, async () => retainPublishedPorts(context))
 }
 
-function retainPublishedPorts(context: DriverState): void {
+/** The same, for a caller that holds the lock. */
+export function retainPublishedPorts(context: DriverState): void {
   context.ports.retainOnly(publishedHere(context))
 }
 

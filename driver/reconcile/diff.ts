@@ -5,7 +5,7 @@ import { isVethName, peerVethName } from '../../text/interface-name.ts'
 import type { Address, Endpoint, Network, Pool } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
 import { type DockerNetwork, isDriver } from '../engine/docker.ts'
-import { linkNames } from '../model/endpoint/endpoint.ts'
+import { linkNames, peerOf } from '../model/endpoint/link-names.ts'
 import { globalSpace } from '../plugin/ipam-driver.ts'
 import { findAttachments } from './cni.ts'
 import type { Finding, Snapshot } from './finding.ts'
@@ -204,10 +204,10 @@ function findLinks(snapshot: Snapshot): Finding[] {
       .filter((binding) => binding.host === snapshot.host)
       .map((binding) => binding.interface),
   )
-  for (const { id, interface: link } of endpointsHere(snapshot)) {
+  for (const { interface: link } of endpointsHere(snapshot)) {
     if (link === undefined) continue
     used.add(link)
-    used.add(linkNames(id).peer)
+    used.add(peerOf(link))
   }
   for (const { endpoints } of snapshot.docker ?? [])
     for (const { id } of endpoints) used.add(linkNames(id).host)

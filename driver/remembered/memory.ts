@@ -3,10 +3,12 @@
  * what Docker knows, which lacks restored options. The copy of a Compose service is recognized by its name and the hash
  * of its configuration. The name is needed because an image can set any label.
  */
+
 import type { Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { fromJsonLines, readIfExists, toJsonLines, writeAtomic } from '../../text/file.ts'
 import type { NamedContainer } from '../engine/named-container.ts'
+import { isDerivedMac } from '../model/endpoint/mac.ts'
 import { isEmpty, lostOptions, type Options, protectionsOf } from './options.ts'
 
 const limits = {
@@ -32,6 +34,8 @@ export interface Remembered {
   readonly network: string
   readonly options: Options
   readonly declared?: Declared | undefined
+  /** A fixed MAC address that the driver could also derive for another container. Updaters leave such settings. */
+  readonly mac?: string | undefined
   /** The Unix time in milliseconds at which the container was deleted. */
   readonly deletedMs?: number
 }
@@ -82,7 +86,7 @@ export class OptionMemory {
   /** Adds the options that Docker has for a container. */
   record({ id: container, name, compose, networks }: NamedContainer): void {
     this.#load()
-    for (const { name: network, names, options: given } of networks) {
+    for (const { name: network, names, options: given, fixedMac } of networks) {
       const key = `${container} ${network}`
       const own = protectionsOf(given)
       const before = this.#remembered.get(key)
@@ -98,8 +102,13 @@ export class OptionMemory {
       }
       const earlier = before?.options ?? declared?.options ?? {}
       const options = protectionsOf({ ...lostOptions(earlier, own), ...own })
-      const next = { ...before, container, network, options, declared }
-      if (isEmpty(options) || JSON.stringify(next) === JSON.stringify(before)) continue
+      const mac = fixedMac !== undefined && isDerivedMac(fixedMac) ? fixedMac : before?.mac
+      const next = { ...before, container, network, options, declared, mac }
+      if (
+        (isEmpty(options) && mac === undefined) ||
+        JSON.stringify(next) === JSON.stringify(before)
+      )
+        continue
       this.#remembered.set(key, next)
       this.#change()
     }

@@ -100,6 +100,11 @@ export class OptionRestorer {
     })
   }
 
+  /** The derived MAC addresses that containers have as a fixed setting. */
+  get fixedMacs(): ReadonlySet<string> {
+    return new Set(this.#memory.list().flatMap(({ mac }) => mac ?? []))
+  }
+
   /** Notes the options of a new endpoint, which Join does not repeat. */
   noteOptions(endpoint: string, options: Readonly<Record<string, unknown>>): void {
     this.#given.set(endpoint, protectionsOf(options))

@@ -161,6 +161,18 @@ function mustMove(reader: Reader, uplink: Uplink, linkLocal: readonly Cidr[]): b
   return hidesService(uplink, linkLocal) && !hasUserObjects(reader, uplink.id)
 }
 
+/** Returns the subnet of a router's uplink if it hides a link-local service and cannot move. */
+export function findHidingSubnet(
+  reader: Reader,
+  host: string,
+  router: string,
+  linkLocal: readonly Cidr[],
+): string | undefined {
+  const uplink = uplinkOn(reader, host, router)
+  if (uplink === undefined || !hidesService(uplink, linkLocal)) return undefined
+  return hasUserObjects(reader, uplink.id) ? uplink.hostAddress : undefined
+}
+
 function createUplink(draft: Draft, host: string, router: string, taken: readonly Cidr[]): void {
   const { id, interface: name, hostMac } = namesFor(host, router)
   const network = chooseNetwork(draft, { id, host, routers: [router] }, taken)

@@ -5,8 +5,8 @@ import {
   createEndpoint,
   deleteEndpoint,
   type EndpointPlan,
-  linkNames,
 } from '../../driver/model/endpoint/endpoint.ts'
+import { linkNames } from '../../driver/model/endpoint/link-names.ts'
 import { createNetwork } from '../../driver/model/network/network.ts'
 import { readNetworkOptions } from '../../driver/model/options/options.ts'
 import { putNames } from '../../driver/model/policy/peers.ts'

@@ -1,7 +1,7 @@
 /** The calls of a Docker that starts after a power loss, and does not release what it had before. */
 import test, { type ExecutionContext } from 'ava'
 import { RecentCalls } from '../../driver/context.ts'
-import { linkNames } from '../../driver/model/endpoint/endpoint.ts'
+import { linkNames } from '../../driver/model/endpoint/link-names.ts'
 import { ipamCalls } from '../../driver/plugin/ipam-driver.ts'
 import { networkCalls } from '../../driver/plugin/network-driver.ts'
 import { contextOf, dockerId, endpointBody, hostId, networkBody, portsBody } from './agent.ts'

@@ -177,6 +177,7 @@ export function contextOn(store: Store, host: string, now = () => 0): MemoryCont
     containers: {
       expectsLabel: async () => false,
       noteOptions() {},
+      fixedMacs: () => new Set(),
       checkInternalDns: async () => {},
       restoreOptions: async () => false,
       hasRemovedSandbox: () => false,

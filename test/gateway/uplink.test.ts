@@ -3,7 +3,7 @@
 import test from 'ava'
 import { desiredState } from '../../gateway/host/desired.ts'
 import { chooseNetwork } from '../../gateway/uplink/addressing.ts'
-import { needsPlan, planUplinks } from '../../gateway/uplink/uplink.ts'
+import { findHidingSubnet, needsPlan, planUplinks } from '../../gateway/uplink/uplink.ts'
 import { contains, formatCidr, overlaps, parseCidr } from '../../packet/address.ts'
 import type { Draft, Store } from '../../topology/store/store.ts'
 import { withoutEgress } from '../../topology/uplink.ts'
@@ -424,4 +424,16 @@ test('no uplink hides the credentials of Amazon ECS, or the storage of Oracle Cl
     const id = ((address & 0xffff) >> 2).toString(16).padStart(8, '0')
     t.not(chooseNetwork(store, { id, host, routers: [] }, []), address - (address % 4))
   }
+})
+
+test('an uplink that a route of the user keeps over a service is found', async (t) => {
+  const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
+  await store.transact((draft) => planUplinks(draft, host, []))
+  const { id: port, router, hostAddress } = store.list('uplink')[0] ?? t.fail()
+  const used = [parseCidr(hostAddress) ?? t.fail()]
+  t.is(findHidingSubnet(store, host, router, used), undefined)
+  const route = { id: 'own', router, port, src: '0.0.0.0/0', dst: '10.7.0.0/16', weight: 1 }
+  await store.transact((draft) => draft.put('route', { ...route, action: 'port' }))
+  t.is(findHidingSubnet(store, host, router, used), hostAddress)
+  t.is(findHidingSubnet(store, host, router, []), undefined)
 })

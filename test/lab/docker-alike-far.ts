@@ -256,8 +256,12 @@ at mac ip link show eth0 | grep -o "02:42:00:00:$N:01" | sed "s/:$N:/:N:/"; gone
     `d network create -d $DRIVER --subnet 10.$N.25.0/24 $SIDE-update >/dev/null; NET=$SIDE-update
 run one; run two; mac=$(at two ip -br link show eth0 | awk '{ print $3 }'); gone one two
 run two --mac-address $mac; run three; run four
-page 10.$N.25.3 80; page 10.$N.25.4 80; gone two three four; d network rm $SIDE-update >/dev/null`,
-    'three\nfour',
+page 10.$N.25.3 80; page 10.$N.25.4 80
+# After a reboot, the container with the fixed address may be the last to start.
+d stop $SIDE-two $SIDE-three $SIDE-four >/dev/null
+for name in three four two; do d start $SIDE-$name 2>&1 >/dev/null | said; listens $name; done
+page 10.$N.25.2 80; gone two three four; d network rm $SIDE-update >/dev/null`,
+    'three\nfour\nthree',
   ],
   'a container shares the network of another': [
     "d run --rm --network container:$SIDE-web $image ip -o -4 addr show eth0 | awk '{ print $4 }'",

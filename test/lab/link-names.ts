@@ -1,5 +1,5 @@
 /** One name of each kind of interface that the agent creates on a host. */
-import { linkNames } from '../../driver/model/endpoint/endpoint.ts'
+import { linkNames } from '../../driver/model/endpoint/link-names.ts'
 import { datapathInterface, interfaceFor } from '../../gateway/uplink/uplink.ts'
 import { nameOf } from '../../simulator/compile/peer.ts'
 import { speakerInterface } from '../../topology/bgp.ts'

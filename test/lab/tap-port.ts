@@ -85,6 +85,19 @@ export class TapPort {
     return { frame: bytes.subarray(headerSize), stop: () => worker.terminate() }
   }
 
+  /** Receives `count` copies of an IPv4 frame on another thread, with consecutive source addresses. */
+  async flood(frame: Uint8Array, firstSource: number, count: number): Promise<void> {
+    const script = `const { workerData: { fd, frame, firstSource, count } } = require('node:worker_threads')
+      const { writeSync } = require('node:fs')
+      const bytes = Buffer.concat([Buffer.alloc(${headerSize}), frame])
+      for (let at = 0; at < count; at++) {
+        bytes.writeUInt32BE(firstSource + at, ${headerSize} + 26)
+        writeSync(fd, bytes)
+      }`
+    const workerData = { fd: this.#fd, frame, firstSource, count }
+    await once(new Worker(script, { eval: true, workerData }), 'exit')
+  }
+
   /** Returns the frames that the interface has sent since the previous call. */
   take(): readonly TapFrame[] {
     const { bytes, address, size } = scratch()

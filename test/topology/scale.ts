@@ -5,7 +5,8 @@
  * (fake-etcd.ts).
  */
 
-import { bindEndpoint, createEndpoint, linkNames } from '../../driver/model/endpoint/endpoint.ts'
+import { bindEndpoint, createEndpoint } from '../../driver/model/endpoint/endpoint.ts'
+import { linkNames } from '../../driver/model/endpoint/link-names.ts'
 import { createNetwork } from '../../driver/model/network/network.ts'
 import { readNetworkOptions } from '../../driver/model/options/options.ts'
 import { planUplinks } from '../../gateway/uplink/uplink.ts'

@@ -15,6 +15,9 @@ export const gatewayProblems = {
   'host-route-conflict': (p: { subnet: string; interface: string }) =>
     `subnet ${p.subnet} is also on interface ${p.interface} of this host, so the host cannot reach ` +
     'containers at these addresses; change one of the two subnets',
+  'uplink-hides-service': (p: { router: string; subnet: string }) =>
+    `the uplink of router ${p.router} has the address ${p.subnet}, which hides a link-local service from this ` +
+    'host; delete your routes and rules that refer to its port, so that it can move, and add them again',
   'source-address-missing': ({ address }: { address: string }) =>
     `a network uses ${address} as the source of its egress traffic, but this host no longer has that ` +
     'address, so replies may be lost; assign it to an interface again',

@@ -6,28 +6,27 @@
 
 import { hostCidr } from '../../../topology/cidr.ts'
 import { addressesOfEndpoint } from '../../../topology/endpoint.ts'
-import type { Endpoint } from '../../../topology/model.ts'
 import { staticEntryMark } from '../../../topology/references.ts'
 import { networksOverlapping, poolsOverlapping, referrers } from '../../../topology/referrers.ts'
 import type { Draft } from '../../../topology/store/store.ts'
 import { addressId } from '../../../topology/validate/pool.ts'
 import type { DriverContext } from '../../context.ts'
 import { releaseEndpoint } from '../network/network.ts'
-import { linkNames } from './endpoint.ts'
+import { linkOf } from './link-names.ts'
 
 /** Deletes the Docker endpoints of this host that have no container, with their addresses and published ports. */
 export async function clearAbandonedEndpoints(context: DriverContext): Promise<void> {
   const { store, links, host, recent } = context
   if (!context.containers.isDockerStarting()) return
-  const linkOf = ({ id, interface: link = linkNames(id).host }: Endpoint) => link
   const abandoned = referrers(store, 'endpoint', 'host', host).filter(
     (one) =>
       one.cni === undefined &&
       !recent.has(one.id) &&
-      (links.find(linkOf(one)) === undefined || context.containers.hasRemovedSandbox(one)),
+      (links.find(linkOf(store, one)) === undefined || context.containers.hasRemovedSandbox(one)),
   )
   if (abandoned.length === 0) return
-  for (const link of abandoned.map(linkOf)) if (links.find(link) !== undefined) links.remove(link)
+  for (const link of abandoned.map((one) => linkOf(store, one)))
+    if (links.find(link) !== undefined) links.remove(link)
   const { value: removed } = await store.transact((draft) => {
     const existing = abandoned.filter(({ id }) => draft.get('endpoint', id) !== undefined)
     for (const { id } of existing) releaseEndpoint(draft, id)

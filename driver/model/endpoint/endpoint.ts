@@ -3,9 +3,7 @@
  * While a container uses it, the port is bound to the host end of a veth pair.
  */
 
-import { createHash } from 'node:crypto'
 import { parseCidr } from '../../../packet/address.ts'
-import { vethName } from '../../../text/interface-name.ts'
 import { containerOptionNames } from '../../../text/option-names.ts'
 import { groupsBypassed, groupsWithPolicy } from '../../../text/problem/docker.ts'
 import { allowedAddressesFormat, hostsBefore, policyFormat } from '../../../topology/host-format.ts'
@@ -33,6 +31,7 @@ import { liftHold } from '../policy/label-hold.ts'
 import { leavePeerGroups } from '../policy/peers.ts'
 import { putPolicy, releasePolicy, renewLists } from '../policy/policy.ts'
 import { joinGroups, leaveGroups, renewGroups } from '../policy/security-group.ts'
+import { linkOf } from './link-names.ts'
 import { isDerivedMac, macOfEndpoint } from './mac.ts'
 import {
   checkRates,
@@ -53,18 +52,14 @@ export interface EndpointPlan extends PolicySources {
   readonly address6: string | undefined
   /** If undefined, the MAC address is derived from the IP address. */
   readonly mac: string | undefined
+  /** The MAC addresses of containers that may start later. A derived address avoids them. */
+  readonly fixedMacs?: ReadonlySet<string>
   readonly allowedAddresses?: readonly string[] | undefined
   /** The bandwidth limits that override those of the network. */
   readonly rates?: Rates | undefined
   readonly usesDnsProxy?: boolean | undefined
   /** The peers `host` and `internet` start with these addresses, and then follow the host (reconcile/policies.ts). */
   readonly hostAddresses?: HostAddresses | undefined
-}
-
-/** Returns the names of an endpoint's veth pair. Docker moves `peer` into the container. */
-export function linkNames(id: string): { readonly host: string; readonly peer: string } {
-  const hex = /^[0-9a-f]{11}/.exec(id)?.[0] ?? createHash('sha256').update(id).digest('hex')
-  return { host: vethName('datapath', hex), peer: vethName('container', hex) }
 }
 
 /** Returns an existing endpoint. @throws DriverError code `NOT_FOUND` */
@@ -95,8 +90,8 @@ function chooseMac(draft: Draft, { bridge }: Network, plan: EndpointPlan): strin
   let mac = macOfPlan(plan)
   const stored = draft.get('endpoint', plan.id)?.mac
   if (stored !== undefined) return stored
-  for (let attempt = 0; draft.isClaimed(staticEntryMark(bridge, mac)); attempt++)
-    mac = fallback(attempt)
+  const isTaken = () => plan.fixedMacs?.has(mac) || draft.isClaimed(staticEntryMark(bridge, mac))
+  for (let attempt = 0; isTaken(); attempt++) mac = fallback(attempt)
   return mac
 }
 
@@ -306,7 +301,7 @@ export function deleteEndpoint(draft: Draft, id: string): readonly string[] {
   leaveGroups(draft, endpoint)
   liftHold(draft, id)
   deleteRatePolicy(draft, id)
-  return [endpoint.interface ?? linkNames(id).host]
+  return [linkOf(draft, endpoint)]
 }
 
 /** Replaces an endpoint's port mappings. @throws DriverError code `PORT_IN_USE` */

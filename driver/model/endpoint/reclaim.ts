@@ -20,7 +20,8 @@ import type { PendingDeletions, PendingKind } from '../../pending-deletion.ts'
 import type { PortRequest } from '../../request.ts'
 import { deleteNetwork } from '../network/network.ts'
 import { clearAbandonedEndpoints } from './abandoned.ts'
-import { linkNames, publish } from './endpoint.ts'
+import { publish } from './endpoint.ts'
+import { linkOf } from './link-names.ts'
 
 /** Deletes networks that are pending deletion and overlap the new subnets. Returns the links that are now unused. */
 export function clearSubnets(
@@ -103,9 +104,9 @@ export async function clearPorts(
   const { store, pending, host, links, recent } = context
   await clearAbandonedEndpoints(context)
   const hasNoContainer = (endpoint: Endpoint) => {
-    const { id, cni, interface: name = linkNames(id).host } = endpoint
+    const { id, cni } = endpoint
     if (context.containers.hasRemovedSandbox(endpoint)) return true
-    const link = links.find(name)
+    const link = links.find(linkOf(store, endpoint))
     // Docker publishes the ports of a starting container before it moves the peer.
     return cni === undefined && (link === undefined || (!link.peerElsewhere && !recent.has(id)))
   }

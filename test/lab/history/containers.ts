@@ -16,7 +16,11 @@ export interface Inspected {
     readonly Networks: Readonly<
       Record<
         string,
-        { readonly Aliases: string[] | null; readonly DriverOpts: Record<string, string> | null }
+        {
+          readonly Aliases: string[] | null
+          readonly MacAddress: string
+          readonly DriverOpts: Record<string, string> | null
+        }
       >
     >
   }

@@ -106,7 +106,7 @@ async function update({ id }: Container, engine: Engine): Promise<void> {
   await client.createContainer({
     ...old.Config,
     name,
-    MacAddress: undefined,
+    MacAddress: old.NetworkSettings.Networks[first]?.MacAddress,
     HostConfig: old.HostConfig,
     NetworkingConfig: { EndpointsConfig: { [first]: settingsOn(first) } },
   })

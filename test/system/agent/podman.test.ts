@@ -237,15 +237,16 @@ test.serial(
   },
 )
 
-test.serial('a second address on one network is rejected', async (t) => {
-  await guide()
-  const { code, stderr } = await run(
-    `podman run --rm --network shop:ip=10.3.0.50,ip=10.3.0.51 ${busybox()} true`,
-  )
-  // Podman 5 keeps only the last address of a subnet.
-  if (version === '5' && code === 0) t.is(stderr, '')
-  else t.regex(stderr, /only one address in 10.3.0.0.24/)
-})
+// Podman 5 passes only the last address of a subnet.
+if (version !== '5')
+  test.serial('a second address on one network is rejected', async (t) => {
+    await guide()
+    const { code, stderr } = await run(
+      `podman run --rm --network shop:ip=10.3.0.50,ip=10.3.0.51 ${busybox()} true`,
+    )
+    t.not(code, 0)
+    t.regex(stderr, /only one address in 10.3.0.0.24/)
+  })
 
 test.serial('invalid options are rejected when the network is created', async (t) => {
   await guide()

@@ -171,6 +171,21 @@ test.serial('a closing connection is not evicted by the ring slot of its predece
   t.is(lastAck(), 'new', 'in its own turn it goes')
 })
 
+test.serial('SYN floods on two CPUs stay within the bound on half-open connections', async (t) => {
+  const count = 200_000
+  const { net, zone } = withTable(4 * count)
+  const flow = install(net, 0, '', `ct(commit,zone=${zone}),recirc(1)`)
+  install(net, 0, ',recirc_id(1)', 'drop')
+  const flood = (at: number) => taps[0]?.flood(tcp(there, tcpSyn), 0x0b00_0000 + at * count, count)
+  await flood(0)
+  const bound = current.connections.count()
+  await Promise.all([1, 2].map(flood))
+  t.true((net.stats(flow)[0] ?? 0) >= 3 * count)
+  t.true(bound < count)
+  // A CPU that pauses for a whole turn of the ring can still share its slot.
+  t.true(current.connections.count() <= bound + 8, `${current.connections.count()} of ${bound}`)
+})
+
 test.serial('a table that is filled to its limit loses no connection', (t) => {
   t.timeout(900_000)
   const count = isLong ? 1_000_000 : 50_000

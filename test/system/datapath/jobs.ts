@@ -17,6 +17,7 @@ export const jobs: readonly Job[] = [
   { files: ['system/datapath/datapath-race'], shards: ['default'] },
   { files: ['system/datapath/datapath-sizes'], shards: ['default'] },
   { files: ['system/datapath/datapath-scale'], shards: ['default', 'soaks'] },
+  { files: ['system/datapath/foreign-programs'], shards: ['default'] },
   { files: ['system/datapath/l2'], shards: ['default'] },
   { files: ['system/datapath/noisy-neighbor'], shards: ['default', 'soaks'] },
   { files: ['system/datapath/policy'], shards: ['default'] },
@@ -33,6 +34,7 @@ export const jobs: readonly Job[] = [
       match: [
         '!*filled to its limit*',
         '!*1000 ports*',
+        '!*floods on two CPUs*',
         '!*any number of short ones*',
         '!*short connections never evict*',
         // The datapath does not use redirect_peer there.

@@ -44,3 +44,20 @@ scenario('a container with a gateway for each family publishes by both', async (
   await webServer('mixed', 'bridge4', '--network', 'six', '-p', '18087:80')
   t.deepEqual(await responses(), ['mixed', 'mixed'])
 })
+
+scenario('a container starts with an IPv6-only bridge, in any order of its networks', async (t) => {
+  const flags = ['--ipv4=false', '--ipv6', '--subnet', 'fd00:b6::/64']
+  await engine.mustDocker('network', 'create', ...flags, 'bridge6')
+  const responses = async () => [
+    await fetchFrom('outside', hostAddress, 18088),
+    await fetchFrom('outside', hostAddress6, 18088),
+  ]
+  // Docker chooses the order at random.
+  for (let round = 0; round < 10; round++) {
+    await webServer('both', 'four', '--network', 'bridge6', '-p', '18088:80')
+    await eventually(t, responses, ['both', 'both'])
+    await engine.mustDocker('rm', '-f', 'both')
+  }
+  await webServer('alone', 'four', '-p', '18088:80')
+  await eventually(t, responses, ['alone', 'alone'])
+})
