@@ -3,7 +3,7 @@ import { readFileSync } from 'node:fs'
 import { Agent, type ClientRequest, type IncomingMessage, request } from 'node:http'
 import { createInterface } from 'node:readline'
 import { decodeText } from '../text/decode.ts'
-import { errorMessage, hasCode } from '../text/error.ts'
+import { hasCode, readFailure } from '../text/error.ts'
 import { describeNonAscii, unquote } from '../text/typing.ts'
 import { CliError } from './error.ts'
 
@@ -185,8 +185,7 @@ function readOption(option: string, path: string): Buffer {
   try {
     return readFileSync(path)
   } catch (error) {
-    const reason = hasCode(error, 'ENOENT') ? 'it does not exist' : errorMessage(error)
-    throw new CliError('REFUSED', `cannot read ${option} ${path}: ${reason}`)
+    throw new CliError('REFUSED', `cannot read ${option} ${path}: ${readFailure(error)}`)
   }
 }
 

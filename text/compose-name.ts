@@ -25,3 +25,9 @@ export function composeNamesOf(container: string, network: string): readonly Com
     .filter((project) => [`${project}-`, `${project}_`].some((one) => stem.startsWith(one)))
     .map((project) => ({ project, service: stem.slice(project.length + 1) }))
 }
+
+/** Returns whether a container's name alone suggests that it belongs to a service or a project. */
+export function mayBeOf(container: string, name: string): boolean {
+  const [stem] = splitReplica(container)
+  return ['-', '_'].some((mark) => stem.endsWith(mark + name) || stem.startsWith(name + mark))
+}

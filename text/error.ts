@@ -10,6 +10,11 @@ export function hasCode(error: unknown, ...codes: readonly string[]): boolean {
   return error instanceof Error && 'code' in error && codes.includes(String(error.code))
 }
 
+/** Returns why a file that the user has named cannot be read. */
+export function readFailure(error: unknown): string {
+  return hasCode(error, 'ENOENT') ? 'it does not exist' : errorMessage(error)
+}
+
 /** Waits for `work`, and rejects with the result of `createError` after `ms`. The work is not cancelled. */
 export async function withTimeout<T>(
   ms: number,

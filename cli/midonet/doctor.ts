@@ -4,6 +4,7 @@ import { release } from 'node:os'
 import { version } from '../../agent/version.ts'
 import { summarizeEncryption } from '../../cluster/encryption/status.ts'
 import type { Status } from '../../diagnostics/status/status.ts'
+import { doctorNetwork } from '../../text/doctor-names.ts'
 import { errorMessage } from '../../text/error.ts'
 import { table } from '../../text/table.ts'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
@@ -178,7 +179,7 @@ function checkDns({ dnsForwarder, managedPlugin }: Status): CheckResult {
 
 /** Measures the write latency of the store by creating and deleting an unused chain. */
 async function checkStore(client: Client): Promise<CheckResult> {
-  const id = `doctor-${process.pid}-${Date.now()}`
+  const id = `${doctorNetwork}-${process.pid}-${Date.now()}`
   const startMs = performance.now()
   await client.transact([{ op: 'create', kind: 'chain', value: { id } }])
   await client.transact([{ op: 'delete', kind: 'chain', id }])

@@ -26,6 +26,7 @@ export function arrangeHelp(program: Command): void {
     command.configureOutput({
       outputError: (text, write) => write(text.replace(/^error: /, 'midonet: ')),
     })
+    if (command.commands.length > 0) command.showHelpAfterError('Add --help to list the commands.')
     command.commands.forEach(configure)
   }
   configure(program)

@@ -3,7 +3,7 @@ import { createReadStream } from 'node:fs'
 import type { Command } from 'commander'
 import type { ChangedList, ListOperation, ListUser, StoredList } from '../../api/stored-lists.ts'
 import { decodeText } from '../../text/decode.ts'
-import { errorMessage } from '../../text/error.ts'
+import { readFailure } from '../../text/error.ts'
 import { joinLines } from '../../text/escape.ts'
 import { table } from '../../text/table.ts'
 import { EntryError } from '../../topology/policy/entry.ts'
@@ -132,7 +132,7 @@ async function readWords(file: string): Promise<readonly string[]> {
       parts.push(part)
     }
   } catch (error) {
-    throw new CommandError(`cannot read ${label}: ${errorMessage(error)}`)
+    throw new CommandError(`cannot read ${label}: ${readFailure(error)}`)
   }
   const text = decodeText(Buffer.concat(parts))
   // A failed command before a pipe must not empty a list.

@@ -6,7 +6,7 @@ import { pipeline } from 'node:stream/promises'
 import type { Settings } from '../../agent/settings.ts'
 import { etcdAccessOf, openHostStore } from '../../cluster/host-store.ts'
 import { decodeText } from '../../text/decode.ts'
-import { errorMessage } from '../../text/error.ts'
+import { errorMessage, readFailure } from '../../text/error.ts'
 import { writeSecretFile } from '../../text/file.ts'
 import { StoreError } from '../../topology/error.ts'
 import { EtcdClient } from '../../topology/store/etcd/client.ts'
@@ -52,7 +52,7 @@ export async function readTopology(file: string): Promise<string> {
   try {
     return decodeText(await (file === '-' ? buffer(process.stdin) : readFile(file)))
   } catch (error) {
-    throw new CommandError(`cannot read ${file}: ${errorMessage(error)}`)
+    throw new CommandError(`cannot read ${file}: ${readFailure(error)}`)
   }
 }
 

@@ -3,7 +3,7 @@
  * in memory and sent as one transaction. A dry run sends the same transaction for validation only.
  */
 import { createReadStream } from 'node:fs'
-import { errorMessage } from '../../text/error.ts'
+import { readFailure } from '../../text/error.ts'
 import type { Change, ClientSettings } from '../client.ts'
 import { CliError } from '../error.ts'
 import { catalog } from '../resource/catalog.ts'
@@ -144,7 +144,7 @@ async function* readFile(file: string): AsyncGenerator<Buffer> {
   try {
     yield* createReadStream(file)
   } catch (cause) {
-    throw new CliError('NOT_FOUND', `cannot read ${file}: ${errorMessage(cause)}`, { cause })
+    throw new CliError('NOT_FOUND', `cannot read ${file}: ${readFailure(cause)}`, { cause })
   }
 }
 

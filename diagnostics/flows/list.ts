@@ -2,6 +2,7 @@
 
 import type { FlowFilter } from '../../api/diagnostics.ts'
 import type { Flow } from '../../api/inspect-view.ts'
+import { mayBeOf } from '../../text/compose-name.ts'
 import { blockHas, parseAddress, parseBlock } from '../../topology/cidr.ts'
 import type { FlowLine } from './history.ts'
 
@@ -40,7 +41,7 @@ export function chooseFlows(
 
 /**
  * Returns the tests for a filter, which is an address, a subnet, a DNS name, or a name that resolves to `containers`.
- * A removed container matches only by its own name.
+ * If nothing runs under the name, it can be the service or the project of a removed container.
  */
 function matcherOf(filter: string, containers: readonly string[]) {
   const selected = new Set([filter, ...containers])
@@ -48,6 +49,7 @@ function matcherOf(filter: string, containers: readonly string[]) {
   const dnsName = filter.toLowerCase().replace(/\.$/, '')
   const isMeant = (name: string, address: string) => {
     if (selected.has(name) || filter === address) return true
+    if (containers.length === 0 && name !== address && mayBeOf(name, filter)) return true
     if (block === undefined) return name !== address && name.startsWith(`${filter}.`)
     const parsed = parseAddress(address)
     return parsed !== undefined && blockHas(block, parsed)

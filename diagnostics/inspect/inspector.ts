@@ -13,6 +13,7 @@ import { findSelection, requireSelection, selectableNames } from '../../policy/s
 import { errorMessage } from '../../text/error.ts'
 import { describeDependence } from '../../text/problem/shares.ts'
 import { groupBy } from '../../topology/group-by.ts'
+import { referrers } from '../../topology/referrers.ts'
 import type { Reports } from '../console/reports.ts'
 import { trafficOf } from '../console/traffic.ts'
 import { findContainer, listContainersFor } from '../docker-lookup.ts'
@@ -64,10 +65,24 @@ export class Inspector implements InspectSource {
   async #dependenceOf(port: string): Promise<readonly AgentDependence[] | undefined> {
     try {
       const reasons = await this.#dependencies.forwarding.call('dependence', port)
-      return reasons?.map((code) => ({ code, traffic: describeDependence(code) }))
+      const nat = this.#isInNatMode(port) ? (['nat'] as const) : []
+      const all = reasons && [...new Set([...reasons, ...nat])]
+      return all?.map((code) => ({ code, traffic: describeDependence(code) }))
     } catch (error) {
       return [{ code: 'unknown', traffic: `unknown traffic, because ${errorMessage(error)}` }]
     }
+  }
+
+  #isInNatMode(id: string): boolean {
+    const { store, hostId } = this.#dependencies
+    const network = store.get('network', store.get('endpoint', id)?.network ?? '')
+    if (network?.router === undefined || network.internal) return false
+    const { egress } =
+      referrers(store, 'uplink', 'router', network.router).find(({ host }) => host === hostId) ?? {}
+    const own = egress?.endpoints.filter(({ endpoint }) => endpoint === id) ?? []
+    const subnets = [...network.subnets, ...network.subnets6].map(({ subnet }) => subnet)
+    const usual = egress?.subnets.filter(({ subnet }) => subnets.includes(subnet)) ?? []
+    return (own.length > 0 ? own : usual).some(({ mode }) => mode === 'nat')
   }
 
   names(): readonly string[] {

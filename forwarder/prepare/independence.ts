@@ -104,11 +104,18 @@ function usesOf(topology: VirtualTopology, port: VirtualBridgePort): readonly De
   const address = parseIp(topology.stationOf(port.id)?.addresses[0] ?? '') ?? 0
   const uses = {
     names: port.resolved !== undefined,
-    tls: port.tls?.isPassive === false,
+    tls:
+      port.tls?.isPassive === false &&
+      chainsOf(port).some(({ rules }) =>
+        rules.some(({ checks }) => checks.some(({ kind }) => kind === 'serverName')),
+      ),
     observe: chainsOf(port).some(({ observes }) => observes),
     vips: routers.some(({ balancer }) => (balancer?.vips.length ?? 0) > 0),
+    // The chain of an uplink translates only some addresses, which the store knows.
     nat: routers.some(({ exits }) =>
-      [...exits.ports.keys()].some((exit) => !exit.remote && exit.outbound !== undefined),
+      [...exits.ports.keys()].some(
+        (exit) => !exit.remote && exit.role !== 'uplink' && exit.outbound !== undefined,
+      ),
     ),
     server: routers.some(({ balancer, zone }) => balancer?.serves(address) && !zone.isInDatapath),
   }

@@ -278,6 +278,9 @@ test('the name of a denied lookup does not pass for a container', async (t) => {
   }))
   if (short === undefined || long === undefined) return t.fail()
   t.deepEqual(chooseFlows([], [long], { to: 'db' }), [])
+  const ofRemoved = { ...long, from: 'shop-api-1' }
+  const count = (from: string) => chooseFlows([], [ofRemoved], { from }).length
+  t.deepEqual(['api', 'shop', 'ap', 'db'].map(count), [1, 1, 0, 0])
   t.deepEqual(chooseFlows([], [long], { to: 'DB.example.com.' }), [long])
   const inventory = listInventory(store, names, hostId)
   t.like(combineFlows(inventory, [{ host: 'h', flows: [short] }]), [

@@ -21,7 +21,8 @@ const manual = [
   { name: 'map', address: 'map?by=service', width: 1200, height: 570, colorScheme: 'light' },
   { name: 'policies', address: 'policies', width: 1000, height: 760, colorScheme: 'light' },
 ] as const
-const review = ['map', 'policies', 'overview', 'flows'].flatMap((address) =>
+const pages = 'overview map flows policies trace networks hosts groups balancers'.split(' ')
+const review = pages.flatMap((address) =>
   (
     [
       [1600, 'light'],
@@ -62,7 +63,10 @@ async function takePictures(engine: Engine): Promise<void> {
       await page.setViewportSize({ width, height })
       await page.emulateMedia({ colorScheme })
       await page.goto(`${url.origin}/#/${address}`)
-      await page.locator('.map > :first-child, .policies, .table').first().waitFor()
+      await page
+        .locator(address.startsWith('map') ? '.map > :first-child' : 'main > *')
+        .first()
+        .waitFor()
       await sleep(500)
       await page.screenshot({ path: join(to, `${name}.png`) })
     }

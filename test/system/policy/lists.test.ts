@@ -45,6 +45,7 @@ const generated = async () =>
 scenario('basics: only the listed connections pass, over IPv4 and IPv6', async (t) => {
   const before = await generated()
   await start('app', { egress: 'db:80' })
+  t.notRegex((await engine.midonet('inspect', 'app')).stdout, /TLS server name|translates/)
   for (const address of ['address', 'address6'] as const) {
     const [db, app, other] = await Promise.all([
       engine[address]('db1', 'red'),
@@ -323,4 +324,16 @@ scenario('a forbidden first connection sends no packet, also when Docker starts'
   )
   await tryFrom('other', remote.public, 81)
   t.true((await forbidden()) > 0, 'the counter sees the packets of a container without a list')
+})
+
+scenario('basics: inspect names the traffic that needs the agent', async (t) => {
+  const needs = async (name: string) => (await engine.midonet('inspect', name)).stdout
+  await start('client', { egress: 'api.example.com:443/tls' })
+  t.regex(await needs('client'), /TLS server name/)
+  const twin = ['--subnet', '10.2.0.0/24', '--ipam-driver', 'midonet']
+  await network('twin', ...twin, '--ipam-opt', 'org.midonet.space=twin')
+  await engine.sleeper('tenant', 'twin')
+  await eventually(t, () => needs('tenant'), /the router translates/)
+  await engine.mustDocker('rm', '-f', 'client', 'tenant')
+  await engine.mustDocker('network', 'rm', 'twin')
 })
