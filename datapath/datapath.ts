@@ -260,6 +260,8 @@ export interface Sensor {
   /** Returns undefined if the entry has been evicted. */
   read(id: string): SeenTraffic | undefined
   list(): Iterable<SeenTraffic>
+  /** Evicts an entry. */
+  remove(id: string): void
 }
 
 /** A flow-based forwarding engine. */

@@ -1,5 +1,7 @@
 /** Keeps the agent's memory close to what it uses. The defaults of V8 and of the C library suit a larger host. */
+
 import { trimAllocator } from '../../datapath/linux/allocator.ts'
+import { collectGarbage } from '../../runtime/garbage.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import type { Core } from '../core.ts'
 
@@ -13,7 +15,7 @@ const limits = {
   idleShare: 0.05,
 } as const
 
-/** Gives memory back after a busy time. V8 does that for the main thread, but it needs an event loop for it. */
+/** Gives memory back during and after a busy time. V8 does that only for an idle thread with an event loop. */
 export function releaseMemory(scope: Scope, forwarding: Pick<Core['forwarding'], 'call'>): void {
   let leastBytes = 0
   let usage = process.cpuUsage()
@@ -27,6 +29,7 @@ export function releaseMemory(scope: Scope, forwarding: Pick<Core['forwarding'],
       if (bytes - leastBytes > limits.growthBytes) {
         const isIdle = (user + system) / 1000 < limits.idleShare * limits.checkMs
         const collects = isIdle || bytes - leastBytes > limits.busyGrowthBytes
+        if (collects && !isIdle) collectGarbage()
         // A worker that is not running has no garbage, and is reported elsewhere.
         if (collects) await Promise.allSettled([forwarding.call('collectGarbage')])
         trimAllocator()

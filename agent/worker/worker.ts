@@ -7,8 +7,6 @@ import { randomBytes } from 'node:crypto'
 import { writeSync } from 'node:fs'
 import { performance } from 'node:perf_hooks'
 import { format } from 'node:util'
-import { setFlagsFromString } from 'node:v8'
-import { runInNewContext } from 'node:vm'
 import { type MessagePort, parentPort, receiveMessageOnPort, workerData } from 'node:worker_threads'
 import createDebug from 'debug'
 import type { DpctlCommand } from '../../api/dpctl-command.ts'
@@ -29,6 +27,7 @@ import type { ForwarderStatus } from '../../forwarder/status.ts'
 import type { SeenServerName } from '../../forwarder/tls/seen-names.ts'
 import type { TunnelDevices } from '../../forwarder/tunnels.ts'
 import { TextError } from '../../packet/text-value.ts'
+import { collectGarbage } from '../../runtime/garbage.ts'
 import type { ResolvedAddress } from '../../simulator/compile/port-policy.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { ChangeBatch } from '../../topology/store/store.ts'
@@ -117,15 +116,6 @@ export type WorkerMessage =
 
 /** The methods that the main thread can call. Arguments and results are copied between the threads. */
 export type WorkerMethods = ReturnType<typeof createMethods>
-
-let collect: ((options: object) => void) | undefined
-
-/** Collects all garbage, and gives the empty pages back. */
-function collectGarbage(): void {
-  setFlagsFromString('--expose-gc')
-  collect ??= runInNewContext('gc')
-  collect?.({ type: 'major', execution: 'sync', flavor: 'last-resort' })
-}
 
 /** The files that pass connections to the next worker. */
 interface Files {

@@ -38,6 +38,8 @@ export const limits = {
   members: 64,
   /** The number of steps before a container with a policy changes. They suffice for the sensor's quota. */
   finalSteps: 16,
+  /** The time for which the entries of a removed container stay, so that its last denials find their requests. */
+  departedMs: 10_000,
   /** The precision of the times of denials. */
   clockSkewMs: 50,
 } as const
@@ -134,6 +136,8 @@ export class Traffic {
   /** The ids of the endpoints that have a policy, and of those in observe mode. */
   readonly #recorded = new Set<string>()
   readonly #observed = new Set<string>()
+  /** The removed endpoints whose entries still exist, oldest first, with the time of their removal. */
+  readonly #departed = new Map<string, number>()
   readonly #losses = new Set<string>()
   readonly #overQuota = new Offenders<string>()
   readonly #startMs: number
@@ -190,6 +194,9 @@ export class Traffic {
   follow(changes: readonly Change[]): void {
     for (const { kind, id, value } of changes) {
       if (kind !== 'endpoint') continue
+      this.#departed.delete(id)
+      if (value === undefined && this.#known.size > 0)
+        this.#departed.set(id, this.#dependencies.now())
       if (value?.policy !== undefined) this.#recorded.add(id)
       else this.#recorded.delete(id)
       if (value?.policy?.observes === true) this.#observed.add(id)
@@ -258,6 +265,7 @@ export class Traffic {
     const { sensor, now } = this.#dependencies
     if (sensor === undefined) return false
     const nowMs = now()
+    this.#forgetDeparted(sensor, nowMs)
     let reads = this.#readChanged(sensor, limits.reads)
     for (const [id, endMs] of this.#muted) {
       if (reads >= limits.reads || (endMs > nowMs && !isAll)) break
@@ -268,6 +276,20 @@ export class Traffic {
     }
     this.#simulateWaiting(limits.simulations)
     return reads >= limits.reads || this.#waiting.size > 0
+  }
+
+  /** Evicts the entries of removed containers. It waits twice their time, so that one pass serves many. */
+  #forgetDeparted(sensor: Sensor, nowMs: number): void {
+    if (this.#departed.size === 0) return
+    const [oldestMs = nowMs] = this.#departed.values()
+    if (nowMs - oldestMs < 2 * limits.departedMs) return
+    const isDue = (port: string) => nowMs - (this.#departed.get(port) ?? nowMs) >= limits.departedMs
+    for (const [id, known] of this.#known) {
+      if (!isDue(known.from)) continue
+      this.#forget(id, known)
+      sensor.remove(id)
+    }
+    for (const port of this.#departed.keys()) if (isDue(port)) this.#departed.delete(port)
   }
 
   /** Reads up to `most` entries of the sensor's queue, and returns their number. */

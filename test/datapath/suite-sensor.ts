@@ -61,6 +61,21 @@ export function testSensor(test: TestFn, open: () => World): void {
     ])
   })
 
+  test.serial('a removed entry of the sensor starts again', (t) => {
+    const net = new Net(open())
+    const { sensor } = net.world.datapath
+    const send = () => net.send(0, udp(8, 9, 'src=40000,dst=99'))
+    send()
+    t.is(takeChanged(net.world.datapath).length, 1)
+    for (const { id, first } of [...(sensor?.list() ?? [])])
+      if (tupleOf(first).dstPort === 99) sensor?.remove(id)
+    send()
+    net.receive()
+    t.deepEqual(takeChanged(net.world.datapath), [
+      `vport ${net.port(0)}: 17 10.77.0.8 40000 > 10.77.0.9 99 x1`,
+    ])
+  })
+
   test.serial('the sensor keeps recording while the agent is down', (t) => {
     const net = new Net(open())
     const vport = net.port(0)

@@ -167,6 +167,7 @@ for (const hasReplyFlow of [true, false])
       takeChanged: () => changed.pop(),
       read: () => seen,
       list: () => [],
+      remove() {},
     }
     const here = world(true, { between: (datapath) => Object.assign(datapath, { sensor }) })
     if (hasReplyFlow) {

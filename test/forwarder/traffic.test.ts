@@ -23,6 +23,7 @@ class FakeSensor implements Sensor {
   takeChanged = () => this.#changed.shift()
   read = (id: string) => this.entries.get(id)
   list = () => this.entries.values()
+  remove = (id: string) => void this.entries.delete(id)
 }
 
 const mac = (n: number) => `02:00:00:00:00:${n.toString(16).padStart(2, '0')}`
@@ -146,4 +147,16 @@ test('a port that gets the vport and the address of an earlier one has its own d
   world.forwarder.apply({ ...batch, changes: [...removals, ...batch.changes] })
   world.send('i3', syn(3, 20_000))
   t.like(world.forwarder.takeDenials(), [{ from: 'next', packets: 1 }])
+})
+
+test('the entries of a removed container are evicted, without a loss', (t) => {
+  const { world, sensor, traffic, see } = hostOf()
+  for (const from of [2, 3]) see(from, 443)
+  traffic.step()
+  world.remove('endpoint', 'p3')
+  world.wait(limits.departedMs)
+  t.is(sensor.entries.size, 2)
+  world.wait(2 * limits.departedMs)
+  t.deepEqual([...sensor.entries.keys()], ['2 443'])
+  t.false(traffic.isIncomplete)
 })

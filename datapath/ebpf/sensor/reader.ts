@@ -35,10 +35,19 @@ export class SensorReader implements Sensor {
   }
 
   read(id: string): SeenTraffic | undefined {
+    const map = this.#select(id)
+    return map.lookup() ? this.#decode(id, map.valueView, 0) : undefined
+  }
+
+  remove(id: string): void {
+    this.#select(id).remove()
+  }
+
+  #select(id: string): BpfMap {
     const { seen: map } = this.#maps
     const { buffer, byteOffset } = map.keyWords
     Buffer.from(buffer, byteOffset, seenKey.size).write(id, 'latin1')
-    return map.lookup() ? this.#decode(id, map.valueView, 0) : undefined
+    return map
   }
 
   *list(): Iterable<SeenTraffic> {
