@@ -91,9 +91,7 @@ zpty -n -w z "$(printf "midonet doc\t")"; zpty -r z said "*tor*"; print -r -- $s
 })
 
 test.serial("it has Debian 14's etcd, which runs on Debian 12", async (t) => {
-  const find =
-    "import('/usr/lib/midonet/build/cluster/etcd/binary.js').then((m) => console.log(m.findEtcd()))"
-  t.regex(await sh(`$(/usr/lib/midonet/node -e "${find}") --version`), /^etcd Version: 3\.5/)
+  t.regex(await sh('/usr/lib/midonet/libexec/*/etcd --version'), /^etcd Version: 3\.5/)
   t.regex(await sh('dpkg -L midonet'), /copyright\.etcd/)
 })
 

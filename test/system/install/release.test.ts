@@ -94,7 +94,7 @@ test.serial("on arm64 the plugin's programs and native packages are those for it
   t.teardown(() => rmSync(`${root}/qemu`))
   const emulated = (...words: string[]) => run(root, 'chroot', '.', '/qemu', ...words)
   const load =
-    "import('/opt/midonet/build/bundle/main-run.js').then(() => console.log(process.arch, fs.existsSync('/usr/local')))"
+    "import('/opt/midonet/build/main-run.js').then(() => console.log(process.arch, fs.existsSync('/usr/local')))"
   t.is(emulated('/usr/bin/node', '-e', load), 'arm64 false\n')
   t.regex(emulated('/usr/sbin/iptables-legacy', '--version'), /^iptables v1/)
   t.regex(emulated('/opt/midonet/libexec/arm64/etcd', '--version'), /^etcd Version: 3\.5/)

@@ -44,7 +44,7 @@ function create(engine: Engine, folder: string): Promise<string> {
 async function enable(engine: Engine, folder: string): Promise<string> {
   // Docker waits only 12 s for the plugin's socket, too short for the emulator's first start of Node.
   const script = `mount --bind $0 $1
-$1/usr/bin/node $1/opt/midonet/build/api/*-socket.js`
+$1/usr/bin/node --check $1/opt/midonet/build/main.js`
   const paths = [`${folder}/rootfs`, await rootfsOf(engine)]
   const { code, stderr } = await engine.run('sh', '-ec', script, ...paths)
   if (code !== 0) throw new EngineError(`cannot prepare the plugin of ${folder}: ${stderr}`)

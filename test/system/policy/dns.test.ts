@@ -310,7 +310,11 @@ if (isLong) {
     'the proxy reports a missing upstream server, and restores its interface',
     async (t) => {
       const app = await container('app')
-      const codes = async () => (await engine.status()).problemDetails?.map(({ code }) => code)
+      // The flood of an earlier test is reported for a minute.
+      const codes = async () =>
+        (await engine.status()).problemDetails
+          ?.map(({ code }) => code)
+          .filter((code) => code !== 'dns-limit')
       await setResolvers(engine)
       await eventually(t, codes, ['dns-upstream-missing'])
       t.is((await app.askProxy('api.example.com')).rcode, 'SERVFAIL')
