@@ -59,7 +59,11 @@ export interface NewLink {
  * Returns the first free /30 in 169.254.0.0/16. The search starts at an offset derived from the id. Uplinks may
  * share a /30 if they share neither the host nor the router, so the pool does not limit hosts times routers.
  */
-export function chooseNetwork(reader: Reader, link: NewLink, taken: readonly Cidr[]): number {
+export function findNetwork(
+  reader: Reader,
+  link: NewLink,
+  taken: readonly Cidr[],
+): number | undefined {
   const mayShare = isReadByAll(reader, sharedLinkAddressFormat)
   const isInTheWay = ({ id }: Port) => {
     const other = mayShare ? reader.get('uplink', id) : undefined
@@ -73,6 +77,13 @@ export function chooseNetwork(reader: Reader, link: NewLink, taken: readonly Cid
     if (marked(reader, 'port', routerPortMark(formatIp(address + 2))).some(isInTheWay)) continue
     if (![...reserved, ...taken].some((cidr) => overlaps(cidr, candidate))) return address
   }
+  return undefined
+}
+
+/** Like `findNetwork`. @throws GatewayError code `NO_ADDRESS` */
+export function chooseNetwork(reader: Reader, link: NewLink, taken: readonly Cidr[]): number {
+  const network = findNetwork(reader, link, taken)
+  if (network !== undefined) return network
   throw new GatewayError(
     'NO_ADDRESS',
     '169.254.0.0/16 has no free /30 for an uplink; remove routers, or host addresses in that range',

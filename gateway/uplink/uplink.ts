@@ -17,6 +17,7 @@ import {
   anywhere,
   chooseNetwork,
   defaultWeight,
+  findNetwork,
   hasOperatorDefault,
   hidesService,
   macOf,
@@ -156,9 +157,10 @@ export function planUplinks(
   }
 }
 
-/** Moving an uplink replaces its port, which would delete the user's objects that refer to it. */
+/** Moving an uplink replaces its port, which would delete the user's objects that refer to it. It needs room. */
 function mustMove(reader: Reader, uplink: Uplink, linkLocal: readonly Cidr[]): boolean {
-  return hidesService(uplink, linkLocal) && !hasUserObjects(reader, uplink.id)
+  if (!hidesService(uplink, linkLocal) || hasUserObjects(reader, uplink.id)) return false
+  return findNetwork(reader, { ...uplink, routers: [uplink.router] }, linkLocal) !== undefined
 }
 
 /** Returns the subnet of a router's uplink if it hides a link-local service and cannot move. */
@@ -170,7 +172,7 @@ export function findHidingSubnet(
 ): string | undefined {
   const uplink = uplinkOn(reader, host, router)
   if (uplink === undefined || !hidesService(uplink, linkLocal)) return undefined
-  return hasUserObjects(reader, uplink.id) ? uplink.hostAddress : undefined
+  return mustMove(reader, uplink, linkLocal) ? undefined : uplink.hostAddress
 }
 
 function createUplink(draft: Draft, host: string, router: string, taken: readonly Cidr[]): void {

@@ -437,3 +437,12 @@ test('an uplink that a route of the user keeps over a service is found', async (
   t.is(findHidingSubnet(store, host, router, used), hostAddress)
   t.is(findHidingSubnet(store, host, router, []), undefined)
 })
+
+test('an uplink stays, and is found, if the host has routes for all link-local subnets', async (t) => {
+  const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
+  await store.transact((draft) => planUplinks(draft, host, []))
+  const linkLocal = [parseCidr('169.254.0.0/16') ?? t.fail()]
+  t.false(needsPlan(store, host, { retained: new Set(), foreign: new Set(), linkLocal }))
+  const { router, hostAddress } = store.list('uplink')[0] ?? t.fail()
+  t.is(findHidingSubnet(store, host, router, linkLocal), hostAddress)
+})

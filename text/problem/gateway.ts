@@ -17,7 +17,8 @@ export const gatewayProblems = {
     'containers at these addresses; change one of the two subnets',
   'uplink-hides-service': (p: { router: string; subnet: string }) =>
     `the uplink of router ${p.router} has the address ${p.subnet}, which hides a link-local service from this ` +
-    'host; delete your routes and rules that refer to its port, so that it can move, and add them again',
+    'host; it moves once none of your routes and rules refers to its port, and the routes of the host leave room ' +
+    'in 169.254.0.0/16',
   'source-address-missing': ({ address }: { address: string }) =>
     `a network uses ${address} as the source of its egress traffic, but this host no longer has that ` +
     'address, so replies may be lost; assign it to an interface again',

@@ -141,6 +141,12 @@ async function assertNewNetworkWorks(t: ExecutionContext, index: number): Promis
 
 test.serial('four uplinks on two hosts work with two link subnets', async (t) => {
   await upgradedCluster()
+  // The existing uplinks would move into the free subnets.
+  for (const [index, one] of engines.entries()) {
+    await one.mustDocker('rm', '-f', ...(await one.mustDocker('ps', '-aq')).trim().split('\n'))
+    await one.mustDocker('network', 'prune', '-f')
+    await eventually(t, () => uplinksOn(index), [])
+  }
   // These routes leave only 169.254.16.0/29 free.
   const beside = '24.0/21 20.0/22 18.0/23 17.0/24 16.128/25 16.64/26 16.32/27 16.16/28 16.8/29'
   const blocks = Array.from({ length: 16 }, (_, n) => `${16 * n}.0/20`)

@@ -102,6 +102,12 @@ test.afterEach.always(async (t) => {
   await removeContainers()
 })
 
+/** The codes of the problems, except for those of the floods and scans, which are reported for a minute. */
+const codes = async () =>
+  (await engine.status()).problemDetails
+    ?.map(({ code }) => code)
+    .filter((code) => !['dns-limit', 'sensor-limit'].includes(code))
+
 const answer = (...addresses: string[]) => ({ rcode: 'NOERROR', addresses, isTruncated: false })
 const noSuchName = { ...answer(), rcode: 'NXDOMAIN' }
 
@@ -216,7 +222,7 @@ if (isLong) {
     t.is(count, 10_000)
     const { stdout } = await engine.run('wc', '-l', '/run/midonet/dns-addresses')
     t.true(Number.parseInt(stdout, 10) <= 3 * addressLimits.perEndpoint + addressLimits.batch)
-    await eventually(t, async () => (await engine.status()).problems, [])
+    await eventually(t, codes, [])
     return t.true(await app.isDenied('44.1.16.0'))
   })
 
@@ -310,11 +316,6 @@ if (isLong) {
     'the proxy reports a missing upstream server, and restores its interface',
     async (t) => {
       const app = await container('app')
-      // The flood of an earlier test is reported for a minute.
-      const codes = async () =>
-        (await engine.status()).problemDetails
-          ?.map(({ code }) => code)
-          .filter((code) => code !== 'dns-limit')
       await setResolvers(engine)
       await eventually(t, codes, ['dns-upstream-missing'])
       t.is((await app.askProxy('api.example.com')).rcode, 'SERVFAIL')
