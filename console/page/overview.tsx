@@ -19,7 +19,11 @@ export function Overview({ view, query }: PageProps) {
       `${hosts.filter(({ isAlive }) => isAlive).length} of ${hosts.length}`,
       'Agents running',
     ],
-    [linkTo('networks'), topology.networks.length, 'Networks'],
+    [
+      linkTo('networks'),
+      topology.networks.length,
+      topology.networks.length === 1 ? 'Network' : 'Networks',
+    ],
     [linkTo('networks'), topology.containers.length, 'Containers'],
     [linkTo('flows', { verdict: 'denied' }), denied.length, `Denied in the last ${range.name}`],
   ] as const

@@ -21,7 +21,7 @@ const manual = [
   { name: 'map', address: 'map?by=service', width: 1200, height: 570, colorScheme: 'light' },
   { name: 'policies', address: 'policies', width: 1000, height: 760, colorScheme: 'light' },
 ] as const
-const pages = 'overview map flows policies trace networks hosts groups balancers'.split(' ')
+const pages = 'overview map flows policies why networks hosts groups balancers'.split(' ')
 const review = pages.flatMap((address) =>
   (
     [
