@@ -177,13 +177,11 @@ test.serial('SYN floods on two CPUs stay within the bound on half-open connectio
   const flow = install(net, 0, '', `ct(commit,zone=${zone}),recirc(1)`)
   install(net, 0, ',recirc_id(1)', 'drop')
   const flood = (at: number) => taps[0]?.flood(tcp(there, tcpSyn), 0x0b00_0000 + at * count, count)
-  await flood(0)
-  const bound = current.connections.count()
-  await Promise.all([1, 2].map(flood))
-  t.true((net.stats(flow)[0] ?? 0) >= 3 * count)
-  t.true(bound < count)
-  // A CPU that pauses for a whole turn of the ring can still share its slot.
-  t.true(current.connections.count() <= bound + 8, `${current.connections.count()} of ${bound}`)
+  await Promise.all([0, 1].map(flood))
+  t.true((net.stats(flow)[0] ?? 0) >= 2 * count)
+  // A connection has two entries. A CPU that pauses for a whole turn of the ring can still share its slot.
+  const excess = current.connections.count() - closedMax / 2
+  t.true(Math.abs(excess) <= 8, `${excess} beyond the bound`)
 })
 
 test.serial('a table that is filled to its limit loses no connection', (t) => {
