@@ -8,7 +8,7 @@ import type { DockerMirror } from '../../driver/engine/mirror.ts'
 import { findSelection } from '../../policy/selection.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
-import { isOfDoctor } from '../../text/doctor-names.ts'
+import { doctorNetwork, isOfDoctor } from '../../text/doctor-names.ts'
 import { errorMessage } from '../../text/error.ts'
 import { lookUpNames, type Names, replaceIds } from '../../text/names.ts'
 import type { Change, Store } from '../../topology/store/store.ts'
@@ -127,7 +127,7 @@ export class EventRecorder {
     const first = isForced ? -1 : this.#waiting.findIndex(({ isReady }) => !isReady)
     const ready = this.#waiting.splice(0, first < 0 ? this.#waiting.length : first)
     const events = ready.map((one) => this.#withNames(one))
-    this.#history.add(events.filter((one) => one.message !== undefined || !isOfDoctor(one.name)))
+    this.#history.add(events.filter((one) => !isDoctorsTest(one)))
     if (first < 0) this.#deleted.clear()
   }
 
@@ -167,4 +167,15 @@ function readType(text: string): string {
   if (type !== undefined) return type
   const what = `unknown event type ${JSON.stringify(text)}`
   throw new ApiError('INVALID_REQUEST', `${what}; use one of ${types.join(', ')}`)
+}
+
+/** A container's name alone is not enough, because whoever starts a container could use it to evade the history. */
+function isDoctorsTest({
+  type,
+  name,
+  attributes,
+  message,
+}: Omit<HistoryEvent, 'sequence'>): boolean {
+  if (message !== undefined || !isOfDoctor(name)) return false
+  return type !== 'container' || attributes?.network === doctorNetwork
 }

@@ -53,6 +53,12 @@ const status: Status = {
   endpoints: [endpoint(2, { published: ['0.0.0.0:8080->80/tcp'] }), endpoint(3)],
 }
 
+test('a terminal shows the lists of each container, and a pipe keeps its columns', (t) => {
+  const listed = { ...status, endpoints: [endpoint(2, { policy: 'egress' }), endpoint(3)] }
+  t.regex(formatBrief(listed, { isShort: true }), /POLICY.*\nweb2 .* egress/)
+  t.notRegex(formatBrief(listed), /POLICY/)
+})
+
 test('a healthy host gets a one-line summary, followed by its networks and containers', (t) => {
   t.is(
     formatBrief(status),

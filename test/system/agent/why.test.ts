@@ -318,6 +318,14 @@ test.serial('doctor runs all checks and leaves nothing behind', async (t) => {
   t.regex(output, /^ok +stream +[\d.]+ Gbit\/s between two test containers$/m)
   t.regex(output, /\nno problems found$/)
   t.deepEqual(await engine.leftovers(), before)
+  // Events are recorded in order, so this one follows those of the doctor.
+  await engine.sleeper('midonet-doctor-1-a', 'front')
+  await eventually(t, () => midonet('events'), /connect +midonet-doctor-1-a/)
+  for (const history of ['events', 'flows'])
+    t.notRegex(await midonet(history), /midonet-doctor(?!-1-a)/)
+  await engine.mustDocker('kill', 'midonet-doctor-1-a')
+  await eventually(t, () => midonet('inspect', 'midonet-doctor-1-a'), /is not running; start it/)
+  await engine.mustDocker('rm', 'midonet-doctor-1-a')
 })
 
 test.serial('the log records readiness, new problems and resolved problems', async (t) => {

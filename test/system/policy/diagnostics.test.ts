@@ -75,6 +75,7 @@ test.serial('trace quotes the entries, and names the first list that denies', as
   const text = await midonet('trace', 'plain', 'db:80')
   t.regex(text, /^plain cannot reach db:80: not in the destination's ingress list\n/)
   t.regex(text, /ingress list of shop-db-1: no entry matches in "app:80"/)
+  t.regex(text, /dropped: denied by the list$/m)
   t.regex(await summary('db', '169.254.0.53:53/udp'), /^db can reach .*, and replies return$/)
   t.regex(await summary('plain', 'example.com:443'), /a DNS name is valid only as the destination/)
 })
