@@ -5,6 +5,7 @@
 import type { TopologyView } from '../../api/console-view.ts'
 import { dnsNamesText, serviceText, verdictText } from '../../api/inspect-text.ts'
 import type { Connection, ContainerRef, Peer } from '../../api/inspect-view.ts'
+import { splitReplica } from '../../text/compose-name.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { linkTo, type Query } from '../address.ts'
 import { containerLink } from '../links.tsx'
@@ -194,8 +195,8 @@ function containerEnd(
     })
     return { id: `network ${endpoint.bridge}`, member, filter: '', describe }
   }
-  // Compose names replicas `SERVICE-N`, and Swarm names tasks `SERVICE.SLOT.ID` or `SERVICE.NODE.ID`.
-  const service = name.replace(/(\.\w+\.\w{25}|[-_.]?\d+)$/, '') || name
+  // Containers that a user has numbered, such as `web1`, share a box like replicas.
+  const service = splitReplica(name)[0] || name.replace(/\.?\d+$/, '') || name
   const link = linkTo('map', { filter: service, by: 'container' })
   const describe = (count: number) =>
     count === 1
