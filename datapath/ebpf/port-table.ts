@@ -4,12 +4,13 @@
  * The table follows the kernel's link events. `peerOf` and `noteSource` are on the path of a packet, and make no
  * request to the kernel, because a request waits for the kernel's lock on interfaces.
  */
-import { release } from 'node:os'
+import { release, version } from 'node:os'
 import createDebug from 'debug'
 import { isGroupMac } from '../../packet/address.ts'
 import { DatapathError, type Vport } from '../datapath.ts'
 import type { HostEvent, MonitoredLinks } from '../link.ts'
 import { borrow, isOwn, restore } from '../linux/interface-restore.ts'
+import { countsPeerRedirects } from '../linux/kernel-version.ts'
 import { NetlinkError, type NetlinkSocket } from '../linux/netlink.ts'
 import {
   disableIpv6,
@@ -48,11 +49,7 @@ const peersPerRead = 32
  * `leastPorts`, and `checks` of them cover all ports.
  */
 const verify = { everyMs: 5_000, leastPorts: 64, checks: 9 } as const
-/**
- * Other kernels omit the packets of `redirect_peer` from a container's counters, so `docker stats` would show none. The
- * fix of Linux 6.7 is also in the later releases of 6.1 and 6.6.
- */
-const countsPeerRedirects = !/^(5\.|6\.[02-5]\.)/.test(release())
+const canRedirectToPeer = countsPeerRedirects(release(), version())
 /** The rtnetlink kinds of interfaces whose packets carry tunnel metadata. */
 const tunnelKinds: ReadonlySet<string> = new Set(['vxlan', 'geneve', 'gretap'])
 
@@ -325,7 +322,7 @@ export class PortTable {
 
   #readPeer(index: number): number | undefined {
     const { links, monitor } = this.#dependencies
-    if (!countsPeerRedirects || monitor.at(index)?.peerElsewhere !== true) return undefined
+    if (!canRedirectToPeer || monitor.at(index)?.peerElsewhere !== true) return undefined
     try {
       return readPeerMac(links, index)
     } catch (error) {
