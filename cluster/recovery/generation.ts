@@ -30,7 +30,8 @@ import {
 import { type Ledger, type Roster, limits as rosterLimits } from '../roster.ts'
 
 const loopback = '127.0.0.1'
-const startMs = 20_000
+/** A small host is slow to start etcd, and to read the data of a recovery. An etcd that fails is noticed at once. */
+const startMs = 120_000
 
 /** The origin of a generation. */
 export interface Origin {
@@ -154,16 +155,17 @@ function nextLedger(
   }
 }
 
-/** Waits until the local etcd has a leader. @throws ApiError with etcd's last message */
+/** Waits until the local etcd has a leader. @throws ApiError if it ends or does not respond */
 export async function waitForLeader(
-  { etcd }: ClusterDependencies,
-  admins: EtcdAdmins,
+  { etcd }: { readonly etcd: Pick<ClusterDependencies['etcd'], 'isRunning' | 'failure'> },
+  admins: Pick<EtcdAdmins, 'statusAt'>,
   address: string,
 ): Promise<EtcdStatus> {
   for (const endMs = performance.now() + startMs; performance.now() < endMs; await sleep(50)) {
     const status = await admins.statusAt(address)
     if (status?.leader !== undefined) return status
-    if (!etcd.isRunning) break
+    if (!etcd.isRunning) refuse(`etcd did not start: ${etcd.failure}`)
   }
-  return refuse(`etcd did not start: ${etcd.failure}`)
+  const remedy = 'check the load of the CPUs and the disk, and repeat the command'
+  return refuse(`etcd has not responded within ${startMs / 1000} seconds; ${remedy}`)
 }
