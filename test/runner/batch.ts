@@ -26,7 +26,8 @@ export async function runBatch(
   const logOf = (name: string) => join(built, 'test-logs', batch.shard, `${name}.log`)
   const taskOf = (job: Job, name = nameOf(job)): Task => ({
     name,
-    reserved: job.guest === undefined ? 0 : Math.min(2, job.guest.processors ?? 1),
+    reserved:
+      job.guest === undefined ? (job.processors ?? 0) : Math.min(2, job.guest.processors ?? 1),
     async run() {
       const { passed, failures } = await execute(job, env, logOf(name))
       const heading = `FAILED in ${name} (whole output: ${relative(project, logOf(name))})`

@@ -29,6 +29,8 @@ export interface Job {
   readonly env?: Readonly<Record<string, string>>
   /** Runs the job in QEMU. */
   readonly guest?: Guest
+  /** The processors of a guest that the test starts itself. */
+  readonly processors?: number
   /** Loads all files into one process, so that they share fixtures. Their titles must differ. */
   readonly isBundled?: boolean
   /** Runs the job in this machine's network instead of an empty network namespace. */

@@ -17,7 +17,7 @@ mkdir -p /var/lib/dpkg /var/lib/docker /run/image/bin; : >/var/lib/dpkg/status
 mount -t tmpfs docker /var/lib/docker
 for module in overlay veth nf_tables; do busybox modprobe $module; done
 set -e
-trap 'tail -n 5 /run/dpkg.log /run/docker.log; cat /run/agent.log; midonet status' EXIT
+trap 'tail -n 5 /run/dpkg.log /run/docker.log /var/lib/midonet/cluster/etcd.log || :; cat /run/agent.log; midonet status' EXIT
 say() { echo "result $1: $2"; }
 await() { for _ in $(seq 300); do "$@" >/dev/null 2>&1 && return; sleep 1; done; "$@"; }
 say machine "$(uname -m)"

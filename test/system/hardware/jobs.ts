@@ -9,6 +9,7 @@ export const jobs: readonly Job[] = [
     shards,
     needs: ['arm64-bookworm', 'arm64-machine'],
     isOnline: true,
+    processors: 2,
   },
   { files: ['system/hardware/cards'], shards, guest: { kernel: '6.1', options: ['--cards'] } },
   // On newer kernels, this runsc takes every network namespace for the host's.
