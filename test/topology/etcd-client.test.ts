@@ -10,7 +10,7 @@ import { createAuthority, issue } from '../../cluster/x509.ts'
 import { EtcdClient } from '../../topology/store/etcd/client.ts'
 import { directoryOf } from '../runtime/scope.ts'
 
-test('a caller can wait longer for a connection than the store does', async (t) => {
+test('a slow handshake succeeds at a later call, or at once if the caller waits longer', async (t) => {
   const authority = await createAuthority()
   const key = newKey()
   const subject = { host: 'h1', addresses: ['127.0.0.1'], publicKey: publicKeyOf(key) }
@@ -32,4 +32,9 @@ test('a caller can wait longer for a connection than the store does', async (t) 
   }
   await t.throwsAsync(call(), { message: /cannot connect/ })
   await t.throwsAsync(call(10_000), { code: 'PERMISSION_DENIED' })
+  const client = new EtcdClient({ endpoints, caFile })
+  t.teardown(() => client.close())
+  const codes: string[] = []
+  while (codes.length < 3) await client.txn([], []).catch(({ code }) => codes.push(code))
+  t.deepEqual([codes[0], codes[2]], ['UNREACHABLE', 'PERMISSION_DENIED'])
 })

@@ -61,7 +61,7 @@ const limits = {
   /** An attempt gets 1 ms more per this many bytes, because resending a large request slows a busy etcd. */
   bytesPerMs: 1_000,
   sizeMsMax: 1_500,
-  /** While etcd accepts connections but responds too late, an attempt gets up to this many times as long. */
+  /** While every endpoint connects or responds too late, an attempt gets up to this many times as long. */
   slownessMax: 4,
   /** The minimum interval between two checks for changed TLS files. */
   reloadMs: 1_000,
@@ -73,6 +73,8 @@ const limits = {
   reconnectMs: 100,
   reconnectMsMax: 250,
 } as const
+
+const notConnected = 'cannot connect'
 
 const channelOptions = {
   'grpc.max_receive_message_length': -1,
@@ -266,7 +268,13 @@ export class EtcdClient {
       const factor = 2 ** Math.floor(attempt / this.#clients.length)
       let token: string | undefined
       try {
-        await this.#connected((this.#access.connectMs ?? limits.connectMs) * factor)
+        const connectMs = Math.min(
+          limits.connectMs * factor * slowness,
+          deadline - performance.now(),
+        )
+        await this.#connected(
+          Math.max(connectMs, (this.#access.connectMs ?? limits.connectMs) * factor),
+        )
         const metadata = await this.#metadata()
         token = this.#token
         const ms = limits.attemptMs * factor * slowness + sizeMs
@@ -286,8 +294,9 @@ export class EtcdClient {
     }
     if (last !== undefined && last.code !== 'UNREACHABLE') throw last
     const reasons = this.#endpoints.flatMap((one) => this.#reasons.get(one) ?? [])
-    // A member that is down or paused fails sooner, or at the next connection.
-    if (last?.message.includes(tooSlow)) this.#slowness = Math.min(2 * slowness, limits.slownessMax)
+    // A host that always needs longer for the TLS handshake would otherwise never connect.
+    if ([tooSlow, notConnected].some((text) => last?.message.includes(text)))
+      this.#slowness = Math.min(2 * slowness, limits.slownessMax)
     throw reasons.length > 0
       ? unreachable(reasons.join('; '))
       : (last ?? unreachable('no endpoint responded'))
@@ -390,7 +399,7 @@ export class EtcdClient {
       })
       if (!isLate) continue
       this.#reconnect(client)
-      throw this.#noted(where, unreachable(`${where}: cannot connect`))
+      throw this.#noted(where, unreachable(`${where}: ${notConnected}`))
     }
   }
 
