@@ -28,7 +28,7 @@ async function diverge<T>(t: ExecutionContext, backUp: (etcd: EtcdCluster) => T 
   const backup = await backUp(cluster.etcd)
   await h0.mustDocker('rm', '-f', 'gone')
   await h1.mustDocker('rm', '-f', 'gone2')
-  const web = await cluster.container(1, 'web', 'shop', '--publish', '8080:7100')
+  const web = await cluster.container(1, 'web', 'shop', '--publish', '8080:7100', '--ip', reused)
   t.is(web, reused)
   const db = await cluster.container(2, 'db', 'name=shop,driver-opt=org.midonet.ingress=web')
   for (const index of [0, 1]) await cluster.network(index, 'lab', '10.8.0.0/24')
