@@ -6,13 +6,10 @@
 import { type ChildProcess, fork } from 'node:child_process'
 import { once } from 'node:events'
 import { statSync } from 'node:fs'
-import { doctorNetwork as network } from '../../text/doctor-names.ts'
+import { doctorNetwork as network, doctorSubnets as subnets } from '../../text/doctor-names.ts'
 import type { Client } from '../client.ts'
 import type { EndpointRequest, EndpointResponse } from './doctor-endpoint.ts'
 import { CommandError } from './error.ts'
-
-/** The candidates for the subnet of the test network, which are unlikely to be in use. */
-const subnets = ['198.18.77.0/24', '198.19.77.0/24', '10.255.77.0/24'] as const
 
 const limits = {
   bytes: 256 * 1024 * 1024,

@@ -10,7 +10,7 @@ import type { RecentContainers } from '../../policy/recent.ts'
 import { findSelection } from '../../policy/selection.ts'
 import { KeyedMutex } from '../../runtime/mutex.ts'
 import type { Scope } from '../../runtime/scope.ts'
-import { isOfDoctor } from '../../text/doctor-names.ts'
+import { isDoctorsFlow } from '../../text/doctor-names.ts'
 import { errorMessage, hasCode } from '../../text/error.ts'
 import type { Names } from '../../text/names.ts'
 import { isOfDnsProxy } from '../../topology/service-port.ts'
@@ -130,7 +130,7 @@ export class TrafficRecord {
   addConnections(connections: readonly Connection[]): void {
     this.#enqueue(connections, async (connection, naming) => {
       const known = await this.#describe(connection, naming)
-      if (known === undefined || [known.line.from, known.line.to].every(isOfDoctor)) return
+      if (known === undefined || isDoctorsFlow(known.line)) return
       for (const leg of known.laterLegs) this.#laterLegs.set(leg, connection.lastMs)
       this.#add(known.line, known.leg, connection)
     })
