@@ -23,6 +23,13 @@ const newIndex = 49 // IFLA_NEW_IFINDEX
 /** More undelivered events than this are replaced by one `lost`. */
 const eventsMax = 16_384
 
+interface Dumps {
+  addresses4: readonly InterfaceAddress[]
+  addresses6: readonly InterfaceAddress[]
+  routes4: readonly HostRoute[]
+  routes6: readonly HostRoute[]
+}
+
 /** The settings of a monitor. */
 export interface LinkMonitorSettings {
   /** Subscribes only to links. Addresses and routes are then read from the kernel each time. */
@@ -46,9 +53,8 @@ export class LinkMonitor extends RouteLinks implements MonitoredLinks {
   readonly #byIndex = new Map<number, Link>()
   readonly #byName = new Map<string, Link>()
   readonly #listeners = new Set<(events: readonly HostEvent[]) => void>()
-  /** The results of dumps, each until an event may have changed it. */
-  #addresses: { 4?: readonly InterfaceAddress[]; 6?: readonly InterfaceAddress[] } = {}
-  #routes: { 4?: readonly HostRoute[]; 6?: readonly HostRoute[] } = {}
+  /** The results of dumps. An event that may have changed one replaces the object. */
+  #dumps: Partial<Dumps> = {}
   #list: readonly Link[] | undefined
   #events: HostEvent[] = []
   #delivery: NodeJS.Immediate | undefined
@@ -99,33 +105,25 @@ export class LinkMonitor extends RouteLinks implements MonitoredLinks {
   }
 
   override addresses(): readonly InterfaceAddress[] {
-    this.#updateDumps()
-    this.#addresses[4] ??= super.addresses()
-    return this.#addresses[4]
+    return this.#dump('addresses4', () => super.addresses())
   }
 
   override addresses6(): readonly InterfaceAddress[] {
-    this.#updateDumps()
-    // The kernel announces an IPv6 address only after duplicate address detection, which it runs later.
-    this.#addresses[6] ??= super.addresses6()
-    return this.#addresses[6]
+    return this.#dump('addresses6', () => super.addresses6())
   }
 
   override addAddress(name: string, cidr: string): void {
     super.addAddress(name, cidr)
-    this.#addresses = {}
+    // The kernel announces an IPv6 address only after duplicate address detection, which it runs later.
+    this.#forgetDumps()
   }
 
   override routes(): readonly HostRoute[] {
-    this.#updateDumps()
-    this.#routes[4] ??= super.routes()
-    return this.#routes[4]
+    return this.#dump('routes4', () => super.routes())
   }
 
   override routes6(): readonly HostRoute[] {
-    this.#updateDumps()
-    this.#routes[6] ??= super.routes6()
-    return this.#routes[6]
+    return this.#dump('routes6', () => super.routes6())
   }
 
   watch(listener: (events: readonly HostEvent[]) => void): () => void {
@@ -187,14 +185,18 @@ export class LinkMonitor extends RouteLinks implements MonitoredLinks {
     this.#isStale = false
   }
 
-  #updateDumps(): void {
+  #dump<Kind extends keyof Dumps>(kind: Kind, read: () => Dumps[Kind]): Dumps[Kind] {
     this.#update()
-    if (this.#linksOnly) this.#forgetDumps()
+    if (this.#linksOnly) return read()
+    // The name lookups of a dump apply notifications. If one of them replaces the object, the result is not kept.
+    const dumps = this.#dumps
+    const result = dumps[kind] ?? read()
+    dumps[kind] = result
+    return result
   }
 
   #forgetDumps(): void {
-    this.#addresses = {}
-    this.#routes = {}
+    this.#dumps = {}
   }
 
   #apply(notification: NetlinkMessage): void {
@@ -212,7 +214,8 @@ export class LinkMonitor extends RouteLinks implements MonitoredLinks {
       const family = payload[0] === families[6] ? 6 : 4
       const route = decodeKernelRoute(payload, family)
       // A route of another type, such as a blackhole, can replace a unicast route.
-      delete this.#routes[family]
+      this.#dumps = { ...this.#dumps }
+      delete this.#dumps[`routes${family}`]
       if (route === undefined) {
         if (family === 6) return
         const index = payloadU32(findAttribute(routeAttributes(payload), rta.outInterface))

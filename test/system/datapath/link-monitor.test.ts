@@ -4,7 +4,11 @@ import { basename } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
 import test, { type ExecutionContext } from 'ava'
 import type { HostEvent, Links, RulesetEvent } from '../../../datapath/link.ts'
-import { type LinkMonitorSettings, monitorLinks } from '../../../datapath/linux/link-monitor.ts'
+import {
+  LinkMonitor,
+  type LinkMonitorSettings,
+  monitorLinks,
+} from '../../../datapath/linux/link-monitor.ts'
 import { NetlinkSocket } from '../../../datapath/linux/netlink.ts'
 import { monitorRuleset } from '../../../datapath/linux/nftables-monitor.ts'
 import { openLinks } from '../../../datapath/linux/rtnetlink.ts'
@@ -71,6 +75,42 @@ test.serial('the monitored table equals the kernel right after each change', (t)
   }
   t.is(links.find('a0'), undefined)
 })
+
+/** Makes changes in the middle of a dump: after the pending notifications were applied, and before the next are. */
+class Interrupted extends LinkMonitor {
+  before: string[] = []
+  after: string[] = []
+
+  protected override nameOf() {
+    ip(...this.before.splice(0))
+    const nameOf = super.nameOf()
+    return (index: number) => {
+      if (this.after.length > 0) ip(...this.after.splice(0))
+      return nameOf(index)
+    }
+  }
+}
+
+for (const [dump, address, route] of [
+  ['addresses', '10.9.0.1/24', '10.8.0.0/16'],
+  ['routes', '10.9.0.1/24', '10.8.0.0/16'],
+  ['addresses6', 'fd09::1/64 nodad', 'fd08::/64'],
+  ['routes6', 'fd09::1/64 nodad', 'fd08::/64'],
+] as const)
+  test.serial(`${dump}() survives a link that appears during its dump`, (t) => {
+    const { kernel } = start(t)
+    writeFileSync('/proc/sys/net/ipv6/conf/default/disable_ipv6', '0')
+    const links = new Interrupted({})
+    t.teardown(() => links.close())
+    links.before = [
+      'link add a0 type veth peer name a1',
+      'link set a0 up',
+      `address add ${address} dev a0`,
+    ]
+    links.after = [`route add ${route} dev a0`]
+    t.true(links[dump]().some((one) => one.interface === 'a0'))
+    t.deepEqual(links[dump](), kernel[dump](), 'a dump that missed a change is not kept')
+  })
 
 test.serial('changes by another process arrive as events without a read', async (t) => {
   const { events } = start(t)
