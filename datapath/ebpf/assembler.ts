@@ -110,13 +110,20 @@ export type Operation = keyof typeof operations
 /** A register or a 32-bit immediate. */
 export type Operand = Register | number
 
+/** The optional instructions that a kernel has. */
+export interface Extensions {
+  /** Atomic operations that return the old value: from Linux 5.12, and 5.18 on arm64. */
+  readonly fetch: boolean
+  /** The instruction `may_goto`: from Linux 6.9. */
+  readonly mayGoto: boolean
+}
+
 /** Collects the instructions of one program. Methods that emit return `this` for chaining. */
 export class Assembler {
-  /** Whether the kernel has atomic operations that return the old value: from Linux 5.12, and 5.18 on arm64. */
-  readonly fetches: boolean
+  readonly extensions: Extensions
 
-  constructor(fetches = false) {
-    this.fetches = fetches
+  constructor({ fetch = false, mayGoto = false }: Partial<Extensions> = {}) {
+    this.extensions = { fetch, mayGoto }
   }
 
   readonly #instructions: { op: number; registers: number; offset: number; value: number }[] = []
@@ -187,9 +194,9 @@ export class Assembler {
     return this.#emit(0xdb, base.index, src.index, offset, 0)
   }
 
-  /** `dst = ++*(u32 *)base`. It is atomic with `fetches`. Otherwise two CPUs can get the same number. */
+  /** `dst = ++*(u32 *)base`. It is atomic with the extension `fetch`. Otherwise two CPUs can get the same number. */
   increment(dst: Register, base: Register): this {
-    if (!this.fetches)
+    if (!this.extensions.fetch)
       return this.load(u32, dst, base, 0).op('add', dst, 1).store(u32, base, 0, dst)
     return this.mov(dst, 1).#emit(0xc3, base.index, dst.index, 0, 1).op('add', dst, 1) // BPF_ADD | BPF_FETCH
   }
@@ -228,6 +235,11 @@ export class Assembler {
     const op = comparisons[comparison] | 0x05
     if (typeof right === 'number') return this.#jump(op, left.index, 0, right, label)
     return this.#jump(op | registerOperand, left.index, right.index, 0, label)
+  }
+
+  /** Jumps to `label` when the kernel's own limit on the iterations of a function is reached. */
+  mayGoto(label: string): this {
+    return this.#jump(0xe5, 0, 0, 0, label) // BPF_JMP | BPF_JCOND
   }
 
   /** Resolves all jumps and returns the program. @throws AssemblerError */

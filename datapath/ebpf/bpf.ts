@@ -318,34 +318,34 @@ export function loadProgram(
     view.setInt32(at * 8 + 4, fd, true)
   }
   codeArena.bytes.set(Buffer.from(license), logSize)
-  const typed = loadTyped(name, program, codeArena)
-  if (typed >= 0) return typed
-  const first = load(name, program.code.length / 8, codeArena, 0)
+  const first = loadOnce(name, program, codeArena, 0)
   if (first >= 0) return first
   // The log of a million verifier steps would add nothing useful. EFAULT means too many pending branches.
   if (['E2BIG', 'EFAULT'].includes(errnoName(-first)))
     throw new DatapathError(
       'E2BIG',
-      `program ${name} is too complex for this kernel: use a newer kernel, or enable CONFIG_DEBUG_INFO_BTF`,
+      `program ${name} is too complex for the verifier of Linux ${release()}; upgrade MidoNet, or use another kernel`,
     )
   // Retry with a log. Logging costs more than verifying, so the first attempt runs without it.
-  const second = load(name, program.code.length / 8, codeArena, 1)
+  const second = loadOnce(name, program, codeArena, 1)
   if (second >= 0) return second
   const log = logText(codeArena)
   const { code: errno, message } = bpfError(`loading program ${name}`, second)
   throw new DatapathError(errno, log === '' ? message : `${message}; verifier log:\n${log}`)
 }
 
-/** Loads a program with BTF, which saves most of the verifier's work. Returns a negative number on failure. */
-function loadTyped(name: string, program: Program, memory: Arena): number {
-  if (!program.functions.some(({ isGlobal }) => isGlobal)) return -1
+/** Loads a program, with BTF if it has global functions. Returns a negative number on failure. */
+function loadOnce(name: string, program: Program, memory: Arena, logLevel: number): number {
+  const count = program.code.length / 8
+  if (!program.functions.some(({ isGlobal }) => isGlobal))
+    return load(name, count, memory, logLevel)
   const { types, functions } = describeFunctions(program)
   const attr = beginCall()
   attr.bytes.set(types, attr.buffer)
   attr.pointer(0, attr.address(attr.buffer)).u32(16, types.length)
   const typesFd = attr.call(command.loadTypes, 32)
-  if (typesFd < 0) return typesFd
-  const fd = load(name, program.code.length / 8, memory, 0, { typesFd, functions })
+  if (typesFd < 0) throw bpfError(`loading the BTF of program ${name}`, typesFd)
+  const fd = load(name, count, memory, logLevel, { typesFd, functions })
   close(typesFd)
   return fd
 }

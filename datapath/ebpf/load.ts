@@ -5,10 +5,10 @@
  */
 import { createHash } from 'node:crypto'
 import { existsSync } from 'node:fs'
-import { DatapathError, passesMax } from '../datapath.ts'
+import { DatapathError } from '../datapath.ts'
 import { close, setLimit } from '../linux/syscall.ts'
 import type { ExistingPort } from './adopt.ts'
-import { Assembler, fp, type Program, r0, r1, u32 } from './assembler.ts'
+import { Assembler, type Extensions, fp, type Program, r0, r1, u32 } from './assembler.ts'
 import { type Loaded, programName } from './attach.ts'
 import { describeProgramFd, loadProgram, openProgram } from './bpf.ts'
 import type { Maps } from './maps.ts'
@@ -29,7 +29,6 @@ export class Programs {
   readonly #running: readonly number[]
   readonly #loaded = new Map<string, Loaded>()
   readonly #hasTypes: boolean
-  #recirculates: boolean | undefined
 
   /** `name` is the name of the datapath. `hasTypes` is whether the kernel accepts BTF (see btf.ts). */
   constructor(
@@ -47,21 +46,9 @@ export class Programs {
     this.#running = [...new Set(attached)]
   }
 
-  /**
-   * Whether recirculation is available. Without BTF the verifier checks every pass separately, and an old
-   * verifier hits its complexity limit. Loading the largest program decides it.
-   *  @throws DatapathError with the verifier log
-   */
+  /** Whether a packet can have several passes. */
   get recirculates(): boolean {
-    try {
-      if (!this.#hasTypes && this.#recirculates === undefined)
-        this.#get('tun', () => this.#loadPort(true, passesMax))
-      this.#recirculates ??= true
-    } catch (error) {
-      if (!(error instanceof DatapathError) || error.code !== 'E2BIG') throw error
-      this.#recirculates = false
-    }
-    return this.#recirculates
+    return this.#hasTypes
   }
 
   /** Whether the programs run `flood` slots. */
@@ -71,14 +58,12 @@ export class Programs {
 
   /** The program for ordinary vports. @throws DatapathError with the verifier log */
   get port(): Loaded {
-    const passes = this.recirculates ? passesMax : 1
-    return this.#get('port', () => this.#loadPort(false, passes))
+    return this.#get('port', () => this.#loadPort(false))
   }
 
   /** The program for tunnel vports. @throws DatapathError with the verifier log */
   get tunnel(): Loaded {
-    const passes = this.recirculates ? passesMax : 1
-    return this.#get('tun', () => this.#loadPort(true, passes))
+    return this.#get('tun', () => this.#loadPort(true))
   }
 
   /** The program for packets that the agent sends. @throws DatapathError with the verifier log */
@@ -99,10 +84,9 @@ export class Programs {
     return loaded
   }
 
-  #loadPort(isTunnel: boolean, passes: number): Loaded {
-    return this.#load(
-      portProgram({ isTunnel, passes, withFloods: this.floods, fetches: canFetch() }),
-    )
+  #loadPort(isTunnel: boolean): Loaded {
+    const hasTypes = this.#hasTypes
+    return this.#load(portProgram({ isTunnel, hasTypes, extensions: findExtensions() }))
   }
 
   #load(program: Program): Loaded {
@@ -124,9 +108,16 @@ function hashOf({ code, relocations }: Program): string {
   return createHash('sha256').update(code).update(JSON.stringify(relocations)).digest('hex')
 }
 
-/** Asks the kernel, because distributions backport the feature and each architecture's compiler got it separately. */
-function canFetch(): boolean {
-  const a = new Assembler(true).store(u32, fp, -4, 0).pointAt(r1, -4).increment(r0, r1).exit()
+/** Asks the kernel, because distributions backport features, and each architecture's compiler gets them separately. */
+function findExtensions(): Extensions {
+  return {
+    fetch: accepts((a) => a.store(u32, fp, -4, 0).pointAt(r1, -4).increment(r0, r1)),
+    mayGoto: accepts((a) => a.mov(r0, 0).mayGoto('end').mov(r0, 1).label('end')),
+  }
+}
+
+function accepts(emit: (a: Assembler) => Assembler): boolean {
+  const a = emit(new Assembler({ fetch: true, mayGoto: true })).exit()
   try {
     close(loadProgram('midonet_probe', { ...a.finish(), functions: [] }, {}))
     return true

@@ -9,7 +9,6 @@
  * `skb` holds the context throughout. The other callee-saved registers change roles between phases:
  *
  *   phase                  r7          r8              r9
- *   main loop              passCount
  *   parser (extract.ts)    frame       frameEnd        header
  *   lookup (lookup/)       stepCount   result          cpu
  *   statistics (cpu/)                  slot            cpu
@@ -18,7 +17,7 @@
 
 import { passesMax } from '../datapath.ts'
 import { emitActions } from './actions.ts'
-import { Assembler, fp, type Program, r0, r1, r2, r7, u32, u64 } from './assembler.ts'
+import { Assembler, type Extensions, fp, type Program, r0, r1, r2, u32, u64 } from './assembler.ts'
 import { emitCounting, emitCpu } from './cpu/program.ts'
 import { emitExtract } from './extract.ts'
 import { action, context, count, helper, shot, skb, stack } from './kernel.ts'
@@ -29,42 +28,39 @@ import { emitMergeRecircState, recircStateMin } from './recirculate.ts'
 import { callSensor, emitSensor } from './sensor/program.ts'
 import { emitTunnelKey } from './tunnel-key.ts'
 
-const passCount = r7
-
 /** Selects the variant of the port program. */
 export interface ProgramSettings {
   /** Whether the vport is a tunnel, whose packets carry a tunnel key and a remote address. */
   readonly isTunnel: boolean
-  /** The maximum number of passes. Defaults to `passesMax`. */
-  readonly passes?: number
-  /** Whether the program runs `flood` slots, which need BTF. */
-  readonly withFloods: boolean
-  /** See `Assembler.fetches`. */
-  readonly fetches?: boolean
+  /** Whether the kernel accepts BTF (see btf.ts), which `flood` slots and recirculation need. */
+  readonly hasTypes: boolean
+  readonly extensions: Extensions
 }
 
 /**
  * Returns the program for the ingress hook of a vport.
  *
  *   main:  r0 = 0
- *          do r0 = pass(skb, r0) while (r0 is a recirculation state && ++passCount < passes)
- *          return r0, or drop if the passes are used up
+ *          for each pass: r0 = pass(skb, r0); return r0 unless it is a recirculation state
+ *          drop
  *   pass:  parse the key; on the first pass, call the sensor; look up the flow; update its statistics; run its actions
  */
-export function portProgram(options: ProgramSettings): Program {
-  const a = new Assembler(options.fetches)
-  a.mov(skb, r1).mov(passCount, 0).mov(r0, 0)
-  a.label('again').mov(r1, skb).mov(r2, r0).call('pass').op32('mov', r0, r0)
-  a.when(r0, 'lt', recircStateMin, 'done')
-    .op('add', passCount, 1)
-    .when(passCount, 'lt', options.passes ?? passesMax, 'again')
+export function portProgram({ isTunnel, hasTypes, extensions }: ProgramSettings): Program {
+  const a = new Assembler(extensions)
+  a.mov(skb, r1).mov(r0, 0)
+  // Without BTF the verifier checks each call separately, and a second one would come close to its limit.
+  // A loop around the only call would keep it from pruning the search of lookup/program.ts.
+  for (let pass = 0; pass < (hasTypes ? passesMax : 1); pass++) {
+    a.mov(r1, skb).mov(r2, r0).call('pass').op32('mov', r0, r0)
+    a.when(r0, 'lt', recircStateMin, 'done')
+  }
   count(a, table.failures)
   a.mov(r0, shot).label('done').exit()
 
   a.begin('pass', 'global').mov(skb, r1).store(u32, fp, stack.recircState, r2)
   emitExtract(a)
   emitMergeRecircState(a)
-  if (options.isTunnel) emitTunnelKey(a)
+  if (isTunnel) emitTunnelKey(a)
   emitCpu(a)
   a.load(u32, r1, fp, stack.recircState).when(r1, 'ge', recircStateMin, 'sensed')
   callSensor(a)
@@ -72,7 +68,7 @@ export function portProgram(options: ProgramSettings): Program {
   emitLookup(a)
   emitCounting(a)
   emitFirstAction(a)
-  emitActions(a, { withMiss: true, isTunnel: options.isTunnel, withFloods: options.withFloods })
+  emitActions(a, { withMiss: true, isTunnel, withFloods: hasTypes })
   emitSensor(a, true)
   return a.finish()
 }

@@ -4,6 +4,10 @@
  *
  * The search is one loop, each step of which tries a mask or visits a node of a guard. With nested loops, the
  * verifier would check every node for every mask.
+ *
+ * To prove that the loop ends, the verifier checks every step, and it does so again for each state that the parser
+ * can leave. How many states it tells apart changes even between the releases of one stable kernel. With `may_goto`
+ * and a counter whose value it does not know, it stops as soon as a step repeats a state.
  */
 import { keyWords } from '../../../packet/flow-key.ts'
 import {
@@ -123,9 +127,10 @@ function emitSearch(a: Assembler): void {
   a.load(u32, r1, skb, context.len).op('xor', r1, r1)
   for (const at of [local.attempts, local.maskId, local.node, local.value, local.alternative])
     a.store(u32, fp, at, r1)
-  a.mov(stepCount, 0)
-
-  a.label('step').op('add', stepCount, 1).when(stepCount, 'gt', stepsMax, 'miss')
+  const { mayGoto } = a.extensions
+  a.mov(stepCount, mayGoto ? r1 : 0).label('step')
+  if (mayGoto) a.mayGoto('miss')
+  a.op('add', stepCount, 1).when(stepCount, 'gt', stepsMax, 'miss')
   a.load(u32, r1, fp, local.node).when(r1, 'ne', 0, 'visit')
   emitNextMask(a)
   emitTryMask(a)

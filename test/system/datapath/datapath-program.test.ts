@@ -1,3 +1,4 @@
+import { readFileSync } from 'node:fs'
 import test from 'ava'
 import { DatapathError } from '../../../datapath/datapath.ts'
 import { Assembler, r0, r3 } from '../../../datapath/ebpf/assembler.ts'
@@ -54,16 +55,19 @@ test('a rejected program is reported with the verifier log', (t) => {
   t.regex(error?.message ?? '', /loading program broken: EACCES.*verifier log:\s(.|\n)*R3 !read_ok/)
 })
 
-test('all programs load and forward, also without BTF', (t) => {
+test('all programs load with a margin and forward, also without BTF', (t) => {
   t.timeout(600_000)
   const maps = createMaps({ connections: 1024 })
   const [typed, untyped] = [new Programs('test', maps), new Programs('test', maps, [], false)]
   for (const { port, tunnel, execute } of [typed, untyped])
-    for (const { fd } of [port, tunnel, execute]) t.true(fd > 0)
-  t.true(typed.recirculates)
+    for (const { fd } of [port, tunnel, execute]) {
+      // Linux reports the figure from 5.16. The next release of a kernel may need more.
+      const info = readFileSync(`/proc/self/fdinfo/${fd}`, 'utf8')
+      const verified = Number(/^verified_insns:\s*(\d+)/m.exec(info)?.[1] ?? 0)
+      t.true(verified < 600_000, `the verifier took ${verified} of its 1,000,000 steps`)
+    }
   const hello = fromHex(captures.udpHello)
   const flows = new FlowStore(maps, () => performance.now())
   flows.install(exact(hello, loopback), [{ kind: 'output', port: loopback }], () => undefined)
   for (const { port } of [typed, untyped]) t.is(testRun(port.fd, hello).result, redirected)
-  t.log(`without types a packet has ${untyped.recirculates ? 'all its passes' : 'one pass'}`)
 })
