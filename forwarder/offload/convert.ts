@@ -10,7 +10,7 @@ import {
   tupleOfKey,
 } from '../../packet/connection.ts'
 import { connectionFlags, lifetimeOf } from '../../packet/connection-life.ts'
-import { etherTypeIpv4, protoTcp } from '../../packet/extract.ts'
+import { etherTypeIpv4, etherTypeIpv6, protoTcp } from '../../packet/extract.ts'
 import { createKey, word, writeField } from '../../packet/flow-key.ts'
 import { ipDstWord, ipSrcWord, portsWord } from '../../packet/key-fields.ts'
 import {
@@ -50,15 +50,20 @@ export function connectionOf(
   return { key, flags, leftMs: Math.max(0, lifetimeOf(entry.protocol, flags) - idleMs) }
 }
 
-/** Builds a packet with the original tuple of an IPv4 entry. */
-export function requestOf({ protocol, forward }: StateEntry): Uint8Array {
+/** Builds a packet with a tuple. */
+export function frameOf(protocol: number, isIpv6: boolean, tuple: ConnectionTuple): Uint8Array {
   const key = createKey()
-  writeField(key, 'ethType', etherTypeIpv4)
+  writeField(key, 'ethType', isIpv6 ? etherTypeIpv6 : etherTypeIpv4)
   writeField(key, 'ipProto', protocol)
-  key[ipSrcWord] = forward.src
-  key[ipDstWord] = forward.dst
-  key[portsWord] = forward.ports
+  key.set(tuple.src, ipSrcWord)
+  key.set(tuple.dst, ipDstWord)
+  key[portsWord] = tuple.ports
   return composeFrame(key)
+}
+
+/** Builds a packet with the original tuple of an IPv4 entry. */
+export function requestOf({ protocol, forward: { src, dst, ports } }: StateEntry): Uint8Array {
+  return frameOf(protocol, false, { src: Uint32Array.of(src), dst: Uint32Array.of(dst), ports })
 }
 
 /** Returns the original tuple of a connection. */

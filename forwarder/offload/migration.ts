@@ -20,7 +20,7 @@ import { connectionOf, endsOfKey, entryOf, originOf, requestOf } from './convert
 import { compareLocalEndpoints, endpointPortOf, findLocalEndpoints } from './local-balancing.ts'
 import { PlacementTable, sharedTranslators } from './placement.ts'
 import { RemoteSenders } from './remote-senders.ts'
-import { entriesOf, type Placed, translationsOf } from './translation.ts'
+import { entriesOf, findTranslations, type Placed, translationsOf } from './translation.ts'
 
 /** The default connection limit. */
 export const limits = {
@@ -209,13 +209,9 @@ export class Migration {
 
   /** Returns the datapath's translations for a packet as flow state entries. */
   entriesFor(frame: Uint8Array): readonly StateEntry[] {
-    const found = [...this.#placement.translated, ...this.#localZones].flatMap((zone) =>
-      ctZones[zone.kind].flatMap((which): Placed[] => {
-        const connection = this.#dependencies.connections.find(frame, ctZoneOf(zone, which))
-        return connection === undefined ? [] : [{ connection, zone, which }]
-      }),
-    )
-    return entriesOf(found, this.#dependencies.now())
+    const { connections, now } = this.#dependencies
+    const zones = [...this.#placement.translated, ...this.#localZones]
+    return entriesOf(findTranslations(connections, zones, frame), now())
   }
 
   /** Switches zones between the datapath and flow state, and removes their flows. */

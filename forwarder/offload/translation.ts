@@ -2,15 +2,21 @@
  * Conversion of NAT state between flow state and the datapath. Flow state has one zone per uplink or router,
  * with several kinds of entries. The datapath has a zone for each kind, and translates one side in each.
  */
-import type { TrackedConnection } from '../../datapath/datapath.ts'
-import { type ConnectionTuple, connectionProtocol, reverseTuple } from '../../packet/connection.ts'
+import { type Connections, passesMax, type TrackedConnection } from '../../datapath/datapath.ts'
+import {
+  type ConnectionTuple,
+  connectionProtocol,
+  isIpv6Connection,
+  reverseTuple,
+} from '../../packet/connection.ts'
 import { word } from '../../packet/flow-key.ts'
 import { isSameAddress } from '../../packet/translate.ts'
 import { hasAddress, hasAddress6, sharesLink } from '../../simulator/device/address.ts'
 import type { VirtualPort } from '../../simulator/device/device.ts'
 import { type KeyKind, keyKinds, type StateEntry } from '../../simulator/state/entry.ts'
-import { type CtZone, ctZoneOf, type Zone } from '../../simulator/state/zones.ts'
-import { connectionOf, endsOfKey, entryOf, originOf } from './convert.ts'
+import { isIcmpProtocol } from '../../simulator/state/tuple.ts'
+import { type CtZone, ctZoneOf, ctZones, type Zone } from '../../simulator/state/zones.ts'
+import { connectionOf, endsOfKey, entryOf, frameOf, originOf } from './convert.ts'
 
 /** Converts an entry to datapath connections. `port` is set if the zone is an uplink. */
 export function translationsOf(
@@ -58,6 +64,44 @@ export interface Placed {
   readonly connection: TrackedConnection
   readonly zone: Zone
   readonly which: CtZone
+}
+
+/** The most tuples that one search follows. A packet is translated at most once in each pass. */
+const tuplesMax = 1 + 2 * passesMax
+
+/**
+ * Finds the connections that translate a packet. Several may do so one after another, such as a published port and its
+ * VIP, and each knows only the tuples on its own two sides.
+ */
+export function findTranslations(
+  connections: Pick<Connections, 'find'>,
+  zones: readonly Zone[],
+  frame: Uint8Array,
+): readonly Placed[] {
+  const found = new Map<string, Placed>()
+  const frames = [frame]
+  // The iteration also visits the frames that are added.
+  for (const one of frames)
+    for (const zone of zones)
+      for (const which of ctZones[zone.kind]) {
+        const connection = connections.find(one, ctZoneOf(zone, which))
+        if (connection === undefined) continue
+        const name = `${connection.zone} ${connection.key}`
+        if (found.has(name)) continue
+        found.set(name, { connection, zone, which })
+        if (frames.length < tuplesMax) frames.push(...adjacentFrames(connection))
+      }
+  return [...found.values()]
+}
+
+/** Returns the reply that the previous translation gets, and the request that the next one gets. */
+function adjacentFrames(connection: TrackedConnection): readonly Uint8Array[] {
+  const { key, translated } = connection
+  const protocol = connectionProtocol(key)
+  if (translated === undefined || isIcmpProtocol(protocol)) return []
+  return [reverseTuple(originOf(connection)), translated].map((tuple) =>
+    frameOf(protocol, isIpv6Connection(key), tuple),
+  )
 }
 
 /** Converts datapath connections to entries. */

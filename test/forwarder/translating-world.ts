@@ -2,7 +2,7 @@
  * A single host with every kind of NAT that the datapath supports, and helpers that send packets through it.
  *
  *   a, b, near ─ red ─ router ─ blue ─ far1, far2        VIPs 10.9.9.1 (near), 10.9.9.2 (far1, far2)
- *                        └─ uplink ─ the outside          published: port 8080 of 169.254.1.2 is b's 80
+ *                        └─ uplink ─ the outside          169.254.1.2 publishes b as 8080, and 10.9.9.2 as 9000
  */
 import type { Datapath } from '../../datapath/datapath.ts'
 import { allPorts, uplinkRules } from '../../gateway/uplink/uplink-rule.ts'
@@ -85,10 +85,13 @@ export class TranslatingWorld {
       address6: undefined,
       address: '10.1.0.3',
     }
-    const published = (['tcp', 'udp'] as const).map((protocol) => ({
-      ...{ ...place, protocol },
-      ...{ hostPort: 8080, linkPort: 8080, port: 80 },
-    }))
+    const published = (['tcp', 'udp'] as const).flatMap((protocol) => [
+      { ...place, protocol, hostPort: 8080, linkPort: 8080, port: 80 },
+      {
+        ...{ ...place, protocol, endpoint: `far-${protocol}`, address: '10.9.9.2' },
+        ...{ hostPort: 9000, linkPort: 9000, port: 80 },
+      },
+    ])
     const ends = { id: 'up', inside: '169.254.1.2', outside: '169.254.1.1' }
     this.world.put(
       ...Object.values(chains).map((id) => put('chain', { id })),
@@ -109,14 +112,8 @@ export class TranslatingWorld {
 
   /** Sends a packet and returns it as delivered, or undefined if it is dropped. */
   send(packet: Packet, flags = 0x10): Packet | undefined {
-    const { at, protocol, src, dst, srcPort, dstPort } = packet
-    const [bridge, mac] = Object.entries(endpoints).find(([name]) => name === at)?.[1] ?? []
-    const [from, to] = bridge === undefined ? ['ee', 'f2'] : [mac, gateways[bridge]]
-    const ip = `ipv4(src=${src},dst=${dst},proto=${protocol === 'tcp' ? 6 : 17},tos=0,ttl=64,frag=no)`
-    const more = protocol === 'tcp' ? `,tcp_flags(${flags})` : ''
-    const above = `${ip},${protocol}(src=${srcPort},dst=${dstPort})${more}`
-    const macs = `eth(src=02:00:00:00:00:${from},dst=02:00:00:00:00:${to})`
-    const [sent] = this.world.send(at, frame(`${macs},eth_type(0x0800),${above}`))
+    const { at, protocol } = packet
+    const [sent] = this.world.send(at, frame(flowKeyText(packet, flags)))
     if (sent === undefined) return undefined
     const field = (name: Parameters<typeof readField>[1]) => readField(keyOf(sent.frame), name)
     const ends = { src: formatIp(field('ipSrc')), dst: formatIp(field('ipDst')) }
@@ -130,6 +127,18 @@ export class TranslatingWorld {
   }
 }
 
+/** Writes a packet as a flow key. */
+export function flowKeyText(packet: Packet, flags = 0x10): string {
+  const { at, protocol, src, dst, srcPort, dstPort } = packet
+  const [bridge, mac] = Object.entries(endpoints).find(([name]) => name === at)?.[1] ?? []
+  const [from, to] = bridge === undefined ? ['ee', 'f2'] : [mac, gateways[bridge]]
+  const ip = `ipv4(src=${src},dst=${dst},proto=${protocol === 'tcp' ? 6 : 17},tos=0,ttl=64,frag=no)`
+  const more = protocol === 'tcp' ? `,tcp_flags(${flags})` : ''
+  const above = `${ip},${protocol}(src=${srcPort},dst=${dstPort})${more}`
+  const macs = `eth(src=02:00:00:00:00:${from},dst=02:00:00:00:00:${to})`
+  return `${macs},eth_type(0x0800),${above}`
+}
+
 /** Returns the reply to a delivered packet. */
 export function replyTo({ at, protocol, src, dst, srcPort, dstPort }: Packet): Packet {
   return { at, protocol, src: dst, srcPort: dstPort, dst: src, dstPort: srcPort }
@@ -140,6 +149,7 @@ export const natPaths = {
   'a to the outside': { at: 'a', src: '10.1.0.2', dst: '8.8.8.8', dstPort: 443 },
   'b to the outside': { at: 'b', src: '10.1.0.3', dst: '8.8.8.8', dstPort: 443 },
   'to a published port': { at: 'up', src: '8.8.4.4', dst: '169.254.1.2', dstPort: 8080 },
+  'to a published VIP': { at: 'up', src: '8.8.4.4', dst: '169.254.1.2', dstPort: 9000 },
   'hairpin to a published port': {
     at: 'up',
     src: '169.254.1.2',

@@ -7,7 +7,13 @@ import { streamAfterMs } from '../../packet/connection-life.ts'
 import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
 import { scaled } from '../effort.ts'
 import fc from '../fast-check.ts'
-import { natPaths, type Packet, replyTo, TranslatingWorld } from './translating-world.ts'
+import {
+  flowKeyText,
+  natPaths,
+  type Packet,
+  replyTo,
+  TranslatingWorld,
+} from './translating-world.ts'
 import { put } from './world.ts'
 
 const otherHost = put('host', { id: 'host-2', name: 'host-2' })
@@ -29,8 +35,26 @@ for (const [name, path] of Object.entries(natPaths))
     const opens = (srcPort: number) =>
       open(net, { ...path, protocol: 'tcp', srcPort }) !== undefined
     for (let port = 33_000; port < 33_300; port++) t.true(opens(port))
-    t.true(net.upcalls <= 12, `${net.upcalls} upcalls`)
+    t.true(net.upcalls <= 20, `${net.upcalls} upcalls`)
     t.is(net.world.forwarder.topology.state.size, 0)
+  })
+
+for (const [name, path] of Object.entries(natPaths))
+  test(`a trace follows every translation of an open connection: ${name}`, (t) => {
+    const net = new TranslatingWorld()
+    const request: Packet = { ...path, protocol: 'udp', srcPort: 40_000 }
+    const arrived = open(net, request) ?? t.fail('not opened')
+    for (const packet of [request, replyTo(arrived)]) {
+      const { outcome, typedSteps, text } = net.world.forwarder.trace(
+        packet.at,
+        flowKeyText(packet),
+      )
+      t.is(outcome, 'forward', text)
+      t.false(
+        typedSteps.some(({ code }) => ['add-connection', 'balance-new'].includes(code)),
+        text,
+      )
+    }
   })
 
 test('members get connections in proportion to their weights', (t) => {
