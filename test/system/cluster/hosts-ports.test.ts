@@ -138,5 +138,17 @@ test.serial('new connections succeed without etcd, also after an agent restart',
 if (isLong)
   test.serial('blocks are released after their connections have ended', async (t) => {
     await takeBlocks(t)
-    await eventually(t, holders, [], 300_000)
+    // The connections explain a failure.
+    const remaining = async () => ({
+      holders: (await holders()).map((id) => hosts.ids.indexOf(id)),
+      connections: await Promise.all(
+        [0, 1, 2].map(async (at) =>
+          (await hosts.stage(at).cli('dpctl', 'dump-conntrack')).slice(0, 600),
+        ),
+      ),
+    })
+    await eventually(t, holders, [], 300_000).catch(async (error) => {
+      t.log(await remaining())
+      throw error
+    })
   })
