@@ -36,7 +36,8 @@ test.serial('a dead host is replaced at its address, and removed', async (t) => 
   t.deepEqual(JSON.parse(stdout), { id, name: 'h1', endpoints: 1, networks: 1 })
   await eventually(t, names, (text) => !/\bdb\b/.test(text))
   await cluster.network(1, 'shop', '10.7.0.0/24')
-  t.is(await cluster.container(1, 'db', 'shop'), address)
+  // A released address rests for a while, unless it is requested.
+  t.is(await cluster.container(1, 'db', 'shop', '--ip', address), address)
   await waitFor('the new host', () => h0.reaches('web', address, 1), true)
   for (const index of [0, 1]) await eventually(t, () => cluster.codes(index), [])
   t.is((await h0.objects('host')).length, 2)
