@@ -125,11 +125,6 @@ export class Forwarder {
   #foundHealth: MemberHealth[] = []
   /** Whether the previous agent's flows have been adopted. */
   #isSettled = false
-  /**
-   * Flow state is not swept before this time. Other hosts may still consider a closed connection open, and
-   * would otherwise restore it and hold its source port for hours.
-   */
-  #sweepFromMs = 0
   #nextTickMs = 0
   #nextCheckMs = 0
 
@@ -303,7 +298,7 @@ export class Forwarder {
     this.#lost.reset(this.#datapath.counters())
     this.traffic.adopt()
     this.#states.fetchFromNewHosts()
-    if (this.#states.isExpecting) this.#sweepFromMs = this.#states.waitEndMs(this.#now())
+    if (this.#states.isExpecting) this.topology.state.keepClosed(this.#now())
     this.#follow(this.#blocks.tick(this.#now()))
     log('adopted %d flows, removed %d flows, %d ports unknown', kept, removed, unknownPorts.length)
   }
@@ -400,8 +395,7 @@ export class Forwarder {
     }
     this.#wasSharing = this.#sharing.isOn
     if (this.#isSettled) this.#states.fetchFromNewHosts()
-    if (nowMs >= this.#sweepFromMs)
-      this.#follow(this.topology.state.sweep(nowMs, this.#flows, this.#states.renew))
+    this.#follow(this.topology.state.sweep(nowMs, this.#flows, this.#states.renew))
     this.#states.tick(nowMs)
     this.topology.balancers.sweep(nowMs)
     this.#follow(this.topology.zones.waypoints.sweep())

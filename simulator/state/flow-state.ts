@@ -38,6 +38,8 @@ export const limits = {
   entriesPerSweep: 512,
   /** Traffic that continues for this long after a reset shows that the reset was forged. */
   reviveMs: 1_000,
+  /** The time of `keepClosed`. It covers the bulk transfers from busy hosts. */
+  keepClosedMs: 30_000,
 } as const
 
 /** The flow usage that the sweep needs to decide whether an entry is idle. */
@@ -63,6 +65,7 @@ export class FlowState {
   /** Oldest first. Another host may have completed some of them. */
   readonly #halfOpen = new Set<StateEntry>()
   #hand = 0
+  #keepsClosedUntilMs = 0
   /** Restricts SNAT to this host's source ports. Without it, all ports are available. */
   ports: PortSource | undefined
 
@@ -126,7 +129,8 @@ export class FlowState {
       if (this.#hand >= this.#entries.length) this.#hand = 0
       const entry = this.#entries[this.#hand]
       if (entry === undefined) break
-      if (!isAlive(entry, nowMs, use)) {
+      const isKept = nowMs < this.#keepsClosedUntilMs && isClosing(entry)
+      if (!isKept && !isAlive(entry, nowMs, use)) {
         this.#removeAt(this.#hand, tags)
         continue
       }
@@ -134,6 +138,14 @@ export class FlowState {
       if (entry.share !== undefined) renew?.(entry)
     }
     return tags
+  }
+
+  /**
+   * Keeps the closed connections for a while after a restart. Other hosts may have missed their end, and would
+   * otherwise restore them as open, which holds their source ports for hours.
+   */
+  keepClosed(nowMs: number): void {
+    this.#keepsClosedUntilMs = nowMs + limits.keepClosedMs
   }
 
   /** Removes all entries of a deleted zone. */

@@ -6,6 +6,7 @@ import { frameOf } from '../packet/frame.ts'
 import type { Cluster } from './cluster.ts'
 import { frame, sourceOf } from './cluster-world.ts'
 import {
+  ack,
   announce,
   close,
   expire,
@@ -236,11 +237,14 @@ for (const awayMs of [0, 20_000])
   test(`blocks are released when an agent stops for ${awayMs} ms before it reports closed connections`, (t) => {
     const made = natCluster({ ports: narrow })
     for (const port of open(made, 'in1', 10_000, 20)) sendReply(made, port)
+    // A connection without the last packet of its handshake would expire in time anyway.
+    for (let port = 10_000; port < 10_020; port++)
+      made.exchange('in1', segment('in1', port, ack), 5)
     made.isBlocked = (from, _, isState) => isState && from === 'h1'
     close(made, 'in1', 10_000, 20)
     made.restart('h1', () => made.run(awayMs, 1_000), true)
-    // The other host's reply arrives after the first scan for closed connections.
-    made.run(20)
+    // The other host is busy, and replies long after packets have stopped waiting for it.
+    made.run(5_000, 100)
     made.isBlocked = () => false
     made.run(500, 10)
     made.run(2 * minuteMs, 1_000)
