@@ -41,43 +41,55 @@ export class ListedAddresses {
     return new Promise((resolve) => this.#waiting.push(resolve))
   }
 
-  #search(): void {
-    const { store, hostId } = this.#core
+  async #search(): Promise<void> {
     const waiting = this.#waiting
     this.#waiting = []
     let listed: Listed | undefined
     try {
-      listed = new Map(
-        referrers(store, 'endpoint', 'host', hostId)
-          .filter(({ policy }) => filtersLookups(policy))
-          .flatMap((one) => this.#foreignAddressesOf(one).map((address) => [address, one.id])),
-      )
+      listed = await this.#find()
     } finally {
       for (const resolve of waiting) resolve(listed)
     }
   }
 
-  #foreignAddressesOf(endpoint: Endpoint): readonly string[] {
-    // A MidoNet network in NAT mode may repeat the addresses of a bridge.
-    const own = [endpoint, ...siblingsOf(this.#core.store, endpoint)].flatMap(addressesOfEndpoint)
-    return this.#addressesOf(endpoint).filter((address) => !own.includes(address))
+  async #find(): Promise<Listed> {
+    const { store, hostId, docker } = this.#core
+    const found = referrers(store, 'endpoint', 'host', hostId)
+      .filter(({ policy }) => filtersLookups(policy))
+      .map((endpoint) => ({ endpoint, inside: this.#readNamespace(endpoint) }))
+    // The last listing may lack a network that has just been connected, and the verdict on its address is kept.
+    const isHidden = found.some(({ inside }) => inside === 'hidden')
+    const containers = isHidden ? await docker.listContainers() : docker.containers
+    const askDocker = ({ id }: Endpoint) =>
+      containers
+        ?.find(({ endpoints }) => endpoints.some((one) => one.id === id))
+        ?.endpoints.flatMap(({ addresses }) => addresses) ?? []
+    return new Map(
+      found.flatMap(({ endpoint, inside }) => {
+        // A MidoNet network in NAT mode may repeat the addresses of a bridge.
+        const own = [endpoint, ...siblingsOf(store, endpoint)].flatMap(addressesOfEndpoint)
+        return (typeof inside === 'string' ? askDocker(endpoint) : inside)
+          .filter((address) => !own.includes(address))
+          .map((address) => [address, endpoint.id])
+      }),
+    )
   }
 
-  #addressesOf({ id, sandbox }: Endpoint): readonly string[] {
-    const { sandboxes, docker } = this.#core
+  /** A namespace is `hidden` from a managed plugin if the host's /run is not a shared mount. */
+  #readNamespace({ sandbox }: Endpoint): readonly string[] | 'absent' | 'hidden' {
     if (sandbox === undefined) return []
     try {
-      const links = sandboxes.enter(sandbox, openLinks)
+      const links = this.#core.sandboxes.enter(sandbox, openLinks)
       try {
         return links.addresses().map(({ cidr }) => addressOf(cidr))
       } finally {
         links.close()
       }
     } catch (error) {
-      if (!hasCode(error, 'ENOENT', 'EINVAL')) throw error
-      // The container is starting or has stopped, or the agent cannot see its namespace.
-      const container = docker.containers?.find((one) => one.endpoints.some((it) => it.id === id))
-      return container?.endpoints.flatMap(({ addresses }) => addresses) ?? []
+      // The container is starting or has stopped.
+      if (hasCode(error, 'ENOENT')) return 'absent'
+      if (hasCode(error, 'EINVAL')) return 'hidden'
+      throw error
     }
   }
 }
