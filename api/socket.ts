@@ -28,6 +28,11 @@ export const limits = {
   headersMs: 5_000,
   /** The time limit for receiving a request. The response has a separate deadline. */
   requestMs: 10_000,
+  /**
+   * The limit of both on a root-only socket. It exceeds the time for which Docker waits. A stall of the agent counts
+   * against it, because Node.js checks the time before it reads a request that has arrived meanwhile.
+   */
+  trustedMs: 35_000,
   checkMs: 1_000,
   connectionsMax: 1024,
   probeMs: 2_000,
@@ -59,11 +64,15 @@ interface Bound {
 }
 
 /** Serves HTTP on `path`, as `serveOnSocket` describes. @throws SocketError */
-export function listenOnSocket(path: string, handler: RequestListener): Promise<SocketServer> {
+export function listenOnSocket(
+  path: string,
+  handler: RequestListener,
+  requestMs: number = limits.trustedMs,
+): Promise<SocketServer> {
   const options = {
     maxHeaderSize: limits.headerSizeMax,
-    headersTimeout: limits.headersMs,
-    requestTimeout: limits.requestMs,
+    headersTimeout: requestMs,
+    requestTimeout: requestMs,
     connectionsCheckingInterval: limits.checkMs,
   }
   return serveOnSocket(path, () => createServer(options, handler))

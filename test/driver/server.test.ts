@@ -100,7 +100,9 @@ test('oversized headers are rejected', async (t) => {
 })
 
 test('a client that never finishes its headers is disconnected', async (t) => {
-  const { socketPath } = await startAgent(t)
+  const socketPath = `${(await startAgent(t)).socketPath}.2`
+  const server = await listenOnSocket(socketPath, (_, response) => response.end(), 100)
+  t.teardown(() => server.close())
   const text = await sendRaw(socketPath, 'POST /Plugin.Activate HTTP/1.1\r\nX: y')
   t.regex(text, /^HTTP\/1\.1 408 /)
 })

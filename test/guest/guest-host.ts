@@ -126,11 +126,16 @@ export class GuestHost {
   /** As Docker's user would, it tries again when a cold emulated machine is too slow. */
   async #join(network: string, id: string): Promise<Joined> {
     for (let tries = 1; ; tries++) {
-      const { body } = await post(this.#plugin, '/NetworkDriver.Join', joinBody(network, id))
+      const { status, body = {} } = await post(
+        this.#plugin,
+        '/NetworkDriver.Join',
+        joinBody(network, id),
+      )
       const { InterfaceName, Gateway, Err } = body as Partial<JoinResponse>
       if (InterfaceName !== undefined && Gateway !== undefined)
         return { link: InterfaceName.SrcName, gateway: Gateway }
-      if (tries === limits.joinTries) throw new GuestHostError(`Join: ${Err}`)
+      if (tries === limits.joinTries || status !== 200)
+        throw new GuestHostError(`Join: ${status} ${Err}`)
     }
   }
 
