@@ -144,9 +144,11 @@ test.serial('idle connections continue', (t) => assertEchoes(t, idle))
 
 test.serial('every allowed pair connects, and every denied pair stays denied', async (t) => {
   const wrong: string[] = []
-  for (let at = 0; at < containers.length; at += 10) {
+  // Opening a socket blocks this process, which also serves the earlier ones before their timeouts.
+  const clientsAtOnce = Math.ceil(100 / containers.length)
+  for (let at = 0; at < containers.length; at += clientsAtOnce) {
     const attempts = containers
-      .slice(at, at + 10)
+      .slice(at, at + clientsAtOnce)
       .flatMap((client) =>
         containers.flatMap((server) =>
           server === client ? [] : [web, db].map((port) => ({ client, server, port })),
