@@ -219,6 +219,7 @@ export class Forwarder {
       flows: this.#flows,
       sim: this.#sim,
       senders: this.#migration?.senders,
+      sentBy: (port) => this.traffic.sentBy(port),
       localPorts: () => this.#vports.status().map(({ port }) => port),
     })
   }

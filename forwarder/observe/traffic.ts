@@ -242,6 +242,13 @@ export class Traffic {
     return [...ports].some((port) => this.#waiting.has(port))
   }
 
+  /** Returns the first packet that a port has sent to each of its recent destinations. */
+  sentBy(port: string): readonly FlowKey[] {
+    const { sensor } = this.#dependencies
+    if (sensor !== undefined) this.#readChanged(sensor, limits.reads)
+    return [...this.#known.values()].flatMap(({ from, first }) => (from === port ? [first] : []))
+  }
+
   /** Returns what is known about the completeness of the records, and clears the losses. */
   takeCoverage(): Coverage {
     const { sensor, now } = this.#dependencies

@@ -7,11 +7,13 @@ import type { Problem } from '../../text/problem/index.ts'
 import type { Dependence } from '../../text/problem/shares.ts'
 import type { RemoteSenders } from '../offload/remote-senders.ts'
 import { MarkRenewal } from './marks.ts'
-import { chainsOf, Preparer } from './preparer.ts'
+import { chainsOf, Preparer, type PreparerDependencies } from './preparer.ts'
 import { FlowRenewal, type RenewalDependencies } from './renewal.ts'
 
 /** The dependencies of the independence. */
-export interface IndependenceDependencies extends RenewalDependencies {
+export interface IndependenceDependencies
+  extends RenewalDependencies,
+    Pick<PreparerDependencies, 'sentBy'> {
   /** Undefined if the datapath has no connection tracking. */
   readonly senders: RemoteSenders | undefined
   /** Returns the ids of the local ports. */
@@ -30,12 +32,13 @@ export class Independence {
   #change: 'first' | 'later' | undefined = 'first'
 
   constructor(dependencies: IndependenceDependencies) {
-    const { datapath, topology, flows, senders } = dependencies
+    const { datapath, topology, flows, senders, sentBy } = dependencies
     this.#dependencies = dependencies
     if (!datapath.capabilities.guard) return
     this.#preparer = new Preparer({
       topology,
       flows,
+      sentBy,
       admits: (one) => senders?.admitEarly(one) ?? true,
     })
     this.#flows = new FlowRenewal(dependencies)

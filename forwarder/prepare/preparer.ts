@@ -2,8 +2,8 @@
  * Installation of flows before their first packet, so that running workloads do not depend on the agent.
  *
  * The work is divided into tasks: one for each scope (a router with its bridges, or a bridge without a router),
- * one for the external traffic of each local workload, one for each ordered pair in a scope, and one for each resolved
- * address that a workload has used. tasks.ts runs them.
+ * one for the external traffic of each local workload, one for each ordered pair in a scope, and one for each address
+ * that a workload has used and that it has resolved, or that is near one. tasks.ts runs them.
  */
 import { addressAt, addressOf6 } from '../../packet/address6.ts'
 import { etherTypeIpv4, etherTypeIpv6 } from '../../packet/extract.ts'
@@ -18,7 +18,7 @@ import type {
 } from '../../simulator/device/device.ts'
 import type { Zone } from '../../simulator/state/zones.ts'
 import type { Membership } from '../../simulator/table/group-table.ts'
-import { linksTag, type Tag } from '../../simulator/table/tag.ts'
+import { type AnyAddress, linksTag, type Tag } from '../../simulator/table/tag.ts'
 import { Simulation } from '../../simulator/walk/simulation.ts'
 import type { Bound } from '../../text/problem/shares.ts'
 import type { FlowInstaller, NewFlow } from '../flow/installer.ts'
@@ -53,12 +53,23 @@ interface Scope {
   hasMoreRemotes: boolean
 }
 
+/** The life of the task for one destination of a port. */
+interface DestinationPlan {
+  /** Returns the tag of the reason for the task, or undefined if it has ended. */
+  readonly tagOf: (port: VirtualBridgePort) => Tag | undefined
+  readonly end: () => void
+  /** With these tags, the task first runs when one of them changes. */
+  readonly awaited?: readonly Tag[]
+}
+
 /** The dependencies of preparation. */
 export interface PreparerDependencies {
   readonly topology: VirtualTopology
   readonly flows: FlowInstaller
   /** Gives a remote port a connection limit if there is plenty of room, and returns whether it has one. */
   readonly admits: (sender: Zone) => boolean
+  /** Returns a packet for each recent destination of a local port. */
+  readonly sentBy: (port: string) => readonly FlowKey[]
 }
 
 /** Keeps the prepared flows of this host up to date. */
@@ -70,6 +81,8 @@ export class Preparer {
   readonly #ofResolved = new Account()
   /** The resolved addresses that have a task. */
   readonly #resolved = new WeakSet<Membership>()
+  /** The ports and destinations that have a task because they are near a resolved address. */
+  readonly #near = new Set<string>()
   #lacksLimit = false
 
   constructor(dependencies: PreparerDependencies) {
@@ -123,34 +136,61 @@ export class Preparer {
    * connection then has its flows again before its next packet, and neither lookups nor new connections wait.
    */
   #followResolved(flow: Omit<NewFlow, 'mask'>): void {
-    const { topology, flows } = this.#dependencies
-    const port = topology.ingressOf(flow.key)
+    const port = this.#dependencies.topology.ingressOf(flow.key)
     if (port?.kind !== 'bridge') return
     const membership = resolvedDestination(port, flow.key)
     if (membership === undefined || this.#resolved.has(membership)) return
     const key = flow.key.slice()
-    const address =
-      etherType(key) === etherTypeIpv4
-        ? word(key, ipDstWord)
-        : addressOf6(addressAt(key, ipDstWord))
-    const plan = { rank: ranks.resolved, account: this.#ofResolved, ports: [port.id] }
+    this.#resolved.add(membership)
+    this.#addDestination(port.id, key, {
+      tagOf: (now) => (resolvedDestination(now, key) === membership ? membership.tag : undefined),
+      end: () => this.#resolved.delete(membership),
+      awaited: [membership.tag, port.tag, ...flow.tags.slice(0, flow.tagCount)],
+    })
+  }
+
+  /**
+   * A lookup takes the subnet of its address out of the port's external flows. The connections that have used those
+   * flows to reach that subnet have none of their own, so each of their destinations gets a task.
+   */
+  #surveyNear(port: VirtualBridgePort): readonly Tag[] {
+    const { id, resolved, tag } = port
+    if (resolved === undefined) return [tag]
+    for (const key of resolved.isEmpty ? [] : this.#dependencies.sentBy(id)) {
+      const address = destinationOf(key)
+      const name = `${id} ${address}`
+      const membership = resolvedDestination(port, key)
+      const hasTask = this.#near.has(name) || (membership && this.#resolved.has(membership))
+      if (hasTask || !resolved.isNear(address)) continue
+      this.#near.add(name)
+      this.#addDestination(id, key, {
+        tagOf: (now) => (now.resolved?.isNear(address) ? now.resolved.blocksTag : undefined),
+        end: () => this.#near.delete(name),
+      })
+    }
+    return [tag, resolved.blocksTag]
+  }
+
+  #addDestination(id: string, key: FlowKey, { tagOf, end, awaited }: DestinationPlan): void {
+    const { topology, flows } = this.#dependencies
+    const address = destinationOf(key)
     const run: Task['run'] = (isCurrent) => {
-      const now = topology.ports.get(port.id)
+      const port = topology.ports.get(id)
       const hasRoom = flows.table.pinned < flows.limit * limits.resolvedShare
-      if (hasRoom && now?.kind === 'bridge' && resolvedDestination(now, key) === membership)
+      const tag = hasRoom && port?.kind === 'bridge' ? tagOf(port) : undefined
+      if (port?.kind === 'bridge' && tag !== undefined)
         return this.#prepare(task, isCurrent, (packets) => {
-          packets.tags.push(membership.tag)
-          packets.addResolved(now, address)
+          packets.tags.push(tag)
+          packets.addResolved(port, typeof address === 'number' ? address : addressOf6(address))
         })
       return atOnce(() => {
-        this.#resolved.delete(membership)
+        end()
         this.#tasks.remove(task)
         return []
       })
     }
-    const tags = [membership.tag, port.tag, ...flow.tags.slice(0, flow.tagCount)]
-    const task = this.#tasks.add({ ...plan, run }, tags)
-    this.#resolved.add(membership)
+    const plan = { rank: ranks.resolved, account: this.#ofResolved, ports: [id], run }
+    const task = this.#tasks.add(plan, awaited)
   }
 
   #openScope(bridge: VirtualBridge): void {
@@ -213,7 +253,12 @@ export class Preparer {
       member.tasks.add(task)
       return task
     }
-    if (member.isLocal) add(ranks.external, port, (packets) => packets.addExternal(port))
+    if (member.isLocal) {
+      add(ranks.external, port, (packets) => packets.addExternal(port))
+      const run = () => atOnce(() => this.#surveyNear(port))
+      const plan = { rank: ranks.resolved, account: this.#ofResolved, ports: [port.id], run }
+      member.tasks.add(this.#tasks.add(plan))
+    }
     for (const [otherPort, other] of isPaired ? members : []) {
       if (!other.isPaired || !(member.isLocal || other.isLocal)) continue
       const rank = member.isLocal && other.isLocal ? ranks.local : ranks.remote
@@ -224,10 +269,11 @@ export class Preparer {
   }
 
   #removeMember({ members }: Scope, port: VirtualBridgePort): void {
-    const tasks = members.get(port)?.tasks ?? new Set()
+    const member = members.get(port)
+    const tasks = member?.tasks ?? new Set()
     members.delete(port)
     for (const task of tasks) this.#tasks.remove(task)
-    if (tasks.size <= 1) return
+    if (!member?.isPaired) return
     for (const { isPaired, tasks: others } of members.values())
       if (isPaired) for (const task of others) if (tasks.has(task)) others.delete(task)
   }
@@ -275,6 +321,10 @@ function rulesOf(port: VirtualBridgePort): number {
 function* atOnce(work: () => readonly Tag[]): Generator<void, readonly Tag[]> {
   yield* []
   return work()
+}
+
+function destinationOf(key: FlowKey): AnyAddress {
+  return etherType(key) === etherTypeIpv4 ? word(key, ipDstWord) : addressAt(key, ipDstWord)
 }
 
 function resolvedDestination(

@@ -34,6 +34,16 @@ export class Memberships {
     if (blocks !== undefined) exclusions.excludeAll(blocks.ranges)
   }
 
+  get isEmpty(): boolean {
+    return this.#blocks.size + this.#blocks6.size === 0
+  }
+
+  /** Returns whether an address is in a subnet that has members. It depends on `blocksTag`. */
+  isNear(address: AnyAddress): boolean {
+    const all = typeof address === 'number' ? this.#blocks : this.#blocks6
+    return all.get(undefined)?.has(address) === true
+  }
+
   find(address: number): Membership | undefined {
     return this.#byAddress.get(address | 0)
   }
@@ -110,6 +120,10 @@ class Blocks {
       rangesMax,
     )
     return this.#ranges
+  }
+
+  has(address: AnyAddress): boolean {
+    return this.#blocks.has(rangeOfSubnet(address, this.#length).first)
   }
 
   /** Returns whether the set of subnets has changed. */

@@ -371,6 +371,26 @@ if (isLong) {
     },
   )
 
+  test.serial(
+    'idle connections keep their flows after a lookup of an address nearby',
+    async (t) => {
+      const app = await container('app', 'api.example.com:443 44.1.0.0/24:443')
+      const flows = async () => (await engine.midonet('dpctl', 'dump-flows')).stdout
+      // The connections must use the prepared flow of the subnet, which the lookup withdraws.
+      await eventually(t, flows, /44\.0\.255\.255/)
+      const talks = await Promise.all(
+        ['44.1.0.1', '44.1.0.9'].map((address) => app.sockets.connect(address, 443)),
+      )
+      t.notRegex(await flows(), /dst=44\.1\.0\.9\b/)
+      await app.ask('api.example.com')
+      for (const flow of [/dst=44\.1\.0\.1\b/, /dst=44\.1\.0\.9\b/])
+        await eventually(t, flows, flow)
+      await engine.stopAgent('KILL')
+      t.teardown(() => engine.startAgent('022', { NODE_OPTIONS: killer }))
+      await assertEchoes(t, talks)
+    },
+  )
+
   test.serial('a container that gets the address of another inherits nothing', async (t) => {
     const first = await container('first')
     await first.ask('api.example.com')
