@@ -217,7 +217,7 @@ function sorted(actions: readonly Action[]): unknown[] {
 }
 
 test('after any change no installed flow differs from a fresh simulation', (t) => {
-  let [flows, prepared] = [0, 0]
+  let [runs, flows, prepared] = [0, 0, 0]
   check(
     t,
     200,
@@ -249,13 +249,15 @@ test('after any change no installed flow differs from a fresh simulation', (t) =
           checkFlows(world, noises)
         }
         const status = world.forwarder.status()
+        runs++
         flows += guard ? 0 : status.installed
         prepared += status.preparedFlows
       },
     ),
   )
-  t.true(isOften(flows, 1000), `${flows} flows were installed`)
-  t.true(isOften(prepared, 100), `${prepared} flows were prepared`)
+  // A long run ends after a fixed time, so the number of its cases depends on the machine.
+  t.true(isOften(flows, 5 * runs), `${flows} flows were installed in ${runs} cases`)
+  t.true(isOften(prepared, runs / 2), `${prepared} flows were prepared in ${runs} cases`)
 })
 
 test('random bytes never throw and leave no incorrect flow', (t) => {
