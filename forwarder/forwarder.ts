@@ -9,7 +9,7 @@
 import createDebug from 'debug'
 import type { Datapath, InstalledFlow, Upcall } from '../datapath/datapath.ts'
 import { MalformedError } from '../packet/bytes.ts'
-import { composeFrame } from '../packet/compose.ts'
+import type { FlowKey } from '../packet/flow-key.ts'
 import type { ResolvedAddress } from '../simulator/compile/port-policy.ts'
 import type { RecordedTrace } from '../simulator/compile/trace.ts'
 import { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
@@ -230,7 +230,7 @@ export class Forwarder {
       denials: this.#delivery.denials,
       topology: this.topology,
       now: this.#now,
-      withTranslations: (frame, work) => this.#withTranslations(frame, work),
+      withTranslations: (key, work) => this.#withTranslations(key, work),
       withTunnel: (from, trip) => this.#withTunnel(from, trip),
     })
   }
@@ -457,8 +457,8 @@ export class Forwarder {
 
   /** Traces a packet that enters `port`, without side effects. */
   trace(port: string, packet: string): TraceResult {
-    const frame = composeFrame(packetAt(this.topology, port, packet))
-    return this.#withTranslations(frame, () => tracePacket(this.topology, port, packet))
+    const key = packetAt(this.topology, port, packet)
+    return this.#withTranslations(key, () => tracePacket(this.topology, port, packet))
   }
 
   /** Traces a packet and its reply. @throws TraceError */
@@ -466,8 +466,8 @@ export class Forwarder {
     return this.#withTunnel(port, traceRoundTrip(this.topology, port, packet, this.#now(), options))
   }
 
-  #withTranslations<T>(frame: Uint8Array, work: () => T): T {
-    const known = this.#migration?.entriesFor(frame) ?? []
+  #withTranslations<T>(key: FlowKey, work: () => T): T {
+    const known = this.#migration?.entriesFor(key) ?? []
     return withTemporaryState(this.topology, known, this.#now(), work)
   }
 

@@ -148,10 +148,12 @@ function portNamed({ ports }: VirtualTopology, id: string): VirtualPort {
   )
 }
 
-/** Parses a packet and checks that its ingress port exists. @throws TraceError */
+/** Returns the key of a packet that enters a port. @throws TraceError */
 export function packetAt(topology: VirtualTopology, id: string, packet: string): FlowKey {
-  portNamed(topology, id)
-  return parsePacket(packet)
+  const { vport } = portNamed(topology, id)
+  const key = parsePacket(packet)
+  key[inPortWord] = vport
+  return key
 }
 
 function parsePacket(text: string): FlowKey {

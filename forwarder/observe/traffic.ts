@@ -92,8 +92,8 @@ export interface TrafficDependencies {
   readonly topology: VirtualTopology
   readonly denials: Pick<Denials, 'noteUncounted' | 'catchUp' | 'takeLosses'>
   readonly now: () => number
-  /** Runs `work` with flow state for the connection that the datapath has translated for a frame. */
-  readonly withTranslations: <T>(frame: Uint8Array, work: () => T) => T
+  /** Runs `work` with flow state for the connection that the datapath has translated for a packet. */
+  readonly withTranslations: <T>(key: FlowKey, work: () => T) => T
   /** Adds the state of the tunnel that a round trip uses. */
   readonly withTunnel: (from: string, trip: RoundTrip) => RoundTrip
 }
@@ -501,7 +501,7 @@ export class Traffic {
       simulate(topology, key, sim)
       return sim
     }
-    return withTranslations(frame, () => {
+    return withTranslations(key, () => {
       // NAT changes a reply, so only the delivered packet is the reverse of its request.
       const delivered =
         sent.protocol === protoTcp ? undefined : traceOneWay(topology, from, walk(true)).delivered

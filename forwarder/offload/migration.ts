@@ -6,21 +6,30 @@
  * ICMP echo connections are too short-lived to be worth migrating.
  */
 import type { Connections, TrackedConnection } from '../../datapath/datapath.ts'
+import { composeFrame } from '../../packet/compose.ts'
 import { connectionProtocol } from '../../packet/connection.ts'
-import { word } from '../../packet/flow-key.ts'
+import { type FlowKey, word } from '../../packet/flow-key.ts'
 import { invalidateDevice } from '../../simulator/compile/learned.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { markOf } from '../../simulator/port/tracked.ts'
-import { keyKinds, type StateEntry } from '../../simulator/state/entry.ts'
+import { simulate } from '../../simulator/simulate.ts'
+import { keyKinds, StateEntry } from '../../simulator/state/entry.ts'
 import { isIcmpProtocol } from '../../simulator/state/tuple.ts'
 import { ctZoneOf, ctZones, type Zone } from '../../simulator/state/zones.ts'
 import type { Tag } from '../../simulator/table/tag.ts'
+import { Simulation } from '../../simulator/walk/simulation.ts'
 import type { Change } from '../../topology/store/store.ts'
 import { connectionOf, endsOfKey, entryOf, originOf, requestOf } from './convert.ts'
 import { compareLocalEndpoints, endpointPortOf, findLocalEndpoints } from './local-balancing.ts'
 import { PlacementTable, sharedTranslators } from './placement.ts'
 import { RemoteSenders } from './remote-senders.ts'
-import { entriesOf, findTranslations, type Placed, translationsOf } from './translation.ts'
+import {
+  entriesOf,
+  findTranslations,
+  framesAround,
+  type Placed,
+  translationsOf,
+} from './translation.ts'
 
 /** The default connection limit. */
 export const limits = {
@@ -64,6 +73,7 @@ export class Migration {
   /** The zones of load balancers that have local endpoints. */
   readonly #localZones = new Set<Zone>()
   /** The ports that another host has claimed ahead of the store, and the ports whose state is still arriving. */
+  readonly #sim = new Simulation()
   readonly #leaving = new Set<string>()
   readonly #arriving = new Set<string>()
   readonly #placement: PlacementTable
@@ -208,10 +218,18 @@ export class Migration {
   }
 
   /** Returns the datapath's translations for a packet as flow state entries. */
-  entriesFor(frame: Uint8Array): readonly StateEntry[] {
-    const { connections, now } = this.#dependencies
+  entriesFor(key: FlowKey): readonly StateEntry[] {
+    const { connections, topology, now } = this.#dependencies
     const zones = [...this.#placement.translated, ...this.#localZones]
-    return entriesOf(findTranslations(connections, zones, frame), now())
+    if (zones.length === 0) return []
+    const frames = [composeFrame(key)]
+    // The packet may reach the datapath's translation only after one in flow state.
+    if (topology.state.size > 0) {
+      simulate(topology, key, this.#sim)
+      for (const one of this.#sim.sources)
+        if (one instanceof StateEntry && one.place >= 0) frames.push(...framesAround(one))
+    }
+    return entriesOf(findTranslations(connections, zones, frames), now())
   }
 
   /** Switches zones between the datapath and flow state, and removes their flows. */

@@ -71,15 +71,15 @@ const tuplesMax = 1 + 2 * passesMax
 
 /**
  * Finds the connections that translate a packet. Several may do so one after another, such as a published port and its
- * VIP, and each knows only the tuples on its own two sides.
+ * VIP, and each knows only the tuples on its own two sides. The search begins with the frames `first`.
  */
 export function findTranslations(
   connections: Pick<Connections, 'find'>,
   zones: readonly Zone[],
-  frame: Uint8Array,
+  first: readonly Uint8Array[],
 ): readonly Placed[] {
   const found = new Map<string, Placed>()
-  const frames = [frame]
+  const frames = [...first]
   // The iteration also visits the frames that are added.
   for (const one of frames)
     for (const zone of zones)
@@ -92,6 +92,14 @@ export function findTranslations(
         if (frames.length < tuplesMax) frames.push(...adjacentFrames(connection))
       }
   return [...found.values()]
+}
+
+/** Like `adjacentFrames`, for a translation in flow state. */
+export function framesAround({ protocol, book, forward, backward }: StateEntry): Uint8Array[] {
+  if (isIcmpProtocol(protocol)) return []
+  return [forward, backward]
+    .flatMap((key) => endsOfKey(key) ?? [])
+    .map((tuple) => frameOf(protocol, book !== undefined, reverseTuple(tuple)))
 }
 
 /** Returns the reply that the previous translation gets, and the request that the next one gets. */

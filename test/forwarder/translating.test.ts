@@ -39,23 +39,26 @@ for (const [name, path] of Object.entries(natPaths))
     t.is(net.world.forwarder.topology.state.size, 0)
   })
 
+// In a cluster, the balancer uses flow state while the datapath still translates for the uplink.
 for (const [name, path] of Object.entries(natPaths))
-  test(`a trace follows every translation of an open connection: ${name}`, (t) => {
-    const net = new TranslatingWorld()
-    const request: Packet = { ...path, protocol: 'udp', srcPort: 40_000 }
-    const arrived = open(net, request) ?? t.fail('not opened')
-    for (const packet of [request, replyTo(arrived)]) {
-      const { outcome, typedSteps, text } = net.world.forwarder.trace(
-        packet.at,
-        flowKeyText(packet),
-      )
-      t.is(outcome, 'forward', text)
-      t.false(
-        typedSteps.some(({ code }) => ['add-connection', 'balance-new'].includes(code)),
-        text,
-      )
-    }
-  })
+  for (const place of ['one host', 'a cluster'])
+    test(`a trace follows every translation of an open connection: ${name}, on ${place}`, (t) => {
+      const net = new TranslatingWorld()
+      if (place === 'a cluster') net.world.put(otherHost)
+      const request: Packet = { ...path, protocol: 'udp', srcPort: 40_000 }
+      const arrived = open(net, request) ?? t.fail('not opened')
+      for (const packet of [request, replyTo(arrived)]) {
+        const { outcome, typedSteps, text } = net.world.forwarder.trace(
+          packet.at,
+          flowKeyText(packet),
+        )
+        t.is(outcome, 'forward', text)
+        t.false(
+          typedSteps.some(({ code }) => ['add-connection', 'balance-new'].includes(code)),
+          text,
+        )
+      }
+    })
 
 test('members get connections in proportion to their weights', (t) => {
   const net = new TranslatingWorld()
