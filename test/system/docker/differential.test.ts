@@ -264,6 +264,14 @@ function flowErrors(
   const wrong = outcomes.flatMap((outcome) => {
     const { source, path, replies } = outcome
     if (!source.isOurs || path.result === 'intermittent') return []
+    // The address of another tenant's container can be that of a neighbor, whose own probe judges the line.
+    const isSameLine = (other: Outcome) =>
+      other.source === source &&
+      other.address === outcome.address &&
+      other.protocol === outcome.protocol &&
+      other.port === outcome.port
+    if (isSeparate(outcome) && outcomes.some((one) => isSameLine(one) && !isSeparate(one)))
+      return []
     // Each member of a pool has its own rules.
     const isBalanced = outcome.address === balancer?.address || outcome.port === balancer?.hostPort
     const own = lines.filter((line) => isOf(outcome, line))
@@ -305,6 +313,8 @@ function flowErrors(
       ours.has(line.from) &&
       line.src !== '' &&
       !['arp', 'dns'].includes(line.protocol) &&
+      // A container on two networks can send an echo reply through the wrong one, which is really denied.
+      !(line.protocol.startsWith('icmp') && line.causeCode === 'container-spoofed-address') &&
       !outcomes.some((one) => isOf(one, line)) &&
       !(line.verdict !== 'passed' && isToMember(line)),
   )
@@ -312,6 +322,10 @@ function flowErrors(
     ...wrong,
     ...invented.map((line) => `flows has a connection that was not made: ${JSON.stringify(line)}`),
   ]
+}
+
+function isSeparate({ path: { typedVerdict } }: Outcome): boolean {
+  return typedVerdict.code === 'request-denied' && typedVerdict.cause.code === 'separate-routers'
 }
 
 /** Returns whether a line and a trace name different lists or entries as decisive. */
