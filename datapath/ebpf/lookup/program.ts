@@ -6,7 +6,7 @@
  * verifier would check every node for every mask.
  *
  * To prove that the loop ends, the verifier checks every step, and it does so again for each state that the parser
- * can leave. How many states it tells apart changes even between the releases of one stable kernel. With `may_goto`
+ * can leave. How many states it distinguishes changes even between the releases of one stable kernel. With `may_goto`
  * and a counter whose value it does not know, it stops as soon as a step repeats a state.
  */
 import { keyWords } from '../../../packet/flow-key.ts'
