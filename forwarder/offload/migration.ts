@@ -73,10 +73,10 @@ export class Migration {
   /** The zones of load balancers that have local endpoints. */
   readonly #localZones = new Set<Zone>()
   /** The ports that another host has claimed ahead of the store, and the ports whose state is still arriving. */
-  readonly #sim = new Simulation()
   readonly #leaving = new Set<string>()
   readonly #arriving = new Set<string>()
   readonly #placement: PlacementTable
+  readonly #sim = new Simulation()
 
   constructor(dependencies: MigrationDependencies) {
     this.#dependencies = dependencies
