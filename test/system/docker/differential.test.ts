@@ -264,14 +264,10 @@ function flowErrors(
   const wrong = outcomes.flatMap((outcome) => {
     const { source, path, replies } = outcome
     if (!source.isOurs || path.result === 'intermittent') return []
-    // The address of another tenant's container can be that of a neighbor, whose own probe judges the line.
-    const isSameLine = (other: Outcome) =>
-      other.source === source &&
-      other.address === outcome.address &&
-      other.protocol === outcome.protocol &&
-      other.port === outcome.port
-    if (isSeparate(outcome) && outcomes.some((one) => isSameLine(one) && !isSeparate(one)))
-      return []
+    // The address of another tenant's container can be that of a neighbor, which then gets the packets.
+    const isToNeighbor = (other: Outcome) =>
+      other.source === source && other.address === outcome.address && !isSeparate(other)
+    if (isSeparate(outcome) && outcomes.some(isToNeighbor)) return []
     // Each member of a pool has its own rules.
     const isBalanced = outcome.address === balancer?.address || outcome.port === balancer?.hostPort
     const own = lines.filter((line) => isOf(outcome, line))
