@@ -1,4 +1,5 @@
 import { readFileSync } from 'node:fs'
+import { release } from 'node:os'
 import test from 'ava'
 import { DatapathError } from '../../../datapath/datapath.ts'
 import { Assembler, r0, r3 } from '../../../datapath/ebpf/assembler.ts'
@@ -63,7 +64,8 @@ test('all programs load with a margin and forward, also without BTF', (t) => {
     for (const { fd } of [port, tunnel, execute]) {
       // Linux reports the figure from 5.16. The next release of a kernel may need more.
       const info = readFileSync(`/proc/self/fdinfo/${fd}`, 'utf8')
-      const verified = Number(/^verified_insns:\s*(\d+)/m.exec(info)?.[1] ?? 0)
+      const verified = Number(/^verified_insns:\s*(\d+)/m.exec(info)?.[1])
+      if (Number.isNaN(verified) && release().startsWith('5.')) continue
       t.true(verified < 600_000, `the verifier took ${verified} of its 1,000,000 steps`)
     }
   const hello = fromHex(captures.udpHello)
