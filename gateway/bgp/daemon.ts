@@ -49,6 +49,8 @@ export interface BgpSession {
 export interface RoutingDaemon {
   /** The pid of one of the daemon's running processes, or undefined if none is running. */
   readonly process: number | undefined
+  /** The BGP identifier of the last applied configuration, which may be that of a previous agent. */
+  readonly routerId: string | undefined
   /** Starts or reconfigures the daemon, without waiting for sessions. @throws RoutingDaemonError */
   apply(config: SpeakerConfig): Promise<void>
   /** Restarts processes that have exited, and returns a note for each restart. @throws RoutingDaemonError */

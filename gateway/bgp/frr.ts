@@ -99,6 +99,10 @@ class Frr implements RoutingDaemon {
     return this.#pid('zebra') ?? this.#pid('bgpd') ?? this.#pid('bfdd')
   }
 
+  get routerId(): string | undefined {
+    return this.#applied?.routerId
+  }
+
   async apply(config: SpeakerConfig): Promise<void> {
     const applied = this.#applied
     const isRunning = names.every((name) => this.#pid(name) !== undefined)

@@ -85,6 +85,11 @@ export class Instance {
     return this.#router
   }
 
+  /** The BGP identifier that the daemon uses, if it has been configured. */
+  get routerId(): string | undefined {
+    return this.#daemon.routerId
+  }
+
   /** The sessions as of the last refresh, or none if that failed. */
   get sessions(): readonly BgpSession[] {
     return this.#sessions

@@ -37,7 +37,7 @@ export interface BgpRouter {
   /** The router's name, or its id if it has no name. */
   readonly name: string
   readonly asn: number
-  /** The BGP identifier, which must be unique in the AS. It is the lowest IPv4 address of the ports, if any. */
+  /** The BGP identifier, which must be unique in the AS. A new daemon takes the lowest IPv4 address of its ports. */
   readonly routerId: string
   readonly ports: readonly BgpPort[]
   readonly networks: readonly string[]
@@ -72,9 +72,17 @@ export function placePorts(reader: Reader): readonly PlacedPort[] {
   })
 }
 
-/** Returns the routers that run BGP on `host`, sorted by id. */
-export function planRouters(reader: Reader, host: string): readonly BgpRouter[] {
-  const local = placePorts(reader).filter((one) => one.host === host)
+/**
+ * Returns the routers that run BGP on `host`, sorted by id. A new BGP identifier resets all sessions, so a daemon
+ * keeps the one that `identifierInUse` returns for its router, until another speaker in its AS gets that address.
+ */
+export function planRouters(
+  reader: Reader,
+  host: string,
+  identifierInUse: (router: string) => string | undefined = () => undefined,
+): readonly BgpRouter[] {
+  const all = placePorts(reader)
+  const local = all.filter((one) => one.host === host)
   return [...groupBy(local, ({ router }) => router.id).values()].flatMap((placed) => {
     const router = placed[0]?.router
     const ports = placed.map(({ port }) => port)
@@ -83,7 +91,15 @@ export function planRouters(reader: Reader, host: string): readonly BgpRouter[] 
     const networks = referrers(reader, 'bgpNetwork', 'router', id).map(({ prefix }) =>
       subnetOf(prefix),
     )
-    return { id, name, asn, routerId: routerIdOf(ports), ports, networks: networks.sort() }
+    const current = identifierInUse(id)
+    const isTaken = all.some(
+      (other) =>
+        other.router.asn === asn &&
+        !placed.includes(other) &&
+        other.port.addresses.some((cidr) => addressOf(cidr) === current),
+    )
+    const routerId = current === undefined || isTaken ? routerIdOf(ports) : current
+    return { id, name, asn, routerId, ports, networks: networks.sort() }
   })
 }
 

@@ -3,6 +3,7 @@
  * subnet of a locally bound port. The store determines the daemons and receives their learned routes.
  */
 
+import { isDeepStrictEqual } from 'node:util'
 import createDebug from 'debug'
 import type { Links } from '../../datapath/link.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
@@ -316,7 +317,7 @@ export class BgpSpeakers {
   /** Returns the delay until the next reconciliation. */
   async #reconcile(): Promise<number> {
     const { hostId, frrDir } = this.#dependencies
-    const planned = planRouters(this.#store, hostId)
+    const planned = planRouters(this.#store, hostId, (id) => this.#instances.get(id)?.routerId)
     this.#planned = planned
     this.#isDirty = false
     const advertising = {
@@ -328,11 +329,13 @@ export class BgpSpeakers {
     await attemptAll(planned, async (router) => {
       if (this.#loops.signal.aborted) return
       const known = this.#instances.get(router.id)
+      // A link that is created for a new port is no repair.
+      const isUnchanged = isDeepStrictEqual(known?.router.ports, router.ports)
       const instance = known ?? this.#make(router)
       this.#instances.set(router.id, instance)
       for (const what of await instance.apply(router, advertising)) {
         log('%s', what)
-        if (known !== undefined && !this.#isDirty) this.#scope.health.recordRepair(what)
+        if (isUnchanged && !this.#isDirty) this.#scope.health.recordRepair(what)
       }
     })
     return isRemoved ? idle : limits.retryMs

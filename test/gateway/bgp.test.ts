@@ -62,6 +62,20 @@ test('each host peers with the neighbours in the subnets of its bound ports', as
   t.deepEqual(findPeerProblems(store), [])
 })
 
+test('a daemon keeps its BGP identifier until another speaker gets that address', async (t) => {
+  const store = await edge()
+  const bind = (host: string) =>
+    store.transact((draft) => draft.put('binding', { id: 'p1', host, interface: 'eth1' }))
+  const identifier = (inUse?: string) => planRouters(store, 'h2', () => inUse)[0]?.routerId
+  await bind('h2')
+  t.is(identifier(), '10.0.1.1')
+  t.is(identifier('10.0.2.1'), '10.0.2.1')
+  await store.transact((draft) => draft.delete('binding', 'p1'))
+  t.is(identifier('10.0.1.1'), '10.0.1.1')
+  await bind('h1')
+  t.is(identifier('10.0.1.1'), '10.0.2.1')
+})
+
 test('a peer without a speaker is reported with the reason', async (t) => {
   const store = await edge()
   await store.transact((draft) => draft.delete('binding', 'p1'))

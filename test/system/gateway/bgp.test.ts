@@ -360,6 +360,27 @@ async function deletePeers(): Promise<void> {
   await waitFor('the daemons to be removed', left, '')
 }
 
+test.serial(
+  'deleting and adding a peer leaves the session of the other uplink alone',
+  async (t) => {
+    await twoUplinks()
+    const before = await droppedSessions(stage, 'r2')
+    // This peer is at the port with the lowest address, which is the BGP identifier.
+    const [peer] = await idsOf('bgpPeer?asn=3')
+    await stage.ask('DELETE', `/v1/bgpPeer/${peer}`)
+    await eventually(t, sessions, '10.0.2.2 Established -')
+    // The next agent must not choose another identifier either.
+    await stage.stopAgent('KILL')
+    await stage.startAgent()
+    const repairs = async () => Object(await stage.ask('GET', '/status')).repairs
+    const repairsBefore = await repairs()
+    await eventually(t, learned, second)
+    await twoUplinks()
+    t.is(await droppedSessions(stage, 'r2'), before)
+    t.deepEqual(await repairs(), repairsBefore)
+  },
+)
+
 test.serial('deleting all peers removes the daemons, namespaces and links', async (t) => {
   await twoUplinks()
   t.regex(await left(), /midonet-bgp/)
