@@ -4,12 +4,15 @@ import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import dns from 'dns-packet'
 import { Choice } from '../../policy/dns/forwarder/choice.ts'
+import { ListedAddresses, type ListedDependencies } from '../../policy/dns/forwarder/listed.ts'
 import { Relay, type Verdict } from '../../policy/dns/forwarder/relay.ts'
 import { limits } from '../../policy/dns/resolver.ts'
 import { Upstream } from '../../policy/dns/upstream.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
 import fc from '../fast-check.ts'
 import { MockUpstream, summarize } from '../lab/dns-upstream.ts'
-import { directoryOf } from '../runtime/scope.ts'
+import { directoryOf, scopeOf } from '../runtime/scope.ts'
+import { VirtualClock } from '../runtime/virtual-clock.ts'
 
 const queryFor = (name: string, type: dns.RecordType = 'A', more: Partial<dns.Packet> = {}) =>
   dns.encode({ id: 7, flags: dns.RECURSION_DESIRED, questions: [{ name, type }], ...more })
@@ -112,4 +115,52 @@ test('the forwarder is needed until dockerd and its containers have lost the set
   t.true(next.isNeeded(daemon('2'), ['a', 'b']))
   t.false(next.isNeeded(daemon('2'), ['b']))
   t.false(existsSync(file))
+})
+
+/** Starts a container with a list, whose namespace is hidden and which Docker does not list yet. */
+async function startHidden(t: ExecutionContext) {
+  const store = await openMemoryStore()
+  await store.transact((draft) => {
+    const settings = {
+      internal: false,
+      ownsBridge: true,
+      gatewayMode: 'virtual',
+      mtu: 1500,
+    } as const
+    const subnets = [{ subnet: '10.1.0.0/24', gateway: '10.1.0.1/24' }]
+    draft.put('host', { id: 'h1', name: 'h1' })
+    draft.put('bridge', { id: 'n', adminUp: true })
+    draft.put('network', { id: 'n', bridge: 'n', ...settings, options: {}, subnets, subnets6: [] })
+    draft.put('port', { id: 'job', kind: 'bridge', bridge: 'n', adminUp: true })
+    const place = { network: 'n', host: 'h1', mac: '02:00:00:00:00:01', sandbox: 'job' }
+    draft.put('endpoint', { id: 'job', ...place, publications: [], policy: { egress: [] } })
+  })
+  const containers = [{ endpoints: [{ id: 'web', addresses: ['172.17.0.2'] }] }]
+  const enter = () => {
+    throw Object.assign(new Error('not a namespace'), { code: 'EINVAL' })
+  }
+  const docker = { listContainers: async () => containers }
+  const core = { store, hostId: 'h1', sandboxes: { enter }, docker }
+  const clock = new VirtualClock()
+  const listed = new ListedAddresses(scopeOf(t, { clock }), core as unknown as ListedDependencies)
+  return { clock, containers, listed }
+}
+
+test('a new client waits until Docker lists the containers whose namespaces are hidden', async (t) => {
+  const { clock, containers, listed } = await startHidden(t)
+  const known = listed.ownerOf('172.17.0.2')
+  const fresh = ['172.17.0.3', '172.17.0.4'].map((address) => listed.ownerOf(address))
+  await clock.advance(500)
+  t.is(await known, 'other')
+  const onBridge = { id: 'bridge', addresses: ['172.17.0.3'] }
+  containers.push({ endpoints: [{ id: 'job', addresses: [] }, onBridge] })
+  await clock.advance(500)
+  t.deepEqual(await Promise.all(fresh), [{ endpoint: 'job' }, 'other'])
+})
+
+test('a new client is not allowed if Docker never lists such a container', async (t) => {
+  const { clock, listed } = await startHidden(t)
+  const owner = listed.ownerOf('172.17.0.3')
+  await clock.advance(3_000)
+  t.is(await owner, 'unknown')
 })

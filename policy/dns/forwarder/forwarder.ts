@@ -38,11 +38,11 @@ export async function openForwarder(
   const listed = new ListedAddresses(scope, core)
   const judge = async (source: string): Promise<Verdict> => {
     if (source === hostSource) return 'allowed'
-    const found = await listed.read()
-    const endpoint = found?.get(source)
-    if (endpoint === undefined) return found === undefined ? 'unknown' : 'allowed'
+    const owner = await listed.ownerOf(source)
+    if (owner === 'other') return 'allowed'
+    if (owner === 'unknown') return 'unknown'
     scope.warn(
-      `the DNS forwarder refuses container ${displayName(endpoint, names)}, which has an egress list but sends ` +
+      `the DNS forwarder refuses container ${displayName(owner.endpoint, names)}, which has an egress list but sends ` +
         "its queries through another driver's network; disconnect it from that network",
     )
     return 'refused'

@@ -13,8 +13,13 @@ import { addressesOfEndpoint } from '../../../topology/endpoint.ts'
 import type { Endpoint } from '../../../topology/model.ts'
 import { referrers, siblingsOf } from '../../../topology/referrers.ts'
 
-/** By address, the endpoint that has the list. */
-type Listed = ReadonlyMap<string, string>
+/** The limits of the wait for Docker to list a container whose namespace is hidden. */
+const limits = { listingMs: 2_000, pollMs: 100 } as const
+
+/** `unknown` means that the address may belong to a container with a list. */
+export type Owner = { readonly endpoint: string } | 'other' | 'unknown'
+
+type Listed = (address: string) => Owner
 
 /** The parts of the core that the search needs. */
 export type ListedDependencies = Pick<Core, 'store' | 'hostId' | 'sandboxes' | 'docker'>
@@ -22,11 +27,13 @@ export type ListedDependencies = Pick<Core, 'store' | 'hostId' | 'sandboxes' | '
 /** Searches the namespaces on demand. The loop's cooldown bounds the work that new clients can cause. */
 export class ListedAddresses {
   readonly #core: ListedDependencies
+  readonly #scope: Scope
   readonly #loop: Loop
   #waiting: ((listed: Listed | undefined) => void)[] = []
 
   constructor(scope: Scope, core: ListedDependencies) {
     this.#core = core
+    this.#scope = scope
     this.#loop = scope.loop({
       name: 'dns-forwarder-clients',
       firstMs: idle,
@@ -35,8 +42,20 @@ export class ListedAddresses {
     })
   }
 
+  /** Returns the endpoint that has the list of the container with an address. */
+  async ownerOf(address: string): Promise<Owner> {
+    const { clock, signal } = this.#scope
+    const endMs = clock.now() + limits.listingMs
+    for (;;) {
+      const owner = (await this.#read())?.(address)
+      if (owner !== 'unknown' || clock.now() >= endMs) return owner ?? 'unknown'
+      await clock.sleep(limits.pollMs, signal)
+      if (signal.aborted) return 'unknown'
+    }
+  }
+
   /** Returns the result of a search that starts after this call, or undefined if it has failed. */
-  read(): Promise<Listed | undefined> {
+  #read(): Promise<Listed | undefined> {
     this.#loop.within(0)
     return new Promise((resolve) => this.#waiting.push(resolve))
   }
@@ -60,19 +79,26 @@ export class ListedAddresses {
     // The last listing may lack a network that has just been connected, and the verdict on its address is kept.
     const isHidden = found.some(({ inside }) => inside === 'hidden')
     const containers = isHidden ? await docker.listContainers() : docker.containers
-    const askDocker = ({ id }: Endpoint) =>
-      containers
-        ?.find(({ endpoints }) => endpoints.some((one) => one.id === id))
-        ?.endpoints.flatMap(({ addresses }) => addresses) ?? []
-    return new Map(
+    const containerOf = ({ id }: Endpoint) =>
+      containers?.find(({ endpoints }) => endpoints.some((one) => one.id === id))
+    const askDocker = (endpoint: Endpoint) =>
+      containerOf(endpoint)?.endpoints.flatMap(({ addresses }) => addresses) ?? []
+    const owners = new Map(
       found.flatMap(({ endpoint, inside }) => {
         // A MidoNet network in NAT mode may repeat the addresses of a bridge.
         const own = [endpoint, ...siblingsOf(store, endpoint)].flatMap(addressesOfEndpoint)
         return (typeof inside === 'string' ? askDocker(endpoint) : inside)
           .filter((address) => !own.includes(address))
-          .map((address) => [address, endpoint.id])
+          .map((address) => [address, { endpoint: endpoint.id }])
       }),
     )
+    const isIncomplete = found.some(
+      ({ endpoint, inside }) => inside === 'hidden' && containerOf(endpoint) === undefined,
+    )
+    const isOfContainer = (address: string) =>
+      containers?.some(({ endpoints }) => endpoints.some((one) => one.addresses.includes(address)))
+    return (address) =>
+      owners.get(address) ?? (isIncomplete && !isOfContainer(address) ? 'unknown' : 'other')
   }
 
   /** A namespace is `hidden` from a managed plugin if the host's /run is not a shared mount. */
