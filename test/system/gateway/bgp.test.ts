@@ -375,6 +375,10 @@ test.serial(
     const repairs = async () => Object(await stage.ask('GET', '/status')).repairs
     const repairsBefore = await repairs()
     await eventually(t, learned, second)
+    await type(
+      ...known,
+      'router router0 add bgp-peer asn 3 address 10.0.1.2 bfd true connect-retry 1',
+    )
     await twoUplinks()
     t.is(await droppedSessions(stage, 'r2'), before)
     t.deepEqual(await repairs(), repairsBefore)
