@@ -120,13 +120,16 @@ export function decisivePath(paths: readonly Path[]): Path | undefined {
 
 /** Returns the verdict for all paths of a connection. */
 export function verdictOf(paths: readonly Path[]): Verdict {
-  const { failure, unchecked = [], legs = [] } = decisivePath(paths) ?? {}
+  const { failure, legs = [] } = decisivePath(paths) ?? {}
   const failing = paths.filter((one) => one.failure !== undefined).length
   const open = paths.filter((one) => one.failure === undefined && one.unchecked.length > 0).length
   if (failure !== undefined)
     return failing === paths.length
       ? failure
       : { code: 'some-members-fail', failing, unchecked: open, members: paths.length, failure }
+  // A connection may go to any member of a pool, and each can have parts of its own that were not checked.
+  const parts = paths.flatMap((path) => path.unchecked)
+  const unchecked = [...new Map(parts.map((part) => [JSON.stringify(part), part])).values()]
   if (unchecked.length > 0) return { code: 'partly-checked', unchecked }
   const trips = legs.flatMap((leg) => (leg.kind === 'port' ? [leg.trip] : []))
   const there = trips.at(-1)?.there

@@ -1,6 +1,7 @@
 /** Traces between two named endpoints. The first sentence of the output is the verdict. */
 import test from 'ava'
 import { traceBetween } from '../../diagnostics/trace/between.ts'
+import { verdictOf } from '../../diagnostics/trace/verdict.ts'
 import type { Draft } from '../../topology/store/store.ts'
 import { dockerId, endpointBody, joinBody, networkBody, startAgent } from '../driver/agent.ts'
 import { forwarderOf } from '../driver/forwarder-of.ts'
@@ -160,4 +161,11 @@ test('invalid endpoints are rejected with a suggestion', async (t) => {
   await assertRejected('web', 'db:80/tpc', /tpc is not a valid protocol/)
   await assertRejected('web', 'shop-net', /shop-net is a network/)
   await assertRejected('outside', ':8080', /no container publishes tcp port 8080/)
+})
+
+test('a verdict has the unchecked parts of all pool members', (t) => {
+  const shared = { code: 'other-driver', network: 'bridge' } as const
+  const routes = { code: 'container-routes', port: 'second' } as const
+  const paths = [[shared], [shared, routes]].map((unchecked) => ({ legs: [], unchecked }))
+  t.deepEqual(verdictOf(paths), { code: 'partly-checked', unchecked: [shared, routes] })
 })
