@@ -176,17 +176,21 @@ export class Preparer {
     const address = destinationOf(key)
     const run: Task['run'] = (isCurrent) => {
       const port = topology.ports.get(id)
-      const hasRoom = flows.table.pinned < flows.limit * limits.resolvedShare
-      const tag = hasRoom && port?.kind === 'bridge' ? tagOf(port) : undefined
-      if (port?.kind === 'bridge' && tag !== undefined)
-        return this.#prepare(task, isCurrent, (packets) => {
-          packets.tags.push(tag)
-          packets.addResolved(port, typeof address === 'number' ? address : addressOf6(address))
+      const tag = port?.kind === 'bridge' ? tagOf(port) : undefined
+      if (port?.kind !== 'bridge' || tag === undefined)
+        return atOnce(() => {
+          end()
+          this.#tasks.remove(task)
+          return []
         })
-      return atOnce(() => {
-        end()
-        this.#tasks.remove(task)
-        return []
+      if (flows.table.pinned >= flows.limit * limits.resolvedShare)
+        return atOnce(() => {
+          this.#tasks.limited.set(task, new Set(['flows']))
+          return [tag, port.tag]
+        })
+      return this.#prepare(task, isCurrent, (packets) => {
+        packets.tags.push(tag)
+        packets.addResolved(port, typeof address === 'number' ? address : addressOf6(address))
       })
     }
     const plan = { rank: ranks.resolved, account: this.#ofResolved, ports: [id], run }

@@ -2,6 +2,11 @@
 import test from 'ava'
 import { limits } from '../../forwarder/prepare/preparer.ts'
 import { formatIp, formatMac } from '../../packet/address.ts'
+import { MemoryDatapath } from '../datapath/memory-datapath.ts'
+import { memoryWorld } from '../datapath/memory-world.ts'
+import { Site } from '../isolation/site.ts'
+import { hostile } from '../isolation/suite.ts'
+import { serverAt, TlsLink } from '../isolation/tls-link.ts'
 import { frame } from '../packet/frame.ts'
 import { host, put, World, type WorldOptions } from './world.ts'
 
@@ -129,3 +134,34 @@ test('a new agent keeps the prepared flows that are still correct', (t) => {
   )
   t.false(leaves())
 })
+
+test.serial(
+  'a resolved address without room for its flows is reported until it expires',
+  async (t) => {
+    const { resolvedShare } = limits
+    Object.assign(limits, { resolvedShare: 0 })
+    t.teardown(() => Object.assign(limits, { resolvedShare }))
+    const site = await Site.open(
+      (plan) => {
+        plan.network(1)
+        plan.uplink()
+        plan.container(hostile, { policy: { egress: ['a.example:443'] } })
+      },
+      memoryWorld(new MemoryDatapath({ guard: true })),
+    )
+    const problems = () => {
+      while (site.forwarder.prepare());
+      return site.forwarder.status().problems
+    }
+    t.deepEqual(problems(), [])
+    site.setResolved(hostile, 'a.example', [serverAt.ip])
+    t.true(new TlsLink(site).connect())
+    await site.change(({ draft }) => {
+      const port = draft.get('port', hostile.id)
+      if (port !== undefined) draft.put('port', { ...port, portGroups: [] })
+    })
+    t.deepEqual(problems(), [{ code: 'flows-unprepared', bound: 'flows', ports: [hostile.id] }])
+    site.setResolved(hostile, 'a.example', [serverAt.ip], false)
+    t.deepEqual(problems(), [])
+  },
+)

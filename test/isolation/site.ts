@@ -228,7 +228,7 @@ export class Site {
       group: dnsGroupId(name),
       address,
     }))
-    this.forwarder.topology.portPolicies.setResolved(resolved, isMember)
+    this.forwarder.setResolved(resolved, isMember)
   }
 
   /** Injects a frame and returns the frames that leave as a result. */
