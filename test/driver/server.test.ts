@@ -11,7 +11,8 @@ import {
 import { connect, createServer } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { setTimeout as sleep } from 'node:timers/promises'
+import { text as readText } from 'node:stream/consumers'
+import { setImmediate, setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
 import { openEarlySocket } from '../../api/early-socket.ts'
 import { limits, listenOnSocket, SocketError } from '../../api/socket.ts'
@@ -97,6 +98,19 @@ test('oversized headers are rejected', async (t) => {
   const long = 'x'.repeat(limits.headerSizeMax + 1)
   const text = await sendRaw(socketPath, `POST /Plugin.Activate HTTP/1.1\r\nX: ${long}\r\n\r\n`)
   t.regex(text, /^HTTP\/1\.1 431 /)
+})
+
+test.serial('a request that arrives during a long stall of the agent is answered', async (t) => {
+  const socketPath = `${(await startAgent(t)).socketPath}.2`
+  const server = await listenOnSocket(socketPath, (_, response) => response.end())
+  t.teardown(() => server.close())
+  const client = connect(socketPath)
+  await once(client, 'connect')
+  // The server accepts the connection in one turn of the event loop. Its timers run right after the last one.
+  for (let turn = 0; turn < 2; turn++) await setImmediate()
+  client.write('GET / HTTP/1.1\r\nHost: plugin\r\nConnection: close\r\n\r\n')
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 6_000)
+  t.regex(await readText(client), /^HTTP\/1\.1 200 /)
 })
 
 test('a client that never finishes its headers is disconnected', async (t) => {
