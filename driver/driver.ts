@@ -181,14 +181,20 @@ function startQueries(
   return { containers, engineDns }
 }
 
+/** How long the first start of a host waits for a store that is busy, for example with the starts of other hosts. */
+const firstWriteMs = 60_000
+
 /** Endpoints and bindings refer to the host object. */
 async function ensureHost(store: Store, id: string): Promise<void> {
   const isMissing = (reader: Pick<Store, 'get'>) =>
     (reader.get('host', id) ?? reader.get('removedHost', id)) === undefined
   if (!isMissing(store)) return
-  await store.transact((draft) => {
-    if (isMissing(draft)) draft.put('host', { id, name: hostname() })
-  })
+  await store.transact(
+    (draft) => {
+      if (isMissing(draft)) draft.put('host', { id, name: hostname() })
+    },
+    { waitMs: firstWriteMs },
+  )
 }
 
 function createState(scope: Scope, dependencies: DriverDependencies, names: Names): DriverState {

@@ -117,8 +117,18 @@ export class Hosts {
       return new Stage(namespace(hostName(index)), datapath, settings)
     })
     const hosts = new Hosts(etcd, stages, clocks)
-    if (options.startsInTurn) for (const stage of stages) await stage.startAgent()
-    else await Promise.all(stages.map((stage) => stage.startAgent()))
+    try {
+      if (options.startsInTurn) for (const stage of stages) await stage.startAgent()
+      else {
+        const starts = stages.map((stage) => stage.startAgent())
+        await Promise.allSettled(starts)
+        await Promise.all(starts)
+      }
+    } catch (error) {
+      // The other agents would keep the test's process alive until the job's timeout.
+      await hosts.close()
+      throw error
+    }
     hosts.ids = await Promise.all(stages.map((stage) => stage.id()))
     return hosts
   }
