@@ -312,6 +312,12 @@ test.serial('each engine has its own egress', async (t) => {
   for (const index of [0, 1]) t.true(await engine(index).reaches(`shop${index}`, '192.0.2.2'))
 })
 
+/**
+ * The writes that timers cause, alone or in a container's commit: source ports, a host's interfaces, and the
+ * withdrawal of what was learned from earlier containers. A record that this container adds still counts.
+ */
+const byTimer = /^(-?natShare|host|-learnedNeighbor|-learnedMac)\//
+
 /** Runs and removes a container that talks to its gateway. Returns the commits that etcd received meanwhile. */
 async function commitsOfContainer(t: ExecutionContext, on: string): Promise<readonly string[]> {
   const unnamed = async () => {
@@ -324,8 +330,11 @@ async function commitsOfContainer(t: ExecutionContext, on: string): Promise<read
   const commits = await logCommits(client)
   const address = await guest(t, 0, `counted-${on}`, on)
   t.true(await engine(0).reaches(`counted-${on}`, address.replace(/\d+$/, '1')))
-  // Timers cause the writes of source ports and of a host's interfaces.
-  const read = () => commits.map(describeCommit).filter((one) => !/: (natShare|host)$/.test(one))
+  const read = () =>
+    commits
+      .map((commit) => ({ ...commit, objects: commit.objects.filter((one) => !byTimer.test(one)) }))
+      .filter(({ objects }) => objects.length > 0)
+      .map(describeCommit)
   const isStarted = (all: readonly string[]) =>
     [' dockerName', ' portActive'].every((kind) => all.join().includes(kind))
   await eventually(t, read, isStarted)
