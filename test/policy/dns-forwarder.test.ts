@@ -8,11 +8,12 @@ import { ListedAddresses, type ListedDependencies } from '../../policy/dns/forwa
 import { Relay, type Verdict } from '../../policy/dns/forwarder/relay.ts'
 import { limits } from '../../policy/dns/resolver.ts'
 import { Upstream } from '../../policy/dns/upstream.ts'
-import { openMemoryStore } from '../../topology/store/memory.ts'
+import { Emitter } from '../../runtime/emitter.ts'
 import fc from '../fast-check.ts'
 import { MockUpstream, summarize } from '../lab/dns-upstream.ts'
 import { directoryOf, scopeOf } from '../runtime/scope.ts'
 import { VirtualClock } from '../runtime/virtual-clock.ts'
+import { storeWithNetwork } from './store.ts'
 
 const queryFor = (name: string, type: dns.RecordType = 'A', more: Partial<dns.Packet> = {}) =>
   dns.encode({ id: 7, flags: dns.RECURSION_DESIRED, questions: [{ name, type }], ...more })
@@ -119,18 +120,8 @@ test('the forwarder is needed until dockerd and its containers have lost the set
 
 /** Starts a container with a list, whose namespace is hidden and which Docker does not list yet. */
 async function startHidden(t: ExecutionContext) {
-  const store = await openMemoryStore()
+  const store = await storeWithNetwork()
   await store.transact((draft) => {
-    const settings = {
-      internal: false,
-      ownsBridge: true,
-      gatewayMode: 'virtual',
-      mtu: 1500,
-    } as const
-    const subnets = [{ subnet: '10.1.0.0/24', gateway: '10.1.0.1/24' }]
-    draft.put('host', { id: 'h1', name: 'h1' })
-    draft.put('bridge', { id: 'n', adminUp: true })
-    draft.put('network', { id: 'n', bridge: 'n', ...settings, options: {}, subnets, subnets6: [] })
     draft.put('port', { id: 'job', kind: 'bridge', bridge: 'n', adminUp: true })
     const place = { network: 'n', host: 'h1', mac: '02:00:00:00:00:01', sandbox: 'job' }
     draft.put('endpoint', { id: 'job', ...place, publications: [], policy: { egress: [] } })
@@ -139,23 +130,65 @@ async function startHidden(t: ExecutionContext) {
   const enter = () => {
     throw Object.assign(new Error('not a namespace'), { code: 'EINVAL' })
   }
-  const docker = { listContainers: async () => containers }
-  const core = { store, hostId: 'h1', sandboxes: { enter }, docker }
+  const counts = { listings: 0, changes: 0 }
+  const updates = new Emitter<'containers'>()
+  const listContainers = async () => {
+    counts.listings++
+    updates.emit('containers')
+  }
+  const docker = { containers, updates, listContainers }
+  const core = {
+    store,
+    hostId: 'h1',
+    sandboxes: { enter },
+    docker,
+  } as unknown as ListedDependencies
   const clock = new VirtualClock()
-  const listed = new ListedAddresses(scopeOf(t, { clock }), core as unknown as ListedDependencies)
-  return { clock, containers, listed }
+  const listed = new ListedAddresses(scopeOf(t, { clock }), core, () => counts.changes++)
+  /** Makes Docker list the container with these addresses on its bridge. */
+  const list = (...addresses: string[]) => {
+    const own = { id: 'job', addresses: [] }
+    containers[1] = { endpoints: [own, { id: 'bridge', addresses }] }
+    updates.emit('containers')
+  }
+  const ownerOf = async (address: string) => {
+    const owner = listed.ownerOf(address)
+    await clock.advance(500)
+    return owner
+  }
+  return { store, clock, updates, counts, list, listed, ownerOf }
 }
 
 test('a new client waits until Docker lists the containers whose namespaces are hidden', async (t) => {
-  const { clock, containers, listed } = await startHidden(t)
+  const { clock, counts, list, listed } = await startHidden(t)
   const known = listed.ownerOf('172.17.0.2')
   const fresh = ['172.17.0.3', '172.17.0.4'].map((address) => listed.ownerOf(address))
   await clock.advance(500)
   t.is(await known, 'other')
-  const onBridge = { id: 'bridge', addresses: ['172.17.0.3'] }
-  containers.push({ endpoints: [{ id: 'job', addresses: [] }, onBridge] })
-  await clock.advance(500)
+  list('172.17.0.3')
   t.deepEqual(await Promise.all(fresh), [{ endpoint: 'job' }, 'other'])
+  t.is(counts.listings, 1)
+})
+
+test('a new client stops waiting when such a container ends before Docker lists it', async (t) => {
+  const { store, clock, updates, listed } = await startHidden(t)
+  const owner = listed.ownerOf('172.17.0.3')
+  await clock.advance(500)
+  await store.transact((draft) => draft.delete('endpoint', 'job'))
+  updates.emit('containers')
+  t.is(await owner, 'other')
+})
+
+test('clients are judged again when Docker lists a new address of a hidden namespace', async (t) => {
+  const { counts, list, ownerOf } = await startHidden(t)
+  list()
+  t.is(await ownerOf('172.17.0.3'), 'other')
+  t.is(await ownerOf('172.17.0.4'), 'other')
+  t.is(counts.changes, 0)
+  list('172.17.0.3')
+  t.is(counts.changes, 1)
+  t.deepEqual(await ownerOf('172.17.0.3'), { endpoint: 'job' })
+  t.is(counts.changes, 1)
 })
 
 test('a new client is not allowed if Docker never lists such a container', async (t) => {

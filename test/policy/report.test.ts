@@ -22,9 +22,9 @@ import { endedMax } from '../../policy/report/runs.ts'
 import { Emitter } from '../../runtime/emitter.ts'
 import { Scope } from '../../runtime/scope.ts'
 import { parseList } from '../../topology/policy/list.ts'
-import { openMemoryStore } from '../../topology/store/memory.ts'
 import { directoryOf, scopeOf } from '../runtime/scope.ts'
 import { VirtualClock } from '../runtime/virtual-clock.ts'
+import { storeWithNetwork } from './store.ts'
 
 const resolved = [
   { name: 'a.example.com', address: '44.1.0.1', expiresMs: 0 },
@@ -35,19 +35,7 @@ const times = { firstMs: 0, lastMs: 0 }
 
 /** A host whose containers have resolved the names above. The endpoint `NAME.N` belongs to the container `NAME`. */
 async function hostOf(t: ExecutionContext) {
-  const store = await openMemoryStore()
-  await store.transact((draft) => {
-    draft.put('host', { id: 'h1', name: 'h1' })
-    draft.put('bridge', { id: 'n', adminUp: true })
-    const subnets = [{ subnet: '10.1.0.0/24', gateway: '10.1.0.1/24' }]
-    const settings = {
-      internal: false,
-      ownsBridge: true,
-      gatewayMode: 'virtual',
-      mtu: 1500,
-    } as const
-    draft.put('network', { id: 'n', bridge: 'n', ...settings, options: {}, subnets, subnets6: [] })
-  })
+  const store = await storeWithNetwork()
   const recent = new RecentContainers(store, {
     resolvedBy: () => resolved,
     expiredNamesOf: () => [],

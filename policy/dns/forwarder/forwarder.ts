@@ -35,12 +35,16 @@ export async function openForwarder(
       `the DNS forwarder cannot serve ${source === hostSource ? 'the host' : client}: ${reason}`,
     )
   }
-  const listed = new ListedAddresses(scope, core)
+  const listed = new ListedAddresses(scope, core, () => relay.distrust())
   const judge = async (source: string): Promise<Verdict> => {
     if (source === hostSource) return 'allowed'
     const owner = await listed.ownerOf(source)
     if (owner === 'other') return 'allowed'
-    if (owner === 'unknown') return 'unknown'
+    if (owner === 'unknown') {
+      const remedy = 'check that `docker ps` works'
+      warn(`it is not known yet whether the client has an egress list; ${remedy}`, source)
+      return 'unknown'
+    }
     scope.warn(
       `the DNS forwarder refuses container ${displayName(owner.endpoint, names)}, which has an egress list but sends ` +
         "its queries through another driver's network; disconnect it from that network",

@@ -7,19 +7,24 @@ import { openLinks } from '../../../datapath/linux/rtnetlink.ts'
 import { filtersLookups } from '../../../driver/model/policy/dns.ts'
 import { idle, type Loop } from '../../../runtime/loop.ts'
 import type { Scope } from '../../../runtime/scope.ts'
+import { until } from '../../../runtime/wait.ts'
 import { hasCode } from '../../../text/error.ts'
 import { addressOf } from '../../../topology/cidr.ts'
 import { addressesOfEndpoint } from '../../../topology/endpoint.ts'
 import type { Endpoint } from '../../../topology/model.ts'
 import { referrers, siblingsOf } from '../../../topology/referrers.ts'
 
-/** The limits of the wait for Docker to list a container whose namespace is hidden. */
-const limits = { listingMs: 2_000, pollMs: 100 } as const
+/** How long a client waits for Docker to list a container whose namespace is hidden. */
+const limits = { listingMs: 2_000 } as const
 
 /** `unknown` means that the address may belong to a container with a list. */
 export type Owner = { readonly endpoint: string } | 'other' | 'unknown'
 
-type Listed = (address: string) => Owner
+/** An endpoint with a list, and the addresses in its container's namespace. */
+interface Searched {
+  readonly endpoint: Endpoint
+  readonly inside: readonly string[] | 'absent' | 'hidden'
+}
 
 /** The parts of the core that the search needs. */
 export type ListedDependencies = Pick<Core, 'store' | 'hostId' | 'sandboxes' | 'docker'>
@@ -29,9 +34,12 @@ export class ListedAddresses {
   readonly #core: ListedDependencies
   readonly #scope: Scope
   readonly #loop: Loop
-  #waiting: ((listed: Listed | undefined) => void)[] = []
+  #waiting: ((found: readonly Searched[] | undefined) => void)[] = []
+  #hidden: readonly Endpoint[] = []
+  #hiddenAddresses = ''
 
-  constructor(scope: Scope, core: ListedDependencies) {
+  /** `onChange` is called when Docker lists other addresses for a hidden namespace, so that answers are out of date. */
+  constructor(scope: Scope, core: ListedDependencies, onChange: () => void) {
     this.#core = core
     this.#scope = scope
     this.#loop = scope.loop({
@@ -40,22 +48,29 @@ export class ListedAddresses {
       problem: (reason) => ({ code: 'dns-forwarder-failed', reason }),
       pass: () => this.#search(),
     })
+    scope.watch({
+      name: 'dns-forwarder-listings',
+      source: core.docker.updates,
+      handle: () => {
+        if (this.#noteHidden(this.#hidden)) onChange()
+      },
+      resync: onChange,
+    })
   }
 
   /** Returns the endpoint that has the list of the container with an address. */
   async ownerOf(address: string): Promise<Owner> {
+    const found = await this.#read()
+    if (found === undefined) return 'unknown'
     const { clock, signal } = this.#scope
-    const endMs = clock.now() + limits.listingMs
-    for (;;) {
-      const owner = (await this.#read())?.(address)
-      if (owner !== 'unknown' || clock.now() >= endMs) return owner ?? 'unknown'
-      await clock.sleep(limits.pollMs, signal)
-      if (signal.aborted) return 'unknown'
-    }
+    const owner = () => this.#ownerAmong(found, address)
+    const bounds = { withinMs: limits.listingMs, clock, signal }
+    await until(this.#core.docker.updates, () => owner() !== 'unknown', bounds)
+    return owner()
   }
 
   /** Returns the result of a search that starts after this call, or undefined if it has failed. */
-  #read(): Promise<Listed | undefined> {
+  #read(): Promise<readonly Searched[] | undefined> {
     this.#loop.within(0)
     return new Promise((resolve) => this.#waiting.push(resolve))
   }
@@ -63,42 +78,58 @@ export class ListedAddresses {
   async #search(): Promise<void> {
     const waiting = this.#waiting
     this.#waiting = []
-    let listed: Listed | undefined
+    let found: readonly Searched[] | undefined
     try {
-      listed = await this.#find()
+      found = await this.#find()
     } finally {
-      for (const resolve of waiting) resolve(listed)
+      for (const resolve of waiting) resolve(found)
     }
   }
 
-  async #find(): Promise<Listed> {
+  async #find(): Promise<readonly Searched[]> {
     const { store, hostId, docker } = this.#core
     const found = referrers(store, 'endpoint', 'host', hostId)
       .filter(({ policy }) => filtersLookups(policy))
       .map((endpoint) => ({ endpoint, inside: this.#readNamespace(endpoint) }))
-    // The last listing may lack a network that has just been connected, and the verdict on its address is kept.
-    const isHidden = found.some(({ inside }) => inside === 'hidden')
-    const containers = isHidden ? await docker.listContainers() : docker.containers
-    const containerOf = ({ id }: Endpoint) =>
-      containers?.find(({ endpoints }) => endpoints.some((one) => one.id === id))
-    const askDocker = (endpoint: Endpoint) =>
-      containerOf(endpoint)?.endpoints.flatMap(({ addresses }) => addresses) ?? []
-    const owners = new Map(
-      found.flatMap(({ endpoint, inside }) => {
-        // A MidoNet network in NAT mode may repeat the addresses of a bridge.
-        const own = [endpoint, ...siblingsOf(store, endpoint)].flatMap(addressesOfEndpoint)
-        return (typeof inside === 'string' ? askDocker(endpoint) : inside)
-          .filter((address) => !own.includes(address))
-          .map((address) => [address, { endpoint: endpoint.id }])
-      }),
+    const hidden = found.filter(({ inside }) => inside === 'hidden').map(({ endpoint }) => endpoint)
+    // The last listing may lack a network that has just been connected.
+    if (hidden.length > 0) await docker.listContainers()
+    this.#noteHidden(hidden)
+    return found
+  }
+
+  /** Returns whether the listed addresses of the hidden namespaces differ from those of the previous call. */
+  #noteHidden(hidden: readonly Endpoint[]): boolean {
+    const before = this.#hiddenAddresses
+    this.#hidden = hidden
+    this.#hiddenAddresses = hidden.flatMap((one) => this.#askDocker(one) ?? []).join()
+    return this.#hiddenAddresses !== before
+  }
+
+  #ownerAmong(found: readonly Searched[], address: string): Owner {
+    const { store, docker } = this.#core
+    let isIncomplete = false
+    for (const { endpoint, inside } of found) {
+      const addresses = typeof inside === 'string' ? this.#askDocker(endpoint) : inside
+      // A container may end before Docker lists it.
+      if (addresses === undefined && inside === 'hidden')
+        isIncomplete ||= store.get('endpoint', endpoint.id) !== undefined
+      if (!addresses?.includes(address)) continue
+      // A MidoNet network in NAT mode may repeat the addresses of a bridge.
+      const own = [endpoint, ...siblingsOf(store, endpoint)].flatMap(addressesOfEndpoint)
+      if (!own.includes(address)) return { endpoint: endpoint.id }
+    }
+    const isOfContainer = docker.containers?.some(({ endpoints }) =>
+      endpoints.some(({ addresses }) => addresses.includes(address)),
     )
-    const isIncomplete = found.some(
-      ({ endpoint, inside }) => inside === 'hidden' && containerOf(endpoint) === undefined,
-    )
-    const isOfContainer = (address: string) =>
-      containers?.some(({ endpoints }) => endpoints.some((one) => one.addresses.includes(address)))
-    return (address) =>
-      owners.get(address) ?? (isIncomplete && !isOfContainer(address) ? 'unknown' : 'other')
+    return isIncomplete && !isOfContainer ? 'unknown' : 'other'
+  }
+
+  /** Returns the addresses of an endpoint's container in Docker's last listing, if that has the container. */
+  #askDocker({ id }: Endpoint): readonly string[] | undefined {
+    return this.#core.docker.containers
+      ?.find(({ endpoints }) => endpoints.some((one) => one.id === id))
+      ?.endpoints.flatMap(({ addresses }) => addresses)
   }
 
   /** A namespace is `hidden` from a managed plugin if the host's /run is not a shared mount. */
