@@ -25,6 +25,8 @@ export const limits = {
   keepaliveS: 25,
   /** WireGuard renews a session after two minutes, and rejects it after three. */
   sessionS: 180,
+  /** How long a host's previous endpoint is replaced. After that, the new one is probably unreachable from here. */
+  moveS: 60,
 } as const
 
 /** The desired state of the interface. */
@@ -47,15 +49,38 @@ export function hasSession(peer: PeerState | undefined, nowS = Date.now() / 1000
   return peer !== undefined && peer.handshakeS > 0 && nowS - peer.handshakeS < limits.sessionS
 }
 
+/** A host's stored endpoint, as an earlier pass has seen it. */
+export interface Stored {
+  readonly endpoint: string
+  /** The endpoint that it has replaced, and the time until which the kernel must not return to that one. */
+  readonly previous?: { readonly endpoint: string; readonly untilS: number }
+}
+
+/** Returns the stored endpoints by host, for the next call of `planPeers`. */
+export function rememberEndpoints(
+  applied: ReadonlyMap<string, Stored>,
+  peers: readonly HostKey[],
+  nowS = Date.now() / 1000,
+): ReadonlyMap<string, Stored> {
+  return new Map(
+    peers.map(({ id, endpoint }) => {
+      const last = applied.get(id) ?? { endpoint }
+      const previous = { endpoint: last.endpoint, untilS: nowS + limits.moveS }
+      return [id, last.endpoint === endpoint ? last : { endpoint, previous }]
+    }),
+  )
+}
+
 /**
  * Returns the changes that turn the kernel's peers into the wanted ones. The kernel learns a peer's endpoint from its
- * packets. That endpoint is replaced only if the stored one differs from `applied`, or if it has no session.
+ * packets. That endpoint is replaced only if it has no session, or if the host has moved. One packet on the previous
+ * path undoes a move, and both hosts would then stay on that path, so the move is repeated.
  */
 export function planPeers(
   found: readonly PeerState[],
   { peers, keepsPeers }: Pick<DevicePlan, 'peers' | 'keepsPeers'>,
-  applied: ReadonlyMap<string, string>,
-  nowS?: number,
+  applied: ReadonlyMap<string, Stored>,
+  nowS = Date.now() / 1000,
 ): readonly DeviceChange[] {
   const byKey = new Map(found.map((peer) => [peer.publicKey, peer]))
   const byAddress = new Map(found.map((peer) => [peer.allowed.join(), peer]))
@@ -64,12 +89,17 @@ export function planPeers(
     const known = byKey.get(publicKey)
     // After a rotation, the host is still where its previous key was.
     const before = known ?? byAddress.get(allowed)
-    const isLearned = hasSession(before, nowS) && (applied.get(id) ?? stored) === stored
-    const endpoint = isLearned ? before?.endpoint : stored
+    const { endpoint: last = stored, previous } = applied.get(id) ?? {}
+    const isBack = previous && previous.endpoint === before?.endpoint && nowS < previous.untilS
+    const hasMoved = last !== stored || isBack
+    const endpoint = hasSession(before, nowS) && !hasMoved ? before?.endpoint : stored
     const { keepaliveS } = limits
     const isSame = known?.allowed.join() === allowed && known.keepaliveS === keepaliveS
     if (isSame && known.endpoint === endpoint) return []
-    return [{ kind: 'peer', peer: { publicKey, allowed: [allowed], endpoint, keepaliveS } }]
+    const peer = { publicKey, allowed: [allowed], endpoint, keepaliveS }
+    // The kernel sends a keepalive when they are turned on. That moves the other host to the new path too.
+    const silent = { ...peer, endpoint: undefined, keepaliveS: 0 }
+    return (hasMoved && known ? [silent, peer] : [peer]).map((one) => ({ kind: 'peer', peer: one }))
   })
   const wanted = new Set(peers.map(({ publicKey }) => publicKey))
   const revoked = keepsPeers ? [] : found.filter(({ publicKey }) => !wanted.has(publicKey))
@@ -80,7 +110,7 @@ export function planPeers(
 export class Device {
   readonly #links: Links
   /** The stored endpoints by host, as of the last call of `apply`. */
-  #endpoints: ReadonlyMap<string, string> = new Map()
+  #endpoints: ReadonlyMap<string, Stored> = new Map()
   #applied: Pick<DevicePlan, 'address'> | undefined
 
   constructor(links: Links) {
@@ -127,7 +157,7 @@ export class Device {
     if (link?.up !== true) links.setUp(name)
     const hasAddress = this.#setAddress(address)
     changeWireGuard(name, planPeers(state.peers, plan, this.#endpoints))
-    this.#endpoints = new Map(plan.peers.map(({ id, endpoint }) => [id, endpoint]))
+    this.#endpoints = rememberEndpoints(this.#endpoints, plan.peers)
     this.#applied = { address }
     return isKnown && (lacksRoute || link?.up !== true || !hasAddress)
   }

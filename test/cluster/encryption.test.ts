@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import { thisHost } from '../../agent/host/host.ts'
 import { readSettings } from '../../agent/settings.ts'
-import { planPeers } from '../../cluster/encryption/device.ts'
+import { planPeers, rememberEndpoints } from '../../cluster/encryption/device.ts'
 import { generateKey, loadKey } from '../../cluster/encryption/key.ts'
 import { describePeers, findPeerProblems, peerKeys } from '../../cluster/encryption/peers.ts'
 import { chooseAddress, type Wanted, writesFor } from '../../cluster/encryption/record.ts'
@@ -130,25 +130,42 @@ test('a removed host loses its key and its peers, and cannot publish the key aga
 })
 
 test('only the differences between the kernel and the store are written to WireGuard', (t) => {
-  const plan = (found: PeerState[], peers: HostKey[], applied = {}, keepsPeers = false) =>
-    planPeers(found, { peers, keepsPeers }, new Map(Object.entries<string>(applied)), nowS).map(
-      (change) => (change.kind === 'peer' ? change.peer.endpoint : change.kind),
+  const plan = (found: PeerState[], peers: HostKey[], keepsPeers = false) =>
+    planPeers(found, { peers, keepsPeers }, new Map(), nowS).map((change) =>
+      change.kind === 'peer' ? change.peer.endpoint : change.kind,
     )
   const learned = peerOf(2, { endpoint: '203.0.113.7:4000' })
   t.deepEqual(plan([], [keyOf(2)]), ['192.0.2.2:51872'])
   t.deepEqual(plan([peerOf(2)], [keyOf(2)]), [])
   t.deepEqual(plan([learned], [keyOf(2)]), [], 'a learned endpoint stays')
-  t.deepEqual(plan([learned], [keyOf(2)], { h2: '192.0.2.9:51872' }), ['192.0.2.2:51872'])
   t.deepEqual(plan([{ ...learned, handshakeS: nowS - 181 }], [keyOf(2)]), ['192.0.2.2:51872'])
   const rotated = { ...keyOf(2), publicKey: keyOf(9).publicKey }
   t.deepEqual(plan([learned], [rotated]), ['203.0.113.7:4000', 'remove'])
   t.deepEqual(plan([peerOf(2, { allowed: ['0.0.0.0/0'] })], [keyOf(2)]), ['192.0.2.2:51872'])
   t.deepEqual(plan([peerOf(2)], []), ['remove'])
-  t.deepEqual(
-    plan([peerOf(2)], [], {}, true),
-    [],
-    'a store that has lost its objects revokes nothing',
-  )
+  t.deepEqual(plan([peerOf(2)], [], true), [], 'a store that has lost its objects revokes nothing')
+})
+
+test('a host that has moved is not kept at its previous endpoint by a late packet', (t) => {
+  const [previous, stored, mapping] = ['192.0.2.2:51872', '[2001:db8::2]:51872', '203.0.113.7:4000']
+  const peers = [{ ...keyOf(2), endpoint: stored }]
+  let applied = rememberEndpoints(new Map(), [keyOf(2)], nowS)
+  const pass = (afterS: number, endpoint: string) => {
+    const found = [peerOf(2, { endpoint })]
+    const changes = planPeers(found, { peers, keepsPeers: false }, applied, nowS + afterS)
+    applied = rememberEndpoints(applied, peers, nowS + afterS)
+    return changes.map((one) => one.kind === 'peer' && [one.peer.endpoint, one.peer.keepaliveS])
+  }
+  const move = [
+    [undefined, 0],
+    [stored, 25],
+  ]
+  t.deepEqual(pass(0, mapping), move)
+  t.deepEqual(pass(10, previous), move)
+  t.deepEqual(pass(20, stored), [])
+  t.deepEqual(pass(30, mapping), [], 'the host may be behind NAT now')
+  t.deepEqual(pass(40, previous), move)
+  t.deepEqual(pass(70, previous), [], 'the previous path may be the only one that works')
 })
 
 test('a WireGuard peer is decoded as it was encoded, also across messages', (t) => {

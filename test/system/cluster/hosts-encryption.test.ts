@@ -306,5 +306,7 @@ test.serial('no packet size is fragmented over IPv6', async (t) => {
   }
   const endpoint = async () => (await peerOf(hosts.stage(0), hosts.ids[1]))?.endpoint
   await eventually(t, endpoint, '[fd77::2]:51872')
+  const reverse = async () => (await peerOf(hosts.stage(1), hosts.ids[0]))?.endpoint
+  await eventually(t, reverse, '[fd77::1]:51872')
   await checkSizes(t, 1370)
 })
