@@ -23,6 +23,7 @@ import { Objects } from '../../topology/store/objects.ts'
 import type { Change, Draft, Store } from '../../topology/store/store.ts'
 import { dockerId } from '../driver/agent.ts'
 import type { PlayedNetwork } from '../driver/docker-calls.ts'
+import { randomOf } from '../lab/random.ts'
 import { VirtualClock } from '../runtime/virtual-clock.ts'
 import { type Costs, type FakeClient, FakeEtcd } from './fake-etcd.ts'
 
@@ -65,6 +66,7 @@ export class ScaleWorld {
   readonly size: Size
   readonly wholes: Whole[] = []
   readonly others: Listener[] = []
+  readonly #random = randomOf(1)
   #isDriven = false
 
   constructor(size: Size, costs?: Costs) {
@@ -106,6 +108,7 @@ export class ScaleWorld {
       lease: new Lease(client, host),
       replica: new ReplicaFile(undefined),
       clock: this.clock,
+      random: () => this.#random.below(2 ** 20) / 2 ** 20,
     })
     const whole = { client, store, topology: new VirtualTopology(host) }
     this.wholes.push(whole)

@@ -89,7 +89,7 @@ async function commitAsEarlier({ store, client }: Whole, work: Work) {
 const plain = (changes: readonly Change[]) =>
   changes.map(({ kind, id, value }) => JSON.stringify([kind, id, value])).sort()
 
-/** Returns the number of commits, and whether a serial run makes the same changes. */
+/** Returns the number of commits, their changes, and whether a serial run makes the same changes. */
 async function contend(seed: number, weaken: (...txn: Txn) => Txn = (...txn) => txn) {
   const world = new ScaleWorld({ hosts, ports: 0, networkPorts: 1, networkHosts: 1 })
   const witness = await world.openWhole(0)
@@ -137,7 +137,7 @@ async function contend(seed: number, weaken: (...txn: Txn) => Txn = (...txn) => 
       return false
     }
   })
-  return { commits: changesAt.size, isSerial }
+  return { commits: changesAt.size, isSerial, history: [...changesAt.values()].map(plain) }
 }
 
 test('concurrent commits have the effect of a serial order, also beside an earlier version', async (t) => {
@@ -147,6 +147,12 @@ test('concurrent commits have the effect of a serial order, also beside an earli
     t.true(commits > 100, `${commits} commits`)
     t.true(isSerial, `seed ${seed}`)
   }
+})
+
+// Otherwise, whether one of a few seeds shows a missing comparison would be left to chance.
+test('a seed determines the whole run', async (t) => {
+  t.timeout(120_000)
+  t.deepEqual(await contend(1), await contend(1))
 })
 
 const isConflictKey = (key: string) => key < headKey && key !== wideKey

@@ -87,6 +87,8 @@ export interface EtcdStoreDependencies {
   readonly revision: Revision
   readonly origin: Origin | undefined
   readonly clock?: Clock | undefined
+  /** Replaces `Math.random` in the backoff after a conflict, so that a simulation can be repeated. */
+  readonly random?: (() => number) | undefined
   /** The guard that pauses mass deletions from etcd. */
   readonly deletionGuard?: DeletionGuard | undefined
   readonly writeBack?: WriteBack | undefined

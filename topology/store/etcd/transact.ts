@@ -65,6 +65,7 @@ interface Dependencies {
   readonly lease: Lease
   readonly host: string
   readonly clock: Clock
+  readonly random?: (() => number) | undefined
 }
 
 /** Commits groups of transactions to etcd, one group at a time. */
@@ -99,6 +100,7 @@ export class EtcdTransactions {
 
   /** Commits a group. After a conflict, each job is retried until its own deadline. */
   async run(first: readonly Job[], admit: Admit = () => []): Promise<void> {
+    const { random = Math.random } = this.#dependencies
     const deadlines = new Map<Job, number>()
     for (let attempt = 0, added = first; ; attempt++) {
       for (const job of added)
@@ -107,7 +109,7 @@ export class EtcdTransactions {
       if (await this.#attempt([...deadlines.keys()], last)) return
       if (!(await this.#claimTurn(last)))
         await this.#clock.sleep(
-          Math.random() * Math.min(limits.backoffMs * 1.5 ** attempt, limits.backoffMsMax),
+          random() * Math.min(limits.backoffMs * 1.5 ** attempt, limits.backoffMsMax),
         )
       for (const [job, deadline] of deadlines)
         if (this.#clock.now() > deadline && deadlines.delete(job)) job.reject(busy())
