@@ -4,7 +4,7 @@ import { readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test from 'ava'
-import { project } from '../../../packaging/project.ts'
+import { about, project } from '../../../packaging/project.ts'
 import { recordPass, type Shard, shards } from '../../../packaging/test-passes.ts'
 import { fixture } from '../../fixture.ts'
 import { fitPlugin } from '../../lab/built-plugin.ts'
@@ -93,8 +93,10 @@ test.serial("on arm64 the plugin's programs and native packages are those for it
   run(root, 'cp', '/usr/bin/qemu-aarch64-static', 'qemu')
   t.teardown(() => rmSync(`${root}/qemu`))
   const emulated = (...words: string[]) => run(root, 'chroot', '.', '/qemu', ...words)
-  const load =
-    "import('/opt/midonet/build/main-run.js').then(() => console.log(process.arch, fs.existsSync('/usr/local')))"
+  // The agent needs netlink, which this emulator lacks. The job arm64 runs it in a guest.
+  const load = `const native = require('module').createRequire('/opt/midonet/build/main.js')
+for (const name of ${JSON.stringify(Object.keys(about().dependencies))}) native(name)
+console.log(process.arch, fs.existsSync('/usr/local'))`
   t.is(emulated('/usr/bin/node', '-e', load), 'arm64 false\n')
   t.regex(emulated('/usr/sbin/iptables-legacy', '--version'), /^iptables v1/)
   t.regex(emulated('/opt/midonet/libexec/arm64/etcd', '--version'), /^etcd Version: 3\.5/)
