@@ -17,6 +17,7 @@ import {
   withoutRootfs,
 } from '../../lab/plugin-machine.ts'
 import { assertNoLoss, openConnection, startPings, trackedTo } from '../../lab/plugin-traffic.ts'
+import { waitFor } from '../../wait.ts'
 
 const version = '99.0.0'
 
@@ -34,6 +35,8 @@ for (const release of releases)
     const reference = await publishPlugin(engine, otherVersion(t, builtPlugin(), version))
     for (const name of ['one', 'two']) await engine.sleeper(name, 'red')
     const targets = [await engine.address('two', 'red'), outsideAddress]
+    // The plugin of 544a776 can lose the first packet of a new container, which is no loss of the upgrade.
+    for (const to of targets) await waitFor(to, () => engine.reaches('one', to, 1), true)
     const streams = await Promise.all(targets.map((to) => startPings(engine, 'one', to)))
     await upgradePlugin(engine, reference)
     await enablePlugin(engine)
