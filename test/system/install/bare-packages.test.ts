@@ -1,11 +1,15 @@
 /** The npm package and the plugin, each on a bare Debian 13, by the manual's commands. Part of the long run. */
 
+import { Readable } from 'node:stream'
+import { finished } from 'node:stream/promises'
 import test, { type ExecutionContext } from 'ava'
 import { BareMachine } from '../../lab/bare-machine.ts'
 import { builtPlugin } from '../../lab/built-plugin.ts'
 import { cloneTree, run } from '../../lab/clone.ts'
 import { commandsOf } from '../../lab/manual.ts'
+import { Pings } from '../../lab/pings.ts'
 import { registry } from '../../lab/plugin-machine.ts'
+import { waitFor } from '../../wait.ts'
 
 const installGuide = 'docs/how-to/install.md'
 const upgradeGuide = 'docs/how-to/upgrade.md'
@@ -42,10 +46,14 @@ docker run -d --name one --network blue --ip 10.2.0.9 box /busybox sleep 9999; $
 docker run -d --name two --network blue box /busybox ping -i 0.1 10.2.0.9; sleep 2`)
   t.regex(installed, /2 packets received/)
   t.regex(await machine.sh(`${method.upgrade}\n${ready}; ${ping}`), /2 packets received/)
-  const counts = await machine.sh(
-    'docker kill -s INT two; docker wait two; docker logs --tail 3 two',
-  )
-  t.regex(counts, /^(\d+) packets transmitted, \1 packets received/m)
+  const replies = async () => (await machine.sh('docker logs two')).split(' seq=').length
+  const afterUpgrade = await replies()
+  await waitFor('a reply after the upgrade', replies, (count) => count > afterUpgrade)
+  // The summary of ping would count a request that is in flight as lost, and would not show when a loss happened.
+  const stdout = Readable.from([await machine.sh('docker logs two')])
+  const pings = new Pings({ stdout })
+  await finished(stdout)
+  pings.assertNoLoss(t)
   const removed = await machine.sh(
     `docker rm -f one two; docker network prune -f; ${method.remove}`,
   )
