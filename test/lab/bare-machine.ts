@@ -4,7 +4,7 @@
  */
 
 import assert from 'node:assert/strict'
-import { type ChildProcess, execFile, execFileSync, spawn } from 'node:child_process'
+import { type ChildProcess, execFile, execFileSync, spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { cpSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -88,12 +88,17 @@ export class BareMachine {
     return readFileSync(`/proc/${pid}/task/${pid}/children`, 'utf8').trim()
   }
 
-  /** During boot, the first process still has the test host's root directory. */
+  /**
+   * During boot, the first process still has the test host's root directory. Before it, the only child is a helper of
+   * systemd-nspawn, which also enters the container's root directory, but is not PID 1 there.
+   */
   get #isInside(): boolean {
+    const { pid } = this
     return (
-      /^\d+$/.test(this.pid) &&
-      existsSync(`/proc/${this.pid}/root${authorities}`) &&
-      existsSync(`/proc/${this.pid}/root/proc/1`)
+      /^\d+$/.test(pid) &&
+      spawnSync('grep', ['-qP', '^NSpid:.*\\t1$', `/proc/${pid}/status`]).status === 0 &&
+      existsSync(`/proc/${pid}/root${authorities}`) &&
+      existsSync(`/proc/${pid}/root/proc/1`)
     )
   }
 
