@@ -97,7 +97,7 @@ export function planPeers(
     const isSame = known?.allowed.join() === allowed && known.keepaliveS === keepaliveS
     if (isSame && known.endpoint === endpoint) return []
     const peer = { publicKey, allowed: [allowed], endpoint, keepaliveS }
-    // The kernel sends a keepalive when they are turned on. That moves the other host to the new path too.
+    // Enabling the persistent keepalive sends one at once, which moves the other host to the new path too.
     const silent = { ...peer, endpoint: undefined, keepaliveS: 0 }
     return (hasMoved && known ? [silent, peer] : [peer]).map((one) => ({ kind: 'peer', peer: one }))
   })

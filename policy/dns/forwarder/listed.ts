@@ -51,8 +51,8 @@ export class ListedAddresses {
     scope.watch({
       name: 'dns-forwarder-listings',
       source: core.docker.updates,
-      handle: () => {
-        if (this.#noteHidden(this.#hidden)) onChange()
+      handle: (updated) => {
+        if (updated === 'containers' && this.#noteHidden(this.#hidden)) onChange()
       },
       resync: onChange,
     })
