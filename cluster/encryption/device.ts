@@ -13,11 +13,13 @@ import {
   readWireGuard,
   wireGuardPort,
 } from '../../datapath/linux/wireguard.ts'
+import type { Clock } from '../../runtime/clock.ts'
 import { wireGuardInterface as name } from '../../text/interface-name.ts'
 import { addressOf, hostCidr, subnetOf } from '../../topology/cidr.ts'
 import type { HostKey } from '../../topology/model.ts'
 import { EncryptionError } from './error.ts'
 import type { KeyPair } from './key.ts'
+import type { PeerStatus } from './status.ts'
 
 /** The timers of WireGuard peers. */
 export const limits = {
@@ -26,7 +28,7 @@ export const limits = {
   /** WireGuard renews a session after two minutes, and rejects it after three. */
   sessionS: 180,
   /** How long a host's previous endpoint is replaced. After that, the new one is probably unreachable from here. */
-  moveS: 60,
+  moveMs: 60_000,
 } as const
 
 /** The desired state of the interface. */
@@ -52,23 +54,43 @@ export function hasSession(peer: PeerState | undefined, nowS = Date.now() / 1000
 /** A host's stored endpoint, as an earlier pass has seen it. */
 export interface Stored {
   readonly endpoint: string
-  /** The endpoint that it has replaced, and the time until which the kernel must not return to that one. */
-  readonly previous?: { readonly endpoint: string; readonly untilS: number }
+  /** The endpoint that it has replaced. The kernel must not return to that one before `untilMs`. */
+  readonly previous?: { readonly endpoint: string; readonly untilMs: number }
 }
 
-/** Returns the stored endpoints by host, for the next call of `planPeers`. */
+/** A move that has not held: the host still sends from its previous endpoint. */
+export interface FailedMove {
+  readonly id: string
+  readonly endpoint: string
+  readonly previous: string
+}
+
+/** Returns the stored endpoints by host, for the next call of `planPeers`. `nowMs` is monotonic. */
 export function rememberEndpoints(
   applied: ReadonlyMap<string, Stored>,
   peers: readonly HostKey[],
-  nowS = Date.now() / 1000,
+  nowMs: number,
 ): ReadonlyMap<string, Stored> {
   return new Map(
     peers.map(({ id, endpoint }) => {
       const last = applied.get(id) ?? { endpoint }
-      const previous = { endpoint: last.endpoint, untilS: nowS + limits.moveS }
+      const previous = { endpoint: last.endpoint, untilMs: nowMs + limits.moveMs }
       return [id, last.endpoint === endpoint ? last : { endpoint, previous }]
     }),
   )
+}
+
+/** Returns the moves that are no longer repeated, although the kernel uses the previous endpoint. */
+export function findFailedMoves(
+  peers: readonly Pick<PeerStatus, 'id' | 'endpoint'>[],
+  applied: ReadonlyMap<string, Stored>,
+  nowMs: number,
+): readonly FailedMove[] {
+  return peers.flatMap(({ id, endpoint: used }) => {
+    const { endpoint = '', previous } = applied.get(id) ?? {}
+    const hasFailed = previous && previous.endpoint === used && nowMs >= previous.untilMs
+    return hasFailed ? { id, endpoint, previous: previous.endpoint } : []
+  })
 }
 
 /**
@@ -80,7 +102,8 @@ export function planPeers(
   found: readonly PeerState[],
   { peers, keepsPeers }: Pick<DevicePlan, 'peers' | 'keepsPeers'>,
   applied: ReadonlyMap<string, Stored>,
-  nowS = Date.now() / 1000,
+  nowMs: number,
+  wallS = Date.now() / 1000,
 ): readonly DeviceChange[] {
   const byKey = new Map(found.map((peer) => [peer.publicKey, peer]))
   const byAddress = new Map(found.map((peer) => [peer.allowed.join(), peer]))
@@ -90,13 +113,13 @@ export function planPeers(
     // After a rotation, the host is still where its previous key was.
     const before = known ?? byAddress.get(allowed)
     const { endpoint: last = stored, previous } = applied.get(id) ?? {}
-    const isBack = previous && previous.endpoint === before?.endpoint && nowS < previous.untilS
+    const isBack = previous && previous.endpoint === before?.endpoint && nowMs < previous.untilMs
     const hasMoved = last !== stored || isBack
-    const endpoint = hasSession(before, nowS) && !hasMoved ? before?.endpoint : stored
+    const endpoint = hasSession(before, wallS) && !hasMoved ? before?.endpoint : stored
     const { keepaliveS } = limits
-    const isSame = known?.allowed.join() === allowed && known.keepaliveS === keepaliveS
-    if (isSame && known.endpoint === endpoint) return []
-    const peer = { publicKey, allowed: [allowed], endpoint, keepaliveS }
+    const isRouted = known?.allowed.join() === allowed
+    if (isRouted && known.keepaliveS === keepaliveS && known.endpoint === endpoint) return []
+    const peer = { publicKey, allowed: isRouted ? undefined : [allowed], endpoint, keepaliveS }
     // Enabling the persistent keepalive sends one at once, which moves the other host to the new path too.
     const silent = { ...peer, endpoint: undefined, keepaliveS: 0 }
     return (hasMoved && known ? [silent, peer] : [peer]).map((one) => ({ kind: 'peer', peer: one }))
@@ -109,12 +132,14 @@ export function planPeers(
 /** Maintains the interface. */
 export class Device {
   readonly #links: Links
+  readonly #clock: Pick<Clock, 'now'>
   /** The stored endpoints by host, as of the last call of `apply`. */
   #endpoints: ReadonlyMap<string, Stored> = new Map()
   #applied: Pick<DevicePlan, 'address'> | undefined
 
-  constructor(links: Links) {
+  constructor(links: Links, clock: Pick<Clock, 'now'>) {
     this.#links = links
+    this.#clock = clock
   }
 
   get exists(): boolean {
@@ -137,6 +162,10 @@ export class Device {
     }
   }
 
+  failedMoves(peers: readonly PeerStatus[]): readonly FailedMove[] {
+    return findFailedMoves(peers, this.#endpoints, this.#clock.now())
+  }
+
   /** Applies a plan. Returns whether that undid a change by other software. @throws Error from the kernel */
   apply(plan: DevicePlan): boolean {
     const { key, address, mtu } = plan
@@ -156,8 +185,9 @@ export class Device {
     if (state.port !== wireGuardPort) changeWireGuard(name, [{ kind: 'port', port: wireGuardPort }])
     if (link?.up !== true) links.setUp(name)
     const hasAddress = this.#setAddress(address)
-    changeWireGuard(name, planPeers(state.peers, plan, this.#endpoints))
-    this.#endpoints = rememberEndpoints(this.#endpoints, plan.peers)
+    const nowMs = this.#clock.now()
+    changeWireGuard(name, planPeers(state.peers, plan, this.#endpoints, nowMs))
+    this.#endpoints = rememberEndpoints(this.#endpoints, plan.peers, nowMs)
     this.#applied = { address }
     return isKnown && (lacksRoute || link?.up !== true || !hasAddress)
   }

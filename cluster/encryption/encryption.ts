@@ -28,7 +28,7 @@ import { isStoreOutage, StoreError } from '../../topology/error.ts'
 import type { HostKey, Kind } from '../../topology/model.ts'
 import type { Reader, Store } from '../../topology/store/store.ts'
 import { overlayMtu, underlayMtu } from '../../topology/tunnel.ts'
-import { Device, removeDevice } from './device.ts'
+import { Device, type FailedMove, removeDevice } from './device.ts'
 import { EncryptionError } from './error.ts'
 import { generateKey, hasStoredKey, type KeyPair, loadKey, saveKey } from './key.ts'
 import {
@@ -98,7 +98,7 @@ export class Encryption {
     this.#scope = scope
     this.#settings = settings
     this.#dependencies = dependencies
-    this.#device = new Device(links)
+    this.#device = new Device(links, scope.clock)
     scope.addProblems('the encryption', () => this.#problems())
     scope.loop({
       name: 'encryption',
@@ -138,8 +138,10 @@ export class Encryption {
     const publicKey = own?.publicKey
     const address = own?.address
     const endpoint = own?.endpoint
-    const warnings = storeWarnings(this.#settings)
-    return { mode, publicKey, address, endpoint, mtu, peers: this.#peers(), warnings }
+    const peers = this.#peers()
+    const moves = this.#device.failedMoves(peers).map((move) => moveWarning(store, move))
+    const warnings = [...storeWarnings(this.#settings), ...moves]
+    return { mode, publicKey, address, endpoint, mtu, peers, warnings }
   }
 
   #problems(): readonly Problem[] {
@@ -334,4 +336,10 @@ function storeWarnings({ store, storeCa, storeCert, storeUser }: Settings): read
   if (!store.startsWith('etcd') || (storeCa !== undefined && (storeCert ?? storeUser))) return []
   const missing = storeCa === undefined ? 'TLS' : 'authentication'
   return [`etcd is used without ${missing}, so anyone who reaches it can add a key; secure etcd`]
+}
+
+/** Traffic continues on the previous path, but stops when that path is removed. */
+function moveWarning(reader: Reader, { id, endpoint, previous }: FailedMove): string {
+  const host = reader.get('host', id)?.name ?? id
+  return `host ${host} has moved to ${endpoint}, but is still reached at ${previous}; allow UDP to its new address`
 }

@@ -23,8 +23,11 @@ export const wireGuardPort = 51_872
 /** The configuration of a peer. */
 export interface PeerSettings {
   readonly publicKey: string
-  /** The IPv4 subnets that the peer may send from, and that are routed to it. */
-  readonly allowed: readonly string[]
+  /**
+   * The IPv4 subnets that the peer may send from, and that are routed to it. Undefined keeps those that the kernel
+   * has. The kernel removes all subnets before it adds the new ones, and drops packets in between.
+   */
+  readonly allowed: readonly string[] | undefined
   /** The peer's address and port. In a change, undefined keeps the one that the kernel has. */
   readonly endpoint: string | undefined
   readonly keepaliveS: number
@@ -32,6 +35,7 @@ export interface PeerSettings {
 
 /** A peer as the kernel reports it. */
 export interface PeerState extends PeerSettings {
+  readonly allowed: readonly string[]
   /** The time of the last handshake in seconds since 1970, or 0 if there has been none. */
   readonly handshakeS: number
   readonly receivedBytes: number
@@ -132,7 +136,7 @@ export function encodeChange(name: string, change: DeviceChange): Uint8Array {
     case 'remove':
       return peer(change.publicKey, peerFlag.remove).finish()
     case 'peer':
-      return peer(change.peer.publicKey, peerFlag.replaceAllowed, (one) =>
+      return peer(change.peer.publicKey, change.peer.allowed ? peerFlag.replaceAllowed : 0, (one) =>
         describePeer(one, change.peer),
       ).finish()
   }
@@ -150,8 +154,10 @@ function describePeer(writer: PayloadWriter, peer: PeerSettings): void {
     writer.attribute(peerAttr.endpoint, address)
   }
   writer.attribute(peerAttr.keepalive, u16(peer.keepaliveS))
+  const { allowed } = peer
+  if (allowed === undefined) return
   writer.nest(peerAttr.allowed, (list) => {
-    for (const [address = '', length] of peer.allowed.map((subnet) => subnet.split('/')))
+    for (const [address = '', length] of allowed.map((subnet) => subnet.split('/')))
       list.nest(0, (one) => {
         one.attribute(allowedAttr.family, u16(families[4]))
         one.attribute(allowedAttr.address, bytesOf(address))

@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import { thisHost } from '../../agent/host/host.ts'
 import { readSettings } from '../../agent/settings.ts'
-import { planPeers, rememberEndpoints } from '../../cluster/encryption/device.ts'
+import { findFailedMoves, planPeers, rememberEndpoints } from '../../cluster/encryption/device.ts'
 import { generateKey, loadKey } from '../../cluster/encryption/key.ts'
 import { describePeers, findPeerProblems, peerKeys } from '../../cluster/encryption/peers.ts'
 import { chooseAddress, type Wanted, writesFor } from '../../cluster/encryption/record.ts'
@@ -131,7 +131,7 @@ test('a removed host loses its key and its peers, and cannot publish the key aga
 
 test('only the differences between the kernel and the store are written to WireGuard', (t) => {
   const plan = (found: PeerState[], peers: HostKey[], keepsPeers = false) =>
-    planPeers(found, { peers, keepsPeers }, new Map(), nowS).map((change) =>
+    planPeers(found, { peers, keepsPeers }, new Map(), 0, nowS).map((change) =>
       change.kind === 'peer' ? change.peer.endpoint : change.kind,
     )
   const learned = peerOf(2, { endpoint: '203.0.113.7:4000' })
@@ -149,23 +149,29 @@ test('only the differences between the kernel and the store are written to WireG
 test('a host that has moved is not kept at its previous endpoint by a late packet', (t) => {
   const [previous, stored, mapping] = ['192.0.2.2:51872', '[2001:db8::2]:51872', '203.0.113.7:4000']
   const peers = [{ ...keyOf(2), endpoint: stored }]
-  let applied = rememberEndpoints(new Map(), [keyOf(2)], nowS)
+  let applied = rememberEndpoints(new Map(), [keyOf(2)], 0)
   const pass = (afterS: number, endpoint: string) => {
     const found = [peerOf(2, { endpoint })]
-    const changes = planPeers(found, { peers, keepsPeers: false }, applied, nowS + afterS)
-    applied = rememberEndpoints(applied, peers, nowS + afterS)
-    return changes.map((one) => one.kind === 'peer' && [one.peer.endpoint, one.peer.keepaliveS])
+    const changes = planPeers(found, { peers, keepsPeers: false }, applied, 1000 * afterS, nowS)
+    applied = rememberEndpoints(applied, peers, 1000 * afterS)
+    return changes.map((one) => one.kind === 'peer' && one.peer)
   }
+  const failed = (afterS: number, endpoint: string) =>
+    findFailedMoves([{ id: 'h2', endpoint }], applied, 1000 * afterS)
+  const unchanged = { publicKey: keyOf(2).publicKey, allowed: undefined }
   const move = [
-    [undefined, 0],
-    [stored, 25],
+    { ...unchanged, endpoint: undefined, keepaliveS: 0 },
+    { ...unchanged, endpoint: stored, keepaliveS: 25 },
   ]
   t.deepEqual(pass(0, mapping), move)
   t.deepEqual(pass(10, previous), move)
   t.deepEqual(pass(20, stored), [])
   t.deepEqual(pass(30, mapping), [], 'the host may be behind NAT now')
   t.deepEqual(pass(40, previous), move)
+  t.deepEqual(failed(40, previous), [])
   t.deepEqual(pass(70, previous), [], 'the previous path may be the only one that works')
+  t.deepEqual(failed(70, previous), [{ id: 'h2', endpoint: stored, previous }])
+  t.deepEqual(failed(80, stored), [])
 })
 
 test('a WireGuard peer is decoded as it was encoded, also across messages', (t) => {
