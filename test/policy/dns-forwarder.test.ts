@@ -11,7 +11,7 @@ import { Upstream } from '../../policy/dns/upstream.ts'
 import { Emitter } from '../../runtime/emitter.ts'
 import fc from '../fast-check.ts'
 import { MockUpstream, summarize } from '../lab/dns-upstream.ts'
-import { directoryOf, scopeOf } from '../runtime/scope.ts'
+import { codesOf, directoryOf, scopeOf } from '../runtime/scope.ts'
 import { VirtualClock } from '../runtime/virtual-clock.ts'
 import { storeWithNetwork } from './store.ts'
 
@@ -126,7 +126,7 @@ async function startHidden(t: ExecutionContext) {
     const place = { network: 'n', host: 'h1', mac: '02:00:00:00:00:01', sandbox: 'job' }
     draft.put('endpoint', { id: 'job', ...place, publications: [], policy: { egress: [] } })
   })
-  const containers = [{ endpoints: [{ id: 'web', addresses: ['172.17.0.2'] }] }]
+  const web = { endpoints: [{ id: 'web', addresses: ['172.17.0.2'] }] }
   const enter = () => {
     throw Object.assign(new Error('not a namespace'), { code: 'EINVAL' })
   }
@@ -136,19 +136,21 @@ async function startHidden(t: ExecutionContext) {
     counts.listings++
     updates.emit('containers')
   }
-  const docker = { containers, updates, listContainers }
+  const docker = { containers: [web], updates, listContainers }
   const core = {
     store,
     hostId: 'h1',
     sandboxes: { enter },
     docker,
+    names: new Map(),
   } as unknown as ListedDependencies
   const clock = new VirtualClock()
-  const listed = new ListedAddresses(scopeOf(t, { clock }), core, () => counts.changes++)
+  const scope = scopeOf(t, { clock })
+  const listed = new ListedAddresses(scope, core, () => counts.changes++)
   /** Makes Docker list the container with these addresses on its bridge. */
   const list = (...addresses: string[]) => {
     const own = { id: 'job', addresses: [] }
-    containers[1] = { endpoints: [own, { id: 'bridge', addresses }] }
+    docker.containers = [web, { endpoints: [own, { id: 'bridge', addresses }] }]
     updates.emit('containers')
   }
   const ownerOf = async (address: string) => {
@@ -156,7 +158,7 @@ async function startHidden(t: ExecutionContext) {
     await clock.advance(500)
     return owner
   }
-  return { store, clock, updates, counts, list, listed, ownerOf }
+  return { scope, store, clock, updates, counts, list, listed, ownerOf }
 }
 
 test('a new client waits until Docker lists the containers whose namespaces are hidden', async (t) => {
@@ -191,9 +193,14 @@ test('clients are judged again when Docker lists a new address of a hidden names
   t.is(counts.changes, 1)
 })
 
-test('a new client is not allowed if Docker never lists such a container', async (t) => {
-  const { clock, listed } = await startHidden(t)
+test('a client that may be such a container is a problem until Docker lists it', async (t) => {
+  const { scope, clock, list, listed } = await startHidden(t)
   const owner = listed.ownerOf('172.17.0.3')
-  await clock.advance(3_000)
+  await clock.advance(500)
+  t.deepEqual(await codesOf(scope), [])
+  await clock.advance(2_500)
   t.is(await owner, 'unknown')
+  t.deepEqual(await codesOf(scope), ['dns-forwarder-waiting'])
+  list('172.17.0.4')
+  t.deepEqual(await codesOf(scope), [])
 })

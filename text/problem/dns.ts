@@ -15,6 +15,9 @@ export const dnsProblems = {
   'dns-forwarder-unreachable': (p: { container: string; network: string; server: string }) =>
     `container ${p.container} cannot reach its DNS server ${p.server} from network ${p.network}, which has no IPv4 ` +
     'route through this host; create it again with --dns and a server that it can reach',
+  'dns-forwarder-waiting': ({ container }: { container: string }) =>
+    `the DNS forwarder does not answer builds and new containers until Docker lists container ${container}, which ` +
+    'has an egress list and may be one of them; check that `docker ps` works',
   'dns-upstream-missing': ({ file }: { file: string }) =>
     `${file} names no DNS server, so containers that use the DNS proxy or forwarder resolve no external names; ` +
     'add a nameserver line, or set MIDONET_DNS_SERVERS',

@@ -17,7 +17,7 @@ import { ListedAddresses, type ListedDependencies } from './listed.ts'
 import { Relay, type Verdict } from './relay.ts'
 
 /** The parts of the core that the forwarder needs. */
-export type ForwarderCore = ListedDependencies & Pick<Core, 'links' | 'names' | 'gateway'>
+export type ForwarderCore = ListedDependencies & Pick<Core, 'links' | 'gateway'>
 
 /** Starts the forwarder. Returns its link. @throws ForwarderError, LinkError, SystemCallError */
 export async function openForwarder(

@@ -4,11 +4,15 @@
  */
 import type { Core } from '../../../agent/core.ts'
 import { openLinks } from '../../../datapath/linux/rtnetlink.ts'
+import type { DockerContainer } from '../../../driver/engine/docker.ts'
 import { filtersLookups } from '../../../driver/model/policy/dns.ts'
 import { idle, type Loop } from '../../../runtime/loop.ts'
 import type { Scope } from '../../../runtime/scope.ts'
 import { until } from '../../../runtime/wait.ts'
+import { indexed } from '../../../text/cache.ts'
 import { hasCode } from '../../../text/error.ts'
+import { displayName } from '../../../text/names.ts'
+import type { Problem } from '../../../text/problem/index.ts'
 import { addressOf } from '../../../topology/cidr.ts'
 import { addressesOfEndpoint } from '../../../topology/endpoint.ts'
 import type { Endpoint } from '../../../topology/model.ts'
@@ -16,6 +20,11 @@ import { referrers, siblingsOf } from '../../../topology/referrers.ts'
 
 /** How long a client waits for Docker to list a container whose namespace is hidden. */
 const limits = { listingMs: 2_000 } as const
+
+const withEndpoint = indexed<DockerContainer>(({ endpoints }) => endpoints.map(({ id }) => id))
+const withAddress = indexed<DockerContainer>(({ endpoints }) =>
+  endpoints.flatMap(({ addresses }) => addresses),
+)
 
 /** `unknown` means that the address may belong to a container with a list. */
 export type Owner = { readonly endpoint: string } | 'other' | 'unknown'
@@ -27,7 +36,7 @@ interface Searched {
 }
 
 /** The parts of the core that the search needs. */
-export type ListedDependencies = Pick<Core, 'store' | 'hostId' | 'sandboxes' | 'docker'>
+export type ListedDependencies = Pick<Core, 'store' | 'hostId' | 'sandboxes' | 'docker' | 'names'>
 
 /** Searches the namespaces on demand. The loop's cooldown bounds the work that new clients can cause. */
 export class ListedAddresses {
@@ -37,6 +46,8 @@ export class ListedAddresses {
   #waiting: ((found: readonly Searched[] | undefined) => void)[] = []
   #hidden: readonly Endpoint[] = []
   #hiddenAddresses = ''
+  /** The endpoints for which the last client that got no answer has waited. */
+  #awaited: readonly Endpoint[] = []
 
   /** `onChange` is called when Docker lists other addresses for a hidden namespace, so that answers are out of date. */
   constructor(scope: Scope, core: ListedDependencies, onChange: () => void) {
@@ -56,6 +67,7 @@ export class ListedAddresses {
       },
       resync: onChange,
     })
+    scope.addProblems('the DNS forwarder', () => this.#problems())
   }
 
   /** Returns the endpoint that has the list of the container with an address. */
@@ -66,7 +78,21 @@ export class ListedAddresses {
     const owner = () => this.#ownerAmong(found, address)
     const bounds = { withinMs: limits.listingMs, clock, signal }
     await until(this.#core.docker.updates, () => owner() !== 'unknown', bounds)
+    if (owner() === 'unknown') this.#awaited = this.#unlisted(hiddenAmong(found))
     return owner()
+  }
+
+  #problems(): readonly Problem[] {
+    return this.#unlisted(this.#awaited).map(({ id }) => ({
+      code: 'dns-forwarder-waiting',
+      container: displayName(id, this.#core.names),
+    }))
+  }
+
+  /** Returns the endpoints that Docker does not list. A container may also end before Docker lists it. */
+  #unlisted(endpoints: readonly Endpoint[]): readonly Endpoint[] {
+    const exists = ({ id }: Endpoint) => this.#core.store.get('endpoint', id) !== undefined
+    return endpoints.filter((one) => this.#askDocker(one) === undefined && exists(one))
   }
 
   /** Returns the result of a search that starts after this call, or undefined if it has failed. */
@@ -91,7 +117,7 @@ export class ListedAddresses {
     const found = referrers(store, 'endpoint', 'host', hostId)
       .filter(({ policy }) => filtersLookups(policy))
       .map((endpoint) => ({ endpoint, inside: this.#readNamespace(endpoint) }))
-    const hidden = found.filter(({ inside }) => inside === 'hidden').map(({ endpoint }) => endpoint)
+    const hidden = hiddenAmong(found)
     // The last listing may lack a network that has just been connected.
     if (hidden.length > 0) await docker.listContainers()
     this.#noteHidden(hidden)
@@ -108,28 +134,21 @@ export class ListedAddresses {
 
   #ownerAmong(found: readonly Searched[], address: string): Owner {
     const { store, docker } = this.#core
-    let isIncomplete = false
     for (const { endpoint, inside } of found) {
       const addresses = typeof inside === 'string' ? this.#askDocker(endpoint) : inside
-      // A container may end before Docker lists it.
-      if (addresses === undefined && inside === 'hidden')
-        isIncomplete ||= store.get('endpoint', endpoint.id) !== undefined
       if (!addresses?.includes(address)) continue
       // A MidoNet network in NAT mode may repeat the addresses of a bridge.
       const own = [endpoint, ...siblingsOf(store, endpoint)].flatMap(addressesOfEndpoint)
       if (!own.includes(address)) return { endpoint: endpoint.id }
     }
-    const isOfContainer = docker.containers?.some(({ endpoints }) =>
-      endpoints.some(({ addresses }) => addresses.includes(address)),
-    )
-    return isIncomplete && !isOfContainer ? 'unknown' : 'other'
+    if (withAddress(docker.containers ?? [], address).length > 0) return 'other'
+    return this.#unlisted(hiddenAmong(found)).length > 0 ? 'unknown' : 'other'
   }
 
   /** Returns the addresses of an endpoint's container in Docker's last listing, if that has the container. */
   #askDocker({ id }: Endpoint): readonly string[] | undefined {
-    return this.#core.docker.containers
-      ?.find(({ endpoints }) => endpoints.some((one) => one.id === id))
-      ?.endpoints.flatMap(({ addresses }) => addresses)
+    const [container] = withEndpoint(this.#core.docker.containers ?? [], id)
+    return container?.endpoints.flatMap(({ addresses }) => addresses)
   }
 
   /** A namespace is `hidden` from a managed plugin if the host's /run is not a shared mount. */
@@ -149,4 +168,8 @@ export class ListedAddresses {
       throw error
     }
   }
+}
+
+function hiddenAmong(found: readonly Searched[]): readonly Endpoint[] {
+  return found.filter(({ inside }) => inside === 'hidden').map(({ endpoint }) => endpoint)
 }
