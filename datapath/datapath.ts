@@ -240,7 +240,7 @@ export interface SeenTraffic {
   readonly packets: number
   /** The number of TCP SYNs among the packets, without consecutive ones from the same port. */
   readonly connections: number
-  /** Differs after the entry has been evicted and created again. */
+  /** Is greater for an entry that was created later, also if it has been evicted and created again. */
   readonly generation: number
   /** Set if the entry counts the packets that got no entry, because their vport has exceeded its quota. */
   readonly isOverflow: boolean

@@ -180,7 +180,7 @@ export class Traffic {
       if (id === undefined) break
       this.#muted.set(id, 0)
     }
-    const entries = [...(sensor?.list() ?? [])].sort((a, b) => b.ageMs - a.ageMs)
+    const entries = [...(sensor?.list() ?? [])].sort(byCreation)
     for (const seen of entries) {
       const known = this.#add(seen)
       // The number of unreported packets is unknown, but a queued entry has at least one.
@@ -327,8 +327,7 @@ export class Traffic {
     // The kernel's LRU map starts to evict before it is full.
     const created = changed.filter(({ ageMs }) => ageMs <= nowMs - this.#emptyMs).length
     if (created >= sensor.capacity.entries / 2) this.#loseAll()
-    for (const seen of changed.sort((a, b) => b.ageMs - a.ageMs))
-      this.#readQueued(seen, nowMs + sensor.requeueMs)
+    for (const seen of changed.sort(byCreation)) this.#readQueued(seen, nowMs + sensor.requeueMs)
   }
 
   /** An entry was evicted before it was read, and its port is unknown. It takes the quotas of many ports at once. */
@@ -544,9 +543,12 @@ export class Traffic {
   #isReply(known: Known, tuple: Tuple): boolean {
     if (tuple.protocol === protoTcp || !hasTwoDirections(tuple)) return false
     const opener = this.#openers.get(nameOf(reversed(tuple)))
-    return opener !== undefined && opener.id < known.id
+    return opener !== undefined && byCreation(opener, known) < 0
   }
 }
+
+/** Ages cannot order entries, because each is measured at another time. */
+const byCreation = (a: Known | SeenTraffic, b: Known | SeenTraffic) => a.generation - b.generation
 
 function egressOf({ trip, ...route }: ConnectionRoute): Omit<Egress, 'connections'> {
   return { ...route, receiver: trip.receiver ?? '' }

@@ -12,10 +12,13 @@ class FakeSensor implements Sensor {
   readonly capacity = { entries: 16_384, changed: 256 }
   readonly entries = new Map<string, SeenTraffic>()
   readonly #changed: string[] = []
+  #created = 0
 
   see(id: string, first: Uint32Array, isOverflow = false): void {
-    const count = (this.entries.get(id)?.packets ?? 0) + 1
-    const times = { generation: 0, ageMs: 0, idleMs: 0 }
+    const { packets = 0, generation = this.#created++ } = this.entries.get(id) ?? {}
+    const count = packets + 1
+    // A reader that is interrupted between two entries measures a greater age for the second one.
+    const times = { generation, ageMs: generation / 1000, idleMs: 0 }
     this.entries.set(id, { id, first, packets: count, connections: count, isOverflow, ...times })
     if (count === 1 && this.#changed.length < this.capacity.changed) this.#changed.push(id)
   }
@@ -28,12 +31,13 @@ class FakeSensor implements Sensor {
 
 const mac = (n: number) => `02:00:00:00:00:${n.toString(16).padStart(2, '0')}`
 
-function syn(from: number, port: number): Uint8Array {
-  const ends = `src=10.0.0.${from},dst=10.0.0.1,proto=6,tos=0,ttl=64,frag=no`
-  return frame(
-    `eth(src=${mac(from)},dst=${mac(1)}),eth_type(0x0800),ipv4(${ends}),tcp(src=4000,dst=${port}),tcp_flags(2)`,
-  )
+function packet(from: number, to: number, protocol: number, transport: string): Uint8Array {
+  const ends = `src=10.0.0.${from},dst=10.0.0.${to},proto=${protocol},tos=0,ttl=64,frag=no`
+  return frame(`eth(src=${mac(from)},dst=${mac(to)}),eth_type(0x0800),ipv4(${ends}),${transport}`)
 }
+
+const syn = (from: number, port: number) =>
+  packet(from, 1, 6, `tcp(src=4000,dst=${port}),tcp_flags(2)`)
 
 function container(n: number, id = `p${n}`) {
   const stations = [{ mac: mac(n), addresses: [`10.0.0.${n}`] }]
@@ -65,9 +69,18 @@ function hostOf(containers = 3) {
   )
   world.restart()
   const { traffic } = world.forwarder
-  const see = (from: number, port: number, isOverflow = false) => {
-    const vport = world.datapath.ports().find(({ name }) => name === `i${from}`)?.number
-    sensor.see(`${from} ${port}`, keyOf(syn(from, port), vport), isOverflow)
+  const vportOf = (n: number) => world.datapath.ports().find(({ name }) => name === `i${n}`)?.number
+  const see = (from: number, port: number, isOverflow = false) =>
+    sensor.see(`${from} ${port}`, keyOf(syn(from, port), vportOf(from)), isOverflow)
+  const seeUdp = (from: number, to: number, src: number, dst: number) => {
+    const key = keyOf(packet(from, to, 17, `udp(src=${src},dst=${dst})`), vportOf(from))
+    sensor.see(`udp ${from} ${dst}`, key)
+  }
+  /** Returns the server ports of the UDP connections that the running forwarder has reported. */
+  const udpPorts = () => {
+    while (world.forwarder.traffic.step(true));
+    const routes = world.forwarder.traffic.take(true).flatMap(({ route }) => route ?? [])
+    return routes.flatMap(({ sent }) => (sent.protocol === 17 ? sent.dstPort : []))
   }
   const egressOf = (port: string) =>
     traffic
@@ -75,7 +88,7 @@ function hostOf(containers = 3) {
       .flatMap(({ egress }) =>
         egress?.from === port ? `${egress.sent.dstPort} x${egress.connections}` : [],
       )
-  return { world, sensor, traffic, see, egressOf }
+  return { world, sensor, traffic, see, seeUdp, udpPorts, egressOf }
 }
 
 test('a scan does not delay the simulations of another port', (t) => {
@@ -93,6 +106,33 @@ test("a connection that did not fit into the sensor's queue is found", (t) => {
   t.false(traffic.catchUpWith(new Set(['p3'])))
   t.deepEqual(egressOf('p3'), ['443 x1'])
   t.deepEqual(traffic.takeCoverage().losses, [])
+})
+
+test('UDP replies are not taken for connections after a restart', (t) => {
+  const { world, seeUdp, udpPorts } = hostOf()
+  const lookUp = (clientPort: number) => {
+    seeUdp(2, 1, clientPort, 53)
+    seeUdp(1, 2, 53, clientPort)
+  }
+  lookUp(4000)
+  world.restart()
+  lookUp(4001)
+  t.deepEqual(udpPorts(), [53])
+})
+
+test("a UDP reply is not taken for a connection if its request did not fit into the sensor's queue", (t) => {
+  const { sensor, see, seeUdp, udpPorts } = hostOf()
+  for (let port = 1; port <= sensor.capacity.changed; port++) see(3, port)
+  seeUdp(2, 1, 4000, 53)
+  // The reader makes room for the reply.
+  const { takeChanged } = sensor
+  sensor.takeChanged = () => {
+    sensor.takeChanged = takeChanged
+    const id = takeChanged()
+    seeUdp(1, 2, 53, 4000)
+    return id
+  }
+  t.deepEqual(udpPorts(), [53])
 })
 
 test('an exceeded quota is a loss of its port alone, and an evicted entry is a loss of all', (t) => {
