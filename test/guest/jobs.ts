@@ -25,7 +25,7 @@ const onEachKernel = [
 ]
 
 export const jobs: readonly Job[] = [
-  { ...core, shards: ['default'], guest: { kernel: '6.1' } },
+  { ...group('agent-ovs'), shards: ['default'], guest: { kernel: '6.1' } },
   ...[...onEachKernel, group('vtep-ovs'), group('isolation-ovs'), group('scale-ovs')].map(
     (one): Job => ({ ...one, shards: ['ovs'], guest: { kernel: '6.1' } }),
   ),

@@ -7,7 +7,6 @@ import { closeMaps } from '../../../datapath/ebpf/maps.ts'
 import { NetlinkSocket } from '../../../datapath/linux/netlink.ts'
 import { routeProtocol } from '../../../datapath/linux/rtnetlink.ts'
 import { exact } from '../../datapath/net.ts'
-import { isLong } from '../../effort.ts'
 import { testBursts, testFlood } from '../../lab/scale-suite.ts'
 import { enterFreshNetwork } from '../../lab/tap-port.ts'
 import { captures, fromHex } from '../../packet/captures.ts'
@@ -16,7 +15,7 @@ import { eventually } from '../../wait.ts'
 testBursts(test, openEbpfDatapath)
 testFlood(test, openEbpfDatapath, { ports: 130, hosts: 20, family: 4 })
 testFlood(test, openEbpfDatapath, { ports: 3, hosts: 20, family: 6 })
-if (isLong) testFlood(test, openEbpfDatapath, { ports: 1_000, hosts: 256, family: 6 })
+testFlood(test, openEbpfDatapath, { ports: 1_000, hosts: 256, family: 6 })
 
 test.serial('flows follow the peer of a veth without any upcall', async (t) => {
   enterFreshNetwork()

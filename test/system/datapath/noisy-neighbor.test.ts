@@ -7,7 +7,7 @@ import { openEbpfDatapath } from '../../../datapath/ebpf/ebpf-datapath.ts'
 import { formatIp, formatMac } from '../../../packet/address.ts'
 import { tcpSyn } from '../../../packet/tcp.ts'
 import type { World } from '../../datapath/net.ts'
-import { isLong, seed } from '../../effort.ts'
+import { seed } from '../../effort.ts'
 import fc from '../../fast-check.ts'
 import { addApplication } from '../../isolation/applications.ts'
 import { ethernet, ip, tcp, udp } from '../../isolation/frames.ts'
@@ -160,7 +160,7 @@ test(`an application loses nothing to a noisy container (SEED=${seed})`, async (
       if (losses.length > 0)
         throw new Error(`the application lost ${[...new Set(losses)].join(', ')}`)
     }),
-    { numRuns: isLong ? 200 : 3, examples: worst.map((one) => [one]), endOnFailure: true },
+    { numRuns: 200, examples: worst.map((one) => [one]), endOnFailure: true },
   )
   for (const code of ['flows-unprepared', 'flow-limit', 'sensor-limit', 'port-connection-limit'])
     t.true(reported.includes(code), `no flood has caused ${code}`)

@@ -9,7 +9,7 @@ import test, { type ExecutionContext } from 'ava'
 import type { FlowLine } from '../../../diagnostics/flows/history.ts'
 import type { PathResponse } from '../../../diagnostics/trace/between.ts'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
-import { isLong, seed } from '../../effort.ts'
+import { seed } from '../../effort.ts'
 import { type Container, createSetup, records, type Setup } from '../../lab/differential-setup.ts'
 import { hostNamespaceOf, lookUp, MockUpstream, setResolvers } from '../../lab/dns-upstream.ts'
 import { DockerCluster } from '../../lab/docker-cluster.ts'
@@ -19,7 +19,7 @@ import { type Random, randomOf } from '../../lab/random.ts'
 import { ports, Responder } from '../../lab/responder.ts'
 import { waitFor } from '../../wait.ts'
 
-const size = isLong ? { containers: 11, pairs: 2_000 } : { containers: 6, pairs: 1 }
+const size = { containers: 11, pairs: 2_000 }
 const [hostAddress6, outsideAddress6] = ['2001:db8::1', '2001:db8::2']
 const servicesOfContainers = [
   ['tcp', ports.tcp[0]],
@@ -474,11 +474,10 @@ test.serial('the verdicts of trace and flows are what real connections do', (t) 
   ]),
 )
 
-if (isLong)
-  test.serial('policies: the verdicts for lists, DNS names and observe mode are real too', (t) =>
-    compare(t, size.pairs / 4, true, [
-      'reachable',
-      'request-denied policy',
-      'partly-checked external',
-    ]),
-  )
+test.serial('policies: the verdicts for lists, DNS names and observe mode are real too', (t) =>
+  compare(t, size.pairs / 4, true, [
+    'reachable',
+    'request-denied policy',
+    'partly-checked external',
+  ]),
+)

@@ -13,7 +13,7 @@ export const jobs: readonly Job[] = [
   { files: filesOf('user-reports'), shards: ['faults'] },
   { files: filesOf('compose'), shards: ['versions'], needs: ['docker-sid'] },
   { files: filesOf('connections'), shards: ['soaks'] },
-  { files: filesOf('differential'), shards: ['default', 'soaks'] },
+  { files: filesOf('differential'), shards: ['soaks'] },
   // One job for all cases would be the longest of the default run.
   { files: filesOf('docker-alike'), match: ['!containers:*'], shards: ['default'] },
   {

@@ -9,7 +9,7 @@ import { InvalidObjectError, TopologyError } from '../../../topology/error.ts'
 import { releaseAddress, requestAddress, requestPool } from '../../../topology/ipam.ts'
 import { openEtcdStore } from '../../../topology/store/etcd/open.ts'
 import type { EtcdStore } from '../../../topology/store/etcd/store.ts'
-import { isLong, seed } from '../../effort.ts'
+import { seed } from '../../effort.ts'
 import { EtcdCluster } from '../../lab/etcd-cluster.ts'
 import { clusterFaults } from '../../lab/etcd-faults.ts'
 import { randomOf } from '../../lab/random.ts'
@@ -111,9 +111,7 @@ function checkAll<S, I, O>(t: ExecutionContext, model: Model<S, I, O>, recorder:
   }
 }
 
-const chosen = isLong ? clusterFaults : clusterFaults.slice(1, 4)
-
-for (const { what, befall } of chosen)
+for (const { what, befall } of clusterFaults)
   test.serial(`objects and addresses are linearizable while ${what}`, async (t) => {
     cluster.wipe()
     const stores = await Promise.all(

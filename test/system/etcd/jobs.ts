@@ -4,7 +4,7 @@ import { against, type Job } from '../../runner/job.ts'
 export const jobs: readonly Job[] = [
   { files: ['system/etcd/disk-full'], shards: ['default'] },
   { files: ['system/etcd/etcd-fault'], shards: ['default', 'faults'] },
-  { files: ['system/etcd/etcd-linear'], shards: ['default', 'faults'] },
+  { files: ['system/etcd/etcd-linear'], shards: ['faults'] },
   { files: ['system/etcd/etcd-merge'], shards: ['faults'] },
   { files: ['system/etcd/etcd-restore'], shards: ['default', 'faults'] },
   { files: ['system/etcd/etcd-store'], shards: ['default'] },

@@ -20,7 +20,7 @@ export const jobs: readonly Job[] = [
   },
   { files: ['system/gateway/nft-versions'], shards: ['default'], needs: ['firewall-trixie'] },
   { files: ['system/gateway/vtep'], shards: ['default', 'faults'] },
-  { files: ['system/gateway/vtep-ovsdb'], shards: ['default', 'soaks'] },
+  { files: ['system/gateway/vtep-ovsdb'], shards: ['soaks'] },
   { files: ['system/gateway/bgp'], shards: ['versions'], ...against('frr', 'trixie') },
   { files: ['system/gateway/bgp'], shards: ['versions'], ...against('frr', 'sid') },
   { files: ['system/gateway/gateway'], shards: ['versions'], ...against('firewall', 'trixie') },

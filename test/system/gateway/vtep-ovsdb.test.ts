@@ -13,7 +13,7 @@ import { formatProblem } from '../../../text/problem/index.ts'
 import type { Vtep } from '../../../topology/model.ts'
 import type { Store } from '../../../topology/store/store.ts'
 import { freePort } from '../../driver/free-port.ts'
-import { isLong, seed, soakMs } from '../../effort.ts'
+import { seed, soakMs } from '../../effort.ts'
 import { addStations, bind, change, macOf, tunnelIp, vtepWorld } from '../../gateway/vtep-world.ts'
 import { Secrets } from '../../lab/etcd-secure.ts'
 import { type OvsdbOptions, OvsdbServer } from '../../lab/ovsdb-server.ts'
@@ -114,7 +114,7 @@ test.serial(
       () => meddle(`add-ucast-local mn-${bridge()} ${macOf(100 + random.below(3))} ${tunnelIp}`),
     ]
     const endMs = performance.now() + soakMs / 5
-    for (let round = 0; isLong ? performance.now() < endMs : round < 15; round++) {
+    while (performance.now() < endMs) {
       for (let left = 3; left > 0; left--) await random.pick(changes)?.()
       await agrees()
     }

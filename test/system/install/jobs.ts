@@ -3,10 +3,11 @@ import type { Job } from '../../runner/job.ts'
 
 export const jobs: readonly Job[] = [
   { files: ['system/install/quickstart'], shards: ['default', 'install'] },
-  { files: ['system/install/manual'], shards: ['default', 'install'] },
+  { files: ['system/install/manual'], match: ['*README', '*tutorial'], shards: ['default'] },
+  { files: ['system/install/manual'], shards: ['install'] },
   { files: ['system/install/small-host'], shards: ['install'], needs: ['conda-compose'] },
   { files: ['system/install/plugin-build'], shards: ['default'], needs: ['plugin'] },
-  { files: ['system/install/package'], shards: ['default', 'install'], isOnline: true },
+  { files: ['system/install/package'], shards: ['install'], isOnline: true },
   {
     files: ['system/install/bare'],
     shards: ['install'],

@@ -8,7 +8,6 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import { about } from '../../../packaging/project.ts'
-import { isLong } from '../../effort.ts'
 import { fixture } from '../../fixture.ts'
 import { cloneTree, run } from '../../lab/clone.ts'
 import { Engine } from '../../lab/engine.ts'
@@ -69,15 +68,13 @@ test.serial('the packed file contains the program and no tests', async (t) => {
   await runsWhenInstalled(t, 'packed', '--ignore-scripts', await pack())
 })
 
-if (isLong)
-  test.serial('npm installs from a git address', async (t) => {
-    t.timeout(600_000)
-    await runsWhenInstalled(t, 'git', `git+file://${clone}`)
-  })
+test.serial('npm installs from a git address', async (t) => {
+  t.timeout(600_000)
+  await runsWhenInstalled(t, 'git', `git+file://${clone}`)
+})
 
-if (isLong)
-  test.serial('npm installs both forms globally', async (t) => {
-    t.timeout(900_000)
-    await runsWhenInstalled(t, 'global', '--global', '--ignore-scripts', await pack())
-    await runsWhenInstalled(t, 'global-git', '--global', `git+file://${clone}`)
-  })
+test.serial('npm installs both forms globally', async (t) => {
+  t.timeout(900_000)
+  await runsWhenInstalled(t, 'global', '--global', '--ignore-scripts', await pack())
+  await runsWhenInstalled(t, 'global-git', '--global', `git+file://${clone}`)
+})
