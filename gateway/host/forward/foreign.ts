@@ -83,7 +83,7 @@ export function findDnsDrops(
       const accept = (from: string, to: string) =>
         command === 'nft'
           ? `nft 'insert rule ${table} ${by} iifname "${from}" oifname "${to}" accept'`
-          : `${command} -I ${by} -i ${from} -o ${to} -j ACCEPT`
+          : `${command} -w -I ${by} -i ${from} -o ${to} -j ACCEPT`
       const commands = `${accept(bridge, dnsForwarderLink)} && ${accept(dnsForwarderLink, bridge)}`
       return [
         { code: 'firewall-drops-traffic', chain: describeChain(chain, by), traffic, commands },
@@ -170,7 +170,7 @@ function acceptCommands({ command, table }: ForwardChain, chain: string): string
           (match) => `nft 'insert rule ${table} ${chain} ${match} ${uplinkWildcards.nft} accept'`,
         )
       : ['-i', '-o'].map(
-          (option) => `${command} -I ${chain} ${option} ${uplinkWildcards.iptables} -j ACCEPT`,
+          (option) => `${command} -w -I ${chain} ${option} ${uplinkWildcards.iptables} -j ACCEPT`,
         )
   return commands.join(' && ')
 }

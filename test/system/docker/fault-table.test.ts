@@ -180,7 +180,7 @@ const repaired: readonly Fault[] = [
   {
     name: 'legacy iptables gets policy DROP',
     breaks: egress,
-    inject: 'iptables-legacy -P FORWARD DROP',
+    inject: 'iptables-legacy -w -P FORWARD DROP',
     repair: /rules for uplinks restored/,
   },
   {

@@ -205,7 +205,7 @@ function dockerRules(iptables: string, bridge: string): string {
     `-A FORWARD -i ${bridge} -j ACCEPT`,
     `-A DOCKER-ISOLATION-STAGE-2 -o ${bridge} -j DROP`,
   ]
-  return rules.map((rule) => `${iptables} ${rule}`).join('\n')
+  return rules.map((rule) => `${iptables} -w ${rule}`).join('\n')
 }
 
 for (const iptables of ['iptables', 'iptables-legacy'])
@@ -223,7 +223,7 @@ for (const iptables of ['iptables', 'iptables-legacy'])
       t.true(await reaches('r1', outsideAddress))
       t.is(await fetchFrom('machine', '172.30.0.2', 80), 'database')
       t.is(await fetchFrom('r1', '172.30.0.2', 80), '')
-      await sh(`${iptables} -P FORWARD ACCEPT; ${iptables} -F; ${iptables} -X
+      await sh(`${iptables} -w -P FORWARD ACCEPT; ${iptables} -w -F; ${iptables} -w -X
       ip netns pids c | xargs kill; ip netns del c; ip link del br-app`)
     },
   )
@@ -266,7 +266,7 @@ const firewalls: readonly (readonly [script: string, drops: boolean])[] = [
     `${userChain} -i eth0 -p tcp -m multiport --dports 70:90 -m comment --comment 'a -j b' -j REJECT`,
     true,
   ],
-  [`iptables-legacy -I FORWARD ! -i eth0 -m conntrack --ctstate NEW -j DROP`, true],
+  [`iptables-legacy -w -I FORWARD ! -i eth0 -m conntrack --ctstate NEW -j DROP`, true],
   [`${userChain} -i eth0 ! -s 192.0.2.0/24 -j DROP`, false],
   [`${userChain} -p tcp -j RETURN; iptables -A USER -j DROP`, false],
 ]
@@ -295,7 +295,7 @@ test.serial(
         t.deepEqual((await request('evaluate')).dropping, [], script)
       }
       await sh(`nft 'add table inet admin; delete table inet admin'
-      iptables -F; iptables -X; iptables-legacy -F`)
+      iptables -F; iptables -X; iptables-legacy -w -F`)
     }
     await sh('ip netns pids outside | xargs kill')
   },

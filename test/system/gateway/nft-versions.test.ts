@@ -193,7 +193,7 @@ test.serial('a change of a legacy table changes the version, and traffic does no
   ] as const)
     for (const change of ['-A OUTPUT -o lo', '-P FORWARD DROP', '-R OUTPUT 1 -o lo -p tcp']) {
       const before = monitor.readVersion()
-      t.like(await runCommand(command, change.split(' ')), { code: 0 })
+      t.like(await runCommand(command, ['-w', ...change.split(' ')]), { code: 0 })
       const after = monitor.readVersion()
       t.not(after, before, `${command} ${change}`)
       await new Promise((resolve) => connect(9, loopback).on('error', resolve))
