@@ -24,7 +24,8 @@ export function startMachines(
 export async function must(engine: Engine, ...words: string[]): Promise<string> {
   const { code, stdout, stderr } = await engine.midonet(...words)
   if (code === 0) return stdout.trim()
-  throw new EngineError(`midonet ${words.join(' ')}: ${stdout}${stderr}`)
+  const output = `${stdout}${stderr}${engine.log('node')}`
+  throw new EngineError(`midonet ${words.join(' ')} exited with ${code}: ${output}`)
 }
 
 /** Returns the token in the output of `init`. */
