@@ -153,7 +153,9 @@ async function run(probe: Probe): Promise<Outcome> {
       port === 0 ? path.text.replace(/^request.*/m, '$&:0') : path.text,
     )?.[1] ?? ''
   // The long timeout detects a hang. The short one only has to exceed the time of a successful connection.
-  const withinMs = path.result === 'unreachable' ? 1_500 : 10_000
+  // A request for a container on another router can leave the host, and the outside then answers it.
+  const leavesHost = /host \S+: routed through eth0/.test(path.text)
+  const withinMs = path.result === 'unreachable' && !leavesHost ? 1_500 : 10_000
   // The trace of a port on ::1 shows the connection of the agent's proxy.
   const dialed = to === '::1' ? to : address
   const attempt = async () =>
