@@ -158,7 +158,7 @@ async function startHidden(t: ExecutionContext) {
     await clock.advance(500)
     return owner
   }
-  return { scope, store, clock, updates, counts, list, listed, ownerOf }
+  return { scope, store, docker, clock, updates, counts, list, listed, ownerOf }
 }
 
 test('a new client waits until Docker lists the containers whose namespaces are hidden', async (t) => {
@@ -194,7 +194,7 @@ test('clients are judged again when Docker lists a new address of a hidden names
 })
 
 test('a client that may be such a container is a problem until Docker lists it', async (t) => {
-  const { scope, clock, list, listed } = await startHidden(t)
+  const { scope, docker, clock, list, listed } = await startHidden(t)
   const owner = listed.ownerOf('172.17.0.3')
   await clock.advance(500)
   t.deepEqual(await codesOf(scope), [])
@@ -203,4 +203,6 @@ test('a client that may be such a container is a problem until Docker lists it',
   t.deepEqual(await codesOf(scope), ['dns-forwarder-waiting'])
   list('172.17.0.4')
   t.deepEqual(await codesOf(scope), [])
+  docker.containers = []
+  t.deepEqual(await codesOf(scope), [], 'the problem does not return when the container stops')
 })

@@ -63,7 +63,10 @@ export class ListedAddresses {
       name: 'dns-forwarder-listings',
       source: core.docker.updates,
       handle: (updated) => {
-        if (updated === 'containers' && this.#noteHidden(this.#hidden)) onChange()
+        if (updated !== 'containers') return
+        // A container that stops leaves the listing before its endpoint is deleted.
+        this.#awaited = this.#unlisted(this.#awaited)
+        if (this.#noteHidden(this.#hidden)) onChange()
       },
       resync: onChange,
     })
