@@ -394,5 +394,8 @@ test.serial('podman runs containers on it, with published ports', async (t) => {
 test.serial('GC without valid attachments removes all of a network', async (t) => {
   await addPair(t)
   await must(t, 'GC', 'c', { ...net, 'cni.dev/valid-attachments': [] })
-  t.deepEqual(await engine.leftovers(), before)
+  // The runtime gets its response before the gateway has removed the uplink of the router.
+  const { network, endpoint } = await engine.leftovers()
+  t.like(before, { network, endpoint })
+  await eventually(t, () => engine.leftovers(), before)
 })
