@@ -416,8 +416,7 @@ export class Forwarder {
     const denials = this.#delivery.denials.take(this.#now())
     const byName = this.tls.names.takeDenials()
     if (denials.length === 0) return byName
-    this.traffic.step()
-    return [...denials.map((one) => this.traffic.asRequest(one)), ...byName]
+    return [...this.traffic.asRequests(denials), ...byName]
   }
 
   /** Returns and clears the member health results that differ from the store. */

@@ -9,9 +9,9 @@
 
 import type { SeenTraffic, Sensor } from '../../datapath/datapath.ts'
 import { composeFrame } from '../../packet/compose.ts'
-import { protoIcmp, protoIcmpv6, protoTcp } from '../../packet/extract.ts'
+import { protoTcp } from '../../packet/extract.ts'
 import type { FlowKey } from '../../packet/flow-key.ts'
-import { tunnelId } from '../../packet/key-fields.ts'
+import { ipProto, tpSrc, tunnelId } from '../../packet/key-fields.ts'
 import { Offenders } from '../../runtime/offenders.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { simulate } from '../../simulator/simulate.ts'
@@ -21,6 +21,7 @@ import type { Change } from '../../topology/store/store.ts'
 import { isStateKey } from '../sync/link.ts'
 import type { Denial, Denials } from './denials.ts'
 import { type Tuple, traceOneWay, tupleOf } from './one-way.ts'
+import { byCreation, Openers, receivedBy } from './openers.ts'
 import { completeRoundTrip, type RoundTrip } from './round-trip.ts'
 import { tracingSimulation } from './trace.ts'
 
@@ -34,14 +35,10 @@ export const limits = {
   /** The time for which the record counts as incomplete after an entry was skipped. */
   incompleteMs: 300_000,
   reportMs: 1_000,
-  /** The number of pool members whose replies are recognized without the state of their connection. */
-  members: 64,
   /** The number of steps before a container with a policy changes. They suffice for the sensor's quota. */
   finalSteps: 16,
   /** The time for which the entries of a removed container stay, so that its last denials find their requests. */
   departedMs: 10_000,
-  /** The precision of the times of denials. */
-  clockSkewMs: 50,
 } as const
 
 /** The packets that a client has sent to one port of a server since the last report. */
@@ -100,8 +97,6 @@ export interface TrafficDependencies {
 
 interface Known {
   readonly id: number
-  /** The `nameOf` of its requests, as sent and as each possible server receives them. */
-  names: readonly string[]
   /** The ingress port at the first reading, or empty. */
   readonly from: string
   readonly first: FlowKey
@@ -127,8 +122,7 @@ export class Traffic {
   readonly #dependencies: TrafficDependencies
   /** The entries by sensor id, the most recently active last. */
   readonly #known = new Map<string, Known>()
-  /** The entries that opened a connection, by `nameOf`. */
-  readonly #openers = new Map<string, Known>()
+  readonly #openers = new Openers()
   /** The ids whose later packets the sensor will not announce, each with the time at which that ends. */
   readonly #muted = new Map<string, number>()
   /** The entries that wait for a simulation, by `from`. The port whose turn is next comes first. */
@@ -353,23 +347,16 @@ export class Traffic {
     return reports
   }
 
-  /** Returns a denial from the side that opened its connection. */
-  asRequest(denial: Denial): Denial {
-    const { from, to, src, dst, protocol, port, srcPort } = denial
-    const request = reversed({ protocol, src, dst, srcPort, dstPort: port })
-    const opener = hasTwoDirections(request) ? this.#openers.get(nameOf(request)) : undefined
-    const isLater = opener !== undefined && opener.firstMs <= denial.lastMs + limits.clockSkewMs
-    if (!isLater && !denial.isSynAck) return denial
-    return {
-      ...denial,
-      from: to,
-      to: from,
-      src: dst,
-      dst: src,
-      port: srcPort,
-      srcPort: port,
-      isReply: true,
-    }
+  /** Returns denials from the side that opened their connections. */
+  asRequests(denials: readonly Denial[]): readonly Denial[] {
+    this.step()
+    // Only its simulation shows a translated request as its server receives it. Such requests must not wait.
+    const clients = new Set(denials.map(({ protocol, port }) => `${protocol} ${port}`))
+    const requests = [...this.#waiting.values()]
+      .flatMap((queue) => [...queue])
+      .filter(({ first }) => clients.has(`${ipProto(first)} ${tpSrc(first)}`))
+    for (const known of requests.slice(0, limits.simulations)) this.#simulateAndReport(known)
+    return denials.map((denial) => this.#openers.asRequest(denial))
   }
 
   /** Reports the new packets of an entry, or queues them for a simulation. */
@@ -423,16 +410,22 @@ export class Traffic {
       const [known] = queue
       if (ports?.has(port) === false || known === undefined) continue
       if (left-- === 0) return
-      this.#waiting.delete(port)
-      queue.delete(known)
-      if (queue.size > 0) this.#waiting.set(port, queue)
-      const { isUnsettled, isListed, unreported } = known
-      const route = this.#simulate(known)
-      // The sensor takes a connection from the port of a denied attempt for a retransmission.
-      if (isUnsettled && !isListed && unreported) unreported.connections ||= 1
-      known.egress = route && this.#recorded.has(route.from) ? egressOf(route) : undefined
-      this.#report(known, route)
+      this.#simulateAndReport(known)
     }
+  }
+
+  /** Simulates a waiting entry. The other entries of its port then have their turn after those of all other ports. */
+  #simulateAndReport(known: Known): void {
+    const queue = this.#waiting.get(known.from)
+    this.#waiting.delete(known.from)
+    queue?.delete(known)
+    if (queue !== undefined && queue.size > 0) this.#waiting.set(known.from, queue)
+    const { isUnsettled, isListed, unreported } = known
+    const route = this.#simulate(known)
+    // The sensor takes a connection from the port of a denied attempt for a retransmission.
+    if (isUnsettled && !isListed && unreported) unreported.connections ||= 1
+    known.egress = route && this.#recorded.has(route.from) ? egressOf(route) : undefined
+    this.#report(known, route)
   }
 
   #add({ id, first, generation, ageMs, isOverflow }: SeenTraffic): Known {
@@ -441,7 +434,6 @@ export class Traffic {
     if (replaced !== undefined) this.#forget(id, replaced)
     const known: Known = {
       id: this.#nextId++,
-      names: [],
       from: topology.ingressOf(first)?.id ?? '',
       first,
       generation,
@@ -456,7 +448,7 @@ export class Traffic {
     }
     // The turn of a reply may come before that of its request.
     const sent = tupleOf(first)
-    if (!isOverflow && !this.#isReply(known, sent)) this.#setNames(known, [sent])
+    if (!isOverflow && !this.#openers.isReply(known, sent)) this.#openers.set(known, [sent])
     this.#known.set(id, known)
     for (const [oldId, old] of this.#known) {
       if (this.#known.size <= limits.known) break
@@ -468,7 +460,7 @@ export class Traffic {
   #forget(id: string, known: Known): void {
     this.#known.delete(id)
     this.#muted.delete(id)
-    this.#setNames(known, [])
+    this.#openers.delete(known)
     const queue = this.#waiting.get(known.from)
     if (queue?.delete(known) === true) this.#lose(known.from)
     if (queue?.size === 0) this.#waiting.delete(known.from)
@@ -483,8 +475,8 @@ export class Traffic {
     known.isListed = false
     known.isUnsettled = false
     const sent = tupleOf(key)
-    if (isStateKey(key) || this.#isReply(known, sent)) {
-      this.#setNames(known, [])
+    if (isStateKey(key) || this.#openers.isReply(known, sent)) {
+      this.#openers.delete(known)
       return undefined
     }
     const from = topology.ingressOf(key)?.id ?? ''
@@ -504,13 +496,13 @@ export class Traffic {
       // NAT changes a reply, so only the delivered packet is the reverse of its request.
       const delivered =
         sent.protocol === protoTcp ? undefined : traceOneWay(topology, from, walk(true)).delivered
-      if (delivered !== undefined && this.#isReply(known, tupleOf(delivered.key))) {
-        this.#setNames(known, [])
+      if (delivered !== undefined && this.#openers.isReply(known, tupleOf(delivered.key))) {
+        this.#openers.delete(known)
         return undefined
       }
       const request = walk(false)
       const trip = completeRoundTrip(topology, from, request, nowMs)
-      this.#setNames(known, [sent, ...receivedBy(topology, sent, trip)])
+      this.#openers.set(known, [sent, ...receivedBy(topology, sent, trip)])
       // The agent itself sees and records each packet that no flow can match, and each that it rejects.
       const isObserved = request.isObserved && !request.context.unkeyed
       const isDropped = trip.there.reasonCode === 'not-a-reply' && request.rejection === undefined
@@ -530,66 +522,10 @@ export class Traffic {
       return request.isObserved ? { ...route, isObserved: true } : route
     })
   }
-
-  /** Registers the requests of an entry. The earliest entry keeps a request that several have in common. */
-  #setNames(known: Known, requests: readonly Tuple[]): void {
-    for (const name of known.names)
-      if (this.#openers.get(name) === known) this.#openers.delete(name)
-    known.names = requests.map(nameOf)
-    for (const name of known.names) if (!this.#openers.has(name)) this.#openers.set(name, known)
-  }
-
-  /** Only a request creates a TCP or ICMP entry. With other protocols, the earlier side is the client. */
-  #isReply(known: Known, tuple: Tuple): boolean {
-    if (tuple.protocol === protoTcp || !hasTwoDirections(tuple)) return false
-    const opener = this.#openers.get(nameOf(reversed(tuple)))
-    return opener !== undefined && byCreation(opener, known) < 0
-  }
 }
-
-/** Ages cannot order entries, because each is measured at another time. */
-const byCreation = (a: Known | SeenTraffic, b: Known | SeenTraffic) => a.generation - b.generation
 
 function egressOf({ trip, ...route }: ConnectionRoute): Omit<Egress, 'connections'> {
   return { ...route, receiver: trip.receiver ?? '' }
-}
-
-/** Returns a request as its server receives it. A balanced request can reach any member of the pool. */
-function receivedBy(
-  { balancers }: VirtualTopology,
-  sent: Tuple,
-  { there, ...trip }: RoundTrip,
-): readonly Tuple[] {
-  // If the sampled member denies the request, the last translation still shows the source that the others see.
-  const translated = there.typedSteps.findLast((one) => one.code === 'add-connection')?.reply.dst
-  const received = trip.received ?? { ...sent, src: translated ?? sent.src }
-  const step = there.typedSteps.find(
-    (one) => one.code === 'balance-new' || one.code === 'balance-existing',
-  )
-  const vip =
-    step &&
-    [...balancers.vips()].find(({ members }) => members.some(({ id }) => id === step.member))
-  const members = (vip?.members ?? []).slice(0, limits.members)
-  return [
-    received,
-    ...members.map(({ addressText, port }) => ({
-      ...received,
-      dst: addressText,
-      dstPort: port || received.dstPort,
-    })),
-  ]
-}
-
-function hasTwoDirections({ protocol }: Tuple): boolean {
-  return protocol !== protoIcmp && protocol !== protoIcmpv6
-}
-
-function nameOf({ protocol, src, dst, dstPort }: Tuple): string {
-  return `${protocol} ${src} ${dst} ${dstPort}`
-}
-
-function reversed({ protocol, src, dst, srcPort, dstPort }: Tuple): Tuple {
-  return { protocol, src: dst, dst: src, srcPort: dstPort, dstPort: srcPort }
 }
 
 const none: readonly Connection[] = []

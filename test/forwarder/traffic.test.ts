@@ -200,3 +200,60 @@ test('the entries of a removed container are evicted, without a loss', (t) => {
   t.deepEqual([...sensor.entries.keys()], ['2 443'])
   t.false(traffic.isIncomplete)
 })
+
+/** Builds a host on which the first container cannot send UDP, and port 5353 of the third leads to its port 53. */
+function hostWithSilentServer() {
+  const host = hostOf()
+  const udp = { protocol: { is: 17 } }
+  host.world.put(
+    put('rule', {
+      id: 'silent',
+      chain: 'list',
+      position: 2,
+      condition: { ...udp, inPorts: { is: ['p1'] } },
+      action: { kind: 'drop' },
+    }),
+    put('rule', {
+      id: 'forward',
+      chain: 'list',
+      position: 3,
+      condition: { ...udp, dstPorts: { is: { first: 5353, last: 5353 } } },
+      action: {
+        kind: 'dnat',
+        verdict: 'accept',
+        targets: [{ first: '10.0.0.1', last: '10.0.0.1', ports: { first: 53, last: 53 } }],
+      },
+    }),
+  )
+  const denyReply = () => {
+    host.seeUdp(1, 2, 53, 40_000)
+    host.world.send('i1', packet(1, 2, 17, 'udp(src=53,dst=40000)'))
+  }
+  return { ...host, denyReply }
+}
+
+const deniedReply = { src: '10.0.0.2', dst: '10.0.0.1', port: 53, isReply: true }
+
+test('a denied reply is recognized if its time is before that of its request', (t) => {
+  const { world, seeUdp, denyReply } = hostWithSilentServer()
+  seeUdp(2, 1, 40_000, 53)
+  denyReply()
+  // A denial has the time at which its round of upcalls began, however long that round takes.
+  world.nowMs += 500
+  t.like(world.forwarder.takeDenials(), [deniedReply])
+})
+
+test('a denied request is not taken for the reply to a later packet', (t) => {
+  const { world, seeUdp, denyReply } = hostWithSilentServer()
+  denyReply()
+  seeUdp(2, 1, 40_000, 53)
+  t.like(world.forwarder.takeDenials(), [{ src: '10.0.0.1', port: 40_000, isReply: undefined }])
+})
+
+test('a denied reply is recognized while its translated request waits for a simulation', (t) => {
+  const { world, see, seeUdp, denyReply } = hostWithSilentServer()
+  for (let port = 1; port <= 6 * limits.simulations; port++) see(2, port)
+  seeUdp(2, 1, 40_000, 5353)
+  denyReply()
+  t.like(world.forwarder.takeDenials(), [deniedReply])
+})
