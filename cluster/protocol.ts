@@ -11,6 +11,7 @@ import { z } from 'zod'
 import { ApiError } from '../api/error.ts'
 import { errorMessage } from '../text/error.ts'
 import { type Credentials, type Identity, identityOf } from './credentials.ts'
+import { limits as etcdLimits } from './etcd/admin.ts'
 import type { Place } from './membership.ts'
 import {
   addressSchema,
@@ -122,8 +123,13 @@ export function requestedPlace({ address, advertised }: Place): RequestOf<'certi
 const openCalls: ReadonlySet<Call> = new Set(['hello', 'succession'])
 /** The calls that any member may answer. One that has just moved has a certificate for its previous address. */
 const memberCalls: ReadonlySet<Call> = new Set(['roster', 'standing'])
-/** The calls that write to etcd. */
-const slowCalls: ReadonlySet<Call> = new Set(['join', 'withdraw', 'amend'])
+/** The timeouts of the calls that wait for etcd. One that has started without a quorum never sends its status. */
+const slowCallMs: Partial<Record<Call, number>> = {
+  join: limits.joinMs,
+  withdraw: limits.joinMs,
+  amend: limits.joinMs,
+  standing: limits.callMs + etcdLimits.statusMs,
+}
 
 /**
  * Calls another agent. `from` is the identity in its certificate.
@@ -190,7 +196,7 @@ function post(host: string, call: Call, body: object, { revoked = [], ...credent
         return new Error('its certificate is revoked')
       return memberCalls.has(call) ? undefined : checkServerIdentity(name, certificate)
     },
-    signal: AbortSignal.timeout(slowCalls.has(call) ? limits.joinMs : limits.callMs),
+    signal: AbortSignal.timeout(slowCallMs[call] ?? limits.callMs),
   }
   return new Promise<Reply>((resolve, reject) => {
     const sent = request(options, (response) => {

@@ -24,7 +24,8 @@ const { root } = protobuf.parse(`
   message Alarms { repeated Alarm alarms = 2; }
 `)
 
-const limits = { statusMs: 2_000, changeMs: 8_000, defragmentMs: 300_000 } as const
+/** The timeouts of the calls. */
+export const limits = { statusMs: 2_000, changeMs: 8_000, defragmentMs: 300_000 } as const
 const disarmAction = 2
 const alarmTypes = { full: 1, corrupt: 2 } as const
 

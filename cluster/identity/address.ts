@@ -14,7 +14,7 @@ import type { Report } from '../host.ts'
 import type { Member } from '../member.ts'
 import { type Place, publicAddressOf } from '../membership.ts'
 import { continueAlone } from '../recovery/recovery.ts'
-import { hasLostQuorum, readStandings, type Standing } from '../recovery/standing.ts'
+import { confirmLostQuorum, type Standing } from '../recovery/standing.ts'
 import { ports } from '../roster.ts'
 import { hasTwinAt } from './twin.ts'
 
@@ -90,9 +90,9 @@ export async function reconnect(member: Member, report: Report): Promise<void> {
   const own = publicAddressOf(member.membership)
   if (member.store?.problem === undefined) return
   report('looking for the other hosts')
-  if (!(await hasLostQuorum(member))) return await awaitStore(member, report)
+  const standings = await confirmLostQuorum(member)
+  if (standings === undefined) return await awaitStore(member, report)
   const { roster } = member.membership
-  const standings = await readStandings(member)
   const voters = standings.filter(({ revision }) => revision !== undefined)
   if (voters.length * 2 <= roster.members.filter(({ isVoter }) => isVoter).length)
     return report(

@@ -29,7 +29,7 @@ import { using } from '../move.ts'
 import type { HostRecord } from '../registry.ts'
 import { voterAddresses } from '../roster.ts'
 import { type Content, createGeneration } from './generation.ts'
-import { hasLostQuorum, ownData, readStandings } from './standing.ts'
+import { confirmLostQuorum, ownData } from './standing.ts'
 
 /** Restores a backup, on a member or on a single host. @throws ApiError; StoreError */
 export async function restore(
@@ -54,7 +54,7 @@ export async function restore(
   const authority = authorityFor(member, backup)
   await requireEtcd()
   report('checking whether the cluster has a quorum')
-  if (!(await hasLostQuorum(member))) {
+  if ((await confirmLostQuorum(member)) === undefined) {
     if (!request.force)
       refuse(
         'the cluster is working, and a restore undoes its changes since the backup; add --force',
@@ -79,13 +79,14 @@ export async function recover(member: Member, report: Report): Promise<void> {
   if (member.isRemoved) refuse('this host was removed from the cluster; use another host')
   await requireEtcd()
   report('checking that the cluster has lost its quorum')
-  if (!(await hasLostQuorum(member)))
+  const standings = await confirmLostQuorum(member)
+  if (standings === undefined)
     return report(
       member.store?.problem?.code === 'store-unreachable'
         ? 'the cluster has a quorum, so there is nothing to recover; this host cannot reach it'
         : 'the cluster has a quorum, so there is nothing to recover',
     )
-  const [own, ...others] = await readStandings(member)
+  const [own, ...others] = standings
   const better = others.find(({ revision = -1 }) => revision > (own?.revision ?? -1))
   if (better !== undefined) {
     const name = member.store?.get('host', better.id)?.name ?? better.address

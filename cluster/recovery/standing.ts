@@ -42,7 +42,7 @@ export async function ownStanding(member: MemberView): Promise<ResponseOf<'stand
 }
 
 /** Returns the standing of each host that answers, that of this host first. */
-export async function readStandings(member: MemberView): Promise<readonly Standing[]> {
+async function readStandings(member: MemberView): Promise<readonly Standing[]> {
   const { host, membership } = member
   const ask = async (address: string) => {
     const standing = await orNothing(callHost(address, 'standing', {}, trustOf(member)))
@@ -60,18 +60,25 @@ export async function readStandings(member: MemberView): Promise<readonly Standi
   return all.filter(({ id }, at) => all.findIndex((one) => one.id === id) === at)
 }
 
-/** Returns true if no agent has had a store, and no voter a leader, for a whole period. */
-export async function hasLostQuorum(member: MemberView): Promise<boolean> {
+/**
+ * Returns the standings if no agent has had a store, and no voter a leader, for a whole period, or else undefined.
+ * They include every host that has answered in that time, and that of this host is the first.
+ */
+export async function confirmLostQuorum(
+  member: MemberView,
+): Promise<readonly Standing[] | undefined> {
   const periodMs = limits.leases * (member.host.timers.lease ?? limits.leaseMs)
   const beganMs = performance.now()
+  const answered = new Map<string, Standing>()
   for (let sinceMs = beganMs; ; await sleep(limits.pauseMs)) {
     const askedMs = performance.now()
     const [standings, isLed] = await Promise.all([readStandings(member), hasLeader(member)])
+    for (const one of standings) answered.set(one.id, one)
     if (isLed || standings.some(({ hasStore }) => hasStore)) {
       // Right after a loss, an agent and a follower have not noticed it yet.
-      if (askedMs - beganMs > periodMs || (await canRead(member))) return false
+      if (askedMs - beganMs > periodMs || (await canRead(member))) return undefined
       sinceMs = performance.now()
-    } else if (askedMs - sinceMs > periodMs) return true
+    } else if (askedMs - sinceMs > periodMs) return [...answered.values()]
   }
 }
 

@@ -199,9 +199,7 @@ export const clusterEvents = {
   },
   async 'new-addresses'(scene) {
     const { machines } = scene.world
-    const [, ...peers] = await Promise.all(
-      [scene.machine, ...othersOf(scene)].map((one) => renumber(scene, one)),
-    )
+    const addresses = await Promise.all(machines.map((one) => renumber(scene, one)))
     const find = async ({ engine, index, name }: Machine) => {
       const { stdout } = await engine.run('ss', '-Hltn', 'sport = 7381')
       const isMoved = stdout.includes(`${await scene.world.cluster.addressOf(index)}:`)
@@ -211,12 +209,18 @@ export const clusterEvents = {
       scene,
       lasting(waitMs, async () => (await Promise.all(machines.map(find))).flat()),
     )
-    await must(
-      scene.machine.engine,
-      'cluster',
-      'address',
-      ...peers.flatMap((one) => ['--peer', one]),
-    )
+    const reconnect = async (machine: Machine) => {
+      const peers = addresses.filter((_, at) => machines[at] !== machine)
+      const flags = peers.flatMap((one) => ['--peer', one])
+      const { code, stdout, stderr } = await machine.engine.midonet('cluster', 'address', ...flags)
+      return { code, output: `${stdout}${stderr}` }
+    }
+    const first = await reconnect(scene.machine)
+    const [, newest = ''] = /the voter at (\S+) has the newest data/.exec(first.output) ?? []
+    const better = machines[addresses.indexOf(newest)]
+    const { code, output } = better === undefined ? first : await reconnect(better)
+    if (code !== 0 || output.includes('no quorum yet'))
+      throw new EngineError(`midonet cluster address exited with ${code}: ${output}`)
     await awaitAddresses(scene)
   },
   async rotate(scene) {

@@ -70,3 +70,22 @@ test.serial(
     await settle(all)
   },
 )
+
+test.serial('recover waits for a voter that answers slowly', async (t) => {
+  const all = makeMachines(t, 3)
+  const [h1, h2, h3] = all
+  await form(h1, h2, h3)
+  await Promise.all(all.map((one) => one.kill()))
+  const { generation, members } = h2.membership.roster
+  for (const { id } of members)
+    rmSync(`${h2.folder}/etcd-${generation}-${id}`, { recursive: true, force: true })
+  // h1 must wait for its etcd, which has started without a quorum, and it loses the first packet of each call.
+  const seen = 'set seen { type inet_service; flags dynamic; }'
+  const rule = 'tcp dport 7381 tcp sport != @seen add @seen { tcp sport } drop'
+  await h1.stage.sh(
+    `nft 'table ip lossy { ${seen}; chain in { type filter hook input priority 0; ${rule}; }; }'`,
+  )
+  await Promise.all([h1.stage.startAgent(), h2.stage.startAgent()])
+  await h1.problem('cluster-no-quorum')
+  t.regex(await h2.run('cluster', 'recover'), /the voter h1 is running and has newer data/)
+})
