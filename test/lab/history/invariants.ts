@@ -8,6 +8,7 @@
  * - Independence: while the agent is down, everything continues except what the manual lists.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
+import { mapConcurrently } from '../../../runtime/wait.ts'
 import { hostAddress } from '../engine.ts'
 import type { Talk } from '../sockets.ts'
 import { type Application, namesOf, networkOf } from './application.ts'
@@ -35,6 +36,11 @@ const limits = {
   /** The pace of a sweep over all paths. */
   batch: 25,
   batchMs: 40,
+  /**
+   * The allowed connections that are tried at a time. In observe mode, hundreds of them need the agent. At a fixed
+   * pace, they would wait in its queue for longer than their timeout on a busy machine.
+   */
+  pending: 50,
 } as const
 
 /** Runs the attempts in batches, so that they neither overflow a queue of the agent nor occupy a processor. */
@@ -167,7 +173,7 @@ export class Invariants {
       (path) => mustWork(application, path) && !working.has(keyOf(path)),
     )
     const lookups = new Map<string, Promise<string | undefined>>()
-    const failures = await paced(paths, async (path) => {
+    const failures = await mapConcurrently(paths, limits.pending, async (path) => {
       const failure = await this.#use(path, lookups)
       if (failure === undefined) working.add(keyOf(path))
       return failure ?? []
