@@ -14,7 +14,15 @@ import {
   rangeAt,
   writeGuardedAddress,
 } from '../../packet/guard.ts'
-import { etherType, portsWord, tpDst, tpSrc, writeTpDst } from '../../packet/key-fields.ts'
+import {
+  etherType,
+  ipProto,
+  portsWord,
+  tcpFlags,
+  tpDst,
+  tpSrc,
+  writeTpDst,
+} from '../../packet/key-fields.ts'
 import { tcpAck, tcpRst, tcpSyn } from '../../packet/tcp.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { echo4, echo6 } from '../../simulator/state/tuple.ts'
@@ -179,7 +187,9 @@ export class Exploration {
       const isOfOneConnection = pass.builder.ports !== undefined && tpSrc(pass.mask) !== 0
       // A packet to a port that a rule names is hardly ever a reply.
       const isRequest =
-        kind.opens || (pass.builder.ports !== undefined && tpDst(pass.mask) === 0xffff)
+        kind.opens ||
+        matchesSyn(pass) ||
+        (pass.builder.ports !== undefined && tpDst(pass.mask) === 0xffff)
       const isDenied = isRequest && this.#sim.check !== undefined
       const [ct, last] = this.#sim.actions.slice(Math.max(0, this.#sim.actionCount - 2))
       next = pass.actions && last?.kind === 'recirculate' ? this.#afterLookup(last.id) : undefined
@@ -201,6 +211,11 @@ export class Exploration {
     writeField(key, 'ctState', ctStates.tracked | ctStates.new)
     return key
   }
+}
+
+/** Returns whether a flow also matches SYNs. That of a reset can, although an earlier pass has separated the two. */
+function matchesSyn({ key, mask }: Prediction): boolean {
+  return ipProto(key) === protoTcp && ((tcpFlags(key) ^ tcpSyn) & tcpFlags(mask)) === 0
 }
 
 /** Returns the first port above one that a prediction has covered, for which it may not hold. */

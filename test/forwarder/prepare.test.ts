@@ -2,10 +2,13 @@
 import test from 'ava'
 import { limits } from '../../forwarder/prepare/preparer.ts'
 import { formatIp, formatMac } from '../../packet/address.ts'
+import { tcpSyn } from '../../packet/tcp.ts'
 import { MemoryDatapath } from '../datapath/memory-datapath.ts'
 import { memoryWorld } from '../datapath/memory-world.ts'
+import { ip, tcp } from '../isolation/frames.ts'
 import { Site } from '../isolation/site.ts'
-import { hostile } from '../isolation/suite.ts'
+import { hostile, routed, web } from '../isolation/suite.ts'
+import { frameOf } from '../isolation/talk.ts'
 import { serverAt, TlsLink } from '../isolation/tls-link.ts'
 import { frame } from '../packet/frame.ts'
 import { host, put, World, type WorldOptions } from './world.ts'
@@ -165,3 +168,35 @@ test.serial(
     t.deepEqual(problems(), [])
   },
 )
+
+const senders = {
+  'without a policy': undefined,
+  'with an ingress list': { ingress: ['internet:80'] },
+  'in observe mode': { ingress: ['internet:80'], observes: true },
+} as const
+
+for (const [kind, policy] of Object.entries(senders))
+  for (const isMember of [false, true])
+    test(`no prepared flow hides a denied connection of a ${isMember ? 'pool member' : 'container'} ${kind}`, async (t) => {
+      const site = await Site.open(
+        (plan) => {
+          for (const number of [1, 2]) plan.network(number)
+          plan.container(hostile, { policy })
+          for (const one of [web, routed]) plan.container(one, { policy: { ingress: [] } })
+          if (isMember) plan.vip('10.200.0.1', hostile, 80)
+        },
+        memoryWorld(new MemoryDatapath({ guard: true })),
+      )
+      for (const to of [web, routed])
+        t.deepEqual(
+          site.inject(
+            hostile,
+            frameOf(hostile, to, ip(hostile.ip, to.ip, 6, tcp(40_000, 81, tcpSyn))),
+          ),
+          [],
+        )
+      t.deepEqual(
+        site.forwarder.takeDenials().map(({ dst }) => dst),
+        [web.ip, routed.ip],
+      )
+    })
