@@ -72,6 +72,8 @@ interface Path {
   number: number
   size: number
   tries: number
+  /** The number of the last probe of the full size, until its reply has arrived. */
+  fullNumber?: number | undefined
   dueMs: number
   mtu: number
   isSilent: boolean
@@ -142,8 +144,13 @@ export class PathProbes {
       return true
     }
     const path = this.#paths.get(host)
-    if (path !== undefined && path.tries > 0 && path.number === number)
-      this.#arrived(host, path, nowMs)
+    if (path === undefined) return true
+    // A busy agent replies after the timeout. That still shows that the path carries the full size.
+    if (path.fullNumber === number) {
+      path.fullNumber = undefined
+      path.isSilent = false
+      this.#conclude(host, path, 0, nowMs)
+    } else if (path.tries > 0 && path.number === number) this.#arrived(host, path, nowMs)
     return true
   }
 
@@ -164,24 +171,18 @@ export class PathProbes {
 
   #send(host: string, path: Path, nowMs: number): void {
     if (path.tries === 0) path.number = ++this.#number >>> 0
+    if (path.size === path.promised) path.fullNumber = path.number
     path.dueMs = nowMs + limits.retryMs * 2 ** path.tries
     path.tries++
     this.#dependencies.send(host, encode(kinds.probe, path.number, path.size, path.size))
   }
 
+  /** Handles the reply to a probe below the full size. */
   #arrived(host: string, path: Path, nowMs: number): void {
     path.isSilent = false
     path.isPending = false
-    switch (path.phase) {
-      case 'full':
-      case 'again':
-        this.#conclude(host, path, 0, nowMs)
-        return
-      case 'least':
-      case 'halves':
-        path.low = path.size
-        this.#halve(host, path, nowMs)
-    }
+    path.low = path.size
+    this.#halve(host, path, nowMs)
   }
 
   #lost(host: string, path: Path, nowMs: number): void {

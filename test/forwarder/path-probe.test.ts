@@ -8,6 +8,8 @@ interface PathOptions {
   carries: number
   /** The number of packets in ten that are lost regardless of size. */
   lossTenths?: number
+  /** The time that a packet takes, including its wait for a busy agent. */
+  readonly delayMs?: number
 }
 
 /** Builds two hosts, `a` and `b`, and the path between them. */
@@ -15,7 +17,7 @@ function pair(underlay: PathOptions) {
   let nowMs = 0
   let sent = 0
   const found: number[] = []
-  const queue: (() => void)[] = []
+  const queue: { dueMs: number; deliver: () => void }[] = []
   const make = (other: () => PathProbes, own: string, peer: string) =>
     new PathProbes({
       promises: () => new Map([[peer, underlay.promised]]),
@@ -23,7 +25,8 @@ function pair(underlay: PathOptions) {
         sent++
         const isLost =
           message.length > underlay.carries || (sent * 7) % 10 < (underlay.lossTenths ?? 0)
-        if (!isLost) queue.push(() => other().receive(own, message.slice(), nowMs))
+        const deliver = () => other().receive(own, message.slice(), nowMs)
+        if (!isLost) queue.push({ dueMs: nowMs + (underlay.delayMs ?? 0), deliver })
       },
       found: (_, mtu) => own === 'a' && found.push(mtu),
     })
@@ -40,7 +43,8 @@ function pair(underlay: PathOptions) {
           one.refreshHosts(nowMs)
           one.tick(nowMs)
         }
-        for (const deliver of queue.splice(0)) deliver()
+        const due = queue.filter(({ dueMs }) => dueMs <= nowMs).length
+        for (const { deliver } of queue.splice(0, due)) deliver()
       }
     },
   }
@@ -86,6 +90,17 @@ test('an unreachable host is reported as silent, without a path MTU', (t) => {
   hosts.run(20_000)
   t.like(hosts.status(), { isSilent: false, mtu: 0 })
   t.deepEqual(hosts.found, [])
+})
+
+test('the late reply of a busy agent shows that the tunnel works', (t) => {
+  const busy = pair({ promised: 1450, carries: 1450, delayMs: 1_200 })
+  for (let seconds = 0; seconds < 60; seconds++) {
+    busy.run(1_000)
+    t.like(busy.status(), { isSilent: false, mtu: 0 })
+  }
+  const stalled = pair({ promised: 1450, carries: 1450, delayMs: 3_000 })
+  stalled.run(6_500)
+  t.like(stalled.status(), { isSilent: false, isPending: false, mtu: 0 })
 })
 
 test('packet loss alone does not lower the path MTU', (t) => {
