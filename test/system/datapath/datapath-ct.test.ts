@@ -63,22 +63,27 @@ testTcp(test, restore)
 test.serial(`ct treats random packets like the reference table (SEED=${seed})`, (t) => {
   t.timeout(600_000)
   const states = new Set<string | undefined>()
-  fc.assert(
-    fc.property(anyCtTraffic, (steps) => {
-      const ours = new CtNet(restore())
-      const plain = new CtNet(memoryWorld(new MemoryDatapath()))
-      for (const { words, packet } of steps) {
-        const [got, expected] = [ours, plain].map((one) => one.through(words, packet))
-        if (JSON.stringify(got) !== JSON.stringify(expected))
-          throw new Error(`${words}: ${JSON.stringify({ got, expected })}`)
-        states.add(got?.state)
-      }
-    }),
-    // An emulated machine needs more than the usual time to reach the rare states.
-    { numRuns, interruptAfterTimeLimit: Math.max(soakMs / 2, 300_000) },
-  )
-  for (const state of [undefined, 'established reply dstNat', 'related reply srcNat'])
-    t.true(states.has(state), `no packet was ${state}`)
+  const property = fc.property(anyCtTraffic, (steps) => {
+    const ours = new CtNet(restore())
+    const plain = new CtNet(memoryWorld(new MemoryDatapath()))
+    for (const { words, packet } of steps) {
+      const [got, expected] = [ours, plain].map((one) => one.through(words, packet))
+      if (JSON.stringify(got) !== JSON.stringify(expected))
+        throw new Error(`${words}: ${JSON.stringify({ got, expected })}`)
+      states.add(got?.state)
+    }
+  })
+  const wanted = [undefined, 'established reply dstNat', 'related reply srcNat']
+  const missing = () => wanted.filter((state) => !states.has(state))
+  // The cases of one seed can miss a rare state, so those of the next seeds are added until all have occurred.
+  for (let more = 0; more < 5 && missing().length > 0; more++)
+    fc.assert(property, {
+      numRuns,
+      seed: seed + more,
+      // An emulated machine needs more than the usual time.
+      interruptAfterTimeLimit: Math.max(soakMs / 2, 300_000),
+    })
+  t.deepEqual(missing(), [])
 })
 
 test.serial('a connection from an endpoint to itself keeps its port, in both tables', (t) => {
