@@ -11,7 +11,7 @@ import type { SeenTraffic, Sensor } from '../../datapath/datapath.ts'
 import { composeFrame } from '../../packet/compose.ts'
 import { protoTcp } from '../../packet/extract.ts'
 import type { FlowKey } from '../../packet/flow-key.ts'
-import { ipProto, tpSrc, tunnelId } from '../../packet/key-fields.ts'
+import { ipProto, tpDst, tpSrc, tunnelId } from '../../packet/key-fields.ts'
 import { Offenders } from '../../runtime/offenders.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { simulate } from '../../simulator/simulate.ts'
@@ -127,6 +127,8 @@ export class Traffic {
   readonly #muted = new Map<string, number>()
   /** The entries that wait for a simulation, by `from`. The port whose turn is next comes first. */
   readonly #waiting = new Map<string, Set<Known>>()
+  /** The latest entry of each `clientOf` that has not been simulated yet. */
+  readonly #unsimulated = new Map<number, Known>()
   /** The ids of the endpoints that have a policy, and of those in observe mode. */
   readonly #recorded = new Set<string>()
   readonly #observed = new Set<string>()
@@ -350,12 +352,9 @@ export class Traffic {
   /** Returns denials from the side that opened their connections. */
   asRequests(denials: readonly Denial[]): readonly Denial[] {
     this.step()
-    // Only its simulation shows a translated request as its server receives it. Such requests must not wait.
-    const clients = new Set(denials.map(({ protocol, port }) => `${protocol} ${port}`))
-    const requests = [...this.#waiting.values()]
-      .flatMap((queue) => [...queue])
-      .filter(({ first }) => clients.has(`${ipProto(first)} ${tpSrc(first)}`))
-    for (const known of requests.slice(0, limits.simulations)) this.#simulateAndReport(known)
+    let left = limits.simulations
+    for (const { protocol, port } of denials)
+      if (left > 0 && this.#simulateRequest(protocol, port)) left--
     return denials.map((denial) => this.#openers.asRequest(denial))
   }
 
@@ -410,8 +409,27 @@ export class Traffic {
       const [known] = queue
       if (ports?.has(port) === false || known === undefined) continue
       if (left-- === 0) return
+      this.#simulateRequest(ipProto(known.first), tpDst(known.first), known)
       this.#simulateAndReport(known)
     }
+  }
+
+  /**
+   * Simulates the waiting request to which a packet for `port` may be the reply, and returns whether there is one. Only
+   * that shows a translated request as its server receives it.
+   */
+  #simulateRequest(protocol: number, port: number, reply?: Known): boolean {
+    const request = this.#unsimulated.get(clientOf(protocol, port))
+    if (request === undefined || this.#waiting.get(request.from)?.has(request) !== true)
+      return false
+    if (reply !== undefined && byCreation(request, reply) >= 0) return false
+    this.#simulateAndReport(request)
+    return true
+  }
+
+  #leaveUnsimulated(known: Known): void {
+    const client = clientOf(ipProto(known.first), tpSrc(known.first))
+    if (this.#unsimulated.get(client) === known) this.#unsimulated.delete(client)
   }
 
   /** Simulates a waiting entry. The other entries of its port then have their turn after those of all other ports. */
@@ -420,6 +438,7 @@ export class Traffic {
     this.#waiting.delete(known.from)
     queue?.delete(known)
     if (queue !== undefined && queue.size > 0) this.#waiting.set(known.from, queue)
+    this.#leaveUnsimulated(known)
     const { isUnsettled, isListed, unreported } = known
     const route = this.#simulate(known)
     // The sensor takes a connection from the port of a denied attempt for a retransmission.
@@ -449,6 +468,8 @@ export class Traffic {
     // The turn of a reply may come before that of its request.
     const sent = tupleOf(first)
     if (!isOverflow && !this.#openers.isReply(known, sent)) this.#openers.set(known, [sent])
+    if (!isOverflow && sent.protocol !== protoTcp)
+      this.#unsimulated.set(clientOf(sent.protocol, tpSrc(first)), known)
     this.#known.set(id, known)
     for (const [oldId, old] of this.#known) {
       if (this.#known.size <= limits.known) break
@@ -461,6 +482,7 @@ export class Traffic {
     this.#known.delete(id)
     this.#muted.delete(id)
     this.#openers.delete(known)
+    this.#leaveUnsimulated(known)
     const queue = this.#waiting.get(known.from)
     if (queue?.delete(known) === true) this.#lose(known.from)
     if (queue?.size === 0) this.#waiting.delete(known.from)
@@ -523,6 +545,9 @@ export class Traffic {
     })
   }
 }
+
+/** Identifies a client by its port, which NAT usually preserves. */
+const clientOf = (protocol: number, port: number) => (protocol << 16) | port
 
 function egressOf({ trip, ...route }: ConnectionRoute): Omit<Egress, 'connections'> {
   return { ...route, receiver: trip.receiver ?? '' }

@@ -257,3 +257,12 @@ test('a denied reply is recognized while its translated request waits for a simu
   denyReply()
   t.like(world.forwarder.takeDenials(), [deniedReply])
 })
+
+test('a reply is not taken for a connection while its translated request waits for a simulation', (t) => {
+  const { world, see, seeUdp, udpPorts } = hostWithSilentServer()
+  world.remove('rule', 'silent')
+  for (let port = 1; port <= limits.simulations; port++) see(2, port)
+  seeUdp(2, 1, 40_000, 5353)
+  seeUdp(1, 2, 53, 40_000)
+  t.deepEqual(udpPorts(), [5353])
+})
