@@ -435,12 +435,13 @@ async function compare(
       if (!agreesWithTrace(one)) errors.push(`trace is wrong for ${describe(one)}`)
     for (const [host, one] of engines.entries()) {
       const local = outcomes.filter(({ source }) => source.host === host)
-      const read = async () =>
-        flowErrors(
-          setup,
-          local,
-          JSON.parse((await one.midonet('flows', '--json', '--since', since)).stdout).flows,
-        )
+      const read = async () => {
+        const { stdout } = await one.midonet('flows', '--json', '--since', since)
+        const { flows, isCut } = JSON.parse(stdout)
+        const found = flowErrors(setup, local, flows)
+        const log = () => `flows of m${host} says that it is incomplete\n${one.log('node')}`
+        return isCut && found.length > 0 ? [log(), ...found] : found
+      }
       // Denials are reported once a second.
       errors.push(...(await waitFor('flows', read, [], 5_000).catch(read)))
     }
