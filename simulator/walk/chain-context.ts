@@ -202,6 +202,8 @@ export class ChainContext {
     const there = this.#there
     if (zone === undefined || !there.isSet) return true
     there.isSet = false
+    // A segment with ACK would create no entry.
+    if (there.protocol === protoTcp) walk.seeBits(flagsWord, tcpAck)
     if (zone.state.isFull) {
       walk.tag(fullTag(0))
       walk.drop('flow-state-full')
