@@ -110,7 +110,7 @@ if (isLong)
       await pings.waitForReplies(2)
       await host.start()
       await pings.waitForReplies(2)
-      pings.assertNoLoss(t)
+      await pings.assertNoLoss(t)
       const { flows } = (await host.status()).forwarding.forwarder
       t.true(flows >= 2, `${flows} flows adopted`)
     },

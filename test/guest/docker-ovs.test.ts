@@ -75,7 +75,7 @@ test.serial(
     await replies(10)
     await engine.startAgent()
     await replies(10)
-    for (const one of pings) one.assertNoLoss(t)
+    for (const one of pings) await one.assertNoLoss(t)
     t.true(await engine.reaches('blue1', red2))
     t.true(await engine.reaches('red2', outsideAddress))
   },

@@ -1,7 +1,7 @@
 /** The replies that a running `busybox ping` or ping.py has printed, for tests that must lose no packet. */
 import type { ChildProcess } from 'node:child_process'
 import type { ExecutionContext } from 'ava'
-import { waitFor } from '../wait.ts'
+import { eventually, waitFor } from '../wait.ts'
 
 export class Pings {
   #output = ''
@@ -32,9 +32,19 @@ export class Pings {
   }
 
   /** Asserts that every request up to the latest reply, including the first, had one reply. */
-  assertNoLoss(t: ExecutionContext): void {
+  async assertNoLoss(t: ExecutionContext): Promise<void> {
+    const latest = this.#answered.at(-1) ?? 0
+    const missing = () => {
+      const answered = new Set(this.#answered)
+      return Array.from({ length: latest + 1 }, (_, at) => at).filter((at) => !answered.has(at))
+    }
+    // The packets that later ones have overtaken may still wait for the agent.
+    await eventually(t, missing, [])
     const answered = this.#answered
-    t.not(answered.length, 0)
-    t.deepEqual(answered, [...answered.keys()])
+    t.deepEqual(
+      answered.filter((one, at) => one === answered[at - 1]),
+      [],
+      'duplicate replies',
+    )
   }
 }

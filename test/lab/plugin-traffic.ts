@@ -48,7 +48,7 @@ export async function assertNoLoss(
 ): Promise<void> {
   for (const pings of streams) {
     await pings.waitForReplies(20)
-    pings.assertNoLoss(t)
+    await pings.assertNoLoss(t)
   }
 }
 

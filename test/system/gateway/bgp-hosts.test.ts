@@ -81,7 +81,7 @@ test.serial('unbinding a gateway notifies its peer and loses no packet', async (
   // The request goes to a host that is not the gateway.
   const unbind = () => hosts.stage(2).ask('DELETE', `/v1/binding/${one.port}`)
   const pings = await pingDuring(hosts, unbind)
-  pings.assertNoLoss(t)
+  await pings.assertNoLoss(t)
   t.is(await closingNotification(shared, 'hs-r1', '10.0.1.1'), 'Cease/Administrative Shutdown')
   t.false(await isUsedByPeer(one))
   t.is(await learned(), second)
@@ -98,7 +98,7 @@ test.serial('a gateway whose agent was stopped can lose power without a lost pac
   })
   await link('up')
   await hosts.stage(0).startAgent()
-  pings.assertNoLoss(t)
+  await pings.assertNoLoss(t)
   await waitForGateways(hosts, 'up')
   await assertEchoes(t, sockets)
 })

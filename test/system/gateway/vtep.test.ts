@@ -278,7 +278,7 @@ vtep-ctl list Mcast_Macs_Remote; vtep-ctl find Ucast_Macs_Remote 'MAC="02:6d:0a:
         await engine.startAgent()
       }
       await pings.waitForReplies(10)
-      pings.assertNoLoss(t)
+      await pings.assertNoLoss(t)
       t.is(await rows(), before)
     },
   )

@@ -53,7 +53,7 @@ docker run -d --name two --network blue box /busybox ping -i 0.1 10.2.0.9; sleep
   const stdout = Readable.from([await machine.sh('docker logs two')])
   const pings = new Pings({ stdout })
   await finished(stdout)
-  pings.assertNoLoss(t)
+  await pings.assertNoLoss(t)
   const removed = await machine.sh(
     `docker rm -f one two; docker network prune -f; ${method.remove}`,
   )
