@@ -72,8 +72,8 @@ interface Path {
   number: number
   size: number
   tries: number
-  /** The number of the last probe of the full size, until its reply has arrived. */
-  fullNumber?: number | undefined
+  /** The sizes of the probes of the latest cycle that lack a reply, by number. */
+  readonly unanswered: Map<number, number>
   dueMs: number
   mtu: number
   isSilent: boolean
@@ -108,7 +108,11 @@ export class PathProbes {
     for (const [host, promised] of promises) {
       const path = this.#paths.get(host)
       if (path?.promised === promised) continue
-      this.#paths.set(host, { ...begun(promised, nowMs), mtu: path?.mtu ?? 0 })
+      this.#paths.set(host, {
+        ...begun(promised, nowMs),
+        mtu: path?.mtu ?? 0,
+        unanswered: new Map(),
+      })
       this.#nextMs = nowMs
     }
   }
@@ -144,13 +148,14 @@ export class PathProbes {
       return true
     }
     const path = this.#paths.get(host)
-    if (path === undefined) return true
-    // A busy agent replies after the timeout. That still shows that the path carries the full size.
-    if (path.fullNumber === number) {
-      path.fullNumber = undefined
-      path.isSilent = false
-      this.#conclude(host, path, 0, nowMs)
-    } else if (path.tries > 0 && path.number === number) this.#arrived(host, path, nowMs)
+    // A busy agent replies after the timeout. That still shows that the path carries the size.
+    const size = path?.unanswered.get(number)
+    if (path === undefined || size === undefined) return true
+    path.unanswered.delete(number)
+    path.isSilent = false
+    if (size === path.promised) this.#conclude(host, path, 0, nowMs)
+    else if (size === path.mtu) this.#conclude(host, path, size, nowMs)
+    else if (path.tries > 0 && path.number === number) this.#arrived(host, path, nowMs)
     return true
   }
 
@@ -171,15 +176,15 @@ export class PathProbes {
 
   #send(host: string, path: Path, nowMs: number): void {
     if (path.tries === 0) path.number = ++this.#number >>> 0
-    if (path.size === path.promised) path.fullNumber = path.number
+    if (path.phase === 'full') path.unanswered.clear()
+    path.unanswered.set(path.number, path.size)
     path.dueMs = nowMs + limits.retryMs * 2 ** path.tries
     path.tries++
     this.#dependencies.send(host, encode(kinds.probe, path.number, path.size, path.size))
   }
 
-  /** Handles the reply to a probe below the full size. */
+  /** Handles the reply to a probe of the search. */
   #arrived(host: string, path: Path, nowMs: number): void {
-    path.isSilent = false
     path.isPending = false
     path.low = path.size
     this.#halve(host, path, nowMs)
@@ -212,8 +217,7 @@ export class PathProbes {
 
   /** Continues the binary search. The full size is tried once more before the MTU is reduced. */
   #halve(host: string, path: Path, nowMs: number): void {
-    if (path.low === path.mtu) this.#conclude(host, path, path.mtu, nowMs)
-    else if (path.high - path.low > 1)
+    if (path.high - path.low > 1)
       this.#try(host, path, 'halves', Math.floor((path.low + path.high) / 2), nowMs)
     else this.#try(host, path, 'again', path.promised, nowMs)
   }
@@ -266,7 +270,7 @@ function leastOf({ promised }: Path): number {
 }
 
 /** Returns the initial state of a probe cycle that starts at `dueMs`. */
-function begun(promised: number, dueMs: number): Path {
+function begun(promised: number, dueMs: number): Omit<Path, 'unanswered'> {
   return {
     phase: 'full',
     promised,

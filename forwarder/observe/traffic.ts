@@ -29,7 +29,10 @@ import { tracingSimulation } from './trace.ts'
 export const limits = {
   /** The number of entries that are remembered. The longest-idle one is evicted first. */
   known: 16_384,
-  /** The number of entries that are simulated, and that are read, in one step. New packets wait meanwhile. */
+  /**
+   * The number of entries that are simulated, and that are read, in one step. New packets wait meanwhile. A simulated
+   * reply can add the simulation of its request.
+   */
   simulations: 32,
   reads: 1_024,
   /** The time for which the record counts as incomplete after an entry was skipped. */

@@ -9,7 +9,7 @@ interface PathOptions {
   /** The number of packets in ten that are lost regardless of size. */
   lossTenths?: number
   /** The time that a packet takes, including its wait for a busy agent. */
-  readonly delayMs?: number
+  delayMs?: number
 }
 
 /** Builds two hosts, `a` and `b`, and the path between them. */
@@ -101,6 +101,20 @@ test('the late reply of a busy agent shows that the tunnel works', (t) => {
   const stalled = pair({ promised: 1450, carries: 1450, delayMs: 3_000 })
   stalled.run(6_500)
   t.like(stalled.status(), { isSilent: false, isPending: false, mtu: 0 })
+})
+
+test('the late reply of a busy agent also counts on a path with a reduced MTU', (t) => {
+  const underlay = { promised: 1450, carries: 1350, delayMs: 0 }
+  const hosts = pair(underlay)
+  hosts.run(60_000)
+  underlay.delayMs = 1_200
+  for (let seconds = 0; seconds < 90; seconds++) {
+    hosts.run(1_000)
+    t.like(hosts.status(), { isSilent: false, mtu: 1350 })
+  }
+  underlay.carries = 1450
+  hosts.run(60_000)
+  t.deepEqual(hosts.found, [1350, 0])
 })
 
 test('packet loss alone does not lower the path MTU', (t) => {
