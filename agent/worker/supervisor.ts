@@ -41,8 +41,8 @@ export const limits = {
   responseMs: 8_000,
   /** How long the first worker counts as starting. It needs seconds of CPU time, which is scarce during a boot. */
   startMs: 120_000,
-  /** The time limit for the worker to save its state and exit. */
-  closeMs: 4_000,
+  /** The time limit for the worker to save its state, prepare the last flows and exit. */
+  closeMs: 5_000,
   /** The initial and the maximum delay before a restart. The delay doubles after each failure. */
   restartMs: 100,
   restartMsMax: 5_000,

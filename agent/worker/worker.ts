@@ -187,6 +187,8 @@ const limits = {
   /** The number of upcalls to handle before the next check for messages. */
   upcallsPerRound: 256,
   waitMs: 500,
+  /** The time after `close` at which the worker stops replacing the flows that recent changes have removed. */
+  closeMs: 4_000,
 } as const
 
 // This thread never returns to its event loop, which the default logger needs.
@@ -239,10 +241,12 @@ function work(
     for (let next = receiveMessageOnPort(port); next; next = receiveMessageOnPort(port)) {
       const request: WorkerRequest = next.message
       if (request.kind === 'close') {
+        const endMs = performance.now() + limits.closeMs
         if (hasTopology) file.close()
         verified.close()
         if (file.failure !== undefined)
           writeSync(2, `midonet: cannot save connection state: ${file.failure}\n`)
+        if (hasTopology) finishPreparation(forwarder, endMs)
         return
       }
       const { stateFile } = settings
@@ -264,6 +268,19 @@ function work(
     if (handled < limits.upcallsPerRound)
       datapath.wait(isPreparing ? 0 : hasTopology ? waitFor(forwarder, file) : limits.waitMs)
   }
+}
+
+/** Traffic whose flows are missing now would be dropped until the next agent runs. */
+function finishPreparation(forwarder: Forwarder, endMs: number): void {
+  forwarder.independence.check()
+  while (forwarder.prepare())
+    if (performance.now() > endMs) {
+      writeSync(
+        2,
+        'midonet: not all flows are prepared, so some traffic waits for the next agent\n',
+      )
+      return
+    }
 }
 
 function sendReports(forwarder: Forwarder, send: (message: WorkerMessage) => void): void {

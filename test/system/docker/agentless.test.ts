@@ -3,6 +3,7 @@
  * has its own. A third of the containers are in the group `web`, and a third in the group `db`. The first two are
  * behind a load balancer.
  */
+import { once } from 'node:events'
 import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
 import { isLong } from '../../effort.ts'
@@ -50,6 +51,11 @@ async function start(number: number): Promise<Container> {
   }
 }
 
+function accept(chain: string, port: number, more = {}) {
+  const condition = { protocol: { is: 6 }, dstPorts: { is: { first: port, last: port } }, ...more }
+  return { id: chain, chain, position: 1, condition, action: { kind: 'accept' } }
+}
+
 test.before(async (t) => {
   t.timeout(sizes.silenceMs + 600_000)
   engine = await Engine.start([], timers(isLong ? {} : { flowIdle: 500, macIdle: 500 }))
@@ -68,14 +74,6 @@ test.before(async (t) => {
         `n${n}`,
       ],
     )
-  const accept = (chain: string, port: number, more = {}) => {
-    const condition = {
-      protocol: { is: 6 },
-      dstPorts: { is: { first: port, last: port } },
-      ...more,
-    }
-    return { id: chain, chain, position: 1, condition, action: { kind: 'accept' } }
-  }
   await engine.put(
     ['addressGroup', { id: 'web', name: 'web', addresses: [] } as never],
     ...['web', 'db'].map((id) => ['chain', { id, name: id }] as const),
@@ -142,7 +140,8 @@ async function connects(
 
 test.serial('idle connections continue', (t) => assertEchoes(t, idle))
 
-test.serial('every allowed pair connects, and every denied pair stays denied', async (t) => {
+/** Tries both ports between all containers, and returns the results that contradict the rules. */
+async function wrongPairs(): Promise<readonly string[]> {
   const wrong: string[] = []
   // Opening a socket blocks this process, which also serves the earlier ones before their timeouts.
   const clientsAtOnce = Math.ceil(100 / containers.length)
@@ -164,7 +163,11 @@ test.serial('every allowed pair connects, and every denied pair stays denied', a
       }),
     )
   }
-  t.deepEqual(wrong, [])
+  return wrong
+}
+
+test.serial('every allowed pair connects, and every denied pair stays denied', async (t) => {
+  t.deepEqual(await wrongPairs(), [])
 })
 
 test.serial('every container reaches the outside and its host', async (t) => {
@@ -212,3 +215,23 @@ test.serial("the host's packet mark does not enter a container", async (t) => {
   t.is((await engine.run(...inside, table('input', 'meta mark != 0 drop'))).code, 0)
   t.true(await connects(outside, hostAddress, published + number, true))
 })
+
+// A stopping agent does not have the time for the pairs of the long run.
+if (!isLong)
+  test.serial(
+    'an agent that is stopped right after a change replaces the flows first',
+    async (t) => {
+      await engine.startAgent()
+      t.deepEqual(await wrongPairs(), [])
+      const accepted = once(await outside.serve(8001), 'connection')
+      const talk = await (containers[2] as Container).sockets.connect(outsideAddress, 8001)
+      await engine.put(['rule', { ...accept('db', 7000), id: 'later', position: 2 }])
+      await engine.stopAgent('TERM')
+      t.deepEqual(await wrongPairs(), [], engine.log('node'))
+      // The server sends first, so no packet of the client has renewed the connection.
+      const [server] = await accepted
+      server.write('news')
+      const [news] = await once(talk.socket, 'data', { signal: AbortSignal.timeout(10_000) })
+      t.is(String(news), 'news')
+    },
+  )
