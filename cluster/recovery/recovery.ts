@@ -95,6 +95,11 @@ export async function recover(member: Member, report: Report): Promise<void> {
     )
   }
   report('checked that the cluster has no quorum')
+  for (const { host, address, isVoter } of member.membership.roster.members) {
+    if (!isVoter || standings.some(({ id }) => id === host)) continue
+    const name = member.store?.get('host', host)?.name ?? address
+    report(`warning: the voter ${name} did not answer; changes that only it has are not kept`)
+  }
   const { files } = member.host
   const isFollowed =
     readAuthority(files) !== undefined ||

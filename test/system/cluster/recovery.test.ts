@@ -15,7 +15,7 @@ test.serial(
     await h2.problem('cluster-no-quorum')
     t.regex(
       await h2.obey(await h2.run('cluster', 'status'), /midonet cluster recover/),
-      /only voter/,
+      /warning: the voter h1 did not answer.*only voter/s,
     )
     t.like(await h2.stage.ask('GET', '/v1/bridge/late'), { id: 'late' })
     await h2.must('cli', '-e', "'bridge create name afterwards'")
@@ -65,7 +65,11 @@ test.serial(
     for (const { id } of members)
       rmSync(`${h2.folder}/etcd-${generation}-${id}`, { recursive: true, force: true })
     await h2.stage.startAgent()
-    await h1.obey(await h2.run('cluster', 'recover'), /midonet cluster recover(?= there)/)
+    const refusal = await h2.run('cluster', 'recover')
+    t.regex(
+      await h1.obey(refusal, /midonet cluster recover(?= there)/),
+      /the voter h3 did not answer/,
+    )
     await h3.stage.startAgent()
     await settle(all)
   },
