@@ -30,6 +30,8 @@ export const limits = {
   checkMs: 5_000,
   /** A host that is absent for less may only be restarting, and the last step would cut off its containers. */
   absentMs: 60_000,
+  /** The move into WireGuard changes the flows between hosts. Those that need a packet get this time before a restart. */
+  settleMs: 5_000,
   calls: 32,
   obstaclesShown: 50,
 } as const
@@ -49,6 +51,8 @@ export class Rollout {
   readonly #store: Store
   /** The time since which each host has been down. */
   #downSince: ReadonlyMap<string, number> = new Map()
+  /** The time since which all hosts that are present have been in the zone. */
+  #movedMs: number | undefined
 
   constructor(scope: Scope, member: Member, store: Store) {
     this.#scope = scope
@@ -135,7 +139,9 @@ export class Rollout {
     const down = store.list('host').filter(({ id }) => store.get('hostAlive', id) === undefined)
     this.#downSince = new Map(down.map(({ id }) => [id, this.#downSince.get(id) ?? nowMs]))
     const isAbsent = (id: string) => nowMs - (this.#downSince.get(id) ?? nowMs) >= limits.absentMs
-    return mayFinish(store, this.#member.host.hostId, isAbsent)
+    const hasMoved = mayFinish(store, this.#member.host.hostId, isAbsent)
+    this.#movedMs = hasMoved ? (this.#movedMs ?? nowMs) : undefined
+    return nowMs - (this.#movedMs ?? nowMs) >= limits.settleMs
   }
 }
 

@@ -1,5 +1,5 @@
 /** The decisions of `midonet cluster encrypt on`, and the description of the traffic between hosts. */
-import test from 'ava'
+import test, { type ExecutionContext } from 'ava'
 import type { ClusterHostStatus } from '../../api/cluster.ts'
 import { stepOf } from '../../cli/midonet/cluster-encrypt.ts'
 import { generateKey } from '../../cluster/encryption/key.ts'
@@ -127,7 +127,8 @@ test('the command ends when every host has the mode on and a working tunnel', (t
   t.is(step('on', 'up', true), undefined)
 })
 
-test('a migrating host waits a minute for a host that is down, and for any time for one that runs', async (t) => {
+/** Starts the rollout on h1 in the mode migrate. `steps` receives the changes with which the agent restarts. */
+async function startMigrating(t: ExecutionContext) {
   const store = await threeHosts()
   const clock = new VirtualClock()
   const steps: object[] = []
@@ -140,11 +141,27 @@ test('a migrating host waits a minute for a host that is down, and for any time 
     },
   }
   new Rollout(scopeOf(t, { clock }), member as unknown as Member, store)
+  return { store, clock, steps }
+}
+
+test('a migrating host waits a minute for a host that is down, and for any time for one that runs', async (t) => {
+  const { store, clock, steps } = await startMigrating(t)
   for (const id of ['h1', 'h2']) await encrypt(store, id, 'migrate')
   await clock.advance(10 * limits.absentMs)
   await store.transact((draft) => draft.delete('hostAlive', 'h3'))
   await clock.advance(limits.absentMs - limits.checkMs)
   t.deepEqual(steps, [])
   await clock.advance(10 * limits.absentMs)
+  t.deepEqual(steps, [{ encrypts: true, migrates: undefined }])
+})
+
+test('a host does not restart at the moment at which the traffic moves into WireGuard', async (t) => {
+  const { store, clock, steps } = await startMigrating(t)
+  for (const id of ['h1', 'h2']) await encrypt(store, id, 'migrate')
+  await clock.advance(limits.absentMs)
+  await encrypt(store, 'h3', 'migrate')
+  await clock.advance(4_000)
+  t.deepEqual(steps, [])
+  await clock.advance(limits.checkMs)
   t.deepEqual(steps, [{ encrypts: true, migrates: undefined }])
 })
