@@ -30,7 +30,7 @@ export const limits = {
   checkMs: 5_000,
   /** A host that is absent for less may only be restarting, and the last step would cut off its containers. */
   absentMs: 60_000,
-  /** The move into WireGuard changes the flows between hosts. Those that need a packet get this time before a restart. */
+  /** The move into WireGuard removes flows. Those that return only with a packet get this time before a restart. */
   settleMs: 5_000,
   calls: 32,
   obstaclesShown: 50,
