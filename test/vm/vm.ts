@@ -158,6 +158,17 @@ export function quote(text: string): string {
   return `'${text.replaceAll("'", "'\\''")}'`
 }
 
+const kernelParameters = [
+  'panic=-1 quiet mitigations=off init_on_alloc=0',
+  // The emulator translates a program again for each address that it is loaded at.
+  'nokaslr norandmaps',
+  // The first memory cgroup makes the kernel patch its allocator while other processors run it. QEMU
+  // can then keep a translation of the temporary breakpoint, on which every processor loops forever.
+  'cgroup.memory=nokmem',
+  // A processor that is stuck for two minutes ends the guest, with a stack trace on the console.
+  'softlockup_panic=1 watchdog_thresh=60',
+] as const
+
 /** Returns the command line of the emulator. */
 function machine(
   { icount = false, processors, memoryMb = 2048, isArm64, hasCards, parameter = '' }: VmOptions,
@@ -180,11 +191,8 @@ function machine(
     ...['-cpu', isArm64 ? 'cortex-a72' : 'qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+cx16'],
     ...['-m', String(memoryMb), '-display', 'none', '-no-reboot', '-net', 'none'],
     ...['-kernel', image, '-initrd', initrd, '-monitor', 'none'],
-    // The emulator translates a program again for each address that it is loaded at.
-    ...[
-      '-append',
-      `console=${isArm64 ? 'ttyAMA0' : 'ttyS0'} panic=-1 quiet mitigations=off init_on_alloc=0 nokaslr norandmaps ${parameter}`,
-    ],
+    '-append',
+    [`console=${isArm64 ? 'ttyAMA0' : 'ttyS0'}`, ...kernelParameters, parameter].join(' '),
     ...['-serial', `file:${join(share, 'console.log')}`],
     ...(isArm64
       ? ['-machine', 'virt', '-chardev', 'stdio,id=out', '-device', 'pci-serial,chardev=out']
