@@ -95,9 +95,15 @@ export class Migration {
     const { come, gone } = this.#placement.follow(changes)
     this.#retarget(come.translated, true)
     this.#retarget(gone.translated, false)
-    const left = [...gone.tracked, ...gone.translated].filter((zone) => this.#isNeeded(zone))
+    // The connections of a container have ended with it, and moving those of a scanner would take seconds.
+    const departed = departuresOf(changes)
+    const ended = gone.tracked.filter(({ id }) => departed.has(id))
+    const left = [...gone.tracked, ...gone.translated].filter(
+      (zone) => this.#isNeeded(zone) && !ended.includes(zone),
+    )
     if (left.length > 0) this.#toFlowState(new Set(left))
     this.#release(gone.limited)
+    for (const zone of ended) connections.flushZone(zone.tracked)
     this.senders.follow(this.#placement.limited)
     for (const zone of gone.translated)
       for (const which of ctZones[zone.kind]) connections.flushZone(ctZoneOf(zone, which))
@@ -306,4 +312,13 @@ export class Migration {
   }
 }
 
-/** Returns the zones that are in the first placement and not in the second. */
+/** Returns the ids of the endpoints that their containers have left. */
+function departuresOf(changes: readonly Change[]): ReadonlySet<string> {
+  return new Set(
+    changes.flatMap(({ kind, id, before, value }) =>
+      kind === 'endpoint' && before?.interface !== undefined && value?.interface === undefined
+        ? id
+        : [],
+    ),
+  )
+}
