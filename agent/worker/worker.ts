@@ -35,6 +35,7 @@ import type { Timers } from '../timers.ts'
 import { AppliedMark } from './applied-mark.ts'
 import { connectedAddresses } from './conntrack.ts'
 import { DpctlError, runDpctl } from './dpctl.ts'
+import { Inbox } from './inbox.ts'
 import { type DatapathSettings, type OpenedDatapath, openDatapath } from './open-datapath.ts'
 import { membersOf, type Releasable, recentDestinations } from './resolved.ts'
 import { readStateFile, StateFile } from './state-file.ts'
@@ -236,10 +237,13 @@ function work(
   const verified = new VerifiedFile(verifiedFileOf(settings.stateFile), forwarder.tls.tables)
   const methods = createMethods(forwarder, datapath, { state: file, verified })
   const round = () => forwarder.round(limits.upcallsPerRound)
+  const inbox = new Inbox<WorkerRequest>(
+    () => receiveMessageOnPort(port)?.message,
+    () => performance.now(),
+  )
   let hasTopology = false
   for (;;) {
-    for (let next = receiveMessageOnPort(port); next; next = receiveMessageOnPort(port)) {
-      const request: WorkerRequest = next.message
+    for (const request of inbox.turn()) {
       if (request.kind === 'close') {
         const endMs = performance.now() + limits.closeMs
         if (hasTopology) file.close()
@@ -263,6 +267,7 @@ function work(
       timer.tick(nowMs)
     }
     sendReports(forwarder, send)
+    if (inbox.isBehind) continue
     const isPreparing = hasTopology && forwarder.prepare()
     // A short round means that the queue is empty.
     if (handled < limits.upcallsPerRound)
