@@ -72,7 +72,15 @@ test.serial('an interrupted and repeated command encrypts a cluster under traffi
   const talk = await client.connect('10.1.0.2', 7000)
   const echoes = { passed: 0, failed: 0, isRunning: true }
   const sending = (async () => {
-    for (; echoes.isRunning; await sleep(500)) echoes[(await talk.echoes()) ? 'passed' : 'failed']++
+    for (; echoes.isRunning; await sleep(500)) {
+      // These lines appear between those of the agents, and so show which step interrupts the traffic.
+      const startMs = performance.now()
+      const late = setTimeout(() => console.error('an echo has waited for 3 s'), 3_000)
+      echoes[(await talk.echoes()) ? 'passed' : 'failed']++
+      clearTimeout(late)
+      const seconds = Math.round((performance.now() - startMs) / 1_000)
+      if (seconds >= 3) console.error(`the wait for an echo has ended after ${seconds} s`)
+    }
   })()
   try {
     // This is the command's request, without the wait that follows it.
