@@ -73,6 +73,7 @@ export interface EncryptionDependencies {
   readonly hostId: string
   readonly links: MonitoredLinks
   readonly gateway: Pick<Gateway, 'settled'>
+  readonly forwarding: { started(): Promise<void> }
 }
 
 /** Maintains the host's key, its WireGuard interface and its membership in the encrypted zone. */
@@ -86,6 +87,8 @@ export class Encryption {
   #key: KeyPair | undefined
   #isSupported = false
   #isRemoved = false
+  /** Whether the forwarding worker has started. It is the last part of the agent to do so. */
+  #isForwarding = false
   /** Whether the loop reports `encryption-failed`, of which the other problems are consequences. */
   #hasFailed = false
   #unsupported: Problem | undefined
@@ -94,7 +97,10 @@ export class Encryption {
 
   /** Starts the passes. When they stop, the interface stays and keeps working. */
   constructor(scope: Scope, settings: Settings, dependencies: EncryptionDependencies) {
-    const { store, links } = dependencies
+    const { store, links, forwarding } = dependencies
+    void forwarding.started().then(() => {
+      this.#isForwarding = true
+    })
     this.#scope = scope
     this.#settings = settings
     this.#dependencies = dependencies
@@ -249,8 +255,9 @@ export class Encryption {
     // The MTU of new networks is derived from the host's record, so that must list the interface.
     const inner = addressOf(store.get('hostKey', hostId)?.address ?? '/')
     if (underlayMtu(store.get('host', hostId), inner) === undefined) return false
-    // Joining moves the traffic into WireGuard, which would interrupt it where no handshake succeeds.
-    if (mode === 'migrate' && waiting.length > 0) return false
+    // Joining moves the traffic into WireGuard. That would interrupt it where no handshake succeeds, or while no
+    // worker installs the new flows.
+    if (mode === 'migrate' && (waiting.length > 0 || !this.#isForwarding)) return false
     await gateway.settled(store.revision)
     return await this.#write((reader) => wanted(reader, true))
   }

@@ -35,7 +35,12 @@ test('a single host sets no timer, reports a failed pass, and closes its store l
   const host = { settings, timers: {}, links, hostId: 'h1' }
   const cluster = new Cluster(scope, { ...host, restart() {} })
   const store = await cluster.openStore(settings, new DeletionGuard())
-  const core = { ...host, store, gateway: { async settled() {} } }
+  const core = {
+    ...host,
+    store,
+    gateway: { async settled() {} },
+    forwarding: { async started() {} },
+  }
   // A single host uses no other part of the core.
   await startCluster(scope, core as unknown as ClusterCore, cluster)
   const { status } = await startEncryption(scope, core)
