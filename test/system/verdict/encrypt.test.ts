@@ -76,7 +76,8 @@ test.serial('an interrupted and repeated command encrypts a cluster under traffi
       // These lines appear between those of the agents, and so show which step interrupts the traffic.
       const startMs = performance.now()
       const late = setTimeout(() => console.error('an echo has waited for 3 s'), 3_000)
-      echoes[(await talk.echoes()) ? 'passed' : 'failed']++
+      // An emulated agent needs longer than this to restart, so traffic that waits for one fails.
+      echoes[(await talk.echoes(undefined, 25_000)) ? 'passed' : 'failed']++
       clearTimeout(late)
       const seconds = Math.round((performance.now() - startMs) / 1_000)
       if (seconds >= 3) console.error(`the wait for an echo has ended after ${seconds} s`)
