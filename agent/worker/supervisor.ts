@@ -205,6 +205,11 @@ export class WorkerSupervisor {
     return this.#started
   }
 
+  /** Whether a worker is running and has applied the store. */
+  get isForwarding(): boolean {
+    return this.#worker !== undefined && this.#mark.applied >= 0
+  }
+
   /** Notifies the worker that the interface of a binding exists. The worker would otherwise take up to a second. */
   handleNewLink(): void {
     this.#post({ kind: 'newLink' })

@@ -73,7 +73,7 @@ export interface EncryptionDependencies {
   readonly hostId: string
   readonly links: MonitoredLinks
   readonly gateway: Pick<Gateway, 'settled'>
-  readonly forwarding: { started(): Promise<void> }
+  readonly forwarding: { readonly isForwarding: boolean }
 }
 
 /** Maintains the host's key, its WireGuard interface and its membership in the encrypted zone. */
@@ -87,8 +87,6 @@ export class Encryption {
   #key: KeyPair | undefined
   #isSupported = false
   #isRemoved = false
-  /** Whether the forwarding worker has started. It is the last part of the agent to do so. */
-  #isForwarding = false
   /** Whether the loop reports `encryption-failed`, of which the other problems are consequences. */
   #hasFailed = false
   #unsupported: Problem | undefined
@@ -97,10 +95,7 @@ export class Encryption {
 
   /** Starts the passes. When they stop, the interface stays and keeps working. */
   constructor(scope: Scope, settings: Settings, dependencies: EncryptionDependencies) {
-    const { store, links, forwarding } = dependencies
-    void forwarding.started().then(() => {
-      this.#isForwarding = true
-    })
+    const { store, links } = dependencies
     this.#scope = scope
     this.#settings = settings
     this.#dependencies = dependencies
@@ -238,7 +233,7 @@ export class Encryption {
 
   /** Returns whether the host is a member of the zone. */
   async #encrypt(mode: HostKey['mode']): Promise<boolean> {
-    const { store, hostId, gateway } = this.#dependencies
+    const { store, hostId, gateway, forwarding } = this.#dependencies
     this.#key ??= loadKey(this.#settings.stateDir)
     const key = this.#key
     const wanted = (reader: Reader, mayJoin: boolean): Wanted => ({
@@ -257,7 +252,7 @@ export class Encryption {
     if (underlayMtu(store.get('host', hostId), inner) === undefined) return false
     // Joining moves the traffic into WireGuard. That would interrupt it where no handshake succeeds, or while no
     // worker installs the new flows.
-    if (mode === 'migrate' && (waiting.length > 0 || !this.#isForwarding)) return false
+    if (mode === 'migrate' && (waiting.length > 0 || !forwarding.isForwarding)) return false
     await gateway.settled(store.revision)
     return await this.#write((reader) => wanted(reader, true))
   }

@@ -39,7 +39,7 @@ test('a single host sets no timer, reports a failed pass, and closes its store l
     ...host,
     store,
     gateway: { async settled() {} },
-    forwarding: { async started() {} },
+    forwarding: { isForwarding: true },
   }
   // A single host uses no other part of the core.
   await startCluster(scope, core as unknown as ClusterCore, cluster)
