@@ -272,7 +272,9 @@ function flowErrors(
     if (isSeparate(outcome) && outcomes.some(isToNeighbor)) return []
     // Each member of a pool has its own rules.
     const isBalanced = outcome.address === balancer?.address || outcome.port === balancer?.hostPort
-    const own = lines.filter((line) => isOf(outcome, line))
+    // A connection to a container's own address stays inside it. Another tenant's container can have that address too.
+    const isLocal = replies[0] === source.name && path.ways[0]?.steps.length === 0
+    const own = lines.filter((line) => isOf(outcome, line) && (!isLocal || line.to === source.name))
     if (!isBalanced && own.some((line) => contradictsPolicy(line, path)))
       return [`flows has ${JSON.stringify(own)} for ${describe(outcome)}`]
     // The lines of a container in observe mode are aggregated like denials.
