@@ -52,6 +52,8 @@ export interface GatewayDependencies {
   readonly connections?: Connections | undefined
   /** The guard that holds back unusually large removals. */
   readonly deletionGuard: DeletionGuard
+  /** Returns whether the forwarding worker is running. By default, it is. */
+  readonly isForwarding?: () => boolean
   /** Overrides `limits.checkMs` in tests. */
   readonly checkMs?: number | undefined
   /** Overrides how commands are run in tests. */
@@ -246,6 +248,7 @@ class HostGateway implements Gateway {
 function openReconciler(scope: Scope, dependencies: GatewayDependencies): GatewayReconciler {
   return new GatewayReconciler({
     ...dependencies,
+    isForwarding: dependencies.isForwarding ?? (() => true),
     run: dependencies.run ?? runCommand,
     settings: dependencies.settings ?? kernelSettings,
     monitorRuleset: dependencies.monitorRuleset ?? kernelRuleset,

@@ -5,6 +5,7 @@
 
 import createDebug from 'debug'
 import type { Connections, HostEvent, MonitoredLinks } from '../datapath/link.ts'
+import type { Cidr } from '../packet/address.ts'
 import { protoTcp, protoUdp } from '../packet/extract.ts'
 import type { Problem } from '../text/problem/index.ts'
 import { subnetOf } from '../topology/cidr.ts'
@@ -24,12 +25,13 @@ import { findSourceProblems } from './host/source-address.ts'
 import { Nftables, type Ruleset } from './host/table.ts'
 import { isLinkLocalUse } from './uplink/addressing.ts'
 import { affectedRouters } from './uplink/affected.ts'
-import { hostOnlyNetworks, subnetsOf, toCidr } from './uplink/link.ts'
+import { hostOnlyNetworks, subnetsOf, toCidr, uplinkOn } from './uplink/link.ts'
 import { routersOverlapping } from './uplink/routed-subnet.ts'
 import {
   findHidingSubnet,
   interfaceFor,
   missingUplinks,
+  mustMove,
   needsPlan,
   planUplinks,
   routableSubnets,
@@ -56,6 +58,7 @@ export interface GatewayReconcilerDependencies {
   readonly hostId: string
   readonly connections?: Connections | undefined
   readonly deletionGuard: DeletionGuard
+  readonly isForwarding: () => boolean
   readonly run: Run
   readonly settings: KernelSettings
   readonly monitorRuleset: MonitorRuleset
@@ -319,7 +322,8 @@ export class GatewayReconciler {
       if (subnet === undefined) this.#hiding.delete(router)
       else this.#hiding.set(router, subnet)
     }
-    const hostState = { retained: this.#retained, foreign, linkLocal }
+    const postponed = this.#postponeMoves(routers, linkLocal)
+    const hostState = { retained: this.#retained, foreign, linkLocal, postponed }
     if (!needsPlan(store, hostId, hostState, routers)) return false
     // The links are created first, because the datapath attaches them as soon as it sees their bindings.
     for (const pair of missingUplinks(store, hostId, routers)) this.#interfaces.prepare(pair)
@@ -328,6 +332,24 @@ export class GatewayReconciler {
     const taken = [...linkLocal, ...retained.filter(isLinkLocalUse).map(toCidr)]
     await store.transact((draft) => planUplinks(draft, hostId, taken, hostState, routers))
     return true
+  }
+
+  /**
+   * Returns the routers whose uplink moves in a later check. The kernel's flows carry the traffic of an existing
+   * uplink, but only the forwarding worker can answer ARP requests for a new address.
+   */
+  #postponeMoves(routers: ReadonlySet<string>, linkLocal: readonly Cidr[]): ReadonlySet<string> {
+    const { store, links, hostId, isForwarding } = this.#dependencies
+    const postponed = new Set<string>()
+    if (isForwarding()) return postponed
+    for (const router of routers) {
+      const uplink = uplinkOn(store, hostId, router)
+      if (uplink === undefined || !mustMove(store, uplink, linkLocal)) continue
+      if (links.find(uplink.interface) === undefined) continue
+      postponed.add(router)
+      this.#suspect.add(router)
+    }
+    return postponed
   }
 
   #applyInterfaces(routers: ReadonlySet<string>, isAll: boolean, isAdopting: boolean): void {

@@ -138,6 +138,7 @@ async function startSecondPhase(
     links,
     hostId,
     deletionGuard,
+    isForwarding: () => forwarding.isForwarding,
     checkMs: timers.gatewayCheck,
     ...platform.firewall,
   })

@@ -50,6 +50,8 @@ export interface HostState {
   readonly foreign: ReadonlySet<string>
   /** The link-local addresses and routes of the host's own interfaces. An uplink moves out of them. */
   readonly linkLocal?: readonly Cidr[]
+  /** The routers whose uplink must not move yet. */
+  readonly postponed?: ReadonlySet<string>
 }
 
 const emptyHostState: HostState = { retained: new Set(), foreign: new Set() }
@@ -65,7 +67,7 @@ export function routersToPlan(reader: Reader, host: string): ReadonlySet<string>
 export function needsPlan(
   reader: Reader,
   host: string,
-  { retained, foreign, linkLocal = [] } = emptyHostState,
+  { retained, foreign, linkLocal = [], postponed } = emptyHostState,
   routers: Iterable<string> = routersToPlan(reader, host),
 ): boolean {
   return [...routers].some((router) => {
@@ -74,7 +76,7 @@ export function needsPlan(
     const uplink = uplinkOn(reader, host, router)
     const isUsed = isUsedOn(reader, host, router)
     if (uplink === undefined) return isUsed
-    if (isUsed && mustMove(reader, uplink, linkLocal)) return true
+    if (isUsed && !postponed?.has(router) && mustMove(reader, uplink, linkLocal)) return true
     return !retained.has(uplink.interface) && !(isUsed && isComplete(reader, uplink, foreign))
   })
 }
@@ -134,7 +136,7 @@ export function planUplinks(
   draft: Draft,
   host: string,
   taken: readonly Cidr[],
-  { retained, foreign, linkLocal = [] } = emptyHostState,
+  { retained, foreign, linkLocal = [], postponed } = emptyHostState,
   routers: Iterable<string> = routersToPlan(draft, host),
 ): void {
   const plans = [...routers].map((router) => ({ router, isUsed: isUsedOn(draft, host, router) }))
@@ -142,7 +144,8 @@ export function planUplinks(
   // the addresses of tenant links.
   for (const { router } of plans.filter(({ isUsed }) => isUsed)) {
     const uplink = uplinkOn(draft, host, router)
-    if (uplink !== undefined && !mustMove(draft, uplink, linkLocal)) continue
+    if (uplink !== undefined && (postponed?.has(router) || !mustMove(draft, uplink, linkLocal)))
+      continue
     if (uplink !== undefined) removeUplink(draft, uplink.id)
     createUplink(draft, host, router, [...taken, ...linkLocal])
   }
@@ -158,7 +161,7 @@ export function planUplinks(
 }
 
 /** Moving an uplink replaces its port, which would delete the user's objects that refer to it. It needs room. */
-function mustMove(reader: Reader, uplink: Uplink, linkLocal: readonly Cidr[]): boolean {
+export function mustMove(reader: Reader, uplink: Uplink, linkLocal: readonly Cidr[]): boolean {
   if (!hidesService(uplink, linkLocal) || hasUserObjects(reader, uplink.id)) return false
   return findNetwork(reader, { ...uplink, routers: [uplink.router] }, linkLocal) !== undefined
 }

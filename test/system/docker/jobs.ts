@@ -37,7 +37,7 @@ export const jobs: readonly Job[] = [
     shards: ['install'],
     needs: ['plugin-544a776', 'plugin-472bb45'],
   },
-  ...['upgrade-hosts', 'upgrade-fast-path'].map(
+  ...['upgrade-hosts', 'upgrade-fast-path', 'upgrade-uplink'].map(
     (file): Job => ({
       files: filesOf(file),
       shards: ['install'],
