@@ -149,14 +149,12 @@ async function startSecondPhase(
     // Later revisions may contain the NAT rules of the gateway's uplinks, and the port of the DNS proxy.
     await forwarding.settled(Math.max(revision, store.revision))
   }
-  const resolvePublishedPort = async (address: string, port: number) =>
-    gateway.proxyTarget(address, port)
   const driver = await startDriver(scope, {
     ...shared,
     client,
     access,
     settled,
-    resolvePublishedPort,
+    resolvePublishedPort: async (address, port) => gateway.proxyTarget(address, port),
   })
   const { context, docker, names, reconciler } = driver
   const driverCalls = new Emitter<TimedCall>()
