@@ -23,18 +23,27 @@ export const anywhere = '0.0.0.0/0'
 /**
  * Well-known services, which a host reaches by its default route: instance metadata, credentials and time in clouds,
  * Oracle Cloud's iSCSI storage, the gateways of Calico and pasta, node-local DNS caches, and baseboard controllers.
+ * The prefixes are narrow, because an existing uplink in one of them moves, which ends its connections in NAT mode.
  */
 const services = [
-  '169.254.0.0/22',
+  '169.254.0.0/24',
+  '169.254.1.0/30',
+  '169.254.2.0/26',
   '169.254.20.10/32',
   '169.254.25.10/32',
   '169.254.42.42/32',
   '169.254.95.118/31',
   '169.254.169.0/24',
-  '169.254.170.0/23',
+  '169.254.170.0/27',
 ].map(toCidr)
-/** RFC 3927 reserves the first and last 256 addresses. Amazon ECS gives 169.254.172.0/22 to its tasks. */
-const reserved = [...services, ...['169.254.172.0/22', '169.254.255.0/24'].map(toCidr)]
+/**
+ * A new uplink also avoids the ranges around those services, in which clouds may add more. RFC 3927 reserves the first
+ * and last 256 addresses. Amazon ECS gives 169.254.172.0/22 to its tasks.
+ */
+const reserved = [
+  ...services,
+  ...['169.254.0.0/22', '169.254.170.0/23', '169.254.172.0/22', '169.254.255.0/24'].map(toCidr),
+]
 
 /** Returns whether the subnet of an uplink hides a well-known service, or one of the subnets in `taken`. */
 export function hidesService({ hostAddress }: Uplink, taken: readonly Cidr[]): boolean {

@@ -3,7 +3,7 @@
 import test from 'ava'
 import { desiredState } from '../../gateway/host/desired.ts'
 import { chooseNetwork } from '../../gateway/uplink/addressing.ts'
-import { findHidingSubnet, needsPlan, planUplinks } from '../../gateway/uplink/uplink.ts'
+import { findHidingSubnet, mustMove, needsPlan, planUplinks } from '../../gateway/uplink/uplink.ts'
 import { contains, formatCidr, overlaps, parseCidr } from '../../packet/address.ts'
 import type { Draft, Store } from '../../topology/store/store.ts'
 import { withoutEgress } from '../../topology/uplink.ts'
@@ -423,6 +423,22 @@ test('no uplink hides the credentials of Amazon ECS, or the storage of Oracle Cl
     const { address } = parseCidr(`${service}/32`) ?? t.fail()
     const id = ((address & 0xffff) >> 2).toString(16).padStart(8, '0')
     t.not(chooseNetwork(store, { id, host, routers: [] }, []), address - (address % 4))
+  }
+})
+
+test('an existing uplink moves away from the address of a service, but not from its neighborhood', async (t) => {
+  const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
+  await store.transact((draft) => planUplinks(draft, host, []))
+  const uplink = store.list('uplink')[0] ?? t.fail()
+  const moves = (rest: string) =>
+    mustMove(store, { ...uplink, hostAddress: `169.254.${rest}/30` }, [])
+  const hiding = ['1.1', '2.1', '2.33', '20.9', '170.1', '170.21']
+  const nearby = ['1.5', '2.65', '3.1', '170.33', '171.1']
+  t.deepEqual([...hiding, ...nearby].filter(moves), hiding)
+  for (const rest of nearby) {
+    const { address } = parseCidr(`169.254.${rest}/32`) ?? t.fail()
+    const id = ((address & 0xffff) >> 2).toString(16).padStart(8, '0')
+    t.not(chooseNetwork(store, { id, host, routers: [] }, []), address - 1, 'a new one avoids it')
   }
 })
 

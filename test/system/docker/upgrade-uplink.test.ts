@@ -7,10 +7,10 @@ import { assertNoLoss, startPings } from '../../lab/plugin-traffic.ts'
 import { waitForPasses } from '../../lab/timers.ts'
 import { eventually } from '../../wait.ts'
 
-/** Routes to these subnets leave only 169.254.171.0/24 for an uplink. */
+/** Routes to these subnets leave only 169.254.170.0/27 for an uplink. */
 const otherSubnets = [
   ...Array.from({ length: 16 }, (_, at) => `${at * 16}.0/20`).filter((one) => one !== '160.0/20'),
-  ...['160.0/21', '168.0/23', '170.0/24', '172.0/22'],
+  ...['160.0/21', '168.0/23', '170.32/27', '170.64/26', '170.128/25', '171.0/24', '172.0/22'],
 ].map((rest) => `169.254.${rest}`)
 
 for (const release of ['472bb45', 'ff1e547d'] as const)
@@ -21,7 +21,7 @@ for (const release of ['472bb45', 'ff1e547d'] as const)
       t.like(await engine.run('sh', '-ec', commands.join('; ')), { code: 0 })
     }
     const hidesService = async () =>
-      (await engine.run('ip', '-4', 'address')).stdout.includes('inet 169.254.171.')
+      (await engine.run('ip', '-4', 'address')).stdout.includes('inet 169.254.170.')
     await changeRoutes('add')
     await engine.startAgent('022', {}, releasedProgram(release))
     await engine.mustDocker('network', 'create', '-d', 'midonet', '--subnet', '10.1.0.0/24', 'red')
