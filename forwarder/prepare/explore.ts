@@ -89,6 +89,8 @@ export class Exploration {
   readonly #subnets = new Set<readonly Range[]>()
   /** The predictions that apply to the current address. */
   #current = new Set<GuardedPrediction>()
+  /** Whether a prediction has applied to a single connection. */
+  #isTracked = false
 
   constructor(topology: VirtualTopology, open: OpenAddress | undefined, sim: Simulation) {
     this.#topology = topology
@@ -98,6 +100,13 @@ export class Exploration {
 
   /** Searches from a key without protocol and ports. It yields after each kind of packet. */
   *run(start: FlowKey): Generator<void> {
+    yield* this.#exploreSubnets(start)
+    // Where the agent tracks each connection, as for NAT, a longer search or a shorter list would prepare nothing.
+    const hasFlows = this.predictions.some(({ actions }) => actions !== undefined)
+    if (this.#isTracked && !hasFlows) this.bounds.clear()
+  }
+
+  *#exploreSubnets(start: FlowKey): Generator<void> {
     const explored = [yield* this.#exploreKinds(start)]
     const { side, internal } = this.#open ?? {}
     if (side === undefined || internal === undefined) return
@@ -185,6 +194,7 @@ export class Exploration {
       for (const subnets of (src ?? dst)?.named ?? []) this.#subnets.add(subnets)
       if (isCoarse) this.bounds.add('subnets')
       const isOfOneConnection = pass.builder.ports !== undefined && tpSrc(pass.mask) !== 0
+      this.#isTracked ||= isOfOneConnection
       // A packet to a port that a rule names is hardly ever a reply.
       const isRequest =
         kind.opens ||

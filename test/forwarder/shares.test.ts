@@ -1,7 +1,9 @@
 /** Which traffic is independent of the agent, and what the agent reports about the rest. */
 import test from 'ava'
+import { planUplinks } from '../../gateway/uplink/uplink.ts'
 import { formatIp } from '../../packet/address.ts'
 import { readField } from '../../packet/flow-key.ts'
+import { gatewayModeKeys } from '../../topology/host-access.ts'
 import { MemoryDatapath } from '../datapath/memory-datapath.ts'
 import { memoryWorld } from '../datapath/memory-world.ts'
 import { addApplication, simulationsBeside } from '../isolation/applications.ts'
@@ -165,6 +167,35 @@ test('`internet` is fully prepared beside other entries', async (t) => {
     [true, true, false, false],
   )
 })
+
+const range = ['any:8000-8100']
+/** The agent tracks each connection on these paths, so no change of the list would prepare it. */
+const tracked = [
+  ['`internet` on an internal network', 'internal', { ingress: ['internet:81'] }],
+  ['a port range on an internal network', 'internal', { ingress: range, egress: range }],
+  ['a port range in NAT mode', 'nat', { ingress: range }],
+  ['many subnets in NAT mode', 'nat', { egress: manySubnets(20).map((one) => `${one}:443`) }],
+] as const
+
+for (const [name, kind, policy] of tracked)
+  for (const ct of [true, false])
+    test(`${name} reaches no bound: ${ct ? 'ct' : 'flow state'}`, async (t) => {
+      const site = await Site.open(
+        (plan) => {
+          plan.network(1, { 'com.docker.network.internal': kind === 'internal' })
+          const network = plan.draft.get('network', 'n1') ?? t.fail()
+          const options = { ...network.options, [gatewayModeKeys[4]]: 'nat' }
+          if (kind === 'internal') plan.draft.put('network', { ...network, options })
+          plan.container(client, { policy })
+          const foreign = new Set(kind === 'nat' ? ['10.1.0.0/24'] : [])
+          planUplinks(plan.draft, 'h', [], { retained: new Set(), foreign })
+        },
+        memoryWorld(new MemoryDatapath({ guard: true, ct })),
+      )
+      while (site.forwarder.prepare());
+      t.is(site.store.list('uplink')[0]?.egress?.subnets[0]?.mode, kind === 'nat' ? kind : 'routed')
+      t.deepEqual(site.forwarder.status().problems, [])
+    })
 
 test('the start of an application does not prepare the others again', async (t) => {
   t.is(await simulationsBeside(40), await simulationsBeside(5))
