@@ -13,6 +13,8 @@ import { findSelection, requireSelection, selectableNames } from '../../policy/s
 import { errorMessage } from '../../text/error.ts'
 import { describeDependence } from '../../text/problem/shares.ts'
 import { groupBy } from '../../topology/group-by.ts'
+import { hostOnlySubnets } from '../../topology/host-access.ts'
+import type { Network } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Reports } from '../console/reports.ts'
 import { trafficOf } from '../console/traffic.ts'
@@ -66,16 +68,28 @@ export class Inspector implements InspectSource {
     try {
       const reasons = await this.#dependencies.forwarding.call('dependence', port)
       const nat = this.#isInNatMode(port) ? (['nat'] as const) : []
-      const all = reasons && [...new Set([...reasons, ...nat])]
+      const internal = this.#onlyRepliesToHost(port) ? (['internal'] as const) : []
+      const all = reasons && [...new Set([...reasons, ...nat, ...internal])]
       return all?.map((code) => ({ code, traffic: describeDependence(code) }))
     } catch (error) {
       return [{ code: 'unknown', traffic: `unknown traffic, because ${errorMessage(error)}` }]
     }
   }
 
+  #networkOf(endpoint: string): Network | undefined {
+    const { store } = this.#dependencies
+    return store.get('network', store.get('endpoint', endpoint)?.network ?? '')
+  }
+
+  /** The rules of the uplink need flow state to distinguish such replies from requests. */
+  #onlyRepliesToHost(id: string): boolean {
+    const network = this.#networkOf(id)
+    return network?.internal === true && hostOnlySubnets(network).length > 0
+  }
+
   #isInNatMode(id: string): boolean {
     const { store, hostId } = this.#dependencies
-    const network = store.get('network', store.get('endpoint', id)?.network ?? '')
+    const network = this.#networkOf(id)
     if (network?.router === undefined || network.internal) return false
     const { egress } =
       referrers(store, 'uplink', 'router', network.router).find(({ host }) => host === hostId) ?? {}

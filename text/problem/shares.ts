@@ -34,6 +34,7 @@ const uses = {
   observe: 'traffic that observe mode reports, after 30 idle seconds',
   vips: 'new connections to load balancers',
   nat: 'the first external connection, because the router translates it',
+  internal: 'new connections from the host, because the network is internal',
   server: 'replies from its ports behind a load balancer, except on established connections',
 } as const
 

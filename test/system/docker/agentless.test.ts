@@ -33,6 +33,7 @@ let host: Sockets
 const containers: Container[] = []
 let idle: readonly Talk[] = []
 let inspected = ''
+let internal: { readonly sockets: Sockets; readonly address: string; readonly inspected: string }
 
 async function start(number: number): Promise<Container> {
   const [name, network] = [`c${number}`, 1 + (number % 4)]
@@ -108,6 +109,15 @@ test.before(async (t) => {
     await outside.connect(hostAddress, published + member.number),
   ]
   inspected = (await engine.midonet('inspect', plain.name)).stdout
+  await engine.mustDocker('network', 'create', '-d', 'midonet', '--internal', 'closed')
+  await engine.sleeper('inside', 'name=closed,driver-opt=org.midonet.ingress=any:80-200')
+  internal = {
+    sockets: new Sockets(await engine.namespaceOf('inside')),
+    address: await engine.address('inside', 'closed'),
+    inspected: (await engine.midonet('inspect', 'inside')).stdout,
+  }
+  await internal.sockets.serve(web)
+  idle = [...idle, await host.connect(internal.address, web)]
   // The start of a container changes the flows of the idle connections.
   await engine.sleeper('late', 'name=n1,driver-opt=org.midonet.security-groups=web')
   await sleep(sizes.silenceMs)
@@ -115,7 +125,8 @@ test.before(async (t) => {
 })
 
 test.after.always(async () => {
-  for (const sockets of [outside, host, ...containers.map((one) => one.sockets)]) sockets?.close()
+  for (const sockets of [outside, host, internal?.sockets, ...containers.map((one) => one.sockets)])
+    sockets?.close()
   await engine?.close()
 })
 
@@ -205,6 +216,14 @@ test.serial('containers reach each other over IPv6', async (t) => {
 test.serial('inspect has named the traffic that needs the agent', (t) => {
   t.regex(inspected, /Needs the agent +for new connections to load balancers\n/)
 })
+
+test.serial(
+  'inspect has said that the host needs the agent to reach an internal network',
+  async (t) => {
+    t.false(await connects(host, internal.address, web, false))
+    t.regex(internal.inspected, /Needs the agent +for new connections from the host, because/)
+  },
+)
 
 test.serial("the host's packet mark does not enter a container", async (t) => {
   const [{ name, number }] = containers as [Container]
