@@ -37,7 +37,7 @@ import {
 } from './packet-context.ts'
 import { type ParkedPacket, Parking, type Resolution } from './parking.ts'
 import { RefusalFloods } from './refusal-floods.ts'
-import { ReplyCheck } from './reply-check.ts'
+import { frameWith, ReplyCheck } from './reply-check.ts'
 import { isReplyEffect, Responder } from './responder.ts'
 import { StateWaiting } from './state-wait.ts'
 import { isStateKey } from './sync/link.ts'
@@ -81,9 +81,9 @@ export class Delivery {
     this.tls = new Inspector({ datapath, topology, now: dependencies.now, invalidate })
     this.#executor = new Executor(datapath)
     this.#replies = new ReplyCheck(datapath, topology)
-    sim.isTrackedReply = (zone, mark) => {
-      const { packet } = sim.context
-      return packet !== undefined && datapath.connections?.verdict(packet, zone, mark) === 'reply'
+    sim.isTrackedReply = (zone, mark, header = sim.key) => {
+      const frame = frameWith(sim, header)
+      return frame !== undefined && datapath.connections?.verdict(frame, zone, mark) === 'reply'
     }
   }
 

@@ -12,7 +12,7 @@ import { createKey, type FlowKey } from '../packet/flow-key.ts'
 import { ethDstHighWord, vlanWord } from '../packet/key-fields.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import { allowsRequest } from '../simulator/port/tracked.ts'
-import { Simulation } from '../simulator/walk/simulation.ts'
+import { hasSameEnds, Simulation } from '../simulator/walk/simulation.ts'
 
 /** Evaluates the `checkReply` actions of a packet. */
 export class ReplyCheck {
@@ -69,6 +69,14 @@ export class ReplyCheck {
     connections?.setMark(frame, zone, mark)
     return true
   }
+}
+
+/** Returns the simulated packet with a header that it has on its way. A port tracks the addresses that it sees. */
+export function frameWith(sim: Simulation, header: FlowKey): Uint8Array | undefined {
+  const { packet, quotes } = sim.context
+  if (packet === undefined || hasSameEnds(sim.key, header)) return packet
+  const actions = [...sim.changes(header), { kind: 'output', port: 0 } as const]
+  return applyActions(quotes.rewrite(packet), actions)[0]?.frame
 }
 
 /** Splits actions into the leading tracking and meter actions, and the rest. */

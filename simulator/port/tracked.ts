@@ -84,7 +84,7 @@ export function judgeTracked(
   const mark = markOf(port, sender === 'peer' ? 'workload' : 'peer')
   // A trace that knows the packet's direction shows only the evaluation that applies to it.
   if (sim.steps !== undefined && sim.isTrackedReply !== undefined) {
-    if (sim.isTrackedReply(zone, mark)) sim.steps.splice(requestAt, replyAt - requestAt)
+    if (sim.isTrackedReply(zone, mark, sim.work)) sim.steps.splice(requestAt, replyAt - requestAt)
     else sim.steps.splice(replyAt)
   }
   for (const one of [port.inbound, port.outbound])
@@ -93,7 +93,7 @@ export function judgeTracked(
     // Observe mode reports only what the group would deny, and the group would not deny a reply.
     if (sim.isObserved) {
       seeOpening(sim)
-      if (sim.isTrackedReply?.(zone, mark) === true) sim.isObserved = false
+      if (sim.isTrackedReply?.(zone, mark, sim.work) === true) sim.isObserved = false
     }
     const owner = senderOf(sim, port)
     const track = { kind: 'track', zone, mark: (mark ^ openedBy.mask) >>> 0 } as const
@@ -105,7 +105,7 @@ export function judgeTracked(
   if (isAllowed || sim.isFlood) {
     // In a flood, a failed check for one copy must not drop the others, so the agent does the check.
     context.unkeyed = true
-    return sim.isTrackedReply?.(zone, mark) === true ? replyVerdict : forward
+    return sim.isTrackedReply?.(zone, mark, sim.work) === true ? replyVerdict : forward
   }
   seeOpening(sim)
   const { inPort } = context.frame

@@ -115,8 +115,11 @@ export class Simulation extends Walk {
   isSourceUnlisted = false
   /** Whether the packet is flooded. */
   isFlood = false
-  /** Set by the caller. Returns whether the packet is a reply on a connection that the datapath tracks. */
-  isTrackedReply: ((zone: number, mark: number) => boolean) | undefined
+  /**
+   * Set by the caller. Returns whether the packet is a reply on a connection that the datapath tracks. `header` is
+   * the packet's header at the port, which NAT may have changed. By default, it is the received one.
+   */
+  isTrackedReply: ((zone: number, mark: number, header?: FlowKey) => boolean) | undefined
   /** Set by the caller. Gives a remote port a connection limit on this host, and returns whether it has one. */
   admits: ((sender: Zone) => boolean) | undefined
   /**
@@ -497,7 +500,7 @@ export class Simulation extends Walk {
 }
 
 /** Returns whether two headers have the same protocol, addresses and ports. */
-function hasSameEnds(one: FlowKey, other: FlowKey): boolean {
+export function hasSameEnds(one: FlowKey, other: FlowKey): boolean {
   if (one === other) return true
   if (((word(one, ipHeaderWord) ^ word(other, ipHeaderWord)) & 0xff) !== 0) return false
   for (let at = ipSrcWord; at <= portsWord; at++) if (one[at] !== other[at]) return false
