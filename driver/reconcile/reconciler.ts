@@ -39,7 +39,7 @@ import { Symptoms } from './symptoms.ts'
 export const limits = {
   /** With `confirmMs`, a difference that causes no event is found within a minute. */
   passMs: 50_000,
-  /** The interval while there is a problem, so that its end is noticed soon. */
+  /** The interval while there is a problem or a skipped difference, so that a change is noticed soon. */
   problemMs: 10_000,
   /** The delay between an event and the next pass. Events arrive in bursts. */
   eventMs: 2_000,
@@ -110,6 +110,8 @@ export class Reconciler {
   #managesSwarm = true
   /** The time from which the next pass reads the namespaces of all containers. */
   #sandboxesDueMs = 0
+  /** Whether the last pass has skipped a difference, because a driver call had just touched its object. */
+  #hasSkipped = false
 
   constructor(scope: Scope, dependencies: ReconcilerDependencies) {
     const { docker, linkEvents } = dependencies
@@ -200,7 +202,8 @@ export class Reconciler {
     // A pass after an event must not postpone the full one.
     const leftMs = this.#fullDueMs - this.#now()
     const nextMs = leftMs > 0 ? leftMs + 10 : reconcile
-    return this.#problems().length > 0 ? Math.min(nextMs, limits.problemMs) : nextMs
+    const isUnsettled = this.#hasSkipped || this.#problems().length > 0
+    return isUnsettled ? Math.min(nextMs, limits.problemMs) : nextMs
   }
 
   /** `docker` is undefined if Docker does not respond or is a different engine. */
@@ -220,7 +223,9 @@ export class Reconciler {
     // While Docker is unreachable, only CNI attachments are checked. Other findings must be observed twice
     // again afterwards.
     const findings = docker === undefined ? findAttachments(snapshot) : findDifferences(snapshot)
-    const persistent = this.#persistent(context, findings)
+    const settled = findings.filter(({ id }) => !context.recent.has(id))
+    this.#hasSkipped = settled.length < findings.length
+    const persistent = this.#persistent(settled)
     const allowed = docker === undefined ? persistent : this.#allowed(snapshot, persistent)
     const due = this.#due(context, allowed)
     for (const finding of due.slice(0, limits.repairsPerPass)) await this.#repair(context, finding)
@@ -246,6 +251,7 @@ export class Reconciler {
     const settled = found.filter(
       ({ id, others = [] }) => ![id, ...others].some((one) => recent.has(one)),
     )
+    this.#hasSkipped ||= settled.length < found.length
     this.#symptoms.update(settled, this.#now())
   }
 
@@ -294,12 +300,11 @@ export class Reconciler {
   }
 
   /** Returns the findings that have persisted long enough, and tracks the others. */
-  #persistent(context: DriverState, findings: readonly Finding[]): readonly Finding[] {
+  #persistent(findings: readonly Finding[]): readonly Finding[] {
     const now = this.#now()
     const seen = new Map<string, Seen>()
     const persistent: Finding[] = []
     for (const finding of findings) {
-      if (context.recent.has(finding.id)) continue
       const key = keyOf(finding)
       const entry = this.#seen.get(key) ?? { since: now, isWaiting: false }
       seen.set(key, entry)

@@ -46,6 +46,23 @@ test('an endpoint that a call has just touched is skipped', async (t) => {
   t.is(store.list('endpoint').length, 0)
 })
 
+test('a skipped endpoint does not wait for the next periodic pass', async (t) => {
+  const running = new VirtualClock()
+  const settings = { ...ended, running }
+  const { store, fake, clock, context, reconciler } = await startReconciler(t, [alive], settings)
+  await running.advance(limits.passMs - 5_000)
+  fake.networks = [dockerNetwork(red, '10.1.0.0/24')]
+  context.recent.touch(first)
+  await running.advance(20_000)
+  t.is(store.list('endpoint').length, 1)
+  clock.ms += 20_000
+  await running.advance(limits.problemMs + 2 * limits.confirmMs)
+  t.is(store.list('endpoint').length, 0)
+  const { passes } = reconciler
+  await running.advance(limits.passMs)
+  t.true(reconciler.passes - passes <= 1, 'the passes are rare again')
+})
+
 test('an endpoint that reappears between passes is not removed', async (t) => {
   const { store, fake, clock, reconciler } = await startReconciler(t, [
     dockerNetwork(red, '10.1.0.0/24'),

@@ -147,12 +147,10 @@ const checks: Record<string, Check> = {
     leastMs: 3_000,
     measure: async () => msUntil(await orphans(), repairs, /link mn00000000001.*removed/),
   },
-  // The passes that the events cause fall into the grace period, so only a periodic pass finds it.
-  'grace and reconcile: a network that Docker lacks is spared for 20 s and found by the next periodic pass':
-    {
-      leastMs: 20_000,
-      measure: async () => msUntil(await orphans(), repairs, /10\.7\.0\.0\/24.*removed/),
-    },
+  'grace and reconcile: a network that Docker lacks is spared for 20 s and found by a later pass': {
+    leastMs: 20_000,
+    measure: async () => msUntil(await orphans(), repairs, /10\.7\.0\.0\/24.*removed/),
+  },
   'eventLog: a problem is logged when it has lasted for 5 s': {
     leastMs: 5_000,
     measure: async () =>
