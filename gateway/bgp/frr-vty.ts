@@ -94,8 +94,13 @@ export class Vty {
     throw new RoutingDaemonError('REFUSED', `the routing daemon rejected "${redacted}"`)
   }
 
-  async executeAll(commands: readonly string[]): Promise<void> {
-    for (const command of commands) await this.execute(command)
+  /** Runs commands in turn, and ignores the refusal of those that `mayBeRefused` selects. @throws RoutingDaemonError */
+  async executeAll(
+    commands: readonly string[],
+    mayBeRefused?: (command: string) => boolean,
+  ): Promise<void> {
+    for (const command of commands)
+      await (mayBeRefused?.(command) ? this.#send(command) : this.execute(command))
   }
 
   close(): void {

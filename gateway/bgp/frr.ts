@@ -44,9 +44,15 @@ type Name = (typeof names)[number]
 
 /**
  * The formats of `applied.json`. An agent restarts bgpd if it cannot read the file. Released agents read only the
- * first format, and could not undo a drain or IPv6 settings.
+ * first format, and could not undo a drain or IPv6 settings, or finish a change.
  */
-const versions = { plain: 1, extended: 2 } as const
+const versions = { plain: 1, extended: 2, changing: 3 } as const
+
+/** The content of `applied.json`. With `previous`, the daemon is anywhere between that configuration and `config`. */
+interface Applied {
+  readonly config: SpeakerConfig
+  readonly previous?: SpeakerConfig | undefined
+}
 
 /** The timeouts for starting and stopping a daemon. */
 export const limits = {
@@ -86,7 +92,7 @@ export function openFrr(settings: FrrSettings): RoutingDaemon {
 
 class Frr implements RoutingDaemon {
   readonly #settings: FrrSettings
-  #applied: SpeakerConfig | undefined
+  #applied: Applied | undefined
   /** The restarts since the last call of `supervise`. */
   #notes: string[] = []
 
@@ -100,19 +106,15 @@ class Frr implements RoutingDaemon {
   }
 
   get routerId(): string | undefined {
-    return this.#applied?.routerId
+    return this.#applied?.config.routerId
   }
 
   async apply(config: SpeakerConfig): Promise<void> {
-    const applied = this.#applied
     const isRunning = names.every((name) => this.#pid(name) !== undefined)
-    if (isRunning && applied !== undefined) {
-      if (isDeepStrictEqual(applied, config)) return
-      if (await this.#change(applied, config)) return
-    }
-    this.#write(config)
+    if (isRunning && (await this.#update(config))) return
+    this.#write({ config })
     await this.#restart(isRunning)
-    this.#applied = config
+    this.#applied = { config }
   }
 
   async supervise(): Promise<readonly string[]> {
@@ -150,29 +152,42 @@ class Frr implements RoutingDaemon {
   }
 
   /** Reconfigures the running bgpd. Returns false if it must be restarted instead. */
-  async #change(current: SpeakerConfig, desired: SpeakerConfig): Promise<boolean> {
+  async #update(desired: SpeakerConfig): Promise<boolean> {
+    if (this.#applied === undefined) return false
+    const { config, previous } = this.#applied
+    if (previous !== undefined && !(await this.#change(previous, config, isRemoval))) return false
+    return isDeepStrictEqual(config, desired) || (await this.#change(config, desired))
+  }
+
+  async #change(
+    current: SpeakerConfig,
+    desired: SpeakerConfig,
+    mayBeRefused?: (command: string) => boolean,
+  ): Promise<boolean> {
     const commands = changesBetween(current, desired)
     if (commands === undefined) return false
-    // The file is written first. If the agent exits here, the file is ahead of the daemon, and the next agent
-    // starts the daemon from it.
+    // If the agent exits during the change, the next one repeats it. A restart of bgpd would end all sessions.
     this.#applied = undefined
-    this.#write(desired, current)
+    this.#write({ config: desired, previous: current })
     try {
-      await this.#configure(commands)
+      await this.#configure(commands, mayBeRefused)
     } catch (error) {
       if (!(error instanceof RoutingDaemonError)) throw error
       this.#notes.push(`bgpd was restarted: ${error.message}`)
       return false
     }
-    this.#writeApplied(desired)
-    this.#applied = desired
+    this.#writeApplied({ config: desired })
+    this.#applied = { config: desired }
     return true
   }
 
-  async #configure(commands: readonly string[]): Promise<void> {
+  async #configure(
+    commands: readonly string[],
+    mayBeRefused?: (command: string) => boolean,
+  ): Promise<void> {
     const vty = await Vty.open(this.#path('bgpd.vty'))
     try {
-      await vty.executeAll(['enable', ...commands])
+      await vty.executeAll(['enable', ...commands], mayBeRefused)
     } finally {
       vty.close()
     }
@@ -229,7 +244,7 @@ class Frr implements RoutingDaemon {
     throw new RoutingDaemonError('NOT_STARTED', `FRR's user frr cannot enter ${closed}; ${help}`)
   }
 
-  #write(config: SpeakerConfig, applied?: SpeakerConfig): void {
+  #write(applied: Applied): void {
     const { folder } = this.#settings
     const { uid, gid } = frrUser()
     // The user frr must be able to traverse the parent directory.
@@ -239,7 +254,7 @@ class Frr implements RoutingDaemon {
     const files = {
       'zebra.conf': 'no zebra nexthop kernel enable\n',
       'bfdd.conf': bfddFile,
-      'bgpd.conf': renderFile(config),
+      'bgpd.conf': renderFile(applied.config),
     }
     for (const [file, text] of Object.entries(files)) {
       const path = this.#path(file)
@@ -248,21 +263,21 @@ class Frr implements RoutingDaemon {
       chownSync(`${path}.new`, uid, gid)
       renameSync(`${path}.new`, path)
     }
-    if (applied === undefined) this.#writeApplied(config)
-    else rmSync(this.#path('applied.json'), { force: true })
+    this.#writeApplied(applied)
   }
 
-  #writeApplied(config: SpeakerConfig): void {
+  #writeApplied({ config, previous }: Applied): void {
     const path = this.#path('applied.json')
     const isExtended =
       config.peers.some(({ address, drain }) => drain !== undefined || isIpv6(address)) ||
       config.networks.some(isIpv6)
-    const version = isExtended ? versions.extended : versions.plain
-    writeAtomic(path, JSON.stringify({ version, config }), { mode: 0o600 })
+    const finished = isExtended ? versions.extended : versions.plain
+    const version = previous === undefined ? finished : versions.changing
+    writeAtomic(path, JSON.stringify({ version, config, previous }), { mode: 0o600 })
   }
 
   /** Returns the last applied configuration, or undefined if the file is missing, invalid or of another format. */
-  #readApplied(): SpeakerConfig | undefined {
+  #readApplied(): Applied | undefined {
     const text = readIfExists(this.#path('applied.json'))
     if (text === undefined) return undefined
     try {
@@ -273,7 +288,7 @@ class Frr implements RoutingDaemon {
         ...read.config,
         peers: read.config.peers.map((peer: object) => ({ password: undefined, ...peer })),
       }
-      return config
+      return { config, previous: read.previous }
     } catch {
       return undefined
     }
@@ -307,6 +322,11 @@ class Frr implements RoutingDaemon {
       await realClock.sleep(10)
     }
   }
+}
+
+/** When a change is repeated, bgpd refuses to remove what it has already removed. */
+function isRemoval(command: string): boolean {
+  return command.startsWith('no ')
 }
 
 function frrUser(): { readonly uid: number; readonly gid: number } {

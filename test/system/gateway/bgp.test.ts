@@ -229,6 +229,37 @@ test.serial('sessions and connections survive agent restarts', async (t) => {
   t.is(await droppedSessions(stage, 'r1'), before)
 })
 
+test.serial('the next agent finishes a change that a crash has interrupted', async (t) => {
+  await twoUplinks()
+  const folder = `${stage.dir}/run/bgp/*`
+  const [router] = await idsOf('router?name=edge')
+  const advertise = (prefix: string) => stage.put('bgpNetwork', { id: 'moved', router, prefix })
+  t.teardown(() => stage.ask('DELETE', '/v1/bgpNetwork/moved'))
+  await advertise('198.18.0.0/24')
+  await eventually(t, () => routesOf('r2'), /198\.18\.0\.0/)
+  const before = await droppedSessions(stage, 'r2')
+  for (const [from, to, isBegun] of [
+    ['198.18.0.0/24', '198.18.1.0/24', false],
+    ['198.18.1.0/24', '198.18.2.0/24', true],
+  ] as const) {
+    // The stopped daemon holds the agent at the first command of the change.
+    await stage.sh(`kill -STOP $(cat ${folder}/bgpd.pid)`)
+    await advertise(to)
+    await waitFor('the change', () => stage.sh(`grep -c ${to} ${folder}/applied.json`), '1\n')
+    await stage.stopAgent('KILL')
+    await stage.sh(`kill -CONT $(cat ${folder}/bgpd.pid)`)
+    const removal = `-c configure -c 'router bgp' -c 'address-family ipv4' -c 'no network ${from}'`
+    if (isBegun) t.is(await stage.sh(`vtysh --vty_socket ${folder} -d bgpd ${removal}`), '')
+    await stage.startAgent()
+    await eventually(
+      t,
+      () => routesOf('r2'),
+      (routes) => routes.includes(to) && !routes.includes(from),
+    )
+    t.is(await droppedSessions(stage, 'r2'), before)
+  }
+})
+
 test.serial('a dead daemon is restarted, and the repair is recorded', async (t) => {
   await twoUplinks()
   await stage.sh(`kill -KILL $(cat ${stage.dir}/run/bgp/*/bgpd.pid)`)
