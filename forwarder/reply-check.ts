@@ -71,7 +71,7 @@ export class ReplyCheck {
   }
 }
 
-/** Returns the simulated packet with a header that it has on its way. A port tracks the addresses that it sees. */
+/** Returns the simulated packet with the addresses of `header`, because a port tracks the addresses after NAT. */
 export function frameWith(sim: Simulation, header: FlowKey): Uint8Array | undefined {
   const { packet, quotes } = sim.context
   if (packet === undefined || hasSameEnds(sim.key, header)) return packet

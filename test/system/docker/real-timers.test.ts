@@ -147,7 +147,7 @@ const checks: Record<string, Check> = {
     leastMs: 3_000,
     measure: async () => msUntil(await orphans(), repairs, /link mn00000000001.*removed/),
   },
-  'grace and reconcile: a network that Docker lacks is spared for 20 s and found by a later pass': {
+  'grace: a network that Docker lacks is spared for 20 s and found by a later pass': {
     leastMs: 20_000,
     measure: async () => msUntil(await orphans(), repairs, /10\.7\.0\.0\/24.*removed/),
   },
