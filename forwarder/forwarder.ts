@@ -507,6 +507,7 @@ export class Forwarder {
       datapath: this.#datapath.kind,
       flows: this.#flows.table.size,
       preparedFlows: this.#flows.table.pinned,
+      isPreparing: this.independence.hasWork,
       flowLimit: this.#flows.limit,
       masks,
       mapBytes: this.#datapath.mapBytes?.(),

@@ -15,6 +15,8 @@ export interface ForwarderStatus extends DeliveryCounters, FlowCounters {
   readonly flows: number
   /** The number of those flows that were installed before their first packet. */
   readonly preparedFlows: number
+  /** Whether some flows are still missing after a change, so that their traffic needs the agent for now. */
+  readonly isPreparing: boolean
   readonly flowLimit: number
   readonly masks: number
   /** The kernel's memory for the eBPF maps. */

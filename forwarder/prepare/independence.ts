@@ -45,6 +45,10 @@ export class Independence {
     this.#marks = datapath.connections && new MarkRenewal(datapath.connections, topology)
   }
 
+  get hasWork(): boolean {
+    return this.#nextPart() !== undefined
+  }
+
   /** Runs a change of the topology. */
   during(change: () => void): void {
     this.#change ??= 'later'
@@ -55,9 +59,12 @@ export class Independence {
   /** Does a little of the work. Returns whether there is more. */
   step(): boolean {
     if (this.#preparer === undefined) this.#dependencies.topology.pluggedBridges.clear()
-    const parts = [this.#preparer, this.#flows, this.#marks]
-    parts.find((one) => one?.hasWork === true)?.step()
-    return parts.some((one) => one?.hasWork === true)
+    this.#nextPart()?.step()
+    return this.hasWork
+  }
+
+  #nextPart(): Preparer | FlowRenewal | MarkRenewal | undefined {
+    return [this.#preparer, this.#flows, this.#marks].find((one) => one?.hasWork === true)
   }
 
   /** Looks for work that changes have left. Call it about once a second. */

@@ -49,6 +49,15 @@ function isInKernel(world: World, from: number, to: number): boolean {
   return sent[0]?.interface === `if${to}` && world.datapath.counters().upcalls === upcalls
 }
 
+test('the status says whether the flows of a change are still missing', (t) => {
+  const world = bridgeOf(2)
+  t.false(world.forwarder.status().isPreparing)
+  attach(world, 3)
+  t.true(world.forwarder.status().isPreparing)
+  t.false(prepare(world).isPreparing)
+  t.true(isInKernel(world, 1, 3))
+})
+
 test('only a bounded number of workloads are paired, and the oldest unpaired one takes a free place', (t) => {
   const world = bridgeOf(limits.local + 10)
   const full = prepare(world)

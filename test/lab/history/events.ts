@@ -220,6 +220,7 @@ async function interruptAgent(
 const signals = ['TERM', 'KILL', 'STOP'] as const
 
 async function outage({ machine, invariants }: Scene, signal: (typeof signals)[number], ms = 0) {
+  await invariants.checkPreparation(machine)
   const resume = await interruptAgent(machine, signal)
   await sleep(ms)
   await Promise.all([invariants.checkIndependence(), invariants.checkSafety()])

@@ -16,6 +16,7 @@ import { checkCluster, problemsOf } from './cluster-invariants.ts'
 import type { Container } from './containers.ts'
 import { exceptions } from './exceptions.ts'
 import { lasting } from './lasting.ts'
+import type { Machine } from './machine.ts'
 import { allowsByName, canMatch, isPartial, resolves } from './oracle.ts'
 import { describe, mayWork, mustWork, type Path, pathsOf, pathTaken } from './paths.ts'
 import { type Reached, web } from './station.ts'
@@ -134,6 +135,15 @@ export class Invariants {
     const isCause = ({ code }: { code: string }) => code !== 'policy-bypassed'
     if (failures.length > 0 && !(await this.#problems()).some(isCause))
       this.violations.add('honesty: something fails, but the status has no problem')
+  }
+
+  /** Call it before an outage. On a busy machine, connections work through upcalls long before their flows exist. */
+  async checkPreparation({ name, engine }: Machine): Promise<void> {
+    const findings = await lasting(recoveryMs, async () => {
+      const isPreparing = (await engine.status()).forwarding?.forwarder?.isPreparing
+      return isPreparing ? [`recovery: ${name} is still preparing flows`] : []
+    })
+    for (const finding of findings) this.violations.add(finding)
   }
 
   /** Checks the open connections, and new ones that need no lookup. Call it while the agent is down. */
