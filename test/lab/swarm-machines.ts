@@ -27,6 +27,16 @@ const kinds = [
   ...['addressGroup', 'portActive', 'learnedMac', 'learnedNeighbor'],
 ]
 
+/** Lists the plugin's networks by id, because concurrent commands can create two networks of one name. */
+export const listNetworks = ['network', 'ls', '-q', '--no-trunc', '-f', `driver=${pluginName}`]
+
+/** Removes what a command lists, and returns the list. Docker may refuse until tasks have ended. */
+async function remove(engine: Engine, list: readonly string[], rm: readonly string[]) {
+  const listed = await engine.mustDocker(...list)
+  if (listed !== '') await engine.docker(...rm, ...listed.split('\n'))
+  return listed
+}
+
 export class SwarmMachines {
   readonly engines: readonly Engine[]
   readonly store: SwarmStore
@@ -106,23 +116,21 @@ export class SwarmMachines {
     return (await this.machine(index).objects(kind)).length
   }
 
-  /** Removes all services, containers and networks of the plugin, and makes every node active. */
-  async clear(timeoutMs = swarmMs): Promise<void> {
+  /** Removes all services and containers. */
+  async clearWorkloads(timeoutMs = swarmMs): Promise<void> {
     const { leader, engines } = this
-    /** Removes what a command lists, and returns the list. Docker may refuse until tasks have ended. */
-    const remove = async (engine: Engine, list: readonly string[], rm: readonly string[]) => {
-      const listed = await engine.mustDocker(...list)
-      if (listed !== '') await engine.docker(...rm, ...listed.split('\n'))
-      return listed
-    }
     const services = () => remove(leader, ['service', 'ls', '-q'], ['service', 'rm'])
     await waitFor('the removal of services', services, '', timeoutMs)
     const containers = async () =>
       (await Promise.all(engines.map((one) => remove(one, ['ps', '-aq'], ['rm', '-f'])))).join('')
     await waitFor('the removal of containers', containers, '', timeoutMs)
-    // By id, because concurrent commands can create two networks of one name.
-    const list = ['network', 'ls', '-q', '--no-trunc', '-f', `driver=${pluginName}`]
-    const networks = () => remove(leader, list, ['network', 'rm'])
+  }
+
+  /** Removes all services, containers and networks of the plugin, and makes every node active. */
+  async clear(timeoutMs = swarmMs): Promise<void> {
+    const { leader, engines } = this
+    await this.clearWorkloads(timeoutMs)
+    const networks = () => remove(leader, listNetworks, ['network', 'rm'])
     await waitFor('the removal of networks', networks, '', timeoutMs)
     for (const index of engines.keys())
       await leader.mustDocker('node', 'update', '--availability', 'active', `m${index + 1}`)

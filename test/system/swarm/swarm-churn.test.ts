@@ -9,9 +9,10 @@ import test, { type ExecutionContext } from 'ava'
 import { seed, soakMs } from '../../effort.ts'
 import { builtPlugin } from '../../lab/built-plugin.ts'
 import { type Engine, EngineError, image } from '../../lab/engine.ts'
+import { lasting } from '../../lab/history/lasting.ts'
 import { pluginName } from '../../lab/plugin-machine.ts'
 import { type Random, randomOf } from '../../lab/random.ts'
-import { SwarmMachines } from '../../lab/swarm-machines.ts'
+import { listNetworks, SwarmMachines } from '../../lab/swarm-machines.ts'
 import { answersAt, createWeb, tasksOf, vipOf, web } from '../../lab/swarm-web.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
@@ -28,6 +29,8 @@ const shortMs = 15_000
 const shortDocker = new URL('../../lab/short-docker.js', import.meta.url).pathname
 /** The time limit for all pending operations to complete. */
 const settledMs = 240_000
+/** The time after which a node no longer removes its copy of a network. It exceeds Docker's retries of a plugin. */
+const staleMs = 45_000
 
 const networks = ['net0', 'net1', 'net2', 'net3']
 const services = ['svc0', 'svc1', 'svc2', 'svc3']
@@ -217,6 +220,25 @@ async function flows(): Promise<readonly string[]> {
   return found
 }
 
+/**
+ * A node can keep its copy of a network that the Swarm has removed, with the overlay driver too (docker/cli#5015).
+ * Only a restart of Docker removes the copy. The agents must then remove their objects as for any other network.
+ */
+async function removeStaleNetworks(t: ExecutionContext): Promise<void> {
+  for (const index of swarm.engines.keys()) await waitUntilHealthy(index, 'after the operations')
+  await swarm.clearWorkloads(settledMs)
+  for (const [index, engine] of swarm.engines.entries()) {
+    const errors = await lasting(staleMs, async () => {
+      const ids = (await engine.mustDocker(...listNetworks)).match(/\S+/g)
+      return ids === null ? [] : [(await engine.docker('network', 'rm', ...ids)).stderr]
+    })
+    if (!errors.some((error) => /network \w+ not found/.test(error))) continue
+    t.log(`m${index + 1} has kept a removed network, so its Docker is restarted: ${errors}`)
+    await deaths['Docker is restarted'](engine)
+    await waitUntilHealthy(index, 'after the restart for a removed network')
+  }
+}
+
 async function assertNothingIsLeft(t: ExecutionContext): Promise<void> {
   for (const index of swarm.engines.keys()) await waitUntilHealthy(index, 'before the removal')
   await swarm.clear(settledMs)
@@ -246,6 +268,7 @@ test.serial(`nothing is left after random operations and faults (seed ${seed})`,
   t.log(`${done.length} of ${reports.length} operations done`)
   t.log(reports.flatMap(({ line }) => (line.includes(': docker ') ? [] : line)).join('; '))
   t.not(done.length, 0)
+  await removeStaleNetworks(t)
   await assertNothingIsLeft(t)
   await assertServes(t)
   await assertNothingIsLeft(t)
