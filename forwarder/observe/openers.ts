@@ -25,20 +25,41 @@ export const byCreation = (a: Entry, b: Entry): number => a.generation - b.gener
 export class Openers {
   /** The entries by the `nameOf` of their requests. */
   readonly #entries = new Map<string, Entry>()
+  /** The later entries with the same request, such as those of a container that has taken over an address. */
+  readonly #successors = new Map<string, Set<Entry>>()
   readonly #names = new Map<Entry, readonly string[]>()
 
-  /** Replaces the requests of an entry. The earliest entry keeps a request that several have in common. */
+  /** Replaces the requests of an entry. The earliest entry stands for a request that several have in common. */
   set(entry: Entry, requests: readonly Tuple[]): void {
-    this.delete(entry)
     const names = requests.map(nameOf)
+    for (const name of this.#names.get(entry) ?? [])
+      if (!names.includes(name)) this.#release(name, entry)
     this.#names.set(entry, names)
-    for (const name of names) if (!this.#entries.has(name)) this.#entries.set(name, entry)
+    for (const name of names) {
+      const first = this.#entries.get(name)
+      if (first === undefined) this.#entries.set(name, entry)
+      else if (first !== entry)
+        this.#successors.set(name, (this.#successors.get(name) ?? new Set()).add(entry))
+    }
   }
 
   delete(entry: Entry): void {
-    for (const name of this.#names.get(entry) ?? [])
-      if (this.#entries.get(name) === entry) this.#entries.delete(name)
+    for (const name of this.#names.get(entry) ?? []) this.#release(name, entry)
     this.#names.delete(entry)
+  }
+
+  #release(name: string, entry: Entry): void {
+    const successors = this.#successors.get(name)
+    successors?.delete(entry)
+    if (this.#entries.get(name) === entry) {
+      const [next] = successors ?? []
+      if (next === undefined) this.#entries.delete(name)
+      else {
+        this.#entries.set(name, next)
+        successors?.delete(next)
+      }
+    }
+    if (successors?.size === 0) this.#successors.delete(name)
   }
 
   /** Returns whether the packets of an entry are replies. Only a request creates a TCP or ICMP entry. */

@@ -234,6 +234,21 @@ function hostWithSilentServer() {
 
 const deniedReply = { src: '10.0.0.2', dst: '10.0.0.1', port: 53, isReply: true }
 
+test('a denied reply is recognized after the eviction of an earlier client with that address', (t) => {
+  const { world, sensor, traffic, seeUdp, denyReply } = hostWithSilentServer()
+  seeUdp(2, 1, 39_999, 53)
+  traffic.step()
+  for (const kind of ['binding', 'endpoint', 'port'] as const) world.remove(kind, 'p2')
+  world.put(...container(2, 'next'))
+  const vport = world.datapath.ports().find(({ name }) => name === 'i2')?.number
+  sensor.see('next', keyOf(packet(2, 1, 17, 'udp(src=40000,dst=53)'), vport))
+  traffic.step()
+  world.wait(3 * limits.departedMs)
+  t.deepEqual([...sensor.entries.keys()], ['next'])
+  denyReply()
+  t.like(world.forwarder.takeDenials(), [deniedReply])
+})
+
 test('a denied reply is recognized if its time is before that of its request', (t) => {
   const { world, seeUdp, denyReply } = hostWithSilentServer()
   seeUdp(2, 1, 40_000, 53)
