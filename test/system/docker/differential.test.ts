@@ -274,7 +274,15 @@ function flowErrors(
     const isBalanced = outcome.address === balancer?.address || outcome.port === balancer?.hostPort
     // A connection to a container's own address stays inside it. Another tenant's container can have that address too.
     const isLocal = replies[0] === source.name && path.ways[0]?.steps.length === 0
-    const own = lines.filter((line) => isOf(outcome, line) && (!isLocal || line.to === source.name))
+    const matching = lines.filter(
+      (line) => isOf(outcome, line) && (!isLocal || line.to === source.name),
+    )
+    // A denied connection to the VIP is listed with its member. A client on two networks can have sent it from its
+    // other address, so that it has a line of its own.
+    const sender = /^request: \S+ (\S+) ->/m.exec(path.text)?.[1]
+    const isThroughVip = (line: FlowLine) =>
+      line.verdict === 'refused' && isToMember(line) && line.src !== sender
+    const own = matching.length > 1 ? matching.filter((line) => !isThroughVip(line)) : matching
     if (!isBalanced && own.some((line) => contradictsPolicy(line, path)))
       return [`flows has ${JSON.stringify(own)} for ${describe(outcome)}`]
     // The lines of a container in observe mode are aggregated like denials.
@@ -302,7 +310,7 @@ function flowErrors(
           (verdicts.join() === 'passed' && isReplyUnseen(outcome))
     return isRight || (isUnsent && verdicts.length === 0)
       ? []
-      : [`flows has [${verdicts}] for ${describe(outcome)}`]
+      : [`flows has ${JSON.stringify(matching)} for ${describe(outcome)}`]
   })
   const clients = new Set(outcomes.map(({ source }) => source.name))
   const ours = new Set(
