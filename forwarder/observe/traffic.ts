@@ -173,20 +173,24 @@ export class Traffic {
 
   /** Takes over the entries of the previous agent, which has reported all but the queued ones. */
   adopt(): void {
-    const { sensor } = this.#dependencies
+    const { sensor, now } = this.#dependencies
     for (let left = limits.known; left > 0; left--) {
       const id = sensor?.takeChanged()
       if (id === undefined) break
       this.#muted.set(id, 0)
     }
     const entries = [...(sensor?.list() ?? [])].sort(byCreation)
+    const requeueMs = sensor?.requeueMs ?? 0
+    const mutedUntilMs = now() + requeueMs
     for (const seen of entries) {
       const known = this.#add(seen)
       // The number of unreported packets is unknown, but a queued entry has at least one.
       known.packets = seen.packets - Number(this.#muted.has(seen.id))
       known.connections = seen.connections
     }
-    this.#emptyMs = this.#dependencies.now()
+    // The sensor may just have announced a recently used entry to the previous agent.
+    for (const seen of entries) if (seen.idleMs < requeueMs) this.#readQueued(seen, mutedUntilMs)
+    this.#emptyMs = now()
   }
 
   /** Follows the containers that have a policy. Call it for every batch, after `prepareChange`. */

@@ -189,6 +189,16 @@ test('a port that gets the vport and the address of an earlier one has its own d
   t.like(world.forwarder.takeDenials(), [{ from: 'next', packets: 1 }])
 })
 
+test('the next agent reports packets that the sensor does not announce again', (t) => {
+  const { world, sensor, traffic, see } = hostOf()
+  see(2, 443)
+  traffic.step()
+  world.restart()
+  see(2, 443)
+  world.wait(sensor.requeueMs + 1_000)
+  t.like(world.forwarder.traffic.take(true), [{ packets: 1, route: { from: 'p2' } }])
+})
+
 test('the entries of a removed container are evicted, without a loss', (t) => {
   const { world, sensor, traffic, see } = hostOf()
   for (const from of [2, 3]) see(from, 443)
