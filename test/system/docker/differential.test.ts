@@ -281,7 +281,7 @@ function flowErrors(
     // other address, so that it has a line of its own.
     const sender = /^request: \S+ (\S+) ->/m.exec(path.text)?.[1]
     const isThroughVip = (line: FlowLine) =>
-      line.verdict === 'refused' && isToMember(line) && line.src !== sender
+      sender !== undefined && line.src !== sender && line.verdict === 'refused' && isToMember(line)
     const own = matching.length > 1 ? matching.filter((line) => !isThroughVip(line)) : matching
     if (!isBalanced && own.some((line) => contradictsPolicy(line, path)))
       return [`flows has ${JSON.stringify(own)} for ${describe(outcome)}`]
@@ -471,7 +471,12 @@ async function compare(
     await setup.remove()
     disagreements += errors.length
     if (errors.length > 0)
-      t.log(`round ${round}`, setup.log.join('\n'), errors.slice(0, 20).join('\n\n'))
+      t.log(
+        `round ${round}`,
+        setup.log.join('\n'),
+        errors.slice(0, 20).join('\n\n'),
+        ...engines.map((one) => one.log('node')),
+      )
   }
   t.log(`seed ${seed}: ${pairs.size} pairs`, Object.fromEntries(counts))
   t.is(disagreements, 0)

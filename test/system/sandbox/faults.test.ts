@@ -48,6 +48,7 @@ test.serial("another container's flood leaves a report complete and exact", asyn
   const [quiet, loud] = [await world.report('quiet'), await world.report('noisy')]
   await world.must('touch stop')
   t.log(`the flood had ${(await flooding).stdout.trim()} datagrams`)
+  t.log('the notes of the report:', quiet.notes)
   // A resolver repeats its query if the flood delays the answer.
   const lines = linesOf(quiet).map((line) => line.replace(/\d+ lookups/, 'lookups'))
   t.deepEqual(lines, [
