@@ -15,7 +15,7 @@ export interface ForwarderStatus extends DeliveryCounters, FlowCounters {
   readonly flows: number
   /** The number of those flows that were installed before their first packet. */
   readonly preparedFlows: number
-  /** Whether some flows are still missing after a change, so that their traffic needs the agent for now. */
+  /** Whether the agent is still preparing flows after a change. Flows beyond a bound are a problem instead. */
   readonly isPreparing: boolean
   readonly flowLimit: number
   readonly masks: number

@@ -188,7 +188,7 @@ export class Traffic {
       known.packets = seen.packets - Number(this.#muted.has(seen.id))
       known.connections = seen.connections
     }
-    // The sensor may just have announced a recently used entry to the previous agent.
+    // The sensor does not announce an entry again soon after it has announced it to the previous agent.
     for (const seen of entries) if (seen.idleMs < requeueMs) this.#readQueued(seen, mutedUntilMs)
     this.#emptyMs = now()
   }
