@@ -26,6 +26,7 @@ import { Learning } from './learning.ts'
 import { LostUpcalls } from './lost-upcalls.ts'
 import { Meters } from './meters.ts'
 import type { Denial } from './observe/denials.ts'
+import { handleLastUpcalls } from './observe/last-upcalls.ts'
 import {
   type RoundTrip,
   type RoundTripSettings,
@@ -252,6 +253,7 @@ export class Forwarder {
 
   /** Applies a batch from the store, and removes the flows that depend on the changes. */
   apply(batch: ChangeBatch): void {
+    this.#finishUpcalls(batch.changes.flatMap(({ id, value }) => (value === undefined ? id : [])))
     if (this.#isSettled) this.traffic.prepareChange(batch.changes)
     this.traffic.follow(batch.changes)
     const { tags, bindings, changes } = this.topology.apply(batch)
@@ -347,15 +349,28 @@ export class Forwarder {
   }
 
   /** Processes up to `budget` upcalls without blocking, and returns their number. */
-  round(budget: number): number {
+  round(budget: number, receive = this.#receive): number {
     this.#roundMs = this.#now()
     try {
-      const handled = this.#datapath.receive(budget, this.#receive)
+      const handled = this.#datapath.receive(budget, receive)
       if (handled > 0) this.#states.flush()
       return handled
     } finally {
       this.#roundMs = 0
     }
+  }
+
+  /** Handles the waiting upcalls of the local ports among `ids`, which are about to lose their vports. */
+  #finishUpcalls(ids: readonly string[]): void {
+    if (!this.#isSettled) return
+    const vports = new Set(ids.flatMap((id) => this.topology.ports.get(id)?.vport || []))
+    const unfinished = handleLastUpcalls(vports, (budget, observe) =>
+      this.round(budget, (upcall) => {
+        observe(upcall)
+        this.#receive(upcall)
+      }),
+    )
+    for (const vport of unfinished) this.traffic.noteLoss(this.topology.portOf(vport)?.id ?? '')
   }
 
   /** Installs some of the flows whose packets have not arrived yet. Returns whether there are more. */
@@ -450,7 +465,7 @@ export class Forwarder {
   handleNewLink(): void {
     // The last connections of a removed interface can be simulated only while it has a vport.
     if (this.#isSettled) this.traffic.prepareLinkChange()
-    this.#follow(this.#vports.check())
+    this.#follow(this.#vports.check((ports) => this.#finishUpcalls(ports)))
     this.#follow(this.#vports.retry())
   }
 

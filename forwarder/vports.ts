@@ -89,15 +89,16 @@ export class Vports {
     for (const [id, { vport }] of this.#plugs) this.#sharing.putActive(id, vport !== 0)
   }
 
-  /** Detects vports whose interface was removed. */
-  check(): Tag[] {
+  /** Detects vports whose interface was removed. `beforeLoss` receives their ports while they still have them. */
+  check(beforeLoss: (ports: readonly string[]) => void): Tag[] {
     const ports = this.#datapath.ports()
     if (ports === this.#checked) return []
     this.#checked = ports
     const present = new Set(ports.map(({ number }) => number))
+    const lost = [...this.#plugs].filter(([, { vport }]) => vport !== 0 && !present.has(vport))
+    beforeLoss(lost.map(([id]) => id))
     const tags: Tag[] = []
-    for (const [id, plug] of this.#plugs)
-      if (plug.vport !== 0 && !present.has(plug.vport)) this.#lose(id, plug, tags)
+    for (const [id, plug] of lost) this.#lose(id, plug, tags)
     return tags
   }
 

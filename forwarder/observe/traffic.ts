@@ -212,7 +212,7 @@ export class Traffic {
     // An endpoint, its port and its binding have the same id.
     const ports = new Set(changes.map(({ id }) => id).filter((id) => this.#recorded.has(id)))
     if (ports.size > 0 && this.catchUpWith(ports, limits.finalSteps))
-      for (const port of ports) if (this.#waiting.has(port)) this.#lose(port)
+      for (const port of ports) if (this.#waiting.has(port)) this.noteLoss(port)
     // A suggestion must also have all connections to a short-lived container.
     if (!changes.some(({ kind, id }) => kind === 'endpoint' && this.#observed.has(id))) this.step()
     else if (this.#catchUp(true)) this.#skippedMs = this.#dependencies.now()
@@ -265,7 +265,8 @@ export class Traffic {
       if (this.#recorded.has(port)) this.#losses.add(port)
   }
 
-  #lose(port: string): void {
+  /** Notes that some traffic of a port was not recorded. */
+  noteLoss(port: string): void {
     this.#skippedMs = this.#dependencies.now()
     if (this.#recorded.has(port)) this.#losses.add(port)
   }
@@ -387,7 +388,7 @@ export class Traffic {
       // Packets from outside have no sender that the operator could stop.
       if (topology.ports.get(known.from)?.kind === 'bridge')
         this.#overQuota.note(known.from, lastMs)
-      this.#lose(known.from)
+      this.noteLoss(known.from)
       return
     }
     if (known.unreported !== undefined) return
@@ -491,7 +492,7 @@ export class Traffic {
     this.#openers.delete(known)
     this.#leaveUnsimulated(known)
     const queue = this.#waiting.get(known.from)
-    if (queue?.delete(known) === true) this.#lose(known.from)
+    if (queue?.delete(known) === true) this.noteLoss(known.from)
     if (queue?.size === 0) this.#waiting.delete(known.from)
   }
 
@@ -512,7 +513,7 @@ export class Traffic {
     const frame = composeFrame(key)
     // The vport of the sender has gone, so the connection cannot be simulated any more.
     const isMissed = this.#observed.size > 0 || this.#recorded.has(known.from)
-    if (isFirst && from === '' && tunnelId(key) === 0 && isMissed) this.#lose(known.from)
+    if (isFirst && from === '' && tunnelId(key) === 0 && isMissed) this.noteLoss(known.from)
     // The number of the vport may belong to another port by now.
     if (known.from !== '' && from !== known.from) return undefined
     const walk = (isReply: boolean): Simulation => {

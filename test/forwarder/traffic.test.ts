@@ -2,6 +2,7 @@
 import test from 'ava'
 import type { SeenTraffic, Sensor } from '../../datapath/datapath.ts'
 import { limits as denialLimits } from '../../forwarder/observe/denials.ts'
+import { limits as lastUpcallLimits } from '../../forwarder/observe/last-upcalls.ts'
 import { limits } from '../../forwarder/observe/traffic.ts'
 import { frame } from '../packet/frame.ts'
 import { keyOf, put, World } from './world.ts'
@@ -162,6 +163,33 @@ test('the last connections and denials of a port are read before it is removed',
   t.deepEqual(egressOf('p3'), ['443 x2'])
   t.like(world.forwarder.takeDenials(), [{ from: 'p3', packets: 2 }])
 })
+
+for (const [what, remove] of Object.entries({
+  binding: (world: World) => world.remove('binding', 'p3'),
+  interface: (world: World) => {
+    world.datapath.loseInterface('i3')
+    world.forwarder.handleNewLink()
+  },
+})) {
+  test(`an upcall that still waits when its ${what} is removed is recorded`, (t) => {
+    const { world, traffic } = hostOf()
+    for (let at = 0; at < 300; at++) world.datapath.inject('i2', syn(2, 20_000 + at))
+    world.datapath.inject('i3', syn(3, 20_000))
+    remove(world)
+    world.wait(1_000)
+    const denials = world.forwarder.takeDenials().filter(({ from }) => from === 'p3')
+    t.like(denials, [{ port: 20_000, packets: 1 }])
+    t.deepEqual(traffic.takeCoverage().losses, [])
+  })
+
+  test(`too many upcalls that wait when their ${what} is removed are a loss`, (t) => {
+    const { world, traffic } = hostOf()
+    const count = lastUpcallLimits.rounds * lastUpcallLimits.perRound + 1
+    for (let at = 0; at < count; at++) world.datapath.inject('i3', syn(3, 20_000 + at))
+    remove(world)
+    t.deepEqual(traffic.takeCoverage().losses, ['p3'])
+  })
+}
 
 test("a port's denials are counted while other ports fill the shared tables", (t) => {
   const count = denialLimits.flows / denialLimits.perPort + 4
