@@ -7,6 +7,8 @@ import { bindDatagrams, bindSocket } from './sockets.ts'
 export const ports = { tcp: [80, 81], udp: 81 } as const
 
 export class Responder {
+  /** The reason for which the last TCP connection to each `address port` got no reply. */
+  readonly failures = new Map<string, string>()
   readonly #path: string
   readonly #closers: (() => void)[] = []
 
@@ -44,7 +46,13 @@ export class Responder {
     if (protocol === 'tcp') {
       const options = { fd: bindSocket(this.#path, 'tcp', any, 0), manualStart: true }
       const client = new Socket(options).on('error', () => {}).connect({ host: address, port })
-      return firstOf(once(client, 'data', { signal })).finally(() => client.destroy())
+      const [reply, startMs] = [once(client, 'data', { signal }), performance.now()]
+      reply.catch(({ code }) => {
+        const state = `${client.connecting ? 'before' : 'after'} the handshake`
+        const ms = Math.round(performance.now() - startMs)
+        this.failures.set(`${address} ${port}`, `${code} in ${ms} ms, ${state}`)
+      })
+      return firstOf(reply).finally(() => client.destroy())
     }
     const client = await this.#datagrams(any, 0)
     // A connected socket accepts only replies from the address and port to which it has sent.

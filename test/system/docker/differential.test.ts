@@ -359,7 +359,9 @@ function isReplyUnseen({ path: { typedVerdict }, protocol }: Outcome): boolean {
 }
 
 function describe({ source, to, protocol, port, address, replies, path }: Outcome): string {
-  const seen = [...new Set(replies)].map((reply) => reply ?? 'no reply').join(', ')
+  const reason = protocol === 'tcp' ? source.sockets.failures.get(`${address} ${port}`) : undefined
+  const failure = reason === undefined ? 'no reply' : `no reply (${reason})`
+  const seen = [...new Set(replies)].map((reply) => reply ?? failure).join(', ')
   return `${source.name}@m${source.host} -> ${to} (${address}) ${protocol} ${port}: ${seen}; ${path.text}`
 }
 
