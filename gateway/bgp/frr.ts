@@ -112,8 +112,12 @@ class Frr implements RoutingDaemon {
   async apply(config: SpeakerConfig): Promise<void> {
     const isRunning = names.every((name) => this.#pid(name) !== undefined)
     if (isRunning && (await this.#update(config))) return
-    this.#write({ config })
+    // Until the restart has succeeded, the next agent cannot know which configuration the daemon has.
+    this.#applied = undefined
+    rmSync(this.#path('applied.json'), { force: true })
+    this.#writeFiles(config)
     await this.#restart(isRunning)
+    this.#writeApplied({ config })
     this.#applied = { config }
   }
 
@@ -168,7 +172,8 @@ class Frr implements RoutingDaemon {
     if (commands === undefined) return false
     // If the agent exits during the change, the next one repeats it. A restart of bgpd would end all sessions.
     this.#applied = undefined
-    this.#write({ config: desired, previous: current })
+    this.#writeFiles(desired)
+    this.#writeApplied({ config: desired, previous: current })
     try {
       await this.#configure(commands, mayBeRefused)
     } catch (error) {
@@ -244,7 +249,8 @@ class Frr implements RoutingDaemon {
     throw new RoutingDaemonError('NOT_STARTED', `FRR's user frr cannot enter ${closed}; ${help}`)
   }
 
-  #write(applied: Applied): void {
+  /** Writes the files that the daemons read when they start. */
+  #writeFiles(config: SpeakerConfig): void {
     const { folder } = this.#settings
     const { uid, gid } = frrUser()
     // The user frr must be able to traverse the parent directory.
@@ -254,7 +260,7 @@ class Frr implements RoutingDaemon {
     const files = {
       'zebra.conf': 'no zebra nexthop kernel enable\n',
       'bfdd.conf': bfddFile,
-      'bgpd.conf': renderFile(applied.config),
+      'bgpd.conf': renderFile(config),
     }
     for (const [file, text] of Object.entries(files)) {
       const path = this.#path(file)
@@ -263,7 +269,6 @@ class Frr implements RoutingDaemon {
       chownSync(`${path}.new`, uid, gid)
       renameSync(`${path}.new`, path)
     }
-    this.#writeApplied(applied)
   }
 
   #writeApplied({ config, previous }: Applied): void {

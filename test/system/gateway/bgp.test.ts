@@ -260,6 +260,25 @@ test.serial('the next agent finishes a change that a crash has interrupted', asy
   }
 })
 
+test.serial('the next agent repeats a restart of the daemon that has not happened', async (t) => {
+  await twoUplinks()
+  const [router] = await idsOf('router?name=edge')
+  const running = () =>
+    stage.sh(`vtysh --vty_socket ${stage.dir}/run/bgp/* -d bgpd -c 'show running-config'`)
+  t.teardown(async () => {
+    await stage.ask('PATCH', `/v1/router/${router}`, { asn: 100 })
+    await twoUplinks()
+  })
+  // The agent does not stop a daemon that could not start again.
+  await stage.sh(`chmod o-x ${stage.dir}/run/bgp`)
+  await stage.ask('PATCH', `/v1/router/${router}`, { asn: 64999 })
+  await waitFor('the change', () => stage.sh(`cat ${stage.dir}/run/bgp/*/bgpd.conf`), /bgp 64999/)
+  await stage.stopAgent('KILL')
+  await stage.sh(`chmod o+x ${stage.dir}/run/bgp`)
+  await stage.startAgent()
+  await eventually(t, running, /router bgp 64999/)
+})
+
 test.serial('a dead daemon is restarted, and the repair is recorded', async (t) => {
   await twoUplinks()
   await stage.sh(`kill -KILL $(cat ${stage.dir}/run/bgp/*/bgpd.pid)`)
