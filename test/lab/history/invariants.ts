@@ -141,7 +141,7 @@ export class Invariants {
   async checkPreparation({ name, engine }: Machine): Promise<void> {
     const findings = await lasting(recoveryMs, async () => {
       const isPreparing = (await engine.status()).forwarding?.forwarder?.isPreparing
-      return isPreparing ? [`recovery: ${name} is still preparing flows`] : []
+      return isPreparing === false ? [] : [`recovery: ${name} has not prepared its flows`]
     })
     for (const finding of findings) this.violations.add(finding)
   }
