@@ -150,7 +150,7 @@ export const clusterEvents = {
   },
   async 'backup-and-restore'(scene) {
     const { world, machine, random } = scene
-    await must(machine.engine, 'cluster', 'backup', '/run/backup.json')
+    await must(machine.engine, 'cluster', 'backup', '--force', '/run/backup.json')
     // Containers do not return to the time of the backup.
     await events[choose(random, ['docker-restart', 'scale', 'down-and-up', 'edit-lists'])](scene)
     await must(machine.engine, 'cluster', 'restore', '--force', '/run/backup.json')
