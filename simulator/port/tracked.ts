@@ -109,8 +109,9 @@ export function judgeTracked(
   }
   seeOpening(sim)
   const { inPort } = context.frame
-  const isRefused =
-    forward === 'reject' && inPort !== undefined && mayReject(sim) && getsErrors(sim, inPort)
+  // A request that fails an earlier check never gets here, so that check decides whether it is rejected.
+  const rejects = forward === 'reject' && sim.check === undefined
+  const isRefused = rejects && inPort !== undefined && mayReject(sim) && getsErrors(sim, inPort)
   if (isRefused) sim.prepareRejection(inPort, 'rule-reject')
   sim.steps?.push({ code: 'replies-only' })
   sim.connect({ kind: 'checkReply', zone, mark, isRefused })

@@ -191,6 +191,39 @@ for (const [what, remove] of Object.entries({
   })
 }
 
+test('a request that its sender drops is recorded, although its receiver would reject it', (t) => {
+  const { world, seeUdp } = hostOf()
+  const isReply = { flow: { is: 'return' } } as const
+  const chain = (id: string, kind: 'accept' | 'drop' | 'reject') => [
+    put('chain', { id }),
+    put('rule', {
+      id: `${id}-replies`,
+      chain: id,
+      position: 1,
+      condition: isReply,
+      action: { kind: 'accept' },
+    }),
+    put('rule', { id: `${id}-rest`, chain: id, position: 2, action: { kind } }),
+  ]
+  const filter = (n: number, inboundChain: string, outboundChain: string) => {
+    const stations = [{ mac: mac(n), addresses: [`10.0.0.${n}`] }]
+    const port = { id: `p${n}`, kind: 'bridge', bridge: 'b', adminUp: true } as const
+    return put('port', { ...port, stations, inboundChain, outboundChain })
+  }
+  world.put(
+    ...(['accept', 'drop', 'reject'] as const).flatMap((kind) => chain(kind, kind)),
+    filter(1, 'accept', 'reject'),
+    filter(2, 'drop', 'accept'),
+  )
+  const send = (from: number, to: number, src: number, dst: number) =>
+    world.send(`i${from}`, packet(from, to, 17, `udp(src=${src},dst=${dst})`)).length
+  // The request then matches the flow of this reply, and causes no upcall.
+  t.deepEqual([send(1, 2, 4000, 53), send(2, 1, 53, 4000), send(2, 1, 5000, 81)], [1, 1, 0])
+  seeUdp(2, 1, 5000, 81)
+  world.wait(1_000)
+  t.like(world.forwarder.takeDenials(), [{ from: 'p2', port: 81, by: 'drop-rest', packets: 1 }])
+})
+
 test("a port's denials are counted while other ports fill the shared tables", (t) => {
   const count = denialLimits.flows / denialLimits.perPort + 4
   const { world, traffic } = hostOf(count)
