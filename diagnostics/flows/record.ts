@@ -39,6 +39,8 @@ export const limits = {
   lossMs: 60_000,
   /** The time by which a report of a connection's later leg can be newer than that of its first leg. */
   laterLegMs: 6_000,
+  /** The same for a denied SYN-ACK. Linux repeats it for 31 seconds, even if the client has given up. */
+  synAckMs: 40_000,
 } as const
 
 /** The dependencies of the record. */
@@ -117,13 +119,15 @@ export class TrafficRecord {
   addDenials(denials: readonly Denial[]): void {
     this.#enqueue(denials, (denial, naming) => {
       const { from, src, dst, port } = denial
-      this.#add(describeDenial(naming, denial), legOf(from, src, dst, port), denial)
+      const lateMs = denial.isSynAck === true ? limits.synAckMs : limits.laterLegMs
+      if (!this.#isLaterLeg(legOf(from, src, dst, port), denial.lastMs, lateMs))
+        this.#add(describeDenial(naming, denial), denial)
     })
   }
 
   addLookups(lookups: readonly DeniedLookup[]): void {
     this.#enqueue(lookups, (lookup, naming) =>
-      this.#add(describeLookup(naming, lookup), '', { ...lookup, packets: lookup.queries }),
+      this.#add(describeLookup(naming, lookup), { ...lookup, packets: lookup.queries }),
     )
   }
 
@@ -132,7 +136,7 @@ export class TrafficRecord {
       const known = await this.#describe(connection, naming)
       if (known === undefined || isDoctorsFlow(known.line)) return
       for (const leg of known.laterLegs) this.#laterLegs.set(leg, connection.lastMs)
-      this.#add(known.line, known.leg, connection)
+      if (!this.#isLaterLeg(known.leg, connection.lastMs)) this.#add(known.line, connection)
     })
   }
 
@@ -197,9 +201,12 @@ export class TrafficRecord {
     return known
   }
 
-  #add(line: Description, leg: string, { packets, firstMs, lastMs }: Omit<Connection, 'id'>): void {
-    // A connection to a published port crosses the datapath twice, and its first leg has the line.
-    if (lastMs <= (this.#laterLegs.peek(leg) ?? 0) + limits.laterLegMs) return
+  /** A connection to a published port crosses the datapath twice, and its first leg has the line. */
+  #isLaterLeg(leg: string, lastMs: number, lateMs: number = limits.laterLegMs): boolean {
+    return lastMs <= (this.#laterLegs.peek(leg) ?? 0) + lateMs
+  }
+
+  #add(line: Description, { packets, firstMs, lastMs }: Omit<Connection, 'id'>): void {
     const flow = {
       ...line,
       packets,

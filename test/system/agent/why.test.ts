@@ -1,7 +1,9 @@
 /** Troubleshooting on one Docker host: a single command finds the cause of each common connectivity fault. */
 
+import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
-import { Engine, image, outsideAddress } from '../../lab/engine.ts'
+import type { FlowLine } from '../../../diagnostics/flows/history.ts'
+import { Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
 import { timers } from '../../lab/timers.ts'
 import { eventually } from '../../wait.ts'
 
@@ -131,6 +133,33 @@ test.serial('trace explains networks on different routers, and flows agrees', as
       exitCode('web', 'outside:443'),
     ]),
     [0, 1, 2, 3],
+  )
+})
+
+test.serial('a denied reply from a published port has one line in flows', async (t) => {
+  await engine.mustDocker('network', 'create', '-d', 'midonet', '--subnet', '10.34.0.0/24', 'far')
+  await engine.sleeper('mute', 'far', '-p', '8082:82')
+  t.teardown(async () => {
+    await engine.docker('rm', '-f', 'mute')
+    await engine.docker('network', 'rm', 'far')
+  })
+  await engine.mustDocker('exec', '-d', 'mute', 'nc', '-l', '-p', '82')
+  const format = '{{.NetworkSettings.Networks.far.EndpointID}}'
+  const id = (await engine.mustDocker('inspect', '-f', format, 'mute')).trim()
+  const rule = { condition: { protocol: { is: 6 } }, action: { kind: 'drop' } }
+  await engine.put(
+    ['chain', { id: 'mute' }],
+    ['rule', { id: 'mute', chain: 'mute', position: 1, ...rule }],
+  )
+  const operations = [{ op: 'patch', kind: 'port', id, value: { inboundChain: 'mute' } }]
+  await engine.post('/v1/transaction', { operations })
+  await engine.exec('web', 'nc', '-w', '1', hostAddress, '8082')
+  // The server repeats its SYN-ACK after 1, 3 and 7 seconds, although the client has given up.
+  await sleep(8_500)
+  const { flows } = JSON.parse(await midonet('flows', '--json', '--to', 'mute'))
+  t.deepEqual(
+    flows.map(({ from, port, verdict }: FlowLine) => [from, port, verdict]),
+    [['web', 8082, 'refused']],
   )
 })
 
