@@ -9,6 +9,7 @@ import type { Observation } from './observe/observation.ts'
 import { observationsMax } from './observe/observations.ts'
 import type { Observer } from './observe/observer.ts'
 import { suggestionOf } from './observe/suggest.ts'
+import { findSelection } from './selection.ts'
 import { listPolicies, type ShowDependencies } from './show.ts'
 
 /** The dependencies of the handlers. */
@@ -54,17 +55,11 @@ export function policyHandlers(dependencies: PolicyDependencies): PolicySource {
 }
 
 /** Explains why a network has no observation. */
-function describeMissing({ reader, hostId, observer, names }: PolicyDependencies, name: string) {
+function describeMissing(dependencies: PolicyDependencies, name: string): string {
+  const { reader, hostId, observer, names } = dependencies
   const networks = reader.list('network')
   const bridges = networks.flatMap(({ id, bridge }) => (names.get(id) === name ? bridge : []))
-  if (bridges.length === 0) {
-    const observed = observer.observations.list().map(({ network }) => network)
-    const known = [...observed, ...networks.flatMap(({ id }) => names.get(id) ?? [])]
-    // Compose puts the project's name before the key of a network.
-    const similar = known.find((one) => one.endsWith(`_${name}`)) ?? closest(name, known)
-    const hint = similar ? `did you mean ${similar}?` : 'midonet status lists the networks'
-    return `no network is named ${name}; ${hint}`
-  }
+  if (bridges.length === 0) return describeOtherName(dependencies, name)
   const hosts = reader
     .list('endpoint')
     .filter(({ policy }) => policy?.observes === true)
@@ -83,4 +78,24 @@ function describeMissing({ reader, hostId, observer, names }: PolicyDependencies
     `no container on ${name} has run in observe mode; set the option ${policyOptionNames.observe}=true on the ` +
     `network, add "dns: ${dnsProxyAddress}" to each service, and recreate them`
   )
+}
+
+/** Explains what to do about a name that no network has. */
+function describeOtherName(dependencies: PolicyDependencies, name: string): string {
+  const { reader, observer, names } = dependencies
+  const observed = observer.observations.list().map(({ network }) => network)
+  const existing = reader.list('network').flatMap(({ id }) => names.get(id) ?? [])
+  const selection = findSelection(reader, names, name)
+  const attached = new Set(selection?.endpoints.map(({ network }) => names.get(network)))
+  const own = [...new Set(existing)].filter((one) => attached.has(one)).sort()
+  const [first] = own
+  if (selection !== undefined && first !== undefined)
+    return selection.kind === 'project' && !own.some((one) => observed.includes(one))
+      ? describeMissing(dependencies, first)
+      : `${name} is a ${selection.kind}; specify a network: ${own.join(', ')}`
+  const known = [...observed, ...existing]
+  // Compose puts the project's name before the key of a network.
+  const similar = known.find((one) => one.endsWith(`_${name}`)) ?? closest(name, known)
+  const hint = similar ? `did you mean ${similar}?` : 'midonet status lists the networks'
+  return `no network is named ${name}; ${hint}`
 }

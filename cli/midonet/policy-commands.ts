@@ -3,9 +3,11 @@
 import type { Command } from 'commander'
 import type { PolicyInForce, Suggestion } from '../../api/policy.ts'
 import type { Client } from '../client.ts'
+import { CliError } from '../error.ts'
 import { type AgentOptions, agentCommand, printJson, withAgent } from './agent-command.ts'
 import { addStoredListCommands } from './policy-lists.ts'
 import { formatPolicies, formatSuggestion, withoutReplicas } from './policy-view.ts'
+import { resolveName } from './resolve.ts'
 import { compactWidth, printText, type WideOption, withWide } from './terminal.ts'
 
 interface PolicyOptions extends AgentOptions, WideOption {
@@ -60,30 +62,48 @@ export function addPolicyCommands(program: Command): void {
 
   agentCommand('reset', policy)
     .description('Discard the observed traffic of a network; the lists in force do not change')
-    .argument('<network>', 'The name of the network, which need not exist any more')
-    .action(async (network: string, options: PolicyOptions) => {
-      const result = await withAgent(options, (client) =>
-        client.call('POST', '/policy/reset', { network }),
-      )
-      if (options.json === true) printJson(result)
-      else console.log(`discarded the observed traffic of ${network}`)
+    .argument('<network>', 'A network or project, which need not exist any more')
+    .action(async (name: string, options: PolicyOptions) => {
+      const { results, isProject } = await withAgent(options, (client) => reset(client, name))
+      if (options.json === true) return printJson(isProject ? results : results[0])
+      for (const { network } of results) console.log(`discarded the observed traffic of ${network}`)
     })
 }
 
 /** Returns the suggestion for a network, or those for the networks of a Compose project. */
 async function suggest(client: Client, name: string) {
+  const own = await suggestionsOfProject(client, name)
+  const isProject = own.length > 0
+  return { suggestions: isProject ? own : [await readSuggestion(client, name)], isProject }
+}
+
+/** Discards the observation of a network, or those of the networks of a Compose project. */
+async function reset(client: Client, name: string) {
+  const discard = async (network: string) =>
+    (await client.call('POST', '/policy/reset', { network })) as { readonly network: string }
+  try {
+    return { results: [await discard(name)], isProject: false }
+  } catch (error) {
+    if (!(error instanceof CliError) || error.cause !== 'NOT_FOUND') throw error
+    const own = await suggestionsOfProject(client, name)
+    // A network takes precedence over a project of the same name, even if it has no observation.
+    if (own.length === 0 || (await resolveName(client, name)).kind === 'network') throw error
+    const results = await Promise.all(own.map(({ network }) => discard(network)))
+    return { results, isProject: true }
+  }
+}
+
+/** Finds a project by its observations, because they outlive its containers and networks. */
+async function suggestionsOfProject(client: Client, name: string): Promise<readonly Suggestion[]> {
   const observed = (await client.call('GET', '/policy/observed')) as readonly string[]
-  const read = async (network: string) =>
-    (await client.call(
-      'GET',
-      `/policy/suggestion?${new URLSearchParams({ network })}`,
-    )) as Suggestion
-  const candidates = observed.includes(name)
-    ? []
-    : observed.filter((one) => one.startsWith(`${name}_`))
+  if (observed.includes(name)) return []
+  const candidates = observed.filter((one) => one.startsWith(`${name}_`)).sort()
+  const suggestions = await Promise.all(candidates.map((one) => readSuggestion(client, one)))
   // The project `shop` does not own the networks of the project `shop_test`.
-  const own = (await Promise.all(candidates.sort().map(read))).filter(
-    ({ network, networkKey }) => network === `${name}_${networkKey}`,
-  )
-  return { suggestions: own.length > 0 ? own : [await read(name)], isProject: own.length > 0 }
+  return suggestions.filter(({ network, networkKey }) => network === `${name}_${networkKey}`)
+}
+
+async function readSuggestion(client: Client, network: string): Promise<Suggestion> {
+  const query = new URLSearchParams({ network })
+  return (await client.call('GET', `/policy/suggestion?${query}`)) as Suggestion
 }

@@ -3,11 +3,14 @@ import type { Selected } from '../../api/inspect-view.ts'
 import type { Client } from '../client.ts'
 import { CliError } from '../error.ts'
 
+interface Resolution {
+  readonly kind?: Selected['kind']
+  readonly containers: readonly string[]
+  readonly unknown?: string
+}
+
 /** Returns the containers that a name stands for, or the agent's message if it is unknown. @throws CliError */
-export async function resolveName(
-  client: Pick<Client, 'call'>,
-  name: string,
-): Promise<{ readonly containers: readonly string[]; readonly unknown?: string }> {
+export async function resolveName(client: Pick<Client, 'call'>, name: string): Promise<Resolution> {
   try {
     return (await client.call('GET', `/resolve?${new URLSearchParams({ name })}`)) as Selected
   } catch (error) {

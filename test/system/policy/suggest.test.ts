@@ -242,6 +242,47 @@ test.serial('a reset starts a new observation, and a killed agent is reported', 
   t.deepEqual(await listsOf('plain'), { box: ['none', 'example.com:80'] })
 })
 
+test.serial('suggest and reset take a project, and name the network of a service', async (t) => {
+  await start()
+  const error = async (...words: string[]) => (await engine.midonet('policy', ...words)).stderr
+  const observed = () => must(t, 'midonet completion words -- policy reset blog')
+  const file = `x-network: &network { driver: midonet, driver_opts: { org.midonet.observe: "$OBSERVE" } }
+services:
+  site: { image: busybox, command: sleep 600, dns: 169.254.0.53, networks: [front] }
+  cache: { image: busybox, command: sleep 600, dns: 169.254.0.53, networks: [back] }
+networks: { front: *network, back: *network }`
+  const compose = (project: string, observes: boolean, command: string) =>
+    must(t, `OBSERVE=${observes} docker compose -f blog.yaml -p ${project} ${command}`)
+  await must(t, `cat >blog.yaml <<'END'\n${file}\nEND`)
+
+  await compose('blog', false, 'up -d')
+  for (const command of ['suggest', 'reset']) {
+    t.regex(await error(command, 'blog'), /no container on blog_back has run in observe mode; set/)
+    t.regex(await error(command, 'site'), /site is a service; specify a network: blog_front\n/)
+    t.regex(await error(command, 'blog-cache-1'), /is a container; specify a network: blog_back\n/)
+  }
+  await compose('blog', false, 'down --timeout 0')
+
+  for (const project of ['blog', 'blog_test']) {
+    await compose(project, true, 'up -d')
+    await must(t, `docker exec ${project}-site-1 wget -qO- http://example.com`)
+    await compose(project, true, 'down --timeout 0')
+  }
+  t.regex(await must(t, 'midonet policy suggest blog'), /cache:.*site:.*example\.com:80/s)
+
+  // A command that means a network must not discard the observations of a project with the same name.
+  await must(t, 'docker network create -d midonet blog')
+  t.regex(await error('reset', 'blog'), /no container on blog has run in observe mode/)
+  await must(t, 'docker network rm blog')
+
+  t.deepEqual(await json('policy', 'reset', 'blog'), [
+    { network: 'blog_back' },
+    { network: 'blog_front' },
+  ])
+  t.deepEqual(await json('policy', 'reset', 'blog_test_back'), { network: 'blog_test_back' })
+  t.is(await observed(), 'blog_test_front\n')
+})
+
 test.serial(
   'a burst just before a container ends is recorded, and a larger one is reported',
   async (t) => {
