@@ -8,6 +8,7 @@
 
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
+import { randomUUID } from 'node:crypto'
 import { cpSync } from 'node:fs'
 import { waitFor } from '../../wait.ts'
 import { Engine } from '../engine.ts'
@@ -38,6 +39,11 @@ export class Cloud {
   readonly controller: Controller
   readonly services: Services
   readonly etcd: EtcdCluster
+  /**
+   * Whether a change resolves only when all datapaths have it. Neutron answers as soon as one agent has stored the
+   * change, so a test that sends a single packet right afterwards must set this. All agents must be running.
+   */
+  waitsForHosts = false
   readonly #hosts: Engine[] = []
 
   private constructor(controller: Controller, services: Services, etcd: EtcdCluster) {
@@ -120,7 +126,18 @@ ip -n hs-wan link set compute${index} master eth0 up`)
     })
     const text = await answer.text()
     assert(answer.ok, `${method} ${path}: ${answer.status} ${text}`)
+    if (this.waitsForHosts && method !== 'GET') await this.#waitForHosts()
     return text === '' ? undefined : Object.values(JSON.parse(text))[0]
+  }
+
+  /** An agent answers a write when its datapath has that commit, and therefore all earlier ones. */
+  async #waitForHosts(): Promise<void> {
+    for (const host of this.#hosts) {
+      const write = `curl -sS --fail-with-body --unix-socket /run/midonet/agent.sock -X PUT \
+--json '{"name":"barrier-${randomUUID()}"}' http://agent/v1/chain/barrier`
+      const { code, stdout, stderr } = await host.run('sh', '-c', write)
+      assert.equal(code, 0, stdout + stderr)
+    }
   }
 
   list(path: string): Promise<Resource[]> {

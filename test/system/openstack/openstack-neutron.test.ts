@@ -21,6 +21,7 @@ const unfiltered = { port_security_enabled: false, security_groups: [] }
 test.before(async (t) => {
   t.timeout(25 * 60_000)
   cloud = await Cloud.open(1)
+  cloud.waitsForHosts = true
   await cloud.controller.sh(manual('Create networks'))
   ids.public = (await cloud.named('networks', 'public')).id
   ids.red = (await cloud.named('networks', 'red')).id

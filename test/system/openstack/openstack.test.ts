@@ -20,6 +20,7 @@ const ids = { public: '', red: '', blue: '', edge: '', group: '', floating: '' }
 test.before(async (t) => {
   t.timeout(25 * 60_000)
   cloud = await Cloud.open()
+  cloud.waitsForHosts = true
   await cloud.controller.sh(manual('Create networks'))
   ids.public = (await cloud.named('networks', 'public')).id
   ids.red = (await cloud.named('networks', 'red')).id
@@ -237,12 +238,14 @@ test.serial(
     await expose()
     const { id } = await cloud.create('security-groups', { name: 'stateless', stateful: false })
     await cloud.update('ports', three.port.id, { security_groups: [id] })
-    t.true(await three.isBlocked('10.1.0.11'))
+    t.teardown(async () => {
+      await cloud.update('ports', three.port.id, { security_groups: [ids.group] })
+    })
+    t.true(await three.isBlocked('10.1.0.11'), 'a reply passed without a rule')
     const friends = await cloud.create('address-groups', { addresses: ['10.1.0.11/32'] })
     await allow({ remote_address_group_id: friends.id }, id)
-    t.true(await three.reaches('10.1.0.11'))
-    t.true(await three.isBlocked('10.1.0.12'))
-    await cloud.update('ports', three.port.id, { security_groups: [ids.group] })
+    t.true(await three.reaches('10.1.0.11'), 'the reply from the address group was lost')
+    t.true(await three.isBlocked('10.1.0.12'), 'a reply from outside the address group passed')
   },
 )
 
