@@ -149,11 +149,16 @@ export class Migration {
     if (hasGrown) this.toDatapath()
   }
 
-  /** Moves a port's connections to flow state, because another host is requesting them. */
+  /** Puts a port's connections into flow state for its new host, whose request can arrive before the store's change. */
   leave(port: string): void {
-    if (!this.#dependencies.topology.bindings.has(port)) return
+    const { bindings, ports } = this.#dependencies.topology
+    if (!bindings.has(port)) return
     this.#leaving.add(port)
     this.followLocalEndpoints()
+    // The port's chains use the datapath's entries for as long as it is bound here.
+    const zone = ports.get(port)?.zone
+    if (zone !== undefined && this.#placement.tracked.has(zone))
+      this.#copyToFlowState(new Set([zone]))
   }
 
   /** Marks a port that has moved here. Until `settle`, the datapath would treat its connections as new. */
@@ -274,6 +279,12 @@ export class Migration {
   }
 
   #toFlowState(left: ReadonlySet<Zone>): void {
+    for (const connection of this.#copyToFlowState(left))
+      this.#dependencies.connections.remove(connection)
+  }
+
+  /** Returns the datapath's connections that flow state now replaces. */
+  #copyToFlowState(left: ReadonlySet<Zone>): readonly TrackedConnection[] {
     const { connections, topology, now } = this.#dependencies
     const entries: StateEntry[] = []
     const placed: Placed[] = []
@@ -298,7 +309,7 @@ export class Migration {
       this.#share(entry)
     }
     this.#dependencies.invalidate(tags)
-    for (const connection of moved) connections.remove(connection)
+    return moved
   }
 
   /** Replicates a migrated entry, because no other host can derive the member that the datapath selected. */

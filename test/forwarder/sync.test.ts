@@ -210,8 +210,26 @@ test('connections follow a port that moves to another host', (t) => {
   ])
 })
 
-for (const isUnbound of [false, true])
-  test(`the connections of a port's chain move with the port${isUnbound ? ', also after unbinding' : ''}`, (t) => {
+function moveUnnoticedBy(world: Cluster, host: string): void {
+  world.disconnect(host)
+  world.bind('in1', 'h3')
+  world.run(20)
+  world.reconnect(host)
+}
+
+const moves: Record<string, (world: Cluster) => void> = {
+  directly: (world) => world.bind('in1', 'h3'),
+  'after an unbinding': (world) => {
+    world.remove('binding', 'in1')
+    world.run(500)
+    world.put(put('binding', { id: 'in1', host: 'h3', interface: 'in1', tunnelKey: 99 }))
+  },
+  'before its previous host is notified': (world) => moveUnnoticedBy(world, 'h1'),
+  'before its new host is notified': (world) => moveUnnoticedBy(world, 'h3'),
+}
+
+for (const [how, move] of Object.entries(moves))
+  test(`the connections of a port's chain follow a port that moves ${how}`, (t) => {
     const world = cluster([
       put('chain', { id: 'guard' }),
       put('rule', {
@@ -239,11 +257,7 @@ for (const isUnbound of [false, true])
     const replyText = `${server}:80 > ${inside}:4000`
     t.deepEqual(seen(world, 'up2', back('up2', 4000, synAck, inside)), [`h1 in1: ${replyText}`])
     t.is(world.host('h2').forwarder.status().connections, 0)
-    if (isUnbound) {
-      world.remove('binding', 'in1')
-      world.run(500)
-      world.put(put('binding', { id: 'in1', host: 'h3', interface: 'in1', tunnelKey: 99 }))
-    } else world.bind('in1', 'h3')
+    move(world)
     t.deepEqual(seen(world, 'up2', back('up2', 4000, ack, inside), 100), [`h3 in1: ${replyText}`])
   })
 
