@@ -84,9 +84,9 @@ function createFloating(floating_ip_address: string, port_id?: unknown): Promise
   })
 }
 
-async function hostOf(port: string): Promise<unknown> {
-  const binding = (await cloud.host(0).objects('binding')).find(({ id }) => id === port)
-  return (await cloud.host(0).objects('host')).find(({ id }) => id === binding?.host)?.name
+async function hostOf(port: string, asked = cloud.host(0)): Promise<unknown> {
+  const binding = (await asked.objects('binding')).find(({ id }) => id === port)
+  return (await asked.objects('host')).find(({ id }) => id === binding?.host)?.name
 }
 
 /** nova plugs the three machines, and they start. Returns nova's log. */
@@ -493,9 +493,14 @@ test.serial(
     t.notRegex(await nova(cloud, 1, 'plug', one.port), /ERROR/)
     t.true(await two.reaches('10.1.0.11'), 'on the source')
     t.is(await hostOf(one.port.id), 'compute0')
+    // A busy source gets the target's request for the connections before the store's change.
+    await cloud.host(0).signalAgent('STOP')
+    t.teardown(() => cloud.host(0).signalAgent('CONT'))
     await one.runOn(cloud.host(1))
     await one.sh('busybox arping -U -c 1 -I eth0 10.1.0.11')
     // The target host takes the port after it has seen that frame.
+    await eventually(t, () => hostOf(one.port.id, cloud.host(1)), 'compute1')
+    await cloud.host(0).signalAgent('CONT')
     await eventually(t, () => hostOf(one.port.id), 'compute1')
     t.true(await two.reaches('10.1.0.11'), 'on the target')
     await wan.sh(`touch /run/netns/moved-${one.tap}`)
