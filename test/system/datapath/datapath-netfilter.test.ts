@@ -146,6 +146,17 @@ const anyForgery = fc.record({
   error: fc.integer({ min: 2 ** 25, max: 2 ** 32 - 2 ** 25 }),
 })
 
+/**
+ * Returns whether a forged segment separates a real reset from its sender's unacknowledged data. Netfilter compares
+ * such a reset only with the last segment, so it can keep a connection that the receiver has closed.
+ */
+function isDetachedReset(steps: readonly Step[], at: number): boolean {
+  const { way, kind, error } = steps[at] ?? {}
+  if (error || (kind !== 'reset' && kind !== 'refusal') || !steps[at - 1]?.error) return false
+  const last = steps.slice(0, at).findLast((one) => !one.error)
+  return last?.way === way && Boolean(last?.size)
+}
+
 test.serial(`TCP has netfilter's verdicts, states and timeouts (SEED=${seed})`, (t) => {
   t.timeout(600_000)
   const seen = new Set<string>()
@@ -170,6 +181,8 @@ test.serial(`TCP has netfilter's verdicts, states and timeouts (SEED=${seed})`, 
         // Netfilter deletes a connection that is reset before any reply; we keep it for 10 s.
         if (!error && all[at - 1]?.kind === 'syn')
           expected.state = expected.state.replace('none', 'reset 10')
+        if (isDetachedReset(all, at))
+          expected.state = expected.state.replace('established 432000', 'reset 10')
         if (JSON.stringify(got) !== JSON.stringify([expected, expected]))
           throw new Error(`step ${at} of ${JSON.stringify({ all, expected, got })}`)
         seen.add(expected.state)
