@@ -12,6 +12,9 @@ const directionsOf: Readonly<Record<string, Direction>> = {
 }
 const listNames = Object.keys(directionsOf)
 
+/** The commands that run at once. A process for each entry of a long list would leave the agents no CPU time. */
+const commandsMax = 8
+
 /** Draws entries that mean the same on every network, in one spelling each. */
 function drawEntries({ world: { application }, random }: Scene, name: string): readonly string[] {
   const network = choose(random, application.networks)
@@ -65,10 +68,13 @@ function addEntries(scene: Scene): Command {
   const added = name === undefined ? [] : drawEntries(scene, name)
   if (name === undefined || added.length === 0) return setList(scene)
   const all = [...new Set([...(entries ?? []), ...added])]
-  // Each entry has its own command, and they run at once.
-  const add = (entry: string) => policy(scene, ['add', name, entry])
+  // The commands run at once, and none may lose the entries of another.
+  const parts = Array.from({ length: Math.min(commandsMax, added.length) }, (_, part) =>
+    added.filter((_, at) => at % commandsMax === part),
+  )
+  const add = (part: readonly string[]) => policy(scene, ['add', name, ...part])
   return change(scene, name, all, async () => {
-    for (const result of await Promise.allSettled(added.map(add)))
+    for (const result of await Promise.allSettled(parts.map(add)))
       if (result.status === 'rejected') throw result.reason
   })
 }
