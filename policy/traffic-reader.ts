@@ -1,6 +1,6 @@
 /** The reading of the connections that the forwarder has not reported by itself yet. */
 import type { WorkerSupervisor } from '../agent/worker/supervisor.ts'
-import type { Coverage } from '../forwarder/observe/traffic.ts'
+import { type Coverage, limits as trafficLimits } from '../forwarder/observe/traffic.ts'
 import { Emitter } from '../runtime/emitter.ts'
 import { hasCode } from '../text/error.ts'
 
@@ -33,7 +33,7 @@ export class TrafficReader {
   /** Reads the backlog. `hasMore` is set if it was too long. @throws ForwardingError */
   async read() {
     for (let reads = 1; ; reads++) {
-      const state = await this.#readOnce(undefined)
+      const { state } = await this.#readOnce(undefined)
       await Promise.all(this.#queues.map((settled) => settled()))
       if (!state.hasMore || reads === readsMax) return state
     }
@@ -41,8 +41,16 @@ export class TrafficReader {
 
   /** Reads the traffic of some ports, without waiting for the backlog of others. @throws ForwardingError */
   async readPorts(ports: readonly string[]): Promise<void> {
-    for (let reads = 0; reads < readsMax; reads++)
-      if (!(await this.#readOnce(ports)).hasMore) return
+    const incomplete = new Set<string>()
+    let remaining = ports
+    for (let reads = 1; reads <= readsMax; reads++) {
+      const { state, losses } = await this.#readOnce(remaining)
+      for (const port of losses) incomplete.add(port)
+      // The backlog of a flooding port never ends, and its report already says that it is incomplete.
+      if (reads >= trafficLimits.finalSteps)
+        remaining = remaining.filter((port) => !incomplete.has(port))
+      if (!state.hasMore || remaining.length === 0) return
+    }
   }
 
   async #readOnce(ports: readonly string[] | undefined) {
@@ -53,6 +61,6 @@ export class TrafficReader {
     this.#forwarding.connections.emit(connections)
     if (denials.length > 0) this.#forwarding.denials.emit(denials)
     this.coverage.emit(coverage)
-    return state
+    return { state, losses: coverage.losses }
   }
 }
