@@ -111,6 +111,9 @@ export function separateRouters(
 
 /** Returns the path that explains the verdict best: one that fails, or else one that is not fully checked. */
 export function decisivePath(paths: readonly Path[]): Path | undefined {
+  // The verdict for a whole pool must not say that the request is denied if one member receives it.
+  const delivered = paths.find(({ failure }) => failure?.code === 'reply-denied')
+  if (delivered !== undefined && paths.every(({ failure }) => failure)) return delivered
   return (
     paths.find(({ failure }) => failure) ??
     paths.find(({ unchecked }) => unchecked.length > 0) ??

@@ -1,0 +1,16 @@
+/** The verdict of a trace to a pool whose members fail in different ways. */
+import test from 'ava'
+import type { Path } from '../../diagnostics/trace/path.ts'
+import { verdictOf } from '../../diagnostics/trace/verdict.ts'
+
+function failing(code: 'request-denied' | 'reply-denied'): Path {
+  const cause = { code: 'policy', direction: 'ingress' } as const
+  return { legs: [], unchecked: [], failure: { code, cause } }
+}
+
+test('a request to a pool counts as denied only if no member receives it', (t) => {
+  const [denied, delivered] = [failing('request-denied'), failing('reply-denied')]
+  t.is(verdictOf([denied, delivered]).code, 'reply-denied')
+  t.is(verdictOf([delivered, denied]).code, 'reply-denied')
+  t.is(verdictOf([denied, denied]).code, 'request-denied')
+})
