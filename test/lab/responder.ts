@@ -47,8 +47,12 @@ export class Responder {
       const options = { fd: bindSocket(this.#path, 'tcp', any, 0), manualStart: true }
       const client = new Socket(options).on('error', () => {}).connect({ host: address, port })
       const [reply, startMs] = [once(client, 'data', { signal }), performance.now()]
+      // An error also clears `client.connecting`.
+      let state = 'before the handshake'
+      client.once('connect', () => {
+        state = 'after the handshake'
+      })
       reply.catch(({ code }) => {
-        const state = `${client.connecting ? 'before' : 'after'} the handshake`
         const ms = Math.round(performance.now() - startMs)
         this.failures.set(`${address} ${port}`, `${code} in ${ms} ms, ${state}`)
       })
