@@ -15,7 +15,7 @@ import type { Reader } from '../../topology/store/store.ts'
 import type { TraceDependencies } from '../trace/dependencies.ts'
 import { continueTrip, follow, hasKnownRoute } from '../trace/follow.ts'
 import type { AtPort, Path, PathFailure } from '../trace/path.ts'
-import { failureText, findReplyDenial, findRequestDenial } from '../trace/verdict.ts'
+import { decisivePath, failureText, findReplyDenial, findRequestDenial } from '../trace/verdict.ts'
 import { type DenyReason, findDenyReason, protocolName } from './deny-reason.ts'
 import type { FlowLine } from './history.ts'
 import type { PeerNames } from './peer-name.ts'
@@ -192,7 +192,7 @@ function commonFailure(paths: readonly Path[], protocol: number): PathFailure | 
   const failures = paths.map(({ failure }) =>
     failure?.code === 'reply-denied' && protocol !== protoTcp ? undefined : failure,
   )
-  return failures.includes(undefined) ? undefined : failures[0]
+  return failures.includes(undefined) ? undefined : decisivePath(paths)?.failure
 }
 
 function findFailure(
