@@ -28,11 +28,17 @@ import {
 } from '../../packet/key-fields.ts'
 import { isAdmitted } from '../balancer/balancer-policy.ts'
 import { sharesLink } from '../device/address.ts'
-import { isActive, placeTag, type VirtualBridge, type VirtualBridgePort } from '../device/device.ts'
+import {
+  type AddressEntry,
+  isActive,
+  placeTag,
+  type VirtualBridge,
+  type VirtualBridgePort,
+} from '../device/device.ts'
 import { ref } from '../explain/step.ts'
 import { noteNeighbor } from '../router/arp.ts'
 import { dhcpServerMac } from '../service/dhcp.ts'
-import { addressTag, macTag } from '../table/tag.ts'
+import { addressTag, linksTag, macTag } from '../table/tag.ts'
 import { isForLocalEndpointsOnly, isServedHere } from '../tunnel/vtep.ts'
 import { flood } from '../walk/outcome.ts'
 import type { Simulation } from '../walk/simulation.ts'
@@ -220,8 +226,7 @@ function noteAddress(sim: Simulation, ingress: VirtualBridgePort): void {
   const { work } = sim
   const { bridge } = ingress
   const address = ipSrc(work)
-  const entry = bridge.addresses.get(address | 0)
-  sim.tag(entry?.tag ?? addressTag(bridge.id, address))
+  const entry = findAddress(sim, bridge, address)
   sim.see(fields.arpSha)
   const mac = arpSha(work)
   const honest = isHonest(sim)
@@ -237,8 +242,7 @@ function replyToArp(
 ): VirtualBridgePort | typeof flood {
   const { work } = sim
   const address = ipDst(work)
-  const entry = bridge.addresses.get(address | 0)
-  sim.tag(entry?.tag ?? addressTag(bridge.id, address))
+  const entry = findAddress(sim, bridge, address)
   if (entry === undefined && bridge.dhcp?.servers.includes(address) === true) {
     sim.steps?.push({ code: 'dhcp-server-arp', bridge: ref(bridge) })
     sim.rewriteToArpReply(dhcpServerMac)
@@ -261,15 +265,49 @@ function replyToArp(
   return ingress
 }
 
+/**
+ * Returns whether the bridge itself replies to an ARP packet whose sender is not on the link. No other port
+ * receives such a request, and nothing is learned from it.
+ */
+export function isProxiedWithoutLearning(sim: Simulation, ingress: VirtualBridgePort): boolean {
+  const { work } = sim
+  const { bridge } = ingress
+  sim.seeVlan()
+  sim.seeEthDst()
+  sim.see(fields.arpOp)
+  if (ingress.vlan !== 0 || vlanTci(work) !== 0) return false
+  if (!isBroadcast(sim) || arpOp(work) !== arpRequest) return false
+  sim.see(fields.ipSrc)
+  if (findAddress(sim, bridge, ipSrc(work)) !== undefined) return false
+  sim.tag(linksTag(bridge.id))
+  for (const port of bridge.routerPorts) {
+    sim.tag(port.tag)
+    if (sharesLink(port, ipSrc(work))) return false
+  }
+  sim.see(fields.ipDst)
+  sim.see(fields.arpSha)
+  const target = findAddress(sim, bridge, ipDst(work))
+  return target !== undefined && target.mac !== arpSha(work)
+}
+
+/** Looks up an IPv4 address, and makes the flow depend on the result. */
+function findAddress(
+  sim: Simulation,
+  bridge: VirtualBridge,
+  address: number,
+): AddressEntry | undefined {
+  const entry = bridge.addresses.get(address | 0)
+  sim.tag(entry?.tag ?? addressTag(bridge.id, address))
+  return entry
+}
+
 /** Detects an endpoint that sends ARP requests with a new MAC address. */
 function noteRequester(sim: Simulation, ingress: VirtualBridgePort, mac: number): void {
   const { bridge } = ingress
   const address = ipSrc(sim.work)
   // The sender has no address yet and is probing for a free one (RFC 5227).
   if (address === 0) return
-  const own = bridge.addresses.get(address | 0)
-  sim.tag(own?.tag ?? addressTag(bridge.id, address))
-  noteOwnMac(sim, ingress, own, mac)
+  noteOwnMac(sim, ingress, findAddress(sim, bridge, address), mac)
 }
 
 /** Returns whether the ARP sender hardware address equals the Ethernet source. */

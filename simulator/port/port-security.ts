@@ -37,6 +37,7 @@ import {
   tpDst,
 } from '../../packet/key-fields.ts'
 import { isIngressChain } from '../../topology/policy/ids.ts'
+import { isProxiedWithoutLearning } from '../bridge/bridge.ts'
 import { isVipOf } from '../device/address.ts'
 import type { VirtualBridge, VirtualBridgePort } from '../device/device.ts'
 import type { Sources } from '../device/workload.ts'
@@ -110,7 +111,10 @@ function checkArp(sim: Simulation, port: VirtualBridgePort): Violation | undefin
   if (sources === undefined) return 'mac'
   const sender = ipSrc(work)
   // Sender 0.0.0.0 indicates an ARP probe (RFC 5227).
-  return sender === 0 || mayClaim(sim, port, sources, sender) ? undefined : 'address'
+  if (sender === 0 || mayClaim(sim, port, sources, sender)) return undefined
+  // Linux copies the sender from the newest packet that waits for the neighbor, which can have the address of
+  // another interface. Without a reply, the valid packets that wait for that neighbor would fail too.
+  return port.container !== undefined && isProxiedWithoutLearning(sim, port) ? undefined : 'address'
 }
 
 function checkIpv4(

@@ -150,6 +150,27 @@ function testExceptions(test: TestFn['serial'], open: Open): void {
     t.true(site.delivers(hostile, outside, ip(routed.ip, '192.0.2.9', 17, udp(5, 9))))
   })
 
+  test('an ARP request from an address of another link is answered, but never forwarded', async (t) => {
+    const site = await open((plan) => {
+      plan.network(2)
+      plan.group('web', only80)
+      plan.container(web, { groups: ['web'] })
+      for (const one of [hostile, routed]) plan.container(one)
+    })
+    const receivers = (sender: string, target: string, to = 'ff:ff:ff:ff:ff:ff', tags?: number[]) =>
+      site
+        .inject(web, build.ethernet(web.mac, to, build.arpRequest(web.mac, sender, target), tags))
+        .map(({ name }) => name)
+    for (const known of [gateway, hostile]) t.deepEqual(receivers(routed.ip, known.ip), [web.id])
+    for (const flooded of [db, web, routed]) t.deepEqual(receivers(routed.ip, flooded.ip), [])
+    t.deepEqual(receivers(routed.ip, hostile.ip, hostile.mac), [])
+    t.deepEqual(receivers(routed.ip, hostile.ip, undefined, [0x8100]), [])
+    for (const onLink of [hostile.ip, virtualIp]) t.deepEqual(receivers(onLink, gateway.ip), [])
+    t.false(site.delivers(web, hostile, ip(routed.ip, hostile.ip, 17, udp(5, 9))))
+    await site.change((plan) => plan.container(db))
+    t.deepEqual(receivers(routed.ip, db.ip), [web.id])
+  })
+
   test('a member uses its own and its allowed addresses, and no others', async (t) => {
     const site = await open((plan) => {
       plan.group('web', only80)

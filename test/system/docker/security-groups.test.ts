@@ -59,6 +59,21 @@ scenario('members of a security group accept only the traffic that it allows', a
   t.true(await engine.reaches('back', outsideAddress), 'replies are allowed')
 })
 
+scenario(
+  'a member stays connected while it sends from its address on another network',
+  async (t) => {
+    await network('side', '--internal', '--subnet', '10.2.0.0/24')
+    await engine.sleeper('dual', 'name=red,driver-opt=org.midonet.security-groups=web')
+    await engine.mustDocker('network', 'connect', '--ip', '10.2.0.5', 'side', 'dual')
+    // Linux takes the sender of an ARP request from the newest packet that waits for the neighbor.
+    const ping = ['ping', '-I', '10.2.0.5', '-i', '0.01', '-w', '20', '10.1.0.30']
+    await engine.mustDocker('exec', '-d', 'dual', ...ping)
+    const neighbors = async () => (await engine.exec('dual', 'cat', '/proc/net/arp')).stdout
+    await eventually(t, neighbors, /10\.1\.0\.30 /)
+    t.regex(await fetchFrom('dual', '10.1.0.30'), /^front sees 10\.1\.0\./)
+  },
+)
+
 scenario('trace names the security group that denies a connection', async (t) => {
   const verdict = async (from: string, to: string) => {
     const { stdout, stderr } = await engine.midonet('trace', from, to)
