@@ -20,6 +20,11 @@ import { ports, Responder } from '../../lab/responder.ts'
 import { waitFor } from '../../wait.ts'
 
 const size = { containers: 11, pairs: 2_000 }
+/**
+ * The connections to a pool in which some members fail. Each needs several upcalls, which compete with the traces.
+ * On a busy machine, a burst of all of them would delay the other probes beyond their timeout.
+ */
+const poolAttempts = { atOnce: 8, most: 40 }
 const [hostAddress6, outsideAddress6] = ['2001:db8::1', '2001:db8::2']
 const servicesOfContainers = [
   ['tcp', ports.tcp[0]],
@@ -164,13 +169,13 @@ async function run(probe: Probe): Promise<Outcome> {
         ? to
         : undefined
       : source.sockets.probe(protocol, dialed, port, withinMs)
-  const attempts = path.result === 'intermittent' ? 40 : 1
-  return {
-    ...probe,
-    path,
-    address,
-    replies: await Promise.all(Array.from({ length: attempts }, attempt)),
-  }
+  const { atOnce, most } = path.result === 'intermittent' ? poolAttempts : { atOnce: 1, most: 1 }
+  const replies: (string | undefined)[] = []
+  const outcome = { ...probe, path, address, replies }
+  // The member is chosen at random, so one batch may miss the members that work or those that fail.
+  do replies.push(...(await Promise.all(Array.from({ length: atOnce }, attempt))))
+  while (replies.length < most && !agreesWithTrace(outcome))
+  return outcome
 }
 
 /**
