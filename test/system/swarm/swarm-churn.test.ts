@@ -184,6 +184,22 @@ async function disturb(random: Random): Promise<Report> {
   return { done: true, line: `m${index + 1}: ${what}`, error: '' }
 }
 
+/**
+ * SwarmKit's orchestrator in Docker 20.10 can panic while it removes the tasks of a service. Starts such a daemon
+ * again, as systemd would. Any other crash fails the test.
+ */
+async function restartAfterPanic(): Promise<Report[]> {
+  const reports: Report[] = []
+  for (const [index, engine] of swarm.engines.entries()) {
+    if (!engine.log('dockerd').includes('orchestrator.SetServiceTasksRemove')) continue
+    await engine.run('rm', '-f', '/run/docker.pid')
+    await engine.startDocker()
+    await waitUntilHealthy(index, 'after a panic of SwarmKit')
+    reports.push({ done: true, line: `m${index + 1}: SwarmKit has panicked`, error: '' })
+  }
+  return reports
+}
+
 /** Waits until a machine is in the Swarm and has an agent that is ready. */
 async function waitUntilHealthy(index: number, when: string): Promise<void> {
   const engine = swarm.machine(index)
@@ -206,6 +222,7 @@ async function churn(random: Random, reports: Report[]): Promise<void> {
     const seeds = Array.from({ length: width }, () => randomOf(random.below(2 ** 31)))
     const death = round % disturbEvery === 0 ? [disturb(randomOf(random.below(2 ** 31)))] : []
     reports.push(...(await Promise.all([...seeds.map(operate), ...death])))
+    reports.push(...(await restartAfterPanic()))
   }
 }
 
