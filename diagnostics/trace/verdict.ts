@@ -111,8 +111,13 @@ export function separateRouters(
 
 /** Returns the path that explains the verdict best: one that fails, or else one that is not fully checked. */
 export function decisivePath(paths: readonly Path[]): Path | undefined {
-  // The verdict for a whole pool must not say that the request is denied if one member receives it.
-  const delivered = paths.find(({ failure }) => failure?.code === 'reply-denied')
+  // The verdict for a whole pool must not say that the network denies the request if one member receives it.
+  const delivered =
+    paths.find(({ failure }) => failure?.code === 'reply-denied') ??
+    paths.find(
+      ({ failure }) =>
+        failure?.code === 'request-denied' && failure.cause.code === 'container-drops',
+    )
   if (delivered !== undefined && paths.every(({ failure }) => failure)) return delivered
   return (
     paths.find(({ failure }) => failure) ??

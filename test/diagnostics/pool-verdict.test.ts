@@ -14,3 +14,11 @@ test('a request to a pool counts as denied only if no member receives it', (t) =
   t.is(verdictOf([delivered, denied]).code, 'reply-denied')
   t.is(verdictOf([denied, denied]).code, 'request-denied')
 })
+
+test('the verdict of a failing pool names a member whose kernel drops the request', (t) => {
+  const denied = failing('request-denied')
+  const cause = { code: 'container-drops', port: 'web', src: '10.0.1.2' } as const
+  const dropped = { ...denied, failure: { code: 'request-denied', cause } } as const
+  t.deepEqual(verdictOf([denied, dropped]), dropped.failure)
+  t.deepEqual(verdictOf([dropped, denied]), dropped.failure)
+})

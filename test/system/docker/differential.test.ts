@@ -357,6 +357,9 @@ function contradictsPolicy(
 function isReplyUnseen({ path: { typedVerdict }, protocol }: Outcome): boolean {
   if (typedVerdict.code === 'partly-checked')
     return typedVerdict.unchecked.some(({ code }) => code === 'container-routes')
+  // The network has delivered a datagram that the server's kernel drops.
+  if (typedVerdict.code === 'request-denied')
+    return protocol !== 'tcp' && typedVerdict.cause.code === 'container-drops'
   return (
     typedVerdict.code === 'reply-denied' &&
     (protocol !== 'tcp' || typedVerdict.cause.code === 'address-resolution')
