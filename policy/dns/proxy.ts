@@ -124,6 +124,11 @@ export class DnsProxy implements Lookups {
           address,
         ),
       report: (query) => this.queries.emit(query),
+      onTimeout: (id) =>
+        scope.warn(
+          `a lookup of container ${displayName(id, dependencies.names)} failed, because its addresses were not ` +
+            'allowed in time; look for a flood with midonet flows, or give the agent more CPU time',
+        ),
     }
     const isLinkLost = () => this.#namespace !== undefined && links.find(linkName)?.up !== true
     this.#loop = scope.loop({

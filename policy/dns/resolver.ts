@@ -29,8 +29,13 @@ import type { Upstream } from './upstream.ts'
 export const limits = {
   /** Further queries get SERVFAIL. Each needs a socket. */
   inFlight: 256,
-  /** The time for which an answer waits for its addresses to be allowed. */
-  confirmMs: 1_000,
+  /**
+   * The time for which an answer waits for its addresses to be allowed. The C library waits as long, and an earlier
+   * SERVFAIL would end a lookup that can still succeed.
+   */
+  confirmMs: 5_000,
+  /** The same in observe mode, which then sends the answer anyway. */
+  observedConfirmMs: 1_000,
   /** The CNAME targets that are remembered, and the shortest time for which each is. */
   aliases: 1_024,
   aliasMs: 5_000,
@@ -51,6 +56,8 @@ export interface ResolverDependencies {
   readonly addresses: Pick<ResolvedAddresses, 'add'>
   localityOf(address: string): Locality
   report(query: JudgedQuery): void
+  /** Called when a lookup fails because its addresses were not allowed in time. */
+  onTimeout(endpoint: string): void
 }
 
 /** The resolver of one endpoint. */
@@ -158,9 +165,13 @@ export class Resolver {
     })
     const opened = addresses.add(this.#endpoint, name, grants)
     if (opened === true) return true
-    const confirmed = orAfter(limits.confirmMs, opened, false)
     // Observe mode denies nothing.
-    return confirmed.then((isOpen) => isOpen || this.#otherwise === 'observed')
+    if (this.#otherwise === 'observed')
+      return orAfter(limits.observedConfirmMs, opened, false).then(() => true)
+    return orAfter(limits.confirmMs, opened, undefined).then((isOpen) => {
+      if (isOpen === undefined) this.#dependencies.onTimeout(this.#endpoint)
+      return isOpen === true
+    })
   }
 
   #rememberAliases(patterns: readonly string[], { aliases }: Answer): void {

@@ -3,6 +3,7 @@
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import dns from 'dns-packet'
 import type { Grant } from '../../policy/dns/addresses.ts'
@@ -35,6 +36,7 @@ async function start(t: ExecutionContext, list: string, observes = false) {
   t.teardown(() => upstream.close())
   const opened: string[] = []
   const judged: JudgedQuery[] = []
+  const late: string[] = []
   const confirmation: { result: true | Promise<boolean> } = { result: true }
   const add = (_endpoint: string, _name: string, grants: readonly Grant[]) => {
     opened.push(...grants.filter(({ groups }) => groups.length > 0).map(({ address }) => address))
@@ -47,11 +49,12 @@ async function start(t: ExecutionContext, list: string, observes = false) {
     localityOf: (address: string) =>
       address === '44.9.9.9' ? ('host' as const) : ('remote' as const),
     report: (query: JudgedQuery) => void judged.push(query),
+    onTimeout: (endpoint: string) => void late.push(endpoint),
   }
   const resolver = new Resolver(world, 'e', { egress: parseList(list, 'egress'), observes }, 1500)
   const ask = async (name: string, type?: dns.RecordType) =>
     summarize((await resolver.respond(queryFor(name, type), 'udp')) ?? Buffer.alloc(0))
-  return { upstream, resolver, ask, opened, judged, confirmation }
+  return { upstream, resolver, ask, opened, judged, late, confirmation }
 }
 
 test('a wildcard matches any depth, but neither its apex nor a longer label', async (t) => {
@@ -100,6 +103,30 @@ test('the answer waits for the datapath, and fails if the addresses cannot be op
   t.deepEqual(events, ['opened', 'NOERROR'])
   confirmation.result = Promise.resolve(false)
   t.like(await ask('api.example.com'), { rcode: 'SERVFAIL', addresses: [] })
+})
+
+test('a lookup succeeds if a busy worker opens its addresses while the client still waits', async (t) => {
+  const { ask, confirmation, late, opened } = await start(t, 'api.example.com')
+  confirmation.result = (async () => {
+    while (opened.length === 0) await sleep(20)
+    return sleep(1_500, true)
+  })()
+  t.like(await ask('api.example.com'), { rcode: 'NOERROR', addresses: ['44.1.0.1'] })
+  t.deepEqual(late, [])
+})
+
+test('a lookup whose addresses are not opened in time fails and is reported', async (t) => {
+  const { ask, confirmation, late } = await start(t, 'api.example.com')
+  confirmation.result = new Promise(() => {})
+  t.like(await ask('api.example.com'), { rcode: 'SERVFAIL', addresses: [] })
+  t.deepEqual(late, ['e'])
+})
+
+test('observe mode answers although the addresses are not opened in time', async (t) => {
+  const { ask, confirmation, late } = await start(t, 'api.example.com', true)
+  confirmation.result = new Promise(() => {})
+  t.deepEqual((await ask('api.example.com')).addresses, ['44.1.0.1'])
+  t.deepEqual(late, [])
 })
 
 test('observe mode resolves an unlisted name and reports it', async (t) => {

@@ -42,9 +42,10 @@ test.serial("another container's flood leaves a report complete and exact", asyn
   await eventually(t, () => world.must('ls'), /flooding/)
   const job = `for n in 1 2 3 4 5; do ${get}; wget -qO- http://44.1.0.1$n/; done
     ${attempt('44.1.0.3 443')}; wget -qO- http://telemetry.example.net/; true`
-  await world.must(
+  const result = await world.sh(
     `midonet run --allow packages.example.com:80 --allow 44.1.0.8/29:80 -- --name quiet busybox sh -c '${job}'`,
   )
+  t.like(result, { code: 0, stdout: 'outside\n'.repeat(10) }, result.stderr)
   const [quiet, loud] = [await world.report('quiet'), await world.report('noisy')]
   await world.must('touch stop')
   t.log(`the flood had ${(await flooding).stdout.trim()} datagrams`)
