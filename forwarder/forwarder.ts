@@ -465,7 +465,11 @@ export class Forwarder {
   handleNewLink(): void {
     // The last connections of a removed interface can be simulated only while it has a vport.
     if (this.#isSettled) this.traffic.prepareLinkChange()
-    this.#follow(this.#vports.check((ports) => this.#finishUpcalls(ports)))
+    const tags = this.#vports.check((ports) => {
+      this.#finishUpcalls(ports)
+      if (this.#isSettled) this.traffic.finishPorts(ports)
+    })
+    this.#follow(tags)
     this.#follow(this.#vports.retry())
   }
 

@@ -181,7 +181,6 @@ export class Traffic {
     }
     const entries = [...(sensor?.list() ?? [])].sort(byCreation)
     const requeueMs = sensor?.requeueMs ?? 0
-    const mutedUntilMs = now() + requeueMs
     for (const seen of entries) {
       const known = this.#add(seen)
       // The number of unreported packets is unknown, but a queued entry has at least one.
@@ -189,7 +188,7 @@ export class Traffic {
       known.connections = seen.connections
     }
     // The sensor does not announce an entry again soon after it has announced it to the previous agent.
-    for (const seen of entries) if (seen.idleMs < requeueMs) this.#readQueued(seen, mutedUntilMs)
+    for (const seen of entries) if (seen.idleMs < requeueMs) this.#readQueued(seen, requeueMs)
     this.#emptyMs = now()
   }
 
@@ -210,13 +209,18 @@ export class Traffic {
   /** Reads new entries while their ports and rules still exist. Call it before the topology changes. */
   prepareChange(changes: readonly Change[]): void {
     // An endpoint, its port and its binding have the same id.
-    const ports = new Set(changes.map(({ id }) => id).filter((id) => this.#recorded.has(id)))
-    if (ports.size > 0 && this.catchUpWith(ports, limits.finalSteps))
-      for (const port of ports) if (this.#waiting.has(port)) this.noteLoss(port)
+    this.finishPorts(changes.map(({ id }) => id))
     // A suggestion must also have all connections to a short-lived container.
     if (!changes.some(({ kind, id }) => kind === 'endpoint' && this.#observed.has(id))) this.step()
     else if (this.#catchUp(true)) this.#skippedMs = this.#dependencies.now()
     this.#changedMs = this.#dependencies.now()
+  }
+
+  /** Reads the last traffic of the containers with a policy among `ids`, before they change or lose their vports. */
+  finishPorts(ids: readonly string[]): void {
+    const ports = new Set(ids.filter((id) => this.#recorded.has(id)))
+    if (ports.size > 0 && this.catchUpWith(ports, limits.finalSteps))
+      for (const port of ports) if (this.#waiting.has(port)) this.noteLoss(port)
   }
 
   /** Reads new entries while their vports still exist. An interface can disappear before its endpoint does. */
@@ -312,7 +316,7 @@ export class Traffic {
       if (id === undefined) break
       const seen = sensor.read(id)
       if (seen === undefined) this.#loseAll()
-      else this.#readQueued(seen, nowMs + sensor.requeueMs)
+      else this.#readQueued(seen, sensor.requeueMs)
     }
     this.#taken += reads
     if (this.#taken >= sensor.capacity.changed) this.#readUnqueued(sensor, nowMs)
@@ -331,7 +335,7 @@ export class Traffic {
     // The kernel's LRU map starts to evict before it is full.
     const created = changed.filter(({ ageMs }) => ageMs <= nowMs - this.#emptyMs).length
     if (created >= sensor.capacity.entries / 2) this.#loseAll()
-    for (const seen of changed.sort(byCreation)) this.#readQueued(seen, nowMs + sensor.requeueMs)
+    for (const seen of changed.sort(byCreation)) this.#readQueued(seen, sensor.requeueMs)
   }
 
   /** An entry was evicted before it was read, and its port is unknown. It takes the quotas of many ports at once. */
@@ -340,10 +344,11 @@ export class Traffic {
     for (const port of this.#recorded) this.#losses.add(port)
   }
 
-  #readQueued(seen: SeenTraffic, mutedUntilMs: number): void {
+  #readQueued(seen: SeenTraffic, requeueMs: number): void {
     this.#read(seen)
     this.#muted.delete(seen.id)
-    this.#muted.set(seen.id, mutedUntilMs)
+    // The entry may have been queued after the caller began to read.
+    this.#muted.set(seen.id, this.#dependencies.now() + requeueMs)
   }
 
   /** Returns the reports since the last call. Unless `isDue` is set, it does so at most once a second. */

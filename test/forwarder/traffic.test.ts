@@ -182,6 +182,20 @@ for (const [what, remove] of Object.entries({
     t.deepEqual(traffic.takeCoverage().losses, [])
   })
 
+  test(`a connection between a change of the topology and the removal of its ${what} is counted`, (t) => {
+    const { world, traffic, see, egressOf } = hostOf()
+    see(3, 443)
+    world.wait(1_000)
+    t.deepEqual(egressOf('p3'), ['443 x1'])
+    world.put(put('chain', { id: 'unrelated' }))
+    world.wait(100)
+    see(3, 443)
+    remove(world)
+    world.remove('endpoint', 'p3')
+    t.deepEqual(egressOf('p3'), ['443 x1'])
+    t.deepEqual(traffic.takeCoverage().losses, [])
+  })
+
   test(`too many upcalls that wait when their ${what} is removed are a loss`, (t) => {
     const { world, traffic } = hostOf()
     const count = lastUpcallLimits.rounds * lastUpcallLimits.perRound + 1
@@ -258,6 +272,22 @@ test('the next agent reports packets that the sensor does not announce again', (
   see(2, 443)
   world.wait(sensor.requeueMs + 1_000)
   t.like(world.forwarder.traffic.take(true), [{ packets: 1, route: { from: 'p2' } }])
+})
+
+test('an entry that is queued during a slow read is followed until the sensor would announce it again', (t) => {
+  const { world, sensor, traffic, see, egressOf } = hostOf()
+  const { takeChanged } = sensor
+  sensor.takeChanged = () => {
+    sensor.takeChanged = takeChanged
+    world.nowMs += 2_000
+    see(3, 443)
+    return takeChanged()
+  }
+  traffic.step()
+  world.wait(sensor.requeueMs - 500)
+  see(3, 443)
+  world.wait(2_000)
+  t.deepEqual(egressOf('p3'), ['443 x1', '443 x1'])
 })
 
 test('the entries of a removed container are evicted, without a loss', (t) => {
