@@ -266,8 +266,8 @@ function replyToArp(
 }
 
 /**
- * Returns whether the bridge itself replies to an ARP packet whose sender is not on the link. No other port
- * receives such a request, and nothing is learned from it.
+ * Returns whether the bridge itself replies to an ARP packet whose sender is not on the link. The bridge neither
+ * forwards such a request nor learns from it. These conditions must imply those of `replyToArp`.
  */
 export function isProxiedWithoutLearning(sim: Simulation, ingress: VirtualBridgePort): boolean {
   const { work } = sim

@@ -186,7 +186,7 @@ async function disturb(random: Random): Promise<Report> {
 
 /**
  * SwarmKit's orchestrator in Docker 20.10 can panic while it removes the tasks of a service. Starts such a daemon
- * again, as systemd would. Any other crash fails the test.
+ * again, as systemd would. It leaves a daemon that has crashed for another reason stopped.
  */
 async function restartAfterPanic(): Promise<Report[]> {
   const reports: Report[] = []
