@@ -3,6 +3,7 @@
 import { readdirSync, readFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { project } from '../../packaging/project.ts'
+import { fixedSeed } from '../effort.ts'
 import { jobs as guest } from '../guest/jobs.ts'
 import { jobs as agent } from '../system/agent/jobs.ts'
 import { jobs as boot } from '../system/boot/jobs.ts'
@@ -55,6 +56,25 @@ export function hasLongForm(file: string): boolean {
 /** These wait for timeouts, which would delay the rest of their folder. */
 const waiting = ['topology/etcd-open', 'driver/server']
 
+/** The random cases of these folders take minutes, so `default` runs a tenth and `soaks` runs all of them. */
+const sampled = ['driver', 'forwarder', 'simulator', 'topology']
+
+function jobsOfGroup(name: string, files: readonly string[]): readonly Job[] {
+  const job: Job = { name: `unit/${name}`, files, shards: ['default'], isBundled: true }
+  if (!sampled.includes(name)) return [job]
+  return [
+    { ...job, env: { RUNS: process.env.RUNS ?? '0.1' } },
+    // The long forms, which use the seed of the run, have their own jobs.
+    {
+      ...job,
+      files: files.filter((file) => /\bscaled\(/.test(sourceOf(file))),
+      variant: 'fixed',
+      shards: ['soaks'],
+      env: { MIDONET_LONG: '0', SEED: `${fixedSeed}` },
+    },
+  ]
+}
+
 /** Most unit test files take longer to load than to run, so the files of a folder share a process. */
 function unitJobs(): readonly Job[] {
   const units = testFiles.filter(isUnit)
@@ -66,14 +86,7 @@ function unitJobs(): readonly Job[] {
     groups.set(name, [...(groups.get(name) ?? []), file])
   }
   return [
-    ...[...groups].map(
-      ([name, files]): Job => ({
-        name: `unit/${name}`,
-        files,
-        shards: ['default'],
-        isBundled: true,
-      }),
-    ),
+    ...[...groups].flatMap(([name, files]) => jobsOfGroup(name, files)),
     ...units
       .filter(hasLongForm)
       .map((file): Job => ({ name: `unit/${file}`, files: [file], shards: ['soaks'] })),

@@ -14,15 +14,8 @@ export const jobs: readonly Job[] = [
   { files: filesOf('compose'), shards: ['versions'], needs: ['docker-sid'] },
   { files: filesOf('connections'), shards: ['soaks'] },
   { files: filesOf('differential'), shards: ['soaks'] },
-  // One job for all cases would be the longest of the default run.
-  { files: filesOf('docker-alike'), match: ['!containers:*'], shards: ['default'] },
-  {
-    files: filesOf('docker-alike'),
-    variant: 'containers',
-    match: ['containers:*'],
-    shards: ['versions'],
-  },
-  { files: filesOf('docker-hosts'), shards: ['default'] },
+  { files: filesOf('docker-alike'), shards: ['versions'] },
+  { files: filesOf('docker-hosts'), shards: ['versions'] },
   { files: filesOf('attach'), shards: ['faults'], needs: ['docker-sid', 'conda-compose'] },
   ...(['trixie', 'sid'] as const).map(
     (suite): Job => ({
