@@ -109,13 +109,13 @@ export function receivedBy(
     step &&
     [...balancers.vips()].find(({ members }) => members.some(({ id }) => id === step.member))
   const members = (vip?.members ?? []).slice(0, mostMembers)
+  // Hairpin SNAT may have hidden the client from the sampled member, but not from those on other networks.
+  const sources = [...new Set([received.src, sent.src])]
   return [
     received,
-    ...members.map(({ addressText, port }) => ({
-      ...received,
-      dst: addressText,
-      dstPort: port || received.dstPort,
-    })),
+    ...members.flatMap(({ addressText: dst, port }) =>
+      sources.map((src) => ({ ...received, src, dst, dstPort: port || received.dstPort })),
+    ),
   ]
 }
 
