@@ -235,6 +235,9 @@ function agreesWithTrace({ path, replies, servers, protocol }: Outcome): boolean
     ['separate-routers', 'not-routed'].includes(typedVerdict.cause.code)
   )
     return true
+  // A probe for another tenant's address makes the router broadcast an ARP request. Linux takes the router's MAC
+  // address from it, so a tenant's container can then send although its own ARP requests are denied.
+  if (/ARP is denied: .* outside 10\.90\.0\.0\/24/.test(path.verdict)) return true
   if (result === 'unreachable') return !replies.some(isMeant)
   if (typedVerdict.code === 'some-members-fail')
     return (
@@ -287,7 +290,8 @@ function flowErrors(
     const sender = /^request: \S+ (\S+) ->/m.exec(path.text)?.[1]
     const isThroughVip = (line: FlowLine) =>
       sender !== undefined && line.src !== sender && line.verdict === 'refused' && isToMember(line)
-    const own = matching.length > 1 ? matching.filter((line) => !isThroughVip(line)) : matching
+    const isOther = (line: FlowLine) => isThroughVip(line) || isMisroutedEchoReply(line)
+    const own = matching.length > 1 ? matching.filter((line) => !isOther(line)) : matching
     if (!isBalanced && own.some((line) => contradictsPolicy(line, path)))
       return [`flows has ${JSON.stringify(own)} for ${describe(outcome)}`]
     // The lines of a container in observe mode are aggregated like denials.
@@ -326,8 +330,7 @@ function flowErrors(
       ours.has(line.from) &&
       line.src !== '' &&
       !['arp', 'dns'].includes(line.protocol) &&
-      // A container on two networks can send an echo reply through the wrong one, which is really denied.
-      !(line.protocol.startsWith('icmp') && line.causeCode === 'container-spoofed-address') &&
+      !isMisroutedEchoReply(line) &&
       !outcomes.some((one) => isOf(one, line)) &&
       !(line.verdict !== 'passed' && isToMember(line)),
   )
@@ -335,6 +338,11 @@ function flowErrors(
     ...wrong,
     ...invented.map((line) => `flows has a connection that was not made: ${JSON.stringify(line)}`),
   ]
+}
+
+/** A container on two networks can send an echo reply through the wrong one, which is really denied. */
+function isMisroutedEchoReply({ protocol, causeCode }: FlowLine): boolean {
+  return protocol.startsWith('icmp') && causeCode === 'container-spoofed-address'
 }
 
 function isSeparate({ path: { typedVerdict } }: Outcome): boolean {
