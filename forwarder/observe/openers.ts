@@ -9,6 +9,7 @@
 import type { SeenTraffic } from '../../datapath/datapath.ts'
 import { protoIcmp, protoIcmpv6, protoTcp } from '../../packet/extract.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
+import type { VirtualVip } from '../../simulator/device/balancer.ts'
 import type { Denial } from './denials.ts'
 import type { Tuple } from './one-way.ts'
 import type { RoundTrip } from './round-trip.ts'
@@ -108,15 +109,27 @@ export function receivedBy(
   const vip =
     step &&
     [...balancers.vips()].find(({ members }) => members.some(({ id }) => id === step.member))
-  const members = (vip?.members ?? []).slice(0, mostMembers)
+  if (vip === undefined) return [received]
   // Hairpin SNAT may have hidden the client from the sampled member, but not from those on other networks.
   const sources = [...new Set([received.src, sent.src])]
-  return [
-    received,
-    ...members.flatMap(({ addressText: dst, port }) =>
-      sources.map((src) => ({ ...received, src, dst, dstPort: port || received.dstPort })),
-    ),
-  ]
+  return [received, ...sources.flatMap((src) => atMembers(vip, { ...received, src }))]
+}
+
+/**
+ * Anticipates `receivedBy` for a datagram to a VIP that has not been simulated yet. A member's first reply may go to
+ * another socket than the first request came from, so its port does not lead to the waiting request.
+ */
+export function expectedAtMembers({ balancers }: VirtualTopology, sent: Tuple): readonly Tuple[] {
+  if (sent.protocol === protoTcp) return []
+  const isAddressed = ({ protocol, addressText, port }: VirtualVip) =>
+    protocol === sent.protocol && addressText === sent.dst && (port === 0 || port === sent.dstPort)
+  return [...balancers.vips()].filter(isAddressed).flatMap((vip) => atMembers(vip, sent))
+}
+
+function atMembers({ members }: VirtualVip, request: Tuple): readonly Tuple[] {
+  return members
+    .slice(0, mostMembers)
+    .map(({ addressText: dst, port }) => ({ ...request, dst, dstPort: port || request.dstPort }))
 }
 
 function nameOf({ protocol, src, dst, dstPort }: Tuple): string {

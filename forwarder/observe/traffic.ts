@@ -21,7 +21,7 @@ import type { Change } from '../../topology/store/store.ts'
 import { isStateKey } from '../sync/link.ts'
 import type { Denial, Denials } from './denials.ts'
 import { type Tuple, traceOneWay, tupleOf } from './one-way.ts'
-import { byCreation, Openers, receivedBy } from './openers.ts'
+import { byCreation, expectedAtMembers, Openers, receivedBy } from './openers.ts'
 import { completeRoundTrip, type RoundTrip } from './round-trip.ts'
 import { tracingSimulation } from './trace.ts'
 
@@ -480,7 +480,8 @@ export class Traffic {
     }
     // The turn of a reply may come before that of its request.
     const sent = tupleOf(first)
-    if (!isOverflow && !this.#openers.isReply(known, sent)) this.#openers.set(known, [sent])
+    if (!isOverflow && !this.#openers.isReply(known, sent))
+      this.#openers.set(known, [sent, ...expectedAtMembers(topology, sent)])
     if (!isOverflow && sent.protocol !== protoTcp)
       this.#unsimulated.set(clientOf(sent.protocol, tpSrc(first)), known)
     this.#known.set(id, known)

@@ -217,6 +217,7 @@ function settingsOf(vip: Vip, members: readonly VirtualMember[], book: AddressBo
     id: vip.id,
     name: vip.name ?? vip.id,
     address,
+    addressText: vip.address,
     addressHash: isIpv6(vip.address) ? book.hashOf(address) : address,
     port: vip.port,
     protocol: protocols[vip.protocol],

@@ -59,6 +59,7 @@ export interface VipSettings {
   readonly id: string
   readonly name: string
   readonly address: number
+  readonly addressText: string
   /** A number for the address that is equal on all hosts. */
   readonly addressHash: number
   readonly port: number
@@ -73,6 +74,7 @@ export class VirtualVip implements VipSettings {
   readonly id: string
   readonly name: string
   readonly address: number
+  readonly addressText: string
   readonly addressHash: number
   readonly port: number
   readonly protocol: number
@@ -94,6 +96,7 @@ export class VirtualVip implements VipSettings {
     this.id = settings.id
     this.name = settings.name
     this.address = settings.address
+    this.addressText = settings.addressText
     this.addressHash = settings.addressHash
     this.port = settings.port
     this.protocol = settings.protocol

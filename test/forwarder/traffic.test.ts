@@ -4,6 +4,11 @@ import type { SeenTraffic, Sensor } from '../../datapath/datapath.ts'
 import { limits as denialLimits } from '../../forwarder/observe/denials.ts'
 import { limits as lastUpcallLimits } from '../../forwarder/observe/last-upcalls.ts'
 import { limits } from '../../forwarder/observe/traffic.ts'
+import { MemoryDatapath } from '../datapath/memory-datapath.ts'
+import { memoryWorld } from '../datapath/memory-world.ts'
+import * as frames from '../isolation/frames.ts'
+import { endpointAt, Site, type SiteEndpoint } from '../isolation/site.ts'
+import { frameOf } from '../isolation/talk.ts'
 import { frame } from '../packet/frame.ts'
 import { keyOf, put, World } from './world.ts'
 
@@ -381,4 +386,30 @@ test('a reply is not taken for a connection while its translated request waits f
   seeUdp(2, 1, 40_000, 5353)
   seeUdp(1, 2, 53, 40_000)
   t.deepEqual(udpPorts(), [5353])
+})
+
+test("a member's reply to a later socket is recognized while the request to the VIP waits", async (t) => {
+  const sensor = new FakeSensor()
+  const [client, member] = [endpointAt(1, 2), endpointAt(2, 2)]
+  const vip = { ...member, ip: '10.200.0.1' }
+  const { forwarder } = await Site.open(
+    (plan) => {
+      for (const number of [1, 2]) plan.network(number)
+      for (const one of [client, member]) plan.container(one)
+      plan.vip(vip.ip, member, 81)
+    },
+    memoryWorld(Object.assign(new MemoryDatapath({ guard: true, ct: true }), { sensor })),
+  )
+  const see = (from: SiteEndpoint, to: SiteEndpoint, src: number, dst: number) => {
+    const sent = frameOf(from, to, frames.ip(from.ip, to.ip, 17, frames.udp(src, dst)))
+    sensor.see(`${from.id} ${dst}`, keyOf(sent, forwarder.topology.ports.get(from.id)?.vport))
+  }
+  see(client, member, 39_999, 53)
+  see(client, vip, 40_000, 81)
+  see(member, client, 81, 40_001)
+  forwarder.traffic.step()
+  t.deepEqual(
+    forwarder.traffic.take(true).map(({ route }) => route?.sent.dstPort),
+    [53, 81],
+  )
 })

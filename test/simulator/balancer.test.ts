@@ -30,7 +30,15 @@ function member(n: number, share: number): VirtualMember {
 function vipOf(members: readonly VirtualMember[], before?: VirtualVip): VirtualVip {
   const place = { address: 0x1400_0009, addressHash: 0x1400_0009, port: 80, protocol: 6 }
   return new VirtualVip(
-    { id: 'v', name: 'v', ...place, isSticky: true, poolTag: poolTag('p'), members },
+    {
+      id: 'v',
+      name: 'v',
+      ...place,
+      addressText: '',
+      isSticky: true,
+      poolTag: poolTag('p'),
+      members,
+    },
     before,
   )
 }
