@@ -36,6 +36,9 @@ import {
   verdictText,
 } from './verdict.ts'
 
+/** The source ports that a trace tries after the default one. */
+const otherPortsMax = 8
+
 /** The response to `POST /path`. The fields of `RoundTrip` describe the last leg through virtual devices. */
 export interface PathResponse extends Partial<RoundTrip>, PathView {
   /** The verdict as a typed value. */
@@ -164,23 +167,29 @@ function withLookup(
 }
 
 /**
- * Follows a request. If its reply is misrouted, another source port is tried, because the default one may coincide
- * with a real connection whose NAT then applies to the reply.
+ * Follows a request as a new connection. The default source port, or the one that SNAT gives it, may coincide with that
+ * of a real connection, so a few others are tried if the trace shows signs of that.
  */
 async function followAnyPort(
   dependencies: TraceDependencies,
   start: AtPort | AtHost,
   before: Path,
 ): Promise<readonly Path[]> {
-  const paths = await follow(dependencies, start, before)
-  const isMisrouted = ({ failure }: Path) =>
-    failure?.code === 'reply-denied' && failure.cause.code === 'reply-misrouted'
   const { packet } = start
-  if (packet.srcPort !== clientPort || !paths.some(isMisrouted)) return paths
-  return follow(
-    dependencies,
-    { ...start, packet: { ...packet, srcPort: packet.srcPort + 1 } },
-    before,
+  const last = packet.srcPort === clientPort ? clientPort + otherPortsMax : packet.srcPort
+  for (let { srcPort } = packet; ; srcPort++) {
+    const paths = await follow(dependencies, { ...start, packet: { ...packet, srcPort } }, before)
+    if (srcPort === last || !paths.some(mayCoincide)) return paths
+  }
+}
+
+/** Returns whether a real connection may have translated the reply, or has selected the pool member. */
+function mayCoincide({ failure, legs }: Path): boolean {
+  if (failure?.code === 'reply-denied' && failure.cause.code === 'reply-misrouted') return true
+  return legs.some(
+    (leg) =>
+      leg.kind === 'port' &&
+      leg.trip.there.typedSteps.some(({ code }) => code === 'balance-existing'),
   )
 }
 
