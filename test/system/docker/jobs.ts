@@ -16,6 +16,19 @@ export const jobs: readonly Job[] = [
   { files: filesOf('differential'), shards: ['soaks'] },
   { files: filesOf('docker-alike'), shards: ['versions'] },
   { files: filesOf('docker-hosts'), shards: ['versions'] },
+  // These cases check guarantees of docs/development/guarantees.md.
+  {
+    files: filesOf('docker-alike'),
+    variant: 'guarantees',
+    match: ['*an external host routes to a container address'],
+    shards: ['default'],
+  },
+  {
+    files: filesOf('docker-hosts'),
+    variant: 'guarantees',
+    match: ['*reach each other across engines', '*the tunnel port'],
+    shards: ['default'],
+  },
   { files: filesOf('attach'), shards: ['faults'], needs: ['docker-sid', 'conda-compose'] },
   ...(['trixie', 'sid'] as const).map(
     (suite): Job => ({
