@@ -7,7 +7,7 @@ import {
   isEchoKey,
   reverseTuple,
 } from '../packet/connection.ts'
-import type { NatRange } from '../packet/ct.ts'
+import type { CtAction, NatRange } from '../packet/ct.ts'
 import { protoTcp, protoUdp } from '../packet/extract.ts'
 import { type FlowKey, word } from '../packet/flow-key.ts'
 import { ipSrcWord, portsWord } from '../packet/key-fields.ts'
@@ -19,6 +19,8 @@ import { ipSrcWord, portsWord } from '../packet/key-fields.ts'
 export const probes = { fresh: 32, all: 96 } as const
 /** A prime larger than any port range, so that stepping by it visits every port once. */
 export const portStep = 65_537
+/** Some servers trust the source ports below this one, so a connection stays on its side of it. */
+export const firstUnprivileged = 1024
 /** 2^32 divided by the golden ratio. */
 export const hashFactor = 0x9e37_79b1
 
@@ -46,16 +48,32 @@ export function wordsOfAddress(address: number | bigint): Uint32Array {
 export function* candidates(
   key: Uint32Array,
   tuple: ConnectionTuple,
-  range?: NatRange,
+  nat: CtAction['nat'],
 ): Iterable<ConnectionTuple> {
-  const isSource = range?.side === 'src'
+  const range = nat === 'known' ? undefined : nat
   const moved = range === undefined ? tuple : { ...tuple, [range.side]: addressFor(tuple, range) }
   const protocol = connectionProtocol(key)
-  const hasPort = protocol === protoTcp || protocol === protoUdp || isEchoKey(key)
-  if (range === undefined || range.lastPort === 0 || !hasPort) {
-    for (let tried = 0; tried < probes.all; tried++) yield moved
-    return
-  }
+  const hasPorts = protocol === protoTcp || protocol === protoUdp
+  const own = tuple.ports & 0xffff
+  const hasOneServer = nat === 'known' || (nat?.side === 'dst' && nat.firstPort === nat.lastPort)
+  if (hasOneServer && hasPorts && own !== 0) {
+    const ports = own | ((range?.firstPort || tuple.ports >>> 16) << 16)
+    const [firstPort, lastPort] =
+      own < firstUnprivileged ? [1, firstUnprivileged - 1] : [firstUnprivileged, 0xffff]
+    yield* searchPorts(key, tuple, { ...moved, ports }, { side: 'src', firstPort, lastPort })
+  } else if (range !== undefined && range.lastPort !== 0 && (hasPorts || isEchoKey(key)))
+    yield* searchPorts(key, tuple, moved, range)
+  else for (let tried = 0; tried < probes.all; tried++) yield moved
+}
+
+/** Yields `moved` with the ports of a range on one side, beginning with the original port if it is among them. */
+function* searchPorts(
+  key: Uint32Array,
+  tuple: ConnectionTuple,
+  moved: ConnectionTuple,
+  range: Pick<NatRange, 'side' | 'firstPort' | 'lastPort'>,
+): Iterable<ConnectionTuple> {
+  const isSource = range.side === 'src'
   const count = range.lastPort - range.firstPort + 1
   const hash = hashWords([tuple.ports, ...tuple.src, ...tuple.dst])
   const own = ((isSource ? tuple : reverseTuple(tuple)).ports & 0xffff) - range.firstPort
@@ -63,7 +81,7 @@ export function* candidates(
     const isOwn = tried === 0 && own >= 0 && own < count
     const port = range.firstPort + (isOwn ? own : (hash + tried * portStep) % count)
     const src = isSource || isEchoKey(key) ? port : tuple.ports & 0xffff
-    const dst = isSource && !isEchoKey(key) ? tuple.ports >>> 16 : port
+    const dst = isSource && !isEchoKey(key) ? moved.ports >>> 16 : port
     yield { ...moved, ports: (src | (dst << 16)) >>> 0 }
   }
 }

@@ -44,7 +44,8 @@ export interface CtAction {
   readonly owner?: number
   /**
    * Applies the connection's NAT in either direction. With a range and `commit`, a new connection gets an
-   * address and port that make its reply tuple unique. It keeps its original values if possible.
+   * address and port that make its reply tuple unique. It keeps its original values if possible. Without a
+   * range, or with a single destination, a TCP or UDP connection may get another source port instead.
    */
   readonly nat?: 'known' | NatRange
 }

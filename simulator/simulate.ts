@@ -84,6 +84,9 @@ function resume(sim: Simulation, waypoint: Waypoint): void {
     sim.hasIngressDnat = typeof waypoint.ct.nat === 'object'
     sim.devices--
     walk(sim, inPort, true)
+  } else if (direction === 'direct') {
+    sim.context.frame.dstRewritten = waypoint.step === 'direct:afterDnat'
+    if (outPort !== undefined) depart(sim, outPort)
   } else if (inPort?.kind === 'router') {
     sim.context.frame.outPort = undefined
     const egress = resumeRouter(sim, inPort, waypoint)

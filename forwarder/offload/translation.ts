@@ -1,6 +1,6 @@
 /**
  * Conversion of NAT state between flow state and the datapath. Flow state has one zone per uplink or router,
- * with several kinds of entries. The datapath has a zone for each kind, and translates one side in each.
+ * with several kinds of entries. The datapath has a zone for each kind, and translates one address in each.
  */
 import { type Connections, passesMax, type TrackedConnection } from '../../datapath/datapath.ts'
 import {
@@ -47,12 +47,10 @@ export function translationsOf(
     case keyKinds.track:
       return isNeighbor(port, entry, origin.src) ? [one('in', origin, origin)] : []
     case keyKinds.balance: {
+      if (isSameAddress(origin.src, afterNat.src)) return [one('balance', origin, afterNat)]
       const ports = ((afterNat.ports & 0xffff_0000) | (origin.ports & 0xffff)) >>> 0
       const afterDnat = { src: origin.src, dst: afterNat.dst, ports }
-      const balanced = one('balance', origin, afterDnat)
-      return isSameEnds(afterDnat, afterNat)
-        ? [balanced]
-        : [balanced, one('source', afterDnat, afterNat)]
+      return [one('balance', origin, afterDnat), one('source', afterDnat, afterNat)]
     }
     default:
       return []
@@ -124,9 +122,11 @@ export function entriesOf(all: readonly Placed[], nowMs: number): readonly State
   return all.flatMap((one) => {
     const { connection, zone, which } = one
     const { translated = originOf(connection) } = connection
-    if (which === 'source') return []
+    const isUnchanged = isSameEnds(originOf(connection), translated)
+    // Flow state has no entry for a direct connection to a pool member that has kept its port.
+    if (which === 'source' || (which === 'balance' && isUnchanged)) return []
     const afterNat = which === 'balance' ? sources.get(nameOf(one, translated)) : undefined
-    const kinds = kindsOf(which, isSameEnds(originOf(connection), translated))
+    const kinds = kindsOf(which, isUnchanged)
     return [entryOf(connection, zone, kinds, nowMs, afterNat ?? translated)]
   })
 }

@@ -204,7 +204,7 @@ export class Exploration {
       const [ct, last] = this.#sim.actions.slice(Math.max(0, this.#sim.actionCount - 2))
       next = pass.actions && last?.kind === 'recirculate' ? this.#afterLookup(last.id) : undefined
       // The header after NAT is not predictable.
-      const isLookup = ct?.kind === 'ct' && !ct.commit && passes.length < limits.passes
+      const isLookup = ct?.kind === 'ct' && ct.nat === 'known' && passes.length < limits.passes
       isUseful =
         pass.actions !== undefined && !isOfOneConnection && !isDenied && (!next || isLookup)
     }

@@ -85,8 +85,8 @@ export function predict(
   }
 }
 
-/** The connection states that distinguish a member's replies from its own traffic. */
-const commonStates = ctStates.reply | ctStates.related
+/** The connection states that distinguish a member's balanced replies from its other traffic. */
+const commonStates = ctStates.srcNat | ctStates.dstNat
 
 /**
  * Adds bits to a mask that lose no common packet. With whole addresses and ports (table/guard.ts), all policies

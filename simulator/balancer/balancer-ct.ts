@@ -39,21 +39,30 @@ export function isBalancedInDatapath(
   balancer: VirtualBalancer,
   router: VirtualRouter,
 ): boolean {
+  if (router.zone.localEndpoints === undefined) return isInDatapath(sim, router.zone)
+  sim.seeIpDstAmong(balancer.listening)
+  if (balancer.listens(ipDst(sim.work))) return isClientInDatapath(sim, router, 'src')
+  sim.seeIpSrcAmong(balancer.serving)
+  return balancer.serves(ipSrc(sim.work)) && isClientInDatapath(sim, router, 'dst')
+}
+
+/** Like `isBalancedInDatapath`, for a packet with a client at `side` and a VIP or member at the other. */
+export function isClientInDatapath(
+  sim: Simulation,
+  router: VirtualRouter,
+  side: 'src' | 'dst',
+): boolean {
   const { localEndpoints: local } = router.zone
   if (local === undefined) return isInDatapath(sim, router.zone)
   const src = ipSrc(sim.work)
   const dst = ipDst(sim.work)
-  sim.seeIpDstAmong(balancer.listening)
-  const isRequest = balancer.listens(dst)
-  if (!isRequest) sim.seeIpSrcAmong(balancer.serving)
-  if (!isRequest && !balancer.serves(src)) return false
-  const [client, service] = isRequest ? [src, dst] : [dst, src]
+  const [client, service] = side === 'src' ? [src, dst] : [dst, src]
   if (!local.services.has(service | 0)) return false
   // There are many remote clients, so the flow matches only enough bits to exclude the router's subnets.
   const bits = bitsOutside(router, client)
-  const exclusions = bits === undefined ? undefined : sim.guard?.[isRequest ? 'src' : 'dst']
+  const exclusions = bits === undefined ? undefined : sim.guard?.[side]
   if (exclusions !== undefined) for (const port of router.ports) excludeSubnetsOf(port, exclusions)
-  else if (isRequest) sim.seeIpSrc(bits ?? 32)
+  else if (side === 'src') sim.seeIpSrc(bits ?? 32)
   else sim.seeIpDst(bits ?? 32)
   if (bits !== undefined) return false
   sim.tag(addressTag(router.id, client))
@@ -115,9 +124,7 @@ export function resumeBalancing(
         recirculate(sim, ingress.router.zone, 'fromMember', lookUp(ingress, 'balance')) ?? 'ended'
       )
     case 'fromMember':
-      if (hasState(sim, ctStates.reply)) return proceed(sim, ingress, 'answer')
-      // A related packet is a client's ICMP error about a reply.
-      return hasState(sim, ctStates.related) ? proceed(sim, ingress, 'question') : 'none'
+      return afterLookup(sim, ingress)
     default:
       return hasState(sim, ctStates.invalid) ? dropInvalid(sim) : proceed(sim, ingress, 'sourced')
   }
@@ -146,6 +153,19 @@ export function leaveBalancedInDatapath(
   return recirculate(sim, ingress.router.zone, 'balanced', ct) ?? false
 }
 
+/** Tracks a direct request to a member (direct.ts). Returns false if the next pass begins at the egress port. */
+export function trackDirect(sim: Simulation, egress: VirtualRouterPort): boolean {
+  const { frame, firstPort } = sim.context
+  const sender = firstPort?.kind === 'bridge' && firstPort.hasStaticEntries ? ownerOf(sim) : {}
+  // No limit applies without a known sender. A flood of SYNs evicts only half-open entries, but one of datagrams
+  // would fill the table.
+  if (sender.owner === undefined && ipProto(sim.work) !== protoTcp) return true
+  frame.outPort = egress
+  const ct = { ...lookUp(egress, 'balance'), commit: true, ...sender }
+  const step = frame.dstRewritten ? 'direct:afterDnat' : 'direct'
+  return recirculate(sim, egress.router.zone, step, ct) ?? false
+}
+
 function lookUpReply(sim: Simulation, ingress: VirtualRouterPort): 'ended' {
   const { zone } = ingress.router
   const dst = ipDst(sim.work)
@@ -157,6 +177,20 @@ function lookUpReply(sim: Simulation, ingress: VirtualRouterPort): 'ended' {
   if (hasAddress(ingress, dst)) recirculate(sim, zone, 'toRouter', lookUp(ingress, 'source'))
   else recirculate(sim, zone, 'fromMember', lookUp(ingress, 'balance'))
   return 'ended'
+}
+
+/** Handles a member's packet or an ICMP error. Its connection is balanced if the server's side was translated. */
+function afterLookup(sim: Simulation, ingress: VirtualRouterPort): BalanceOutcome {
+  if (!hasState(sim, ctStates.srcNat | ctStates.dstNat)) return 'none'
+  const isReply = hasState(sim, ctStates.reply)
+  if (hasState(sim, isReply ? ctStates.srcNat : ctStates.dstNat)) {
+    if (isReply) return proceed(sim, ingress, 'answer')
+    // A related packet is a client's ICMP error about a reply.
+    return hasState(sim, ctStates.related) ? proceed(sim, ingress, 'question') : 'none'
+  }
+  // This is a direct connection with another source port (direct.ts).
+  sim.balancedAt = { port: ingress.id, zones: [ctZoneOf(ingress.router.zone, 'balance')] }
+  return 'none'
 }
 
 function lookUpMember(sim: Simulation, ingress: VirtualRouterPort, vip: VirtualVip): 'ended' {

@@ -11,7 +11,7 @@
  *
  * The source is translated in two cases. If the packet leaves through its ingress port, the reply would
  * bypass the router, so the source becomes the router's address. If a client uses one source port for two
- * VIPs with the same server, only the source port changes.
+ * VIPs with the same server, only the source port changes. direct.ts does the same for direct connections.
  */
 
 import { wordsOf6 } from '../../packet/address6.ts'
@@ -32,6 +32,7 @@ import { sourceFor, sourceFor6 } from '../device/address.ts'
 import {
   anyPort,
   hashOf,
+  type Server,
   type VirtualBalancer,
   type VirtualMember,
   type VirtualVip,
@@ -151,7 +152,7 @@ export function rejectFor(sim: Simulation, vip: VirtualVip): 'refused' {
   return 'refused'
 }
 
-function portOf({ port }: VirtualMember, requested: number): number {
+function portOf({ port }: Server, requested: number): number {
   return port === anyPort ? requested : port
 }
 
@@ -239,6 +240,10 @@ function balanceFromMember(sim: Simulation, balancer: VirtualBalancer, zone: Zon
   if (ipFrag(work) !== fragNone) return drop(sim, 'balancer-fragment')
   context.use(sim, key, found)
   const { forward } = key.entry
+  if (isDirect(key.entry)) {
+    changeDst(sim, found, forward.src, forward.ports & 0xffff)
+    return 'none'
+  }
   sim.steps?.push({ code: 'balance-reply' })
   changeSrc(sim, found, forward.dst, forward.ports >>> 16)
   if (isSourceChanged(key.entry)) changeDst(sim, found, forward.src, forward.ports & 0xffff)
@@ -280,6 +285,10 @@ export function leaveBalanced(
       return true
     }
   }
+}
+
+function isDirect({ forward, backward }: StateEntry): boolean {
+  return backward.src === forward.dst && (backward.ports & 0xffff) === forward.ports >>> 16
 }
 
 function isSourceChanged({ forward, backward }: StateEntry): boolean {
@@ -328,7 +337,7 @@ function open(
 /** Returns the address of a port that hairpin NAT uses for a member. */
 function routerAddressFor(
   port: VirtualRouterPort,
-  member: VirtualMember,
+  member: Server,
   isIpv6: boolean,
 ): number | undefined {
   if (!isIpv6) return sourceFor(port, member.address)?.address
@@ -345,7 +354,7 @@ function routerAddressFor(
 function findPort(
   sim: Simulation,
   zone: Zone,
-  member: VirtualMember,
+  member: Server,
   source: number,
   isRouterAddress: boolean,
 ): number | StateEntry | undefined {
@@ -375,7 +384,7 @@ function findPort(
 /** Returns the connection that receives the replies to a source port, if any. */
 function holderOf(
   sim: Simulation,
-  member: VirtualMember,
+  member: Server,
   source: number,
   port: number,
 ): StateKey | undefined {

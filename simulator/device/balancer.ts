@@ -210,10 +210,12 @@ export class VirtualBalancer {
   /** The VIP ports. */
   readonly ports = new NamedPorts()
   /**
-   * Whether the datapath can track the connections. It translates one side at a time, so it cannot
-   * distinguish connections from one client port through two VIPs to the same server.
+   * Whether the datapath tracks the connections. It does not for a large pool, a server behind two VIPs, or a
+   * member that has the address of a VIP.
    */
   readonly fitsDatapath: boolean
+  /** Whether any member serves a single port. */
+  readonly hasFixedPorts: boolean
   readonly #vips = new Map<number, VirtualVip[]>()
   /** The members' protocols and ports by address. */
   readonly #servers = new Map<number, Set<number>>()
@@ -221,6 +223,7 @@ export class VirtualBalancer {
   /** `book` is given for IPv6. */
   constructor(vips: readonly VirtualVip[], book?: AddressBook) {
     this.vips = vips
+    this.hasFixedPorts = vips.some((vip) => vip.hasFixedPorts)
     const members = vips.flatMap((vip) => vip.members)
     this.listening = new Distinguisher(vips.map(({ address }) => address))
     this.serving = new Distinguisher(members.map(({ address }) => address))
@@ -277,6 +280,9 @@ export class VirtualBalancer {
     return ports?.has((protocol << 16) | port) === true || ports?.has(protocol << 16) === true
   }
 }
+
+/** The address and port at which a member receives connections. */
+export type Server = Pick<VirtualMember, 'address' | 'port'>
 
 function byId(one: VirtualMember, other: VirtualMember): number {
   return one.id < other.id ? -1 : one.id > other.id ? 1 : 0

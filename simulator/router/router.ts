@@ -42,6 +42,7 @@ import {
   resumeBalancing,
 } from '../balancer/balancer-ct.ts'
 import { asAdmitted } from '../balancer/balancer-policy.ts'
+import { passDirect } from '../balancer/direct.ts'
 import { isProbed, noteProbeReply } from '../balancer/probe.ts'
 import { isOrphan } from '../chain/orphan.ts'
 import { hasAddress, sharesLink, sourceFor } from '../device/address.ts'
@@ -232,7 +233,7 @@ function forwardIpv4(
   if (decrements) sim.rewriteTtl(ttl - 1)
   const { action, words } = exit === 'passed' ? hop : asAdmitted(hop)
   sim.rewriteEth(action, words)
-  return egress
+  return passDirect(sim, ingress, egress) ? egress : undefined
 }
 
 function waitForNeighbor(

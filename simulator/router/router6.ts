@@ -27,6 +27,7 @@ import {
 import { tcpRst } from '../../packet/tcp.ts'
 import { balance, vipAddressOf } from '../balancer/balancer.ts'
 import { asAdmitted } from '../balancer/balancer-policy.ts'
+import { passDirect } from '../balancer/direct.ts'
 import { isProbed, noteProbeReply } from '../balancer/probe.ts'
 import { hasAddress6, sourceFor6 } from '../device/address.ts'
 import type { VirtualRoute6, VirtualRouterPort } from '../device/device.ts'
@@ -169,7 +170,7 @@ function forward(
   if (decrements) sim.rewriteTtl(hopLimit - 1)
   const { action, words } = exit === 'passed' ? hop : asAdmitted(hop)
   sim.rewriteEth(action, words)
-  return egress
+  return passDirect(sim, ingress, egress) ? egress : undefined
 }
 
 function waitForNeighbor(

@@ -21,10 +21,12 @@ export const limits = {
 export type UplinkStep = `${'in' | 'out'}:${'mayAnswer' | 'hairpinned' | 'translated'}`
 /** A resume point in a load balancer (balancer-ct.ts). */
 export type BalancerStep = 'vip' | 'toRouter' | 'fromMember' | 'balanced'
+/** A resume point at the egress port of a direct request to a pool member (direct.ts). */
+type DirectStep = 'direct' | 'direct:afterDnat'
 
 /** The state that a simulation needs to resume. */
 export interface Waypoint {
-  readonly step: UplinkStep | BalancerStep
+  readonly step: UplinkStep | BalancerStep | DirectStep
   /** The action that the datapath has executed. */
   readonly ct: CtAction
   /** The ingress and egress port ids of each device so far, or empty if there is none. */

@@ -364,18 +364,27 @@ export class ChainContext {
 
   /** Looks up the current tuple, including among the entries that this simulation has created. */
   find(walk: Walk, kind: KeyKind): StateKey | undefined {
-    const { zone, protocol, src, dst, ports, isIpv6 } = this
+    const { zone, src, dst, ports } = this
     if (zone === undefined) return undefined
     const found = this.lookup(walk, kind, src, dst, ports)
     if (found === undefined) {
-      const zoneNumber = zoneWord(zoneOf(zone.number, isIpv6), kind, protocol)
-      const book = isIpv6 ? zone.state.book : undefined
-      const tag = stateTagOf(zoneNumber, src, dst, ports, book)
+      const tag = this.#tagOf(zone, kind, src, dst, ports)
       walk.tag(tag)
       this.missed.push(tag)
       this.missedZones.push(zone)
     }
     return found
+  }
+
+  /** Looks up a tuple that is usually absent. The result depends on it, but the packet does not wait for it. */
+  watch(walk: Walk, kind: KeyKind, src: number, dst: number, ports: number): StateKey | undefined {
+    if (this.zone !== undefined) walk.tag(this.#tagOf(this.zone, kind, src, dst, ports))
+    return this.lookup(walk, kind, src, dst, ports)
+  }
+
+  #tagOf({ number, state }: Zone, kind: KeyKind, src: number, dst: number, ports: number): Tag {
+    const zoneNumber = zoneWord(zoneOf(number, this.isIpv6), kind, this.protocol)
+    return stateTagOf(zoneNumber, src, dst, ports, this.isIpv6 ? state.book : undefined)
   }
 
   /** Looks up a tuple in the current zone and protocol. */

@@ -4,7 +4,7 @@
  */
 
 import { protoTcp } from '../../packet/extract.ts'
-import { flagsWord, tcpFlags } from '../../packet/key-fields.ts'
+import { flagsWord, ipProto, tcpFlags } from '../../packet/key-fields.ts'
 import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../../packet/tcp.ts'
 import { isClosing, type StateEntry } from '../state/entry.ts'
 import type { Walk } from './walk.ts'
@@ -12,7 +12,12 @@ import type { Walk } from './walk.ts'
 /** Returns whether the packet opens a connection that may reuse the tuple of an entry. */
 export function isSpent(walk: Walk, entry: StateEntry): boolean {
   // An entry without an index was created by this simulation.
-  if (entry.protocol !== protoTcp || entry.place < 0 || !isClosing(entry)) return false
+  return entry.protocol === protoTcp && entry.place >= 0 && isClosing(entry) && mayOpen(walk)
+}
+
+/** Returns whether the packet can be the first of a connection. */
+export function mayOpen(walk: Walk): boolean {
+  if (ipProto(walk.work) !== protoTcp) return true
   walk.seeBits(flagsWord, tcpOpening)
   return (tcpFlags(walk.work) & tcpOpening) === tcpSyn
 }

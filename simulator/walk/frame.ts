@@ -1,6 +1,6 @@
 /** The per-device state of a simulation. */
 import { createKey, type FlowKey } from '../../packet/flow-key.ts'
-import type { VirtualMember } from '../device/balancer.ts'
+import type { Server } from '../device/balancer.ts'
 import type { VirtualPort } from '../device/device.ts'
 import type { StateEntry } from '../state/entry.ts'
 import type { AnyAddress } from '../table/tag.ts'
@@ -49,7 +49,7 @@ export type Balance =
   | { readonly kind: 'known'; readonly entry: StateEntry; readonly found: TupleKind }
   | {
       readonly kind: 'new'
-      readonly member: VirtualMember
+      readonly member: Server
       /** The entry that the new one replaces. */
       readonly stale: StateEntry | undefined
     }

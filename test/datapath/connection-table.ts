@@ -141,8 +141,7 @@ export class ConnectionTable implements Connections {
     const { zone, owner, nat } = action
     const { key, isLow } = packet
     const name = nameOf(zone, directedKeyOf(key, isLow))
-    const range = nat === 'known' ? undefined : nat
-    const translated = [...candidates(key, tupleOfKey(key, isLow), range)].find((ends, tried) => {
+    const translated = [...candidates(key, tupleOfKey(key, isLow), nat)].find((ends, tried) => {
       const replyName = nameOf(zone, directedKeyOf(key, !isLow, reverseTuple(ends)))
       const holder = this.#connections.get(replyName)
       if (holder === undefined || holder.expiresMs < this.#now()) return true

@@ -187,6 +187,29 @@ function testPorts(test: TestFn, open: () => World): void {
     t.is(ct.portOf(snat, udp({ ...from(5), dstPort: 444 })), 40_000, 'to another server')
   })
 
+  for (const srcPort of [900, 40_000])
+    test.serial(`connections from port ${srcPort} that meet at one server are kept apart`, (t) => {
+      const direct = ['commit,nat', from(1, srcPort)] as const
+      const through = (dst: string) =>
+        [`commit,nat(dst=${there.dst}:${there.dstPort})`, { ...from(1, srcPort), dst }] as const
+      const all = [direct, through('10.0.9.8'), through('10.0.9.9')]
+      for (const order of [all, all.toReversed()]) {
+        const ct = new CtNet(open())
+        const ports = order.map(([words, ends]) => ct.portOf(words, udp(ends)) ?? 0)
+        t.is(ports[0], srcPort)
+        t.true(
+          ports.every((port) => port < 1024 === srcPort < 1024),
+          `${ports}`,
+        )
+        for (const [at, [words, ends]] of order.entries()) {
+          const reply = ct.through('nat', udp(turned(from(1, ports[at]))))
+          t.is(reply?.packet, hexOf(udp(turned(ends))))
+          t.is(reply?.state.includes('srcNat'), ends.dst !== there.dst, 'a reply of a VIP')
+          t.is(ct.portOf(words, udp(ends)), ports[at])
+        }
+      }
+    })
+
   test.serial('sources get addresses of the whole range', (t) => {
     const ct = new CtNet(open())
     const addresses = Array.from({ length: 40 }, (_, host) => {

@@ -35,8 +35,8 @@ function flood(net: TranslatingWorld, from: Omit<Packet, 'srcPort'>): number {
 
 test('a flooder that is in no group uses up its own limit, not its target’s', (t) => {
   const net = withGroup(6)
-  t.is(flood(net, flooder), 6)
-  t.true(opens(net, { ...other, srcPort: 40_000 }))
+  t.is(flood(net, { ...flooder, dstPort: 22 }), 6)
+  t.true(opens(net, { ...other, srcPort: 40_000, dstPort: 22 }))
   t.true(opens(net, { ...replyTo({ ...other, srcPort: 80 }), at: 'far1', srcPort: 40_000 }))
   const { datapath, forwarder, nowMs } = net.world
   t.deepEqual(
@@ -48,6 +48,12 @@ test('a flooder that is in no group uses up its own limit, not its target’s', 
     ],
   )
   t.regex(listConnections(datapath, forwarder.topology, nowMs), /port=far1,from=a$/m)
+})
+
+test('a direct connection to the port of a pool member also counts for the load balancer', (t) => {
+  const net = withGroup(6)
+  t.is(flood(net, flooder), 3)
+  t.true(opens(net, { ...other, srcPort: 40_000 }))
 })
 
 for (const path of [

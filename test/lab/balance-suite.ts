@@ -31,6 +31,7 @@ function worldOf(family: 4 | 6): WorldSpec {
   }
 }
 
+const samePortChild = `${import.meta.dirname}/same-port-child.js`
 const members = { a: 2, b: 3 } as const
 
 export interface BalanceOptions {
@@ -185,6 +186,20 @@ export function testBalance(test: TestFn, { datapath, open, family = 4 }: Balanc
     for (const station of ['d', 'a']) {
       const answers = await stage.poll(station, 12)
       t.is(countOf(answers, 'a') + countOf(answers, 'b'), 12, answers.join())
+    }
+  })
+
+  test.serial('one source port reaches a member both directly and through the VIP', async (t) => {
+    const vip = [`${stage.vip}/80`]
+    const direct = Object.values(members).map((n) => `${addressOf(family, 1, n)}/8080`)
+    let port = 20_000
+    for (const how of ['tcp closed', 'tcp open', 'udp closed', 'udp open']) {
+      const replies = (...servers: string[]) =>
+        stage.in('c', `${process.execPath} ${samePortChild} ${how} ${port++} ${servers.join(' ')}`)
+      t.regex((await replies(...vip, ...direct)).trim(), /^([ab] a b)( \1)?$/, how)
+      // IPv6 uses flow state, which has no record of a direct connection that kept its port.
+      if (family === 4 || how !== 'tcp open')
+        t.regex((await replies(...direct, ...vip)).trim(), /^(a b [ab])( \1)?$/, how)
     }
   })
 

@@ -8,7 +8,7 @@
  * Registers: those of frame.ts, except that r9 is `probeCount`.
  */
 import { etherTypeIpv6, protoTcp, protoUdp } from '../../../packet/extract.ts'
-import { hashFactor, portStep, probes } from '../../nat-choice.ts'
+import { firstUnprivileged, hashFactor, portStep, probes } from '../../nat-choice.ts'
 import { type Assembler, fp, r0, r1, r2, r3, r4, r5, r9, u8, u16, u32 } from '../assembler.ts'
 import { connection, connectionKey, ctFlags, ctSlot, natRange } from '../layout.ts'
 import {
@@ -57,6 +57,7 @@ export function emitHash(a: Assembler, from: number, count: number): void {
  * Emits the selection.
  *
  *   if (the action has a range) { choose an address; set up the port search }
+ *   if (the action has NAT, and leaves one destination port) search the source ports instead
  *   search for an available reply key
  */
 export function emitChoice(a: Assembler): void {
@@ -65,11 +66,33 @@ export function emitChoice(a: Assembler): void {
   for (const at of [search.first, search.factor, search.next, search.hash]) a.store(u32, fp, at, r1)
   a.op('add', r1, 1).store(u32, fp, search.count, r1)
   a.load(u8, r1, ctAction, ctSlot.flags).when(r1, 'set', ctFlags.src, '.ofSource')
-  a.op('and', r1, ctFlags.dst).when(r1, 'eq', 0, '.search')
+  a.op('and', r1, ctFlags.dst).when(r1, 'eq', 0, '.sourcePorts')
   emitRange(a, 'dst')
+  emitSourcePorts(a.label('.sourcePorts'))
   a.jump('.search').label('.ofSource')
   emitRange(a, 'src')
   emitSearch(a)
+}
+
+/** Sets up a search of the source ports that begins with the original one, or jumps to `.search`. */
+function emitSourcePorts(a: Assembler): void {
+  a.load(u8, r1, ctAction, ctSlot.flags).op('and', r1, ctFlags.nat).when(r1, 'eq', 0, '.search')
+  a.load(u32, r1, fp, search.count).when(r1, 'ne', 1, '.search').load(u32, r1, fp, local.protocol)
+  a.when(r1, 'eq', protoTcp, '.hasSourcePort').when(r1, 'ne', protoUdp, '.search')
+  a.label('.hasSourcePort').load(u16, r4, fp, local.ports).when(r4, 'eq', 0, '.search')
+  a.load(u16, r1, fp, search.fixed).load(u32, r2, fp, search.first).op('or', r1, r2)
+  a.store(u32, fp, search.fixed, r1).store(u32, fp, search.factor, 0x1_0000)
+  // r2 = whether the port is unprivileged. A branch would make the verifier walk the search twice.
+  const privileged = firstUnprivileged - 1
+  const unprivileged = 0x1_0000 - firstUnprivileged
+  a.mov(r2, r4).op('add', r2, unprivileged).op('shr', r2, 16)
+  a.mov(r1, r2).op('mul', r1, privileged).op('add', r1, 1).store(u32, fp, search.first, r1)
+  a.op('sub', r4, r1).store(u32, fp, search.next, r4)
+  a.op('mul', r2, unprivileged - privileged)
+    .op('add', r2, privileged)
+    .store(u32, fp, search.count, r2)
+  emitHash(a, local.ports, 9)
+  a.store(u32, fp, search.hash, r3)
 }
 
 /** Applies the range to the reply key. A range of the wrong address family makes the packet invalid. */

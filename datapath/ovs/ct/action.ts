@@ -40,7 +40,7 @@ export function writeCt(out: Output, action: CtAction, key: FlowKey): void {
   if (commit && !isError) writeCommit(out, mark, labelOf(true, owner), owner)
   if (nat !== undefined) {
     const nest = out.nest(ctAttr.nat)
-    if (nat !== 'known' && commit && !isError) writeRange(out, nat, key)
+    if (commit && !isError) writeRange(out, nat, key)
     out.close(nest)
   }
   out.close(start)
@@ -76,7 +76,12 @@ function writeWords(out: Output, type: number, words: readonly number[]): void {
 }
 
 /** Writes a NAT range. A range of the wrong family translates no new connection. */
-function writeRange(out: Output, range: NatRange, key: FlowKey): void {
+function writeRange(out: Output, range: NatRange | 'known', key: FlowKey): void {
+  // SNAT without an address is netfilter's null binding, which changes the port only if the tuple is in use.
+  if (range === 'known') {
+    out.close(out.open(natAttr.src))
+    return
+  }
   if ((typeof range.firstAddress === 'bigint') !== (etherType(key) === etherTypeIpv6)) return
   out.close(out.open(range.side === 'src' ? natAttr.src : natAttr.dst))
   writeAddress(out, natAttr.firstAddress, range.firstAddress)

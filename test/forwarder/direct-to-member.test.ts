@@ -1,0 +1,101 @@
+/** A client that uses one source port for a pool member and for its VIP. */
+import test, { type ExecutionContext } from 'ava'
+import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
+import { MemoryDatapath } from '../datapath/memory-datapath.ts'
+import { memoryWorld } from '../datapath/memory-world.ts'
+import { ip, tcp } from '../isolation/frames.ts'
+import { endpointAt, Site } from '../isolation/site.ts'
+import { frameOf } from '../isolation/talk.ts'
+import { type Packet, type Protocol, replyTo, TranslatingWorld } from './translating-world.ts'
+
+function requestsOf(protocol: Protocol, member = '10.2.0.2'): readonly [Packet, Packet] {
+  const client = { at: 'a', protocol, src: '10.1.0.2', srcPort: 40_000, dstPort: 80 }
+  return [
+    { ...client, dst: '10.9.9.2' },
+    { ...client, dst: member },
+  ]
+}
+
+function worldOf(ct: boolean): TranslatingWorld {
+  const net = new TranslatingWorld(ct)
+  net.run('member far2 in far at=10.2.0.3:80 weight=0')
+  return net
+}
+
+/** Checks that each request gets its own reply, and returns the source ports that the member has seen. */
+function exchange(
+  t: ExecutionContext,
+  net: TranslatingWorld,
+  requests: readonly Packet[],
+  flags: number,
+) {
+  return requests.map((request) => {
+    const arrived = net.send(request, flags)
+    t.deepEqual(arrived && net.send(replyTo(arrived), flags | tcpAck), replyTo(request))
+    return arrived?.srcPort
+  })
+}
+
+test('a direct connection to a member needs no agent', async (t) => {
+  const [client, member] = [endpointAt(1, 2), endpointAt(2, 2)]
+  const site = await Site.open(
+    (plan) => {
+      for (const number of [1, 2]) plan.network(number)
+      for (const one of [client, member]) plan.container(one)
+      plan.vip('10.200.0.1', member, 80)
+    },
+    memoryWorld(new MemoryDatapath({ guard: true, ct: true })),
+  )
+  for (const port of [80, 81])
+    for (const [from, to, segment] of [
+      [client, member, tcp(40_000, port, tcpSyn)],
+      [member, client, tcp(port, 40_000, tcpSyn | tcpAck)],
+      [client, member, tcp(40_000, port, tcpAck)],
+      [member, client, tcp(port, 40_000, tcpAck)],
+    ] as const)
+      t.like(site.injectWithoutAgent(from, frameOf(from, to, ip(from.ip, to.ip, 6, segment))), [
+        { name: to.id },
+      ])
+})
+
+for (const ct of [true, false])
+  for (const protocol of ['tcp', 'udp'] as const) {
+    const variant = `${protocol}, ${ct ? 'ct' : 'flow state'}`
+
+    test(`both connections work, and survive a change of their tracker: ${variant}`, (t) => {
+      const net = worldOf(ct)
+      const ports = exchange(t, net, requestsOf(protocol), tcpSyn)
+      t.is(ports[0], 40_000)
+      t.deepEqual(exchange(t, net, requestsOf(protocol), tcpAck), ports)
+      // A second VIP for the same servers moves the connections to flow state.
+      for (const change of ['vip second to far at=10.9.9.3:80 protocol=tcp', 'remove vip second']) {
+        net.run(change)
+        t.is(net.world.forwarder.topology.state.size, ct && change.startsWith('remove') ? 0 : 2)
+        t.deepEqual(exchange(t, net, requestsOf(protocol), tcpAck), ports, change)
+      }
+    })
+
+    test(`the client may be a member of another pool: ${variant}`, (t) => {
+      const net = worldOf(ct)
+      const requests = requestsOf(protocol).map((one) => ({ ...one, at: 'near', src: '10.1.0.4' }))
+      const ports = exchange(t, net, requests, tcpSyn)
+      t.deepEqual(exchange(t, net, requests, tcpAck), ports)
+    })
+
+    test(`the flow of an earlier direct connection does not hide the conflict: ${variant}`, (t) => {
+      const net = worldOf(ct)
+      const [balanced, direct] = requestsOf(protocol)
+      exchange(t, net, [{ ...balanced, srcPort: 1 }, direct, balanced, direct], tcpSyn)
+    })
+
+    test(`a direct connection passes the router's chains in both directions: ${variant}`, (t) => {
+      const net = worldOf(ct)
+      net.run(
+        ...['chain in', 'rule there in in at 1 dnat:10.2.0.2:80 dst=10.7.0.1/32'],
+        ...['chain out', 'rule back in out at 1 reverseDnat', 'filter router r in=in out=out'],
+      )
+      const [balanced, direct] = requestsOf(protocol, '10.7.0.1')
+      for (const flags of [tcpSyn, tcpAck])
+        exchange(t, net, [balanced, direct, { ...direct, srcPort: 999 }], flags)
+    })
+  }
