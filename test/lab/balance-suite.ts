@@ -38,6 +38,8 @@ export interface BalanceOptions {
   readonly datapath: string
   /** The address family of the VIP and the members. The default is IPv4. */
   readonly family?: 4 | 6
+  /** Whether the agents track the connections, as they do for IPv6 and across hosts. */
+  readonly usesFlowState?: boolean
   readonly open: () => Promise<Machine>
 }
 
@@ -159,7 +161,8 @@ function countOf(answers: readonly string[], name: string): number {
 }
 
 /** Declares the tests. */
-export function testBalance(test: TestFn, { datapath, open, family = 4 }: BalanceOptions): void {
+export function testBalance(test: TestFn, options: BalanceOptions): void {
+  const { datapath, open, family = 4, usesFlowState = family === 6 } = options
   let stage: BalanceStage
   test.before(async () => {
     stage = new BalanceStage(await open(), datapath)
@@ -192,13 +195,16 @@ export function testBalance(test: TestFn, { datapath, open, family = 4 }: Balanc
   test.serial('one source port reaches a member both directly and through the VIP', async (t) => {
     const vip = [`${stage.vip}/80`]
     const direct = Object.values(members).map((n) => `${addressOf(family, 1, n)}/8080`)
+    // Like a container, the client gets a port with known addresses.
+    const mac = (await stage.in('c', 'cat /sys/class/net/eth0/address')).trim()
+    await stage.ask('PATCH', '/v1/port/c', { stations: [{ mac, addresses: [addressOf(4, 2, 2)] }] })
     let port = 20_000
     for (const how of ['tcp closed', 'tcp open', 'udp closed', 'udp open']) {
       const replies = (...servers: string[]) =>
         stage.in('c', `${process.execPath} ${samePortChild} ${how} ${port++} ${servers.join(' ')}`)
       t.regex((await replies(...vip, ...direct)).trim(), /^([ab] a b)( \1)?$/, how)
-      // IPv6 uses flow state, which has no record of a direct connection that kept its port.
-      if (family === 4 || how !== 'tcp open')
+      // Flow state has no record of a direct connection that kept its port.
+      if (!usesFlowState || how !== 'tcp open')
         t.regex((await replies(...direct, ...vip)).trim(), /^(a b [ab])( \1)?$/, how)
     }
   })

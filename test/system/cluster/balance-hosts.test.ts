@@ -3,4 +3,4 @@ import test from 'ava'
 import { testBalance } from '../../lab/balance-suite.ts'
 import { openSpread } from '../../lab/spread.ts'
 
-testBalance(test, { datapath: 'ebpf', open: () => openSpread('ebpf') })
+testBalance(test, { datapath: 'ebpf', usesFlowState: true, open: () => openSpread('ebpf') })
