@@ -92,6 +92,7 @@ export class DnsProxy implements Lookups {
   readonly #shared: ResolverDependencies
   readonly #wanted = new Map<string, ClientPlan>()
   readonly #limited = new Offenders<string>()
+  readonly #timedOut = new Offenders<string>()
   readonly #clients = new Map<string, Client>()
   /** The addresses of the containers that have left a network, by sandbox. Each start of a container has a new one. */
   readonly #departed = new LRUCache<string, readonly Allowed[]>({
@@ -124,11 +125,7 @@ export class DnsProxy implements Lookups {
           address,
         ),
       report: (query) => this.queries.emit(query),
-      onTimeout: (id) =>
-        scope.warn(
-          `a lookup of container ${displayName(id, dependencies.names)} failed, because its addresses were not ` +
-            'allowed in time; look for a flood with midonet flows, or give the agent more CPU time',
-        ),
+      onTimeout: (id) => this.#timedOut.note(id, scope.clock.now()),
     }
     const isLinkLost = () => this.#namespace !== undefined && links.find(linkName)?.up !== true
     this.#loop = scope.loop({
@@ -276,6 +273,8 @@ export class DnsProxy implements Lookups {
     }))
     const ports = this.#limited.list(this.#scope.clock.now()).map((id) => displayName(id, names))
     if (ports.length > 0) problems.push({ code: 'dns-limit', ports })
+    for (const id of this.#timedOut.list(this.#scope.clock.now()))
+      problems.push({ code: 'dns-lookup-timeout', container: displayName(id, names) })
     return [...problems, ...servers.problems([...this.#wanted.keys()])]
   }
 

@@ -33,6 +33,9 @@ export const dnsProblems = {
   'dns-address-limit': ({ container, limit }: { container: string; limit: number }) =>
     `container ${container} has open connections to ${limit} resolved addresses, so its lookups of further ` +
     'addresses fail; allow subnets or internet in its egress list instead of names',
+  'dns-lookup-timeout': ({ container }: { container: string }) =>
+    `a lookup of container ${container} failed, because its addresses were not allowed in time; look for a flood ` +
+    'with midonet flows, or give the agent more CPU time',
   'dns-addresses-unsaved': ({ reason }: Failure) =>
     `the DNS proxy cannot save resolved addresses, so a restart of the agent would cut their connections: ${reason}; ` +
     'free space in the run directory',

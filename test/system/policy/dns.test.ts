@@ -399,4 +399,16 @@ if (isLong) {
     const sockets = await socketsOf('first')
     await t.throwsAsync(sockets.connect('44.1.0.1', 443, 0, 700))
   })
+
+  // This test comes last, because its problem is reported for a minute.
+  test.serial('a lookup that a busy worker fails is a problem', async (t) => {
+    const app = await container('app')
+    const toggle = () => engine.run('sh', '-c', 'kill -URG $(cat /run/midonet/agent.pid)')
+    t.deepEqual(await app.askProxy('api.example.com'), answer('44.1.0.1'))
+    await toggle()
+    const failed = await app.askProxy('www.example.org').finally(toggle)
+    t.is(failed.rcode, 'SERVFAIL')
+    await eventually(t, codes, ['dns-lookup-timeout'])
+    await eventually(t, async () => engine.log('node'), /a lookup of container app failed/)
+  })
 }
