@@ -14,7 +14,7 @@ import { etherType, ipDst, ipDstWord, ipFrag, ipProto, tpDst } from '../../packe
 import { seeDstPortRange } from '../chain/port-range.ts'
 import { anyPort, type VirtualBalancer } from '../device/balancer.ts'
 import type { VirtualRouterPort } from '../device/device.ts'
-import { keyKinds } from '../state/entry.ts'
+import { keyKinds, zoneOf } from '../state/entry.ts'
 import { servedTag } from '../state/served-ports.ts'
 import { numberAt, swapPorts } from '../state/tuple.ts'
 import { mayOpen } from '../walk/closed-tuples.ts'
@@ -68,8 +68,9 @@ function passInFlowState(
   const { context } = sim
   const { zone } = ingress.router
   const member = { address, port: tpDst(sim.work) }
+  const isIpv6 = etherType(sim.work) === etherTypeIpv6
   // Until the member has a balanced connection, one flow serves all direct ones.
-  const served = servedTag(zone.number, address, member.port)
+  const served = servedTag(zoneOf(zone.number, isIpv6), address, member.port)
   sim.tag(served)
   if (!zone.state.served.has(served)) return true
   context.comeTo(zone)

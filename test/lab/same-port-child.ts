@@ -25,7 +25,12 @@ async function open(host: string, port: number) {
   await new Promise<void>((resolve) => socket.connect(port, host, resolve))
   return {
     send: () => socket.send('?'),
-    reply: () => once(socket, 'message', deadline()),
+    // On another host, a member's first reply can take the flow of the previous connection before the new flow state
+    // has removed it. TCP retransmits by itself.
+    reply() {
+      const resend = setTimeout(() => socket.send('?'), 3_000 * slowness)
+      return once(socket, 'message', deadline()).finally(() => clearTimeout(resend))
+    },
     close: () => socket.close(),
   }
 }
