@@ -121,7 +121,8 @@ test.serial('the only voter restores its snapshot when its data is damaged', asy
   await signalEtcd(h1, 'KILL')
   const read = async () => (await type(h1, 'midonet cluster status')).text
   const text = await eventually(t, read, /no quorum.*which is the only voter/, slowMs)
-  await mustType(h1, remedyIn(text, /midonet cluster restore \S+/))
+  // Once the agent has recognized the damage, its remedy comes first, and has the option.
+  await mustType(h1, remedyIn(text, /midonet cluster restore (?:--force )?\S+/))
   await verdict(t, h1)
 })
 
