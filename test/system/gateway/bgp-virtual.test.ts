@@ -100,8 +100,12 @@ test.serial(
   async (t) => {
     await runBgp(t)
     await eventually(t, sessions, ['192.0.2.1 Established up, 192.0.2.2 Established up', ''])
-    const status = await hosts.stage(0).cli('status')
-    t.regex(status, /east +100 +192\.0\.2\.2 +200 +Established +\d+ s +1 +1 +up$/m)
+    // The agent reads the counters of a session less often than its routes.
+    const status = await eventually(
+      t,
+      () => hosts.stage(0).cli('status'),
+      /east +100 +192\.0\.2\.2 +200 +Established +\d+ s +1 +1 +up$/m,
+    )
     t.notRegex(status, /PROBLEM BGP/)
     t.regex(await ping(), / 1 packets received/)
 
