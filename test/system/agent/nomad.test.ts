@@ -154,8 +154,10 @@ test.serial('a Docker task and a CNI allocation have ports and groups, and conne
   t.regex((await fromOutside(8080)).stdout, /html/i)
   const pathsTo = { front: back, back: '10.5.0.2' }
   for (const [job, address] of Object.entries(pathsTo)) {
+    // `nomad alloc exec` can end before it has copied the output (hashicorp/nomad#27146).
+    const [allocation] = JSON.parse(await sh(`nomad job allocs -json ${job}`))
     const get = (to: number) =>
-      run(`nomad alloc exec -i=false -job ${job} timeout 2 wget -O- http://${address}:${to}/ 2>&1`)
+      run(`docker exec web-${allocation.ID} timeout 2 wget -O- http://${address}:${to}/ 2>&1`)
     t.regex((await get(80)).stdout, /404 Not Found/, job)
     t.regex(
       (await get(81)).stdout,
