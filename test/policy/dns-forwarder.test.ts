@@ -118,6 +118,19 @@ test('the forwarder is needed until dockerd and its containers have lost the set
   t.false(existsSync(file))
 })
 
+test('the servers of one run of dockerd stay in force through edits and restarts of the agent', (t) => {
+  const file = join(directoryOf(t), 'dns-forwarder')
+  const edited = { servers: ['169.254.0.53'], search: [], isInForce: false, instance: '1' }
+  const follow = (changes: object) => new Choice(file, t.fail).follow({ ...edited, ...changes })
+  t.false(follow({}))
+  t.true(follow({ instance: '2', isInForce: true }))
+  t.true(follow({ instance: '2' }))
+  t.false(follow({ instance: '2', servers: ['169.254.0.53', '10.0.0.2'] }))
+  follow({ instance: '2', servers: [], isInForce: true })
+  t.true(follow({ instance: '2' }))
+  t.false(follow({ instance: '3' }))
+})
+
 /** Starts a container with a list, whose namespace is hidden and which Docker does not list yet. */
 async function startHidden(t: ExecutionContext) {
   const store = await storeWithNetwork()

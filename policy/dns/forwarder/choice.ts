@@ -10,7 +10,10 @@ import { errorMessage } from '../../../text/error.ts'
 import { readIfExists, writeAtomic } from '../../../text/file.ts'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 
-/** Returns the file that exists while the forwarder is needed. It names the last run of dockerd with the setting. */
+/**
+ * Returns the file that exists while the forwarder is needed. Its first line names the last run of dockerd with the
+ * setting. The second has the servers of that run, if they are known.
+ */
 export function forwarderFileOf({ runDir }: Pick<Settings, 'runDir'>): string {
   return join(runDir, 'dns-forwarder')
 }
@@ -21,8 +24,10 @@ export class Choice {
   readonly #warn: (what: string) => void
   /** The endpoints of the containers that may have the setting. Each start of a container has new ones. */
   #users: ReadonlySet<string> | undefined
-  /** The content of the file, or undefined if the forwarder is not needed. */
+  /** The last run of dockerd with the setting, or undefined if the forwarder is not needed. */
   #instance: string | undefined
+  /** The servers with which that run has started. Empty if its file was edited before an agent read it. */
+  #inForce = ''
   #isLoaded = false
 
   constructor(file: string, warn: (what: string) => void) {
@@ -30,11 +35,23 @@ export class Choice {
     this.#warn = warn
   }
 
+  /** Records the settings, and returns whether their servers are in force. An edit of another key leaves them so. */
+  follow({ servers, instance, isInForce }: DaemonDns): boolean {
+    if (!this.#isLoaded) this.#load()
+    if (!servers.includes(dnsProxyAddress)) return isInForce
+    if (instance === undefined) {
+      this.#remember(this.#instance ?? '', this.#inForce)
+      return isInForce
+    }
+    const known = instance === this.#instance ? this.#inForce : ''
+    this.#remember(instance, isInForce ? servers.join() : known)
+    return this.#inForce === servers.join()
+  }
+
   /** `endpoints` are those of the running containers, or undefined while Docker has not listed them. */
-  isNeeded({ servers, instance }: DaemonDns, endpoints: readonly string[] | undefined): boolean {
-    if (!this.#isLoaded) this.#instance = readIfExists(this.#file)
-    this.#isLoaded = true
-    if (servers.includes(dnsProxyAddress)) this.#remember(instance ?? this.#instance ?? '')
+  isNeeded(daemon: DaemonDns, endpoints: readonly string[] | undefined): boolean {
+    const { instance } = daemon
+    this.follow(daemon)
     if (this.#instance === undefined) return false
     if (endpoints === undefined) return true
     const mayHaveSetting = instance === undefined || instance === this.#instance
@@ -47,13 +64,21 @@ export class Choice {
     return false
   }
 
-  #remember(instance: string): void {
-    if (instance === this.#instance) return
+  #load(): void {
+    const [instance, inForce = ''] = readIfExists(this.#file)?.split('\n') ?? []
     this.#instance = instance
+    this.#inForce = inForce
+    this.#isLoaded = true
+  }
+
+  #remember(instance: string, inForce: string): void {
+    if (instance === this.#instance && inForce === this.#inForce) return
+    this.#instance = instance
+    this.#inForce = inForce
     try {
-      writeAtomic(this.#file, instance, { mode: 0o644 })
+      writeAtomic(this.#file, `${instance}\n${inForce}\n`, { mode: 0o644 })
     } catch (error) {
-      // A full disk must not stop all lookups. The next agent needs the file only if the setting is removed.
+      // A full disk must not stop all lookups. The next agent needs the file only if the settings are edited.
       this.#warn(`cannot write ${this.#file}: ${errorMessage(error)}`)
     }
   }

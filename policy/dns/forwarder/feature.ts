@@ -62,7 +62,7 @@ class Control {
   #hasNewNetwork = false
 
   constructor(scope: Scope, core: Dependencies, servers: DnsFeature['servers']) {
-    const { docker, links, settings } = core
+    const { docker, engineDns, links, settings } = core
     this.#scope = scope
     this.#core = core
     this.#servers = servers
@@ -78,6 +78,8 @@ class Control {
           return type === 'any' || this.#hasNewNetwork
         }),
         onEvent(docker.updates, (update) => update === 'containers' && servers.hasForwarder),
+        // A new dockerd calls the driver before the mirror has reconnected.
+        onEvent(engineDns.given, (given) => given.servers.includes(dnsProxyAddress)),
         onLinks(links, (event) => this.#concerns(event)),
       ],
       retry: { firstMs: retryMs, mostMs: retryMs },
@@ -114,14 +116,10 @@ class Control {
 
   #isWanted(): boolean {
     const { settings, docker, engineDns } = this.#core
-    if (settings.managedSocket === undefined) {
-      const before = this.#daemon
-      const read = engineDns.daemon()
-      // An edit of another key leaves the servers in force.
-      const isSame = read.instance === before.instance && `${read.servers}` === `${before.servers}`
-      this.#daemon = { ...read, isInForce: read.isInForce || (isSame && before.isInForce) }
-    }
-    if (settings.dnsForwarder !== 'auto') return settings.dnsForwarder === 'on'
+    if (settings.managedSocket === undefined) this.#daemon = engineDns.daemon()
+    if (settings.dnsForwarder === 'off') return false
+    this.#daemon = { ...this.#daemon, isInForce: this.#choice.follow(this.#daemon) }
+    if (settings.dnsForwarder === 'on') return true
     const containers = docker.mayBeStarting ? undefined : docker.containers
     const endpoints = containers?.flatMap((one) => one.endpoints.map(({ id }) => id))
     return this.#choice.isNeeded(this.#daemon, endpoints)
