@@ -97,8 +97,12 @@ export async function removeAll(
 ): Promise<readonly string[]> {
   const run = dependencies.run ?? runCommand
   removeInterfaces(dependencies.links)
-  const left = await closeForward(run, dependencies.settings ?? kernelSettings)
-  await closeFirewalld(run)
+  const left = [...(await closeForward(run, dependencies.settings ?? kernelSettings))]
+  try {
+    await closeFirewalld(run)
+  } catch (error) {
+    left.push(`the uplinks may stay in a firewalld zone: ${asGatewayError(error).message}`)
+  }
   await removeTable(run)
   return left
 }

@@ -7,10 +7,13 @@
 import { uplinkWildcards } from '../../text/interface-name.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { GatewayError } from '../error.ts'
-import type { Run } from './exec.ts'
+import { type CommandResult, type Run, runToResult } from './exec.ts'
 
 /** The pattern for the host ends of all uplinks, in firewall-cmd syntax and as it appears in nftables. */
 const uplinks = { named: uplinkWildcards.iptables, matched: uplinkWildcards.nft } as const
+
+/** The exit statuses with which firewall-cmd says that an interface has no zone, and that firewalld is stopped. */
+const withoutZone = [2, 252] as const
 
 /** The result of opening firewalld for uplinks. */
 export interface OpenResult {
@@ -19,11 +22,11 @@ export interface OpenResult {
   readonly problem?: Problem
 }
 
-/** Adds uplinks to a zone unless they are already in one. Does nothing without firewalld. */
+/** Adds uplinks to a zone unless they are already in one. Does nothing without firewalld. @throws GatewayError */
 export async function openFirewalld(run: Run): Promise<OpenResult> {
-  const { code, stdout } = await run('nft', ['-t', 'list', 'table', 'inet', 'firewalld'])
-  if (code !== 0 || stdout.includes(uplinks.matched)) return { changed: false }
-  const zones = await run('firewall-cmd', ['--get-zones'])
+  const rules = await listRules(run)
+  if (rules === undefined || rules.includes(uplinks.matched)) return { changed: false }
+  const zones = await firewallCmd(run, ['--get-zones'])
   // The managed plugin cannot run the host's commands.
   if (zones.code === undefined)
     return {
@@ -31,20 +34,36 @@ export async function openFirewalld(run: Run): Promise<OpenResult> {
       problem: { code: 'firewalld-blocks-egress', interfaces: uplinks.named },
     }
   const zone = zones.stdout.split(/\s+/).includes('docker') ? 'docker' : 'trusted'
-  const added = await run('firewall-cmd', [`--zone=${zone}`, `--add-interface=${uplinks.named}`])
-  if (added.code === 0) return { changed: true }
-  const reason = added.stderr.trim().slice(0, 200)
-  throw new GatewayError('COMMAND_FAILED', `cannot add uplinks to a firewalld zone: ${reason}`)
+  await firewallCmd(run, [`--zone=${zone}`, `--add-interface=${uplinks.named}`])
+  return { changed: true }
 }
 
-/** Removes uplinks from their zone, unless an administrator has added them permanently. */
+/** Removes uplinks from their zone, unless an administrator has added them permanently. @throws GatewayError */
 export async function closeFirewalld(run: Run): Promise<void> {
-  const { code, stdout } = await run('nft', ['-t', 'list', 'table', 'inet', 'firewalld'])
-  if (code !== 0 || !stdout.includes(uplinks.matched)) return
+  if (!(await listRules(run))?.includes(uplinks.matched)) return
   const query = `--get-zone-of-interface=${uplinks.named}`
-  const permanent = await run('firewall-cmd', ['--permanent', query])
-  const zone = await run('firewall-cmd', [query])
-  if (permanent.code === 0 || zone.code !== 0) return
-  const name = zone.stdout.trim()
-  await run('firewall-cmd', [`--zone=${name}`, `--remove-interface=${uplinks.named}`])
+  if ((await firewallCmd(run, ['--permanent', query], withoutZone)).code === 0) return
+  const zone = await firewallCmd(run, [query], withoutZone)
+  if (zone.code !== 0) return
+  await firewallCmd(run, [`--zone=${zone.stdout.trim()}`, `--remove-interface=${uplinks.named}`])
+}
+
+async function listRules(run: Run): Promise<string | undefined> {
+  const table = await runToResult(run, 'nft', ['-t', 'list', 'table', 'inet', 'firewalld'])
+  return table.code === 0 ? table.stdout : undefined
+}
+
+/** Throws unless the command succeeds, does not exist, or exits with one of the `answers`. */
+async function firewallCmd(
+  run: Run,
+  args: readonly string[],
+  answers: readonly number[] = [],
+): Promise<CommandResult> {
+  const result = await run('firewall-cmd', args)
+  const { code, stderr } = result
+  if (code === undefined || code === 0 || answers.includes(code)) return result
+  throw new GatewayError(
+    'COMMAND_FAILED',
+    `firewall-cmd ${args.join(' ')} failed: ${stderr.trim().slice(0, 200)}; check that firewalld works`,
+  )
 }

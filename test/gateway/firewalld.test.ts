@@ -47,3 +47,31 @@ test('uplinks leave the zone with the last network', async (t) => {
   await closeFirewalld(run)
   t.deepEqual(commands, ['--zone=trusted --remove-interface=mu+'])
 })
+
+/** Replaces the result of the commands that contain `word`. */
+function failing(run: Run, word: string, result: Partial<CommandResult>): Run {
+  return async (command, args) =>
+    [command, ...args].join(' ').includes(word)
+      ? { code: 1, stdout: '', stderr: 'broken', ...result }
+      : run(command, args)
+}
+
+for (const [change, word, result] of [
+  [openFirewalld, 'nft', { signal: 'SIGTERM' }],
+  [openFirewalld, '--get-zones', { code: 36 }],
+  [closeFirewalld, 'nft', { signal: 'SIGTERM' }],
+  [closeFirewalld, '--permanent', { signal: 'SIGTERM' }],
+  [closeFirewalld, 'cmd --get-zone-of', { code: 36 }],
+  [closeFirewalld, '--remove', { code: 13 }],
+] as const)
+  test(`${change.name} does not take a failure of ${word} for an answer`, async (t) => {
+    const membership = change === closeFirewalld ? { zone: 'docker' } : {}
+    const { run, commands } = firewalld('docker trusted', membership)
+    await t.throwsAsync(change(failing(run, word, result)), { message: /broken/ })
+    t.deepEqual(commands, [])
+  })
+
+test('the rules of a stopped firewalld are left alone', async (t) => {
+  const { run } = firewalld('docker', { zone: 'docker' })
+  await t.notThrowsAsync(closeFirewalld(failing(run, 'firewall-cmd', { code: 252 })))
+})

@@ -12,6 +12,18 @@ const bus = `<!DOCTYPE busconfig PUBLIC "-//freedesktop//DTD D-Bus Bus Configura
 <allow send_destination="*" eavesdrop="true"/><allow receive_sender="*"/>
 <allow send_type="method_call"/></policy></busconfig>`
 
+/** Each call of firewall-cmd, with its duration and exit status. */
+export const callLog = '/run/firewall-cmd.log'
+/** If this file exists, the next call that removes an interface is killed, as after a timeout. */
+export const killNextRemoval = '/run/firewall-cmd.kill'
+
+const firewallCmd = (root: string) => `#!/bin/bash
+[[ $* == *--remove-interface* ]] && rm ${killNextRemoval} 2>/dev/null && kill $$
+echo "$$ $*" >>${callLog}
+chroot ${root} /usr/bin/firewall-cmd "$@"; code=$?
+echo "$$ exited with $code after $SECONDS s" >>${callLog}
+exit $code`
+
 /** Starts firewalld and puts firewall-cmd in the PATH. @throws EngineError */
 export async function startFirewalld(machine: Engine, suite: Suite): Promise<void> {
   const root = downloaded(`firewalld-${suite}`)
@@ -30,7 +42,7 @@ export async function startFirewalld(machine: Engine, suite: Suite): Promise<voi
     cp -a ${root}/etc/firewalld/. /run/firewalld-settings
     mount --bind /run/firewalld-settings ${root}/etc/firewalld
     mount -t tmpfs none /usr/local/sbin
-    printf '#!/bin/sh\\nexec chroot ${root} /usr/bin/firewall-cmd "$@"\\n' >/usr/local/sbin/firewall-cmd
+    echo '${firewallCmd(root)}' >/usr/local/sbin/firewall-cmd
     chmod 755 /usr/local/sbin/firewall-cmd
     echo '${bus}' >/run/bus.conf`,
   )

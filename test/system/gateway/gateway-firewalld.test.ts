@@ -3,7 +3,7 @@
 import test from 'ava'
 import { isLong } from '../../effort.ts'
 import { Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
-import { startFirewalld } from '../../lab/firewalld.ts'
+import { callLog, killNextRemoval, startFirewalld } from '../../lab/firewalld.ts'
 import { timers, waitForPasses } from '../../lab/timers.ts'
 import { eventually } from '../../wait.ts'
 
@@ -14,7 +14,10 @@ for (const suite of suites)
     const engine = await Engine.start([], timers({ gatewayCheck: 1_000 }), (machine) =>
       startFirewalld(machine, suite),
     )
-    t.teardown(() => engine.close())
+    t.teardown(async () => {
+      if (!t.passed) t.log(engine.log('node'), (await engine.run('cat', callLog)).stdout)
+      await engine.close()
+    })
     const web = 'echo web > /www/index.html; exec httpd -f -p 80 -h /www'
     const create = ['network', 'create', '-d', 'midonet', '--subnet', '10.1.0.0/24', 'red']
     await engine.mustDocker(...create)
@@ -35,6 +38,8 @@ for (const suite of suites)
     await eventually(t, () => engine.reaches('web', outsideAddress), true)
 
     await engine.mustDocker('rm', '-f', 'web')
+    await engine.run('touch', killNextRemoval)
     await engine.mustDocker('network', 'rm', 'red')
     await eventually(t, rules, (text) => text.includes('chain') && !text.includes('"mu*"'), 90_000)
+    await eventually(t, async () => (await engine.status()).problems, [])
   })
