@@ -33,6 +33,7 @@ import { followPorts } from './plugin/ports.ts'
 import { endFinder } from './reconcile/cni.ts'
 import { followDeferredIpv6 } from './reconcile/deferred-ipv6.ts'
 import type { ReadSandbox } from './reconcile/finding.ts'
+import { reportOldCompose } from './reconcile/old-compose.ts'
 import { followHostPeers, upgradeLists } from './reconcile/policies.ts'
 import { Reconciler, type ReconcilerTimers } from './reconcile/reconciler.ts'
 import { findRemovedSandboxes } from './reconcile/removed-sandboxes.ts'
@@ -139,6 +140,7 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   followExposedPorts(scope, state)
   const context = { ...state, containers }
   const cni = (body: unknown) => handleCni({ context, openContainer, names, dns }, body)
+  reportOldCompose(scope, state.store, docker)
   return { context, docker, names, reconciler, engineDns, cni }
 }
 

@@ -83,6 +83,9 @@ export const containerProblems = {
   'options-ignored': (p: Attachment & { options: readonly string[] }) =>
     `container ${p.container}: ${p.options.join(', ')} has no effect, ` +
     `because network ${p.network} has another driver; ${useDriver}`,
+  'compose-too-old': (p: { container: string; required: string }) =>
+    `container ${p.container} has no policy, and its Compose ignores a service's driver_opts; ` +
+    `recreate it with Compose ${p.required} or later, or remove its dns line if it needs no policy`,
   'options-lost': (p: Attachment & Failure) =>
     `container ${p.container} has lost its options on network ${p.network}, ` +
     `and they cannot be restored (${p.reason}); ${recreate}`,

@@ -33,11 +33,15 @@ const start = fixture(async () => {
 const ports = { PROXY: 80, APP: 8080, DB: 5432 }
 
 function compose(file: string, ...args: string[]) {
+  return composeOf('sid', file, ...args)
+}
+
+function composeOf(suite: 'sid' | 'trixie', file: string, ...args: string[]) {
   const variables = Object.entries(ports).flatMap(([name, port]) => [
     `${name}_IMAGE=${image}`,
     `${name}_COMMAND=httpd -f -p ${port} -h /www`,
   ])
-  const program = `${downloaded('docker-sid')}/usr/libexec/docker/cli-plugins/docker-compose`
+  const program = `${downloaded(`docker-${suite}`)}/usr/libexec/docker/cli-plugins/docker-compose`
   const script = 'printf %s "$0" >/run/compose.yaml; exec env "$@"'
   const words = [...variables, program, '-f', '/run/compose.yaml', '-p', 'shop', ...args]
   return engine.run('sh', '-c', script, file, ...words)
@@ -170,4 +174,25 @@ test.serial('the first examples of the README and of the guide', async (t) => {
     t.false(await connects('app', 'example.com:443'), page)
     await compose(file, 'down', '--timeout', '0')
   }
+})
+
+test.serial("status reports the lists that Debian 13's Compose drops", async (t) => {
+  await start()
+  const [, example = ''] = /^```yaml\n(.*?)^```/ms.exec(readProjectFile('README.md')) ?? []
+  // The agent would restore the lists of a service that it has seen before.
+  const file = example
+    .replace(' app:', ' new:')
+    .replace('my-app', `${image}\n    command: sleep 1000`)
+  const statusWith = async (suite: 'sid' | 'trixie', text: string) => {
+    t.like(await composeOf(suite, text, 'up', '-d'), { code: 0 })
+    await eventually(t, async () => (await engine.midonet('ps')).stdout, /shop-new-1/)
+    const { stdout } = await engine.midonet('status')
+    await composeOf(suite, text, 'down', '--timeout', '0')
+    return stdout
+  }
+  t.regex(await statusWith('trixie', file), /shop-new-1 has no policy.*Compose 2\.27\.1/s)
+  t.regex(await statusWith('trixie', file.replace(/^ +dns:.*?(?=^networks)/ms, '')), /no problems/)
+  const observed = 'driver: midonet, driver_opts: { org.midonet.observe: "true" }'
+  t.regex(await statusWith('trixie', file.replace('driver: midonet', observed)), /no problems/)
+  t.regex(await statusWith('sid', file), /no problems/)
 })

@@ -26,7 +26,7 @@ export const jobs: readonly Job[] = [
     name: 'lists-example',
     files: ['system/policy/example'],
     shards: ['versions'],
-    needs: ['docker-sid'],
+    needs: ['docker-sid', 'docker-trixie'],
   },
   // The stack files of Docker 20.10 have no driver options for a service's network.
   { ...swarm, match: ['services are*'], shards: ['faults'], needs: ['plugin'] },
