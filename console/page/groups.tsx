@@ -182,9 +182,7 @@ function Rules(props: RulesProps) {
       ))}
       {more}
       {stop === -1 && (
-        <p class="hint">
-          All other traffic {observes ? 'would be' : 'is'} dropped, except replies.
-        </p>
+        <p class="hint">All other traffic {observes ? 'would be' : 'is'} denied, except replies.</p>
       )}
       <NewRule {...props} />
     </div>
