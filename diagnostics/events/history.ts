@@ -3,8 +3,8 @@
  * is full. The file is not synchronized, so a crash of the host may lose the last events.
  */
 import { appendFileSync, renameSync } from 'node:fs'
-import { StateFile } from '../../policy/state-file.ts'
 import type { Scope } from '../../runtime/scope.ts'
+import { StateFile } from '../../runtime/state-file.ts'
 import { fromJsonLines, readIfExists, toJsonLines } from '../../text/file.ts'
 import type { Names } from '../../text/names.ts'
 import { type EventFilter, type EventsResponse, type HistoryEvent, mentions } from './event.ts'

@@ -1,8 +1,8 @@
 /** A bounded history of connections with resolved names, which is persisted across restarts. */
 
-import { StateFile } from '../../policy/state-file.ts'
 import { largest } from '../../runtime/offenders.ts'
 import type { Scope } from '../../runtime/scope.ts'
+import { StateFile } from '../../runtime/state-file.ts'
 import { fromJsonLines, LineFile, readIfExists } from '../../text/file.ts'
 
 /** The limits of a history. */

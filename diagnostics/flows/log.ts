@@ -5,8 +5,8 @@
 
 import { appendFileSync, renameSync, statSync } from 'node:fs'
 import { LRUCache } from 'lru-cache'
-import { StateFile } from '../../policy/state-file.ts'
 import type { Scope } from '../../runtime/scope.ts'
+import { StateFile } from '../../runtime/state-file.ts'
 import type { FlowLine } from './history.ts'
 
 /** The limits of the flow log. */

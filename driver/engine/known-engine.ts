@@ -3,9 +3,8 @@
  * a reinstallation or a change of socket, lists none of them, which does not prove that they were deleted.
  */
 
-import type { Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
-import { readIfExists, writeAtomic } from '../../text/file.ts'
+import { StateFile } from '../../runtime/state-file.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { DriverState } from '../context.ts'
 import type { DockerNetwork } from './docker.ts'
@@ -13,26 +12,25 @@ import type { DockerEngine } from './docker-swarm.ts'
 
 /** The persisted id of this host's Docker Engine. */
 export class KnownEngine {
-  readonly #path: string
-  readonly #loop: Loop
+  readonly #file: StateFile
   #id: string | undefined
-  /** Whether the file has been read or is obsolete. Until then, no engine counts as the known one. */
-  #isLoaded = false
-  #isSaved = true
 
-  /** `path` is the file that persists the id. */
-  constructor(scope: Scope, path: string) {
-    this.#path = path
-    this.#loop = scope.loop({
+  /** `file` persists the id. */
+  constructor(scope: Scope, file: string) {
+    this.#file = StateFile.ofText(scope, {
       name: 'docker-engine-id',
-      hasCooldown: false,
-      pass: () => this.#synchronize(),
+      what: 'the id of the Docker Engine',
+      file,
+      load: (text) => {
+        this.#id ??= text?.trim() || undefined
+      },
+      content: () => `${this.#id}\n`,
     })
   }
 
   /** Whether an agent with this state directory may have reached an engine. */
   get mayExist(): boolean {
-    return !this.#isLoaded || this.#id !== undefined
+    return !this.#file.isLoaded || this.#id !== undefined
   }
 
   /** Returns whether the id matches, or no id is recorded yet. */
@@ -49,16 +47,7 @@ export class KnownEngine {
   remember(id: string): void {
     if (id === this.#id || id === '') return
     this.#id = id
-    this.#isLoaded = true
-    this.#isSaved = false
-    this.#loop.within(0)
-  }
-
-  #synchronize(): void {
-    if (!this.#isLoaded) this.#id = readIfExists(this.#path)?.trim() || undefined
-    this.#isLoaded = true
-    if (!this.#isSaved) writeAtomic(this.#path, `${this.#id}\n`, { mode: 0o644 })
-    this.#isSaved = true
+    this.#file.saveNow()
   }
 }
 

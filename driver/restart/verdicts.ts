@@ -2,10 +2,10 @@
  * The file of the decisions about failed starts. Docker stops showing that a container has failed because of another
  * as soon as that one runs, and a report that has ended must not return with the next agent.
  */
-import { rmSync } from 'node:fs'
-import { StateFile } from '../../policy/state-file.ts'
+
 import type { Scope } from '../../runtime/scope.ts'
-import { fromJsonLines, readIfExists, toJsonLines, writeAtomic } from '../../text/file.ts'
+import { StateFile } from '../../runtime/state-file.ts'
+import { fromJsonLines, toJsonLines } from '../../text/file.ts'
 
 /** `report` lasts until the container runs or is removed. `report-briefly` turns into `ignore` by itself. */
 const actions = ['start', 'report', 'report-briefly', 'ignore'] as const
@@ -23,19 +23,17 @@ export class Verdicts {
   readonly #file: StateFile
 
   constructor(scope: Scope, file: string) {
-    this.#file = new StateFile(scope, {
+    this.#file = StateFile.ofText(scope, {
       name: 'failed-starts-file',
       what: 'the list of containers that could not start',
       file,
-      load: () => {
+      isDurable: true,
+      load: (text = '') => {
         // A damaged line is decided again from Docker's state.
-        for (const one of fromJsonLines(readIfExists(file) ?? '', isVerdict).values)
-          if (!this.#all.has(one.id)) this.#all.set(one.id, one)
+        for (const verdict of fromJsonLines(text, isVerdict).values)
+          if (!this.#all.has(verdict.id)) this.#all.set(verdict.id, verdict)
       },
-      save: () => {
-        if (this.#all.size === 0) rmSync(file, { force: true })
-        else writeAtomic(file, toJsonLines(this.#all.values()), { mode: 0o600, flush: true })
-      },
+      content: () => (this.#all.size === 0 ? undefined : toJsonLines(this.#all.values())),
     })
   }
 

@@ -7,7 +7,8 @@ import type { DaemonDns } from '../../driver/engine/daemon-dns.ts'
 import type { Findings } from '../../runtime/health.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
-import { fromJsonLines, readIfExists, toJsonLines, writeAtomic } from '../../text/file.ts'
+import { StateFile } from '../../runtime/state-file.ts'
+import { fromJsonLines, toJsonLines } from '../../text/file.ts'
 import { displayName, type Names } from '../../text/names.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { addressesOfEndpoint } from '../../topology/endpoint.ts'
@@ -15,7 +16,6 @@ import { resolvConf } from '../../topology/policy/dns-proxy.ts'
 import { dnsProxyAddress6 } from '../../topology/policy/list.ts'
 import { referrers, siblingsOf } from '../../topology/referrers.ts'
 import type { Store } from '../../topology/store/store.ts'
-import { StateFile } from '../state-file.ts'
 import {
   domainsOf,
   type ResolverSettings,
@@ -75,18 +75,16 @@ export class UpstreamServers {
       pass: () => this.#probe(),
     })
     this.shared = this.#upstreamOf(() => this.#choose().servers)
-    this.#file = new StateFile(scope, {
+    this.#file = StateFile.ofText(scope, {
       name: 'dns-server-file',
       what: "the containers' DNS servers",
       file,
-      load: () => {
-        for (const [endpoint, ...servers] of fromJsonLines(readIfExists(file) ?? '', isLine).values)
+      load: (text = '') => {
+        for (const [endpoint, ...servers] of fromJsonLines(text, isLine).values)
           this.#add({ endpoint, servers })
       },
-      save: () => {
-        const lines = [...this.#own].map(([endpoint, { given }]) => [endpoint, ...given])
-        writeAtomic(file, toJsonLines(lines), { mode: 0o600 })
-      },
+      content: () =>
+        toJsonLines([...this.#own].map(([endpoint, { given }]) => [endpoint, ...given])),
     })
     const resync = () => this.#follow([...this.#own.keys()])
     scope.watch({

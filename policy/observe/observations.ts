@@ -1,11 +1,7 @@
 /** The observations of a host by network name, each with a file that outlives the network and the agent. */
-import { createHash } from 'node:crypto'
-import { mkdirSync, readdirSync, rmSync } from 'node:fs'
-import { basename, join } from 'node:path'
 import type { Scope } from '../../runtime/scope.ts'
-import { errorMessage, hasCode } from '../../text/error.ts'
-import { readIfExists, writeAtomic } from '../../text/file.ts'
-import { StateFile } from '../state-file.ts'
+import { StateFolder } from '../../runtime/state-folder.ts'
+import { errorMessage } from '../../text/error.ts'
 import { Observation } from './observation.ts'
 
 /** The number of observations. The one that has ended first makes room for a new one. */
@@ -13,30 +9,31 @@ export const observationsMax = 64
 
 /** The observations in one directory. */
 export class Observations {
-  readonly #folder: string
   readonly #all = new Map<string, Observation>()
   readonly #scope: Scope
-  readonly #file: StateFile
-  /** The names of the files that have not been read yet, or undefined until the directory has been listed. */
-  #unread: Set<string> | undefined
+  readonly #files: StateFolder<Observation>
 
-  /** Loads the files of the previous agent. Malformed files are skipped. */
+  /** Loads the files of the previous agent. */
   constructor(scope: Scope, folder: string) {
     this.#scope = scope
-    this.#folder = folder
-    this.#file = new StateFile(scope, {
+    this.#files = new StateFolder(scope, {
       name: 'policy-observation-files',
       what: 'the observations',
-      file: folder,
-      savesPartly: true,
-      load: () => this.#load(),
-      save: () => this.#write(),
+      folder,
+      parse: (json) => Observation.from(json),
+      keyOf: ({ network }) => network,
+      restore: (stored) => {
+        const newer = this.#all.get(stored.network)
+        if (newer === undefined) this.#all.set(stored.network, stored)
+        else newer.merge(stored)
+      },
+      current: (network) => this.#all.get(network),
     })
   }
 
   /** Returns whether a network may have a file that could not be read. */
   isUnread(network: string): boolean {
-    return this.#unread?.has(basename(this.#pathOf(network))) ?? true
+    return this.#files.isUnread(network)
   }
 
   get(network: string): Observation | undefined {
@@ -70,72 +67,13 @@ export class Observations {
   /** Throws if the file cannot be removed. */
   delete(network: string): void {
     this.#all.delete(network)
-    rmSync(this.#pathOf(network), { force: true })
-    this.#unread?.delete(basename(this.#pathOf(network)))
+    this.#files.remove(network)
   }
 
   /** Writes the changed observations. A failure is a problem, and is retried. */
   save(): void {
-    this.#file.saveNow()
+    const changed = this.list().filter(({ isChanged }) => isChanged)
+    for (const observation of changed) observation.isChanged = false
+    this.#files.saveNow(changed.map(({ network }) => network))
   }
-
-  #load(): void {
-    this.#unread ??= new Set(listFiles(this.#folder))
-    const unread = this.#unread
-    forAll([...unread], (name) => {
-      const path = join(this.#folder, name)
-      const read = parseObservation(readIfExists(path) ?? '')
-      unread.delete(name)
-      if (read === undefined || path !== this.#pathOf(read.network))
-        return this.#scope.warn(`skipped the malformed observation ${path}`)
-      const newer = this.#all.get(read.network)
-      if (newer === undefined) this.#all.set(read.network, read)
-      else newer.merge(read)
-    })
-  }
-
-  #write(): void {
-    const changed = this.list().filter((one) => one.isChanged && !this.isUnread(one.network))
-    forAll(changed, (observation) => {
-      mkdirSync(this.#folder, { recursive: true, mode: 0o700 })
-      writeAtomic(this.#pathOf(observation.network), JSON.stringify(observation), { mode: 0o600 })
-      observation.isChanged = false
-    })
-  }
-
-  /** A network's name can be longer than a file name. */
-  #pathOf(network: string): string {
-    return join(this.#folder, createHash('sha256').update(network).digest('hex').slice(0, 32))
-  }
-}
-
-/** Lists the files without the drafts of interrupted writes. */
-function listFiles(folder: string): readonly string[] {
-  try {
-    return readdirSync(folder).filter((name) => !name.endsWith('.new'))
-  } catch (error) {
-    if (hasCode(error, 'ENOENT')) return []
-    throw error
-  }
-}
-
-function parseObservation(text: string): Observation | undefined {
-  try {
-    return Observation.from(JSON.parse(text))
-  } catch (error) {
-    if (error instanceof SyntaxError) return undefined
-    throw error
-  }
-}
-
-/** Applies `work` to all items, also after a failure, and then throws the first failure. */
-function forAll<Item>(items: readonly Item[], work: (item: Item) => void): void {
-  const errors: unknown[] = []
-  for (const item of items)
-    try {
-      work(item)
-    } catch (error) {
-      errors.push(error)
-    }
-  if (errors.length > 0) throw errors[0]
 }

@@ -1,11 +1,6 @@
 /** The runs of a host, each with a file that outlives the container and the agent. */
-import { createHash } from 'node:crypto'
-import { mkdirSync, readdirSync, rmSync } from 'node:fs'
-import { join } from 'node:path'
 import type { Scope } from '../../runtime/scope.ts'
-import { hasCode } from '../../text/error.ts'
-import { readIfExists, writeAtomic } from '../../text/file.ts'
-import { StateFile } from '../state-file.ts'
+import { StateFolder } from '../../runtime/state-folder.ts'
 import { Run } from './run.ts'
 
 /** The number of ended runs that are kept. The one that has ended first is removed first. */
@@ -13,30 +8,27 @@ export const endedMax = 256
 
 /** The runs in one directory. */
 export class Runs {
-  readonly #scope: Scope
-  readonly #folder: string
   readonly #all = new Map<string, Run>()
-  /** The keys whose files must be written or removed. */
-  readonly #changed = new Set<string>()
-  readonly #file: StateFile
-  #isLoaded = false
+  readonly #files: StateFolder<Run>
+  /** The runs that were running when the previous agent ended, until their end is saved. */
+  readonly #interrupted: string[] = []
 
-  /** Loads the files of the previous agent. Malformed files are removed. */
+  /** Loads the files of the previous agent. */
   constructor(scope: Scope, folder: string) {
-    this.#scope = scope
-    this.#folder = folder
-    this.#file = new StateFile(scope, {
+    this.#files = new StateFolder(scope, {
       name: 'policy-report-files',
       what: 'the reports of containers',
-      file: folder,
-      load: () => this.#load(),
-      save: () => this.#write(),
+      folder,
+      parse: (json) => Run.from(json),
+      keyOf: ({ key }) => key,
+      restore: (run) => this.#restore(run),
+      current: (key) => this.#all.get(key),
     })
   }
 
   /** False while the files cannot be read. A run that is missing may then exist. */
   get isLoaded(): boolean {
-    return this.#isLoaded
+    return this.#files.isLoaded
   }
 
   get(key: string): Run | undefined {
@@ -50,8 +42,7 @@ export class Runs {
   /** Adds a run or notes its change, which is written within `ms`. */
   save(run: Run, ms: number): void {
     this.#all.set(run.key, run)
-    this.#changed.add(run.key)
-    this.#file.saveWithin(ms)
+    for (const key of [run.key, ...this.#interrupted.splice(0)]) this.#files.saveWithin(key, ms)
   }
 
   /** Removes the ended runs beyond the limit. A container that restarts in a loop keeps only its latest. */
@@ -67,63 +58,19 @@ export class Runs {
         continue
       }
       this.#all.delete(key)
-      this.#changed.add(key)
-      this.#file.saveWithin(0)
+      this.#files.saveWithin(key, 0)
     }
   }
 
-  #load(): void {
-    for (const name of listFiles(this.#folder)) {
-      const path = join(this.#folder, name)
-      const run = parseRun(readIfExists(path) ?? '')
-      if (run === undefined || path !== this.#pathOf(run.key)) {
-        if (!name.endsWith('.new')) this.#scope.warn(`removed the malformed report ${path}`)
-        rmSync(path, { force: true })
-        continue
-      }
-      const newer = this.#all.get(run.key)
-      if (newer !== undefined) continue
-      // The recorder continues the runs whose containers still exist.
-      if (!run.isFinal) {
-        run.losses.add('agent-down')
-        run.endedMs ??= Date.now()
-        run.isFinal = true
-        this.#changed.add(run.key)
-      }
-      this.#all.set(run.key, run)
+  #restore(run: Run): void {
+    if (this.#all.has(run.key)) return
+    // The recorder continues the runs whose containers still exist.
+    if (!run.isFinal) {
+      run.losses.add('agent-down')
+      run.endedMs ??= Date.now()
+      run.isFinal = true
+      this.#interrupted.push(run.key)
     }
-    this.#isLoaded = true
-  }
-
-  #write(): void {
-    mkdirSync(this.#folder, { recursive: true, mode: 0o700 })
-    for (const key of this.#changed) {
-      const run = this.#all.get(key)
-      if (run === undefined) rmSync(this.#pathOf(key), { force: true })
-      else writeAtomic(this.#pathOf(key), JSON.stringify(run), { mode: 0o600 })
-      this.#changed.delete(key)
-    }
-  }
-
-  #pathOf(key: string): string {
-    return join(this.#folder, createHash('sha256').update(key).digest('hex').slice(0, 32))
-  }
-}
-
-function listFiles(folder: string): readonly string[] {
-  try {
-    return readdirSync(folder)
-  } catch (error) {
-    if (hasCode(error, 'ENOENT')) return []
-    throw error
-  }
-}
-
-function parseRun(text: string): Run | undefined {
-  try {
-    return Run.from(JSON.parse(text))
-  } catch (error) {
-    if (error instanceof SyntaxError) return undefined
-    throw error
+    this.#all.set(run.key, run)
   }
 }

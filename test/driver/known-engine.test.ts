@@ -13,7 +13,7 @@ test('the engine id survives a restart, and a file that fails is a problem', asy
   mkdirSync(path)
   const first = new KnownEngine(scope, path)
   await clock.advance(2_000)
-  t.deepEqual([first.mayBe('a'), await codesOf(scope)], [false, ['task-failed']])
+  t.deepEqual([first.mayBe('a'), await codesOf(scope)], [false, ['file-read-failed']])
   rmSync(path, { recursive: true })
   await clock.advance(5_000)
   t.deepEqual([first.mayBe('a'), first.is('a'), await codesOf(scope)], [true, false, []])

@@ -255,7 +255,7 @@ test('reports survive a restart of the agent, which the running ones have missed
     notes: [{ code: 'agent-down' }],
     lines: [{ count: 2 }],
   })
-  t.regex(root.warnings.join(), /malformed report/)
+  t.regex(root.warnings.join(), /malformed file/)
   t.throws(() => next.report('f00d'), { code: 'CONFLICT' })
   await next.scope.close()
 })

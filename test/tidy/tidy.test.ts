@@ -159,7 +159,7 @@ const layers: readonly (readonly [folder: string, ...below: readonly string[]])[
   ['gateway/vtep/feature.ts', ...feature],
   ['cluster', ...feature],
   ['policy', ...feature],
-  ['driver/restart', ...feature, 'driver/engine/docker-events.ts', 'policy'],
+  ['driver/restart', ...feature, 'driver/engine/docker-events.ts'],
   ['diagnostics', ...feature, 'cluster', 'policy'],
   [
     'agent/start',
@@ -374,6 +374,11 @@ const banned: readonly (readonly [RegExp, string, (path: string) => boolean])[] 
     /\b(store|links)\.watch\(/,
     'a watcher whose failure is not reported: use a trigger or Scope.watch',
     isMainThread,
+  ],
+  [
+    /\bwriteAtomic\(/,
+    'a file whose failures are not reported: use StateFile or StateFolder',
+    (path) => /^(diagnostics|driver|policy)\//.test(path),
   ],
   [
     /\.subscribe\(/,

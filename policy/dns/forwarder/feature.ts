@@ -66,7 +66,7 @@ class Control {
     this.#scope = scope
     this.#core = core
     this.#servers = servers
-    this.#choice = new Choice(forwarderFileOf(settings), (what) => scope.warn(what))
+    this.#choice = new Choice(scope, forwarderFileOf(settings))
     this.#findings = scope.findings()
     this.loop = scope.loop({
       name: 'dns-forwarder',

@@ -2,10 +2,12 @@
  * The reading and writing of a file whose content a component has in memory. A failure is a problem until a retry
  * succeeds. A file that could not be read is not written, because its content is unknown and not empty.
  */
-import { idle, type Loop } from '../runtime/loop.ts'
-import type { Scope } from '../runtime/scope.ts'
+import { rmSync } from 'node:fs'
 import { errorMessage } from '../text/error.ts'
+import { readIfExists, writeAtomic } from '../text/file.ts'
 import { formatProblem, type Problem } from '../text/problem/index.ts'
+import { idle, type Loop } from './loop.ts'
+import type { Scope } from './scope.ts'
 
 const retry = { firstMs: 1_000, mostMs: 5_000 } as const
 
@@ -23,6 +25,16 @@ export interface StateFileSettings {
   readonly savesPartly?: boolean
   /** Returns the problem for a failed write, if the catalog has a better one than `file-write-failed`. */
   readonly writeProblem?: (reason: string) => Problem
+}
+
+/** The declaration of a file that is read and replaced as a whole. */
+export interface TextFileSettings extends Pick<StateFileSettings, 'name' | 'what' | 'file'> {
+  /** Receives the text, or undefined if there is no file. That is late if the file cannot be read at first. */
+  readonly load: (text: string | undefined) => void
+  /** Returns the text, or undefined to remove the file. */
+  readonly content: () => string | undefined
+  /** Whether the content must survive a power failure. */
+  readonly isDurable?: boolean
 }
 
 /** A failed pass. The loop reports the problem from which the message is made. */
@@ -60,6 +72,27 @@ export class StateFile {
       if (this.#problem !== undefined && this.#isChanged) scope.warn(formatProblem(this.#problem))
     })
     this.#synchronizeNow()
+  }
+
+  /** Opens a file that is read and replaced as a whole. */
+  static ofText(scope: Scope, settings: TextFileSettings): StateFile {
+    const { name, what, file, load, content, isDurable = false } = settings
+    const save = () => {
+      const text = content()
+      if (text === undefined) rmSync(file, { force: true })
+      else writeAtomic(file, text, { mode: 0o600, flush: isDurable })
+    }
+    return new StateFile(scope, { name, what, file, load: () => load(readIfExists(file)), save })
+  }
+
+  /** Whether the file has been read. Until then, its content is unknown. */
+  get isLoaded(): boolean {
+    return this.#isLoaded
+  }
+
+  /** Whether the file has all changes. */
+  get isSaved(): boolean {
+    return !this.#isChanged
   }
 
   /** Notes a change, which is written within `ms`. */
