@@ -10,6 +10,9 @@ const limits = { reasonLength: 300 } as const
 /** The exit code with which Docker replaces 0 when a start fails. */
 const startFailedCode = 128
 
+/** The name of the managed plugin's socket, which does not depend on the name of the driver. */
+const managedSocket = 'midonet'
+
 /** A container whose last start has failed. */
 export interface FailedStart {
   readonly id: string
@@ -56,7 +59,7 @@ export function readFailedStart(
     id,
     name: Name.replace(/^\//, ''),
     startedAt: StartedAt,
-    reason: reasonOf(error),
+    reason: reasonOf(error, driver),
     cause: causeOf(error, driver),
     owner: /^container:(.+)/.exec(HostConfig?.NetworkMode ?? '')?.[1],
     policy: HostConfig?.RestartPolicy?.Name || 'no',
@@ -65,14 +68,17 @@ export function readFailedStart(
   }
 }
 
-/** Docker's own messages for a driver that is missing, does not respond, or has ended during a call. */
-const absence =
-  /plugin "?(?<name>\S+?)"? (not found|found but disabled)|Post "?http:\/\/\S*\/(Network|Ipam)Driver\./
-
+/**
+ * Returns whether Docker has found this driver missing or unresponsive. Its HTTP client names the socket only in some
+ * errors. Another error of that client counts too, unless its method belongs to another kind of plugin.
+ */
 function isAbsence(error: string, driver: string): boolean {
-  const found = absence.exec(error)
-  const { name } = found?.groups ?? {}
-  return found !== null && (name === undefined || name.includes(driver))
+  const missing = /plugin "?(\S+?)"? (not found|found but disabled)/.exec(error)?.[1]
+  if (missing !== undefined) return missing.includes(driver)
+  if (!/Post "?http:\/\/|dial unix /.test(error)) return false
+  const socket = /(?:\/|%2F)([\w.-]+)\.sock\b/.exec(error)?.[1]
+  if (socket !== undefined) return socket === driver || socket === managedSocket
+  return /\/(Plugin|NetworkDriver|IpamDriver)\./.test(error)
 }
 
 function causeOf(error: string, driver: string): FailedStart['cause'] {
@@ -85,8 +91,8 @@ function causeOf(error: string, driver: string): FailedStart['cause'] {
 }
 
 /** Omits Docker's prefixes, and the advice that the agent follows itself. */
-function reasonOf(error: string): string {
-  if (absence.test(error)) return 'the agent did not respond'
+function reasonOf(error: string, driver: string): string {
+  if (isAbsence(error, driver)) return 'the agent did not respond'
   if (error.includes('the store is unreachable')) return 'the store was unreachable'
   return error
     .replace(/^.*?\bmidonet: /s, '')

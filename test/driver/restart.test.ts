@@ -198,3 +198,27 @@ test('a host without failed starts runs no pass after its start, and writes no f
   t.is(engine.count('stopped'), searches)
   t.false(existsSync(file))
 })
+
+test('every error of a stale socket counts as the absence of the driver', (t) => {
+  const causeOf = (error: string) =>
+    readFailedStart('web', descriptionOf({ error }), 'midonet')?.cause
+  const post = (host: string, method: string) => `legacy plugin: Post "http://${host}/${method}": `
+  const current = post('plugin.moby.localhost', 'Plugin.Activate')
+  const dial = (name: string) => `dial unix /run/docker/plugins/${name}.sock: connect: `
+  const own = [
+    `${current}${dial('midonet')}connection refused`,
+    `${current}${dial('midonet')}resource temporarily unavailable`,
+    `${current}EOF`,
+    `${current}context deadline exceeded`,
+    `${post('%2Frun%2Fdocker%2Fplugins%2Fmidonet.sock', 'Plugin.Activate')}EOF`,
+    `${post('plugin.moby.localhost', 'NetworkDriver.Join')}EOF`,
+    `${dial('4f1c/midonet')}no such file or directory`,
+  ]
+  const foreign = [
+    `${current}${dial('weave')}connection refused`,
+    `${post('plugin.moby.localhost', 'VolumeDriver.Mount')}EOF`,
+    'dial unix /run/fluentd.sock: connect: connection refused',
+  ]
+  for (const error of own) t.is(causeOf(error), 'temporary', error)
+  for (const error of foreign) t.is(causeOf(error), 'foreign', error)
+})

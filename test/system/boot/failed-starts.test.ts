@@ -154,6 +154,22 @@ test.serial('containers start after an agent that is late at boot', async (t) =>
   await assertHealthy(t, engine)
 })
 
+test.serial('a container starts after a killed agent has left its socket', async (t) => {
+  t.timeout(600_000)
+  const engine = await useBareEngine(t)
+  await engine.startAgent()
+  await engine.mustDocker('network', 'create', '-d', 'midonet', 'shop')
+  await run(engine, 'web', 'always')
+  await engine.stopDocker()
+  await engine.stopAgent('KILL')
+  await engine.startDocker([], slowMs)
+  t.is(await running(engine), '')
+  t.regex(await errorOf(engine, 'web'), /connection refused/)
+  await engine.startAgent()
+  await eventually(t, () => running(engine), 'web')
+  await assertHealthy(t, engine)
+})
+
 test.serial('a container starts when the managed plugin is enabled again', async (t) => {
   t.timeout(600_000)
   const engine = await useBareEngine(t)
