@@ -20,6 +20,7 @@ import {
   uplinksOfRouter,
 } from './link.ts'
 import { hasNextHop, routersOverlapping } from './routed-subnet.ts'
+import { tenantsWithOutdatedIpv6 } from './tenant.ts'
 import { routersOfBridge } from './usage.ts'
 
 type Routers = readonly (string | undefined)[]
@@ -168,9 +169,13 @@ class Impact {
     return isReadByAll(this.#reader, egressFormat) ? [] : [router]
   }
 
-  /** The running agents decide whether egress modes can be stored. */
+  /** The running agents decide whether egress modes can be stored, and whether tenant links have IPv6. */
   #ofAgents(): Routers {
     if (!this.#isFirst('agents')) return []
+    return [...this.#withOutdatedEgress(), ...tenantsWithOutdatedIpv6(this.#reader)]
+  }
+
+  #withOutdatedEgress(): Routers {
     if (!isReadByAll(this.#reader, egressFormat)) return routersWithUnreadableUplinks(this.#reader)
     return uplinksOfHost(this.#reader, this.#host).flatMap(({ router, egress }) =>
       egress === undefined ? router : [],

@@ -75,6 +75,17 @@ export function linkedTenants(reader: Reader, provider: string): readonly string
   })
 }
 
+/** Returns the dual-stack tenants whose link must gain or lose IPv6 to suit the running agents. */
+export function tenantsWithOutdatedIpv6(reader: Reader): readonly string[] {
+  const isReadable = isReadByAll(reader, fullIpv6Format)
+  return reader.list('network').flatMap((network) => {
+    const { router, provider } = network
+    if (router === undefined || provider === undefined || !hasGateway6(network)) return []
+    const hasIpv6 = tenantPortOf(reader, router)?.addresses6 !== undefined
+    return hasIpv6 === isReadable ? [] : router
+  })
+}
+
 /** Returns whether a router has a link that is no longer needed or connects to the wrong provider. */
 function isStale(reader: Reader, router: string, networks: readonly Network[]): boolean {
   if (tenantPortOf(reader, router) === undefined) return false
