@@ -6,6 +6,7 @@
 import { isDeepStrictEqual } from 'node:util'
 import test from 'ava'
 import { formatIp } from '../../packet/address.ts'
+import { idleMs, streamAfterMs } from '../../packet/connection-life.ts'
 import { readField } from '../../packet/flow-key.ts'
 import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
 import { scaled } from '../effort.ts'
@@ -147,9 +148,10 @@ test('agents track the connections that another host may see or that need SNAT',
   t.is(trackedBy(cluster, 'c1', 'single', 42_000), 'agents')
 })
 
-/** Events that must not break any connection. */
+/** Events that must not break any connection before its idle timeout. */
 const disruptions: Record<string, (cluster: Cluster) => void> = {
   'flows are idle': (cluster) => cluster.run(35_000, 5_000),
+  'UDP exchanges become streams': (cluster) => cluster.run(streamAfterMs, 500),
   'all ports move to h1': (cluster) => moveAll(cluster, 'h1'),
   'all ports move to h3': (cluster) => moveAll(cluster, 'h3'),
   'the clients share their state': (cluster) =>
@@ -183,20 +185,45 @@ function broken(cluster: Cluster, established: Iterable<readonly [Packet, Packet
   })
 }
 
+/** A connection of the model, with the times of its first and its latest exchange. */
+interface Connection {
+  readonly packets: readonly [request: Packet, arrived: Packet]
+  readonly openedMs: number
+  usedMs: number
+}
+
+/** Returns whether a connection has been idle for its documented timeout. */
+function hasExpired({ packets: [request], openedMs, usedMs }: Connection, nowMs: number): boolean {
+  const udpMs = usedMs - openedMs >= streamAfterMs ? idleMs.udp : idleMs.udpNew
+  return nowMs - usedMs >= (request.protocol === 'tcp' ? idleMs.tcp : udpMs)
+}
+
 test('connections keep their member and their replies when ports move', (t) => {
   const property = fc.property(fc.array(anyStep, { maxLength: 20, size: 'max' }), (steps) => {
     const cluster = balancing()
-    const established = new Map<string, readonly [Packet, Packet]>()
+    const established = new Map<string, Connection>()
     for (const step of steps) {
       if (typeof step === 'string') disruptions[step]?.(cluster)
       else if (!established.has(JSON.stringify(step))) {
+        const openedMs = cluster.nowMs
         const arrived = open(cluster, step)
         if (arrived === undefined) throw new Error(`not opened: ${JSON.stringify(step)}`)
-        established.set(JSON.stringify(step), [step, arrived])
+        established.set(JSON.stringify(step), {
+          packets: [step, arrived],
+          openedMs,
+          usedMs: openedMs,
+        })
       }
       cluster.run(20)
-      const [first] = broken(cluster, established.values())
-      if (first !== undefined) throw new Error(first)
+      for (const [name, connection] of established) {
+        if (hasExpired(connection, cluster.nowMs)) {
+          established.delete(name)
+          continue
+        }
+        connection.usedMs = cluster.nowMs
+        const [fault] = broken(cluster, [connection.packets])
+        if (fault !== undefined) throw new Error(fault)
+      }
     }
   })
   t.notThrows(() => fc.assert(property, { numRuns: scaled(40) }))

@@ -4,6 +4,7 @@
  */
 import assert from 'node:assert/strict'
 import test from 'ava'
+import { idleMs } from '../../packet/connection-life.ts'
 import { countPorts, joined } from '../../topology/port-span.ts'
 import { scaled } from '../effort.ts'
 import fc from '../fast-check.ts'
@@ -36,12 +37,12 @@ const step = fc.oneof(
 )
 type Step = typeof step extends fc.Arbitrary<infer One> ? One : never
 
-/** The open connections and the owner of each translated port. */
+/** The open connections and the owner of each translated port. The server never replies. */
 class Clients {
   readonly #made: Cluster
   /** Indexed by endpoint and source port. */
   readonly #open = new Map<string, { readonly from: string; readonly port: number }>()
-  readonly #owners = new Map<number, string>()
+  readonly #owners = new Map<number, { readonly name: string; readonly usedMs: number }>()
   #next = 10_000
   opened = 0
 
@@ -56,19 +57,27 @@ class Clients {
   /** Sends one packet at a time, so that each output can be attributed to its connection. */
   #send(from: string, port: number, flags: number): void {
     const name = `${from}:${port}`
+    const usedMs = this.#made.nowMs
     this.#made.delivered.length = 0
     this.#made.send(from, segment(from, port, flags))
     this.#made.run(100, 25)
     if (this.#made.delivered.length === 0) this.#made.run(3_500, 100)
     for (const left of this.#made.delivered.splice(0)) {
-      const owner = this.#owners.get(sourceOf(left)) ?? name
+      const owner = this.#ownerOf(sourceOf(left)) ?? name
       assert.equal(owner, name, `${describe(left)} was given to ${owner} and to ${name}`)
       // Unreplicated state does not follow a port that moves, so its connection gets a new translation.
-      for (const [had, one] of this.#owners) if (one === name) this.#owners.delete(had)
-      this.#owners.set(sourceOf(left), name)
+      for (const [had, earlier] of this.#owners) if (earlier.name === name) this.#owners.delete(had)
+      this.#owners.set(sourceOf(left), { name, usedMs })
       this.#open.set(name, { from, port })
       this.opened++
     }
+  }
+
+  /** A connection without a reply loses its port after the documented idle timeout. */
+  #ownerOf(port: number): string | undefined {
+    const owner = this.#owners.get(port)
+    if (owner === undefined) return undefined
+    return this.#made.nowMs - owner.usedMs < idleMs.tcpNew ? owner.name : undefined
   }
 
   close(from: string): void {
@@ -77,7 +86,8 @@ class Clients {
       this.#made.send(from, segment(from, one.port, rst))
       this.#open.delete(name)
     }
-    for (const [port, name] of this.#owners) if (!this.#open.has(name)) this.#owners.delete(port)
+    for (const [port, { name }] of this.#owners)
+      if (!this.#open.has(name)) this.#owners.delete(port)
     this.#made.run(500, 20)
   }
 
