@@ -5,7 +5,7 @@ import { randomInt } from 'node:crypto'
 export const isLong = process.env.MIDONET_LONG === '1'
 
 /** The seed of `npm test`. It is fixed, so that one commit always runs the same cases. */
-export const fixedSeed = 1
+const fixedSeed = 1
 
 /** The seed of every random test. A long run draws a new one, and `SEED=N` repeats a run. */
 export const seed = Number(process.env.SEED ?? (isLong ? randomInt(2 ** 31) : fixedSeed))

@@ -86,7 +86,7 @@ test(`a cached shape equals a newly computed one (SEED=${seed})`, (t) => {
 })
 
 test('a protocol that is not matched is omitted from the key', (t) => {
-  const key = keyOf(fc.sample(anySoundFrame, { seed: 1, numRuns: 1 })[0] ?? new Uint8Array())
+  const key = keyOf(fc.sample(anySoundFrame, { seed, numRuns: 1 })[0] ?? new Uint8Array())
   key.set([0x0800, 17 | (64 << 16)], 8)
   key[7] = 0
   const asked = createKey().fill(0xffff_ffff, 0, 9)

@@ -158,8 +158,8 @@ test('a large merge that is interrupted after any batch can be repeated', async 
   const b = await hostOn(t, 'b')
   const network = await b.docker.createNetwork({ prefix: '10.2.0', ipam: 'midonet' })
   await addChain(b.store, 'long', 'web', 70)
-  for (let seed = 1; seed <= 4; seed++)
-    await b.run(network, seed, 'web', seed % 2 ? policy : { 'org.midonet.security-groups': 'web' })
+  for (let n = 1; n <= 4; n++)
+    await b.run(network, n, 'web', n % 2 ? policy : { 'org.midonet.security-groups': 'web' })
   for (let batches = 0, isDone = false; !isDone; batches++) {
     const cluster = await openMemoryStore()
     isDone = await mergeTopology(limited(cluster, 30, batches), b.store, 'b').then(

@@ -10,6 +10,7 @@ import { stateKey } from '../../simulator/device/tunnel-key.ts'
 import type { Kind } from '../../topology/model.ts'
 import type { ChangeBatch } from '../../topology/store/store.ts'
 import { MemoryDatapath } from '../datapath/memory-datapath.ts'
+import { seed } from '../effort.ts'
 import { ClusterStore } from './cluster-store.ts'
 import { LossyNetwork, type LossyOptions } from './lossy-network.ts'
 import { type Item, put, Topology } from './world.ts'
@@ -53,7 +54,7 @@ export class Cluster {
     portConnectionLimit?: number,
   ) {
     this.#portConnectionLimit = portConnectionLimit
-    this.network = new LossyNetwork({ seed: 1, loss: 0, repeat: 0, delayMs: 0, ...options })
+    this.network = new LossyNetwork({ seed, loss: 0, repeat: 0, delayMs: 0, ...options })
     this.hosts = names.map((name, at) => {
       const datapath = new MemoryDatapath({ now: () => this.nowMs })
       const forwarder = this.#start(name, datapath)

@@ -1,5 +1,7 @@
 /** A simulated underlay that loses, duplicates and delays packets between hosts. */
 
+import { type Random, randomOf } from '../lab/random.ts'
+
 export interface LossyOptions {
   readonly seed: number
   /** The probabilities that a packet is lost and that it is duplicated. */
@@ -23,11 +25,11 @@ export class LossyNetwork {
   readonly #receivers = new Map<string, (bytes: Uint8Array) => void>()
   #underway: Underway[] = []
   #order = 0
-  #state: number
+  readonly #random: Random
 
   constructor(options: LossyOptions) {
     this.options = options
-    this.#state = options.seed >>> 0
+    this.#random = randomOf(options.seed)
   }
 
   deliver(host: string, receive: (bytes: Uint8Array) => void): void {
@@ -74,11 +76,8 @@ export class LossyNetwork {
     return first
   }
 
-  /** Returns a seeded random number from 0 to 1 (mulberry32). */
+  /** Returns a seeded random number from 0 to 1. */
   random(): number {
-    this.#state = (this.#state + 0x6d2b_79f5) >>> 0
-    let mixed = Math.imul(this.#state ^ (this.#state >>> 15), this.#state | 1)
-    mixed ^= mixed + Math.imul(mixed ^ (mixed >>> 7), mixed | 61)
-    return ((mixed ^ (mixed >>> 14)) >>> 0) / 0x1_0000_0000
+    return this.#random.below(2 ** 32) / 2 ** 32
   }
 }

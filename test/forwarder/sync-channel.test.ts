@@ -8,7 +8,7 @@ import {
   StateChannel,
 } from '../../forwarder/sync/channel.ts'
 import type { StateRecord } from '../../forwarder/sync/message.ts'
-import { scaled } from '../effort.ts'
+import { scaled, seed } from '../effort.ts'
 import fc from '../fast-check.ts'
 import { LossyNetwork } from './lossy-network.ts'
 
@@ -55,8 +55,8 @@ function pair(network: LossyNetwork) {
 test('on any network, each record is delivered exactly once or its loss is reported', (t) => {
   let behind = 0
   fc.assert(
-    fc.property(fc.nat(), fc.integer({ min: 1, max: 400 }), (seed, count) => {
-      const network = new LossyNetwork({ seed, loss: 0.2, repeat: 0.2, delayMs: 40 })
+    fc.property(fc.nat(), fc.integer({ min: 1, max: 400 }), (networkSeed, count) => {
+      const network = new LossyNetwork({ seed: networkSeed, loss: 0.2, repeat: 0.2, delayMs: 40 })
       const { a, b, run } = pair(network)
       for (let at = 0; at < count; at++) {
         a.channel.add(done(at))
@@ -80,7 +80,7 @@ test('on any network, each record is delivered exactly once or its loss is repor
 })
 
 test('a message is retransmitted a bounded number of times until it is acknowledged', (t) => {
-  const network = new LossyNetwork({ seed: 1, loss: 1, repeat: 0, delayMs: 0 })
+  const network = new LossyNetwork({ seed, loss: 1, repeat: 0, delayMs: 0 })
   const { a, run } = pair(network)
   a.channel.add(done(1))
   a.channel.flush(0)
@@ -92,7 +92,7 @@ test('a message is retransmitted a bounded number of times until it is acknowled
 })
 
 test('a record that cannot be applied yet is retried, and eventually discarded', (t) => {
-  const network = new LossyNetwork({ seed: 1, loss: 0, repeat: 0, delayMs: 0 })
+  const network = new LossyNetwork({ seed, loss: 0, repeat: 0, delayMs: 0 })
   const { a, b, run } = pair(network)
   b.isReady = false
   a.channel.add(done(1))

@@ -3,7 +3,6 @@
 import { readdirSync, readFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { project } from '../../packaging/project.ts'
-import { fixedSeed } from '../effort.ts'
 import { jobs as guest } from '../guest/jobs.ts'
 import { jobs as agent } from '../system/agent/jobs.ts'
 import { jobs as boot } from '../system/boot/jobs.ts'
@@ -53,26 +52,46 @@ export function hasLongForm(file: string): boolean {
   return /\bisLong\b/.test(sourceOf(file))
 }
 
+const imports = new Map<string, readonly string[]>()
+
+/** The files below `test/` that a file imports directly. All paths are relative to `test/`. */
+function importsOf(path: string): readonly string[] {
+  const known = imports.get(path)
+  if (known !== undefined) return known
+  const source = readFileSync(join(project, 'test', path), 'utf8')
+  const found = [...source.matchAll(/^(?:import|export) (?!type )(?:[^'=(]*from )?'(\.[^']+)'/gm)]
+    .map(([, target = '']) => join(dirname(path), target))
+    .filter((target) => !target.startsWith('..'))
+  imports.set(path, found)
+  return found
+}
+
+/** A test file and all helpers that it loads, as paths below `test/`. */
+export function modulesOf(file: string): ReadonlySet<string> {
+  const modules = new Set([`${file}.test.ts`])
+  for (const path of modules) for (const target of importsOf(path)) modules.add(target)
+  return modules
+}
+
+/** The seed and the number of cases come from `effort.ts`, also for fast-check. */
+function hasRandomCases(file: string): boolean {
+  return modulesOf(file).has('effort.ts')
+}
+
 /** These wait for timeouts, which would delay the rest of their folder. */
 const waiting = ['topology/etcd-open', 'driver/server']
 
-/** The random cases of these folders take minutes, so `default` runs a tenth and `soaks` runs all of them. */
+/** The random cases of these folders take minutes, so `default` runs a tenth of them. */
 const sampled = ['driver', 'forwarder', 'simulator', 'topology']
 
 function jobsOfGroup(name: string, files: readonly string[]): readonly Job[] {
   const job: Job = { name: `unit/${name}`, files, shards: ['default'], isBundled: true }
-  if (!sampled.includes(name)) return [job]
-  return [
-    { ...job, env: { RUNS: process.env.RUNS ?? '0.1' } },
-    // The long forms, which use the seed of the run, have their own jobs.
-    {
-      ...job,
-      files: files.filter((file) => /\bscaled\(/.test(sourceOf(file))),
-      variant: 'fixed',
-      shards: ['soaks'],
-      env: { MIDONET_LONG: '0', SEED: `${fixedSeed}` },
-    },
-  ]
+  const short = sampled.includes(name) ? { ...job, env: { RUNS: process.env.RUNS ?? '0.1' } } : job
+  // The long forms have their own jobs.
+  const random = files.filter((file) => hasRandomCases(file) && !hasLongForm(file))
+  if (random.length === 0) return [short]
+  // The time limit of a long form would end a property before it has tried all its cases.
+  return [short, { ...job, files: random, shards: ['soaks'], env: { MIDONET_LONG: '0' } }]
 }
 
 /** Most unit test files take longer to load than to run, so the files of a folder share a process. */

@@ -1,7 +1,7 @@
 /** The runner reports success only for a complete run, and the plan leaves no test out. */
 
 import { spawnSync } from 'node:child_process'
-import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { join } from 'node:path'
 import { setImmediate } from 'node:timers/promises'
@@ -10,7 +10,7 @@ import { built, project } from '../../packaging/project.ts'
 import { shards } from '../../packaging/test-passes.ts'
 import { execute } from './execute.ts'
 import { nameOf } from './job.ts'
-import { hasLongForm, plan, sourceOf, testFiles } from './plan.ts'
+import { hasLongForm, isUnit, modulesOf, plan, sourceOf, testFiles } from './plan.ts'
 import { longShards, readRequest } from './request.ts'
 import { runSideBySide } from './side-by-side.ts'
 import { readTap } from './tap.ts'
@@ -114,14 +114,73 @@ test('the default shard does not depend on Debian unstable', (t) => {
   )
 })
 
-test('no test passes unconditionally, is skipped, or draws its own seed', (t) => {
-  const banned =
-    /\bt\.pass\(|\btest(\.serial)?\.(skip|only|todo|failing)\b|from 'fast-check'|env\.SEED|Math\.random/
+test('no test passes unconditionally or is skipped', (t) => {
+  const banned = /\bt\.pass\(|\btest(\.serial)?\.(skip|only|todo|failing)\b/
   const others = testFiles.filter((file) => file !== 'runner/runner')
   t.deepEqual(
     others.filter((file) => banned.test(sourceOf(file))),
     [],
   )
+})
+
+const textOf = (path: string) => readFileSync(join(project, 'test', path), 'utf8')
+
+test('the helpers of a test file are found at any depth', (t) => {
+  const modules = modulesOf('forwarder/nat-property')
+  for (const path of ['forwarder/nat-world.ts', 'forwarder/lossy-network.ts', 'lab/random.ts'])
+    t.true(modules.has(path), path)
+})
+
+test('soaks runs every unit test with random cases, at full size and with the seed of the run', (t) => {
+  const seeded = plan
+    .filter((job) => job.shards.includes('soaks') && job.match === undefined)
+    .filter(({ env = {} }) => env.SEED === undefined && env.RUNS === undefined)
+    .flatMap(({ files }) => files)
+  const isRandom = (file: string) =>
+    [...modulesOf(file)].some((path) => /\bfc\.|\brandomOf\(|\bscaled\(/.test(textOf(path)))
+  const random = testFiles.filter(
+    (file) => isUnit(file) && file !== 'runner/runner' && isRandom(file),
+  )
+  t.true(random.includes('topology/serializability'))
+  t.deepEqual(
+    random.filter((file) => !seeded.includes(file)),
+    [],
+  )
+})
+
+/** The constructs that bypass the seed of the run, each with a sample and the files that may use it. */
+const unseeded: readonly (readonly [pattern: RegExp, sample: string, ...allowed: string[]])[] = [
+  [/['"]fast-check['"]/, "import fc from 'fast-check'", 'fast-check.ts'],
+  [/\bconfigureGlobal\(/, 'fc.configureGlobal({})', 'fast-check.ts'],
+  [/\benv\.SEED\b/, 'process.env.SEED', 'effort.ts'],
+  [/\bMath\.random\b/, 'Math.random()'],
+  [/[sS]eed(:| =) -?\d/, 'fc.assert(property, { seed: 1 })', 'effort.ts'],
+  [/\brandomOf\(-?\d/, 'randomOf(1)'],
+  // A private generator multiplies its state.
+  [/\bMath\.imul\(/, 'Math.imul(state, 1_664_525)', 'lab/random.ts'],
+  // A free port and the payload of an echo are not test cases.
+  [
+    /\b(randomInt|randomBytes|randomFill(Sync)?|getRandomValues)\(/,
+    'randomInt(10)',
+    'effort.ts',
+    'driver/free-port.ts',
+    'lab/sockets.ts',
+  ],
+]
+
+test('no test or helper has a constant seed or another source of random cases', (t) => {
+  const paths = readdirSync(join(project, 'test'), { recursive: true, encoding: 'utf8' }).filter(
+    // Benchmarks must repeat the same work, and the runner draws the seed.
+    (path) => path.endsWith('.ts') && !/^(bench\/|runner\/|run\.ts$)/.test(path),
+  )
+  const found = paths.flatMap((path) => {
+    const text = textOf(path)
+    return unseeded
+      .filter(([pattern, , ...allowed]) => !allowed.includes(path) && pattern.test(text))
+      .map(([pattern]) => `${path}: ${pattern.exec(text)?.[0]}`)
+  })
+  t.deepEqual(found, [])
+  for (const [pattern, sample] of unseeded) t.regex(sample, pattern)
 })
 
 test('CONTRIBUTING.md names every shard', (t) => {

@@ -7,26 +7,15 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import { openLevelDbStore } from '../../topology/store/leveldb.ts'
-import { scaled } from '../effort.ts'
+import { scaled, seed } from '../effort.ts'
+import { randomOf } from '../lab/random.ts'
 import { partCount } from './crash-writer.ts'
 
 const rounds = scaled(25)
-const seed = 20_261
 const keptCount = 10
 /** Measured from the first acknowledged transaction. */
 const killWithinMs = 120
 const startWithinMs = 20_000
-
-/** Returns a seeded generator of numbers in [0, 1) (mulberry32). */
-function dice(start: number): () => number {
-  let state = start
-  return () => {
-    state = (state + 0x6d2b79f5) | 0
-    let mixed = Math.imul(state ^ (state >>> 15), state | 1)
-    mixed ^= mixed + Math.imul(mixed ^ (mixed >>> 7), mixed | 61)
-    return ((mixed ^ (mixed >>> 14)) >>> 0) / 0x1_0000_0000
-  }
-}
 
 /** Kills a writer `delayMs` after its first transaction, and returns the last number that it printed. */
 async function writeAndDie(dir: string, first: number, delayMs: number): Promise<number> {
@@ -73,10 +62,10 @@ async function checkWhole(t: ExecutionContext, dir: string): Promise<number> {
 test('a killed writer loses no acknowledged transaction and leaves no partial transaction', async (t) => {
   const dir = await mkdtemp(join(tmpdir(), 'midonet-crash-'))
   t.teardown(() => rm(dir, { recursive: true }))
-  const roll = dice(seed)
+  const random = randomOf(seed)
   let last = 0
   for (let round = 0; round < rounds; round += 1) {
-    const acknowledged = await writeAndDie(dir, last + 1, roll() * killWithinMs)
+    const acknowledged = await writeAndDie(dir, last + 1, random.below(killWithinMs))
     t.true(acknowledged > last, `round ${round}, seed ${seed}: the writer got nothing done`)
     const found = await checkWhole(t, dir)
     t.true(found >= acknowledged, `round ${round}, seed ${seed}: ${acknowledged} is lost`)

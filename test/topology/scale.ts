@@ -23,6 +23,7 @@ import { Objects } from '../../topology/store/objects.ts'
 import type { Change, Draft, Store } from '../../topology/store/store.ts'
 import { dockerId } from '../driver/agent.ts'
 import type { PlayedNetwork } from '../driver/docker-calls.ts'
+import { seed } from '../effort.ts'
 import { randomOf } from '../lab/random.ts'
 import { VirtualClock } from '../runtime/virtual-clock.ts'
 import { type Costs, type FakeClient, FakeEtcd } from './fake-etcd.ts'
@@ -66,7 +67,7 @@ export class ScaleWorld {
   readonly size: Size
   readonly wholes: Whole[] = []
   readonly others: Listener[] = []
-  readonly #random = randomOf(1)
+  readonly #random = randomOf(seed)
   #isDriven = false
 
   constructor(size: Size, costs?: Costs) {

@@ -16,7 +16,8 @@ import { objectKey } from '../../topology/store/leveldb.ts'
 import { Objects } from '../../topology/store/objects.ts'
 import type { Change, Draft, Reader } from '../../topology/store/store.ts'
 import { stageAlone } from '../../topology/store/transaction.ts'
-import { scaled } from '../effort.ts'
+import { scaled, seed } from '../effort.ts'
+import { randomOf } from '../lab/random.ts'
 import { hostId, ScaleWorld, type Whole } from './scale.ts'
 
 type Work = (draft: Draft) => void
@@ -25,12 +26,10 @@ type Txn = readonly [readonly Comparison[], readonly Operation[]]
 const hosts = 4
 const pools = [0, 1].map((at) => `test_10.${at}.0.0-29`)
 
-function randomFrom(seed: number): (below: number) => number {
-  let state = seed * 2_654_435_761
-  return (below) => {
-    state = (Math.imul(state, 1_664_525) + 1_013_904_223) >>> 0
-    return Math.floor((state / 2 ** 32) * below)
-  }
+/** Returns the seeds of several cases, which follow from the seed of the run. */
+function caseSeeds(count: number): readonly number[] {
+  const random = randomOf(seed)
+  return Array.from({ length: count }, () => random.below(2 ** 30))
 }
 
 /** Returns a transaction. Each reads something that another one writes under a different id. */
@@ -90,7 +89,7 @@ const plain = (changes: readonly Change[]) =>
   changes.map(({ kind, id, value }) => JSON.stringify([kind, id, value])).sort()
 
 /** Returns the number of commits, their changes, and whether a serial run makes the same changes. */
-async function contend(seed: number, weaken: (...txn: Txn) => Txn = (...txn) => txn) {
+async function contend(caseSeed: number, weaken: (...txn: Txn) => Txn = (...txn) => txn) {
   const world = new ScaleWorld({ hosts, ports: 0, networkPorts: 1, networkHosts: 1 })
   const witness = await world.openWhole(0)
   await world.fill(witness)
@@ -105,7 +104,7 @@ async function contend(seed: number, weaken: (...txn: Txn) => Txn = (...txn) => 
   const workAt = new Map<number, Work>()
   for (let at = 0; at < hosts; at++) await world.openWhole(at)
   const run = async (whole: Whole, at: number) => {
-    const random = randomFrom(seed * hosts + at)
+    const random = randomOf(caseSeed * hosts + at).below
     let work: Work = () => {}
     const send = whole.client.txn.bind(whole.client)
     whole.client.txn = async (...txn) => {
@@ -142,17 +141,17 @@ async function contend(seed: number, weaken: (...txn: Txn) => Txn = (...txn) => 
 
 test('concurrent commits have the effect of a serial order, also beside an earlier version', async (t) => {
   t.timeout(120_000)
-  for (let seed = 1; seed <= scaled(20); seed++) {
-    const { commits, isSerial } = await contend(seed)
+  for (const [at, caseSeed] of caseSeeds(scaled(20)).entries()) {
+    const { commits, isSerial } = await contend(caseSeed)
     t.true(commits > 100, `${commits} commits`)
-    t.true(isSerial, `seed ${seed}`)
+    t.true(isSerial, `case ${at} of SEED=${seed}`)
   }
 })
 
-// Otherwise, whether one of a few seeds shows a missing comparison would be left to chance.
+// Otherwise, the seed of a failed run would not repeat its failure.
 test('a seed determines the whole run', async (t) => {
   t.timeout(120_000)
-  t.deepEqual(await contend(1), await contend(1))
+  t.deepEqual(await contend(seed), await contend(seed))
 })
 
 const isConflictKey = (key: string) => key < headKey && key !== wideKey
@@ -175,9 +174,9 @@ for (const [name, weaken] of Object.entries(weakenings))
   test(`the check fails without ${name}`, async (t) => {
     t.timeout(120_000)
     let isSerial = true
-    for (let seed = 1; isSerial && seed <= 20; seed++)
-      isSerial = (await contend(seed, weaken)).isSerial
-    t.false(isSerial)
+    // About a tenth of the cases show the rarest of these faults, and the search ends at the first of them.
+    for (const caseSeed of caseSeeds(400)) isSerial &&= (await contend(caseSeed, weaken)).isSerial
+    t.false(isSerial, `SEED=${seed}`)
   })
 
 /** Opens hosts that each have their own pool. `allocate` takes and releases an address of a host's pool. */
