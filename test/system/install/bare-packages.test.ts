@@ -82,7 +82,7 @@ test.serial('the plugin is installed, upgraded under traffic, and leaves nothing
   await machine.sh(`mkdir build; sed -i '/^auth:/,+3d; s,/var/lib/docker-registry,/tmp/registry,' /etc/docker/registry/config.yml
 systemctl restart docker-registry`)
   run(machine.root, 'cp', '-a', builtPlugin(), 'root/build/plugin')
-  const next = `${registry}/midonet:0.2.0`
+  const next = `${registry}/midonet:0.3.0`
   const [upgrade = ''] = commandsOf(upgradeGuide, 'Managed plugin')
   // The first block builds the plugin.
   const [, install] = commandsOf(installGuide, 'Managed plugin')
