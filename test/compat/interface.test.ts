@@ -8,7 +8,7 @@ import { describeSettings } from '../../agent/settings.ts'
 import { program } from '../../cli/midonet/main.ts'
 import { run } from '../../packaging/command.ts'
 import { built } from '../../packaging/project.ts'
-import { fixtureOf, releases } from './releases.ts'
+import { fixtureOf, numberedReleases, releases } from './releases.ts'
 
 /** Returns the pages of a help text, each with the words that select it, such as `policy show`. */
 function pagesOf(help: string): readonly (readonly [command: string, page: string])[] {
@@ -22,7 +22,9 @@ function pagesOf(help: string): readonly (readonly [command: string, page: strin
 function wordsOf(page: string): readonly string[] {
   const options = /^ {2}(?:(-\w), | {4})?(--[a-z][a-z\d-]*)/gm
   const names = /^ {2}([a-z][a-z-]*)(?:\|([a-z-]+))?/gm
-  const lists = page.match(/^(Commands|Object types):\n( .*\n)+/gm)?.join('') ?? ''
+  // Commands are grouped under various headings.
+  const sections = /^(?!Arguments|Options|Example|Exit status|Settings)[A-Z].*:\n( .*\n)+/gm
+  const lists = page.match(sections)?.join('') ?? ''
   return [...page.matchAll(options), ...lists.matchAll(names)].flatMap(([, ...words]) =>
     words.filter(Boolean),
   )
@@ -70,7 +72,7 @@ for (const release of releases.filter((one) => existsSync(fixtureOf(one, 'help.t
   test(`the settings of ${release} still exist and have the same defaults`, (t) => {
     t.is(Object.keys(defaultsOf(before)).length, before.match(/^ {2}MIDONET_/gm)?.length ?? -1)
     const now = describeSettings().map(([name, , value]) => [name, value])
-    // These defaults follow the memory now, and are the same as before on a large host.
+    // These defaults follow the memory since version 0.2.0, and are the same as before on a large host.
     const { flowLimit, connectionLimit, portConnectionLimit } = capacityOf(2 ** 33)
     const limits = {
       MIDONET_FLOW_LIMIT: String(flowLimit),
@@ -78,22 +80,24 @@ for (const release of releases.filter((one) => existsSync(fixtureOf(one, 'help.t
       MIDONET_PORT_CONNECTION_LIMIT: String(portConnectionLimit),
     }
     for (const name of Object.keys(limits)) t.true(now.some(([one]) => one === name))
-    t.like({ ...Object.fromEntries(now), ...limits }, defaultsOf(before))
+    const hadFixedLimits = release === '472bb45' || release === 'ff1e547d'
+    t.like({ ...Object.fromEntries(now), ...(hadFixedLimits && limits) }, defaultsOf(before))
   })
 }
 
-test('each page of the help of ff1e547d is compared', (t) => {
-  const help = readFileSync(fixtureOf('ff1e547d', 'help.txt'), 'utf8')
-  const asked = [...help.matchAll(/^\$ midonet (.*) --help$/gm)].map(([, command]) => command)
-  const pages = new Map(pagesOf(help))
-  t.deepEqual([...pages.keys()], asked)
-  const samples = [
-    ['', 'ports'],
-    ['cli', '--dry-run'],
-    ['cli', 'tunnel-zone'],
-    ['network create', '--ipv6'],
-    ['cluster token', 'revoke'],
-  ] as const
-  for (const [command, word] of samples)
-    t.true(wordsOf(pages.get(command) ?? '').includes(word), word)
-})
+for (const release of numberedReleases)
+  test(`each page of the help of ${release} is compared`, (t) => {
+    const help = readFileSync(fixtureOf(release, 'help.txt'), 'utf8')
+    const asked = [...help.matchAll(/^\$ midonet (.*) --help$/gm)].map(([, command]) => command)
+    const pages = new Map(pagesOf(help))
+    t.deepEqual([...pages.keys()], asked)
+    const samples = [
+      ['', release === 'ff1e547d' ? 'ports' : 'dpctl'],
+      ['cli', '--dry-run'],
+      ['cli', 'tunnel-zone'],
+      ['network create', '--ipv6'],
+      ['cluster token', release === 'ff1e547d' ? 'revoke' : 'rm'],
+    ] as const
+    for (const [command, word] of samples)
+      t.true(wordsOf(pages.get(command) ?? '').includes(word), word)
+  })

@@ -2,8 +2,15 @@
 import { join } from 'node:path'
 import { project } from '../../packaging/project.ts'
 
-/** The two pre-release snapshots of 0.1.0, and version 0.1.0. */
-export const releases = ['544a776', '472bb45', 'ff1e547d'] as const
+/** Versions 0.1.0 and 0.2.0. Only they have fixtures of the histories, the JSON output and the metrics. */
+export const numberedReleases = ['ff1e547d', '5b55d543'] as const
+export type NumberedRelease = (typeof numberedReleases)[number]
+
+/** The downloads with the programs of these releases. */
+export const numberedPlugins = numberedReleases.map((release) => `plugin-${release}` as const)
+
+/** The two pre-release snapshots of 0.1.0, and the numbered releases. */
+export const releases = ['544a776', '472bb45', ...numberedReleases] as const
 export type Release = (typeof releases)[number]
 
 export function fixtureOf(release: Release, name: string): string {

@@ -1,10 +1,10 @@
 /**
- * The JSON output and the metrics of version 0.1.0. The test rebuilds the topology, containers and traffic of the
+ * The JSON output and the metrics of each release. The test rebuilds the topology, containers and traffic of the
  * fixtures, and expects every key, code, metric and label again.
  */
-import { readdirSync, readFileSync } from 'node:fs'
+import { existsSync, readdirSync, readFileSync } from 'node:fs'
 import test from 'ava'
-import { fixtureOf } from '../../compat/releases.ts'
+import { fixtureOf, type NumberedRelease, numberedReleases } from '../../compat/releases.ts'
 import {
   codesOf,
   metricLabelsOf,
@@ -14,15 +14,17 @@ import {
   shapeOf,
 } from '../../compat/shape.ts'
 import { fixture } from '../../fixture.ts'
-import { Engine, outsideAddress } from '../../lab/engine.ts'
+import { Engine, image, outsideAddress } from '../../lab/engine.ts'
 import { must } from '../../lab/managed-cluster.ts'
 import { proxyDns, withPolicy } from '../../lab/policy.ts'
 import { eventually } from '../../wait.ts'
 
-const read = (name: string) => readFileSync(fixtureOf('ff1e547d', name), 'utf8')
-const linesOf = (name: string) => read(name).split('\n').filter(Boolean)
+const read = (release: NumberedRelease, name: string) =>
+  readFileSync(fixtureOf(release, name), 'utf8')
+const linesOf = (release: NumberedRelease, name: string) =>
+  read(release, name).split('\n').filter(Boolean)
 
-/** The command of each fixture. */
+/** The command of each fixture. A release lacks the fixtures of later commands. */
 const commands = {
   'status.json': 'status',
   'json/version.json': 'version',
@@ -33,15 +35,24 @@ const commands = {
   'json/policy-show.json': 'policy show',
   'json/trace.json': 'trace app db:80',
   'json/events.json': 'events',
+  'json/network-ls.json': 'network ls',
+  'json/host-ls.json': 'host ls',
+  'json/group-ls.json': 'group ls',
+  'json/policy-ls.json': 'policy ls',
+  'json/policy-suggest.json': 'policy suggest trial',
+  'json/policy-report.json': 'policy report app',
   'json/doctor.json': 'doctor',
 } as const
+
+/** The fixture of `midonet run --report`, and the file to which the test's job writes its report. */
+const runReport = { fixture: 'json/run-report.json', file: '/run/report.json' } as const
 
 /** The entries that the fixtures have only because their kernel lacked Geneve. */
 const geneveFailure = /tunnel-interface-failed|\.tunnels\[\]\.problem|\.forwarder\.problems\[\]/
 
-let started: Engine | undefined
+const started: Engine[] = []
 
-test.after.always(() => started?.close())
+test.after.always(() => Promise.all(started.map((engine) => engine.close())))
 
 async function startContainers(engine: Engine): Promise<void> {
   const create = (line: string) =>
@@ -60,54 +71,79 @@ async function startContainers(engine: Engine): Promise<void> {
   await engine.sleeper('member', withPolicy('back', { 'security-groups': 'web' }))
 }
 
-const running = fixture(async () => {
+/** Adds the features of version 0.2.0: a stored list with its user, and a job that has ended. */
+async function startSandboxes(engine: Engine): Promise<void> {
+  const entries = ['packages.example.com:443/tls', '*.example.net:443/tls', '10.8.0.0/24:22']
+  await must(engine, 'policy', 'set', 'npm', ...entries)
+  const egress = '@npm,db:80,git.example.com:443/tls'
+  await engine.sleeper('builder', withPolicy('shop', { egress }), ...proxyDns)
+  const job = `for port in 80 81; do nc -w 1 ${outsideAddress} $port; done; nslookup denied.example.com; true`
+  const options = ['--allow', `${outsideAddress}:80`, '--report', runReport.file]
+  await must(engine, 'run', ...options, '--', '--name', 'job', image, 'sh', '-c', job)
+}
+
+async function rebuild(release: NumberedRelease): Promise<Engine> {
   const engine = await Engine.start()
-  started = engine
+  started.push(engine)
   // The stored bindings name these interfaces.
   const links = `for link in gns3in gns3out; do
     ip link add $link up type veth peer name p-$link; ip link set p-$link up
   done`
   await engine.run('sh', '-ec', links)
-  await must(engine, 'cli', '--aliases', ...linesOf('topology.cli').flatMap((line) => ['-e', line]))
+  const script = linesOf(release, 'topology.cli').flatMap((line) => ['-e', line])
+  await must(engine, 'cli', '--aliases', ...script)
   await startContainers(engine)
   // The first connection is denied, and the second is observed.
   await engine.exec('app', 'nc', '-w', '1', await engine.address6('db', 'shop'), '81')
   await engine.exec('watched', 'nc', '-w', '1', outsideAddress, '80')
+  if (release !== 'ff1e547d') await startSandboxes(engine)
   return engine
-})
+}
 
 function entriesOf(command: string, output: string): readonly string[] {
   const value = command === 'events' ? parseLines(output) : JSON.parse(output)
   return [...shapeOf(value), ...codesOf(value)]
 }
 
-test.serial('each JSON fixture of ff1e547d has a command', (t) => {
-  const files = readdirSync(fixtureOf('ff1e547d', 'json')).map((name) => `json/${name}`)
-  t.deepEqual(missingFrom(Object.keys(commands), files), [])
-})
+for (const release of numberedReleases) {
+  const running = fixture(() => rebuild(release))
+  const has = (name: string) => existsSync(fixtureOf(release, name))
 
-for (const [file, command] of Object.entries(commands))
-  test.serial(`${command} --json has the keys and codes of ff1e547d`, async (t) => {
-    const engine = await running()
-    const hasGeneve = (await engine.run('ip', 'link', 'show', 'mt-geneve')).code === 0
-    const before = entriesOf(command, read(file)).filter(
-      (entry) => !(hasGeneve && geneveFailure.test(entry)),
-    )
-    // The exit status is ignored, because the topology has problems on purpose.
-    const missing = async () => {
-      const { stdout } = await engine.midonet(...command.split(' '), '--json')
-      return missingFrom(entriesOf(command, stdout), before)
-    }
-    // Problems, health checks and traffic are reported with a delay.
-    await eventually(t, missing, [], 60_000)
+  test.serial(`each JSON fixture of ${release} has a command`, (t) => {
+    const files = readdirSync(fixtureOf(release, 'json')).map((name) => `json/${name}`)
+    t.deepEqual(missingFrom([...Object.keys(commands), runReport.fixture], files), [])
   })
 
-test.serial('the metrics have the names, types and labels of ff1e547d', async (t) => {
-  const engine = await running()
-  const before = [...linesOf('metrics.txt'), ...linesOf('metric-labels.txt')]
-  const missing = async () => {
-    const text = await engine.metrics()
-    return missingFrom([...metricTypesOf(text), ...metricLabelsOf(text)], before)
-  }
-  await eventually(t, missing, [])
-})
+  for (const [file, command] of Object.entries(commands).filter(([name]) => has(name)))
+    test.serial(`${command} --json has the keys and codes of ${release}`, async (t) => {
+      const engine = await running()
+      const hasGeneve = (await engine.run('ip', 'link', 'show', 'mt-geneve')).code === 0
+      const before = entriesOf(command, read(release, file)).filter(
+        (entry) => !(hasGeneve && geneveFailure.test(entry)),
+      )
+      // The exit status is ignored, because the topology has problems on purpose.
+      const missing = async () => {
+        const { stdout } = await engine.midonet(...command.split(' '), '--json')
+        return missingFrom(entriesOf(command, stdout), before)
+      }
+      // Problems, health checks and traffic are reported with a delay.
+      await eventually(t, missing, [], 60_000)
+    })
+
+  if (has(runReport.fixture))
+    test.serial(`the report of a job has the keys and codes of ${release}`, async (t) => {
+      const { stdout } = await (await running()).run('cat', runReport.file)
+      const before = entriesOf('run', read(release, runReport.fixture))
+      t.deepEqual(missingFrom(entriesOf('run', stdout), before), [])
+    })
+
+  test.serial(`the metrics have the names, types and labels of ${release}`, async (t) => {
+    const engine = await running()
+    const before = [...linesOf(release, 'metrics.txt'), ...linesOf(release, 'metric-labels.txt')]
+    const missing = async () => {
+      const text = await engine.metrics()
+      return missingFrom([...metricTypesOf(text), ...metricLabelsOf(text)], before)
+    }
+    await eventually(t, missing, [])
+  })
+}

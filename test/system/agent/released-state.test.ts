@@ -4,11 +4,11 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
 import { gunzipSync } from 'node:zlib'
-import test from 'ava'
+import test, { type ExecutionContext } from 'ava'
 import { openEtcdStore } from '../../../topology/store/etcd/open.ts'
 import { openMemoryStore } from '../../../topology/store/memory.ts'
 import { exportText, importText } from '../../../topology/store/transfer.ts'
-import { fixtureOf } from '../../compat/releases.ts'
+import { fixtureOf, type NumberedRelease } from '../../compat/releases.ts'
 import { missingFrom, parseLines, shapeOf } from '../../compat/shape.ts'
 import { Engine } from '../../lab/engine.ts'
 import { EtcdCluster } from '../../lab/etcd-cluster.ts'
@@ -17,6 +17,8 @@ import { eventually } from '../../wait.ts'
 
 const release = '472bb45'
 const read = (name: string) => readFileSync(fixtureOf(release, name))
+const readJson = (from: NumberedRelease, name: string) =>
+  JSON.parse(readFileSync(fixtureOf(from, name), 'utf8'))
 
 test.serial(`the etcd snapshot of ${release} opens whole and accepts changes`, async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'midonet-snapshot-'))
@@ -65,21 +67,24 @@ for link; do ip link add "$link" up type veth peer name "p-$link"; ip link set "
   },
 )
 
-test.serial('the networks, histories and observation of ff1e547d survive a start', async (t) => {
-  const stored = (name: string) => readFileSync(fixtureOf('ff1e547d', name), 'utf8')
+/** Starts an agent on the state of a release, and checks its networks, histories and observation. */
+async function assertSurvives(
+  t: ExecutionContext,
+  from: NumberedRelease,
+  counts: { readonly events: number; readonly flows: number },
+): Promise<Engine> {
   const engine = await Engine.open()
   t.teardown(() => engine.close())
-  const archive = fixtureOf('ff1e547d', 'state.tar.gz')
+  const archive = fixtureOf(from, 'state.tar.gz')
   t.like(await engine.run('tar', '-xzf', archive, '-C', '/var/lib/midonet'), { code: 0 })
   const linesOf = async (name: string) =>
     parseLines((await engine.run('cat', `/var/lib/midonet/${name}`)).stdout)
   const events = await linesOf('events')
   const flows = [...(await linesOf('refused-traffic')), ...(await linesOf('allowed-traffic'))]
-  t.is(events.length, 84)
-  t.is(flows.length, 3)
+  t.deepEqual({ events: events.length, flows: flows.length }, counts)
   await engine.startAgent()
 
-  const before = JSON.parse(stored('status.json'))
+  const before = readJson(from, 'status.json')
   const now = await engine.status()
   t.is(now.host.id, before.host.id)
   // The names come from Docker, which does not run here.
@@ -104,4 +109,28 @@ test.serial('the networks, histories and observation of ff1e547d survive a start
       JSON.stringify({ flow, listedFlows }),
     )
   t.regex(await must(engine, 'policy', 'suggest', 'trial'), /watched[\s\S]*192\.0\.2\.2:80/)
+  return engine
+}
+
+test.serial('the networks, histories and observation of ff1e547d survive a start', async (t) => {
+  await assertSurvives(t, 'ff1e547d', { events: 84, flows: 3 })
 })
+
+test.serial(
+  'the state of 5b55d543 survives a start, with its stored list and its reports',
+  async (t) => {
+    const engine = await assertSurvives(t, '5b55d543', { events: 82, flows: 5 })
+    const stored = (name: string) => readJson('5b55d543', `json/${name}.json`)
+    // The exit status of a report with denials is 1.
+    const policy = async (...words: string[]) =>
+      JSON.parse((await engine.midonet('policy', ...words, '--json')).stdout)
+    const [{ name, entries }] = stored('policy-ls')
+    t.like(await policy('ls'), [
+      { name, entries, users: [{ kind: 'container', direction: 'egress' }] },
+    ])
+    t.deepEqual(await policy('report', 'job'), stored('run-report'))
+    // This container was running when its agent stopped, so its record now has a gap.
+    const { container, id, started, lines } = stored('policy-report')
+    t.like(await policy('report', 'app'), { container, id, started, lines, isComplete: false })
+  },
+)
