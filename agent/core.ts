@@ -3,6 +3,7 @@
 import type { DrainBefore } from '../api/objects.ts'
 import type { Routes } from '../api/routes.ts'
 import type { MonitoredLinks } from '../datapath/link.ts'
+import type { Containers } from '../driver/container/containers.ts'
 import type { EngineDns } from '../driver/dns/engine-dns.ts'
 import type { Sandboxes } from '../driver/dns/server.ts'
 import type { DockerMirror } from '../driver/engine/mirror.ts'
@@ -27,6 +28,9 @@ export interface Core {
   readonly sandboxes: Sandboxes
   readonly deletionGuard: DeletionGuard
   readonly docker: DockerMirror
+  readonly containers: Pick<Containers, 'records' | 'inspections' | 'directory' | 'notes'>
+  /** The resolver of the names that users type. */
+  readonly selector: Containers['selector']
   readonly engineDns: Pick<EngineDns, 'given' | 'daemon' | 'leaksQueries'>
   /** The names of all hosts' networks and containers. The table shows later changes. */
   readonly names: Names

@@ -20,12 +20,17 @@ export interface ContainerRef {
 export interface Selected {
   readonly kind: 'container' | 'network' | 'service' | 'project'
   readonly containers: readonly string[]
+  /** Present if the name is that of a service in several projects. It names each of them. */
+  readonly note?: string
 }
 
 /** A container with all its networks. */
 export interface ContainerSummary extends ContainerRef {
   /** Set for a host interface or VM that is bound to a network without Docker or CNI. */
   readonly isInterface?: true
+  /** The container's service of Compose or Swarm, and its project or stack. */
+  readonly service?: string
+  readonly project?: string
   readonly endpoints: readonly EndpointSummary[]
 }
 
@@ -198,6 +203,8 @@ export interface Flow {
 export interface FlowList {
   readonly flows: readonly (Flow & { readonly first?: string; readonly causeCode?: string })[]
   readonly isCut: boolean
+  /** A remark for each name in the filter that is a service of several projects. */
+  readonly notes?: readonly string[]
 }
 
 /** The client or the server of a connection. `other` is a removed container or an unused address of a network. */

@@ -22,7 +22,7 @@ export interface SuggestedService {
 /** The response of `GET /policy/suggestion`. */
 export interface Suggestion {
   readonly network: string
-  /** The key of the network in the Compose file, as far as the names show it. */
+  /** The key of the network in the Compose file, or else its name. */
   readonly networkKey: string
   /** The name of the host whose containers were observed. */
   readonly host: string
@@ -59,6 +59,9 @@ export interface EntryInForce {
 /** The policy of a container on one network. A missing list leaves its direction open. */
 export interface PolicyInForce {
   readonly container: string
+  /** The container's service of Compose or Swarm, and its project or stack. */
+  readonly service?: string
+  readonly project?: string
   readonly network: string
   readonly host: string
   readonly mode: 'enforce' | 'observe' | 'none'
@@ -78,8 +81,8 @@ export interface PolicySource {
   show(name: string | undefined): Promise<readonly PolicyInForce[]>
   suggest(network: string): Promise<Suggestion>
   reset(network: string): Promise<void>
-  /** Lists the networks that have an observation, for shell completion. */
-  observed(): Promise<readonly string[]>
+  /** Lists the networks that have an observation, or only those of a project. */
+  observed(project: string | undefined): Promise<readonly string[]>
 }
 
 /** Adds the routes. */
@@ -92,7 +95,9 @@ export function policyRoutes(source: PolicySource): Routes {
       const { network } = readRequest('suggest', requests.observation, query)
       return respond(response, source.suggest(network))
     })
-    app.get('/policy/observed', (_, response) => respond(response, source.observed()))
+    app.get('/policy/observed', ({ query }, response) =>
+      respond(response, source.observed(readRequest('observed', requests.policy, query).name)),
+    )
     app.post('/policy/reset', ...jsonBody, ({ body }, response) => {
       const { network } = readRequest('reset', requests.observation, body)
       const done = source.reset(network)

@@ -1,9 +1,8 @@
 /** The policies of the services, each with the traffic that its entries have allowed and that it has denied. */
 import type { TopologyView } from '../api/console-view.ts'
 import type { Connection, ContainerRef, EndpointSummary, Peer } from '../api/inspect-view.ts'
-import { composeNamesOf, splitReplica } from '../text/compose-name.ts'
 import { groupBy } from '../topology/group-by.ts'
-import { endpointFinder } from './map/traffic-graph.ts'
+import { containerFinder, endpointFinder } from './map/traffic-graph.ts'
 
 /** The use of one list. */
 export interface ListUse {
@@ -29,19 +28,15 @@ export interface ServicePolicy {
 
 const packetsOf = (all: readonly Connection[]) => all.reduce((sum, { packets }) => sum + packets, 0)
 
-/** Returns the name by which an entry refers to all replicas of a container. */
-function serviceName(container: string, network = ''): string {
-  return composeNamesOf(container, network)[0]?.service ?? container
-}
-
 /** Lists the policies by name. */
 export function servicePolicies(
   topology: TopologyView,
   connections: readonly Connection[],
 ): readonly ServicePolicy[] {
   const endpointOf = endpointFinder(topology)
+  const containerOf = containerFinder(topology)
   const nameOf = (peer: Peer, address: string, dnsName?: string) => {
-    if (peer.type === 'container') return serviceName(peer.name, endpointOf(peer, address)?.network)
+    if (peer.type === 'container') return containerOf(peer)?.service ?? peer.name
     if (peer.type === 'host') return 'host'
     return (
       dnsName ?? (address === '' ? peer.name : address.includes(':') ? `[${address}]` : address)
@@ -74,16 +69,16 @@ export function servicePolicies(
       .sort((a, b) => a.entry.localeCompare(b.entry))
     return { direction, entries, missing }
   }
-  const attached = topology.containers.flatMap(({ name, host, endpoints }) =>
-    endpoints.flatMap((endpoint) => (endpoint.lists ? { name, host, endpoint } : [])),
+  const attached = topology.containers.flatMap(({ endpoints, ...container }) =>
+    endpoints.flatMap((endpoint) => (endpoint.lists ? { ...container, endpoint } : [])),
   )
-  const groups = groupBy(attached, ({ name, endpoint }) =>
-    JSON.stringify([splitReplica(name)[0] || name, endpoint.bridge, endpoint.lists]),
+  const groups = groupBy(attached, ({ name, service, project, endpoint }) =>
+    JSON.stringify([project, service ?? name, endpoint.bridge, endpoint.lists]),
   )
   return [...groups.values()]
     .flatMap((members) =>
-      members.slice(0, 1).map(({ name, endpoint: { network, lists } }) => ({
-        name: serviceName(name, network),
+      members.slice(0, 1).map(({ name, service, endpoint: { network, lists } }) => ({
+        name: service ?? name,
         network,
         containers: members.map(({ name, host }) => ({ name, host })),
         observes: lists?.observes === true,

@@ -1,4 +1,5 @@
 /** Lookups of names that only Docker can resolve. A name is unknown only if Docker has responded. */
+import { isStopped } from '../driver/container/record.ts'
 import { type DockerContainer, DockerError } from '../driver/engine/docker.ts'
 import type { DockerMirror } from '../driver/engine/mirror.ts'
 
@@ -20,7 +21,7 @@ export async function findContainer(
   const running = (await listContainersFor(docker, name)).find((one) => one.name === name)
   if (running !== undefined) return running
   const described = await lookingUp(name, docker.client.describe(name))
-  return Object(described).State?.Running === false ? 'stopped' : undefined
+  return isStopped(described) ? 'stopped' : undefined
 }
 
 async function lookingUp<Result>(name: string, request: Promise<Result>): Promise<Result> {

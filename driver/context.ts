@@ -2,7 +2,7 @@
 
 import type { Links } from '../datapath/link.ts'
 import type { KeyedMutex } from '../runtime/mutex.ts'
-import type { DockerName, Endpoint, Network } from '../topology/model.ts'
+import type { Endpoint } from '../topology/model.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
 import { within } from './error.ts'
 import type { HostPorts } from './host-ports.ts'
@@ -33,31 +33,12 @@ export interface DriverState {
   readonly warn: (what: string) => void
 }
 
-/** The queries about containers that are safe in a driver call, although Docker is waiting for its response. */
-export interface ContainerQueries {
-  /** Returns whether the container of a new endpoint may have the security group label. Never rejects. */
-  expectsLabel(): Promise<boolean>
-  /** Notes the options of a new endpoint for `restoreOptions` and the DNS proxy. */
-  noteOptions(endpoint: string, options: Readonly<Record<string, unknown>>): void
-  /** Restores the lost options of a joining endpoint, or closes it and returns true. @throws DriverError */
-  restoreOptions(endpoint: Endpoint): Promise<boolean>
-  /** Returns the derived MAC addresses that containers have as a fixed setting, also while they are stopped. */
-  fixedMacs(): ReadonlySet<string>
-  /** Rejects a joining container whose DNS queries would leave its internal network. @throws DriverError */
-  checkInternalDns(endpoint: Endpoint, network: Network): Promise<void>
-  /** Returns the container names that the policies around a network need and the store lacks. Never rejects. */
-  findNames(network: Network): Promise<readonly DockerName[]>
-  /** Writes the names of remote containers, before the first process of a container on the network starts. */
-  prepareNames(network: Network): void
-  /** Returns whether Docker has yet to respond after its own start or that of this agent. */
-  isDockerStarting(): boolean
-  /** Returns whether an endpoint's link is still attached, although Docker has removed its container's sandbox. */
-  hasRemovedSandbox(endpoint: Endpoint): boolean
-}
-
-/** The state that every driver call receives. */
+/** The state that the calls of Docker and CNI receive. */
 export interface DriverContext extends DriverState {
-  readonly containers: ContainerQueries
+  /** Returns whether Docker has yet to respond after its own start or that of this agent. */
+  readonly isDockerStarting: () => boolean
+  /** Returns whether an endpoint's link is still attached, although Docker has removed its container's sandbox. */
+  readonly hasRemovedSandbox: (endpoint: Endpoint) => boolean
 }
 
 /** Timeouts of driver calls. */
@@ -67,9 +48,6 @@ export const limits = {
   /** How long a write waits for the call that Docker is known to send next, so that both share a commit. */
   nextCallMs: 2_000,
 } as const
-
-/** A handler for a driver call. `body` is undefined if the request had no body. */
-export type Call = (context: DriverContext, body: unknown) => Promise<object> | object
 
 /**
  * The ids that driver calls have touched recently. Docker may still be in the middle of an operation on these

@@ -9,12 +9,8 @@ import { type Names, replaceIds } from '../text/names.ts'
 import type { DeletionGuard } from '../topology/deletion-guard.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
 import { handleCni } from './cni/cni.ts'
-import {
-  type ContainerQueries,
-  type DriverContext,
-  type DriverState,
-  RecentCalls,
-} from './context.ts'
+import { type Containers, startContainers } from './container/containers.ts'
+import { type DriverState, RecentCalls } from './context.ts'
 import { AttachmentNames } from './dns/attachments.ts'
 import { EngineDns } from './dns/engine-dns.ts'
 import type { Sandboxes } from './dns/server.ts'
@@ -24,22 +20,19 @@ import type { DockerClient } from './engine/docker.ts'
 import { KnownEngine } from './engine/known-engine.ts'
 import { DockerMirror } from './engine/mirror.ts'
 import { HostPorts, type PortResolver } from './host-ports.ts'
-import { Labels } from './labels/labels.ts'
 import { followReleases, quarantineMs } from './model/endpoint/released.ts'
-import { readDnsServers } from './model/options/options.ts'
 import { PendingDeletions } from './pending-deletion.ts'
+import type { CallContext } from './plugin/call.ts'
 import { followExposedPorts } from './plugin/port-info.ts'
 import { followPorts } from './plugin/ports.ts'
 import { endFinder } from './reconcile/cni.ts'
 import { followDeferredIpv6 } from './reconcile/deferred-ipv6.ts'
 import type { ReadSandbox } from './reconcile/finding.ts'
-import { reportOldCompose } from './reconcile/old-compose.ts'
 import { followHostPeers, upgradeLists } from './reconcile/policies.ts'
 import { Reconciler, type ReconcilerTimers } from './reconcile/reconciler.ts'
 import { findRemovedSandboxes } from './reconcile/removed-sandboxes.ts'
 import { followSubnets } from './reconcile/reserved-subnets.ts'
 import { followStoredLists } from './reconcile/stored-lists.ts'
-import { OptionRestorer } from './remembered/restorer.ts'
 import { ServiceWatch } from './swarm/service-watch.ts'
 
 /** The agent's access to containers. */
@@ -79,8 +72,9 @@ export interface DriverDependencies {
 
 /** A running driver. Its links and stored objects outlive it. */
 export interface Driver {
-  readonly context: DriverContext
+  readonly context: CallContext
   readonly docker: DockerMirror
+  readonly containers: Containers
   /** The names of all hosts' networks and containers. */
   readonly names: Names
   readonly reconciler: Reconciler
@@ -101,30 +95,30 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   const { names } = docker
   const state = createState(scope, dependencies, names)
   const engine = new KnownEngine(scope, join(settings.stateDir, 'docker-engine'))
-  const originsFile = join(settings.stateDir, 'label-origins')
-  const labels = new Labels(scope, { state, docker, engine, originsFile })
-  const nameSync = new NameSync(scope, {
+  const { stateDir, dockerSocket } = settings
+  const files = access.hostsFiles
+  const containers = startContainers(scope, {
     state,
     docker,
-    files: access.hostsFiles,
-    sandboxes,
-    passMs,
+    engine,
+    stateDir,
+    dockerSocket,
+    root: files.root,
   })
+  const nameSync = new NameSync(scope, { state, docker, containers, files, sandboxes, passMs })
   const dns = new AttachmentNames(scope, state, sandboxes)
-  const { containers, engineDns } = startQueries(scope, dependencies, {
-    state,
-    docker,
-    labels,
-    nameSync,
-  })
+  const engineDns = new EngineDns(scope, { store, host, docker, containers, dockerSocket })
+  answerUnrouted(scope, { ...access, store, docker, containers, engineDns })
+  const hasRemovedSandbox = findRemovedSandboxes(scope, state, docker, readSandbox)
   const reconciler = new Reconciler(scope, {
     state,
     docker,
+    containers,
     linkEvents: links,
     driver,
     hasEnd: endFinder(openContainer),
     readSandbox,
-    hasRemovedSandbox: containers.hasRemovedSandbox,
+    hasRemovedSandbox,
     deletionGuard: dependencies.deletionGuard,
     engine,
     timers,
@@ -138,49 +132,19 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   followDeferredIpv6(scope, state, docker)
   followReleases(scope, state)
   followExposedPorts(scope, state)
-  const context = { ...state, containers }
-  const cni = (body: unknown) => handleCni({ context, openContainer, names, dns }, body)
-  reportOldCompose(scope, state.store, docker)
-  return { context, docker, names, reconciler, engineDns, cni }
-}
-
-/** Starts the components behind the queries of driver calls, and returns those queries. */
-function startQueries(
-  scope: Scope,
-  { settings, access }: DriverDependencies,
-  parts: { state: DriverState; docker: DockerMirror; labels: Labels; nameSync: NameSync },
-) {
-  const { state, docker, labels, nameSync } = parts
-  const restorer = new OptionRestorer(scope, {
-    state,
-    docker,
-    file: join(settings.stateDir, 'container-options'),
-    folder: () => nameSync.containerFolder,
-  })
-  const engineDns = new EngineDns(scope, {
-    store: state.store,
-    host: state.host,
-    docker,
-    dockerSocket: settings.dockerSocket,
-    file: join(settings.stateDir, 'docker-release'),
-    root: access.hostsFiles.root,
-  })
-  answerUnrouted(scope, { ...access, store: state.store, docker, engineDns })
-  const containers: ContainerQueries = {
-    noteOptions(endpoint, options) {
-      restorer.noteOptions(endpoint, options)
-      engineDns.given.emit({ endpoint, servers: readDnsServers(options) })
-    },
-    checkInternalDns: (endpoint, network) => engineDns.checkInternal(endpoint, network),
-    restoreOptions: (endpoint) => restorer.restore(endpoint),
-    fixedMacs: () => restorer.fixedMacs,
-    expectsLabel: () => labels.expectsLabel(),
-    findNames: (network) => nameSync.joining.find(state, network),
-    prepareNames: (network) => nameSync.prepareNames(network),
-    isDockerStarting: () => docker.mayBeStarting,
-    hasRemovedSandbox: findRemovedSandboxes(scope, state, docker, access.readSandbox),
+  const { identifier, records } = containers
+  const isDockerStarting = () => docker.mayBeStarting
+  const context = {
+    ...state,
+    isDockerStarting,
+    hasRemovedSandbox,
+    identifier,
+    records,
+    engineDns,
+    nameSync,
   }
-  return { containers, engineDns }
+  const cni = (body: unknown) => handleCni({ context, openContainer, names, dns }, body)
+  return { context, docker, containers, names, reconciler, engineDns, cni }
 }
 
 /** How long the first start of a host waits for a store that is busy, for example with the starts of other hosts. */

@@ -61,33 +61,6 @@ export const requests = {
     Options: options,
   }),
   releaseAddress: z.object({ PoolID: z.string().min(1).max(192), Address: text }),
-  /** Docker's description of a container, in both its API and its configuration file. */
-  container: z.object({
-    Name: text,
-    HostsPath: text.nullish(),
-    Config: z
-      .object({ Labels: z.record(z.string(), z.string()).nullish(), MacAddress: text.nullish() })
-      .nullish(),
-    NetworkSettings: z
-      .object({
-        Networks: z
-          .record(
-            z.string(),
-            z
-              .object({
-                NetworkID: text.nullish(),
-                EndpointID: text.nullish(),
-                DesiredMacAddress: text.nullish(),
-                Aliases: z.array(z.string()).nullish(),
-                DNSNames: z.array(z.string()).nullish(),
-                DriverOpts: z.record(z.string(), z.string()).nullish(),
-              })
-              .nullish(),
-          )
-          .nullish(),
-      })
-      .nullish(),
-  }),
 } as const
 
 /** The body of CreateNetwork. */

@@ -4,9 +4,9 @@ import { keepSocket } from '../api/kept-socket.ts'
 import { listenOnSocket } from '../api/socket.ts'
 import type { Links } from '../datapath/link.ts'
 import type { Scope } from '../runtime/scope.ts'
-import { patientCalls } from './patience.ts'
 import { ipamCalls, plainIpamCalls } from './plugin/ipam-driver.ts'
 import { lenientNetworkCalls, networkCalls } from './plugin/network-driver.ts'
+import { patientCalls } from './plugin/patience.ts'
 import {
   createPluginApp,
   type PluginCalls,

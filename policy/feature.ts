@@ -1,12 +1,12 @@
 /** Denied lookups, observe mode, stored lists and `midonet policy` as a feature of the agent. */
-
 import { join } from 'node:path'
 import type { Core, Feature } from '../agent/core.ts'
 import { policyRoutes } from '../api/policy.ts'
 import type { Routes } from '../api/routes.ts'
 import { storedListRoutes } from '../api/stored-lists.ts'
+import { composeNetworkOf } from '../driver/container/record.ts'
 import { hostAddressesOf } from '../driver/model/policy/host-peers.ts'
-import { withInspection } from '../driver/reconcile/inventory.ts'
+import { withRecord } from '../driver/reconcile/inventory.ts'
 import type { Scope } from '../runtime/scope.ts'
 import { egressPeersOf } from '../topology/policy/in-force.ts'
 import type { DnsFeature } from './dns/feature.ts'
@@ -22,16 +22,27 @@ export interface PolicyFeature extends Feature {
   readonly traffic: TrafficReader
 }
 
+type PolicyDependencies = Pick<
+  Core,
+  | 'settings'
+  | 'hostId'
+  | 'store'
+  | 'links'
+  | 'names'
+  | 'docker'
+  | 'containers'
+  | 'selector'
+  | 'forwarding'
+  | 'engineDns'
+>
+
 /** Starts the feature. */
 export function startPolicy(
   scope: Scope,
-  core: Pick<
-    Core,
-    'settings' | 'hostId' | 'store' | 'links' | 'names' | 'docker' | 'forwarding' | 'engineDns'
-  >,
+  core: PolicyDependencies,
   { lookups, recent, searchOf }: Pick<DnsFeature, 'lookups' | 'recent' | 'searchOf'>,
 ): PolicyFeature {
-  const { settings, hostId, store, links, names, docker, forwarding } = core
+  const { settings, hostId, store, links, names, docker, containers, selector, forwarding } = core
   const peersOf = (id: string) => {
     const endpoint = recent.endpoint(id)
     return endpoint === undefined ? [] : egressPeersOf(store, endpoint)
@@ -44,7 +55,13 @@ export function startPolicy(
     hostId,
     lookups,
     recent,
+    selector,
     hostAddresses,
+    async findProject(id) {
+      await docker.refresh()
+      const network = docker.networks.find((listed) => listed.id === id)
+      return network && composeNetworkOf(network)
+    },
     leaksQueries: () => core.engineDns.leaksQueries(),
     connections: forwarding.connections,
     serverNames: forwarding.serverNames,
@@ -55,14 +72,16 @@ export function startPolicy(
     reader: store,
     hostId,
     names,
+    selector,
     lookups,
     hostAddresses,
     observer,
-    containers: () => (docker.containers ?? []).map((one) => withInspection(docker, one)),
+    containers: () =>
+      (docker.containers ?? []).map((listed) => withRecord(containers.records, listed)),
     isOwnNetwork: (id) => docker.isOwnNetwork(id),
     async refreshNames() {
       await docker.refresh()
-      await docker.inspections.update(docker.containers ?? [])
+      await containers.inspections.update(docker.containers ?? [])
     },
   })
   const lists = storedListHandlers({

@@ -9,7 +9,6 @@ import type { Observation } from './observe/observation.ts'
 import { observationsMax } from './observe/observations.ts'
 import type { Observer } from './observe/observer.ts'
 import { suggestionOf } from './observe/suggest.ts'
-import { findSelection } from './selection.ts'
 import { listPolicies, type ShowDependencies } from './show.ts'
 
 /** The dependencies of the handlers. */
@@ -50,7 +49,13 @@ export function policyHandlers(dependencies: PolicyDependencies): PolicySource {
       if (!observations.isUnread(network)) await find(network)
       observer.reset(network)
     },
-    observed: async () => observations.list().map((one) => one.network),
+    async observed(project) {
+      if (project === undefined) return observations.list().map(({ network }) => network)
+      await observer.update()
+      // An observation outlives its containers and its network, so the selector cannot find its project.
+      const own = observations.list().filter((observation) => observation.project === project)
+      return observations.get(project) === undefined ? own.map(({ network }) => network).sort() : []
+    },
   }
 }
 
@@ -82,10 +87,10 @@ function describeMissing(dependencies: PolicyDependencies, name: string): string
 
 /** Explains what to do about a name that no network has. */
 function describeOtherName(dependencies: PolicyDependencies, name: string): string {
-  const { reader, observer, names } = dependencies
+  const { reader, observer, names, selector } = dependencies
   const observed = observer.observations.list().map(({ network }) => network)
   const existing = reader.list('network').flatMap(({ id }) => names.get(id) ?? [])
-  const selection = findSelection(reader, names, name)
+  const selection = selector.find(name)
   const attached = new Set(selection?.endpoints.map(({ network }) => names.get(network)))
   const own = [...new Set(existing)].filter((one) => attached.has(one)).sort()
   const [first] = own

@@ -1,6 +1,7 @@
 /** The policies in force, with the current members of each entry. */
 
 import type { EntryInForce, PolicyInForce } from '../api/policy.ts'
+import { type Selector, serviceFields } from '../driver/container/select.ts'
 import { networksAround } from '../driver/model/policy/peers.ts'
 import type { RunningContainer } from '../driver/reconcile/inventory.ts'
 import { findForeignProblems, findListProblems } from '../driver/reconcile/policy-problems.ts'
@@ -26,7 +27,6 @@ import { storedListOf } from '../topology/policy/stored.ts'
 import { referrers } from '../topology/referrers.ts'
 import type { Reader } from '../topology/store/store.ts'
 import type { Lookups } from './dns/lookups.ts'
-import { findSelection, requireSelection } from './selection.ts'
 
 /** The number of matches that are listed for one entry. */
 const matchesMax = 64
@@ -36,6 +36,7 @@ export interface ShowDependencies {
   readonly reader: Reader
   readonly hostId: string
   readonly names: Names
+  readonly selector: Selector
   readonly lookups: Pick<Lookups, 'resolvedBy'>
   /** Returns the addresses of the host's interfaces in CIDR notation. */
   readonly hostAddresses: () => readonly string[]
@@ -54,7 +55,7 @@ export function listPolicies(
   dependencies: ShowDependencies,
   name?: string,
 ): readonly PolicyInForce[] {
-  const { reader, names } = dependencies
+  const { reader, names, selector } = dependencies
   const hostName = hostNamer(reader)
   const owners = new Map<string, ReadonlyMap<string, string>>()
   const containers = dependencies.containers()
@@ -78,10 +79,12 @@ export function listPolicies(
     const facts = {
       networkName: (one: string) => names.get(one),
       extraHosts: configs.get(id)?.extraHosts,
+      serviceOf: (other: Endpoint) => selector.serviceOf(other),
     }
     return [
       {
         container,
+        ...serviceFields(selector.serviceOf(endpoint)),
         network: displayName(network.id, names),
         host: hostName(endpoint.host),
         mode: policy === undefined ? 'none' : policy.observes === true ? 'observe' : 'enforce',
@@ -115,18 +118,21 @@ function warningsOf(problems: readonly Problem[]): Pick<PolicyInForce, 'warnings
 
 /** Lists the networks of other drivers on which the options or lists of a local container have no effect. */
 function listForeign(
-  { reader, hostId, isOwnNetwork }: ShowDependencies,
+  { reader, hostId, selector, isOwnNetwork }: ShowDependencies,
   containers: readonly RunningContainer[],
   name: string | undefined,
 ): readonly PolicyInForce[] {
   const host = hostNamer(reader)(hostId)
+  const selected = name === undefined ? undefined : selector.findPast(name, containers)
   return containers.flatMap((container) =>
     container.endpoints.flatMap((one): PolicyInForce[] => {
       const { networkName: network } = one
-      const known = [container.name, network, container.labels['com.docker.compose.service']]
+      const isSelected =
+        selected?.containers.includes(container.name) === true &&
+        (selected.kind !== 'network' || network === name)
       if (reader.get('network', one.network) !== undefined || isOwnNetwork(one.network)) return []
       const problems = findForeignProblems(reader, container, one)
-      if (problems.length === 0 || (name !== undefined && !known.includes(name))) return []
+      if (problems.length === 0 || (name !== undefined && !isSelected)) return []
       return [{ container: container.name, network, host, mode: 'none', ...warningsOf(problems) }]
     }),
   )
@@ -162,12 +168,12 @@ function describeList(
 
 /** As in `midonet inspect`, a container takes precedence over a network. */
 function select(
-  { reader, names }: ShowDependencies,
+  { selector }: ShowDependencies,
   name: string,
   isKnown: boolean,
 ): readonly Endpoint[] {
-  if (isKnown) return findSelection(reader, names, name)?.endpoints ?? []
-  return requireSelection(reader, names, name).endpoints
+  if (isKnown) return selector.find(name)?.endpoints ?? []
+  return selector.require(name).endpoints
 }
 
 /** Returns the names of the containers that the lists on a network can name, by address. */

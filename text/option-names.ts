@@ -22,3 +22,13 @@ export const policyOptionNames = {
   egress: 'org.midonet.egress',
   observe: 'org.midonet.observe',
 } as const
+
+/** The network option that refuses containers without their own list. */
+export const requirePolicyKey = 'org.midonet.require-policy'
+
+/** Parses a boolean like Go's `strconv.ParseBool`, which Docker uses. */
+export function readBoolean(value: string): boolean | undefined {
+  if (['1', 't', 'T', 'true', 'TRUE', 'True'].includes(value)) return true
+  if (['0', 'f', 'F', 'false', 'FALSE', 'False'].includes(value)) return false
+  return undefined
+}

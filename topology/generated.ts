@@ -15,7 +15,7 @@ export function ownerIdOf(id: string): string | undefined {
   return /^[0-9a-z]{25,64}(?=$|[-:])/.exec(id)?.[0]
 }
 
-/** Returns the chains of an endpoint's label hold, by the field of the port that refers to them. */
+/** Returns the chains of an endpoint's hold, by the field of the port that refers to them. */
 export function holdChains(endpoint: string) {
   return { outboundChain: `${endpoint}-hold`, inboundChain: `${endpoint}-hold-egress` } as const
 }

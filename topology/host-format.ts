@@ -5,7 +5,7 @@
 import type { Draft, Reader } from './store/store.ts'
 
 /** The format of this version. The constants below name the fields that it adds. */
-export const formatRead = 8
+export const formatRead = 9
 
 /**
  * The first released format. It covers `groupedAddress`, observing chains, path probes, VTEP and OpenStack
@@ -46,6 +46,8 @@ export const serverNameFormat = 8
 export const storedListFormat = 8
 /** The format whose agents keep the ledger of a cluster, and can read `zoneMember.local`. */
 export const ledgerFormat = 8
+/** The format that can read `dockerName.service`. */
+export const serviceFormat = 9
 
 /** Records that a host's agent is running, its start time, and the format that it can read. */
 export function announceAgent(draft: Draft, id: string, since: string): void {

@@ -156,17 +156,15 @@ async function startSecondPhase(
     settled,
     resolvePublishedPort: async (address, port) => gateway.proxyTarget(address, port),
   })
-  const { context, docker, names, reconciler } = driver
+  const { context, cni: _, ...driverParts } = driver
+  const { names, containers } = driver
   const driverCalls = new Emitter<TimedCall>()
-  const { sandboxes } = access
   const core: Core = {
     ...shared,
-    sandboxes,
-    docker,
-    engineDns: driver.engineDns,
-    names,
+    ...driverParts,
+    selector: containers.selector,
+    sandboxes: access.sandboxes,
     driverCalls,
-    reconciler,
     gateway,
     forwarding,
   }

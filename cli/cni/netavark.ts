@@ -7,6 +7,8 @@ import {
   containerOptionNames,
   networkOptionNames,
   policyOptionNames,
+  readBoolean,
+  requirePolicyKey,
 } from '../../text/option-names.ts'
 import { podmanDomain } from '../../text/podman.ts'
 import { callAgent, openNetns } from './agent.ts'
@@ -20,7 +22,11 @@ const portsMax = 4096
 /** Option names by CNI configuration key. On a network, a container's option is the default of all containers. */
 type OptionNames = Readonly<Record<string, string>>
 const ownOptionNames: OptionNames = { ...containerOptionNames, ...policyOptionNames }
-const allOptionNames: OptionNames = { ...networkOptionNames, ...ownOptionNames }
+const allOptionNames: OptionNames = {
+  ...networkOptionNames,
+  ...ownOptionNames,
+  requirePolicy: requirePolicyKey,
+}
 /** The words that a Podman user knows for the fields that the agent names in its errors. */
 const fieldNames = new Map([
   ...Object.entries(allOptionNames),
@@ -74,6 +80,7 @@ function send(body: object, env: Environment): Promise<Values> {
 
 /** Validates a network, which Podman then stores. */
 async function create(network: Values, env: Environment): Promise<object> {
+  requiresPolicy(network)
   await send(
     { command: 'STATUS', network: network.name, config: configOf(network), checksGroups: true },
     env,
@@ -97,9 +104,15 @@ function withGateway(one: Values): Values {
 
 async function setup(given: Values, netns: string, env: Environment): Promise<object> {
   const own = recordOf(given.network_options)
+  const options = readOptions(own.options, ownOptionNames)
+  if (requiresPolicy(recordOf(given.network)) && !('ingress' in options || 'egress' in options))
+    throw invalid(
+      `the network has ${requirePolicyKey}=true, but the container has no list of its own; Podman passes no labels, ` +
+        `so use --network NETWORK:${policyOptionNames.egress}=LIST, which needs netavark 1.14`,
+    )
   const config = {
     ...configOf(recordOf(given.network)),
-    ...readOptions(own.options, ownOptionNames),
+    ...options,
     runtimeConfig: { ips: own.static_ips, mac: own.static_mac, portMappings: portsOf(given) },
   }
   const names = [...new Set([given.container_name, ...itemsOf(own.aliases)])]
@@ -123,6 +136,14 @@ async function setup(given: Values, netns: string, env: Environment): Promise<ob
   }
 }
 
+/** The agent receives a container's lists merged with the defaults, so this plugin checks that it has its own. */
+function requiresPolicy(network: Values): boolean {
+  const { requirePolicy = 'false' } = readOptions(network.options, allOptionNames)
+  const value = readBoolean(String(requirePolicy))
+  if (value === undefined) throw invalid(`${requirePolicyKey} must be true or false`)
+  return value
+}
+
 function attachmentOf({ network, container_id, network_options }: Values) {
   const ifname = recordOf(network_options).interface_name
   return { network: recordOf(network).name, container: container_id, ifname }
@@ -144,8 +165,9 @@ function configOf(network: Values): Values {
     throw invalid('the network needs one subnet per address family; pass --subnet once for each')
   if (flagOf(network.ipv6_enabled) && ipv6.length === 0)
     throw invalid('--ipv6 needs an IPv6 subnet; add one with --subnet')
+  const { requirePolicy: _, ...options } = readOptions(network.options, allOptionNames)
   return {
-    ...readOptions(network.options, allOptionNames),
+    ...options,
     subnet: ipv4[0]?.subnet,
     gateway: ipv4[0]?.gateway ?? undefined,
     subnet6: ipv6[0]?.subnet,

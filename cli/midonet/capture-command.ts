@@ -43,10 +43,13 @@ export function addCaptureCommand(program: Command): void {
           `the output is binary; pipe it or redirect it: midonet capture ${escapeControls(name)} | tcpdump -nr -`,
         )
       const containers = await withAgent({}, readContainers)
-      const selected = (await withAgent({}, (client) => resolveName(client, name))).containers
+      const { containers: selected, note } = await withAgent({}, (client) =>
+        resolveName(client, name),
+      )
       if (selected.length > 1)
         throw new CommandError(
-          `${name} has several containers; choose one of ${selected.slice(0, 10).join(', ')}`,
+          note ??
+            `${name} has several containers; choose one of ${selected.slice(0, 10).join(', ')}`,
         )
       const endpoint = findEndpoint(containers, selected[0] ?? name, options.network)
       const [container, network] = [endpoint.id, endpoint.network].map((id) =>

@@ -7,7 +7,7 @@ import { escapeLines } from '../../text/escape.ts'
 import { parseSince } from '../../text/since.ts'
 import type { Client } from '../client.ts'
 import { type AgentOptions, agentCommand, withAgent } from './agent-command.ts'
-import { resolveName } from './resolve.ts'
+import { printNote, resolveName } from './resolve.ts'
 import { compactWidth, printText, type WideOption, withWide } from './terminal.ts'
 
 interface EventsOptions extends AgentOptions, WideOption {
@@ -45,12 +45,15 @@ async function printEvents(client: Client, name: string | undefined, options: Ev
   })
   const read = async () => (await client.call('GET', `/events?${query}`)) as EventsResponse
   if (follow && since === undefined) query.set('after', String((await read()).last))
+  let printedNote: string | undefined
   let isRead = true
   process.stdout.on('error', () => {
     isRead = false
   })
   while (isRead) {
-    const { events, last, isCut } = await read()
+    const { events, last, isCut, note } = await read()
+    if (note !== undefined && note !== printedNote) printNote(note)
+    printedNote = note ?? printedNote
     if (isCut) console.error('midonet: earlier events have been discarded from the history')
     const lines = events.map((event) => (json ? JSON.stringify(event) : formatEvent(event)))
     const isBrief = !json && compactWidth(options) !== undefined

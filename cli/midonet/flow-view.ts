@@ -17,6 +17,7 @@ export interface FlowsResponse {
   readonly flows: readonly FlowLine[]
   /** True if allowed connections may be missing. */
   readonly isCut: boolean
+  readonly notes?: readonly string[]
 }
 
 const followMs = 1_000

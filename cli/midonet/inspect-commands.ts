@@ -6,7 +6,7 @@ import type { Client } from '../client.ts'
 import { type AgentOptions, agentCommand, printJson, withAgent } from './agent-command.ts'
 import { CommandError } from './error.ts'
 import { formatContainers, formatInspected } from './inspect-view.ts'
-import { resolveName } from './resolve.ts'
+import { printNote, resolveName } from './resolve.ts'
 import { compactWidth, printText, type WideOption, withWide } from './terminal.ts'
 
 interface PsOptions extends AgentOptions, WideOption {
@@ -80,7 +80,8 @@ async function select(
   const known = all.map(({ name }) => name)
   const selected = new Set(names)
   for (const name of names.filter((one) => !known.includes(one))) {
-    const { containers, unknown } = await resolveName(client, name)
+    const { containers, note, unknown } = await resolveName(client, name)
+    printNote(note)
     for (const one of containers) selected.add(one)
     if (containers.some((one) => known.includes(one))) continue
     const where = isAll ? '' : ' on this host'

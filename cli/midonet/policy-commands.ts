@@ -7,7 +7,7 @@ import { CliError } from '../error.ts'
 import { type AgentOptions, agentCommand, printJson, withAgent } from './agent-command.ts'
 import { addStoredListCommands } from './policy-lists.ts'
 import { formatPolicies, formatSuggestion, withoutReplicas } from './policy-view.ts'
-import { resolveName } from './resolve.ts'
+import { printNote, resolveName } from './resolve.ts'
 import { compactWidth, printText, type WideOption, withWide } from './terminal.ts'
 
 interface PolicyOptions extends AgentOptions, WideOption {
@@ -29,6 +29,8 @@ export function addPolicyCommands(program: Command): void {
       const policies = (await withAgent(options, (client) =>
         client.call('GET', `/policy?${query}`),
       )) as readonly PolicyInForce[]
+      if (name !== undefined && new Set(policies.map(({ project }) => project)).size > 1)
+        printNote((await withAgent(options, (client) => resolveName(client, name))).note)
       if (options.json === true) printJson(policies)
       else
         printText(
@@ -72,9 +74,10 @@ export function addPolicyCommands(program: Command): void {
 
 /** Returns the suggestion for a network, or those for the networks of a Compose project. */
 async function suggest(client: Client, name: string) {
-  const own = await suggestionsOfProject(client, name)
+  const own = await observedNetworksOf(client, name)
   const isProject = own.length > 0
-  return { suggestions: isProject ? own : [await readSuggestion(client, name)], isProject }
+  const reading = (isProject ? own : [name]).map((network) => readSuggestion(client, network))
+  return { suggestions: await Promise.all(reading), isProject }
 }
 
 /** Discards the observation of a network, or those of the networks of a Compose project. */
@@ -85,22 +88,18 @@ async function reset(client: Client, name: string) {
     return { results: [await discard(name)], isProject: false }
   } catch (error) {
     if (!(error instanceof CliError) || error.cause !== 'NOT_FOUND') throw error
-    const own = await suggestionsOfProject(client, name)
+    const own = await observedNetworksOf(client, name)
     // A network takes precedence over a project of the same name, even if it has no observation.
     if (own.length === 0 || (await resolveName(client, name)).kind === 'network') throw error
-    const results = await Promise.all(own.map(({ network }) => discard(network)))
+    const results = await Promise.all(own.map(discard))
     return { results, isProject: true }
   }
 }
 
-/** Finds a project by its observations, because they outlive its containers and networks. */
-async function suggestionsOfProject(client: Client, name: string): Promise<readonly Suggestion[]> {
-  const observed = (await client.call('GET', '/policy/observed')) as readonly string[]
-  if (observed.includes(name)) return []
-  const candidates = observed.filter((one) => one.startsWith(`${name}_`)).sort()
-  const suggestions = await Promise.all(candidates.map((one) => readSuggestion(client, one)))
-  // The project `shop` does not own the networks of the project `shop_test`.
-  return suggestions.filter(({ network, networkKey }) => network === `${name}_${networkKey}`)
+/** Returns the observed networks of a project, or none if an observed network has that name. */
+async function observedNetworksOf(client: Client, name: string): Promise<readonly string[]> {
+  const query = new URLSearchParams({ name })
+  return (await client.call('GET', `/policy/observed?${query}`)) as readonly string[]
 }
 
 async function readSuggestion(client: Client, network: string): Promise<Suggestion> {

@@ -2,7 +2,6 @@
 
 import type { EntryInForce, PolicyInForce, Suggestion } from '../../api/policy.ts'
 import { duration } from '../../diagnostics/status/status.ts'
-import { splitReplica } from '../../text/compose-name.ts'
 import { joinLines } from '../../text/escape.ts'
 import { policyOptionNames } from '../../text/option-names.ts'
 import { table } from '../../text/table.ts'
@@ -26,7 +25,7 @@ const modeTexts = {
 export function formatPolicies(policies: readonly PolicyInForce[], name?: string): string {
   if (policies.length === 0)
     return name === undefined
-      ? `no container has a policy; set ${policyOptionNames.ingress} or ${policyOptionNames.egress}`
+      ? `no container has a policy; give one the label ${policyOptionNames.ingress} or ${policyOptionNames.egress}`
       : joinLines([`network ${name} has no containers`])
   const hasHosts = policies.some(({ host }) => host !== policies[0]?.host)
   const sections = policies.map((policy) => {
@@ -74,14 +73,12 @@ function matchesText({ entry, kind, matches, matchCount = 0 }: EntryInForce, hos
 /** Combines the replicas of a service that have the same lists. */
 export function withoutReplicas(policies: readonly PolicyInForce[]): readonly PolicyInForce[] {
   const groups = groupBy(policies, ({ container, ...rest }) =>
-    JSON.stringify([splitReplica(container)[0] || container, rest]),
+    JSON.stringify([rest.service ?? container, rest]),
   )
   return [...groups.values()].flatMap(([first, ...others]) => {
     if (first === undefined || others.length === 0) return first ?? []
-    return {
-      ...first,
-      container: `${splitReplica(first.container)[0]} (${others.length + 1} replicas)`,
-    }
+    const service = [first.project, first.service].filter(Boolean).join('-')
+    return { ...first, container: `${service} (${others.length + 1} replicas)` }
   })
 }
 

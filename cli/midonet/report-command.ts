@@ -24,7 +24,7 @@ export function addReportCommand(program: Command): void {
     .description('List what the latest run of a container reached and was denied')
     .argument(
       '<container>',
-      'The name or ID of a container with a policy, which need not exist any more',
+      'The name, ID or service of a container with a policy, which need not exist any more',
     )
     .option('--list', 'Print the entries that allow what the container reached, as a list file')
     .addHelpText(

@@ -1,11 +1,13 @@
 /** The agent's resolution of a name, for the commands that select containers themselves. */
 import type { Selected } from '../../api/inspect-view.ts'
+import { escapeLines } from '../../text/escape.ts'
 import type { Client } from '../client.ts'
 import { CliError } from '../error.ts'
 
 interface Resolution {
   readonly kind?: Selected['kind']
   readonly containers: readonly string[]
+  readonly note?: string
   readonly unknown?: string
 }
 
@@ -20,4 +22,9 @@ export async function resolveName(client: Pick<Client, 'call'>, name: string): P
       ? { containers: [] }
       : { containers: [], unknown: error.message }
   }
+}
+
+/** Prints the remark of the agent about a name that stands for services of several projects, if there is one. */
+export function printNote(note: string | undefined): void {
+  if (note !== undefined) console.error(`midonet: ${escapeLines(note)}`)
 }

@@ -13,7 +13,7 @@ import {
 } from './agent-command.ts'
 import { CommandError } from './error.ts'
 import { type FlowFilterOptions, followFlows, formatFlows, pathOf, readFlows } from './flow-view.ts'
-import { resolveName } from './resolve.ts'
+import { printNote, resolveName } from './resolve.ts'
 import { compactWidth, printText, type WideOption, withWide } from './terminal.ts'
 
 interface TraceOptions extends AgentOptions {
@@ -144,6 +144,7 @@ async function listFlows(client: Client, options: FlowsOptions): Promise<void> {
   const path = pathOf(options)
   const width = compactWidth(options)
   const response = await readFlows(client, path)
+  for (const note of response.notes ?? []) printNote(note)
   // The history also has removed containers, so a name is unknown only if nothing matches.
   if (response.flows.length === 0)
     for (const name of [options.name, options.from, options.to]) {

@@ -4,8 +4,7 @@
  */
 import type { TopologyView } from '../../api/console-view.ts'
 import { dnsNamesText, serviceText, verdictText } from '../../api/inspect-text.ts'
-import type { Connection, ContainerRef, Peer } from '../../api/inspect-view.ts'
-import { splitReplica } from '../../text/compose-name.ts'
+import type { Connection, ContainerRef, ContainerSummary, Peer } from '../../api/inspect-view.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { linkTo, type Query } from '../address.ts'
 import { containerLink } from '../links.tsx'
@@ -56,12 +55,18 @@ export function keyOf({ name, host }: ContainerRef): string {
 }
 
 /** Returns a function that finds the endpoint that a peer used. */
-export function endpointFinder({ containers }: TopologyView) {
-  const byKey = new Map(containers.map((one) => [keyOf(one), one.endpoints]))
+export function endpointFinder(topology: TopologyView) {
+  const containerOf = containerFinder(topology)
   return (peer: Peer, address: string) => {
-    const endpoints = peer.type === 'container' ? byKey.get(keyOf(peer)) : undefined
+    const endpoints = containerOf(peer)?.endpoints
     return endpoints?.find(({ addresses }) => addresses.includes(address)) ?? endpoints?.[0]
   }
+}
+
+/** Returns a function that finds the running container of a peer. */
+export function containerFinder({ containers }: TopologyView) {
+  const byKey = new Map(containers.map((container) => [keyOf(container), container]))
+  return (peer: Peer) => (peer.type === 'container' ? byKey.get(keyOf(peer)) : undefined)
 }
 
 /** Builds the graph with the unit that `query.by` selects, or else with the smallest unit that fits. */
@@ -71,13 +76,14 @@ export function trafficGraph(
   query: Query,
 ): TrafficGraph {
   const endpointOf = endpointFinder(topology)
+  const containerOf = containerFinder(topology)
   const memberships = membershipsOf(topology, connections).filter(
     ({ to }) => !query.container || to === query.container,
   )
   const bundle = (unit: Unit) => {
     const endOf = (peer: Peer, address: string, role: string) =>
       peer.type === 'container'
-        ? containerEnd(peer, endpointOf(peer, address), unit, query)
+        ? containerEnd(containerOf(peer) ?? peer, endpointOf(peer, address), unit, query)
         : otherEnd(peer, address, unit, role)
     const named = new Set<string>()
     const ends = [...connections, ...memberships].map((flow) => ({
@@ -169,7 +175,7 @@ function nodesOf(bundles: readonly Bundle[]): readonly Node[] {
 }
 
 function containerEnd(
-  container: ContainerRef,
+  container: ContainerRef & Pick<ContainerSummary, 'service' | 'project'>,
   endpoint: ReturnType<ReturnType<typeof endpointFinder>>,
   unit: Unit,
   query: Query,
@@ -196,13 +202,16 @@ function containerEnd(
     return { id: `network ${endpoint.bridge}`, member, filter: '', describe }
   }
   // Containers that a user has numbered, such as `web1`, share a box like replicas.
-  const service = splitReplica(name)[0] || name.replace(/\.?\d+$/, '') || name
-  const link = linkTo('map', { filter: service, by: 'container' })
+  const stem = name.replace(/[-_.]?\d+$/, '') || name
+  const service = [container.project, container.service].filter(Boolean).join('-') || stem
+  // The filter matches the names of containers.
+  const filter = name.startsWith(service) ? service : (container.service ?? stem)
+  const link = linkTo('map', { filter, by: 'container' })
   const describe = (count: number) =>
     count === 1
       ? single
       : { name: service, note: counted(count, 'container'), kind: 'several', link }
-  return { id: `service ${service}`, member, filter: service, describe }
+  return { id: `service ${service}`, member, filter, describe }
 }
 
 /** An outside server with a DNS name has its own box. `named` collects the names that have one. */

@@ -34,8 +34,8 @@ export function Policies({ view, query }: PageProps) {
             'No policy matches the filter.'
           ) : (
             <>
-              No container has a policy. Set <code>org.midonet.egress</code> or{' '}
-              <code>org.midonet.ingress</code> in the <code>driver_opts</code> of a service.
+              No container has a policy. Give a service the label <code>org.midonet.egress</code> or{' '}
+              <code>org.midonet.ingress</code>.
             </>
           )}
         </p>
@@ -117,8 +117,9 @@ function List({ list, service, observes }: { list: ListUse; service: string; obs
       {added.length > 0 && (
         <>
           <p class="hint">
-            Paste this into the <code>driver_opts</code> of {service}, and check the ports. If the
-            list comes from a stored list, use <code>midonet policy add</code> instead.
+            Replace this line in the <code>labels</code> or <code>driver_opts</code> of {service},
+            and check the ports. If the list comes from a stored list, use{' '}
+            <code>midonet policy add</code> instead.
           </p>
           <pre class="paste">{`org.midonet.${direction}: "${all.join(' ')}"`}</pre>
         </>

@@ -140,7 +140,7 @@ export class Console {
     const { store, hostId, names } = this.#dependencies
     const atMs = this.#scope.clock.now()
     if (this.#shown === undefined || atMs - this.#shown.atMs >= limits.cacheMs) {
-      const inventory = listInventory(store, names, hostId)
+      const inventory = listInventory(store, names, hostId, this.#dependencies.selector)
       const topology = stamped({
         ...inventory,
         routers: store.list('router').map(({ id }) => routerRef(store, names, id)),

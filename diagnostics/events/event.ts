@@ -48,6 +48,8 @@ export interface EventsResponse {
   readonly last: number
   /** True if events in the requested range have already been discarded. */
   readonly isCut: boolean
+  /** Present if the name in the filter is a service of several projects. */
+  readonly note?: string
 }
 
 /** Returns a test for whether an event concerns an object or mentions its name. */

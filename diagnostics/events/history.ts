@@ -41,6 +41,12 @@ export class EventHistory {
     return this.#events.at(-1)?.sequence ?? 0
   }
 
+  /** The containers that have events. */
+  get containers(): readonly { readonly name: string }[] {
+    const names = this.#events.flatMap(({ type, name }) => (type === 'container' ? name : []))
+    return [...new Set(names)].map((name) => ({ name }))
+  }
+
   /** Appends events. If the file cannot be written, they are kept in memory until it can. */
   add(events: readonly Omit<HistoryEvent, 'sequence'>[]): void {
     if (events.length === 0) return

@@ -4,8 +4,8 @@
  */
 
 import { ApiError } from '../../api/error.ts'
+import type { Selector } from '../../driver/container/select.ts'
 import type { DockerMirror } from '../../driver/engine/mirror.ts'
-import { findSelection } from '../../policy/selection.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { doctorNetwork, isOfDoctor } from '../../text/doctor-names.ts'
@@ -29,6 +29,7 @@ export const limits = {
 export interface RecorderDependencies {
   readonly store: Store
   readonly names: Names
+  readonly selector: Pick<Selector, 'findPast'>
   readonly docker: Pick<DockerMirror, 'nameOf'>
 }
 
@@ -102,13 +103,15 @@ export class EventRecorder {
       throw new ApiError('INVALID_REQUEST', 'since is out of range; use a shorter duration')
     await Promise.all(this.#waiting.map(({ named }) => named))
     this.#flush(false)
-    const { store, names } = this.#dependencies
+    const { selector } = this.#dependencies
     // A follower asks several times a second, mostly in vain.
     const hasNews = filter.after !== this.#history.last
-    const found = hasNews && filter.name && findSelection(store, names, filter.name)
+    const found =
+      hasNews && filter.name ? selector.findPast(filter.name, this.#history.containers) : undefined
     // The events of a network already include those of its containers on it.
     const containers = found && found.kind !== 'network' ? found.containers : []
-    return this.#history.list({ ...filter, type, containers }, this.#names)
+    const response = this.#history.list({ ...filter, type, containers }, this.#names)
+    return { ...response, ...(found?.note !== undefined && { note: found.note }) }
   }
 
   #follow(changes: readonly Change[]): void {

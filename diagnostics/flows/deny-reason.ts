@@ -16,7 +16,7 @@ import { type Ref, ref } from '../../simulator/explain/step.ts'
 import { escapeControls } from '../../text/escape.ts'
 import { type Names, replaceIds } from '../../text/names.ts'
 import { formatPortList } from '../../text/port-list.ts'
-import { isHoldChain, parseMemberChain } from '../../topology/generated.ts'
+import { isHoldChain, isHoldEgressChain, parseMemberChain } from '../../topology/generated.ts'
 import type { Condition, Endpoint, Rule } from '../../topology/model.ts'
 import type { Direction } from '../../topology/policy/entry.ts'
 import type { Reader } from '../../topology/store/store.ts'
@@ -153,7 +153,7 @@ export function memberOfChain(reader: Reader, chain: string): Endpoint | undefin
 
 function denyReasonOfRule(reader: Reader, rule: Rule): DenyReason {
   const { id, chain, position, action, condition } = rule
-  if (isHoldChain(chain)) return { code: 'container-starting' }
+  if (isHoldChain(chain) || isHoldEgressChain(chain)) return { code: 'container-starting' }
   if (id.startsWith(`${chain}-${internalRuleName}-`) && chain.endsWith('-out'))
     return { code: 'other', reason: 'internal-network' }
   const endpoint = memberOfChain(reader, chain)
@@ -230,7 +230,7 @@ export function denyReasonText(cause: DenyReason, names?: Names): string {
     case 'no-healthy-member':
       return `no healthy member in pool ${nameOf(cause.pool)}`
     case 'container-starting':
-      return 'the container is starting, and its labels have not been read yet'
+      return 'the container is closed until its labels are applied'
     case 'security-group-source':
       return 'a member of a security group may send only from its assigned addresses'
     case 'security-group-missing':

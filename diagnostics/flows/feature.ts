@@ -19,17 +19,18 @@ export interface FlowsFeature extends Feature {
 /** Starts the record of this host's traffic. */
 export function startFlows(
   scope: Scope,
-  core: TraceCore & Pick<Core, 'settings' | 'names' | 'docker'>,
+  core: TraceCore & Pick<Core, 'settings' | 'names' | 'selector' | 'containers'>,
   { recent }: Pick<DnsFeature, 'recent'>,
   { deniedLookups, traffic }: Pick<PolicyFeature, 'deniedLookups' | 'traffic'>,
 ): FlowsFeature {
-  const { settings, names, docker, forwarding } = core
+  const { settings, names, selector, containers, forwarding } = core
   const log = settings.flowLog === undefined ? undefined : new FlowLog(scope, settings.flowLog)
   const record = new TrafficRecord(scope, {
     stateDir: settings.stateDir,
     trace: quickDependencies(core),
     names,
-    namesSettled: () => docker.namesSettled(),
+    selector,
+    namesSettled: () => containers.inspections.settled(),
     recent,
     onDenied: (flow, packets) => log?.add(flow, packets),
   })
@@ -47,7 +48,8 @@ export function startFlows(
     deniedLookups.flush()
     const flows = await record.list(filter)
     const isCut = (isIncomplete || hasMore || record.isIncomplete) && filter.dropped !== true
-    return { flows, isCut }
+    const notes = record.notesOn(filter)
+    return { flows, isCut, ...(notes.length > 0 && { notes }) }
   }
   return { routes: flowRoutes(list), list }
 }

@@ -2,7 +2,6 @@
 
 import type { FlowFilter } from '../../api/diagnostics.ts'
 import type { Flow } from '../../api/inspect-view.ts'
-import { mayBeOf } from '../../text/compose-name.ts'
 import { blockHas, parseAddress, parseBlock } from '../../topology/cidr.ts'
 import type { FlowLine } from './history.ts'
 
@@ -39,17 +38,13 @@ export function chooseFlows(
     .sort((a, b) => (a.last > b.last ? -1 : a.last < b.last ? 1 : 0))
 }
 
-/**
- * Returns the tests for a filter, which is an address, a subnet, a DNS name, or a name that resolves to `containers`.
- * If nothing runs under the name, it can be the service or the project of a removed container.
- */
+/** Returns the tests for a filter: an address, a subnet, a DNS name, or a name that resolves to `containers`. */
 function matcherOf(filter: string, containers: readonly string[]) {
   const selected = new Set([filter, ...containers])
   const block = filter.includes('/') ? parseBlock(filter) : undefined
   const dnsName = filter.toLowerCase().replace(/\.$/, '')
   const isMeant = (name: string, address: string) => {
     if (selected.has(name) || filter === address) return true
-    if (containers.length === 0 && name !== address && mayBeOf(name, filter)) return true
     if (block === undefined) return name !== address && name.startsWith(`${filter}.`)
     const parsed = parseAddress(address)
     return parsed !== undefined && blockHas(block, parsed)
@@ -69,4 +64,13 @@ export function connectionOf(flow: Flow & Pick<FlowLine, 'causeCode'>): string {
   if (causeCode === 'server-name') return [from, src, dst, port, cause].join('\n')
   // A denied lookup has a name instead of an address.
   return (src === '' ? [from, to, cause] : [from, src, dst || to, protocol, port]).join('\n')
+}
+
+/** Returns the names of the containers that some connections mention. */
+export function containersIn(flows: readonly FlowLine[]): readonly { readonly name: string }[] {
+  const names = flows.flatMap(({ from, to, src, dst, protocol }) => [
+    ...(from === src ? [] : [from]),
+    ...(to === dst || protocol === 'dns' ? [] : [to]),
+  ])
+  return [...new Set(names)].map((name) => ({ name }))
 }

@@ -3,11 +3,12 @@
 import { join } from 'node:path'
 import { LRUCache } from 'lru-cache'
 import type { FlowFilter } from '../../api/diagnostics.ts'
+import type { Selected } from '../../api/inspect-view.ts'
+import type { Selector } from '../../driver/container/select.ts'
 import type { Denial } from '../../forwarder/observe/denials.ts'
 import { type Connection, limits as trafficLimits } from '../../forwarder/observe/traffic.ts'
 import type { DeniedLookup } from '../../policy/denied-lookups.ts'
 import type { RecentContainers } from '../../policy/recent.ts'
-import { findSelection } from '../../policy/selection.ts'
 import { KeyedMutex } from '../../runtime/mutex.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { isDoctorsFlow } from '../../text/doctor-names.ts'
@@ -25,7 +26,7 @@ import {
   type Naming,
 } from './describe.ts'
 import { FlowHistory, type FlowLine } from './history.ts'
-import { chooseFlows } from './list.ts'
+import { chooseFlows, containersIn } from './list.ts'
 import { PeerNames } from './peer-name.ts'
 
 /** The limits of the record. */
@@ -48,6 +49,7 @@ export interface TrafficRecordDependencies {
   readonly stateDir: string
   readonly trace: TraceDependencies
   readonly names: Names
+  readonly selector: Pick<Selector, 'findPast'>
   /** Resolves when `names` has the containers that are starting. They send packets before Docker names them. */
   readonly namesSettled: () => Promise<void>
   /** The source of the DNS names of addresses. */
@@ -110,10 +112,19 @@ export class TrafficRecord {
   /** Returns the lines that match a filter, after all reports so far. */
   async list(filter: FlowFilter): Promise<readonly FlowLine[]> {
     await this.settled()
-    const { trace, names } = this.#dependencies
-    const containersOf = (name: string) =>
-      findSelection(trace.reader, names, name)?.containers ?? []
+    const containersOf = (name: string) => this.#resolve(name)?.containers ?? []
     return chooseFlows(this.#allowed.list(), this.#denied.list(), filter, containersOf)
+  }
+
+  /** Returns the remarks about the names in a filter that stand for services of several projects. */
+  notesOn({ name, from, to }: FlowFilter): readonly string[] {
+    const names = new Set([name, from, to].filter((typed) => typed !== undefined))
+    return [...names].flatMap((typed) => this.#resolve(typed)?.note ?? [])
+  }
+
+  #resolve(name: string): Selected | undefined {
+    const mentioned = containersIn([...this.#allowed.list(), ...this.#denied.list()])
+    return this.#dependencies.selector.findPast(name, mentioned)
   }
 
   addDenials(denials: readonly Denial[]): void {

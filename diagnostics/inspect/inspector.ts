@@ -9,7 +9,7 @@ import type {
   Inspected,
   Selected,
 } from '../../api/inspect-view.ts'
-import { findSelection, requireSelection, selectableNames } from '../../policy/selection.ts'
+import { severalContainers } from '../../driver/container/select.ts'
 import { errorMessage } from '../../text/error.ts'
 import { describeDependence } from '../../text/problem/shares.ts'
 import { groupBy } from '../../topology/group-by.ts'
@@ -24,7 +24,8 @@ import { type ClusterInventory, listContainersOf, listInventory } from './invent
 import { idPrefixMin, lookUp, namesOf, unknownName } from './lookup.ts'
 
 /** The dependencies of the inspector. */
-export interface InspectorDependencies extends Pick<Core, 'store' | 'hostId' | 'names'> {
+export interface InspectorDependencies
+  extends Pick<Core, 'store' | 'hostId' | 'names' | 'selector'> {
   readonly docker: Pick<Core['docker'], 'refresh' | 'listContainers' | 'isExpected' | 'client'>
   readonly forwarding: Pick<Core['forwarding'], 'call'>
 }
@@ -40,9 +41,9 @@ export class Inspector implements InspectSource {
   }
 
   async containers(isAll: boolean): Promise<readonly ContainerSummary[]> {
-    const { store, hostId, names, docker } = this.#dependencies
+    const { store, hostId, names, selector, docker } = this.#dependencies
     await docker.refresh()
-    return listContainersOf(store, names, hostId, isAll).filter((one) => !one.isInterface)
+    return listContainersOf(store, names, hostId, selector, isAll).filter((one) => !one.isInterface)
   }
 
   async inspect(request: InspectRequest): Promise<Inspected> {
@@ -100,20 +101,16 @@ export class Inspector implements InspectSource {
   }
 
   names(): readonly string[] {
-    const { store, names, hostId } = this.#dependencies
-    return [
-      ...new Set([
-        ...namesOf(listInventory(store, names, hostId)),
-        ...selectableNames(store, names),
-      ]),
-    ]
+    const { store, names, hostId, selector } = this.#dependencies
+    const inventory = listInventory(store, names, hostId, selector)
+    return [...new Set([...namesOf(inventory), ...selector.suggestions()])]
   }
 
   async resolve(name: string): Promise<Selected> {
-    const { store, names, docker } = this.#dependencies
+    const { selector, docker } = this.#dependencies
     await docker.refresh()
-    const { kind, containers } = requireSelection(store, names, name)
-    return { kind, containers }
+    const { endpoints: _, ...selected } = selector.require(name)
+    return selected
   }
 
   async objects(): Promise<InspectedObjects> {
@@ -128,23 +125,18 @@ export class Inspector implements InspectSource {
 
   /** Finds the container of a service. @throws ApiError code `CONFLICT` if there are several */
   #findReplica(inventory: ClusterInventory, request: InspectRequest) {
-    const { store, names } = this.#dependencies
-    const found = findSelection(store, names, request.name, ['service', 'project'])
-    const [name, ...others] = found?.containers ?? []
-    if (name === undefined || (request.type ?? 'container') !== 'container') return undefined
-    if (others.length === 0) return lookUp(inventory, { ...request, name })
-    const listed = [name, ...others].slice(0, 10).join(', ')
-    throw new ApiError(
-      'CONFLICT',
-      `${found?.kind} ${request.name} has several containers; choose one of ${listed}`,
-    )
+    const found = this.#dependencies.selector.find(request.name, ['service', 'project'])
+    if (found === undefined || (request.type ?? 'container') !== 'container') return undefined
+    const [name = '', other] = found.containers
+    if (other !== undefined) throw severalContainers(request.name, found)
+    return lookUp(inventory, { ...request, name })
   }
 
   /** Queries Docker, so that a container or network that was just created already has its name. */
   async #current() {
-    const { store: reader, hostId, names, docker } = this.#dependencies
+    const { store: reader, hostId, names, selector, docker } = this.#dependencies
     await docker.refresh()
-    return { reader, names, inventory: listInventory(reader, names, hostId) }
+    return { reader, names, inventory: listInventory(reader, names, hostId, selector) }
   }
 
   /** Resolves the id of a Docker container, which the topology does not contain. @throws ApiError, DockerError */

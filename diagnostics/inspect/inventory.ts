@@ -11,6 +11,7 @@ import type {
   NetworkSummary,
   PoolSummary,
 } from '../../api/inspect-view.ts'
+import { type Selector, serviceFields } from '../../driver/container/select.ts'
 import { portBindingsOf } from '../../driver/model/ports/port-binding.ts'
 import { networkEgress } from '../../gateway/uplink/egress.ts'
 import { displayName, type Names } from '../../text/names.ts'
@@ -50,11 +51,18 @@ function compare(a: string, b: string): number {
 const byName = (a: { name: string | undefined }, b: { name: string | undefined }) =>
   compare(a.name ?? '', b.name ?? '')
 
+type Services = Pick<Selector, 'serviceOf'>
+
 /** Builds the inventory as the host `hostId` sees it. */
-export function listInventory(reader: Reader, names: Names, hostId: string): ClusterInventory {
+export function listInventory(
+  reader: Reader,
+  names: Names,
+  hostId: string,
+  services: Services,
+): ClusterInventory {
   const networks = listNetworks(reader, names, hostId)
   const networkNames = new Map(networks.map(({ id, name }) => [id, name]))
-  const containers = listContainers(reader, names, reader.list('binding'), (id) =>
+  const containers = listContainers(reader, names, services, reader.list('binding'), (id) =>
     networkNames.get(id),
   )
   return {
@@ -71,11 +79,12 @@ export function listContainersOf(
   reader: Reader,
   names: Names,
   hostId: string,
+  services: Services,
   isAll: boolean,
 ): readonly ContainerSummary[] {
   const bindings = isAll ? reader.list('binding') : referrers(reader, 'binding', 'host', hostId)
   const known = new Map<string, string>()
-  return listContainers(reader, names, bindings, (id) => {
+  return listContainers(reader, names, services, bindings, (id) => {
     const networks = () => localFirst(marked(reader, 'network', deviceMark('bridge', id)), hostId)
     const name = known.get(id) ?? bridgeName(reader, names, id, networks())
     known.set(id, name)
@@ -169,6 +178,7 @@ function listNetworks(reader: Reader, names: Names, hostId: string): readonly Ne
 function listContainers(
   reader: Reader,
   names: Names,
+  services: Services,
   bindings: readonly Binding[],
   networkNameOf: (bridge: string) => string | undefined,
 ): readonly ContainerSummary[] {
@@ -192,7 +202,11 @@ function listContainers(
       ...(endpoint?.policy !== undefined && { lists: endpoint.policy }),
     }
     const container = endpoint
-      ? { name: displayName(id, names), host: hostName(host) }
+      ? {
+          name: displayName(id, names),
+          host: hostName(host),
+          ...serviceFields(services.serviceOf(endpoint)),
+        }
       : { name: link, host: hostName(host), isInterface: true as const }
     return { container, summary }
   })

@@ -81,10 +81,8 @@ export class PolicyDescriber {
   #ofPortChain(chain: string | undefined): readonly PolicyRule[] {
     if (chain === undefined) return []
     const replies = builtIn('accept replies', 'default')
-    if (isHoldChain(chain))
-      return [replies, builtIn('drop everything else', 'labels are not read yet')]
-    // The outbound chain of a held endpoint only makes the datapath track connections.
-    if (isHoldEgressChain(chain)) return []
+    if (isHoldChain(chain) || isHoldEgressChain(chain))
+      return [replies, builtIn('drop everything else', 'the labels are not applied yet')]
     if (memberOfChain(this.#reader, chain) === undefined)
       return this.#expand(chain, (name) => `chain ${name}`)
     const groups = (this.#rules.get(chain) ?? []).flatMap(({ action }) =>

@@ -25,6 +25,7 @@ import type { EndpointStatus, NetworkStatus, Status, StatusSections } from './st
 export interface StatusDependencies
   extends Pick<Core, 'settings' | 'hostId' | 'store' | 'names' | 'reconciler'> {
   readonly docker: Pick<Core['docker'], 'refresh' | 'probe'>
+  readonly containers: Pick<Core['containers'], 'notes'>
   readonly forwarding: Pick<Core['forwarding'], 'status'>
   readonly gateway: Pick<Core['gateway'], 'passes'>
   readonly sections: () => StatusSections
@@ -84,14 +85,17 @@ export async function collectStatus(
   const own = <K extends 'endpoint' | 'uplink'>(kind: K) =>
     local ? referrers(store, kind, 'host', hostId) : store.list(kind)
   const networks = store.list('network').filter(({ host = hostId }) => !local || host === hostId)
-  const note = describeNamesakes(store, hostId, names)
+  const notes = [
+    describeNamesakes(store, hostId, names) ?? [],
+    dependencies.containers.notes(),
+  ].flat()
   return {
     ...initial,
     ...dependencies.sections(),
     host: { ...initial.host, id: hostId },
     ready: forwarding.running,
     ...problemFields(problems),
-    ...(note !== undefined && { notes: [note] }),
+    ...(notes.length > 0 && { notes }),
     datapath: forwarding.datapath ?? initial.datapath,
     store: {
       url: dependencies.storeUrl() ?? settings.store,

@@ -339,8 +339,7 @@ export function formatVteps(vteps: readonly VtepStatus[] = []): readonly string[
 }
 
 function groupsText({ groups, groupsLabel }: EndpointStatus): string {
-  if (groupsLabel !== undefined)
-    return `${groups.join(',') || 'none'} (label ${groupsLabel}; egress unfiltered during start)`
+  if (groupsLabel !== undefined) return `${groups.join(',') || 'none'} (label ${groupsLabel})`
   return groups.join(',') || '-'
 }
 

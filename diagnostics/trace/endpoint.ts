@@ -1,6 +1,6 @@
 /** Resolution of a name in a trace: a container, a Swarm service, a VIP, a port, an interface or an IP address. */
 
-import { findSelection, selectableNames } from '../../policy/selection.ts'
+import type { Selector } from '../../driver/container/select.ts'
 import { closest } from '../../text/typing.ts'
 import { canonicalAddress, formatAddress, parseAddress } from '../../topology/cidr.ts'
 import { addressesOfEndpoint } from '../../topology/endpoint.ts'
@@ -22,11 +22,17 @@ export interface TraceEnd {
 /** The container names of all hosts by endpoint id. */
 export type ContainerNames = ReadonlyMap<string, string>
 
+/** The sources of names. */
+export interface NameSources {
+  readonly names: ContainerNames
+  readonly selector: Pick<Selector, 'find' | 'suggestions' | 'serviceOf'>
+}
+
 /** Resolves a name. As a destination, a service means its VIPs. The result is empty if the name is unknown. */
 export function findEnds(
   reader: Reader,
   name: string,
-  names: ContainerNames,
+  { names, selector }: NameSources,
   role: 'source' | 'destination',
 ): readonly TraceEnd[] {
   const address = parseAddress(name)
@@ -44,21 +50,19 @@ export function findEnds(
   } catch (error) {
     if (!(error instanceof TracePacketError)) throw error
   }
-  return endsOfAlias(reader, name, names, role)
+  return endsOfAlias(reader, name, selector, role)
 }
 
-/**
- * Resolves an alias such as a Compose service name, also as `ALIAS.NETWORK`.
- */
+/** Resolves a service or an alias, also as `ALIAS.NETWORK`. */
 function endsOfAlias(
   reader: Reader,
   name: string,
-  names: ContainerNames,
+  selector: NameSources['selector'],
   role: 'source' | 'destination',
 ): readonly TraceEnd[] {
   if (['host', 'localhost', 'outside'].includes(name)) return []
-  const found = findSelection(reader, names, name, ['service'])?.endpoints ?? []
-  const containers = [...new Set(found.map(({ id }) => names.get(id) ?? id))]
+  const { endpoints: found = [], containers = [], note } = selector.find(name, ['service']) ?? {}
+  if (role === 'source' && note !== undefined) throw new TracePacketError(note)
   // The source decides which of several destinations is meant, but nothing decides between sources.
   const bridgeOf = ({ network }: Endpoint) => reader.get('network', network)?.bridge
   const isOneService = [...groupBy(found, (one) => bridgeOf(one) ?? '').values()].some(
@@ -68,6 +72,25 @@ function endsOfAlias(
   throw new TracePacketError(
     `containers on several networks have the alias ${name}; specify one of ${containers.slice(0, 5).join(', ')}`,
   )
+}
+
+/**
+ * Rejects a destination that is a service of several projects, unless only one of them is on the source's networks.
+ * @throws TracePacketError
+ */
+export function checkOneProject(
+  reader: Reader,
+  name: string,
+  { selector }: NameSources,
+  source: readonly TraceEnd[],
+): void {
+  const { endpoints = [], note } = selector.find(name, ['container', 'service']) ?? {}
+  if (note === undefined) return
+  const bridgeOf = (network = '') => reader.get('network', network)?.bridge
+  const bridges = source.map(({ network }) => bridgeOf(network))
+  const neighbors = endpoints.filter(({ network }) => bridges.includes(bridgeOf(network)))
+  const projects = new Set(neighbors.map((endpoint) => selector.serviceOf(endpoint)?.project))
+  if (projects.size !== 1) throw new TracePacketError(note)
 }
 
 /** Returns the VIPs of a service, or its tasks if it has none. */
@@ -129,12 +152,13 @@ function addressesBehind({ stations = [] }: BridgePort): readonly string[] {
 }
 
 /** Returns the error for a name that `findEnds` does not know. */
-export function unknownName(reader: Reader, name: string, names: ContainerNames): TracePacketError {
-  const all = [
-    ...selectableNames(reader, names),
-    ...reader.list('vip').flatMap((vip) => vip.name ?? []),
-  ]
-  const kind = findSelection(reader, names, name, ['network', 'project'])?.kind
+export function unknownName(
+  reader: Reader,
+  name: string,
+  { selector }: NameSources,
+): TracePacketError {
+  const all = [...selector.suggestions(), ...reader.list('vip').flatMap((vip) => vip.name ?? [])]
+  const kind = selector.find(name, ['network', 'project'])?.kind
   if (kind) return new TracePacketError(`${name} is a ${kind}; specify one of its containers`)
   const suggestion = closest(name, [...all.filter((one) => one !== name), 'outside', 'host'])
   const remedy =

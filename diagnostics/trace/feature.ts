@@ -13,7 +13,7 @@ import { kernelDependencies, type TraceCore } from './dependencies.ts'
 import { findTraceRequest, formatRecordedTraces, listTraces } from './list.ts'
 import { expandTracePacket, findTracePort, TracePacketError } from './packet.ts'
 
-type HandlerCore = TraceCore & Pick<Core, 'names' | 'docker'>
+type HandlerCore = TraceCore & Pick<Core, 'names' | 'selector' | 'docker'>
 
 /** Adds the routes. The feature has no background work. */
 export function startTraces(
@@ -38,7 +38,7 @@ function rethrow(error: unknown): never {
 }
 
 function traceHandlers(core: HandlerCore, { lookups }: Pick<DnsFeature, 'lookups'>): TraceSource {
-  const { store, names, docker, forwarding } = core
+  const { store, names, selector, docker, forwarding } = core
   const withNames = async (text: string) => {
     await docker.refresh()
     return replaceIds(text, names)
@@ -52,7 +52,11 @@ function traceHandlers(core: HandlerCore, { lookups }: Pick<DnsFeature, 'lookups
     async path(from, to) {
       await docker.refresh()
       const findOther = (name: string) => findContainer(docker, name)
-      return traceBetween(kernelDependencies(core), { names, findOther, lookups }, { from, to })
+      return traceBetween(
+        kernelDependencies(core),
+        { names, selector, findOther, lookups },
+        { from, to },
+      )
     },
     async traces(request) {
       if (request === undefined)

@@ -17,7 +17,13 @@ import { siblingsOf } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { TraceDependencies } from './dependencies.ts'
 import { denyLookup, dnsNameOf } from './dns-name.ts'
-import { type ContainerNames, findEnds, type TraceEnd, unknownName } from './endpoint.ts'
+import {
+  checkOneProject,
+  findEnds,
+  type NameSources,
+  type TraceEnd,
+  unknownName,
+} from './endpoint.ts'
 import { hasKnownRoute, hostOfAddress, noRouteFrom } from './follow.ts'
 import { TracePacketError } from './packet.ts'
 import {
@@ -34,8 +40,7 @@ import {
 const outsideAddresses = ['203.0.113.1', '2001:db8:ffff::1'] as const
 
 /** The containers that a trace can name. */
-export interface Directory {
-  readonly names: ContainerNames
+export interface Directory extends NameSources {
   /** Looks up a local container that has no MidoNet endpoint. */
   findOther(name: string): Promise<DockerContainer | 'stopped' | undefined>
   readonly lookups?: Pick<Lookups, 'namesOf' | 'expiredNamesOf' | 'resolvedBy'> | undefined
@@ -150,11 +155,12 @@ function findDnsName(
 /** Splits `name:port/protocol`. Without a port, the request is an ICMP echo. */
 function splitService(
   reader: Reader,
-  { names }: Directory,
+  directory: Directory,
   text: string,
 ): { name: string; service: Service } {
   const echo = { protocol: 'icmp', port: 0 }
-  if (findEnds(reader, text, names, 'destination').length > 0) return { name: text, service: echo }
+  if (findEnds(reader, text, directory, 'destination').length > 0)
+    return { name: text, service: echo }
   if (/^[a-z]+:\/\//i.test(text))
     throw new TracePacketError(
       `${text} is a URL; specify a container or an address with a port, such as web:80`,
@@ -183,7 +189,7 @@ async function findSource(
   name: string,
 ): Promise<Party> {
   if (name === 'outside') return partyOf('outside', outsideAddresses)
-  const ends = findEnds(dependencies.reader, name, directory.names, 'source')
+  const ends = findEnds(dependencies.reader, name, directory, 'source')
   if (parseAddress(name) === undefined) {
     if (ends.length > 0) return { kind: 'named', ends }
     // The kernel selects the host's source address later.
@@ -209,7 +215,8 @@ async function findDestination(
   source: Party,
 ): Promise<Party> {
   const { reader, hostId } = dependencies
-  const ends = name === '' ? [] : findEnds(reader, name, directory.names, 'destination')
+  const ends = name === '' ? [] : findEnds(reader, name, directory, 'destination')
+  checkOneProject(reader, name, directory, source.ends)
   if (ends.length > 0) return { kind: parseAddress(name) === undefined ? 'named' : 'address', ends }
   if (name === 'outside') return partyOf('outside', outsideAddresses)
   const isLocal = name === 'host' || name === 'localhost'
@@ -279,7 +286,7 @@ async function findOther(
   name: string,
 ): Promise<Party> {
   const container = await directory.findOther(name)
-  if (container === undefined) throw unknownName(reader, name, directory.names)
+  if (container === undefined) throw unknownName(reader, name, directory)
   if (container === 'stopped') throw new TracePacketError(`container ${name} is not running`)
   const ends = container.endpoints
     .filter(({ addresses }) => addresses.length > 0)

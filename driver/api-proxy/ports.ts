@@ -1,7 +1,8 @@
 /** The ports in Docker's responses to container inspect and list requests. */
 import type { Endpoint } from '../../topology/model.ts'
 import type { Store } from '../../topology/store/store.ts'
-import type { Inspections } from '../engine/inspections.ts'
+import type { Inspections } from '../container/inspections.ts'
+import type { ContainerRecords } from '../container/records.ts'
 import { portBindingsOf, reportsPorts } from '../model/ports/port-binding.ts'
 import { replacePorts } from './json-edit.ts'
 
@@ -9,7 +10,8 @@ import { replacePorts } from './json-edit.ts'
 export interface PortDependencies {
   readonly store: Store
   /** A list response lacks the exposed ports. A container that is not inspected in time is listed without them. */
-  readonly inspections: Pick<Inspections, 'complete' | 'get'>
+  readonly inspections: Pick<Inspections, 'complete'>
+  readonly records: Pick<ContainerRecords, 'get'>
 }
 
 /** A port in a list response. */
@@ -36,7 +38,7 @@ interface Container {
 
 /** Returns the body of a response with the ports added. The store has the published ports before `start` returns. */
 export async function addPorts(
-  { store, inspections }: PortDependencies,
+  { store, inspections, records }: PortDependencies,
   body: string,
 ): Promise<string> {
   const parsed = parse(body)
@@ -48,7 +50,7 @@ export async function addPorts(
     merge([
       ...(one.Ports ?? []),
       ...publishedOf(store, one),
-      ...(inspections.get(one.Id)?.config?.exposed ?? []).flatMap(portNamed),
+      ...(records.get(one.Id)?.config?.exposed ?? []).flatMap(portNamed),
     ])
   return replacePorts(
     body,

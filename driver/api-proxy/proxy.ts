@@ -41,14 +41,14 @@ export async function startDockerProxy(
   {
     settings,
     store,
-    docker,
-  }: Pick<Core, 'store' | 'docker'> & {
+    containers,
+  }: Pick<Core, 'store' | 'containers'> & {
     readonly settings: Pick<Settings, 'dockerProxySocket' | 'dockerSocket'>
   },
 ): Promise<Feature> {
   const { dockerProxySocket, dockerSocket } = settings
   if (dockerProxySocket === undefined) return {}
-  const fill = (body: string) => addPorts({ store, inspections: docker.inspections }, body)
+  const fill = (body: string) => addPorts({ store, ...containers }, body)
   const clients = new Set<Socket>()
   const accept = (client: Socket) => {
     clients.add(client)

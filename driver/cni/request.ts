@@ -2,6 +2,7 @@
 
 import { z } from 'zod'
 import { parseMac } from '../../packet/address.ts'
+import { readBoolean } from '../../text/option-names.ts'
 import { burstKbMin } from '../../topology/limits.ts'
 import { type Direction, EntryError } from '../../topology/policy/entry.ts'
 import { type Policy, parseList } from '../../topology/policy/list.ts'
@@ -16,7 +17,6 @@ import {
 } from '../../topology/schema/field.ts'
 import { DriverError } from '../error.ts'
 import { type Rate, type Rates, readRate } from '../model/endpoint/rate.ts'
-import { readBoolean } from '../model/options/docker-option.ts'
 import { groupsKey, readAllowedAddresses } from '../model/options/options.ts'
 import { readPolicy } from '../model/policy/options.ts'
 import { CniError } from './error.ts'

@@ -1,41 +1,25 @@
 /**
  * Docker's resolver as network policies see it. An engine with CVE-2024-29018 asks a loopback server of the host from
  * the host's namespace, even for a container that has only internal networks. It does not do so for a container with
- * a DNS server of its own. Docker passes no DNS servers to the driver of an internal network, and cannot inspect a
- * starting container, so Join reads them from the container's files.
+ * a DNS server of its own. Docker passes no DNS servers to the driver of an internal network, so Join takes them from
+ * the container's record.
  */
-import { readFileSync } from 'node:fs'
-import { join } from 'node:path'
 import { Emitter } from '../../runtime/emitter.ts'
 import type { Findings } from '../../runtime/health.ts'
-import { idle, type Loop } from '../../runtime/loop.ts'
+import { idle } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onEvent } from '../../runtime/trigger.ts'
-import { orAfter } from '../../runtime/wait.ts'
-import { errorMessage } from '../../text/error.ts'
-import { readIfExists, writeAtomic } from '../../text/file.ts'
+import { readIfExists } from '../../text/file.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
 import { resolvConf } from '../../topology/policy/dns-proxy.ts'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import type { Containers } from '../container/containers.ts'
+import type { Attachment, Container } from '../container/record.ts'
 import { type DaemonDns, readDaemonDns } from '../engine/daemon-dns.ts'
-import type { DockerRelease } from '../engine/docker.ts'
-import { readHostConfig } from '../engine/host-config.ts'
-import { type DockerMirror, dockerProblem } from '../engine/mirror.ts'
-import {
-  findStarting,
-  type NamedContainer,
-  readStoredContainer,
-} from '../engine/named-container.ts'
+import type { DockerMirror } from '../engine/mirror.ts'
 import { DriverError } from '../error.ts'
 import { dnsAdvice, filtersLookups } from '../model/policy/dns.ts'
-import { effectivePolicy } from '../model/policy/effective.ts'
-import { readPolicy } from '../model/policy/options.ts'
-
-const limits = {
-  /** How long Join waits for each request. At boot, Docker starts containers before it responds. */
-  waitMs: 1_500,
-} as const
 
 /** The dependencies of `EngineDns`. */
 export interface EngineDnsDependencies {
@@ -43,10 +27,7 @@ export interface EngineDnsDependencies {
   readonly host: string
   readonly docker: DockerMirror
   readonly dockerSocket: string
-  /** The file that keeps the engine's release for the next boot. */
-  readonly file: string
-  /** The directory under which the agent sees the host's files. */
-  readonly root: string
+  readonly containers: Pick<Containers, 'records' | 'inspections' | 'directory'>
 }
 
 /** The DNS servers that Docker has passed for a new endpoint. */
@@ -64,23 +45,13 @@ export function keepsQueriesInternal(version: string): boolean {
 /** The DNS settings of this host's Docker Engine and its containers. */
 export class EngineDns {
   readonly given = new Emitter<GivenServers>()
-  readonly #scope: Scope
   readonly #dependencies: EngineDnsDependencies
-  readonly #releaseLoop: Loop
   readonly #leaks: Findings
-  #release: DockerRelease | undefined
 
   constructor(scope: Scope, dependencies: EngineDnsDependencies) {
     const { docker } = dependencies
-    this.#scope = scope
     this.#dependencies = dependencies
     this.#leaks = scope.findings()
-    this.#releaseLoop = scope.loop({
-      name: 'docker-release',
-      triggers: [onEvent(docker.events, ({ type }) => type === 'any')],
-      problem: dockerProblem,
-      pass: () => this.#readRelease(),
-    })
     const leakLoop = scope.loop({
       name: 'dns-leaks',
       firstMs: idle,
@@ -92,7 +63,11 @@ export class EngineDns {
 
   /** Whether the engine is not known to have the fix. */
   get isOld(): boolean {
-    return !keepsQueriesInternal(this.#release?.version ?? '')
+    return !keepsQueriesInternal(this.#version ?? '')
+  }
+
+  get #version(): string | undefined {
+    return this.#dependencies.containers.records.release?.version
   }
 
   /** Reads the defaults of dockerd. */
@@ -107,66 +82,38 @@ export class EngineDns {
     return servers.length === 0 || !isInForce
   }
 
-  /** Rejects a joining container whose queries would leave its internal network. @throws DriverError */
-  async checkInternal(endpoint: Endpoint, network: Network): Promise<void> {
-    if (!network.internal || !filtersLookups(endpoint.policy) || !this.leaksQueries()) return
-    const { docker } = this.#dependencies
-    const [, , owner] = await Promise.all([
-      // Docker may have been upgraded a moment ago.
-      orAfter(limits.waitMs, this.#releaseLoop.run(), undefined),
-      docker.refresh(limits.waitMs),
-      orAfter(limits.waitMs, this.#ownerOf(endpoint), undefined),
-    ])
-    if (!this.leaksQueries()) return
-    const remedy = this.#findRemedy(network, owner, dnsAdvice(endpoint))
-    if (remedy === undefined) return
-    throw new DriverError(
-      'INVALID_OPTION',
-      `midonet: Docker ${this.#release?.version ?? 'of an unknown version'} lets DNS queries leave an internal ` +
-        `network (CVE-2024-29018), which would bypass the egress list; ${remedy}`,
+  /** Lists the networks if `checkInternal` needs their names. The wait is bounded. Never rejects. */
+  async prepareCheck(network: Network, container: Container | undefined): Promise<void> {
+    const { docker, containers } = this.#dependencies
+    const hasUnjoined = container?.networks.some(({ id }) => id === '') === true
+    if (
+      network.internal &&
+      hasUnjoined &&
+      !containers.directory.mayBeStarting &&
+      this.leaksQueries()
     )
+      await docker.refresh()
   }
 
-  async #ownerOf({ id, network }: Endpoint): Promise<string | undefined> {
-    try {
-      return (await this.#dependencies.docker.client.owners(network, [id])).owners[0]?.container
-    } catch (error) {
-      this.#scope.warn(`cannot find the container of endpoint ${id}: ${errorMessage(error)}`)
-      return undefined
-    }
-  }
-
-  /** Returns undefined if the container is safe. Without `owner`, all that may be joining must be safe. */
-  #findRemedy(network: Network, owner: string | undefined, advice: string): string | undefined {
-    const { root } = this.#dependencies
-    const folder = `${root}${this.#release?.rootDir ?? '/var/lib/docker'}/containers`
-    const otherwise = 'upgrade Docker, or create the network without --internal'
-    const mayBeJoining = ({ networks }: NamedContainer) =>
-      networks.some(
-        (one) =>
-          this.#findInternal(one)?.id === network.id &&
-          filtersLookups(effectivePolicy(readPolicy(one.options ?? {}), network)),
-      )
-    const hasServers = ({ id }: NamedContainer) => {
-      const HostConfig: unknown = JSON.parse(
-        readFileSync(join(folder, id, 'hostconfig.json'), 'utf8'),
-      )
-      return (readHostConfig({ HostConfig })?.dnsServers.length ?? 0) > 0
-    }
-    try {
-      const containers =
-        owner === undefined
-          ? findStarting(folder, new Map()).filter(mayBeJoining)
-          : [readStoredContainer(folder, owner)]
-      if (containers.length === 0) return `Docker has not named the container; start it again`
-      return containers.every((one) => hasServers(one) || this.#hasWayOut(one)) ? undefined : advice
-    } catch (error) {
-      return `the container's DNS servers cannot be read (${errorMessage(error)}); ${otherwise}`
-    }
+  /** Rejects a joining container whose queries would leave its internal network. @throws DriverError */
+  checkInternal(endpoint: Endpoint, network: Network, container: Container | undefined): void {
+    if (!network.internal || !filtersLookups(endpoint.policy) || !this.leaksQueries()) return
+    const servers = container?.config?.dnsServers
+    if (container !== undefined && (servers?.length || this.#hasOtherNetwork(container))) return
+    const problem =
+      `midonet: Docker ${this.#version ?? 'of an unknown version'} lets DNS queries leave an internal ` +
+      'network (CVE-2024-29018), which would bypass the egress list'
+    if (container === undefined)
+      throw new DriverError('NOT_READY', `${problem}; Docker has not named the container`)
+    const unreadable =
+      "the container's DNS servers cannot be read from Docker's data directory; upgrade Docker, " +
+      'or create the network without --internal'
+    const remedy = servers === undefined ? unreadable : dnsAdvice(endpoint)
+    throw new DriverError('INVALID_OPTION', `${problem}; ${remedy}`)
   }
 
   /** Returns whether a container has a network, joined or not, whose own rules decide about its lookups. */
-  #hasWayOut({ networks }: NamedContainer): boolean {
+  #hasOtherNetwork({ networks }: Container): boolean {
     const { store, docker, host } = this.#dependencies
     // A network has only its name in the file until the container has first joined it.
     const areNamed = store
@@ -176,7 +123,7 @@ export class EngineDns {
     return networks.some((one) => (one.id !== '' || areNamed) && !this.#findInternal(one))
   }
 
-  #findInternal({ id, name }: NamedContainer['networks'][number]): Network | undefined {
+  #findInternal({ id, name }: Attachment): Network | undefined {
     const { store, docker } = this.#dependencies
     return store
       .list('network')
@@ -186,30 +133,19 @@ export class EngineDns {
       )
   }
 
-  async #readRelease(): Promise<void> {
-    const { docker, file } = this.#dependencies
-    const saved = readIfExists(file)
-    const [version, rootDir] = saved?.split('\n') ?? []
-    if (version && rootDir) this.#release ??= { version, rootDir }
-    if (!docker.isExpected()) return
-    this.#release = await docker.client.release()
-    const text = `${this.#release.version}\n${this.#release.rootDir}\n`
-    if (text !== saved) writeAtomic(file, text, { mode: 0o644 })
-  }
-
   /** Finds the containers that an earlier version has admitted, or that have left their other networks. */
   async #findLeaks(): Promise<void> {
-    const { store, docker } = this.#dependencies
+    const { store, docker, containers } = this.#dependencies
     const confined = (docker.containers ?? []).filter(
       ({ endpoints }) =>
         endpoints.some(({ id }) => filtersLookups(store.get('endpoint', id)?.policy)) &&
         endpoints.every(({ network }) => store.get('network', network)?.internal === true),
     )
-    const suspects = confined.length > 0 && this.#release && this.leaksQueries() ? confined : []
-    await docker.inspections.complete(suspects.map(({ id }) => id))
+    const suspects = confined.length > 0 && this.#version && this.leaksQueries() ? confined : []
+    await containers.inspections.complete(suspects.map(({ id }) => id))
     this.#leaks.set(
       suspects
-        .filter(({ id }) => docker.inspections.get(id)?.config?.dnsServers.length === 0)
+        .filter(({ id }) => containers.records.get(id)?.config?.dnsServers.length === 0)
         .map(({ name }) => ({
           code: 'dns-queries-leak',
           container: name,

@@ -5,12 +5,14 @@
 
 import { isDeepStrictEqual } from 'node:util'
 import { addressOf } from '../../topology/cidr.ts'
+import { isReadByAll, serviceFormat } from '../../topology/host-format.ts'
 import type { DockerName, Endpoint, Network } from '../../topology/model.ts'
 import { deviceMark } from '../../topology/references.ts'
 import { marked, referrers } from '../../topology/referrers.ts'
-import type { Change, Reader, Store } from '../../topology/store/store.ts'
+import type { Change, Draft, Reader, Store } from '../../topology/store/store.ts'
+import { type Container, readListed, type Service } from '../container/record.ts'
+import type { ContainerRecords } from '../container/records.ts'
 import type { DockerContainer } from '../engine/docker.ts'
-import type { NamedContainer } from '../engine/named-container.ts'
 import { balancedNetworks } from '../model/network/balancer.ts'
 import {
   correctMembers,
@@ -96,7 +98,7 @@ export function affectsNames({ store, host }: HostContext, change: Change): bool
     return value === undefined
       ? before !== undefined && isNear(before)
       : !!value.policy && isNear(value)
-  if (kind !== 'dockerName') return kind === 'network' || kind === 'loadBalancer'
+  if (kind !== 'dockerName') return ['network', 'loadBalancer', 'hostFormat'].includes(kind)
   // The deletion of an endpoint or a network is a change of its own.
   const endpoint = store.get('endpoint', id)
   if (endpoint !== undefined) return isNear(endpoint)
@@ -117,16 +119,49 @@ export function hasAliases(reader: Reader, endpoint: string): boolean {
   return (reader.get('dockerName', endpoint)?.names.length ?? 0) > 1
 }
 
-/** Returns the names that can be stored. */
-export function namesToStore(names: readonly string[]): string[] {
+function namesToStore(names: readonly string[]): string[] {
   return names.filter((name) => namePattern.test(name)).slice(0, limits.names)
+}
+
+/** Returns the field that shows a container's service to the other hosts, if there are any and they can read it. */
+function serviceField(reader: Reader, service: Service | undefined): Pick<DockerName, 'service'> {
+  const isShared = reader.list('host').length > 1 && isReadByAll(reader, serviceFormat)
+  return service !== undefined && isShared ? { service } : {}
+}
+
+/**
+ * Stores the recorded names that the policies around a network lack, so that they allow the first connection of a
+ * joining container. Any name that is missed here arrives with the next pass of sync.ts.
+ */
+export function putKnownNames(
+  draft: Draft,
+  {
+    host,
+    records,
+  }: { readonly host: string; readonly records: Pick<ContainerRecords, 'ofEndpoint'> },
+  network: Network,
+): void {
+  if (!isNearPolicy(draft, network)) return
+  const unnamed = networksAround(draft, network)
+    .flatMap(({ id }) => referrers(draft, 'endpoint', 'network', id))
+    .filter((endpoint) => endpoint.host === host && !hasAliases(draft, endpoint.id))
+  for (const { id, network: networkId } of unnamed) {
+    const container = records.ofEndpoint(id)
+    const attachment = container?.networks.find(({ endpoint }) => endpoint === id)
+    const names = namesToStore(attachment?.names ?? [])
+    const networkNames = namesToStore([attachment?.name ?? ''])
+    if (networkNames.length > 0 && draft.get('dockerName', networkId) === undefined)
+      putNames(draft, { id: networkId, host, names: networkNames })
+    if (names.length > 0)
+      putNames(draft, { id, host, names, ...serviceField(draft, container?.service) })
+  }
 }
 
 /** Publishes the Docker names of this host's networks and containers for other hosts, policies and load balancers. */
 export async function writeNames(
   { store, host }: HostContext & { readonly store: Store },
   networkNames: ReadonlyMap<string, string>,
-  containers: Iterable<NamedContainer>,
+  containers: Iterable<Pick<Container, 'networks' | 'service'>>,
   listed: readonly DockerContainer[],
 ): Promise<void> {
   const detailed = new Set(
@@ -135,25 +170,26 @@ export async function writeNames(
   const needsAliases = (network: string, id: string) =>
     detailed.has(network) || hasAliases(store, id)
   const wanted: DockerName[] = []
-  const want = (id: string, given: readonly string[]) => {
+  const want = (id: string, given: readonly string[], service?: Service) => {
     const names = namesToStore(given)
     const stored = store.get('dockerName', id)
     // All hosts of a Swarm network would write its name.
     const owner = store.get('network', id)?.swarm === true ? (stored?.host ?? host) : host
-    const value = { id, host: owner, names }
+    const value = { id, host: owner, names, ...serviceField(store, service) }
     if (names.length > 0 && !isDeepStrictEqual(stored, value)) wanted.push(value)
   }
   const others = [...balancedNetworks(store, host), ...attachableNetworks({ store, host })]
   for (const id of new Set([...detailed, ...others.map((one) => one.id)]))
     want(id, [networkNames.get(id) ?? ''])
-  for (const { networks } of containers)
+  for (const { networks, service } of containers)
     for (const one of networks)
       if (needsAliases(one.id, one.endpoint) && store.get('endpoint', one.endpoint) !== undefined)
-        want(one.endpoint, one.names)
+        want(one.endpoint, one.names, service)
   // Swarm containers and networks joined only by a router are included, because traces and flows show names.
-  for (const { name, endpoints } of store.list('host').length > 1 ? listed : [])
-    for (const { id, network } of endpoints)
-      if (!needsAliases(network, id) && store.get('endpoint', id)?.host === host) want(id, [name])
+  for (const container of store.list('host').length > 1 ? listed : [])
+    for (const { id, network } of container.endpoints)
+      if (!needsAliases(network, id) && store.get('endpoint', id)?.host === host)
+        want(id, [container.name], readListed(container).service)
   // An earlier version may have deleted an object without deleting its names.
   const orphaned = store
     .list('dockerName')

@@ -7,8 +7,6 @@
  * to it.
  */
 
-import { existsSync } from 'node:fs'
-import { dirname, join } from 'node:path'
 import { setImmediate } from 'node:timers/promises'
 import type { Findings } from '../../runtime/health.ts'
 import type { Loop } from '../../runtime/loop.ts'
@@ -18,18 +16,14 @@ import { errorMessage, hasCode } from '../../text/error.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import type { Network } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
+import type { Containers } from '../container/containers.ts'
+import type { Container } from '../container/record.ts'
 import type { DriverState } from '../context.ts'
 import type { DockerContainer } from '../engine/docker.ts'
 import type { DockerMirror } from '../engine/mirror.ts'
-import {
-  findStarting,
-  type ModificationTimes,
-  type NamedContainer,
-} from '../engine/named-container.ts'
 import { linkNames } from '../model/endpoint/link-names.ts'
 import { attachBalancers, balancedNetworks, candidateNetworks } from '../model/network/balancer.ts'
 import { type HostEntry, hasEntries, type LockFile, updateFile, withEntries } from './hosts-file.ts'
-import { JoiningNames } from './joining-names.ts'
 import {
   affectsNames,
   attachableNetworks,
@@ -53,6 +47,9 @@ export const limits = {
   entries: 2_000,
 } as const
 
+/** A container and its names on each network. */
+type NamedContainer = Pick<Container, 'id' | 'name' | 'networks'>
+
 /** Access to the hosts files of containers. */
 export interface HostsFiles {
   /** The path at which the host's root directory is mounted, or empty for `/`. */
@@ -64,6 +61,7 @@ export interface HostsFiles {
 export interface NameSyncDependencies {
   readonly state: DriverState
   readonly docker: DockerMirror
+  readonly containers: Pick<Containers, 'records' | 'inspections' | 'directory'>
   /** If undefined, local names are still published, but no hosts file is written. */
   readonly files: HostsFiles | undefined
   /** If undefined, names are available only through hosts files. */
@@ -75,16 +73,12 @@ export interface NameSyncDependencies {
 /** Makes the containers of other hosts resolvable in the containers of this host. */
 export class NameSync {
   readonly loop: Loop
-  readonly joining: JoiningNames
   readonly #dependencies: NameSyncDependencies
   readonly #findings: Findings
   /** The containers whose names the last pass needed. The value is undefined if Docker has not described one. */
-  #known: ReadonlyMap<string, NamedContainer | undefined> = new Map()
-  /** Docker's container directory. Each container has a subdirectory with its hosts file. */
-  #folder = '/var/lib/docker/containers'
+  #known: ReadonlyMap<string, Container | undefined> = new Map()
   /** The containers whose files may have the agent's lines, or undefined before the first pass. */
   #written: ReadonlySet<string> | undefined
-  readonly #started: ModificationTimes = new Map()
   /** The DNS servers by container id. */
   readonly #servers = new Map<string, NameServer>()
   /** The containers whose files had lines from a previous agent, and which may still have its redirect. */
@@ -93,15 +87,15 @@ export class NameSync {
   #incompletePasses = 0
 
   constructor(scope: Scope, dependencies: NameSyncDependencies) {
-    const { state, docker } = dependencies
+    const { state, docker, containers } = dependencies
     this.#dependencies = dependencies
     this.#findings = scope.findings()
-    this.joining = new JoiningNames(docker.client, () => this.containerFolder)
     this.loop = scope.loop({
       name: 'container-names',
       firstMs: limits.changeMs,
       triggers: [
         onEvent(docker.updates, (update) => update === 'containers'),
+        onEvent(containers.directory.moves),
         onStore(state.store, (change) => affectsNames(state, change), limits.changeMs),
       ],
       retry: { firstMs: limits.retryMs, mostMs: dependencies.passMs ?? limits.passMs },
@@ -112,33 +106,18 @@ export class NameSync {
     })
   }
 
-  /** Docker's container directory, as the agent sees it. */
-  get containerFolder(): string {
-    return `${this.#dependencies.files?.root ?? ''}${this.#folder}`
-  }
-
-  /**
-   * Writes the hosts files of containers that Docker is starting on a network, before their first process can
-   * look up a name. Docker is waiting for the driver at this point, so its API cannot be used.
-   */
-  prepareNames({ id, bridge }: Network): void {
+  /** Writes the hosts file of a container that joins a network, before its first process can look up a name. */
+  prepareNames({ bridge }: Network, container: Container): void {
     const { state: context, docker, files } = this.#dependencies
     const remote = files && remoteContainers(context)
-    const name = docker.names.get(id)
-    if (files === undefined || !remote?.get(bridge)?.length || name === undefined) return
-    const ids = new Map([...docker.networkNames].map(([network, called]) => [called, network]))
-    ids.set(name, id)
-    try {
-      for (const found of findStarting(`${files.root}${this.#folder}`, this.#started)) {
-        const networks = found.networks.map((one) => ({ ...one, id: ids.get(one.name) ?? one.id }))
-        if (networks.some((one) => one.id === id))
-          this.#updateFile(files, context, { ...found, networks }, remote, true)
-      }
-    } catch (error) {
-      context.warn(
-        `containers on network ${id} get the names of other hosts only after their start: ${errorMessage(error)}`,
-      )
-    }
+    if (files === undefined || !remote?.get(bridge)?.length) return
+    // The networks that the container has yet to join may have only their names.
+    const ids = new Map([...docker.networkNames].map(([network, name]) => [name, network]))
+    const networks = container.networks.map((attachment) => ({
+      ...attachment,
+      id: attachment.id || (ids.get(attachment.name) ?? ''),
+    }))
+    this.#updateFile(files, context, { ...container, networks }, remote, true)
   }
 
   async #pass(): Promise<number> {
@@ -165,7 +144,7 @@ export class NameSync {
     await attachBalancers(context.store, context.host, networkNames)
   }
 
-  #described(): readonly NamedContainer[] {
+  #described(): readonly Container[] {
     return [...this.#known.values()].filter((container) => container !== undefined)
   }
 
@@ -176,7 +155,7 @@ export class NameSync {
 
   /** Fetches missing names from Docker. Returns false if a network name that is needed is still unknown. */
   async #fetchNames({ store, host }: DriverState): Promise<boolean> {
-    const { docker } = this.#dependencies
+    const { docker, containers } = this.#dependencies
     const shared = sharedNetworks({ store, host })
     const isNamed = ({ id }: Network) => docker.networkNames.has(id)
     const needed = [
@@ -203,15 +182,13 @@ export class NameSync {
       isOn(networks)(one) ||
       one.endpoints.some(({ id }) => hasAliases(store, id))
     const wanted = listed.filter(isNeeded)
-    await docker.inspections.update(wanted)
-    this.#known = new Map(wanted.map(({ id }) => [id, docker.inspections.get(id)]))
-    for (const container of this.#described()) this.#findFolder(container)
+    await containers.inspections.update(wanted)
+    const describedOf = (id: string) => {
+      const record = containers.records.get(id)
+      return record?.networks.every(({ options }) => options !== undefined) ? record : undefined
+    }
+    this.#known = new Map(wanted.map(({ id }) => [id, describedOf(id)]))
     return needed.every(isNamed)
-  }
-
-  /** Finds the container directory from the path of one hosts file. */
-  #findFolder({ id, hostsPath }: NamedContainer): void {
-    if (hostsPath?.endsWith(`/${id}/hosts`)) this.#folder = dirname(dirname(hostsPath))
   }
 
   /** Updates all hosts files. Returns false if a file was busy. */
@@ -223,7 +200,7 @@ export class NameSync {
     const written = new Set<string>()
     let isComplete = true
     for (const { id, name, endpoints } of listed) {
-      const container = this.#known.get(id) ?? { name, id, hostsPath: undefined, networks: [] }
+      const container = this.#known.get(id) ?? { name, id, networks: [] }
       const { length } = entriesFor(context, container, remote)
       const isMember = length > 0
       if (length > limits.entries)
@@ -247,7 +224,7 @@ export class NameSync {
 
   /** Updates a container's hosts file. Returns false if the file was busy. */
   #updateFile(
-    { root, hold }: HostsFiles,
+    { hold }: HostsFiles,
     context: DriverState,
     container: NamedContainer,
     remote: ReturnType<typeof remoteContainers>,
@@ -255,9 +232,9 @@ export class NameSync {
   ): boolean {
     const entries = entriesFor(context, container, remote)
     const isTaken = this.#resolvedByDocker(container)
-    const folder = `${root}${this.#folder}`
+    const { directory } = this.#dependencies.containers
     try {
-      return updateFile(join(folder, container.id, 'hosts'), hold, (text) => {
+      return updateFile(directory.hostsFileOf(container.id), hold, (text) => {
         if (this.#written === undefined && hasEntries(text)) this.#inherited.add(container.id)
         return withEntries(text, {
           entries: entries.slice(0, limits.entries),
@@ -267,7 +244,7 @@ export class NameSync {
       })
     } catch (error) {
       const isGone = hasCode(error, 'ENOENT')
-      if (entries.length === 0 || (isGone && existsSync(folder))) return true
+      if (entries.length === 0 || (isGone && directory.isVisible)) return true
       this.#problem = { code: 'hosts-file-write-failed', reason: errorMessage(error) }
       return true
     }

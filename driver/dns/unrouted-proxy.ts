@@ -14,6 +14,7 @@ import { hasCode } from '../../text/error.ts'
 import { hostCidr } from '../../topology/cidr.ts'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import type { Containers } from '../container/containers.ts'
 import type { DockerMirror } from '../engine/mirror.ts'
 import type { EngineDns } from './engine-dns.ts'
 import { dockerResolver, type Redirect } from './redirect.ts'
@@ -40,6 +41,7 @@ table ip midonet-internal {
 export interface UnroutedDependencies {
   readonly store: Reader
   readonly docker: DockerMirror
+  readonly containers: Pick<Containers, 'records' | 'inspections'>
   readonly engineDns: Pick<EngineDns, 'isOld' | 'daemon'>
   readonly sandboxes: Sandboxes
   readonly openContainer: OpenContainer
@@ -78,17 +80,17 @@ export function answerUnrouted(scope: Scope, dependencies: UnroutedDependencies)
 }
 
 /** Returns the namespaces of the containers that have an internal network, and the proxy as their DNS server. */
-async function findSandboxes({ store, docker, engineDns }: UnroutedDependencies) {
+async function findSandboxes({ store, docker, containers, engineDns }: UnroutedDependencies) {
   const found = (engineDns.isOld ? (docker.containers ?? []) : []).flatMap(({ id, endpoints }) => {
     const internal = endpoints.find(({ network }) => store.get('network', network)?.internal)
     const sandbox = internal && store.get('endpoint', internal.id)?.sandbox
     return sandbox === undefined ? [] : { id, sandbox }
   })
   if (found.length === 0) return []
-  await docker.inspections.complete(found.map(({ id }) => id))
+  await containers.inspections.complete(found.map(({ id }) => id))
   const [fallback] = engineDns.daemon().servers
   return found.flatMap(({ id, sandbox }) => {
-    const [first = fallback] = docker.inspections.get(id)?.config?.dnsServers ?? []
+    const [first = fallback] = containers.records.get(id)?.config?.dnsServers ?? []
     return first === dnsProxyAddress ? sandbox : []
   })
 }

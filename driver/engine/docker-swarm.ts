@@ -13,6 +13,8 @@ export interface DockerService {
   readonly virtualIps: readonly DockerAddress[]
   /** The other names that resolve to a VIP, such as the short name of a stack's service. */
   readonly aliases?: readonly { readonly network: string; readonly name: string }[]
+  /** The keys of the service's own labels that its containers lack. */
+  readonly ownLabels?: readonly string[]
   /** The ports that are published on all hosts (ingress mode). */
   readonly ports: readonly DockerPort[]
   readonly tasks: readonly DockerTask[]
@@ -144,6 +146,7 @@ async function readServices(
       NetworkID && Addr ? [{ network: NetworkID, address: withoutPrefix(Addr) }] : [],
     ),
     aliases: aliasesOf(Spec),
+    ownLabels: ownLabelsOf(Spec),
     ports: (Endpoint?.Ports ?? []).flatMap(describePort),
     ...describeTasks(
       tasks.filter(({ ServiceID }) => ServiceID === ID),
@@ -151,6 +154,12 @@ async function readServices(
     ),
   }))
   return described.some(needsOrder) ? inOrder(docker, described) : described
+}
+
+function ownLabelsOf(spec: Dockerode.ServiceSpec | undefined): readonly string[] {
+  const template = spec?.TaskTemplate
+  const inherited = template && 'ContainerSpec' in template ? template.ContainerSpec?.Labels : {}
+  return Object.keys(spec?.Labels ?? {}).filter((key) => inherited?.[key] === undefined)
 }
 
 /** Docker has replaced each network's name with its id. Clients before API 1.25 set the networks on the service. */

@@ -1,7 +1,7 @@
 /**
  * The Docker API client. Docker holds locks during a driver call, so a driver call must not wait for a
- * request that takes one, such as `describe`. `withLabel`, `owners`, `release` and `networks` take none. All other
- * readers use the mirror (mirror.ts).
+ * request that takes one, such as `describe`. `ownerOf`, `imageLabels`, `release` and `networks` take none. All
+ * other readers use the mirror (mirror.ts).
  */
 
 import { existsSync } from 'node:fs'
@@ -55,8 +55,7 @@ export interface DockerNetwork {
   /** Gateways and auxiliary addresses, without prefix lengths. */
   readonly reserved: readonly string[]
   readonly endpoints: readonly DockerEndpoint[]
-  /** The labels with MidoNet's prefix. Drivers never receive labels, so the user probably meant options. */
-  readonly labels?: readonly string[]
+  readonly labels?: Readonly<Record<string, string>>
   /** The options with MidoNet's prefix. */
   readonly options?: readonly string[]
   /** The id of the job for which `midonet run` has created the network. */
@@ -72,6 +71,8 @@ export interface DockerContainer {
   readonly labels: Readonly<Record<string, string>>
   /** The id of the image, whose labels Docker merges into `labels`. */
   readonly image: string
+  /** The Unix time of its creation in milliseconds, rounded down to a second. */
+  readonly createdMs?: number
   /** The container ports that Docker's built-in drivers publish, such as `80/tcp`. */
   readonly published?: readonly string[]
   readonly endpoints: readonly {
@@ -92,15 +93,10 @@ export interface StoppedContainer {
   readonly networks: readonly { readonly id: string; readonly name: string }[]
 }
 
-/** The containers of a network's endpoints. */
-export interface EndpointOwners {
-  readonly name: string
-  readonly owners: readonly {
-    readonly endpoint: string
-    readonly name: string
-    /** The container id, if Docker knows the name. */
-    readonly container: string | undefined
-  }[]
+/** The container of an endpoint, and the name of its network. */
+export interface EndpointOwner {
+  readonly container: DockerContainer
+  readonly network: string
 }
 
 /** The version of an engine, and the directory of its data. */
@@ -142,12 +138,12 @@ export interface DockerClient {
   stopped(): Promise<readonly StoppedContainer[]>
   /** Starts a container, and succeeds if it is running already. */
   start(id: string): Promise<void>
-  /** Returns the containers that have a label, including the stopped ones. */
-  withLabel(key: string): Promise<readonly DockerContainer[]>
+  /** Returns all containers, including the stopped ones. */
+  allContainers(): Promise<readonly DockerContainer[]>
   /** Returns an image's labels, or undefined if Docker does not have the image. */
   imageLabels(id: string): Promise<DockerContainer['labels'] | undefined>
-  /** Returns a network's name and the containers of some endpoints, also while they start. */
-  owners(network: string, endpoints: readonly string[]): Promise<EndpointOwners>
+  /** Returns the container of an endpoint, also while it starts, or undefined if Docker lists none. */
+  ownerOf(network: string, endpoint: string): Promise<EndpointOwner | undefined>
   /** Returns the output of `docker inspect`, or undefined if the container does not exist. */
   describe(id: string): Promise<unknown>
   /** Returns the Swarm's services, or undefined if this node is not the leader. */
@@ -218,15 +214,14 @@ export function openDocker(socketPath: string, timeoutMs: number = limits.timeou
     containers: () => query('its containers', () => list()),
     stopped: () => query('its containers', () => listStopped(docker)),
     start: (id) => query(`container ${id}`, () => startContainer(streams, id), limits.changeMs),
-    withLabel: (key) =>
-      query('its containers', () => list({ all: true, filters: { label: [key] } })),
+    allContainers: () => query('its containers', () => list({ all: true })),
     imageLabels: (id) =>
       query(`image ${id}`, async () => {
         const image = await unlessGone(docker.getImage(id).inspect())
         return image && (image.Config?.Labels ?? {})
       }),
-    owners: (network, endpoints) =>
-      query(`network ${network}`, () => readOwners(docker, network, endpoints)),
+    ownerOf: (network, endpoint) =>
+      query(`network ${network}`, () => readOwner(docker, network, endpoint)),
     describe: (id) => query(`container ${id}`, () => unlessGone(docker.getContainer(id).inspect())),
     services: () => query('its services', services),
     isGone: (kind, id) => query(`its ${kind} ${id}`, () => isGone(docker, kind, id)),
@@ -305,28 +300,22 @@ async function startContainer(docker: Dockerode, id: string): Promise<void> {
   }
 }
 
-async function readOwners(
+async function readOwner(
   docker: Dockerode,
   network: string,
-  endpoints: readonly string[],
-): Promise<EndpointOwners> {
-  const { Name, Containers }: Dockerode.NetworkInspectInfo = await docker
-    .getNetwork(network)
-    .inspect()
-  const wanted = new Set(endpoints)
-  const listed = Object.entries(Containers ?? {}).filter(([, one]) => wanted.has(one.EndpointID))
+  endpoint: string,
+): Promise<EndpointOwner | undefined> {
+  const inspected: Dockerode.NetworkInspectInfo = await docker.getNetwork(network).inspect()
+  const [key, attached] =
+    Object.entries(inspected.Containers ?? {}).find(
+      ([, { EndpointID }]) => EndpointID === endpoint,
+    ) ?? []
+  if (key === undefined || attached === undefined) return undefined
   // An endpoint is listed under its container's id only after Join.
-  const joining = listed.flatMap(([key, one]) => (key.startsWith('ep-') ? `^/?${one.Name}$` : []))
-  const found =
-    joining.length === 0
-      ? []
-      : await docker.listContainers({ all: true, filters: { name: joining } })
-  const owners = listed.map(([key, { EndpointID: endpoint, Name: name }]) => ({
-    endpoint,
-    name,
-    container: key.startsWith('ep-') ? found.find(({ Names }) => nameOf(Names) === name)?.Id : key,
-  }))
-  return { name: Name, owners }
+  const filters = key.startsWith('ep-') ? { name: [`^/?${attached.Name}$`] } : { id: [key] }
+  const listed = (await docker.listContainers({ all: true, filters })).map(describeContainer)
+  const container = listed.find(({ id, name }) => id === key || name === attached.Name)
+  return container && { container, network: inspected.Name }
 }
 
 async function createJobNetwork(
@@ -377,12 +366,13 @@ function isMidonetKey(key: string): boolean {
 }
 
 function describeContainer(container: Dockerode.ContainerInfo): DockerContainer {
-  const { Id, ImageID, Names, Labels, Ports, NetworkSettings } = container
+  const { Id, ImageID, Created, Names, Labels, Ports, NetworkSettings } = container
   return {
     id: Id,
     name: nameOf(Names ?? []) ?? Id.slice(0, 12),
     labels: Labels ?? {},
     image: ImageID,
+    createdMs: Created * 1000,
     published: (Ports ?? []).flatMap((one) =>
       one.PublicPort ? `${one.PrivatePort}/${one.Type}` : [],
     ),
@@ -451,7 +441,7 @@ async function readNetworks(
 
 function describe(network: Dockerode.NetworkInspectInfo): DockerNetwork {
   const config = network.IPAM?.Config ?? []
-  const labels = Object.keys(network.Labels ?? {}).filter(isMidonetKey)
+  const labels = network.Labels ?? {}
   const options = Object.keys(network.Options ?? {}).filter(isMidonetKey)
   const job = jobOf(network)
   return {
@@ -461,7 +451,7 @@ function describe(network: Dockerode.NetworkInspectInfo): DockerNetwork {
     driver: network.Driver,
     ipamDriver: network.IPAM?.Driver ?? '',
     ...(network.Scope === 'swarm' && { swarm: true }),
-    ...(labels.length > 0 && { labels }),
+    ...(Object.keys(labels).length > 0 && { labels }),
     ...(options.length > 0 && { options }),
     subnets: config.flatMap(({ Subnet }) => (Subnet ? canonicalSubnet(Subnet) : [])),
     ranges: config

@@ -1,6 +1,6 @@
 /**
- * The agent's one view of Docker. It has the only event stream, the last listings of networks and containers, one
- * inspection for each container, and the table of names.
+ * The agent's one view of Docker. It has the only event stream, the last listings of networks and containers, and the
+ * table of names. The details of each container are in ../container/.
  *
  * A failed request never changes the view, so nothing seems absent because Docker did not respond. Only the result of
  * `listFresh` may justify a deletion.
@@ -25,7 +25,6 @@ import {
   isDriver,
 } from './docker.ts'
 import type { DockerEvent } from './docker-events.ts'
-import { type Inspection, Inspections } from './inspections.ts'
 import { NameTable } from './names.ts'
 
 /** The intervals of the mirror. */
@@ -76,7 +75,6 @@ export function dockerProblem(reason: string, error: unknown): Problem | undefin
 export class DockerMirror {
   /** The client, for requests whose result no other component shares. */
   readonly client: DockerClient
-  readonly inspections: Inspections
   readonly #scope: Scope
   readonly #dependencies: MirrorDependencies
   readonly #events = new Emitter<DockerEvent>()
@@ -111,8 +109,6 @@ export class DockerMirror {
     this.#table = new NameTable(store)
     this.#unresponsive = scope.findings()
     this.#uninspected = scope.findings()
-    const onInspected = (one: Inspection, isLate: boolean) => this.#addInspection(one, isLate)
-    this.inspections = new Inspections(scope, { client, store, onInspected })
     const loop = (settings: LoopSettings) =>
       scope.loop({ retry: limits.retry, problem: dockerProblem, ...settings })
     this.#streamLoop = loop({
@@ -192,7 +188,7 @@ export class DockerMirror {
     return this.#events
   }
 
-  /** Emits what has just been updated: `containers` and their inspections, `networks`, or only a `name`. */
+  /** Emits what has just been updated: the list of `containers` or `networks`, or the `name` and record of one. */
   get updates(): Source<'containers' | 'networks' | 'name'> {
     return this.#updates
   }
@@ -270,9 +266,10 @@ export class DockerMirror {
     return this.names.get(id)
   }
 
-  /** Resolves when `names` has the containers that are starting now. The wait is bounded. */
-  namesSettled(): Promise<void> {
-    return this.inspections.settled()
+  /** Adds the endpoints of a container that no listing may show. With `isLate`, readers of the listing run again. */
+  addNames(endpoints: readonly string[], container: string, isLate = false): void {
+    for (const endpoint of endpoints) this.#table.add(endpoint, container)
+    this.#updates.emit(isLate ? 'containers' : 'name')
   }
 
   /** Sends one request, and reports a problem if Docker does not respond in time. Never rejects. */
@@ -306,7 +303,7 @@ export class DockerMirror {
     return idle
   }
 
-  #follow({ type, action, id, attributes }: DockerEvent): void {
+  #follow({ type, id }: DockerEvent): void {
     if (type === 'service' || type === 'node') return
     this.#containersLoop.within(limits.eventMs)
     if (type === 'any' || id === undefined) this.#mayAllHaveChanged = true
@@ -314,9 +311,6 @@ export class DockerMirror {
     this.#markChanged(id)
     if (this.#dependencies.store.get('network', id) === undefined) return
     this.#reliableFromMs = this.#scope.clock.now() + limits.confirmMs
-    // A container that lives between two listings would otherwise never have a name.
-    if (action === 'connect' && attributes?.container)
-      this.inspections.request(attributes.container)
   }
 
   /** Docker's calls to the driver show a change even if the event stream has silently stopped. */
@@ -343,7 +337,6 @@ export class DockerMirror {
     if (containers === undefined) return idle
     this.#containers = containers
     this.#hasStreamEnded = false
-    this.inspections.setListing(containers)
     this.#publish('containers')
     if (this.#closeStream === undefined) this.#streamLoop.within(limits.streamRetry.firstMs)
     // Without events, only frequent listings show new containers.
@@ -391,11 +384,6 @@ export class DockerMirror {
     if (firstMs > nowMs) return firstMs - nowMs
     await this.refresh()
     return limits.nameMs
-  }
-
-  #addInspection({ name, networks }: Inspection, isLate: boolean): void {
-    for (const { endpoint } of networks) if (endpoint !== '') this.#table.add(endpoint, name)
-    this.#updates.emit(isLate ? 'containers' : 'name')
   }
 
   #publish(listing: 'containers' | 'networks'): void {

@@ -10,7 +10,11 @@ import { LinkError, type Links } from '../../datapath/link.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
 import { atStrictest } from '../../topology/policy/stored.ts'
+import { addsFilters, applyDecision, decide, isApplied, repairOf } from '../container/decide.ts'
+import type { Decision } from '../container/filters.ts'
+import type { Owner, Unknown } from '../container/identify.ts'
 import { type DriverContext, limits, settle } from '../context.ts'
+import { putKnownNames } from '../dns/registry.ts'
 import {
   bindEndpoint,
   requireEndpoint,
@@ -18,35 +22,72 @@ import {
   unbindEndpoint,
 } from '../model/endpoint/endpoint.ts'
 import { linkOf, peerOf } from '../model/endpoint/link-names.ts'
+import { hold } from '../model/endpoint/refilter.ts'
 import { gatewaysFor, siblingRoutes } from '../model/network/network.ts'
 import { interfacePrefixOf } from '../model/options/docker-option.ts'
-import { putNames } from '../model/policy/peers.ts'
+import { needsDnsProxy } from '../model/policy/dns.ts'
+import { checkOwnList } from '../model/policy/effective.ts'
+import { isHeld } from '../model/policy/hold.ts'
+import { readPolicy } from '../model/policy/options.ts'
 import { checkProxyUse } from '../model/policy/proxy-use.ts'
 import { leaveEndpoint } from '../model/ports/port-handover.ts'
 import { readRequest, requests } from '../request.ts'
+import type { CallContext } from './call.ts'
 
-/** Handles Join: creates and binds the veth pair, waits for the datapath, and returns the container's end. */
-export async function joinCall(context: DriverContext, body: unknown): Promise<object> {
+/** The filters of a joining endpoint: those that CreateEndpoint has given it, a hold, or those of its container. */
+type JoinFilters = 'unchanged' | 'hold' | Decision
+
+/** Handles Join: applies the container's filters, waits for the datapath, and returns the container's end. */
+export async function joinCall(context: CallContext, body: unknown): Promise<object> {
   const request = readRequest('Join', requests.join, body)
+  const { store, identifier, engineDns, nameSync } = context
   const id = request.EndpointID
+  const sandbox = request.SandboxKey || undefined
   touchEndpoint(context, id)
   return context.locks.take(id, async () => {
     // An endpoint may join again. An empty transaction commits the unbinding that its Leave has deferred.
-    if (context.store.get('endpoint', id)?.sandbox !== undefined)
-      await context.store.transact(() => {})
-    const created = requireEndpoint(context.store, request.NetworkID, id)
-    const isClosed = await context.containers.restoreOptions(created)
-    const endpoint = requireEndpoint(context.store, request.NetworkID, id)
-    const network = requireNetwork(context.store, request.NetworkID)
-    // The lists of a closed endpoint are not those of its container.
-    const own = isClosed ? created : endpoint
-    checkProxyUse(context.store, { ...own, sandbox: request.SandboxKey || undefined }, network)
-    await context.containers.checkInternalDns(atStrictest(own), network)
-    const link = linkOf(context.store, endpoint)
-    await attach(context, endpoint, network, link, request.SandboxKey || undefined)
-    context.containers.prepareNames(network)
+    if (store.get('endpoint', id)?.sandbox !== undefined) await store.transact(() => {})
+    const owner = await identifier.identify(requireEndpoint(store, request.NetworkID, id))
+    const network = requireNetwork(store, request.NetworkID)
+    await engineDns.prepareCheck(network, owner.container)
+    const endpoint = requireEndpoint(store, network.id, id)
+    const filters = chooseFilters(context, { ...endpoint, sandbox }, network, owner)
+    const link = linkOf(store, endpoint)
+    await attach(context, { endpoint, network, link, sandbox }, filters)
+    if (owner.container !== undefined) {
+      const repair = typeof filters === 'string' ? undefined : repairOf(owner, filters)
+      if (repair !== undefined) context.report(repair)
+      nameSync.prepareNames(network, owner.container)
+    }
     return joinResponse(context, endpoint, network, link)
   })
+}
+
+/** @throws DriverError if the container must not start */
+function chooseFilters(
+  context: CallContext,
+  endpoint: Endpoint,
+  network: Network,
+  owner: Owner | Unknown,
+): JoinFilters {
+  const { store, engineDns } = context
+  const { options } = owner
+  const checkDns = (planned: Endpoint) => {
+    checkProxyUse(store, planned, network)
+    engineDns.checkInternal(atStrictest(planned), network, owner.container)
+  }
+  if (owner.container !== undefined && options !== undefined)
+    return decide(context, { endpoint, isRunning: false }, { ...owner, options }, checkDns)
+  const own = options && readPolicy(options)
+  const mayBeFiltered = owner.container === undefined ? owner.mayBeFiltered : addsFilters(owner)
+  if (mayBeFiltered || isHeld(store, endpoint.id)) {
+    // No label can replace an option. Docker's own resolver would pass on the lookups of a closed container.
+    if (needsDnsProxy(own)) checkDns(endpoint)
+    return 'hold'
+  }
+  checkOwnList(own ?? endpoint.policy, network)
+  checkDns(endpoint)
+  return 'unchanged'
 }
 
 /** Keeps the reconciler away from an endpoint and its link while a call is in progress. */
@@ -55,28 +96,36 @@ export function touchEndpoint({ store, host, recent }: DriverContext, id: string
   recent.touch(linkOf(store, store.get('endpoint', id) ?? { id, host }))
 }
 
-/** Records the sandbox, and creates and binds the veth pair if it is missing. Rolls back if a step fails. */
-async function attach(
-  context: DriverContext,
-  endpoint: Endpoint,
-  network: Network,
-  link: string,
-  sandbox: string | undefined,
-): Promise<void> {
+/** An endpoint that joins a sandbox through a link. */
+interface Joining {
+  readonly endpoint: Endpoint
+  readonly network: Network
+  readonly link: string
+  readonly sandbox: string | undefined
+}
+
+/**
+ * Commits the filters, the names and the sandbox of an endpoint together, and creates and binds the veth pair if it is
+ * missing. Rolls back the binding if a step fails.
+ */
+async function attach(context: CallContext, joining: Joining, filters: JoinFilters): Promise<void> {
+  const { endpoint, network, link, sandbox } = joining
   const { store, links } = context
   const isBound =
     endpoint.interface !== undefined &&
     links.find(endpoint.interface) !== undefined &&
     store.get('binding', endpoint.id) !== undefined
-  if (isBound && endpoint.sandbox === sandbox) return settle(context, store.revision)
+  const isUnchanged =
+    typeof filters === 'string' ? filters === 'unchanged' : isApplied(store, endpoint, filters)
+  if (isBound && isUnchanged && endpoint.sandbox === sandbox) return settle(context, store.revision)
   try {
     if (!isBound) createPair(links, link, endpoint.mac, network)
-    const names = await context.containers.findNames(network)
     const { revision } = await store.transact((draft) => {
-      for (const one of names)
-        if ((draft.get('endpoint', one.id) ?? draft.get('network', one.id)) !== undefined)
-          putNames(draft, one)
-      bindEndpoint(draft, requireEndpoint(draft, network.id, endpoint.id), link, sandbox)
+      const current = () => requireEndpoint(draft, network.id, endpoint.id)
+      if (filters === 'hold') hold(draft, endpoint.id)
+      else if (filters !== 'unchanged') applyDecision(draft, context, current(), filters)
+      putKnownNames(draft, context, network)
+      bindEndpoint(draft, current(), link, sandbox)
     })
     await settle(context, revision)
   } catch (error) {

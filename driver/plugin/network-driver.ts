@@ -9,7 +9,7 @@ import { errorMessage } from '../../text/error.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { networkNameKey } from '../../topology/named-network.ts'
 import type { Draft } from '../../topology/store/store.ts'
-import { type Call, type DriverContext, limits } from '../context.ts'
+import { type DriverContext, limits } from '../context.ts'
 import { DriverError } from '../error.ts'
 import {
   bindEndpoint,
@@ -43,8 +43,8 @@ import {
 } from '../model/options/options.ts'
 import { startsWithProxy } from '../model/policy/dns.ts'
 import { hostAddressesOf } from '../model/policy/host-peers.ts'
-import { hold } from '../model/policy/label-hold.ts'
 import { type NetworkRequest, readRequest, requests } from '../request.ts'
+import type { Call, CallContext } from './call.ts'
 import { isStoreSpace, swarmHasNoName } from './ipam-driver.ts'
 import { createPair, joinCall, leaveCall, removeLinks, removeLinksLater } from './join.ts'
 import { describePorts, rememberExposedPorts } from './port-info.ts'
@@ -162,11 +162,12 @@ export async function deleteNetworkCall(context: DriverContext, body: unknown): 
   return {}
 }
 
-async function createEndpointCall(context: DriverContext, body: unknown): Promise<object> {
+async function createEndpointCall(context: CallContext, body: unknown): Promise<object> {
   const request = readRequest('CreateEndpoint', requests.createEndpoint, body)
   const options = readEndpointOptions(request.Options)
   const given = request.Interface?.MacAddress || undefined
   const address6 = readAddress6(request.Interface?.AddressIPv6)
+  const servers = readDnsServers(request.Options)
   const plan = {
     id: request.EndpointID,
     network: request.NetworkID,
@@ -174,15 +175,16 @@ async function createEndpointCall(context: DriverContext, body: unknown): Promis
     address: readAddress(request.Interface?.Address),
     address6,
     mac: readMac(given),
-    fixedMacs: context.containers.fixedMacs(),
+    fixedMacs: context.records.fixedMacs,
     ...options,
     defaultEgress: context.defaultEgress,
-    usesDnsProxy: startsWithProxy(readDnsServers(request.Options), address6 !== undefined),
+    usesDnsProxy: startsWithProxy(servers, address6 !== undefined),
     hostAddresses: hostAddressesOf(context.links),
   }
   context.recent.touch(plan.id)
   const endpoint = await context.locks.take(plan.id, () => addEndpoint(context, plan))
-  context.containers.noteOptions(endpoint.id, request.Options)
+  context.identifier.noteOptions(endpoint.id, request.Options)
+  context.engineDns.given.emit({ endpoint: endpoint.id, servers })
   rememberExposedPorts(context, endpoint, request.Options)
   // Docker rejects a response that repeats a value from its request.
   return { Interface: given === undefined ? { MacAddress: endpoint.mac } : {} }
@@ -192,8 +194,6 @@ async function createEndpointCall(context: DriverContext, body: unknown): Promis
 async function addEndpoint(context: DriverContext, plan: EndpointPlan): Promise<Endpoint> {
   const { store } = context
   const isNew = store.get('endpoint', plan.id) === undefined
-  const mayBeLabelled =
-    isNew && plan.securityGroups.length === 0 && (await context.containers.expectsLabel())
   const network = isNew ? store.get('network', plan.network) : undefined
   const link = linkOf(store, plan)
   for (const name of [link, peerOf(link)]) context.recent.touch(name)
@@ -202,7 +202,6 @@ async function addEndpoint(context: DriverContext, plan: EndpointPlan): Promise<
     const { value } = await store.transact((draft) => {
       const stale = clearHolders(draft, context.host, plan)
       const created = createEndpoint(draft, plan)
-      if (mayBeLabelled === true) hold(draft, plan.id)
       if (network !== undefined) bindEndpoint(draft, created, link, undefined)
       return { endpoint: created, ...stale }
     })

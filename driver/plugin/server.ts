@@ -12,8 +12,8 @@ import express from 'express'
 import { orAfter } from '../../runtime/wait.ts'
 import { errorMessage } from '../../text/error.ts'
 import { type Names, replaceIds } from '../../text/names.ts'
-import type { Call, DriverContext } from '../context.ts'
 import { DriverError, refusalOf, within } from '../error.ts'
+import type { Call, CallContext } from './call.ts'
 
 const log = createDebug('midonet:driver')
 
@@ -49,7 +49,7 @@ export interface PluginCalls {
 
 /** The started driver, for which the calls wait. */
 export interface StartedDriver {
-  readonly context: DriverContext
+  readonly context: CallContext
   /** The names of networks and containers, for error messages. */
   readonly names: Names
   /**

@@ -6,8 +6,9 @@
 import type { Link } from '../../datapath/link.ts'
 import { canonicalAddress } from '../../topology/cidr.ts'
 import type { Endpoint, PortMapping } from '../../topology/model.ts'
+import { hasPrefix } from '../container/label-keys.ts'
+import type { PortBinding } from '../container/record.ts'
 import { type DockerNetwork, isDriver } from '../engine/docker.ts'
-import type { PortBinding } from '../engine/host-config.ts'
 import type { Snapshot, Symptom } from './finding.ts'
 import type { RunningContainer } from './inventory.ts'
 import { findPolicyProblems } from './policy-problems.ts'
@@ -33,7 +34,7 @@ function findNetworkProblems(
   { store, stale, uninspected }: Snapshot,
   docker: DockerNetwork,
 ): Symptom[] {
-  const { id, name: network, swarm, endpoints, labels = [] } = docker
+  const { id, name: network, swarm, endpoints, labels = {} } = docker
   const running = endpoints.filter((endpoint) => stale?.has(endpoint.id) !== true)
   if (store.get('network', id) === undefined) {
     // A Swarm network is stored only when its first task starts.
@@ -75,9 +76,15 @@ function findNetworkProblems(
     const other = `container ${holders.get(address)}`
     return [{ id, problem: { code: 'address-duplicate', container, address, other } }]
   })
-  const ignored = labels.map(
-    (label): Symptom => ({ id: label, problem: { code: 'network-label-ignored', network, label } }),
-  )
+  // Drivers never receive the labels of a network, so the user has probably meant options.
+  const ignored = Object.keys(labels)
+    .filter(hasPrefix)
+    .map(
+      (label): Symptom => ({
+        id: label,
+        problem: { code: 'network-label-ignored', network, label },
+      }),
+    )
   return [...missing, ...ignored]
 }
 

@@ -4,6 +4,7 @@ import type { Link } from '../../datapath/link.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import type { Selector } from '../container/select.ts'
 import type { DockerNetwork } from '../engine/docker.ts'
 import type { DockerEngine } from '../engine/docker-swarm.ts'
 import type { RunningContainer } from './inventory.ts'
@@ -15,6 +16,7 @@ export interface Snapshot {
   /** Docker's networks, or undefined if Docker is not part of the comparison. */
   readonly docker: readonly DockerNetwork[] | undefined
   readonly containers?: readonly RunningContainer[] | undefined
+  readonly selector?: Pick<Selector, 'serviceOf'> | undefined
   /** The endpoints that Docker lists although their container is stopped or deleted. */
   readonly stale?: ReadonlySet<string> | undefined
   /** The reasons why it is unknown whether an endpoint is stale, by endpoint id. */

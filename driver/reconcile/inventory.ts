@@ -1,25 +1,28 @@
 /** The details of Docker's containers that a pass of the reconciler needs beyond the listings. */
 
 import { errorMessage } from '../../text/error.ts'
+import type { Containers } from '../container/containers.ts'
+import { type Attachment, type HostConfig, isStopped } from '../container/record.ts'
 import type { DriverState } from '../context.ts'
 import type { DockerContainer, DockerEndpoint } from '../engine/docker.ts'
-import { type HostConfig, isStopped } from '../engine/host-config.ts'
-import type { Inspection } from '../engine/inspections.ts'
 import type { DockerMirror, Listing } from '../engine/mirror.ts'
 
 /** The most endpoints without a running container that one pass examines, all at once. */
 const inspectionsMax = 256
 
-/** A running container, with the results of its inspection if there is one. */
+/** A running container, with the details of its record. */
 export interface RunningContainer extends DockerContainer {
   readonly config?: HostConfig | undefined
-  readonly networks?: Inspection['networks'] | undefined
+  readonly networks?: readonly Attachment[] | undefined
 }
 
-/** Adds the last inspection to a listed container. */
-export function withInspection(docker: DockerMirror, container: DockerContainer): RunningContainer {
-  const inspection = docker.inspections.get(container.id)
-  return { ...container, config: inspection?.config, networks: inspection?.networks }
+/** Adds its record to a listed container. */
+export function withRecord(
+  records: Pick<Containers['records'], 'get'>,
+  container: DockerContainer,
+): RunningContainer {
+  const record = records.get(container.id)
+  return { ...container, config: record?.config, networks: record?.networks }
 }
 
 /** Docker's containers, as one pass sees them. */
@@ -34,10 +37,11 @@ export interface ContainerDetails {
 /** Inspects the containers of a listing. A container that cannot be inspected only lacks its details. */
 export async function readContainers(
   docker: DockerMirror,
+  { records, inspections }: Pick<Containers, 'records' | 'inspections'>,
   { networks, containers }: Listing,
   { recent }: Pick<DriverState, 'recent'>,
 ): Promise<ContainerDetails> {
-  await docker.inspections.update(containers)
+  await inspections.update(containers)
   const used = new Set(containers.flatMap(({ endpoints }) => endpoints.map(({ id }) => id)))
   const stale = new Set<string>()
   const uninspected = new Map<string, string>()
@@ -53,5 +57,5 @@ export async function readContainers(
     .flatMap(({ endpoints }) => endpoints)
     .filter(({ id }) => !used.has(id) && !recent.has(id))
   await Promise.all(unused.slice(0, inspectionsMax).map(examine))
-  return { containers: containers.map((one) => withInspection(docker, one)), stale, uninspected }
+  return { containers: containers.map((listed) => withRecord(records, listed)), stale, uninspected }
 }

@@ -4,15 +4,18 @@ import type { Endpoint } from '../../topology/model.ts'
 import { findBypassed } from '../../topology/policy/in-force.ts'
 import { isEnforced } from '../../topology/policy/list.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import type { Selector } from '../container/select.ts'
 import { isDriver } from '../engine/docker.ts'
 import { storedNames } from '../engine/names.ts'
+import { findAmbiguousEntries } from '../model/policy/ambiguous.ts'
 import { type ContainerFacts, findUnusedEntries } from '../model/policy/unused.ts'
 import type { Snapshot, Symptom } from './finding.ts'
 import type { RunningContainer } from './inventory.ts'
 
 /** Returns the problems of the policies on this host. */
 export function findPolicyProblems(snapshot: Snapshot): readonly Symptom[] {
-  const { store, driver, docker = [], containers = [] } = snapshot
+  const { store, driver, docker = [], containers = [], selector } = snapshot
+  const serviceOf = (endpoint: Endpoint) => selector?.serviceOf(endpoint)
   const listed = new Map(docker.map((one) => [one.id, one]))
   const stored = storedNames(store)
   const networkName = (id: string) => listed.get(id)?.name ?? stored.get(id)
@@ -24,7 +27,7 @@ export function findPolicyProblems(snapshot: Snapshot): readonly Symptom[] {
       : [],
   )
   const ofContainers = containers.flatMap((container) => {
-    const facts = { networkName, extraHosts: container.config?.extraHosts }
+    const facts = { networkName, serviceOf, extraHosts: container.config?.extraHosts }
     const problems = container.endpoints.flatMap((one) => {
       const endpoint = store.get('endpoint', one.id)
       if (endpoint !== undefined) return findListProblems(store, endpoint, container.name, facts)
@@ -43,14 +46,20 @@ export function findListProblems(
   reader: Reader,
   endpoint: Endpoint,
   container: string,
-  facts: ContainerFacts,
+  facts: ContainerFacts & Pick<Selector, 'serviceOf'>,
 ): readonly Problem[] {
   const nameOf = ({ network }: Endpoint) => facts.networkName(network) ?? network.slice(0, 12)
   const attachment = { container, network: nameOf(endpoint) }
   const bypassed = findBypassed(reader, endpoint)
-  const problems = findUnusedEntries(reader, endpoint, facts).map(
-    (unused): Problem => ({ code: 'policy-entry-unused', ...attachment, ...unused }),
-  )
+  const projectOf = (member: Endpoint) => facts.serviceOf(member)?.project
+  const problems = [
+    ...findUnusedEntries(reader, endpoint, facts).map(
+      (unused): Problem => ({ code: 'policy-entry-unused', ...attachment, ...unused }),
+    ),
+    ...findAmbiguousEntries(reader, endpoint, projectOf).map(
+      (ambiguous): Problem => ({ code: 'policy-entry-ambiguous', ...attachment, ...ambiguous }),
+    ),
+  ]
   if (bypassed === undefined) return problems
   return [{ code: 'policy-bypassed', ...attachment, listNetwork: nameOf(bypassed) }, ...problems]
 }

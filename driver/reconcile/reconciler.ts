@@ -18,6 +18,7 @@ import type { DeletionGuard } from '../../topology/deletion-guard.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Draft } from '../../topology/store/store.ts'
 import { removeAttachment, removeNetwork } from '../cni/network.ts'
+import type { Containers } from '../container/containers.ts'
 import type { DriverState } from '../context.ts'
 import type { DockerNetwork } from '../engine/docker.ts'
 import type { DockerEvent } from '../engine/docker-events.ts'
@@ -77,6 +78,7 @@ export interface ReconcilerTimers {
 export interface ReconcilerDependencies {
   readonly state: DriverState
   readonly docker: DockerMirror
+  readonly containers: Pick<Containers, 'records' | 'inspections' | 'selector'>
   readonly linkEvents: Source<readonly HostEvent[]>
   /** The name under which Docker uses this driver. */
   readonly driver: string
@@ -208,7 +210,7 @@ export class Reconciler {
 
   /** `docker` is undefined if Docker does not respond or is a different engine. */
   async #compare(docker: DockerState | undefined): Promise<void> {
-    const { state: context, driver, hasEnd, hasRemovedSandbox } = this.#dependencies
+    const { state: context, driver, containers, hasEnd, hasRemovedSandbox } = this.#dependencies
     const { store, links, host } = context
     const snapshot: Snapshot = {
       store,
@@ -219,6 +221,7 @@ export class Reconciler {
       driver,
       hasEnd,
       hasRemovedSandbox,
+      selector: containers.selector,
     }
     // While Docker is unreachable, only CNI attachments are checked. Other findings must be observed twice
     // again afterwards.
@@ -257,7 +260,7 @@ export class Reconciler {
 
   /** Returns Docker's state, or undefined if it is missing or a different engine. @throws DockerError */
   async #queryDocker(): Promise<DockerState | undefined> {
-    const { docker, state } = this.#dependencies
+    const { docker, containers, state } = this.#dependencies
     if (!docker.isExpected()) return undefined
     const made = localObjects(state)
     const tasks = new Set(made.endpoints.map(({ network }) => network))
@@ -269,7 +272,7 @@ export class Reconciler {
       this.#seen.size > 0 || this.#symptoms.ids.size > 0 || this.#now() >= this.#fullDueMs
     if (isFull) this.#fullDueMs = this.#now() + this.#timers.reconcile
     const listing = await (isFull ? docker.listFresh(expected) : docker.listChanged(expected))
-    const details = await readContainers(docker, listing, state)
+    const details = await readContainers(docker, containers, listing, state)
     const engine = await docker.client.engine()
     if (!this.#isKnownEngine(made, engine, listing.networks)) return undefined
     this.#managesSwarm = engine.swarm === 'all'

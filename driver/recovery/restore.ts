@@ -27,7 +27,7 @@ import { deleteEndpoint } from '../model/endpoint/endpoint.ts'
 import { copyRatePolicy } from '../model/endpoint/rate.ts'
 import { createNetwork, deleteNetwork } from '../model/network/network.ts'
 import { readNetworkOptions } from '../model/options/options.ts'
-import { hold, isHeld } from '../model/policy/label-hold.ts'
+import { isHeld, putHoldChains } from '../model/policy/hold.ts'
 import { putPolicy, releasePolicy, renewLists } from '../model/policy/policy.ts'
 import { joinExistingGroups, missingGroups } from '../model/policy/security-group.ts'
 import { usesOf } from '../model/policy/stored-lists.ts'
@@ -205,8 +205,8 @@ export function keepEndpoint(draft: Draft, current: Reader, endpoint: Endpoint):
   const { id, securityGroups = [], groupsLabel } = endpoint
   const port = current.get('port', id)
   const restored = draft.get('port', id)
-  const bridge = draft.get('network', endpoint.network)?.bridge
-  if (port?.kind !== 'bridge' || bridge === undefined) return
+  const network = draft.get('network', endpoint.network)
+  if (port?.kind !== 'bridge' || network === undefined) return
   const stations = port.stations && { stations: port.stations }
   draft.put('endpoint', endpoint)
   if (restored?.kind === 'bridge') draft.put('port', { ...restored, ...stations })
@@ -215,13 +215,13 @@ export function keepEndpoint(draft: Draft, current: Reader, endpoint: Endpoint):
     draft.put('port', {
       id,
       kind: 'bridge',
-      bridge,
+      bridge: network.bridge,
       adminUp: true,
       ...stations,
       ...(isMember && joinExistingGroups(draft, endpoint)),
+      ...(isHeld(current, id) && putHoldChains(draft, id, network)),
       ...copyRatePolicy(draft, current, id),
     })
-    if (isHeld(current, id)) hold(draft, id)
   }
   draft.delete('binding', id)
   copy(draft, 'binding', [current.get('binding', id)])

@@ -11,7 +11,9 @@ import { errorMessage } from '../../text/error.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { isOfService } from '../../topology/generated.ts'
 import type { Change, Store } from '../../topology/store/store.ts'
+import { isMidonetLabel } from '../container/label-keys.ts'
 import type { DockerEvent } from '../engine/docker-events.ts'
+import type { DockerService } from '../engine/docker-swarm.ts'
 import type { KnownEngine } from '../engine/known-engine.ts'
 import { type DockerMirror, dockerProblem } from '../engine/mirror.ts'
 import {
@@ -51,6 +53,7 @@ export class ServiceWatch {
   readonly #scope: Scope
   readonly #dependencies: ServiceWatchDependencies
   readonly #findings: Findings
+  readonly #ignoredLabels: Findings
   #changingUntilMs = 0
 
   constructor(scope: Scope, dependencies: ServiceWatchDependencies) {
@@ -58,6 +61,7 @@ export class ServiceWatch {
     this.#scope = scope
     this.#dependencies = dependencies
     this.#findings = scope.findings()
+    this.#ignoredLabels = scope.findings()
     this.loop = scope.loop({
       name: 'swarm-services',
       triggers: [
@@ -81,6 +85,7 @@ export class ServiceWatch {
     const { store, docker } = this.#dependencies
     const isNeeded = networksServed(store).length > 0 || hasServiceObjects(store)
     const services = isNeeded && docker.isExpected() ? await docker.client.services() : undefined
+    this.#ignoredLabels.set((services ?? []).map(findIgnoredLabel))
     if (services === undefined) {
       this.#findings.set([])
       return isNeeded ? limits.idleMs : idle
@@ -127,6 +132,12 @@ export class ServiceWatch {
     const responder = await docker.client.engine()
     return engine.is(responder.id) ? kept : new Set(all.map(([, id]) => id))
   }
+}
+
+/** The labels under `deploy` in a stack file belong to the service, and never reach its tasks. */
+function findIgnoredLabel({ name: service, ownLabels }: DockerService): Problem | undefined {
+  const label = ownLabels?.find(isMidonetLabel)?.slice(0, 80)
+  return label === undefined ? undefined : { code: 'service-label-ignored', service, label }
 }
 
 /** Returns whether the store still has objects of Swarm services. */

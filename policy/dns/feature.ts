@@ -40,11 +40,11 @@ export function startDnsProxy(
     | 'links'
     | 'names'
     | 'forwarding'
-    | 'docker'
+    | 'containers'
     | 'engineDns'
   >,
 ): DnsFeature {
-  const { settings, timers, hostId, store, links, names, forwarding, docker, engineDns } = core
+  const { settings, timers, hostId, store, links, names, forwarding, containers, engineDns } = core
   const servers = new UpstreamServers(scope, {
     store,
     hostId,
@@ -76,7 +76,7 @@ export function startDnsProxy(
     resync: () => proxy.resync(),
   })
   const searchOf = (endpoint: string) => [
-    ...domainsOf(docker.inspections.ofEndpoint(endpoint)?.config?.dnsSearch ?? []),
+    ...domainsOf(containers.records.ofEndpoint(endpoint)?.config?.dnsSearch ?? []),
     ...servers.search(),
   ]
   return { lookups: proxy, servers, recent, searchOf, settled: () => proxy.settled() }

@@ -314,3 +314,9 @@ function followChain(
 export function framed(message: Buffer): Buffer {
   return Buffer.concat([Buffer.of(message.length >> 8, message.length), message])
 }
+
+/** Returns SERVFAIL for a query, and the usual response to any other message. */
+export function buildFailure(message: Buffer): Buffer | undefined {
+  const query = readQuery(message)
+  return query ? buildEmptyResponse(query, rcodes.servFail) : buildFormatError(message)
+}

@@ -9,6 +9,7 @@
 import { LRUCache } from 'lru-cache'
 import type { MonitoredLinks } from '../../datapath/link.ts'
 import { innerName, ServiceNamespace } from '../../datapath/linux/service-namespace.ts'
+import { isHeld } from '../../driver/model/policy/hold.ts'
 import { reconcileServicePort } from '../../driver/service-port.ts'
 import { formatIp, formatMac } from '../../packet/address.ts'
 import { formatWords6 } from '../../packet/address6.ts'
@@ -22,6 +23,7 @@ import { errorMessage } from '../../text/error.ts'
 import { displayName, type Names } from '../../text/names.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { hostCidr } from '../../topology/cidr.ts'
+import { isHoldChain, ownerIdOf } from '../../topology/generated.ts'
 import { aliasOf } from '../../topology/metadata.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import {
@@ -46,6 +48,7 @@ import {
 } from './addresses.ts'
 import { Listener } from './listener.ts'
 import type { JudgedQuery, Lookups, ResolvedName } from './lookups.ts'
+import { buildFailure } from './message.ts'
 import { Resolver, type ResolverDependencies } from './resolver.ts'
 import type { UpstreamServers } from './servers.ts'
 
@@ -75,6 +78,8 @@ interface ClientPlan {
   readonly mtu: number
   /** The container's other endpoints that have an egress list. */
   readonly others: readonly string[]
+  /** Whether the endpoint is closed until its filters are known. */
+  readonly isHeld: boolean
 }
 
 /** An endpoint that the proxy serves. Its resolver is replaced when its policy changes. */
@@ -196,6 +201,7 @@ export class DnsProxy implements Lookups {
     for (const { kind, id, value, before } of changes) {
       // A list is committed before its endpoints, so the groups of its new names are filled before a rule needs them.
       if (kind === 'policyList') relisted.push(...referrers(store, 'endpoint', kind, id))
+      if (kind === 'chain' && isHoldChain(id)) touched.add(ownerIdOf(id) ?? id)
       if (kind !== 'endpoint' && kind !== 'binding') continue
       if (value?.host !== hostId && before?.host !== hostId) continue
       if (id === dnsProxyPortId(hostId) && value === undefined && this.#wanted.size > 0)
@@ -352,7 +358,8 @@ export class DnsProxy implements Lookups {
     const others = otherEndpointsOf(store, endpoint).flatMap((one) =>
       one.policy?.egress === undefined ? [] : one.id,
     )
-    const plan = { aliases, policy: policyInForce(store, endpoint), mtu: network.mtu, others }
+    const policy = policyInForce(store, endpoint)
+    const plan = { aliases, policy, mtu: network.mtu, others, isHeld: isHeld(store, id) }
     if (endpoint.policy?.egress !== undefined) this.#inherit(endpoint, others)
     if (JSON.stringify(plan) === JSON.stringify(this.#wanted.get(id))) return false
     this.#wanted.set(id, plan)
@@ -446,7 +453,9 @@ export class DnsProxy implements Lookups {
       limited,
       addresses: aliases,
       bind: (protocol, address) => namespace.bind(protocol, address, dnsPort),
-      respond(message, transport) {
+      async respond(message, transport) {
+        // A client would cache the denial of a name that its list may yet allow.
+        if (client.plan.isHeld) return buildFailure(message)
         if (client.resolver.isBusy) limited('it has too many unanswered queries')
         return client.resolver.respond(message, transport)
       },

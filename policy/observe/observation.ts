@@ -25,7 +25,13 @@ export const limits = {
 } as const
 
 const losses = ['overload', 'no-sensor', 'agent-killed', 'unnamed', 'network-full'] as const
-const marks = ['full', 'lacks-alias', 'unlisted-name', 'shared-address'] as const
+const marks = [
+  'full',
+  'lacks-alias',
+  'unlisted-name',
+  'shared-address',
+  'several-projects',
+] as const
 
 /** A reason for which connections may be missing. */
 export type Loss = (typeof losses)[number]
@@ -74,6 +80,8 @@ export class Observation {
   isRunning = false
   /** The key of the network in the Compose file. */
   networkKey: string
+  /** The project to which the network belongs. */
+  project: string | undefined
   /** The DNS server that an egress list requires. An internal network requires one only on an old engine. */
   dns: string | undefined
   readonly losses = new Set<Loss>()
@@ -99,6 +107,10 @@ export class Observation {
       return undefined
     const read = Object.assign(new Observation(network, firstMs), { lastMs, observedMs })
     read.networkKey = isName(networkKey) ? networkKey : network
+    // Version 0.2.0 has stored no project, and has only keys that end the network's name.
+    const prefix =
+      network.endsWith(`_${read.networkKey}`) && network.slice(0, -read.networkKey.length - 1)
+    read.project = [saved.project, prefix].find(isName)
     read.dns = [dnsProxyAddress, dnsProxyAddress6].find((one) => one === dns)
     for (const loss of losses) if (textsOf(saved.losses).includes(loss)) read.lose(loss)
     if (saved.isRunning === true) read.lose('agent-killed')
@@ -133,10 +145,11 @@ export class Observation {
   }
 
   toJSON(): object {
-    const { network, networkKey, dns, firstMs, lastMs, observedMs, isRunning } = this
+    const { network, networkKey, project, dns, firstMs, lastMs, observedMs, isRunning } = this
     return {
       network,
       networkKey,
+      project,
       dns,
       firstMs,
       lastMs,

@@ -7,6 +7,7 @@
  */
 
 import { LRUCache } from 'lru-cache'
+import { listedServiceOf } from '../../driver/container/name-patterns.ts'
 import { type Connection, limits as trafficLimits } from '../../forwarder/observe/traffic.ts'
 import type { SeenServerName } from '../../forwarder/tls/seen-names.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
@@ -24,7 +25,6 @@ import type { JudgedQuery, Lookups } from '../dns/lookups.ts'
 import { isWorkerDown } from '../traffic-reader.ts'
 import { isListableName, type Observation, type ServiceRecord } from './observation.ts'
 import { Observations } from './observations.ts'
-import { serviceOf } from './service-name.ts'
 import {
   entriesFor,
   isInternet,
@@ -61,6 +61,8 @@ export interface ObserverDependencies extends SightingDependencies {
   readonly readTraffic: () => Promise<number>
   /** Returns whether a container with an egress list needs a DNS server even on an internal network. */
   readonly leaksQueries: () => boolean
+  /** Returns the project of a network and its key there, if its labels name them. Never rejects. */
+  readonly findProject: (network: string) => Promise<{ project: string; key: string } | undefined>
   /** Returns the Unix time in milliseconds. */
   readonly now?: () => number
 }
@@ -84,6 +86,8 @@ export class Observer {
   readonly #waiting = new Map<string, { readonly event: Event; readonly endMs: number }>()
   /** The start of each observation's latest period with containers. */
   readonly #startsMs = new WeakMap<Observation, number>()
+  /** The project of each service's first container. */
+  readonly #projects = new WeakMap<ServiceRecord, string>()
   readonly #checkLoop: Loop
   readonly #saveLoop: Loop
   #hasNews = false
@@ -323,6 +327,14 @@ export class Observer {
     observation.dns = network.internal && !this.#dependencies.leaksQueries() ? undefined : proxy
     if (!this.#present.has(endpoint.id)) return observation
     this.#startsMs.set(observation, nowMs)
+    void this.#dependencies.findProject(network.id).then((found) => {
+      if (found !== undefined)
+        Object.assign(observation, {
+          project: found.project,
+          networkKey: found.key,
+          isChanged: true,
+        })
+    })
     return Object.assign(observation, { isRunning: true, isChanged: true, lastMs: nowMs })
   }
 
@@ -330,10 +342,18 @@ export class Observer {
     const stored = this.#dependencies.recent.names(id)
     const names = stored.length === 0 && cni !== undefined ? [cni.container] : stored
     if (names.length === 0) return undefined
-    const { name, networkKey, lacksAlias } = serviceOf(names, observation.network)
+    const { network } = observation
+    const labelled = this.#dependencies.selector.labelledServiceOf(id)
+    const { name, project, lacksAlias } = listedServiceOf(names, network, labelled)
+    // A network without labels shows its project only in its name.
+    if (observation.project === undefined && project && network.startsWith(`${project}_`))
+      Object.assign(observation, { project, networkKey: network.slice(project.length + 1) })
     const service = observation.service(name)
-    if (networkKey) observation.networkKey = networkKey
-    if (service !== undefined && lacksAlias) observation.mark(service, 'lacks-alias')
+    if (service === undefined) return undefined
+    if (lacksAlias) observation.mark(service, 'lacks-alias')
+    if (project !== undefined && !this.#projects.has(service)) this.#projects.set(service, project)
+    if (project !== undefined && this.#projects.get(service) !== project)
+      observation.mark(service, 'several-projects')
     return service
   }
 

@@ -3,6 +3,8 @@
  * ingress list sees it as it is received, after any NAT.
  */
 
+import { listedServiceOf } from '../../driver/container/name-patterns.ts'
+import type { Selector } from '../../driver/container/select.ts'
 import { networksAround } from '../../driver/model/policy/peers.ts'
 import { namedVipsOn } from '../../driver/model/swarm/service-ids.ts'
 import type { Tuple } from '../../forwarder/observe/one-way.ts'
@@ -21,12 +23,12 @@ import { isPublic } from '../../topology/policy/ranges.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { RecentContainers } from '../recent.ts'
 import { isExact } from './observation.ts'
-import { serviceOf } from './service-name.ts'
 
 /** The sources of the conversion. */
 export interface SightingDependencies {
   readonly hostId: string
   readonly recent: RecentContainers
+  readonly selector: Pick<Selector, 'labelledServiceOf'>
   /** Returns the addresses of the host's interfaces in CIDR notation. */
   readonly hostAddresses: () => readonly string[]
 }
@@ -157,7 +159,7 @@ export function entriesFor(
     peers.map((peer) => ({ peer, protocol, ports })).filter((one) => isExact(one, direction))
   const network = networkOf(dependencies.recent, endpoint)
   const [named] = exact(
-    network === undefined ? [] : containerPeers(dependencies.recent, network, sighting),
+    network === undefined ? [] : containerPeers(dependencies, network, sighting),
   )
   if (named !== undefined) return [named]
   const gateways = subnetsOf(network).flatMap(({ gateway }) => gateway ?? [])
@@ -179,7 +181,7 @@ export function entriesFor(
 
 /** Returns the ways to name the container or the Swarm service at the other end, the shortest first. */
 function containerPeers(
-  recent: RecentContainers,
+  { recent, selector }: SightingDependencies,
   own: Network,
   { other, address }: Sighting,
 ): readonly Peer[] {
@@ -194,7 +196,9 @@ function containerPeers(
   if (network === undefined) return []
   const [networkName = ''] = recent.names(network.id)
   const name = (
-    vip?.names[0] ?? serviceOf(recent.names(other ?? ''), networkName).name
+    vip?.names[0] ??
+    listedServiceOf(recent.names(other ?? ''), networkName, selector.labelledServiceOf(other ?? ''))
+      .name
   ).toLowerCase()
   // A name with a dot, or one like `host`, needs its network even on the same bridge.
   const scopes = [...(network.bridge === own.bridge ? [undefined] : []), networkName.toLowerCase()]

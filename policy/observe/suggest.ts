@@ -45,6 +45,8 @@ const markTexts: Readonly<Record<Mark, string>> = {
   full: 'Some entries are missing, because a list would be too long. Use subnets, port ranges or wildcards.',
   'lacks-alias':
     'A container of "docker compose run" was observed. Lists match it by this name only with --use-aliases.',
+  'several-projects':
+    'Several projects have a service of this name on the network. These lists combine the traffic of all of them.',
   'unlisted-name':
     'It used a DNS name that a list cannot have, such as one without a dot. That lookup will be denied.',
   'shared-address':

@@ -4,6 +4,7 @@ import { join } from 'node:path'
 import type { Core, Feature } from '../../agent/core.ts'
 import { ApiError } from '../../api/error.ts'
 import { type RunReport, reportRoutes } from '../../api/report.ts'
+import { type Selector, severalContainers } from '../../driver/container/select.ts'
 import { hostAddressesOf } from '../../driver/model/policy/host-peers.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { closest } from '../../text/typing.ts'
@@ -22,15 +23,27 @@ export interface ReportsFeature extends Feature {
 /** Starts the feature. */
 export function startReports(
   scope: Scope,
-  core: Pick<Core, 'settings' | 'hostId' | 'store' | 'links' | 'names' | 'docker' | 'forwarding'>,
+  core: Pick<
+    Core,
+    | 'settings'
+    | 'hostId'
+    | 'store'
+    | 'links'
+    | 'names'
+    | 'docker'
+    | 'containers'
+    | 'selector'
+    | 'forwarding'
+  >,
   { lookups, recent }: Pick<DnsFeature, 'lookups' | 'recent'>,
   { deniedLookups, traffic }: Pick<PolicyFeature, 'deniedLookups' | 'traffic'>,
 ): ReportsFeature {
-  const { settings, hostId, store, links, names, docker, forwarding } = core
+  const { settings, hostId, store, links, names, docker, containers, selector, forwarding } = core
   const recorder = new Recorder(scope, {
     store,
     hostId,
     recent,
+    selector,
     hostAddresses: hostAddressesOf(links),
     folder: join(settings.stateDir, 'reports'),
     connections: forwarding.connections,
@@ -44,17 +57,17 @@ export function startReports(
       deniedLookups.flush(endpoints)
     },
     nameOf: (endpoint) => names.get(endpoint),
-    containerOf: (endpoint) => docker.inspections.ofEndpoint(endpoint)?.id,
+    containerOf: (endpoint) => containers.records.ofEndpoint(endpoint),
     nameUpdates: docker.updates,
   })
   const { runs } = recorder
   const routes = reportRoutes({
     async report(container) {
       // The latest run may be that of a container that Docker has not named yet.
-      await docker.namesSettled()
+      await containers.inspections.settled()
       if (runs.list().some(({ name, endedMs }) => name === '' && endedMs === undefined))
         await docker.refresh()
-      return recorder.report(findRun(runs, container))
+      return recorder.report(findRun(runs, selector, container))
     },
     reported: () => namesOf(runs),
   })
@@ -72,12 +85,20 @@ function namesOf(runs: Runs): readonly string[] {
   return [...new Set(runs.list().flatMap(({ name }) => name || []))]
 }
 
-/** Returns the latest run of the container with a name, or with an id that starts with it. @throws ApiError */
-export function findRun(runs: Runs, typed: string): Run {
+/** Returns the latest run of the one container that a name or the start of an id stands for. @throws ApiError */
+export function findRun(runs: Runs, selector: Pick<Selector, 'findPast'>, typed: string): Run {
   const all = runs.list().toSorted((a, b) => b.startedMs - a.startedMs)
-  const named = all.filter(({ name }) => name === typed)
+  const selected = selector.findPast(typed, all)
+  const hasName = all.some(({ name }) => name === typed)
+  const named = all.filter(({ name }) =>
+    hasName ? name === typed : selected?.containers.includes(name),
+  )
   // A running container has its name now, and an ended one had it earlier.
-  const latest = named.find(({ endedMs }) => endedMs === undefined) ?? named[0]
+  const running = named.filter(({ endedMs }) => endedMs === undefined)
+  const [latest, ...others] = running.length > 0 ? running : named
+  const containers = [...new Set([latest, ...others].flatMap((run) => run?.name ?? []))]
+  if (selected !== undefined && !hasName && (containers.length > 1 || selected.note !== undefined))
+    throw severalContainers(typed, { ...selected, containers })
   if (latest !== undefined) return latest
   // A short prefix could be the name of a container without a report, such as db.
   const matches = typed.length < 4 ? [] : all.filter(({ container }) => container.startsWith(typed))
@@ -93,5 +114,8 @@ export function findRun(runs: Runs, typed: string): Run {
   const hint = similar
     ? `did you mean ${similar}?`
     : `a host has reports of its running containers with a policy, and of the last ${endedMax} that have ended`
-  throw new ApiError('NOT_FOUND', `container ${typed} has no report on this host; ${hint}`)
+  throw new ApiError(
+    'NOT_FOUND',
+    `${selected?.kind ?? 'container'} ${typed} has no report on this host; ${hint}`,
+  )
 }

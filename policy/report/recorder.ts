@@ -7,6 +7,7 @@
  */
 
 import type { ReportLine, RunReport } from '../../api/report.ts'
+import type { Container } from '../../driver/container/record.ts'
 import type { Denial } from '../../forwarder/observe/denials.ts'
 import type { Connection, Coverage } from '../../forwarder/observe/traffic.ts'
 import type { SeenServerName } from '../../forwarder/tls/seen-names.ts'
@@ -51,7 +52,7 @@ export interface RecorderDependencies extends SightingDependencies {
   readonly read: (endpoints: readonly string[]) => Promise<void>
   /** Returns what the runtime has reported about the container of an endpoint. */
   readonly nameOf: (endpoint: string) => string | undefined
-  readonly containerOf: (endpoint: string) => string | undefined
+  readonly containerOf: (endpoint: string) => Pick<Container, 'id' | 'service'> | undefined
   /** Emits when those may have changed. */
   readonly nameUpdates: Source<unknown>
 }
@@ -216,9 +217,10 @@ export class Recorder {
   #name(run: Run, endpoint: string): void {
     const { nameOf, containerOf } = this.#dependencies
     const name = nameOf(endpoint) ?? run.name
-    const container = run.container || (containerOf(endpoint) ?? '')
+    const record = containerOf(endpoint)
+    const container = run.container || (record?.id ?? '')
     if (name === run.name && container === run.container) return
-    Object.assign(run, { name, container })
+    Object.assign(run, { name, container, service: record?.service ?? run.service })
     this.runs.save(run, limits.lineMs)
   }
 

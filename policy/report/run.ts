@@ -1,5 +1,6 @@
 /** The record of one run of a container, from its first network to the loss of its last. */
 import type { ReportLine, RunReport } from '../../api/report.ts'
+import type { Service } from '../../driver/container/record.ts'
 
 /** The number of lines of a run for each verdict, counted separately for lookups and for traffic. */
 export const linesMax = 256
@@ -28,6 +29,7 @@ export class Run {
   isFinal = false
   name = ''
   container = ''
+  service: Service | undefined
   /** The id of the first network. */
   readonly network: string
   readonly losses = new Set<Loss>()
@@ -42,7 +44,7 @@ export class Run {
 
   /** Restores the result of `toJSON`. Returns undefined if it is malformed. */
   static from(value: unknown): Run | undefined {
-    const { key, network, name, container, startedMs, endedMs, isFinal, losses, lines } =
+    const { key, network, name, container, service, startedMs, endedMs, isFinal, losses, lines } =
       Object(value)
     const isValid =
       [key, network, name, container].every(isText) &&
@@ -56,6 +58,7 @@ export class Run {
     Object.assign(run, {
       name,
       container,
+      service: isText(service?.name) && isText(service.project ?? '') ? service : undefined,
       endedMs: endedMs ?? undefined,
       isFinal: isFinal === true,
     })

@@ -8,7 +8,7 @@
  */
 
 import type { Link, Links } from '../../datapath/link.ts'
-import type { DriverContext } from '../../driver/context.ts'
+import type { CallContext } from '../../driver/plugin/call.ts'
 import { ipamCalls } from '../../driver/plugin/ipam-driver.ts'
 import { networkCalls } from '../../driver/plugin/network-driver.ts'
 import { Forwarder } from '../../forwarder/forwarder.ts'
@@ -26,7 +26,7 @@ const gateway = '10.16.0.1/12'
 const options = { 'org.midonet.bridge': 'shared' }
 
 interface Host {
-  readonly context: DriverContext
+  readonly context: CallContext
   readonly network: string
   readonly pool: string
   close(): Promise<void>
@@ -68,7 +68,7 @@ async function openHost(url: string, at: number): Promise<Host> {
   forwarder.adopt()
   const ticks = setInterval(() => forwarder.tick(), 250)
   await store.transact((draft) => draft.put('host', { id, name: id }))
-  const context: DriverContext = { ...contextOn(store, id, now), links: new NoLinks() }
+  const context: CallContext = { ...contextOn(store, id, now), links: new NoLinks() }
   const network = dockerId(1 + at)
   const { PoolID } = await call(context, 'IpamDriver.RequestPool', {
     AddressSpace: 'midonet-global',
@@ -99,7 +99,7 @@ async function attach({ context, network, pool }: Host, id: string): Promise<voi
 }
 
 async function call(
-  context: DriverContext,
+  context: CallContext,
   name: string,
   body: object,
 ): Promise<Readonly<Record<string, unknown>>> {

@@ -57,7 +57,8 @@ async function traceByName(): Promise<Row> {
     trace: nothing,
     traces: nothing,
     dpctl: nothing,
-    path: (from, to) => traceBetween(worldOf(store, forwarder), directoryOf(names), { from, to }),
+    path: (from, to) =>
+      traceBetween(worldOf(store, forwarder), directoryOf(store, names), { from, to }),
   })
   const api = createApi({ store, names, routes: [routes] })
   const server = await listenOnSocket(join(folder, 'agent.sock'), api)

@@ -1,10 +1,14 @@
 /** A core for the features of policy/ and diagnostics/. Its worker never starts, and its Docker socket does not exist. */
+
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import type { Core } from '../../agent/core.ts'
 import { readSettings } from '../../agent/settings.ts'
 import { type SupervisorDependencies, WorkerSupervisor } from '../../agent/worker/supervisor.ts'
+import { Inspections } from '../../driver/container/inspections.ts'
+import { ContainerRecords } from '../../driver/container/records.ts'
+import { Selector } from '../../driver/container/select.ts'
 import { openDocker } from '../../driver/engine/docker.ts'
 import { DockerMirror } from '../../driver/engine/mirror.ts'
 import { Emitter } from '../../runtime/emitter.ts'
@@ -35,6 +39,8 @@ export function coreOf(scope: Scope, store: Store, hostId = 'h1'): Core {
     settings: { hostId },
   } as SupervisorDependencies)
   const links = Object.assign(new FakeLinks(), { watch: () => () => {} })
+  const records = new ContainerRecords(scope, { store, host: hostId, stateDir: dir })
+  const inspections = new Inspections(scope, { docker, store, records })
   const core = {
     settings,
     timers: {},
@@ -42,6 +48,8 @@ export function coreOf(scope: Scope, store: Store, hostId = 'h1'): Core {
     store,
     links,
     docker,
+    containers: { records, inspections, notes: () => [] },
+    selector: new Selector({ reader: store, names: docker.names, records }),
     engineDns: {
       given: new Emitter(),
       daemon: () => ({ servers: [], search: [], isInForce: true }),

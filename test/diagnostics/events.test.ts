@@ -1,4 +1,5 @@
 /** The event history: what a change of the topology becomes, and what survives a restart. */
+
 import {
   appendFileSync,
   mkdirSync,
@@ -28,6 +29,7 @@ import {
   networkBody,
   refBody,
 } from '../driver/agent.ts'
+import { selectorOf } from '../driver/selector.ts'
 import { codesOf, scopeOf } from '../runtime/scope.ts'
 import { coreOf } from './core.ts'
 
@@ -64,6 +66,7 @@ async function start(t: ExecutionContext) {
   const recorder = new EventRecorder(scope, new EventHistory(scope, file), {
     store: context.store,
     names,
+    selector: selectorOf(context.store, names),
     docker: { nameOf },
   })
   let after = 0

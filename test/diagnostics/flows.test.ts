@@ -1,4 +1,5 @@
 /** The record of traffic: name resolution, persistence, the flow log, and the filters of `midonet flows`. */
+
 import {
   mkdirSync,
   mkdtempSync,
@@ -24,6 +25,7 @@ import type { Denial } from '../../forwarder/observe/denials.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import { forwarderOf } from '../driver/forwarder-of.ts'
+import { selectorOf } from '../driver/selector.ts'
 import { codesOf, scopeOf } from '../runtime/scope.ts'
 import { VirtualClock } from '../runtime/virtual-clock.ts'
 import { worldOf } from './trace-world.ts'
@@ -66,6 +68,7 @@ async function recordIn(
     stateDir,
     trace: worldOf(store, forwarderOf(store)),
     names: new Map(),
+    selector: selectorOf(store),
     namesSettled: async () => {},
     onDenied() {},
     ...more,

@@ -1,4 +1,5 @@
 /** The descriptions behind `midonet ps`, `midonet inspect` and the console, and the exchange of their traffic. */
+
 import test, { type ExecutionContext } from 'ava'
 import type { InspectRequest } from '../../api/inspect.ts'
 import type { Flow } from '../../api/inspect-view.ts'
@@ -10,7 +11,7 @@ import { listInventory } from '../../diagnostics/inspect/inventory.ts'
 import { lookUp, unknownName } from '../../diagnostics/inspect/lookup.ts'
 import { formatPublished } from '../../diagnostics/inspect/published.ts'
 import { describeRule } from '../../diagnostics/inspect/rule-text.ts'
-import { hold } from '../../driver/model/policy/label-hold.ts'
+import { hold } from '../../driver/model/endpoint/refilter.ts'
 import { joinGroups, type Line, numbered } from '../../driver/model/policy/security-group.ts'
 import { announceAgent, baseFormat } from '../../topology/host-format.ts'
 import type { Condition, PortMapping } from '../../topology/model.ts'
@@ -18,6 +19,7 @@ import { conditionSchema } from '../../topology/schema/policy.ts'
 import { type HostReport, reportLimits } from '../../topology/schema/report.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Draft } from '../../topology/store/store.ts'
+import { selectorOf } from '../driver/selector.ts'
 import { scopeOf } from '../runtime/scope.ts'
 import { VirtualClock } from '../runtime/virtual-clock.ts'
 import { eventually } from '../wait.ts'
@@ -104,7 +106,7 @@ async function world(t: ExecutionContext, change: (draft: Draft) => void = () =>
     }
     change(draft)
   })
-  const inventory = listInventory(store, names, 'h1')
+  const inventory = listInventory(store, names, 'h1', selectorOf(store, names))
   const inspect = (
     name: string,
     more: Partial<InspectRequest> = {},
@@ -234,7 +236,10 @@ test('the policy shows observe mode, a held endpoint and a chain that is set on 
     })
   })
   t.regex(inspect('db'), /drop everything else +\(default; observe mode, not enforced\)/)
-  t.regex(inspect('10.2.0.6'), /drop everything else +\(labels are not.*\n +Outbound +not filtered/)
+  t.regex(
+    inspect('10.2.0.6'),
+    /drop everything else +\(the labels are not.*\n +Outbound +.*\n +drop everything else/,
+  )
   t.regex(
     inspect('10.1.0.4'),
     /State +down.*Inbound +not filtered\n +Outbound +drop tcp 22 +\(chain own\)/s,

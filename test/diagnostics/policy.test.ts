@@ -5,13 +5,12 @@ import type { Flow } from '../../api/inspect-view.ts'
 import { Client } from '../../cli/client.ts'
 import { describeChanges } from '../../diagnostics/events/describe.ts'
 import { describeLookup } from '../../diagnostics/flows/describe.ts'
-import { chooseFlows } from '../../diagnostics/flows/list.ts'
+import { chooseFlows, containersIn } from '../../diagnostics/flows/list.ts'
 import { PeerNames } from '../../diagnostics/flows/peer-name.ts'
 import { combineFlows } from '../../diagnostics/inspect/connections.ts'
 import { listInventory } from '../../diagnostics/inspect/inventory.ts'
 import { Metrics } from '../../diagnostics/status/metrics.ts'
 import { traceBetween } from '../../diagnostics/trace/between.ts'
-import { putNames } from '../../driver/model/policy/peers.ts'
 import { reconcileServicePort } from '../../driver/service-port.ts'
 import { DeniedLookups, limits } from '../../policy/denied-lookups.ts'
 import type { JudgedQuery, ResolvedName } from '../../policy/dns/lookups.ts'
@@ -27,7 +26,9 @@ import {
   networkBody,
   startAgent,
 } from '../driver/agent.ts'
+import { dockerContainer } from '../driver/fake-docker.ts'
 import { forwarderOf } from '../driver/forwarder-of.ts'
+import { selectorOf } from '../driver/selector.ts'
 import { scopeOf } from '../runtime/scope.ts'
 import { coreOf } from './core.ts'
 import { directoryOf, worldOf } from './trace-world.ts'
@@ -62,10 +63,9 @@ async function world(t: ExecutionContext, ofApp: Options, ofDb: Options = {}) {
       'com.docker.network.endpoint.dnsservers': [dnsProxyAddress],
     }
     await must('CreateEndpoint', { ...endpointBody(shop, id, address), Options })
+    const container = dockerContainer(id, names.get(id) ?? '', { endpoint: id, network: shop })
+    agent.docker.owners.set(id, { container, network: 'shop' })
     await must('Join', { ...joinBody(shop, id), SandboxKey: `/var/run/docker/netns/${id}` })
-    await store.transact((draft) =>
-      putNames(draft, { id, host: hostId, names: [names.get(id) ?? ''] }),
-    )
   }
   // There is no uplink, so `db` is the next hop for all other addresses.
   await store.transact((draft) => {
@@ -82,7 +82,7 @@ async function world(t: ExecutionContext, ofApp: Options, ofDb: Options = {}) {
         resolved.flatMap((one) => (one.address === at ? one.name : [])),
     }
     const seen = { ...worldOf(store, forwarderOf(store)), hostId: host }
-    return traceBetween(seen, { ...directoryOf(names), lookups }, { from: 'app', to })
+    return traceBetween(seen, { ...directoryOf(store, names), lookups }, { from: 'app', to })
   }
   return { ...agent, trace }
 }
@@ -279,17 +279,20 @@ test('the name of a denied lookup does not pass for a container', async (t) => {
   if (short === undefined || long === undefined) return t.fail()
   t.deepEqual(chooseFlows([], [long], { to: 'db' }), [])
   const ofRemoved = { ...long, from: 'shop-api-1' }
-  const count = (from: string) => chooseFlows([], [ofRemoved], { from }).length
+  const containersOf = (name: string) =>
+    selectorOf(store).findPast(name, containersIn([ofRemoved]))?.containers ?? []
+  const count = (from: string) => chooseFlows([], [ofRemoved], { from }, containersOf).length
   t.deepEqual(['api', 'shop', 'ap', 'db'].map(count), [1, 1, 0, 0])
   t.deepEqual(chooseFlows([], [long], { to: 'DB.example.com.' }), [long])
-  const inventory = listInventory(store, names, hostId)
+  const inventory = listInventory(store, names, hostId, selectorOf(store, names))
   t.like(combineFlows(inventory, [{ host: 'h', flows: [short] }]), [
     { server: { type: 'outside' } },
   ])
 })
 
 test("a connection between hosts keeps the names and entries of its client's host", async (t) => {
-  const inventory = listInventory((await world(t, {})).store, names, hostId)
+  const { store } = await world(t, {})
+  const inventory = listInventory(store, names, hostId, selectorOf(store, names))
   const atServer: Flow = {
     from: 'app',
     to: 'db',
@@ -316,12 +319,12 @@ test("a connection between hosts keeps the names and entries of its client's hos
 
 test('the port of the DNS proxy is no container, network or event', async (t) => {
   const { store } = await world(t, {})
-  const before = listInventory(store, names, hostId)
+  const before = listInventory(store, names, hostId, selectorOf(store, names))
   const events: unknown[] = []
   store.watch(({ changes }) => void events.push(describeChanges(store, changes)))
   const binding = { id: dnsProxyPortId(hostId), host: hostId, interface: 'midonet-dns' }
   await reconcileServicePort(store, binding, true)
-  t.deepEqual(listInventory(store, names, hostId), before)
+  t.deepEqual(listInventory(store, names, hostId, selectorOf(store, names)), before)
   await reconcileServicePort(store, binding, false)
   t.deepEqual(events, [[], []])
 })

@@ -45,7 +45,7 @@ async function world(t: Parameters<typeof startAgent>[0], change?: (draft: Draft
   }
   const forwarder = forwarderOf(agent.store)
   return async (from: string, to: string) =>
-    traceBetween(worldOf(agent.store, forwarder), directoryOf(names), { from, to })
+    traceBetween(worldOf(agent.store, forwarder), directoryOf(agent.store, names), { from, to })
 }
 
 function storeGroup(draft: Draft): void {

@@ -29,6 +29,6 @@ test('a connection from the default source port does not hide a failing member',
   await site.change(({ draft }) => draft.put('poolMember', { ...member, weight: 1, adminUp: true }))
   const world = worldOf(site.store, site.forwarder)
   const ends = { from: client.ip, to: `${vip}:80/udp` }
-  const { typedVerdict } = await traceBetween(world, directoryOf(new Map()), ends)
+  const { typedVerdict } = await traceBetween(world, directoryOf(world.reader, new Map()), ends)
   t.is(typedVerdict.code, 'some-members-fail')
 })

@@ -5,6 +5,7 @@ import type { Directory } from '../../diagnostics/trace/request.ts'
 import type { Forwarder } from '../../forwarder/forwarder.ts'
 import type { Names } from '../../text/names.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import { selectorOf } from '../driver/selector.ts'
 
 export function worldOf(reader: Reader, forwarder: Forwarder): TraceDependencies {
   return {
@@ -21,6 +22,6 @@ export function worldOf(reader: Reader, forwarder: Forwarder): TraceDependencies
   }
 }
 
-export function directoryOf(names: Names): Directory {
-  return { names, findOther: async () => undefined }
+export function directoryOf(reader: Reader, names: Names): Directory {
+  return { names, selector: selectorOf(reader, names), findOther: async () => undefined }
 }

@@ -33,7 +33,7 @@ async function afterPowerLoss(t: ExecutionContext, isStarting: boolean) {
   context = {
     ...context,
     recent: new RecentCalls(() => 0),
-    containers: { ...context.containers, isDockerStarting: () => isStarting },
+    isDockerStarting: () => isStarting,
   }
   return { request, publish }
 }

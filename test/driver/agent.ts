@@ -10,7 +10,7 @@ import { driverRoutes } from '../../api/driver.ts'
 import { keepSocket } from '../../api/kept-socket.ts'
 import type { Routes } from '../../api/routes.ts'
 import { listenOnSocket } from '../../api/socket.ts'
-import { type DriverContext, RecentCalls } from '../../driver/context.ts'
+import { RecentCalls } from '../../driver/context.ts'
 import {
   type ContainerAccess,
   type Driver,
@@ -20,8 +20,10 @@ import {
 import type { DockerNetwork } from '../../driver/engine/docker.ts'
 import { HostPorts } from '../../driver/host-ports.ts'
 import { PendingDeletions } from '../../driver/pending-deletion.ts'
+import type { CallContext } from '../../driver/plugin/call.ts'
 import { restoreRunningHost } from '../../driver/recovery/backup.ts'
 import { openPluginSockets, type PluginSocketDependencies } from '../../driver/sockets.ts'
+import { Emitter } from '../../runtime/emitter.ts'
 import { KeyedMutex } from '../../runtime/mutex.ts'
 import { Scope } from '../../runtime/scope.ts'
 import { DeletionGuard } from '../../topology/deletion-guard.ts'
@@ -174,24 +176,22 @@ export function contextOn(store: Store, host: string, now = () => 0): MemoryCont
     locks: new KeyedMutex(),
     ports: new HostPorts(),
     exposedPorts: new Map(),
-    containers: {
-      expectsLabel: async () => false,
+    isDockerStarting: () => false,
+    hasRemovedSandbox: () => false,
+    identifier: {
       noteOptions() {},
-      fixedMacs: () => new Set(),
-      checkInternalDns: async () => {},
-      restoreOptions: async () => false,
-      hasRemovedSandbox: () => false,
-      findNames: async () => [],
-      prepareNames() {},
-      isDockerStarting: () => false,
+      identify: async () => ({ container: undefined, options: undefined, mayBeFiltered: false }),
     },
+    records: { fixedMacs: new Set(), ofEndpoint: () => undefined },
+    engineDns: { given: new Emitter(), prepareCheck: async () => {}, checkInternal() {} },
+    nameSync: { prepareNames() {} },
     report: () => {},
     warn: () => {},
   }
 }
 
 /** A driver context with fake links. */
-export type MemoryContext = DriverContext & { readonly links: FakeLinks }
+export type MemoryContext = CallContext & { readonly links: FakeLinks }
 
 /** Sends a POST request to a Unix socket. */
 export function post(

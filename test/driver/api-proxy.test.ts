@@ -40,7 +40,7 @@ async function startProxy(
     t.teardown(() => void server.close())
   }
   const settings = { dockerProxySocket: path, dockerSocket }
-  await startDockerProxy(scope, { settings, store, docker: driver.docker })
+  await startDockerProxy(scope, { settings, store, containers: driver.containers })
   const open = () => connect({ path, allowHalfOpen: true })
   return { path, open, exchange: (bytes: string) => text(open().end(bytes)) }
 }

@@ -4,6 +4,7 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'nod
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
+import { readContainer } from '../../driver/container/record.ts'
 import type { DriverContext } from '../../driver/context.ts'
 import { NameSync } from '../../driver/dns/sync.ts'
 import type { DockerContainer } from '../../driver/engine/docker.ts'
@@ -61,8 +62,7 @@ class FakeEngine extends FakeDocker {
         },
       ]),
     )
-    const HostsPath = `/var/lib/docker/containers/${id}/hosts`
-    return { Name: `/${name}`, HostsPath, NetworkSettings: { Networks } }
+    return { Name: `/${name}`, NetworkSettings: { Networks } }
   }
 
   file(id: string, name: string): string {
@@ -114,6 +114,7 @@ async function start(t: ExecutionContext): Promise<Record<HostName, Host> & { st
     const names = new NameSync(scope, {
       state: context,
       docker,
+      containers: engine.records(scope, docker, context, engine.root),
       files: { root: engine.root, hold: () => false },
       sandboxes: {
         enter: (_, work) => work(),
@@ -229,16 +230,11 @@ test('a container has remote names before it starts, except those that its engin
   for (const host of [h2, h1]) await host.sync()
   const network = h1.context.store.get('network', networks.h1)
   h1.engine.add(dockerId(10), 'web-1', networks.h1, '', ['web'])
-  h1.engine.add(dockerId(11), 'apart', dockerId(3), '', [])
-  writeFileSync(
-    h1.engine.file(dockerId(11), 'config.v2.json'),
-    JSON.stringify({ Name: '/apart', NetworkSettings: { Networks: { other: {} } } }),
-  )
-  if (network !== undefined) h1.names.prepareNames(network)
+  const stored = JSON.parse(readFileSync(h1.engine.file(dockerId(10), 'config.v2.json'), 'utf8'))
+  if (network !== undefined) h1.names.prepareNames(network, readContainer(dockerId(10), stored))
   const text = h1.engine.hosts(dockerId(10))
   t.regex(text, /10\.7\.0\.21 db /)
   t.regex(text, /10\.7\.0\.20 web-2 [0-9a-f]{12} #/, 'the local engine resolves the name web')
-  t.is(h1.engine.hosts(dockerId(11)), own)
 })
 
 test('invalid names are not published, and leftovers of an earlier version are removed', async (t) => {

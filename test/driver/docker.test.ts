@@ -67,7 +67,7 @@ test('MidoNet networks are listed with the users of their addresses', async (t) 
       name: 'red',
       driver: 'midonet:latest',
       ipamDriver: 'default',
-      labels: ['org.midonet.router'],
+      labels: { 'com.docker.compose.project': 'shop', 'org.midonet.router': 'shop' },
       subnets: ['10.1.0.0/24', 'fd00:9::/64'],
       ranges: ['10.1.0.0/24'],
       reserved: ['10.1.0.1', '10.1.0.53', 'fd00:9::1'],

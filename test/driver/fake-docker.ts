@@ -1,5 +1,15 @@
 /** A scripted Docker Engine behind the client interface, and a mirror of it. */
-import type { DockerClient, DockerContainer, DockerNetwork } from '../../driver/engine/docker.ts'
+import { join } from 'node:path'
+import { DockerDirectory } from '../../driver/container/directory.ts'
+import { Inspections } from '../../driver/container/inspections.ts'
+import { ContainerRecords } from '../../driver/container/records.ts'
+import { Selector } from '../../driver/container/select.ts'
+import type {
+  DockerClient,
+  DockerContainer,
+  DockerNetwork,
+  EndpointOwner,
+} from '../../driver/engine/docker.ts'
 import { DockerError } from '../../driver/engine/docker.ts'
 import type { DockerEvent, DockerEvents } from '../../driver/engine/docker-events.ts'
 import type { DockerEngine, DockerService } from '../../driver/engine/docker-swarm.ts'
@@ -11,6 +21,7 @@ import type { Store } from '../../topology/store/store.ts'
 export class FakeDocker {
   isInstalled = true
   unreachable = false
+  rootDir = '/var/lib/docker'
   engine: DockerEngine = { id: 'engine-1', swarm: 'none' }
   networks: readonly DockerNetwork[] = []
   containers: readonly DockerContainer[] = []
@@ -19,6 +30,8 @@ export class FakeDocker {
   readonly images = new Map<string, Record<string, string>>([['image', {}]])
   /** The output of `docker inspect` by container id or name. */
   readonly descriptions = new Map<string, object>()
+  /** The containers of joining endpoints by endpoint id. */
+  readonly owners = new Map<string, EndpointOwner>()
   services: readonly DockerService[] | undefined
   /** The services and tasks whose deletion Docker confirms. */
   readonly gone = new Set<string>()
@@ -31,6 +44,7 @@ export class FakeDocker {
   unchanged: readonly string[] = []
   readonly streams = new Set<DockerEvents>()
   onStart: (id: string) => void = () => {}
+  #silence: { readonly ended: Promise<void>; readonly end: () => void } | undefined
 
   readonly client: DockerClient = {
     hasSocket: () => this.isInstalled,
@@ -42,7 +56,7 @@ export class FakeDocker {
         return this.networks.map((one) => unchanged.find(({ id }) => id === one.id) ?? one)
       }),
     engine: () => this.#respond('engine', () => this.engine),
-    release: async () => ({ version: '28.0.0', rootDir: '/var/lib/docker' }),
+    release: () => this.#respond('release', () => ({ version: '28.0.0', rootDir: this.rootDir })),
     containers: () => this.#respond('containers', () => [...this.containers]),
     stopped: () =>
       this.#respond('stopped', () =>
@@ -53,12 +67,10 @@ export class FakeDocker {
         })),
       ),
     start: (id) => this.#respond(`start ${id}`, () => this.onStart(id)),
-    withLabel: (key) =>
-      this.#respond('withLabel', () =>
-        [...this.containers, ...this.stopped].filter(({ labels }) => key in labels),
-      ),
+    allContainers: () =>
+      this.#respond('allContainers', () => [...this.containers, ...this.stopped]),
     imageLabels: (id) => this.#respond(`image ${id}`, () => this.images.get(id)),
-    owners: () => this.#respond('owners', () => ({ name: '', owners: [] })),
+    ownerOf: (network, endpoint) => this.#respond('ownerOf', () => this.ownerOf(network, endpoint)),
     describe: (id) => this.#respond(`describe ${id}`, () => this.describe(id)),
     services: () => this.#respond('services', () => this.services),
     isGone: (kind, id) => this.#respond(`${kind} ${id}`, () => this.gone.has(id)),
@@ -73,6 +85,22 @@ export class FakeDocker {
     discoverPlugins: () => this.#respond('discoverPlugins', () => {}),
   }
 
+  /** An endpoint that no container has belongs to one without labels, which is named like the endpoint's short id. */
+  ownerOf(network: string, endpoint: string): EndpointOwner | undefined {
+    if (this.owners.has(endpoint)) return this.owners.get(endpoint)
+    const name = this.networks.find(({ id }) => id === network)?.name ?? 'red'
+    const container = [...this.containers, ...this.stopped].find(({ endpoints }) =>
+      endpoints.some(({ id }) => id === endpoint),
+    )
+    const unlisted = {
+      id: `of-${endpoint}`,
+      name: endpoint.slice(0, 12),
+      labels: {},
+      image: 'image',
+    }
+    return { container: container ?? { ...unlisted, endpoints: [] }, network: name }
+  }
+
   /** Returns the output of `docker inspect`. */
   describe(id: string): object | undefined {
     const found = [...this.containers, ...this.stopped].find((one) => one.id === id)
@@ -82,6 +110,8 @@ export class FakeDocker {
     ])
     const derived = found && {
       Name: `/${found.name}`,
+      Image: found.image,
+      Config: { Labels: found.labels },
       NetworkSettings: { Networks: Object.fromEntries(networks ?? []) },
     }
     const given = this.descriptions.get(id)
@@ -96,6 +126,20 @@ export class FakeDocker {
     for (const stream of this.streams) stream.handle(event)
   }
 
+  /** Delays all responses until `resume`, as a starting Docker does. */
+  hang(): void {
+    let end = () => {}
+    const ended = new Promise<void>((resolve) => {
+      end = resolve
+    })
+    this.#silence = { ended, end }
+  }
+
+  resume(): void {
+    this.#silence?.end()
+    this.#silence = undefined
+  }
+
   endStreams(): void {
     for (const stream of this.streams) stream.ended()
     this.streams.clear()
@@ -106,8 +150,26 @@ export class FakeDocker {
     return new DockerMirror(scope, { client: this.client, store, host, driver: 'midonet' })
   }
 
+  /** Starts the records of this engine's containers, without the loops that apply filters or take the inventory. */
+  records(
+    scope: Scope,
+    docker: DockerMirror,
+    { store, host }: { store: Store; host: string },
+    root: string,
+  ) {
+    const records = new ContainerRecords(scope, { store, host, stateDir: root })
+    const dockerSocket = join(root, 'docker.sock')
+    return {
+      records,
+      inspections: new Inspections(scope, { docker, store, records }),
+      directory: new DockerDirectory(scope, { docker, records, root, dockerSocket }),
+      selector: new Selector({ reader: store, names: docker.names, records }),
+    }
+  }
+
   async #respond<T>(request: string, result: () => T): Promise<T> {
     this.requests.push(request)
+    if (this.#silence !== undefined) await this.#silence.ended
     if (this.hanging.has(request)) await new Promise(() => {})
     if (this.unreachable || !this.isInstalled) throw new DockerError('Docker does not respond')
     if (this.failing.has(request)) throw new DockerError(`Docker has failed at ${request}`)

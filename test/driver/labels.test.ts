@@ -1,332 +1,271 @@
-/** The mirror's names, and the security group labels of its containers, on a virtual clock. */
+/** The rules of container labels, from Docker's calls to the stored endpoint. */
+import test from 'ava'
+import { meantLabel } from '../../driver/container/label-keys.ts'
+import { findUncovered } from '../../topology/policy/cover.ts'
+import { contents } from './agent.ts'
+import {
+  ContainerWorld,
+  composeLabels,
+  type Settings,
+  type WorldSettings,
+} from './container-world.ts'
 
-import { readFileSync } from 'node:fs'
-import { join } from 'node:path'
-import test, { type ExecutionContext } from 'ava'
-import { Labels, limits } from '../../driver/labels/labels.ts'
-import { createEndpoint, deleteEndpoint } from '../../driver/model/endpoint/endpoint.ts'
-import { createNetwork } from '../../driver/model/network/network.ts'
-import { readNetworkOptions } from '../../driver/model/options/options.ts'
-import { hold, isHeld } from '../../driver/model/policy/label-hold.ts'
-import { Scope } from '../../runtime/scope.ts'
-import { codesOf, directoryOf } from '../runtime/scope.ts'
-import { VirtualClock } from '../runtime/virtual-clock.ts'
-import { contents, contextOf, dockerId, dockerNetwork, hostId } from './agent.ts'
-import { dockerContainer, FakeDocker } from './fake-docker.ts'
+type Case = readonly [
+  title: string,
+  world: WorldSettings,
+  container: Settings,
+  /** The filters on `red`, or the refusal of the start. */
+  expected: unknown,
+  problems?: readonly string[],
+]
 
-const network = dockerId(1)
-const endpoint = dockerId(2)
-const container = dockerId(3)
-const key = 'org.midonet.security-groups'
+const defaults = (red: Record<string, string>) => ({ networks: { red } })
+const groups = 'security-groups'
+const old = { createdMs: 1_000 }
+const upgraded = { isUpgraded: true }
+const widens = /label org.midonet.egress comes from the image, and its entry/
 
-async function start(t: ExecutionContext, securityGroups: readonly string[] = []) {
-  const context = await contextOf(t)
-  const { store } = context
-  const fake = new FakeDocker()
-  await store.transact((draft) => {
-    draft.put('host', { id: hostId, name: 'h' })
-    for (const name of ['web', 'db']) draft.put('chain', { id: name, name })
-    createNetwork(draft, {
-      id: network,
-      options: readNetworkOptions({}),
-      subnets6: [],
-      host: [],
-      hostId,
-      subnets: [{ subnet: '10.1.0.0/24', gateway: '10.1.0.1/24' }],
-      newId: () => 'x',
+// biome-ignore format: one case on each line
+const cases: readonly Case[] = [
+  ['lists', {}, { labels: { ingress: 'web:80', egress: 'none' } }, { ingress: ['web:80'], egress: [] }],
+  ['observe mode', {}, { labels: { observe: 'true' } }, { observes: true }],
+  ['a label over a default', defaults({ egress: 'none', ingress: 'none' }), { labels: { egress: 'db' } }, { ingress: [], egress: ['db'] }],
+  ['a label over the default of the host', { defaultEgress: [] }, { labels: { egress: 'any' }, lacksProxy: true }, { egress: ['any'] }],
+  ['the end of observe mode', defaults({ observe: 'true' }), { labels: { observe: 'false', egress: 'db' } }, { egress: ['db'] }],
+  ['an option over one label', {}, { labels: { ingress: 'none', egress: 'db' }, networks: { red: { ingress: 'web' } } }, { ingress: ['web'], egress: ['db'] }],
+  ['a required policy', defaults({ 'require-policy': 'true' }), { labels: { ingress: 'none' } }, { ingress: [] }],
+  ['an invalid entry', {}, { labels: { egress: 'https://example.com' } }, /label org.midonet.egress: invalid entry .*write example.com:443/],
+  ['an invalid label behind an option', {}, { labels: { egress: '' }, networks: { red: { egress: 'db' } } }, /the list is empty/],
+  ['an invalid flag', {}, { labels: { observe: 'yes' } }, /label org.midonet.observe must be true or false/],
+  ['an unknown stored list', {}, { labels: { egress: '@npm' } }, /no stored list is named npm/],
+  ['a list without the proxy', {}, { labels: { egress: 'db' }, lacksProxy: true }, /add "dns: 169.254.0.53"/],
+  ['a misspelled key', {}, { labels: { egres: 'none' } }, /unknown label "org.midonet.egres"; did you mean org.midonet.egress/],
+  ['a misspelled prefix', {}, { labels: { 'com.midonet.egress': 'none' } }, undefined, ['label-unknown']],
+  ['an option as a label', {}, { labels: { 'egress-rate': '1mbit' } }, undefined, ['label-unknown']],
+  ["an image's misspelled key", {}, { imageLabels: { egres: 'none' } }, undefined, ['label-unknown']],
+  ["an image's list without a default", {}, { imageLabels: { egress: 'db' } }, { egress: ['db'] }],
+  ["an image's list within the default", defaults({ egress: 'any:443 db' }), { imageLabels: { egress: 'example.com:443 db:5432' } }, { egress: ['example.com:443', 'db:5432'] }],
+  ["an image's list beyond the default", defaults({ egress: 'none' }), { imageLabels: { egress: 'any' } }, widens],
+  ["an image's list beyond the host's default", { defaultEgress: ['db'] }, { imageLabels: { egress: 'db web' } }, widens],
+  ["a user's label over the image's", defaults({ egress: 'none' }), { imageLabels: { egress: 'any' }, labels: { egress: 'db' } }, { egress: ['db'] }],
+  ["an option over the image's invalid list", {}, { imageLabels: { egress: '' }, networks: { red: { egress: 'db' } } }, { egress: ['db'] }],
+  ["an image's list where a policy is required", defaults({ 'require-policy': 'true' }), { imageLabels: { egress: 'none' } }, /has no list of its own/],
+  ["an image's list without the proxy", {}, { imageLabels: { egress: 'db' }, lacksProxy: true }, /the image's label org.midonet.egress requires/],
+  ["an image's observe mode", defaults({ egress: 'none' }), { imageLabels: { observe: 'true' } }, { egress: [] }, ['label-from-image']],
+  ['groups', {}, { labels: { [groups]: 'web+db' } }, ['web', 'db']],
+  ["groups in place of the host's default", { defaultEgress: [] }, { labels: { [groups]: 'web' }, lacksProxy: true }, ['web']],
+  ['a missing group', {}, { labels: { [groups]: 'missing' } }, [], ['security-group-missing']],
+  ['an invalid group', {}, { labels: { [groups]: '***' } }, /invalid group names/],
+  ['an option over the groups', {}, { labels: { [groups]: 'web' }, networks: { red: { [groups]: 'db' } } }, ['db']],
+  ['groups beside a default', defaults({ ingress: 'none' }), { labels: { [groups]: 'web' } }, { ingress: [] }, ['label-with-policy']],
+  ['groups beside a list', {}, { labels: { [groups]: 'web', ingress: 'none' } }, /cannot have security groups together/],
+  ['a list beside the option of groups', {}, { labels: { ingress: 'none' }, networks: { red: { [groups]: 'db' } } }, /cannot have security groups together/],
+  ["an image's groups", {}, { imageLabels: { [groups]: 'web' } }, 'closed', ['label-from-image']],
+  ["an image's groups without the proxy that the host's default needs", { defaultEgress: [] }, { imageLabels: { [groups]: 'web' }, lacksProxy: true }, /default egress list/],
+  ['a valid label from before the upgrade', upgraded, { ...old, labels: { egress: 'db' } }, { egress: ['db'] }],
+  ['an invalid label from before the upgrade', upgraded, { ...old, labels: { egress: 'http://db' } }, undefined, ['label-not-applied']],
+  ['a list without the proxy from before the upgrade', upgraded, { ...old, labels: { egress: 'db' }, lacksProxy: true }, undefined, ['label-not-applied']],
+  ['groups beside a list from before the upgrade', upgraded, { ...old, labels: { [groups]: 'web', ingress: 'none' } }, ['web'], ['label-not-applied']],
+  ['invalid groups from before the upgrade', upgraded, { ...old, labels: { [groups]: '***' } }, 'closed', ['label-invalid']],
+  ["an image's wider list from before the upgrade", { ...upgraded, defaultEgress: [] }, { ...old, imageLabels: { egress: 'any' } }, { egress: [] }, ['label-not-applied']],
+  ['an invalid label from after the upgrade', upgraded, { labels: { egress: 'http://db' } }, /invalid entry/],
+  ['an old container with an invalid label on a new installation', {}, { ...old, labels: { egress: 'http://db' } }, /invalid entry/],
+]
+
+for (const [title, settings, container, expected, problems = []] of cases)
+  for (const hasFiles of [true, false])
+    test(`labels: ${title}, ${hasFiles ? 'with' : 'without'} Docker's directory`, async (t) => {
+      const world = await ContainerWorld.start(t, { ...settings, hasFiles })
+      const before = contents(world.store)
+      if (expected instanceof RegExp)
+        await t.throwsAsync(world.run('app', container), { message: expected })
+      else {
+        await world.run('app', container)
+        t.deepEqual(world.filtersOf('app'), expected, 'after Join')
+        const { revision } = world.store
+        await world.clock.advance(5_000)
+        t.deepEqual(await world.codes(), problems)
+        await world.startAgent()
+        await world.clock.advance(5_000)
+        t.is(world.store.revision, revision, 'neither the loop nor the next agent changes anything')
+        t.deepEqual(await world.codes(), problems)
+      }
+      await world.remove('app')
+      const isName = (object: string) => object.startsWith('dockerName/')
+      t.deepEqual(
+        contents(world.store).filter((object) => !isName(object)),
+        before,
+      )
+      t.deepEqual(await world.codes(), [])
     })
-  })
-  const before = contents(store)
-  const plan = { id: endpoint, network, host: hostId, address6: undefined, mac: undefined }
-  await store.transact((draft) =>
-    createEndpoint(draft, { ...plan, address: '10.1.0.2/24', securityGroups }),
-  )
-  const clock = new VirtualClock()
-  const originsFile = join(directoryOf(t), 'label-origins')
-  const engine = { mayExist: false }
-  const startAgent = () => {
-    const scope = new Scope({ clock })
-    const docker = fake.mirror(scope, context)
-    return {
-      scope,
-      docker,
-      labels: new Labels(scope, { state: context, docker, engine, originsFile }),
-    }
-  }
-  let agent = startAgent()
-  const restart = async () => {
-    await agent.scope.close()
-    agent = startAgent()
-    await clock.advance(100)
-    return agent
-  }
-  const list = async () => {
-    fake.emit({ type: 'container', action: 'start', id: container })
-    await clock.advance(100)
-    return store.get('endpoint', endpoint)
-  }
-  const listWith = (label?: string) => {
-    const labels: Record<string, string> = label === undefined ? {} : { [key]: label }
-    fake.containers = [dockerContainer(container, 'shop', { endpoint, network, labels })]
-    return list()
-  }
-  const problems = () => agent.scope.health.problems()
-  return {
-    ...agent,
-    store,
-    fake,
-    clock,
-    engine,
-    originsFile,
-    list,
-    listWith,
-    restart,
-    problems,
-    before,
-  }
-}
 
-test('endpoints and networks keep their Docker names while Docker is unreachable', async (t) => {
-  const { docker, scope, fake, list, listWith } = await start(t)
-  t.is(docker.names.size, 0)
-  await listWith()
-  t.deepEqual([docker.names.get(endpoint), docker.names.get(network)], ['shop', 'red'])
-  fake.unreachable = true
-  await list()
-  t.is(docker.names.get(endpoint), 'shop')
-  t.deepEqual(await codesOf(scope), ['docker-sync-failed'])
-})
-
-test('a host without Docker has no problem, and notices when Docker is installed', async (t) => {
-  const context = await contextOf(t)
-  const clock = new VirtualClock()
-  const scope = new Scope({ clock })
-  const fake = Object.assign(new FakeDocker(), { isInstalled: false })
-  const docker = fake.mirror(scope, context)
-  await clock.advance(60_000)
-  await docker.probe()
-  t.deepEqual([fake.requests, await codesOf(scope)], [[], []])
-  fake.isInstalled = true
-  await clock.advance(11_000)
-  t.deepEqual([fake.streams.size, docker.containers], [1, []])
-})
-
-test('a container that no listing shows has a name once it has joined a network', async (t) => {
-  const { docker, fake, list } = await start(t)
-  await list()
-  fake.stopped = [dockerContainer(container, 'job', { endpoint, network })]
-  fake.emit({
-    type: 'network',
-    action: 'connect',
-    id: dockerId(8),
-    attributes: { container: dockerId(9) },
-  })
-  fake.emit({ type: 'network', action: 'connect', id: network, attributes: { container } })
-  await docker.namesSettled()
-  t.is(docker.names.get(endpoint), 'job')
+test('a label applies on all networks, and an option only on its own', async (t) => {
+  const world = await ContainerWorld.start(t, { networks: { red: {}, blue: {}, inner: {} } })
+  const networks = { red: {}, blue: { egress: 'web' }, inner: {} }
+  await world.run('app', { labels: { egress: 'db' }, networks })
   t.deepEqual(
-    fake.requests.filter((one) => one.startsWith('describe')),
-    [`describe ${container}`],
+    Object.keys(networks).map((network) => world.filtersOf('app', network)),
+    [{ egress: ['db'] }, { egress: ['web'] }, { egress: ['db'] }],
   )
 })
 
-test('a network event is followed by a second listing, because Docker updates its list later', async (t) => {
-  const { docker, fake, clock, list } = await start(t)
-  await list()
-  fake.emit({ type: 'network', id: network })
-  await clock.advance(100)
-  fake.containers = [dockerContainer(container, 'shop', { endpoint, network })]
-  await clock.advance(1_000)
-  t.is(docker.names.get(endpoint), 'shop')
-})
-
-test('a caller that waits for the name of a new network causes listings until it has one', async (t) => {
-  const { docker, fake, clock } = await start(t)
-  const name = docker.nameOf(network, 5_000)
-  await clock.advance(100)
-  fake.networks = [{ ...dockerNetwork(network, '10.1.0.0/24'), name: 'red' }]
-  await clock.advance(400)
-  t.is(await name, 'red')
-  await clock.advance(60_000)
-  t.is(fake.count('networks'), 2)
-})
-
-test('the name of a stopped container can be looked up, and is not listed', async (t) => {
-  const { docker, fake, list, listWith } = await start(t)
-  await listWith()
-  fake.containers = []
-  await list()
-  t.is(docker.names.get(endpoint), 'shop')
-  t.false([...docker.names.keys()].includes(endpoint))
-})
-
-test('a label adds a port to its groups, and a second pass changes nothing', async (t) => {
-  const { store, listWith } = await start(t)
-  t.like(await listWith('web+db'), { securityGroups: ['web', 'db'], groupsLabel: 'web+db' })
-  const port = store.get('port', endpoint)
-  t.is(port?.inboundChain, `${endpoint}-from`)
-  t.is(port?.portGroups?.length, 2)
-  const { revision } = store
-  await listWith('web+db')
-  t.is(store.revision, revision)
-  t.deepEqual(
-    store.list('addressGroup').map(({ addresses }) => addresses),
-    [['10.1.0.2'], ['10.1.0.2']],
-  )
-})
-
-test('deleting an endpoint removes the objects created for its label', async (t) => {
-  for (const label of ['web', 'missing', 'web,missing', '***']) {
-    const { store, listWith, before } = await start(t)
-    await listWith(label)
-    await store.transact((draft) => deleteEndpoint(draft, endpoint))
-    t.deepEqual(contents(store), before, label)
+test("an image's list cannot open another network, whichever is joined first", async (t) => {
+  const world = await ContainerWorld.start(t, { networks: { red: {}, inner: {} } })
+  const imageLabels = { egress: 'internet' }
+  const red = { egress: 'none' }
+  for (const networks of [
+    { red, inner: {} },
+    { inner: {}, red },
+  ]) {
+    await t.throwsAsync(world.run('app', { imageLabels, networks }), { message: widens })
+    await world.remove('app')
   }
 })
 
-test('a missing group blocks traffic and is reported until it is created', async (t) => {
-  const { store, listWith, problems } = await start(t)
-  const alone = await listWith('missing')
-  t.is(alone?.securityGroups, undefined)
-  t.is(alone?.groupsLabel, 'missing')
-  t.is(store.get('port', endpoint)?.outboundChain, `${endpoint}-to`)
-  const jumps = store.list('rule').filter(({ action }) => action.kind === 'jump')
-  t.deepEqual(jumps, [])
-  t.deepEqual(await problems(), [
-    { code: 'security-group-missing', container: 'shop', group: 'missing' },
+test('a job ignores the labels of its image, and a container of its committed image does not', async (t) => {
+  const job = 'midonet-job-0123456789ab'
+  const world = await ContainerWorld.start(t, { networks: { red: {}, [job]: { egress: 'none' } } })
+  const imageLabels = { egress: 'any', observe: 'true', [groups]: 'web' }
+  const labels = { 'midonet.job': '0123456789ab' }
+  await world.run('job', { imageLabels, labels, networks: { [job]: {} } })
+  await world.run('copy', { imageLabels: labels, labels: { ingress: 'none' } })
+  await world.clock.advance(5_000)
+  t.deepEqual(
+    [world.filtersOf('job', job), world.filtersOf('copy')],
+    [{ egress: [] }, { ingress: [] }],
+  )
+  t.deepEqual(await world.codes(), [])
+})
+
+test('a container joins a missing group when the group is created', async (t) => {
+  const world = await ContainerWorld.start(t)
+  await world.run('app', { labels: { [groups]: 'web,cache' } })
+  await world.clock.advance(5_000)
+  t.deepEqual(await world.problems(), [
+    { code: 'security-group-missing', container: 'app', group: 'cache' },
   ])
-  await store.transact((draft) => draft.put('chain', { id: 'n', name: 'missing' }))
-  t.like(await listWith('missing'), { securityGroups: ['missing'] })
-  t.deepEqual(await problems(), [])
+  await world.store.transact((draft) => draft.put('chain', { id: 'n', name: 'cache' }))
+  await world.clock.advance(2_000)
+  t.deepEqual([world.filtersOf('app'), await world.codes()], [['web', 'cache'], []])
 })
 
-test('an invalid group name is reported and blocks traffic', async (t) => {
-  const { listWith, problems } = await start(t)
-  t.is((await listWith('***'))?.securityGroups, undefined)
-  t.like(await problems(), [{ code: 'label-invalid', container: 'shop' }])
+test('the origin of a label outlives the image and the agent, also if the container has not run', async (t) => {
+  const world = await ContainerWorld.start(t)
+  await world.create('own', { labels: { [groups]: 'web' } })
+  await world.create('guest', { imageLabels: { [groups]: 'web' } })
+  await world.clock.advance(2_000)
+  world.fake.images.clear()
+  await world.startAgent()
+  for (const name of ['own', 'guest']) await world.start(name)
+  t.deepEqual([world.filtersOf('own'), world.filtersOf('guest')], [['web'], 'closed'])
 })
 
-test('the endpoint option takes precedence over a label', async (t) => {
-  const { listWith, problems } = await start(t, ['db'])
-  const kept = await listWith('web')
-  t.deepEqual(kept?.securityGroups, ['db'])
-  t.is(kept?.groupsLabel, undefined)
-  t.deepEqual(await problems(), [])
+test("a label counts as the image's if that image is gone", async (t) => {
+  const world = await ContainerWorld.start(t, { networks: { red: {}, blue: { egress: 'none' } } })
+  await world.create('listed', { labels: { egress: 'db' } })
+  await world.create('wider', { labels: { egress: 'db' }, networks: { blue: {} } })
+  await world.create('member', { labels: { [groups]: 'web' } })
+  world.fake.images.clear()
+  for (const name of ['listed', 'member']) await world.start(name)
+  await t.throwsAsync(world.start('wider'), { message: widens })
+  await world.clock.advance(5_000)
+  t.deepEqual(
+    [world.filtersOf('listed'), world.filtersOf('member')],
+    [{ egress: ['db'] }, 'closed'],
+  )
+  t.deepEqual(await world.codes(), ['label-origin-unknown'])
 })
 
-test('a burst of events causes a single request', async (t) => {
-  const { fake, clock, list } = await start(t)
-  await list()
-  const before = fake.count('containers')
-  for (let events = 0; events < 1000; events++) fake.emit({ type: 'container' })
-  await clock.advance(10_000)
-  t.is(fake.count('containers'), before + 1)
-})
-
-test('an unknown label with the MidoNet prefix is reported', async (t) => {
-  const { fake, list, problems } = await start(t)
-  const label = 'org.midonet.security-group'
-  fake.containers = [
-    dockerContainer(container, 'shop', { endpoint, network, labels: { [label]: 'web' } }),
-  ]
-  await list()
-  t.deepEqual(await problems(), [{ code: 'label-unknown', container: 'shop', label }])
-})
-
-test('a label that the image sets assigns no group, also after Docker has dropped the image', async (t) => {
-  const { store, fake, listWith, restart, problems } = await start(t)
-  fake.images.set('image', { [key]: 'web' })
-  t.like(await listWith('web'), { securityGroups: undefined, groupsLabel: 'web' })
-  fake.images.clear()
-  await restart()
-  t.like(await listWith('web'), { securityGroups: undefined, groupsLabel: 'web' })
-  t.deepEqual(store.list('addressGroup'), [])
-  t.deepEqual(await problems(), [{ code: 'label-from-image', container: 'shop' }])
-})
-
-test("the user's label on a created container survives the image and the agent, and ends with the container", async (t) => {
-  const { fake, clock, list, listWith, restart, problems, originsFile } = await start(t)
-  const attributes = { [key]: 'web' }
-  await list()
-  fake.stopped = [dockerContainer(container, 'shop', { endpoint, network, labels: attributes })]
-  fake.emit({ type: 'container', action: 'create', id: container, attributes })
-  await clock.advance(100)
-  fake.images.clear()
-  fake.stopped = []
-  fake.descriptions.set(container, {})
-  await restart()
-  t.like(await listWith('web'), { securityGroups: ['web'] })
-  t.deepEqual(await problems(), [])
-  fake.containers = []
-  fake.descriptions.clear()
-  fake.emit({ type: 'container', action: 'destroy', id: container, attributes })
-  await clock.advance(100)
-  t.is(readFileSync(originsFile, 'utf8'), '')
-})
-
-for (const fault of ['missing', 'failing', 'hanging'] as const)
-  test(`a label assigns no group while its image is ${fault}`, async (t) => {
-    const { store, fake, clock, list, listWith, problems } = await start(t)
-    if (fault === 'missing') fake.images.clear()
-    else fake[fault].add('image image')
-    await listWith('web')
-    await clock.advance(5_000)
-    t.like(store.get('endpoint', endpoint), { securityGroups: undefined, groupsLabel: 'web' })
-    t.like(await problems(), [{ code: 'label-origin-unknown', isBlocked: true }])
-    fake.images.set('image', {})
-    fake.failing.clear()
-    fake.hanging.clear()
-    if (fault === 'missing') await list()
-    await clock.advance(5_000)
-    t.like(store.get('endpoint', endpoint), { securityGroups: ['web'] })
-    t.deepEqual(await problems(), [])
+for (const fault of ['failing', 'hanging'] as const)
+  test(`a labelled container is closed while the request for its image is ${fault}`, async (t) => {
+    const world = await ContainerWorld.start(t)
+    world.fake[fault].add('image image-app')
+    await world.run('app', { labels: { egress: 'db' } })
+    await world.clock.advance(20_000)
+    t.deepEqual([world.filtersOf('app'), await world.codes()], ['closed', ['label-origin-unknown']])
+    world.fake[fault].clear()
+    await world.clock.advance(5_000)
+    t.deepEqual([world.filtersOf('app'), await world.codes()], [{ egress: ['db'] }, []])
   })
 
-test('a hold lasts until Docker lists the container, and leaves nothing behind', async (t) => {
-  for (const label of [undefined, 'web', 'removed']) {
-    const { store, list, listWith, before } = await start(t)
-    await store.transact((draft) => hold(draft, endpoint))
-    await list()
-    t.true(isHeld(store, endpoint))
-    if (label !== 'removed') {
-      await listWith(label)
-      t.false(isHeld(store, endpoint))
-      t.is(store.get('port', endpoint)?.outboundChain, label && `${endpoint}-to`)
-    }
-    await store.transact((draft) => deleteEndpoint(draft, endpoint))
-    t.deepEqual(contents(store), before)
+test("a user's label without a MidoNet network is reported, and an image's is not", async (t) => {
+  const world = await ContainerWorld.start(t)
+  const bridged = (name: string, image: string) => ({
+    id: name,
+    name,
+    image,
+    labels: { 'org.midonet.egress': 'none' },
+    endpoints: [{ id: `of-${name}`, network: 'other', networkName: 'bridge', addresses: [] }],
+  })
+  world.fake.images.set('labelled', { 'org.midonet.egress': 'none' })
+  world.fake.containers = [bridged('own', 'image'), bridged('guest', 'labelled')]
+  world.fake.emit({ type: 'container', action: 'start', id: 'own' })
+  await world.clock.advance(2_000)
+  t.like(await world.problems(), [{ code: 'label-without-network', container: 'own' }])
+  t.is((await world.problems()).length, 1)
+})
+
+test('an old Compose gets a note for a project without a policy, and a problem for a lone dns line', async (t) => {
+  const world = await ContainerWorld.start(t)
+  const service = (project: string, name: string, more: Settings) =>
+    world.run(`${project}-${name}-1`, {
+      ...more,
+      labels: { ...composeLabels(project, name, { version: '2.26.1' }), ...more.labels },
+    })
+  await service('open', 'web', { lacksProxy: true })
+  await service('open', 'db', { lacksProxy: true })
+  await service('listed', 'web', { lacksProxy: true })
+  await service('listed', 'db', { labels: { egress: 'none' } })
+  await service('dropped', 'web', {})
+  await world.clock.advance(2_000)
+  t.like(await world.problems(), [{ code: 'compose-too-old', container: 'dropped-web-1' }])
+  t.regex(
+    world.containers.notes().join(),
+    /^Compose before 2.27.1 .* 1 project without a policy \(open\)/,
+  )
+})
+
+test('the usual mistakes in the key of a label are recognized', (t) => {
+  const mistakes = [
+    'org.midonet.egres',
+    'org.midonet.Egress',
+    'org.midonet.egress ',
+    'org.midonet.egress:db',
+  ]
+  for (const key of [...mistakes, 'org.midnet.egress', 'midonet.egress', 'ORG.MIDONET.EGRESS'])
+    t.is(meantLabel(key), 'org.midonet.egress', key)
+  for (const key of [
+    'org.midonet.egress',
+    'org.midonet.egress-rate',
+    'midonet.job',
+    'com.example.egress',
+  ])
+    t.is(meantLabel(key), undefined, key)
+})
+
+test('an entry is covered only by one that allows at least as much', (t) => {
+  const isCovered = (entry: string, bound: string) =>
+    findUncovered([entry], bound.split(' '), 'egress') === undefined
+  const covered = [
+    'db:80|db',
+    'db:80|db:1-80',
+    'db:53/udp|any/udp',
+    '@npm|any',
+    '@npm|@npm',
+    'a.example:443/tls|a.example:443',
+  ]
+  const wider = [
+    'db|db:80',
+    'db:80-81|db:80',
+    'db:80/udp|db:80',
+    'any|any:80',
+    '@npm|any/tcp',
+    'db|@npm',
+    'a.example:443|a.example:443/tls',
+    'a.b.example|*.b.example',
+  ]
+  for (const pair of [...covered, ...wider]) {
+    const [entry = '', bound = ''] = pair.split('|')
+    t.is(isCovered(entry, bound), covered.includes(pair), pair)
   }
-})
-
-test('a hold outlasts errors of Docker, is reported, and ends within a second of the recovery', async (t) => {
-  const { store, scope, fake, clock, labels } = await start(t)
-  await clock.advance(100)
-  fake.failing.add('withLabel').add('containers')
-  t.true(await labels.expectsLabel())
-  await store.transact((draft) => hold(draft, endpoint))
-  fake.containers = [dockerContainer(container, 'shop', { endpoint, network })]
-  await clock.advance(20_000)
-  t.true(isHeld(store, endpoint))
-  t.deepEqual(await codesOf(scope), ['docker-sync-failed', 'label-pending'])
-  fake.failing.clear()
-  await clock.advance(1_000)
-  t.deepEqual([isHeld(store, endpoint), await codesOf(scope)], [false, []])
-})
-
-test('an endpoint is held unless Docker denies the label, or the agent has never reached Docker', async (t) => {
-  const { fake, clock, labels, engine, scope, listWith } = await start(t)
-  fake.isInstalled = false
-  t.false(await labels.expectsLabel())
-  t.deepEqual(await codesOf(scope), ['label-unavailable'])
-  engine.mayExist = true
-  t.true(await labels.expectsLabel())
-  fake.isInstalled = true
-  t.false(await labels.expectsLabel())
-  await listWith('web')
-  t.true(await labels.expectsLabel())
-  fake.containers = []
-  fake.hanging.add('withLabel')
-  const late = labels.expectsLabel()
-  await clock.advance(limits.labelMs)
-  t.true(await late)
 })

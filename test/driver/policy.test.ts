@@ -81,7 +81,9 @@ test('only external entries are shared, and they end with their network', async 
   const blue = dockerId(2)
   await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
   await call('NetworkDriver.CreateNetwork', networkBody({ id: blue, subnet: '10.2.0.0/24' }))
-  const empty = contents(store)
+  // The name of a network stays until the network is deleted.
+  const objects = () => contents(store).filter((key) => !/^dockerName.0000000[12]/.test(key))
+  const empty = objects()
   const join = async (network: string, id: string, address: string, ingress: string) => {
     const options = { 'org.midonet.ingress': ingress }
     await call('NetworkDriver.CreateEndpoint', endpointBody(network, id, address, { options }))
@@ -89,7 +91,7 @@ test('only external entries are shared, and they end with their network', async 
   }
   const inForce = () => policyInForce(store, store.get('endpoint', first))?.ingress
   await join(red, first, '10.1.0.2/24', 'app:80')
-  const alone = contents(store)
+  const alone = objects()
   await join(blue, second, '10.2.0.2/24', 'any db 10.2.0.0/25 10.0.0.0/8 host any:80 internet:443')
   t.deepEqual(inForce(), ['app:80', '10.0.0.0/8', 'host', 'any:80', 'internet:443'])
   const chain = store.get('port', first)?.outboundChain
@@ -98,9 +100,9 @@ test('only external entries are shared, and they end with their network', async 
     .flatMap((rule) => (rule.chain === chain && originOfRule(store, rule.id)?.entry) || [])
   t.deepEqual([...new Set(entries)].sort(), inForce()?.toSorted())
   await call('NetworkDriver.DeleteEndpoint', refBody(blue, second))
-  t.deepEqual(contents(store), alone)
+  t.deepEqual(objects(), alone)
   await call('NetworkDriver.DeleteEndpoint', refBody(red, first))
-  t.deepEqual(contents(store), empty)
+  t.deepEqual(objects(), empty)
 })
 
 test('every entry that cannot match is found', async (t) => {

@@ -71,7 +71,9 @@ test('a container without an endpoint is reported, unless Docker is starting or 
 })
 
 test('an option that was given as a label is a problem', async (t) => {
-  const { problems } = await start(t, [{ ...alive, labels: ['org.midonet.router'] }])
+  const { problems } = await start(t, [
+    { ...alive, labels: { 'org.midonet.router': 'edge', team: 'web' } },
+  ])
   t.regex(await problems(), /label org\.midonet\.router has no effect; .* with -o or driver_opts/)
 })
 

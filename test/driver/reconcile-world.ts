@@ -38,9 +38,11 @@ export function reconcilerOn(
   const scope = scopeOf(t, { clock })
   const deletionGuard = new DeletionGuard(() => clock.now())
   const known = new KnownEngine(scope, path)
+  const docker = fake.mirror(scope, context)
   const reconciler = new Reconciler(scope, {
     state: { ...context, report: (what) => scope.health.recordRepair(what) },
-    docker: fake.mirror(scope, context),
+    docker,
+    containers: fake.records(scope, docker, context, directoryOf(t)),
     linkEvents: new Emitter(),
     driver: 'midonet',
     deletionGuard,

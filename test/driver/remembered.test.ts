@@ -1,12 +1,12 @@
 /** Which endpoint options are remembered, restored and replaced. */
+import { execFileSync } from 'node:child_process'
+import { appendFileSync, existsSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import test from 'ava'
-import { OptionMemory } from '../../driver/remembered/memory.ts'
-import { closing, lostOptions } from '../../driver/remembered/options.ts'
-import { directoryOf, scopeOf } from '../runtime/scope.ts'
-
-const named = (options: Record<string, string>) =>
-  Object.fromEntries(Object.entries(options).map(([key, value]) => [`org.midonet.${key}`, value]))
+import { lostOptions } from '../../driver/container/remembered.ts'
+import { fixtureOf } from '../compat/releases.ts'
+import { dockerId } from './agent.ts'
+import { ContainerWorld, composeLabels, named } from './container-world.ts'
 
 test('an option is lost unless the endpoint sets it or its alternative', (t) => {
   const lists = named({ ingress: 'none', egress: 'db', 'egress-rate': '1mbit' })
@@ -22,43 +22,134 @@ test('an option is lost unless the endpoint sets it or its alternative', (t) => 
   t.deepEqual(lostOptions(named({ 'security-groups': 'web' }), named({ ingress: 'any' })), {})
 })
 
-test('an unidentified endpoint is closed only in the directions that it may have lost', (t) => {
-  t.deepEqual(closing({}, [named({ egress: 'db' })]), named({ egress: 'none', observe: 'false' }))
+for (const hasFiles of [true, false]) {
+  const variant = `${hasFiles ? 'with' : 'without'} Docker's directory`
+
+  test(`a list is restored, also by the next agent, until the container is deleted, ${variant}`, async (t) => {
+    const world = await ContainerWorld.start(t, { hasFiles })
+    await world.run('web', { labels: { egress: 'any' }, networks: { red: { egress: 'db' } } })
+    await world.clock.advance(2_000)
+    await world.stop('web', { red: {} })
+    await world.startAgent()
+    await world.start('web')
+    t.deepEqual(world.filtersOf('web'), { egress: ['db'] }, 'it takes precedence over the label')
+    await world.clock.advance(2_000)
+    t.deepEqual(world.repairs, [
+      'container web joined red without org.midonet.egress, so its earlier values were restored',
+    ])
+    await world.remove('web')
+    await world.startAgent()
+    t.deepEqual(world.containers.records.stored, [])
+  })
+
+  test(`the copy of a service gets the options of its Compose file, and no other container does, ${variant}`, async (t) => {
+    const world = await ContainerWorld.start(t, { hasFiles })
+    const run = async (name: string, hash: string, red = {}, aliases = ['web']) => {
+      const labels = composeLabels('shop', 'web', { 'config-hash': hash })
+      await world.run(name, { labels, aliases, networks: { red } })
+      const filters = world.filtersOf(name)
+      await world.clock.advance(2_000)
+      await world.remove(name)
+      return filters
+    }
+    await run('shop-web-1', 'a', { egress: 'db' })
+    t.deepEqual(await run('shop-web-1', 'a'), { egress: ['db'] })
+    t.is(await run('shop-web-1', 'b'), undefined)
+    t.is(await run('impostor', 'a'), undefined)
+    await run('shop-api-1', 'c', { egress: 'db' }, [])
+    t.is(await run('shop-api-1', 'c'), undefined, 'the user has connected the earlier container')
+  })
+}
+
+test('a container whose options cannot be restored does not start, or stays closed at boot', async (t) => {
+  const world = await ContainerWorld.start(t, { hasFiles: false })
+  await world.run('app', { networks: { red: { 'security-groups': 'web' } } })
+  await world.clock.advance(2_000)
+  await world.stop('app', { red: {} })
+  await world.store.transact((draft) => draft.delete('chain', 'web'))
+  await t.throwsAsync(world.start('app'), { message: /cannot be restored \(security group web/ })
+  await world.reboot()
+  await world.start('app')
+  await world.respond()
+  t.deepEqual([world.filtersOf('app'), await world.codes()], ['closed', ['options-lost']])
+  await world.store.transact((draft) => draft.put('chain', { id: 'web', name: 'web' }))
+  await world.clock.advance(2_000)
+  t.deepEqual([world.filtersOf('app'), await world.codes()], [['web'], []])
+})
+
+test('a container without a list stays closed on a network that requires one', async (t) => {
+  const networks = { red: { 'require-policy': 'true' } }
+  const world = await ContainerWorld.start(t, { hasFiles: false, networks })
+  world.fake.unreachable = true
+  await world.run('plain')
+  world.fake.unreachable = false
+  await world.respond()
+  t.deepEqual([world.filtersOf('plain'), await world.codes()], ['closed', ['label-invalid']])
+})
+
+test('the files of version 0.2.0 are migrated whole, and then removed', async (t) => {
+  const earlier = ['container-options', 'docker-release', 'label-origins']
+  const line = (value: object) => `${JSON.stringify(value)}\n`
+  const declared = { hash: 'a', names: ['shop-web-1'], options: named({ egress: 'db' }) }
+  const deleted = { container: 'gone', network: 'red', options: declared.options, declared }
+  const prepare = (stateDir: string) => {
+    const archive = fixtureOf('5b55d543', 'state.tar.gz')
+    execFileSync('tar', [
+      '-xzf',
+      archive,
+      '-C',
+      stateDir,
+      './container-options',
+      './docker-release',
+    ])
+    appendFileSync(join(stateDir, 'container-options'), line({ ...deleted, deletedMs: Date.now() }))
+    writeFileSync(join(stateDir, 'label-origins'), line({ container: 'own', origin: 'user' }))
+  }
+  const world = await ContainerWorld.start(t, { prepare, isUpgraded: true, isSilent: true })
   t.deepEqual(
-    closing({}, [named({ 'security-groups': 'web' })]),
-    named({ ingress: 'none', egress: 'none', observe: 'false' }),
+    earlier.filter((name) => existsSync(join(world.root, name))),
+    [],
   )
-  t.deepEqual(closing({}, [named({ 'egress-rate': '1mbit' })]), {})
+  await world.startAgent()
+  const { records } = world.containers
+  t.is(records.release?.version, '20.10.24+dfsg1')
+  t.is(records.originOf('own', 'org.midonet.security-groups'), 'user')
+  t.deepEqual(
+    records.stored.flatMap(({ remembered }) =>
+      remembered.map(({ options }) => Object.values(options).join()),
+    ),
+    [
+      'app:80,none',
+      'db:80 api.example.com:443 *.example.org:443 10.9.0.0/24:53/udp host:25',
+      '@npm db:80 git.example.com:443/tls',
+      '10mbit',
+      'web',
+    ],
+  )
+  await world.respond()
+  await world.run('shop-web-1', { labels: composeLabels('shop', 'web', { 'config-hash': 'a' }) })
+  t.deepEqual(world.filtersOf('shop-web-1'), { egress: ['db'] })
 })
 
-test('the next agent remembers a list until the container is deleted', (t) => {
-  const file = join(directoryOf(t), 'options')
-  const memory = new OptionMemory(scopeOf(t), file)
-  for (const options of [named({ egress: 'db' }), {}]) {
-    const networks = [{ id: '', name: 'shop', endpoint: '', names: [], options }]
-    memory.record({ id: 'c', name: 'web', hostsPath: undefined, networks })
-  }
-  memory.save()
-  t.deepEqual(new OptionMemory(scopeOf(t), file).get('c', 'shop'), named({ egress: 'db' }))
-  memory.forget('c')
-  memory.save()
-  t.deepEqual(new OptionMemory(scopeOf(t), file).list(), [])
-})
-
-test('the copy of a service gets the options of its Compose file, and no other container does', (t) => {
-  const memory = new OptionMemory(scopeOf(t), join(directoryOf(t), 'options'))
-  const record = (id: string, name: string, hash: string, options = {}, names = ['web']) => {
-    const networks = [{ id: '', name: 'shop', endpoint: '', names, options }]
-    memory.record({ id, name, hostsPath: undefined, networks, compose: { service: 'web', hash } })
-    return memory.get(id, 'shop')
-  }
-  record('original', 'shop-web-1', 'a', named({ egress: 'db' }))
-  record('original', 'shop-web-1-old', 'a', named({ ingress: 'none' }), [])
-  memory.forget('original')
-  t.deepEqual(memory.list(), [])
-  t.deepEqual(record('copy', 'shop-web-1', 'a'), named({ egress: 'db' }))
-  t.deepEqual(record('edited', 'shop-web-1', 'b'), {})
-  t.deepEqual(record('impostor', 'job', 'a'), {})
-  record('connected', 'shop-api-1', 'c', named({ egress: 'db' }), [])
-  t.deepEqual(record('recreated', 'shop-api-1', 'c'), {})
+test('an endpoint that version 0.2.0 has closed is opened when Docker lists its container', async (t) => {
+  const world = await ContainerWorld.start(t)
+  await world.run('plain')
+  const endpoint = world.endpointOf('plain')
+  if (endpoint === undefined) return t.fail()
+  world.fake.hang()
+  await world.store.transact((draft) =>
+    draft.put('endpoint', { ...endpoint, policy: { egress: [] } }),
+  )
+  const lines = [
+    { endpoint: endpoint.id, options: {} },
+    { endpoint: dockerId(99), options: {} },
+  ]
+  writeFileSync(
+    join(world.root, 'container-options'),
+    lines.map((line) => JSON.stringify(line)).join('\n'),
+  )
+  await world.startAgent()
+  t.is(world.filtersOf('plain'), 'closed')
+  await world.respond()
+  t.deepEqual([world.filtersOf('plain'), await world.codes()], [undefined, []])
 })

@@ -1,9 +1,9 @@
 /** The incremental placement of connections, compared with a complete computation. */
 import test from 'ava'
 import { createEndpoint, deleteEndpoint } from '../../driver/model/endpoint/endpoint.ts'
+import { refilter } from '../../driver/model/endpoint/refilter.ts'
 import { createNetwork } from '../../driver/model/network/network.ts'
 import { readNetworkOptions } from '../../driver/model/options/options.ts'
-import { labelGroups } from '../../driver/model/policy/security-group.ts'
 import { type Placement, PlacementTable } from '../../forwarder/offload/placement.ts'
 import { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
@@ -45,7 +45,14 @@ test('the placement equals a complete computation after each change', async (t) 
   const action = { kind: 'reverseSnat', verdict: 'accept' } as const
   const label = (draft: Draft) => {
     const endpoint = draft.get('endpoint', dockerId(2))
-    if (endpoint !== undefined) labelGroups(draft, endpoint, { text: 'web', names: ['web'] })
+    const filters = {
+      policy: {},
+      rates: {},
+      securityGroups: ['web'],
+      groupsLabel: 'web',
+      defaultEgress: undefined,
+    }
+    if (endpoint !== undefined) refilter(draft, endpoint, filters, () => [])
   }
   const steps: readonly (readonly [tracked: number, (draft: Draft) => unknown])[] = [
     [1, start(1, 'web')],

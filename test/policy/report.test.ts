@@ -1,4 +1,5 @@
 /** The report of a run, from the forwarder's reports to its files and its text. */
+
 import { readdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
@@ -22,6 +23,7 @@ import { endedMax } from '../../policy/report/runs.ts'
 import { Emitter } from '../../runtime/emitter.ts'
 import { Scope } from '../../runtime/scope.ts'
 import { parseList } from '../../topology/policy/list.ts'
+import { selectorOf } from '../driver/selector.ts'
 import { directoryOf, scopeOf } from '../runtime/scope.ts'
 import { VirtualClock } from '../runtime/virtual-clock.ts'
 import { storeWithNetwork } from './store.ts'
@@ -63,16 +65,20 @@ async function hostOf(t: ExecutionContext) {
       ...sources,
       store,
       recent,
+      selector: selectorOf(store),
       folder,
       hostId: 'h1',
       hostAddresses: () => [],
       deniedLookups: monitor.unabridged,
       read: async (endpoints) => monitor.flush(endpoints),
       nameOf,
-      containerOf: (endpoint) => `f00d${nameOf(endpoint)}`,
+      containerOf: (endpoint) => ({ id: `f00d${nameOf(endpoint)}`, service: undefined }),
       nameUpdates: new Emitter(),
     })
-    return { scope, report: (name: string) => recorder.report(findRun(recorder.runs, name)) }
+    return {
+      scope,
+      report: (name: string) => recorder.report(findRun(recorder.runs, selectorOf(store), name)),
+    }
   }
   let count = 0
   const join = (id: string, sandbox = id) =>

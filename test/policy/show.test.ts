@@ -1,7 +1,9 @@
 /** The listing of policies for networks that the store does not have. */
+
 import test from 'ava'
 import { listPolicies } from '../../policy/show.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
+import { selectorOf } from '../driver/selector.ts'
 
 test('a MidoNet network that the store lacks is not attributed to another driver', async (t) => {
   const reader = await openMemoryStore()
@@ -20,6 +22,7 @@ test('a MidoNet network that the store lacks is not attributed to another driver
       reader,
       hostId: 'h',
       names: new Map(),
+      selector: selectorOf(reader),
       lookups: { resolvedBy: () => [] },
       hostAddresses: () => [],
       containers: () => [container],

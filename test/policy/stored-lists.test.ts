@@ -3,8 +3,6 @@ import test, { type ExecutionContext } from 'ava'
 import type { ListOperation } from '../../api/stored-lists.ts'
 import { handleCni } from '../../driver/cni/cni.ts'
 import { deleteEndpoint, type EndpointPlan } from '../../driver/model/endpoint/endpoint.ts'
-import { refilter } from '../../driver/model/endpoint/refilter.ts'
-import { hold, liftHold } from '../../driver/model/policy/label-hold.ts'
 import { followStoredLists } from '../../driver/reconcile/stored-lists.ts'
 import { findMergeConflicts, mergeTopology } from '../../driver/recovery/merge.ts'
 import { writeBackSteps } from '../../driver/recovery/write-back.ts'
@@ -202,24 +200,6 @@ test('a write-back adds the lists that the restored cluster lacks, and applies t
   }))
     await restored.store.transact(run)
   t.deepEqual(restored.policyOf('app'), { egress: ['web', 'cache'] })
-})
-
-test('the default stays during a label hold, and a running container keeps its default', async (t) => {
-  const { store, run, policyOf } = await start(t)
-  await run('open', {})
-  await run('app', { defaultEgress: ['db'] })
-  const before = contents(store)
-  await store.transact((draft) => hold(draft, idOf('app')))
-  t.deepEqual(policyOf('app'), { ingress: [], egress: ['db'] })
-  await store.transact((draft) => liftHold(draft, idOf('app')))
-  t.deepEqual(contents(store), before)
-  const options = { policy: { ingress: ['web'] }, securityGroups: [], rates: {} }
-  await store.transact((draft) => {
-    const more = { defaultEgress: ['other'], hostAddresses: () => [], isLabelled: false }
-    for (const one of draft.list('endpoint')) refilter(draft, one, { ...options, ...more })
-  })
-  t.deepEqual(policyOf('open'), { ingress: ['web'] })
-  t.deepEqual(policyOf('app'), { ingress: ['web'], egress: ['db'] })
 })
 
 test('a CNI attachment gets stored lists and the default, with the DNS proxy', async (t) => {

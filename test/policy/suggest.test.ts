@@ -14,6 +14,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import { formatPolicies, formatSuggestion } from '../../cli/midonet/policy-view.ts'
+import { listedServiceOf } from '../../driver/container/name-patterns.ts'
 import { ensurePeerGroup } from '../../driver/model/policy/peers.ts'
 import { poolId, vipId } from '../../driver/model/swarm/service-ids.ts'
 import type { Tuple } from '../../forwarder/observe/one-way.ts'
@@ -26,7 +27,6 @@ import { policyHandlers } from '../../policy/handlers.ts'
 import { isListableName, limits } from '../../policy/observe/observation.ts'
 import { Observations, observationsMax } from '../../policy/observe/observations.ts'
 import { Observer, limits as observerLimits } from '../../policy/observe/observer.ts'
-import { serviceOf } from '../../policy/observe/service-name.ts'
 import { RecentContainers } from '../../policy/recent.ts'
 import { Emitter } from '../../runtime/emitter.ts'
 import { Scope } from '../../runtime/scope.ts'
@@ -35,6 +35,7 @@ import type { Endpoint } from '../../topology/model.ts'
 import { parseList } from '../../topology/policy/list.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Draft } from '../../topology/store/store.ts'
+import { selectorOf } from '../driver/selector.ts'
 import fc from '../fast-check.ts'
 import { codesOf, scopeOf } from '../runtime/scope.ts'
 
@@ -42,21 +43,21 @@ const shortId = '0123456789ab'
 const task = 'x'.repeat(25)
 
 for (const [network, names, expected] of [
-  ['shop_default', `shop-app-2 web app ${shortId}`, { name: 'app', networkKey: 'default' }],
-  ['my_shop_db_net', `my_shop_a-1_1 ${shortId} a-1`, { name: 'a-1', networkKey: 'db_net' }],
-  ['shared', `shop-app-1 web app ${shortId}`, { name: 'app' }],
+  ['shop_default', `shop-app-2 web app ${shortId}`, { name: 'app', project: 'shop' }],
+  ['my_shop_db_net', `my_shop_a-1_1 ${shortId} a-1`, { name: 'a-1', project: 'my_shop' }],
+  ['shared', `shop-app-1 web app ${shortId}`, { name: 'app', project: 'shop' }],
   ['shop_default', `fixed app ${shortId}`, { name: 'app' }],
-  ['shop_default', `shop_app.1.${task} app shop_app`, { name: 'app', networkKey: 'default' }],
+  ['shop_default', `shop_app.1.${task} app shop_app`, { name: 'app', project: 'shop' }],
   ['net', `box ${shortId} hostname`, { name: 'box' }],
   ['shop_default', `shop-app-1 ${shortId}`, { name: 'shop-app-1' }],
   [
     'shop_default',
     `shop-job-run-${shortId} ${shortId}`,
-    { name: 'job', networkKey: 'default', lacksAlias: true },
+    { name: 'job', project: 'shop', lacksAlias: true },
   ],
 ] as const)
   test(`the service of ${names} on ${network}`, (t) => {
-    t.deepEqual(serviceOf(names.split(' '), network), expected)
+    t.deepEqual(listedServiceOf(names.split(' '), network, undefined), expected)
   })
 
 function temporaryFolder(t: ExecutionContext): string {
@@ -139,6 +140,8 @@ async function hostOf(t: ExecutionContext) {
       ...parts,
       store,
       recent,
+      selector: selectorOf(store, names),
+      findProject: async () => undefined,
       readTraffic,
       leaksQueries: () => state.leaksQueries,
       now,
@@ -151,6 +154,7 @@ async function hostOf(t: ExecutionContext) {
       reader: store,
       observer,
       names,
+      selector: selectorOf(store, names),
       refreshNames: async () => {},
       containers: () => [],
       isOwnNetwork: () => false,

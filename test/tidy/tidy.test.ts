@@ -22,8 +22,7 @@ const driverParts = [
   'driver/cni',
   'driver/reconcile',
   'driver/recovery',
-  'driver/labels',
-  'driver/remembered',
+  'driver/container',
 ] as const
 const gatewayBase = [...basics, 'datapath/link.ts', 'gateway/error.ts'] as const
 const gatewayHost = [...gatewayBase, 'gateway/uplink', 'gateway/host'] as const
@@ -104,13 +103,15 @@ const layers: readonly (readonly [folder: string, ...below: readonly string[]])[
   ['driver/neutron/objects', ...basics, 'api'],
   ['driver/model', ...driverBase, 'driver/engine/docker-swarm.ts', 'driver/neutron/objects'],
   ['driver/engine', ...driverModel, 'driver/engine/docker-events.ts'],
-  ['driver/plugin', ...driverModel],
-  ['driver/dns', ...driverModel, 'driver/engine'],
+  ['driver/container', ...driverModel, 'driver/engine', 'driver/engine/docker-events.ts', 'api'],
+  ['driver/dns', ...driverModel, 'driver/engine', 'driver/container'],
+  ['driver/plugin', ...driverModel, 'driver/container', 'driver/dns'],
   [
     'driver/swarm',
     ...driverModel,
     'driver/engine',
     'driver/engine/docker-events.ts',
+    'driver/container',
     'driver/plugin',
   ],
   ['driver/cni', ...driverModel, 'driver/plugin'],
@@ -119,11 +120,10 @@ const layers: readonly (readonly [folder: string, ...below: readonly string[]])[
     ...driverModel,
     'driver/engine',
     'driver/engine/docker-events.ts',
+    'driver/container',
     'driver/plugin',
     'driver/cni',
   ],
-  ['driver/labels', ...driverModel, 'driver/engine', 'driver/engine/docker-events.ts'],
-  ['driver/remembered', ...driverModel, 'driver/engine', 'driver/engine/docker-events.ts'],
   ['driver/recovery', ...driverModel, 'api'],
   ['driver/neutron', ...driverModel, 'driver/neutron/objects', 'api'],
   [
@@ -148,7 +148,6 @@ const layers: readonly (readonly [folder: string, ...below: readonly string[]])[
     'api/console-view.ts',
     'api/inspect-view.ts',
     'api/inspect-text.ts',
-    'text/compose-name.ts',
     'topology/group-by.ts',
   ],
   ['agent', ...core],
@@ -197,6 +196,7 @@ const packages: Record<string, readonly string[]> = {
     'api/operation.ts',
     'api/request.ts',
     'driver/request.ts',
+    'driver/container/',
     'driver/cni/request.ts',
     'driver/neutron/objects/resource.ts',
     'agent/settings.ts',
@@ -379,6 +379,12 @@ const banned: readonly (readonly [RegExp, string, (path: string) => boolean])[] 
     /\bwriteAtomic\(/,
     'a file whose failures are not reported: use StateFile or StateFolder',
     (path) => /^(diagnostics|driver|policy)\//.test(path),
+  ],
+  [
+    /com\.docker\.compose|config\.v2\.json|hostconfig\.json|local-kv|\.rootDir\b|\/var\/lib\/docker/,
+    "a second reader of Docker's directory or of Compose's labels: use the container's record",
+    // `midonet run` only refuses to mount the directory.
+    (path) => !path.startsWith('driver/container/') && path !== 'cli/midonet/run/mounts.ts',
   ],
   [
     /\.subscribe\(/,

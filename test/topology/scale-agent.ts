@@ -4,8 +4,8 @@
  */
 
 import { LearnedStateWriter } from '../../agent/worker/learned-state.ts'
-import type { DriverContext } from '../../driver/context.ts'
 import { writeNames } from '../../driver/dns/registry.ts'
+import type { CallContext } from '../../driver/plugin/call.ts'
 import { ipamCalls } from '../../driver/plugin/ipam-driver.ts'
 import { networkCalls } from '../../driver/plugin/network-driver.ts'
 import { affectedRouters } from '../../gateway/uplink/affected.ts'
@@ -19,7 +19,7 @@ const calls = { ...networkCalls, ...ipamCalls }
 
 /** The writers of one host. */
 export class ModelAgent {
-  readonly context: DriverContext
+  readonly context: CallContext
   readonly #scope = new Scope()
   readonly #writer: LearnedStateWriter
   #planned: Promise<void> = Promise.resolve()
@@ -44,13 +44,15 @@ export class ModelAgent {
   /** Publishes the name of a container, as the agent does when Docker lists it. */
   name({ id, network }: PlayedContainer): Promise<void> {
     const name = `c-${id.slice(0, 12)}`
-    const networks = [{ id: network.id, name: network.prefix, endpoint: id, names: [name] }]
+    const networks = [
+      { id: network.id, name: network.prefix, endpoint: id, names: [name], options: {} },
+    ]
     const endpoints = [{ id, network: network.id, networkName: network.prefix, addresses: [] }]
     const names = new Map([[network.id, network.prefix]])
     return writeNames(
       this.context,
       names,
-      [{ id, name, hostsPath: undefined, networks }],
+      [{ networks, service: undefined }],
       [{ id, name, labels: {}, image: '', endpoints }],
     )
   }

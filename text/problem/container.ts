@@ -1,9 +1,8 @@
 /** Problems that a comparison of Docker's networks and containers with the store and the kernel reveals. */
 import type { Catalog, Failure } from './catalog.ts'
+import { useDriver } from './docker.ts'
 
 const recreate = 'create it again, for example with: docker compose up -d --force-recreate'
-
-const useDriver = 'create the network with -d midonet (in Compose, with "driver: midonet")'
 
 interface Container {
   readonly container: string
@@ -24,6 +23,15 @@ const cutOff = ({ container, network }: Attachment, cause: string) =>
 
 function count(all: readonly unknown[], noun: string): string {
   return `${all.length} ${noun}${all.length === 1 ? '' : 's'}`
+}
+
+/** Returns the note about the projects that an old Compose has created without any policy. */
+export function describeOldCompose(projects: readonly string[], required: string): string {
+  const names = `${projects.slice(0, 5).join(', ')}${projects.length > 5 ? ', …' : ''}`
+  return (
+    `Compose before ${required} ignores a service's driver_opts, and has created ${count(projects, 'project')} ` +
+    `without a policy (${names}); write any lists as labels`
+  )
 }
 
 /** The catalog of container problems. */
@@ -74,18 +82,28 @@ export const containerProblems = {
           ? "publish the service's ports with mode=host"
           : `run: docker network disconnect ${p.network} ${p.container}`)
       : `container ${p.container} can bypass its egress list on ${p.listNetwork}, because it has none on ` +
-        `${p.network}; set org.midonet.egress there too, to a list or to any`,
+        `${p.network}; use the label org.midonet.egress, which applies on all networks, or set the option there too`,
   'policy-entry-unused': (p: Attachment & Failure & { direction: string; entry: string }) =>
     `container ${p.container}: the ${p.direction} entry "${p.entry}" on network ${p.network} ` +
     `cannot match, because ${p.reason}`,
+  'policy-entry-ambiguous': (
+    p: Attachment & {
+      direction: string
+      entry: string
+      projects: readonly string[]
+      instead: string
+    },
+  ) =>
+    `container ${p.container}: the ${p.direction} entry "${p.entry}" on network ${p.network} matches containers ` +
+    `of the projects ${p.projects.join(', ')}; write a name that only one of them has, such as ${p.instead}`,
   'network-options-ignored': (p: { network: string; options: readonly string[] }) =>
     `network ${p.network}: ${p.options.join(', ')} has no effect, because it has another driver; ${useDriver}`,
   'options-ignored': (p: Attachment & { options: readonly string[] }) =>
     `container ${p.container}: ${p.options.join(', ')} has no effect, ` +
     `because network ${p.network} has another driver; ${useDriver}`,
   'compose-too-old': (p: { container: string; required: string }) =>
-    `container ${p.container} has no policy, and its Compose ignores a service's driver_opts; ` +
-    `recreate it with Compose ${p.required} or later, or remove its dns line if it needs no policy`,
+    `container ${p.container} has no policy, and Compose before ${p.required} ignores a service's driver_opts; ` +
+    'write its lists as labels, or remove its dns line if it needs no policy',
   'options-lost': (p: Attachment & Failure) =>
     `container ${p.container} has lost its options on network ${p.network}, ` +
     `and they cannot be restored (${p.reason}); ${recreate}`,

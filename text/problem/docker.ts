@@ -9,7 +9,17 @@ interface Network {
   readonly network: string
 }
 
+interface Label extends Container {
+  readonly label: string
+}
+
 const groupsLabel = 'org.midonet.security-groups'
+
+const ownLabel =
+  "set the label on the container with a text other than the image's, or use the driver option"
+
+/** The remedy for a container or network that has another driver. */
+export const useDriver = 'create the network with -d midonet (in Compose, with "driver: midonet")'
 
 /** Why security groups do not protect a network that uses Docker's gateway, and the remedy. */
 export const groupsBypassed =
@@ -49,23 +59,35 @@ export const dockerProblems = {
     `container ${p.container}: its port is down, so it has no connectivity; ` +
     enable('port', p.container),
 
-  'label-unknown': (p: Container & { label: string }) =>
-    `container ${p.container}: label ${p.label} has no effect, because the only supported label is ` +
-    `${groupsLabel}; set options in driver_opts under the service's network, or with driver-opt`,
+  'label-unknown': (p: Label & { meant?: string }) =>
+    `container ${p.container}: label ${p.label} has no effect; ` +
+    (p.meant === undefined
+      ? 'the labels are org.midonet.ingress, egress, observe and security-groups, and other settings are driver options'
+      : `did you mean ${p.meant}?`),
   'label-invalid': (p: Container & Failure) =>
-    `container ${p.container}: all traffic is blocked because of an invalid label: ${p.reason}`,
-  'label-from-image': (p: Container) =>
-    `container ${p.container}: all traffic is blocked because its image sets the label ${groupsLabel}, ` +
-    'which only the user may set; use the driver option instead',
-  'label-origin-unknown': (p: Container & Failure & { isBlocked: boolean }) =>
-    `container ${p.container}: all traffic ${p.isBlocked ? 'is blocked' : 'will be blocked after its next start'} ` +
-    `because the label ${groupsLabel} may come from its image (${p.reason}); create the container again, ` +
-    'or use the driver option instead',
+    `container ${p.container}: all traffic is blocked, because its filters cannot be applied: ${p.reason}`,
+  'label-not-applied': (p: Container & Failure) =>
+    `container ${p.container} runs without the policy in its labels: ${p.reason}`,
+  'label-from-image': (p: Label) =>
+    `container ${p.container}: ${p.label === groupsLabel ? 'all traffic is blocked' : 'a label is ignored'} because ` +
+    `its image sets ${p.label}, which only the user may set; ${ownLabel}`,
+  'label-origin-unknown': (p: Label & Failure & { isBlocked: boolean }) =>
+    `container ${p.container}: ${p.isBlocked ? 'all traffic is blocked' : 'its filters cannot be verified'} ` +
+    `because the label ${p.label} may come from its image (${p.reason}); ` +
+    'check that `docker image inspect` works for that image, or create the container again',
+  'label-without-network': (p: Label & { sharesNamespace: boolean }) =>
+    `container ${p.container}: label ${p.label} has no effect, because the container ` +
+    (p.sharesNamespace
+      ? 'uses the network of another container; move the label to that container'
+      : `is not on a MidoNet network; ${useDriver}`),
+  'service-label-ignored': (p: { service: string; label: string }) =>
+    `service ${p.service}: label ${p.label} has no effect, because it does not reach the service's containers; ` +
+    'move it from deploy.labels to labels, or set it with --container-label',
   'label-unavailable': ({ reason }: Failure) =>
-    `the label ${groupsLabel} cannot be read from Docker (${reason}); use the driver option instead`,
+    `the labels of containers cannot be read from Docker, so they have no effect (${reason}); ` +
+    'check MIDONET_DOCKER_SOCKET',
   'label-pending': ({ endpoint }: { endpoint: string }) =>
-    `endpoint ${endpoint} accepts no inbound connections until Docker lists its container and labels; ` +
-    'check that `docker ps` works',
+    `endpoint ${endpoint} is closed until Docker reports its container and labels; check that \`docker ps\` works`,
   'security-group-missing': (p: Container & { group: string }) =>
     `container ${p.container}: security group ${p.group} in the label ${groupsLabel} does not exist, ` +
     `so it allows no traffic; create it with: midonet cli -e 'chain create name ${p.group}'`,

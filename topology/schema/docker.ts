@@ -189,6 +189,8 @@ export const dockerNameSchema = z.strictObject({
   names: z.array(hostNameSchema).min(1).max(32),
   /** The names of this CNI attachment are only for policies, so the agent serves no DNS for them. */
   withoutDns: z.literal(true).optional(),
+  /** The container's service of Compose or Swarm, for the commands of other hosts. Lists do not read it. */
+  service: z.strictObject({ name: hostNameSchema, project: hostNameSchema.optional() }).optional(),
 })
 
 const egressModeSchema = z.enum(['routed', 'nat'])

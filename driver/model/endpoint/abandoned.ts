@@ -17,12 +17,12 @@ import { linkOf } from './link-names.ts'
 /** Deletes the Docker endpoints of this host that have no container, with their addresses and published ports. */
 export async function clearAbandonedEndpoints(context: DriverContext): Promise<void> {
   const { store, links, host, recent } = context
-  if (!context.containers.isDockerStarting()) return
+  if (!context.isDockerStarting()) return
   const abandoned = referrers(store, 'endpoint', 'host', host).filter(
     (one) =>
       one.cni === undefined &&
       !recent.has(one.id) &&
-      (links.find(linkOf(store, one)) === undefined || context.containers.hasRemovedSandbox(one)),
+      (links.find(linkOf(store, one)) === undefined || context.hasRemovedSandbox(one)),
   )
   if (abandoned.length === 0) return
   for (const link of abandoned.map((one) => linkOf(store, one)))
@@ -47,13 +47,11 @@ export async function clearAbandonedEndpoints(context: DriverContext): Promise<v
  */
 export function clearAbandonedAddress(
   draft: Draft,
-  { host, recent, containers }: DriverContext,
+  { host, recent, isDockerStarting }: DriverContext,
   pool: string,
   text: string,
 ): void {
-  const found = containers.isDockerStarting()
-    ? draft.get('address', addressId(pool, text))
-    : undefined
+  const found = isDockerStarting() ? draft.get('address', addressId(pool, text)) : undefined
   if (found?.host !== host || found.gateway || recent.has(found.id)) return
   // The containers of another driver's network have no endpoints in the store.
   const networks = networksOverlapping(draft, hostCidr(found.address)).filter(

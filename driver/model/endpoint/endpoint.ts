@@ -26,8 +26,8 @@ import {
   type PolicySources,
   resolvePolicy,
 } from '../policy/effective.ts'
+import { releaseHoldChains } from '../policy/hold.ts'
 import type { HostAddresses } from '../policy/host-peers.ts'
-import { liftHold } from '../policy/label-hold.ts'
 import { leavePeerGroups } from '../policy/peers.ts'
 import { putPolicy, releasePolicy, renewLists } from '../policy/policy.ts'
 import { joinGroups, leaveGroups, renewGroups } from '../policy/security-group.ts'
@@ -299,7 +299,7 @@ export function deleteEndpoint(draft: Draft, id: string): readonly string[] {
   releasePolicy(draft, port ?? {})
   renewLists(draft, otherEndpointsOf(draft, endpoint))
   leaveGroups(draft, endpoint)
-  liftHold(draft, id)
+  releaseHoldChains(draft, id)
   deleteRatePolicy(draft, id)
   return [linkOf(draft, endpoint)]
 }

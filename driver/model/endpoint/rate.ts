@@ -3,6 +3,7 @@
  * a limit has a QoS policy of its own, whose directions are those of its port and thus the reverse.
  */
 
+import { isDeepStrictEqual } from 'node:util'
 import { containerOptionNames } from '../../../text/option-names.ts'
 import { hostsBefore, outboundBandwidthFormat } from '../../../topology/host-format.ts'
 import { referenceMark } from '../../../topology/references.ts'
@@ -97,13 +98,22 @@ export function putRatePolicy(
   rates: Rates,
 ): { qosPolicy?: string } {
   if (!isLimited(rates)) return {}
-  const { ingress, egress } = rates
-  draft.put('qosPolicy', {
+  draft.put('qosPolicy', ratePolicyOf(endpoint, rates))
+  return { qosPolicy: policyId(endpoint) }
+}
+
+/** Returns whether an endpoint has the policy of its limits, if there are any. */
+export function hasRatePolicy(reader: Reader, endpoint: string, rates: Rates): boolean {
+  const stored = reader.get('qosPolicy', policyId(endpoint))
+  return !isLimited(rates) || isDeepStrictEqual(stored, ratePolicyOf(endpoint, rates))
+}
+
+function ratePolicyOf(endpoint: string, { ingress, egress }: Rates) {
+  return {
     id: policyId(endpoint),
     ...(typeof egress === 'object' && { bandwidth: egress }),
     ...(typeof ingress === 'object' && { outboundBandwidth: ingress }),
-  })
-  return { qosPolicy: policyId(endpoint) }
+  }
 }
 
 /** Copies the policy of an endpoint from another topology. Returns the field that applies it to the port. */

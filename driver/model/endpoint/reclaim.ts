@@ -105,7 +105,7 @@ export async function clearPorts(
   await clearAbandonedEndpoints(context)
   const hasNoContainer = (endpoint: Endpoint) => {
     const { id, cni } = endpoint
-    if (context.containers.hasRemovedSandbox(endpoint)) return true
+    if (context.hasRemovedSandbox(endpoint)) return true
     const link = links.find(linkOf(store, endpoint))
     // Docker publishes the ports of a starting container before it moves the peer.
     return cni === undefined && (link === undefined || (!link.peerElsewhere && !recent.has(id)))

@@ -1,80 +1,115 @@
 /** The replacement of the lists, security groups and bandwidth limits of an existing endpoint. */
 
 import { isDeepStrictEqual } from 'node:util'
-import type { Endpoint } from '../../../topology/model.ts'
+import { isReadByAll, policyFormat } from '../../../topology/host-format.ts'
+import type { Endpoint, Port } from '../../../topology/model.ts'
 import { otherEndpointsOf } from '../../../topology/policy/in-force.ts'
-import type { Draft } from '../../../topology/store/store.ts'
+import type { Draft, Reader } from '../../../topology/store/store.ts'
 import type { EndpointOptions } from '../options/options.ts'
-import { checkOwnList, resolvePolicy } from '../policy/effective.ts'
+import { policyAsWritten, resolvePolicy } from '../policy/effective.ts'
+import { isHeld, putHoldChains, releaseHoldChains } from '../policy/hold.ts'
 import type { HostAddresses } from '../policy/host-peers.ts'
-import { hold, isHeld, liftHold } from '../policy/label-hold.ts'
 import { putPolicy, releasePolicy, renewLists } from '../policy/policy.ts'
-import { joinGroups, leaveGroups } from '../policy/security-group.ts'
+import { joinGroups, leaveGroups, missingGroups, requireChain } from '../policy/security-group.ts'
 import { bypassesGroups, checkOptions, requireNetwork } from './endpoint.ts'
-import { checkRates, putRatePolicy, readRates, withDefaults } from './rate.ts'
+import { checkRates, hasRatePolicy, putRatePolicy, readRates, withDefaults } from './rate.ts'
 
-/** The new options of an endpoint. */
-export interface Refiltering extends Pick<EndpointOptions, 'policy' | 'securityGroups' | 'rates'> {
-  readonly hostAddresses: HostAddresses
-  readonly defaultEgress?: readonly string[] | undefined
-  /** Whether the container has the security group label, so that an endpoint without filters must be held. */
-  readonly isLabelled: boolean
+/** The options of an endpoint, with those of its container's labels. */
+export interface Filters extends Pick<EndpointOptions, 'policy' | 'securityGroups' | 'rates'> {
+  /** The text of the label from which the groups come. Its groups need not exist, and a missing one allows nothing. */
+  readonly groupsLabel?: string | undefined
+  readonly defaultEgress: readonly string[] | undefined
 }
 
-/** Gives an endpoint the filters and limits that it would have got with these options. @throws DriverError */
-export function refilter(draft: Draft, endpoint: Endpoint, options: Refiltering): void {
-  const { id } = endpoint
+type PortFilters = Pick<Port, 'inboundChain' | 'outboundChain' | 'portGroups'>
+
+/** Returns whether an endpoint has these filters, as written. */
+export function hasFilters(reader: Reader, endpoint: Endpoint, filters: Filters): boolean {
+  const { id, policy, writtenPolicy, securityGroups = [], groupsLabel } = endpoint
+  const network = requireNetwork(reader, endpoint.network)
+  return (
+    isDeepStrictEqual(policyAsWritten(filters, network), { ...policy, ...writtenPolicy }) &&
+    `${groupsOf(reader, filters)}` === `${securityGroups}` &&
+    filters.groupsLabel === groupsLabel &&
+    hasRatePolicy(reader, id, withDefaults(filters.rates, readRates(network.options)))
+  )
+}
+
+/** Returns an endpoint as it would be with other filters. @throws DriverError if they cannot be enforced */
+export function withFilters(reader: Reader, endpoint: Endpoint, filters: Filters): Endpoint {
+  const network = requireNetwork(reader, endpoint.network)
+  const { groupsLabel } = filters
+  const groups = groupsOf(reader, filters)
+  const listed = { ...withoutFilters(endpoint), ...resolvePolicy(reader, filters, network) }
+  const next = { ...listed, ...(groups.length > 0 && { securityGroups: [...groups] }) }
+  for (const name of groups) requireChain(reader, name)
+  // The groups of a label are reported, and not rejected, on a network that bypasses them.
+  checkOptions(reader, network, groupsLabel === undefined ? next : listed)
+  checkRates(
+    reader,
+    withDefaults(filters.rates, readRates(network.options)),
+    bypassesGroups(network),
+  )
+  return { ...next, ...(groupsLabel !== undefined && { groupsLabel }) }
+}
+
+/** Gives an endpoint other filters, and ends its hold. @throws DriverError if they cannot be enforced */
+export function refilter(
+  draft: Draft,
+  endpoint: Endpoint,
+  filters: Filters,
+  hostAddresses: HostAddresses,
+): void {
   const network = requireNetwork(draft, endpoint.network)
-  const { policy, writtenPolicy, securityGroups: groupsBefore, groupsLabel, ...rest } = endpoint
-  checkOwnList(options.policy, network)
-  const defaultEgress = defaultEgressOf(endpoint, options)
-  const lists = resolvePolicy(draft, { ...options, defaultEgress }, network)
-  const groups = [...options.securityGroups]
-  const optionGroups = groupsLabel === undefined ? (groupsBefore ?? []) : []
-  const before = [policy, writtenPolicy, optionGroups]
-  if (!isDeepStrictEqual([lists.policy, lists.writtenPolicy, groups], before)) {
-    const next = {
-      ...rest,
-      ...lists,
-      ...(groups.length > 0 && { securityGroups: groups }),
-    }
-    checkOptions(draft, network, next)
-    replaceFilters(draft, endpoint, next, options)
-  }
-  const rates = withDefaults(options.rates, readRates(network.options))
-  checkRates(draft, rates, bypassesGroups(network))
-  const limit = putRatePolicy(draft, id, rates)
-  const port = draft.get('port', id)
-  if (port !== undefined && limit.qosPolicy !== undefined) draft.put('port', { ...port, ...limit })
+  const next = withFilters(draft, endpoint, filters)
+  const { securityGroups = [], groupsLabel } = next
+  const isMember = securityGroups.length > 0 || groupsLabel !== undefined
+  replace(draft, endpoint, next, () => ({
+    ...(isMember && joinGroups(draft, next, securityGroups)),
+    ...putPolicy(draft, next, hostAddresses),
+    ...putRatePolicy(draft, next.id, withDefaults(filters.rates, readRates(network.options))),
+  }))
 }
 
-/** A running container keeps the host's default with which it has started, because it may lack the DNS proxy. */
-function defaultEgressOf({ policy, writtenPolicy, sandbox }: Endpoint, options: Refiltering) {
-  if (writtenPolicy?.isHostDefault) return writtenPolicy.egress
-  return sandbox !== undefined && policy?.egress === undefined ? undefined : options.defaultEgress
+/**
+ * Closes an endpoint, unless it is closed or deleted. Its empty lists restrict it to its own addresses, and keep the
+ * entries of a default from applying on the container's other networks.
+ */
+export function hold(draft: Draft, id: string): void {
+  const endpoint = draft.get('endpoint', id)
+  if (endpoint === undefined || isHeld(draft, id)) return
+  const network = requireNetwork(draft, endpoint.network)
+  const lists = isReadByAll(draft, policyFormat) && { policy: { ingress: [], egress: [] } }
+  replace(draft, endpoint, { ...withoutFilters(endpoint), ...lists }, () =>
+    putHoldChains(draft, id, network),
+  )
 }
 
-function replaceFilters(
+function groupsOf(reader: Reader, { securityGroups, groupsLabel }: Filters): readonly string[] {
+  const missing = groupsLabel === undefined ? [] : missingGroups(reader, securityGroups)
+  return securityGroups.filter((name) => !missing.includes(name))
+}
+
+function withoutFilters(endpoint: Endpoint): Endpoint {
+  const { policy, writtenPolicy, securityGroups, groupsLabel, ...rest } = endpoint
+  return rest
+}
+
+/** `putChains` creates the objects of the new filters, after those of the old ones have been released. */
+function replace(
   draft: Draft,
   before: Endpoint,
   next: Endpoint,
-  options: Refiltering,
+  putChains: () => PortFilters,
 ): void {
-  const { id, securityGroups } = next
-  const needsHold = options.isLabelled || isHeld(draft, id)
-  liftHold(draft, id)
-  const port = draft.get('port', id)
+  const port = draft.get('port', next.id)
   if (port?.kind !== 'bridge') return
-  const { inboundChain: _, outboundChain: __, portGroups: ___, ...bare } = port
+  const { inboundChain, outboundChain, portGroups, ...bare } = port
   draft.put('port', bare)
   draft.put('endpoint', next)
+  releaseHoldChains(draft, next.id)
   leaveGroups(draft, before)
-  draft.put('port', {
-    ...bare,
-    ...(securityGroups && joinGroups(draft, next, securityGroups)),
-    ...putPolicy(draft, next, options.hostAddresses),
-  })
+  draft.put('port', { ...bare, ...putChains() })
   releasePolicy(draft, port)
   renewLists(draft, otherEndpointsOf(draft, next))
-  if (needsHold) hold(draft, id)
 }

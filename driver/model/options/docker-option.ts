@@ -5,7 +5,7 @@
  */
 
 import { parseIp, parseIpv6 } from '../../../packet/address.ts'
-import { containerOptionNames } from '../../../text/option-names.ts'
+import { containerOptionNames, readBoolean } from '../../../text/option-names.ts'
 import { closest } from '../../../text/typing.ts'
 import { gatewayModeKeys } from '../../../topology/host-access.ts'
 import type { Network } from '../../../topology/model.ts'
@@ -179,13 +179,6 @@ export function bindingOf(network: Pick<Network, 'options'> | undefined): string
 /** Returns the prefix of interface names in containers. */
 export function interfacePrefixOf({ options }: Pick<Network, 'options'>): string {
   return options[dockerKeys.prefix] ?? options[dockerKeys.legacyPrefix] ?? 'eth'
-}
-
-/** Parses a boolean like Go's `strconv.ParseBool`, which Docker uses. */
-export function readBoolean(value: string): boolean | undefined {
-  if (['1', 't', 'T', 'true', 'TRUE', 'True'].includes(value)) return true
-  if (['0', 'f', 'F', 'false', 'FALSE', 'False'].includes(value)) return false
-  return undefined
 }
 
 function notBoolean(value: string): string | undefined {

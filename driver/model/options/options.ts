@@ -1,6 +1,10 @@
 /** The `-o` options of a network and the `--driver-opt` options of an endpoint. */
 
-import { containerOptionNames, policyOptionNames } from '../../../text/option-names.ts'
+import {
+  containerOptionNames,
+  policyOptionNames,
+  requirePolicyKey,
+} from '../../../text/option-names.ts'
 import {
   blockOf,
   canonicalAddress,
@@ -13,7 +17,7 @@ import type { Policy } from '../../../topology/policy/list.ts'
 import { macSchema, nameSchema } from '../../../topology/schema/field.ts'
 import { DriverError } from '../../error.ts'
 import { type Rates, rateKeys, readRates } from '../endpoint/rate.ts'
-import { readFlag, readPolicy, requirePolicyKey } from '../policy/options.ts'
+import { readFlag, readPolicy } from '../policy/options.ts'
 import {
   checkDockerEndpointOptions,
   checkDockerOptions,
@@ -171,23 +175,11 @@ export function readAllowedAddresses(key: string, text: string): readonly string
     : reject(`at most ${max} entries are allowed`)
 }
 
-/** Parses a container's security group label. @throws DriverError code `INVALID_OPTION` */
-export function readGroupsLabel(
-  labels: Readonly<Record<string, string>>,
-): { readonly text: string; readonly names: readonly string[] } | undefined {
-  const text = labels[groupsKey]
-  return text === undefined ? undefined : { text, names: readGroups(text) }
-}
-
-/** Returns the container labels that have MidoNet's prefix but are not supported. */
-export function unknownLabels(labels: Readonly<Record<string, string>>): readonly string[] {
-  return Object.keys(labels)
-    .filter((key) => key.startsWith(prefix) && key !== groupsKey)
-    .map((key) => key.slice(0, 80))
-}
-
-/** Parses group names that are separated by commas or by `+`, which needs no quoting in `--network name=…,…`. */
-function readGroups(text: string): readonly string[] {
+/**
+ * Parses group names that are separated by commas or by `+`, which needs no quoting in `--network name=…,…`.
+ * @throws DriverError code `INVALID_OPTION`
+ */
+export function readGroups(text: string): readonly string[] {
   const names = new Set(text.split(/[,+]/).map((name) => name.trim()))
   // The length limit leaves room for the `-out` suffix of the egress chain.
   const isName = (name: string) => nameSchema.safeParse(name).success && name.length <= 59

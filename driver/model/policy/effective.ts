@@ -1,5 +1,5 @@
 /** The policy that an endpoint gets from its own options and the defaults, and the checks that it must pass. */
-import { policyOptionNames } from '../../../text/option-names.ts'
+import { policyOptionNames, requirePolicyKey } from '../../../text/option-names.ts'
 import {
   hostsBefore,
   policyFormat,
@@ -18,7 +18,7 @@ import {
 import { expandList, type ListReader } from '../../../topology/policy/stored.ts'
 import type { Reader } from '../../../topology/store/store.ts'
 import { DriverError } from '../../error.ts'
-import { readFlag, readPolicy, requirePolicyKey } from './options.ts'
+import { readFlag, readPolicy } from './options.ts'
 
 /** The setting that gives a host a default egress list. */
 export const defaultEgressSetting = 'MIDONET_DEFAULT_EGRESS'
@@ -32,24 +32,31 @@ export interface PolicySources {
   readonly defaultEgress?: readonly string[] | undefined
 }
 
-/** Returns the policy fields of an endpoint, with all defaults applied. @throws DriverError code `INVALID_OPTION` */
-export function resolvePolicy(
-  reader: ListReader,
+type NetworkSettings = Pick<Network, 'options' | 'gatewayMode' | 'internal'>
+
+/** Returns the policy of an endpoint with all defaults applied, before its stored lists are expanded. */
+export function policyAsWritten(
   { policy: own, securityGroups, defaultEgress }: PolicySources,
-  network: Pick<Network, 'options' | 'gatewayMode' | 'internal'>,
-): Pick<Endpoint, 'policy' | 'writtenPolicy'> {
+  network: NetworkSettings,
+): NonNullable<Endpoint['policy'] & Endpoint['writtenPolicy']> {
   const given = effectivePolicy(own, network)
   // An internal network has no egress, and in the other two cases a list would keep the container from starting.
   const canHaveDefault =
     !network.internal && network.gatewayMode === 'virtual' && securityGroups.length === 0
   const hostDefault = canHaveDefault && given?.egress === undefined ? defaultEgress : undefined
-  const { observes: _, ...lists } = given ?? {}
-  const writtenPolicy = {
-    ...lists,
-    ...(hostDefault && { egress: [...hostDefault], isHostDefault: true as const }),
-  }
-  if (!hostDefault && !directions.some((direction) => given?.[direction]?.some(isReference)))
-    return given === undefined ? {} : { policy: given }
+  return { ...given, ...(hostDefault && { egress: [...hostDefault], isHostDefault: true }) }
+}
+
+/** Returns the policy fields of an endpoint, with all defaults applied. @throws DriverError code `INVALID_OPTION` */
+export function resolvePolicy(
+  reader: ListReader,
+  sources: PolicySources,
+  network: NetworkSettings,
+): Pick<Endpoint, 'policy' | 'writtenPolicy'> {
+  const given = effectivePolicy(sources.policy, network)
+  const { observes: _, ...writtenPolicy } = policyAsWritten(sources, network)
+  const hasReference = directions.some((direction) => given?.[direction]?.some(isReference))
+  if (!writtenPolicy.isHostDefault && !hasReference) return given ? { policy: given } : {}
   const policy = {
     ...given,
     ...expanded(reader, writtenPolicy, 'ingress'),
@@ -75,11 +82,6 @@ export function checkWrittenPolicy(reader: Reader, { isHostDefault }: WrittenPol
   const subject = isHostDefault ? defaultEgressSetting : 'a stored list'
   if (hosts !== '')
     reject(`${subject} requires this version of MidoNet on all hosts; upgrade ${hosts} first`)
-}
-
-/** Returns whether an endpoint's only list is the default of its host. */
-export function hasOnlyHostDefault({ writtenPolicy }: Endpoint): boolean {
-  return writtenPolicy?.isHostDefault === true && writtenPolicy.ingress === undefined
 }
 
 /** Applies a network's defaults to the options of an endpoint, as written. Returns undefined if there is no policy. */
@@ -117,18 +119,12 @@ export function checkPolicy(
     )
 }
 
-/** Returns whether a network refuses containers without their own list. */
-export function requiresOwnList({ options }: Pick<Network, 'options'>): boolean {
-  return readFlag(options, requirePolicyKey) === true
-}
-
 /** Rejects a container's own policy if its network requires a list. @throws DriverError code `INVALID_OPTION` */
 export function checkOwnList(own: Policy | undefined, network: Pick<Network, 'options'>): void {
-  if (requiresOwnList(network) && !hasLists(own))
+  if (readFlag(network.options, requirePolicyKey) === true && !hasLists(own))
     reject(
-      `the network has ${requirePolicyKey}=true, but the container has no list of its own; ` +
-        `set ${policyOptionNames.ingress} or ${policyOptionNames.egress} in driver_opts under the service's ` +
-        `network, or use --network name=NETWORK,driver-opt=${policyOptionNames.egress}=LIST`,
+      `the network has ${requirePolicyKey}=true, but the container has no list of its own; give it the label ` +
+        `${policyOptionNames.ingress} or ${policyOptionNames.egress}, with a text other than that of its image`,
     )
 }
 

@@ -1,12 +1,8 @@
 /** The options of a network policy, on an endpoint or as the defaults of a network. */
-import { policyOptionNames } from '../../../text/option-names.ts'
+import { policyOptionNames, readBoolean } from '../../../text/option-names.ts'
 import { type Direction, EntryError } from '../../../topology/policy/entry.ts'
 import { type Policy, parseList } from '../../../topology/policy/list.ts'
 import { DriverError } from '../../error.ts'
-import { readBoolean } from '../options/docker-option.ts'
-
-/** The network option that refuses containers without their own list. */
-export const requirePolicyKey = 'org.midonet.require-policy'
 
 /** Parses an option that is true or false. @throws DriverError code `INVALID_OPTION` */
 export function readFlag(

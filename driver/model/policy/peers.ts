@@ -37,18 +37,26 @@ export function isNearPolicy(reader: Reader, network: Network): boolean {
 export function ensurePeerGroup(draft: Draft, network: Network, peer: ContainerPeer): void {
   const id = peerGroupId(network, peer.name, peer.network)
   if (draft.get('addressGroup', id) !== undefined) return
-  const isNamed = (endpoint: Endpoint) =>
-    draft.get('dockerName', endpoint.id)?.names.some((name) => name.toLowerCase() === peer.name)
-  const around = networksAround(draft, network)
-  const vips = around
-    .flatMap((one) => namedVipsOn(draft, one))
+  const vips = networksAround(draft, network)
+    .flatMap((other) => namedVipsOn(draft, other))
     .filter((vip) => groupsOfVip(draft, vip).includes(id))
     .map(({ address }) => address)
-  const addresses = around
-    .flatMap((one) => referrers(draft, 'endpoint', 'network', one.id))
-    .filter((endpoint) => isNamed(endpoint) && groupsOf(draft, endpoint).includes(id))
-    .flatMap(addressesOfEndpoint)
+  const addresses = membersOfPeer(draft, network, peer).flatMap(addressesOfEndpoint)
   draft.put('addressGroup', { id, addresses: [...new Set([...addresses, ...vips])] })
+}
+
+/** Returns the endpoints that a container name in a list on a network matches. */
+export function membersOfPeer(
+  reader: Reader,
+  network: Network,
+  peer: ContainerPeer,
+): readonly Endpoint[] {
+  const group = peerGroupId(network, peer.name, peer.network)
+  const isNamed = ({ id }: Endpoint) =>
+    reader.get('dockerName', id)?.names.some((name) => name.toLowerCase() === peer.name)
+  return networksAround(reader, network)
+    .flatMap(({ id }) => referrers(reader, 'endpoint', 'network', id))
+    .filter((endpoint) => isNamed(endpoint) && groupsOf(reader, endpoint).includes(group))
 }
 
 /** Stores the names of an endpoint or a network, and updates the groups that depend on them. */

@@ -181,7 +181,8 @@ function peerWithin(direction: Direction, is: string): Condition {
   return direction === 'egress' ? { dst: { is } } : { src: { is } }
 }
 
-function preambleOf({ subnets6 }: Network): readonly Line[] {
+/** Returns the rules that accept replies, ARP and neighbor discovery. */
+export function preambleOf({ subnets6 }: Network): readonly Line[] {
   // A router forwards these ICMPv6 types like any other packet, so they are accepted only within the link.
   const link = ['ff02::/16', 'fe80::/10', ...subnets6.map(({ subnet }) => subnet)]
   return [

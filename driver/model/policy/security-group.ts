@@ -118,33 +118,6 @@ export function lostGroups(
   return securityGroups.filter((name) => !targets.includes(findChain(reader, name)?.id ?? ''))
 }
 
-/**
- * Replaces an endpoint's groups with the groups in its container's label. A missing group allows no traffic,
- * so the port is isolated if all groups are missing.
- */
-export function labelGroups(draft: Draft, endpoint: Endpoint, label: GroupsLabel): void {
-  const port = draft.get('port', endpoint.id)
-  if (port?.kind !== 'bridge') return
-  const { inboundChain: _, outboundChain: __, portGroups: ___, ...bare } = port
-  const { securityGroups: ____, ...rest } = endpoint
-  draft.put('port', bare)
-  draft.put('endpoint', rest)
-  leaveGroups(draft, endpoint)
-  const groups = label.names.filter((name) => findChain(draft, name) !== undefined)
-  draft.put('port', { ...bare, ...joinGroups(draft, endpoint, groups) })
-  draft.put('endpoint', {
-    ...rest,
-    groupsLabel: label.text,
-    ...(groups.length > 0 && { securityGroups: groups }),
-  })
-}
-
-/** A security group label and the names in it. `names` is empty if the label is invalid. */
-export interface GroupsLabel {
-  readonly text: string
-  readonly names: readonly string[]
-}
-
 /** Returns the names for which no group exists. */
 export function missingGroups(reader: Reader, names: readonly string[]): readonly string[] {
   return names.filter((name) => findChain(reader, name) === undefined)
@@ -225,7 +198,7 @@ function verbatimAddressesOf({
 }
 
 /** Returns the rules of a member's ingress or egress chain. `groups` are the chains to jump to. */
-export function memberRules(chain: string, groups: readonly string[]): readonly Rule[] {
+function memberRules(chain: string, groups: readonly string[]): readonly Rule[] {
   return numbered(chain, [
     [{ flow: { is: 'return' } }, { kind: 'accept' }],
     [{ ethType: { is: etherTypes.arp } }, { kind: 'accept' }],

@@ -49,29 +49,47 @@ interface Subject extends ContainerFacts {
   readonly isCommon: boolean
 }
 
-/** Returns the entries of an endpoint that cannot match. */
+/**
+ * Returns the entries of an endpoint that cannot match. A label gives all networks of a container the same list, so an
+ * entry that can match in another of its lists is no mistake.
+ */
 export function findUnusedEntries(
   reader: Reader,
   endpoint: Endpoint,
   facts: ContainerFacts,
 ): readonly UnusedEntry[] {
-  const network = reader.get('network', endpoint.network)
-  if (network === undefined || endpoint.policy === undefined) return []
+  if (endpoint.policy === undefined) return []
   const others = otherEndpointsOf(reader, endpoint)
-  const outward = others.filter((one) => hasEgress(reader, one))
   return directions.flatMap((direction) =>
     (endpoint.policy?.[direction] ?? []).flatMap((text) => {
-      const entry = parseEntry(text, direction)
-      const places = isExternal(entry, network) ? [endpoint, ...outward] : [endpoint]
-      const { writtenPolicy: written } = endpoint
-      const isCommon =
-        written?.[direction]?.includes(text) === false ||
-        (direction === 'egress' && written?.isHostDefault === true)
-      const subject = { ...facts, reader, network, direction, text, others, places, isCommon }
-      const reason = reasonOf(entry.peer, subject) ?? findUnchecked(entry, endpoint, subject)
-      return reason === undefined ? [] : { direction, entry: text, reason }
+      const reasonOn = (place: Endpoint) => findReason(reader, place, direction, text, facts)
+      const reason = reasonOn(endpoint)
+      const canMatch = (other: Endpoint) =>
+        other.policy?.[direction]?.includes(text) === true && reasonOn(other) === undefined
+      return reason === undefined || others.some(canMatch) ? [] : { direction, entry: text, reason }
     }),
   )
+}
+
+function findReason(
+  reader: Reader,
+  endpoint: Endpoint,
+  direction: Direction,
+  text: string,
+  facts: ContainerFacts,
+): string | undefined {
+  const network = reader.get('network', endpoint.network)
+  if (network === undefined) return undefined
+  const others = otherEndpointsOf(reader, endpoint)
+  const entry = parseEntry(text, direction)
+  const outward = others.filter((other) => hasEgress(reader, other))
+  const places = isExternal(entry, network) ? [endpoint, ...outward] : [endpoint]
+  const { writtenPolicy: written } = endpoint
+  const isCommon =
+    written?.[direction]?.includes(text) === false ||
+    (direction === 'egress' && written?.isHostDefault === true)
+  const subject = { ...facts, reader, network, direction, text, others, places, isCommon }
+  return reasonOf(entry.peer, subject) ?? findUnchecked(entry, endpoint, subject)
 }
 
 /** Returns the reason if an entry with `/tls` never checks a name. */

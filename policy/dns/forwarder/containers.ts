@@ -1,15 +1,13 @@
 /** The checks of `midonet status` that find containers whose DNS server is the forwarder, but does not respond. */
-import { join } from 'node:path'
 import type { Core } from '../../../agent/core.ts'
 import type { DockerContainer } from '../../../driver/engine/docker.ts'
 import { limits as mirrorLimits } from '../../../driver/engine/mirror.ts'
 import { orAfter } from '../../../runtime/wait.ts'
-import { readIfExists } from '../../../text/file.ts'
 import type { Problem } from '../../../text/problem/index.ts'
 import { isWithin } from '../../../topology/cidr.ts'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 
-type Dependencies = Pick<Core, 'store' | 'docker'>
+type Dependencies = Pick<Core, 'store' | 'docker' | 'containers'>
 
 /** Returns a problem for each container with dockerd's servers whose networks bypass the host's routing. */
 export async function findUnreachable(
@@ -35,7 +33,7 @@ export async function findUnreachable(
   const suspects = others.filter(({ endpoints }) =>
     endpoints.every((one) => unrouted.has(one.network)),
   )
-  return (await withDefaultServers(docker, suspects)).map(({ name, endpoints }) => ({
+  return (await withDefaultServers(core, suspects)).map(({ name, endpoints }) => ({
     code: 'dns-forwarder-unreachable',
     container: name,
     network: endpoints[0]?.networkName ?? '',
@@ -45,19 +43,18 @@ export async function findUnreachable(
 
 /**
  * Returns whether dockerd has given the proxy's address to a running container. The managed plugin has no other sign
- * of the setting. `root` is the directory under which it sees the host's files.
+ * of the setting.
  */
-export async function hasInherited(
-  { store, docker }: Dependencies,
-  root: string,
-): Promise<boolean> {
+export async function hasInherited(core: Dependencies): Promise<boolean> {
+  const { store, docker } = core
+  const { directory } = core.containers
   const containers = docker.containers ?? []
   if (containers.length === 0) return false
-  const release = await orAfter(mirrorLimits.commandMs, docker.client.release(), undefined)
+  await orAfter(mirrorLimits.commandMs, directory.refresh(), undefined)
   // From version 26, a comment names the servers behind Docker's own resolver.
   const namesProxy = (id: string) =>
-    release !== undefined &&
-    readIfExists(join(root, release.rootDir, 'containers', id, 'resolv.conf'))
+    directory
+      .resolvConfOf(id)
       ?.split(/[\s[\]]/)
       .includes(dnsProxyAddress)
   const users = containers.filter(
@@ -66,13 +63,13 @@ export async function hasInherited(
   )
   // A container in the namespace of another has no endpoint, and has the servers of that container.
   const owners = users.filter(({ endpoints }) => endpoints.length > 0)
-  return (await withDefaultServers(docker, owners)).length > 0
+  return (await withDefaultServers(core, owners)).length > 0
 }
 
 async function withDefaultServers(
-  { inspections }: Core['docker'],
+  { containers: { inspections, records } }: Dependencies,
   containers: readonly DockerContainer[],
 ): Promise<readonly DockerContainer[]> {
   await inspections.complete(containers.map(({ id }) => id))
-  return containers.filter(({ id }) => inspections.get(id)?.config?.dnsServers.length === 0)
+  return containers.filter(({ id }) => records.get(id)?.config?.dnsServers.length === 0)
 }

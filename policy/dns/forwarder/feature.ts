@@ -35,7 +35,7 @@ export interface DnsForwarderStatus {
   readonly state: 'default' | 'pending' | 'not-first' | 'on'
 }
 
-type Dependencies = ForwarderCore & Pick<Core, 'settings' | 'engineDns'>
+type Dependencies = ForwarderCore & Pick<Core, 'settings' | 'containers' | 'engineDns'>
 
 /** Starts the feature. The forwarder answers before this resolves, because Docker starts containers next. */
 export async function startDnsForwarder(
@@ -166,7 +166,7 @@ class Control {
     const isOnlyServer =
       this.#core.settings.managedSocket === undefined
         ? isInForce && servers.join() === dnsProxyAddress
-        : await hasInherited(this.#core, '/host')
+        : await hasInherited(this.#core)
     return isOnlyServer ? findUnreachable(this.#core) : []
   }
 
@@ -178,7 +178,7 @@ class Control {
     const isNamed =
       settings.managedSocket === undefined && failure === undefined
         ? servers.includes(dnsProxyAddress)
-        : await hasInherited(this.#core, settings.managedSocket === undefined ? '/' : '/host')
+        : await hasInherited(this.#core)
     return isNamed ? [{ code: 'dns-forwarder-off', server: dnsProxyAddress }] : []
   }
 }

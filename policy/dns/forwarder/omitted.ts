@@ -14,7 +14,7 @@ import { siblingsOf } from '../../../topology/referrers.ts'
 /** Makes such endpoints clients of the proxy. `isDefault` returns whether the proxy is dockerd's first server. */
 export function followOmitted(
   scope: Scope,
-  { store, docker }: Pick<Core, 'store' | 'docker'>,
+  { store, docker, containers }: Pick<Core, 'store' | 'docker' | 'containers'>,
   isDefault: () => boolean,
 ): void {
   const isUnserved = (id: string) => {
@@ -30,9 +30,9 @@ export function followOmitted(
         endpoints.some(({ id }) => isUnserved(id)),
     )
     if (suspects.length === 0 || hostsBefore(store, policyFormat).length > 0) return
-    await docker.inspections.complete(suspects.map(({ id }) => id))
+    await containers.inspections.complete(suspects.map(({ id }) => id))
     const ids = suspects.flatMap(({ id, endpoints }) => {
-      const servers = docker.inspections.get(id)?.config?.dnsServers
+      const servers = containers.records.get(id)?.config?.dnsServers
       const usesProxy = servers?.length === 0 ? isDefault() : servers?.[0] === dnsProxyAddress
       return usesProxy ? endpoints.map((one) => one.id).filter(isUnserved) : []
     })

@@ -3,11 +3,11 @@
  * container wait for most of the time that Docker gives them. Calls that remove something do not wait, because the
  * reconciler completes their work.
  */
-import { cachedByIdentity } from '../text/cache.ts'
-import type { Store } from '../topology/store/store.ts'
-import type { Call, DriverContext } from './context.ts'
+import { cachedByIdentity } from '../../text/cache.ts'
+import type { Store } from '../../topology/store/store.ts'
+import type { Call, CallContext } from './call.ts'
 
-/** How long a transaction waits. It leaves time to respond within the limit of plugin/server.ts. */
+/** How long a transaction waits. It leaves time to respond within the limit of server.ts. */
 const waitMs = 17_000
 
 /** EndpointOperInfo writes nothing, but reads an index that CreateEndpoint fills. */
@@ -27,7 +27,7 @@ export function patientCalls(
 }
 
 /** All calls share one view of the store, because indexes are cached by the identity of their store. */
-const patientContext = cachedByIdentity((context: DriverContext): DriverContext => {
+const patientContext = cachedByIdentity((context: CallContext): CallContext => {
   const transact: Store['transact'] = (work, options) =>
     context.store.transact(work, { waitMs, ...options })
   const store = new Proxy(context.store, {

@@ -1,16 +1,19 @@
 /**
- * The one inspection of each running container that the agent needs to know in detail. Docker locks a container while
- * it starts or stops, so an inspection can hang. It then delays its readers once, and affects no other container.
+ * The inspections that complete the records of running containers. Docker locks a container while it starts or stops,
+ * so an inspection can hang. It then delays its readers once, and affects no other container.
  */
 import type { Findings } from '../../runtime/health.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
+import { onEvent } from '../../runtime/trigger.ts'
 import { orAfter } from '../../runtime/wait.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import type { DockerClient, DockerContainer } from './docker.ts'
-import { type HostConfig, readHostConfig } from './host-config.ts'
-import { type NamedContainer, readContainer } from './named-container.ts'
+import type { DockerContainer } from '../engine/docker.ts'
+import type { DockerEvent } from '../engine/docker-events.ts'
+import type { DockerMirror } from '../engine/mirror.ts'
+import { type Container, readContainer } from './record.ts'
+import type { ContainerRecords } from './records.ts'
 
 /** The limits of inspections. */
 export const limits = {
@@ -23,14 +26,9 @@ export const limits = {
   unlistedMs: 10_000,
 } as const
 
-/** The parts of `docker inspect` that the agent uses. */
-export interface Inspection extends NamedContainer {
-  readonly config: HostConfig | undefined
-}
-
 interface Entry {
-  /** The last result, which stays in use while a later inspection fails. */
-  inspection?: Inspection
+  /** The last result. Its record stays in use while a later inspection fails. */
+  inspection?: Container
   failure?: string | undefined
   /** Whether the last inspection took longer than its readers wait. They do not wait for the next one. */
   wasLate?: boolean
@@ -40,10 +38,9 @@ interface Entry {
 
 /** The dependencies of the inspections. */
 export interface InspectionsDependencies {
-  readonly client: Pick<DockerClient, 'describe'>
+  readonly docker: DockerMirror
   readonly store: Reader
-  /** Receives each result. `isLate` is set if its readers have continued without it. */
-  readonly onInspected: (inspection: Inspection, isLate: boolean) => void
+  readonly records: Pick<ContainerRecords, 'get' | 'put'>
 }
 
 /** The inspections by container id. */
@@ -56,38 +53,22 @@ export class Inspections {
   /** The inspections that wait for one of the running ones to end. */
   readonly #queue: (() => void)[] = []
   #running = 0
-  #listed: ReadonlyMap<string, DockerContainer> = new Map()
 
   constructor(scope: Scope, dependencies: InspectionsDependencies) {
+    const { docker } = dependencies
     this.#scope = scope
     this.#dependencies = dependencies
     this.#findings = scope.findings()
     this.#retries = scope.loop({
       name: 'docker-inspections',
       firstMs: idle,
+      triggers: [
+        onEvent(docker.events, (event) => this.#follow(event)),
+        onEvent(docker.updates, (update) => update === 'containers' && this.#prune()),
+      ],
       pass: () => this.#retry(),
     })
     scope.onCheck(() => this.#retries.run())
-  }
-
-  /** Forgets the containers that are no longer running. */
-  setListing(containers: readonly DockerContainer[]): void {
-    const oldestMs = this.#scope.clock.now() - limits.unlistedMs
-    this.#listed = new Map(containers.map((one) => [one.id, one]))
-    for (const [id, { pending, requestedMs }] of this.#entries)
-      if (!this.#listed.has(id) && !pending && requestedMs < oldestMs) this.#entries.delete(id)
-  }
-
-  /** Returns the last inspection of a container, if there is one. */
-  get(id: string): Inspection | undefined {
-    return this.#entries.get(id)?.inspection
-  }
-
-  /** Returns the last inspection of an endpoint's container, if there is one. */
-  ofEndpoint(id: string): Inspection | undefined {
-    for (const { inspection } of this.#entries.values())
-      if (inspection?.networks.some(({ endpoint }) => endpoint === id)) return inspection
-    return undefined
   }
 
   /** Inspects the containers whose name or endpoints have changed. The wait is bounded. Never rejects. */
@@ -96,9 +77,10 @@ export class Inspections {
     await this.#load(ids)
   }
 
-  /** Inspects the containers that have no inspection yet. The wait is bounded. Never rejects. */
+  /** Inspects the containers whose records lack their settings. The wait is bounded. Never rejects. */
   async complete(ids: readonly string[]): Promise<void> {
-    await this.#load(ids.filter((id) => this.get(id) === undefined))
+    const { records } = this.#dependencies
+    await this.#load(ids.filter((id) => records.get(id)?.config === undefined))
   }
 
   /** Starts an inspection, unless one is running. Docker responds after a start, before it handles the exit. */
@@ -120,6 +102,22 @@ export class Inspections {
     if (pending.length > 0) await orAfter(limits.waitMs, Promise.all(pending), undefined, clock)
   }
 
+  /** A container that lives between two listings would otherwise never have its aliases. Schedules no pass. */
+  #follow({ type, action, id = '', attributes }: DockerEvent): false {
+    const isOwn = type === 'network' && this.#dependencies.store.get('network', id) !== undefined
+    if (isOwn && action === 'connect' && attributes?.container) this.request(attributes.container)
+    return false
+  }
+
+  /** Forgets the containers that are no longer running. Schedules no pass. */
+  #prune(): false {
+    const oldestMs = this.#scope.clock.now() - limits.unlistedMs
+    const listed = new Set(this.#dependencies.docker.containers?.map(({ id }) => id))
+    for (const [id, { pending, requestedMs }] of this.#entries)
+      if (!listed.has(id) && !pending && requestedMs < oldestMs) this.#entries.delete(id)
+    return false
+  }
+
   async #load(ids: readonly string[]): Promise<void> {
     for (const id of ids) this.request(id)
     await this.settled(ids)
@@ -131,7 +129,7 @@ export class Inspections {
   }
 
   #isOutdated({ id, name, endpoints }: DockerContainer): boolean {
-    const inspection = this.get(id)
+    const inspection = this.#entries.get(id)?.inspection
     if (inspection === undefined) return true
     const listed = new Set(endpoints.map((one) => one.id))
     const inspected = inspection.networks.flatMap(({ endpoint }) => endpoint || [])
@@ -151,9 +149,8 @@ export class Inspections {
       entry.failure = undefined
       entry.wasLate = false
       if (description === undefined) return
-      const container = readContainer(id, description)
-      entry.inspection = { ...container, config: readHostConfig(description) }
-      this.#dependencies.onInspected(entry.inspection, isLate)
+      entry.inspection = readContainer(id, description)
+      this.#publish(entry.inspection, isLate)
     } catch (error) {
       entry.failure = errorMessage(error)
       entry.wasLate = this.#isLate(entry)
@@ -166,14 +163,25 @@ export class Inspections {
     }
   }
 
+  /** `isLate` is set if the readers have continued without the result. */
+  #publish(container: Container, isLate: boolean): void {
+    const { docker, records } = this.#dependencies
+    records.put(container)
+    docker.addNames(
+      container.networks.flatMap(({ endpoint }) => endpoint || []),
+      container.name,
+      isLate,
+    )
+  }
+
   async #describe(id: string): Promise<unknown> {
     this.#scope.signal.throwIfAborted()
-    return this.#dependencies.client.describe(id)
+    return this.#dependencies.docker.client.describe(id)
   }
 
   async #retry(): Promise<number> {
     const failed = () =>
-      [...this.#listed.values()].flatMap(({ id, name }) => {
+      (this.#dependencies.docker.containers ?? []).flatMap(({ id, name }) => {
         const entry = this.#entries.get(id)
         return entry?.failure === undefined ? [] : { id, name, entry, reason: entry.failure }
       })

@@ -1,0 +1,164 @@
+/** The decision about an endpoint, checked against the topology. Join and the loop in pending.ts share it. */
+import { policyOptionNames } from '../../text/option-names.ts'
+import type { Problem } from '../../text/problem/index.ts'
+import type { Endpoint } from '../../topology/model.ts'
+import { otherEndpointsOf } from '../../topology/policy/in-force.ts'
+import type { Draft, Reader } from '../../topology/store/store.ts'
+import type { DriverState } from '../context.ts'
+import { DriverError } from '../error.ts'
+import { bypassesGroups, requireNetwork } from '../model/endpoint/endpoint.ts'
+import { hasFilters, hold, refilter, withFilters } from '../model/endpoint/refilter.ts'
+import { groupsKey } from '../model/options/options.ts'
+import { isHeld } from '../model/policy/hold.ts'
+import { hostAddressesOf } from '../model/policy/host-peers.ts'
+import { missingGroups } from '../model/policy/security-group.ts'
+import {
+  type Decision,
+  filtersOf,
+  type KnownOwner,
+  type Place,
+  reasonOf,
+  withoutPolicyLabels,
+} from './filters.ts'
+import type { Owner } from './identify.ts'
+import { labelsOf } from './record.ts'
+import { isEmpty, lostOptions } from './remembered.ts'
+
+/** Rejects an endpoint whose lookups would bypass its lists. @throws DriverError */
+export type DnsCheck = (endpoint: Endpoint) => void
+
+type State = Pick<DriverState, 'store' | 'defaultEgress'>
+
+/** An endpoint with the sandbox that it has or joins. */
+export interface Subject {
+  readonly endpoint: Endpoint
+  /** Whether its container already runs with it. The filters that it has then need no check. */
+  readonly isRunning: boolean
+}
+
+/** Returns whether labels or lost options may give an endpoint other filters than it was created with. */
+export function addsFilters({ container, remembered, options = {} }: Owner): boolean {
+  return !isEmpty(labelsOf(container)) || !isEmpty(lostOptions(remembered, options))
+}
+
+/**
+ * Decides about an endpoint, and checks the filters that it does not have yet. A container from before the policy
+ * labels runs without them if they cannot be applied. @throws DriverError if the container must not start
+ */
+export function decide(
+  state: State,
+  subject: Subject,
+  owner: KnownOwner,
+  checkDns: DnsCheck,
+): Decision {
+  const attempt = (variant: KnownOwner) => checked(state, subject, variant, checkDns)
+  try {
+    return attempt(owner)
+  } catch (error) {
+    const hasPolicyLabels = Object.keys(labelsOf(owner.container)).some((key) => key !== groupsKey)
+    if (!(error instanceof DriverError) || !owner.predatesLabels || !hasPolicyLabels) throw error
+    const decision = attempt(withoutPolicyLabels(owner))
+    const container = owner.container.name
+    const ignored: Problem = { code: 'label-not-applied', container, reason: reasonOf(error) }
+    return { ...decision, problems: [ignored, ...decision.problems] }
+  }
+}
+
+/** Returns whether an endpoint already is as a decision wants it. */
+export function isApplied(reader: Reader, endpoint: Endpoint, decision: Decision): boolean {
+  const isClosed = isHeld(reader, endpoint.id)
+  return decision.isClosed ? isClosed : !isClosed && hasFilters(reader, endpoint, decision.filters)
+}
+
+/** Applies a decision to an endpoint that exists. @throws DriverError */
+export function applyDecision(
+  draft: Draft,
+  { links }: Pick<DriverState, 'links'>,
+  endpoint: Endpoint,
+  decision: Decision,
+): void {
+  if (isApplied(draft, endpoint, decision)) return
+  if (decision.isClosed) hold(draft, endpoint.id)
+  else refilter(draft, endpoint, decision.filters, hostAddressesOf(links))
+}
+
+/** Returns the repair that a decision makes, if it restores options. */
+export function repairOf({ container, network }: Owner, decision: Decision): string | undefined {
+  if (decision.isClosed || decision.restored.length === 0) return undefined
+  const options = decision.restored.join(', ')
+  return `container ${container.name} joined ${network} without ${options}, so its earlier values were restored`
+}
+
+function checked(state: State, subject: Subject, owner: KnownOwner, checkDns: DnsCheck): Decision {
+  const { store } = state
+  const { endpoint, isRunning } = subject
+  const place = placeOf(state, subject)
+  const decision = filtersOf(owner, place)
+  const { filters } = decision
+  // The labels of an unknown origin may yet replace a default.
+  const isUndecided = decision.isClosed && owner.imageFailure?.isTemporary === true
+  const isInForce = isRunning && isApplied(store, endpoint, decision)
+  if (!isUndecided && !isInForce) {
+    const planned = explainingLoss(decision, () => withFilters(store, endpoint, filters))
+    namingImage(owner, () => checkDns(planned))
+  }
+  if (filters.groupsLabel === undefined) return decision
+  const container = owner.container.name
+  const problems = missingGroups(store, filters.securityGroups).map(
+    (group): Problem => ({ code: 'security-group-missing', container, group }),
+  )
+  if (bypassesGroups(place.network)) problems.push({ code: 'security-groups-bypassed', container })
+  return { ...decision, problems: [...decision.problems, ...problems] }
+}
+
+function placeOf({ store, defaultEgress }: State, { endpoint, isRunning }: Subject): Place {
+  const { id, writtenPolicy } = endpoint
+  // A running container keeps the host's default with which it has started, because it may lack the DNS proxy.
+  const isStarting = !isRunning || isHeld(store, id)
+  const started = writtenPolicy?.isHostDefault ? writtenPolicy.egress : undefined
+  return {
+    network: requireNetwork(store, endpoint.network),
+    defaultEgress: started ?? (isStarting ? defaultEgress : undefined),
+    otherLists: otherEndpointsOf(store, endpoint)
+      .filter((other) => !isHeld(store, other.id))
+      .map((other) => other.writtenPolicy ?? other.policy ?? {}),
+  }
+}
+
+/** The user has not typed the options of such an error. */
+function explainingLoss({ restored }: Decision, plan: () => Endpoint): Endpoint {
+  try {
+    return plan()
+  } catch (error) {
+    if (!(error instanceof DriverError) || restored.length === 0) throw error
+    throw new LostOptionsError(error)
+  }
+}
+
+/** The user may not know that the image has a list. */
+function namingImage({ container, options, originOf }: KnownOwner, check: () => void): void {
+  const key = policyOptionNames.egress
+  try {
+    check()
+  } catch (error) {
+    const isOfImage = key in labelsOf(container) && !(key in options) && originOf(key) !== 'user'
+    if (!(error instanceof DriverError) || !isOfImage) throw error
+    const message = error.message.replace(key, `the image's label ${key}`)
+    throw new DriverError(error.code, message, { cause: error })
+  }
+}
+
+/** The refusal of a container whose remembered options cannot be applied. */
+export class LostOptionsError extends DriverError {
+  readonly reason: string
+
+  constructor(cause: DriverError) {
+    super(
+      'INVALID_OPTION',
+      'midonet: the container has lost its options on this network, and they cannot be restored ' +
+        `(${reasonOf(cause)}); create it again, for example with: docker compose up -d --force-recreate`,
+      { cause },
+    )
+    this.reason = reasonOf(cause)
+  }
+}

@@ -1,0 +1,35 @@
+/** The keys of the container labels that MidoNet reads, and the keys that a user has probably meant as one of them. */
+import { containerOptionNames, policyOptionNames } from '../../text/option-names.ts'
+import { closest } from '../../text/typing.ts'
+
+const prefix = 'org.midonet.'
+
+/** The labels that filter a container. */
+export const filterLabels: readonly string[] = [
+  ...Object.values(policyOptionNames),
+  containerOptionNames.securityGroups,
+]
+
+const words = filterLabels.map((key) => key.slice(prefix.length))
+
+/** Returns whether a label is MidoNet's, or looks like it. */
+export function isMidonetLabel(key: string): boolean {
+  return hasPrefix(key) || meantLabel(key) !== undefined
+}
+
+/** Returns whether a key starts with MidoNet's prefix, so that no other program can have a use for it. */
+export function hasPrefix(key: string): boolean {
+  return key.startsWith(prefix)
+}
+
+/** Returns the label of which a key is a misspelling, if any. */
+export function meantLabel(key: string): string | undefined {
+  if (filterLabels.includes(key)) return undefined
+  // In a list of labels, a value that follows a colon instead of an equals sign becomes a part of the key.
+  const [typed = ''] = key.slice(0, 80).trim().toLowerCase().split(/[:\s]/)
+  const word = /(?:^|\.)midonet\.(.+)$/.exec(typed)?.[1]
+  if (word === undefined)
+    return words.some((known) => typed.endsWith(known)) ? closest(typed, filterLabels) : undefined
+  const meant = closest(word, words)
+  return meant && prefix + meant
+}

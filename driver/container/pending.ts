@@ -1,0 +1,219 @@
+/**
+ * The filters of running containers. Join closes an endpoint whose container it cannot identify (model/policy/hold.ts).
+ * This loop decides about each endpoint again when a listing shows its container, opens the closed ones, and reports
+ * the labels that have no effect. An endpoint whose filters prove invalid stays closed.
+ */
+import type { Findings } from '../../runtime/health.ts'
+import { idle, type Loop } from '../../runtime/loop.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { onEvent, onStore } from '../../runtime/trigger.ts'
+import { mapConcurrently } from '../../runtime/wait.ts'
+import { displayName } from '../../text/names.ts'
+import type { Problem } from '../../text/problem/index.ts'
+import { isHoldChain } from '../../topology/generated.ts'
+import type { Endpoint } from '../../topology/model.ts'
+import { referrers } from '../../topology/referrers.ts'
+import type { Change } from '../../topology/store/store.ts'
+import type { DriverState } from '../context.ts'
+import type { DockerContainer } from '../engine/docker.ts'
+import type { DockerMirror } from '../engine/mirror.ts'
+import { DriverError } from '../error.ts'
+import { requireNetwork } from '../model/endpoint/endpoint.ts'
+import { isHeld } from '../model/policy/hold.ts'
+import { checkProxyUse } from '../model/policy/proxy-use.ts'
+import {
+  addsFilters,
+  applyDecision,
+  decide,
+  isApplied,
+  LostOptionsError,
+  repairOf,
+} from './decide.ts'
+import { type KnownOwner, reasonOf } from './filters.ts'
+import type { Identifier } from './identify.ts'
+import type { Inspections } from './inspections.ts'
+import type { ContainerRecords } from './records.ts'
+
+/** The intervals of the loop. */
+export const limits = {
+  /** The interval of listings while a closed endpoint has no container. */
+  listingMs: 250,
+  /** The interval of passes while an endpoint waits for Docker. */
+  retryMs: 1_000,
+  /** The delay after a change of the objects that a label can name. */
+  changeMs: 50,
+  concurrency: 8,
+} as const
+
+/** The dependencies of the loop. */
+export interface PendingDependencies {
+  readonly state: DriverState
+  readonly docker: DockerMirror
+  readonly records: ContainerRecords
+  readonly inspections: Inspections
+  readonly identifier: Identifier
+}
+
+/** The result for one endpoint. */
+interface Outcome {
+  readonly problems: readonly Problem[]
+  /** What may change the result: nothing, a response of Docker, or an edit of the topology. */
+  readonly awaits?: 'docker' | 'topology'
+  /** Set if the endpoint's options are unknown, so that there is no decision. */
+  readonly isUndecided?: boolean
+}
+
+/** An endpoint in a listing. */
+interface Listed {
+  readonly id: string
+  readonly network: string
+  readonly container: DockerContainer
+}
+
+/** Keeps the filters of this host's running containers. */
+export class PendingEndpoints {
+  readonly #dependencies: PendingDependencies
+  readonly #findings: Findings
+  readonly #loop: Loop
+  /** The last results by endpoint id. Labels never change, so most endpoints are decided once. */
+  readonly #outcomes = new Map<string, Outcome>()
+
+  constructor(scope: Scope, dependencies: PendingDependencies) {
+    const { state, docker } = dependencies
+    this.#dependencies = dependencies
+    this.#findings = scope.findings()
+    this.#loop = scope.loop({
+      name: 'container-filters',
+      triggers: [
+        onEvent(docker.updates, (update) => update !== 'networks'),
+        onStore(state.store, (change) => this.#concerns(change), limits.changeMs),
+      ],
+      retry: { firstMs: limits.listingMs, mostMs: limits.retryMs },
+      pass: () => this.#pass(),
+    })
+    scope.onCheck(() => this.#loop.run())
+  }
+
+  #concerns({ kind, id, value, before }: Change): boolean {
+    if (kind === 'chain' && isHoldChain(id)) return value !== undefined
+    const isNamed = kind === 'chain' && (value ?? before)?.name !== undefined
+    if (!isNamed && kind !== 'policyList' && kind !== 'hostFormat') return false
+    return [...this.#outcomes.values()].some(({ awaits }) => awaits === 'topology')
+  }
+
+  async #pass(): Promise<number> {
+    const { state, docker, records, inspections } = this.#dependencies
+    const { store, host } = state
+    const containers = records.isLoaded ? (docker.containers ?? []) : []
+    await inspections.update(containers)
+    const listed = containers
+      .flatMap((container) =>
+        container.endpoints.map(({ id, networkName: network }) => ({ id, network, container })),
+      )
+      .filter(({ id }) => store.get('endpoint', id)?.host === host)
+    const failures: unknown[] = []
+    await mapConcurrently(
+      listed.filter(({ id }) => this.#isDue(id)),
+      limits.concurrency,
+      (endpoint) => this.#follow(endpoint).catch((error) => failures.push(error)),
+    )
+    const ids = new Set(listed.map(({ id }) => id))
+    for (const id of this.#outcomes.keys()) if (!ids.has(id)) this.#outcomes.delete(id)
+    const unidentified = referrers(store, 'endpoint', 'host', host).filter(
+      ({ id }) => isHeld(store, id) && this.#outcomes.get(id)?.isUndecided !== false,
+    )
+    const outcomes = [...this.#outcomes.values()]
+    this.#findings.set([
+      ...outcomes.flatMap(({ problems }) => problems),
+      ...unidentified.map((endpoint) => this.#pendingProblem(endpoint)),
+    ])
+    if (unidentified.some(({ id }) => !ids.has(id))) docker.listWithin(limits.listingMs)
+    if (failures.length > 0) throw failures[0]
+    const isWaiting = unidentified.length > 0 || outcomes.some(({ awaits }) => awaits === 'docker')
+    return isWaiting || !records.isLoaded ? limits.retryMs : idle
+  }
+
+  #isDue(id: string): boolean {
+    const outcome = this.#outcomes.get(id)
+    return !outcome || outcome.awaits !== undefined || isHeld(this.#dependencies.state.store, id)
+  }
+
+  /** Released versions have one code for the wait for labels, and one for the wait for lost options. */
+  #pendingProblem({ id, network }: Endpoint): Problem {
+    const { docker, records } = this.#dependencies
+    const name = docker.names.get(network)
+    const hasOptions = records.stored.some(({ remembered }) =>
+      remembered.some((entry) => entry.network === (name ?? entry.network)),
+    )
+    const code = hasOptions ? 'options-pending' : 'label-pending'
+    return { code, endpoint: displayName(id, docker.names) }
+  }
+
+  async #follow({ id, network, container }: Listed): Promise<void> {
+    const { state, identifier } = this.#dependencies
+    const { store, locks } = state
+    const before = store.get('endpoint', id)
+    const owner = before && (await identifier.ofListed(before, container, network))
+    await locks.take(id, async () => {
+      const endpoint = store.get('endpoint', id)
+      if (owner === undefined || endpoint === undefined) return
+      const { options } = owner
+      // The options of any other endpoint were applied by the agent that has created it.
+      const isInDoubt = addsFilters(owner) || identifier.hasOptions(id) || isHeld(store, id)
+      const outcome: Outcome = !isInDoubt
+        ? { problems: [] }
+        : options === undefined
+          ? { problems: [], awaits: 'docker', isUndecided: true }
+          : await this.#apply(endpoint, { ...owner, options })
+      this.#outcomes.set(id, { isUndecided: false, ...outcome })
+    })
+  }
+
+  async #apply(endpoint: Endpoint, owner: KnownOwner): Promise<Outcome> {
+    const { state } = this.#dependencies
+    const { store, report } = state
+    const network = requireNetwork(store, endpoint.network)
+    const isClosed = isHeld(store, endpoint.id)
+    try {
+      const decision = decide(state, { endpoint, isRunning: true }, owner, (planned) =>
+        checkProxyUse(store, planned, network),
+      )
+      const { problems, filters } = decision
+      const awaits = owner.imageFailure?.isTemporary
+        ? ({ awaits: 'docker' } as const)
+        : filters.groupsLabel !== undefined && ({ awaits: 'topology' } as const)
+      // A container that an earlier version has started keeps its filters while its image is unknown.
+      if (decision.isClosed && !isClosed && owner.imageFailure !== undefined)
+        return { problems: problems.map(notBlocked), ...awaits }
+      if (isApplied(store, endpoint, decision)) return { problems, ...awaits }
+      await store.transact((draft) => {
+        const current = draft.get('endpoint', endpoint.id)
+        if (current !== undefined) applyDecision(draft, state, current, decision)
+      })
+      const repair = repairOf(owner, decision)
+      if (repair !== undefined) report(repair)
+      return { problems, ...awaits }
+    } catch (error) {
+      if (!(error instanceof DriverError)) throw error
+      const problems = isClosed || addsFilters(owner) ? [refusalOf(owner, error, isClosed)] : []
+      return { problems, awaits: 'topology' }
+    }
+  }
+}
+
+function notBlocked(problem: Problem): Problem {
+  return problem.code === 'label-origin-unknown' ? { ...problem, isBlocked: false } : problem
+}
+
+/** Returns the problem of a running container that Join would have refused. */
+function refusalOf(owner: KnownOwner, error: DriverError, isClosed: boolean): Problem {
+  const { network } = owner
+  const container = owner.container.name
+  if (error instanceof LostOptionsError)
+    return { code: 'options-lost', container, network, reason: error.reason }
+  return {
+    code: isClosed ? 'label-invalid' : 'label-not-applied',
+    container,
+    reason: reasonOf(error),
+  }
+}

@@ -1,0 +1,266 @@
+/**
+ * The one record of each container of this host, by container and by endpoint. Join, inspections and the inventory all
+ * write to it. The state file keeps only what Docker forgets, or cannot report while it starts (records-file.ts).
+ */
+import { join } from 'node:path'
+import { LRUCache } from 'lru-cache'
+import { idle, type Loop } from '../../runtime/loop.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { StateFile } from '../../runtime/state-file.ts'
+import { toJsonLines } from '../../text/file.ts'
+import type { ChangeBatch } from '../../topology/store/store.ts'
+import type { DriverState } from '../context.ts'
+import { hold } from '../model/endpoint/refilter.ts'
+import { filterLabels } from './label-keys.ts'
+import { type Container, labelsOf, type Options } from './record.ts'
+import {
+  type Origin,
+  parseRecords,
+  readEarlierFiles,
+  removeEarlierFiles,
+  type StoredContainer,
+  type StoredEngine,
+} from './records-file.ts'
+import { type Declared, isOriginalOf, type Remembered, remember } from './remembered.ts'
+
+const limits = {
+  /** The time and the number of deleted containers whose options are kept for their copies. */
+  deletedMs: 3_600_000,
+  deleted: 256,
+  /** The number of deleted endpoints whose containers stay known. Reports of traffic arrive late. */
+  ended: 2_048,
+} as const
+
+/** The dependencies of the records. */
+export interface RecordsDependencies extends Pick<DriverState, 'store' | 'host'> {
+  readonly stateDir: string
+}
+
+/** The records. No method throws. */
+export class ContainerRecords {
+  readonly #scope: Scope
+  readonly #dependencies: RecordsDependencies
+  readonly #containers = new Map<string, Container>()
+  readonly #stored = new Map<string, StoredContainer>()
+  /** The containers of the endpoints in the store, and of those that have been deleted. */
+  readonly #owners = new Map<string, Container>()
+  readonly #ended = new LRUCache<string, Container>({ max: limits.ended })
+  readonly #file: StateFile
+  readonly #migration: Loop
+  #engine: StoredEngine = {}
+  /** The endpoints that version 0.2.0 has closed, while its files exist. */
+  #earlierClosed: readonly string[] | undefined
+
+  constructor(scope: Scope, dependencies: RecordsDependencies) {
+    const { store, stateDir } = dependencies
+    this.#scope = scope
+    this.#dependencies = dependencies
+    this.#migration = scope.loop({
+      name: 'container-records-migration',
+      firstMs: idle,
+      pass: () => this.#completeMigration(),
+    })
+    this.#file = StateFile.ofText(scope, {
+      name: 'container-records-file',
+      what: 'the records of containers',
+      file: join(stateDir, 'containers'),
+      isDurable: true,
+      load: (text) => this.#load(text),
+      content: () => toJsonLines([{ engine: this.#engine }, ...this.#stored.values()]),
+    })
+    scope.watch({
+      name: 'container-endpoints',
+      source: store,
+      handle: ({ changes }: ChangeBatch) =>
+        this.#retire(changes.flatMap(({ kind, id }) => (kind === 'endpoint' ? id : []))),
+      resync: () => this.#retire([...this.#owners.keys()]),
+    })
+  }
+
+  /** Whether the file has been read. Until then, any container may have lost options. */
+  get isLoaded(): boolean {
+    return this.#file.isLoaded
+  }
+
+  /** The last response of Docker about itself, also from before this agent. */
+  get release(): StoredEngine['release'] {
+    return this.#engine.release
+  }
+
+  setRelease(release: StoredEngine['release']): void {
+    if (JSON.stringify(release) === JSON.stringify(this.#engine.release)) return
+    this.#engine = { ...this.#engine, release }
+    this.#file.saveNow()
+  }
+
+  get(id: string): Container | undefined {
+    return this.#containers.get(id)
+  }
+
+  /** Returns the container of an endpoint, also shortly after its end. */
+  ofEndpoint(id: string): Container | undefined {
+    const owner = this.#owners.get(id)
+    return owner === undefined ? this.#ended.peek(id) : (this.get(owner.id) ?? owner)
+  }
+
+  /** The containers that exist, including the stopped ones. */
+  get existing(): readonly Container[] {
+    return [...this.#containers.values()]
+  }
+
+  /** The deleted containers that have recently had an endpoint. */
+  get deleted(): readonly Container[] {
+    return [...this.#ended.values()].filter(({ id }) => !this.#containers.has(id))
+  }
+
+  /** The stored facts of the containers that exist, including those that Docker has not reported to this agent. */
+  get stored(): readonly StoredContainer[] {
+    return [...this.#stored.values()].filter(({ deletedMs }) => deletedMs === undefined)
+  }
+
+  /** The derived MAC addresses that containers have as a fixed setting, also while they are stopped. */
+  get fixedMacs(): ReadonlySet<string> {
+    return new Set(
+      this.stored.flatMap(({ remembered }) => remembered.flatMap(({ mac }) => mac ?? [])),
+    )
+  }
+
+  /** Replaces what is known about a container, and remembers its options. */
+  put(container: Container): void {
+    const { id, networks } = container
+    this.#containers.set(id, container)
+    for (const { endpoint } of networks)
+      if (this.#dependencies.store.get('endpoint', endpoint) !== undefined)
+        this.#owners.set(endpoint, container)
+    const remembered = new Map(
+      this.#stored.get(id)?.remembered.map((entry) => [entry.network, entry]),
+    )
+    for (const attachment of networks.filter(({ options }) => options !== undefined)) {
+      const before = remembered.get(attachment.name)
+      const original = before ? undefined : this.#findOriginal(container, attachment.name)
+      const next = remember(container, attachment, before, original)
+      if (next !== undefined) remembered.set(attachment.name, next)
+    }
+    const labels = labelsOf(container)
+    const isLabelled = filterLabels.some((key) => key in labels)
+    if (isLabelled || remembered.size > 0)
+      this.#update(id, { ...(isLabelled && { isLabelled }), remembered: [...remembered.values()] })
+  }
+
+  /** Forgets a container that Docker has deleted. */
+  forget(id: string): void {
+    this.#containers.delete(id)
+    const stored = this.#stored.get(id)
+    if (stored === undefined || stored.deletedMs !== undefined) return
+    const nowMs = Date.now()
+    const remembered = stored.remembered.filter(({ declared }) => declared !== undefined)
+    this.#stored.delete(id)
+    if (remembered.length > 0) this.#stored.set(id, { container: id, remembered, deletedMs: nowMs })
+    const deleted = [...this.#stored.values()].filter(({ deletedMs }) => deletedMs !== undefined)
+    for (const [at, { container, deletedMs = 0 }] of deleted.entries())
+      if (at < deleted.length - limits.deleted || nowMs - deletedMs > limits.deletedMs)
+        this.#stored.delete(container)
+    this.#file.saveWithin(0)
+  }
+
+  /** Returns the options that a container, or the container that it replaces, has had on a network. */
+  rememberedOf(container: Container, network: string): Options {
+    const isOnNetwork = (entry: Remembered) => entry.network === network
+    const own = this.#stored.get(container.id)?.remembered.find(isOnNetwork)
+    return (own ?? this.#findOriginal(container, network))?.options ?? {}
+  }
+
+  /** Returns who has set a label, or undefined until the container has been compared with its image. */
+  originOf(id: string, key: string): Origin | undefined {
+    const { origins, isCompared } = this.#stored.get(id) ?? {}
+    return origins?.[key] ?? (isCompared === true ? 'image' : undefined)
+  }
+
+  /** Records the origins of a container's labels. Docker may drop an image that containers still use. */
+  compare({ id, labels }: Container, imageLabels: Options): void {
+    if (!this.#containers.has(id)) return
+    const own = Object.keys(labels).filter((key) => labels[key] !== imageLabels[key])
+    const origins = Object.fromEntries(own.map((key) => [key, 'user'] as const))
+    this.#update(id, { origins, isCompared: true })
+  }
+
+  /** Returns whether a container was created while this host had a version that ignored the policy labels. */
+  predatesLabels({ createdMs }: Container): boolean {
+    return createdMs < (this.#engine.upgradedMs ?? 0)
+  }
+
+  /** Writes the changes now, and returns whether the file has them. */
+  save(): boolean {
+    if (!this.#file.isSaved) this.#file.saveNow()
+    return this.#file.isSaved
+  }
+
+  #update(id: string, changes: Partial<StoredContainer>): void {
+    const before = this.#stored.get(id)
+    const next = { container: id, remembered: [], ...before, ...changes }
+    if (JSON.stringify(next) === JSON.stringify(before)) return
+    this.#stored.set(id, next)
+    this.#file.saveWithin(0)
+  }
+
+  #findOriginal(container: Container, network: string): Declared | undefined {
+    if (container.compose === undefined) return undefined
+    const isOriginal = ({ network: name, declared }: Remembered) =>
+      name === network && declared !== undefined && isOriginalOf(container, declared)
+    return [...this.#stored.values()].flatMap(({ remembered }) => remembered).findLast(isOriginal)
+      ?.declared
+  }
+
+  #retire(endpoints: readonly string[]): void {
+    for (const id of endpoints) {
+      const owner = this.#owners.has(id) ? this.ofEndpoint(id) : undefined
+      if (owner === undefined || this.#dependencies.store.get('endpoint', id)) continue
+      this.#owners.delete(id)
+      this.#ended.set(id, owner)
+    }
+  }
+
+  /** The files of version 0.2.0 are newer than this version's file if both exist, because a rollback has made them. */
+  #load(text: string | undefined): void {
+    const { store, host, stateDir } = this.#dependencies
+    const own = parseRecords(text ?? '')
+    const earlier = readEarlierFiles(stateDir)
+    // The releases before 0.2.0 have left only their networks.
+    const hasNetworks = store
+      .list('network')
+      .some((network) => network.cni === undefined && (network.host ?? host) === host)
+    const isUpgrade = earlier !== undefined || (text === undefined && hasNetworks)
+    const upgrade = isUpgrade && { upgradedMs: Date.now() }
+    this.#engine = { ...own.engine, ...earlier?.engine, ...upgrade, ...this.#engine }
+    this.#stored.clear()
+    for (const stored of own.containers) this.#stored.set(stored.container, stored)
+    for (const stored of earlier?.containers ?? []) {
+      const before = this.#stored.get(stored.container)
+      const origins = { ...before?.origins, ...stored.origins }
+      this.#stored.set(stored.container, { ...before, ...stored, origins })
+    }
+    // These containers were reported while the file could not be read.
+    for (const container of this.existing) this.put(container)
+    const damaged = own.damaged + (earlier?.damaged ?? 0)
+    if (damaged > 0)
+      this.#scope.health.recordRepair(
+        `replaced ${damaged} damaged records of containers with what Docker knows about them`,
+      )
+    this.#earlierClosed = earlier?.closed
+    if (isUpgrade) this.#migration.within(0)
+  }
+
+  /** The earlier files are removed last, so that an agent which ends in between repeats the migration. */
+  async #completeMigration(): Promise<number> {
+    const { store, stateDir } = this.#dependencies
+    const closed = this.#earlierClosed ?? []
+    this.#file.saveNow()
+    if (!this.#file.isSaved) return 1_000
+    if (closed.length > 0)
+      await store.transact((draft) => {
+        for (const id of closed) hold(draft, id)
+      })
+    removeEarlierFiles(stateDir)
+    return idle
+  }
+}

@@ -1,0 +1,17 @@
+/** The handlers of Docker's calls, and the components that they use. */
+import type { Identifier } from '../container/identify.ts'
+import type { ContainerRecords } from '../container/records.ts'
+import type { DriverContext } from '../context.ts'
+import type { EngineDns } from '../dns/engine-dns.ts'
+import type { NameSync } from '../dns/sync.ts'
+
+/** The state that each call of Docker receives. These methods are safe although Docker waits for the response. */
+export interface CallContext extends DriverContext {
+  readonly identifier: Pick<Identifier, 'noteOptions' | 'identify'>
+  readonly records: Pick<ContainerRecords, 'fixedMacs' | 'ofEndpoint'>
+  readonly engineDns: Pick<EngineDns, 'given' | 'prepareCheck' | 'checkInternal'>
+  readonly nameSync: Pick<NameSync, 'prepareNames'>
+}
+
+/** A handler for a driver call. `body` is undefined if the request had no body. */
+export type Call = (context: CallContext, body: unknown) => Promise<object> | object
