@@ -8,14 +8,6 @@
 #               -e 'chain web add rule proto tcp dst-port 80 type accept' \
 #               -e 'chain create name db' \
 #               -e 'chain db add rule ip-address-group-src web proto tcp dst-port 5432 type accept'
-#
-# This file assigns the groups with labels, which work with every Compose version including 1.29. With a label, egress is
-# unfiltered for a moment after the container starts. With Compose 2.27.1 or later, use the driver option instead, which
-# applies from the first packet:
-#
-#     networks:
-#       front:
-#         driver_opts: { org.midonet.security-groups: web }
 services:
   web:
     image: ${WEB_IMAGE:-nginx}

@@ -47,10 +47,7 @@ export async function hidingRuleWarning(
 /** What lasts in place of an attribute of a container's port. */
 const lastingAlternatives: readonly (readonly [RegExp, string])[] = [
   [/^qos-policy$/, 'the driver options org.midonet.ingress-rate and org.midonet.egress-rate'],
-  [
-    /filter$|port-groups?$|^rule$|^member$/,
-    'a security group (driver option org.midonet.security-groups)',
-  ],
+  [/filter$|port-groups?$|^rule$|^member$/, 'a security group (label org.midonet.security-groups)'],
   [/mirror|^tracerequest$/, "the network's bridge instead of the port"],
 ]
 

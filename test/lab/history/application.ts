@@ -5,7 +5,7 @@ import type { Random } from '../random.ts'
 export type Direction = 'ingress' | 'egress'
 type List = readonly string[] | undefined
 
-/** The policy options of a network, or of a service on a network. An empty list is `none`. */
+/** The policy of a network, of a service's labels, or of a service on a network. An empty list is `none`. */
 export interface Options {
   readonly ingress?: List
   readonly egress?: List
@@ -17,11 +17,16 @@ export interface Network extends Options {
   readonly mtu: number
   readonly isInternal?: boolean
   readonly isDualStack?: boolean
+  /** Whether the file gives it a `name`. */
+  readonly isNamed?: boolean
 }
 
 export interface Service {
   readonly name: string
   readonly networks: Readonly<Record<string, Options>>
+  readonly labels?: Options | undefined
+  /** Whether the file gives it a `container_name`. */
+  readonly isNamed?: boolean
   /** Whether it resolves a name for each connection, resolves it once, or keeps idle connections. */
   readonly client: 'fresh' | 'cached' | 'idle'
   readonly replicas: number
@@ -35,7 +40,7 @@ export interface Application {
   readonly networks: readonly Network[]
   /** The entries of the stored lists, to which the lists refer as `@NAME`. */
   readonly storedLists?: Readonly<Record<string, readonly string[]>>
-  /** Whether the last release supports it: a service has one network, and an internal network has no DNS names. */
+  /** Whether all releases support it: a service has one network and no labels, and no internal list has DNS names. */
   readonly isForRelease?: boolean
 }
 
@@ -56,9 +61,24 @@ export function networkOf(address: string): string | undefined {
   return networkNames.find((name) => prefixesOf(name).some((one) => address.startsWith(one)))
 }
 
-/** The names that lists use for a service: its alias, its first container, and a renamed container. */
-export function namesOf(service: string): readonly [string, string, string] {
-  return [service, `app-${service}-1`, `${service}-renamed`]
+/** Returns the name that a network has in Docker. */
+export function dockerNameOf({ name, isNamed }: Network): string {
+  return `${isNamed ? 'own' : 'app'}_${name}`
+}
+
+/** Returns the key of a network in the file. */
+export function networkKeyOf(dockerName: string): string {
+  return dockerName.replace(/^(own|app)_/, '')
+}
+
+/** The names that lists use for a service: its alias, its first container, a renamed one, and its `container_name`. */
+export function namesOf(service: string): readonly [string, string, string, string] {
+  return [service, `app-${service}-1`, `${service}-renamed`, `${service}-own`]
+}
+
+/** Returns the name with which Compose creates a container. */
+export function containerNameOf({ name, isNamed }: Service, number = '1'): string {
+  return isNamed ? namesOf(name)[3] : `app-${name}-${number}`
 }
 
 /** @throws RangeError if there is nothing to choose */
@@ -91,7 +111,9 @@ export function drawList(
   const named = application.services
     .flatMap(({ name, networks }) => (network.name in networks ? name : []))
     .filter(() => random.below(2) === 0)
-    .map((peer) => choose(random, [peer, peer, `${peer}@app_${network.name}`, ...namesOf(peer)]))
+    .map((peer) =>
+      choose(random, [peer, peer, `${peer}@${dockerNameOf(network)}`, ...namesOf(peer)]),
+    )
   const subnets = [four, `[${six}]`, subnetsOf(choose(random, networkNames))[0]]
   const others = Array.from({ length: 1 + random.below(3) }, () =>
     choose(random, random.below(5) === 0 ? subnets : externalPeers[direction]),
@@ -109,7 +131,15 @@ export function drawList(
   return [...new Set([...entries, ...(kind === 2 ? ['any:81'] : shared)])]
 }
 
-/** Draws new lists for a service. A quarter of the egress lists and half of the ingress lists are missing. */
+/** Returns entries that mean the same on every network, in one spelling each. */
+export function forAllNetworks(entries: readonly string[]): readonly string[] {
+  return [...new Set(entries.map((entry) => entry.toLowerCase().replace(/@\w+|(?<=com)\./, '')))]
+}
+
+/**
+ * Draws new lists for a service. A quarter of the egress lists and half of the ingress lists are missing. Half of the
+ * services have labels, which an option replaces on a quarter of their networks.
+ */
 export function withNewLists(random: Random, application: Application, service: Service): Service {
   const draw = (network: Network): Options => ({
     ingress: random.below(2) === 0 ? undefined : drawList(random, application, 'ingress', network),
@@ -117,7 +147,19 @@ export function withNewLists(random: Random, application: Application, service: 
     isObserved: random.below(16) === 0,
   })
   const own = application.networks.filter(({ name }) => name in service.networks)
-  return { ...service, networks: Object.fromEntries(own.map((one) => [one.name, draw(one)])) }
+  const hasLabels = random.below(2) === 0 && !application.isForRelease
+  const { ingress, egress, isObserved = false } = draw(choose(random, own))
+  const labels = {
+    ingress: ingress && forAllNetworks(ingress),
+    egress: egress && forAllNetworks(egress),
+    isObserved,
+  }
+  const optionsOn = (network: Network) => (hasLabels && random.below(4) > 0 ? {} : draw(network))
+  return {
+    ...service,
+    labels: hasLabels ? labels : undefined,
+    networks: Object.fromEntries(own.map((network) => [network.name, optionsOn(network)])),
+  }
 }
 
 /** Draws the service `sNUMBER`, without lists. */
@@ -125,11 +167,13 @@ export function drawService(random: Random, application: Application, number: nu
   const draws = random.below(2) === 0 && !application.isForRelease ? 2 : 1
   const own = Array.from({ length: draws }, () => choose(random, application.networks))
   const isPublished = random.below(3) === 0 && own.some(({ isInternal }) => !isInternal)
+  const isNamed = random.below(4) === 0
   return {
     name: `s${number}`,
+    isNamed,
     networks: Object.fromEntries(own.map(({ name }) => [name, {}])),
     client: choose(random, ['fresh', 'cached', 'idle']),
-    replicas: !isPublished && random.below(5) === 0 ? 2 : 1,
+    replicas: !isPublished && !isNamed && random.below(5) === 0 ? 2 : 1,
     restart: choose(random, ['always', 'always', 'unless-stopped', 'no']),
     published: isPublished ? 8000 + number : undefined,
   }
@@ -141,6 +185,7 @@ export function drawApplication(random: Random, isForRelease: boolean): Applicat
     mtu: 1500,
     isInternal: at > 0 && random.below(3) === 0,
     isDualStack: random.below(3) === 0,
+    isNamed: random.below(3) === 0,
   }))
   const empty = { networks, services: [], isForRelease }
   // Small applications are more likely, because the number of probes grows with the square of the size.
@@ -153,7 +198,8 @@ export function drawApplication(random: Random, isForRelease: boolean): Applicat
   return { ...open, services: isIdle ? listed.map((one) => ({ ...one, client: 'idle' })) : listed }
 }
 
-function driverOptionsOf({ ingress, egress, isObserved }: Options) {
+/** Returns the driver options or the labels. */
+function settingsOf({ ingress, egress, isObserved }: Options = {}) {
   return {
     'org.midonet.ingress': ingress && (ingress.join(' ') || 'none'),
     'org.midonet.egress': egress && (egress.join(' ') || 'none'),
@@ -162,8 +208,9 @@ function driverOptionsOf({ ingress, egress, isObserved }: Options) {
 }
 
 /** Returns the DNS proxy's address if a service has an egress list or is observed. */
-function dnsOf(networks: readonly Network[], own: Service['networks']): string | undefined {
-  const all = [...Object.values(own), ...networks.filter(({ name }) => name in own)]
+function dnsOf(networks: readonly Network[], service: Service): string | undefined {
+  const { networks: own, labels = {} } = service
+  const all = [labels, ...Object.values(own), ...networks.filter(({ name }) => name in own)]
   return all.some(({ egress, isObserved }) => egress ?? isObserved) ? '169.254.0.53' : undefined
 }
 
@@ -173,21 +220,24 @@ export function composeFileOf(
   image: string,
   isShared = false,
 ): string {
-  const service = ({ name, networks: own, restart, published }: Service) => ({
+  const definitionOf = (service: Service) => ({
     image,
+    container_name: service.isNamed ? containerNameOf(service) : undefined,
     command: ['sleep', '1000000'],
-    environment: { SERVICE: name },
-    restart,
+    environment: { SERVICE: service.name },
+    restart: service.restart,
     stop_signal: 'SIGKILL',
-    dns: dnsOf(networks, own),
-    ports: published && [`${published}:80`],
+    dns: dnsOf(networks, service),
+    ports: service.published && [`${service.published}:80`],
+    labels: settingsOf(service.labels),
     networks: Object.fromEntries(
-      Object.entries(own).map(([key, options]) => [key, { driver_opts: driverOptionsOf(options) }]),
+      Object.entries(service.networks).map(([key, own]) => [key, { driver_opts: settingsOf(own) }]),
     ),
   })
   const network = (one: Network) => ({
+    name: one.isNamed ? dockerNameOf(one) : undefined,
     driver: 'midonet',
-    driver_opts: { 'org.midonet.mtu': String(one.mtu), ...driverOptionsOf(one) },
+    driver_opts: { 'org.midonet.mtu': String(one.mtu), ...settingsOf(one) },
     internal: one.isInternal,
     enable_ipv6: one.isDualStack,
     ipam: {
@@ -198,7 +248,7 @@ export function composeFileOf(
     },
   })
   return JSON.stringify({
-    services: Object.fromEntries(services.map((one) => [one.name, service(one)])),
+    services: Object.fromEntries(services.map((one) => [one.name, definitionOf(one)])),
     networks: Object.fromEntries(networks.map((one) => [one.name, network(one)])),
   })
 }
@@ -206,29 +256,31 @@ export function composeFileOf(
 /** Returns the arguments of the `docker` commands that start one container of each service, as Compose would. */
 export function dockerCommandsOf({ services, networks }: Application, image: string): string[][] {
   const flag = (name: string, value: unknown) => (value ? [`--${name}=${value}`] : [])
-  const pairsOf = (options: Options) =>
-    Object.entries(driverOptionsOf(options)).flatMap(([key, text]) =>
-      text ? `${key}=${text}` : [],
-    )
+  const pairsOf = (options?: Options) =>
+    Object.entries(settingsOf(options)).flatMap(([key, text]) => (text ? `${key}=${text}` : []))
   const network = (one: Network) => [
-    ...['network', 'create', '--driver=midonet', `app_${one.name}`],
+    ...['network', 'create', '--driver=midonet', dockerNameOf(one)],
     ...pairsOf(one).map((pair) => `--opt=${pair}`),
     ...flag('internal', one.isInternal),
     ...flag('ipv6', one.isDualStack),
     ...flag('subnet', subnetsOf(one.name)[0]),
     ...flag('subnet', one.isDualStack && subnetsOf(one.name)[1]),
   ]
-  const service = ({ name, networks: own, restart, published }: Service) => {
-    const [, container] = namesOf(name)
+  const commandsOf = (service: Service) => {
+    const { name, networks: own, restart, published, labels } = service
+    const container = containerNameOf(service)
     // Docker 20.10 creates a container with one network only.
-    const [first, ...others] = Object.entries(own).map(([key, options]) => ({
-      network: `app_${key}`,
-      settings: [`alias=${name}`, ...pairsOf(options).map((pair) => `driver-opt=${pair}`)],
-    }))
+    const [first, ...others] = networks
+      .filter((one) => one.name in own)
+      .map((one) => ({
+        network: dockerNameOf(one),
+        settings: [`alias=${name}`, ...pairsOf(own[one.name]).map((pair) => `driver-opt=${pair}`)],
+      }))
     const create = [
       ...['create', `--name=${container}`, `--env=SERVICE=${name}`, `--restart=${restart}`],
       ...['--stop-signal=SIGKILL', `--network=name=${first?.network},${first?.settings.join()}`],
-      ...flag('dns', dnsOf(networks, own)),
+      ...pairsOf(labels).map((pair) => `--label=${pair}`),
+      ...flag('dns', dnsOf(networks, service)),
       ...flag('publish', published && `${published}:80`),
     ]
     const connects = others.map(({ network: other, settings }) => [
@@ -237,5 +289,5 @@ export function dockerCommandsOf({ services, networks }: Application, image: str
     ])
     return [[...create, image, 'sleep', '1000000'], ...connects, ['start', container]]
   }
-  return [...networks.map(network), ...services.flatMap(service)]
+  return [...networks.map(network), ...services.flatMap(commandsOf)]
 }

@@ -4,7 +4,7 @@
  */
 import { existsSync, readdirSync, readFileSync } from 'node:fs'
 import type { Engine } from '../engine.ts'
-import { namesOf, networkOf } from './application.ts'
+import { namesOf, networkKeyOf, networkOf } from './application.ts'
 import { Station } from './station.ts'
 
 /** The fields of `docker inspect` that the history test reads. */
@@ -60,7 +60,8 @@ export class Container extends Station {
 
   /** Returns the names that Docker has for it on a network. */
   namesOn(network: string): readonly string[] {
-    const attachment = this.inspected?.NetworkSettings.Networks[`app_${network}`]
+    const all = Object.entries(this.inspected?.NetworkSettings.Networks ?? {})
+    const [, attachment] = all.find(([name]) => networkKeyOf(name) === network) ?? []
     return attachment === undefined ? [] : [this.name, ...(attachment.Aliases ?? [])]
   }
 

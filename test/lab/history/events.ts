@@ -2,11 +2,14 @@
 
 import { setTimeout as sleep } from 'node:timers/promises'
 import Docker from 'dockerode'
+import { numberedReleases } from '../../compat/releases.ts'
 import { releasedProgram } from '../../downloads/catalog.ts'
 import { type Engine, EngineError } from '../engine.ts'
 import type { Random } from '../random.ts'
 import {
   choose,
+  containerNameOf,
+  dockerNameOf,
   drawList,
   drawService,
   type Network,
@@ -37,7 +40,6 @@ export interface Scene {
 export type Command = () => Promise<unknown>
 export type Event = (scene: Scene) => Promise<unknown>
 
-const lastRelease = 'ff1e547d'
 const data = '/var/lib/midonet'
 const anyService = ({ world, random }: Scene) => choose(random, world.application.services)
 
@@ -79,7 +81,8 @@ function withContainer(
 function reconnect(scene: Scene, container: Container, engine: Engine): Command {
   const { world, invariants, random } = scene
   const service = world.application.services.find(({ name }) => name === container.service)
-  const network = `app_${choose(random, Object.keys(service?.networks ?? {}))}`
+  const own = world.application.networks.filter(({ name }) => name in (service?.networks ?? {}))
+  const network = dockerNameOf(choose(random, own))
   const alias = random.below(2) === 0 ? [] : ['--alias', container.service]
   return async () => {
     // The connections of a container end with its interface, as on any driver.
@@ -148,7 +151,10 @@ const commands = {
     )
   },
   scale: (scene) =>
-    editService(scene, (one) => ({ ...one, replicas: one.published ? 1 : (one.replicas % 3) + 1 })),
+    editService(scene, (one) => ({
+      ...one,
+      replicas: one.published || one.isNamed ? 1 : (one.replicas % 3) + 1,
+    })),
   'change-mtu': (scene) => editNetwork(scene, ({ mtu }) => ({ mtu: mtu === 1500 ? 1400 : 1500 })),
   'toggle-observe': (scene) =>
     editNetwork(scene, ({ isObserved }) => ({ isObserved: !isObserved })),
@@ -182,7 +188,8 @@ const commands = {
       const [, , renamed] = namesOf(one.service)
       const number = one.inspected?.Config.Labels['com.docker.compose.container-number']
       scene.invariants.expectRenaming(one)
-      const name = one.name === renamed ? `app-${one.service}-${number}` : renamed
+      const service = scene.world.application.services.find(({ name }) => name === one.service)
+      const name = one.name === renamed && service ? containerNameOf(service, number) : renamed
       const { code, stderr } = await engine.docker('rename', one.id, name)
       // Another replica may have the name.
       if (code !== 0 && !stderr.includes('already in use')) throw new EngineError(stderr)
@@ -238,6 +245,26 @@ async function restartDocker({ machine, random }: Scene, hasLiveRestore: boolean
     await machine.startDocker()
     machine.hasStoppedContainers ||= isKilling
   }
+}
+
+/** The agent learns of the new location from Docker, or is down until the next boot has begun. */
+async function moveDataRoot(scene: Scene): Promise<void> {
+  const { world, machine, random } = scene
+  // Running containers would keep using the old directory.
+  if (machine.hasLiveRestore) await restartDocker(scene, false)
+  await machine.engine.stopDocker()
+  await machine.moveDataRoot()
+  if (random.below(2) === 0) return machine.startDocker()
+  await world.reboot(machine)
+  await boot(machine)
+}
+
+/** Docker finds the socket of the killed agent, and gets other errors than from a missing one. */
+async function restartWithoutAgent({ machine, random }: Scene): Promise<void> {
+  const steps = [() => machine.engine.stopAgent('KILL'), () => machine.engine.stopDocker()]
+  for (const step of random.below(2) === 0 ? steps : steps.toReversed()) await step()
+  machine.hasLostContainers ||= !machine.hasLiveRestore
+  await boot(machine, random.below(2 * lateMs))
 }
 
 /** Docker has given up on a container after this time without the agent. */
@@ -310,6 +337,8 @@ const others = {
   update: (scene) => withContainer(scene, (one, engine) => () => update(one, engine))(),
   'restart-dockerd': (scene) => restartDocker(scene, false),
   'live-restore': (scene) => restartDocker(scene, true),
+  'move-data-root': moveDataRoot,
+  'restart-without-agent': restartWithoutAgent,
   async 'api-fault'(scene) {
     const setFaults = await scene.machine.relay()
     const action = choose(scene.random, ['error', 'reset', 'truncate', 'delay'])
@@ -378,8 +407,10 @@ const others = {
   'dns-silent': (scene) => failDns(scene, 'silent'),
 } satisfies Record<string, Event>
 
-/** The program with which a machine must start if its first event is `upgrade`. */
-export const programBeforeUpgrade = () => releasedProgram(lastRelease)
+/** Returns the program with which a machine must start if its first event is `upgrade`. */
+export function programBeforeUpgrade(seed: number): string {
+  return releasedProgram(numberedReleases[seed % numberedReleases.length] ?? numberedReleases[0])
+}
 
 /** The events that start the application. One of them is the first event of every history. */
 const starts = {
@@ -389,20 +420,25 @@ const starts = {
   create: ({ world }) => world.create(),
   async upgrade({ world, machine, invariants }) {
     const { services, networks } = world.application
-    // The last release rejects a DNS name on an internal network.
-    const accepted = ([network, options]: [string, Options]) =>
+    // The releases ignore labels, and the first one rejects a DNS name on an internal network.
+    const accepted = (network: string, options: Options) =>
       networks.some(({ name, isInternal }) => name === network && isInternal)
-        ? [network, { ...options, egress: options.egress?.filter((one) => !isDomainEntry(one)) }]
-        : [network, options]
-    const edit = (one: Service) => ({
-      ...one,
-      networks: Object.fromEntries(Object.entries(one.networks).map(accepted)),
+        ? { ...options, egress: options.egress?.filter((one) => !isDomainEntry(one)) }
+        : options
+    const edit = ({ labels, ...service }: Service) => ({
+      ...service,
+      networks: Object.fromEntries(
+        Object.entries(service.networks).map(([name, own]) => [
+          name,
+          accepted(name, labels ?? own),
+        ]),
+      ),
     })
     world.application = { ...world.application, services: services.map(edit) }
     await world.up()
-    // The clients resolve names and open connections. The last release need not allow all of them.
+    // The clients resolve names and open connections. A release need not allow all of them.
     await invariants.tryAllowed()
-    // It allows a name only on the network whose list has it, so it has opened no address for the other lists.
+    // The first one allows a name only on the network whose list has it, so it has opened no address for the other lists.
     for (const { addresses, cache } of world.containers)
       if (new Set(addresses.map(networkOf)).size > 1) cache.clear()
     await machine.engine.stopAgent()
@@ -435,6 +471,7 @@ export const weights: Partial<Record<EventName, number>> = {
   // Only an outage shows what depends on the agent, and the traffic of the next event would hide it.
   'pause-agent': 40,
   'boot-agent-late': 2,
+  'restart-without-agent': 3,
   'one-day': 1,
   'long-outage': 1,
   'dns-silent': 2,

@@ -1,10 +1,10 @@
 /** The cases in which the history test does not demand an allowed connection. Safety has no exceptions. */
 
-import type { Application, Service } from './application.ts'
+import { type Application, networkKeyOf, type Service } from './application.ts'
 import type { Container } from './containers.ts'
 import type { Machine } from './machine.ts'
-import { hasList, isObserved } from './oracle.ts'
-import type { Path } from './paths.ts'
+import { allowsByName, enforced, isNearHostEntry } from './oracle.ts'
+import { mustWork, type Path } from './paths.ts'
 
 export const exceptions = {
   /**
@@ -14,7 +14,7 @@ export const exceptions = {
   hasLostAlias: (container: Container) =>
     !container.isOneOff &&
     Object.keys(container.inspected?.NetworkSettings.Networks ?? {}).some(
-      (network) => !container.namesOn(network.replace('app_', '')).includes(container.service),
+      (network) => !container.namesOn(networkKeyOf(network)).includes(container.service),
     ),
 
   /** When live restore is switched off, Docker stops the running containers as a user would, also on the bridge driver. */
@@ -27,17 +27,20 @@ export const exceptions = {
     server.container !== undefined &&
     (client.container.host === index) !== (server.container.host === index),
 
-  /** The manual says that the flows of observed traffic expire, so that this traffic needs the agent. */
-  isObserved: (application: Application, { client, server }: Path) =>
-    [client, server].some(
-      ({ container }) => container && isObserved(application, container.service),
-    ),
+  /** The manual says that the traffic which observe mode reports needs the agent, because its flows expire. */
+  isObserved: (application: Application, path: Path) => !mustWork(enforced(application), path),
 
   /**
-   * The manual says that a new connection needs the agent if a DNS name allows it, or if its external address is
-   * close to a member of an address group. Only containers with lists have such rules.
+   * The manual says that a new connection needs the agent if it goes to the address of a DNS name in the list, or if
+   * its external address is close to a member of an address group. Only `host` has external members.
    */
-  isNewAndExternal: (application: Application, { client, server }: Path) =>
-    (client.container === undefined || server.container === undefined) &&
-    hasList(application, (client.container ?? server.container)?.service ?? ''),
+  isNewAndExternal(application: Application, { client, server, domain }: Path) {
+    const [own, external] = client.container === undefined ? [server, client] : [client, server]
+    const side = { service: own.container?.service ?? '', network: own.network ?? '' }
+    const file = enforced(application)
+    return (
+      external.container === undefined &&
+      (allowsByName(file, side, domain ?? '') || isNearHostEntry(file, side, external.address))
+    )
+  },
 } as const

@@ -65,7 +65,10 @@ export function drawHistory(random: Random, { program, isCluster = false }: Sett
     Array.from({ length: weightOf(name, isCluster) }, () => name),
   )
   const draw = (): Step => [choose(random, names), random.below(1_000)]
-  return { seed, steps: [[first, 0], ...Array.from({ length: eventsPerHistory }, draw)] }
+  return {
+    seed,
+    steps: [[first, random.below(1_000)], ...Array.from({ length: eventsPerHistory }, draw)],
+  }
 }
 
 export function formatHistory({ seed, steps }: History): string {
@@ -88,10 +91,13 @@ export async function runHistory(history: History, settings: Settings = {}): Pro
   const { program, endMs = Infinity } = settings
   const application =
     settings.application ?? drawApplication(randomOf(history.seed), program !== undefined)
-  const isUpgraded = history.steps[0]?.[0] === 'upgrade'
+  const [first, firstSeed = 0] = history.steps[0] ?? []
   const world = settings.isCluster
     ? await World.startCluster(application)
-    : await World.start(application, isUpgraded ? programBeforeUpgrade() : program)
+    : await World.start(
+        application,
+        first === 'upgrade' ? programBeforeUpgrade(firstSeed) : program,
+      )
   try {
     const invariants = new Invariants(world)
     const { violations, counts: probes } = invariants

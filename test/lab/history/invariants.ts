@@ -383,7 +383,7 @@ export class Invariants {
       const subject = containers.find((one) => isAbout(message, one))
       if (subject === undefined) return false
       if (code === 'service-name-lost') return exceptions.hasLostAlias(subject)
-      const [, entry, network = ''] = /entry "(.+?)" on network app_(\w+)/.exec(message) ?? []
+      const [, entry, network = ''] = /entry "(.+?)" on network \w+_(\w+)/.exec(message) ?? []
       if (code !== 'policy-entry-unused' || entry === undefined) return false
       const names = containers.flatMap((one) => (one === subject ? [] : one.namesOn(network)))
       return !canMatch(application, { service: subject.service, network }, entry, names)

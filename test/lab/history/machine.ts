@@ -1,8 +1,7 @@
 /** One host of the history test: Docker, Compose, the agent, and the servers outside. */
 import { once } from 'node:events'
-import { writeFileSync } from 'node:fs'
 import { createInterface } from 'node:readline'
-import { downloaded } from '../../downloads/catalog.ts'
+import { composeWith } from '../compose.ts'
 import { hostNamespaceOf, MockUpstream, setResolvers } from '../dns-upstream.ts'
 import type { Fault } from '../docker-relay.ts'
 import { type Engine, EngineError, hostAddress, outsideAddress } from '../engine.ts'
@@ -38,6 +37,8 @@ export class Machine {
   /** The agent of a release, to run instead of this tree's. */
   program: string | undefined
   hasLiveRestore = false
+  /** Docker's `data-root`. Only the folders below the first one outlive a reboot. */
+  dataRoot = '/var/lib/docker'
   /** Whether the services without a restart policy may be stopped. */
   hasLostContainers = false
   /** Whether Docker has started without live restore, and has stopped the containers that were still running. */
@@ -72,7 +73,17 @@ export class Machine {
   }
 
   startDocker(): Promise<void> {
-    return this.engine.startDocker(this.hasLiveRestore ? ['--live-restore'] : [], dockerStartMs)
+    const flags = [`--data-root=${this.dataRoot}`, `--live-restore=${this.hasLiveRestore}`]
+    return this.engine.startDocker(flags, dockerStartMs)
+  }
+
+  /** Copies the data of a stopped Docker for its next start, and keeps the old directory. @throws EngineError */
+  async moveDataRoot(): Promise<void> {
+    const script = 'cd "$0" && mkdir moved && cp -a $(ls | grep -vx moved) moved'
+    const { code, stderr } = await this.engine.run('sh', '-c', script, this.dataRoot)
+    if (code !== 0) throw new EngineError(`the copy of ${this.dataRoot}: ${stderr}`)
+    this.dataRoot += '/moved'
+    this.hasLostContainers = true
   }
 
   /** Cuts the power with `cut`, and boots without Docker and the agent. */
@@ -111,12 +122,7 @@ export class Machine {
 
   /** Runs Compose with the text of a file. @throws EngineError */
   async compose(text: string, ...words: string[]): Promise<void> {
-    const file = '/run/compose.yaml'
-    writeFileSync(`/proc/${this.engine.pid}/root${file}`, text)
-    const version = process.env.MIDONET_ENGINE_ROOT ? [] : ['DOCKER_API_VERSION=1.41']
-    const program = `${downloaded('conda-compose')}/bin/docker-compose`
-    const command = [...version, program, '-f', file, '-p', 'app', ...words]
-    const { code, stderr } = await this.engine.run('env', ...command)
+    const { code, stderr } = await composeWith(this.engine, '5', text, '-p', 'app', ...words)
     if (code !== 0) throw new EngineError(`compose ${words.join(' ')}: ${stderr.slice(-600)}`)
   }
 

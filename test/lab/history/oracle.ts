@@ -1,7 +1,7 @@
 /** The oracle: what the reference manual says about an application. It shares no code with the product. */
 import { BlockList } from 'node:net'
 import { hostAddress } from '../engine.ts'
-import { type Application, type Direction, networkOf } from './application.ts'
+import { type Application, type Direction, networkOf, type Options } from './application.ts'
 
 export interface Port {
   readonly number: number
@@ -88,18 +88,18 @@ function hasPeer(entry: Entry, { address, names, domain }: Peer): boolean {
   }
 }
 
-/** Returns the options of a service on each of its networks, with the defaults of the network. */
+/** Returns the options of a service on each of its networks, with its labels and the defaults of the network. */
 function attachmentsOf({ services, networks, storedLists }: Application, service: string) {
   const expand = (list: readonly string[] | undefined) =>
     list?.flatMap((word) => (word.startsWith('@') ? (storedLists?.[word.slice(1)] ?? []) : word))
-  const own = services.find(({ name }) => name === service)?.networks ?? {}
+  const { networks: own = {}, labels } = services.find(({ name }) => name === service) ?? {}
   return networks
     .filter(({ name }) => name in own)
     .map((network) => ({
       ...network,
-      ingress: expand(own[network.name]?.ingress ?? network.ingress),
-      egress: expand(own[network.name]?.egress ?? network.egress),
-      isObserved: own[network.name]?.isObserved || network.isObserved,
+      ingress: expand(own[network.name]?.ingress ?? labels?.ingress ?? network.ingress),
+      egress: expand(own[network.name]?.egress ?? labels?.egress ?? network.egress),
+      isObserved: own[network.name]?.isObserved || labels?.isObserved || network.isObserved,
     }))
 }
 
@@ -187,10 +187,23 @@ export function canMatch(
   return !here.isInternal || (isCarried(entry, here) && all.some((one) => !one.isInternal))
 }
 
-export function isObserved(application: Application, service: string): boolean {
-  return attachmentsOf(application, service).some((one) => one.isObserved)
+/** Returns the application with all of its lists enforced. */
+export function enforced(application: Application): Application {
+  const enforce = <T extends Options>(options: T): T => ({ ...options, isObserved: false })
+  const services = application.services.map((service) => ({
+    ...service,
+    labels: service.labels && enforce(service.labels),
+    networks: Object.fromEntries(
+      Object.entries(service.networks).map(([name, options]) => [name, enforce(options)]),
+    ),
+  }))
+  return { ...application, services, networks: application.networks.map(enforce) }
 }
 
-export function hasList(application: Application, service: string): boolean {
-  return attachmentsOf(application, service).some(({ ingress, egress }) => ingress ?? egress)
+/** Returns whether a list has the entry `host`, and an address is in the same /24 as the host's. */
+export function isNearHostEntry(application: Application, side: Side, address: string): boolean {
+  const hasHost = (direction: Direction) =>
+    entriesOf(application, side, direction, true).some(({ kind }) => kind === 'host')
+  const isNear = address.startsWith(hostAddress.replace(/\d+$/, ''))
+  return isNear && (hasHost('ingress') || hasHost('egress'))
 }

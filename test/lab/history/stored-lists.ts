@@ -1,7 +1,7 @@
 /** The commands of the history test that change stored lists, or make the application refer to one. */
 import { writeFileSync } from 'node:fs'
 import { EngineError } from '../engine.ts'
-import { choose, type Direction, drawList, type Options } from './application.ts'
+import { choose, type Direction, drawList, forAllNetworks, type Options } from './application.ts'
 import type { Command, Scene } from './events.ts'
 
 /** The stored lists, with the direction of the lists that refer to each. */
@@ -15,12 +15,9 @@ const listNames = Object.keys(directionsOf)
 /** The commands that run at once. A process for each entry of a long list would leave the agents no CPU time. */
 const commandsMax = 8
 
-/** Draws entries that mean the same on every network, in one spelling each. */
 function drawEntries({ world: { application }, random }: Scene, name: string): readonly string[] {
   const network = choose(random, application.networks)
-  const drawn = drawList(random, application, directionsOf[name] ?? 'egress', network)
-  const plain = drawn.map((one) => one.toLowerCase().replace(/@app_\w+|(?<=com)\./, ''))
-  return [...new Set(plain)]
+  return forAllNetworks(drawList(random, application, directionsOf[name] ?? 'egress', network))
 }
 
 /** Runs `midonet policy`. A repetition after a fault may find its work done, which `isDone` recognizes. */
@@ -98,7 +95,11 @@ function deleteList(scene: Scene): Command {
   const { services, networks, storedLists } = world.application
   const refers = ({ ingress = [], egress = [] }: Options) =>
     [...ingress, ...egress].includes(`@${name}`)
-  const users = services.filter((one) => Object.values(one.networks).some(refers))
+  const users = services.filter(({ networks: own, labels }) =>
+    Object.values(own).some(({ ingress = labels?.ingress, egress = labels?.egress }) =>
+      refers({ ingress, egress }),
+    ),
+  )
   if (users.length === 0 && !networks.some(refers)) {
     const { [name]: _, ...others } = storedLists ?? {}
     world.application = { ...world.application, storedLists: others }
@@ -131,6 +132,7 @@ export function referToLists(scene: Scene, isEveryService = false): Command {
   const chosen = choose(random, services)
   const edited = services.map((one) => {
     if (one !== chosen && !isEveryService) return one
+    if (one.labels !== undefined) return { ...one, labels: refer(one.labels) }
     const lists = Object.entries(one.networks).map(([network, own]) => [network, refer(own)])
     return { ...one, networks: Object.fromEntries(lists) }
   })

@@ -116,7 +116,7 @@ export class World {
   async clear({ engine }: Machine): Promise<void> {
     const ids = await engine.mustDocker('ps', '--all', '--quiet')
     if (ids !== '') await engine.mustDocker('rm', '--force', ...ids.split('\n'))
-    const networks = await engine.mustDocker('network', 'ls', '--quiet', '--filter', 'name=app_')
+    const networks = await engine.mustDocker('network', 'ls', '--quiet', '--filter', 'type=custom')
     if (networks !== '') await engine.mustDocker('network', 'rm', ...networks.split('\n'))
   }
 

@@ -1,11 +1,10 @@
 /** `examples/security-groups.yaml` with Debian 12's Compose 1, and in the long run with Compose 2. */
 import { join } from 'node:path'
 import { project } from '../../../packaging/project.ts'
-import { downloaded } from '../../downloads/catalog.ts'
 import { isLong } from '../../effort.ts'
+import { composePrograms } from '../../lab/compose.ts'
 import { hostAddress, image } from '../../lab/engine.ts'
 import { cli, engine, fetchFrom, listening, tryFrom, withSetup } from '../../lab/shared-engine.ts'
-import { eventually } from '../../wait.ts'
 
 const scenario = withSetup(async () => {
   await cli(
@@ -43,10 +42,8 @@ function testExample(version: number, separator: string, findProgram: () => stri
       await compose('up', '-d')
       await listening(named('web'), 80)
       await listening(named('db'), 5432)
-      // Labels take effect a moment after a container has started.
-      const groups = async () =>
-        (await engine.status()).endpoints.flatMap((one) => one.groups).toSorted()
-      await eventually(t, groups, ['db', 'web'])
+      const { endpoints } = await engine.status()
+      t.deepEqual(endpoints.flatMap(({ groups }) => groups).toSorted(), ['db', 'web'])
       t.is(await fetchFrom('outside', hostAddress, 8080), served)
       t.is(await fetchFrom(named('web'), '10.42.0.10', 5432), served, 'web reaches db')
       const web = await engine.address(named('web'), 'shop-front')
@@ -62,10 +59,5 @@ function testExample(version: number, separator: string, findProgram: () => stri
   )
 }
 
-testExample(1, '_', () => '/usr/bin/docker-compose')
-if (isLong)
-  testExample(
-    2,
-    '-',
-    () => `${downloaded('docker-sid')}/usr/libexec/docker/cli-plugins/docker-compose`,
-  )
+testExample(1, '_', composePrograms['1.29'])
+if (isLong) testExample(2, '-', composePrograms[2])

@@ -68,11 +68,7 @@ scenario('an image cannot put its container into a group', async (t) => {
     'sleep',
     '600',
   )
-  await eventually(
-    t,
-    problems,
-    /container greedy: .*its image sets the label org\.midonet\.security-groups/,
-  )
+  await eventually(t, problems, /container greedy: .*its image sets org\.midonet\.security-groups/)
   t.deepEqual(await engine.objects('addressGroup'), [])
 })
 

@@ -1,15 +1,19 @@
 /** Labelled containers that start while the agent's connection to a real Docker fails. */
 import { once } from 'node:events'
+import { writeFileSync } from 'node:fs'
 import { createInterface } from 'node:readline'
 import test, { type ExecutionContext } from 'ava'
 import { fixture } from '../../fixture.ts'
 import type { Fault } from '../../lab/docker-relay.ts'
-import { image } from '../../lab/engine.ts'
+import { image, outsideAddress } from '../../lab/engine.ts'
+import { countArrivals, proxyDns } from '../../lab/policy.ts'
 import { cli, engine, network, startScript } from '../../lab/shared-engine.ts'
 import { eventually } from '../../wait.ts'
 
 const label = 'org.midonet.security-groups=web'
-const serve = ['sh', '-c', 'httpd -p 81 -h /www; exec httpd -f -p 80 -h /www']
+const lists = ['--label', 'org.midonet.ingress=client:80', '--label', 'org.midonet.egress=none']
+const script = `ping -i 0.1 ${outsideAddress} & httpd -p 81 -h /www; exec httpd -f -p 80 -h /www`
+const serve = ['sh', '-c', script]
 const codes = async () => (await engine.status()).problemDetails?.map(({ code }) => code) ?? []
 
 /** Restarts the agent behind the relay. The group `web` accepts port 80, and so denies port 81. */
@@ -29,17 +33,18 @@ const relay = fixture(async () => {
   }
 })
 
-/** Connects to both ports every 20 ms. The result lists the ports that have accepted, and `round` for each attempt. */
-function probe(t: ExecutionContext, address: string) {
+/** Connects to both ports every 20 ms. The result lists `ADDRESS:PORT` for each success, and `round` for each attempt. */
+function probe(t: ExecutionContext, addresses: readonly string[]) {
   return startScript(
     t,
     'client',
     `setInterval(() => {
-      for (const port of [80, 81]) {
-        const socket = require('net').connect({ host: '${address}', port, timeout: 500 })
-        socket.on('connect', () => { console.log(port); socket.destroy() })
-        socket.on('timeout', () => socket.destroy()).on('error', () => {})
-      }
+      for (const host of ${JSON.stringify(addresses)})
+        for (const port of [80, 81]) {
+          const socket = require('net').connect({ host, port, timeout: 500 })
+          socket.on('connect', () => { console.log(host + ':' + port); socket.destroy() })
+          socket.on('timeout', () => socket.destroy()).on('error', () => {})
+        }
       console.log('round')
     }, 20)`,
   )
@@ -61,8 +66,10 @@ const start = (name: string, address: string, ...rest: string[]) =>
     ...serve,
   )
 
+type Code = Awaited<ReturnType<typeof codes>>[number]
+
 /** `problem` shows while the faults last. Without one, the container must become reachable despite them. */
-const cases: readonly { title: string; faults: readonly Fault[]; problem?: string }[] = [
+const cases: readonly { title: string; faults: readonly Fault[]; problem?: Code }[] = [
   {
     title: 'listings fail',
     faults: [{ path: '^/containers/json', action: 'error' }],
@@ -91,29 +98,56 @@ const cases: readonly { title: string; faults: readonly Fault[]; problem?: strin
   { title: 'the event stream is silent', faults: [{ path: '^/events', action: 'stall' }] },
 ]
 
-for (const [at, { title, faults, problem }] of cases.entries())
-  test.serial(`a denied port is never open while ${title}`, async (t) => {
+/** The agent sees only Docker's API if it has another view of the file system, as the managed plugin can. */
+async function hideDirectory(t: ExecutionContext): Promise<void> {
+  const program = '/run/without-directory.js'
+  const main = new URL('../../../bundle/main.js', import.meta.url).pathname
+  const words = ['--mount', 'sh', '-c', 'mount -t tmpfs tmpfs /var/lib/docker && exec "$0" "$1"']
+  const all = JSON.stringify([...words, process.execPath, main])
+  const run = `require('child_process').spawnSync('unshare', ${all}, { stdio: 'inherit' })`
+  writeFileSync(`/proc/${engine.pid}/root${program}`, run)
+  await engine.stopAgent()
+  await engine.startAgent('022', undefined, program)
+  t.teardown(async () => {
+    await engine.stopAgent()
+    await engine.startAgent()
+  })
+}
+
+const variants = cases.flatMap((given) => [true, false].map((hasFiles) => ({ ...given, hasFiles })))
+
+for (const [at, { title, faults, problem, hasFiles }] of variants.entries())
+  test.serial(`labels hold while ${title}${hasFiles ? '' : ', without files'}`, async (t) => {
     const inject = await relay()
-    const address = `10.1.0.${10 + at}`
-    const results = await probe(t, address)
+    if (!hasFiles) await hideDirectory(t)
+    const [grouped = '', listed = '', plain = ''] = [0, 1, 2].map(
+      (n) => `10.1.0.${40 + 3 * at + n}`,
+    )
+    const results = await probe(t, [grouped, listed, plain])
+    const leaks = await countArrivals('leaks', 'icmp type echo-request')
     const rounds = () => results().filter((line) => line === 'round').length
-    t.teardown(() => engine.mustDocker('rm', '-f', `web${at}`))
+    t.teardown(() => engine.docker('rm', '-f', 'grouped', 'listed', 'plain'))
     t.teardown(() => inject([]))
     await inject(faults)
-    await start(`web${at}`, address, '--label', label, image)
-    if (problem !== undefined) {
-      await eventually(t, codes, (found) => found.some((code) => code === problem))
-      // The servers must be listening, or a closed port would prove nothing.
-      const sockets = () => engine.exec(`web${at}`, 'cat', '/proc/net/tcp', '/proc/net/tcp6')
-      await eventually(t, async () => (await sockets()).stdout, /:0051 0+:0000 0A/)
-      const before = rounds()
-      await eventually(t, rounds, (count) => count > before + 50)
-      await inject([])
-    }
-    await eventually(t, () => results().includes('80'), true)
+    await start('listed', listed, ...proxyDns, ...lists, image)
+    if (problem !== undefined) await eventually(t, codes, (found) => found.includes(problem))
+    // The servers must be listening, or a closed port would prove nothing.
+    const sockets = () => engine.exec('listed', 'cat', '/proc/net/tcp', '/proc/net/tcp6')
+    await eventually(t, async () => (await sockets()).stdout, /:0051 0+:0000 0A/)
+    const before = rounds()
+    await eventually(t, rounds, (count) => count > before + 50)
+    t.is(await leaks(), 0)
+    await Promise.all([
+      start('grouped', grouped, '--label', label, image),
+      start('plain', plain, image),
+    ])
+    if (problem !== undefined) await inject([])
+    const reached = () => [...new Set(results())].filter((line) => line !== 'round').sort()
+    const allowed = [`${grouped}:80`, `${listed}:80`, `${plain}:80`, `${plain}:81`]
+    await eventually(t, reached, allowed)
     await inject([])
     await eventually(t, codes, [])
-    t.false(results().includes('81'))
+    t.deepEqual(reached(), allowed)
   })
 
 test.serial(
@@ -137,7 +171,7 @@ test.serial(
     await start('own', '10.1.0.31', '--label', label, 'own')
     const expectOrigins = async () => {
       await eventually(t, () => groupsOf('own'), 'web')
-      await eventually(t, () => groupsOf('guest'), '')
+      t.true(await engine.isBlocked('guest', '10.1.0.2'))
       await eventually(t, codes, ['label-from-image'])
     }
     await expectOrigins()

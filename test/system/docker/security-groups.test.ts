@@ -159,7 +159,7 @@ scenario('a label puts a container into groups, and diagnostics show its name', 
   )
   t.regex(traced.stdout, /front/, traced.stderr)
   const status = (await engine.midonet('status', '--verbose')).stdout
-  t.regex(status, / labelled +red .* db \(label db; egress unfiltered during start\)/)
+  t.regex(status, / labelled +red .* db \(label db\)/)
   await engine.mustDocker('rm', '-f', 'labelled', 'alone')
   await cli('chain absent delete')
 })

@@ -136,7 +136,7 @@ async function allRun(t: ExecutionContext): Promise<void> {
   }
   const states = () => Promise.all(['red1', 'red2', 'blue1'].map(stateOf))
   await eventually(t, states, ['running', 'running', 'running'], 60_000)
-  // On a host that has a group, they accept no connection until Docker has listed their labels.
+  // An endpoint whose container was not identified is closed until Docker has listed it.
   const holds = async () =>
     (await engine.objects('chain')).filter(({ id }) => isHoldChain(String(id)))
   await eventually(t, holds, [])

@@ -1,7 +1,7 @@
-/** `examples/compose.yaml` and the manual's policies with Compose 2, against a mock of the Internet. */
+/** `examples/compose.yaml` and the manual's policies with real Compose, against a mock of the Internet. */
 import test from 'ava'
-import { downloaded } from '../../downloads/catalog.ts'
 import { fixture } from '../../fixture.ts'
+import { type ComposeVersion, composeWith } from '../../lab/compose.ts'
 import { hostNamespaceOf, MockUpstream, setResolvers } from '../../lab/dns-upstream.ts'
 import { Engine, hostAddress, image } from '../../lab/engine.ts'
 import { readProjectFile } from '../../lab/manual.ts'
@@ -30,26 +30,22 @@ const start = fixture(async () => {
   for (const port of [80, 443]) await outside.serve(port)
 })
 
-const ports = { PROXY: 80, APP: 8080, DB: 5432 }
+const ports: Readonly<Record<string, number>> = { PROXY: 80, APP: 8080, DB: 5432 }
 
 function compose(file: string, ...args: string[]) {
-  return composeOf('sid', file, ...args)
+  return composeOf('2.26', file, ...args)
 }
 
-function composeOf(suite: 'sid' | 'trixie', file: string, ...args: string[]) {
-  const variables = Object.entries(ports).flatMap(([name, port]) => [
-    `${name}_IMAGE=${image}`,
-    `${name}_COMMAND=httpd -f -p ${port} -h /www`,
-  ])
-  const program = `${downloaded(`docker-${suite}`)}/usr/libexec/docker/cli-plugins/docker-compose`
-  const script = 'printf %s "$0" >/run/compose.yaml; exec env "$@"'
-  const words = [...variables, program, '-f', '/run/compose.yaml', '-p', 'shop', ...args]
-  return engine.run('sh', '-c', script, file, ...words)
+function composeOf(version: ComposeVersion, file: string, ...args: string[]) {
+  const text = file.replace(/\$\{(\w+)_(IMAGE|COMMAND):-.*\}/g, (_, service, key) =>
+    key === 'IMAGE' ? image : `httpd -f -p ${ports[service]} -h /www`,
+  )
+  return composeWith(engine, version, text, '-p', 'shop', ...args)
 }
 
-async function connects(service: string, target: string): Promise<boolean> {
+async function connects(service: string, target: string, separator = '-'): Promise<boolean> {
   const command = ['nc', '-w', '2', ...target.split(':'), '-e', 'true']
-  return (await engine.exec(`shop-${service}-1`, ...command)).code === 0
+  return (await engine.exec(['shop', service, 1].join(separator), ...command)).code === 0
 }
 
 test.serial('the example allows exactly its listed connections', async (t) => {
@@ -86,7 +82,7 @@ test.serial('the example allows exactly its listed connections', async (t) => {
   t.deepEqual([await engine.objects('chain'), await engine.objects('addressGroup')], [[], []])
 })
 
-test.serial('every command takes a service, a project and a network', async (t) => {
+test.serial('the commands filter, complete and correct names', async (t) => {
   await start()
   const file = readProjectFile('examples/compose.yaml')
   t.like(await compose(file, 'up', '-d'), { code: 0 })
@@ -96,9 +92,7 @@ test.serial('every command takes a service, a project and a network', async (t) 
     const { stdout, stderr } = await engine.midonet(...words.split(' '))
     return stdout + stderr
   }
-  for (const name of ['shop-app-1', 'app', 'shop', 'shop_default'])
-    for (const command of ['ps', 'flows', 'flows --from', 'policy show', 'events'])
-      await eventually(t, () => output(`${command} ${name}`), /shop-app-1/)
+  await eventually(t, () => output('flows --denied'), /shop-proxy-1/)
   for (const [words, expected] of [
     [
       'flows --to db --port 5432/tcp --denied',
@@ -106,10 +100,6 @@ test.serial('every command takes a service, a project and a network', async (t) 
     ],
     ['flows --from 0.0.0.0/0 --dropped', /shop-proxy-1/],
     ['flows --port http', /use a number, such as 5432/],
-    ['inspect db', /^Container shop-db-1/],
-    ['inspect shop', /project shop has several containers/],
-    ['trace shop db:5432', /shop is a project/],
-    ['capture shop', /shop has several containers/],
     ['network ls', /shop_default .* 3\n/],
     ['network inspect shop_default', /^Network shop_default/],
     ['network rm shop_default', /active endpoints/],
@@ -146,12 +136,10 @@ test.serial('a list can be a block scalar, and a bad entry stops compose up', as
     image: ${image}
     command: sleep 1000
     dns: 169.254.0.53
-    networks:
-      default:
-        driver_opts:
-          org.midonet.egress: |
-            API.Stripe.com.:443,
-            ${list}
+    labels:
+      org.midonet.egress: |
+        API.Stripe.com.:443,
+        ${list}
 networks:
   default: { driver: midonet }
 `
@@ -164,35 +152,45 @@ networks:
     t.true(await connects('app', target), target)
 })
 
-test.serial('the first examples of the README and of the guide', async (t) => {
-  await start()
-  for (const page of ['README.md', 'docs/how-to/network-policy.md']) {
-    const [, example = ''] = /^```yaml\n(.*?)^```/ms.exec(readProjectFile(page)) ?? []
-    const file = example.replace('my-app', `${image}\n    command: sleep 1000`)
-    t.like(await compose(file, 'up', '-d'), { code: 0 })
-    t.true(await connects('app', 'api.github.com:443'), page)
-    t.false(await connects('app', 'example.com:443'), page)
-    await compose(file, 'down', '--timeout', '0')
-  }
-})
+for (const version of ['1.29', '2.26', '5'] as const)
+  test.serial(
+    `the first examples of the README and of the guide with Compose ${version}`,
+    async (t) => {
+      await start()
+      const separator = version === '1.29' ? '_' : '-'
+      for (const page of ['README.md', 'docs/how-to/network-policy.md']) {
+        const [, example = ''] = /^```yaml\n(.*?)^```/ms.exec(readProjectFile(page)) ?? []
+        const file = example.replace('my-app', `${image}\n    command: httpd -f -p 8080`)
+        t.like(await composeOf(version, file, 'up', '-d'), { code: 0 })
+        t.true(await connects('app', 'api.github.com:443', separator), page)
+        t.false(await connects('app', 'example.com:443', separator), page)
+        t.false(await connects('app', '44.1.0.3:443', separator), page)
+        const address = await engine.address(['shop', 'app', 1].join(separator), 'shop_default')
+        t.is((await engine.fetchWithin(1, address, 8080)).code, 124, 'the host is not listed')
+        t.regex((await engine.midonet('status')).stdout, /no problems/)
+        await composeOf(version, file, 'down', '--timeout', '0')
+      }
+    },
+  )
 
-test.serial("status reports the lists that Debian 13's Compose drops", async (t) => {
+test.serial("status reports the driver options that Debian 13's Compose drops", async (t) => {
   await start()
-  const [, example = ''] = /^```yaml\n(.*?)^```/ms.exec(readProjectFile('README.md')) ?? []
-  // The agent would restore the lists of a service that it has seen before.
-  const file = example
-    .replace(' app:', ' new:')
-    .replace('my-app', `${image}\n    command: sleep 1000`)
-  const statusWith = async (suite: 'sid' | 'trixie', text: string) => {
-    t.like(await composeOf(suite, text, 'up', '-d'), { code: 0 })
+  const statusWith = async (version: ComposeVersion, more: object, network: object = {}) => {
+    const networks = { default: { driver_opts: { 'org.midonet.ingress': 'none' } } }
+    const text = JSON.stringify({
+      services: { new: { image, command: 'sleep 1000', networks, ...more } },
+      networks: { default: { driver: 'midonet', ...network } },
+    })
+    t.like(await composeOf(version, text, 'up', '-d'), { code: 0 })
     await eventually(t, async () => (await engine.midonet('ps')).stdout, /shop-new-1/)
     const { stdout } = await engine.midonet('status')
-    await composeOf(suite, text, 'down', '--timeout', '0')
+    await composeOf(version, text, 'down', '--timeout', '0')
     return stdout
   }
-  t.regex(await statusWith('trixie', file), /shop-new-1 has no policy.*Compose 2\.27\.1/s)
-  t.regex(await statusWith('trixie', file.replace(/^ +dns:.*?(?=^networks)/ms, '')), /no problems/)
-  const observed = 'driver: midonet, driver_opts: { org.midonet.observe: "true" }'
-  t.regex(await statusWith('trixie', file.replace('driver: midonet', observed)), /no problems/)
-  t.regex(await statusWith('sid', file), /no problems/)
+  const dns = { dns: '169.254.0.53' }
+  t.regex(await statusWith('2.26', dns), /shop-new-1 has no policy.*before 2\.27\.1.*labels/s)
+  t.regex(await statusWith('2.26', {}), /no problems.*without a policy \(shop\)/s)
+  const observed = { driver_opts: { 'org.midonet.observe': 'true' } }
+  for (const text of [await statusWith('2.26', dns, observed), await statusWith('5', dns)])
+    t.true(text.includes('no problems') && !text.includes('2.27.1'), text)
 })

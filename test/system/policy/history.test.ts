@@ -28,7 +28,7 @@ const shop: Application = {
     { name: 'back', mtu: 1500, isInternal: true, isDualStack: true },
   ],
   services: [
-    service('s0', 'idle', { front: { egress: [api, 's1:80'], ingress: [] } }),
+    { ...service('s0', 'idle', { front: {} }), labels: { egress: [api, 's1:80'], ingress: [] } },
     {
       ...service('s1', 'cached', {
         front: { egress: [api], ingress: ['s0:80', 'internet:80'] },

@@ -5,8 +5,9 @@ const lists = { files: ['system/policy/lists'] }
 const swarm = { name: 'lists-swarm', files: ['system/policy/swarm'] }
 const dns = { name: 'dns-proxy', files: ['system/policy/dns'] }
 const history = { files: ['system/policy/history'] }
-const historyNeeds = ['conda-compose', 'plugin-ff1e547d'] as const
+const historyNeeds = ['conda-compose', 'plugin-ff1e547d', 'plugin-5b55d543'] as const
 const tls = { name: 'lists-tls', files: ['system/policy/tls'] }
+const labels = { files: ['system/policy/labels'] }
 const names = { name: 'dns-names', files: ['system/policy/names'] }
 
 export const jobs: readonly Job[] = [
@@ -16,6 +17,8 @@ export const jobs: readonly Job[] = [
   { ...history, variant: 'fixed', shards: ['default'] },
   { ...history, shards: ['soaks'], needs: historyNeeds },
   { ...history, shards: ['soaks'], ...against('docker', 'sid', historyNeeds) },
+  { ...labels, shards: ['faults'] },
+  { files: ['system/policy/selection'], shards: ['faults'], needs: ['conda-compose'] },
   { files: ['system/policy/lost-options'], shards: ['faults'] },
   { files: ['system/policy/two-networks'], shards: ['faults'] },
   { ...dns, shards: ['default', 'faults'] },
@@ -26,10 +29,9 @@ export const jobs: readonly Job[] = [
     name: 'lists-example',
     files: ['system/policy/example'],
     shards: ['versions'],
-    needs: ['docker-sid', 'docker-trixie'],
+    needs: ['docker-trixie', 'conda-compose'],
   },
-  // The stack files of Docker 20.10 have no driver options for a service's network.
-  { ...swarm, match: ['services are*'], shards: ['faults'], needs: ['plugin'] },
+  { ...swarm, shards: ['faults'], needs: ['plugin'] },
   {
     ...swarm,
     shards: ['versions'],
@@ -57,6 +59,8 @@ export const jobs: readonly Job[] = [
     env: { MIDONET_DATAPATH: 'ovs' },
   },
   ...(['trixie', 'sid'] as const).flatMap((suite) =>
-    [lists, dns].map((job): Job => ({ ...job, shards: ['versions'], ...against('docker', suite) })),
+    [lists, dns, labels].map(
+      (job): Job => ({ ...job, shards: ['versions'], ...against('docker', suite) }),
+    ),
   ),
 ]

@@ -48,7 +48,7 @@ scenario('a list on a network of another driver is a problem', async (t) => {
 })
 
 scenario('a service that has lost its alias is a problem', async (t) => {
-  const labels = ['project=shop', 'service=web', 'oneoff=False'].flatMap((one) => [
+  const labels = ['project=shop', 'service=web', 'oneoff=False', 'config-hash=1'].flatMap((one) => [
     '--label',
     `com.docker.compose.${one}`,
   ])

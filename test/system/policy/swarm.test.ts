@@ -9,14 +9,14 @@ import { SwarmMachines, swarmMs } from '../../lab/swarm-machines.ts'
 import { createService } from '../../lab/swarm-web.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
-const service = (name: string, node: string, options: object, more: object = {}) => ({
+const service = (name: string, node: string, labels: object, more: object = {}) => ({
   [name]: {
     image,
     command: ['sh', '-c', `echo ${name} >/www/index.html; exec httpd -f -p 80 -h /www`],
     dns: '169.254.0.53',
     stop_grace_period: '1s',
     deploy: { placement: { constraints: [`node.hostname==${node}`] } },
-    networks: { default: { driver_opts: options } },
+    labels,
     ...more,
   },
 })
@@ -92,27 +92,32 @@ test.serial('services are peers by name, through their VIPs and their tasks', as
   await waitFor('an empty topology', () => swarm.leftovers(), [], swarmMs)
 })
 
-test.serial('the services of a stack are peers by their short names', async (t) => {
-  const swarm = await SwarmMachines.open(builtPlugin(), 1)
-  t.teardown(() => swarm.close())
-  const stack = {
-    version: '3.13',
-    services: {
-      ...service('db', 'm1', lists('app:80', 'none')),
-      ...service('app', 'm1', lists('none', 'db:80')),
-      ...service('other', 'm1', {}),
-    },
-    networks: { default: { driver: pluginName } },
-  }
-  const deploy = 'printf %s "$0" | docker stack deploy --resolve-image never -c - shop'
-  const { code, stderr } = await swarm.leader.run('sh', '-c', deploy, JSON.stringify(stack))
-  t.is(code, 0, stderr)
-  for (const name of ['db', 'app', 'other']) await swarm.converged(`shop_${name}`)
-  const get = async (from: string) => {
-    const id = await swarm.leader.mustDocker('ps', '-q', '-f', `name=shop_${from}`)
-    const script = `printf 'GET / HTTP/1.0\\r\\n\\r\\n' | nc -w 2 db 80 | tail -n 1`
-    return (await swarm.leader.exec(id, 'sh', '-c', script)).stdout.trim()
-  }
-  await eventually(t, () => get('app'), 'db')
-  t.is(await get('other'), '')
-})
+test.serial(
+  'a stack has its lists in labels, and its services are peers by their short names',
+  async (t) => {
+    const swarm = await SwarmMachines.open(builtPlugin(), 1)
+    t.teardown(() => swarm.close())
+    const stack = {
+      version: '3.8',
+      services: {
+        ...service('db', 'm1', lists('app:80', 'none')),
+        ...service('app', 'm1', lists('none', 'db:80')),
+        ...service('other', 'm1', {}, { deploy: { labels: lists('none', 'none') } }),
+      },
+      networks: { default: { driver: pluginName } },
+    }
+    const deploy = 'printf %s "$0" | docker stack deploy --resolve-image never -c - shop'
+    const { code, stderr } = await swarm.leader.run('sh', '-c', deploy, JSON.stringify(stack))
+    t.is(code, 0, stderr)
+    for (const name of ['db', 'app', 'other']) await swarm.converged(`shop_${name}`)
+    const get = async (from: string) => {
+      const id = await swarm.leader.mustDocker('ps', '-q', '-f', `name=shop_${from}`)
+      const script = `printf 'GET / HTTP/1.0\\r\\n\\r\\n' | nc -w 2 db 80 | tail -n 1`
+      return (await swarm.leader.exec(id, 'sh', '-c', script)).stdout.trim()
+    }
+    await eventually(t, () => get('app'), 'db')
+    t.is(await get('other'), '')
+    const problems = async () => (await swarm.leader.status()).problems.join('\n')
+    await eventually(t, problems, /^service shop_other: .*move it from deploy.labels to labels.*$/)
+  },
+)
