@@ -60,7 +60,7 @@ scenario('labels hold from the first packet of concurrent starts', async (t) => 
     `chain offline-out add rule dst ${remote.public} type accept`,
     'chain offline-out add rule type drop',
   )
-  const names = ['a', 'b', 'c', 'd', 'e', 'f']
+  const names = ['c1', 'c2', 'c3', 'c4', 'c5', 'c6']
   const optionsOf = (at: number) => (at % 3 === 0 ? label('security-groups', 'offline') : listed)
   await Promise.all(names.map((name, at) => startProbe(name, 'red', optionsOf(at))))
   await eventually(t, clients, names)
@@ -98,7 +98,7 @@ scenario('the label of observe mode reports what the list would deny', async (t)
   await startProbe('app', 'red', [...listed, ...label('observe', 'true')])
   await eventually(t, clients, ['app', 'leak'])
   const flows = async () => (await engine.midonet('flows', '--denied', 'app')).stdout
-  await eventually(t, flows, new RegExp(`${remote.private} +80/tcp +observed`))
+  await eventually(t, flows, new RegExp(`${remote.private} +tcp 80 .*would be denied`))
   const suggestion = async () => (await engine.midonet('policy', 'suggest', 'red')).stdout
   await eventually(t, suggestion, new RegExp(`${remote.private}:80`))
 })
@@ -133,13 +133,13 @@ scenario("an image's label restricts a container, and never widens it", async (t
   await commit('observed', 'observe=true')
   const errorOf = async (name: string, on: string, from: string, ...options: string[]) =>
     (await startProbe(name, on, [...proxyDns, ...options], from)).stderr
-  t.regex(await errorOf('a', 'closed', 'greedy'), /comes from the image.*"any"/)
-  t.regex(await errorOf('b', 'strict', 'modest'), /require-policy/)
-  t.is(await errorOf('c', 'red', 'modest'), '')
-  t.is(await errorOf('d', 'closed', 'modest'), '')
-  t.is(await errorOf('e', 'closed', 'observed'), '')
-  t.is(await errorOf('f', 'strict', 'greedy', ...label('egress', remote.public)), '')
-  await eventually(t, clients, ['c', 'd', 'e', 'f'])
+  t.regex(await errorOf('wide', 'closed', 'greedy'), /comes from the image.*"any"/)
+  t.regex(await errorOf('unlisted', 'strict', 'modest'), /require-policy/)
+  t.is(await errorOf('alone', 'red', 'modest'), '')
+  t.is(await errorOf('bounded', 'closed', 'modest'), '')
+  t.is(await errorOf('enforced', 'closed', 'observed'), '')
+  t.is(await errorOf('own', 'strict', 'greedy', ...label('egress', remote.public)), '')
+  await eventually(t, clients, ['alone', 'bounded', 'enforced', 'own'])
   await eventually(t, codes, ['label-from-image'])
   t.is(await leaks(), 0)
 })

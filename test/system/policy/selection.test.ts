@@ -33,6 +33,7 @@ async function output(command: string, name: string): Promise<string> {
 
 const lists = '^0 .*APP'
 const several = '^[12] .*has several containers.*APP'
+const needsNetwork = '^1 .*specify a network: NET'
 
 /** The exit status and the output for the container, the service, the project and the network. */
 const table: Readonly<Record<string, readonly [string, string, string, string]>> = {
@@ -47,7 +48,7 @@ const table: Readonly<Record<string, readonly [string, string, string, string]>>
   'trace db NAME:80': ['^0 .* can reach', '^0 .* can reach', '^1 .*is a project', '^1 .*network'],
   'capture -c 1 NAME': ['^0 ', '^0 ', several, several],
   'policy report NAME': ['^[01] .*:80', '^[01] .*:80', several, several],
-  'policy suggest NAME': ['^0 .* app:\n', '^0 .* app:\n', '^0 .* app:\n', '^0 .* app:\n'],
+  'policy suggest NAME': [needsNetwork, needsNetwork, '^0 .* app:\n', '^0 .* app:\n'],
 }
 
 for (const isNamed of [false, true]) {
@@ -82,7 +83,13 @@ for (const isNamed of [false, true]) {
     }
     await eventually(t, () => output('flows --from NAME', other), new RegExp(other))
     const wrong: string[] = []
-    for (const command of Object.keys(table).map((words) => words.replace(' db', ' shop-db'))) {
+    // A destination means what the source would resolve.
+    t.regex(
+      await output('trace shop-db NAME:80', 'app'),
+      new RegExp(`^0 .*port ${app}: output`, 's'),
+    )
+    t.regex(await output('policy suggest NAME', 'app'), new RegExp(`^1 .*network: ${net}, \\w+`))
+    for (const command of Object.keys(table).filter((words) => !/^trace db|suggest/.test(words))) {
       const [plain, qualified] = [await output(command, 'app'), await output(command, 'shop-app')]
       if (!/projects shop, store; .*shop-app, store-app/.test(plain))
         wrong.push(`${command} app: ${plain}`)
