@@ -161,6 +161,8 @@ export function trackDirect(sim: Simulation, egress: VirtualRouterPort): boolean
   // would fill the table.
   if (sender.owner === undefined && ipProto(sim.work) !== protoTcp) return true
   frame.outPort = egress
+  // This pass ends before the port, but has checked the MTU of its link.
+  sim.tag(egress.tag)
   const ct = { ...lookUp(egress, 'balance'), commit: true, ...sender }
   const step = frame.dstRewritten ? 'direct:afterDnat' : 'direct'
   return recirculate(sim, egress.router.zone, step, ct) ?? false

@@ -58,6 +58,20 @@ test('a direct connection to a member needs no agent', async (t) => {
       ])
 })
 
+test("a direct connection follows a change of the MTU of the member's bridge", (t) => {
+  const net = worldOf(true)
+  const [, direct] = requestsOf('tcp')
+  const lengthLimits = () =>
+    [...net.world.datapath.flows()]
+      .flatMap(({ actions = [] }) => actions)
+      .flatMap((action) => (action.kind === 'checkPacketLength' ? action.length : []))
+  exchange(t, net, [direct], tcpSyn)
+  t.deepEqual(lengthLimits(), [])
+  net.run('mtu bridge blue 1400')
+  exchange(t, net, [direct], tcpAck)
+  t.deepEqual(lengthLimits(), [1414])
+})
+
 for (const ct of [true, false])
   for (const protocol of ['tcp', 'udp'] as const) {
     const variant = `${protocol}, ${ct ? 'ct' : 'flow state'}`
