@@ -1,4 +1,5 @@
 /** The jobs that test several hosts with one etcd. */
+import { numberedPlugins } from '../../compat/releases.ts'
 import type { Job } from '../../runner/job.ts'
 
 export const jobs: readonly Job[] = [
@@ -44,7 +45,7 @@ export const jobs: readonly Job[] = [
   {
     files: ['system/cluster/managed-upgrade'],
     shards: ['install'],
-    needs: ['plugin', 'plugin-ff1e547d'],
+    needs: ['plugin', ...numberedPlugins],
   },
   { files: ['system/cluster/tutorial'], name: 'cluster-tutorial', shards: ['default'] },
   { files: ['system/cluster/policy-hosts'], shards: ['default'] },

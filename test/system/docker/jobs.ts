@@ -1,4 +1,5 @@
 /** The jobs that test the driver on Docker Engines. */
+import { numberedPlugins } from '../../compat/releases.ts'
 import { against, type Job } from '../../runner/job.ts'
 
 const filesOf = (...names: string[]) => names.map((name) => `system/docker/${name}`)
@@ -43,7 +44,13 @@ export const jobs: readonly Job[] = [
     shards: ['install'],
     needs: ['plugin-544a776', 'plugin-472bb45'],
   },
-  ...['upgrade-hosts', 'upgrade-fast-path', 'upgrade-uplink'].map(
+  {
+    files: filesOf('upgrade-hosts'),
+    shards: ['install'],
+    needs: ['plugin-472bb45', ...numberedPlugins],
+  },
+  // Version 0.2.0 has neither the fast path nor uplinks that must move.
+  ...['upgrade-fast-path', 'upgrade-uplink'].map(
     (file): Job => ({
       files: filesOf(file),
       shards: ['install'],

@@ -1,5 +1,6 @@
 /** A cluster of released agents on an operator's etcd, which is upgraded host by host under traffic. */
 import test from 'ava'
+import { numberedReleases } from '../../compat/releases.ts'
 import { releasedProgram } from '../../downloads/catalog.ts'
 import { DockerCluster } from '../../lab/docker-cluster.ts'
 import type { Pings } from '../../lab/pings.ts'
@@ -11,7 +12,7 @@ import {
 } from '../../lab/plugin-traffic.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
-for (const release of ['472bb45', 'ff1e547d'] as const)
+for (const release of ['472bb45', ...numberedReleases] as const)
   test.serial(`a cluster of ${release} on an external etcd upgrades host by host`, async (t) => {
     const cluster = await DockerCluster.start(t, 3, {}, releasedProgram(release))
     const hosts = [0, 1, 2]

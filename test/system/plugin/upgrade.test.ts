@@ -1,7 +1,7 @@
 /** Upgrades under traffic, from the managed plugin of each release to the plugin of this tree. */
 import test, { type ExecutionContext } from 'ava'
 import { command } from '../../bench/connection-pairs.ts'
-import { type Release, releases } from '../../compat/releases.ts'
+import { numberedReleases, type Release, releases } from '../../compat/releases.ts'
 import { downloaded } from '../../downloads/catalog.ts'
 import { builtPlugin } from '../../lab/built-plugin.ts'
 import { type Engine, outsideAddress } from '../../lab/engine.ts'
@@ -46,11 +46,12 @@ for (const release of releases)
     const { stdout } = await engine.run('/var/lib/midonet/midonet', 'version')
     t.is(stdout, `midonet ${version}, agent ${version}\n`)
     // Docker keeps the earlier default, so the choice of the datapath does not change.
-    t.is(await settingOf(engine, 'MIDONET_DATAPATH'), release === 'ff1e547d' ? 'keep' : 'auto')
+    const isSnapshot = release === '544a776' || release === '472bb45'
+    t.is(await settingOf(engine, 'MIDONET_DATAPATH'), isSnapshot ? 'auto' : 'keep')
   })
 
 // The flow-state file and the eBPF maps of these releases hold the connections.
-for (const release of ['472bb45', 'ff1e547d'] as const)
+for (const release of ['472bb45', ...numberedReleases] as const)
   test.serial(`TCP connections survive the upgrade from ${release}`, async (t) => {
     const engine = await useRelease(t, release)
     const reference = await withoutRootfs(builtPlugin(), (empty) => publishPlugin(engine, empty))

@@ -1,5 +1,6 @@
-/** The etcd of the managed plugin, across an upgrade from version 0.1.0 and a rollback. */
+/** The etcd of the managed plugin, across an upgrade from each release and a rollback. */
 import test from 'ava'
+import { numberedReleases } from '../../compat/releases.ts'
 import { downloaded } from '../../downloads/catalog.ts'
 import { builtPlugin } from '../../lab/built-plugin.ts'
 import { clusterOf, must } from '../../lab/managed-cluster.ts'
@@ -7,31 +8,36 @@ import { pluginName, startPlugin, useBareEngine } from '../../lab/plugin-machine
 import { assertUnprivileged, etcdPid, problemsOf, sh } from '../../lab/voters.ts'
 import { eventually } from '../../wait.ts'
 
-test.serial('the plugin runs etcd without privileges, on the data of 0.1.0 and back', async (t) => {
-  t.timeout(600_000)
-  const engine = await useBareEngine(t)
-  const replaceWith = async (folder: string, chain: string) => {
-    await engine.mustDocker('plugin', 'disable', '--force', pluginName)
-    await engine.mustDocker('plugin', 'rm', '--force', pluginName)
-    await startPlugin(engine, folder)
-    await eventually(t, () => problemsOf(engine), {})
-    await must(engine, 'cli', '-e', `chain create name ${chain}`)
-  }
-  await startPlugin(engine, downloaded('plugin-ff1e547d'))
-  await must(engine, 'cluster', 'init', '--no-encrypt')
-  await replaceWith(builtPlugin(), 'upgraded')
-  await assertUnprivileged(t, engine)
-  t.regex((await clusterOf(engine))?.hosts[0]?.etcdVersion ?? '', /^3\.5\.(2[6-9]|[3-9]\d)/)
-  await replaceWith(downloaded('plugin-ff1e547d'), 'rolled-back')
-  // The last hourly snapshot is older than this chain.
-  t.not(await sh(engine, 'grep -rl upgraded /var/lib/midonet/cluster/snapshots'), '')
-  t.is(await sh(engine, `ps -o uid= ${await etcdPid(engine)}`), '0')
-  await replaceWith(builtPlugin(), 'again')
-  t.regex(await must(engine, 'cli', '-e', 'chain list'), /^(?=.*upgraded)(?=.*rolled-back)/s)
-  // The agent stops and starts a process of another user with the capabilities of a plugin.
-  await sh(
-    engine,
-    'midonet cluster backup /run/backup; midonet cluster restore --force /run/backup',
+for (const release of numberedReleases)
+  test.serial(
+    `the plugin runs etcd without privileges, on the data of ${release} and back`,
+    async (t) => {
+      t.timeout(600_000)
+      const engine = await useBareEngine(t)
+      const replaceWith = async (folder: string, chain: string) => {
+        await engine.mustDocker('plugin', 'disable', '--force', pluginName)
+        await engine.mustDocker('plugin', 'rm', '--force', pluginName)
+        await startPlugin(engine, folder)
+        await eventually(t, () => problemsOf(engine), {})
+        await must(engine, 'cli', '-e', `chain create name ${chain}`)
+      }
+      await startPlugin(engine, downloaded(`plugin-${release}`))
+      await must(engine, 'cluster', 'init', '--no-encrypt')
+      await replaceWith(builtPlugin(), 'upgraded')
+      await assertUnprivileged(t, engine)
+      t.regex((await clusterOf(engine))?.hosts[0]?.etcdVersion ?? '', /^3\.5\.(2[6-9]|[3-9]\d)/)
+      await replaceWith(downloaded(`plugin-${release}`), 'rolled-back')
+      // The last hourly snapshot is older than this chain.
+      t.not(await sh(engine, 'grep -rl upgraded /var/lib/midonet/cluster/snapshots'), '')
+      if (release === 'ff1e547d') t.is(await sh(engine, `ps -o uid= ${await etcdPid(engine)}`), '0')
+      else await assertUnprivileged(t, engine)
+      await replaceWith(builtPlugin(), 'again')
+      t.regex(await must(engine, 'cli', '-e', 'chain list'), /^(?=.*upgraded)(?=.*rolled-back)/s)
+      // The agent stops and starts a process of another user with the capabilities of a plugin.
+      await sh(
+        engine,
+        'midonet cluster backup /run/backup; midonet cluster restore --force /run/backup',
+      )
+      await assertUnprivileged(t, engine)
+    },
   )
-  await assertUnprivileged(t, engine)
-})

@@ -1,4 +1,5 @@
 /** The jobs that test the etcd of a managed cluster: its restarts, its versions, its data and its privileges. */
+import { numberedPlugins } from '../../compat/releases.ts'
 import type { Job } from '../../runner/job.ts'
 
 export const jobs: readonly Job[] = [
@@ -12,6 +13,6 @@ export const jobs: readonly Job[] = [
   {
     files: ['system/voters/etcd-plugin'],
     shards: ['install'],
-    needs: ['plugin', 'plugin-ff1e547d'],
+    needs: ['plugin', ...numberedPlugins],
   },
 ]
