@@ -14,6 +14,7 @@ import { portCount } from './socket-address.ts'
 const entries = 100
 const lookups = 2_000
 const proxyDns = ['--dns', dnsProxyAddress] as const
+const lists = ['ingress=proxy:8080', 'egress=db:5432 api.example.com:443 *.example.org:443']
 const dockerResolver = '127.0.0.11'
 
 /** Measures the rows of `policy`. */
@@ -32,7 +33,8 @@ export async function benchPolicy(): Promise<Row[]> {
     const first = await compareStart('policy-start-first', engine, lingerMs)
     const connections = await compareConnections(engine)
     const starts = await compareStart('policy-start', engine)
-    return [...connections, ...(await compareLookups(engine, upstream)), starts, first]
+    const labelled = await compareLabelledStart(engine)
+    return [...connections, ...(await compareLookups(engine, upstream)), starts, labelled, first]
   } finally {
     upstream.close()
     await engine.close()
@@ -40,10 +42,17 @@ export async function benchPolicy(): Promise<Row[]> {
 }
 
 async function compareStart(name: string, engine: Engine, pauseMs = 0): Promise<Row> {
-  const lists = ['ingress=proxy:8080', 'egress=db:5432 api.example.com:443 *.example.org:443']
   const attachment = ['name=ruled', ...lists.map((one) => `driver-opt=org.midonet.${one}`)].join()
   return {
     ...(await compareAttach(name, engine, attachment, 'open', proxyDns, pauseMs)),
+    goal: 1.1,
+  }
+}
+
+async function compareLabelledStart(engine: Engine): Promise<Row> {
+  const flags = [...proxyDns, ...lists.map((list) => `--label=org.midonet.${list}`)]
+  return {
+    ...(await compareAttach('policy-start-label', engine, 'ruled', 'open', flags)),
     goal: 1.1,
   }
 }

@@ -55,6 +55,18 @@ for (const [what, command, input, message] of [
     withOwn({ options: { 'org.midonet.mtu': '1400' } }),
     /mtu is unknown/,
   ],
+  [
+    'a guard that is no boolean',
+    'create',
+    { ...network, options: { 'org.midonet.require-policy': 'maybe' } },
+    /true or false/,
+  ],
+  [
+    'no list on a network that requires one',
+    'setup',
+    { network: { ...network, options: { 'org.midonet.require-policy': 'true' } } },
+    /no list of its own/,
+  ],
   ['aliases as a string', 'setup', withOwn({ aliases: 'db' }), /must be a list/],
   ['a range as a string', 'setup', withPort({ range: 'two' }), /an integer/],
   ['no host port', 'setup', withPort({ host_port: null }), /an integer/],

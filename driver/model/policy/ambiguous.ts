@@ -35,8 +35,10 @@ export function findAmbiguousEntries(
       const members = membersOfPeer(reader, network, peer)
       const projects = [...new Set(members.flatMap((member) => projectOf(member) ?? []))].sort()
       if (projects.length < 2) return []
-      const own = members.find((member) => projectOf(member) === projectOf(endpoint)) ?? members[0]
-      const name = reader.get('dockerName', own?.id ?? '')?.names[0]?.toLowerCase() ?? ''
+      const own = members.filter((member) => projectOf(member) === projectOf(endpoint))
+      const [name = ''] = (own.length > 0 ? own : members)
+        .flatMap(({ id }) => reader.get('dockerName', id)?.names[0]?.toLowerCase() ?? [])
+        .sort()
       // The containers of one name on several hosts have no better one.
       if (name === peer.name) return []
       const instead = formatEntry({ ...entry, peer: { ...peer, name } })

@@ -91,12 +91,12 @@ export async function runHistory(history: History, settings: Settings = {}): Pro
   const { program, endMs = Infinity } = settings
   const application =
     settings.application ?? drawApplication(randomOf(history.seed), program !== undefined)
-  const [first, firstSeed = 0] = history.steps[0] ?? []
+  const [first] = history.steps
   const world = settings.isCluster
     ? await World.startCluster(application)
     : await World.start(
         application,
-        first === 'upgrade' ? programBeforeUpgrade(firstSeed) : program,
+        first?.[0] === 'upgrade' ? programBeforeUpgrade(first[1]) : program,
       )
   try {
     const invariants = new Invariants(world)

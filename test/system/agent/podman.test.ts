@@ -248,6 +248,17 @@ if (version !== '5')
     t.regex(stderr, /only one address in 10.3.0.0.24/)
   })
 
+test.serial('a network that requires a policy refuses a container with only labels', async (t) => {
+  await guide()
+  const options = '-o org.midonet.require-policy=true -o org.midonet.ingress=none'
+  t.like(await create(`--subnet 10.11.0.0/24 ${options} strict`), { code: 0 })
+  t.teardown(() => sh('podman network rm -f -t 0 strict'))
+  const runOn = (flags: string) => run(`podman run --rm --network ${flags} ${busybox()} true`)
+  const { stderr } = await runOn('strict --label org.midonet.egress=none')
+  t.regex(stderr, /no list of its own; Podman passes no labels/)
+  t.like(await runOn('strict:org.midonet.egress=none'), { code: 0 })
+})
+
 test.serial('invalid options are rejected when the network is created', async (t) => {
   await guide()
   for (const [option, message] of [

@@ -4,6 +4,7 @@ import { writeFileSync } from 'node:fs'
 import { createInterface } from 'node:readline'
 import test, { type ExecutionContext } from 'ava'
 import { fixture } from '../../fixture.ts'
+import { lookUp } from '../../lab/dns-upstream.ts'
 import type { Fault } from '../../lab/docker-relay.ts'
 import { image, outsideAddress } from '../../lab/engine.ts'
 import { countArrivals, proxyDns } from '../../lab/policy.ts'
@@ -137,6 +138,9 @@ for (const [at, { title, faults, problem, hasFiles }] of variants.entries())
     const before = rounds()
     await eventually(t, rounds, (count) => count > before + 50)
     t.is(await leaks(), 0)
+    const { rcode } = await lookUp(await engine.namespaceOf('listed'), proxyDns[1], 'example.com')
+    const isClosed = problem === 'label-origin-unknown' || (problem !== undefined && !hasFiles)
+    if (isClosed) t.is(rcode, 'SERVFAIL', 'a client would cache NXDOMAIN')
     await Promise.all([
       start('grouped', grouped, '--label', label, image),
       start('plain', plain, image),
