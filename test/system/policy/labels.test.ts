@@ -1,4 +1,5 @@
 /** Policies in container labels on a real Docker Engine, judged by the packets that arrive outside. */
+import { writeFileSync } from 'node:fs'
 import type { ExecutionContext } from 'ava'
 import { image } from '../../lab/engine.ts'
 import {
@@ -155,8 +156,10 @@ scenario('a label without a MidoNet network is a problem', async (t) => {
 scenario('lists hold at boot before Docker responds, also in a moved directory', async (t) => {
   // One slow container stands for the many of a real host. Docker responds only after it has started.
   const [runtime, gate] = ['/var/lib/midonet/slow-runc', '/run/gate']
-  const script = `#!/usr/bin/busybox sh\\nwhile [ -e ${gate} ]; do busybox sleep 0.1; done\\nexec runc "$@"\\n`
-  await shell(`printf '${script}' >${runtime}; chmod +x ${runtime}`)
+  const script = `#!/usr/bin/busybox sh
+    case " $* " in *" create "*) while [ -e ${gate} ]; do busybox sleep 0.1; done; esac
+    exec runc "$@"`
+  writeFileSync(`/proc/${engine.pid}/root${runtime}`, script, { mode: 0o755 })
   const flags = ['--add-runtime', `slow=${runtime}`]
   await engine.stopDocker()
   await engine.startDocker(flags)
