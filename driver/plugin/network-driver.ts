@@ -8,6 +8,7 @@ import { parseCidr6 } from '../../packet/address6.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { networkNameKey } from '../../topology/named-network.ts'
+import { referrers } from '../../topology/referrers.ts'
 import type { Draft } from '../../topology/store/store.ts'
 import { type DriverContext, limits } from '../context.ts'
 import { DriverError } from '../error.ts'
@@ -22,7 +23,7 @@ import {
   macOfPlan,
 } from '../model/endpoint/endpoint.ts'
 import { linkOf, peerOf } from '../model/endpoint/link-names.ts'
-import { clearSubnets } from '../model/endpoint/reclaim.ts'
+import { clearSubnets, isStale } from '../model/endpoint/reclaim.ts'
 import { resolveName } from '../model/network/attach.ts'
 import { withHostAccess } from '../model/network/host-access.ts'
 import {
@@ -200,7 +201,7 @@ async function addEndpoint(context: DriverContext, plan: EndpointPlan): Promise<
   if (network !== undefined) createPair(context.links, link, macOfPlan(plan), network)
   try {
     const { value } = await store.transact((draft) => {
-      const stale = clearHolders(draft, context.host, plan)
+      const stale = clearHolders(draft, context, plan)
       const created = createEndpoint(draft, plan)
       if (network !== undefined) bindEndpoint(draft, created, link, undefined)
       return { endpoint: created, ...stale }
@@ -218,13 +219,16 @@ async function addEndpoint(context: DriverContext, plan: EndpointPlan): Promise<
  * Removes a new endpoint's addresses from stale endpoints on this host, or on any host for a Swarm network.
  * Docker reuses an address only after it has dropped the previous endpoint, but a killed Docker skips the
  * cleanup calls. Docker also reuses the IPv6 address of a running container in which a setting disables IPv6.
- * That container keeps its IPv4 address.
+ * That container keeps its IPv4 address. Docker does not track a fixed MAC address, so its holder must prove stale.
  */
-function clearHolders(draft: Draft, host: string, plan: EndpointPlan) {
+function clearHolders(draft: Draft, context: DriverContext, plan: EndpointPlan) {
   const links: string[] = []
   const repairs: string[] = []
-  for (const address of [plan.address, plan.address6]) {
-    const holder = staleHolder(draft, host, plan, address)
+  for (const address of [plan.address, plan.address6, plan.mac]) {
+    const holder =
+      address === plan.mac
+        ? staleMacHolder(draft, context, plan)
+        : staleHolder(draft, context.host, plan, address)
     if (holder === undefined) continue
     const what = `endpoint ${holder.id.slice(0, 12)}`
     if (address === holder.address6 && holder.address !== undefined) {
@@ -250,6 +254,21 @@ function staleHolder(
   if (holder === undefined || holder.id === plan.id) return undefined
   // Swarm allocates addresses for all hosts, and the previous holder may be on a failed host.
   return holder.host === host || network.swarm === true ? holder : undefined
+}
+
+function staleMacHolder(
+  draft: Draft,
+  context: DriverContext,
+  { id, network, mac }: EndpointPlan,
+): Endpoint | undefined {
+  const holders = mac === undefined ? [] : referrers(draft, 'endpoint', 'network', network)
+  return holders.find(
+    (holder) =>
+      holder.mac === mac &&
+      holder.id !== id &&
+      holder.host === context.host &&
+      isStale(context, holder),
+  )
 }
 
 function readAddress(text: string | null | undefined): string | undefined {

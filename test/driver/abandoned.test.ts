@@ -35,7 +35,13 @@ async function afterPowerLoss(t: ExecutionContext, isStarting: boolean) {
     recent: new RecentCalls(() => 0),
     isDockerStarting: () => isStarting,
   }
-  return { request, publish }
+  /** Creates an endpoint with the MAC address of the one at 10.9.0.`last`. */
+  const takeMac = (last: number) => {
+    const mac = `02:6d:0a:09:00:0${last}`
+    const body = endpointBody(network, dockerId(10 + last), `10.9.0.${10 + last}/24`, { mac })
+    return call('NetworkDriver.CreateEndpoint', body)
+  }
+  return { request, publish, takeMac, context }
 }
 
 test('at boot, a container gets the address of an endpoint that has no link', async (t) => {
@@ -60,3 +66,11 @@ test('once Docker answers, only the reconciler releases addresses, but a port is
   for (const last of [2, 3]) await t.throwsAsync(request(`10.9.0.${last}`), { code: 'CONFLICT' })
   t.deepEqual(await publish(running), {})
 })
+
+for (const isStarting of [true, false])
+  test(`a container with another address gets its fixed MAC address back${isStarting ? ' at boot' : ''}`, async (t) => {
+    const { takeMac, context } = await afterPowerLoss(t, isStarting)
+    t.deepEqual(await takeMac(3), { Interface: {} })
+    context.recent.touch(running)
+    await t.throwsAsync(takeMac(4), { message: /already in use/ })
+  })

@@ -94,22 +94,25 @@ function isPending({ pending, recent }: ReclaimContext, kind: PendingKind, id: s
 type ReclaimContext = Pick<DriverContext, 'pending' | 'recent'>
 
 /**
- * Removes the port mappings of abandoned endpoints, and of those with a requested port that are pending deletion or
- * have no container. Docker does not release the endpoints of the containers that it kills when it starts.
+ * Returns whether an endpoint of this host is pending deletion or has no container. Docker does not release the
+ * endpoints of the containers that it kills when it starts.
  */
+export function isStale(context: DriverContext, endpoint: Endpoint): boolean {
+  const { store, pending, links, recent } = context
+  const { id, cni } = endpoint
+  if (pending.has('endpoint', id) || context.hasRemovedSandbox(endpoint)) return true
+  const link = links.find(linkOf(store, endpoint))
+  // Docker publishes the ports of a starting container before it moves the peer.
+  return cni === undefined && (link === undefined || (!link.peerElsewhere && !recent.has(id)))
+}
+
+/** Removes the port mappings of abandoned endpoints, and of the stale ones that have a requested port. */
 export async function clearPorts(
   context: DriverContext,
   wanted: readonly PortRequest[],
 ): Promise<void> {
-  const { store, pending, host, links, recent } = context
+  const { store, host } = context
   await clearAbandonedEndpoints(context)
-  const hasNoContainer = (endpoint: Endpoint) => {
-    const { id, cni } = endpoint
-    if (context.hasRemovedSandbox(endpoint)) return true
-    const link = links.find(linkOf(store, endpoint))
-    // Docker publishes the ports of a starting container before it moves the peer.
-    return cni === undefined && (link === undefined || (!link.peerElsewhere && !recent.has(id)))
-  }
   const isWanted = ({ publications }: Endpoint) =>
     publications.some(({ protocol, hostPort }) =>
       wanted.some(
@@ -118,7 +121,7 @@ export async function clearPorts(
       ),
     )
   const conflicting = marked(store, 'endpoint', publisherMark(host)).filter(
-    (one) => isWanted(one) && (pending.has('endpoint', one.id) || hasNoContainer(one)),
+    (one) => isWanted(one) && isStale(context, one),
   )
   if (conflicting.length === 0) return
   await store.transact((draft) => {
