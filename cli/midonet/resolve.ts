@@ -24,7 +24,7 @@ export async function resolveName(client: Pick<Client, 'call'>, name: string): P
   }
 }
 
-/** Prints the remark of the agent about a name that stands for services of several projects, if there is one. */
+/** Prints the remark of the agent about a name that matches services of several projects, if there is one. */
 export function printNote(note: string | undefined): void {
   if (note !== undefined) console.error(`midonet: ${escapeLines(note)}`)
 }

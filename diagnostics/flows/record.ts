@@ -116,7 +116,7 @@ export class TrafficRecord {
     return chooseFlows(this.#allowed.list(), this.#denied.list(), filter, containersOf)
   }
 
-  /** Returns the remarks about the names in a filter that stand for services of several projects. */
+  /** Returns the remarks about the names in a filter that match services of several projects. */
   notesOn({ name, from, to }: FlowFilter): readonly string[] {
     const names = new Set([name, from, to].filter((typed) => typed !== undefined))
     return [...names].flatMap((typed) => this.#resolve(typed)?.note ?? [])

@@ -154,7 +154,7 @@ export class Selector {
   }
 }
 
-/** Returns the error for a name that stands for several containers where a command needs one. */
+/** Returns the error for a name that matches several containers where a command needs one. */
 export function severalContainers(name: string, { kind, containers, note }: Selected): ApiError {
   const choices = containers.slice(0, listedMax).join(', ')
   return new ApiError(
