@@ -39,7 +39,8 @@ function change(scene: Scene, name: string, entries: readonly string[], command:
   return async () => {
     await command()
     await world.synchronize()
-    await invariants.checkChangedLists(before)
+    // A new list has no users yet. The file may already have changes that Compose is still to apply.
+    if (before.storedLists?.[name] !== undefined) await invariants.checkChangedLists(before)
   }
 }
 
@@ -142,7 +143,6 @@ export function referToLists(scene: Scene, isEveryService = false): Command {
     networks: networks.map((one) => (random.below(6) === 0 ? refer(one) : one)),
   }
   return async () => {
-    // The new lists have no users yet, so only Compose changes what is allowed.
     for (const create of creations) await create()
     await world.up()
   }
