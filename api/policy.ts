@@ -75,22 +75,28 @@ export interface PolicyInForce {
   readonly warnings?: readonly PolicyNote[]
 }
 
-/** The handlers of the routes. Each rejects with an ApiError of code `NOT_FOUND` for an unknown name. */
-export interface PolicySource {
-  /** Lists the policies of a network, container or service, or else all policies. */
-  show(name: string | undefined): Promise<readonly PolicyInForce[]>
+/** The handlers of the observations. Each rejects with an ApiError of code `NOT_FOUND` for an unknown name. */
+export interface ObservationSource {
   suggest(network: string): Promise<Suggestion>
   reset(network: string): Promise<void>
   /** Lists the networks that have an observation, or only those of a project. */
   observed(project: string | undefined): Promise<readonly string[]>
 }
 
-/** Adds the routes. */
-export function policyRoutes(source: PolicySource): Routes {
+/** Adds the route that lists the policies of a network, container or service, or else all policies. */
+export function policyRoutes(
+  show: (name: string | undefined) => Promise<readonly PolicyInForce[]>,
+): Routes {
   return (app) => {
     app.get('/policy', ({ query }, response) =>
-      respond(response, source.show(readRequest('show', requests.policy, query).name)),
+      respond(response, show(readRequest('show', requests.policy, query).name)),
     )
+  }
+}
+
+/** Adds the routes of the observations. */
+export function observationRoutes(source: ObservationSource): Routes {
+  return (app) => {
     app.get('/policy/suggestion', ({ query }, response) => {
       const { network } = readRequest('suggest', requests.observation, query)
       return respond(response, source.suggest(network))

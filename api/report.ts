@@ -44,6 +44,12 @@ export interface ReportSource {
   reported(): readonly string[]
 }
 
+/** The source of the reports of jobs. */
+export interface NetworkReports {
+  /** Returns the report of the first container on a network, if one has joined it. @throws ForwardingError */
+  readonly reportOfNetwork: (id: string) => Promise<RunReport | undefined>
+}
+
 /** Adds the routes. */
 export function reportRoutes(source: ReportSource): Routes {
   return (app) => {

@@ -4,7 +4,6 @@ import { startEncryption } from '../../cluster/encryption/feature.ts'
 import { startCluster } from '../../cluster/feature.ts'
 import { startConsole } from '../../diagnostics/console/feature.ts'
 import { startEvents } from '../../diagnostics/events/feature.ts'
-import { startFlows } from '../../diagnostics/flows/feature.ts'
 import { startStatus } from '../../diagnostics/status/feature.ts'
 import type { StatusSections } from '../../diagnostics/status/status.ts'
 import { startTraces } from '../../diagnostics/trace/feature.ts'
@@ -16,7 +15,10 @@ import { startDnsProxy } from '../../policy/dns/feature.ts'
 import { startDnsForwarder } from '../../policy/dns/forwarder/feature.ts'
 import { startPolicy } from '../../policy/feature.ts'
 import { startJobs } from '../../policy/job/feature.ts'
-import { startReports } from '../../policy/report/feature.ts'
+import { startTraffic } from '../../traffic/feature.ts'
+import { startFlows } from '../../traffic/history/feature.ts'
+import { startObservations } from '../../traffic/observation/feature.ts'
+import { startReports } from '../../traffic/report/feature.ts'
 import type { Core } from '../core.ts'
 import type { FeatureList } from './feature-list.ts'
 
@@ -38,15 +40,17 @@ export async function startFeatures(
   const events = await features.start(startEvents, core)
   const dns = await features.start(startDnsProxy, core)
   await features.start(startDnsForwarder, core, dns)
-  const policy = await features.start(startPolicy, core, dns)
-  const reports = await features.start(startReports, core, dns, policy)
+  await features.start(startPolicy, core, dns)
+  const traffic = await features.start(startTraffic, core, dns)
+  await features.start(startObservations, core, dns, traffic)
+  const reports = await features.start(startReports, core, dns, traffic)
   await features.start(startJobs, core, reports)
-  const flows = await features.start(startFlows, core, dns, policy)
+  const flows = await features.start(startFlows, core, dns, traffic)
   await features.start(startTraces, core, dns)
   await features.start(startConsole, core, flows, sections)
   await features.start(startStatus, core, {
     events,
-    policy,
+    traffic,
     sections,
     storeUrl: () => cluster.storeUrl,
     isUnderlaySetting: (cluster.member?.host ?? core).settings.underlay !== undefined,

@@ -2,11 +2,11 @@
 
 import { setTimeout as sleep } from 'node:timers/promises'
 import { decisionText, destinationText } from '../../api/inspect-text.ts'
-import type { FlowLine } from '../../diagnostics/flows/history.ts'
-import { connectionOf } from '../../diagnostics/flows/list.ts'
 import { escapeControls } from '../../text/escape.ts'
 import { parseSince } from '../../text/since.ts'
 import { table } from '../../text/table.ts'
+import type { FlowLine } from '../../traffic/history/history.ts'
+import { connectionOf } from '../../traffic/history/list.ts'
 import type { Client } from '../client.ts'
 import { CommandError } from './error.ts'
 import { abbreviate, printText } from './terminal.ts'

@@ -3,7 +3,7 @@ import type { Feature } from '../../agent/core.ts'
 import { consoleRoutes } from '../../api/console.ts'
 import { inspectRoutes } from '../../api/inspect.ts'
 import type { Scope } from '../../runtime/scope.ts'
-import type { FlowsFeature } from '../flows/feature.ts'
+import type { FlowsFeature } from '../../traffic/history/feature.ts'
 import type { StatusSections } from '../status/status.ts'
 import { Console, type ConsoleDependencies } from './console.ts'
 

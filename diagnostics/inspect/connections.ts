@@ -8,7 +8,7 @@ import type {
 } from '../../api/inspect-view.ts'
 import { blockHas, parseAddress, parseBlock } from '../../topology/cidr.ts'
 import { groupBy } from '../../topology/group-by.ts'
-import { connectionOf } from '../flows/list.ts'
+import { connectionOf } from '../../traffic/history/list.ts'
 import { type ClusterInventory, ownerFinder } from './inventory.ts'
 
 /** The flows that one host has reported. */

@@ -12,7 +12,7 @@ import { openChainId } from '../../topology/policy/ids.ts'
 import { policyInForce } from '../../topology/policy/in-force.ts'
 import { storedListOf } from '../../topology/policy/stored.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import { memberOfChain } from '../flows/deny-reason.ts'
+import { memberOfChain } from '../trace/deny-reason.ts'
 import { describeRule, isCatchAll, isUnconditional } from './rule-text.ts'
 
 /** The simulator drops a packet whose jumps are nested more deeply. */

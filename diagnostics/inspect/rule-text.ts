@@ -4,7 +4,7 @@ import { displayName, type Names } from '../../text/names.ts'
 import { formatPortList } from '../../text/port-list.ts'
 import type { Condition, Rule, RuleAction } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import { describeCondition } from '../flows/deny-reason.ts'
+import { describeCondition } from '../trace/deny-reason.ts'
 
 const etherTypeNames: Readonly<Record<number, string>> = {
   2048: 'IPv4',

@@ -1,9 +1,9 @@
 /** `midonet status`, the metrics and the event log as a feature of the agent. */
 import type { Core, Feature } from '../../agent/core.ts'
 import { metricsRoutes, statusRoutes } from '../../api/diagnostics.ts'
-import type { PolicyFeature } from '../../policy/feature.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import type { Source } from '../../runtime/trigger.ts'
+import type { TrafficFeature } from '../../traffic/feature.ts'
 import type { EventsFeature } from '../events/feature.ts'
 import { collectStatus, type StatusDependencies } from './collect.ts'
 import { describeReady, EventLog } from './event-log.ts'
@@ -14,7 +14,7 @@ import { addDerivedProblems } from './problems.ts'
 export interface StatusFeatureDependencies
   extends Pick<StatusDependencies, 'sections' | 'storeUrl'> {
   readonly events: Pick<EventsFeature, 'record'>
-  readonly policy: Pick<PolicyFeature, 'deniedLookups'>
+  readonly traffic: Pick<TrafficFeature, 'deniedLookups'>
   /** False if the underlay is the host's address in a managed cluster, which the operator has not set. */
   readonly isUnderlaySetting: boolean
 }
@@ -23,7 +23,7 @@ export interface StatusFeatureDependencies
 export function startStatus(
   scope: Scope,
   core: Omit<Core, 'sandboxes' | 'deletionGuard'>,
-  { events, policy, sections, storeUrl, isUnderlaySetting }: StatusFeatureDependencies,
+  { events, traffic, sections, storeUrl, isUnderlaySetting }: StatusFeatureDependencies,
 ): Feature {
   const { timers, forwarding, driverCalls } = core
   const dependencies = { ...core, sections, storeUrl }
@@ -38,7 +38,7 @@ export function startStatus(
       resync: () => scope.warn(`task ${name} did not count a report`),
     })
   count('metrics-denials', forwarding.denials, (denials) => metrics.countDenied(denials))
-  count('metrics-lookups', policy.deniedLookups.reports, (all) => metrics.countLookups(all))
+  count('metrics-lookups', traffic.deniedLookups.reports, (all) => metrics.countLookups(all))
   count('metrics-upcalls', forwarding.timings, (seconds) => metrics.timeUpcalls(seconds))
   count('metrics-calls', driverCalls, (one) => metrics.timeCall(one.call, one.outcome, one.seconds))
   new EventLog(scope, {

@@ -2,7 +2,6 @@
 import { Counter, exponentialBuckets, Gauge, Histogram, Registry } from 'prom-client'
 import type { Denial } from '../../forwarder/observe/denials.ts'
 import { listDirectionOf } from '../../policy/decision.ts'
-import type { DeniedLookup } from '../../policy/denied-lookups.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { escapeControls } from '../../text/escape.ts'
 import { displayName } from '../../text/names.ts'
@@ -12,7 +11,8 @@ import type { Endpoint } from '../../topology/model.ts'
 import type { Direction } from '../../topology/policy/entry.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import { memberOfChain } from '../flows/deny-reason.ts'
+import type { DeniedLookup } from '../../traffic/denied-lookups.ts'
+import { memberOfChain } from '../trace/deny-reason.ts'
 import {
   type Measured,
   type MetricsDependencies,

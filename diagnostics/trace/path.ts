@@ -2,7 +2,7 @@
 
 import type { RoundTrip } from '../../forwarder/observe/round-trip.ts'
 import type { HostPacket, HostTrace } from '../../gateway/host/trace.ts'
-import type { DenyReason } from '../flows/deny-reason.ts'
+import type { DenyReason } from './deny-reason.ts'
 
 /** A place at which a packet enters the virtual topology. */
 export interface AtPort {

@@ -13,7 +13,7 @@ import { memberChains } from '../../topology/generated.ts'
 import type { Rule } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { uplinkChains } from '../../topology/uplink.ts'
-import { denyReasonText, memberOfChain } from '../flows/deny-reason.ts'
+import { denyReasonText, memberOfChain } from './deny-reason.ts'
 import type { Leg, Path } from './path.ts'
 import { failureText, uncheckedText } from './verdict.ts'
 

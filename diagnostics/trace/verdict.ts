@@ -11,7 +11,7 @@ import { type Names, replaceIds } from '../../text/names.ts'
 import { tunnelRemedy } from '../../text/problem/agent.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import { type DenyReason, denyReasonText, findDenyReason } from '../flows/deny-reason.ts'
+import { type DenyReason, denyReasonText, findDenyReason } from './deny-reason.ts'
 import type { Path, PathFailure, Unchecked } from './path.ts'
 
 /** A tunnel that carries smaller packets than the network's MTU. */

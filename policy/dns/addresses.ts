@@ -4,6 +4,7 @@
  * may never look a name up again, so an address also stays while it is used or its name still resolves to it.
  */
 
+import { isWorkerDown } from '../../agent/worker/down.ts'
 import { membersOf, type Releasable } from '../../agent/worker/resolved.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import { KeyedMutex } from '../../runtime/mutex.ts'
@@ -11,7 +12,6 @@ import type { Scope } from '../../runtime/scope.ts'
 import { mapConcurrently } from '../../runtime/wait.ts'
 import type { ResolvedAddress } from '../../simulator/compile/port-policy.ts'
 import { errorMessage } from '../../text/error.ts'
-import { isWorkerDown } from '../traffic-reader.ts'
 import { AddressFile, type AddressLine, type NameExpiry } from './address-file.ts'
 import type { ResolvedName } from './lookups.ts'
 

@@ -5,6 +5,7 @@ import type { Core, Feature } from '../../agent/core.ts'
 import type { Settings } from '../../agent/settings.ts'
 import { ApiError } from '../../api/error.ts'
 import { jobRoutes } from '../../api/job.ts'
+import type { NetworkReports } from '../../api/report.ts'
 import { takenByHost } from '../../driver/model/network/subnet.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { errorMessage } from '../../text/error.ts'
@@ -14,14 +15,13 @@ import { EntryError, parseEntry } from '../../topology/policy/entry.ts'
 import { dnsProxyAddress, formatList, isReference, parseList } from '../../topology/policy/list.ts'
 import { expandList } from '../../topology/policy/stored.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import type { ReportsFeature } from '../report/feature.ts'
 import { Jobs } from './jobs.ts'
 
 /** Starts the feature. */
 export function startJobs(
   scope: Scope,
   core: Pick<Core, 'settings' | 'hostId' | 'store' | 'links' | 'docker'>,
-  { reportOfNetwork }: Pick<ReportsFeature, 'reportOfNetwork'>,
+  { reportOfNetwork }: NetworkReports,
 ): Feature {
   const { settings, hostId, store, links, docker } = core
   const jobs = new Jobs(scope, {

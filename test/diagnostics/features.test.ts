@@ -8,15 +8,15 @@ import { createApi } from '../../api/api.ts'
 import { listenOnSocket } from '../../api/socket.ts'
 import { startConsole } from '../../diagnostics/console/feature.ts'
 import { startEvents } from '../../diagnostics/events/feature.ts'
-import { startFlows } from '../../diagnostics/flows/feature.ts'
 import { startStatus } from '../../diagnostics/status/feature.ts'
 import { startTraces } from '../../diagnostics/trace/feature.ts'
 import { addressFileOf, startDnsProxy } from '../../policy/dns/feature.ts'
 import type { JudgedQuery } from '../../policy/dns/lookups.ts'
-import { startPolicy } from '../../policy/feature.ts'
 import { Emitter } from '../../runtime/emitter.ts'
 import { Scope } from '../../runtime/scope.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
+import { startTraffic } from '../../traffic/feature.ts'
+import { startFlows } from '../../traffic/history/feature.ts'
 import { fill, host } from '../bench/trace.ts'
 import { send } from '../driver/agent.ts'
 import { scopeOf } from '../runtime/scope.ts'
@@ -34,17 +34,17 @@ async function start(t: ExecutionContext) {
   const sections = () => ({})
   const events = startEvents(scope, core)
   const dns = startDnsProxy(scope, core)
-  const policy = startPolicy(scope, core, dns)
-  const flows = startFlows(scope, core, dns, policy)
+  const traffic = startTraffic(scope, core, dns)
+  const flows = startFlows(scope, core, dns, traffic)
   const features = [
     events,
-    policy,
+    traffic,
     flows,
     startTraces(scope, core, dns),
     startConsole(scope, core, flows, sections),
     startStatus(scope, core, {
       events,
-      policy,
+      traffic,
       sections,
       storeUrl: () => undefined,
       isUnderlaySetting: false,

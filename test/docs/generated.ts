@@ -95,7 +95,7 @@ function codesTable(): string {
       ['Verdicts', Object.keys(results).sort().map(code).join(', ')],
       [
         'Causes',
-        codesIn('diagnostics/flows/deny-reason.ts', /readonly code:[\s|]*('[a-z\d-]+'[\s|]*)+/g),
+        codesIn('diagnostics/trace/deny-reason.ts', /readonly code:[\s|]*('[a-z\d-]+'[\s|]*)+/g),
       ],
       ['Steps', codesIn('simulator/explain/step.ts', /Step<[\s|]*('[a-z\d-]+'[\s|]*)+/g)],
     ],

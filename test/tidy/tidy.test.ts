@@ -50,7 +50,9 @@ const features = [
   'gateway/bgp/feature.ts',
   'gateway/bgp/host.ts',
   'gateway/vtep/feature.ts',
+  'diagnostics/trace',
   'policy',
+  'traffic',
 ] as const
 const client = ['text', 'cli'] as const
 
@@ -159,7 +161,9 @@ const layers: readonly (readonly [folder: string, ...below: readonly string[]])[
   ['cluster', ...feature],
   ['policy', ...feature],
   ['driver/restart', ...feature, 'driver/engine/docker-events.ts'],
-  ['diagnostics', ...feature, 'cluster', 'policy'],
+  ['diagnostics/trace', ...feature, 'policy'],
+  ['traffic', ...feature, 'policy', 'diagnostics/trace'],
+  ['diagnostics', ...feature, 'cluster', 'policy', 'diagnostics/trace', 'traffic'],
   [
     'agent/start',
     ...feature,
@@ -176,6 +180,8 @@ const layers: readonly (readonly [folder: string, ...below: readonly string[]])[
     'driver/recovery',
     'agent',
     'cluster',
+    'diagnostics/trace',
+    'traffic',
     'diagnostics',
   ],
   ['packaging', 'text', 'cli/midonet'],
@@ -213,7 +219,7 @@ const packages: Record<string, readonly string[]> = {
   preact: ['console/'],
   'preact/hooks': ['console/'],
   '@dagrejs/dagre': ['console/map/layout.ts'],
-  'lru-cache': ['driver/', 'gateway/', 'cluster/', 'policy/', 'diagnostics/'],
+  'lru-cache': ['driver/', 'gateway/', 'cluster/', 'policy/', 'traffic/', 'diagnostics/'],
   commander: ['cli/midonet/'],
   debug: [
     'runtime/',

@@ -2,7 +2,7 @@
 
 import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
-import type { FlowLine } from '../../../diagnostics/flows/history.ts'
+import type { FlowLine } from '../../../traffic/history/history.ts'
 import { Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
 import { timers } from '../../lab/timers.ts'
 import { eventually } from '../../wait.ts'

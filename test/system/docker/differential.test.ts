@@ -6,9 +6,9 @@
  * the wrong server, instead of failing like a denied one.
  */
 import test, { type ExecutionContext } from 'ava'
-import type { FlowLine } from '../../../diagnostics/flows/history.ts'
 import type { PathResponse } from '../../../diagnostics/trace/between.ts'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
+import type { FlowLine } from '../../../traffic/history/history.ts'
 import { seed } from '../../effort.ts'
 import { type Container, createSetup, records, type Setup } from '../../lab/differential-setup.ts'
 import { hostNamespaceOf, lookUp, MockUpstream, setResolvers } from '../../lab/dns-upstream.ts'

@@ -23,11 +23,8 @@ import type { Connection } from '../../forwarder/observe/traffic.ts'
 import type { SeenServerName } from '../../forwarder/tls/seen-names.ts'
 import { limits as addressLimits } from '../../policy/dns/addresses.ts'
 import type { JudgedQuery, ResolvedName } from '../../policy/dns/lookups.ts'
-import { policyHandlers } from '../../policy/handlers.ts'
-import { isListableName, limits } from '../../policy/observe/observation.ts'
-import { Observations, observationsMax } from '../../policy/observe/observations.ts'
-import { Observer, limits as observerLimits } from '../../policy/observe/observer.ts'
 import { RecentContainers } from '../../policy/recent.ts'
+import { listPolicies } from '../../policy/show.ts'
 import { Emitter } from '../../runtime/emitter.ts'
 import { Scope } from '../../runtime/scope.ts'
 import { lookUpNames } from '../../text/names.ts'
@@ -35,6 +32,10 @@ import type { Endpoint } from '../../topology/model.ts'
 import { parseList } from '../../topology/policy/list.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Draft } from '../../topology/store/store.ts'
+import { observationHandlers } from '../../traffic/observation/handlers.ts'
+import { isListableName, limits } from '../../traffic/observation/observation.ts'
+import { Observations, observationsMax } from '../../traffic/observation/observations.ts'
+import { Observer, limits as observerLimits } from '../../traffic/observation/observer.ts'
 import { selectorOf } from '../driver/selector.ts'
 import fc from '../fast-check.ts'
 import { codesOf, scopeOf } from '../runtime/scope.ts'
@@ -149,7 +150,7 @@ async function hostOf(t: ExecutionContext) {
       serverNames,
       folder,
     })
-    const api = policyHandlers({
+    const sources = {
       ...parts,
       reader: store,
       observer,
@@ -158,8 +159,9 @@ async function hostOf(t: ExecutionContext) {
       refreshNames: async () => {},
       containers: () => [],
       isOwnNetwork: () => false,
-    })
-    return { scope, api }
+    }
+    const show = async (name: string | undefined) => listPolicies(sources, name)
+    return { scope, api: { ...observationHandlers(sources), show } }
   }
   let running = start()
   const suggest = () => running.api.suggest('shop_default')

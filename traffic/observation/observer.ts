@@ -7,9 +7,12 @@
  */
 
 import { LRUCache } from 'lru-cache'
+import { isWorkerDown } from '../../agent/worker/down.ts'
 import { listedServiceOf } from '../../driver/container/name-patterns.ts'
 import { type Connection, limits as trafficLimits } from '../../forwarder/observe/traffic.ts'
 import type { SeenServerName } from '../../forwarder/tls/seen-names.ts'
+import { limits as addressLimits } from '../../policy/dns/addresses.ts'
+import type { JudgedQuery, Lookups } from '../../policy/dns/lookups.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import type { Source } from '../../runtime/trigger.ts'
@@ -20,11 +23,6 @@ import type { Endpoint } from '../../topology/model.ts'
 import { dnsProxyAddress, dnsProxyAddress6 } from '../../topology/policy/list.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Change, Store } from '../../topology/store/store.ts'
-import { limits as addressLimits } from '../dns/addresses.ts'
-import type { JudgedQuery, Lookups } from '../dns/lookups.ts'
-import { isWorkerDown } from '../traffic-reader.ts'
-import { isListableName, type Observation, type ServiceRecord } from './observation.ts'
-import { Observations } from './observations.ts'
 import {
   entriesFor,
   isInternet,
@@ -33,7 +31,9 @@ import {
   type SightingDependencies,
   sightingOfName,
   sightingsOf,
-} from './sighting.ts'
+} from '../sighting.ts'
+import { isListableName, type Observation, type ServiceRecord } from './observation.ts'
+import { Observations } from './observations.ts'
 
 /** The limits of recording. */
 export const limits = {

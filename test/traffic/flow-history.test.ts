@@ -2,8 +2,8 @@ import { appendFileSync, mkdtempSync, readFileSync, rmSync, statSync } from 'nod
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
-import { FlowHistory, type FlowLine, limits } from '../../diagnostics/flows/history.ts'
 import { Scope } from '../../runtime/scope.ts'
+import { FlowHistory, type FlowLine, limits } from '../../traffic/history/history.ts'
 import { VirtualClock } from '../runtime/virtual-clock.ts'
 
 function open(t: ExecutionContext): FlowHistory {

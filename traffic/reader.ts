@@ -2,15 +2,9 @@
 import type { WorkerSupervisor } from '../agent/worker/supervisor.ts'
 import { type Coverage, limits as trafficLimits } from '../forwarder/observe/traffic.ts'
 import { Emitter } from '../runtime/emitter.ts'
-import { hasCode } from '../text/error.ts'
 
 /** The number of times that one query reads the datapath's backlog of new connections. */
 const readsMax = 128
-
-/** Returns whether a call has failed for a reason that the status reports as `forwarding-stopped`. */
-export function isWorkerDown(error: unknown): boolean {
-  return hasCode(error, 'STOPPED', 'TIMEOUT')
-}
 
 type Forwarding = Pick<WorkerSupervisor, 'call' | 'connections' | 'denials'>
 

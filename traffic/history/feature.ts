@@ -2,11 +2,11 @@
 import type { Core, Feature } from '../../agent/core.ts'
 import { type FlowFilter, flowRoutes } from '../../api/diagnostics.ts'
 import type { FlowList } from '../../api/inspect-view.ts'
+import { quickDependencies, type TraceCore } from '../../diagnostics/trace/dependencies.ts'
 import type { DnsFeature } from '../../policy/dns/feature.ts'
-import type { PolicyFeature } from '../../policy/feature.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import type { Source } from '../../runtime/trigger.ts'
-import { quickDependencies, type TraceCore } from '../trace/dependencies.ts'
+import type { TrafficFeature } from '../feature.ts'
 import { FlowLog } from './log.ts'
 import { TrafficRecord } from './record.ts'
 
@@ -21,7 +21,7 @@ export function startFlows(
   scope: Scope,
   core: TraceCore & Pick<Core, 'settings' | 'names' | 'selector' | 'containers'>,
   { recent }: Pick<DnsFeature, 'recent'>,
-  { deniedLookups, traffic }: Pick<PolicyFeature, 'deniedLookups' | 'traffic'>,
+  { deniedLookups, traffic }: TrafficFeature,
 ): FlowsFeature {
   const { settings, names, selector, containers, forwarding } = core
   const log = settings.flowLog === undefined ? undefined : new FlowLog(scope, settings.flowLog)

@@ -1,7 +1,7 @@
 /** Lookups of names that only Docker can resolve. A name is unknown only if Docker has responded. */
-import { isStopped } from '../driver/container/record.ts'
-import { type DockerContainer, DockerError } from '../driver/engine/docker.ts'
-import type { DockerMirror } from '../driver/engine/mirror.ts'
+import { isStopped } from '../../driver/container/record.ts'
+import { type DockerContainer, DockerError } from '../../driver/engine/docker.ts'
+import type { DockerMirror } from '../../driver/engine/mirror.ts'
 
 /** Lists the running containers, in order to look up `name`. @throws DockerError */
 export function listContainersFor(

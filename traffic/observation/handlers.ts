@@ -1,25 +1,26 @@
-/** The API handlers behind `midonet policy`. */
-import { ApiError } from '../api/error.ts'
-import type { PolicySource } from '../api/policy.ts'
-import { policyOptionNames } from '../text/option-names.ts'
-import { closest } from '../text/typing.ts'
-import { hostNamer } from '../topology/host-name.ts'
-import { dnsProxyAddress } from '../topology/policy/list.ts'
-import type { Observation } from './observe/observation.ts'
-import { observationsMax } from './observe/observations.ts'
-import type { Observer } from './observe/observer.ts'
-import { suggestionOf } from './observe/suggest.ts'
-import { listPolicies, type ShowDependencies } from './show.ts'
+/** The API handlers behind `midonet policy suggest` and `reset`. */
+import { ApiError } from '../../api/error.ts'
+import type { ObservationSource } from '../../api/policy.ts'
+import type { ShowDependencies } from '../../policy/show.ts'
+import { policyOptionNames } from '../../text/option-names.ts'
+import { closest } from '../../text/typing.ts'
+import { hostNamer } from '../../topology/host-name.ts'
+import { dnsProxyAddress } from '../../topology/policy/list.ts'
+import type { Observation } from './observation.ts'
+import { observationsMax } from './observations.ts'
+import type { Observer } from './observer.ts'
+import { suggestionOf } from './suggest.ts'
 
 /** The dependencies of the handlers. */
-export interface PolicyDependencies extends ShowDependencies {
+export interface ObservationDependencies
+  extends Pick<ShowDependencies, 'reader' | 'hostId' | 'names' | 'selector'> {
   readonly observer: Observer
   /** Updates `names` from Docker. */
   readonly refreshNames: () => Promise<void>
 }
 
 /** Creates the handlers. */
-export function policyHandlers(dependencies: PolicyDependencies): PolicySource {
+export function observationHandlers(dependencies: ObservationDependencies): ObservationSource {
   const { reader, hostId, observer, refreshNames } = dependencies
   const { observations } = observer
   const find = async (network: string): Promise<Observation> => {
@@ -33,10 +34,6 @@ export function policyHandlers(dependencies: PolicyDependencies): PolicySource {
     throw new ApiError('NOT_FOUND', describeMissing(dependencies, network))
   }
   return {
-    async show(name) {
-      await refreshNames()
-      return listPolicies(dependencies, name)
-    },
     async suggest(network) {
       const observation = await find(network)
       return suggestionOf(observation, {
@@ -60,7 +57,7 @@ export function policyHandlers(dependencies: PolicyDependencies): PolicySource {
 }
 
 /** Explains why a network has no observation. */
-function describeMissing(dependencies: PolicyDependencies, name: string): string {
+function describeMissing(dependencies: ObservationDependencies, name: string): string {
   const { reader, hostId, observer, names } = dependencies
   const networks = reader.list('network')
   const bridges = networks.flatMap(({ id, bridge }) => (names.get(id) === name ? bridge : []))
@@ -86,7 +83,7 @@ function describeMissing(dependencies: PolicyDependencies, name: string): string
 }
 
 /** Explains what to do about a name that no network has. */
-function describeOtherName(dependencies: PolicyDependencies, name: string): string {
+function describeOtherName(dependencies: ObservationDependencies, name: string): string {
   const { reader, observer, names, selector } = dependencies
   const observed = observer.observations.list().map(({ network }) => network)
   const existing = reader.list('network').flatMap(({ id }) => names.get(id) ?? [])

@@ -4,10 +4,11 @@ import { join } from 'node:path'
 import { LRUCache } from 'lru-cache'
 import type { FlowFilter } from '../../api/diagnostics.ts'
 import type { Selected } from '../../api/inspect-view.ts'
+import { withInfrastructure } from '../../diagnostics/trace/between.ts'
+import type { TraceDependencies } from '../../diagnostics/trace/dependencies.ts'
 import type { Selector } from '../../driver/container/select.ts'
 import type { Denial } from '../../forwarder/observe/denials.ts'
 import { type Connection, limits as trafficLimits } from '../../forwarder/observe/traffic.ts'
-import type { DeniedLookup } from '../../policy/denied-lookups.ts'
 import type { RecentContainers } from '../../policy/recent.ts'
 import { KeyedMutex } from '../../runtime/mutex.ts'
 import type { Scope } from '../../runtime/scope.ts'
@@ -15,8 +16,7 @@ import { isDoctorsFlow } from '../../text/doctor-names.ts'
 import { errorMessage, hasCode } from '../../text/error.ts'
 import type { Names } from '../../text/names.ts'
 import { isOfDnsProxy } from '../../topology/service-port.ts'
-import { withInfrastructure } from '../trace/between.ts'
-import type { TraceDependencies } from '../trace/dependencies.ts'
+import type { DeniedLookup } from '../denied-lookups.ts'
 import {
   type Description,
   describeConnection,
@@ -24,10 +24,10 @@ import {
   describeLookup,
   dnsNamesOf,
   type Naming,
-} from './describe.ts'
+} from '../describe.ts'
+import { PeerNames } from '../peer-name.ts'
 import { FlowHistory, type FlowLine } from './history.ts'
 import { chooseFlows, containersIn } from './list.ts'
-import { PeerNames } from './peer-name.ts'
 
 /** The limits of the record. */
 export const limits = {

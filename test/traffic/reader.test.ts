@@ -1,8 +1,8 @@
 /** The number of reads for which a report waits. Under a flood, each waits for a round of the worker. */
 import test from 'ava'
 import { limits } from '../../forwarder/observe/traffic.ts'
-import { TrafficReader } from '../../policy/traffic-reader.ts'
 import { Emitter } from '../../runtime/emitter.ts'
+import { TrafficReader } from '../../traffic/reader.ts'
 
 const backlogReads = 3 * limits.finalSteps
 

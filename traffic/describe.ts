@@ -1,23 +1,28 @@
 /** The conversion of the forwarder's reports to lines with names and a verdict. */
 
-import type { Denial } from '../../forwarder/observe/denials.ts'
-import type { RoundTrip } from '../../forwarder/observe/round-trip.ts'
-import type { ConnectionRoute } from '../../forwarder/observe/traffic.ts'
-import { protoIcmpv6, protoTcp } from '../../packet/extract.ts'
-import { allowingEntries, entriesText, findUnopened, listNetworkOf } from '../../policy/decision.ts'
-import type { DeniedLookup } from '../../policy/denied-lookups.ts'
-import type { RecentContainers } from '../../policy/recent.ts'
-import { displayName, type Names } from '../../text/names.ts'
-import { addressesOfEndpoint } from '../../topology/endpoint.ts'
-import type { Vip } from '../../topology/model.ts'
-import { siblingsOf } from '../../topology/referrers.ts'
-import type { Reader } from '../../topology/store/store.ts'
-import type { TraceDependencies } from '../trace/dependencies.ts'
-import { continueTrip, follow, hasKnownRoute } from '../trace/follow.ts'
-import type { AtPort, Path, PathFailure } from '../trace/path.ts'
-import { decisivePath, failureText, findReplyDenial, findRequestDenial } from '../trace/verdict.ts'
-import { type DenyReason, findDenyReason, protocolName } from './deny-reason.ts'
-import type { FlowLine } from './history.ts'
+import { type DenyReason, findDenyReason, protocolName } from '../diagnostics/trace/deny-reason.ts'
+import type { TraceDependencies } from '../diagnostics/trace/dependencies.ts'
+import { continueTrip, follow, hasKnownRoute } from '../diagnostics/trace/follow.ts'
+import type { AtPort, Path, PathFailure } from '../diagnostics/trace/path.ts'
+import {
+  decisivePath,
+  failureText,
+  findReplyDenial,
+  findRequestDenial,
+} from '../diagnostics/trace/verdict.ts'
+import type { Denial } from '../forwarder/observe/denials.ts'
+import type { RoundTrip } from '../forwarder/observe/round-trip.ts'
+import type { ConnectionRoute } from '../forwarder/observe/traffic.ts'
+import { protoIcmpv6, protoTcp } from '../packet/extract.ts'
+import { allowingEntries, entriesText, findUnopened, listNetworkOf } from '../policy/decision.ts'
+import type { RecentContainers } from '../policy/recent.ts'
+import { displayName, type Names } from '../text/names.ts'
+import { addressesOfEndpoint } from '../topology/endpoint.ts'
+import type { Vip } from '../topology/model.ts'
+import { siblingsOf } from '../topology/referrers.ts'
+import type { Reader } from '../topology/store/store.ts'
+import type { DeniedLookup } from './denied-lookups.ts'
+import type { FlowLine } from './history/history.ts'
 import type { PeerNames } from './peer-name.ts'
 
 /** A line without its counter and times. */

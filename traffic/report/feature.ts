@@ -3,22 +3,16 @@
 import { join } from 'node:path'
 import type { Core, Feature } from '../../agent/core.ts'
 import { ApiError } from '../../api/error.ts'
-import { type RunReport, reportRoutes } from '../../api/report.ts'
+import { type NetworkReports, reportRoutes } from '../../api/report.ts'
 import { type Selector, severalContainers } from '../../driver/container/select.ts'
 import { hostAddressesOf } from '../../driver/model/policy/host-peers.ts'
+import type { DnsFeature } from '../../policy/dns/feature.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { closest } from '../../text/typing.ts'
-import type { DnsFeature } from '../dns/feature.ts'
-import type { PolicyFeature } from '../feature.ts'
+import type { TrafficFeature } from '../feature.ts'
 import { Recorder } from './recorder.ts'
 import type { Run } from './run.ts'
 import { endedMax, type Runs } from './runs.ts'
-
-/** The started feature. */
-export interface ReportsFeature extends Feature {
-  /** Returns the report of the first container on a network, if one has joined it. @throws ForwardingError */
-  readonly reportOfNetwork: (id: string) => Promise<RunReport | undefined>
-}
 
 /** Starts the feature. */
 export function startReports(
@@ -36,8 +30,8 @@ export function startReports(
     | 'forwarding'
   >,
   { lookups, recent }: Pick<DnsFeature, 'lookups' | 'recent'>,
-  { deniedLookups, traffic }: Pick<PolicyFeature, 'deniedLookups' | 'traffic'>,
-): ReportsFeature {
+  { deniedLookups, traffic }: TrafficFeature,
+): Feature & NetworkReports {
   const { settings, hostId, store, links, names, docker, containers, selector, forwarding } = core
   const recorder = new Recorder(scope, {
     store,

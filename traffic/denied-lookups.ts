@@ -5,8 +5,8 @@
  */
 
 import { LRUCache } from 'lru-cache'
+import type { JudgedQuery } from '../policy/dns/lookups.ts'
 import type { ContainerPeer } from '../topology/policy/entry.ts'
-import type { JudgedQuery } from './dns/lookups.ts'
 
 /** The limits of the record. */
 export const limits = {

@@ -13,22 +13,22 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setImmediate } from 'node:timers/promises'
 import test from 'ava'
-import { type FlowLine, limits } from '../../diagnostics/flows/history.ts'
-import { chooseFlows } from '../../diagnostics/flows/list.ts'
-import { FlowLog, limits as logLimits } from '../../diagnostics/flows/log.ts'
+import type { Denial } from '../../forwarder/observe/denials.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
+import { type FlowLine, limits } from '../../traffic/history/history.ts'
+import { chooseFlows } from '../../traffic/history/list.ts'
+import { FlowLog, limits as logLimits } from '../../traffic/history/log.ts'
 import {
   limits as recordLimits,
   TrafficRecord,
   type TrafficRecordDependencies,
-} from '../../diagnostics/flows/record.ts'
-import type { Denial } from '../../forwarder/observe/denials.ts'
-import type { Scope } from '../../runtime/scope.ts'
-import { openMemoryStore } from '../../topology/store/memory.ts'
+} from '../../traffic/history/record.ts'
+import { worldOf } from '../diagnostics/trace-world.ts'
 import { forwarderOf } from '../driver/forwarder-of.ts'
 import { selectorOf } from '../driver/selector.ts'
 import { codesOf, scopeOf } from '../runtime/scope.ts'
 import { VirtualClock } from '../runtime/virtual-clock.ts'
-import { worldOf } from './trace-world.ts'
 
 const folder = () => mkdtempSync(join(tmpdir(), 'midonet-flows-'))
 

@@ -9,12 +9,7 @@ import { hostCidr } from '../../topology/cidr.ts'
 import { dnsPort } from '../../topology/policy/dns-proxy.ts'
 import { formatEntry } from '../../topology/policy/entry.ts'
 import { dnsProxyAddress, dnsProxyAddress6 } from '../../topology/policy/list.ts'
-import {
-  entriesFor,
-  entryProtocols,
-  findNeighbor,
-  type SightingDependencies,
-} from '../observe/sighting.ts'
+import { entriesFor, entryProtocols, findNeighbor, type SightingDependencies } from '../sighting.ts'
 
 /** The reasons that are decisions of a filter. A destination that is merely unreachable is not denied. */
 const filterReasons: ReadonlySet<Reason> = new Set([

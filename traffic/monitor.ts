@@ -1,4 +1,6 @@
 /** The reports of the lookups that the DNS proxy denies. */
+
+import type { JudgedQuery } from '../policy/dns/lookups.ts'
 import { Emitter } from '../runtime/emitter.ts'
 import { idle } from '../runtime/loop.ts'
 import type { Scope } from '../runtime/scope.ts'
@@ -9,7 +11,6 @@ import {
   type LookupDependencies,
   limits,
 } from './denied-lookups.ts'
-import type { JudgedQuery } from './dns/lookups.ts'
 
 /** The monitor of one host. Its timer runs only while denials are pending. */
 export class LookupMonitor {

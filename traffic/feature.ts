@@ -1,0 +1,27 @@
+/** The sources of this host's traffic as a feature of the agent. */
+import type { Core, Feature } from '../agent/core.ts'
+import type { DnsFeature } from '../policy/dns/feature.ts'
+import type { Scope } from '../runtime/scope.ts'
+import { egressPeersOf } from '../topology/policy/in-force.ts'
+import { LookupMonitor } from './monitor.ts'
+import { TrafficReader } from './reader.ts'
+
+/** The started feature. */
+export interface TrafficFeature extends Feature {
+  readonly deniedLookups: LookupMonitor
+  readonly traffic: TrafficReader
+}
+
+/** Starts the feature. */
+export function startTraffic(
+  scope: Scope,
+  { store, forwarding }: Pick<Core, 'store' | 'forwarding'>,
+  { lookups, recent, searchOf }: Pick<DnsFeature, 'lookups' | 'recent' | 'searchOf'>,
+): TrafficFeature {
+  const peersOf = (id: string) => {
+    const endpoint = recent.endpoint(id)
+    return endpoint === undefined ? [] : egressPeersOf(store, endpoint)
+  }
+  const deniedLookups = new LookupMonitor(scope, lookups.queries, { searchOf, peersOf })
+  return { deniedLookups, traffic: new TrafficReader(forwarding) }
+}
