@@ -302,6 +302,13 @@ export class Engine {
     return this.#outer(`/proc/${await this.pidOf(name)}/ns/net`)
   }
 
+  /** Reads a route of the agent's API. @throws EngineError when the agent rejects the request */
+  async get<Body>(path: string): Promise<Body> {
+    const answer = await send(this.#outer(agentSocket), 'GET', path)
+    if (answer.status >= 300) throw new EngineError(`${path}: ${JSON.stringify(answer.body)}`)
+    return answer.body as Body
+  }
+
   /** Sends a request to the agent's API. @throws EngineError when the agent rejects it */
   async post(path: string, body: object): Promise<Record<string, unknown> | undefined> {
     const answer = await send(this.#outer(agentSocket), 'POST', path, body)

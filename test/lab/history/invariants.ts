@@ -5,6 +5,7 @@
  *   leaves a stored list ends its open connections. No two containers have the same address.
  * - Recovery: 30 seconds after an event, the containers run and every allowed connection works.
  * - Honesty: the status names a cause for a failure, and has only the expected problems otherwise.
+ * - Truth: the record of traffic has what the test has dialed, and nothing else (truth.ts).
  * - Independence: while the agent is down, everything continues except what the manual lists.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -20,6 +21,7 @@ import type { Machine } from './machine.ts'
 import { allowsByName, canMatch, isPartial, resolves } from './oracle.ts'
 import { describe, mayWork, mustWork, type Path, pathsOf, pathTaken } from './paths.ts'
 import { type Reached, web } from './station.ts'
+import { Truth } from './truth.ts'
 import type { World } from './world.ts'
 
 export const recoveryMs = 30_000
@@ -68,10 +70,11 @@ function isAbout(message: string, { name }: Container): boolean {
 export class Invariants {
   /** Each begins with the name of its invariant. */
   readonly violations = new Set<string>()
-  readonly counts = { allowed: 0, denied: 0, outages: 0 }
+  readonly counts = { allowed: 0, denied: 0, outages: 0, listed: 0, gaps: 0 }
   /** Makes the first DNS server fail. */
   dnsFault: 'fails' | 'silent' | undefined
   readonly #world: World
+  readonly #truth: Truth
   /** The application before the running event. */
   #previous: Application | undefined
   /** The open connections of the idle clients. */
@@ -80,6 +83,7 @@ export class Invariants {
 
   constructor(world: World) {
     this.#world = world
+    this.#truth = new Truth(world)
     for (const [at, upstream] of world.machines.flatMap(({ upstreams }) => [
       ...upstreams.entries(),
     ]))
@@ -110,6 +114,7 @@ export class Invariants {
     if (this.violations.size === 0 && this.#world.isCluster)
       for (const one of await checkCluster(this.#world.machines)) this.violations.add(one)
     if (this.violations.size === 0) await this.checkStatus()
+    if (this.violations.size === 0) await this.#checkTruth()
     // A name that has ended is denied from the next event on, because the agent learns of it asynchronously.
     for (const one of this.#world.containers)
       one.possibleNames = one.possibleNames.filter(
@@ -117,6 +122,14 @@ export class Invariants {
           name === one.service ||
           one.addresses.some((address) => one.namesOn(networkOf(address) ?? '').includes(name)),
       )
+  }
+
+  async #checkTruth(): Promise<void> {
+    const findings = await this.#truth.check((path, isAllowed) =>
+      this.#try(path, isAllowed ? limits.allowedMs : limits.deniedMs),
+    )
+    for (const finding of findings) this.violations.add(`truth: ${finding}`)
+    Object.assign(this.counts, this.#truth.counts)
   }
 
   /** Tries every denied connection and lookup once. */
@@ -320,6 +333,7 @@ export class Invariants {
 
   async #try(path: Path, withinMs: number): Promise<Reached | undefined> {
     const { client, server, port, published } = path
+    this.#truth.noteDialed(path)
     if (published === undefined) return client.container?.reach(server.address, port, withinMs)
     const hostPort = { ...port, number: published }
     const { outside } = this.#world.machine(server.container?.host ?? 0)

@@ -63,6 +63,7 @@ export async function soak(t: ExecutionContext, settings: Settings): Promise<voi
   t.log(`SEED=${seed}: ${names.length} events in ${outcomes.length} applications`)
   t.log(`${sum('allowed')} allowed and ${sum('denied')} denied connections were tried`)
   t.log(`${sum('outages')} outages were checked for open and new connections`)
+  t.log(`flows listed ${sum('listed')} sampled connections, and named a gap for ${sum('gaps')}`)
   t.log([...new Set(names)].map(count).join(', '))
   t.deepEqual(failures, [])
   t.true(sum('allowed') > 0 && sum('denied') > 0)
