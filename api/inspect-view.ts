@@ -3,6 +3,7 @@
  * `--json`, so fields may be added but not changed.
  */
 import type { Endpoint, PortMapping } from '../topology/model.ts'
+import type { Direction } from '../topology/policy/entry.ts'
 
 /** The types of object that can be inspected. */
 export const inspectedTypes = ['container', 'network', 'group', 'balancer'] as const
@@ -188,6 +189,10 @@ export interface Flow {
   /** `passed`, `refused`, or `observed` if a group in observe mode would have denied it. */
   readonly verdict: string
   readonly cause: string
+  /** The code of `cause`. The flows of earlier releases lack it, as well as `deniedBy` and `allowingEntries`. */
+  readonly causeCode?: string | undefined
+  /** The lists that deny the connection, or that would deny it outside observe mode. */
+  readonly deniedBy?: Direction[] | undefined
   /**
    * The names that the client has resolved to `dst`, the most recent first. The packets do not show which of them
    * it has meant. With the protocol `dns`, this is the name of a denied lookup.
@@ -195,13 +200,15 @@ export interface Flow {
   readonly dnsNames?: string[] | undefined
   /** The entries of ingress and egress lists that have allowed the connection, in words. */
   readonly allowedBy?: string | undefined
+  /** The entries of `allowedBy`. */
+  readonly allowingEntries?: { readonly direction: Direction; readonly entry: string }[] | undefined
   readonly packets: number
   readonly last: string
 }
 
 /** The response to `GET /flows`. */
 export interface FlowList {
-  readonly flows: readonly (Flow & { readonly first?: string; readonly causeCode?: string })[]
+  readonly flows: readonly (Flow & { readonly first?: string })[]
   readonly isCut: boolean
   /** A remark for each name in the filter that is a service of several projects. */
   readonly notes?: readonly string[]

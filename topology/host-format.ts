@@ -48,6 +48,8 @@ export const storedListFormat = 8
 export const ledgerFormat = 8
 /** The format that can read `dockerName.service`. */
 export const serviceFormat = 9
+/** The format that can read `causeCode`, `deniedBy` and `allowingEntries` in the flows of `hostReport`. */
+export const flowDecisionFormat = 9
 
 /** Records that a host's agent is running, its start time, and the format that it can read. */
 export function announceAgent(draft: Draft, id: string, since: string): void {

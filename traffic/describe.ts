@@ -1,8 +1,11 @@
 /** The conversion of the forwarder's reports to lines with names and a verdict. */
 
+import { isWorkerDown } from '../agent/worker/down.ts'
+import { denyingLists, withSecondList } from '../diagnostics/trace/both-lists.ts'
 import { type DenyReason, findDenyReason, protocolName } from '../diagnostics/trace/deny-reason.ts'
 import type { TraceDependencies } from '../diagnostics/trace/dependencies.ts'
 import { continueTrip, follow, hasKnownRoute } from '../diagnostics/trace/follow.ts'
+import { TracePacketError } from '../diagnostics/trace/packet.ts'
 import type { AtPort, Path, PathFailure } from '../diagnostics/trace/path.ts'
 import {
   decisivePath,
@@ -16,6 +19,7 @@ import type { ConnectionRoute } from '../forwarder/observe/traffic.ts'
 import { protoIcmpv6, protoTcp } from '../packet/extract.ts'
 import { allowingEntries, entriesText, findUnopened, listNetworkOf } from '../policy/decision.ts'
 import type { RecentContainers } from '../policy/recent.ts'
+import { hasCode } from '../text/error.ts'
 import { displayName, type Names } from '../text/names.ts'
 import { addressesOfEndpoint } from '../topology/endpoint.ts'
 import type { Vip } from '../topology/model.ts'
@@ -37,7 +41,11 @@ export interface Naming {
 }
 
 /** Describes packets that this host's datapath has denied. */
-export function describeDenial(naming: Naming, denial: Denial): Description {
+export async function describeDenial(
+  naming: Naming,
+  dependencies: TraceDependencies,
+  denial: Denial,
+): Promise<Description> {
   const { reader, names, peers } = naming
   const { src, dst, protocol, port, reason, by, isObserved, isReply, serverName } = denial
   const from = { port: denial.from, address: src }
@@ -53,24 +61,39 @@ export function describeDenial(naming: Naming, denial: Denial): Description {
   const client = isEgress ? naming.recent?.endpoint(denial.from) : undefined
   const expired = naming.recent?.expiredNames(denial.from, dst)
   const unopened = client && findUnopened(reader, client, resolved.dnsNames ?? [], service, expired)
+  const details = { ...(unopened && { unopened }), ...(client && listNetworkOf(reader, client)) }
+  const failure = { code, cause: { ...cause, ...details } } as const
   return {
     from: peers.nameOf(from, to),
     to: peers.nameOf(to, from),
     src,
     ...service,
     verdict: isObserved ? 'observed' : 'refused',
-    ...causeOf(
-      {
-        code,
-        cause: {
-          ...cause,
-          ...(unopened && { unopened }),
-          ...(client && listNetworkOf(reader, client)),
-        },
-      },
-      names,
-    ),
+    ...causeOf(await withBothLists(dependencies, denial, failure), names),
     ...resolved,
+  }
+}
+
+/** Adds the second list to a denial. The denial remains true without it, if the client or the worker has gone. */
+async function withBothLists(
+  dependencies: TraceDependencies,
+  { from, src, dst, srcPort, port: dstPort, protocol: number }: Denial,
+  failure: Extract<PathFailure, { cause: DenyReason }>,
+): Promise<PathFailure> {
+  const protocol = number === protoIcmpv6 ? 'icmp' : protocolName(number)
+  // Aggregated records, later fragments and other protocols have no packet to trace.
+  if (failure.code !== 'request-denied' || (protocol !== 'icmp' && dstPort === 0)) return failure
+  const start = {
+    kind: 'port',
+    port: from,
+    packet: { protocol, src, dst, srcPort, dstPort },
+  } as const
+  try {
+    return { ...failure, cause: await withSecondList(dependencies, start, failure.cause) }
+  } catch (error) {
+    if (error instanceof TracePacketError || hasCode(error, 'REFUSED') || isWorkerDown(error))
+      return failure
+    throw error
   }
 }
 
@@ -134,9 +157,11 @@ export async function describeConnection(
   const end = legs.findLast((leg) => leg.kind === 'host')?.trace.outcome.kind
   const to = { port: reader.get('uplink', receiver ?? '') ? '' : (receiver ?? ''), address: dst }
   const named = vip === undefined ? peers.nameOf(to, from) : (vip.name ?? vip.address)
-  const allowedBy = entriesText(
-    allowingEntries(reader, [trip, ...laterLegs.map((leg) => leg.trip)]),
-  )
+  const entries = allowingEntries(reader, [trip, ...laterLegs.map((leg) => leg.trip)])
+  const allowing = entries.length > 0 && {
+    allowedBy: entriesText(entries),
+    allowingEntries: entries.map(({ direction, entry }) => ({ direction, entry })),
+  }
   const line: Description = {
     from: peers.nameOf(from, to),
     to: end === 'local' ? 'host' : end === 'external' ? dst : named,
@@ -145,7 +170,7 @@ export async function describeConnection(
     protocol: protocolName(sent.protocol),
     port: dstPort,
     ...(failure === undefined
-      ? { verdict: 'passed', cause: '', ...(allowedBy !== '' && { allowedBy }) }
+      ? { verdict: 'passed', cause: '', ...allowing }
       : { verdict: 'refused', ...causeOf(failure, names) }),
   }
   return { line, laterLegs }
@@ -217,11 +242,17 @@ function findFailure(
   return reply && { code: 'reply-denied', cause: reply }
 }
 
-function causeOf(failure: PathFailure, names: Names): Pick<FlowLine, 'cause' | 'causeCode'> {
+function causeOf(
+  failure: PathFailure,
+  names: Names,
+): Pick<FlowLine, 'cause' | 'causeCode' | 'deniedBy'> {
   const cause = failureText(failure, names)
   if (failure.code === 'tunnel-down') return { cause, causeCode: failure.code }
+  // No entry for the request would allow its denied replies.
+  const deniedBy = failure.code === 'request-denied' ? denyingLists(failure.cause) : []
   return {
     cause,
     causeCode: failure.cause.code === 'other' ? failure.cause.reason : failure.cause.code,
+    ...(deniedBy.length > 0 && { deniedBy }),
   }
 }

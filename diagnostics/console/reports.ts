@@ -4,12 +4,14 @@
  * needs a listening port or a certificate.
  */
 import { isDeepStrictEqual } from 'node:util'
+import type { Flow } from '../../api/inspect-view.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onStore } from '../../runtime/trigger.ts'
 import { until } from '../../runtime/wait.ts'
 import {
   baseFormat,
+  flowDecisionFormat,
   isReadByAll,
   readersOf,
   reportedTrafficFormat,
@@ -110,7 +112,8 @@ export class Reports {
     const hasTraffic = isReadByAll(store, reportedTrafficFormat)
     const isReadable = stored !== undefined && (hasTraffic || stored.traffic === undefined)
     if (isReadable && nowMs < this.#nextWriteMs) return
-    const report = truncate(await this.#ownReport(), hasTraffic)
+    const full = truncate(await this.#ownReport(), hasTraffic)
+    const report = isReadByAll(store, flowDecisionFormat) ? full : withoutDecisions(full)
     if (isDeepStrictEqual(report, stored)) return
     this.#nextWriteMs = nowMs + (1000 * JSON.stringify(report).length * hosts) / limits.rate
     await store.transact((draft) => draft.put('hostReport', report))
@@ -131,5 +134,14 @@ function truncate({ traffic, ...report }: HostReport, hasTraffic: boolean): Host
     tunnels: report.tunnels.slice(0, reportLimits.tunnels),
     sessions: report.sessions.slice(0, reportLimits.sessions),
     refused: report.refused.slice(0, reportLimits.refused),
+  }
+}
+
+function withoutDecisions({ refused, traffic, ...report }: HostReport): HostReport {
+  const strip = <Line extends Flow>({ causeCode, deniedBy, allowingEntries, ...line }: Line) => line
+  return {
+    ...report,
+    refused: refused.map(strip),
+    ...(traffic && { traffic: { ...traffic, allowed: traffic.allowed.map(strip) } }),
   }
 }

@@ -26,7 +26,7 @@ const precedence = ['passed', 'observed', 'refused']
 /** Drops the fields that a report does not store, so that an unchanged report equals the stored one. */
 export function reportedFlow(flow: Flow): Flow {
   const { from, to, src, dst, protocol, port, verdict, cause, packets, last } = flow
-  const { dnsNames, allowedBy } = flow
+  const { dnsNames, allowedBy, allowingEntries, causeCode, deniedBy } = flow
   return {
     from,
     to,
@@ -40,6 +40,9 @@ export function reportedFlow(flow: Flow): Flow {
     last,
     ...(dnsNames !== undefined && { dnsNames }),
     ...(allowedBy !== undefined && { allowedBy }),
+    ...(allowingEntries !== undefined && { allowingEntries }),
+    ...(causeCode !== undefined && { causeCode }),
+    ...(deniedBy !== undefined && { deniedBy }),
   }
 }
 
@@ -73,7 +76,7 @@ export function combineFlows(inventory: ClusterInventory, all: readonly HostFlow
 
 /** Completes a line from another host's. Only the client's host knows its lookups and its egress entry. */
 function withDetails(line: Connection, other: Connection | undefined): Connection {
-  const { dnsNames, allowedBy } = other ?? {}
+  const { dnsNames, allowedBy, allowingEntries, deniedBy } = other ?? {}
   const isFuller = line.allowedBy !== undefined && allowedBy?.endsWith(line.allowedBy) === true
   const isAllowed = line.verdict === 'passed' && (line.allowedBy === undefined || isFuller)
   // The client's host predicts the denial that the server's host makes, and either may have the later time.
@@ -82,11 +85,16 @@ function withDetails(line: Connection, other: Connection | undefined): Connectio
     other?.cause === line.cause &&
     other.server.type === 'container' &&
     other.server.host === other.host
+  // The server's host does not know that only observe mode has let the request leave its client.
+  const isByBoth =
+    line.deniedBy !== undefined && other?.verdict === 'observed' && deniedBy?.length === 2
   return {
     ...(dnsNames !== undefined && { dnsNames }),
     ...line,
+    ...(isByBoth && { deniedBy }),
     ...(isPredicted && { host: other.host }),
     ...(isAllowed && allowedBy !== undefined && { allowedBy }),
+    ...(isAllowed && allowingEntries !== undefined && { allowingEntries }),
   }
 }
 

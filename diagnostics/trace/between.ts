@@ -12,6 +12,7 @@ import {
 import { lookUpNames, type Names } from '../../text/names.ts'
 import { policyInForce } from '../../topology/policy/in-force.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import { withSecondList } from './both-lists.ts'
 import type { TraceDependencies } from './dependencies.ts'
 import {
   assumeLookup,
@@ -59,7 +60,11 @@ export async function traceBetween(
   const request = await requestOf(dependencies, directory, ends)
   const { before, packet, dnsName } = request
   const followed = await followRequest(dependencies, directory, request)
-  const paths = followed.map((path) => checkReceiver(reader, request, path))
+  const paths = await withBothLists(
+    dependencies,
+    request,
+    followed.map((path) => checkReceiver(reader, request, path)),
+  )
   const path = decisivePath(paths) ?? before
   const names = withInfrastructure(reader, directory.names)
   const typedVerdict = verdictOf(paths)
@@ -144,6 +149,18 @@ async function followRequest(
   }
   const paths = await followAnyPort(assumeLookup(dependencies, start, dnsName.name), start, before)
   return paths.map((path) => withAssumedAddress(dependencies.reader, start, dnsName.name, path))
+}
+
+/** Names both lists in the denial that the verdict quotes, if neither allows the request. */
+async function withBothLists(
+  dependencies: TraceDependencies,
+  { start }: PathRequest,
+  paths: readonly Path[],
+): Promise<readonly Path[]> {
+  const decisive = decisivePath(paths)
+  if (start?.kind !== 'port' || decisive?.failure?.code !== 'request-denied') return paths
+  const cause = await withSecondList(dependencies, start, decisive.failure.cause)
+  return paths.map((path) => (path === decisive ? denied(path, cause) : path))
 }
 
 /** Adds the lookup of a DNS name as the first step of the request. */

@@ -46,6 +46,8 @@ export type DenyReason =
       readonly unopened?: Unopened
       /** The id of the list's network, if the container has several. */
       readonly network?: string
+      /** Present if the list at the other end has no matching entry either. It may be in observe mode. */
+      readonly isByBothLists?: true
     }
   /** The address and port are those of an entry with `/tls`. `name` is empty if the client has sent none. */
   | { readonly code: 'server-name'; readonly name: string }
@@ -211,10 +213,7 @@ export function denyReasonText(cause: DenyReason, names?: Names): string {
       return `security group ${cause.groups.join(' and ')} ${verb} ${allowedText(cause.allowed)}`
     }
     case 'policy':
-      if (cause.unopened !== undefined) return unopenedText(cause.unopened)
-      return cause.direction === 'egress'
-        ? `not in its egress list${cause.network === undefined ? '' : ` on ${named(cause.network)}`}`
-        : "not in the destination's ingress list"
+      return listsText(cause, named)
     case 'server-name':
       return cause.name === ''
         ? 'its egress entry has /tls, but the connection has no TLS server name'
@@ -263,6 +262,18 @@ export function denyReasonText(cause: DenyReason, names?: Names): string {
     case 'other':
       return reasonText(cause.reason)
   }
+}
+
+function listsText(
+  { direction, unopened, network, isByBothLists }: Extract<DenyReason, { code: 'policy' }>,
+  named: (id: string) => string,
+): string {
+  const egress = `its egress list${network === undefined ? '' : ` on ${named(network)}`}`
+  const ingress = "the destination's ingress list"
+  if (unopened !== undefined)
+    return `${isByBothLists ? `not in ${ingress}, and ` : ''}${unopenedText(unopened)}`
+  const [first, second] = direction === 'egress' ? [egress, ingress] : [ingress, egress]
+  return `not in ${first}${isByBothLists ? `, nor in ${second}` : ''}`
 }
 
 function allowedText(allowed: readonly Match[]): string {

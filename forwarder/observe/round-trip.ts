@@ -49,6 +49,8 @@ export interface RoundTrip {
 export interface RoundTripSettings {
   /** The id of the member that a load balancer selects. */
   readonly member?: string | undefined
+  /** Evaluates the sender's egress list as in observe mode, to show what else denies the packet. */
+  readonly observesEgress?: boolean | undefined
   /** The port and the MAC addresses of the reply, for a receiver that sends it through another interface. */
   readonly replyFrom?:
     | { readonly port: string; readonly srcMac: string; readonly dstMac: string }
@@ -66,9 +68,9 @@ export function traceRoundTrip(
   options: RoundTripSettings = {},
 ): RoundTrip {
   const key = packetAt(topology, id, packet)
-  const { member } = options
+  const { member, observesEgress } = options
   const request = withResolved(topology, id, options.resolved, () =>
-    walkIn(topology, id, key, { member, isTrackedReply: () => false }),
+    walkIn(topology, id, key, { member, observesEgress, isTrackedReply: () => false }),
   )
   return {
     ...completeRoundTrip(topology, id, request, nowMs, options),

@@ -62,6 +62,8 @@ export interface WalkSettings {
   readonly frame?: Uint8Array
   /** The id of the pool member that a load balancer selects. */
   readonly member?: string | undefined
+  /** Evaluates the sender's egress list as in observe mode, to show what else denies the packet. */
+  readonly observesEgress?: boolean | undefined
   /** Decides the datapath's reply checks. Without it, the steps show the rules for requests and for replies. */
   readonly isTrackedReply?: Simulation['isTrackedReply']
 }
@@ -71,12 +73,13 @@ export function walkIn(
   topology: VirtualTopology,
   id: string,
   key: FlowKey,
-  { frame = composeFrame(key), member, isTrackedReply }: WalkSettings = {},
+  { frame = composeFrame(key), member, observesEgress, isTrackedReply }: WalkSettings = {},
 ): Simulation {
   const port = portNamed(topology, id)
   key[inPortWord] = port.vport
   const sim = tracingSimulation(frame)
   sim.context.tracedMember = member
+  if (observesEgress === true) sim.observedChain = port.inbound
   sim.isTrackedReply = isTrackedReply
   const usesProxy =
     port === topology.dnsClients.proxy || (port.kind === 'bridge' && port.dnsClient !== undefined)

@@ -131,7 +131,8 @@ function isOnlyObserved(
 ): boolean {
   const { hasObserver, hasEnforcer } = sim.context
   const isForRest = depth === 0 && rule.checks.length === 0 && !rule.invert
-  if (!chain.observes && !(isForRest && hasObserver && !hasEnforcer)) return false
+  const observes = chain.observes || chain === sim.observedChain
+  if (!observes && !(isForRest && hasObserver && !hasEnforcer)) return false
   sim.isObserved = true
   sim.steps?.push({ code: 'observe-only', chain: ref(chain) })
   return true

@@ -33,7 +33,7 @@ import {
   tpSrc,
   vlanWord,
 } from '../../packet/key-fields.ts'
-import type { VirtualPort, VirtualTrace } from '../device/device.ts'
+import type { VirtualChain, VirtualPort, VirtualTrace } from '../device/device.ts'
 import { type Errand, errands, withErrand } from '../device/tunnel-key.ts'
 import type { DropReason, LocalReason } from '../explain/reason.ts'
 import type { Zone } from '../state/zones.ts'
@@ -109,6 +109,8 @@ export class Simulation extends Walk {
   rejection: Rejection | undefined
   /** Whether the packet passed only because the group that would deny it is in observe mode. */
   isObserved = false
+  /** Set by a trace. This chain is evaluated as if it were in observe mode. */
+  observedChain: VirtualChain | undefined
   /** Set if the forwarder must read the packet to learn or to protect the TLS server name. */
   inspection: Inspection | undefined
   /** Whether a container sent the packet from an unassigned address that is not listed for its port. */

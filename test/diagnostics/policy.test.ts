@@ -14,7 +14,7 @@ import { dnsProxyPortId } from '../../topology/policy/dns-proxy.ts'
 import { isIngressChain } from '../../topology/policy/ids.ts'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import { DeniedLookups, limits } from '../../traffic/denied-lookups.ts'
-import { describeLookup } from '../../traffic/describe.ts'
+import { describeDenial, describeLookup } from '../../traffic/describe.ts'
 import { chooseFlows, containersIn } from '../../traffic/history/list.ts'
 import { PeerNames } from '../../traffic/peer-name.ts'
 import { openSession } from '../cli/bench.ts'
@@ -87,9 +87,17 @@ async function world(t: ExecutionContext, ofApp: Options, ofDb: Options = {}) {
   return { ...agent, trace }
 }
 
-test('the first list that denies is the cause, and an allowed request has its entries', async (t) => {
-  const { trace } = await world(t, { egress: 'internet db:80-81' }, { ingress: 'internet app:80' })
-  t.is((await trace('db:82')).verdict, 'app cannot reach db:82: not in its egress list')
+test('each list that denies is named, and an allowed request has its entries', async (t) => {
+  const { trace } = await world(
+    t,
+    { egress: 'internet db:80-81' },
+    { ingress: 'internet app:80 app:83' },
+  )
+  t.is(
+    (await trace('db:82')).verdict,
+    "app cannot reach db:82: not in its egress list, nor in the destination's ingress list",
+  )
+  t.is((await trace('db:83')).verdict, 'app cannot reach db:83: not in its egress list')
   const denied = await trace('db:81')
   t.like(denied, {
     verdict: "app cannot reach db:81: not in the destination's ingress list",
@@ -97,12 +105,37 @@ test('the first list that denies is the cause, and an allowed request has its en
   })
   t.regex(
     denied.text,
-    /egress list of app: allowed by "db:80-81"\n.*\n.*of db: no entry matches in "internet app:80"/,
+    /egress list of app: allowed by "db:80-81"\n.*\n.*of db: no entry matches in "internet app:80 app:83"/,
   )
   t.deepEqual((await trace('db:80')).entries, [
     { direction: 'egress', entry: 'db:80-81' },
     { direction: 'ingress', entry: 'app:80' },
   ])
+})
+
+test('a line of flows has both lists, whichever of them is in observe mode', async (t) => {
+  const modes: readonly Options[] = [{}, { observe: 'true' }]
+  for (const ofApp of modes)
+    for (const ofDb of modes) {
+      const { store } = await world(
+        t,
+        { egress: 'db:80', ...ofApp },
+        { ingress: 'app:81', ...ofDb },
+      )
+      const naming = { reader: store, names, peers: new PeerNames(store, names) }
+      const deniedBy = async (port: number, list: string, from = app) => {
+        const line = await describeDenial(naming, worldOf(store, forwarderOf(store)), {
+          ...{ from, to: '', src: '10.1.0.2', dst: '10.1.0.3', protocol: 6, port, srcPort: 40_000 },
+          ...{ reason: 'rule-drop', by: `policy:${list}:0-0`, isObserved: false },
+          ...{ packets: 1, firstMs: 0, lastMs: 0 },
+        })
+        return line.deniedBy?.join()
+      }
+      t.is(await deniedBy(80, 'ingress'), 'ingress')
+      t.is(await deniedBy(81, 'egress'), 'egress')
+      t.is(await deniedBy(82, 'observe' in ofApp ? 'ingress' : 'egress'), 'egress,ingress')
+      t.is(await deniedBy(82, 'egress', 'removed'), 'egress')
+    }
 })
 
 test('a member of a pool is judged at the load balancer', async (t) => {
@@ -308,12 +341,13 @@ test("a connection between hosts keeps the names and entries of its client's hos
   }
   const allowedBy = `egress entry "a.example.com" and ${atServer.allowedBy}`
   const dnsNames = ['a', 'b', 'c'].map((label) => `${label}.example.com`)
+  const allowingEntries = [{ direction: 'egress', entry: 'a.example.com' } as const]
   const reports = [
     { host: 'h2', flows: [atServer] },
-    { host: 'h', flows: [{ ...atServer, allowedBy, dnsNames, last: '1' }] },
+    { host: 'h', flows: [{ ...atServer, allowedBy, allowingEntries, dnsNames, last: '1' }] },
   ]
   for (const order of [reports, reports.toReversed()])
-    t.like(combineFlows(inventory, order), [{ allowedBy, dnsNames, last: '2' }])
+    t.like(combineFlows(inventory, order), [{ allowedBy, allowingEntries, dnsNames, last: '2' }])
   t.is(destinationText({ to: 'db', dnsNames }), 'a.example.com or b.example.com or 1 more (db)')
 })
 

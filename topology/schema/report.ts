@@ -17,6 +17,7 @@ export const reportLimits = {
 
 const text = z.string()
 const count = z.number()
+const direction = z.enum(['ingress', 'egress'])
 
 /** A line of `midonet flows`. */
 const flowSchema = z.object({
@@ -30,6 +31,10 @@ const flowSchema = z.object({
   cause: text,
   dnsNames: z.array(text).optional(),
   allowedBy: text.optional(),
+  /** These three fields are absent while an agent before host format 9 is running. */
+  causeCode: text.optional(),
+  deniedBy: z.array(direction).optional(),
+  allowingEntries: z.array(z.object({ direction, entry: text })).optional(),
   packets: count,
   last: text,
 })

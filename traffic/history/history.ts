@@ -4,6 +4,7 @@ import { largest } from '../../runtime/offenders.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { StateFile } from '../../runtime/state-file.ts'
 import { fromJsonLines, LineFile, readIfExists } from '../../text/file.ts'
+import type { Direction } from '../../topology/policy/entry.ts'
 
 /** The limits of a history. */
 export const limits = {
@@ -33,6 +34,8 @@ export interface FlowLine {
   readonly cause: string
   /** The code of `cause`: that of a `DenyReason`, or else of a drop reason. Older files lack it. */
   readonly causeCode?: string
+  /** The lists that deny the connection, or that would deny it outside observe mode. */
+  readonly deniedBy?: Direction[]
   /**
    * The names that the client has resolved to `dst`, the most recent first. The packets do not show which of them
    * it has meant. With the protocol `dns`, this is the name of a denied lookup.
@@ -40,6 +43,8 @@ export interface FlowLine {
   readonly dnsNames?: string[]
   /** The entries of ingress and egress lists that have allowed the connection, in words. */
   readonly allowedBy?: string
+  /** The entries of `allowedBy`. */
+  readonly allowingEntries?: { readonly direction: Direction; readonly entry: string }[]
   /** The client's packets. */
   readonly packets: number
   /** ISO 8601, UTC. */

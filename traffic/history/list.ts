@@ -58,7 +58,7 @@ function matcherOf(filter: string, containers: readonly string[]) {
 }
 
 /** Identifies a connection. The client's name separates tenants, and an aggregated record has only its cause. */
-export function connectionOf(flow: Flow & Pick<FlowLine, 'causeCode'>): string {
+export function connectionOf(flow: Flow): string {
   const { from, to, src, dst, protocol, port, cause, causeCode } = flow
   // One address can have allowed and denied server names at the same time.
   if (causeCode === 'server-name') return [from, src, dst, port, cause].join('\n')

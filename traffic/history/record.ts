@@ -128,11 +128,11 @@ export class TrafficRecord {
   }
 
   addDenials(denials: readonly Denial[]): void {
-    this.#enqueue(denials, (denial, naming) => {
+    this.#enqueue(denials, async (denial, naming) => {
       const { from, src, dst, port } = denial
       const lateMs = denial.isSynAck === true ? limits.synAckMs : limits.laterLegMs
       if (!this.#isLaterLeg(legOf(from, src, dst, port), denial.lastMs, lateMs))
-        this.#add(describeDenial(naming, denial), denial)
+        this.#add(await describeDenial(naming, this.#dependencies.trace, denial), denial)
     })
   }
 

@@ -66,12 +66,15 @@ async function flows(...options: string[]): Promise<readonly string[]> {
   return lines.map((line) => line.split(/ {2,}/).toSpliced(4, 1).slice(1).join(' | ')).sort()
 }
 
-test.serial('trace quotes the entries, and names the first list that denies', async (t) => {
+test.serial('trace quotes the entries, and names each list that denies', async (t) => {
   t.is(
     await summary('app', 'db:80'),
     'app can reach db:80, and replies return\nAllowed by egress entry "db:80" and ingress entry "app:80".',
   )
-  t.is(await summary('app', 'db:81'), 'app cannot reach db:81: not in its egress list')
+  t.is(
+    await summary('app', 'db:81'),
+    `app cannot reach db:81: not in its egress list, nor in the destination's ingress list`,
+  )
   const text = await midonet('trace', 'plain', 'db:80')
   t.regex(text, /^plain cannot reach db:80: not in the destination's ingress list\n/)
   t.regex(text, /ingress list of shop-db-1: no entry matches in "app:80"/)
@@ -118,11 +121,11 @@ test.serial('flows, the flow log and the metrics have DNS names and entries', as
       'which never opens a private address, the LAN or a container; add the exact name',
     `${app} | secret.example.com | dns | denied: ${egress}`,
     `${app} | shop-db-1 | tcp 80 | allowed by egress entry "db:80" and ingress entry "app:80"`,
-    `${app} | shop-db-1 | tcp 81 | denied: ${egress}`,
+    `${app} | shop-db-1 | tcp 81 | denied: ${egress}, nor in the destination's ingress list`,
     shared,
     `trial | secret.example.com (44.1.0.2) | tcp 80 | would be denied: ${egress}`,
     `trial | secret.example.com | dns | would be denied: ${egress}`,
-    `trial | shop-db-1 | tcp 80 | denied: not in the destination's ingress list`,
+    `trial | shop-db-1 | tcp 80 | denied: not in the destination's ingress list, nor in its egress list`,
   ]
   await eventually(t, () => flows(), lines)
   t.deepEqual(await flows('--to', 'IMG.example.org'), [shared])
