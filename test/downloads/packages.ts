@@ -33,7 +33,7 @@ export const packageSets = {
     'xz-utils',
   ],
   'console-packages': ['chromium', 'fonts-dejavu-core', 'prometheus'],
-  'client-packages': ['chromium', 'curl', 'git', 'openssl'],
+  'client-packages': ['chromium', 'curl', 'git', 'openssl', 'python3-pip'],
   'wheel-packages': wheelPackages,
   lintian: ['lintian'],
   'ipv6-clients': ['isc-dhcp-client', 'ndisc6'],

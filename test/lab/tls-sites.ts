@@ -86,8 +86,8 @@ export class TlsSites {
     const site = String(servername)
     const { pathname: path } = new URL(url, 'https://site')
     this.requests.push({ site, path, address, port })
-    if (path === '/')
-      response.setHeader('content-type', 'text/html').end(`<p>Page of ${site}</p>\n`)
+    if (path === '/' || path.endsWith('.html')) response.setHeader('content-type', 'text/html')
+    if (path === '/') response.end(`<p>Page of ${site}</p>\n`)
     else
       readFile(join(this.root, path)).then(
         (content) => response.end(content),

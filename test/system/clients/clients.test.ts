@@ -8,6 +8,7 @@ import { fixture } from '../../fixture.ts'
 import { shell, useUpstream } from '../../lab/daemon-dns.ts'
 import { MockUpstream } from '../../lab/dns-upstream.ts'
 import { Engine } from '../../lab/engine.ts'
+import { duringJob, printedOptions } from '../../lab/round-trip/job.ts'
 import { TlsSites } from '../../lab/tls-sites.ts'
 import { type Program, path, programs, publishSamples } from './programs.ts'
 
@@ -66,7 +67,7 @@ test.after.always(async () => {
 })
 
 /** Runs a program, and returns its output. With `pinned`, the program takes that address for the name. */
-async function run(program: Program, container: Container, host: string, pinned?: string) {
+async function run(program: Program, container: string, host: string, pinned?: string) {
   const { ResolvConfPath } = await engine.askDocker<{ ResolvConfPath: string }>(
     `/containers/${container}/json`,
   )
@@ -80,7 +81,7 @@ async function run(program: Program, container: Container, host: string, pinned?
     HOSTS: pinned && !options ? `${pinned} ${host}` : '',
   }).map((pair) => pair.join('='))
   const script = `export HOME=$(mktemp -d /run/client.XXXXXX)
-    printf '127.0.0.1 localhost\\n%s\\n' "$HOSTS" >$HOME.hosts
+    printf '127.0.0.1 localhost %s\\n%s\\n' "$(hostname)" "$HOSTS" >$HOME.hosts
     mount --bind $HOME.hosts /etc/hosts && mount --bind ${ResolvConfPath} /etc/resolv.conf && cd || exit
     ${program.script}`
   const enter = ['-t', await engine.pidOf(container), '-n', 'unshare', '-m']
@@ -106,6 +107,7 @@ const cases: readonly (readonly [keyof typeof programs, Container])[] = [
   ['git', 'exact'],
   ['apt', 'wildcard'],
   ['npm', 'exact'],
+  ['pip', 'exact'],
   ['Chromium', 'wildcard'],
 ]
 
@@ -136,3 +138,17 @@ for (const [name, container] of cases) {
     t.deepEqual(sites.hellos, [])
   })
 }
+
+for (const name of ['apt', 'npm', 'pip', 'git'] as const)
+  test.serial(`round trip: ${name} has no denial under the list of its observed job`, async (t) => {
+    await start()
+    const program: Program = programs[name]
+    const runJob = (job: string, options: string) =>
+      duringJob(engine, job, options, async () => {
+        t.regex(await run(program, job, listed), program.served)
+      })
+    const options = printedOptions((await runJob(`observed-${name}`, '--observe')).summary)
+    t.true(options.includes(`${listed}:443/tls`) && !options.includes('*'), options)
+    const { code, summary } = await runJob(`enforced-${name}`, `--fail-on-denied ${options}`)
+    t.is(code, 0, summary)
+  })

@@ -61,6 +61,14 @@ export const programs = {
     reset: /ECONNRESET/,
     refused: /ECONNREFUSED/,
   },
+  pip: {
+    script: `/usr/bin/python3 -m pip --isolated install -vv --no-index --find-links "$URL/pip/index.html" --cert "$CA" \
+      --retries 0 --disable-pip-version-check --target . sample && cat sample.txt`,
+    served: /Content of the sample/,
+    unresolved: /Name or service not known/,
+    reset: /Connection reset by peer/,
+    refused: /Connection refused/,
+  },
   Chromium: {
     script: `chromium --headless --no-sandbox --disable-gpu --disable-background-networking --user-data-dir="$PWD" \
       --ignore-certificate-errors-spki-list="$KEYS" \${OPTIONS:+"$OPTIONS"} --dump-dom "$URL/" 2>&1 |
@@ -73,7 +81,7 @@ export const programs = {
   },
 } satisfies Readonly<Record<string, Program>>
 
-/** Fills the sites with a Git repository, a Debian repository and an npm registry. `origin` serves npm's archive. */
+/** Fills the sites with the repositories of Git, apt, npm and pip. `origin` serves npm's archive. */
 export function publishSamples({ root }: TlsSites, origin: string): void {
   const script = String.raw`
     mkdir -p package/DEBIAN debian npm
@@ -86,6 +94,12 @@ export function publishSamples({ root }: TlsSites, origin: string): void {
     echo '{"name": "sample", "version": "1.0.0"}' >package/package.json
     tar -czf npm/sample.tgz package
     printf '{"name": "sample", "versions": {"1.0.0": {"name": "sample", "version": "1.0.0", "dist": {"tarball": "%s"}}}}' "$0/npm/sample.tgz" >npm/sample
+    mkdir pip sample-1.dist-info
+    printf 'Metadata-Version: 2.1\nName: sample\nVersion: 1\n' >sample-1.dist-info/METADATA
+    printf 'Wheel-Version: 1.0\nRoot-Is-Purelib: true\n' >sample-1.dist-info/WHEEL
+    touch sample-1.dist-info/RECORD
+    /usr/bin/python3 -m zipfile -c pip/sample-1-py3-none-any.whl package/sample.txt sample-1.dist-info
+    echo '<!DOCTYPE html><a href="sample-1-py3-none-any.whl">sample</a>' >pip/index.html
     git -C package init
     git -C package add .
     git -C package -c user.name=Test -c user.email=test@example.test commit -m Sample

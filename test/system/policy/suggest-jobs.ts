@@ -2,8 +2,11 @@
 import { against, type Job } from '../../runner/job.ts'
 
 const suggest = { name: 'policy-suggest', files: ['system/policy/suggest'] }
+const roundTrip = { files: ['system/policy/round-trip'] }
 
 export const jobs: readonly Job[] = [
+  { ...roundTrip, variant: 'fixed', shards: ['default'] },
+  { ...roundTrip, shards: ['soaks'], needs: ['conda-compose', 'docker-trixie'] },
   { ...suggest, shards: ['faults'], needs: ['docker-sid'] },
   { ...suggest, shards: ['versions'], ...against('docker', 'trixie', ['docker-sid']) },
   { ...suggest, shards: ['versions'], ...against('docker', 'sid') },
