@@ -16,7 +16,26 @@ export interface SuggestedService {
   readonly egress: readonly string[]
   /** The same lists as the options of an endpoint. */
   readonly driverOpts: Readonly<Record<string, string>>
+  /** The proxy, followed by the service's own DNS servers. It is empty if the lists do not require the proxy. */
+  readonly dns: readonly string[]
+  /** Whether `dns` needs the YAML tag `!override` to precede the servers of the service's own file. */
+  readonly overridesDns: boolean
   readonly notes: readonly PolicyNote[]
+}
+
+/** The lists of a service for all its networks. */
+export interface LabelledService extends Omit<SuggestedService, 'driverOpts'> {
+  /** The labels that enforce the lists. */
+  readonly labels: Readonly<Record<string, string>>
+}
+
+/** The response of `GET /policy/project-suggestion`. */
+export interface ProjectSuggestion {
+  readonly project: string
+  readonly isComplete: boolean
+  /** The project's part of each network's observation. */
+  readonly networks: readonly Suggestion[]
+  readonly services: readonly LabelledService[]
 }
 
 /** The response of `GET /policy/suggestion`. */
@@ -78,7 +97,9 @@ export interface PolicyInForce {
 /** The handlers of the observations. Each rejects with an ApiError of code `NOT_FOUND` for an unknown name. */
 export interface ObservationSource {
   suggest(network: string): Promise<Suggestion>
-  reset(network: string): Promise<void>
+  suggestProject(project: string): Promise<ProjectSuggestion>
+  /** With a project, the records of the other projects on the network remain. */
+  reset(network: string, project?: string): Promise<void>
   /** Lists the networks that have an observation, or only those of a project. */
   observed(project: string | undefined): Promise<readonly string[]>
 }
@@ -101,12 +122,16 @@ export function observationRoutes(source: ObservationSource): Routes {
       const { network } = readRequest('suggest', requests.observation, query)
       return respond(response, source.suggest(network))
     })
+    app.get('/policy/project-suggestion', ({ query }, response) => {
+      const { project } = readRequest('suggest', requests.observedProject, query)
+      return respond(response, source.suggestProject(project))
+    })
     app.get('/policy/observed', ({ query }, response) =>
       respond(response, source.observed(readRequest('observed', requests.policy, query).name)),
     )
     app.post('/policy/reset', ...jsonBody, ({ body }, response) => {
-      const { network } = readRequest('reset', requests.observation, body)
-      const done = source.reset(network)
+      const { network, project } = readRequest('reset', requests.reset, body)
+      const done = source.reset(network, project)
       return respond(
         response,
         done.then(() => ({ network })),

@@ -34,6 +34,8 @@ export interface RunReport {
   readonly isComplete: boolean
   readonly notes: readonly { readonly code: string; readonly message: string }[]
   readonly lines: readonly ReportLine[]
+  /** The container's search domains, if it has any. A list needs no name that only they have produced. */
+  readonly searchDomains?: readonly string[]
 }
 
 /** The handlers of the routes. */

@@ -43,6 +43,11 @@ export const requests = {
   }),
   policy: z.object({ name: z.string().min(1, 'must not be empty').max(255).optional() }),
   observation: z.object({ network: z.string().min(1, 'must not be empty').max(255) }),
+  observedProject: z.object({ project: z.string().min(1, 'must not be empty').max(255) }),
+  reset: z.object({
+    network: z.string().min(1, 'must not be empty').max(255),
+    project: z.string().min(1, 'must not be empty').max(255).optional(),
+  }),
   storedList: z.strictObject({ entries: z.array(z.string().max(4096)).max(4096) }),
   report: z.object({ container: z.string().min(1, 'must not be empty').max(255) }),
   startJob: z.object({ id: jobId, allow: z.array(z.string()).max(1024), observes: z.boolean() }),

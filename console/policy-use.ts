@@ -3,6 +3,7 @@ import type { TopologyView } from '../api/console-view.ts'
 import type { Connection, ContainerRef, EndpointSummary, Peer } from '../api/inspect-view.ts'
 import { groupBy } from '../topology/group-by.ts'
 import { containerFinder, endpointFinder } from './map/traffic-graph.ts'
+import { missingEntries } from './missing-entries.ts'
 
 /** The use of one list. */
 export interface ListUse {
@@ -14,7 +15,11 @@ export interface ListUse {
     readonly packets: number
   }[]
   /** The entries that would allow what the list has denied. */
-  readonly missing: readonly { readonly entry: string; readonly packets: number }[]
+  readonly missing: readonly {
+    readonly entry: string
+    /** The services at the other end whose lists deny the same connections. */
+    readonly alsoDeniedBy: readonly string[]
+  }[]
 }
 
 /** The replicas of a service that have the same lists on one network. */
@@ -57,18 +62,35 @@ export function servicePolicies(
         ? nameOf(one.client, one.src)
         : nameOf(one.server, one.dst, one.dnsNames?.[0])
     const entries = list.map((entry) => {
-      const allowed = own.filter(({ allowedBy }) =>
-        allowedBy?.includes(`${direction} entry "${entry}"`),
+      const allowed = own.filter(({ allowingEntries }) =>
+        allowingEntries?.some((used) => used.direction === direction && used.entry === entry),
       )
       return { entry, peers: [...new Set(allowed.map(peerOf))].sort(), packets: packetsOf(allowed) }
     })
-    const denied = own.filter(({ cause }) => new RegExp(`^not in .*${direction} list$`).test(cause))
-    const missing = [...groupBy(denied, (one) => entryFor(peerOf(one), one))]
-      .filter(([entry]) => entry !== '' && !list.includes(entry))
-      .map(([entry, all]) => ({ entry, packets: packetsOf(all) }))
-      .sort((a, b) => a.entry.localeCompare(b.entry))
+    const subject = { topology, containerOf, direction, list }
+    const byBoth = own
+      .filter(({ deniedBy }) => deniedBy?.length === 2)
+      .map((connection) => ({
+        peer: peerOf(connection),
+        needed: missingEntries(subject, [connection]),
+      }))
+    const missing = missingEntries(subject, own).map((entry) => {
+      const peers = byBoth.flatMap(({ peer, needed }) => (needed.includes(entry) ? peer : []))
+      return { entry, alsoDeniedBy: [...new Set(peers)] }
+    })
     return { direction, entries, missing }
   }
+  return groupReplicas(topology, useOf)
+}
+
+function groupReplicas(
+  topology: TopologyView,
+  useOf: (
+    direction: ListUse['direction'],
+    list: readonly string[],
+    endpoints: readonly EndpointSummary[],
+  ) => ListUse,
+): readonly ServicePolicy[] {
   const attached = topology.containers.flatMap(({ endpoints, ...container }) =>
     endpoints.flatMap((endpoint) => (endpoint.lists ? { ...container, endpoint } : [])),
   )
@@ -95,13 +117,4 @@ export function servicePolicies(
       })),
     )
     .sort((a, b) => a.network.localeCompare(b.network) || a.name.localeCompare(b.name))
-}
-
-/** A lookup shows no port, so HTTPS is assumed. The result is empty for a name that a container has made up. */
-function entryFor(peer: string, { protocol, port }: Connection): string {
-  if (!/^(\[[\da-f:]+\]|\w[\w.-]*)$/.test(peer) || ['any', 'internet', 'none'].includes(peer))
-    return ''
-  if (protocol === 'dns') return peer.includes('.') ? `${peer}:443` : ''
-  if (protocol.startsWith('icmp')) return `${peer}/icmp`
-  return port === 0 ? '' : `${peer}:${port}${protocol === 'tcp' ? '' : `/${protocol}`}`
 }

@@ -3,10 +3,6 @@
  * ingress list sees it as it is received, after any NAT.
  */
 
-import { listedServiceOf } from '../driver/container/name-patterns.ts'
-import type { Selector } from '../driver/container/select.ts'
-import { networksAround } from '../driver/model/policy/peers.ts'
-import { namedVipsOn } from '../driver/model/swarm/service-ids.ts'
 import type { Tuple } from '../forwarder/observe/one-way.ts'
 import type { ConnectionRoute } from '../forwarder/observe/traffic.ts'
 import type { SeenServerName } from '../forwarder/tls/seen-names.ts'
@@ -17,18 +13,16 @@ import { addressOf, hostCidr, isWithin, subnetOf } from '../topology/cidr.ts'
 import { addressesOfEndpoint } from '../topology/endpoint.ts'
 import type { Endpoint, Network } from '../topology/model.ts'
 import { dnsPort } from '../topology/policy/dns-proxy.ts'
-import type { Direction, Peer, PolicyEntry } from '../topology/policy/entry.ts'
+import type { Direction, PolicyEntry } from '../topology/policy/entry.ts'
 import { dnsProxyAddress, dnsProxyAddress6 } from '../topology/policy/list.ts'
-import { mayOpen } from '../topology/policy/names.ts'
 import { isPublic } from '../topology/policy/ranges.ts'
 import type { Reader } from '../topology/store/store.ts'
-import { isExact } from './observation/observation.ts'
+import { entriesOf } from './entries.ts'
+import { type NeighborDependencies, nameNeighbor } from './neighbor.ts'
 
 /** The sources of the conversion. */
-export interface SightingDependencies {
+export interface SightingDependencies extends NeighborDependencies {
   readonly hostId: string
-  readonly recent: RecentContainers
-  readonly selector: Pick<Selector, 'labelledServiceOf'>
   /** Returns the addresses of the host's interfaces in CIDR notation. */
   readonly hostAddresses: () => readonly string[]
 }
@@ -45,6 +39,8 @@ export interface Sighting extends Omit<PolicyEntry, 'peer'> {
   readonly serverName?: string
   /** Set if the client has sent nothing, so that an entry with `/tls` would do as well. */
   readonly isSilent?: true
+  /** Set for the many public clients that the kernel has merged. It applies only to ingress, and replaces `address`. */
+  readonly isInternet?: true
 }
 
 /** The protocols that an entry can name, by IP protocol number. */
@@ -149,60 +145,22 @@ export function findNeighbor(
   return current.find(fits) ?? (isOutside ? undefined : recent.removedEndpoints().find(fits))
 }
 
-/** Returns the narrowest entries that allow a sighting and that survive a change of addresses. */
+/** Returns the entries that allow a sighting, under the names that this host knows for its other end. */
 export function entriesFor(
   dependencies: SightingDependencies,
   sighting: Sighting,
 ): readonly PolicyEntry[] {
-  const { endpoint, direction, protocol, ports, address } = sighting
-  const exact = (peers: readonly Peer[]) =>
-    peers.map((peer) => ({ peer, protocol, ports })).filter((one) => isExact(one, direction))
-  const network = networkOf(dependencies.recent, endpoint)
-  const [named] = exact(
-    network === undefined ? [] : containerPeers(dependencies, network, sighting),
-  )
-  if (named !== undefined) return [named]
+  const { recent, hostAddresses } = dependencies
+  const { endpoint, direction, address } = sighting
+  if (sighting.isInternet && direction === 'ingress')
+    return entriesOf({ ...sighting, keyword: 'internet' })
+  const network = networkOf(recent, endpoint)
+  const neighbor = network && nameNeighbor(dependencies, network, sighting)
   const gateways = subnetsOf(network).flatMap(({ gateway }) => gateway ?? [])
-  if ([...gateways, ...dependencies.hostAddresses()].some((cidr) => addressOf(cidr) === address))
-    return exact([{ kind: 'host' }])
-  const names = direction === 'egress' ? dependencies.recent.dnsNames(endpoint, address) : []
-  // An entry with `/tls` would not open an address that the client has from elsewhere.
-  const sent = names.filter(
-    (name) => name === sighting.serverName && mayOpen(name, address, 'remote'),
-  )
-  const [withTls] = exact(sent.map((name) => ({ kind: 'dns', name })))
-  if (withTls !== undefined) return [{ ...withTls, isTls: true }]
-  // Other packets do not show which of the names of an address the client has used.
-  const resolved = exact(
-    names.filter((name) => mayOpen(name, address, 'remote')).map((name) => ({ kind: 'dns', name })),
-  )
-  return resolved.length > 0 ? resolved : exact([{ kind: 'cidr', cidr: hostCidr(address) }])
-}
-
-/** Returns the ways to name the container or the Swarm service at the other end, the shortest first. */
-function containerPeers(
-  { recent, selector }: SightingDependencies,
-  own: Network,
-  { other, address }: Sighting,
-): readonly Peer[] {
-  const { reader } = recent
-  const vip =
-    other === undefined
-      ? networksAround(reader, own)
-          .flatMap((one) => namedVipsOn(reader, one))
-          .find((one) => one.address === address)
-      : undefined
-  const network = vip ? recent.network(vip.network) : networkOf(recent, other ?? '')
-  if (network === undefined) return []
-  const [networkName = ''] = recent.names(network.id)
-  const name = (
-    vip?.names[0] ??
-    listedServiceOf(recent.names(other ?? ''), networkName, selector.labelledServiceOf(other ?? ''))
-      .name
-  ).toLowerCase()
-  // A name with a dot, or one like `host`, needs its network even on the same bridge.
-  const scopes = [...(network.bridge === own.bridge ? [undefined] : []), networkName.toLowerCase()]
-  return scopes.map((scope) => ({ kind: 'container', name, network: scope }))
+  const isHost =
+    !neighbor && [...gateways, ...hostAddresses()].some((cidr) => addressOf(cidr) === address)
+  const dnsNames = direction === 'egress' ? recent.dnsNames(endpoint, address) : []
+  return entriesOf({ ...sighting, neighbor, dnsNames, keyword: isHost ? 'host' : undefined })
 }
 
 /** Returns whether the peer `internet` includes an address. See driver/model/policy/host-peers.ts. */

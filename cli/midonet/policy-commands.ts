@@ -1,13 +1,15 @@
 /** The commands `midonet policy show`, `suggest` and `reset`. */
 
 import type { Command } from 'commander'
-import type { PolicyInForce, Suggestion } from '../../api/policy.ts'
+import type { PolicyInForce, ProjectSuggestion, Suggestion } from '../../api/policy.ts'
+import { escapeControls } from '../../text/escape.ts'
 import type { Client } from '../client.ts'
 import { CliError } from '../error.ts'
 import { type AgentOptions, agentCommand, printJson, withAgent } from './agent-command.ts'
 import { addStoredListCommands } from './policy-lists.ts'
-import { formatPolicies, formatSuggestion, withoutReplicas } from './policy-view.ts'
+import { formatPolicies, withoutReplicas } from './policy-view.ts'
 import { printNote, resolveName } from './resolve.ts'
+import { formatProject, formatSuggestion, warningsOf } from './suggestion-view.ts'
 import { compactWidth, printText, type WideOption, withWide } from './terminal.ts'
 
 interface PolicyOptions extends AgentOptions, WideOption {
@@ -45,21 +47,21 @@ export function addPolicyCommands(program: Command): void {
   addStoredListCommands(policy)
 
   agentCommand('suggest', policy)
-    .description('Print the Compose options that allow the observed traffic of a network')
+    .description('Print a Compose file that allows the observed traffic of a project or network')
     .argument(
-      '<network>',
-      'A network or project whose containers have run with org.midonet.observe=true',
+      '<name>',
+      'A project or network whose containers have run with org.midonet.observe=true',
     )
-    .addHelpText('after', '\nExample:\n  midonet policy suggest shop_default >policy.yaml')
-    .action(async (network: string, options: PolicyOptions) => {
-      const { suggestions, isProject } = await withAgent(options, (client) =>
-        suggest(client, network),
+    .addHelpText('after', '\nExample:\n  midonet policy suggest shop >compose.override.yaml')
+    .action(async (name: string, options: PolicyOptions) => {
+      if (options.json === true)
+        return printJson(await withAgent(options, (client) => suggestByNetwork(client, name)))
+      const suggestion = await withAgent(options, (client) => suggest(client, name))
+      console.log(
+        'project' in suggestion ? formatProject(suggestion) : formatSuggestion(suggestion),
       )
-      if (options.json === true) return printJson(isProject ? suggestions : suggestions[0])
-      console.log(formatSuggestion(...suggestions))
-      // The output is often redirected to a file.
-      if (suggestions.some(({ isComplete }) => !isComplete))
-        console.error('midonet: the suggestion may be incomplete; its comments give the reason')
+      for (const warning of warningsOf(suggestion))
+        console.error(`midonet: ${escapeControls(warning)}`)
     })
 
   agentCommand('reset', policy)
@@ -68,22 +70,34 @@ export function addPolicyCommands(program: Command): void {
     .action(async (name: string, options: PolicyOptions) => {
       const { results, isProject } = await withAgent(options, (client) => reset(client, name))
       if (options.json === true) return printJson(isProject ? results : results[0])
-      for (const { network } of results) console.log(`discarded the observed traffic of ${network}`)
+      const owner = isProject ? `${name} on ` : ''
+      for (const { network } of results)
+        console.log(`discarded the observed traffic of ${owner}${network}`)
     })
 }
 
-/** Returns the suggestion for a network, or those for the networks of a Compose project. */
-async function suggest(client: Client, name: string) {
-  const own = await observedNetworksOf(client, name)
-  const isProject = own.length > 0
-  const reading = (isProject ? own : [name]).map((network) => readSuggestion(client, network))
-  return { suggestions: await Promise.all(reading), isProject }
+/** Returns the suggestion for a project, or else for a network. Many projects give their name to a network. */
+async function suggest(client: Client, name: string): Promise<ProjectSuggestion | Suggestion> {
+  try {
+    return await readProject(client, name)
+  } catch (error) {
+    if (!(error instanceof CliError) || error.cause !== 'NOT_FOUND') throw error
+    return readSuggestion(client, name)
+  }
 }
 
-/** Discards the observation of a network, or those of the networks of a Compose project. */
+/** Returns the released JSON: the suggestion for a network, or else one for each network of a project. */
+async function suggestByNetwork(client: Client, name: string) {
+  const isProject = (await observedNetworksOf(client, name)).length > 0
+  return isProject ? (await readProject(client, name)).networks : readSuggestion(client, name)
+}
+
+/** Discards the observation of a network, or the records of a Compose project on all its networks. */
 async function reset(client: Client, name: string) {
-  const discard = async (network: string) =>
-    (await client.call('POST', '/policy/reset', { network })) as { readonly network: string }
+  const discard = async (network: string, project?: string) =>
+    (await client.call('POST', '/policy/reset', { network, project })) as {
+      readonly network: string
+    }
   try {
     return { results: [await discard(name)], isProject: false }
   } catch (error) {
@@ -91,7 +105,7 @@ async function reset(client: Client, name: string) {
     const own = await observedNetworksOf(client, name)
     // A network takes precedence over a project of the same name, even if it has no observation.
     if (own.length === 0 || (await resolveName(client, name)).kind === 'network') throw error
-    const results = await Promise.all(own.map(discard))
+    const results = await Promise.all(own.map((network) => discard(network, name)))
     return { results, isProject: true }
   }
 }
@@ -105,4 +119,9 @@ async function observedNetworksOf(client: Client, name: string): Promise<readonl
 async function readSuggestion(client: Client, network: string): Promise<Suggestion> {
   const query = new URLSearchParams({ network })
   return (await client.call('GET', `/policy/suggestion?${query}`)) as Suggestion
+}
+
+async function readProject(client: Client, project: string): Promise<ProjectSuggestion> {
+  const query = new URLSearchParams({ project })
+  return (await client.call('GET', `/policy/project-suggestion?${query}`)) as ProjectSuggestion
 }

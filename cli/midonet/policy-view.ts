@@ -1,7 +1,6 @@
-/** The output of `midonet policy show` and `midonet policy suggest`. */
+/** The output of `midonet policy show`. */
 
-import type { EntryInForce, PolicyInForce, Suggestion } from '../../api/policy.ts'
-import { duration } from '../../diagnostics/status/status.ts'
+import type { EntryInForce, PolicyInForce } from '../../api/policy.ts'
 import { joinLines } from '../../text/escape.ts'
 import { policyOptionNames } from '../../text/option-names.ts'
 import { table } from '../../text/table.ts'
@@ -11,8 +10,6 @@ import { directions } from '../../topology/policy/entry.ts'
 const limits = {
   /** The number of matches that a row shows. */
   matches: 4,
-  /** A longer list gets one line for each entry. */
-  listLength: 80,
 } as const
 
 const modeTexts = {
@@ -80,49 +77,4 @@ export function withoutReplicas(policies: readonly PolicyInForce[]): readonly Po
     const service = [first.project, first.service].filter(Boolean).join('-')
     return { ...first, container: `${service} (${others.length + 1} replicas)` }
   })
-}
-
-/** Formats the suggestions for a project's networks as a Compose file, which can be pasted or used as an override. */
-export function formatSuggestion(...suggestions: readonly Suggestion[]): string {
-  const time = (iso: string) => iso.slice(0, 19).replace('T', ' ')
-  const attached = suggestions.flatMap(({ services, networkKey, dns }) =>
-    services.map((service) => ({ ...service, networkKey, dns })),
-  )
-  const services = [...groupBy(attached, ({ name }) => name)].flatMap(([name, parts]) => {
-    const dns = parts.find((part) => part.dns !== undefined)?.dns
-    return [
-      `  ${scalar(name)}:`,
-      ...parts.flatMap(({ notes }) => notes.map(({ message }) => `    # ${message}`)),
-      ...(dns === undefined ? [] : [`    dns: ${dns.includes(':') ? scalar(dns) : dns}`]),
-      '    networks:',
-      ...parts.flatMap(({ networkKey, driverOpts }) => [
-        `      ${scalar(networkKey)}:`,
-        '        driver_opts:',
-        ...Object.entries(driverOpts).flatMap(([key, list]) =>
-          list.length <= limits.listLength
-            ? `          ${key}: ${scalar(list)}`
-            : [`          ${key}: >-`, ...list.split(' ').map((entry) => `            ${entry}`)],
-        ),
-      ]),
-    ]
-  })
-  return joinLines([
-    ...suggestions.flatMap(({ network, host, first, last, observedSeconds, isComplete, notes }) => [
-      `# Network ${network} on host ${host}, observed for ${duration(observedSeconds)}`,
-      `# between ${time(first)} and ${time(last)} UTC.`,
-      isComplete ? '# No records were lost.' : '# WARNING: Some traffic may be missing.',
-      ...notes.map(({ message }) => `# ${message}`),
-    ]),
-    `# Review the lists. To enforce them, also remove ${policyOptionNames.observe},`,
-    '# and run: docker compose up -d --force-recreate',
-    services.length === 0 ? 'services: {}' : 'services:',
-    ...services,
-  ])
-}
-
-/** Quotes a text unless both YAML 1.1 and 1.2 read it as that string. */
-function scalar(text: string): string {
-  const isPlain = /^[a-z][\w.:@/ -]*$/i.test(text) && !/:( |$)/.test(text)
-  const isKeyword = /^(y|n|yes|no|on|off|true|false|null|e\d+)$/i.test(text)
-  return isPlain && !isKeyword ? text : JSON.stringify(text)
 }

@@ -2,6 +2,7 @@
 import type { ReportLine, RunReport } from '../../api/report.ts'
 import { escapeControls } from '../../text/escape.ts'
 import { table } from '../../text/table.ts'
+import { type AllowingList, listFor } from '../../traffic/entries.ts'
 
 /** The exit statuses that describe a report. */
 export const reportStatus = { clean: 0, denied: 1, incomplete: 3 } as const
@@ -42,10 +43,13 @@ export function formatReport(report: RunReport): string {
 export function formatAllowOptions(report: RunReport): readonly string[] {
   // The brackets of an IPv6 address are special in a shell.
   const quoted = (entry: string) => (/^[\w.:@/-]+$/.test(entry) ? entry : `'${entry}'`)
-  const options = usedEntries(report).map((entry) => `  --allow ${quoted(entry)}`)
-  if (options.length === 0) return ['the job needs no --allow option']
+  const { entries, notes } = listOfRun(report)
+  const options = entries.map((entry) => `  --allow ${quoted(entry)}`)
+  const remarks = notes.map(({ message }) => `note: ${message}`)
+  if (options.length === 0) return [...remarks, 'the job needs no --allow option']
   const last = options.length - 1
   return [
+    ...remarks,
     'to allow what the job used:',
     ...options.map((one, at) => (at < last ? `${one} \\` : one)),
   ]
@@ -53,10 +57,11 @@ export function formatAllowOptions(report: RunReport): readonly string[] {
 
 /** Returns the entries for the traffic that has passed, one on each line, as a list file. */
 export function formatListFile(report: RunReport): string {
-  const entries = usedEntries(report)
+  const { entries, notes } = listOfRun(report)
   const comments = [
     `Used by ${report.container || 'a container'} in its run of ${report.started.slice(0, 10)}. Review the entries.`,
     ...report.notes.map(({ message }) => `Incomplete: ${message}.`),
+    ...notes.map(({ message }) => message),
   ]
   const lines = [
     ...comments.map((text) => `# ${text}`),
@@ -65,15 +70,14 @@ export function formatListFile(report: RunReport): string {
   return `${lines.map(escapeControls).join('\n')}\n`
 }
 
-function usedEntries({ lines }: RunReport): readonly string[] {
+function listOfRun({ lines, searchDomains }: RunReport): AllowingList {
   const passed = lines.filter(({ verdict }) => verdict !== 'denied')
-  const entriesOf = (some: readonly ReportLine[]) => new Set(some.flatMap(({ entries }) => entries))
-  const all = entriesOf(passed)
-  const needed = entriesOf(passed.filter(({ serverName }) => serverName !== 'silent'))
-  // An entry with /tls allows silent connections, and one without it also allows those with a server name.
-  const isCovered = (one: string) =>
-    one.endsWith('/tls') ? needed.has(one.slice(0, -4)) : !needed.has(one) && all.has(`${one}/tls`)
-  return [...all].filter((one) => !isCovered(one)).sort()
+  return listFor('egress', {
+    entries: passed.flatMap(({ serverName, entries }) => (serverName === 'silent' ? [] : entries)),
+    silent: passed.flatMap(({ serverName, entries }) => (serverName === 'silent' ? entries : [])),
+    lookups: passed.flatMap(({ unit, destination }) => (unit === 'lookups' && destination) || []),
+    search: searchDomains,
+  })
 }
 
 /** A lookup that has passed is implied by the traffic to its name. */

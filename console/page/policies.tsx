@@ -78,6 +78,9 @@ function List({ list, service, observes }: { list: ListUse; service: string; obs
   const [shown, more] = usePages(missing, 'denial', 8)
   const added = missing.map(({ entry }) => entry).filter((entry) => chosen.includes(entry))
   const all = [...entries.map(({ entry }) => entry), ...added]
+  const others = new Set(
+    missing.flatMap(({ entry, alsoDeniedBy }) => (added.includes(entry) ? alsoDeniedBy : [])),
+  )
   const toggle = (entry: string) =>
     setChosen(chosen.includes(entry) ? chosen.filter((one) => one !== entry) : [...chosen, entry])
   return (
@@ -94,7 +97,7 @@ function List({ list, service, observes }: { list: ListUse; service: string; obs
           </small>
         </div>
       ))}
-      {shown.map(({ entry }) => (
+      {shown.map(({ entry, alsoDeniedBy }) => (
         <div class="row" key={entry}>
           <code>{entry}</code>
           <a
@@ -102,6 +105,7 @@ function List({ list, service, observes }: { list: ListUse; service: string; obs
             href={linkTo('flows', { filter: service, verdict: 'denied' })}
           >
             {observes ? '! would be denied' : '✕ denied'}
+            {alsoDeniedBy.length > 0 && ' by both lists'}
           </a>
           <button
             type="button"
@@ -122,8 +126,23 @@ function List({ list, service, observes }: { list: ListUse; service: string; obs
             <code>midonet policy add</code> instead.
           </p>
           <pre class="paste">{`org.midonet.${direction}: "${all.join(' ')}"`}</pre>
+          {[...others].map((peer) => (
+            <OtherList key={peer} peer={peer} direction={direction} />
+          ))}
         </>
       )}
     </>
+  )
+}
+
+function OtherList({ peer, direction }: { peer: string; direction: ListUse['direction'] }) {
+  return (
+    <p class="hint">
+      Also allow the connection in the{' '}
+      <a href={linkTo('policies', { filter: peer })}>
+        {direction === 'egress' ? 'ingress' : 'egress'} list of {peer}
+      </a>
+      .
+    </p>
   )
 }

@@ -176,7 +176,7 @@ export class PendingEndpoints {
     const isClosed = isHeld(store, endpoint.id)
     try {
       const decision = decide(state, { endpoint, isRunning: true }, owner, (planned) =>
-        checkProxyUse(store, planned, network),
+        checkProxyUse(store, planned, network, owner.container),
       )
       const { problems, filters } = decision
       const awaits = owner.imageFailure?.isTemporary

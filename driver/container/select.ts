@@ -56,6 +56,11 @@ export class Selector {
     return records.ofEndpoint(endpoint)?.service ?? reader.get('dockerName', endpoint)?.service
   }
 
+  /** Returns the ids of all networks of an endpoint's container, if that is or recently was on this host. */
+  networksOf(endpoint: string): readonly string[] {
+    return this.#dependencies.records.ofEndpoint(endpoint)?.networks.map(({ id }) => id) ?? []
+  }
+
   /** Returns the service of an endpoint's container, from its labels or else from its name. */
   serviceOf(endpoint: Endpoint): Service | undefined {
     return this.labelledServiceOf(endpoint.id) ?? this.#memberOf(endpoint).services[0]

@@ -73,7 +73,7 @@ function chooseFilters(
   const { store, engineDns } = context
   const { options } = owner
   const checkDns = (planned: Endpoint) => {
-    checkProxyUse(store, planned, network)
+    checkProxyUse(store, planned, network, owner.container)
     engineDns.checkInternal(atStrictest(planned), network, owner.container)
   }
   if (owner.container !== undefined && options !== undefined)

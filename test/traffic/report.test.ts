@@ -73,6 +73,7 @@ async function hostOf(t: ExecutionContext) {
       read: async (endpoints) => monitor.flush(endpoints),
       nameOf,
       containerOf: (endpoint) => ({ id: `f00d${nameOf(endpoint)}`, service: undefined }),
+      searchOf: () => ['corp.test'],
       nameUpdates: new Emitter(),
     })
     return {
@@ -167,16 +168,16 @@ test('a report suggests /tls only where it would allow the connections', async (
   connect('job', 'fd00::1', 80, { isObserved: true })
   const report = await agent.report('job')
   const entries = [
-    '44.1.0.9:443',
-    '[fd00::1]:80',
     'b.example.com:443/tls',
     'c.example.com:22',
     'c.example.com:8443',
+    '[fd00::1]:80',
+    '44.1.0.9:443',
   ]
   t.deepEqual(parseList(formatListFile(report), 'egress'), entries)
-  t.deepEqual(formatAllowOptions(report).slice(2, 4), [
+  t.deepEqual(formatAllowOptions(report).slice(-2), [
     "  --allow '[fd00::1]:80' \\",
-    '  --allow b.example.com:443/tls \\',
+    '  --allow 44.1.0.9:443',
   ])
   t.is(statusOf(report), 0)
 })

@@ -13,8 +13,10 @@ import {
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
-import { formatPolicies, formatSuggestion } from '../../cli/midonet/policy-view.ts'
+import { formatPolicies } from '../../cli/midonet/policy-view.ts'
+import { formatProject, formatSuggestion, warningsOf } from '../../cli/midonet/suggestion-view.ts'
 import { listedServiceOf } from '../../driver/container/name-patterns.ts'
+import { readContainer } from '../../driver/container/record.ts'
 import { ensurePeerGroup } from '../../driver/model/policy/peers.ts'
 import { poolId, vipId } from '../../driver/model/swarm/service-ids.ts'
 import type { Tuple } from '../../forwarder/observe/one-way.ts'
@@ -32,10 +34,13 @@ import type { Endpoint } from '../../topology/model.ts'
 import { parseList } from '../../topology/policy/list.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Draft } from '../../topology/store/store.ts'
+import { isListableName } from '../../traffic/entries.ts'
 import { observationHandlers } from '../../traffic/observation/handlers.ts'
-import { isListableName, limits } from '../../traffic/observation/observation.ts'
+import { limits, Observation } from '../../traffic/observation/observation.ts'
 import { Observations, observationsMax } from '../../traffic/observation/observations.ts'
 import { Observer, limits as observerLimits } from '../../traffic/observation/observer.ts'
+import { type ServiceSettings, settingsOf } from '../../traffic/observation/settings.ts'
+import { entriesFor } from '../../traffic/sighting.ts'
 import { selectorOf } from '../driver/selector.ts'
 import fc from '../fast-check.ts'
 import { codesOf, scopeOf } from '../runtime/scope.ts'
@@ -113,6 +118,7 @@ async function hostOf(t: ExecutionContext) {
     }
   })
   const state = { nowMs: 0, completeMs: Number.POSITIVE_INFINITY, nextId: 0, leaksQueries: false }
+  const settings = new Map<string, ServiceSettings | undefined>()
   const resolved: ResolvedName[] = []
   const lookups = {
     resolvedBy: (id: string) => (id === '2' ? resolved : []),
@@ -142,6 +148,8 @@ async function hostOf(t: ExecutionContext) {
       store,
       recent,
       selector: selectorOf(store, names),
+      settingsOf: (id) => settings.get(id),
+      searchOf: () => ['corp.example'],
       findProject: async () => undefined,
       readTraffic,
       leaksQueries: () => state.leaksQueries,
@@ -176,6 +184,8 @@ async function hostOf(t: ExecutionContext) {
   return {
     store,
     state,
+    settings,
+    naming: { ...parts, recent, selector: selectorOf(store, names) },
     resolved,
     folder,
     root,
@@ -219,8 +229,9 @@ test('a suggestion is a Compose file with the observed connections', async (t) =
     `# Network shop_default on host h1, observed for 5 min
 # between 1970-01-01 00:00:00 and 1970-01-01 00:05:00 UTC.
 # No records were lost.
-# Review the lists. To enforce them, also remove org.midonet.observe,
-# and run: docker compose up -d --force-recreate
+# Review the lists. To enforce them on this network, merge them into the Compose file,
+# and remove org.midonet.observe. These options need Compose 2.27.1 or later.
+# For labels that cover all networks, run: midonet policy suggest PROJECT
 services:
   app:
     # To allow all clients instead of only the observed ones: any:80
@@ -465,7 +476,7 @@ test('malformed files and entries are skipped', async (t) => {
   writeFileSync(join(host.folder, 'null'), 'null')
   const read = new Observations(scopeOf(t), host.folder).list()
   t.deepEqual(
-    read.map(({ services }) => [...(services.get('app')?.egress ?? [])]),
+    read.map(({ services }) => [...(services.get('shop/app')?.egress ?? [])]),
     [['db:1']],
   )
 })
@@ -563,6 +574,7 @@ test('an observation that cannot be read is neither overwritten nor suggested in
   })
   host.connect('2', '3', 6379)
   await t.throwsAsync(host.suggest(), { message: /cannot be read/ })
+  await t.throwsAsync(host.api.suggestProject('shop'), { code: 'BUSY' })
   t.deepEqual(await codesOf(host.root), ['file-read-failed'])
   renameSync(kept, path)
   await host.root.health.check()
@@ -603,4 +615,104 @@ test('a server name gives an entry with /tls, which a silent connection does not
   ])
   see('', {})
   t.false((await host.suggest()).isComplete)
+})
+
+test('the projects on a network have separate lists, entries and resets', async (t) => {
+  const host = await hostOf(t)
+  await host.store.transact((draft) => {
+    putContainer(draft, '4')
+    const service = { project: 'wiki', name: 'app' }
+    draft.put('dockerName', { id: '4', host: 'h1', names: ['wiki', 'app', shortId], service })
+  })
+  host.connect('2', '3', 5432)
+  host.connect('4', '44.1.0.1', 80)
+  await host.restart()
+  t.like((await host.api.suggestProject('shop')).services, [
+    { egress: ['db:5432'] },
+    { ingress: ['shop-app-2:5432'] },
+  ])
+  t.like(await host.suggest(), {
+    notes: [{ code: 'shared-network' }],
+    services: [{ notes: [{ code: 'several-projects' }] }],
+  })
+  await host.api.reset('shop_default', 'shop')
+  t.deepEqual((await host.service('app'))?.egress, ['44.1.0.1:80'])
+})
+
+test('a project keeps its DNS servers, and is warned of what labels cannot change', async (t) => {
+  const host = await hostOf(t)
+  const suggestWith = async (version: string) => {
+    const compose = Object.entries({ project: 'shop', service: 'app', 'config-hash': '1', version })
+    const container = readContainer(shortId, {
+      Name: 'app',
+      Config: {
+        Labels: Object.fromEntries(
+          compose.map(([key, value]) => [`com.docker.compose.${key}`, value]),
+        ),
+      },
+      HostConfig: { Dns: ['169.254.0.53', 'fe80::1%$x'] },
+      NetworkSettings: {
+        Networks: {
+          shop_default: { DriverOpts: { 'org.midonet.egress': 'any' } },
+          proxy: {},
+          bridge: {},
+        },
+      },
+    })
+    host.settings.set(
+      '2',
+      settingsOf(container, (name) => name !== 'bridge'),
+    )
+    return host.api.suggestProject('shop')
+  }
+  t.regex(
+    formatProject(await suggestWith('2.26.1-4')),
+    /dns: !override \[169.254.0.53, "fe80::1%\$\$x"\]/,
+  )
+  t.regex(formatProject(await suggestWith('')), /!override/)
+  const old = await suggestWith('2.9.0')
+  t.notRegex(formatProject(old), /!override/)
+  t.regex(
+    warningsOf(old).join('\n'),
+    /Remove org.midonet.egress .*\n.*network proxy, .*\n.*network bridge.*\n.*Write "dns: .*\n.*incomplete/,
+  )
+  host.settings.clear()
+  await host.restart()
+  t.deepEqual((await host.api.suggestProject('shop')).services, old.services)
+})
+
+test('the records of a release belong to the project of their network or of their namesake', (t) => {
+  const stored = {
+    network: 'shop_default',
+    networkKey: 'default',
+    firstMs: 0,
+    lastMs: 0,
+    observedMs: 0,
+  }
+  const observation = Observation.from({ ...stored, services: [{ name: 'app' }, { name: 'db' }] })
+  observation?.service('app', 'wiki')
+  observation?.service('box', '')
+  const namesOf = (project: string) => observation?.servicesOf(project).map(({ name }) => name)
+  t.deepEqual(['shop', 'wiki', 'other'].map(namesOf), [['app', 'db'], ['app', 'app'], []])
+})
+
+test('the clients that the kernel has merged replace the public addresses of their port', async (t) => {
+  const { naming } = await hostOf(t)
+  const observation = new Observation('n', 0)
+  const service = observation.service('app')
+  const port = {
+    endpoint: '2',
+    direction: 'ingress',
+    protocol: 'tcp',
+    ports: { first: 80, last: 80 },
+    other: undefined,
+  } as const
+  for (const client of [
+    { address: '44.1.0.1' },
+    { address: '10.9.0.1' },
+    { address: '', isInternet: true } as const,
+  ])
+    for (const entry of entriesFor(naming, { ...port, ...client }))
+      if (service) observation.addClient(service, entry, (address) => address.startsWith('44.'))
+  t.deepEqual([...(service?.ingress ?? [])], ['10.9.0.1:80', 'internet:80'])
 })

@@ -6,7 +6,6 @@
  *
  * Endpoints store each entry in its canonical text, which is also the text that diagnostics quote.
  */
-import { domainToASCII } from 'node:url'
 import { blockOf, formatAddress, formatBlock, parseAddress, parseBlock } from '../cidr.ts'
 
 /** The direction of a list, as seen from the container. */
@@ -227,11 +226,17 @@ function parseCidrPeer(text: string, rest: string): Peer {
   throw new EntryError(`write ${subnet} for the subnet, or ${one} for the address`)
 }
 
+/** Returns an empty text for an invalid name. The console imports this file, so `node:url` is not available. */
+function toPunycode(domain: string): string {
+  const url = `http://${domain}`
+  return !/[#?\\]/.test(domain) && URL.canParse(url) ? new URL(url).hostname : ''
+}
+
 function parseDnsPeer(typed: string, rest: string, direction: Direction): Peer {
   const text = typed.replace(/\.$/, '')
   const isWildcard = text.startsWith('*.')
   const domain = isWildcard ? text.slice(2) : text
-  const ascii = /^[ -~]*$/.test(domain) ? domain : domainToASCII(domain)
+  const ascii = /^[ -~]*$/.test(domain) ? domain : toPunycode(domain)
   const isValid = ascii.length <= 253 && ascii.split('.').every((label) => dnsLabel.test(label))
   if (direction === 'ingress')
     throw new EntryError(

@@ -9,6 +9,7 @@ import type { Scope } from '../../runtime/scope.ts'
 import type { TrafficFeature } from '../feature.ts'
 import { observationHandlers } from './handlers.ts'
 import { Observer } from './observer.ts'
+import { settingsOf } from './settings.ts'
 
 /** Starts the feature. */
 export function startObservations(
@@ -26,10 +27,15 @@ export function startObservations(
     | 'forwarding'
     | 'engineDns'
   >,
-  { lookups, recent }: Pick<DnsFeature, 'lookups' | 'recent'>,
+  { lookups, recent, searchOf }: Pick<DnsFeature, 'lookups' | 'recent' | 'searchOf'>,
   { traffic }: TrafficFeature,
 ): Feature {
   const { settings, hostId, store, links, names, docker, containers, selector, forwarding } = core
+  // Late traffic must not make a removed network count as that of another driver.
+  const isMidonet = (name: string) =>
+    docker.networks.every(
+      (listed) => listed.name !== name || recent.network(listed.id) !== undefined,
+    )
   const observer = new Observer(scope, {
     store,
     hostId,
@@ -42,6 +48,11 @@ export function startObservations(
       const network = docker.networks.find((listed) => listed.id === id)
       return network && composeNetworkOf(network)
     },
+    settingsOf(endpoint) {
+      const container = containers.records.ofEndpoint(endpoint)
+      return container && settingsOf(container, isMidonet)
+    },
+    searchOf,
     leaksQueries: () => core.engineDns.leaksQueries(),
     connections: forwarding.connections,
     serverNames: forwarding.serverNames,

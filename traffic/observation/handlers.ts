@@ -9,6 +9,7 @@ import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import type { Observation } from './observation.ts'
 import { observationsMax } from './observations.ts'
 import type { Observer } from './observer.ts'
+import { suggestProject } from './project.ts'
 import { suggestionOf } from './suggest.ts'
 
 /** The dependencies of the handlers. */
@@ -33,25 +34,45 @@ export function observationHandlers(dependencies: ObservationDependencies): Obse
     await refreshNames()
     throw new ApiError('NOT_FOUND', describeMissing(dependencies, network))
   }
+  const around = (network: string) => ({
+    host: hostNamer(reader)(hostId),
+    hasOtherHosts: reader.list('host').length > 1,
+    isWaiting: observer.isWaiting(network),
+  })
+  // An observation outlives its containers and its network, so the selector cannot find its project.
+  const ofProject = (project: string) =>
+    observations
+      .list()
+      .filter((observation) => observation.servicesOf(project).length > 0)
+      .sort((a, b) => (a.network < b.network ? -1 : 1))
   return {
-    async suggest(network) {
-      const observation = await find(network)
-      return suggestionOf(observation, {
-        host: hostNamer(reader)(hostId),
-        hasOtherHosts: reader.list('host').length > 1,
-        isWaiting: observer.isWaiting(network),
-      })
+    suggest: async (network) => suggestionOf(await find(network), around(network)),
+    async suggestProject(project) {
+      observer.refreshSettings()
+      await observer.update()
+      const own = ofProject(project)
+      const network = observations.get(project)
+      if (network !== undefined && !own.includes(network))
+        throw new ApiError(
+          'NOT_FOUND',
+          `${project} is a network, and no project of that name uses it`,
+        )
+      if (!observations.isLoaded)
+        throw new ApiError('BUSY', 'some observations cannot be read; see midonet status')
+      if (own.length === 0)
+        throw new ApiError('NOT_FOUND', `project ${project} has not been observed on this host`)
+      return suggestProject(project, own, around)
     },
-    async reset(network) {
-      if (!observations.isUnread(network)) await find(network)
-      observer.reset(network)
+    async reset(network, project) {
+      if (project !== undefined || !observations.isUnread(network)) await find(network)
+      observer.reset(network, project)
     },
     async observed(project) {
       if (project === undefined) return observations.list().map(({ network }) => network)
       await observer.update()
-      // An observation outlives its containers and its network, so the selector cannot find its project.
-      const own = observations.list().filter((observation) => observation.project === project)
-      return observations.get(project) === undefined ? own.map(({ network }) => network).sort() : []
+      return observations.get(project) === undefined
+        ? ofProject(project).map(({ network }) => network)
+        : []
     },
   }
 }
@@ -77,8 +98,8 @@ function describeMissing(dependencies: ObservationDependencies, name: string): s
       [...new Set(hosts.map(hostNamer(reader)))].join(', ')
     )
   return (
-    `no container on ${name} has run in observe mode; set the option ${policyOptionNames.observe}=true on the ` +
-    `network, add "dns: ${dnsProxyAddress}" to each service, and recreate them`
+    `no container on ${name} has run in observe mode; set the label ${policyOptionNames.observe}=true ` +
+    `and "dns: ${dnsProxyAddress}" on each service, and recreate them`
   )
 }
 

@@ -1,4 +1,5 @@
 /** The observation of one network: the list entries that its services have needed, with replicas merged. */
+import { isDeepStrictEqual } from 'node:util'
 import { addressOf } from '../../topology/cidr.ts'
 import {
   type Direction,
@@ -10,9 +11,10 @@ import {
 import {
   dnsProxyAddress,
   dnsProxyAddress6,
-  isCanonicalEntry,
   limits as listLimits,
 } from '../../topology/policy/list.ts'
+import { isListable, isListableName, isSearchName } from '../entries.ts'
+import { type ServiceSettings, settingsSchema } from './settings.ts'
 
 /** The limits of an observation. */
 export const limits = {
@@ -40,6 +42,10 @@ export type Mark = (typeof marks)[number]
 
 /** The record of one service. The entries are in canonical text. */
 export interface ServiceRecord extends Readonly<Record<Direction, Set<string>>> {
+  readonly name: string
+  /** Empty for a container without a project. The records of version 0.2.0 and earlier do not state it. */
+  readonly project: string | undefined
+  settings: ServiceSettings | undefined
   /** The DNS names that it has looked up. */
   readonly lookups: Set<string>
   readonly marks: Set<Mark>
@@ -47,27 +53,6 @@ export interface ServiceRecord extends Readonly<Record<Direction, Set<string>>> 
 
 /** The names that Docker allows for containers, aliases and networks. */
 const namePattern = /^\w[\w.-]{0,254}$/
-
-/**
- * Returns whether the text of an entry means that entry and has no wildcard. A container chooses the names that it
- * looks up, and a service may have a name such as `any`.
- */
-export function isExact(entry: PolicyEntry, direction: Direction): boolean {
-  const text = formatEntry(entry)
-  if (!isListable(text, direction)) return false
-  const { peer, protocol, ports } = parseEntry(text, direction)
-  const isSameService = protocol === entry.protocol && ports?.first === entry.ports?.first
-  return isSameService && peer.kind === entry.peer.kind
-}
-
-/** Returns whether an egress list can name exactly this DNS name. */
-export function isListableName(name: string): boolean {
-  return isExact({ peer: { kind: 'dns', name }, protocol: undefined, ports: undefined }, 'egress')
-}
-
-function isListable(text: string, direction: Direction): boolean {
-  return /^[\w.:@/[\]-]+$/.test(text) && isCanonicalEntry(text, direction)
-}
 
 /** The observation of the networks that have had one name. Times are Unix times in milliseconds. */
 export class Observation {
@@ -85,6 +70,7 @@ export class Observation {
   /** The DNS server that an egress list requires. An internal network requires one only on an old engine. */
   dns: string | undefined
   readonly losses = new Set<Loss>()
+  /** By project and name, because the projects on a shared network often have equal service names. */
   readonly services = new Map<string, ServiceRecord>()
   /** Whether the file is out of date. */
   isChanged = true
@@ -116,8 +102,10 @@ export class Observation {
     if (saved.isRunning === true) read.lose('agent-killed')
     for (const one of Array.isArray(saved.services) ? saved.services : []) {
       const fields: Readonly<Record<string, unknown>> = Object(one)
-      const service = isName(fields.name) ? read.service(fields.name) : undefined
+      const project = typeof fields.project === 'string' ? fields.project : undefined
+      const service = isName(fields.name) ? read.service(fields.name, project) : undefined
       if (service === undefined) continue
+      read.configure(service, settingsSchema.safeParse(fields.settings).data)
       for (const direction of directions)
         for (const text of textsOf(fields[direction]))
           if (isListable(text, direction)) read.#insert(service, direction, text)
@@ -134,9 +122,10 @@ export class Observation {
     this.observedMs += earlier.observedMs
     this.isChanged = true
     for (const loss of earlier.losses) this.lose(loss)
-    for (const [name, record] of earlier.services) {
-      const service = this.service(name)
+    for (const record of earlier.services.values()) {
+      const service = this.service(record.name, record.project)
       if (service === undefined) continue
+      service.settings ??= record.settings
       for (const direction of directions)
         for (const text of record[direction]) this.#insert(service, direction, text)
       for (const lookup of record.lookups) this.addLookup(service, lookup)
@@ -156,29 +145,60 @@ export class Observation {
       observedMs,
       isRunning,
       losses: [...this.losses],
-      services: [...this.services].map(([name, sets]) => ({
+      services: [...this.services.values()].map(({ name, project, settings, ...sets }) => ({
         name,
+        project,
+        settings,
         ...Object.fromEntries(Object.entries(sets).map(([key, set]) => [key, [...set]])),
       })),
     }
   }
 
   /** Returns the record of a service, which is created if there is room. */
-  service(name: string): ServiceRecord | undefined {
-    if (this.services.has(name)) return this.services.get(name)
+  service(name: string, project?: string): ServiceRecord | undefined {
+    const key = keyOf(name, project)
+    if (this.services.has(key)) return this.services.get(key)
     if (this.services.size >= limits.services) return void this.lose('network-full')
-    this.services.set(name, {
+    this.services.set(key, {
+      name,
+      project,
+      settings: undefined,
       ingress: new Set(),
       egress: new Set(),
       lookups: new Set(),
       marks: new Set(),
     })
     this.isChanged = true
-    return this.services.get(name)
+    return this.services.get(key)
+  }
+
+  /** Returns the records of a project. An old record belongs to the project of its network or of its namesake. */
+  servicesOf(project: string): readonly ServiceRecord[] {
+    return [...this.services.values()].filter((record) =>
+      record.project === undefined
+        ? this.project === project || this.services.has(keyOf(record.name, project))
+        : record.project === project,
+    )
+  }
+
+  /** Discards the records of a project. */
+  discard(project: string): void {
+    for (const record of this.servicesOf(project)) {
+      this.services.delete(keyOf(record.name, record.project))
+      this.#size -= record.ingress.size + record.egress.size + record.lookups.size
+    }
+    this.isChanged = true
+  }
+
+  /** Stores the settings of a service, unless it has those of a newer container. */
+  configure(service: ServiceRecord, settings: ServiceSettings | undefined): void {
+    if (settings === undefined || settings.createdMs < (service.settings?.createdMs ?? 0)) return
+    this.isChanged ||= !isDeepStrictEqual(settings, service.settings)
+    service.settings = settings
   }
 
   /**
-   * Adds an egress entry for which `isExact` holds. A failed or unused connection is silent, and must not put an entry
+   * Adds an egress entry of `entriesOf`. A failed or unused connection is silent, and must not put an entry
    * without `/tls` beside one with it.
    */
   addServer(service: ServiceRecord, entry: PolicyEntry, isSilent = false): void {
@@ -194,7 +214,7 @@ export class Observation {
     if (isSilent && egress.has(text)) silent.add(text)
   }
 
-  /** Adds an ingress entry for which `isExact` holds. `isInternet` returns whether `internet` includes an address. */
+  /** Adds an ingress entry of `entriesOf`. `isInternet` returns whether `internet` includes an address. */
   addClient(
     service: ServiceRecord,
     entry: PolicyEntry,
@@ -203,13 +223,13 @@ export class Observation {
     const direction = 'ingress'
     const text = formatEntry(entry)
     if (service.ingress.has(text)) return
-    if (entry.peer.kind !== 'cidr') {
+    if (entry.peer.kind !== 'cidr' && entry.peer.kind !== 'internet') {
       this.#insert(service, direction, text)
       return
     }
     // A public server has too many clients to list. Destinations are never merged, since that would allow new ones.
     const { ingress } = service
-    const isPublic = isInternet(addressOf(entry.peer.cidr))
+    const isPublic = entry.peer.kind !== 'cidr' || isInternet(addressOf(entry.peer.cidr))
     const merged = formatEntry({ ...entry, peer: { kind: isPublic ? 'internet' : 'any' } })
     if (ingress.has(merged) || ingress.has(formatEntry({ ...entry, peer: { kind: 'any' } }))) return
     const similar = [...ingress].filter((one) => {
@@ -217,18 +237,16 @@ export class Observation {
       if (peer.kind !== 'cidr' || formatEntry({ ...rest, peer: entry.peer }) !== text) return false
       return isInternet(addressOf(peer.cidr)) === isPublic
     })
-    const isMany = similar.length >= limits.clients
+    const isMany = text === merged || similar.length >= limits.clients
     if (isMany) for (const one of similar) this.#size -= Number(ingress.delete(one))
     this.#insert(service, direction, isMany ? merged : text)
   }
 
   /** Adds a name that a service has looked up, unless it is another such name with a search domain appended. */
-  addLookup(service: ServiceRecord, name: string): void {
+  addLookup(service: ServiceRecord, name: string, search: readonly string[] = []): void {
     const { lookups } = service
-    if (lookups.has(name) || !isListableName(name)) return
-    if ([...name.matchAll(/\./g)].some(({ index }) => lookups.has(name.slice(0, index)))) return
-    for (const one of lookups)
-      if (one.startsWith(`${name}.`)) this.#size -= Number(lookups.delete(one))
+    if (lookups.has(name) || !isListableName(name) || isSearchName(name, lookups, search)) return
+    for (const domain of search) this.#size -= Number(lookups.delete(`${name}.${domain}`))
     this.#insert(service, 'lookups', name)
   }
 
@@ -251,6 +269,10 @@ export class Observation {
       this.isChanged = true
     }
   }
+}
+
+function keyOf(name: string, project: string | undefined): string {
+  return project === undefined ? name : `${project}/${name}`
 }
 
 function isName(value: unknown): value is string {

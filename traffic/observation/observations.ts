@@ -31,6 +31,11 @@ export class Observations {
     })
   }
 
+  /** False while a file cannot be read. Any project may then have further records. */
+  get isLoaded(): boolean {
+    return this.#files.isLoaded
+  }
+
   /** Returns whether a network may have a file that could not be read. */
   isUnread(network: string): boolean {
     return this.#files.isUnread(network)

@@ -23,6 +23,7 @@ import type { Endpoint } from '../../topology/model.ts'
 import { dnsProxyAddress, dnsProxyAddress6 } from '../../topology/policy/list.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Change, Store } from '../../topology/store/store.ts'
+import { isListableName } from '../entries.ts'
 import {
   entriesFor,
   isInternet,
@@ -32,8 +33,9 @@ import {
   sightingOfName,
   sightingsOf,
 } from '../sighting.ts'
-import { isListableName, type Observation, type ServiceRecord } from './observation.ts'
+import type { Observation, ServiceRecord } from './observation.ts'
 import { Observations } from './observations.ts'
+import type { ServiceSettings } from './settings.ts'
 
 /** The limits of recording. */
 export const limits = {
@@ -63,6 +65,9 @@ export interface ObserverDependencies extends SightingDependencies {
   readonly leaksQueries: () => boolean
   /** Returns the project of a network and its key there, if its labels name them. Never rejects. */
   readonly findProject: (network: string) => Promise<{ project: string; key: string } | undefined>
+  /** Return the settings and the search domains of an endpoint's container. */
+  readonly settingsOf: (endpoint: string) => ServiceSettings | undefined
+  readonly searchOf: (endpoint: string) => readonly string[]
   /** Returns the Unix time in milliseconds. */
   readonly now?: () => number
 }
@@ -86,8 +91,6 @@ export class Observer {
   readonly #waiting = new Map<string, { readonly event: Event; readonly endMs: number }>()
   /** The start of each observation's latest period with containers. */
   readonly #startsMs = new WeakMap<Observation, number>()
-  /** The project of each service's first container. */
-  readonly #projects = new WeakMap<ServiceRecord, string>()
   readonly #checkLoop: Loop
   readonly #saveLoop: Loop
   #hasNews = false
@@ -163,11 +166,23 @@ export class Observer {
     )
   }
 
-  /** Discards the observation of a network. The containers that are in observe mode start a new one. */
-  reset(network: string): void {
+  /** Discards the observation of a network, or a project's part of it. Observed containers start a new one. */
+  reset(network: string, project?: string): void {
+    const observation = this.observations.get(network)
+    const { selector } = this.#dependencies
+    const isSelected = (id: string) =>
+      project === undefined || selector.labelledServiceOf(id)?.project === project
     for (const [key, { event }] of this.#waiting)
-      if (this.#networkName(event.endpoint) === network) this.#waiting.delete(key)
-    this.observations.delete(network)
+      if (this.#networkName(event.endpoint) === network && isSelected(event.endpoint))
+        this.#waiting.delete(key)
+    if (project !== undefined) observation?.discard(project)
+    if (project === undefined || observation?.services.size === 0) this.observations.delete(network)
+    this.#addPresent()
+    this.observations.save()
+  }
+
+  /** Records the current settings of the observed containers, which may have joined a network without any traffic. */
+  refreshSettings(): void {
     this.#addPresent()
   }
 
@@ -288,7 +303,7 @@ export class Observer {
       if (isUnnamed && (sighting ?? lookup) !== undefined) observation.lose('unnamed')
       return true
     }
-    if (lookup !== undefined) observation.addLookup(service, lookup)
+    if (lookup !== undefined) observation.addLookup(service, lookup, dependencies.searchOf(id))
     if (sighting === undefined) return true
     for (const entry of entriesFor(dependencies, sighting))
       if (sighting.direction === 'egress') observation.addServer(service, entry, sighting.isSilent)
@@ -344,16 +359,16 @@ export class Observer {
     if (names.length === 0) return undefined
     const { network } = observation
     const labelled = this.#dependencies.selector.labelledServiceOf(id)
-    const { name, project, lacksAlias } = listedServiceOf(names, network, labelled)
+    const listed = listedServiceOf(names, network, labelled)
+    // The Compose file has the name of the label, even if the container lacks that alias.
+    const { name, project } = labelled ?? listed
     // A network without labels shows its project only in its name.
     if (observation.project === undefined && project && network.startsWith(`${project}_`))
       Object.assign(observation, { project, networkKey: network.slice(project.length + 1) })
-    const service = observation.service(name)
+    const service = observation.service(name, project ?? '')
     if (service === undefined) return undefined
-    if (lacksAlias) observation.mark(service, 'lacks-alias')
-    if (project !== undefined && !this.#projects.has(service)) this.#projects.set(service, project)
-    if (project !== undefined && this.#projects.get(service) !== project)
-      observation.mark(service, 'several-projects')
+    if (listed.lacksAlias) observation.mark(service, 'lacks-alias')
+    observation.configure(service, this.#dependencies.settingsOf(id))
     return service
   }
 

@@ -2,14 +2,8 @@
 import type { PolicyNote, SuggestedService, Suggestion } from '../../api/policy.ts'
 import { policyOptionNames } from '../../text/option-names.ts'
 import { groupBy } from '../../topology/group-by.ts'
-import {
-  type Direction,
-  formatEntry,
-  type Peer,
-  type PolicyEntry,
-  parseEntry,
-} from '../../topology/policy/entry.ts'
-import { formatList, limits as listLimits } from '../../topology/policy/list.ts'
+import { formatList } from '../../topology/policy/list.ts'
+import { compare, fullNote, listFor, unlistedNote } from '../entries.ts'
 import {
   type Loss,
   type Mark,
@@ -17,13 +11,7 @@ import {
   limits as recordLimits,
   type ServiceRecord,
 } from './observation.ts'
-
-const limits = {
-  /** The number of names below one domain for which a note shows the wildcard. */
-  siblings: 3,
-  /** The number of entries that a note quotes. */
-  quoted: 4,
-} as const
+import { canOverride, type ServiceSettings } from './settings.ts'
 
 /** The circumstances of a suggestion that the observation does not have. */
 export interface Circumstances {
@@ -42,33 +30,34 @@ const lossTexts: Readonly<Record<Loss, string>> = {
 }
 
 const markTexts: Readonly<Record<Mark, string>> = {
-  full: 'Some entries are missing, because a list would be too long. Use subnets, port ranges or wildcards.',
+  full: fullNote.message,
   'lacks-alias':
     'A container of "docker compose run" was observed. Lists match it by this name only with --use-aliases.',
   'several-projects':
-    'Several projects have a service of this name on the network. These lists combine the traffic of all of them.',
-  'unlisted-name':
-    'It used a DNS name that a list cannot have, such as one without a dot. That lookup will be denied.',
+    'Several projects have a service of this name, and these lists combine them. Run the command for each project.',
+  'unlisted-name': unlistedNote.message,
   'shared-address':
     'It connected to an address with too many names, so some lack their ports. Check the entries with /icmp.',
 }
 
-const { compare } = new Intl.Collator('en', { numeric: true })
-/** The order of the entries. If a list is too long, the last ones are left out. */
-const order: readonly Peer['kind'][] = ['any', 'internet', 'host', 'container', 'dns', 'cidr']
-
-/** Returns the suggestion for an observation. */
-export function suggestionOf(observation: Observation, around: Circumstances): Suggestion {
+/** Returns the suggestion for an observation, or for a project's part of it. */
+export function suggestionOf(
+  observation: Observation,
+  around: Circumstances,
+  project?: string,
+): Suggestion {
   const { network, networkKey, dns, firstMs, lastMs, observedMs } = observation
-  const services = [...observation.services]
-    .map(([name, record]) => suggestService(name, record))
+  const records =
+    project === undefined ? [...observation.services.values()] : observation.servicesOf(project)
+  const services = [...groupBy(records, ({ name }) => name)]
+    .map(([name, same]) => suggestService(name, same, dns))
     .sort((a, b) => compare(a.name, b.name))
+  const projects = [...new Set(records.flatMap((record) => record.project || []))].sort()
+  const shared = `Compose accepts only the services of one project. Run the command for each of: ${projects.join(' ')}`
   const losses = [
     ...[...observation.losses].map((code) => ({ code, message: lossTexts[code] })),
     ...noteIf(around.isWaiting, 'waiting', 'Docker has not reported some names yet. Try again.'),
   ]
-  const isGap = ({ code }: PolicyNote) => code === 'full' || code === 'shared-address'
-  const hasGaps = services.some(({ notes }) => notes.some(isGap))
   const scope = `This covers only the containers on ${around.host}. Run the command on each host and combine the lists.`
   return {
     network,
@@ -77,121 +66,68 @@ export function suggestionOf(observation: Observation, around: Circumstances): S
     first: new Date(firstMs).toISOString(),
     last: new Date(lastMs).toISOString(),
     observedSeconds: Math.round(observedMs / 1000),
-    isComplete: losses.length === 0 && !hasGaps,
+    isComplete: losses.length === 0 && !services.some(hasGaps),
     ...(dns !== undefined && { dns }),
-    notes: [...losses, ...noteIf(around.hasOtherHosts, 'one-host', scope)],
+    notes: [
+      ...losses,
+      ...noteIf(around.hasOtherHosts, 'one-host', scope),
+      ...noteIf(projects.length > 1, 'shared-network', shared),
+    ],
     services,
   }
 }
 
-function suggestService(name: string, record: ServiceRecord): SuggestedService {
-  const clients = sorted(record.ingress, 'ingress')
-  // An entry without `/tls` covers the same one with it.
-  const servers = sorted(record.egress, 'egress').filter(
-    ({ isTls, ...plain }) => !isTls || !record.egress.has(formatEntry(plain)),
-  )
-  const lookups = onlyLookedUp(record.lookups, servers)
-  const wanted = { ingress: withoutCovered(clients), egress: [...servers, ...lookups] }
-  const ingress = fitting(wanted.ingress)
-  const egress = fitting(wanted.egress)
-  const isCut = ingress.length < wanted.ingress.length || egress.length < wanted.egress.length
-  const marks = new Set<Mark>([...record.marks, ...(isCut ? (['full'] as const) : [])])
-  const lists = { ingress: ingress.map(formatEntry), egress: egress.map(formatEntry) }
-  const quoting = (code: string, text: string, entries: readonly PolicyEntry[]) =>
-    noteIf(entries.length > 0, code, `${text}: ${quote(entries)}`)
-  const of = (list: readonly PolicyEntry[], ...kinds: readonly Peer['kind'][]) =>
-    list.filter(({ peer }) => kinds.includes(peer.kind))
-  const opened = of(ingress, 'cidr', 'host').map((one) => ({
-    ...one,
-    peer: { kind: 'any' } as const,
-  }))
+/** Returns the lists that allow all records of a service. `proxy` is the DNS server that they require, if any. */
+export function suggestService(
+  name: string,
+  records: readonly ServiceRecord[],
+  proxy: string | undefined,
+): SuggestedService {
+  const all = (set: 'ingress' | 'egress' | 'lookups') =>
+    records.flatMap((record) => [...record[set]])
+  const ingress = listFor('ingress', { entries: all('ingress') })
+  const egress = listFor('egress', { entries: all('egress'), lookups: all('lookups') })
+  const marks = records.flatMap((record) => [...record.marks])
+  if (new Set(records.flatMap(({ project }) => project || [])).size > 1)
+    marks.push('several-projects')
+  const settings = latestSettings(records)
+  const dns = proxy === undefined ? [] : [proxy, ...(settings?.dnsServers ?? [])]
+  // Compose appends the servers of an override to those of the service.
+  const overridesDns = dns.length > 1 && settings !== undefined && canOverride(settings)
+  const order = `Write "dns: [${dns.join(', ')}]" in the service's own file, unless it has that order already.`
+  const notes = [
+    ...marks.map((code) => ({ code, message: markTexts[code] })),
+    ...ingress.notes,
+    ...egress.notes,
+    ...noteIf(dns.length > 1 && !overridesDns, 'dns-order', order),
+  ]
   return {
     name,
-    ...lists,
+    ingress: ingress.entries,
+    egress: egress.entries,
     driverOpts: {
-      [policyOptionNames.ingress]: formatList(lists.ingress),
-      [policyOptionNames.egress]: formatList(lists.egress),
+      [policyOptionNames.ingress]: formatList(ingress.entries),
+      [policyOptionNames.egress]: formatList(egress.entries),
     },
-    notes: [
-      ...[...marks].map((code) => ({ code, message: markTexts[code] })),
-      ...quoting(
-        'client-address',
-        'To allow all clients instead of only the observed ones',
-        opened,
-      ),
-      ...quoting(
-        'many-clients',
-        `More than ${recordLimits.clients} client addresses were merged`,
-        of(ingress, 'any', 'internet'),
-      ),
-      ...quoting('server-address', 'No DNS name is known for these addresses', of(egress, 'cidr')),
-      ...quoting(
-        'lookup-only',
-        'Looked up but not connected to; /icmp allows only the lookup and ping',
-        lookups.filter((one) => egress.includes(one)),
-      ),
-      ...quoting(
-        'other-protocol',
-        'A protocol other than TCP, UDP, SCTP and ICMP needs an entry that allows all protocols',
-        [...ingress, ...egress].filter(({ protocol }) => protocol === undefined),
-      ),
-      ...quoting('wildcard', 'A wildcard would also allow similar names', wildcardsFor(servers)),
-    ],
+    dns,
+    overridesDns,
+    notes: [...new Map(notes.map((note) => [note.message, note])).values()],
   }
+}
+
+/** Returns the settings of the newest container of some records. */
+export function latestSettings(records: readonly ServiceRecord[]): ServiceSettings | undefined {
+  // A container gains its networks one by one, so a record may have only the first ones.
+  return records
+    .flatMap(({ settings }) => settings ?? [])
+    .sort((a, b) => b.createdMs - a.createdMs || b.networks.length - a.networks.length)[0]
+}
+
+/** Returns whether the lists of a service may lack traffic that it needs. */
+export function hasGaps({ notes }: Pick<SuggestedService, 'notes'>): boolean {
+  return notes.some(({ code }) => ['full', 'shared-address', 'unobserved-network'].includes(code))
 }
 
 function noteIf(applies: boolean, code: string, message: string): readonly PolicyNote[] {
   return applies ? [{ code, message }] : []
-}
-
-function quote(entries: readonly PolicyEntry[]): string {
-  const texts = [...new Set(entries.map(formatEntry))]
-  const more = texts.length > limits.quoted ? ` and ${texts.length - limits.quoted} more` : ''
-  return `${texts.slice(0, limits.quoted).join(' ')}${more}`
-}
-
-function sorted(texts: ReadonlySet<string>, direction: Direction): readonly PolicyEntry[] {
-  return [...texts]
-    .sort(compare)
-    .map((text) => parseEntry(text, direction))
-    .sort((a, b) => order.indexOf(a.peer.kind) - order.indexOf(b.peer.kind))
-}
-
-/** Removes the clients of the ports that are open to `any`. */
-function withoutCovered(entries: readonly PolicyEntry[]): readonly PolicyEntry[] {
-  const texts = new Set(entries.map(formatEntry))
-  return entries.filter(
-    (one) => one.peer.kind === 'any' || !texts.has(formatEntry({ ...one, peer: { kind: 'any' } })),
-  )
-}
-
-/** Returns the narrowest entries for the names that were looked up without a connection, such as for SRV records. */
-function onlyLookedUp(
-  lookups: ReadonlySet<string>,
-  servers: readonly PolicyEntry[],
-): readonly PolicyEntry[] {
-  const connected = new Set(servers.flatMap(({ peer }) => (peer.kind === 'dns' ? peer.name : [])))
-  return [...lookups]
-    .filter((name) => !connected.has(name))
-    .sort(compare)
-    .map((name) => ({ peer: { kind: 'dns', name }, protocol: 'icmp', ports: undefined }))
-}
-
-function wildcardsFor(servers: readonly PolicyEntry[]): readonly PolicyEntry[] {
-  const wildcards = servers.flatMap((one): PolicyEntry[] => {
-    const domain = one.peer.kind === 'dns' && /^[^.]+\.(.+\..+)$/.exec(one.peer.name)?.[1]
-    return domain ? [{ ...one, peer: { kind: 'dns', name: `*.${domain}` } }] : []
-  })
-  return [...groupBy(wildcards, formatEntry).values()].flatMap((same) =>
-    same.length >= limits.siblings ? same.slice(0, 1) : [],
-  )
-}
-
-/** Returns the first entries, as many as an option can have. */
-function fitting(entries: readonly PolicyEntry[]): readonly PolicyEntry[] {
-  let length = -1
-  return entries.slice(0, listLimits.entries).filter((one) => {
-    length += formatEntry(one).length + 1
-    return length <= listLimits.characters
-  })
 }

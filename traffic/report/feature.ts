@@ -29,7 +29,7 @@ export function startReports(
     | 'selector'
     | 'forwarding'
   >,
-  { lookups, recent }: Pick<DnsFeature, 'lookups' | 'recent'>,
+  { lookups, recent, searchOf }: Pick<DnsFeature, 'lookups' | 'recent' | 'searchOf'>,
   { deniedLookups, traffic }: TrafficFeature,
 ): Feature & NetworkReports {
   const { settings, hostId, store, links, names, docker, containers, selector, forwarding } = core
@@ -52,6 +52,7 @@ export function startReports(
     },
     nameOf: (endpoint) => names.get(endpoint),
     containerOf: (endpoint) => containers.records.ofEndpoint(endpoint),
+    searchOf,
     nameUpdates: docker.updates,
   })
   const { runs } = recorder

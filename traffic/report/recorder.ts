@@ -53,6 +53,7 @@ export interface RecorderDependencies extends SightingDependencies {
   /** Returns what the runtime has reported about the container of an endpoint. */
   readonly nameOf: (endpoint: string) => string | undefined
   readonly containerOf: (endpoint: string) => Pick<Container, 'id' | 'service'> | undefined
+  readonly searchOf: (endpoint: string) => readonly string[]
   /** Emits when those may have changed. */
   readonly nameUpdates: Source<unknown>
 }
@@ -215,10 +216,11 @@ export class Recorder {
   }
 
   #name(run: Run, endpoint: string): void {
-    const { nameOf, containerOf } = this.#dependencies
+    const { nameOf, containerOf, searchOf } = this.#dependencies
     const name = nameOf(endpoint) ?? run.name
     const record = containerOf(endpoint)
     const container = run.container || (record?.id ?? '')
+    run.search = [...new Set([...run.search, ...searchOf(endpoint)])]
     if (name === run.name && container === run.container) return
     Object.assign(run, { name, container, service: record?.service ?? run.service })
     this.runs.save(run, limits.lineMs)

@@ -30,6 +30,7 @@ export class Run {
   name = ''
   container = ''
   service: Service | undefined
+  search: readonly string[] = []
   /** The id of the first network. */
   readonly network: string
   readonly losses = new Set<Loss>()
@@ -44,8 +45,19 @@ export class Run {
 
   /** Restores the result of `toJSON`. Returns undefined if it is malformed. */
   static from(value: unknown): Run | undefined {
-    const { key, network, name, container, service, startedMs, endedMs, isFinal, losses, lines } =
-      Object(value)
+    const {
+      key,
+      network,
+      name,
+      container,
+      service,
+      startedMs,
+      endedMs,
+      isFinal,
+      losses,
+      lines,
+      search,
+    } = Object(value)
     const isValid =
       [key, network, name, container].every(isText) &&
       [startedMs, endedMs ?? 0].every(
@@ -61,6 +73,7 @@ export class Run {
       service: isText(service?.name) && isText(service.project ?? '') ? service : undefined,
       endedMs: endedMs ?? undefined,
       isFinal: isFinal === true,
+      search: isListOf(search, isText) ? search : [],
     })
     // A later version may know further reasons.
     for (const loss of losses)
@@ -107,6 +120,7 @@ export class Run {
       isComplete: this.losses.size === 0,
       notes: [...this.losses].map((code) => ({ code, message: lossTexts[code] })),
       lines,
+      ...(this.search.length > 0 && { searchDomains: this.search }),
     }
   }
 }

@@ -36,8 +36,19 @@ function restrictsEgress(policy: Policy | undefined): boolean {
   return policy?.egress !== undefined && !policy.egress.includes('any')
 }
 
+/** The container of an endpoint, as far as Docker has described it. */
+export interface DnsClient {
+  readonly name: string
+  readonly config: { readonly dnsServers: readonly string[] } | undefined
+}
+
 /** Rejects a joining container whose queries would bypass its policy. @throws DriverError code `INVALID_OPTION` */
-export function checkDnsServer(reader: Reader, endpoint: Endpoint, network: Network): void {
+export function checkDnsServer(
+  reader: Reader,
+  endpoint: Endpoint,
+  network: Network,
+  client?: DnsClient,
+): void {
   if (network.internal || bypassesGroups(network) || !needsDnsProxy(endpoint.policy)) return
   // Docker omits the DNS servers if another network of the container has already published its ports.
   if ([endpoint, ...siblingsOf(reader, endpoint)].some((one) => one.usesDnsProxy === true)) return
@@ -52,6 +63,18 @@ export function checkDnsServer(reader: Reader, endpoint: Endpoint, network: Netw
   throw new DriverError(
     'INVALID_OPTION',
     `midonet: ${option} requires MidoNet's DNS proxy as the container's first DNS server; ` +
-      `${dnsAdvice(endpoint)}${forAll}`,
+      (orderAdvice(endpoint, client) ?? `${dnsAdvice(endpoint)}${forAll}`),
+  )
+}
+
+/** Returns the remedy for a container with its own servers, which neither an added line nor daemon.json precedes. */
+function orderAdvice(endpoint: Endpoint, client: DnsClient | undefined): string | undefined {
+  const proxy = dnsProxyAddressFor(endpoint)
+  const servers = client?.config?.dnsServers ?? []
+  if (client === undefined || (servers[0] ?? proxy) === proxy) return undefined
+  const fault = servers.includes(proxy) ? 'its servers in the wrong order' : 'other servers'
+  return (
+    `container ${client.name} has ${fault}; write "dns: [${[...new Set([proxy, ...servers])].join(', ')}]" ` +
+    `in the service's own file, because an override appends to that list, or put --dns ${proxy} first in the command`
   )
 }

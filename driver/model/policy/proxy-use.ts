@@ -4,16 +4,21 @@ import type { Endpoint, Network } from '../../../topology/model.ts'
 import { atStrictest } from '../../../topology/policy/stored.ts'
 import type { Reader } from '../../../topology/store/store.ts'
 import { DriverError } from '../../error.ts'
-import { checkDnsServer } from './dns.ts'
+import { checkDnsServer, type DnsClient } from './dns.ts'
 import { defaultEgressSetting } from './effective.ts'
 
 /**
  * Rejects a container whose queries would bypass its policy, now or after a change of a stored list. A container
  * cannot get another DNS server while it runs. @throws DriverError code `INVALID_OPTION`
  */
-export function checkProxyUse(reader: Reader, endpoint: Endpoint, network: Network): void {
+export function checkProxyUse(
+  reader: Reader,
+  endpoint: Endpoint,
+  network: Network,
+  client: DnsClient | undefined,
+): void {
   try {
-    checkDnsServer(reader, atStrictest(endpoint), network)
+    checkDnsServer(reader, atStrictest(endpoint), network, client)
   } catch (error) {
     if (!(error instanceof DriverError) || !endpoint.writtenPolicy?.isHostDefault) throw error
     const subject = `the host's default egress list (${defaultEgressSetting})`

@@ -9,6 +9,7 @@ import type { Random } from '../random.ts'
 import { bindSocket } from '../sockets.ts'
 import { servers, srvNames, tlsNames } from './world.ts'
 
+const dockerResolver = '127.0.0.11'
 /** Denied ingress is dropped, so only the end of a wait shows it. */
 const waitsMs = { passing: 15_000, denied: 400 } as const
 
@@ -19,6 +20,14 @@ export class Client extends Station {
   constructor(id: string, namespace: string) {
     super(id, namespace)
     this.namespace = namespace
+  }
+
+  /** Logs a lookup that fails for another reason than a policy, which the result of its probe would not show. */
+  override async lookUp(name: string, withinMs: number): Promise<string | undefined> {
+    const { rcode, addresses } = await lookUp(this.namespace, dockerResolver, name, { withinMs })
+    if (withinMs === waitsMs.passing && addresses.length === 0 && rcode !== 'NXDOMAIN')
+      console.log(`the lookup of ${name} in ${this.id} has ended with ${rcode}`)
+    return addresses[0]
   }
 }
 
@@ -82,7 +91,7 @@ export function lookupProbe(owner: string, client: () => Client, name: string): 
     title: `${owner} looks up ${name}`,
     needs: [`${owner} ${name}`],
     async passes(withinMs) {
-      const { rcode } = await lookUp(client().namespace, '127.0.0.11', name, {
+      const { rcode } = await lookUp(client().namespace, dockerResolver, name, {
         type: 'SRV',
         withinMs,
       })

@@ -7,6 +7,7 @@ import { forwardPort, openBrowser } from '../../lab/browser.ts'
 import { hostNamespaceOf, MockUpstream, setResolvers } from '../../lab/dns-upstream.ts'
 import { Engine } from '../../lab/engine.ts'
 import { proxyDns, withPolicy } from '../../lab/policy.ts'
+import { TlsSites } from '../../lab/tls-sites.ts'
 import { eventually } from '../../wait.ts'
 
 const upstream = new MockUpstream({ 'api.example.com': ['44.1.0.1'] })
@@ -102,6 +103,27 @@ test.serial(
     await shows(t, /^org.midonet.egress: "db api.example.com:80 api.example.com:81"$/, 'pre')
   },
 )
+
+test.serial('the policy page has the denials of both lists and of a TLS server name', async (t) => {
+  await engine.sleeper('vault', withPolicy('shop', { ingress: 'none' }))
+  await engine.sleeper(
+    'front',
+    withPolicy('shop', { egress: 'api.example.com:443/tls' }),
+    ...proxyDns,
+  )
+  const outside = new TlsSites(['api.example.com'])
+  t.teardown(() => outside.close())
+  await outside.listen(await engine.namespaceOf('outside'), '44.1.0.1')
+  await engine.exec('front', 'nc', '-w', '1', 'vault', '8200')
+  await engine.exec('front', 'nslookup', '-type=a', 'api.example.com')
+  const hello = 'timeout 10 openssl s_client -connect 44.1.0.1:443 -servername other.example.net'
+  await engine.run('nsenter', '-t', await engine.pidOf('front'), '-n', ...hello.split(' '))
+  await open('policies?filter=front')
+  await shows(t, /vault:8200\s+✕ denied by both lists.*other.example.net:443\/tls\s+✕ denied/s)
+  await page.getByRole('button', { name: 'Allow vault:8200' }).click()
+  await page.getByRole('link', { name: 'ingress list of vault' }).click()
+  await shows(t, /front:8200\s+✕ denied by both lists/)
+})
 
 test.serial('no page shows a generated object, and a long name fits a narrow window', async (t) => {
   await page.evaluate(axe.source)

@@ -17,7 +17,7 @@ const lanes = [0, 1, 2]
 const caseMs = 300_000
 const versions: readonly ComposeVersion[] = isLong ? ['5', '5', '5', '2.26', '1.29'] : ['1.29']
 /** Together, these cases have every variation that Compose 1.29 supports. */
-const fixedCases = [2, 4, 6, 1, 3]
+const fixedCases = [48, 168, 224, 1, 3]
 
 function* chooseCases(): Generator<number> {
   if (ROUND_TRIP) return yield* ROUND_TRIP.split(',').map(Number)

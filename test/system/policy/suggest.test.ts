@@ -214,7 +214,7 @@ test.serial('a reset starts a new observation, and a killed agent is reported', 
   await must(t, 'docker network create -d midonet plain')
   t.regex(
     await error('suggest', 'plain'),
-    /no container on plain has run in observe mode; set the option/,
+    /no container on plain has run in observe mode; set the label/,
   )
   t.regex(await error('suggest', 'plian'), /no network is named plian; /)
   await engine.sleeper(
@@ -320,3 +320,15 @@ test.serial(
     t.regex(stderr, /the suggestion may be incomplete/)
   },
 )
+
+test.serial('a container with its own DNS server first gets the list to write', async (t) => {
+  await start()
+  await must(t, 'docker network create -d midonet -o org.midonet.observe=true order')
+  const { stdout } = await run(
+    'docker run --rm --name mail --network order --dns 192.0.2.2 --dns 169.254.0.53 busybox true',
+  )
+  t.regex(
+    stdout,
+    /container mail has its servers in the wrong order; write "dns: \[169.254.0.53, 192.0.2.2\]"/,
+  )
+})

@@ -60,7 +60,7 @@ if (isLong) {
     const job = `busybox sh -c '${get('packages.example.com')}; ${get('mirror.example.com')}; ${get('44.1.0.9')}'`
     const { code, stderr } = await world.sh(`midonet run --observe --save-list used -- ${job}`)
     t.is(code, 0, stderr)
-    const entries = ['44.1.0.9:80', 'mirror.example.com:80', 'packages.example.com:80']
+    const entries = ['mirror.example.com:80', 'packages.example.com:80', '44.1.0.9:80']
     t.deepEqual(parseList(await world.must('cat used'), 'egress'), entries)
     const options = stderr.split('to allow what the job used:\n')[1]?.trim()
     const second = await world.sh(`midonet run --fail-on-denied ${options} -- ${job}`)

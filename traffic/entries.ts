@@ -1,0 +1,262 @@
+/**
+ * The one conversion of connections to list entries, for `policy suggest`, the reports of jobs and the console. It has
+ * two steps, because observations and reports store the result of the first. This file also runs in the browser.
+ *
+ *   connection ─ entriesOf ─ entries ─┬─ listFor ─ the smallest list, with notes
+ *   lookups ──────────────────────────┘
+ */
+import type { PolicyNote } from '../api/policy.ts'
+import { hostCidr } from '../topology/cidr.ts'
+import { groupBy } from '../topology/group-by.ts'
+import {
+  type Direction,
+  formatEntry,
+  type Peer,
+  type PolicyEntry,
+  parseEntry,
+} from '../topology/policy/entry.ts'
+import { isCanonicalEntry, limits as listLimits } from '../topology/policy/list.ts'
+import { mayOpen } from '../topology/policy/names.ts'
+
+const limits = {
+  /** The number of names below one domain for which a note shows the wildcard. */
+  siblings: 3,
+  /** The number of entries that a note quotes. */
+  quoted: 4,
+} as const
+
+/** The service or container at the other end of a connection. */
+export interface Neighbor {
+  readonly name: string
+  readonly network: string
+  /** Set if the name alone would miss it, or would also match another project on another network of the list. */
+  readonly needsNetwork: boolean
+  /** The names of its containers, if another project has the same name on the same network. */
+  readonly replicas?: readonly string[] | undefined
+}
+
+/** A connection as one of its ends sees it, with all names of the other end. */
+export interface NamedConnection extends Pick<PolicyEntry, 'protocol' | 'ports'> {
+  readonly direction: Direction
+  /** Empty if only a name is known. */
+  readonly address: string
+  readonly keyword?: 'host' | 'internet' | undefined
+  readonly neighbor?: Neighbor | undefined
+  /** The names that the client has resolved to the address, and the TLS server name that it has sent. */
+  readonly dnsNames?: readonly string[] | undefined
+  readonly serverName?: string | undefined
+}
+
+/** What a container has used in one direction. The entries are results of `entriesOf` in canonical text. */
+export interface Usage {
+  readonly entries: readonly string[]
+  /** The entries of connections whose client has sent nothing. */
+  readonly silent?: readonly string[]
+  readonly lookups?: readonly string[]
+  /** The container's search domains. */
+  readonly search?: readonly string[] | undefined
+}
+
+/** A list, with remarks on everything that the user should check. */
+export interface AllowingList {
+  readonly entries: readonly string[]
+  readonly notes: readonly PolicyNote[]
+}
+
+/** The note of a list that lacks entries. */
+export const fullNote: PolicyNote = {
+  code: 'full',
+  message:
+    'Some entries are missing, because a list would be too long. Use subnets, port ranges or wildcards.',
+}
+
+/** The note of a list that lacks a name. */
+export const unlistedNote: PolicyNote = {
+  code: 'unlisted-name',
+  message:
+    'It used a DNS name that a list cannot have, such as one without a dot. That lookup will be denied.',
+}
+
+/** Orders names and entries, with numbers by their value. */
+export const { compare } = new Intl.Collator('en', { numeric: true })
+/** The order of the entries. If a list is too long, the last ones are left out. */
+const order: readonly Peer['kind'][] = ['any', 'internet', 'host', 'container', 'dns', 'cidr']
+
+/** Returns the narrowest entries that allow a connection and that survive a change of addresses. */
+export function entriesOf(connection: NamedConnection): readonly PolicyEntry[] {
+  const {
+    direction,
+    protocol,
+    ports,
+    address,
+    keyword,
+    neighbor,
+    dnsNames = [],
+    serverName,
+  } = connection
+  const exact = (peers: readonly Peer[]) =>
+    peers.map((peer) => ({ peer, protocol, ports })).filter((entry) => isExact(entry, direction))
+  const named = neighbor ? spellingsOf(neighbor).flatMap((peers) => exact(peers).slice(0, 1)) : []
+  if (named.length > 0) return named
+  if (keyword !== undefined) return exact([{ kind: keyword }])
+  const peers = dnsNames
+    .filter((name) => address === '' || mayOpen(name, address, 'remote'))
+    .map((name) => ({ kind: 'dns', name }) as const)
+  // An entry with `/tls` would not open an address that the client has from elsewhere.
+  const [withTls] = exact(peers.filter(({ name }) => name === serverName))
+  if (withTls !== undefined) return [{ ...withTls, isTls: true }]
+  // Other packets do not show which of the names of an address the client has used.
+  const resolved = exact(peers)
+  return resolved.length > 0 || address === ''
+    ? resolved
+    : exact([{ kind: 'cidr', cidr: hostCidr(address) }])
+}
+
+/** Returns the smallest list that allows a usage. */
+export function listFor(direction: Direction, usage: Usage): AllowingList {
+  const peers =
+    direction === 'egress' ? serversOf(usage) : withoutCovered(sorted(usage.entries, direction))
+  const lookups = lookupsOf(usage, peers)
+  const list = fitting([...peers, ...lookups])
+  const ofKind = (...kinds: readonly Peer['kind'][]) =>
+    list.filter(({ peer }) => kinds.includes(peer.kind))
+  const opened = ofKind('cidr', 'host').map(
+    (entry): PolicyEntry => ({ ...entry, peer: { kind: 'any' } }),
+  )
+  const notes = [
+    list.length < peers.length + lookups.length ? [fullNote] : [],
+    (usage.lookups ?? []).every(isListableName) ? [] : [unlistedNote],
+    direction === 'ingress'
+      ? noteOn('client-address', 'To allow all clients instead of only the observed ones', opened)
+      : noteOn('server-address', 'No DNS name is known for these addresses', ofKind('cidr')),
+    noteOn('many-clients', 'Many client addresses were merged', ofKind('any', 'internet')),
+    noteOn(
+      'lookup-only',
+      'These names need only their lookup; /icmp allows that and ping',
+      lookups.filter((entry) => list.includes(entry)),
+    ),
+    noteOn(
+      'other-protocol',
+      'A protocol other than TCP, UDP, SCTP and ICMP needs an entry that allows all protocols',
+      list.filter(({ protocol }) => protocol === undefined),
+    ),
+    noteOn('wildcard', 'A wildcard would also allow similar names', wildcardsFor(peers)),
+  ]
+  return { entries: list.map(formatEntry), notes: notes.flat() }
+}
+
+/** Returns whether the C library has made a name by appending a search domain. A short name may need that domain. */
+export function isSearchName(
+  name: string,
+  asked: ReadonlySet<string>,
+  search: readonly string[],
+): boolean {
+  return search.some((domain) => {
+    const stem = name.endsWith(`.${domain}`) ? name.slice(0, -domain.length - 1) : ''
+    return stem.includes('.') && asked.has(stem)
+  })
+}
+
+/**
+ * Returns whether the text of an entry means that entry and has no wildcard. A container chooses the names that it
+ * looks up, and a service may have a name such as `any`.
+ */
+function isExact(entry: PolicyEntry, direction: Direction): boolean {
+  const text = formatEntry(entry)
+  if (!isListable(text, direction)) return false
+  const { peer, protocol, ports } = parseEntry(text, direction)
+  const isSameService = protocol === entry.protocol && ports?.first === entry.ports?.first
+  return isSameService && peer.kind === entry.peer.kind
+}
+
+/** Returns whether an egress list can name exactly this DNS name. */
+export function isListableName(name: string): boolean {
+  return isExact({ peer: { kind: 'dns', name }, protocol: undefined, ports: undefined }, 'egress')
+}
+
+/** Returns whether a text is one canonical entry without a wildcard. */
+export function isListable(text: string, direction: Direction): boolean {
+  return /^[\w.:@/[\]-]+$/.test(text) && isCanonicalEntry(text, direction)
+}
+
+/** Returns the peers for each name of a neighbor, the shortest first. A name like `host` needs its network. */
+function spellingsOf({ name, network, needsNetwork, replicas }: Neighbor): readonly Peer[][] {
+  const scopes = [...(needsNetwork ? [] : [undefined]), network.toLowerCase()]
+  return (replicas ?? [name]).map((listed) =>
+    scopes.map((scope) => ({ kind: 'container', name: listed.toLowerCase(), network: scope })),
+  )
+}
+
+function noteOn(
+  code: string,
+  text: string,
+  entries: readonly PolicyEntry[],
+): readonly PolicyNote[] {
+  return entries.length > 0 ? [{ code, message: `${text}: ${quote(entries)}` }] : []
+}
+
+function quote(entries: readonly PolicyEntry[]): string {
+  const texts = [...new Set(entries.map(formatEntry))]
+  const more = texts.length > limits.quoted ? ` and ${texts.length - limits.quoted} more` : ''
+  return `${texts.slice(0, limits.quoted).join(' ')}${more}`
+}
+
+function sorted(texts: Iterable<string>, direction: Direction): readonly PolicyEntry[] {
+  return [...new Set(texts)]
+    .filter((text) => isListable(text, direction))
+    .sort(compare)
+    .map((text) => parseEntry(text, direction))
+    .sort((a, b) => order.indexOf(a.peer.kind) - order.indexOf(b.peer.kind))
+}
+
+/** Removes the clients of the ports that are open to `any`. */
+function withoutCovered(entries: readonly PolicyEntry[]): readonly PolicyEntry[] {
+  const texts = new Set(entries.map(formatEntry))
+  return entries.filter(
+    (entry) =>
+      entry.peer.kind === 'any' || !texts.has(formatEntry({ ...entry, peer: { kind: 'any' } })),
+  )
+}
+
+/** An entry without `/tls` covers the same entry with it, and that in turn allows silent connections. */
+function serversOf({ entries, silent = [] }: Usage): readonly PolicyEntry[] {
+  const needed = new Set(entries)
+  const unmatched = silent.filter((text) => !needed.has(`${text}/tls`))
+  return sorted([...needed, ...unmatched], 'egress').filter(
+    ({ isTls, ...plain }) => !isTls || !needed.has(formatEntry(plain)),
+  )
+}
+
+/** Returns the entries for the names that no server's entry has, such as SRV records and names of the host. */
+function lookupsOf(
+  { lookups = [], search = [] }: Usage,
+  servers: readonly PolicyEntry[],
+): readonly PolicyEntry[] {
+  const asked = new Set(lookups)
+  const connected = new Set(servers.flatMap(({ peer }) => (peer.kind === 'dns' ? peer.name : [])))
+  return [...asked]
+    .filter(
+      (name) => !connected.has(name) && isListableName(name) && !isSearchName(name, asked, search),
+    )
+    .sort(compare)
+    .map((name) => ({ peer: { kind: 'dns', name }, protocol: 'icmp', ports: undefined }))
+}
+
+function wildcardsFor(servers: readonly PolicyEntry[]): readonly PolicyEntry[] {
+  const wildcards = servers.flatMap((entry): PolicyEntry[] => {
+    const domain = entry.peer.kind === 'dns' && /^[^.]+\.(.+\..+)$/.exec(entry.peer.name)?.[1]
+    return domain ? [{ ...entry, peer: { kind: 'dns', name: `*.${domain}` } }] : []
+  })
+  return [...groupBy(wildcards, formatEntry).values()].flatMap((same) =>
+    same.length >= limits.siblings ? same.slice(0, 1) : [],
+  )
+}
+
+/** Returns the first entries, as many as an option can have. */
+function fitting(entries: readonly PolicyEntry[]): readonly PolicyEntry[] {
+  let length = -1
+  return entries.slice(0, listLimits.entries).filter((entry) => {
+    length += formatEntry(entry).length + 1
+    return length <= listLimits.characters
+  })
+}

@@ -1,0 +1,71 @@
+/** The name by which a list admits the container at the other end of a connection, and no other project. */
+import { listedServiceOf } from '../driver/container/name-patterns.ts'
+import type { Selector } from '../driver/container/select.ts'
+import { networksAround } from '../driver/model/policy/peers.ts'
+import { namedVipsOn } from '../driver/model/swarm/service-ids.ts'
+import type { RecentContainers } from '../policy/recent.ts'
+import { indexed } from '../text/cache.ts'
+import type { DockerName, Network } from '../topology/model.ts'
+import type { Neighbor } from './entries.ts'
+
+/** The sources of the names. */
+export interface NeighborDependencies {
+  readonly recent: RecentContainers
+  readonly selector: Pick<Selector, 'labelledServiceOf' | 'networksOf'>
+}
+
+/** The endpoint of a list, and the endpoint and address at the other end. */
+interface Ends {
+  readonly endpoint: string
+  readonly other: string | undefined
+  readonly address: string
+}
+
+const withName = indexed(({ names }: DockerName) => names.map((name) => name.toLowerCase()))
+
+/** Names the container or the Swarm service at the other end. `own` is the network of the list. */
+export function nameNeighbor(
+  { recent, selector }: NeighborDependencies,
+  own: Network,
+  { endpoint, other, address }: Ends,
+): Neighbor | undefined {
+  if (other === undefined) return nameVip(recent, own, address)
+  const networkOf = (id: string) => recent.network(recent.endpoint(id)?.network ?? '')
+  const network = networkOf(other)
+  if (network === undefined) return undefined
+  const [networkName = ''] = recent.names(network.id)
+  const service = selector.labelledServiceOf(other)
+  const { name } = listedServiceOf(recent.names(other), networkName, service)
+  const matching = withName(recent.reader.list('dockerName'), name.toLowerCase()).map(
+    ({ id }) => id,
+  )
+  // The hosts of an earlier version do not store the project of their replicas.
+  const isForeign = (id: string) =>
+    ![undefined, service?.project].includes(selector.labelledServiceOf(id)?.project)
+  const foreignBridges = matching.filter(isForeign).flatMap((id) => networkOf(id)?.bridge ?? [])
+  const neighbor = { name, network: networkName, needsNetwork: network.bridge !== own.bridge }
+  if (foreignBridges.includes(network.bridge)) {
+    const replicas = matching.filter(
+      (id) => !isForeign(id) && networkOf(id)?.bridge === network.bridge,
+    )
+    const names = [other, ...replicas].flatMap((id) => recent.names(id).slice(0, 1))
+    return { ...neighbor, replicas: [...new Set(names)] }
+  }
+  // A label applies on all networks of its container.
+  const isAmbiguous = selector
+    .networksOf(endpoint)
+    .some((id) => foreignBridges.includes(recent.network(id)?.bridge ?? ''))
+  return isAmbiguous ? { ...neighbor, needsNetwork: true } : neighbor
+}
+
+function nameVip(recent: RecentContainers, own: Network, address: string): Neighbor | undefined {
+  const vip = networksAround(recent.reader, own)
+    .flatMap((network) => namedVipsOn(recent.reader, network))
+    .find((named) => named.address === address)
+  if (vip === undefined) return undefined
+  return {
+    name: vip.names[0] ?? '',
+    network: recent.names(vip.network)[0] ?? '',
+    needsNetwork: recent.network(vip.network)?.bridge !== own.bridge,
+  }
+}

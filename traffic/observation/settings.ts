@@ -1,0 +1,56 @@
+/** The settings of an observed service that a suggested file must keep, or cannot override. */
+import { z } from 'zod'
+import type { Container } from '../../driver/container/record.ts'
+import { containerOptionNames, policyOptionNames, readBoolean } from '../../text/option-names.ts'
+import { dnsProxyAddress, dnsProxyAddress6 } from '../../topology/policy/list.ts'
+
+/** The stored form of the settings. */
+export const settingsSchema = z.object({
+  /** The creation time of the container. The newest container of a service shows its current file. */
+  createdMs: z.number(),
+  /** The service's own DNS servers, without the proxy. */
+  dnsServers: z.array(z.string()),
+  /** The version of Compose, if that has created the container. Some builds leave it empty. */
+  compose: z.string().optional(),
+  hasGroupsLabel: z.boolean(),
+  /** `options` has the keys of the endpoint's options that would defeat the suggested labels. */
+  networks: z.array(
+    z.object({ name: z.string(), isMidonet: z.boolean(), options: z.array(z.string()) }),
+  ),
+})
+
+/** The settings of a service. */
+export type ServiceSettings = z.infer<typeof settingsSchema>
+
+const { ingress, egress, observe } = policyOptionNames
+const { securityGroups } = containerOptionNames
+
+/** Returns the settings of a container, unless Docker has only listed it. `isMidonet` takes the name of a network. */
+export function settingsOf(
+  { config, compose, labels, networks, createdMs }: Container,
+  isMidonet: (network: string) => boolean,
+): ServiceSettings | undefined {
+  if (config === undefined) return undefined
+  const proxies: readonly string[] = [dnsProxyAddress, dnsProxyAddress6]
+  return {
+    createdMs: createdMs || 0,
+    dnsServers: [...new Set(config.dnsServers)].filter((server) => !proxies.includes(server)),
+    compose: compose?.version,
+    hasGroupsLabel: securityGroups in labels,
+    networks: networks.map(({ name, options = {} }) => ({
+      name,
+      isMidonet: isMidonet(name),
+      options: [
+        ...[ingress, egress, securityGroups].filter((key) => key in options),
+        ...(readBoolean(options[observe] ?? '') === true ? [observe] : []),
+      ],
+    })),
+  }
+}
+
+/** Returns whether a service's tool knows the YAML tag `!override`, which came with Compose 2.24.4. */
+export function canOverride({ compose }: ServiceSettings): boolean {
+  if (compose === undefined) return false
+  const version = /\d+\.\d+\.\d+/.exec(compose)?.[0]
+  return version === undefined || version.localeCompare('2.24.4', 'en', { numeric: true }) >= 0
+}
