@@ -202,15 +202,24 @@ export interface Flow {
   readonly allowedBy?: string | undefined
   /** The entries of `allowedBy`. */
   readonly allowingEntries?: { readonly direction: Direction; readonly entry: string }[] | undefined
+  /** The estimated number of public addresses for which `internet` stands. That side's address is empty. */
+  readonly peers?: number | undefined
   readonly packets: number
   readonly last: string
+}
+
+/** A reason for which allowed connections are missing, with the container whose connections they are, if known. */
+export interface FlowGap {
+  readonly code: string
+  readonly container?: string
 }
 
 /** The response to `GET /flows`. */
 export interface FlowList {
   readonly flows: readonly (Flow & { readonly first?: string })[]
   readonly isCut: boolean
-  /** A remark for each name in the filter that is a service of several projects. */
+  readonly gaps?: readonly FlowGap[]
+  /** A remark for each name in the filter that is a service of several projects, or may be a merged address. */
   readonly notes?: readonly string[]
 }
 

@@ -231,26 +231,66 @@ export interface Connections {
   flushZone(zone: number): void
 }
 
-/** The packets that entered one vport with the same addresses, protocol and port. */
+/** The packets that a client has sent to one port of a server. Replies are not counted. */
 export interface SeenTraffic {
   /** An opaque key. */
   readonly id: string
-  /** The key of the first packet. For TCP, that is a SYN. */
-  readonly first: FlowKey
+  /**
+   * A `merged` entry stands for many public peers. An `overflow` entry counts the packets that got no entry, because
+   * they exceeded a quota, or because they may be the replies to packets that did.
+   */
+  readonly kind: 'single' | 'merged' | 'overflow'
+  /** The `place` of the packets. That of an overflow entry is the place whose quota they have used. */
+  readonly place: number
+  /** Whether the client is inside the place. */
+  readonly isOutbound: boolean
+  /** The key of a recent packet as it entered the datapath. For TCP, that is a SYN. */
+  readonly sample: FlowKey
   readonly packets: number
-  /** The number of TCP SYNs among the packets, without consecutive ones from the same port. */
+  /**
+   * The number of TCP SYNs among the packets, without consecutive ones from the same port. In an overflow entry, it
+   * grows with the packets that have exceeded the quota.
+   */
   readonly connections: number
-  /** Is greater for an entry that was created later, also if it has been evicted and created again. */
+  /** The estimated number of peers of a merged entry, or else 1. */
+  readonly peers: number
+  /** Changes when the entry is evicted and created again. */
   readonly generation: number
-  /** Set if the entry counts the packets that got no entry, because their vport has exceeded its quota. */
-  readonly isOverflow: boolean
   /** Milliseconds since the first and since the last packet. */
   readonly ageMs: number
   readonly idleMs: number
 }
 
-/** The datapath's record of unicast IP traffic, whether it is forwarded or not. */
+/** Selects packets for the sensor. An address only assigns a quota, or with the scope 0 prevents its merging. */
+export type PointSelector =
+  | { readonly kind: 'vport' | 'tunnelKey'; readonly number: number }
+  | { readonly kind: 'address'; readonly scope: number; readonly address: readonly number[] }
+
+/** An observation point: the border of a place, at which a reply is the exact reverse of its request. */
+export interface SensorPoint {
+  /** Identifies a container or VM, or a router whose exterior ports lead to the outside. It is never 0. */
+  readonly place: number
+  /** Whether the packets that enter the datapath here leave the place. */
+  readonly entersOutbound?: boolean
+  /** Whether those packets come from another host, and still have to be delivered through a point of the place. */
+  readonly isRemote?: boolean
+  /** Whether the point of the tunnel key applies instead. */
+  readonly isTunnel?: boolean
+  /** Whether many public servers are merged. Many public clients always are. */
+  readonly mergesServers?: boolean
+}
+
+/** The datapath's record of unicast IP traffic, whether it is forwarded or not. It ignores packets without a point. */
 export interface Sensor {
+  /** Adds or replaces a point, and returns its id. @throws DatapathError `ENOSPC` */
+  setPoint(selector: PointSelector, point: SensorPoint): string
+  removePoint(id: string): void
+  /** Returns the ids of all points, including those of a previous agent. */
+  points(): readonly string[]
+  /** Returns whether a place has recently had requests with the addresses and the destination port of a key. */
+  hasRequest(place: number, isOutbound: boolean, key: FlowKey): boolean
+  /** Makes the peers of an entry's port count from zero again. Only a merged entry itself can end the merging. */
+  unmerge(id: string): void
   /** The time after `takeChanged` has returned an id during which further packets do not queue it again. */
   readonly requeueMs: number
   /** The number of entries, and of ids that can wait for `takeChanged`. Further ids are not queued. */

@@ -76,7 +76,7 @@ export class Delivery {
   constructor(dependencies: DeliveryDependencies) {
     const { datapath, topology, flows, sim } = dependencies
     this.#dependencies = dependencies
-    this.denials = new Denials(datapath, topology, flows)
+    this.denials = new Denials(datapath, topology, flows, dependencies.points)
     const invalidate = (tags: readonly Tag[]) => flows.invalidate(tags)
     this.tls = new Inspector({ datapath, topology, now: dependencies.now, invalidate })
     this.#executor = new Executor(datapath)
@@ -297,6 +297,7 @@ export class Delivery {
           this.#denyNonReply(current)
           return
         }
+        this.#dependencies.flows.resolvedUse?.notePacket(current.key)
         const isLong =
           sim.lengthMax !== 0 && lengthOf(current.packet, current.offload) > sim.lengthMax
         // The packet is normally sent before the flow is installed, to reduce latency. A handshake is the
@@ -387,15 +388,15 @@ export class Delivery {
 
   #installForwarding(current: PacketContext): void {
     const { sim } = this.#dependencies
-    if (sim.isObserved) this.#installDenying(current)
+    if (sim.isObserved) this.#installDenying(current, 'rule-observed')
     else if (current.installable && !sim.context.unkeyed)
       this.#install(current.key, flowActions(sim), undefined)
   }
 
   /** Records a denied packet and installs a flow that counts the following ones. */
-  #installDenying(current: PacketContext): void {
+  #installDenying(current: PacketContext, reason?: 'rule-observed'): void {
     const { sim, now } = this.#dependencies
-    const noted = current.generated ? undefined : this.denials.note(current.key, sim, now())
+    const noted = current.generated ? undefined : this.denials.note(current.key, sim, now(), reason)
     if (!current.installable || sim.context.unkeyed) return
     const actions = sim.outcome === 'drop' ? [] : flowActions(sim)
     const flow = this.#install(current.key, actions, noted?.endsMs)

@@ -8,6 +8,8 @@
 
 import createDebug from 'debug'
 import type { Datapath, InstalledFlow, Upcall } from '../datapath/datapath.ts'
+import { parseIp, parseIpv6 } from '../packet/address.ts'
+import { wordsOf6 } from '../packet/address6.ts'
 import { MalformedError } from '../packet/bytes.ts'
 import type { FlowKey } from '../packet/flow-key.ts'
 import type { ResolvedAddress } from '../simulator/compile/port-policy.ts'
@@ -20,6 +22,7 @@ import type { Change, ChangeBatch } from '../topology/store/store.ts'
 import { adoptFlows, inheritPublished } from './adoption.ts'
 import { Delivery } from './delivery.ts'
 import { FlowInstaller } from './flow/installer.ts'
+import { ResolvedUse } from './flow/resolved-use.ts'
 import { GratuitousArp } from './gratuitous-arp.ts'
 import { type HealthCheckDependencies, HealthChecks, type MemberHealth } from './health.ts'
 import { Learning } from './learning.ts'
@@ -27,6 +30,7 @@ import { LostUpcalls } from './lost-upcalls.ts'
 import { Meters } from './meters.ts'
 import type { Denial } from './observe/denials.ts'
 import { handleLastUpcalls } from './observe/last-upcalls.ts'
+import { Points } from './observe/points.ts'
 import {
   type RoundTrip,
   type RoundTripSettings,
@@ -104,6 +108,7 @@ export class Forwarder {
   #roundMs = 0
   readonly #flows: FlowInstaller
   readonly #vports: Vports
+  readonly #points: Points
   readonly #unknown: UnknownVports
   readonly #tunnels: Tunnels
   readonly #meters: Meters
@@ -137,6 +142,7 @@ export class Forwarder {
     topology.zones.tracksPorts = datapath.capabilities.track
     topology.zones.separatesOpening = datapath.kind === 'ovs'
     const flows = new FlowInstaller(datapath, now, flowLimit, timers?.flowIdle)
+    flows.resolvedUse = new ResolvedUse(datapath, topology, now)
     // OpenStack waits for a VM's port to be reported as active, even on a single host.
     const listeners = () =>
       topology.peers.tunnelPaths.size + topology.vteps.size + Number(topology.servesVms)
@@ -157,6 +163,8 @@ export class Forwarder {
     this.#flows = flows
     this.#onRepair = options.onRepair
     this.#vports = new Vports(datapath, topology, sharing, options.onRepair)
+    this.#points = new Points(datapath.sensor, topology)
+    this.#vports.onChange = (id) => this.#points.update(id)
     this.#unknown = new UnknownVports(datapath, flows.table)
     this.#tunnels = new Tunnels(datapath, topology, tunnels, options.onRepair)
     this.#meters = new Meters(datapath, topology)
@@ -180,15 +188,20 @@ export class Forwarder {
       flows,
       learning,
       states,
+      points: this.#points,
       blocks: this.#blocks,
       sim: this.#sim,
       now,
     })
     this.traffic = this.#createTraffic()
     this.tls = this.#delivery.tls
-    const { routers } = topology
-    this.#healthDependencies = {
-      routers,
+    this.#healthDependencies = this.#createHealthDependencies()
+  }
+
+  #createHealthDependencies(): HealthCheckDependencies {
+    const { topology } = this
+    return {
+      routers: topology.routers,
       isFirstHost: () => topology.isFirstHost,
       invalidate: (tags) => this.#flows.invalidate(tags),
       send: (port, frame) => this.#delivery.send(port, frame),
@@ -220,7 +233,7 @@ export class Forwarder {
       flows: this.#flows,
       sim: this.#sim,
       senders: this.#migration?.senders,
-      sentBy: (port) => this.traffic.sentBy(port),
+      now: this.#now,
       localPorts: () => this.#vports.status().map(({ port }) => port),
     })
   }
@@ -228,6 +241,7 @@ export class Forwarder {
   #createTraffic(): Traffic {
     return new Traffic({
       sensor: this.#datapath.sensor,
+      points: this.#points,
       denials: this.#delivery.denials,
       topology: this.topology,
       now: this.#now,
@@ -257,10 +271,11 @@ export class Forwarder {
     if (this.#isSettled) this.traffic.prepareChange(batch.changes)
     this.traffic.follow(batch.changes)
     const { tags, bindings, changes } = this.topology.apply(batch)
+    this.#points.follow(changes)
     this.independence.during(() => {
       this.#flows.invalidate(tags)
       this.#flows.invalidate(this.#vports.change(bindings))
-      this.#flows.invalidate(this.#tunnels.sync())
+      this.#flows.invalidate(this.#watchTunnels(this.#tunnels.sync()))
       this.#flows.invalidate(this.#meters.sync())
       if (changes.some(({ kind }) => placementKinds.has(kind))) this.#migration?.follow(changes)
       this.#states.apply(changes)
@@ -288,7 +303,8 @@ export class Forwarder {
       this.#meters.removeUnknown()
     }
     // Path MTUs must be known first, or flows with a length check would not be adopted.
-    this.#flows.invalidate(this.#tunnels.check())
+    this.#flows.invalidate(this.#watchTunnels(this.#tunnels.check()))
+    this.#points.removeUnknown()
     inheritPublished(this.topology, this.#sharing, this.#learning, this.#now())
     const { kept, removed } = this.#adopt(
       (flow) => !this.#unknown.has(flow),
@@ -304,6 +320,12 @@ export class Forwarder {
     if (this.#states.isExpecting) this.topology.state.keepClosed(this.#now())
     this.#follow(this.#blocks.tick(this.#now()))
     log('adopted %d flows, removed %d flows, %d ports unknown', kept, removed, unknownPorts.length)
+  }
+
+  /** Shows the sensor the tunnels after they were checked, and returns the tags of that check. */
+  #watchTunnels(tags: readonly Tag[]): readonly Tag[] {
+    this.#points.setTunnels(this.#tunnels.vports, tags.length > 0)
+    return tags
   }
 
   #adopt(isJudged: (flow: InstalledFlow) => boolean, recall = () => {}) {
@@ -345,7 +367,22 @@ export class Forwarder {
 
   /** Adds or removes addresses that containers have resolved, and removes the flows that contradict the result. */
   setResolved(addresses: readonly ResolvedAddress[], isMember: boolean): void {
+    if (this.#isSettled) this.traffic.prepareResolved(addresses)
     this.#follow(this.topology.portPolicies.setResolved(addresses, isMember))
+  }
+
+  /** Returns whether a container has sent a packet to one of its resolved addresses within some time. */
+  hasUsedResolved(id: string, address: string, withinMs: number): boolean {
+    const port = this.topology.ports.get(id)
+    const resolved = port?.kind === 'bridge' ? port.resolved : undefined
+    const address6 = parseIpv6(address)
+    const membership =
+      address6 === undefined
+        ? resolved?.find(parseIp(address) ?? 0)
+        : resolved?.find6(...wordsOf6(address6))
+    const { resolvedUse, table } = this.#flows
+    if (withinMs === 0 || membership === undefined || resolvedUse === undefined) return false
+    return resolvedUse.idleMs(membership, table.with(membership.tag)) < withinMs
   }
 
   /** Processes up to `budget` upcalls without blocking, and returns their number. */
@@ -400,7 +437,7 @@ export class Forwarder {
     this.handleNewLink()
     const regained = this.#unknown.release((vport) => this.topology.portOf(vport) !== undefined)
     if (regained.size > 0) this.#adopt(({ id }) => regained.has(id))
-    this.#follow(this.#tunnels.check())
+    this.#follow(this.#watchTunnels(this.#tunnels.check()))
     this.#follow(this.topology.findUnplugged(nowMs))
     this.#follow(this.#meters.sync())
     this.#follow(this.#learning.sweep(nowMs))
@@ -428,10 +465,7 @@ export class Forwarder {
 
   /** Returns the traffic that was denied since the last call. A denied reply is reported as its connection. */
   takeDenials(): readonly Denial[] {
-    const denials = this.#delivery.denials.take(this.#now())
-    const byName = this.tls.names.takeDenials()
-    if (denials.length === 0) return byName
-    return [...this.traffic.asRequests(denials), ...byName]
+    return this.#delivery.denials.take(this.#now())
   }
 
   /** Returns and clears the member health results that differ from the store. */
@@ -526,7 +560,7 @@ export class Forwarder {
       datapath: this.#datapath.kind,
       flows: this.#flows.table.size,
       preparedFlows: this.#flows.table.pinned,
-      isPreparing: this.independence.hasWork,
+      isPreparing: this.independence.isPreparing,
       flowLimit: this.#flows.limit,
       masks,
       mapBytes: this.#datapath.mapBytes?.(),

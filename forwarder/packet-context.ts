@@ -10,6 +10,7 @@ import type { Missing } from '../simulator/walk/outcome.ts'
 import type { Simulation } from '../simulator/walk/simulation.ts'
 import type { FlowInstaller } from './flow/installer.ts'
 import type { Learning } from './learning.ts'
+import type { Points } from './observe/points.ts'
 import { type ParkedPacket, limits as parkingLimits } from './parking.ts'
 import type { ResponderCounters } from './responder.ts'
 import type { NatBlocks } from './snat/blocks.ts'
@@ -84,6 +85,7 @@ export interface DeliveryDependencies {
   readonly datapath: Datapath
   readonly topology: VirtualTopology
   readonly flows: FlowInstaller
+  readonly points: Points
   readonly learning: Learning
   readonly sim: Simulation
   readonly states: StateSync

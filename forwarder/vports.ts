@@ -25,6 +25,8 @@ export interface PortStatus {
 
 /** The vports of this host's bindings. */
 export class Vports {
+  /** Receives the id of each port that has got or lost its vport. */
+  onChange: ((id: string) => void) | undefined
   readonly #datapath: Datapath
   readonly #topology: VirtualTopology
   readonly #sharing: Pick<Sharing, 'putActive'>
@@ -133,6 +135,7 @@ export class Vports {
     this.#pending.delete(id)
     tags.push(...this.#topology.setVport(id, plug.vport))
     this.#sharing.putActive(id, true)
+    this.onChange?.(id)
   }
 
   #unplug(id: string, plug: Plug, tags: Tag[]): void {
@@ -142,12 +145,14 @@ export class Vports {
     }
     tags.push(...this.#topology.setVport(id, 0))
     this.#sharing.putActive(id, false)
+    this.onChange?.(id)
     this.#datapath.removePort(plug.vport)
   }
 
   #lose(id: string, plug: Plug, tags: Tag[]): void {
     tags.push(...this.#topology.setVport(id, 0))
     this.#sharing.putActive(id, false)
+    this.onChange?.(id)
     plug.lost = plug.vport
     plug.vport = 0
     plug.problem = 'the interface was removed'

@@ -1,4 +1,4 @@
-/** The conversion of the forwarder's reports to lines with names and a verdict. */
+/** The conversion of connections to lines with names and a verdict. */
 
 import { isWorkerDown } from '../agent/worker/down.ts'
 import { denyingLists, withSecondList } from '../diagnostics/trace/both-lists.ts'
@@ -13,9 +13,8 @@ import {
   findReplyDenial,
   findRequestDenial,
 } from '../diagnostics/trace/verdict.ts'
-import type { Denial } from '../forwarder/observe/denials.ts'
+import type { ConnectionRoute } from '../forwarder/observe/report.ts'
 import type { RoundTrip } from '../forwarder/observe/round-trip.ts'
-import type { ConnectionRoute } from '../forwarder/observe/traffic.ts'
 import { protoIcmpv6, protoTcp } from '../packet/extract.ts'
 import { allowingEntries, entriesText, findUnopened, listNetworkOf } from '../policy/decision.ts'
 import type { RecentContainers } from '../policy/recent.ts'
@@ -25,6 +24,7 @@ import { addressesOfEndpoint } from '../topology/endpoint.ts'
 import type { Vip } from '../topology/model.ts'
 import { siblingsOf } from '../topology/referrers.ts'
 import type { Reader } from '../topology/store/store.ts'
+import type { Connection } from './connection.ts'
 import type { DeniedLookup } from './denied-lookups.ts'
 import type { FlowLine } from './history/history.ts'
 import type { PeerNames } from './peer-name.ts'
@@ -40,44 +40,55 @@ export interface Naming {
   readonly recent?: RecentContainers | undefined
 }
 
-/** Describes packets that this host's datapath has denied. */
-export async function describeDenial(
+/** The source port of a traced request. No list depends on it. */
+const tracedPort = 40_000
+
+/** Describes a connection by what this host's datapath has decided. */
+export async function describeVerdict(
   naming: Naming,
   dependencies: TraceDependencies,
-  denial: Denial,
+  connection: Connection,
 ): Promise<Description> {
-  const { reader, names, peers } = naming
-  const { src, dst, protocol, port, reason, by, isObserved, isReply, serverName } = denial
-  const from = { port: denial.from, address: src }
-  const to = { port: denial.to, address: dst }
+  const { reader, names, peers, recent } = naming
+  const { client, server, protocol, port, verdict, hello, dnsNames } = connection
+  const service = {
+    dst: server.address,
+    protocol: protocol === 0 ? '' : protocolName(protocol),
+    port,
+  }
+  const ends = {
+    from: peers.nameOf(client, server),
+    to: peers.nameOf(server, client),
+    src: client.address,
+    ...service,
+  }
+  if (connection.cause === undefined) return { ...ends, verdict: 'passed', cause: '' }
+  const { reason, by, isReply } = connection.cause
   const code = isReply === true ? 'reply-denied' : 'request-denied'
-  const service = { dst, protocol: protocol === 0 ? '' : protocolName(protocol), port }
-  const resolved = serverName ? { dnsNames: [serverName] } : dnsNamesOf(naming, denial.from, dst)
   const cause: DenyReason =
-    serverName === undefined || dst === ''
-      ? findDenyReason(reader, reason, by)
-      : { code: 'server-name', name: serverName }
+    reason === 'server-name' && server.address !== ''
+      ? { code: reason, name: hello?.name ?? '' }
+      : findDenyReason(reader, reason, by)
   const isEgress = isReply !== true && cause.code === 'policy' && cause.direction === 'egress'
-  const client = isEgress ? naming.recent?.endpoint(denial.from) : undefined
-  const expired = naming.recent?.expiredNames(denial.from, dst)
-  const unopened = client && findUnopened(reader, client, resolved.dnsNames ?? [], service, expired)
-  const details = { ...(unopened && { unopened }), ...(client && listNetworkOf(reader, client)) }
+  const endpoint = isEgress ? recent?.endpoint(client.port) : undefined
+  const expired = recent?.expiredNames(client.port, server.address)
+  const unopened = endpoint && findUnopened(reader, endpoint, dnsNames, service, expired)
+  const details = {
+    ...(unopened && { unopened }),
+    ...(endpoint && listNetworkOf(reader, endpoint)),
+  }
   const failure = { code, cause: { ...cause, ...details } } as const
   return {
-    from: peers.nameOf(from, to),
-    to: peers.nameOf(to, from),
-    src,
-    ...service,
-    verdict: isObserved ? 'observed' : 'refused',
-    ...causeOf(await withBothLists(dependencies, denial, failure), names),
-    ...resolved,
+    ...ends,
+    verdict: verdict === 'observed' ? 'observed' : 'refused',
+    ...causeOf(await withBothLists(dependencies, connection, failure), names),
   }
 }
 
 /** Adds the second list to a denial. The denial remains true without it, if the client or the worker has gone. */
 async function withBothLists(
   dependencies: TraceDependencies,
-  { from, src, dst, srcPort, port: dstPort, protocol: number }: Denial,
+  { client, server, port: dstPort, protocol: number }: Connection,
   failure: Extract<PathFailure, { cause: DenyReason }>,
 ): Promise<PathFailure> {
   const protocol = number === protoIcmpv6 ? 'icmp' : protocolName(number)
@@ -85,8 +96,8 @@ async function withBothLists(
   if (failure.code !== 'request-denied' || (protocol !== 'icmp' && dstPort === 0)) return failure
   const start = {
     kind: 'port',
-    port: from,
-    packet: { protocol, src, dst, srcPort, dstPort },
+    port: client.port,
+    packet: { protocol, src: client.address, dst: server.address, srcPort: tracedPort, dstPort },
   } as const
   try {
     return { ...failure, cause: await withSecondList(dependencies, start, failure.cause) }
@@ -118,21 +129,11 @@ export function describeLookup({ names, recent }: Naming, lookup: DeniedLookup):
   }
 }
 
-/** Returns the names that the container at a port has resolved to an address. */
-export function dnsNamesOf(
-  { recent }: Naming,
-  port: string,
-  dst: string,
-): Pick<FlowLine, 'dnsNames'> {
-  const dnsNames = [...(recent?.dnsNames(port, dst) ?? [])]
-  return dnsNames.length === 0 ? {} : { dnsNames }
-}
-
 /**
  * Describes a connection that this host's datapath has forwarded. The host or another host may still deny it.
  * `laterLegs` are the places at which the host returns its packets to the datapath.
  */
-export async function describeConnection(
+export async function describeRoute(
   naming: Naming,
   dependencies: TraceDependencies,
   route: ConnectionRoute,

@@ -5,10 +5,12 @@ import type { Scope } from '../runtime/scope.ts'
 import { egressPeersOf } from '../topology/policy/in-force.ts'
 import { LookupMonitor } from './monitor.ts'
 import { TrafficReader } from './reader.ts'
+import { TrafficStream } from './stream.ts'
 
 /** The started feature. */
 export interface TrafficFeature extends Feature {
   readonly deniedLookups: LookupMonitor
+  readonly stream: TrafficStream
   readonly traffic: TrafficReader
 }
 
@@ -23,5 +25,6 @@ export function startTraffic(
     return endpoint === undefined ? [] : egressPeersOf(store, endpoint)
   }
   const deniedLookups = new LookupMonitor(scope, lookups.queries, { searchOf, peersOf })
-  return { deniedLookups, traffic: new TrafficReader(forwarding) }
+  const stream = new TrafficStream(scope, forwarding.traffic, recent)
+  return { deniedLookups, stream, traffic: new TrafficReader(forwarding) }
 }

@@ -7,13 +7,7 @@ import { displayName } from '../text/names.ts'
 import { addressOf } from '../topology/cidr.ts'
 import type { Endpoint, Uplink, Vip } from '../topology/model.ts'
 import type { Reader } from '../topology/store/store.ts'
-
-/** One peer of a connection. Unknown fields are empty. */
-export interface FlowPeer {
-  /** The id of its port. */
-  readonly port: string
-  readonly address: string
-}
+import type { End } from './connection.ts'
 
 /** Isolated networks may use the same address. */
 const endpointsAt = indexed(({ address, address6 }: Endpoint) =>
@@ -31,7 +25,7 @@ export class PeerNames {
   }
 
   /** Returns a peer's name. If several endpoints have its address, the one closest to `other` is chosen. */
-  nameOf({ port, address }: FlowPeer, other: FlowPeer): string {
+  nameOf({ port, address }: End, other: End): string {
     const uplink = this.#reader.get('uplink', port)
     if (uplink !== undefined) return this.#isHost(uplink, address) ? 'host' : address || 'outside'
     // A short-lived container may have left the store, while its name is still known.
@@ -42,7 +36,7 @@ export class PeerNames {
   }
 
   /** Returns the VIP with an address on the router of the other peer. */
-  #vipFor(address: string, { port }: FlowPeer): Vip | undefined {
+  #vipFor(address: string, { port }: End): Vip | undefined {
     const reader = this.#reader
     const router = reader.get('network', reader.get('endpoint', port)?.network ?? '')?.router
     return vipsAt(reader.list('vip'), address).find(
@@ -66,7 +60,7 @@ export class PeerNames {
     return binding?.interface ?? displayName(port, this.#names)
   }
 
-  #find(address: string, { port, address: otherAddress }: FlowPeer): Endpoint | undefined {
+  #find(address: string, { port, address: otherAddress }: End): Endpoint | undefined {
     const endpoints = this.#reader.list('endpoint')
     const found = endpointsAt(endpoints, address)
     if (found.length < 2) return found[0]

@@ -1,17 +1,14 @@
 /** The reading of the connections that the forwarder has not reported by itself yet. */
 import type { WorkerSupervisor } from '../agent/worker/supervisor.ts'
-import { type Coverage, limits as trafficLimits } from '../forwarder/observe/traffic.ts'
-import { Emitter } from '../runtime/emitter.ts'
+import { limits as trafficLimits } from '../forwarder/observe/traffic.ts'
 
 /** The number of times that one query reads the datapath's backlog of new connections. */
 const readsMax = 128
 
-type Forwarding = Pick<WorkerSupervisor, 'call' | 'connections' | 'denials'>
+type Forwarding = Pick<WorkerSupervisor, 'call' | 'traffic'>
 
-/** Emits the traffic that it reads as the worker's own reports, so that all watchers receive them. */
+/** Has the worker send its reports, which precede the result of each call. */
 export class TrafficReader {
-  /** Emits after each read. */
-  readonly coverage = new Emitter<Coverage>()
   readonly #forwarding: Forwarding
   readonly #queues: (() => Promise<void>)[] = []
 
@@ -24,37 +21,32 @@ export class TrafficReader {
     this.#queues.push(settled)
   }
 
-  /** Reads the backlog. `hasMore` is set if it was too long. @throws ForwardingError */
-  async read() {
-    for (let reads = 1; ; reads++) {
-      const { state } = await this.#readOnce(undefined)
+  /** Reads the backlog, and returns whether that has ended. @throws ForwardingError */
+  async read(): Promise<boolean> {
+    for (let reads = 1; reads <= readsMax; reads++) {
+      const hasMore = await this.#forwarding.call('traffic', undefined)
       await Promise.all(this.#queues.map((settled) => settled()))
-      if (!state.hasMore || reads === readsMax) return state
+      if (!hasMore) return true
     }
+    return false
   }
 
   /** Reads the traffic of some ports, without waiting for the backlog of others. @throws ForwardingError */
   async readPorts(ports: readonly string[]): Promise<void> {
     const incomplete = new Set<string>()
-    let remaining = ports
-    for (let reads = 1; reads <= readsMax; reads++) {
-      const { state, losses } = await this.#readOnce(remaining)
-      for (const port of losses) incomplete.add(port)
-      // The backlog of a flooding port never ends, and its report already says that it is incomplete.
-      if (reads >= trafficLimits.finalSteps)
-        remaining = remaining.filter((port) => !incomplete.has(port))
-      if (!state.hasMore || remaining.length === 0) return
+    const stop = this.#forwarding.traffic.watch(({ losses }) => {
+      for (const { port } of losses) incomplete.add(port)
+    })
+    try {
+      let remaining = ports
+      for (let reads = 1; reads <= readsMax && remaining.length > 0; reads++) {
+        if (!(await this.#forwarding.call('traffic', remaining))) return
+        // The backlog of a flooding port never ends, and its report already says that it is incomplete.
+        if (reads >= trafficLimits.finalSteps)
+          remaining = remaining.filter((port) => !incomplete.has(port))
+      }
+    } finally {
+      stop()
     }
-  }
-
-  async #readOnce(ports: readonly string[] | undefined) {
-    const { connections, denials, coverage, ...state } = await this.#forwarding.call(
-      'traffic',
-      ports,
-    )
-    this.#forwarding.connections.emit(connections)
-    if (denials.length > 0) this.#forwarding.denials.emit(denials)
-    this.coverage.emit(coverage)
-    return { state, losses: coverage.losses }
   }
 }

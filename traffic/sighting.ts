@@ -3,20 +3,16 @@
  * ingress list sees it as it is received, after any NAT.
  */
 
-import type { Tuple } from '../forwarder/observe/one-way.ts'
-import type { ConnectionRoute } from '../forwarder/observe/traffic.ts'
-import type { SeenServerName } from '../forwarder/tls/seen-names.ts'
 import { protoIcmp, protoIcmpv6, protoSctp, protoTcp, protoUdp } from '../packet/extract.ts'
 import type { RecentContainers } from '../policy/recent.ts'
 import { indexed } from '../text/cache.ts'
 import { addressOf, hostCidr, isWithin, subnetOf } from '../topology/cidr.ts'
 import { addressesOfEndpoint } from '../topology/endpoint.ts'
 import type { Endpoint, Network } from '../topology/model.ts'
-import { dnsPort } from '../topology/policy/dns-proxy.ts'
 import type { Direction, PolicyEntry } from '../topology/policy/entry.ts'
-import { dnsProxyAddress, dnsProxyAddress6 } from '../topology/policy/list.ts'
 import { isPublic } from '../topology/policy/ranges.ts'
 import type { Reader } from '../topology/store/store.ts'
+import type { Connection, End, Gap } from './connection.ts'
 import { entriesOf } from './entries.ts'
 import { type NeighborDependencies, nameNeighbor } from './neighbor.ts'
 
@@ -39,7 +35,7 @@ export interface Sighting extends Omit<PolicyEntry, 'peer'> {
   readonly serverName?: string
   /** Set if the client has sent nothing, so that an entry with `/tls` would do as well. */
   readonly isSilent?: true
-  /** Set for the many public clients that the kernel has merged. It applies only to ingress, and replaces `address`. */
+  /** Set for the many public peers that the kernel has merged. It replaces `address`. */
   readonly isInternet?: true
 }
 
@@ -63,63 +59,66 @@ export function observedEndpoint(
   return endpoint?.host === hostId && endpoint.policy?.observes === true ? endpoint : undefined
 }
 
-/** Returns the sightings of a connection at its client and at its server. */
-export function sightingsOf(
-  dependencies: SightingDependencies,
-  { from, sent, trip, isInspected }: ConnectionRoute,
-): readonly Sighting[] {
-  const { recent } = dependencies
-  const { receiver = '', received } = trip
-  const client = observedEndpoint(dependencies, from)
-  const server = observedEndpoint(dependencies, receiver)
-  const isLookup =
-    sent.dstPort === dnsPort && [dnsProxyAddress, dnsProxyAddress6].includes(sent.dst)
-  const sightings: Sighting[] = []
-  const add = (
-    own: Endpoint,
-    direction: Direction,
-    packet: Tuple,
-    address: string,
-    hint: string,
-  ) => {
-    const protocol = entryProtocols.get(packet.protocol)
-    const hasPorts = protocol !== undefined && protocol !== 'icmp'
-    // The later fragments of a datagram have no port.
-    if (hasPorts && packet.dstPort === 0) return
-    const ports = hasPorts ? { first: packet.dstPort, last: packet.dstPort } : undefined
-    const other = findNeighbor(recent, own, address, hint)?.id
-    sightings.push({ endpoint: own.id, direction, protocol, ports, address, other })
+/** Returns a connection as the egress list of its client sees it, or the ingress list of its server. */
+export function sightingOf(
+  { recent }: SightingDependencies,
+  connection: Connection,
+  direction: Direction,
+): Sighting {
+  const { client, server, arrival, merged, hello } = connection
+  const isEgress = direction === 'egress'
+  const endpoint = (isEgress ? client : server).port
+  const peer: End = isEgress
+    ? server
+    : { port: client.port, address: arrival?.source ?? client.address }
+  const port = isEgress ? connection.port : (arrival?.port ?? connection.port)
+  const own = recent.endpoint(endpoint)
+  // The list of a server behind SNAT sees one address for all clients.
+  const isMerged =
+    merged?.side === (isEgress ? 'server' : 'client') && isPublic(hostCidr(peer.address))
+  return {
+    endpoint,
+    direction,
+    protocol: entryProtocols.get(connection.protocol),
+    ports: port === 0 ? undefined : { first: port, last: port },
+    address: peer.address,
+    other: own && findNeighbor(recent, own, peer.address, peer.port)?.id,
+    ...(isMerged && { isInternet: true }),
+    ...(isEgress && hello?.name && { serverName: hello.name }),
+    ...(isEgress && hello?.isSilent && { isSilent: true }),
   }
-  // The client's sighting of an inspected connection follows with its server name.
-  if (client !== undefined && !isLookup && !isInspected)
-    add(client, 'egress', sent, sent.dst, receiver)
-  if (server === undefined || received === undefined) return sightings
-  // A load balancer evaluates the list before it hides a client on the server's own network.
-  const isHairpin =
-    trip.there.typedSteps.some(
-      ({ code }) => code === 'balance-new' || code === 'balance-existing',
-    ) && networkOf(recent, from)?.bridge === networkOf(recent, receiver)?.bridge
-  add(server, 'ingress', received, isHairpin ? sent.src : received.src, from)
-  return sightings
 }
 
-/** Returns the client's sighting of connections whose first bytes the agent has read. */
-export function sightingOfName(
+/** Returns the sightings of a forwarded connection at those of its ends that are observed. */
+export function sightingsOf(
   dependencies: SightingDependencies,
-  { from, dst: address, port, name, isSilent }: SeenServerName,
-): Sighting | undefined {
-  const client = observedEndpoint(dependencies, from)
-  if (client === undefined) return undefined
-  return {
-    endpoint: from,
-    direction: 'egress',
-    protocol: 'tcp',
-    ports: { first: port, last: port },
-    address,
-    other: findNeighbor(dependencies.recent, client, address, '')?.id,
-    ...(name !== '' && { serverName: name }),
-    ...(isSilent && { isSilent }),
-  }
+  connection: Connection,
+): readonly Sighting[] {
+  const { client, server, path, hello, verdict, arrival } = connection
+  if (path === undefined && (hello === undefined || verdict === 'denied')) return []
+  const isObserved = ({ port }: End) => observedEndpoint(dependencies, port) !== undefined
+  const sightings = [
+    ...(isObserved(client) ? [sightingOf(dependencies, connection, 'egress')] : []),
+    ...(arrival && isObserved(server) ? [sightingOf(dependencies, connection, 'ingress')] : []),
+  ]
+  // A packet to port 0 must not become an entry for all ports.
+  return sightings.filter(
+    ({ protocol = 'icmp', ports }) => protocol === 'icmp' || ports !== undefined,
+  )
+}
+
+/** Returns whether a gap may hide connections of an endpoint. Those of a client also belong to its servers. */
+export function isHiddenBy(
+  { recent }: SightingDependencies,
+  { port, of }: Gap,
+  endpoint: string,
+): boolean {
+  const lost = networkOf(recent, port)
+  if (lost === undefined || port === endpoint) return true
+  const { bridge, router } = networkOf(recent, endpoint) ?? {}
+  return (
+    of === 'sent' && (lost.bridge === bridge || (router !== undefined && lost.router === router))
+  )
 }
 
 function networkOf(recent: RecentContainers, endpoint: string): Network | undefined {
@@ -127,12 +126,7 @@ function networkOf(recent: RecentContainers, endpoint: string): Network | undefi
 }
 
 /** Finds the endpoint with an address on the bridge or router of `own`. `hint` is the port that the packet passed. */
-export function findNeighbor(
-  recent: RecentContainers,
-  own: Endpoint,
-  address: string,
-  hint: string,
-) {
+function findNeighbor(recent: RecentContainers, own: Endpoint, address: string, hint: string) {
   const { bridge, router } = recent.network(own.network) ?? {}
   const fits = (one: Endpoint | undefined) => {
     const network = one && addressesOfEndpoint(one).includes(address) && recent.network(one.network)
@@ -152,8 +146,7 @@ export function entriesFor(
 ): readonly PolicyEntry[] {
   const { recent, hostAddresses } = dependencies
   const { endpoint, direction, address } = sighting
-  if (sighting.isInternet && direction === 'ingress')
-    return entriesOf({ ...sighting, keyword: 'internet' })
+  if (sighting.isInternet) return entriesOf({ ...sighting, keyword: 'internet' })
   const network = networkOf(recent, endpoint)
   const neighbor = network && nameNeighbor(dependencies, network, sighting)
   const gateways = subnetsOf(network).flatMap(({ gateway }) => gateway ?? [])

@@ -7,10 +7,8 @@ import type { EventEmitter } from 'node:events'
 import { closeSync, writeSync } from 'node:fs'
 import { Worker } from 'node:worker_threads'
 import createDebug from 'debug'
-import type { Denial } from '../../forwarder/observe/denials.ts'
-import type { Connection } from '../../forwarder/observe/traffic.ts'
+import type { TrafficReport } from '../../forwarder/observe/report.ts'
 import type { ForwarderStatus } from '../../forwarder/status.ts'
-import type { SeenServerName } from '../../forwarder/tls/seen-names.ts'
 import { Emitter } from '../../runtime/emitter.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import { Progress } from '../../runtime/progress.ts'
@@ -107,9 +105,7 @@ export interface ForwardingStatus {
 /** Owns the worker thread. */
 export class WorkerSupervisor {
   /** The worker's reports. `timings` has the sampled durations of upcall rounds in seconds. */
-  readonly denials = new Emitter<readonly Denial[]>()
-  readonly connections = new Emitter<readonly Connection[]>()
-  readonly serverNames = new Emitter<readonly SeenServerName[]>()
+  readonly traffic = new Emitter<TrafficReport>()
   readonly timings = new Emitter<readonly number[]>()
   readonly #scope: Scope
   readonly #dependencies: SupervisorDependencies
@@ -358,14 +354,8 @@ export class WorkerSupervisor {
       case 'learned':
         this.#writer.add(message.updates)
         return
-      case 'connections':
-        this.connections.emit(message.connections)
-        return
-      case 'serverNames':
-        this.serverNames.emit(message.names)
-        return
-      case 'refusals':
-        this.denials.emit(message.refusals)
+      case 'traffic':
+        this.traffic.emit(message.report)
         return
       case 'timed':
         this.timings.emit(message.seconds)

@@ -18,13 +18,11 @@ import { routeProtocol } from '../../datapath/linux/rtnetlink.ts'
 import { SystemCallError } from '../../datapath/linux/syscall.ts'
 import { Forwarder, type TraceRequestStatus } from '../../forwarder/forwarder.ts'
 import type { MemberHealth } from '../../forwarder/health.ts'
-import type { Denial } from '../../forwarder/observe/denials.ts'
+import type { TrafficReport } from '../../forwarder/observe/report.ts'
 import type { RoundTripSettings } from '../../forwarder/observe/round-trip.ts'
 import { TraceError } from '../../forwarder/observe/trace.ts'
-import type { Connection } from '../../forwarder/observe/traffic.ts'
 import type { SharedUpdate } from '../../forwarder/sharing.ts'
 import type { ForwarderStatus } from '../../forwarder/status.ts'
-import type { SeenServerName } from '../../forwarder/tls/seen-names.ts'
 import type { TunnelDevices } from '../../forwarder/tunnels.ts'
 import { TextError } from '../../packet/text-value.ts'
 import { collectGarbage } from '../../runtime/garbage.ts'
@@ -37,8 +35,9 @@ import { connectedAddresses } from './conntrack.ts'
 import { DpctlError, runDpctl } from './dpctl.ts'
 import { Inbox } from './inbox.ts'
 import { type DatapathSettings, type OpenedDatapath, openDatapath } from './open-datapath.ts'
-import { membersOf, type Releasable, recentDestinations } from './resolved.ts'
+import { membersOf, type Releasable } from './resolved.ts'
 import { readStateFile, StateFile } from './state-file.ts'
+import { TrafficReports, wallTimeOf } from './traffic-reports.ts'
 import { tunnelDevices } from './tunnel.ts'
 import { UpcallTimer } from './upcall-timer.ts'
 import { VerifiedFile, verifiedFileOf } from './verified-file.ts'
@@ -102,9 +101,7 @@ export type WorkerMessage =
   | { readonly kind: 'applied' }
   | { readonly kind: 'health'; readonly value: MemberHealth }
   | { readonly kind: 'learned'; readonly updates: readonly SharedUpdate[] }
-  | { readonly kind: 'refusals'; readonly refusals: readonly Denial[] }
-  | { readonly kind: 'connections'; readonly connections: readonly Connection[] }
-  | { readonly kind: 'serverNames'; readonly names: readonly SeenServerName[] }
+  | { readonly kind: 'traffic'; readonly report: TrafficReport }
   | { readonly kind: 'timed'; readonly seconds: readonly number[] }
   | { readonly kind: 'result'; readonly id: number; readonly value: unknown }
   /** `isInvalid` is set if the arguments of the call are at fault. */
@@ -124,7 +121,12 @@ interface Files {
   readonly verified: VerifiedFile
 }
 
-function createMethods(forwarder: Forwarder, datapath: Datapath, files: Files) {
+function createMethods(
+  forwarder: Forwarder,
+  datapath: Datapath,
+  files: Files,
+  reports: TrafficReports,
+) {
   return {
     dependence: (port: string) => forwarder.independence.dependenceOf(port),
     status(): ForwarderStatus {
@@ -134,19 +136,7 @@ function createMethods(forwarder: Forwarder, datapath: Datapath, files: Files) {
       if (reason === undefined) return status
       return { ...status, problems: [...status.problems, { code: 'flow-state-unsaved', reason }] }
     },
-    /** Reads the sensor now, or the sensor and the denials of `ports`. Call it again while `hasMore` is set. */
-    traffic(ports?: readonly string[]) {
-      const { traffic } = forwarder
-      const hasMore = ports === undefined ? traffic.step(true) : traffic.catchUpWith(new Set(ports))
-      return {
-        denials: forwarder.takeDenials().map(atWallTime),
-        connections: traffic.take(true).map(atWallTime),
-        coverage: traffic.takeCoverage(),
-        hasMore,
-        isIncomplete: traffic.isIncomplete,
-        completeMs: traffic.completeMs,
-      }
-    },
+    traffic: (ports?: readonly string[]) => reports.read(ports),
     openResolved: (addresses: readonly ResolvedAddress[]) => forwarder.setResolved(addresses, true),
     closeResolved: (addresses: readonly ResolvedAddress[]) =>
       forwarder.setResolved(addresses, false),
@@ -154,10 +144,10 @@ function createMethods(forwarder: Forwarder, datapath: Datapath, files: Files) {
     releaseResolved(addresses: readonly Releasable[], idleMs: number): readonly boolean[] {
       const ports = new Set(addresses.map(({ port }) => port))
       const peers = connectedAddresses(datapath, forwarder.topology, ports)
-      const used = recentDestinations(datapath, forwarder.topology, ports, idleMs)
       const isIdle = addresses.map(
         ({ port, address }) =>
-          peers.get(port)?.has(address) !== true && !used.has(`${port} ${address}`),
+          peers.get(port)?.has(address) !== true &&
+          !forwarder.hasUsedResolved(port, address, idleMs),
       )
       forwarder.setResolved(addresses.filter((_, at) => isIdle[at]).flatMap(membersOf), false)
       return isIdle
@@ -217,6 +207,7 @@ function work(
   datapath: OpenedDatapath['datapath'],
   why: string,
 ): void {
+  const epoch = randomBytes(4).readUInt32LE()
   const forwarder = new Forwarder({
     datapath,
     host: settings.hostId,
@@ -226,7 +217,7 @@ function work(
     tunnels: settings.tunnels,
     timers: settings.timers,
     onRepair: (what) => send({ kind: 'repair', what }),
-    epoch: randomBytes(4).readUInt32LE(),
+    epoch,
   })
   const send = (message: WorkerMessage) => port.postMessage(message)
   const { kind, wakeFd, features } = datapath
@@ -235,7 +226,8 @@ function work(
   const file = new StateFile(settings.stateFile, forwarder, settings.timers.stateFile)
   const timer = new UpcallTimer((seconds) => send({ kind: 'timed', seconds }))
   const verified = new VerifiedFile(verifiedFileOf(settings.stateFile), forwarder.tls.tables)
-  const methods = createMethods(forwarder, datapath, { state: file, verified })
+  const reports = startReports(forwarder, { epoch, hasSensor: datapath.sensor !== undefined }, send)
+  const methods = createMethods(forwarder, datapath, { state: file, verified }, reports)
   const round = () => forwarder.round(limits.upcallsPerRound)
   const inbox = new Inbox<WorkerRequest>(
     () => receiveMessageOnPort(port)?.message,
@@ -266,7 +258,8 @@ function work(
       file.tick(nowMs)
       timer.tick(nowMs)
     }
-    sendReports(forwarder, send)
+    sendUpdates(forwarder, send)
+    reports.flush()
     if (inbox.isBehind) continue
     const isPreparing = hasTopology && forwarder.prepare()
     // A short round means that the queue is empty.
@@ -277,7 +270,7 @@ function work(
 
 /** Traffic whose flows are missing now would be dropped until the next agent runs. */
 function finishPreparation(forwarder: Forwarder, endMs: number): void {
-  forwarder.independence.check()
+  forwarder.independence.hurry()
   while (forwarder.prepare())
     if (performance.now() > endMs) {
       writeSync(
@@ -288,36 +281,23 @@ function finishPreparation(forwarder: Forwarder, endMs: number): void {
     }
 }
 
-function sendReports(forwarder: Forwarder, send: (message: WorkerMessage) => void): void {
+function sendUpdates(forwarder: Forwarder, send: (message: WorkerMessage) => void): void {
   for (const value of forwarder.takeHealth()) send({ kind: 'health', value })
   const updates = forwarder.takeSharedUpdates()
   if (updates.length > 0) send({ kind: 'learned', updates })
-  const refusals = forwarder.takeDenials().map(atWallTime)
-  // A denial may belong to the later leg of a connection, so the connections are sent first.
-  const connections = forwarder.traffic.take(refusals.length > 0).map(atWallTime)
-  if (connections.length > 0) send({ kind: 'connections', connections })
-  if (refusals.length > 0) send({ kind: 'refusals', refusals })
-  sendServerNames(forwarder, send, false)
 }
 
-function sendServerNames(
+function startReports(
   forwarder: Forwarder,
+  origin: Pick<TrafficReport, 'hasSensor' | 'epoch'>,
   send: (message: WorkerMessage) => void,
-  isDue: boolean,
-): void {
-  if (isDue) forwarder.tls.tables.tick(true)
-  const names = forwarder.tls.names.take(isDue)
-  if (names.length > 0) send({ kind: 'serverNames', names: names.map(atWallTime) })
-}
-
-/** Converts the timestamps from the monotonic clock to Unix time. */
-function atWallTime<T extends Denial | Connection | SeenServerName>(report: T): T {
-  return { ...report, firstMs: wallTimeOf(report.firstMs), lastMs: wallTimeOf(report.lastMs) }
-}
-
-/** `performance.timeOrigin` would be wrong after the system clock has been set. */
-function wallTimeOf(monotonicMs: number): number {
-  return Date.now() - (performance.now() - monotonicMs)
+): TrafficReports {
+  const reports = new TrafficReports(forwarder, origin, (report) =>
+    send({ kind: 'traffic', report }),
+  )
+  // The first report shows the main thread that another worker is running.
+  reports.flush(true)
+  return reports
 }
 
 function waitFor(forwarder: Forwarder, file: StateFile): number {
@@ -359,7 +339,6 @@ function handleRequest(
       return
     case 'call': {
       const { id, method, args } = request
-      if (method === 'traffic') sendServerNames(forwarder, send, true)
       try {
         send({ kind: 'result', id, value: Reflect.apply(methods[method], undefined, args) })
       } catch (error) {

@@ -2,6 +2,7 @@
 
 import { setTimeout as sleep } from 'node:timers/promises'
 import { decisionText, destinationText } from '../../api/inspect-text.ts'
+import type { FlowGap } from '../../api/inspect-view.ts'
 import { escapeControls } from '../../text/escape.ts'
 import { parseSince } from '../../text/since.ts'
 import { table } from '../../text/table.ts'
@@ -17,6 +18,7 @@ export interface FlowsResponse {
   readonly flows: readonly FlowLine[]
   /** True if allowed connections may be missing. */
   readonly isCut: boolean
+  readonly gaps?: readonly FlowGap[]
   readonly notes?: readonly string[]
 }
 
@@ -24,8 +26,21 @@ const followMs = 1_000
 /** The number of counters that `--follow` remembers for connections that are not listed at the moment. */
 const seenMax = 20_000
 
-const incompleteNote =
-  'Some allowed connections are missing: they were too many, or the kernel cannot run eBPF programs.'
+const gapTexts: Readonly<Record<string, string>> = {
+  overload: 'they had too many different addresses and ports',
+  'no-sensor': 'the kernel cannot run eBPF programs',
+  'agent-failed': 'the agent failed to handle them; see its log',
+}
+
+function gapText({ code, container }: FlowGap): string {
+  const owner = container === undefined ? '' : ` of ${escapeControls(container)}`
+  return `Some allowed connections${owner} are missing: ${gapTexts[code] ?? code}.`
+}
+
+/** Adds the number of merged peers to the name of a side, if it has no address. */
+function withPeers(name: string, address: string, { peers }: FlowLine): string {
+  return peers === undefined || address !== '' ? name : `${name} (~${Number(peers.toPrecision(2))})`
+}
 
 /** The filter options of the command. */
 export interface FlowFilterOptions {
@@ -80,7 +95,7 @@ export async function readFlows(client: Client, path: string): Promise<FlowsResp
  * newest line is the last, so that it stays in view.
  */
 export function formatFlows(
-  { flows, isCut }: FlowsResponse,
+  { flows, isCut, gaps = isCut ? [{ code: 'overload' }] : [] }: FlowsResponse,
   isFiltered: boolean,
   width?: number,
 ): string {
@@ -94,7 +109,7 @@ export function formatFlows(
             ['UTC', 'FROM', 'TO', 'PORT', 'VERDICT'],
             flows.toReversed().map((one) => briefCellsOf(one, width)),
           )
-  return [...lines, ...(isCut ? [incompleteNote] : [])].join('\n')
+  return [...lines, ...new Set(gaps.map(gapText))].join('\n')
 }
 
 /**
@@ -138,14 +153,16 @@ export async function followFlows(
 }
 
 function cellsOf(flow: FlowLine): readonly string[] {
-  const { last, from, src, protocol, port, packets } = flow
+  const { last, from, src, dst, protocol, port, packets } = flow
   return [
     last.slice(0, 10) === new Date().toISOString().slice(0, 10)
       ? last.slice(11, 19)
       : last.slice(0, 16).replace('T', ' '),
-    from,
-    destinationText(flow),
-    port === 0 ? protocol || '-' : `${protocol} ${port}${src.includes(':') ? ' (IPv6)' : ''}`,
+    withPeers(from, src, flow),
+    withPeers(destinationText(flow), dst, flow),
+    port === 0
+      ? protocol || '-'
+      : `${protocol} ${port}${(src || dst).includes(':') ? ' (IPv6)' : ''}`,
     String(packets),
     decisionText(flow),
   ]
@@ -158,7 +175,7 @@ function briefCellsOf(flow: FlowLine, width: number): readonly string[] {
   return [
     time.length > 8 ? time.slice(5) : time,
     abbreviate(from, most),
-    abbreviate(flow.dnsNames?.[0] ?? flow.to, most + 4),
+    abbreviate(flow.dnsNames?.[0] ?? withPeers(flow.to, flow.dst, flow), most + 4),
     port.replace(' (IPv6)', ' v6'),
     decisionText({ verdict: flow.verdict, cause: flow.cause }),
   ]

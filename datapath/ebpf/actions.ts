@@ -195,7 +195,9 @@ function emitNext(a: Assembler): void {
  *   outputs:   for each interface: clone_redirect(interface)
  */
 function emitOutputs(a: Assembler): void {
-  a.label('last').load(u32, r1, action, slotPayload).mov(r2, 0).helper(helper.redirect).exit()
+  a.label('last').load(u32, r1, action, slotPayload)
+  a.store(u32, skb, context.output, r1)
+  a.mov(r2, 0).helper(helper.redirect).exit()
 
   // After redirect_peer the kernel does not check the destination address. It keeps the packet type from the
   // ingress port or, since Linux 6.13, assumes that the packet is for the peer.
@@ -209,7 +211,9 @@ function emitOutputs(a: Assembler): void {
   a.mov(r1, skb).mov(r2, packetHost).helper(helper.changeType).when(r0, 'ne', 0, 'last')
   // A veth pair would clear the mark, which has a meaning only in the namespace that has set it.
   a.mov(r2, 0).store(u32, skb, context.mark, r2)
-  a.load(u32, r1, action, slotPayload).helper(helper.redirectPeer).exit()
+  a.load(u32, r1, action, slotPayload)
+  a.store(u32, skb, context.output, r1)
+  a.helper(helper.redirectPeer).exit()
 
   // A failed copy must not prevent the remaining copies.
   a.label('outputs')
@@ -219,6 +223,8 @@ function emitOutputs(a: Assembler): void {
     a.mov(r1, skb)
       .load(u32, r2, action, slotPayload + 4 * index)
       .mov(r3, 0)
+    const field = context.copies[index]
+    if (field !== undefined) a.store(u32, skb, field, r2)
     a.helper(helper.cloneRedirect).when(r0, 'eq', 0, sent)
     count(a, table.failures)
     a.label(sent)

@@ -132,6 +132,7 @@ export class Assembler {
   readonly #relocations: Relocation[] = []
   readonly #functions: ProgramFunction[] = [{ name: 'main', at: 0, isGlobal: false }]
   #labelCount = 0
+  #hasLocalLabels = false
 
   /** Returns a label name that is unique in the program. */
   unique(stem: string): string {
@@ -145,6 +146,13 @@ export class Assembler {
     if (this.#labels.has(name)) throw new AssemblerError(`label ${name} is defined twice`)
     this.#labels.set(name, this.#instructions.length)
     return this
+  }
+
+  /** Makes all labels of `emit` local to the current function, so that a program can have an emitter twice. */
+  withLocalLabels(emit: () => void): void {
+    this.#hasLocalLabels = true
+    emit()
+    this.#hasLocalLabels = false
   }
 
   /** Starts a function and defines its name as a label. */
@@ -267,7 +275,8 @@ export class Assembler {
   }
 
   #fullName(label: string): string {
-    return label.startsWith('.') ? `${this.#functions.at(-1)?.name}${label}` : label
+    const isLocal = this.#hasLocalLabels || label.startsWith('.')
+    return isLocal ? `${this.#functions.at(-1)?.name}${label}` : label
   }
 
   #arithmetic(op: number, dst: Register, operand: Operand): this {

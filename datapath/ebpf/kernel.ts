@@ -18,6 +18,10 @@ export const context = {
   vlanProto: 28,
   ifindex: 40,
   tcIndex: 44,
+  /** The scratch words `cb`: the sensor's result, and the interfaces of the last output and of the copies before it. */
+  undelivered: 48,
+  output: 52,
+  copies: [56, 60, 64],
   data: 76,
   dataEnd: 80,
   /** The payload size of each segment of a GSO packet, or 0 for other packets. */

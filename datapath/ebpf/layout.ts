@@ -351,6 +351,8 @@ export type MapName =
   | 'provisional'
   | 'datagrams'
   | 'zones'
+  | 'points'
+  | 'blank'
   | 'seen'
   | 'changed'
   | 'cpus'

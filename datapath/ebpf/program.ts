@@ -25,6 +25,7 @@ import { entry, executeMark, table } from './layout.ts'
 import { callLocate } from './locate.ts'
 import { emitLookup } from './lookup/program.ts'
 import { emitMergeRecircState, recircStateMin } from './recirculate.ts'
+import { emitDelivery, emitNoOutputs } from './sensor/delivery.ts'
 import { callSensor, emitSensor } from './sensor/program.ts'
 import { emitTunnelKey } from './tunnel-key.ts'
 
@@ -41,13 +42,14 @@ export interface ProgramSettings {
  * Returns the program for the ingress hook of a vport.
  *
  *   main:  r0 = 0
- *          for each pass: r0 = pass(skb, r0); return r0 unless it is a recirculation state
- *          drop
+ *          for each pass: r0 = pass(skb, r0); stop unless it is a recirculation state
+ *          show the delivered packet to the sensor; return r0, or drop after too many passes
  *   pass:  parse the key; on the first pass, call the sensor; look up the flow; update its statistics; run its actions
  */
 export function portProgram({ isTunnel, hasTypes, extensions }: ProgramSettings): Program {
   const a = new Assembler(extensions)
-  a.mov(skb, r1).mov(r0, 0)
+  a.mov(skb, r1)
+  emitNoOutputs(a)
   // Without BTF the verifier checks each call separately, and a second one would come close to its limit.
   // A loop around the only call would keep it from pruning the search of lookup/program.ts.
   for (let pass = 0; pass < (hasTypes ? passesMax : 1); pass++) {
@@ -55,7 +57,8 @@ export function portProgram({ isTunnel, hasTypes, extensions }: ProgramSettings)
     a.when(r0, 'lt', recircStateMin, 'done')
   }
   count(a, table.failures)
-  a.mov(r0, shot).label('done').exit()
+  a.mov(r0, shot).label('done')
+  emitDelivery(a, { hasSighting: true, hasTypes })
 
   a.begin('pass', 'global').mov(skb, r1).store(u32, fp, stack.recircState, r2)
   emitExtract(a)
@@ -77,10 +80,17 @@ export function portProgram({ isTunnel, hasTypes, extensions }: ProgramSettings)
  * Returns the program for the egress hook of the interface that `execute` sends through.
  *
  *   if (skb.mark != executeMark) drop
- *   skb.mark = 0; locate(); run the actions in entries[0]
+ *   skb.mark = 0; locate(); run the actions in entries[0]; show the delivered packet to the sensor
  */
 export function executeProgram(withFloods: boolean): Program {
   const a = new Assembler()
+  a.mov(skb, r1)
+  emitNoOutputs(a)
+  a.mov(r2, 0)
+  a.call('pass')
+  emitDelivery(a, { hasSighting: false, hasTypes: withFloods })
+
+  a.begin('pass', 'global')
   a.mov(skb, r1).load(u32, r1, skb, context.mark)
   // Ignore anything else that the kernel sends on this interface.
   a.when(r1, 'ne', executeMark, 'drop')

@@ -1,5 +1,5 @@
 /**
- * The sensor for Open vSwitch: an eBPF program in a tc filter on each vport. A filter on the datapath's own
+ * The sensor for Open vSwitch: eBPF programs in two tc filters on each vport. A filter on the datapath's own
  * interface keeps the maps for the next agent.
  */
 import { DatapathError } from '../datapath.ts'
@@ -11,9 +11,11 @@ import { sensorProgram } from '../ebpf/sensor/program.ts'
 import type { SensorMaps } from '../ebpf/sensor/reader.ts'
 import type { NetlinkSocket } from '../linux/netlink.ts'
 import { close, interfaceIndex } from '../linux/syscall.ts'
-import { findFilter, removeFilter } from '../linux/tc.ts'
+import { type Direction, findFilter, removeFilter } from '../linux/tc.ts'
 
 const filterName = 'midonet_sensor'
+/** The requests that leave through a vport must be noted before their replies are judged. */
+const directions: readonly Direction[] = ['egress', 'ingress']
 
 /** A loaded sensor. */
 export interface SensorFilter {
@@ -28,10 +30,10 @@ export function openSensorFilter(links: NetlinkSocket, name: string): SensorFilt
   const own = interfaceIndex(name)
   const before = describeProgram(findFilter(links, own, 'ingress')?.programId ?? 0)?.mapIds ?? []
   const opened: BpfMap[] = before.flatMap((id) => openMap(id, Object.values(sensorShapes)) ?? [])
-  let fd: number | undefined
+  const programs = new Map<Direction, number>()
   const release = () => {
     for (const map of opened) map.close()
-    if (fd !== undefined) close(fd)
+    for (const fd of programs.values()) close(fd)
   }
   const mapOf = (mapName: keyof SensorMaps): BpfMap => {
     const found = opened.find(({ shape }) => shape.name === mapName)
@@ -42,11 +44,19 @@ export function openSensorFilter(links: NetlinkSocket, name: string): SensorFilt
   }
   try {
     raiseMemoryLimit()
-    const maps = { seen: mapOf('seen'), changed: mapOf('changed') }
-    const program = loadProgram(filterName, { ...sensorProgram(), functions: [] }, maps)
-    fd = program
-    attachFilter(links, own, 'ingress', filterName, program)
-    return { maps, attach: (index) => tryAttach(links, index, program), close: release }
+    const maps = {
+      points: mapOf('points'),
+      seen: mapOf('seen'),
+      changed: mapOf('changed'),
+      blank: mapOf('blank'),
+    }
+    for (const direction of directions) {
+      const program = sensorProgram(direction === 'ingress' ? 'ingress' : 'delivery')
+      const fd = loadProgram(filterName, { ...program, functions: [] }, maps)
+      programs.set(direction, fd)
+      if (direction === 'ingress') attachFilter(links, own, direction, filterName, fd)
+    }
+    return { maps, attach: (index) => tryAttach(links, index, programs), close: release }
   } catch (error) {
     release()
     if (!(error instanceof DatapathError)) throw error
@@ -57,13 +67,18 @@ export function openSensorFilter(links: NetlinkSocket, name: string): SensorFilt
 
 /** Detaches the sensor from an interface, if it has one. */
 export function detachSensor(links: NetlinkSocket, index: number): void {
-  if (findFilter(links, index, 'ingress')?.name === filterName)
-    removeFilter(links, index, 'ingress')
+  for (const direction of directions)
+    if (findFilter(links, index, direction)?.name === filterName)
+      removeFilter(links, index, direction)
 }
 
-function tryAttach(links: NetlinkSocket, index: number, program: number): void {
+function tryAttach(
+  links: NetlinkSocket,
+  index: number,
+  programs: ReadonlyMap<Direction, number>,
+): void {
   try {
-    attachFilter(links, index, 'ingress', filterName, program)
+    for (const [direction, fd] of programs) attachFilter(links, index, direction, filterName, fd)
   } catch (error) {
     if (!(error instanceof DatapathError)) throw error
     // The interface of a short-lived container may have gone already.

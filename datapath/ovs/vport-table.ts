@@ -45,7 +45,11 @@ export class VportTable {
     disableIpv6(name)
     this.#filter = openSensorFilter(this.#links, name)
     this.sensor =
-      this.#filter && new SensorReader(this.#filter.maps, (index) => this.#numbers.get(index) ?? 0)
+      this.#filter &&
+      new SensorReader(this.#filter.maps, {
+        vportOf: (index) => this.#numbers.get(index) ?? 0,
+        indexOf: (vport) => this.#ports.get(vport)?.ifindex ?? 0,
+      })
     // Recirculated packets that the agent has generated have vport 0.
     module.directVport(0, this.#ownId)
     for (const { number, type, name: interfaceName, ifindex } of module.vports()) {

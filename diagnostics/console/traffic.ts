@@ -3,6 +3,7 @@ import type { Flow, RecentConnections } from '../../api/inspect-view.ts'
 import { hostNamer } from '../../topology/host-name.ts'
 import type { ConnectionSummary, HostReport } from '../../topology/schema/report.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import { isMerged } from '../../traffic/history/merged.ts'
 import { combineFlows, publishedVips } from '../inspect/connections.ts'
 import { type ClusterInventory, ownerFinder } from '../inspect/inventory.ts'
 
@@ -31,9 +32,9 @@ export function trafficOf(
 }
 
 /** Returns whether a preview checks a flow. */
-export function isPreviewed({ src, protocol, last }: Flow): boolean {
+export function isPreviewed({ src, dst, protocol, last }: Flow): boolean {
   const isRecent = Date.now() - Date.parse(last) < previewedMs
-  return isRecent && src !== '' && (protocol === 'tcp' || protocol === 'udp')
+  return isRecent && src !== '' && dst !== '' && (protocol === 'tcp' || protocol === 'udp')
 }
 
 /** Drops the fields of a flow that a preview does not read. */
@@ -69,6 +70,7 @@ export function previewedConnections(
   )
   return {
     talks: [...new Map(all.map((one) => [Object.values(one).join(), one])).values()],
-    isPartial: hasSecondLeg || hasDnsEntry || incompleteHosts.length > 0,
+    isPartial:
+      hasSecondLeg || hasDnsEntry || connections.some(isMerged) || incompleteHosts.length > 0,
   }
 }

@@ -175,6 +175,7 @@ function peerFinder({ containers, networks }: ClusterInventory) {
   }
   return (name: string, address: string, reporter: string): Peer => {
     if (name === 'host' && ownersOf(address).length === 0) return { type: 'host', name: reporter }
+    if (name === 'internet' && address === '') return { type: 'outside', name }
     const container = containerOf(name, address, reporter)
     if (container) return { type: 'container', name: container.name, host: container.host }
     if (gateways.has(address)) return { type: 'gateway', name }

@@ -37,7 +37,7 @@ export function startStatus(
       handle,
       resync: () => scope.warn(`task ${name} did not count a report`),
     })
-  count('metrics-denials', forwarding.denials, (denials) => metrics.countDenied(denials))
+  count('metrics-denials', forwarding.traffic, (report) => metrics.countDenied(report))
   count('metrics-lookups', traffic.deniedLookups.reports, (all) => metrics.countLookups(all))
   count('metrics-upcalls', forwarding.timings, (seconds) => metrics.timeUpcalls(seconds))
   count('metrics-calls', driverCalls, (one) => metrics.timeCall(one.call, one.outcome, one.seconds))

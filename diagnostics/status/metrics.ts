@@ -1,6 +1,7 @@
 /** Prometheus metrics. Events are counted as they occur, and all other values are read at scrape time. */
 import { Counter, exponentialBuckets, Gauge, Histogram, Registry } from 'prom-client'
 import type { Denial } from '../../forwarder/observe/denials.ts'
+import type { TrafficReport } from '../../forwarder/observe/report.ts'
 import { listDirectionOf } from '../../policy/decision.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { escapeControls } from '../../text/escape.ts'
@@ -73,7 +74,21 @@ export class Metrics {
     this.#calls.observe({ call, outcome }, seconds)
   }
 
-  countDenied(denials: readonly Denial[]): void {
+  /** Counts the packets that this host has denied. The stream also has those that another host will deny. */
+  countDenied(report: TrafficReport): void {
+    const byName = report.serverNames
+      .filter(({ isByName }) => isByName)
+      .map(({ from, src, dst, by = '', verdict, connections: packets }) => ({
+        from,
+        to: '',
+        src,
+        dst,
+        by,
+        isObserved: verdict === 'observed',
+        packets,
+      }))
+    const denials = [...report.denials, ...byName]
+    if (denials.length === 0) return
     const { store } = this.#dependencies
     this.#pruneDeleted(store)
     for (const denial of denials) {
@@ -173,7 +188,11 @@ export class Metrics {
 }
 
 /** Returns the container whose list has denied packets. Containers share chains, so the rule alone is not enough. */
-function ownerOfList(reader: Reader, denial: Denial, direction: Direction): Endpoint | undefined {
+function ownerOfList(
+  reader: Reader,
+  denial: Pick<Denial, 'from' | 'to' | 'src' | 'dst' | 'by' | 'isReply'>,
+  direction: Direction,
+): Endpoint | undefined {
   const isClient = (direction === 'egress') !== (denial.isReply === true)
   const port = isClient ? denial.from : denial.to
   const address = isClient ? denial.src : denial.dst

@@ -31,6 +31,7 @@ import type { Aging } from '../../simulator/walk/outcome.ts'
 import type { Bound } from '../../text/problem/shares.ts'
 import { hasLengthLimit } from './actions.ts'
 import { exactMask, MaskShares } from './masks.ts'
+import type { ResolvedUse } from './resolved-use.ts'
 import { type Flow, type FlowDependencies, FlowTable, type Tally } from './table.ts'
 
 /** The timeouts and batch sizes of flow management. */
@@ -80,6 +81,7 @@ export class FlowInstaller implements FlowUse {
   onForward: ((flow: Omit<NewFlow, 'mask'>) => void) | undefined
   /** Receives each flow that is not prepared, before a change removes it from the datapath. */
   onRemove: ((id: FlowId) => void) | undefined
+  resolvedUse: ResolvedUse | undefined
   /** The vports that have lost flows to the limit, and those that need many for lack of masks. */
   readonly evicted = new Offenders<number>()
   readonly maskless = new Offenders<number>(limits.narrowed)
@@ -166,6 +168,7 @@ export class FlowInstaller implements FlowUse {
     this.#installed++
     const mask = this.#masks?.take(flow.mask, 0)
     this.table.add(id, flow, this.#now(), Number.POSITIVE_INFINITY, { pin, mask })
+    this.resolvedUse?.addFlow(id, flow.key)
     return undefined
   }
 
@@ -191,6 +194,7 @@ export class FlowInstaller implements FlowUse {
     }
     const mask = this.#masks?.take(flow.mask, vport)
     this.table.add(id, flow, usedMs, this.#idleLimit(flow), { mask, ingress })
+    this.resolvedUse?.addFlow(id, flow.key)
     if (ingress.flows > this.#largest.flows) this.#largest = ingress
   }
 
@@ -273,6 +277,7 @@ export class FlowInstaller implements FlowUse {
   readonly #removeInvalid = (id: FlowId, isPinned: boolean): void => {
     this.#invalidated++
     if (!isPinned) this.onRemove?.(id)
+    this.resolvedUse?.removeFlow(id)
     this.#datapath.remove(id)
   }
 
@@ -284,6 +289,7 @@ export class FlowInstaller implements FlowUse {
   #remove(flow: Flow): void {
     this.#recentActions = undefined
     this.table.remove(flow.id)
+    this.resolvedUse?.removeFlow(flow.id)
     this.#datapath.remove(flow.id)
   }
 

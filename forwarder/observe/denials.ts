@@ -48,6 +48,7 @@ import type { Reason } from '../../simulator/explain/reason.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
 import type { FlowInstaller } from '../flow/installer.ts'
 import type { Flow } from '../flow/table.ts'
+import type { Points, Role } from './points.ts'
 
 /** The limits of recording. */
 export const limits = {
@@ -89,15 +90,16 @@ export interface Denial {
   readonly isObserved: boolean
   /** Whether the packets were the server's replies. The other fields then describe the request. */
   readonly isReply?: boolean
-  /** Present if the check of the TLS server name has denied the packets. Empty if there was no name. */
-  readonly serverName?: string
   readonly packets: number
   /** The times on the forwarder's clock. */
   readonly firstMs: number
   readonly lastMs: number
 }
 
-type Known = { -readonly [K in keyof Denial]: Denial[K] } & { readonly place: string }
+type Known = { -readonly [K in keyof Denial]: Denial[K] } & {
+  readonly place: string
+  readonly role: Role
+}
 
 interface Counted {
   readonly known: Known
@@ -132,6 +134,7 @@ export class Denials {
   readonly #datapath: Datapath
   readonly #topology: VirtualTopology
   readonly #flows: FlowInstaller
+  readonly #points: Pick<Points, 'roleOf'>
   /** The records by name, in insertion order. */
   readonly #known = new Map<string, Known>()
   readonly #perPort = new Map<string, number>()
@@ -145,7 +148,13 @@ export class Denials {
   #nextMs = 0
   #nextTakeMs = 0
 
-  constructor(datapath: Datapath, topology: VirtualTopology, flows: FlowInstaller) {
+  constructor(
+    datapath: Datapath,
+    topology: VirtualTopology,
+    flows: FlowInstaller,
+    points: Pick<Points, 'roleOf'>,
+  ) {
+    this.#points = points
     this.#datapath = datapath
     this.#topology = topology
     this.#flows = flows
@@ -234,16 +243,20 @@ export class Denials {
     return ports
   }
 
-  /** Resumes counting with a single-connection flow of the previous agent. */
-  inherit(flow: Flow | undefined, { key, mask, stats }: InstalledFlow, sim: Simulation): void {
+  /** Resumes counting with a flow of the previous agent. */
+  inherit(
+    flow: Flow | undefined,
+    { key, mask, guard, stats }: InstalledFlow,
+    sim: Simulation,
+  ): void {
     const isOfOne = ipSrc(mask) === 0xffff_ffff && ipDst(mask) === 0xffff_ffff
     // A flow that replies can also match has no meaningful count.
     const isInPart = (sim.isObserved || sim.check !== undefined) && isTcpOpening(key, mask)
     const isDenied = sim.outcome === 'drop' || isInPart
     const reason = reasonOf(sim)
-    if (flow === undefined || !isOfOne || !isDenied) return
+    if (flow === undefined || guard !== undefined || !isDenied) return
     if (!isRemembered(key, reason)) return
-    const known = this.#know(key, sim, reason, true, flow.usedMs)
+    const known = this.#know(key, sim, reason, isOfOne, flow.usedMs)
     this.#flows.expireWhenIdle(flow)
     this.#startCounting(known, flow, stats.packets)
   }
@@ -278,7 +291,9 @@ export class Denials {
   take(nowMs: number): readonly Denial[] {
     if (this.#changed.size === 0 || nowMs < this.#nextTakeMs) return none
     this.#nextTakeMs = nowMs + limits.countMs
-    const report = [...this.#changed].map(({ place: _, ...refusal }) => refusal)
+    const report = [...this.#changed].map(({ place: _, role, ...denial }) =>
+      asConnection(denial, role),
+    )
     for (const known of this.#changed) known.packets = 0
     this.#changed.clear()
     return report
@@ -304,6 +319,7 @@ export class Denials {
       isIpv6 ? formatWords6(addressAt(key, at)) : formatIp(word(key, at))
     const known: Known = {
       place,
+      role: isAlone && etherType(key) !== etherTypeArp ? this.#points.roleOf(key) : 'request',
       from: this.#topology.ingressOf(key)?.id ?? '',
       to: tunnelId(key) === 0 ? '' : this.#receiverOf(tunnelId(key)),
       src: isAlone ? address(ipSrcWord) : '',
@@ -314,7 +330,7 @@ export class Denials {
       isSynAck: isAlone && ipProto(key) === protoTcp && (tcpFlags(key) & synAck) === synAck,
       reason,
       by,
-      isObserved: sim.isObserved && sim.outcome === 'forward',
+      isObserved: reason === 'rule-observed',
       packets: 0,
       firstMs: nowMs,
       lastMs: nowMs,
@@ -345,6 +361,23 @@ export class Denials {
   }
 }
 
+/** Describes denied packets from the side of their client. Those of an unknown connection join the aggregate. */
+function asConnection(denial: Denial, role: Role): Denial {
+  const { from, to, src, dst, port, srcPort } = denial
+  if (role === 'request') return denial
+  if (role === 'unknown') return { ...denial, src: '', dst: '', protocol: 0, port: 0, srcPort: 0 }
+  return {
+    ...denial,
+    from: to,
+    to: from,
+    src: dst,
+    dst: src,
+    port: srcPort,
+    srcPort: port,
+    isReply: true,
+  }
+}
+
 function addTo(counts: Map<string, number>, key: string, change: number): void {
   const count = (counts.get(key) ?? 0) + change
   if (count > 0) counts.set(key, count)
@@ -354,13 +387,13 @@ function addTo(counts: Map<string, number>, key: string, change: number): void {
 /** Returns the reason for which a packet is denied, or would be outside observe mode. */
 export function reasonOf({ isObserved, outcome, check, rejection, reason }: Simulation): Reason {
   if (outcome !== 'forward') return reason || 'no-egress-port'
-  if (isObserved) return 'rule-observed'
-  if (check === undefined) return reason || 'no-egress-port'
+  // Observe mode at one port does not help a request that fails the reply check of another.
+  if (check === undefined) return isObserved ? 'rule-observed' : reason || 'no-egress-port'
   return rejection?.reason ?? 'not-a-reply'
 }
 
 /** Returns whether a flow matches only packets that open TCP connections. */
-function isTcpOpening(key: FlowKey, mask: FlowKey): boolean {
+export function isTcpOpening(key: FlowKey, mask: FlowKey): boolean {
   const isTcp = (word(key, ipHeaderWord) & ipProto(mask)) === protoTcp
   return isTcp && (tcpFlags(mask) & tcpAck) !== 0 && (tcpFlags(key) & tcpAck) === 0
 }

@@ -1,42 +1,34 @@
 /**
- * Recording of the connections that this host's datapath forwards. The datapath's sensor shows who sends to whom.
- * The first packet of each entry is simulated once more, to find its receiver and to recognize replies. Packets
+ * Recording of the connections that this host's datapath forwards. The datapath's sensor shows the requests of
+ * each client. One packet of each entry is simulated once more, to find its receiver and its verdict. Packets
  * that this host denies are left to denials.ts, which counts the real drops.
  *
- * A scan must not hide the connections of other ports. The sensor therefore has a quota for each port, the ports take
+ * A scan must not hide the connections of other ports. The sensor therefore has a quota for each container, the ports take
  * turns in the simulations, and a loss is noted for the port that has it.
  */
 
 import type { SeenTraffic, Sensor } from '../../datapath/datapath.ts'
-import { composeFrame } from '../../packet/compose.ts'
 import { protoTcp } from '../../packet/extract.ts'
-import type { FlowKey } from '../../packet/flow-key.ts'
-import { ipProto, tpDst, tpSrc, tunnelId } from '../../packet/key-fields.ts'
+import { ipProto, tunnelId } from '../../packet/key-fields.ts'
 import { Offenders } from '../../runtime/offenders.ts'
-import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
-import { simulate } from '../../simulator/simulate.ts'
-import type { Simulation } from '../../simulator/walk/simulation.ts'
+import type { ResolvedAddress } from '../../simulator/compile/port-policy.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import type { Change } from '../../topology/store/store.ts'
-import { isStateKey } from '../sync/link.ts'
-import type { Denial, Denials } from './denials.ts'
-import { type Tuple, traceOneWay, tupleOf } from './one-way.ts'
-import { byCreation, expectedAtMembers, Openers, receivedBy } from './openers.ts'
-import { completeRoundTrip, type RoundTrip } from './round-trip.ts'
-import { tracingSimulation } from './trace.ts'
+import type { Denials } from './denials.ts'
+import { tupleOf } from './one-way.ts'
+import type { Points } from './points.ts'
+import type { ConnectionRoute, Forwarded, Loss } from './report.ts'
+import { findRoute, type RouteDependencies } from './route.ts'
 
 /** The limits of recording. */
 export const limits = {
   /** The number of entries that are remembered. The longest-idle one is evicted first. */
   known: 16_384,
-  /**
-   * The number of entries that are simulated, and that are read, in one step. New packets wait meanwhile. A simulated
-   * reply can add the simulation of its request.
-   */
+  /** The number of entries that are simulated, and that are read, in one step. New packets wait meanwhile. */
   simulations: 32,
   reads: 1_024,
-  /** The time for which the record counts as incomplete after an entry was skipped. */
-  incompleteMs: 300_000,
+  /** The time after the eviction of a recent entry for which a new datagram may be the reply to a lost request. */
+  evictionMs: 30_000,
   reportMs: 1_000,
   /** The number of steps before a container with a policy changes. They suffice for the sensor's quota. */
   finalSteps: 16,
@@ -44,74 +36,29 @@ export const limits = {
   departedMs: 10_000,
 } as const
 
-/** The packets that a client has sent to one port of a server since the last report. */
-export interface Connection {
-  /** Identifies the connection in later reports. */
-  readonly id: number
-  /** Present in the first report, and after a change of the topology. */
-  readonly route?: ConnectionRoute | undefined
-  /** Present in every report if the client is a container with a policy. */
-  readonly egress?: Egress | undefined
-  readonly packets: number
-  /** The times on the forwarder's clock. */
-  readonly firstMs: number
-  readonly lastMs: number
-}
-
-/** The simulated path of a connection. */
-export interface ConnectionRoute {
-  /** The id of the ingress port, or empty for a packet from another host. */
-  readonly from: string
-  readonly sent: Tuple
-  readonly trip: RoundTrip
-  /** Set if only observe mode lets the packets pass. denials.ts then reports them too. */
-  readonly isObserved?: true
-  /** Set if the agent reads the server name of each connection, and reports it as a `SeenServerName`. */
-  readonly isInspected?: true
-}
-
-/** The part of a route that the report of its client needs. */
-export interface Egress extends Omit<ConnectionRoute, 'trip'> {
-  /** The id of the port that receives the packets, or empty. */
-  readonly receiver: string
-  /** The number of new TCP connections since the last report. */
-  readonly connections: number
-}
-
-/** The state of the records of containers with a policy. */
-export interface Coverage {
-  /** The ids of the ports whose traffic may have been missed since the last call. */
-  readonly losses: readonly string[]
-  /** The time for which this forwarder has been recording, or undefined without a sensor. */
-  readonly recordingMs: number | undefined
-}
-
 /** The dependencies of recording. */
-export interface TrafficDependencies {
+export interface TrafficDependencies extends RouteDependencies {
   readonly sensor: Sensor | undefined
-  readonly topology: VirtualTopology
+  readonly points: Pick<Points, 'portsAt' | 'unwatched'>
   readonly denials: Pick<Denials, 'noteUncounted' | 'catchUp' | 'takeLosses'>
-  readonly now: () => number
-  /** Runs `work` with flow state for the connection that the datapath has translated for a packet. */
-  readonly withTranslations: <T>(key: FlowKey, work: () => T) => T
-  /** Adds the state of the tunnel that a round trip uses. */
-  readonly withTunnel: (from: string, trip: RoundTrip) => RoundTrip
 }
+
+/** The time between two changes of the topology. */
+interface Period {
+  endMs: number
+}
+
+const ended: Readonly<Period> = { endMs: Number.NEGATIVE_INFINITY }
 
 interface Known {
   readonly id: number
-  /** The ingress port at the first reading, or empty. */
+  /** The ingress port, or empty. */
   readonly from: string
-  readonly first: FlowKey
-  readonly generation: number
-  readonly firstMs: number
-  /** The sensor's counters at the last reading. */
-  packets: number
-  connections: number
+  /** The last reading. */
+  seen: SeenTraffic
   unreported: { packets: number; connections: number; firstMs: number; lastMs: number } | undefined
-  egress: Omit<Egress, 'connections'> | undefined
-  /** The time of the last simulation, and whether it found a connection that this host forwards. */
-  simulatedMs: number
+  /** The period of the last simulation, and whether it found a connection that this host forwards. */
+  period: Readonly<Period> | undefined
   isListed: boolean
   /**
    * Whether each report needs a simulation. That applies to denials that no flow counts, and to those that a lookup
@@ -125,25 +72,23 @@ export class Traffic {
   readonly #dependencies: TrafficDependencies
   /** The entries by sensor id, the most recently active last. */
   readonly #known = new Map<string, Known>()
-  readonly #openers = new Openers()
+  /** The entries of the containers with a policy, by `destinationOf`. */
+  readonly #byDestination = new Map<string, Set<Known>>()
   /** The ids whose later packets the sensor will not announce, each with the time at which that ends. */
   readonly #muted = new Map<string, number>()
   /** The entries that wait for a simulation, by `from`. The port whose turn is next comes first. */
   readonly #waiting = new Map<string, Set<Known>>()
-  /** The latest entry of each `clientOf` that has not been simulated yet. */
-  readonly #unsimulated = new Map<number, Known>()
   /** The ids of the endpoints that have a policy, and of those in observe mode. */
   readonly #recorded = new Set<string>()
   readonly #observed = new Set<string>()
   /** The removed endpoints whose entries still exist, oldest first, with the time of their removal. */
   readonly #departed = new Map<string, number>()
-  readonly #losses = new Set<string>()
+  readonly #losses = new Map<string, Loss>()
   readonly #overQuota = new Offenders<string>()
-  readonly #startMs: number
-  #reports: Connection[] = []
+  #reports: Forwarded[] = []
   #nextId = 0
-  #changedMs = 0
-  #skippedMs = Number.NEGATIVE_INFINITY
+  #period: Period = { endMs: Number.POSITIVE_INFINITY }
+  #evictedMs = Number.NEGATIVE_INFINITY
   #nextReportMs = 0
   /** The number of ids taken since the sensor's queue was last empty, and the time of that. */
   #taken = 0
@@ -151,24 +96,12 @@ export class Traffic {
 
   constructor(dependencies: TrafficDependencies) {
     this.#dependencies = dependencies
-    this.#startMs = dependencies.now()
-  }
-
-  /** Whether connections may be missing from the recent reports. */
-  get isIncomplete(): boolean {
-    const { sensor, now } = this.#dependencies
-    return sensor === undefined || now() - this.#skippedMs < limits.incompleteMs
   }
 
   /** The ports that have recently exceeded their quota in the sensor. */
   get problems(): readonly Problem[] {
     const ports = this.#overQuota.list(this.#dependencies.now())
     return ports.length === 0 ? [] : [{ code: 'sensor-limit', ports }]
-  }
-
-  /** The time since an entry was last skipped. It is 0 without a sensor, and infinite if none was skipped. */
-  get completeMs(): number {
-    return this.#dependencies.sensor === undefined ? 0 : this.#dependencies.now() - this.#skippedMs
   }
 
   /** Takes over the entries of the previous agent, which has reported all but the queued ones. */
@@ -179,14 +112,11 @@ export class Traffic {
       if (id === undefined) break
       this.#muted.set(id, 0)
     }
-    const entries = [...(sensor?.list() ?? [])].sort(byCreation)
+    const entries = [...(sensor?.list() ?? [])]
     const requeueMs = sensor?.requeueMs ?? 0
-    for (const seen of entries) {
-      const known = this.#add(seen)
-      // The number of unreported packets is unknown, but a queued entry has at least one.
-      known.packets = seen.packets - Number(this.#muted.has(seen.id))
-      known.connections = seen.connections
-    }
+    // The number of unreported packets is unknown, but a queued entry has at least one.
+    for (const seen of entries)
+      this.#add({ ...seen, packets: seen.packets - Number(this.#muted.has(seen.id)) })
     // The sensor does not announce an entry again soon after it has announced it to the previous agent.
     for (const seen of entries) if (seen.idleMs < requeueMs) this.#readQueued(seen, requeueMs)
     this.#emptyMs = now()
@@ -212,8 +142,25 @@ export class Traffic {
     this.finishPorts(changes.map(({ id }) => id))
     // A suggestion must also have all connections to a short-lived container.
     if (!changes.some(({ kind, id }) => kind === 'endpoint' && this.#observed.has(id))) this.step()
-    else if (this.#catchUp(true)) this.#skippedMs = this.#dependencies.now()
-    this.#changedMs = this.#dependencies.now()
+    else if (this.#catchUp(true)) for (const port of this.#waiting.keys()) this.noteLoss(port)
+    this.#period.endMs = this.#dependencies.now()
+    this.#period = { endMs: Number.POSITIVE_INFINITY }
+  }
+
+  /** Judges the packets so far to some addresses, before a lookup or an expiry changes the verdict of later ones. */
+  prepareResolved(addresses: readonly ResolvedAddress[]): void {
+    const { sensor } = this.#dependencies
+    if (sensor === undefined) return
+    this.#readChanged(sensor, limits.reads)
+    let left: number = limits.simulations
+    for (const { port, address } of addresses)
+      for (const known of this.#byDestination.get(`${port} ${address}`) ?? []) {
+        if (left-- > 0) {
+          this.#read(sensor.read(known.seen.id))
+          if (this.#waiting.get(port)?.has(known) === true) this.#simulateAndReport(known)
+        }
+        known.period &&= ended
+      }
   }
 
   /** Reads the last traffic of the containers with a policy among `ids`, before they change or lose their vports. */
@@ -245,34 +192,27 @@ export class Traffic {
       this.#simulateWaiting(steps * limits.simulations, ports)
     }
     denials.catchUp(ports, now())
-    this.#noteDenialLosses()
+    for (const port of denials.takeLosses()) this.noteLoss(port, 'denials')
     return [...ports].some((port) => this.#waiting.has(port))
   }
 
-  /** Returns the first packet that a port has sent to each of its recent destinations. */
-  sentBy(port: string): readonly FlowKey[] {
-    const { sensor } = this.#dependencies
-    if (sensor !== undefined) this.#readChanged(sensor, limits.reads)
-    return [...this.#known.values()].flatMap(({ from, first }) => (from === port ? [first] : []))
-  }
-
-  /** Returns what is known about the completeness of the records, and clears the losses. */
-  takeCoverage(): Coverage {
-    const { sensor, now } = this.#dependencies
-    const losses = [...this.#losses]
+  /** Returns and clears the losses. */
+  takeLosses(): readonly Loss[] {
+    if (this.#losses.size === 0) return none
+    const losses = [...this.#losses.values()]
     this.#losses.clear()
-    return { losses, recordingMs: sensor && now() - this.#startMs }
-  }
-
-  #noteDenialLosses(): void {
-    for (const port of this.#dependencies.denials.takeLosses())
-      if (this.#recorded.has(port)) this.#losses.add(port)
+    return losses
   }
 
   /** Notes that some traffic of a port was not recorded. */
-  noteLoss(port: string): void {
-    this.#skippedMs = this.#dependencies.now()
-    if (this.#recorded.has(port)) this.#losses.add(port)
+  noteLoss(port: string, of: Loss['of'] = 'sent'): void {
+    this.#losses.set(`${of} ${port}`, { port, of })
+  }
+
+  /** Notes the loss of an entry's packets for the container that it belongs to. */
+  #lose({ from, seen: { place, isOutbound } }: Known): void {
+    const ports = isOutbound && from !== '' ? [from] : this.#dependencies.points.portsAt(place)
+    for (const port of ports) this.noteLoss(port, isOutbound ? 'sent' : 'received')
   }
 
   /** Reads a bounded number of changed entries. `isAll` includes those that are not due. Returns whether more wait. */
@@ -281,13 +221,16 @@ export class Traffic {
     if (sensor === undefined) return false
     const nowMs = now()
     this.#forgetDeparted(sensor, nowMs)
+    for (const port of this.#dependencies.points.unwatched) this.noteLoss(port)
     let reads = this.#readChanged(sensor, limits.reads)
     for (const [id, endMs] of this.#muted) {
       if (reads >= limits.reads || (endMs > nowMs && !isAll)) break
       if (endMs <= nowMs) this.#muted.delete(id)
       // A query reads every entry.
       if (!isAll) reads++
-      this.#read(sensor.read(id))
+      const seen = sensor.read(id)
+      if (seen === undefined) this.#loseAll()
+      else this.#read(seen)
     }
     this.#simulateWaiting(limits.simulations)
     return reads >= limits.reads || this.#waiting.size > 0
@@ -330,18 +273,19 @@ export class Traffic {
   #readUnqueued(sensor: Sensor, nowMs: number): void {
     const changed = [...sensor.list()].filter(
       ({ id, packets, generation }) =>
-        this.#known.get(id)?.packets !== packets || this.#known.get(id)?.generation !== generation,
+        this.#known.get(id)?.seen.packets !== packets ||
+        this.#known.get(id)?.seen.generation !== generation,
     )
     // The kernel's LRU map starts to evict before it is full.
     const created = changed.filter(({ ageMs }) => ageMs <= nowMs - this.#emptyMs).length
     if (created >= sensor.capacity.entries / 2) this.#loseAll()
-    for (const seen of changed.sort(byCreation)) this.#readQueued(seen, sensor.requeueMs)
+    for (const seen of changed) this.#readQueued(seen, sensor.requeueMs)
   }
 
   /** An entry was evicted before it was read, and its port is unknown. It takes the quotas of many ports at once. */
   #loseAll(): void {
-    this.#skippedMs = this.#dependencies.now()
-    for (const port of this.#recorded) this.#losses.add(port)
+    this.#evictedMs = this.#dependencies.now()
+    this.noteLoss('')
   }
 
   #readQueued(seen: SeenTraffic, requeueMs: number): void {
@@ -352,7 +296,7 @@ export class Traffic {
   }
 
   /** Returns the reports since the last call. Unless `isDue` is set, it does so at most once a second. */
-  take(isDue = false): readonly Connection[] {
+  take(isDue = false): readonly Forwarded[] {
     if (this.#reports.length === 0) return none
     const nowMs = this.#dependencies.now()
     if (nowMs < this.#nextReportMs && !isDue) return none
@@ -362,56 +306,61 @@ export class Traffic {
     return reports
   }
 
-  /** Returns denials from the side that opened their connections. */
-  asRequests(denials: readonly Denial[]): readonly Denial[] {
-    this.step()
-    let left = limits.simulations
-    for (const { protocol, port } of denials)
-      if (left > 0 && this.#simulateRequest(protocol, port)) left--
-    return denials.map((denial) => this.#openers.asRequest(denial))
-  }
-
   /** Reports the new packets of an entry, or queues them for a simulation. */
   #read(seen: SeenTraffic | undefined): void {
-    if (seen === undefined) return
-    const before = this.#known.get(seen.id)
-    const known = before?.generation === seen.generation ? before : this.#add(seen)
+    if (seen === undefined || seen.packets === 0) return
+    const known = this.#knownOf(seen)
+    const before = known.seen
     // The count can be too low for a moment.
-    if (seen.packets <= known.packets) return
+    if (seen.packets <= before.packets) return
+    known.seen = seen
     this.#known.delete(seen.id)
     this.#known.set(seen.id, known)
     const { topology, now } = this.#dependencies
     const lastMs = now() - seen.idleMs
-    const firstMs = known.packets === 0 ? known.firstMs : lastMs
-    const unreported = known.unreported ?? { packets: 0, connections: 0, firstMs, lastMs }
-    unreported.packets += seen.packets - known.packets
-    unreported.connections += seen.connections - known.connections
-    unreported.lastMs = lastMs
-    known.packets = seen.packets
-    known.connections = seen.connections
-    if (seen.isOverflow) {
+    if (seen.kind === 'overflow') {
       // Packets from outside have no sender that the operator could stop.
-      if (topology.ports.get(known.from)?.kind === 'bridge')
+      if (
+        topology.ports.get(known.from)?.kind === 'bridge' &&
+        seen.connections !== before.connections
+      )
         this.#overQuota.note(known.from, lastMs)
-      this.noteLoss(known.from)
+      this.#lose(known)
       return
     }
+    const firstMs = before.packets === 0 ? now() - seen.ageMs : lastMs
+    const unreported = known.unreported ?? { packets: 0, connections: 0, firstMs, lastMs }
+    unreported.packets += seen.packets - before.packets
+    unreported.connections += (seen.connections - before.connections) >>> 0
+    unreported.lastMs = lastMs
     if (known.unreported !== undefined) return
     known.unreported = unreported
     // Packets from before a change keep the earlier verdict.
-    const isChanged = known.simulatedMs <= this.#changedMs && this.#changedMs < lastMs
-    if (known.simulatedMs < 0 || known.isUnsettled || isChanged)
+    if (known.isUnsettled || (known.period ?? ended).endMs < lastMs)
       this.#waiting.set(known.from, (this.#waiting.get(known.from) ?? new Set()).add(known))
     else this.#report(known, undefined)
   }
 
+  #knownOf(seen: SeenTraffic): Known {
+    const known = this.#known.get(seen.id)
+    if (known?.seen.generation !== seen.generation)
+      return this.#add({ ...seen, packets: 0, connections: 0 })
+    // A container that is reconnected with its old address continues its entries from another port.
+    const from = this.#dependencies.topology.ingressOf(seen.sample)?.id ?? known.from
+    const hasMoved =
+      from !== known.from && this.#dependencies.topology.ports.get(known.from) === undefined
+    return hasMoved && seen.packets > known.seen.packets
+      ? this.#add({ ...known.seen, sample: seen.sample })
+      : known
+  }
+
   #report(known: Known, route: ConnectionRoute | undefined): void {
-    const { id, unreported } = known
+    const { id, unreported, seen } = known
     known.unreported = undefined
     if (!known.isListed || unreported === undefined) return
-    const { connections, ...counts } = unreported
-    const egress = known.egress && { egress: { ...known.egress, connections } }
-    this.#reports.push({ id, route, ...counts, ...egress })
+    const side = seen.isOutbound ? 'server' : 'client'
+    const merged = seen.kind === 'merged' ? ({ side, peers: seen.peers } as const) : undefined
+    this.#reports.push({ id, route, merged, ...unreported })
   }
 
   /** Simulates up to `most` entries, one of each port in turn. */
@@ -422,27 +371,8 @@ export class Traffic {
       const [known] = queue
       if (ports?.has(port) === false || known === undefined) continue
       if (left-- === 0) return
-      this.#simulateRequest(ipProto(known.first), tpDst(known.first), known)
       this.#simulateAndReport(known)
     }
-  }
-
-  /**
-   * Simulates the waiting request to which a packet for `port` may be the reply, and returns whether there is one. Only
-   * that shows a translated request as its server receives it.
-   */
-  #simulateRequest(protocol: number, port: number, reply?: Known): boolean {
-    const request = this.#unsimulated.get(clientOf(protocol, port))
-    if (request === undefined || this.#waiting.get(request.from)?.has(request) !== true)
-      return false
-    if (reply !== undefined && byCreation(request, reply) >= 0) return false
-    this.#simulateAndReport(request)
-    return true
-  }
-
-  #leaveUnsimulated(known: Known): void {
-    const client = clientOf(ipProto(known.first), tpSrc(known.first))
-    if (this.#unsimulated.get(client) === known) this.#unsimulated.delete(client)
   }
 
   /** Simulates a waiting entry. The other entries of its port then have their turn after those of all other ports. */
@@ -451,40 +381,42 @@ export class Traffic {
     this.#waiting.delete(known.from)
     queue?.delete(known)
     if (queue !== undefined && queue.size > 0) this.#waiting.set(known.from, queue)
-    this.#leaveUnsimulated(known)
-    const { isUnsettled, isListed, unreported } = known
+    const { isUnsettled, isListed, unreported, seen, period } = known
+    const { sensor, now } = this.#dependencies
+    const isDatagram = ipProto(seen.sample) !== protoTcp
+    if (isDatagram && period === undefined && now() - this.#evictedMs < limits.evictionMs) {
+      this.#lose(known)
+      this.#forget(seen.id, known)
+      sensor?.remove(seen.id)
+      return
+    }
     const route = this.#simulate(known)
     // The sensor takes a connection from the port of a denied attempt for a retransmission.
-    if (isUnsettled && !isListed && unreported) unreported.connections ||= 1
-    known.egress = route && this.#recorded.has(route.from) ? egressOf(route) : undefined
+    if (isUnsettled && !isListed && unreported && !isDatagram) unreported.connections ||= 1
     this.#report(known, route)
   }
 
-  #add({ id, first, generation, ageMs, isOverflow }: SeenTraffic): Known {
-    const { topology, now } = this.#dependencies
-    const replaced = this.#known.get(id)
-    if (replaced !== undefined) this.#forget(id, replaced)
+  /** Adds an entry whose counters have been reported. */
+  #add(seen: SeenTraffic): Known {
+    const replaced = this.#known.get(seen.id)
+    if (replaced !== undefined) this.#forget(seen.id, replaced)
     const known: Known = {
       id: this.#nextId++,
-      from: topology.ingressOf(first)?.id ?? '',
-      first,
-      generation,
-      firstMs: now() - ageMs,
-      packets: 0,
-      connections: 0,
+      from: this.#dependencies.topology.ingressOf(seen.sample)?.id ?? '',
+      seen,
       unreported: undefined,
-      egress: undefined,
-      simulatedMs: -1,
+      period: undefined,
       isListed: false,
       isUnsettled: false,
     }
-    // The turn of a reply may come before that of its request.
-    const sent = tupleOf(first)
-    if (!isOverflow && !this.#openers.isReply(known, sent))
-      this.#openers.set(known, [sent, ...expectedAtMembers(topology, sent)])
-    if (!isOverflow && sent.protocol !== protoTcp)
-      this.#unsimulated.set(clientOf(sent.protocol, tpSrc(first)), known)
-    this.#known.set(id, known)
+    this.#known.set(seen.id, known)
+    if (seen.kind === 'single' && this.#recorded.has(known.from)) {
+      const destination = destinationOf(known)
+      this.#byDestination.set(
+        destination,
+        (this.#byDestination.get(destination) ?? new Set()).add(known),
+      )
+    }
     for (const [oldId, old] of this.#known) {
       if (this.#known.size <= limits.known) break
       this.#forget(oldId, old)
@@ -495,76 +427,45 @@ export class Traffic {
   #forget(id: string, known: Known): void {
     this.#known.delete(id)
     this.#muted.delete(id)
-    this.#openers.delete(known)
-    this.#leaveUnsimulated(known)
-    const queue = this.#waiting.get(known.from)
-    if (queue?.delete(known) === true) this.noteLoss(known.from)
-    if (queue?.size === 0) this.#waiting.delete(known.from)
+    removeFrom(this.#byDestination, destinationOf(known), known)
+    if (removeFrom(this.#waiting, known.from, known)) this.#lose(known)
   }
 
   #simulate(known: Known): ConnectionRoute | undefined {
-    const { first: key, unreported: { packets = 0, lastMs = 0 } = {} } = known
-    const { topology, denials, now, withTranslations, withTunnel } = this.#dependencies
-    const nowMs = now()
-    const isFirst = known.simulatedMs < 0
-    known.simulatedMs = nowMs
-    known.isListed = false
-    known.isUnsettled = false
-    const sent = tupleOf(key)
-    if (isStateKey(key) || this.#openers.isReply(known, sent)) {
-      this.#openers.delete(known)
+    const { seen, period, unreported: { packets = 0, lastMs = 0 } = {} } = known
+    const { sensor, topology, denials } = this.#dependencies
+    const from = topology.ingressOf(seen.sample)?.id ?? ''
+    known.period = this.#period
+    // The vport of the sender has gone, so its last packets keep the earlier verdict.
+    if (from === '' && tunnelId(seen.sample) === 0) {
+      if (period === undefined) this.#lose(known)
       return undefined
     }
-    const from = topology.ingressOf(key)?.id ?? ''
-    const frame = composeFrame(key)
-    // The vport of the sender has gone, so the connection cannot be simulated any more.
-    const isMissed = this.#observed.size > 0 || this.#recorded.has(known.from)
-    if (isFirst && from === '' && tunnelId(key) === 0 && isMissed) this.noteLoss(known.from)
-    // The number of the vport may belong to another port by now.
-    if (known.from !== '' && from !== known.from) return undefined
-    const walk = (isReply: boolean): Simulation => {
-      const sim = tracingSimulation(frame)
-      sim.isTrackedReply = () => isReply
-      simulate(topology, key, sim)
-      return sim
-    }
-    return withTranslations(key, () => {
-      // NAT changes a reply, so only the delivered packet is the reverse of its request.
-      const delivered =
-        sent.protocol === protoTcp ? undefined : traceOneWay(topology, from, walk(true)).delivered
-      if (delivered !== undefined && this.#openers.isReply(known, tupleOf(delivered.key))) {
-        this.#openers.delete(known)
-        return undefined
-      }
-      const request = walk(false)
-      const trip = completeRoundTrip(topology, from, request, nowMs)
-      this.#openers.set(known, [sent, ...receivedBy(topology, sent, trip)])
-      // The agent itself sees and records each packet that no flow can match, and each that it rejects.
-      const isObserved = request.isObserved && !request.context.unkeyed
-      const isDropped = trip.there.reasonCode === 'not-a-reply' && request.rejection === undefined
-      if ((isObserved || isDropped) && sent.protocol !== protoTcp)
-        known.isUnsettled = denials.noteUncounted(key, request, packets, Math.floor(lastMs))
-      const isEcho = trip.there.reasonCode === 'echo-request'
-      known.isListed = trip.receiver !== undefined || isEcho
-      known.isUnsettled ||= !known.isListed && this.#recorded.has(from)
-      if (!known.isListed) return undefined
-      const isInspected = request.inspection?.sender === 'client'
-      const route = {
-        from,
-        sent,
-        trip: withTunnel(from, trip),
-        ...(isInspected && { isInspected }),
-      }
-      return request.isObserved ? { ...route, isObserved: true } : route
-    })
+    const { route, unreported } = findRoute(this.#dependencies, from, seen.sample)
+    known.isListed = route !== undefined
+    known.isUnsettled =
+      unreported !== undefined &&
+      ipProto(seen.sample) !== protoTcp &&
+      denials.noteUncounted(seen.sample, unreported, packets, Math.floor(lastMs))
+    if (route !== undefined) return route
+    known.isUnsettled ||= this.#recorded.has(from)
+    // Denied peers must not use up the entries of a port that admits only a few.
+    sensor?.unmerge(seen.id)
+    if (seen.kind === 'merged') this.#lose(known)
+    return undefined
   }
 }
 
-/** Identifies a client by its port, which NAT usually preserves. */
-const clientOf = (protocol: number, port: number) => (protocol << 16) | port
-
-function egressOf({ trip, ...route }: ConnectionRoute): Omit<Egress, 'connections'> {
-  return { ...route, receiver: trip.receiver ?? '' }
+function destinationOf({ from, seen }: Known): string {
+  return `${from} ${tupleOf(seen.sample).dst}`
 }
 
-const none: readonly Connection[] = []
+/** Removes an entry from one of several sets, and returns whether it was there. */
+function removeFrom(sets: Map<string, Set<Known>>, name: string, known: Known): boolean {
+  const set = sets.get(name)
+  const wasThere = set?.delete(known) === true
+  if (set?.size === 0) sets.delete(name)
+  return wasThere
+}
+
+const none: readonly never[] = []

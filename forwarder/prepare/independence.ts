@@ -7,13 +7,13 @@ import type { Problem } from '../../text/problem/index.ts'
 import type { Dependence } from '../../text/problem/shares.ts'
 import type { RemoteSenders } from '../offload/remote-senders.ts'
 import { MarkRenewal } from './marks.ts'
-import { chainsOf, Preparer, type PreparerDependencies } from './preparer.ts'
+import { OpenPeers } from './open-peers.ts'
+import { chainsOf, Preparer } from './preparer.ts'
 import { FlowRenewal, type RenewalDependencies } from './renewal.ts'
 
 /** The dependencies of the independence. */
-export interface IndependenceDependencies
-  extends RenewalDependencies,
-    Pick<PreparerDependencies, 'sentBy'> {
+export interface IndependenceDependencies extends RenewalDependencies {
+  readonly now: () => number
   /** Undefined if the datapath has no connection tracking. */
   readonly senders: RemoteSenders | undefined
   /** Returns the ids of the local ports. */
@@ -23,6 +23,7 @@ export interface IndependenceDependencies
 /** The work that is done ahead of packets. */
 export class Independence {
   readonly #dependencies: IndependenceDependencies
+  readonly #peers: OpenPeers
   /** These are undefined if the datapath has no guards. */
   readonly #preparer: Preparer | undefined
   readonly #flows: FlowRenewal | undefined
@@ -32,13 +33,14 @@ export class Independence {
   #change: 'first' | 'later' | undefined = 'first'
 
   constructor(dependencies: IndependenceDependencies) {
-    const { datapath, topology, flows, senders, sentBy } = dependencies
+    const { datapath, topology, flows, senders, now } = dependencies
+    this.#peers = new OpenPeers(datapath.connections, now)
     this.#dependencies = dependencies
     if (!datapath.capabilities.guard) return
     this.#preparer = new Preparer({
       topology,
       flows,
-      sentBy,
+      peers: this.#peers,
       admits: (one) => senders?.admitEarly(one) ?? true,
     })
     this.#flows = new FlowRenewal(dependencies)
@@ -47,6 +49,17 @@ export class Independence {
 
   get hasWork(): boolean {
     return this.#nextPart() !== undefined
+  }
+
+  /** Whether there is work now, or after a pause. */
+  get isPreparing(): boolean {
+    return this.hasWork || this.#peers.isWaiting
+  }
+
+  /** Makes all remaining work due, because the agent is about to stop. */
+  hurry(): void {
+    this.#peers.hurry()
+    this.check()
   }
 
   /** Runs a change of the topology. */

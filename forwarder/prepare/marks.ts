@@ -81,7 +81,8 @@ export class MarkRenewal {
   }
 }
 
-function replyOf(connection: TrackedConnection): FlowKey {
+/** Returns the key of a packet in a connection's reply direction. */
+export function replyOf(connection: TrackedConnection): FlowKey {
   const { src, dst, ports } = reverseTuple(originOf(connection))
   const key = createKey()
   writeField(key, 'ethType', isIpv6Connection(connection.key) ? etherTypeIpv6 : etherTypeIpv4)

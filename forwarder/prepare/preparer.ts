@@ -6,7 +6,7 @@
  * that a workload has used and that it has resolved, or that is near one. tasks.ts runs them.
  */
 import { addressAt, addressOf6 } from '../../packet/address6.ts'
-import { etherTypeIpv4, etherTypeIpv6 } from '../../packet/extract.ts'
+import { etherTypeIpv4 } from '../../packet/extract.ts'
 import { type FlowKey, word } from '../../packet/flow-key.ts'
 import { etherType, ipDstWord } from '../../packet/key-fields.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
@@ -22,7 +22,9 @@ import { type AnyAddress, linksTag, type Tag } from '../../simulator/table/tag.t
 import { Simulation } from '../../simulator/walk/simulation.ts'
 import type { Bound } from '../../text/problem/shares.ts'
 import type { FlowInstaller, NewFlow } from '../flow/installer.ts'
+import { resolvedDestination } from '../flow/resolved-use.ts'
 import { FirstPackets } from './first-packets.ts'
+import type { OpenPeers } from './open-peers.ts'
 import { Account, ranks, type Task, Tasks } from './tasks.ts'
 
 /** The bounds of preparation. */
@@ -68,8 +70,7 @@ export interface PreparerDependencies {
   readonly flows: FlowInstaller
   /** Gives a remote port a connection limit if there is plenty of room, and returns whether it has one. */
   readonly admits: (sender: Zone) => boolean
-  /** Returns a packet for each recent destination of a local port. */
-  readonly sentBy: (port: string) => readonly FlowKey[]
+  readonly peers: OpenPeers
 }
 
 /** Keeps the prepared flows of this host up to date. */
@@ -99,7 +100,8 @@ export class Preparer {
 
   /** Whether `step` has something to do. */
   get hasWork(): boolean {
-    return this.#dependencies.topology.pluggedBridges.size > 0 || this.#tasks.hasWork
+    const { topology, peers } = this.#dependencies
+    return topology.pluggedBridges.size > 0 || this.#tasks.hasWork || peers.isDue
   }
 
   /** The ids of the ports that each bound leaves without some of their flows. */
@@ -122,6 +124,8 @@ export class Preparer {
     const { pluggedBridges } = this.#dependencies.topology
     for (const bridge of pluggedBridges) this.#openScope(bridge)
     pluggedBridges.clear()
+    const { peers } = this.#dependencies
+    if (peers.isDue) peers.read((port, key) => this.#addNear(port, key))
     for (let left = limits.slice; left > 0 && this.#tasks.step(); ) left--
   }
 
@@ -154,21 +158,23 @@ export class Preparer {
    * flows to reach that subnet have none of their own, so each of their destinations gets a task.
    */
   #surveyNear(port: VirtualBridgePort): readonly Tag[] {
-    const { id, resolved, tag } = port
+    const { resolved, tag } = port
     if (resolved === undefined) return [tag]
-    for (const key of resolved.isEmpty ? [] : this.#dependencies.sentBy(id)) {
-      const address = destinationOf(key)
-      const name = `${id} ${address}`
-      const membership = resolvedDestination(port, key)
-      const hasTask = this.#near.has(name) || (membership && this.#resolved.has(membership))
-      if (hasTask || !resolved.isNear(address)) continue
-      this.#near.add(name)
-      this.#addDestination(id, key, {
-        tagOf: (now) => (now.resolved?.isNear(address) ? now.resolved.blocksTag : undefined),
-        end: () => this.#near.delete(name),
-      })
-    }
+    if (!resolved.isEmpty) this.#dependencies.peers.request(port)
     return [tag, resolved.blocksTag]
+  }
+
+  #addNear(port: VirtualBridgePort, key: FlowKey): void {
+    const address = destinationOf(key)
+    const name = `${port.id} ${address}`
+    const membership = resolvedDestination(port, key)
+    const hasTask = this.#near.has(name) || (membership && this.#resolved.has(membership))
+    if (hasTask || port.resolved?.isNear(address) !== true) return
+    this.#near.add(name)
+    this.#addDestination(port.id, key, {
+      tagOf: (now) => (now.resolved?.isNear(address) ? now.resolved.blocksTag : undefined),
+      end: () => this.#near.delete(name),
+    })
   }
 
   #addDestination(id: string, key: FlowKey, { tagOf, end, awaited }: DestinationPlan): void {
@@ -329,15 +335,6 @@ function* atOnce(work: () => readonly Tag[]): Generator<void, readonly Tag[]> {
 
 function destinationOf(key: FlowKey): AnyAddress {
   return etherType(key) === etherTypeIpv4 ? word(key, ipDstWord) : addressAt(key, ipDstWord)
-}
-
-function resolvedDestination(
-  { resolved }: VirtualBridgePort,
-  key: FlowKey,
-): Membership | undefined {
-  if (resolved === undefined) return undefined
-  if (etherType(key) === etherTypeIpv4) return resolved.find(word(key, ipDstWord))
-  return etherType(key) === etherTypeIpv6 ? resolved.find6(...addressAt(key, ipDstWord)) : undefined
 }
 
 /** A bridge with several routers belongs to the first. */

@@ -10,6 +10,7 @@ import type { Simulation } from '../../simulator/walk/simulation.ts'
 import { flowActions } from '../flow/actions.ts'
 import type { FlowInstaller } from '../flow/installer.ts'
 import { covers } from '../flow/masks.ts'
+import { isTcpOpening } from '../observe/denials.ts'
 
 const limits = {
   /** The flows that can wait. Further ones return with their next packet. */
@@ -57,8 +58,10 @@ export class FlowRenewal {
     for (const { key, mask: known } of this.#waiting.splice(0, limits.slice)) {
       if (simulate(topology, key, sim) !== 'forward' || !sim.delivered) continue
       const { mask, tags, tagCount, sources, context, effects, traces } = sim
+      // A SYN fails every reply check, and only its upcall makes the agent count the denials.
+      const isDenial = sim.check !== undefined && isTcpOpening(key, mask)
       const needsAgent =
-        context.unkeyed || sim.isObserved || traces.length + context.missed.length > 0
+        isDenial || context.unkeyed || sim.isObserved || traces.length + context.missed.length > 0
       // The key has only the bits of its mask, so with other bits the result is that of a packet that never existed.
       if (needsAgent || !covers(known, mask) || !effects.every(({ kind }) => harmless.has(kind)))
         continue

@@ -1,7 +1,5 @@
 /** The record of the TLS server names that containers have sent. A container chooses them, so it is bounded. */
-import { protoTcp } from '../../packet/extract.ts'
 import type { FlowKey } from '../../packet/flow-key.ts'
-import type { Denial } from '../observe/denials.ts'
 import { tupleOf } from '../observe/one-way.ts'
 
 /** The limits of the record for one container. */
@@ -18,7 +16,8 @@ export const limits = {
 export interface SeenServerName {
   /** The id of the container's port. */
   readonly from: string
-  /** Empty in an aggregated record, which replaces the records beyond the port's limit. */
+  /** The addresses are empty in an aggregated record, which replaces the records beyond the port's limit. */
+  readonly src: string
   readonly dst: string
   readonly port: number
   /** In lower case. Empty if the connection has not started with a hello that names a valid server. */
@@ -27,6 +26,12 @@ export interface SeenServerName {
   readonly isSilent?: true
   /** `observed` means that only observe mode has let the connections pass. */
   readonly verdict: 'allowed' | 'denied' | 'observed'
+  /** The id of the denying rule. */
+  readonly by?: string | undefined
+  /** Set if another name would have been allowed. */
+  readonly isByName?: boolean | undefined
+  /** Set if the name is beyond the port's different denials in this period. */
+  readonly isExcess?: boolean
   readonly connections: number
   /** The times on the forwarder's clock. */
   readonly firstMs: number
@@ -49,12 +54,10 @@ export class SeenNames {
   readonly #now: () => number
   /** By port and connection. */
   #records = new Map<string, Map<string, Counted<SeenServerName>>>()
-  #denials = new Map<string, Counted<Denial>>()
   /** The denials that each port has reported individually in the current period. */
   readonly #listed = new Map<string, Set<string>>()
   #periodEndMs = 0
   #nextMs = 0
-  #nextDenialsMs = 0
 
   constructor(now: () => number) {
     this.#now = now
@@ -64,16 +67,19 @@ export class SeenNames {
   note(from: string, key: FlowKey, sent: string | undefined, verdict: NameVerdict): void {
     const name = sent ?? ''
     const nowMs = this.#now()
-    const { dst, dstPort: port } = tupleOf(key)
+    const { src, dst, dstPort: port } = tupleOf(key)
     const records = this.#records.get(from) ?? new Map<string, Counted<SeenServerName>>()
     this.#records.set(from, records)
     const own = `${verdict.kind} ${dst} ${port} ${sent ?? '?'}`
     const id = records.has(own) || records.size < limits.records ? own : verdict.kind
     const record = records.get(id) ?? {
       from,
-      ...(id === own ? { dst, port, name } : { dst: '', port: 0, name: '' }),
+      ...(id === own ? { src, dst, port, name } : { src: '', dst: '', port: 0, name: '' }),
       ...(id === own && sent === undefined && { isSilent: true as const }),
       verdict: verdict.kind,
+      by: verdict.by,
+      isByName: verdict.isByName,
+      isExcess: verdict.isByName === true && !this.#mayList(from, own),
       connections: 0,
       firstMs: nowMs,
       lastMs: nowMs,
@@ -81,7 +87,6 @@ export class SeenNames {
     records.set(id, record)
     record.connections++
     record.lastMs = nowMs
-    if (verdict.isByName === true) this.#noteDenial(from, key, name, verdict, own)
   }
 
   /** Returns the records since the last call. Unless `isDue` is set, it does so at most once a second. */
@@ -93,16 +98,7 @@ export class SeenNames {
     return records
   }
 
-  /** Returns the connections that were denied for their names, at most once a second. */
-  takeDenials(): readonly Denial[] {
-    if (this.#denials.size === 0 || this.#now() < this.#nextDenialsMs) return none
-    this.#nextDenialsMs = this.#now() + limits.reportMs
-    const denials = [...this.#denials.values()]
-    this.#denials = new Map()
-    return denials
-  }
-
-  #noteDenial(from: string, key: FlowKey, name: string, verdict: NameVerdict, own: string): void {
+  #mayList(from: string, own: string): boolean {
     const nowMs = this.#now()
     if (nowMs >= this.#periodEndMs) {
       this.#listed.clear()
@@ -111,24 +107,7 @@ export class SeenNames {
     const listed = this.#listed.get(from) ?? new Set<string>()
     this.#listed.set(from, listed)
     if (listed.size < limits.denials) listed.add(own)
-    const { src, dst, srcPort, dstPort: port } = tupleOf(key)
-    const id = listed.has(own) ? `${from} ${own}` : from
-    const denial = this.#denials.get(id) ?? {
-      from,
-      to: '',
-      ...(listed.has(own)
-        ? { src, dst, protocol: protoTcp, port, srcPort, serverName: name }
-        : { src: '', dst: '', protocol: 0, port: 0, srcPort: 0, serverName: '' }),
-      reason: 'server-name',
-      by: verdict.by ?? '',
-      isObserved: verdict.kind === 'observed',
-      packets: 0,
-      firstMs: nowMs,
-      lastMs: nowMs,
-    }
-    this.#denials.set(id, denial)
-    denial.packets++
-    denial.lastMs = nowMs
+    return listed.has(own)
   }
 }
 

@@ -33,6 +33,7 @@ import { benchMasks } from './masks.ts'
 import { benchOpenStack } from './openstack.ts'
 import { benchPolicy } from './policy.ts'
 import { benchPreparation } from './preparation.ts'
+import { benchPublicServer } from './public-server.ts'
 import { benchQos } from './qos.ts'
 import type { Row } from './row.ts'
 import { benchSandbox } from './sandbox.ts'
@@ -93,6 +94,7 @@ const benches: readonly Bench[] = [
   { names: ['conn', 'outside'], needs: ['packages'], run: benchOutside },
   { names: ['conn', 'flood'], needs: ['packages'], run: benchFlood },
   { names: ['conn', 'first'], needs: ['packages'], run: benchFirstConnection },
+  { names: ['public-server'], needs: ['packages'], run: benchPublicServer },
   { names: ['policy'], needs: ['packages'], run: benchPolicy },
   { names: ['tls'], needs: ['packages', 'proxy-packages'], run: benchTls },
   { names: ['stored-lists'], needs: ['packages'], run: benchStoredLists },

@@ -12,6 +12,7 @@ import { Programs, raiseMemoryLimit } from '../../datapath/ebpf/load.ts'
 import { emitLookup } from '../../datapath/ebpf/lookup/program.ts'
 import { closeMaps, createMaps, type Maps } from '../../datapath/ebpf/maps.ts'
 import { callSensor, emitSensor } from '../../datapath/ebpf/sensor/program.ts'
+import { SensorReader } from '../../datapath/ebpf/sensor/reader.ts'
 import { emitWalk } from '../../datapath/ebpf/walk.ts'
 import type { Action } from '../../packet/action.ts'
 import { exact } from '../datapath/net.ts'
@@ -43,6 +44,10 @@ function loadFirst(count: number, maps: Maps): number {
 export function benchStages(): Row[] {
   raiseMemoryLimit()
   const maps = createMaps({ connections: 1024 })
+  new SensorReader(maps.byName).setPoint(
+    { kind: 'vport', number: loopback },
+    { place: 1, entersOutbound: true },
+  )
   const whole = new Programs('bench', maps).port.fd
   const flows = new FlowStore(maps, () => performance.now())
   const output: Action = { kind: 'output', port: loopback }

@@ -1,109 +1,233 @@
 /** The tests of the sensor, which the kernel datapaths share. */
 import type { TestFn } from 'ava'
-import type { Datapath } from '../../datapath/datapath.ts'
-import { quota } from '../../datapath/ebpf/sensor/layout.ts'
+import type { SeenTraffic } from '../../datapath/datapath.ts'
+import { quota, unmerged } from '../../datapath/ebpf/sensor/layout.ts'
 import { tupleOf } from '../../forwarder/observe/one-way.ts'
+import { parseIp } from '../../packet/address.ts'
 import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
 import { frame } from '../packet/frame.ts'
-import { Net, type World } from './net.ts'
+import { Net, some, type World } from './net.ts'
 
 const eth = (dst = '02:00:00:00:00:02') => `eth(src=02:00:00:00:00:01,dst=${dst})`
-const ip = (src: number, dst: number, protocol: number, frag = 'no') =>
-  `eth_type(0x0800),ipv4(src=10.77.0.${src},dst=10.77.0.${dst},proto=${protocol},tos=0,ttl=64,frag=${frag})`
-const tcp = (src: number, dst: number, ports: string, flags: number) =>
-  frame(`${eth()},${ip(src, dst, 6)},tcp(${ports}),tcp_flags(${flags})`)
-const udp = (src: number, dst: number, ports: string) =>
-  frame(`${eth()},${ip(src, dst, 17)},udp(${ports})`)
+const ip = (src: string, dst: string, protocol: number, frag = 'no') =>
+  src.includes(':')
+    ? `eth_type(0x86dd),ipv6(src=${src},dst=${dst},proto=${protocol},tclass=0,hlimit=64,frag=no)`
+    : `eth_type(0x0800),ipv4(src=${src},dst=${dst},proto=${protocol},tos=0,ttl=64,frag=${frag})`
+const tcp = (src: string, srcPort: number, dst: string, dstPort: number, flags = tcpSyn) =>
+  frame(`${eth()},${ip(src, dst, 6)},tcp(src=${srcPort},dst=${dstPort}),tcp_flags(${flags})`)
+const udp = (src: string, srcPort: number, dst: string, dstPort: number) =>
+  frame(`${eth()},${ip(src, dst, 17)},udp(src=${srcPort},dst=${dstPort})`)
 
-/** Describes the changed entries of the addresses that these tests use. */
-function takeChanged({ sensor }: Datapath): string[] {
-  const found: string[] = []
-  for (let id = sensor?.takeChanged(); id !== undefined; id = sensor?.takeChanged()) {
-    const seen = sensor?.read(id)
-    if (seen === undefined) continue
-    const { protocol, src, srcPort, dst, dstPort } = tupleOf(seen.first)
-    if (/^(10\.77\.|fd77:)/.test(src))
-      found.push(
-        `vport ${seen.first[0]}: ${protocol} ${src} ${srcPort} > ${dst} ${dstPort} x${seen.packets}`,
-      )
+const [a, b, uplink] = [0, 1, 2]
+const [addressA, addressB] = ['10.77.0.1', '10.77.0.2']
+const nth = (prefix: string, number: number) => `${prefix}.${number >> 8}.${number & 255}`
+
+function describe({ kind, sample, packets, isOutbound }: SeenTraffic): string {
+  const { protocol, src, dst, dstPort } = tupleOf(sample)
+  const ends = kind === 'single' ? `${src} > ${dst}` : `${kind} ${isOutbound ? 'out' : 'in'}`
+  return `${protocol} ${ends} ${dstPort} x${packets}`
+}
+
+let lastPlace = 0
+
+/** Two containers, of which only the first has its servers merged, and the uplink of their router. */
+function hostOf(world: World) {
+  const net = new Net(world)
+  const { sensor } = world.datapath
+  if (sensor === undefined) throw new RangeError('the datapath has no sensor')
+  const firstPlace = lastPlace + 1
+  lastPlace += 3
+  for (const index of [a, b, uplink])
+    sensor.setPoint(
+      { kind: 'vport', number: net.port(index) },
+      { place: firstPlace + index, entersOutbound: index !== uplink, mergesServers: index !== b },
+    )
+  for (const [index, address] of [addressA, addressB].entries())
+    sensor.setPoint(
+      { kind: 'address', scope: firstPlace + uplink, address: [parseIp(address) ?? 0] },
+      { place: firstPlace + index },
+    )
+  while (sensor.takeChanged() !== undefined);
+  const entries = (kind?: SeenTraffic['kind']) =>
+    [...sensor.list()].filter(
+      (seen) => seen.place >= firstPlace && seen.kind === (kind ?? seen.kind),
+    )
+  return {
+    net,
+    sensor,
+    entries,
+    firstPlace,
+    lines: (kind?: SeenTraffic['kind']) => entries(kind).map(describe).sort(),
+    send(port: number, packet: Uint8Array) {
+      net.send(port, packet)
+      net.receive()
+      net.take()
+    },
+    /** Installs a flow for all IPv4 datagrams from a port. */
+    forward(port: number, actions: string) {
+      const match = some(udp(addressA, 1, addressB, 1), net.port(port), [
+        'inPort',
+        'ethType',
+        'ipProto',
+        'ipFrag',
+      ])
+      net.install(match, net.actions(actions))
+    },
   }
-  return found
 }
 
 export function testSensor(test: TestFn, open: () => World): void {
-  test.serial('the sensor counts the packets of each client, server and port', (t) => {
-    const net = new Net(open())
-    const [a, b] = [net.port(0), net.port(1)]
-    const ipv6 =
-      'eth_type(0x86dd),ipv6(src=fd77::1,dst=fd77::2,proto=58,tclass=0,hlimit=64,frag=no)'
-    for (const [port, packet] of [
-      [0, tcp(1, 2, 'src=40000,dst=80', tcpSyn)],
-      [1, tcp(2, 1, 'src=80,dst=40000', tcpSyn | tcpAck)],
-      [0, tcp(1, 2, 'src=40000,dst=80', tcpAck)],
-      [0, tcp(1, 2, 'src=40001,dst=80', tcpSyn)],
-      [0, tcp(1, 2, 'src=40002,dst=81', tcpAck)],
-      [0, udp(1, 2, 'src=40000,dst=53')],
-      [1, udp(2, 1, 'src=53,dst=40000')],
-      [1, udp(2, 1, 'src=53,dst=40001')],
-      [0, frame(`${eth('ff:ff:ff:ff:ff:ff')},${ip(1, 255, 17)},udp(src=68,dst=67)`)],
-      [0, frame(`${eth()},${ip(1, 2, 17, 'later')}`)],
-      [0, frame(`${eth()},${ipv6},icmpv6(type=128,code=0)`)],
-      [1, frame(`${eth()},${ip(2, 1, 1)},icmp(type=0,code=0)`)],
-    ] as const) {
-      net.send(port, packet)
-      net.receive()
-    }
-    t.deepEqual(takeChanged(net.world.datapath), [
-      `vport ${a}: 6 10.77.0.1 40000 > 10.77.0.2 80 x3`,
-      `vport ${a}: 17 10.77.0.1 40000 > 10.77.0.2 53 x1`,
-      `vport ${b}: 17 10.77.0.2 53 > 10.77.0.1 40000 x2`,
-      `vport ${a}: 58 fd77::1 0 > fd77::2 0 x1`,
-    ])
+  testCounting(test, open)
+  testDirection(test, open)
+  testMerging(test, open)
+  testQuota(test, open)
+}
+
+function testCounting(test: TestFn, open: () => World): void {
+  test.serial('the sensor counts the requests of each client, server and port', (t) => {
+    const { net, send, lines, entries } = hostOf(open())
+    send(a, tcp(addressA, 40_000, addressB, 80))
+    send(a, tcp(addressA, 40_000, addressB, 80))
+    send(b, tcp(addressB, 80, addressA, 40_000, tcpSyn | tcpAck))
+    for (const _ of [1, 2]) send(a, tcp(addressA, 40_000, addressB, 80, tcpAck))
+    send(a, tcp(addressA, 40_001, addressB, 80))
+    send(a, tcp(addressA, 40_002, addressB, 81, tcpAck))
+    t.like(entries(), [{ connections: 2, isOutbound: true }])
+    t.is(entries()[0]?.sample[0], net.port(a))
+    send(
+      a,
+      frame(`${eth('ff:ff:ff:ff:ff:ff')},${ip(addressA, '10.77.0.255', 17)},udp(src=68,dst=67)`),
+    )
+    send(a, frame(`${eth()},${ip(addressA, addressB, 17, 'later')}`))
+    send(a, frame(`${eth()},${ip('fd77::1', 'fd77::2', 58)},icmpv6(type=128,code=0)`))
+    send(b, frame(`${eth()},${ip(addressB, addressA, 1)},icmp(type=0,code=0)`))
+    t.deepEqual(lines(), ['58 fd77::1 > fd77::2 0 x1', '6 10.77.0.1 > 10.77.0.2 80 x5'])
   })
 
   test.serial('a removed entry of the sensor starts again', (t) => {
-    const net = new Net(open())
-    const { sensor } = net.world.datapath
-    const send = () => net.send(0, udp(8, 9, 'src=40000,dst=99'))
-    send()
-    t.is(takeChanged(net.world.datapath).length, 1)
-    for (const { id, first } of [...(sensor?.list() ?? [])])
-      if (tupleOf(first).dstPort === 99) sensor?.remove(id)
-    send()
-    net.receive()
-    t.deepEqual(takeChanged(net.world.datapath), [
-      `vport ${net.port(0)}: 17 10.77.0.8 40000 > 10.77.0.9 99 x1`,
-    ])
+    const { sensor, send, lines } = hostOf(open())
+    send(a, udp(addressA, 40_000, addressB, 99))
+    const id = sensor.takeChanged() ?? ''
+    sensor.remove(id)
+    send(a, udp(addressA, 40_000, addressB, 99))
+    t.is(sensor.takeChanged(), id)
+    t.deepEqual(lines(), ['17 10.77.0.1 > 10.77.0.2 99 x1'])
   })
 
   test.serial('the sensor keeps recording while the agent is down', (t) => {
-    const net = new Net(open())
-    const vport = net.port(0)
+    const { net } = hostOf(open())
     net.world.datapath.close()
-    net.send(0, tcp(3, 4, 'src=40000,dst=22', tcpSyn))
-    t.deepEqual(takeChanged(net.world.reopen().datapath), [
-      `vport ${vport}: 6 10.77.0.3 40000 > 10.77.0.4 22 x1`,
-    ])
+    net.send(a, tcp(addressA, 40_000, addressB, 22))
+    const { sensor } = net.world.reopen().datapath
+    const seen = sensor?.read(sensor.takeChanged() ?? '')
+    t.is(seen && describe(seen), '6 10.77.0.1 > 10.77.0.2 22 x1')
+  })
+}
+
+function testDirection(test: TestFn, open: () => World): void {
+  const nat = `set(ipv4(src=10.77.9.9,dst=${addressB})),set(udp(src=7,dst=50000))`
+  for (const [port, how] of ['a flow', 'a flow with a mirror', 'the agent'].entries())
+    test.serial(`the sensor recognizes the reply to a datagram that ${how} has translated`, (t) => {
+      const { net, send, forward, lines } = hostOf(open())
+      const request = udp(addressA, 40_000, '10.77.8.8', 100 + port)
+      // These are not delivered, and fill the cache of the CPU.
+      for (const _ of [1, 2]) send(a, request)
+      if (how === 'the agent')
+        net.world.datapath.execute(request, undefined, net.port(a), net.actions(`${nat},$b`))
+      else forward(a, how === 'a flow' ? `${nat},$b` : `${nat},$b,$c`)
+      send(a, request)
+      send(b, udp(addressB, 50_000, '10.77.9.9', 7))
+      t.deepEqual(lines(), [`17 10.77.0.1 > 10.77.8.8 ${100 + port} x3`])
+    })
+
+  test.serial('the sensor lists a datagram whose reverse was not delivered', (t) => {
+    const { send, lines } = hostOf(open())
+    send(a, udp(addressA, 123, addressB, 123))
+    send(b, udp(addressB, 123, addressA, 123))
+    t.deepEqual(lines(), ['17 10.77.0.1 > 10.77.0.2 123 x1', '17 10.77.0.2 > 10.77.0.1 123 x1'])
   })
 
-  test.serial('the sensor counts SYNs, and a port beyond its quota leaves room for others', (t) => {
-    const net = new Net(open())
-    const entries = () => [...(net.world.datapath.sensor?.list() ?? [])]
-    const entriesFrom = (src: string) =>
-      entries().filter(({ first, isOverflow }) => !isOverflow && tupleOf(first).src === src)
-    const overflows = () => entries().filter(({ isOverflow }) => isOverflow)
-    // The quota is refilled meanwhile, so a slow machine needs more packets.
+  test.serial("the sensor recognizes a reply after its client's entry has gone", (t) => {
+    const { sensor, send, forward, lines, entries } = hostOf(open())
+    forward(a, '$c')
+    send(a, udp(addressA, 40_000, '44.1.0.1', 123))
+    for (const { id } of entries()) sensor.remove(id)
+    send(uplink, udp('44.1.0.1', 123, addressA, 40_000))
+    t.deepEqual(lines(), [])
+  })
+}
+
+function testMerging(test: TestFn, open: () => World): void {
+  test.serial('the sensor merges the public clients of a port, and lists no reply to them', (t) => {
+    const { send, forward, lines, entries } = hostOf(open())
+    const clients = 700
+    forward(uplink, '$b')
+    for (let number = 0; number < clients; number++) {
+      send(uplink, udp(nth('44.2', number), 40_000, addressB, 53))
+      send(b, udp(addressB, 53, nth('44.2', number), 40_000))
+    }
+    t.deepEqual(lines('merged'), [`17 merged in 53 x${clients - unmerged.clients}`])
+    const [{ peers = 0 } = {}] = entries('merged')
+    t.true(peers > 0.6 * clients && peers < 1.5 * clients, `${peers} peers`)
+    t.is(entries().length, unmerged.clients + 1)
+    send(uplink, udp('192.168.1.1', 40_000, addressB, 53))
+    send(uplink, udp('44.3.0.1', 40_000, addressB, 54))
+    send(uplink, udp('44.3.0.1', 40_000, addressA, 53))
+    t.is(entries('single').length, unmerged.clients + 3)
+  })
+
+  test.serial('the sensor merges public servers only where its point says so', (t) => {
+    const { sensor, send, lines, entries } = hostOf(open())
+    const servers = unmerged.servers + 10
+    for (const port of [a, b])
+      for (let number = 1; number <= servers; number++)
+        send(port, tcp(`fd77::${port}`, 40_000, `2a00::${number}`, 443))
+    t.deepEqual(lines('merged'), ['6 merged out 443 x10'])
+    t.like(entries('merged'), [{ connections: 10 }])
+    sensor.setPoint({ kind: 'address', scope: 0, address: [0x2a01_0000, 0, 0, 1] }, { place: 1 })
+    for (const server of ['2a01::1', 'fd78::1']) send(a, tcp('fd77::0', 40_000, server, 443))
+    for (const { id } of entries('merged')) sensor.unmerge(id)
+    send(a, tcp('fd77::0', 40_000, '2a02::1', 443))
+    t.is(entries().length, unmerged.servers + servers + 3)
+    t.deepEqual(lines('merged'), [])
+  })
+}
+
+function testQuota(test: TestFn, open: () => World): void {
+  /** The quota is refilled meanwhile, so a slow machine needs more packets. */
+  const exceed = ({ entries }: ReturnType<typeof hostOf>, sendOne: (number: number) => void) => {
     let sent = 0
-    while (sent < 8 * quota.entries && overflows().length === 0)
-      for (const end = sent + quota.entries / 2; sent < end; sent++) {
-        net.send(0, tcp(5, 6, `src=40000,dst=${sent + 1}`, tcpSyn))
-        net.receive()
-      }
-    for (const src of [1, 1, 2, 2]) net.send(1, tcp(6, 5, `src=4000${src},dst=80`, tcpSyn))
-    net.send(1, tcp(6, 5, 'src=40003,dst=80', tcpAck))
-    const admitted = entriesFrom('10.77.0.5').length
-    t.true(admitted >= quota.entries / 2 && admitted < sent, `${admitted} of ${sent}`)
-    t.like(overflows(), [{ packets: sent - admitted }])
-    t.like(entriesFrom('10.77.0.6'), [{ packets: 5, connections: 2 }])
+    while (sent < 8 * quota.entries && entries('overflow').length === 0)
+      for (const end = sent + quota.entries / 2; sent < end; ) sendOne(++sent)
+    return sent
+  }
+
+  test.serial("the sensor's quota belongs to the container, also behind an uplink", (t) => {
+    const host = hostOf(open())
+    const { send, entries, lines, firstPlace } = host
+    const sent = exceed(host, (number) => send(uplink, tcp(nth('10.9', number), 9, addressA, 80)))
+    const admitted = entries('single').length
+    t.true(admitted >= quota.entries && admitted < sent, `${admitted} of ${sent}`)
+    t.like(entries('overflow'), [{ packets: sent - admitted, place: firstPlace + a }])
+    for (let port = 1; port <= 20; port++) {
+      send(uplink, tcp('10.9.0.1', 9, addressB, port))
+      send(a, tcp(addressA, 9, addressB, port))
+    }
+    t.is(lines('single').length, admitted + 40)
+  })
+
+  test.serial('the sensor lists no reply to a datagram that has exceeded the quota', (t) => {
+    const host = hostOf(open())
+    const { send, forward, lines } = host
+    forward(a, '$b')
+    exceed(host, (port) => {
+      send(a, udp(addressA, 50_000, addressB, port))
+      send(b, udp(addressB, port, addressA, 50_000))
+    })
+    send(b, udp(addressB, 40_000, '10.77.0.3', 53))
+    t.deepEqual(
+      lines('single').filter((line) => line.startsWith(`17 ${addressB}`)),
+      ['17 10.77.0.2 > 10.77.0.3 53 x1'],
+    )
   })
 }

@@ -14,7 +14,7 @@ import { dnsProxyPortId } from '../../topology/policy/dns-proxy.ts'
 import { isIngressChain } from '../../topology/policy/ids.ts'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import { DeniedLookups, limits } from '../../traffic/denied-lookups.ts'
-import { describeDenial, describeLookup } from '../../traffic/describe.ts'
+import { describeLookup, describeVerdict } from '../../traffic/describe.ts'
 import { chooseFlows, containersIn } from '../../traffic/history/list.ts'
 import { PeerNames } from '../../traffic/peer-name.ts'
 import { openSession } from '../cli/bench.ts'
@@ -124,10 +124,12 @@ test('a line of flows has both lists, whichever of them is in observe mode', asy
       )
       const naming = { reader: store, names, peers: new PeerNames(store, names) }
       const deniedBy = async (port: number, list: string, from = app) => {
-        const line = await describeDenial(naming, worldOf(store, forwarderOf(store)), {
-          ...{ from, to: '', src: '10.1.0.2', dst: '10.1.0.3', protocol: 6, port, srcPort: 40_000 },
-          ...{ reason: 'rule-drop', by: `policy:${list}:0-0`, isObserved: false },
-          ...{ packets: 1, firstMs: 0, lastMs: 0 },
+        const line = await describeVerdict(naming, worldOf(store, forwarderOf(store)), {
+          client: { port: from, address: '10.1.0.2' },
+          server: { port: '', address: '10.1.0.3' },
+          cause: { reason: 'rule-drop', by: `policy:${list}:0-0` },
+          ...{ protocol: 6, port, dnsNames: [], verdict: 'denied' },
+          ...{ connections: 1, packets: 1, firstMs: 0, lastMs: 0 },
         })
         return line.deniedBy?.join()
       }

@@ -1,9 +1,9 @@
 /** Recording of denied traffic: source, destination, rule and packet count. A scan costs no more than one flow. */
 import test from 'ava'
-import type { SeenTraffic } from '../../datapath/datapath.ts'
 import { type Denial, limits } from '../../forwarder/observe/denials.ts'
 import type { RuleAction } from '../../topology/model.ts'
 import { frame } from '../packet/frame.ts'
+import { FakeSensor } from './fake-sensor.ts'
 import { keyOf, put, World, type WorldOptions } from './world.ts'
 
 const mac = (n: number): string => `02:00:00:00:00:0${n}`
@@ -159,16 +159,7 @@ test('a group in observe mode passes traffic and reports it', (t) => {
 
 for (const hasReplyFlow of [true, false])
   test(`an observed UDP request is counted once, ${hasReplyFlow ? 'with' : 'without'} a flow for earlier replies`, (t) => {
-    const changed: string[] = []
-    let seen: SeenTraffic | undefined
-    const sensor = {
-      requeueMs: 1_000,
-      capacity: { entries: 16, changed: 16 },
-      takeChanged: () => changed.pop(),
-      read: () => seen,
-      list: () => [],
-      remove() {},
-    }
+    const sensor = new FakeSensor()
     const here = world(true, { between: (datapath) => Object.assign(datapath, { sensor }) })
     if (hasReplyFlow) {
       here.send('i2', udp(2, 1, 53, 7000))
@@ -178,9 +169,8 @@ for (const hasReplyFlow of [true, false])
     const first = keyOf(request, here.datapath.ports().find(({ name }) => name === 'i1')?.number)
     for (const packets of [1, 2]) {
       t.is(here.send('i1', request).length, 1)
-      const state = { connections: 0, generation: 0, isOverflow: false, ageMs: 0, idleMs: 0 }
-      seen = { id: 'request', first, packets, ...state }
-      changed.push(seen.id)
+      sensor.see('request', first)
+      if (packets > 1) sensor.changed.push('request')
       t.like(reported(here), [{ isObserved: true, src: '10.0.0.1', port: 81, packets: 1 }])
     }
   })
@@ -195,6 +185,16 @@ test('a group in observe mode does not override a drop rule of another group', (
   )
   t.deepEqual(here.send('i1', tcp(1, 2, 22)), [])
   t.is(here.send('i1', tcp(1, 2, 80)).length, 1)
+})
+
+test('denied connections are still counted after a change of the rules', (t) => {
+  const here = world(false, { guard: true })
+  for (const position of [20, 21]) {
+    here.send('i1', tcp(1, 2, 22))
+    t.is(sum(reported(here)), 1)
+    here.put(put('rule', { id: 'unreached', chain: 'to', position, action: { kind: 'drop' } }))
+    while (here.forwarder.prepare());
+  }
 })
 
 test('a new agent continues counting from the installed flows', (t) => {

@@ -1,39 +1,13 @@
 /** The bounds of the record of traffic that ports share. */
 import test from 'ava'
-import type { SeenTraffic, Sensor } from '../../datapath/datapath.ts'
 import { limits as denialLimits } from '../../forwarder/observe/denials.ts'
 import { limits as lastUpcallLimits } from '../../forwarder/observe/last-upcalls.ts'
 import { limits } from '../../forwarder/observe/traffic.ts'
-import { MemoryDatapath } from '../datapath/memory-datapath.ts'
-import { memoryWorld } from '../datapath/memory-world.ts'
-import * as frames from '../isolation/frames.ts'
-import { endpointAt, Site, type SiteEndpoint } from '../isolation/site.ts'
-import { frameOf } from '../isolation/talk.ts'
+import { tpDst } from '../../packet/key-fields.ts'
+import { jobNetworkName } from '../../text/job.ts'
 import { frame } from '../packet/frame.ts'
+import { FakeSensor } from './fake-sensor.ts'
 import { keyOf, put, World } from './world.ts'
-
-/** A sensor with the kernel's bounded queue, whose entries a test creates. */
-class FakeSensor implements Sensor {
-  readonly requeueMs = 5_000
-  readonly capacity = { entries: 16_384, changed: 256 }
-  readonly entries = new Map<string, SeenTraffic>()
-  readonly #changed: string[] = []
-  #created = 0
-
-  see(id: string, first: Uint32Array, isOverflow = false): void {
-    const { packets = 0, generation = this.#created++ } = this.entries.get(id) ?? {}
-    const count = packets + 1
-    // A reader that is interrupted between two entries measures a greater age for the second one.
-    const times = { generation, ageMs: generation / 1000, idleMs: 0 }
-    this.entries.set(id, { id, first, packets: count, connections: count, isOverflow, ...times })
-    if (count === 1 && this.#changed.length < this.capacity.changed) this.#changed.push(id)
-  }
-
-  takeChanged = () => this.#changed.shift()
-  read = (id: string) => this.entries.get(id)
-  list = () => this.entries.values()
-  remove = (id: string) => void this.entries.delete(id)
-}
 
 const mac = (n: number) => `02:00:00:00:00:${n.toString(16).padStart(2, '0')}`
 
@@ -45,7 +19,7 @@ function packet(from: number, to: number, protocol: number, transport: string): 
 const syn = (from: number, port: number) =>
   packet(from, 1, 6, `tcp(src=4000,dst=${port}),tcp_flags(2)`)
 
-function container(n: number, id = `p${n}`) {
+function container(n: number, id = `p${n}`, policy: object = { egress: [] }) {
   const stations = [{ mac: mac(n), addresses: [`10.0.0.${n}`] }]
   const endpoint = {
     id,
@@ -53,7 +27,7 @@ function container(n: number, id = `p${n}`) {
     host: 'host-1',
     mac: mac(n),
     publications: [],
-    policy: { egress: [] },
+    policy,
   }
   return [
     put('port', { id, kind: 'bridge', bridge: 'b', adminUp: true, stations, inboundChain: 'list' }),
@@ -76,8 +50,8 @@ function hostOf(containers = 3) {
   world.restart()
   const { traffic } = world.forwarder
   const vportOf = (n: number) => world.datapath.ports().find(({ name }) => name === `i${n}`)?.number
-  const see = (from: number, port: number, isOverflow = false) =>
-    sensor.see(`${from} ${port}`, keyOf(syn(from, port), vportOf(from)), isOverflow)
+  const see = (from: number, port: number, more = {}) =>
+    sensor.see(`${from} ${port}`, keyOf(syn(from, port), vportOf(from)), more)
   const seeUdp = (from: number, to: number, src: number, dst: number) => {
     const key = keyOf(packet(from, to, 17, `udp(src=${src},dst=${dst})`), vportOf(from))
     sensor.see(`udp ${from} ${dst}`, key)
@@ -88,13 +62,13 @@ function hostOf(containers = 3) {
     const routes = world.forwarder.traffic.take(true).flatMap(({ route }) => route ?? [])
     return routes.flatMap(({ sent }) => (sent.protocol === 17 ? sent.dstPort : []))
   }
+  const routes = new Map()
   const egressOf = (port: string) =>
-    traffic
-      .take(true)
-      .flatMap(({ egress }) =>
-        egress?.from === port ? `${egress.sent.dstPort} x${egress.connections}` : [],
-      )
-  return { world, sensor, traffic, see, seeUdp, udpPorts, egressOf }
+    traffic.take(true).flatMap(({ id, route = routes.get(id), connections }) => {
+      routes.set(id, route)
+      return route.from === port ? `${route.sent.dstPort} x${connections}` : []
+    })
+  return { world, sensor, traffic, see, seeUdp, udpPorts, egressOf, vportOf }
 }
 
 test('a scan does not delay the simulations of another port', (t) => {
@@ -111,46 +85,84 @@ test("a connection that did not fit into the sensor's queue is found", (t) => {
   see(3, 443)
   t.false(traffic.catchUpWith(new Set(['p3'])))
   t.deepEqual(egressOf('p3'), ['443 x1'])
-  t.deepEqual(traffic.takeCoverage().losses, [])
-})
-
-test('UDP replies are not taken for connections after a restart', (t) => {
-  const { world, seeUdp, udpPorts } = hostOf()
-  const lookUp = (clientPort: number) => {
-    seeUdp(2, 1, clientPort, 53)
-    seeUdp(1, 2, 53, clientPort)
-  }
-  lookUp(4000)
-  world.restart()
-  lookUp(4001)
-  t.deepEqual(udpPorts(), [53])
-})
-
-test("a UDP reply is not taken for a connection if its request did not fit into the sensor's queue", (t) => {
-  const { sensor, see, seeUdp, udpPorts } = hostOf()
-  for (let port = 1; port <= sensor.capacity.changed; port++) see(3, port)
-  seeUdp(2, 1, 4000, 53)
-  // The reader makes room for the reply.
-  const { takeChanged } = sensor
-  sensor.takeChanged = () => {
-    sensor.takeChanged = takeChanged
-    const id = takeChanged()
-    seeUdp(1, 2, 53, 4000)
-    return id
-  }
-  t.deepEqual(udpPorts(), [53])
+  t.deepEqual(
+    traffic.takeLosses().map(({ port }) => port),
+    [],
+  )
 })
 
 test('an exceeded quota is a loss of its port alone, and an evicted entry is a loss of all', (t) => {
-  const { sensor, traffic, see } = hostOf()
-  see(2, 0, true)
+  const { sensor, traffic, see, seeUdp, udpPorts } = hostOf()
+  see(2, 0, { kind: 'overflow' })
   traffic.step()
-  t.deepEqual(traffic.takeCoverage().losses, ['p2'])
-  t.true(traffic.isIncomplete)
+  t.deepEqual(
+    traffic.takeLosses().map(({ port }) => port),
+    ['p2'],
+  )
   see(3, 443)
   sensor.entries.delete('3 443')
   traffic.step()
-  t.deepEqual(traffic.takeCoverage().losses, ['p1', 'p2', 'p3'])
+  t.deepEqual(
+    traffic.takeLosses().map(({ port }) => port),
+    [''],
+  )
+  seeUdp(1, 2, 53, 4000)
+  t.deepEqual(udpPorts(), [], 'the request may have been evicted too')
+  t.deepEqual(
+    traffic.takeLosses().map(({ port }) => port),
+    ['p1'],
+  )
+})
+
+test('packets between two changes of the topology do not keep the verdict from before both', (t) => {
+  const { world, traffic, see, egressOf } = hostOf()
+  see(3, 443)
+  traffic.step()
+  t.deepEqual(egressOf('p3'), ['443 x1'])
+  world.put(put('rule', { id: 'all', chain: 'list', position: 2, action: { kind: 'drop' } }))
+  world.nowMs += 200
+  world.put(put('chain', { id: 'unrelated' }))
+  see(3, 443, { idleMs: 100 })
+  traffic.step(true)
+  t.deepEqual(egressOf('p3'), [])
+})
+
+test('denied peers are not merged, and a merged entry with a denied sample is a loss', (t) => {
+  const { sensor, traffic, see } = hostOf()
+  see(2, 443, { kind: 'merged', peers: 900 })
+  see(2, 20_000)
+  see(3, 20_000, { kind: 'merged' })
+  traffic.step()
+  t.like(traffic.take(true), [{ merged: { side: 'server', peers: 900 } }])
+  t.deepEqual(sensor.unmerged.sort(), ['2 20000', '3 20000'])
+  t.deepEqual(
+    traffic.takeLosses().map(({ port }) => port),
+    ['p3'],
+  )
+})
+
+test('the servers of an observed container, of a job and of a narrow list are never merged', (t) => {
+  const { world, sensor, vportOf } = hostOf()
+  const merges = (policy: object, network = 'shop') => {
+    world.put(...container(2, 'p2', policy))
+    world.put(put('dockerName', { id: 'n', host: 'host-1', names: [network] }))
+    return sensor.settings.get(`vport ${vportOf(2)}`)?.mergesServers
+  }
+  t.true(merges({}))
+  t.false(merges({ observes: true }))
+  t.false(merges({ egress: ['internet.example.com'] }))
+  t.true(merges({ egress: ['internet:443'] }))
+  t.false(merges({ egress: ['internet:443'] }, jobNetworkName('0123456789ab')))
+})
+
+test('the points of removed ports and of an earlier agent leave the sensor', (t) => {
+  const { world, sensor } = hostOf(1)
+  const before = sensor.points()
+  sensor.setPoint({ kind: 'vport', number: 99 }, { place: 1 })
+  world.restart()
+  t.deepEqual(sensor.points(), before)
+  for (const kind of ['binding', 'endpoint', 'port'] as const) world.remove(kind, 'p1')
+  t.deepEqual(sensor.points(), [])
 })
 
 test('the last connections and denials of a port are read before it is removed', (t) => {
@@ -184,7 +196,10 @@ for (const [what, remove] of Object.entries({
     world.wait(1_000)
     const denials = world.forwarder.takeDenials().filter(({ from }) => from === 'p3')
     t.like(denials, [{ port: 20_000, packets: 1 }])
-    t.deepEqual(traffic.takeCoverage().losses, [])
+    t.deepEqual(
+      traffic.takeLosses().map(({ port }) => port),
+      [],
+    )
   })
 
   test(`a connection between a change of the topology and the removal of its ${what} is counted`, (t) => {
@@ -198,7 +213,10 @@ for (const [what, remove] of Object.entries({
     remove(world)
     world.remove('endpoint', 'p3')
     t.deepEqual(egressOf('p3'), ['443 x1'])
-    t.deepEqual(traffic.takeCoverage().losses, [])
+    t.deepEqual(
+      traffic.takeLosses().map(({ port }) => port),
+      [],
+    )
   })
 
   test(`too many upcalls that wait when their ${what} is removed are a loss`, (t) => {
@@ -206,7 +224,10 @@ for (const [what, remove] of Object.entries({
     const count = lastUpcallLimits.rounds * lastUpcallLimits.perRound + 1
     for (let at = 0; at < count; at++) world.datapath.inject('i3', syn(3, 20_000 + at))
     remove(world)
-    t.deepEqual(traffic.takeCoverage().losses, ['p3'])
+    t.deepEqual(
+      traffic.takeLosses().map(({ port }) => port),
+      ['p3'],
+    )
   })
 }
 
@@ -254,7 +275,10 @@ test("a port's denials are counted while other ports fill the shared tables", (t
     world.forwarder.takeDenials().filter(({ from }) => from === 'p2'),
     [{ port: 20_000, packets: 3 }],
   )
-  t.deepEqual(traffic.takeCoverage().losses, [])
+  t.deepEqual(
+    traffic.takeLosses().map(({ port }) => port),
+    [],
+  )
 })
 
 test('a port that gets the vport and the address of an earlier one has its own denials', (t) => {
@@ -304,112 +328,19 @@ test('the entries of a removed container are evicted, without a loss', (t) => {
   t.is(sensor.entries.size, 2)
   world.wait(2 * limits.departedMs)
   t.deepEqual([...sensor.entries.keys()], ['2 443'])
-  t.false(traffic.isIncomplete)
+  t.deepEqual(traffic.takeLosses(), [])
 })
 
-/** Builds a host on which the first container cannot send UDP, and port 5353 of the third leads to its port 53. */
-function hostWithSilentServer() {
-  const host = hostOf()
-  const udp = { protocol: { is: 17 } }
-  host.world.put(
-    put('rule', {
-      id: 'silent',
-      chain: 'list',
-      position: 2,
-      condition: { ...udp, inPorts: { is: ['p1'] } },
-      action: { kind: 'drop' },
-    }),
-    put('rule', {
-      id: 'forward',
-      chain: 'list',
-      position: 3,
-      condition: { ...udp, dstPorts: { is: { first: 5353, last: 5353 } } },
-      action: {
-        kind: 'dnat',
-        verdict: 'accept',
-        targets: [{ first: '10.0.0.1', last: '10.0.0.1', ports: { first: 53, last: 53 } }],
-      },
-    }),
-  )
-  const denyReply = () => {
-    host.seeUdp(1, 2, 53, 40_000)
-    host.world.send('i1', packet(1, 2, 17, 'udp(src=53,dst=40000)'))
-  }
-  return { ...host, denyReply }
-}
-
-const deniedReply = { src: '10.0.0.2', dst: '10.0.0.1', port: 53, isReply: true }
-
-test('a denied reply is recognized after the eviction of an earlier client with that address', (t) => {
-  const { world, sensor, traffic, seeUdp, denyReply } = hostWithSilentServer()
-  seeUdp(2, 1, 39_999, 53)
-  traffic.step()
-  for (const kind of ['binding', 'endpoint', 'port'] as const) world.remove(kind, 'p2')
-  world.put(...container(2, 'next'))
-  const vport = world.datapath.ports().find(({ name }) => name === 'i2')?.number
-  sensor.see('next', keyOf(packet(2, 1, 17, 'udp(src=40000,dst=53)'), vport))
-  traffic.step()
-  world.wait(3 * limits.departedMs)
-  t.deepEqual([...sensor.entries.keys()], ['next'])
-  denyReply()
-  t.like(world.forwarder.takeDenials(), [deniedReply])
-})
-
-test('a denied reply is recognized if its time is before that of its request', (t) => {
-  const { world, seeUdp, denyReply } = hostWithSilentServer()
-  seeUdp(2, 1, 40_000, 53)
-  denyReply()
-  // A denial has the time at which its round of upcalls began, however long that round takes.
-  world.nowMs += 500
-  t.like(world.forwarder.takeDenials(), [deniedReply])
-})
-
-test('a denied request is not taken for the reply to a later packet', (t) => {
-  const { world, seeUdp, denyReply } = hostWithSilentServer()
-  denyReply()
-  seeUdp(2, 1, 40_000, 53)
-  t.like(world.forwarder.takeDenials(), [{ src: '10.0.0.1', port: 40_000, isReply: undefined }])
-})
-
-test('a denied reply is recognized while its translated request waits for a simulation', (t) => {
-  const { world, see, seeUdp, denyReply } = hostWithSilentServer()
-  for (let port = 1; port <= 6 * limits.simulations; port++) see(2, port)
-  seeUdp(2, 1, 40_000, 5353)
-  denyReply()
-  t.like(world.forwarder.takeDenials(), [deniedReply])
-})
-
-test('a reply is not taken for a connection while its translated request waits for a simulation', (t) => {
-  const { world, see, seeUdp, udpPorts } = hostWithSilentServer()
-  world.remove('rule', 'silent')
-  for (let port = 1; port <= limits.simulations; port++) see(2, port)
-  seeUdp(2, 1, 40_000, 5353)
-  seeUdp(1, 2, 53, 40_000)
-  t.deepEqual(udpPorts(), [5353])
-})
-
-test("a member's reply to a later socket is recognized while the request to the VIP waits", async (t) => {
-  const sensor = new FakeSensor()
-  const [client, member] = [endpointAt(1, 2), endpointAt(2, 2)]
-  const vip = { ...member, ip: '10.200.0.1' }
-  const { forwarder } = await Site.open(
-    (plan) => {
-      for (const number of [1, 2]) plan.network(number)
-      for (const one of [client, member]) plan.container(one)
-      plan.vip(vip.ip, member, 81)
-    },
-    memoryWorld(Object.assign(new MemoryDatapath({ guard: true, ct: true }), { sensor })),
-  )
-  const see = (from: SiteEndpoint, to: SiteEndpoint, src: number, dst: number) => {
-    const sent = frameOf(from, to, frames.ip(from.ip, to.ip, 17, frames.udp(src, dst)))
-    sensor.see(`${from.id} ${dst}`, keyOf(sent, forwarder.topology.ports.get(from.id)?.vport))
-  }
-  see(client, member, 39_999, 53)
-  see(client, vip, 40_000, 81)
-  see(member, client, 81, 40_001)
-  forwarder.traffic.step()
-  t.deepEqual(
-    forwarder.traffic.take(true).map(({ route }) => route?.sent.dstPort),
-    [53, 81],
-  )
+test("a denied packet is described from its client's side, or else aggregated", (t) => {
+  const { world, sensor } = hostOf()
+  world.put(put('rule', { id: 'all', chain: 'list', position: 2, action: { kind: 'drop' } }))
+  sensor.hasRequest = (_place, _isOutbound, key) => tpDst(key) === 53
+  world.send('i1', packet(1, 2, 17, 'udp(src=53,dst=40000)'))
+  world.send('i1', packet(1, 2, 17, 'udp(src=54,dst=40001)'))
+  world.send('i1', packet(1, 2, 6, 'tcp(src=80,dst=40002),tcp_flags(16)'))
+  t.like(world.forwarder.takeDenials(), [
+    { src: '10.0.0.2', dst: '10.0.0.1', port: 53, isReply: true },
+    { src: '10.0.0.1', port: 40_001, isReply: undefined },
+    { from: 'p1', src: '', port: 0 },
+  ])
 })

@@ -13,9 +13,9 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setImmediate } from 'node:timers/promises'
 import test from 'ava'
-import type { Denial } from '../../forwarder/observe/denials.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
+import type { Connection } from '../../traffic/connection.ts'
 import { type FlowLine, limits } from '../../traffic/history/history.ts'
 import { chooseFlows } from '../../traffic/history/list.ts'
 import { FlowLog, limits as logLimits } from '../../traffic/history/log.ts'
@@ -41,18 +41,16 @@ async function storeWithRule() {
   return store
 }
 
-const denial = (n: number, more: Partial<Denial> = {}): Denial => ({
-  from: '',
-  to: '',
-  src: `192.0.2.${n % 250}`,
-  dst: '10.0.0.2',
+const denial = (n: number, more: Partial<Connection> = {}): Connection => ({
+  client: { port: '', address: `192.0.2.${n % 250}` },
+  server: { port: '', address: '10.0.0.2' },
   protocol: 6,
   port: 1000 + n,
-  reason: 'rule-drop',
-  by: 'r',
-  isObserved: false,
+  dnsNames: [],
+  verdict: 'denied',
+  cause: { reason: 'rule-drop', by: 'r' },
+  connections: 2,
   packets: 2,
-  srcPort: 40_000,
   firstMs: Date.now() - 1000,
   lastMs: Date.now(),
   ...more,
@@ -82,8 +80,11 @@ test('denied traffic is reported with its cause, accumulates, and survives an ag
   const before = await recordIn(scope, stateDir, {
     onDenied: (_, packets) => void updates.push(packets),
   })
-  before.addDenials([denial(1)])
-  before.addDenials([denial(1, { packets: 3 }), denial(2, { lastMs: Date.now() + 5 })])
+  before.add({ gaps: [], connections: [denial(1)] })
+  before.add({
+    gaps: [],
+    connections: [denial(1, { packets: 3 }), denial(2, { lastMs: Date.now() + 5 })],
+  })
   await scope.close()
   const [latest, first] = await (await recordIn(scopeOf(t), stateDir)).list({})
   t.like(latest, { port: 1002, packets: 2, protocol: 'tcp' })
@@ -102,7 +103,10 @@ test('a line waits for the name of a container that is starting', async (t) => {
   const names = new Map<string, string>()
   const namesSettled = () => setImmediate().then(() => void names.set('port', 'job'))
   const traffic = await recordIn(scopeOf(t), folder(), { names, namesSettled })
-  traffic.addDenials([denial(1, { from: 'port' })])
+  traffic.add({
+    gaps: [],
+    connections: [denial(1, { client: { port: 'port', address: '10.0.0.9' } })],
+  })
   t.like(await traffic.list({}), [{ from: 'job' }])
 })
 
@@ -128,7 +132,10 @@ test('a file without cause codes, as release 472bb45 wrote it, is loaded', async
 
 test('the number of stored entries is bounded', async (t) => {
   const traffic = await recordIn(scopeOf(t), folder())
-  traffic.addDenials(Array.from({ length: limits.kept + 500 }, (_, n) => denial(n)))
+  traffic.add({
+    gaps: [],
+    connections: Array.from({ length: limits.kept + 500 }, (_, n) => denial(n)),
+  })
   t.is((await traffic.list({})).length, limits.kept)
 })
 
@@ -211,7 +218,7 @@ test('a history that cannot be written is a problem until a write succeeds', asy
   const draft = join(stateDir, 'refused-traffic.new')
   mkdirSync(draft)
   const traffic = await recordIn(scope, stateDir)
-  traffic.addDenials([denial(1)])
+  traffic.add({ gaps: [], connections: [denial(1)] })
   await traffic.settled()
   await clock.advance(recordLimits.deniedWriteMs)
   t.deepEqual(await codesOf(scope), ['file-write-failed'])
@@ -226,7 +233,7 @@ test('a history that cannot be read is not overwritten', async (t) => {
   const file = join(stateDir, 'refused-traffic')
   const first = scopeOf(t)
   const before = await recordIn(first, stateDir)
-  before.addDenials([denial(1)])
+  before.add({ gaps: [], connections: [denial(1)] })
   await first.close()
   renameSync(file, `${file}.kept`)
   // A link to a directory cannot be read, but a write would replace it.
@@ -234,7 +241,7 @@ test('a history that cannot be read is not overwritten', async (t) => {
   const clock = new VirtualClock()
   const scope = scopeOf(t, { clock })
   const traffic = await recordIn(scope, stateDir)
-  traffic.addDenials([denial(1)])
+  traffic.add({ gaps: [], connections: [denial(1)] })
   await clock.advance(2 * recordLimits.deniedWriteMs)
   t.deepEqual(await codesOf(scope), ['file-read-failed'])
   renameSync(`${file}.kept`, file)
@@ -246,9 +253,10 @@ test('a history that cannot be read is not overwritten', async (t) => {
 test('reports beyond the bound of the queue are reported as lost', async (t) => {
   const scope = scopeOf(t)
   const traffic = await recordIn(scope, folder())
-  for (let n = 0; n < recordLimits.waiting + 5; n++) traffic.addDenials([denial(n)])
+  for (let n = 0; n < recordLimits.waiting + 5; n++)
+    traffic.add({ gaps: [], connections: [denial(n)] })
   t.is((await traffic.list({})).length, recordLimits.waiting)
-  t.true(traffic.isIncomplete)
+  t.deepEqual(traffic.gaps.list(), [{ code: 'agent-failed' }])
   t.regex(scope.warnings.join('\n'), /^[^\n]*some connections are missing[^\n]*$/)
 })
 

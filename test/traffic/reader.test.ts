@@ -10,16 +10,13 @@ const backlogReads = 3 * limits.finalSteps
 async function readsOf(ports: readonly string[]): Promise<number[]> {
   const read: string[] = []
   const countOf = (port: string) => read.filter((one) => one === port).length
+  const traffic = new Emitter()
   async function call(_: string, asked: readonly string[]) {
     read.push(...asked)
-    const hasMore = asked.some((port) => port === 'noisy' || countOf(port) < backlogReads)
-    return { connections: [], denials: [], coverage: { losses: ['noisy'] }, hasMore }
+    traffic.emit({ losses: [{ port: 'noisy' }] } as never)
+    return asked.some((port) => port === 'noisy' || countOf(port) < backlogReads)
   }
-  const reader = new TrafficReader({
-    call: call as never,
-    connections: new Emitter(),
-    denials: new Emitter(),
-  })
+  const reader = new TrafficReader({ call, traffic } as never)
   await reader.readPorts(ports)
   return ports.map(countOf)
 }

@@ -10,7 +10,7 @@ import {
   statusOf,
 } from '../../cli/midonet/report-view.ts'
 import type { Denial } from '../../forwarder/observe/denials.ts'
-import type { Connection, Coverage, Egress } from '../../forwarder/observe/traffic.ts'
+import type { ConnectionRoute } from '../../forwarder/observe/report.ts'
 import type { SeenServerName } from '../../forwarder/tls/seen-names.ts'
 import type { JudgedQuery } from '../../policy/dns/lookups.ts'
 import { chooseSubnet } from '../../policy/job/subnet.ts'
@@ -23,10 +23,12 @@ import { findRun } from '../../traffic/report/feature.ts'
 import { limits, Recorder } from '../../traffic/report/recorder.ts'
 import { linesMax } from '../../traffic/report/run.ts'
 import { endedMax } from '../../traffic/report/runs.ts'
+import { TrafficStream } from '../../traffic/stream.ts'
 import { selectorOf } from '../driver/selector.ts'
 import { storeWithNetwork } from '../policy/store.ts'
 import { directoryOf, scopeOf } from '../runtime/scope.ts'
 import { VirtualClock } from '../runtime/virtual-clock.ts'
+import { Reports } from './reports.ts'
 
 const resolved = [
   { name: 'a.example.com', address: '44.1.0.1', expiresMs: 0 },
@@ -45,10 +47,7 @@ async function hostOf(t: ExecutionContext) {
   })
   store.watch(({ changes }) => recent.apply(changes))
   const sources = {
-    connections: new Emitter<readonly Connection[]>(),
-    denials: new Emitter<readonly Denial[]>(),
-    serverNames: new Emitter<readonly SeenServerName[]>(),
-    coverage: new Emitter<Coverage>(),
+    reports: new Reports(),
     queries: new Emitter<JudgedQuery>(),
   }
   const clock = new VirtualClock()
@@ -63,6 +62,7 @@ async function hostOf(t: ExecutionContext) {
     })
     const recorder = new Recorder(scope, {
       ...sources,
+      stream: new TrafficStream(scope, sources.reports, recent),
       store,
       recent,
       selector: selectorOf(store),
@@ -101,19 +101,27 @@ async function hostOf(t: ExecutionContext) {
       draft.delete('endpoint', id)
       draft.delete('port', id)
     })
-  const connect = (from: string, dst: string, dstPort: number, more: Partial<Egress> = {}) => {
+  const connect = (
+    from: string,
+    dst: string,
+    dstPort: number,
+    more: Partial<ConnectionRoute> = {},
+  ) => {
     const sent = { protocol: 6, src: '10.1.0.2', dst, srcPort: 4000, dstPort }
-    const egress = { from, sent, receiver: '', connections: 2, ...more }
-    sources.connections.emit([{ id: 0, egress, packets: 50, ...times }])
+    const route = { from, sent, trip: { there: { typedSteps: [] } } as never, ...more }
+    sources.reports.send({ forwarded: [{ id: 0, route, connections: 2, packets: 50, ...times }] })
   }
   const deny = (from: string, dst: string, port: number, more: Partial<Denial> = {}) => {
     const ends = { from, to: '', src: '10.1.0.2', dst, protocol: 6, port, srcPort: 4000 }
-    sources.denials.emit([
-      { ...ends, reason: 'rule-reject', by: '', isObserved: false, packets: 1, ...times, ...more },
-    ])
+    const denial = { reason: 'rule-reject', by: '', isObserved: false, packets: 1 } as const
+    sources.reports.send({ denials: [{ ...ends, ...denial, ...times, ...more }] })
   }
   const hello = (dst: string, name: string, verdict: SeenServerName['verdict'], port = 443) =>
-    sources.serverNames.emit([{ from: 'job', dst, port, name, verdict, connections: 3, ...times }])
+    sources.reports.send({
+      serverNames: [
+        { from: 'job', src: '10.1.0.2', dst, port, name, verdict, connections: 3, ...times },
+      ],
+    })
   const agent = startAgent()
   await join('job')
   return { ...sources, clock, folder, root, agent, startAgent, join, leave, connect, deny, hello }
@@ -144,13 +152,11 @@ test('a report counts each rejected SYN as a connection, and omits what no filte
 })
 
 test('a report counts inspected connections only by their server names', async (t) => {
-  const { agent, connect, deny, hello } = await hostOf(t)
+  const { agent, connect, hello } = await hostOf(t)
   connect('job', '44.1.0.1', 443, { isInspected: true })
   hello('44.1.0.1', 'b.example.com', 'allowed')
   hello('44.1.0.1', 'evil.example.net', 'denied')
-  deny('job', '44.1.0.1', 443, { serverName: 'evil.example.net' })
   hello('44.1.0.3', '', 'denied')
-  deny('job', '44.1.0.3', 443, { serverName: '' })
   t.deepEqual(formatTraffic(await agent.report('job')), [
     'allowed  b.example.com:443     3 connections',
     'denied   c.example.com:443     3 connections (no TLS server name)',
@@ -165,7 +171,7 @@ test('a report suggests /tls only where it would allow the connections', async (
   hello('44.1.0.3', 'c.example.com', 'observed', 8443)
   hello('44.1.0.3', '', 'observed', 8443)
   hello('44.1.0.9', 'unresolved.example.com', 'observed')
-  connect('job', 'fd00::1', 80, { isObserved: true })
+  connect('job', 'fd00::1', 80, { observedBy: '' })
   const report = await agent.report('job')
   const entries = [
     'b.example.com:443/tls',
@@ -204,11 +210,16 @@ test('a report has all pending lookups, except those that the C library has made
 })
 
 test('the limits and losses of one run leave the others complete', async (t) => {
-  const { agent, join, connect, deny, coverage } = await hostOf(t)
+  const { agent, join, connect, deny, reports } = await hostOf(t)
   await join('noisy')
   for (let port = 1; port <= linesMax + 10; port++) connect('noisy', '44.1.0.3', port)
   deny('noisy', '44.1.0.9', 22)
-  coverage.emit({ losses: ['noisy'], recordingMs: 0 })
+  reports.send({
+    losses: [
+      { port: 'noisy', of: 'sent' },
+      { port: 'job', of: 'received' },
+    ],
+  })
   const noisy = await agent.report('noisy')
   t.like(noisy.notes, [{ code: 'too-many' }, { code: 'overload' }])
   t.like(noisy.lines.slice(linesMax), [
@@ -219,12 +230,10 @@ test('the limits and losses of one run leave the others complete', async (t) => 
 })
 
 test('a report is incomplete after a restart of the worker, and without a sensor', async (t) => {
-  const { agent, clock, coverage } = await hostOf(t)
-  await clock.advance(10_000)
-  coverage.emit({ losses: [], recordingMs: 10_000 })
+  const { agent, reports } = await hostOf(t)
+  reports.send({ epoch: 1 })
   t.deepEqual((await agent.report('job')).notes, [])
-  coverage.emit({ losses: [], recordingMs: 2_000 })
-  coverage.emit({ losses: [], recordingMs: undefined })
+  reports.send({ epoch: 2, hasSensor: false })
   const report = await agent.report('job')
   t.like(report.notes, [{ code: 'agent-down' }, { code: 'no-sensor' }])
   t.is(statusOf(report), 3)

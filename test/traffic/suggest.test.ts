@@ -21,7 +21,6 @@ import { ensurePeerGroup } from '../../driver/model/policy/peers.ts'
 import { poolId, vipId } from '../../driver/model/swarm/service-ids.ts'
 import type { Tuple } from '../../forwarder/observe/one-way.ts'
 import type { RoundTrip } from '../../forwarder/observe/round-trip.ts'
-import type { Connection } from '../../forwarder/observe/traffic.ts'
 import type { SeenServerName } from '../../forwarder/tls/seen-names.ts'
 import { limits as addressLimits } from '../../policy/dns/addresses.ts'
 import type { JudgedQuery, ResolvedName } from '../../policy/dns/lookups.ts'
@@ -41,9 +40,11 @@ import { Observations, observationsMax } from '../../traffic/observation/observa
 import { Observer, limits as observerLimits } from '../../traffic/observation/observer.ts'
 import { type ServiceSettings, settingsOf } from '../../traffic/observation/settings.ts'
 import { entriesFor } from '../../traffic/sighting.ts'
+import { TrafficStream } from '../../traffic/stream.ts'
 import { selectorOf } from '../driver/selector.ts'
 import fc from '../fast-check.ts'
 import { codesOf, scopeOf } from '../runtime/scope.ts'
+import { Reports } from './reports.ts'
 
 const shortId = '0123456789ab'
 const task = 'x'.repeat(25)
@@ -117,7 +118,7 @@ async function hostOf(t: ExecutionContext) {
       putNames(draft, id, service)
     }
   })
-  const state = { nowMs: 0, completeMs: Number.POSITIVE_INFINITY, nextId: 0, leaksQueries: false }
+  const state = { nowMs: 0, nextId: 0, leaksQueries: false }
   const settings = new Map<string, ServiceSettings | undefined>()
   const resolved: ResolvedName[] = []
   const lookups = {
@@ -130,9 +131,8 @@ async function hostOf(t: ExecutionContext) {
   const recent = new RecentContainers(store, lookups)
   store.watch(({ changes }) => recent.apply(changes))
   const parts = { hostId: 'h1', lookups, hostAddresses: () => ['44.9.0.1/24'] }
-  const readTraffic = async () => state.completeMs
-  const connections = new Emitter<readonly Connection[]>()
-  const serverNames = new Emitter<readonly SeenServerName[]>()
+  const readTraffic = async () => {}
+  const reports = new Reports()
   const root = scopeOf(t)
   const folder = temporaryFolder(t)
   t.teardown(() => root.close())
@@ -154,8 +154,7 @@ async function hostOf(t: ExecutionContext) {
       readTraffic,
       leaksQueries: () => state.leaksQueries,
       now,
-      connections,
-      serverNames,
+      stream: new TrafficStream(scope, reports, recent),
       folder,
     })
     const sources = {
@@ -177,9 +176,9 @@ async function hostOf(t: ExecutionContext) {
   const send = (from: string, sent: Tuple, end: Partial<RoundTrip>, ...steps: string[]) => {
     // The observer reads only the codes of a trace.
     const trip = { there: { typedSteps: steps.map((code) => ({ code })) }, ...end } as RoundTrip
-    const packets = { id: state.nextId++, packets: 1, firstMs: 0, lastMs: 0 }
-    connections.emit([{ ...packets, route: { from, sent, trip } }])
-    return () => connections.emit([packets])
+    const packets = { id: state.nextId++, connections: 1, packets: 1, firstMs: 0, lastMs: 0 }
+    reports.send({ forwarded: [{ ...packets, route: { from, sent, trip } }] })
+    return () => reports.send({ forwarded: [packets] })
   }
   return {
     store,
@@ -191,7 +190,7 @@ async function hostOf(t: ExecutionContext) {
     root,
     suggest,
     send,
-    serverNames,
+    reports,
     get api() {
       return running.api
     },
@@ -448,21 +447,20 @@ test('an open connection is recorded again after a reset, and with each new name
   t.deepEqual((await host.service('app'))?.egress, ['a.example:443', 'b.example:443'])
 })
 
-test('only a loss during the observation makes it incomplete', async (t) => {
+test('only a loss of forwarded traffic makes an observation incomplete', async (t) => {
   const host = await hostOf(t)
   const losses = async () => (await host.suggest()).notes.map(({ code }) => code)
-  Object.assign(host.state, { nowMs: 5_000, completeMs: 6_000 })
+  host.reports.send({ losses: [{ port: '2', of: 'denials' }] })
   t.deepEqual(await losses(), [])
-  host.state.completeMs = 4_000
+  host.reports.send({ losses: [{ port: '2', of: 'received' }] })
   t.deepEqual(await losses(), ['overload'])
   t.deepEqual(
     [...(new Observations(scopeOf(t), host.folder).list()[0]?.losses ?? [])],
     ['overload', 'agent-killed'],
   )
-  host.state.completeMs = Number.POSITIVE_INFINITY
   await host.restart()
   t.deepEqual(await losses(), ['overload'])
-  host.state.completeMs = 0
+  host.reports.send({ hasSensor: false })
   t.deepEqual(await losses(), ['overload', 'no-sensor'])
 })
 
@@ -585,19 +583,22 @@ test('an observation that cannot be read is neither overwritten nor suggested in
 test('a server name gives an entry with /tls, which a silent connection does not undo', async (t) => {
   const host = await hostOf(t)
   const see = (dst: string, more: Partial<SeenServerName>) =>
-    host.serverNames.emit([
-      {
-        from: '2',
-        dst,
-        port: 443,
-        name: '',
-        verdict: 'allowed',
-        connections: 1,
-        firstMs: 0,
-        lastMs: 0,
-        ...more,
-      },
-    ])
+    host.reports.send({
+      serverNames: [
+        {
+          from: '2',
+          src: '10.1.0.2',
+          dst,
+          port: 443,
+          name: '',
+          verdict: 'allowed',
+          connections: 1,
+          firstMs: 0,
+          lastMs: 0,
+          ...more,
+        },
+      ],
+    })
   for (const [at, name] of ['a', 'b', 'c', 'd'].entries())
     host.lookUp(`${name}.example`, `44.1.0.${at}`)
   see('44.1.0.0', { isSilent: true })

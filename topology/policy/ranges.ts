@@ -1,4 +1,5 @@
 /** The address ranges that the peer `internet` excludes on every host. */
+import { globalRange6, privateRanges, specialRanges } from '../../packet/address-ranges.ts'
 import {
   blockOf,
   cidrsOverlap,
@@ -10,18 +11,7 @@ import {
   parseBlock,
 } from '../cidr.ts'
 
-/** The ranges of private networks (RFC 1918, RFC 6598, RFC 2544 and RFC 4193). */
-export const privateRanges: readonly string[] = [
-  ...['10.0.0.0/8', '172.16.0.0/12', '192.168.0.0/16', '100.64.0.0/10', '198.18.0.0/15'],
-  'fc00::/7',
-]
-
-/** The ranges that are not ordinary unicast destinations, and those of the metadata services of clouds. */
-export const specialRanges: readonly string[] = [
-  ...['0.0.0.0/8', '127.0.0.0/8', '169.254.0.0/16', '192.0.0.0/24', '224.0.0.0/3'],
-  // Azure's platform services have a public address, and a 6to4 address can embed a private one.
-  ...['168.63.129.16/32', '2002::/16'],
-]
+export { globalRange6, privateRanges, specialRanges }
 
 /** The metadata services that have private addresses: Alibaba, AWS, Google, Oracle, Akamai and Scaleway. */
 export const metadataRanges: readonly string[] = [
@@ -45,9 +35,6 @@ export function behindNat64(address: string): string {
     address.startsWith('64:ff9b:') && isWithin(address, nat64Range) && parseAddress(address)
   return parsed ? formatAddress({ bits: 32, value: parsed.value & 0xffff_ffffn }) : address
 }
-
-/** The only IPv6 range that is allocated for global unicast (RFC 3513). */
-export const globalRange6 = '2000::/3'
 
 /** Returns whether a subnet is entirely outside the private and special ranges. */
 export function isPublic(cidr: string): boolean {

@@ -21,9 +21,9 @@ export function startFlows(
   scope: Scope,
   core: TraceCore & Pick<Core, 'settings' | 'names' | 'selector' | 'containers'>,
   { recent }: Pick<DnsFeature, 'recent'>,
-  { deniedLookups, traffic }: TrafficFeature,
+  { deniedLookups, traffic, stream }: TrafficFeature,
 ): FlowsFeature {
-  const { settings, names, selector, containers, forwarding } = core
+  const { settings, names, selector, containers } = core
   const log = settings.flowLog === undefined ? undefined : new FlowLog(scope, settings.flowLog)
   const record = new TrafficRecord(scope, {
     stateDir: settings.stateDir,
@@ -38,18 +38,21 @@ export function startFlows(
   const resync = () => record.noteLoss('the agent failed to handle a report')
   const watch = <Report>(name: string, source: Source<Report>, handle: (report: Report) => void) =>
     scope.watch({ name, source, handle, resync })
-  watch('flows-denials', forwarding.denials, (denials) => record.addDenials(denials))
-  watch('flows-connections', forwarding.connections, (all) => record.addConnections(all))
+  watch('flows-connections', stream, (events) => record.add(events))
   watch('flows-lookups', deniedLookups.reports, (lookups) => record.addLookups(lookups))
   traffic.waitFor(() => record.settled())
   scope.onClose(() => record.addLookups(deniedLookups.takePending()))
   const list: FlowsFeature['list'] = async (filter) => {
-    const { hasMore, isIncomplete } = await traffic.read()
+    const isRead = await traffic.read()
     deniedLookups.flush()
     const flows = await record.list(filter)
-    const isCut = (isIncomplete || hasMore || record.isIncomplete) && filter.dropped !== true
+    const gaps =
+      filter.dropped === true
+        ? []
+        : [...record.gaps.list(), ...(isRead ? [] : [{ code: 'overload' }])]
+    const isCut = gaps.length > 0
     const notes = record.notesOn(filter)
-    return { flows, isCut, ...(notes.length > 0 && { notes }) }
+    return { flows, isCut, ...(isCut && { gaps }), ...(notes.length > 0 && { notes }) }
   }
   return { routes: flowRoutes(list), list }
 }

@@ -45,6 +45,8 @@ export interface FlowLine {
   readonly allowedBy?: string
   /** The entries of `allowedBy`. */
   readonly allowingEntries?: { readonly direction: Direction; readonly entry: string }[]
+  /** The estimated number of public addresses for which `internet` stands. That side's address is empty. */
+  readonly peers?: number
   /** The client's packets. */
   readonly packets: number
   /** ISO 8601, UTC. */
@@ -149,8 +151,8 @@ function sumOf(before: FlowLine | undefined, flow: FlowLine): FlowLine {
 }
 
 /** Returns the container whose share a connection uses. Clients without a name share that of their server. */
-function ownerOf({ from, src, to }: FlowLine): string {
-  return from === src ? `to ${to}` : `from ${from}`
+function ownerOf({ from, src, to, peers }: FlowLine): string {
+  return from === src || (src === '' && peers !== undefined) ? `to ${to}` : `from ${from}`
 }
 
 function isFlow(value: unknown): value is FlowLine {

@@ -4,6 +4,7 @@ import type { FlowFilter } from '../../api/diagnostics.ts'
 import type { Flow } from '../../api/inspect-view.ts'
 import { blockHas, parseAddress, parseBlock } from '../../topology/cidr.ts'
 import type { FlowLine } from './history.ts'
+import { isMerged, withMergedPeers } from './merged.ts'
 
 /** The kernel's counters for allowed and denied packets use different clocks, which can be this far apart. */
 const clockSkewMs = 50
@@ -30,12 +31,14 @@ export function chooseFlows(
   const isFrom = matcherFor(from)
   const isTo = matcherFor(to)
   const isNamed = matcherFor(name)
-  return [...latest.values()]
+  const chosen = [...latest.values()]
     .filter((flow) => (port ?? flow.port) === flow.port && Date.parse(flow.last) >= since)
     .filter((flow) => (protocol ?? flow.protocol) === flow.protocol)
     .filter((flow) => (isFrom?.source(flow) ?? true) && (isTo?.destination(flow) ?? true))
     .filter((flow) => isNamed === undefined || isNamed.source(flow) || isNamed.destination(flow))
-    .sort((a, b) => (a.last > b.last ? -1 : a.last < b.last ? 1 : 0))
+  return withMergedPeers(chosen).toSorted((a, b) =>
+    a.last > b.last ? -1 : a.last < b.last ? 1 : 0,
+  )
 }
 
 /** Returns the tests for a filter: an address, a subnet, a DNS name, or a name that resolves to `containers`. */
@@ -63,7 +66,9 @@ export function connectionOf(flow: Flow): string {
   // One address can have allowed and denied server names at the same time.
   if (causeCode === 'server-name') return [from, src, dst, port, cause].join('\n')
   // A denied lookup has a name instead of an address.
-  return (src === '' ? [from, to, cause] : [from, src, dst || to, protocol, port]).join('\n')
+  return (
+    src === '' && !isMerged(flow) ? [from, to, cause] : [from, src, dst || to, protocol, port]
+  ).join('\n')
 }
 
 /** Returns the names of the containers that some connections mention. */

@@ -7,27 +7,27 @@ import type { Selected } from '../../api/inspect-view.ts'
 import { withInfrastructure } from '../../diagnostics/trace/between.ts'
 import type { TraceDependencies } from '../../diagnostics/trace/dependencies.ts'
 import type { Selector } from '../../driver/container/select.ts'
-import type { Denial } from '../../forwarder/observe/denials.ts'
-import { type Connection, limits as trafficLimits } from '../../forwarder/observe/traffic.ts'
+import { limits as trafficLimits } from '../../forwarder/observe/traffic.ts'
 import type { RecentContainers } from '../../policy/recent.ts'
 import { KeyedMutex } from '../../runtime/mutex.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { isDoctorsFlow } from '../../text/doctor-names.ts'
 import { errorMessage, hasCode } from '../../text/error.ts'
 import type { Names } from '../../text/names.ts'
-import { isOfDnsProxy } from '../../topology/service-port.ts'
+import type { Connection, TrafficEvents } from '../connection.ts'
 import type { DeniedLookup } from '../denied-lookups.ts'
 import {
   type Description,
-  describeConnection,
-  describeDenial,
   describeLookup,
-  dnsNamesOf,
+  describeRoute,
+  describeVerdict,
   type Naming,
 } from '../describe.ts'
 import { PeerNames } from '../peer-name.ts'
+import { Gaps } from './gaps.ts'
 import { FlowHistory, type FlowLine } from './history.ts'
 import { chooseFlows, containersIn } from './list.ts'
+import { asMerged, mergedNote } from './merged.ts'
 
 /** The limits of the record. */
 export const limits = {
@@ -36,7 +36,7 @@ export const limits = {
   allowedWriteMs: 60_000,
   /** The number of reports that wait to be described. */
   waiting: 64,
-  /** The time for which the record counts as incomplete after a loss, and the interval of the warnings. */
+  /** The interval of the warnings about losses. */
   lossMs: 60_000,
   /** The time by which a report of a connection's later leg can be newer than that of its first leg. */
   laterLegMs: 6_000,
@@ -60,20 +60,18 @@ export interface TrafficRecordDependencies {
 
 interface Known {
   readonly line: Description
-  /** The id of the ingress port. */
-  readonly port: string
-  /** The `legOf` of the packets as this entry saw them, and of those that the host returns to the datapath. */
-  readonly leg: string
+  /** The `legOf` of the packets that the host returns to the datapath. */
   readonly laterLegs: readonly string[]
 }
 
-/** Describes the forwarder's reports in their order, and keeps their history. */
+/** Describes the events of the stream in their order, and keeps their history. */
 export class TrafficRecord {
+  readonly gaps: Gaps
   readonly #scope: Scope
   readonly #dependencies: TrafficRecordDependencies
   readonly #allowed: FlowHistory
   readonly #denied: FlowHistory
-  /** The connections by the forwarder's id. */
+  /** The paths by their ids. */
   readonly #known = new LRUCache<number, Known>({ max: trafficLimits.known })
   /** The later legs of recent connections, each with the time of its first leg's last packet. */
   readonly #laterLegs = new LRUCache<string, number>({ max: trafficLimits.known })
@@ -84,6 +82,7 @@ export class TrafficRecord {
   constructor(scope: Scope, dependencies: TrafficRecordDependencies) {
     const { stateDir } = dependencies
     this.#scope = scope
+    this.gaps = new Gaps(scope.clock)
     this.#dependencies = dependencies
     this.#allowed = new FlowHistory(scope, {
       name: 'flows-allowed-file',
@@ -99,11 +98,6 @@ export class TrafficRecord {
     scope.onClose(() => this.settled())
   }
 
-  /** Whether a report has recently been lost. */
-  get isIncomplete(): boolean {
-    return this.#scope.clock.now() - this.#lostMs < limits.lossMs
-  }
-
   /** Resolves when all reports so far are recorded. Never rejects. */
   settled(): Promise<void> {
     return this.#queue.take('', async () => {})
@@ -116,10 +110,12 @@ export class TrafficRecord {
     return chooseFlows(this.#allowed.list(), this.#denied.list(), filter, containersOf)
   }
 
-  /** Returns the remarks about the names in a filter that match services of several projects. */
+  /** Returns the remarks about the names in a filter that match services of several projects, or merged addresses. */
   notesOn({ name, from, to }: FlowFilter): readonly string[] {
     const names = new Set([name, from, to].filter((typed) => typed !== undefined))
-    return [...names].flatMap((typed) => this.#resolve(typed)?.note ?? [])
+    return [...names].flatMap(
+      (typed) => this.#resolve(typed)?.note ?? mergedNote(typed, this.#allowed.list()) ?? [],
+    )
   }
 
   #resolve(name: string): Selected | undefined {
@@ -127,13 +123,11 @@ export class TrafficRecord {
     return this.#dependencies.selector.findPast(name, mentioned)
   }
 
-  addDenials(denials: readonly Denial[]): void {
-    this.#enqueue(denials, async (denial, naming) => {
-      const { from, src, dst, port } = denial
-      const lateMs = denial.isSynAck === true ? limits.synAckMs : limits.laterLegMs
-      if (!this.#isLaterLeg(legOf(from, src, dst, port), denial.lastMs, lateMs))
-        this.#add(await describeDenial(naming, this.#dependencies.trace, denial), denial)
-    })
+  add({ connections, gaps }: TrafficEvents): void {
+    for (const gap of gaps) this.gaps.add(gap, this.#dependencies.names.get(gap.port))
+    this.#enqueue(connections, (connection, naming) =>
+      this.#record(withinQuota(connection), naming),
+    )
   }
 
   addLookups(lookups: readonly DeniedLookup[]): void {
@@ -142,18 +136,10 @@ export class TrafficRecord {
     )
   }
 
-  addConnections(connections: readonly Connection[]): void {
-    this.#enqueue(connections, async (connection, naming) => {
-      const known = await this.#describe(connection, naming)
-      if (known === undefined || isDoctorsFlow(known.line)) return
-      for (const leg of known.laterLegs) this.#laterLegs.set(leg, connection.lastMs)
-      if (!this.#isLaterLeg(known.leg, connection.lastMs)) this.#add(known.line, connection)
-    })
-  }
-
   /** Reports that some traffic is missing from the record. */
   noteLoss(reason: string): void {
-    if (this.isIncomplete) return
+    this.gaps.add({ port: '', of: 'sent', reason: 'agent-failed' }, undefined)
+    if (this.#scope.clock.now() - this.#lostMs < limits.lossMs) return
     this.#lostMs = this.#scope.clock.now()
     this.#scope.warn(`some connections are missing from midonet flows: ${reason}`)
   }
@@ -184,40 +170,47 @@ export class TrafficRecord {
     })
   }
 
-  async #describe({ id, route }: Connection, naming: Naming): Promise<Known | undefined> {
-    // The denials have the line of a connection that only observe mode lets pass.
-    // Every query reaches the DNS proxy, so "allowed" would misrepresent the denied lookups.
-    if (route?.isObserved === true || isOfDnsProxy(route?.trip.receiver ?? '')) {
-      this.#known.delete(id)
-      return undefined
-    }
-    let known = this.#known.get(id)
-    if (route !== undefined) {
-      const { line, laterLegs } = await describeConnection(naming, this.#dependencies.trace, route)
-      const { src, dst, dstPort } = route.sent
-      known = {
-        line,
-        port: route.from,
-        leg: legOf(route.from, src, dst, dstPort),
-        // The denial of a reply has no ingress port.
-        laterLegs: laterLegs.flatMap(({ port, packet }) =>
-          [port, ''].map((from) => legOf(from, packet.src, packet.dst, packet.dstPort)),
-        ),
-      }
-    }
-    if (known === undefined) return undefined
+  async #record(connection: Connection, naming: Naming): Promise<void> {
+    const { client, server, port, path, verdict, cause, merged, dnsNames, lastMs } = connection
+    const known = path && (await this.#describePath(path, naming))
+    if (known !== undefined && isDoctorsFlow(known.line)) return
+    for (const leg of known?.laterLegs ?? []) this.#laterLegs.set(leg, lastMs)
+    // A connection to a published port crosses the datapath twice, and its first leg has the line.
+    const firstLegMs = this.#laterLegs.peek(
+      legOf(client.port, client.address, server.address, port),
+    )
+    const lateMs = cause?.isSynAck === true ? limits.synAckMs : limits.laterLegMs
+    if (firstLegMs !== undefined && lastMs <= firstLegMs + lateMs) return
+    const describe = () => describeVerdict(naming, this.#dependencies.trace, connection)
+    let line = known?.line ?? (await describe())
+    if (known !== undefined && verdict === 'observed') line = asObserved(line, await describe())
     // A later connection to the same address can be for another name.
-    known = { ...known, line: { ...known.line, ...dnsNamesOf(naming, known.port, known.line.dst) } }
+    if (dnsNames.length > 0) line = { ...line, dnsNames: [...dnsNames] }
+    this.#add(merged === undefined ? line : asMerged(line, merged), connection)
+  }
+
+  async #describePath(
+    { id, route }: NonNullable<Connection['path']>,
+    naming: Naming,
+  ): Promise<Known | undefined> {
+    if (route === undefined) return this.#known.get(id)
+    this.#known.delete(id)
+    const { line, laterLegs } = await describeRoute(naming, this.#dependencies.trace, route)
+    const known = {
+      line,
+      // The denial of a reply has no ingress port.
+      laterLegs: laterLegs.flatMap(({ port, packet }) =>
+        [port, ''].map((from) => legOf(from, packet.src, packet.dst, packet.dstPort)),
+      ),
+    }
     this.#known.set(id, known)
     return known
   }
 
-  /** A connection to a published port crosses the datapath twice, and its first leg has the line. */
-  #isLaterLeg(leg: string, lastMs: number, lateMs: number = limits.laterLegMs): boolean {
-    return lastMs <= (this.#laterLegs.peek(leg) ?? 0) + lateMs
-  }
-
-  #add(line: Description, { packets, firstMs, lastMs }: Omit<Connection, 'id'>): void {
+  #add(
+    line: Description,
+    { packets, firstMs, lastMs }: Pick<Connection, 'packets' | 'firstMs' | 'lastMs'>,
+  ): void {
     const flow = {
       ...line,
       packets,
@@ -227,6 +220,25 @@ export class TrafficRecord {
     if (flow.verdict === 'passed') this.#allowed.add(flow)
     else this.#dependencies.onDenied(this.#denied.add(flow), packets)
   }
+}
+
+/** Aggregates the denied server names beyond a container's quota, which could otherwise displace its other denials. */
+function withinQuota(connection: Connection): Connection {
+  const { client, server, hello } = connection
+  if (hello?.isExcess !== true && server.address !== '') return connection
+  const ends = { client: { ...client, address: '' }, server: { ...server, address: '' } }
+  return { ...connection, ...ends, protocol: 0, port: 0, dnsNames: [], path: undefined }
+}
+
+/** Adds the verdict of observe mode to the line of a path. A real denial further along the path takes precedence. */
+function asObserved(
+  { allowedBy, allowingEntries, ...line }: Description,
+  observed: Description,
+): Description {
+  const { from, to, dst, port } = line
+  if (line.verdict === 'passed') return { ...observed, from, to, dst, port }
+  const deniedBy = [...new Set([...(observed.deniedBy ?? []), ...(line.deniedBy ?? [])])]
+  return { ...line, ...(deniedBy.length > 0 && { deniedBy }) }
 }
 
 function legOf(port: string, src: string, dst: string, dstPort: number): string {

@@ -24,13 +24,12 @@ export function startObservations(
     | 'docker'
     | 'containers'
     | 'selector'
-    | 'forwarding'
     | 'engineDns'
   >,
   { lookups, recent, searchOf }: Pick<DnsFeature, 'lookups' | 'recent' | 'searchOf'>,
-  { traffic }: TrafficFeature,
+  { traffic, stream }: TrafficFeature,
 ): Feature {
-  const { settings, hostId, store, links, names, docker, containers, selector, forwarding } = core
+  const { settings, hostId, store, links, names, docker, containers, selector } = core
   // Late traffic must not make a removed network count as that of another driver.
   const isMidonet = (name: string) =>
     docker.networks.every(
@@ -54,10 +53,9 @@ export function startObservations(
     },
     searchOf,
     leaksQueries: () => core.engineDns.leaksQueries(),
-    connections: forwarding.connections,
-    serverNames: forwarding.serverNames,
+    stream,
     folder: join(settings.stateDir, 'observations'),
-    readTraffic: async () => (await traffic.read()).completeMs,
+    readTraffic: () => traffic.read(),
   })
   const handlers = observationHandlers({
     reader: store,

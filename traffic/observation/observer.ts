@@ -1,16 +1,13 @@
 /**
  * Observe mode: the recording of what this host's observed containers do, for `midonet policy suggest`.
  *
- *   connection reports ─ sighting.ts ─┐
+ *   stream.ts ─ sighting.ts ──────────┐
  *   DNS queries ──────────────────────┼─ observation.ts ─ observations.ts (files) ─ suggest.ts
  *   endpoints and their names ────────┘
  */
 
-import { LRUCache } from 'lru-cache'
 import { isWorkerDown } from '../../agent/worker/down.ts'
 import { listedServiceOf } from '../../driver/container/name-patterns.ts'
-import { type Connection, limits as trafficLimits } from '../../forwarder/observe/traffic.ts'
-import type { SeenServerName } from '../../forwarder/tls/seen-names.ts'
 import { limits as addressLimits } from '../../policy/dns/addresses.ts'
 import type { JudgedQuery, Lookups } from '../../policy/dns/lookups.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
@@ -23,17 +20,18 @@ import type { Endpoint } from '../../topology/model.ts'
 import { dnsProxyAddress, dnsProxyAddress6 } from '../../topology/policy/list.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Change, Store } from '../../topology/store/store.ts'
+import type { Gap, TrafficEvents } from '../connection.ts'
 import { isListableName } from '../entries.ts'
 import {
   entriesFor,
+  isHiddenBy,
   isInternet,
   observedEndpoint,
   type Sighting,
   type SightingDependencies,
-  sightingOfName,
   sightingsOf,
 } from '../sighting.ts'
-import type { Observation, ServiceRecord } from './observation.ts'
+import type { Loss, Observation, ServiceRecord } from './observation.ts'
 import { Observations } from './observations.ts'
 import type { ServiceSettings } from './settings.ts'
 
@@ -41,13 +39,11 @@ import type { ServiceSettings } from './settings.ts'
 export const limits = {
   /** The delay before new entries are written. */
   writeMs: 1_000,
-  /** The interval at which the duration and the forwarder's losses are recorded. */
+  /** The interval at which the duration is recorded. */
   checkMs: 60_000,
   /** The time for which an event waits for the names of its containers. Docker reports none while it boots. */
   nameMs: 60_000,
   waiting: 4_096,
-  /** The time after the end of a container in which the forwarder still reads its connections. */
-  lateMs: 5_000,
   /** The time for which a stopping agent waits for the forwarder's last reports. */
   finishMs: 1_000,
 } as const
@@ -57,10 +53,9 @@ export interface ObserverDependencies extends SightingDependencies {
   readonly folder: string
   readonly store: Store
   readonly lookups: Pick<Lookups, 'queries'>
-  readonly connections: Source<readonly Connection[]>
-  readonly serverNames: Source<readonly SeenServerName[]>
-  /** Emits the forwarder's pending reports on both sources. Returns its `completeMs`. */
-  readonly readTraffic: () => Promise<number>
+  readonly stream: Source<TrafficEvents>
+  /** Emits the forwarder's pending traffic on the stream. */
+  readonly readTraffic: () => Promise<unknown>
   /** Returns whether a container with an egress list needs a DNS server even on an internal network. */
   readonly leaksQueries: () => boolean
   /** Returns the project of a network and its key there, if its labels name them. Never rejects. */
@@ -77,6 +72,7 @@ interface Event {
   readonly endpoint: string
   readonly sighting?: Sighting
   readonly lookup?: string
+  readonly loss?: Loss
 }
 
 /** The observer of one host. */
@@ -86,17 +82,13 @@ export class Observer {
   readonly #now: () => number
   /** The observed endpoints in the store. */
   readonly #present = new Set<string>()
-  /** The sightings by connection id. Later reports have no route, but may have new DNS names or follow a reset. */
-  readonly #connections = new LRUCache<number, readonly Sighting[]>({ max: trafficLimits.known })
   readonly #waiting = new Map<string, { readonly event: Event; readonly endMs: number }>()
-  /** The start of each observation's latest period with containers. */
-  readonly #startsMs = new WeakMap<Observation, number>()
   readonly #checkLoop: Loop
   readonly #saveLoop: Loop
   #hasNews = false
 
   constructor(scope: Scope, dependencies: ObserverDependencies) {
-    const { store, lookups, connections } = dependencies
+    const { store, lookups, stream } = dependencies
     this.#dependencies = dependencies
     this.#now = dependencies.now ?? Date.now
     this.observations = new Observations(scope, dependencies.folder)
@@ -124,14 +116,8 @@ export class Observer {
     })
     scope.watch({
       name: 'policy-observe-connections',
-      source: connections,
-      handle: (reported) => this.#addConnections(reported),
-      resync: () => this.#noteLoss(),
-    })
-    scope.watch({
-      name: 'policy-observe-server-names',
-      source: dependencies.serverNames,
-      handle: (names) => this.#addServerNames(names),
+      source: stream,
+      handle: (events) => this.#addTraffic(events),
       resync: () => this.#noteLoss(),
     })
     // The last read precedes the end of the worker, whose drain step is registered later.
@@ -146,15 +132,9 @@ export class Observer {
 
   /** Brings the observations up to date with the datapath. Rejects if the forwarding worker is not running. */
   async update(): Promise<void> {
-    const completeMs = await this.#dependencies.readTraffic()
+    await this.#dependencies.readTraffic()
     this.#retry()
     this.#countTime()
-    const skippedMs = this.#now() - completeMs
-    for (const one of this.observations.list()) {
-      const startMs = this.#startsMs.get(one) ?? Number.POSITIVE_INFINITY
-      if (completeMs === 0 && Number.isFinite(startMs)) one.lose('no-sensor')
-      else if (startMs <= skippedMs && skippedMs <= one.lastMs + limits.lateMs) one.lose('overload')
-    }
     this.#hasNews = this.#present.size > 0
     this.observations.save()
   }
@@ -219,31 +199,32 @@ export class Observer {
   }
 
   /** A report that was not handled cannot be read again, so the running observations are incomplete. */
-  #noteLoss(network?: string): void {
-    for (const one of this.observations.list())
-      if (network === undefined ? one.isRunning : one.network === network) one.lose('overload')
-    this.observations.save()
+  #noteLoss(): void {
+    this.#addGap({ port: '', of: 'sent', reason: 'agent-failed' })
   }
 
-  #addConnections(connections: readonly Connection[]): void {
-    for (const { id, route } of connections) {
-      const sightings = route ? sightingsOf(this.#dependencies, route) : this.#connections.get(id)
-      if (sightings === undefined || sightings.length === 0) {
-        this.#connections.delete(id)
-        continue
-      }
-      this.#connections.set(id, sightings)
-      for (const sighting of sightings) this.#add({ endpoint: sighting.endpoint, sighting })
+  #addTraffic({ connections, gaps }: TrafficEvents): void {
+    for (const gap of gaps) this.#addGap(gap)
+    for (const connection of connections) {
+      const { client, server, hello } = connection
+      if (server.address !== '')
+        for (const sighting of sightingsOf(this.#dependencies, connection))
+          this.#add({ endpoint: sighting.endpoint, sighting })
+      else if (hello !== undefined)
+        this.#addGap({ port: client.port, of: 'sent', reason: 'overload' })
     }
   }
 
-  #addServerNames(names: readonly SeenServerName[]): void {
-    for (const seen of names) {
-      const sighting = sightingOfName(this.#dependencies, seen)
-      if (sighting === undefined) continue
-      if (seen.dst !== '') this.#add({ endpoint: seen.from, sighting })
-      else this.#noteLoss(this.#networkName(seen.from))
-    }
+  #addGap(gap: Gap): void {
+    // Observe mode denies nothing, and the sensor keeps recording while the worker restarts.
+    if (gap.of === 'denials' || gap.reason === 'agent-down') return
+    const loss = gap.reason === 'no-sensor' ? gap.reason : 'overload'
+    for (const endpoint of new Set([...this.#present, gap.port]))
+      if (
+        observedEndpoint(this.#dependencies, endpoint) &&
+        isHiddenBy(this.#dependencies, gap, endpoint)
+      )
+        this.#add({ endpoint, loss })
   }
 
   #follow(changes: readonly Change[]): void {
@@ -290,7 +271,7 @@ export class Observer {
   }
 
   /** Returns false if the event must wait for names. With `isLast`, it is recorded as far as possible. */
-  #record({ endpoint: id, sighting, lookup }: Event, isLast: boolean): boolean {
+  #record({ endpoint: id, sighting, lookup, loss }: Event, isLast: boolean): boolean {
     const dependencies = this.#dependencies
     const endpoint = dependencies.recent.endpoint(id)
     if (endpoint === undefined) return true
@@ -298,6 +279,7 @@ export class Observer {
     const observation = this.#observationOf(endpoint)
     const service = observation && this.#serviceOf(observation, endpoint)
     if (observation === undefined) return true
+    if (loss !== undefined) observation.lose(loss)
     if (service === undefined) {
       const isUnnamed = dependencies.recent.names(id).length === 0
       if (isUnnamed && (sighting ?? lookup) !== undefined) observation.lose('unnamed')
@@ -341,7 +323,6 @@ export class Observer {
     const proxy = network.subnets.length > 0 ? dnsProxyAddress : dnsProxyAddress6
     observation.dns = network.internal && !this.#dependencies.leaksQueries() ? undefined : proxy
     if (!this.#present.has(endpoint.id)) return observation
-    this.#startsMs.set(observation, nowMs)
     void this.#dependencies.findProject(network.id).then((found) => {
       if (found !== undefined)
         Object.assign(observation, {

@@ -19,20 +19,12 @@ export function startReports(
   scope: Scope,
   core: Pick<
     Core,
-    | 'settings'
-    | 'hostId'
-    | 'store'
-    | 'links'
-    | 'names'
-    | 'docker'
-    | 'containers'
-    | 'selector'
-    | 'forwarding'
+    'settings' | 'hostId' | 'store' | 'links' | 'names' | 'docker' | 'containers' | 'selector'
   >,
   { lookups, recent, searchOf }: Pick<DnsFeature, 'lookups' | 'recent' | 'searchOf'>,
-  { deniedLookups, traffic }: TrafficFeature,
+  { deniedLookups, traffic, stream }: TrafficFeature,
 ): Feature & NetworkReports {
-  const { settings, hostId, store, links, names, docker, containers, selector, forwarding } = core
+  const { settings, hostId, store, links, names, docker, containers, selector } = core
   const recorder = new Recorder(scope, {
     store,
     hostId,
@@ -40,10 +32,7 @@ export function startReports(
     selector,
     hostAddresses: hostAddressesOf(links),
     folder: join(settings.stateDir, 'reports'),
-    connections: forwarding.connections,
-    denials: forwarding.denials,
-    serverNames: forwarding.serverNames,
-    coverage: traffic.coverage,
+    stream,
     queries: lookups.queries,
     deniedLookups: deniedLookups.unabridged,
     async read(endpoints) {

@@ -2,16 +2,13 @@
  * The recording of what this host's containers with a policy reach and are denied. Each report is added to its run as
  * it arrives, and each run has its own limits, so no container can displace the traffic of another.
  *
- *   connections, denials, server names ─ line.ts ─┬─ run.ts ─ runs.ts (files)
- *   DNS queries ──────────────────────────────────┘
+ *   stream.ts ─ line.ts ─┬─ run.ts ─ runs.ts (files)
+ *   DNS queries ─────────┘
  */
 
 import { isWorkerDown } from '../../agent/worker/down.ts'
 import type { ReportLine, RunReport } from '../../api/report.ts'
 import type { Container } from '../../driver/container/record.ts'
-import type { Denial } from '../../forwarder/observe/denials.ts'
-import type { Connection, Coverage } from '../../forwarder/observe/traffic.ts'
-import type { SeenServerName } from '../../forwarder/tls/seen-names.ts'
 import type { JudgedQuery } from '../../policy/dns/lookups.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
@@ -22,9 +19,10 @@ import type { Endpoint } from '../../topology/model.ts'
 import { hasLists } from '../../topology/policy/list.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Store } from '../../topology/store/store.ts'
+import type { Gap, TrafficEvents } from '../connection.ts'
 import type { DeniedLookup } from '../denied-lookups.ts'
 import type { SightingDependencies } from '../sighting.ts'
-import { lineOfDenial, lineOfEgress, lineOfServerName } from './line.ts'
+import { lineOf } from './line.ts'
 import { type Loss, Run } from './run.ts'
 import { Runs } from './runs.ts'
 
@@ -42,10 +40,7 @@ export const limits = {
 export interface RecorderDependencies extends SightingDependencies {
   readonly folder: string
   readonly store: Store
-  readonly connections: Source<readonly Connection[]>
-  readonly denials: Source<readonly Denial[]>
-  readonly serverNames: Source<readonly SeenServerName[]>
-  readonly coverage: Source<Coverage>
+  readonly stream: Source<TrafficEvents>
   readonly queries: Source<JudgedQuery>
   readonly deniedLookups: Source<DeniedLookup>
   /** Emits the pending traffic of some endpoints on the sources above. @throws ForwardingError */
@@ -63,8 +58,6 @@ interface OpenRun {
   /** The endpoints that the container has now, and all whose traffic has not been read to its end. */
   readonly present: Set<string>
   readonly unread: Set<string>
-  /** The start on the monotonic clock. */
-  readonly sinceMs: number
 }
 
 /** The recorder of one host. */
@@ -127,15 +120,10 @@ export class Recorder {
       source: Source<Report>,
       handle: (report: Report) => void,
     ) => this.#scope.watch({ name: `policy-report-${name}`, source, handle, resync })
-    watch('connections', dependencies.connections, (all) => {
-      for (const { egress, packets } of all)
-        if (egress) this.#add(egress.from, () => lineOfEgress(dependencies, egress, packets))
-    })
-    watch('denials', dependencies.denials, (all) => {
-      for (const one of all) this.#add(one.from, () => lineOfDenial(dependencies, one))
-    })
-    watch('server-names', dependencies.serverNames, (all) => {
-      for (const one of all) this.#add(one.from, () => lineOfServerName(dependencies, one))
+    watch('connections', dependencies.stream, ({ connections, gaps }) => {
+      for (const connection of connections)
+        this.#add(connection.client.port, () => lineOf(dependencies, connection))
+      for (const gap of gaps) this.#addGap(gap)
     })
     watch('queries', dependencies.queries, ({ endpoint, name, verdict, isIncidental }) => {
       if (verdict === 'allowed' && isIncidental !== true)
@@ -144,7 +132,6 @@ export class Recorder {
     watch('lookups', dependencies.deniedLookups, ({ endpoint, name, isObserved, queries }) =>
       this.#add(endpoint, () => lookupLine(isObserved ? 'observed' : 'denied', name, queries)),
     )
-    watch('coverage', dependencies.coverage, (coverage) => this.#cover(coverage))
   }
 
   #add(endpoint: string, describe: () => ReportLine | undefined): void {
@@ -153,14 +140,11 @@ export class Recorder {
     if (run && line) this.runs.save(run, run.add(line) ? limits.lineMs : limits.countMs)
   }
 
-  #cover({ losses, recordingMs }: Coverage): void {
-    for (const run of losses.flatMap((port) => this.#byEndpoint.get(port) ?? []))
-      this.#lose(run, 'overload')
-    const nowMs = this.#scope.clock.now()
-    for (const [run, { sinceMs }] of this.#open)
-      if (recordingMs === undefined) this.#lose(run, 'no-sensor')
-      // The forwarding worker has been restarted.
-      else if (sinceMs < nowMs - recordingMs - limits.retryMs) this.#lose(run, 'agent-down')
+  #addGap({ port, of, reason }: Gap): void {
+    // A report has only the connections that its container opens.
+    if (of === 'received') return
+    const runs = port === '' ? this.#open.keys() : [this.#byEndpoint.get(port)]
+    for (const run of runs) if (run !== undefined) this.#lose(run, reason)
   }
 
   #lose(run: Run, loss: Loss): void {
@@ -187,7 +171,6 @@ export class Recorder {
     const open = this.#open.get(run) ?? {
       present: new Set<string>(),
       unread: new Set<string>(),
-      sinceMs: this.#scope.clock.now(),
     }
     if (open.present.has(id)) return
     open.present.add(id)

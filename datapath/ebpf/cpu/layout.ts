@@ -5,7 +5,7 @@
  *   hints      hash of some fields -> the mask that matched last
  *   results    hash of a flow key -> that key, and its flow
  *   counters   entry index -> packets that the flow's entry does not count yet
- *   sightings  hash of a sensor key -> packets that the sensor's entry does not count yet
+ *   sightings  hash of a packet's addresses and ports -> its entry of the sensor, and packets that it does not count yet
  *
  * A CPU moves the packets of a counter or a sighting to their entry when it needs the slot. The agent adds up both.
  */
@@ -39,8 +39,19 @@ export const counters = { at: endOf(results), bits: 7, size: 32, entry: 24 } as 
 
 /** A packet from the time `until` on must visit the sensor's entry again. */
 export const sightings = {
-  ...{ at: endOf(counters), bits: 6, size: 64 },
-  ...{ key: 0, packets: 44, until: 48, lastAt: 56 },
+  at: endOf(counters),
+  bits: 6,
+  size: 128,
+  /** The fields of the packet that sensor/sighting.ts compares. */
+  words: 0,
+  service: 40,
+  ports: 44,
+  packets: 48,
+  /** The slot's index plus 1, until the sensor has noted the delivery of a datagram. Otherwise 0. */
+  undelivered: 52,
+  until: 56,
+  lastAt: 64,
+  key: 72,
 } as const
 
 /** The size of one CPU's memory. */
@@ -55,12 +66,6 @@ const factors = [
 /** Returns the factor for the word at a position among those that a hash covers. */
 export function factorAt(position: number): number {
   return (factors[position % factors.length] ?? 1) | 0
-}
-
-/** Returns the offset of the slot for some words, as `emitHash` and `emitSlot` compute it. */
-export function slotOf({ at, bits, size }: Slots, words: readonly number[]): number {
-  const hash = words.reduce((sum, one, index) => (sum + Math.imul(one, factorAt(index))) | 0, 0)
-  return at + (hash >>> (32 - bits)) * size
 }
 
 /** Returns the shape of the map. It has room for CPUs that are added later. */

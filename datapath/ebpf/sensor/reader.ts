@@ -1,32 +1,105 @@
 /** The agent's access to the sensor's maps. */
 
-import { keyWords } from '../../../packet/flow-key.ts'
-import { inPortWord } from '../../../packet/key-fields.ts'
-import type { SeenTraffic, Sensor } from '../../datapath.ts'
+import { etherTypeIpv6, protoTcp } from '../../../packet/extract.ts'
+import { type FlowKey, keyWords, word } from '../../../packet/flow-key.ts'
+import {
+  etherType,
+  inPortWord,
+  ipDstWord,
+  ipProto,
+  ipSrcWord,
+  portsWord,
+  tpDst,
+} from '../../../packet/key-fields.ts'
+import type { PointSelector, SeenTraffic, Sensor, SensorPoint } from '../../datapath.ts'
 import type { Arena } from '../../linux/syscall.ts'
 import type { BpfMap } from '../bpf.ts'
-import { cpuSize, sightings, slotOf } from '../cpu/layout.ts'
-import { hashedWords, requeueTime, seen, seenKey, sensorShapes, serviceFlags } from './layout.ts'
+import { cpuSize, sightings } from '../cpu/layout.ts'
+import {
+  point,
+  pointFlags,
+  pointKey,
+  pointKinds,
+  requeueMs,
+  seen,
+  seenKey,
+  sensorShapes,
+  serviceFlags,
+} from './layout.ts'
+import { estimatePeers } from './peers.ts'
 
 /** The open maps of a sensor. */
-export interface SensorMaps {
-  readonly seen: BpfMap
-  readonly changed: BpfMap
+export type SensorMaps = Readonly<Record<keyof typeof sensorShapes, BpfMap>>
+
+/** The conversion between vport numbers and interface indexes. An unknown one gives 0. */
+export interface VportNumbers {
+  readonly vportOf: (index: number) => number
+  readonly indexOf: (vport: number) => number
 }
 
-/** Reads a sensor. */
+const sameNumbers: VportNumbers = { vportOf: (index) => index, indexOf: (vport) => vport }
+
+/** Configures and reads a sensor. An id has the bytes of a map's key. */
 export class SensorReader implements Sensor {
-  readonly requeueMs = requeueTime.ms
+  readonly requeueMs = requeueMs
   readonly capacity = { entries: sensorShapes.seen.count, changed: sensorShapes.changed.count }
   readonly #maps: SensorMaps
-  readonly #vportOf: (index: number) => number
+  readonly #numbers: VportNumbers
   readonly #cpus: Arena | undefined
 
-  /** `vportOf` returns the vport number of an interface index, or 0. `cpus` is the memory of cpu/layout.ts. */
-  constructor(maps: SensorMaps, vportOf = (index: number) => index, cpus?: Arena) {
+  /** `cpus` is the memory of cpu/layout.ts. */
+  constructor(maps: SensorMaps, numbers = sameNumbers, cpus?: Arena) {
     this.#cpus = cpus
     this.#maps = maps
-    this.#vportOf = vportOf
+    this.#numbers = numbers
+  }
+
+  setPoint(selector: PointSelector, settings: SensorPoint): string {
+    const { points } = this.#maps
+    const words =
+      selector.kind === 'address'
+        ? [selector.scope, ...selector.address]
+        : [selector.kind === 'vport' ? this.#numbers.indexOf(selector.number) : selector.number]
+    points.keyWords.fill(0, 0, pointKey.size / 4).set([pointKinds[selector.kind], ...words])
+    const flags = (['entersOutbound', 'isRemote', 'isTunnel', 'mergesServers'] as const)
+      .filter((name) => settings[name] === true)
+      .reduce((all, name) => all | pointFlags[name], 0)
+    points.valueView.setUint32(point.place, settings.place, true)
+    points.valueView.setUint32(point.flags, flags, true)
+    points.update()
+    return idOf(points.keyWords, 0, pointKey.size)
+  }
+
+  removePoint(id: string): void {
+    select(this.#maps.points, id).remove()
+  }
+
+  points(): readonly string[] {
+    return [...this.#maps.points.keys()].map((key) => idOf(key, 0, pointKey.size))
+  }
+
+  hasRequest(place: number, isOutbound: boolean, key: FlowKey): boolean {
+    const { seen: map } = this.#maps
+    const src = key.subarray(ipSrcWord, ipDstWord)
+    const dst = key.subarray(ipDstWord, portsWord)
+    const family = etherType(key) === etherTypeIpv6 ? serviceFlags.ipv6 : 0
+    const service =
+      (tpDst(key) << 16) | family | (isOutbound ? serviceFlags.isOutbound : 0) | ipProto(key)
+    map.keyWords.set([place, service, ...(isOutbound ? [...src, ...dst] : [...dst, ...src])])
+    const isActive = () =>
+      ipProto(key) === protoTcp
+        ? hasPackets(map)
+        : map.valueView.getBigUint64(seen.activeUntil, true) > process.hrtime.bigint()
+    return (map.lookup() && isActive()) || (selectMerged(map).lookup() && isActive())
+  }
+
+  unmerge(id: string): void {
+    const map = selectMerged(select(this.#maps.seen, id))
+    if (!map.lookup() || (idOf(map.keyWords, 0) !== id && hasPackets(map))) return
+    // The entry stays, because its key may be queued, and because replies may follow.
+    for (let at = 0; at < seen.size; at += 8)
+      if (at !== seen.activeUntil) map.valueView.setBigUint64(at, 0n)
+    map.update()
   }
 
   takeChanged(): string | undefined {
@@ -35,71 +108,95 @@ export class SensorReader implements Sensor {
   }
 
   read(id: string): SeenTraffic | undefined {
-    const map = this.#select(id)
+    const map = select(this.#maps.seen, id)
     return map.lookup() ? this.#decode(id, map.valueView, 0) : undefined
   }
 
   remove(id: string): void {
-    this.#select(id).remove()
-  }
-
-  #select(id: string): BpfMap {
-    const { seen: map } = this.#maps
-    const { buffer, byteOffset } = map.keyWords
-    Buffer.from(buffer, byteOffset, seenKey.size).write(id, 'latin1')
-    return map
+    select(this.#maps.seen, id).remove()
   }
 
   *list(): Iterable<SeenTraffic> {
     for (const { keys, values, count } of this.#maps.seen.batches())
-      for (let at = 0; at < count; at++) {
-        const entry = this.#decode(idOf(keys.view, at * seenKey.size), values.view, at * seen.size)
-        // A vport within its quota has an empty overflow entry.
-        if (entry.packets > 0) yield entry
-      }
+      for (let at = 0; at < count; at++)
+        // An entry without packets holds only a direction or a token bucket.
+        if (values.view.getBigUint64(at * seen.size + seen.packets, true) > 0)
+          yield this.#decode(idOf(keys.view, at * seenKey.size), values.view, at * seen.size)
   }
 
   #decode(id: string, view: DataView, at: number): SeenTraffic {
-    const sighted = this.#sighted(id)
+    const key = Buffer.from(id, 'latin1')
+    const service = key.readUInt32LE(seenKey.service)
+    const sighted = this.#sighted(id, service)
     const nowNs = process.hrtime.bigint()
     const ageOf = (field: number) => Number(nowNs - view.getBigUint64(at + field, true)) / 1e6
-    const first = Uint32Array.from({ length: keyWords }, (_, word) =>
-      view.getUint32(at + seen.sample + 4 * word, true),
+    const sample = Uint32Array.from({ length: keyWords }, (_, index) =>
+      view.getUint32(at + seen.sample + 4 * index, true),
     )
-    first[inPortWord] = this.#vportOf(first[inPortWord] ?? 0)
+    sample[inPortWord] = this.#numbers.vportOf(word(sample, inPortWord))
     const numberAt = (field: number) => Number(view.getBigUint64(at + field, true))
-    const isOverflow = ((id.charCodeAt(seenKey.service + 1) << 8) & serviceFlags.isOverflow) !== 0
+    const isOverflow = (service & serviceFlags.isOverflow) !== 0
+    const isMerged = (service & serviceFlags.isMerged) !== 0
     const ageMs = ageOf(seen.firstAt)
+    const sketch = new Uint8Array(
+      view.buffer,
+      view.byteOffset + at + seen.peers,
+      seen.sample - seen.peers,
+    )
     return {
       id,
-      first,
-      packets: numberAt(seen.packets) + sighted.packets,
-      connections: isOverflow ? 0 : view.getUint32(at + seen.connections, true),
+      kind: isOverflow ? 'overflow' : isMerged ? 'merged' : 'single',
+      place: key.readUInt32LE(isOverflow ? seenKey.inside : seenKey.place),
+      isOutbound: (service & serviceFlags.isOutbound) !== 0,
+      sample,
+      packets: numberAt(seen.firstAt) === 0 ? 0 : numberAt(seen.packets) + sighted.packets,
+      connections: view.getUint32(at + seen.connections, true),
+      peers: isMerged ? estimatePeers(sketch) : 1,
       generation: numberAt(seen.firstAt),
-      isOverflow,
       ageMs,
       idleMs: Math.min(ageMs, ageOf(seen.lastAt), Number(nowNs - sighted.lastAt) / 1e6),
     }
   }
 
   /** Returns the packets of a key that the CPUs have not yet moved to its entry. */
-  #sighted(id: string): { readonly packets: number; readonly lastAt: bigint } {
+  #sighted(id: string, service: number): { readonly packets: number; readonly lastAt: bigint } {
     const sighted = { packets: 0, lastAt: 0n }
     if (this.#cpus === undefined) return sighted
     const { view, size } = this.#cpus
-    const key = Buffer.from(id, 'latin1')
-    const words = hashedWords.map((at) => key.readUInt32LE(at))
-    for (let at = slotOf(sightings, words); at + sightings.size <= size; at += cpuSize) {
-      const packets = view.getUint32(at + sightings.packets, true)
-      if (packets === 0 || idOf(view, at + sightings.key) !== id) continue
-      const lastAt = view.getBigUint64(at + sightings.lastAt, true)
-      sighted.packets += packets
-      if (lastAt > sighted.lastAt) sighted.lastAt = lastAt
-    }
+    for (let end = cpuSize; end <= size; end += cpuSize)
+      for (let at = end - cpuSize + sightings.at; at < end; at += sightings.size) {
+        if (view.getUint32(at + sightings.key + seenKey.service, true) !== service) continue
+        const packets = view.getUint32(at + sightings.packets, true)
+        if (packets === 0 || idOf(view, at + sightings.key) !== id) continue
+        const lastAt = view.getBigUint64(at + sightings.lastAt, true)
+        sighted.packets += packets
+        if (lastAt > sighted.lastAt) sighted.lastAt = lastAt
+      }
     return sighted
   }
 }
 
-function idOf({ buffer, byteOffset }: DataView, at: number): string {
-  return Buffer.from(buffer, byteOffset + at, seenKey.size).toString('latin1')
+function select(map: BpfMap, id: string): BpfMap {
+  const { buffer, byteOffset } = map.keyWords
+  Buffer.from(buffer, byteOffset, id.length).write(id, 'latin1')
+  return map
+}
+
+/** Turns the selected key of `seen` into that of its merged entry. */
+function selectMerged(map: BpfMap): BpfMap {
+  const key = map.keyWords.fill(0, seenKey.peer / 4, seenKey.size / 4)
+  key[seenKey.service / 4] = word(key, seenKey.service / 4) | serviceFlags.isMerged
+  return map
+}
+
+function hasPackets({ valueView }: BpfMap): boolean {
+  return valueView.getBigUint64(seen.packets, true) > 0
+}
+
+function idOf(
+  { buffer, byteOffset }: ArrayBufferView,
+  at: number,
+  size: number = seenKey.size,
+): string {
+  return Buffer.from(buffer, byteOffset + at, size).toString('latin1')
 }

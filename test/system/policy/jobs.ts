@@ -13,6 +13,15 @@ const names = { name: 'dns-names', files: ['system/policy/names'] }
 export const jobs: readonly Job[] = [
   { ...lists, match: ['basics:*'], variant: 'basics', shards: ['default'] },
   { ...lists, shards: ['faults'] },
+  { files: ['system/policy/traffic'], shards: ['default'] },
+  {
+    name: 'traffic-ovs',
+    files: ['system/policy/traffic'],
+    match: ['basics:*'],
+    shards: ['ovs'],
+    guest: { kernel: '6.1', processors: 2, memoryMb: 3_072 },
+    env: { MIDONET_DATAPATH: 'ovs' },
+  },
   { files: ['system/policy/lists-hosts'], shards: ['faults'] },
   { ...history, variant: 'fixed', shards: ['default'] },
   { ...history, shards: ['soaks'], needs: historyNeeds },

@@ -1,0 +1,60 @@
+/** The worker's reports of its traffic. */
+import type { Forwarder } from '../../forwarder/forwarder.ts'
+import type { TrafficReport } from '../../forwarder/observe/report.ts'
+
+/** Collects the parts of a report, so that those of one connection arrive together. */
+export class TrafficReports {
+  readonly #forwarder: Forwarder
+  readonly #origin: Pick<TrafficReport, 'hasSensor' | 'epoch'>
+  readonly #send: (report: TrafficReport) => void
+
+  constructor(
+    forwarder: Forwarder,
+    origin: Pick<TrafficReport, 'hasSensor' | 'epoch'>,
+    send: (report: TrafficReport) => void,
+  ) {
+    this.#forwarder = forwarder
+    this.#origin = origin
+    this.#send = send
+  }
+
+  /** Reads the sensor now, or the sensor and the denials of `ports`, and reports. Returns whether more is waiting. */
+  read(ports: readonly string[] | undefined): boolean {
+    const { traffic, tls } = this.#forwarder
+    tls.tables.tick(true)
+    const hasMore = ports === undefined ? traffic.step(true) : traffic.catchUpWith(new Set(ports))
+    this.flush(true)
+    return hasMore
+  }
+
+  /** Sends a report if a part of it is due, or with `isForced`. */
+  flush(isForced = false): void {
+    const { traffic, tls } = this.#forwarder
+    const denials = this.#forwarder.takeDenials()
+    const serverNames = tls.names.take(isForced)
+    // A server name needs the route of its connection, and a denial may belong to the later leg of one.
+    const needsRoutes = denials.length + serverNames.length > 0
+    if (needsRoutes && !isForced) traffic.step()
+    const forwarded = traffic.take(isForced || needsRoutes)
+    const losses = traffic.takeLosses()
+    if (!isForced && !needsRoutes && forwarded.length + losses.length === 0) return
+    this.#send({
+      ...this.#origin,
+      forwarded: forwarded.map(atWallTime),
+      denials: denials.map(atWallTime),
+      serverNames: serverNames.map(atWallTime),
+      losses,
+    })
+  }
+}
+
+function atWallTime<Part extends { readonly firstMs: number; readonly lastMs: number }>(
+  part: Part,
+): Part {
+  return { ...part, firstMs: wallTimeOf(part.firstMs), lastMs: wallTimeOf(part.lastMs) }
+}
+
+/** Converts a time of the monotonic clock. `performance.timeOrigin` would be wrong after the system clock was set. */
+export function wallTimeOf(monotonicMs: number): number {
+  return Date.now() - (performance.now() - monotonicMs)
+}
