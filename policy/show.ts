@@ -79,6 +79,7 @@ export function listPolicies(
     const facts = {
       networkName: (one: string) => names.get(one),
       extraHosts: configs.get(id)?.extraHosts,
+      exposed: configs.get(id)?.exposed,
       serviceOf: (other: Endpoint) => selector.serviceOf(other),
     }
     return [

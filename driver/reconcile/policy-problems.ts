@@ -27,7 +27,8 @@ export function findPolicyProblems(snapshot: Snapshot): readonly Symptom[] {
       : [],
   )
   const ofContainers = containers.flatMap((container) => {
-    const facts = { networkName, serviceOf, extraHosts: container.config?.extraHosts }
+    const { extraHosts, exposed } = container.config ?? {}
+    const facts = { networkName, serviceOf, extraHosts, exposed }
     const problems = container.endpoints.flatMap((one) => {
       const endpoint = store.get('endpoint', one.id)
       if (endpoint !== undefined) return findListProblems(store, endpoint, container.name, facts)

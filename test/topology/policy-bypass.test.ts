@@ -41,3 +41,33 @@ test('an entry with /tls is reported if another one allows any server name in it
     )
   }
 })
+
+test('an ingress entry with a published port is reported with the entry to write', async (t) => {
+  const publications = Object.entries({
+    8080: 80,
+    8081: 81,
+    8082: 90,
+    81: 82,
+    443: 443,
+    9000: 90,
+  }).map(
+    ([hostPort, port]) =>
+      ({ protocol: 'tcp', hostAddress: '0.0.0.0', hostPort: Number(hostPort), port }) as const,
+  )
+  for (const [list, instead] of Object.entries({
+    'any:8080': 'any:80',
+    'internet:8080 web:80': 'internet:80',
+    'any:8080-8082': 'any:80-81 any:90',
+    'any:8080 any:80': '',
+    'any:8080/udp any:443 any:81 any:9000 any:1024-65535': '',
+  })) {
+    const { store } = await Site.open((plan) => {
+      plan.network(1)
+      plan.container(hostile, { policy: { ingress: list.split(' ') } })
+    })
+    const endpoint = store.get('endpoint', hostile.id)
+    const facts = { networkName: () => undefined, exposed: ['9000/tcp'] }
+    const unused = endpoint && findUnusedEntries(store, { ...endpoint, publications }, facts)
+    t.is(unused?.map(({ reason }) => reason.split('; write ')[1]).join(), instead, list)
+  }
+})

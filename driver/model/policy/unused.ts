@@ -21,6 +21,7 @@ import { isPublic } from '../../../topology/policy/ranges.ts'
 import { referrers } from '../../../topology/referrers.ts'
 import type { Reader } from '../../../topology/store/store.ts'
 import { networksAround } from './peers.ts'
+import { findPublishedPort } from './published-port.ts'
 
 /** An entry without effect. */
 export interface UnusedEntry {
@@ -34,6 +35,8 @@ export interface ContainerFacts {
   readonly networkName: (id: string) => string | undefined
   /** The addresses of the names that the user has added to the container's hosts file. */
   readonly extraHosts?: ReadonlyMap<string, string> | undefined
+  /** The container's exposed ports, such as `80/tcp`. */
+  readonly exposed?: readonly string[] | undefined
 }
 
 /** One entry in its place. */
@@ -89,7 +92,12 @@ function findReason(
     written?.[direction]?.includes(text) === false ||
     (direction === 'egress' && written?.isHostDefault === true)
   const subject = { ...facts, reader, network, direction, text, others, places, isCommon }
-  return reasonOf(entry.peer, subject) ?? findUnchecked(entry, endpoint, subject)
+  return (
+    reasonOf(entry.peer, subject) ??
+    (direction === 'egress'
+      ? findUnchecked(entry, endpoint, subject)
+      : findPublishedPort(reader, endpoint, entry, facts.exposed))
+  )
 }
 
 /** Returns the reason if an entry with `/tls` never checks a name. */

@@ -95,6 +95,13 @@ scenario('an alias with dots matches its container, also on an internal network'
   await eventually(t, codes, ['policy-entry-unused'])
 })
 
+scenario('an ingress entry with the published port is reported', async (t) => {
+  await engine.sleeper('app', withPolicy('front', { ingress: 'any:8080' }), '-p', '8080:80')
+  await eventually(t, codes, ['policy-entry-unused'])
+  for (const text of [await output('status'), await output('policy', 'show', 'app')])
+    t.regex(text, /"any:8080" .* published port.*; write any:80$/m)
+})
+
 scenario('entries that cannot match are reported with their causes', async (t) => {
   const egress = 'db:80 db@back 127.0.0.1:80 [2001:db8::1]:80 git.example.com:22 absent:80'
   const hosts = ['--add-host', 'git.example.com:192.0.2.9']
