@@ -15,13 +15,13 @@ import { tcpAck, tcpFin, tcpRst, tcpSyn, tcpUrg } from '../../packet/tcp.ts'
 import { runChain } from '../../simulator/chain/chain.ts'
 import type { VirtualBridgePort } from '../../simulator/device/device.ts'
 import type { DropReason } from '../../simulator/explain/reason.ts'
-import type { TlsConnection } from '../../simulator/state/tls-connections.ts'
+import { idOf, type TlsConnection } from '../../simulator/state/tls-connections.ts'
 import type { Handshake, Progress } from '../../simulator/state/tls-handshake.ts'
 import type { Inspection } from '../../simulator/walk/outcome.ts'
 import { Simulation } from '../../simulator/walk/simulation.ts'
 import type { PacketContext } from '../packet-context.ts'
 import { type NameVerdict, SeenNames } from './seen-names.ts'
-import { TlsTables, type TlsTablesDependencies } from './tables.ts'
+import { limits, TlsTables, type TlsTablesDependencies } from './tables.ts'
 
 /** What is to happen with an inspected packet. */
 export type Decision =
@@ -52,6 +52,8 @@ export class Inspector {
   readonly names: SeenNames
   /** A separate simulation, because the packet's own is still in use. */
   readonly #sim = new Simulation()
+  /** The sequence numbers of recent silent connections. A client repeats a SYN for longer than observe mode waits. */
+  readonly #silent = new Map<string, number | undefined>()
 
   constructor(dependencies: TlsTablesDependencies) {
     this.names = new SeenNames(dependencies.now)
@@ -128,6 +130,8 @@ export class Inspector {
     if (connection?.handshake === undefined) {
       const earlier = port.tls?.find(context.key, 'client')
       if (earlier?.handshake?.initial === segment.sequence) return pass
+      if (this.#silent.get(`${port.id} ${idOf(context.key, 'client')}`) === segment.sequence)
+        return pass
       const opened = this.tables.open(port, context, segment.sequence)
       if (opened !== undefined) opened.isObserved = isObserved
       return pass
@@ -144,7 +148,9 @@ export class Inspector {
     return pass
   }
 
-  #noteSilent(port: string, { key, isObserved }: TlsConnection): void {
+  #noteSilent(port: string, { id, key, handshake, isObserved }: TlsConnection): void {
+    const [oldest = ''] = this.#silent.set(`${port} ${id}`, handshake?.initial).keys()
+    if (this.#silent.size > limits.connections) this.#silent.delete(oldest)
     this.names.note(port, key, undefined, { kind: isObserved ? 'observed' : 'allowed' })
   }
 

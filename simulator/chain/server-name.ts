@@ -43,29 +43,6 @@ export function matchesServerName(sim: Simulation, pattern: string): boolean {
   return false
 }
 
-/** Passes the server's packets of an opening connection to the forwarder, which waits for its acknowledgment. */
-export function followServer(
-  sim: Simulation,
-  port: VirtualBridgePort,
-  table: TlsConnections,
-): void {
-  const { context, work } = sim
-  if (table.isPassive || context.generated) return
-  sim.tag(table.tag)
-  if (!table.isUsed || !isWholeSegment(sim) || !context.isResolvedSource(sim, port)) return
-  const serverTag = table.serverTagOf(work, 'server')
-  sim.seeIpSrc(addressBits(sim))
-  sim.seeTpSrc()
-  if (!table.hasServer(serverTag)) {
-    sim.tag(serverTag)
-    return
-  }
-  const connection = table.find(work, 'server')
-  if (connection?.phase === 'verified') seeConnection(sim, table, 'server')
-  else if (connection?.phase === 'opening') inspect(sim, { port, sender: 'server', connection })
-  else context.unkeyed = true
-}
-
 /** The ports on which observe mode reads the server name without an entry. Other connections cost no upcalls. */
 const observedPorts = [443, 8443] as const
 
@@ -91,7 +68,7 @@ function readPassively(sim: Simulation, port: VirtualBridgePort, table: TlsConne
 }
 
 /** Returns whether the packet is a TCP segment, and no fragment of one. */
-function isWholeSegment(sim: Simulation): boolean {
+export function isWholeSegment(sim: Simulation): boolean {
   if (!isIp(sim)) return false
   sim.seeProtocol()
   sim.seeFragment()
@@ -109,12 +86,14 @@ function mayOpen(sim: Simulation): boolean {
   return (tcpFlags(sim.work) & tcpAck) === 0
 }
 
-function inspect(sim: Simulation, inspection: Inspection): void {
+/** Has the forwarder read the packet, which then gets no flow. */
+export function inspect(sim: Simulation, inspection: Inspection): void {
   sim.context.unkeyed = true
   sim.inspection ??= inspection
 }
 
-function seeConnection(sim: Simulation, table: TlsConnections, sender: TlsSide): void {
+/** Restricts the flow to the packet's connection. */
+export function seeConnection(sim: Simulation, table: TlsConnections, sender: TlsSide): void {
   sim.seeIpSrc(addressBits(sim))
   sim.seeIpDst(addressBits(sim))
   sim.seeTpSrc()
@@ -122,6 +101,7 @@ function seeConnection(sim: Simulation, table: TlsConnections, sender: TlsSide):
   sim.tag(table.tagOf(sim.work, sender))
 }
 
-function addressBits({ work }: Simulation): number {
+/** Returns the length of the packet's addresses. */
+export function addressBits({ work }: Simulation): number {
   return etherType(work) === etherTypeIpv6 ? 128 : 32
 }

@@ -363,6 +363,8 @@ export interface ChainSummary {
   readonly revision: number
   /** Whether the rules only filter, without NAT or redirects. */
   readonly isPlain: boolean
+  /** Whether a rule matches the TLS server name. */
+  readonly readsServerName: boolean
   /** A hash of the rules that is equal in all agents. */
   readonly mark: number
   readonly chains: readonly VirtualChain[]

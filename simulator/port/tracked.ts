@@ -36,12 +36,21 @@ function isPlain(chain: VirtualChain): boolean {
 }
 
 /** Returns the cached summary of a chain and its jump targets. Any rule change invalidates it. */
-function summaryOf(chain: VirtualChain): ChainSummary {
+export function summaryOf(chain: VirtualChain): ChainSummary {
   const { count } = chain.revision
   if (chain.summary?.revision === count) return chain.summary
   const reached = new Set<VirtualChain>()
-  const summary = { revision: count, isPlain: reach(chain, reached), mark: 0, chains: [...reached] }
+  const summary = {
+    revision: count,
+    isPlain: reach(chain, reached),
+    readsServerName: false,
+    mark: 0,
+    chains: [...reached],
+  }
   for (const { rules, observes } of reached) {
+    summary.readsServerName ||= rules.some(({ checks }) =>
+      checks.some(({ kind }) => kind === 'serverName'),
+    )
     if (observes) summary.mark = hashText('observes', summary.mark)
     for (const { digest } of rules) summary.mark = hashText(`${digest}`, summary.mark)
   }
@@ -129,8 +138,18 @@ export function allowsRequest(
   hasLeft: boolean,
 ): boolean {
   const request = requestOf(replyKey)
+  return request !== undefined && acceptsRequest(sim, port, request, hasLeft)
+}
+
+/** Like `allowsRequest`, with the key of the request. */
+export function acceptsRequest(
+  sim: Simulation,
+  port: VirtualPort,
+  request: FlowKey,
+  hasLeft: boolean,
+): boolean {
   const chain = hasLeft ? port.outbound : port.inbound
-  if (request === undefined || chain === undefined) return request !== undefined
+  if (chain === undefined) return true
   sim.start(request)
   const { context } = sim
   context.enter(0, hasLeft ? undefined : port)

@@ -46,9 +46,7 @@ export class TlsConnections {
   opened = 0
   /** Whether the port is in observe mode. The table then has only the connections whose hello is still to come. */
   readonly isPassive: boolean
-  /** Whether the table has ever had a connection. Until then, replies need no lookup. */
-  isUsed = false
-  /** The tag of the flows that depend on `isUsed`, or on whether a passive table is empty. */
+  /** The tag of the flows that depend on whether a passive table is empty. */
   readonly tag: Tag
   readonly #seed: number
   /** The longest-unexamined first. */
@@ -108,11 +106,10 @@ export class TlsConnections {
   add(entry: TlsConnection): readonly Tag[] {
     const tags = this.isPassive ? [entry.tag] : []
     const count = this.#servers.get(entry.serverTag) ?? 0
-    if (this.isPassive ? this.size === 0 : !this.isUsed) tags.push(this.tag)
+    if (this.isPassive && this.size === 0) tags.push(this.tag)
     if (count === 0) tags.push(entry.serverTag)
     this.#servers.set(entry.serverTag, count + 1)
     this.#entries.set(entry.id, entry)
-    this.isUsed = true
     return tags
   }
 
@@ -133,7 +130,8 @@ export class TlsConnections {
   }
 }
 
-function idOf(key: FlowKey, sender: TlsSide): string {
+/** Returns the id of a packet's connection. */
+export function idOf(key: FlowKey, sender: TlsSide): string {
   const server = serverWord(sender)
   const client = ipSrcWord + ipDstWord - server
   const ports = portsOf(key, sender)

@@ -12,7 +12,7 @@ import { memoryWorld } from '../datapath/memory-world.ts'
 import { hello } from '../isolation/client-hello.ts'
 import * as build from '../isolation/frames.ts'
 import { Site } from '../isolation/site.ts'
-import { gateway, hostile, web } from '../isolation/suite.ts'
+import { gateway, hostile, routed, web } from '../isolation/suite.ts'
 import { serverAt, TlsLink } from '../isolation/tls-link.ts'
 
 // The memory datapath takes minutes for the real limits.
@@ -103,6 +103,71 @@ test('a connection that an entry without /tls allows is not read', async (t) => 
   const site = await open({ egress: ['a.example:443/tls', 'b.example:443'] })
   t.true(new TlsLink(site).open([...Buffer.from('SSH-2.0')]))
   t.deepEqual(seen(site), [])
+})
+
+for (const family of ['ip', 'ip6'] as const)
+  test(`an entry without /tls needs no agent beside connections that were read (${family})`, async (t) => {
+    const site = await open({ egress: ['a.example:443/tls', 'b.example:443'] })
+    const link = (port: number) => new TlsLink(site, family, port)
+    const resolve = (isMember: boolean) =>
+      site.setResolved(hostile, 'b.example', [serverAt[family]], isMember)
+    const [verified, opening, plain, later] = [link(1_001), link(1_002), link(1_003), link(1_004)]
+    resolve(false)
+    t.true(verified.open(first) && opening.connect())
+    resolve(true)
+    t.true(plain.open(second))
+    for (const each of [verified, opening, plain, later]) each.hasAgent = false
+    t.true(later.connect())
+    for (const each of [verified, opening, plain, later])
+      t.true(each.acknowledge(0) && each.write(0, first))
+
+    resolve(false)
+    for (const each of [verified, plain]) each.hasAgent = true
+    t.true(verified.write(first.length, [1]) && link(1_005).open(first))
+    t.false(plain.write(second.length, [1]) || link(1_006).open(second))
+    await site.change(({ draft }) => draft.delete('endpoint', hostile.id))
+    site.forwarder.tls.tables.tick(true)
+    t.deepEqual(
+      site.forwarder.tls.names.take(true).map(({ name, connections }) => `${connections} ${name}`),
+      ['2 a.example', '1 b.example', '1 '],
+    )
+  })
+
+test('the first connection with /tls leaves the flows of other servers in place', async (t) => {
+  const site = await open({ egress: ['a.example:443/tls', 'b.example:443'] })
+  site.setResolved(hostile, 'b.example', [serverAt.ip6], false)
+  const plain = new TlsLink(site)
+  t.true(plain.open(second) && new TlsLink(site, 'ip6').open(first))
+  plain.hasAgent = false
+  t.true(plain.acknowledge(second.length) && plain.write(second.length, [1]))
+})
+
+test("a connection that a subnet in another network's list allows is not read", async (t) => {
+  const site = await Site.open((plan) => {
+    for (const number of [1, 2]) plan.network(number)
+    plan.uplink()
+    plan.container(routed, { policy: { egress: ['203.0.113.0/24:443'] }, sandbox: '/netns/1' })
+    plan.container(hostile, { policy: both, sandbox: '/netns/1' })
+  })
+  await setList(site, both.egress)
+  site.setResolved(hostile, 'a.example', Object.values(serverAt))
+  t.true(new TlsLink(site).open(second))
+  t.deepEqual(seen(site), [])
+  t.true(new TlsLink(site, 'ip6').open(first))
+  t.false(new TlsLink(site, 'ip6', 1_000).open(second))
+})
+
+test('observe mode counts a connection once, however long its client repeats the SYN', async (t) => {
+  const site = await open({ observes: true })
+  const { tables, names } = site.forwarder.tls
+  const { observedDueMs } = limits
+  Object.assign(limits, { observedDueMs: 0 })
+  for (const sequence of [100, 100, 100, 200]) {
+    t.true(new TlsLink(site).fromClient({ flags: tcpSyn, sequence }))
+    tables.tick(true)
+  }
+  Object.assign(limits, { observedDueMs })
+  t.like(names.take(true), [{ connections: 2 }])
 })
 
 test('each part of a hello passes at once, because the client may wait for its acknowledgment', async (t) => {

@@ -145,7 +145,7 @@ function listLines(entries: readonly IndexedEntry[], plan: ListPlan): readonly L
 
 /**
  * An entry of another network's list opens the outside and the host, but not the containers of this network. The
- * entries with `/tls` come late, so that a connection that another entry allows is not read.
+ * entries with `/tls` come last, so that a connection that another entry allows is not read.
  */
 function sharedLines(
   entries: readonly IndexedEntry[],
@@ -162,14 +162,27 @@ function sharedLines(
       .filter((address) => one.peer.kind !== 'cidr' || isWithin(address, one.peer.cidr))
       .map((address) => ({ ...one, peer: { kind: 'cidr', cidr: hostCidr(address) } as const })),
   )
-  const link = wide.length === 0 ? [] : [...subnets.map(({ subnet }) => subnet), ...linkRanges]
+  const own = wide.length === 0 ? [] : subnets.map(({ subnet }) => subnet)
+  const link = wide.length === 0 ? [] : [...own, ...linkRanges]
+  const checked = listLines(withTls, plan)
+  // A name may resolve to a neighbor, which the next rules would deny.
+  const checkedOnLink = own.flatMap((subnet) =>
+    checked.map(
+      ({ line: [condition, action], ...origin }): ListLine => ({
+        ...origin,
+        line: [{ ...condition, ...peerWithin(direction, subnet) }, action],
+      }),
+    ),
+  )
   return [
     ...listLines(
-      [...entries.filter((one) => !isWide(one) && !one.isTls), ...viaGateways, ...withTls],
+      [...entries.filter((entry) => !isWide(entry) && !entry.isTls), ...viaGateways],
       plan,
     ),
+    ...checkedOnLink,
     ...link.map((is): ListLine => ({ line: [peerWithin(direction, is), denials[direction]] })),
     ...listLines(wide, plan),
+    ...checked,
   ]
 }
 

@@ -1,6 +1,6 @@
 /** Entries with `/tls` on a Docker Engine, with the kernel's TCP and OpenSSL at both ends, and two sites on one address. */
 import { once } from 'node:events'
-import { Socket } from 'node:net'
+import { createServer, Socket } from 'node:net'
 import { Duplex } from 'node:stream'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { connect, type TLSSocket } from 'node:tls'
@@ -130,6 +130,45 @@ test.serial('basics: only the listed site of an address can be reached', async (
 })
 
 if (isLong) {
+  test.serial('the kernel forwards a plain entry beside a connection with /tls', async (t) => {
+    const app = await container(withPolicy('net', { egress: `${listed}:443/tls ${other}:443` }))
+    const checked = await app.tls(listed)
+    const opening = await app.tcp(address)
+    await lookUp(app.namespace, dnsProxyAddress, other)
+    const all = [checked, await secure(opening, listed), await app.tls(other)]
+    const served = () => Promise.all(all.map(siteOf))
+    t.deepEqual(await served(), [listed, listed, other])
+    await engine.signalAgent('STOP')
+    t.teardown(() => engine.signalAgent('CONT'))
+    t.deepEqual(await served(), [listed, listed, other])
+  })
+
+  test.serial(
+    'a server may speak first, before and after the lookup of a name with /tls',
+    async (t) => {
+      const app = await container(withPolicy('net', { egress: `${listed}:25 ${other}:25/tls` }))
+      const accepted: Socket[] = []
+      const server = createServer((socket) => {
+        accepted.push(socket.on('error', () => socket.destroy()))
+        socket.write('220')
+      })
+      t.teardown(() => void server.close())
+      const fd = bindSocket(await engine.namespaceOf('outside'), 'tcp', address, 25)
+      await once(server.listen({ fd }), 'listening')
+      const read = async (socket: Socket) =>
+        String(await once(socket, 'data', { signal: AbortSignal.timeout(30_000) }))
+      const before = await app.tcp(address, 25)
+      t.is(await read(before), '220')
+      await lookUp(app.namespace, dnsProxyAddress, other)
+      const after = await app.tcp(address, 25)
+      t.is(await read(after), '220')
+      await engine.signalAgent('STOP')
+      t.teardown(() => engine.signalAgent('CONT'))
+      for (const socket of accepted) socket.write('250')
+      t.deepEqual(await Promise.all([before, after].map(read)), ['250', '250'])
+    },
+  )
+
   test.serial(
     'a verified connection outlives the agent, and a new one is checked again',
     async (t) => {
