@@ -1,6 +1,6 @@
 /**
- * DNS messages (RFC 1035, RFC 6891). The proxy forwards nothing of a query except its name and type. An
- * upstream answer is returned as it is, up to a record boundary, because encoding it again would lose its name
+ * DNS messages (RFC 1035, RFC 6891). Under an enforced list, the proxy forwards nothing of a query except its name,
+ * its type and its DNSSEC flags. An upstream answer is never encoded again, because that would lose its name
  * compression and damage records of unknown types.
  */
 import dns from 'dns-packet'
@@ -11,6 +11,8 @@ import { formatWords6 } from '../../packet/address6.ts'
 export const limits = {
   /** The largest query, and the largest answer over UDP. It needs no fragments on any IPv6 path. */
   udpSize: 1_232,
+  /** The largest answer that the proxy relays over UDP. It fills a packet on the proxy's link. */
+  relayedUdpSize: 1_452,
   /** The largest answer over UDP for a client without EDNS. */
   plainSize: 512,
   tcpSize: 65_535,
@@ -18,7 +20,7 @@ export const limits = {
   records: 4_096,
   /** The CNAME records that are followed. */
   chain: 16,
-  /** Longer TTLs are lowered to this, so that no client remembers an address for longer than the proxy. */
+  /** An enforced list lowers TTLs to this, so that no client remembers an address for longer than the proxy. */
   ttlS: 86_400,
 } as const
 
@@ -51,6 +53,9 @@ const flags = { response: 0x8000, opcode: 0x7800, rcode: 0x000f } as const
 const optRecord = Buffer.of(0, 0, types.opt, limits.udpSize >> 8, limits.udpSize, 0, 0, 0, 0, 0, 0)
 /** The bytes that are written as `\DDD` (RFC 1035, section 5.1), so that different names never look alike as text. */
 const unusualBytes = /[^\w*/+=-]/g
+
+/** The protocol that carries a message. */
+export type Transport = 'udp' | 'tcp'
 
 /** A container's query. */
 export interface DnsQuery {
@@ -86,8 +91,8 @@ export interface Answer {
   /** The addresses at the end of that chain, if the question asks for addresses. */
   readonly addresses: readonly Timed[]
   readonly bytes: Buffer
-  /** The end of each record in the answer and authority sections, and the number of the former. */
-  readonly ends: readonly number[]
+  /** The records in the answer and authority sections, and the number of the former. */
+  readonly records: readonly ResourceRecord[]
   readonly answerCount: number
 }
 
@@ -126,18 +131,27 @@ export function readQuery(message: Buffer): DnsQuery | undefined {
   }
 }
 
-/** Builds the query for an upstream server. */
-export function buildQuery(id: number, name: string, type: number, hasEdns: boolean): Buffer {
+/** Builds the query for an upstream server, with the flags AD, CD and DO of a client's query. */
+export function buildQuery(
+  id: number,
+  name: string,
+  type: number,
+  hasEdns: boolean,
+  client?: DnsQuery,
+): Buffer {
   const labels = (name === '' ? [] : name.split('.')).flatMap((label) => {
     const text = label.replaceAll(/\\(\d{3})/g, (_, code) => String.fromCharCode(Number(code)))
     return [Buffer.of(text.length), Buffer.from(text, 'latin1')]
   })
-  const header = dns.encode({ id, type: 'query', flags: dns.RECURSION_DESIRED })
+  const dnssec = (client?.head.readUInt16BE(2) ?? 0) & (dns.AUTHENTIC_DATA | dns.CHECKING_DISABLED)
+  const header = dns.encode({ id, type: 'query', flags: dns.RECURSION_DESIRED | dnssec })
   const query = Buffer.concat([header, ...labels, Buffer.of(0, type >> 8, type, 0, classIn)])
   query.writeUInt16BE(1, 4)
   if (!hasEdns) return query
   query.writeUInt16BE(1, 10)
-  return Buffer.concat([query, optRecord])
+  const extended = Buffer.concat([query, optRecord])
+  if (client?.isDnssecOk === true) extended.writeUInt16BE(dns.DNSSEC_OK, extended.length - 4)
+  return extended
 }
 
 /** Returns a copy of a message with another id. */
@@ -147,7 +161,7 @@ export function withId(message: Buffer, id: number): Buffer {
   return copy
 }
 
-/** Parses the answer to a query, and lowers its TTLs in place. Returns undefined if it is none. */
+/** Parses the answer to a query. Returns undefined if it is none. */
 export function readAnswer(bytes: Buffer, query: Buffer): Answer | undefined {
   const asked = readName(query, headerSize)
   if (bytes.length < headerSize || asked?.name === undefined) return undefined
@@ -156,27 +170,36 @@ export function readAnswer(bytes: Buffer, query: Buffer): Answer | undefined {
   if (!isResponse || bytes.readUInt16BE(0) !== query.readUInt16BE(0)) return undefined
   const rcode = bits & flags.rcode
   const isTruncated = (bits & dns.TRUNCATED_RESPONSE) !== 0
-  const empty = { rcode, isTruncated, aliases: [], addresses: [], bytes, ends: [], answerCount: 0 }
+  const empty = {
+    rcode,
+    isTruncated,
+    aliases: [],
+    addresses: [],
+    bytes,
+    records: [],
+    answerCount: 0,
+  }
   // A server that rejects a query may omit the question.
-  if (!isFinal(empty) && bytes.readUInt16BE(4) === 0) return empty
+  if ((isTruncated || isFailure(empty)) && bytes.readUInt16BE(4) === 0) return empty
   const question = readName(bytes, headerSize)
   const start = asked.end + 4
   if (bytes.readUInt16BE(4) !== 1 || question?.name !== asked.name || bytes.length < start)
     return undefined
   if (bytes.readUInt32BE(asked.end) !== query.readUInt32BE(asked.end)) return undefined
-  if (!isFinal(empty)) return empty
+  if (isFailure(empty)) return empty
   const answerCount = Math.min(bytes.readUInt16BE(6), limits.records)
   const count = Math.min(bytes.readUInt16BE(6) + bytes.readUInt16BE(8), limits.records)
   const records = readRecords(bytes, start, count)
-  if (records === undefined) return undefined
+  // Some clients use the records of a truncated answer, which may end within a record.
+  if (records.length < count && !isTruncated) return undefined
   const type = rcode === rcodes.ok ? query.readUInt16BE(asked.end) : 0
   const chain = followChain(bytes, records.slice(0, answerCount), asked.name, type)
-  return { ...empty, ...chain, ends: records.map(({ end }) => end), answerCount }
+  return { ...empty, ...chain, records, answerCount }
 }
 
-/** Returns whether an answer settles the question, so that no other server or transport is needed. */
-export function isFinal({ rcode, isTruncated }: Pick<Answer, 'rcode' | 'isTruncated'>): boolean {
-  return !isTruncated && (rcode === rcodes.ok || rcode === rcodes.nxDomain)
+/** Returns whether a server has failed or refused to answer, so that the next one is asked. */
+export function isFailure({ rcode }: Pick<Answer, 'rcode'>): boolean {
+  return rcode !== rcodes.ok && rcode !== rcodes.nxDomain
 }
 
 /** Builds the response to a query that does not have exactly one question. Other bad messages get none. */
@@ -205,11 +228,41 @@ export function buildEmptyResponse(query: DnsQuery, rcode: number): Buffer {
 export function buildResponse(query: DnsQuery, answer: Answer, size: number): Buffer {
   const room = size - (query.ednsSize === undefined ? 0 : optRecord.length)
   // Compression pointers only point backwards, so the records before any boundary remain valid.
-  const count = answer.ends.findLastIndex((end) => end <= room) + 1
-  const answers = Math.min(count, answer.answerCount)
-  const bits = answer.rcode | (answers < answer.answerCount ? dns.TRUNCATED_RESPONSE : 0)
-  const records = answer.bytes.subarray(query.head.length, answer.ends[count - 1] ?? 0)
-  return assemble(query, bits, records, answers, count - answers)
+  const kept = answer.records.filter(({ end }) => end <= room)
+  const answers = Math.min(kept.length, answer.answerCount)
+  // The authority section is optional only in an unsigned, positive answer (RFC 2181 section 9, RFC 4035 section 3.1).
+  const isPlain = !query.isDnssecOk && answer.addresses.length > 0
+  const isTruncated = kept.length < (isPlain ? answer.answerCount : answer.records.length)
+  const authentic = answer.bytes.readUInt16BE(2) & dns.AUTHENTIC_DATA
+  const bits = answer.rcode | authentic | (isTruncated ? dns.TRUNCATED_RESPONSE : 0)
+  const records = answer.bytes.subarray(query.head.length, kept.at(-1)?.end ?? 0)
+  const response = assemble(query, bits, records, answers, kept.length - answers)
+  for (const { ttlS, dataAt } of kept) response.writeUInt32BE(ttlS, dataAt - 6)
+  return response
+}
+
+/** Returns an answer unchanged. If it exceeds `size` bytes, only its flags remain, with TC. */
+export function buildRelayedResponse(query: DnsQuery, { bytes }: Answer, size: number): Buffer {
+  if (bytes.length <= size) return withId(bytes, query.id)
+  const response = buildEmptyResponse(query, rcodes.ok)
+  response.writeUInt16BE(bytes.readUInt16BE(2) | dns.TRUNCATED_RESPONSE, 2)
+  return response
+}
+
+/** Returns whether a query may be relayed. A server may grant updates and zone transfers to the host's address. */
+export function isRelayable({ isCommand, type }: DnsQuery): boolean {
+  return !isCommand && type !== types.axfr && type !== types.ixfr
+}
+
+/** Returns the size of the largest response that a client accepts, if its path carries `udpSize` bytes. */
+export function responseSize(
+  { ednsSize = 0 }: DnsQuery,
+  transport: Transport,
+  udpSize: number,
+): number {
+  return transport === 'tcp'
+    ? limits.tcpSize
+    : Math.min(Math.max(ednsSize, limits.plainSize), udpSize)
 }
 
 function assemble(
@@ -266,16 +319,16 @@ function readName(
   return { name: escaped.join('.').toLowerCase(), end: end || at + 1 }
 }
 
-function readRecords(bytes: Buffer, start: number, count: number): ResourceRecord[] | undefined {
+/** Reads records up to the first incomplete one. */
+function readRecords(bytes: Buffer, start: number, count: number): ResourceRecord[] {
   const records: ResourceRecord[] = []
   for (let at = start; records.length < count; ) {
     const owner = readName(bytes, at)
-    if (owner === undefined || owner.end + 10 > bytes.length) return undefined
+    if (owner === undefined || owner.end + 10 > bytes.length) break
     const dataAt = owner.end + 10
     at = dataAt + bytes.readUInt16BE(dataAt - 2)
-    if (at > bytes.length) return undefined
+    if (at > bytes.length) break
     const ttlS = Math.min(bytes.readUInt32BE(owner.end + 4), limits.ttlS)
-    bytes.writeUInt32BE(ttlS, owner.end + 4)
     const type = bytes.readUInt16BE(owner.end + 2) === classIn ? bytes.readUInt16BE(owner.end) : 0
     records.push({ owner: owner.name, type, ttlS, dataAt, end: at })
   }

@@ -16,11 +16,15 @@ import {
   type Answer,
   buildEmptyResponse,
   buildFormatError,
+  buildRelayedResponse,
   buildResponse,
   type DnsQuery,
+  isRelayable,
   limits as messageLimits,
   rcodes,
   readQuery,
+  responseSize,
+  type Transport,
   types,
 } from './message.ts'
 import type { Upstream } from './upstream.ts'
@@ -52,7 +56,7 @@ const listedTypes: ReadonlySet<number> = new Set([
 
 /** What the resolvers of all containers share. */
 export interface ResolverDependencies {
-  upstreamOf(endpoint: string): Pick<Upstream, 'ask'>
+  upstreamOf(endpoint: string): Pick<Upstream, 'ask' | 'relay'>
   readonly addresses: Pick<ResolvedAddresses, 'add'>
   localityOf(address: string): Locality
   report(query: JudgedQuery): void
@@ -68,6 +72,8 @@ export class Resolver {
   readonly #groups: ReadonlyMap<string, string>
   /** The verdict for a name that no DNS entry matches. */
   readonly #otherwise: JudgedQuery['verdict']
+  /** Whether queries and answers pass unchanged, because no egress list is enforced. */
+  readonly #isTransparent: boolean
   readonly #udpSize: number
   /** The targets of allowed names, with the DNS entries that they inherit and the end of each. */
   readonly #aliases = new LRUCache<string, Map<string, number>>({
@@ -91,7 +97,9 @@ export class Resolver {
     this.#groups = new Map(patterns.map((pattern) => [pattern, dnsGroupId(pattern)]))
     const isOpen = policy?.egress === undefined || resolvesAnyName(this.#egress)
     this.#otherwise = isOpen ? 'allowed' : policy.observes === true ? 'observed' : 'denied'
-    this.#udpSize = Math.min(messageLimits.udpSize, mtu - headersSize)
+    this.#isTransparent = policy?.egress === undefined || policy.observes === true
+    const { udpSize, relayedUdpSize } = messageLimits
+    this.#udpSize = Math.min(this.#isTransparent ? relayedUdpSize : udpSize, mtu - headersSize)
   }
 
   /** Takes over the CNAME targets of the entries that a changed policy has kept. */
@@ -107,7 +115,7 @@ export class Resolver {
   }
 
   /** Returns the response to a message, or undefined if it is not a query. */
-  async respond(message: Buffer, transport: 'udp' | 'tcp'): Promise<Buffer | undefined> {
+  async respond(message: Buffer, transport: Transport): Promise<Buffer | undefined> {
     const query = readQuery(message)
     if (query === undefined) return buildFormatError(message)
     const { name, type } = query
@@ -121,27 +129,32 @@ export class Resolver {
       verdict,
       ...(isIncidental && { isIncidental }),
     })
-    if (query.ednsVersion > 0) return buildEmptyResponse(query, rcodes.badVers)
-    // musl stops searching at REFUSED, and Docker's resolver turns it into SERVFAIL.
-    if (verdict === 'denied') return buildEmptyResponse(query, rcodes.nxDomain)
-    if (!query.isStandard || isMetaType(type)) return buildEmptyResponse(query, rcodes.notImp)
-    if (this.#otherwise !== 'allowed' && !listedTypes.has(type))
-      return buildEmptyResponse(query, rcodes.ok)
+    const rcode = this.#localRcodeOf(query, verdict)
+    if (rcode !== undefined) return buildEmptyResponse(query, rcode)
     if (this.isBusy) return buildEmptyResponse(query, rcodes.servFail)
     this.#inFlight++
     try {
-      const answer = await this.#dependencies.upstreamOf(this.#endpoint).ask(name, type)
+      const upstream = this.#dependencies.upstreamOf(this.#endpoint)
+      const answer = await (this.#isTransparent
+        ? upstream.relay(message, transport)
+        : upstream.ask(name, type, query))
       if (answer === undefined || !(await this.#open(name, patterns, answer)))
         return buildEmptyResponse(query, rcodes.servFail)
-      return buildResponse(query, answer, this.#sizeFor(query, transport))
+      const build = this.#isTransparent ? buildRelayedResponse : buildResponse
+      return build(query, answer, responseSize(query, transport, this.#udpSize))
     } finally {
       this.#inFlight--
     }
   }
 
-  #sizeFor({ ednsSize = 0 }: DnsQuery, transport: 'udp' | 'tcp'): number {
-    if (transport === 'tcp') return messageLimits.tcpSize
-    return Math.min(Math.max(ednsSize, messageLimits.plainSize), this.#udpSize)
+  /** Returns the response code for a query that must not reach the upstream servers. */
+  #localRcodeOf(query: DnsQuery, verdict: JudgedQuery['verdict']): number | undefined {
+    if (this.#isTransparent) return isRelayable(query) ? undefined : rcodes.notImp
+    if (query.ednsVersion > 0) return rcodes.badVers
+    // musl stops searching at REFUSED, and Docker's resolver turns it into SERVFAIL.
+    if (verdict === 'denied') return rcodes.nxDomain
+    if (!query.isStandard || isMetaType(query.type)) return rcodes.notImp
+    return this.#otherwise === 'allowed' || listedTypes.has(query.type) ? undefined : rcodes.ok
   }
 
   /** Returns the names of the DNS entries that allow a name, directly or through a CNAME record. */
@@ -166,7 +179,7 @@ export class Resolver {
     const opened = addresses.add(this.#endpoint, name, grants)
     if (opened === true) return true
     // Observe mode denies nothing.
-    if (this.#otherwise === 'observed')
+    if (this.#isTransparent)
       return orAfter(limits.observedConfirmMs, opened, false).then(() => true)
     return orAfter(limits.confirmMs, opened, undefined).then((isOpen) => {
       if (isOpen === undefined) this.#dependencies.onTimeout(this.#endpoint)

@@ -10,10 +10,12 @@ import { dnsPort, isDnsProxyAddress } from '../../topology/policy/dns-proxy.ts'
 import {
   type Answer,
   buildQuery,
+  type DnsQuery,
   framed,
-  isFinal,
+  isFailure,
   rcodes,
   readAnswer,
+  type Transport,
   types,
   withId,
 } from './message.ts'
@@ -118,16 +120,19 @@ export class Upstream {
   }
 
   /** Returns the final answer of the first server that has one, or undefined if none gives one in time. */
-  ask(name: string, type: number): Promise<Answer | undefined> {
-    return this.#exchange((id, hasEdns) => buildQuery(id, name, type, hasEdns))
+  ask(name: string, type: number, client?: DnsQuery): Promise<Answer | undefined> {
+    return this.#exchange((id, hasEdns) => buildQuery(id, name, type, hasEdns, client))
   }
 
-  /** Like `ask`, but sends a client's query with all its flags and options. Only the id changes. */
-  relay(query: Buffer): Promise<Answer | undefined> {
-    return this.#exchange((id) => withId(query, id))
+  /**
+   * Like `ask`, but sends a client's query over the client's transport, and changes only its id. The answer may be
+   * truncated, or the first error if all servers fail, because it is the client that decides how to continue.
+   */
+  relay(query: Buffer, transport: Transport): Promise<Answer | undefined> {
+    return this.#exchange((id) => withId(query, id), transport)
   }
 
-  #exchange(build: QueryBuilder): Promise<Answer | undefined> {
+  #exchange(build: QueryBuilder, relayed?: Transport): Promise<Answer | undefined> {
     const attempts = this.servers().map(
       (server): Attempt => ({
         server,
@@ -136,7 +141,7 @@ export class Upstream {
       }),
     )
     return new Promise((resolve) => {
-      const exchange = new Exchange(attempts, build, (answer) => {
+      const exchange = new Exchange(attempts, build, relayed, (answer) => {
         for (const { server, state, hasResponded } of attempts)
           if (state !== 'unasked')
             this.#silences.set(keyOf(server), hasResponded ? 0 : this.#silencesOf(server) + 1)
@@ -180,12 +185,16 @@ interface Attempt {
   state: 'unasked' | 'asked' | 'failed' | 'answered'
   hasResponded?: boolean
   answer?: Answer
+  /** The response with which the server has failed. */
+  error?: Answer | undefined
 }
 
 /** The attempts for one question. Earlier attempts stay open, because a slow server may still answer. */
 class Exchange {
   readonly #attempts: readonly Attempt[]
   readonly #build: QueryBuilder
+  /** The client's transport, if the query is relayed. */
+  readonly #relayed: Transport | undefined
   readonly #done: Receiver
   readonly #closers: (() => void)[] = []
   readonly #startMs = performance.now()
@@ -193,9 +202,15 @@ class Exchange {
   #patience: NodeJS.Timeout | undefined
   #isOver = false
 
-  constructor(attempts: readonly Attempt[], build: QueryBuilder, done: Receiver) {
+  constructor(
+    attempts: readonly Attempt[],
+    build: QueryBuilder,
+    relayed: Transport | undefined,
+    done: Receiver,
+  ) {
     this.#attempts = attempts
     this.#build = build
+    this.#relayed = relayed
     this.#done = done
   }
 
@@ -211,7 +226,7 @@ class Exchange {
       if (attempt.state === 'answered') return
       if (attempt.state !== 'unasked') continue
       attempt.state = 'asked'
-      this.#send(attempt, askOverUdp, true)
+      this.#send(attempt, this.#relayed === 'tcp' ? askOverTcp : askOverUdp, true)
       if (!attempt.isSilent) return
     }
   }
@@ -219,7 +234,8 @@ class Exchange {
   #retryLater(): void {
     const leftMs = this.#startMs + limits.totalMs - performance.now()
     const retry = () => {
-      for (const one of this.#attempts) if (one.state === 'asked') this.#send(one, askOverUdp, true)
+      for (const one of this.#attempts)
+        if (one.state === 'asked' && this.#relayed !== 'tcp') this.#send(one, askOverUdp, true)
       this.#askNext()
       this.#retryLater()
     }
@@ -235,12 +251,14 @@ class Exchange {
       if (this.#isOver || isReceived || attempt.state !== 'asked') return
       isReceived = true
       attempt.hasResponded ||= answer !== undefined
-      if (answer?.isTruncated === true && transport === askOverUdp)
-        return this.#send(attempt, askOverTcp, hasEdns)
-      if (answer?.rcode === rcodes.formErr && hasEdns) return this.#send(attempt, transport, false)
-      if (answer !== undefined && isFinal(answer))
-        Object.assign(attempt, { state: 'answered', answer })
-      else attempt.state = 'failed'
+      const isOwn = this.#relayed === undefined
+      const isPartial = isOwn && answer?.isTruncated === true
+      if (isPartial && transport === askOverUdp) return this.#send(attempt, askOverTcp, hasEdns)
+      if (isOwn && answer?.rcode === rcodes.formErr && hasEdns)
+        return this.#send(attempt, transport, false)
+      if (answer === undefined || isPartial || isFailure(answer))
+        Object.assign(attempt, { state: 'failed', error: answer })
+      else Object.assign(attempt, { state: 'answered', answer })
       this.#askNext()
       this.#decide()
     })
@@ -269,7 +287,8 @@ class Exchange {
     this.#isOver = true
     clearTimeout(this.#retry)
     clearTimeout(this.#patience)
-    this.#done(answer)
+    const failed = this.#relayed && this.#attempts.find(({ error }) => error)
+    this.#done(answer ?? failed?.error)
     // The container's answer is sent first.
     setImmediate(() => {
       for (const close of this.#closers.splice(0)) close()

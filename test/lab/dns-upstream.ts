@@ -152,12 +152,25 @@ export async function lookUp(
   namespace: string | undefined,
   server: string,
   name: string,
-  { type = 'A', transport = 'udp', port = 53, withinMs = 20_000 }: LookUpOptions = {},
+  { type = 'A', ...options }: LookUpOptions = {},
 ): Promise<Resolved> {
   const query = dns.encode({ id: 1, flags: dns.RECURSION_DESIRED, questions: [{ name, type }] })
+  const response = await exchange(namespace, server, query, options)
+  return response === undefined
+    ? { rcode: 'TIMEOUT', addresses: [], isTruncated: false }
+    : summarize(response)
+}
+
+/** Sends one message from a namespace, and returns the response if it arrives in time. */
+export function exchange(
+  namespace: string | undefined,
+  server: string,
+  query: Buffer,
+  { transport = 'udp', port = 53, withinMs = 20_000 }: Omit<LookUpOptions, 'type'> = {},
+): Promise<Buffer | undefined> {
   const family = server.includes(':') ? afInet6 : afInet
   const fd = openSocket(namespace, family, transport === 'udp' ? sockDgram : sockStream)
-  const response = await new Promise<Buffer | undefined>((resolve) => {
+  return new Promise((resolve) => {
     const end = (message?: Buffer) => {
       clearTimeout(timer)
       close()
@@ -166,9 +179,6 @@ export async function lookUp(
     const timer = setTimeout(end, withinMs)
     const close = (transport === 'udp' ? sendDatagram : sendStream)(fd, server, port, query, end)
   })
-  return response === undefined
-    ? { rcode: 'TIMEOUT', addresses: [], isTruncated: false }
-    : summarize(response)
 }
 
 /** Decodes a response. */

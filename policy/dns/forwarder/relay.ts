@@ -4,12 +4,13 @@ import { Quota } from '../listener.ts'
 import {
   buildEmptyResponse,
   buildFormatError,
-  buildResponse,
+  buildRelayedResponse,
+  isRelayable,
   limits as messageLimits,
   rcodes,
   readQuery,
-  types,
-  withId,
+  responseSize,
+  type Transport,
 } from '../message.ts'
 import { limits as resolverLimits } from '../resolver.ts'
 import type { Upstream } from '../upstream.ts'
@@ -67,16 +68,14 @@ export class Relay {
   /** Returns the response to a message, or undefined if it is not a query. */
   async respond(
     message: Buffer,
-    transport: 'udp' | 'tcp',
+    transport: Transport,
     source: string,
   ): Promise<Buffer | undefined> {
     const client = this.#clientOf(source)
     if (client === undefined) return undefined
     const query = readQuery(message)
     if (query === undefined) return buildFormatError(message)
-    // The response to a zone transfer consists of several messages.
-    if (query.isCommand || query.type === types.axfr || query.type === types.ixfr)
-      return buildEmptyResponse(query, rcodes.notImp)
+    if (!isRelayable(query)) return buildEmptyResponse(query, rcodes.notImp)
     if (this.#isFull(client)) return buildEmptyResponse(query, rcodes.servFail)
     client.inFlight++
     this.#inFlight++
@@ -85,14 +84,11 @@ export class Relay {
       const verdict = await client.verdict
       if (verdict === 'refused') return buildEmptyResponse(query, rcodes.refused)
       if (verdict === 'unknown') client.verdict = undefined
-      const answer = verdict === 'allowed' && (await this.#dependencies.upstream.relay(message))
+      const answer =
+        verdict === 'allowed' && (await this.#dependencies.upstream.relay(message, transport))
       if (!answer) return buildEmptyResponse(query, rcodes.servFail)
-      const offered = Math.max(query.ednsSize ?? 0, messageLimits.plainSize)
-      const size =
-        transport === 'tcp' ? messageLimits.tcpSize : Math.min(offered, messageLimits.udpSize)
-      return answer.bytes.length <= size
-        ? withId(answer.bytes, query.id)
-        : buildResponse(query, answer, size)
+      const size = responseSize(query, transport, messageLimits.udpSize)
+      return buildRelayedResponse(query, answer, size)
     } finally {
       client.inFlight--
       this.#inFlight--

@@ -14,6 +14,7 @@ import { dnsProxyAddress, dnsProxyAddress6 } from '../../../topology/policy/list
 import { isLong } from '../../effort.ts'
 import { fixture } from '../../fixture.ts'
 import {
+  exchange,
   hostNamespaceOf,
   type LookUpOptions,
   lookUp,
@@ -21,6 +22,7 @@ import {
   openSocket,
   setResolvers,
 } from '../../lab/dns-upstream.ts'
+import { variedQueries, variedResponse } from '../../lab/dns-variety.ts'
 import { Engine, hostAddress, outsideAddress } from '../../lab/engine.ts'
 import { assertEchoes, Sockets } from '../../lab/sockets.ts'
 import { timers } from '../../lab/timers.ts'
@@ -243,6 +245,32 @@ if (isLong) {
     for (let left = 100; left > 0; left--) await ask()
     t.true((await upcalls()) - before < 20)
   })
+
+  test.serial(
+    'a container in observe mode gets the same responses as without the proxy',
+    async (t) => {
+      const observed = await container('app', `${listed},driver-opt=org.midonet.observe=true`)
+      await engine.sleeper('plain', 'net', '--dns', outsideAddress)
+      const plain = await engine.namespaceOf('plain')
+      upstream.tamper = variedResponse
+      t.teardown(() => {
+        upstream.tamper = undefined
+      })
+      for (const { title, query, transport } of variedQueries)
+        for (const [direct, proxied] of [
+          [outsideAddress, dnsProxyAddress],
+          [dockerResolver, dockerResolver],
+        ] as const) {
+          const expected = await exchange(plain, direct, query, { transport })
+          t.truthy(expected, `${title} at ${direct}`)
+          t.deepEqual(
+            await exchange(observed.namespace, proxied, query, { transport }),
+            expected,
+            `${title} at ${proxied}`,
+          )
+        }
+    },
+  )
 
   test.serial('a large answer is truncated over UDP and complete over TCP', async (t) => {
     const app = await container('app')
