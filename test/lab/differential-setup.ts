@@ -99,6 +99,7 @@ function planChains(random: Random, round: number, networks: readonly Network[])
     ] as const,
     [`replies${round}`]: [[{ protocol: { is: 6 }, srcPorts: only(ports.tcp[0]) }, 'drop']] as const,
     [`subnet${round}`]: [[{ dst: { ...subnet(), not: true } }, 'drop']] as const,
+    [`unicast${round}`]: [[{ ethDst: { is: { address: 'ff:ff:ff:ff:ff:ff' } } }, 'drop']] as const,
   }
   return Object.entries(chains).flatMap(([id, rules]) => [
     ['chain', { id, name: id }] as const,
@@ -226,7 +227,12 @@ export async function createSetup(
     const { NetworkSettings } = await engine.askDocker<Inspected>(`/containers/${name}/json`)
     const attached = Object.values(NetworkSettings.Networks)
     if (network !== undefined && option === '' && random.below(5) === 0) {
-      const value = { inboundChain: `${random.pick(['replies', 'subnet'])}${round}` }
+      const filter = random.pick(['replies', 'subnet'])
+      // The filter `subnet` denies ARP. Linux would still learn its gateway from a broadcast for another probe.
+      const value = {
+        inboundChain: `${filter}${round}`,
+        ...(filter === 'subnet' && { outboundChain: `unicast${round}` }),
+      }
       await transact(host, [{ op: 'patch', kind: 'port', id: attached[0]?.EndpointID, value }])
     }
     const addresses = attached

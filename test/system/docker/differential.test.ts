@@ -10,6 +10,7 @@ import type { PathResponse } from '../../../diagnostics/trace/between.ts'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 import type { FlowLine } from '../../../traffic/history/history.ts'
 import { seed } from '../../effort.ts'
+import { Arrivals } from '../../lab/arrivals.ts'
 import { type Container, createSetup, records, type Setup } from '../../lab/differential-setup.ts'
 import { hostNamespaceOf, lookUp, MockUpstream, setResolvers } from '../../lab/dns-upstream.ts'
 import { DockerCluster } from '../../lab/docker-cluster.ts'
@@ -81,6 +82,8 @@ interface Outcome extends Probe {
   readonly address: string
   /** The server that replied to each attempt. */
   readonly replies: readonly (string | undefined)[]
+  /** The containers at which a repetition of the request was captured. */
+  readonly receivers?: readonly string[]
 }
 
 function probesOf({ containers, balancer }: Setup, source: Source, random: Random): Probe[] {
@@ -145,14 +148,19 @@ function probesOf({ containers, balancer }: Setup, source: Source, random: Rando
   return [...direct, ...published, ...balanced, ...external]
 }
 
-async function run(probe: Probe): Promise<Outcome> {
-  const { source, to, protocol, port } = probe
+async function traceOn(host: number, from: string, { to, protocol, port }: Probe) {
   const name = to.includes(':') && port !== 0 ? `[${to}]` : to
   const ends = {
-    from: source.name === 'outside' ? outsideAddress : source.name,
+    from,
     to: port === 0 ? name : `${name}:${port}/${protocol}`,
   }
-  const path = (await engine(source.host).post('/path', ends)) as unknown as PathResponse
+  return (await engine(host).post('/path', ends)) as unknown as PathResponse
+}
+
+async function run(probe: Probe): Promise<Outcome> {
+  const { source, to, protocol, port } = probe
+  const from = source.name === 'outside' ? outsideAddress : source.name
+  const path = await traceOn(source.host, from, probe)
   const address =
     /^request: \w+ \S+ -> \[?([^\]\s]+?)\]?(:\d+)?$/m.exec(
       port === 0 ? path.text.replace(/^request.*/m, '$&:0') : path.text,
@@ -221,23 +229,86 @@ async function runNames(source: Container) {
   return { outcomes, errors }
 }
 
+function uncheckedIn({ typedVerdict }: PathResponse): readonly string[] {
+  return typedVerdict.code === 'partly-checked'
+    ? typedVerdict.unchecked.map(({ code }) => code)
+    : []
+}
+
+/**
+ * Returns whether the replies can neither confirm nor refute the verdict. An echo reply does not name its sender.
+ * A trace that cannot read the routes of a remote server claims only that the request arrives there.
+ */
+function needsCapture({ path, protocol, replies }: Outcome): boolean {
+  const { typedVerdict } = path
+  if (replies.includes(undefined)) return uncheckedIn(path).includes('container-routes')
+  const cause = typedVerdict.code === 'request-denied' ? typedVerdict.cause.code : ''
+  return protocol === 'icmp' && ['separate-routers', 'not-routed'].includes(cause)
+}
+
+/** Repeats a request while no other is under way, and returns the containers that it reaches. */
+async function capture(arrivals: Arrivals, { source, protocol, address, port, path }: Outcome) {
+  const isDenied = path.result === 'unreachable'
+  arrivals.take()
+  if (protocol === 'icmp')
+    await engine(source.host).reaches(source.name, address, isDenied ? 10 : 1)
+  // The client gives up before it retransmits, so that its request cannot pass for the next one.
+  else await source.sockets.probe(protocol, address, port, 50)
+  const receivers = [...arrivals.take()]
+  const hasArrived = async () => receivers.push(...arrivals.take()) > 0
+  if (!isDenied) await waitFor(`the delivery in ${path.text}`, hasArrived, true)
+  return receivers
+}
+
+/** Follows the advice of a trace to run it on the server's host. Returns that trace if it has a verdict. */
+async function traceAtServer(outcome: Outcome): Promise<Outcome | undefined> {
+  const { source, address } = outcome
+  if (!uncheckedIn(outcome.path).includes('container-routes')) return undefined
+  const host = 1 - source.host
+  const isPublished = address === underlayOf(host)
+  // Both hosts have the same external address, and each has its own bridge network and its own outside.
+  if (!isPublished && (!source.isOurs || address === hostAddress)) return undefined
+  const from = isPublished ? underlayOf(source.host) : source.name
+  const path = await traceOn(host, from, outcome)
+  return ['reachable', 'unreachable'].includes(path.result) ? { ...outcome, path } : undefined
+}
+
+/** Returns the disagreements between the real connections and their traces. */
+async function traceErrors(
+  { containers }: Setup,
+  outcomes: readonly Outcome[],
+  count: (kind: string) => void,
+): Promise<string[]> {
+  const arrivals = new Arrivals()
+  const judged: Outcome[] = []
+  try {
+    for (const { name, host, addresses } of containers)
+      arrivals.watch(name, await engine(host).namespaceOf(name), addresses)
+    for (const outcome of outcomes) {
+      const atServer = await traceAtServer(outcome)
+      if (atServer !== undefined) count(`${atServer.path.result} on the server's host`)
+      for (const claim of atServer === undefined ? [outcome] : [outcome, atServer]) {
+        const receivers = needsCapture(claim) && (await capture(arrivals, claim))
+        if (receivers) count(`${claim.path.result} with a capture`)
+        judged.push({ ...claim, ...(receivers && { receivers }) })
+      }
+    }
+  } finally {
+    arrivals.close()
+  }
+  return judged.flatMap((claim) =>
+    agreesWithTrace(claim) ? [] : `trace is wrong for ${describe(claim)}`,
+  )
+}
+
 /** Returns whether the verdict is what really happened. */
-function agreesWithTrace({ path, replies, servers, protocol }: Outcome): boolean {
+function agreesWithTrace(outcome: Outcome): boolean {
+  const { path, replies, servers, receivers } = outcome
   const isMeant = (reply: string | undefined) =>
     reply !== undefined && (servers?.includes(reply) ?? true)
   const { result, typedVerdict } = path
-  const codes =
-    typedVerdict.code === 'partly-checked' ? typedVerdict.unchecked.map(({ code }) => code) : []
-  // An echo reply does not show whether the outside has sent it.
-  if (
-    protocol === 'icmp' &&
-    typedVerdict.code === 'request-denied' &&
-    ['separate-routers', 'not-routed'].includes(typedVerdict.cause.code)
-  )
-    return true
-  // A probe for another tenant's address makes the router broadcast an ARP request. Linux takes the router's MAC
-  // address from it, so a tenant's container can then send although its own ARP requests are denied.
-  if (/ARP is denied: .* outside 10\.90\.0\.0\/24/.test(path.verdict)) return true
+  const codes = uncheckedIn(path)
+  if (needsCapture(outcome)) return receivers?.some(isMeant) === (result !== 'unreachable')
   if (result === 'unreachable') return !replies.some(isMeant)
   if (typedVerdict.code === 'some-members-fail')
     return (
@@ -249,11 +320,9 @@ function agreesWithTrace({ path, replies, servers, protocol }: Outcome): boolean
   if (codes.includes('external'))
     return replies.every((reply) => isMeant(reply) && reply === 'outside')
   if (codes.includes('unresolved')) return replies.every((reply) => reply === undefined)
-  // The routes of a container with several networks can be read only on its own host.
-  if (codes.includes('container-routes')) return true
   // This test has no firewall and no other obstacle in the parts that a trace cannot check.
   return (
-    codes.every((code) => code === 'other-host' || code === 'other-driver') &&
+    codes.every((code) => ['other-host', 'other-driver', 'container-routes'].includes(code)) &&
     replies.every(isMeant)
   )
 }
@@ -417,6 +486,7 @@ async function compare(
   t.timeout(3_600_000)
   const random = randomOf(seed)
   const [pairs, counts] = [new Set<string>(), new Map<string, number>()]
+  const count = (kind: string) => counts.set(kind, (counts.get(kind) ?? 0) + 1)
   let disagreements = 0
   for (; pairs.size < wanted; round++) {
     const setup = await createSetup(
@@ -459,8 +529,6 @@ async function compare(
       outcomes.push(...named.outcomes)
       errors.push(...named.errors)
     }
-    for (const one of outcomes)
-      if (!agreesWithTrace(one)) errors.push(`trace is wrong for ${describe(one)}`)
     for (const [host, one] of engines.entries()) {
       const local = outcomes.filter(({ source }) => source.host === host)
       const read = async () => {
@@ -473,17 +541,12 @@ async function compare(
       // Denials are reported once a second.
       errors.push(...(await waitFor('flows', read, [], 5_000).catch(read)))
     }
+    errors.push(...(await traceErrors(setup, outcomes, count)))
     for (const { source, to, path } of outcomes) {
       pairs.add(`${round} ${source.host} ${source.name} ${to}`)
       const { typedVerdict: verdict } = path
-      const kind =
-        'cause' in verdict
-          ? verdict.cause.code
-          : verdict.code === 'partly-checked'
-            ? verdict.unchecked.map(({ code }) => code).join('+')
-            : ''
-      const name = `${verdict.code} ${kind}`.trim()
-      counts.set(name, (counts.get(name) ?? 0) + 1)
+      const kind = 'cause' in verdict ? verdict.cause.code : uncheckedIn(path).join('+')
+      count(`${verdict.code} ${kind}`.trim())
     }
     for (const { sockets } of others) sockets.close()
     await setup.remove()
