@@ -8,8 +8,6 @@
 
 import createDebug from 'debug'
 import type { Datapath, InstalledFlow, Upcall } from '../datapath/datapath.ts'
-import { parseIp, parseIpv6 } from '../packet/address.ts'
-import { wordsOf6 } from '../packet/address6.ts'
 import { MalformedError } from '../packet/bytes.ts'
 import type { FlowKey } from '../packet/flow-key.ts'
 import type { ResolvedAddress } from '../simulator/compile/port-policy.ts'
@@ -99,6 +97,7 @@ export interface TraceRequestStatus {
 export class Forwarder {
   readonly topology: VirtualTopology
   readonly traffic: Traffic
+  readonly resolvedUse: ResolvedUse
   readonly tls: Delivery['tls']
   readonly independence: Independence
   readonly #datapath: Datapath
@@ -142,7 +141,8 @@ export class Forwarder {
     topology.zones.tracksPorts = datapath.capabilities.track
     topology.zones.separatesOpening = datapath.kind === 'ovs'
     const flows = new FlowInstaller(datapath, now, flowLimit, timers?.flowIdle)
-    flows.resolvedUse = new ResolvedUse(datapath, topology, now)
+    this.resolvedUse = new ResolvedUse(datapath, topology, flows.table, now)
+    flows.resolvedUse = this.resolvedUse
     // OpenStack waits for a VM's port to be reported as active, even on a single host.
     const listeners = () =>
       topology.peers.tunnelPaths.size + topology.vteps.size + Number(topology.servesVms)
@@ -167,6 +167,7 @@ export class Forwarder {
     this.#vports.onChange = (id) => this.#points.update(id)
     this.#unknown = new UnknownVports(datapath, flows.table)
     this.#tunnels = new Tunnels(datapath, topology, tunnels, options.onRepair)
+    this.#tunnels.onChange = () => this.#points.setTunnels(this.#tunnels.vports)
     this.#meters = new Meters(datapath, topology)
     this.#learning = learning
     this.#gratuitousArp = new GratuitousArp(topology)
@@ -275,7 +276,7 @@ export class Forwarder {
     this.independence.during(() => {
       this.#flows.invalidate(tags)
       this.#flows.invalidate(this.#vports.change(bindings))
-      this.#flows.invalidate(this.#watchTunnels(this.#tunnels.sync()))
+      this.#flows.invalidate(this.#tunnels.sync())
       this.#flows.invalidate(this.#meters.sync())
       if (changes.some(({ kind }) => placementKinds.has(kind))) this.#migration?.follow(changes)
       this.#states.apply(changes)
@@ -303,7 +304,7 @@ export class Forwarder {
       this.#meters.removeUnknown()
     }
     // Path MTUs must be known first, or flows with a length check would not be adopted.
-    this.#flows.invalidate(this.#watchTunnels(this.#tunnels.check()))
+    this.#flows.invalidate(this.#tunnels.check())
     this.#points.removeUnknown()
     inheritPublished(this.topology, this.#sharing, this.#learning, this.#now())
     const { kept, removed } = this.#adopt(
@@ -320,12 +321,6 @@ export class Forwarder {
     if (this.#states.isExpecting) this.topology.state.keepClosed(this.#now())
     this.#follow(this.#blocks.tick(this.#now()))
     log('adopted %d flows, removed %d flows, %d ports unknown', kept, removed, unknownPorts.length)
-  }
-
-  /** Shows the sensor the tunnels after they were checked, and returns the tags of that check. */
-  #watchTunnels(tags: readonly Tag[]): readonly Tag[] {
-    this.#points.setTunnels(this.#tunnels.vports, tags.length > 0)
-    return tags
   }
 
   #adopt(isJudged: (flow: InstalledFlow) => boolean, recall = () => {}) {
@@ -369,20 +364,6 @@ export class Forwarder {
   setResolved(addresses: readonly ResolvedAddress[], isMember: boolean): void {
     if (this.#isSettled) this.traffic.prepareResolved(addresses)
     this.#follow(this.topology.portPolicies.setResolved(addresses, isMember))
-  }
-
-  /** Returns whether a container has sent a packet to one of its resolved addresses within some time. */
-  hasUsedResolved(id: string, address: string, withinMs: number): boolean {
-    const port = this.topology.ports.get(id)
-    const resolved = port?.kind === 'bridge' ? port.resolved : undefined
-    const address6 = parseIpv6(address)
-    const membership =
-      address6 === undefined
-        ? resolved?.find(parseIp(address) ?? 0)
-        : resolved?.find6(...wordsOf6(address6))
-    const { resolvedUse, table } = this.#flows
-    if (withinMs === 0 || membership === undefined || resolvedUse === undefined) return false
-    return resolvedUse.idleMs(membership, table.with(membership.tag)) < withinMs
   }
 
   /** Processes up to `budget` upcalls without blocking, and returns their number. */
@@ -437,7 +418,7 @@ export class Forwarder {
     this.handleNewLink()
     const regained = this.#unknown.release((vport) => this.topology.portOf(vport) !== undefined)
     if (regained.size > 0) this.#adopt(({ id }) => regained.has(id))
-    this.#follow(this.#watchTunnels(this.#tunnels.check()))
+    this.#follow(this.#tunnels.check())
     this.#follow(this.topology.findUnplugged(nowMs))
     this.#follow(this.#meters.sync())
     this.#follow(this.#learning.sweep(nowMs))

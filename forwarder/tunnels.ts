@@ -39,6 +39,8 @@ interface Made {
 
 /** The tunnel interfaces of this host. */
 export class Tunnels {
+  /** Called when `vports` has changed. */
+  onChange: (() => void) | undefined
   readonly #datapath: Datapath
   readonly #topology: VirtualTopology
   readonly #devices: TunnelDevices
@@ -140,10 +142,12 @@ export class Tunnels {
     if (made.problem !== undefined) this.#onRepair?.(`tunnel interface ${name} restored`)
     made.problem = undefined
     tags.push(...this.#topology.setTunnel(name, made.vport))
+    this.onChange?.()
   }
 
   #remove(name: string, { vport }: Made): void {
     this.#made.delete(name)
+    this.onChange?.()
     if (vport !== 0) this.#datapath.removePort(vport)
     this.#devices.remove(name)
   }

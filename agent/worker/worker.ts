@@ -147,7 +147,7 @@ function createMethods(
       const isIdle = addresses.map(
         ({ port, address }) =>
           peers.get(port)?.has(address) !== true &&
-          !forwarder.hasUsedResolved(port, address, idleMs),
+          !forwarder.resolvedUse.isUsed(port, address, idleMs),
       )
       forwarder.setResolved(addresses.filter((_, at) => isIdle[at]).flatMap(membersOf), false)
       return isIdle

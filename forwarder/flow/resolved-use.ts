@@ -3,14 +3,15 @@
  * each connection is too short to be found in the connection table.
  */
 import type { Datapath, FlowId } from '../../datapath/datapath.ts'
-import { addressAt } from '../../packet/address6.ts'
+import { parseIp, parseIpv6 } from '../../packet/address.ts'
+import { addressAt, wordsOf6 } from '../../packet/address6.ts'
 import { etherTypeIpv4, etherTypeIpv6 } from '../../packet/extract.ts'
 import { type FlowKey, word } from '../../packet/flow-key.ts'
 import { etherType, ipDstWord } from '../../packet/key-fields.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import type { VirtualPort } from '../../simulator/device/device.ts'
 import type { Membership } from '../../simulator/table/group-table.ts'
-import type { Flow } from './table.ts'
+import type { FlowTable } from './table.ts'
 
 /** Returns the membership of a packet's destination among the addresses that a port has resolved. */
 export function resolvedDestination(
@@ -27,13 +28,15 @@ export function resolvedDestination(
 export class ResolvedUse {
   readonly #datapath: Datapath
   readonly #topology: VirtualTopology
+  readonly #flows: FlowTable
   readonly #now: () => number
   /** The use before this time is unknown. */
   readonly #startMs: number
   readonly #destinations = new Map<FlowId, Membership>()
   readonly #usedMs = new WeakMap<Membership, number>()
 
-  constructor(datapath: Datapath, topology: VirtualTopology, now: () => number) {
+  constructor(datapath: Datapath, topology: VirtualTopology, flows: FlowTable, now: () => number) {
+    this.#flows = flows
     this.#datapath = datapath
     this.#topology = topology
     this.#now = now
@@ -57,10 +60,18 @@ export class ResolvedUse {
     this.#destinations.delete(id)
   }
 
-  /** Returns the time since the last packet to an address. `flows` are those with its tag. */
-  idleMs(membership: Membership, flows: Iterable<Flow>): number {
-    for (const { id } of flows) this.#readFlow(id)
-    return this.#now() - (this.#usedMs.get(membership) ?? this.#startMs)
+  /** Returns whether a container has sent a packet to one of its resolved addresses within some time. */
+  isUsed(portId: string, address: string, withinMs: number): boolean {
+    const port = this.#topology.ports.get(portId)
+    const resolved = port?.kind === 'bridge' ? port.resolved : undefined
+    const address6 = parseIpv6(address)
+    const membership =
+      address6 === undefined
+        ? resolved?.find(parseIp(address) ?? 0)
+        : resolved?.find6(...wordsOf6(address6))
+    if (withinMs === 0 || membership === undefined) return false
+    for (const { id } of this.#flows.with(membership.tag)) this.#readFlow(id)
+    return this.#now() - (this.#usedMs.get(membership) ?? this.#startMs) < withinMs
   }
 
   #readFlow(id: FlowId): void {

@@ -58,7 +58,6 @@ export class Points {
     string,
     { readonly place: number; readonly addresses: readonly string[] }
   >()
-  #tunnels = ''
 
   constructor(sensor: Sensor | undefined, topology: VirtualTopology) {
     this.#sensor = sensor
@@ -106,11 +105,8 @@ export class Points {
     this.#replace(id, [...unmerged, ...own])
   }
 
-  /** Call it when the vports of the tunnels may have changed. `isRepaired` is set if one has a new interface. */
-  setTunnels(vports: ReadonlySet<number>, isRepaired: boolean): void {
-    const text = [...vports].join()
-    if (text === this.#tunnels && !isRepaired) return
-    this.#tunnels = text
+  /** Call it when the vports of the tunnels may have changed. */
+  setTunnels(vports: ReadonlySet<number>): void {
     const point = { place: placeOf(tunnelsOwner), isTunnel: true }
     this.#replace(
       tunnelsOwner,

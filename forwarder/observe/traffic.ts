@@ -3,8 +3,8 @@
  * each client. One packet of each entry is simulated once more, to find its receiver and its verdict. Packets
  * that this host denies are left to denials.ts, which counts the real drops.
  *
- * A scan must not hide the connections of other ports. The sensor therefore has a quota for each container, the ports take
- * turns in the simulations, and a loss is noted for the port that has it.
+ * A scan must not hide the connections of other ports. The sensor therefore has a quota for each container, the
+ * ports take turns in the simulations, and a loss is noted for the port that has it.
  */
 
 import type { SeenTraffic, Sensor } from '../../datapath/datapath.ts'

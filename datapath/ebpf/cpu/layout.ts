@@ -5,7 +5,7 @@
  *   hints      hash of some fields -> the mask that matched last
  *   results    hash of a flow key -> that key, and its flow
  *   counters   entry index -> packets that the flow's entry does not count yet
- *   sightings  hash of a packet's addresses and ports -> its entry of the sensor, and packets that it does not count yet
+ *   sightings  hash of addresses and ports -> its entry of the sensor, and packets that it does not count yet
  *
  * A CPU moves the packets of a counter or a sighting to their entry when it needs the slot. The agent adds up both.
  */

@@ -85,7 +85,9 @@ export class Truth {
     ])
     return [
       ...missing,
-      ...invented.map((flow) => `flows lists a connection that nobody has dialed: ${textOf(flow)}`),
+      ...invented.map(
+        (flow) => `flows lists a connection that the test has not dialed: ${textOf(flow)}`,
+      ),
       ...ofViews.flat(),
     ]
   }
@@ -140,7 +142,7 @@ export class Truth {
     const lines = report.lines.filter(({ unit }) => unit !== 'lookups')
     const faults = lines
       .filter(({ destination }) => !hasDialedPort(destination))
-      .map(({ destination }) => `has ${destination}, which nobody has dialed`)
+      .map(({ destination }) => `has ${destination}, which the test has not dialed`)
     const { labels } = application.services.find(({ name }) => name === container.service) ?? {}
     // Only a label puts all networks of a container into its report.
     const isWhole = labels?.egress !== undefined && report.ended === undefined
@@ -172,7 +174,7 @@ async function checkObservations({ engine }: Machine): Promise<string[]> {
     for (const { name, ingress, egress } of services)
       for (const entry of [...ingress, ...egress])
         if (!hasDialedPort(entry))
-          faults.push(`the observation of ${name} has ${entry}, which nobody has dialed`)
+          faults.push(`the observation of ${name} has ${entry}, which the test has not dialed`)
   }
   return faults
 }

@@ -187,11 +187,13 @@ for (const [at, names] of [
       }
       const { isComplete, lines } = await reportOf(`mixed${at}`)
       t.true(isComplete)
-      t.deepEqual(
-        lines.flatMap(({ unit, destination, count }) =>
-          unit === 'lookups' ? [] : `${destination} x${count}`,
-        ),
-        [`${checked}:443 x3`, `${plain}:443 x3`],
+      // Once the plain entry has opened the address, no name is read, so a line can stand for both.
+      const connections = lines.filter(({ unit }) => unit === 'connections')
+      t.is(
+        connections.reduce((sum, { count }) => sum + count, 0),
+        6,
       )
+      for (const name of names)
+        t.true(connections.some(({ entries }) => entries.includes(`${name}:443`)))
     },
   )
