@@ -1,7 +1,7 @@
 /** A capture of the requests that reach containers. It shows a delivery even if no reply returns. */
-import { closeSync, readSync } from 'node:fs'
+import { readSync } from 'node:fs'
 import { inNamespace } from '../../datapath/linux/namespace.ts'
-import { check, socket } from '../../datapath/linux/syscall.ts'
+import { check, close, socket } from '../../datapath/linux/syscall.ts'
 import { tupleOf } from '../../forwarder/observe/one-way.ts'
 import { extractKey, protoIcmp, protoIcmpv6, protoTcp, protoUdp } from '../../packet/extract.ts'
 import { createKey, type FlowKey } from '../../packet/flow-key.ts'
@@ -31,7 +31,7 @@ export class Arrivals {
   }
 
   close(): void {
-    for (const { fd } of this.#taps.splice(0)) closeSync(fd)
+    for (const { fd } of this.#taps.splice(0)) close(fd)
   }
 }
 

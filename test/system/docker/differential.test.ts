@@ -113,7 +113,7 @@ function probesOf({ containers, balancer }: Setup, source: Source, random: Rando
     return [
       ...named,
       ...(source.isOurs && random.below(4) === 0
-        ? [{ source, to: other.name, protocol: 'icmp', port: 0 }]
+        ? [{ source, to: other.name, protocol: 'icmp', port: 0, servers: [other.name] }]
         : []),
       ...byAddress,
     ]
