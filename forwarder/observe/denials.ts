@@ -63,6 +63,8 @@ export const limits = {
   wideMs: 10_000,
   /** The interval at which statistics are read and reported. */
   countMs: 1_000,
+  /** The time within which both the sensor and a flow have reported a packet. */
+  reconcileMs: 8_000,
   /** The idle time after which a record is removed. */
   silentMs: 300_000,
 } as const
@@ -96,9 +98,13 @@ export interface Denial {
   readonly lastMs: number
 }
 
+type Witness = 'flows' | 'sensor'
+
 type Known = { -readonly [K in keyof Denial]: Denial[K] } & {
   readonly place: string
   readonly role: Role
+  /** The packets that upcalls and flows have counted, and those that the sensor has. The larger number is reported. */
+  tally: Record<Witness, number>
 }
 
 interface Counted {
@@ -176,15 +182,13 @@ export class Denials {
   }
 
   /**
-   * Records packets that the datapath has denied or observed, unless a flow counts them, and returns whether it did.
-   * Without TCP's flags, such a request can match the flow of earlier replies, and then causes no upcall.
+   * Records datagrams that the sensor has seen, and that the datapath has denied or observed. Without TCP's flags, a
+   * request can match the flow for replies, which neither counts it nor causes an upcall.
    */
-  noteUncounted(key: FlowKey, sim: Simulation, packets: number, lastMs: number): boolean {
+  noteSensed(key: FlowKey, sim: Simulation, packets: number, lastMs: number): void {
     const reason = reasonOf(sim)
     const known = this.#know(key, sim, reason, this.#hasRoom(key, sim, reason), lastMs)
-    for (const counted of this.#counted.values()) if (counted.known === known) return false
-    this.#count(known, packets, lastMs)
-    return true
+    this.#count(known, packets, lastMs, 'sensor')
   }
 
   /** Returns whether a packet's connection can have its own record. */
@@ -291,7 +295,7 @@ export class Denials {
   take(nowMs: number): readonly Denial[] {
     if (this.#changed.size === 0 || nowMs < this.#nextTakeMs) return none
     this.#nextTakeMs = nowMs + limits.countMs
-    const report = [...this.#changed].map(({ place: _, role, ...denial }) =>
+    const report = [...this.#changed].map(({ place, tally, role, ...denial }) =>
       asConnection(denial, role),
     )
     for (const known of this.#changed) known.packets = 0
@@ -299,7 +303,13 @@ export class Denials {
     return report
   }
 
-  #count(known: Known, packets: number, lastMs: number): void {
+  #count(known: Known, seen: number, lastMs: number, witness: Witness = 'flows'): void {
+    if (lastMs - known.lastMs > limits.reconcileMs) known.tally = { flows: 0, sensor: 0 }
+    const { tally } = known
+    const reported = Math.max(tally.flows, tally.sensor)
+    tally[witness] += seen
+    const packets = tally[witness] - reported
+    if (packets <= 0) return
     if (known.packets === 0) known.firstMs = lastMs
     known.packets += packets
     known.lastMs = Math.max(known.lastMs, lastMs)
@@ -331,6 +341,7 @@ export class Denials {
       reason,
       by,
       isObserved: reason === 'rule-observed',
+      tally: { flows: 0, sensor: 0 },
       packets: 0,
       firstMs: nowMs,
       lastMs: nowMs,

@@ -40,7 +40,7 @@ export const limits = {
 export interface TrafficDependencies extends RouteDependencies {
   readonly sensor: Sensor | undefined
   readonly points: Pick<Points, 'portsAt' | 'unwatched'>
-  readonly denials: Pick<Denials, 'noteUncounted' | 'catchUp' | 'takeLosses'>
+  readonly denials: Pick<Denials, 'noteSensed' | 'catchUp' | 'takeLosses'>
 }
 
 /** The time between two changes of the topology. */
@@ -443,10 +443,9 @@ export class Traffic {
     }
     const { route, unreported } = findRoute(this.#dependencies, from, seen.sample)
     known.isListed = route !== undefined
-    known.isUnsettled =
-      unreported !== undefined &&
-      ipProto(seen.sample) !== protoTcp &&
-      denials.noteUncounted(seen.sample, unreported, packets, Math.floor(lastMs))
+    known.isUnsettled = unreported !== undefined && ipProto(seen.sample) !== protoTcp
+    if (unreported && known.isUnsettled)
+      denials.noteSensed(seen.sample, unreported, packets, Math.floor(lastMs))
     if (route !== undefined) return route
     known.isUnsettled ||= this.#recorded.has(from)
     // Denied peers must not use up the entries of a port that admits only a few.

@@ -187,6 +187,19 @@ test('a group in observe mode does not override a drop rule of another group', (
   t.is(here.send('i1', tcp(1, 2, 80)).length, 1)
 })
 
+test('a denied datagram is counted if another flow takes it from the counting one', (t) => {
+  const sensor = new FakeSensor()
+  const here = world(false, { between: (datapath) => Object.assign(datapath, { sensor }) })
+  const request = udp(1, 2, 81, 4000)
+  const key = keyOf(request, here.datapath.ports().find(({ name }) => name === 'i1')?.number)
+  here.send('i1', request)
+  for (const _ of [1, 2]) {
+    sensor.see('request', key)
+    sensor.changed.push('request')
+    t.is(sum(reported(here)), 1)
+  }
+})
+
 test('denied connections are still counted after a change of the rules', (t) => {
   const here = world(false, { guard: true })
   for (const position of [20, 21]) {
