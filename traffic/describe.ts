@@ -174,7 +174,17 @@ export async function describeRoute(
       ? { verdict: 'passed', cause: '', ...allowing }
       : { verdict: 'refused', ...causeOf(failure, names) }),
   }
-  return { line, laterLegs }
+  // The denial of a reply has no ingress port, and has the addresses from before or after a tenant's NAT.
+  const places = laterLegs.flatMap((leg) => [
+    leg,
+    { ...leg, port: '' },
+    {
+      ...leg,
+      port: '',
+      packet: { ...leg.packet, ...leg.trip.received, protocol: leg.packet.protocol },
+    },
+  ])
+  return { line, laterLegs: places }
 }
 
 /** Returns the VIP that has balanced a request. Only a new connection's step names it. */

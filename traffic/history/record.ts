@@ -198,9 +198,8 @@ export class TrafficRecord {
     const { line, laterLegs } = await describeRoute(naming, this.#dependencies.trace, route)
     const known = {
       line,
-      // The denial of a reply has no ingress port.
-      laterLegs: laterLegs.flatMap(({ port, packet }) =>
-        [port, ''].map((from) => legOf(from, packet.src, packet.dst, packet.dstPort)),
+      laterLegs: laterLegs.map(({ port, packet }) =>
+        legOf(port, packet.src, packet.dst, packet.dstPort),
       ),
     }
     this.#known.set(id, known)
