@@ -211,6 +211,15 @@ test('a connection has one line, with its latest verdict', (t) => {
   t.deepEqual(verdicts(6, true), ['refused new'])
 })
 
+test('a verdict from before the clock was set back does not hide the current one', async (t) => {
+  const traffic = await recordIn(scopeOf(t), folder())
+  const allowed = { verdict: 'allowed', cause: undefined } as const
+  const lastMs = Date.now() + 3_600_000
+  const connections = [denial(1, { ...allowed, lastMs }), denial(1, { lastMs }), denial(1, allowed)]
+  traffic.add({ gaps: [], connections })
+  t.like(await traffic.list({}), [{ verdict: 'passed' }])
+})
+
 test('a history that cannot be written is a problem until a write succeeds', async (t) => {
   const clock = new VirtualClock()
   const scope = scopeOf(t, { clock })

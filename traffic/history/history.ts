@@ -15,6 +15,8 @@ export const limits = {
   keptMs: 7 * 24 * 3_600_000,
   /** The delay before further packets of a known connection are written. A crash loses only their count. */
   repeatMs: 600_000,
+  /** The time by which a line may be ahead of the clock. */
+  aheadMs: 1_000,
 } as const
 
 /** The connections from one client to one port of a server that had the same verdict. */
@@ -144,9 +146,14 @@ export class FlowHistory {
   }
 }
 
+/** Returns whether a line is from before the clock was set back. It must not hide later ones. */
+export function isAhead({ last }: FlowLine): boolean {
+  return Date.parse(last) > Date.now() + limits.aheadMs
+}
+
 function sumOf(before: FlowLine | undefined, flow: FlowLine): FlowLine {
   if (before === undefined) return flow
-  const last = before.last > flow.last ? before.last : flow.last
+  const last = before.last > flow.last && !isAhead(before) ? before.last : flow.last
   return { ...flow, first: before.first, last, packets: before.packets + flow.packets }
 }
 

@@ -3,7 +3,7 @@
 import type { FlowFilter } from '../../api/diagnostics.ts'
 import type { Flow } from '../../api/inspect-view.ts'
 import { blockHas, parseAddress, parseBlock } from '../../topology/cidr.ts'
-import type { FlowLine } from './history.ts'
+import { type FlowLine, isAhead } from './history.ts'
 import { isMerged, withMergedPeers } from './merged.ts'
 
 /** The kernel's counters for allowed and denied packets use different clocks, which can be this far apart. */
@@ -19,8 +19,10 @@ export function chooseFlows(
   { from, to, name, port, protocol, dropped, since = 0 }: FlowFilter,
   containersOf: (name: string) => readonly string[] = () => [],
 ): readonly FlowLine[] {
-  const rankOf = ({ last, verdict }: FlowLine) =>
-    Date.parse(last) + (verdict === 'passed' ? 0 : clockSkewMs)
+  const rankOf = (flow: FlowLine) =>
+    Date.parse(flow.last) +
+    (flow.verdict === 'passed' ? 0 : clockSkewMs) -
+    (isAhead(flow) ? Date.now() : 0)
   const latest = new Map<string, FlowLine>()
   for (const flow of [...(dropped === true ? [] : allowed), ...denied]) {
     const known = latest.get(connectionOf(flow))
