@@ -384,7 +384,7 @@ function logText(memory: Arena): string {
 }
 
 /**
- * Information about a loaded program. `name` has at most 15 characters. `mapIds` lists at most 16 maps, in
+ * Information about a loaded program. `name` has at most 15 characters. `mapIds` lists the maps in
  * order of first use.
  */
 export interface ProgramDetails {
@@ -410,7 +410,7 @@ export function openProgram(id: number): number | undefined {
 
 /** Returns information about the program with this descriptor. @throws DatapathError */
 export function describeProgramFd(fd: number): ProgramDetails {
-  const idsMax = 16
+  const idsMax = 64
   const { bytes, view, buffer } = info(fd, 80, (attr) => {
     attr.u32(attr.buffer + 52, idsMax).pointer(attr.buffer + 56, attr.address(attr.buffer + 512))
   })
