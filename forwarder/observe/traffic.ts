@@ -399,7 +399,7 @@ export class Traffic {
   /** Adds an entry whose counters have been reported. */
   #add(seen: SeenTraffic): Known {
     const replaced = this.#known.get(seen.id)
-    if (replaced !== undefined) this.#forget(seen.id, replaced)
+    if (replaced !== undefined) this.#unlink(replaced)
     const known: Known = {
       id: this.#nextId++,
       from: this.#dependencies.topology.ingressOf(seen.sample)?.id ?? '',
@@ -427,6 +427,10 @@ export class Traffic {
   #forget(id: string, known: Known): void {
     this.#known.delete(id)
     this.#muted.delete(id)
+    this.#unlink(known)
+  }
+
+  #unlink(known: Known): void {
     removeFrom(this.#byDestination, destinationOf(known), known)
     if (removeFrom(this.#waiting, known.from, known)) this.#lose(known)
   }

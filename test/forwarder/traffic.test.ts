@@ -293,6 +293,19 @@ test('a port that gets the vport and the address of an earlier one has its own d
   t.like(world.forwarder.takeDenials(), [{ from: 'next', packets: 1 }])
 })
 
+test('a reconnected container continues its entries, although the sensor does not announce them', (t) => {
+  const { world, traffic, see, egressOf } = hostOf()
+  see(3, 443)
+  traffic.step()
+  for (const kind of ['binding', 'endpoint', 'port'] as const) world.remove(kind, 'p3')
+  world.put(...container(3, 'next'))
+  for (const _ of [1, 2]) {
+    see(3, 443)
+    traffic.step(true)
+    t.deepEqual(egressOf('next'), ['443 x1'])
+  }
+})
+
 test('the next agent reports packets that the sensor does not announce again', (t) => {
   const { world, sensor, traffic, see } = hostOf()
   see(2, 443)

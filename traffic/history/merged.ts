@@ -1,4 +1,4 @@
-/** The lines that stand for the many public peers of one port. */
+/** The merged lines of the many public peers of one port. */
 import type { Flow } from '../../api/inspect-view.ts'
 import { hostCidr, parseAddress } from '../../topology/cidr.ts'
 import { isPublic } from '../../topology/policy/ranges.ts'

@@ -163,7 +163,8 @@ export class Truth {
 }
 
 function hasDialedPort(entry: string): boolean {
-  const port = Number(/:(\d+)(\/\w+)?$/.exec(entry)?.[1] ?? dnsPort)
+  // An entry for ICMP can end with the digits of an IPv6 address.
+  const port = Number(/:(\d+)(\/udp|\/tls)?$/.exec(entry)?.[1] ?? dnsPort)
   return port === dnsPort || isDialedPort(port)
 }
 
