@@ -120,9 +120,15 @@ export class Points {
       if (!this.#users.has(id)) this.#sensor?.removePoint(id)
   }
 
-  /** Returns the ids of the local ports of a place. */
-  portsAt(place: number): readonly string[] {
-    return [...this.#local].flatMap(([id, local]) => (local.place === place ? id : []))
+  /** Returns the ids of the local ports of a place. For a router, that is the port with the address, if it has one. */
+  portsAt(place: number, address: string): readonly string[] {
+    const all = [...this.#local]
+    const behind = all.filter(([id, { addresses }]) => {
+      const port = this.#topology.ports.get(id)
+      return port !== undefined && addresses.includes(address) && scopeOf(port) === place
+    })
+    const found = behind.length > 0 ? behind : all.filter(([, local]) => local.place === place)
+    return found.map(([id]) => id)
   }
 
   /** Returns the role that the sensor's entries give a packet that the agent has received. */

@@ -210,8 +210,11 @@ export class Traffic {
   }
 
   /** Notes the loss of an entry's packets for the container that it belongs to. */
-  #lose({ from, seen: { place, isOutbound } }: Known): void {
-    const ports = isOutbound && from !== '' ? [from] : this.#dependencies.points.portsAt(place)
+  #lose({ from, seen: { place, isOutbound, sample } }: Known): void {
+    const ports =
+      isOutbound && from !== ''
+        ? [from]
+        : this.#dependencies.points.portsAt(place, tupleOf(sample).dst)
     for (const port of ports) this.noteLoss(port, isOutbound ? 'sent' : 'received')
   }
 
@@ -436,7 +439,12 @@ export class Traffic {
   }
 
   #simulate(known: Known): ConnectionRoute | undefined {
-    const { seen, period, unreported: { packets = 0, lastMs = 0 } = {} } = known
+    const {
+      seen,
+      period,
+      isListed: wasListed,
+      unreported: { packets = 0, lastMs = 0 } = {},
+    } = known
     const { sensor, topology, denials } = this.#dependencies
     const from = topology.ingressOf(seen.sample)?.id ?? ''
     known.period = this.#period
@@ -454,7 +462,8 @@ export class Traffic {
     known.isUnsettled ||= this.#recorded.has(from)
     // Denied peers must not use up the entries of a port that admits only a few.
     sensor?.unmerge(seen.id)
-    if (seen.kind === 'merged') this.#lose(known)
+    // Allowed peers may be among the denied ones, and only an earlier line would cover them.
+    if (seen.kind === 'merged' && !wasListed) this.#lose(known)
     return undefined
   }
 }

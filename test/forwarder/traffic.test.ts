@@ -141,6 +141,17 @@ test('denied peers are not merged, and a merged entry with a denied sample is a 
   )
 })
 
+test('the last packets of a merged entry whose server has gone are no loss', (t) => {
+  const { world, traffic, see } = hostOf()
+  see(2, 443, { kind: 'merged' })
+  traffic.step()
+  for (const kind of ['binding', 'endpoint', 'port'] as const) world.remove(kind, 'p1')
+  world.nowMs += 100
+  see(2, 443, { kind: 'merged' })
+  traffic.step(true)
+  t.deepEqual(traffic.takeLosses(), [])
+})
+
 test('the servers of an observed container, of a job and of a narrow list are never merged', (t) => {
   const { world, sensor, vportOf } = hostOf()
   const merges = (policy: object, network = 'shop') => {
