@@ -1,4 +1,5 @@
 /** A mock of the host's DNS server, a client for any namespace, and the resolv.conf of a test machine. */
+
 import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
 import { type AddressInfo, createServer, Socket } from 'node:net'
@@ -8,6 +9,7 @@ import { bind, check, setSocketOption, socket } from '../../datapath/linux/sysca
 import { parseIp } from '../../packet/address.ts'
 import { socketAddress } from '../bench/socket-address.ts'
 import { type Engine, EngineError } from './engine.ts'
+import { bindSocket } from './sockets.ts'
 
 const [afInet, afInet6, sockStream, sockDgram, sockCloexec] = [2, 10, 1, 2, 0x80000]
 const [solSocket, soReuseAddress] = [1, 2]
@@ -169,7 +171,11 @@ export function exchange(
   { transport = 'udp', port = 53, withinMs = 20_000 }: Omit<LookUpOptions, 'type'> = {},
 ): Promise<Buffer | undefined> {
   const family = server.includes(':') ? afInet6 : afInet
-  const fd = openSocket(namespace, family, transport === 'udp' ? sockDgram : sockStream)
+  // Node.js sets SO_REUSEADDR on a socket that it takes over, so two unbound ones could get the same port.
+  const fd =
+    transport === 'udp' && namespace !== undefined
+      ? bindSocket(namespace, transport, family === afInet6 ? '::' : '0.0.0.0', 0)
+      : openSocket(namespace, family, transport === 'udp' ? sockDgram : sockStream)
   return new Promise((resolve) => {
     const end = (message?: Buffer) => {
       clearTimeout(timer)
