@@ -384,9 +384,23 @@ export class Invariants {
         isDue(path) &&
         (talk.socket.destroyed || !(await talk.echoes(undefined, withinMs)))
       )
-        this.violations.add(`${invariant}: the open connection from ${describe(path)} has stalled`)
+        this.violations.add(
+          `${invariant}: the open connection from ${describe(path)} has stalled; ${await this.#describeStall(path, talk)}`,
+        )
     })
     await Promise.all(checks)
+  }
+
+  /** A stall is rare, so its report must show whether the path or only the connection's state is at fault. */
+  async #describeStall(path: Path, { socket }: Talk): Promise<string> {
+    const { engine } = this.#world.machine(path.client.container?.host ?? 0)
+    const reached = await this.#try(path, limits.allowedMs)
+    reached?.talk?.socket.resetAndDestroy()
+    const fresh = `a new one ${reached ? 'works' : 'fails too'}`
+    if (socket.destroyed) return `it was closed (${socket.errored?.message}), and ${fresh}`
+    const { stdout } = await engine.midonet('dpctl', 'dump-conntrack')
+    const entries = stdout.split('\n').filter((line) => line.includes(String(socket.localPort)))
+    return `${fresh}, and port ${socket.localPort} has the entries [${entries.join('; ')}]`
   }
 
   /** Returns the problems, without those that are true although everything works as the file says. */
