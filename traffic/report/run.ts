@@ -57,12 +57,14 @@ export class Run {
       losses,
       lines,
       search,
-    } = Object(value)
+    } = fieldsOf(value)
     const isValid =
-      [key, network, name, container].every(isText) &&
-      [startedMs, endedMs ?? 0].every(
-        (ms) => typeof ms === 'number' && new Date(ms).getTime() >= 0,
-      ) &&
+      isText(key) &&
+      isText(network) &&
+      isText(name) &&
+      isText(container) &&
+      isTime(startedMs) &&
+      isTime(endedMs ?? 0) &&
       isListOf(losses, isText) &&
       isListOf(lines, isLine)
     if (!isValid) return undefined
@@ -70,14 +72,13 @@ export class Run {
     Object.assign(run, {
       name,
       container,
-      service: isText(service?.name) && isText(service.project ?? '') ? service : undefined,
+      service: isService(service) ? service : undefined,
       endedMs: endedMs ?? undefined,
       isFinal: isFinal === true,
       search: isListOf(search, isText) ? search : [],
     })
     // A later version may know further reasons.
-    for (const loss of losses)
-      run.losses.add(Object.hasOwn(lossTexts, loss) ? loss : 'agent-failed')
+    for (const loss of losses) run.losses.add(isLoss(loss) ? loss : 'agent-failed')
     for (const line of lines) run.add(line)
     return run
   }
@@ -128,16 +129,36 @@ export class Run {
 /** The number of entries of a line. The DNS proxy remembers as many names of an address. */
 const entriesMax = 16
 
-function isText(value: unknown): boolean {
+function fieldsOf(value: unknown): Readonly<Record<string, unknown>> {
+  return typeof value === 'object' ? { ...value } : {}
+}
+
+function isText(value: unknown): value is string {
   return typeof value === 'string'
 }
 
-function isListOf(value: unknown, isItem: (item: unknown) => boolean): boolean {
+function isTime(value: unknown): value is number {
+  return typeof value === 'number' && new Date(value).getTime() >= 0
+}
+
+function isLoss(code: string): code is Loss {
+  return Object.hasOwn(lossTexts, code)
+}
+
+function isService(value: unknown): boolean {
+  const { name, project } = fieldsOf(value)
+  return isText(name) && isText(project ?? '')
+}
+
+function isListOf<Item>(value: unknown, isItem: (item: unknown) => item is Item): value is Item[] {
   return Array.isArray(value) && value.every(isItem)
 }
 
-function isLine(value: unknown): boolean {
-  const { verdict, unit, destination, count, entries } = Object(value)
-  const isCounted = verdicts.includes(verdict) && units.includes(unit) && Number.isFinite(count)
+function isLine(value: unknown): value is ReportLine {
+  const { verdict, unit, destination, count, entries } = fieldsOf(value)
+  const isCounted =
+    verdicts.some((known) => known === verdict) &&
+    units.some((known) => known === unit) &&
+    Number.isFinite(count)
   return isCounted && isText(destination) && isListOf(entries, isText)
 }
