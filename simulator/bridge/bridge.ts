@@ -44,7 +44,7 @@ import { flood } from '../walk/outcome.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { simulateSolicitation } from './bridge6.ts'
 import { noteOwnMac } from './own-mac.ts'
-import { readdressStale } from './stale.ts'
+import { mayBeStale, readdressStale } from './stale.ts'
 import { floodScope, isCarried, isLinkLocal, isReached, vlanOf } from './vlan.ts'
 
 /**
@@ -82,7 +82,7 @@ export function simulateBridge(
     // The flood flow must be removed once the address is known.
     const mac = ethDst(work)
     sim.tag(macTag(bridge.id, mac, vlan))
-    if (vlan === 0 && bridge.formerMacs.has(mac)) entry = readdressStale(sim, bridge)
+    if (vlan === 0 && mayBeStale(ingress, mac)) entry = readdressStale(sim, bridge)
   }
   if (entry === undefined) {
     sim.steps?.push({ code: 'flood', bridge: ref(bridge), traffic: 'unknown-unicast' })

@@ -1,7 +1,7 @@
 /**
- * Repair of frames from senders with a stale neighbor cache. If the destination MAC address belonged to a
- * removed endpoint and the destination IP address now belongs to another, the frame gets that endpoint's MAC
- * address. Linux would take at least 30 seconds to resolve the address again.
+ * Repair of frames from senders with a stale neighbor cache. If the destination MAC address is unknown and the
+ * destination IP address belongs to an endpoint, the frame gets that endpoint's MAC address. Linux would take at
+ * least 30 seconds to resolve the address again.
  */
 
 import { macHigh, macLow } from '../../packet/address.ts'
@@ -17,10 +17,18 @@ import {
   ipDstWord,
   vlanTci,
 } from '../../packet/key-fields.ts'
-import type { MacEntry, VirtualBridge } from '../device/device.ts'
+import type { MacEntry, VirtualBridge, VirtualBridgePort } from '../device/device.ts'
 import { ref } from '../explain/step.ts'
 import { addressTag } from '../table/tag.ts'
 import type { Simulation } from '../walk/simulation.ts'
+
+/**
+ * A container's cache can be older than this agent, so each of its unknown destinations may be stale. A physical
+ * network floods frames for many stations of its own, which must not get a flow for each IP address.
+ */
+export function mayBeStale(ingress: VirtualBridgePort, mac: number): boolean {
+  return ingress.container !== undefined || ingress.bridge.formerMacs.has(mac)
+}
 
 /** Rewrites a stale destination MAC address. Returns the new MAC entry, or undefined if there is none. */
 export function readdressStale(sim: Simulation, bridge: VirtualBridge): MacEntry | undefined {

@@ -230,6 +230,20 @@ test.serial(
   },
 )
 
+test.serial('stale ARP: a container is still reached after the agent has restarted', async (t) => {
+  const start = (mac: string) =>
+    engine(0).sleeper('moved', 'shop', '--ip', '10.7.0.78', '--mac-address', mac)
+  const ping = () => inside(0, 'shop0', 'ping -c 1 -W 2 10.7.0.78; cat /proc/net/arp')
+  await start('02:42:0a:07:00:e1')
+  t.regex(await ping(), /1 packets received/)
+  await engine(0).mustDocker('rm', '-f', 'moved')
+  await engine(0).stopAgent()
+  await engine(0).startAgent()
+  await start('02:42:0a:07:00:e2')
+  t.regex(await ping(), /1 packets received/)
+  await engine(0).mustDocker('rm', '-f', 'moved')
+})
+
 /** An echo server with one process per connection. */
 const echo = 'exec nc -llp 7000 -e cat'
 
