@@ -32,6 +32,8 @@ interface Path {
   readonly id: number
   readonly ends: Ends
   readonly isInspected: boolean
+  /** Every query reaches the DNS proxy, which has its own verdicts. */
+  readonly isToProxy: boolean
   /** The route, until an event has had it. */
   route: ConnectionRoute | undefined
 }
@@ -50,7 +52,7 @@ const proxyAddresses: readonly string[] = [dnsProxyAddress, dnsProxyAddress6]
 /** Turns the forwarder's reports into connections and gaps. */
 export class TrafficStream extends Emitter<TrafficEvents> {
   readonly #recent: RecentContainers
-  readonly #paths = new LRUCache<number, Path>({ max: trafficLimits.known })
+  readonly #paths = new LRUCache<number, Path>({ max: trafficLimits.routes })
   readonly #inspected = new LRUCache<string, Inspected>({ max: trafficLimits.known })
   #epoch: number | undefined
 
@@ -60,8 +62,13 @@ export class TrafficStream extends Emitter<TrafficEvents> {
     scope.watch({
       name: 'traffic-stream',
       source: reports,
-      handle: (report) =>
-        this.emit({ gaps: this.#gapsOf(report), connections: this.#connectionsOf(report) }),
+      handle: (report) => {
+        const gaps = this.#gapsOf(report)
+        const connections = this.#connectionsOf(report)
+        // The route was in a report that could not be handled.
+        const lacksRoute = report.forwarded.some(({ id }) => !this.#paths.has(id))
+        this.emit({ connections, gaps: lacksRoute ? [...gaps, gapOfAll('agent-failed')] : gaps })
+      },
       // A report that was not handled cannot be read again.
       resync: () => this.emit({ connections: [], gaps: [gapOfAll('agent-failed')] }),
     })
@@ -95,18 +102,16 @@ export class TrafficStream extends Emitter<TrafficEvents> {
   }
 
   #ofForwarded({ id, route, merged, ...counts }: Forwarded): Connection | undefined {
-    // Every query reaches the DNS proxy, which has its own verdicts.
-    if (route?.sent.dstPort === dnsPort && proxyAddresses.includes(route.sent.dst))
-      this.#paths.delete(id)
-    else if (route !== undefined)
+    if (route !== undefined)
       this.#paths.set(id, {
         id,
         route,
         ends: this.#endsOf(route),
         isInspected: route.isInspected === true,
+        isToProxy: route.sent.dstPort === dnsPort && proxyAddresses.includes(route.sent.dst),
       })
     const path = this.#paths.get(id)
-    if (path === undefined) return undefined
+    if (path === undefined || path.isToProxy) return undefined
     const { client, server, port } = path.ends
     const dnsNames = merged ? [] : this.#recent.dnsNames(client.port, server.address)
     const connection = { ...path.ends, ...counts, merged, dnsNames }

@@ -24,6 +24,8 @@ import { findRoute, type RouteDependencies } from './route.ts'
 export const limits = {
   /** The number of entries that are remembered. The longest-idle one is evicted first. */
   known: 16_384,
+  /** The number of routes that the reader of the reports must remember. It is not told of forgotten entries. */
+  routes: 20_480,
   /** The number of entries that are simulated, and that are read, in one step. New packets wait meanwhile. */
   simulations: 32,
   reads: 1_024,
@@ -54,6 +56,8 @@ interface Known {
   readonly id: number
   /** The ingress port, or empty. */
   readonly from: string
+  /** The id of the newest entry at the time of the last report. */
+  newestId: number
   /** The last reading. */
   seen: SeenTraffic
   unreported: { packets: number; connections: number; firstMs: number; lastMs: number } | undefined
@@ -338,8 +342,9 @@ export class Traffic {
     unreported.lastMs = lastMs
     if (known.unreported !== undefined) return
     known.unreported = unreported
+    const mayLackRoute = this.#nextId - known.newestId >= limits.routes - limits.known
     // Packets from before a change keep the earlier verdict.
-    if (known.isUnsettled || (known.period ?? ended).endMs < lastMs)
+    if (known.isUnsettled || mayLackRoute || (known.period ?? ended).endMs < lastMs)
       this.#waiting.set(known.from, (this.#waiting.get(known.from) ?? new Set()).add(known))
     else this.#report(known, undefined)
   }
@@ -360,6 +365,7 @@ export class Traffic {
   #report(known: Known, route: ConnectionRoute | undefined): void {
     const { id, unreported, seen } = known
     known.unreported = undefined
+    known.newestId = this.#nextId
     if (!known.isListed || unreported === undefined) return
     const side = seen.isOutbound ? 'server' : 'client'
     const merged = seen.kind === 'merged' ? ({ side, peers: seen.peers } as const) : undefined
@@ -404,6 +410,7 @@ export class Traffic {
     const replaced = this.#known.get(seen.id)
     if (replaced !== undefined) this.#unlink(replaced)
     const known: Known = {
+      newestId: this.#nextId,
       id: this.#nextId++,
       from: this.#dependencies.topology.ingressOf(seen.sample)?.id ?? '',
       seen,
