@@ -17,6 +17,7 @@ export class World {
   readonly answers = new Map(Object.entries(servers).map(([name, [first = '']]) => [name, first]))
   readonly #cluster: DockerCluster | undefined
   /** The definition of the networks that the hosts have. */
+  readonly #disconnected = new Set<Machine>()
   #networks: string | undefined
 
   private constructor(
@@ -132,10 +133,25 @@ export class World {
         .filter(({ replicas }) => replicas > 1)
         .map(({ name, replicas }) => `--scale=${name}=${replicas}`)
       if (services.length === 0) await this.clear(machine)
-      else await this.composeOn(machine, 'up', '-d', '--remove-orphans', ...scales)
+      else await this.#upOn(machine, scales)
       machine.hasLostContainers = false
       machine.hasStoppedContainers = false
     })
+  }
+
+  /**
+   * Compose disconnects the containers of a network that it replaces. If it then cannot create the new one, the next `up`
+   * starts them without that network, also on the bridge driver.
+   */
+  async #upOn(machine: Machine, flags: readonly string[]): Promise<void> {
+    const recreate = this.#disconnected.has(machine) ? ['--force-recreate'] : []
+    try {
+      await this.composeOn(machine, 'up', '-d', '--remove-orphans', ...recreate, ...flags)
+      this.#disconnected.delete(machine)
+    } catch (error) {
+      if (String(error).includes('failed to create network')) this.#disconnected.add(machine)
+      throw error
+    }
   }
 
   /** Starts the application on a single host with Docker's own commands. The events that run Compose cannot follow. */
