@@ -126,7 +126,7 @@ export interface Capabilities {
   readonly ct: boolean
   /** Covers `track` and `checkReply`. */
   readonly track: boolean
-  /** Covers the guards of flows, `decrementTtl` and `advertise`. */
+  /** Covers the guards of flows, `decrementTtl` and `advertise`, and that a split transport header matches no flow. */
   readonly guard: boolean
 }
 
@@ -195,10 +195,16 @@ export interface ZoneUse {
   readonly live: number
   /** New connections that were dropped at the limit. */
   readonly refused: number
+  /** Whether the limit refuses new connections. By default, that is so if `live` has reached it. */
+  readonly isFull?: boolean
+  /** Whether a connection was recently refused because the table was short of room. */
+  readonly lacksRoom?: boolean
 }
 
 /** The agent's access to the datapath's connection table. */
 export interface Connections {
+  /** Whether a connection that counts for no limit was recently refused for lack of room. */
+  readonly isFull?: boolean
   /**
    * Limits the open connections of a zone: those that it owns, plus those in it that have no owner. Undefined
    * removes the limit.

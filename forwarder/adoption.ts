@@ -10,12 +10,11 @@ import { type Datapath, type InstalledFlow, passesMax } from '../datapath/datapa
 import type { Action } from '../packet/action.ts'
 import { parseIp, parseIpv6, parseMac } from '../packet/address.ts'
 import { wordsOf6 } from '../packet/address6.ts'
-import { type FlowKey, isRecirculated, readField } from '../packet/flow-key.ts'
-import { coversGuard } from '../packet/guard.ts'
+import { equalKeys, type FlowKey, isRecirculated, readField } from '../packet/flow-key.ts'
+import { coversGuard, sampleOf } from '../packet/guard.ts'
 import { formatCt } from '../packet/text-ct.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import { simulate } from '../simulator/simulate.ts'
-import type { Tag } from '../simulator/table/tag.ts'
 import type { Preferred } from '../simulator/walk/chain-context.ts'
 import type { Missing, OutcomeKind } from '../simulator/walk/outcome.ts'
 import type { Simulation } from '../simulator/walk/simulation.ts'
@@ -25,7 +24,7 @@ import type { FlowInstaller } from './flow/installer.ts'
 import { covers } from './flow/masks.ts'
 import { type Learning, limits as learningLimits } from './learning.ts'
 import type { Denials } from './observe/denials.ts'
-import { predictAgain } from './prepare/predict.ts'
+import { type Prediction, predictAgain } from './prepare/predict.ts'
 import type { Sharing } from './sharing.ts'
 
 /** The dependencies of adoption. */
@@ -111,10 +110,10 @@ function byIdleness({ stats: a }: InstalledFlow, { stats: b }: InstalledFlow): n
 
 function inheritMacs(dependencies: AdoptionDependencies, flow: InstalledFlow): void {
   if (flow.stats.idleMs >= learningLimits.macIdleMs || isRecirculated(flow.key)) return
-  if (flow.guard !== undefined) return
   const { topology, sim, learning, nowMs } = dependencies
-  simulate(topology, flow.key, sim)
-  if (sim.looped || !covers(flow.mask, sim.mask)) return
+  const predicted = predictAgain(topology, flow, [], sim)
+  if (predicted === undefined) simulate(topology, flow.key, sim)
+  if (sim.looped || !covers(flow.mask, (predicted ?? sim).mask)) return
   learning.commit(sim, Math.floor(nowMs - flow.stats.idleMs), '')
 }
 
@@ -170,12 +169,14 @@ function agrees(
 /** Adopts a flow if it is still correct. Returns whether it was adopted. */
 function judge(dependencies: AdoptionDependencies, flow: InstalledFlow): boolean {
   const { topology, sim, nowMs } = dependencies
+  if (flow.guard !== undefined)
+    simulateKnowing(dependencies, sampleOf(flow.key, flow.mask, flow.guard), flow.actions ?? [])
   const predicted = predictAgain(topology, flow, flow.actions ?? [], sim)
   if (predicted !== undefined) {
-    const { mask, guard, actions, tags } = predicted
+    const { mask, guard, actions } = predicted
     const isWithin = covers(flow.mask, mask) && coversGuard(flow.guard, guard)
     const isRight = isWithin && actions !== undefined && equalLists(flow.actions ?? [], actions)
-    return isRight && take(dependencies, flow, tags)
+    return isRight && take(dependencies, flow, predicted)
   }
   if (!agrees(dependencies, flow)) return false
   // Such a flow reveals the session affinity of a sticky VIP's client.
@@ -188,12 +189,19 @@ function judge(dependencies: AdoptionDependencies, flow: InstalledFlow): boolean
 function take(
   { sim, flows, denials, nowMs }: AdoptionDependencies,
   flow: InstalledFlow,
-  tags: readonly Tag[] = sim.tags.slice(0, sim.tagCount),
+  predicted?: Prediction,
 ): boolean {
   if (flows.table.size >= flows.limit) return false
   const { key, mask, guard, actions = [] } = flow
+  const tags = predicted?.tags ?? sim.tags.slice(0, sim.tagCount)
+  const isOutdated = (guard?.minTtl ?? 0) > 0 && !equalKeys(mask, predicted?.mask ?? mask)
   const basis = { tags, tagCount: tags.length, sources: sim.sources, endsMs: undefined }
-  const taken = flows.take(flow.id, { key, mask, guard, actions, ...basis }, lastUseOf(flow, nowMs))
+  const taken = flows.take(
+    flow.id,
+    { key, mask, guard, actions, ...basis },
+    lastUseOf(flow, nowMs),
+    isOutdated,
+  )
   denials.inherit(taken, flow, sim)
   return true
 }

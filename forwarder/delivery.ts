@@ -36,6 +36,7 @@ import {
   type WalkStart,
 } from './packet-context.ts'
 import { type ParkedPacket, Parking, type Resolution } from './parking.ts'
+import { Widening } from './prepare/widen.ts'
 import { RefusalFloods } from './refusal-floods.ts'
 import { frameWith, ReplyCheck } from './reply-check.ts'
 import { isReplyEffect, Responder } from './responder.ts'
@@ -72,6 +73,8 @@ export class Delivery {
   #simulations = 0
   readonly #executor: Executor
   readonly #replies: ReplyCheck
+  /** Undefined if the datapath has no guards. */
+  readonly #widening: Widening | undefined
 
   constructor(dependencies: DeliveryDependencies) {
     const { datapath, topology, flows, sim } = dependencies
@@ -79,6 +82,7 @@ export class Delivery {
     this.denials = new Denials(datapath, topology, flows, dependencies.points)
     const invalidate = (tags: readonly Tag[]) => flows.invalidate(tags)
     this.tls = new Inspector({ datapath, topology, now: dependencies.now, invalidate })
+    this.#widening = datapath.capabilities.guard ? new Widening(topology) : undefined
     this.#executor = new Executor(datapath)
     this.#replies = new ReplyCheck(datapath, topology)
     sim.isTrackedReply = (zone, mark, header = sim.key) => {
@@ -389,8 +393,15 @@ export class Delivery {
   #installForwarding(current: PacketContext): void {
     const { sim } = this.#dependencies
     if (sim.isObserved) this.#installDenying(current, 'rule-observed')
-    else if (current.installable && !sim.context.unkeyed)
-      this.#install(current.key, flowActions(sim), undefined)
+    else this.#installWidest(current)
+  }
+
+  #installWidest({ key, installable }: PacketContext): void {
+    const { sim, flows } = this.#dependencies
+    if (!installable || sim.context.unkeyed) return
+    const wide = this.#widening?.flowFor(key, sim)
+    if (wide === undefined || flows.install(wide) === undefined)
+      this.#install(key, flowActions(sim), undefined)
   }
 
   /** Records a denied packet and installs a flow that counts the following ones. */

@@ -139,6 +139,7 @@ export class Forwarder {
     const now = (): number => (this.#roundMs === 0 ? Math.floor(options.now()) : this.#roundMs)
     const topology = new VirtualTopology(host)
     topology.zones.tracksPorts = datapath.capabilities.track
+    topology.zones.checksFragments = datapath.capabilities.guard
     topology.zones.separatesOpening = datapath.kind === 'ovs'
     const flows = new FlowInstaller(datapath, now, flowLimit, timers?.flowIdle)
     this.resolvedUse = new ResolvedUse(datapath, topology, flows.table, now)
@@ -535,8 +536,8 @@ export class Forwarder {
     const counters = this.#datapath.counters()
     const { masks, upcalls, lost, overruns, misses, portless = 0 } = counters
     const portConnections = this.#migration?.uses() ?? []
-    const shortage = this.#shortage.problem(portConnections, portless, this.#now())
-    const connectionProblem = this.#delivery.problem ?? shortage
+    const shortage = this.#shortage.problem(portless, this.#now())
+    const connectionProblem = this.#delivery.problem ?? this.#migration?.refusals() ?? shortage
     return {
       datapath: this.#datapath.kind,
       flows: this.#flows.table.size,

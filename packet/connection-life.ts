@@ -16,8 +16,8 @@ export const connectionFlags = {
   /** The origin is the end that comes first in the key of connection.ts. */
   lowBegan: 0x01,
   /**
-   * A half-open TCP connection that no local workload opened. It does not count against a limit, and
-   * newer ones evict it, so that a SYN flood cannot lock real clients out.
+   * A half-open TCP connection that no local workload opened, or an exchange of datagrams that is no stream yet. It
+   * does not count against a limit, and newer ones evict it, so that a flood cannot lock real clients out.
    */
   provisional: 0x02,
   replied: 1 << replyShift,
@@ -80,6 +80,28 @@ export function isClosed(flags: number): boolean {
 /** Whether a connection counts against a limit. */
 export function isCounted(flags: number): boolean {
   return !isClosed(flags) && (flags & connectionFlags.provisional) === 0
+}
+
+/**
+ * The counts of a zone, each of which has the zone's limit. A workload's connection can have an entry at its own port
+ * (`opened`), at the server's (`elsewhere`) and in NAT (`translated`), and must count once. `accepted` has those from
+ * outside, which must not stop the workload's own.
+ */
+export type ConnectionCount = 'opened' | 'accepted' | 'elsewhere' | 'translated'
+
+/** Returns the count that a connection belongs to. `hasOwner` means that it counts for another zone than its own. */
+export function countOf(isTranslated: boolean, hasOwner: boolean, mark: number): ConnectionCount {
+  if (hasOwner) return isTranslated ? 'translated' : 'elsewhere'
+  return isTranslated || (mark & openedBy.peer) !== 0 ? 'accepted' : 'opened'
+}
+
+/** Returns the number of a zone's connections, and whether one of its counts has reached a limit. */
+export function totalOf(
+  read: (count: ConnectionCount) => number,
+  limit: number,
+): { readonly live: number; readonly isFull: boolean } {
+  const own = Math.max(read('opened'), read('elsewhere'), read('translated'))
+  return { live: own + read('accepted'), isFull: Math.max(own, read('accepted')) >= limit }
 }
 
 /** Whether a connection is established. For TCP, that takes a complete handshake. */

@@ -203,6 +203,7 @@ function superviseWorker(
         flows: flowLimit,
         floodNodes: capacity.floodNodes,
         connections: connectionLimit ?? capacity.connectionLimit,
+        hasSoftLimits: settings.portConnectionLimit === undefined,
         keepsConnections: connectionLimit === undefined,
       },
       portConnectionLimit,

@@ -99,6 +99,8 @@ const operations = {
   mod: 0x90,
   xor: 0xa0,
   mov: 0xb0,
+  /** A shift to the right that keeps the sign. */
+  sar: 0xc0,
 } as const
 const registerOperand = 0x08
 const class32 = 0x04
@@ -197,9 +199,14 @@ export class Assembler {
     return this.#emit(0x63 | widths[width], base.index, operand.index, offset, 0)
   }
 
-  /** `*(u64 *)(base + offset) += src`, atomically. */
-  atomicAdd(base: Register, offset: number, src: Register): this {
-    return this.#emit(0xdb, base.index, src.index, offset, 0)
+  /** `*(base + offset) += src`, atomically. */
+  atomicAdd(
+    base: Register,
+    offset: number,
+    src: Register,
+    width: typeof u32 | typeof u64 = u64,
+  ): this {
+    return this.#emit(0xc3 | widths[width], base.index, src.index, offset, 0)
   }
 
   /** `dst = ++*(u32 *)base`. It is atomic with the extension `fetch`. Otherwise two CPUs can get the same number. */

@@ -11,6 +11,7 @@ import type { Action } from '../../packet/action.ts'
 import { extractKey } from '../../packet/extract.ts'
 import { createKey, readField } from '../../packet/flow-key.ts'
 import { tunnelIdWord, tunnelSrcWord } from '../../packet/key-fields.ts'
+import { splitsHeader } from '../../packet/split-header.ts'
 import { keyOfFrame } from '../connection-lookup.ts'
 import {
   type Connections,
@@ -328,7 +329,8 @@ class KernelDatapath implements EbpfDatapath {
       if (raw.recircState === 0) this.#ports.noteSource(raw.inPort, readField(this.#key, 'ethSrc'))
       else mergeRecircState(this.#key, raw.recircState)
       count++
-      handle({ reason, packet, key: this.#key, keyComplete: raw.inPort !== 0, offload })
+      const keyComplete = raw.inPort !== 0 && !splitsHeader(packet, this.#key)
+      handle({ reason, packet, key: this.#key, keyComplete, offload })
     }
     return count
   }

@@ -19,6 +19,7 @@ import {
   chainMax,
   entry,
   executeEntries,
+  flowGroups,
   guardedFlow,
   masksMax,
   slot,
@@ -91,6 +92,8 @@ export class FlowStore {
 
   /** Converts the guards of version 0.1.0. Call it when no port runs a program of that version. */
   convertGuards(): void {
+    // Those programs have overwritten `table.voidedAt`.
+    this.#voidResults()
     const earlier = this.#earlier
     this.#earlier = []
     for (const [key, chain, index] of earlier) {
@@ -208,7 +211,7 @@ export class FlowStore {
     this.#freeIds.push(id)
     flow.alternatives.splice(flow.alternatives.indexOf(flow), 1)
     this.#link(flow.key, flow.alternatives)
-    this.#voidResults()
+    this.#voidResults(flow.entries[0])
     this.#unindex(flow)
     this.#pool.release(flow.entries)
     this.#guards.release(flow.guard, this.#pool)
@@ -326,9 +329,15 @@ export class FlowStore {
     else byName.flows.update()
   }
 
-  /** Makes the CPUs look their packets up again. */
-  #voidResults(): void {
-    Atomics.add(this.#maps.table.words, table.generation / 4, 1)
+  /** Makes the CPUs look up the packets of one entry's group again, or all packets. */
+  #voidResults(head?: number): void {
+    const { words } = this.#maps.table
+    const generation = Atomics.add(words, table.generation / 4, 1) + 1
+    const first = table.voidedAt / 4
+    // No group may fall so far behind that its generation seems to be in the future.
+    if (head === undefined || generation % 2 ** 20 === 0)
+      words.fill(generation, first, first + flowGroups)
+    else Atomics.store(words, first + (head % flowGroups), generation)
   }
 
   #switch(flow: Flow, chain: readonly number[]): void {
@@ -338,7 +347,7 @@ export class FlowStore {
     flow.entries = chain
     this.#index(flow)
     this.#link(flow.key, flow.alternatives)
-    this.#voidResults()
+    this.#voidResults(before[0])
     this.#pool.release(before)
   }
 

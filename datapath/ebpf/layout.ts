@@ -10,8 +10,9 @@
  *   meters       hash: meter id -> bucket state, cost per byte, depth
  *   connections  LRU hash: zone and connection key (packet/connection.ts) -> connection state
  *   closed       array: ring of the keys of closed connections
- *   provisional  array: ring of the keys of the newest provisional connections
- *   zones        hash: zone -> connection count, limit, number of connections dropped at the limit
+ *   provisional  array: ring of the keys of the newest connections from outside
+ *   brief        array: ring of the keys of the newest UDP and ICMP exchanges of busy workloads
+ *   zones        hash: zone -> connection counts, limit, number of connections dropped at the limit
  *   datagrams    LRU hash: zone, IP Identification, addresses -> state of the first fragment
  *
  * sensor/layout.ts and cpu/layout.ts describe three more maps.
@@ -21,6 +22,7 @@
  * update of `flows`. A packet therefore sees either the old list or the new list, never a mixture.
  */
 import { connectionWords } from '../../packet/connection.ts'
+import { provisionalMax } from '../../packet/connection-life.ts'
 import { keyWords } from '../../packet/flow-key.ts'
 
 /** Identifies the map layout: "MN" and a version number. */
@@ -44,6 +46,9 @@ export const portsMax = 4096
 /** The maximum number of entries in the chain of one flow. */
 export const chainMax = 8
 
+/** A flow belongs to the group of its entry's index, modulo this number. */
+export const flowGroups = 128
+
 /** Field offsets in the value of `table`. */
 export const table = {
   format: 0,
@@ -53,8 +58,14 @@ export const table = {
   upcallPort: 8,
   /** The ingress vport of the packet that `execute` is sending. */
   executePort: 12,
-  /** Changes after a flow is removed or replaced, which voids the results that the CPUs have cached. */
+  /** Counts the removals and replacements of flows. */
   generation: 16,
+  /** The number of connection entries outside the rings. It is 0 in the maps of earlier versions. */
+  capacity: 20,
+  /** 1 if a zone may exceed its limit while the table has room. */
+  hasSoftLimits: 24,
+  /** The last time at which the table was too full for a connection without a limit. See `secondBits`. */
+  refusedAt: 28,
   /** The number of `upcalls` that the agent has read. The others wait in the TAP device. */
   upcallsRead: 56,
   misses: 64,
@@ -65,15 +76,15 @@ export const table = {
   countedAt: 96,
   /** The number of new connections for which NAT found no free port. */
   noFreePort: 104,
-  /** The number of keys written to `closed`, modulo 2^32. */
-  closedCount: 112,
-  /** Every new connection sets this to 1. */
-  hasNewConnections: 116,
-  /** The number of keys written to `provisional`, modulo 2^32. */
-  provisionalCount: 120,
-  /** One less than the used size of `closed` and `provisional`. */
+  /** The part of `capacity` that is in use, as a signed 32-bit number. */
+  charged: 112,
+  /** Every connection that opens or closes sets this to 1. */
+  hasChanged: 116,
+  /** One less than the used size of `provisional`. */
   ringMask: 124,
-  /** The programs of earlier versions write to the bytes from 128 up to here. */
+  /** The generation of the last removal in each of the `flowGroups`. It voids the results that CPUs have cached. */
+  voidedAt: 512,
+  /** The programs of earlier versions write to the bytes from 128 up to here, until they are replaced. */
   masks: 1152,
   maskSize: 88,
   /** The offset of the words within a mask. The first field of a mask is 1 while it is in use. */
@@ -299,8 +310,7 @@ export const connection = {
   mark: 8,
   flags: 12,
   /**
-   * 16 bits: the index in `provisional` plus 1, the index in `closed` plus `closedMark`, or 0. A 32-bit write
-   * to `flags` clears it.
+   * 16 bits: the index in a ring plus its `mark`, or 0. A 32-bit write to `flags` clears it.
    */
   ringIndex: 14,
   owner: 16,
@@ -319,16 +329,37 @@ export const connection = {
 export const numbers = { next: 0, acknowledged: 4, createdAt: 0 } as const
 /** The number of low bits that `numbers.createdAt` drops. One unit is about a millisecond. */
 export const createdShift = 20
-/** Distinguishes an index in `closed` from an index in `provisional`. */
-export const closedMark = 0x8000
-/** The most closed connections that stay in the table. Must be a power of two, at most 2^15. */
-export const closedMax = 32_768
+/** Shifting nanoseconds right by this many bits gives approximately seconds. */
+export const secondBits = 30
+/**
+ * The rings. `blocks` is the offset in `table` of the number of blocks that the CPUs have reserved. A ring has the size
+ * of `provisional`, shifted right by `shift`.
+ */
+export const rings = {
+  provisional: { blocks: 128, mark: 1, shift: 0 },
+  closed: { blocks: 192, mark: 0x8001, shift: 1 },
+  brief: { blocks: 256, mark: 0xc001, shift: 2 },
+} as const
+/** The most closed connections that stay in the table. */
+export const closedMax = provisionalMax >> rings.closed.shift
 /** The time without an agent after which the connection counts are too old to enforce limits with. */
 export const countStaleMs = 5_000
 /** The largest default capacity of the connection table. */
 export const connectionsMax = 262_144
-/** Field offsets in a value of `zones`. */
-export const zone = { live: 0, limit: 4, dropped: 8, size: 16 } as const
+/** Field offsets in a value of `zones`. The first four are those of `ConnectionCount`. */
+export const zone = {
+  opened: 0,
+  accepted: 4,
+  elsewhere: 8,
+  translated: 12,
+  /** The provisional connections that are in no ring. */
+  exchanges: 16,
+  limit: 20,
+  dropped: 24,
+  /** The time of the last refusal. See `secondBits`. */
+  refusedAt: 32,
+  size: 40,
+} as const
 /** The size of a key of `datagrams`. */
 export const datagramKeySize = 40
 /** Field offsets in a value of `datagrams`: the time of the first fragment and its `ct` result. */
@@ -349,6 +380,7 @@ export type MapName =
   | 'connections'
   | 'closed'
   | 'provisional'
+  | 'brief'
   | 'datagrams'
   | 'zones'
   | 'points'

@@ -8,7 +8,6 @@ import { type BpfMap, createMap, describeProgram, type MapShape, openMap } from 
 import { copyConnections, earlierValueSizes } from './conntrack/migrate.ts'
 import { cpusShape } from './cpu/layout.ts'
 import {
-  closedMax,
   connection,
   connectionKey,
   connectionsMax,
@@ -27,6 +26,7 @@ import {
   meter,
   portState,
   portsMax,
+  rings,
   spareConnections,
   table,
   zone,
@@ -47,7 +47,9 @@ export interface Maps {
   readonly cpus: Arena
 }
 
-const shapes: Readonly<Record<Exclude<MapName, 'cpus'>, MapShape>> = {
+type Ring = keyof typeof rings
+
+const shapes: Readonly<Record<Exclude<MapName, 'cpus' | Ring>, MapShape>> = {
   table: { name: 'table', type: 'array', keySize: 4, valueSize: table.size, count: 1 },
   flows: { name: 'flows', type: 'hash', keySize: flowKeySize, valueSize: 4, count: flowsMax },
   entries: { name: 'entries', type: 'array', keySize: 4, valueSize: entry.size, count: entriesMax },
@@ -66,20 +68,6 @@ const shapes: Readonly<Record<Exclude<MapName, 'cpus'>, MapShape>> = {
     keySize: connectionKey.size,
     valueSize: connection.size,
     count: connectionsMax,
-  },
-  closed: {
-    name: 'closed',
-    type: 'array',
-    keySize: 4,
-    valueSize: connectionKey.size,
-    count: closedMax,
-  },
-  provisional: {
-    name: 'provisional',
-    type: 'array',
-    keySize: 4,
-    valueSize: connectionKey.size,
-    count: provisionalMax,
   },
   // The senders on other hosts have limits too.
   zones: { name: 'zones', type: 'hash', keySize: 4, valueSize: zone.size, count: 2 * portsMax },
@@ -105,7 +93,9 @@ export const maskIdWord = keyWords
 export interface MapSizes {
   readonly flows?: number
   readonly floodNodes?: number
-  /** The least recently used connections are evicted first. */
+  /** Whether a zone may exceed its connection limit while the table has room. */
+  readonly hasSoftLimits?: boolean
+  /** The number of entries for open connections. */
   readonly connections?: number | undefined
   /** Whether an existing table keeps its size while its connections would fill much of the new one. */
   readonly keepsConnections?: boolean
@@ -116,7 +106,12 @@ type Shapes = Readonly<Record<MapName, MapShape>>
 function shapesOf(sizes: MapSizes): Shapes {
   const { flows = flowsMax, floodNodes = floodNodesMax, connections = connectionsMax } = sizes
   const cpus = cpusShape()
-  const ring = { count: ringSizeOf(connections) }
+  const ringOf = (name: Ring): MapShape => {
+    const count = ringSizeOf(connections) >> rings[name].shift
+    return { name, type: 'array', keySize: 4, valueSize: connectionKey.size, count }
+  }
+  const [closed, provisional, brief] = [ringOf('closed'), ringOf('provisional'), ringOf('brief')]
+  const count = connections + closed.count + provisional.count + brief.count
   const spare = Math.min(spareConnections.most, spareConnections.perCpu * cpus.count)
   const withSpare = (shape: MapShape) => ({ ...shape, count: shape.count + spare })
   return {
@@ -126,15 +121,16 @@ function shapesOf(sizes: MapSizes): Shapes {
     seen: withSpare(shapes.seen),
     entries: { ...shapes.entries, count: entriesFor(flows) },
     floods: { ...shapes.floods, count: floodNodes },
-    connections: { ...shapes.connections, count: connections + spare },
-    closed: { ...shapes.closed, ...ring },
-    provisional: { ...shapes.provisional, ...ring },
+    connections: withSpare({ ...shapes.connections, count }),
+    closed,
+    provisional,
+    brief,
   }
 }
 
-/** The two rings together may take half of the table. Their size is a power of two. */
+/** Returns the size of the largest ring, which is a power of two. */
 function ringSizeOf(connections: number): number {
-  return Math.min(closedMax, provisionalMax, 2 ** Math.floor(Math.log2(connections / 4)))
+  return Math.min(provisionalMax, 2 ** Math.floor(Math.log2(connections / 4)))
 }
 
 function mapsOf(all: Shapes, open: (shape: MapShape) => BpfMap): Maps['byName'] {
@@ -149,8 +145,20 @@ export function createMaps(sizes: MapSizes = {}): Maps {
   const all = shapesOf(sizes)
   const maps = withMemory(mapsOf(all, createMap), true)
   maps.table.view.setUint32(table.format, format, true)
-  maps.table.view.setUint32(table.ringMask, all.closed.count - 1, true)
+  writeSizes(maps, sizes)
   return maps
+}
+
+function writeSizes({ table: { view } }: Maps, sizes: MapSizes): void {
+  const { connections = connectionsMax, hasSoftLimits = false } = sizes
+  // The counts of an earlier version have another meaning. Nothing is refused until the first sweep has ended.
+  if (view.getUint32(table.capacity, true) !== connections) {
+    view.setBigUint64(table.countedAt, 0n, true)
+    view.setUint32(table.charged, 0, true)
+  }
+  view.setUint32(table.capacity, connections, true)
+  view.setUint32(table.hasSoftLimits, Number(hasSoftLimits), true)
+  view.setUint32(table.ringMask, ringSizeOf(connections) - 1, true)
 }
 
 /**
@@ -170,47 +178,47 @@ export function adoptMaps(programId: number, sizes: MapSizes = {}): Maps | undef
     return undefined
   }
   const before = find('connections')
-  const all = shapesOf({ ...sizes, connections: connectionLimitOf(before, sizes) })
+  const capacity = find('table')?.share().view.getUint32(table.capacity, true) ?? 0
+  const chosen = { ...sizes, connections: connectionLimitOf(before, capacity, sizes) }
+  const all = shapesOf(chosen)
   const isAsked: Partial<Record<string, boolean>> = {
     entries: sizes.flows !== undefined,
     floods: sizes.floodNodes !== undefined,
-    closed: sizes.connections !== undefined,
-    provisional: sizes.connections !== undefined,
+    closed: true,
+    provisional: true,
+    brief: true,
   }
   const byName = mapsOf(all, (shape) => {
     const old = find(shape.name)
     if (old === undefined) return createMap(shape)
-    if (old === before) return adoptConnections(old, shape, sizes)
+    if (old === before) return adoptConnections(old, shape)
     return isAsked[shape.name] === true && old.shape.count < shape.count ? grow(old, shape) : old
   })
   const hasNewMaps = Object.values(byName).some((map) => !opened.includes(map))
   const maps = withMemory(byName, hasNewMaps, before === byName.connections ? undefined : before)
-  const ringSize = Math.min(
-    all.closed.count,
-    byName.closed.shape.count,
-    byName.provisional.shape.count,
-  )
-  maps.table.view.setUint32(table.ringMask, ringSize - 1, true)
+  writeSizes(maps, chosen)
   return maps
 }
 
 function connectionLimitOf(
   before: BpfMap | undefined,
+  capacity: number,
   { connections, keepsConnections }: MapSizes,
 ): number {
   if (before === undefined) return connections ?? connectionsMax
-  if (connections === undefined) return before.shape.count
-  if (keepsConnections !== true || before.shape.count <= connections + spareConnections.most)
-    return connections
+  // An earlier version may have replaced the table since the capacity was written.
+  const old = Math.min(capacity || before.shape.count, before.shape.count)
+  if (connections === undefined) return old
+  if (keepsConnections !== true || old <= connections + spareConnections.most) return connections
   let count = 0
   for (const batch of before.batches()) count += batch.count
-  return count > connections / 2 ? before.shape.count - spareConnections.most : connections
+  return count > connections / 2 ? old : connections
 }
 
 /** A table with more spare entries is kept, which saves the copy after an upgrade. */
-function adoptConnections(old: BpfMap, shape: MapShape, { connections }: MapSizes): BpfMap {
+function adoptConnections(old: BpfMap, shape: MapShape): BpfMap {
   const surplus = old.shape.count - shape.count
-  const fits = connections === undefined || (surplus >= 0 && surplus <= shape.count / 16)
+  const fits = surplus >= 0 && surplus <= shape.count / 16
   if (fits && old.shape.valueSize === shape.valueSize) return old
   const map = createMap(shape)
   copyConnections(old, map)

@@ -27,6 +27,7 @@ import { emitLookup } from './lookup/program.ts'
 import { emitMergeRecircState, recircStateMin } from './recirculate.ts'
 import { emitDelivery, emitNoOutputs } from './sensor/delivery.ts'
 import { callSensor, emitSensor } from './sensor/program.ts'
+import { emitSplitCheck } from './split-header.ts'
 import { emitTunnelKey } from './tunnel-key.ts'
 
 /** Selects the variant of the port program. */
@@ -68,6 +69,7 @@ export function portProgram({ isTunnel, hasTypes, extensions }: ProgramSettings)
   a.load(u32, r1, fp, stack.recircState).when(r1, 'ge', recircStateMin, 'sensed')
   callSensor(a)
   a.label('sensed')
+  emitSplitCheck(a)
   emitLookup(a)
   emitCounting(a)
   emitFirstAction(a)

@@ -22,6 +22,7 @@ import {
   recirculationBits,
   word,
 } from '../../packet/flow-key.ts'
+import { type Guard, passesGuard } from '../../packet/guard.ts'
 import { ethDstHighWord, inPort, tunnelSrc } from '../../packet/key-fields.ts'
 import { Offenders } from '../../runtime/offenders.ts'
 import type { StateEntry } from '../../simulator/state/entry.ts'
@@ -30,7 +31,7 @@ import type { Tag } from '../../simulator/table/tag.ts'
 import type { Aging } from '../../simulator/walk/outcome.ts'
 import type { Bound } from '../../text/problem/shares.ts'
 import { hasLengthLimit } from './actions.ts'
-import { exactMask, MaskShares } from './masks.ts'
+import { exactMask, Masks } from './masks.ts'
 import type { ResolvedUse } from './resolved-use.ts'
 import { type Flow, type FlowDependencies, FlowTable, type Tally } from './table.ts'
 
@@ -86,11 +87,11 @@ export class FlowInstaller implements FlowUse {
   readonly evicted = new Offenders<number>()
   readonly maskless = new Offenders<number>(limits.narrowed)
   /** Undefined for Open vSwitch, whose masks have no limit, and must fit the kind of packet. */
-  readonly #masks: MaskShares | undefined
+  readonly #masks: Masks | undefined
   readonly #ingresses = new Map<number, Ingress>()
   /** The ingress that had the most flows when it last got one. */
   #largest: Ingress = { vport: 0, flows: 0 }
-  /** The adopted flows that a previous agent has prepared for external addresses. */
+  /** The adopted flows with a guard whose mask this version would not choose. */
   #inherited: Flow[] = []
   readonly #datapath: Datapath
   readonly #now: () => number
@@ -103,6 +104,7 @@ export class FlowInstaller implements FlowUse {
   /** The most recently installed flow, while it exists. */
   readonly #recentKey = createKey()
   #recentMask = createKey()
+  #recentGuard: Guard | undefined
   #recentActions: readonly Action[] | undefined
 
   constructor(
@@ -113,7 +115,7 @@ export class FlowInstaller implements FlowUse {
   ) {
     this.#idleMs = idleMs
     this.#datapath = datapath
-    this.#masks = datapath.capabilities.guard ? new MaskShares() : undefined
+    this.#masks = datapath.capabilities.guard ? new Masks() : undefined
     this.#now = now
     this.limit = limit
   }
@@ -136,13 +138,15 @@ export class FlowInstaller implements FlowUse {
       0
     )
       return undefined
+    if (this.#recentGuard !== undefined && !passesGuard(key, this.#recentGuard)) return undefined
     return matches(key, this.#recentKey, this.#recentMask) ? this.#recentActions : undefined
   }
 
   /** Installs a flow. Returns undefined if the datapath rejects it. */
   install(wanted: NewFlow): Flow | undefined {
     while (this.table.size >= this.limit) if (!this.#evict()) return undefined
-    const mask = this.#masks?.choose(wanted.mask, inPort(wanted.key)) ?? wanted.mask
+    const mask = this.#masks?.choose(wanted) ?? wanted.mask
+    if (mask !== wanted.mask) this.#makeRoomFor(mask)
     const flow = mask === wanted.mask ? wanted : { ...wanted, mask }
     if (flow !== wanted) this.maskless.note(inPort(flow.key), this.#now())
     const id = this.#tryInstall(flow)
@@ -150,6 +154,7 @@ export class FlowInstaller implements FlowUse {
     this.#installed++
     this.#add(id, flow, this.#now())
     if (flow.actions.length > 0) this.onForward?.(flow)
+    this.#recentGuard = flow.guard
     copyKey(flow.key, this.#recentKey)
     this.#recentMask = flow.mask
     // Actions that can return a packet to the agent cannot be reused for other packets.
@@ -161,15 +166,20 @@ export class FlowInstaller implements FlowUse {
   /** Installs a flow that is never evicted. Returns the bound that prevents it, if any. */
   installPinned(flow: NewFlow, pin: Tally): Bound | undefined {
     while (this.table.size >= this.limit) if (!this.#evict()) return 'flows'
-    while (this.#masks?.hasRoomFor(flow.mask) === false) if (!this.#freeMask()) return 'masks'
+    if (!this.#makeRoomFor(flow.mask)) return 'masks'
     const id = this.#attempt(flow, flow.actions)
     // A key has too many guards if the rules have too many port ranges.
     if (typeof id !== 'number') return id === 'E2BIG' ? 'ports' : 'flows'
     this.#installed++
-    const mask = this.#masks?.take(flow.mask, 0)
+    const mask = this.#masks?.take(flow.mask, true)
     this.table.add(id, flow, this.#now(), Number.POSITIVE_INFINITY, { pin, mask })
     this.resolvedUse?.addFlow(id, flow.key)
     return undefined
+  }
+
+  #makeRoomFor(mask: FlowKey): boolean {
+    while (this.#masks?.hasRoomFor(mask) === false) if (!this.#freeMask()) return false
+    return true
   }
 
   /** Removes the flows of one mask that no prepared flow has. */
@@ -180,7 +190,7 @@ export class FlowInstaller implements FlowUse {
     for (const flow of flows) this.#remove(flow)
     this.#evicted += flows.length
     // A flow that has replaced a prepared one is pinned too.
-    if (displaced.flows > 0) displaced.owner = 0
+    if (displaced.flows > 0) displaced.isPinned = true
     return true
   }
 
@@ -192,7 +202,7 @@ export class FlowInstaller implements FlowUse {
       ingress = { vport, flows: 0 }
       this.#ingresses.set(source, ingress)
     }
-    const mask = this.#masks?.take(flow.mask, vport)
+    const mask = this.#masks?.take(flow.mask, false)
     this.table.add(id, flow, usedMs, this.#idleLimit(flow), { mask, ingress })
     this.resolvedUse?.addFlow(id, flow.key)
     if (ingress.flows > this.#largest.flows) this.#largest = ingress
@@ -207,16 +217,16 @@ export class FlowInstaller implements FlowUse {
     return actions.length === 0 ? this.#idleMs : Number.POSITIVE_INFINITY
   }
 
-  /** Registers a flow that is already in the datapath. */
-  take(id: FlowId, flow: NewFlow, usedMs: number): Flow | undefined {
+  /** Registers a flow that is already in the datapath. An outdated one stays until `removeInherited`. */
+  take(id: FlowId, flow: NewFlow, usedMs: number, isOutdated = false): Flow | undefined {
     this.#add(id, flow, usedMs)
     if (flow.actions.length > 0) this.onForward?.(flow)
     const taken = this.table.get(id)
-    if (taken !== undefined && (flow.guard?.minTtl ?? 0) > 0) this.#inherited.push(taken)
+    if (taken !== undefined && isOutdated) this.#inherited.push(taken)
     return taken
   }
 
-  /** Removes the inherited flows that preparation has not taken over. Those of version 0.1.0 hold many masks. */
+  /** Removes the outdated flows once preparation has replaced them. Those of earlier versions hold many masks. */
   removeInherited(): void {
     for (const flow of this.#inherited)
       if (this.table.get(flow.id) === flow && flow.pin === undefined) this.#remove(flow)
@@ -302,7 +312,7 @@ export class FlowInstaller implements FlowUse {
       return numberOnly(this.#attempt(flow, actions))
     }
     // There may be too many masks. All exact-match flows share one mask.
-    if (code === 'E2BIG' && !equalKeys(mask, exactMask))
+    if (code === 'E2BIG' && flow.guard === undefined && !equalKeys(mask, exactMask))
       return numberOnly(this.#attempt({ key, mask: exactMask }, actions))
     return undefined
   }

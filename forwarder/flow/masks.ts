@@ -1,97 +1,119 @@
 /**
- * The sharing of the eBPF datapath's masks. Prepared flows need a bounded number, and take precedence. The masks for
- * upcalls go to whoever comes first, except for the last ones, of which each port gets a few. A flow is also correct
- * with more bits in its mask, so one that gets no mask of its own uses the closest that exists.
+ * The masks of the eBPF datapath. Most go to whoever comes first, and prepared flows take precedence. The others are
+ * fixed. A flow is also correct with more bits in its mask, and the closest fixed mask adds only fields with few values.
+ * Whatever its neighbors do, a port thus never needs a flow for each client or connection.
  */
-import { createKey, type FlowKey, keyWords, word } from '../../packet/flow-key.ts'
+import type { FlowMatch } from '../../datapath/datapath.ts'
+import {
+  createKey,
+  type FlowKey,
+  keyWords,
+  recirculationBits,
+  word,
+  writeField,
+} from '../../packet/flow-key.ts'
+import {
+  addressWords,
+  allBits,
+  ethDstHighWord,
+  ipDstWord,
+  ipHeaderWord,
+  ipSrcWord,
+} from '../../packet/key-fields.ts'
 import type { Tally } from './table.ts'
 
-/** The numbers of masks. */
-export const limits = {
-  /** The datapath has one more, which is kept for the exact mask. */
-  all: 63,
-  /** From this number on, a port gets a new mask only if it has fewer than `each`. */
-  shared: 44,
-  each: 4,
-} as const
-
 /** The mask that fits every flow. */
-export const exactMask: FlowKey = createKey().fill(0xffff_ffff)
+export const exactMask: FlowKey = createKey().fill(allBits)
+
+function exactWithout(
+  names: readonly Parameters<typeof writeField>[1][],
+  addressAt?: number,
+): FlowKey {
+  const mask = exactMask.slice()
+  for (const name of names) writeField(mask, name, 0)
+  return addressAt === undefined ? mask : mask.fill(0, addressAt, addressAt + addressWords)
+}
+
+/** The widest come first. */
+const fixedMasks: readonly FlowKey[] = [
+  exactWithout(['hash']).fill(0, ipHeaderWord),
+  ...([['tpSrc', 'tpDst'], ['tpSrc']] as const).flatMap((ports) => [
+    ...[ipSrcWord, ipDstWord].flatMap((open) => [
+      exactWithout([...ports, 'ipTtl', 'ipTos', 'hash'], open),
+      exactWithout(ports, open),
+    ]),
+    exactWithout([...ports, 'ipTos', 'hash']),
+    exactWithout(ports),
+  ]),
+  ...[ipSrcWord, ipDstWord].map((open) => exactWithout([], open)),
+  exactMask,
+]
+const fixedNames: ReadonlySet<string> = new Set(fixedMasks.map((mask) => mask.join()))
+
+/** The number of masks beside the fixed ones. The datapath has 64. */
+export const limits = { free: 64 - fixedMasks.length } as const
 
 /** A mask with the number of its flows. */
 export interface MaskUse extends Tally {
-  readonly mask: FlowKey
   readonly name: string
-  /** The vport whose packet has introduced the mask, or 0 if a prepared flow has it. */
-  owner: number
+  /** Whether a prepared flow has the mask. */
+  isPinned: boolean
 }
 
 /** The masks in use. */
-export class MaskShares {
+export class Masks {
   readonly #byName = new Map<string, MaskUse>()
   /** Simulations share their masks, so most lookups need no name. */
   readonly #byMask = new WeakMap<FlowKey, MaskUse>()
-  readonly #exact = this.#find(exactMask)
 
   /** Returns the record of a mask that a flow gets or already has. */
-  take(mask: FlowKey, owner: number): MaskUse {
+  take(mask: FlowKey, isPinned: boolean): MaskUse {
     const use = this.#find(mask)
-    if (use.flows === 0 || owner === 0) use.owner = owner
+    if (use.flows === 0 || isPinned) use.isPinned = isPinned
     if (use.flows === 0) this.#byName.set(use.name, use)
     return use
   }
 
-  /** Returns whether a prepared flow can have a mask without displacing another. */
+  /** Returns whether a flow can have a mask without displacing another. An earlier version may have left too many. */
   hasRoomFor(mask: FlowKey): boolean {
-    return this.#isInUse(mask) || this.#all.length < limits.all
+    const { flows, name } = this.#find(mask)
+    return flows > 0 || this.#free.length < limits.free + Number(fixedNames.has(name))
   }
 
-  /** Returns the mask for the flow of a packet from a vport: the given one, or one with more bits. */
-  choose(mask: FlowKey, owner: number): FlowKey {
-    if (this.#isInUse(mask)) return mask
-    const all = this.#all
-    const own = all.filter((one) => one.owner === owner).length
-    if (all.length < (own < limits.each ? limits.all : limits.shared)) return mask
-    const [closest] = all
-      .filter((one) => covers(one.mask, mask))
-      .sort((a, b) => bitsOf(a.mask) - bitsOf(b.mask))
-    return closest?.mask ?? exactMask
+  /** Returns the mask for the flow of a packet: its own, or a fixed one. */
+  choose({ mask, guard }: FlowMatch): FlowKey {
+    if (this.hasRoomFor(mask)) return mask
+    const fitting = fixedMasks.filter((fixed) => covers(fixed, mask))
+    const open = guard?.side === 'dst' ? ipDstWord : ipSrcWord
+    return fitting.find((fixed) => fixed[open] === 0) ?? fitting[0] ?? exactMask
   }
 
-  /** Returns the least used mask of the port that has the most. The masks of prepared flows stay. */
+  /** Returns the least used mask that no prepared flow has. */
   get displaced(): MaskUse | undefined {
-    const all = this.#all.filter(({ owner }) => owner !== 0)
-    const countOf = ({ owner }: MaskUse) => all.filter((one) => one.owner === owner).length
-    return all.toSorted((a, b) => countOf(b) - countOf(a) || a.flows - b.flows)[0]
+    return this.#free.filter(({ isPinned }) => !isPinned).sort((a, b) => a.flows - b.flows)[0]
   }
 
-  #isInUse(mask: FlowKey): boolean {
-    const use = this.#find(mask)
-    return use.flows > 0 || use.name === this.#exact.name
-  }
-
-  /** The masks that have flows, without the exact one. */
-  get #all(): readonly MaskUse[] {
+  /** The masks that have flows, without the fixed ones. */
+  get #free(): readonly MaskUse[] {
     for (const [name, { flows }] of this.#byName) if (flows === 0) this.#byName.delete(name)
-    return [...this.#byName.values()].filter(({ name }) => name !== this.#exact.name)
+    return [...this.#byName.values()].filter(({ name }) => !fixedNames.has(name))
   }
 
   #find(mask: FlowKey): MaskUse {
     const known = this.#byMask.get(mask)
     if (known !== undefined && known.flows > 0) return known
     const name = known?.name ?? mask.join()
-    const use = this.#byName.get(name) ?? known ?? { mask, name, flows: 0, owner: 0 }
+    const use = this.#byName.get(name) ?? known ?? { name, flows: 0, isPinned: false }
     this.#byMask.set(mask, use)
     return use
   }
 }
 
-/** Returns whether a mask includes all bits of another. */
+/** Returns whether a mask includes all bits of another. Every flow matches the recirculation id anyway. */
 export function covers(mask: FlowKey, needed: FlowKey): boolean {
-  for (let at = 0; at < keyWords; at++) if ((word(needed, at) & ~word(mask, at)) !== 0) return false
+  for (let at = 0; at < keyWords; at++) {
+    const bits = word(mask, at) | (at === ethDstHighWord ? recirculationBits : 0)
+    if ((word(needed, at) & ~bits) !== 0) return false
+  }
   return true
-}
-
-function bitsOf(mask: FlowKey): number {
-  return mask.reduce((sum, one) => sum + one.toString(2).replaceAll('0', '').length, 0)
 }

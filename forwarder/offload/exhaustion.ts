@@ -1,6 +1,5 @@
-/** Detection of new connections that the datapath drops for lack of table space or SNAT ports. */
+/** Detection of new connections that the datapath drops for lack of SNAT ports. */
 import type { Problem } from '../../text/problem/index.ts'
-import type { PortUse } from './migration.ts'
 
 /** The time for which port exhaustion is reported after the last dropped connection. */
 const reportMs = 60_000
@@ -11,12 +10,9 @@ export class Shortage {
   #lastMs = Number.NEGATIVE_INFINITY
 
   /** Returns the current problem, if any. `portless` counts the connections that found no SNAT port. */
-  problem(uses: readonly PortUse[], portless: number, nowMs: number): Problem | undefined {
+  problem(portless: number, nowMs: number): Problem | undefined {
     if (portless > (this.#portless ?? portless)) this.#lastMs = nowMs
     this.#portless = portless
-    const ports = uses.filter(({ open, limit }) => open >= limit)
-    if (ports[0] !== undefined)
-      return { code: 'port-connection-limit', limit: ports[0].limit, ports }
     if (nowMs - this.#lastMs >= reportMs) return undefined
     return { code: 'datapath-nat-ports-exhausted', count: portless }
   }

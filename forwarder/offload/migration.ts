@@ -18,6 +18,7 @@ import { isIcmpProtocol } from '../../simulator/state/tuple.ts'
 import { ctZoneOf, ctZones, type Zone } from '../../simulator/state/zones.ts'
 import type { Tag } from '../../simulator/table/tag.ts'
 import { Simulation } from '../../simulator/walk/simulation.ts'
+import type { Problem } from '../../text/problem/index.ts'
 import type { Change } from '../../topology/store/store.ts'
 import { connectionOf, endsOfKey, entryOf, originOf, requestOf } from './convert.ts'
 import { compareLocalEndpoints, endpointPortOf, findLocalEndpoints } from './local-balancing.ts'
@@ -186,6 +187,23 @@ export class Migration {
       const { live = 0, refused = 0 } = this.#dependencies.connections.use(tracked) ?? {}
       return live + refused === 0 ? [] : [{ port: id, open: live, limit: this.#portLimit, refused }]
     })
+  }
+
+  /** Returns the problem of the ports whose new connections the table refuses, if there are any. */
+  refusals(): Problem | undefined {
+    const { connections } = this.#dependencies
+    const limit = this.#portLimit
+    const refusing = [...this.#placement.limited, ...this.senders.zones].flatMap((zone) => {
+      const use = connections.use(zone.tracked)
+      const { live = 0, refused = 0, isFull = live >= limit, lacksRoom } = use ?? {}
+      const port = { port: zone.id, open: live, limit, refused }
+      return isFull || lacksRoom ? [{ port, isFull }] : []
+    })
+    if (refusing.length === 0)
+      return connections.isFull ? { code: 'connection-table-full' } : undefined
+    const ports = refusing.map(({ port }) => port)
+    const isTableShort = refusing.some(({ isFull }) => !isFull)
+    return { code: 'port-connection-limit', limit, ports, ...(isTableShort && { isTableShort }) }
   }
 
   /** Moves all flow state entries of offloaded zones to the datapath. */

@@ -4,8 +4,16 @@
  * so a path without rules costs one simulation.
  */
 import { ctStates } from '../../packet/ct.ts'
+import { protoFragment } from '../../packet/extension.ts'
 import { etherTypeIpv6, protoIcmp, protoIcmpv6, protoTcp, protoUdp } from '../../packet/extract.ts'
-import { type FlowKey, matches, writeField } from '../../packet/flow-key.ts'
+import {
+  type FlowKey,
+  fragFirst,
+  fragLater,
+  fragNone,
+  matches,
+  writeField,
+} from '../../packet/flow-key.ts'
 import {
   type Guard,
   guardedAddress,
@@ -16,6 +24,7 @@ import {
 } from '../../packet/guard.ts'
 import {
   etherType,
+  ipFrag,
   ipProto,
   portsWord,
   tcpFlags,
@@ -28,7 +37,7 @@ import type { VirtualTopology } from '../../simulator/compile/virtual-topology.t
 import { echo4, echo6 } from '../../simulator/state/tuple.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
 import type { Bound } from '../../text/problem/shares.ts'
-import { type GuardedPrediction, type Prediction, predict } from './predict.ts'
+import { type GuardedPrediction, hasGuardedPorts, type Prediction, predict } from './predict.ts'
 
 /** The bounds of one search. */
 export const limits = {
@@ -51,6 +60,7 @@ interface Kind {
   readonly detail: number
   /** Whether the packet can only be a request. If it is denied, the agent must see it to report that. */
   readonly opens: boolean
+  readonly fragment?: typeof fragFirst | typeof fragLater
 }
 
 function kindsOf(isIpv6: boolean, isExternal: boolean): readonly Kind[] {
@@ -66,6 +76,11 @@ function kindsOf(isIpv6: boolean, isExternal: boolean): readonly Kind[] {
     { protocol: protoUdp, detail: 0, opens: false },
     { protocol, detail: request, opens: true },
     ...[reply, ...errors].map((detail) => ({ protocol, detail, opens: false })),
+    // A first fragment has the flow of a whole packet, unless something on its path distinguishes them.
+    { protocol: protoUdp, detail: 0, opens: false, fragment: fragFirst },
+    ...(isIpv6 ? [protoFragment] : [protoUdp, protoTcp, protoIcmp]).map(
+      (carried): Kind => ({ protocol: carried, detail: 0, opens: false, fragment: fragLater }),
+    ),
   ]
 }
 
@@ -102,7 +117,9 @@ export class Exploration {
   *run(start: FlowKey): Generator<void> {
     yield* this.#exploreSubnets(start)
     // Where the agent tracks each connection, as for NAT, a longer search or a shorter list would prepare nothing.
-    const hasFlows = this.predictions.some(({ actions }) => actions !== undefined)
+    const hasFlows = this.predictions.some(
+      ({ key, actions }) => actions !== undefined && ipFrag(key) !== fragLater,
+    )
     if (this.#isTracked && !hasFlows) this.bounds.clear()
   }
 
@@ -135,9 +152,10 @@ export class Exploration {
     this.#current = new Set()
     for (const kind of kindsOf(etherType(start) === etherTypeIpv6, this.#open !== undefined)) {
       const key = start.slice()
-      const hasPorts = kind.protocol === protoTcp || kind.protocol === protoUdp
       const before = this.predictions.length
       writeField(key, 'ipProto', kind.protocol)
+      writeField(key, 'ipFrag', kind.fragment ?? fragNone)
+      const hasPorts = hasGuardedPorts(key)
       key[portsWord] = hasPorts ? ephemeral : kind.detail
       if (kind.protocol === protoTcp) writeField(key, 'tcpFlags', kind.detail)
       if (hasPorts) this.#explorePorts(key, kind)
@@ -188,7 +206,7 @@ export class Exploration {
     const passes: GuardedPrediction[] = []
     let isUseful = true
     for (let next: FlowKey | undefined = key; next !== undefined && isUseful; ) {
-      const pass = predict(this.#topology, next, this.#open?.side, this.#sim)
+      const pass = predict(this.#topology, next, this.#open?.side ?? 'ttl', this.#sim)
       passes.push(pass)
       const { src, dst, isCoarse } = pass.builder
       for (const subnets of (src ?? dst)?.named ?? []) this.#subnets.add(subnets)

@@ -19,8 +19,15 @@ import {
   protoTcp,
   protoUdp,
 } from '../../packet/extract.ts'
-import { createKey, type FlowKey, readField, word, writeField } from '../../packet/flow-key.ts'
-import { type Guard, sampleOf } from '../../packet/guard.ts'
+import {
+  createKey,
+  type FlowKey,
+  fragLater,
+  readField,
+  word,
+  writeField,
+} from '../../packet/flow-key.ts'
+import { guardedAddress, sampleOf } from '../../packet/guard.ts'
 import {
   addressWords,
   allBits,
@@ -29,7 +36,7 @@ import {
   ethSrc,
   inPort,
   ipDstWord,
-  ipFragBits,
+  ipFrag,
   ipHeaderWord,
   ipProto,
   ipSrcWord,
@@ -41,7 +48,7 @@ import {
 } from '../../packet/key-fields.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { simulate, simulateGenerated } from '../../simulator/simulate.ts'
-import { GuardBuilder } from '../../simulator/table/guard.ts'
+import { GuardBuilder, type Guarded } from '../../simulator/table/guard.ts'
 import type { Tag } from '../../simulator/table/tag.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
 import { flowActions } from '../flow/actions.ts'
@@ -60,19 +67,29 @@ export interface GuardedPrediction extends Prediction {
 
 const exact = createKey().fill(allBits)
 
-/** Predicts the flow for a key. `side` is the address that may have any value. The results stay in `sim`. */
+/** Returns whether a packet has the ports that a guard compares. */
+export function hasGuardedPorts(key: FlowKey): boolean {
+  return (ipProto(key) === protoTcp || ipProto(key) === protoUdp) && ipFrag(key) !== fragLater
+}
+
+/**
+ * Predicts the flow for a key. `side` is the address that may have any value. The results stay in `sim`. A caller that
+ * sets `keepsSources` gives the flow the learned MAC addresses of `sim.sources`.
+ */
 export function predict(
   topology: VirtualTopology,
   key: FlowKey,
-  side: Guard['side'] | undefined,
+  side: Guarded['side'],
   sim: Simulation,
+  keepsSources = false,
 ): GuardedPrediction {
-  const hasPorts = ipProto(key) === protoTcp || ipProto(key) === protoUdp
+  const hasPorts = hasGuardedPorts(key)
   const builder = new GuardBuilder({ side, isIpv6: etherType(key) === etherTypeIpv6, hasPorts })
   sim.guard = builder
   const outcome = simulate(topology, key, sim)
   sim.guard = undefined
-  const isFlow = outcome === 'forward' && sim.delivered && !sim.context.unkeyed && isPassive(sim)
+  const isFlow =
+    outcome === 'forward' && sim.delivered && !sim.context.unkeyed && isPassive(sim, keepsSources)
   const actions = isFlow ? flowActions(sim) : undefined
   const { mask, guard } = builder.build(key, sim.mask)
   return {
@@ -90,34 +107,29 @@ const commonStates = ctStates.srcNat | ctStates.dstNat
 
 /**
  * Adds bits to a mask that lose no common packet. With whole addresses and ports (table/guard.ts), all policies
- * together then need at most 30 masks, whatever their entries are.
+ * together then need about 30 masks, whatever their entries are.
  */
 function commonMask(key: FlowKey, needed: FlowKey): FlowKey {
   const mask = needed.slice()
   if (etherType(key) !== etherTypeIpv4 && etherType(key) !== etherTypeIpv6) return mask
   // These fields are 0 in a packet that is not tunneled or recirculated.
   mask.fill(allBits, tunnelIdWord, tunnelSrcWord + 1)
+  writeField(mask, 'recirculation', 0xffff)
   writeField(mask, 'ctState', readField(mask, 'ctState') | commonStates)
   for (const name of ['ethSrc', 'ethDst'] as const) writeField(mask, name, 2 ** 48 - 1)
   // The other words of an IPv4 address are zero, so both families can use the same masks.
   for (const at of [ipSrcWord, ipDstWord])
     if (mask[at] !== 0) mask.fill(allBits, at, at + addressWords)
-  if (ipProto(mask) !== 0) mask[ipHeaderWord] = word(mask, ipHeaderWord) | ipFragBits
+  if (ipProto(mask) !== 0) mask[ipHeaderWord] = word(mask, ipHeaderWord) | (fragLater << 24)
   if (tpSrc(mask) !== 0) mask[portsWord] = allBits
   return mask
 }
 
 /** Returns whether the agent has nothing to do for the packet. Routers know listed neighbors without learning. */
-function isPassive({
-  effects,
-  sources,
-  traces,
-  isObserved,
-  isFlood,
-  context,
-}: Simulation): boolean {
-  if (isObserved || isFlood || sources.length + traces.length + context.missed.length > 0)
-    return false
+export function isPassive(sim: Simulation, keepsSources = false): boolean {
+  const { effects, sources, traces, isObserved, isFlood, context } = sim
+  if (isObserved || isFlood || traces.length + context.missed.length > 0) return false
+  if (!sources.every((source) => keepsSources && 'mac' in source)) return false
   return effects.every(({ kind }) => kind === 'learnNeighbor')
 }
 
@@ -187,7 +199,7 @@ function solicitationOf(key: FlowKey, target: bigint): Uint8Array {
   return unicast?.frame ?? frame
 }
 
-/** Predicts an installed flow again. Returns undefined unless it has a guard or answers a solicitation. */
+/** Predicts an installed flow again. Returns undefined if only a plain simulation can have made it. */
 export function predictAgain(
   topology: VirtualTopology,
   { key, mask, guard }: FlowMatch,
@@ -195,7 +207,9 @@ export function predictAgain(
   sim: Simulation,
 ): Prediction | undefined {
   if (first?.kind === 'advertise') return predictAdvertisement(topology, key, first.target, sim)
-  if (guard === undefined) return undefined
+  if (guard === undefined)
+    return ipFrag(mask) === fragLater ? predict(topology, key, undefined, sim, true) : undefined
   const isOpen = guard.minTtl > 0 || guard.addresses.length > 0
-  return predict(topology, sampleOf(key, mask, guard), isOpen ? guard.side : undefined, sim)
+  const side = guardedAddress(mask, guard) === 0n ? guard.side : 'ttl'
+  return predict(topology, sampleOf(key, mask, guard), isOpen ? side : undefined, sim, true)
 }

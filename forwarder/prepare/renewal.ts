@@ -2,8 +2,7 @@
  * The flows that no prediction covers, such as those of a connection to a VIP. After a change has removed one, it is
  * simulated and installed again, so that an idle connection does not need the agent for its next packet.
  */
-import type { Datapath, FlowId } from '../../datapath/datapath.ts'
-import type { FlowKey } from '../../packet/flow-key.ts'
+import type { Datapath, FlowId, FlowMatch } from '../../datapath/datapath.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { simulate } from '../../simulator/simulate.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
@@ -11,6 +10,7 @@ import { flowActions } from '../flow/actions.ts'
 import type { FlowInstaller } from '../flow/installer.ts'
 import { covers } from '../flow/masks.ts'
 import { isTcpOpening } from '../observe/denials.ts'
+import { predictAgain } from './predict.ts'
 
 const limits = {
   /** The flows that can wait. Further ones return with their next packet. */
@@ -32,7 +32,7 @@ export interface RenewalDependencies {
 /** The removed flows that wait for their renewal. */
 export class FlowRenewal {
   readonly #dependencies: RenewalDependencies
-  #waiting: { readonly key: FlowKey; readonly mask: FlowKey }[] = []
+  #waiting: FlowMatch[] = []
 
   constructor(dependencies: RenewalDependencies) {
     this.#dependencies = dependencies
@@ -55,20 +55,30 @@ export class FlowRenewal {
 
   step(): void {
     const { topology, flows, sim } = this.#dependencies
-    for (const { key, mask: known } of this.#waiting.splice(0, limits.slice)) {
-      if (simulate(topology, key, sim) !== 'forward' || !sim.delivered) continue
-      const { mask, tags, tagCount, sources, context, effects, traces } = sim
+    for (const removed of this.#waiting.splice(0, limits.slice)) {
+      const predicted = predictAgain(topology, removed, [], sim)
+      const isForwarded = predicted
+        ? predicted.actions !== undefined
+        : simulate(topology, removed.key, sim) === 'forward' && sim.delivered
+      if (!isForwarded) continue
+      const { key, mask, guard, actions } = { key: removed.key, mask: sim.mask, ...predicted }
+      const { tags, tagCount, sources, context, effects, traces } = sim
       // A SYN fails every reply check, and only its upcall makes the agent count the denials.
       const isDenial = sim.check !== undefined && isTcpOpening(key, mask)
       const needsAgent =
         isDenial || context.unkeyed || sim.isObserved || traces.length + context.missed.length > 0
       // The key has only the bits of its mask, so with other bits the result is that of a packet that never existed.
-      if (needsAgent || !covers(known, mask) || !effects.every(({ kind }) => harmless.has(kind)))
+      if (
+        needsAgent ||
+        !covers(removed.mask, mask) ||
+        !effects.every(({ kind }) => harmless.has(kind))
+      )
         continue
       flows.install({
         key,
         mask,
-        actions: flowActions(sim),
+        guard,
+        actions: actions ?? flowActions(sim),
         tags,
         tagCount,
         sources,
@@ -80,7 +90,7 @@ export class FlowRenewal {
   readonly #note = (id: FlowId): void => {
     const flow =
       this.#waiting.length < limits.waiting ? this.#dependencies.datapath.read?.(id) : undefined
-    if (flow === undefined || flow.guard !== undefined || flow.actions?.length === 0) return
-    this.#waiting.push({ key: flow.key.slice(), mask: flow.mask })
+    if (flow === undefined || flow.actions?.length === 0) return
+    this.#waiting.push({ key: flow.key.slice(), mask: flow.mask, guard: flow.guard })
   }
 }

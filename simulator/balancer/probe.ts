@@ -28,7 +28,7 @@ export function isProbed(sim: Simulation, probes: VirtualRouter['probes']): bool
   if (probes === undefined) return false
   sim.seeProtocol()
   if (ipProto(sim.work) !== protoTcp) return false
-  sim.seeFragment()
+  sim.seeLaterFragment()
   if (ipFrag(sim.work) === fragLater) return false
   sim.seeTpDst()
   const port = tpDst(sim.work)

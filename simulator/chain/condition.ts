@@ -39,7 +39,7 @@ import { rangeOfSubnet } from '../table/guard.ts'
 import type { AnyAddress } from '../table/tag.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { isIp, isIpv4 } from '../walk/walk.ts'
-import { noteHiddenByTags, noteHiddenPorts, noteHiddenProtocol } from './hidden.ts'
+import { noteHiddenByTags, noteHiddenPorts, noteHiddenProtocol, noteOverlap } from './hidden.ts'
 import { seeDstPortRange } from './port-range.ts'
 import { matchesServerName } from './server-name.ts'
 import { matchesSubnets } from './subnet-sets.ts'
@@ -57,9 +57,11 @@ export function matchesCondition(
 /** A frame that is not IP counts as unfragmented. */
 function meetsFragments(sim: Simulation, policy: VirtualRule['fragments']): boolean {
   if (!isIp(sim)) return policy !== 'nonHeader'
-  sim.seeFragment()
+  if (policy === 'unfragmented') sim.seeFragment()
+  else sim.seeLaterFragment()
   const frag = ipFrag(sim.work)
   if (policy === 'unfragmented') return frag === fragNone
+  if (frag === fragLater) noteOverlap(sim)
   return policy === 'nonHeader' ? frag === fragLater : frag !== fragLater
 }
 
@@ -200,7 +202,7 @@ function matchesMac(sim: Simulation, at: 3 | 5, { a, b, c, d }: Check): boolean 
 /** Returns whether the packet has ports, or an ICMP type and code. The caller adds them to the mask. */
 export function seePorts(sim: Simulation): boolean {
   if (!isIp(sim)) return false
-  sim.seeFragment()
+  sim.seeLaterFragment()
   sim.seeProtocol()
   noteHiddenPorts(sim)
   if (ipFrag(sim.work) === fragLater) return false

@@ -35,7 +35,7 @@ export function isUntranslated(sim: Walk): boolean {
 
 /** Returns whether the packet is a non-first fragment, which has no ports. */
 export function isLaterFragment(sim: Simulation): boolean {
-  sim.seeFragment()
+  sim.seeLaterFragment()
   return ipFrag(sim.work) === fragLater
 }
 
@@ -77,6 +77,8 @@ export function isFollowing(sim: Simulation, { action, laterChecks }: VirtualRul
  * fragment did not reach.
  */
 export function rememberPassed(sim: Simulation, chain: VirtualChain): void {
+  if (sim.guard !== undefined && ipFrag(sim.mask) !== 0 && translates(sim, chain, new Set()))
+    sim.seeFragment()
   // Rules that did not match on fragmentation have treated all fragments alike.
   if (ipFrag(sim.work) !== fragFirst || ipFrag(sim.mask) === 0) return
   if (isUntranslated(sim) || !translates(sim, chain, new Set())) return

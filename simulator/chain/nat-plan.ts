@@ -53,8 +53,10 @@ function portClass(sim: Walk, target: NatTarget): NatTarget {
     return target
   const protocol = ipProto(sim.work)
   const hasPort = ipFrag(sim.work) !== fragLater && (protocol === protoTcp || protocol === protoUdp)
-  if (hasPort) sim.seeBits(portsWord, 0x1_0000 - lowPorts)
   const isLow = hasPort && tpSrc(sim.work) < lowPorts
+  if (!isLow && sim.guard?.sourcePorts !== undefined)
+    sim.guard.sourcePorts.excludePorts(0, lowPorts - 1)
+  else if (hasPort) sim.seeBits(portsWord, 0x1_0000 - lowPorts)
   return isLow ? { ...target, lastPort: lowPorts - 1 } : { ...target, firstPort: lowPorts }
 }
 

@@ -71,7 +71,7 @@ function readPassively(sim: Simulation, port: VirtualBridgePort, table: TlsConne
 export function isWholeSegment(sim: Simulation): boolean {
   if (!isIp(sim)) return false
   sim.seeProtocol()
-  sim.seeFragment()
+  if (ipProto(sim.work) === protoTcp) sim.seeFragment()
   return ipProto(sim.work) === protoTcp && ipFrag(sim.work) === fragNone
 }
 

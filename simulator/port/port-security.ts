@@ -133,6 +133,7 @@ function checkIpv6(
   sources: Sources,
 ): Violation | undefined {
   const protocol = protocolOf(sim)
+  if (protocol === protoNone) sim.seeFragment()
   // A router advertisement can hide behind such headers (RFC 7113 section 3).
   const isTruncated = protocol === protoNone && ipFrag(sim.work) === fragFirst
   if (protocol === protoUnreadable || isTruncated) return 'unreadable'
@@ -258,14 +259,15 @@ function isRogueDhcp(sim: Simulation, { container, bridge }: VirtualBridgePort):
 function isToService(sim: Simulation, port: number): boolean {
   if (protocolOf(sim) !== protoUdp) return false
   const destination = tpDst(sim.work)
-  if (destination < 1024) sim.seeTpDst()
+  if (sim.guard?.ports !== undefined) sim.guard.ports.excludePorts(port, port)
+  else if (destination < 1024) sim.seeTpDst()
   else sim.seeBits(portsWord, 0xfc00_0000)
   return destination === port
 }
 
 /** Returns the IP protocol, or undefined for a non-first fragment, which has no transport header. */
 function protocolOf(sim: Simulation): number | undefined {
-  sim.seeFragment()
+  sim.seeLaterFragment()
   if (ipFrag(sim.work) === fragLater) return undefined
   sim.seeProtocol()
   return ipProto(sim.work)

@@ -24,7 +24,7 @@ export function mayReject(sim: Simulation): boolean {
   if (!isIp(sim)) return false
   sim.seeEthDst()
   if (isEthDstMulticast(work)) return false
-  sim.seeFragment()
+  sim.seeLaterFragment()
   if (ipFrag(work) === fragLater) return false
   sim.seeProtocol()
   const protocol = ipProto(work)

@@ -81,7 +81,7 @@ export function isForDaemon(sim: Simulation, port: VirtualRouterPort, speaker: S
 
 function isNeighborAdvertisement(sim: Simulation): boolean {
   sim.seeProtocol()
-  sim.seeFragment()
+  sim.seeLaterFragment()
   if (ipProto(sim.work) !== protoIcmpv6 || ipFrag(sim.work) === fragLater) return false
   sim.seeTpSrc()
   return tpSrc(sim.work) === neighborAdvertisement
@@ -116,7 +116,7 @@ function isFromPeer(sim: Simulation, { own, peers }: Speaker): boolean {
 function isRoutingProtocol(sim: Simulation): boolean {
   const { work } = sim
   sim.seeProtocol()
-  sim.seeFragment()
+  sim.seeLaterFragment()
   if (ipFrag(work) === fragLater) return false
   const protocol = ipProto(work)
   if (protocol !== protoTcp && protocol !== protoUdp) return false

@@ -75,6 +75,8 @@ export class Zones {
   tracksPorts = false
   /** Whether the SYN needs a separate flow, because the datapath's tracker would accept any first segment. */
   separatesOpening = false
+  /** Whether a fragment that splits its transport header matches no flow of the datapath. */
+  checksFragments = false
   readonly waypoints = new Waypoints()
 
   constructor(state: FlowState, memberships: Memberships) {

@@ -108,8 +108,8 @@ function compare(a: bigint, b: bigint): number {
 
 /** The fields for which a simulation may use a guard. */
 export interface Guarded {
-  /** The address that is left open. The TTL is then left open too. */
-  readonly side: Guard['side'] | undefined
+  /** The address that is left open. The TTL is then left open too, and with `ttl` only that. */
+  readonly side: Guard['side'] | 'ttl' | undefined
   readonly isIpv6: boolean
   readonly hasPorts: boolean
 }

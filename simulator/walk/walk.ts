@@ -72,6 +72,7 @@ const read = {
   /** The first bit of the destination port, and its first 8 bits. */
   tpDstHalf: 1 << 28,
   tpDstBlock: 1 << 29,
+  laterFragment: 1 << 30,
 } as const
 const srcShift = 12
 const dstShift = 20
@@ -205,6 +206,11 @@ export class Walk {
     this.#read |= read.fragment
   }
 
+  /** Like `seeFragment`, if a first fragment is treated like a whole packet. A flow with a guard then serves both. */
+  seeLaterFragment(): void {
+    this.#read |= this.guard === undefined ? read.fragment : read.laterFragment
+  }
+
   seeTpSrc(): void {
     this.#read |= read.tpSrc
   }
@@ -306,6 +312,7 @@ function maskOf(what: number): FlowKey {
   if (what & read.protocol) mask[ipHeaderWord] = word(mask, ipHeaderWord) | ipProtoBits
   if (what & read.ttl) mask[ipHeaderWord] = word(mask, ipHeaderWord) | ipTtlBits
   if (what & read.fragment) mask[ipHeaderWord] = word(mask, ipHeaderWord) | ipFragBits
+  if (what & read.laterFragment) mask[ipHeaderWord] = word(mask, ipHeaderWord) | (fragLater << 24)
   if (what & read.tpSrc) mask[portsWord] = tpPorts(mask) | 0xffff
   if (what & read.tpDst) mask[portsWord] = tpPorts(mask) | 0xffff_0000
   if (what & read.tpDstBlock) mask[portsWord] = tpPorts(mask) | 0xff00_0000
@@ -337,7 +344,7 @@ export function isIcmp(walk: Walk): boolean {
   const { work } = walk
   const expected = etherType(work) === etherTypeIpv6 ? protoIcmpv6 : protoIcmp
   if (ipProto(work) !== expected) return false
-  walk.seeFragment()
+  walk.seeLaterFragment()
   return ipFrag(work) !== fragLater
 }
 
@@ -355,7 +362,7 @@ export function mayConnect(walk: Walk): boolean {
   if (!isIp(walk)) return false
   walk.seeEthDst()
   if (isEthDstMulticast(work)) return false
-  walk.seeFragment()
+  walk.seeLaterFragment()
   if (ipFrag(work) === fragLater) return true
   walk.seeProtocol()
   const protocol = ipProto(work)

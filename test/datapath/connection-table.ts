@@ -36,16 +36,18 @@ import {
   tupleOfKey,
 } from '../../packet/connection.ts'
 import {
+  type ConnectionCount,
   connectionFlags,
+  countOf,
   directionFlags,
   fragmentMs,
   isClosed,
   isCounted,
   lifetimeOf,
-  openedBy,
   provisionalMax,
   replyShift,
   streamAfterMs,
+  totalOf,
 } from '../../packet/connection-life.ts'
 import { type CtAction, ctStates } from '../../packet/ct.ts'
 import { etherTypeIpv6, protoTcp } from '../../packet/extract.ts'
@@ -104,8 +106,7 @@ export class ConnectionTable implements Connections {
       if (!this.#note(known, frame, packet, isReply)) return false
     } else if (mayBegin(packet, 'track')) {
       const identity = { zone, key: packet.key, mark, ...ownership(zone, owner) }
-      const isForeign = owner === undefined && (mark & openedBy.peer) !== 0
-      if (this.#begin(identity, frame, packet, isForeign) === undefined) return false
+      if (this.#begin(identity, frame, packet) === undefined) return false
     }
     this.#noteFragment(frame, flowKey, zone)
     return true
@@ -156,22 +157,18 @@ export class ConnectionTable implements Connections {
     }
     const mark = ((action.mark?.value ?? 0) & (action.mark?.mask ?? 0)) >>> 0
     const identity = { zone, key, translated, mark, ...ownership(zone, owner) }
-    return this.#begin(identity, frame, packet, owner === undefined)
+    return this.#begin(identity, frame, packet)
   }
 
-  /** Creates an entry, unless its limit is reached. `isForeign`: no local workload sent the packet. */
-  #begin(
-    identity: Identity,
-    frame: Uint8Array,
-    packet: PacketConnection,
-    isForeign: boolean,
-  ): Entry | undefined {
-    if (!this.#hasRoom(identity.owner ?? identity.zone)) return undefined
+  /** Creates an entry, unless its limit is reached. */
+  #begin(identity: Identity, frame: Uint8Array, packet: PacketConnection): Entry | undefined {
     const protocol = protocolOf(packet)
+    const isForeign = countFor(identity) === 'accepted'
+    if ((protocol === protoTcp || !isForeign) && !this.#hasRoom(identity)) return undefined
     const flags =
       (packet.isLow ? connectionFlags.lowBegan : 0) |
       (isOpening(packet) ? connectionFlags.synced : 0) |
-      (protocol === protoTcp && isForeign ? connectionFlags.provisional : 0)
+      (isForeign ? connectionFlags.provisional : 0)
     const numbers = firstNumbers(protocol === protoTcp ? segmentOf(frame, packet) : noSegment)
     return this.#add({ ...identity, flags, leftMs: lifetimeOf(protocol, flags) }, numbers)
   }
@@ -189,17 +186,20 @@ export class ConnectionTable implements Connections {
     return translate({ frame, state: first.state }, flowKey, action, from, first.to)
   }
 
-  #hasRoom(zone: number): boolean {
+  #hasRoom(identity: Identity): boolean {
+    const zone = identity.owner ?? identity.zone
     const limited = this.#limits.get(zone)
-    if (limited === undefined || this.#countOf(zone) < limited.limit) return true
+    if (limited === undefined || this.#countOf(zone, countFor(identity)) < limited.limit)
+      return true
     limited.refused++
     return false
   }
 
-  #countOf(zone: number): number {
+  #countOf(zone: number, which: ConnectionCount): number {
     let count = 0
     for (const one of this.list())
-      if ((one.owner ?? one.zone) === zone && isCounted(one.flags)) count++
+      if ((one.owner ?? one.zone) === zone && isCounted(one.flags) && countFor(one) === which)
+        count++
     return count
   }
 
@@ -210,7 +210,8 @@ export class ConnectionTable implements Connections {
 
   use(zone: number): ZoneUse | undefined {
     const limited = this.#limits.get(zone)
-    return limited && { live: this.#countOf(zone), refused: limited.refused }
+    const read = (which: ConnectionCount) => this.#countOf(zone, which)
+    return limited && { ...totalOf(read, limited.limit), refused: limited.refused }
   }
 
   /** Does nothing, because this table counts on demand. */
@@ -342,7 +343,7 @@ export class ConnectionTable implements Connections {
       (known.flags & assured) !== 0 &&
       !isClosed(known.flags)
     ) {
-      if (!this.#hasRoom(known.owner ?? known.zone)) return false
+      if (!this.#hasRoom(known)) return false
       known.flags &= ~provisional
       this.#provisional.delete(known)
     }
@@ -392,6 +393,10 @@ function fitsFamily({ nat }: CtAction, flowKey: FlowKey): boolean {
 function namesOf(connection: Omit<TrackedConnection, 'leftMs'>): readonly string[] {
   const keys = directedKeysOf(connection) ?? [connection.key]
   return keys.map((key) => nameOf(connection.zone, key))
+}
+
+function countFor({ translated, owner, mark }: Identity): ConnectionCount {
+  return countOf(translated !== undefined, owner !== undefined, mark)
 }
 
 const noSegment = { sequence: 0, acknowledgment: 0, end: 0 } as const

@@ -34,6 +34,7 @@ import {
   writeField,
 } from '../../packet/flow-key.ts'
 import { alternativesMax, equalGuards, type Guard, passesGuard } from '../../packet/guard.ts'
+import { splitsHeader } from '../../packet/split-header.ts'
 import { ConnectionTable } from './connection-table.ts'
 
 export interface MemoryDatapathOptions {
@@ -149,7 +150,7 @@ export class MemoryDatapath implements Datapath {
 
   /** Runs one pass of a packet through the flow table. */
   #pass(frame: Uint8Array, key: FlowKey, passes: number): void {
-    const id = this.#lookup(key)
+    const id = this.#isSplit(frame, key) ? undefined : this.#lookup(key)
     if (id === undefined) {
       this.#misses++
       this.#upcall('miss', frame, key)
@@ -339,6 +340,10 @@ export class MemoryDatapath implements Datapath {
 
   close(): void {}
 
+  #isSplit(packet: Uint8Array, key: FlowKey): boolean {
+    return this.capabilities.guard && splitsHeader(packet, key)
+  }
+
   #lookup(key: FlowKey): FlowId | undefined {
     const isAgain = isRecirculated(key)
     for (const mask of this.#matches.masks.all) {
@@ -409,7 +414,13 @@ export class MemoryDatapath implements Datapath {
     }
     this.#upcalls++
     const packet = frame.slice()
-    this.#queue.push({ reason, packet, key, keyComplete: key[0] !== 0, offload: undefined })
+    this.#queue.push({
+      reason,
+      packet,
+      key,
+      keyComplete: key[0] !== 0 && !this.#isSplit(packet, key),
+      offload: undefined,
+    })
   }
 }
 

@@ -294,7 +294,7 @@ export function testOwnTable(test: TestFn, open: () => World): void {
     t.deepEqual([1, 2, 3].map(opens), [true, true, false])
     ct.through('', tcp(turned({ ...there, srcPort: 1 }), tcpAck | tcpRst))
     t.deepEqual([3, 4].map(opens), [true, false])
-    t.deepEqual(connections.use(owner), { live: 2, refused: 2 })
+    t.like(connections.use(owner), { live: 2, refused: 2 })
     connections.limit(owner, undefined)
   })
 }

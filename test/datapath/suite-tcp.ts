@@ -2,6 +2,7 @@
 import type { TestFn } from 'ava'
 import { writeU32 } from '../../packet/bytes.ts'
 import { idleMs, openedBy, provisionalMax } from '../../packet/connection-life.ts'
+import { stayOnOneCpu } from '../lab/one-cpu.ts'
 import { some, type World } from './net.ts'
 import { Peers, type SegmentKind, type Way } from './segment.ts'
 import { CtNet } from './suite-ct.ts'
@@ -171,6 +172,7 @@ function testOpener(test: TestFn, open: () => World): void {
 
   test.serial('a SYN flood evicts its own entries and no established one', (t) => {
     t.timeout(300_000)
+    stayOnOneCpu(t)
     const world = open()
     const tracked = new TrackedNet(world)
     const { net, zone } = tracked

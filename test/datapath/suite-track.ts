@@ -232,7 +232,7 @@ export function testTracking(test: TestFn, open: () => World): void {
     t.true(full.passes('there', from(2)), 'one that it has')
     // The limit of the Open vSwitch module does not count its drops.
     const refused = world.datapath.kind === 'ovs' ? 0 : 2
-    t.deepEqual(connections?.use(full.zone), { live: 3, refused })
+    t.like(connections?.use(full.zone), { live: 3, refused })
     other.allow(7)
     t.true(other.passes('there', from(9)))
     connections?.limit(full.zone, undefined)

@@ -90,7 +90,6 @@ interface Segment {
   readonly to?: TestEndpoint
   /** A spoofed source address. */
   readonly src?: string
-  /** A half-open TCP connection never counts against its target. */
   readonly isUdp?: boolean
 }
 
@@ -122,6 +121,17 @@ function counts(cluster: Cluster): Record<string, readonly number[]> {
   return Object.fromEntries(portConnections.map((one) => [one.port, [one.open, one.refused]]))
 }
 
+/** Returns the number of entries on the target's host by their owner, with the provisional ones. */
+function owners(cluster: Cluster): Record<string, number> {
+  const { datapath, forwarder } = cluster.host('h1')
+  const found: Record<string, number> = {}
+  for (const { zone, owner = zone } of datapath.connections?.list() ?? []) {
+    const id = forwarder.topology.zones.ofDatapath(owner)?.zone.id ?? ''
+    found[id] = (found[id] ?? 0) + 1
+  }
+  return found
+}
+
 for (const family of [4, 6] as const)
   for (const [flooder, other] of [
     [beside, beside2],
@@ -142,15 +152,15 @@ for (const family of [4, 6] as const)
 test('spoofing the address of a container on a third host does not use up its limit', (t) => {
   const cluster = world()
   cluster.bind(routed2.id, 'h3')
-  t.is(flood(cluster, routed, { src: ipOf(routed2), isUdp: true }), limit)
-  t.deepEqual(counts(cluster), { target: [6, 14] })
+  t.is(flood(cluster, routed, { src: ipOf(routed2), isUdp: true }), 20)
+  t.deepEqual(owners(cluster), { target: 20 })
   t.true(reaches(cluster, routed2))
 })
 
 test("clients outside the router's networks share flows and the target's limit", (t) => {
   const cluster = world()
   for (let at = 0; at < 20; at++) reaches(cluster, routed, { src: `203.0.${at}.9`, isUdp: true })
-  t.deepEqual(counts(cluster), { target: [6, 14] })
+  t.deepEqual(owners(cluster), { target: 20 })
   t.is(cluster.host('h1').forwarder.status().flows, 1)
 })
 
@@ -160,7 +170,7 @@ test('an address counts against a container once it is assigned to that containe
   t.true(reaches(cluster, routed, { src: ipOf(late), port: 1, isUdp: true }))
   plug(cluster, late)
   t.true(reaches(cluster, late, { isUdp: true }))
-  t.deepEqual(counts(cluster), { target: [1, 0], late: [1, 0] })
+  t.deepEqual(owners(cluster), { target: 1, late: 1 })
 })
 
 test('an address counts against a container once its network joins the router', (t) => {
@@ -174,7 +184,7 @@ test('an address counts against a container once its network joins the router', 
   t.true(reaches(cluster, { ...routed, id: 'up' }, { port: 1, isUdp: true }))
   cluster.put(...linkOf(2))
   t.true(reaches(cluster, routed, { isUdp: true }))
-  t.deepEqual(counts(cluster), { target: [1, 0], routed: [1, 0] })
+  t.deepEqual(owners(cluster), { target: 1, routed: 1 })
 })
 
 test('the limit still applies to the existing flows after a restart', (t) => {
@@ -222,7 +232,7 @@ test('senders beyond the bound count against the target until idle senders expir
   t.true(many.every((one) => reaches(cluster, one, { flags: tcpRst })))
   t.true(reaches(cluster, beside))
   t.true(reaches(cluster, beside2, { isUdp: true }))
-  t.deepEqual(counts(cluster), { beside: [1, 0], target: [1, 0] })
+  t.deepEqual(owners(cluster), { beside: 1, target: 1 })
   // Keep the sender's flow in use.
   for (let ms = 0; ms <= limits.releaseMs; ms += 1_000) {
     reaches(cluster, beside2, { isUdp: true })
@@ -230,7 +240,7 @@ test('senders beyond the bound count against the target until idle senders expir
   }
   t.is(flood(cluster, beside2, { isUdp: true }), limit)
   t.is(flood(cluster, many[0] ?? beside), limit)
-  t.deepEqual(counts(cluster), { beside: [1, 0], target: [1, 0], beside2: [6, 14], s0: [6, 14] })
+  t.deepEqual(counts(cluster), { beside: [1, 0], beside2: [6, 14], s0: [6, 14] })
 })
 
 const anyEndpoint = fc.constantFrom<TestEndpoint>(beside, beside2, routed, routed2)

@@ -50,9 +50,9 @@ test('a flooder that is in no group uses up its own limit, not its target’s', 
   t.regex(listConnections(datapath, forwarder.topology, nowMs), /port=far1,from=a$/m)
 })
 
-test('a direct connection to the port of a pool member also counts for the load balancer', (t) => {
+test('a direct connection to the port of a pool member counts once', (t) => {
   const net = withGroup(6)
-  t.is(flood(net, flooder), 3)
+  t.is(flood(net, flooder), 6)
   t.true(opens(net, { ...other, srcPort: 40_000 }))
 })
 
@@ -72,8 +72,14 @@ for (const path of [
 
 test('traffic from a port that connects an entire network counts against its target', (t) => {
   const net = withGroup(6)
-  net.run('port a on red if=a')
-  for (let at = 0; at < 8; at++) net.send({ ...flooder, protocol: 'udp', srcPort: 40_000 + at })
+  net.run('port a on red if=a', 'send a arp who-has 10.1.0.1 tell 10.1.0.2 src=:0a')
+  const streams = Array.from(
+    { length: 8 },
+    (_, at): Packet => ({ ...flooder, protocol: 'udp', srcPort: 40_000 + at }),
+  )
+  for (const request of streams) net.send(replyTo(net.send(request) ?? t.fail()))
+  net.world.wait(3_000)
+  for (const request of streams) net.send(request)
   t.like(net.world.forwarder.status().portConnections, [{ port: 'far1', open: 6, refused: 2 }])
   t.true(opens(net, { ...other, srcPort: 40_000 }))
 })

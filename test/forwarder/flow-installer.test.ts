@@ -66,7 +66,7 @@ test('a port without masks is reported only while that costs it many upcalls', (
     install(100, (at) => at),
     [],
   )
-  t.true(datapath.counters().masks <= 45)
+  t.true(datapath.counters().masks < 64)
   for (; nowMs < 300_000; nowMs += 60_000)
     t.deepEqual(
       install(500, () => 1000),

@@ -73,6 +73,7 @@ export class TranslatingWorld {
 
   constructor(ct = true, options: WorldOptions = {}) {
     this.capabilities.ct = ct
+    this.capabilities.guard = options.guard ?? false
     const { capabilities } = this
     const between = (datapath: Datapath) => wrap(datapath, { capabilities })
     this.world = new World({ ...options, between })

@@ -16,6 +16,7 @@ export function wrap(inner: Datapath, different: Partial<Datapath>): Datapath {
     stats: (id) => inner.stats(id),
     statsOf: (ids) => inner.statsOf(ids),
     flows: () => inner.flows(),
+    read: (id) => inner.read?.(id),
     setMeter: (id, rate) => inner.setMeter(id, rate),
     removeMeter: (id) => inner.removeMeter(id),
     meters: () => inner.meters(),

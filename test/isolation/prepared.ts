@@ -44,6 +44,8 @@ function populate(plan: Plan): void {
 const textOf = (frames: readonly Delivered[]) =>
   frames.map(({ name, frame }) => `${name} ${hexOf(frame)}`).sort()
 
+let datagrams = 100
+
 class Twins {
   readonly #t: ExecutionContext
   readonly #sites: readonly [Site, Site]
@@ -67,6 +69,11 @@ class Twins {
     return [textOf(prepared.injectWithoutAgent(from, frame)), textOf(reference.inject(from, frame))]
   }
 
+  /** Returns what leaves the prepared host while its agent runs. */
+  withAgent(from: SiteEndpoint, frame: Uint8Array): string[] {
+    return textOf(this.#sites[0].inject(from, frame))
+  }
+
   /** Asserts that both hosts send the same, and returns whether they send anything. */
   agree(from: SiteEndpoint, frame: Uint8Array): boolean {
     const [prepared, reference] = this.both(from, frame)
@@ -80,11 +87,7 @@ class Twins {
       from: SiteEndpoint,
       to: SiteEndpoint,
       make: (options: build.IpOptions) => build.Payload,
-    ) =>
-      this.agree(
-        from,
-        frameOf(from, to, make({ ttl: from.id === outside.id ? 2 + (port % 254) : 64 })),
-      )
+    ) => this.agree(from, frameOf(from, to, make({ ttl: 2 + (port % 254) })))
     const there = (protocol: number, body: build.Bytes) =>
       send(client, server, (options) => ip(client[at], server[at], protocol, body, options))
     const back = (protocol: number, body: build.Bytes) =>
@@ -99,6 +102,17 @@ class Twins {
         build.icmp(server[at], client[at], reply, [0, 1, 0, 1], options),
       )
     if (there(17, udp(40_000, port))) back(17, udp(port, 40_000))
+    const inFragments = (from: SiteEndpoint, to: SiteEndpoint, body: build.Bytes, id: number) =>
+      [false, true].map((isLater) =>
+        send(from, to, (options) =>
+          ip(from[at], to[at], 17, body, { ...options, fragmentBytes: 8, isLater, id }),
+        ),
+      )
+    const [isSent, isWhole] = inFragments(client, server, udp(40_001, port), ++datagrams)
+    if (isSent) {
+      const answer = inFragments(server, client, udp(port, 40_001), ++datagrams)
+      this.#t.deepEqual([isWhole, ...answer], [true, true, true])
+    }
     return (
       there(6, tcp(40_000, port, tcpSyn)) &&
       back(6, tcp(port, 40_000, tcpSyn | tcpAck)) &&
@@ -137,6 +151,26 @@ export function testPrepared(test: TestFn, world: () => World): void {
             if (twins.talk(far, one, at, port) && one === db) clientsOfDb.push(address)
           }
     t.deepEqual(clientsOfDb, ['192.168.7.9', '2001:db8:7::9'])
+  })
+
+  test.serial('a fragment that could hide its ports matches no prepared flow', async (t) => {
+    const twins = await Twins.open(t, world())
+    for (const at of families) {
+      const fragmentOf = (options: build.IpOptions) =>
+        frameOf(hostile, web, ip(hostile[at], web[at], 6, tcp(40_000, 80, tcpSyn), options))
+      const passes = (options: build.IpOptions) => twins.agree(hostile, fragmentOf(options))
+      t.false(passes({ fragmentBytes: 8, isLater: true }), 'without a first fragment')
+      t.false(passes({ fragmentBytes: 16 }))
+      t.false(passes({ fragmentBytes: 16, padding: new Array(20).fill(0) }))
+      t.true(passes({ fragmentBytes: 24 }))
+      t.true(passes({ fragmentBytes: 8, isLater: true }))
+      if (at === 'ip6') continue
+      const atOffset8 = fragmentOf({ fragmentBytes: 8 }).with(21, 1)
+      t.deepEqual(
+        [twins.both(hostile, atOffset8)[0], twins.withAgent(hostile, atOffset8)],
+        [[], []],
+      )
+    }
   })
 
   test.serial('addresses are resolved without the agent', async (t) => {

@@ -4,12 +4,14 @@
  */
 
 import test, { type ExecutionContext } from 'ava'
+import type { FlowMatch } from '../../datapath/datapath.ts'
 import { flowActions } from '../../forwarder/flow/actions.ts'
 import { predictAgain } from '../../forwarder/prepare/predict.ts'
+import { Widening } from '../../forwarder/prepare/widen.ts'
 import type { Action } from '../../packet/action.ts'
-import { createKey, type FlowKey, keyWords } from '../../packet/flow-key.ts'
+import { createKey, type FlowKey, fragLater, keyWords, writeField } from '../../packet/flow-key.ts'
 import { passesGuard, sampleOf } from '../../packet/guard.ts'
-import { ipTtl } from '../../packet/key-fields.ts'
+import { ipFrag, ipTtl } from '../../packet/key-fields.ts'
 import { formatFlow, formatKey } from '../../packet/text.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { simulate } from '../../simulator/simulate.ts'
@@ -75,6 +77,9 @@ function disturb(key: FlowKey, mask: FlowKey, noise: FlowKey): FlowKey {
     const bits = mask[at] ?? 0
     other[at] = ((key[at] ?? 0) & bits) | ((noise[at] ?? 0) & ~bits & validBits(at, key[8]))
   }
+  // A flow can match only the bit of later fragments, and no packet has that bit with others.
+  if (ipFrag(mask) === fragLater)
+    writeField(other, 'ipFrag', ipFrag(other) & fragLater || ipFrag(other) & 1)
   if (((other[7] ?? 0) & 0x1000) === 0) other[7] = 0
   return other
 }
@@ -148,6 +153,8 @@ test('a packet that differs only outside the mask has the same outcome', (t) => 
           const sim = new Simulation()
           simulate(world.forwarder.topology, key, sim)
           if (sim.context.unkeyed) continue
+          const wide = new Widening(world.forwarder.topology).flowFor(key, sim)
+          if (wide !== undefined) checkFlows(world, noises, [wide])
           const expected = verdict(world.forwarder.topology, key)
           for (const one of noises) {
             const other = disturb(key, sim.mask, one)
@@ -172,10 +179,14 @@ class MismatchError extends Error {
 }
 
 /** Checks that every installed flow matches a fresh simulation. */
-function checkFlows(world: World, noises: readonly FlowKey[]): void {
+function checkFlows(
+  world: World,
+  noises: readonly FlowKey[],
+  flows: Iterable<FlowMatch & { actions: readonly Action[] | undefined }> = world.datapath.flows(),
+): void {
   const { topology } = world.forwarder
   const sim = new Simulation()
-  for (const flow of world.datapath.flows()) {
+  for (const flow of flows) {
     const { mask, guard, actions = [] } = flow
     const key = guard === undefined ? flow.key : sampleOf(flow.key, mask, guard)
     if (actions[0]?.kind === 'advertise') {

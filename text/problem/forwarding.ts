@@ -35,6 +35,13 @@ interface TlsLimit {
 }
 
 const reuseConnections = 'have clients reuse their connections'
+interface FullPorts {
+  readonly limit: number
+  readonly ports: readonly FullPort[]
+  readonly isTableShort?: boolean
+}
+
+const growTable = 'check midonet dpctl dump-conntrack, or raise MIDONET_CONNECTION_LIMIT'
 const growPool = `add ports or addresses to the snat rule, or ${reuseConnections}`
 
 /** The messages of the forwarder's problems. */
@@ -52,8 +59,12 @@ export const forwardingProblems = {
     `${shareText(share)}, and fixed ranges are reserved for ${hostsText(share)}; upgrade the agent there`,
   'nat-ports-held-elsewhere': (share: PortShare & HostList) =>
     `${shareText(share)}, and the rest is allocated to ${hostsText(share)}; ${growPool}`,
-  'port-connection-limit': ({ limit, ports }: { limit: number; ports: readonly FullPort[] }) => {
+  'connection-table-full': () =>
+    `the connection table is nearly full, so new connections from outside were refused; ${growTable}`,
+  'port-connection-limit': ({ limit, ports, isTableShort }: FullPorts) => {
     const list = ports.map(({ port, refused }) => `${port} (${refused} refused)`).join(', ')
+    if (isTableShort)
+      return `the connection table is nearly full, so the busiest ports got no new connections: ${list}; ${growTable}`
     const remedy = 'check midonet dpctl dump-conntrack, or raise MIDONET_PORT_CONNECTION_LIMIT'
     return `ports have reached the limit of ${limit} tracked connections: ${list}; ${remedy}`
   },

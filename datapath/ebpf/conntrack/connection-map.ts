@@ -41,7 +41,7 @@ export class ConnectionMap implements Connections {
   constructor({ byName, table }: Maps, now: () => number) {
     this.#connections = byName.connections
     this.#datagrams = byName.datagrams
-    this.#limits = new ZoneLimits(byName.zones)
+    this.#limits = new ZoneLimits(byName.zones, table, now)
     this.#sweep = new Sweep(byName.connections, this.#limits, table, now)
     this.#now = now
   }
@@ -54,6 +54,10 @@ export class ConnectionMap implements Connections {
 
   use(zone: number): ZoneUse | undefined {
     return this.#limits.use(zone)
+  }
+
+  get isFull(): boolean {
+    return this.#limits.isTableFull
   }
 
   sweep(): void {

@@ -19,12 +19,13 @@ import {
   connection,
   connectionKey,
   ctFlags,
-  ctPresent,
   ctSlot,
   datagram,
   numbers,
+  secondBits,
   table,
 } from '../layout.ts'
+import { emitAdmit } from './admission.ts'
 import { emitChoice } from './choose.ts'
 import {
   compare,
@@ -40,28 +41,23 @@ import {
   swapPorts,
 } from './frame.ts'
 import {
-  emitClose,
-  emitCount,
   emitDatagramKey,
-  emitEnqueueProvisional,
   emitFind,
   emitFindFirstFragment,
   emitInitialize,
-  emitMarkProvisional,
   emitStoreFirstFragment,
   emitUpdate,
   unlessMayCreate,
 } from './lifetime.ts'
 import { emitRewrite } from './rewrite.ts'
+import { emitClose, emitEnqueueNew } from './rings.ts'
 import { unlessSet } from './tcp.ts'
 import { emitTuple } from './tuple.ts'
 
-const { lowBegan: isOrigin, assured, replied } = connectionFlags
+const { lowBegan: isOrigin, assured, provisional, replied } = connectionFlags
 const otherTuple = local.otherKey + connectionKey.ports
 /** The size of the ports and both addresses. */
 const tupleSize = connectionKey.size - connectionKey.ports
-/** Shifting nanoseconds right by this many bits gives approximately seconds. */
-const secondBits = 30
 // BPF_ANY and BPF_NOEXIST (linux/bpf.h).
 const upsert = 0
 const ifAbsent = 1
@@ -149,7 +145,7 @@ function emitExisting(a: Assembler): void {
   a.load(u64, r1, conn, connection.expiresAt).store(u64, fp, local.buffer, r1)
   emitUpdate(a, 'ct')
   emitSyncOther(a)
-  emitClose(a, [local.key, local.otherKey])
+  emitClose(a, 'ct')
   a.jump('.found')
 }
 
@@ -177,9 +173,10 @@ function emitSyncOther(a: Assembler): void {
 
   // Copy only this direction's byte, because another CPU may be writing the other byte.
   a.label('.paired').load(u16, r5, conn, connection.flags).when(r5, 'set', isOrigin, '.ofOrigin')
-  a.load(u8, r1, conn, connection.flags + 1)
-    .store(u8, r0, connection.flags + 1, r1)
-    .jump('.copied')
+  a.load(u8, r1, conn, connection.flags + 1).store(u8, r0, connection.flags + 1, r1)
+  // A reply can make a UDP exchange a stream, whose other entry must not be evicted either.
+  a.load(u8, r1, r0, connection.flags).mov(r2, r5).op('or', r2, ~provisional).op('and', r2, r1)
+  a.when(r1, 'eq', r2, '.copied').store(u8, r0, connection.flags, r2).jump('.copied')
   // A connection from an endpoint to itself has one entry, which must remain the origin's.
   a.label('.ofOrigin').load(u8, r1, r0, connection.flags).op('or', r1, ~isOrigin).op('and', r1, r5)
   a.store(u8, r0, connection.flags, r1)
@@ -211,10 +208,8 @@ function emitNew(a: Assembler): void {
   copy(a, [fp, local.addresses], [fp, otherTuple + 20], 16)
   copy(a, [fp, local.addresses + 16], [fp, otherTuple + 4], 16)
   emitChoice(a)
-  a.load(u32, r1, ctAction, ctSlot.present).when(r1, 'set', ctPresent.owner, '.count')
-  emitMarkProvisional(a)
-  copy(a.label('.count'), [ctAction, ctSlot.limitZone], [fp, local.limitZone], 4)
-  emitCount(a)
+  copy(a, [ctAction, ctSlot.limitZone], [fp, local.limitZone], 4)
+  emitAdmit(a, 'ct', [ctAction, ctSlot.mark])
   emitRemove(a, local.key)
   a.load(u32, r1, fp, local.oldFlags).when(r1, 'eq', 0, '.add')
   emitRemove(a, local.otherKey)
@@ -231,7 +226,7 @@ function emitNew(a: Assembler): void {
   // Insert the reply entry first. If two CPUs chose the same port, one of them fails here.
   emitAdd(a, local.otherKey, local.ports, 0, ifAbsent)
   emitAdd(a, local.key, otherTuple, isOrigin, upsert)
-  emitEnqueueProvisional(a, [local.key, local.otherKey])
+  emitEnqueueNew(a, 'ct')
   setBits(a, local.state, ctStates.new).jump('.found')
 }
 

@@ -25,6 +25,9 @@ import {
 import { action, helper, skb, stack } from '../kernel.ts'
 import { connectionKey } from '../layout.ts'
 
+/** The action that an emitted function implements. */
+export type Tracker = 'track' | 'ct'
+
 /** Points to the caller's `stack.headers`. See `headerField`. */
 export const headers = r7
 /** Points to the action slot. */
@@ -42,6 +45,9 @@ export const packetFlags = {
   isFirst: 32,
   /** The packet starts a provisional connection. */
   isProvisional: 64,
+  /** The new connection goes into the ring `provisional`, or into the ring `brief`. */
+  isForeign: 128,
+  isBrief: 256,
 } as const
 
 /** Field offsets from `headers`. */
@@ -158,6 +164,13 @@ export function swapPorts(a: Assembler): Assembler {
 /** Looks up a key on the stack. Sets r0 to the address of the value, or to 0. */
 export function lookUp(a: Assembler, map: string, key: number): Assembler {
   return a.map(r1, map).pointAt(r2, key).helper(helper.mapLookup)
+}
+
+/** Points r0 at the memory of the CPU. Clobbers bytes 12 to 15 of `local.buffer`. */
+export function findCpu(a: Assembler, otherwise: string): Assembler {
+  const key = local.buffer + 12
+  a.helper(helper.cpu).store(u32, fp, key, r0)
+  return lookUp(a, 'cpus', key).when(r0, 'eq', 0, otherwise)
 }
 
 /** Loads a duration in nanoseconds, which may not fit an immediate. Rounds up by at most about 1 ms. */

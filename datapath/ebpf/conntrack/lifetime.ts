@@ -1,5 +1,5 @@
 /**
- * Emitters for the life cycle of a connection: creation, state updates, timeouts, zone limits and closing.
+ * Emitters for the life cycle of a connection: creation, state updates and timeouts.
  * They implement packet/connection-life.ts.
  *
  * Registers: see frame.ts. r5 holds the connection's flags.
@@ -25,24 +25,14 @@ import {
   r3,
   r4,
   r5,
-  r9,
   u8,
   u16,
   u32,
   u64,
 } from '../assembler.ts'
 import { helper } from '../kernel.ts'
-import {
-  closedMark,
-  connection,
-  connectionKey,
-  countStaleMs,
-  createdShift,
-  datagram,
-  numbers,
-  table,
-  zone,
-} from '../layout.ts'
+import { connection, connectionKey, createdShift, datagram, numbers } from '../layout.ts'
+import { emitPromote } from './admission.ts'
 import {
   conn,
   copy,
@@ -52,18 +42,12 @@ import {
   lookUp,
   nanoseconds,
   packetFlags,
-  setBits,
+  type Tracker,
 } from './frame.ts'
 import { type Direction, emitSegment, emitSegmentEnd, unlessSet } from './tcp.ts'
 import { emitDatagramId } from './tuple.ts'
 
 const { assured, provisional, replied, reset, synced } = connectionFlags
-
-/** The action that the emitted function implements. */
-type Tracker = 'track' | 'ct'
-
-/** Points to a slot of a ring in `emitEnqueue`. It shares its register with `conn`. */
-const ringSlot = r9
 
 /** Jumps if `flags` are those of a closed connection. Clobbers r1. */
 export function whenClosed(a: Assembler, flags: Register, label: string): Assembler {
@@ -109,12 +93,6 @@ export function unlessMayCreate(a: Assembler, tracker: Tracker, label: string): 
   a.label('.mayBegin')
 }
 
-/** Marks the new connection as provisional if it is TCP. The caller checks who opened it. Clobbers r1. */
-export function emitMarkProvisional(a: Assembler): void {
-  a.load(u32, r1, fp, local.protocol).when(r1, 'ne', protoTcp, '.classified')
-  setBits(a, local.flags, packetFlags.isProvisional).label('.classified')
-}
-
 /**
  * Initializes a new connection. Clobbers r1 and r2.
  *
@@ -158,12 +136,11 @@ export function emitUpdate(a: Assembler, tracker: Tracker): void {
   a.label('.promote').load(u16, r5, conn, connection.flags)
   unlessSet(a, r5, provisional, '.refresh')
   whenClosed(unlessSet(a, r5, assured, '.refresh'), r5, '.refresh')
-  emitCount(a)
+  emitPromote(a, tracker, '.refresh')
   a.load(u8, r1, conn, connection.flags)
     .op('and', r1, ~provisional)
     .store(u8, conn, connection.flags, r1)
-  a.load(u16, r5, conn, connection.flags)
-  emitExpiry(a.label('.refresh'))
+  emitExpiry(a.label('.refresh').load(u16, r5, conn, connection.flags))
   // The time changes once in a tick, and a write takes the cache line from the CPU of the other direction.
   a.load(u64, r1, conn, connection.expiresAt).when(r1, 'eq', r2, '.updated')
   a.store(u64, conn, connection.expiresAt, r2).label('.updated')
@@ -212,112 +189,6 @@ function emitExpiry(a: Assembler): void {
   set(idleMs.tcpNew).jump(end).label(udp)
   set(idleMs.udp).when(r5, 'set', assured, end)
   set(idleMs.udpNew).label(end).load(u64, r1, fp, local.now).op('add', r2, r1)
-}
-
-/** Jumps if no agent removes the expired connections. Clobbers r2 and r3. */
-function whenUnattended(a: Assembler, label: string): Assembler {
-  a.mapValue(r2, 'table', table.countedAt).load(u64, r2, r2, 0)
-  a.load(u64, r3, fp, local.now).op('sub', r3, r2)
-  return nanoseconds(a, r2, countStaleMs).when(r3, 'sgt', r2, label)
-}
-
-/**
- * Counts a connection against the limit of `local.limitZone`.
- *
- *   if (the zone has no limit) return
- *   if (zone.live >= zone.limit && the agent's count is recent) { zone.dropped++; goto .drop }
- *   if (not provisional) zone.live++
- *
- * Only the agent subtracts expired connections. Without a running agent the count could only grow, so the
- * limit is not enforced then.
- */
-export function emitCount(a: Assembler): void {
-  const noted = a.unique('noted')
-  const admitted = a.unique('admitted')
-  const done = a.unique('counted')
-  a.mapValue(r1, 'table', table.hasNewConnections).load(u32, r2, r1, 0).when(r2, 'ne', 0, noted)
-  a.store(u32, r1, 0, 1).label(noted)
-  lookUp(a, 'zones', local.limitZone).when(r0, 'eq', 0, done)
-  a.load(u32, r1, r0, zone.live).load(u32, r2, r0, zone.limit).when(r1, 'lt', r2, admitted)
-  whenUnattended(a, admitted)
-  a.mov(r1, 1).atomicAdd(r0, zone.dropped, r1).jump('.drop')
-  loadPacketFlags(a.label(admitted), r2, packetFlags.isProvisional).when(r2, 'ne', 0, done)
-  // Two CPUs may race and lose an increment. The agent's next sweep corrects the count.
-  a.op('add', r1, 1).store(u32, r0, zone.live, r1).label(done)
-}
-
-/**
- * Handles a connection that the current packet has closed. `keys` are its keys.
- *
- *   if (conn was closed before, or is still open) return
- *   if (not provisional) zone.live--
- *   add the keys to the `closed` ring
- */
-export function emitClose(a: Assembler, keys: readonly number[]): void {
-  a.load(u32, r5, fp, local.oldFlags)
-  whenClosed(a, r5, '.closed').load(u16, r5, conn, connection.flags)
-  whenClosed(a, r5, '.closes').jump('.closed').label('.closes')
-  a.when(r5, 'set', provisional, '.uncounted')
-  lookUp(a, 'zones', local.limitZone).when(r0, 'eq', 0, '.uncounted').load(u32, r1, r0, zone.live)
-  a.when(r1, 'eq', 0, '.uncounted')
-    .op('sub', r1, 1)
-    .store(u32, r0, zone.live, r1)
-    .label('.uncounted')
-  for (const key of keys) emitEnqueue(a, key, 'closed')
-  a.label('.closed')
-}
-
-/**
- * Adds the keys of a new connection to the `provisional` ring if it is provisional. Without an agent, that applies to
- * every connection, because the expired ones would otherwise push idle established ones out of the table.
- */
-export function emitEnqueueProvisional(a: Assembler, keys: readonly number[]): void {
-  whenUnattended(a, '.enqueue')
-  loadPacketFlags(a, r1, packetFlags.isProvisional).when(r1, 'eq', 0, '.enqueued').label('.enqueue')
-  for (const key of keys) emitEnqueue(a, key, 'provisional')
-  a.label('.enqueued')
-}
-
-/** `mark` is added to a ring index, because 0 means that the connection is in no ring. */
-const rings = {
-  closed: { counter: table.closedCount, mark: closedMark },
-  provisional: { counter: table.provisionalCount, mark: 1 },
-} as const
-
-/**
- * Adds a key to a ring. The rings bound the number of closed and provisional connections. Otherwise short
- * connections or a SYN flood would evict idle established connections. Clobbers `conn`.
- *
- *   index = counter++ % size; ringSlot = &ring[index]
- *   old = connections[*ringSlot]
- *   if (old has this index and is still closed, or has expired or is not yet established) delete old
- *   *ringSlot = key; connections[key].ringIndex = index
- */
-function emitEnqueue(a: Assembler, key: number, ring: keyof typeof rings): void {
-  const evict = a.unique('evict')
-  const keep = a.unique('keep')
-  const done = a.unique('enqueued')
-  const { counter, mark } = rings[ring]
-  const loadRingIndex = (): Assembler => a.load(u32, r2, fp, local.buffer).op('add', r2, mark)
-  a.mapValue(r2, 'table', counter).increment(r1, r2)
-  a.mapValue(r2, 'table', table.ringMask).load(u32, r2, r2, 0)
-  a.op('and', r1, r2).store(u32, fp, local.buffer, r1)
-  lookUp(a, ring, local.buffer).when(r0, 'eq', 0, done).mov(ringSlot, r0)
-  a.map(r1, 'connections').mov(r2, ringSlot).helper(helper.mapLookup).when(r0, 'eq', 0, keep)
-  // The key may belong to a newer connection by now, even to one that awaits its last ACK.
-  loadRingIndex().load(u16, r1, r0, connection.ringIndex).when(r1, 'ne', r2, keep)
-  a.load(u16, r5, r0, connection.flags)
-  if (ring === 'closed') whenClosed(a, r5, evict)
-  else whenExpired(unlessSet(a.when(r5, 'set', provisional, evict), r5, assured, evict), r0, evict)
-  a.jump(keep)
-    .label(evict)
-    .map(r1, 'connections')
-    .mov(r2, ringSlot)
-    .helper(helper.mapDelete)
-    .label(keep)
-  copy(a, [fp, key], [ringSlot, 0], connectionKey.size)
-  lookUp(a, 'connections', key).when(r0, 'eq', 0, done)
-  loadRingIndex().store(u16, r0, connection.ringIndex, r2).label(done)
 }
 
 /** The stack offset of the `datagrams` key, which `emitDatagramKey` builds over the packet's key. */

@@ -4,12 +4,12 @@
  * established connections. No connection depends on the sweep to stay alive.
  */
 
-import { connectionFlags, isCounted } from '../../../packet/connection-life.ts'
+import { connectionFlags, countOf, isCounted } from '../../../packet/connection-life.ts'
 import type { Arena } from '../../linux/syscall.ts'
 import type { Batch, BpfMap } from '../bpf.ts'
-import { connection, connectionKey, table } from '../layout.ts'
+import { connection, connectionKey, table, zone as zoneValue } from '../layout.ts'
 import { isLongIdle, isUnacknowledged } from './abandoned.ts'
-import type { ZoneLimits } from './zone-limits.ts'
+import { type Counts, type ZoneLimits, zoneCounts } from './zone-limits.ts'
 
 /** The conversion factor from the kernel's clock. */
 export const nanosecondsPerMillisecond = 1_000_000
@@ -22,8 +22,9 @@ interface Round {
   readonly batches: Iterator<Batch>
   /** The zones that were flushed before the pass began. */
   readonly flushed: readonly number[]
-  /** Open connections, by the zone whose limit counts. */
-  readonly open: Map<number, number>
+  /** The counts of the programs when the pass began, and those of the pass. */
+  readonly before: Counts
+  readonly found: Counts
   connections: number
 }
 
@@ -47,8 +48,6 @@ export class Sweep {
   #count: number | undefined
   /** The time at which the first connection of the last pass expires, at most `pauseMs` after its start. */
   #dueMs = 0
-  /** `table.closedCount` at the start of the last pass. */
-  #closed = 0
 
   /** `now` is the monotonic clock in milliseconds. */
   constructor(connections: BpfMap, limits: ZoneLimits, shared: Arena, now: () => number) {
@@ -66,7 +65,7 @@ export class Sweep {
 
   /** Records that the agent has inserted a connection. */
   noteNew(): void {
-    this.#table.view.setUint32(table.hasNewConnections, 1, true)
+    this.#table.view.setUint32(table.hasChanged, 1, true)
   }
 
   /** Ends the pause, because a zone has a new limit and its connections must be counted. */
@@ -76,10 +75,10 @@ export class Sweep {
 
   /** Processes one batch, unless no connection has opened, closed or expired since the last pass. */
   step(): void {
-    const { view } = this.#table
-    const isEmpty = this.#count === 0 && view.getUint32(table.hasNewConnections, true) === 0
-    if (this.#round === undefined && isEmpty) this.#end(this.#begin())
-    else if (this.#round !== undefined || this.#isDue()) this.#step()
+    const hasChanged = this.#table.view.getUint32(table.hasChanged, true) !== 0
+    const isDue = hasChanged || this.flushed.size > 0 || this.#now() >= this.#dueMs
+    if (this.#round === undefined && this.#count === 0 && !hasChanged) this.flushed.clear()
+    else if (this.#round !== undefined || isDue) this.#step()
     if (this.#count !== undefined) this.#setCounted(this.#now())
   }
 
@@ -93,12 +92,6 @@ export class Sweep {
     this.#table.view.setBigUint64(table.countedAt, ns, true)
   }
 
-  #isDue(): boolean {
-    const { view } = this.#table
-    if (view.getUint32(table.hasNewConnections, true) !== 0 || this.flushed.size > 0) return true
-    return view.getUint32(table.closedCount, true) !== this.#closed || this.#now() >= this.#dueMs
-  }
-
   /** Sweeps the entire table now. */
   finish(): void {
     this.#round = undefined
@@ -108,13 +101,13 @@ export class Sweep {
 
   #begin(): Round {
     this.#dueMs = this.#now() + pauseMs
-    this.#closed = this.#table.view.getUint32(table.closedCount, true)
+    this.#table.view.setUint32(table.hasChanged, 0, true)
+    const counts = { before: this.#limits.read(), found: { charged: 0, byZone: new Map() } }
     const batches = this.#connections.batches()[Symbol.iterator]()
-    return { batches, flushed: [...this.flushed], open: new Map(), connections: 0 }
+    return { batches, flushed: [...this.flushed], ...counts, connections: 0 }
   }
 
   #step(): void {
-    if (this.#round === undefined) this.#table.view.setUint32(table.hasNewConnections, 0, true)
     const round = this.#round ?? this.#begin()
     this.#round = round
     const { value: batch, done } = round.batches.next()
@@ -145,7 +138,14 @@ export class Sweep {
       const flags = values.view.getUint16(value + connection.flags, true)
       if (isDirected && (flags & connectionFlags.lowBegan) === 0) continue
       round.connections++
-      if (isCounted(flags)) round.open.set(counted, (round.open.get(counted) ?? 0) + 1)
+      const isOpen = isCounted(flags)
+      if (!isOpen && values.view.getUint16(value + connection.ringIndex, true) !== 0) continue
+      const mark = values.view.getUint32(value + connection.mark, true)
+      const at = zoneValue[isOpen ? countOf(isDirected, counted !== zone, mark) : 'exchanges'] / 4
+      const counts = round.found.byZone.get(counted) ?? new Uint32Array(zoneCounts)
+      round.found.byZone.set(counted, counts)
+      counts[at] = (counts[at] ?? 0) + 1
+      round.found.charged += isDirected ? 2 : 1
     }
   }
 
@@ -156,8 +156,8 @@ export class Sweep {
     if (isGone || (map.lookup() && expiryOf(map.valueView, 0) === expiryMs)) map.remove()
   }
 
-  #end({ flushed, open, connections }: Round): void {
-    if (connections > 0 || this.#count !== 0) this.#limits.correct(open)
+  #end({ flushed, before, found, connections }: Round): void {
+    this.#limits.correct(before, found)
     for (const zone of flushed) this.flushed.delete(zone)
     this.#setCounted(this.#now())
     this.#count = connections

@@ -8,6 +8,7 @@ import { connectionFlags } from '../../../packet/connection-life.ts'
 import { type Assembler, fp, r0, r1, r2, r3, r4, r5, u8, u32, u64 } from '../assembler.ts'
 import { helper } from '../kernel.ts'
 import { connection, connectionKey, numbers, slot, slotPayload } from '../layout.ts'
+import { emitAdmit } from './admission.ts'
 import {
   conn,
   copy,
@@ -21,19 +22,16 @@ import {
   swapPorts,
 } from './frame.ts'
 import {
-  emitClose,
-  emitCount,
   emitDatagramKey,
-  emitEnqueueProvisional,
   emitFind,
   emitFindFirstFragment,
   emitInitialize,
-  emitMarkProvisional,
   emitStoreFirstFragment,
   emitUpdate,
   unlessMayCreate,
   unlessOpening,
 } from './lifetime.ts'
+import { emitClose, emitEnqueueNew } from './rings.ts'
 import { emitTuple } from './tuple.ts'
 
 /** The return values of the emitted function. `other` means that the packet is not a reply. */
@@ -137,7 +135,7 @@ function emitExisting(a: Assembler): void {
   a.store(u32, conn, connection.mark, r1).label('.update')
   emitLimitZone(a, [conn, connection.owner])
   emitUpdate(a, 'track')
-  emitClose(a, [local.otherKey])
+  emitClose(a, 'track')
   a.jump('.passed')
 }
 
@@ -151,12 +149,8 @@ function emitNew(a: Assembler): void {
   a.label('.new')
   loadPacketFlags(a, r1, packetFlags.mustBeReply | packetFlags.isError).when(r1, 'ne', 0, '.other')
   unlessMayCreate(a, 'track', '.passed')
-  // The highest bit of the mark is `openedBy.peer`.
-  a.load(u32, r1, ctAction, ownerAt).when(r1, 'ne', 0, '.count')
-  a.load(u32, r1, ctAction, markAt).op('shr', r1, 31).when(r1, 'eq', 0, '.count')
-  emitMarkProvisional(a)
-  emitLimitZone(a.label('.count'), [ctAction, ownerAt])
-  emitCount(a)
+  emitLimitZone(a, [ctAction, ownerAt])
+  emitAdmit(a, 'track', [ctAction, markAt])
   loadPacketFlags(a, r5, packetFlags.isLow).op('shr', r5, 4)
   emitInitialize(a)
   a.load(u32, r1, ctAction, markAt).store(u32, fp, local.buffer + connection.mark, r1)
@@ -169,7 +163,7 @@ function emitNew(a: Assembler): void {
   copy(a, [ctAction, ownerAt], [fp, local.buffer + connection.owner], 4)
   a.map(r1, 'connections').pointAt(r2, local.otherKey).pointAt(r3, local.buffer).mov(r4, 0)
   a.helper(helper.mapUpdate)
-  emitEnqueueProvisional(a, [local.otherKey])
+  emitEnqueueNew(a, 'track')
 }
 
 /** Sets `local.limitZone` to the owner at the given location, or to the zone if that is 0. Clobbers r1. */

@@ -25,6 +25,9 @@ const endOf = ({ at, bits, size }: Slots): number => at + (size << bits)
 /** The kernel's tick count at the last packet, and the time of the first packet in that tick. */
 export const clock = { jiffies: 0, now: 8 } as const
 
+/** The entries that `table.charged` does not count yet, and the CPU's next position in each ring. */
+export const tracking = { charged: 16, closed: 24, provisional: 28, brief: 32 } as const
+
 /** Each hint is the id of a mask. */
 export const hints = { at: 64, bits: 10, size: 1 } as const
 

@@ -13,10 +13,13 @@ import { keyWords } from '../../../packet/flow-key.ts'
 import {
   ethDstHighWord,
   ethDstLowWord,
+  etherTypeWord,
   flagsWord,
   inPortWord,
   ipDstWord,
+  ipFragBits,
   ipHeaderWord,
+  ipProtoBits,
   ipSrcWord,
   portsWord,
 } from '../../../packet/key-fields.ts'
@@ -42,6 +45,7 @@ import { cpu, emitHash, emitSlot } from '../cpu/program.ts'
 import { context, helper, keyWordAt, skb, stack } from '../kernel.ts'
 import {
   entry,
+  flowGroups,
   guardedFlow,
   guardFields,
   guardNode,
@@ -67,7 +71,7 @@ const local = {
   /** The value of `flows` whose guard is being checked, and its alternative. */
   value: stack.block + 28,
   alternative: stack.block + 36,
-  /** The indexes of the connection's hint and of the pair's hint, with 16 bits each. */
+  /** The indexes of the two hints, with 16 bits each. */
   hints: stack.block + 44,
   /** It is stored with the result, so that a flow that is removed during the search does not stay cached. */
   generation: stack.maskedKey + 84,
@@ -79,13 +83,20 @@ const addresses = [ipSrcWord, ipSrcWord + 3, ipDstWord, ipDstWord + 3]
 export function emitLookup(a: Assembler): void {
   emitHash(a, [inPortWord, ethDstHighWord, ...addresses, portsWord, flagsWord].map(keyWordAt))
   emitSlot(a.mov(result, cpu), result, results)
-  a.mapValue(r1, 'table', table.generation).load(u32, r4, r1, 0)
-  a.load(u32, r3, result, results.generation).op('xor', r3, r4)
+  a.mapValue(r0, 'table', 0).load(u32, r4, r0, table.generation).mov(r3, 0)
   for (let index = 0; index < keyWords; index++) {
     a.load(u32, r1, fp, keyWordAt(index)).load(u32, r2, result, results.key + 4 * index)
     a.op('xor', r1, r2).op('or', r3, r1)
   }
-  a.when(r3, 'eq', 0, 'known').store(u32, fp, local.generation, r4)
+  // The result holds unless it is older than the last removal in its flow's group. The generations wrap around.
+  a.when(r3, 'ne', 0, 'unknown')
+    .load(u32, r1, result, results.entry)
+    .op('and', r1, flowGroups - 1)
+  a.op('shl', r1, 2).op('add', r0, r1).load(u32, r1, r0, table.voidedAt)
+  a.load(u32, r2, result, results.generation)
+    .op32('sub', r2, r1)
+    .when(r2, 'lt', 2 ** 30, 'known')
+  a.label('unknown').store(u32, fp, local.generation, r4)
   emitSearch(a)
   a.label('matched').load(u32, r3, fp, local.maskId)
   for (const at of [0, 2]) pointAtHint(a.load(u16, r1, fp, local.hints + at)).store(u8, r2, 0, r3)
@@ -104,7 +115,8 @@ function pointAtHint(a: Assembler): Assembler {
 }
 
 /**
- * Jumps to `matched` or `miss`. The hint of the pair serves new connections between the same two workloads.
+ * Jumps to `matched` or `miss`. The first hint is that of the service: it ignores the addresses and the higher port, so
+ * it also fits a new client. The second is for a service whose pairs of addresses have different masks.
  *
  *   step:       if (node != 0) goto visit
  *               value = flows[key & next mask]; if (!value) goto step
@@ -115,12 +127,17 @@ function pointAtHint(a: Assembler): Assembler {
  *               goto step
  */
 function emitSearch(a: Assembler): void {
-  const pair = [inPortWord, ethDstHighWord, ethDstLowWord, ipHeaderWord, ...addresses]
-  emitHash(a, pair.map(keyWordAt))
-  a.mov(r3, r1).load(u32, r2, fp, keyWordAt(portsWord)).op32('add', r1, r2)
-  a.load(u32, r2, fp, keyWordAt(flagsWord))
-    .op32('add', r1, r2)
-    .op32('mul', r1, 0x9e37_79b1 | 0)
+  const [ports, service] = [keyWordAt(portsWord), local.hints]
+  a.load(u16, r1, fp, ports)
+    .load(u16, r2, fp, ports + 2)
+    .op('sub', r1, r2)
+  // This is the minimum of both without a branch.
+  a.mov(r3, r1).op('sar', r3, 63).op('and', r1, r3).op('add', r1, r2)
+  a.load(u32, r2, fp, keyWordAt(ipHeaderWord)).op32('and', r2, ipProtoBits | ipFragBits)
+  a.op('shl', r1, 8).op('or', r1, r2).store(u32, fp, service, r1)
+  const kind = [inPortWord, ethDstHighWord, ethDstLowWord, etherTypeWord, flagsWord].map(keyWordAt)
+  emitHash(a, [...kind, ...addresses.map(keyWordAt)])
+  emitHash(a.mov(r3, r1), [...kind, service])
   for (const hash of [r1, r3]) a.op32('shr', hash, 32 - hints.bits)
   a.op('shl', r3, 16).op('or', r1, r3).store(u32, fp, local.hints, r1)
   // This is an opaque zero, as in extract.ts.
@@ -152,7 +169,7 @@ function findNode(a: Assembler): Assembler {
   return a.map(r1, 'entries').pointAt(r2, local.node).helper(helper.mapLookup)
 }
 
-/** Sets `local.maskId` to the connection's hint, then to the pair's hint, and then to each mask in turn. */
+/** Sets `local.maskId` to the service's hint, then to the pair's hint, and then to each mask in turn. */
 function emitNextMask(a: Assembler): void {
   a.load(u32, r3, fp, local.attempts).mov(r1, r3).op('add', r1, 1)
   a.store(u32, fp, local.attempts, r1).when(r3, 'ge', 2, 'inTurn')

@@ -4,6 +4,7 @@ import test from 'ava'
 import { type EbpfDatapath, openEbpfDatapath } from '../../../datapath/ebpf/ebpf-datapath.ts'
 import { closedMax, portsMax } from '../../../datapath/ebpf/layout.ts'
 import { writeU16, writeU32 } from '../../../packet/bytes.ts'
+import { provisionalMax } from '../../../packet/connection-life.ts'
 import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../../../packet/tcp.ts'
 import { parseKey } from '../../../packet/text.ts'
 import { MemoryDatapath } from '../../datapath/memory-datapath.ts'
@@ -14,6 +15,7 @@ import { testTcp } from '../../datapath/suite-tcp.ts'
 import { tcp, turned, udp } from '../../datapath/suite-track.ts'
 import { isLong, scaled, seed, soakMs } from '../../effort.ts'
 import fc from '../../fast-check.ts'
+import { stayOnOneCpu } from '../../lab/one-cpu.ts'
 import { enterFreshNetwork, TapPort } from '../../lab/tap-port.ts'
 
 const numRuns = scaled(100)
@@ -115,7 +117,7 @@ test.serial('limits of ports that went while no agent ran make room for new ones
   current.close()
   worldOf(current).reopen()
   current.connections.limit(2 * portsMax + 1, 5)
-  t.deepEqual(current.connections.use(2 * portsMax + 1), { live: 0, refused: 0 })
+  t.like(current.connections.use(2 * portsMax + 1), { live: 0, refused: 0 })
 })
 
 test.serial('a silent connection outlasts any number of short ones, without the agent', (t) => {
@@ -124,7 +126,7 @@ test.serial('a silent connection outlasts any number of short ones, without the 
   const { net, zone } = ct
   const snat = 'commit,nat(src=10.0.9.9:1024-65535)'
   current.connections.sweep()
-  ct.through(snat, udp(there))
+  ct.through(`${snat},owner=1`, udp(there))
   for (const { id } of [...current.flows()]) current.remove(id)
   install(net, 1, '', `ct(${snat},zone=${zone}),recirc(1)`)
   const passed = install(net, 1, ',recirc_id(1),ct_state(0x40/0x50)', 'drop')
@@ -144,7 +146,8 @@ test.serial('a silent connection outlasts any number of short ones, without the 
 
 test.serial('a closing connection is not evicted by the ring slot of its predecessor', (t) => {
   t.timeout(120_000)
-  const ct = withTable(4 * closedMax)
+  stayOnOneCpu(t)
+  const ct = withTable(8 * closedMax)
   const { net, zone } = ct
   const snat = 'commit,nat(src=10.0.9.9:1024-65535)'
   const back = turned({ ...there, src: '10.0.9.9' })
@@ -185,7 +188,7 @@ test.serial('SYN floods on two CPUs stay within the bound on half-open connectio
   await Promise.all([0, 1].map(flood))
   t.true((net.stats(flow)[0] ?? 0) >= 2 * count)
   // A connection has two entries. A CPU that pauses for a whole turn of the ring can still share its slot.
-  const excess = current.connections.count() - closedMax / 2
+  const excess = current.connections.count() - provisionalMax / 2
   t.true(Math.abs(excess) <= 8, `${excess} beyond the bound`)
 })
 

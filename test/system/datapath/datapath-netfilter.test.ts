@@ -2,7 +2,7 @@
  * Compares MidoNet's connection trackers with the kernel's nf_conntrack. The same packets must give the same
  * verdict, state and timeout. The manual's page on connection tracking lists the intended differences.
  */
-import { execFileSync } from 'node:child_process'
+
 import { readFileSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
@@ -15,26 +15,12 @@ import { Peers, type SegmentKind, type Way } from '../../datapath/segment.ts'
 import { type Ends, TrackedNet, turned } from '../../datapath/suite-track.ts'
 import { scaled, seed } from '../../effort.ts'
 import fc from '../../fast-check.ts'
+import { routeThroughNetfilter } from '../../lab/netfilter-router.ts'
 import { enterFreshNetwork, TapPort } from '../../lab/tap-port.ts'
 import { frame } from '../../packet/frame.ts'
 
 enterFreshNetwork()
-const routed = { there: new TapPort('nfa'), back: new TapPort('nfb') }
-// The same policy as `TrackedNet`: everything may go there, and only replies come back.
-execFileSync('sh', [
-  '-ec',
-  `PATH=/usr/sbin:/usr/bin:/sbin:/bin
-  for side in a:1 b:2; do
-    ip link set nf\${side%:*} address 02:00:00:00:00:0b
-    ip address add 10.0.\${side#*:}.254/24 dev nf\${side%:*}
-    ip neigh add 10.0.\${side#*:}.1 lladdr 02:00:00:00:00:0a dev nf\${side%:*}
-  done
-  nft 'add table ip t; add chain ip t f { type filter hook forward priority 0; policy drop; }
-    add rule ip t f iifname nfa accept; add rule ip t f ct direction reply accept'
-  echo 1 >/proc/sys/net/ipv4/ip_forward
-  echo 0 >/proc/sys/net/netfilter/nf_conntrack_checksum
-  echo 0 >/proc/sys/net/netfilter/nf_conntrack_tcp_loose`,
-])
+const passesNetfilter = routeThroughNetfilter()
 
 const names = ['mda', 'mdb', 'mdc']
 const taps = names.map((name) => new TapPort(name))
@@ -63,8 +49,7 @@ const states: Record<string, readonly [state: string, seconds?: number]> = {
 }
 
 function throughNetfilter(way: Way, packet: Uint8Array, { srcPort }: Ends) {
-  routed[way].send(packet)
-  const passes = routed[way === 'there' ? 'back' : 'there'].take().length > 0
+  const passes = passesNetfilter(way, packet)
   const table = readFileSync('/proc/thread-self/net/nf_conntrack', 'utf8')
   const entry = new RegExp(` (\\d+) (?:([A-Z_]+) )?src=\\S+ dst=\\S+ sport=${srcPort} `)
   const [, left, name] = entry.exec(table) ?? []

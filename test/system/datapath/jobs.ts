@@ -6,6 +6,8 @@ export const jobs: readonly Job[] = [
   { files: ['system/datapath/datapath-agent'], shards: ['default'] },
   { files: ['system/datapath/datapath-ct'], shards: ['default', 'soaks'] },
   { files: ['system/datapath/datapath-ebpf'], shards: ['default'] },
+  { files: ['system/datapath/datapath-full'], shards: ['default'] },
+  { files: ['guest/netfilter-full'], shards: ['kernels'], guest: { kernel: '6.1' } },
   { files: ['system/datapath/datapath-isolation'], shards: ['default', 'soaks'] },
   {
     files: ['system/datapath/datapath-links', 'system/datapath/link-monitor'],

@@ -24,8 +24,8 @@ const packets = 12_000
 enterFreshNetwork()
 const taps = new Map([noisy, app, db, plain, other, outside].map(({ id }) => [id, new TapPort(id)]))
 
-function openWorld() {
-  const datapath = openEbpfDatapath({ sizes: { connections: 4_096 } })
+function openWorld(hasSoftLimits: boolean) {
+  const datapath = openEbpfDatapath({ sizes: { connections: 4_096, hasSoftLimits } })
   const world: World = {
     datapath,
     interfaces: [...taps.keys()],
@@ -81,6 +81,7 @@ const anyNoise = fc.record({
   policy: fc.record({ ingress: anyList, egress: anyList }),
   kinds: fc.shuffledSubarray(Object.keys(floods) as (keyof typeof floods)[], { minLength: 2 }),
   isFirst: fc.boolean(),
+  hasSoftLimits: fc.boolean(),
 })
 
 type Noise = typeof anyNoise extends fc.Arbitrary<infer Value> ? Value : never
@@ -149,13 +150,13 @@ test(`an application loses nothing to a noisy container (SEED=${seed})`, async (
   t.timeout(1_800_000)
   const kinds = Object.keys(floods) as Noise['kinds']
   const egress = subnets.map((one, at) => `${one}:${400 + (at % 100)}`)
-  const worst: Noise[] = [
-    { policy: { ingress: egress, egress }, kinds, isFirst: true },
-    { policy: { ingress: undefined, egress: ['any'] }, kinds, isFirst: false },
-  ]
+  const worst = [false, true].flatMap((hasSoftLimits): Noise[] => [
+    { policy: { ingress: egress, egress }, kinds, isFirst: true, hasSoftLimits },
+    { policy: { ingress: undefined, egress: ['any'] }, kinds, isFirst: false, hasSoftLimits },
+  ])
   await fc.assert(
     fc.asyncProperty(anyNoise, async (noise) => {
-      const { world, close } = openWorld()
+      const { world, close } = openWorld(noise.hasSoftLimits)
       const losses = await lossesTo(noise, world).finally(close)
       if (losses.length > 0)
         throw new Error(`the application lost ${[...new Set(losses)].join(', ')}`)
