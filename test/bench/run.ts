@@ -1,7 +1,7 @@
 /**
  * `npm run bench [sim|guest|ovs|ct|flows|state|endpoints|cli|bgp|bgp-hosts|bgp-gateways|docker|conn|trace|hosts|commit|
  * plugin|swarm|masks|qos|vtep|console|openstack|growth|idle|policy|sandbox|encryption|footprint|writes|
- * endurance|scale|huge]`, or several of them: a table, and build/bench.json. `huge` takes minutes and is measured only
+ * workloads|endurance|scale|huge]`, or several of them: a table, and build/bench.json. `huge` takes minutes and is measured only
  * when it is named. `inside`, `outside`, `flood` and `first` are the parts of `conn`.
  */
 
@@ -48,6 +48,7 @@ import { benchNodeLoss, benchPlugin, benchSwarm } from './swarm.ts'
 import { benchTls } from './tls.ts'
 import { benchTrace } from './trace.ts'
 import { benchVtep } from './vtep.ts'
+import { workloads } from './workloads.ts'
 
 interface Bench {
   /** The names that select the benchmark. */
@@ -94,6 +95,9 @@ const benches: readonly Bench[] = [
   { names: ['conn', 'outside'], needs: ['packages'], run: benchOutside },
   { names: ['conn', 'flood'], needs: ['packages'], run: benchFlood },
   { names: ['conn', 'first'], needs: ['packages'], run: benchFirstConnection },
+  ...Object.entries(workloads).map(
+    ([name, run]): Bench => ({ names: ['workloads', name], needs: ['packages'], run }),
+  ),
   { names: ['public-server'], needs: ['packages'], run: benchPublicServer },
   { names: ['policy'], needs: ['packages'], run: benchPolicy },
   { names: ['tls'], needs: ['packages', 'proxy-packages'], run: benchTls },
