@@ -318,8 +318,8 @@ export class Traffic {
     if (seen === undefined || seen.packets === 0) return
     const known = this.#knownOf(seen)
     const before = known.seen
-    // The count can be too low for a moment.
-    if (seen.packets <= before.packets) return
+    // The counts can be too low for a moment.
+    if (seen.packets <= before.packets || ((seen.connections - before.connections) | 0) < 0) return
     known.seen = seen
     this.#known.delete(seen.id)
     this.#known.set(seen.id, known)

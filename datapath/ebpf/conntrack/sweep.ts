@@ -17,6 +17,9 @@ export const nanosecondsPerMillisecond = 1_000_000
 /** The longest pause between two passes. A packet can shorten a connection's life without closing it. */
 const pauseMs = 30_000
 
+/** The rest after a pass for each connection, and the longest rest, while no limit depends on exact counts. */
+const rest = { eachMs: 0.5, mostMs: 5_000 } as const
+
 /** One pass over the table. */
 interface Round {
   readonly batches: Iterator<Batch>
@@ -48,6 +51,7 @@ export class Sweep {
   #count: number | undefined
   /** The time at which the first connection of the last pass expires, at most `pauseMs` after its start. */
   #dueMs = 0
+  #restEndMs = 0
 
   /** `now` is the monotonic clock in milliseconds. */
   constructor(connections: BpfMap, limits: ZoneLimits, shared: Arena, now: () => number) {
@@ -76,7 +80,8 @@ export class Sweep {
   /** Processes one batch, unless no connection has opened, closed or expired since the last pass. */
   step(): void {
     const hasChanged = this.#table.view.getUint32(table.hasChanged, true) !== 0
-    const isDue = hasChanged || this.flushed.size > 0 || this.#now() >= this.#dueMs
+    const isResting = this.#now() < this.#restEndMs && this.#limits.isCalm
+    const isDue = this.flushed.size > 0 || (!isResting && (hasChanged || this.#now() >= this.#dueMs))
     if (this.#round === undefined && this.#count === 0 && !hasChanged) this.flushed.clear()
     else if (this.#round !== undefined || isDue) this.#step()
     if (this.#count !== undefined) this.#setCounted(this.#now())
@@ -161,6 +166,7 @@ export class Sweep {
     for (const zone of flushed) this.flushed.delete(zone)
     this.#setCounted(this.#now())
     this.#count = connections
+    this.#restEndMs = this.#now() + Math.min(rest.mostMs, connections * rest.eachMs)
     this.#round = undefined
   }
 }

@@ -40,6 +40,12 @@ export class ZoneLimits {
     return this.#isRecent(this.#table.view.getUint32(table.refusedAt, true))
   }
 
+  /** Whether no limit can apply soon, as in `whenCalm` of admission.ts. */
+  get isCalm(): boolean {
+    const shared = (at: number) => this.#table.view.getInt32(at, true)
+    return shared(table.hasSoftLimits) !== 0 && shared(table.charged) < shared(table.capacity) / 4
+  }
+
   #isRecent(refusedAt: number): boolean {
     return refusedAt !== 0 && this.#now() - (refusedAt * 2 ** secondBits) / 1e6 < reportMs
   }

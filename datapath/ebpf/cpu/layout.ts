@@ -54,7 +54,10 @@ export const sightings = {
   undelivered: 52,
   until: 56,
   lastAt: 64,
+  /** The key of the entry that `packets` and `connections` belong to. A reply that takes the slot leaves them. */
   key: 72,
+  connections: 112,
+  isUncounted: 116,
 } as const
 
 /** The size of one CPU's memory. */

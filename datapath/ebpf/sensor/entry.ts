@@ -31,6 +31,7 @@ import {
   seen,
   seenKey,
   serviceFlags,
+  sharedWriteMs,
   sketchBits,
   unmerged,
 } from './layout.ts'
@@ -156,7 +157,7 @@ function emitMerging(a: Assembler): void {
   // The bucket stays empty while new peers keep arriving, so a busy port has one line.
   loadDuration(a, r1, unmerged.refillMs)
   a.op('add', r1, r2)
-  a.store(u64, r0, seen.refilledAt, r1)
+  postpone(a, seen.refilledAt)
   emitCountPeer(a)
   a.label('.merged')
   mergeKey(a, frame.key)
@@ -259,7 +260,17 @@ function findActive(a: Assembler, otherwise: string): void {
 function keepActive(a: Assembler, ms: number): void {
   loadDuration(a, r1, ms)
   a.op('add', r1, now)
-  a.store(u64, r0, seen.activeUntil, r1)
+  postpone(a, seen.activeUntil)
+}
+
+/** Sets a time of the entry r0 to r1, unless that hardly changes it. A write takes the cache line from all other CPUs. */
+function postpone(a: Assembler, field: number): void {
+  const kept = a.unique('kept')
+  a.load(u64, r2, r0, field)
+  a.op('add', r2, sharedWriteMs * 1e6)
+  a.when(r1, 'lt', r2, kept)
+  a.store(u64, r0, field, r1)
+  a.label(kept)
 }
 
 function takeToken(a: Assembler, refillMs: number): void {

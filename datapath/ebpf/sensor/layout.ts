@@ -80,6 +80,9 @@ export const requeueMs = 5_000
 /** The time for which a CPU counts the packets of a key by itself. The entry must stay recently used. */
 export const sightingMs = 64
 
+/** The time after a write to an entry during which its further peers write only to the memory of their CPU. */
+export const sharedWriteMs = 8
+
 /** The shapes of the maps. */
 export const sensorShapes = {
   points: {

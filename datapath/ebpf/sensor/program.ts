@@ -40,7 +40,7 @@ import { emitWalk } from '../walk.ts'
 import { emitEntry, type Side } from './entry.ts'
 import { copyWords, flowKey, frame, kind, kinds, loadDuration, now, service } from './frame.ts'
 import { requeueMs, seen, serviceFlags, sightingMs } from './layout.ts'
-import { emitFindSighting, emitKeepSighting } from './sighting.ts'
+import { emitClaimSighting, emitFindSighting, emitKeepSighting } from './sighting.ts'
 
 const echoRequest6 = 128
 /** TC_ACT_UNSPEC (linux/pkt_cls.h): the packet continues to the next filter, and then to Open vSwitch. */
@@ -86,7 +86,7 @@ export function emitSensor(a: Assembler, hasCpu: boolean): void {
   if (hasCpu) emitFindSighting(a)
   else emitClock(a)
   emitEntry(a, 'ingress')
-  emitCount(a)
+  emitCount(a, hasCpu)
   if (hasCpu) emitKeepSighting(a)
   else a.label('.counted').label('.uncounted').label('.due')
   a.label('.done')
@@ -113,9 +113,10 @@ function emitClock(a: Assembler): void {
 }
 
 /** Counts the packet in the entry r0, and queues its key if that is due. Jumps to `.counted` or `.due`. */
-function emitCount(a: Assembler): void {
+function emitCount(a: Assembler, hasCpu: boolean): void {
   const entry = service
   a.mov(entry, r0)
+  if (hasCpu) emitClaimSighting(a, entry)
   a.when(kind, 'eq', kinds.segment, '.count')
   // A server that is created again can have another MAC address, so an old sample would lead nowhere.
   copyWords(a, [flowKey, 0], [entry, seen.sample], keyWords)

@@ -100,6 +100,7 @@ export class SensorReader implements Sensor {
     for (let at = 0; at < seen.size; at += 8)
       if (at !== seen.activeUntil) map.valueView.setBigUint64(at, 0n)
     map.update()
+    this.#forgetSighted(idOf(map.keyWords, 0))
   }
 
   takeChanged(): string | undefined {
@@ -114,6 +115,7 @@ export class SensorReader implements Sensor {
 
   remove(id: string): void {
     select(this.#maps.seen, id).remove()
+    this.#forgetSighted(id)
   }
 
   *list(): Iterable<SeenTraffic> {
@@ -127,7 +129,7 @@ export class SensorReader implements Sensor {
   #decode(id: string, view: DataView, at: number): SeenTraffic {
     const key = Buffer.from(id, 'latin1')
     const service = key.readUInt32LE(seenKey.service)
-    const sighted = this.#sighted(id, service)
+    const sighted = this.#sighted(id)
     const nowNs = process.hrtime.bigint()
     const ageOf = (field: number) => Number(nowNs - view.getBigUint64(at + field, true)) / 1e6
     const sample = Uint32Array.from({ length: keyWords }, (_, index) =>
@@ -150,7 +152,7 @@ export class SensorReader implements Sensor {
       isOutbound: (service & serviceFlags.isOutbound) !== 0,
       sample,
       packets: numberAt(seen.firstAt) === 0 ? 0 : numberAt(seen.packets) + sighted.packets,
-      connections: view.getUint32(at + seen.connections, true),
+      connections: (view.getUint32(at + seen.connections, true) + sighted.connections) >>> 0,
       peers: isMerged ? estimatePeers(sketch) : 1,
       generation: numberAt(seen.firstAt),
       ageMs,
@@ -159,20 +161,34 @@ export class SensorReader implements Sensor {
   }
 
   /** Returns the packets of a key that the CPUs have not yet moved to its entry. */
-  #sighted(id: string, service: number): { readonly packets: number; readonly lastAt: bigint } {
-    const sighted = { packets: 0, lastAt: 0n }
-    if (this.#cpus === undefined) return sighted
+  #sighted(id: string): { packets: number; connections: number; lastAt: bigint } {
+    const sighted = { packets: 0, connections: 0, lastAt: 0n }
+    this.#visitSightings(id, (view, at) => {
+      const lastAt = view.getBigUint64(at + sightings.lastAt, true)
+      sighted.packets += view.getUint32(at + sightings.packets, true)
+      sighted.connections += view.getUint32(at + sightings.connections, true)
+      if (lastAt > sighted.lastAt) sighted.lastAt = lastAt
+    })
+    return sighted
+  }
+
+  /** A later entry with the same key must not inherit these packets. */
+  #forgetSighted(id: string): void {
+    this.#visitSightings(id, (view, at) => {
+      for (const field of [sightings.packets, sightings.connections]) view.setUint32(at + field, 0)
+    })
+  }
+
+  #visitSightings(id: string, visit: (view: DataView, at: number) => void): void {
+    if (this.#cpus === undefined) return
     const { view, size } = this.#cpus
+    const service = Buffer.from(id, 'latin1').readUInt32LE(seenKey.service)
     for (let end = cpuSize; end <= size; end += cpuSize)
       for (let at = end - cpuSize + sightings.at; at < end; at += sightings.size) {
         if (view.getUint32(at + sightings.key + seenKey.service, true) !== service) continue
-        const packets = view.getUint32(at + sightings.packets, true)
-        if (packets === 0 || idOf(view, at + sightings.key) !== id) continue
-        const lastAt = view.getBigUint64(at + sightings.lastAt, true)
-        sighted.packets += packets
-        if (lastAt > sighted.lastAt) sighted.lastAt = lastAt
+        const hasPackets = view.getUint32(at + sightings.packets, true) !== 0
+        if (hasPackets && idOf(view, at + sightings.key) === id) visit(view, at)
       }
-    return sighted
   }
 }
 
