@@ -19,12 +19,13 @@ import { answerUnrouted } from './dns/unrouted-proxy.ts'
 import type { DockerClient } from './engine/docker.ts'
 import { KnownEngine } from './engine/known-engine.ts'
 import { DockerMirror } from './engine/mirror.ts'
-import { HostPorts, type PortResolver } from './host-ports.ts'
+import { HostPorts } from './host-ports.ts'
 import { followReleases, quarantineMs } from './model/endpoint/released.ts'
 import { PendingDeletions } from './pending-deletion.ts'
 import type { CallContext } from './plugin/call.ts'
 import { followExposedPorts } from './plugin/port-info.ts'
 import { followPorts } from './plugin/ports.ts'
+import type { PortResolver } from './port-proxy.ts'
 import { endFinder } from './reconcile/cni.ts'
 import { followDeferredIpv6 } from './reconcile/deferred-ipv6.ts'
 import type { ReadSandbox } from './reconcile/finding.ts'
@@ -66,6 +67,8 @@ export interface DriverDependencies {
   readonly settled: (revision: Revision) => Promise<void>
   /** Resolves the address and port through which this host reaches a published TCP port. */
   readonly resolvePublishedPort?: PortResolver | undefined
+  /** The memory that the agent may use. It determines the capacity of the port proxy. */
+  readonly memoryBytes: number
   /** Overrides of the default intervals in milliseconds, for tests. */
   readonly timers?: ReconcilerTimers & { readonly grace?: number }
 }
@@ -175,7 +178,7 @@ function createState(scope: Scope, dependencies: DriverDependencies, names: Name
     released: new RecentCalls(() => scope.clock.now(), quarantineMs),
     pending: new PendingDeletions(),
     locks: new KeyedMutex(),
-    ports: new HostPorts(resolvePublishedPort),
+    ports: new HostPorts(dependencies.memoryBytes, resolvePublishedPort),
     exposedPorts: new Map(),
     report: (what) => scope.health.recordRepair(replaceIds(what, names)),
     warn: (what) => scope.warn(replaceIds(what, names)),

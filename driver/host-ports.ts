@@ -9,31 +9,11 @@
  */
 
 import { createSocket } from 'node:dgram'
-import { readFileSync } from 'node:fs'
-import { connect, createServer, type Socket } from 'node:net'
-import { pipeline } from 'node:stream'
-import createDebug from 'debug'
+import { createServer, type Socket } from 'node:net'
 import type { PortMapping } from '../topology/model.ts'
 import { everyAddress, everyIpv6, scopeOf } from '../topology/published.ts'
-import { ProxySlots, sourceOf } from './proxy-slots.ts'
-
-const log = createDebug('midonet:driver')
-
-/** Limits on the sockets that reserve ports. */
-export const limits = {
-  /** The fraction of the agent's file descriptor limit that reservations may use. */
-  share: 0.25,
-  /** The idle time after which TCP keepalive probes check that the client of a proxied connection still exists. */
-  keepAliveMs: 15_000,
-  /** The idle time after which a connection ends whose container has finished sending. */
-  halfClosedMs: 30_000,
-} as const
-
-/** Resolves the target for a TCP connection to a published port on an address of the host. */
-export type PortResolver = (
-  address: string,
-  hostPort: number,
-) => Promise<{ readonly host: string; readonly port: number } | undefined>
+import { portCapacityOf, readResources } from './port-capacity.ts'
+import { PortProxy, type PortResolver, socketOptions } from './port-proxy.ts'
 
 /** A socket address. `address` may be the wildcard address of its family. */
 interface SocketAddress {
@@ -48,15 +28,15 @@ interface Reservation {
 
 /** The set of reserved host ports. */
 export class HostPorts {
-  readonly #resolvePort: PortResolver
+  readonly #proxy: PortProxy
   readonly #held = new Map<string, Reservation>()
   readonly #deferred = new Map<string, readonly PortMapping[]>()
-  readonly #max = Math.floor(openFilesMax() * limits.share)
-  /** Each connection has two descriptors, and remote clients must not be able to use up those of the agent. */
-  readonly #slots = new ProxySlots(this.#max / 2)
+  readonly #max: number
 
-  constructor(resolvePort: PortResolver = async () => undefined) {
-    this.#resolvePort = resolvePort
+  constructor(memoryBytes: number, resolvePort: PortResolver = async () => undefined) {
+    const capacity = portCapacityOf(readResources(memoryBytes))
+    this.#max = capacity.reservations
+    this.#proxy = new PortProxy(capacity, resolvePort)
   }
 
   get size(): number {
@@ -65,7 +45,7 @@ export class HostPorts {
 
   /** The host ports whose proxy has recently had no room for a connection. */
   get crowded(): readonly number[] {
-    return this.#slots.full.list(performance.now())
+    return this.#proxy.crowded
   }
 
   /** By endpoint, the mappings that get the IPv6 wildcard once their container runs (reconcile/deferred-ipv6.ts). */
@@ -85,7 +65,7 @@ export class HostPorts {
     for (const socketAddress of socketAddressesOf(mapping)) {
       const key = keyOf(socketAddress)
       if (this.#held.has(key)) continue
-      const held = await bindSocket(socketAddress, (client) => this.#accept(client))
+      const held = await bindSocket(socketAddress, (client) => this.#proxy.accept(client))
       if (typeof held === 'string') {
         // A host without IPv6 has no IPv6 ports to reserve.
         if (socketAddress.address === everyIpv6 && held !== reasons.EADDRINUSE) continue
@@ -111,19 +91,6 @@ export class HostPorts {
 
   close(): void {
     for (const key of this.#held.keys()) this.#release(key)
-  }
-
-  #accept(client: Socket): void {
-    client.on('error', () => undefined)
-    const { localPort = 0, remoteAddress = '' } = client
-    if (!this.#slots.take(client, localPort, sourceOf(remoteAddress), performance.now())) {
-      client.resetAndDestroy()
-      return
-    }
-    proxy(client, this.#resolvePort).catch((error) => {
-      log('cannot proxy a connection: %s', error)
-      client.destroy()
-    })
   }
 
   #release(key: string): void {
@@ -178,42 +145,11 @@ function bindSocket(
       })
       return
     }
-    const server = createServer({ allowHalfOpen: true, noDelay: true }, accept)
+    const server = createServer({ ...socketOptions, pauseOnConnect: true }, accept)
     server.once('error', fail)
     server.listen({ host: address, port, ipv6Only, exclusive: true }, () => {
       server.unref()
       resolve(server)
     })
   })
-}
-
-/** Proxies a connection, or resets it if it has no target, such as one that arrives before its port is published. */
-async function proxy(client: Socket, resolvePort: PortResolver): Promise<void> {
-  const { localAddress = '', localPort = 0 } = client
-  const target = await resolvePort(localAddress.replace(/%.*/, ''), localPort)
-  if (client.destroyed) return
-  if (target === undefined) {
-    client.resetAndDestroy()
-    return
-  }
-  client.setKeepAlive(true, limits.keepAliveMs)
-  const container = connect({ ...target, allowHalfOpen: true, noDelay: true })
-  container.once('error', () => client.resetAndDestroy())
-  container.once('end', () => client.setTimeout(limits.halfClosedMs, () => client.destroy()))
-  const done = () => undefined
-  pipeline(client, container, done)
-  pipeline(container, client, done)
-}
-
-/** Returns the soft limit on open files, which Node has raised to the hard limit. */
-function openFilesMax(): number {
-  try {
-    const line = /^Max open files\s+(\d+|unlimited)/m.exec(
-      readFileSync('/proc/self/limits', 'utf8'),
-    )
-    const count = Number(line?.[1])
-    return Number.isNaN(count) ? 65_536 : count
-  } catch {
-    return 1024
-  }
 }

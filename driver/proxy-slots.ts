@@ -3,64 +3,66 @@
  * displaces the oldest one of the port, and then of the client, that has the most, so that none locks the others out.
  */
 import { parseIpv6 } from '../packet/address.ts'
-import { largest, Offenders } from '../runtime/offenders.ts'
+import { largest } from '../runtime/offenders.ts'
 
-/** The numbers of proxied connections. */
-export const limits = {
-  perPort: 1_024,
-  all: 4_096,
-} as const
-
-/** The part of a socket that the slots need. */
-export interface ProxyClient {
-  resetAndDestroy(): unknown
-  once(event: 'close', listener: () => void): unknown
+/** A connection, or one direction of it. */
+export interface SlotUser {
+  /** The host port. */
+  readonly port: number
+  /** The client, as `sourceOf` returns it. */
+  readonly source: string
+  readonly reset: () => void
 }
 
 interface PortUse {
   size: number
   /** The connections of each client address, the oldest first. */
-  readonly sources: Map<string, Set<ProxyClient>>
+  readonly sources: Map<string, Set<SlotUser>>
 }
 
-/** The proxied connections of all published ports. */
+/** A number of slots that all published ports share. */
 export class ProxySlots {
-  /** The host ports that have lost or been refused a connection. */
-  readonly full = new Offenders<number>()
+  readonly #onFull: (port: number) => void
   readonly #max: number
+  readonly #maxPerPort: number
   readonly #ports = new Map<number, PortUse>()
   #size = 0
 
-  constructor(max: number) {
-    this.#max = Math.min(max, limits.all)
+  /** `onFull` receives each host port that loses or is refused a connection. */
+  constructor(onFull: (port: number) => void, max: number, maxPerPort = max) {
+    this.#onFull = onFull
+    this.#max = max
+    this.#maxPerPort = maxPerPort
   }
 
-  /** Gives a new connection a slot. Returns false if its own port and client already have the most. */
-  take(client: ProxyClient, port: number, source: string, nowMs: number): boolean {
-    const use = this.#ports.get(port) ?? { size: 0, sources: new Map() }
-    if (use.size >= limits.perPort || this.#size >= this.#max) {
-      const [fullest = port, other = use] = largest(this.#ports, use.size + 1) ?? []
-      const own = other === use ? (use.sources.get(source)?.size ?? 0) + 1 : 0
-      const [heaviest = '', [oldest] = []] = largest(other.sources, own) ?? []
-      this.full.note(fullest, nowMs)
-      if (oldest === undefined) return false
-      this.#release(oldest, fullest, heaviest)
-      oldest.resetAndDestroy()
+  /** Gives a connection a slot. Resets it and returns false if its own port and client already have the most. */
+  take(user: SlotUser): boolean {
+    const { port, source } = user
+    const use: PortUse = this.#ports.get(port) ?? { size: 0, sources: new Map() }
+    if (use.sources.get(source)?.has(user)) return true
+    if (use.size >= this.#maxPerPort || this.#size >= this.#max) {
+      const [, fullest = use] = largest(this.#ports, use.size + 1) ?? []
+      const own = fullest === use ? (use.sources.get(source)?.size ?? 0) + 1 : 0
+      const [, [loser = user] = []] = largest(fullest.sources, own) ?? []
+      this.#onFull(loser.port)
+      this.release(loser)
+      loser.reset()
+      if (loser === user) return false
     }
     this.#ports.set(port, use)
-    use.sources.set(source, (use.sources.get(source) ?? new Set()).add(client))
+    use.sources.set(source, (use.sources.get(source) ?? new Set<SlotUser>()).add(user))
     use.size++
     this.#size++
-    client.once('close', () => this.#release(client, port, source))
     return true
   }
 
-  #release(client: ProxyClient, port: number, source: string): void {
-    const use = this.#ports.get(port)
-    const clients = use?.sources.get(source)
-    if (use === undefined || clients?.delete(client) !== true) return
-    if (clients.size === 0) use.sources.delete(source)
-    if (--use.size === 0) this.#ports.delete(port)
+  /** Frees the slot of a connection, if it has one. */
+  release(user: SlotUser): void {
+    const use = this.#ports.get(user.port)
+    const users = use?.sources.get(user.source)
+    if (use === undefined || users?.delete(user) !== true) return
+    if (users.size === 0) use.sources.delete(user.source)
+    if (--use.size === 0) this.#ports.delete(user.port)
     this.#size--
   }
 }

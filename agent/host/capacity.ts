@@ -11,7 +11,7 @@ export interface Capacity {
 }
 
 /** Returns the memory of the host, or the limit of the agent's cgroup, to which the kernel charges the maps. */
-function usableMemory(): number {
+export function usableMemory(): number {
   return Math.min(totalmem(), process.constrainedMemory() || Number.POSITIVE_INFINITY)
 }
 

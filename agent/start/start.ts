@@ -29,7 +29,7 @@ import { errorMessage } from '../../text/error.ts'
 import { DeletionGuard } from '../../topology/deletion-guard.ts'
 import type { Revision, Store } from '../../topology/store/store.ts'
 import type { Core } from '../core.ts'
-import { capacityOf } from '../host/capacity.ts'
+import { capacityOf, usableMemory } from '../host/capacity.ts'
 import { followHost } from '../host/host.ts'
 import { installHostCommand } from '../host/host-command.ts'
 import { loadHostId } from '../host/host-id.ts'
@@ -154,6 +154,7 @@ async function startSecondPhase(
     client,
     access,
     settled,
+    memoryBytes: usableMemory(),
     resolvePublishedPort: async (address, port) => gateway.proxyTarget(address, port),
   })
   const { context, cni: _, ...driverParts } = driver

@@ -59,13 +59,20 @@ export interface Agent {
 
 /** The id of the fixture's host. */
 export const hostId = 'host-1'
+const memoryBytes = 2 ** 30
 
 /** The parts of the fixture that a test may replace. */
 export interface AgentSettings
   extends Partial<
       Pick<
         DriverDependencies,
-        'store' | 'hostId' | 'settled' | 'timers' | 'deletionGuard' | 'resolvePublishedPort'
+        | 'store'
+        | 'hostId'
+        | 'settled'
+        | 'timers'
+        | 'deletionGuard'
+        | 'resolvePublishedPort'
+        | 'memoryBytes'
       >
     >,
     Pick<PluginSocketDependencies, 'earlySocket' | 'limits'> {
@@ -127,7 +134,7 @@ export async function startAgent(t: ExecutionContext, given: AgentSettings = {})
     store: 'leveldb:',
   }
   const access = { ...fakeAccess(links, dir), ...given.access }
-  const shared = { hostId, ...given, settings, store, links, settled, deletionGuard }
+  const shared = { hostId, memoryBytes, ...given, settings, store, links, settled, deletionGuard }
   const driver = await startDriver(scope, { ...shared, client: docker.client, access })
   await driver.docker.listContainers()
   const started = Promise.resolve(given.opening).then(() => ({
@@ -174,7 +181,7 @@ export function contextOn(store: Store, host: string, now = () => 0): MemoryCont
     released: new RecentCalls(now),
     pending: new PendingDeletions(),
     locks: new KeyedMutex(),
-    ports: new HostPorts(),
+    ports: new HostPorts(memoryBytes),
     exposedPorts: new Map(),
     isDockerStarting: () => false,
     hasRemovedSandbox: () => false,

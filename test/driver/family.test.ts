@@ -5,7 +5,6 @@ import { connect, createServer } from 'node:net'
 import { text } from 'node:stream/consumers'
 import test, { type ExecutionContext } from 'ava'
 import { linkNames } from '../../driver/model/endpoint/link-names.ts'
-import { limits as proxyLimits } from '../../driver/proxy-slots.ts'
 import { desiredState } from '../../gateway/host/desired.ts'
 import { renderRuleset } from '../../gateway/host/nftables.ts'
 import { planUplinks } from '../../gateway/uplink/uplink.ts'
@@ -285,7 +284,7 @@ test('a full proxy is reported with the name of its container', async (t) => {
   t.teardown(() => container.close())
   const target = { host: '127.0.0.1', port: (container.address() as { port: number }).port }
   const port = await freePort()
-  const agent = await start(t, { resolvePublishedPort: async () => target })
+  const agent = await start(t, { resolvePublishedPort: async () => target, memoryBytes: 2 ** 23 })
   await agent.attach(ipv6, b, '', 'fd00:6::2/64')
   await must(agent, 'ProgramExternalConnectivity', publishBody(ipv6, b, port))
   const isServed = () =>
@@ -294,7 +293,7 @@ test('a full proxy is reported with the name of its container', async (t) => {
       t.teardown(() => client.destroy())
       client.on('data', () => resolve(true)).on('error', () => resolve(false))
     })
-  for (let n = 0; n < proxyLimits.perPort; n++) await isServed()
+  for (let n = 0; n < 64; n++) t.true(await isServed())
   t.false(await isServed())
   t.deepEqual(
     (await agent.scope.health.problems()).filter(({ code }) => code === 'proxy-limit'),

@@ -49,14 +49,18 @@ export const jobs: readonly Job[] = [
     shards: ['install'],
     needs: ['plugin-472bb45', ...numberedPlugins],
   },
-  // Version 0.2.0 has neither the fast path nor uplinks that must move.
-  ...['upgrade-fast-path', 'upgrade-uplink'].map(
-    (file): Job => ({
-      files: filesOf(file),
-      shards: ['install'],
-      needs: ['plugin-472bb45', 'plugin-ff1e547d'],
-    }),
-  ),
+  // Version 0.2.0 has no fast path.
+  {
+    files: filesOf('upgrade-fast-path'),
+    shards: ['install'],
+    needs: ['plugin-472bb45', 'plugin-ff1e547d'],
+  },
+  {
+    files: filesOf('upgrade-uplink'),
+    shards: ['install'],
+    needs: ['plugin-472bb45', ...numberedPlugins],
+  },
+  { files: filesOf('proxy-clients'), shards: ['soaks'] },
   { files: filesOf('fault-table'), shards: ['default', 'faults'] },
   { files: filesOf('fault-table-hosts'), shards: ['faults'] },
   { files: filesOf('write-back'), shards: ['faults'] },

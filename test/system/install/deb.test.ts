@@ -108,6 +108,10 @@ docker network create -d midonet --subnet 10.2.0.0/24 blue
 docker run -d --name one --network blue --ip 10.2.0.9 box /busybox sleep 999
 docker run --rm --network blue box /busybox ping -c 2 10.2.0.9; docker rm -f one; docker network rm blue`)
   t.regex(said, /2 packets received/)
+  // The capacity of the port proxy depends on Node raising systemd's soft limit of 1,024.
+  const limit = await sh('grep "open files" /proc/$(systemctl show -P MainPID midonet)/limits')
+  t.log(limit)
+  t.regex(limit, /files +(\d{5,}) +\1 /)
   // The command fails above an exposure of 7.0.
   t.notRegex(await sh('systemd-analyze security --threshold=70 midonet'), /\(failed\)$/)
   await startBgp()
