@@ -32,6 +32,19 @@ export interface VethRequest {
 export interface InterfaceAddress {
   readonly interface: string
   readonly cidr: string
+  /** Set if the kernel has added no route to the address's subnet. */
+  readonly noPrefixRoute?: true
+}
+
+/** The options for a new address. */
+export interface AddressOptions {
+  /** Keeps the kernel from adding a route to the address's subnet. */
+  readonly noPrefixRoute?: boolean
+  /**
+   * The same address with its current prefix length. The host receives its packets throughout the change, but IPv6
+   * routes lose it as their preferred source.
+   */
+  readonly replaces?: string | undefined
 }
 
 /** A route in the host's main table. */
@@ -70,7 +83,7 @@ export interface Links {
   setDown(name: string): void
   setMtu(name: string, mtu: number): void
   /** Adds an IPv4 or IPv6 address. Idempotent. */
-  addAddress(name: string, cidr: string): void
+  addAddress(name: string, cidr: string, options?: AddressOptions): void
   /** Removes an IPv4 or IPv6 address. An unknown address is not an error. */
   removeAddress(name: string, cidr: string): void
   /** Returns the IPv4 addresses of all interfaces, with prefix lengths. */

@@ -3,7 +3,14 @@
  * notification before it acknowledges a change, and each read applies the pending ones first. A read therefore
  * sees every completed change, except that the kernel may delay the notification of a carrier change by 1 s.
  */
-import type { HostEvent, HostRoute, InterfaceAddress, Link, MonitoredLinks } from '../link.ts'
+import type {
+  AddressOptions,
+  HostEvent,
+  HostRoute,
+  InterfaceAddress,
+  Link,
+  MonitoredLinks,
+} from '../link.ts'
 import { hostRoutes } from './host-route.ts'
 import { decodeKernelRoute, families, routeAttributes, rta } from './kernel-route.ts'
 import { decodeAttributes, findAttribute, type NetlinkMessage, payloadU32 } from './netlink.ts'
@@ -112,8 +119,8 @@ export class LinkMonitor extends RouteLinks implements MonitoredLinks {
     return this.#dump('addresses6', () => super.addresses6())
   }
 
-  override addAddress(name: string, cidr: string): void {
-    super.addAddress(name, cidr)
+  override addAddress(name: string, cidr: string, options?: AddressOptions): void {
+    super.addAddress(name, cidr, options)
     // The kernel announces an IPv6 address only after duplicate address detection, which it runs later.
     this.#forgetDumps()
   }
@@ -209,7 +216,7 @@ export class LinkMonitor extends RouteLinks implements MonitoredLinks {
       const name = address && this.#byIndex.get(address.index)?.name
       if (address === undefined || name === undefined) return
       const isRemoved = type === message.delAddress
-      this.#emit({ kind: 'address', interface: name, cidr: address.cidr, isRemoved })
+      this.#emit({ kind: 'address', interface: name, ...address.fields, isRemoved })
     } else if (type === message.newRoute || type === message.delRoute) {
       const family = payload[0] === families[6] ? 6 : 4
       const route = decodeKernelRoute(payload, family)

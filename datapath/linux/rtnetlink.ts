@@ -9,6 +9,7 @@ import { parseCidr6 } from '../../packet/address6.ts'
 import { writeU32, writeU48 } from '../../packet/bytes.ts'
 import { errorMessage } from '../../text/error.ts'
 import {
+  type AddressOptions,
   type HostRoute,
   type InterfaceAddress,
   type Link,
@@ -19,6 +20,7 @@ import {
 import { listRoutes, routeToRemove, routeToSet } from './host-route.ts'
 import { ip6Bytes } from './ip6-bytes.ts'
 import { addressText, routeMessages } from './kernel-route.ts'
+import { keepLocal } from './local-route.ts'
 import {
   decodeAttributes,
   findAttribute,
@@ -66,10 +68,11 @@ const vethInfoPeer = 1 // linux/veth.h
 // linux/if.h: IFF_UP, IFF_LOWER_UP
 const ifUp = 1
 const ifLowerUp = 0x1_0000
-const ifa = { address: 1, local: 2 }
+const ifa = { address: 1, local: 2, flags: 8 }
 const inet = 2
 const inet6 = 10
 const flagNoDad = 0x02 // IFA_F_NODAD
+const flagNoPrefixRoute = 0x200 // IFA_F_NOPREFIXROUTE
 
 /** Opens the links of the thread's network namespace. @throws SystemCallError */
 export function openLinks(): Links & { close(): void } {
@@ -141,10 +144,24 @@ export class RouteLinks implements Links {
     this.#change(`set MTU ${mtu} of ${name}`, message.newLink, 0, request)
   }
 
-  addAddress(name: string, cidr: string): void {
-    const payload = addressPayload(this.#index(name), cidr)
+  addAddress(name: string, cidr: string, { noPrefixRoute, replaces }: AddressOptions = {}): void {
+    const index = this.#index(name)
+    const payload = addressPayload(index, cidr, noPrefixRoute)
     const flags = flag.create | flag.exclusive
-    this.#change(`add ${cidr} to ${name}`, message.newAddress, flags, payload, ['EEXIST'])
+    const add = () =>
+      this.#change(`add ${cidr} to ${name}`, message.newAddress, flags, payload, ['EEXIST'])
+    if (replaces === undefined || !cidr.includes(':')) {
+      add()
+      if (replaces !== undefined) this.removeAddress(name, replaces)
+      return
+    }
+    // The kernel neither changes the prefix length of an IPv6 address nor accepts the address twice.
+    this.#guard(() =>
+      keepLocal(this.#socket, index, cidr, () => {
+        this.removeAddress(name, replaces)
+        add()
+      }),
+    )
   }
 
   removeAddress(name: string, cidr: string): void {
@@ -219,7 +236,7 @@ export class RouteLinks implements Links {
       // A kernel without IPv6 responds with the addresses of all other families.
       const address = payload[0] === family ? decodeAddress(payload) : undefined
       const name = address && nameOf(address.index)
-      return address && name !== undefined ? [{ interface: name, cidr: address.cidr }] : []
+      return address && name !== undefined ? [{ interface: name, ...address.fields }] : []
     })
   }
 
@@ -356,13 +373,18 @@ export function describeEnd(
 /** Decodes struct ifaddrmsg and its attributes, of either family. */
 export function decodeAddress(
   payload: Uint8Array,
-): { readonly index: number; readonly cidr: string } | undefined {
+): { readonly index: number; readonly fields: Omit<InterfaceAddress, 'interface'> } | undefined {
   const attributes = decodeAttributes(payload.subarray(8))
   const address = addressText(
     findAttribute(attributes, ifa.local) ?? findAttribute(attributes, ifa.address),
   )
   if (address === undefined) return undefined
-  return { index: payloadU32(payload.subarray(4)) ?? 0, cidr: `${address}/${payload[1] ?? 0}` }
+  const cidr = `${address}/${payload[1] ?? 0}`
+  const flags = payloadU32(findAttribute(attributes, ifa.flags)) ?? 0
+  return {
+    index: payloadU32(payload.subarray(4)) ?? 0,
+    fields: { cidr, ...((flags & flagNoPrefixRoute) !== 0 && { noPrefixRoute: true }) },
+  }
 }
 
 /** Decodes struct ifinfomsg and its attributes. */
@@ -388,7 +410,7 @@ export function decodeLink({ payload }: NetlinkMessage): Link {
 }
 
 /** struct ifaddrmsg, of either family. */
-function addressPayload(index: number, cidr: string): Uint8Array {
+function addressPayload(index: number, cidr: string, noPrefixRoute = false): Uint8Array {
   const ipv6 = parseCidr6(cidr)
   const ipv4 =
     ipv6 ?? demand(parseCidr(cidr), `${cidr} is not a valid address with a prefix length`)
@@ -397,6 +419,7 @@ function addressPayload(index: number, cidr: string): Uint8Array {
   // The address is unique, so duplicate address detection is skipped.
   const flags = ipv6 === undefined ? 0 : flagNoDad
   payload.u8(flags).u8(0).u32(index)
+  if (noPrefixRoute) payload.attributeU32(ifa.flags, flags | flagNoPrefixRoute)
   return payload.attribute(ifa.local, bytes).attribute(ifa.address, bytes).finish()
 }
 

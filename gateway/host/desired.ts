@@ -19,7 +19,13 @@ import {
   uplinksOfRouter,
 } from '../uplink/link.ts'
 import { type LinkPortMapping, portMappingsOf } from '../uplink/port-mapping.ts'
-import { endpointsOf, isRouted, type RoutedSubnet, routedRanges } from '../uplink/routed-subnet.ts'
+import {
+  endpointsOf,
+  gatewayCidrs,
+  isRouted,
+  type RoutedSubnet,
+  routedRanges,
+} from '../uplink/routed-subnet.ts'
 import { datapathInterface } from '../uplink/uplink.ts'
 import type { LinkAddresses } from '../uplink/uplink-rule.ts'
 import { link6Of } from '../uplink/uplink6.ts'
@@ -44,6 +50,8 @@ export interface DesiredUplink {
   readonly routedAddresses: RoutedAddresses
   /** The ranges that are routed without NAT, sorted, each with the host's address in it. */
   readonly subnets: readonly RoutedSubnet[]
+  /** The host's addresses in these ranges. VPN clients and servers recognize a local network by their prefixes. */
+  readonly gateways: readonly string[]
   /** The host's routes through the uplink, each with its preferred source address. */
   readonly routes: readonly { readonly dst: string; readonly source: string | undefined }[]
   /** Whether other hosts have an uplink of the router too. The gateway address is then local to each host. */
@@ -190,6 +198,7 @@ function describeUplink(
     hasMixedMtus: networks.some((network) => network.mtu !== mtu),
     routedAddresses,
     subnets,
+    gateways: gatewayCidrs(store, uplink, subnets),
     routes: isShared ? sharedRoutes(store, uplink, subnets) : subnets.map(routeTo),
     isShared,
     hairpin,

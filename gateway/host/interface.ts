@@ -6,7 +6,7 @@
 import type { HostEvent, HostRoute, InterfaceAddress, Link, Links } from '../../datapath/link.ts'
 import { cachedByIdentity } from '../../text/cache.ts'
 import { isVethName, peerVethName } from '../../text/interface-name.ts'
-import { cidrsOverlap, hostCidr, isIpv6 } from '../../topology/cidr.ts'
+import { addressOf, cidrsOverlap, isIpv6, subnetOf } from '../../topology/cidr.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { cidr6Of } from '../uplink/uplink6.ts'
 import type { DesiredUplink } from './desired.ts'
@@ -79,7 +79,8 @@ export class Interfaces {
         : isKnown && before.hostCidr === uplink.hostCidr
           ? { addresses: addressesOf(before), routes: routesOf(before) }
           : undefined
-    ensureAddresses(links, uplink, known?.addresses ?? readAddresses(links, uplink), note)
+    const addresses = known?.addresses ?? readAddresses(links, uplink)
+    ensureAddresses(links, uplink, addresses, note)
     ensureRoutes(links, uplink, known?.routes ?? readRoutes(links, uplink), note)
     this.#trusted.set(name, uplink)
     return changes
@@ -129,7 +130,7 @@ function contradicts(event: HostEvent, uplink: DesiredUplink): boolean {
   }
   if (event.kind === 'address') {
     const isWanted = addressesOf(uplink).includes(event.cidr)
-    return event.isRemoved ? isWanted : !isWanted && isHostCidr(event.cidr)
+    return event.isRemoved ? isWanted : !isWanted && isGatewayAddress(event)
   }
   if (event.kind !== 'route') return false
   const { dst, gateway, source } = event.route
@@ -210,9 +211,16 @@ const addressesByInterface = cachedByIdentity((all: readonly InterfaceAddress[])
   groupBy(all, (address) => address.interface),
 )
 
-function readAddresses(links: Links, { interface: name, link6 }: DesiredUplink): readonly string[] {
-  const dumps = [links.addresses(), ...(link6 === undefined ? [] : [links.addresses6()])]
-  return dumps.flatMap((all) => addressesByInterface(all).get(name) ?? []).map(({ cidr }) => cidr)
+/** Returns the addresses of an uplink in the kernel, except those of other software. */
+function readAddresses(links: Links, uplink: DesiredUplink): readonly string[] {
+  const wanted = new Set(addressesOf(uplink))
+  return [links.addresses(), ...(uplink.link6 === undefined ? [] : [links.addresses6()])]
+    .flatMap((all) => addressesByInterface(all).get(uplink.interface) ?? [])
+    .filter(
+      (address) =>
+        wanted.has(address.cidr) || isGatewayAddress(address) || isLinkCidr(address.cidr),
+    )
+    .map(({ cidr }) => cidr)
 }
 
 function readRoutes(links: Links, { interface: name, link6 }: DesiredUplink): readonly HostRoute[] {
@@ -221,13 +229,8 @@ function readRoutes(links: Links, { interface: name, link6 }: DesiredUplink): re
 }
 
 /** Returns an uplink's addresses. The link address comes first, because it is the default source address. */
-function addressesOf({ hostCidr: linkCidr, link6, subnets }: DesiredUplink): readonly string[] {
-  const gateways = subnets.flatMap(({ gateway }) =>
-    gateway === undefined ? [] : [hostCidr(gateway)],
-  )
-  return [
-    ...new Set([linkCidr, ...(link6 === undefined ? [] : [cidr6Of(link6.outside)]), ...gateways]),
-  ]
+function addressesOf({ hostCidr, link6, gateways }: DesiredUplink): readonly string[] {
+  return [hostCidr, ...(link6 === undefined ? [] : [cidr6Of(link6.outside)]), ...gateways]
 }
 
 function routesOf(uplink: DesiredUplink): readonly HostRoute[] {
@@ -243,8 +246,10 @@ function gatewayTo({ link6, routerAddress }: DesiredUplink, dst: string): string
   return isIpv6(dst) ? link6?.inside : routerAddress
 }
 
-function isHostCidr(cidr: string): boolean {
-  return /[.]\d+\/32$|\/128$/.test(cidr)
+/** Up to version 0.2.0, a gateway had no prefix. Network managers also set the flag, on link-local addresses. */
+function isGatewayAddress({ cidr, noPrefixRoute }: InterfaceAddress): boolean {
+  if (/[.]\d+\/32$|\/128$/.test(cidr)) return true
+  return noPrefixRoute === true && !/^fe80:|^169\.254\..*\/16$/.test(cidr)
 }
 
 function ensureAddresses(
@@ -255,16 +260,29 @@ function ensureAddresses(
 ): void {
   const wanted = new Set(addressesOf(uplink))
   const existing = new Set(found)
-  for (const cidr of wanted) {
-    if (existing.has(cidr)) continue
-    links.addAddress(uplink.interface, cidr)
-    note(`address ${cidr} added`)
-  }
-  for (const cidr of existing) {
-    if (wanted.has(cidr) || !(isHostCidr(cidr) || isLinkCidr(cidr))) continue
+  const obsolete = new Set(found.filter((cidr) => !wanted.has(cidr)))
+  const remove = (cidr: string): void => {
     links.removeAddress(uplink.interface, cidr)
+    obsolete.delete(cidr)
     note(`address ${cidr} removed`)
   }
+  for (const cidr of wanted) {
+    if (existing.has(cidr)) continue
+    // The kernel removes all IPv4 addresses of a subnet together with the first one.
+    for (const other of obsolete) if (subnetOf(other) === subnetOf(cidr)) remove(other)
+    const address = addressOf(cidr)
+    const replaces = [...obsolete].find((other) => addressOf(other) === address)
+    // The containers are behind the router, so their subnet must not be on the link.
+    const noPrefixRoute = uplink.gateways.includes(cidr)
+    links.addAddress(uplink.interface, cidr, { noPrefixRoute, replaces })
+    if (replaces === undefined) note(`address ${cidr} added`)
+    else {
+      // An upgrade changes the prefix length, which must not be reported as a repair.
+      obsolete.delete(replaces)
+      for (const route of routesOf(uplink)) if (route.source === address) links.setRoute(route)
+    }
+  }
+  for (const cidr of obsolete) remove(cidr)
 }
 
 function ensureMtu(links: Links, uplink: DesiredUplink, note: (what: string) => void): void {

@@ -17,6 +17,7 @@ import {
   hostCidr,
   isIpv6,
   isWithin,
+  lengthOf,
   subnetOf,
 } from '../../topology/cidr.ts'
 import { addressesOfEndpoint } from '../../topology/endpoint.ts'
@@ -193,6 +194,23 @@ export function routedRanges(
     const range = { subnet, gateway: gateway === undefined ? undefined : addressOf(gateway) }
     return hostOnly.find((one) => one.subnet === subnet) ?? range
   })
+}
+
+/** Returns the gateway addresses of routed ranges, each with the prefix length of its network's subnet. */
+export function gatewayCidrs(
+  reader: Reader,
+  { host, router }: Uplink,
+  ranges: readonly RoutedSubnet[],
+): readonly string[] {
+  const subnets = [
+    ...attachedNetworks(reader, router).flatMap(egressSubnets),
+    ...hostOnlyNetworks(reader, host, router).flatMap(hostOnlySubnets),
+  ]
+  const cidrs = new Map<string | undefined, string>()
+  for (const { subnet, gateway } of subnets)
+    if (gateway !== undefined)
+      cidrs.set(addressOf(gateway), `${addressOf(gateway)}/${lengthOf(subnet)}`)
+  return [...new Set(ranges.flatMap(({ gateway }) => cidrs.get(gateway) ?? []))]
 }
 
 /** Returns the endpoints on the uplink's host that are attached to networks of the uplink's router. */

@@ -49,9 +49,11 @@ export class FakeHost {
     setUp: (name) => this.#change(name, { up: true }),
     setDown: (name) => this.#change(name, { up: false }),
     setMtu: (name, mtu) => this.#change(name, { mtu }),
-    addAddress: (name, cidr) => {
-      this.#addresses.push({ interface: name, cidr })
-      this.emit({ kind: 'address', interface: name, cidr, isRemoved: false })
+    addAddress: (name, cidr, { noPrefixRoute, replaces } = {}) => {
+      if (replaces !== undefined) this.links.removeAddress(name, replaces)
+      const address = { interface: name, cidr, ...(noPrefixRoute && { noPrefixRoute }) }
+      this.#addresses.push(address)
+      this.emit({ kind: 'address', ...address, isRemoved: false })
     },
     removeAddress: (name, cidr) => {
       this.#addresses = this.#addresses.filter((one) => one.interface !== name || one.cidr !== cidr)

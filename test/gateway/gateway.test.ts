@@ -347,3 +347,19 @@ test('a route to containers does not replace the route to a network of the host'
     { code: 'host-route-conflict', subnet: '10.2.0.0/24', interface: 'eth0' },
   ])
 })
+
+test('a restarted agent removes an obsolete gateway address, but no address of other software', async (t) => {
+  const host = new FakeHost()
+  const store = await openTopology()
+  const first = start(t, store, host)
+  await commit(store, first, (draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
+  const name = first.ruleInputs().state.uplinks[0]?.interface ?? ''
+  await first.close()
+  host.links.addAddress(name, '10.2.0.1/24', { noPrefixRoute: true })
+  host.links.addAddress(name, '10.3.0.1/24')
+  await start(t, store, host).settled(store.revision)
+  t.deepEqual(host.links.addresses().slice(1), [
+    { interface: name, cidr: '10.1.0.1/24', noPrefixRoute: true },
+    { interface: name, cidr: '10.3.0.1/24' },
+  ])
+})

@@ -14,6 +14,7 @@ const uplink: DesiredUplink = {
   interface: 'mu00000000001',
   datapathInterface: 'mn00000000001',
   hostAddress: '169.254.1.1',
+  gateways: [],
   hostCidr: '169.254.1.1/30',
   hostMac: '02:00:00:00:00:01',
   routerAddress: '169.254.1.2',

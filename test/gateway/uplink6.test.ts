@@ -185,7 +185,7 @@ test('the host forwards IPv6 only for an IPv6 uplink, and still accepts router a
   t.is(fake.kernel.get('net/ipv6/conf/eth0/accept_ra'), '2')
   t.deepEqual(
     links.addresses6().map(({ cidr }) => cidr.replace(/^fd6d.*/, 'link')),
-    ['link', 'fd00:1::1/128'],
+    ['link', 'fd00:1::1/64'],
   )
   t.true(links.routes6().some(({ dst }) => dst === 'fd00:1::/64'))
   t.regex(fake.table, /ip6 saddr fd6d:6964:6fff::\S+ counter masquerade/)

@@ -203,6 +203,43 @@ rule "$@"; T=1 outside udp 192.0.2.1 80$N; unrule "$@"; outside udp 192.0.2.1 80
   ],
 }
 
+/**
+ * Returns a case in which a VPN client has a default route in table N. `exempt` keeps the local networks of the IP
+ * version `$v` out of it. Both sides share the host, so the table applies only to the side's own subnet `$net`.
+ */
+function behindVpn(exempt: string): Cases[string] {
+  return [
+    `d network create -d $DRIVER --ipv6 --subnet 10.$N.27.0/24 --subnet fd00:$N:27::/64 $SIDE-vpn >/dev/null
+NET=$SIDE-vpn run vpn -p 20$N:80; usable fd00:$N:27::1
+ip link add vpn$N up type veth peer name exit$N; ip link set exit$N up
+for family in "4 10.$N.27.0/24" "6 fd00:$N:27::/64"; do
+  read -r v net <<<"$family"
+  ip -$v route add default dev vpn$N table $N; ip -$v rule add pref 2$N to $net lookup $N
+  ${exempt}
+done
+at vpn tcp 192.0.2.2 7000; outside page 192.0.2.1 20$N; outside page 2001:db8::1 20$N; page fd00:$N:27::2 80
+for v in 4 6; do ip -$v rule flush pref 1$N; ip -$v rule del pref 2$N; ip -$v route flush table $N; done
+ip link del vpn$N; gone vpn; d network rm $SIDE-vpn >/dev/null`,
+    'outside saw 192.0.2.1\nvpn\nvpn\nvpn',
+  ]
+}
+
+/** The properties by which other software on the host recognizes a local network. */
+export const hostSoftware: Cases = {
+  'the host has the gateway address with the prefix of its subnet': [
+    `ip -o address show to $P.1 | awk '{ print $4 }'`,
+    '10.N.0.1/24',
+  ],
+  'a VPN exit node that exempts the prefixes of interfaces, as Tailscale does': behindVpn(
+    `for cidr in $(ip -o address show to $net | awk '$4 !~ "/(32|128)$" { print $4 }'); do
+    ip -$v route add throw \${net%/*}/\${cidr#*/} table $N
+  done`,
+  ),
+  'a VPN that exempts the routes of the main table, as wg-quick does': behindVpn(
+    'ip -$v rule add pref 1$N lookup main suppress_prefixlength 0',
+  ),
+}
+
 /** The life cycle of a container. */
 export const life: Cases = {
   'a restarted container keeps its address and port': [

@@ -5,14 +5,14 @@
 import test from 'ava'
 import { fixture } from '../../fixture.ts'
 import { isDifference, outputOf, readDifferences } from '../../lab/docker-alike.ts'
-import { firewall, life, out, published, wishes } from '../../lab/docker-alike-far.ts'
+import { firewall, hostSoftware, life, out, published, wishes } from '../../lab/docker-alike-far.ts'
 import { host, near, view } from '../../lab/docker-alike-near.ts'
 import { AlikeWorld, sides } from '../../lab/docker-alike-world.ts'
 import { Engine } from '../../lab/engine.ts'
 
 const groups = {
   network: { ...near, ...view, ...host, ...out },
-  ports: { ...published, ...firewall },
+  ports: { ...published, ...firewall, ...hostSoftware },
   containers: { ...life, ...wishes },
 }
 

@@ -1,5 +1,6 @@
-/** The upgrade of a host whose uplink has a subnet that version 0.2.0 leaves to the services of clouds. */
+/** The upgrade of a host whose uplink needs other addresses than an earlier version gave it. */
 import test from 'ava'
+import { numberedReleases } from '../../compat/releases.ts'
 import { releasedProgram } from '../../downloads/catalog.ts'
 import { outsideAddress } from '../../lab/engine.ts'
 import { useBareEngine } from '../../lab/plugin-machine.ts'
@@ -36,4 +37,40 @@ for (const release of ['472bb45', 'ff1e547d'] as const)
     await waitForPasses(engine, 'gateway')
     await assertNoLoss(t, pings)
     t.deepEqual((await engine.status()).problems, [])
+  })
+
+for (const release of numberedReleases)
+  test.serial(`the gateway addresses of ${release} get their prefixes without loss`, async (t) => {
+    const engine = await useBareEngine(t)
+    const ip = async (...words: string[]) => (await engine.run('ip', ...words)).stdout
+    const gateways = async () =>
+      (await ip('address')).match(/(10\.1\.0\.1|fd00:1::1)\/\d+/g)?.join(' ')
+    const routes = async () =>
+      (await ip('route', 'show', '10.1.0.0/24')) + (await ip('-6', 'route', 'show', 'fd00:1::/64'))
+    await engine.startAgent('022', {}, releasedProgram(release))
+    const subnets = ['--subnet', '10.1.0.0/24', '--ipv6', '--subnet', 'fd00:1::/64']
+    await engine.mustDocker('network', 'create', '-d', 'midonet', ...subnets, 'red')
+    await engine.sleeper('web', 'red')
+    t.is(await gateways(), '10.1.0.1/32 fd00:1::1/128')
+    const before = await routes()
+    const targets = [outsideAddress, '10.1.0.1', 'fd00:1::1']
+    const pings = await Promise.all(targets.map((address) => startPings(engine, 'web', address)))
+
+    await engine.stopAgent()
+    await engine.startAgent()
+    await eventually(t, gateways, '10.1.0.1/24 fd00:1::1/64')
+    await waitForPasses(engine, 'gateway')
+    await assertNoLoss(t, ...pings)
+    t.is(await routes(), before)
+    t.deepEqual((await engine.status()).problems, [])
+    t.notRegex(JSON.stringify(await engine.status()), /: (address|route to) /)
+
+    await engine.stopAgent()
+    await engine.startAgent('022', {}, releasedProgram(release))
+    await eventually(t, gateways, '10.1.0.1/24 10.1.0.1/32 fd00:1::1/64')
+    for (const address of targets) t.true(await engine.reaches('web', address), 'after a rollback')
+    await engine.stopAgent()
+    await engine.startAgent()
+    await eventually(t, gateways, '10.1.0.1/24 fd00:1::1/64')
+    t.is(await routes(), before)
   })

@@ -35,6 +35,7 @@ function uplink(n: number): DesiredUplink {
     interface: `mu${id}`,
     datapathInterface: `mn${id}`,
     hostAddress: `169.254.${n}.1`,
+    gateways: [],
     hostCidr: `169.254.${n}.1/30`,
     mtu: 1500,
     hostMac: '02:00:00:00:00:01',
