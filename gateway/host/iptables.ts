@@ -1,8 +1,8 @@
 /**
  * iptables rules that allow uplink traffic through the FORWARD chain.
  *
- * Docker sets the chain's policy to DROP, and other software ends it with a rule that rejects the rest. Only
- * in these cases are rules added. They follow all of the administrator's rules, in DOCKER-USER or elsewhere,
+ * Docker sets the chain's policy to DROP, and other software ends it with a rule that rejects the rest. Rules
+ * are added only then, and for ufw. They follow all of the administrator's rules, in DOCKER-USER or elsewhere,
  * whenever those were added. MidoNet's nftables table does the actual filtering.
  *
  * The kernel has legacy and nftables variants of these tables, and a packet must pass both. Docker may use a
@@ -116,7 +116,9 @@ function wantedRules(
   hasUplinks: boolean,
   bridges: readonly string[],
 ): readonly string[] {
-  if (!lines.includes('-P FORWARD DROP') && findFinalReject(lines, lines) < 0) return []
+  // ufw lifts the policy during a reload. Without the rules, traffic would then stop until the next check.
+  const mayDrop = lines.includes('-P FORWARD DROP') || lines.some(isUfwDefault)
+  if (!mayDrop && findFinalReject(lines, lines) < 0) return []
   // Docker adds exceptions only to a table that has its chains. There, it relies on the policy to drop the rest.
   const needsExceptions = lines.includes(policyMark) && !lines.includes('-N DOCKER')
   return [...(hasUplinks ? [anyUplink] : []), ...(needsExceptions ? bridges : [])].flatMap((name) =>
@@ -131,12 +133,29 @@ function wantedRules(
  * a separate chain, which is among the table's `lines`.
  */
 function findFinalReject(rules: readonly string[], lines: readonly string[]): number {
-  const ufwRejects = lines.some((line) => line.startsWith('-A ufw-reject-forward -j '))
+  const ufwRejects = lines.some((line) => /^-A ufw6?-reject-forward -j /.test(line))
   return rules.findIndex(
     (rule) =>
       /^-A FORWARD -j (DROP|REJECT)\b/.test(rule) ||
-      (ufwRejects && rule === '-A FORWARD -j ufw-reject-forward'),
+      (ufwRejects && /^-A FORWARD -j ufw6?-reject-forward$/.test(rule)),
   )
+}
+
+/** Returns whether a rule jumps to one of the chains that implement ufw's default policy. */
+function isUfwDefault(rule: string): boolean {
+  return /^-A FORWARD -j ufw6?-(after-logging|reject|track)-forward$/.test(rule)
+}
+
+/**
+ * Returns the position in the reachable FORWARD rules at which MidoNet's rules end. They precede ufw's default policy
+ * unless other rules follow it, because ufw logs each packet there as blocked, and fail2ban may act on that log.
+ */
+function findEnd(reachable: readonly string[], managed: readonly string[]): number {
+  const lastOther = reachable.findLastIndex(
+    (rule) => !isUfwDefault(rule) && !managed.includes(rule),
+  )
+  const ufw = reachable.findIndex((rule, at) => at > lastOther && isUfwDefault(rule))
+  return ufw < 0 ? reachable.length : ufw
 }
 
 /** Returns whether the host does not forward the packets of a family. */
@@ -215,19 +234,28 @@ async function placeRules(
   const { lines } = table
   const forward = lines.filter((line) => line.startsWith('-A FORWARD '))
   const last = findFinalReject(forward, lines)
-  const end = last < 0 ? forward.length : last
-  const found = managedRules(table)
+  const reachable = last < 0 ? forward : forward.slice(0, last)
+  const managed = managedRules(table)
+  const isManaged = (rule: string) => managed.includes(rule)
+  const end = findEnd(reachable, managed)
+  // `-D` deletes the first of two equal rules. A later copy therefore stays if its deletion would interrupt traffic.
+  const isInUse = (rule: string) => wanted.includes(rule) && reachable.includes(rule)
+  const later = forward.slice(end).filter((rule) => isManaged(rule) && !isInUse(rule))
+  const earlier = [
+    ...managed.filter((rule) => !forward.includes(rule)),
+    ...forward.slice(0, end).filter(isManaged),
+  ]
   const placed = forward.slice(Math.max(0, end - wanted.length), end)
-  if (found.length === wanted.length && wanted.every((rule) => placed.includes(rule))) return false
-  // Unreachable rules are deleted before the insertion, because `-D` deletes the first of two equal rules.
-  const isUnreachable = (rule: string) => last >= 0 && forward.indexOf(rule) > last
-  const unreachable = found.filter(isUnreachable)
-  for (const rule of unreachable) await change(run, table, '-D', rule)
+  const isPlaced = wanted.every((rule) => placed.includes(rule))
+  if (isPlaced && earlier.length + later.length === wanted.length) return false
+  for (const rule of later) await change(run, table, '-D', rule)
   // Docker may delete rules after the listing, which would put a position at the end out of range.
   for (const [at, rule] of wanted.entries())
-    await (last < 0 ? change(run, table, '-A', rule) : change(run, table, '-I', rule, end + at + 1))
-  for (const rule of found) if (!isUnreachable(rule)) await change(run, table, '-D', rule)
-  return wanted.filter(isForUplinks).some((rule) => !found.includes(rule) || isUnreachable(rule))
+    await (end === forward.length
+      ? change(run, table, '-A', rule)
+      : change(run, table, '-I', rule, end + at + 1))
+  for (const rule of earlier) await change(run, table, '-D', rule)
+  return wanted.filter(isForUplinks).some((rule) => !reachable.includes(rule))
 }
 
 /**

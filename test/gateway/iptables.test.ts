@@ -54,6 +54,7 @@ test("an administrator's rules precede MidoNet's, whenever they were added", asy
 for (const last of [
   ['-A FORWARD -j REJECT --reject-with icmp-host-prohibited'],
   ['-A FORWARD -j ufw-reject-forward', '-A ufw-reject-forward -j REJECT'],
+  ['-A FORWARD -j ufw6-reject-forward', '-A ufw6-reject-forward -j REJECT'],
 ])
   test(`a rule that rejects the remaining traffic stays last: ${last[0]}`, async (t) => {
     const host = new FakeHost()
@@ -61,6 +62,36 @@ for (const last of [
     host.rules = ['-A FORWARD -j ufw-before-forward', ...last, ...managed]
     await serve(t, host)
     t.deepEqual(host.rules, ['-A FORWARD -j ufw-before-forward', ...managed, ...last])
+  })
+
+const ufwDefault = ['after-logging', 'reject', 'track'].map(
+  (name) => `-A FORWARD -j ufw-${name}-forward`,
+)
+const ownRule = '-A FORWARD -s 10.1.0.7/32 -j DROP'
+
+for (const [title, policy, before, after] of [
+  ['precede the log of blocked packets', 'DROP', ufwDefault, [...managed, ...ufwDefault]],
+  ['stay during a reload', 'ACCEPT', [...managed, ...ufwDefault], [...managed, ...ufwDefault]],
+  [
+    'of an earlier version are not interrupted',
+    'DROP',
+    [...ufwDefault, ...managed],
+    [...managed, ...ufwDefault, ...managed],
+  ],
+  [
+    "follow an administrator's later rule",
+    'DROP',
+    [...managed, ...ufwDefault, ...managed, ownRule],
+    [...ufwDefault, ownRule, ...managed],
+  ],
+] as const)
+  test(`with ufw, the accept rules ${title}`, async (t) => {
+    const host = new FakeHost()
+    host.kernel.set('net/ipv4/ip_forward', '1')
+    host.filter = [`-P FORWARD ${policy}`]
+    host.rules = [...before]
+    await serve(t, host)
+    t.deepEqual(host.rules, [...after])
   })
 
 test('checking for legacy tables does not create them', async (t) => {
