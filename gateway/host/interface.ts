@@ -172,9 +172,9 @@ export function conflictingSubnets(
   return conflicts
 }
 
-/** Returns false for MidoNet's routes and for catch-all routes, such as ::/0, 2000::/3 and the 0.0.0.0/1 of a VPN. */
+/** Returns false for MidoNet's routes and for catch-all routes, such as ::/0, or OpenVPN's 0.0.0.0/1 and fc00::/7. */
 export function identifiesNetwork(route: HostRoute): boolean {
-  return !/\/[01]$|:\/3$/.test(route.dst) && !isVethName(route.interface ?? '')
+  return !/\/[01]$|:\/[2-7]$/.test(route.dst) && !isVethName(route.interface ?? '')
 }
 
 /** Removes all uplinks from the kernel, with their addresses and routes, and the routes that reserve subnets. */

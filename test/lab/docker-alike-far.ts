@@ -235,6 +235,17 @@ export const hostSoftware: Cases = {
     ip -$v route add throw \${net%/*}/\${cidr#*/} table $N
   done`,
   ),
+  'a network is created under the IPv6 routes of a VPN, as OpenVPN sets them': [
+    `ip link add tun$N up type veth peer name nut$N; ip link set nut$N up; ip route add fc00::/7 dev tun$N metric $N
+d network create -d $DRIVER --ipv6 --subnet 10.$N.28.0/24 --subnet fd00:$N:28::/64 $SIDE-tun >/dev/null
+NET=$SIDE-tun run tun; usable fd00:$N:28::1; page fd00:$N:28::2 80
+ip link del tun$N; gone tun; d network rm $SIDE-tun >/dev/null`,
+    'tun',
+  ],
+  'a broadcast of the host reaches a container': [
+    '[ $SIDE = ours ] && T=1; talk udp $P.255 80',
+    { theirs: 'web saw 10.N.0.1', ours: 'silence' },
+  ],
   'a VPN that exempts the routes of the main table, as wg-quick does': behindVpn(
     'ip -$v rule add pref 1$N lookup main suppress_prefixlength 0',
   ),
