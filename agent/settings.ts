@@ -234,7 +234,7 @@ const schema = z.strictObject({
   portConnectionLimit: integer(64, 4_194_304)
     .optional()
     .describe(
-      'Maximum open connections per container port (64 to 4194304). If empty, 8192 per GiB, up to 65536.',
+      'Hard limit on the connections of a port in each direction (64 to 4194304). If empty, ports share the table.',
     ),
 })
 

@@ -8,7 +8,7 @@ import { etherType, ipFrag, ipProto } from './key-fields.ts'
 /** The bytes of the transport header that a first fragment must have. */
 export const headerSizes = { tcp: 20, other: 8 } as const
 
-/** In IPv4 only TCP is at risk, because a fragment has at least 8 bytes. IPv6 receivers refuse overlapping fragments. */
+/** In IPv4 only TCP is at risk, because a fragment has at least 8 bytes. IPv6 forbids overlaps. */
 export function maySplitHeader(key: FlowKey): boolean {
   if (ipFrag(key) === fragNone) return false
   return etherType(key) === etherTypeIpv6 ? ipFrag(key) === fragFirst : ipProto(key) === protoTcp

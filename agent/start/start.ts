@@ -193,8 +193,11 @@ function superviseWorker(
 ): WorkerSupervisor {
   const { connectionLimit, datapath, stateDir } = settings
   const capacity = capacityOf()
-  const { flowLimit = capacity.flowLimit, portConnectionLimit = capacity.portConnectionLimit } =
-    settings
+  const share = (connectionLimit ?? 0) >> 2
+  const {
+    flowLimit = capacity.flowLimit,
+    portConnectionLimit = Math.max(share, capacity.portConnectionLimit),
+  } = settings
   return new WorkerSupervisor(scope, {
     store,
     startThread: platform.startThread,

@@ -143,7 +143,10 @@ export function emitActions(
  *   goto drop
  */
 function emitTracking(a: Assembler, mayUpcall: boolean): void {
-  a.label('track').label('checkReply')
+  // Another slot always follows, so the verifier need not check the call for the last slot of each entry.
+  a.label('track')
+    .label('checkReply')
+    .when(slotIndex, 'ge', entry.slotCount - 1, 'drop')
   callForSlot(a, 'trackConnection')
   a.when(r0, 'eq', trackResult.pass, 'advance')
   if (!mayUpcall) a.jump('drop')

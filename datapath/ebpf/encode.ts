@@ -59,6 +59,8 @@ export class SlotList {
     const last = ordered.at(-1)
     this.#encodeAll(ordered, last?.kind === 'output' ? ordered.length - 1 : ordered.length)
     if (last?.kind === 'output') this.#last(last.port, peerOf(last.port))
+    // The programs do not track in the last slot of an entry.
+    if (last?.kind === 'track' || last?.kind === 'checkReply') this.#add(slot.end)
   }
 
   /** Encodes the actions before index `end`. Their outputs send copies. */

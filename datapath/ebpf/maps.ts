@@ -110,7 +110,9 @@ function shapesOf(sizes: MapSizes): Shapes {
     const count = ringSizeOf(connections) >> rings[name].shift
     return { name, type: 'array', keySize: 4, valueSize: connectionKey.size, count }
   }
-  const [closed, provisional, brief] = [ringOf('closed'), ringOf('provisional'), ringOf('brief')]
+  const closed = ringOf('closed')
+  const provisional = ringOf('provisional')
+  const brief = ringOf('brief')
   const count = connections + closed.count + provisional.count + brief.count
   const spare = Math.min(spareConnections.most, spareConnections.perCpu * cpus.count)
   const withSpare = (shape: MapShape) => ({ ...shape, count: shape.count + spare })

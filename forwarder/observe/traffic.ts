@@ -24,7 +24,7 @@ import { findRoute, type RouteDependencies } from './route.ts'
 export const limits = {
   /** The number of entries that are remembered. The longest-idle one is evicted first. */
   known: 16_384,
-  /** The number of routes that the reader of the reports must remember. It is not told of forgotten entries. */
+  /** The number of routes that the reader of the reports must remember. No report names a forgotten entry. */
   routes: 20_480,
   /** The number of entries that are simulated, and that are read, in one step. New packets wait meanwhile. */
   simulations: 32,

@@ -1,5 +1,5 @@
 /**
- * The flow with a guard for a packet that has arrived. A plain simulation matches prefixes of addresses and ports, which
+ * The flow with a guard for a real packet. A plain simulation matches prefixes of addresses and ports, which
  * need masks of their own and can be as narrow as one client. A second simulation moves them into a guard.
  */
 import { etherTypeIpv4, etherTypeIpv6 } from '../../packet/extract.ts'

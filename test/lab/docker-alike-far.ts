@@ -4,6 +4,15 @@ import type { Cases } from './docker-alike.ts'
 export const out: Cases = {
   'a machine outside answers pings': ['at box pings 192.0.2.2', 'answers'],
   'fragmented packets reach the outside': ['at box pings 192.0.2.2 3000', 'answers'],
+  'large datagrams pass lists in both families, and a published port': [
+    `d network create -d $DRIVER --ipv6 --subnet 10.$N.29.0/24 --subnet fd00:$N:29::/64 $SIDE-big >/dev/null
+NET=$SIDE-big; lists() { [ $SIDE = ours ] && echo --dns 169.254.0.53 -l org.midonet.ingress=$1 -l org.midonet.egress=$2; }
+run logs -p 19$N:53/udp $(lists any:53/udp none); run source $(lists none $SIDE-logs:53/udp)
+exec 4< <(at logs large serve 60); read -r -u 4 _
+at source large 10.$N.29.2 53; at source large fd00:$N:29::2 53; outside large 192.0.2.1 19$N
+gone logs source; d network rm $NET >/dev/null`,
+    '20 answers\n20 answers\n20 answers',
+  ],
   'the outside sees the host by TCP': ['at box tcp 192.0.2.2 7000', 'outside saw 192.0.2.1'],
   'the outside sees the host by UDP': ['at box udp 192.0.2.2 7000', 'outside saw 192.0.2.1'],
   'a closed TCP port outside refuses': ['at box tcp 192.0.2.2 7009', 'Connection refused'],

@@ -33,6 +33,21 @@ const tools: Readonly<Record<string, string>> = {
   /** pings ADDRESS [SIZE]: one ping, so that a lost first packet shows. */
   pings: `said=$(busybox ping -c 1 -W $T -s \${2:-56} $1 2>&1) && echo answers && exit
 [[ $said = *'1 packets transmitted'* ]] && echo silence || echo "\${said##*: }"`,
+  /** large ADDRESS PORT sends 20 datagrams of 4,000 bytes. large serve COUNT echoes that many on port 53. */
+  large: `exec python3 -u -c '
+import os, socket, sys
+host, number = sys.argv[1], int(sys.argv[2])
+own = socket.socket(socket.AF_INET if "." in host else socket.AF_INET6, socket.SOCK_DGRAM)
+own.settimeout(int(os.environ["T"]))
+if host == "serve":
+    own.bind(("::", 53))
+    print("ready")
+    for _ in range(number):
+        own.sendto(*own.recvfrom(9000))
+else:
+    texts = [os.urandom(4000) for _ in range(20)]
+    print(sum(own.sendto(text, (host, number)) and own.recv(9000) == text for text in texts), "answers")
+' "$@"`,
   hops: `busybox traceroute -n -q 1 -w $T -m 4 $1 2>/dev/null | awk 'NR > 1 { print $2 }'`,
   /** talk tcp|udp ADDRESS PORT [SOURCE]: sends from a source port, also to a broadcast or multicast address. */
   talk: `exec ${process.execPath} ${stationChild} $1 $2 $3 5 $((T * 1000)) --from \${4:-0}`,

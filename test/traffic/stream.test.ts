@@ -1,4 +1,4 @@
-/** The stream of connections admits what it cannot tell. */
+/** The stream of connections reports what it has lost. */
 import test from 'ava'
 import type { RecentContainers } from '../../policy/recent.ts'
 import type { Gap } from '../../traffic/connection.ts'

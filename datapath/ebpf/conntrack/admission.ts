@@ -102,7 +102,7 @@ export function emitRelease(a: Assembler, tracker: Tracker): void {
   emitCharge(a.label('.released'), -entriesOf[tracker])
 }
 
-/** Tells the sweep that it has work. Only the first change after a pass writes to the shared word. */
+/** Makes the next sweep due. Only the first change after a pass writes to the shared word. */
 export function emitChanged(a: Assembler): void {
   const noted = a.unique('noted')
   a.mapValue(r1, 'table', table.hasChanged).load(u32, r2, r1, 0).when(r2, 'ne', 0, noted)

@@ -263,7 +263,7 @@ function keepActive(a: Assembler, ms: number): void {
   postpone(a, seen.activeUntil)
 }
 
-/** Sets a time of the entry r0 to r1, unless that hardly changes it. A write takes the cache line from all other CPUs. */
+/** Sets a time of the entry r0 to r1, unless that hardly changes it. A write takes the cache line from other CPUs. */
 function postpone(a: Assembler, field: number): void {
   const kept = a.unique('kept')
   a.load(u64, r2, r0, field)

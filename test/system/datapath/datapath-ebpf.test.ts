@@ -11,6 +11,7 @@ import type { Action } from '../../../packet/action.ts'
 import { applyActions } from '../../../packet/apply.ts'
 import { type Addresses, finishSum, sumPseudo } from '../../../packet/checksum.ts'
 import { createKey } from '../../../packet/flow-key.ts'
+import { splitsHeader } from '../../../packet/split-header.ts'
 import { formatActions, parseActions } from '../../../packet/text.ts'
 import { MemoryDatapath } from '../../datapath/memory-datapath.ts'
 import { memoryWorld } from '../../datapath/memory-world.ts'
@@ -121,8 +122,9 @@ test.serial(`the program reads the same key as extractKey (SEED=${seed})`, (t) =
         const id = current.install(exact(frame, a), [{ kind: 'output', port: b }])
         tapA.send(frame, header)
         const got = tapB.take().map((sent) => hexOf(sent.frame))
-        current.receive(10, () => {})
+        const upcalls = current.receive(10, () => {})
         current.remove(id)
+        if (splitsHeader(frame, keyOf(frame, a))) return got.length === 0 && upcalls === 1
         if (got.join() !== hexOf(frame)) t.log(`${hexOf(frame)}: key ${keyOf(frame, a)}`)
         return got.join() === hexOf(frame)
       }),
@@ -156,6 +158,7 @@ test.serial(`the program changes packets as applyActions does (SEED=${seed})`, (
           .take()
           .map((sent) => hexOf(sent.frame))
           .join()
+        if (splitsHeader(frame, keyOf(frame, a))) return flow === '' && executed === expected
         if (flow !== expected || executed !== expected)
           t.log([hexOf(frame), formatActions(actions), expected, flow, executed].join('\n'))
         return flow === expected && executed === expected

@@ -5,11 +5,12 @@ import { DatapathError } from '../../../datapath/datapath.ts'
 import { Assembler, r0, r3 } from '../../../datapath/ebpf/assembler.ts'
 import { loadProgram, testRun } from '../../../datapath/ebpf/bpf.ts'
 import { FlowStore } from '../../../datapath/ebpf/flow-store.ts'
-import { masksMax } from '../../../datapath/ebpf/layout.ts'
+import { masksMax, table } from '../../../datapath/ebpf/layout.ts'
 import { Programs, raiseMemoryLimit } from '../../../datapath/ebpf/load.ts'
 import { createMaps } from '../../../datapath/ebpf/maps.ts'
 import { createKey } from '../../../packet/flow-key.ts'
 import { exact } from '../../datapath/net.ts'
+import { stayOnOneCpu } from '../../lab/one-cpu.ts'
 import { enterFreshNetwork } from '../../lab/tap-port.ts'
 import { captures, fromHex } from '../../packet/captures.ts'
 
@@ -44,6 +45,26 @@ test('the mask that matched a packet is tried first for the next one', (t) => {
   t.is(testRun(program, hello).result, redirected)
   maps.cpus.bytes.fill(0)
   t.is(testRun(program, hello).result, dropped, 'without hints the first mask wins')
+})
+
+test.serial("the removal of a flow voids only that flow's cached results", (t) => {
+  stayOnOneCpu(t)
+  const maps = createMaps({ connections: 1024 })
+  const program = new Programs('test', maps).port.fd
+  const flows = new FlowStore(maps, () => performance.now())
+  const hello = fromHex(captures.udpHello)
+  const install = (port: number) =>
+    flows.install(exact(hello, port), [{ kind: 'output', port: loopback }], () => undefined)
+  const [own, other] = [install(loopback), install(99)]
+  t.is(testRun(program, hello).result, redirected)
+  // Without its mask, only the cache finds the flow.
+  maps.table.view.setUint32(table.masks, 0)
+  flows.remove(other)
+  t.is(testRun(program, hello).result, redirected)
+  flows.remove(own)
+  t.is(maps.table.view.getUint32(table.misses, true), 0)
+  testRun(program, hello)
+  t.is(maps.table.view.getUint32(table.misses, true), 1)
 })
 
 test('a rejected program is reported with the verifier log', (t) => {

@@ -186,6 +186,12 @@ test.serial('every container reaches the outside and its host', async (t) => {
     t.true(await connects(sockets, farAddress, web, true), name)
     t.true(await connects(sockets, `10.${network}.0.1`, 8000, true), name)
     t.is((await askDatagram(await sockets.datagrams(), outsideAddress, 53)).port, 53, name)
+    const large = Buffer.alloc(4_000, name)
+    t.deepEqual(
+      (await askDatagram(await sockets.datagrams(), outsideAddress, 53, large)).bytes,
+      large,
+    )
+    t.is((await engine.exec(name, 'ping', '-c', '1', '-s', '4000', outsideAddress6)).code, 0, name)
     for (const address of [farAddress, outsideAddress6])
       t.true(await engine.reaches(name, address), name)
   }
