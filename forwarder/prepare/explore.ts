@@ -78,6 +78,8 @@ function kindsOf(isIpv6: boolean, isExternal: boolean): readonly Kind[] {
     ...[reply, ...errors].map((detail) => ({ protocol, detail, opens: false })),
     // A first fragment has the flow of a whole packet, unless something on its path distinguishes them.
     { protocol: protoUdp, detail: 0, opens: false, fragment: fragFirst },
+    { protocol, detail: request, opens: true, fragment: fragFirst },
+    { protocol, detail: reply, opens: false, fragment: fragFirst },
     ...(isIpv6 ? [protoFragment] : [protoUdp, protoTcp, protoIcmp]).map(
       (carried): Kind => ({ protocol: carried, detail: 0, opens: false, fragment: fragLater }),
     ),

@@ -10,7 +10,7 @@ import { isIp } from '../walk/walk.ts'
 export function matchesSubnets(sim: Simulation, side: 'src' | 'dst', set: SubnetSet): boolean {
   if (!isIp(sim)) return false
   // A rule that the merged one has overtaken could fail closed for a fragment or for an unreadable protocol.
-  sim.seeFragment()
+  sim.seeLaterFragment()
   sim.seeProtocol()
   const isIpv6 = etherType(sim.work) === etherTypeIpv6
   const { named, inside, outside } = isIpv6 ? set.ipv6 : set.ipv4

@@ -157,7 +157,7 @@ export function resumeRouter(
   if (etherType(sim.work) !== etherTypeIpv4) return sim.drop('balancer-not-ipv4')
   // A rejection depends on these fields.
   sim.seeProtocol()
-  sim.seeFragment()
+  sim.seeLaterFragment()
   return routeIpv4(sim, ingress, resumeBalancing(sim, balancer, ingress, waypoint))
 }
 
