@@ -323,7 +323,7 @@ function formatConnections({ forwarding, endpoints }: Status): readonly string[]
   )
   return rows.length === 0
     ? []
-    : ['', ...table(['CONTAINER', 'CONNECTIONS', 'LIMIT', 'DENIED'], rows)]
+    : ['', ...table(['CONTAINER', 'CONNECTIONS', 'SHARE', 'DENIED'], rows)]
 }
 
 /** Formats the hardware switches as a table after an empty line. Returns no lines if there are no switches. */

@@ -1,4 +1,3 @@
-import { randomBytes } from 'node:crypto'
 import { once } from 'node:events'
 import { type AddressInfo, connect, createServer, type Socket } from 'node:net'
 import { buffer, text } from 'node:stream/consumers'
@@ -8,7 +7,10 @@ import { PortProxy, socketOptions } from '../../driver/port-proxy.ts'
 import { eventually } from '../wait.ts'
 
 /** More than the kernel buffers for the sockets of a connection. */
-const large = Buffer.alloc(2 ** 26, randomBytes(65_521))
+const large = Buffer.alloc(
+  2 ** 26,
+  Uint8Array.from({ length: 65_521 }, (_, at) => at + (at >> 8)),
+)
 
 async function start(t: ExecutionContext, serve: (socket: Socket) => void) {
   const host = '127.0.0.1'

@@ -68,8 +68,8 @@ export const shareProblems = {
     `the flow table has reached its ${one.limit} entries, so idle flows of ${listOf(one)} are evicted; find the ` +
     'scan with midonet flows and stop it, or raise MIDONET_FLOW_LIMIT',
   'mask-limit': (one: Ports) =>
-    `${listOf(one)} cannot get more flow masks, so more packets need the agent; use fewer different prefix ` +
-    'lengths in the rules and routes',
+    `${listOf(one)} cannot get more flow masks, so more packets need the agent; look for a scan with ` +
+    'midonet flows --denied, or use fewer different prefix lengths in the rules and routes',
   'foreign-filter': (one: Ports) =>
     `another program's tc filter or eBPF program gets the packets of ${listOf(one)} first, so they can bypass all ` +
     'policies; find it with bpftool net and tc filter show, and make that program skip the interfaces mn*',

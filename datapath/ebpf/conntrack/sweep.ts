@@ -81,7 +81,8 @@ export class Sweep {
   step(): void {
     const hasChanged = this.#table.view.getUint32(table.hasChanged, true) !== 0
     const isResting = this.#now() < this.#restEndMs && this.#limits.isCalm
-    const isDue = this.flushed.size > 0 || (!isResting && (hasChanged || this.#now() >= this.#dueMs))
+    const isDue =
+      this.flushed.size > 0 || (!isResting && (hasChanged || this.#now() >= this.#dueMs))
     if (this.#round === undefined && this.#count === 0 && !hasChanged) this.flushed.clear()
     else if (this.#round !== undefined || isDue) this.#step()
     if (this.#count !== undefined) this.#setCounted(this.#now())
