@@ -364,7 +364,8 @@ export class Forwarder {
   /** Adds or removes addresses that containers have resolved, and removes the flows that contradict the result. */
   setResolved(addresses: readonly ResolvedAddress[], isMember: boolean): void {
     if (this.#isSettled) this.traffic.prepareResolved(addresses)
-    this.#follow(this.topology.portPolicies.setResolved(addresses, isMember))
+    const tags = this.topology.portPolicies.setResolved(addresses, isMember)
+    this.independence.renewing(() => this.#follow(tags))
   }
 
   /** Processes up to `budget` upcalls without blocking, and returns their number. */

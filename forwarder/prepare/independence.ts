@@ -65,6 +65,11 @@ export class Independence {
   /** Runs a change of the topology. */
   during(change: () => void): void {
     this.#change ??= 'later'
+    this.renewing(change)
+  }
+
+  /** Runs a change that can remove the flows of idle connections. */
+  renewing(change: () => void): void {
     if (this.#flows === undefined) change()
     else this.#flows.during(change)
   }

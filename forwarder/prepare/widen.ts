@@ -47,7 +47,12 @@ export class Widening {
     if (side === undefined) return undefined
     const sim = this.#sim
     sim.admits = plain.admits
-    const { mask, guard, actions, tags } = predict(this.#topology, key, side, sim, true)
+    const open = predict(this.#topology, key, side, sim, true)
+    // The flow of one address must not depend on the other members of a group, which every lookup can change.
+    const isExact = (side === 'src' ? ipSrc : ipDst)(open.mask) !== 0
+    const { mask, guard, actions, tags } = isExact
+      ? predict(this.#topology, key, 'ttl', sim, true)
+      : open
     if (actions === undefined || (hasGuardedPorts(key) && tpSrc(mask) !== 0)) return undefined
     const { sources } = sim
     return { key, mask, guard, actions, tags, tagCount: tags.length, sources, endsMs: undefined }

@@ -1,5 +1,6 @@
 /** Observe mode reports only what the lists would deny, and they would not deny a reply that NAT has translated. */
 import test from 'ava'
+import { limits } from '../../forwarder/flow/masks.ts'
 import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
 import { MemoryDatapath } from '../datapath/memory-datapath.ts'
 import { memoryWorld } from '../datapath/memory-world.ts'
@@ -15,6 +16,33 @@ const packets = {
   tcp: (from: string, to: string, source: number, port: number, flags: number) =>
     ip(from, to, 6, tcp(source, port, flags)),
 }
+
+test("an observed server's replies keep one flow for all client ports when no mask is free", async (t) => {
+  const site = await Site.open(
+    (plan) => {
+      for (const number of [1, 2]) plan.network(number)
+      plan.container(client)
+      plan.container(member, { policy: { egress: ['any:53/udp'], observes: true } })
+    },
+    memoryWorld(new MemoryDatapath({ guard: true })),
+  )
+  while (site.forwarder.prepare());
+  const answer = (inject: 'inject' | 'injectWithoutAgent', port: number) => {
+    site[inject](client, frameOf(client, member, packets.udp(client.ip, member.ip, port, 80)))
+    return site[inject](
+      member,
+      frameOf(member, client, packets.udp(member.ip, client.ip, 80, port)),
+    )
+  }
+  const { free } = limits
+  Object.assign(limits, { free: 0 })
+  const answers = [answer('inject', 40_000), answer('injectWithoutAgent', 50_000)]
+  Object.assign(limits, { free })
+  t.deepEqual(
+    answers.flat().map(({ name }) => name),
+    [client.id, client.id],
+  )
+})
 
 for (const [protocol, packet] of Object.entries(packets))
   for (const ct of [true, false])

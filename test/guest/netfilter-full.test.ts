@@ -26,7 +26,7 @@ test('a full table evicts and keeps what netfilter does', (t) => {
   execFileSync('sh', [
     '-ec',
     `PATH=/usr/sbin:/usr/bin:/sbin:/bin
-    modprobe nf_conntrack
+    /run/modprobe nf_conntrack
     echo ${size} >/proc/sys/net/netfilter/nf_conntrack_buckets
     echo ${size} >/proc/sys/net/netfilter/nf_conntrack_max`,
   ])
