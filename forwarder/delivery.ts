@@ -7,9 +7,10 @@
 import type { Upcall } from '../datapath/datapath.ts'
 import type { Action } from '../packet/action.ts'
 import { isHandshake } from '../packet/connection.ts'
+import { protoUdp } from '../packet/extract.ts'
 import { type FlowKey, isRecirculated } from '../packet/flow-key.ts'
 import { mayFragment } from '../packet/fragment.ts'
-import { inPort } from '../packet/key-fields.ts'
+import { inPort, ipProto } from '../packet/key-fields.ts'
 import type { VirtualPort, VirtualRouterPort, VirtualTrace } from '../simulator/device/device.ts'
 import { simulate, simulateAgain, simulateRecirculated } from '../simulator/simulate.ts'
 import { type AnyAddress, natSharesTag, type Tag } from '../simulator/table/tag.ts'
@@ -410,8 +411,15 @@ export class Delivery {
     const noted = current.generated ? undefined : this.denials.note(current.key, sim, now(), reason)
     if (!current.installable || sim.context.unkeyed) return
     const actions = sim.outcome === 'drop' ? [] : flowActions(sim)
-    const flow = this.#install(current.key, actions, noted?.endsMs)
-    if (noted !== undefined) this.denials.follow(noted, flow)
+    // A wide flow of observed datagrams also carries replies, so it must stay. The sensor counts the requests.
+    const carriesReplies =
+      reason === 'rule-observed' &&
+      noted?.endsMs !== undefined &&
+      sim.check === undefined &&
+      ipProto(current.key) === protoUdp &&
+      this.#dependencies.datapath.sensor !== undefined
+    const flow = this.#install(current.key, actions, carriesReplies ? undefined : noted?.endsMs)
+    if (noted !== undefined && !carriesReplies) this.denials.follow(noted, flow)
   }
 
   /** Installs a flow in advance for the unicast ARP request with which the neighbor will refresh its entry. */

@@ -7,6 +7,7 @@ import { memoryWorld } from '../datapath/memory-world.ts'
 import { ip, tcp, udp } from '../isolation/frames.ts'
 import { endpointAt, Site, type SiteEndpoint } from '../isolation/site.ts'
 import { frameOf } from '../isolation/talk.ts'
+import { FakeSensor } from './fake-sensor.ts'
 
 const [client, member] = [endpointAt(1, 2), endpointAt(2, 2)]
 const vip = { ...member, ip: '10.200.0.1' }
@@ -42,6 +43,31 @@ test("an observed server's replies keep one flow for all client ports when no ma
     answers.flat().map(({ name }) => name),
     [client.id, client.id],
   )
+})
+
+test("a server's replies outlast the flow of its many observed requests", async (t) => {
+  let nowMs = 1_000
+  const now = () => nowMs
+  const datapath = Object.assign(new MemoryDatapath({ guard: true, now }), {
+    sensor: new FakeSensor(),
+  })
+  const site = await Site.open(
+    (plan) => {
+      for (const number of [1, 2]) plan.network(number)
+      plan.container(client)
+      plan.container(member, { policy: { egress: [], observes: true } })
+    },
+    memoryWorld(datapath),
+    { now },
+  )
+  const toClient = (source: number, port: number) =>
+    frameOf(member, client, packets.udp(member.ip, client.ip, source, port))
+  for (let port = 1; port <= 40; port++) site.inject(member, toClient(50_000, port))
+  site.inject(client, frameOf(client, member, packets.udp(client.ip, member.ip, 40_000, 80)))
+  t.is(site.inject(member, toClient(80, 40_000)).length, 1)
+  nowMs += 11_000
+  site.forwarder.tick()
+  t.is(site.injectWithoutAgent(member, toClient(80, 40_000)).length, 1)
 })
 
 for (const [protocol, packet] of Object.entries(packets))
