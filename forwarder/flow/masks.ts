@@ -1,7 +1,7 @@
 /**
  * The masks of the eBPF datapath. Most go to whoever comes first, and prepared flows take precedence. The others are
  * fixed. A flow is also correct with more bits in its mask, and a fixed mask adds only fields with few values.
- * Whatever its neighbors do, a port thus never needs a flow for each client or connection.
+ * The exception is a flow without a guard, whose prefixes become whole addresses and ports.
  */
 import type { FlowMatch } from '../../datapath/datapath.ts'
 import {

@@ -120,7 +120,9 @@ export class ZoneLimits {
     const error = errorOf(before.charged, after.charged, found.charged)
     Atomics.sub(this.#table.words, table.charged / 4, error)
     for (const number of new Set([...after.byZone.keys(), ...found.byZone.keys()])) {
-      const [first, last, seen] = [before, after, found].map(({ byZone }) => byZone.get(number))
+      const first = before.byZone.get(number)
+      const last = after.byZone.get(number)
+      const seen = found.byZone.get(number)
       const errors = Array.from({ length: zoneCounts }, (_, at) =>
         errorOf(first?.[at], last?.[at], seen?.[at]),
       )

@@ -127,7 +127,9 @@ function pointAtHint(a: Assembler): Assembler {
  *               goto step
  */
 function emitSearch(a: Assembler): void {
-  const [ports, service] = [keyWordAt(portsWord), local.hints]
+  const ports = keyWordAt(portsWord)
+  // This word is free until both hashes are known.
+  const service = local.hints
   a.load(u16, r1, fp, ports)
     .load(u16, r2, fp, ports + 2)
     .op('sub', r1, r2)
