@@ -1,6 +1,7 @@
 /**
  * Deletion of host conntrack entries for published ports. A UDP client that never pauses keeps its entry
- * alive, and with it the port's previous target. So does a TCP client that retransmits an unanswered SYN.
+ * alive, and with it the port's previous target. So does a TCP client that retransmits an unanswered SYN. A late
+ * reply of the previous target creates a masqueraded entry in the other direction, which has the same effect.
  *
  * Constants are from linux/netfilter/nfnetlink.h and linux/netfilter/nfnetlink_conntrack.h.
  */
@@ -21,9 +22,9 @@ const message = { get: subsystem | 1, delete: subsystem | 2 } as const
 /** Requests both families. Each connection's message starts with its family. */
 const anyFamily = 0
 // enum ctattr_type, ctattr_tuple, ctattr_l4proto
-const cta = { tupleOriginal: 1, status: 3, id: 12, statusMask: 26 } as const
-/** IPS_SEEN_REPLY and IPS_DST_NAT, which are in the last byte of the status. */
-const status = { seenReply: 0x02, dnat: 0x20 } as const
+const cta = { tupleOriginal: 1, tupleReply: 2, status: 3, id: 12, statusMask: 26 } as const
+/** IPS_SEEN_REPLY, IPS_SRC_NAT and IPS_DST_NAT, which are in the last byte of the status. */
+const status = { seenReply: 0x02, snat: 0x10, dnat: 0x20 } as const
 const tupleProtocol = 2
 const protocolAttribute = { number: 1, destinationPort: 3 } as const
 
@@ -43,7 +44,10 @@ export function openConnections(): Connections {
       for (const { payload } of socket.dump('list connections', message.get, request.finish())) {
         const attributes = decodeAttributes(payload.subarray(4))
         const bits = findAttribute(attributes, cta.status)?.[3] ?? 0
-        if ((bits & mask) === (status.dnat & mask) && isTo(attributes, protocol, ports))
+        if ((bits & mask) !== (status.dnat & mask)) continue
+        const isMasqueraded = (bits & (status.snat | status.dnat)) === status.snat
+        const tuples = isMasqueraded ? [cta.tupleOriginal, cta.tupleReply] : [cta.tupleOriginal]
+        if (tuples.some((type) => isTo(findAttribute(attributes, type), protocol, ports)))
           forgotten += deleteConnection(socket, payload[0] ?? anyFamily, attributes)
       }
       return forgotten
@@ -57,11 +61,10 @@ function header(family: number): PayloadWriter {
 }
 
 function isTo(
-  attributes: readonly Attribute[],
+  tuple: Uint8Array | undefined,
   protocol: number,
   ports: ReadonlySet<number>,
 ): boolean {
-  const tuple = findAttribute(attributes, cta.tupleOriginal)
   const inner = tuple && findAttribute(decodeAttributes(tuple), tupleProtocol)
   if (inner === undefined) return false
   const fields = decodeAttributes(inner)

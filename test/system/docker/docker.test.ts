@@ -211,15 +211,18 @@ scenario('a published UDP port works for a client that never pauses', async (t) 
   // A single socket keeps one entry in the host's conntrack table permanently active.
   const client = `const socket = require('node:dgram').createSocket('udp4').bind(5555, () => console.log('ready'))
     setInterval(() => socket.send('x', 9000, '${hostAddress}', () => {}), 50)
-    socket.on('error', () => {}).on('message', (text) => console.log(String(text)))`
+    let last = ''
+    socket.on('error', () => {}).on('message', (text) => String(text) === last || console.log(last = String(text)))`
   const replies = await startScript(t, 'outside', client)
   for (const [name, address] of [
     ['echo1', '10.1.0.91'],
     ['echo2', '10.1.0.92'],
   ] as const) {
     await engine.sleeper(name, 'red', '--ip', address, '-p', '9000:9000/udp')
+    // The server never pauses either. Its reply after the removal of the port creates an entry in the other direction.
     const server = `const socket = require('node:dgram').createSocket('udp4').bind(9000, () => console.log('ready'))
-      socket.on('message', (_, { port, address }) => socket.send('${name}', port, address))`
+      socket.once('message', (_, { port, address }) =>
+        setInterval(() => socket.send('${name}', port, address, () => {}), 1))`
     await startScript(t, name, server)
     await eventually(t, () => replies().at(-1), name)
     await engine.mustDocker('rm', '-f', name)
