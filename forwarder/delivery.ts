@@ -7,10 +7,9 @@
 import type { Upcall } from '../datapath/datapath.ts'
 import type { Action } from '../packet/action.ts'
 import { isHandshake } from '../packet/connection.ts'
-import { protoUdp } from '../packet/extract.ts'
 import { type FlowKey, isRecirculated } from '../packet/flow-key.ts'
 import { mayFragment } from '../packet/fragment.ts'
-import { inPort, ipProto } from '../packet/key-fields.ts'
+import { inPort } from '../packet/key-fields.ts'
 import type { VirtualPort, VirtualRouterPort, VirtualTrace } from '../simulator/device/device.ts'
 import { simulate, simulateAgain, simulateRecirculated } from '../simulator/simulate.ts'
 import { type AnyAddress, natSharesTag, type Tag } from '../simulator/table/tag.ts'
@@ -393,16 +392,12 @@ export class Delivery {
 
   #installForwarding(current: PacketContext): void {
     const { sim } = this.#dependencies
+    const { key, installable } = current
+    const hasFlow = installable && !sim.context.unkeyed
+    const wide = hasFlow ? this.#widening?.flowFor(key, sim) : undefined
+    if (wide !== undefined && this.#dependencies.flows.install(wide) !== undefined) return
     if (sim.isObserved) this.#installDenying(current, 'rule-observed')
-    else this.#installWidest(current)
-  }
-
-  #installWidest({ key, installable }: PacketContext): void {
-    const { sim, flows } = this.#dependencies
-    if (!installable || sim.context.unkeyed) return
-    const wide = this.#widening?.flowFor(key, sim)
-    if (wide === undefined || flows.install(wide) === undefined)
-      this.#install(key, flowActions(sim), undefined)
+    else if (hasFlow) this.#install(key, flowActions(sim), undefined)
   }
 
   /** Records a denied packet and installs a flow that counts the following ones. */
@@ -411,15 +406,8 @@ export class Delivery {
     const noted = current.generated ? undefined : this.denials.note(current.key, sim, now(), reason)
     if (!current.installable || sim.context.unkeyed) return
     const actions = sim.outcome === 'drop' ? [] : flowActions(sim)
-    // A wide flow of observed datagrams also carries replies, so it must stay. The sensor counts the requests.
-    const carriesReplies =
-      reason === 'rule-observed' &&
-      noted?.endsMs !== undefined &&
-      sim.check === undefined &&
-      ipProto(current.key) === protoUdp &&
-      this.#dependencies.datapath.sensor !== undefined
-    const flow = this.#install(current.key, actions, carriesReplies ? undefined : noted?.endsMs)
-    if (noted !== undefined && !carriesReplies) this.denials.follow(noted, flow)
+    const flow = this.#install(current.key, actions, noted?.endsMs)
+    if (noted !== undefined) this.denials.follow(noted, flow)
   }
 
   /** Installs a flow in advance for the unicast ARP request with which the neighbor will refresh its entry. */

@@ -19,7 +19,6 @@ import {
   ipDstWord,
   ipHeaderWord,
   ipSrcWord,
-  tpDst,
 } from '../../packet/key-fields.ts'
 import type { Tally } from './table.ts'
 
@@ -35,10 +34,6 @@ function exactWithout(
   return addressAt === undefined ? mask : mask.fill(0, addressAt, addressAt + addressWords)
 }
 
-/** The replies of an observed container have no guard. Their mask has the first bit of the client's port. */
-const upperPorts = exactWithout(['tpSrc', 'ipTos', 'hash'])
-writeField(upperPorts, 'tpDst', 0x8000)
-
 /** The widest come first. */
 const fixedMasks: readonly FlowKey[] = [
   exactWithout(['hash']).fill(0, ipHeaderWord),
@@ -51,7 +46,6 @@ const fixedMasks: readonly FlowKey[] = [
     exactWithout(ports),
   ]),
   ...[ipSrcWord, ipDstWord].map((open) => exactWithout([], open)),
-  upperPorts,
   exactMask,
 ]
 const fixedNames: ReadonlySet<string> = new Set(fixedMasks.map((mask) => mask.join()))
@@ -91,8 +85,7 @@ export class Masks {
     if (this.hasRoomFor(mask)) return mask
     const fitting = fixedMasks.filter((fixed) => covers(fixed, mask))
     const open = guard?.side === 'dst' ? ipDstWord : ipSrcWord
-    const chosen = fitting.find((fixed) => fixed[open] === 0) ?? fitting[0] ?? exactMask
-    return tpDst(chosen) !== 0 && covers(upperPorts, mask) ? upperPorts : chosen
+    return fitting.find((fixed) => fixed[open] === 0) ?? fitting[0] ?? exactMask
   }
 
   /** Returns the least used mask that no prepared flow has. */

@@ -42,10 +42,12 @@ import {
   ipSrcWord,
   ipTtl,
   portsWord,
+  tcpFlags,
   tpSrc,
   tunnelIdWord,
   tunnelSrcWord,
 } from '../../packet/key-fields.ts'
+import { tcpAck } from '../../packet/tcp.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { simulate, simulateGenerated } from '../../simulator/simulate.ts'
 import { GuardBuilder, type Guarded } from '../../simulator/table/guard.ts'
@@ -128,9 +130,16 @@ function commonMask(key: FlowKey, needed: FlowKey): FlowKey {
 /** Returns whether the agent has nothing to do for the packet. Routers know listed neighbors without learning. */
 export function isPassive(sim: Simulation, keepsSources = false): boolean {
   const { effects, sources, traces, isObserved, isFlood, context } = sim
-  if (isObserved || isFlood || traces.length + context.missed.length > 0) return false
+  if (isObserved && !carriesReplies(sim)) return false
+  if (isFlood || traces.length + context.missed.length > 0) return false
   if (!sources.every((source) => keepsSources && 'mac' in source)) return false
   return effects.every(({ kind }) => kind === 'learnNeighbor')
+}
+
+/** Replies must not need the agent in observe mode. The sensor reports the UDP requests that share their flow. */
+function carriesReplies({ key, mask }: Simulation): boolean {
+  if (ipProto(mask) === 0) return false
+  return ipProto(key) === protoUdp || (tcpFlags(key) & tcpFlags(mask) & tcpAck) !== 0
 }
 
 function withRelativeTtl(actions: readonly Action[], received: number): readonly Action[] {

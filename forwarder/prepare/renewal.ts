@@ -65,8 +65,8 @@ export class FlowRenewal {
       const { tags, tagCount, sources, context, effects, traces } = sim
       // A SYN fails every reply check, and only its upcall makes the agent count the denials.
       const isDenial = sim.check !== undefined && isTcpOpening(key, mask)
-      const needsAgent =
-        isDenial || context.unkeyed || sim.isObserved || traces.length + context.missed.length > 0
+      const isCounted = isDenial || (sim.isObserved && predicted === undefined)
+      const needsAgent = isCounted || context.unkeyed || traces.length + context.missed.length > 0
       // The key has only the bits of its mask, so with other bits the result is that of a packet that never existed.
       if (
         needsAgent ||

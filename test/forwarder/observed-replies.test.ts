@@ -1,6 +1,5 @@
 /** Observe mode reports only what the lists would deny, and they would not deny a reply that NAT has translated. */
 import test from 'ava'
-import { limits } from '../../forwarder/flow/masks.ts'
 import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
 import { MemoryDatapath } from '../datapath/memory-datapath.ts'
 import { memoryWorld } from '../datapath/memory-world.ts'
@@ -18,7 +17,7 @@ const packets = {
     ip(from, to, 6, tcp(source, port, flags)),
 }
 
-test("an observed server's replies keep one flow for all client ports when no mask is free", async (t) => {
+test("an observed server's first replies need no agent", async (t) => {
   const site = await Site.open(
     (plan) => {
       for (const number of [1, 2]) plan.network(number)
@@ -28,21 +27,12 @@ test("an observed server's replies keep one flow for all client ports when no ma
     memoryWorld(new MemoryDatapath({ guard: true })),
   )
   while (site.forwarder.prepare());
-  const answer = (inject: 'inject' | 'injectWithoutAgent', port: number) => {
-    site[inject](client, frameOf(client, member, packets.udp(client.ip, member.ip, port, 80)))
-    return site[inject](
-      member,
-      frameOf(member, client, packets.udp(member.ip, client.ip, 80, port)),
-    )
+  for (const packet of Object.values(packets)) {
+    const request = frameOf(client, member, packet(client.ip, member.ip, 40_000, 80, tcpSyn))
+    const reply = frameOf(member, client, packet(member.ip, client.ip, 80, 40_000, tcpSyn | tcpAck))
+    t.is(site.injectWithoutAgent(client, request)[0]?.name, member.id)
+    t.is(site.injectWithoutAgent(member, reply)[0]?.name, client.id)
   }
-  const { free } = limits
-  Object.assign(limits, { free: 0 })
-  const answers = [answer('inject', 40_000), answer('injectWithoutAgent', 50_000)]
-  Object.assign(limits, { free })
-  t.deepEqual(
-    answers.flat().map(({ name }) => name),
-    [client.id, client.id],
-  )
 })
 
 test("a server's replies outlast the flow of its many observed requests", async (t) => {
@@ -80,7 +70,8 @@ for (const [protocol, packet] of Object.entries(packets))
           plan.container(member)
           plan.vip(vip.ip, member, 80)
         },
-        memoryWorld(new MemoryDatapath({ guard: true, ct })),
+        // With guards, the UDP request shares the flow of the reply, and only a sensor reports it.
+        memoryWorld(new MemoryDatapath({ guard: protocol === 'tcp', ct })),
       )
       const send = (
         from: SiteEndpoint,
