@@ -6,6 +6,7 @@ import { namedVipsOn } from '../driver/model/swarm/service-ids.ts'
 import type { RecentContainers } from '../policy/recent.ts'
 import { indexed } from '../text/cache.ts'
 import type { DockerName, Network } from '../topology/model.ts'
+import type { ContainerPeer } from '../topology/policy/entry.ts'
 import type { Neighbor } from './entries.ts'
 
 /** The sources of the names. */
@@ -56,6 +57,27 @@ export function nameNeighbor(
     .networksOf(endpoint)
     .some((id) => foreignBridges.includes(recent.network(id)?.bridge ?? ''))
   return isAmbiguous ? { ...neighbor, needsNetwork: true } : neighbor
+}
+
+/**
+ * Returns a project's containers for a peer that also matches those of another project, or else nothing. That happens
+ * if the namesake has joined the network, or has got its names, after the entry was recorded.
+ */
+export function narrowPeer(
+  { recent, selector }: NeighborDependencies,
+  peer: ContainerPeer,
+  network: string,
+  project: string,
+): readonly ContainerPeer[] {
+  const scope = peer.network ?? network.toLowerCase()
+  const matching = withName(recent.reader.list('dockerName'), peer.name).filter(
+    ({ id }) => recent.names(recent.endpoint(id)?.network ?? '')[0]?.toLowerCase() === scope,
+  )
+  const projectOf = ({ id }: DockerName) => selector.labelledServiceOf(id)?.project ?? project
+  const own = matching.filter((named) => projectOf(named) === project)
+  if (own.length === matching.length) return []
+  // Without its network, a name with dots would be a DNS name.
+  return own.map(({ names }) => ({ ...peer, name: (names[0] ?? '').toLowerCase(), network: scope }))
 }
 
 function nameVip(recent: RecentContainers, own: Network, address: string): Neighbor | undefined {

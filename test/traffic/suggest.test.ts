@@ -618,6 +618,18 @@ test('a server name gives an entry with /tls, which a silent connection does not
   t.false((await host.suggest()).isComplete)
 })
 
+test('an entry does not admit a namesake of another project that joins later', async (t) => {
+  const host = await hostOf(t)
+  host.connect('2', '3', 5432)
+  t.deepEqual((await host.service('db'))?.ingress, ['app:5432'])
+  await host.store.transact((draft) => {
+    putContainer(draft, '4')
+    const service = { project: 'wiki', name: 'app' }
+    draft.put('dockerName', { id: '4', host: 'h1', names: ['wiki', 'app', shortId], service })
+  })
+  t.deepEqual((await host.service('db'))?.ingress, ['shop-app-2@shop_default:5432'])
+})
+
 test('the projects on a network have separate lists, entries and resets', async (t) => {
   const host = await hostOf(t)
   await host.store.transact((draft) => {

@@ -2,6 +2,7 @@
 import { isDeepStrictEqual } from 'node:util'
 import { addressOf } from '../../topology/cidr.ts'
 import {
+  type ContainerPeer,
   type Direction,
   directions,
   formatEntry,
@@ -179,6 +180,25 @@ export class Observation {
         ? this.project === project || this.services.has(keyOf(record.name, project))
         : record.project === project,
     )
+  }
+
+  /** Replaces each entry for which `narrow` returns peers. */
+  narrow(narrow: (peer: ContainerPeer, project: string) => readonly ContainerPeer[]): void {
+    for (const service of this.services.values())
+      for (const direction of directions)
+        for (const text of [...service[direction]]) {
+          const entry = parseEntry(text, direction)
+          if (entry.peer.kind !== 'container' || !service.project) continue
+          const texts = narrow(entry.peer, service.project).map((peer) =>
+            formatEntry({ ...entry, peer }),
+          )
+          if (texts.length === 0 || !texts.every((added) => isListable(added, direction))) continue
+          service[direction].delete(text)
+          this.#size--
+          this.isChanged = true
+          for (const added of texts)
+            if (!service[direction].has(added)) this.#insert(service, direction, added)
+        }
   }
 
   /** Discards the records of a project. */

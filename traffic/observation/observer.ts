@@ -22,6 +22,7 @@ import { referrers } from '../../topology/referrers.ts'
 import type { Change, Store } from '../../topology/store/store.ts'
 import type { Gap, TrafficEvents } from '../connection.ts'
 import { isListableName } from '../entries.ts'
+import { narrowPeer } from '../neighbor.ts'
 import {
   entriesFor,
   isHiddenBy,
@@ -86,6 +87,7 @@ export class Observer {
   readonly #checkLoop: Loop
   readonly #saveLoop: Loop
   #hasNews = false
+  #hasNewNames = true
 
   constructor(scope: Scope, dependencies: ObserverDependencies) {
     const { store, lookups, stream } = dependencies
@@ -134,6 +136,11 @@ export class Observer {
   async update(): Promise<void> {
     await this.#dependencies.readTraffic()
     this.#retry()
+    for (const observation of this.#hasNewNames ? this.observations.list() : [])
+      observation.narrow((peer, project) =>
+        narrowPeer(this.#dependencies, peer, observation.network, project),
+      )
+    this.#hasNewNames = false
     this.#countTime()
     this.#hasNews = this.#present.size > 0
     this.observations.save()
@@ -240,7 +247,10 @@ export class Observer {
         this.#add({ endpoint: id })
       }
     }
-    if (changes.some(({ kind }) => kind === 'dockerName')) this.#retry()
+    if (changes.some(({ kind }) => kind === 'dockerName')) {
+      this.#hasNewNames = true
+      this.#retry()
+    }
     if (!isChanged) return
     this.#countTime()
     this.#saveLoop.within(limits.writeMs)
