@@ -7,6 +7,7 @@ import { type Action, innerActions } from '../packet/action.ts'
 import type { ConnectionTuple, PacketConnection } from '../packet/connection.ts'
 import type { FlowKey } from '../packet/flow-key.ts'
 import type { Guard } from '../packet/guard.ts'
+import type { Pools } from './pools.ts'
 
 /** A network interface that is attached to the datapath. */
 export interface Vport {
@@ -316,6 +317,8 @@ export interface Datapath {
   readonly capabilities: Capabilities
   /** Undefined if the datapath has no connection table. See `capabilities`. */
   readonly connections: Connections | undefined
+  /** Absent if the datapath cannot balance. With pools, flows ignore the tunnel fields of a recirculated packet. */
+  readonly pools?: Pools | undefined
   /** Absent if the kernel cannot record traffic. */
   readonly sensor?: Sensor | undefined
   /** The detected kernel features, for display. */

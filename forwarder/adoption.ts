@@ -168,7 +168,7 @@ function agrees(
 
 /** Adopts a flow if it is still correct. Returns whether it was adopted. */
 function judge(dependencies: AdoptionDependencies, flow: InstalledFlow): boolean {
-  const { topology, sim, nowMs } = dependencies
+  const { topology, sim } = dependencies
   if (flow.guard !== undefined)
     simulateKnowing(dependencies, sampleOf(flow.key, flow.mask, flow.guard), flow.actions ?? [])
   const predicted = predictAgain(topology, flow, flow.actions ?? [], sim)
@@ -178,11 +178,7 @@ function judge(dependencies: AdoptionDependencies, flow: InstalledFlow): boolean
     const isRight = isWithin && actions !== undefined && equalLists(flow.actions ?? [], actions)
     return isRight && take(dependencies, flow, predicted)
   }
-  if (!agrees(dependencies, flow)) return false
-  // Such a flow reveals the session affinity of a sticky VIP's client.
-  const sticks = sim.effects.filter(({ kind }) => kind === 'stick')
-  if (isRecirculated(flow.key)) commitState(topology.state, sticks, nowMs)
-  return take(dependencies, flow)
+  return agrees(dependencies, flow) && take(dependencies, flow)
 }
 
 /** Adopts the flow that was just simulated, if there is room. */

@@ -43,7 +43,7 @@ import { isReplyEffect, Responder } from './responder.ts'
 import { StateWaiting } from './state-wait.ts'
 import { isStateKey } from './sync/link.ts'
 import { Inspector } from './tls/inspector.ts'
-import { untranslate } from './untranslate.ts'
+import { restoreMacs, untranslate } from './untranslate.ts'
 
 /** The limits of packet processing. */
 export const limits = {
@@ -483,10 +483,10 @@ export class Delivery {
    * Reverses the datapath's load balancing for an error that leaves through the same port, where nothing else
    * would.
    */
-  #untranslated({ packet }: PacketContext, { id }: VirtualPort): Uint8Array {
+  #untranslated({ packet }: PacketContext, port: VirtualPort): Uint8Array {
     const { sim, datapath } = this.#dependencies
-    if (sim.balancedAt?.port !== id) return packet
-    return untranslate(datapath.connections, packet, sim.balancedAt.zones)
+    if (sim.balancedAt?.port !== port.id || port.kind !== 'router') return packet
+    return restoreMacs(untranslate(datapath.connections, packet, sim.balancedAt.zones), port)
   }
 
   #resolve(resolution: Resolution): void {

@@ -16,8 +16,9 @@ import { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import { natSharesTag, type Tag } from '../simulator/table/tag.ts'
 import { Simulation } from '../simulator/walk/simulation.ts'
 import { formatProblem } from '../text/problem/index.ts'
-import type { Change, ChangeBatch } from '../topology/store/store.ts'
+import type { ChangeBatch } from '../topology/store/store.ts'
 import { adoptFlows, inheritPublished } from './adoption.ts'
+import { Balancing } from './balance/balancing.ts'
 import { Delivery } from './delivery.ts'
 import { FlowInstaller } from './flow/installer.ts'
 import { ResolvedUse } from './flow/resolved-use.ts'
@@ -117,6 +118,7 @@ export class Forwarder {
   readonly #states: StateSync
   /** Undefined if the datapath has no connection tracking. */
   readonly #migration: Migration | undefined
+  readonly #balancing: Balancing
   readonly #shortage = new Shortage()
   readonly #lost = new LostUpcalls()
   readonly #delivery: Delivery
@@ -173,6 +175,7 @@ export class Forwarder {
     this.#learning = learning
     this.#gratuitousArp = new GratuitousArp(topology)
     this.#migration = this.#createMigration(options.portConnectionLimit)
+    this.#balancing = this.#createBalancing()
     this.#sim.admits = (sender) => this.#migration?.senders.admit(sender) ?? false
     this.independence = this.#createIndependence()
     this.#link = new StateLink(datapath, topology.peers)
@@ -217,14 +220,11 @@ export class Forwarder {
       topology: this.topology,
       link: this.#link,
       now: this.#now,
-      taken: (entry) => this.#migration?.take(entry) ?? false,
+      taken: (entry, { kind }) =>
+        (kind === 'router' ? this.#balancing : this.#migration)?.take(entry),
       leaves: (port) => this.#migration?.leave(port),
-      arrives: (port) => this.#migration?.expect(port),
       follow: (changed) => this.#delivery.invalidate(changed),
-      settled: () => {
-        this.#migration?.settle()
-        this.#delivery.retryAwaiting()
-      },
+      settled: () => this.#delivery.retryAwaiting(),
     })
   }
 
@@ -261,7 +261,15 @@ export class Forwarder {
       topology: this.topology,
       now: this.#now,
       translates: capabilities.ct,
-      isShared: (port) => this.#states.isSharedPort(port),
+      invalidate: (tags) => this.#flows.invalidate(tags),
+    })
+  }
+
+  #createBalancing(): Balancing {
+    return new Balancing({
+      datapath: this.#datapath,
+      topology: this.topology,
+      now: this.#now,
       share: (entry, ingress, egress) => this.#states.share(entry, ingress, egress),
       invalidate: (tags) => this.#flows.invalidate(tags),
     })
@@ -281,8 +289,7 @@ export class Forwarder {
       this.#flows.invalidate(this.#meters.sync())
       if (changes.some(({ kind }) => placementKinds.has(kind))) this.#migration?.follow(changes)
       this.#states.apply(changes)
-      if (changes.some(({ kind }) => localEndpointKinds.has(kind)))
-        this.#migration?.followLocalEndpoints(changes)
+      this.#balancing.follow(changes)
     })
     this.#states.flush()
     if (this.#isSettled) this.#gratuitousArp.apply(changes)
@@ -303,6 +310,7 @@ export class Forwarder {
       for (const { number } of unknownPorts) this.#datapath.removePort(number)
       this.#tunnels.removeUnknown()
       this.#meters.removeUnknown()
+      this.#balancing.removeUnknown()
     }
     // Path MTUs must be known first, or flows with a length check would not be adopted.
     this.#flows.invalidate(this.#tunnels.check())
@@ -313,6 +321,7 @@ export class Forwarder {
       () => {
         this.#recall(remembered)
         this.#migration?.inherit()
+        this.#balancing.inherit()
       },
     )
     this.#isSettled = true
@@ -433,7 +442,7 @@ export class Forwarder {
     if (this.#isSettled) this.#states.fetchFromNewHosts()
     this.#follow(this.topology.state.sweep(nowMs, this.#flows, this.#states.renew))
     this.#states.tick(nowMs)
-    this.topology.balancers.sweep(nowMs)
+    this.#balancing.tick(nowMs)
     this.#follow(this.topology.zones.waypoints.sweep())
     if (this.#isSettled) this.#follow(this.#blocks.tick(nowMs))
     this.#delivery.tick(nowMs)
@@ -557,6 +566,7 @@ export class Forwarder {
       paths: this.#probes.status(),
       learned: this.topology.countLearned(),
       connections: this.topology.state.size + (this.#datapath.connections?.count() ?? 0),
+      balancedByAgents: this.#balancing.causes,
       stateMessages: this.#states.counters,
       meters: this.#meters.count,
       meterProblem: this.#meters.problem,
@@ -567,6 +577,7 @@ export class Forwarder {
         ...this.tls.tables.problems(),
         ...this.independence.problems(this.#now()),
         ...this.traffic.problems,
+        ...this.#balancing.problems,
         ...this.#lost.problems(counters, this.topology, this.#now()),
         ...(connectionProblem ? [connectionProblem] : []),
       ],
@@ -589,11 +600,5 @@ export class Forwarder {
     if (tags.length > 0) this.#delivery.invalidate(tags)
   }
 }
-
-/** The kinds of changes that can affect which load balancer endpoints are local. */
-const localEndpointKinds: ReadonlySet<Change['kind']> = new Set([
-  ...placementKinds,
-  ...(['bridge', 'portGroup', 'route', 'learnedRoute'] as const),
-])
 
 const noHealth: readonly MemberHealth[] = []

@@ -1,5 +1,6 @@
 /** What a forwarder reports about itself. */
 import type { Datapath } from '../datapath/datapath.ts'
+import type { FlowStateCause } from '../text/problem/balancer.ts'
 import type { Problem } from '../text/problem/index.ts'
 import type { FlowCounters } from './flow/installer.ts'
 import type { PortUse } from './offload/migration.ts'
@@ -40,6 +41,8 @@ export interface ForwarderStatus extends DeliveryCounters, FlowCounters {
   readonly connections: number
   /** The datapath connections of each port. */
   readonly portConnections: readonly PortUse[]
+  /** The ids of the routers whose load balancer uses flow state, each with the reason. */
+  readonly balancedByAgents: Readonly<Record<string, FlowStateCause>>
   /** The counters of flow state replication. */
   readonly stateMessages: SyncCounters
   /** The number of meters for bandwidth limits. */

@@ -1,7 +1,10 @@
 /** Reversal of the datapath's NAT on packets that the agent needs in their original form. */
 
+import { keyOfFrame } from '../datapath/connection-lookup.ts'
 import type { Connections, TrackedConnection } from '../datapath/datapath.ts'
 import type { Action } from '../packet/action.ts'
+import { addressAt } from '../packet/address6.ts'
+import { applyActions } from '../packet/apply.ts'
 import { composeFrame } from '../packet/compose.ts'
 import {
   type ConnectionTuple,
@@ -11,8 +14,11 @@ import {
 } from '../packet/connection.ts'
 import { etherTypeIpv6, extractKey } from '../packet/extract.ts'
 import { createKey, reverseKey } from '../packet/flow-key.ts'
-import { etherType } from '../packet/key-fields.ts'
+import { etherType, ethSrc, ipSrc, ipSrcWord } from '../packet/key-fields.ts'
 import { actionsFor, translateFrame } from '../packet/translate.ts'
+import { returnMac } from '../simulator/balancer/balancer-ct.ts'
+import type { VirtualRouterPort } from '../simulator/device/device.ts'
+import { resolveNextHop, resolveNextHop6 } from '../simulator/device/neighbor.ts'
 import { originOf } from './offload/convert.ts'
 import { isSameEnds } from './offload/translation.ts'
 
@@ -34,6 +40,21 @@ export function untranslate(
     const found = findTranslation(connections, frame, zone)
     return found ? translateFrame(frame, found.isIpv6, found.now, found.before) : frame
   }, packet)
+}
+
+/** Restores the MAC addresses with which a member's reply has reached a router port, so that an error can return. */
+export function restoreMacs(packet: Uint8Array, port: VirtualRouterPort): Uint8Array {
+  const key = keyOfFrame(packet)
+  const hop =
+    etherType(key) === etherTypeIpv6
+      ? resolveNextHop6(port, addressAt(key, ipSrcWord))
+      : resolveNextHop(port, ipSrc(key))
+  const src = ethSrc(key) === returnMac && hop !== undefined ? hop.action.dst : ethSrc(key)
+  const [sent] = applyActions(packet, [
+    { kind: 'setEth', dst: port.mac, src },
+    { kind: 'output', port: 0 },
+  ])
+  return sent?.frame ?? packet
 }
 
 /**

@@ -29,6 +29,20 @@ export interface NatRange {
   readonly lastPort: number
 }
 
+/** A pool of the datapath, from which a new connection gets its destination. */
+export interface PoolChoice {
+  readonly id: number
+  /** The pool has `2 ** bits` slots. */
+  readonly bits: number
+  /** Whether a client keeps its member. */
+  readonly isSticky: boolean
+}
+
+/** The origin of direct connections to a pool member. Only a SYN commits a TCP connection with it. */
+export const directOrigin = 1
+/** A reply on a connection with a higher origin gets the sum of this and its origin as its destination MAC address. */
+export const originMac = 0x024f_0000_0000
+
 /**
  * Looks up the packet's connection in a zone. The result is in the key's `ctState` after `recirculate`. A
  * zone is used either by `ct`, or by `track` and `checkReply`.
@@ -48,4 +62,11 @@ export interface CtAction {
    * range, or with a single destination, a TCP or UDP connection may get another source port instead.
    */
   readonly nat?: 'known' | NatRange
+  /** Like a range with one destination. A packet stays unchanged if the pool has no member for it. */
+  readonly pool?: PoolChoice
+  /**
+   * Separates requests with equal tuples, like netfilter's zone for the original direction. Requests are in the zone
+   * `zone ^ origin`, and replies in `zone`. It becomes the connection's mark. Like `pool`, it needs `Datapath.pools`.
+   */
+  readonly origin?: number
 }

@@ -90,6 +90,13 @@ export function isRecirculated(key: FlowKey): boolean {
   return (key[3] ?? 0) > 0xffff
 }
 
+/** Returns a recirculated key without its tunnel fields, and any other key as it is. */
+export function withoutPastTunnel(key: FlowKey): FlowKey {
+  return isRecirculated(key)
+    ? key.slice().fill(0, fields.tunnelId.word, fields.tunnelSrc.word + 1)
+    : key
+}
+
 /** Word `at` of a key or mask. */
 export function word(key: FlowKey, at: number): number {
   return key[at] ?? 0

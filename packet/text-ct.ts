@@ -4,13 +4,15 @@ import type { CtAction, NatRange } from './ct.ts'
 import { formatValue, parseNumber, type Scanner } from './text-value.ts'
 
 /** Formats a `ct` action. Without arguments it is just `ct`. */
-export function formatCt({ commit, zone, mark, owner, nat }: CtAction): string {
+export function formatCt({ commit, zone, mark, owner, nat, pool, origin }: CtAction): string {
   const hex = (value: number) => formatValue('hex', BigInt(value))
   const parts = commit ? ['commit'] : []
   if (zone !== 0) parts.push(`zone=${zone}`)
   if (mark !== undefined) parts.push(`mark=${hex(mark.value)}/${hex(mark.mask)}`)
   if (owner !== undefined) parts.push(`owner=${owner}`)
   if (nat !== undefined) parts.push(nat === 'known' ? 'nat' : `nat(${formatRange(nat)})`)
+  if (pool !== undefined) parts.push(`${pool.isSticky ? 'sticky' : 'pool'}=${pool.id}/${pool.bits}`)
+  if (origin !== undefined) parts.push(`origin=${origin}`)
   return parts.length === 0 ? 'ct' : `ct(${parts.join(',')})`
 }
 
@@ -38,7 +40,16 @@ function parsePart(scanner: Scanner): Partial<CtAction> {
     scanner.expect('=')
     return parseNumber(scanner, 'hex', 32)
   }
-  switch (scanner.word()) {
+  const name = scanner.word()
+  switch (name) {
+    case 'origin':
+      return { origin: number() }
+    case 'pool':
+    case 'sticky': {
+      const id = number()
+      scanner.expect('/')
+      return { pool: { id, bits: parseNumber(scanner, 'hex', 5), isSticky: name === 'sticky' } }
+    }
     case 'commit':
       return { commit: true }
     case 'zone':

@@ -16,26 +16,24 @@ export interface PathFinder {
   readonly ports: ReadonlyMap<string, VirtualPort>
 }
 
-const hash = Object.freeze({ kind: 'hash' })
-
 /** Returns whether the datapath performs the NAT of a zone in this simulation. */
 export function isInDatapath(sim: Simulation, zone: Zone): boolean {
   return zone.isInDatapath && mayRecirculate(sim)
 }
 
 /** Returns whether the simulation may recirculate. If not, records that flow state substitutes for the datapath. */
-export function mayRecirculate(sim: Simulation): boolean {
+function mayRecirculate(sim: Simulation): boolean {
   if (sim.simulatesFullPath) sim.substitutesForDatapath = true
   return !sim.simulatesFullPath
 }
 
-/** Ends this pass. The datapath executes `ct`, and `hash` for a VIP, and the simulation resumes at `step`. */
+/** Ends this pass. The datapath executes `ct`, and the simulation resumes at `step`. */
 export function recirculate(
   sim: Simulation,
   zone: Zone,
   step: Waypoint['step'],
   ct: CtAction,
-  vip = '',
+  more: Partial<Waypoint> = {},
 ): undefined {
   const { context, tunnels } = sim
   const path = context.pathTo(sim.devices)
@@ -45,12 +43,13 @@ export function recirculate(
     path,
     generated: context.generated,
     tunnels,
-    vip,
+    vip: '',
+    ...more,
   })
   sim.tag(waypointsTag)
   if (id === undefined) return sim.drop('waypoints-exhausted')
   sim.steps?.push({ code: ct.commit ? 'ct-commit' : 'ct-lookup' })
-  sim.recirculate(vip === '' ? [ct] : [ct, hash], id)
+  sim.recirculate([ct], id)
   return undefined
 }
 
@@ -68,6 +67,7 @@ export function returnTo(sim: Simulation, { ports }: PathFinder, waypoint: Waypo
     sim.devices = devices
   }
   sim.tunnels = waypoint.tunnels
+  sim.fromHost = waypoint.fromHost
   context.generated = waypoint.generated
   return true
 }

@@ -7,6 +7,7 @@
 
 import { type FlowKey, isRecirculated, readField, word } from '../packet/flow-key.ts'
 import { inPortWord, tunnelSrc, vlanTci } from '../packet/key-fields.ts'
+import { resumeToMember } from './balancer/member-host.ts'
 import { floodExterior, simulateBridge } from './bridge/bridge.ts'
 import { enterVlan, floodScope, isReached } from './bridge/vlan.ts'
 import { observeServerName } from './chain/server-name.ts'
@@ -24,7 +25,6 @@ import { takesDhcp } from './service/dhcp.ts'
 import { type DnsProxyFinder, takesDns } from './service/dns-proxy.ts'
 import { type MetadataFinder, takesMetadata } from './service/metadata.ts'
 import type { Waypoint } from './state/waypoints.ts'
-import type { Zones } from './state/zones.ts'
 import { vportTag } from './table/tag.ts'
 import { noteTraces } from './trace.ts'
 import { floodPeers, receiveFromTunnel, type TunnelFinder } from './tunnel/tunnel.ts'
@@ -35,7 +35,6 @@ import type { Simulation } from './walk/simulation.ts'
 
 /** Looks up the ingress port of a packet. */
 export interface PortFinder extends TunnelFinder, MetadataFinder, DnsProxyFinder, PathFinder {
-  readonly zones: Pick<Zones, 'waypoints'>
   ingressOf(key: FlowKey): VirtualPort | undefined
   /** Returns the router port whose routing daemon is behind a vport. */
   portOfDaemon(vport: number): VirtualRouterPort | undefined
@@ -64,8 +63,13 @@ export function simulateRecirculated(
   sim.redirection.port = undefined
   sim.unreachable = unreachable
   const waypoint = topology.zones.waypoints.at(readField(key, 'recirculation'))
-  if (waypoint !== undefined && returnTo(sim, topology, waypoint)) resume(sim, waypoint)
-  else {
+  if (waypoint !== undefined && returnTo(sim, topology, waypoint)) {
+    const sender = topology.ingressOf(key)
+    const isShared = sim.devices > 0 && sim.context.restoreFirstPort(sender)
+    resume(sim, waypoint)
+    if (isShared && word(sim.mask, inPortWord) !== 0)
+      sim.tag(sender?.tag ?? vportTag(word(key, inPortWord)))
+  } else {
     sim.context.unkeyed = true
     sim.drop('path-changed')
   }
@@ -84,9 +88,8 @@ function resume(sim: Simulation, waypoint: Waypoint): void {
     sim.hasIngressDnat = typeof waypoint.ct.nat === 'object'
     sim.devices--
     walk(sim, inPort, true)
-  } else if (direction === 'direct') {
-    sim.context.frame.dstRewritten = waypoint.step === 'direct:afterDnat'
-    if (outPort !== undefined) depart(sim, outPort)
+  } else if (direction === 'member') {
+    if (outPort !== undefined && resumeToMember(sim, waypoint)) depart(sim, outPort)
   } else if (inPort?.kind === 'router') {
     sim.context.frame.outPort = undefined
     const egress = resumeRouter(sim, inPort, waypoint)

@@ -50,6 +50,8 @@ export const ledgerFormat = 8
 export const serviceFormat = 9
 /** The format that can read `causeCode`, `deniedBy` and `allowingEntries` in the flows of `hostReport`. */
 export const flowDecisionFormat = 9
+/** The format whose agents balance in the datapath across hosts, and can read `host.balances`. */
+export const balancingFormat = 9
 
 /** Records that a host's agent is running, its start time, and the format that it can read. */
 export function announceAgent(draft: Draft, id: string, since: string): void {

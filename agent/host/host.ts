@@ -69,7 +69,7 @@ async function registerHost(
   let problem: string | undefined
   const { value: isComplete } = await store.transact((draft) => {
     if (draft.get('removedHost', host.id) !== undefined) return false
-    draft.put('host', host)
+    draft.put('host', { ...draft.get('host', host.id), ...host })
     problem = underlay === undefined ? undefined : joinDefaultZone(draft, host, underlay, nat)
     announceAgent(draft, host.id, since)
     for (const active of draft.list('portActive')) {
@@ -124,12 +124,13 @@ export async function followHost(
 ): Promise<void> {
   const { store, hostId, links } = dependencies
   // If the store is unavailable, the previous record remains until the loop can update it.
-  const isKnown = await registerHost(dependencies, thisHost(hostId, links)).catch((error) => {
+  const first = thisHost(hostId, links)
+  const isKnown = await registerHost(dependencies, first).catch((error) => {
     if (!(error instanceof StoreError)) throw error
     console.error(`midonet: ${error.message}`)
     return false
   })
-  let known = isKnown ? store.get('host', hostId) : undefined
+  let known = isKnown ? first : undefined
   // The record returns when a removed host is admitted again. A restored one may list outdated interfaces.
   const invalidates = ({ kind, id, value }: Change) => {
     const isOutdated = kind === 'recovery' || (kind === 'host' && id === hostId && !value)

@@ -29,6 +29,7 @@ import { errorMessage } from '../../text/error.ts'
 import { DeletionGuard } from '../../topology/deletion-guard.ts'
 import type { Revision, Store } from '../../topology/store/store.ts'
 import type { Core } from '../core.ts'
+import { announceBalancing } from '../host/balancing.ts'
 import { capacityOf, usableMemory } from '../host/capacity.ts'
 import { followHost } from '../host/host.ts'
 import { installHostCommand } from '../host/host-command.ts'
@@ -143,6 +144,7 @@ async function startSecondPhase(
     ...platform.firewall,
   })
   const forwarding = superviseWorker(scope, dependencies, store, hostId)
+  announceBalancing(scope, store, hostId, () => forwarding.balances)
   const features = new FeatureList<StatusSections>(scope)
   const settled = async (revision: Revision) => {
     await Promise.all([gateway.settled(revision), features.settled()])

@@ -206,6 +206,13 @@ export class WorkerSupervisor {
     return this.#worker !== undefined && this.#mark.applied >= 0
   }
 
+  /** Whether the datapath can balance connections, or undefined before it is open. */
+  get balances(): boolean | undefined {
+    return (
+      this.#datapath && this.#datapath.kind === 'ebpf' && this.#datapath.features.includes('ct')
+    )
+  }
+
   /** Notifies the worker that the interface of a binding exists. The worker would otherwise take up to a second. */
   handleNewLink(): void {
     this.#post({ kind: 'newLink' })

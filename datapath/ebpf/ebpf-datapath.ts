@@ -58,6 +58,7 @@ import {
   memoryOf,
 } from './maps.ts'
 import { MeterTable } from './meter.ts'
+import { PoolMap } from './pool/pool-map.ts'
 import { PortTable } from './port-table.ts'
 import { mergeRecircState } from './recirculate.ts'
 import { SensorReader } from './sensor/reader.ts'
@@ -164,6 +165,7 @@ class KernelDatapath implements EbpfDatapath {
   readonly capabilities: Datapath['capabilities']
   readonly features: readonly string[]
   readonly connections: ConnectionMap
+  readonly pools: PoolMap | undefined
   readonly sensor: SensorReader
   readonly wakeFd: number
 
@@ -206,6 +208,7 @@ class KernelDatapath implements EbpfDatapath {
     ]
     this.#flows = new FlowStore(maps, monotonicMs, programs.floods)
     this.connections = new ConnectionMap(maps, dependencies.now)
+    this.pools = ct ? new PoolMap(maps, dependencies.now) : undefined
     this.sensor = new SensorReader(maps.byName, undefined, maps.cpus)
     this.#ports = new PortTable({
       ...dependencies,

@@ -2,8 +2,9 @@
 import type { Action } from '../../packet/action.ts'
 import { addressOf6 } from '../../packet/address6.ts'
 import type { CtAction, NatRange } from '../../packet/ct.ts'
+import { DatapathError } from '../datapath.ts'
 import { wordsOfAddress } from '../nat-choice.ts'
-import { ctFlags, ctPresent, ctSlot, entry, natRange, slot, slotPayload } from './layout.ts'
+import { ctFlags, ctSlot, entry, natRange, slot, slotPayload } from './layout.ts'
 
 /** The final actions of a list. `id` is 0 if the list ends with `ct`. */
 export interface Recirculation {
@@ -43,21 +44,24 @@ export function encodeRecirculation(
     (ct === undefined ? 0 : ctFlags.ct) |
     (ct?.commit === true ? ctFlags.commit : 0) |
     (ct?.nat === undefined ? 0 : ctFlags.nat) |
+    (ct?.pool === undefined ? 0 : ctFlags.pool | ctFlags.dst) |
     (range === undefined ? 0 : ctFlags[range.side]) |
     (typeof range?.firstAddress === 'bigint' ? ctFlags.ipv6 : 0)
   view.setUint8(at + ctSlot.flags, flags)
   view.setUint16(at + ctSlot.recirculation, id, true)
   view.setUint32(at + ctSlot.hash, hash, true)
   if (ct === undefined) return
-  const { zone, owner, mark } = ct
+  const { zone, owner, mark, origin = 0, pool } = ct
+  if (mark !== undefined)
+    throw new DatapathError('EOPNOTSUPP', 'ct cannot set a mark: use an origin')
   view.setUint32(at + ctSlot.zone, zone, true)
   view.setUint32(at + ctSlot.limitZone, owner ?? zone, true)
-  view.setUint32(at + ctSlot.mark, mark?.value ?? 0, true)
-  view.setUint32(at + ctSlot.markMask, mark?.mask ?? 0, true)
-  view.setUint8(
-    at + ctSlot.present,
-    (owner === undefined ? 0 : ctPresent.owner) | (mark ? ctPresent.mark : 0),
-  )
+  view.setUint32(at + ctSlot.origin, origin, true)
+  view.setUint8(at + ctSlot.hasOwner, Number(owner !== undefined))
+  if (pool === undefined) return
+  view.setUint32(at + ctSlot.pool, pool.id, true)
+  view.setUint8(at + ctSlot.isSticky, Number(pool.isSticky))
+  view.setUint16(at + ctSlot.lastSlot, 2 ** pool.bits - 1, true)
 }
 
 function encodeRange(range: NatRange, view: DataView, at: number): void {
@@ -76,15 +80,19 @@ export function decodeRecirculation(bytes: Uint8Array): readonly Action[] {
   const at = bytes[0] === slot.natRange ? entry.slotSize : 0
   const word = (offset: number): number => view.getUint32(at + offset, true)
   const flags = view.getUint8(at + ctSlot.flags)
-  const named = view.getUint8(at + ctSlot.present)
   const id = view.getUint16(at + ctSlot.recirculation, true)
-  const mark = { value: word(ctSlot.mark), mask: word(ctSlot.markMask) }
+  const pool = {
+    id: word(ctSlot.pool),
+    bits: Math.log2(view.getUint16(at + ctSlot.lastSlot, true) + 1),
+    isSticky: view.getUint8(at + ctSlot.isSticky) !== 0,
+  }
   const ct: CtAction = {
     kind: 'ct',
     zone: word(ctSlot.zone),
     commit: (flags & ctFlags.commit) !== 0,
-    ...((named & ctPresent.mark) !== 0 && { mark }),
-    ...((named & ctPresent.owner) !== 0 && { owner: word(ctSlot.limitZone) }),
+    ...((flags & ctFlags.pool) !== 0 && { pool }),
+    ...(word(ctSlot.origin) !== 0 && { origin: word(ctSlot.origin) }),
+    ...(view.getUint8(at + ctSlot.hasOwner) !== 0 && { owner: word(ctSlot.limitZone) }),
     ...((flags & ctFlags.nat) !== 0 && { nat: at === 0 ? 'known' : decodeRange(view, flags) }),
   }
   return [

@@ -1,7 +1,14 @@
 /** The flows in the kernel's maps, and the agent's record of each. */
 
 import type { Action } from '../../packet/action.ts'
-import { type FlowKey, keyWords, maskKey, recirculationBits, word } from '../../packet/flow-key.ts'
+import {
+  type FlowKey,
+  keyWords,
+  maskKey,
+  recirculationBits,
+  withoutPastTunnel,
+  word,
+} from '../../packet/flow-key.ts'
 import { alternativesMax } from '../../packet/guard.ts'
 import { ethDstHighWord } from '../../packet/key-fields.ts'
 import {
@@ -168,7 +175,7 @@ export class FlowStore {
       if (guard !== undefined) guardIndex = this.#guards.add(guard, this.#pool)
       maskId = this.#masks.add(mask)
       const words = new Uint32Array(keyWords + 1)
-      maskKey(key, mask, words)
+      maskKey(withoutPastTunnel(key), mask, words)
       words[ethDstHighWord] =
         word(words, ethDstHighWord) | (word(key, ethDstHighWord) & recirculationBits)
       words[maskIdWord] = maskId

@@ -15,7 +15,7 @@
  *   zones        hash: zone -> connection counts, limit, number of connections dropped at the limit
  *   datagrams    LRU hash: zone, IP Identification, addresses -> state of the first fragment
  *
- * sensor/layout.ts and cpu/layout.ts describe three more maps.
+ * The folders sensor, cpu and pool describe more maps.
  *
  * An entry has three action slots. A longer action list is a chain of entries, each linked to the next by its
  * last slot. To replace the actions of a flow, the agent writes new entries and then switches over with one
@@ -198,19 +198,28 @@ export const ctSlot = {
   recirculation: 2,
   zone: 4,
   limitZone: 8,
-  mark: 12,
-  markMask: 16,
+  origin: 12,
+  pool: 16,
   hash: 20,
-  /** Bits of `ctPresent`. */
-  present: 24,
+  hasOwner: 24,
+  isSticky: 25,
+  /** One less than the number of the pool's slots. */
+  lastSlot: 26,
 } as const
-/** Flags for the optional fields that the `ct` action has. */
-export const ctPresent = { owner: 1, mark: 2 } as const
 /**
  * The work that a `recirculate` slot does first. `src` or `dst` means that a `natRange` slot precedes it, and
  * `ipv6` gives the family of that range.
  */
-export const ctFlags = { ct: 1, commit: 2, nat: 4, src: 8, dst: 16, ipv6: 32, hash: 64 } as const
+export const ctFlags = {
+  ct: 1,
+  commit: 2,
+  nat: 4,
+  src: 8,
+  dst: 16,
+  ipv6: 32,
+  hash: 64,
+  pool: 128,
+} as const
 /**
  * Field offsets in the payload of a `natRange` slot. The address is stored as in a flow key. `portCount` is 0
  * for a range without ports.
@@ -303,7 +312,7 @@ export const connectionKey = {
 /**
  * Field offsets in a value of `connections`. `flags` holds `connectionFlags`. `owner` is the zone whose limit
  * applies, or 0 for the connection's zone. Under a directed key, `other` holds the ports and addresses of the
- * key of the opposite direction.
+ * key of the opposite direction, and `mark` the bits in which its zone differs.
  */
 export const connection = {
   expiresAt: 0,
@@ -362,7 +371,10 @@ export const zone = {
 } as const
 /** The size of a key of `datagrams`. */
 export const datagramKeySize = 40
-/** Field offsets in a value of `datagrams`: the time of the first fragment and its `ct` result. */
+/**
+ * Field offsets in a value of `datagrams`: the time of the first fragment and its `ct` result. Later fragments have no
+ * ports, so the first word of `other` holds the origin instead.
+ */
 export const datagram = { passedAt: 0, state: 8, other: 12, size: 48 } as const
 /** The capacity of `datagrams`. */
 export const datagramsMax = 4_096
@@ -388,3 +400,5 @@ export type MapName =
   | 'seen'
   | 'changed'
   | 'cpus'
+  | 'pools'
+  | 'affinities'

@@ -31,6 +31,7 @@ import {
   table,
   zone,
 } from './layout.ts'
+import { poolShapes } from './pool/layout.ts'
 import { sensorShapes } from './sensor/layout.ts'
 
 /** The open maps of a datapath. */
@@ -79,6 +80,7 @@ const shapes: Readonly<Record<Exclude<MapName, 'cpus' | Ring>, MapShape>> = {
     count: datagramsMax,
   },
   ...sensorShapes,
+  ...poolShapes,
 }
 
 const earlierConnections: readonly MapShape[] = earlierValueSizes.map((valueSize) => ({

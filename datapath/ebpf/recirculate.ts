@@ -8,7 +8,13 @@
  */
 
 import { type FlowKey, recirculationBits, word } from '../../packet/flow-key.ts'
-import { ethDstHighWord, ethSrcHighWord, ipSrcWord } from '../../packet/key-fields.ts'
+import {
+  ethDstHighWord,
+  ethSrcHighWord,
+  ipSrcWord,
+  tunnelIdWord,
+  tunnelSrcWord,
+} from '../../packet/key-fields.ts'
 import { type Assembler, fp, r0, r1, r3, u8, u16, u32 } from './assembler.ts'
 import { emitHash } from './conntrack/choose.ts'
 import { callForSlot } from './conntrack/frame.ts'
@@ -55,6 +61,9 @@ export function emitMergeRecircState(a: Assembler): void {
   a.store(u16, fp, keyWordAt(ethSrcHighWord) + 2, r1)
     .op('shr', r1, 16)
     .store(u16, fp, keyWordAt(ethDstHighWord) + 2, r1)
+  // The waypoint stands for the tunnel, so one flow can serve the packets of all hosts. The zero is opaque.
+  a.op('xor', r1, r1)
+  for (const at of [tunnelIdWord, tunnelSrcWord]) a.store(u32, fp, keyWordAt(at), r1)
   a.label('joined')
 }
 

@@ -1,6 +1,7 @@
 /** The load balancers in the status, and their problems. */
 import { findObject } from '../../driver/neutron/objects/cloud.ts'
 import { displayName, type Names } from '../../text/names.ts'
+import type { FlowStateCause } from '../../text/problem/balancer.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { addressOf, isIpv6 } from '../../topology/cidr.ts'
 import { isOfService } from '../../topology/generated.ts'
@@ -11,10 +12,15 @@ import type { Reader } from '../../topology/store/store.ts'
 import type { VipStatus } from './status.ts'
 
 /** Returns an entry for each VIP. */
-export function describeVips(store: Reader, names: Names): readonly VipStatus[] {
+export function describeVips(
+  store: Reader,
+  names: Names,
+  causes: Readonly<Record<string, FlowStateCause>> = {},
+): readonly VipStatus[] {
   const members = groupBy(store.list('poolMember'), sideOf)
   return store.list('vip').map((vip) => {
     const all = members.get(sideOf(vip)) ?? []
+    const flowState = causes[store.get('loadBalancer', vip.loadBalancer)?.router ?? '']
     return {
       id: vip.id,
       ...namesOf(store, vip, names),
@@ -27,6 +33,7 @@ export function describeVips(store: Reader, names: Names): readonly VipStatus[] 
       up: isUp(store, vip),
       members: all.length,
       healthyMembers: all.filter(isHealthy).length,
+      ...(flowState && { flowState }),
     }
   })
 }
@@ -69,9 +76,10 @@ export function findBalancerProblems(
 
 function namesOf(store: Reader, vip: Vip, names: Names) {
   const { name, router = vip.loadBalancer } = store.get('loadBalancer', vip.loadBalancer) ?? {}
+  const pool = store.get('balancerPool', vip.pool)
   return {
     loadBalancer: name ?? store.get('router', router)?.name ?? displayName(router, names),
-    pool: store.get('balancerPool', vip.pool)?.name ?? displayName(vip.pool, names),
+    pool: pool?.name ?? pool?.peerNames?.[0] ?? displayName(vip.pool, names),
   }
 }
 

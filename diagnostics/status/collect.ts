@@ -104,7 +104,7 @@ export async function collectStatus(
     },
     networks: networksOf(store, networks, names, hostId),
     endpoints: endpointsOf(store, own('endpoint'), names),
-    vips: describeVips(store, names),
+    vips: describeVips(store, names, forwarding.forwarder?.balancedByAgents),
     uplinks: uplinksOf(store, own('uplink')),
     forwarding,
     memory: { agentBytes: process.memoryUsage.rss(), mapBytes: forwarding.forwarder?.mapBytes },

@@ -7,6 +7,7 @@ import type { SessionStatus } from '../../gateway/bgp/speakers.ts'
 import type { VtepStatus } from '../../gateway/vtep/controllers.ts'
 import type { DnsForwarderStatus } from '../../policy/dns/forwarder/feature.ts'
 import { joinLines } from '../../text/escape.ts'
+import { type FlowStateCause, flowStateText } from '../../text/problem/balancer.ts'
 import type { ProblemDetail } from '../../text/problem/index.ts'
 import type { Repair } from '../../text/repair.ts'
 import { table } from '../../text/table.ts'
@@ -68,6 +69,8 @@ export interface VipStatus {
   readonly members: number
   /** The number of members that receive new connections. */
   readonly healthyMembers: number
+  /** Present if the agents balance the connections, instead of the kernels. */
+  readonly flowState?: FlowStateCause
 }
 
 /** The status document, as `midonet status --json` prints it. */
@@ -282,7 +285,14 @@ export function formatVips(vips: readonly VipStatus[] = []): readonly string[] {
     vip.up ? `${vip.healthyMembers} of ${vip.members}` : 'disabled',
     vip.published.join(' ') || '-',
   ])
-  return ['', ...table(['LOAD BALANCER', 'VIP', 'POOL', 'HEALTHY', 'PUBLISHED'], rows)]
+  const notes = vips.flatMap(({ loadBalancer, flowState }) =>
+    flowState ? `The VIPs of ${loadBalancer} need the agents: ${flowStateText(flowState)}.` : [],
+  )
+  return [
+    '',
+    ...table(['LOAD BALANCER', 'VIP', 'POOL', 'HEALTHY', 'PUBLISHED'], rows),
+    ...new Set(notes),
+  ]
 }
 
 /** Formats the BGP sessions as a table after an empty line. Returns no lines if there are no sessions. */

@@ -18,7 +18,7 @@ import { ipProto, tcpFlags, tpSrc, tunnelId } from '../../packet/key-fields.ts'
 import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import type { VirtualPort } from '../../simulator/device/device.ts'
-import { errands, readKey } from '../../simulator/device/tunnel-key.ts'
+import { balancedErrands, errands, readKey } from '../../simulator/device/tunnel-key.ts'
 import { echo4, echo6 } from '../../simulator/state/tuple.ts'
 import { jobOfNetwork } from '../../text/job.ts'
 import { hostCidr } from '../../topology/cidr.ts'
@@ -35,7 +35,12 @@ type Point = readonly [PointSelector, SensorPoint]
 export type Role = 'request' | 'reply' | 'unknown'
 
 /** A mirrored copy is not a connection of its receiver. */
-const recordedErrands = [errands.deliver, errands.again, errands.past] as const
+const recordedErrands = [
+  errands.deliver,
+  errands.again,
+  errands.past,
+  ...Object.values(balancedErrands),
+]
 /** The owner of the points of the tunnel interfaces. No port has this id. */
 const tunnelsOwner = ''
 

@@ -61,11 +61,6 @@ export function frameOf(protocol: number, isIpv6: boolean, tuple: ConnectionTupl
   return composeFrame(key)
 }
 
-/** Builds a packet with the original tuple of an IPv4 entry. */
-export function requestOf({ protocol, forward: { src, dst, ports } }: StateEntry): Uint8Array {
-  return frameOf(protocol, false, { src: Uint32Array.of(src), dst: Uint32Array.of(dst), ports })
-}
-
 /** Returns the original tuple of a connection. */
 export function originOf({ key, flags }: TrackedConnection): ConnectionTuple {
   return tupleOfKey(key, (flags & connectionFlags.lowBegan) !== 0)

@@ -8,7 +8,7 @@
 import type { Connections, TrackedConnection } from '../../datapath/datapath.ts'
 import { composeFrame } from '../../packet/compose.ts'
 import { connectionProtocol } from '../../packet/connection.ts'
-import { type FlowKey, word } from '../../packet/flow-key.ts'
+import type { FlowKey } from '../../packet/flow-key.ts'
 import { invalidateDevice } from '../../simulator/compile/learned.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { markOf } from '../../simulator/port/tracked.ts'
@@ -20,9 +20,8 @@ import type { Tag } from '../../simulator/table/tag.ts'
 import { Simulation } from '../../simulator/walk/simulation.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import type { Change } from '../../topology/store/store.ts'
-import { connectionOf, endsOfKey, entryOf, originOf, requestOf } from './convert.ts'
-import { compareLocalEndpoints, endpointPortOf, findLocalEndpoints } from './local-balancing.ts'
-import { PlacementTable, sharedTranslators } from './placement.ts'
+import { connectionOf, endsOfKey, entryOf } from './convert.ts'
+import { PlacementTable, tenantLinks } from './placement.ts'
 import { RemoteSenders } from './remote-senders.ts'
 import {
   entriesOf,
@@ -47,10 +46,6 @@ export interface MigrationDependencies {
   readonly now: () => number
   /** Removes the flows that have the tags. */
   readonly invalidate: (tags: readonly Tag[]) => void
-  /** Returns whether the connections of a local port are replicated to other hosts. */
-  readonly isShared: (port: string) => boolean
-  /** Replicates an entry to the hosts of its two ports, now or on request. */
-  readonly share: (entry: StateEntry, ingress: string, egress: string) => void
   readonly portLimit?: number | undefined
 }
 
@@ -71,11 +66,6 @@ export class Migration {
   readonly #portLimit: number
   /** The zones of ports that are no longer bound here. */
   readonly #unbound = new Set<Zone>()
-  /** The zones of load balancers that have local endpoints. */
-  readonly #localZones = new Set<Zone>()
-  /** The ports that another host has claimed ahead of the store, and the ports whose state is still arriving. */
-  readonly #leaving = new Set<string>()
-  readonly #arriving = new Set<string>()
   readonly #placement: PlacementTable
   readonly #sim = new Simulation()
 
@@ -115,68 +105,19 @@ export class Migration {
     if (come.tracked.length + come.translated.length > 0) this.toDatapath()
   }
 
-  /** Recomputes the local clients and members of load balancers. Call it after `follow`. */
-  followLocalEndpoints(changes: readonly Change[] = []): void {
-    const { topology, connections, translates, isShared } = this.#dependencies
-    for (const { kind, id } of changes) if (kind === 'binding') this.#leaving.delete(id)
-    const isHere = (id: string) =>
-      topology.bindings.has(id) &&
-      !this.#leaving.has(id) &&
-      !this.#arriving.has(id) &&
-      !isShared(id)
-    for (const zone of this.#localZones) {
-      if (topology.zones.at(zone.number) === zone) continue
-      this.#localZones.delete(zone)
-      connections.flushZone(ctZoneOf(zone, 'balance'))
-    }
-    const left = new Set<Zone>()
-    let hasGrown = false
-    for (const router of translates ? topology.routers.values() : []) {
-      const { zone } = router
-      const before = zone.localEndpoints
-      const local = zone.isInDatapath ? undefined : findLocalEndpoints(router, isHere)
-      if (before === undefined && local === undefined) continue
-      const { tags, come, gone } = compareLocalEndpoints(router, before, local)
-      zone.localEndpoints = local
-      this.#dependencies.invalidate(tags)
-      // A pending flush of the zone must not delete the new connections.
-      if (before === undefined) connections.limit(ctZoneOf(zone, 'balance'), undefined)
-      if (local === undefined) this.#localZones.delete(zone)
-      else this.#localZones.add(zone)
-      hasGrown ||= come
-      if (gone && !zone.isInDatapath) left.add(zone)
-    }
-    if (left.size > 0) this.#toFlowState(left)
-    if (hasGrown) this.toDatapath()
-  }
-
   /** Puts a port's connections into flow state for its new host, whose request can arrive before the store's change. */
   leave(port: string): void {
     const { bindings, ports } = this.#dependencies.topology
     if (!bindings.has(port)) return
-    this.#leaving.add(port)
-    this.followLocalEndpoints()
     // The port's chains use the datapath's entries for as long as it is bound here.
     const zone = ports.get(port)?.zone
     if (zone !== undefined && this.#placement.tracked.has(zone))
       this.#copyToFlowState(new Set([zone]))
   }
 
-  /** Marks a port that has moved here. Until `settle`, the datapath would treat its connections as new. */
-  expect(port: string): void {
-    this.#arriving.add(port)
-  }
-
-  /** Finishes the arrival of ports once other hosts have sent their state. */
-  settle(): void {
-    if (this.#arriving.size === 0) return
-    this.#arriving.clear()
-    this.followLocalEndpoints()
-  }
-
   /** Moves the previous agent's datapath connections to flow state if they now belong there. */
   inherit(): void {
-    const others = [...sharedTranslators(this.#dependencies.topology)].map(({ zone }) => zone)
+    const others = [...tenantLinks(this.#dependencies.topology)].map(({ zone }) => zone)
     const left = others.filter((zone) => !zone.isInDatapath)
     if (left.length > 0) this.#toFlowState(new Set(left))
   }
@@ -208,11 +149,7 @@ export class Migration {
 
   /** Moves all flow state entries of offloaded zones to the datapath. */
   toDatapath(): void {
-    if (
-      this.#placement.tracked.size + this.#placement.translated.size + this.#localZones.size ===
-      0
-    )
-      return
+    if (this.#placement.tracked.size + this.#placement.translated.size === 0) return
     for (const entry of this.#dependencies.topology.state.snapshot()) this.take(entry)
   }
 
@@ -232,14 +169,9 @@ export class Migration {
         ...connectionOf(entry, ends, now()),
       })
     } else {
-      // The entries of a router's chains and IPv6 VIPs, and those for an uplink's return path, stay in flow state.
-      if (port === undefined && entry.book !== undefined) return false
-      const isLocal = zone.localEndpoints?.has(entry.forward.src, entry.forward.dst) === true
-      if (!(zone.isInDatapath || isLocal)) return false
-      if (port === undefined && kind !== keyKinds.balance) return false
-      // The client's previous host retains a copy and sends it again after each restart of this agent.
-      const isKnown = isLocal && connections.find(requestOf(entry), ctZoneOf(zone, 'balance'))
-      if (!isKnown) for (const one of translationsOf(entry, zone, port, now())) connections.put(one)
+      if (port === undefined || !zone.isInDatapath) return false
+      for (const connection of translationsOf(entry, zone, port, now())) connections.put(connection)
+      // The entries for an uplink's return path also stay in flow state.
       if (kind === keyKinds.track) return false
     }
     topology.state.remove(entry, [])
@@ -249,7 +181,10 @@ export class Migration {
   /** Returns the datapath's translations for a packet as flow state entries. */
   entriesFor(key: FlowKey): readonly StateEntry[] {
     const { connections, topology, now } = this.#dependencies
-    const zones = [...this.#placement.translated, ...this.#localZones]
+    const balancers = [...topology.balancers.routers].flatMap(({ zone }) =>
+      zone.isInDatapath ? zone : [],
+    )
+    const zones = [...this.#placement.translated, ...balancers]
     if (zones.length === 0) return []
     const frames = [composeFrame(key)]
     // The packet may reach the datapath's translation only after one in flow state.
@@ -267,7 +202,7 @@ export class Migration {
     const tags: Tag[] = []
     for (const zone of zones) {
       zone.isInDatapath = isInDatapath
-      const device = (zone.kind === 'port' ? topology.ports : topology.routers).get(zone.id)
+      const device = topology.ports.get(zone.id)
       if (device !== undefined) invalidateDevice(device, tags)
     }
     invalidate(tags)
@@ -291,9 +226,7 @@ export class Migration {
   }
 
   #isNeeded(zone: Zone): boolean {
-    const { zones, routers } = this.#dependencies.topology
-    if (zones.at(zone.number) !== zone) return false
-    return zone.kind === 'port' || routers.get(zone.id)?.balancer !== undefined
+    return this.#dependencies.topology.zones.at(zone.number) === zone
   }
 
   #toFlowState(left: ReadonlySet<Zone>): void {
@@ -314,30 +247,16 @@ export class Migration {
     for (const connection of connections.list(hasZone)) {
       const { zone, which } = topology.zones.ofDatapath(connection.zone) ?? {}
       if (zone === undefined || !left.has(zone)) continue
-      const { src, dst } = originOf(connection)
-      if (zone.localEndpoints?.has(word(src, 0), word(dst, 0)) === true) continue
       moved.push(connection)
       if (isIcmpProtocol(connectionProtocol(connection.key))) continue
       if (which !== undefined) placed.push({ connection, zone, which })
       else entries.push(entryOf(connection, zone, [keyKinds.track, keyKinds.track], now()))
     }
     const tags: Tag[] = []
-    for (const entry of [...entries, ...entriesOf(placed, now())]) {
+    for (const entry of [...entries, ...entriesOf(placed, now())])
       topology.state.add(entry, entry.lastSeenMs, tags)
-      this.#share(entry)
-    }
     this.#dependencies.invalidate(tags)
     return moved
-  }
-
-  /** Replicates a migrated entry, because no other host can derive the member that the datapath selected. */
-  #share(entry: StateEntry): void {
-    const { zones, routers } = this.#dependencies.topology
-    const zone = zones.at(entry.zoneNumber)
-    const router = zone?.kind === 'router' ? routers.get(zone.id) : undefined
-    if (router === undefined || entry.place < 0) return
-    const portOf = (address: number) => endpointPortOf(router, address)?.id ?? ''
-    this.#dependencies.share(entry, portOf(entry.forward.src), portOf(entry.backward.src))
   }
 }
 

@@ -1,7 +1,7 @@
 /** Selection of the connections that the datapath tracks: those whose packets all cross this host. */
 import { canPlan } from '../../simulator/chain/nat-plan.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
-import type { VirtualPort, VirtualRouter } from '../../simulator/device/device.ts'
+import type { VirtualPort } from '../../simulator/device/device.ts'
 import { isTracked } from '../../simulator/port/tracked.ts'
 import type { Zone } from '../../simulator/state/zones.ts'
 import type { Change } from '../../topology/store/store.ts'
@@ -9,8 +9,12 @@ import { uplinkChains } from '../../topology/uplink.ts'
 
 /** The kinds of changes that can move connections between the datapath and flow state. */
 export const placementKinds: ReadonlySet<Change['kind']> = new Set([
-  ...(['port', 'binding', 'rule', 'chain', 'host', 'router'] as const),
-  ...(['loadBalancer', 'vip', 'balancerPool', 'poolMember'] as const),
+  'port',
+  'binding',
+  'rule',
+  'chain',
+  'host',
+  'router',
 ])
 
 /** The zones that use the datapath's connection table. */
@@ -19,7 +23,7 @@ export interface Placement {
   readonly limited: ReadonlySet<Zone>
   /** The subset whose chains use connection tracking in the datapath. */
   readonly tracked: ReadonlySet<Zone>
-  /** The uplinks and routers whose NAT the datapath performs. */
+  /** The uplinks whose NAT the datapath performs. */
   readonly translated: ReadonlySet<Zone>
 }
 
@@ -56,9 +60,8 @@ export class PlacementTable implements Placement {
     const after = this.#place(some ?? this.#topology.bindings.keys())
     // In a cluster, a reply is simulated on the host where it enters, and needs the state there.
     if (some === undefined && this.#translates && isAlone)
-      for (const device of sharedTranslators(this.#topology))
-        if ('kind' in device ? isPlannable(device) : device.balancer?.fitsDatapath)
-          after.translated.add(device.zone)
+      for (const port of tenantLinks(this.#topology))
+        if (isPlannable(port)) after.translated.add(port.zone)
     const moves = { come: without(after, before), gone: without(before, after) }
     for (const part of parts) {
       for (const zone of moves.gone[part]) this[part].delete(zone)
@@ -124,14 +127,10 @@ function without(one: Placement, other: Placement): Moves['come'] {
   return { limited: only('limited'), tracked: only('tracked'), translated: only('translated') }
 }
 
-/** Yields the NAT devices that every host simulates: routers with a load balancer, and tenant links. */
-export function* sharedTranslators({
-  routers,
-}: VirtualTopology): Iterable<VirtualRouter | VirtualPort> {
-  for (const router of routers.values()) {
-    if (router.balancer !== undefined) yield router
+/** Yields the uplinks that every host simulates. */
+export function* tenantLinks({ routers }: VirtualTopology): Iterable<VirtualPort> {
+  for (const router of routers.values())
     for (const port of router.ports) if (port.peer !== undefined && isUplink(port)) yield port
-  }
 }
 
 /** Returns whether a port has exactly the chains that the gateway generates for an uplink. */

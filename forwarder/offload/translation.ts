@@ -9,11 +9,13 @@ import {
   isIpv6Connection,
   reverseTuple,
 } from '../../packet/connection.ts'
+import { directOrigin } from '../../packet/ct.ts'
 import { word } from '../../packet/flow-key.ts'
 import { isSameAddress } from '../../packet/translate.ts'
 import { hasAddress, hasAddress6, sharesLink } from '../../simulator/device/address.ts'
 import type { VirtualPort } from '../../simulator/device/device.ts'
 import { type KeyKind, keyKinds, type StateEntry } from '../../simulator/state/entry.ts'
+import { ownOrigin } from '../../simulator/state/origins.ts'
 import { isIcmpProtocol } from '../../simulator/state/tuple.ts'
 import { type CtZone, ctZoneOf, ctZones, type Zone } from '../../simulator/state/zones.ts'
 import { connectionOf, endsOfKey, entryOf, frameOf, originOf } from './convert.ts'
@@ -46,12 +48,6 @@ export function translationsOf(
       return [one('in', origin, afterNat)]
     case keyKinds.track:
       return isNeighbor(port, entry, origin.src) ? [one('in', origin, origin)] : []
-    case keyKinds.balance: {
-      if (isSameAddress(origin.src, afterNat.src)) return [one('balance', origin, afterNat)]
-      const ports = ((afterNat.ports & 0xffff_0000) | (origin.ports & 0xffff)) >>> 0
-      const afterDnat = { src: origin.src, dst: afterNat.dst, ports }
-      return [one('balance', origin, afterDnat), one('source', afterDnat, afterNat)]
-    }
     default:
       return []
   }
@@ -82,11 +78,17 @@ export function findTranslations(
   for (const one of frames)
     for (const zone of zones)
       for (const which of ctZones[zone.kind]) {
-        const connection = connections.find(one, ctZoneOf(zone, which))
+        const isHairpin = which === 'source'
+        const number = isHairpin ? ctZoneOf(zone, 'balance') ^ ownOrigin : ctZoneOf(zone, which)
+        const connection = connections.find(one, number >>> 0)
         if (connection === undefined) continue
         const name = `${connection.zone} ${connection.key}`
         if (found.has(name)) continue
-        found.set(name, { connection, zone, which })
+        found.set(name, {
+          connection,
+          zone,
+          which: connection.mark > directOrigin ? 'source' : which,
+        })
         if (frames.length < tuplesMax) frames.push(...adjacentFrames(connection))
       }
   return [...found.values()]

@@ -35,6 +35,7 @@ import {
 import { tcpAck, tcpRst, tcpSyn } from '../../packet/tcp.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { echo4, echo6 } from '../../simulator/state/tuple.ts'
+import type { Waypoint } from '../../simulator/state/waypoints.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
 import type { Bound } from '../../text/problem/shares.ts'
 import { type GuardedPrediction, hasGuardedPorts, type Prediction, predict } from './predict.ts'
@@ -48,7 +49,7 @@ export const limits = {
   /** The number of predictions from which no further subnet is searched. */
   predictions: 512,
   /** The flow lookups of one packet. */
-  passes: 3,
+  passes: 4,
 } as const
 
 /** A port of Linux's ephemeral range, which stands for all ports that no rule names. */
@@ -93,6 +94,9 @@ export interface OpenAddress {
   readonly internal?: readonly Range[]
 }
 
+/** Applies the NAT that a search assumes before a waypoint. Returns false if another search has the later passes. */
+export type Translate = (key: FlowKey, waypoint: Waypoint) => boolean
+
 /** One search. */
 export class Exploration {
   readonly predictions: Prediction[] = []
@@ -101,6 +105,7 @@ export class Exploration {
   readonly #topology: VirtualTopology
   readonly #sim: Simulation
   readonly #open: OpenAddress | undefined
+  readonly #translate: Translate | undefined
   /** The first key of each packet, with the predictions of its passes. */
   readonly #covered: { readonly key: FlowKey; readonly passes: readonly GuardedPrediction[] }[] = []
   readonly #subnets = new Set<readonly Range[]>()
@@ -109,7 +114,13 @@ export class Exploration {
   /** Whether a prediction has applied to a single connection. */
   #isTracked = false
 
-  constructor(topology: VirtualTopology, open: OpenAddress | undefined, sim: Simulation) {
+  constructor(
+    topology: VirtualTopology,
+    open: OpenAddress | undefined,
+    sim: Simulation,
+    translate?: Translate,
+  ) {
+    this.#translate = translate
     this.#topology = topology
     this.#sim = sim
     this.#open = open
@@ -152,7 +163,8 @@ export class Exploration {
   /** Returns the predictions that apply to the key's address. */
   *#exploreKinds(start: FlowKey): Generator<void, readonly GuardedPrediction[]> {
     this.#current = new Set()
-    for (const kind of kindsOf(etherType(start) === etherTypeIpv6, this.#open !== undefined)) {
+    const hasErrors = (this.#open ?? this.#translate) !== undefined
+    for (const kind of kindsOf(etherType(start) === etherTypeIpv6, hasErrors)) {
       const key = start.slice()
       const before = this.predictions.length
       writeField(key, 'ipProto', kind.protocol)
@@ -221,12 +233,17 @@ export class Exploration {
         matchesSyn(pass) ||
         (pass.builder.ports !== undefined && tpDst(pass.mask) === 0xffff)
       const isDenied = isRequest && this.#sim.check !== undefined
-      const [ct, last] = this.#sim.actions.slice(Math.max(0, this.#sim.actionCount - 2))
+      const [ct, last] = this.#sim.actions.slice(0, this.#sim.actionCount).slice(-2)
       next = pass.actions && last?.kind === 'recirculate' ? this.#afterLookup(last.id) : undefined
-      // The header after NAT is not predictable.
-      const isLookup = ct?.kind === 'ct' && ct.nat === 'known' && passes.length < limits.passes
+      const waypoint =
+        last?.kind === 'recirculate' ? this.#topology.zones.waypoints.at(last.id) : undefined
+      // Without an assumption, the header after NAT is not predictable.
+      const isLookup = ct?.kind === 'ct' && ct.nat === 'known' && ct.pool === undefined
+      const isAssumed = this.#translate !== undefined && !/^(in|out):/.test(waypoint?.step ?? '')
+      const isPredictable = (isLookup || isAssumed) && passes.length < limits.passes
       isUseful =
-        pass.actions !== undefined && !isOfOneConnection && !isDenied && (!next || isLookup)
+        pass.actions !== undefined && !isOfOneConnection && !isDenied && (!next || isPredictable)
+      if (next && waypoint && this.#translate?.(next, waypoint) === false) next = undefined
     }
     this.#covered.push({ key, passes })
     for (const pass of passes)

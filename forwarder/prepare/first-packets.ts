@@ -21,26 +21,26 @@ import { coarsen, rangeOfSubnet } from '../../simulator/table/guard.ts'
 import { linksTag, type Tag } from '../../simulator/table/tag.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
 import type { Bound } from '../../text/problem/shares.ts'
-import { Exploration, type OpenAddress } from './explore.ts'
+import { Exploration, type OpenAddress, type Translate } from './explore.ts'
 import { type Prediction, predict, predictAdvertisement } from './predict.ts'
 
 /** An IPv4 address as a number, or an IPv6 address as a bigint. */
-type Address = number | bigint
+export type Address = number | bigint
 
 /** A MAC address with one IP address. */
-interface Node {
+export interface Node {
   readonly mac: number
   readonly address: Address
 }
 
 /** The ingress fields of a key. */
-type Ingress = readonly [vport: number, tunnelId?: number, tunnelSrc?: number]
+export type Ingress = readonly [vport: number, tunnelId?: number, tunnelSrc?: number]
 
 /** A router's link to its host. */
 type Exit = readonly [vport: number, host: Node, router: Node]
 
 /** Addresses that stand for all external ones. They are not in use anywhere (RFC 7526, RFC 6666). */
-const external = { ipv4: 0xc058_6301, ipv6: (0x100n << 112n) | 1n } as const
+export const external = { ipv4: 0xc058_6301, ipv6: (0x100n << 112n) | 1n } as const
 const defaultTtl = 64
 const neighborSolicitation = 135
 
@@ -51,9 +51,11 @@ export class FirstPackets {
   readonly tags: Tag[] = []
   /** The bounds that have left some packets without a prediction. */
   readonly bounds = new Set<Bound>()
+  /** The keys that need one prediction instead of a search. */
+  readonly singles: FlowKey[] = []
   readonly #topology: VirtualTopology
   readonly #sim: Simulation
-  readonly #searches: (readonly [FlowKey, OpenAddress | undefined])[] = []
+  readonly #searches: (readonly [FlowKey, OpenAddress | undefined, Translate | undefined])[] = []
 
   constructor(topology: VirtualTopology, sim: Simulation) {
     this.#topology = topology
@@ -62,8 +64,12 @@ export class FirstPackets {
 
   /** Searches the traffic that was added. The topology must not change until it ends. */
   *run(): Generator<void> {
-    for (const [key, open] of this.#searches) {
-      const search = new Exploration(this.#topology, open, this.#sim)
+    for (const key of this.singles) {
+      this.predictions.push(predict(this.#topology, key, 'ttl', this.#sim))
+      yield
+    }
+    for (const [key, open, translate] of this.#searches) {
+      const search = new Exploration(this.#topology, open, this.#sim, translate)
       yield* search.run(key)
       this.predictions.push(...search.predictions)
       for (const bound of search.bounds) this.bounds.add(bound)
@@ -72,28 +78,28 @@ export class FirstPackets {
 
   /** Adds the traffic of a local workload with its gateway, its host and external addresses. */
   addExternal(port: VirtualBridgePort): void {
-    for (const own of this.#nodesOf(port)) {
-      const gateway = this.#gatewayOf(port, own)
+    for (const own of this.nodesOf(port)) {
+      const gateway = this.gatewayOf(port, own)
       if (gateway === undefined) continue
       const outside = typeof own.address === 'number' ? external.ipv4 : external.ipv6
       const internal = subnetsOf(gateway.port.router, own.address)
-      this.#resolve([port.vport], own, gateway, true)
-      this.#send([port.vport], own, gateway)
-      this.#send(
+      this.resolve([port.vport], own, gateway, true)
+      this.send([port.vport], own, gateway)
+      this.send(
         [port.vport],
         own,
         { mac: gateway.mac, address: outside },
         { side: 'dst', internal },
       )
-      for (const [vport, host, router] of this.#exitsOf(gateway.port, own.address)) {
-        this.#resolve([vport], host, router, true)
+      for (const [vport, host, router] of this.exitsOf(gateway.port, own.address)) {
+        this.resolve([vport], host, router, true)
         // The host solicits from the source address of its packet.
         if (typeof gateway.address === 'bigint')
-          this.#resolve([vport], { ...host, address: gateway.address }, router, false)
-        this.#send([port.vport], own, { mac: gateway.mac, address: host.address })
+          this.resolve([vport], { ...host, address: gateway.address }, router, false)
+        this.send([port.vport], own, { mac: gateway.mac, address: host.address })
         for (const address of [outside, gateway.address, host.address]) {
           const open = { side: 'src', ...(address === outside && { internal }) } as const
-          this.#send([vport], { ...host, address }, { ...own, mac: router.mac }, open)
+          this.send([vport], { ...host, address }, { ...own, mac: router.mac }, open)
         }
       }
     }
@@ -101,16 +107,19 @@ export class FirstPackets {
 
   /** Adds the traffic of a local workload with one external address, in both directions. */
   addResolved(port: VirtualBridgePort, address: Address): void {
-    const own = this.#nodesOf(port).find((one) => typeof one.address === typeof address)
-    const gateway = own && this.#gatewayOf(port, own)
+    const own = this.nodesOf(port).find((one) => typeof one.address === typeof address)
+    const gateway = own && this.gatewayOf(port, own)
     if (own === undefined || gateway === undefined) return
-    this.#send([port.vport], own, { mac: gateway.mac, address })
-    for (const [vport, host, router] of this.#exitsOf(gateway.port, address))
-      this.#send([vport], { ...host, address }, { ...own, mac: router.mac })
+    this.send([port.vport], own, { mac: gateway.mac, address })
+    for (const [vport, host, router] of this.exitsOf(gateway.port, address))
+      this.send([vport], { ...host, address }, { ...own, mac: router.mac })
   }
 
   /** Returns the local exits of a gateway's router, each with the host's and the router's end. */
-  #exitsOf({ router: { exits } }: VirtualRouterPort, family: Address): readonly Exit[] {
+  exitsOf(
+    { router: { exits } }: Pick<VirtualRouterPort, 'router'>,
+    family: Address,
+  ): readonly Exit[] {
     this.tags.push(exits.tag)
     return [...exits.ports.keys()].flatMap((exit): Exit[] => {
       if (exit.remote !== undefined) return []
@@ -124,21 +133,21 @@ export class FirstPackets {
   addPair(from: VirtualBridgePort, to: VirtualBridgePort): void {
     const ingress = this.#ingressOf(from, to)
     const isLocal = from.remote === undefined
-    const receivers = this.#nodesOf(to)
-    for (const sender of this.#nodesOf(from)) {
+    const receivers = this.nodesOf(to)
+    for (const sender of this.nodesOf(from)) {
       const receiver = receivers.find(({ address }) => typeof address === typeof sender.address)
       if (receiver === undefined || ingress === undefined) continue
       if (from.bridge === to.bridge) {
-        if (isLocal) this.#resolve(ingress, sender, receiver, false)
+        if (isLocal) this.resolve(ingress, sender, receiver, false)
         // This flow carries the unicast probes of a neighbor entry and their replies.
         if (typeof sender.address === 'number') this.#predict(arpOf(ingress, sender, receiver))
-        this.#send(ingress, sender, receiver)
+        this.send(ingress, sender, receiver)
         continue
       }
-      const gateway = isLocal ? this.#gatewayOf(from, sender) : this.#gatewayOf(to, receiver)
+      const gateway = isLocal ? this.gatewayOf(from, sender) : this.gatewayOf(to, receiver)
       if (gateway === undefined) continue
-      if (isLocal) this.#send(ingress, sender, { ...receiver, mac: gateway.mac })
-      else this.#send(ingress, { ...sender, mac: gateway.mac }, receiver)
+      if (isLocal) this.send(ingress, sender, { ...receiver, mac: gateway.mac })
+      else this.send(ingress, { ...sender, mac: gateway.mac }, receiver)
     }
   }
 
@@ -151,7 +160,7 @@ export class FirstPackets {
   }
 
   /** Returns the first address of each family. */
-  #nodesOf({ id, tag }: VirtualBridgePort): readonly Node[] {
+  nodesOf({ id, tag }: VirtualBridgePort): readonly Node[] {
     this.tags.push(tag)
     const station = this.#topology.stationOf(id)
     const mac = parseMac(station?.mac ?? '')
@@ -163,7 +172,7 @@ export class FirstPackets {
     return addresses.flatMap((address) => (address === undefined ? [] : { mac, address }))
   }
 
-  #gatewayOf(
+  gatewayOf(
     { bridge }: VirtualBridgePort,
     { address: own }: Node,
   ): (Node & { readonly port: VirtualRouterPort }) | undefined {
@@ -175,14 +184,12 @@ export class FirstPackets {
     return undefined
   }
 
-  #send(ingress: Ingress, from: Node, to: Node, open?: OpenAddress): void {
-    const key = keyOf(ingress, from, to)
-    writeField(key, 'ipTtl', defaultTtl)
-    this.#searches.push([key, open])
+  send(ingress: Ingress, from: Node, to: Node, open?: OpenAddress, translate?: Translate): void {
+    this.#searches.push([ipKeyOf(ingress, from, to), open, translate])
   }
 
   /** Adds address resolution. `isRouter` adds the probes that confirm an entry, which the agent would answer. */
-  #resolve(ingress: Ingress, from: Node, to: Node, isRouter: boolean): void {
+  resolve(ingress: Ingress, from: Node, to: Node, isRouter: boolean): void {
     const target = to.address
     if (typeof target === 'number') {
       this.#predict(arpOf(ingress, from, { ...to, mac: broadcastMac }))
@@ -208,7 +215,10 @@ export class FirstPackets {
 }
 
 /** Returns the subnets of a router's ports, in the family of an address. */
-function subnetsOf({ ports }: VirtualRouterPort['router'], family: Address): readonly Range[] {
+export function subnetsOf(
+  { ports }: VirtualRouterPort['router'],
+  family: Address,
+): readonly Range[] {
   const subnets = [...ports].flatMap(({ addresses, ipv6 }) =>
     typeof family === 'number'
       ? addresses.map(({ address, prefixLength }) => rangeOfSubnet(address, prefixLength))
@@ -220,7 +230,7 @@ function subnetsOf({ ports }: VirtualRouterPort['router'], family: Address): rea
 }
 
 /** Returns the address of a router port in the subnet of `other`. */
-function addressOn(port: VirtualRouterPort, other: Address): Address | undefined {
+export function addressOn(port: VirtualRouterPort, other: Address): Address | undefined {
   if (typeof other === 'bigint') return sourceFor6(port, wordsOf6(other))?.address
   return port.addresses.find((cidr) => contains(cidr, other))?.address
 }
@@ -252,6 +262,13 @@ function keyOf([vport, tunnelId = 0, tunnelSrc = 0]: Ingress, from: Node, to: No
   const words = (address: Address) => (typeof address === 'number' ? [address] : wordsOf6(address))
   key.set(words(from.address), ipSrcWord)
   key.set(words(to.address), ipDstWord)
+  return key
+}
+
+/** Returns the key of an IP packet without a protocol. */
+export function ipKeyOf(ingress: Ingress, from: Node, to: Node): FlowKey {
+  const key = keyOf(ingress, from, to)
+  writeField(key, 'ipTtl', defaultTtl)
   return key
 }
 

@@ -138,7 +138,9 @@ function usesOf(topology: VirtualTopology, port: VirtualBridgePort): readonly De
         rules.some(({ checks }) => checks.some(({ kind }) => kind === 'serverName')),
       ),
     observe: chainsOf(port).some(({ observes }) => observes),
-    vips: routers.some(({ balancer }) => (balancer?.vips.length ?? 0) > 0),
+    vips: routers.some(
+      (router) => topology.balancers.routers.has(router) && !router.zone.isInDatapath,
+    ),
     // The chain of an uplink translates only some addresses, which the store knows.
     nat: routers.some(({ exits }) =>
       [...exits.ports.keys()].some(

@@ -11,7 +11,6 @@ import {
   buildNeighborSolicitation,
   readNeighborMessage,
 } from '../../packet/build6.ts'
-import { ctStates } from '../../packet/ct.ts'
 import {
   etherTypeIpv4,
   etherTypeIpv6,
@@ -19,14 +18,7 @@ import {
   protoTcp,
   protoUdp,
 } from '../../packet/extract.ts'
-import {
-  createKey,
-  type FlowKey,
-  fragLater,
-  readField,
-  word,
-  writeField,
-} from '../../packet/flow-key.ts'
+import { createKey, type FlowKey, fragLater, word, writeField } from '../../packet/flow-key.ts'
 import { guardedAddress, sampleOf } from '../../packet/guard.ts'
 import {
   addressWords,
@@ -104,9 +96,6 @@ export function predict(
   }
 }
 
-/** The connection states that distinguish a member's balanced replies from its other traffic. */
-const commonStates = ctStates.srcNat | ctStates.dstNat
-
 /**
  * Adds bits to a mask that lose no common packet. With whole addresses and ports (table/guard.ts), all policies
  * together then need about 30 masks, whatever their entries are.
@@ -117,8 +106,8 @@ function commonMask(key: FlowKey, needed: FlowKey): FlowKey {
   // These fields are 0 in a packet that is not tunneled or recirculated.
   mask.fill(allBits, tunnelIdWord, tunnelSrcWord + 1)
   writeField(mask, 'recirculation', 0xffff)
-  writeField(mask, 'ctState', readField(mask, 'ctState') | commonStates)
-  for (const name of ['ethSrc', 'ethDst'] as const) writeField(mask, name, 2 ** 48 - 1)
+  writeField(mask, 'ethDst', 2 ** 48 - 1)
+  if (inPort(mask) !== 0) writeField(mask, 'ethSrc', 2 ** 48 - 1)
   // The other words of an IPv4 address are zero, so both families can use the same masks.
   for (const at of [ipSrcWord, ipDstWord])
     if (mask[at] !== 0) mask.fill(allBits, at, at + addressWords)

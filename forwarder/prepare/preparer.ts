@@ -18,11 +18,12 @@ import type {
 } from '../../simulator/device/device.ts'
 import type { Zone } from '../../simulator/state/zones.ts'
 import type { Membership } from '../../simulator/table/group-table.ts'
-import { type AnyAddress, linksTag, type Tag } from '../../simulator/table/tag.ts'
+import { type AnyAddress, balancerTag, linksTag, type Tag } from '../../simulator/table/tag.ts'
 import { Simulation } from '../../simulator/walk/simulation.ts'
 import type { Bound } from '../../text/problem/shares.ts'
 import type { FlowInstaller, NewFlow } from '../flow/installer.ts'
 import { resolvedDestination } from '../flow/resolved-use.ts'
+import { BalancedPackets } from './balanced-packets.ts'
 import { FirstPackets } from './first-packets.ts'
 import type { OpenPeers } from './open-peers.ts'
 import { Account, ranks, type Task, Tasks } from './tasks.ts'
@@ -80,6 +81,7 @@ export class Preparer {
   readonly #scopes = new Map<VirtualRouter | VirtualBridge, Scope>()
   readonly #tasks: Tasks
   readonly #ofResolved = new Account()
+  readonly #balancers = new Map<VirtualRouter, Task>()
   /** The resolved addresses that have a task. */
   readonly #resolved = new WeakSet<Membership>()
   /** The ports and destinations that have a task because they are near a resolved address. */
@@ -96,6 +98,10 @@ export class Preparer {
     }
     dependencies.flows.onInvalidate = (tags) => this.#tasks.invalidate(tags)
     dependencies.flows.onForward = (flow) => this.#followResolved(flow)
+    const run = () => atOnce(() => this.#surveyBalancers())
+    this.#tasks.add({ rank: ranks.scope, account: new Account(), ports: [], run }, [
+      balancerTag(''),
+    ])
   }
 
   /** Whether `step` has something to do. */
@@ -203,6 +209,32 @@ export class Preparer {
     const task = this.#tasks.add(plan, awaited)
   }
 
+  /** Gives each load balancer in the datapath a task. A published VIP needs flows on a host without workloads too. */
+  #surveyBalancers(): readonly Tag[] {
+    const { topology } = this.#dependencies
+    for (const [router, task] of this.#balancers) {
+      if (router.zone.isInDatapath) continue
+      this.#tasks.remove(task)
+      this.#balancers.delete(router)
+    }
+    for (const router of topology.balancers.routers) {
+      if (!router.zone.isInDatapath || this.#balancers.has(router)) continue
+      const run: Task['run'] = (isCurrent) =>
+        this.#prepare(task, isCurrent, (packets) => {
+          packets.tags.push(balancerTag(router.id))
+          new BalancedPackets(topology, packets).addRouter(router)
+        })
+      const task = this.#tasks.add({
+        rank: ranks.external,
+        account: new Account(),
+        ports: [router.id],
+        run,
+      })
+      this.#balancers.set(router, task)
+    }
+    return [balancerTag('')]
+  }
+
   #openScope(bridge: VirtualBridge): void {
     const device = scopeOf(bridge)
     if (this.#scopes.has(device)) return
@@ -263,7 +295,14 @@ export class Preparer {
       member.tasks.add(task)
       return task
     }
+    const balanced = (packets: FirstPackets) =>
+      new BalancedPackets(this.#dependencies.topology, packets)
+    const pair = (from: VirtualBridgePort, to: VirtualBridgePort) => (packets: FirstPackets) => {
+      packets.addPair(from, to)
+      if (to.vport !== 0) balanced(packets).addPair(from, to)
+    }
     if (member.isLocal) {
+      add(ranks.local, port, (packets) => balanced(packets).addWorkload(port))
       add(ranks.external, port, (packets) => packets.addExternal(port))
       const run = () => atOnce(() => this.#surveyNear(port))
       const plan = { rank: ranks.resolved, account: this.#ofResolved, ports: [port.id], run }
@@ -272,8 +311,8 @@ export class Preparer {
     for (const [otherPort, other] of isPaired ? members : []) {
       if (!other.isPaired || !(member.isLocal || other.isLocal)) continue
       const rank = member.isLocal && other.isLocal ? ranks.local : ranks.remote
-      other.tasks.add(add(rank, otherPort, (packets) => packets.addPair(port, otherPort)))
-      other.tasks.add(add(rank, otherPort, (packets) => packets.addPair(otherPort, port)))
+      other.tasks.add(add(rank, otherPort, pair(port, otherPort)))
+      other.tasks.add(add(rank, otherPort, pair(otherPort, port)))
     }
     members.set(port, member)
   }

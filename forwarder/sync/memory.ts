@@ -10,6 +10,7 @@ import type { Zone } from '../../simulator/state/zones.ts'
 import { findKey, isSameEntry, mergeStick } from './merge.ts'
 import { type EntryRecord, type StateRecord, stateMessage, takeFitting } from './message.ts'
 import { entryOf, recordOf, setFlags } from './record.ts'
+import { firstShare } from './sync.ts'
 
 const recordsAtOnce = 64
 
@@ -82,6 +83,10 @@ function recallEntry(record: EntryRecord, zone: Zone, thenMs: number): void {
   if (remote === undefined) return
   const seenMs = thenMs - record.ageMs
   const known = (findKey(zone, remote.forward) ?? findKey(zone, remote.backward))?.entry
+  // The datapath needs the port through which a balanced connection has entered.
+  const entry = known ?? remote
+  if (zone.kind === 'router' && zone.isInDatapath)
+    entry.share ??= firstShare(entry, [], record.ingress, record.egress)
   if (known === undefined) {
     if (remote.resetMs !== undefined) remote.resetMs = seenMs
     zone.state.add(remote, seenMs, [])

@@ -46,12 +46,10 @@ export interface SyncDependencies {
   /** Identifies this run of the agent. It must differ from recent runs. */
   readonly epoch: number
   now(): number
-  /** Offers a received entry to the datapath. Returns true if it has left flow state. */
-  taken?(entry: StateEntry): boolean
+  /** Offers a received entry to the datapath. */
+  taken?(entry: StateEntry, zone: Zone): void
   /** Called before the state of a port is sent to its new host. */
   leaves?(port: string): void
-  /** Called when a port has moved here and its state is requested. */
-  arrives?(port: string): void
   /** Invalidates the tags of changed state. */
   follow(tags: readonly Tag[]): void
   /** Called when no further state is expected. */
@@ -125,7 +123,6 @@ export class StateSync {
     for (const [port, from] of ports) {
       if (!this.#dependencies.link.hosts.has(from)) continue
       this.#fetch.request(from, port, this.#dependencies.now())
-      this.#dependencies.arrives?.(port)
     }
     if (ports.length > 0) this.flush()
   }
@@ -160,14 +157,9 @@ export class StateSync {
 
   /** Replicates an entry that no simulation created. A later host of either port can also fetch it. */
   share(entry: StateEntry, ingress: string, egress: string): void {
-    const hosts = this.#peers.of(ingress, [egress])
+    const hosts = this.#peers.of(ingress, [ingress, egress])
     entry.share = firstShare(entry, hosts, ingress, egress)
     this.#sendToAll(entry, hosts)
-  }
-
-  /** Returns whether the connections that enter through a port are replicated. */
-  isSharedPort(port: string): boolean {
-    return this.#peers.of(port, none).length > 0
   }
 
   /** Notifies the holders of an entry that it is still in use, if that is due. */
@@ -339,8 +331,7 @@ export class StateSync {
         if (kind === 'kept' || hasMissedEnd(record, entry)) this.#sendBack(entry, from)
         if (kind === 'kept') return true
         if (this.isPrivate(zone)) entry.share = undefined
-        if (this.isPrivate(zone) || zone.localEndpoints !== undefined)
-          this.#dependencies.taken?.(entry)
+        if (this.isPrivate(zone) || zone.kind === 'router') this.#dependencies.taken?.(entry, zone)
         return true
       }
       case 'stick':
@@ -377,7 +368,8 @@ export class StateSync {
   }
 }
 
-function firstShare(
+/** Returns the record of an entry's holders and ports. */
+export function firstShare(
   entry: StateEntry,
   hosts: readonly string[],
   ingress: string,

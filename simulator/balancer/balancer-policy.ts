@@ -4,47 +4,53 @@
  *
  *   client ─▶ VIP ─▶ member chosen ▸ member's ingress list ▸ SNAT ▸ source MAC `admittedMac` ─▶ member's port
  *
- * The MAC address carries the decision to the member's host, where the list accepts it.
+ * The MAC address carries the decision to the member's port, where the list accepts it.
  */
 import { macHigh, macLow, parseMac } from '../../packet/address.ts'
 import { addressAt } from '../../packet/address6.ts'
 import { etherTypeIpv6, protoTcp, protoUdp } from '../../packet/extract.ts'
+import { fragLater } from '../../packet/flow-key.ts'
 import {
   etherType,
   ethSrcHighWord,
   ethSrcLow,
   ipDst,
   ipDstWord,
+  ipFrag,
   ipProto,
 } from '../../packet/key-fields.ts'
 import { admittedMac, isIngressChain } from '../../topology/policy/ids.ts'
 import { runChain } from '../chain/chain.ts'
 import type { NextHop, VirtualChain, VirtualRouterPort } from '../device/device.ts'
 import { ownerOfAddress } from '../port/owner.ts'
+import { seeOpening } from '../port/tracked.ts'
 import type { Simulation } from '../walk/simulation.ts'
 
-const mac = parseMac(admittedMac) ?? 0
-const high = macHigh(mac)
-const low = macLow(mac)
+/** The source MAC address of an admitted request. */
+export const admittedSource = parseMac(admittedMac) ?? 0
+const high = macHigh(admittedSource)
+const low = macLow(admittedSource)
 
-/** Returns the ingress list that applies to a balanced request that leaves through its ingress port. */
-export function findHairpinList(
+/** Returns the ingress list that applies to a balanced request before hairpin SNAT. */
+export function findIngressList(
   sim: Simulation,
   port: VirtualRouterPort,
 ): VirtualChain | undefined {
-  const kind = sim.context.frame.balance?.kind
-  if (kind === undefined || kind === 'back' || kind === 'done') return undefined
-  const protocol = ipProto(sim.work)
-  // An ICMP error is accepted as a part of its connection.
-  if (port.peer?.kind !== 'bridge' || (protocol !== protoTcp && protocol !== protoUdp))
-    return undefined
+  if (port.peer?.kind !== 'bridge') return undefined
   const isIpv6 = etherType(sim.work) === etherTypeIpv6
   sim.seeIpDst(isIpv6 ? 128 : 32)
   const address = isIpv6 ? addressAt(sim.work, ipDstWord) : ipDst(sim.work)
   const member = ownerOfAddress(sim, port.peer.bridge, address)
   if (member === undefined) return undefined
   sim.tag(member.tag)
-  return member.outbound && isIngressChain(member.outbound.id) ? member.outbound : undefined
+  if (member.outbound === undefined || !isIngressChain(member.outbound.id)) return undefined
+  sim.seeProtocol()
+  sim.seeLaterFragment()
+  const protocol = ipProto(sim.work)
+  // ICMP errors and later fragments are accepted as parts of their connection.
+  const hasPorts =
+    (protocol === protoTcp || protocol === protoUdp) && ipFrag(sim.work) !== fragLater
+  return hasPorts ? member.outbound : undefined
 }
 
 /** Returns whether a list accepts the request. If not, the packet has been dropped. */
@@ -54,12 +60,11 @@ export function admitsClient(
   list: VirtualChain,
 ): boolean {
   const { context } = sim
-  // An earlier pass has evaluated the list.
-  if (context.frame.balance?.kind === 'sourced') return true
   context.comeTo(port.router.zone)
   context.assumed = 'forward'
   const verdict = runChain(sim, list)
   context.assumed = undefined
+  if (sim.isObserved) seeOpening(sim)
   return verdict === 'accept'
 }
 
@@ -67,7 +72,7 @@ export function admitsClient(
 export function asAdmitted(hop: NextHop): NextHop {
   const words = hop.words.slice()
   words.set([high, low], 2)
-  return { ...hop, action: { ...hop.action, src: mac }, words }
+  return { ...hop, action: { ...hop.action, src: admittedSource }, words }
 }
 
 /** Returns whether a frame is marked as admitted. A bridge must not learn that address. */

@@ -17,16 +17,7 @@
 import { wordsOf6 } from '../../packet/address6.ts'
 import { protoTcp, protoUdp } from '../../packet/extract.ts'
 import { fragLater, fragNone } from '../../packet/flow-key.ts'
-import {
-  ipDst,
-  ipDstWord,
-  ipFrag,
-  ipProto,
-  ipSrc,
-  ipSrcWord,
-  tpDst,
-  tpSrc,
-} from '../../packet/key-fields.ts'
+import { ipFrag, ipProto, tpDst, tpSrc } from '../../packet/key-fields.ts'
 import { changeDst, changeSrc } from '../chain/nat.ts'
 import { sourceFor, sourceFor6 } from '../device/address.ts'
 import {
@@ -42,7 +33,6 @@ import type { DropReason } from '../explain/reason.ts'
 import { ref } from '../explain/step.ts'
 import { noNumber } from '../state/address-book.ts'
 import { keyKinds, StateEntry, type StateKey, zoneOf } from '../state/entry.ts'
-import { numberAt } from '../state/tuple.ts'
 import type { Zone } from '../state/zones.ts'
 import { fullTag, stickTag, type Tag } from '../table/tag.ts'
 import { isSpent, longerSpent } from '../walk/closed-tuples.ts'
@@ -51,7 +41,7 @@ import type { TupleKind } from '../walk/outcome.ts'
 import { heldPortAt, sharedPorts } from '../walk/shared-ports.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { isIcmpError } from '../walk/walk.ts'
-import { isOwnTraffic } from './own-traffic.ts'
+import { memberAddressOf, vipAddressOf } from './addresses.ts'
 
 /** The limits of source port selection. */
 export const limits = {
@@ -69,28 +59,6 @@ export function balance(sim: Simulation, balancer: VirtualBalancer, zone: Zone):
   const address = vipAddressOf(sim, balancer)
   const outcome = address === undefined ? 'none' : balanceToMember(sim, balancer, zone, address)
   return outcome === 'none' ? balanceFromMember(sim, balancer, zone) : outcome
-}
-
-/** Returns the destination if it is the address of a VIP. */
-export function vipAddressOf(sim: Simulation, balancer: VirtualBalancer): number | undefined {
-  const { ipv6 } = balancer
-  if (ipv6 !== undefined)
-    return sim.isIpv6Among(ipDstWord, ipv6.listening)
-      ? numberAt(ipv6.book, sim.work, ipDstWord)
-      : undefined
-  sim.seeIpDstAmong(balancer.listening)
-  return balancer.listens(ipDst(sim.work)) ? ipDst(sim.work) : undefined
-}
-
-/** Returns the source if it is the address of a member. */
-function memberAddressOf(sim: Simulation, balancer: VirtualBalancer): number | undefined {
-  const { ipv6 } = balancer
-  if (ipv6 !== undefined)
-    return sim.isIpv6Among(ipSrcWord, ipv6.serving)
-      ? numberAt(ipv6.book, sim.work, ipSrcWord)
-      : undefined
-  sim.seeIpSrcAmong(balancer.serving)
-  return balancer.serves(ipSrc(sim.work)) ? ipSrc(sim.work) : undefined
 }
 
 /** Returns a number for an address of the current tuple that is equal on all hosts. */
@@ -198,13 +166,15 @@ function choose(sim: Simulation, vip: VirtualVip, client: number): VirtualMember
     const member = vip.memberAt(before, preferred?.dstPort ?? ports >>> 16)
     if (member !== undefined && mayKeep(vip, member)) return member
   }
+  if (zone?.isInDatapath === true && zone.zones.memberFor)
+    return zone.zones.memberFor(vip, sim.work)
   sim.choices.add(sim, vip.poolTag)
   if (!vip.isSticky) return vip.choose(hashOf(client, vip.addressHash, ports))
   return chooseSticky(vip, client, (tag) => sim.choices.add(sim, tag))
 }
 
 /** Selects the member for a client of a sticky VIP. `rest` receives the tags that the choice depends on. */
-export function chooseSticky(
+function chooseSticky(
   vip: VirtualVip,
   client: number,
   rest: (tag: Tag) => void,
@@ -221,16 +191,18 @@ export function chooseSticky(
 function balanceFromMember(sim: Simulation, balancer: VirtualBalancer, zone: Zone): BalanceOutcome {
   const { work, context } = sim
   if (!isIcmpError(sim)) {
-    const src = memberAddressOf(sim, balancer)
+    const src = memberAddressOf(sim, balancer, 'src')
     if (src === undefined) return 'none'
     sim.seeProtocol()
     const protocol = ipProto(work)
     if (protocol !== protoTcp && protocol !== protoUdp) return 'none'
     sim.seeFragment()
     if (ipFrag(work) === fragLater) return 'none'
-    if (isOwnTraffic(sim, balancer, zone, src)) return 'none'
-    sim.seeTpSrc()
-    if (!balancer.isServer(protocol, src, tpSrc(work))) return 'none'
+    const isServer = balancer.isServer(protocol, src, tpSrc(work))
+    const excluded = sim.guard?.sourcePorts
+    if (isServer || excluded === undefined) sim.seeTpSrc()
+    else for (const port of balancer.portsOf(protocol, src)) excluded.excludePorts(port, port)
+    if (!isServer) return 'none'
   }
   context.comeTo(zone)
   const found = context.seeTuple(sim, work, true)
@@ -271,9 +243,8 @@ export function leaveBalanced(
 ): boolean {
   switch (todo.kind) {
     case 'back':
-    case 'led':
-    case 'sourced':
-    case 'done':
+    case 'request':
+    case 'reply':
       return true
     case 'known':
       if (isSourceChanged(todo.entry)) restoreSource(sim, todo.entry, todo.found)

@@ -27,7 +27,8 @@ import {
 } from '../device/balancer.ts'
 import type { Monitored, VirtualRouter } from '../device/device.ts'
 import type { AddressBook } from '../state/address-book.ts'
-import { type AnyAddress, poolTag, serverTag, type Tag } from '../table/tag.ts'
+import { type AnyAddress, balancerTag, poolTag, serverTag, type Tag } from '../table/tag.ts'
+import { hashText } from '../table/text-hash.ts'
 import { invalidateDevice } from './learned.ts'
 
 const kinds: ReadonlySet<Kind> = new Set([
@@ -73,6 +74,10 @@ export class Balancers {
       this.#routers.delete(router)
       this.#replaceNumbers(router.balancer6, undefined)
     }
+  }
+
+  get routers(): ReadonlySet<VirtualRouter> {
+    return this.#routers
   }
 
   /** The members that have a health monitor. The same array is returned until they change. */
@@ -164,7 +169,7 @@ export class Balancers {
       if (before === undefined && after === undefined) continue
       router[field] = after
       if (field === 'balancer6') this.#replaceNumbers(before, after)
-      if (shapeOf(before) !== shapeOf(after)) invalidateDevice(router, tags)
+      if (shapeOf(before) !== shapeOf(after)) invalidateBalancer(router, tags)
       pushChanged(before, after, tags)
     }
     if ((router.balancer ?? router.balancer6) === undefined) this.#routers.delete(router)
@@ -202,6 +207,12 @@ export class Balancers {
   }
 }
 
+/** Pushes the tags of all flows that depend on which packets a router balances. */
+export function invalidateBalancer(router: VirtualRouter, tags: Tag[]): void {
+  invalidateDevice(router, tags)
+  tags.push(balancerTag(router.id), balancerTag(''))
+}
+
 function addressOf({ address }: Vip | PoolMember): AnyAddress {
   return parseIp(address) ?? wordsOf6(parseIpv6(address) ?? 0n)
 }
@@ -223,6 +234,7 @@ function settingsOf(vip: Vip, members: readonly VirtualMember[], book: AddressBo
     protocol: protocols[vip.protocol],
     isSticky: vip.persistence === 'sourceIp',
     poolTag: poolTag(vip.pool),
+    poolId: hashText(`${vip.pool} ${isIpv6(vip.address)}`),
     members,
   }
 }

@@ -8,7 +8,7 @@ import type { Endpoint } from '../../topology/model.ts'
 import { isEnforced } from '../../topology/policy/list.ts'
 import type { Change } from '../../topology/store/store.ts'
 import type { Sources, VirtualContainer } from '../device/workload.ts'
-import { memberAddressTag, publishedTag, type Tag } from '../table/tag.ts'
+import { memberAddressTag, siblingsTag, type Tag } from '../table/tag.ts'
 import type { Devices } from './compile.ts'
 import { addSource } from './workload.ts'
 
@@ -33,13 +33,9 @@ export class Containers {
       if (port?.kind !== 'bridge' || (port.container ?? endpoint) === undefined) continue
       const isValidated = endpoint !== undefined && !endpoint.allowedAddresses?.includes('any')
       port.container = isValidated
-        ? new Container(
-            endpoint,
-            () => this.#siblingsOf(endpoint),
-            this.#memberAddresses,
-            () => this.#endpoints.get(id),
-          )
+        ? new Container(endpoint, () => this.#siblingsOf(endpoint), this.#memberAddresses)
         : undefined
+      tags.push(siblingsTag(id))
       // Only flows on the port's own host depend on its validation.
       if (port.vport !== 0) tags.push(port.tag)
     }
@@ -49,7 +45,6 @@ export class Containers {
     const before = this.#endpoints.get(id)
     if (value === undefined) this.#endpoints.delete(id)
     else this.#endpoints.set(id, value)
-    if (portsOf(before).join() !== portsOf(value).join()) tags.push(publishedTag(id))
     if (
       before !== undefined &&
       value !== undefined &&
@@ -92,25 +87,21 @@ class Container implements VirtualContainer {
   readonly memberAddresses: ReadonlyMap<string, number>
   readonly #endpoint: Endpoint
   readonly #siblings: () => readonly Endpoint[]
-  /** Returns the endpoint with the changes that need no new container. */
-  readonly #latest: () => Endpoint | undefined
   #compiled: Compiled | undefined
 
   constructor(
     endpoint: Endpoint,
     siblings: () => readonly Endpoint[],
     memberAddresses: ReadonlyMap<string, number>,
-    latest: () => Endpoint | undefined,
   ) {
-    this.#latest = latest
     this.isMember = isMember(endpoint)
     this.memberAddresses = memberAddresses
     this.#endpoint = endpoint
     this.#siblings = siblings
   }
 
-  get publishedPorts(): readonly number[] {
-    return portsOf(this.#latest())
+  get siblings(): readonly string[] {
+    return this.#siblings().map(({ id }) => id)
   }
 
   get sources(): Sources {
@@ -141,10 +132,6 @@ class Container implements VirtualContainer {
     this.#compiled = { sources, subnets, byMac: new Map(macs.map((one) => [one, sources])) }
     return this.#compiled
   }
-}
-
-function portsOf(endpoint: Endpoint | undefined): readonly number[] {
-  return endpoint?.publications.map(({ port }) => port) ?? []
 }
 
 function isMember({ securityGroups, groupsLabel, policy }: Endpoint): boolean {

@@ -263,6 +263,7 @@ export class VirtualTopology {
 
   /** Updates the ports whose host or tunnel path has changed. */
   #reach(moved: ReadonlySet<string>): void {
+    this.zones.origins.update(this.peers.tunnelPaths.values(), this.#tags)
     for (const id of moved) {
       if (isSpeakerName(id)) this.#speakers.reach(id, this.peers.remoteOf(id), this.#tags)
       const port = this.ports.get(id)

@@ -1,17 +1,17 @@
 /**
  * The compiled load balancer of a router: its VIPs, their members, and member selection.
  *
- * Members are selected by rendezvous hashing. Each member is scored by a hash of the connection and the
+ * Flow state selects members by rendezvous hashing. Each member is scored by a hash of the connection and the
  * member's id, and the highest score wins. All hosts therefore agree, and adding or removing a member moves
  * only that member's connections. For weight w the score is -w / ln(h), with the hash h between 0 and 1,
  * which makes the wins proportional to w.
  *
  * A router has a balancer for each address family. As in flow state, an IPv6 address is a number in the address book.
  */
+
+import type { PoolChoice } from '../../packet/ct.ts'
 import type { AddressBook } from '../state/address-book.ts'
 import { Distinguisher, Distinguisher6 } from '../table/distinguisher.ts'
-import { NamedPorts } from '../table/port-bits.ts'
-import { Spread } from '../table/spread.ts'
 import type { Tag } from '../table/tag.ts'
 
 /** The limits of load balancers. */
@@ -22,8 +22,6 @@ export const limits = {
   clientIdleMs: 3_600_000,
   /** The minimum number of clients per sweep. Larger tables are swept by a twentieth. */
   clientsPerSweep: 256,
-  /** The number of members up to which the datapath's hash distributes evenly. */
-  spreadMembers: 64,
 } as const
 
 /** The wildcard port. A VIP accepts all ports, and a member receives the original port. */
@@ -66,11 +64,13 @@ export interface VipSettings {
   readonly protocol: number
   readonly isSticky: boolean
   readonly poolTag: Tag
+  /** The number of the pool's members of this family in the datapath. */
+  readonly poolId: number
   readonly members: readonly VirtualMember[]
 }
 
 /** A compiled VIP with its members and session affinities. */
-export class VirtualVip implements VipSettings {
+export class VirtualVip {
   readonly id: string
   readonly name: string
   readonly address: number
@@ -83,7 +83,7 @@ export class VirtualVip implements VipSettings {
   readonly members: readonly VirtualMember[]
   /** Whether any member has a fixed port. */
   readonly hasFixedPorts: boolean
-  #spread: Spread<VirtualMember> | undefined
+  readonly pool: PoolChoice
   /** The members that accept new connections, sorted by id. The first wins a tie. */
   readonly #able: readonly VirtualMember[]
   readonly #seeds: Int32Array
@@ -103,6 +103,10 @@ export class VirtualVip implements VipSettings {
     this.isSticky = settings.isSticky
     this.poolTag = settings.poolTag
     this.members = settings.members
+    // A new size places new clients differently, so there are only three.
+    const { length } = settings.members
+    const bits = length <= 16 ? 10 : length <= 128 ? 13 : 16
+    this.pool = { id: settings.poolId, bits, isSticky: settings.isSticky }
     this.hasFixedPorts = settings.members.some(({ port }) => port !== anyPort)
     this.#able = settings.members.filter(({ share }) => share > 0).sort(byId)
     this.#seeds = Int32Array.from(this.#able, ({ seed }) => seed)
@@ -115,10 +119,9 @@ export class VirtualVip implements VipSettings {
     return this.#sticks.size
   }
 
-  /** The mapping from the datapath's hash values to members. */
-  get spread(): Spread<VirtualMember> {
-    this.#spread ??= new Spread(this.#able)
-    return this.#spread
+  /** The members that accept new connections, in the same order on all hosts. */
+  get available(): readonly VirtualMember[] {
+    return this.#able
   }
 
   memberAt(address: number, port: number): VirtualMember | undefined {
@@ -207,13 +210,6 @@ export class VirtualBalancer {
         readonly serving: Distinguisher6
       }
     | undefined
-  /** The VIP ports. */
-  readonly ports = new NamedPorts()
-  /**
-   * Whether the datapath tracks the connections. It does not for a large pool, a server behind two VIPs, or a
-   * member that has the address of a VIP.
-   */
-  readonly fitsDatapath: boolean
   /** Whether any member serves a single port. */
   readonly hasFixedPorts: boolean
   readonly #vips = new Map<number, VirtualVip[]>()
@@ -232,24 +228,29 @@ export class VirtualBalancer {
         addresses.map((number) => book?.wordsOf(number)).filter((words) => words !== undefined),
       )
     this.ipv6 = book && { book, listening: wordsOf(this.listening), serving: wordsOf(this.serving) }
-    let fits = vips.every((vip) => vip.members.length <= limits.spreadMembers)
     for (const vip of vips) {
-      this.ports.add(vip.port)
       const others = this.#vips.get(vip.address) ?? []
       this.#vips.set(vip.address, [...others, vip])
       for (const { address, port } of vip.members) {
         const ports = this.#servers.get(address) ?? new Set()
-        const isAny = port === anyPort && [...ports].some((one) => one >>> 16 === vip.protocol)
-        fits &&= !isAny && !this.isServer(vip.protocol, address, port)
         this.#servers.set(address, ports.add((vip.protocol << 16) | port))
       }
     }
-    this.fitsDatapath = fits && !members.some(({ address }) => this.listens(address))
   }
 
   /** Returns whether an address belongs to a VIP. */
   listens(address: number): boolean {
     return this.#vips.has(address)
+  }
+
+  /** Returns the VIPs that have an address. */
+  vipsAt(address: number): readonly VirtualVip[] {
+    return this.#vips.get(address) ?? []
+  }
+
+  /** Returns an address of a VIP or member as in a flow key. */
+  wordsOf(address: number): Uint32Array {
+    return Uint32Array.from(this.ipv6?.book.wordsOf(address) ?? [address, 0, 0, 0])
   }
 
   /** Looks up a VIP. An exact port takes precedence over the wildcard port. */

@@ -28,6 +28,15 @@ export const errands = {
   /** Bypass the port's chain and mirrors, because the packet is a mirrored copy. */
   copy: tunnelActions.copy,
 } as const
+/** The errands of balanced requests to a pool member. No flood has these bits. */
+export const balancedErrands = {
+  plain: floodBit | errands.past,
+  /** The source must become the router's address. */
+  hairpin: floodBit | errands.copy,
+} as const
+/** The key of a member's replies to the host where their connection has entered. No port has the key 0. */
+export const returnKey = floodBit
+
 /** One of `errands`. */
 export type Errand = (typeof errands)[keyof typeof errands]
 
@@ -43,7 +52,7 @@ export function readKey<T>(
   portOfKey: (key: number) => T | undefined,
 ): { readonly port: T; readonly errand: Errand } | undefined {
   for (const errand of allErrands) {
-    const port = portOfKey(key ^ errand)
+    const port = portOfKey((key & ~floodBit) ^ errand)
     if (port !== undefined) return { port, errand }
   }
   return undefined

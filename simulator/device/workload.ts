@@ -13,8 +13,8 @@ export interface VirtualMachine {
 
 /** The data that source validation needs about a container. */
 export interface VirtualContainer {
-  /** The ports of the container that its host publishes. */
-  readonly publishedPorts: readonly number[]
+  /** The ids of its ports on other networks. */
+  readonly siblings: readonly string[]
   /** Whether it is in a security group or has a network policy. A member may use only `sources`. */
   readonly isMember: boolean
   /** Its assigned and its allowed addresses. */

@@ -193,6 +193,6 @@ export function markOf({ inbound, outbound }: VirtualPort, opener?: PortSide): n
 }
 
 /** Gives a TCP SYN a separate flow, so that denied connections can be reported. */
-function seeOpening(sim: Simulation): void {
+export function seeOpening(sim: Simulation): void {
   if (ipProto(sim.work) === protoTcp) sim.seeBits(flagsWord, tcpAck)
 }

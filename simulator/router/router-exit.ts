@@ -1,7 +1,6 @@
 /** The last decisions of a router, which are the same for both address families. */
 import { leaveBalanced } from '../balancer/balancer.ts'
-import { leaveBalancedInDatapath } from '../balancer/balancer-ct.ts'
-import { admitsClient, findHairpinList } from '../balancer/balancer-policy.ts'
+import { admitsClient, findIngressList } from '../balancer/balancer-policy.ts'
 import type { VirtualRouterPort } from '../device/device.ts'
 import { leaveDevice } from '../port/filter.ts'
 import type { Simulation } from '../walk/simulation.ts'
@@ -15,7 +14,9 @@ export function leaveRouter(
   ingress: VirtualRouterPort,
   egress: VirtualRouterPort,
 ): 'stopped' | 'passed' | 'admitted' {
-  const list = egress === ingress ? findHairpinList(sim, egress) : undefined
+  const kind = sim.context.frame.balance?.kind
+  const isHairpin = egress === ingress && (kind === 'new' || kind === 'known')
+  const list = isHairpin ? findIngressList(sim, egress) : undefined
   if ((list === undefined || admitsClient(sim, egress, list)) && leave(sim, ingress, egress))
     return list === undefined ? 'passed' : 'admitted'
   // Rules may have matched the egress port.
@@ -26,6 +27,5 @@ export function leaveRouter(
 function leave(sim: Simulation, ingress: VirtualRouterPort, egress: VirtualRouterPort): boolean {
   const todo = sim.context.frame.balance
   if (todo === undefined) return leaveDevice(sim, ingress.router, egress)
-  if (todo.kind === 'led') return leaveBalancedInDatapath(sim, ingress, egress)
   return leaveBalanced(sim, todo, ingress, egress)
 }

@@ -35,14 +35,11 @@ import {
   vlanTci,
 } from '../../packet/key-fields.ts'
 import { tcpRst } from '../../packet/tcp.ts'
-import { type BalanceOutcome, balance, returnPorts, vipAddressOf } from '../balancer/balancer.ts'
-import {
-  balanceInDatapath,
-  isBalancedInDatapath,
-  resumeBalancing,
-} from '../balancer/balancer-ct.ts'
+import { balancerFor, vipAddressOf } from '../balancer/addresses.ts'
+import { type BalanceOutcome, balance, returnPorts } from '../balancer/balancer.ts'
+import { balanceInDatapath, resumeBalancing } from '../balancer/balancer-ct.ts'
 import { asAdmitted } from '../balancer/balancer-policy.ts'
-import { passDirect } from '../balancer/direct.ts'
+import { passToMember } from '../balancer/member-host.ts'
 import { isProbed, noteProbeReply } from '../balancer/probe.ts'
 import { isOrphan } from '../chain/orphan.ts'
 import { hasAddress, sharesLink, sourceFor } from '../device/address.ts'
@@ -51,6 +48,7 @@ import { resolveNextHop } from '../device/neighbor.ts'
 import type { DropReason } from '../explain/reason.ts'
 import { ref, routeStep } from '../explain/step.ts'
 import { enterDevice } from '../port/filter.ts'
+import { isInDatapath } from '../recirculate.ts'
 import type { Waypoint } from '../state/waypoints.ts'
 import type { Exclusions } from '../table/guard.ts'
 import { neighborTag } from '../table/tag.ts'
@@ -61,7 +59,7 @@ import { isHop } from './hop.ts'
 import { fitsLink, linkMtu } from './link-mtu.ts'
 import { routeWithReturnPath } from './return-path.ts'
 import { leaveRouter } from './router-exit.ts'
-import { simulateIpv6 } from './router6.ts'
+import { routeBalanced6, simulateIpv6 } from './router6.ts'
 
 /** ICMP types and codes, RFC 792 and RFC 1812 section 5.2.7. */
 const icmp = {
@@ -138,7 +136,7 @@ function simulateIpv4(sim: Simulation, ingress: VirtualRouterPort): VirtualRoute
   if (!hasReturnRoute(sim, ingress)) return sim.drop('container-no-return-route')
   const { balancer, zone } = router
   if (balancer === undefined) return routeIpv4(sim, ingress, 'none')
-  const balanced = isBalancedInDatapath(sim, balancer, router)
+  const balanced = isInDatapath(sim, zone)
     ? balanceInDatapath(sim, balancer, ingress)
     : balance(sim, balancer, zone)
   return routeIpv4(sim, ingress, balanced)
@@ -150,15 +148,16 @@ export function resumeRouter(
   ingress: VirtualRouterPort,
   waypoint: Waypoint,
 ): VirtualRouterPort | undefined {
-  const { balancer, zone } = ingress.router
-  const isKept = zone.isInDatapath || zone.localEndpoints !== undefined
-  if (balancer === undefined || !isKept) return sim.drop('balancer-changed')
   sim.seeEthType()
-  if (etherType(sim.work) !== etherTypeIpv4) return sim.drop('balancer-not-ipv4')
-  // A rejection depends on these fields.
-  sim.seeProtocol()
-  sim.seeLaterFragment()
-  return routeIpv4(sim, ingress, resumeBalancing(sim, balancer, ingress, waypoint))
+  const balancer = balancerFor(ingress.router, sim.work)
+  if (balancer === undefined || !ingress.router.zone.isInDatapath)
+    return sim.drop('balancer-changed')
+  const balanced = resumeBalancing(sim, balancer, ingress, waypoint)
+  if (balanced === 'refused') {
+    sim.seeProtocol()
+    sim.seeLaterFragment()
+  }
+  return (balancer.ipv6 === undefined ? routeIpv4 : routeBalanced6)(sim, ingress, balanced)
 }
 
 function routeIpv4(
@@ -233,7 +232,7 @@ function forwardIpv4(
   if (decrements) sim.rewriteTtl(ttl - 1)
   const { action, words } = exit === 'passed' ? hop : asAdmitted(hop)
   sim.rewriteEth(action, words)
-  return passDirect(sim, ingress, egress) ? egress : undefined
+  return passToMember(sim, ingress, egress) ? egress : undefined
 }
 
 function waitForNeighbor(

@@ -25,9 +25,11 @@ import {
   tpPorts,
 } from '../../packet/key-fields.ts'
 import { tcpRst } from '../../packet/tcp.ts'
-import { balance, vipAddressOf } from '../balancer/balancer.ts'
+import { vipAddressOf } from '../balancer/addresses.ts'
+import { type BalanceOutcome, balance } from '../balancer/balancer.ts'
+import { balanceInDatapath } from '../balancer/balancer-ct.ts'
 import { asAdmitted } from '../balancer/balancer-policy.ts'
-import { passDirect } from '../balancer/direct.ts'
+import { passToMember } from '../balancer/member-host.ts'
 import { isProbed, noteProbeReply } from '../balancer/probe.ts'
 import { hasAddress6, sourceFor6 } from '../device/address.ts'
 import type { VirtualRoute6, VirtualRouterPort } from '../device/device.ts'
@@ -35,6 +37,7 @@ import { resolveNextHop6 } from '../device/neighbor.ts'
 import type { DropReason } from '../explain/reason.ts'
 import { ref, routeStep } from '../explain/step.ts'
 import { enterDevice } from '../port/filter.ts'
+import { isInDatapath } from '../recirculate.ts'
 import { neighborTag } from '../table/tag.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { findConfinement, hasReturnRoute } from './confinement.ts'
@@ -79,26 +82,32 @@ export function simulateIpv6(
   const { router } = ingress
   if (!router.adminUp) return prohibit(sim, ingress, 'router-down')
   if (!ingress.adminUp) return prohibit(sim, ingress, 'router-port-down')
-  return passesEntry(sim, ingress) ? routeIpv6(sim, ingress) : undefined
+  const { balancer6: balancer, zone } = router
+  if (balancer === undefined) return routeBalanced6(sim, ingress, 'none')
+  // The check needs the source before it is translated. A link-local source is rejected later, if it is routed.
+  if (isFromLinkLocal(sim)) return routeBalanced6(sim, ingress, 'none')
+  if (!hasReturnRoute(sim, ingress)) return sim.drop('container-no-return-route')
+  const balanced = isInDatapath(sim, zone)
+    ? balanceInDatapath(sim, balancer, ingress)
+    : balance(sim, balancer, zone)
+  return routeBalanced6(sim, ingress, balanced)
 }
 
-/** Applies the load balancer, or else the inbound chain. Returns whether the packet is to be routed. */
-function passesEntry(sim: Simulation, ingress: VirtualRouterPort): boolean {
+/** Routes a packet after the load balancer. One that was not balanced first passes the inbound chain. */
+export function routeBalanced6(
+  sim: Simulation,
+  ingress: VirtualRouterPort,
+  balanced: BalanceOutcome,
+): VirtualRouterPort | undefined {
   const { router } = ingress
-  const { balancer6: balancer } = router
-  if (balancer === undefined) return enterDevice(sim, router)
-  // The check needs the source before it is translated. A link-local source is rejected later, if it is routed.
-  if (!isLinkLocal6(ipSrc(sim.work)) && !hasReturnRoute(sim, ingress)) {
-    sim.drop('container-no-return-route')
-    return false
+  if (balanced === 'ended') return undefined
+  if (balanced === 'refused') return reject(sim, ingress, 'no-healthy-member')
+  if (balanced === 'none') {
+    if (!enterDevice(sim, router)) return undefined
+    if (router.balancer6 !== undefined && vipAddressOf(sim, router.balancer6) !== undefined)
+      return simulateLocal(sim, ingress)
   }
-  const balanced = balance(sim, balancer, router.zone)
-  if (balanced === 'refused') reject(sim, ingress, 'no-healthy-member')
-  if (balanced !== 'none') return balanced === 'balanced'
-  if (!enterDevice(sim, router)) return false
-  if (vipAddressOf(sim, balancer) === undefined) return true
-  simulateLocal(sim, ingress)
-  return false
+  return routeIpv6(sim, ingress)
 }
 
 function routeIpv6(sim: Simulation, ingress: VirtualRouterPort): VirtualRouterPort | undefined {
@@ -141,12 +150,9 @@ function forward(
   const egress = route.port
   if (egress?.ipv6 === undefined)
     return error(sim, ingress, icmp.unreachable, icmp.noRoute, 'route-without-ipv6-port')
-  if (sim.guard?.src === undefined) sim.seeIpv6Src(16)
-  else sim.guard.src.excludeSubnet(linkLocal, 10)
-  if (isLinkLocal6(ipSrc(work))) {
-    const reason = 'link-local-source'
-    return error(sim, ingress, icmp.unreachable, icmp.beyondScope, reason)
-  }
+  // The flow to a member must serve all clients. The pass before the DNAT has checked the source.
+  if (sim.context.frame.balance?.kind !== 'request' && isFromLinkLocal(sim))
+    return error(sim, ingress, icmp.unreachable, icmp.beyondScope, 'link-local-source')
   if (!hasReturnRoute(sim, ingress)) return sim.drop('container-no-return-route')
   const confinement = findConfinement(sim, ingress, egress, route.dstLength === 0, isToGateway)
   if (confinement !== undefined) return sim.drop(confinement)
@@ -170,7 +176,13 @@ function forward(
   if (decrements) sim.rewriteTtl(hopLimit - 1)
   const { action, words } = exit === 'passed' ? hop : asAdmitted(hop)
   sim.rewriteEth(action, words)
-  return passDirect(sim, ingress, egress) ? egress : undefined
+  return passToMember(sim, ingress, egress) ? egress : undefined
+}
+
+function isFromLinkLocal(sim: Simulation): boolean {
+  if (sim.guard?.src === undefined) sim.seeIpv6Src(16)
+  else sim.guard.src.excludeSubnet(linkLocal, 10)
+  return isLinkLocal6(ipSrc(sim.work))
 }
 
 function waitForNeighbor(

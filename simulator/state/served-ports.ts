@@ -1,9 +1,6 @@
-/** The ports of pool members on which clients have connections with their own address (balancer/own-traffic.ts). */
+/** The ports of pool members on which clients have connections with their own address (balancer/direct.ts). */
 import { stateTag, type Tag } from '../table/tag.ts'
 import { keyKinds, type StateEntry, zoneWord } from './entry.ts'
-
-/** The first port of Linux's ephemeral range. The ports from here on count as one. */
-export const firstEphemeral = 32_768
 
 const limits = {
   /** A port stays listed after its last connection, because the reply on a first one can overtake its state. */
@@ -13,7 +10,7 @@ const limits = {
 
 /** Returns the tag of whether a member's port is listed. */
 export function servedTag(zone: number, member: number, port: number): Tag {
-  return stateTag(zone, member | 0, 0, Math.min(port, firstEphemeral))
+  return stateTag(zone, member | 0, 0, port)
 }
 
 /** The listed ports by their tags. A collision only lists a port too many. */

@@ -19,14 +19,14 @@ export const limits = {
 
 /** A resume point in an uplink (uplink.ts), prefixed with the packet's direction. */
 export type UplinkStep = `${'in' | 'out'}:${'mayAnswer' | 'hairpinned' | 'translated'}`
-/** A resume point in a load balancer (balancer-ct.ts). */
-export type BalancerStep = 'vip' | 'toRouter' | 'fromMember' | 'balanced'
-/** A resume point at the egress port of a direct request to a pool member (direct.ts). */
-type DirectStep = 'direct' | 'direct:afterDnat'
+/** A resume point before a load balancer's router chooses a route (balancer-ct.ts). */
+export type BalancerStep = 'vip' | 'related' | 'fromMember' | 'error' | 'returned'
+/** A resume point at an egress port toward a pool member (member-host.ts). */
+type MemberStep = `member:${'plain' | 'afterDnat' | 'hairpin'}`
 
 /** The state that a simulation needs to resume. */
 export interface Waypoint {
-  readonly step: UplinkStep | BalancerStep | DirectStep
+  readonly step: UplinkStep | BalancerStep | MemberStep
   /** The action that the datapath has executed. */
   readonly ct: CtAction
   /** The ingress and egress port ids of each device so far, or empty if there is none. */
@@ -35,6 +35,8 @@ export interface Waypoint {
   readonly generated: boolean
   /** The number of tunnels that the packet has crossed. */
   readonly tunnels: number
+  /** The host that has tunneled the packet, if the rest of the path depends on it. */
+  readonly fromHost?: string
   /** The id of the destination VIP, or empty. */
   readonly vip: string
 }

@@ -3,11 +3,13 @@
  * each VLAN.
  */
 
+import type { FlowKey } from '../../packet/flow-key.ts'
+import type { VirtualMember, VirtualVip } from '../device/balancer.ts'
 import type { Memberships } from '../table/group-table.ts'
 import { hashText } from '../table/text-hash.ts'
 import { zoneIpv6 } from './entry.ts'
 import type { FlowState } from './flow-state.ts'
-import type { LocalEndpoints } from './local-endpoints.ts'
+import { Origins } from './origins.ts'
 import { Waypoints } from './waypoints.ts'
 
 /** The kind of object that owns a zone. */
@@ -27,8 +29,8 @@ export interface Zone {
   isInDatapath: boolean
   /** Whether this port's rejected packets are dropped without an error, because it sends a flood of them. */
   isMuted: boolean
-  /** For a load balancer that uses flow state: the local endpoints whose connections the datapath tracks anyway. */
-  localEndpoints: LocalEndpoints | undefined
+  /** Whether a member of this router's load balancer is not on one of its bridges. */
+  hasDistantMembers: boolean
   readonly state: FlowState
   readonly memberships: Memberships
   readonly zones: Zones
@@ -36,8 +38,7 @@ export interface Zone {
 
 /**
  * The datapath zones for each kind of zone. An uplink has one for outbound connections, one for inbound
- * connections and one for hairpin SNAT. A load balancer has one for DNAT to members and one for SNAT to the
- * router's address.
+ * connections and one for hairpin SNAT. Only 0.2.0 and earlier versions use a load balancer's zone `source`.
  */
 export const ctZones = {
   port: ['out', 'in', 'hairpin'],
@@ -78,6 +79,9 @@ export class Zones {
   /** Whether a fragment that splits its transport header matches no flow of the datapath. */
   checksFragments = false
   readonly waypoints = new Waypoints()
+  readonly origins = new Origins()
+  /** Returns the member that the datapath would choose for a packet. Traces use it. */
+  memberFor: ((vip: VirtualVip, key: FlowKey) => VirtualMember | undefined) | undefined
 
   constructor(state: FlowState, memberships: Memberships) {
     this.#state = state
@@ -124,7 +128,7 @@ export class Zones {
       tracked,
       isInDatapath: false,
       isMuted: false,
-      localEndpoints: undefined,
+      hasDistantMembers: false,
       ...shared,
       vlans: new Map<number, Zone>(),
     }

@@ -22,9 +22,19 @@ export function portTag(id: string): Tag {
   return named(`port:${id}`)
 }
 
-/** Returns the tag of the ports that the container behind a port publishes. */
-export function publishedTag(port: string): Tag {
-  return named(`published:${port}`)
+/** Returns the tag of the networks that the container behind a port has. */
+export function siblingsTag(port: string): Tag {
+  return named(`siblings:${port}`)
+}
+
+/** Returns the tag of the addresses and ports of a router's VIPs and members, and of where they are tracked. */
+export function balancerTag(router: string): Tag {
+  return named(`balancer:${router}`)
+}
+
+/** Returns the tag of the tunnel to the host with an origin. 0 stands for all hosts. */
+export function originTag(origin: number): Tag {
+  return named(`origin:${origin}`)
 }
 
 /** Returns the tag of the mapping from a vport to its port. */

@@ -10,22 +10,26 @@
 
 import { word } from '../../packet/flow-key.ts'
 import { ethSrcHighWord, ethSrcLow, inPort, tunnelId, tunnelSrc } from '../../packet/key-fields.ts'
+import { receiveDirect, receiveReply, receiveRequest } from '../balancer/member-host.ts'
 import { floodExterior, noteFlood } from '../bridge/bridge.ts'
 import { floodScope, isReached, isVlanAware } from '../bridge/vlan.ts'
 import type { VirtualBridge, VirtualBridgePort, VirtualPort } from '../device/device.ts'
 import type { TunnelEnd } from '../device/remote.ts'
-import { type Errand, errands, floodBit, keysOf, readKey } from '../device/tunnel-key.ts'
+import { type Errand, errands, floodBit, keysOf, readKey, returnKey } from '../device/tunnel-key.ts'
 import { ref } from '../explain/step.ts'
 import { exitPort } from '../port/port.ts'
+import type { PathFinder } from '../recirculate.ts'
 import { fitsTunnel } from '../router/link-mtu.ts'
 import { toDaemon } from '../router/speaker.ts'
+import type { Zones } from '../state/zones.ts'
 import { tunnelKeyTag, tunnelSourceTag, vniTag, vportTag } from '../table/tag.ts'
 import { noteTraces } from '../trace.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { isReplicated, isServedHere, sendToVtep } from './vtep.ts'
 
 /** Looks up tunnels and tunnel keys. */
-export interface TunnelFinder {
+export interface TunnelFinder extends PathFinder {
+  readonly zones: Zones
   tunnelOf(vport: number): TunnelEnd | undefined
   /** Returns the local port that has a tunnel key. */
   portOfKey(key: number): VirtualPort | undefined
@@ -87,8 +91,18 @@ export function receiveFromTunnel(sim: Simulation, tunnels: TunnelFinder, depart
   if (host === undefined) {
     sim.tag(vniTag(id))
     sim.drop('tunnel-unknown-source')
-    return true
-  }
+  } else if (id === returnKey) receiveReply(sim, tunnels)
+  else receiveForPort(sim, tunnels, host, depart)
+  return true
+}
+
+function receiveForPort(
+  sim: Simulation,
+  tunnels: TunnelFinder,
+  host: string,
+  depart: Depart,
+): void {
+  const id = tunnelId(sim.key)
   const key = (id & ~floodBit) >>> 0
   sim.tag(tunnelKeyTag(key))
   let port = tunnels.portOfKey(key)
@@ -98,22 +112,26 @@ export function receiveFromTunnel(sim: Simulation, tunnels: TunnelFinder, depart
     const found = readKey(key, (own) => tunnels.portOfKey(own))
     if (found === undefined) {
       sim.drop('tunnel-unknown-key')
-      return true
+      return
     }
     port = found.port
     errand = found.errand
   }
   sim.tunnels = errand === errands.again ? 2 : 1
   sim.fromHost = host
-  if (id === key) {
+  const isBalanced = id !== key && (errand === errands.past || errand === errands.copy)
+  if (id === key || isBalanced) {
     sim.steps?.push({ code: 'tunnel-input', host, key: key ^ errand, port: port.id })
     traceArrival(sim, port)
     sim.tag(port.tag)
     // A linked port has a key only through the binding of a routing daemon.
     if (port.kind === 'router' && port.peer !== undefined) toDaemon(sim, port)
-    else if (errand === errands.past) exitPort(sim, port)
+    else if (isBalanced && port.kind === 'bridge') {
+      const link = receiveRequest(sim, port, host, errand === errands.copy)
+      if (link !== undefined) depart(sim, link)
+    } else if (errand === errands.past) exitPort(sim, port)
     else if (errand === errands.copy) exitCopy(sim, port)
-    else depart(sim, port)
+    else if (receiveDirect(sim, port, host)) depart(sim, port)
   } else if (port.kind !== 'bridge') sim.drop('tunnel-flood-not-bridge')
   else {
     sim.steps?.push({ code: 'flood-input', host, bridge: ref(port.bridge) })
@@ -123,7 +141,6 @@ export function receiveFromTunnel(sim: Simulation, tunnels: TunnelFinder, depart
     noteFlood(sim, port)
     floodExterior(sim, port.bridge, undefined, depart)
   }
-  return true
 }
 
 /** Delivers a mirrored copy, which bypasses chains and mirrors. */

@@ -176,6 +176,14 @@ export class ChainContext {
     return this.#frames[0]?.outPort === undefined ? this.#frames[1]?.inPort : undefined
   }
 
+  /** Sets the first device's ingress port, which a waypoint for all senders lacks. Returns whether it was missing. */
+  restoreFirstPort(port: VirtualPort | undefined): boolean {
+    const frame = this.#frames[1]
+    if (frame === undefined || frame.inPort !== undefined) return false
+    frame.inPort = port
+    return true
+  }
+
   /** Enters a zone in which no rule matches on the direction. */
   comeTo(zone: Zone): void {
     this.zone = zone

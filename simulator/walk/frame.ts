@@ -54,5 +54,5 @@ export type Balance =
       readonly stale: StateEntry | undefined
     }
   | { readonly kind: 'back'; readonly entry: StateEntry }
-  /** The datapath has balanced the packet. Hairpin SNAT may follow `led`, and has preceded `sourced`. */
-  | { readonly kind: 'led' | 'sourced' | 'done' }
+  /** The datapath has translated the packet. */
+  | { readonly kind: 'request' | 'reply' }

@@ -73,6 +73,8 @@ const read = {
   tpDstHalf: 1 << 28,
   tpDstBlock: 1 << 29,
   laterFragment: 1 << 30,
+  /** The mask has neither the ingress vport nor the source MAC address. */
+  anySender: 1 << 31,
 } as const
 const srcShift = 12
 const dstShift = 20
@@ -118,7 +120,7 @@ export class Walk {
   #lastMask: FlowKey = createKey()
   #lastRead = -1
 
-  /** Resets the mask and the tags. The ingress vport is always part of the mask. */
+  /** Resets the mask and the tags. The ingress vport is part of the mask by default. */
   clear(): void {
     this.#read = 0
     this.tagCount = 0
@@ -192,6 +194,11 @@ export class Walk {
   seeBits(at: number, bits: number): void {
     this.#more[at] = word(this.#more, at) | bits
     this.#hasMore = true
+  }
+
+  /** Lets the flow serve all senders. The waypoint must imply their network, and the actions must set both MACs. */
+  ignoreSender(): void {
+    this.#read = (this.#read & ~read.ethSrc) | read.anySender
   }
 
   seeProtocol(): void {
@@ -304,7 +311,7 @@ function excludeAll(exclusions: Exclusions, set: Distinguisher): void {
 
 function maskOf(what: number): FlowKey {
   const mask = createKey()
-  mask[inPortWord] = 0xffff_ffff
+  if (!(what & read.anySender)) mask[inPortWord] = 0xffff_ffff
   if (what & read.ethDst) mask.set([0xffff, 0xffff_ffff], ethDstHighWord)
   if (what & read.ethSrc) mask.set([0xffff, 0xffff_ffff], ethSrcHighWord)
   if (what & (read.ethType | read.vlan)) mask[vlanWord] = 0xffff

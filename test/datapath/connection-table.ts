@@ -49,11 +49,12 @@ import {
   streamAfterMs,
   totalOf,
 } from '../../packet/connection-life.ts'
-import { type CtAction, ctStates } from '../../packet/ct.ts'
+import { type CtAction, ctStates, directOrigin, originMac } from '../../packet/ct.ts'
 import { etherTypeIpv6, protoTcp } from '../../packet/extract.ts'
 import { type FlowKey, fragFirst, fragLater } from '../../packet/flow-key.ts'
 import { etherType, ipDstWord, ipFrag, ipSrcWord, portsWord } from '../../packet/key-fields.ts'
 import { isSameAddress, translateFrame } from '../../packet/translate.ts'
+import { MemoryPools } from './memory-pools.ts'
 import { applySegment, firstNumbers, segmentOf, type TcpState } from './tcp-state.ts'
 
 /** The result of the `ct` action. */
@@ -73,12 +74,14 @@ interface Datagram {
   readonly sinceMs: number
   readonly state: number
   readonly to?: ConnectionTuple
+  readonly origin?: number
 }
 
 /** A connection table with LRU eviction and per-zone limits. */
 export class ConnectionTable implements Connections {
   /** New connections that found no free port. */
   portless = 0
+  readonly pools = new MemoryPools()
   readonly #now: () => number
   readonly #limit: number
   /** The connections by key, least recently used first. */
@@ -119,12 +122,14 @@ export class ConnectionTable implements Connections {
     const untouched = (state: number) => ({ frame, state: state | ctStates.tracked })
     const packet = connectionOf(frame, flowKey)
     if (packet === undefined) return untouched(ctStates.invalid)
-    const name = nameOf(action.zone, directedKeyOf(packet.key, packet.isLow))
+    const name = nameOf(action.zone ^ (action.origin ?? 0), directedKeyOf(packet.key, packet.isLow))
     const found = this.#find(name, packet)
     if (found === undefined && !mayBegin(packet, 'ct')) return untouched(ctStates.invalid)
     if (found === undefined && !action.commit) return untouched(ctStates.new)
     if (found === undefined && !fitsFamily(action, flowKey)) return untouched(ctStates.invalid)
-    const known = found ?? this.#commit(frame, packet, action)
+    const committing = found ? action : this.#resolve(action, packet, flowKey)
+    if (committing === undefined) return untouched(ctStates.new)
+    const known = found ?? this.#commit(frame, packet, committing)
     if (known?.translated === undefined) return undefined
     const isReply = name !== namesOf(known)[0]
     const age = isReply || hasReplied(known) ? ctStates.established : ctStates.new
@@ -134,14 +139,26 @@ export class ConnectionTable implements Connections {
     if (isNoted && !this.#note(known, frame, packet, isReply)) return undefined
     const isLow = (known.flags & connectionFlags.lowBegan) !== 0
     const to = isReply ? tupleOfKey(known.key, !isLow) : known.translated
-    this.#noteFragment(frame, flowKey, action.zone, { state, to })
-    return translate({ frame, state }, flowKey, action, tupleOfKey(packet.key, packet.isLow), to)
+    this.#noteFragment(frame, flowKey, action.zone, { state, to, origin: known.mark })
+    const result = withOrigin(frame, state, known.mark)
+    return translate(result, flowKey, action, tupleOfKey(packet.key, packet.isLow), to)
+  }
+
+  /** Returns the action for a new connection, or undefined if it creates none. */
+  #resolve(action: CtAction, packet: PacketConnection, flowKey: FlowKey): CtAction | undefined {
+    const { origin, pool } = action
+    if (origin === directOrigin && protocolOf(packet) === protoTcp && !isOpening(packet))
+      return undefined
+    if (pool === undefined) return action
+    const tuple = tupleOfKey(packet.key, packet.isLow)
+    const nat = this.pools.choose(pool, tuple, etherType(flowKey) === etherTypeIpv6)
+    return nat && { ...action, nat }
   }
 
   #commit(frame: Uint8Array, packet: PacketConnection, action: CtAction): Entry | undefined {
-    const { zone, owner, nat } = action
+    const { zone, owner, nat, origin: mark = 0 } = action
     const { key, isLow } = packet
-    const name = nameOf(zone, directedKeyOf(key, isLow))
+    const name = nameOf(zone ^ mark, directedKeyOf(key, isLow))
     const translated = [...candidates(key, tupleOfKey(key, isLow), nat)].find((ends, tried) => {
       const replyName = nameOf(zone, directedKeyOf(key, !isLow, reverseTuple(ends)))
       const holder = this.#connections.get(replyName)
@@ -155,7 +172,6 @@ export class ConnectionTable implements Connections {
       this.portless++
       return undefined
     }
-    const mark = ((action.mark?.value ?? 0) & (action.mark?.mask ?? 0)) >>> 0
     const identity = { zone, key, translated, mark, ...ownership(zone, owner) }
     return this.#begin(identity, frame, packet)
   }
@@ -183,7 +199,7 @@ export class ConnectionTable implements Connections {
       dst: flowKey.slice(ipDstWord, portsWord),
       ports: first.to.ports,
     }
-    return translate({ frame, state: first.state }, flowKey, action, from, first.to)
+    return translate(withOrigin(frame, first.state, first.origin), flowKey, action, from, first.to)
   }
 
   #hasRoom(identity: Identity): boolean {
@@ -368,6 +384,13 @@ export class ConnectionTable implements Connections {
   }
 }
 
+function withOrigin(frame: Uint8Array, state: number, origin = 0): CtResult {
+  if (origin <= directOrigin || (state & ctStates.reply) === 0) return { frame, state }
+  const marked = Buffer.from(frame)
+  marked.writeUIntBE(originMac + origin, 0, 6)
+  return { frame: new Uint8Array(marked), state }
+}
+
 /** Applies NAT if the action requests it, and adds the NAT bits to the state. */
 function translate(
   { frame, state }: CtResult,
@@ -391,8 +414,9 @@ function fitsFamily({ nat }: CtAction, flowKey: FlowKey): boolean {
 
 /** Returns the map keys of a connection, original direction first. */
 function namesOf(connection: Omit<TrackedConnection, 'leftMs'>): readonly string[] {
-  const keys = directedKeysOf(connection) ?? [connection.key]
-  return keys.map((key) => nameOf(connection.zone, key))
+  const { zone, mark, key } = connection
+  const keys = directedKeysOf(connection)
+  return keys ? [nameOf(zone ^ mark, keys[0]), nameOf(zone, keys[1])] : [nameOf(zone, key)]
 }
 
 function countFor({ translated, owner, mark }: Identity): ConnectionCount {
@@ -407,7 +431,7 @@ function ownership(zone: number, owner: number | undefined): Pick<Identity, 'own
 }
 
 function nameOf(zone: number, key: Uint32Array): string {
-  return `${zone} ${key.join()}`
+  return `${zone >>> 0} ${key.join()}`
 }
 
 function datagramIn(zone: number, frame: Uint8Array, key: FlowKey): string | undefined {

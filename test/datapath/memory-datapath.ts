@@ -31,6 +31,7 @@ import {
   type FlowKey,
   isRecirculated,
   readField,
+  withoutPastTunnel,
   writeField,
 } from '../../packet/flow-key.ts'
 import { alternativesMax, equalGuards, type Guard, passesGuard } from '../../packet/guard.ts'
@@ -123,6 +124,10 @@ export class MemoryDatapath implements Datapath {
     this.connections = track ? new ConnectionTable(now, connectionsMax) : undefined
   }
 
+  get pools() {
+    return this.capabilities.ct ? this.connections?.pools : undefined
+  }
+
   /** Simulates the deletion of an interface and its vport. */
   loseInterface(name: string): void {
     this.#missing.add(name)
@@ -182,7 +187,7 @@ export class MemoryDatapath implements Datapath {
   }
 
   install(given: FlowMatch, actions: readonly Action[]): FlowId {
-    const match = withRecirculation(given)
+    const match = withRecirculation({ ...given, key: withoutPastTunnel(given.key) })
     const { actionsMax, flowsMax, masksMax } = this.#options
     const matches = this.#matches
     if (actions.length > actionsMax)
@@ -344,7 +349,8 @@ export class MemoryDatapath implements Datapath {
     return this.capabilities.guard && splitsHeader(packet, key)
   }
 
-  #lookup(key: FlowKey): FlowId | undefined {
+  #lookup(received: FlowKey): FlowId | undefined {
+    const key = withoutPastTunnel(received)
     const isAgain = isRecirculated(key)
     for (const mask of this.#matches.masks.all) {
       if (isAgain && readField(mask.mask, 'recirculation') === 0) continue

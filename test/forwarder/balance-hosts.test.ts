@@ -1,5 +1,5 @@
 /**
- * Load balancing on several hosts. The datapath tracks the connections whose client and members share a host.
+ * Load balancing on several hosts. Connections survive the moves of ports.
  *
  *   c1, c2 ─ red ─ router ─ blue ─ m1, m2, m3        VIP 10.9.9.1 (m1, m2), 10.9.9.2 (m3)
  */
@@ -43,6 +43,7 @@ function memberOf(id: EndpointName, pool: keyof typeof vips, port = 80): Item {
 /** Builds the cluster with c2 and m3 on h2, and all other endpoints on h1. */
 function balancing(): Cluster {
   const cluster = new Cluster(hosts)
+  cluster.announce(9, ...hosts)
   const up = { adminUp: true } as const
   cluster.put(
     put('router', { id: 'r', ...up }),
@@ -124,7 +125,7 @@ test('new connections cause no upcall if the client and the members are on one h
   const { datapath, forwarder } = cluster.host('h1')
   const before = datapath.counters().upcalls
   const got = Array.from({ length: 200 }, (_, n) => open(cluster, from('c1', 'pair', 40_000 + n)))
-  t.deepEqual(new Set(got.map((one) => one?.at)), new Set(['m1', 'm2']))
+  t.deepEqual(new Set(got.map((one) => one?.at).sort()), new Set(['m1', 'm2']))
   const upcalls = datapath.counters().upcalls - before
   t.true(upcalls <= 12, `${upcalls} upcalls`)
   open(cluster, from('c1', 'pair', 40_000))
@@ -135,15 +136,10 @@ test('new connections cause no upcall if the client and the members are on one h
   t.deepEqual([datapath.counters().upcalls, forwarder.topology.state.size], [restarted, 0])
 })
 
-test('agents track the connections that another host may see or that need SNAT', (t) => {
+test('agents track the connections that can enter on several hosts', (t) => {
   const cluster = balancing()
-  t.is(trackedBy(cluster, 'c2', 'single', 40_000), 'datapath')
-  t.is(trackedBy(cluster, 'c2', 'pair', 40_000), 'agents')
-  t.is(trackedBy(cluster, 'c1', 'single', 40_000), 'agents')
-  cluster.bind('m3', 'h1')
-  cluster.run(50)
-  t.is(trackedBy(cluster, 'm3', 'pair', 40_000), 'agents')
-  t.is(trackedBy(cluster, 'c1', 'single', 41_000), 'datapath')
+  t.is(trackedBy(cluster, 'c2', 'pair', 40_000), 'datapath')
+  t.is(trackedBy(cluster, 'm3', 'pair', 40_000), 'datapath')
   cluster.put(portOf('c1', ['both']), portOf('c2', ['both']))
   t.is(trackedBy(cluster, 'c1', 'single', 42_000), 'agents')
 })

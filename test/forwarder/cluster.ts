@@ -52,11 +52,12 @@ export class Cluster {
     names: readonly string[],
     options: Partial<LossyOptions> = {},
     portConnectionLimit?: number,
+    guard = false,
   ) {
     this.#portConnectionLimit = portConnectionLimit
     this.network = new LossyNetwork({ seed, loss: 0, repeat: 0, delayMs: 0, ...options })
     this.hosts = names.map((name, at) => {
-      const datapath = new MemoryDatapath({ now: () => this.nowMs })
+      const datapath = new MemoryDatapath({ now: () => this.nowMs, guard })
       const forwarder = this.#start(name, datapath)
       return { name, address: 0xac10_0001 + at, datapath, forwarder, isDead: false }
     })
@@ -98,6 +99,11 @@ export class Cluster {
 
   remove(kind: Kind, id: string): void {
     this.#apply(this.topology.remove(kind, id))
+  }
+
+  /** Announces the format of some agents, as an upgrade or a rollback does. */
+  announce(format: number, ...names: readonly string[]): void {
+    this.put(...names.map((id) => put('hostFormat', { id, since: '2026-01-01T00:00:00Z', format })))
   }
 
   /** Binds a port to the interface with the same name. */

@@ -81,8 +81,8 @@ for (const ct of [true, false])
       const ports = exchange(t, net, requestsOf(protocol), tcpSyn)
       t.is(ports[0], 40_000)
       t.deepEqual(exchange(t, net, requestsOf(protocol), tcpAck), ports)
-      // A second VIP for the same servers moves the connections to flow state.
-      for (const change of ['vip second to far at=10.9.9.3:80 protocol=tcp', 'remove vip second']) {
+      // A VIP with the address of a member moves the connections to flow state.
+      for (const change of ['vip second to far at=10.2.0.3:81 protocol=tcp', 'remove vip second']) {
         net.run(change)
         t.is(net.world.forwarder.topology.state.size, ct && change.startsWith('remove') ? 0 : 2)
         t.deepEqual(exchange(t, net, requestsOf(protocol), tcpAck), ports, change)

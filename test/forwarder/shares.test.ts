@@ -77,7 +77,7 @@ test('port ranges in one block are all prepared', async (t) => {
 })
 
 for (const ct of [true, false])
-  for (const port of [0, 8080])
+  for (const port of ct ? [0, 8080] : [8080])
     test(`a pool member keeps its own traffic: port ${port}, ${ct ? 'ct' : 'flow state'}`, async (t) => {
       const { site, datapath } = await open(
         (plan) => {
@@ -95,7 +95,7 @@ for (const ct of [true, false])
       )
       t.is(placeholders.length, 0)
       const needs = site.forwarder.independence.dependenceOf(server.id)
-      t.deepEqual(needs, ct ? ['vips'] : ['vips', 'server'])
+      t.deepEqual(needs, ct ? [] : ['vips', 'server'])
     })
 
 test('an idle connection does not need the agent after its rules have changed', async (t) => {

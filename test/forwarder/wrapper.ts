@@ -7,6 +7,7 @@ export function wrap(inner: Datapath, different: Partial<Datapath>): Datapath {
     kind: inner.kind,
     capabilities: inner.capabilities,
     connections: inner.connections,
+    pools: inner.pools,
     features: inner.features,
     addPort: (name) => inner.addPort(name),
     removePort: (number) => inner.removePort(number),

@@ -36,6 +36,7 @@ function vipOf(members: readonly VirtualMember[], before?: VirtualVip): VirtualV
       ...place,
       addressText: '',
       isSticky: true,
+      poolId: 1,
       poolTag: poolTag('p'),
       members,
     },

@@ -27,6 +27,8 @@ export const hostSchema = z.strictObject({
   /** The id is persisted in the agent's state directory. */
   id: idSchema,
   name: z.string().min(1).max(253),
+  /** Whether the host's datapath can balance connections. Other hosts need this while its agent is down. */
+  balances: z.boolean().optional(),
   /** The host's interfaces, except those that the agent created. */
   interfaces: z
     .array(

@@ -29,6 +29,7 @@ export function isUnacknowledged(map: BpfMap, { key, values, at }: ConnectionEnt
   let peer = numbersAt(values, at + connection.other)
   if ((kind & connectionKey.isDirected) !== 0) {
     map.keyWords.set(key)
+    map.keyWords[0] = (key[0] ?? 0) ^ values.getUint32(at + connection.mark, true)
     for (let offset = connectionKey.ports; offset < connectionKey.size; offset += 4)
       map.keyWords[offset / 4] = values.getUint32(
         at + connection.other + offset - connectionKey.ports,

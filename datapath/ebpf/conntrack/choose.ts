@@ -104,8 +104,10 @@ function emitRange(a: Assembler, side: 'src' | 'dst'): void {
   const address = local.otherKey + connectionKey.addresses + to
   copy(a, [headers, headerField.range + natRange.address], [fp, address], 16)
   a.load(u8, r1, ctAction, ctSlot.flags)
-    .op('and', r1, ctFlags.ipv6)
+    .op('and', r1, ctFlags.ipv6 | ctFlags.pool)
     .load(u32, r2, headers, headerField.kind)
+  // A member is a single address of the packet's family.
+  a.when(r1, 'set', ctFlags.pool, ports)
   a.when(r2, 'eq', etherTypeIpv6, ipv6).when(r1, 'ne', 0, '.other')
   emitAddress(a, local.addresses + from, address)
   a.jump(ports).label(ipv6).when(r1, 'eq', 0, '.other')
@@ -178,6 +180,8 @@ function emitSearch(a: Assembler): void {
   whenExpired(a, r0, '.chosen')
   // A connection with the same original tuple may reuse its previous translation.
   compare(a, [r0, connection.other], [fp, local.ports], connectionKey.size - connectionKey.ports)
+  a.load(u32, r1, r0, connection.mark).load(u32, r2, ctAction, ctSlot.origin)
+  a.op('xor', r1, r2).op('or', r3, r1)
   a.when(r3, 'eq', 0, '.chosen')
     .when(probeCount, 'lt', probes.fresh, '.taken')
     .load(u16, r5, r0, connection.flags)

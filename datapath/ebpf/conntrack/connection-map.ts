@@ -24,7 +24,7 @@ import type { Connections, ReplyVerdict, TrackedConnection, ZoneUse } from '../.
 import type { BpfMap } from '../bpf.ts'
 import { connection, connectionKey, createdShift, datagram, numbers } from '../layout.ts'
 import type { Maps } from '../maps.ts'
-import { expiryOf, nanosecondsPerMillisecond, Sweep } from './sweep.ts'
+import { expiryOf, nanosecondsPerMillisecond, Sweep, zoneOfEntry } from './sweep.ts'
 import { ZoneLimits } from './zone-limits.ts'
 
 const { lowBegan: isOrigin } = connectionFlags
@@ -97,7 +97,14 @@ export class ConnectionMap implements Connections {
     const packet = connectionOf(frame, keyOfFrame(frame))
     const key = packet && directedKeyOf(packet.key, packet.isLow)
     if (key === undefined || !this.#lookUp(zone, key)) return undefined
-    const found = readConnection(zone, key, this.#connections.valueView, 0, this.#now())
+    const { valueView: view } = this.#connections
+    const found = readConnection(
+      zoneOfEntry(zone, word(key, 0), view, 0),
+      key,
+      view,
+      0,
+      this.#now(),
+    )
     return found.leftMs < 0 ? undefined : found
   }
 
@@ -113,9 +120,10 @@ export class ConnectionMap implements Connections {
     const words = connectionKey.size / 4
     for (const { keys, values, count } of this.#connections.batches())
       for (let index = 0; index < count; index++) {
-        const zone = word(keys.words, index * words)
-        if (hasZone?.(zone) === false) continue
         const at = index * connection.size
+        const kind = word(keys.words, index * words + 1)
+        const zone = zoneOfEntry(word(keys.words, index * words), kind, values.view, at)
+        if (hasZone?.(zone) === false) continue
         const { expiresMs, flags } = readValue(values.view, at)
         const key = keys.words.slice(index * words + 1, (index + 1) * words)
         if (expiresMs < nowMs || (isDirected(key) && (flags & isOrigin) === 0)) continue
@@ -128,7 +136,7 @@ export class ConnectionMap implements Connections {
     const { zone, key, mark, flags, leftMs, owner } = one
     const { valueView: view } = this.#connections
     const write = (under: Uint32Array, written: number, other?: Uint32Array): void => {
-      this.#writeKey(zone, under)
+      this.#writeKey(other !== undefined && (written & isOrigin) !== 0 ? zone ^ mark : zone, under)
       const expiresAt = BigInt(Math.round((this.#now() + leftMs) * nanosecondsPerMillisecond))
       view.setBigUint64(connection.expiresAt, expiresAt, true)
       view.setUint32(connection.mark, mark, true)
@@ -150,8 +158,9 @@ export class ConnectionMap implements Connections {
   }
 
   remove(one: TrackedConnection): void {
-    for (const key of directedKeysOf(one) ?? [one.key]) {
-      this.#writeKey(one.zone, key)
+    const directed = directedKeysOf(one)
+    for (const key of directed ?? [one.key]) {
+      this.#writeKey(key === directed?.[0] ? one.zone ^ one.mark : one.zone, key)
       this.#connections.remove()
     }
   }

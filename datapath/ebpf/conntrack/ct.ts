@@ -11,10 +11,25 @@
  */
 
 import { connectionFlags } from '../../../packet/connection-life.ts'
-import { ctStates } from '../../../packet/ct.ts'
+import { ctStates, directOrigin, originMac } from '../../../packet/ct.ts'
+import { protoTcp } from '../../../packet/extract.ts'
 import { tcpSyn } from '../../../packet/tcp.ts'
-import { type Assembler, fp, r0, r1, r2, r3, r4, r5, u8, u16, u32, u64 } from '../assembler.ts'
-import { count, helper } from '../kernel.ts'
+import {
+  type Assembler,
+  fp,
+  type Register,
+  r0,
+  r1,
+  r2,
+  r3,
+  r4,
+  r5,
+  u8,
+  u16,
+  u32,
+  u64,
+} from '../assembler.ts'
+import { count, helper, skb } from '../kernel.ts'
 import {
   connection,
   connectionKey,
@@ -25,6 +40,7 @@ import {
   secondBits,
   table,
 } from '../layout.ts'
+import { emitMember } from '../pool/program.ts'
 import { emitAdmit } from './admission.ts'
 import { emitChoice } from './choose.ts'
 import {
@@ -48,6 +64,7 @@ import {
   emitStoreFirstFragment,
   emitUpdate,
   unlessMayCreate,
+  unlessOpening,
 } from './lifetime.ts'
 import { emitRewrite } from './rewrite.ts'
 import { emitClose, emitEnqueueNew } from './rings.ts'
@@ -85,7 +102,7 @@ export function emitCt(a: Assembler): void {
   a.label('.found').load(u8, r1, ctAction, ctSlot.flags).when(r1, 'set', ctFlags.nat, '.rewrite')
   a.jump('.done').label('.rewrite')
   emitRewrite(a)
-  a.label('.done')
+  emitOrigin(a.label('.done'))
   loadPacketFlags(a, r1, packetFlags.isFirst).when(r1, 'eq', 0, '.return')
   emitDatagramKey(a, ctSlot.zone, '.return')
   emitStoreFirstFragment(a)
@@ -99,6 +116,29 @@ export function emitCt(a: Assembler): void {
   a.jump('.drop').label('.failed')
   count(a, table.failures)
   a.label('.drop').mov(r0, 0).exit()
+}
+
+/** Stores the connection's origin for later fragments, and writes it into the destination MAC address of a reply. */
+function emitOrigin(a: Assembler): void {
+  a.load(u32, r1, fp, local.key).load(u32, r2, fp, local.otherKey).op('xor', r2, r1)
+  a.store(u32, fp, otherTuple, r2).when(r2, 'le', directOrigin, '.addressed')
+  a.load(u32, r1, fp, local.state).op('and', r1, ctStates.reply).when(r1, 'eq', 0, '.addressed')
+  a.mov(r1, originMac / 2 ** 32)
+    .swap(r1, u16)
+    .store(u16, fp, local.buffer + 2, r1)
+  a.swap(r2, u32).store(u32, fp, local.buffer + 4, r2)
+  a.mov(r1, skb)
+    .mov(r2, 0)
+    .pointAt(r3, local.buffer + 2)
+    .mov(r4, 6)
+    .mov(r5, 0)
+  a.helper(helper.storeBytes).when(r0, 'ne', 0, '.failed').label('.addressed')
+}
+
+/** Stores the zone of the opposite direction of the entry `value`, whose key is at `key`. Clobbers r1 and r2. */
+function emitOtherZone(a: Assembler, value: Register, key: number, to: number): void {
+  a.load(u32, r1, value, connection.mark).load(u32, r2, fp, key)
+  a.op('xor', r1, r2).store(u32, fp, to, r1)
 }
 
 /** Writes the zone and the kind of the keys of both directions. Expects the protocol and IP version in r1. */
@@ -115,9 +155,8 @@ function emitKeys(a: Assembler): void {
     local.otherKey + connectionKey.kind,
     r3,
   )
-  a.load(u32, r1, ctAction, ctSlot.zone)
-    .store(u32, fp, local.key, r1)
-    .store(u32, fp, local.otherKey, r1)
+  a.load(u32, r1, ctAction, ctSlot.zone).store(u32, fp, local.otherKey, r1)
+  a.load(u32, r2, ctAction, ctSlot.origin).op('xor', r1, r2).store(u32, fp, local.key, r1)
 }
 
 /**
@@ -128,6 +167,7 @@ function emitKeys(a: Assembler): void {
  */
 function emitExisting(a: Assembler): void {
   emitFind(a, local.key)
+  emitOtherZone(a, conn, local.key, local.otherKey)
   copy(a, [conn, connection.other], [fp, otherTuple], tupleSize)
   copy(a, [conn, connection.owner], [fp, local.limitZone], 4)
   // r3 = whether the packet is a reply.
@@ -167,7 +207,8 @@ function emitSyncOther(a: Assembler): void {
   a.op('shr', r1, secondBits).when(r1, 'eq', 0, '.synced').label('.sync')
   lookUp(a, 'connections', local.otherKey).when(r0, 'eq', 0, '.peerEvicted')
   compare(a, [r0, connection.other], [fp, local.ports], tupleSize)
-  a.when(r3, 'eq', 0, '.paired')
+  a.load(u32, r1, r0, connection.mark).load(u32, r2, conn, connection.mark)
+  a.op('xor', r1, r2).op('or', r3, r1).when(r3, 'eq', 0, '.paired')
   // The map has evicted the other entry. Without it, the connection would work in one direction only.
   a.label('.peerEvicted').store(u64, conn, connection.expiresAt, 0).jump('.drop')
 
@@ -203,13 +244,16 @@ function emitNew(a: Assembler): void {
   a.label('.new')
   unlessMayCreate(a, 'ct', '.other')
   a.load(u8, r1, ctAction, ctSlot.flags).op('and', r1, ctFlags.commit).when(r1, 'eq', 0, '.unknown')
+  a.load(u32, r1, ctAction, ctSlot.origin).when(r1, 'ne', directOrigin, '.commits')
+  a.load(u32, r1, fp, local.protocol).when(r1, 'ne', protoTcp, '.commits')
+  emitMember(unlessOpening(a, '.unknown').label('.commits'))
   a.load(u32, r1, fp, local.ports)
   swapPorts(a).store(u32, fp, otherTuple, r1)
   copy(a, [fp, local.addresses], [fp, otherTuple + 20], 16)
   copy(a, [fp, local.addresses + 16], [fp, otherTuple + 4], 16)
   emitChoice(a)
   copy(a, [ctAction, ctSlot.limitZone], [fp, local.limitZone], 4)
-  emitAdmit(a, 'ct', [ctAction, ctSlot.mark])
+  emitAdmit(a, 'ct', [ctAction, ctSlot.origin])
   emitRemove(a, local.key)
   a.load(u32, r1, fp, local.oldFlags).when(r1, 'eq', 0, '.add')
   emitRemove(a, local.otherKey)
@@ -219,9 +263,7 @@ function emitNew(a: Assembler): void {
   a.store(u32, fp, local.oldFlags, r5)
   for (const at of [numbers.next, numbers.acknowledged])
     a.store(u32, fp, local.buffer + connection.numbers + at, r0)
-  a.load(u32, r1, ctAction, ctSlot.mark)
-  a.load(u32, r2, ctAction, ctSlot.markMask).op('and', r1, r2)
-  a.store(u32, fp, local.buffer + connection.mark, r1)
+  copy(a, [ctAction, ctSlot.origin], [fp, local.buffer + connection.mark], 4)
   copy(a, [fp, local.limitZone], [fp, local.buffer + connection.owner], 4)
   // Insert the reply entry first. If two CPUs chose the same port, one of them fails here.
   emitAdd(a, local.otherKey, local.ports, 0, ifAbsent)
@@ -241,9 +283,12 @@ function emitRemove(a: Assembler, key: number): void {
     [fp, local.buffer],
     connectionKey.ports,
   )
+  emitOtherZone(a, r0, key, local.buffer)
   copy(a, [r0, connection.other], [fp, local.buffer + connectionKey.ports], tupleSize)
   lookUp(a, 'connections', local.buffer).when(r0, 'eq', 0, alone)
   compare(a, [r0, connection.other], [fp, key + connectionKey.ports], tupleSize)
+  a.load(u32, r1, r0, connection.mark).load(u32, r2, fp, local.buffer).op('xor', r1, r2)
+  a.load(u32, r2, fp, key).op('xor', r1, r2).op('or', r3, r1)
   a.when(r3, 'ne', 0, alone)
     .map(r1, 'connections')
     .pointAt(r2, local.buffer)
@@ -273,4 +318,7 @@ function emitLaterFragment(a: Assembler): void {
   a.load(u32, r1, r0, datagram.state).op('and', r1, ~(ctStates.srcNat | ctStates.dstNat))
   a.store(u32, fp, local.state, r1)
   copy(a, [r0, datagram.other], [fp, otherTuple], tupleSize)
+  // `emitOrigin` reads the difference between the two zones.
+  a.load(u32, r1, ctAction, ctSlot.zone).store(u32, fp, local.key, r1)
+  a.load(u32, r2, r0, datagram.other).op('xor', r1, r2).store(u32, fp, local.otherKey, r1)
 }

@@ -38,6 +38,13 @@ export function expiryOf(values: DataView, at: number): number {
   return (high * 2 ** 32 + low) / nanosecondsPerMillisecond
 }
 
+/** Returns the zone of an entry's connection. That in the key of a `ct` request is combined with its origin. */
+export function zoneOfEntry(zone: number, kind: number, values: DataView, at: number): number {
+  const isRequest = (values.getUint16(at + connection.flags, true) & connectionFlags.lowBegan) !== 0
+  if (!isRequest || (kind & connectionKey.isDirected) === 0) return zone
+  return (zone ^ values.getUint32(at + connection.mark, true)) >>> 0
+}
+
 /** Sweeps the table one batch at a time. */
 export class Sweep {
   /** Zones whose connections are still to be removed. */
@@ -126,8 +133,8 @@ export class Sweep {
     for (let index = 0; index < count; index++) {
       const key = index * connectionKey.size
       const value = index * connection.size
-      const zone = keys.view.getUint32(key, true)
       const kind = keys.view.getUint32(key + connectionKey.kind, true)
+      const zone = zoneOfEntry(keys.view.getUint32(key, true), kind, values.view, value)
       const isDirected = (kind & connectionKey.isDirected) !== 0
       const counted = values.view.getUint32(value + connection.owner, true) || zone
       const isGone = this.flushed.has(zone) || this.flushed.has(counted)

@@ -1,0 +1,41 @@
+/** The places of a load balancer's clients and members. */
+import { macHigh, macLow } from '../../packet/address.ts'
+import { sharesLink, sharesLink6 } from '../../simulator/device/address.ts'
+import type { VirtualBalancer } from '../../simulator/device/balancer.ts'
+import type {
+  VirtualBridgePort,
+  VirtualRouter,
+  VirtualRouterPort,
+} from '../../simulator/device/device.ts'
+import type { AnyAddress } from '../../simulator/table/tag.ts'
+
+/** Returns the address for which a balancer has a number. */
+export function addressIn({ ipv6 }: VirtualBalancer, number: number): AnyAddress {
+  return ipv6?.book.wordsOf(number) ?? number >>> 0
+}
+
+/** Returns the router's port to the bridge whose subnets contain an address. */
+export function linkTo(
+  { ports }: VirtualRouter,
+  address: AnyAddress,
+): VirtualRouterPort | undefined {
+  for (const port of ports) {
+    if (port.peer?.kind !== 'bridge') continue
+    if (typeof address === 'number' ? sharesLink(port, address) : sharesLink6(port, address))
+      return port
+  }
+  return undefined
+}
+
+/** Returns the port, on any host, of the workload with an address on one of a router's bridges. */
+export function workloadAt(
+  router: VirtualRouter,
+  address: AnyAddress,
+): VirtualBridgePort | undefined {
+  const peer = linkTo(router, address)?.peer
+  if (peer?.kind !== 'bridge') return undefined
+  const { addresses, addresses6, macs } = peer.bridge
+  const known = typeof address === 'number' ? addresses.get(address | 0) : addresses6.get(address)
+  const port = known && macs.find(macHigh(known.mac), macLow(known.mac))?.port
+  return port?.peer === undefined ? port : undefined
+}

@@ -1,0 +1,321 @@
+/**
+ * The packets of balanced connections. Between hosts, no flow depends on both a client and a member, unless the member
+ * has rules. A search follows a packet through its passes by assuming the result of each translation.
+ */
+import { wordsOfAddress } from '../../datapath/nat-choice.ts'
+import { addressOf6 } from '../../packet/address6.ts'
+import { originMac } from '../../packet/ct.ts'
+import { writeField } from '../../packet/flow-key.ts'
+import { ipDstWord, ipSrcWord, writeTpDst } from '../../packet/key-fields.ts'
+import { tunnelSourceOf } from '../../packet/tunnel-source.ts'
+import { balancersOf } from '../../simulator/balancer/addresses.ts'
+import { entryWaypoint, returnMac } from '../../simulator/balancer/balancer-ct.ts'
+import { needsHairpin } from '../../simulator/balancer/member-host.ts'
+import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
+import {
+  anyPort,
+  type VirtualBalancer,
+  type VirtualMember,
+  type VirtualVip,
+} from '../../simulator/device/balancer.ts'
+import type {
+  VirtualBridgePort,
+  VirtualRouter,
+  VirtualRouterPort,
+} from '../../simulator/device/device.ts'
+import type { TunnelPath } from '../../simulator/device/remote.ts'
+import { balancedErrands, returnKey } from '../../simulator/device/tunnel-key.ts'
+import { originOfHost, ownOrigin } from '../../simulator/state/origins.ts'
+import { balancerTag, linksTag, originTag, waypointsTag } from '../../simulator/table/tag.ts'
+import { addressIn, linkTo, workloadAt } from '../balance/location.ts'
+import type { OpenAddress, Translate } from './explore.ts'
+import {
+  type Address,
+  addressOn,
+  external,
+  type FirstPackets,
+  type Ingress,
+  ipKeyOf,
+  type Node,
+  subnetsOf,
+} from './first-packets.ts'
+
+/** A workload or a host as a client. */
+interface Client extends Node {
+  readonly vport: number
+  /** The router port that receives its packets. */
+  readonly link: VirtualRouterPort
+  /** Present if the client stands for all external addresses. */
+  readonly open?: Omit<OpenAddress, 'side'>
+}
+
+/** One address of a workload, with the balancer of its family. */
+interface Workload extends Client {
+  readonly port: VirtualBridgePort
+  readonly gateway: Address
+  readonly balancer: VirtualBalancer
+}
+
+/** Adds balanced traffic to a set of first packets. */
+export class BalancedPackets {
+  readonly #topology: VirtualTopology
+  readonly #packets: FirstPackets
+
+  constructor(topology: VirtualTopology, packets: FirstPackets) {
+    this.#topology = topology
+    this.#packets = packets
+  }
+
+  /** Adds what does not depend on a local workload: the clients behind uplinks, and the ways to remote members. */
+  addRouter(router: VirtualRouter): void {
+    const { tags } = this.#packets
+    tags.push(linksTag(router.id), waypointsTag)
+    const links = [...router.ports].filter(({ vport, peer }) => {
+      if (peer?.kind !== 'bridge') return vport !== 0
+      tags.push(peer.bridge.floodTag)
+      return peer.bridge.ports.some((port) => port.vport !== 0)
+    })
+    for (const balancer of balancersOf(router)) {
+      for (const client of this.#outsiders(router, balancer)) this.#addClient(client, balancer)
+      for (const link of links)
+        for (const vip of balancer.vips) this.#addRemoteMembers(link, balancer, vip)
+      const node = { mac: returnMac, address: externalOf(balancer) }
+      for (const link of memberLinks(router, balancer, balancer.vips))
+        for (const path of this.#paths)
+          this.#packets.singles.push(
+            ipKeyOf(ingressOf(path, returnKey), node, {
+              ...node,
+              mac: returnMac + link.zone.tracked,
+            }),
+          )
+    }
+  }
+
+  /** Adds a local workload as a client, and as a member for itself, its host and all other hosts. */
+  addWorkload(port: VirtualBridgePort): void {
+    for (const own of this.#workloadsOf(port)) {
+      const { balancer, link } = own
+      this.#addClient(own, balancer)
+      if (servicesOf(own).length === 0) continue
+      const outsiders = this.#outsiders(link.router, balancer)
+      for (const client of [own, ...outsiders]) this.#addLocal(client, own)
+      // A network without an uplink has remote clients too.
+      const anybody = { ...own, address: externalOf(balancer) }
+      for (const path of this.#paths) {
+        for (const client of outsiders.length > 0 ? outsiders : [anybody])
+          this.#addRemote(path, client, own, false)
+        this.#addRemote(path, anybody, own, true)
+      }
+    }
+  }
+
+  /** Adds the connections of a workload to a local member. */
+  addPair(from: VirtualBridgePort, to: VirtualBridgePort): void {
+    const path = from.remote?.path
+    for (const member of this.#workloadsOf(to).filter((own) => servicesOf(own).length > 0)) {
+      const client = this.#workloadsOf(from).find(({ balancer }) => balancer === member.balancer)
+      if (client === undefined) continue
+      if (from.remote === undefined) this.#addLocal(client, member)
+      else if (
+        path !== undefined &&
+        (to.inbound ?? to.outbound ?? to.bridge.outbound) !== undefined
+      )
+        this.#addRemote(path, client, member, needsHairpin(client.link, member.link, to))
+    }
+  }
+
+  get #paths(): readonly TunnelPath[] {
+    this.#packets.tags.push(originTag(0))
+    return [...this.#topology.peers.tunnelPaths.values()]
+  }
+
+  #workloadsOf(port: VirtualBridgePort): readonly Workload[] {
+    return this.#packets.nodesOf(port).flatMap((node) => {
+      const gateway = this.#packets.gatewayOf(port, node)
+      if (gateway === undefined) return []
+      const { router } = gateway.port
+      this.#packets.tags.push(balancerTag(router.id))
+      const balancer = typeof node.address === 'number' ? router.balancer : router.balancer6
+      if (balancer === undefined || !router.zone.isInDatapath) return []
+      return {
+        ...node,
+        vport: port.vport,
+        link: gateway.port,
+        port,
+        gateway: gateway.address,
+        balancer,
+      }
+    })
+  }
+
+  /** Returns the external clients, and the host with each address from which it sends to a VIP. */
+  #outsiders(router: VirtualRouter, balancer: VirtualBalancer): readonly Client[] {
+    const outside = externalOf(balancer)
+    const gateways = balancer.listening.addresses.flatMap((vip) => {
+      const link = linkTo(router, addressIn(balancer, vip))
+      return (link && addressOn(link, addressOf(balancer, vip))) ?? []
+    })
+    return this.#packets.exitsOf({ router }, outside).flatMap(([vport, host, own]) => {
+      const link = this.#topology.portOf(vport)
+      if (link?.kind !== 'router') return []
+      const sources = [...new Set([host.address, ...gateways])].map((address) => ({
+        ...host,
+        address,
+        vport,
+        link,
+      }))
+      for (const source of sources) this.#packets.resolve([vport], source, own, true)
+      const open = { internal: subnetsOf(router, outside) }
+      return [{ ...host, address: outside, vport, link, open }, ...sources]
+    })
+  }
+
+  /** Adds the first pass of a client's requests, and the last pass of the replies from other hosts. */
+  #addClient(client: Client, balancer: VirtualBalancer): void {
+    const { vport, link } = client
+    const tunnels = new Map(this.#paths.map((path) => [ingressOf(path, 0)[0], path]))
+    for (const number of balancer.listening.addresses) {
+      const vip = { mac: link.mac, address: addressOf(balancer, number) }
+      if (linkTo(link.router, addressIn(balancer, number)) === link)
+        this.#packets.resolve([vport], client, vip, true)
+      this.#packets.send(
+        [vport],
+        client,
+        vip,
+        openAt('src', client),
+        (_key, { step }) => step !== 'vip' && step !== 'related',
+      )
+      for (const { zone } of memberLinks(link.router, balancer, balancer.vipsAt(number)))
+        for (const path of tunnels.values()) {
+          const to = { ...client, mac: returnMac + zone.tracked }
+          this.#packets.send(
+            ingressOf(path, returnKey),
+            { ...vip, mac: returnMac },
+            to,
+            openAt('dst', client),
+            () => true,
+          )
+        }
+    }
+  }
+
+  #addRemoteMembers(link: VirtualRouterPort, balancer: VirtualBalancer, vip: VirtualVip): void {
+    const ids = [vip, undefined].flatMap(
+      (target) => this.#topology.zones.waypoints.numberOf(entryWaypoint(link, target)) ?? [],
+    )
+    for (const { address, port, tag } of vip.members) {
+      const workload = workloadAt(link.router, addressIn(balancer, address))
+      this.#packets.tags.push(tag, workload?.tag ?? tag)
+      for (const id of workload?.remote === undefined ? [] : ids) {
+        const to = { mac: link.mac, address: addressOf(balancer, address) }
+        const key = ipKeyOf([0], { mac: 0, address: externalOf(balancer) }, to)
+        writeField(key, 'recirculation', id)
+        writeField(key, 'ipProto', vip.protocol)
+        writeTpDst(key, port)
+        this.#packets.singles.push(key)
+      }
+    }
+  }
+
+  #addLocal(client: Client, member: Workload): void {
+    const isHairpin = needsHairpin(client.link, member.link, member.port)
+    for (const [vip, { port }] of servicesOf(member)) {
+      const address = addressOf(member.balancer, vip.address)
+      this.#packets.send(
+        [client.vport],
+        client,
+        { mac: client.link.mac, address },
+        openAt('src', client),
+        (key, waypoint) => {
+          const { step } = waypoint
+          if (step === 'vip' && waypoint.vip !== vip.id) return false
+          if (step === 'vip' || step === 'related')
+            key.set(wordsOfAddress(member.address), ipDstWord)
+          if (step === 'vip' && port !== anyPort) writeTpDst(key, port)
+          return hideClient(key, waypoint)
+        },
+      )
+      this.#addReply(member, client, isHairpin, (key, { step }) => {
+        if (isHairpin && step === 'fromMember') {
+          writeField(key, 'ethDst', originMac + ownOrigin)
+          key.set(wordsOfAddress(client.address), ipDstWord)
+        } else key.set(wordsOfAddress(address), ipSrcWord)
+        return true
+      })
+    }
+  }
+
+  #addRemote(path: TunnelPath, client: Client, member: Workload, isHairpin: boolean): void {
+    const own = this.#topology.bindings.get(member.port.id)?.tunnelKey ?? 0
+    const ingress = ingressOf(
+      path,
+      own ^ (isHairpin ? balancedErrands.hairpin : balancedErrands.plain),
+    )
+    this.#packets.send(
+      ingress,
+      { ...client, mac: member.link.mac },
+      member,
+      openAt('src', client),
+      hideClient,
+    )
+    this.#addReply(member, client, isHairpin, (key) => {
+      writeField(key, 'ethDst', originMac + originOfHost(path.host))
+      return true
+    })
+  }
+
+  #addReply(member: Workload, client: Client, isHairpin: boolean, translate: Translate): void {
+    const to = { mac: member.link.mac, address: isHairpin ? member.gateway : client.address }
+    this.#packets.send([member.vport], member, to, openAt('dst', client), translate)
+  }
+}
+
+const hideClient: Translate = (key, { ct }) => {
+  if (typeof ct.nat === 'object') key.set(wordsOfAddress(ct.nat.firstAddress), ipSrcWord)
+  return true
+}
+
+/** Returns the VIPs that a workload serves. */
+function servicesOf({
+  balancer,
+  address,
+}: Workload): readonly (readonly [VirtualVip, VirtualMember])[] {
+  const number =
+    typeof address === 'number'
+      ? address
+      : balancer.serving.addresses.find((known) => addressOf(balancer, known) === address)
+  if (number === undefined || !balancer.serves(number)) return []
+  return balancer.vips.flatMap((vip) =>
+    vip.members
+      .filter((member) => member.address === number)
+      .map((member) => [vip, member] as const),
+  )
+}
+
+function memberLinks(
+  router: VirtualRouter,
+  balancer: VirtualBalancer,
+  vips: readonly VirtualVip[],
+): ReadonlySet<VirtualRouterPort> {
+  const members = vips.flatMap((vip) => vip.members)
+  return new Set(
+    members.flatMap(({ address }) => linkTo(router, addressIn(balancer, address)) ?? []),
+  )
+}
+
+function openAt(side: OpenAddress['side'], { open }: Client): OpenAddress | undefined {
+  return open && { ...open, side }
+}
+
+function ingressOf({ output, dst }: TunnelPath, key: number): Ingress {
+  return [output.kind === 'output' ? output.port : 0, key, tunnelSourceOf(dst)]
+}
+
+function addressOf(balancer: VirtualBalancer, number: number): Address {
+  const address = addressIn(balancer, number)
+  return typeof address === 'number' ? address : addressOf6(address)
+}
+
+function externalOf({ ipv6 }: VirtualBalancer): Address {
+  return ipv6 === undefined ? external.ipv4 : external.ipv6
+}
