@@ -34,6 +34,7 @@ import { Reconciler, type ReconcilerTimers } from './reconcile/reconciler.ts'
 import { findRemovedSandboxes } from './reconcile/removed-sandboxes.ts'
 import { followSubnets } from './reconcile/reserved-subnets.ts'
 import { followStoredLists } from './reconcile/stored-lists.ts'
+import { LocalTasks } from './swarm/local-tasks.ts'
 import { ServiceWatch } from './swarm/service-watch.ts'
 
 /** The agent's access to containers. */
@@ -127,6 +128,7 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
     timers,
   })
   new ServiceWatch(scope, { store, docker, engine })
+  new LocalTasks(scope, { store, host, docker })
   followHostPeers(scope, state, links)
   upgradeLists(scope, state)
   followStoredLists(scope, state, names)

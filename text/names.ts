@@ -41,6 +41,9 @@ const shortIdLength = 12
 const idPattern =
   /\b([0-9a-f]{64}|[0-9a-f]{32}|[0-9a-f]{12}|[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})\b/g
 
+/** The ids of Swarm's networks and service objects. A task's name ends with such an id, so none is abbreviated. */
+const swarmIdPattern = /\b(swarm:[0-9a-z]{25}:)?[0-9a-z]{25}(:tcp|:udp)?\b/g
+
 /** Returns the name of an object, or its abbreviated id if it has no known name. It is not escaped. */
 export function displayName(id: string, names: Names): string {
   return names.get(id) ?? id.slice(0, shortIdLength)
@@ -48,7 +51,9 @@ export function displayName(id: string, names: Names): string {
 
 /** Replaces each id in a text with its escaped name, and abbreviates the ids that have none. */
 export function replaceIds(text: string, names: Names): string {
-  return text.replace(idPattern, (id) => escapedName(id, names) ?? id.slice(0, shortIdLength))
+  return text
+    .replace(idPattern, (id) => escapedName(id, names) ?? id.slice(0, shortIdLength))
+    .replace(swarmIdPattern, (id) => escapedName(id, names) ?? id)
 }
 
 /** Like `replaceIds`, but ids without a name stay complete, so that they can be used in a command. */

@@ -1,4 +1,4 @@
-/** The Swarm part of the Docker API client: services, tasks, and whether this node is the leader. */
+/** The Swarm part of the Docker API client: services, tasks, and whether this node is a manager. */
 import type Dockerode from 'dockerode'
 import { within } from '../error.ts'
 
@@ -100,26 +100,18 @@ export async function isGone(
   return (await unlessGone(one.inspect())) === undefined
 }
 
-/** Returns a function that reads the services if this node is the leader. The node id is cached. */
+/** Returns a function that reads the services if this node is a manager. Docker forwards the requests to the leader. */
 export function servicesReader(
   docker: Dockerode,
 ): () => Promise<readonly DockerService[] | undefined> {
-  let self: string | undefined
+  let isManager = false
   return async () => {
-    if (self === undefined) {
-      const { Swarm } = await docker.info()
-      if (Swarm?.ControlAvailable !== true) return undefined
-      self = Swarm.NodeID
-    }
+    isManager ||= (await docker.info()).Swarm?.ControlAvailable === true
+    if (!isManager) return undefined
     try {
-      const nodes: SwarmNode[] = await docker.listNodes()
-      const own = nodes.find(({ ID }) => ID === self)
-      // The node has left, and may have joined another Swarm.
-      if (own === undefined) self = undefined
-      if (own?.ManagerStatus?.Leader !== true) return undefined
-      return await readServices(docker, nodes)
+      return await readServices(docker, await docker.listNodes())
     } catch (error) {
-      self = undefined
+      isManager = false
       // The node is no longer a manager, or the Swarm has no leader.
       if (error instanceof Error && 'statusCode' in error && error.statusCode === 503)
         return undefined
@@ -201,7 +193,6 @@ function describePort({
 interface SwarmNode {
   readonly ID: string
   readonly Status?: { readonly State?: string }
-  readonly ManagerStatus?: { readonly Leader?: boolean }
 }
 
 /** The task fields that are used. Dockerode has no type for tasks. */

@@ -73,6 +73,8 @@ export interface DockerContainer {
   readonly image: string
   /** The Unix time of its creation in milliseconds, rounded down to a second. */
   readonly createdMs?: number
+  /** Present if the container has a health check that has not passed yet, or that fails. */
+  readonly isUnready?: true
   /** The container ports that Docker's built-in drivers publish, such as `80/tcp`. */
   readonly published?: readonly string[]
   readonly endpoints: readonly {
@@ -146,7 +148,7 @@ export interface DockerClient {
   ownerOf(network: string, endpoint: string): Promise<EndpointOwner | undefined>
   /** Returns the output of `docker inspect`, or undefined if the container does not exist. */
   describe(id: string): Promise<unknown>
-  /** Returns the Swarm's services, or undefined if this node is not the leader. */
+  /** Returns the Swarm's services, or undefined if this node is not a manager. */
   services(): Promise<readonly DockerService[] | undefined>
   /** Returns whether a service or task no longer exists, by requesting it directly. */
   isGone(kind: 'service' | 'task', id: string): Promise<boolean>
@@ -373,6 +375,7 @@ function describeContainer(container: Dockerode.ContainerInfo): DockerContainer 
     labels: Labels ?? {},
     image: ImageID,
     createdMs: Created * 1000,
+    ...(/\((health: starting|unhealthy)\)/.test(container.Status) && { isUnready: true }),
     published: (Ports ?? []).flatMap((one) =>
       one.PublicPort ? `${one.PrivatePort}/${one.Type}` : [],
     ),

@@ -1,7 +1,9 @@
-/** The one table of network and container names, from Docker and from the store. */
+/** The one table of the names of networks, containers and Swarm services, from Docker and from the store. */
 import { LRUCache } from 'lru-cache'
 import { lookUpNames, type Names } from '../../text/names.ts'
+import { isOfService } from '../../topology/generated.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import { endpointOfMember } from '../model/swarm/service-ids.ts'
 import type { DockerContainer, DockerNetwork } from './docker.ts'
 
 /** The limits of the table. */
@@ -26,7 +28,7 @@ export class NameTable {
         this.#endpoints.get(id) ??
         this.#networks.get(id) ??
         this.#unlisted.peek(id) ??
-        stored.get(id),
+        (isOfService(id) ? serviceName(store, id, this.names) : stored.get(id)),
       () => [...stored.keys(), ...this.#networks.keys(), ...this.#endpoints.keys()],
     )
   }
@@ -78,4 +80,15 @@ function storedName(store: Reader, id: string): string | undefined {
   const cni = store.get('endpoint', id)?.cni?.container ?? store.get('network', id)?.cni?.name
   // The names that a CNI runtime passes for policies are not unique.
   return shared === undefined || shared.withoutDns ? cni : (shared.names[0] ?? id)
+}
+
+/**
+ * Returns the service of a pool or VIP, or the task of a member. These objects store no name, because names must be
+ * unique, whereas a service has a VIP for each network and protocol.
+ */
+function serviceName(store: Reader, id: string, names: Names): string | undefined {
+  const member = store.get('poolMember', id)
+  if (member !== undefined)
+    return names.get(endpointOfMember(store, member)?.id ?? '') ?? member.address
+  return store.get('balancerPool', store.get('vip', id)?.pool ?? id)?.peerNames?.[0]
 }

@@ -1,8 +1,10 @@
 /**
- * A watcher that writes Swarm services and tasks into the topology. It runs only on the current Swarm leader,
- * and only while MidoNet networks exist that could have services.
+ * A watcher that writes Swarm services and tasks into the topology. It runs on every Swarm manager while MidoNet
+ * networks exist that could have services, so that no update waits for a failed agent to be detected. All managers
+ * derive the same objects, and the first one writes them.
  */
 
+import { isDeepStrictEqual } from 'node:util'
 import type { Findings } from '../../runtime/health.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
@@ -10,7 +12,7 @@ import { onEvent, onStore } from '../../runtime/trigger.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { isOfService } from '../../topology/generated.ts'
-import type { Change, Store } from '../../topology/store/store.ts'
+import type { Change, Reader, Store } from '../../topology/store/store.ts'
 import { isMidonetLabel } from '../container/label-keys.ts'
 import type { DockerEvent } from '../engine/docker-events.ts'
 import type { DockerService } from '../engine/docker-swarm.ts'
@@ -33,7 +35,7 @@ export const limits = {
   /** After such an event, tasks change. Polling then uses `changeMs` for the duration of `changingMs`. */
   changeMs: 250,
   changingMs: 3_000,
-  /** The polling interval while this host is not the leader. */
+  /** The polling interval while this host is not a manager. */
   idleMs: 5_000,
   /** The maximum number of services and tasks that a pass inspects individually. */
   inspectionsPerPass: 64,
@@ -84,6 +86,7 @@ export class ServiceWatch {
   async #pass(): Promise<number> {
     const { store, docker } = this.#dependencies
     const isNeeded = networksServed(store).length > 0 || hasServiceObjects(store)
+    const before = serviceObjects(store)
     const services = isNeeded && docker.isExpected() ? await docker.client.services() : undefined
     this.#ignoredLabels.set((services ?? []).map(findIgnoredLabel))
     if (services === undefined) {
@@ -91,8 +94,15 @@ export class ServiceWatch {
       return isNeeded ? limits.idleMs : idle
     }
     const kept = await this.#kept(findAbsent(store, services))
-    if (needsServices(store, services, kept))
-      await store.transact((draft) => planServices(draft, services, kept))
+    if (needsServices(store, services, kept)) {
+      const { value: isCurrent } = await store.transact((draft) => {
+        // Another agent that has written since the listing began may have had a later listing.
+        if (!isDeepStrictEqual(serviceObjects(draft), before)) return false
+        planServices(draft, services, kept)
+        return true
+      })
+      if (!isCurrent) return limits.eventMs
+    }
     return this.#scope.clock.now() < this.#changingUntilMs ? limits.changeMs : limits.passMs
   }
 
@@ -143,6 +153,12 @@ function findIgnoredLabel({ name: service, ownLabels }: DockerService): Problem 
 /** Returns whether the store still has objects of Swarm services. */
 function hasServiceObjects(store: Store): boolean {
   return store.list('balancerPool').some(({ id }) => isOfService(id))
+}
+
+function serviceObjects(reader: Reader): readonly object[] {
+  return (['balancerPool', 'vip', 'poolMember'] as const).flatMap((kind) =>
+    reader.list(kind).filter(({ id }) => isOfService(id)),
+  )
 }
 
 function mayNeedServices({ kind, value }: Change): boolean {

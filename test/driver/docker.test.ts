@@ -262,3 +262,28 @@ test('Docker counts as responding with many networks, and commands share a listi
   await mirror.refresh(60_000)
   t.deepEqual(inspected.slice(networks.length), ['n7'])
 })
+
+test('a manager that is not the leader reads the services, and a worker does not', async (t) => {
+  let isManager = false
+  const path = await startDocker(t, ({ url = '' }, response) => {
+    const info = { Swarm: { NodeID: 'self', ControlAvailable: isManager } }
+    const nodes = [{ ID: 'self', ManagerStatus: { Leader: false } }]
+    const list = url.startsWith('/nodes') ? nodes : []
+    response.end(JSON.stringify(url.startsWith('/info') ? info : list))
+  })
+  const docker = openDocker(path)
+  t.is(await docker.services(), undefined)
+  isManager = true
+  t.deepEqual(await docker.services(), [])
+})
+
+test('a listing shows the containers whose health check does not pass', async (t) => {
+  const states = ['', ' (healthy)', ' (health: starting)', ' (unhealthy)']
+  const listed = states.map((state) => ({ Id: 'c', Status: `Up 2 seconds${state}` }))
+  const path = await startDocker(t, (_, response) => response.end(JSON.stringify(listed)))
+  const containers = await openDocker(path).containers()
+  t.deepEqual(
+    containers.map(({ isUnready = false }) => isUnready),
+    [false, false, true, true],
+  )
+})

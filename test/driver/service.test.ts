@@ -3,17 +3,22 @@ import type { ExecutionContext } from 'ava'
 import test from 'ava'
 import type { DockerService, DockerTask } from '../../driver/engine/docker-swarm.ts'
 import { KnownEngine } from '../../driver/engine/known-engine.ts'
-import { createEndpoint } from '../../driver/model/endpoint/endpoint.ts'
+import { NameTable } from '../../driver/engine/names.ts'
+import { createEndpoint, deleteEndpoint } from '../../driver/model/endpoint/endpoint.ts'
 import { deleteNetwork } from '../../driver/model/network/network.ts'
 import { putNames } from '../../driver/model/policy/peers.ts'
 import { needsServices, planServices } from '../../driver/model/swarm/service.ts'
 import { networkCalls } from '../../driver/plugin/network-driver.ts'
+import { LocalTasks, limits } from '../../driver/swarm/local-tasks.ts'
 import { ServiceWatch } from '../../driver/swarm/service-watch.ts'
 import { swarmCalls } from '../../driver/swarm/swarm.ts'
+import { stepText } from '../../simulator/explain/step-text.ts'
+import { replaceIds } from '../../text/names.ts'
 import { codesOf, directoryOf, scopeOf } from '../runtime/scope.ts'
 import { manualClock } from '../runtime/virtual-clock.ts'
+import { eventually } from '../wait.ts'
 import { contextOf, type MemoryContext } from './agent.ts'
-import { FakeDocker } from './fake-docker.ts'
+import { dockerContainer, FakeDocker } from './fake-docker.ts'
 
 const network = 'p7ldgz1at1oycs1qk0sx22gy7'
 
@@ -158,7 +163,7 @@ async function startWatch(t: ExecutionContext) {
   return { context, store, scope, clock, fake, pass: () => loop.run() }
 }
 
-test('only the Swarm leader writes, and Docker is not queried without Swarm networks', async (t) => {
+test('only a Swarm manager writes services, and Docker is not queried without Swarm networks', async (t) => {
   const { context, store, fake, pass } = await startWatch(t)
   await pass()
   t.deepEqual(fake.requests, [])
@@ -171,6 +176,22 @@ test('only the Swarm leader writes, and Docker is not queried without Swarm netw
   const { revision } = store
   await pass()
   t.is(store.revision, revision, 'nothing is written when nothing changed')
+})
+
+test('a slow listing does not undo what another manager has written meanwhile', async (t) => {
+  const { context, store, fake, pass } = await startWatch(t)
+  await create(context)
+  fake.services = [service(task('one', 2, { running: false }))]
+  await pass()
+  fake.hang()
+  const slow = pass()
+  await eventually(t, () => fake.count('services'), 2)
+  await store.transact((draft) => planServices(draft, [service(task('one', 2))]))
+  fake.resume()
+  await slow
+  t.like(store.list('poolMember'), [{ status: 'active' }])
+  await pass()
+  t.like(store.list('poolMember'), [{ status: 'inactive' }])
 })
 
 test('the failure of a pass ends with the last Swarm network', async (t) => {
@@ -273,3 +294,95 @@ for (const isServiceFirst of [true, false])
     await attach('web', 9)
     t.deepEqual(await plan(), ['10.110.0.9'], 'a container of that name has taken the address')
   })
+
+const taskId = 'task'.padEnd(25, '0')
+
+/** A worker that has just started a task with the address 10.110.0.2. A manager has last stored `tasks`. */
+async function startWorker(t: ExecutionContext, ...tasks: DockerTask[]) {
+  const context = await contextOf(t)
+  const { store, host } = context
+  await create(context)
+  await store.transact((draft) => {
+    planServices(draft, [service(...tasks)])
+    const addresses = { address: '10.110.0.2/24', address6: undefined, mac: undefined }
+    createEndpoint(draft, { id: 'endpoint', network, host, ...addresses, securityGroups: [] })
+  })
+  const labels = { 'com.docker.swarm.service.id': 'svc', 'com.docker.swarm.task.id': taskId }
+  const container = dockerContainer('c', `web.1.${taskId}`, {
+    endpoint: 'endpoint',
+    network,
+    labels,
+  })
+  const clock = manualClock()
+  const scope = scopeOf(t, { clock })
+  const fake = new FakeDocker()
+  fake.containers = [container]
+  const docker = fake.mirror(scope, context)
+  const { loop } = new LocalTasks(scope, { store, host, docker })
+  const membersAfter = async (ms: number = limits.managerMs) => {
+    await docker.listContainers()
+    await loop.runOrThrow()
+    clock.ms += ms
+    await loop.runOrThrow()
+    return store.list('poolMember').map(({ address, status }) => `${address} ${status}`)
+  }
+  return { store, fake, container, membersAfter }
+}
+
+test('a worker adds and removes its task if no manager does', async (t) => {
+  const { store, fake, membersAfter } = await startWorker(t, task('remote', 3))
+  const both = ['10.110.0.3 active', '10.110.0.2 active']
+  t.deepEqual(await membersAfter(limits.managerMs - 1), ['10.110.0.3 active'])
+  t.deepEqual(await membersAfter(1), both)
+  t.false(needsServices(store, [service(task('remote', 3), task(taskId, 2))]))
+  fake.containers = []
+  t.deepEqual(await membersAfter(), both, 'a listing can be incomplete')
+  await store.transact((draft) => deleteEndpoint(draft, 'endpoint'))
+  t.deepEqual(await membersAfter(), ['10.110.0.3 active'])
+})
+
+test('a worker activates its task only once it is healthy', async (t) => {
+  const starting = task(taskId, 2, { running: false })
+  const { fake, container, membersAfter } = await startWorker(t, starting)
+  fake.containers = [{ ...container, isUnready: true }]
+  t.deepEqual(await membersAfter(), ['10.110.0.2 inactive'])
+  fake.containers = [container]
+  t.deepEqual(await membersAfter(), ['10.110.0.2 active'])
+})
+
+test('a worker does not bring back a task that a manager has removed', async (t) => {
+  const { store, membersAfter } = await startWorker(t, task(taskId, 2))
+  await membersAfter()
+  await store.transact((draft) => planServices(draft, [service()]))
+  t.deepEqual(await membersAfter(), [])
+})
+
+test('a task replaces the member that had its address', async (t) => {
+  const { store, membersAfter } = await startWorker(t, task('earlier', 2, { ending: true }))
+  await membersAfter()
+  t.false(needsServices(store, [service(task(taskId, 2))]))
+})
+
+test("the labels of an image do not make a container a service's task", async (t) => {
+  const { fake, container, membersAfter } = await startWorker(t)
+  fake.containers = [{ ...container, name: 'committed' }]
+  t.deepEqual(await membersAfter(), [])
+})
+
+test('a trace shows a service, its task and its network by name', async (t) => {
+  const { store } = await startWorker(t)
+  const id = 'service'.padEnd(25, '0')
+  const host = store.get('endpoint', 'endpoint')?.host ?? ''
+  await store.transact((draft) => planServices(draft, [{ ...service(task(taskId, 2)), id }]))
+  const { names } = new NameTable(store)
+  const { id: vip = '', pool = '' } = store.list('vip')[0] ?? {}
+  const member = store.list('poolMember')[0]?.id ?? ''
+  const text = () => stepText({ code: 'balance-new', vip: { id: vip, name: vip }, member }, names)
+  t.regex(text(), /^VIP web: .* member 10\.110\.0\.2$/)
+  await store.transact((draft) => {
+    putNames(draft, { id: 'endpoint', host, names: [`web.1.${taskId}`] })
+    draft.put('dockerName', { id: network, host, names: ['net'] })
+  })
+  t.true(text().endsWith(`member web.1.${taskId}`))
+  t.is(replaceIds(`${pool} on ${network}, web.1.${taskId}`, names), `web on net, web.1.${taskId}`)
+})

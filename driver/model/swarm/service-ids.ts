@@ -1,7 +1,8 @@
 /** The ids of the load balancing objects of Swarm services (service.ts), and the names of their VIPs. */
 
 import { swarmPrefix } from '../../../topology/generated.ts'
-import type { Network } from '../../../topology/model.ts'
+import type { Endpoint, Network, PoolMember } from '../../../topology/model.ts'
+import { staticEntryMark } from '../../../topology/references.ts'
 import type { Reader } from '../../../topology/store/store.ts'
 
 /** The address of a service on a network, with the names that resolve to it. */
@@ -36,4 +37,14 @@ export function namedVipsOn(reader: Reader, { id, swarm }: Network): readonly Na
     .list('balancerPool')
     .flatMap((pool) => namedVipOf(reader, pool.id) ?? [])
     .filter(({ network }) => network === id)
+}
+
+/** Returns the endpoint that has the address of a service's member. */
+export function endpointOfMember(
+  reader: Reader,
+  { pool, address }: PoolMember,
+): Endpoint | undefined {
+  const network = reader.get('network', pool.split(':')[2] ?? '')
+  const [port] = network ? reader.holders(staticEntryMark(network.bridge, address)) : []
+  return port && reader.get('endpoint', port.id)
 }

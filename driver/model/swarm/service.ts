@@ -219,7 +219,12 @@ function balancerOf(draft: Draft, router: string): string {
   return id
 }
 
-function memberOf(task: DockerTask, pool: string, network: string): ObjectOf<'poolMember'>[] {
+/** Returns the member for a task, or none if the task has no IPv4 address on the network. */
+export function memberOf(
+  task: DockerTask,
+  pool: string,
+  network: string,
+): ObjectOf<'poolMember'>[] {
   const address = task.addresses.find((one) => one.network === network)?.address
   if (address === undefined || address.includes(':')) return []
   return [

@@ -87,6 +87,29 @@ test.serial('after the leader is killed, the next leader maintains the VIPs', as
   await eventually(t, () => leaderAt(swarm.leader), /^m\d$/, swarmMs)
 })
 
+for (const others of ['managers', 'workers'])
+  test.serial(`the ${others} update a VIP while the agent of the leader is down`, async (t) => {
+    const swarm = await useSwarm(t)
+    const { leader } = swarm
+    const home = swarm.machine(1)
+    if (others === 'workers') await leader.mustDocker('node', 'demote', 'm2', 'm3')
+    const check = ['--health-cmd', 'true', '--health-interval', '2s']
+    await createWeb(swarm, 'web', '--replicas', '2', ...notOnLeader, ...check)
+    await eventually(t, () => activeMembers(home), 2)
+    const members = async () => (await home.objects('poolMember')).map(({ id }) => id)
+    const before = await members()
+    await leader.mustDocker('plugin', 'disable', '--force', pluginName)
+    const update = ['service', 'update', '--detach', '--no-resolve-image', '--force']
+    await leader.mustDocker(...update, '--replicas', '3', 'web')
+    await eventually(t, members, (ids) => !ids.some((id) => before.includes(id)), swarmMs)
+    await eventually(t, () => activeMembers(home), 3, swarmMs)
+    await eventually(t, () => answersAt(home, 'web', 3), await tasksOf(leader, 'web'))
+    t.is(await leaderAt(leader), 'm1')
+    const { stdout } = await home.midonet('trace', 'client', 'web:80')
+    t.regex(stdout, /VIP web: .* member web\.\d/)
+    t.notRegex(stdout, /swarm:/)
+  })
+
 test.serial('networks and VIPs survive the loss of the quorum', async (t) => {
   const swarm = await useSwarm(t)
   const [survivor, lost] = [swarm.leader, swarm.engines.slice(1)]
