@@ -79,6 +79,21 @@ export async function benchEncryption(): Promise<Row[]> {
   return [row('encrypted-tcp', 'wireGuard', 0.95), row('encrypted-tcp-ipsec', 'ipsec', 0)]
 }
 
+/** Compares a connection to a VIP on two hosts with VXLAN and IPVS, as Docker's overlay driver sets them up. */
+export async function benchVipCost(): Promise<Row[]> {
+  const [line] = await jsonLines('node build/test/bench/vip-load.js')
+  return [
+    versus(
+      'vip-hosts-ipvs',
+      'instructions',
+      numberOf(line, 'vip'),
+      numberOf(line, 'peer'),
+      1,
+      'lower',
+    ),
+  ]
+}
+
 /** Measures throughput and round trips after all flows are installed. */
 async function benchSteady(): Promise<Row[]> {
   const lines: unknown[] = []

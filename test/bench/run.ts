@@ -1,8 +1,8 @@
 /**
  * `npm run bench [sim|guest|ovs|ct|flows|state|endpoints|cli|bgp|bgp-hosts|bgp-gateways|docker|conn|trace|hosts|commit|
  * plugin|swarm|masks|qos|vtep|console|openstack|growth|idle|policy|sandbox|encryption|footprint|writes|
- * workloads|endurance|scale|huge]`, or several of them: a table, and build/bench.json. `huge` takes minutes and is measured only
- * when it is named. `inside`, `outside`, `flood` and `first` are the parts of `conn`.
+ * workloads|vip-hosts|endurance|scale|huge]`, or several of them: a table, and build/bench.json. `huge` takes minutes and is
+ * measured only when it is named. `inside`, `outside`, `flood` and `first` are the parts of `conn`.
  */
 
 import { mkdirSync, writeFileSync } from 'node:fs'
@@ -27,7 +27,13 @@ import { benchFlood } from './flood.ts'
 import { benchFlows } from './flows.ts'
 import { benchEndurance, benchFootprint, benchWrites } from './footprint.ts'
 import { benchAttachmentGrowth, benchIdle, benchNetworkGrowth, benchPortGrowth } from './growth.ts'
-import { benchEncryption, benchGroupOnModule, benchOvs, benchSimCost } from './guest.ts'
+import {
+  benchEncryption,
+  benchGroupOnModule,
+  benchOvs,
+  benchSimCost,
+  benchVipCost,
+} from './guest.ts'
 import { benchHosts } from './hosts.ts'
 import { benchMasks } from './masks.ts'
 import { benchOpenStack } from './openstack.ts'
@@ -47,6 +53,7 @@ import { benchStoredLists } from './stored-lists.ts'
 import { benchNodeLoss, benchPlugin, benchSwarm } from './swarm.ts'
 import { benchTls } from './tls.ts'
 import { benchTrace } from './trace.ts'
+import { benchVipRate, benchVipUpcalls } from './vip-hosts.ts'
 import { benchVtep } from './vtep.ts'
 import { workloads } from './workloads.ts'
 
@@ -106,6 +113,9 @@ const benches: readonly Bench[] = [
   { names: ['cluster'], needs: ['packages'], run: benchCluster },
   { names: ['trace'], needs: ['packages'], run: benchTrace },
   { names: ['hosts'], needs: ['packages'], run: benchHosts },
+  { names: ['vip-hosts', 'vip-upcalls'], needs: ['packages'], run: benchVipUpcalls },
+  { names: ['vip-hosts', 'vip-rate'], needs: ['packages'], run: benchVipRate },
+  { names: ['vip-hosts', 'vip-ipvs'], needs: ['packages', 'ipvs'], run: benchVipCost },
   { names: ['swarm', 'plugin'], needs: ['packages', 'plugin'], run: benchPlugin },
   { names: ['swarm'], needs: ['packages', 'plugin'], run: benchSwarm },
   { names: ['swarm', 'node-loss'], needs: ['packages', 'plugin'], run: benchNodeLoss },

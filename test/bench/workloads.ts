@@ -88,7 +88,7 @@ async function start(
 const forwarderOf = async (engine: Engine) => (await engine.status()).forwarding?.forwarder
 
 /** Returns a function that counts the upcalls from now on. New containers first announce their IPv6 addresses. */
-async function settle(engine: Engine): Promise<() => Promise<number>> {
+export async function settle(engine: Engine): Promise<() => Promise<number>> {
   await waitFor('the prepared flows', async () => (await forwarderOf(engine))?.isPreparing, false)
   await sleep(3_000)
   const upcalls = async () => (await forwarderOf(engine))?.upcalls ?? Number.NaN
@@ -96,7 +96,7 @@ async function settle(engine: Engine): Promise<() => Promise<number>> {
   return async () => (await upcalls()) - before
 }
 
-function countsOf(name: string, counts: Readonly<Record<string, number>>): Row[] {
+export function countsOf(name: string, counts: Readonly<Record<string, number>>): Row[] {
   return Object.entries(counts).map(([what, ours]) => ({
     name: `${name}-${what}`,
     unit: 'count',

@@ -42,6 +42,7 @@ export const packageSets = {
   'arm64-machine': ['qemu-system-arm'],
   gvisor: ['runsc'],
   'proxy-packages': ['curl', 'nginx-light', 'openssl', 'squid'],
+  ipvs: ['ipvsadm'],
   ovn: ['ovn-central', 'ovn-host'],
 } as const
 
