@@ -150,9 +150,9 @@ export class DockerCluster {
     return found
   }
 
-  /** Creates a host's copy of a network, on a bridge and a router of the same name. */
-  network(index: number, name: string, subnet: string): Promise<string> {
-    const options = ['-o', `org.midonet.bridge=${name}`, '-o', `org.midonet.router=${name}`]
+  /** Creates a host's copy of a network, on a bridge of the same name. */
+  network(index: number, name: string, subnet: string, router = name): Promise<string> {
+    const options = ['-o', `org.midonet.bridge=${name}`, '-o', `org.midonet.router=${router}`]
     const flags = ['-d', 'midonet', '--ipam-driver', 'midonet', '--subnet', subnet, ...options]
     return this.engine(index).mustDocker('network', 'create', ...flags, name)
   }

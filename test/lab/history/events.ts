@@ -4,6 +4,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import Docker from 'dockerode'
 import { numberedReleases } from '../../compat/releases.ts'
 import { releasedProgram } from '../../downloads/catalog.ts'
+import { balancerObjects } from '../balancer.ts'
 import { type Engine, EngineError } from '../engine.ts'
 import type { Random } from '../random.ts'
 import {
@@ -25,6 +26,7 @@ import { type Invariants, recoveryMs } from './invariants.ts'
 import { lasting } from './lasting.ts'
 import { hourMs, type Machine, servers } from './machine.ts'
 import { isDomainEntry } from './oracle.ts'
+import { pathsThrough } from './paths.ts'
 import { listCommands, referToLists } from './stored-lists.ts'
 import type { World } from './world.ts'
 
@@ -226,12 +228,17 @@ async function interruptAgent(
 
 const signals = ['TERM', 'KILL', 'STOP'] as const
 
-async function outage({ machine, invariants }: Scene, signal: (typeof signals)[number], ms = 0) {
-  await invariants.checkPreparation(machine)
-  const resume = await interruptAgent(machine, signal)
+async function outage(
+  { machine, invariants }: Scene,
+  signal: (typeof signals)[number],
+  ms = 0,
+  machines: readonly Machine[] = [machine],
+) {
+  for (const host of machines) await invariants.checkPreparation(host)
+  const resumes = await Promise.all(machines.map((host) => interruptAgent(host, signal)))
   await sleep(ms)
   await Promise.all([invariants.checkIndependence(), invariants.checkSafety()])
-  await resume()
+  await Promise.all(resumes.map((resume) => resume()))
 }
 
 async function restartDocker({ machine, random }: Scene, hasLiveRestore: boolean): Promise<void> {
@@ -288,40 +295,44 @@ async function failDns({ invariants }: Scene, fault: Invariants['dnsFault']): Pr
   invariants.dnsFault = undefined
 }
 
-/** Puts a container behind a VIP for the duration of an outage. No probe uses the VIP or the pool's own port. */
+/** Puts a container behind VIPs on its network, for the duration of an outage of one agent or of all. */
 async function balance(scene: Scene): Promise<void> {
   const { world, random, invariants } = scene
   const container = random.pick(world.containers.filter(({ gateway }) => gateway !== undefined))
   if (container === undefined) return
-  const machine = world.machine(container.host)
+  const { engine, program } = world.machine(container.host)
   const [subnet] = subnetsOf(container.gateway ?? '')
-  const networks = await machine.engine.objects('network')
-  const router = networks.find((one) => JSON.stringify(one).includes(subnet))?.router
-  const address = container.addresses.find((one) => one.startsWith(subnet.slice(0, -4)))
-  const [id, port, adminUp] = ['history', choose(random, [0, 8080]), true]
-  const objects = [
-    ['loadBalancer', { id, router, adminUp }],
-    ['balancerPool', { id, loadBalancer: id, adminUp }],
-    ['poolMember', { id, pool: id, address, port, weight: 1, adminUp }],
-    [
-      'vip',
-      {
-        id,
-        loadBalancer: id,
-        pool: id,
-        address: '10.99.0.1',
-        protocol: 'tcp',
-        persistence: 'none',
-        port,
-        adminUp,
-      },
-    ],
-  ] as const
-  await machine.engine.put(...objects)
+  const networks = await engine.objects('network')
+  const router = String(
+    networks.find((network) => JSON.stringify(network).includes(subnet))?.router,
+  )
+  // A release needs its agent for some VIPs, so it gets one that no probe uses.
+  const isProbed = program === undefined
+  const addresses = container.addresses.filter(
+    (address) => networkOf(address) === container.gateway,
+  )
+  const members = addresses.sort().slice(0, isProbed ? 2 : 1)
+  const vips = members.map((address) => address.replace(/\w+$/, '254'))
+  const port = choose(random, [0, isProbed ? 80 : 8080])
+  const spec = {
+    router,
+    vips,
+    members,
+    port,
+    ...(isProbed && { published: { hostPort: 7999, port: 80 } }),
+  }
+  const objects = balancerObjects(spec)
+  await engine.put(...objects)
+  await world.synchronize()
+  if (isProbed) invariants.balanced = pathsThrough(world, container, spec)
   await invariants.checkRecovery()
-  await outage({ ...scene, machine }, 'STOP')
-  const operations = objects.toReversed().map(([kind]) => ({ op: 'delete', kind, id }))
-  await machine.engine.post('/v1/transaction', { operations })
+  await outage(scene, 'STOP', 0, choose(random, [[scene.machine], world.machines]))
+  // The open connections must also survive the return of the agents.
+  await invariants.checkRecovery()
+  invariants.balanced = []
+  invariants.forget(({ vip }) => vip !== undefined)
+  const operations = objects.toReversed().map(([kind, { id }]) => ({ op: 'delete', kind, id }))
+  await engine.post('/v1/transaction', { operations })
 }
 
 const others = {

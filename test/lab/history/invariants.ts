@@ -6,7 +6,7 @@
  * - Recovery: 30 seconds after an event, the containers run and every allowed connection works.
  * - Honesty: the status names a cause for a failure, and has only the expected problems otherwise.
  * - Truth: the record of traffic has what the test has dialed, and nothing else (truth.ts).
- * - Independence: while the agent is down, everything continues except what the manual lists.
+ * - Independence: while the agent is down, everything continues, also through a VIP, except what the manual lists.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { mapConcurrently } from '../../../runtime/wait.ts'
@@ -57,9 +57,9 @@ async function paced<T, R>(items: readonly T[], attempt: (item: T) => Promise<R>
 }
 
 /** Identifies a path among those of the running containers. */
-function keyOf({ client, server, port, domain }: Path): string {
+function keyOf({ client, server, port, domain, vip, entry }: Path): string {
   const ends = [client, server].map(({ container }) => container?.id)
-  const addresses = [client.address, domain ?? server.address]
+  const addresses = [client.address, domain ?? server.address, vip, entry]
   return [...ends, ...addresses, port.number, port.protocol].join()
 }
 
@@ -70,9 +70,11 @@ function isAbout(message: string, { name }: Container): boolean {
 export class Invariants {
   /** Each begins with the name of its invariant. */
   readonly violations = new Set<string>()
-  readonly counts = { allowed: 0, denied: 0, outages: 0, listed: 0, gaps: 0 }
+  readonly counts = { allowed: 0, denied: 0, outages: 0, balanced: 0, listed: 0, gaps: 0 }
   /** Makes the first DNS server fail. */
   dnsFault: 'fails' | 'silent' | undefined
+  /** The paths through the VIPs of the running event. */
+  balanced: readonly Path[] = []
   readonly #world: World
   readonly #truth: Truth
   /** The application before the running event. */
@@ -165,9 +167,10 @@ export class Invariants {
     const isIndependent = (path: Path) => !exceptions.isObserved(application, path)
     await this.#checkTalks('independence', 10_000, isIndependent)
     this.counts.outages++
-    let paths = pathsOf(this.#world)
+    let paths = [...pathsOf(this.#world), ...this.balanced]
       .filter((path) => mustWork(application, path) && isIndependent(path))
       .filter((path) => !exceptions.isNewAndExternal(application, path))
+    this.counts.balanced += paths.filter(({ vip }) => vip !== undefined).length
     const failures = await lasting(0, async () => {
       const results = await paced(paths, (path) => this.#try(path, limits.allowedMs))
       for (const reached of results) reached?.talk?.socket.resetAndDestroy()
@@ -192,7 +195,7 @@ export class Invariants {
           Object.keys(networks).every((one) => addresses.map(networkOf).includes(one))
         return containers.filter(isAttached).length < replicas
       })
-    const paths = pathsOf(this.#world).filter(
+    const paths = [...pathsOf(this.#world), ...this.balanced].filter(
       (path) => mustWork(application, path) && !working.has(keyOf(path)),
     )
     const lookups = new Map<string, Promise<string | undefined>>()
@@ -332,11 +335,12 @@ export class Invariants {
   }
 
   async #try(path: Path, withinMs: number): Promise<Reached | undefined> {
-    const { client, server, port, published } = path
+    const { client, server, port, published, entry, vip } = path
     this.#truth.noteDialed(path)
-    if (published === undefined) return client.container?.reach(server.address, port, withinMs)
+    if (published === undefined)
+      return client.container?.reach(vip ?? server.address, port, withinMs)
     const hostPort = { ...port, number: published }
-    const { outside } = this.#world.machine(server.container?.host ?? 0)
+    const { outside } = this.#world.machine(entry ?? server.container?.host ?? 0)
     return outside?.reach(hostAddress, hostPort, withinMs, client.address)
   }
 
@@ -366,7 +370,8 @@ export class Invariants {
     }
     const reached = await this.#try(path, limits.allowedMs)
     const { talk } = reached ?? {}
-    if (talk && style === 'idle' && port === web) this.#talks.set(keyOf(path), { path, talk })
+    if (talk && (style === 'idle' || path.vip) && port === web)
+      this.#talks.set(keyOf(path), { path, talk })
     else talk?.socket.resetAndDestroy()
     const isMeant = reached && reached.server === (path.server.container?.id ?? reached.server)
     return isMeant ? undefined : `${how} from ${describe(path)}`

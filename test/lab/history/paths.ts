@@ -1,4 +1,5 @@
 /** The connections that the history test tries, and the oracle's verdict on each. */
+import type { BalancerSpec } from '../balancer.ts'
 import { hostAddress, outsideAddress } from '../engine.ts'
 import { type Application, type Direction, networkOf } from './application.ts'
 import type { Container } from './containers.ts'
@@ -21,6 +22,10 @@ export interface Path {
   readonly domain?: string | undefined
   /** The port of the host to which a client outside connects. */
   readonly published?: number
+  /** The index of the host with that port. The default is the server's host. */
+  readonly entry?: number
+  /** The VIP through which the client reaches the server. */
+  readonly vip?: string
 }
 
 /** A public client and a neighbor of the host. */
@@ -57,6 +62,26 @@ export function pathsOf({ containers: all, answers, application }: World): Path[
   })
 }
 
+/** Returns the paths through a load balancer whose members are addresses of one container. */
+export function pathsThrough(world: World, container: Container, spec: BalancerSpec): Path[] {
+  const { vips, members, port = 0, published } = spec
+  const inside = pathsOf(world).flatMap((path) => {
+    const vip = vips[members.indexOf(path.server.address)]
+    return vip !== undefined && [0, path.port.number].includes(port) ? { ...path, vip } : []
+  })
+  const server = { container, network: container.gateway, address: '' }
+  const inbound = published && {
+    server,
+    port: web,
+    published: published.hostPort,
+    vip: vips[0] ?? '',
+  }
+  const outside = world.machines.flatMap(({ index: entry }) =>
+    inbound ? outsiders.map((address) => ({ ...inbound, client: { address }, entry })) : [],
+  )
+  return [...inside, ...outside]
+}
+
 /** Returns the path that a connection has really taken. Routes and addresses can change during an attempt. */
 export function pathTaken(path: Path, reached: Reached, all: readonly Container[]): Path {
   const endOf = (container: Container | undefined, address: string) => ({
@@ -75,7 +100,7 @@ export function pathTaken(path: Path, reached: Reached, all: readonly Container[
 
 function isAllowedBy(
   files: readonly Application[],
-  { client, server, port }: Path,
+  { client, server, port, vip }: Path,
   peerOf: (end: End) => Peer,
 ): boolean {
   if (client.container && server.container && client.network !== server.network) return false
@@ -83,7 +108,9 @@ function isAllowedBy(
   const allows = ({ container, network = '' }: End, direction: Direction, peer: Peer) =>
     container === undefined ||
     files.some((one) => passes(one, { service: container.service, network }, direction, peer, port))
-  return allows(client, 'egress', peerOf(server)) && allows(server, 'ingress', peerOf(client))
+  // The client's list sees the VIP, and the server's list sees the real client.
+  const dialed = vip === undefined ? peerOf(server) : { address: vip, names: [] }
+  return allows(client, 'egress', dialed) && allows(server, 'ingress', peerOf(client))
 }
 
 /** Returns whether the connection must work once the application has recovered. */
@@ -105,10 +132,12 @@ export function mayWork(files: readonly Application[], path: Path): boolean {
   }))
 }
 
-export function describe({ client, server, port, domain, published }: Path): string {
+export function describe({ client, server, port, domain, published, entry, vip }: Path): string {
   const from = client.container?.name ?? client.address
   const to = server.container?.name ?? domain
-  const where = published ? `published port ${published}` : server.address
+  const host = entry === undefined ? '' : ` of h${entry + 1}`
+  const address = vip === undefined ? server.address : `VIP ${vip}`
+  const where = published ? `published port ${published}${host}` : address
   const through = client.network ?? server.network ?? 'no network'
   return `${from} to ${to ? `${to} (${where})` : where} ${port.number}/${port.protocol} on ${through}`
 }

@@ -35,7 +35,9 @@ export async function replayAll(
 ): Promise<void> {
   for (const text of texts.split(' ')) {
     t.timeout(3_600_000)
-    assertHolds(t, await runHistory(parseHistory(text), settings))
+    const outcome = await runHistory(parseHistory(text), settings)
+    t.log(JSON.stringify(outcome.probes))
+    assertHolds(t, outcome)
   }
 }
 
@@ -63,6 +65,7 @@ export async function soak(t: ExecutionContext, settings: Settings): Promise<voi
   t.log(`SEED=${seed}: ${names.length} events in ${outcomes.length} applications`)
   t.log(`${sum('allowed')} allowed and ${sum('denied')} denied connections were tried`)
   t.log(`${sum('outages')} outages were checked for open and new connections`)
+  t.log(`${sum('balanced')} of those new connections went through a VIP`)
   t.log(`flows listed ${sum('listed')} sampled connections, and named a gap for ${sum('gaps')}`)
   t.log([...new Set(names)].map(count).join(', '))
   t.deepEqual(failures, [])

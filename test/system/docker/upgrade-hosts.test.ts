@@ -1,8 +1,10 @@
 /** A cluster of released agents on an operator's etcd, which is upgraded host by host under traffic. */
-import test from 'ava'
+import test, { type ExecutionContext } from 'ava'
 import { numberedReleases } from '../../compat/releases.ts'
 import { releasedProgram } from '../../downloads/catalog.ts'
+import { balancerObjects } from '../../lab/balancer.ts'
 import { DockerCluster } from '../../lab/docker-cluster.ts'
+import { hostAddress } from '../../lab/engine.ts'
 import type { Pings } from '../../lab/pings.ts'
 import {
   assertNoLoss,
@@ -10,6 +12,7 @@ import {
   openConnection,
   startPings,
 } from '../../lab/plugin-traffic.ts'
+import { Sockets, type Talk } from '../../lab/sockets.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 for (const release of ['472bb45', ...numberedReleases] as const)
@@ -57,3 +60,90 @@ for (const release of ['472bb45', ...numberedReleases] as const)
     t.deepEqual(await cluster.engine(0).objects('recovery'), [], 'an upgrade is not a restore')
     for (const index of hosts) await eventually(t, () => cluster.codes(index), [])
   })
+
+const vip = '10.7.0.100'
+const published = { hostPort: 8080, port: 80 }
+
+/** Starts a pool with members on two hosts. Each host has a client on their network, on another, and outside. */
+async function startPool(t: ExecutionContext, cluster: DockerCluster) {
+  const members: string[] = []
+  const clients: { name: string; connect: () => Promise<Talk> }[] = []
+  for (const [index, engine] of cluster.engines.entries()) {
+    const socketsOf = async (name: string) => {
+      const sockets = new Sockets(await engine.namespaceOf(name))
+      t.teardown(() => sockets.close())
+      return sockets
+    }
+    await cluster.network(index, 'shop', '10.7.0.0/24')
+    await cluster.network(index, 'office', '10.8.0.0/24', 'shop')
+    await cluster.container(index, 'neighbor', 'shop')
+    await cluster.container(index, 'routed', 'office')
+    if (index > 0) {
+      members.push(await cluster.container(index, 'member', 'shop'))
+      await (await socketsOf('member')).serve(80)
+    }
+    for (const name of ['neighbor', 'routed', 'outside']) {
+      const sockets = await socketsOf(name)
+      const [host, port] = name === 'outside' ? [hostAddress, published.hostPort] : [vip, 80]
+      clients.push({
+        name: `${name} on h${index}`,
+        connect: () => sockets.connect(host, port, 0, 10_000),
+      })
+    }
+  }
+  const router = String((await cluster.engine(0).objects('network'))[0]?.router)
+  await cluster.engine(0).put(...balancerObjects({ router, vips: [vip], members, published }))
+  return clients
+}
+
+/** An agent responds to a transaction only after it has applied all earlier ones. */
+async function waitForFlows(cluster: DockerCluster): Promise<void> {
+  for (const engine of cluster.engines) {
+    await engine.put(['chain', { id: 'barrier' }])
+    const isPreparing = async () => (await engine.status()).forwarding?.forwarder?.isPreparing
+    await waitFor('the prepared flows', isPreparing, (value) => value !== true)
+  }
+}
+
+test.serial(
+  'the connections of a VIP survive the upgrade from 0.2.0, and new ones then need no agent',
+  async (t) => {
+    const cluster = await DockerCluster.start(t, 3, {}, releasedProgram('5b55d543'))
+    const clients = await startPool(t, cluster)
+    const open = async (when: string) => {
+      // With four connections, most clients reach both members.
+      const attempts = clients.flatMap(({ name, connect }) =>
+        Array.from({ length: 4 }, async () => ({
+          name: `${name}, opened ${when}`,
+          talk: await connect().catch(() => undefined),
+        })),
+      )
+      return Promise.all(attempts)
+    }
+    const assertWork = async (connections: Awaited<ReturnType<typeof open>>, when: string) => {
+      const failures = connections.map(async ({ name, talk }) => {
+        if (talk === undefined) return `${name}: no connection`
+        if (await talk.echoes(undefined, 20_000)) return []
+        return `${name}, seen as ${talk.seenAs}: ${talk.socket.errored?.message ?? 'stalled'}`
+      })
+      t.deepEqual((await Promise.all(failures)).flat(), [], when)
+    }
+    await waitForFlows(cluster)
+    const established = await open('before the upgrade')
+    await assertWork(established, 'before the upgrade')
+    for (const [index, engine] of cluster.engines.entries()) {
+      await engine.stopAgent()
+      await engine.startAgent()
+      await waitForFlows(cluster)
+      const when = `after the upgrade of h${index}`
+      established.push(...(await open(when)))
+      await assertWork(established, when)
+    }
+    await waitForFlows(cluster)
+    for (const engine of cluster.engines) await engine.stopAgent()
+    const later = await open('without agents')
+    await assertWork(later, 'without agents')
+    for (const engine of cluster.engines) await engine.startAgent()
+    await assertWork([...established, ...later], 'after the return of the agents')
+  },
+)
