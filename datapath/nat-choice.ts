@@ -1,16 +1,17 @@
 /** The reference implementation of NAT address and port selection for `ct`, and of the `hash` action. */
 
-import { wordsOf6 } from '../packet/address6.ts'
+import { wordsOfAddress } from '../packet/address6.ts'
 import {
   type ConnectionTuple,
   connectionProtocol,
   isEchoKey,
   reverseTuple,
 } from '../packet/connection.ts'
-import type { CtAction, NatRange } from '../packet/ct.ts'
+import type { CtAction, NatRange, PoolChoice } from '../packet/ct.ts'
 import { protoTcp, protoUdp } from '../packet/extract.ts'
 import { type FlowKey, word } from '../packet/flow-key.ts'
 import { ipSrcWord, portsWord } from '../packet/key-fields.ts'
+import type { PoolTable } from './pools.ts'
 
 /**
  * The number of ports tried for one connection. The port of a closed connection is reused only after `fresh`
@@ -39,9 +40,16 @@ export function hashOfKey(key: FlowKey): number {
   return hashWords(key.subarray(ipSrcWord, portsWord + 1))
 }
 
-/** Returns an address in the four-word form of a flow key. */
-export function wordsOfAddress(address: number | bigint): Uint32Array {
-  return Uint32Array.from(typeof address === 'number' ? [address, 0, 0, 0] : wordsOf6(address))
+/** Returns the number of the pool member that a new connection gets. */
+export function chooseMember(
+  affinityOf: (client: Uint32Array) => number | undefined,
+  { bits, isSticky }: PoolChoice,
+  { members, slots }: PoolTable,
+  { src, dst, ports }: ConnectionTuple,
+): number | undefined {
+  const kept = isSticky ? affinityOf(src) : undefined
+  if (kept !== undefined && members.has(kept)) return kept
+  return slots[hashWords(isSticky ? src : [ports, ...src, ...dst]) % 2 ** bits]
 }
 
 /** Yields the `probes.all` translated tuples to try for a connection, in order. */

@@ -1,7 +1,6 @@
-/** The pools of load balancers in a datapath, and the reference implementation of the choice of a member. */
+/** The pools of load balancers in a datapath. */
 import type { ConnectionTuple } from '../packet/connection.ts'
 import type { PoolChoice } from '../packet/ct.ts'
-import { hashWords } from './nat-choice.ts'
 
 /** A member that accepts new connections. The address is stored as in a flow key, and port 0 keeps the client's. */
 export interface PoolTarget {
@@ -32,22 +31,11 @@ export interface Pools {
   set(id: number, table: PoolTable | undefined): void
   /** Returns the ids of all pools, including those of a previous agent. */
   ids(): readonly number[]
-  affinityOf(pool: number, client: Uint32Array): number | undefined
+  /** Returns the number of the member that a new connection would get, without changing any state. */
+  predict(choice: PoolChoice, table: PoolTable, tuple: ConnectionTuple): number | undefined
   affinities(): Iterable<Affinity>
   /** Adds an affinity, if there is room and the client has none. */
   addAffinity(affinity: Affinity): void
   /** Removes the affinities without a new connection for `idleMs`, if room is becoming short. */
   sweep(idleMs: number): void
-}
-
-/** Returns the number of the member that a new connection gets. */
-export function chooseMember(
-  pools: Pick<Pools, 'affinityOf'>,
-  { id, bits, isSticky }: PoolChoice,
-  { members, slots }: PoolTable,
-  { src, dst, ports }: ConnectionTuple,
-): number | undefined {
-  const kept = isSticky ? pools.affinityOf(id, src) : undefined
-  if (kept !== undefined && members.has(kept)) return kept
-  return slots[hashWords(isSticky ? src : [ports, ...src, ...dst]) % 2 ** bits]
 }

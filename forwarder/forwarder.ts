@@ -45,7 +45,7 @@ import { PathProbes, promisesOf } from './path-probe.ts'
 import { Independence } from './prepare/independence.ts'
 import { type SharedUpdate, Sharing } from './sharing.ts'
 import { NatBlocks } from './snat/blocks.ts'
-import type { ForwarderStatus } from './status.ts'
+import type { ForwarderStatus, TraceRequestStatus } from './status.ts'
 import { isStateKey, messageOf, StateLink } from './sync/link.ts'
 import { type Remembered, recallState, statePages } from './sync/memory.ts'
 import { StateSync } from './sync/sync.ts'
@@ -85,13 +85,6 @@ export interface ForwarderDependencies {
     readonly macIdle?: number
     readonly pathProbe?: number
   }
-}
-
-/** The state of a trace request on this host. */
-export interface TraceRequestStatus {
-  readonly id: string
-  /** The number of packets that remain to be traced. */
-  readonly left: number
 }
 
 /** Connects the topology, the simulator, the flow table and the datapath. */

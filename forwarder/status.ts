@@ -10,6 +10,13 @@ import type { SyncCounters } from './sync/sync.ts'
 import type { TunnelStatus } from './tunnels.ts'
 import type { PortStatus } from './vports.ts'
 
+/** The state of a trace request on this host. */
+export interface TraceRequestStatus {
+  readonly id: string
+  /** The number of packets that remain to be traced. */
+  readonly left: number
+}
+
 /** The forwarding section of `midonet status`. */
 export interface ForwarderStatus extends DeliveryCounters, FlowCounters {
   readonly datapath: Datapath['kind']

@@ -1,6 +1,5 @@
 /** Reversal of the datapath's NAT on packets that the agent needs in their original form. */
 
-import { keyOfFrame } from '../datapath/connection-lookup.ts'
 import type { Connections, TrackedConnection } from '../datapath/datapath.ts'
 import type { Action } from '../packet/action.ts'
 import { addressAt } from '../packet/address6.ts'
@@ -44,7 +43,8 @@ export function untranslate(
 
 /** Restores the MAC addresses with which a member's reply has reached a router port, so that an error can return. */
 export function restoreMacs(packet: Uint8Array, port: VirtualRouterPort): Uint8Array {
-  const key = keyOfFrame(packet)
+  const key = createKey()
+  extractKey(packet, 0, key)
   const hop =
     etherType(key) === etherTypeIpv6
       ? resolveNextHop6(port, addressAt(key, ipSrcWord))

@@ -111,3 +111,8 @@ export function solicitedNodeOf(address: bigint): bigint {
 
 /** ff02::1 */
 export const allNodes6 = 0xff02_0000_0000_0000_0000_0000_0000_0001n
+
+/** Returns an address of either family in the four-word form of a flow key. */
+export function wordsOfAddress(address: number | bigint): Uint32Array {
+  return Uint32Array.from(typeof address === 'number' ? [address, 0, 0, 0] : wordsOf6(address))
+}

@@ -12,6 +12,7 @@ import { floodExterior, simulateBridge } from './bridge/bridge.ts'
 import { enterVlan, floodScope, isReached } from './bridge/vlan.ts'
 import { observeServerName } from './chain/server-name.ts'
 import type { VirtualBridgePort, VirtualPort, VirtualRouterPort } from './device/device.ts'
+import type { Origins } from './device/origins.ts'
 import { enterDevice, leaveDevice, passIn, passOut, vlanZone } from './port/filter.ts'
 import { mirrorAt } from './port/mirror.ts'
 import { exitPort, leavePort } from './port/port.ts'
@@ -35,6 +36,7 @@ import type { Simulation } from './walk/simulation.ts'
 
 /** Looks up the ingress port of a packet. */
 export interface PortFinder extends TunnelFinder, MetadataFinder, DnsProxyFinder, PathFinder {
+  readonly origins: Origins
   ingressOf(key: FlowKey): VirtualPort | undefined
   /** Returns the router port whose routing daemon is behind a vport. */
   portOfDaemon(vport: number): VirtualRouterPort | undefined
@@ -66,7 +68,7 @@ export function simulateRecirculated(
   if (waypoint !== undefined && returnTo(sim, topology, waypoint)) {
     const sender = topology.ingressOf(key)
     const isShared = sim.devices > 0 && sim.context.restoreFirstPort(sender)
-    resume(sim, waypoint)
+    resume(sim, waypoint, topology.origins)
     if (isShared && word(sim.mask, inPortWord) !== 0)
       sim.tag(sender?.tag ?? vportTag(word(key, inPortWord)))
   } else {
@@ -76,7 +78,7 @@ export function simulateRecirculated(
   return finish(sim)
 }
 
-function resume(sim: Simulation, waypoint: Waypoint): void {
+function resume(sim: Simulation, waypoint: Waypoint, origins: Origins): void {
   const { inPort, outPort } = sim.context.frame
   const [direction] = waypoint.step.split(':')
   if (direction === 'out') {
@@ -92,7 +94,7 @@ function resume(sim: Simulation, waypoint: Waypoint): void {
     if (outPort !== undefined && resumeToMember(sim, waypoint)) depart(sim, outPort)
   } else if (inPort?.kind === 'router') {
     sim.context.frame.outPort = undefined
-    const egress = resumeRouter(sim, inPort, waypoint)
+    const egress = resumeRouter(sim, inPort, waypoint, origins)
     if (egress !== undefined) depart(sim, egress)
     else if (sim.redirection.port !== undefined) divert(sim)
   }

@@ -1,9 +1,8 @@
 /** The encoding of `ct`, `hash` and `recirculate` as the final slots of an action list. */
 import type { Action } from '../../packet/action.ts'
-import { addressOf6 } from '../../packet/address6.ts'
+import { addressOf6, wordsOfAddress } from '../../packet/address6.ts'
 import type { CtAction, NatRange } from '../../packet/ct.ts'
 import { DatapathError } from '../datapath.ts'
-import { wordsOfAddress } from '../nat-choice.ts'
 import { ctFlags, ctSlot, entry, natRange, slot, slotPayload } from './layout.ts'
 
 /** The final actions of a list. `id` is 0 if the list ends with `ct`. */

@@ -11,8 +11,8 @@ import { invalidateBalancer } from '../../simulator/compile/balancer.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { limits as balancerLimits } from '../../simulator/device/balancer.ts'
 import type { VirtualPort, VirtualRouter } from '../../simulator/device/device.ts'
+import { ownOrigin } from '../../simulator/device/origins.ts'
 import { keyKinds, type StateEntry } from '../../simulator/state/entry.ts'
-import { ownOrigin } from '../../simulator/state/origins.ts'
 import { ctZoneOf, ctZones } from '../../simulator/state/zones.ts'
 import type { Tag } from '../../simulator/table/tag.ts'
 import type { FlowStateCause } from '../../text/problem/balancer.ts'
@@ -78,7 +78,7 @@ export class Balancing {
     this.#placement = new BalancerPlacement(topology)
     this.#pools = datapath.pools && new PoolWriter(datapath.pools)
     this.#hadPools = (datapath.pools?.ids().length ?? 0) > 0
-    topology.zones.memberFor = (vip, key) => this.#pools?.memberFor(vip, key)
+    topology.zones.memberFor = (pool, key) => this.#pools?.memberFor(pool, key)
   }
 
   get problems(): readonly Problem[] {

@@ -21,8 +21,8 @@ import type {
   VirtualPort,
   VirtualRouter,
 } from '../../simulator/device/device.ts'
+import { originOfHost, ownOrigin } from '../../simulator/device/origins.ts'
 import { keyKinds, type StateEntry } from '../../simulator/state/entry.ts'
-import { originOfHost, ownOrigin } from '../../simulator/state/origins.ts'
 import { ctZoneOf } from '../../simulator/state/zones.ts'
 import type { AnyAddress } from '../../simulator/table/tag.ts'
 import { connectionOf, endsOfKey, entryOf, originOf } from '../offload/convert.ts'

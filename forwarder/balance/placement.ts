@@ -46,7 +46,7 @@ export class BalancerPlacement {
   /** A host that has just joined has not opened its datapath yet, and must not switch the others back and forth. */
   #isUpgraded({ id, balances }: Host): boolean {
     const { peers } = this.#topology
-    return peers.isAlive(id) ? peers.reads(id, balancingFormat) : balances !== undefined
+    return balances ?? (peers.isAlive(id) && peers.reads(id, balancingFormat))
   }
 
   /** Returns whether all packets of a sender behind a port reach the router on one known host. */

@@ -1,6 +1,7 @@
 /** Keeps the datapath's pools equal to those of the topology. */
 import { DatapathError } from '../../datapath/datapath.ts'
-import { chooseMember, type Pools, type PoolTable } from '../../datapath/pools.ts'
+import type { Pools, PoolTable } from '../../datapath/pools.ts'
+import type { PoolChoice } from '../../packet/ct.ts'
 import type { FlowKey } from '../../packet/flow-key.ts'
 import { ipDstWord, ipSrcWord, portsWord, tpPorts } from '../../packet/key-fields.ts'
 import type { VirtualBalancer, VirtualMember, VirtualVip } from '../../simulator/device/balancer.ts'
@@ -8,7 +9,7 @@ import type { Problem } from '../../text/problem/index.ts'
 import { divideSlots, numberOf } from './slots.ts'
 
 interface Written {
-  vip: VirtualVip
+  readonly vip: VirtualVip
   readonly fingerprint: string
   readonly table: PoolTable
 }
@@ -84,12 +85,13 @@ export class PoolWriter {
     return table
   }
 
-  /** Returns the member that the datapath would choose for a new connection. */
-  memberFor({ pool, available }: VirtualVip, key: FlowKey): VirtualMember | undefined {
+  /** Returns the id of the member that the datapath would choose for a new connection. */
+  memberFor(pool: PoolChoice, key: FlowKey): string | undefined {
     const table = this.#written.get(pool.id)?.table
     const ends = { src: key.slice(ipSrcWord, ipDstWord), dst: key.slice(ipDstWord, portsWord) }
-    const number = table && chooseMember(this.#pools, pool, table, { ...ends, ports: tpPorts(key) })
-    return available.find((member) => numberOf(member) === number)
+    const number = table && this.#pools.predict(pool, table, { ...ends, ports: tpPorts(key) })
+    return this.#written.get(pool.id)?.vip.available.find((member) => numberOf(member) === number)
+      ?.id
   }
 
   /** Copies the affinities of flow state to the datapath. Of an IPv6 client, flow state has only a hash. */

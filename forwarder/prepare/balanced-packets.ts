@@ -2,9 +2,9 @@
  * The packets of balanced connections. Between hosts, no flow depends on both a client and a member, unless the member
  * has rules. A search follows a packet through its passes by assuming the result of each translation.
  */
-import { wordsOfAddress } from '../../datapath/nat-choice.ts'
-import { addressOf6 } from '../../packet/address6.ts'
-import { originMac } from '../../packet/ct.ts'
+
+import { addressOf6, wordsOfAddress } from '../../packet/address6.ts'
+import { ctStates, originMac } from '../../packet/ct.ts'
 import { writeField } from '../../packet/flow-key.ts'
 import { ipDstWord, ipSrcWord, writeTpDst } from '../../packet/key-fields.ts'
 import { tunnelSourceOf } from '../../packet/tunnel-source.ts'
@@ -23,9 +23,10 @@ import type {
   VirtualRouter,
   VirtualRouterPort,
 } from '../../simulator/device/device.ts'
+import { originOfHost, ownOrigin } from '../../simulator/device/origins.ts'
 import type { TunnelPath } from '../../simulator/device/remote.ts'
 import { balancedErrands, returnKey } from '../../simulator/device/tunnel-key.ts'
-import { originOfHost, ownOrigin } from '../../simulator/state/origins.ts'
+import { summaryOf } from '../../simulator/port/tracked.ts'
 import { balancerTag, linksTag, originTag, waypointsTag } from '../../simulator/table/tag.ts'
 import { addressIn, linkTo, workloadAt } from '../balance/location.ts'
 import type { OpenAddress, Translate } from './explore.ts'
@@ -39,6 +40,7 @@ import {
   type Node,
   subnetsOf,
 } from './first-packets.ts'
+import { hasGuardedPorts } from './predict.ts'
 
 /** A workload or a host as a client. */
 interface Client extends Node {
@@ -76,7 +78,10 @@ export class BalancedPackets {
       return peer.bridge.ports.some((port) => port.vport !== 0)
     })
     for (const balancer of balancersOf(router)) {
-      for (const client of this.#outsiders(router, balancer)) this.#addClient(client, balancer)
+      for (const client of this.#outsiders(router, balancer)) {
+        this.#addClient(client, balancer)
+        if (balancer.ipv6 === undefined) this.#addPublished(client, balancer)
+      }
       for (const link of links)
         for (const vip of balancer.vips) this.#addRemoteMembers(link, balancer, vip)
       const node = { mac: returnMac, address: externalOf(balancer) }
@@ -178,24 +183,40 @@ export class BalancedPackets {
       const vip = { mac: link.mac, address: addressOf(balancer, number) }
       if (linkTo(link.router, addressIn(balancer, number)) === link)
         this.#packets.resolve([vport], client, vip, true)
-      this.#packets.send(
-        [vport],
-        client,
-        vip,
-        openAt('src', client),
-        (_key, { step }) => step !== 'vip' && step !== 'related',
-      )
+      this.#packets.send([vport], client, vip, openAt('src', client), untilMember)
       for (const { zone } of memberLinks(link.router, balancer, balancer.vipsAt(number)))
         for (const path of tunnels.values()) {
           const to = { ...client, mac: returnMac + zone.tracked }
-          this.#packets.send(
-            ingressOf(path, returnKey),
-            { ...vip, mac: returnMac },
-            to,
-            openAt('dst', client),
-            () => true,
-          )
+          const from = { ...vip, mac: returnMac }
+          for (const translate of throughUplink(client, () => true))
+            this.#packets.send(
+              ingressOf(path, returnKey),
+              from,
+              to,
+              openAt('dst', client),
+              translate,
+            )
         }
+    }
+  }
+
+  /** Adds the passes in which an uplink translates a published port to its VIP. */
+  #addPublished(client: Client, balancer: VirtualBalancer): void {
+    const { inbound, mac, addresses } = client.link
+    for (const { tag, rules } of inbound === undefined ? [] : summaryOf(inbound).chains) {
+      this.#packets.tags.push(tag)
+      for (const { action, checks } of rules) {
+        const [target] = action.kind === 'dnat' ? action.targets : []
+        const onlyPort = checks.find(({ kind }) => kind === 'dstPorts')?.ranges[0]?.first
+        if (onlyPort === undefined || !target || !balancer.listens(target.firstAddress)) continue
+        const to = { mac, address: addresses[0]?.address ?? 0, onlyPort }
+        this.#packets.send([client.vport], client, to, openAt('src', client), (key, waypoint) => {
+          if (waypoint.step !== 'in:translated') return untilMember(key, waypoint)
+          key[ipDstWord] = target.firstAddress
+          if (hasGuardedPorts(key)) writeTpDst(key, target.firstPort)
+          return true
+        })
+      }
     }
   }
 
@@ -235,13 +256,15 @@ export class BalancedPackets {
           return hideClient(key, waypoint)
         },
       )
-      this.#addReply(member, client, isHairpin, (key, { step }) => {
+      const reverse: Translate = (key, { step }) => {
         if (isHairpin && step === 'fromMember') {
           writeField(key, 'ethDst', originMac + ownOrigin)
           key.set(wordsOfAddress(client.address), ipDstWord)
         } else key.set(wordsOfAddress(address), ipSrcWord)
         return true
-      })
+      }
+      for (const translate of throughUplink(client, reverse))
+        this.#addReply(member, client, isHairpin, translate)
     }
   }
 
@@ -270,8 +293,21 @@ export class BalancedPackets {
   }
 }
 
-const hideClient: Translate = (key, { ct }) => {
-  if (typeof ct.nat === 'object') key.set(wordsOfAddress(ct.nat.firstAddress), ipSrcWord)
+const untilMember: Translate = (_key, { step }) => step !== 'vip' && step !== 'related'
+
+/** Returns the assumptions for a reply. The client's uplink has tracked the connection, or has not. */
+function throughUplink({ link }: Client, translate: Translate): readonly Translate[] {
+  const tracked: Translate = (key, waypoint) => {
+    if (waypoint.step === 'out:mayAnswer')
+      writeField(key, 'ctState', ctStates.tracked | ctStates.reply)
+    return translate(key, waypoint)
+  }
+  return link.zone.isInDatapath ? [translate, tracked] : [translate]
+}
+
+const hideClient: Translate = (key, { step, ct }) => {
+  if (step === 'member:hairpin' && typeof ct.nat === 'object')
+    key.set(wordsOfAddress(ct.nat.firstAddress), ipSrcWord)
   return true
 }
 

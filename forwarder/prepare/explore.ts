@@ -49,7 +49,7 @@ export const limits = {
   /** The number of predictions from which no further subnet is searched. */
   predictions: 512,
   /** The flow lookups of one packet. */
-  passes: 4,
+  passes: 6,
 } as const
 
 /** A port of Linux's ephemeral range, which stands for all ports that no rule names. */
@@ -126,7 +126,7 @@ export class Exploration {
     this.#open = open
   }
 
-  /** Searches from a key without protocol and ports. It yields after each kind of packet. */
+  /** Searches from a key without a protocol, and only its port if it has one. It yields after each kind of packet. */
   *run(start: FlowKey): Generator<void> {
     yield* this.#exploreSubnets(start)
     // Where the agent tracks each connection, as for NAT, a longer search or a shorter list would prepare nothing.
@@ -172,7 +172,8 @@ export class Exploration {
       const hasPorts = hasGuardedPorts(key)
       key[portsWord] = hasPorts ? ephemeral : kind.detail
       if (kind.protocol === protoTcp) writeField(key, 'tcpFlags', kind.detail)
-      if (hasPorts) this.#explorePorts(key, kind)
+      if (hasPorts) writeTpDst(key, tpDst(start))
+      if (hasPorts && tpDst(start) === 0) this.#explorePorts(key, kind)
       else this.#visit(key, kind)
       if (this.predictions.length > before) yield
     }
@@ -239,7 +240,7 @@ export class Exploration {
         last?.kind === 'recirculate' ? this.#topology.zones.waypoints.at(last.id) : undefined
       // Without an assumption, the header after NAT is not predictable.
       const isLookup = ct?.kind === 'ct' && ct.nat === 'known' && ct.pool === undefined
-      const isAssumed = this.#translate !== undefined && !/^(in|out):/.test(waypoint?.step ?? '')
+      const isAssumed = this.#translate !== undefined && waypoint?.step !== 'out:translated'
       const isPredictable = (isLookup || isAssumed) && passes.length < limits.passes
       isUseful =
         pass.actions !== undefined && !isOfOneConnection && !isDenied && (!next || isPredictable)

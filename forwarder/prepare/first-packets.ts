@@ -31,6 +31,8 @@ export type Address = number | bigint
 export interface Node {
   readonly mac: number
   readonly address: Address
+  /** Limits a search to one port of its receiver. */
+  readonly onlyPort?: number
 }
 
 /** The ingress fields of a key. */
@@ -269,6 +271,7 @@ function keyOf([vport, tunnelId = 0, tunnelSrc = 0]: Ingress, from: Node, to: No
 export function ipKeyOf(ingress: Ingress, from: Node, to: Node): FlowKey {
   const key = keyOf(ingress, from, to)
   writeField(key, 'ipTtl', defaultTtl)
+  writeField(key, 'tpDst', to.onlyPort ?? 0)
   return key
 }
 

@@ -16,11 +16,11 @@ import { ethDst, ipFrag, ipProto, tpDst } from '../../packet/key-fields.ts'
 import { seeDstPortRange } from '../chain/port-range.ts'
 import { anyPort, type VirtualBalancer, type VirtualVip } from '../device/balancer.ts'
 import type { VirtualRouter, VirtualRouterPort } from '../device/device.ts'
+import { type Origins, ownOrigin } from '../device/origins.ts'
 import { errands, returnKey } from '../device/tunnel-key.ts'
 import type { DropReason } from '../explain/reason.ts'
 import { hasState, ownerOf, recirculate, renew } from '../recirculate.ts'
 import { fitsTunnel } from '../router/link-mtu.ts'
-import { ownOrigin } from '../state/origins.ts'
 import type { BalancerStep, Waypoint } from '../state/waypoints.ts'
 import { ctZoneOf } from '../state/zones.ts'
 import { originTag } from '../table/tag.ts'
@@ -113,6 +113,7 @@ export function resumeBalancing(
   balancer: VirtualBalancer,
   ingress: VirtualRouterPort,
   waypoint: Waypoint,
+  origins: Origins,
 ): BalanceOutcome {
   const { step, ct } = waypoint
   // Errors from the router must quote the untranslated packet.
@@ -121,7 +122,7 @@ export function resumeBalancing(
   sim.seeEthDst()
   const origin = ethDst(sim.work) - originMac
   if (step !== 'returned' && origin === origin >>> 0 && ethDst(sim.work) !== ingress.mac)
-    return returnToOrigin(sim, ingress, origin)
+    return returnToOrigin(sim, ingress, origin, origins)
   if (step === 'related')
     return memberAddressOf(sim, balancer, 'dst') === undefined ? 'none' : proceed(sim, 'request')
   const isReply =
@@ -133,10 +134,15 @@ export function resumeBalancing(
   return step === 'returned' ? drop(sim, 'ct-invalid') : 'none'
 }
 
-function returnToOrigin(sim: Simulation, ingress: VirtualRouterPort, origin: number): 'ended' {
+function returnToOrigin(
+  sim: Simulation,
+  ingress: VirtualRouterPort,
+  origin: number,
+  { paths }: Origins,
+): 'ended' {
   if (origin === ownOrigin) return lookUpAt(sim, ingress, 'returned')
   sim.tag(originTag(origin))
-  const path = ingress.zone.zones.origins.paths.get(origin)
+  const path = paths.get(origin)
   if (path === undefined) return drop(sim, 'no-tunnel')
   sim.balancedAt = { port: ingress.id, zones: [lookUp(ingress.router).zone ^ origin] }
   if (!fitsTunnel(sim, ingress.peer ?? ingress, path)) return 'ended'

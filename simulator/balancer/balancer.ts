@@ -166,8 +166,8 @@ function choose(sim: Simulation, vip: VirtualVip, client: number): VirtualMember
     const member = vip.memberAt(before, preferred?.dstPort ?? ports >>> 16)
     if (member !== undefined && mayKeep(vip, member)) return member
   }
-  if (zone?.isInDatapath === true && zone.zones.memberFor)
-    return zone.zones.memberFor(vip, sim.work)
+  const predicted = zone?.isInDatapath === true && zone.zones.memberFor?.(vip.pool, sim.work)
+  if (predicted) return vip.members.find(({ id }) => id === predicted)
   sim.choices.add(sim, vip.poolTag)
   if (!vip.isSticky) return vip.choose(hashOf(client, vip.addressHash, ports))
   return chooseSticky(vip, client, (tag) => sim.choices.add(sim, tag))

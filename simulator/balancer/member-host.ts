@@ -16,11 +16,11 @@ import {
 } from '../../packet/key-fields.ts'
 import { sourceFor, sourceFor6 } from '../device/address.ts'
 import type { VirtualBridgePort, VirtualPort, VirtualRouterPort } from '../device/device.ts'
+import { originOfHost, ownOrigin } from '../device/origins.ts'
 import { balancedErrands, errands } from '../device/tunnel-key.ts'
 import { ownerOfMac } from '../port/owner.ts'
 import { sendAway } from '../port/port.ts'
 import { isInDatapath, ownerOf, type PathFinder, recirculate } from '../recirculate.ts'
-import { originOfHost, ownOrigin } from '../state/origins.ts'
 import type { Waypoint } from '../state/waypoints.ts'
 import type { Zones } from '../state/zones.ts'
 import { balancerTag, linksTag, siblingsTag } from '../table/tag.ts'
@@ -143,7 +143,10 @@ export function resumeToMember(sim: Simulation, { step, ct }: Waypoint): boolean
 }
 
 /** Returns the router port that has sent a tunneled frame, if the frame is for a member of that router. */
-function linkOf(sim: Simulation, { bridge }: VirtualBridgePort): VirtualRouterPort | undefined {
+function linkOf(sim: Simulation, port: VirtualBridgePort): VirtualRouterPort | undefined {
+  const { bridge } = port
+  // A tunneled packet has no first port.
+  sim.context.frame.outPort = port
   sim.tag(linksTag(bridge.id))
   for (const link of bridge.routerPorts) {
     sim.tag(balancerTag(link.router.id))

@@ -20,6 +20,7 @@ import type {
   VirtualRouter,
   VirtualRouterPort,
 } from '../device/device.ts'
+import { Origins } from '../device/origins.ts'
 import type { TunnelEnd } from '../device/remote.ts'
 import { FlowState } from '../state/flow-state.ts'
 import { Zones } from '../state/zones.ts'
@@ -77,6 +78,7 @@ export class VirtualTopology {
   readonly policies = new Policies((id) => this.ports.get(id))
   readonly state = new FlowState()
   readonly zones = new Zones(this.state, this.policies.memberships)
+  readonly origins = new Origins()
   readonly qos = new QosPolicies()
   readonly traces = new Traces()
   readonly #mtus = new Mtus()
@@ -263,7 +265,7 @@ export class VirtualTopology {
 
   /** Updates the ports whose host or tunnel path has changed. */
   #reach(moved: ReadonlySet<string>): void {
-    this.zones.origins.update(this.peers.tunnelPaths.values(), this.#tags)
+    this.origins.update(this.peers.tunnelPaths.values(), this.#tags)
     for (const id of moved) {
       if (isSpeakerName(id)) this.#speakers.reach(id, this.peers.remoteOf(id), this.#tags)
       const port = this.ports.get(id)

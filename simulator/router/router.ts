@@ -45,6 +45,7 @@ import { isOrphan } from '../chain/orphan.ts'
 import { hasAddress, sharesLink, sourceFor } from '../device/address.ts'
 import type { VirtualRoute, VirtualRouterPort } from '../device/device.ts'
 import { resolveNextHop } from '../device/neighbor.ts'
+import type { Origins } from '../device/origins.ts'
 import type { DropReason } from '../explain/reason.ts'
 import { ref, routeStep } from '../explain/step.ts'
 import { enterDevice } from '../port/filter.ts'
@@ -147,12 +148,13 @@ export function resumeRouter(
   sim: Simulation,
   ingress: VirtualRouterPort,
   waypoint: Waypoint,
+  origins: Origins,
 ): VirtualRouterPort | undefined {
   sim.seeEthType()
   const balancer = balancerFor(ingress.router, sim.work)
   if (balancer === undefined || !ingress.router.zone.isInDatapath)
     return sim.drop('balancer-changed')
-  const balanced = resumeBalancing(sim, balancer, ingress, waypoint)
+  const balanced = resumeBalancing(sim, balancer, ingress, waypoint, origins)
   if (balanced === 'refused') {
     sim.seeProtocol()
     sim.seeLaterFragment()

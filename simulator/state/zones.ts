@@ -3,13 +3,12 @@
  * each VLAN.
  */
 
+import type { PoolChoice } from '../../packet/ct.ts'
 import type { FlowKey } from '../../packet/flow-key.ts'
-import type { VirtualMember, VirtualVip } from '../device/balancer.ts'
 import type { Memberships } from '../table/group-table.ts'
 import { hashText } from '../table/text-hash.ts'
 import { zoneIpv6 } from './entry.ts'
 import type { FlowState } from './flow-state.ts'
-import { Origins } from './origins.ts'
 import { Waypoints } from './waypoints.ts'
 
 /** The kind of object that owns a zone. */
@@ -79,9 +78,8 @@ export class Zones {
   /** Whether a fragment that splits its transport header matches no flow of the datapath. */
   checksFragments = false
   readonly waypoints = new Waypoints()
-  readonly origins = new Origins()
-  /** Returns the member that the datapath would choose for a packet. Traces use it. */
-  memberFor: ((vip: VirtualVip, key: FlowKey) => VirtualMember | undefined) | undefined
+  /** Returns the id of the member that the datapath would choose for a packet. Traces use it. */
+  memberFor: ((pool: PoolChoice, key: FlowKey) => string | undefined) | undefined
 
   constructor(state: FlowState, memberships: Memberships) {
     this.#state = state

@@ -1,5 +1,6 @@
 /** The reference model of a datapath's pools. */
-import { type Affinity, chooseMember, type Pools, type PoolTable } from '../../datapath/pools.ts'
+import { chooseMember } from '../../datapath/nat-choice.ts'
+import type { Affinity, Pools, PoolTable } from '../../datapath/pools.ts'
 import { addressOf6 } from '../../packet/address6.ts'
 import type { ConnectionTuple } from '../../packet/connection.ts'
 import type { NatRange, PoolChoice } from '../../packet/ct.ts'
@@ -13,7 +14,7 @@ export class MemoryPools implements Pools {
   /** Returns the destination of a new connection, and records the affinity. */
   choose(choice: PoolChoice, tuple: ConnectionTuple, isIpv6: boolean): NatRange | undefined {
     const table = this.#tables.get(choice.id)
-    const member = (table && chooseMember(this, choice, table, tuple)) ?? -1
+    const member = (table && this.predict(choice, table, tuple)) ?? -1
     const target = table?.members.get(member)
     if (target === undefined) return undefined
     if (choice.isSticky)
@@ -37,8 +38,10 @@ export class MemoryPools implements Pools {
     return [...this.#tables.keys()]
   }
 
-  affinityOf(pool: number, client: Uint32Array): number | undefined {
-    return this.#affinities.get(`${pool} ${client}`)?.member
+  predict(choice: PoolChoice, table: PoolTable, tuple: ConnectionTuple): number | undefined {
+    const affinityOf = (client: Uint32Array) =>
+      this.#affinities.get(`${choice.id} ${client}`)?.member
+    return chooseMember(affinityOf, choice, table, tuple)
   }
 
   affinities(): Iterable<Affinity> {

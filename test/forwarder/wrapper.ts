@@ -7,7 +7,9 @@ export function wrap(inner: Datapath, different: Partial<Datapath>): Datapath {
     kind: inner.kind,
     capabilities: inner.capabilities,
     connections: inner.connections,
-    pools: inner.pools,
+    get pools() {
+      return this.capabilities.ct ? inner.pools : undefined
+    },
     features: inner.features,
     addPort: (name) => inner.addPort(name),
     removePort: (number) => inner.removePort(number),

@@ -38,7 +38,7 @@ export interface BalanceOptions {
   readonly datapath: string
   /** The address family of the VIP and the members. The default is IPv4. */
   readonly family?: 4 | 6
-  /** Whether the agents track the connections, as they do for IPv6 and across hosts. */
+  /** Whether the agents track the connections, as on Open vSwitch, and across hosts for learned addresses. */
   readonly usesFlowState?: boolean
   readonly open: () => Promise<Machine>
 }
@@ -162,7 +162,7 @@ function countOf(answers: readonly string[], name: string): number {
 
 /** Declares the tests. */
 export function testBalance(test: TestFn, options: BalanceOptions): void {
-  const { datapath, open, family = 4, usesFlowState = family === 6 } = options
+  const { datapath, open, family = 4, usesFlowState = datapath === 'ovs' } = options
   let stage: BalanceStage
   test.before(async () => {
     stage = new BalanceStage(await open(), datapath)

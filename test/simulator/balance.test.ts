@@ -3,17 +3,18 @@
  * its client from the VIP, and no two connections have the same tuple at a member. A failure prints its seed;
  * rerun it with SEED=<seed>.
  */
+
 import test, { type ExecutionContext } from 'ava'
 import { formatIp } from '../../packet/address.ts'
 import { createKey, type FlowKey, readField, writeField } from '../../packet/flow-key.ts'
 import { isOften, scaled } from '../effort.ts'
 import fc from '../fast-check.ts'
 import { host, keyOf, put, World } from '../forwarder/world.ts'
+import { wrap } from '../forwarder/wrapper.ts'
 import { frameOf } from '../packet/frame.ts'
 
 /** Builds a router with two networks of four hosts each, and a balancer with two VIPs for one pool. */
-function balancedWorld(port = 53): World {
-  const world = new World()
+function balancedWorld(port = 53, world = new World()): World {
   world.put(put('router', { id: 'r', adminUp: true }))
   for (const net of [0, 1]) {
     const [bridgePort, routerPort] = [`b${net}-r`, `r-b${net}`]
@@ -227,7 +228,11 @@ function balanceRandomly(t: ExecutionContext, vipPort: number, memberPort: numbe
 }
 
 test('a drop flow depends on the objects that selected the member', (t) => {
-  const world = balancedWorld()
+  // Only flow state selects a member in a flow.
+  const world = balancedWorld(
+    53,
+    new World({ between: (datapath) => wrap(datapath, { pools: undefined }) }),
+  )
   const first = { n: 0, weight: 1, isUp: true, isHealthy: true }
   setMember(world, first)
   const port = world.topology.get('port', 'p10')

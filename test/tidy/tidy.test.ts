@@ -10,7 +10,13 @@ const walks = [...devices, 'simulator/explain', 'simulator/walk', 'simulator/cha
 const simulator = [...walks, 'simulator', 'simulator/compile'] as const
 const pure = ['packet', 'text', 'topology'] as const
 const basics = [...pure, 'runtime'] as const
-const forwarding = [...pure, 'runtime/offenders.ts', 'datapath/datapath.ts', ...simulator] as const
+const forwarding = [
+  ...pure,
+  'runtime/offenders.ts',
+  'datapath/datapath.ts',
+  'datapath/pools.ts',
+  ...simulator,
+] as const
 const forwarder = ['forwarder/flow', 'forwarder/sync', 'forwarder'] as const
 const driverBase = [...basics, 'datapath/link.ts', 'driver', 'driver/engine/docker.ts'] as const
 const driverModel = [...driverBase, 'driver/engine/docker-swarm.ts', 'driver/model'] as const
@@ -65,13 +71,14 @@ const layers: readonly (readonly [folder: string, ...below: readonly string[]])[
   ['text'],
   ['runtime', 'text'],
   ['topology', 'packet', 'text', 'runtime'],
-  ['datapath/datapath.ts', 'packet'],
+  ['datapath/pools.ts', 'packet'],
+  ['datapath/datapath.ts', 'packet', 'datapath/pools.ts'],
   ['datapath/link.ts'],
   ['datapath/linux', 'packet', 'text', 'datapath/link.ts'],
   [
     'datapath',
     ...['packet', 'text', 'datapath/linux'],
-    ...['datapath/datapath.ts', 'datapath/link.ts'],
+    ...['datapath/datapath.ts', 'datapath/pools.ts', 'datapath/link.ts'],
   ],
   ['simulator/table', 'packet'],
   ['simulator/state', 'packet', 'simulator/table'],

@@ -42,5 +42,6 @@ export const balancerProblems = {
   'pool-table-full': (p: { readonly vips: readonly string[] }) =>
     `the kernel's table of pools is full, so new connections to ${p.vips.join(', ')} can fail; remove unused pools`,
   'persistence-limit': () =>
-    'the table of persistent clients is full, so a change of a pool can move newer clients; turn persistence off for the VIPs that do not need it',
+    'the table of persistent clients is full, so a change of a pool can move newer clients; ' +
+    'turn persistence off for the VIPs that do not need it',
 } satisfies Catalog

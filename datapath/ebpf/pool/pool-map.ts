@@ -1,6 +1,10 @@
 /** The agent's access to the pools of the eBPF programs. */
+
+import type { ConnectionTuple } from '../../../packet/connection.ts'
+import type { PoolChoice } from '../../../packet/ct.ts'
 import { word } from '../../../packet/flow-key.ts'
 import { DatapathError } from '../../datapath.ts'
+import { chooseMember } from '../../nat-choice.ts'
 import type { Affinity, Pools, PoolTable } from '../../pools.ts'
 import type { BpfMap } from '../bpf.ts'
 import { nanosecondsPerMillisecond } from '../conntrack/sweep.ts'
@@ -56,9 +60,12 @@ export class PoolMap implements Pools {
     return [...this.#written.keys()]
   }
 
-  affinityOf(pool: number, client: Uint32Array): number | undefined {
-    const map = this.#select(pool, client)
-    return map.lookup() ? map.valueView.getUint32(affinity.member, true) : undefined
+  predict(choice: PoolChoice, table: PoolTable, tuple: ConnectionTuple): number | undefined {
+    const affinityOf = (client: Uint32Array) => {
+      const map = this.#select(choice.id, client)
+      return map.lookup() ? map.valueView.getUint32(affinity.member, true) : undefined
+    }
+    return chooseMember(affinityOf, choice, table, tuple)
   }
 
   *affinities(): Iterable<Affinity & { readonly usedAt: number }> {

@@ -3,4 +3,9 @@ import test from 'ava'
 import { testBalance } from '../../lab/balance-suite.ts'
 import { openSpread } from '../../lab/spread.ts'
 
-testBalance(test, { datapath: 'ebpf', family: 6, open: () => openSpread('ebpf') })
+testBalance(test, {
+  datapath: 'ebpf',
+  family: 6,
+  usesFlowState: true,
+  open: () => openSpread('ebpf'),
+})

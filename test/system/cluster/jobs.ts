@@ -19,6 +19,7 @@ export const jobs: readonly Job[] = [
   },
   { files: ['system/cluster/balance-hosts'], shards: ['default'] },
   { files: ['system/cluster/balance6-hosts'], shards: ['soaks'] },
+  { files: ['system/cluster/vip-hosts'], shards: ['default'] },
   { files: ['system/cluster/hosts'], shards: ['default'] },
   {
     files: ['system/cluster/hosts-encryption'],

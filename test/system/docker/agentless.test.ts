@@ -220,7 +220,7 @@ test.serial('containers reach each other over IPv6', async (t) => {
 })
 
 test.serial('inspect has named the traffic that needs the agent', (t) => {
-  t.regex(inspected, /Needs the agent +for new connections to load balancers\n/)
+  t.notRegex(inspected, /load balancers/)
 })
 
 test.serial(

@@ -4,9 +4,9 @@
  */
 import { isDeepStrictEqual } from 'node:util'
 import { directOrigin } from '../../packet/ct.ts'
-import type { TunnelPath } from '../device/remote.ts'
 import { originTag, type Tag } from '../table/tag.ts'
 import { hashText } from '../table/text-hash.ts'
+import type { TunnelPath } from './remote.ts'
 
 /** The origin of the connections that have entered on this host. */
 export const ownOrigin = directOrigin + 1
