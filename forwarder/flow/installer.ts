@@ -178,7 +178,7 @@ export class FlowInstaller implements FlowUse {
   }
 
   #makeRoomFor(mask: FlowKey): boolean {
-    while (this.#masks?.hasRoomFor(mask) === false) if (!this.#freeMask()) return false
+    while (this.#masks?.hasRoomFor(mask, true) === false) if (!this.#freeMask()) return false
     return true
   }
 

@@ -50,8 +50,8 @@ const fixedMasks: readonly FlowKey[] = [
 ]
 const fixedNames: ReadonlySet<string> = new Set(fixedMasks.map((mask) => mask.join()))
 
-/** The number of masks beside the fixed ones. The datapath has 64. */
-export const limits = { free: 64 - fixedMasks.length } as const
+/** The number of masks in the datapath, and of those beside the fixed ones. Prepared flows may borrow a few more. */
+export const limits = { all: 64, free: 64 - fixedMasks.length, borrowed: 10 } as const
 
 /** A mask with the number of its flows. */
 export interface MaskUse extends Tally {
@@ -75,9 +75,11 @@ export class Masks {
   }
 
   /** Returns whether a flow can have a mask without displacing another. An earlier version may have left too many. */
-  hasRoomFor(mask: FlowKey): boolean {
+  hasRoomFor(mask: FlowKey, isPinned = false): boolean {
     const { flows, name } = this.#find(mask)
-    return flows > 0 || this.#free.length < limits.free + Number(fixedNames.has(name))
+    if (flows > 0) return true
+    const isAllowed = this.#free.length < limits.free + (isPinned ? limits.borrowed : 0)
+    return (isAllowed || fixedNames.has(name)) && this.#byName.size < limits.all
   }
 
   /** Returns the mask for the flow of a packet: its own, or a fixed one. */
@@ -90,7 +92,12 @@ export class Masks {
 
   /** Returns the least used mask that no prepared flow has. */
   get displaced(): MaskUse | undefined {
-    return this.#free.filter(({ isPinned }) => !isPinned).sort((a, b) => a.flows - b.flows)[0]
+    const least = (all: readonly MaskUse[]) =>
+      all.filter(({ isPinned }) => !isPinned).sort((a, b) => a.flows - b.flows)[0]
+    return (
+      least(this.#free) ??
+      (this.#byName.size < limits.all ? undefined : least([...this.#byName.values()]))
+    )
   }
 
   /** The masks that have flows, without the fixed ones. */

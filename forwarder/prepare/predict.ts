@@ -98,7 +98,7 @@ export function predict(
 
 /**
  * Adds bits to a mask that lose no common packet. With whole addresses and ports (table/guard.ts), all policies
- * together then need about 30 masks, whatever their entries are.
+ * together then need about 30 masks, whatever their entries are, and load balancers about 20 more.
  */
 function commonMask(key: FlowKey, needed: FlowKey): FlowKey {
   const mask = needed.slice()

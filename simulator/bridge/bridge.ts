@@ -45,6 +45,7 @@ import type { Simulation } from '../walk/simulation.ts'
 import { simulateSolicitation } from './bridge6.ts'
 import { noteOwnMac } from './own-mac.ts'
 import { mayBeStale, readdressStale } from './stale.ts'
+import { findVipPort } from './vip.ts'
 import { floodScope, isCarried, isLinkLocal, isReached, vlanOf } from './vlan.ts'
 
 /**
@@ -242,7 +243,7 @@ function replyToArp(
 ): VirtualBridgePort | typeof flood {
   const { work } = sim
   const address = ipDst(work)
-  const entry = findAddress(sim, bridge, address)
+  const entry = findAddress(sim, bridge, address) ?? findVipPort(sim, bridge, address)
   if (entry === undefined && bridge.dhcp?.servers.includes(address) === true) {
     sim.steps?.push({ code: 'dhcp-server-arp', bridge: ref(bridge) })
     sim.rewriteToArpReply(dhcpServerMac)

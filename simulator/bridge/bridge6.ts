@@ -7,7 +7,7 @@
  * inspects each remaining solicitation.
  */
 
-import { addressAt, wordsOf6 } from '../../packet/address6.ts'
+import { addressAt, equalWords6, type Words6, wordsOf6 } from '../../packet/address6.ts'
 import { etherTypeIpv6, protoIcmpv6 } from '../../packet/extract.ts'
 import {
   ethDstLow,
@@ -26,6 +26,7 @@ import { solicitedTag } from '../table/tag.ts'
 import { flood } from '../walk/outcome.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { noteOwnMac } from './own-mac.ts'
+import { findVipPort6 } from './vip.ts'
 
 const solicitation = 135
 
@@ -38,12 +39,15 @@ export function simulateSolicitation(
   const { work } = sim
   const low = ethDstLow(work) & 0xff_ffff
   sim.tag(solicitedTag(bridge.id, low))
-  if (!bridge.solicited.has(low)) {
+  if (
+    !bridge.solicited.has(low) &&
+    !findVipPort6(sim, bridge, (vip) => (vip[3] & 0xff_ffff) === low)
+  ) {
     sim.steps?.push({ code: 'flood', bridge: ref(bridge), traffic: 'multicast' })
     return flood
   }
   const message = isSolicitation(sim) ? sim.context.neighborMessage(sim) : undefined
-  const entry = message && bridge.addresses6.get(wordsOf6(message.target))
+  const entry = message && findTarget(sim, ingress, wordsOf6(message.target))
   // A probe for the sender's own address must get no reply, or the sender would give up the address.
   if (entry === undefined || entry.mac === ethSrc(work)) return flood
   const { mac, isRouter } = entry
@@ -53,6 +57,17 @@ export function simulateSolicitation(
     for (const port of bridge.routerPorts) if (port.mac === mac) noteSender(sim, port, message)
   sim.effects.push({ kind: 'advertise', port: ingress, mac, isRouter })
   return sim.consume('proxied-neighbor-solicitation')
+}
+
+function findTarget(
+  sim: Simulation,
+  { bridge }: VirtualBridgePort,
+  target: Words6,
+): { readonly mac: number; readonly isRouter: boolean } | undefined {
+  const entry = bridge.addresses6.get(target)
+  if (entry !== undefined) return entry
+  const port = findVipPort6(sim, bridge, (vip) => equalWords6(vip, target))
+  return port && { mac: port.mac, isRouter: true }
 }
 
 function isSolicitation(sim: Simulation): boolean {

@@ -66,13 +66,15 @@ export function resumeUplink(
     return evaluateRequest(sim, port, direction, new NatPlan('question'))
   }
   const range = typeof ct.nat === 'object' ? ct.nat : undefined
+  // An invalid packet is not translated. Flows that do not match the state need fewer masks.
+  if (range?.side === 'dst' && !isLaterFragment(sim) && isTranslatedTo(sim, range)) return true
   if (range !== undefined && hasState(sim, ctStates.invalid)) {
     sim.drop('ct-invalid')
     return false
   }
   if (step === `${direction}:hairpinned`)
     return evaluateRequest(sim, port, direction, new NatPlan('hairpin'))
-  if (range?.side !== 'dst' || isLaterFragment(sim) || isTranslatedTo(sim, range)) return true
+  if (range?.side !== 'dst' || isLaterFragment(sim)) return true
   return renew(sim, waypoint, () => translate(sim, port, direction, ct)) ?? false
 }
 

@@ -107,7 +107,8 @@ const paths = [
   ...families.flatMap((family) =>
     ['near', 'far', 'm0', 'm1', 'host'].map((name) => [name, family, vips[family], 80] as const),
   ),
-  ...['outside0', 'outside1', 'host'].map((name) => [name, 4, hostAddress, 8080] as const),
+  ...['outside0', 'outside1'].map((name) => [name, 4, hostAddress, 8080] as const),
+  ['host', 4, '127.0.0.1', 8080] as const,
 ]
 
 for (const [name, family, address, port] of paths)
