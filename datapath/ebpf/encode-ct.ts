@@ -2,7 +2,6 @@
 import type { Action } from '../../packet/action.ts'
 import { addressOf6, wordsOfAddress } from '../../packet/address6.ts'
 import type { CtAction, NatRange } from '../../packet/ct.ts'
-import { DatapathError } from '../datapath.ts'
 import { ctFlags, ctSlot, entry, natRange, slot, slotPayload } from './layout.ts'
 
 /** The final actions of a list. `id` is 0 if the list ends with `ct`. */
@@ -51,8 +50,8 @@ export function encodeRecirculation(
   view.setUint32(at + ctSlot.hash, hash, true)
   if (ct === undefined) return
   const { zone, owner, mark, origin = 0, pool } = ct
-  if (mark !== undefined)
-    throw new DatapathError('EOPNOTSUPP', 'ct cannot set a mark: use an origin')
+  view.setUint32(at + ctSlot.mark, mark?.value ?? 0, true)
+  view.setUint32(at + ctSlot.markMask, mark?.mask ?? 0, true)
   view.setUint32(at + ctSlot.zone, zone, true)
   view.setUint32(at + ctSlot.limitZone, owner ?? zone, true)
   view.setUint32(at + ctSlot.origin, origin, true)
@@ -80,6 +79,7 @@ export function decodeRecirculation(bytes: Uint8Array): readonly Action[] {
   const word = (offset: number): number => view.getUint32(at + offset, true)
   const flags = view.getUint8(at + ctSlot.flags)
   const id = view.getUint16(at + ctSlot.recirculation, true)
+  const mark = { value: word(ctSlot.mark), mask: word(ctSlot.markMask) }
   const pool = {
     id: word(ctSlot.pool),
     bits: Math.log2(view.getUint16(at + ctSlot.lastSlot, true) + 1),
@@ -89,7 +89,7 @@ export function decodeRecirculation(bytes: Uint8Array): readonly Action[] {
     kind: 'ct',
     zone: word(ctSlot.zone),
     commit: (flags & ctFlags.commit) !== 0,
-    ...((flags & ctFlags.pool) !== 0 && { pool }),
+    ...((flags & ctFlags.pool) !== 0 ? { pool } : mark.mask !== 0 && { mark }),
     ...(word(ctSlot.origin) !== 0 && { origin: word(ctSlot.origin) }),
     ...(view.getUint8(at + ctSlot.hasOwner) !== 0 && { owner: word(ctSlot.limitZone) }),
     ...((flags & ctFlags.nat) !== 0 && { nat: at === 0 ? 'known' : decodeRange(view, flags) }),

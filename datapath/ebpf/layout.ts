@@ -200,6 +200,9 @@ export const ctSlot = {
   limitZone: 8,
   origin: 12,
   pool: 16,
+  /** The mark of an action without a pool. Only `midonet dpctl` shows it, because no flow can match a mark. */
+  markMask: 16,
+  mark: 28,
   hash: 20,
   hasOwner: 24,
   isSticky: 25,

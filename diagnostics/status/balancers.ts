@@ -76,10 +76,9 @@ export function findBalancerProblems(
 
 function namesOf(store: Reader, vip: Vip, names: Names) {
   const { name, router = vip.loadBalancer } = store.get('loadBalancer', vip.loadBalancer) ?? {}
-  const pool = store.get('balancerPool', vip.pool)
   return {
     loadBalancer: name ?? store.get('router', router)?.name ?? displayName(router, names),
-    pool: pool?.name ?? pool?.peerNames?.[0] ?? displayName(vip.pool, names),
+    pool: store.get('balancerPool', vip.pool)?.name ?? displayName(vip.pool, names),
   }
 }
 

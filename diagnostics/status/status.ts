@@ -168,6 +168,7 @@ export function formatStatus(status: Status): string {
       status.uplinks.map((uplink) => [uplink.router, uplink.interface, uplink.address]),
     ),
     ...formatVips(status.vips),
+    ...formatFlowStateVips(status.vips),
     ...formatConnections(status),
     ...formatSessions(status.sessions),
     ...formatVteps(status.vteps),
@@ -285,14 +286,15 @@ export function formatVips(vips: readonly VipStatus[] = []): readonly string[] {
     vip.up ? `${vip.healthyMembers} of ${vip.members}` : 'disabled',
     vip.published.join(' ') || '-',
   ])
+  return ['', ...table(['LOAD BALANCER', 'VIP', 'POOL', 'HEALTHY', 'PUBLISHED'], rows)]
+}
+
+/** Returns a line for each load balancer that does not run in the kernel. */
+export function formatFlowStateVips(vips: readonly VipStatus[] = []): readonly string[] {
   const notes = vips.flatMap(({ loadBalancer, flowState }) =>
     flowState ? `The VIPs of ${loadBalancer} need the agents: ${flowStateText(flowState)}.` : [],
   )
-  return [
-    '',
-    ...table(['LOAD BALANCER', 'VIP', 'POOL', 'HEALTHY', 'PUBLISHED'], rows),
-    ...new Set(notes),
-  ]
+  return [...new Set(notes)]
 }
 
 /** Formats the BGP sessions as a table after an empty line. Returns no lines if there are no sessions. */

@@ -197,6 +197,13 @@ function largeIpv6(engine: Engine): Promise<Row[]> {
   return compare(engine, 'large-ipv6', open, 4_000)
 }
 
+/** Returns the number of packets for which the host's own conntrack table had no room. The bridge shares that table. */
+async function netfilterDrops(engine: Engine): Promise<number> {
+  const { stdout } = await engine.run('conntrack', '-S')
+  const counts = [...stdout.matchAll(/ drop=(\d+)/g)].map(([, count]) => Number(count))
+  return counts.length === 0 ? Number.NaN : counts.reduce((sum, count) => sum + count)
+}
+
 async function sustained(engine: Engine): Promise<Row[]> {
   const { service, routes } = await publish(engine, 'udp', 'list', 8000)
   const upcalls = await settle(engine)
@@ -208,9 +215,14 @@ async function sustained(engine: Engine): Promise<Row[]> {
   }
   const ours = (1000 * (queries - failures)) / (performance.now() - startMs)
   service.close()
+  const dropped = await netfilterDrops(engine)
   return [
     { name: 'dns-sustained', unit: '1/s', ours, peer: null, goal: 5_000, better: 'higher' },
-    ...countsOf('dns-sustained', { failures, upcalls: await upcalls() }),
+    ...countsOf('dns-sustained', {
+      failures,
+      'netfilter-drops': dropped,
+      upcalls: await upcalls(),
+    }),
   ]
 }
 

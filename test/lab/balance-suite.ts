@@ -6,6 +6,7 @@
 import { once } from 'node:events'
 import { writeFileSync } from 'node:fs'
 import type { ExecutionContext, TestFn } from 'ava'
+import { formatFlowStateVips, type Status } from '../../diagnostics/status/status.ts'
 import { eventually, waitFor } from '../wait.ts'
 import { type Machine, Stage } from './stage.ts'
 import { furnishWorld, WorldError, type WorldSpec } from './stage-world.ts'
@@ -207,6 +208,14 @@ export function testBalance(test: TestFn, options: BalanceOptions): void {
       if (!usesFlowState || how !== 'tcp open')
         t.regex((await replies(...direct, ...vip)).trim(), /^(a b [ab])( \1)?$/, how)
     }
+  })
+
+  test.serial('the status shows whether the agents balance', async (t) => {
+    const { vips } = (await stage.ask('GET', '/v1/status')) as Status
+    t.regex(
+      formatFlowStateVips(vips).join(),
+      usesFlowState ? /^The VIPs of \S+ need the agents: / : /^$/,
+    )
   })
 
   test.serial('a sticky client stays with one member', async (t) => {

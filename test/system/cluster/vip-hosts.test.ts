@@ -91,9 +91,7 @@ test.before(async (t) => {
       async () => (await engine.status()).forwarding?.forwarder?.isPreparing,
       false,
     )
-    const { problems, forwarding } = await engine.status()
-    t.log(`${forwarding?.forwarder?.flows} flows, ${forwarding?.forwarder?.masks} masks`)
-    t.deepEqual(problems, [])
+    t.deepEqual((await engine.status()).problems, [])
     await engine.stopAgent()
   }
 })

@@ -5,11 +5,12 @@ import { type EbpfDatapath, openEbpfDatapath } from '../../../datapath/ebpf/ebpf
 import { closedMax, portsMax } from '../../../datapath/ebpf/layout.ts'
 import { writeU16, writeU32 } from '../../../packet/bytes.ts'
 import { provisionalMax } from '../../../packet/connection-life.ts'
+import { tpDst, tpPorts } from '../../../packet/key-fields.ts'
 import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../../../packet/tcp.ts'
 import { parseKey } from '../../../packet/text.ts'
 import { MemoryDatapath } from '../../datapath/memory-datapath.ts'
 import { memoryWorld } from '../../datapath/memory-world.ts'
-import type { Net, World } from '../../datapath/net.ts'
+import { keyOf, type Net, type World } from '../../datapath/net.ts'
 import { anyCtTraffic, CtNet, testCt, testOwnTable } from '../../datapath/suite-ct.ts'
 import { testTcp } from '../../datapath/suite-tcp.ts'
 import { tcp, turned, udp } from '../../datapath/suite-track.ts'
@@ -17,6 +18,7 @@ import { isLong, scaled, seed, soakMs } from '../../effort.ts'
 import fc from '../../fast-check.ts'
 import { stayOnOneCpu } from '../../lab/one-cpu.ts'
 import { enterFreshNetwork, TapPort } from '../../lab/tap-port.ts'
+import { fromHex } from '../../packet/captures.ts'
 
 const numRuns = scaled(100)
 const there = { src: '10.0.0.1', dst: '10.0.0.2', srcPort: 40_000, dstPort: 443 }
@@ -59,6 +61,53 @@ function install(net: Net, port: number, match: string, actions: string): number
 }
 
 testCt(test, restore)
+
+test.serial('the kernel chooses the member that a trace predicts, also after a change', (t) => {
+  const ct = new CtNet(restore())
+  const chosen = new Map<string, number[]>()
+  for (const count of [2, 4]) {
+    const numbers = [1, 2, 3, 4].slice(0, count)
+    const table = {
+      members: new Map(
+        numbers.map((port) => [port, { address: Uint32Array.of(0x0a09_0001, 0, 0, 0), port }]),
+      ),
+      slots: Uint32Array.from({ length: 1024 }, (_, at) => 1 + (at % count)),
+    }
+    current.pools?.set(7, table)
+    for (const [at, kind] of ['pool', 'sticky'].entries()) {
+      const members = Array.from({ length: 40 }, (_, client) => {
+        const packet = udp({ ...there, src: `10.0.1.${client}`, srcPort: 40_000 + count + at })
+        const key = keyOf(packet, 0)
+        const tuple = { src: key.slice(10, 14), dst: key.slice(14, 18), ports: tpPorts(key) }
+        const predicted = current.pools?.predict(
+          { id: 7, bits: 10, isSticky: at === 1 },
+          table,
+          tuple,
+        )
+        const member = tpDst(
+          keyOf(fromHex(ct.through(`commit,nat,${kind}=7/10`, packet)?.packet ?? ''), 0),
+        )
+        t.is<unknown, unknown>(member, predicted)
+        return member
+      })
+      chosen.set(`${kind} ${count}`, members)
+    }
+  }
+  t.is(new Set(chosen.get('pool 4')).size, 4)
+  t.deepEqual(chosen.get('sticky 4'), chosen.get('sticky 2'))
+  current.pools?.set(7, undefined)
+  t.is(ct.through('commit,nat,pool=7/10', udp(there))?.state, 'new')
+})
+
+test.serial('a full table of affinities is reported, and loses those of removed pools', (t) => {
+  const { pools } = current
+  for (let client = 0; pools?.isFull === false; client++)
+    pools.addAffinity({ pool: 8, client: Uint32Array.of(client, 0, 0, 0), member: 1 })
+  t.is([...(pools?.affinities() ?? [])].length, 65_536)
+  pools?.sweep(3_600_000)
+  t.deepEqual([pools?.isFull, [...(pools?.affinities() ?? [])].length], [false, 0])
+})
+
 testOwnTable(test, restore)
 testTcp(test, restore)
 
