@@ -90,10 +90,25 @@ export function isRecirculated(key: FlowKey): boolean {
   return (key[3] ?? 0) > 0xffff
 }
 
+let slab = new ArrayBuffer(0)
+let slabUsed = 0
+
+/** Returns a copy for short-lived use. Such copies share their buffers, because V8 would call malloc for each. */
+export function briefCopyOf(key: FlowKey): FlowKey {
+  if (slabUsed === slab.byteLength) {
+    slab = new ArrayBuffer(32 * 4 * keyWords)
+    slabUsed = 0
+  }
+  const copy = new Uint32Array(slab, slabUsed, keyWords)
+  slabUsed += copy.byteLength
+  copyKey(key, copy)
+  return copy
+}
+
 /** Returns a recirculated key without its tunnel fields, and any other key as it is. */
 export function withoutPastTunnel(key: FlowKey): FlowKey {
   return isRecirculated(key)
-    ? key.slice().fill(0, fields.tunnelId.word, fields.tunnelSrc.word + 1)
+    ? briefCopyOf(key).fill(0, fields.tunnelId.word, fields.tunnelSrc.word + 1)
     : key
 }
 

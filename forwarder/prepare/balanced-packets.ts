@@ -12,12 +12,7 @@ import { balancersOf } from '../../simulator/balancer/addresses.ts'
 import { entryWaypoint, returnMac } from '../../simulator/balancer/balancer-ct.ts'
 import { needsHairpin } from '../../simulator/balancer/member-host.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
-import {
-  anyPort,
-  type VirtualBalancer,
-  type VirtualMember,
-  type VirtualVip,
-} from '../../simulator/device/balancer.ts'
+import { anyPort, type VirtualBalancer, type VirtualVip } from '../../simulator/device/balancer.ts'
 import type {
   VirtualBridgePort,
   VirtualRouter,
@@ -240,22 +235,16 @@ export class BalancedPackets {
 
   #addLocal(client: Client, member: Workload): void {
     const isHairpin = needsHairpin(client.link, member.link, member.port)
-    for (const [vip, { port }] of servicesOf(member)) {
-      const address = addressOf(member.balancer, vip.address)
-      this.#packets.send(
-        [client.vport],
-        client,
-        { mac: client.link.mac, address },
-        openAt('src', client),
-        (key, waypoint) => {
-          const { step } = waypoint
-          if (step === 'vip' && waypoint.vip !== vip.id) return false
-          if (step === 'vip' || step === 'related')
-            key.set(wordsOfAddress(member.address), ipDstWord)
-          if (step === 'vip' && port !== anyPort) writeTpDst(key, port)
-          return hideClient(key, waypoint)
-        },
-      )
+    for (const { address, port, vips } of servicesOf(member)) {
+      const choose: Translate = (key, waypoint) => {
+        const { step, vip } = waypoint
+        if (step === 'vip' && !vips.includes(vip)) return false
+        if (step === 'vip' || step === 'related') key.set(wordsOfAddress(member.address), ipDstWord)
+        if (step === 'vip' && port !== anyPort) writeTpDst(key, port)
+        return hideClient(key, waypoint)
+      }
+      const to = { mac: client.link.mac, address }
+      this.#packets.send([client.vport], client, to, openAt('src', client), choose)
       const reverse: Translate = (key, { step }) => {
         if (isHairpin && step === 'fromMember') {
           writeField(key, 'ethDst', originMac + ownOrigin)
@@ -311,21 +300,32 @@ const hideClient: Translate = (key, { step, ct }) => {
   return true
 }
 
-/** Returns the VIPs that a workload serves. */
-function servicesOf({
-  balancer,
-  address,
-}: Workload): readonly (readonly [VirtualVip, VirtualMember])[] {
+/** The VIPs with one address that lead to one port of a member. One search covers them. */
+interface Service {
+  readonly address: Address
+  readonly port: number
+  readonly vips: string[]
+}
+
+function servicesOf({ balancer, address }: Workload): readonly Service[] {
   const number =
     typeof address === 'number'
       ? address
       : balancer.serving.addresses.find((known) => addressOf(balancer, known) === address)
   if (number === undefined || !balancer.serves(number)) return []
-  return balancer.vips.flatMap((vip) =>
-    vip.members
-      .filter((member) => member.address === number)
-      .map((member) => [vip, member] as const),
-  )
+  const services = new Map<string, Service>()
+  for (const vip of balancer.vips)
+    for (const { port } of vip.members.filter((member) => member.address === number)) {
+      const name = `${vip.address} ${port}`
+      const service = services.get(name) ?? {
+        address: addressOf(balancer, vip.address),
+        port,
+        vips: [],
+      }
+      service.vips.push(vip.id)
+      services.set(name, service)
+    }
+  return [...services.values()]
 }
 
 function memberLinks(

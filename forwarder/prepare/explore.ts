@@ -7,6 +7,7 @@ import { ctStates } from '../../packet/ct.ts'
 import { protoFragment } from '../../packet/extension.ts'
 import { etherTypeIpv6, protoIcmp, protoIcmpv6, protoTcp, protoUdp } from '../../packet/extract.ts'
 import {
+  briefCopyOf,
   type FlowKey,
   fragFirst,
   fragLater,
@@ -154,7 +155,7 @@ export class Exploration {
         if (this.bounds.has('ports') && this.predictions.length >= limits.predictions) return
         if (explored.length > limits.subnets || this.predictions.length >= limits.predictions)
           return void this.bounds.add('subnets')
-        const key = start.slice()
+        const key = briefCopyOf(start)
         writeGuardedAddress(key, field, address)
         explored.push(yield* this.#exploreKinds(key))
       }
@@ -165,7 +166,7 @@ export class Exploration {
     this.#current = new Set()
     const hasErrors = (this.#open ?? this.#translate) !== undefined
     for (const kind of kindsOf(etherType(start) === etherTypeIpv6, hasErrors)) {
-      const key = start.slice()
+      const key = briefCopyOf(start)
       const before = this.predictions.length
       writeField(key, 'ipProto', kind.protocol)
       writeField(key, 'ipFrag', kind.fragment ?? fragNone)
@@ -187,7 +188,7 @@ export class Exploration {
     const listed = new Set<readonly Range[]>()
     for (const [first, last] of queue.values())
       for (let port = first; port <= last; ) {
-        const key = start.slice()
+        const key = briefCopyOf(start)
         writeTpDst(key, port)
         if (this.#covered.length >= end && this.#find(key) === undefined)
           return void this.bounds.add('ports')
@@ -254,7 +255,7 @@ export class Exploration {
 
   /** Returns the key of the next pass, for a packet that belongs to no translated connection. */
   #afterLookup(id: number): FlowKey {
-    const key = this.#sim.work.slice()
+    const key = briefCopyOf(this.#sim.work)
     writeField(key, 'recirculation', id)
     writeField(key, 'ctState', ctStates.tracked | ctStates.new)
     return key

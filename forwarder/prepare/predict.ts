@@ -18,7 +18,14 @@ import {
   protoTcp,
   protoUdp,
 } from '../../packet/extract.ts'
-import { createKey, type FlowKey, fragLater, word, writeField } from '../../packet/flow-key.ts'
+import {
+  createKey,
+  equalKeys,
+  type FlowKey,
+  fragLater,
+  word,
+  writeField,
+} from '../../packet/flow-key.ts'
 import { guardedAddress, sampleOf } from '../../packet/guard.ts'
 import {
   addressWords,
@@ -88,7 +95,7 @@ export function predict(
   const { mask, guard } = builder.build(key, sim.mask)
   return {
     key,
-    mask: commonMask(key, mask),
+    mask: sharedMask(commonMask(key, mask)),
     guard,
     actions: actions && builder.minTtl > 0 ? withRelativeTtl(actions, ipTtl(key)) : actions,
     tags: sim.tags.slice(0, sim.tagCount),
@@ -100,8 +107,7 @@ export function predict(
  * Adds bits to a mask that lose no common packet. With whole addresses and ports (table/guard.ts), all policies
  * together then need about 30 masks, whatever their entries are, and load balancers about 20 more.
  */
-function commonMask(key: FlowKey, needed: FlowKey): FlowKey {
-  const mask = needed.slice()
+function commonMask(key: FlowKey, mask: FlowKey): FlowKey {
   if (etherType(key) !== etherTypeIpv4 && etherType(key) !== etherTypeIpv6) return mask
   // These fields are 0 in a packet that is not tunneled or recirculated.
   mask.fill(allBits, tunnelIdWord, tunnelSrcWord + 1)
@@ -114,6 +120,18 @@ function commonMask(key: FlowKey, needed: FlowKey): FlowKey {
   if (ipProto(mask) !== 0) mask[ipHeaderWord] = word(mask, ipHeaderWord) | (fragLater << 24)
   if (tpSrc(mask) !== 0) mask[portsWord] = allBits
   return mask
+}
+
+/** Recent masks by their hash. The flow table recognizes a mask faster by its identity. */
+const recentMasks = new Map<number, FlowKey>()
+
+function sharedMask(mask: FlowKey): FlowKey {
+  const hash = mask.reduce((sum, bits) => (31 * sum + (bits % 1021)) % 1021, 0)
+  const known = recentMasks.get(hash)
+  if (known !== undefined && equalKeys(known, mask)) return known
+  const kept = mask.slice()
+  recentMasks.set(hash, kept)
+  return kept
 }
 
 /** Returns whether the agent has nothing to do for the packet. Routers know listed neighbors without learning. */

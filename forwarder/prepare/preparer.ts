@@ -338,15 +338,15 @@ export class Preparer {
     collect(packets)
     yield* packets.run()
     const { predictions, bounds } = packets
-    const all = new Set([...packets.tags, ...predictions.flatMap(({ tags }) => tags)])
+    const all = new Set(packets.tags)
+    for (const { tags } of predictions) for (const tag of tags) all.add(tag)
     if (!isCurrent(all)) return []
     // The sender's connections would count against their receiver.
     if (this.#lacksLimit) bounds.add('senders')
     for (const { key, mask, guard, actions, tags } of this.#lacksLimit ? [] : predictions) {
       if (actions === undefined) continue
-      const dependencies = { tags, tagCount: tags.length, sources: [], endsMs: undefined }
       const bound = flows.installPinned(
-        { key, mask, guard, actions, ...dependencies },
+        { key, mask, guard, actions, tags, tagCount: tags.length, sources: [], endsMs: undefined },
         task.account,
       )
       if (bound !== undefined) bounds.add(bound)

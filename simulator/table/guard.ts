@@ -5,6 +5,7 @@
  */
 import { addressOf6 } from '../../packet/address6.ts'
 import type { FlowKey } from '../../packet/flow-key.ts'
+import { briefCopyOf } from '../../packet/flow-key.ts'
 import {
   type Guard,
   guardedAddress,
@@ -145,7 +146,7 @@ export class GuardBuilder {
     key: FlowKey,
     read: FlowKey,
   ): { readonly mask: FlowKey; readonly guard: Guard | undefined } {
-    const mask = read.slice()
+    const mask = briefCopyOf(read)
     const field = { side: this.src === undefined ? 'dst' : 'src', isIpv6: this.#isIpv6 } as const
     const addresses = this.#addresses(key, mask, field)
     const ports = this.#ports(this.ports, tpDst(key), tpDst(mask))
@@ -153,7 +154,8 @@ export class GuardBuilder {
     if (this.ports !== undefined)
       mask[portsWord] = (ports ? 0 : tpDstBits) | (sourcePorts ? 0 : ~tpDstBits)
     const guard = {
-      ...field,
+      side: field.side,
+      isIpv6: field.isIpv6,
       addresses,
       ports: ports ?? [],
       sourcePorts: sourcePorts ?? [],

@@ -199,9 +199,12 @@ function largeIpv6(engine: Engine): Promise<Row[]> {
 
 /** Returns the number of packets for which the host's own conntrack table had no room. The bridge shares that table. */
 async function netfilterDrops(engine: Engine): Promise<number> {
-  const { stdout } = await engine.run('conntrack', '-S')
-  const counts = [...stdout.matchAll(/ drop=(\d+)/g)].map(([, count]) => Number(count))
-  return counts.length === 0 ? Number.NaN : counts.reduce((sum, count) => sum + count)
+  const { stdout } = await engine.run('cat', '/proc/net/stat/nf_conntrack')
+  const [names = [], ...cpus] = stdout
+    .trim()
+    .split('\n')
+    .map((line) => line.split(/ +/))
+  return cpus.reduce((sum, counts) => sum + Number(`0x${counts[names.indexOf('drop')]}`), 0)
 }
 
 async function sustained(engine: Engine): Promise<Row[]> {

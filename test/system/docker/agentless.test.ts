@@ -10,6 +10,7 @@ import { isLong } from '../../effort.ts'
 import { Engine, hostAddress, outsideAddress } from '../../lab/engine.ts'
 import { askDatagram, assertEchoes, Sockets, type Talk } from '../../lab/sockets.ts'
 import { timers } from '../../lab/timers.ts'
+import { waitFor } from '../../wait.ts'
 
 const sizes = isLong ? { containers: 50, silenceMs: 600_000 } : { containers: 10, silenceMs: 3_000 }
 const [web, db, published] = [80, 5432, 18_000]
@@ -248,6 +249,12 @@ if (!isLong)
     async (t) => {
       await engine.startAgent()
       t.deepEqual(await wrongPairs(), [])
+      // A new agent prepares all flows again, which must not count against the time of its stop.
+      await waitFor(
+        'the prepared flows',
+        async () => (await engine.status()).forwarding?.forwarder?.isPreparing,
+        false,
+      )
       const accepted = once(await outside.serve(8001), 'connection')
       const talk = await (containers[2] as Container).sockets.connect(outsideAddress, 8001)
       await engine.put(['rule', { ...accept('db', 7000), id: 'later', position: 2 }])

@@ -60,6 +60,7 @@ export const jobs: readonly Job[] = [
     shards: ['install'],
     needs: ['plugin-472bb45', ...numberedPlugins],
   },
+  { files: filesOf('upgrade-vip'), shards: ['install'], needs: numberedPlugins },
   { files: filesOf('proxy-clients'), shards: ['soaks'] },
   { files: filesOf('fault-table'), shards: ['default', 'faults'] },
   { files: filesOf('fault-table-hosts'), shards: ['faults'] },
