@@ -25,7 +25,7 @@ test.serial('balanced and direct connections survive the upgrade of a single hos
     return sockets
   }
   const members: string[] = []
-  for (const name of ['a', 'b']) {
+  for (const name of ['web1', 'web2']) {
     await (await socketsOf(name, 'n1')).serve(80)
     members.push(await engine.address(name, 'n1'))
   }
