@@ -78,8 +78,6 @@ async function start(
     `${role}-${kind}`,
     networkOf(kind),
     ...(kind === 'list' ? policy : []),
-    // The kernel's periodic solicitations are upcalls that no workload causes.
-    ...['--sysctl', 'net.ipv6.conf.default.router_solicitations=0'],
     ...flags,
   )
   return engine.namespaceOf(`${role}-${kind}`)
@@ -87,7 +85,7 @@ async function start(
 
 const forwarderOf = async (engine: Engine) => (await engine.status()).forwarding?.forwarder
 
-/** Returns a function that counts the upcalls from now on. New containers first announce their IPv6 addresses. */
+/** Returns a function that counts the upcalls from now on. They include a few periodic router solicitations. */
 export async function settle(engine: Engine): Promise<() => Promise<number>> {
   await waitFor('the prepared flows', async () => (await forwarderOf(engine))?.isPreparing, false)
   await sleep(3_000)
