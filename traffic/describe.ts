@@ -150,7 +150,7 @@ export async function describeRoute(
   )[0]
   // The host or the uplink may translate a published port. The server's own address and port are the same for both.
   const server = vip
-    ? { dst: vip.address, dstPort: vip.port || sent.dstPort }
+    ? { dst: vip.address, dstPort: vip.port || portAt(vip, sent) }
     : (trip.received ?? sent)
   const { dst, dstPort } = reader.get('uplink', port) === undefined ? sent : server
   const from = { port, address: sent.src }
@@ -185,6 +185,12 @@ export async function describeRoute(
     },
   ])
   return { line, laterLegs: places }
+}
+
+/** Returns the port that a request has at a VIP for all ports. A request to a host has the published port instead. */
+function portAt(vip: Vip, { dst, dstPort }: { dst: string; dstPort: number }): number {
+  if (dst === vip.address) return dstPort
+  return vip.published?.find(({ hostPort }) => hostPort === dstPort)?.port ?? dstPort
 }
 
 /** Returns the VIP that has balanced a request. Only a new connection's step names it. */
