@@ -141,7 +141,7 @@ export function copy(
 
 /**
  * Sets r3 to 0 if two memory areas are equal. It is branch-free, because the verifier follows every branch.
- * Clobbers r1 and r2.
+ * Both base registers must be 8-byte aligned. Clobbers r1 and r2.
  */
 export function compare(
   a: Assembler,
@@ -150,8 +150,11 @@ export function compare(
   size: number,
 ): void {
   a.mov(r3, 0)
-  for (let done = 0; done < size; done += 4) {
-    a.load(u32, r1, left, at + done).load(u32, r2, right, otherAt + done)
+  for (let done = 0; done < size; ) {
+    const isWide = size - done >= 8 && ((at + done) | (otherAt + done)) % 8 === 0
+    const width = isWide ? u64 : u32
+    a.load(width, r1, left, at + done).load(width, r2, right, otherAt + done)
+    done += isWide ? 8 : 4
     a.op('xor', r1, r2).op('or', r3, r1)
   }
 }
