@@ -117,7 +117,10 @@ export function emitActions(
   emitAdvertiseSlot(a)
   emitCheckLength(a)
   emitTracking(a, withMiss)
-  emitRecirculate(a, withMiss)
+  // Without BTF, a port's program has one pass, so the verifier need not check `ct`.
+  const withCt = withFloods || !withMiss
+  if (withCt) emitRecirculate(a, withMiss)
+  else a.label('natRange').label('recirculate').mov(r0, shot)
   // The `execute` program has no flow lookup, so it sends a recirculated packet to the agent.
   if (withMiss) a.exit()
   else a.jump('miss')
@@ -128,7 +131,7 @@ export function emitActions(
   emitUpcalls(a, withMiss, isTunnel)
   emitLocate(a)
   emitTrack(a)
-  emitCt(a)
+  if (withCt) emitCt(a)
   emitAdvertise(a)
   if (withFloods) emitFloodFunctions(a)
 }
