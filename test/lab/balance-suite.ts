@@ -211,7 +211,7 @@ export function testBalance(test: TestFn, options: BalanceOptions): void {
   })
 
   test.serial('the status shows whether the agents balance', async (t) => {
-    const { vips } = (await stage.ask('GET', '/v1/status')) as Status
+    const { vips } = (await stage.ask('GET', '/status')) as Status
     t.regex(
       formatFlowStateVips(vips).join(),
       usesFlowState ? /^The VIPs of \S+ need the agents: / : /^$/,
