@@ -17,7 +17,7 @@ export const jobs: readonly Job[] = [
     guest: { kernel: '6.1', processors: 2, memoryMb: 4_096 },
     env: { MIDONET_TEST_ENCRYPT: 'on' },
   },
-  { files: ['system/cluster/balance-hosts'], shards: ['default'] },
+  { files: ['system/cluster/balance-hosts'], shards: ['faults'] },
   { files: ['system/cluster/balance6-hosts'], shards: ['soaks'] },
   { files: ['system/cluster/vip-hosts'], shards: ['default'] },
   { files: ['system/cluster/hosts'], shards: ['default'] },
