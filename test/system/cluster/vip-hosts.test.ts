@@ -2,7 +2,6 @@
  * VIPs on two hosts whose agents have stopped before the first packet. Each host has a member, of which one has lists.
  * The member on host 0 is also on the clients' second network.
  */
-import { randomBytes } from 'node:crypto'
 import { once } from 'node:events'
 import test from 'ava'
 import { balancerObjects } from '../../lab/balancer.ts'
@@ -121,7 +120,7 @@ for (const [name, family, address, port] of paths)
       )
       t.deepEqual([...new Set(served)].sort(), ['m0', 'm1'])
       for (const _ of tries) {
-        const bytes = randomBytes(4_000)
+        const bytes = Buffer.alloc(4_000, 'a datagram in three fragments')
         t.true(
           (await askDatagram(await client.datagrams(), address, port, bytes)).bytes.equals(bytes),
         )
