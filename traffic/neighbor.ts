@@ -6,7 +6,6 @@ import { namedVipsOn } from '../driver/model/swarm/service-ids.ts'
 import type { RecentContainers } from '../policy/recent.ts'
 import { indexed } from '../text/cache.ts'
 import type { DockerName, Network } from '../topology/model.ts'
-import type { ContainerPeer } from '../topology/policy/entry.ts'
 import type { Neighbor } from './entries.ts'
 
 /** The sources of the names. */
@@ -59,25 +58,37 @@ export function nameNeighbor(
   return isAmbiguous ? { ...neighbor, needsNetwork: true } : neighbor
 }
 
-/**
- * Returns a project's containers for a peer that also matches those of another project, or else nothing. That happens
- * if the namesake has joined the network, or has got its names, after the entry was recorded.
- */
-export function narrowPeer(
+/** A name on a network that a container of another project has got too. All names are in lower case. */
+export interface SharedName {
+  readonly name: string
+  readonly network: string
+  /** The containers that had the name before, which the recorded entries mean. */
+  readonly containers: readonly string[]
+}
+
+/** Returns the names that some endpoints, whose names have just changed, share with one other project. */
+export function findSharedNames(
   { recent, selector }: NeighborDependencies,
-  peer: ContainerPeer,
-  network: string,
-  project: string,
-): readonly ContainerPeer[] {
-  const scope = peer.network ?? network.toLowerCase()
-  const matching = withName(recent.reader.list('dockerName'), peer.name).filter(
-    ({ id }) => recent.names(recent.endpoint(id)?.network ?? '')[0]?.toLowerCase() === scope,
-  )
-  const projectOf = ({ id }: DockerName) => selector.labelledServiceOf(id)?.project ?? project
-  const own = matching.filter((named) => projectOf(named) === project)
-  if (own.length === matching.length) return []
-  // Without its network, a name with dots would be a DNS name.
-  return own.map(({ names }) => ({ ...peer, name: (names[0] ?? '').toLowerCase(), network: scope }))
+  changed: ReadonlySet<string>,
+): readonly SharedName[] {
+  const firstNameOf = (id = '') => recent.names(id)[0]?.toLowerCase()
+  const networkOf = (id: string) => firstNameOf(recent.endpoint(id)?.network)
+  const projectOf = (id: string) =>
+    listedServiceOf(recent.names(id), networkOf(id) ?? '', selector.labelledServiceOf(id)).project
+  return [...changed].flatMap((endpoint) => {
+    const network = networkOf(endpoint)
+    const project = projectOf(endpoint)
+    if (network === undefined || project === undefined) return []
+    return recent.names(endpoint).flatMap((written) => {
+      const name = written.toLowerCase()
+      const earlier = withName(recent.reader.list('dockerName'), name)
+        .map(({ id }) => id)
+        .filter((id) => !changed.has(id) && networkOf(id) === network)
+      const projects = new Set(earlier.flatMap((id) => projectOf(id) ?? []))
+      if (projects.size !== 1 || projects.has(project)) return []
+      return { name, network, containers: earlier.flatMap((id) => firstNameOf(id) ?? []) }
+    })
+  })
 }
 
 function nameVip(recent: RecentContainers, own: Network, address: string): Neighbor | undefined {

@@ -630,6 +630,22 @@ test('an entry does not admit a namesake of another project that joins later', a
   t.deepEqual((await host.service('db'))?.ingress, ['shop-app-2@shop_default:5432'])
 })
 
+test("an entry keeps another project's container when the own project gets a namesake", async (t) => {
+  const host = await hostOf(t)
+  await host.store.transact((draft) => {
+    putContainer(draft, '4')
+    const service = { project: 'edge', name: 'proxy' }
+    draft.put('dockerName', { id: '4', host: 'h1', names: ['traefik', 'proxy', shortId], service })
+  })
+  host.connect('4', '2', 80)
+  t.deepEqual((await host.service('app'))?.ingress, ['proxy:80'])
+  await host.store.transact((draft) => {
+    putContainer(draft, '5')
+    putNames(draft, '5', 'proxy')
+  })
+  t.deepEqual((await host.service('app'))?.ingress, ['traefik@shop_default:80'])
+})
+
 test('the projects on a network have separate lists, entries and resets', async (t) => {
   const host = await hostOf(t)
   await host.store.transact((draft) => {

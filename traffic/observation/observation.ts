@@ -2,7 +2,6 @@
 import { isDeepStrictEqual } from 'node:util'
 import { addressOf } from '../../topology/cidr.ts'
 import {
-  type ContainerPeer,
   type Direction,
   directions,
   formatEntry,
@@ -15,6 +14,7 @@ import {
   limits as listLimits,
 } from '../../topology/policy/list.ts'
 import { isListable, isListableName, isSearchName } from '../entries.ts'
+import type { SharedName } from '../neighbor.ts'
 import { type ServiceSettings, settingsSchema } from './settings.ts'
 
 /** The limits of an observation. */
@@ -182,15 +182,18 @@ export class Observation {
     )
   }
 
-  /** Replaces each entry for which `narrow` returns peers. */
-  narrow(narrow: (peer: ContainerPeer, project: string) => readonly ContainerPeer[]): void {
+  /** Replaces a name that now matches two projects with the containers that it has meant. */
+  narrow({ name, network, containers }: SharedName): void {
     for (const service of this.services.values())
       for (const direction of directions)
         for (const text of [...service[direction]]) {
           const entry = parseEntry(text, direction)
-          if (entry.peer.kind !== 'container' || !service.project) continue
-          const texts = narrow(entry.peer, service.project).map((peer) =>
-            formatEntry({ ...entry, peer }),
+          const { peer } = entry
+          if (peer.kind !== 'container' || peer.name !== name) continue
+          if ((peer.network ?? this.network.toLowerCase()) !== network) continue
+          // Without its network, a name with dots would be a DNS name.
+          const texts = containers.map((container) =>
+            formatEntry({ ...entry, peer: { ...peer, name: container, network } }),
           )
           if (texts.length === 0 || !texts.every((added) => isListable(added, direction))) continue
           service[direction].delete(text)

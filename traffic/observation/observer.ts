@@ -22,7 +22,7 @@ import { referrers } from '../../topology/referrers.ts'
 import type { Change, Store } from '../../topology/store/store.ts'
 import type { Gap, TrafficEvents } from '../connection.ts'
 import { isListableName } from '../entries.ts'
-import { narrowPeer } from '../neighbor.ts'
+import { findSharedNames } from '../neighbor.ts'
 import {
   entriesFor,
   isHiddenBy,
@@ -87,7 +87,6 @@ export class Observer {
   readonly #checkLoop: Loop
   readonly #saveLoop: Loop
   #hasNews = false
-  #hasNewNames = true
 
   constructor(scope: Scope, dependencies: ObserverDependencies) {
     const { store, lookups, stream } = dependencies
@@ -136,11 +135,6 @@ export class Observer {
   async update(): Promise<void> {
     await this.#dependencies.readTraffic()
     this.#retry()
-    for (const observation of this.#hasNewNames ? this.observations.list() : [])
-      observation.narrow((peer, project) =>
-        narrowPeer(this.#dependencies, peer, observation.network, project),
-      )
-    this.#hasNewNames = false
     this.#countTime()
     this.#hasNews = this.#present.size > 0
     this.observations.save()
@@ -248,12 +242,24 @@ export class Observer {
       }
     }
     if (changes.some(({ kind }) => kind === 'dockerName')) {
-      this.#hasNewNames = true
+      this.#narrow(changes)
       this.#retry()
     }
     if (!isChanged) return
     this.#countTime()
     this.#saveLoop.within(limits.writeMs)
+  }
+
+  #narrow(changes: readonly Change[]): void {
+    const observations = this.observations.list().filter(({ isRunning }) => isRunning)
+    if (observations.length === 0) return
+    const named = changes.flatMap(({ kind, id, value }) =>
+      kind === 'dockerName' && value ? id : [],
+    )
+    for (const shared of findSharedNames(this.#dependencies, new Set(named))) {
+      for (const observation of observations) observation.narrow(shared)
+      this.#saveLoop.within(limits.writeMs)
+    }
   }
 
   #addPresent(): void {
