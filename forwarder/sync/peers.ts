@@ -4,7 +4,7 @@
  */
 
 import { placeOf } from '../../simulator/device/remote.ts'
-import { floodBit, readKey } from '../../simulator/device/tunnel-key.ts'
+import { readKey } from '../../simulator/device/tunnel-key.ts'
 import type { Change } from '../../topology/store/store.ts'
 
 /** Tracks bindings and port groups to select replication targets. */
@@ -32,7 +32,7 @@ export class StatePeers {
 
   /** Returns the local or remote port that a tunnel key identifies. */
   portOfKey(key: number): string | undefined {
-    return readKey(key & ~floodBit, (own) => this.#keys.get(own))?.port
+    return readKey(key, (own) => this.#keys.get(own))?.port
   }
 
   /** Applies a batch. Returns the ports that moved to this host, each with its previous host. */
