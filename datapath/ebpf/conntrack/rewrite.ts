@@ -3,7 +3,7 @@
  * `local.otherKey`. In an ICMP error, the quoted packet is rewritten too. If a helper fails, the code jumps
  * to `.failed`.
  *
- * Every field is rewritten in the same way:
+ * The IPv4 addresses of an ordinary packet are written together. Every other field is rewritten in the same way:
  *
  *   oldValue = the field; checksumDiff = csum_diff(oldValue, newValue)
  *   store newValue; add checksumDiff to each checksum that covers the field
@@ -69,12 +69,41 @@ export function emitRewrite(a: Assembler): void {
     setBits(a, local.state, bit)
       .load(u32, r1, headers, headerField.kind)
       .when(r1, 'eq', etherTypeIpv6, ipv6)
+    loadPacketFlags(a, r1, packetFlags.isError).when(r1, 'eq', 0, same)
     emitAddress(a, false, from === 0, target)
     a.jump(same).label(ipv6)
     emitAddress(a, true, from === 0, target)
     a.label(same)
   }
+  emitBothAddresses(a)
   emitPorts(a)
+}
+
+/** Rewrites the addresses of an IPv4 packet that is no ICMP error. The tuple has the old ones, which saves calls. */
+function emitBothAddresses(a: Assembler): void {
+  const done = a.unique('addressed')
+  const targets = local.otherKey + connectionKey.addresses
+  a.load(u32, r1, headers, headerField.kind).when(r1, 'eq', etherTypeIpv6, done)
+  loadPacketFlags(a, r1, packetFlags.isError).when(r1, 'ne', 0, done)
+  a.mov(checksumDiff, 0).mov(r3, 0)
+  for (const side of [0, 1]) {
+    a.load(u32, r1, fp, local.addresses + 16 * side).swap(r1, u32)
+    a.load(u32, r2, fp, targets + 16 * (1 - side)).swap(r2, u32)
+    a.store(u32, fp, newValue + 4 * side, r2).op('add', checksumDiff, r2)
+    a.op('xor', r2, r1).op('or', r3, r2)
+    a.op32('xor', r1, -1).op('add', checksumDiff, r1)
+  }
+  a.when(r3, 'eq', 0, done)
+  for (let fold = 0; fold < 2; fold++) {
+    a.mov(r1, checksumDiff).op('shr', r1, 32)
+    a.op32('mov', checksumDiff, checksumDiff).op('add', checksumDiff, r1)
+  }
+  a.mov(r1, skb).load(u32, r2, headers, headerField.l3).op('add', r2, 12)
+  a.pointAt(r3, newValue).mov(r4, 8).mov(r5, 0)
+  a.helper(helper.storeBytes).when(r0, 'ne', 0, '.failed')
+  updateChecksum(a.load(u32, r2, headers, headerField.l3).op('add', r2, 10))
+  updateTransportChecksum(a, 'butIcmp', checksumFlags.pseudoHeader)
+  a.label(done)
 }
 
 /** Rewrites one address to the value at `target`, and the opposite address of a quoted packet. */
