@@ -102,6 +102,11 @@ const schema = z.strictObject({
   dockerSocket: path
     .default('/var/run/docker.sock')
     .describe('Socket of the Docker Engine API, which the agent reads for reconciliation.'),
+  groupAccess: choice(['on', 'off'])
+    .default('on')
+    .describe(
+      "Whether the group of Docker's socket may use the commands without sudo: `on` or `off`.",
+    ),
   dockerProxySocket: path
     .optional()
     .describe(

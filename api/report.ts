@@ -1,5 +1,6 @@
 /** The routes behind `midonet policy report`, and their response. */
 
+import type { Source } from '../runtime/trigger.ts'
 import { readRequest, requests } from './request.ts'
 import { type Routes, respond } from './routes.ts'
 
@@ -19,6 +20,12 @@ export interface ReportLine {
   readonly serverName?: 'seen' | 'missing' | 'silent'
   /** The entries that allow the traffic. An address can have several names, and then has an entry for each. */
   readonly entries: readonly string[]
+  /** The service of a job that has sent the traffic. Absent for the job's own container. */
+  readonly service?: string
+  /** The reason for a denial that seems to match an entry. */
+  readonly cause?: string
+  /** Set by `midonet run` for a denial that the job's file expects. */
+  readonly isExpected?: true
 }
 
 /** The response of `GET /policy/report`. */
@@ -48,7 +55,9 @@ export interface ReportSource {
 
 /** The source of the reports of jobs. */
 export interface NetworkReports {
-  /** Returns the report of the first container on a network, if one has joined it. @throws ForwardingError */
+  /** Emits the first denial of each destination. */
+  readonly jobDenials: Source<{ readonly job: string; readonly line: ReportLine }>
+  /** Returns the report of a job's network, if a container has joined it. @throws ForwardingError */
   readonly reportOfNetwork: (id: string) => Promise<RunReport | undefined>
 }
 

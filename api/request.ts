@@ -50,7 +50,15 @@ export const requests = {
   }),
   storedList: z.strictObject({ entries: z.array(z.string().max(4096)).max(4096) }),
   report: z.object({ container: z.string().min(1, 'must not be empty').max(255) }),
-  startJob: z.object({ id: jobId, allow: z.array(z.string()).max(1024), observes: z.boolean() }),
+  startJob: z.object({
+    id: jobId,
+    allow: z.array(z.string()).max(1024),
+    observes: z.boolean(),
+    name: z.string().max(255).default(''),
+    entries: z.array(z.string().max(4096)).max(16_384).default([]),
+    ports: z.array(z.string().max(32)).max(64).default([]),
+    hasServices: z.boolean().default(false),
+  }),
   endJob: z.object({ id: jobId, network: z.string().min(1).max(64) }),
   dpctl: z.object({
     command: z.enum(dpctlCommands),

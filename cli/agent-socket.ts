@@ -7,6 +7,11 @@ type Environment = Readonly<Record<string, string | undefined>>
 
 const settingsFile = '/etc/midonet/midonet.json'
 
+/** The remedy for a user who may not use the socket. */
+export const accessAdvice =
+  "run the command as root, or join the group of Docker's socket. That group has access once the agent has " +
+  'reached Docker, unless Docker has an authorization plugin or MIDONET_GROUP_ACCESS is off'
+
 /** Returns the socket path in the directory that the `runDir` setting specifies. */
 export function agentSocket(env: Environment = process.env, file = settingsFile): string {
   return `${runDirectory(env, file)}/agent.sock`

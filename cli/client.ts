@@ -5,6 +5,7 @@ import { createInterface } from 'node:readline'
 import { decodeText } from '../text/decode.ts'
 import { hasCode, readFailure } from '../text/error.ts'
 import { describeNonAscii, unquote } from '../text/typing.ts'
+import { accessAdvice } from './agent-socket.ts'
 import { CliError } from './error.ts'
 
 /** A topology object in its JSON form. */
@@ -253,7 +254,7 @@ function unreachable({ socketPath, server }: ClientSettings, error: Error): Erro
       : code === 'ENOENT' || code === 'ECONNREFUSED'
         ? `the agent is not running (cannot connect to ${socketPath}); start it with: midonet agent`
         : code === 'EACCES'
-          ? `permission denied for ${socketPath}; run the command as root`
+          ? `permission denied for ${socketPath}; ${accessAdvice}`
           : `the connection to the agent failed (${error.message}); check its log`
   return new CliError('UNREACHABLE', what, { cause: error })
 }

@@ -10,6 +10,7 @@ import { isHandshake } from '../packet/connection.ts'
 import { type FlowKey, isRecirculated } from '../packet/flow-key.ts'
 import { mayFragment } from '../packet/fragment.ts'
 import { inPort } from '../packet/key-fields.ts'
+import { buildAbort, buildRejection } from '../packet/reject.ts'
 import type { VirtualPort, VirtualRouterPort, VirtualTrace } from '../simulator/device/device.ts'
 import { simulate, simulateAgain, simulateRecirculated } from '../simulator/simulate.ts'
 import { type AnyAddress, natSharesTag, type Tag } from '../simulator/table/tag.ts'
@@ -329,6 +330,7 @@ export class Delivery {
     const { sim, now } = this.#dependencies
     sim.isObserved = false
     this.#drops.count(reasonOf(sim))
+    this.#resetRevoked(current)
     // A late reply is not reported as denied traffic, and the agent itself counts the packets that it rejects.
     if (!mayOpen(current.key)) {
       if (current.installable && !sim.context.unkeyed)
@@ -343,6 +345,16 @@ export class Delivery {
     )
     if (reply.kind === 'frame') this.send(sim.rejection.port.id, reply.frame)
     else this.#follow(this.floods.count(sim.rejection.port.zone, now()))
+  }
+
+  /** Resets both ends of a connection whose entry was removed. A client that only reads would never notice. */
+  #resetRevoked({ packet, start }: PacketContext): void {
+    const { revoked } = this.#replies
+    const toClient = revoked && buildAbort(revoked.frame)
+    if (revoked === undefined || toClient === undefined) return
+    this.send(revoked.port, toClient)
+    const toServer = buildRejection(packet)
+    if (start && toServer !== undefined) this.send(start, toServer)
   }
 
   /**

@@ -13,9 +13,12 @@ import { ethDstHighWord, vlanWord } from '../packet/key-fields.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import { allowsRequest } from '../simulator/port/tracked.ts'
 import { hasSameEnds, Simulation } from '../simulator/walk/simulation.ts'
+import { isOfPolicy } from '../topology/policy/ids.ts'
 
 /** Evaluates the `checkReply` actions of a packet. */
 export class ReplyCheck {
+  /** Set if the last packet was a server's reply, and its client's egress list no longer allows the connection. */
+  revoked: { readonly port: string; readonly frame: Uint8Array } | undefined
   readonly #datapath: Datapath
   readonly #topology: VirtualTopology
   /** A separate simulation, because the packet's own is still in use. */
@@ -36,6 +39,7 @@ export class ReplyCheck {
     inPort: number,
     actions: readonly Action[],
   ): boolean {
+    this.revoked = undefined
     if (!actions.some(isCheck)) return true
     let isRight = true
     const [first, rest] = splitTracking(actions)
@@ -65,7 +69,13 @@ export class ReplyCheck {
     const isSender = port.vport === inPort
     // A routed frame has different MAC addresses here than at the port that sent the request.
     if (!isSender) copyMacs(delivered() ?? frame, key)
-    if (!allowsRequest(this.#sim, port, key, isSender)) return false
+    if (!allowsRequest(this.#sim, port, key, isSender)) {
+      // Until a container's names are stored, its list may deny what it will allow.
+      const isFinal = port.kind === 'bridge' && !port.awaitsNames
+      if (isFinal && !isSender && isOfPolicy(this.#sim.deniedBy?.id ?? ''))
+        this.revoked = { port: port.id, frame: delivered() ?? frame }
+      return false
+    }
     connections?.setMark(frame, zone, mark)
     return true
   }

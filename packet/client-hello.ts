@@ -123,7 +123,10 @@ function hasOneName(message: Uint8Array, start: number, end: number): boolean {
 
 function nameIn(bytes: Uint8Array): string {
   if (bytes.length > 253) return ''
-  const name = String.fromCharCode(...bytes).toLowerCase()
+  // RFC 6066 forbids the trailing dot, but Node.js and Python send it for a URL that has one.
+  const name = String.fromCharCode(...bytes)
+    .toLowerCase()
+    .replace(/\.$/, '')
   return hostName.test(name) ? name : ''
 }
 

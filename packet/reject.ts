@@ -32,10 +32,12 @@ export function buildRejection(frame: Uint8Array): Uint8Array | undefined {
   return found.isTcp ? buildReset(found) : buildError(frame, found, prohibited, prohibited6)
 }
 
-/** Builds the TCP reset with which the sender of a segment would end its connection at `sequence`. */
-export function buildAbort(frame: Uint8Array, sequence: number): Uint8Array | undefined {
-  const { header, addresses, segment } = attempt(() => readPacket(frame)) ?? {}
+/** Builds the TCP reset with which the sender of a segment would end its connection, by default at that segment. */
+export function buildAbort(frame: Uint8Array, at?: number): Uint8Array | undefined {
+  const { header, addresses, segment, isTcp } = attempt(() => readPacket(frame)) ?? {}
   if (header === undefined || addresses === undefined || segment === undefined) return undefined
+  if (isTcp !== true || segment.length < 20) return undefined
+  const sequence = at ?? new Reader(segment.subarray(4)).u32()
   const ports = { srcPort: readU16(segment, 0), dstPort: readU16(segment, 2) }
   return buildSegment(header, addresses, { ...ports, sequence, acknowledgment: 0, flags: tcpRst })
 }

@@ -121,7 +121,7 @@ export function allowingEntries(
     .flatMap((steps) =>
       steps.flatMap((step, at) => {
         if (step.code !== 'rule-match' || !accepts(step, steps[at + 1])) return []
-        const { direction, entry, storedList } = originOfRule(reader, step.rule) ?? {}
+        const { direction, entry, storedList } = originOfRule(reader, step.rule, step.dnsName) ?? {}
         if (direction === undefined || entry === undefined) return []
         return { direction, entry, ...(storedList && { storedList }) }
       }),
@@ -165,11 +165,11 @@ export function listStepText(
   const list = `${direction} list${owner === undefined ? '' : ` of ${replaceIds(owner, names)}`}`
   if (step.code === 'observe-only') return [`${list}: passes only because of observe mode`]
   const rule = reader.get('rule', step.rule)
-  const origin = originOfRule(reader, step.rule)
+  const origin = originOfRule(reader, step.rule, step.dnsName)
   if (rule === undefined || origin === undefined) return undefined
   if (rule.action.kind === 'drop' || rule.action.kind === 'reject')
     return [`${list}: no entry matches in ${quoteList(origin.list)}`]
-  const proviso = rule.condition?.serverName === undefined ? '' : ', if the TLS server name matches'
+  const proviso = origin.entry?.endsWith('/tls') ? ', if the TLS server name matches' : ''
   if (origin.entry !== undefined)
     return accepts(step, typedSteps[at + 1])
       ? [`${list}: allowed by ${quoteEntry(origin)}${proviso}`]

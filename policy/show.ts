@@ -20,7 +20,7 @@ import {
   parseEntry,
 } from '../topology/policy/entry.ts'
 import { hostGroupId, peerGroupId } from '../topology/policy/ids.ts'
-import { findBypassed, sharedEntriesOf } from '../topology/policy/in-force.ts'
+import { findBypassed, hasLongList, sharedEntriesOf } from '../topology/policy/in-force.ts'
 import { referencesIn } from '../topology/policy/list.ts'
 import { localityOf, mayOpen } from '../topology/policy/names.ts'
 import { storedListOf } from '../topology/policy/stored.ts'
@@ -147,12 +147,15 @@ function describeList(
   const { reader, names } = dependencies
   const own = place.endpoint.policy?.[direction] ?? []
   const shared = sharedEntriesOf(reader, place.endpoint, direction)
+  const hasAliases = !hasLongList(reader, place.endpoint)
   const sourceOf = storedListOf(reader, place.endpoint, direction)
   return [...own.map((text) => ({ text, network: undefined })), ...shared].map(
     ({ text, network }) => {
       const { peer, isTls } = parseEntry(text, direction)
       const alias =
-        peer.kind === 'dns' && network === undefined && !isTls ? containerPeerOf(peer) : undefined
+        hasAliases && peer.kind === 'dns' && network === undefined && !isTls
+          ? containerPeerOf(peer)
+          : undefined
       const aliased = (alias && matchesOf(dependencies, place, alias)) ?? []
       const all = aliased.length > 0 ? aliased : matchesOf(dependencies, place, peer)
       const storedList = sourceOf(text)

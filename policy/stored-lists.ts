@@ -10,14 +10,15 @@ import type {
 } from '../api/stored-lists.ts'
 import { applyStoredLists, usesOf } from '../driver/model/policy/stored-lists.ts'
 import { errorMessage } from '../text/error.ts'
+import { jobOfNetwork } from '../text/job.ts'
 import { displayName, type Names } from '../text/names.ts'
 import { andMore } from '../text/problem/catalog.ts'
 import { closest } from '../text/typing.ts'
-import { hostsBefore, storedListFormat } from '../topology/host-format.ts'
+import { findLongListObstacle, hostsBefore, storedListFormat } from '../topology/host-format.ts'
 import { hostNamer } from '../topology/host-name.ts'
 import type { PolicyList } from '../topology/model.ts'
 import { EntryError } from '../topology/policy/entry.ts'
-import { limits as listLimits, parseListName, referencesIn } from '../topology/policy/list.ts'
+import { findExcess, isLongList, parseListName, referencesIn } from '../topology/policy/list.ts'
 import { parseStoredEntries } from '../topology/policy/list-file.ts'
 import { describeUnknownList, expandList, type ListReader } from '../topology/policy/stored.ts'
 import { referrers } from '../topology/referrers.ts'
@@ -46,7 +47,11 @@ export interface StoredListDependencies {
 export function storedListHandlers(dependencies: StoredListDependencies): StoredListSource {
   const { store } = dependencies
   return {
-    list: async () => store.list('policyList').map((one) => describe(dependencies, store, one)),
+    list: async () =>
+      store
+        .list('policyList')
+        .filter(({ id }) => jobOfNetwork(id) === undefined)
+        .map((list) => describe(dependencies, store, list)),
     get: async (name) => describe(dependencies, store, requireList(store, readName(name))),
     change: (change) => changeList(dependencies, change),
     async delete(typed, isAbandoned) {
@@ -108,18 +113,19 @@ function putList(dependencies: StoredListDependencies, draft: Draft, change: Lis
       `stored lists require this version of MidoNet on all hosts; upgrade ${hosts} first`,
     )
   // A mistyped name must not create a list that no container reads.
-  const before = operation === 'set' ? draft.get('policyList', name) : requireList(draft, name)
+  const mayCreate = operation === 'set' && jobOfNetwork(name) === undefined
+  const before = mayCreate ? draft.get('policyList', name) : requireList(draft, name)
   if (before === undefined && draft.list('policyList').length >= limits.lists)
     throw new ApiError(
       'CONFLICT',
       `there can be at most ${limits.lists} stored lists; delete some with: midonet policy rm NAME`,
     )
   const entries = entriesAfter(before?.entries ?? [], change)
-  if (entries.length > listLimits.entries)
+  const excess = findExcess(entries)
+  if (excess !== undefined)
     throw new ApiError(
       'CONFLICT',
-      `the list ${name} would have ${entries.length} entries, but a list can have at most ` +
-        `${listLimits.entries}; use wildcards or subnets`,
+      `the list ${name} would have ${entries.length} entries, but ${excess}`,
     )
   const list = { ...before, id: name, entries }
   // A revocation must always be possible.
@@ -138,15 +144,21 @@ function entriesAfter(before: readonly string[], { operation, name, entries }: L
     before.find((one) => one.startsWith(`${missing}:`) || one.startsWith(`${missing}/`)) ??
     closest(missing, before)
   const hint = similar ? `did you mean ${similar}?` : `midonet policy ls ${name} lists its entries`
+  const subject = jobOfNetwork(name) === undefined ? `the list ${name}` : "the job's own list"
   throw new ApiError(
     'NOT_FOUND',
-    `the list ${name} has no entry "${missing}", so nothing was removed; ${hint}`,
+    `${subject} has no entry "${missing}", so nothing was removed; ${hint}`,
   )
 }
 
 /** Rejects a list that one of its users could not have. */
 function checkUsers(dependencies: StoredListDependencies, reader: Reader, list: PolicyList): void {
   const { names, defaultEgress = [] } = dependencies
+  const checkLength = (entries: readonly string[]) => {
+    const obstacle = isLongList(entries) ? findLongListObstacle(reader) : undefined
+    if (obstacle !== undefined) throw new ApiError('CONFLICT', obstacle)
+  }
+  checkLength(list.entries)
   const changed: ListReader = {
     // TypeScript cannot relate the list's type to the kind.
     get: (kind, id) => (id === list.id ? (list as never) : reader.get(kind, id)),
@@ -165,7 +177,7 @@ function checkUsers(dependencies: StoredListDependencies, reader: Reader, list: 
       const known = written.filter((word) =>
         referencesIn([word]).every((name) => changed.get('policyList', name)),
       )
-      expandList(changed, known, direction)
+      checkLength(expandList(changed, known, direction))
     } catch (error) {
       if (!(error instanceof EntryError)) throw error
       const what = `the list ${list.id} was not changed, because the ${direction} list of ${user} refers to it`
@@ -220,6 +232,11 @@ function inUse({ name, users }: StoredList): ApiError {
 function requireList(reader: Reader, name: string): PolicyList {
   const list = reader.get('policyList', name)
   if (list !== undefined) return list
+  if (jobOfNetwork(name) !== undefined)
+    throw new ApiError(
+      'NOT_FOUND',
+      `${name} is the name of a job's list, and no running job has it`,
+    )
   throw new ApiError('NOT_FOUND', describeUnknownList(reader, name))
 }
 

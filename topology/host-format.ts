@@ -52,6 +52,8 @@ export const serviceFormat = 9
 export const flowDecisionFormat = 9
 /** The format whose agents balance in the datapath across hosts, and can read `host.balances`. */
 export const balancingFormat = 9
+/** The format that can read a list of more than 256 entries, and the condition `dnsNames`. */
+export const longListFormat = 9
 
 /** Records that a host's agent is running, its start time, and the format that it can read. */
 export function announceAgent(draft: Draft, id: string, since: string): void {
@@ -88,6 +90,13 @@ export function isReadByAll(reader: Reader, format: number): boolean {
   const isRead = known.get(format) ?? readersOf(reader, format).length === alive.length
   results.set(alive, { formats, known: known.set(format, isRead) })
   return isRead
+}
+
+/** Returns why a list of more than 256 entries cannot be stored now, or undefined. */
+export function findLongListObstacle(reader: Reader): string | undefined {
+  const hosts = hostsBefore(reader, longListFormat).join(', ')
+  if (hosts === '') return undefined
+  return `a list of more than 256 entries requires this version of MidoNet on all hosts; upgrade ${hosts} first`
 }
 
 /** Returns the names of the hosts whose running agents cannot read a format. */

@@ -21,6 +21,7 @@ import { startObservations } from '../../traffic/observation/feature.ts'
 import { startReports } from '../../traffic/report/feature.ts'
 import type { Core } from '../core.ts'
 import type { FeatureList } from './feature-list.ts'
+import { startGroupAccess } from './group-access.ts'
 
 /** Starts all features. A new feature needs one line here. */
 export async function startFeatures(
@@ -45,6 +46,7 @@ export async function startFeatures(
   await features.start(startObservations, core, dns, traffic)
   const reports = await features.start(startReports, core, dns, traffic)
   await features.start(startJobs, core, reports)
+  await features.start(startGroupAccess, core)
   const flows = await features.start(startFlows, core, dns, traffic)
   await features.start(startTraces, core, dns)
   await features.start(startConsole, core, flows, sections)

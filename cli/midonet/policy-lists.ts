@@ -1,26 +1,27 @@
 /** The commands for stored lists: `midonet policy set`, `add`, `remove`, `ls` and `rm`. */
-import { createReadStream } from 'node:fs'
 import type { Command } from 'commander'
+import type { RunningJob } from '../../api/job.ts'
 import type { ChangedList, ListOperation, ListUser, StoredList } from '../../api/stored-lists.ts'
-import { decodeText } from '../../text/decode.ts'
-import { readFailure } from '../../text/error.ts'
+import { errorMessage } from '../../text/error.ts'
 import { joinLines } from '../../text/escape.ts'
 import { table } from '../../text/table.ts'
-import { EntryError } from '../../topology/policy/entry.ts'
 import { formatList, parseListName } from '../../topology/policy/list.ts'
 import { parseStoredEntries, wordsOfFile, wordsOfLine } from '../../topology/policy/list-file.ts'
 import { CliError } from '../error.ts'
 import { type AgentOptions, agentCommand, printJson, withAgent } from './agent-command.ts'
 import { CommandError } from './error.ts'
+import { asCommand, readListFile } from './list-file.ts'
 
 const limits = {
-  fileBytes: 1024 * 1024,
+  /** The number of entries that are printed of a new list. */
+  printed: 50,
   /** The number of entries and of users in a row of the table. */
   shown: 3,
 } as const
 
 interface ListOptions extends AgentOptions {
   readonly json?: boolean
+  readonly job?: boolean
   readonly file?: readonly string[]
 }
 
@@ -37,6 +38,7 @@ export function addStoredListCommands(policy: Command): void {
       .description(descriptions[operation])
       .argument('<name>', 'The name of the list')
       .argument('[entries...]', 'The entries, as in org.midonet.egress')
+      .option('--job', 'The name is that of a running job, and only that job changes')
       .option(
         '--file <file>',
         'Read entries from this file, one on each line; - is standard input',
@@ -53,8 +55,14 @@ export function addStoredListCommands(policy: Command): void {
   agentCommand('ls', policy)
     .description('List the stored lists and their users, or print one list in the form of --file')
     .argument('[name]', 'Print the entries of this list')
+    .option('--job', "Print a running job's own entries, or list the running jobs")
     .action(async (name: string | undefined, options: ListOptions) => {
-      const path = name === undefined ? '/policy/lists' : pathOf(name)
+      if (name === undefined && options.job === true) {
+        const jobs = await runningJobs(options)
+        if (options.json === true) return printJson(jobs)
+        return console.log(joinLines(jobs.map((job) => job.name)) || 'no job is running')
+      }
+      const path = name === undefined ? '/policy/lists' : await findPath(name, options)
       const found = (await call(options, 'GET', path)) as StoredList | StoredList[]
       if (options.json === true) printJson(found)
       else console.log(Array.isArray(found) ? formatLists(found) : formatFile(found))
@@ -82,19 +90,26 @@ async function changeList(
   options: ListOptions,
 ): Promise<void> {
   const { file: files = [] } = options
-  const path = pathOf(name)
+  const path = await findPath(name, options)
   const words = [...typed.flatMap(wordsOfLine)]
   const empty = operation === 'set' ? '. For an empty list, write none' : ''
   if (words.length + files.length === 0)
     throw new CommandError(`no entries are given; name them after the list, or use --file${empty}`)
-  for (const file of files) words.push(...(await readWords(file)))
+  for (const file of files) words.push(...(await readListFile(file, wordsOfFile)))
   const entries = [...new Set(words)]
   asCommand('', () => parseStoredEntries(words))
   const list = (await (operation === 'set'
     ? call(options, 'PUT', path, { entries })
-    : call(options, 'POST', `${path}/${operation}`, { entries }))) as ChangedList
+    : call(options, 'POST', `${path}/${operation}`, { entries }).catch(async (error) => {
+        if (!errorMessage(error).includes('no stored list is named')) throw error
+        const [jobs] = await Promise.allSettled([runningJobs(options)])
+        if (jobs.status === 'rejected' || !jobs.value.some((job) => job.name === name)) throw error
+        throw new CommandError(
+          `${name} is a job, and no stored list; run: midonet policy ${operation} --job ${name} ENTRY...`,
+        )
+      }))) as ChangedList
   if (options.json === true) printJson(list)
-  else console.log(formatChange(list))
+  else console.log(formatChange(list, options.job === true ? name : undefined))
   for (const host of list.pendingHosts)
     console.error(
       joinLines([
@@ -111,7 +126,7 @@ function call(
 ): Promise<unknown> {
   return withAgent(options, (client) => client.call(method, path, body)).catch((error) => {
     if (error instanceof CliError && error.message.startsWith('no such resource'))
-      throw new CommandError('the running agent is older and has no stored lists; upgrade it')
+      throw new CommandError('the running agent is older and lacks this command; upgrade it')
     throw error
   })
 }
@@ -121,41 +136,42 @@ function pathOf(name: string): string {
   return `/policy/lists/${asCommand(subject, () => parseListName(name))}`
 }
 
-async function readWords(file: string): Promise<readonly string[]> {
-  const label = file === '-' ? 'standard input' : file
-  const parts: Buffer[] = []
-  let size = 0
-  try {
-    for await (const part of file === '-' ? process.stdin : createReadStream(file)) {
-      size += part.length
-      if (size > limits.fileBytes) throw new CommandError('a list has at most 1 MiB')
-      parts.push(part)
-    }
-  } catch (error) {
-    throw new CommandError(`cannot read ${label}: ${readFailure(error)}`)
-  }
-  const text = decodeText(Buffer.concat(parts))
-  // A failed command before a pipe must not empty a list.
-  if (text.trim() === '') throw new CommandError(`${label} is empty; for an empty list, write none`)
-  return asCommand(`${label}: `, () => wordsOfFile(text))
+async function runningJobs(options: AgentOptions): Promise<readonly RunningJob[]> {
+  return (await call(options, 'GET', '/jobs')) as RunningJob[]
 }
 
-function asCommand<T>(subject: string, parse: () => T): T {
-  try {
-    return parse()
-  } catch (error) {
-    if (!(error instanceof EntryError)) throw error
-    throw new CommandError(`${subject}${error.message}`)
-  }
+async function findPath(name: string, options: ListOptions): Promise<string> {
+  if (options.job !== true) return pathOf(name)
+  const jobs = await runningJobs(options)
+  const [job, ...others] = jobs.filter((running) => running.name === name || running.list === name)
+  if (job !== undefined && others.length === 0) return pathOf(job.list)
+  const names = abbreviate(
+    jobs.map((running) => running.name),
+    ', ',
+  )
+  throw new CommandError(
+    job === undefined
+      ? `no job of this host is named ${name}; ${names ? `choose one of ${names}` : 'none is running'}`
+      : `several jobs are named ${name}; choose one of ${[job, ...others].map(({ list }) => list).join(', ')}`,
+  )
 }
 
 function count(number: number, one: string, many = `${one}s`): string {
   return `${number} ${number === 1 ? one : many}`
 }
 
-function formatChange({ name, entries, users, created, added, removed }: ChangedList): string {
+function formatChange(
+  { name, entries, users, created, added, removed }: ChangedList,
+  job: string | undefined,
+): string {
   const size = count(entries.length, 'entry', 'entries')
-  if (created) return `created the list ${name} with ${size}; refer to it as @${name}`
+  const more = entries.length - limits.printed
+  if (created)
+    return [
+      `created the list ${name} with ${size}; refer to it as @${name}`,
+      ...entries.slice(0, limits.printed),
+      ...(more > 0 ? [`and ${more} more; see: midonet policy ls ${name}`] : []),
+    ].join('\n  ')
   const changes = [
     ...(added.length > 0 ? [`added ${abbreviate(added, ' ')}`] : []),
     ...(removed.length > 0 ? [`removed ${abbreviate(removed, ' ')}`] : []),
@@ -163,7 +179,10 @@ function formatChange({ name, entries, users, created, added, removed }: Changed
   const containers = new Set(
     users.flatMap((one) => (one.kind === 'container' ? `${one.host} ${one.name}` : [])),
   )
-  const state = `the list ${name} has ${size} and is used by ${count(containers.size, 'container')}`
+  const state =
+    job !== undefined
+      ? `the job ${job} has ${size} of its own`
+      : `the list ${name} has ${size} and is used by ${count(containers.size, 'container')}`
   return `${changes.join(', ') || 'no change'}; ${state}`
 }
 

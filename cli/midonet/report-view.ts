@@ -8,8 +8,9 @@ import { type AllowingList, listFor } from '../../traffic/entries.ts'
 export const reportStatus = { clean: 0, denied: 1, incomplete: 3 } as const
 
 /** Returns the exit status for a report. An incomplete record may lack a denial. */
-export function statusOf({ hasDenials, isComplete }: RunReport): number {
-  if (hasDenials) return reportStatus.denied
+export function statusOf({ lines, isComplete }: RunReport): number {
+  if (lines.some(({ verdict, isExpected }) => verdict === 'denied' && !isExpected))
+    return reportStatus.denied
   return isComplete ? reportStatus.clean : reportStatus.incomplete
 }
 
@@ -18,7 +19,7 @@ export function formatTraffic(report: RunReport): readonly string[] {
   const rows = shownLines(report).map((line) => [
     line.verdict,
     line.destination || (line.unit === 'lookups' ? 'other names' : 'other destinations'),
-    `${countOf(line)}${remarkOf(line)}`,
+    `${countOf(line)}${detailsOf(line)}`,
   ])
   return [
     ...(rows.length === 0 ? ['no connections or lookups'] : table(['', '', ''], rows).slice(1)),
@@ -97,6 +98,13 @@ function peerOf(entry: string): string {
 
 function countOf({ count, unit }: ReportLine): string {
   return `${count} ${count === 1 ? unit.slice(0, -1) : unit}`
+}
+
+/** Returns the sender of a line and the remarks on it, with a leading space. */
+export function detailsOf(line: ReportLine): string {
+  const { service, cause, isExpected } = line
+  const why = isExpected ? 'expected' : cause
+  return `${service ? ` of service ${service}` : ''}${remarkOf(line)}${why ? ` (${why})` : ''}`
 }
 
 function remarkOf({ verdict, destination, serverName, entries }: ReportLine): string {

@@ -8,7 +8,7 @@ import type { Client, Item } from '../client.ts'
 import { CliError } from '../error.ts'
 import { anyCollection, catalog, childrenOf, findCollection } from '../resource/catalog.ts'
 import { type Collection, findNamed } from '../resource/collection.ts'
-import { quoteWord } from './words.ts'
+import { quoteWord } from '../words.ts'
 
 /** The aliases of one session. */
 export class Aliases {

@@ -7,6 +7,7 @@ import { readFailure } from '../../text/error.ts'
 import type { Change, ClientSettings } from '../client.ts'
 import { CliError } from '../error.ts'
 import { catalog } from '../resource/catalog.ts'
+import { quoteWord } from '../words.ts'
 import { Aliases } from './alias.ts'
 import { DesiredState } from './desired-state.ts'
 import { parseCommand } from './parse.ts'
@@ -16,7 +17,6 @@ import { Printer } from './printer.ts'
 import { RuleOrder } from './rule-order.ts'
 import { ShellSession } from './session.ts'
 import { uselessRuleWarning } from './warning.ts'
-import { quoteWord } from './words.ts'
 
 const limits = {
   lines: 100_000,

@@ -3,9 +3,9 @@
 import type { Client } from '../client.ts'
 import { CliError } from '../error.ts'
 import { childrenOf } from '../resource/catalog.ts'
+import { splitWords } from '../words.ts'
 import { type Expected, expectedAfter, verbWords } from './parse.ts'
 import type { ShellSession } from './session.ts'
-import { splitWords } from './words.ts'
 
 /** Returns the candidates for the end of the line, and the partial word that they complete. */
 export async function complete(

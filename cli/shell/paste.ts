@@ -5,8 +5,8 @@
 import { createInterface } from 'node:readline'
 import { Readable } from 'node:stream'
 import { decodePieces } from '../../text/decode.ts'
+import { splitWords } from '../words.ts'
 import { verbWords } from './parse.ts'
-import { splitWords } from './words.ts'
 
 const prompt = /^\s*(?:midonet(?:-cli)?>\s*)+/
 

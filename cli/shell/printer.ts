@@ -2,8 +2,8 @@
 import type { Dependents, Item } from '../client.ts'
 import { anyCollection, catalog } from '../resource/catalog.ts'
 import type { Collection } from '../resource/collection.ts'
+import { quoteWord } from '../words.ts'
 import type { Aliases } from './alias.ts'
-import { quoteWord } from './words.ts'
 
 /** How objects are identified. Without either option, ids are printed. */
 export interface PrintStyle {

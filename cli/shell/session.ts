@@ -7,6 +7,7 @@ import { CliError } from '../error.ts'
 import { childrenOf, findCollection } from '../resource/catalog.ts'
 import { type Collection, prerequisitesOf, type Values } from '../resource/collection.ts'
 import type { Value } from '../resource/field.ts'
+import { quoteWord } from '../words.ts'
 import { Aliases, onlyOne } from './alias.ts'
 import { helpText } from './help.ts'
 import { type ParsedCommand, parseCommand, type Step } from './parse.ts'
@@ -14,7 +15,6 @@ import { commandsOf } from './paste.ts'
 import { dependentsText, Printer, type PrintStyle } from './printer.ts'
 import { RuleOrder } from './rule-order.ts'
 import { containerWarnings, hidingRuleWarning, uselessRuleWarning } from './warning.ts'
-import { quoteWord } from './words.ts'
 
 /** The client and the output options of a session. */
 export interface SessionSettings extends PrintStyle {

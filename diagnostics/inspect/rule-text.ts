@@ -119,6 +119,10 @@ function rarePhrases(reader: Reader, names: Names, condition: Condition): readon
     phrase(condition.icmpDataSrc, (is) => `quoting a packet from ${is}`),
     phrase(condition.icmpDataDst, (is) => `quoting a packet to ${is}`),
     dstRewritten === undefined ? '' : `${dstRewritten ? 'after' : 'without'} DNAT`,
+    condition.dnsNames === undefined
+      ? ''
+      : `to one of ${condition.dnsNames.names.length} DNS names`,
+    condition.dnsNames?.isTls === true ? 'with that TLS server name' : '',
     condition.serverName === undefined ? '' : `with TLS server name ${condition.serverName}`,
   ]
 }

@@ -3,7 +3,7 @@
  * of Compose. An image can set any label, so those labels select what commands display, and never what a list matches.
  */
 import { z } from 'zod'
-import { jobLabel, jobNetworkName } from '../../text/job.ts'
+import { jobLabel, jobNetworkName, jobServiceLabel } from '../../text/job.ts'
 import type { DockerContainer, DockerNetwork } from '../engine/docker.ts'
 import { readRequest } from '../request.ts'
 import { isMidonetLabel } from './label-keys.ts'
@@ -70,6 +70,8 @@ export interface Container {
   readonly labels: Options
   /** The label with which `midonet run` names a job. */
   readonly job?: string
+  /** The container's name as a service of that job. */
+  readonly jobService?: string
   readonly service: Service | undefined
   /** Present if Compose has created the container or its original. `hash` is that of the service's configuration. */
   readonly compose?: { readonly hash: string; readonly version: string; readonly isOneOff: boolean }
@@ -231,10 +233,11 @@ const namePattern = /^\w[\w.-]{0,252}$/
 function readLabels(
   container: string,
   labels: Options,
-): Pick<Container, 'labels' | 'job' | 'service' | 'compose'> {
+): Pick<Container, 'labels' | 'job' | 'jobService' | 'service' | 'compose'> {
   const own = Object.fromEntries(Object.entries(labels).filter(([key]) => isMidonetLabel(key)))
   const job = labels[jobLabel]
-  const kept = { labels: own, ...(job !== undefined && { job }) }
+  const jobService = labels[jobServiceLabel]
+  const kept = { labels: own, ...(job !== undefined && { job }), ...(jobService && { jobService }) }
   const task = swarmServiceOf(container, labels)
   const project = labels['com.docker.compose.project'] ?? ''
   const name = labels['com.docker.compose.service'] ?? ''

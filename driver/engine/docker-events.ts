@@ -49,7 +49,8 @@ export async function subscribe(
   events: DockerEvents,
   abortSignal: AbortSignal,
 ): Promise<void> {
-  const filters = { type: [...types], event: [...actions] }
+  // A reload of the daemon's settings becomes an event of the type `any`.
+  const filters = { type: [...types, 'daemon' as const], event: [...actions, 'reload' as const] }
   const stream = await docker.getEvents({ filters, abortSignal })
   let partial = ''
   let hasEnded = false

@@ -8,7 +8,7 @@ import { existsSync } from 'node:fs'
 import Dockerode from 'dockerode'
 import { mapConcurrently } from '../../runtime/wait.ts'
 import { errorMessage, hasCode } from '../../text/error.ts'
-import { jobLabel, jobNetworkName, jobOfNetwork } from '../../text/job.ts'
+import { jobLabel, jobNameLabel, jobNetworkName, jobOfNetwork } from '../../text/job.ts'
 import { canonicalAddress, formatBlock, parseBlock } from '../../topology/cidr.ts'
 import { within } from '../error.ts'
 import { type DockerEvents, subscribe } from './docker-events.ts'
@@ -109,8 +109,9 @@ export interface DockerRelease {
 
 /** The network of a job. */
 export interface JobNetwork {
-  /** The id of the job. */
+  /** The id and the name of the job. */
   readonly id: string
+  readonly name: string
   readonly driver: string
   readonly subnet: string
   readonly options: Readonly<Record<string, string>>
@@ -134,6 +135,8 @@ export interface DockerClient {
   /** Returns the engine's identity. Call it after the request whose result it qualifies. */
   engine(): Promise<DockerEngine>
   release(): Promise<DockerRelease>
+  /** Returns whether the engine has a plugin that may restrict the users of its socket. */
+  hasAuthorization(): Promise<boolean>
   /** Returns the running containers. */
   containers(): Promise<readonly DockerContainer[]>
   /** Returns the containers that are not running, including those that Docker is about to restart. */
@@ -154,7 +157,7 @@ export interface DockerClient {
   isGone(kind: 'service' | 'task', id: string): Promise<boolean>
   /** Creates the network of a job, and returns the network's id. */
   createJobNetwork(network: JobNetwork): Promise<string>
-  /** Removes the container and then the network of a job. Returns whether either existed. */
+  /** Removes the containers and then the network of a job. Returns whether any existed. */
   removeJob(id: string): Promise<boolean>
   /** Removes the network of a job, which fails while a container uses it. Returns whether it existed. */
   removeJobNetwork(id: string): Promise<boolean>
@@ -212,6 +215,11 @@ export function openDocker(socketPath: string, timeoutMs: number = limits.timeou
       query('its state', async () => {
         const info: { ServerVersion?: string; DockerRootDir?: string } = await docker.info()
         return { version: info.ServerVersion ?? '', rootDir: info.DockerRootDir ?? '' }
+      }),
+    hasAuthorization: () =>
+      query('its state', async () => {
+        const info: { Plugins?: { Authorization?: string[] | null } } = await docker.info()
+        return info.Plugins === undefined || (info.Plugins.Authorization?.length ?? 0) > 0
       }),
     containers: () => query('its containers', () => list()),
     stopped: () => query('its containers', () => listStopped(docker)),
@@ -322,7 +330,7 @@ async function readOwner(
 
 async function createJobNetwork(
   docker: Dockerode,
-  { id, driver, subnet, options }: JobNetwork,
+  { id, name, driver, subnet, options }: JobNetwork,
 ): Promise<string> {
   const created = await docker.createNetwork({
     Name: jobNetworkName(id),
@@ -331,7 +339,7 @@ async function createJobNetwork(
     EnableIPv6: false,
     IPAM: { Driver: 'default', Config: [{ Subnet: subnet }] },
     Options: options,
-    Labels: { [jobLabel]: id },
+    Labels: { [jobLabel]: id, [jobNameLabel]: name },
   })
   return created.id
 }
@@ -345,9 +353,17 @@ async function removeJob(docker: Dockerode, id: string): Promise<boolean> {
   })
   // An image that was committed from the job passes the label on to other containers.
   const containers = labelled.filter(({ HostConfig }) => HostConfig.NetworkMode === name)
-  for (const { Id } of containers)
-    await unlessGone(docker.getContainer(Id).remove({ force: true, v: true }))
+  await Promise.all(containers.map(({ Id }) => unlessGone(removeContainer(docker, Id))))
   return (await removeJobNetwork(docker, id)) || containers.length > 0
+}
+
+/** Docker removes a job's container by itself as soon as it has exited. */
+async function removeContainer(docker: Dockerode, id: string): Promise<void> {
+  const container = docker.getContainer(id)
+  await container.remove({ force: true, v: true }).catch((error) => {
+    if (!/already in progress/.test(errorMessage(error))) throw error
+    return container.wait({ condition: 'removed' })
+  })
 }
 
 async function removeJobNetwork(docker: Dockerode, id: string): Promise<boolean> {

@@ -3,6 +3,7 @@
 import { parseIp } from '../../packet/address.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import type { VirtualBridgePort } from '../../simulator/device/device.ts'
+import { readsServerName } from '../../simulator/device/rule.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import type { Dependence } from '../../text/problem/shares.ts'
 import type { RemoteSenders } from '../offload/remote-senders.ts'
@@ -134,9 +135,7 @@ function usesOf(topology: VirtualTopology, port: VirtualBridgePort): readonly De
     names: port.resolved !== undefined,
     tls:
       port.tls?.isPassive === false &&
-      chainsOf(port).some(({ rules }) =>
-        rules.some(({ checks }) => checks.some(({ kind }) => kind === 'serverName')),
-      ),
+      chainsOf(port).some(({ rules }) => rules.some(({ checks }) => checks.some(readsServerName))),
     observe: chainsOf(port).some(({ observes }) => observes),
     vips: routers.some(
       (router) => topology.balancers.routers.has(router) && !router.zone.isInDatapath,

@@ -33,11 +33,10 @@ import {
   dnsProxyPortId,
   isDnsClient,
 } from '../../topology/policy/dns-proxy.ts'
-import { matchesName } from '../../topology/policy/entry.ts'
 import { dnsGroupId } from '../../topology/policy/ids.ts'
 import { otherEndpointsOf, policyInForce } from '../../topology/policy/in-force.ts'
 import { entriesOf, type Policy, referencesIn } from '../../topology/policy/list.ts'
-import { localityOf, mayOpen } from '../../topology/policy/names.ts'
+import { localityOf, mayOpen, patternsMatching } from '../../topology/policy/names.ts'
 import { referrers, siblingsOf } from '../../topology/referrers.ts'
 import type { Change, Store } from '../../topology/store/store.ts'
 import {
@@ -233,9 +232,10 @@ export class DnsProxy implements Lookups {
     for (const endpoint of endpoints) {
       const patterns = this.#changingPatternsOf(endpoint)
       if (patterns === undefined) continue
+      const listed = new Set(patterns)
       const groupsOf = (name: string, address: string) =>
-        patterns
-          .filter((one) => matchesName(one, name))
+        patternsMatching(name)
+          .filter((pattern) => listed.has(pattern))
           .filter((one) => mayOpen(one, address, this.#shared.localityOf(address)))
           .map(dnsGroupId)
       for (const { id, policy } of [endpoint, ...otherEndpointsOf(store, endpoint)])
@@ -329,12 +329,10 @@ export class DnsProxy implements Lookups {
 
   /** Returns a test of whether the DNS entry of a group, in the lists of some containers, must not open an address. */
   #forbidding(endpoints: readonly Endpoint[]): (group: string, address: string) => boolean {
-    const patterns = new Map(
-      endpoints
-        .flatMap((endpoint) => [endpoint, ...siblingsOf(this.#dependencies.store, endpoint)])
-        .flatMap(({ policy }) => patternsOf(policy))
-        .map((pattern) => [dnsGroupId(pattern), pattern]),
-    )
+    const names = endpoints
+      .flatMap((endpoint) => [endpoint, ...siblingsOf(this.#dependencies.store, endpoint)])
+      .flatMap(({ policy }) => patternsOf(policy))
+    const patterns = new Map([...new Set(names)].map((pattern) => [dnsGroupId(pattern), pattern]))
     return (group, address) => {
       const pattern = patterns.get(group)
       return pattern !== undefined && !mayOpen(pattern, address, this.#shared.localityOf(address))

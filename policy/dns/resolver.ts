@@ -8,6 +8,7 @@ import {
   type Locality,
   mayOpen,
   patternsFor,
+  patternsIn,
   resolvesAnyName,
 } from '../../topology/policy/names.ts'
 import type { ResolvedAddresses } from './addresses.ts'
@@ -69,7 +70,6 @@ export class Resolver {
   readonly #dependencies: ResolverDependencies
   readonly #endpoint: string
   readonly #egress: readonly PolicyEntry[]
-  readonly #groups: ReadonlyMap<string, string>
   /** The verdict for a name that no DNS entry matches. */
   readonly #otherwise: JudgedQuery['verdict']
   /** Whether queries and answers pass unchanged, because no egress list is enforced. */
@@ -93,8 +93,6 @@ export class Resolver {
     this.#dependencies = dependencies
     this.#endpoint = endpoint
     this.#egress = entriesOf(policy, 'egress')
-    const patterns = this.#egress.flatMap(({ peer }) => (peer.kind === 'dns' ? peer.name : []))
-    this.#groups = new Map(patterns.map((pattern) => [pattern, dnsGroupId(pattern)]))
     const isOpen = policy?.egress === undefined || resolvesAnyName(this.#egress)
     this.#otherwise = isOpen ? 'allowed' : policy.observes === true ? 'observed' : 'denied'
     this.#isTransparent = policy?.egress === undefined || policy.observes === true
@@ -105,7 +103,10 @@ export class Resolver {
   /** Takes over the CNAME targets of the entries that a changed policy has kept. */
   inherit(previous: Resolver): this {
     for (const [name, ends] of [...previous.#aliases.entries()].reverse())
-      this.#aliases.set(name, new Map([...ends].filter(([pattern]) => this.#groups.has(pattern))))
+      this.#aliases.set(
+        name,
+        new Map([...ends].filter(([pattern]) => patternsIn(this.#egress).has(pattern))),
+      )
     return this
   }
 
@@ -174,7 +175,7 @@ export class Resolver {
     if (answer.addresses.length === 0) return true
     const grants = answer.addresses.map(({ text: address, ttlS }) => {
       const opening = patterns.filter((one) => mayOpen(one, address, localityOf(address)))
-      return { address, ttlS, groups: opening.flatMap((one) => this.#groups.get(one) ?? []) }
+      return { address, ttlS, groups: opening.map(dnsGroupId) }
     })
     const opened = addresses.add(this.#endpoint, name, grants)
     if (opened === true) return true

@@ -6,22 +6,23 @@ import type { Settings } from '../../agent/settings.ts'
 import { ApiError } from '../../api/error.ts'
 import { jobRoutes } from '../../api/job.ts'
 import type { NetworkReports } from '../../api/report.ts'
+import type { Links } from '../../datapath/link.ts'
+import { lookUpRoute } from '../../datapath/linux/route-lookup.ts'
 import { takenByHost } from '../../driver/model/network/subnet.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { errorMessage } from '../../text/error.ts'
-import { jobSocketFolder } from '../../text/job.ts'
-import { policyOptionNames } from '../../text/option-names.ts'
-import { EntryError, parseEntry } from '../../topology/policy/entry.ts'
-import { dnsProxyAddress, formatList, isReference, parseList } from '../../topology/policy/list.ts'
-import { expandList } from '../../topology/policy/stored.ts'
-import type { Reader } from '../../topology/store/store.ts'
+import { jobNameLabel, jobNetworkName, jobSocketFolder } from '../../text/job.ts'
+import { dnsProxyAddress, entriesOf } from '../../topology/policy/list.ts'
 import { Jobs } from './jobs.ts'
+import { policyOptionsOf, readJobLists, removeEndedLists } from './lists.ts'
+import { addressesIn } from './subnet.ts'
+import { findWarnings } from './warnings.ts'
 
 /** Starts the feature. */
 export function startJobs(
   scope: Scope,
   core: Pick<Core, 'settings' | 'hostId' | 'store' | 'links' | 'docker'>,
-  { reportOfNetwork }: NetworkReports,
+  { reportOfNetwork, jobDenials }: NetworkReports,
 ): Feature {
   const { settings, hostId, store, links, docker } = core
   const jobs = new Jobs(scope, {
@@ -36,17 +37,42 @@ export function startJobs(
         .flatMap(({ subnets }) => subnets.map(({ subnet }) => subnet)),
     ],
   })
+  removeEndedLists(scope, store)
+  scope.watch({
+    name: 'job-denials',
+    source: jobDenials,
+    handle: ({ job, line }) => jobs.notify(job, { denied: line }),
+    // The report at the end of the job has every denial.
+    resync: () => {},
+  })
   const routes = jobRoutes({
-    async start({ id, allow, observes }) {
-      const { egress, blocks } = readAllowed(store, allow)
-      // As the network's defaults, the lists need no quoting, and also apply to a container that is attached by hand.
-      const options = {
-        [policyOptionNames.ingress]: 'none',
-        [policyOptionNames.egress]: formatList(egress),
-        ...(observes && { [policyOptionNames.observe]: 'true' }),
-      }
-      const network = await jobs.start(id, options, blocks).catch(rethrowRefusal)
-      return { network, dns: dnsProxyAddress, controlPaths: controlPathsOf(settings) }
+    async list() {
+      const { networks } = await docker.listChanged([])
+      return networks.flatMap(({ job, name: list, labels }) =>
+        job === undefined ? [] : { name: labels?.[jobNameLabel] || list, list },
+      )
+    },
+    async start(request) {
+      const { id, name } = request
+      const lists = readJobLists(store, request)
+      const { stored, entries } = lists
+      const parsed = entriesOf({ egress: entries }, 'egress')
+      const warnings = await findWarnings(parsed)
+      const needed = parsed.flatMap(({ peer }) => (peer.kind === 'cidr' ? peer.cidr : []))
+      const optionsFor = (chosen: string) => ({
+        ...policyOptionsOf(request, lists, chosen),
+        'org.midonet.mtu': String(mtuOf(links)),
+      })
+      const { network, subnet } = await jobs
+        .start(id, { name, needed, optionsFor })
+        .catch(rethrowRefusal)
+      if (stored !== undefined)
+        await store.transact((draft) =>
+          draft.put('policyList', { id: jobNetworkName(id), entries: [...stored] }),
+        )
+      const { gateway } = addressesIn(subnet)
+      const controlPaths = controlPathsOf(settings)
+      return { network, dns: dnsProxyAddress, controlPaths, gateway, entries, warnings }
     },
     async end(id, network) {
       const cleanupFailure = await jobs.end(id).then(() => undefined, errorMessage)
@@ -56,32 +82,15 @@ export function startJobs(
   return { routes }
 }
 
-/** Parses the values of `--allow`, each of which is a list, and returns the address blocks in it. @throws ApiError */
-function readAllowed(
-  reader: Reader,
-  lists: readonly string[],
-): Record<'egress' | 'blocks', readonly string[]> {
-  try {
-    const entries = lists.flatMap((text) => parseList(text, 'egress'))
-    // The limits of a list also apply to the sum.
-    const egress = parseList(formatList([...new Set(entries)]), 'egress')
-    // A stored list may serve other containers too, so only the job's own entries count.
-    const named = egress.find(
-      (text) => !isReference(text) && parseEntry(text, 'egress').peer.kind === 'container',
-    )
-    if (named !== undefined)
-      throw new EntryError(
-        `${named} names a container, but a job is alone on its network; publish the port and allow host:PORT, ` +
-          'or write a full DNS name',
-      )
-    const peers = expandList(reader, egress, 'egress').map(
-      (text) => parseEntry(text, 'egress').peer,
-    )
-    return { egress, blocks: peers.flatMap((peer) => (peer.kind === 'cidr' ? peer.cidr : [])) }
-  } catch (error) {
-    if (!(error instanceof EntryError)) throw error
-    throw new ApiError('INVALID_REQUEST', `--allow: ${error.message}`)
-  }
+/**
+ * Returns the MTU of the host's link to the internet, or that of Docker's bridge if it is smaller. A job has no option
+ * for it, and many paths drop the ICMP errors that would correct a larger one.
+ */
+function mtuOf(links: Links): number {
+  // A VPN may have its default route in another table. No host has its own route to this address (RFC 5737).
+  const route = lookUpRoute({ dst: '203.0.113.1' })
+  const known = [route.kind === 'unicast' ? route.link : undefined, links.find('docker0')]
+  return Math.min(1_500, ...known.flatMap((link) => link?.mtu ?? []))
 }
 
 /** Docker wraps the message with which the driver has refused a network. */

@@ -8,16 +8,18 @@ import { once } from 'node:events'
 import { readdirSync, rmSync, statSync } from 'node:fs'
 import { connect, type Socket } from 'node:net'
 import { join } from 'node:path'
+import { LRUCache } from 'lru-cache'
 import { ApiError } from '../../api/error.ts'
+import type { JobEvent } from '../../api/job.ts'
 import type { DockerMirror } from '../../driver/engine/mirror.ts'
 import type { Findings } from '../../runtime/health.ts'
-import { idle, type Loop } from '../../runtime/loop.ts'
+import type { Loop } from '../../runtime/loop.ts'
 import { KeyedMutex } from '../../runtime/mutex.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onEvent } from '../../runtime/trigger.ts'
 import { mapConcurrently } from '../../runtime/wait.ts'
 import { errorMessage, hasCode } from '../../text/error.ts'
-import { jobIdPattern, jobLabel, jobNetworkName } from '../../text/job.ts'
+import { jobIdPattern, jobLabel, jobNetworkName, jobServiceLabel } from '../../text/job.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { chooseSubnet, jobRanges } from './subnet.ts'
 
@@ -26,9 +28,24 @@ export const limits = {
   /** The number of networks that are created or removed at a time. Docker would time out on a long queue. */
   concurrency: 4,
   retryMs: 2_000,
-  /** The age from which a socket without a job is checked. Its command was killed before it started the job. */
-  strayMs: 60_000,
+  /** The interval of the checks for sockets without a job, whose commands were killed before their first request. */
+  strayMs: 10_000,
+  /** The age from which such a socket is checked. A newer one may not be listening yet. */
+  listenMs: 5_000,
+  /** The number of removed jobs for which Docker's client may still create a container. */
+  removed: 512,
 } as const
+
+/** The network that a job needs. */
+export interface NetworkPlan {
+  readonly name: string
+  /** The address blocks that the job must reach, and that its subnet must therefore avoid. */
+  readonly needed: readonly string[]
+  readonly optionsFor: (subnet: string) => Readonly<Record<string, string>>
+}
+
+/** The id and the subnet of a job's network. */
+export type CreatedNetwork = Readonly<Record<'network' | 'subnet', string>>
 
 /** The dependencies of the jobs. */
 export interface JobsDependencies {
@@ -50,6 +67,7 @@ export class Jobs {
   readonly #unchecked = new Set<string>()
   /** The subnets of the networks that are being created. */
   readonly #reserved = new Set<string>()
+  readonly #removed = new LRUCache<string, true>({ max: limits.removed })
   readonly #locks = new KeyedMutex()
   readonly #lanes = new KeyedMutex()
   readonly #findings: Findings
@@ -75,7 +93,10 @@ export class Jobs {
       name: 'job-exits',
       source: dependencies.docker.events,
       handle: ({ action, attributes }) => {
-        if (action === 'die') this.#removeEarly(attributes?.[jobLabel] ?? '')
+        const id = attributes?.[jobLabel] ?? ''
+        if (action === 'die' && !attributes?.[jobServiceLabel]) this.#removeEarly(id)
+        // Docker's client outlives a command that is killed.
+        else if (action === 'create' && this.#removed.has(id)) this.#check(id)
       },
       resync: () => this.#loop.within(0),
     })
@@ -85,16 +106,10 @@ export class Jobs {
     this.#findListed()
   }
 
-  /** Creates a job's network outside of the `needed` blocks, and returns its id. @throws ApiError, DockerError */
-  start(
-    id: string,
-    options: Readonly<Record<string, string>>,
-    needed: readonly string[],
-  ): Promise<string> {
+  /** Creates a job's network. @throws ApiError, DockerError */
+  start(id: string, plan: NetworkPlan): Promise<CreatedNetwork> {
     return this.#locks.take(id, async () => {
-      if (this.#held.has(id))
-        throw new ApiError('CONFLICT', `job ${id} exists; run the command again`)
-      if (!(await this.#hold(id))) {
+      if (!this.#held.has(id) && !(await this.#hold(id))) {
         // The command may have been killed, and have left its socket.
         this.#check(id)
         throw new ApiError(
@@ -103,16 +118,18 @@ export class Jobs {
             "run the command on the agent's host, or share that whole directory with it",
         )
       }
-      return this.#inTurn(() => this.#create(id, options, needed))
+      return this.#inTurn(() => this.#create(id, plan))
     })
   }
 
+  /** Sends an event to a job's command. The lines of its report bound their number. */
+  notify(id: string, event: JobEvent): void {
+    this.#held.get(id)?.write(`${JSON.stringify(event)}\n`)
+  }
+
   /** Removes a job's container and network. After a failure, the end of its command causes further attempts. */
-  end(id: string): Promise<void> {
-    return this.#locks.take(id, async () => {
-      await this.#remove(id)
-      this.#loop.within(limits.strayMs)
-    })
+  async end(id: string): Promise<void> {
+    await this.#locks.take(id, () => this.#remove(id))
   }
 
   /** Removes a job's network while Docker removes its container. `end` repeats that, and reports a failure. */
@@ -128,11 +145,7 @@ export class Jobs {
     return this.#lanes.take(String(this.#requests++ % limits.concurrency), request)
   }
 
-  async #create(
-    id: string,
-    options: Readonly<Record<string, string>>,
-    needed: readonly string[],
-  ): Promise<string> {
+  async #create(id: string, { name, needed, optionsFor }: NetworkPlan): Promise<CreatedNetwork> {
     const { docker, driver, takenBlocks } = this.#dependencies
     const refused: string[] = []
     const turn = this.#created++
@@ -148,7 +161,9 @@ export class Jobs {
         )
       this.#reserved.add(subnet)
       try {
-        return await docker.client.createJobNetwork({ id, driver, subnet, options })
+        const options = optionsFor(subnet)
+        const network = await docker.client.createJobNetwork({ id, name, driver, subnet, options })
+        return { network, subnet }
       } catch (error) {
         // A network of another driver can use the range without a route on the host.
         if (!/pool overlaps/i.test(errorMessage(error))) throw error
@@ -197,6 +212,7 @@ export class Jobs {
     const { docker, folder } = this.#dependencies
     // Only the network would lead the next agent to the socket.
     rmSync(join(folder, id), { force: true })
+    this.#removed.set(id, true)
     const hasExisted = await this.#inTurn(() => docker.client.removeJob(id))
     this.#held.get(id)?.destroy()
     this.#held.delete(id)
@@ -223,14 +239,14 @@ export class Jobs {
       }
     })
     this.#findings.set(problems)
-    return problems.length > 0 ? limits.retryMs : idle
+    return problems.length > 0 ? limits.retryMs : limits.strayMs
   }
 
   #straySockets(): readonly string[] {
     const { folder } = this.#dependencies
     const timeOf = (path: string) => statSync(path, { throwIfNoEntry: false })?.mtimeMs
     const isOld = (id: string) =>
-      (timeOf(join(folder, id)) ?? Date.now()) < Date.now() - limits.strayMs
+      (timeOf(join(folder, id)) ?? Date.now()) < Date.now() - limits.listenMs
     const names = timeOf(folder) === undefined ? [] : readdirSync(folder)
     return names.filter((id) => jobIdPattern.test(id) && !this.#held.has(id) && isOld(id))
   }

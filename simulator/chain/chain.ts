@@ -5,9 +5,10 @@
  */
 
 import type { RuleIndex, VirtualChain, VirtualRule } from '../device/device.ts'
-import { ref } from '../explain/step.ts'
+import { ref, type TraceStep } from '../explain/step.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { matchesCondition } from './condition.ts'
+import { findDnsName } from './dns-names.ts'
 import { mergedRules } from './merged-rules.ts'
 import { translate } from './nat.ts'
 import { isFollowing } from './nat-fragment.ts'
@@ -76,6 +77,22 @@ function runIndexed(sim: Simulation, chain: VirtualChain, index: RuleIndex, dept
   return undefined
 }
 
+function stepOf(
+  sim: Simulation,
+  chain: VirtualChain,
+  { id, action, checks }: VirtualRule,
+): TraceStep {
+  const named = checks.find(({ kind }) => kind === 'dnsNames')
+  const dnsName = named && findDnsName(sim, named)
+  return {
+    code: 'rule-match',
+    chain: ref(chain),
+    rule: id,
+    action: action.kind,
+    ...(dnsName && { dnsName }),
+  }
+}
+
 function runRule(sim: Simulation, chain: VirtualChain, rule: VirtualRule, depth: number): Result {
   if (++sim.context.rules > limits.rules) {
     sim.drop('rule-limit')
@@ -84,7 +101,7 @@ function runRule(sim: Simulation, chain: VirtualChain, rule: VirtualRule, depth:
   if (!matchesCondition(sim, rule) && (sim.context.plan !== undefined || !isFollowing(sim, rule)))
     return undefined
   const { action } = rule
-  sim.steps?.push({ code: 'rule-match', chain: ref(chain), rule: rule.id, action: action.kind })
+  sim.steps?.push(stepOf(sim, chain, rule))
   switch (action.kind) {
     case 'accept':
     case 'return':

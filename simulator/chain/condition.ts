@@ -39,6 +39,7 @@ import { rangeOfSubnet } from '../table/guard.ts'
 import type { AnyAddress } from '../table/tag.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { isIp, isIpv4 } from '../walk/walk.ts'
+import { findDnsName } from './dns-names.ts'
 import { noteHiddenByTags, noteHiddenPorts, noteHiddenProtocol, noteOverlap } from './hidden.ts'
 import { seeDstPortRange } from './port-range.ts'
 import { matchesServerName } from './server-name.ts'
@@ -141,6 +142,8 @@ function holdsAboveEthernet(sim: Simulation, one: Check): boolean {
     }
     case 'flow':
       return (context.direction(sim) === 'return') === (one.a === 1)
+    case 'dnsNames':
+      return isIp(sim) && findDnsName(sim, one) !== undefined
     case 'serverName':
       return matchesServerName(sim, one.id)
     case 'icmpDataSrc':

@@ -4,6 +4,7 @@ import { parseCidr6, wordsOf6 } from '../../packet/address6.ts'
 import type { PrefixTranslation } from '../../packet/prefix-translation.ts'
 import { portRanges } from '../../text/port-list.ts'
 import type { Condition, Rule, RuleAction } from '../../topology/model.ts'
+import { dnsGroupId } from '../../topology/policy/ids.ts'
 import type {
   CompiledAction,
   RedirectAction,
@@ -132,6 +133,7 @@ const order: readonly CheckKind[] = [
   'icmpDataSrc',
   'icmpDataDst',
   'serverName',
+  'dnsNames',
 ]
 
 /** Compiles a condition into its checks. */
@@ -148,9 +150,22 @@ function compileCheck(kind: CheckKind, condition: Condition): Check | undefined 
     return condition.serverName === undefined
       ? undefined
       : { ...check(kind, false), id: condition.serverName }
+  if (kind === 'dnsNames') {
+    const { names, isTls } = condition.dnsNames ?? {}
+    return names && { ...check(kind, false), nameOf: namesByGroup(names), a: Number(isTls) }
+  }
   const field = condition[kind]
   if (field === undefined) return undefined
   return { ...check(kind, field.not === true), ...compileValue(kind, field.is) }
+}
+
+/** The table is built at its first use, because only the container's own host needs it. */
+function namesByGroup(names: readonly string[]): Check['nameOf'] {
+  let table: ReadonlyMap<string, string> | undefined
+  return (group) => {
+    table ??= new Map(names.map((name) => [dnsGroupId(name), name]))
+    return table.get(group)
+  }
 }
 
 function check(kind: CheckKind, not: boolean): Check {
@@ -166,10 +181,11 @@ function check(kind: CheckKind, not: boolean): Check {
     ids: [],
     ranges: [],
     subnets: undefined,
+    nameOf: undefined,
   }
 }
 
-type Values = NonNullable<Exclude<Condition[CheckKind], boolean | string | undefined>>['is']
+type Values = Extract<Condition[CheckKind], { is: unknown }>['is']
 
 function compileValue(kind: CheckKind, is: Values): Partial<Check> {
   if (typeof is === 'number') return { a: is }

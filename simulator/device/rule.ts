@@ -24,6 +24,8 @@ export interface Check {
   readonly ranges: readonly { readonly first: number; readonly last: number }[]
   /** The subnets of a check that was merged from several rules (chain/subnet-sets.ts). */
   readonly subnets: SubnetSet | undefined
+  /** Returns the DNS name of a group of resolved addresses, if a `dnsNames` check has that name. */
+  readonly nameOf: ((group: string) => string | undefined) | undefined
 }
 
 /** The subnets of one family, their union and the other addresses. */
@@ -34,6 +36,11 @@ export type SubnetSet = Readonly<Record<'ipv4' | 'ipv6', FamilySubnets>>
 
 /** The field that a check matches. */
 export type CheckKind = Exclude<keyof Condition, 'invert' | 'fragments'>
+
+/** Returns whether a check depends on the TLS server name. */
+export function readsServerName({ kind, a }: Check): boolean {
+  return kind === 'serverName' || (kind === 'dnsNames' && a === 1)
+}
 
 /** The operand of a `vlan` check that matches untagged frames. */
 export const noVlan = -1

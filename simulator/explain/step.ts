@@ -54,7 +54,7 @@ export type RouterStep =
 
 /** A step in a chain, a load balancer or connection tracking, or the end of the packet's path. */
 export type PolicyStep =
-  | Step<'rule-match', { chain: Ref; rule: string; action: string }>
+  | Step<'rule-match', { chain: Ref; rule: string; action: string; dnsName?: string }>
   | Step<'observe-only', { chain: Ref }>
   | Step<'mirror', { mirror: Ref }>
   | Step<'balance-new', { vip: Ref; member: string }>

@@ -16,6 +16,7 @@ import { tcpAck } from '../../packet/tcp.ts'
 import { isVlanAware } from '../bridge/vlan.ts'
 import { type ChainVerdict, runChain } from '../chain/chain.ts'
 import type { ChainSummary, VirtualChain, VirtualPort } from '../device/device.ts'
+import { readsServerName } from '../device/rule.ts'
 import { echo4, echo6 } from '../state/tuple.ts'
 import { hashText } from '../table/text-hash.ts'
 import type { Simulation } from '../walk/simulation.ts'
@@ -48,9 +49,7 @@ export function summaryOf(chain: VirtualChain): ChainSummary {
     chains: [...reached],
   }
   for (const { rules, observes } of reached) {
-    summary.readsServerName ||= rules.some(({ checks }) =>
-      checks.some(({ kind }) => kind === 'serverName'),
-    )
+    summary.readsServerName ||= rules.some(({ checks }) => checks.some(readsServerName))
     if (observes) summary.mark = hashText('observes', summary.mark)
     for (const { digest } of rules) summary.mark = hashText(`${digest}`, summary.mark)
   }

@@ -475,11 +475,16 @@ export class ChainContext {
   /** Includes the groups of the DNS names that the ingress port's container has resolved to the address. */
   dstGroups(walk: Walk, asked?: string): ReadonlySet<string> | undefined {
     const stored = this.#dstMembers.find(walk, this.zone?.memberships, asked)
-    const { inPort } = this.frame
-    if (inPort?.kind !== 'bridge' || inPort.resolved === undefined) return stored
-    this.#dstResolved.clear()
-    const own = this.#dstResolved.find(walk, inPort.resolved, asked)
+    const own = this.resolvedGroups(walk, asked)
     return stored && own ? new Set([...stored, ...own]) : (stored ?? own)
+  }
+
+  /** Returns only those groups. */
+  resolvedGroups(walk: Walk, asked?: string): ReadonlySet<string> | undefined {
+    const { inPort } = this.frame
+    if (inPort?.kind !== 'bridge' || inPort.resolved === undefined) return undefined
+    this.#dstResolved.clear()
+    return this.#dstResolved.find(walk, inPort.resolved, asked)
   }
 }
 

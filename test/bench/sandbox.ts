@@ -11,28 +11,35 @@ const rounds = 15
 
 /** Both sides use the engine's own client. Node.js would parse extra CA certificates at each start. */
 const environment = ['-u', 'NODE_EXTRA_CA_CERTS', 'PATH=/usr/bin:/bin']
+const job = (...options: string[]) => [
+  process.execPath,
+  join(built, 'bundle/cli.js'),
+  'run',
+  ...options,
+  '--',
+  image,
+  'true',
+]
 const commands = [
-  [
-    process.execPath,
-    join(built, 'bundle/cli.js'),
-    'run',
-    '--allow',
-    'packages.example.com:443/tls',
-    '--',
-    image,
-    'true',
-  ],
+  job('--allow', 'packages.example.com:443/tls'),
   ['docker', 'run', '--rm', image, 'true'],
+  job('--allow-file', '/run/long.list'),
 ] as const
 
-/** Measures the row of `sandbox`. Each job also starts the DNS proxy, because no other container uses it. */
+/** Measures the rows of `sandbox`. Each job also starts the DNS proxy, because no other container uses it. */
 export async function benchSandbox(): Promise<Row[]> {
   const engine = await Engine.start()
   try {
     const times = commands.map((): number[] => [])
     for (let round = -1; round < rounds; round++)
-      for (const turn of [0, 1]) {
-        const side = (turn + round + 2) % 2
+      for (const turn of commands.keys()) {
+        const side = (turn + round + commands.length) % commands.length
+        // The agent has seen none of these names before.
+        await engine.run(
+          'sh',
+          '-c',
+          `seq -f 'n%g.r${round}.example.com:443/tls' 2000 >/run/long.list`,
+        )
         const startedMs = performance.now()
         const { code, stderr } = await engine.run('env', ...environment, ...(commands[side] ?? []))
         if (code !== 0) throw new EngineError(`a job failed: ${stderr}`)
@@ -40,8 +47,11 @@ export async function benchSandbox(): Promise<Row[]> {
         // Docker finishes its cleanup shortly after the command exits.
         await sleep(300 + lingerMs)
       }
-    const [ours = 0, peer = 0] = times.map(median)
-    return [{ name: 'sandbox-run', unit: 's', ours, peer, goal: 1.8, better: 'lower' }]
+    const [short = 0, bridge = 0, long = 0] = times.map(median)
+    return [
+      { name: 'sandbox-run', unit: 's', ours: short, peer: bridge, goal: 1.5, better: 'lower' },
+      { name: 'sandbox-names', unit: 's', ours: long, peer: short, goal: 1.3, better: 'lower' },
+    ]
   } finally {
     await engine.close()
   }

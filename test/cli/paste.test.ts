@@ -2,7 +2,7 @@
 import test, { type ExecutionContext } from 'ava'
 import { Client } from '../../cli/client.ts'
 import { readScript } from '../../cli/shell/paste.ts'
-import { splitWords } from '../../cli/shell/words.ts'
+import { splitWords } from '../../cli/words.ts'
 import { exportText } from '../../topology/store/transfer.ts'
 import { dockerId, networkBody, startAgent } from '../driver/agent.ts'
 import { type Bench, check, open, openSession } from './bench.ts'

@@ -2,13 +2,17 @@
 import { linkSync, mkdirSync, readFileSync, renameSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join, relative } from 'node:path'
 import test from 'ava'
-import { parseDockerOptions } from '../../cli/midonet/run/arguments.ts'
+import { parseDockerArguments } from '../../cli/midonet/run/arguments.ts'
+import { checkExpected, formatDenial, isExpected } from '../../cli/midonet/run/denials.ts'
 import { selectedSocket } from '../../cli/midonet/run/engine.ts'
+import { parseServices } from '../../cli/midonet/run/invocation.ts'
 import { checkMounts } from '../../cli/midonet/run/mounts.ts'
 import { OutputFile } from '../../cli/midonet/run/output-file.ts'
+import { proxiesIn } from '../../cli/midonet/run/proxy.ts'
 import { checkOptions } from '../../cli/midonet/run/refusals.ts'
 import { directoryOf } from '../runtime/scope.ts'
 
+const parseDockerOptions = (words: string[]) => parseDockerArguments(words).options
 const check = (line: string) => checkOptions(parseDockerOptions(line.split(' ')))
 
 test('midonet run refuses each spelling of the options that defeat the sandbox', (t) => {
@@ -18,7 +22,9 @@ test('midonet run refuses each spelling of the options that defeat the sandbox',
     --device-cgroup-rule=a, --security-opt seccomp=unconfined, --security-opt=apparmor:unconfined,
     --security-opt label=disable, --security-opt systempaths=unconfined, --volumes-from db, --use-api-socket,
     -l org.midonet.security-groups=open, -lmidonet.job=1, -itl=midonet.job, -d, -itd, -dit, -d=true, --detach,
-    --restart always, --rm=false, -p 80, -itp80:80, -P, -e A -P, -e -- --privileged, --name x --net host`
+    --restart always, --rm=false, -p 80, -itp80:80, -P, -e A -P, -e -- --privileged, --name x --net host,
+    -p 0.0.0.0:80:80, -p [::]:80:80, -p :80:80, -p 127.0.0.1:80, -p 127.0.0.10:80:80, -p published=80,target=80,
+    -l midonet.job.service=db, --security-opt label=type:container_runtime_t`
   for (const options of refused.split(/,\s+/))
     t.throws(() => check(`${options} busybox`), { message: /^--\S+ is refused: .+; .+/ }, options)
 })
@@ -27,7 +33,8 @@ test('midonet run passes harmless options, their values and the words of the job
   const passed = `-it --rm -e A=1 -w /src -u1000 node, --privileged=false -d=false --restart=no node,
     -e --privileged node, --entrypoint --net=host node, -ie -P node, node --privileged -v /:/host, -- node -d,
     --cap-drop ALL --cap-add chown --security-opt no-new-privileges --runtime runsc --gpus all node,
-    --ipc private --dns-search corp.test -l team=midonet.job -h box node`
+    --ipc private --dns-search corp.test -l team=midonet.job -h box node,
+    -p 127.0.0.1:80:80 -p [::1]::53/udp -p127.0.0.1:80-82:90-92/tcp node`
   for (const line of passed.split(/,\s+/)) t.notThrows(() => check(line), line)
 })
 
@@ -43,6 +50,66 @@ test('midonet run explains mistakes in the arguments', (t) => {
     ['--label-file /dev/null node', /not a regular file/],
   ] as const)
     t.throws(() => check(line), { message }, line)
+})
+
+test('a service has a name and the words of a shell', async (t) => {
+  t.like(await parseServices(['db=-e "A=b c" \\\n postgres:17 -c x=1']), [
+    { name: 'db', image: 'postgres:17', words: ['-e', 'A=b c', 'postgres:17', '-c', 'x=1'] },
+  ])
+  for (const [values, message] of [
+    [['postgres:17'], /starts with a name/],
+    [['-e A=secret postgres'], /^(?!.*secret).*starts with a name/],
+    [['db='], /--service db: the image is missing/],
+    [['db="x'], /unterminated quote/],
+    [['db=a', 'db=b'], /already in use/],
+    [['job=a'], /already in use/],
+    [['db=--name x a'], /remove --name/],
+    [['a=i', 'b=i', 'c=i', 'd=i', 'e=i'], /at most 4/],
+  ] as const)
+    await t.throwsAsync(parseServices(values), { message })
+})
+
+const denial = (destination: string) =>
+  ({
+    verdict: 'denied',
+    unit: destination.includes(':') ? 'connections' : 'lookups',
+    destination,
+    count: 1,
+    entries: [],
+  }) as const
+
+test('an expected denial excuses only what it names', (t) => {
+  const expected = ['*.a.example', 'b.example:443/tls', '10.0.0.0/8:80', 'wpad']
+  for (const name of [
+    'x.a.example',
+    'x.a.example:53/udp',
+    'b.example',
+    'b.example:443',
+    '10.1.0.1:80',
+    'wpad',
+  ])
+    t.true(isExpected(denial(name), expected), name)
+  for (const name of ['', 'a.example', 'x.b.example', 'b.example:80', '10.1.0.1:81', '11.0.0.1:80'])
+    t.false(isExpected(denial(name), expected), name)
+  t.notThrows(() => checkExpected(expected, ['www.a.example:443', 'b.example:80', '10.1.0.1']))
+  for (const entry of ['any', 'internet:443', '*.example:443/tls', 'b.example'])
+    t.throws(() => checkExpected(expected, [entry]), { message: /the mark denies nothing/ })
+})
+
+test('a job cannot put a wildcard or a command into the remedy of its denial', (t) => {
+  for (const name of ['*.example.com', 'any', '$(id).example.com', 'a.example;id'])
+    t.notRegex(formatDenial('job', denial(name)), /policy add/)
+})
+
+test('the last value of each variable names a proxy', (t) => {
+  const lines = [
+    'http_proxy=a.example',
+    'http_proxy=',
+    'NO_PROXY=b.example',
+    'HTTPS_PROXY=http://u:p@C.example:3128/',
+  ]
+  t.deepEqual(proxiesIn(lines), [['c.example:3128', 'HTTPS_PROXY']])
+  t.deepEqual(proxiesIn(['all_proxy=socks5://host.docker.internal']), [['host:1080', 'all_proxy']])
 })
 
 test('midonet run reads a file of labels', (t) => {

@@ -43,6 +43,8 @@ export const packageSets = {
   gvisor: ['runsc'],
   'proxy-packages': ['curl', 'nginx-light', 'openssl', 'squid'],
   ipvs: ['ipvsadm'],
+  // Unlike redis-server, this package starts no service.
+  redis: ['redis-tools'],
   ovn: ['ovn-central', 'ovn-host'],
 } as const
 

@@ -56,6 +56,7 @@ export class FakeDocker {
         return this.networks.map((one) => unchanged.find(({ id }) => id === one.id) ?? one)
       }),
     engine: () => this.#respond('engine', () => this.engine),
+    hasAuthorization: () => this.#respond('authorization', () => false),
     release: () => this.#respond('release', () => ({ version: '28.0.0', rootDir: this.rootDir })),
     containers: () => this.#respond('containers', () => [...this.containers]),
     stopped: () =>

@@ -71,7 +71,7 @@ for (const [title, bytes] of Object.entries({
   'two names': records(helloMessage(serverNames('a.example', 'b.example'))),
   'two extensions': records(helloMessage(serverNames('a.example'), serverNames('b.example'))),
   'a zero byte in the name': hello('b.example\0.a.example'),
-  'a trailing dot': hello('a.example.'),
+  'two trailing dots': hello('a.example..'),
   'a wildcard': hello('*.example'),
   'a name that is not ASCII': hello('ä.example'),
   'a second message in the record': records([...good, ...good]),

@@ -82,6 +82,28 @@ test('references expand in place, follow their lists, and leave nothing behind',
   t.deepEqual(added, ['address/midonet-local_10.1.0.0-24_10.1.0.2'], 'Docker releases it later')
 })
 
+test('a long list needs few objects, and the current format on all hosts', async (t) => {
+  const { store, change, run } = await start(t, 'h1', 100)
+  const names = Array.from({ length: 2_000 }, (_, at) => `n${at}.example:443`)
+  await change('set', 'base', 'db')
+  await run('app', { policy: { egress: ['host', '@base'] } })
+  const announce = (format: number) =>
+    store.transact((draft) => {
+      const agent = { id: 'h1', since: new Date(0).toISOString() }
+      draft.put('hostAlive', agent)
+      draft.put('hostFormat', { ...agent, format })
+    })
+  await announce(8)
+  await t.throwsAsync(change('set', 'unused', ...names), { message: /upgrade h1 first/ })
+  await t.throwsAsync(change('set', 'base', ...names.slice(0, 256)), { message: /upgrade h1/ })
+  await announce(9)
+  await change('set', 'base', ...names)
+  t.is(
+    store.list('rule').flatMap(({ condition }) => condition?.dnsNames?.names ?? []).length,
+    2_000,
+  )
+})
+
 test("a network's default refers to a stored list, and precedes the host's default", async (t) => {
   const { store, lists, names, change, run, policyOf } = await start(t)
   await change('set', 'base', 'db')
@@ -103,7 +125,7 @@ test("a network's default refers to a stored list, and precedes the host's defau
 test('a rejected change or start leaves everything as it was', async (t) => {
   const { store, change, run } = await start(t)
   await change('set', 'in', 'web:80')
-  await change('set', 'out', ...numbered(255))
+  await change('set', 'out', ...Array.from({ length: 255 }, (_, at) => `a.example:${at + 1}`))
   await run('app', { policy: { ingress: ['@in'], egress: ['host', '@out'] } })
   const { revision } = store
   for (const [attempt, message] of [

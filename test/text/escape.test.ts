@@ -1,6 +1,6 @@
 /** Escaping of control characters in names, in each function that formats text for people. */
 import test from 'ava'
-import { quoteWord } from '../../cli/shell/words.ts'
+import { quoteWord } from '../../cli/words.ts'
 import { escapeControls, escapeLines } from '../../text/escape.ts'
 import { displayName, replaceIds, replaceKnownIds } from '../../text/names.ts'
 import { formatProblem } from '../../text/problem/index.ts'

@@ -292,10 +292,13 @@ test('a host keeps a bounded number of ended runs, and one of each container', a
 })
 
 test("a job's subnet avoids the blocks in use, but not the default route", (t) => {
-  t.is(chooseSubnet(['0.0.0.0/0', '128.0.0.0/1', 'fd00::/64'], 1), '198.19.192.8/29')
-  t.is(chooseSubnet(['198.19.207.249/29', '198.19.192.3/32'], 511), '198.19.192.8/29')
-  t.is(chooseSubnet(['198.18.0.0/15'], 0), '100.127.192.0/29')
-  t.is(chooseSubnet(['198.18.0.0/15', '100.64.0.0/10', '10.0.0.0/8'], 0), undefined)
+  t.is(chooseSubnet(['0.0.0.0/0', '128.0.0.0/1', 'fd00::/64'], 1), '172.16.208.8/29')
+  t.is(chooseSubnet(['172.16.223.249/29', '172.16.208.3/32'], 511), '172.16.208.8/29')
+  t.is(chooseSubnet(['172.16.0.0/12'], 0), '10.255.192.0/29')
+  t.is(
+    chooseSubnet(['172.16.0.0/12', '198.18.0.0/15', '100.64.0.0/10', '10.0.0.0/8'], 0),
+    undefined,
+  )
 })
 
 test('a silent connection needs no entry without /tls beside one with it', (t) => {

@@ -1,6 +1,7 @@
 /** The comparison of two lists as written. Without addresses, it may miss that one is within the other. */
 import { isDeepStrictEqual } from 'node:util'
-import { type Direction, type PolicyEntry, parseEntry } from './entry.ts'
+import { blockHas, requireBlock } from '../cidr.ts'
+import { type Direction, matchesName, type Peer, type PolicyEntry, parseEntry } from './entry.ts'
 import { isReference } from './list.ts'
 
 /** Returns the first word of `list` that may allow what `bound` denies, now or after a stored list changes. */
@@ -16,6 +17,20 @@ export function findUncovered(
   return list.find((word) => !bound.includes(word) && !isCovered(word))
 }
 
+function coversPeer(wide: Peer, narrow: Peer): boolean {
+  if (wide.kind === 'dns' && narrow.kind === 'dns') return matchesName(wide.name, narrow.name)
+  if (wide.kind !== 'cidr' || narrow.kind !== 'cidr')
+    return wide.kind === 'any' || isDeepStrictEqual(wide, narrow)
+  const [outer, inner] = [requireBlock(wide.cidr), requireBlock(narrow.cidr)]
+  return outer.prefixLength <= inner.prefixLength && blockHas(outer, inner)
+}
+
+/** Returns whether the text of an entry matches all destinations of another. */
+export function matchesEntry(wide: PolicyEntry, narrow: PolicyEntry): boolean {
+  return coversPeer(wide.peer, narrow.peer) && covers({ ...wide, peer: narrow.peer }, narrow)
+}
+
+/** A wildcard does not cover an exact name, which can also open private addresses. */
 function covers(wide: PolicyEntry, narrow: PolicyEntry): boolean {
   const hasPeer = wide.peer.kind === 'any' || isDeepStrictEqual(wide.peer, narrow.peer)
   const hasPorts =

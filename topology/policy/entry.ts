@@ -71,28 +71,50 @@ const knownPorts: ReadonlyMap<string, number> = new Map(
 
 /** Names that a container resolves without DNS, so that no lookup would ever open them. */
 const hostAliases: readonly string[] = [
-  ...['localhost', 'host-gateway', 'host.docker.internal', 'gateway.docker.internal'],
+  ...['host-gateway', 'host.docker.internal', 'gateway.docker.internal'],
   'host.containers.internal',
 ]
+
+/** Explains why no entry reaches a server on the host's loopback address. `rest` is the port and the protocol. */
+export function describeLoopback(rest: string): string {
+  return (
+    "a container cannot reach the host's loopback address; " +
+    `let the server listen on another address of the host, and write host${rest}`
+  )
+}
 
 const containerName = /^[0-9a-z_][0-9a-z_.-]{0,252}$/
 const dnsLabel = /^[0-9a-z_]([0-9a-z_-]{0,61}[0-9a-z_])?$/
 
+/** The start of a container reads each entry dozens of times, and a list can have thousands. */
+const parsed: Record<Direction, Map<string, PolicyEntry>> = {
+  ingress: new Map(),
+  egress: new Map(),
+}
+const parsedMax = 8_192
+
 /** Parses an entry. Case and a trailing dot are ignored. @throws EntryError */
 export function parseEntry(typed: string, direction: Direction): PolicyEntry {
-  const text = typed.toLowerCase()
+  const known = parsed[direction]
+  let entry = known.get(typed)
+  if (entry === undefined) {
+    entry = readEntry(typed.toLowerCase(), direction)
+    if (known.size >= parsedMax) known.clear()
+    known.set(typed, entry)
+  }
+  return entry
+}
+
+function readEntry(text: string, direction: Direction): PolicyEntry {
   if (text.includes('://')) throw new EntryError(describeUrl(text))
   const [, address = text, suffix] = /^(.*)\/([a-z].*|)$/.exec(text) ?? []
   const [peerText, portText] = splitPort(address)
   const protocol = protocols.find((one) => one === suffix)
   if (suffix === 'tls') return parseTlsEntry(peerText, portText, direction)
   if (suffix !== undefined && protocol === undefined)
-    throw new EntryError(
-      'an entry has no path, and the protocol must be tcp, tls, udp, sctp or icmp; ' +
-        `write ${address.replace(/\/[a-z].*/, '')}`,
-    )
+    throw new EntryError(describeSuffix(address.replace(/\/[a-z].*/, ''), suffix))
   if (protocols.some((one) => one === peerText) && portText === undefined)
-    throw new EntryError(`the peer is missing; write any/${peerText}`)
+    throw new EntryError(`the peer is missing; to allow every peer, write any/${peerText}`)
   const rest = text.slice(address.length - (portText === undefined ? 0 : portText.length + 1))
   const peer = parsePeer(peerText, rest, direction)
   if (portText === undefined) return { peer, protocol, ports: undefined }
@@ -106,18 +128,25 @@ function parseTlsEntry(
   direction: Direction,
 ): PolicyEntry {
   const port = portText ?? '443'
-  const plain = formatEntry(parseEntry(`${bracketed(peerText)}:${port}`, 'egress'))
+  const isName = /[a-z].*\.|\..*[a-z]/.test(peerText) && !hostAliases.includes(peerText)
+  const peer = parsePeer(peerText, `:${port}${isName ? '/tls' : ''}`, 'egress')
+  const ports = parsePorts(port, formatPeer(peer, true), '/tls')
+  const entry = { peer, protocol: 'tcp', ports } as const
+  if (direction === 'egress' && peer.kind === 'dns' && portText !== undefined)
+    return { ...entry, isTls: true }
+  const unchecked = `to allow every server name, write ${formatEntry(entry)}`
   if (direction === 'ingress')
-    throw new EntryError(`/tls checks only the servers in an egress list; write ${plain}`)
-  const entry = parseEntry(plain, direction)
-  if (entry.peer.kind !== 'dns')
-    throw new EntryError(`/tls compares the server name with a DNS name; write ${plain}`)
-  if (portText === undefined) throw new EntryError(`/tls needs a port; write ${plain}/tls`)
-  return { ...entry, isTls: true }
+    throw new EntryError(`/tls checks only the servers in an egress list; ${unchecked}`)
+  if (peer.kind !== 'dns')
+    throw new EntryError(`/tls compares the server name with a DNS name; ${unchecked}`)
+  throw new EntryError(`/tls needs a port; write ${formatEntry(entry)}/tls`)
 }
 
-function bracketed(peerText: string): string {
-  return /:.*:/.test(peerText) ? `[${peerText}]` : peerText
+function describeSuffix(address: string, suffix: string): string {
+  const rule = 'an entry has no path, and the protocol must be tcp, tls, udp, sctp or icmp'
+  const withPort = splitPort(address)[1] === undefined ? `${address}:443` : address
+  if (/^(tsl|ssl|https)$/.test(suffix)) return `${rule}; write ${withPort}/tls`
+  return /\w/.test(address) ? `${rule}; to allow the whole server, write ${withPort}` : rule
 }
 
 /** Returns the canonical text of an entry. */
@@ -163,7 +192,8 @@ function describeUrl(text: string): string {
   const scheme = url?.protocol.slice(0, -1) ?? ''
   const port = url?.port || (knownPorts.get(scheme) ?? 'PORT')
   const host = url?.hostname.replace('%2a', '*') || 'NAME'
-  return `an entry is a peer and a port, not a URL; write ${host}:${port}${scheme === 'udp' ? '/udp' : ''}`
+  const wider = (url?.pathname.length ?? 0) > 1 ? 'to allow the whole server, ' : ''
+  return `an entry is a peer and a port, not a URL; ${wider}write ${host}:${port}${scheme === 'udp' ? '/udp' : ''}`
 }
 
 function splitPort(text: string): readonly [peer: string, port: string | undefined] {
@@ -174,26 +204,37 @@ function splitPort(text: string): readonly [peer: string, port: string | undefin
   return at < 0 ? [text, undefined] : [text.slice(0, at), text.slice(at + 1)]
 }
 
-function parsePorts(text: string, peer: string): NonNullable<PolicyEntry['ports']> {
+function parsePorts(text: string, peer: string, suffix = ''): NonNullable<PolicyEntry['ports']> {
   const [, from, to = from] = /^(\d{1,5})(?:-(\d{1,5}))?$/.exec(text) ?? []
   const first = Number(from)
   const last = Number(to)
   if (first >= 1 && first <= last && last <= 65_535) return { first, last }
   if (last >= 1 && last < first && first <= 65_535)
-    throw new EntryError(`a range starts with its lowest port; write ${peer}:${last}-${first}`)
-  if (text === '' || text === '*') throw new EntryError(`to allow all ports, write ${peer}`)
+    throw new EntryError(
+      `a range starts with its lowest port; write ${peer}:${last}-${first}${suffix}`,
+    )
+  if (text === '')
+    throw new EntryError(`the port must follow the colon directly, as in ${peer}:443${suffix}`)
+  if (text === '*')
+    throw new EntryError(`to allow all ports, write ${peer}${suffix && `:1-65535${suffix}`}`)
   const example = knownPorts.get(text) ?? 443
-  throw new EntryError(`a port is a number from 1 to 65535, as in ${peer}:${example}`)
+  throw new EntryError(`a port is a number from 1 to 65535, as in ${peer}:${example}${suffix}`)
 }
 
 /** `rest` is the port and protocol as typed, which suggestions repeat. */
 function parsePeer(text: string, rest: string, direction: Direction): Peer {
   if (text === 'any' || text === 'internet' || text === 'host') return { kind: text }
   if (text === 'none') throw new EntryError('none takes no port; write none')
-  if (text === '' || text === '*') throw new EntryError(`the peer is missing; write any${rest}`)
+  if (text === '' || text === '*')
+    throw new EntryError(`the peer is missing; to allow every peer, write any${rest}`)
   if (/^\d+(-\d+)?$/.test(text))
     throw new EntryError(
-      `an entry is a peer and the server's own port, as in any${rest.startsWith(':') ? '' : `:${text}`}${rest}`,
+      "an entry is a peer and the server's own port; to allow every peer, write " +
+        `any${rest.startsWith(':') ? '' : `:${text}`}${rest}`,
+    )
+  if (/^localhost\.?$/.test(text))
+    throw new EntryError(
+      direction === 'egress' ? describeLoopback(rest) : `for the Docker host, write host${rest}`,
     )
   if (hostAliases.includes(text.replace(/\.$/, '')))
     throw new EntryError(`for the Docker host, write host${rest}`)
@@ -249,7 +290,8 @@ function parseDnsPeer(typed: string, rest: string, direction: Direction): Peer {
   const suffix = /^(?:.*\*[^.]*\.(?=[^.]+\.)|\*\.?|\.)([^*]+)$/.exec(text)?.[1]
   if (text.includes('*') || suffix !== undefined)
     throw new EntryError(
-      `a wildcard is the first label of a DNS name, as in *.${suffix ?? 'example.com'}${rest}`,
+      'a wildcard is the whole first label of a DNS name; list the exact names, ' +
+        `or allow every name in the domain with *.${suffix ?? 'example.com'}${rest}`,
     )
   throw new EntryError('a DNS name has labels of 1 to 63 letters, digits and - _ between its dots')
 }

@@ -3,18 +3,18 @@
  * to its entry. Containers with equal lists share their chains.
  */
 
-import { createHash } from 'node:crypto'
+import { hash } from 'node:crypto'
 import type { Network } from '../model.ts'
 import { referenceMark } from '../references.ts'
 import type { Reader } from '../store/store.ts'
-import type { Direction } from './entry.ts'
+import { type Direction, formatEntry, parseEntry } from './entry.ts'
 import { policyInForce } from './in-force.ts'
 import { storedListOf } from './stored.ts'
 
 const prefix = 'policy:'
 
 function digest(value: unknown): string {
-  return createHash('sha256').update(JSON.stringify(value)).digest('hex').slice(0, 32)
+  return hash('sha256', JSON.stringify(value)).slice(0, 32)
 }
 
 /** Returns whether a policy has generated a chain, rule or address group. */
@@ -85,8 +85,11 @@ export interface RuleOrigin {
   readonly storedList?: string
 }
 
-/** Returns the origin of a rule in the chain of a list, or undefined for any other rule. */
-export function originOfRule(reader: Reader, rule: string): RuleOrigin | undefined {
+/**
+ * Returns the origin of a rule in the chain of a list, or undefined for any other rule. `name` is the one that has
+ * matched, if the rule has several DNS names.
+ */
+export function originOfRule(reader: Reader, rule: string, name?: string): RuleOrigin | undefined {
   const [, chain, side, entry] =
     /^(policy:(ingress|egress):[0-9a-f]+)-\d+(?:-entry-(\d+))?$/.exec(rule) ?? []
   if (chain === undefined) return undefined
@@ -95,7 +98,11 @@ export function originOfRule(reader: Reader, rule: string): RuleOrigin | undefin
     const endpoint = kind === 'port' ? reader.get('endpoint', id) : undefined
     const list = policyInForce(reader, endpoint)?.[direction]
     if (endpoint === undefined || list === undefined) continue
-    const text = list[Number(entry)]
+    const first = list[Number(entry)]
+    const text =
+      first && name
+        ? formatEntry({ ...parseEntry(first, direction), peer: { kind: 'dns', name } })
+        : first
     const storedList = text && storedListOf(reader, endpoint, direction)(text)
     return { direction, list, entry: text, ...(storedList && { storedList }) }
   }

@@ -7,7 +7,7 @@ import type { Endpoint, Network } from '../model.ts'
 import { byName, referrers, siblingsOf } from '../referrers.ts'
 import type { Reader } from '../store/store.ts'
 import { type ContainerPeer, type Direction, type PolicyEntry, parseEntry } from './entry.ts'
-import { entriesOf, isEnforced, type Policy } from './list.ts'
+import { entriesOf, isEnforced, isLongList, type Policy } from './list.ts'
 
 /** An entry that is written in the list of another network. */
 export interface SharedEntry {
@@ -36,8 +36,9 @@ export function sharedEntriesOf(
   for (const other of otherEndpointsOf(reader, endpoint)) {
     const network = reader.get('network', other.network)
     if (network === undefined) continue
+    const listed = new Set(own)
     for (const text of other.policy?.[direction] ?? [])
-      if (!own.includes(text) && isExternal(parseEntry(text, direction), network))
+      if (!listed.has(text) && isExternal(parseEntry(text, direction), network))
         shared.set(text, { text, network: network.id })
   }
   return [...shared.values()]
@@ -55,6 +56,13 @@ export function policyInForce(reader: Reader, endpoint: Endpoint | undefined): P
       ],
     }
   return { ...policy, ...listOf('ingress'), ...listOf('egress') }
+}
+
+/** Returns whether the DNS names in a container's egress lists share their rules. They then match no alias. */
+export function hasLongList(reader: Reader, endpoint: Endpoint): boolean {
+  return [endpoint, ...otherEndpointsOf(reader, endpoint)].some(({ policy }) =>
+    isLongList(policy?.egress),
+  )
 }
 
 /** Returns the containers that a container's egress lists name, first those on its own networks. */

@@ -1,9 +1,50 @@
 /** A container's network policy, and its lists as users type them. */
 import { dashes, unquote, withoutInvisible } from '../../text/typing.ts'
-import { type Direction, EntryError, formatEntry, type PolicyEntry, parseEntry } from './entry.ts'
+import {
+  type Direction,
+  EntryError,
+  formatEntry,
+  formatPeer,
+  type PolicyEntry,
+  parseEntry,
+} from './entry.ts'
 
 /** The size limits of a list. */
-export const limits = { characters: 4_096, entries: 256 } as const
+export const limits = {
+  /** The length of an option or a label. */
+  characters: 4_096,
+  /** The number of entries that get rules of their own. In a longer list, the DNS names of a port share one. */
+  entries: 256,
+  names: 2_000,
+  /** The length of all entries. A container's old and new lists must fit into one transaction of etcd. */
+  totalCharacters: 131_072,
+} as const
+
+/** Returns whether a list has too many entries for a rule each. */
+export function isLongList(list: readonly string[] | undefined): boolean {
+  return list !== undefined && list.length > limits.entries
+}
+
+/** Returns a text that is equal for entries that differ only in their peers. */
+export function serviceOf({ protocol, ports, isTls }: PolicyEntry): string {
+  return `${protocol} ${ports?.first} ${ports?.last} ${isTls}`
+}
+
+/** Returns the limit that a canonical list exceeds, with a remedy, or undefined. */
+export function findExcess(list: readonly string[]): string | undefined {
+  if (!isLongList(list)) return undefined
+  const named = list
+    .flatMap((word) => (isReference(word) ? [] : parseEntry(word, 'egress')))
+    .filter(({ peer }) => peer.kind === 'dns')
+  const fewer = 'remove those that are not needed'
+  if (named.length > limits.names)
+    return `a list can have at most ${limits.names} entries with DNS names; ${fewer}`
+  if (list.join(' ').length > limits.totalCharacters)
+    return `the entries of a list can have at most ${limits.totalCharacters} characters; ${fewer}`
+  if (list.length - named.length + new Set(named.map(serviceOf)).size <= limits.entries)
+    return undefined
+  return `a list can have at most ${limits.entries} entries, where the DNS names of one port count as one; ${fewer}`
+}
 
 /** The address of the agent's DNS proxy. Uplinks never use 169.254.0.0/24. */
 export const dnsProxyAddress = '169.254.0.53'
@@ -82,7 +123,7 @@ export function formatList(list: readonly string[]): string {
 export function parseList(text: string, direction: Direction): string[] {
   if (text.length > limits.characters)
     throw new EntryError(
-      `a list can have at most ${limits.characters} characters; use wildcards or subnets`,
+      `a list can have at most ${limits.characters} characters here; store a longer one with midonet policy set`,
     )
   return parseWords(wordsOf(text), direction)
 }
@@ -98,10 +139,9 @@ export function parseWords(words: readonly string[], direction: Direction): stri
     throw new EntryError('"none" cannot be combined with other entries; remove it')
   }
   const entries = new Set(words.map((word, at) => canonical(word, words[at - 1], direction)))
-  if (entries.size <= limits.entries) return [...entries]
-  throw new EntryError(
-    `a list can have at most ${limits.entries} entries; use wildcards or subnets`,
-  )
+  const excess = findExcess([...entries])
+  if (excess === undefined) return [...entries]
+  throw new EntryError(excess)
 }
 
 function wordsOf(typed: string): readonly string[] {
@@ -119,9 +159,18 @@ function canonical(word: string, previous: string | undefined, direction: Direct
     if (word.startsWith('#'))
       throw new EntryError('a comment needs a list with several lines; use a | block in YAML')
     if (isReference(word)) return canonicalReference(word)
-    const peer = /^(.+):\d[^:]*$/.exec(previous ?? '')?.[1]
-    if (peer !== undefined && /^\d+(-\d+)?(\/[a-z]+)?$/i.test(word))
+    if (word.startsWith('!'))
+      throw new EntryError(
+        'a list denies whatever it lacks, and only midonet run --allow-file reads expected denials; remove the entry',
+      )
+    if (
+      previous !== undefined &&
+      /^[^@].*[.:]/.test(previous) &&
+      /^\d+(-\d+)?(\/[a-z]+)?$/i.test(word)
+    ) {
+      const peer = formatPeer(parseEntry(previous, direction).peer, true)
       throw new EntryError(`each port needs its own peer; write ${peer}:${word}`)
+    }
     return formatEntry(parseEntry(word, direction))
   } catch (error) {
     if (!(error instanceof EntryError)) throw error

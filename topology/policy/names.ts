@@ -3,7 +3,7 @@ import { cachedByIdentity } from '../../text/cache.ts'
 import { type Block, blockHas, parseAddress, requireBlock } from '../cidr.ts'
 import type { Network } from '../model.ts'
 import type { Reader } from '../store/store.ts'
-import { matchesName, type PolicyEntry } from './entry.ts'
+import type { PolicyEntry } from './entry.ts'
 import {
   behindNat64,
   globalRange6,
@@ -12,10 +12,21 @@ import {
   specialRanges,
 } from './ranges.ts'
 
+/** Returns the names of the DNS entries in a list. */
+export const patternsIn = cachedByIdentity(
+  (egress: readonly PolicyEntry[]): ReadonlySet<string> =>
+    new Set(egress.flatMap(({ peer }) => (peer.kind === 'dns' ? peer.name : []))),
+)
+
+/** Returns all names of DNS entries that would match a lower-case name, the narrowest first. */
+export function patternsMatching(name: string): readonly string[] {
+  const wildcards = [...name.matchAll(/(?<=.)\./gs)].map(({ index }) => `*${name.slice(index)}`)
+  return name.startsWith('*.') ? wildcards : [name, ...wildcards]
+}
+
 /** Returns the names of the DNS entries that match a lower-case name, without duplicates. */
 export function patternsFor(egress: readonly PolicyEntry[], name: string): readonly string[] {
-  const names = egress.flatMap(({ peer }) => (peer.kind === 'dns' ? peer.name : []))
-  return [...new Set(names.filter((pattern) => matchesName(pattern, name)))]
+  return patternsMatching(name).filter((pattern) => patternsIn(egress).has(pattern))
 }
 
 /** Returns whether a list allows every lookup, because it allows destinations that it does not name. */

@@ -2,12 +2,13 @@
  * Stored lists, to which any list can refer as `@NAME`. An endpoint has its lists twice: as written in `writtenPolicy`,
  * and expanded in `policy`, which is all that the chains, the DNS proxy and the diagnostics need to read.
  */
+import { jobOfNetwork } from '../../text/job.ts'
 import { closest } from '../../text/typing.ts'
 import type { Endpoint, PolicyList } from '../model.ts'
 import type { Reader } from '../store/store.ts'
 import { type Direction, directions, EntryError } from './entry.ts'
 import { otherEndpointsOf } from './in-force.ts'
-import { isCanonicalEntry, isReference, limits, type Policy, referencesIn } from './list.ts'
+import { findExcess, isCanonicalEntry, isReference, type Policy, referencesIn } from './list.ts'
 
 /** The source of stored lists. */
 export type ListReader = Pick<Reader, 'get' | 'list'>
@@ -48,10 +49,10 @@ export function expandList(
     )
   })
   const entries = [...new Set(all)]
-  if (entries.length <= limits.entries) return entries
+  const excess = findExcess(entries)
+  if (excess === undefined) return entries
   throw new EntryError(
-    `with ${written.filter(isReference).join(' and ')}, the list has ${entries.length} entries, ` +
-      `but a list can have at most ${limits.entries}; use wildcards or subnets`,
+    `with ${written.filter(isReference).join(' and ')}, the list has ${entries.length} entries, but ${excess}`,
   )
 }
 
@@ -116,7 +117,8 @@ export function storedListOf(
       if (list?.includes(entry)) return undefined
       const has = (name: string) => reader.get('policyList', name)?.entries.includes(entry)
       const name = referencesIn(list).find(has)
-      if (name !== undefined) return name
+      // To its user, the stored list of a job has the job's own entries.
+      if (name !== undefined) return jobOfNetwork(name) === undefined ? name : undefined
     }
     return undefined
   }

@@ -113,7 +113,7 @@ function listSchema(direction: Direction, hasReferences = false) {
   const entry = z.string().refine(isValid, {
     message: `must be an ${direction} entry in canonical form, such as db:5432`,
   })
-  return z.array(entry).max(listLimits.entries)
+  return z.array(entry).max(listLimits.entries + listLimits.names)
 }
 
 /** A stored list, to which ingress and egress lists refer as `@NAME`. */

@@ -113,6 +113,12 @@ export const conditionSchema = z.strictObject({
     .describe(
       'The TLS server name of an egress entry with /tls. Only the rules of egress lists have it.',
     ),
+  dnsNames: z
+    .strictObject({ names: z.array(z.string().max(255)).min(1), isTls: z.boolean() })
+    .optional()
+    .describe(
+      'The names of the entries for one port. Only the rules of egress lists with more than 256 entries have them.',
+    ),
 })
 
 const natTargetSchema = z.strictObject({

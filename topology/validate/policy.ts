@@ -19,7 +19,7 @@ export function checkChain({ id, name, observes }: Chain, outcome: Reader): void
 
 /** Checks a rule's condition and action. @throws TopologyError */
 export function checkRule({ id, condition = {}, action }: Rule, outcome: Reader): void {
-  const { serverName: _, ...others } = condition
+  const { serverName: _, dnsNames: _names, ...others } = condition
   checkCondition(`rule ${id}`, id.startsWith('policy:egress:') ? others : condition, outcome)
   checkFragments(id, condition, action)
   checkTargets(id, action)
@@ -32,6 +32,11 @@ export function checkCondition(owner: string, condition: Condition, outcome: Rea
     throw invalidField(
       owner,
       'condition.serverName: only egress lists can match the server name; use an entry such as NAME:443/tls',
+    )
+  if (condition.dnsNames !== undefined)
+    throw invalidField(
+      owner,
+      'condition.dnsNames: only egress lists can match DNS names; use an entry such as NAME:443',
     )
   for (const field of ['srcPorts', 'dstPorts'] as const) {
     const list = condition[field]?.is

@@ -62,7 +62,7 @@ export function startReports(
       .sort((a, b) => a.startedMs - b.startedMs)
     return run && recorder.report(run)
   }
-  return { routes, reportOfNetwork }
+  return { routes, reportOfNetwork, jobDenials: recorder.jobDenials }
 }
 
 function namesOf(runs: Runs): readonly string[] {

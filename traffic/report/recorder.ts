@@ -1,6 +1,7 @@
 /**
  * The recording of what this host's containers with a policy reach and are denied. Each report is added to its run as
- * it arrives, and each run has its own limits, so no container can displace the traffic of another.
+ * it arrives, and each run has its own limits, so no container can displace the traffic of another. A job of
+ * `midonet run` and its services share one run.
  *
  *   stream.ts ─ line.ts ─┬─ run.ts ─ runs.ts (files)
  *   DNS queries ─────────┘
@@ -10,18 +11,21 @@ import { isWorkerDown } from '../../agent/worker/down.ts'
 import type { ReportLine, RunReport } from '../../api/report.ts'
 import type { Container } from '../../driver/container/record.ts'
 import type { JudgedQuery } from '../../policy/dns/lookups.ts'
+import { Emitter } from '../../runtime/emitter.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import type { Source } from '../../runtime/trigger.ts'
 import { orAfter } from '../../runtime/wait.ts'
 import { errorMessage } from '../../text/error.ts'
+import { jobAlias, jobOfNetwork } from '../../text/job.ts'
 import type { Endpoint } from '../../topology/model.ts'
-import { hasLists } from '../../topology/policy/list.ts'
+import { hasLists, referencesIn } from '../../topology/policy/list.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Store } from '../../topology/store/store.ts'
-import type { Gap, TrafficEvents } from '../connection.ts'
+import type { Connection, Gap, TrafficEvents } from '../connection.ts'
 import type { DeniedLookup } from '../denied-lookups.ts'
 import type { SightingDependencies } from '../sighting.ts'
+import { causeOfConnection, causeOfLookup } from './cause.ts'
 import { lineOf } from './line.ts'
 import { type Loss, Run } from './run.ts'
 import { Runs } from './runs.ts'
@@ -47,7 +51,9 @@ export interface RecorderDependencies extends SightingDependencies {
   readonly read: (endpoints: readonly string[]) => Promise<void>
   /** Returns what the runtime has reported about the container of an endpoint. */
   readonly nameOf: (endpoint: string) => string | undefined
-  readonly containerOf: (endpoint: string) => Pick<Container, 'id' | 'service'> | undefined
+  readonly containerOf: (
+    endpoint: string,
+  ) => Pick<Container, 'id' | 'service' | 'jobService'> | undefined
   readonly searchOf: (endpoint: string) => readonly string[]
   /** Emits when those may have changed. */
   readonly nameUpdates: Source<unknown>
@@ -63,6 +69,7 @@ interface OpenRun {
 /** The recorder of one host. */
 export class Recorder {
   readonly runs: Runs
+  readonly jobDenials = new Emitter<{ readonly job: string; readonly line: ReportLine }>()
   readonly #scope: Scope
   readonly #dependencies: RecorderDependencies
   readonly #open = new Map<Run, OpenRun>()
@@ -122,7 +129,11 @@ export class Recorder {
     ) => this.#scope.watch({ name: `policy-report-${name}`, source, handle, resync })
     watch('connections', dependencies.stream, ({ connections, gaps }) => {
       for (const connection of connections)
-        this.#add(connection.client.port, () => lineOf(dependencies, connection))
+        this.#add(
+          connection.client.port,
+          (run) => this.#lineOf(run, connection),
+          () => causeOfConnection(dependencies.recent, connection),
+        )
       for (const gap of gaps) this.#addGap(gap)
     })
     watch('queries', dependencies.queries, ({ endpoint, name, verdict, isIncidental }) => {
@@ -130,14 +141,41 @@ export class Recorder {
         this.#add(endpoint, () => lookupLine(verdict, name || '.', 1))
     })
     watch('lookups', dependencies.deniedLookups, ({ endpoint, name, isObserved, queries }) =>
-      this.#add(endpoint, () => lookupLine(isObserved ? 'observed' : 'denied', name, queries)),
+      this.#add(
+        endpoint,
+        () => lookupLine(isObserved ? 'observed' : 'denied', name, queries),
+        () => causeOfLookup(dependencies.recent, endpoint, name),
+      ),
     )
   }
 
-  #add(endpoint: string, describe: () => ReportLine | undefined): void {
+  /** The traffic between the containers of a job has the names of its services, and needs no entry. */
+  #lineOf(run: Run, connection: Connection): ReportLine | undefined {
+    const { recent, containerOf } = this.#dependencies
+    const { port } = connection.server
+    const line = lineOf(this.#dependencies, connection)
+    if (line === undefined || !isOfJob(run) || recent.endpoint(port)?.network !== run.network)
+      return line
+    const name = containerOf(port)?.jobService ?? jobAlias
+    return { ...line, destination: line.destination.replace(/^[^:/ ]+/, () => name), entries: [] }
+  }
+
+  #add(
+    endpoint: string,
+    describe: (run: Run) => ReportLine | undefined,
+    explain?: () => string | undefined,
+  ): void {
     const run = this.#byEndpoint.get(endpoint)
-    const line = run && describe()
-    if (run && line) this.runs.save(run, run.add(line) ? limits.lineMs : limits.countMs)
+    const described = run && describe(run)
+    if (run === undefined || described === undefined) return
+    const job = jobOfNetwork(run.key)
+    const service = job && this.#dependencies.containerOf(endpoint)?.jobService
+    const isDenied = described.verdict === 'denied'
+    const cause = isDenied && described.destination !== '' && explain?.()
+    const line = { ...described, ...(service && { service }), ...(cause && { cause }) }
+    const isNew = run.add(line)
+    this.runs.save(run, isNew ? limits.lineMs : limits.countMs)
+    if (isNew && isDenied && job !== undefined) this.jobDenials.emit({ job, line })
   }
 
   #addGap({ port, of, reason }: Gap): void {
@@ -202,6 +240,8 @@ export class Recorder {
     const { nameOf, containerOf, searchOf } = this.#dependencies
     const name = nameOf(endpoint) ?? run.name
     const record = containerOf(endpoint)
+    const isOwn = record && !record.jobService && ['', record.id].includes(run.container)
+    if (isOfJob(run) && !isOwn) return
     const container = run.container || (record?.id ?? '')
     run.search = [...new Set([...run.search, ...searchOf(endpoint)])]
     if (name === run.name && container === run.container) return
@@ -241,9 +281,15 @@ export class Recorder {
 }
 
 /** Identifies the run of an endpoint that has a policy and a container. A CNI runtime may reuse a namespace's path. */
-function keyOf({ policy, sandbox, cni }: Endpoint): string | undefined {
+function keyOf({ policy, writtenPolicy, sandbox, cni }: Endpoint): string | undefined {
   if (policy?.observes !== true && !hasLists(policy)) return undefined
+  const job = referencesIn(writtenPolicy?.egress).find(jobOfNetwork)
+  if (job !== undefined && sandbox !== undefined) return job
   return cni === undefined ? sandbox : `${cni.container} ${sandbox ?? ''}`
+}
+
+function isOfJob({ key }: Run): boolean {
+  return jobOfNetwork(key) !== undefined
 }
 
 function lookupLine(

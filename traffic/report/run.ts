@@ -21,7 +21,7 @@ const units: readonly ReportLine['unit'][] = ['connections', 'packets', 'lookups
 
 /** A run. Times are Unix times in milliseconds. */
 export class Run {
-  /** Identifies the container's network namespace, which is new at each start. */
+  /** Identifies the container's network namespace, which is new at each start, or else a job with its services. */
   readonly key: string
   readonly startedMs: number
   endedMs: number | undefined
@@ -89,8 +89,8 @@ export class Run {
 
   /** Adds to the count of a line. Returns whether the line is new. */
   add(line: ReportLine): boolean {
-    const { verdict, unit, destination, serverName = '', entries } = line
-    const key = JSON.stringify([verdict, unit, destination, serverName])
+    const { verdict, unit, destination, serverName = '', entries, service = '' } = line
+    const key = JSON.stringify([verdict, unit, destination, serverName, service])
     const before = this.#lines.get(key)
     const group = `${verdict} ${unit === 'lookups'}`
     const size = this.#sizes.get(group) ?? 0

@@ -48,12 +48,28 @@ const shortNames: Readonly<Record<string, string>> = {
 }
 
 /** The options that users may put on the wrong side of `--`. */
-const ownOptions = wordsOf('allow observe report save-list fail-on-denied')
+const ownOptions = wordsOf('allow allow-file service observe report save-list fail-on-denied')
 
-/** Returns the options before the image. The words after it belong to the job. @throws CommandError */
-export function parseDockerOptions(words: readonly string[]): readonly DockerOption[] {
+/** The arguments of `docker run`. */
+export interface DockerArguments {
+  readonly words: readonly string[]
+  /** The options before the image. The words after it belong to the container. */
+  readonly options: readonly DockerOption[]
+  readonly image: string
+}
+
+/** Returns the values of an option in their order. */
+export function valuesOf({ options }: DockerArguments, name: string): readonly string[] {
+  return options.flatMap((option) => (option.name === name ? option.value : []))
+}
+
+/** Parses the arguments. `usage` is their form. @throws CommandError */
+export function parseDockerArguments(
+  words: readonly string[],
+  usage = 'midonet run [OPTIONS] -- [DOCKER_OPTIONS] IMAGE [COMMAND]',
+): DockerArguments {
   if (words[0] === 'docker' && words[1] === 'run')
-    throw new CommandError('give only the arguments of docker run after --; remove "docker run"')
+    throw new CommandError('give only the arguments of docker run; remove "docker run"')
   const rest = [...words]
   const next = (name: string) => {
     const value = rest.shift()
@@ -66,10 +82,9 @@ export function parseDockerOptions(words: readonly string[]): readonly DockerOpt
     if (word === '--') break
     options.push(...(word.startsWith('--') ? [readLong(word, next)] : readShort(word, next)))
   }
-  if (rest.length > 0) return options
-  throw new CommandError(
-    'the image is missing; write: midonet run [OPTIONS] -- [DOCKER_OPTIONS] IMAGE [COMMAND]',
-  )
+  const [image] = rest
+  if (image !== undefined) return { words, options, image }
+  throw new CommandError(`the image is missing; write: ${usage}`)
 }
 
 function readLong(word: string, next: (name: string) => string): DockerOption {

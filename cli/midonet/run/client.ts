@@ -18,6 +18,12 @@ const forwarded: readonly NodeJS.Signals[] = [
   'SIGWINCH',
 ]
 
+/** Returns the error for a client that cannot start. */
+export function clientFailure(error: unknown): CommandError {
+  const reason = hasCode(error, 'ENOENT') ? 'it is not on the PATH' : errorMessage(error)
+  return new CommandError(`cannot run docker: ${reason}; install Docker's client`)
+}
+
 /** Runs the client, and returns its exit status as a shell would. @throws CommandError if it cannot start */
 export async function runDocker(words: readonly string[]): Promise<number> {
   // In the same process group, the client would get each signal of the terminal twice.
@@ -28,8 +34,7 @@ export async function runDocker(words: readonly string[]): Promise<number> {
     const [code, signal] = (await once(child, 'exit')) as [number | null, NodeJS.Signals]
     return code ?? 128 + constants.signals[signal]
   } catch (error) {
-    const reason = hasCode(error, 'ENOENT') ? 'it is not on the PATH' : errorMessage(error)
-    throw new CommandError(`cannot run docker: ${reason}; install Docker's client`)
+    throw clientFailure(error)
   } finally {
     for (const signal of forwarded) process.off(signal, forward)
   }

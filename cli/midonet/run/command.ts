@@ -1,19 +1,20 @@
 /** The command `midonet run`, which runs a container on a network of its own that denies what is not allowed. */
 import { Command } from 'commander'
 import { CommandError } from '../error.ts'
-import { parseDockerOptions } from './arguments.ts'
-import { selectedSocket } from './engine.ts'
+import { readInvocation } from './invocation.ts'
 import { Job } from './job.ts'
 import { failureStatus, type RunOptions, warn } from './options.ts'
-import { checkOptions } from './refusals.ts'
 
 const helpText = `
 Examples:
   midonet run --allow packages.example.com:443/tls -- -v "$PWD:/src" -w /src node:22 npm ci
   midonet run --observe --save-list npm.list -- -v "$PWD:/src" -w /src node:22 npm ci
+  midonet run --allow-file npm.list --service 'db=-e POSTGRES_PASSWORD=test postgres:17' -- node:22 npm test
 
 The exit status is that of the container, or 125 if the job cannot be run or its report is lost. With
 --fail-on-denied, a job that succeeded exits with 1 after a denial, and with 3 if its record is incomplete.`
+
+const collect = (value: string, earlier: readonly string[] = []) => [...earlier, value]
 
 /** Adds the command to `program`. */
 export function addRunCommand(program: Command): void {
@@ -28,7 +29,17 @@ export function addRunCommand(program: Command): void {
     .option(
       '--allow <entry>',
       'Allow an egress entry, such as example.com:443/tls or @LIST (repeatable)',
-      (entry: string, earlier: readonly string[] = []) => [...earlier, entry],
+      collect,
+    )
+    .option(
+      '--allow-file <file>',
+      'Allow the entries of this file; !ENTRY marks an expected denial (repeatable)',
+      collect,
+    )
+    .option(
+      '--service <name=arguments>',
+      'First run a container with these arguments of docker run, which the job reaches by that name (up to four)',
+      collect,
     )
     .option('--observe', 'Deny nothing, and print the --allow options for what the job used')
     .option('--report <file>', 'Write the report to this file as JSON')
@@ -36,7 +47,7 @@ export function addRunCommand(program: Command): void {
       '--save-list <file>',
       'Write the entries for what the job used to this file, one on each line',
     )
-    .option('--fail-on-denied', 'Fail if a connection or lookup was denied')
+    .option('--fail-on-denied', 'Fail if a connection or lookup was denied unexpectedly')
     .addHelpText('after', helpText)
     .showHelpAfterError(
       '(put the arguments of docker run after --, as in: midonet run -- -it busybox)',
@@ -65,21 +76,16 @@ async function run(words: readonly string[], options: RunOptions): Promise<numbe
     throw new CommandError(
       'put -- before the arguments of docker run, as in: midonet run -- busybox true',
     )
-  if (observes && options.failOnDenied === true)
-    throw new CommandError(
-      '--observe denies nothing, so --fail-on-denied would never fail; use one of them',
-    )
-  const dockerOptions = parseDockerOptions(words)
-  checkOptions(dockerOptions)
-  const socket = selectedSocket()
   const job = new Job()
+  const invocation = await readInvocation(job.id, words, options)
+  const { name, allowed: entries, ports, services } = invocation
   try {
     // The rest of the command loads while the agent creates the network.
     const [started, { runContainer }] = await Promise.all([
-      job.start({ allow, observes }),
+      job.start({ allow, observes, name, entries, ports, hasServices: services.length > 0 }),
       import('./container.js'),
     ])
-    return await runContainer(job, started, { options, words, dockerOptions, socket })
+    return await runContainer(job, started, invocation)
   } finally {
     job.close()
   }

@@ -1,65 +1,124 @@
-/** The run of a job's container on its network, and the report at its end. */
+/** The run of a job's containers on its network, and the report at its end. */
 import type { EndedJob, StartedJob } from '../../../api/job.ts'
 import { errorMessage } from '../../../text/error.ts'
-import { jobLabel, jobNetworkName } from '../../../text/job.ts'
+import {
+  hostAlias,
+  jobAlias,
+  jobLabel,
+  jobNetworkName,
+  jobServiceLabel,
+} from '../../../text/job.ts'
 import { CommandError } from '../error.ts'
 import { formatAllowOptions, formatListFile, formatTraffic, statusOf } from '../report-view.ts'
-import type { DockerOption } from './arguments.ts'
+import { type DockerArguments, valuesOf } from './arguments.ts'
 import { runDocker } from './client.ts'
+import { checkExpected, formatDenial, isExpected, withExpected } from './denials.ts'
 import { defaultSocket, inspect, localEngineAdvice } from './engine.ts'
+import type { Invocation } from './invocation.ts'
 import type { Job } from './job.ts'
 import { checkMounts, usualControlPaths } from './mounts.ts'
 import { failureStatus, type RunOptions, warn } from './options.ts'
 import { OutputFile } from './output-file.ts'
-
-/** The checked command line. */
-export interface Invocation {
-  readonly options: RunOptions
-  /** The arguments of `docker run`, and the options among them. */
-  readonly words: readonly string[]
-  readonly dockerOptions: readonly DockerOption[]
-  /** The socket of the engine that Docker's client selects. */
-  readonly socket: string
-}
+import { findProxies, warnOfProxies } from './proxy.ts'
+import { off } from './refusals.ts'
+import { Service } from './service.ts'
 
 interface Outputs {
   readonly report: OutputFile | undefined
   readonly list: OutputFile | undefined
 }
 
-/** Runs the container, ends the job, and returns the exit status. @throws CommandError */
+/** Runs the containers, ends the job, and returns the exit status. @throws CommandError */
 export async function runContainer(
   job: Job,
   started: StartedJob,
-  { options, words, dockerOptions, socket }: Invocation,
+  invocation: Invocation,
 ): Promise<number> {
-  const sandbox = [
-    '--rm',
-    '--network',
-    jobNetworkName(job.id),
-    '--dns',
-    started.dns,
-    '--cap-drop',
-    'NET_RAW',
-  ]
+  const { options, name, own, services, socket, expected } = invocation
+  const { entries = [], warnings = [] } = started
   let outputs: Outputs
-  let status: number
   try {
-    await checkHost(dockerOptions, socket, started)
+    await checkHost(invocation, started)
+    checkExpected(expected, entries)
     outputs = openOutputs(options)
-    status = await runDocker(['run', ...sandbox, '--label', `${jobLabel}=${job.id}`, ...words])
   } catch (error) {
     await job.end(started).catch(warn)
     throw error
   }
-  return finish(job.end(started), status, options, outputs)
+  for (const text of warnings) warn(`warning: ${text}`)
+  const proxies = await findProxies(socket, [own, ...services])
+  warnOfProxies(proxies, entries)
+  if (valuesOf(own, 'name').length === 0) warn(`the job is named ${name}`)
+  const status = await runAll(job, started, invocation).catch((error) => {
+    warn(error)
+    return failureStatus
+  })
+  const ending = job.end(started).then(({ report, cleanupFailure }) => {
+    // Observe mode or a later entry may have let the job use its proxy.
+    const passed = report?.lines.filter(({ verdict }) => verdict !== 'denied') ?? []
+    warnOfProxies(
+      proxies,
+      passed.flatMap((line) => line.entries),
+    )
+    return { report: report && withExpected(report, expected), cleanupFailure }
+  })
+  return finish(ending, status, options, outputs)
+}
+
+/** Starts the services in their order, and then runs the job's own container. @throws CommandError */
+async function runAll(job: Job, started: StartedJob, invocation: Invocation): Promise<number> {
+  const { name, own, services, socket, expected } = invocation
+  // A notice would damage the screen of a program that has the terminal.
+  const hasTerminal = !off.test(valuesOf(own, 'tty').at(-1) ?? 'false') && process.stderr.isTTY
+  if (!hasTerminal)
+    job.onEvent = ({ denied }) => isExpected(denied, expected) || warn(formatDenial(name, denied))
+  const running: Service[] = []
+  try {
+    for (const given of services) {
+      const container = `${name}-${given.name}`
+      const service = new Service(given.name, wordsOf(job, started, container, given, given.name))
+      running.push(service)
+      await service.ready(socket, container, job.id)
+    }
+    const status = await runDocker(wordsOf(job, started, name, own))
+    // After a detach, the cursor is behind the prompt of the job.
+    if (hasTerminal) console.error()
+    return status
+  } finally {
+    job.onEvent = undefined
+    for (const service of running) service.close()
+  }
+}
+
+/** Returns the arguments of Docker's client for a container. */
+function wordsOf(
+  { id }: Job,
+  { dns, gateway }: StartedJob,
+  container: string,
+  given: DockerArguments,
+  service = '',
+): readonly string[] {
+  const namesHost = valuesOf(given, 'add-host').some((text) => text.split(/[:=]/)[0] === hostAlias)
+  return [
+    ...['run', '--rm', '--name', container, '--dns', dns, '--cap-drop', 'NET_RAW'],
+    ...['--network', jobNetworkName(id), '--network-alias', service || jobAlias],
+    // The empty label replaces that of an image.
+    ...['--label', `${jobLabel}=${id}`, '--label', `${jobServiceLabel}=${service}`],
+    // The list may get an entry for the host later.
+    ...(namesHost || gateway === undefined ? [] : ['--add-host', `${hostAlias}:${gateway}`]),
+    ...given.words,
+  ]
 }
 
 async function checkHost(
-  options: readonly DockerOption[],
-  socket: string,
+  { own, services, socket, allowed, ports }: Invocation,
   started: StartedJob,
 ): Promise<void> {
+  if (started.gateway === undefined && services.length + allowed.length + ports.length > 0)
+    throw new CommandError(
+      'the running agent is too old for --allow-file, --service and -p; upgrade and restart it',
+    )
+  const options = [own, ...services].flatMap((container) => container.options)
   // The agent may have been set to another engine than the default one.
   const isSame =
     socket === defaultSocket &&

@@ -25,14 +25,16 @@ export function selectedSocket(env: NodeJS.ProcessEnv = process.env): string {
   )
 }
 
+/** Returns the path of the settings of Docker's client. */
+export function clientConfigPath(env: NodeJS.ProcessEnv = process.env): string {
+  return join(env.DOCKER_CONFIG || join(homedir(), '.docker'), 'config.json')
+}
+
 /** Starting Docker's client is slow, so it is asked only if a context may be selected. */
 function hasContext(env: NodeJS.ProcessEnv): boolean {
   if (env.DOCKER_CONTEXT) return env.DOCKER_CONTEXT !== 'default'
   try {
-    const config = readFileSync(
-      join(env.DOCKER_CONFIG || join(homedir(), '.docker'), 'config.json'),
-      'utf8',
-    )
+    const config = readFileSync(clientConfigPath(env), 'utf8')
     return /"currentContext"\s*:\s*"(?!(default)?")/i.test(config)
   } catch (error) {
     // Only the client knows what it does with a file that cannot be read.
@@ -57,10 +59,11 @@ function hostOfContext(): string {
 /** Returns an object of Docker's API, or undefined if it does not exist. @throws CommandError */
 export async function inspect(
   socketPath: string,
-  kind: 'networks' | 'volumes',
+  kind: 'networks' | 'volumes' | 'containers' | 'images',
   name: string,
 ): Promise<unknown> {
-  const path = `/${kind}/${encodeURIComponent(name)}`
+  const suffix = kind === 'containers' || kind === 'images' ? '/json' : ''
+  const path = `/${kind}/${encodeURIComponent(name)}${suffix}`
   const { status, value } = await requestJson({ socketPath, path, timeoutMs }).catch((error) => {
     throw new CommandError(
       `Docker is not responding at ${socketPath}: ${errorMessage(error)}; ${localEngineAdvice}`,

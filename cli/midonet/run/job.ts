@@ -1,12 +1,12 @@
 /** The command's side of a job. The agent removes the job as soon as the command's socket closes. */
 import { once } from 'node:events'
-import { closeSync, mkdirSync, openSync, readSync } from 'node:fs'
-import { createServer, type Server } from 'node:net'
+import { closeSync, mkdirSync, openSync, readSync, statSync } from 'node:fs'
+import { createServer, type Server, type Socket } from 'node:net'
 import { dirname, join } from 'node:path'
-import type { EndedJob, JobRequest, StartedJob } from '../../../api/job.ts'
+import type { EndedJob, JobEvent, JobRequest, StartedJob } from '../../../api/job.ts'
 import { errorMessage, hasCode } from '../../../text/error.ts'
 import { jobSocketFolder } from '../../../text/job.ts'
-import { agentSocket } from '../../agent-socket.ts'
+import { accessAdvice, agentSocket } from '../../agent-socket.ts'
 import { requestJson } from '../../json-request.ts'
 import { CommandError } from '../error.ts'
 
@@ -16,6 +16,7 @@ const timeoutMs = 300_000
 /** A job, from before its network to after its removal. */
 export class Job {
   readonly id = randomId()
+  onEvent: ((event: JobEvent) => void) | undefined
   readonly #socketPath = agentSocket()
   #server: Server | undefined
 
@@ -23,13 +24,10 @@ export class Job {
   async start(request: Omit<JobRequest, 'id'>): Promise<StartedJob> {
     const folder = jobSocketFolder(dirname(this.#socketPath))
     try {
+      // A user cannot create the directory, which would hide that the agent is not running.
+      statSync(this.#socketPath)
       makeFolder(folder)
-      this.#server = createServer((agent) =>
-        agent
-          .on('error', () => agent.destroy())
-          .resume()
-          .unref(),
-      )
+      this.#server = createServer((agent) => this.#read(agent))
       await once(this.#server.listen(join(folder, this.id)).unref(), 'listening')
     } catch (error) {
       throw this.#explain(error)
@@ -44,6 +42,16 @@ export class Job {
 
   close(): void {
     this.#server?.close()
+  }
+
+  #read(agent: Socket): void {
+    let partial = ''
+    agent.unref().on('error', () => agent.destroy())
+    agent.setEncoding('utf8').on('data', (text) => {
+      const lines = `${partial}${text}`.split('\n')
+      partial = lines.pop() ?? ''
+      for (const line of lines) this.onEvent?.(JSON.parse(line))
+    })
   }
 
   async #post(path: string, body: object): Promise<unknown> {
@@ -64,9 +72,7 @@ export class Job {
         `the agent is not running (cannot connect to ${path}); start it with: midonet agent`,
       )
     if (hasCode(error, 'EACCES', 'EPERM'))
-      return new CommandError(
-        `permission denied for ${path}, and access to Docker does not suffice; run the command with sudo`,
-      )
+      return new CommandError(`permission denied for ${path}; ${accessAdvice}`)
     return new CommandError(
       `the connection to the agent failed (${errorMessage(error)}); check its log`,
     )

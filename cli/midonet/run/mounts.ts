@@ -106,6 +106,8 @@ function deviceOf({ type = '', device, o = '' }: VolumeOptions = {}): string | u
   return device !== undefined && /(^|,)r?bind(,|$)/.test(o) ? resolve('/', device) : undefined
 }
 
+const absent = ['ENOENT', 'ENOTDIR']
+
 /** Returns the control path that is inside of a source or contains it. */
 function findExposed(source: string, controlPaths: readonly string[]): string | undefined {
   // Docker removes `..` from some sources before the kernel follows their symbolic links.
@@ -113,9 +115,10 @@ function findExposed(source: string, controlPaths: readonly string[]): string | 
     resolve(source),
     source.startsWith('/') ? source : `${process.cwd()}/${source}`,
   ]
-  const chains = spellings.map(chainOf)
+  const chains = spellings.map((spelling) => chainOf(spelling, absent))
   return controlPaths.find((path) => {
-    const control = chainOf(path)
+    // A source inside a directory that the user cannot enter is refused, so only the ones above it matter.
+    const control = chainOf(path, [...absent, 'EACCES'])
     return chains.some(
       ([own = '', ...parents]) => control.includes(own) || parents.includes(control[0] ?? ''),
     )
@@ -123,27 +126,36 @@ function findExposed(source: string, controlPaths: readonly string[]): string | 
 }
 
 /** Returns the identities of a file and of the directories above it. A file that does not exist has its path. */
-function chainOf(path: string): readonly string[] {
+function chainOf(path: string, ignored: readonly string[]): readonly string[] {
   const chain: string[] = []
-  for (let at = realPathOf(path); ; at = dirname(at)) {
-    const stats = attempt(at, () => statSync(at, { bigint: true }))
+  for (let at = realPathOf(path, ignored); ; at = dirname(at)) {
+    const stats = attempt(at, ignored, () => statSync(at, { bigint: true }))
     chain.push(stats === undefined ? at : `${stats.dev} ${stats.ino}`)
     if (at === '/') return chain
   }
 }
 
 /** Docker creates a missing source, and a missing socket may appear while the job runs. */
-function realPathOf(path: string): string {
-  const real = attempt(path, () => realpathSync.native(path))
-  return real ?? resolve(realPathOf(dirname(path)), path.split('/').findLast(Boolean) ?? '')
+function realPathOf(path: string, ignored: readonly string[]): string {
+  const real = attempt(path, ignored, () => realpathSync.native(path))
+  return (
+    real ?? resolve(realPathOf(dirname(path), ignored), path.split('/').findLast(Boolean) ?? '')
+  )
 }
 
-/** Returns undefined if the path does not exist. */
-function attempt<Result>(path: string, read: () => Result): Result | undefined {
+/** Returns undefined for the `ignored` error codes. */
+function attempt<Result>(
+  path: string,
+  ignored: readonly string[],
+  read: () => Result,
+): Result | undefined {
   try {
     return read()
   } catch (error) {
-    if (hasCode(error, 'ENOENT', 'ENOTDIR')) return undefined
-    throw new CommandError(`cannot check the mounts against ${path}: ${errorMessage(error)}`)
+    if (hasCode(error, ...ignored)) return undefined
+    const remedy = hasCode(error, 'EACCES') ? '; mount only what you can reach, or use sudo' : ''
+    throw new CommandError(
+      `cannot check the mounts against ${path}: ${errorMessage(error)}${remedy}`,
+    )
   }
 }

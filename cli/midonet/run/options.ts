@@ -8,13 +8,15 @@ export const failureStatus = 125
 /** The options before `--`. */
 export interface RunOptions {
   readonly allow?: readonly string[]
+  readonly allowFile?: readonly string[]
+  readonly service?: readonly string[]
   readonly observe?: boolean
   readonly report?: string
   readonly saveList?: string
   readonly failOnDenied?: boolean
 }
 
-/** Prints a failure. */
+/** Prints a failure or a notice. */
 export function warn(error: unknown): void {
   console.error(`midonet: ${escapeLines(errorMessage(error))}`)
 }

@@ -5,6 +5,7 @@
 import {
   closeSync,
   constants,
+  fchownSync,
   fstatSync,
   ftruncateSync,
   lstatSync,
@@ -13,11 +14,29 @@ import {
 } from 'node:fs'
 import { errorMessage, hasCode } from '../../../text/error.ts'
 import { CommandError } from '../error.ts'
+import { warn } from './options.ts'
 
 const standardStreams: ReadonlyMap<string, number> = new Map([
   ['/dev/stdout', 1],
   ['/dev/stderr', 2],
 ])
+
+/** Under sudo, a new file belongs to the user, and an existing one keeps its owner. */
+function openEmpty(path: string): number {
+  const { O_WRONLY, O_CREAT, O_EXCL, O_TRUNC, O_NOFOLLOW } = constants
+  if (lstatSync(path, { throwIfNoEntry: false }) !== undefined)
+    return openSync(path, O_WRONLY | O_TRUNC | O_NOFOLLOW)
+  const fd = openSync(path, O_WRONLY | O_CREAT | O_EXCL, 0o644)
+  const { SUDO_UID, SUDO_GID } = process.env
+  // A network file system may have given the file to another user than root.
+  if (SUDO_UID && SUDO_GID && fstatSync(fd).uid === 0)
+    try {
+      fchownSync(fd, Number(SUDO_UID), Number(SUDO_GID))
+    } catch (error) {
+      warn(`warning: ${path} belongs to root: ${errorMessage(error)}`)
+    }
+  return fd
+}
 
 /** An open file. */
 export class OutputFile {
@@ -29,16 +48,13 @@ export class OutputFile {
 
   /** @throws CommandError */
   constructor(option: string, path: string) {
-    const { O_WRONLY, O_CREAT, O_TRUNC, O_NOFOLLOW } = constants
     this.#option = option
     this.#path = path
     const inherited =
       standardStreams.get(path) ?? /^\/(?:dev|proc\/self)\/fd\/(\d+)$/.exec(path)?.[1]
     this.#isStream = inherited !== undefined
     try {
-      this.#fd = Number(
-        inherited ?? openSync(path, O_WRONLY | O_CREAT | O_TRUNC | O_NOFOLLOW, 0o644),
-      )
+      this.#fd = Number(inherited ?? openEmpty(path))
       fstatSync(this.#fd)
     } catch (error) {
       throw this.#failure(

@@ -22,7 +22,7 @@ const unless =
     pattern.test(value) ? undefined : reason
 
 /** The spellings of false that Docker's client accepts. */
-const off = /^(0|f|F|false|FALSE|False)$/
+export const off = /^(0|f|F|false|FALSE|False)$/
 
 /** Docker's default capabilities without NET_RAW, and those that act only inside the container. */
 const harmlessCapability = new RegExp(
@@ -35,8 +35,13 @@ const ownNetwork = always(
   'the job has its own network, and another one would bypass its list; use --allow',
 )
 const ownAddress = always('the agent chooses the addresses of the job; remove the option')
-const noIngress =
-  'a job accepts no connections; run a server on a network with org.midonet.ingress instead'
+const onlyLoopback =
+  "a job accepts connections only on the host's loopback address; write -p 127.0.0.1:HOST_PORT:PORT"
+const portRange = String.raw`\d{1,5}(?:-\d{1,5})?`
+/** A value of `--publish` for a loopback address. Its group has the container's ports and the protocol. */
+export const loopbackPort = new RegExp(
+  String.raw`^(?:127\.0\.0\.1|\[::1\]):(?:${portRange})?:(${portRange}(?:/(?:tcp|udp))?)$`,
+)
 const sharedNamespace = matching(
   /^(host$|container:)/i,
   'the job could act through processes outside of the sandbox; remove the option',
@@ -45,7 +50,7 @@ const device = always(
   'a device can give access to the host; remove the option, or use --gpus for a GPU',
 )
 const ownLabel = matching(
-  new RegExp(`^\\s*(org\\.midonet\\.|${jobLabel.replace('.', '\\.')}(=|\\s*$))`, 'm'),
+  new RegExp(`^\\s*(org\\.midonet\\.|${jobLabel.replace('.', '\\.')}(\\.service)?(=|\\s*$))`, 'm'),
   'MidoNet reads these labels, and they could change the policy or the removal of the job; use --allow',
 )
 
@@ -72,7 +77,11 @@ const rules: Readonly<Record<string, Rule>> = {
   device,
   'device-cgroup-rule': device,
   'security-opt': matching(
-    /^(\w+[=:]unconfined$|(label[=:])?disable$|label[=:]type:(spc|unconfined)_t$|writable-cgroups($|[=:](?!false$)))/i,
+    new RegExp(
+      '^(\\w+[=:]unconfined$|(label[=:])?disable$|writable-cgroups($|[=:](?!false$))|' +
+        'label[=:]type:(spc|unconfined\\w*|container_runtime|docker|init|kernel)_t$)',
+      'i',
+    ),
     'it turns off a barrier between the job and the host; use a profile that allows what the job needs',
   ),
   'volumes-from': always(
@@ -90,8 +99,8 @@ const rules: Readonly<Record<string, Rule>> = {
   ),
   restart: unless(/^(no)?$/, 'a job runs once; repeat the whole command instead'),
   rm: matching(off, "a job's container is always removed; keep its results in a mount"),
-  publish: always(noIngress),
-  'publish-all': unless(off, noIngress),
+  publish: unless(loopbackPort, onlyLoopback),
+  'publish-all': unless(off, onlyLoopback),
   help: always('it starts no job; run docker run --help'),
 }
 

@@ -1,6 +1,7 @@
 /** The policy that an endpoint gets from its own options and the defaults, and the checks that it must pass. */
 import { policyOptionNames, requirePolicyKey } from '../../../text/option-names.ts'
 import {
+  findLongListObstacle,
   hostsBefore,
   policyFormat,
   serverNameFormat,
@@ -11,6 +12,7 @@ import { type Direction, directions, EntryError } from '../../../topology/policy
 import {
   entriesOf,
   hasLists,
+  isLongList,
   isReference,
   type Policy,
   type WrittenPolicy,
@@ -107,6 +109,8 @@ export function checkPolicy(
   policy: Policy,
   network: Pick<Network, 'gatewayMode' | 'internal'>,
 ): void {
+  const obstacle = isLongList(policy.egress) ? findLongListObstacle(reader) : undefined
+  if (obstacle !== undefined) reject(obstacle)
   const hasTls = entriesOf(policy, 'egress').some(({ isTls }) => isTls)
   const hosts = hostsBefore(reader, hasTls ? serverNameFormat : policyFormat).join(', ')
   const subject = hasTls ? 'entries with /tls' : 'network policies'

@@ -10,7 +10,7 @@ import { groupBy } from '../../../topology/group-by.ts'
 import type { DockerName, Endpoint, Network } from '../../../topology/model.ts'
 import { type ContainerPeer, containerPeerOf, directions } from '../../../topology/policy/entry.ts'
 import { peerGroupId } from '../../../topology/policy/ids.ts'
-import { entriesOf } from '../../../topology/policy/list.ts'
+import { entriesOf, isLongList } from '../../../topology/policy/list.ts'
 import { deviceMark, policyMark } from '../../../topology/references.ts'
 import { marked, referrers } from '../../../topology/referrers.ts'
 import type { Draft, Reader } from '../../../topology/store/store.ts'
@@ -137,6 +137,7 @@ function groupsAround(reader: Reader, endpoint: Endpoint): readonly string[] {
     // Replicas have equal policies.
     for (const policy of new Map(policies.map((one) => [JSON.stringify(one), one])).values())
       for (const entry of directions.flatMap((direction) => entriesOf(policy, direction))) {
+        if (entry.peer.kind === 'dns' && isLongList(policy?.egress)) continue
         const peer = containerPeerOf(entry.peer)
         if (peer !== undefined) ids.add(peerGroupId(network, peer.name, peer.network))
       }

@@ -6,10 +6,12 @@
  *
  * Container names, DNS names and `host` are address groups, and `internet` is a jump (peers.ts and
  * host-peers.ts). A chain's id is the hash of its content, so replicas share it. The last port to leave deletes it.
+ * In a long list, the DNS names of each port share one rule, because their objects would not fit into a transaction.
  */
 import { isDeepStrictEqual } from 'node:util'
 import { protoIcmp, protoIcmpv6, protoSctp, protoTcp, protoUdp } from '../../../packet/extract.ts'
 import { addressOf, hostCidr, isWithin } from '../../../topology/cidr.ts'
+import { groupBy } from '../../../topology/group-by.ts'
 import type { Condition, Endpoint, Network, Port } from '../../../topology/model.ts'
 import {
   containerPeerOf,
@@ -28,8 +30,8 @@ import {
   openChainId,
   peerGroupId,
 } from '../../../topology/policy/ids.ts'
-import { policyInForce } from '../../../topology/policy/in-force.ts'
-import { entriesOf, hasLists } from '../../../topology/policy/list.ts'
+import { hasLongList, policyInForce } from '../../../topology/policy/in-force.ts'
+import { entriesOf, hasLists, serviceOf } from '../../../topology/policy/list.ts'
 import { hostCidrsOf } from '../../../topology/policy/names.ts'
 import { writtenListsOf } from '../../../topology/policy/stored.ts'
 import { referenceMark, referencesOf } from '../../../topology/references.ts'
@@ -96,10 +98,14 @@ function putList(draft: Draft, plan: ListPlan): string {
     return openChainId
   }
   const inForce = policyInForce(draft, endpoint)
-  const all = entriesOf(inForce, direction).map((one, entry) => ({ ...one, entry }))
-  const own = all.slice(0, policy[direction].length)
+  const entries = entriesOf(inForce, direction)
+  const all: readonly IndexedEntry[] = hasLongList(draft, endpoint)
+    ? withMergedNames(entries)
+    : entries.map((parsed, entry) => ({ ...parsed, entry }))
+  const ownCount = policy[direction].length
+  const own = all.filter(({ entry }) => entry < ownCount)
   const aliases = own.flatMap((one) => {
-    const peer = containerPeerOf(one.peer)
+    const peer = one.names === undefined ? containerPeerOf(one.peer) : undefined
     // Docker resolves an alias without the proxy, and such a container would be open under any server name.
     return one.peer.kind === 'dns' && peer !== undefined && !one.isTls ? { ...one, peer } : []
   })
@@ -120,7 +126,8 @@ function putList(draft: Draft, plan: ListPlan): string {
   const written = writtenListsOf(draft, endpoint, direction)
   const chain = listChainId(direction, [inForce?.[direction], policy.observes, lines, ...written])
   if (draft.get('chain', chain) !== undefined) return chain
-  for (const { peer } of [...all, ...aliases]) ensurePeer(draft, peer, plan)
+  for (const { peer, names } of [...all, ...aliases])
+    if (names === undefined) ensurePeer(draft, peer, plan)
   draft.put('chain', { id: chain, ...(policy.observes === true && { observes: true }) })
   for (const [position, { line, entry }] of lines.entries()) {
     const [condition, action] = line
@@ -130,8 +137,20 @@ function putList(draft: Draft, plan: ListPlan): string {
   return chain
 }
 
-/** An entry with its index in the list. */
-type IndexedEntry = PolicyEntry & { readonly entry: number }
+/** An entry with its index in the list. With `names`, it stands for all DNS entries with its ports. */
+type IndexedEntry = PolicyEntry & { readonly entry: number; readonly names?: string[] }
+
+function withMergedNames(entries: readonly PolicyEntry[]): readonly IndexedEntry[] {
+  const groups = groupBy([...entries.entries()], ([at, parsed]) =>
+    parsed.peer.kind === 'dns' ? serviceOf(parsed) : String(at),
+  )
+  return [...groups.values()].flatMap((group) => {
+    const names = group.flatMap(([, { peer }]) => (peer.kind === 'dns' ? peer.name : []))
+    return group
+      .slice(0, 1)
+      .map(([entry, first]) => ({ ...first, entry, ...(names.length > 0 && { names }) }))
+  })
+}
 
 /** A rule, with the index of the entry that it implements. */
 interface ListLine {
@@ -216,14 +235,17 @@ function admittedBy({ router, subnets }: Network): readonly Line[] {
   )
 }
 
-function linesOf({ peer, protocol, ports, isTls }: PolicyEntry, plan: ListPlan): readonly Line[] {
+function linesOf(
+  { peer, protocol, ports, isTls, names }: IndexedEntry,
+  plan: ListPlan,
+): readonly Line[] {
   const services: Condition[] =
     protocol === undefined
       ? [{}]
       : protocolNumbers[protocol].map((is) => ({
           protocol: { is },
           ...(ports && { dstPorts: { is: ports } }),
-          ...(isTls && peer.kind === 'dns' && { serverName: peer.name }),
+          ...(isTls && !names && peer.kind === 'dns' && { serverName: peer.name }),
         }))
   // The later fragments of a datagram have no ports. The receiver cannot use them without the first one.
   if (protocol === 'udp') services.push({ fragments: 'nonHeader' })
@@ -231,9 +253,8 @@ function linesOf({ peer, protocol, ports, isTls }: PolicyEntry, plan: ListPlan):
     peer.kind === 'internet'
       ? ({ kind: 'jump', chain: internetChainId(plan.endpoint.host, plan.direction) } as const)
       : accept
-  return conditionsOf(peer, plan).flatMap((one) =>
-    services.map((service): Line => [{ ...one, ...service }, action]),
-  )
+  const peers = names ? [{ dnsNames: { names, isTls: isTls === true } }] : conditionsOf(peer, plan)
+  return peers.flatMap((one) => services.map((service): Line => [{ ...one, ...service }, action]))
 }
 
 /** Returns the conditions of which one matches each address of a peer. */

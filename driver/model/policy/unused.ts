@@ -1,5 +1,6 @@
 /** The entries of a container's lists that cannot match any connection, each with its cause and a remedy. */
 
+import { indexed } from '../../../text/cache.ts'
 import { completeGroup } from '../../../topology/address-group.ts'
 import { cidrsOverlap, isIpv6, isWithin } from '../../../topology/cidr.ts'
 import { addressesOfEndpoint } from '../../../topology/endpoint.ts'
@@ -7,16 +8,22 @@ import type { Endpoint, Network } from '../../../topology/model.ts'
 import {
   containerPeerOf,
   type Direction,
+  describeLoopback,
   directions,
   formatEntry,
-  matchesName,
   type Peer,
   type PolicyEntry,
   parseEntry,
 } from '../../../topology/policy/entry.ts'
 import { peerGroupId } from '../../../topology/policy/ids.ts'
-import { isExternal, otherEndpointsOf, policyInForce } from '../../../topology/policy/in-force.ts'
+import {
+  hasLongList,
+  isExternal,
+  otherEndpointsOf,
+  policyInForce,
+} from '../../../topology/policy/in-force.ts'
 import { entriesOf } from '../../../topology/policy/list.ts'
+import { patternsMatching } from '../../../topology/policy/names.ts'
 import { isPublic } from '../../../topology/policy/ranges.ts'
 import { referrers } from '../../../topology/referrers.ts'
 import type { Reader } from '../../../topology/store/store.ts'
@@ -39,13 +46,22 @@ export interface ContainerFacts {
   readonly exposed?: readonly string[] | undefined
 }
 
-/** One entry in its place. */
-interface Subject extends ContainerFacts {
+/** What the entries of an endpoint have in common. A list can have thousands, so it is computed once. */
+interface Surroundings extends ContainerFacts {
   readonly reader: Reader
+  readonly endpoint: Endpoint
   readonly network: Network
+  readonly others: readonly Endpoint[]
+  /** The egress entries in force. */
+  readonly egress: readonly PolicyEntry[]
+  /** Present with a long list, whose DNS names have no groups of containers. It has their names on the network. */
+  readonly aliases: ReadonlySet<string> | undefined
+}
+
+/** One entry in its place. */
+interface Subject extends Surroundings {
   readonly direction: Direction
   readonly text: string
-  readonly others: readonly Endpoint[]
   /** The endpoints on which the entry is in force, or which allow its traffic anyway. */
   readonly places: readonly Endpoint[]
   /** The entry is from a stored list or the host's default, which also serve containers of the other IP version. */
@@ -62,28 +78,43 @@ export function findUnusedEntries(
   facts: ContainerFacts,
 ): readonly UnusedEntry[] {
   if (endpoint.policy === undefined) return []
-  const others = otherEndpointsOf(reader, endpoint)
+  const own = surroundingsOf(reader, endpoint, facts)
+  if (own === undefined) return []
+  const others = own.others.flatMap((other) => surroundingsOf(reader, other, facts) ?? [])
   return directions.flatMap((direction) =>
     (endpoint.policy?.[direction] ?? []).flatMap((text) => {
-      const reasonOn = (place: Endpoint) => findReason(reader, place, direction, text, facts)
-      const reason = reasonOn(endpoint)
-      const canMatch = (other: Endpoint) =>
-        other.policy?.[direction]?.includes(text) === true && reasonOn(other) === undefined
+      const reason = findReason(own, direction, text)
+      const canMatch = (other: Surroundings) =>
+        other.endpoint.policy?.[direction]?.includes(text) === true &&
+        findReason(other, direction, text) === undefined
       return reason === undefined || others.some(canMatch) ? [] : { direction, entry: text, reason }
     }),
   )
 }
 
-function findReason(
+function surroundingsOf(
   reader: Reader,
   endpoint: Endpoint,
-  direction: Direction,
-  text: string,
   facts: ContainerFacts,
-): string | undefined {
+): Surroundings | undefined {
   const network = reader.get('network', endpoint.network)
   if (network === undefined) return undefined
   const others = otherEndpointsOf(reader, endpoint)
+  const egress = entriesOf(policyInForce(reader, endpoint), 'egress')
+  const aliases = hasLongList(reader, endpoint) ? aliasesOn(reader, network) : undefined
+  return { ...facts, reader, endpoint, network, others, egress, aliases }
+}
+
+function aliasesOn(reader: Reader, network: Network): ReadonlySet<string> {
+  const names = networksAround(reader, network)
+    .filter(({ bridge }) => bridge === network.bridge)
+    .flatMap(({ id }) => referrers(reader, 'endpoint', 'network', id))
+    .flatMap(({ id }) => reader.get('dockerName', id)?.names ?? [])
+  return new Set(names.map((name) => name.toLowerCase()))
+}
+
+function findReason(around: Surroundings, direction: Direction, text: string): string | undefined {
+  const { reader, endpoint, network, others, exposed } = around
   const entry = parseEntry(text, direction)
   const outward = others.filter((other) => hasEgress(reader, other))
   const places = isExternal(entry, network) ? [endpoint, ...outward] : [endpoint]
@@ -91,29 +122,27 @@ function findReason(
   const isCommon =
     written?.[direction]?.includes(text) === false ||
     (direction === 'egress' && written?.isHostDefault === true)
-  const subject = { ...facts, reader, network, direction, text, others, places, isCommon }
+  const subject = { ...around, direction, text, places, isCommon }
   return (
     reasonOf(entry.peer, subject) ??
     (direction === 'egress'
-      ? findUnchecked(entry, endpoint, subject)
-      : findPublishedPort(reader, endpoint, entry, facts.exposed))
+      ? findUnchecked(entry, subject)
+      : findPublishedPort(reader, endpoint, entry, exposed))
   )
 }
 
+const plainWithName = indexed(({ peer, isTls }: PolicyEntry) =>
+  peer.kind === 'dns' && !isTls ? [peer.name] : [],
+)
+
 /** Returns the reason if an entry with `/tls` never checks a name. */
-function findUnchecked(
-  { peer, ports, isTls }: PolicyEntry,
-  endpoint: Endpoint,
-  subject: Subject,
-): string | undefined {
+function findUnchecked({ peer, ports, isTls }: PolicyEntry, subject: Subject): string | undefined {
   if (!isTls || peer.kind !== 'dns' || ports === undefined) return undefined
   if (hasMembers(peer, subject))
     return 'the name is the alias of a container, which /tls does not allow; remove /tls'
-  const wider = entriesOf(policyInForce(subject.reader, endpoint), 'egress').find(
+  const plain = patternsMatching(peer.name).flatMap((name) => plainWithName(subject.egress, name))
+  const wider = plain.find(
     (one) =>
-      !one.isTls &&
-      one.peer.kind === 'dns' &&
-      matchesName(one.peer.name, peer.name) &&
       (one.protocol ?? 'tcp') === 'tcp' &&
       (one.ports?.first ?? 0) <= ports.first &&
       (one.ports?.last ?? ports.last) >= ports.last,
@@ -142,6 +171,8 @@ function reasonOf(peer: Peer, subject: Subject): string | undefined {
           "the name is in the container's extra_hosts, so it is never looked up; " +
           `write ${address === 'host-gateway' ? 'host' : address} in place of the name`
         )
+      if (subject.aliases?.has(peer.name) === true)
+        return `in a list of more than 256 entries, a DNS name matches no container; write ${peer.name}@NETWORK`
       if (!isConfined || hasMembers(peer, subject)) return undefined
       return peer.name.startsWith('*.')
         ? confined
@@ -151,7 +182,9 @@ function reasonOf(peer: Peer, subject: Subject): string | undefined {
       const { cidr } = peer
       const address = cidr.replace(/\/.*/, '')
       if (isWithin(address, '127.0.0.0/8') || cidr === '::1/128')
-        return 'loopback traffic never leaves the container; for the Docker host, write host'
+        return subject.direction === 'egress'
+          ? describeLoopback(':PORT')
+          : 'loopback traffic never leaves the container; for the Docker host, write host'
       if (cidr === '0.0.0.0/32' || cidr === '::/128')
         return 'no packet has this address; for all addresses, write any'
       const own = places.flatMap(addressesOfEndpoint)
@@ -171,7 +204,8 @@ function reasonOf(peer: Peer, subject: Subject): string | undefined {
   }
 }
 
-function hasMembers(peer: Peer, { reader, network }: Subject): boolean {
+function hasMembers(peer: Peer, { reader, network, aliases }: Subject): boolean {
+  if (peer.kind === 'dns' && aliases !== undefined) return false
   const named = containerPeerOf(peer)
   const group = named && reader.get('addressGroup', peerGroupId(network, named.name, named.network))
   return group !== undefined && completeGroup(reader, group).addresses.length > 0

@@ -118,31 +118,33 @@ test.serial('the agent removes nothing but the job', async (t) => {
 test.serial("a job's subnet avoids what the job, the host and Docker use", async (t) => {
   await start()
   const addressOf = (options: string) => world.must(`midonet run ${options} -- busybox hostname -i`)
+  t.regex(await addressOf(''), /^172\.16\./)
+  t.regex(await addressOf('--allow 172.16.0.0/12'), /^10\.255\./)
+  await world.must(`ip route add 10.0.0.0/8 via 192.0.2.2
+    docker network create -d midonet --subnet 172.16.0.0/16 --internal wide`)
   t.regex(await addressOf(''), /^198\.19\./)
-  t.regex(await addressOf('--allow 198.18.0.0/15'), /^100\.127\./)
-  await world.must(`ip route add 100.64.0.0/10 via 192.0.2.2
-    docker network create -d midonet --subnet 198.19.0.0/16 --internal wide`)
-  t.regex(await addressOf(''), /^10\.255\./)
-  await world.must('ip route del 100.64.0.0/10; docker network rm wide')
+  await world.must('ip route del 10.0.0.0/8; docker network rm wide')
 })
 
-test.serial('50 jobs run at once, each with its own report', async (t) => {
+test.serial('50 jobs run at once, each with its own service and report', async (t) => {
   t.timeout(600_000)
   await start()
   const count = 50
   // Each job waits on a pipe until all have started.
-  const job = (n: number) => `touch /w/up/${n}; cat /w/gate/${n}; wget -qO- http://44.1.1.${n}/`
+  const job = (n: number) =>
+    `touch /w/up/${n}; cat /w/gate/${n}; wget -qO- http://44.1.1.${n}/ http://web/hostname`
   await world.must(`mkdir up gate out; for n in $(seq ${count}); do mkfifo gate/$n; done`)
   const script = Array.from(
     { length: count },
     (_, at) =>
-      `(midonet run --fail-on-denied --allow 44.1.1.0/24:80 -- -v /run/work:/w busybox sh -c '${job(at + 1)}'; ` +
+      `(midonet run --fail-on-denied --allow 44.1.1.0/24:80 --service 'web=-h web${at + 1} busybox httpd -fh /etc' ` +
+      `-- --name job${at + 1} -v /run/work:/w busybox sh -c '${job(at + 1)}'; ` +
       `echo status $?) >out/${at + 1} 2>&1 &`,
   ).join('\n')
   world.engine.spawn('sh', '-c', `PATH=/run/bin:$PATH; cd /run/work\n${script}\nwait`)
   await eventually(
     t,
-    () => world.must('cat out/* 2>&- || :; ls up | wc -l'),
+    () => world.must('grep -hv "waiting for" out/* 2>&- || :; ls up | wc -l'),
     String(count),
     300_000,
   )
@@ -150,8 +152,8 @@ test.serial('50 jobs run at once, each with its own report', async (t) => {
   await eventually(t, () => world.must('cat out/* | grep -c status || :'), String(count), 300_000)
   for (let n = 1; n <= count; n++)
     t.is(
-      await world.must(`cat out/${n}`),
-      `outside\nallowed  44.1.1.${n}:80  1 connection\nstatus 0`,
+      await world.must(`grep -v "waiting for" out/${n} | tr -s ' '`),
+      `outside\nweb${n}\nallowed 44.1.1.${n}:80 1 connection\nallowed web:80 1 connection\nstatus 0`,
     )
   t.deepEqual(await world.leftovers(), [])
   const counts = async () =>

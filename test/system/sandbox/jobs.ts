@@ -6,7 +6,15 @@ const run = { name: 'sandbox', files: ['system/sandbox/run'] }
 export const jobs: readonly Job[] = [
   { ...run, shards: ['default', 'faults'] },
   { ...run, shards: ['versions'], ...against('docker', 'sid') },
-  { name: 'sandbox-guide', files: ['system/sandbox/guide'], shards: ['faults'] },
+  { name: 'sandbox-guide', files: ['system/sandbox/guide'], shards: ['faults'], needs: ['redis'] },
+  {
+    name: 'sandbox-services',
+    files: ['system/sandbox/services'],
+    shards: ['default', 'faults'],
+    needs: ['redis'],
+  },
+  { name: 'sandbox-lists', files: ['system/sandbox/lists'], shards: ['faults'] },
+  { name: 'sandbox-host', files: ['system/sandbox/host'], shards: ['faults'] },
   {
     name: 'sandbox-plugin',
     files: ['system/sandbox/plugin'],

@@ -11,7 +11,7 @@ test.serial(
     t.teardown(() => world.close())
     t.like(
       await world.sh(
-        'midonet run --allow packages.example.com:80 -- busybox wget -qO- http://packages.example.com/',
+        'midonet run --allow packages.example.com:80 -- --name first busybox wget -qO- http://packages.example.com/',
       ),
       { code: 0, stdout: 'outside\n', stderr: 'allowed  packages.example.com:80  1 connection\n' },
     )

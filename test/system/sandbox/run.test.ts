@@ -6,7 +6,7 @@ import { isLong } from '../../effort.ts'
 import { fixture } from '../../fixture.ts'
 import { hostAddress } from '../../lab/engine.ts'
 import { eventually } from '../../wait.ts'
-import { attempt, linesOf, SandboxWorld } from './world.ts'
+import { attempt, linesOf, SandboxWorld, summaryOf } from './world.ts'
 
 let world: SandboxWorld
 const start = fixture(async () => {
@@ -31,9 +31,10 @@ test.serial('a job reaches what is allowed, and its report outlives it', async (
   t.is(code, 7, stderr)
   t.regex(stdout, /^input\n(outside\n){3}CapBnd:\s+00000000a80405fb\n$/)
   t.is(
-    stderr,
+    summaryOf(stderr),
     'allowed  packages.example.com:80  3 connections\n' +
-      'denied   packages.example.com:81  1 connection\n' +
+      'denied   packages.example.com:81  1 connection ' +
+      '(its egress entry "packages.example.com:80" has another port or protocol)\n' +
       'denied   telemetry.example.net    2 lookups\n',
   )
   t.deepEqual(await world.leftovers(), [])
@@ -42,7 +43,10 @@ test.serial('a job reaches what is allowed, and its report outlives it', async (
   t.like(written, { hasDenials: true, isComplete: true })
   const later = await world.sh('midonet policy report first')
   t.is(later.code, 1)
-  t.is(later.stdout.replace(/^first ran from .*\n/, ''), `${stderr}the record is complete\n`)
+  t.is(
+    later.stdout.replace(/^first ran from .*\n/, ''),
+    `${summaryOf(stderr)}the record is complete\n`,
+  )
 })
 
 test.serial('a killed command leaves nothing behind', async (t) => {
@@ -78,7 +82,7 @@ if (isLong) {
     t.like(JSON.parse(await world.must('midonet run --report /dev/stdout -- busybox true')), {
       lines: [],
     })
-    t.like(await world.sh('midonet run --fail-on-denied -- busybox true'), {
+    t.like(await world.sh('midonet run --fail-on-denied -- --name idle busybox true'), {
       code: 0,
       stderr: 'no connections or lookups\n',
     })
@@ -138,7 +142,17 @@ if (isLong) {
         'DOCKER_CONFIG=/run/work/config DOCKER_CONTEXT=far midonet run -- busybox true',
         /engine at tcp:/,
       ],
-      [`${asUser} midonet run -- busybox true`, /permission denied .* sudo/],
+      [`${asUser} midonet run -- busybox true`, /permission denied .* join the group/],
+      ['midonet run -- -p 3000:3000 busybox true', /write -p 127.0.0.1:HOST_PORT:PORT/],
+      ['midonet run --allow localhost:11434 -- busybox true', /cannot reach the host's loopback/],
+      ['midonet run --allow ./apt.list -- busybox true', /write --allow-file .\/apt.list/],
+      ['midonet run --allow-file absent -- busybox true', /cannot read absent/],
+      ['echo Host >l; midonet run --allow-file l -- busybox true', /l: line 1: .* heading/],
+      ['midonet run --allow-file l --save-list ./l -- busybox true', /would replace the list l/],
+      [
+        "echo '!a.example.com' >l; midonet run --allow '*.example.com:443' --allow-file l -- busybox true",
+        /the entry \*.example.com:443 allows it/,
+      ],
     ] as const) {
       const { code, stderr } = await world.sh(command)
       t.is(code, 125, command)
@@ -159,7 +173,9 @@ if (isLong) {
       docker run -d --name web --network services -p 8080:80 busybox sh -c 'echo served >/www/index.html; httpd -fh /www'`)
     await eventually(t, async () => (await world.engine.fetch(hostAddress, 8080)).stdout, /served/)
     t.like(
-      await world.sh(`midonet run --allow host:8080 -- busybox ${get(`${hostAddress}:8080`)}`),
+      await world.sh(
+        `midonet run --allow host:8080 -- --name client busybox ${get(`${hostAddress}:8080`)}`,
+      ),
       {
         stdout: 'served\n',
         stderr: 'allowed  host:8080  1 connection\n',

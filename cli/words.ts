@@ -2,9 +2,9 @@
  * Shell-like word splitting with quotes and backslash escapes. Typographic quotes and dashes, which word
  * processors substitute, are treated as their ASCII equivalents.
  */
-import { escapeControls } from '../../text/escape.ts'
-import { dashes, quotes, withoutInvisible } from '../../text/typing.ts'
-import { CliError } from '../error.ts'
+import { escapeControls } from '../text/escape.ts'
+import { dashes, quotes, withoutInvisible } from '../text/typing.ts'
+import { CliError } from './error.ts'
 
 /** Splits a line into words. An unquoted # starts a comment. @throws CliError code `SYNTAX` */
 export function splitWords(typed: string): readonly string[] {

@@ -1,0 +1,60 @@
+/** The denials of a job: those that its file expects, and the notice for each other one. */
+import type { ReportLine, RunReport } from '../../../api/report.ts'
+import { matchesEntry } from '../../../topology/policy/cover.ts'
+import { matchesName, type PolicyEntry, parseEntry } from '../../../topology/policy/entry.ts'
+import { isListable, isListableName } from '../../../traffic/entries.ts'
+import { CommandError } from '../error.ts'
+import { detailsOf } from '../report-view.ts'
+
+function withoutTls(text: string): PolicyEntry {
+  return parseEntry(text.replace(/\/tls$/, ''), 'egress')
+}
+
+/** Rejects an expected denial that an entry allows. It looks like a deny entry. @throws CommandError */
+export function checkExpected(expected: readonly string[], entries: readonly string[]): void {
+  for (const text of expected) {
+    const denial = withoutTls(text)
+    const allowing = entries.find((listed) => {
+      const entry = withoutTls(listed)
+      const peer =
+        entry.peer.kind === 'internet' && denial.peer.kind === 'dns' ? denial.peer : entry.peer
+      // A denial without a port is about the whole peer.
+      return matchesEntry({ ...(denial.protocol === undefined ? denial : entry), peer }, denial)
+    })
+    if (allowing !== undefined)
+      throw new CommandError(
+        `!${text} expects a denial, but the entry ${allowing} allows it; the mark denies nothing, so narrow the entry`,
+      )
+  }
+}
+
+/** Returns whether a line is a denial that is expected. The entry of a name also stands for its lookup. */
+export function isExpected(line: ReportLine, expected: readonly string[]): boolean {
+  const { verdict, unit, destination } = line
+  if (verdict !== 'denied') return false
+  return expected.map(withoutTls).some((entry) => {
+    const { peer } = entry
+    if (unit === 'lookups') return 'name' in peer && matchesName(peer.name, destination)
+    return isListable(destination, 'egress') && matchesEntry(entry, withoutTls(destination))
+  })
+}
+
+/** Marks the expected denials of a report. */
+export function withExpected(report: RunReport, expected: readonly string[]): RunReport {
+  const mark = (line: ReportLine): ReportLine =>
+    isExpected(line, expected) ? { ...line, isExpected: true } : line
+  return { ...report, lines: report.lines.map(mark) }
+}
+
+/** Returns the notice for a new denial. The job chooses the names, so the command has only exact entries. */
+export function formatDenial(job: string, line: ReportLine): string {
+  const { unit, destination, entries } = line
+  if (destination === '') return 'denied further destinations, which are not listed'
+  const isLookup = unit === 'lookups'
+  const denied = `denied ${isLookup ? 'the lookup of ' : ''}${destination}${detailsOf(line)}`
+  const entry = isLookup
+    ? isListableName(destination) && `${destination}:443/tls`
+    : entries.find((text) => isListable(text, 'egress'))
+  if (!entry) return denied
+  return `${denied}; to allow ${isLookup ? 'HTTPS' : 'it'}, run: midonet policy add --job ${job} ${entry}`
+}
