@@ -5,6 +5,7 @@ import { type Selector, serviceFields } from '../driver/container/select.ts'
 import { networksAround } from '../driver/model/policy/peers.ts'
 import type { RunningContainer } from '../driver/reconcile/inventory.ts'
 import { findForeignProblems, findListProblems } from '../driver/reconcile/policy-problems.ts'
+import { jobOfNetwork } from '../text/job.ts'
 import { displayName, type Names } from '../text/names.ts'
 import { formatProblem, type Problem } from '../text/problem/index.ts'
 import { completeGroup } from '../topology/address-group.ts'
@@ -105,7 +106,7 @@ function sourcesOf({
   writtenPolicy: written,
 }: Endpoint): Pick<PolicyInForce, 'storedLists' | 'isHostDefault'> {
   const ingress = referencesIn(written?.ingress)
-  const egress = referencesIn(written?.egress)
+  const egress = referencesIn(written?.egress).filter((name) => jobOfNetwork(name) === undefined)
   return {
     ...(ingress.length + egress.length > 0 && { storedLists: { ingress, egress } }),
     ...(written?.isHostDefault && { isHostDefault: true }),

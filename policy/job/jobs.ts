@@ -19,7 +19,13 @@ import type { Scope } from '../../runtime/scope.ts'
 import { onEvent } from '../../runtime/trigger.ts'
 import { mapConcurrently } from '../../runtime/wait.ts'
 import { errorMessage, hasCode } from '../../text/error.ts'
-import { jobIdPattern, jobLabel, jobNetworkName, jobServiceLabel } from '../../text/job.ts'
+import {
+  jobIdPattern,
+  jobLabel,
+  jobNetworkName,
+  jobOfNetwork,
+  jobServiceLabel,
+} from '../../text/job.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { chooseSubnet, jobRanges } from './subnet.ts'
 
@@ -67,6 +73,8 @@ export class Jobs {
   readonly #unchecked = new Set<string>()
   /** The subnets of the networks that are being created. */
   readonly #reserved = new Set<string>()
+  /** The jobs whose own containers have exited. */
+  readonly #exited = new Set<string>()
   readonly #removed = new LRUCache<string, true>({ max: limits.removed })
   readonly #locks = new KeyedMutex()
   readonly #lanes = new KeyedMutex()
@@ -94,7 +102,12 @@ export class Jobs {
       source: dependencies.docker.events,
       handle: ({ action, attributes }) => {
         const id = attributes?.[jobLabel] ?? ''
-        if (action === 'die' && !attributes?.[jobServiceLabel]) this.#removeEarly(id)
+        if (action === 'die' && !attributes?.[jobServiceLabel] && this.#held.has(id))
+          this.#exited.add(id)
+        // The order of these two events depends on the version of Docker.
+        if (action === 'die') this.#removeEarly(id)
+        else if (action === 'disconnect')
+          this.#removeEarly(jobOfNetwork(attributes?.name ?? '') ?? '')
         // Docker's client outlives a command that is killed.
         else if (action === 'create' && this.#removed.has(id)) this.#check(id)
       },
@@ -134,7 +147,7 @@ export class Jobs {
 
   /** Removes a job's network while Docker removes its container. `end` repeats that, and reports a failure. */
   #removeEarly(id: string): void {
-    if (!this.#held.has(id)) return
+    if (!this.#exited.has(id)) return
     const { client } = this.#dependencies.docker
     void Promise.allSettled([
       this.#locks.take(id, () => this.#inTurn(() => client.removeJobNetwork(id))),
@@ -216,6 +229,7 @@ export class Jobs {
     const hasExisted = await this.#inTurn(() => docker.client.removeJob(id))
     this.#held.get(id)?.destroy()
     this.#held.delete(id)
+    this.#exited.delete(id)
     return hasExisted
   }
 
