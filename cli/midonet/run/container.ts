@@ -46,13 +46,17 @@ export async function runContainer(
     throw error
   }
   for (const text of warnings) warn(`warning: ${text}`)
-  const proxies = await findProxies(socket, [own, ...services])
-  warnOfProxies(proxies, entries)
+  // The job need not wait for the inspection of its images.
+  const finding = findProxies(socket, [own, ...services]).then((found) => {
+    warnOfProxies(found, entries)
+    return found
+  })
   if (valuesOf(own, 'name').length === 0) warn(`the job is named ${name}`)
   const status = await runAll(job, started, invocation).catch((error) => {
     warn(error)
     return failureStatus
   })
+  const proxies = await finding
   const ending = job.end(started).then(({ report, cleanupFailure }) => {
     // Observe mode or a later entry may have let the job use its proxy.
     const passed = report?.lines.filter(({ verdict }) => verdict !== 'denied') ?? []
