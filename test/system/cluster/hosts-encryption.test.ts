@@ -93,6 +93,8 @@ add rule ip closed in udp dport 51872 drop'`)
 })
 
 test.serial('a cluster migrates host by host without losing a packet', async (t) => {
+  // The test has six starts of an agent, each of which can take the emulator 100 seconds.
+  t.timeout(900_000)
   const { before, alone, blocked, lost } = await migrated()
   t.true(before.withMarker > 0 && before.vxlan > 0, 'the capture shows unencrypted payloads')
   t.true(alone.includes('encryption-peer-clear'))

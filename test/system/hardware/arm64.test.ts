@@ -30,7 +30,10 @@ ip -n outside address add 192.0.2.2/24 dev eth0; ip -n outside link set eth0 up
 
 (while :; do midonet agent || sleep 1; done) >/run/agent.log 2>&1 &
 await test -S /run/docker/plugins/midonet.sock
-dockerd >/run/docker.log 2>&1 &
+# Like Debian's units, start containerd separately. dockerd gives its own only 15 seconds.
+containerd >/run/containerd.log 2>&1 &
+await test -S /run/containerd/containerd.sock
+dockerd --containerd /run/containerd/containerd.sock >/run/docker.log 2>&1 &
 await docker version
 cp /bin/busybox /run/image/bin/; echo hello >/run/image/index.html
 for name in httpd ping timeout wget; do ln -s busybox /run/image/bin/$name; done

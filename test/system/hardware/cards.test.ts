@@ -4,7 +4,7 @@ import { Hosts, hostName, sh, underlayOf } from '../../lab/hosts.ts'
 import { answered, ping, sendTcp, serveTcp } from '../../lab/hosts-traffic.ts'
 import { address6Of, addressOf, furnishHosts, type Station } from '../../lab/hosts-world.ts'
 import { plugIn } from '../../vm/cards.ts'
-import { eventually } from '../../wait.ts'
+import { eventually, waitFor } from '../../wait.ts'
 
 const a: Station = { name: 'a', host: 0, bridge: 'red', n: 2 }
 const b: Station = { name: 'b', host: 1, bridge: 'blue', n: 6 }
@@ -19,6 +19,8 @@ test.before(async () => {
   hosts = await Hosts.open({ count: 2 })
   await furnishHosts(hosts, 1450, [a, b])
   for (const { name } of [a, b]) await serveTcp(hosts, name)
+  // The first ports load the programs, which takes an emulated verifier longer than a ping waits.
+  await waitFor('the tunnel over the veth pairs', () => ping(hosts, 'a', addressOf(b)), answered)
 })
 
 test.after.always(() => hosts?.close())

@@ -7,6 +7,10 @@ test('a policy confines a gVisor container, and its port is published', async (t
   const engine = await Engine.start(['--add-runtime', 'runsc=/usr/bin/runsc'])
   t.teardown(() => engine.close())
   await engine.mustDocker('network', 'create', '-d', 'midonet', 'app')
+  // The first port loads the programs. An emulated verifier takes longer than the driver waits.
+  const startMs = performance.now()
+  await eventually(t, async () => (await engine.midonet('dpctl', 'show')).stdout, / mn/)
+  t.log(`the first port took ${Math.round(performance.now() - startMs)} ms`)
   const serve = (name: string, ...flags: string[]) =>
     engine.mustDocker('run', '-d', '--name', name, ...flags, image, 'httpd', '-f', '-h', '/etc')
   for (const name of ['api', 'db']) await serve(name, '--network', 'app')
