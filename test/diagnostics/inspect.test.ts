@@ -293,7 +293,9 @@ test('the text of a rule depends on every field of its condition', async (t) => 
     })
   const texts = Object.entries(values).flatMap(([field, value]) => [
     text({ [field]: value }),
-    ...(typeof value === 'object' ? [text({ [field]: { ...value, not: true } })] : []),
+    ...(typeof value === 'object' && 'is' in value
+      ? [text({ [field]: { ...value, not: true } })]
+      : []),
   ])
   t.deepEqual([...new Set([text({}), ...texts])], ['accept everything', ...texts])
   t.is(

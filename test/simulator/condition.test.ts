@@ -170,8 +170,9 @@ for (const one of cases) {
 
 test('every field is covered', (t) => {
   // The server name needs a connection, which test/forwarder/server-name.test.ts has.
+  // DNS names need a container's lookups, which test/system/sandbox/lists.test.ts has.
   const fields = Object.keys(conditionSchema.shape).filter(
-    (name) => name !== 'invert' && name !== 'serverName',
+    (name) => name !== 'invert' && name !== 'serverName' && name !== 'dnsNames',
   )
   t.deepEqual(fields.sort(), [...new Set(cases.map(({ field }): string => field))].sort())
 })

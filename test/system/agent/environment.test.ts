@@ -81,12 +81,15 @@ for (const mask of ['000', '077'])
   test.serial(`files and sockets have their modes with umask ${mask}`, async (t) => {
     await engine.stopAgent()
     await engine.startAgent(mask)
+    // The socket gets Docker's group once Docker has answered.
+    const shared = await sh(t, "stat -c '660 %g' /run/docker.sock")
+    await eventually(t, () => sh(t, "stat -c '%a %g' /run/midonet/agent.sock"), shared)
     const modes = await sh(
       t,
-      `cd /run/midonet; stat -c '%a %n' . agent.sock agent.pid ../docker/plugins/midonet.sock
-       find /run/midonet /var/lib/midonet -perm /022 ! -type l`,
+      `cd /run/midonet; stat -c '%a %n' . jobs agent.pid ../docker/plugins/midonet.sock
+       find /run/midonet /var/lib/midonet -perm /022 ! -type l ! -path /run/midonet/agent.sock ! -path /run/midonet/jobs`,
     )
-    t.is(modes, '755 .\n600 agent.sock\n644 agent.pid\n600 ../docker/plugins/midonet.sock')
+    t.is(modes, '755 .\n1770 jobs\n644 agent.pid\n600 ../docker/plugins/midonet.sock')
     t.true(await engine.reaches('one', outsideAddress))
   })
 
