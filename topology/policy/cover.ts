@@ -21,7 +21,8 @@ function coversPeer(wide: Peer, narrow: Peer): boolean {
   if (wide.kind === 'dns' && narrow.kind === 'dns') return matchesName(wide.name, narrow.name)
   if (wide.kind !== 'cidr' || narrow.kind !== 'cidr')
     return wide.kind === 'any' || isDeepStrictEqual(wide, narrow)
-  const [outer, inner] = [requireBlock(wide.cidr), requireBlock(narrow.cidr)]
+  const outer = requireBlock(wide.cidr)
+  const inner = requireBlock(narrow.cidr)
   return outer.prefixLength <= inner.prefixLength && blockHas(outer, inner)
 }
 

@@ -133,8 +133,7 @@ async function checkHost(
     )
   await checkMounts(options, {
     controlPaths: [socket, ...started.controlPaths, ...usualControlPaths],
-    volumeOptions: async (name) =>
-      Object(await inspect(socket, 'volumes', name)).Options ?? undefined,
+    volumeOptions: async (name) => (await inspect(socket, 'volumes', name))?.Options ?? undefined,
   })
 }
 

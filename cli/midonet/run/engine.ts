@@ -56,12 +56,29 @@ function hostOfContext(): string {
   }
 }
 
+/** The fields of Docker's objects that the command reads. */
+interface Inspected {
+  readonly networks: object
+  readonly volumes: { readonly Options?: Readonly<Record<string, string>> | null }
+  readonly images: { readonly Config?: { readonly Env?: readonly string[] | null } | null }
+  readonly containers: {
+    readonly Config?: { readonly Labels?: Readonly<Record<string, string>> | null }
+    readonly State?: {
+      readonly Running?: boolean
+      readonly Health?: {
+        readonly Status: string
+        readonly Log?: readonly { Output: string }[] | null
+      }
+    }
+  }
+}
+
 /** Returns an object of Docker's API, or undefined if it does not exist. @throws CommandError */
-export async function inspect(
+export async function inspect<Kind extends keyof Inspected>(
   socketPath: string,
-  kind: 'networks' | 'volumes' | 'containers' | 'images',
+  kind: Kind,
   name: string,
-): Promise<unknown> {
+): Promise<Inspected[Kind] | undefined> {
   const suffix = kind === 'containers' || kind === 'images' ? '/json' : ''
   const path = `/${kind}/${encodeURIComponent(name)}${suffix}`
   const { status, value } = await requestJson({ socketPath, path, timeoutMs }).catch((error) => {
@@ -69,7 +86,7 @@ export async function inspect(
       `Docker is not responding at ${socketPath}: ${errorMessage(error)}; ${localEngineAdvice}`,
     )
   })
-  if (status === 200) return value
+  if (status === 200) return value as Inspected[Kind]
   if (status === 404) return undefined
   throw new CommandError(`Docker cannot inspect ${name}: ${Object(value).message}`)
 }

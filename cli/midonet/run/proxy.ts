@@ -39,13 +39,12 @@ export function warnOfProxies(proxies: Map<string, string>, entries: readonly st
 
 /** Returns the variables in the order of their precedence, the weakest first. */
 async function environmentOf(socket: string, given: DockerArguments): Promise<readonly string[]> {
-  const image: { Config?: { Env?: string[] } } = Object(
-    await inspect(socket, 'images', given.image),
-  )
-  const { proxies } = Object(JSON.parse(readRegular(clientConfigPath()) || '{}'))
-  const configured = Object.entries(Object(proxies?.[`unix://${socket}`] ?? proxies?.default))
+  const image = await inspect(socket, 'images', given.image)
+  const config = fieldsOf(JSON.parse(readRegular(clientConfigPath()) || '{}'))
+  const proxies = fieldsOf(config.proxies)
+  const configured = Object.entries(fieldsOf(proxies[`unix://${socket}`] ?? proxies.default))
   return [
-    ...(image.Config?.Env ?? []),
+    ...(image?.Config?.Env ?? []),
     ...configured.flatMap(([key, url]) => {
       const name = key.replace(/Proxy$/, '_proxy')
       return [`${name}=${url}`, `${name.toUpperCase()}=${url}`]
@@ -53,6 +52,10 @@ async function environmentOf(socket: string, given: DockerArguments): Promise<re
     ...valuesOf(given, 'env-file').flatMap((path) => readRegular(path).split('\n')),
     ...valuesOf(given, 'env'),
   ]
+}
+
+function fieldsOf(value: unknown): Readonly<Record<string, unknown>> {
+  return typeof value === 'object' ? { ...value } : {}
 }
 
 /** Docker could not read a pipe a second time. */

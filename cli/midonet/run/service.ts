@@ -18,15 +18,6 @@ const limits = {
   characters: 4_096,
 } as const
 
-/** The fields of `docker inspect` that are used. */
-interface Inspected {
-  readonly Config?: { readonly Labels?: Readonly<Record<string, string>> }
-  readonly State?: {
-    readonly Running?: boolean
-    readonly Health?: { readonly Status: string; readonly Log?: readonly { Output: string }[] }
-  }
-}
-
 /** The container of a service, from its start to the end of the job. */
 export class Service {
   readonly #name: string
@@ -62,7 +53,7 @@ export class Service {
     try {
       for (let ms: number = limits.firstMs; ; ms = Math.min(1.25 * ms, limits.mostMs)) {
         await sleep(ms)
-        const { Config, State }: Inspected = Object(await inspect(socket, 'containers', container))
+        const { Config, State } = (await inspect(socket, 'containers', container)) ?? {}
         if (this.#failure !== undefined) throw this.#failure
         // Another container may have the name.
         if (Config?.Labels?.[jobLabel] !== job || State?.Running !== true) continue
