@@ -160,6 +160,11 @@ async function finish(
     if (report === undefined && status !== 0) return status
     if (report === undefined)
       throw new CommandError('the agent has no record of the job; check its log')
+    // Only services have run. Their denials may explain the failure, but are no result of the job.
+    if (report.id === '' && status !== 0 && options.service !== undefined) {
+      console.error(formatTraffic(report).join('\n'))
+      return status
+    }
     const suggestion = options.observe === true ? formatAllowOptions(report) : []
     console.error([...formatTraffic(report), ...suggestion].join('\n'))
     outputs.report?.write(`${JSON.stringify(report, null, 2)}\n`)

@@ -101,7 +101,8 @@ if (isLong) {
       ],
       [`${failing} busybox sleep 60`, /service db has failed its health check \(no socket\)/],
     ] as const) {
-      const result = await run(`--service 'db=${service}' -- busybox echo started`)
+      const result = await run(`--service 'db=${service}' --report failed -- busybox echo started`)
+      t.is((await world.sh('cat failed')).stdout, '', 'a job that has not run has no report')
       t.like(result, { code: 125, stdout: '' }, service)
       t.regex(result.stderr, message)
       t.deepEqual(await world.leftovers(), [])
