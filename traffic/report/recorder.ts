@@ -170,12 +170,14 @@ export class Recorder {
     if (run === undefined || described === undefined) return
     const job = jobOfNetwork(run.key)
     const service = job && this.#dependencies.containerOf(endpoint)?.jobService
-    const isDenied = described.verdict === 'denied'
-    const cause = isDenied && described.destination !== '' && explain?.()
-    const line = { ...described, ...(service && { service }), ...(cause && { cause }) }
+    const line = { ...described, ...(service && { service }) }
     const isNew = run.add(line)
     this.runs.save(run, isNew ? limits.lineMs : limits.countMs)
-    if (isNew && isDenied && job !== undefined) this.jobDenials.emit({ job, line })
+    if (!isNew || line.verdict !== 'denied') return
+    // The search reads the whole list, so a flood must not repeat it.
+    const cause = explain?.()
+    if (cause !== undefined) run.add({ ...line, count: 0, cause })
+    if (job !== undefined) this.jobDenials.emit({ job, line: { ...line, ...(cause && { cause }) } })
   }
 
   #addGap({ port, of, reason }: Gap): void {

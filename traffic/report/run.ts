@@ -101,7 +101,7 @@ export class Run {
     const merged = [...new Set([...(before?.entries ?? []), ...entries])]
     if (merged.length > entriesMax) this.losses.add('too-many')
     const count = (before?.count ?? 0) + line.count
-    this.#lines.set(key, { ...line, count, entries: merged.slice(0, entriesMax) })
+    this.#lines.set(key, { ...before, ...line, count, entries: merged.slice(0, entriesMax) })
     return before === undefined
   }
 
