@@ -13,6 +13,8 @@ import type { Gateway } from '../gateway/gateway.ts'
 import type { Source } from '../runtime/trigger.ts'
 import type { Names } from '../text/names.ts'
 import type { DeletionGuard } from '../topology/deletion-guard.ts'
+import type { HostQueries } from '../topology/host-queries.ts'
+import type { Liveness } from '../topology/liveness.ts'
 import type { Store } from '../topology/store/store.ts'
 import type { Settings } from './settings.ts'
 import type { Timers } from './timers.ts'
@@ -24,6 +26,8 @@ export interface Core {
   readonly timers: Timers
   readonly hostId: string
   readonly store: Store
+  readonly liveness: Liveness
+  readonly queries: HostQueries
   readonly links: MonitoredLinks
   readonly sandboxes: Sandboxes
   readonly deletionGuard: DeletionGuard

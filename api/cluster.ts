@@ -17,6 +17,8 @@ export interface TunnelStatus {
   readonly isEncrypted: boolean
   /** What firewalls must allow, such as `UDP 4789`. */
   readonly transport: string | undefined
+  /** What to do about a tunnel that is down. */
+  readonly remedy?: string
 }
 
 /** A host that has a certificate, but has not finished `join`. */
@@ -45,6 +47,8 @@ export interface ClusterHostStatus {
   readonly encryption?: 'off' | 'migrate' | 'on'
   /** Absent for this host. Earlier agents omit this field. */
   readonly tunnel?: TunnelStatus
+  /** The names of the hosts, other than the one that responds, with which it has no working tunnel. */
+  readonly unreachable?: readonly string[]
 }
 
 /** The state of a cluster, as one member sees it. */
@@ -66,6 +70,8 @@ export interface MemberStatus {
   readonly hosts: readonly ClusterHostStatus[]
   /** Earlier agents omit this field. */
   readonly joining?: readonly JoiningHost[]
+  /** The names of the running hosts between which the tunnels are unknown, because none of them has answered. */
+  readonly unchecked?: readonly string[]
   /** The problems of `midonet status` that concern the cluster. */
   readonly problems: readonly ProblemDetail[]
 }

@@ -212,14 +212,17 @@ export interface Flow {
 export interface FlowGap {
   readonly code: string
   readonly container?: string
+  /** With `all`, the host whose record has the gap. The code `host-missing` also has a reason. */
+  readonly host?: string
+  readonly reason?: string
 }
 
-/** The response to `GET /flows`. */
+/** The response to `GET /flows`. With `all`, each flow names the host that has recorded it. */
 export interface FlowList {
-  readonly flows: readonly (Flow & { readonly first?: string })[]
+  readonly flows: readonly (Flow & { readonly first?: string; readonly host?: string })[]
   readonly isCut: boolean
   readonly gaps?: readonly FlowGap[]
-  /** A remark for each name in the filter that is a service of several projects, or may be a merged address. */
+  /** A remark for each name in the filter that is a service of several projects or hosts, or a merged address. */
   readonly notes?: readonly string[]
 }
 

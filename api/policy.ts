@@ -45,6 +45,8 @@ export interface Suggestion {
   readonly networkKey: string
   /** The name of the host whose containers were observed. */
   readonly host: string
+  /** With `all`, the names of the hosts whose observations are combined. `host` is then the one that responds. */
+  readonly hosts?: readonly string[]
   /** The start and the end of the observation, in ISO 8601. */
   readonly first: string
   readonly last: string
@@ -96,12 +98,13 @@ export interface PolicyInForce {
 
 /** The handlers of the observations. Each rejects with an ApiError of code `NOT_FOUND` for an unknown name. */
 export interface ObservationSource {
-  suggest(network: string): Promise<Suggestion>
-  suggestProject(project: string): Promise<ProjectSuggestion>
+  /** With `isAll`, the observations of all hosts are combined. */
+  suggest(network: string, isAll?: boolean): Promise<Suggestion>
+  suggestProject(project: string, isAll?: boolean): Promise<ProjectSuggestion>
   /** With a project, the records of the other projects on the network remain. */
   reset(network: string, project?: string): Promise<void>
   /** Lists the networks that have an observation, or only those of a project. */
-  observed(project: string | undefined): Promise<readonly string[]>
+  observed(project: string | undefined, isAll?: boolean): Promise<readonly string[]>
 }
 
 /** Adds the route that lists the policies of a network, container or service, or else all policies. */
@@ -119,16 +122,17 @@ export function policyRoutes(
 export function observationRoutes(source: ObservationSource): Routes {
   return (app) => {
     app.get('/policy/suggestion', ({ query }, response) => {
-      const { network } = readRequest('suggest', requests.observation, query)
-      return respond(response, source.suggest(network))
+      const { network, all } = readRequest('suggest', requests.observation, query)
+      return respond(response, source.suggest(network, all))
     })
     app.get('/policy/project-suggestion', ({ query }, response) => {
-      const { project } = readRequest('suggest', requests.observedProject, query)
-      return respond(response, source.suggestProject(project))
+      const { project, all } = readRequest('suggest', requests.observedProject, query)
+      return respond(response, source.suggestProject(project, all))
     })
-    app.get('/policy/observed', ({ query }, response) =>
-      respond(response, source.observed(readRequest('observed', requests.policy, query).name)),
-    )
+    app.get('/policy/observed', ({ query }, response) => {
+      const { name, all } = readRequest('observed', requests.observed, query)
+      return respond(response, source.observed(name, all))
+    })
     app.post('/policy/reset', ...jsonBody, ({ body }, response) => {
       const { network, project } = readRequest('reset', requests.reset, body)
       const done = source.reset(network, project)

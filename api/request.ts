@@ -10,6 +10,10 @@ import { inspectedTypes } from './inspect-view.ts'
 
 const address = z.string().max(64).optional()
 const place = { address, advertise: address }
+const flag = z
+  .enum(['true', 'false'])
+  .transform((word) => word === 'true')
+  .optional()
 const jobId = z.string().regex(jobIdPattern)
 
 /** The schema of each request. */
@@ -23,10 +27,8 @@ export const requests = {
     port: z.coerce.number('must be a number').int().min(1).max(65_535).optional(),
     protocol: z.enum(['tcp', 'udp', 'sctp']).optional(),
     since: z.string().max(64).transform(sinceMs).optional(),
-    dropped: z
-      .enum(['true', 'false'])
-      .transform((word) => word === 'true')
-      .optional(),
+    dropped: flag,
+    all: flag,
   }),
   events: z.object({
     since: z.string().max(64).transform(sinceMs).optional(),
@@ -42,8 +44,15 @@ export const requests = {
     host: z.string().min(1, 'must not be empty').max(255).optional(),
   }),
   policy: z.object({ name: z.string().min(1, 'must not be empty').max(255).optional() }),
-  observation: z.object({ network: z.string().min(1, 'must not be empty').max(255) }),
-  observedProject: z.object({ project: z.string().min(1, 'must not be empty').max(255) }),
+  observation: z.object({ network: z.string().min(1, 'must not be empty').max(255), all: flag }),
+  observedProject: z.object({
+    project: z.string().min(1, 'must not be empty').max(255),
+    all: flag,
+  }),
+  observed: z.object({
+    name: z.string().min(1, 'must not be empty').max(255).optional(),
+    all: flag,
+  }),
   reset: z.object({
     network: z.string().min(1, 'must not be empty').max(255),
     project: z.string().min(1, 'must not be empty').max(255).optional(),

@@ -2,14 +2,15 @@
 
 import { mkdirSync, rmSync } from 'node:fs'
 import { hostname } from 'node:os'
-import { setTimeout as sleep } from 'node:timers/promises'
 import { version } from '../agent/version.ts'
 import { ApiError } from '../api/error.ts'
 import { hasWireGuard } from '../datapath/linux/wireguard.ts'
 import { findMergeConflicts } from '../driver/recovery/merge.ts'
+import { retry } from '../runtime/wait.ts'
 import { hasCode } from '../text/error.ts'
 import { writeSecretFile } from '../text/file.ts'
-import type { Store } from '../topology/store/store.ts'
+import { awaitOtherHosts } from '../topology/recovery.ts'
+import type { Draft, Store } from '../topology/store/store.ts'
 import type { Backup } from './backup.ts'
 import {
   checkClock,
@@ -34,8 +35,9 @@ import { createGeneration } from './recovery/generation.ts'
 import { ports, voterAddresses } from './roster.ts'
 import { withCluster } from './settings.ts'
 import type { Token } from './token.ts'
+import { checkTunnelPort, chooseTunnelPort } from './tunnel-port.ts'
 
-const limits = { conflictsShown: 50, admissionMs: 20_000, retryMs: 500 } as const
+const limits = { conflictsShown: 50, admission: { everyMs: 500, withinMs: 20_000 } } as const
 
 /** The options of a new cluster. */
 export interface NewClusterSettings extends PlaceOptions {
@@ -64,6 +66,10 @@ export async function createCluster(
   await host.etcd.stop()
   await withPorts(place.address, async () => {})
   report(`checked the ports, the clock and etcd; ${describePlace(place)}`)
+  // This host has no replica from which it could notice a restore, so it must wait for those that have one.
+  const prepare = backup
+    ? (draft: Draft) => awaitOtherHosts(draft, host.hostId)
+    : await chooseTunnelPort(host, encrypts, report)
   const authority = backup?.authority ?? (await (await import('./x509.js')).createAuthority())
   const key = newKey()
   saveCredentials(host, authority.certificate, key)
@@ -73,9 +79,7 @@ export async function createCluster(
   const roster = await createGeneration(host, { place, authority, backup })
   report(backup ? `restored the backup of ${backup.created}` : 'created the store')
   const replicated = roster.generation
-  host.restart(() =>
-    moveIn(host, { format: 1, ...place, encrypts, roster, replicated }, backup !== undefined),
-  )
+  host.restart(() => moveIn(host, { format: 1, ...place, encrypts, roster, replicated }, prepare))
 }
 
 /** Joins the cluster of a token, and restarts the agent as its member. @throws ApiError */
@@ -101,8 +105,12 @@ export async function joinCluster(
   }
   await host.etcd.stop()
   const voters = [voter, ...token.addresses.filter((one) => one !== voter)]
+  // A revocation restarts the members of etcd, and no voter can answer meanwhile.
+  const isTransient = (error: unknown) => hasCode(error, 'TIMEOUT')
   const admission = await withPorts(place.address, () =>
-    persist(() => callAny(voters, (at) => callHost(at, 'join', request, { ca }))),
+    retry(host, limits.admission, isTransient, () =>
+      callAny(voters, (at) => callHost(at, 'join', request, { ca })),
+    ),
   ).catch(explain('no voter can admit this host', 'check the cluster with midonet cluster status'))
   const { certificate, roster, encrypts } = admission
   const membership: ClusterMembership = {
@@ -122,6 +130,7 @@ export async function joinCluster(
       async (cluster) => {
         await checkConflicts(cluster, own, host.hostId)
         if (encrypts) await checkWireGuard(host, cluster)
+        await checkTunnelPort(host, cluster, encrypts, report)
       },
     )
   } catch (error) {
@@ -134,16 +143,6 @@ export async function joinCluster(
   }
   report('found no conflict with the networks of the cluster')
   host.restart(() => moveIn(host, membership))
-}
-
-/** Repeats a call while no voter can answer it, because a revocation restarts the members of etcd. */
-async function persist<T>(call: () => Promise<T>): Promise<T> {
-  for (const endMs = performance.now() + limits.admissionMs; ; await sleep(limits.retryMs))
-    try {
-      return await call()
-    } catch (error) {
-      if (!hasCode(error, 'TIMEOUT') || performance.now() > endMs) throw error
-    }
 }
 
 async function checkAdmission(

@@ -60,7 +60,11 @@ export class Cluster implements ClusterSource {
   #isChanging = false
   #isRestarting = false
 
-  constructor(scope: Scope, dependencies: Omit<ClusterDependencies, 'files' | 'etcd'>) {
+  constructor(
+    scope: Scope,
+    dependencies: Omit<ClusterDependencies, 'files' | 'etcd' | 'clock' | 'signal'>,
+  ) {
+    const { clock, signal } = scope
     const { stateDir, runDir } = dependencies.settings
     const files = clusterFiles(stateDir)
     const restart: ClusterDependencies['restart'] = (handover) => {
@@ -68,7 +72,14 @@ export class Cluster implements ClusterSource {
       scope.onClose(scope.clock.after(limits.responseMs, () => dependencies.restart(handover)))
     }
     this.#scope = scope
-    this.#host = { ...dependencies, files, etcd: new EtcdProcess(files, runDir), restart }
+    this.#host = {
+      ...dependencies,
+      files,
+      etcd: new EtcdProcess(files, runDir),
+      restart,
+      clock,
+      signal,
+    }
   }
 
   /** The running member. It is undefined before `openStore`, and unless MidoNet manages this host's cluster. */

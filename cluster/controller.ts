@@ -3,6 +3,7 @@
  * changes the members (voters.ts), maintains their databases (maintenance.ts), and sends each new roster to all hosts.
  */
 import createDebug from 'debug'
+import type { Clock } from '../runtime/clock.ts'
 import type { Findings } from '../runtime/health.ts'
 import type { Scope } from '../runtime/scope.ts'
 import { StoreError } from '../topology/error.ts'
@@ -53,9 +54,17 @@ interface View {
   readonly statuses: ReadonlyMap<string, EtcdStatus>
 }
 
+/** Returns whether etcd has another address for a member than the roster. */
+function hasMoved({ roster, members }: View, id: string): boolean {
+  const seat = roster.members.find((member) => member.id === id)
+  const urls = members.find((member) => member.id === id)?.urls
+  return seat !== undefined && urls !== undefined && urls.join() !== peerUrlOf(seat.address)
+}
+
 /** The controller of one host. */
 export class ClusterController {
   readonly #member: MemberView
+  readonly #clock: Clock
   readonly #admins: EtcdAdmins
   readonly #findings: Findings
   /** By member id, the times since which this leader has known the member and has not reached it. */
@@ -70,6 +79,7 @@ export class ClusterController {
 
   constructor(scope: Scope, member: MemberView) {
     this.#member = member
+    this.#clock = scope.clock
     this.#admins = scope.own(new EtcdAdmins(tlsFilesOf(member.host.files)))
     this.#findings = scope.findings()
   }
@@ -94,8 +104,8 @@ export class ClusterController {
       return isBusy ? limits.busyMs : limits.idleMs
     } catch (error) {
       if (!(error instanceof StoreError)) throw error
-      this.#rejectedSinceMs ??= performance.now()
-      const isLasting = performance.now() - this.#rejectedSinceMs > limits.rejectedMs
+      this.#rejectedSinceMs ??= this.#clock.now()
+      const isLasting = this.#clock.now() - this.#rejectedSinceMs > limits.rejectedMs
       if (isLasting && store.problem === undefined) throw error
       log('the controller will try again: %s', error)
       return limits.retryMs
@@ -121,7 +131,7 @@ export class ClusterController {
       }),
     )
     this.#admins.close([membership.address, ...others.map(({ address }) => address)])
-    const nowMs = performance.now()
+    const nowMs = this.#clock.now()
     for (const id of this.#seen.keys())
       if (!members.some((one) => one.id === id)) this.#seen.delete(id)
     for (const { id } of members) {
@@ -136,8 +146,8 @@ export class ClusterController {
   async #lead(view: View): Promise<boolean> {
     const { roster, statuses, records } = view
     // A full database rejects all other work.
-    if (performance.now() > this.#maintenanceMs && statuses.size === view.members.length) {
-      this.#maintenanceMs = performance.now() + limits.maintenanceMs
+    if (this.#clock.now() > this.#maintenanceMs && statuses.size === view.members.length) {
+      this.#maintenanceMs = this.#clock.now() + limits.maintenanceMs
       const { membership, host } = this.#member
       const voters = reachableMembers({ ...membership, roster }, host.hostId).flatMap(
         ({ id, address, isVoter }) => {
@@ -156,9 +166,8 @@ export class ClusterController {
     }
     const step = await this.#decide(view)
     if (step !== undefined) await this.#take(step, view)
-    for (const { id, address } of roster.members)
-      if (view.members.some((one) => one.id === id && one.urls.join() !== peerUrlOf(address)))
-        await view.admin.setUrl(id, peerUrlOf(address))
+    for (const { id, address, isVoter } of roster.members)
+      if (isVoter && hasMoved(view, id)) await view.admin.setUrl(id, peerUrlOf(address))
     return step !== undefined
   }
 
@@ -168,7 +177,7 @@ export class ClusterController {
 
   #downMs(id: string): number | undefined {
     const sinceMs = this.#seen.get(id)?.downMs
-    return sinceMs === undefined ? undefined : performance.now() - sinceMs
+    return sinceMs === undefined ? undefined : this.#clock.now() - sinceMs
   }
 
   #seatsInRoster({ roster, members, records }: View): Roster['members'] {
@@ -191,7 +200,7 @@ export class ClusterController {
   /** Sends the roster to the hosts that lack it. A host behind NAT asks for it instead. */
   async #deliver(roster: Roster, hosts: readonly registry.HostRecord[]): Promise<void> {
     const { host } = this.#member
-    const nowMs = performance.now()
+    const nowMs = this.#clock.now()
     const ids = new Set(hosts.map(({ id }) => id))
     for (const map of [this.#delivered, this.#tried])
       for (const id of map.keys()) if (!ids.has(id)) map.delete(id)
@@ -223,8 +232,9 @@ export class ClusterController {
         isVoter: !isLearner,
         isLeader: id === own.id,
         downMs: this.#downMs(id),
-        mustGo: !staying.some((one) => one === hostOf(id)),
-        ageMs: performance.now() - (this.#seen.get(id)?.firstMs ?? 0),
+        // etcd before 3.5.31 lists a learner as a voter once its address is updated, so it is added again instead.
+        mustGo: !staying.some((host) => host === hostOf(id)) || (isLearner && hasMoved(view, id)),
+        ageMs: this.#clock.now() - (this.#seen.get(id)?.firstMs ?? 0),
       }),
     )
     const wanted = registry.wantedVoters(records)
@@ -270,13 +280,13 @@ export class ClusterController {
       return promoteSoon(
         admin,
         step.id,
-        performance.now() - (this.#seen.get(step.id)?.firstMs ?? 0),
+        this.#clock.now() - (this.#seen.get(step.id)?.firstMs ?? 0),
       )
     if (step.kind !== 'add') return admin.remove(step.id)
     const { host } = step
     const address = records.host.find(({ id }) => id === host)?.address ?? ''
     const id = await admin.addLearner(peerUrlOf(address))
-    this.#tried.set(host, performance.now())
+    this.#tried.set(host, this.#clock.now())
     // If this fails, the next pass finds a member without a host and removes it.
     await amendRoster(this.#member, (draft) => {
       const others = draft.members.filter((one) => one.id !== id)

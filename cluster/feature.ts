@@ -10,13 +10,14 @@ import { refuse } from './error.ts'
 import { hostCommands } from './hosts/commands.ts'
 import { followHostState } from './hosts/host-state.ts'
 import type { Member } from './member.ts'
+import { followSwarmPort } from './tunnel-port.ts'
 import type { ClusterSummary, Verdict } from './verdict.ts'
 
 /** The parts of the agent that the feature uses. */
-export interface ClusterCore
-  extends Pick<Core, 'store' | 'hostId' | 'links' | 'timers' | 'forwarding' | 'names'> {
-  readonly docker: Pick<Core['docker'], 'refresh'>
-}
+export type ClusterCore = Pick<
+  Core,
+  'store' | 'hostId' | 'links' | 'timers' | 'forwarding' | 'names' | 'docker' | 'queries'
+>
 
 /** Starts the feature. `cluster` has opened the store. */
 export async function startCluster(
@@ -27,6 +28,7 @@ export async function startCluster(
   const { store, hostId, links, timers } = core
   const { member } = cluster
   followHostState(scope, { store, hostId, links, member, waitMs: timers.writeBack })
+  followSwarmPort(scope, core)
   const { verdict, rollout } = member === undefined ? {} : await startMember(scope, core, member)
   const encrypt = async () =>
     rollout?.begin() ??

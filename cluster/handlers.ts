@@ -15,7 +15,7 @@ import {
   serialOf,
 } from './credentials.ts'
 import { readinessOf } from './encryption/readiness.ts'
-import { refuse, unavailable } from './error.ts'
+import { refuse, removals, unavailable } from './error.ts'
 import { EtcdAdmins } from './etcd/admin.ts'
 import { lookUpEtcd, minorOf } from './etcd/binary.ts'
 import { issueCertificate, type MemberView } from './host.ts'
@@ -121,8 +121,7 @@ function identify(
 ): Identity {
   if (certificate === undefined) refuse('this call requires a certificate of the cluster')
   const identity = identityOf(certificate)
-  if (!mayBeRevoked && membership.roster.revoked.includes(identity.serial))
-    refuse('this host was removed from the cluster')
+  if (!mayBeRevoked && membership.roster.revoked.includes(identity.serial)) refuse(removals.revoked)
   return identity
 }
 
@@ -131,9 +130,7 @@ function holderOf({ membership }: MemberView, { publicKey }: Caller) {
   const serial = publicKey && serialOf(publicKey)
   return (
     membership.roster.ledger?.hosts.find((one) => one.serial === serial) ??
-    refuse(
-      'the cluster does not know the key of this host; run midonet cluster leave --force, and join again',
-    )
+    refuse(removals.unlisted)
   )
 }
 

@@ -4,6 +4,8 @@ import { readFileSync } from 'node:fs'
 import type { Settings } from '../agent/settings.ts'
 import type { Timers } from '../agent/timers.ts'
 import type { Links } from '../datapath/link.ts'
+import type { DockerClient } from '../driver/engine/docker.ts'
+import type { Lifetime } from '../runtime/wait.ts'
 import { writeSecretFile } from '../text/file.ts'
 import { EtcdClient } from '../topology/store/etcd/client.ts'
 import type { Store } from '../topology/store/store.ts'
@@ -31,7 +33,7 @@ export type Handover = () => Promise<string | undefined>
 export type Report = (line: string) => void
 
 /** The dependencies of every cluster operation. */
-export interface ClusterDependencies {
+export interface ClusterDependencies extends Required<Lifetime> {
   /** The settings as the operator gave them, without those of the cluster. */
   readonly settings: Settings
   readonly timers: Timers
@@ -39,6 +41,7 @@ export interface ClusterDependencies {
   readonly files: ClusterFiles
   readonly etcd: EtcdProcess
   readonly links: Links
+  readonly client: Pick<DockerClient, 'hasSocket' | 'engine'>
   /** Replaces the agent with a new one, which reads its settings again. The kernel keeps forwarding. */
   restart(handover?: Handover): void
 }

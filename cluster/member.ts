@@ -80,7 +80,7 @@ export class Member implements ActiveMember {
   readonly etcd: EtcdSupervisor
   readonly snapshots: Snapshots
   readonly presence = new Presence(this)
-  readonly successor = new Successor(this)
+  readonly successor: Successor
   readonly #scope: Scope
   readonly #deletionGuard: DeletionGuard
   readonly #service: ClusterService
@@ -104,6 +104,7 @@ export class Member implements ActiveMember {
     this.membership = membership
     this.#scope = scope
     this.#deletionGuard = deletionGuard
+    this.successor = new Successor(this)
     const warn = (text: string) => scope.warn(text)
     const onSuccession = (succession: Succession | undefined, via: string) => {
       if (this.successor.offer(succession, via)) this.#remote.within(0)
@@ -125,7 +126,8 @@ export class Member implements ActiveMember {
 
   /** Whether the cluster has revoked this host's certificate. */
   get isRevoked(): boolean {
-    return this.membership.roster.revoked.includes(this.#serial ?? '')
+    const { isRefused, roster } = this.membership
+    return isRefused === true || roster.revoked.includes(this.#serial ?? '')
   }
 
   /** Whether an operator has removed this host. */
@@ -289,8 +291,10 @@ export class Member implements ActiveMember {
     if (!this.#isActive) return limits.localMs
     const { files, etcd } = this.host
     await this.presence.check()
-    if (!this.#isPresent) {
-      if (this.membership.isCopy === true) await etcd.stop()
+    // The outdated roster of a refused host may still give it a seat.
+    const { isCopy, isRefused } = this.membership
+    if (!this.#isPresent || isRefused) {
+      if (isCopy || isRefused) await etcd.stop()
       return limits.localMs
     }
     if (this.#serial === undefined) {

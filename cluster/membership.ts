@@ -31,6 +31,8 @@ const membershipSchema = z.object({
   moves: z.int().optional(),
   /** The machine seems to be a copy of the member, and stays out of the cluster. */
   isCopy: z.boolean().optional(),
+  /** A new authority has refused this host, which therefore cannot learn of its removal from a roster. */
+  isRefused: z.boolean().optional(),
   /** Addresses at which an operator has said that other hosts are, until the roster has caught up. */
   peers: z.array(addressSchema).optional(),
   encrypts: z.boolean(),
@@ -96,10 +98,10 @@ export function saveMembership(files: ClusterFiles, membership: ClusterMembershi
 
 /** Returns etcd's client endpoints. The roster may still have the previous address of this host. */
 export function storeEndpoints(
-  { roster, address, isCopy }: ClusterMembership,
+  { roster, address, isCopy, isRefused }: ClusterMembership,
   hostId?: string,
 ): readonly string[] {
-  if (isCopy === true) return noEndpoints
+  if (isCopy === true || isRefused === true) return noEndpoints
   const own = roster.members.some(({ host, isVoter }) => isVoter && host === hostId)
   const others = { ...roster, members: roster.members.filter(({ host }) => host !== hostId) }
   return [...(own ? [address] : []), ...voterAddresses(others)].map((one) =>

@@ -10,10 +10,9 @@ import { join } from 'node:path'
 import { saveHostId } from '../agent/host/host-id.ts'
 import { mergeTopology } from '../driver/recovery/merge.ts'
 import { errorMessage } from '../text/error.ts'
-import { awaitOtherHosts } from '../topology/recovery.ts'
 import { openMemoryStore } from '../topology/store/memory.ts'
 import { openStore } from '../topology/store/open.ts'
-import type { Store } from '../topology/store/store.ts'
+import type { Draft, Reader, Store } from '../topology/store/store.ts'
 import { exportText, importText } from '../topology/store/transfer.ts'
 import { discardKey } from './encryption/key.ts'
 import { followRoster } from './etcd/supervisor.ts'
@@ -37,11 +36,11 @@ export async function using<T>(
   }
 }
 
-/** Merges the embedded store into the cluster, and makes this host a member. */
+/** Merges the embedded store into the cluster, and makes this host a member. `prepare` changes the cluster first. */
 export async function moveIn(
   host: ClusterDependencies,
   membership: ClusterMembership,
-  isRestored = false,
+  prepare?: (draft: Draft, own: Reader) => void,
 ): Promise<undefined> {
   const { settings, hostId, files } = host
   const replica = join(settings.stateDir, 'replica')
@@ -51,8 +50,7 @@ export async function moveIn(
   await followRoster(host, membership)
   await using(openStore(settings.store), (own) =>
     using(openHostStore(withCluster(settings, membership), hostId), async (cluster) => {
-      // This host has no replica from which it could notice the restore, so it must wait for those that have one.
-      if (isRestored) await cluster.transact((draft) => awaitOtherHosts(draft, hostId))
+      if (prepare !== undefined) await cluster.transact((draft) => prepare(draft, own))
       await mergeTopology(cluster, own, hostId)
     }),
   )

@@ -4,7 +4,9 @@
  */
 import * as fs from 'node:fs'
 import { basename, dirname, join } from 'node:path'
+import { realClock } from '../runtime/clock.ts'
 import { writeSecretFile } from '../text/file.ts'
+import { withHostPaths } from '../text/host-path.ts'
 import type { Store } from '../topology/store/store.ts'
 import { createBackup } from './backup.ts'
 import { fingerprintOf } from './credentials.ts'
@@ -40,7 +42,7 @@ interface Entry extends Snapshot {
   readonly cluster: string
 }
 
-const systemClocks: Clocks = { wall: () => Date.now(), monotonic: () => performance.now() }
+const systemClocks: Clocks = { wall: () => Date.now(), monotonic: () => realClock.now() }
 const fileName = /^(?:(\d{6,})-)?(\d{4}-\d\d-\d\dT\d\d)(\d\d)(\d\d\.\d{3}Z)\.json$/
 const folderName = /^[0-9a-f]{12}$/
 
@@ -57,13 +59,15 @@ export class Snapshots {
 
   /** The newest snapshot of this cluster on this host. */
   get last(): Snapshot | undefined {
-    return this.#history.last(this.#cluster)
+    const last = this.#history.last(this.#cluster)
+    return last && { ...last, path: withHostPaths(last.path) }
   }
 
   /** Takes a snapshot, and returns its path. */
   async save(store: Store): Promise<string> {
     const { host, membership } = this.#member
-    return this.#history.add(this.#cluster, await createBackup(host, membership, store))
+    const text = await createBackup(host, membership, store)
+    return withHostPaths(this.#history.add(this.#cluster, text))
   }
 
   /** Takes a snapshot on a voter whose last one has a certain age. */

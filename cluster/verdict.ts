@@ -14,14 +14,12 @@ import type { Reader, Store } from '../topology/store/store.ts'
 import { encryptedZone } from '../topology/tunnel.ts'
 import type { Member } from './member.ts'
 import { describeCluster } from './status.ts'
-import { transportOf, zoneBetween } from './tunnels.ts'
+import { readPaths, TunnelSurvey } from './tunnel-survey.ts'
+import { transportOf, tunnelRemedy, zoneBetween } from './tunnels.ts'
 
 const limits = {
   /** The interval of the loop. */
   surveyMs: 5_000,
-  /** A probe of a tunnel that delivers nothing gives up after 3.5 s. */
-  probeMs: 4_500,
-  pollMs: 100,
 } as const
 
 /** The codes of the problems that concern the cluster. The others concern only this host's containers. */
@@ -40,13 +38,14 @@ export interface ClusterSummary {
 }
 
 type Survey = Pick<MemberStatus, 'hasQuorum' | 'voters' | 'hosts' | 'lastSnapshot'>
-type Dependencies = Pick<Core, 'store' | 'hostId' | 'forwarding'>
+type Dependencies = Pick<Core, 'store' | 'hostId' | 'forwarding' | 'queries'>
 
 /** The verdict of one member. */
 export class Verdict {
   readonly #scope: Scope
   readonly #member: Member
   readonly #dependencies: Dependencies
+  readonly #tunnels: TunnelSurvey
   #survey: Survey | undefined
 
   constructor(scope: Scope, member: Member, dependencies: Dependencies) {
@@ -54,21 +53,24 @@ export class Verdict {
     this.#scope = scope
     this.#member = member
     this.#dependencies = dependencies
+    const tunnels = new TunnelSurvey(scope, dependencies)
+    this.#tunnels = tunnels
+    scope.addProblems('the tunnels between other hosts', () => tunnels.problems)
     const loop = scope.loop({
       name: 'cluster-verdict',
       firstMs: limits.surveyMs,
       everyMs: limits.surveyMs,
       pass: async () => {
-        if (this.#isInDoubt) await this.#ask()
+        await Promise.all([this.#isInDoubt && this.#ask(), tunnels.recheck()])
       },
     })
     scope.addProblems('the other hosts', () =>
       member.isRevoked ? [] : findProblems(store, hostId, this.#survey, this.#downVoters),
     )
     const check = async () => {
-      const [asked] = await Promise.allSettled([this.#ask(), this.probeTunnels()])
+      const results = await Promise.allSettled([this.#ask(), tunnels.probeOwn(), tunnels.recheck()])
       // The loop reports the failure.
-      if (asked.status === 'rejected') loop.within(0)
+      if (results.some(({ status }) => status === 'rejected')) loop.within(0)
     }
     scope.onClose(scope.health.addCheck(check))
   }
@@ -86,27 +88,28 @@ export class Verdict {
     }
   }
 
-  /** Probes the tunnels, and waits for the results. */
+  /** Probes the tunnels between all hosts, and waits for the results. */
   async probeTunnels(): Promise<void> {
-    const { forwarding } = this.#dependencies
-    const { clock, signal } = this.#scope
-    const endMs = clock.now() + limits.probeMs
-    // A worker that does not run is the problem `forwarding-stopped`, and its tunnels are unknown.
-    await Promise.allSettled([forwarding.call('probePaths')])
-    while ((await this.#paths()).some(({ isPending }) => isPending))
-      if (clock.now() >= endMs || signal.aborted) return
-      else await new Promise<void>((resolve) => clock.after(limits.pollMs, resolve))
+    await Promise.all([this.#tunnels.probeOwn(), this.#tunnels.probeOthers()])
   }
 
   /** Adds the tunnels and the problems to a result of `describeCluster`. */
   async complete(status: MemberStatus): Promise<MemberStatus> {
-    const { store, hostId } = this.#dependencies
+    const { store, hostId, forwarding } = this.#dependencies
+    const { unchecked } = this.#tunnels
     this.#survey = status
-    const [paths, problems] = await Promise.all([this.#paths(), this.#scope.health.problems()])
-    const withTunnel = (host: ClusterHostStatus) =>
-      host.isLocal ? host : { ...host, tunnel: describeTunnel(store, hostId, host.id, paths) }
+    const [paths, problems] = await Promise.all([
+      readPaths(forwarding),
+      this.#scope.health.problems(),
+    ])
+    const withTunnel = (host: ClusterHostStatus): ClusterHostStatus => {
+      if (host.isLocal) return host
+      const tunnel = describeTunnel(store, hostId, host.id, paths)
+      return { ...host, tunnel, unreachable: this.#tunnels.unreachableFrom(host.id) }
+    }
     return {
       ...status,
+      ...(unchecked.length > 0 && { unchecked }),
       hosts: status.hosts.map(withTunnel),
       problems: describeProblems(problems.filter(isAboutCluster)),
     }
@@ -133,10 +136,6 @@ export class Verdict {
       this.#survey = undefined
       throw error
     }
-  }
-
-  async #paths(): Promise<readonly PathStatus[]> {
-    return (await this.#dependencies.forwarding.status()).forwarder?.paths ?? []
   }
 }
 
@@ -191,5 +190,6 @@ export function describeTunnel(
   if (zone === undefined) return { state: 'none', isEncrypted: false, transport: undefined }
   const path = paths.find(({ host }) => host === other)
   const state = path?.isSilent ? 'down' : path === undefined || path.isPending ? 'unknown' : 'up'
-  return { state, isEncrypted: zone.id === encryptedZone, transport: transportOf(zone) }
+  const tunnel = { isEncrypted: zone.id === encryptedZone, transport: transportOf(zone) }
+  return { state, ...tunnel, ...(state === 'down' && { remedy: tunnelRemedy(zone) }) }
 }

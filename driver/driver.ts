@@ -7,6 +7,7 @@ import { KeyedMutex } from '../runtime/mutex.ts'
 import type { Scope } from '../runtime/scope.ts'
 import { type Names, replaceIds } from '../text/names.ts'
 import type { DeletionGuard } from '../topology/deletion-guard.ts'
+import type { DeadHosts } from '../topology/liveness.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
 import { handleCni } from './cni/cni.ts'
 import { type Containers, startContainers } from './container/containers.ts'
@@ -15,6 +16,7 @@ import { AttachmentNames } from './dns/attachments.ts'
 import { EngineDns } from './dns/engine-dns.ts'
 import type { Sandboxes } from './dns/server.ts'
 import { type HostsFiles, NameSync } from './dns/sync.ts'
+import { Takeovers } from './dns/takeovers.ts'
 import { answerUnrouted } from './dns/unrouted-proxy.ts'
 import type { DockerClient } from './engine/docker.ts'
 import { KnownEngine } from './engine/known-engine.ts'
@@ -61,6 +63,7 @@ export interface DriverDependencies {
   readonly store: Store
   readonly hostId: string
   readonly links: Links & Pick<MonitoredLinks, 'watch'>
+  readonly liveness: DeadHosts
   readonly client: DockerClient
   readonly access: ContainerAccess
   readonly deletionGuard: DeletionGuard
@@ -89,7 +92,7 @@ export interface Driver {
 
 /** Starts the background work. The sockets are separate (sockets.ts), because they open before the store. */
 export async function startDriver(scope: Scope, dependencies: DriverDependencies): Promise<Driver> {
-  const { settings, store, hostId: host, links, client, access, timers } = dependencies
+  const { settings, store, hostId: host, links, client, access, timers, liveness } = dependencies
   const { openContainer, sandboxes, readSandbox } = access
   await ensureHost(store, host)
   const driver = basename(settings.pluginSocket, '.sock')
@@ -109,8 +112,17 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
     dockerSocket,
     root: files.root,
   })
-  const nameSync = new NameSync(scope, { state, docker, containers, files, sandboxes, passMs })
-  const dns = new AttachmentNames(scope, state, sandboxes)
+  const nameSync = new NameSync(scope, {
+    state,
+    docker,
+    containers,
+    files,
+    sandboxes,
+    liveness,
+    passMs,
+  })
+  new Takeovers(scope, state, liveness)
+  const dns = new AttachmentNames(scope, state, sandboxes, liveness)
   const engineDns = new EngineDns(scope, { store, host, docker, containers, dockerSocket })
   answerUnrouted(scope, { ...access, store, docker, containers, engineDns })
   const hasRemovedSandbox = findRemovedSandboxes(scope, state, docker, readSandbox)

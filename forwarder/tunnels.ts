@@ -116,7 +116,14 @@ export class Tunnels {
 
   problems(): readonly Problem[] {
     return [...this.#made].flatMap(([name, { problem: reason }]): Problem | [] =>
-      reason === undefined ? [] : { code: 'tunnel-interface-failed', name, reason },
+      reason === undefined
+        ? []
+        : {
+            code: 'tunnel-interface-failed',
+            name,
+            reason,
+            ...(reason.endsWith(portConflict) && { isPortTaken: true }),
+          },
     )
   }
 
@@ -136,7 +143,7 @@ export class Tunnels {
       if (!(error instanceof DatapathError) && !isCoded(error)) throw error
       const isPortTaken =
         error.code === 'EADDRINUSE' || /address already in use|EADDRINUSE/i.test(error.message)
-      made.problem = `${error.code}: ${error.message}${isPortTaken ? portRemedy : ''}`
+      made.problem = `${error.code}: ${error.message}${isPortTaken ? portConflict : ''}`
       return
     }
     if (made.problem !== undefined) this.#onRepair?.(`tunnel interface ${name} restored`)
@@ -153,9 +160,8 @@ export class Tunnels {
   }
 }
 
-const portRemedy =
-  '; another overlay, such as Flannel, Calico or Cilium, uses its UDP port; give the tunnel zone a free port with ' +
-  'midonet cli'
+const portConflict =
+  '; another overlay, such as Swarm, Flannel, Calico or Cilium, uses its UDP port'
 
 function isCoded(error: unknown): error is Error & { readonly code: string } {
   return error instanceof Error && typeof Reflect.get(error, 'code') === 'string'

@@ -21,7 +21,7 @@ import { asGatewayError, GatewayError, stopped } from './error.ts'
 import type { DesiredState } from './host/desired.ts'
 import { type KernelSettings, kernelSettings, type Run, runCommand } from './host/exec.ts'
 import { kernelRuleset, type MonitorRuleset } from './host/firewall-monitor.ts'
-import { closeFirewalld } from './host/firewalld.ts'
+import { admitInFirewalld, closeFirewalld } from './host/firewalld.ts'
 import { removeInterfaces } from './host/interface.ts'
 import { closeForward } from './host/iptables.ts'
 import type { HostEnvironment } from './host/nftables.ts'
@@ -100,6 +100,7 @@ export async function removeAll(
   const left = [...(await closeForward(run, dependencies.settings ?? kernelSettings))]
   try {
     await closeFirewalld(run)
+    await admitInFirewalld(run, undefined)
   } catch (error) {
     left.push(`the uplinks may stay in a firewalld zone: ${asGatewayError(error).message}`)
   }

@@ -383,7 +383,8 @@ export class GatewayReconciler {
     const families: readonly Family[] = hasIpv6 ? [4, 6] : state.uplinks.length > 0 ? [4] : []
     const version = isCheck ? this.#monitor.readVersion() : undefined
     const isRepair = isCheck && isRepairing
-    this.#report(await this.#firewalls.inspect(families, version), isRepair)
+    const inner = state.tunnels?.find(({ innerSubnet }) => innerSubnet !== undefined)
+    this.#report(await this.#firewalls.inspect(families, version, inner), isRepair)
     const network = this.#network.read()
     const environment = this.#firewalls.environment(network)
     const isRestored = await this.#nftables.apply(this.#render(state, environment))
@@ -395,6 +396,7 @@ export class GatewayReconciler {
     // The table is applied first, because it must filter the traffic that the other firewalls then let
     // through.
     this.#report(await this.#firewalls.open(families), isRepair)
+    this.#report(await this.#firewalls.admit(inner), isRepair)
     if (version !== undefined) await this.#firewalls.evaluate(families, version, state, network)
   }
 

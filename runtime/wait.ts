@@ -1,5 +1,6 @@
 /** Bounded waits. A wait that must fail when its time is up uses `withTimeout` of text/error.ts. */
 import { type Clock, realClock } from './clock.ts'
+import { StoppedError } from './loop.ts'
 import type { Source } from './trigger.ts'
 
 /** Returns the result of `work`, or `fallback` after `ms`. The work continues. A timely rejection is passed on. */
@@ -60,6 +61,56 @@ export function until<Event>(
     const cancelTimer = clock.after(withinMs, giveUp)
     signal?.addEventListener('abort', giveUp)
   })
+}
+
+/** The part of a scope that a wait needs. Without a signal, the wait outlasts a shutdown. */
+export interface Lifetime {
+  readonly clock: Clock
+  readonly signal?: AbortSignal
+}
+
+/** The pace of repeated attempts. */
+export interface Pace {
+  readonly everyMs: number
+  readonly withinMs: number
+}
+
+/** Waits for `ms`. @throws StoppedError at a shutdown */
+export async function pause({ clock, signal }: Lifetime, ms: number): Promise<void> {
+  await clock.sleep(ms, signal)
+  if (signal?.aborted)
+    throw new StoppedError('the agent is stopping; start it, and repeat the command')
+}
+
+/**
+ * Returns the first result of `read` that is neither false nor undefined, or undefined after the time limit.
+ * @throws StoppedError at a shutdown
+ */
+export async function poll<Result>(
+  lifetime: Lifetime,
+  { everyMs, withinMs }: Pace,
+  read: () => Result | false | undefined | Promise<Result | false | undefined>,
+): Promise<Result | undefined> {
+  for (const endMs = lifetime.clock.now() + withinMs; ; await pause(lifetime, everyMs)) {
+    const result = await read()
+    if (result !== undefined && result !== false) return result
+    if (lifetime.clock.now() >= endMs) return undefined
+  }
+}
+
+/** Repeats `work` after transient errors, and passes on the last one. @throws StoppedError at a shutdown */
+export async function retry<Result>(
+  lifetime: Lifetime,
+  { everyMs, withinMs }: Pace,
+  isTransient: (error: unknown) => boolean,
+  work: () => Promise<Result>,
+): Promise<Result> {
+  for (const endMs = lifetime.clock.now() + withinMs; ; await pause(lifetime, everyMs))
+    try {
+      return await work()
+    } catch (error) {
+      if (!isTransient(error) || lifetime.clock.now() >= endMs) throw error
+    }
 }
 
 /** Applies `work` to all items, with at most `concurrency` calls at a time. The results keep their order. */

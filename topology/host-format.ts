@@ -54,6 +54,10 @@ export const flowDecisionFormat = 9
 export const balancingFormat = 9
 /** The format that can read a list of more than 256 entries, and the condition `dnsNames`. */
 export const longListFormat = 9
+/** The format whose agents answer a `hostQuery`. */
+export const queryFormat = 9
+/** The format that can read `dockerName.takeovers`. */
+export const takeoverFormat = 9
 
 /** Records that a host's agent is running, its start time, and the format that it can read. */
 export function announceAgent(draft: Draft, id: string, since: string): void {

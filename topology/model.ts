@@ -78,7 +78,12 @@ import {
   ruleSchema,
 } from './schema/policy.ts'
 import { qosPolicySchema, traceRequestSchema } from './schema/qos.ts'
-import { hostReportSchema, reportRequestSchema } from './schema/report.ts'
+import {
+  hostAnswerSchema,
+  hostQuerySchema,
+  hostReportSchema,
+  reportRequestSchema,
+} from './schema/report.ts'
 import { vtepBindingSchema, vtepPortSchema, vtepSchema, vtepStateSchema } from './schema/vtep.ts'
 
 /** A virtual Ethernet switch. */
@@ -254,6 +259,8 @@ export const schemas = {
   vtepState: vtepStateSchema,
   reportRequest: reportRequestSchema,
   hostReport: hostReportSchema,
+  hostQuery: hostQuerySchema,
+  hostAnswer: hostAnswerSchema,
   neutron: neutronSchema,
   natShare: natShareSchema,
   removedHost: removedHostSchema,

@@ -4,11 +4,10 @@ import type { Bridge, DockerName, Network } from './model.ts'
 /** The network option and IPAM option that names a multi-host network. */
 export const networkNameKey = 'org.midonet.network'
 
-/** Returns the declaration of a multi-host network in a Compose file, as one line of YAML. */
+/** Returns the declaration with which a Compose file uses an existing network, as one line of YAML. */
 export function composeFormOf(name: string): string {
   const isPlain = /^[a-z][\w.-]*$/i.test(name) && !/^(true|false|null|yes|no|on|off)$/i.test(name)
-  const options = `{${networkNameKey}: ${isPlain ? name : JSON.stringify(name)}}`
-  return `{driver: midonet, ipam: {driver: midonet, options: ${options}}}`
+  return `{name: ${isPlain ? name : JSON.stringify(name)}, external: true}`
 }
 
 /** The objects in which names are found. */

@@ -52,6 +52,8 @@ const parsers: Parsers = {
   vtepState: parser('vtepState', schemas.vtepState),
   reportRequest: parser('reportRequest', schemas.reportRequest),
   hostReport: parser('hostReport', schemas.hostReport),
+  hostQuery: parser('hostQuery', schemas.hostQuery),
+  hostAnswer: parser('hostAnswer', schemas.hostAnswer),
   neutron: parser('neutron', schemas.neutron),
   recovery: parser('recovery', schemas.recovery),
   hostKey: parser('hostKey', schemas.hostKey),

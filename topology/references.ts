@@ -159,6 +159,9 @@ export function referencesOf({ kind, id, value }: Entry): readonly Reference[] {
     case 'reportRequest':
     case 'hostReport':
       return [named('id', 'host', id)]
+    case 'hostQuery':
+    case 'hostAnswer':
+      return [named('host', 'host', value.host)]
     case 'portActive':
       return [named('id', 'port', id), named('host', 'host', value.host)]
     case 'learnedMac':
@@ -314,6 +317,8 @@ export function claimsOf({ kind, value }: Entry): readonly Claim[] {
     case 'vtepState':
     case 'reportRequest':
     case 'hostReport':
+    case 'hostQuery':
+    case 'hostAnswer':
     case 'policyList':
     case 'natShare':
     case 'neutron':

@@ -1,5 +1,6 @@
 /** Allocation of tunnel keys, and the MTU that remains after encapsulation. */
 import { createHash } from 'node:crypto'
+import { tunnelPorts } from '../packet/vxlan.ts'
 import { TopologyError } from './error.ts'
 import type { Binding, Host, TunnelZone, ZoneMember } from './model.ts'
 import { tunnelKeyMark } from './references.ts'
@@ -8,6 +9,14 @@ import { isTunnelKey, tunnelKeyMax, tunnelKeysLike } from './tunnel-key.ts'
 
 /** The id of the encrypted zone. Hosts use their common zone with the lowest id, and this one sorts before any UUID. */
 export const encryptedZone = '0-encrypted'
+
+/** The UDP port of the zones that must not use VXLAN's standard port, which Docker's overlay networks need. */
+export const ownTunnelPort = 7382
+
+/** Returns the UDP port of a zone. GRE has none. */
+export function udpPortOf({ encapsulation, udpPort }: TunnelZone): number | undefined {
+  return encapsulation === 'gre' ? undefined : (udpPort ?? tunnelPorts[encapsulation])
+}
 
 /** The number of keys to try. With half of all keys in use, one search in 2^64 fails. */
 const triesMax = 64

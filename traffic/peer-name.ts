@@ -32,13 +32,15 @@ export class PeerNames {
     const isEndpoint = this.#names.has(port) || this.#reader.get('endpoint', port) !== undefined
     const endpoint = isEndpoint ? port : this.#find(address, other)?.id
     if (endpoint !== undefined) return displayName(endpoint, this.#names)
-    return this.#vipFor(address, other)?.name ?? (address || this.#portName(port))
+    const vip = this.#vipFor(address, other)
+    return vip?.name ?? (vip && this.#names.get(vip.id)) ?? (address || this.#portName(port))
   }
 
   /** Returns the VIP with an address on the router of the other peer. */
   #vipFor(address: string, { port }: End): Vip | undefined {
     const reader = this.#reader
-    const router = reader.get('network', reader.get('endpoint', port)?.network ?? '')?.router
+    const network = reader.get('network', reader.get('endpoint', port)?.network ?? '')
+    const router = (network ?? reader.get('uplink', port))?.router
     return vipsAt(reader.list('vip'), address).find(
       (vip) => reader.get('loadBalancer', vip.loadBalancer)?.router === router,
     )

@@ -1,8 +1,11 @@
 /** The agent's access to the kernel, to Docker and to containers. A test replaces all of it with fakes. */
+
+import { ports } from '../../cluster/roster.ts'
 import type { MonitoredLinks } from '../../datapath/link.ts'
 import { openConnections } from '../../datapath/linux/conntrack.ts'
 import { openContainer } from '../../datapath/linux/container-link.ts'
 import { holdFile } from '../../datapath/linux/file-lease.ts'
+import { probeKernel } from '../../datapath/linux/kernel-probe.ts'
 import { monitorLinks } from '../../datapath/linux/link-monitor.ts'
 import { inNamespace } from '../../datapath/linux/namespace.ts'
 import type { ContainerAccess } from '../../driver/driver.ts'
@@ -11,6 +14,7 @@ import { sandboxReader } from '../../driver/reconcile/sandbox-reader.ts'
 import type { GatewayDependencies } from '../../gateway/gateway.ts'
 import { runCommand } from '../../gateway/host/exec.ts'
 import type { Scope } from '../../runtime/scope.ts'
+import type { ProbeKernel } from '../../topology/liveness.ts'
 import type { Settings } from '../settings.ts'
 import { startWorkerThread } from '../worker/supervisor.ts'
 
@@ -23,6 +27,7 @@ export interface Platform {
     GatewayDependencies,
     'connections' | 'run' | 'settings' | 'monitorRuleset'
   >
+  readonly probeKernel: ProbeKernel
   readonly startThread: typeof startWorkerThread
 }
 
@@ -42,6 +47,7 @@ export function openPlatform(scope: Scope, { dockerSocket, managedSocket }: Sett
       readSandbox: sandboxReader(enter),
     },
     firewall: { connections: openConnections() },
+    probeKernel: (address, signal) => probeKernel(address, ports.service, signal),
     startThread: startWorkerThread,
   }
 }

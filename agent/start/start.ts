@@ -27,6 +27,8 @@ import { Scope } from '../../runtime/scope.ts'
 import type { Source } from '../../runtime/trigger.ts'
 import { errorMessage } from '../../text/error.ts'
 import { DeletionGuard } from '../../topology/deletion-guard.ts'
+import { HostQueries } from '../../topology/host-queries.ts'
+import { Liveness } from '../../topology/liveness.ts'
 import type { Revision, Store } from '../../topology/store/store.ts'
 import type { Core } from '../core.ts'
 import { announceBalancing } from '../host/balancing.ts'
@@ -128,12 +130,13 @@ async function startSecondPhase(
   if (given.managedSocket !== undefined) installHostCommand(given.stateDir)
   const deletionGuard = new DeletionGuard()
   scope.addProblems('the deletion guard', () => deletionGuard.problems)
-  const cluster = new Cluster(scope, { settings: given, timers, links, hostId, restart })
+  const cluster = new Cluster(scope, { settings: given, timers, links, client, hostId, restart })
   const settings = await cluster.start(deletionGuard)
   const store = await cluster.openStore(settings, deletionGuard)
   const underlay = settings.encrypt === 'on' ? undefined : settings.underlay
   await followHost(scope, { store, hostId, links, underlay, nat: cluster.member?.membership })
-  const shared = { settings, timers, hostId, store, links, deletionGuard }
+  const liveness = new Liveness(scope, store, hostId, platform.probeKernel)
+  const shared = { settings, timers, hostId, store, liveness, links, deletionGuard }
   const gateway = startGateway(scope, {
     store,
     links,
@@ -165,6 +168,7 @@ async function startSecondPhase(
   const core: Core = {
     ...shared,
     ...driverParts,
+    queries: new HostQueries(scope, store, hostId),
     selector: containers.selector,
     sandboxes: access.sandboxes,
     driverCalls,

@@ -12,7 +12,7 @@ export function formatCluster({ mode, cluster }: ClusterStatus): string {
     return 'This host uses an etcd that MidoNet does not manage. midonet host list shows the hosts.'
   if (cluster === undefined)
     return 'This host is not in a cluster. Run midonet cluster init, or midonet cluster join TOKEN.'
-  const { hosts, joining = [], lastSnapshot } = cluster
+  const { hosts, joining = [], unchecked = [], lastSnapshot } = cluster
   const rows = hosts.map((one) => [
     `${one.name}${one.isLocal ? ' (this host)' : ''}`,
     one.address ?? '-',
@@ -34,6 +34,9 @@ export function formatCluster({ mode, cluster }: ClusterStatus): string {
         `${name} began to join at ${since.slice(11, 16)} UTC. ` +
         'Unless it finishes, its certificate is revoked within an hour.',
     ),
+    ...(unchecked.length === 0
+      ? []
+      : [`The tunnels between ${listOf(unchecked)} were not checked. Run this command there.`]),
     `The certificate of this host renews itself before it expires on ${cluster.certificateExpires.slice(0, 10)}.`,
     ...(lastSnapshot === undefined ? [] : [`The last snapshot is ${lastSnapshot.path}.`]),
     // Without a quorum, the problem has the advice.
@@ -56,12 +59,9 @@ export function summaryOf(cluster: MemberStatus): string {
 
 /** Returns the warning of `join` for the hosts whose tunnels do not work. */
 export function tunnelWarning(hosts: readonly ClusterHostStatus[]): string {
-  const transports = new Set(hosts.flatMap(({ tunnel }) => tunnel?.transport ?? []))
+  const remedies = new Set(hosts.flatMap(({ tunnel }) => tunnel?.remedy ?? []))
   const remedy =
-    transports.size === 0
-      ? 'find the cause with'
-      : `allow ${[...transports].join(' and ')} in both directions ` +
-        'through all firewalls between the hosts, and check with'
+    remedies.size === 0 ? 'find the cause with' : `${[...remedies].join('; ')}. Then check with`
   return (
     `this host has joined, but no packet passes the tunnel to ${listOf(hosts.map(({ name }) => name))}, ` +
     `so containers cannot reach those hosts; ${remedy}: midonet cluster status`
@@ -73,8 +73,10 @@ function listOf(names: readonly string[]): string {
   return escapeControls(`${names.slice(0, namesShown).join(', ')}${more}`)
 }
 
-function tunnelOf({ tunnel }: ClusterHostStatus): string {
+function tunnelOf({ tunnel, unreachable = [] }: ClusterHostStatus): string {
   if (tunnel === undefined) return '-'
+  if (tunnel.state === 'up' && unreachable.length > 0)
+    return `down to ${unreachable.length === 1 ? unreachable[0] : `${unreachable.length} hosts`}`
   return tunnel.state === 'up' && tunnel.isEncrypted ? 'encrypted' : tunnel.state
 }
 

@@ -15,7 +15,7 @@ import { abbreviate, printText } from './terminal.ts'
 /** The response of `GET /flows`. */
 export interface FlowsResponse {
   /** The flows, most recent first. */
-  readonly flows: readonly FlowLine[]
+  readonly flows: readonly (FlowLine & { readonly host?: string })[]
   /** True if allowed connections may be missing. */
   readonly isCut: boolean
   readonly gaps?: readonly FlowGap[]
@@ -23,6 +23,8 @@ export interface FlowsResponse {
 }
 
 const followMs = 1_000
+/** The lines of other hosts pass through the store, so they are read less often, and only the recent ones. */
+const followAll = { everyMs: 3_000, since: '2m' } as const
 /** The number of counters that `--follow` remembers for connections that are not listed at the moment. */
 const seenMax = 20_000
 
@@ -32,8 +34,16 @@ const gapTexts: Readonly<Record<string, string>> = {
   'agent-failed': 'the agent failed to handle them; see its log',
 }
 
-function gapText({ code, container }: FlowGap): string {
-  const owner = container === undefined ? '' : ` of ${escapeControls(container)}`
+function gapText({ code, container, host, reason }: FlowGap): string {
+  if (code === 'host-missing')
+    return escapeControls(`The record of host ${host} is missing, because ${reason}.`)
+  if (code === 'truncated')
+    return escapeControls(
+      `The record of host ${host} is truncated. Add a filter, or run the command there.`,
+    )
+  const owner = escapeControls(
+    `${container ? ` of ${container}` : ''}${host ? ` on host ${host}` : ''}`,
+  )
   return `Some allowed connections${owner} are missing: ${gapTexts[code] ?? code}.`
 }
 
@@ -44,6 +54,7 @@ function withPeers(name: string, address: string, { peers }: FlowLine): string {
 
 /** The filter options of the command. */
 export interface FlowFilterOptions {
+  readonly all?: boolean
   readonly denied?: boolean
   readonly dropped?: boolean
   readonly name?: string | undefined
@@ -55,6 +66,7 @@ export interface FlowFilterOptions {
 
 /** Returns the API path for a filter. @throws SinceError */
 export function pathOf({
+  all,
   denied,
   dropped,
   name,
@@ -65,6 +77,7 @@ export function pathOf({
 }: FlowFilterOptions): string {
   const query = new URLSearchParams({
     ...((denied ?? dropped) === true && { dropped: 'true' }),
+    ...(all === true && { all: 'true' }),
     ...(name !== undefined && { name }),
     ...(from !== undefined && { from }),
     ...(to !== undefined && { to }),
@@ -100,11 +113,15 @@ export function formatFlows(
   width?: number,
 ): string {
   const none = isFiltered ? 'no traffic matches the filter' : 'no traffic yet'
+  const hostColumn = flows.some(({ host }) => host !== undefined) ? ['HOST'] : []
   const lines =
     flows.length === 0
       ? [none]
       : width === undefined
-        ? table(['LAST (UTC)', 'FROM', 'TO', 'PORT', 'PACKETS', 'VERDICT'], flows.map(cellsOf))
+        ? table(
+            [...hostColumn, 'LAST (UTC)', 'FROM', 'TO', 'PORT', 'PACKETS', 'VERDICT'],
+            flows.map((flow) => [...(flow.host ? [flow.host] : []), ...cellsOf(flow)]),
+          )
         : table(
             ['UTC', 'FROM', 'TO', 'PORT', 'VERDICT'],
             flows.toReversed().map((one) => briefCellsOf(one, width)),
@@ -113,28 +130,25 @@ export function formatFlows(
 }
 
 /**
- * Prints each flow that is new or has new packets, until the process is terminated. With `hasBacklog`, it first
+ * Prints each flow that is new or has new packets, until the process is terminated. With `since`, it first
  * prints the flows that the agent has recorded.
  */
 export async function followFlows(
   client: Client,
-  path: string,
-  {
-    isJson,
-    hasBacklog,
-    width,
-  }: {
-    readonly isJson: boolean
-    readonly hasBacklog: boolean
-    readonly width?: number | undefined
-  },
+  filter: FlowFilterOptions,
+  { isJson, width }: { readonly isJson: boolean; readonly width?: number | undefined },
 ): Promise<void> {
   let seen = new Map<string, number>()
-  for (let isQuiet = !hasBacklog; ; isQuiet = false) {
-    const { flows } = await readFlows(client, path)
+  let missing: readonly string[] = []
+  let path = pathOf(filter)
+  for (let isQuiet = filter.since === undefined; ; isQuiet = false) {
+    const { flows, gaps = [] } = await readFlows(client, path)
+    const texts = gaps.filter(({ host }) => host !== undefined).map(gapText)
+    for (const text of texts) if (!missing.includes(text)) console.error(text)
+    missing = texts
     const current = new Map(seen.size < seenMax ? seen : [])
     for (const flow of flows.toReversed()) {
-      const name = [connectionOf(flow), flow.verdict, flow.cause].join('\n')
+      const name = [flow.host, connectionOf(flow), flow.verdict, flow.cause].join('\n')
       const before = seen.get(name) ?? 0
       current.set(name, flow.packets)
       if (isQuiet || flow.packets === before) continue
@@ -148,7 +162,8 @@ export async function followFlows(
       else printText(cells.map(escapeControls).join('  '), { wide: width === undefined })
     }
     seen = current
-    await sleep(followMs)
+    await sleep(filter.all ? followAll.everyMs : followMs)
+    if (filter.all) path = pathOf({ ...filter, since: followAll.since })
   }
 }
 

@@ -200,8 +200,12 @@ function groupSections({ name, members, inbound, outbound }: GroupSummary): read
 function balancerSections({ id, name, router, isUp, pools }: BalancerSummary): readonly Lines[] {
   const down = (isUp: boolean) => (isUp ? '' : ' (down)')
   const where = router === undefined ? 'without a router' : `on router ${router.name}`
+  const isService = router === undefined && pools.some(({ isOfSwarm }) => isOfSwarm)
+  const title = isService
+    ? `Service ${name} on ${pools.length} networks`
+    : `Load balancer ${name ?? id} ${where}`
   return [
-    [`Load balancer ${name ?? id} ${where}${down(isUp)}`],
+    [`${title}${down(isUp)}`],
     ...pools.map(({ name, isUp, isOfSwarm, monitor, vips, members }) =>
       section(
         `Pool ${name}${isOfSwarm ? ' (Swarm service)' : ''}${down(isUp)}`,

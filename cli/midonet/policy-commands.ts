@@ -52,11 +52,13 @@ export function addPolicyCommands(program: Command): void {
       '<name>',
       'A project or network whose containers have run with org.midonet.observe=true',
     )
+    .option('-a, --all', 'Combine the observations of all hosts')
     .addHelpText('after', '\nExample:\n  midonet policy suggest shop >compose.override.yaml')
-    .action(async (name: string, options: PolicyOptions) => {
+    .action(async (name: string, options: PolicyOptions & { readonly all?: boolean }) => {
+      const subject = { name, all: options.all === true }
       if (options.json === true)
-        return printJson(await withAgent(options, (client) => suggestByNetwork(client, name)))
-      const suggestion = await withAgent(options, (client) => suggest(client, name))
+        return printJson(await withAgent(options, (client) => suggestByNetwork(client, subject)))
+      const suggestion = await withAgent(options, (client) => suggest(client, subject))
       console.log(
         'project' in suggestion ? formatProject(suggestion) : formatSuggestion(suggestion),
       )
@@ -76,20 +78,26 @@ export function addPolicyCommands(program: Command): void {
     })
 }
 
+/** A project or network, on this host or on all. */
+interface Subject {
+  readonly name: string
+  readonly all?: boolean
+}
+
 /** Returns the suggestion for a project, or else for a network. Many projects give their name to a network. */
-async function suggest(client: Client, name: string): Promise<ProjectSuggestion | Suggestion> {
+async function suggest(client: Client, subject: Subject): Promise<ProjectSuggestion | Suggestion> {
   try {
-    return await readProject(client, name)
+    return await readProject(client, subject)
   } catch (error) {
     if (!(error instanceof CliError) || error.cause !== 'NOT_FOUND') throw error
-    return readSuggestion(client, name)
+    return readSuggestion(client, subject)
   }
 }
 
 /** Returns the released JSON: the suggestion for a network, or else one for each network of a project. */
-async function suggestByNetwork(client: Client, name: string) {
-  const isProject = (await observedNetworksOf(client, name)).length > 0
-  return isProject ? (await readProject(client, name)).networks : readSuggestion(client, name)
+async function suggestByNetwork(client: Client, subject: Subject) {
+  const isProject = (await observedNetworksOf(client, subject)).length > 0
+  return isProject ? (await readProject(client, subject)).networks : readSuggestion(client, subject)
 }
 
 /** Discards the observation of a network, or the records of a Compose project on all its networks. */
@@ -102,7 +110,7 @@ async function reset(client: Client, name: string) {
     return { results: [await discard(name)], isProject: false }
   } catch (error) {
     if (!(error instanceof CliError) || error.cause !== 'NOT_FOUND') throw error
-    const own = await observedNetworksOf(client, name)
+    const own = await observedNetworksOf(client, { name })
     // A network takes precedence over a project of the same name, even if it has no observation.
     if (own.length === 0 || (await resolveName(client, name)).kind === 'network') throw error
     const results = await Promise.all(own.map((network) => discard(network, name)))
@@ -111,17 +119,21 @@ async function reset(client: Client, name: string) {
 }
 
 /** Returns the observed networks of a project, or none if an observed network has that name. */
-async function observedNetworksOf(client: Client, name: string): Promise<readonly string[]> {
-  const query = new URLSearchParams({ name })
+async function observedNetworksOf(client: Client, subject: Subject): Promise<readonly string[]> {
+  const query = queryOf('name', subject)
   return (await client.call('GET', `/policy/observed?${query}`)) as readonly string[]
 }
 
-async function readSuggestion(client: Client, network: string): Promise<Suggestion> {
-  const query = new URLSearchParams({ network })
+function queryOf(key: string, { name, all }: Subject): URLSearchParams {
+  return new URLSearchParams({ [key]: name, ...(all && { all: 'true' }) })
+}
+
+async function readSuggestion(client: Client, subject: Subject): Promise<Suggestion> {
+  const query = queryOf('network', subject)
   return (await client.call('GET', `/policy/suggestion?${query}`)) as Suggestion
 }
 
-async function readProject(client: Client, project: string): Promise<ProjectSuggestion> {
-  const query = new URLSearchParams({ project })
+async function readProject(client: Client, subject: Subject): Promise<ProjectSuggestion> {
+  const query = queryOf('project', subject)
   return (await client.call('GET', `/policy/project-suggestion?${query}`)) as ProjectSuggestion
 }

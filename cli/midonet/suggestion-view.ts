@@ -53,11 +53,13 @@ export function formatSuggestion(suggestion: Suggestion): string {
 }
 
 /** Returns what the user must see even if the file is redirected. */
-export function warningsOf({
-  services,
-  isComplete,
-}: ProjectSuggestion | Suggestion): readonly string[] {
+export function warningsOf(suggestion: ProjectSuggestion | Suggestion): readonly string[] {
+  const { services, isComplete } = suggestion
+  const ofHosts = ('project' in suggestion ? suggestion.networks : [suggestion])
+    .flatMap(({ notes }) => notes)
+    .filter(({ code }) => code === 'runs-elsewhere' || code === 'host-missing')
   return [
+    ...new Set(ofHosts.map(({ message }) => message)),
     ...services.flatMap(({ name, notes }) =>
       notes
         .filter(({ code }) => changeCodes.includes(code))
@@ -70,8 +72,8 @@ export function warningsOf({
 function headerOf(networks: readonly Suggestion[], isComplete: boolean): readonly string[] {
   const time = (iso: string) => iso.slice(0, 19).replace('T', ' ')
   return [
-    ...networks.flatMap(({ network, host, first, last, observedSeconds }) => [
-      `# Network ${network} on host ${host}, observed for ${duration(observedSeconds)}`,
+    ...networks.flatMap(({ network, host, hosts, first, last, observedSeconds }) => [
+      `# Network ${network} on ${hosts?.join(', ') ?? `host ${host}`}, observed for ${duration(observedSeconds)}`,
       `# between ${time(first)} and ${time(last)} UTC.`,
     ]),
     isComplete ? '# No records were lost.' : '# WARNING: Some traffic may be missing.',

@@ -125,6 +125,7 @@ function addFlowsCommand(program: Command): void {
   withWide(agentCommand('flows', program))
     .description('List the allowed and denied connections of this host')
     .argument('[name]', 'Show only the traffic of this container, service, project or network')
+    .option('-a, --all', 'Show the connections of all hosts')
     .option('--denied', 'Show only denied traffic')
     .addOption(new Option('--dropped').hideHelp())
     .option('--from <source>', 'Filter by source: a name, an address or a subnet')
@@ -153,8 +154,8 @@ async function listFlows(client: Client, options: FlowsOptions): Promise<void> {
       if (unknown !== undefined) console.error(`midonet: ${escapeLines(unknown)}`)
     }
   const isJson = options.json === true
-  if (options.follow === true)
-    await followFlows(client, path, { isJson, hasBacklog: options.since !== undefined, width })
+  if (options.follow === true) await followFlows(client, options, { isJson, width })
   else if (isJson) printJson(response)
-  else printText(formatFlows(response, path !== pathOf({}), width), options)
+  else
+    printText(formatFlows(response, path !== pathOf({ all: options.all === true }), width), options)
 }

@@ -1,7 +1,7 @@
 /** The voter's side of `join`, and the rule for the addresses in a certificate. */
 
 import { timingSafeEqual } from 'node:crypto'
-import { setTimeout as sleep } from 'node:timers/promises'
+import { pause } from '../../runtime/wait.ts'
 import { escapeControls } from '../../text/escape.ts'
 import { canonicalAddress } from '../../topology/cidr.ts'
 import { closedPorts } from '../checks.ts'
@@ -110,10 +110,10 @@ export class Admissions {
     const { host, membership } = this.#member
     const known = membership.roster.ledger?.tokens ?? []
     if (known.some((one) => one.id === id)) return known
-    const waitMs = this.#lookupMs + lookupMs - performance.now()
-    this.#lookup ??= sleep(Math.max(waitMs, 0)).then(async () => {
+    const waitMs = this.#lookupMs + lookupMs - host.clock.now()
+    this.#lookup ??= pause(host, Math.max(waitMs, 0)).then(async () => {
       this.#lookup = undefined
-      this.#lookupMs = performance.now()
+      this.#lookupMs = host.clock.now()
       return new RosterDraft(this.#member, await withEtcd(host, membership, readRecords)).ledger
         .tokens
     })

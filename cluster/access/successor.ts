@@ -6,7 +6,7 @@ import { rmSync } from 'node:fs'
 import { writeSecretFile } from '../../text/file.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { readCredentials, serialOf } from '../credentials.ts'
-import { refuse, unavailable } from '../error.ts'
+import { isRemoval, refuse, unavailable } from '../error.ts'
 import type { ActiveMember } from '../host.ts'
 import { knownAddresses, saveMembership } from '../membership.ts'
 import { callAny, callHost, requestedPlace } from '../protocol.ts'
@@ -29,10 +29,11 @@ interface Offer {
 export class Successor {
   readonly #member: ActiveMember
   #offer: Offer | undefined
-  #onlineMs = performance.now()
+  #onlineMs: number
 
   constructor(member: ActiveMember) {
     this.#member = member
+    this.#onlineMs = member.host.clock.now()
   }
 
   get problems(): readonly Problem[] {
@@ -61,7 +62,8 @@ export class Successor {
   /** Follows an announcement if this host may do so by itself. @throws ApiError */
   async pass(): Promise<void> {
     const { store } = this.#member
-    if (store === undefined || store.problem === undefined) this.#onlineMs = performance.now()
+    if (store === undefined || store.problem === undefined)
+      this.#onlineMs = this.#member.host.clock.now()
     const offer = this.#current
     if (offer !== undefined && this.#isDue(offer)) await this.#change(offer)
   }
@@ -84,7 +86,7 @@ export class Successor {
   }
 
   #isDue({ signer }: Offer): boolean {
-    const isOffline = performance.now() - this.#onlineMs > offlineMs
+    const isOffline = this.#member.host.clock.now() - this.#onlineMs > offlineMs
     return isOffline || isVoterIn(this.#member.membership.roster, signer)
   }
 
@@ -96,7 +98,10 @@ export class Successor {
     const addresses = new Set([via, address, ...knownAddresses(membership, host.hostId)])
     const { certificate, roster } = await callAny([...addresses], (at) =>
       callHost(at, 'certificate', requestedPlace(membership), trust),
-    )
+    ).catch((error) => {
+      if (isRemoval(error)) member.save({ isRefused: true })
+      throw error
+    })
     if (roster === undefined || !isSigned(roster, ca))
       unavailable('the new authority has sent no roster')
     await member.pauseFor(async () => {

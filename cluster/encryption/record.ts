@@ -4,10 +4,10 @@ import { isDeepStrictEqual } from 'node:util'
 import { defaultZone } from '../../agent/host/underlay.ts'
 import { formatIp, parseIp } from '../../packet/address.ts'
 import { addressOf, lengthOf, subnetOf } from '../../topology/cidr.ts'
-import type { HostKey, ZoneMember } from '../../topology/model.ts'
+import type { HostKey, TunnelZone, ZoneMember } from '../../topology/model.ts'
 import { zoneMemberId } from '../../topology/schema/host.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
-import { encryptedZone } from '../../topology/tunnel.ts'
+import { encryptedZone, ownTunnelPort } from '../../topology/tunnel.ts'
 import { EncryptionError } from './error.ts'
 
 /** A part of the benchmarking range (RFC 2544), which no network routes. It has room for 4,094 hosts. */
@@ -62,6 +62,13 @@ export function chooseAddress(reader: Reader, host: string, wishes: AddressWishe
   )
 }
 
+/** A migration loses no packet only if both zones use one tunnel interface, so it keeps the port. */
+function newZone(reader: Reader): TunnelZone {
+  const clear = reader.get('tunnelZone', defaultZone)
+  const udpPort = clear?.encapsulation === 'vxlan' ? clear.udpPort : ownTunnelPort
+  return { id: encryptedZone, encapsulation: 'vxlan', ...(udpPort !== undefined && { udpPort }) }
+}
+
 /** The objects that a host should have. */
 export interface Wanted {
   readonly key: HostKey | undefined
@@ -84,7 +91,7 @@ export function writesFor(
   if (!isDeepStrictEqual(reader.get('hostKey', host), key))
     writes.push((draft) => (key ? draft.put('hostKey', key) : draft.delete('hostKey', host)))
   if (address !== undefined && reader.get('tunnelZone', encryptedZone) === undefined)
-    writes.push((draft) => draft.put('tunnelZone', { id: encryptedZone, encapsulation: 'vxlan' }))
+    writes.push((draft) => draft.put('tunnelZone', newZone(draft)))
   if (encryptedMember(reader, host)?.address !== address)
     writes.push((draft) =>
       address === undefined

@@ -5,9 +5,10 @@
 import { spawn } from 'node:child_process'
 import * as fs from 'node:fs'
 import { basename, dirname, join } from 'node:path'
-import { setTimeout as sleep } from 'node:timers/promises'
 import { z } from 'zod'
 import { closeOnExec } from '../../datapath/linux/exec.ts'
+import { realClock } from '../../runtime/clock.ts'
+import { poll } from '../../runtime/wait.ts'
 import { hasCode } from '../../text/error.ts'
 import { fromJsonLines, toJsonLines, writeAtomic } from '../../text/file.ts'
 import { describeConflict, type VersionConflict } from '../../text/problem/voter.ts'
@@ -186,8 +187,9 @@ export class EtcdProcess {
       const running = this.#find()
       if (running === undefined) break
       sendSignal(running.pid, signal)
-      const endMs = performance.now() + limits.stopMs[signal]
-      while (hasThreads(running.pid) && performance.now() < endMs) await sleep(10)
+      // A handover stops etcd after the agent's shutdown, which therefore must not end this wait.
+      const pace = { everyMs: 10, withinMs: limits.stopMs[signal] }
+      await poll({ clock: realClock }, pace, () => !hasThreads(running.pid))
     }
     if (this.isRunning) return
     for (const path of [this.#pidFile, this.#startFile, this.#tlsFolder])

@@ -2,7 +2,7 @@
  * `midonet cluster replace-voter`. It only removes the member, which needs no write to the store and so also works
  * during an alarm. The controller then gives the free seat to a host, which copies the data from the leader.
  */
-import { setTimeout as sleep } from 'node:timers/promises'
+import { poll, retry } from '../../runtime/wait.ts'
 import { StoreError } from '../../topology/error.ts'
 import { refuse } from '../error.ts'
 import { findHost } from '../hosts/commands.ts'
@@ -14,9 +14,8 @@ import { groupByData, handOverLeadership, keepsQuorum, nameOf, surveyVoters } fr
 
 const limits = {
   /** etcd rejects a removal for 5 seconds after a member has connected. */
-  removalMs: 15_000,
-  successorMs: 90_000,
-  pollMs: 500,
+  removal: { everyMs: 500, withinMs: 15_000 },
+  successor: { everyMs: 500, withinMs: 90_000 },
 } as const
 
 /** Replaces the member of a host, and waits until the cluster has as many voters as before. @throws ApiError */
@@ -35,26 +34,20 @@ export async function replaceVoter(
     refuse(`${name} is not a voter, so it has no data to replace; see midonet cluster status`)
   const admins = new EtcdAdmins(tlsFilesOf(host.files))
   try {
-    for (const endMs = performance.now() + limits.removalMs; ; await sleep(limits.pollMs))
-      try {
-        await removeSeat(member, admins, seat)
-        break
-      } catch (error) {
-        if (!(error instanceof StoreError) || performance.now() > endMs) throw error
-      }
+    const isTransient = (error: unknown) => error instanceof StoreError
+    await retry(host, limits.removal, isTransient, () => removeSeat(member, admins, seat))
   } finally {
     admins.close()
   }
   report(`removed the etcd of ${name} from the cluster; waiting for its successor`)
   const kept = members.filter((one) => one !== seat && one.isVoter).map(({ id }) => id)
-  for (const endMs = performance.now() + limits.successorMs; performance.now() < endMs; ) {
-    const successor = member.membership.roster.members.find(
+  const successor = await poll(host, limits.successor, () =>
+    member.membership.roster.members.find(
       ({ id, isVoter }) => isVoter && id !== seat.id && !kept.includes(id),
-    )
-    if (successor !== undefined)
-      return report(`${nameOf(member, successor.host)} has copied the data, and is a voter`)
-    await sleep(limits.pollMs)
-  }
+    ),
+  )
+  if (successor !== undefined)
+    return report(`${nameOf(member, successor.host)} has copied the data, and is a voter`)
   refuse(
     `no host has taken the vote of ${name} yet; check with midonet status on ${name} that its agent runs ` +
       'and has a suitable etcd. The cluster keeps trying',

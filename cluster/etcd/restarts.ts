@@ -82,7 +82,7 @@ export class EtcdRestarts {
       this.reset()
       return this.#endTurn()
     }
-    this.#dueMs ??= performance.now()
+    this.#dueMs ??= this.#member.host.clock.now()
     const conflict = program && conflictOf(program, plan)
     const delay =
       program === undefined
@@ -106,7 +106,7 @@ export class EtcdRestarts {
   }
 
   get #waitedMs(): number {
-    return performance.now() - (this.#dueMs ?? 0)
+    return this.#member.host.clock.now() - (this.#dueMs ?? 0)
   }
 
   /** Returns undefined after the restart. */
@@ -133,9 +133,10 @@ export class EtcdRestarts {
   async #expectsRevocations(): Promise<boolean> {
     const { host, membership } = this.#member
     const serials = membership.roster.revoked.join()
-    if (serials !== this.#revoked.serials) this.#revoked = { serials, sinceMs: performance.now() }
+    if (serials !== this.#revoked.serials)
+      this.#revoked = { serials, sinceMs: this.#member.host.clock.now() }
     if (this.#waitedMs >= limits.postponeMs) return false
-    if (performance.now() - this.#revoked.sinceMs < limits.quietMs) return true
+    if (this.#member.host.clock.now() - this.#revoked.sinceMs < limits.quietMs) return true
     const { working } = await surveyVoters(this.#member, this.#admins)
     // No host can join without a quorum.
     if (working.length === 0) return false

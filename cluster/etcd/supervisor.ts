@@ -84,7 +84,11 @@ export class EtcdSupervisor {
     }
     if (await followRoster(host, membership)) await this.#watch(own, plan)
     else
-      this.#starts = { ...this.#starts, count: this.#starts.count + 1, lastMs: performance.now() }
+      this.#starts = {
+        ...this.#starts,
+        count: this.#starts.count + 1,
+        lastMs: this.#member.host.clock.now(),
+      }
     const { count, failure = '' } = this.#starts
     if (count > limits.starts && !blamesData(failure)) unavailable(failure)
   }
@@ -110,7 +114,7 @@ export class EtcdSupervisor {
   /** Looks after a process that is running. */
   async #watch(own: RosterMember, plan: EtcdPlan): Promise<void> {
     const { membership, store } = this.#member
-    const nowMs = performance.now()
+    const nowMs = this.#member.host.clock.now()
     if (nowMs - this.#starts.lastMs > limits.startMs) this.#starts = { count: 0, lastMs: 0 }
     // The start of the agent must not wait for other hosts.
     if (store === undefined) return

@@ -4,8 +4,9 @@
  * their addresses without a quorum. One of them then starts a new generation.
  */
 import { isIP } from 'node:net'
-import { setTimeout as sleep } from 'node:timers/promises'
+import { underlayAddress } from '../../agent/host/underlay.ts'
 import type { ClusterRequest } from '../../api/cluster.ts'
+import { poll } from '../../runtime/wait.ts'
 import { canonicalAddress } from '../../topology/cidr.ts'
 import { exchangeWith } from '../access/exchange.ts'
 import { choosePlace, findPlace, withAdvertised, withPorts } from '../checks.ts'
@@ -33,6 +34,9 @@ export async function setAddress(
   for (const peer of request.peers)
     if (isIP(peer) === 0)
       refuse(`--peer ${peer} is invalid; specify the IP address of another host`)
+  for (const given of [request.address, request.advertise])
+    if (given !== undefined && isIP(given) !== 0)
+      await requireNoOtherOwner(member, canonicalAddress(given))
   const held = findPlace(host, membership.address)
   const chosen = (request.address === undefined && held) || choosePlace(host, request.address)
   const place = withAdvertised(chosen, request.advertise ?? membership.advertised)
@@ -53,6 +57,23 @@ export async function setAddress(
     report(`this host takes the address ${publicAddressOf(place)}`)
     host.restart()
   })
+}
+
+/** Rejects the address of another member. The operator has probably typed the command on the wrong host. */
+async function requireNoOtherOwner(member: Member, address: string): Promise<void> {
+  const { host, membership, store } = member
+  if (address === membership.advertised || findPlace(host, address) !== undefined) return
+  // A host that has not taken its new address yet does not answer there, but may have published it.
+  const owner =
+    (await exchangeWith(member, address)) ??
+    store?.list('host').find((other) => underlayAddress(other, address) !== undefined)?.id ??
+    membership.roster.members.find((seat) => seat.address === address)?.host
+  if (owner === undefined || owner === host.hostId) return
+  const name = store?.get('host', owner)?.name ?? owner
+  refuse(
+    `${address} is the address of host ${name}, so nothing was changed; ` +
+      `to find that host there, run: midonet cluster address --peer ${address}`,
+  )
 }
 
 async function requireOnlyMachine({ host, membership }: Member): Promise<void> {
@@ -122,8 +143,8 @@ export async function reconnect(member: Member, report: Report): Promise<void> {
 }
 
 async function awaitStore(member: Member, report: Report): Promise<void> {
-  for (const endMs = performance.now() + connectMs; performance.now() < endMs; await sleep(100))
-    if (member.store?.problem === undefined) return
+  const pace = { everyMs: 100, withinMs: connectMs }
+  if (await poll(member.host, pace, () => member.store?.problem === undefined)) return
   report(
     'warning: the cluster has a quorum, but this host has not reached it yet; see midonet status',
   )

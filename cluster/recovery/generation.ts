@@ -6,7 +6,7 @@
 import { renameSync, rmSync } from 'node:fs'
 import { cp } from 'node:fs/promises'
 import { join } from 'node:path'
-import { setTimeout as sleep } from 'node:timers/promises'
+import { type Lifetime, poll } from '../../runtime/wait.ts'
 import { importToEtcd } from '../../topology/store/etcd/import.ts'
 import { earlierHosts, ledgerFrom } from '../access/draft.ts'
 import { signRoster, signSuccession } from '../access/signature.ts'
@@ -157,15 +157,16 @@ function nextLedger(
 
 /** Waits until the local etcd has a leader. @throws ApiError if it ends or does not respond */
 export async function waitForLeader(
-  { etcd }: { readonly etcd: Pick<ClusterDependencies['etcd'], 'isRunning' | 'failure'> },
+  host: Lifetime & { readonly etcd: Pick<ClusterDependencies['etcd'], 'isRunning' | 'failure'> },
   admins: Pick<EtcdAdmins, 'statusAt'>,
   address: string,
 ): Promise<EtcdStatus> {
-  for (const endMs = performance.now() + startMs; performance.now() < endMs; await sleep(50)) {
+  const led = await poll(host, { everyMs: 50, withinMs: startMs }, async () => {
     const status = await admins.statusAt(address)
     if (status?.leader !== undefined) return status
-    if (!etcd.isRunning) refuse(`etcd did not start: ${etcd.failure}`)
-  }
+    return host.etcd.isRunning ? undefined : refuse(`etcd did not start: ${host.etcd.failure}`)
+  })
+  if (led !== undefined) return led
   const remedy = 'check the load of the CPUs and the disk, and repeat the command'
   return refuse(`etcd has not responded within ${startMs / 1000} seconds; ${remedy}`)
 }

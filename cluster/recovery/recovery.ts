@@ -3,6 +3,7 @@
 import type { ClusterRequest } from '../../api/cluster.ts'
 import { errorMessage } from '../../text/error.ts'
 import { writeSecretFile } from '../../text/file.ts'
+import { formatProblem } from '../../text/problem/index.ts'
 import { ledgerFormat } from '../../topology/host-format.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Store } from '../../topology/store/store.ts'
@@ -29,7 +30,7 @@ import { using } from '../move.ts'
 import type { HostRecord } from '../registry.ts'
 import { voterAddresses } from '../roster.ts'
 import { type Content, createGeneration } from './generation.ts'
-import { confirmLostQuorum, ownData } from './standing.ts'
+import { confirmLostQuorum, ownData, requireNoRefusal, type Standing } from './standing.ts'
 
 /** Restores a backup, on a member or on a single host. @throws ApiError; StoreError */
 export async function restore(
@@ -54,12 +55,14 @@ export async function restore(
   const authority = authorityFor(member, backup)
   await requireEtcd()
   report('checking whether the cluster has a quorum')
-  if ((await confirmLostQuorum(member)) === undefined) {
+  if ((await confirmLostCluster(member)) === undefined) {
     if (!request.force)
       refuse(
         'the cluster is working, and a restore undoes its changes since the backup; add --force',
       )
-    report(`to undo this, restore ${await member.snapshots.save(store)}`)
+    report(
+      `to undo this, run: midonet cluster restore --force ${await member.snapshots.save(store)}`,
+    )
   }
   await replaceGeneration(member, { authority, backup })
   report('restored the store on this host; the other hosts follow by themselves')
@@ -74,12 +77,23 @@ function authorityFor({ host, membership }: Member, { authority }: Backup): Auth
   return readAuthority(host.files)
 }
 
+/** A removed host sees no quorum either. It may learn of its removal only during the wait. @throws ApiError */
+async function confirmLostCluster(member: Member): Promise<readonly Standing[] | undefined> {
+  const requireMember = () => {
+    if (member.isRemoved) refuse(formatProblem({ code: 'cluster-revoked' }))
+  }
+  requireMember()
+  const standings = await confirmLostQuorum(member)
+  requireMember()
+  if (standings !== undefined) await requireNoRefusal(member)
+  return standings
+}
+
 /** Continues the cluster on this host after its quorum is lost. @throws ApiError */
 export async function recover(member: Member, report: Report): Promise<void> {
-  if (member.isRemoved) refuse('this host was removed from the cluster; use another host')
   await requireEtcd()
   report('checking that the cluster has lost its quorum')
-  const standings = await confirmLostQuorum(member)
+  const standings = await confirmLostCluster(member)
   if (standings === undefined)
     return report(
       member.store?.problem?.code === 'store-unreachable'

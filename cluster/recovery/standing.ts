@@ -1,9 +1,11 @@
 /** The evidence for a lost quorum. One failed probe proves nothing, so it comes from a period and from all agents. */
 
 import { existsSync } from 'node:fs'
-import { setTimeout as sleep } from 'node:timers/promises'
+import { pause } from '../../runtime/wait.ts'
 import { StoreError } from '../../topology/error.ts'
 import { EtcdStore } from '../../topology/store/etcd/store.ts'
+import { readCredentials } from '../credentials.ts'
+import { isRemoval, refuse } from '../error.ts'
 import { EtcdAdmins } from '../etcd/admin.ts'
 import { type MemberView, trustOf, withEtcd } from '../host.ts'
 import { knownAddresses, publicAddressOf, reachableMembers, tlsFilesOf } from '../membership.ts'
@@ -68,18 +70,40 @@ export async function confirmLostQuorum(
   member: MemberView,
 ): Promise<readonly Standing[] | undefined> {
   const periodMs = limits.leases * (member.host.timers.lease ?? limits.leaseMs)
-  const beganMs = performance.now()
+  const { clock } = member.host
+  const beganMs = clock.now()
   const answered = new Map<string, Standing>()
-  for (let sinceMs = beganMs; ; await sleep(limits.pauseMs)) {
-    const askedMs = performance.now()
+  for (let sinceMs = beganMs; ; await pause(member.host, limits.pauseMs)) {
+    const askedMs = clock.now()
     const [standings, isLed] = await Promise.all([readStandings(member), hasLeader(member)])
     for (const one of standings) answered.set(one.id, one)
     if (isLed || standings.some(({ hasStore }) => hasStore)) {
       // Right after a loss, an agent and a follower have not noticed it yet.
       if (askedMs - beganMs > periodMs || (await canRead(member))) return undefined
-      sinceMs = performance.now()
+      sinceMs = clock.now()
     } else if (askedMs - sinceMs > periodMs) return [...answered.values()]
   }
+}
+
+/** Rejects a new generation while the cluster continues without this host. @throws ApiError */
+export async function requireNoRefusal(member: MemberView): Promise<void> {
+  const { host, membership } = member
+  const ask = async (address: string) => {
+    const [isRefused, announcement] = await Promise.all([
+      callHost(address, 'standing', {}, trustOf(member)).then(() => false, isRemoval),
+      // After a rotation, the two hosts no longer accept each other's certificates.
+      orNothing(callHost(address, 'succession', {}, {})),
+    ])
+    const { ca, generation = 0 } = announcement?.succession ?? {}
+    const hasRotated =
+      generation > membership.roster.generation && ca !== readCredentials(host.files).ca
+    if (isRefused || hasRotated)
+      refuse(
+        `the cluster is running at ${address} and refuses this host, so this would create a second cluster. ` +
+          'If midonet host list there lacks this host, it was removed; run midonet cluster leave --force',
+      )
+  }
+  await Promise.all(knownAddresses(membership, host.hostId).map(ask))
 }
 
 async function hasLeader({ host, membership }: MemberView): Promise<boolean> {

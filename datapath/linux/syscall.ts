@@ -50,6 +50,7 @@ export function optionalFunction(
 type Call = (...values: readonly (number | string | Uint8Array)[]) => number
 const cSocket: Call = libc.func('int socket(int, int, int)')
 const cBind: Call = libc.func('int bind(int, const uint8_t *, unsigned int)')
+const cConnect: Call = libc.func('int connect(int, const uint8_t *, unsigned int)')
 const cSetsockopt: Call = libc.func('int setsockopt(int, int, int, const uint8_t *, unsigned int)')
 const cGetsockopt: Call = libc.func('int getsockopt(int, int, int, uint8_t *, uint8_t *)')
 const cGetsockname: Call = libc.func('int getsockname(int, uint8_t *, uint8_t *)')
@@ -108,6 +109,11 @@ function settle(result: number): number {
 /** socket(2). */
 export function socket(domain: number, type: number, protocol: number): number {
   return settle(cSocket(domain, type, protocol))
+}
+
+/** connect(2). */
+export function connect(fd: number, address: Uint8Array): number {
+  return settle(cConnect(fd, address, address.length))
 }
 
 /** bind(2). */

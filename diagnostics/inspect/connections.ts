@@ -8,7 +8,7 @@ import type {
 } from '../../api/inspect-view.ts'
 import { blockHas, parseAddress, parseBlock } from '../../topology/cidr.ts'
 import { groupBy } from '../../topology/group-by.ts'
-import { connectionOf } from '../../traffic/history/list.ts'
+import { connectionOf, isMoreDecisive } from '../../traffic/history/list.ts'
 import { type ClusterInventory, ownerFinder } from './inventory.ts'
 
 /** The flows that one host has reported. */
@@ -16,12 +16,6 @@ export interface HostFlows {
   readonly host: string
   readonly flows: readonly Flow[]
 }
-
-/**
- * The precedence of verdicts. The client's host forwards a packet that the server's host then denies, so a
- * denial is the more complete information.
- */
-const precedence = ['passed', 'observed', 'refused']
 
 /** Drops the fields that a report does not store, so that an unchanged report equals the stored one. */
 export function reportedFlow(flow: Flow): Flow {
@@ -53,7 +47,7 @@ export function combineFlows(inventory: ClusterInventory, all: readonly HostFlow
   const lines = new Map<string, Connection>()
   for (const { host, flows } of all)
     for (const flow of flows) {
-      const { from, to, src, dst, protocol, verdict, last } = flow
+      const { from, to, src, dst, protocol } = flow
       // A container chooses the name of a denied lookup, which must not pass for the name of another container.
       const server: Peer =
         protocol === 'dns'
@@ -67,8 +61,7 @@ export function combineFlows(inventory: ClusterInventory, all: readonly HostFlow
       }
       const key = connectionOf(flow)
       const known = lines.get(key)
-      const order = precedence.indexOf(verdict) - precedence.indexOf(known?.verdict ?? '')
-      const isNewer = known === undefined || order > 0 || (order === 0 && last > known.last)
+      const isNewer = known === undefined || isMoreDecisive(flow, known)
       lines.set(key, isNewer ? withDetails(line, known) : withDetails(known, line))
     }
   return [...lines.values()].sort((a, b) => Number(a.last < b.last) - Number(a.last > b.last))

@@ -66,8 +66,9 @@ export function describeObject(
         notes,
       }
     case 'balancer': {
+      const pools = found.value.pools.map(({ id }) => id)
       const isToVip = (one: Connection) =>
-        (one.server.type === 'balancer' && one.server.id === found.value.id) ||
+        (one.server.type === 'balancer' && pools.includes(one.server.pool)) ||
         publishedVips(found.value, one).length > 0
       return { type: 'balancer', ...found.value, ...recent(sources, isToVip), notes }
     }

@@ -108,10 +108,20 @@ export function lookUp(inventory: ClusterInventory, request: InspectRequest) {
   ].find(({ length }) => length > 0)
   if (matches === undefined) return undefined
   const containers = named.filter((one) => one.type === 'container')
-  const [found] =
-    [matches, containers, containers.filter(({ value }) => value.host === inventory.host)].find(
-      ({ length }) => length === 1,
-    ) ?? []
+  const local = containers.filter(({ value }) => value.host === inventory.host)
+  // A Swarm service has a pool on each of its networks.
+  const pools = matches.flatMap((match) =>
+    match.type === 'balancer'
+      ? match.value.pools.filter((pool) => pool.isOfSwarm && pool.name === name)
+      : [],
+  )
+  const [first] = matches
+  if (first?.type === 'balancer' && matches.length > 1 && pools.length === matches.length)
+    return {
+      found: { ...first, value: { ...first.value, name, router: undefined, pools } },
+      notes: [],
+    }
+  const [found] = [matches, containers, local].find(({ length }) => length === 1) ?? []
   const choice = (one: Candidate) =>
     `${describe(one)}: midonet inspect ${argumentsFor(one, name, matches)}`
   const list = (all: readonly Candidate[]) => [

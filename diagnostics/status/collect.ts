@@ -19,12 +19,13 @@ import type { Store } from '../../topology/store/store.ts'
 import { describeVips } from './balancers.ts'
 import { describeFastPath } from './fast-path.ts'
 import { describeNamesakes } from './namesakes.ts'
+import { describeRoutingMesh } from './routing-mesh.ts'
 import type { EndpointStatus, NetworkStatus, Status, StatusSections } from './status.ts'
 
 /** The dependencies of the status. */
 export interface StatusDependencies
   extends Pick<Core, 'settings' | 'hostId' | 'store' | 'names' | 'reconciler'> {
-  readonly docker: Pick<Core['docker'], 'refresh' | 'probe'>
+  readonly docker: Pick<Core['docker'], 'refresh' | 'probe' | 'networks' | 'containers'>
   readonly containers: Pick<Core['containers'], 'notes'>
   readonly forwarding: Pick<Core['forwarding'], 'status'>
   readonly gateway: Pick<Core['gateway'], 'passes'>
@@ -86,7 +87,8 @@ export async function collectStatus(
     local ? referrers(store, kind, 'host', hostId) : store.list(kind)
   const networks = store.list('network').filter(({ host = hostId }) => !local || host === hostId)
   const notes = [
-    describeNamesakes(store, hostId, names) ?? [],
+    describeNamesakes(store, hostId, names, docker.networks) ?? [],
+    describeRoutingMesh(store, docker.containers ?? []) ?? [],
     dependencies.containers.notes(),
   ].flat()
   return {

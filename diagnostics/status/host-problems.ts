@@ -1,9 +1,10 @@
 /** Detection of problems in the host's own interfaces and routes, and in the paths to other hosts. */
 
 import { underlayAddress } from '../../agent/host/underlay.ts'
-import { transportOf, zoneBetween } from '../../cluster/tunnels.ts'
+import { portRemedy, tunnelRemedy, zoneBetween, zonesOf } from '../../cluster/tunnels.ts'
 import { findOverlaps, type TakenSpace } from '../../driver/model/network/subnet.ts'
 import type { PathStatus } from '../../forwarder/path-probe.ts'
+import { tunnelName } from '../../text/interface-name.ts'
 import { displayName, type Names } from '../../text/names.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { withPort } from '../../topology/cidr.ts'
@@ -66,6 +67,15 @@ export function findOverlapProblems(
     )
 }
 
+/** Adds the command that ends the conflict of a tunnel's port. The forwarder knows only the interface. */
+export function withPortRemedy(reader: Reader, hostId: string, problem: Problem): Problem {
+  if (problem.code !== 'tunnel-interface-failed' || !problem.isPortTaken) return problem
+  const zone = zonesOf(reader, hostId).find(
+    ({ encapsulation, udpPort }) => tunnelName(encapsulation, udpPort) === problem.name,
+  )
+  return zone === undefined ? problem : { ...problem, remedy: portRemedy(zone) }
+}
+
 /** Returns a problem for each host that tunnel probes do not reach, or reach only with a reduced MTU. */
 export function findPathProblems(
   reader: Reader,
@@ -74,12 +84,10 @@ export function findPathProblems(
 ): readonly Problem[] {
   return paths.flatMap(({ host: id, promised, mtu, isSilent }): readonly Problem[] => {
     const host = reader.get('host', id)?.name ?? id
-    if (isSilent) {
-      const zone = zoneBetween(reader, hostId, id)
+    if (isSilent)
       return [
-        { code: 'host-unreachable', host, transport: zone ? transportOf(zone) : 'the tunnel' },
+        { code: 'host-unreachable', host, remedy: tunnelRemedy(zoneBetween(reader, hostId, id)) },
       ]
-    }
     return mtu === 0 ? [] : [{ code: 'path-mtu-too-small', host, mtu, expected: promised }]
   })
 }

@@ -2,6 +2,7 @@
  * The note about networks that have the name of a separate network on another host. That is the result of one Compose
  * file without a multi-host network. It is also correct for independent copies of a project, so it is not a problem.
  */
+import type { DockerNetwork } from '../../driver/engine/docker.ts'
 import { escapeControls } from '../../text/escape.ts'
 import type { Names } from '../../text/names.ts'
 import { andMore } from '../../text/problem/catalog.ts'
@@ -15,6 +16,7 @@ export function describeNamesakes(
   reader: Reader,
   hostId: string,
   names: Names,
+  listed: readonly DockerNetwork[],
 ): string | undefined {
   const networks = reader
     .list('network')
@@ -22,17 +24,31 @@ export function describeNamesakes(
   const pairs = [...groupBy(networks, ({ id }) => names.get(id) ?? '')].flatMap(([name, all]) => {
     const own = all.find(({ host }) => host === hostId)
     const other = own && all.find((one) => one.host !== hostId && isSeparate(own, one))
-    return other === undefined ? [] : [{ name, host: other.host ?? '' }]
+    if (own === undefined || other === undefined) return []
+    const network =
+      networkNameKey in own.options ? undefined : listed.find(({ id }) => id === own.id)
+    return [{ name, host: other.host ?? '', cause: network ? describeCause(network) : '' }]
   })
-  const [first] = pairs.sort((a, b) => a.name.localeCompare(b.name))
+  const [first] = pairs.sort(
+    (a, b) => b.cause.length - a.cause.length || a.name.localeCompare(b.name),
+  )
   if (first === undefined) return undefined
-  const { name } = first
+  const { name, cause } = first
   const host = reader.get('host', first.host)?.name ?? first.host
   return escapeControls(
     `network ${name}${andMore(pairs.length - 1)} is separate from the network of that name on host ${host}. ` +
-      `If they should be one, remove both, and run midonet network create ${name} on each host, ` +
-      `or declare the network in Compose as: ${composeFormOf(name)}`,
+      `${cause}If they should be one, remove both, and run midonet network create ${name} on each host. ` +
+      `In Compose, then declare the network as: ${composeFormOf(name)}`,
   )
+}
+
+/** Returns a sentence if Compose may have dropped the option that joins the networks. It leaves no trace of that. */
+function describeCause({ driver, ipamDriver, labels = {} }: DockerNetwork): string {
+  const [version, major = 0, minor = 0] =
+    /^(\d+)\.(\d+)/.exec(labels['com.docker.compose.version'] ?? '') ?? []
+  const number = Number(major) * 1_000 + Number(minor)
+  if (ipamDriver !== driver || number < 2_000 || number >= 5_005) return ''
+  return `Compose ${version} ignores ipam.options, so ${networkNameKey} has no effect there. `
 }
 
 /** Networks that share a router are connected, and those whose bridges the user has named are separate on purpose. */

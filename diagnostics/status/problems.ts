@@ -7,7 +7,12 @@ import type { Scope } from '../../runtime/scope.ts'
 import type { Names } from '../../text/names.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { findBalancerProblems } from './balancers.ts'
-import { findOverlapProblems, findPathProblems, findUnderlayProblems } from './host-problems.ts'
+import {
+  findOverlapProblems,
+  findPathProblems,
+  findUnderlayProblems,
+  withPortRemedy,
+} from './host-problems.ts'
 
 /** Registers the problems. Each kind has its own source, so that a check that throws hides no other problem. */
 export function addDerivedProblems(
@@ -20,7 +25,9 @@ export function addDerivedProblems(
     const { running, lastError, forwarder } = await forwarding.status()
     return [
       running ? undefined : { code: 'forwarding-stopped', reason: String(lastError) },
-      ...(forwarder?.problems ?? []).map((problem) => withContainerNames(problem, names)),
+      ...(forwarder?.problems ?? []).map((problem) =>
+        withPortRemedy(store, hostId, withContainerNames(problem, names)),
+      ),
       ...findPathProblems(store, hostId, forwarder?.paths ?? []),
     ]
   })

@@ -60,11 +60,9 @@ export async function traceBetween(
   const request = await requestOf(dependencies, directory, ends)
   const { before, packet, dnsName } = request
   const followed = await followRequest(dependencies, directory, request)
-  const paths = await withBothLists(
-    dependencies,
-    request,
-    followed.map((path) => checkReceiver(reader, request, path)),
-  )
+  const received = followed.map((path) => checkReceiver(reader, request, path))
+  const probed = (await dependencies.hosts?.check(received)) ?? received
+  const paths = await withBothLists(dependencies, request, probed)
   const path = decisivePath(paths) ?? before
   const names = withInfrastructure(reader, directory.names)
   const typedVerdict = verdictOf(paths)

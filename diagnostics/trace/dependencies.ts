@@ -14,6 +14,7 @@ import type { HostRules } from '../../gateway/host/trace.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { siblingsOf } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import type { HostChecks } from './hosts.ts'
 
 /** The decision of a container's routing table. `foreign` is an interface that MidoNet does not serve. */
 export type ContainerRoute =
@@ -35,6 +36,8 @@ export interface TraceDependencies {
   readonly hostId: string
   roundTrip(port: string, packet: string, options?: RoundTripSettings): Promise<RoundTrip>
   host(): HostRules
+  /** Absent for recorded traffic, which the present state of other hosts does not explain. */
+  readonly hosts?: HostChecks
   /** Returns undefined if the container's network namespace is on another host or is not accessible. */
   containerRoute(endpoint: Endpoint, query: ContainerQuery): ContainerRoute | undefined
   /** Returns undefined if no other firewall affects the traffic. */

@@ -10,18 +10,19 @@ import { replaceIds } from '../../text/names.ts'
 import { traceBetween } from './between.ts'
 import { kernelDependencies, type TraceCore } from './dependencies.ts'
 import { findContainer, listContainersFor } from './docker-lookup.ts'
+import { hostChecksOf } from './hosts.ts'
 import { findTraceRequest, formatRecordedTraces, listTraces } from './list.ts'
 import { expandTracePacket, findTracePort, TracePacketError } from './packet.ts'
 
-type HandlerCore = TraceCore & Pick<Core, 'names' | 'selector' | 'docker'>
+type HandlerCore = TraceCore & Pick<Core, 'names' | 'selector' | 'docker' | 'liveness'>
 
 /** Adds the routes. The feature has no background work. */
 export function startTraces(
-  _: Scope,
+  scope: Scope,
   core: HandlerCore,
   dns: Pick<DnsFeature, 'lookups'>,
 ): Feature {
-  const { trace, path, traces, dpctl } = traceHandlers(core, dns)
+  const { trace, path, traces, dpctl } = traceHandlers(scope, core, dns)
   const routes = traceRoutes({
     trace: (...args) => trace(...args).catch(rethrow),
     path: (...args) => path(...args).catch(rethrow),
@@ -37,7 +38,11 @@ function rethrow(error: unknown): never {
   throw new ApiError('INVALID_REQUEST', errorMessage(error), { cause: error })
 }
 
-function traceHandlers(core: HandlerCore, { lookups }: Pick<DnsFeature, 'lookups'>): TraceSource {
+function traceHandlers(
+  scope: Scope,
+  core: HandlerCore,
+  { lookups }: Pick<DnsFeature, 'lookups'>,
+): TraceSource {
   const { store, names, selector, docker, forwarding } = core
   const withNames = async (text: string) => {
     await docker.refresh()
@@ -53,7 +58,7 @@ function traceHandlers(core: HandlerCore, { lookups }: Pick<DnsFeature, 'lookups
       await docker.refresh()
       const findOther = (name: string) => findContainer(docker, name)
       return traceBetween(
-        kernelDependencies(core),
+        { ...kernelDependencies(core), hosts: hostChecksOf(scope, core) },
         { names, selector, findOther, lookups },
         { from, to },
       )

@@ -40,7 +40,13 @@ export type Unchecked =
 /** The failure of a connection. */
 export type PathFailure =
   | { readonly code: 'request-denied' | 'reply-denied'; readonly cause: DenyReason }
-  | { readonly code: 'tunnel-down'; readonly host: string }
+  | {
+      readonly code: 'tunnel-down'
+      readonly host: string
+      /** Its kernel does not respond either. */
+      readonly isHostDown?: boolean
+      readonly remedy?: string
+    }
 
 /** One path of a connection. A load balancer gives a connection one path for each member. */
 export interface Path {

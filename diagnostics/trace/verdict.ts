@@ -8,7 +8,6 @@ import { type Reason, reasonText } from '../../simulator/explain/reason.ts'
 import type { TraceStep } from '../../simulator/explain/step.ts'
 import { escapeControls } from '../../text/escape.ts'
 import { type Names, replaceIds } from '../../text/names.ts'
-import { tunnelRemedy } from '../../text/problem/agent.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { type DenyReason, denyReasonText, findDenyReason } from './deny-reason.ts'
@@ -181,12 +180,14 @@ export function verdictText(
     case 'request-denied':
       return `${from} cannot reach ${to}: ${failureText(verdict, names)}`
     case 'tunnel-down':
-      return `${from} cannot reach ${to}: ${failureText(verdict, names)}; ${tunnelRemedy}`
+      return `${from} cannot reach ${to}: ${failureText(verdict, names)}; ${verdict.remedy ?? 'see midonet status'}`
   }
 }
 
 /** Returns the reason for which a connection fails. */
 export function failureText(failure: PathFailure, names: Names): string {
+  if (failure.code === 'tunnel-down' && failure.isHostDown)
+    return `host ${replaceIds(failure.host, names)} is down or cut off`
   if (failure.code === 'tunnel-down')
     return `the tunnel to host ${replaceIds(failure.host, names)} delivers no packets`
   const prefix = failure.code === 'reply-denied' ? 'replies are dropped: ' : ''

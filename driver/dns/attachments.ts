@@ -10,17 +10,19 @@ import type { Findings } from '../../runtime/health.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import { KeyedMutex } from '../../runtime/mutex.ts'
 import type { Scope } from '../../runtime/scope.ts'
-import { onStore } from '../../runtime/trigger.ts'
+import { onEvent, onStore } from '../../runtime/trigger.ts'
 import { orAfter } from '../../runtime/wait.ts'
 import { errorMessage } from '../../text/error.ts'
 import { podmanDomain } from '../../text/podman.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import { groupBy } from '../../topology/group-by.ts'
+import type { DeadHosts } from '../../topology/liveness.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import type { Revision } from '../../topology/store/store.ts'
 import type { DriverState } from '../context.ts'
 import { DriverError } from '../error.ts'
+import { NameOwners } from './owners.ts'
 import { fromAnyServer } from './redirect.ts'
 import { NameServer, type NameTable, type Sandboxes } from './server.ts'
 
@@ -59,6 +61,7 @@ export class AttachmentNames {
   readonly #scope: Scope
   readonly #state: DriverState
   readonly #sandboxes: Sandboxes
+  readonly #liveness: DeadHosts
   /** The servers by namespace path: one for IPv4, followed by one for IPv6 if the container has used IPv6. */
   readonly #servers = new Map<string, NameServer[]>()
   readonly #locks = new KeyedMutex()
@@ -66,7 +69,8 @@ export class AttachmentNames {
   readonly #loop: Loop
   #directory: Directory | undefined
 
-  constructor(scope: Scope, state: DriverState, sandboxes: Sandboxes) {
+  constructor(scope: Scope, state: DriverState, sandboxes: Sandboxes, liveness: DeadHosts) {
+    this.#liveness = liveness
     this.#scope = scope
     this.#state = state
     this.#sandboxes = sandboxes
@@ -75,6 +79,10 @@ export class AttachmentNames {
       name: 'attachment-names',
       // A pass reads all names, so the starts and stops of Docker's containers must not cause one.
       triggers: [
+        onEvent(liveness.changes, () => {
+          this.#directory = undefined
+          return true
+        }),
         onStore(
           state.store,
           ({ kind, id }) => kind === 'dockerName' && this.#matters(id),
@@ -173,11 +181,23 @@ export class AttachmentNames {
     this.#directory = {
       revision: store.revision,
       ids: new Set(members.map(({ endpoint }) => endpoint.id)),
-      byBridge: groupBy(members, ({ bridge }) => bridge),
+      byBridge: new Map(
+        [...groupBy(members, ({ bridge }) => bridge)].map(([bridge, attached]) => [
+          bridge,
+          withoutWithdrawn(attached, new NameOwners(store, bridge, this.#liveness.isDead)),
+        ]),
+      ),
       bySandbox: groupBy(local, ({ endpoint }) => endpoint.cni?.netns ?? ''),
     }
     return this.#directory
   }
+}
+
+function withoutWithdrawn(members: readonly Member[], owners: NameOwners): readonly Member[] {
+  return members.map((member) => ({
+    ...member,
+    names: member.names.filter((name) => !owners.isWithdrawn(name, member.endpoint.host)),
+  }))
 }
 
 /** Returns the addresses on a container's bridges by `NAME` and by `NAME.dns.podman`. */

@@ -6,6 +6,7 @@
 import { isDeepStrictEqual } from 'node:util'
 import { addressOf } from '../../topology/cidr.ts'
 import { isReadByAll, serviceFormat } from '../../topology/host-format.ts'
+import type { DeadHosts } from '../../topology/liveness.ts'
 import type { DockerName, Endpoint, Network } from '../../topology/model.ts'
 import { deviceMark } from '../../topology/references.ts'
 import { marked, referrers } from '../../topology/referrers.ts'
@@ -21,7 +22,9 @@ import {
   networksAround,
   putNames,
 } from '../model/policy/peers.ts'
+import { namedVipsOn } from '../model/swarm/service-ids.ts'
 import type { HostEntry } from './hosts-file.ts'
+import { NameOwners } from './owners.ts'
 
 const limits = {
   /** The maximum number of objects in a transaction. */
@@ -64,21 +67,40 @@ export function attachableNetworks({ store, host }: HostContext): readonly Netwo
   return store.list('network').filter((one) => isEngineNetwork(one) && one.host === host)
 }
 
+/** A container on another host. `names` are those that lead to it first. */
+export interface RemoteEntry extends HostEntry {
+  /** The names that another container has taken over. The C library reorders a hosts file, so only DNS has them. */
+  readonly laterNames: readonly string[]
+  /** The names that it has taken over from this host, and for which it precedes the local container. */
+  readonly takenNames: readonly string[]
+}
+
 /** Returns the remote containers on each bridge that this host shares, by bridge id. */
-export function remoteContainers(context: HostContext): ReadonlyMap<string, readonly HostEntry[]> {
+export function remoteContainers(
+  context: HostContext,
+  { isDead }: DeadHosts,
+): ReadonlyMap<string, readonly RemoteEntry[]> {
   const { store, host } = context
-  const entriesOn = (bridge: string): readonly HostEntry[] =>
-    marked(store, 'network', deviceMark('bridge', bridge))
+  const entriesOn = (bridge: string): readonly RemoteEntry[] => {
+    const owners = new NameOwners(store, bridge, isDead)
+    return marked(store, 'network', deviceMark('bridge', bridge))
       .filter(isEngineNetwork)
       .flatMap(({ id }) => referrers(store, 'endpoint', 'network', id))
-      .filter((one) => one.host !== host)
+      .filter((endpoint) => endpoint.host !== host)
       .sort((a, b) => (a.id < b.id ? -1 : 1))
-      .flatMap(({ id, address, address6 }) => {
-        const names = store.get('dockerName', id)?.names ?? []
+      .flatMap(({ id, host: owner, address, address6 }) => {
+        const stored = store.get('dockerName', id)?.names ?? []
+        const answered = stored.filter((name) => !owners.isWithdrawn(name, owner))
+        const laterNames = answered.filter((name) => owners.replacementOf(name, owner))
+        const names = answered.filter((name) => !laterNames.includes(name))
+        const takenNames = names.filter((name) => owners.replacementOf(name, host)?.host === owner)
+        // An entry without names would keep its lines.
+        if (names.length === 0 && stored.length > 0) return []
         return [address, address6].flatMap((cidr) =>
-          cidr ? { address: addressOf(cidr), names } : [],
+          cidr ? { address: addressOf(cidr), names, laterNames, takenNames } : [],
         )
       })
+  }
   return new Map(sharedNetworks(context).map(({ bridge }) => [bridge, entriesOn(bridge)]))
 }
 
@@ -98,7 +120,8 @@ export function affectsNames({ store, host }: HostContext, change: Change): bool
     return value === undefined
       ? before !== undefined && isNear(before)
       : !!value.policy && isNear(value)
-  if (kind !== 'dockerName') return ['network', 'loadBalancer', 'hostFormat'].includes(kind)
+  if (kind !== 'dockerName')
+    return ['network', 'loadBalancer', 'balancerPool', 'hostFormat'].includes(kind)
   // The deletion of an endpoint or a network is a change of its own.
   const endpoint = store.get('endpoint', id)
   if (endpoint !== undefined) return isNear(endpoint)
@@ -121,6 +144,19 @@ export function hasAliases(reader: Reader, endpoint: string): boolean {
 
 function namesToStore(names: readonly string[]): string[] {
   return names.filter((name) => namePattern.test(name)).slice(0, limits.names)
+}
+
+/** Adds the aliases of a Swarm task's service, which Docker lists only with the service. */
+function withServiceAliases(
+  reader: Reader,
+  id: string,
+  names: readonly string[],
+): readonly string[] {
+  const network = reader.get('network', id)
+  const vip = (network ? namedVipsOn(reader, network) : []).find(
+    ({ names: [service = ''] }) => names[0]?.startsWith(`${service}.`) && names.includes(service),
+  )
+  return [...new Set([...names, ...(vip?.names ?? [])])]
 }
 
 /** Returns the field that shows a container's service to the other hosts, if there are any and they can read it. */
@@ -148,7 +184,7 @@ export function putKnownNames(
   for (const { id, network: networkId } of unnamed) {
     const container = records.ofEndpoint(id)
     const attachment = container?.networks.find(({ endpoint }) => endpoint === id)
-    const names = namesToStore(attachment?.names ?? [])
+    const names = namesToStore(withServiceAliases(draft, networkId, attachment?.names ?? []))
     const networkNames = namesToStore([attachment?.name ?? ''])
     if (networkNames.length > 0 && draft.get('dockerName', networkId) === undefined)
       putNames(draft, { id: networkId, host, names: networkNames })
@@ -175,16 +211,22 @@ export async function writeNames(
     const stored = store.get('dockerName', id)
     // All hosts of a Swarm network would write its name.
     const owner = store.get('network', id)?.swarm === true ? (stored?.host ?? host) : host
-    const value = { id, host: owner, names, ...serviceField(store, service) }
+    const kept = stored?.takeovers && { takeovers: stored.takeovers }
+    const value = { id, host: owner, names, ...serviceField(store, service), ...kept }
     if (names.length > 0 && !isDeepStrictEqual(stored, value)) wanted.push(value)
   }
-  const others = [...balancedNetworks(store, host), ...attachableNetworks({ store, host })]
+  const others = [
+    ...balancedNetworks(store, host),
+    ...attachableNetworks({ store, host }),
+    // A Swarm's worker lists only the networks of its own tasks.
+    ...store.list('network').filter(({ swarm }) => swarm && store.list('host').length > 1),
+  ]
   for (const id of new Set([...detailed, ...others.map((one) => one.id)]))
     want(id, [networkNames.get(id) ?? ''])
   for (const { networks, service } of containers)
     for (const one of networks)
       if (needsAliases(one.id, one.endpoint) && store.get('endpoint', one.endpoint) !== undefined)
-        want(one.endpoint, one.names, service)
+        want(one.endpoint, withServiceAliases(store, one.id, one.names), service)
   // Swarm containers and networks joined only by a router are included, because traces and flows show names.
   for (const container of store.list('host').length > 1 ? listed : [])
     for (const { id, network } of container.endpoints)

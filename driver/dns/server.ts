@@ -50,6 +50,7 @@ export class NameServer {
   readonly #redirect: Redirect
   #socket: Socket | undefined
   #names: NameTable = new Map()
+  #later: NameTable | undefined
   /** The names that the kernel redirects to this server, or undefined before the table is installed. */
   #filtered: string | undefined
   #rate = { second: 0, count: 0 }
@@ -61,9 +62,10 @@ export class NameServer {
   }
 
   /** Replaces the names that the server resolves. An empty table removes the redirect. Rejects on failure. */
-  async serve(names: NameTable): Promise<void> {
+  async serve(names: NameTable, later?: NameTable): Promise<void> {
     if (names.size > 0 || this.#redirect.takesAllNames) this.#socket ??= await this.#listen()
     this.#names = names
+    this.#later = later
     const filtered = [...names.keys()].join()
     if (filtered === this.#filtered) return
     const filter = this.#redirect.filter([...names.keys()], this.#socket?.address().port ?? 0)
@@ -91,7 +93,9 @@ export class NameServer {
     socket.on('error', (error) => log('name server in %s: %s', this.sandbox, error))
     socket.on('message', (question, { address, port }) => {
       const response =
-        port !== 0 && this.#isWithinRate() ? respondToQuery(question, this.#names) : undefined
+        port !== 0 && this.#isWithinRate()
+          ? respondToQuery(question, this.#names, this.#later)
+          : undefined
       if (response !== undefined) socket.send(response, port, address)
     })
     try {
@@ -112,19 +116,26 @@ export class NameServer {
   }
 }
 
-/** Returns the response to a DNS message, or undefined if the message is not a query. */
-export function respondToQuery(message: Buffer, names: NameTable): Buffer | undefined {
+/** Returns the response to a DNS message, or undefined if it is not a query. The addresses in `later` come last. */
+export function respondToQuery(
+  message: Buffer,
+  names: NameTable,
+  later?: NameTable,
+): Buffer | undefined {
   const { id = 0, type: kind, flags: queryFlags = 0, questions = [] } = decode(message) ?? {}
   const [question] = questions
   if (kind !== 'query' || question === undefined || questions.length > 1) return undefined
   const { name, type } = question
   const addresses = names.get(name.toLowerCase())
-  const all = (addresses ?? [])
-    .map(
-      (data) =>
-        ({ name, type: data.includes(':') ? 'AAAA' : 'A', ttl: limits.ttlS, data }) as const,
-    )
-    .filter((record) => record.type === type)
+  const recordsOf = (listed: readonly string[] = []) =>
+    listed
+      .map(
+        (data) =>
+          ({ name, type: data.includes(':') ? 'AAAA' : 'A', ttl: limits.ttlS, data }) as const,
+      )
+      .filter((record) => record.type === type)
+  const all = recordsOf(addresses)
+  const last = all.length === 0 ? [] : recordsOf(later?.get(name.toLowerCase()))
   // Clients use the first record. Rotating by the random query id spreads them over a service's containers.
   const first = id % (all.length || 1)
   // Docker may now own a name that was just removed. SERVFAIL makes the client retry instead of caching.
@@ -133,7 +144,7 @@ export function respondToQuery(message: Buffer, names: NameTable): Buffer | unde
   const answers: dns.Answer[] = []
   const response = { id, type: 'response', flags, questions, answers } as const
   // Records that do not fit are omitted without the TC flag, because a retry over TCP would reach Docker.
-  for (const record of [...all.slice(first), ...all.slice(0, first)]) {
+  for (const record of [...all.slice(first), ...all.slice(0, first), ...last]) {
     if (dns.encodingLength({ ...response, answers: [...answers, record] }) > limits.messageSize)
       break
     answers.push(record)

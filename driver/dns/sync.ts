@@ -14,6 +14,7 @@ import type { Scope } from '../../runtime/scope.ts'
 import { onEvent, onStore } from '../../runtime/trigger.ts'
 import { errorMessage, hasCode } from '../../text/error.ts'
 import type { Problem } from '../../text/problem/index.ts'
+import type { DeadHosts } from '../../topology/liveness.ts'
 import type { Network } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Containers } from '../container/containers.ts'
@@ -23,12 +24,13 @@ import type { DockerContainer } from '../engine/docker.ts'
 import type { DockerMirror } from '../engine/mirror.ts'
 import { linkNames } from '../model/endpoint/link-names.ts'
 import { attachBalancers, balancedNetworks, candidateNetworks } from '../model/network/balancer.ts'
-import { type HostEntry, hasEntries, type LockFile, updateFile, withEntries } from './hosts-file.ts'
+import { hasEntries, type LockFile, updateFile, withEntries } from './hosts-file.ts'
 import {
   affectsNames,
   attachableNetworks,
   hasAliases,
   policyNetworks,
+  type RemoteEntry,
   remoteContainers,
   sharedNetworks,
   writeNames,
@@ -61,6 +63,7 @@ export interface HostsFiles {
 export interface NameSyncDependencies {
   readonly state: DriverState
   readonly docker: DockerMirror
+  readonly liveness: DeadHosts
   readonly containers: Pick<Containers, 'records' | 'inspections' | 'directory'>
   /** If undefined, local names are still published, but no hosts file is written. */
   readonly files: HostsFiles | undefined
@@ -96,6 +99,7 @@ export class NameSync {
       triggers: [
         onEvent(docker.updates, (update) => update === 'containers'),
         onEvent(containers.directory.moves),
+        onEvent(dependencies.liveness.changes),
         onStore(state.store, (change) => affectsNames(state, change), limits.changeMs),
       ],
       retry: { firstMs: limits.retryMs, mostMs: dependencies.passMs ?? limits.passMs },
@@ -109,7 +113,7 @@ export class NameSync {
   /** Writes the hosts file of a container that joins a network, before its first process can look up a name. */
   prepareNames({ bridge }: Network, container: Container): void {
     const { state: context, docker, files } = this.#dependencies
-    const remote = files && remoteContainers(context)
+    const remote = files && remoteContainers(context, this.#dependencies.liveness)
     if (files === undefined || !remote?.get(bridge)?.length) return
     // The networks that the container has yet to join may have only their names.
     const ids = new Map([...docker.networkNames].map(([network, name]) => [name, network]))
@@ -196,7 +200,7 @@ export class NameSync {
     const { files, docker } = this.#dependencies
     const listed = docker.containers
     if (files === undefined || listed === undefined) return true
-    const remote = remoteContainers(context)
+    const remote = remoteContainers(context, this.#dependencies.liveness)
     const written = new Set<string>()
     let isComplete = true
     for (const { id, name, endpoints } of listed) {
@@ -231,7 +235,7 @@ export class NameSync {
     keepsOthers: boolean,
   ): boolean {
     const entries = entriesFor(context, container, remote)
-    const isTaken = this.#resolvedByDocker(container)
+    const isTaken = this.#resolvedByDocker(container, entries)
     const { directory } = this.#dependencies.containers
     try {
       return updateFile(directory.hostsFileOf(container.id), hold, (text) => {
@@ -254,7 +258,7 @@ export class NameSync {
   async #serveAll(context: DriverState): Promise<boolean> {
     const { sandboxes, docker } = this.#dependencies
     if (sandboxes === undefined) return true
-    const remote = remoteContainers(context)
+    const remote = remoteContainers(context, this.#dependencies.liveness)
     // A container that is missing from a listing may still exist.
     const attached = new Set(
       referrers(context.store, 'endpoint', 'host', context.host).map(({ sandbox }) => sandbox),
@@ -266,16 +270,18 @@ export class NameSync {
     for (const listed of docker.containers ?? []) {
       if (this.#isUnknown(listed.id)) continue
       const container = this.#known.get(listed.id)
-      const names = container
-        ? nameTableOf(context, container, remote, this.#resolvedByDocker(container))
-        : new Map()
+      const isTaken =
+        container && this.#resolvedByDocker(container, entriesFor(context, container, remote))
+      const tableOf = (field: 'names' | 'laterNames'): NameTable =>
+        container && isTaken ? nameTableOf(context, container, remote, isTaken, field) : new Map()
+      const names = tableOf('names')
       const isNeeded = this.#inherited.delete(listed.id) || names.size > 0
       const server = isNeeded
         ? this.#serverOf(context, sandboxes, listed)
         : this.#servers.get(listed.id)
       if (names.size > 0) unused.delete(listed.id)
       else unused.add(listed.id)
-      await server?.serve(names).catch((error) => {
+      await server?.serve(names, tableOf('laterNames')).catch((error) => {
         isComplete = false
         unused.delete(listed.id)
         this.#problem ??= {
@@ -309,15 +315,20 @@ export class NameSync {
     return server
   }
 
-  /** Returns a test for whether Docker's DNS server resolves a lower-case name for this container. */
-  #resolvedByDocker(self: NamedContainer): (name: string) => boolean {
+  /** Returns a test for whether a lower-case name is left to Docker's DNS server in this container. */
+  #resolvedByDocker(
+    self: NamedContainer,
+    entries: readonly RemoteEntry[],
+  ): (name: string) => boolean {
     const networks = new Set(self.networks.map(({ id }) => id))
     const collect = () => {
       const found = new Set<string>()
+      const moved = new Set(entries.flatMap(({ takenNames }) => takenNames))
       for (const container of [self, ...this.#described()])
         for (const one of container.networks)
           if (networks.has(one.id))
-            for (const name of one.names)
+            // A replaced container may listen on the address of its own name.
+            for (const name of one.names.filter((own) => container === self || !moved.has(own)))
               found.add(name.toLowerCase()).add(`${name}.${one.name}`.toLowerCase())
       return found
     }
@@ -335,7 +346,7 @@ function entriesFor(
   { store }: DriverState,
   { networks }: NamedContainer,
   remote: ReturnType<typeof remoteContainers>,
-): readonly HostEntry[] {
+): readonly RemoteEntry[] {
   return networks.flatMap(({ id }) => {
     const network = store.get('network', id)
     const entries = (network && remote.get(network.bridge)) ?? []
@@ -351,12 +362,13 @@ function nameTableOf(
   container: NamedContainer,
   remote: ReturnType<typeof remoteContainers>,
   isTaken: (name: string) => boolean,
+  field: 'names' | 'laterNames',
 ): NameTable {
   const table = new Map<string, readonly string[]>()
   for (const network of container.networks) {
     const own = new Map<string, string[]>()
     const entries = entriesFor(context, { ...container, networks: [network] }, remote)
-    for (const { address, names } of entries.slice(0, limits.entries))
+    for (const { address, [field]: names } of entries.slice(0, limits.entries))
       for (const name of names.flatMap((one) => [one, `${one}.${network.name}`]))
         own.set(name.toLowerCase(), [...(own.get(name.toLowerCase()) ?? []), address])
     for (const [name, addresses] of own)

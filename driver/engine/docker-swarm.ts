@@ -1,5 +1,6 @@
 /** The Swarm part of the Docker API client: services, tasks, and whether this node is a manager. */
 import type Dockerode from 'dockerode'
+import { tunnelPorts } from '../../packet/vxlan.ts'
 import { within } from '../error.ts'
 
 /** A Swarm service. */
@@ -55,6 +56,8 @@ export interface DockerEngine {
    * networks of its tasks, as on a worker or on a manager without a leader. `all`: every network.
    */
   readonly swarm: 'none' | 'own' | 'all'
+  /** The UDP port of the Swarm's overlay networks. Only a manager reports it. */
+  readonly overlayPort?: number
 }
 
 /**
@@ -69,13 +72,16 @@ export async function readEngine(docker: Dockerode, nodesMs: number): Promise<Do
     () => true,
     () => false,
   )
-  return { id, swarm: (await hasLeader) ? 'all' : 'own' }
+  // A Swarm from before Docker 19.03 reports 0.
+  const port = Swarm.Cluster && { overlayPort: Swarm.Cluster.DataPathPort || tunnelPorts.vxlan }
+  return { id, swarm: (await hasLeader) ? 'all' : 'own', ...port }
 }
 
 /** The fields of `GET /info` that are used. */
 interface SwarmInfo {
   readonly LocalNodeState?: string
   readonly ControlAvailable?: boolean
+  readonly Cluster?: { readonly DataPathPort?: number }
   readonly Error?: string
 }
 

@@ -32,7 +32,9 @@ export function findPolicyProblems(snapshot: Snapshot): readonly Symptom[] {
     const problems = container.endpoints.flatMap((one) => {
       const endpoint = store.get('endpoint', one.id)
       if (endpoint !== undefined) return findListProblems(store, endpoint, container.name, facts)
-      return isForeign(one.network) ? findForeignProblems(store, container, one) : []
+      return isForeign(one.network) && !isRoutingMesh(container, one)
+        ? findForeignProblems(store, container, one)
+        : []
     })
     return problems.map((problem) => {
       const entry = 'entry' in problem ? `${problem.direction} ${problem.entry}` : ''
@@ -40,6 +42,14 @@ export function findPolicyProblems(snapshot: Snapshot): readonly Symptom[] {
     })
   })
   return [...ofNetworks, ...ofContainers]
+}
+
+/** Returns whether Swarm has added an endpoint to a task for its published ports. The status has a note on it. */
+export function isRoutingMesh(
+  { name, labels }: Pick<RunningContainer, 'name' | 'labels'>,
+  { networkName }: RunningContainer['endpoints'][number],
+): boolean {
+  return networkName === 'ingress' && name.endsWith(`.${labels['com.docker.swarm.task.id']}`)
 }
 
 /** Returns the problems of a container on a MidoNet network. */

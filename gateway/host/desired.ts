@@ -1,13 +1,13 @@
 /** The desired state of this host's uplinks and port mappings, computed from the store alone. */
 
 import { isDeepStrictEqual } from 'node:util'
-import { tunnelPorts } from '../../packet/vxlan.ts'
 import { cachedByIdentity } from '../../text/cache.ts'
 import { addressOf, hostCidr, isIpv6, isWithin, subnetOf } from '../../topology/cidr.ts'
 import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import type { PortMapping, Uplink } from '../../topology/model.ts'
 import { compareScope, everyAddress, scopeOf } from '../../topology/published.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import { encryptedZone, ownTunnelPort, udpPortOf } from '../../topology/tunnel.ts'
 import { smallestMtu } from '../uplink/addressing.ts'
 import { currentModes, type RoutedAddresses } from '../uplink/egress.ts'
 import { type DirectClients, directClients, hairpinClients } from '../uplink/hairpin.ts'
@@ -150,21 +150,17 @@ export function tunnelsOf(store: Reader, host: string): readonly DesiredTunnel[]
   const inner = store.get('hostKey', host)?.address
   const ends = zoneEndsOf(store, host)
   if (inner === undefined) return ends
-  return [
-    ...ends,
-    { address: addressOf(inner), udpPort: tunnelPorts.vxlan, innerSubnet: subnetOf(inner) },
-  ]
+  // A migration creates the zone with the port of the previous one.
+  const zone = store.get('tunnelZone', encryptedZone)
+  const udpPort = zone ? udpPortOf(zone) : (ends[0]?.udpPort ?? ownTunnelPort)
+  return [...ends, { address: addressOf(inner), udpPort, innerSubnet: subnetOf(inner) }]
 }
 
 function zoneEndsOf(store: Reader, host: string): readonly DesiredTunnel[] {
   return store.list('zoneMember').flatMap(({ host: member, zone, address, local }) => {
     const found = member === host ? store.get('tunnelZone', zone) : undefined
     if (found === undefined) return []
-    const { encapsulation, udpPort } = found
-    return {
-      address: local ?? address,
-      udpPort: encapsulation === 'gre' ? undefined : (udpPort ?? tunnelPorts[encapsulation]),
-    }
+    return { address: local ?? address, udpPort: udpPortOf(found) }
   })
 }
 

@@ -9,9 +9,9 @@ import { broadcastOf, formatIp, parseCidr } from '../../packet/address.ts'
 import { isVethName } from '../../text/interface-name.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { subnetOf } from '../../topology/cidr.ts'
-import type { DesiredState } from './desired.ts'
+import type { DesiredState, DesiredTunnel } from './desired.ts'
 import type { KernelSettings, Run } from './exec.ts'
-import { closeFirewalld, openFirewalld } from './firewalld.ts'
+import { admitInFirewalld, closeFirewalld, openFirewalld } from './firewalld.ts'
 import type { ForwardChain } from './forward/chain.ts'
 import {
   findDnsDrops,
@@ -29,6 +29,7 @@ import {
   isForwardingOff,
   listFilters,
   openForward,
+  openInput,
   ownsPolicy,
 } from './iptables.ts'
 import type { HostNetwork } from './network.ts'
@@ -47,6 +48,8 @@ export class Firewalls {
   #tables: ReadonlyMap<Family, readonly FilterTable[]> = new Map()
   /** The interfaces of the networks that other software isolates from external traffic. */
   #closed: readonly string[] = []
+  /** The tunnel inside WireGuard that the other firewalls accept. */
+  #admitted: DesiredTunnel | undefined
   #forwardsDns = false
   #problem: Problem | undefined
   /** The versions of the other firewalls (firewall-monitor.ts) that were inspected and that `#chains` are from. */
@@ -114,8 +117,9 @@ export class Firewalls {
   async inspect(
     families: readonly Family[],
     version: number | undefined,
+    inner: DesiredTunnel | undefined,
   ): Promise<readonly string[]> {
-    const isNew = !isDeepStrictEqual(families, this.#opened)
+    const isNew = !isDeepStrictEqual([families, inner], [this.#opened, this.#admitted])
     const isChanged =
       version !== undefined &&
       (version !== this.#inspectedAt ||
@@ -130,6 +134,7 @@ export class Firewalls {
       ...this.#withDns(families),
       ...(this.#opened ?? []),
       ...this.#owned,
+      ...((inner ?? this.#admitted) ? [4 as const] : []),
     ])) {
       const isUsed = families.includes(family)
       if (isUsed && (await enableForwarding(this.#run, this.#settings, family, names)))
@@ -163,6 +168,19 @@ export class Firewalls {
       this.#problem = problem
     }
     this.#opened = families
+    return notes
+  }
+
+  /** Lets the firewalls that `inspect` has read accept the tunnel inside WireGuard, or none. Returns the changes. */
+  async admit(inner: DesiredTunnel | undefined): Promise<readonly string[]> {
+    const tables = this.#tables.get(4)
+    if (tables === undefined) return []
+    const notes: string[] = []
+    if (await openInput(this.#run, tables, inner?.udpPort))
+      notes.push('iptables: rules for the encrypted tunnel restored')
+    if ((inner ?? this.#admitted) && (await admitInFirewalld(this.#run, inner)))
+      notes.push('firewalld: rule for the encrypted tunnel restored')
+    this.#admitted = inner
     return notes
   }
 

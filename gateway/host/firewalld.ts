@@ -7,6 +7,7 @@
 import { uplinkWildcards } from '../../text/interface-name.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { GatewayError } from '../error.ts'
+import type { DesiredTunnel } from './desired.ts'
 import { type CommandResult, type Run, runToResult } from './exec.ts'
 
 /** The pattern for the host ends of all uplinks, in firewall-cmd syntax and as it appears in nftables. */
@@ -46,6 +47,32 @@ export async function closeFirewalld(run: Run): Promise<void> {
   const zone = await firewallCmd(run, [query], withoutZone)
   if (zone.code !== 0) return
   await firewallCmd(run, [`--zone=${zone.stdout.trim()}`, `--remove-interface=${uplinks.named}`])
+}
+
+/** The priority identifies MidoNet's rich rule, and puts it after those of the administrator. */
+const ownRule = 'rule priority="27382" family="ipv4"'
+
+/**
+ * Makes the default zone accept the tunnel inside WireGuard, or removes that rule. A trusted interface would open all
+ * ports to the other hosts. Returns whether the rule was missing. @throws GatewayError
+ */
+export async function admitInFirewalld(
+  run: Run,
+  inner: DesiredTunnel | undefined,
+): Promise<boolean> {
+  const rules = await listRules(run)
+  const { innerSubnet, udpPort } = inner ?? {}
+  if (rules === undefined || rules.includes(`saddr ${innerSubnet} udp dport ${udpPort} `))
+    return false
+  // The managed plugin cannot run the host's commands. The probes of the tunnel then fail, and name the rule.
+  const listed = await firewallCmd(run, ['--list-rich-rules'], withoutZone)
+  if (listed.code !== 0) return false
+  for (const rule of listed.stdout.split('\n'))
+    if (rule.startsWith(ownRule)) await firewallCmd(run, [`--remove-rich-rule=${rule}`])
+  if (udpPort === undefined) return false
+  const match = `source address="${innerSubnet}" port port="${udpPort}" protocol="udp"`
+  await firewallCmd(run, [`--add-rich-rule=${ownRule} ${match} accept`])
+  return true
 }
 
 async function listRules(run: Run): Promise<string | undefined> {

@@ -1,5 +1,5 @@
 /**
- * iptables rules that allow uplink traffic through the FORWARD chain.
+ * iptables rules that allow uplink traffic through the FORWARD chain, and the encrypted tunnel through INPUT.
  *
  * Docker sets the chain's policy to DROP, and other software ends it with a rule that rejects the rest. Rules
  * are added only then, and for ufw. They follow all of the administrator's rules, in DOCKER-USER or elsewhere,
@@ -9,7 +9,7 @@
  * different variant than `iptables` does, especially when the agent runs in a container.
  */
 import createDebug from 'debug'
-import { uplinkWildcards } from '../../text/interface-name.ts'
+import { uplinkWildcards, wireGuardInterface } from '../../text/interface-name.ts'
 import { GatewayError } from '../error.ts'
 import { type KernelSettings, type Run, runToResult } from './exec.ts'
 import { families, listTable, tokenize } from './iptables-listing.ts'
@@ -20,6 +20,8 @@ const log = createDebug('midonet:gateway')
 
 /** An IP version. */
 export type Family = keyof typeof families
+
+type Chain = 'FORWARD' | 'INPUT'
 
 /** A filter table, with the command that manages it and that command's listing. */
 export interface FilterTable {
@@ -116,9 +118,7 @@ function wantedRules(
   hasUplinks: boolean,
   bridges: readonly string[],
 ): readonly string[] {
-  // ufw lifts the policy during a reload. Without the rules, traffic would then stop until the next check.
-  const mayDrop = lines.includes('-P FORWARD DROP') || lines.some(isUfwDefault)
-  if (!mayDrop && findFinalReject(lines, lines) < 0) return []
+  if (!mayDrop(lines, 'FORWARD')) return []
   // Docker adds exceptions only to a table that has its chains. There, it relies on the policy to drop the rest.
   const needsExceptions = lines.includes(policyMark) && !lines.includes('-N DOCKER')
   return [...(hasUplinks ? [anyUplink] : []), ...(needsExceptions ? bridges : [])].flatMap((name) =>
@@ -128,26 +128,33 @@ function wantedRules(
   )
 }
 
-/**
- * Returns the position in `rules` of the first FORWARD rule that rejects all remaining traffic, or -1. ufw does that in
- * a separate chain, which is among the table's `lines`.
- */
-function findFinalReject(rules: readonly string[], lines: readonly string[]): number {
-  const ufwRejects = lines.some((line) => /^-A ufw6?-reject-forward -j /.test(line))
-  return rules.findIndex(
-    (rule) =>
-      /^-A FORWARD -j (DROP|REJECT)\b/.test(rule) ||
-      (ufwRejects && /^-A FORWARD -j ufw6?-reject-forward$/.test(rule)),
-  )
+function rulesOf(lines: readonly string[], chain: Chain): readonly string[] {
+  return lines.filter((line) => line.startsWith(`-A ${chain} `))
+}
+
+/** Returns whether a chain drops the traffic that no rule accepts. */
+function mayDrop(lines: readonly string[], chain: Chain): boolean {
+  // ufw lifts the policy during a reload. Without the rules, traffic would then stop until the next check.
+  const hasUfw = rulesOf(lines, chain).some(isUfwDefault)
+  return hasUfw || lines.includes(`-P ${chain} DROP`) || findFinalReject(lines, chain) >= 0
+}
+
+/** Returns the position of a chain's first rule that rejects all remaining traffic, or -1. ufw jumps to one. */
+function findFinalReject(lines: readonly string[], chain: Chain): number {
+  return rulesOf(lines, chain).findIndex((rule) => {
+    const [, target = ''] = /^-A \w+ -j (\S+)/.exec(rule) ?? []
+    if (!/^ufw6?-reject-/.test(target)) return target === 'DROP' || target === 'REJECT'
+    return lines.some((line) => line.startsWith(`-A ${target} -j `))
+  })
 }
 
 /** Returns whether a rule jumps to one of the chains that implement ufw's default policy. */
 function isUfwDefault(rule: string): boolean {
-  return /^-A FORWARD -j ufw6?-(after-logging|reject|track)-forward$/.test(rule)
+  return /^-A \w+ -j ufw6?-(after-logging|reject|track)-(forward|input)$/.test(rule)
 }
 
 /**
- * Returns the position in the reachable FORWARD rules at which MidoNet's rules end. They precede ufw's default policy
+ * Returns the position in a chain's reachable rules at which MidoNet's rules end. They precede ufw's default policy
  * unless other rules follow it, because ufw logs each packet there as blocked, and fail2ban may act on that log.
  */
 function findEnd(reachable: readonly string[], managed: readonly string[]): number {
@@ -217,45 +224,67 @@ export async function openForward(
   const inNftables = ownsPolicy(tables) ? await bridgesInNftables(run, family, hasLookalikes) : []
   const bridges = [...new Set([...closed, ...inNftables])]
   let isRestored = false
-  for (const table of tables)
-    if (await placeRules(run, table, wantedRules(table, hasUplinks, bridges))) isRestored = true
+  for (const table of tables) {
+    const added = await placeRules(run, table, 'FORWARD', wantedRules(table, hasUplinks, bridges))
+    isRestored ||= added.some(isForUplinks)
+  }
   return isRestored
 }
 
 /**
- * Puts MidoNet's rules last, or just before a rule that rejects the rest. Returns whether one for the uplinks was
- * missing or unreachable. Merely moving them behind a new rule of Docker or an administrator repairs nothing.
+ * Accepts the tunnel's UDP port and the probes of other hosts on the WireGuard interface, or without a port, removes
+ * those rules. Returns whether one was missing or unreachable.
+ */
+export async function openInput(
+  run: Run,
+  tables: readonly FilterTable[],
+  port: number | undefined,
+): Promise<boolean> {
+  const rules = [`-p udp -m udp --dport ${port}`, '-p icmp -m icmp --icmp-type 8'].map(
+    (match) => `-A INPUT -i ${wireGuardInterface} ${match} ${comment.join(' ')} -j ACCEPT`,
+  )
+  let isRestored = false
+  for (const table of tables) {
+    const wanted = port !== undefined && mayDrop(table.lines, 'INPUT') ? rules : []
+    if ((await placeRules(run, table, 'INPUT', wanted)).length > 0) isRestored = true
+  }
+  return isRestored
+}
+
+/**
+ * Puts MidoNet's rules last, or just before a rule that rejects the rest. Returns those that were missing or
+ * unreachable. Merely moving them behind a new rule of Docker or an administrator repairs nothing.
  */
 async function placeRules(
   run: Run,
   table: FilterTable,
+  chain: Chain,
   wanted: readonly string[],
-): Promise<boolean> {
-  const { lines } = table
-  const forward = lines.filter((line) => line.startsWith('-A FORWARD '))
-  const last = findFinalReject(forward, lines)
-  const reachable = last < 0 ? forward : forward.slice(0, last)
-  const managed = managedRules(table)
+): Promise<readonly string[]> {
+  const rules = rulesOf(table.lines, chain)
+  const last = findFinalReject(table.lines, chain)
+  const reachable = last < 0 ? rules : rules.slice(0, last)
+  const managed = managedRules(table, chain)
   const isManaged = (rule: string) => managed.includes(rule)
   const end = findEnd(reachable, managed)
   // `-D` deletes the first of two equal rules. A later copy therefore stays if its deletion would interrupt traffic.
   const isInUse = (rule: string) => wanted.includes(rule) && reachable.includes(rule)
-  const later = forward.slice(end).filter((rule) => isManaged(rule) && !isInUse(rule))
+  const later = rules.slice(end).filter((rule) => isManaged(rule) && !isInUse(rule))
   const earlier = [
-    ...managed.filter((rule) => !forward.includes(rule)),
-    ...forward.slice(0, end).filter(isManaged),
+    ...managed.filter((rule) => !rules.includes(rule)),
+    ...rules.slice(0, end).filter(isManaged),
   ]
-  const placed = forward.slice(Math.max(0, end - wanted.length), end)
+  const placed = rules.slice(Math.max(0, end - wanted.length), end)
   const isPlaced = wanted.every((rule) => placed.includes(rule))
-  if (isPlaced && earlier.length + later.length === wanted.length) return false
+  if (isPlaced && earlier.length + later.length === wanted.length) return []
   for (const rule of later) await change(run, table, '-D', rule)
   // Docker may delete rules after the listing, which would put a position at the end out of range.
   for (const [at, rule] of wanted.entries())
-    await (end === forward.length
+    await (end === rules.length
       ? change(run, table, '-A', rule)
       : change(run, table, '-I', rule, end + at + 1))
   for (const rule of earlier) await change(run, table, '-D', rule)
-  return wanted.filter(isForUplinks).some((rule) => !reachable.includes(rule))
+  return wanted.filter((rule) => !reachable.includes(rule))
 }
 
 /**
@@ -266,8 +295,9 @@ export async function closeForward(run: Run, settings: KernelSettings): Promise<
   const left: string[] = []
   for (const family of [4, 6] as const) {
     const tables = await listFilters(run, settings, family)
+    await openInput(run, tables, undefined)
     for (const table of tables)
-      for (const rule of managedRules(table))
+      for (const rule of managedRules(table, 'FORWARD'))
         if (isForUplinks(rule) || !ownsPolicy([table])) await change(run, table, '-D', rule)
     if (!ownsPolicy(tables)) continue
     const { command, forwarding } = families[family]
@@ -284,10 +314,10 @@ function isForUplinks(rule: string): boolean {
   return rule.includes(` ${anyUplink} `)
 }
 
-function managedRules({ lines }: FilterTable): readonly string[] {
-  const end = ` ${comment.join(' ')} -j ACCEPT`
+function managedRules({ lines }: FilterTable, chain: Chain): readonly string[] {
+  const start = chain === 'INPUT' ? /^-A INPUT -i mt-wg / : /^-A (DOCKER-USER|FORWARD) -[io] \S+ /
   return lines.filter(
-    (line) => /^-A (DOCKER-USER|FORWARD) -[io] \S+ /.test(line) && line.endsWith(end),
+    (line) => start.test(line) && line.endsWith(` ${comment.join(' ')} -j ACCEPT`),
   )
 }
 

@@ -1,10 +1,6 @@
 /** Problems of the agent process, of the host's own network and of the paths to other hosts. */
 import type { Catalog, Failure } from './catalog.ts'
 
-/** The usual remedy for a tunnel that delivers nothing. */
-export const tunnelRemedy =
-  'allow the tunnel through all firewalls (UDP 4789 for VXLAN, 51872 for WireGuard), or check the underlay network'
-
 /** The catalog of agent and host problems. */
 export const agentProblems = {
   'agent-starting': () => 'the agent is starting',
@@ -38,9 +34,10 @@ export const agentProblems = {
   }) =>
     `network ${p.network} (${p.subnets.join(' ')}) overlaps ${p.owner} (${p.cidr}), so some addresses ` +
     'are unreachable; change one of the two subnets',
-  'host-unreachable': ({ host, transport }: { host: string; transport: string }) =>
-    `host ${host} is unreachable through the tunnel; allow ${transport} through all firewalls between the ` +
-    'hosts, or check its agent and the underlay network',
+  'tunnel-port-of-swarm': ({ port, remedy }: { port: number; remedy: string }) =>
+    `the tunnels use UDP port ${port}, which Swarm needs for its overlay networks, so one of the two fails; ${remedy}`,
+  'host-unreachable': ({ host, remedy }: { host: string; remedy: string }) =>
+    `host ${host} is unreachable through the tunnel; check its agent and the underlay network, and ${remedy}`,
   'path-mtu-too-small': (p: { host: string; mtu: number; expected: number }) =>
     `the path MTU to host ${p.host} is ${p.mtu} bytes instead of ${p.expected}, so larger packets get ` +
     'ICMP errors; raise the MTU of the underlay, or lower the MTU of the networks',

@@ -34,5 +34,6 @@ export const clusterProblems = {
     `host ${host} has recovered the cluster without this one, so there are two; to follow it, run ` +
     `midonet cluster follow. To keep this one, run midonet host remove ${host}`,
   'cluster-revoked': () =>
-    'this host was removed from its cluster; run midonet cluster leave, and then join again if you need to',
+    'this host was removed from its cluster, so its containers are disconnected; remove those that run elsewhere ' +
+    'now, run midonet cluster leave, and then join again if you need to',
 } satisfies Catalog

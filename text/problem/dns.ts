@@ -39,4 +39,13 @@ export const dnsProblems = {
   'dns-addresses-unsaved': ({ reason }: Failure) =>
     `the DNS proxy cannot save resolved addresses, so a restart of the agent would cut their connections: ${reason}; ` +
     'free space in the run directory',
+  'name-on-two-hosts': (p: {
+    name: string
+    container: string
+    returned: string
+    current: string
+  }) =>
+    `the name ${p.name} moved to host ${p.current} while ${p.returned} was down, and now exists on both. Clients ` +
+    `get the container on ${p.current} first; stop that one to move back, or else run on ${p.returned}: ` +
+    `docker rm --force ${p.container}`,
 } satisfies Catalog

@@ -16,7 +16,8 @@ export const encryptionProblems = {
   'encryption-failed': ({ reason }: Failure) => `encryption cannot be set up: ${reason}`,
   'encryption-no-handshake': (p: Peer & { endpoint: string }) =>
     `host ${p.host}: no WireGuard handshake with ${p.endpoint}; allow that UDP port between the hosts. If both ` +
-    'are behind NAT, forward the port to one and set MIDONET_ENDPOINT there, or use a mesh VPN as the underlay',
+    'are behind NAT, forward the port to one and set MIDONET_ENDPOINT there, or use a mesh VPN as the underlay. ' +
+    'On a host whose clock has been set back, run: midonet host rotate-key',
   'encryption-peer-without-key': (p: Peer) =>
     `host ${p.host}: it has no WireGuard key, so no packets are exchanged with it; ${encryptAll} ` +
     'set MIDONET_ENCRYPT=on there, and check its status',

@@ -46,8 +46,9 @@ const growPool = `add ports or addresses to the snat rule, or ${reuseConnections
 
 /** The messages of the forwarder's problems. */
 export const forwardingProblems = {
-  'tunnel-interface-failed': ({ name, reason }: Failure & { name: string }) =>
-    `tunnel interface ${name} is not available: ${reason}`,
+  'tunnel-interface-failed': (
+    p: Failure & { name: string; isPortTaken?: boolean; remedy?: string },
+  ) => `tunnel interface ${p.name} is not available: ${p.reason}${p.remedy ? `; ${p.remedy}` : ''}`,
   'meter-failed': ({ reason }: Failure) => `bandwidth limits are not enforced: ${reason}`,
   'flow-state-full': (dropped: Dropped) =>
     `${droppedText(dropped)}: the flow state table is full; find the source with midonet dpctl dump-conntrack`,

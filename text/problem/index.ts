@@ -4,6 +4,7 @@
  */
 
 import { escapeControls } from '../escape.ts'
+import { withHostPaths } from '../host-path.ts'
 import { agentProblems } from './agent.ts'
 import { balancerProblems } from './balancer.ts'
 import { bgpProblems } from './bgp.ts'
@@ -80,7 +81,7 @@ export interface ProblemDetail {
 export function formatProblem(problem: Problem): string {
   // TypeScript cannot relate the entry that a code selects to the parameters that come with that code.
   const render = catalog[problem.code] as (parameters: Problem) => string
-  return escapeControls(render(problem))
+  return escapeControls(withHostPaths(render(problem)))
 }
 
 /** Renders problems in order. A message that several components report is included once. */

@@ -46,6 +46,8 @@ export const verdictProblems = {
     `run midonet status there, and allow its ${ports}`,
   'cluster-agent-down': ({ host }: OtherHost) =>
     `the agent of host ${host} is down; start it, or run midonet host remove ${host} if it will not return`,
+  'cluster-tunnel-down': ({ hosts, remedy }: { hosts: readonly string[]; remedy: string }) =>
+    `no packet passes between the hosts ${hosts.join(' and ')}, so their containers cannot reach each other; ${remedy}`,
   'cluster-no-tunnel': ({ host }: OtherHost) =>
     `host ${host} shares no tunnel zone with this host, so their containers cannot reach each other; ` +
     'run midonet status there, and compare the zones in midonet host list',

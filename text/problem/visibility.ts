@@ -16,7 +16,12 @@ const storeFailures = [
 ] as const
 
 /** Beside one of these, all other problems are consequences, and their remedies do not work. */
-const soleCauses: readonly ProblemCode[] = ['cluster-copy', 'cluster-address-lost', 'host-removed']
+const soleCauses: readonly ProblemCode[] = [
+  'cluster-copy',
+  'cluster-address-lost',
+  'host-removed',
+  'cluster-revoked',
+]
 
 const visibilities: { readonly [Code in ProblemCode]?: Visibility } = {
   // Most tasks write to the store, and a single failure is often a race with a container that stops.
@@ -27,6 +32,8 @@ const visibilities: { readonly [Code in ProblemCode]?: Visibility } = {
   // The remedies of these need a quorum, and a host that is off cannot answer a probe.
   'cluster-voter-down': { suppressedBy: ['cluster-no-quorum'] },
   'host-unreachable': { suppressedBy: ['cluster-no-quorum'] },
+  'cluster-tunnel-down': { suppressedBy: ['cluster-no-quorum', 'store-unreachable'] },
+  'tunnel-interface-failed': { suppressedBy: ['tunnel-port-of-swarm'] },
   'cluster-own-etcd-down': { suppressedBy: ['cluster-etcd-failed'] },
   'cluster-no-tunnel': {
     suppressedBy: [

@@ -191,6 +191,11 @@ export const dockerNameSchema = z.strictObject({
   withoutDns: z.literal(true).optional(),
   /** The container's service of Compose or Swarm, for the commands of other hosts. Lists do not read it. */
   service: z.strictObject({ name: hostNameSchema, project: hostNameSchema.optional() }).optional(),
+  /** The names that containers on this network have taken over from dead hosts. The highest round is the latest. */
+  takeovers: z
+    .array(z.strictObject({ name: hostNameSchema, from: idSchema, round: z.int().min(1) }))
+    .max(2_000)
+    .optional(),
 })
 
 const egressModeSchema = z.enum(['routed', 'nat'])

@@ -161,6 +161,8 @@ export const ephemeralKinds = [
   'vtepState',
   'reportRequest',
   'hostReport',
+  'hostQuery',
+  'hostAnswer',
   'bgpDrain',
   'workerLease',
 ] as const

@@ -1,6 +1,6 @@
 /**
- * Schemas of host reports, which carry host-local data to the consoles on other hosts. Both kinds are
- * ephemeral, and reports exist only while a `reportRequest` exists.
+ * Schemas that carry host-local data to the consoles and commands on other hosts. All kinds are ephemeral. Reports
+ * exist only while a `reportRequest` exists, and answers only while their `hostQuery` does.
  */
 import { z } from 'zod'
 import { idSchema } from './field.ts'
@@ -20,7 +20,7 @@ const count = z.number()
 const direction = z.enum(['ingress', 'egress'])
 
 /** A line of `midonet flows`. */
-const flowSchema = z.object({
+export const flowSchema = z.object({
   from: text,
   to: text,
   src: text,
@@ -37,6 +37,25 @@ const flowSchema = z.object({
   allowingEntries: z.array(z.object({ direction, entry: text })).optional(),
   packets: count,
   last: text,
+})
+
+/** The maximum length of an encoded answer. etcd accepts 1.5 MB in a request. */
+export const answerLengthMax = 500_000
+
+/** A question of a command on `host` to all other hosts. `query` is JSON. */
+export const hostQuerySchema = z.strictObject({
+  id: idSchema,
+  host: idSchema,
+  topic: text.max(64),
+  query: text.max(8_192),
+})
+
+/** The answer of `host` as compressed JSON in Base64, or the reason for which it has none. */
+export const hostAnswerSchema = z.strictObject({
+  id: idSchema,
+  host: idSchema,
+  content: text.max(answerLengthMax).optional(),
+  failure: text.optional(),
 })
 
 /** Exists while a user is viewing this host's console, and briefly after `midonet inspect`. */

@@ -44,6 +44,8 @@ export function checkObject({ kind, value }: Entry, outcome: Indexed): void {
     case 'vtepState':
     case 'reportRequest':
     case 'hostReport':
+    case 'hostQuery':
+    case 'hostAnswer':
     case 'natShare':
     case 'hostKey':
     case 'neutron':

@@ -7,6 +7,7 @@ import type { DnsFeature } from '../../policy/dns/feature.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import type { Source } from '../../runtime/trigger.ts'
 import type { TrafficFeature } from '../feature.ts'
+import { acrossHosts } from './all-hosts.ts'
 import { FlowLog } from './log.ts'
 import { TrafficRecord } from './record.ts'
 
@@ -19,7 +20,7 @@ export interface FlowsFeature extends Feature {
 /** Starts the record of this host's traffic. */
 export function startFlows(
   scope: Scope,
-  core: TraceCore & Pick<Core, 'settings' | 'names' | 'selector' | 'containers'>,
+  core: TraceCore & Pick<Core, 'settings' | 'names' | 'selector' | 'containers' | 'queries'>,
   { recent }: Pick<DnsFeature, 'recent'>,
   { deniedLookups, traffic, stream }: TrafficFeature,
 ): FlowsFeature {
@@ -54,5 +55,5 @@ export function startFlows(
     const notes = record.notesOn(filter)
     return { flows, isCut, ...(isCut && { gaps }), ...(notes.length > 0 && { notes }) }
   }
-  return { routes: flowRoutes(list), list }
+  return { routes: flowRoutes(acrossHosts(core, list)), list }
 }

@@ -73,6 +73,18 @@ export function connectionOf(flow: Flow): string {
   ).join('\n')
 }
 
+/**
+ * The precedence of verdicts. The client's host forwards a packet that the server's host then denies, so a
+ * denial is the more complete information.
+ */
+const precedence = ['passed', 'observed', 'refused']
+
+/** Returns whether one host's line of a connection replaces another host's. */
+export function isMoreDecisive(line: Flow, other: Flow): boolean {
+  const order = precedence.indexOf(line.verdict) - precedence.indexOf(other.verdict)
+  return order > 0 || (order === 0 && line.last > other.last)
+}
+
 /** Returns the names of the containers that some connections mention. */
 export function containersIn(flows: readonly FlowLine[]): readonly { readonly name: string }[] {
   const names = flows.flatMap(({ from, to, src, dst, protocol }) => [

@@ -25,6 +25,7 @@ export function startObservations(
     | 'containers'
     | 'selector'
     | 'engineDns'
+    | 'queries'
   >,
   { lookups, recent, searchOf }: Pick<DnsFeature, 'lookups' | 'recent' | 'searchOf'>,
   { traffic, stream }: TrafficFeature,
@@ -63,6 +64,7 @@ export function startObservations(
     names,
     selector,
     observer,
+    queries: core.queries,
     async refreshNames() {
       await docker.refresh()
       await containers.inspections.update(docker.containers ?? [])

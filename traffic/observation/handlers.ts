@@ -1,78 +1,63 @@
 /** The API handlers behind `midonet policy suggest` and `reset`. */
 import { ApiError } from '../../api/error.ts'
 import type { ObservationSource } from '../../api/policy.ts'
-import type { ShowDependencies } from '../../policy/show.ts'
 import { policyOptionNames } from '../../text/option-names.ts'
 import { closest } from '../../text/typing.ts'
 import { hostNamer } from '../../topology/host-name.ts'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
+import { type CoverageDependencies, coverageReader } from './coverage.ts'
 import type { Observation } from './observation.ts'
 import { observationsMax } from './observations.ts'
-import type { Observer } from './observer.ts'
 import { suggestProject } from './project.ts'
 import { suggestionOf } from './suggest.ts'
 
 /** The dependencies of the handlers. */
-export interface ObservationDependencies
-  extends Pick<ShowDependencies, 'reader' | 'hostId' | 'names' | 'selector'> {
-  readonly observer: Observer
+export interface ObservationDependencies extends CoverageDependencies {
   /** Updates `names` from Docker. */
   readonly refreshNames: () => Promise<void>
 }
 
 /** Creates the handlers. */
 export function observationHandlers(dependencies: ObservationDependencies): ObservationSource {
-  const { reader, hostId, observer, refreshNames } = dependencies
+  const { observer, refreshNames } = dependencies
   const { observations } = observer
-  const find = async (network: string): Promise<Observation> => {
-    await observer.update()
-    // A suggestion without the earlier records would deny connections that the services need.
-    if (observations.isUnread(network))
-      throw new ApiError('BUSY', `the observation of ${network} cannot be read; see midonet status`)
-    const observation = observations.get(network)
-    if (observation !== undefined) return observation
+  const cover = coverageReader(dependencies)
+  const suggest = async (network: string, isAll = false) => {
+    const { observations: found, missing, around } = await cover(network, 'network', isAll)
+    if (found[0] !== undefined) return suggestionOf(found[0], around(network))
     await refreshNames()
-    throw new ApiError('NOT_FOUND', describeMissing(dependencies, network))
+    const absent = missing.map(({ message }) => message).join(' ')
+    throw new ApiError(
+      'NOT_FOUND',
+      absent === ''
+        ? describeMissing(dependencies, network)
+        : `no host that has answered has observed ${network}. ${absent}`,
+    )
   }
-  const around = (network: string) => ({
-    host: hostNamer(reader)(hostId),
-    hasOtherHosts: reader.list('host').length > 1,
-    isWaiting: observer.isWaiting(network),
-  })
-  // An observation outlives its containers and its network, so the selector cannot find its project.
-  const ofProject = (project: string) =>
-    observations
-      .list()
-      .filter((observation) => observation.servicesOf(project).length > 0)
-      .sort((a, b) => (a.network < b.network ? -1 : 1))
   return {
-    suggest: async (network) => suggestionOf(await find(network), around(network)),
-    async suggestProject(project) {
-      observer.refreshSettings()
-      await observer.update()
-      const own = ofProject(project)
-      const network = observations.get(project)
-      if (network !== undefined && !own.includes(network))
+    suggest,
+    async suggestProject(project, isAll = false) {
+      const { observations: found, around } = await cover(project, 'project', isAll)
+      if (found.some((observation) => observation.servicesOf(project).length === 0))
         throw new ApiError(
           'NOT_FOUND',
           `${project} is a network, and no project of that name uses it`,
         )
-      if (!observations.isLoaded)
-        throw new ApiError('BUSY', 'some observations cannot be read; see midonet status')
-      if (own.length === 0)
-        throw new ApiError('NOT_FOUND', `project ${project} has not been observed on this host`)
-      return suggestProject(project, own, around)
+      const where = isAll ? 'any host' : 'this host'
+      if (found.length === 0)
+        throw new ApiError('NOT_FOUND', `project ${project} has not been observed on ${where}`)
+      return suggestProject(project, found, around)
     },
     async reset(network, project) {
-      if (project !== undefined || !observations.isUnread(network)) await find(network)
+      // This rejects a network without an observation.
+      if (project !== undefined || !observations.isUnread(network)) await suggest(network)
       observer.reset(network, project)
     },
-    async observed(project) {
-      if (project === undefined) return observations.list().map(({ network }) => network)
-      await observer.update()
-      return observations.get(project) === undefined
-        ? ofProject(project).map(({ network }) => network)
-        : []
+    async observed(project, isAll = false) {
+      const namesOf = (listed: readonly Observation[]) => listed.map(({ network }) => network)
+      if (project === undefined) return namesOf(observations.list())
+      const networks = namesOf((await cover(project, 'project', isAll)).observations)
+      return networks.includes(project) ? [] : networks
     },
   }
 }
@@ -94,7 +79,7 @@ function describeMissing(dependencies: ObservationDependencies, name: string): s
       : `network ${name} is not recorded, because ${observationsMax} others are; end observe mode on one of them`
   if (hosts.length > 0)
     return (
-      `no container on ${name} has been observed on this host; run the command on ` +
+      `no container on ${name} has been observed on this host; add --all, or run the command on ` +
       [...new Set(hosts.map(hostNamer(reader)))].join(', ')
     )
   return (

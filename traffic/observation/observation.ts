@@ -117,6 +117,16 @@ export class Observation {
     return read
   }
 
+  /** Adds what another host has observed on the same network at about the same time. */
+  combine(other: Observation): void {
+    const observedMs = Math.max(this.observedMs, other.observedMs)
+    this.merge(other)
+    this.observedMs = observedMs
+    this.lastMs = Math.max(this.lastMs, other.lastMs)
+    this.dns ??= other.dns
+    this.project ??= other.project
+  }
+
   /** Adds an earlier observation of the same network, whose file could not be read at first. */
   merge(earlier: Observation): void {
     this.firstMs = Math.min(this.firstMs, earlier.firstMs)
@@ -199,8 +209,7 @@ export class Observation {
           service[direction].delete(text)
           this.#size--
           this.isChanged = true
-          for (const added of texts)
-            if (!service[direction].has(added)) this.#insert(service, direction, added)
+          for (const added of texts) this.#insert(service, direction, added)
         }
   }
 
@@ -233,7 +242,7 @@ export class Observation {
     this.#silent.set(service, silent)
     if (isSilent && (egress.has(plain) || egress.has(`${plain}/tls`))) return
     if (silent.delete(plain) && isTls) this.#size -= Number(egress.delete(plain))
-    if (!egress.has(text)) this.#insert(service, 'egress', text)
+    this.#insert(service, 'egress', text)
     if (isSilent && egress.has(text)) silent.add(text)
   }
 
@@ -284,6 +293,7 @@ export class Observation {
   }
 
   #insert(service: ServiceRecord, set: Direction | 'lookups', text: string): void {
+    if (service[set].has(text)) return
     if (service[set].size >= limits.perService) this.mark(service, 'full')
     else if (this.#size >= limits.perNetwork) this.lose('network-full')
     else {

@@ -16,7 +16,12 @@ import { canOverride, type ServiceSettings } from './settings.ts'
 /** The circumstances of a suggestion that the observation does not have. */
 export interface Circumstances {
   readonly host: string
+  /** Whether the cluster has hosts that were not asked, and the names of those on which the services run. */
   readonly hasOtherHosts: boolean
+  readonly elsewhere?: readonly string[]
+  /** If all hosts were asked, those that have a record, and a note for each that should have one. */
+  readonly hosts?: readonly string[]
+  readonly missing?: readonly PolicyNote[]
   /** Whether connections still wait for the names of their containers. */
   readonly isWaiting: boolean
 }
@@ -54,15 +59,19 @@ export function suggestionOf(
     .sort((a, b) => compare(a.name, b.name))
   const projects = [...new Set(records.flatMap((record) => record.project || []))].sort()
   const shared = `Compose accepts only the services of one project. Run the command for each of: ${projects.join(' ')}`
+  const { hosts, missing = [], elsewhere = [] } = around
   const losses = [
+    ...missing,
     ...[...observation.losses].map((code) => ({ code, message: lossTexts[code] })),
     ...noteIf(around.isWaiting, 'waiting', 'Docker has not reported some names yet. Try again.'),
   ]
-  const scope = `This covers only the containers on ${around.host}. Run the command on each host and combine the lists.`
+  const scope = `This covers only the containers on ${around.host}. Add --all to cover all hosts.`
+  const others = `Further containers run on ${elsewhere.join(', ')}, and only --all includes their traffic.`
   return {
     network,
     networkKey,
     host: around.host,
+    ...(hosts !== undefined && { hosts }),
     first: new Date(firstMs).toISOString(),
     last: new Date(lastMs).toISOString(),
     observedSeconds: Math.round(observedMs / 1000),
@@ -71,6 +80,7 @@ export function suggestionOf(
     notes: [
       ...losses,
       ...noteIf(around.hasOtherHosts, 'one-host', scope),
+      ...noteIf(elsewhere.length > 0, 'runs-elsewhere', others),
       ...noteIf(projects.length > 1, 'shared-network', shared),
     ],
     services,

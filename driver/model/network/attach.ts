@@ -107,8 +107,8 @@ export function resolveName(
     throw new DriverError(
       'INVALID_OPTION',
       `midonet: ${networkNameKey} needs MidoNet's IPAM driver, so that no two hosts allocate the same address; ` +
-        `run "midonet network create ${name}", or add --ipam-driver midonet --ipam-opt ${networkNameKey}=${name}, ` +
-        `or declare the network in Compose as: ${composeFormOf(name)}`,
+        `add --ipam-driver midonet --ipam-opt ${networkNameKey}=${name}, or run "midonet network create ${name}". ` +
+        `In Compose, then declare the network as: ${composeFormOf(name)}`,
     )
   const given = { ...plan.options.given, [networkNameKey]: name }
   // Docker may repeat the call.
@@ -236,15 +236,7 @@ function checkSettings(name: string, plan: NetworkPlan, member: Network): void {
           `--subnet ${subnet}${gateway === undefined ? '' : ` --gateway ${addressOf(gateway)}`}`,
       ),
     ]
-    // The name must be an IPAM option, because Docker chooses the subnets before it passes the driver's options.
-    const more = [
-      ...(member.subnets.length === 0 ? ['enable_ipv4: false'] : []),
-      ...(member.subnets6.length > 0 ? ['enable_ipv6: true'] : []),
-      ...(member.internal ? ['internal: true'] : []),
-    ]
-    const remedy =
-      `specify ${flags.join(' ')}, ${attach}. In Compose, declare the network without a subnet` +
-      `${more.map((one) => `, with "${one}"`).join('')}, as: ${composeFormOf(name)}`
+    const remedy = `specify ${flags.join(' ')}, ${attach}. In Compose, then declare it as: ${composeFormOf(name)}`
     throw differs(name, `has other addresses (${subnetList(member)})`, remedy)
   }
   // Docker forwards the DNS queries of a network that it does not know to be internal.
