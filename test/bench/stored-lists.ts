@@ -1,7 +1,7 @@
 /** The time from a change of a stored list on one host to the end of the last stream that it revokes on another. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
-import { DockerCluster } from '../lab/docker-cluster.ts'
+import { DockerCluster } from '../lab/cluster/docker-hosts.ts'
 import { type Engine, EngineError } from '../lab/engine.ts'
 import { plainAddress, SandboxSite } from '../lab/sandbox-site.ts'
 import { waitFor } from '../wait.ts'

@@ -4,8 +4,8 @@
  */
 import { setImmediate } from 'node:timers/promises'
 import { balancerObjects } from '../lab/balancer.ts'
+import { DockerCluster } from '../lab/cluster/docker-hosts.ts'
 import { addCrowd, crowdAddress } from '../lab/crowd.ts'
-import { DockerCluster } from '../lab/docker-cluster.ts'
 import { statusOf } from '../lab/encryption.ts'
 import { hostAddress } from '../lab/engine.ts'
 import { env, Hosts, hostName, sh, underlayOf } from '../lab/hosts.ts'

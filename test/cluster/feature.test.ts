@@ -10,8 +10,10 @@ import { startEncryption } from '../../cluster/encryption/feature.ts'
 import { type ClusterCore, startCluster } from '../../cluster/feature.ts'
 import { readRecords, stayingHosts } from '../../cluster/registry.ts'
 import type { MonitoredLinks } from '../../datapath/link.ts'
+import { Emitter } from '../../runtime/emitter.ts'
 import { DeletionGuard } from '../../topology/deletion-guard.ts'
 import type { EtcdCalls } from '../../topology/store/etcd/client.ts'
+import { FakeDocker } from '../driver/fake-docker.ts'
 import { codesOf, scopeOf } from '../runtime/scope.ts'
 import { VirtualClock } from '../runtime/virtual-clock.ts'
 import { addHost } from './cluster-world.ts'
@@ -33,11 +35,12 @@ test('a single host sets no timer, reports a failed pass, and closes its store l
   }
   const links = { find } as unknown as MonitoredLinks
   const host = { settings, timers: {}, links, hostId: 'h1' }
-  const cluster = new Cluster(scope, { ...host, restart() {} })
+  const cluster = new Cluster(scope, { ...host, client: new FakeDocker().client, restart() {} })
   const store = await cluster.openStore(settings, new DeletionGuard())
   const core = {
     ...host,
     store,
+    docker: { events: new Emitter() },
     gateway: { async settled() {} },
     forwarding: { isForwarding: true },
   }

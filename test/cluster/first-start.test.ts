@@ -1,7 +1,8 @@
 /** Tests of the wait for the first etcd of a generation. */
-import { mock } from 'node:test'
+
 import test from 'ava'
 import { waitForLeader } from '../../cluster/recovery/generation.ts'
+import { realClock } from '../../runtime/clock.ts'
 
 const status = {
   id: '1',
@@ -14,19 +15,20 @@ const status = {
 }
 
 /** Waits for an etcd that has a leader after `seconds`. Each request takes ten seconds. */
-async function wait(seconds: number, isRunning: boolean) {
+function wait(seconds: number, isRunning: boolean, signal = new AbortController().signal) {
   let nowMs = 0
-  const clock = mock.method(performance, 'now', () => nowMs)
+  const clock = { ...realClock, now: () => nowMs }
   const statusAt = async () => {
     nowMs += 10_000
     return nowMs >= 1000 * seconds ? status : undefined
   }
-  try {
-    return await waitForLeader({ etcd: { isRunning, failure: 'last line' } }, { statusAt }, 'host')
-  } finally {
-    clock.mock.restore()
-  }
+  const etcd = { isRunning, failure: 'last line' }
+  return waitForLeader({ clock, signal, etcd }, { statusAt }, 'host')
 }
+
+test('a shutdown ends the wait', async (t) => {
+  await t.throwsAsync(wait(60, true, AbortSignal.abort()), { code: 'STOPPED' })
+})
 
 test.serial('a slow etcd gets time to start', async (t) => {
   t.is(await wait(60, true), status)

@@ -13,6 +13,8 @@ import { openDocker } from '../../driver/engine/docker.ts'
 import { DockerMirror } from '../../driver/engine/mirror.ts'
 import { Emitter } from '../../runtime/emitter.ts'
 import type { Scope } from '../../runtime/scope.ts'
+import { HostQueries } from '../../topology/host-queries.ts'
+import { Liveness } from '../../topology/liveness.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { FakeLinks } from '../driver/fake-links.ts'
 
@@ -46,6 +48,8 @@ export function coreOf(scope: Scope, store: Store, hostId = 'h1'): Core {
     timers: {},
     hostId,
     store,
+    liveness: new Liveness(scope, store, hostId, async () => true),
+    queries: new HostQueries(scope, store, hostId),
     links,
     docker,
     containers: { records, inspections, notes: () => [] },

@@ -33,6 +33,7 @@ import type { Store } from '../../topology/store/store.ts'
 import { FakeContainers } from './fake-container.ts'
 import { FakeDocker } from './fake-docker.ts'
 import { FakeLinks } from './fake-links.ts'
+import { FakeLiveness } from './fake-liveness.ts'
 
 /** An HTTP response from the driver. */
 export interface DriverResponse {
@@ -135,7 +136,12 @@ export async function startAgent(t: ExecutionContext, given: AgentSettings = {})
   }
   const access = { ...fakeAccess(links, dir), ...given.access }
   const shared = { hostId, memoryBytes, ...given, settings, store, links, settled, deletionGuard }
-  const driver = await startDriver(scope, { ...shared, client: docker.client, access })
+  const driver = await startDriver(scope, {
+    ...shared,
+    client: docker.client,
+    access,
+    liveness: new FakeLiveness(),
+  })
   await driver.docker.listContainers()
   const started = Promise.resolve(given.opening).then(() => ({
     ...driver,

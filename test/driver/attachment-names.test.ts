@@ -9,6 +9,7 @@ import { codesOf, scopeOf } from '../runtime/scope.ts'
 import { eventually } from '../wait.ts'
 import { contextOf, contextOn } from './agent.ts'
 import { FakeContainers } from './fake-container.ts'
+import { FakeLiveness } from './fake-liveness.ts'
 
 /** Starts a host whose fake namespaces are all the namespace of the test. */
 async function startHost(t: ExecutionContext, store: Store, host: string) {
@@ -17,17 +18,22 @@ async function startHost(t: ExecutionContext, store: Store, host: string) {
   const scope = scopeOf(t)
   const kernel = { filters: new Map<string, string>(), missing: new Set<string>(), nftError: '' }
   let current = ''
-  const dns = new AttachmentNames(scope, context, {
-    enter(sandbox, work) {
-      current = sandbox.replace('/run/netns/', '')
-      if (kernel.missing.has(current)) throw new RangeError('no such namespace')
-      return work()
+  const dns = new AttachmentNames(
+    scope,
+    context,
+    {
+      enter(sandbox, work) {
+        current = sandbox.replace('/run/netns/', '')
+        if (kernel.missing.has(current)) throw new RangeError('no such namespace')
+        return work()
+      },
+      async nft(script) {
+        kernel.filters.set(current, script)
+        return { code: kernel.nftError === '' ? 0 : 1, stderr: kernel.nftError }
+      },
     },
-    async nft(script) {
-      kernel.filters.set(current, script)
-      return { code: kernel.nftError === '' ? 0 : 1, stderr: kernel.nftError }
-    },
-  })
+    new FakeLiveness(),
+  )
   const settings = { context, openContainer: new FakeContainers(context.links).open, dns }
   const call = (command: string, container: string, more: object = {}) => {
     const netns = { path: `/run/netns/${container}`, pid: 1, fd: 3, device: 4, inode: 5 }

@@ -22,6 +22,7 @@ import { codesOf, scopeOf } from '../runtime/scope.ts'
 import { manualClock } from '../runtime/virtual-clock.ts'
 import { contextOf, dockerId, dockerNetwork } from './agent.ts'
 import { FakeDocker } from './fake-docker.ts'
+import { FakeLiveness } from './fake-liveness.ts'
 
 const own = '127.0.0.1\tlocalhost\n'
 const hosts = ['h1', 'h2'] as const
@@ -113,6 +114,7 @@ async function start(t: ExecutionContext): Promise<Record<HostName, Host> & { st
     const docker = engine.mirror(scope, context)
     const names = new NameSync(scope, {
       state: context,
+      liveness: new FakeLiveness(),
       docker,
       containers: engine.records(scope, docker, context, engine.root),
       files: { root: engine.root, hold: () => false },

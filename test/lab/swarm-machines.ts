@@ -67,7 +67,7 @@ export class SwarmMachines {
     try {
       await Promise.all(engines.map((engine, index) => connect(engine, index)))
       await Promise.all(engines.map((engine) => startPlugin(engine, plugin, ...settings)))
-      await machines.#join()
+      await machines.#join(store === 'etcd' ? ['--data-path-port', '7789'] : [])
       return machines
     } catch (error) {
       await machines.close()
@@ -166,9 +166,8 @@ export class SwarmMachines {
     rmSync(this.#dir, { recursive: true, force: true })
   }
 
-  async #join(): Promise<void> {
-    // Docker's VXLAN must use a different port from MidoNet's tunnels.
-    const ports = ['--data-path-port', '7789']
+  /** Only a managed cluster avoids the port of Docker's VXLAN by itself. */
+  async #join(ports: readonly string[]): Promise<void> {
     await this.leader.mustDocker('swarm', 'init', ...ports, ...addressesOf(0))
     const token = await this.leader.mustDocker('swarm', 'join-token', '-q', 'manager')
     for (const [index, engine] of this.engines.entries())

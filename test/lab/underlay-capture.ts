@@ -69,7 +69,7 @@ function count(frames: readonly Buffer[]): Captured {
   })
   return {
     withMarker: frames.filter((frame) => frame.includes(marker)).length,
-    vxlan: packets.filter(({ ports }) => ports[1] === 4789).length,
+    vxlan: packets.filter(({ ports }) => ports[1] === 4789 || ports[1] === 7382).length,
     wireGuard: packets.filter(({ ports }) => ports.includes(51_872)).length,
     fragments: packets.filter(({ isFragment }) => isFragment).length,
   }

@@ -25,8 +25,6 @@ import { jobs as sandbox } from '../system/sandbox/jobs.ts'
 import { jobs as storedLists } from '../system/stored-lists/jobs.ts'
 import { jobs as swarm } from '../system/swarm/jobs.ts'
 import { jobs as tools } from '../system/tools/jobs.ts'
-import { jobs as verdict } from '../system/verdict/jobs.ts'
-import { jobs as voters } from '../system/voters/jobs.ts'
 import type { Job } from './job.ts'
 
 /** Every test file, as jobs name it. */
@@ -118,7 +116,6 @@ export const plan: readonly Job[] = [
   boot,
   clients,
   cluster,
-  voters,
   datapath,
   dns,
   docker,
@@ -136,6 +133,5 @@ export const plan: readonly Job[] = [
   suggestions,
   swarm,
   tools,
-  verdict,
   policyDiagnostics,
 ].flat()

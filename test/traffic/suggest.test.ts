@@ -29,6 +29,7 @@ import { listPolicies } from '../../policy/show.ts'
 import { Emitter } from '../../runtime/emitter.ts'
 import { Scope } from '../../runtime/scope.ts'
 import { lookUpNames } from '../../text/names.ts'
+import { HostQueries } from '../../topology/host-queries.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { parseList } from '../../topology/policy/list.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
@@ -163,6 +164,7 @@ async function hostOf(t: ExecutionContext) {
       observer,
       names,
       selector: selectorOf(store, names),
+      queries: new HostQueries(scope, store, parts.hostId),
       refreshNames: async () => {},
       containers: () => [],
       isOwnNetwork: () => false,

@@ -1,14 +1,16 @@
 /** The events of the history test that only a cluster of three hosts has. */
 import { setTimeout as sleep } from 'node:timers/promises'
+import { must } from '../cluster/commands.ts'
+import { clusterOf, settle } from '../cluster/state.ts'
 import { Engine, EngineError } from '../engine.ts'
 import { joinUnderlay, sh } from '../hosts.ts'
-import { clusterOf, must } from '../managed-cluster.ts'
 import type { Random } from '../random.ts'
 import { choose } from './application.ts'
 import {
   checkCluster,
   checkDownIsReported,
   checkLossIsReported,
+  checkNames,
   problemsOf,
 } from './cluster-invariants.ts'
 import { boot, type Event, events, killEtcd, lateMs, type Scene } from './events.ts'
@@ -76,7 +78,54 @@ async function awaitAddresses(scene: Scene): Promise<void> {
   await demand(scene, checkCluster(machines))
 }
 
+/** Lets a host die, and starts its services on another. */
+async function failOver(scene: Scene): Promise<void> {
+  const { world, machine, random } = scene
+  const diedMs = performance.now()
+  await world.powerOff(machine)
+  await demand(scene, checkLossIsReported(othersOf(scene)))
+  await awaitQuorum(scene, othersOf(scene))
+  world.standIns.set(machine, choose(random, othersOf(scene)))
+  await world.up()
+  await demand(scene, checkNames(world, diedMs))
+}
+
 export const clusterEvents = {
+  async failover(scene) {
+    const { world, machine, random } = scene
+    await failOver(scene)
+    await scene.invariants.checkRecovery()
+    world.cluster.setPartitioned(machine.index, false)
+    await bootSomehow(machine, random)
+    await awaitQuorum(scene, world.machines)
+    world.standIns.clear()
+    await world.up()
+  },
+  async 'removed-host-returns'(scene) {
+    const { world, machine, random } = scene
+    const others = othersOf(scene)
+    await failOver(scene)
+    await must(choose(random, others).engine, 'host', 'remove', '--force', machine.name)
+    await demand(scene, checkCluster(others))
+    const [voter] = await settle(choose(random, others).engine, 1)
+    if (random.below(3) > 0)
+      for (const { name, engine } of others)
+        if (name === voter) await must(engine, 'cluster', 'rotate')
+    world.cluster.setPartitioned(machine.index, false)
+    await bootSomehow(machine, random)
+    const check = async () => {
+      const codes = (await problemsOf(machine)).map(({ code }) => code).join()
+      return codes === 'cluster-revoked' ? [] : [`honesty: the removed host reports ${codes}`]
+    }
+    await demand(scene, lasting(waitMs, check))
+    if ((await machine.engine.midonet('cluster', 'recover')).code === 0)
+      throw new EngineError('a removed host has founded a second cluster')
+    await world.clear(machine)
+    await must(machine.engine, 'cluster', 'leave')
+    await join(scene)
+    world.standIns.clear()
+    await world.up()
+  },
   async 'power-cut'(scene) {
     const { world, machine, random } = scene
     await Promise.all(world.machines.map((one) => world.reboot(one)))

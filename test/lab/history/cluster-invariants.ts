@@ -4,8 +4,11 @@
  * - Settling: the hosts agree on the right number of working voters, and `midonet cluster status` succeeds on each.
  * - Authority: only the voters of a settled cluster have the key of the certificate authority.
  * - Honesty: both status commands fail while a voter is lost, and a container that is down is listed.
+ * - Names: 30 seconds after the death of a host, every name that has a live container leads only to live ones.
  */
-import { clusterOf } from '../managed-cluster.ts'
+
+import { clusterOf } from '../cluster/state.ts'
+import { networkOf } from './application.ts'
 import { lasting } from './lasting.ts'
 import type { Machine } from './machine.ts'
 import type { World } from './world.ts'
@@ -85,6 +88,28 @@ export function checkLossIsReported(machines: readonly Machine[]): Promise<strin
     if ((await problemsOf(one)).length === 0)
       return [`honesty: a voter is lost, but the status of ${one.name} has no problem`]
     return findVerdict(one, 1, 'cluster', 'status')
+  })
+}
+
+/** Returns the violations of the names. `diedMs` is the time at which a host has died. */
+export function checkNames(world: World, diedMs: number): Promise<string[]> {
+  return lasting(diedMs + 30_000 - performance.now(), async () => {
+    await world.inspect()
+    const { containers } = world
+    const live = containers.flatMap(({ addresses }) => addresses)
+    const findings = containers.flatMap((client) => {
+      const networks = client.addresses.flatMap((address) => networkOf(address) ?? [])
+      const names = containers.flatMap((peer) =>
+        networks.flatMap((network) => peer.namesOn(network)),
+      )
+      return [...new Set(names)].map(async (name) => {
+        const answered = await client.lookUpAll(name, 2_000)
+        const found = [...answered, ...client.readHostsFile(name)]
+        const isRight = answered.length > 0 && found.every((address) => live.includes(address))
+        return isRight ? [] : `names: ${name} leads to [${found}] in ${client.name}`
+      })
+    })
+    return (await Promise.all(findings)).flat()
   })
 }
 

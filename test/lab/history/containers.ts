@@ -65,6 +65,14 @@ export class Container extends Station {
     return attachment === undefined ? [] : [this.name, ...(attachment.Aliases ?? [])]
   }
 
+  /** Returns the addresses of a name in its hosts file. */
+  readHostsFile(name: string): readonly string[] {
+    const lines = readFileSync(`/proc/${this.#pid}/root/etc/hosts`, 'utf8').split('\n')
+    return lines
+      .map((line) => line.split(/\s+/))
+      .flatMap(([address = '', ...names]) => (names.includes(name) ? address : []))
+  }
+
   /** Reads the addresses and the default route. @throws if the container has ended */
   refresh(): void {
     const routes = readFileSync(`/proc/${this.#pid}/net/route`, 'utf8')

@@ -53,7 +53,8 @@ function weightOf(name: EventName, isCluster: boolean): number {
     const weight = weights[name as HostEventName] ?? 4
     return isCluster ? Math.min(weight, 6) : weight
   }
-  return isCluster ? 16 : 0
+  if (!isCluster) return 0
+  return name === 'failover' || name === 'removed-host-returns' ? 40 : 16
 }
 
 /** A release can neither be upgraded to this version nor store lists, so it has only one first event. */

@@ -87,8 +87,12 @@ export class Station {
 
   /** Asks Docker's resolver for an IPv4 address. */
   async lookUp(name: string, withinMs: number): Promise<string | undefined> {
-    if (this.isClosed) return undefined
-    return (await lookUp(this.#namespace, dockerResolver, name, { withinMs })).addresses[0]
+    return (await this.lookUpAll(name, withinMs))[0]
+  }
+
+  async lookUpAll(name: string, withinMs: number): Promise<readonly string[]> {
+    if (this.isClosed) return []
+    return (await lookUp(this.#namespace, dockerResolver, name, { withinMs })).addresses
   }
 
   get #namespace(): string {

@@ -1,7 +1,8 @@
 /** The hosts of the history test, which are one single host or a managed cluster, and their application. */
-import type { DockerCluster } from '../docker-cluster.ts'
+
+import { type DockerCluster, startMachines } from '../cluster/docker-hosts.ts'
+import { form } from '../cluster/state.ts'
 import { Engine, EngineError, image } from '../engine.ts'
-import { must, onUnderlay, settle, startMachines, tokenIn } from '../managed-cluster.ts'
 import { type Application, composeFileOf, dockerCommandsOf, type Service } from './application.ts'
 import type { Container } from './containers.ts'
 import { agentSettings, Machine, servers } from './machine.ts'
@@ -15,6 +16,8 @@ export class World {
   application: Application
   /** The current address of each external name. */
   readonly answers = new Map(Object.entries(servers).map(([name, [first = '']]) => [name, first]))
+  /** For each dead host, the one that runs its services. */
+  readonly standIns = new Map<Machine, Machine>()
   readonly #cluster: DockerCluster | undefined
   /** The definition of the networks that the hosts have. */
   readonly #disconnected = new Set<Machine>()
@@ -43,12 +46,7 @@ export class World {
   static async startCluster(application: Application): Promise<World> {
     const cluster = await startMachines(3, { settings: agentSettings, mtu: underlayMtu })
     const world = new World(cluster.engines, application, cluster)
-    return world.#prepare(async () => {
-      const first = cluster.engine(0)
-      const token = tokenIn(await must(first, 'cluster', 'init', '--no-encrypt', ...onUnderlay))
-      for (const one of cluster.engines.slice(1)) await must(one, 'cluster', 'join', token)
-      await settle(first, 3, 3)
-    })
+    return world.#prepare(async () => void (await form(cluster.engines)))
   }
 
   async close(): Promise<void> {
@@ -88,7 +86,8 @@ export class World {
 
   /** Returns the host on which a service runs. */
   machineOf(service: string): Machine {
-    return this.machine(Number(service.slice(1)))
+    const home = this.machine(Number(service.slice(1)))
+    return this.standIns.get(home) ?? home
   }
 
   servicesOn(machine: Machine): readonly Service[] {
@@ -98,6 +97,11 @@ export class World {
   /** Cuts the power of a host, and boots it without Docker and the agent. */
   reboot(machine: Machine): Promise<void> {
     return machine.reboot(() => this.#cluster?.reboot(machine.index) ?? machine.engine.reboot())
+  }
+
+  /** Cuts the power of a host, which stays off the network. */
+  powerOff(machine: Machine): Promise<void> {
+    return machine.reboot(() => this.cluster.powerOff(machine.index))
   }
 
   /** Runs Compose on a host, with the services of that host. @throws EngineError */
@@ -128,6 +132,7 @@ export class World {
       await this.#onAll((one) => this.clear(one))
     this.#networks = networks
     await this.#onAll(async (machine) => {
+      if (this.standIns.has(machine)) return
       const services = this.servicesOn(machine)
       const scales = services
         .filter(({ replicas }) => replicas > 1)

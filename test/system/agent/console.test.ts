@@ -14,7 +14,7 @@ import type { ContainerDetails, ContainerSummary } from '../../../api/inspect-vi
 import { freePort } from '../../driver/free-port.ts'
 import { fixture } from '../../fixture.ts'
 import { forwardPort, openBrowser } from '../../lab/browser.ts'
-import { DockerCluster } from '../../lab/docker-cluster.ts'
+import { DockerCluster } from '../../lab/cluster/docker-hosts.ts'
 import { type Engine, hostAddress } from '../../lab/engine.ts'
 import { Secrets } from '../../lab/etcd-secure.ts'
 import { storeAddress, underlayOf } from '../../lab/hosts.ts'

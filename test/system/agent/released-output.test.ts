@@ -14,8 +14,8 @@ import {
   shapeOf,
 } from '../../compat/shape.ts'
 import { fixture } from '../../fixture.ts'
+import { must } from '../../lab/cluster/commands.ts'
 import { Engine, image, outsideAddress } from '../../lab/engine.ts'
-import { must } from '../../lab/managed-cluster.ts'
 import { proxyDns, withPolicy } from '../../lab/policy.ts'
 import { eventually } from '../../wait.ts'
 

@@ -2,7 +2,7 @@
 
 import { spawnSync } from 'node:child_process'
 import test from 'ava'
-import { DockerCluster } from '../../lab/docker-cluster.ts'
+import { DockerCluster } from '../../lab/cluster/docker-hosts.ts'
 import type { Engine } from '../../lab/engine.ts'
 import { timers } from '../../lab/timers.ts'
 import { eventually } from '../../wait.ts'

@@ -1,7 +1,7 @@
 /** Containers whose start has failed because the agent or its store was not there. */
 import test, { type ExecutionContext } from 'ava'
 import { builtPlugin } from '../../lab/built-plugin.ts'
-import { DockerCluster } from '../../lab/docker-cluster.ts'
+import { DockerCluster } from '../../lab/cluster/docker-hosts.ts'
 import { type Engine, image } from '../../lab/engine.ts'
 import { enablePlugin, pluginName, startPlugin, useBareEngine } from '../../lab/plugin-machine.ts'
 import { eventually } from '../../wait.ts'

@@ -18,9 +18,16 @@ import { put, putRoster, readRecords, remove } from '../../../cluster/registry.t
 import { formatToken, parseToken } from '../../../cluster/token.ts'
 import { createAuthority, issue } from '../../../cluster/x509.ts'
 import { EtcdClient } from '../../../topology/store/etcd/client.ts'
+import { must, mustType, obey, outputOf, remedyIn } from '../../lab/cluster/commands.ts'
+import {
+  type Machine,
+  makeMachines,
+  start,
+  startCluster,
+  waitForHealth,
+} from '../../lab/cluster/light-hosts.ts'
+import { waitForProblem } from '../../lab/cluster/state.ts'
 import { storeAddress } from '../../lab/hosts.ts'
-import { form, type Machine, makeMachines, settle, start } from '../../lab/members.ts'
-import { remedyIn } from '../../lab/named-hosts.ts'
 import { eventually } from '../../wait.ts'
 
 const slowMs = 120_000
@@ -62,7 +69,7 @@ const canRead = (client: EtcdClient) =>
 
 test.serial('the holder of a token gets neither the key nor the address of a voter', async (t) => {
   const [h1] = makeMachines(t, 1)
-  const token = await form(h1)
+  const token = await startCluster(h1)
   await t.throwsAsync(joinWith(token, h1, h1.address), { message: /a voter has the address/ })
   const { host, credentials } = await joinWith(token, h1)
   const refusesKey = () =>
@@ -92,13 +99,13 @@ test.serial('the holder of a token gets neither the key nor the address of a vot
     credentials.key,
   )
   await callHost(h1.address, 'succession', { succession }, {})
-  await h1.problem('cluster-superseded')
+  await waitForProblem(h1, 'cluster-superseded')
   t.is(h1.credentials.ca, credentials.ca)
 
   // The host has not finished its join, so it goes with its token.
-  await h1.must('cluster', 'token', 'revoke', parseToken(token).id)
+  await must(h1, 'cluster', 'token', 'revoke', parseToken(token).id)
   await eventually(t, () => canRead(etcdAt(t, h1, credentials)), false, slowMs)
-  await settle([h1])
+  await waitForHealth([h1])
   t.regex(h1.stage.said, new RegExp(`admitted host guest \\(${host}\\) at ${storeAddress} from`))
   t.regex(h1.stage.said, /refused the call authority from 192\.168\.77\.254: only voters/)
 
@@ -116,30 +123,30 @@ test.serial(
   'a host without the right to vote cannot get it, and its removal is real',
   async (t) => {
     const [h1, h2, h3] = makeMachines(t, 3)
-    await form(h1)
+    await startCluster(h1)
     await start(h2, h3)
-    t.regex(await h1.run('cluster', 'token', '--uses', '0'), /--uses 0 is invalid/)
-    const single = await h1.must('cluster', 'token', '-q', '--no-vote', '--uses', '1')
+    t.regex(await outputOf(h1, 'cluster', 'token', '--uses', '0'), /--uses 0 is invalid/)
+    const single = await must(h1, 'cluster', 'token', '-q', '--no-vote', '--uses', '1')
 
     // A join that fails leaves no access behind, and does not use up the token.
     await h1.stage.put('router', { id: 'one', name: 'edge', adminUp: true })
     await h2.stage.put('router', { id: 'two', name: 'edge', adminUp: true })
-    t.regex(await h2.run('cluster', 'join', single), /nothing was changed/)
+    t.regex(await outputOf(h2, 'cluster', 'join', single), /nothing was changed/)
     t.false(existsSync(`${h2.folder}/host.key`))
     t.like(h1.membership.roster, { revoked: { length: 1 }, ledger: { hosts: { length: 1 } } })
     await h2.stage.ask('DELETE', '/v1/router/two')
 
-    t.regex(await h2.must('cluster', 'join', single), /no right to vote/)
-    t.regex(await h3.run('cluster', 'join', single), /has admitted all its hosts/)
+    t.regex(await mustType(h2, 'midonet', 'cluster', 'join', single), /no right to vote/)
+    t.regex(await outputOf(h3, 'cluster', 'join', single), /has admitted all its hosts/)
     t.regex(
-      await h1.must('cluster', 'token', 'list'),
+      await mustType(h1, 'midonet', 'cluster', 'token', 'list'),
       new RegExp(`${parseToken(single).id} +\\S+ +no +0 +h2`),
     )
-    t.regex(await h2.run('cluster', 'token'), /no right to vote.*add --no-vote/)
-    const shared = await h2.must('cluster', 'token', '-q', '--no-vote')
-    await h3.must('cluster', 'join', shared)
-    await settle([h1, h2, h3], 1)
-    t.regex(await h1.run('cluster', 'leave'), /no other host may vote/)
+    t.regex(await outputOf(h2, 'cluster', 'token'), /no right to vote.*add --no-vote/)
+    const shared = await must(h2, 'cluster', 'token', '-q', '--no-vote')
+    await must(h3, 'cluster', 'join', shared)
+    await waitForHealth([h1, h2, h3], 1)
+    t.regex(await outputOf(h1, 'cluster', 'leave'), /no other host may vote/)
 
     // h3 writes a token of its own, and claims in its record that it may vote.
     const { credentials } = h3
@@ -158,7 +165,7 @@ test.serial(
       message: /only voters/,
     })
 
-    const output = await h2.must('host', 'remove', '--force', 'h3')
+    const output = await mustType(h2, 'midonet', 'host', 'remove', '--force', 'h3')
     t.regex(output, new RegExp(`revoked the token ${parseToken(shared).id}`))
     t.notRegex(output, /rotate/)
     // Its connection may still be open, and it puts back the records from before the removal.
@@ -167,7 +174,7 @@ test.serial(
       .txn([], [...stale, remove('revoked', serialOf(credentials.key))])
       .catch(() => undefined)
     await eventually(t, () => canRead(etcd), false, slowMs)
-    await settle([h1, h2], 1)
+    await waitForHealth([h1, h2], 1)
     t.false(await canRead(etcd))
     t.false(await h3.reaches(h1))
     await t.throwsAsync(joinWith(shared, h1), { message: /was revoked/ })
@@ -175,11 +182,11 @@ test.serial(
       message: /was removed/,
     })
 
-    await h3.must('cluster', 'leave')
-    await h3.must('cluster', 'join', await h1.must('cluster', 'token', '-q'))
+    await must(h3, 'cluster', 'leave')
+    await must(h3, 'cluster', 'join', await must(h1, 'cluster', 'token', '-q'))
     await h3.bindStation()
     t.not(h3.credentials.key, credentials.key)
-    await settle([h1, h2, h3], 1)
+    await waitForHealth([h1, h2, h3], 1)
   },
 )
 
@@ -187,21 +194,21 @@ test.serial(
   'a rotation locks out a removed voter, and a host that was off follows later',
   async (t) => {
     const [h1, h2, h3, h4] = makeMachines(t, 4)
-    const token = await form(h1, h2, h3)
+    const token = await startCluster(h1, h2, h3)
     await start(h4)
-    await h4.must('cluster', 'join', token)
-    await settle([h1, h2, h3, h4])
-    t.regex(await h4.run('cluster', 'rotate'), /only a voter can do this/)
+    await must(h4, 'cluster', 'join', token)
+    await waitForHealth([h1, h2, h3, h4])
+    t.regex(await outputOf(h4, 'cluster', 'rotate'), /only a voter can do this/)
     const backup = `${h1.stage.dir}/backup.json`
-    await h1.must('cluster', 'backup', backup)
+    await must(h1, 'cluster', 'backup', backup)
     const stolen = { certificate: h3.read('ca.crt'), key: h3.read('ca.key') }
     const { credentials } = h3
     await h3.kill()
-    const output = await h1.must('host', 'remove', '--force', 'h3')
-    await settle([h1, h2, h4])
-    const unused = await h1.must('cluster', 'token', '-q')
+    const output = await mustType(h1, 'midonet', 'host', 'remove', '--force', 'h3')
+    await waitForHealth([h1, h2, h4])
+    const unused = await must(h1, 'cluster', 'token', '-q')
     await h4.kill()
-    t.regex(await h1.obey(output, /midonet cluster rotate/), /new certificate: h1, h2, h4\n/)
+    t.regex(await obey(h1, output, /midonet cluster rotate/), /new certificate: h1, h2, h4\n/)
     await eventually(t, () => h2.credentials.ca, h1.credentials.ca, slowMs)
     t.not(h1.credentials.ca, stolen.certificate)
 
@@ -228,17 +235,17 @@ test.serial(
     await t.throwsAsync(joinWith(unused, h1), { message: /is unknown/ })
 
     await h4.stage.startAgent()
-    await settle([h1, h2, h4])
+    await waitForHealth([h1, h2, h4])
     t.is(h4.credentials.ca, forged.ca)
-    await h1.must('cluster', 'restore', '--force', backup)
-    await settle([h1, h2, h4])
+    await must(h1, 'cluster', 'restore', '--force', backup)
+    await waitForHealth([h1, h2, h4])
     t.is(h1.credentials.ca, forged.ca)
   },
 )
 
 test.serial('a full list of revocations refuses a join until the printed rotation', async (t) => {
   const [h1] = makeMachines(t, 1)
-  const token = await form(h1)
+  const token = await startCluster(h1)
   await h1.stage.stopAgent('TERM')
   const { membership } = h1
   const revoked = Array.from({ length: 9_999 }, (_, at) => `4${at.toString(16).padStart(31, '0')}`)
@@ -247,7 +254,7 @@ test.serial('a full list of revocations refuses a join until the printed rotatio
   writeFileSync(`${h1.folder}/cluster.json`, JSON.stringify({ ...membership, roster }))
   await h1.stage.startAgent()
   const refusal = await joinWith(token, h1).then(() => 'admitted', String)
-  await h1.must(...remedyIn(refusal, /run midonet (cluster rotate)/).split(' '))
+  await must(h1, ...remedyIn(refusal, /run midonet (cluster rotate)/).split(' '))
   t.deepEqual(h1.membership.roster.revoked, revoked.slice(-1_000))
-  await t.notThrowsAsync(joinWith(await h1.must('cluster', 'token', '-q'), h1))
+  await t.notThrowsAsync(joinWith(await must(h1, 'cluster', 'token', '-q'), h1))
 })

@@ -60,4 +60,38 @@ export const jobs: readonly Job[] = [
       env: { MIDONET_TEST_DATAPATH: 'ovs' },
     }),
   ),
+  { name: 'cluster-alerts', files: ['system/cluster/alerts'], shards: ['default'] },
+  { name: 'cluster-remedies', files: ['system/cluster/remedies'], shards: ['faults'] },
+  {
+    name: 'cluster-compose',
+    files: ['system/cluster/compose'],
+    shards: ['versions'],
+    needs: ['conda-compose', 'docker-trixie', 'docker-sid'],
+  },
+  {
+    name: 'cluster-encrypt',
+    files: ['system/cluster/encrypt'],
+    shards: ['ovs-cluster'],
+    guest: { kernel: '6.1', processors: 2, memoryMb: 3_072 },
+  },
+  { files: ['system/cluster/one-voter'], shards: ['faults'] },
+  { files: ['system/cluster/three-voters'], shards: ['faults'], needs: ['etcd-forky'] },
+  {
+    files: ['system/cluster/etcd-versions'],
+    shards: ['versions'],
+    needs: ['plugin-ff1e547d', 'etcd-forky'],
+  },
+  {
+    files: ['system/cluster/etcd-plugin'],
+    shards: ['install'],
+    needs: ['plugin', ...numberedPlugins],
+  },
+  { files: ['system/cluster/failover'], shards: ['faults'] },
+  {
+    files: ['system/cluster/failover-encrypted'],
+    shards: ['ovs-cluster'],
+    guest: { kernel: '6.1', processors: 2, memoryMb: 4_096 },
+  },
+  { files: ['system/cluster/swarm-port'], shards: ['faults'] },
+  { files: ['system/cluster/kernel-probe'], shards: ['default'] },
 ]

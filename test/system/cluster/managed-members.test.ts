@@ -1,16 +1,10 @@
 /** Hosts that change their address, leave, are removed or replace the whole cluster. */
 import test, { type ExecutionContext } from 'ava'
+import { must } from '../../lab/cluster/commands.ts'
+import { killServices, startMachines } from '../../lab/cluster/docker-hosts.ts'
+import { clusterOf, onUnderlay, settle, tokenIn } from '../../lab/cluster/state.ts'
 import type { Engine } from '../../lab/engine.ts'
 import { underlayOf } from '../../lab/hosts.ts'
-import {
-  clusterOf,
-  killServices,
-  must,
-  onUnderlay,
-  settle,
-  startMachines,
-  tokenIn,
-} from '../../lab/managed-cluster.ts'
 import { timers } from '../../lab/timers.ts'
 import { eventually } from '../../wait.ts'
 

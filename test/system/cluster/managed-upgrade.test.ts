@@ -6,17 +6,10 @@ import test, { type ExecutionContext } from 'ava'
 import { type NumberedRelease, numberedReleases } from '../../compat/releases.ts'
 import { releasedProgram } from '../../downloads/catalog.ts'
 import { builtPlugin } from '../../lab/built-plugin.ts'
-import type { DockerCluster } from '../../lab/docker-cluster.ts'
+import { must } from '../../lab/cluster/commands.ts'
+import { type DockerCluster, killServices, startMachines } from '../../lab/cluster/docker-hosts.ts'
+import { clusterOf, onUnderlay, settle, tokenIn } from '../../lab/cluster/state.ts'
 import { type Engine, EngineError } from '../../lab/engine.ts'
-import {
-  clusterOf,
-  killServices,
-  must,
-  onUnderlay,
-  settle,
-  startMachines,
-  tokenIn,
-} from '../../lab/managed-cluster.ts'
 import { assertNoLoss, openConnection, startPings } from '../../lab/plugin-traffic.ts'
 import { timers } from '../../lab/timers.ts'
 import { eventually, waitFor } from '../../wait.ts'

@@ -1,19 +1,16 @@
 /** The life of a cluster of five real engines. Connections that are opened along the way must survive all of it. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
-import type { DockerCluster } from '../../lab/docker-cluster.ts'
-import type { Engine } from '../../lab/engine.ts'
-import { underlayOf } from '../../lab/hosts.ts'
+import { must } from '../../lab/cluster/commands.ts'
 import {
-  clusterOf,
+  type DockerCluster,
   interrupt,
   killServices,
-  must,
-  onUnderlay,
-  settle,
   startMachines,
-  tokenIn,
-} from '../../lab/managed-cluster.ts'
+} from '../../lab/cluster/docker-hosts.ts'
+import { clusterOf, onUnderlay, settle, tokenIn } from '../../lab/cluster/state.ts'
+import type { Engine } from '../../lab/engine.ts'
+import { underlayOf } from '../../lab/hosts.ts'
 import { assertEchoes, Sockets, type Talk } from '../../lab/sockets.ts'
 import { timers } from '../../lab/timers.ts'
 import { eventually } from '../../wait.ts'

@@ -4,10 +4,10 @@
  */
 import test, { type ExecutionContext } from 'ava'
 import { hasWireGuard } from '../../../datapath/linux/wireguard.ts'
-import type { DockerCluster } from '../../lab/docker-cluster.ts'
+import { type DockerCluster, killServices, startMachines } from '../../lab/cluster/docker-hosts.ts'
+import { settle, tokenIn } from '../../lab/cluster/state.ts'
 import { type Engine, image } from '../../lab/engine.ts'
 import { storeAddress } from '../../lab/hosts.ts'
-import { killServices, settle, startMachines, tokenIn } from '../../lab/managed-cluster.ts'
 import { type Example, examplesOf, outputPattern } from '../../lab/manual.ts'
 import { eventually } from '../../wait.ts'
 

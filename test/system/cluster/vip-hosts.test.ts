@@ -5,7 +5,7 @@
 import { once } from 'node:events'
 import test from 'ava'
 import { balancerObjects } from '../../lab/balancer.ts'
-import { DockerCluster } from '../../lab/docker-cluster.ts'
+import { DockerCluster } from '../../lab/cluster/docker-hosts.ts'
 import { hostAddress, outsideAddress } from '../../lab/engine.ts'
 import { askDatagram, assertEchoes, Sockets } from '../../lab/sockets.ts'
 import { waitFor } from '../../wait.ts'

@@ -1,7 +1,7 @@
 /** Two Docker Engines that attach to a network by name. */
 import test, { type ExecutionContext } from 'ava'
 import { downloaded } from '../../downloads/catalog.ts'
-import { DockerCluster } from '../../lab/docker-cluster.ts'
+import { DockerCluster } from '../../lab/cluster/docker-hosts.ts'
 import { type Engine, image, type Result } from '../../lab/engine.ts'
 import { eventually, waitFor } from '../../wait.ts'
 

@@ -1,6 +1,6 @@
 /** The rows of the fault table that need two hosts, with the default timers. */
 import test from 'ava'
-import { DockerCluster } from '../../lab/docker-cluster.ts'
+import { DockerCluster } from '../../lab/cluster/docker-hosts.ts'
 import type { Engine } from '../../lab/engine.ts'
 import { type Fault, type Probe, runFault } from '../../lab/fault-table.ts'
 

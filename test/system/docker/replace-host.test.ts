@@ -2,8 +2,8 @@
 
 import { execFileSync } from 'node:child_process'
 import test from 'ava'
-import { DockerCluster } from '../../lab/docker-cluster.ts'
-import { remedyIn } from '../../lab/named-hosts.ts'
+import { remedyIn } from '../../lab/cluster/commands.ts'
+import { DockerCluster } from '../../lab/cluster/docker-hosts.ts'
 import { timers } from '../../lab/timers.ts'
 import { eventually, waitFor } from '../../wait.ts'
 

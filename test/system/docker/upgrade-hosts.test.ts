@@ -3,7 +3,7 @@ import test, { type ExecutionContext } from 'ava'
 import { numberedReleases } from '../../compat/releases.ts'
 import { releasedProgram } from '../../downloads/catalog.ts'
 import { balancerObjects } from '../../lab/balancer.ts'
-import { DockerCluster } from '../../lab/docker-cluster.ts'
+import { DockerCluster } from '../../lab/cluster/docker-hosts.ts'
 import { hostAddress } from '../../lab/engine.ts'
 import type { Pings } from '../../lab/pings.ts'
 import {

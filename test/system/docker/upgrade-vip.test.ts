@@ -2,7 +2,7 @@
 import test from 'ava'
 import { releasedProgram } from '../../downloads/catalog.ts'
 import { balancerObjects } from '../../lab/balancer.ts'
-import { DockerCluster } from '../../lab/docker-cluster.ts'
+import { DockerCluster } from '../../lab/cluster/docker-hosts.ts'
 import { hostAddress } from '../../lab/engine.ts'
 import { useBareEngine } from '../../lab/plugin-machine.ts'
 import { assertEchoes, Sockets, type Talk } from '../../lab/sockets.ts'

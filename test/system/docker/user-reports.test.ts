@@ -1,7 +1,7 @@
 /** Failures that users commonly report for Docker networks, reproduced on two hosts. */
 import { text } from 'node:stream/consumers'
 import test from 'ava'
-import { DockerCluster } from '../../lab/docker-cluster.ts'
+import { DockerCluster } from '../../lab/cluster/docker-hosts.ts'
 import { type Engine, image } from '../../lab/engine.ts'
 import { eventually } from '../../wait.ts'
 

@@ -1,6 +1,8 @@
 /** Tests of containers on a host with firewalld: Debian 12's version, and Debian 13's in the long suite. */
 
 import test from 'ava'
+import type { Run } from '../../../gateway/host/exec.ts'
+import { admitInFirewalld } from '../../../gateway/host/firewalld.ts'
 import { isLong } from '../../effort.ts'
 import { Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
 import { callLog, killNextRemoval, startFirewalld } from '../../lab/firewalld.ts'
@@ -36,6 +38,15 @@ for (const suite of suites)
     t.is((await engine.run('firewall-cmd', '--reload')).code, 0)
     await eventually(t, rules, /"mu\*"/, 90_000)
     await eventually(t, () => engine.reaches('web', outsideAddress), true)
+
+    // The kernel of the tests lacks WireGuard, so the test calls the step of the gateway itself.
+    const inside: Run = (command, words) => engine.run(command, ...words)
+    const inner = { address: '198.19.128.1', udpPort: 7382, innerSubnet: '198.19.128.0/20' }
+    t.true(await admitInFirewalld(inside, inner))
+    t.regex(await rules(), /saddr 198\.19\.128\.0\/20 udp dport 7382 .*accept/)
+    t.false(await admitInFirewalld(inside, inner))
+    await admitInFirewalld(inside, undefined)
+    t.notRegex(await rules(), /dport 7382/)
 
     await engine.mustDocker('rm', '-f', 'web')
     await engine.run('touch', killNextRemoval)

@@ -7,7 +7,7 @@
 
 import test, { type ExecutionContext } from 'ava'
 import { isLong } from '../../effort.ts'
-import { DockerCluster } from '../../lab/docker-cluster.ts'
+import { DockerCluster } from '../../lab/cluster/docker-hosts.ts'
 import { type Engine, outsideAddress } from '../../lab/engine.ts'
 import { namespace, underlayOf } from '../../lab/hosts.ts'
 import type { OvsdbServer } from '../../lab/ovsdb-server.ts'

@@ -1,7 +1,7 @@
 /** Lists whose peers run on another host. */
 import test from 'ava'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
-import { DockerCluster } from '../../lab/docker-cluster.ts'
+import { DockerCluster } from '../../lab/cluster/docker-hosts.ts'
 import { image } from '../../lab/engine.ts'
 import { eventually } from '../../wait.ts'
 

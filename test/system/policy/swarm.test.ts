@@ -79,8 +79,10 @@ test.serial('services are peers by name, through their VIPs and their tasks', as
     await eventually(t, async () => (await fetch()).stdout.trim(), 'app')
   }
 
-  const status = async () => JSON.stringify((await near.status()).problems)
-  await eventually(t, status, /does not apply to network ingress.*mode=host/)
+  const notes = async () => String((await near.status()).notes)
+  await eventually(t, notes, /service app: .* does not apply to Swarm's network ingress.*mode=host/)
+  t.deepEqual((await near.status()).problems, [])
+  t.regex((await near.midonet('flows', '--denied', 'other')).stdout, / db +tcp 80/)
 
   const connect = (name: string) => inTask(near, 'app', 'nc', '-w', '2', name, '443', '-e', 'true')
   t.not((await connect('44.1.0.1')).code, 0)
@@ -97,26 +99,33 @@ test.serial(
   async (t) => {
     const swarm = await SwarmMachines.open(builtPlugin(), 1)
     t.teardown(() => swarm.close())
+    await swarm.createNetwork('shared', '10.110.0.0/24')
     const stack = {
       version: '3.8',
       services: {
-        ...service('db', 'm1', lists('app:80', 'none')),
+        ...service('db', 'm1', lists('app:80 proxy:80', 'none'), {
+          networks: ['default', 'shared'],
+        }),
+        ...service('proxy', 'm1', {}, { networks: ['shared'] }),
         ...service('app', 'm1', lists('none', 'db:80')),
         ...service('other', 'm1', {}, { deploy: { labels: lists('none', 'none') } }),
       },
-      networks: { default: { driver: pluginName } },
+      networks: { default: { driver: pluginName }, shared: { external: true } },
     }
     const deploy = 'printf %s "$0" | docker stack deploy --resolve-image never -c - shop'
     const { code, stderr } = await swarm.leader.run('sh', '-c', deploy, JSON.stringify(stack))
     t.is(code, 0, stderr)
-    for (const name of ['db', 'app', 'other']) await swarm.converged(`shop_${name}`)
+    for (const name of ['db', 'app', 'proxy', 'other']) await swarm.converged(`shop_${name}`)
     const get = async (from: string) => {
       const id = await swarm.leader.mustDocker('ps', '-q', '-f', `name=shop_${from}`)
       const script = `printf 'GET / HTTP/1.0\\r\\n\\r\\n' | nc -w 2 db 80 | tail -n 1`
       return (await swarm.leader.exec(id, 'sh', '-c', script)).stdout.trim()
     }
     await eventually(t, () => get('app'), 'db')
+    await eventually(t, () => get('proxy'), 'db')
     t.is(await get('other'), '')
+    const { stdout } = await swarm.leader.midonet('inspect', 'shop_db')
+    t.regex(stdout, /^Service shop_db on 2 networks.*Pool shop_db.*Pool shop_db/s)
     const problems = async () => (await swarm.leader.status()).problems.join('\n')
     await eventually(t, problems, /^service shop_other: .*move it from deploy.labels to labels.*$/)
   },

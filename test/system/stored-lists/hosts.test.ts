@@ -1,6 +1,6 @@
 /** Stored lists in a cluster. */
 import test from 'ava'
-import { DockerCluster } from '../../lab/docker-cluster.ts'
+import { DockerCluster } from '../../lab/cluster/docker-hosts.ts'
 import { apiAddress, plainAddress, SandboxSite, wwwAddress } from '../../lab/sandbox-site.ts'
 import { assertEchoes } from '../../lab/sockets.ts'
 import { eventually } from '../../wait.ts'

@@ -2,7 +2,8 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
 import { put, revoke } from '../../../cluster/registry.ts'
-import { clusterOf, killServices, must } from '../../lab/managed-cluster.ts'
+import { must, mustType, obey } from '../../lab/cluster/commands.ts'
+import { killServices } from '../../lab/cluster/docker-hosts.ts'
 import {
   assertUnprivileged,
   canWrite,
@@ -10,19 +11,16 @@ import {
   connectAs,
   dataOf,
   etcdPid,
-  formCluster,
-  problemsOf,
-  runRemedy,
-  sh,
+  startVoters,
   stateDir,
-  waitForProblem,
-} from '../../lab/voters.ts'
+} from '../../lab/cluster/etcd.ts'
+import { clusterOf, problemsOf, waitForProblem } from '../../lab/cluster/state.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 const isOther = (before: string) => (pid: string) => pid !== '' && pid !== before
 
 test.serial('etcd can use its data, and nothing else of the state directory', async (t) => {
-  const one = (await formCluster(t, 1))(1)
+  const one = (await startVoters(t, 1))(1)
   await assertUnprivileged(t, one)
   const snapshot = await waitFor(
     'a snapshot',
@@ -35,10 +33,10 @@ test.serial('etcd can use its data, and nothing else of the state directory', as
     (await one.run('sh', '-c', `${asEtcd} sh -c '${script}'`)).code === 0
   const [data, tls, program] = [3, 4, 5].map((fd) => `/proc/${pid}/fd/${fd}`)
   t.true(await can(`cat ${data}/member/snap/db ${tls}/host.key`))
-  t.is(await sh(one, `ls ${tls}/ | xargs`), 'ca.crt host.crt host.key revoked.crl')
+  t.is(await mustType(one, `ls ${tls}/ | xargs`), 'ca.crt host.crt host.key revoked.crl')
   const closed = [`${clusterDir}/ca.key`, snapshot, `${stateDir}/host-id`, `${data}/../ca.key`]
   for (const path of [...closed, `${data}/../../host-id`, `${program}/../..${stateDir}/host-id`]) {
-    await sh(one, `test -r ${path}`)
+    await mustType(one, `test -r ${path}`)
     t.false(await can(`cat ${path}`), path)
   }
   for (const script of [
@@ -52,22 +50,22 @@ test.serial('etcd can use its data, and nothing else of the state directory', as
     'ip link add made type bridge',
   ])
     t.false(await can(script), script)
-  t.notRegex(await sh(one, `ls -l /proc/${pid}/fd`), /replica|store|ca\.key|bpf/)
+  t.notRegex(await mustType(one, `ls -l /proc/${pid}/fd`), /replica|store|ca\.key|bpf/)
 
   // The agent must not give away the target of a link that etcd has made.
   t.true(await can(`ln -s ${clusterDir}/ca.key ${data}/key; ln -s ${clusterDir} ${data}/all`))
-  await sh(one, `kill -KILL ${pid}`)
+  await mustType(one, `kill -KILL ${pid}`)
   await eventually(t, () => etcdPid(one), isOther(pid))
-  t.is(await sh(one, `stat -c %u ${clusterDir} ${clusterDir}/ca.key | xargs`), '0 0')
+  t.is(await mustType(one, `stat -c %u ${clusterDir} ${clusterDir}/ca.key | xargs`), '0 0')
 })
 
 test.serial(
   'etcd gets a renewed certificate, and restarts for a new authority or address',
   async (t) => {
-    const one = (await formCluster(t, 1, { periods: { certificate: 20_000 } }))(1)
+    const one = (await startVoters(t, 1, { periods: { certificate: 20_000 } }))(1)
     const first = await etcdPid(one)
     const served = () =>
-      sh(
+      mustType(
         one,
         'openssl s_client -connect 192.168.77.1:7379 2>&1 </dev/null | grep NotAfter | head -n 1',
       )
@@ -77,22 +75,22 @@ test.serial(
     t.is(await etcdPid(one), first)
 
     // A learner has no key of the authority either.
-    await sh(one, `cd ${clusterDir}; rm ca.key revoked.crl; echo >>ca.crt`)
+    await mustType(one, `cd ${clusterDir}; rm ca.key revoked.crl; echo >>ca.crt`)
     const second = await eventually(t, () => etcdPid(one), isOther(first))
     await eventually(t, served, /NotAfter/)
 
     await one.stopAgent()
-    await sh(one, `sed -i 's/^{/{"advertised":"192.168.77.99",/' ${clusterDir}/cluster.json`)
+    await mustType(one, `sed -i 's/^{/{"advertised":"192.168.77.99",/' ${clusterDir}/cluster.json`)
     await one.startAgent()
     t.not(await etcdPid(one), second)
-    t.regex(await sh(one, 'pgrep -xa etcd'), /--advertise-client-urls=https:..192.168.77.99:/)
+    t.regex(await mustType(one, 'pgrep -xa etcd'), /--advertise-client-urls=https:..192.168.77.99:/)
   },
 )
 
 test.serial(
   'a removed host loses its open connection, after one restart that waits for a join',
   async (t) => {
-    const at = await formCluster(t, 2)
+    const at = await startVoters(t, 2)
     const [one, own, removed] = [at(1), connectAs(t, at(1), 1), connectAs(t, at(2), 1)]
     t.true(await canWrite(removed))
     const first = await etcdPid(one)
@@ -129,7 +127,7 @@ test.serial(
 test.serial(
   'the only voter returns to its snapshot after its data is lost or damaged',
   async (t) => {
-    const one = (await formCluster(t, 1, { periods: { snapshot: 2_000 } }))(1)
+    const one = (await startVoters(t, 1, { periods: { snapshot: 2_000 } }))(1)
     await must(one, 'cli', '-e', 'chain create name kept')
     const hasChain = async () =>
       (await one.run('grep', '-q', 'kept', (await clusterOf(one))?.lastSnapshot?.path ?? ''))
@@ -140,11 +138,11 @@ test.serial(
     ]) {
       await waitFor('a snapshot with the chain', hasChain, true)
       await killServices(one)
-      await sh(one, `cd ${dataOf(one)}; ${script}`)
+      await mustType(one, `cd ${dataOf(one)}; ${script}`)
       await one.startAgent()
       const message = await waitForProblem(one, 'cluster-data-lost')
       t.regex((await one.midonet('cluster', 'replace-voter', 'h1')).stderr, /no quorum without h1/)
-      await runRemedy(one, message)
+      await obey(one, message)
       await eventually(t, () => problemsOf(one), {})
       t.regex(await must(one, 'cli', '-e', 'chain list'), /kept/)
       await assertUnprivileged(t, one)

@@ -2,8 +2,8 @@
 import { readdirSync } from 'node:fs'
 import test from 'ava'
 import type { EtcdClient } from '../../../topology/store/etcd/client.ts'
-import type { Engine } from '../../lab/engine.ts'
-import { clusterOf, killServices, must, settle } from '../../lab/managed-cluster.ts'
+import { must, mustType, obey } from '../../lab/cluster/commands.ts'
+import { killServices } from '../../lab/cluster/docker-hosts.ts'
 import {
   bundledEtcd,
   canWrite,
@@ -11,15 +11,13 @@ import {
   damage,
   dataOf,
   etcdPid,
-  formCluster,
   installProgram,
   keepsMajority,
   outer,
-  problemsOf,
-  runRemedy,
-  sh,
-  waitForProblem,
-} from '../../lab/voters.ts'
+  startVoters,
+} from '../../lab/cluster/etcd.ts'
+import { clusterOf, problemsOf, settle, waitForProblem } from '../../lab/cluster/state.ts'
+import type { Engine } from '../../lab/engine.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 const pidsOf = (hosts: readonly Engine[]) => Promise.all(hosts.map(etcdPid))
@@ -39,7 +37,7 @@ async function writeUntilLogSnapshot(host: Engine, client: EtcdClient): Promise<
 }
 
 test.serial('the voters restart in turn, and only while the others have a quorum', async (t) => {
-  const at = await formCluster(t, 4, { etcd: bundledEtcd() })
+  const at = await startVoters(t, 4, { etcd: bundledEtcd() })
   const voters = [1, 2, 3].map(at)
   const removed = [1, 2].map((number) => connectAs(t, at(4), number))
   for (const client of removed) t.true(await canWrite(client))
@@ -68,7 +66,7 @@ test.serial('the voters restart in turn, and only while the others have a quorum
 test.serial(
   'replace-voter repairs a damaged leader, a failed initial check and lost data',
   async (t) => {
-    const at = await formCluster(t, 3, { etcd: bundledEtcd(), periods: { corruptionCheck: 3_000 } })
+    const at = await startVoters(t, 3, { etcd: bundledEtcd(), periods: { corruptionCheck: 3_000 } })
     const clients = [1, 2, 3].map((number) => connectAs(t, at(1), number))
     const store = async (value: string) => {
       await clients[0]?.txn([], [{ put: '/text', value }])
@@ -90,7 +88,7 @@ test.serial(
     t.regex(alarm, new RegExp(`CORRUPT.* replace-voter ${leader}$`))
     const wrong = await at(1).midonet('cluster', 'replace-voter', `h${follower}`)
     t.regex(wrong.stderr, /the other voters differ/)
-    await runRemedy(at(follower), alarm)
+    await obey(at(follower), alarm)
     await assertRepaired('the first text')
 
     await store('the second text')
@@ -100,16 +98,16 @@ test.serial(
     await at(3).startAgent()
     const check = await waitForProblem(at(3), 'cluster-voter-damaged')
     t.regex(check, /data inconsistency/)
-    await runRemedy(at(3), check)
+    await obey(at(3), check)
     await assertRepaired('the second text')
 
     await killServices(at(2))
-    await sh(at(2), `rm -r ${dataOf(at(2))}`)
+    await mustType(at(2), `rm -r ${dataOf(at(2))}`)
     await at(2).startAgent()
     const loss = await waitForProblem(at(2), 'cluster-voter-damaged')
     t.is(await etcdPid(at(2)), '')
     t.regex((await at(1).midonet('cluster', 'replace-voter', 'h3')).stderr, /start h2 first/)
-    await runRemedy(at(2), loss)
+    await obey(at(2), loss)
     await assertRepaired('the second text')
   },
 )

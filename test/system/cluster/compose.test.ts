@@ -1,16 +1,19 @@
 /** Two Docker hosts that form a cluster, and the attempts of a user to run one Compose file on both. */
 import test from 'ava'
-import { downloaded } from '../../downloads/catalog.ts'
-import type { DockerCluster } from '../../lab/docker-cluster.ts'
+import { must, obey, remedyIn } from '../../lab/cluster/commands.ts'
+import { type DockerCluster, startMachines } from '../../lab/cluster/docker-hosts.ts'
+import { onUnderlay, tokenIn } from '../../lab/cluster/state.ts'
+import { type ComposeVersion, composeWith } from '../../lab/compose.ts'
 import { type Engine, image } from '../../lab/engine.ts'
-import { must, onUnderlay, startMachines, tokenIn } from '../../lab/managed-cluster.ts'
-import { remedyIn } from '../../lab/named-hosts.ts'
+import { examplesOf } from '../../lab/manual.ts'
 import { eventually } from '../../wait.ts'
 
 let machines: DockerCluster | undefined
 let [h1, h2] = [] as unknown as [Engine, Engine]
 
-const composeForm = /as: (\{driver: .*?\}\}\})/
+const releasedForm = (name: string) =>
+  `{driver: midonet, ipam: {driver: midonet, options: {org.midonet.network: ${name}}}}`
+let version: ComposeVersion = '5'
 
 test.before(async (t) => {
   t.timeout(300_000)
@@ -24,8 +27,14 @@ test.after.always(() => machines?.close())
 function compose(engine: Engine, project: string, network: string, words: string) {
   const service = `{image: "${image}", command: sleep 600, stop_signal: SIGKILL}`
   const file = `services: {web: ${service}, db: ${service}}\nnetworks: {default: ${network}}`
-  const program = `DOCKER_API_VERSION=1.41 ${downloaded('conda-compose')}/bin/docker-compose`
-  return engine.run('sh', '-c', `echo "$0" | ${program} -f - -p ${project} ${words}`, file)
+  return composeWith(engine, version, file, '-p', project, ...words.split(' '))
+}
+
+/** Removes a project, and starts it as a message says. */
+async function follow(project: string, message: string): Promise<boolean> {
+  for (const engine of [h1, h2]) await compose(engine, project, '{driver: midonet}', 'down')
+  for (const engine of [h1, h2]) await obey(engine, message, /midonet network create \w+/)
+  return span(project, remedyIn(message, /as: (\{name: .*?\})/))
 }
 
 /** Starts the project afresh with one service on each host, and waits until one resolves and reaches the other. */
@@ -73,7 +82,7 @@ test.serial(
     const text = await eventually(t, () => must(h2, 'status'), /NOTE network a_default is separate/)
     t.regex(text, /^h2: no problems/)
     await must(h2, 'cluster', 'status')
-    t.true(await span('a', remedyIn(text, composeForm)))
+    t.true(await follow('a', text))
     t.notRegex(await must(h2, 'status'), /NOTE/)
   },
 )
@@ -91,12 +100,47 @@ test.serial('the command in the note joins them too', async (t) => {
 test.serial('the name as a driver option is rejected with the form that works', async (t) => {
   const named = (name: string) => `driver: midonet, driver_opts: {org.midonet.network: ${name}}`
   const { stderr } = await compose(h1, 'b', `{${named('b1')}}`, 'up -d db')
-  t.true(await span('b', remedyIn(stderr, composeForm)))
+  t.true(await follow('b', stderr))
   const withIpam = `{${named('shop')}, ipam: {driver: midonet}}`
   t.is((await compose(h1, 'c', withIpam, 'up -d db')).code, 0)
   const second = await compose(h2, 'c', withIpam, 'up -d web')
-  t.true(await span('c', remedyIn(second.stderr, composeForm)))
+  await obey(h2, second.stderr, /midonet network attach \w+/)
+  t.like(await compose(h2, 'c', remedyIn(second.stderr, /as: (\{name: .*?\})/), 'up -d web'), {
+    code: 0,
+  })
+  await eventually(t, () => h2.reaches('c-web-1', 'db', 1), true)
+  await h2.mustDocker('rm', '--force', 'c-web-1')
+  await must(h2, 'network', 'rm', 'shop')
+  t.true(await span('c', releasedForm('shop')))
 })
+
+for (const [at, tested] of (['2.26', '2', '5'] as const).entries())
+  test.serial(
+    `the form of the tutorial works with Compose ${tested}, and the released one works or is explained`,
+    async (t) => {
+      version = tested
+      t.teardown(() => {
+        version = '5'
+      })
+      const [first] = examplesOf(
+        'docs/tutorial/multi-host.md',
+        'Run one Compose file on three hosts',
+      )
+      const commands = first?.commands ?? ''
+      for (const engine of [h1, h2]) await obey(engine, commands, /midonet network create \w+/)
+      const form = remedyIn(commands, /default:\n(.*)\nEND/s).replace('\n', ',')
+      t.true(await span(`blog${at}`, `{${form}}`))
+      for (const engine of [h1, h2]) await compose(engine, `blog${at}`, `{${form}}`, 'down')
+      t.is(await span(`d${at}`, releasedForm(`d${at}`)), tested === '5')
+      if (tested === '5') return
+      const note = await eventually(
+        t,
+        () => must(h2, 'status'),
+        /Compose 2\.\d+ ignores ipam.options/,
+      )
+      t.true(await follow(`d${at}`, note))
+    },
+  )
 
 test.serial('attach says that Compose has attached the host', async (t) => {
   const text = await must(h2, 'network', 'attach', 'shop')

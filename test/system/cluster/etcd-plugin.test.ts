@@ -3,9 +3,10 @@ import test from 'ava'
 import { numberedReleases } from '../../compat/releases.ts'
 import { downloaded } from '../../downloads/catalog.ts'
 import { builtPlugin } from '../../lab/built-plugin.ts'
-import { clusterOf, must } from '../../lab/managed-cluster.ts'
+import { must, mustType, obey } from '../../lab/cluster/commands.ts'
+import { assertUnprivileged, etcdPid } from '../../lab/cluster/etcd.ts'
+import { clusterOf, problemsOf } from '../../lab/cluster/state.ts'
 import { pluginName, startPlugin, useBareEngine } from '../../lab/plugin-machine.ts'
-import { assertUnprivileged, etcdPid, problemsOf, sh } from '../../lab/voters.ts'
 import { eventually } from '../../wait.ts'
 
 for (const release of numberedReleases)
@@ -28,16 +29,17 @@ for (const release of numberedReleases)
       t.regex((await clusterOf(engine))?.hosts[0]?.etcdVersion ?? '', /^3\.5\.(2[6-9]|[3-9]\d)/)
       await replaceWith(downloaded(`plugin-${release}`), 'rolled-back')
       // The last hourly snapshot is older than this chain.
-      t.not(await sh(engine, 'grep -rl upgraded /var/lib/midonet/cluster/snapshots'), '')
-      if (release === 'ff1e547d') t.is(await sh(engine, `ps -o uid= ${await etcdPid(engine)}`), '0')
+      t.not(await mustType(engine, 'grep -rl upgraded /var/lib/midonet/cluster/snapshots'), '')
+      if (release === 'ff1e547d')
+        t.is(await mustType(engine, `ps -o uid= ${await etcdPid(engine)}`), '0')
       else await assertUnprivileged(t, engine)
       await replaceWith(builtPlugin(), 'again')
       t.regex(await must(engine, 'cli', '-e', 'chain list'), /^(?=.*upgraded)(?=.*rolled-back)/s)
       // The agent stops and starts a process of another user with the capabilities of a plugin.
-      await sh(
-        engine,
-        'midonet cluster backup /run/backup; midonet cluster restore --force /run/backup',
-      )
+      await must(engine, 'cluster', 'backup', '/run/backup')
+      const output = await mustType(engine, 'midonet cluster restore --force /run/backup')
+      await obey(engine, output, /to undo this, run: (.*)/)
+      await mustType(engine, 'test -s', String((await clusterOf(engine))?.lastSnapshot?.path))
       await assertUnprivileged(t, engine)
     },
   )

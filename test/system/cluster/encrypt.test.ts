@@ -3,54 +3,36 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import { formatProblem } from '../../../text/problem/index.ts'
+import { mustType, remedyIn, type } from '../../lab/cluster/commands.ts'
+import { type Machine, makeMachines } from '../../lab/cluster/light-hosts.ts'
+import { form } from '../../lab/cluster/state.ts'
 import { statusOf } from '../../lab/encryption.ts'
-import { hostName, sh } from '../../lab/hosts.ts'
+import { hostName } from '../../lab/hosts.ts'
 import { answered } from '../../lab/hosts-traffic.ts'
-import {
-  closeNamedHosts,
-  mustType,
-  remedyIn,
-  startNamedHosts,
-  type,
-} from '../../lab/named-hosts.ts'
 import { Sockets } from '../../lab/sockets.ts'
-import type { Stage } from '../../lab/stage.ts'
-import { timers } from '../../lab/timers.ts'
 import { markerOptions, UnderlayCapture } from '../../lab/underlay-capture.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
-/** Attaches the namespace hs-sN with the address 10.1.0.N to the bridge of the same id on each host. */
-async function addStation(stage: Stage, n: number): Promise<void> {
-  sh(`ip netns add hs-s${n}
-ip link add v-s netns ${stage.machine.name} type veth peer name eth0 netns hs-s${n}
-ip -n ${stage.machine.name} link set v-s up
-ip -n hs-s${n} link set eth0 up; ip -n hs-s${n} addr add 10.1.0.${n}/24 dev eth0`)
-  await stage.put('bridge', { id: 'red', adminUp: true, mtu: 1450 })
-  await stage.put('port', { id: `s${n}`, kind: 'bridge', bridge: 'red', adminUp: true })
-  await stage.put('binding', { id: `s${n}`, host: await stage.id(), interface: 'v-s' })
+const modeOf = (host: Machine) =>
+  statusOf(host.stage).then(({ encryption }) => encryption?.mode, String)
+
+const ping = (from: Machine) =>
+  from.stage.in('hs-s1', `busybox ping -c 1 -W 2 ${markerOptions.join(' ')} 10.1.0.2`)
+
+/** Starts two hosts with a station on each. */
+async function startHosts(t: ExecutionContext): Promise<readonly [Machine, Machine]> {
+  const hosts = makeMachines(t, 2)
+  await Promise.all(hosts.map(({ stage }) => stage.startAgent()))
+  for (const host of hosts) await host.addStation(1450)
+  return [hosts[0], hosts[1]]
 }
 
-const modeOf = (stage: Stage) => statusOf(stage).then(({ encryption }) => encryption?.mode, String)
-
-const ping = (from: Stage) =>
-  from.in('hs-s1', `busybox ping -c 1 -W 2 ${markerOptions.join(' ')} 10.1.0.2`)
-
-/** Starts two hosts with a station on each. An emulated agent can take longer to restart than the default lease. */
-async function startHosts(t: ExecutionContext): Promise<readonly [Stage, Stage]> {
-  t.timeout(1_500_000)
-  const stages = await startNamedHosts(2, timers({ lease: 30_000 }))
-  t.teardown(() => closeNamedHosts(stages))
-  for (const [at, stage] of stages.entries()) await addStation(stage, at + 1)
-  return stages as [Stage, Stage]
-}
-
-async function formCluster(t: ExecutionContext, h1: Stage, h2: Stage): Promise<void> {
-  const output = await mustType(h1, 'midonet cluster init --no-encrypt')
-  await mustType(h2, remedyIn(output, /midonet cluster join \S+/))
+async function formCluster(t: ExecutionContext, h1: Machine, h2: Machine): Promise<void> {
+  await form([h1, h2])
   await eventually(t, () => ping(h1), answered)
 }
 
-async function checkEncrypted(t: ExecutionContext, h1: Stage): Promise<void> {
+async function checkEncrypted(t: ExecutionContext, h1: Machine): Promise<void> {
   const seen = await UnderlayCapture.during(async () => {
     await eventually(t, () => ping(h1), answered)
   })
@@ -85,8 +67,8 @@ test.serial('an interrupted and repeated command encrypts a cluster under traffi
   })()
   try {
     // This is the command's request, without the wait that follows it.
-    t.deepEqual(await h2.ask('POST', '/cluster/encrypt', {}), { warnings: [] })
-    for (const stage of [h2, h1]) await waitFor('the mode on', () => modeOf(stage), 'on', 120_000)
+    t.deepEqual(await h2.stage.ask('POST', '/cluster/encrypt', {}), { warnings: [] })
+    for (const host of [h2, h1]) await waitFor('the mode on', () => modeOf(host), 'on', 120_000)
     t.regex(await mustType(h1, 'midonet cluster encrypt on'), /Traffic between hosts is encrypted/)
   } finally {
     echoes.isRunning = false
@@ -104,13 +86,13 @@ test.serial('a host that is down during the command catches up', async (t) => {
   t.regex((await type(h1, 'midonet cluster init')).text, /cannot encrypt: WireGuard needs UDP port/)
   taken.close()
   await formCluster(t, h1, h2)
-  await h2.stopAgent('TERM')
-  const problems = async () => (await statusOf(h1)).problems.join()
+  await h2.stage.stopAgent('TERM')
+  const problems = async () => (await statusOf(h1.stage)).problems.join()
   await waitFor('h2 to be down', problems, /host h2 is down/)
   const clear = formatProblem({ code: 'encryption-peer-clear', host: 'h2' })
   const text = await mustType(h1, remedyIn(clear, /run (midonet [^,]+)/))
   t.regex(text, /warning: host h2 is down.*only partly encrypted.* not active on h2/s)
-  await h2.startAgent()
+  await h2.stage.startAgent()
   await waitFor('h2 to catch up', () => modeOf(h2), 'on', 120_000)
   await checkEncrypted(t, h1)
 })

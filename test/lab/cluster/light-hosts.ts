@@ -4,11 +4,11 @@
  */
 import { cpSync, existsSync, readFileSync } from 'node:fs'
 import type { ExecutionContext } from 'ava'
-import type { MemberStatus } from '../../api/cluster.ts'
-import type { Credentials } from '../../cluster/credentials.ts'
-import type { ClusterMembership } from '../../cluster/membership.ts'
-import type { ProblemDetail } from '../../text/problem/index.ts'
-import { waitFor } from '../wait.ts'
+import type { Timers } from '../../../agent/timers.ts'
+import type { Credentials } from '../../../cluster/credentials.ts'
+import type { ClusterMembership } from '../../../cluster/membership.ts'
+import { waitFor } from '../../wait.ts'
+import type { Result } from '../engine.ts'
 import {
   hostName,
   joinUnderlay,
@@ -17,27 +17,22 @@ import {
   removeNamespaces,
   sh,
   underlayOf,
-} from './hosts.ts'
-import { answered } from './hosts-traffic.ts'
-import { onUnderlay, tokenIn } from './managed-cluster.ts'
-import { slowness } from './slowness.ts'
-import { Stage, StageError } from './stage.ts'
-import { timers } from './timers.ts'
-
-/** The options of `init`. */
-export const encryption = process.env.MIDONET_TEST_ENCRYPT ? [] : ['--no-encrypt']
-const slowMs = 120_000
-/** An agent without Docker says so. */
-const isOfDocker = ({ code }: ProblemDetail) => code.startsWith('docker-')
+} from '../hosts.ts'
+import { answered } from '../hosts-traffic.ts'
+import { slowness } from '../slowness.ts'
+import { Stage } from '../stage.ts'
+import { timers } from '../timers.ts'
+import type { Host } from './commands.ts'
+import { form, problemsOf, settle, slowMs } from './state.ts'
 
 /** One machine. */
-export class Machine {
+export class Machine implements Host {
   readonly name: string
   readonly address: string
   readonly stage: Stage
   readonly #index: number
 
-  constructor(index: number) {
+  constructor(index: number, periods: Timers) {
     const plain = namespace(hostName(index))
     this.#index = index
     this.name = `h${index + 1}`
@@ -52,6 +47,7 @@ export class Machine {
           lease: Math.min(5_000 * slowness, 30_000),
           writeBack: 15_000,
           pathProbe: 3_000 * slowness,
+          ...periods,
         }),
       },
     )
@@ -79,59 +75,23 @@ export class Machine {
     return readFileSync(`${this.folder}/${name}`, 'utf8')
   }
 
-  /** Runs `midonet`. The output of a failure ends in `(status N)`. */
-  run(...words: readonly string[]): Promise<string> {
-    return this.stage.cli(...words, '2>&1')
+  run(command: string, ...words: string[]): Promise<Result> {
+    return this.stage.machine.run('env', `MIDONET_RUN_DIR=${this.stage.dir}/run`, command, ...words)
   }
 
-  async must(...words: readonly string[]): Promise<string> {
-    const output = await this.run(...words)
-    if (/\(status -?\d+\)$/.test(output))
-      throw new StageError(`${this.name}: ${words.join(' ')}: ${output}`)
-    return output.trim()
-  }
-
-  /** Returns the problems, or undefined while the agent restarts. */
-  async problems(): Promise<readonly ProblemDetail[] | undefined> {
-    const status = Object(await this.stage.ask('GET', '/status').catch(() => undefined))
-    return status.ready === true
-      ? (status.problemDetails ?? []).filter((one: ProblemDetail) => !isOfDocker(one))
-      : undefined
-  }
-
-  /** Waits for a problem, and returns its message. */
-  async problem(code: string): Promise<string> {
-    const find = (all: readonly ProblemDetail[] | undefined) =>
-      all?.find((one) => one.code === code)
-    const all = await waitFor(
-      `${code} on ${this.name}`,
-      () => this.problems(),
-      (one) => find(one) !== undefined,
-      slowMs,
-    )
-    return find(all)?.message ?? ''
-  }
-
-  /** Runs the command that a text names, and returns its output. */
-  obey(text: string, pattern: RegExp): Promise<string> {
-    const [command] = pattern.exec(text) ?? []
-    if (command === undefined) throw new StageError(`no ${pattern} in: ${text}`)
-    return this.must(command.replace(/^midonet /, ''))
-  }
-
-  async cluster(): Promise<MemberStatus | undefined> {
-    return Object(await this.stage.ask('GET', '/cluster').catch(() => undefined)).cluster
+  async ask<T>(path: string): Promise<T> {
+    return (await this.stage.ask('GET', path)) as T
   }
 
   /** Creates the station, with the address 10.1.0.N. */
-  async addStation(): Promise<void> {
+  async addStation(mtu = 1300): Promise<void> {
     const { stage } = this
     const n = this.#index + 1
     sh(`ip netns add hs-s${n}
-ip link add v-s netns ${stage.machine.name} mtu 1300 type veth peer name eth0 netns hs-s${n} mtu 1300
+ip link add v-s netns ${stage.machine.name} mtu ${mtu} type veth peer name eth0 netns hs-s${n} mtu ${mtu}
 ip -n ${stage.machine.name} link set v-s up
 ip -n hs-s${n} link set eth0 up; ip -n hs-s${n} addr add 10.1.0.${n}/24 dev eth0`)
-    await stage.put('bridge', { id: 'red', adminUp: true, mtu: 1300 })
+    await stage.put('bridge', { id: 'red', adminUp: true, mtu })
     await stage.put('port', { id: `s${n}`, kind: 'bridge', bridge: 'red', adminUp: true })
     await this.bindStation()
   }
@@ -187,25 +147,34 @@ ip -n hs-s${n} link set eth0 up; ip -n hs-s${n} addr add 10.1.0.${n}/24 dev eth0
   }
 }
 
-/** Creates machines that end with the test. No agent runs yet. */
-export function makeMachines(
-  t: ExecutionContext,
-  count: number,
-): readonly [Machine, Machine, Machine, Machine] {
-  t.timeout(600_000 * slowness)
+type Machines = readonly [Machine, Machine, Machine, Machine]
+
+/** Creates machines without running agents. */
+export function openMachines(count: number, periods: Timers = {}): Machines {
   removeNamespaces()
   makeCore(1500)
-  const all = Array.from({ length: count }, (_, index) => new Machine(index))
+  return Array.from({ length: count }, (_, index) => new Machine(index, periods)) as [...Machines]
+}
+
+export async function closeMachines(machines: readonly Machine[]): Promise<void> {
+  for (const machine of machines) {
+    await machine.kill()
+    await machine.stage.clean()
+    await machine.stage.close()
+  }
+  removeNamespaces()
+}
+
+/** Creates machines that end with the test. */
+export function makeMachines(t: ExecutionContext, count: number): Machines {
+  t.timeout(600_000 * slowness)
+  const machines = openMachines(count)
   t.teardown(async () => {
-    for (const one of all) {
-      if (!t.passed) t.log(one.name, await one.stage.sh(`tail -n 5 ${one.folder}/etcd.log`))
-      await one.kill()
-      await one.stage.clean()
-      await one.stage.close()
-    }
-    removeNamespaces()
+    for (const { name, stage, folder } of t.passed ? [] : machines)
+      t.log(name, await stage.sh(`tail -n 5 ${folder}/etcd.log`))
+    await closeMachines(machines)
   })
-  return all as [Machine, Machine, Machine, Machine]
+  return machines
 }
 
 /** Makes the switch a router with some addresses. */
@@ -233,31 +202,24 @@ export async function start(...machines: readonly Machine[]): Promise<void> {
 }
 
 /** Starts the agents and forms a cluster. Returns the token. */
-export async function form(first: Machine, ...others: readonly Machine[]): Promise<string> {
-  await start(first, ...others)
-  const token = tokenIn(await first.must('cluster', 'init', ...encryption, ...onUnderlay))
-  for (const one of others) await one.must('cluster', 'join', token)
-  await settle([first, ...others])
+export async function startCluster(...machines: readonly Machine[]): Promise<string> {
+  await start(...machines)
+  const token = await form(machines)
+  await waitForHealth(machines)
   return token
 }
 
 /** Waits until the hosts have their voters, no problem, and connectivity, and until only the voters have the key. */
-export async function settle(
+export async function waitForHealth(
   machines: readonly Machine[],
   voters = machines.length < 3 ? 1 : 3,
 ): Promise<void> {
-  for (const one of machines) {
-    const seats = async () =>
-      (await one.cluster())?.hosts.flatMap(({ role, etcd }) =>
-        role === 'client' ? [] : `${role} ${etcd}`,
-      )
-    await waitFor(`the voters on ${one.name}`, seats, Array(voters).fill('voter up'), slowMs)
-  }
+  for (const machine of machines) await settle(machine, voters)
   await waitFor('the keys', () => machines.filter(({ hasKey }) => hasKey).length, voters, slowMs)
   for (const one of machines) {
     for (const other of machines)
       if (other !== one)
         await waitFor(`${one.name} to reach ${other.name}`, () => one.reaches(other), true, slowMs)
-    await waitFor(`no problem on ${one.name}`, () => one.problems(), [], slowMs)
+    await waitFor(`no problem on ${one.name}`, () => problemsOf(one), {}, slowMs)
   }
 }

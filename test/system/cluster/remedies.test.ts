@@ -7,7 +7,6 @@ import { readFileSync } from 'node:fs'
 import { readFile } from 'node:fs/promises'
 import test, { type ExecutionContext } from 'ava'
 import { readSettings } from '../../../agent/settings.ts'
-import type { MemberStatus } from '../../../api/cluster.ts'
 import { newKey, publicKeyOf, readCredentials } from '../../../cluster/credentials.ts'
 import { generateKey } from '../../../cluster/encryption/key.ts'
 import { openHostStore } from '../../../cluster/host-store.ts'
@@ -20,29 +19,23 @@ import { hasWireGuard } from '../../../datapath/linux/wireguard.ts'
 import type { Status } from '../../../diagnostics/status/status.ts'
 import { formatProblem } from '../../../text/problem/index.ts'
 import { EtcdClient } from '../../../topology/store/etcd/client.ts'
+import { block, mustType, remedyIn, type } from '../../lab/cluster/commands.ts'
+import { closeMachines, type Machine, openMachines } from '../../lab/cluster/light-hosts.ts'
+import { clusterOf, settle } from '../../lab/cluster/state.ts'
 import { hostName, underlayOf } from '../../lab/hosts.ts'
-import {
-  block,
-  closeNamedHosts,
-  mustType,
-  remedyIn,
-  startNamedHosts,
-  type,
-} from '../../lab/named-hosts.ts'
 import { Sockets } from '../../lab/sockets.ts'
-import type { Stage } from '../../lab/stage.ts'
-import { timers } from '../../lab/timers.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 const slowMs = 120_000
-let stages: readonly Stage[] = []
-let [h1, h2, h3] = stages as [Stage, Stage, Stage]
+let hosts: readonly Machine[] = []
+let [h1, h2, h3] = hosts as [Machine, Machine, Machine]
 let hasFailed = false
 
 test.before(async (t) => {
   t.timeout(300_000)
-  stages = await startNamedHosts(3, timers({ lease: 5_000 }))
-  ;[h1, h2, h3] = stages as [Stage, Stage, Stage]
+  hosts = openMachines(3, { pathProbe: 25_000 })
+  await Promise.all(hosts.map(({ stage }) => stage.startAgent()))
+  ;[h1, h2, h3] = hosts as [Machine, Machine, Machine]
 })
 
 test.beforeEach((t) => {
@@ -54,19 +47,17 @@ test.afterEach.always((t) => {
   hasFailed ||= !t.passed
 })
 
-test.after.always(() => closeNamedHosts(stages))
+test.after.always(() => closeMachines(hosts))
 
-async function clusterOf(stage: Stage): Promise<MemberStatus | undefined> {
-  return Object(await stage.ask('GET', '/cluster?check=true').catch(() => undefined)).cluster
-}
+const checkCluster = (host: Machine) => clusterOf(host, true)
 
 /** Waits until a host has exactly these problems, checks that both commands say so, and returns the text. */
-async function verdict(t: ExecutionContext, stage: Stage, ...codes: string[]): Promise<string> {
-  const read = async () => (await clusterOf(stage))?.problems.map(({ code }): string => code)
+async function verdict(t: ExecutionContext, host: Machine, ...codes: string[]): Promise<string> {
+  const read = async () => (await checkCluster(host))?.problems.map(({ code }): string => code)
   await eventually(t, read, codes, slowMs)
-  const { code, text } = await type(stage, 'midonet cluster status')
+  const { code, text } = await type(host, 'midonet cluster status')
   t.is(code, Number(codes.length > 0), text)
-  const { problemDetails = [] } = (await stage.ask('GET', '/status?check=true')) as Status
+  const { problemDetails = [] } = (await host.stage.ask('GET', '/status?check=true')) as Status
   t.deepEqual(
     problemDetails.map((one) => one.code),
     codes,
@@ -74,9 +65,9 @@ async function verdict(t: ExecutionContext, stage: Stage, ...codes: string[]): P
   return text
 }
 
-async function metric(stage: Stage, name: string): Promise<number> {
-  const url = `--unix-socket ${stage.dir}/run/agent.sock http://agent/metrics`
-  const text = await mustType(stage, `curl -s ${url}`)
+async function metric(host: Machine, name: string): Promise<number> {
+  const url = `--unix-socket ${host.stage.dir}/run/agent.sock http://agent/metrics`
+  const text = await mustType(host, `curl -s ${url}`)
   return Number(new RegExp(`^midonet_cluster_${name} (.*)`, 'm').exec(text)?.[1])
 }
 
@@ -84,22 +75,14 @@ async function joinLine(): Promise<string> {
   return remedyIn(await mustType(h1, 'midonet cluster token'), /midonet cluster join \S+/)
 }
 
-const etcdOf = (stage: Stage) => readFileSync(`${stage.dir}/run/etcd.pid`, 'utf8')
+const etcdOf = (host: Machine) => readFileSync(`${host.stage.dir}/run/etcd.pid`, 'utf8')
 
-function signalEtcd(stage: Stage, signal: string): Promise<string> {
-  return mustType(stage, `kill -${signal} ${etcdOf(stage)}`)
-}
-
-async function powerOff(stage: Stage): Promise<void> {
-  await stage.stopAgent('KILL')
-  await signalEtcd(stage, 'KILL')
+function signalEtcd(host: Machine, signal: string): Promise<string> {
+  return mustType(host, `kill -${signal} ${etcdOf(host)}`)
 }
 
 async function untilThreeVoters(): Promise<void> {
-  const voters = async (stage: Stage) =>
-    (await clusterOf(stage))?.hosts.filter(({ role, etcd }) => role === 'voter' && etcd === 'up')
-  for (const stage of stages)
-    await waitFor('three voters', async () => (await voters(stage))?.length, 3, slowMs)
+  for (const host of hosts) await settle(host, 3)
 }
 
 test.serial('a single host says how to create a cluster, and then how to back it up', async (t) => {
@@ -109,14 +92,17 @@ test.serial('a single host says how to create a cluster, and then how to back it
   await mustType(h1, `${remedyIn(single, /midonet cluster init/)} --no-encrypt`)
   const text = await verdict(t, h1)
   t.regex(text, /1 host and 1 voter\. Traffic between hosts is not encrypted/)
-  await mustType(h1, remedyIn(text, /midonet cluster backup FILE/).replace('FILE', `${h1.dir}/b`))
+  await mustType(
+    h1,
+    remedyIn(text, /midonet cluster backup FILE/).replace('FILE', `${h1.stage.dir}/b`),
+  )
   const age = () => metric(h1, 'snapshot_age_seconds')
   await eventually(t, age, (seconds) => seconds >= 0 && seconds < 600)
 })
 
 test.serial('the only voter restores its snapshot when its data is damaged', async (t) => {
   await signalEtcd(h1, 'STOP')
-  const files = `find ${h1.dir}/state/cluster -name '*.wal' -o -name db`
+  const files = `find ${h1.stage.dir}/state/cluster -name '*.wal' -o -name db`
   await mustType(h1, `for file in $(${files}); do yes | head -c 65536 >$file; done`)
   await signalEtcd(h1, 'KILL')
   const read = async () => (await type(h1, 'midonet cluster status')).text
@@ -143,7 +129,7 @@ test.serial('a tunnel that has just failed fails the next command', async (t) =>
   t.like(await type(h1, 'midonet cluster status'), { code: 1 })
   t.regex(await mustType(h2, 'midonet status'), /PROBLEM host h1 is unreachable/)
   await open()
-  for (const stage of [h1, h2]) await verdict(t, stage)
+  for (const host of [h1, h2]) await verdict(t, host)
 })
 
 test.serial('failed new connections do not count as a lost quorum', async (t) => {
@@ -156,11 +142,12 @@ test.serial('failed new connections do not count as a lost quorum', async (t) =>
 test.serial('a lost address is not blamed on a setting', async (t) => {
   const address = `${underlayOf(1)}/24 dev under0`
   await mustType(h2, `ip address delete ${address}`)
-  const read = async () => (await clusterOf(h2))?.problems.map(({ message }) => message).join('\n')
+  const read = async () =>
+    (await checkCluster(h2))?.problems.map(({ message }) => message).join('\n')
   const text = await eventually(t, read, (all) => /midonet cluster address/.test(all ?? ''))
   t.notRegex(text ?? '', /MIDONET_UNDERLAY/)
   await mustType(h2, `ip address add ${address}`)
-  for (const stage of [h2, h1]) await verdict(t, stage)
+  for (const host of [h2, h1]) await verdict(t, host)
 })
 
 test.serial('encrypt checks all hosts, and changes nothing if one is unfit', async (t) => {
@@ -179,34 +166,34 @@ test.serial('encrypt checks all hosts, and changes nothing if one is unfit', asy
 })
 
 test.serial('a host that is down can be removed, and can leave and join again', async (t) => {
-  await h2.stopAgent('TERM')
+  await h2.stage.stopAgent('TERM')
   const text = await verdict(t, h1, 'cluster-agent-down')
   await mustType(h1, remedyIn(text, /midonet host remove \S+/))
   await verdict(t, h1)
-  await h2.startAgent()
+  await h2.stage.startAgent()
   const read = () => type(h2, 'midonet cluster status')
   const removed = await eventually(t, read, (one) => /was removed/.test(one.text), slowMs)
   t.is(removed.code, 1)
   await mustType(h2, remedyIn(removed.text, /midonet cluster leave/))
   t.regex(await mustType(h2, await joinLine()), /checked the tunnels/)
-  for (const stage of [h1, h2]) await verdict(t, stage)
+  for (const host of [h1, h2]) await verdict(t, host)
 })
 
 test.serial(
   'a host whose join is unfinished is listed, and one whose join has failed is not',
   async (t) => {
-    for (const stage of [h1, h3]) await mustType(stage, "midonet cli -e 'bridge create name lan'")
+    for (const host of [h1, h3]) await mustType(host, "midonet cli -e 'bridge create name lan'")
     const join = await joinLine()
     // This is all that the cluster sees of a host that loses power after its admission.
     const { id, secret } = parseToken(join.split(' ').at(-1) ?? '')
-    const place = { host: await h3.id(), name: 'h3', address: underlayOf(2) }
+    const place = { host: await h3.stage.id(), name: 'h3', address: underlayOf(2) }
     const request = {
       token: { id, secret },
       ...place,
       publicKey: publicKeyOf(newKey()),
       hasWireGuard: false,
     }
-    const { ca } = readCredentials(clusterFiles(`${h1.dir}/state`))
+    const { ca } = readCredentials(clusterFiles(`${h1.stage.dir}/state`))
     await callHost(underlayOf(0), 'join', request, { ca })
     t.regex(await verdict(t, h1), /has 2 hosts.*^h3 +\S+ +joining/ms)
     const { text } = await type(h3, join)
@@ -225,43 +212,43 @@ test.serial(
 test.serial(
   'an etcd that hangs fails the next command on its host and on the others',
   async (t) => {
-    const follower = (await clusterOf(h1))?.hosts.find((one) => !one.isLeader && !one.isLocal)
-    const stage = follower?.name === 'h2' ? h2 : h3
-    await signalEtcd(stage, 'STOP')
+    const follower = (await checkCluster(h1))?.hosts.find((one) => !one.isLeader && !one.isLocal)
+    const host = follower?.name === 'h2' ? h2 : h3
+    await signalEtcd(host, 'STOP')
     const [here, there] = await Promise.all(
-      [h1, stage].map((on) => type(on, 'midonet cluster status')),
+      [h1, host].map((on) => type(on, 'midonet cluster status')),
     )
-    await signalEtcd(stage, 'CONT')
+    await signalEtcd(host, 'CONT')
     t.deepEqual([here?.code, there?.code], [1, 1])
     t.regex(here?.text ?? '', new RegExp(`voter ${follower?.name} `))
     t.regex(there?.text ?? '', /the etcd of this host does not take part/)
-    for (const one of stages) await verdict(t, one)
+    for (const one of hosts) await verdict(t, one)
   },
 )
 
 test.serial('without a quorum, the advice works on the host that prints it', async (t) => {
-  await Promise.all([h2, h3].map(powerOff))
+  await Promise.all([h2, h3].map((host) => host.kill()))
   // Nothing but the agent itself looks at the cluster until the metric changes.
   await eventually(t, () => metric(h1, 'quorum'), 0, slowMs)
   const text = await verdict(t, h1, 'store-unreachable', 'cluster-no-quorum')
   t.regex(text, /cannot reach the voters h2, h3/)
   await mustType(h1, remedyIn(text, /midonet cluster recover/))
-  await Promise.all([h2, h3].map((stage) => stage.startAgent()))
+  await Promise.all([h2, h3].map((host) => host.stage.startAgent()))
   await untilThreeVoters()
   await verdict(t, h1)
   t.is(await metric(h1, 'quorum'), 1)
 })
 
 test.serial('a voter that is down shows in the metrics, and can be removed', async (t) => {
-  await powerOff(h3)
+  await h3.kill()
   await eventually(t, () => metric(h1, 'voters_working'), 2, slowMs)
   const text = await verdict(t, h1, 'cluster-voter-down')
   const before = etcdOf(h1)
   await mustType(h1, remedyIn(text, /midonet host remove \S+/))
-  await waitFor('one voter', async () => (await clusterOf(h1))?.voters, 1, slowMs)
+  await waitFor('one voter', async () => (await checkCluster(h1))?.voters, 1, slowMs)
   // The restart that ends the connections of the removed host briefly leaves a single voter without a store.
   const isRestarted = async () =>
-    ![before, ''].includes(await readFile(`${h1.dir}/run/etcd.pid`, 'utf8').catch(() => ''))
+    ![before, ''].includes(await readFile(`${h1.stage.dir}/run/etcd.pid`, 'utf8').catch(() => ''))
   await waitFor('the restart of etcd', isRestarted, true, slowMs)
   await verdict(t, h1)
 })
@@ -271,8 +258,8 @@ test.serial(
   async (t) => {
     const lost = formatProblem({ code: 'security-group-lost', container: 'db', group: 'back end' })
     await mustType(h1, remedyIn(lost, /midonet cli -e '.*'/))
-    t.like(await h1.ask('GET', '/v1/chain'), [{ name: 'back end' }])
-    const other = { host: 'h2', id: await h2.id(), address: underlayOf(0), isSetting: false }
+    t.like(await h1.stage.ask('GET', '/v1/chain'), [{ name: 'back end' }])
+    const other = { host: 'h2', id: await h2.stage.id(), address: underlayOf(0), isSetting: false }
     const taken = formatProblem({ code: 'underlay-address-taken', ...other })
     t.notRegex(taken, /MIDONET_UNDERLAY/)
     const apart = formatProblem({ code: 'cluster-no-tunnel', host: 'h2' })
@@ -288,7 +275,7 @@ test.serial(
   'a host follows the rollout of the encryption that another one has begun',
   async (t) => {
     // The test writes what that host would write, so that this step needs no WireGuard.
-    const stateDir = `${h1.dir}/state`
+    const stateDir = `${h1.stage.dir}/state`
     const endpoints = [`${underlayOf(0)}:7379`]
     const client = new EtcdClient({ ...tlsFilesOf(clusterFiles(stateDir)), endpoints })
     t.teardown(() => client.close())
@@ -305,7 +292,8 @@ test.serial(
         ...key,
       })
     })
-    const mode = async () => Object(await h1.ask('GET', '/status').catch(String)).encryption?.mode
+    const mode = async () =>
+      Object(await h1.stage.ask('GET', '/status').catch(String)).encryption?.mode
     await eventually(t, mode, 'migrate', slowMs)
   },
 )

@@ -4,24 +4,22 @@ import { dirname, join } from 'node:path'
 import test from 'ava'
 import { readStoredCluster } from '../../../cluster/etcd/database.ts'
 import { releasedProgram } from '../../downloads/catalog.ts'
-import type { Engine } from '../../lab/engine.ts'
-import { clusterOf, killServices, must, settle } from '../../lab/managed-cluster.ts'
+import { must, mustType, obey } from '../../lab/cluster/commands.ts'
+import { killServices } from '../../lab/cluster/docker-hosts.ts'
 import {
   assertUnprivileged,
   bundledEtcd,
   clusterDir,
   dataOf,
   etcdPid,
-  formCluster,
   installProgram,
   installVersionOnly,
   keepsMajority,
   outer,
-  problemsOf,
-  runRemedy,
-  sh,
-  waitForProblem,
-} from '../../lab/voters.ts'
+  startVoters,
+} from '../../lab/cluster/etcd.ts'
+import { clusterOf, problemsOf, settle, waitForProblem } from '../../lab/cluster/state.ts'
+import type { Engine } from '../../lab/engine.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 const release = () => releasedProgram('ff1e547d')
@@ -38,7 +36,7 @@ const userOf = async (host: Engine) =>
 test.serial(
   'a skipped version and a downgrade are not attempted, and their remedies work',
   async (t) => {
-    const one = (await formCluster(t, 1))(1)
+    const one = (await startVoters(t, 1))(1)
     const first = await etcdPid(one)
     installVersionOnly(one, '3.6.5')
     t.regex(
@@ -50,7 +48,10 @@ test.serial(
     await must(one, 'cli', '-e', 'chain create name before-upgrade')
     installProgram(one, bundledEtcd())
     await eventually(t, () => versionOf(one), /^3\.5/)
-    t.regex(await sh(one, `cat ${(await clusterOf(one))?.lastSnapshot?.path}`), /before-upgrade/)
+    t.regex(
+      await mustType(one, `cat ${(await clusterOf(one))?.lastSnapshot?.path}`),
+      /before-upgrade/,
+    )
     await eventually(t, () => storedOf(one)?.version, '3.5.0')
 
     await killServices(one)
@@ -61,7 +62,7 @@ test.serial(
     await eventually(t, () => problemsOf(one), {})
 
     installProgram(one, etcd34)
-    await runRemedy(one, await waitForProblem(one, 'cluster-etcd-version-held'))
+    await obey(one, await waitForProblem(one, 'cluster-etcd-version-held'))
     await eventually(t, () => versionOf(one), /^3\.4/)
     t.regex(await must(one, 'cli', '-e', 'chain list'), /before-upgrade/)
     await eventually(t, () => problemsOf(one), {})
@@ -71,7 +72,7 @@ test.serial(
 test.serial(
   'a cluster of 0.1.0 drops its privileges, rolls back, and gets its learners repaired',
   async (t) => {
-    const at = await formCluster(t, 3, { program: release() })
+    const at = await startVoters(t, 3, { program: release() })
     const [one, voters] = [at(1), [1, 2, 3].map(at)]
     const switchTo = async (host: Engine, program?: string) => {
       await host.stopAgent()
@@ -93,7 +94,7 @@ test.serial(
     await switchTo(one, release())
     await eventually(t, () => userOf(one), '0')
     await settle(one, 3, 3)
-    t.is(await sh(one, 'pgrep -c -f "^[^ ]*/etcd --data-dir"'), '1')
+    t.is(await mustType(one, 'pgrep -c -f "^[^ ]*/etcd --data-dir"'), '1')
 
     const upgrade = async () => {
       await Promise.all(voters.map((host) => switchTo(host)))
@@ -116,7 +117,7 @@ test.serial(
 )
 
 test.serial('three voters go from 3.4 to 3.5 at once, and back through a restore', async (t) => {
-  const voters = [1, 2, 3].map(await formCluster(t, 3))
+  const voters = [1, 2, 3].map(await startVoters(t, 3))
   const [one] = voters as [Engine]
   await must(one, 'cli', '-e', 'chain create name kept')
   const upgrade = async () => {
@@ -126,7 +127,7 @@ test.serial('three voters go from 3.4 to 3.5 at once, and back through a restore
   }
   t.true(await keepsMajority(one, upgrade))
   for (const host of voters) installProgram(host, etcd34)
-  await runRemedy(one, await waitForProblem(one, 'cluster-etcd-version-held'))
+  await obey(one, await waitForProblem(one, 'cluster-etcd-version-held'))
   await settle(one, 3, 3)
   for (const host of voters) {
     await eventually(t, () => problemsOf(host), {})

@@ -1,8 +1,11 @@
 /** Docker Engines on one underlay. They share an etcd, or form their own cluster with `midonet cluster`. */
+import { once } from 'node:events'
+import { createInterface } from 'node:readline'
 import type { ExecutionContext } from 'ava'
-import { Engine, EngineError } from './engine.ts'
-import type { EtcdCluster } from './etcd-cluster.ts'
-import { hostName, joinUnderlay, makeCore, removeNamespaces, sh, startStore } from './hosts.ts'
+import { Engine, EngineError } from '../engine.ts'
+import type { EtcdCluster } from '../etcd-cluster.ts'
+import { hostName, joinUnderlay, makeCore, removeNamespaces, sh, startStore } from '../hosts.ts'
+import { cli } from './commands.ts'
 
 type Settings = Readonly<Record<string, string>>
 
@@ -99,6 +102,12 @@ export class DockerCluster {
     await this.setAddress(index, address)
   }
 
+  /** Cuts the power of a host. Its kernel answers nothing until `setPartitioned` ends that. */
+  async powerOff(index: number): Promise<void> {
+    await this.reboot(index)
+    this.setPartitioned(index, true)
+  }
+
   /** Returns a host's current address on the underlay. */
   async addressOf(index: number): Promise<string> {
     const { stdout } = await this.engine(index).run('ip', '-4', 'address', 'show', 'under0')
@@ -167,4 +176,49 @@ export class DockerCluster {
   async codes(index: number): Promise<readonly string[]> {
     return (await this.engine(index).status()).problemDetails?.map(({ code }) => code) ?? []
   }
+}
+
+/** Starts single hosts named h1, h2 and so on, as in the manual. */
+export function startMachines(
+  count: number,
+  options: DockerClusterOptions = {},
+): Promise<DockerCluster> {
+  const nameOf = (index: number) => `h${index + 1}`
+  return DockerCluster.open(count, { ...options, isStandalone: true, nameOf })
+}
+
+/** Kills the agent and etcd. The containers keep running. */
+export async function killServices(engine: Engine): Promise<void> {
+  await engine.stopAgent('KILL')
+  await engine.run('sh', '-c', 'kill -KILL $(cat /run/midonet/etcd.pid)')
+}
+
+/** Runs a command, and kills the agent and the command some time after a line of its progress. */
+export async function interrupt(
+  engine: Engine,
+  words: readonly string[],
+  step: RegExp,
+  delayS = 0,
+): Promise<void> {
+  const { pid } = await engine.status()
+  const script = `read _; sleep ${delayS}; kill -KILL ${pid}; while kill -0 ${pid}; do sleep 0.05; done`
+  const killer = engine.spawn('sh', '-c', script)
+  const command = engine.spawn(
+    'sh',
+    '-c',
+    'echo $$ >&2; exec "$@"',
+    'sh',
+    process.execPath,
+    cli,
+    ...words,
+  )
+  const lines: string[] = []
+  for await (const line of createInterface({ input: command.stderr ?? process.stdin }))
+    if (lines.push(line) && step.test(line)) break
+  killer.stdin?.end('\n')
+  await once(killer, 'exit')
+  await engine.run('kill', '-INT', lines[0] ?? '')
+  await engine.startAgent()
+  if (!lines.some((line) => step.test(line)))
+    throw new EngineError(`no ${step} in ${lines.join('\n')}`)
 }

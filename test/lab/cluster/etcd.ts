@@ -2,18 +2,17 @@
 import * as fs from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { ExecutionContext } from 'ava'
-import type { Timers } from '../../agent/timers.ts'
-import { EtcdAdmins } from '../../cluster/etcd/admin.ts'
-import { clusterFiles, tlsFilesOf } from '../../cluster/membership.ts'
-import { EtcdClient } from '../../topology/store/etcd/client.ts'
-import { downloaded } from '../downloads/catalog.ts'
-import { waitFor } from '../wait.ts'
-import { Engine, EngineError } from './engine.ts'
-import { joinUnderlay, makeCore, removeNamespaces, underlayOf } from './hosts.ts'
-import { must, onUnderlay, settle, tokenIn } from './managed-cluster.ts'
-import { timers } from './timers.ts'
-
-const cli = new URL('../../bundle/cli.js', import.meta.url).pathname
+import type { Timers } from '../../../agent/timers.ts'
+import { EtcdAdmins } from '../../../cluster/etcd/admin.ts'
+import { clusterFiles, tlsFilesOf } from '../../../cluster/membership.ts'
+import { EtcdClient } from '../../../topology/store/etcd/client.ts'
+import { downloaded } from '../../downloads/catalog.ts'
+import { waitFor } from '../../wait.ts'
+import { Engine } from '../engine.ts'
+import { joinUnderlay, makeCore, removeNamespaces, underlayOf } from '../hosts.ts'
+import { timers } from '../timers.ts'
+import { must, mustType } from './commands.ts'
+import { form } from './state.ts'
 
 export const stateDir = '/var/lib/midonet'
 export const clusterDir = `${stateDir}/cluster`
@@ -35,7 +34,7 @@ export function bundledEtcd(): string {
 }
 
 /** Starts hosts named h1, h2 and so on, which form a cluster and end with the test. */
-export async function formCluster(
+export async function startVoters(
   t: ExecutionContext,
   count: number,
   { periods = {}, program, etcd }: VoterOptions = {},
@@ -51,26 +50,19 @@ export async function formCluster(
   })
   const settings = { ...timers(periods), PATH: `${programDir}:/usr/sbin:/usr/bin:/sbin:/bin` }
   const start = async (host: Engine, index: number) => {
-    await sh(host, `hostname h${index + 1}; chmod 700 ${stateDir}; mkdir -m 755 ${programDir}`)
+    await mustType(
+      host,
+      `hostname h${index + 1}; chmod 700 ${stateDir}; mkdir -m 755 ${programDir}`,
+    )
     joinUnderlay(String(host.pid), index)
     if (etcd !== undefined) installProgram(host, etcd)
     await host.startAgent('077', settings, program)
   }
   await Promise.all(hosts.map(start))
   const at = (number: number) => hosts[number - 1] as Engine
-  const token = tokenIn(await must(at(1), 'cluster', 'init', '--no-encrypt', ...onUnderlay))
-  for (const host of hosts.slice(1, 3)) await must(host, 'cluster', 'join', token)
-  await settle(at(1), count < 3 ? 1 : 3, Math.min(count, 3))
+  const token = await form(hosts.slice(0, 3))
   for (const host of hosts.slice(3)) await must(host, 'cluster', 'join', token)
   return at
-}
-
-/** Runs a script, in which `midonet` is the command of this tree. @throws EngineError when it fails */
-export async function sh(host: Engine, script: string): Promise<string> {
-  const command = `midonet() { ${process.execPath} ${cli} "$@"; }`
-  const { code, stdout, stderr } = await host.run('sh', '-ec', `${command}\n${script}`)
-  if (code !== 0) throw new EngineError(`${script}: ${stdout}${stderr}`)
-  return stdout.trim()
 }
 
 /** Returns the path by which the test reaches a file of a host. */
@@ -101,30 +93,6 @@ export function installVersionOnly(host: Engine, version: string): void {
   const path = outer(host, `${programDir}/etcd`)
   fs.writeFileSync(`${path}.new`, `#!/bin/sh\necho etcd Version: ${version}\n`, { mode: 0o755 })
   fs.renameSync(`${path}.new`, path)
-}
-
-/** Returns the messages of a host's problems with the cluster and the store, by their codes. */
-export async function problemsOf(host: Engine): Promise<Record<string, string>> {
-  const restarting = { problemDetails: [{ code: 'cluster-agent-restarting', message: '' }] }
-  const { problemDetails = [] } = await host.status().catch(() => restarting)
-  const own = problemDetails.filter(({ code }) => /^(cluster|store|etcd|task)-/.test(code))
-  return Object.fromEntries(own.map(({ code, message }) => [code, message]))
-}
-
-/** Waits for a problem, and returns its message. */
-export async function waitForProblem(host: Engine, code: string): Promise<string> {
-  const found = await waitFor(
-    code,
-    () => problemsOf(host),
-    (all) => code in all,
-    60_000,
-  )
-  return found[code] ?? ''
-}
-
-/** Runs the commands at the end of a message. */
-export function runRemedy(host: Engine, message: string): Promise<string> {
-  return sh(host, /run (midonet .*)$/.exec(message)?.[1] ?? 'false')
 }
 
 /** Connects to the etcd of host `number` with a host's certificate, until the test ends. */
@@ -177,7 +145,7 @@ export async function damage(host: Engine, text: string): Promise<void> {
 
 /** Asserts that a host's etcd has one user other than root, no further group and no capability. */
 export async function assertUnprivileged(t: ExecutionContext, host: Engine): Promise<void> {
-  const status = await sh(host, `cat /proc/${await etcdPid(host)}/status`)
+  const status = await mustType(host, `cat /proc/${await etcdPid(host)}/status`)
   t.regex(status, /^Name:\tetcd$/m)
   for (const field of ['Uid', 'Gid'])
     t.regex(status, new RegExp(`^${field}:\t([1-9]\\d*)(\t\\1){3}$`, 'm'))
