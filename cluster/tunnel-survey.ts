@@ -43,7 +43,7 @@ export class TunnelSurvey {
   readonly #ask: Ask<Record<string, never>, readonly string[]>
   /** Pairs of host ids. */
   #down: readonly (readonly [string, string])[] = []
-  /** The names of the hosts between which nobody has probed. */
+  /** The names of the hosts between which no agent has probed. */
   unchecked: readonly string[] = []
 
   constructor(lifetime: Lifetime, dependencies: Dependencies) {

@@ -104,14 +104,8 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   const engine = new KnownEngine(scope, join(settings.stateDir, 'docker-engine'))
   const { stateDir, dockerSocket } = settings
   const files = access.hostsFiles
-  const containers = startContainers(scope, {
-    state,
-    docker,
-    engine,
-    stateDir,
-    dockerSocket,
-    root: files.root,
-  })
+  const paths = { stateDir, dockerSocket, root: files.root }
+  const containers = startContainers(scope, { state, docker, engine, ...paths })
   const nameSync = new NameSync(scope, {
     state,
     docker,

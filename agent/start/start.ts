@@ -180,13 +180,9 @@ async function startSecondPhase(
   forwarding.start()
   releaseMemory(scope, forwarding)
   const routes = [routesOf(core, driver, settled), ...features.routes]
+  const timed = (call: TimedCall) => driverCalls.emit(call)
   return {
-    driver: {
-      context,
-      names,
-      starting: forwarding.started(),
-      timed: (call) => driverCalls.emit(call),
-    },
+    driver: { context, names, starting: forwarding.started(), timed },
     api: createApi({ store, names, settled, drainBefore: features.drainBefore, routes }),
   }
 }

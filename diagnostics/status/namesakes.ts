@@ -2,6 +2,7 @@
  * The note about networks that have the name of a separate network on another host. That is the result of one Compose
  * file without a multi-host network. It is also correct for independent copies of a project, so it is not a problem.
  */
+import { composeVersionOf } from '../../driver/container/record.ts'
 import type { DockerNetwork } from '../../driver/engine/docker.ts'
 import { escapeControls } from '../../text/escape.ts'
 import type { Names } from '../../text/names.ts'
@@ -43,11 +44,11 @@ export function describeNamesakes(
 }
 
 /** Returns a sentence if Compose may have dropped the option that joins the networks. It leaves no trace of that. */
-function describeCause({ driver, ipamDriver, labels = {} }: DockerNetwork): string {
+function describeCause(network: DockerNetwork): string {
   const [version, major = 0, minor = 0] =
-    /^(\d+)\.(\d+)/.exec(labels['com.docker.compose.version'] ?? '') ?? []
+    /^(\d+)\.(\d+)/.exec(composeVersionOf(network) ?? '') ?? []
   const number = Number(major) * 1_000 + Number(minor)
-  if (ipamDriver !== driver || number < 2_000 || number >= 5_005) return ''
+  if (network.ipamDriver !== network.driver || number < 2_000 || number >= 5_005) return ''
   return `Compose ${version} ignores ipam.options, so ${networkNameKey} has no effect there. `
 }
 

@@ -1,6 +1,6 @@
 /**
- * The note about Swarm services with a policy and a port in ingress mode. Swarm attaches their tasks to its own network,
- * where no list applies. That is Swarm's default, and as a permanent problem it would hide the real ones.
+ * The note about Swarm services with a policy and a port in ingress mode. Swarm attaches their tasks to its own
+ * network, where no list applies. That is Swarm's default, and as a permanent problem it would hide the real ones.
  */
 import type { DockerContainer } from '../../driver/engine/docker.ts'
 import { isRoutingMesh } from '../../driver/reconcile/policy-problems.ts'

@@ -214,6 +214,11 @@ export function isStopped(description: unknown): boolean {
   return stateSchema.safeParse(description).success
 }
 
+/** Returns the version of Compose that has created a network. */
+export function composeVersionOf({ labels }: Pick<DockerNetwork, 'labels'>): string | undefined {
+  return labels?.['com.docker.compose.version']
+}
+
 /** Returns the project of a network that Compose or `docker stack` has created, and its key in their file. */
 export function composeNetworkOf({
   name,
